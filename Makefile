@@ -15,18 +15,19 @@ IMAGE_BUILDER ?= $(or $(call installed,docker),$(call installed,podman),buildah)
 
 # All targets except race share one set of compiled packages. Vet runs once, in lint.
 export CGO_ENABLED := 0
-TEST := $(GO) test -count=1 -vet=off
+# Every suite checks the invariants of package invariant. A later -tags replaces this one, so it must repeat the tag.
+TEST := $(GO) test -count=1 -vet=off -tags invariants
 
 # Suites that gain little from the race detector: the server is a separate, uninstrumented process, or the simulator
-# has one goroutine. test/settings is very slow with it. `make soak` includes them all.
-NO_RACE ?= /test/(docs|doctor|node|golden|replication|lint|settings|sim|sim/control)$$
+# has one goroutine. test/e2e/settings is very slow with it. `make soak` includes them all.
+NO_RACE ?= /test/(e2e/(docs|doctor|node|replication|settings)|compat/golden|lint|sim|sim/control)$$
 # Seeds per simulator under the race detector; empty for the defaults of the tests.
 RACE_SEEDS ?= 1
 
 SIMULATORS := sim-cluster sim-control sim-consumer sim-storage sim-txn sim-group
 
 .DEFAULT_GOAL := help
-.PHONY: help build cross release image run test race lint vulncheck interop differential sim $(SIMULATORS) chaos
+.PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
 .PHONY: mutants soak browser packaging bench bench-docs fuzz clean
 .PHONY: migration upgrade registry image-context image-compat
 
@@ -65,39 +66,43 @@ image-compat: image-context ## the image with Kafka's scripts, for Testcontainer
 run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 	./bin/stele serve
 
+quick: ## the tests that the uncommitted changes affect; SINCE=commit for the changes since then
+	test/quick.sh $(SINCE)
+
 test: ## unit, golden and property tests; needs Go alone
 	$(TEST) -skip '^TestFaultAtEveryOperation$$' ./...
 	$(TEST) -v -run '^TestFaultAtEveryOperation$$' ./test/sim/storage
 
 race: ## the in-process tests under the race detector; needs a C compiler
-	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m $$($(GO) list ./... | grep -Ev '$(NO_RACE)')
+	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m -exec '$(CURDIR)/test/race-exec.sh' -parallel 4 \
+		$$($(GO) list ./... | grep -Ev '$(NO_RACE)')
 
 lint: ## golangci-lint (with gofmt, vet and staticcheck) and actionlint
 	$(GOLANGCI_LINT) run ./...
-	$(GOLANGCI_LINT) run --build-tags failpoints ./internal/vfs
-	cd test/interop/goclients && $(GOLANGCI_LINT) run ./...
+	$(GOLANGCI_LINT) run --build-tags failpoints ./internal/base/vfs
+	cd test/compat/interop/goclients && $(GOLANGCI_LINT) run ./...
 	$(ACTIONLINT) .github/workflows/*.yml
 
 vulncheck: ## check for known vulnerabilities; needs access to the Go vulnerability database
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...
 
 interop: ## other people's clients and Apache Kafka's own tools against a running node
-	test/interop/run.sh
+	test/compat/interop/run.sh
 
 migration: ## Kafka to Stele and back, and an upgrade from an old build, under load; needs the full git history
-	$(TEST) -tags interop -timeout 30m -v ./test/interop/migration
+	$(TEST) -tags interop,invariants -timeout 30m -v ./test/compat/interop/migration
 
 upgrade: ## only the rolling upgrade from an old build; needs Go and the full git history
-	$(TEST) -tags interop -v -run '^TestRollingUpgrade$$' ./test/interop/migration
+	$(TEST) -tags interop,invariants -v -run '^TestRollingUpgrade$$' ./test/compat/interop/migration
 
 registry: ## the schema registry Karapace on a node; clones it from GitHub, and needs Python 3.8 to 3.11
-	$(TEST) -tags interop -v ./test/interop/registry
+	$(TEST) -tags interop,invariants -v ./test/compat/interop/registry
 
 browser: ## the web console in headless Chromium; SCREENSHOTS=dir saves its pages
-	$(TEST) -tags browser ./test/browser
+	$(TEST) -tags browser,invariants ./test/e2e/browser
 
 differential: ## the same requests to Apache Kafka and to a node, answers compared; SEED=n for a fixed seed
-	$(if $(SEED),STELE_DIFFERENTIAL_SEED=$(SEED)) test/differential/run.sh
+	$(if $(SEED),STELE_DIFFERENTIAL_SEED=$(SEED)) test/compat/differential/run.sh
 
 sim: $(SIMULATORS) ## the simulators, in virtual time and safe with -j; SEEDS=n for more
 
@@ -121,12 +126,12 @@ sim-consumer:
 	$(call simulate,10,./test/sim/cluster,TestConsumerModel)
 
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
-	MINUTES=$(MINUTES) test/chaos/run.sh
+	MINUTES=$(MINUTES) test/e2e/chaos/run.sh
 
 packaging: ## install and run the deb, the images, the compose files and the Helm chart; needs root and micromamba
 	deploy/install-tools.sh
-	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging -timeout 1h -v -run '^TestPackaging' ./test/chaos
-	$(TEST) -tags packaging -timeout 30m -v ./test/testcontainers
+	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging,invariants -timeout 1h -v -run '^TestPackaging' ./test/e2e/chaos
+	$(TEST) -tags packaging,invariants -timeout 30m -v ./test/e2e/testcontainers
 
 mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
 	$(GO) run ./test/mutants $(if $(TURN),-turn $(TURN)) $(MUTANT_FLAGS)
@@ -135,12 +140,13 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(MAKE) cross
 	$(MAKE) race NO_RACE=/test/lint RACE_SEEDS=
 	$(MAKE) sim SEEDS=3000
-	ROUNDS=20 $(TEST) -timeout 1h ./test/replication
-	SWEEP=all $(TEST) -timeout 1h ./test/doctor -run AnyOneFile
+	ROUNDS=20 $(TEST) -timeout 1h ./test/e2e/replication
+	SWEEP=all $(TEST) -timeout 1h ./test/e2e/doctor -run AnyOneFile
 	$(MAKE) browser differential migration
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	$(MAKE) mutants TURN=
-	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80'
+	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80 -packages "partitionstate|controller|coordinator|consumer"'
+	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 200 -packages "storage|replica$$$$|quorum"'
 	$(MAKE) fuzz
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes

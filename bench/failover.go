@@ -7,11 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"sync"
 	"syscall"
 	"time"
 
@@ -19,12 +17,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // member is a combined broker and controller in a trio.
 type member interface {
 	Addr() string
+	ControllerAddr() string
 	Start(ctx context.Context) error
 	Kill()
 	Stop() error
@@ -44,34 +44,42 @@ type trio struct {
 	topics  int // topics created by withTopics
 }
 
-// steleMember implements member for Stele.
-type steleMember struct {
-	stele
-	settings []string
-}
+// steleMember implements member for Stele. Its settings are all that the node gets.
+type steleMember struct{ stele }
 
-func (m *steleMember) Addr() string { return m.addr() }
-func (m *steleMember) Pid() int     { return m.pid() }
-func (m *steleMember) Data() string { return m.data() }
+func (m *steleMember) Addr() string                { return m.addr() }
+func (m *steleMember) ControllerAddr() string      { return m.controllerAddr() }
+func (m *steleMember) Pid() int                    { return m.pid() }
+func (m *steleMember) Data() string                { return m.data() }
+func (m *steleMember) Kill()                       { m.kill() }
+func (m *steleMember) Start(context.Context) error { return m.serve(m.settings) }
 
+// Stop has no time limit, and ignores the exit status.
 func (m *steleMember) Stop() error {
-	err := m.cmd.Process.Signal(syscall.SIGTERM)
-	<-m.done
+	err := m.latest.Cmd.Process.Signal(syscall.SIGTERM)
+	<-m.latest.Done
 	return err
 }
 
-func (m *steleMember) Kill() {
-	if m.cmd != nil {
-		m.kill()
+// reserve returns a member with its directory and ports.
+func (c *trio) reserve(b *bench, id int) (member, error) {
+	if c.kind != "stele" {
+		return reference.Reserve(filepath.Join(c.dir, strconv.Itoa(id)))
 	}
+	m := &steleMember{stele{b: b, process: process{cpu: -1}}}
+	return m, m.format()
 }
 
-func (m *steleMember) Start(context.Context) error {
-	args := []string{"serve", "--data-dir", filepath.Join(m.dir, "data")}
-	for _, s := range append(m.settings, trioSettings...) {
-		args = append(args, "--set", s)
+// configure prepares the first start of a member. voters is the setting controller.quorum.voters.
+func configure(ctx context.Context, m member, id int, voters string) error {
+	settings := append([]string{fmt.Sprint("node.id=", id), voters}, trioSettings...)
+	if n, isKafka := m.(*reference.Node); isKafka {
+		return n.Format(ctx, "c3RlbGUtYW5kLWthZmthQQ", settings...)
 	}
-	return m.start(exec.Command(m.b.stele, args...))
+	s := m.(*steleMember)
+	listeners := fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://%s", s.Addr(), s.ControllerAddr())
+	s.settings = append(settings, listeners, "http.listen="+s.httpAddr(), "cluster.id=bench")
+	return nil
 }
 
 // newTrio starts three nodes and waits until each sees three brokers.
@@ -81,40 +89,17 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 		return nil, err
 	}
 	c := &trio{kind: kind, dir: dir}
-	var voters, seeds []string
-	var formats []func(voters string) error
+	var controllers, seeds []string
 	for i := range c.members {
-		id := i + 1
-		if kind == "stele" {
-			m := &steleMember{stele: stele{b: b, process: process{cpu: -1}}}
-			if err := m.format(); err != nil {
-				return nil, err
-			}
-			voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", id, m.cport))
-			formats = append(formats, func(voters string) error {
-				m.settings = []string{fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", m.Addr(),
-					m.cport), "http.listen=" + m.httpAddr(),
-					fmt.Sprintf("node.id=%d", id), "cluster.id=bench", "controller.quorum.voters=" + voters}
-				return nil
-			})
-			c.members[i] = m
-		} else {
-			n, err := reference.Reserve(filepath.Join(dir, strconv.Itoa(id)))
-			if err != nil {
-				return nil, err
-			}
-			voters = append(voters, fmt.Sprintf("%d@%s", id, n.ControllerAddr()))
-			formats = append(formats, func(voters string) error {
-				return n.Format(b.ctx, "c3RlbGUtYW5kLWthZmthQQ", append([]string{
-					fmt.Sprintf("node.id=%d", id), "controller.quorum.voters=" + voters,
-				}, trioSettings...)...)
-			})
-			c.members[i] = n
+		m, err := c.reserve(b, i+1)
+		if err != nil {
+			return nil, err
 		}
-		seeds = append(seeds, c.members[i].Addr())
+		c.members[i] = m
+		controllers, seeds = append(controllers, m.ControllerAddr()), append(seeds, m.Addr())
 	}
 	err = c.each(func(i int, m member) error {
-		if err := formats[i](strings.Join(voters, ",")); err != nil {
+		if err := configure(b.ctx, m, i+1, harness.Voters(controllers...)); err != nil {
 			return err
 		}
 		return m.Start(b.ctx)
@@ -140,15 +125,7 @@ func (b *bench) newTrio(kind string) (*trio, error) {
 	return c, nil
 }
 
-func (c *trio) each(do func(i int, m member) error) error {
-	var all sync.WaitGroup
-	errs := make([]error, len(c.members))
-	for i, m := range c.members {
-		all.Go(func() { errs[i] = do(i, m) })
-	}
-	all.Wait()
-	return errors.Join(errs...)
-}
+func (c *trio) each(do func(i int, m member) error) error { return harness.Each(c.members[:], do) }
 
 func (c *trio) stop() {
 	if c.client != nil {
@@ -162,14 +139,11 @@ func (c *trio) stop() {
 func (c *trio) awaitHealthy(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, 2*time.Minute)
 	defer cancel()
-	last := errors.New("not checked yet")
-	for limited.Err() == nil {
-		if last = c.checkHealthy(limited); last == nil {
-			return nil
-		}
-		time.Sleep(50 * time.Millisecond)
+	err := harness.PollWithPause(limited, 50*time.Millisecond, func() error { return c.checkHealthy(limited) })
+	if err != nil {
+		return fmt.Errorf("three nodes of %s: %w", c.kind, err)
 	}
-	return fmt.Errorf("three nodes of %s: %w", c.kind, last)
+	return nil
 }
 
 func (c *trio) checkHealthy(ctx context.Context) error {
@@ -219,18 +193,21 @@ func (c *trio) quorum(ctx context.Context) (*kmsg.DescribeQuorumResponseTopicPar
 // timeToCreate retries creating a topic and returns the time from since until it succeeds.
 func (c *trio) timeToCreate(ctx context.Context, topic string, since time.Time) (time.Duration, error) {
 	admin := kadm.NewClient(c.client)
-	for {
+	limited, cancel := context.WithDeadline(ctx, since.Add(90*time.Second))
+	defer cancel()
+	err := harness.PollWithPause(limited, 10*time.Millisecond, func() error {
 		once, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
 		_, err := admin.CreateTopic(once, 1, 1, nil, topic)
-		cancel()
-		if err == nil || strings.Contains(err.Error(), "TOPIC_ALREADY_EXISTS") {
-			return time.Since(since), nil
+		if err != nil && strings.Contains(err.Error(), "TOPIC_ALREADY_EXISTS") {
+			return nil
 		}
-		if time.Since(since) > 90*time.Second || ctx.Err() != nil {
-			return 0, fmt.Errorf("%s: topic creation failed: %w", c.kind, err)
-		}
-		time.Sleep(10 * time.Millisecond)
+		return err
+	})
+	if err != nil {
+		return 0, fmt.Errorf("%s: topic creation failed: %w", c.kind, err)
 	}
+	return time.Since(since), nil
 }
 
 // controllerFailover measures the time from kill -9 of the active controller to the next topic creation.
@@ -303,13 +280,15 @@ func (b *bench) brokerDeath(_ []server, _ *row) ([]figure, error) {
 func (c *trio) ledBy(ctx context.Context, topic string, broker int32) ([]*kgo.Record, error) {
 	limited, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	for limited.Err() == nil {
+	var records []*kgo.Record
+	what := fmt.Sprintf("three nodes of %s: broker %d leads its share of %s", c.kind, broker, topic)
+	err := pollUntil(limited, what, 50*time.Millisecond, func() (bool, error) {
 		md, err := kadm.NewClient(c.client).Metadata(limited, topic)
 		if err != nil {
-			return nil, err
+			return false, err
 		}
 		led := 0
-		var records []*kgo.Record
+		records = nil
 		for _, p := range md.Topics[topic].Partitions {
 			if p.Leader >= 0 && len(p.ISR) == 3 {
 				led++
@@ -318,12 +297,9 @@ func (c *trio) ledBy(ctx context.Context, topic string, broker int32) ([]*kgo.Re
 				records = append(records, &kgo.Record{Topic: topic, Partition: p.Partition, Value: []byte("after")})
 			}
 		}
-		if led == failoverPartitions && len(records) >= failoverPartitions/4 {
-			return records, nil
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
-	return nil, fmt.Errorf("three nodes of %s: broker %d does not lead its share of %s", c.kind, broker, topic)
+		return led == failoverPartitions && len(records) >= failoverPartitions/4, nil
+	})
+	return records, err
 }
 
 // startTrios starts the clusters unless they are running. All three-node rows share them.

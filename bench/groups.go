@@ -92,7 +92,7 @@ func (b *bench) memberDeath(_ []server, _ *row) ([]figure, error) {
 		return b.within("all partitions owned", func() bool {
 			sum := int32(0)
 			for i := range members {
-				if owned := members[i].owned.Load(); owned == each || owned == each+1 && len(members) < size {
+				if owned := members[i].owned.Load(); owned == each || (owned == each+1 && len(members) < size) {
 					sum += owned
 				}
 			}
@@ -130,12 +130,9 @@ func (b *bench) memberDeath(_ []server, _ *row) ([]figure, error) {
 
 // within polls happened every 10 ms, for up to a few session timeouts.
 func (b *bench) within(what string, happened func() bool) error {
-	for began := time.Now(); !happened(); time.Sleep(10 * time.Millisecond) {
-		if b.ctx.Err() != nil || time.Since(began) > 4*sessionTimeout {
-			return errors.Join(b.ctx.Err(), fmt.Errorf("timed out waiting for: %s", what))
-		}
-	}
-	return nil
+	ctx, cancel := context.WithTimeout(b.ctx, 4*sessionTimeout)
+	defer cancel()
+	return pollUntil(ctx, what, 10*time.Millisecond, func() (bool, error) { return happened(), nil })
 }
 
 // offsetsLoad measures loading a shard of 10,000 groups with 100 offsets each. Timing starts at exec after kill -9, so

@@ -123,7 +123,8 @@ func (b *bench) run(rep *report) (err error) {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	b.ctx, rep.Machine = ctx, thisMachine()
-	if b.scratch, err = os.MkdirTemp("", "stele-bench-"); err != nil {
+	b.scratch, err = os.MkdirTemp("", "stele-bench-")
+	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(b.scratch)

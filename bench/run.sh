@@ -4,7 +4,7 @@
 #   bench/run.sh [-rows REGEXP] [-rounds N] [-seconds S] [-quick] [-all] [-json FILE] [-list] [-print] [-no-kafka] [-cpuprofile DIR]
 #                [-replica-gb N] [-sustain DURATION] [-publish]
 #
-# Needs kcat, and a JDK and Maven for Apache Kafka (test/reference/kafka.sh brings its jars). Kafka runs with the JVM
+# Needs kcat, and a JDK and Maven for Apache Kafka (test/harness/reference/kafka.sh brings its jars). Kafka runs with the JVM
 # flags of its own start script. docs/reference/performance.md says what is measured, and how.
 set -euo pipefail
 

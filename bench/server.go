@@ -55,49 +55,37 @@ type process struct {
 	port, cport int
 	tls         bool
 	tlsPort     int
-	cpu         int // CPU to pin to, or -1
-	cmd         *exec.Cmd
-	done        chan struct{}
+	cpu         int              // CPU to pin to, or -1
+	latest      *harness.Process // nil before the first start
 }
 
 func (p *process) fresh(b *bench) (err error) {
-	if p.dir, err = os.MkdirTemp(b.scratch, "node-"); err != nil {
-		return err
-	}
-	if p.port, err = reference.FreePort(); err != nil {
-		return err
-	}
-	if p.tlsPort, err = reference.FreePort(); err != nil {
-		return err
-	}
-	p.cport, err = reference.FreePort()
-	return err
-}
-
-func (p *process) start(cmd *exec.Cmd) error {
-	log, err := os.OpenFile(filepath.Join(p.dir, "out.log"), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
+	p.dir, err = os.MkdirTemp(b.scratch, "node-")
 	if err != nil {
 		return err
 	}
-	defer log.Close()
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := startOn(cmd, p.cpu); err != nil {
+	p.port, err = harness.ReservePort()
+	if err != nil {
 		return err
 	}
-	done := make(chan struct{})
-	p.cmd, p.done = cmd, done
-	go func() {
-		_ = cmd.Wait()
-		close(done)
-	}()
-	return nil
+	p.tlsPort, err = harness.ReservePort()
+	if err != nil {
+		return err
+	}
+	p.cport, err = harness.ReservePort()
+	return err
 }
 
 // startOn starts a process that may use only one processor, or all if cpu is -1.
 func startOn(cmd *exec.Cmd, cpu int) error {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return pinned(cpu, cmd.Start)
+}
+
+// pinned calls start, and limits the process that it starts to one processor, unless cpu is -1.
+func pinned(cpu int, start func() error) error {
 	if cpu < 0 {
-		return cmd.Start()
+		return start()
 	}
 	// A child has the affinity of the thread that started it.
 	runtime.LockOSThread()
@@ -110,25 +98,22 @@ func startOn(cmd *exec.Cmd, cpu int) error {
 	if err := unix.SchedSetaffinity(0, &one); err != nil {
 		return fmt.Errorf("bind to processor %d: %w", cpu, err)
 	}
-	return errors.Join(cmd.Start(), unix.SchedSetaffinity(0, &before))
+	return errors.Join(start(), unix.SchedSetaffinity(0, &before))
 }
 
-func (p *process) data() string          { return filepath.Join(p.dir, "data") }
-func (p *process) addr() string          { return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.port)) }
-func (p *process) pid() int              { return p.cmd.Process.Pid }
-func (p *process) dead() <-chan struct{} { return p.done }
-
-func (p *process) kill() {
-	_ = p.cmd.Process.Kill()
-	<-p.done
+func (p *process) data() string { return filepath.Join(p.dir, "data") }
+func (p *process) addr() string { return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.port)) }
+func (p *process) controllerAddr() string {
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(p.cport))
 }
+func (p *process) pid() int              { return p.latest.Pid() }
+func (p *process) dead() <-chan struct{} { return p.latest.Done }
+func (p *process) kill()                 { p.latest.Kill() }
 
 func (p *process) stop() {
-	_ = p.cmd.Process.Signal(syscall.SIGTERM)
-	select {
-	case <-p.done:
-	case <-time.After(20 * time.Second):
-		p.kill()
+	// If the launch of one server fails, the others are stopped too, and may not have been started.
+	if p.latest != nil {
+		_ = p.latest.Stop(20 * time.Second) // some rows have killed the process
 	}
 	os.RemoveAll(p.dir)
 }
@@ -144,7 +129,8 @@ func (s *stele) name() string { return "stele" }
 
 func (s *stele) format() (err error) {
 	if s.b.profile != "" {
-		if s.http, err = reference.FreePort(); err != nil {
+		s.http, err = harness.ReservePort()
+		if err != nil {
 			return err
 		}
 	}
@@ -164,9 +150,15 @@ func (s *stele) exec() error {
 	if err != nil {
 		return err
 	}
-	settings := slices.Concat(listeners, s.settings, []string{"http.listen=" + s.httpAddr(), deleteSoon})
-	return s.start(exec.Command(s.b.stele, append([]string{"serve", "--data-dir", s.data()},
-		harness.SetFlags(settings...)...)...))
+	return s.serve(slices.Concat(listeners, s.settings, []string{"http.listen=" + s.httpAddr(), deleteSoon}))
+}
+
+// serve starts the process with exactly these settings.
+func (s *stele) serve(settings []string) error {
+	node := harness.Node{Binary: s.b.stele, LogFile: filepath.Join(s.dir, "out.log")}
+	err := pinned(s.cpu, func() error { return node.Start(s.data(), settings...) })
+	s.latest = node.Process
+	return err
 }
 
 type kafka struct {
@@ -185,19 +177,19 @@ func (k *kafka) format() error {
 	if err != nil {
 		return err
 	}
-	format := []string{"format", k.dir, strconv.Itoa(k.port), strconv.Itoa(k.cport), deleteSoon}
-	_, err = reference.Run(k.b.ctx, slices.Concat(format, listeners, k.settings)...)
-	return err
+	return k.node().Format(k.b.ctx, "", slices.Concat([]string{deleteSoon}, listeners, k.settings)...)
+}
+
+func (k *kafka) node() *reference.Node {
+	env := append(os.Environ(), "STELE_REFERENCE_SERVER_JVM="+kafkaJVM)
+	return &reference.Node{Dir: k.dir, Port: k.port, ControllerPort: k.cport, Env: env}
 }
 
 func (k *kafka) exec() error {
-	script, err := reference.Script()
-	if err != nil {
+	return pinned(k.cpu, func() (err error) {
+		k.latest, err = k.node().Launch()
 		return err
-	}
-	cmd := exec.Command(script, "serve", k.dir, strconv.Itoa(k.port), strconv.Itoa(k.cport))
-	cmd.Env = append(os.Environ(), "STELE_REFERENCE_SERVER_JVM="+kafkaJVM)
-	return k.start(cmd)
+	})
 }
 
 // firstAck returns the time from since to the first acknowledged write.

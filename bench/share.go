@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 const sectionShare = "Share groups, default settings"
@@ -72,14 +73,13 @@ func startAtZero(s server, group string) (id [16]byte, end int64, err error) {
 	defer cancel()
 	adm, offsets := kadm.NewClient(cl), kadm.Offsets{}
 	offsets.AddOffset(shareTopic, 0, 0, -1)
-	for { // the first request creates the coordinators' topics
+	// The first request creates the coordinators' topics.
+	err = harness.PollWithPause(ctx, 100*time.Millisecond, func() error {
 		results, err := adm.AlterShareGroupOffsets(ctx, group, offsets)
-		if err = cmp.Or(err, results[shareTopic][0]); err == nil {
-			break
-		} else if ctx.Err() != nil {
-			return id, 0, err
-		}
-		time.Sleep(100 * time.Millisecond)
+		return cmp.Or(err, results[shareTopic][0])
+	})
+	if err != nil {
+		return id, 0, err
 	}
 	topics, err := adm.ListTopics(ctx, shareTopic)
 	ends, endErr := adm.ListEndOffsets(ctx, shareTopic)

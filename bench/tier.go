@@ -322,7 +322,7 @@ func fetchRange(s server, topic string, from, to int64, bytes *atomic.Int64) err
 			return err
 		}
 		fetched := resp.(*kmsg.FetchResponse).Topics[0].Partitions[0]
-		if err := kerr.ErrorForCode(fetched.ErrorCode); err != nil && !kerr.IsRetriable(err) ||
+		if err := kerr.ErrorForCode(fetched.ErrorCode); (err != nil && !kerr.IsRetriable(err)) ||
 			time.Now().After(deadline) {
 			return fmt.Errorf("fetch at %d did not succeed: error code %d", from, fetched.ErrorCode)
 		}

@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/s3server"
 )
 
@@ -32,7 +33,7 @@ func (b *bench) tierReplica(_ []server, _ *row) ([]figure, error) {
 			return err
 		}
 		follower.settings = append(follower.settings, "node.id=2", "process.roles=broker",
-			"listeners=PLAINTEXT://"+follower.addr(), fmt.Sprint("controller.quorum.voters=1@127.0.0.1:", leader.cport))
+			"listeners=PLAINTEXT://"+follower.addr(), harness.Voters(leader.controllerAddr()))
 		client, err := kgo.NewClient(kgo.SeedBrokers(leader.addr()))
 		if err != nil {
 			return err
@@ -164,11 +165,12 @@ func writeSynthetic(dir string, segments int) (err error) {
 	for partition := range int32(syntheticPartitions) {
 		id := ids.TopicIDPartition{TopicID: topic, Partition: partition}
 		m := tier.Manifest{
-			Sequence: 1, Epochs: []epoch.Entry{{}}, MaxProducerID: -1, Collected: now,
+			Sequence: 1, Epochs: []leaderepoch.Entry{{}}, MaxProducerID: -1, Collected: now,
 			Producers: producer.FormatSnapshot(&producer.Table{}),
 		}
 		for i := range int64(segments) {
-			if m.Entries = append(m.Entries, span(i, 1, ".segment")); len(m.Entries) > 2*syntheticPage {
+			m.Entries = append(m.Entries, span(i, 1, ".segment"))
+			if len(m.Entries) > 2*syntheticPage {
 				page := span(i-2*syntheticPage, syntheticPage, ".page")
 				write(bucket.Key(id, page.Object), m.Entries[:syntheticPage])
 				m.Pages, m.Entries = append(m.Pages, page), m.Entries[syntheticPage:]

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -17,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/bench/replay"
+	"github.com/stelelog/stele/test/harness"
 )
 
 const adminTimeout = 60 * time.Second
@@ -111,17 +113,18 @@ func (b *bench) until(what string, ok func() (bool, error)) error {
 func (b *bench) poll(what string, interval time.Duration, ok func() (bool, error)) error {
 	ctx, cancel := context.WithTimeout(b.ctx, adminTimeout)
 	defer cancel()
-	for {
-		done, err := ok()
-		if done || err != nil {
-			return err
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%s: %w", what, ctx.Err())
-		case <-time.After(interval):
-		}
-	}
+	return pollUntil(ctx, what, interval, ok)
+}
+
+// pollUntil calls ok, with a pause after each attempt, until it returns true or an error, or ctx ends.
+func pollUntil(ctx context.Context, what string, pause time.Duration, ok func() (bool, error)) error {
+	var failure error
+	timeout := harness.PollWithPause(ctx, pause, func() error {
+		var done bool
+		done, failure = ok()
+		return harness.Expect(done || failure != nil, "waiting for: %s", what)
+	})
+	return cmp.Or(failure, timeout)
 }
 
 // evict syncs a topic's files and drops only them from the page cache.

@@ -339,7 +339,7 @@ func (c *Consumer) verifyTopics(
 		for tp, e := range entries {
 			if t.Topic != nil && *t.Topic == tp.Topic {
 				fill(&e.id, t.TopicID)
-				e.stale = e.stale || rejected(tp) && t.ErrorCode == codeUnknownTopicOrPartition
+				e.stale = e.stale || (rejected(tp) && t.ErrorCode == codeUnknownTopicOrPartition)
 				entries[tp] = e
 			}
 		}

@@ -122,7 +122,8 @@ func New(o Options) (*Consumer, error) {
 	}
 	options = append(options, c.connector().Options()...)
 	var err error
-	if c.client, err = kgo.NewClient(options...); err != nil {
+	c.client, err = kgo.NewClient(options...)
+	if err != nil {
 		return nil, fmt.Errorf("consumer: %w", err)
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -134,11 +135,11 @@ func New(o Options) (*Consumer, error) {
 }
 
 // connector opens the client's connections, and reports TLS and SASL failures to Poll.
-func (c *Consumer) connector() *diagnose.Connector {
+func (c *Consumer) connector() *dialcheck.Connector {
 	const dialTimeout = 10 * time.Second
-	connector := &diagnose.Connector{
+	connector := &dialcheck.Connector{
 		Transport: c.o.Dialer, TLS: c.o.TLSHandshake, SASL: clientMechanisms(c.o.SASL),
-		OnFailure: func(err *diagnose.Error, _ bool) {
+		OnFailure: func(err *dialcheck.Error, _ bool) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
 			c.rejected = &AuthenticationError{Broker: err.Addr, Problem: err.Problem, Err: ownError(err.Cause)}
@@ -150,7 +151,7 @@ func (c *Consumer) connector() *diagnose.Connector {
 		connector.Transport = (&net.Dialer{Timeout: dialTimeout}).DialContext
 	}
 	if connector.TLS == nil && c.o.TLS != nil {
-		connector.TLS = diagnose.HandshakeWith(c.o.TLS)
+		connector.TLS = dialcheck.HandshakeWith(c.o.TLS)
 	}
 	return connector
 }
@@ -416,7 +417,7 @@ func (c *Consumer) applyEffects(p *partition, eff effects) {
 	if eff.discard {
 		c.discard(p)
 	}
-	if eff.refresh || eff.idle && time.Since(c.refreshing.last) >= idleCheckInterval/2 {
+	if eff.refresh || (eff.idle && time.Since(c.refreshing.last) >= idleCheckInterval/2) {
 		c.refreshing.wanted = true
 	}
 	if eff.raise != nil {
@@ -438,7 +439,7 @@ func (c *Consumer) applyEffects(p *partition, eff effects) {
 // others at WARN.
 func (c *Consumer) report(ev ResetEvent) {
 	level := slog.LevelWarn
-	if ev.Cause == CauseSeek || ev.Cause == CauseNoCommit && ev.Group == "" {
+	if ev.Cause == CauseSeek || (ev.Cause == CauseNoCommit && ev.Group == "") {
 		level = slog.LevelInfo
 	}
 	args := []any{"topic", ev.Topic, "partition", ev.Partition, "from", ev.From.String(), "to", ev.To.String(), "cause",

@@ -10,12 +10,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // laggingPair is a partition with two replicas, of which the follower is down and has a shorter log.
 type laggingPair struct {
 	t              *testing.T
-	nodes          []*node
+	nodes          []*harness.Server
 	admin          *kadm.Client
 	client         *kgo.Client
 	topic          string
@@ -23,11 +25,11 @@ type laggingPair struct {
 }
 
 // newLaggingPair creates a topic whose leader's log ends at offset all and whose stopped follower's log ends at first.
-func newLaggingPair(t *testing.T, nodes []*node, first, all int) *laggingPair {
+func newLaggingPair(t *testing.T, nodes []*harness.Server, first, all int) *laggingPair {
 	t.Helper()
 	var seeds []string
 	for _, n := range nodes {
-		seeds = append(seeds, n.addr)
+		seeds = append(seeds, n.Addr)
 	}
 	c := &laggingPair{t: t, nodes: nodes}
 	c.client, c.admin = clientOf(t, kgo.SeedBrokers(seeds...), kgo.RequiredAcks(kgo.LeaderAck()),
@@ -57,7 +59,7 @@ func newLaggingPair(t *testing.T, nodes []*node, first, all int) *laggingPair {
 	return c
 }
 
-func (c *laggingPair) node(id int) *node { return c.nodes[id-1] }
+func (c *laggingPair) node(id int) *harness.Server { return c.nodes[id-1] }
 
 func (c *laggingPair) detail() kadm.PartitionDetail {
 	ctx, cancel := contextFor(2 * time.Second)
@@ -73,13 +75,11 @@ func (c *laggingPair) detail() kadm.PartitionDetail {
 func (c *laggingPair) elect() {
 	c.t.Helper()
 	c.node(c.leader).Kill()
-	if err := c.node(c.behind).launch(); err != nil {
-		c.t.Fatal(err)
-	}
+	c.node(c.behind).Run(c.t)
 	eventually(c.t, "an unclean election", func() bool { return int(c.detail().Leader) == c.behind })
 }
 
-func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
+func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 	// When a replica whose log ends at 90 is elected, a consumer at 120 emits one event and resumes at 90 in the new
 	// epoch. A member that restarts from a commit at 120 also detects the truncation, unless the commit has no epoch.
 	t.Parallel()
@@ -90,7 +90,7 @@ func TestE103_an_unclean_election_under_a_running_consumer(t *testing.T) {
 	c := newLaggingPair(t, nodes, 90, 120)
 	var seeds []string
 	for _, n := range nodes {
-		seeds = append(seeds, n.addr)
+		seeds = append(seeds, n.Addr)
 	}
 	tp := TopicPartition{c.topic, 0}
 	var mu sync.Mutex
@@ -210,7 +210,7 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 	nodes := cluster3(t, "min.insync.replicas=2")
 	var seeds []string
 	for _, n := range nodes {
-		seeds = append(seeds, n.addr)
+		seeds = append(seeds, n.Addr)
 	}
 	client, admin := clientOf(t, kgo.SeedBrokers(seeds...))
 	topic := created(t, admin, 4, 3, nil)
@@ -236,9 +236,7 @@ func TestGroupThroughKillsOfNodes(t *testing.T) {
 		n.Kill()
 		produced(t, client, topic, 4, 200*i+100, 100)
 		eventually(t, fmt.Sprintf("the records of round %d", i), func() bool { return y.all(200 * (i + 1)) })
-		if err := n.launch(); err != nil {
-			t.Fatal(err)
-		}
+		n.Run(t)
 		ctx, cancel := testContext()
 		eventually(t, "all replicas in sync", func() bool {
 			m, err := admin.Metadata(ctx, topic, "__consumer_offsets")

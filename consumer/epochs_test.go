@@ -39,7 +39,7 @@ func (s *scriptedCluster) elected(entries []epochEntry, end int64) {
 
 func reset(o *Options, p ResetPolicy) { o.Reset = p }
 
-func TestE092_valid_position_survives_a_leader_change(t *testing.T) {
+func TestValidPositionSurvivesALeaderChange(t *testing.T) {
 	// After a leader change from epoch 5 to 6, position (1000,5) is validated with one request and kept, because epoch
 	// 5 ends at 1200.
 	t.Parallel()
@@ -57,7 +57,7 @@ func TestE092_valid_position_survives_a_leader_change(t *testing.T) {
 	}
 }
 
-func TestE093_resumes_at_the_truncation_offset(t *testing.T) {
+func TestResumesAtTheTruncationOffset(t *testing.T) {
 	// If epoch 5 ends at 900, a consumer at 1000 resumes at 900 with a truncation event, even under the policy latest.
 	// Under the policy none it returns an error with the divergent position (900,5).
 	t.Parallel()
@@ -106,7 +106,7 @@ func TestE093_resumes_at_the_truncation_offset(t *testing.T) {
 	}
 }
 
-func TestE094_epoch_unknown_to_the_leader(t *testing.T) {
+func TestEpochUnknownToTheLeaderAppliesTheResetPolicy(t *testing.T) {
 	// If the leader returns (-1,-1) for the epoch, the reset policy applies; the policy none returns a truncation error
 	// without a divergent offset.
 	t.Parallel()
@@ -127,7 +127,7 @@ func TestE094_epoch_unknown_to_the_leader(t *testing.T) {
 	}
 }
 
-func TestE095_history_bounds_the_divergence_offset(t *testing.T) {
+func TestHistoryBoundsTheDivergenceOffset(t *testing.T) {
 	// With consumed epochs {1:0, 4:500, 5:650} and leader epochs {1:0, 4:500, 6:700}, a consumer at (1000,5) resumes at
 	// 650. Restarted from the commit, without history, it resumes at 700 and sets AtMost.
 	t.Parallel()
@@ -153,7 +153,7 @@ func TestE095_history_bounds_the_divergence_offset(t *testing.T) {
 	}
 }
 
-func TestE096_divergence_of_a_longer_log(t *testing.T) {
+func TestConsumerFindsWhereALongerLogDiverges(t *testing.T) {
 	// With consumed epochs {0:0, 5:50} and leader epochs {0:0, 3:50, 6:120}, a consumer at (100,5) resumes at 50.
 	// Restarted from the commit it keeps the position, and reports history-differs if the epoch came from a consumed
 	// batch.
@@ -179,13 +179,13 @@ func TestE096_divergence_of_a_longer_log(t *testing.T) {
 			t.Errorf("commit marked %q: went on with %s", mark, got[0])
 		}
 		ev := r.happened()
-		if len(ev) != want || want == 1 && (ev[0].Cause != CauseHistoryDiffers || ev[0].Moved()) {
+		if len(ev) != want || (want == 1 && (ev[0].Cause != CauseHistoryDiffers || ev[0].Moved())) {
 			t.Errorf("commit marked %q: events %v", mark, ev)
 		}
 	}
 }
 
-func TestE097_validation_is_retried(t *testing.T) {
+func TestValidationIsRetried(t *testing.T) {
 	// After OffsetForLeaderEpoch fails with FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER or
 	// OFFSET_NOT_AVAILABLE, the consumer refreshes metadata and validates again. A commit meanwhile stores the consumed
 	// position with its epoch.
@@ -255,7 +255,7 @@ func TestE097_validation_is_retried(t *testing.T) {
 	}
 }
 
-func TestE098_brokers_that_cannot_check(t *testing.T) {
+func TestValidationIsSkippedOnBrokersThatCannotCheck(t *testing.T) {
 	// Validation is skipped without an error if the broker supports OffsetForLeaderEpoch only up to v2.
 	t.Parallel()
 	s := script(t, 2)
@@ -273,7 +273,7 @@ func TestE098_brokers_that_cannot_check(t *testing.T) {
 	}
 }
 
-func TestE099_a_replica_that_lags_moves_nothing(t *testing.T) {
+func TestAReplicaThatLagsMovesNothing(t *testing.T) {
 	// OFFSET_OUT_OF_RANGE from the preferred replica sends the consumer back to the leader without a reset, even if the
 	// preference expires during the fetch.
 	t.Parallel()
@@ -332,7 +332,7 @@ func TestE099_a_replica_that_lags_moves_nothing(t *testing.T) {
 	}
 }
 
-func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
+func TestOutOfRangeIsDiagnosedBeforeAReset(t *testing.T) {
 	// OFFSET_OUT_OF_RANGE from the leader is diagnosed before any reset. At position 1000, a log start of 1500 causes a
 	// below-log-start reset, a log end of 800 causes epoch validation, and a log of [0,2000) causes a retry.
 	t.Parallel()
@@ -425,7 +425,7 @@ func TestE100_out_of_range_is_diagnosed_before_a_reset(t *testing.T) {
 	})
 }
 
-func TestE101_by_duration(t *testing.T) {
+func TestResetByDurationSkipsOlderRecords(t *testing.T) {
 	// by_duration:PT1H skips a record that is two hours old and starts at one that is half an hour old. If all records
 	// are too old, it waits for a new one.
 	t.Parallel()
@@ -463,7 +463,7 @@ func TestE101_by_duration(t *testing.T) {
 	}
 }
 
-func TestE101_invalid_durations(t *testing.T) {
+func TestInvalidResetDurationsAreRejected(t *testing.T) {
 	// A missing, negative or malformed by_duration value is a configuration error.
 	t.Parallel()
 	for text, want := range map[string]time.Duration{
@@ -490,7 +490,7 @@ func TestE101_invalid_durations(t *testing.T) {
 	}
 }
 
-func TestE102_stale_metadata_is_ignored(t *testing.T) {
+func TestStaleMetadataIsIgnored(t *testing.T) {
 	// Metadata with a lower leader epoch or a previous topic ID is ignored; a new topic ID is accepted at epoch 0. A
 	// leader hint applies only if its epoch is newer and its broker is known.
 	t.Parallel()
@@ -537,7 +537,7 @@ func TestE102_stale_metadata_is_ignored(t *testing.T) {
 	want(1, 0)
 }
 
-func TestE102_a_hint_is_applied_at_once(t *testing.T) {
+func TestLeaderHintIsAppliedWithoutAMetadataRequest(t *testing.T) {
 	// The consumer follows the leader hint of a FENCED_LEADER_EPOCH response without a Metadata request.
 	t.Parallel()
 	s := script(t, 2)
@@ -572,7 +572,7 @@ func TestE102_a_hint_is_applied_at_once(t *testing.T) {
 	}
 }
 
-func TestE104_why_the_current_epoch_is_not_committed(t *testing.T) {
+func TestOnlyTheConsumedEpochInACommitDetectsTruncation(t *testing.T) {
 	// A commit with the consumed epoch, (1000,5), detects truncation at 900; one with the current leader's epoch,
 	// (1000,6), misses it.
 	t.Parallel()
@@ -591,7 +591,7 @@ func TestE104_why_the_current_epoch_is_not_committed(t *testing.T) {
 	}
 }
 
-func TestE105_commits_carry_epochs(t *testing.T) {
+func TestCommitsCarryEpochs(t *testing.T) {
 	// Commits carry an epoch after a reset to latest, and for bare offsets that were consumed or equal the position.
 	// Other offsets require WithoutEpoch, are counted, and log one warning.
 	t.Parallel()

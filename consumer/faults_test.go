@@ -63,7 +63,8 @@ func TestPositionPassesAbortedTransactions(t *testing.T) {
 				{ProducerID: 2, FirstOffset: 1}, {ProducerID: 1, FirstOffset: 0},
 			}
 			if len(p.RecordBatches) > 0 {
-				if p.RecordBatches = log[:last]; q.Topics[0].Partitions[0].FetchOffset == 4 {
+				p.RecordBatches = log[:last]
+				if q.Topics[0].Partitions[0].FetchOffset == 4 {
 					p.RecordBatches, p.AbortedTransactions = log[last:], nil
 				}
 			}
@@ -224,7 +225,8 @@ func TestThrottledResponseProvesNothing(t *testing.T) {
 		v.fail(kmsg.Fetch, codeNotLeader)
 		edit(v, func(_ *kmsg.FetchRequest, r *kmsg.FetchResponse) {
 			if r.Topics[0].Partitions[0].ErrorCode == codeNone {
-				if r.Topics = nil; time.Since(v.began) < time.Second {
+				r.Topics = nil
+				if time.Since(v.began) < time.Second {
 					r.ThrottleMillis = 1
 				}
 			}

@@ -306,7 +306,8 @@ func (c *Consumer) handleFetch(f *fetcher, tags map[TopicPartition]fetchTag, res
 		c.wakeAll()
 		return
 	}
-	if s.id = resp.SessionID; s.id != 0 {
+	s.id = resp.SessionID
+	if s.id != 0 {
 		s.epoch++
 	} else {
 		s.epoch = 0
@@ -397,7 +398,8 @@ func (c *Consumer) accept(p *partition, tag fetchTag, x parsedPartition, now tim
 			p.bytes += int64(len(ch.batch))
 		}
 	} else if x.err != nil && tag.generation == p.m.generation && tag.offset == p.m.ahead.Offset {
-		if p.m.stalled = tag.offset != p.m.pos.Offset; !p.m.stalled {
+		p.m.stalled = tag.offset != p.m.pos.Offset
+		if !p.m.stalled {
 			c.applyEffects(p, p.m.onCorruption(x.at, x.err, now))
 		}
 	}

@@ -26,7 +26,8 @@ func (h *history) assign(epoch int32, start int64) {
 	for n > 0 && (h.entries[n-1].epoch >= epoch || h.entries[n-1].start >= start) {
 		n--
 	}
-	if h.entries = append(h.entries[:n], epochEntry{epoch, start}); len(h.entries) > maxEpochEntries {
+	h.entries = append(h.entries[:n], epochEntry{epoch, start})
+	if len(h.entries) > maxEpochEntries {
 		h.entries = h.entries[:copy(h.entries, h.entries[1:])]
 	}
 }

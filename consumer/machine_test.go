@@ -139,7 +139,8 @@ func (d *machineDriver) want(eff effects, want string) {
 	}
 	add(d.committable(), "at "+d.pos.String())
 	add(true, d.next())
-	if d.seen = d.generation; strings.Join(got, "; ") != want {
+	d.seen = d.generation
+	if strings.Join(got, "; ") != want {
 		d.test.Errorf("\n got %s\nwant %s", strings.Join(got, "; "), want)
 	}
 }

@@ -284,7 +284,7 @@ func TestGroupRetriesBackOff(t *testing.T) {
 	gaps := func(v *virtualCluster, times []time.Duration, jitter bool, limits ...time.Duration) {
 		v.t.Helper()
 		for i, limit := range limits {
-			if gap := times[i+1] - times[i]; gap > limit || gap < limit/2 || !jitter && gap != limit {
+			if gap := times[i+1] - times[i]; gap > limit || gap < limit/2 || (!jitter && gap != limit) {
 				v.t.Errorf("requests at %v, want gaps of %v", times, limits)
 			}
 		}

@@ -343,7 +343,8 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 			c.raise(&PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: ErrorCode(t.ErrorCode)})
 		}
 	}
-	if r.incomplete++; complete {
+	r.incomplete++
+	if complete {
 		r.incomplete = 0
 	}
 }

@@ -111,7 +111,8 @@ func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
 	defer cancel()
 	if p.coordinator < 0 {
-		if p.coordinator, err = g.findCoordinator(ctx); err != nil {
+		p.coordinator, err = g.findCoordinator(ctx)
+		if err != nil {
 			return g.ctx.Err() == nil && !errors.As(err, new(*GroupError)), err
 		}
 	}
@@ -219,7 +220,7 @@ func (p *nextGen) reconcile(g *group) bool {
 	switch {
 	case len(revoked) > 0:
 		ok = g.revoke(revoked)
-	case len(added) > 0 || len(owned) == 0 && complete:
+	case len(added) > 0 || (len(owned) == 0 && complete):
 		ok = g.assign(append(owned, added...), ids)
 	}
 	if ok {

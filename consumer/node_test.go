@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -22,7 +21,7 @@ var (
 	sharedDir string
 	common    struct {
 		once sync.Once
-		n    *node
+		n    *harness.Server
 		err  error
 	}
 )
@@ -47,31 +46,25 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// node is a restartable `stele serve` process.
-type node struct {
-	harness.Node
-	dir  string
-	set  []string
-	addr string
-}
+// noRebalanceDelay is a setting of all nodes in these tests.
+const noRebalanceDelay = "group.initial.rebalance.delay.ms=0"
 
 // shared returns the address of the node that most tests and the examples use.
 func shared() (string, error) {
 	common.once.Do(func() {
-		n := &node{
-			dir: filepath.Join(sharedDir, "data"),
-			set: []string{
-				"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1",
-			},
+		n := &harness.Server{
+			Dir: filepath.Join(sharedDir, "data"), Timeout: 3 * testTimeout,
+			Settings: []string{noRebalanceDelay, "offsets.topic.num.partitions=1"},
 		}
-		if common.err = n.launch(); common.err == nil {
+		common.err = n.TryRun()
+		if common.err == nil {
 			common.n = n
 		}
 	})
 	if common.err != nil {
 		return "", common.err
 	}
-	return common.n.addr, nil
+	return common.n.Addr, nil
 }
 
 func sharedNode(t testing.TB) string {
@@ -83,56 +76,18 @@ func sharedNode(t testing.TB) string {
 	return addr
 }
 
-func (n *node) launch() error {
-	defaults := []string{"http.listen=", "group.initial.rebalance.delay.ms=0"}
-	if err := n.Start(n.dir, append(defaults, n.set...)...); err != nil {
-		return err
-	}
-	addr, err := n.WaitReady(3 * testTimeout)
-	if n.addr == "" {
-		n.addr = addr
-	}
-	return err
-}
-
 // cluster3 starts three combined broker and controller nodes.
-func cluster3(t *testing.T, settings ...string) []*node {
+func cluster3(t *testing.T, settings ...string) []*harness.Server {
 	t.Helper()
-	var nodes []*node
-	var voters []string
-	for i := range 3 {
-		port, controller := harness.FreePort(t), harness.FreePort(t)
-		n := &node{dir: filepath.Join(t.TempDir(), "data"), addr: fmt.Sprintf("127.0.0.1:%d", port)}
-		n.set = []string{
-			fmt.Sprintf("node.id=%d", i+1), "cluster.id=consumer",
-			fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", n.addr, controller),
-			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=1", "replica.lag.time.max.ms=1500",
-		}
-		voters = append(voters, fmt.Sprintf("%d@127.0.0.1:%d", i+1, controller))
-		nodes = append(nodes, n)
-	}
-	var err error
-	errs := make(chan error)
-	for _, n := range nodes {
-		n.set = append(append(n.set, "controller.quorum.voters="+strings.Join(voters, ",")), settings...)
-		go func() { errs <- n.launch() }()
-	}
-	for range nodes {
-		if e := <-errs; e != nil {
-			err = e
-		}
-	}
-	t.Cleanup(func() {
-		for i, n := range nodes {
-			if n.Kill(); t.Failed() {
-				t.Logf("log of node %d:\n%s", i+1, n.Log())
-			}
-		}
+	cluster := harness.NewCluster(t, harness.ClusterOptions{
+		Brokers: 3, Timeout: 3 * testTimeout,
+		Settings: append([]string{
+			"cluster.id=consumer", noRebalanceDelay, "offsets.topic.replication.factor=3",
+			"offsets.topic.num.partitions=1", "replica.lag.time.max.ms=1500",
+		}, settings...),
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	return nodes
+	cluster.Run(t)
+	return cluster.Brokers
 }
 
 // clientOf returns franz-go clients for setup and verification.

@@ -112,7 +112,7 @@ func TestResetPolicyText(t *testing.T) {
 	} {
 		policy, err := ParseResetPolicy("by_duration:" + text)
 		if got := strings.TrimPrefix(policy.String(), "by_duration:"); (err != nil) != (want == "") ||
-			err == nil && got != want {
+			(err == nil && got != want) {
 			t.Errorf("%q: got %s, %v, want %q", text, got, err, want)
 		}
 	}

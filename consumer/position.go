@@ -445,7 +445,7 @@ type fetchResult struct {
 // onFetch applies the result of the fetch made with tag and reports whether its records may be buffered.
 func (m *machine) onFetch(tag fetchTag, f fetchResult, now time.Time) (use bool, eff effects) {
 	if m.state != fetching || tag.generation != m.generation || tag.id != m.id || tag.offset != m.ahead.Offset ||
-		tag.current != m.leader.epoch || tag.leader && tag.node != m.leader.node {
+		tag.current != m.leader.epoch || (tag.leader && tag.node != m.leader.node) {
 		return false, eff
 	}
 	ahead := m.ahead.Offset != m.pos.Offset
@@ -511,7 +511,7 @@ func (m *machine) onResponse(a offsetResponse, now time.Time) (eff effects) {
 	case a.unsupported:
 		m.lookup.unchecked = true
 		m.decide(now, &eff)
-	case a.err != nil || a.code != codeNone && retriable(a.code):
+	case a.err != nil || (a.code != codeNone && retriable(a.code)):
 		eff = m.retry(a.code, a.err, now)
 		if m.lookup != nil {
 			m.lookup.restart()
@@ -543,7 +543,7 @@ func (m *machine) offset() Offset {
 // onCommitted applies the OffsetFetch response.
 func (m *machine) onCommitted(a offsetResponse, now time.Time, eff *effects) {
 	switch {
-	case a.err != nil || a.code != codeNone && retriable(a.code):
+	case a.err != nil || (a.code != codeNone && retriable(a.code)):
 		*eff = m.retry(a.code, a.err, now)
 	case a.code != codeNone:
 		m.backoff(now)

@@ -27,7 +27,7 @@ func TestOffsetQueries(t *testing.T) {
 			found, err := v.OffsetsForTimes(ctx, map[TopicPartition]time.Time{tp1: time.UnixMilli(at)})
 			v.ok(err)
 			v.want("position", found[tp1].Position, want)
-			if pos, ok := found[tp1]; ok != (want != "0") || ok && pos.Timestamp.UnixMilli() != 1000*pos.Offset {
+			if pos, ok := found[tp1]; ok != (want != "0") || (ok && pos.Timestamp.UnixMilli() != 1000*pos.Offset) {
 				t.Errorf("at %d: %v", at, found)
 			}
 		}

@@ -190,7 +190,7 @@ func (b *Batch) Records() iter.Seq[*Record] {
 
 // each yields the records not yet taken, decoding them into r. It returns false if yield did.
 func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
-	if b.skip || b.invalid.Load() || b.prev != nil && b.prev.taken.Load() < b.prev.to {
+	if b.skip || b.invalid.Load() || (b.prev != nil && b.prev.taken.Load() < b.prev.to) {
 		return true
 	}
 	from := b.taken.Load()

@@ -108,7 +108,7 @@ func parseISODuration(text string) (time.Duration, error) {
 			}
 			at := strings.IndexByte(units, part[i])
 			n, err := strconv.ParseFloat(part[:i], 64)
-			if at < 0 || err != nil || strings.Contains(part[:i], ".") && part[i] != 'S' {
+			if at < 0 || err != nil || (strings.Contains(part[:i], ".") && part[i] != 'S') {
 				return false
 			}
 			total += n * float64(sizes[at])
@@ -116,7 +116,7 @@ func parseISODuration(text string) (time.Duration, error) {
 		}
 		return true
 	}
-	if rest == "" || timed && clock == "" || !read(days, "D", 24*time.Hour) ||
+	if rest == "" || (timed && clock == "") || !read(days, "D", 24*time.Hour) ||
 		!read(clock, "HMS", time.Hour, time.Minute, time.Second) || total > math.MaxInt64 {
 		return 0, bad
 	}

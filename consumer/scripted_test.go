@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // testTimeout bounds operations that should be quick, allowing for a busy machine.
@@ -360,7 +361,8 @@ func (s *scriptedCluster) offsets(node int32, r *kmsg.ListOffsetsRequest) kmsg.R
 			out := kmsg.NewListOffsetsResponseTopicPartition()
 			out.Partition, out.Offset, out.LeaderEpoch, out.Timestamp = p.Partition, -1, -1, -1
 			s.note("offsets %d/%d %d at %d", p.Partition, p.CurrentLeaderEpoch, min(p.Timestamp, 0), node)
-			if out.ErrorCode = l.check(node, p.CurrentLeaderEpoch, true); out.ErrorCode == 0 {
+			out.ErrorCode = l.check(node, p.CurrentLeaderEpoch, true)
+			if out.ErrorCode == 0 {
 				switch {
 				case p.Timestamp == -2:
 					out.Offset, out.LeaderEpoch = l.start, l.epochOf(l.start)
@@ -394,7 +396,8 @@ func (s *scriptedCluster) epochs(node int32, r *kmsg.OffsetForLeaderEpochRequest
 			out := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()
 			out.Partition, out.LeaderEpoch, out.EndOffset = p.Partition, -1, -1
 			s.note("epoch %d/%d %d at %d", p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch, node)
-			if out.ErrorCode = l.check(node, p.CurrentLeaderEpoch, true); out.ErrorCode == 0 {
+			out.ErrorCode = l.check(node, p.CurrentLeaderEpoch, true)
+			if out.ErrorCode == 0 {
 				out.LeaderEpoch, out.EndOffset = l.endOffsetFor(p.LeaderEpoch)
 			}
 			topic.Partitions = append(topic.Partitions, out)
@@ -449,7 +452,8 @@ func (s *scriptedCluster) fetchOnce(node int32, r *kmsg.FetchRequest) (resp *kms
 				something = true
 			default:
 				out.HighWatermark, out.LastStableOffset, out.LogStartOffset = l.hw, l.hw, l.start
-				if out.RecordBatches = l.batches(p.FetchOffset); len(out.RecordBatches) > 0 {
+				out.RecordBatches = l.batches(p.FetchOffset)
+				if len(out.RecordBatches) > 0 {
 					something = true
 				}
 			}
@@ -481,13 +485,7 @@ func (s *scriptedCluster) noted(word string) (found []string) {
 // eventually waits until done returns true.
 func eventually(t testing.TB, what string, done func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(testTimeout)
-	for !done() {
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not in %v", what, testTimeout)
-		}
-		<-time.After(2 * time.Millisecond)
-	}
+	harness.Eventually(t, testTimeout, 2*time.Millisecond, func() error { return harness.Expect(done(), "%s", what) })
 }
 
 // reader is a consumer under test with its captured events and log.

@@ -266,7 +266,8 @@ func (v *virtualCluster) coordinate(req kmsg.Request, code int16) kmsg.Response 
 		resp := &kmsg.JoinGroupResponse{MemberID: req.MemberID, LeaderID: "other", Protocol: &req.Protocols[0].Name}
 		if code == codeNone && req.MemberID == "" {
 			v.members++
-			if resp.MemberID = fmt.Sprint("m", v.members); req.InstanceID == nil {
+			resp.MemberID = fmt.Sprint("m", v.members)
+			if req.InstanceID == nil {
 				resp.ErrorCode = codeMemberIDRequired
 			}
 		}
@@ -376,7 +377,7 @@ func (v *virtualCluster) wantRecords(d time.Duration, n int) {
 func wantError[E error](t *testing.T, err, cause error) E {
 	t.Helper()
 	typed, ok := errors.AsType[E](err)
-	if !ok || cause != nil && !errors.Is(err, cause) {
+	if !ok || (cause != nil && !errors.Is(err, cause)) {
 		t.Fatalf("got %v, want a %T caused by %v", err, typed, cause)
 	}
 	return typed

@@ -34,6 +34,8 @@ type Options struct {
 	Dir string
 	// Logger receives the log of all nodes, with the attribute "node". If it is nil, the log is discarded.
 	Logger *slog.Logger
+	// Parts adds the web console or the S3 client. Settings that need a part are rejected without it.
+	Parts []Part
 }
 
 const maxBrokers = 32
@@ -85,26 +87,43 @@ func Start(ctx context.Context, o Options) (*Cluster, error) {
 }
 
 func (c *Cluster) start(ctx context.Context, o Options) (err error) {
-	if o.Brokers = cmp.Or(o.Brokers, 1); o.Brokers < 1 || o.Brokers > maxBrokers {
+	o.Brokers = cmp.Or(o.Brokers, 1)
+	if o.Brokers < 1 || o.Brokers > maxBrokers {
 		return fmt.Errorf("Options.Brokers is %d; expected 1 to %d", o.Brokers, maxBrokers)
 	}
-	files := vfs.OS()
+	options, err := nodeOptions(o.Parts)
+	if err != nil {
+		return err
+	}
+	options.FS = vfs.OS()
 	if o.Dir == "" {
-		if c.temp, err = os.MkdirTemp("", "stele-embedded-"); err != nil {
+		c.temp, err = os.MkdirTemp("", "stele-embedded-")
+		if err != nil {
 			return err
 		}
-		o.Dir, files = c.temp, unsyncedFS{files}
+		o.Dir, options.FS = c.temp, unsyncedFS{options.FS}
 	} else if _, err := os.Stat(nodeDir(o.Dir, o.Brokers+1)); err == nil {
 		return fmt.Errorf("%s holds the data of more than %d brokers; set Options.Brokers as before", o.Dir, o.Brokers)
 	}
 	logger := cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	for id := range o.Brokers + 1 {
-		m := &member{id: int32(id), dir: nodeDir(o.Dir, id), files: files, logger: logger.With("node", id)}
-		if m.port, err = newPort(); err != nil {
+		m := &member{id: int32(id), dir: nodeDir(o.Dir, id), options: options, logger: logger.With("node", id)}
+		m.port, err = newPort()
+		if err != nil {
 			return err
 		}
 		c.members = append(c.members, m)
-		if m.config, err = nodeConfig(o, m, c.members[0].port.addr); err != nil {
+		if isBroker := id > 0; isBroker && options.Console != nil {
+			m.httpPort, err = newPort()
+			if err != nil {
+				return err
+			}
+		}
+		m.config, err = nodeConfig(o, m, c.members[0].port.addr)
+		if err != nil {
+			return err
+		}
+		if err := checkParts(options, m.config); err != nil {
 			return err
 		}
 	}
@@ -156,6 +175,9 @@ func nodeConfig(o Options, m *member, controller string) (*config.Broker, error)
 	}
 	if m.id == 0 {
 		fixed["process.roles"], fixed["listeners"] = "controller", "CONTROLLER://"+controller
+	}
+	if m.httpPort != nil {
+		fixed["http.listen"] = m.httpPort.addr
 	}
 	for name := range o.Settings {
 		if _, ok := fixed[name]; ok || slices.Contains(derivedSettings, name) {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
@@ -148,7 +149,7 @@ func (c *Cluster) truncate(ctx context.Context, tp kafka.TopicPartition, offset 
 	if err != nil {
 		return 0, err
 	}
-	if c.members[leader].config.Bool("remote.log.storage.system.enable") {
+	if c.members[leader].config.Bool(config.RemoteLogStorageSystemEnable) {
 		return 0, errors.New("the cluster has tiered storage")
 	}
 	p, err := c.members[leader].node.Replicas().Partition(tp.Topic, tp.Partition)
@@ -181,12 +182,12 @@ func (c *Cluster) truncate(ctx context.Context, tp kafka.TopicPartition, offset 
 // truncate truncates a replica of a stopped broker, and returns its log end offset.
 func (m *member) truncate(tp kafka.TopicPartition, offset int64) (int64, error) {
 	// The broker would take a log that ends below its recovery point as damaged.
-	err := m.files.Remove(filepath.Join(m.dir, log.RecoveryPointCheckpoint))
+	err := m.options.FS.Remove(filepath.Join(m.dir, log.RecoveryPointCheckpoint))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
 	l, err := log.Open(log.Options{
-		FS: m.files, Dir: filepath.Join(m.dir, tp.String()), Topic: tp.Topic, Partition: tp.Partition,
+		FS: m.options.FS, Dir: filepath.Join(m.dir, tp.String()), Topic: tp.Topic, Partition: tp.Partition,
 		Config: log.DefaultConfig(), Clean: true, RecoveryPoint: -1, LogStart: -1, HighWatermark: -1, Logger: m.logger,
 	})
 	if err != nil {

@@ -17,12 +17,13 @@ import (
 
 // member is a node that can be restarted. Cluster.mu guards it.
 type member struct {
-	id     int32
-	dir    string
-	port   *port
-	config *config.Broker
-	files  vfs.FS
-	logger *slog.Logger
+	id       int32
+	dir      string
+	port     *port
+	config   *config.Broker
+	httpPort *port // nil without the console
+	options  node.Options
+	logger   *slog.Logger
 
 	node      *node.Node // nil while stopped
 	stopWatch context.CancelFunc
@@ -33,15 +34,16 @@ type member struct {
 func (m *member) start(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, awaitTimeout)
 	defer cancel()
-	listen := func(string, string) (net.Listener, error) { return m.port.listen() }
-	n, err := node.Start(ctx, m.config, m.logger, node.Options{FS: m.files, Listen: listen})
+	options := m.options
+	options.Listen = m.listen
+	n, err := node.Start(ctx, m.config, m.logger, options)
 	if err == nil {
 		if err = n.Ready(ctx); err != nil {
 			n.Kill()
 		}
 	}
 	if err != nil {
-		m.port.reserve()
+		m.reservePorts()
 		return fmt.Errorf("start node %d: %w", m.id, err)
 	}
 	watch, stop := context.WithCancel(context.Background())
@@ -64,7 +66,7 @@ func (m *member) stop(how func(*node.Node)) error {
 	m.watching.Wait()
 	n := m.node
 	m.node = nil
-	defer m.port.reserve()
+	defer m.reservePorts()
 	if err := m.failure.Swap(nil); err != nil {
 		return *err
 	}
@@ -72,7 +74,28 @@ func (m *member) stop(how func(*node.Node)) error {
 	return nil
 }
 
-func (m *member) close() error { return errors.Join(m.stop((*node.Node).Kill), m.port.release()) }
+// listen returns a listener on the reserved port that has the address.
+func (m *member) listen(_, address string) (net.Listener, error) {
+	if m.httpPort != nil && address == m.httpPort.addr {
+		return m.httpPort.listen()
+	}
+	return m.port.listen()
+}
+
+func (m *member) reservePorts() {
+	m.port.reserve()
+	if m.httpPort != nil {
+		m.httpPort.reserve()
+	}
+}
+
+func (m *member) close() error {
+	err := errors.Join(m.stop((*node.Node).Kill), m.port.release())
+	if m.httpPort != nil {
+		err = errors.Join(err, m.httpPort.release())
+	}
+	return err
+}
 
 // unsyncedFS skips syncs. Temporary data does not outlive the process, so they would only cost time.
 type unsyncedFS struct{ vfs.FS }

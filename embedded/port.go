@@ -57,7 +57,8 @@ func (p *port) reserve() {
 
 func (p *port) release() error {
 	held := p.held
-	if p.held = nil; held == nil {
+	p.held = nil
+	if held == nil {
 		return nil
 	}
 	return held.Close()

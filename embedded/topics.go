@@ -188,7 +188,7 @@ func (c *Cluster) awaitBrokers(ctx context.Context) error {
 		for _, m := range c.brokers() {
 			b, known := image.Broker(m.id)
 			live := known && !b.Fenced
-			if m.node == nil && live || m.node != nil && (!live || b.Epoch != m.node.BrokerEpoch()) {
+			if (m.node == nil && live) || (m.node != nil && (!live || b.Epoch != m.node.BrokerEpoch())) {
 				return fmt.Errorf("the metadata does not show the state of broker %d yet", m.id)
 			}
 		}

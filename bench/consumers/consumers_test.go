@@ -3,10 +3,8 @@ package consumers
 import (
 	"bufio"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -49,7 +47,8 @@ func TestMain(m *testing.M) {
 func prepare(b *testing.B) (broker, topic string) {
 	b.Helper()
 	prepared.once.Do(func() {
-		if prepared.broker = os.Getenv("BENCH_BROKER"); prepared.broker == "" {
+		prepared.broker = os.Getenv("BENCH_BROKER")
+		if prepared.broker == "" {
 			prepared.broker, prepared.stop, prepared.err = startNode()
 		}
 		if prepared.err == nil {
@@ -67,39 +66,16 @@ func startNode() (broker string, stop func(), err error) {
 	if err != nil {
 		return "", nil, err
 	}
-	stele, err := harness.Binary()
-	if err != nil {
-		return "", nil, err
-	}
-	cmd := exec.Command(stele, "serve", "--log-format", "json", "--data-dir", filepath.Join(dir, "data"), "--set",
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "--set", "http.listen=")
-	pipe, err := cmd.StderrPipe()
-	if err != nil {
-		return "", nil, err
-	}
-	if err := cmd.Start(); err != nil {
-		return "", nil, err
-	}
+	server := &harness.Server{Dir: filepath.Join(dir, "data"), Timeout: 10 * time.Minute}
 	stop = func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+		server.Kill()
 		_ = os.RemoveAll(dir)
 	}
-	for lines := bufio.NewScanner(pipe); lines.Scan(); {
-		var line struct{ Msg, Name, Bound string }
-		if json.Unmarshal(lines.Bytes(), &line) != nil {
-			continue
-		}
-		if line.Msg == "listener" && line.Name == "PLAINTEXT" {
-			broker = line.Bound
-		}
-		if line.Msg == "ready" {
-			go func() { _, _ = io.Copy(io.Discard, pipe) }()
-			return broker, stop, nil
-		}
+	if err := server.TryRun(); err != nil {
+		stop()
+		return "", nil, err
 	}
-	stop()
-	return "", nil, errors.New("stele ended while starting")
+	return server.Addr, stop, nil
 }
 
 func fill(broker string) (topic string, err error) {

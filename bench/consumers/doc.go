@@ -2,6 +2,6 @@
 //
 //	go test -bench . -benchtime 5x ./bench/consumers
 //
-// The Java consumer needs test/interop/install.sh. The benchmark starts a Stele process unless BENCH_BROKER=host:port
+// The Java consumer needs test/compat/interop/install.sh. The benchmark starts a Stele process unless BENCH_BROKER=host:port
 // names a running broker.
 package consumers

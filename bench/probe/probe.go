@@ -4,10 +4,8 @@ package probe
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"time"
 
@@ -15,14 +13,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/test/harness"
 )
 
-// Conn is a connection with one request in flight at a time. It is not safe for concurrent use.
+// Conn is a [harness.Conn] with one request in flight at a time, and a timeout for each. It is not safe for concurrent
+// use.
 type Conn struct {
-	conn        net.Conn
-	formatter   *kmsg.RequestFormatter
-	correlation int32
-	timeout     time.Duration
+	conn    *harness.Conn
+	timeout time.Duration
 }
 
 // Dial connects; timeout bounds the dialling and each request.
@@ -36,7 +34,7 @@ func Dial(addr string, timeout time.Duration) (*Conn, error) {
 
 // Over sends requests over an open connection, such as a TLS one; timeout bounds each request.
 func Over(conn net.Conn, timeout time.Duration) *Conn {
-	return &Conn{conn: conn, formatter: kmsg.NewRequestFormatter(kmsg.FormatterClientID("probe")), timeout: timeout}
+	return &Conn{conn: &harness.Conn{Conn: conn, ClientID: "probe"}, timeout: timeout}
 }
 
 // Close ends the connection.
@@ -44,33 +42,10 @@ func (c *Conn) Close() { c.conn.Close() }
 
 // Request sends req in its configured version and returns the response. The connection is unusable after an error.
 func (c *Conn) Request(req kmsg.Request) (kmsg.Response, error) {
-	c.correlation++
 	if err := c.conn.SetDeadline(time.Now().Add(c.timeout)); err != nil {
 		return nil, err
 	}
-	if _, err := c.conn.Write(c.formatter.AppendRequest(nil, req, c.correlation)); err != nil {
-		return nil, err
-	}
-	var size [4]byte
-	if _, err := io.ReadFull(c.conn, size[:]); err != nil {
-		return nil, err
-	}
-	frame := make([]byte, binary.BigEndian.Uint32(size[:]))
-	if _, err := io.ReadFull(c.conn, frame); err != nil {
-		return nil, err
-	}
-	if len(frame) < 4 || int32(binary.BigEndian.Uint32(frame)) != c.correlation {
-		return nil, errors.New("response has the wrong correlation ID")
-	}
-	frame = frame[4:]
-	if req.IsFlexible() && req.Key() != kmsg.ApiVersions.Int16() {
-		if len(frame) == 0 || frame[0] != 0 {
-			return nil, errors.New("unexpected tagged fields in the response header")
-		}
-		frame = frame[1:]
-	}
-	resp := req.ResponseKind()
-	return resp, resp.ReadFrom(frame)
+	return c.conn.Request(req)
 }
 
 // Produce writes one record, acks=all, and returns its offset.

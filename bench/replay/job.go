@@ -105,7 +105,8 @@ func startClock(pid int) (*clock, error) {
 	c := &clock{pid: pid}
 	var err error
 	if pid != 0 {
-		if c.broker, err = probe.CPU(pid); err != nil {
+		c.broker, err = probe.CPU(pid)
+		if err != nil {
 			return nil, err
 		}
 	}

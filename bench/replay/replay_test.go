@@ -44,7 +44,7 @@ func TestCheckResponse(t *testing.T) {
 	}
 	for _, failing := range []int32{-1, 0, 150, partitions - 1} {
 		_, err := checkResponse(bufio.NewReader(bytes.NewReader(answer(failing))), nil, len(topic))
-		if failed := errors.Is(err, kerr.NotLeaderForPartition); failed != (failing >= 0) || err != nil && !failed {
+		if failed := errors.Is(err, kerr.NotLeaderForPartition); failed != (failing >= 0) || (err != nil && !failed) {
 			t.Errorf("partition %d failing: %v", failing, err)
 		}
 	}

@@ -77,12 +77,14 @@ func ExplainAccess(ctx context.Context, client *kgo.Client, query AccessQuery) (
 			filters = append(filters, f)
 		}
 	}
-	if q.entries, err = ListACLs(ctx, client, filters...); err != nil {
+	q.entries, err = ListACLs(ctx, client, filters...)
+	if err != nil {
 		return x, err
 	}
 	x.Notes = []string{}
 	var known bool
-	if q.policy, known = ACLPolicy(ctx, client); !known {
+	q.policy, known = ACLPolicy(ctx, client)
+	if !known {
 		x.Notes = append(x.Notes, "super.users and allow.everyone.if.no.acl.found could not be read "+
 			"(Stele requires DESCRIBE_CONFIGS on the cluster, and Kafka hides them); their defaults are assumed")
 	}

@@ -66,13 +66,13 @@ func ListACLs(ctx context.Context, broker kmsg.Requestor, filters ...ACLFilter) 
 func aclError(what string, err error, message *string, needed security.Operation) error {
 	if err == kerr.ClusterAuthorizationFailed {
 		return fmt.Errorf("%s: %w: this requires %s on the cluster, or a principal in super.users", what,
-			errorName{kerr.ClusterAuthorizationFailed}, needed)
+			ErrorName{Err: kerr.ClusterAuthorizationFailed}, needed)
 	}
 	if err == kerr.SecurityDisabled {
 		return fmt.Errorf("%s: %w: ACLs are not enforced; set authorizer.class.name=%s on all nodes", what,
-			errorName{kerr.SecurityDisabled}, config.StandardAuthorizer)
+			ErrorName{Err: kerr.SecurityDisabled}, config.StandardAuthorizer)
 	}
-	return WrapError(what, err, stringOrEmpty(message))
+	return WrapError(what, err, StringOrEmpty(message))
 }
 
 // SortACLs sorts entries by resource and principal, and removes duplicates.
@@ -185,7 +185,7 @@ func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, know
 	}
 	values, known := map[string]string{}, true
 	for _, c := range resp.Resources[0].Configs {
-		values[c.Name], known = stringOrEmpty(c.Value), known && c.Value != nil
+		values[c.Name], known = StringOrEmpty(c.Value), known && c.Value != nil
 	}
 	allowIfNoACL := strings.EqualFold(strings.TrimSpace(values["allow.everyone.if.no.acl.found"]), "true")
 	return acl.NewPolicy(config.SplitPrincipals(values["super.users"]), allowIfNoACL), known

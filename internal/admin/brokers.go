@@ -3,7 +3,6 @@ package admin
 import (
 	"context"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -18,30 +17,23 @@ type BrokerLoad struct {
 
 // BrokerLoads returns all registered brokers, including fenced ones, with their partition counts.
 func BrokerLoads(ctx context.Context, client *kgo.Client) ([]*BrokerLoad, error) {
-	described := kmsg.NewPtrDescribeClusterRequest()
-	described.IncludeFencedBrokers = true
-	response, err := requestBootstrap(ctx, client, described)
-	if err == nil {
-		err = kerr.ErrorForCode(response.(*kmsg.DescribeClusterResponse).ErrorCode)
-	}
+	cluster, err := requestCluster(ctx, bootstrapServers{client}, withFenced)
 	if err != nil {
 		return nil, WrapError("describe the cluster", err)
 	}
 	brokers, byID := []*BrokerLoad{}, map[int32]*BrokerLoad{}
-	for _, b := range response.(*kmsg.DescribeClusterResponse).Brokers {
-		rack := ""
-		if b.Rack != nil {
-			rack = *b.Rack
-		}
-		load := &BrokerLoad{Broker: Broker{b.NodeID, b.Host, b.Port, rack, b.IsFenced}}
-		brokers, byID[b.NodeID] = append(brokers, load), load
+	for _, b := range brokersOf(cluster) {
+		load := &BrokerLoad{Broker: b}
+		brokers = append(brokers, load)
+		byID[b.Broker] = load
 	}
 	metadata := kmsg.NewPtrMetadataRequest()
 	metadata.Topics = nil // all topics
-	if response, err = requestBootstrap(ctx, client, metadata); err != nil {
+	response, err := metadata.RequestWith(ctx, bootstrapServers{client})
+	if err != nil {
 		return nil, WrapError("list topics", err)
 	}
-	for _, topic := range response.(*kmsg.MetadataResponse).Topics {
+	for _, topic := range response.Topics {
 		for _, p := range topic.Partitions {
 			if leader := byID[p.Leader]; leader != nil {
 				leader.Leads++

@@ -39,8 +39,8 @@ type PartitionState struct {
 	Replicas, ISR       []int32
 }
 
-func (p PartitionState) atLeader() partitionLeader {
-	return partitionLeader{p.TopicID, p.Topic, p.Partition, p.Leader}
+func (p PartitionState) atLeader() PartitionLeader {
+	return PartitionLeader{p.TopicID, p.Topic, p.Partition, p.Leader}
 }
 
 // ListTopicStates returns the named topics, or all that the client may describe, sorted by name. It fails if a named
@@ -50,13 +50,13 @@ func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) (
 	for _, name := range names {
 		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 	}
-	resp, err := requestBootstrap(ctx, client, req)
+	resp, err := req.RequestWith(ctx, bootstrapServers{client})
 	if err != nil {
 		return nil, WrapError("list topics", err)
 	}
 	var topics []TopicState
-	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
-		topic := TopicState{Name: stringOrEmpty(t.Topic), ID: t.TopicID, Internal: t.IsInternal}
+	for _, t := range resp.Topics {
+		topic := TopicState{Name: StringOrEmpty(t.Topic), ID: t.TopicID, Internal: t.IsInternal}
 		if err := kerr.ErrorForCode(t.ErrorCode); err != nil {
 			return nil, WrapError("describe topic "+topic.Name, err)
 		}
@@ -209,7 +209,7 @@ func LeaderSizes(ctx context.Context, client *kgo.Client, partitions []Partition
 			}
 			found := PartitionNumbers{}
 			for _, dir := range resp.Dirs {
-				for _, r := range newLogDir(leader, &dir).Replicas {
+				for _, r := range NewLogDir(leader, &dir).Replicas {
 					at := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 					found[at] = max(found[at], r.Size) // a future replica is listed separately
 				}
@@ -226,12 +226,12 @@ func EligibleLeaders(
 	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
 	req.Topics, req.ResponsePartitionLimit = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: topic}}, count
 	req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: topic, Partition: first}
-	resp, err := requestBootstrap(ctx, client, req)
+	resp, err := req.RequestWith(ctx, bootstrapServers{client})
 	if err != nil {
 		return nil, WrapError("describe the partitions of "+topic, err)
 	}
 	eligible := map[int32][]int32{}
-	for _, t := range resp.(*kmsg.DescribeTopicPartitionsResponse).Topics {
+	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			eligible[p.Partition] = p.EligibleLeaderReplicas
 		}

@@ -77,23 +77,12 @@ type Feature struct {
 // DescribeCluster returns an overview. It fails only if brokers cannot be listed; other failures go to Missing.
 func DescribeCluster(ctx context.Context, client *kgo.Client, access ControllerAccess) (Cluster, error) {
 	view := Cluster{QuorumLeader: -1, QuorumEpoch: -1, HighWatermark: -1, Brokers: []Broker{}, Quorum: []QuorumMember{}}
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.IncludeFencedBrokers = true
-	response, err := req.RequestWith(ctx, client)
+	response, err := requestCluster(ctx, client, withFenced)
 	if err != nil {
 		return view, WrapError("describe the cluster", err)
 	}
-	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
-		return view, WrapError("describe the cluster", err)
-	}
 	view.ClusterID = response.ClusterID
-	for _, b := range response.Brokers {
-		rack := ""
-		if b.Rack != nil {
-			rack = *b.Rack
-		}
-		view.Brokers = append(view.Brokers, Broker{b.NodeID, b.Host, b.Port, rack, b.IsFenced})
-	}
+	view.Brokers = brokersOf(response)
 	view.describeParts(ctx, client, access)
 	return view, nil
 }
@@ -142,21 +131,22 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client, access 
 func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = nil // all topics
-	response, err := requestBootstrap(ctx, client, req)
+	response, err := req.RequestWith(ctx, bootstrapServers{client})
 	if err != nil {
 		view.Topics, view.Partitions, view.Leaderless, view.UnderISR = -1, -1, -1, -1
 		return WrapError("list topics", err)
 	}
-	topics := response.(*kmsg.MetadataResponse).Topics
-	brokers := len(response.(*kmsg.MetadataResponse).Brokers)
+	topics := response.Topics
+	brokers := len(response.Brokers)
 	view.Topics = len(topics)
 	for _, topic := range topics {
 		view.Partitions += len(topic.Partitions)
-		name, replicas := stringOrEmpty(topic.Topic), brokers
+		name, replicas := StringOrEmpty(topic.Topic), brokers
 		for _, p := range topic.Partitions {
 			replicas = min(replicas, len(p.Replicas))
 			if p.Leader < 0 {
-				if view.Leaderless++; view.Leaderless <= maxLeaderlessNames {
+				view.Leaderless++
+				if view.Leaderless <= maxLeaderlessNames {
 					view.LeaderlessNames = append(view.LeaderlessNames, fmt.Sprintf("%s-%d", name, p.Partition))
 				}
 			}
@@ -166,7 +156,7 @@ func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
 		}
 		if repair := config.ReplicationRepair(config.Defaults(), name, replicas, brokers); repair != "" {
 			view.Warnings = append(view.Warnings,
-				fmt.Sprintf("%s has only %s on %d brokers; repair: %s", name, display.Plural(replicas, "replica"),
+				fmt.Sprintf("%s has only %s on %d brokers; repair: %s", name, humanize.Plural(replicas, "replica"),
 					brokers, repair))
 		}
 	}
@@ -179,11 +169,10 @@ func readQuorum(ctx context.Context, client *kgo.Client, view *Cluster) error {
 	topic.Topic = kafka.MetadataTopic
 	topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 	req.Topics = append(req.Topics, topic)
-	resp, err := requestBootstrap(ctx, client, req)
+	response, err := req.RequestWith(ctx, bootstrapServers{client})
 	if err != nil {
 		return WrapError("describe the quorum", err)
 	}
-	response := resp.(*kmsg.DescribeQuorumResponse)
 	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		return WrapError("describe the quorum", err)
 	}
@@ -217,14 +206,8 @@ func quorumError(code int16) error {
 }
 
 func readFeatures(ctx context.Context, client *kgo.Client, view *Cluster) error {
-	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "stele", "cli"
-	resp, err := requestBootstrap(ctx, client, req)
+	response, err := requestVersions(ctx, bootstrapServers{client})
 	if err != nil {
-		return WrapError("describe the features", err)
-	}
-	response := resp.(*kmsg.ApiVersionsResponse)
-	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		return WrapError("describe the features", err)
 	}
 	features := map[string]Feature{}
@@ -268,7 +251,7 @@ func UpdateFeatures(ctx context.Context, client *kgo.Client, req *kmsg.UpdateFea
 	resp, err := req.RequestWith(ctx, client)
 	text := ""
 	if err == nil {
-		err, text = kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage)
+		err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
 	}
 	if err != nil {
 		return WrapError("update features", err, text)

@@ -1,9 +1,11 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -129,7 +131,7 @@ func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, 
 				entry.Source == kmsg.ConfigSourceGroupConfig ||
 				entry.Source == kmsg.ConfigSourceDynamicBrokerConfig ||
 				entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
-			return dynamic != (c.Op == kadm.SetConfig) || dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value
+			return dynamic != (c.Op == kadm.SetConfig) || (dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value)
 		})
 		if err == nil && !pending {
 			return
@@ -180,7 +182,7 @@ func AlterConfigs(
 func describeOnBootstrap(
 	ctx context.Context, client *kgo.Client, kind kmsg.ConfigResourceType, name string,
 ) (kadm.ResourceConfigs, error) {
-	resp, err := requestBootstrap(ctx, client, &kmsg.DescribeConfigsRequest{
+	resp, err := bootstrapServers{client}.Request(ctx, &kmsg.DescribeConfigsRequest{
 		Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name}},
 	})
 	if err != nil {
@@ -188,7 +190,7 @@ func describeOnBootstrap(
 	}
 	var resources kadm.ResourceConfigs
 	for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
-		resource := kadm.ResourceConfig{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: stringOrEmpty(r.ErrorMessage)}
+		resource := kadm.ResourceConfig{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: StringOrEmpty(r.ErrorMessage)}
 		for _, c := range r.Configs {
 			resource.Configs = append(resource.Configs,
 				kadm.Config{Key: c.Name, Value: c.Value, Sensitive: c.IsSensitive, Source: c.Source})
@@ -210,7 +212,7 @@ func alterGroupConfigs(
 			Name: c.Name, Op: kmsg.IncrementalAlterConfigOp(c.Op), Value: c.Value,
 		})
 	}
-	resp, err := requestBootstrap(ctx, client, &kmsg.IncrementalAlterConfigsRequest{
+	resp, err := bootstrapServers{client}.Request(ctx, &kmsg.IncrementalAlterConfigsRequest{
 		Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}, ValidateOnly: dryRun,
 	})
 	if err != nil {
@@ -218,7 +220,39 @@ func alterGroupConfigs(
 	}
 	for _, r := range resp.(*kmsg.IncrementalAlterConfigsResponse).Resources {
 		results = append(results,
-			kadm.AlterConfigsResponse{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: stringOrEmpty(r.ErrorMessage)})
+			kadm.AlterConfigsResponse{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: StringOrEmpty(r.ErrorMessage)})
 	}
 	return results, nil
+}
+
+// SetResourceConfig sets dynamic settings of a resource. The name of the cluster-wide broker settings is "".
+func SetResourceConfig(ctx context.Context, client *kgo.Client, kind int8, name string, values map[string]string) error {
+	resource := kmsg.NewIncrementalAlterConfigsRequestResource()
+	resource.ResourceType, resource.ResourceName = kmsg.ConfigResourceType(kind), name
+	for key, value := range values {
+		resource.Configs = append(resource.Configs,
+			kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: &value})
+	}
+	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
+	req.Resources = append(req.Resources, resource)
+	what := fmt.Sprintf("set %v on %s", slices.Sorted(maps.Keys(values)), cmp.Or(name, "the cluster"))
+	resp, err := req.RequestWith(ctx, client)
+	if err != nil {
+		return WrapError(what, err)
+	}
+	for _, result := range resp.Resources {
+		if err := kerr.ErrorForCode(result.ErrorCode); err != nil {
+			return WrapError(what, err, StringOrEmpty(result.ErrorMessage))
+		}
+	}
+	return nil
+}
+
+// ParseOr returns the number in the value of a setting, or otherwise if it has none.
+func ParseOr(text string, otherwise int64) int64 {
+	n, err := strconv.ParseInt(text, 10, 64)
+	if err != nil {
+		return otherwise
+	}
+	return n
 }

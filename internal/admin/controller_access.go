@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // ControllerAccess holds a client's credentials for its direct connections to controller listeners. The zero value
@@ -22,7 +22,7 @@ type ControllerAccess struct {
 // it tries without SASL, and then also without TLS. A password is never sent with less protection than the client
 // asked for. The error is that of the first attempt.
 func (a ControllerAccess) request(ctx context.Context, addr string, req kmsg.Request) (kmsg.Response, error) {
-	dialers := []wire.Dialer{{Transport: func(ctx context.Context, network, addr string) (net.Conn, error) {
+	dialers := []rpc.Dialer{{Transport: func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := (&net.Dialer{}).DialContext(ctx, network, addr)
 		if err != nil || a.TLS == nil {
 			return conn, err
@@ -34,11 +34,11 @@ func (a ControllerAccess) request(ctx context.Context, addr string, req kmsg.Req
 		dialers[0].SASL = func() sasl.Mechanism { return a.SASL[0] }
 	}
 	if a.TLS != nil {
-		dialers = append(dialers, wire.Dialer{})
+		dialers = append(dialers, rpc.Dialer{})
 	}
 	var first error
 	for _, d := range dialers {
-		conn, err := d.Dial(ctx, addr, wire.DialOptions{ClientID: "stele"})
+		conn, err := d.Dial(ctx, addr, rpc.DialOptions{ClientID: "stele"})
 		if err == nil {
 			var resp kmsg.Response
 			resp, err = conn.Request(ctx, req)

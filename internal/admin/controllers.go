@@ -83,12 +83,7 @@ func (p ControllerProbe) Software() string {
 
 // Probe finds out what runs at the controller listener at addr. Only Apache Kafka has the Vote API.
 func (a ControllerAccess) Probe(ctx context.Context, addr string) (ControllerProbe, error) {
-	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "stele", "cli"
-	resp, err := req.RequestWith(ctx, a.At(addr))
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
+	resp, err := requestVersions(ctx, a.At(addr))
 	if err != nil {
 		return ControllerProbe{}, err
 	}
@@ -100,13 +95,7 @@ func (a ControllerAccess) Probe(ctx context.Context, addr string) (ControllerPro
 // Registered returns the addresses of the registered controllers by node ID, as the controller at addr knows them
 // (KIP-919). They include former voters.
 func (a ControllerAccess) Registered(ctx context.Context, addr string) (map[int32]string, error) {
-	const controllerEndpoints = 2
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.EndpointType = controllerEndpoints
-	resp, err := req.RequestWith(ctx, a.At(addr))
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
+	resp, err := requestCluster(ctx, a.At(addr), ofControllers)
 	if err != nil {
 		return nil, WrapError("list the controllers", err)
 	}

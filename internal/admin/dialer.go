@@ -79,7 +79,8 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 	defer d.mu.Unlock()
 	if err != nil {
 		d.failed[addr] = err
-		if d.tries[addr]++; d.tries[addr] >= maxDialAttempts && !d.reached[addr] &&
+		d.tries[addr]++
+		if d.tries[addr] >= maxDialAttempts && !d.reached[addr] &&
 			!slices.Contains(d.Bootstrap, addr) && d.giveUp != nil {
 			d.giveUp()
 		}
@@ -94,7 +95,8 @@ func (d *Dialer) Dial(ctx context.Context, network, addr string) (net.Conn, erro
 func (d *Dialer) Rejected(err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.rejected = err; d.giveUp != nil {
+	d.rejected = err
+	if d.giveUp != nil {
 		d.giveUp()
 	}
 }

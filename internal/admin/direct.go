@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // StaleMetadata is the metadata lag above which a broker counts as cut off from the controller.
@@ -30,7 +30,7 @@ type Direct struct {
 	ClusterID string
 	Brokers   []Broker // including fenced ones, sorted by ID
 	// Bootstrap is the status of the broker that supplied the metadata; nil for Apache Kafka.
-	Bootstrap *wire.NodeStatus
+	Bootstrap *extension.NodeStatus
 	Topics    []kmsg.MetadataResponseTopic // sorted by name
 
 	options    []kgo.Opt
@@ -93,23 +93,24 @@ type greeting struct {
 	addr    string
 	conn    *kgo.Broker
 	cluster *kmsg.DescribeClusterResponse
-	status  *wire.NodeStatus
+	status  *extension.NodeStatus
 	err     error
 }
 
 func (d *Direct) greet(ctx context.Context, addr string) (g greeting) {
 	g.addr = addr
-	if g.conn, g.err = d.open(addr); g.err != nil {
+	g.conn, g.err = d.open(addr)
+	if g.err != nil {
 		return g
 	}
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.IncludeFencedBrokers = true
-	req.UnknownTags.Set(wire.TagNodeStatus, []byte{1})
-	if g.cluster, g.err = req.RequestWith(ctx, g.conn); g.err != nil {
+	g.cluster, g.err = requestCluster(ctx, g.conn, withFenced, func(req *kmsg.DescribeClusterRequest) {
+		extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
+	})
+	if g.err != nil {
 		return g
 	}
-	g.err = kerr.ErrorForCode(g.cluster.ErrorCode)
-	if field := wire.NodeStatusField(&g.cluster.UnknownTags); field != nil && g.err == nil {
+	// Apache Kafka ignores the tag.
+	if field := extension.TagNodeStatus.Get(&g.cluster.UnknownTags); field != nil {
 		g.err = json.Unmarshal(field, &g.status)
 	}
 	return g
@@ -153,9 +154,7 @@ func (d *Direct) bootstrap(ctx context.Context, seeds []string, timeout time.Dur
 		return failure
 	}
 	d.ClusterID, d.Bootstrap, d.seed = best.cluster.ClusterID, best.status, best.conn
-	for _, b := range best.cluster.Brokers {
-		d.Brokers = append(d.Brokers, Broker{b.NodeID, b.Host, b.Port, stringOrEmpty(b.Rack), b.IsFenced})
-	}
+	d.Brokers = brokersOf(best.cluster)
 	slices.SortFunc(d.Brokers, func(a, b Broker) int { return cmp.Compare(a.Broker, b.Broker) })
 	d.controller, err = d.open(best.addr)
 	return err
@@ -168,7 +167,7 @@ var ErrWrongBroker = errors.New("another broker responds there")
 type Probe struct {
 	Broker
 	Err    error
-	Status *wire.NodeStatus // nil on an error, and for Apache Kafka
+	Status *extension.NodeStatus // nil on an error, and for Apache Kafka
 }
 
 // Problem describes Err in a few words.
@@ -195,7 +194,8 @@ func (d *Direct) Probe(ctx context.Context) []Probe {
 		case g.status != nil && g.status.Node != p.Broker.Broker:
 			p.Err = fmt.Errorf("%w, broker %d", ErrWrongBroker, g.status.Node)
 		default:
-			if p.Status = g.status; !p.Fenced {
+			p.Status = g.status
+			if !p.Fenced {
 				d.responsive[p.Broker.Broker] = g.conn
 			}
 		}
@@ -243,12 +243,7 @@ func (d *Direct) QuorumWithEndpoints(ctx context.Context) (*Quorum, error) {
 
 // Features returns the supported and finalized features of the broker that supplied the metadata.
 func (d *Direct) Features(ctx context.Context) (*kmsg.ApiVersionsResponse, error) {
-	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "stele", "cli"
-	resp, err := req.RequestWith(ctx, d.seed)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
+	resp, err := requestVersions(ctx, d.seed)
 	if err != nil {
 		return nil, WrapError("describe the features", err)
 	}
@@ -263,15 +258,12 @@ func (d *Direct) BrokerSettings(ctx context.Context) (settings map[int32][]Setti
 
 // Reassigning returns the replicas that reassignments are adding, by partition.
 func (d *Direct) Reassigning(ctx context.Context) (map[kafka.TopicPartition][]int32, error) {
-	resp, err := kmsg.NewPtrListPartitionReassignmentsRequest().RequestWith(ctx, d.controller)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
+	topics, err := RequestReassignments(ctx, d.controller)
 	if err != nil {
-		return nil, WrapError("list reassignments", err)
+		return nil, err
 	}
 	adding := map[kafka.TopicPartition][]int32{}
-	for _, t := range resp.Topics {
+	for _, t := range topics {
 		for _, p := range t.Partitions {
 			adding[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.AddingReplicas
 		}
@@ -287,15 +279,15 @@ func (d *Direct) LogDirs(ctx context.Context) (dirs map[int32][]LogDir, missing 
 			return nil, err
 		}
 		for i := range resp.Dirs {
-			dirs = append(dirs, newLogDir(id, &resp.Dirs[i]))
+			dirs = append(dirs, NewLogDir(id, &resp.Dirs[i]))
 		}
 		return dirs, kerr.ErrorForCode(resp.ErrorCode)
 	})
 }
 
 // Tier returns each broker's view of tiered storage. missing names the brokers that failed.
-func (d *Direct) Tier(ctx context.Context) (status map[int32]wire.TierStatus, missing error) {
-	return fanOut(d, func(_ int32, conn *kgo.Broker) (wire.TierStatus, error) { return requestTier(ctx, conn, nil) })
+func (d *Direct) Tier(ctx context.Context) (status map[int32]extension.TierStatus, missing error) {
+	return fanOut(d, func(_ int32, conn *kgo.Broker) (extension.TierStatus, error) { return requestTier(ctx, conn, nil) })
 }
 
 // TopicConfigs returns the effective values of the named settings, by topic. It omits topics that no longer exist.
@@ -324,7 +316,7 @@ func (d *Direct) TopicConfigs(
 			}
 			configs[r.ResourceName] = map[string]string{}
 			for _, c := range r.Configs {
-				configs[r.ResourceName][c.Name] = stringOrEmpty(c.Value)
+				configs[r.ResourceName][c.Name] = StringOrEmpty(c.Value)
 			}
 		}
 	}

@@ -9,21 +9,20 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // DiscardedRecords is the records that a cluster keeps for log.discarded.retention.ms.
 type DiscardedRecords struct {
 	// Items is sorted by topic, partition and time.
 	Items []DiscardedItem `json:"discarded"`
-	// More counts the items that brokers left out, beyond wire.MaxListed each.
+	// More counts the items that brokers left out, beyond extension.MaxListed each.
 	More int `json:"more"`
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
@@ -32,7 +31,7 @@ type DiscardedRecords struct {
 // DiscardedItem is one set of discarded records, and the broker that has or reported it.
 type DiscardedItem struct {
 	Broker int32 `json:"broker"`
-	wire.Discarded
+	extension.Discarded
 }
 
 // ListDiscarded asks every broker for the discarded records on its disks and in the remote store. It needs DESCRIBE on
@@ -69,14 +68,14 @@ func ListDiscarded(ctx context.Context, client *kgo.Client) (DiscardedRecords, e
 	return list, nil
 }
 
-func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status wire.NodeStatus, err error) {
+func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status extension.NodeStatus, err error) {
 	req := kmsg.NewPtrDescribeClusterRequest()
-	req.UnknownTags.Set(wire.TagNodeStatus, []byte{1})
+	extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
 	resp, err := req.RequestWith(ctx, broker)
 	if err != nil {
 		return status, err
 	}
-	field := wire.NodeStatusField(&resp.UnknownTags)
+	field := extension.TagNodeStatus.Get(&resp.UnknownTags)
 	if field == nil {
 		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errors.New("only Stele's brokers keep them"))
 	}
@@ -89,22 +88,12 @@ func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status wire.Nod
 // PurgeDiscarded lets the brokers delete the records that were discarded before a time in Unix ms. They do so in the
 // background. It needs ALTER_CONFIGS on the cluster.
 func PurgeDiscarded(ctx context.Context, client *kgo.Client, before int64) error {
-	return setConfig(ctx, client, metadata.ResourceBroker, "",
+	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "",
 		map[string]string{"log.discarded.purge.before.ms": strconv.FormatInt(before, 10)})
 }
 
 // ResumeRetention ends the pause of retention and compaction that follows a restore or a quorum recovery. It needs
 // ALTER_CONFIGS on the cluster.
 func ResumeRetention(ctx context.Context, client *kgo.Client) error {
-	return setConfig(ctx, client, metadata.ResourceBroker, "", map[string]string{metadata.RetentionPauseSetting: "0"})
-}
-
-// takeOverStore tells a cluster that it owns the store in an incarnation. If its settings may be older than the records
-// there, it pauses retention in the same step.
-func takeOverStore(ctx context.Context, client *kgo.Client, incarnation int64, pauseRetention bool) error {
-	values := map[string]string{metadata.IncarnationSetting: strconv.FormatInt(incarnation, 10)}
-	if pauseRetention {
-		values[metadata.RetentionPauseSetting] = strconv.FormatInt(time.Now().Add(metadata.RetentionPause).UnixMilli(), 10)
-	}
-	return setConfig(ctx, client, metadata.ResourceBroker, "", values)
+	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "", map[string]string{metadata.RetentionPauseSetting: "0"})
 }

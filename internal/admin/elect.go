@@ -49,7 +49,7 @@ func ElectLeaders(
 	for _, topic := range resp.Topics {
 		for _, p := range topic.Partitions {
 			view := ElectionResult{
-				Topic: topic.Topic, Partition: p.Partition, Outcome: "elected", Message: stringOrEmpty(p.ErrorMessage),
+				Topic: topic.Topic, Partition: p.Partition, Outcome: "elected", Message: StringOrEmpty(p.ErrorMessage),
 			}
 			var failure *kerr.Error
 			switch err := kerr.ErrorForCode(p.ErrorCode); {
@@ -70,7 +70,7 @@ func ElectLeaders(
 type LeaderlessPartition struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
-	candidate.Forced
+	election.Forced
 	// WaitingFor lists the brokers whose return would make an unclean election unnecessary.
 	WaitingFor []int32 `json:"waitingFor"`
 }
@@ -93,7 +93,7 @@ func Leaderless(ctx context.Context, client *kgo.Client, topics map[string][]int
 	}
 	// The topics are queried together, because each query may wait for a broker that hangs.
 	sorted := details.Sorted()
-	statuses := make([]map[int32]*candidate.Status, len(sorted))
+	statuses := make([]map[int32]*election.Status, len(sorted))
 	var queries sync.WaitGroup
 	for i, topic := range sorted {
 		queries.Go(func() { statuses[i] = recoveryStatus(ctx, client, topic) })
@@ -106,7 +106,7 @@ func Leaderless(ctx context.Context, client *kgo.Client, topics map[string][]int
 			if p.Leader >= 0 || !selected {
 				continue
 			}
-			one := LeaderlessPartition{topic.Topic, p.Partition, candidate.Unpredictable, []int32{}}
+			one := LeaderlessPartition{topic.Topic, p.Partition, election.Unpredictable, []int32{}}
 			// A broker of an earlier release sends a status without a prediction.
 			if status := statuses[i][p.Partition]; status != nil && status.Forced.Risk != "" {
 				one.Forced, one.WaitingFor = status.Forced, status.WaitingFor

@@ -46,13 +46,13 @@ func WrapError(what string, err error, message ...string) error {
 			detail = "" // the broker only repeats the name of its error
 		}
 		if todo := advice[protocol]; todo != "" {
-			return fmt.Errorf("%s: %w%s: %s", what, errorName{protocol}, detail, todo)
+			return fmt.Errorf("%s: %w%s: %s", what, ErrorName{Err: protocol}, detail, todo)
 		}
 		if detail != "" {
 			// more specific than the generic description
-			return fmt.Errorf("%s: %w%s", what, errorName{protocol}, detail)
+			return fmt.Errorf("%s: %w%s", what, ErrorName{Err: protocol}, detail)
 		}
-		return fmt.Errorf("%s: %w: %s", what, errorName{protocol}, protocol.Description)
+		return fmt.Errorf("%s: %w: %s", what, ErrorName{Err: protocol}, protocol.Description)
 	}
 	return fmt.Errorf("%s: %w%s", what, err, detail)
 }
@@ -72,8 +72,8 @@ func IsDenied(err error) bool {
 // IsUnknownTopic reports whether err is UNKNOWN_TOPIC_OR_PARTITION.
 func IsUnknownTopic(err error) bool { return errors.Is(err, kerr.UnknownTopicOrPartition) }
 
-// errorName prints only the name of a protocol error, and keeps the error visible to errors.Is.
-type errorName struct{ err *kerr.Error }
+// ErrorName prints only the name of a protocol error, and keeps the error visible to errors.Is.
+type ErrorName struct{ Err *kerr.Error }
 
-func (e errorName) Error() string { return e.err.Message }
-func (e errorName) Unwrap() error { return e.err }
+func (e ErrorName) Error() string { return e.Err.Message }
+func (e ErrorName) Unwrap() error { return e.Err }

@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -29,7 +29,7 @@ var errNoLedger = errors.New("the broker keeps no events (Apache Kafka does not)
 // earlier processes. Either source is sufficient. It is not safe for concurrent use.
 type EventReader struct {
 	client       *kgo.Client
-	rings        map[int32]ledger.ID // last event read from each broker
+	rings        map[int32]events.ID // last event read from each broker
 	topicID      [16]byte
 	offset       int64             // next offset to fetch from the topic
 	lastSequence map[string]int64  // the last sequence that was returned, by incarnation
@@ -40,33 +40,34 @@ type EventReader struct {
 // NewEventReader returns a reader that starts at the oldest available event.
 func NewEventReader(client *kgo.Client) *EventReader {
 	return &EventReader{
-		client: client, rings: map[int32]ledger.ID{}, lastSequence: map[string]int64{}, groupOf: map[string]string{},
+		client: client, rings: map[int32]events.ID{}, lastSequence: map[string]int64{}, groupOf: map[string]string{},
 	}
 }
 
 // Next returns the events not returned before, oldest first, and descriptions of possible gaps. It fails only if no
 // source can be read.
-func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []string, err error) {
+func (r *EventReader) Next(ctx context.Context) (recorded []*events.Event, gaps []string, err error) {
 	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(ledger.Topic)}}
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(events.Topic)}}
 	cluster, err := req.RequestWith(ctx, r.client)
-	if r.Missing = err; err != nil {
+	r.Missing = err
+	if err != nil {
 		return nil, nil, WrapError("read events", err)
 	}
 	limited, cancel := context.WithTimeout(ctx, eventReadTimeout)
 	defer cancel()
-	pages, errs := make([]ledger.Page, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
+	pages, errs := make([]events.Page, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
 	var all sync.WaitGroup
 	for i, b := range cluster.Brokers {
 		all.Go(func() { pages[i], errs[i] = readRing(limited, r.client.Broker(int(b.NodeID)), r.rings[b.NodeID]) })
 	}
 	if t := cluster.Topics; len(t) == 1 && t[0].ErrorCode == 0 && len(t[0].Partitions) > 0 {
-		if events, err = r.readTopic(limited, &t[0]); err != nil {
+		if recorded, err = r.readTopic(limited, &t[0]); err != nil {
 			gaps = append(gaps, fmt.Sprintf("events from before the brokers' last start may be missing: %s: %v",
-				ledger.Topic, err))
+				events.Topic, err))
 			if p := t[0].Partitions[0]; p.Leader < 0 || p.LeaderEpoch > 0 || !kerr.IsRetriable(err) {
 				// not just created
-				r.unavailable(ledger.Topic, err)
+				r.unavailable(events.Topic, err)
 			}
 		}
 	} else {
@@ -77,10 +78,10 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 		// Clients can write to the topic, so the broker's buffer takes precedence. Drop topic events that are newer
 		// than the buffer: a real one arrives with the next call, and a forged sequence would hide later events.
 		last := pages[i].Last
-		events = slices.DeleteFunc(events, func(e *ledger.Event) bool {
+		recorded = slices.DeleteFunc(recorded, func(e *events.Event) bool {
 			return errs[i] == nil && e.Incarnation == last.Incarnation && e.Sequence > last.Sequence
 		})
-		events, r.rings[b.NodeID] = append(pages[i].Events, events...), last
+		recorded, r.rings[b.NodeID] = append(pages[i].Events, recorded...), last
 		if errs[i] != nil {
 			r.unavailable(fmt.Sprint("broker ", b.NodeID), errs[i])
 			errs[i] = WrapError(fmt.Sprint("read the events of broker ", b.NodeID), errs[i])
@@ -90,17 +91,17 @@ func (r *EventReader) Next(ctx context.Context) (events []*ledger.Event, gaps []
 				pages[i].Lost))
 		}
 	}
-	if len(events) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
+	if len(recorded) == 0 && len(errs) > 0 && !slices.Contains(errs, nil) {
 		// No advertised address works. The bootstrap broker's events may explain why.
 		limited, cancel := context.WithTimeout(ctx, eventReadTimeout)
 		defer cancel()
-		page, err := readRing(limited, r.client.SeedBrokers()[0], ledger.ID{})
-		if events = page.Events; err != nil {
+		page, err := readRing(limited, r.client.SeedBrokers()[0], events.ID{})
+		if recorded = page.Events; err != nil {
 			return nil, nil, errs[0]
 		}
 	}
 	slices.Sort(gaps)
-	return r.merge(events), gaps, nil
+	return r.merge(recorded), gaps, nil
 }
 
 // unavailable records that an event source failed. A broker without events and a denied request are not failures.
@@ -112,15 +113,15 @@ func (r *EventReader) unavailable(source string, err error) {
 
 // merge sorts and deduplicates events. It attributes an out-of-range fetch or a throttle to a group if the client has
 // joined exactly one.
-func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
-	slices.SortStableFunc(events, func(a, b *ledger.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
-	var fresh []*ledger.Event
-	for _, e := range events {
+func (r *EventReader) merge(recorded []*events.Event) []*events.Event {
+	slices.SortStableFunc(recorded, func(a, b *events.Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
+	var fresh []*events.Event
+	for _, e := range recorded {
 		if e.Sequence <= r.lastSequence[e.Incarnation] {
 			continue
 		}
 		fresh, r.lastSequence[e.Incarnation] = append(fresh, e), e.Sequence
-		if e.Kind == ledger.MemberJoined {
+		if e.Kind == events.MemberJoined {
 			if group, known := r.groupOf[e.Actor]; !known {
 				r.groupOf[e.Actor] = e.Group
 			} else if group != e.Group {
@@ -129,30 +130,30 @@ func (r *EventReader) merge(events []*ledger.Event) []*ledger.Event {
 		}
 	}
 	for _, e := range fresh {
-		if e.Kind == ledger.OutOfRange || e.Kind == ledger.Throttle {
+		if e.Kind == events.OutOfRange || e.Kind == events.Throttle {
 			e.Group = r.groupOf[e.Actor]
 		}
 	}
-	slices.SortStableFunc(fresh, func(a, b *ledger.Event) int { return a.Time.Compare(b.Time) })
+	slices.SortStableFunc(fresh, func(a, b *events.Event) int { return a.Time.Compare(b.Time) })
 	return fresh
 }
 
 // readRing returns a broker's buffered events after last. On error it returns those read so far.
-func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.Page, error) {
-	read := ledger.Page{Last: last, More: true}
+func readRing(ctx context.Context, broker *kgo.Broker, last events.ID) (events.Page, error) {
+	read := events.Page{Last: last, More: true}
 	for read.More {
 		after, _ := json.Marshal(read.Last) // cannot fail
 		req := kmsg.NewPtrDescribeClusterRequest()
-		req.UnknownTags.Set(wire.TagLedger, after)
+		extension.TagEvents.Set(&req.UnknownTags, after)
 		resp, err := req.RequestWith(ctx, broker)
 		if err != nil {
 			return read, err
 		}
-		field := wire.LedgerField(&resp.UnknownTags)
+		field := extension.TagEvents.Get(&resp.UnknownTags)
 		if field == nil {
 			return read, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errNoLedger)
 		}
-		var page ledger.Page
+		var page events.Page
 		if err := json.Unmarshal(field, &page); err != nil {
 			return read, err
 		}
@@ -165,13 +166,14 @@ func readRing(ctx context.Context, broker *kgo.Broker, last ledger.ID) (ledger.P
 // readTopic returns the new events in the topic. On error it returns those read so far.
 func (r *EventReader) readTopic(
 	ctx context.Context, t *kmsg.MetadataResponseTopic,
-) (events []*ledger.Event, err error) {
-	at := partitionLeader{t.TopicID, ledger.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
+) (recorded []*events.Event, err error) {
+	at := PartitionLeader{t.TopicID, events.Topic, t.Partitions[0].Partition, t.Partitions[0].Leader}
 	if at.leader < 0 {
 		return nil, kerr.LeaderNotAvailable
 	}
 	if r.topicID != t.TopicID {
-		if r.offset, err = at.logStart(ctx, r.client); err != nil {
+		r.offset, err = at.logStart(ctx, r.client)
+		if err != nil {
 			return nil, err
 		}
 		r.topicID = t.TopicID
@@ -181,7 +183,7 @@ func (r *EventReader) readTopic(
 		batches, err := at.fetch(ctx, r.client, from, 4<<20)
 		if err != nil {
 			r.topicID = [16]byte{} // restart at the log start offset next time
-			return events, err
+			return recorded, err
 		}
 		for b, err := range record.Batches(batches) {
 			if err != nil {
@@ -189,19 +191,19 @@ func (r *EventReader) readTopic(
 			}
 			for rec, err := range b.Records(record.InternalLimits) {
 				// Brokers write UTC. Some other zone offsets unmarshal but fail to marshal.
-				if e := new(ledger.Event); err == nil && json.Unmarshal(rec.Value, e) == nil &&
+				if e := new(events.Event); err == nil && json.Unmarshal(rec.Value, e) == nil &&
 					e.Time.Location() == time.UTC {
-					events = append(events, e)
+					recorded = append(recorded, e)
 				}
 			}
 			r.offset = b.NextOffset()
 		}
 	}
-	return events, nil
+	return recorded, nil
 }
 
 // NextAvailable is like Next, but reports a failure as a gap.
-func (r *EventReader) NextAvailable(ctx context.Context) (events []*ledger.Event, gaps []string) {
+func (r *EventReader) NextAvailable(ctx context.Context) (events []*events.Event, gaps []string) {
 	events, gaps, err := r.Next(ctx)
 	switch {
 	case errors.Is(err, errNoLedger):
@@ -213,26 +215,16 @@ func (r *EventReader) NextAvailable(ctx context.Context) (events []*ledger.Event
 }
 
 // Concerns reports whether an event is about the partition or its whole topic.
-func Concerns(e *ledger.Event, at kafka.TopicPartition) bool {
+func Concerns(e *events.Event, at kafka.TopicPartition) bool {
 	return e.Topic == at.Topic && (e.Partition < 0 || e.Partition == at.Partition)
 }
 
-// lastEvent returns the newest matching event, or nil.
-func lastEvent(events []*ledger.Event, matches func(*ledger.Event) bool) *ledger.Event {
-	for _, e := range slices.Backward(events) {
-		if matches(e) {
-			return e
-		}
-	}
-	return nil
-}
-
-// eventsOfLog returns the partition's events since its topic was last deleted; earlier ones refer to a different log.
-func eventsOfLog(events []*ledger.Event, at kafka.TopicPartition) []*ledger.Event {
-	of := []*ledger.Event{}
-	for _, e := range events {
+// EventsOfLog returns the partition's events since its topic was last deleted; earlier ones refer to a different log.
+func EventsOfLog(recorded []*events.Event, at kafka.TopicPartition) []*events.Event {
+	of := []*events.Event{}
+	for _, e := range recorded {
 		if Concerns(e, at) {
-			if of = append(of, e); e.Reason == ledger.TopicDeleted {
+			if of = append(of, e); e.Reason == events.TopicDeleted {
 				of = append(of[:0], e)
 			}
 		}

@@ -54,20 +54,21 @@ type Group struct {
 // DescribeGroup describes a group of any type. It fails if the group does not exist.
 func DescribeGroup(ctx context.Context, client *kgo.Client, group string) (Group, error) {
 	what, adm := "describe group "+group, kadm.NewClient(client)
-	x, owner, err := membersOf(ctx, client, what, group)
+	membership, err := DescribeMembership(ctx, client, what, group)
 	if err != nil {
 		return Group{}, err
 	}
-	committed, lags, err := x.offsets(ctx, adm)
+	owner := membership.Owners()
+	committed, lags, err := membership.Offsets(ctx, adm)
 	if err != nil {
 		return Group{}, WrapError(what, err)
 	}
-	if x.State == "Dead" && len(committed) == 0 {
+	if membership.State == "Dead" && len(committed) == 0 {
 		return Group{}, fmt.Errorf("%s: %w", what, ErrNoSuchGroup)
 	}
 	view := Group{
-		Group: group, State: x.State, Protocol: x.Protocol, Coordinator: x.Coordinator, Members: x.Members,
-		Offsets: []GroupOffset{},
+		Group: group, State: membership.State, Protocol: membership.Protocol, Coordinator: membership.Coordinator,
+		Members: membership.Members, Offsets: []GroupOffset{},
 	}
 	offsets := committed.Sorted()
 	for tp := range owner {
@@ -109,7 +110,7 @@ func DescribeGroup(ctx context.Context, client *kgo.Client, group string) (Group
 				row.Lag = lag
 			}
 		} else if gone, _ := ends.Lookup(offset.Topic, -1); !IsUnknownTopic(gone.Err) {
-			view.Missing = append(view.Missing, offsetsMissing(offset.Topic))
+			view.Missing = append(view.Missing, OffsetsMissing(offset.Topic))
 		}
 		view.Offsets = append(view.Offsets, row)
 	}
@@ -271,7 +272,7 @@ func ResetOffsets(
 	ctx context.Context, client *kgo.Client, group string, target ResetTarget,
 ) (rows []OffsetChange, isNew bool, err error) {
 	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
-	x, _, err := membersOf(ctx, client, what, group)
+	membership, err := DescribeMembership(ctx, client, what, group)
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
 	deadline := time.Now().Add(RequestTimeout)
 	for errors.Is(err, kerr.CoordinatorNotAvailable) && time.Now().Before(deadline) && ctx.Err() == nil {
@@ -279,19 +280,19 @@ func ResetOffsets(
 		case <-ctx.Done():
 		case <-time.After(100 * time.Millisecond):
 		}
-		x, _, err = membersOf(ctx, client, what, group)
+		membership, err = DescribeMembership(ctx, client, what, group)
 	}
 	if err != nil {
 		return nil, false, err
 	}
-	if len(x.Members) > 0 {
-		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, x.State,
-			len(x.Members))
+	if len(membership.Members) > 0 {
+		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, membership.State,
+			len(membership.Members))
 	}
-	if target.Share && x.Protocol != ShareProtocol && x.State != "Dead" && x.State != "" {
+	if target.Share && membership.Protocol != ShareProtocol && membership.State != "Dead" && membership.State != "" {
 		return nil, false, fmt.Errorf("%s: it is not a share group", what)
 	}
-	committed, _, err := x.offsets(ctx, adm)
+	committed, _, err := membership.Offsets(ctx, adm)
 	if err != nil {
 		return nil, false, WrapError(what, err)
 	}
@@ -322,9 +323,9 @@ func ResetOffsets(
 		commit.Add(kadm.Offset{Topic: end.Topic, Partition: end.Partition, At: at.Offset, LeaderEpoch: at.LeaderEpoch})
 	}
 	if target.Execute {
-		if err := setOffsets(ctx, adm, group, target.Share || x.Protocol == ShareProtocol, commit); err != nil {
+		if err := setOffsets(ctx, adm, group, target.Share || membership.Protocol == ShareProtocol, commit); err != nil {
 			return nil, false, WrapError(what, err)
 		}
 	}
-	return rows, len(committed) == 0 && x.State == "Dead", nil
+	return rows, len(committed) == 0 && membership.State == "Dead", nil
 }

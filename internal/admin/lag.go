@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -15,7 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // GroupLag is the lag of a group's committed offsets.
@@ -69,12 +70,12 @@ func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags 
 // GroupLags is like the function GroupLags.
 func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupLag, missing error) {
 	lags, missing = d.committedOffsets(ctx, groups)
-	queries := map[int32]*wire.LagQuery{}
+	queries := map[int32]*extension.LagQuery{}
 	for _, g := range lags {
 		for _, p := range g.Partitions {
 			leader := d.leaders[p.TopicPartition()]
 			if queries[leader] == nil {
-				queries[leader] = &wire.LagQuery{}
+				queries[leader] = &extension.LagQuery{}
 			}
 			queries[leader].Add(p.TopicPartition(), p.CommittedOffset)
 		}
@@ -109,12 +110,12 @@ func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupL
 	}
 	if unknown > 0 {
 		missing = errors.Join(missing, fmt.Errorf("the lag of %s is unknown: the partition's leader is unavailable",
-			display.Plural(unknown, "committed offset")))
+			humanize.Plural(unknown, "committed offset")))
 	}
 	return lags, missing
 }
 
-func (p *PartitionLag) set(lag wire.Lag, now time.Time) {
+func (p *PartitionLag) set(lag extension.Lag, now time.Time) {
 	p.LogStart, p.HighWatermark, p.Lag, p.Exact = lag.LogStart, lag.HighWatermark, lag.Records, lag.Exact
 	if lag.Records == 0 {
 		p.LagTime, p.Exact = new(Seconds(0)), true
@@ -219,4 +220,12 @@ func (d *Direct) commits(topics []kmsg.OffsetFetchResponseGroupTopic, names map[
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return commits
+}
+
+// Seconds is a duration that is encoded in JSON as seconds.
+type Seconds time.Duration
+
+// MarshalJSON encodes s as whole seconds.
+func (s Seconds) MarshalJSON() ([]byte, error) {
+	return strconv.AppendInt(nil, int64(time.Duration(s)/time.Second), 10), nil
 }

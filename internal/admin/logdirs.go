@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // LogDir is one log directory of one broker. Bytes are -1 when they are not known.
@@ -24,8 +24,8 @@ type LogDir struct {
 	Usable int64  `json:"usableBytes"`
 	Size   int64  `json:"sizeBytes"`
 	// DiskSpace is set if the volume is filling or nearly full.
-	DiskSpace *wire.DiskSpace `json:"diskSpace,omitempty"`
-	Replicas  []Replica       `json:"replicas"`
+	DiskSpace *extension.DiskSpace `json:"diskSpace,omitempty"`
+	Replicas  []Replica            `json:"replicas"`
 }
 
 // Replica is a partition's log in one directory.
@@ -65,7 +65,7 @@ func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []Broker) ([
 				return
 			}
 			for _, dir := range resp.Dirs {
-				found[i] = append(found[i], newLogDir(b.Broker, &dir))
+				found[i] = append(found[i], NewLogDir(b.Broker, &dir))
 			}
 		})
 	}
@@ -91,7 +91,7 @@ func DescribeLogDirs(ctx context.Context, client *kgo.Client) (views []LogDir, m
 			continue
 		}
 		for _, dir := range resp.Dirs {
-			views = append(views, newLogDir(shard.Meta.NodeID, &dir))
+			views = append(views, NewLogDir(shard.Meta.NodeID, &dir))
 		}
 	}
 	if len(views) == 0 && len(errs) > 0 {
@@ -101,7 +101,8 @@ func DescribeLogDirs(ctx context.Context, client *kgo.Client) (views []LogDir, m
 	return views, errors.Join(fenced, errors.Join(errs...)), nil
 }
 
-func newLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
+// NewLogDir describes a directory in the DescribeLogDirs response of a broker.
+func NewLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
 	view := LogDir{
 		Broker: broker, Dir: dir.Dir, State: "online", Total: dir.TotalBytes, Usable: dir.UsableBytes,
 		Replicas: []Replica{},
@@ -114,12 +115,10 @@ func newLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
 	case dir.IsCordoned:
 		view.State = "cordoned"
 	}
-	dir.UnknownTags.Each(func(tag uint32, value []byte) {
-		var space wire.DiskSpace
-		if tag == wire.TagDiskSpace && json.Unmarshal(value, &space) == nil {
-			view.DiskSpace = &space
-		}
-	})
+	var space extension.DiskSpace
+	if json.Unmarshal(extension.TagDiskSpace.Get(&dir.UnknownTags), &space) == nil {
+		view.DiskSpace = &space
+	}
 	for _, topic := range dir.Topics {
 		for _, p := range topic.Partitions {
 			view.Size += p.Size

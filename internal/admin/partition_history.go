@@ -23,7 +23,7 @@ type PartitionHistory struct {
 	Replicas    []int32         `json:"replicas"`
 	ISR         []int32         `json:"isr"`
 	Epochs      []LeaderEpoch   `json:"epochs"`
-	Events      []*ledger.Event `json:"events"`
+	Events      []*events.Event `json:"events"`
 	Gaps        []string        `json:"gaps,omitempty"`
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
@@ -59,31 +59,31 @@ func DescribeHistory(ctx context.Context, client *kgo.Client, at kafka.TopicPart
 	}
 	h := &PartitionHistory{
 		Topic: at.Topic, Partition: at.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas,
-		ISR: orEmpty(p.ISR), Events: []*ledger.Event{},
+		ISR: orEmpty(p.ISR), Events: []*events.Event{},
 	}
 	h.epoch(p.LeaderEpoch).Leader = p.Leader
-	var events []*ledger.Event
+	var recorded []*events.Event
 	reader := NewEventReader(client)
-	events, h.Gaps = reader.NextAvailable(ctx)
+	recorded, h.Gaps = reader.NextAvailable(ctx)
 	if reader.Missing != nil {
 		h.Missing = append(h.Missing, reader.Missing)
 	}
 	if err := h.readEpochs(ctx, client,
-		partitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
+		PartitionLeader{topics[at.Topic].ID, at.Topic, at.Partition, p.Leader}); err != nil {
 		h.Gaps = append(h.Gaps, WrapError("request epoch end offsets from the leader", err).Error())
-		h.Missing = append(h.Missing, offsetsMissing(at.Topic))
+		h.Missing = append(h.Missing, OffsetsMissing(at.Topic))
 	}
-	for _, e := range eventsOfLog(events, at) {
+	for _, e := range EventsOfLog(recorded, at) {
 		switch e.Kind {
-		case ledger.Election:
-			election := ledger.Decode[ledger.ElectionInfo](e)
+		case events.Election:
+			election := events.Decode[events.ElectionInfo](e)
 			if v := h.epoch(election.LeaderEpoch); v.Elected == nil {
 				v.Leader, v.Elected, v.Cause = election.ToLeader, &e.Time, e.Cause
 			}
-		case ledger.UncleanElection:
-			h.epoch(ledger.Decode[ledger.UncleanElectionInfo](e).LeaderEpoch).Unclean = true
+		case events.UncleanElection:
+			h.epoch(events.Decode[events.UncleanElectionInfo](e).LeaderEpoch).Unclean = true
 			fallthrough
-		case ledger.ISRChange, ledger.Recovery, ledger.Truncation, ledger.LogStart, ledger.Disk, ledger.Admin:
+		case events.ISRChange, events.Recovery, events.Truncation, events.LogStart, events.Disk, events.Admin:
 			h.Events = append(h.Events, e)
 		}
 	}
@@ -103,7 +103,7 @@ func (h *PartitionHistory) epoch(epoch int32) *LeaderEpoch {
 
 // readEpochs walks the leader's epoch cache from the newest down: an epoch starts where the one before it ends
 // (KIP-101).
-func (h *PartitionHistory) readEpochs(ctx context.Context, client *kgo.Client, at partitionLeader) error {
+func (h *PartitionHistory) readEpochs(ctx context.Context, client *kgo.Client, at PartitionLeader) error {
 	if at.leader < 0 {
 		return kerr.LeaderNotAvailable
 	}
@@ -111,13 +111,14 @@ func (h *PartitionHistory) readEpochs(ctx context.Context, client *kgo.Client, a
 	if err != nil {
 		return err
 	}
-	epoch, end, err := at.endOfEpoch(ctx, client, h.LeaderEpoch)
+	epoch, end, err := at.EndOfEpoch(ctx, client, h.LeaderEpoch)
 	for err == nil && epoch >= 0 && end > logStart {
 		v := h.epoch(epoch)
 		v.EndOffset = end
-		if epoch, end, err = at.endOfEpoch(ctx, client, epoch-1); err == nil {
-			if v.StartOffset = max(end, logStart); v.StartOffset < v.EndOffset {
-				v.FirstRecord = at.timeOf(ctx, client, v.StartOffset)
+		if epoch, end, err = at.EndOfEpoch(ctx, client, epoch-1); err == nil {
+			v.StartOffset = max(end, logStart)
+			if v.StartOffset < v.EndOffset {
+				v.FirstRecord = at.TimeOf(ctx, client, v.StartOffset)
 			}
 		}
 	}

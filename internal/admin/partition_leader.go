@@ -14,18 +14,23 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
-// partitionLeader sends single-partition requests to a partition's leader.
-type partitionLeader struct {
+// PartitionLeader sends single-partition requests to a partition's leader.
+type PartitionLeader struct {
 	id        kadm.TopicID
 	topic     string
 	partition int32
 	leader    int32
 }
 
+// NewPartitionLeader returns a PartitionLeader that sends its requests to the broker leader.
+func NewPartitionLeader(id kadm.TopicID, topic string, partition, leader int32) PartitionLeader {
+	return PartitionLeader{id, topic, partition, leader}
+}
+
 var errPartitionOmitted = errors.New("the leader's response omits the partition")
 
 // fetch returns the batches at offset without waiting. The first batch may exceed maxBytes (KIP-74).
-func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
+func (at PartitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
 	response, err := at.fetchIsolated(ctx, client, offset, maxBytes, 0)
 	if err != nil {
 		return nil, err
@@ -34,7 +39,7 @@ func (at partitionLeader) fetch(ctx context.Context, client *kgo.Client, offset 
 }
 
 // fetchIsolated is like fetch, with an isolation level and the partition's complete response.
-func (at partitionLeader) fetchIsolated(
+func (at PartitionLeader) fetchIsolated(
 	ctx context.Context, client *kgo.Client, offset int64, maxBytes int32, isolation int8,
 ) (*kmsg.FetchResponseTopicPartition, error) {
 	p := kmsg.NewFetchRequestTopicPartition()
@@ -52,8 +57,8 @@ func (at partitionLeader) fetchIsolated(
 	return response, kerr.ErrorForCode(response.ErrorCode)
 }
 
-// timeOf returns the timestamp of the first record at or after offset, or nil if it cannot be read.
-func (at partitionLeader) timeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
+// TimeOf returns the timestamp of the first record at or after offset, or nil if it cannot be read.
+func (at PartitionLeader) TimeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
 	batches, err := at.fetch(ctx, client, offset, 1)
 	if err != nil {
 		return nil
@@ -64,14 +69,14 @@ func (at partitionLeader) timeOf(ctx context.Context, client *kgo.Client, offset
 		}
 		for r, err := range b.Stamps(record.Limits{}) {
 			if err == nil && r.Offset >= offset && r.Timestamp >= 0 {
-				return timeFromMillis(r.Timestamp)
+				return TimeFromMillis(r.Timestamp)
 			}
 		}
 	}
 	return nil
 }
 
-func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
+func (at PartitionLeader) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
 	p := kmsg.NewListOffsetsRequestTopicPartition()
 	p.Partition, p.Timestamp = at.partition, -2 // earliest
 	req := kmsg.NewPtrListOffsetsRequest()
@@ -86,9 +91,9 @@ func (at partitionLeader) logStart(ctx context.Context, client *kgo.Client) (int
 	return response.Offset, kerr.ErrorForCode(response.ErrorCode)
 }
 
-// endOfEpoch returns the largest epoch that does not exceed the requested one, and its end offset. Both are -1 if there
+// EndOfEpoch returns the largest epoch that does not exceed the requested one, and its end offset. Both are -1 if there
 // is none.
-func (at partitionLeader) endOfEpoch(
+func (at PartitionLeader) EndOfEpoch(
 	ctx context.Context, client *kgo.Client, requested int32,
 ) (epoch int32, end int64, err error) {
 	p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
@@ -104,4 +109,10 @@ func (at partitionLeader) endOfEpoch(
 	}
 	response := &resp.Topics[0].Partitions[0]
 	return response.LeaderEpoch, response.EndOffset, kerr.ErrorForCode(response.ErrorCode)
+}
+
+// TimeFromMillis converts a timestamp in Unix ms.
+func TimeFromMillis(ms int64) *time.Time {
+	at := time.UnixMilli(ms).UTC()
+	return &at
 }

@@ -41,7 +41,7 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 	for _, d := range dirs {
 		if d.DiskSpace != nil && d.DiskSpace.Level == "reserve" {
 			return fmt.Sprintf("log directory %s of broker %d is full (%s free); writes resume when space is freed",
-				d.Dir, d.Broker, display.Bytes(d.Usable))
+				d.Dir, d.Broker, humanize.Bytes(d.Usable))
 		}
 	}
 	return ""

@@ -55,11 +55,11 @@ type configuredVoter struct {
 func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configuredVoter) {
 	limited, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
-	brokers, err := requestBootstrap(limited, client, kmsg.NewPtrDescribeClusterRequest())
+	brokers, err := requestCluster(limited, bootstrapServers{client})
 	if err != nil {
 		return nil
 	}
-	for _, b := range brokers.(*kmsg.DescribeClusterResponse).Brokers {
+	for _, b := range brokers.Brokers {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		resource := kmsg.NewDescribeConfigsRequestResource()
 		resource.ResourceType, resource.ResourceName, resource.ConfigNames =
@@ -75,7 +75,7 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 			continue
 		}
 		for _, setting := range resp.Resources[0].Configs {
-			for _, one := range strings.Fields(strings.ReplaceAll(stringOrEmpty(setting.Value), ",", " ")) {
+			for _, one := range strings.Fields(strings.ReplaceAll(StringOrEmpty(setting.Value), ",", " ")) {
 				v := configuredVoter{-1, one}
 				if id, addr, ok := strings.Cut(one, "@"); ok {
 					n, _ := strconv.ParseInt(id, 10, 32) // already validated by the broker
@@ -99,11 +99,11 @@ func DescribeQuorum(
 	defer cancel()
 	missing = readQuorum(limited, client, &view)
 	if missing != nil {
-		cluster, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
+		cluster, err := requestCluster(ctx, bootstrapServers{client})
 		if err != nil {
 			return view, nil, WrapError("describe the cluster", err)
 		}
-		view.Quorum = probeControllers(ctx, client, access, cluster.(*kmsg.DescribeClusterResponse).ClusterID)
+		view.Quorum = probeControllers(ctx, client, access, cluster.ClusterID)
 	}
 	return view, describeTimeout(missing), nil
 }

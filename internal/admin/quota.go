@@ -76,7 +76,7 @@ func awaitQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []ka
 		}
 		pending := slices.ContainsFunc(ops, func(op kadm.AlterClientQuotaOp) bool {
 			value, ok := shown[op.Key]
-			return ok == op.Remove || ok && value != op.Value
+			return ok == op.Remove || (ok && value != op.Value)
 		})
 		if err == nil && !pending {
 			return

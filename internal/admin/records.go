@@ -88,7 +88,7 @@ func ScanRecords(ctx context.Context, client *kgo.Client, s Scan) (found []*Scan
 		scans.Go(func() error {
 			p := partitionScan{Scan: &s, ScanRange: s.Ranges[i], client: client, deadline: deadline}
 			mu.Lock()
-			skip := p.From >= p.To || failed[p.Leader] || progressed && time.Now().After(deadline)
+			skip := p.From >= p.To || failed[p.Leader] || (progressed && time.Now().After(deadline))
 			mu.Unlock()
 			if skip {
 				return nil
@@ -322,8 +322,8 @@ func (p *partitionScan) fetch(
 				return nil, false, err
 			}
 			first := record.Batch(response.RecordBatches)
-			if offset >= response.HighWatermark || len(first) >= record.HeaderSize &&
-				(isolation == readCommitted || first.LastOffset() >= response.LastStableOffset) {
+			if offset >= response.HighWatermark || (len(first) >= record.HeaderSize &&
+				(isolation == readCommitted || first.LastOffset() >= response.LastStableOffset)) {
 				return response, isolation == readCommitted, nil
 			}
 		}

@@ -44,10 +44,14 @@ func ListOffsets(
 // QueryTimeout bounds each query of a description. After a timeout the description is returned without that part.
 const QueryTimeout = 3 * time.Second
 
-// requestBootstrap tries the bootstrap servers in order. Left to choose, the client might pick a hung broker.
-func requestBootstrap(ctx context.Context, client *kgo.Client, req kmsg.Request) (kmsg.Response, error) {
+// bootstrapServers is a kmsg.Requestor that tries the bootstrap servers of a client in order. Left to choose, the
+// client might pick a hung broker.
+type bootstrapServers struct{ client *kgo.Client }
+
+// Request returns the first response, or else the error of the first server.
+func (b bootstrapServers) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	var first error
-	for _, seed := range client.SeedBrokers() {
+	for _, seed := range b.client.SeedBrokers() {
 		resp, err := seed.Request(ctx, req)
 		// An earlier request that timed out closes the shared connection, possibly after this one was queued on it.
 		if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -72,22 +76,20 @@ func describeTimeout(err error) error {
 	return err
 }
 
-// offsetsMissing returns the error for a result that lacks some offsets of a topic.
-func offsetsMissing(topic string) error {
+// OffsetsMissing returns the error for a result that lacks some offsets of a topic.
+func OffsetsMissing(topic string) error {
 	return fmt.Errorf("some offsets of %s are unknown: a partition has no leader, or its leader does not respond",
 		topic)
 }
 
 // checkNoneFenced returns an error that names the fenced brokers. A request to all brokers skips them without an error.
 func checkNoneFenced(ctx context.Context, client *kgo.Client) error {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.IncludeFencedBrokers = true
-	resp, err := requestBootstrap(ctx, client, req)
+	resp, err := requestCluster(ctx, bootstrapServers{client}, withFenced)
 	if err != nil {
 		return WrapError("describe the cluster", err)
 	}
 	var fenced []error
-	for _, b := range resp.(*kmsg.DescribeClusterResponse).Brokers {
+	for _, b := range resp.Brokers {
 		if b.IsFenced {
 			fenced = append(fenced, fmt.Errorf("broker %d is fenced and was not queried", b.NodeID))
 		}
@@ -126,11 +128,11 @@ func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers []int32) error {
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
-	resp, err := requestBootstrap(ctx, client, req)
+	resp, err := req.RequestWith(ctx, bootstrapServers{client})
 	if err != nil {
 		return WrapError("describe topic "+topic, err)
 	}
-	for _, t := range resp.(*kmsg.MetadataResponse).Topics {
+	for _, t := range resp.Topics {
 		if t.ErrorCode == kerr.TopicAuthorizationFailed.Code {
 			return checkNoneFenced(ctx, client)
 		}
@@ -148,7 +150,8 @@ func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers
 	return nil
 }
 
-func stringOrEmpty(text *string) string {
+// StringOrEmpty returns a nullable string of the protocol, or "" if it is null.
+func StringOrEmpty(text *string) string {
 	if text == nil {
 		return ""
 	}

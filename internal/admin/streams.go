@@ -26,11 +26,11 @@ type StreamsTasks struct {
 	Standby  []string `json:"standby"`
 }
 
-// describeStreams fills in the state and members if the group is a streams group. x.Coordinator must be set. A
+// describeStreams fills in the state and members if the group is a streams group. m.Coordinator must be set. A
 // member's partitions are the inputs of its active tasks.
-func (x *Explanation) describeStreams(ctx context.Context, client *kgo.Client) error {
-	req := &kmsg.StreamsGroupDescribeRequest{Groups: []string{x.Group}}
-	resp, err := req.RequestWith(ctx, client.Broker(int(x.Coordinator)))
+func (m *Membership) describeStreams(ctx context.Context, client *kgo.Client) error {
+	req := &kmsg.StreamsGroupDescribeRequest{Groups: []string{m.Group}}
+	resp, err := req.RequestWith(ctx, client.Broker(int(m.Coordinator)))
 	if err != nil || len(resp.Groups) != 1 { // the broker may not have the API
 		return ctx.Err()
 	}
@@ -40,7 +40,7 @@ func (x *Explanation) describeStreams(ctx context.Context, client *kgo.Client) e
 	} else if g.ErrorCode != 0 || g.Topology == nil {
 		return nil
 	}
-	x.State, x.Protocol = g.State, StreamsProtocol
+	m.State, m.Protocol = g.State, StreamsProtocol
 	var sources, internal []string
 	inputs := map[string][]string{}
 	for _, s := range g.Topology.Subtopologies {
@@ -56,10 +56,10 @@ func (x *Explanation) describeStreams(ctx context.Context, client *kgo.Client) e
 		return err
 	}
 	for i := range g.Members {
-		x.Members = append(x.Members, streamsMember(&g.Members[i], inputs, topics))
+		m.Members = append(m.Members, streamsMember(&g.Members[i], inputs, topics))
 	}
 	if g.State == NotReady {
-		x.notReady = whyNotReady(sources, internal, topics)
+		m.WhyNotReady = whyNotReady(sources, internal, topics)
 	}
 	return nil
 }

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 var errNoTierStatus = errors.New("the broker does not report on tiered storage (Apache Kafka does not)")
@@ -24,33 +24,33 @@ var errNoTierStatus = errors.New("the broker does not report on tiered storage (
 // TierStatus is the state of tiered storage in a cluster.
 type TierStatus struct {
 	// Brokers is empty unless the client has DESCRIBE on the cluster.
-	Brokers    []TierBroker         `json:"brokers"`
-	Partitions []wire.TierPartition `json:"partitions"`
+	Brokers    []TierBroker              `json:"brokers"`
+	Partitions []extension.TierPartition `json:"partitions"`
 	// Problems has the conflicts and the damage that any replica has found.
-	Problems []wire.TierProblem `json:"problems,omitempty"`
+	Problems []extension.TierProblem `json:"problems,omitempty"`
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
 
-	clusterID string
+	ClusterID string `json:"-"`
 }
 
 // TierBroker is one broker's part of a TierStatus.
 type TierBroker struct {
 	Broker int32 `json:"broker"`
-	wire.TierBroker
+	extension.TierBroker
 }
 
 // DescribeTier asks every broker about the tiered partitions that it leads, of the given topics or of all. It fails
 // only if no broker responds.
 func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (TierStatus, error) {
-	status := TierStatus{Brokers: []TierBroker{}, Partitions: []wire.TierPartition{}}
-	cluster, views, errs, err := askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (wire.TierStatus, error) {
+	status := TierStatus{Brokers: []TierBroker{}, Partitions: []extension.TierPartition{}}
+	cluster, views, errs, err := askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (extension.TierStatus, error) {
 		return requestTier(ctx, b, topics)
 	})
 	if err != nil {
 		return status, err
 	}
-	status.clusterID = cluster.ClusterID
+	status.ClusterID = cluster.ClusterID
 	for i, b := range cluster.Brokers {
 		if errs[i] != nil {
 			what := fmt.Sprint("describe tiered storage on broker ", b.NodeID)
@@ -65,7 +65,7 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 		return status, status.Missing[0]
 	}
 	slices.SortFunc(status.Brokers, func(a, b TierBroker) int { return cmp.Compare(a.Broker, b.Broker) })
-	slices.SortFunc(status.Partitions, func(a, b wire.TierPartition) int {
+	slices.SortFunc(status.Partitions, func(a, b extension.TierPartition) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return status, nil
@@ -76,11 +76,7 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 func askBrokers[T any](
 	ctx context.Context, client *kgo.Client, ask func(context.Context, *kgo.Broker) (T, error),
 ) (cluster *kmsg.DescribeClusterResponse, results []T, errs []error, err error) {
-	resp, err := requestBootstrap(ctx, client, kmsg.NewPtrDescribeClusterRequest())
-	if err == nil {
-		cluster = resp.(*kmsg.DescribeClusterResponse)
-		err = kerr.ErrorForCode(cluster.ErrorCode)
-	}
+	cluster, err = requestCluster(ctx, bootstrapServers{client})
 	if err != nil {
 		return nil, nil, nil, WrapError("describe the cluster", err)
 	}
@@ -95,15 +91,15 @@ func askBrokers[T any](
 	return cluster, results, errs, nil
 }
 
-func requestTier(ctx context.Context, broker *kgo.Broker, topics []string) (status wire.TierStatus, err error) {
+func requestTier(ctx context.Context, broker *kgo.Broker, topics []string) (status extension.TierStatus, err error) {
 	field, _ := json.Marshal(topics) // cannot fail
 	req := kmsg.NewPtrDescribeClusterRequest()
-	req.UnknownTags.Set(wire.TagTier, field)
+	extension.TagTier.Set(&req.UnknownTags, field)
 	resp, err := req.RequestWith(ctx, broker)
 	if err != nil {
 		return status, err
 	}
-	if field = wire.TierField(&resp.UnknownTags); field == nil {
+	if field = extension.TagTier.Get(&resp.UnknownTags); field == nil {
 		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errNoTierStatus)
 	}
 	return status, json.Unmarshal(field, &status)
@@ -133,12 +129,12 @@ func (s *TierStatus) CheckComplete(ctx context.Context, client *kgo.Client, topi
 	}
 }
 
-// tieredPartitions returns the state of the topics' tiered partitions. It omits those that cannot be queried.
-func tieredPartitions(
+// TieredPartitions returns the state of the topics' tiered partitions. It omits those that cannot be queried.
+func TieredPartitions(
 	ctx context.Context, client *kgo.Client, topics ...string,
-) map[kafka.TopicPartition]*wire.TierPartition {
+) map[kafka.TopicPartition]*extension.TierPartition {
 	status, _ := DescribeTier(ctx, client, topics...)
-	found := map[kafka.TopicPartition]*wire.TierPartition{}
+	found := map[kafka.TopicPartition]*extension.TierPartition{}
 	for i, p := range status.Partitions {
 		found[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = &status.Partitions[i]
 	}

@@ -18,7 +18,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // AwaitPartitions waits up to three seconds until each topic has the wanted number of partitions with leaders. The
@@ -57,9 +57,9 @@ type Partition struct {
 	HighWatermark  int64   `json:"highWatermark"`
 	Error          string  `json:"error,omitempty"`
 	// Tier is nil unless the partition is tiered and its leader responded.
-	Tier *wire.TierPartition `json:"tier,omitempty"`
+	Tier *extension.TierPartition `json:"tier,omitempty"`
 	// Recovery is nil unless the partition has no leader and a broker knows what the election is waiting for.
-	Recovery *candidate.Status `json:"recovery,omitempty"`
+	Recovery *election.Status `json:"recovery,omitempty"`
 }
 
 // Config is a setting with the source of its value.
@@ -114,9 +114,9 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 			}
 		}
 	}
-	var tiered map[kafka.TopicPartition]*wire.TierPartition
+	var tiered map[kafka.TopicPartition]*extension.TierPartition
 	if effective["remote.storage.enable"] == "true" {
-		tiered = tieredPartitions(ctx, client, topic)
+		tiered = TieredPartitions(ctx, client, topic)
 	}
 	view.MinISR, _ = strconv.Atoi(effective["min.insync.replicas"])
 	recovery := recoveryStatus(ctx, client, detail)
@@ -144,7 +144,7 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 			partition.Error = partition.Tier.Error
 		}
 		if partition.LogStartOffset < 0 || partition.HighWatermark < 0 {
-			view.Missing = append(view.Missing, offsetsMissing(topic))
+			view.Missing = append(view.Missing, OffsetsMissing(topic))
 		}
 		view.Partitions = append(view.Partitions, partition)
 	}
@@ -156,27 +156,27 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 
 // recoveryStatus asks the live brokers why partitions of a topic have no leader. It omits the partitions that no
 // broker explains; Apache Kafka's explain none.
-func recoveryStatus(ctx context.Context, client *kgo.Client, topic kadm.TopicDetail) map[int32]*candidate.Status {
+func recoveryStatus(ctx context.Context, client *kgo.Client, topic kadm.TopicDetail) map[int32]*election.Status {
 	if !slices.ContainsFunc(topic.Partitions.Sorted(), func(p kadm.PartitionDetail) bool { return p.Leader < 0 }) {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
 	brokers := client.DiscoveredBrokers()
-	views := make([]map[int32]*candidate.Status, len(brokers))
+	views := make([]map[int32]*election.Status, len(brokers))
 	var all sync.WaitGroup
 	for i, broker := range brokers {
 		all.Go(func() {
 			req := kmsg.NewPtrDescribeClusterRequest()
-			req.UnknownTags.Set(wire.TagRecovery, []byte(topic.Topic))
+			extension.TagLeaderless.Set(&req.UnknownTags, []byte(topic.Topic))
 			if resp, err := req.RequestWith(ctx, broker); err == nil {
-				_ = json.Unmarshal(wire.RecoveryField(&resp.UnknownTags), &views[i])
+				_ = json.Unmarshal(extension.TagLeaderless.Get(&resp.UnknownTags), &views[i])
 			}
 		})
 	}
 	all.Wait()
 	// The brokers' views differ by up to one heartbeat interval. The one with the most reports is the latest.
-	reports := func(s *candidate.Status) (n int) {
+	reports := func(s *election.Status) (n int) {
 		for _, r := range s.Replicas {
 			if r.EndOffset >= 0 {
 				n++
@@ -184,7 +184,7 @@ func recoveryStatus(ctx context.Context, client *kgo.Client, topic kadm.TopicDet
 		}
 		return n
 	}
-	merged := map[int32]*candidate.Status{}
+	merged := map[int32]*election.Status{}
 	for _, view := range views {
 		for id, s := range view {
 			if s != nil && (merged[id] == nil || reports(s) > reports(merged[id])) {

@@ -18,10 +18,10 @@ type PartitionFilter struct {
 // Matches reports whether a partition of a topic with this min.insync.replicas is selected. The zero filter selects
 // all.
 func (f PartitionFilter) Matches(p *Partition, minISR int) bool {
-	return f == PartitionFilter{} || f.Unavailable && p.Leader < 0 || f.UnderReplicated &&
-		len(p.ISR) < len(p.Replicas) ||
-		f.UnderMinISR && (p.Leader < 0 || len(p.ISR) < min(minISR, len(p.Replicas))) || f.AtMinISR &&
-		len(p.ISR) == minISR
+	return f == PartitionFilter{} || (f.Unavailable && p.Leader < 0) || (f.UnderReplicated &&
+		len(p.ISR) < len(p.Replicas)) ||
+		(f.UnderMinISR && (p.Leader < 0 || len(p.ISR) < min(minISR, len(p.Replicas)))) || (f.AtMinISR &&
+		len(p.ISR) == minISR)
 }
 
 // FilterTopics returns the sorted names of the topics, including internal ones, that have a matching partition.
@@ -63,11 +63,10 @@ func (t *Topic) addELR(ctx context.Context, client *kgo.Client) {
 	req := kmsg.NewPtrDescribeTopicPartitionsRequest()
 	req.Topics = []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: t.Topic}}
 	for range t.Partitions { // each page has at least one
-		response, err := requestBootstrap(ctx, client, req)
+		resp, err := req.RequestWith(ctx, bootstrapServers{client})
 		if err != nil {
 			return
 		}
-		resp := response.(*kmsg.DescribeTopicPartitionsResponse)
 		for _, topic := range resp.Topics {
 			for _, p := range topic.Partitions {
 				if i := int(p.Partition); i >= 0 && i < len(t.Partitions) {

@@ -13,9 +13,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Transactions lists, describes and aborts transactions (KIP-664).
@@ -97,7 +98,7 @@ func (a Transactions) Describe(ctx context.Context, id string) (Transaction, err
 			v := Transaction{ID: id, State: s.State, ProducerID: s.ProducerID, ProducerEpoch: s.ProducerEpoch,
 				TimeoutMs: s.TimeoutMillis, Start: s.StartTimestamp, AgeMs: -1,
 				Coordinator: shard.Meta.NodeID, Partitions: map[string][]int32{}}
-			v.ClientID, v.ClientHost = wire.TransactionClient(&s)
+			v.ClientID, v.ClientHost = extension.TransactionClient(&s)
 			for _, t := range s.Topics {
 				v.Partitions[t.Topic] = t.Partitions
 			}
@@ -128,7 +129,7 @@ type OpenTransaction struct {
 }
 
 // DefaultMaxTransactionTimeout is the default of transaction.max.timeout.ms.
-const DefaultMaxTransactionTimeout = 15 * time.Minute
+var DefaultMaxTransactionTimeout = config.Defaults().Duration(config.TransactionMaxTimeoutMs)
 
 // ListOpen returns the open transactions in the topics, or in all topics if none is given. A transaction that no
 // coordinator tracks is marked as hanging once it is atLeast old.
@@ -238,10 +239,10 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 	case !row.Hanging:
 		return fmt.Errorf(
 			"%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force",
-			what, row.ID, row.State, display.Text(row.ClientID), display.Text(row.ClientHost))
+			what, row.ID, row.State, humanize.Text(row.ClientID), humanize.Text(row.ClientHost))
 	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // a coordinator that is moving lists nothing
 		return fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may still end by itself: wait until it is %s old, or add --force",
-			what, display.Millis(row.AgeMs), display.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
+			what, humanize.Millis(row.AgeMs), humanize.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
 	}
 	marker := kadm.TxnMarkers{
 		ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0),

@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Voter is a voting member of the metadata quorum. Controllers holds its listener addresses.
@@ -43,7 +43,7 @@ func checkMajorityWithout(voters []Voter, leaving int32) error {
 	}
 	if len(silent) > 0 && 2*len(silent) >= len(voters)-1 {
 		return fmt.Errorf("remove voter %d: the rest would have no majority (unresponsive: %s): start or remove those first, or pass --force",
-			leaving, display.IDs(silent))
+			leaving, humanize.IDs(silent))
 	}
 	return nil
 }
@@ -69,10 +69,7 @@ func ListVoters(ctx context.Context, client *kgo.Client) (voters []Voter, cluste
 }
 
 func describeVoters(ctx context.Context, client *kgo.Client) (quorum *Quorum, clusterID string, err error) {
-	cluster, err := kmsg.NewPtrDescribeClusterRequest().RequestWith(ctx, client)
-	if err == nil {
-		err = kerr.ErrorForCode(cluster.ErrorCode)
-	}
+	cluster, err := requestCluster(ctx, client)
 	if err != nil {
 		return nil, "", WrapError("describe the cluster", err)
 	}
@@ -84,14 +81,14 @@ func describeVoters(ctx context.Context, client *kgo.Client) (quorum *Quorum, cl
 func identifyController(
 	ctx context.Context, access ControllerAccess, addr, clusterID string,
 ) (metadata.VotersEntry, error) {
-	resp, err := access.request(ctx, addr, &wire.QuorumPeerRequest{ClusterID: clusterID, NodeID: -1})
+	resp, err := access.request(ctx, addr, &extension.QuorumPeerRequest{ClusterID: clusterID, NodeID: -1})
 	if err != nil {
 		return metadata.VotersEntry{}, err
 	}
-	response := resp.(*wire.QuorumPeerResponse)
+	response := resp.(*extension.QuorumPeerResponse)
 	if response.ErrorCode == kerr.ClusterAuthorizationFailed.Code {
 		return metadata.VotersEntry{}, fmt.Errorf("%w: this needs CLUSTER_ACTION on the cluster",
-			errorName{kerr.ClusterAuthorizationFailed})
+			ErrorName{Err: kerr.ClusterAuthorizationFailed})
 	}
 	if response.ClusterID != clusterID {
 		return metadata.VotersEntry{}, fmt.Errorf("it belongs to cluster %s, expected %s", response.ClusterID,
@@ -110,12 +107,7 @@ func identifyController(
 
 // isUnfenced reports whether a broker is registered and not fenced.
 func isUnfenced(ctx context.Context, client *kgo.Client, id int32) (bool, error) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	req.IncludeFencedBrokers = true
-	response, err := req.RequestWith(ctx, client)
-	if err == nil {
-		err = kerr.ErrorForCode(response.ErrorCode)
-	}
+	response, err := requestCluster(ctx, client, withFenced)
 	if err != nil {
 		return false, err
 	}
@@ -158,7 +150,7 @@ func AddVoter(
 	resp, err := req.RequestWith(ctx, client)
 	text := ""
 	if err == nil {
-		err, text = kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage)
+		err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
 	}
 	if err != nil {
 		return voter, WrapError(fmt.Sprintf("add node %d, directory %s, as a voter", voter.VoterID,
@@ -175,7 +167,7 @@ func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory st
 		return Voter{}, err
 	}
 	for _, v := range voters {
-		if v.Node != id || directory != "" && directory != v.Directory {
+		if v.Node != id || (directory != "" && directory != v.Directory) {
 			continue
 		}
 		if err := checkMajorityWithout(voters, v.Node); err != nil && !force {
@@ -183,13 +175,14 @@ func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory st
 		}
 		req := kmsg.NewPtrRemoveRaftVoterRequest()
 		req.ClusterID, req.VoterID = &clusterID, v.Node
-		if req.VoterDirectoryID, err = kafka.ParseUUID(v.Directory); err != nil {
+		req.VoterDirectoryID, err = kafka.ParseUUID(v.Directory)
+		if err != nil {
 			return Voter{}, err
 		}
 		resp, err := req.RequestWith(ctx, client)
 		text := ""
 		if err == nil {
-			err, text = kerr.ErrorForCode(resp.ErrorCode), stringOrEmpty(resp.ErrorMessage)
+			err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
 		}
 		if err != nil {
 			return Voter{}, WrapError(fmt.Sprintf("remove voter %d, directory %s", v.Node, v.Directory), err, text)

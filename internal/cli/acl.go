@@ -61,7 +61,7 @@ func (e *env) showACLs(entries []acl.Entry, outcome string) error {
 	if err := e.show(views, t); err != nil || outcome == "" {
 		return err
 	}
-	e.printLine("%s %s", display.Plural(len(entries), "ACL"), outcome)
+	e.printLine("%s %s", humanize.Plural(len(entries), "ACL"), outcome)
 	return nil
 }
 

@@ -40,7 +40,8 @@ Here, --producer and --consumer check only what a client needs for existing topi
 				return err
 			}
 			q := admin.AccessQuery{Principal: security.ParsePrincipal(principal)}
-			if q.Host, err = netip.ParseAddr(host); err != nil && host != "" {
+			q.Host, err = netip.ParseAddr(host)
+			if err != nil && host != "" {
 				return usagef("--host %s: give the client's IP address", host)
 			}
 			for _, name := range []string{"bootstrap-server", "command-config", "profile"} {

@@ -167,7 +167,7 @@ type subject struct {
 
 // subjects combines each principal with each of its hosts, or with defaultHost.
 func (o *aclOptions) subjects(defaultHost string) (all []subject, err error) {
-	if len(o.allowHosts) > 0 && len(o.allow) == 0 || len(o.denyHosts) > 0 && len(o.deny) == 0 {
+	if (len(o.allowHosts) > 0 && len(o.allow) == 0) || (len(o.denyHosts) > 0 && len(o.deny) == 0) {
 		return nil, usagef("--allow-host requires --allow-principal, and --deny-host requires --deny-principal")
 	}
 	add := func(principals, hosts []string, permission int8) {

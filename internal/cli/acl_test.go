@@ -8,7 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security/acl"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // aclNode starts a node with an authorizer, and returns a function that runs a command line and checks its status.
@@ -52,19 +52,19 @@ func TestACLsCanBeAddedListedAndRemoved(t *testing.T) {
 	const producer = "--allow-principal User:ann --producer --topic orders --transactional-id x"
 	stele(0, "acl add --dry-run "+producer)
 	listed("", "")
-	testutil.Contains(t, stele(0, "acl add "+producer).out, "5 ACLs added", "TRANSACTIONAL_ID")
+	harness.Contains(t, stele(0, "acl add "+producer).out, "5 ACLs added", "TRANSACTIONAL_ID")
 	stele(0, "acl add --allow-principal User:CN=bob,O=x --consumer -t ord -g g --resource-pattern-type prefixed")
 	stele(0, "acl add --deny-principal User:* --deny-host 10.0.0.0/8 --operation ClusterAction,read --cluster -t *")
 	listed("--topic orders", "*:READ ord:READ ord:DESCRIBE orders:WRITE orders:CREATE orders:DESCRIBE")
 	listed("--principal User:CN=bob,O=x", "ord:READ ord:DESCRIBE g:READ")
 	listed("--cluster", "kafka-cluster:CLUSTER_ACTION")
-	testutil.Contains(t, stele(0, "acl remove "+producer).out, "5 ACLs removed")
-	testutil.Contains(t, stele(1, "acl remove "+producer).err, "no ACL")
-	testutil.Contains(t, stele(2, "acl remove --resource-pattern-type any").err, "--force")
-	testutil.Contains(t, stele(0, "acl remove --resource-pattern-type any --dry-run").out, "5 ACLs would be removed")
+	harness.Contains(t, stele(0, "acl remove "+producer).out, "5 ACLs removed")
+	harness.Contains(t, stele(1, "acl remove "+producer).err, "no ACL")
+	harness.Contains(t, stele(2, "acl remove --resource-pattern-type any").err, "--force")
+	harness.Contains(t, stele(0, "acl remove --resource-pattern-type any --dry-run").out, "5 ACLs would be removed")
 	stele(0, "acl remove --resource-pattern-type prefixed --force")
 	listed("", "*:READ kafka-cluster:CLUSTER_ACTION")
-	testutil.Contains(t, stele(0, "events --kind access").out, "ACL deleted", "ALLOW User:ann WRITE on TOPIC orders")
+	harness.Contains(t, stele(0, "events --kind access").out, "ACL deleted", "ALLOW User:ann WRITE on TOPIC orders")
 }
 
 func TestACLExplainPrintsCommandsThatGrantAccess(t *testing.T) {
@@ -72,20 +72,20 @@ func TestACLExplainPrintsCommandsThatGrantAccess(t *testing.T) {
 	stele := aclNode(t, "allow.everyone.if.no.acl.found=true")
 	const explain = "acl explain --principal User:ANONYMOUS --host 127.0.0.1 --producer --topic orders"
 	stele(0, "topic create orders")
-	testutil.Contains(t, stele(0, explain).out, "allow.everyone.if.no.acl.found")
+	harness.Contains(t, stele(0, explain).out, "allow.everyone.if.no.acl.found")
 	stele(0, "acl add --allow-principal User:other --operation read --topic orders")
 	stele(0, "acl add --deny-principal User:* --operation all --topic ord --resource-pattern-type prefixed")
 	stele(0, "acl add --deny-principal User:ANONYMOUS --deny-host 127.0.0.0/8,10.0.0.1 --operation write --topic *")
-	testutil.Contains(t, stele(1, "produce orders").err, "TOPIC_AUTHORIZATION_FAILED", "stele acl explain")
-	testutil.Contains(t, stele(1, explain).out, "denied", "DENY User:* ALL on TOPIC ord (prefixed) from *")
-	testutil.Contains(t, stele(1, "acl explain --principal User:ANONYMOUS --operation write -t orders").out, "--host")
+	harness.Contains(t, stele(1, "produce orders").err, "TOPIC_AUTHORIZATION_FAILED", "stele acl explain")
+	harness.Contains(t, stele(1, explain).out, "denied", "DENY User:* ALL on TOPIC ord (prefixed) from *")
+	harness.Contains(t, stele(1, "acl explain --principal User:ANONYMOUS --operation write -t orders").out, "--host")
 
 	commands := decodeJSON[accessView](t, stele(1, explain+" -o json")).Commands
 	if len(commands) != 3 {
 		t.Errorf("want two removals and one addition: %q", commands)
 	}
 	for _, command := range commands {
-		testutil.Contains(t, command, "--bootstrap-server")
+		harness.Contains(t, command, "--bootstrap-server")
 		stele(0, strings.TrimPrefix(command, "stele "))
 	}
 	stele(0, "produce orders")
@@ -95,7 +95,7 @@ func TestACLExplainPrintsCommandsThatGrantAccess(t *testing.T) {
 	}) {
 		t.Errorf("%+v", view)
 	}
-	testutil.Contains(t, stele(0, "acl list --topic orders").out, "10.0.0.1") // the other host's DENY remains
+	harness.Contains(t, stele(0, "acl list --topic orders").out, "10.0.0.1") // the other host's DENY remains
 }
 
 func TestACLThatCannotMatchIsRejected(t *testing.T) {

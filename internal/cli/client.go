@@ -41,9 +41,9 @@ func (e *env) connect(
 		return nil, nil, err
 	}
 	d := admin.NewDialer(s.bootstrap)
-	connector := &diagnose.Connector{
+	connector := &dialcheck.Connector{
 		Transport: d.Dial, TLS: s.TLSHandshake, SASL: s.SASL,
-		OnFailure: func(err *diagnose.Error, anyServed bool) {
+		OnFailure: func(err *dialcheck.Error, anyServed bool) {
 			// Once one broker works, a command may still have a partial result.
 			if d.Rejected(err); !anyServed {
 				e.abort(err)
@@ -124,7 +124,8 @@ func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
 		return nil, err
 	}
 	s := &clientSettings{bootstrap: e.bootstrap, id: "stele"}
-	if s.Config, err = clientconfig.New(properties); err != nil {
+	s.Config, err = clientconfig.New(properties)
+	if err != nil {
 		return nil, usagef("%s: %w", source, err)
 	}
 	var unused []string

@@ -70,7 +70,7 @@ func (e *env) showCluster(view admin.Cluster) error {
 		} else if view.QuorumLeader < 0 {
 			state = "running when a controller was last active"
 		}
-		brokers.add(b.Broker, b.Address(), display.Text(b.Rack), state)
+		brokers.add(b.Broker, b.Address(), humanize.Text(b.Rack), state)
 	}
 	if err := e.show(nil, brokers); err != nil {
 		return err
@@ -85,15 +85,15 @@ func (e *env) showCluster(view admin.Cluster) error {
 }
 
 func (e *env) showQuorum(view admin.Cluster) error {
-	e.printLine("quorum epoch %s, metadata high watermark %s", display.Number(int64(view.QuorumEpoch)),
-		display.Number(view.HighWatermark))
+	e.printLine("quorum epoch %s, metadata high watermark %s", humanize.Number(int64(view.QuorumEpoch)),
+		humanize.Number(view.HighWatermark))
 	quorum := table{header: []string{"NODE", "ROLE", "LOG END", "LAG", "LAST FETCH"}}
 	for _, m := range view.Quorum {
 		if m.Node < 0 {
 			m.Role += " at " + m.Address
 		}
-		quorum.add(display.Number(int64(m.Node)), m.Role, display.Number(m.LogEndOffset), display.Number(m.Lag),
-			display.Text(m.LastFetch))
+		quorum.add(humanize.Number(int64(m.Node)), m.Role, humanize.Number(m.LogEndOffset), humanize.Number(m.Lag),
+			humanize.Text(m.LastFetch))
 	}
 	return e.show(nil, quorum)
 }

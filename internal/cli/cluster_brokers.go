@@ -30,7 +30,7 @@ and has a replica of, and how many of its replicas are out of sync.`,
 					if b.Fenced {
 						state = "fenced"
 					}
-					t.add(b.Broker, b.Address(), display.Text(b.Rack), state, b.Leads, b.Replicas, b.OutOfSync)
+					t.add(b.Broker, b.Address(), humanize.Text(b.Rack), state, b.Leads, b.Replicas, b.OutOfSync)
 				}
 				return e.show(brokers, t)
 			})

@@ -16,7 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 func lines(n int) string {
@@ -345,7 +345,7 @@ func TestClosedPipeIsNoFailure(t *testing.T) {
 // advertised.listeners.
 func TestUnreachableAddresses(t *testing.T) {
 	t.Parallel()
-	closed := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))
+	closed := fmt.Sprint("127.0.0.1:", harness.FreePort(t))
 	check(t, runAt(closed, "", "topic", "list"), 1, []string{"topic", "list"}, "no broker is reachable at "+closed,
 		"connection refused", "stele serve", "--bootstrap-server")
 

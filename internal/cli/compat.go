@@ -147,7 +147,7 @@ func (e *env) compatServerStart(cmd *cobra.Command, args []string) error {
 
 func (e *env) compatServe(ctx context.Context, o serveOptions) error {
 	o.logFormat, o.logLevel, o.environ = "text", "info", withoutOwnZooKeeper(os.Environ())
-	o.onReady = func(c *config.Broker) { fmt.Fprintf(e.out, startedLines, c.Int("node.id")) }
+	o.onReady = func(c *config.Broker) { fmt.Fprintf(e.out, startedLines, c.Int(config.NodeID)) }
 	return e.serve(ctx, o)
 }
 

@@ -232,8 +232,8 @@ func (e *env) compatDescribeTopics(
 			}
 			if filter.Matches(&p, view.MinISR) {
 				e.printLine("\tTopic: %s\tPartition: %d\tLeader: %s\tReplicas: %s\tIsr: %s\tElr: %s\tLastKnownElr: %s",
-					topic, p.Partition, leader, display.IDs(p.Replicas), display.IDs(p.ISR), display.IDs(p.ELR),
-					display.IDs(p.LastKnownELR))
+					topic, p.Partition, leader, humanize.IDs(p.Replicas), humanize.IDs(p.ISR), humanize.IDs(p.ELR),
+					humanize.IDs(p.LastKnownELR))
 			}
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // --stop-at-end terminates when the last records below the last stable offset are aborted and their marker is above it.
@@ -25,7 +25,7 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 	if r := runAt(addr, "", "topic", "create", "ends"); r.status != 0 {
 		t.Fatal(r.err)
 	}
-	conn, err := wire.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{})
+	conn, err := rpc.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, rpc.DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 		req.Topics = []kmsg.ProduceRequestTopic{
 			{Topic: "ends", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}},
 		}
-		resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
+		resp, err := conn.Request(t.Context(), harness.AtMost(req, 11))
 		if err != nil || resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode != 0 {
 			t.Fatal(err, resp)
 		}

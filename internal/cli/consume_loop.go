@@ -46,7 +46,8 @@ type consumeLoop struct {
 func (r *consumeLoop) consume(
 	ctx context.Context, settings consumer.Options, partitions []consumer.TopicPartition,
 ) (err error) {
-	if r.start, err = r.o.startPosition(time.Now()); err != nil {
+	r.start, err = r.o.startPosition(time.Now())
+	if err != nil {
 		return err
 	}
 	r.progress = newProgress(r.o.stopAtEnd)
@@ -57,7 +58,8 @@ func (r *consumeLoop) consume(
 		}
 	}
 	settings.Logger = slog.New(slog.NewTextHandler(r.notes, &slog.HandlerOptions{Level: slog.LevelError}))
-	if r.c, err = consumer.New(settings); err != nil {
+	r.c, err = consumer.New(settings)
+	if err != nil {
 		return err
 	}
 	err = ignoreInterrupt(ctx, r.run(ctx, partitions))

@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // edit replaces matches of pattern in a directory's meta.properties.
@@ -85,19 +85,19 @@ func expectRejectedStart(t *testing.T, dir string, set []string, words ...string
 	}
 }
 
-// M-003: A first start writes meta.properties version 1 with three IDs, and a restart keeps them. A missing
+// A first start writes meta.properties version 1 with three IDs, and a restart keeps them. A missing
 // directory.id is generated; a reserved one is rejected.
-func TestM003_directory_ids(t *testing.T) {
+func TestDirectoryIDsSurviveARestart(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
-	first := testutil.MetaProperties(t, dir)
+	first := harness.MetaProperties(t, dir)
 	if first.Version != 1 || first.ClusterID == "" || first.NodeID == nil || *first.NodeID != 1 ||
 		first.DirectoryID == kafka.ZeroUUID {
 		t.Fatalf("%+v", first)
 	}
 	format(t, dir)
-	if again := testutil.MetaProperties(t, dir); again.ClusterID != first.ClusterID ||
+	if again := harness.MetaProperties(t, dir); again.ClusterID != first.ClusterID ||
 		again.DirectoryID != first.DirectoryID {
 		t.Errorf("a restart made %+v of %+v", again, first)
 	}
@@ -122,43 +122,43 @@ func TestLostMetaPropertiesAdvisesRestore(t *testing.T) {
 	}
 }
 
-// M-003: A voter whose meta.properties lost directory.id recovers the original ID from its quorum state and starts.
-func TestM003_directory_id_of_a_voter(t *testing.T) {
+// A voter whose meta.properties lost directory.id recovers the original ID from its quorum state and starts.
+func TestVoterRecoversItsLostDirectoryID(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	format(t, dir)
-	first := testutil.MetaProperties(t, dir)
+	first := harness.MetaProperties(t, dir)
 	edit(t, dir, `^directory\.id=.*\n?`, "")
 	format(t, dir)
-	if again := testutil.MetaProperties(t, dir); again.DirectoryID != first.DirectoryID {
+	if again := harness.MetaProperties(t, dir); again.DirectoryID != first.DirectoryID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
 
-// M-003: A second log directory that lost its directory.id gets a new one.
-func TestM003_new_directory_id(t *testing.T) {
+// A second log directory that lost its directory.id gets a new one.
+func TestSecondDirectoryGetsANewIDIfItLostItsOwn(t *testing.T) {
 	t.Parallel()
 	dir, second := t.TempDir(), t.TempDir()
 	dirs := "log.dirs=" + dir + "," + second
 	format(t, dir, dirs)
-	first := testutil.MetaProperties(t, second)
+	first := harness.MetaProperties(t, second)
 	edit(t, second, `^directory\.id=.*\n?`, "")
 	format(t, dir, dirs)
-	if again := testutil.MetaProperties(t, second); again.DirectoryID == kafka.ZeroUUID ||
+	if again := harness.MetaProperties(t, second); again.DirectoryID == kafka.ZeroUUID ||
 		again.DirectoryID == first.DirectoryID || again.ClusterID != first.ClusterID {
 		t.Errorf("a lost id made %+v of %+v", again, first)
 	}
 }
 
-// M-004: Startup fails if one of two directories belongs to another cluster or node, and the error names the file and
+// Startup fails if one of two directories belongs to another cluster or node, and the error names the file and
 // both values.
-func TestM004_other_cluster_or_node(t *testing.T) {
+func TestDirectoryOfAnotherClusterOrNodeFailsTheStart(t *testing.T) {
 	t.Parallel()
 	parent := t.TempDir()
 	a, b := filepath.Join(parent, "a"), filepath.Join(parent, "b")
 	dirs := []string{"log.dirs=" + a + "," + b}
 	format(t, a, dirs...)
-	cluster := testutil.MetaProperties(t, a).ClusterID
+	cluster := harness.MetaProperties(t, a).ClusterID
 	expectRejectedStart(t, parent, []string{dirs[0], "node.id=7"}, filepath.Join(a, "meta.properties"), "node.id=1",
 		"7", "set node.id=1")
 	expectRejectedStart(t, parent, []string{dirs[0], "cluster.id=AAAAAAAAAAAAAAAAAAAAQQ"}, cluster,

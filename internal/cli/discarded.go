@@ -123,7 +123,7 @@ func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) 
 	for _, d := range list.Items {
 		topics[d.Topic] = true
 	}
-	e.printLine("Discarded records of %s are %s.", display.Plural(len(topics), "topic"), state)
+	e.printLine("Discarded records of %s are %s.", humanize.Plural(len(topics), "topic"), state)
 	if err := e.show(nil, t); err != nil {
 		return err
 	}
@@ -188,12 +188,12 @@ func discardedSize(bytes int64) string {
 	if bytes < 0 {
 		return "?"
 	}
-	return display.Bytes(bytes)
+	return humanize.Bytes(bytes)
 }
 
 // timeLeft formats the time until a timestamp in Unix ms.
 func timeLeft(timestamp int64) string {
-	return display.Duration(max(time.Until(time.UnixMilli(timestamp)).Round(time.Second), time.Second))
+	return humanize.Duration(max(time.Until(time.UnixMilli(timestamp)).Round(time.Second), time.Second))
 }
 
 func newClusterResumeRetention(e *env) *cobra.Command {

@@ -72,7 +72,7 @@ func (e *env) doctor(cmd *cobra.Command, o doctor.Options, wait time.Duration) e
 		if shown = time.Now(); err == nil {
 			err = firstProblem(r)
 		}
-		fmt.Fprintf(e.err, "waiting: %s\n", display.OneLine(err.Error()))
+		fmt.Fprintf(e.err, "waiting: %s\n", humanize.OneLine(err.Error()))
 	})
 	if err != nil {
 		return d.Explain(err)
@@ -113,7 +113,7 @@ func firstProblem(r doctor.Report) error {
 	if len(problems) > 1 {
 		problems[0] += fmt.Sprintf(" (and %d more)", len(problems)-1)
 	}
-	return errors.New(display.OneLine(problems[0]))
+	return errors.New(humanize.OneLine(problems[0]))
 }
 
 // withConnectionFlags adds the flags that selected this cluster to each command of a fix, so that it can be pasted.

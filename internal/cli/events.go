@@ -32,7 +32,7 @@ type eventsOptions struct {
 func newEvents(e *env) *cobra.Command {
 	var o eventsOptions
 	var kinds []string
-	for _, kind := range ledger.Kinds() {
+	for _, kind := range events.Kinds() {
 		kinds = append(kinds, string(kind))
 	}
 	cmd := &cobra.Command{
@@ -43,7 +43,7 @@ retention, rebalances, out-of-range fetches, commits without an epoch, config an
 denials and low disk space. Events are listed oldest first, in UTC; ! marks a warning.
 --output json prints one event per line.
 
-Events are read from the brokers' memory and from the topic ` + ledger.Topic + `, which is
+Events are read from the brokers' memory and from the topic ` + events.Topic + `, which is
 created on first use. They remain readable with a full disk and without a controller.`,
 		Example: `  stele events --since 1h
   stele events --group billing --follow
@@ -89,15 +89,15 @@ created on first use. They remain readable with a full disk and without a contro
 	return cmd
 }
 
-func (o eventsOptions) excludes(e *ledger.Event) bool {
-	return len(o.kinds) > 0 && !slices.Contains(o.kinds, string(e.Kind)) ||
-		o.topic != "" && e.Topic != o.topic ||
-		o.partition >= 0 && !admin.Concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition}) ||
-		o.group != "" && e.Group != o.group ||
-		o.node >= 0 && e.Node != o.node ||
-		o.since > 0 && time.Since(e.Time) > o.since ||
-		o.warnings && !e.Warning ||
-		o.topic == "" && !o.internal && !e.Warning && e.Kind != ledger.Denied && strings.HasPrefix(e.Topic, "__")
+func (o eventsOptions) excludes(e *events.Event) bool {
+	return (len(o.kinds) > 0 && !slices.Contains(o.kinds, string(e.Kind))) ||
+		(o.topic != "" && e.Topic != o.topic) ||
+		(o.partition >= 0 && !admin.Concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition})) ||
+		(o.group != "" && e.Group != o.group) ||
+		(o.node >= 0 && e.Node != o.node) ||
+		(o.since > 0 && time.Since(e.Time) > o.since) ||
+		(o.warnings && !e.Warning) ||
+		(o.topic == "" && !o.internal && !e.Warning && e.Kind != events.Denied && strings.HasPrefix(e.Topic, "__"))
 }
 
 func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOptions) error {
@@ -139,7 +139,7 @@ func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOpt
 }
 
 // showEvents prints one line per event, for streaming into grep or jq.
-func (e *env) showEvents(indent string, events []*ledger.Event) (err error) {
+func (e *env) showEvents(indent string, events []*events.Event) (err error) {
 	for _, event := range events {
 		if e.output == "json" {
 			err = json.NewEncoder(e.out).Encode(event)
@@ -153,7 +153,7 @@ func (e *env) showEvents(indent string, events []*ledger.Event) (err error) {
 	return nil
 }
 
-func eventLine(e *ledger.Event) string {
+func eventLine(e *events.Event) string {
 	mark, text := " ", e.Message
 	if e.Warning {
 		mark = "!"
@@ -167,7 +167,7 @@ func eventLine(e *ledger.Event) string {
 		text = "group " + e.Group + ": " + text
 	}
 	if e.Coalesced > 0 {
-		text += fmt.Sprintf(" (%s)", display.Plural(int(e.Coalesced), "time"))
+		text += fmt.Sprintf(" (%s)", humanize.Plural(int(e.Coalesced), "time"))
 	}
 	if e.Cause != "" {
 		text += "; cause: " + e.Cause
@@ -175,7 +175,7 @@ func eventLine(e *ledger.Event) string {
 	if e.Actor != fmt.Sprint("node ", e.Node) {
 		text += "; by " + e.Actor
 	}
-	if e.Cost != (ledger.Cost{}) {
+	if e.Cost != (events.Cost{}) {
 		text += "; cost: " + e.Cost.String()
 	}
 	var details []string
@@ -185,14 +185,14 @@ func eventLine(e *ledger.Event) string {
 	if details != nil {
 		text += " (" + strings.Join(details, " ") + ")"
 	}
-	return display.OneLine(fmt.Sprintf("%s node %d %s %-17s %s", display.Time(&e.Time), e.Node, mark, e.Kind, text))
+	return humanize.OneLine(fmt.Sprintf("%s node %d %s %-17s %s", humanize.Time(&e.Time), e.Node, mark, e.Kind, text))
 }
 
 // eventsShown limits the events printed below a table. JSON output has all of them.
 const eventsShown = 20
 
 // showRecentEvents prints the newest events and any gaps.
-func (e *env) showRecentEvents(events []*ledger.Event, gaps []string) error {
+func (e *env) showRecentEvents(events []*events.Event, gaps []string) error {
 	if len(events) > eventsShown {
 		e.printLine("  the last %d of %d events (--output json has all):", eventsShown, len(events))
 		events = events[len(events)-eventsShown:]

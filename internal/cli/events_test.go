@@ -14,9 +14,9 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // Topic and group operations appear as ordered events, each filter selects its subset, and rejected operations record
@@ -32,26 +32,26 @@ func TestEvents(t *testing.T) {
 		stele(command)
 	}
 	secret := []kadm.AlterConfig{{Name: "listener.name.plaintext.ssl.key.password", Value: new("hunter2")}}
-	if altered, err := kadm.NewClient(testutil.Client(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil ||
+	if altered, err := kadm.NewClient(harness.Client(t, n)).AlterBrokerConfigs(t.Context(), secret, 1); err != nil ||
 		altered[0].Err == nil || strings.Contains(altered[0].ErrMessage, "hunter2") {
 		t.Fatal(altered, err)
 	}
-	for filter, want := range map[string][]ledger.Kind{
+	for filter, want := range map[string][]events.Kind{
 		"--group billing": {
-			ledger.MemberJoined, ledger.Rebalance, ledger.MemberLeft, ledger.Rebalance,
+			events.MemberJoined, events.Rebalance, events.MemberLeft, events.Rebalance,
 		},
-		"--group billing --last 1":           {ledger.Rebalance},
-		"--topic orders --kind config,admin": {ledger.Admin, ledger.ConfigChange},
-		"--topic orders --partition 1":       {ledger.Admin, ledger.ConfigChange},
+		"--group billing --last 1":           {events.Rebalance},
+		"--topic orders --kind config,admin": {events.Admin, events.ConfigChange},
+		"--topic orders --partition 1":       {events.Admin, events.ConfigChange},
 		// of t and orders, not of __consumer_offsets
-		"--kind election":           {ledger.Election, ledger.Election},
+		"--kind election":           {events.Election, events.Election},
 		"--topic orders --warnings": nil,
 		"--node 2":                  nil,
 		"--since 1ns":               nil,
 	} {
-		var got []ledger.Kind
+		var got []events.Kind
 		for line := range strings.Lines(stele("events -o json " + filter)) {
-			var e ledger.Event
+			var e events.Event
 			if err := json.Unmarshal([]byte(line), &e); err != nil || e.Cause == "" || e.Actor == "" {
 				t.Errorf("%v: %s", err, line)
 			}
@@ -62,12 +62,12 @@ func TestEvents(t *testing.T) {
 		}
 	}
 	all := stele("events")
-	testutil.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)",
+	harness.Contains(t, all, "by client stele at 127.0.0.1 (name=retention.ms operation=set value=3600000)",
 		"client reason: the consumer is closed")
 	if strings.Contains(all, "hunter2") {
 		t.Errorf("a secret in\n%s", all)
 	}
-	testutil.Contains(t, stele("partition history orders 0"), "[0, 10)", "the partition was created")
+	harness.Contains(t, stele("partition history orders 0"), "[0, 10)", "the partition was created")
 	fails(t, 2, []string{"events", "--kind", "gossip"}, "use election")
 	fails(t, 2, []string{"partition", "history", "orders", "x"}, "such as orders 3")
 	fails(t, 1, []string{"partition", "history", "t-nowhere", "0"}, "no such topic")
@@ -79,10 +79,10 @@ func TestEventsFollow(t *testing.T) {
 	addr := startWithGroups(t, "group.initial.rebalance.delay.ms=0").Addr("PLAINTEXT").String()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	out, status := new(testutil.LockedBuffer), make(chan int, 1)
+	out, status := new(harness.LockedBuffer), make(chan int, 1)
 	go func() { status <- execute(ctx, []string{"events", "-f", "-b", addr}, strings.NewReader(""), out, out) }()
 	runAt(addr, "", "topic", "create", "orders")
-	testutil.Until(t, "the topic's event", func() bool {
+	harness.Until(t, "the topic's event", func() bool {
 		return strings.Contains(out.String(), "orders: topic created")
 	})
 	member, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumerGroup("next"), kgo.ConsumeTopics("orders"))
@@ -90,7 +90,7 @@ func TestEventsFollow(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer member.Close()
-	testutil.Until(t, "the group's event", func() bool { return strings.Contains(out.String(), "member joined") })
+	harness.Until(t, "the group's event", func() bool { return strings.Contains(out.String(), "member joined") })
 	if cancel(); <-status != 0 || strings.Count(out.String(), "orders: topic created") != 1 {
 		t.Error(out.String())
 	}
@@ -112,23 +112,23 @@ func TestEventsOutliveARestart(t *testing.T) {
 		}
 		life(func(stele func(...string) string) {
 			stele("topic", "create", "first")
-			if strings.Contains(stele("topic", "list", "--internal"), ledger.Topic) {
+			if strings.Contains(stele("topic", "list", "--internal"), events.Topic) {
 				t.Error("the topic is there before anybody asked")
 			}
-			testutil.Contains(t, stele("events"), "first: topic created")
-			testutil.Until(t, "the topic", func() bool {
-				return retained == 0 || strings.Contains(stele("consume", ledger.Topic, "-e"), "first")
+			harness.Contains(t, stele("events"), "first: topic created")
+			harness.Until(t, "the topic", func() bool {
+				return retained == 0 || strings.Contains(stele("consume", events.Topic, "-e"), "first")
 			})
 			stele("topic", "create", "last")
 		})
 		life(func(stele func(...string) string) {
-			testutil.Until(t, "a leader", func() bool {
+			harness.Until(t, "a leader", func() bool {
 				return strings.Contains(stele("events"), "first-0: leader change; cause: the partition had no leader")
 			})
 			all := stele("events", "--internal")
 			if strings.Count(all, "topic created") != 2*retained ||
-				strings.Contains(all+stele("topic", "list"), ledger.Topic) ||
-				strings.Count(stele("topic", "list", "--internal"), ledger.Topic) != retained {
+				strings.Contains(all+stele("topic", "list"), events.Topic) ||
+				strings.Count(stele("topic", "list", "--internal"), events.Topic) != retained {
 				t.Errorf("%s:\n%s", setting, all)
 			}
 		})
@@ -141,9 +141,9 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	n := startWithGroups(t, "group.initial.rebalance.delay.ms=0")
 	addr := n.Addr("PLAINTEXT").String()
 	runAt(addr, "", "events")
-	testutil.Until(t, "the topic", func() bool { return runAt(addr, "", "consume", ledger.Topic, "-e").out != "" })
-	forger, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ClientID(broker.AdminClientID),
-		kgo.DefaultProduceTopic(ledger.Topic))
+	harness.Until(t, "the topic", func() bool { return runAt(addr, "", "consume", events.Topic, "-e").out != "" })
+	forger, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.ClientID(interbroker.AdminClientID),
+		kgo.DefaultProduceTopic(events.Topic))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -151,7 +151,7 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	forged := []*kgo.Record{kgo.StringRecord("null"), kgo.StringRecord("["),
 		kgo.StringRecord(`{"sequence":1,"kind":"\u001b[2J"}`),
 		kgo.StringRecord(`{"sequence":2,"time":"2030-01-01T00:00:00+24:00"}`)}
-	last := n.Ledger().Read(time.Now(), ledger.ID{}, 1).Last
+	last := n.Ledger().Read(time.Now(), events.ID{}, 1).Last
 	for sequence := range 500 {
 		forged = append(forged, kgo.StringRecord(fmt.Sprintf(`{"incarnation":%q,"sequence":%d}`, last.Incarnation,
 			sequence)))
@@ -169,10 +169,10 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	follower.NextAvailable(t.Context())
 	runAt(addr, "", "topic", "create", "orders")
 	for _, reader := range []*admin.EventReader{follower, admin.NewEventReader(forger)} {
-		testutil.Until(t, "the true event", func() bool {
-			events, _ := reader.NextAvailable(t.Context())
-			return slices.ContainsFunc(events, func(e *ledger.Event) bool {
-				return e.Topic == "orders" && e.Kind == ledger.Admin
+		harness.Until(t, "the true event", func() bool {
+			recorded, _ := reader.NextAvailable(t.Context())
+			return slices.ContainsFunc(recorded, func(e *events.Event) bool {
+				return e.Topic == "orders" && e.Kind == events.Admin
 			})
 		})
 	}

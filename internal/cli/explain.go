@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/explain"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -52,7 +52,7 @@ func (e *env) explainGroup(
 	defer client.Close()
 	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
 	defer cancel()
-	explainer := admin.NewExplainer(client, group, since)
+	explainer := explain.New(client, group, since)
 	for again := false; ; again = true {
 		now, err := explainer.Explain(ctx)
 		if cmd.Context().Err() != nil && again {
@@ -77,24 +77,24 @@ func (e *env) explainGroup(
 }
 
 // showExplanation prints one report. again separates it from the previous one.
-func (e *env) showExplanation(x admin.Explanation, again, verbose bool) error {
+func (e *env) showExplanation(x explain.Explanation, again, verbose bool) error {
 	if e.output == "json" {
 		return e.json(x)
 	}
 	if again {
 		e.printLine("")
 	}
-	e.printLine("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, display.Text(x.State), display.Text(x.Protocol),
-		x.Coordinator, display.Plural(len(x.Members), "member"), display.Time(&x.At))
+	e.printLine("%s  %s  protocol %s  coordinator %d  %s  %s", x.Group, humanize.Text(x.State), humanize.Text(x.Protocol),
+		x.Coordinator, humanize.Plural(len(x.Members), "member"), humanize.Time(&x.At))
 	e.printLine("  %s", x.Verdict)
 	for _, p := range x.Partitions {
-		if p.Finding == admin.FindingFine {
+		if p.Finding == explain.FindingFine {
 			continue
 		}
 		e.printLine("  %s-%d: %s", p.Topic, p.Partition, p.Verdict)
 		if p.LogStartTime != nil {
-			e.printLine("    the log has records from %s to %s", display.Time(p.LogStartTime),
-				display.Time(p.LogEndTime))
+			e.printLine("    the log has records from %s to %s", humanize.Time(p.LogStartTime),
+				humanize.Time(p.LogEndTime))
 		}
 		if p.Advice != "" {
 			e.printLine("    -> %s", p.Advice)
@@ -104,7 +104,7 @@ func (e *env) showExplanation(x admin.Explanation, again, verbose bool) error {
 		e.printLine("  what happened:")
 	}
 	for _, r := range x.Remarks {
-		e.printLine("    %s %s\n      -> %s", display.Time(&r.Time), r.What, r.Advice)
+		e.printLine("    %s %s\n      -> %s", humanize.Time(&r.Time), r.What, r.Advice)
 	}
 	t := table{
 		header: []string{
@@ -118,17 +118,17 @@ func (e *env) showExplanation(x admin.Explanation, again, verbose bool) error {
 			log = fmt.Sprintf("[%d, %d)", p.LogStart, p.HighWatermark)
 		}
 		if p.LagTime != nil && p.Lag > 0 {
-			lagTime = display.Duration(time.Duration(*p.LagTime))
+			lagTime = humanize.Duration(time.Duration(*p.LagTime))
 		}
 		if p.UntilRetention != nil {
-			left = display.Duration(time.Duration(*p.UntilRetention))
+			left = humanize.Duration(time.Duration(*p.UntilRetention))
 		}
-		lag := display.Number(p.Lag)
+		lag := humanize.Number(p.Lag)
 		if p.StableLag >= 0 && p.StableLag != p.Lag {
 			lag += fmt.Sprintf(" (%d stable)", p.StableLag)
 		}
-		t.add("  "+p.Topic, p.Partition, display.Number(p.CommittedOffset), display.Number(int64(p.CommittedEpoch)),
-			log, lag, lagTime, left, display.Text(p.MemberID), p.Finding)
+		t.add("  "+p.Topic, p.Partition, humanize.Number(p.CommittedOffset), humanize.Number(int64(p.CommittedEpoch)),
+			log, lag, lagTime, left, humanize.Text(p.MemberID), p.Finding)
 	}
 	if len(x.Partitions) > 0 {
 		if err := e.show(nil, t); err != nil {

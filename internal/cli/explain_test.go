@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/admin/explain"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // incident is a topic and group created for one test, with a client to manipulate them.
@@ -44,9 +44,9 @@ func (i *incident) commit(offset int64, epoch int32) {
 }
 
 // explained returns the diagnosis of partition 0. It checks that the text contains words and arrives within 2 seconds.
-func (i *incident) explained(finding string, words ...string) admin.Explanation {
+func (i *incident) explained(finding string, words ...string) explain.Explanation {
 	i.t.Helper()
-	x := asJSON[admin.Explanation](i.t, "group", "explain", i.name)
+	x := asJSON[explain.Explanation](i.t, "group", "explain", i.name)
 	if len(x.Partitions) != 1 || x.Partitions[0].Finding != finding {
 		i.t.Fatalf("found %+v, want %s", x.Partitions, finding)
 	}
@@ -64,9 +64,9 @@ func TestExplainFine(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
 	ok(t, "", "consume", i.name, "-g", i.name, "-e")
-	i.explained(admin.FindingFine, "all is well", "[0, 10)", "it has no member")
+	i.explained(explain.FindingFine, "all is well", "[0, 10)", "it has no member")
 	ok(t, "more\n", "produce", i.name)
-	x := i.explained(admin.FindingUnassigned, "1 record behind", "start its consumers")
+	x := i.explained(explain.FindingUnassigned, "1 record behind", "start its consumers")
 	if p := x.Partitions[0]; p.Lag != 1 || p.LagTime == nil || p.UntilRetention == nil || p.NextTime == nil ||
 		p.CommittedEpoch < 0 || p.EpochEnd != 11 {
 		t.Errorf("%+v", p)
@@ -82,16 +82,16 @@ func TestExplainBelowLogStart(t *testing.T) {
 	if _, err := i.adm.DeleteRecords(t.Context(), kadm.Offsets{i.name: {0: {Topic: i.name, At: 8}}}); err != nil {
 		t.Fatal(err)
 	}
-	i.explained(admin.FindingBelowLogStart,
+	i.explained(explain.FindingBelowLogStart,
 		"5 records from 3 to 7 were deleted before they were consumed: the log starts at 8",
 		"earliest goes to 8, latest skips 2 records more")
 	if out := ok(t, "", "group", "explain", i.name); strings.Contains(out, "events:") ||
 		strings.Index(out, "were deleted") > strings.Index(out, "COMMITTED") {
 		t.Errorf("the diagnosis must come first, without events:\n%s", out)
 	}
-	testutil.Contains(t, ok(t, "", "group", "explain", i.name, "--verbose"), "events:")
+	harness.Contains(t, ok(t, "", "group", "explain", i.name, "--verbose"), "events:")
 	ok(t, "", "consume", i.name, "--group", i.name, "--stop-at-end")
-	testutil.Contains(t, ok(t, "", "events", "--warnings", "--topic", i.name), "offset 3 is below the log start")
+	harness.Contains(t, ok(t, "", "events", "--warnings", "--topic", i.name), "offset 3 is below the log start")
 }
 
 // A commit beyond the log end without an epoch has no known cause. An unknown epoch indicates a recreated topic.
@@ -99,13 +99,13 @@ func TestExplainBeyond(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
 	i.commit(50, -1)
-	i.explained(admin.FindingAboveLogEnd, "40 records beyond the end of the log at 10", "no epoch")
+	i.explained(explain.FindingAboveLogEnd, "40 records beyond the end of the log at 10", "no epoch")
 	i.commit(10, -1)
-	i.explained(admin.FindingUnchecked, "the commit has no epoch")
+	i.explained(explain.FindingUnchecked, "the commit has no epoch")
 	i.commit(5, 77)
-	i.explained(admin.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "recreated")
+	i.explained(explain.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "recreated")
 	i.commit(50, 0)
-	i.explained(admin.FindingTruncated, "the log differs from 10 on or below, 40 records before the commit",
+	i.explained(explain.FindingTruncated, "the log differs from 10 on or below, 40 records before the commit",
 		"resume at 10")
 }
 

@@ -28,7 +28,7 @@ func recordPrinter(format string) (func(io.Writer, *kgo.Record) error, error) {
 		't': func(b *strings.Builder, r *kgo.Record) { b.WriteString(r.Topic) },
 		'p': func(b *strings.Builder, r *kgo.Record) { fmt.Fprint(b, r.Partition) },
 		'o': func(b *strings.Builder, r *kgo.Record) { fmt.Fprint(b, r.Offset) },
-		'e': func(b *strings.Builder, r *kgo.Record) { b.WriteString(display.Number(int64(r.LeaderEpoch))) },
+		'e': func(b *strings.Builder, r *kgo.Record) { b.WriteString(humanize.Number(int64(r.LeaderEpoch))) },
 		'T': func(b *strings.Builder, r *kgo.Record) { b.WriteString(r.Timestamp.UTC().Format(time.RFC3339Nano)) },
 		'h': func(b *strings.Builder, r *kgo.Record) {
 			for i, h := range r.Headers {
@@ -81,16 +81,16 @@ func writeBytes(b *strings.Builder, data []byte) {
 
 // jsonRecord is the JSON form of a record. Data that is not UTF-8 goes into the Base64 fields.
 type jsonRecord struct {
-	Topic       string               `json:"topic"`
-	Partition   int32                `json:"partition"`
-	Offset      int64                `json:"offset"`
-	LeaderEpoch int32                `json:"leaderEpoch"`
-	Timestamp   int64                `json:"timestamp"`
-	Key         *string              `json:"key"`
-	KeyBase64   string               `json:"keyBase64,omitempty"`
-	Value       *string              `json:"value"`
-	ValueBase64 string               `json:"valueBase64,omitempty"`
-	Headers     []display.JSONHeader `json:"headers,omitempty"`
+	Topic       string                `json:"topic"`
+	Partition   int32                 `json:"partition"`
+	Offset      int64                 `json:"offset"`
+	LeaderEpoch int32                 `json:"leaderEpoch"`
+	Timestamp   int64                 `json:"timestamp"`
+	Key         *string               `json:"key"`
+	KeyBase64   string                `json:"keyBase64,omitempty"`
+	Value       *string               `json:"value"`
+	ValueBase64 string                `json:"valueBase64,omitempty"`
+	Headers     []humanize.JSONHeader `json:"headers,omitempty"`
 }
 
 func printJSON(w io.Writer, r *kgo.Record) error {
@@ -98,11 +98,11 @@ func printJSON(w io.Writer, r *kgo.Record) error {
 		Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
 		Timestamp: r.Timestamp.UnixMilli(),
 	}
-	record.Key, record.KeyBase64 = display.JSONText(r.Key)
-	record.Value, record.ValueBase64 = display.JSONText(r.Value)
+	record.Key, record.KeyBase64 = humanize.JSONText(r.Key)
+	record.Value, record.ValueBase64 = humanize.JSONText(r.Value)
 	for _, h := range r.Headers {
-		header := display.JSONHeader{Key: h.Key}
-		header.Value, header.ValueBase64 = display.JSONText(h.Value)
+		header := humanize.JSONHeader{Key: h.Key}
+		header.Value, header.ValueBase64 = humanize.JSONText(h.Value)
 		record.Headers = append(record.Headers, header)
 	}
 	return json.NewEncoder(w).Encode(record)

@@ -51,7 +51,7 @@ func newGroupList(e *env) *cobra.Command {
 				e.incomplete(missing)
 				t := table{header: []string{"GROUP", "STATE", "PROTOCOL TYPE", "COORDINATOR"}}
 				for _, g := range groups {
-					t.add(g.Group, g.State, display.Text(g.ProtocolType), g.Coordinator)
+					t.add(g.Group, g.State, humanize.Text(g.ProtocolType), g.Coordinator)
 				}
 				return e.show(groups, t)
 			})
@@ -99,18 +99,18 @@ func newGroupDescribe(e *env) *cobra.Command {
 }
 
 func (e *env) showGroup(view admin.Group) error {
-	e.printLine("%s  %s  protocol %s  coordinator %d", view.Group, view.State, display.Text(view.Protocol),
+	e.printLine("%s  %s  protocol %s  coordinator %d", view.Group, view.State, humanize.Text(view.Protocol),
 		view.Coordinator)
 	if len(view.Members) > 0 {
 		t := table{header: []string{"  MEMBER", "INSTANCE", "CLIENT", "HOST", "ASSIGNED"}}
 		for _, m := range view.Members {
 			var assigned []string
 			for topic, partitions := range m.Assigned {
-				assigned = append(assigned, fmt.Sprintf("%s:%s", topic, display.IDs(partitions)))
+				assigned = append(assigned, fmt.Sprintf("%s:%s", topic, humanize.IDs(partitions)))
 			}
 			slices.Sort(assigned)
-			t.add("  "+m.MemberID, display.Text(m.InstanceID), m.ClientID, m.Host,
-				display.Text(strings.Join(assigned, " ")))
+			t.add("  "+m.MemberID, humanize.Text(m.InstanceID), m.ClientID, m.Host,
+				humanize.Text(strings.Join(assigned, " ")))
 		}
 		if err := e.show(nil, t); err != nil {
 			return err
@@ -119,8 +119,8 @@ func (e *env) showGroup(view admin.Group) error {
 	if len(view.Members) > 0 && view.Members[0].Tasks != nil {
 		t := table{header: []string{"  MEMBER", "PROCESS", "ENDPOINT", "ACTIVE TASKS", "STANDBY TASKS"}}
 		for _, m := range view.Members {
-			t.add("  "+m.MemberID, display.Text(m.Tasks.Process), display.Text(m.Tasks.Endpoint),
-				display.Text(strings.Join(m.Tasks.Active, " ")), display.Text(strings.Join(m.Tasks.Standby, " ")))
+			t.add("  "+m.MemberID, humanize.Text(m.Tasks.Process), humanize.Text(m.Tasks.Endpoint),
+				humanize.Text(strings.Join(m.Tasks.Active, " ")), humanize.Text(strings.Join(m.Tasks.Standby, " ")))
 		}
 		if err := e.show(nil, t); err != nil {
 			return err
@@ -129,8 +129,8 @@ func (e *env) showGroup(view admin.Group) error {
 	t := table{header: []string{"  TOPIC", "PARTITION", offsetHeader(view.Protocol), "EPOCH", "HIGH WATERMARK", "LAG",
 		"MEMBER"}}
 	for _, o := range view.Offsets {
-		t.add("  "+o.Topic, o.Partition, display.Number(o.CommittedOffset), display.Number(int64(o.CommittedEpoch)),
-			display.Number(o.HighWatermark), display.Number(o.Lag), display.Text(o.MemberID))
+		t.add("  "+o.Topic, o.Partition, humanize.Number(o.CommittedOffset), humanize.Number(int64(o.CommittedEpoch)),
+			humanize.Number(o.HighWatermark), humanize.Number(o.Lag), humanize.Text(o.MemberID))
 	}
 	return e.show(nil, t)
 }
@@ -219,7 +219,8 @@ to the start and end of the log.`,
 					args[0])
 			}
 			var err error
-			if target.To, err = parsePosition(to, time.Now()); err != nil {
+			target.To, err = parsePosition(to, time.Now())
+			if err != nil {
 				return err
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
@@ -241,7 +242,7 @@ func (e *env) resetOffsets(ctx context.Context, client *kgo.Client, group string
 	}
 	t := table{header: []string{"TOPIC", "PARTITION", "FROM", "TO", "EPOCH"}}
 	for _, r := range rows {
-		t.add(r.Topic, r.Partition, display.Number(r.From), r.To, display.Number(int64(r.Epoch)))
+		t.add(r.Topic, r.Partition, humanize.Number(r.From), r.To, humanize.Number(int64(r.Epoch)))
 	}
 	if err := e.show(rows, t); err != nil {
 		return err

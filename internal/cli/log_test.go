@@ -107,7 +107,7 @@ func TestLogDumpAndVerify(t *testing.T) {
 func TestLogVerifyFindsDamage(t *testing.T) {
 	t.Parallel()
 	local := func(args ...string) result { return runAt("127.0.0.1:1", "", args...) }
-	const kafkas = "../../test/reference/testdata/kafka-4.4.0/datadir"
+	const kafkas = "../../test/harness/reference/testdata/kafka-4.4.0/datadir"
 	steles := t.TempDir()
 	n, err := startFor(t.Context(), steles, "offsets.topic.num.partitions=1",
 		"metadata.log.max.record.bytes.between.snapshots=1")

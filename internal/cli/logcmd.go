@@ -25,7 +25,7 @@ func newLog(e *env) *cobra.Command {
 }
 
 func newLogDump(e *env) *cobra.Command {
-	var o inspect.DumpOptions
+	var o dump.DumpOptions
 	cmd := &cobra.Command{
 		Use:   "dump FILE|DIR...",
 		Short: "Print batches, records, indexes, snapshots and checkpoints",
@@ -49,7 +49,7 @@ incomplete. --output json prints one entry per line.`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, paths []string) error {
 			o.JSON = e.output == "json"
-			return inspect.Dump(e.out, paths, o)
+			return dump.Dump(e.out, paths, o)
 		},
 	}
 	cmd.Flags().BoolVarP(&o.Records, "records", "r", false, "show records too, with keys, values and headers")
@@ -78,7 +78,7 @@ running on the directory, problems are rechecked to rule out writes in progress.
 }
 
 func (e *env) verify(ctx context.Context, dirs []string) error {
-	view, err := inspect.Verify(ctx, dirs, func(line string) { e.printLine("%s", line) })
+	view, err := dump.Verify(ctx, dirs, func(line string) { e.printLine("%s", line) })
 	if err != nil {
 		return err
 	}
@@ -91,7 +91,7 @@ func (e *env) verify(ctx context.Context, dirs []string) error {
 		return fmt.Errorf("log verify: %d problems in %d partitions of %s", len(view.Problems), view.Partitions,
 			strings.Join(dirs, ", "))
 	}
-	e.printLine("%s, every invariant holds", display.Plural(view.Partitions, "partition"))
+	e.printLine("%s, every invariant holds", humanize.Plural(view.Partitions, "partition"))
 	return nil
 }
 
@@ -122,10 +122,10 @@ func (e *env) salvage(dirs []string, execute bool) error {
 	if execute {
 		verb = "lost"
 	}
-	all := []inspect.Loss{}
+	all := []dump.Loss{}
 	for _, dir := range dirs {
 		e.printLine("scanning %s", dir)
-		losses, err := inspect.Salvage(dir, execute)
+		losses, err := dump.Salvage(dir, execute)
 		for _, l := range losses {
 			if l.To > l.From {
 				e.printLine("%s: %s offsets %d to %d (%d bytes)", l.File, verb, l.From, l.To-1, l.Bytes)

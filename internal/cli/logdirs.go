@@ -58,16 +58,16 @@ func diskTable(views []admin.LogDir) table {
 			}
 			var names []string
 			for _, g := range r.Growing {
-				names = append(names, fmt.Sprintf("%s %s/s", g.Topic, display.Bytes(g.BytesPerSec)))
+				names = append(names, fmt.Sprintf("%s %s/s", g.Topic, humanize.Bytes(g.BytesPerSec)))
 			}
 			if r.OtherBytesPerSec > 0 {
-				names = append(names, fmt.Sprintf("(other files) %s/s", display.Bytes(r.OtherBytesPerSec)))
+				names = append(names, fmt.Sprintf("(other files) %s/s", humanize.Bytes(r.OtherBytesPerSec)))
 			}
 			if len(names) > 0 {
 				growing = strings.Join(names, ", ")
 			}
 		}
-		t.add(v.Broker, v.Dir, v.State, display.Bytes(v.Usable), display.Bytes(v.Total), level, left, growing)
+		t.add(v.Broker, v.Dir, v.State, humanize.Bytes(v.Usable), humanize.Bytes(v.Total), level, left, growing)
 	}
 	return t
 }
@@ -79,7 +79,7 @@ func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
 	}
 	for _, v := range views {
 		if !replicas {
-			t.add(v.Broker, v.Dir, v.State, len(v.Replicas), v.Size, display.Number(v.Usable), display.Number(v.Total))
+			t.add(v.Broker, v.Dir, v.State, len(v.Replicas), v.Size, humanize.Number(v.Usable), humanize.Number(v.Total))
 		}
 		for _, r := range v.Replicas {
 			if replicas {

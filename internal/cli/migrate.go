@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/migrate"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
 )
 
 func newMigrate(e *env) *cobra.Command {
@@ -132,7 +132,7 @@ never overwritten. The command fails if the log is empty, as on a controller wit
 			if len(args) > 0 {
 				name = args[0]
 			}
-			backup, err := node.BackupMetadata(vfs.OS(), c, name, time.Now())
+			backup, err := datadir.BackupMetadata(vfs.OS(), c, name, time.Now())
 			if err != nil {
 				return err
 			}
@@ -186,7 +186,7 @@ func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 		fmt.Fprintln(e.err, "note: to check key stores and JVM options, run `stele migrate check --config FILE` on each node")
 	}
 	if len(report.Blockers) > 0 {
-		return fmt.Errorf("the migration to %s has %s", f.To.Name(), display.Plural(len(report.Blockers), "blocker"))
+		return fmt.Errorf("the migration to %s has %s", f.To.Name(), humanize.Plural(len(report.Blockers), "blocker"))
 	}
 	if pending := migrationPending(report); pending != nil {
 		return fmt.Errorf("do not continue yet: %w", pending)
@@ -197,7 +197,7 @@ func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 // migrationPending returns why the operator must wait, or nil.
 func migrationPending(r migrate.Report) error {
 	if len(r.Waiting) > 0 {
-		return errors.New(display.OneLine(r.Waiting[0]))
+		return errors.New(humanize.OneLine(r.Waiting[0]))
 	}
 	return nil
 }
@@ -218,7 +218,7 @@ func (e *env) awaitMigration(
 		}
 		if time.Since(shown) >= doctorProgressInterval {
 			shown = time.Now()
-			fmt.Fprintf(e.err, "waiting: %s\n", display.OneLine(pending.Error()))
+			fmt.Fprintf(e.err, "waiting: %s\n", humanize.OneLine(pending.Error()))
 		}
 		select {
 		case <-ctx.Done():
@@ -279,7 +279,7 @@ func (e *env) showMigration(r migrate.Report, allSteps bool) error {
 	case len(r.Steps) == 0:
 		e.printLine("the migration is complete: all nodes run %s and are in sync", r.To.Name())
 	default:
-		e.printLine("%s left; the next one is safe now", display.Plural(len(r.Steps), "step"))
+		e.printLine("%s left; the next one is safe now", humanize.Plural(len(r.Steps), "step"))
 	}
 	return nil
 }

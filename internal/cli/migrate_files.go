@@ -63,7 +63,7 @@ func (e *env) showFileProblems(found fileProblems) error {
 		e.showMigrationProblems("WARNING", found.Warnings)
 	}
 	if len(found.Blockers) > 0 {
-		return fmt.Errorf("the migration of this node has %s", display.Plural(len(found.Blockers), "blocker"))
+		return fmt.Errorf("the migration of this node has %s", humanize.Plural(len(found.Blockers), "blocker"))
 	}
 	return nil
 }

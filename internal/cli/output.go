@@ -19,7 +19,7 @@ type table struct {
 func (t *table) add(cells ...any) {
 	row := make([]string, len(cells))
 	for i, cell := range cells {
-		row[i] = display.OneLine(fmt.Sprint(cell))
+		row[i] = humanize.OneLine(fmt.Sprint(cell))
 	}
 	t.rows = append(t.rows, row)
 }
@@ -51,7 +51,7 @@ func (e *env) printLine(format string, args ...any) {
 	if e.output != "json" {
 		for i, arg := range args {
 			if text, ok := arg.(string); ok {
-				args[i] = display.OneLine(text)
+				args[i] = humanize.OneLine(text)
 			}
 		}
 		fmt.Fprintf(e.out, format+"\n", args...)

@@ -54,7 +54,7 @@ Against Apache Kafka, only the epochs, offsets and first record times are availa
 
 func (e *env) showHistory(h *admin.PartitionHistory) error {
 	e.printLine("%s-%d  leader %s  leader epoch %d  replicas %s  in sync %s", h.Topic, h.Partition,
-		display.Number(int64(h.Leader)), h.LeaderEpoch, display.IDs(h.Replicas), display.IDs(h.ISR))
+		humanize.Number(int64(h.Leader)), h.LeaderEpoch, humanize.IDs(h.Replicas), humanize.IDs(h.ISR))
 	t := table{header: []string{"  EPOCH", "OFFSETS", "FIRST RECORD", "LEADER", "SINCE", "CAUSE"}}
 	for _, v := range h.Epochs {
 		offsets := "-"
@@ -64,8 +64,8 @@ func (e *env) showHistory(h *admin.PartitionHistory) error {
 		if v.Unclean {
 			v.Cause = "UNCLEAN: " + v.Cause
 		}
-		t.add(fmt.Sprint("  ", v.Epoch), offsets, display.Time(v.FirstRecord), display.Number(int64(v.Leader)),
-			display.Time(v.Elected), display.Text(v.Cause))
+		t.add(fmt.Sprint("  ", v.Epoch), offsets, humanize.Time(v.FirstRecord), humanize.Number(int64(v.Leader)),
+			humanize.Time(v.Elected), humanize.Text(v.Cause))
 	}
 	if err := e.show(h, t); err != nil || e.output == "json" {
 		return err

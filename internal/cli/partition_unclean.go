@@ -24,13 +24,13 @@ type uncleanElection struct {
 
 // risks explains each risk, the worst first.
 var risks = []struct {
-	risk candidate.Risk
+	risk election.Risk
 	text string
 }{
-	{candidate.RiskEmpty, "no replica has a log; the partition restarts without its local records"},
-	{candidate.RiskOutOfSync, "the new leader was not in sync; the records that it had not replicated are lost"},
-	{candidate.RiskUnknown, "no running replica has reported a log; the election fails, or elects one that may be empty"},
-	{candidate.RiskInSync, "the new leader was in sync; it lacks records only if its machine lost power"},
+	{election.RiskEmpty, "no replica has a log; the partition restarts without its local records"},
+	{election.RiskOutOfSync, "the new leader was not in sync; the records that it had not replicated are lost"},
+	{election.RiskUnknown, "no running replica has reported a log; the election fails, or elects one that may be empty"},
+	{election.RiskInSync, "the new leader was in sync; it lacks records only if its machine lost power"},
 }
 
 // electLeaderless shows the risk of an unclean election for the leaderless partitions among topics, or for all if
@@ -66,7 +66,7 @@ func (e *env) electLeaderless(ctx context.Context, client *kgo.Client, topics ma
 	failed := slices.DeleteFunc(elections, func(u uncleanElection) bool { return u.Message == "" })
 	if len(failed) > 0 {
 		return fmt.Errorf("no leader was elected for %s; the first is %s-%d: %s",
-			display.Plural(len(failed), "partition"), failed[0].Topic, failed[0].Partition, failed[0].Message)
+			humanize.Plural(len(failed), "partition"), failed[0].Topic, failed[0].Partition, failed[0].Message)
 	}
 	return err
 }
@@ -82,7 +82,7 @@ func (e *env) showUncleanElections(elections []uncleanElection, dryRun bool) err
 		e.printLine("No unclean election is needed: the partitions have leaders.")
 		return nil
 	}
-	elected, byRisk := 0, map[candidate.Risk]int{}
+	elected, byRisk := 0, map[election.Risk]int{}
 	for _, u := range elections {
 		byRisk[u.Risk]++
 		if u.Outcome == "elected" {
@@ -91,9 +91,9 @@ func (e *env) showUncleanElections(elections []uncleanElection, dryRun bool) err
 	}
 	if dryRun {
 		e.printLine("An unclean election may lose records of %s. Nothing was changed (--dry-run).",
-			display.Plural(len(elections), "partition"))
+			humanize.Plural(len(elections), "partition"))
 	} else {
-		e.printLine("A leader was elected for %d of %s.", elected, display.Plural(len(elections), "partition"))
+		e.printLine("A leader was elected for %d of %s.", elected, humanize.Plural(len(elections), "partition"))
 	}
 	for _, r := range risks {
 		if byRisk[r.risk] > 0 {
@@ -114,12 +114,12 @@ func (e *env) showUncleanElections(elections []uncleanElection, dryRun bool) err
 func uncleanTable(elections []uncleanElection, dryRun bool) table {
 	type key struct {
 		topic, awaited, outcome string
-		risk                    candidate.Risk
+		risk                    election.Risk
 	}
 	var order []key
 	groups := map[key][]uncleanElection{}
 	for _, u := range elections {
-		k := key{u.Topic, display.IDs(u.WaitingFor), u.Outcome, u.Risk}
+		k := key{u.Topic, humanize.IDs(u.WaitingFor), u.Outcome, u.Risk}
 		if groups[k] == nil {
 			order = append(order, k)
 		}
@@ -139,11 +139,11 @@ func uncleanTable(elections []uncleanElection, dryRun bool) table {
 			}
 		}
 		slices.Sort(leaders)
-		from := display.Number(slices.Min(offsets))
+		from := humanize.Number(slices.Min(offsets))
 		if highest := slices.Max(offsets); highest > slices.Min(offsets) {
 			from = fmt.Sprint(from, " to ", highest)
 		}
-		row := []any{k.topic, k.risk, k.awaited, display.IDs(leaders), from, partitionRanges(partitions)}
+		row := []any{k.topic, k.risk, k.awaited, humanize.IDs(leaders), from, partitionRanges(partitions)}
 		if !dryRun {
 			row = slices.Insert(row, 1, any(k.outcome))
 		}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/cli/properties"
 )
 
 func newProfile(e *env) *cobra.Command {
@@ -92,7 +93,7 @@ comes from a prompt, standard input or --password-file.`,
 			return usagef("profile %s: %w", name, err)
 		}
 		checked.Close()
-		if err := writePrivate(s.path(name), formatProperties(settings)); err != nil {
+		if err := properties.WritePrivate(s.path(name), properties.Format(settings)); err != nil {
 			return err
 		}
 		if e.output == "json" {
@@ -138,7 +139,8 @@ func (e *env) profileSettings(ctx context.Context, o profileOptions, bootstrapGi
 		if err != nil {
 			return nil, err
 		}
-		settings["sasl.mechanism"], settings["sasl.jaas.config"] = mechanism, jaasConfig(mechanism, o.user, password)
+		settings["sasl.mechanism"] = mechanism
+		settings["sasl.jaas.config"] = properties.JAASConfig(mechanism, o.user, password)
 	} else if o.passwordFile != "" {
 		return nil, usagef("--password-file needs --user")
 	}
@@ -251,7 +253,7 @@ func newProfileList(e *env) *cobra.Command {
 				}
 				views = append(views, view)
 				t.add(name, map[bool]string{true: "*"}[view.Current], view.Settings["bootstrap.servers"],
-					cmp.Or(view.Settings["security.protocol"], "PLAINTEXT"), display.Text(view.User))
+					cmp.Or(view.Settings["security.protocol"], "PLAINTEXT"), humanize.Text(view.User))
 			}
 			return e.show(views, t)
 		}),

@@ -5,15 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
-	"unicode/utf16"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/cli/properties"
 )
 
 // profileStore is a directory with one Kafka client properties file per profile, and a file that names the current one.
@@ -44,7 +42,7 @@ func (s profileStore) current() string {
 }
 
 func (s profileStore) setCurrent(name string) error {
-	return writePrivate(filepath.Join(s.dir, "current"), name+"\n")
+	return properties.WritePrivate(filepath.Join(s.dir, "current"), name+"\n")
 }
 
 // selected returns the profile that commands use: that of the flag, of STELE_PROFILE, or the current one.
@@ -81,61 +79,4 @@ func readProperties(path string) (map[string]string, error) {
 		settings[p.Key] = p.Value
 	}
 	return settings, err
-}
-
-// formatProperties returns settings as a Java properties file in ASCII, which Java reads in any locale.
-func formatProperties(settings map[string]string) string {
-	var b strings.Builder
-	escape := func(text, special string) {
-		for i, r := range text {
-			switch {
-			case r == '\\' || strings.ContainsRune(special, r) || r == ' ' && i == 0:
-				b.WriteString(`\` + string(r))
-			case r == '\n':
-				b.WriteString(`\n`)
-			case r < ' ' || r > '~':
-				for _, unit := range utf16.AppendRune(nil, r) {
-					fmt.Fprintf(&b, `\u%04x`, unit)
-				}
-			default:
-				b.WriteRune(r)
-			}
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(settings)) {
-		escape(name, " =:#!")
-		b.WriteByte('=')
-		escape(settings[name], "")
-		b.WriteByte('\n')
-	}
-	return b.String()
-}
-
-// writePrivate atomically replaces a file by one that only its owner can read.
-func writePrivate(path, text string) error {
-	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-		return err
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-*") // has mode 0600
-	if err != nil {
-		return err
-	}
-	defer os.Remove(f.Name())
-	_, err = f.WriteString(text)
-	if err := errors.Join(err, f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), path)
-}
-
-// jaasConfig returns the sasl.jaas.config for a user name and password. options are appended as they are.
-func jaasConfig(mechanism, user, password string, options ...string) string {
-	module := "org.apache.kafka.common.security.scram.ScramLoginModule"
-	if mechanism == "PLAIN" {
-		module = "org.apache.kafka.common.security.plain.PlainLoginModule"
-	}
-	quote := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`, "\r", `\r`).Replace
-	return strings.Join(append([]string{
-		module, "required", `username="` + quote(user) + `"`, `password="` + quote(password) + `"`,
-	}, options...), " ") + ";"
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/cli/properties"
 )
 
 // runBare runs a command without --bootstrap-server.
@@ -77,7 +78,7 @@ func TestFormattedPropertiesAreReadBackUnchanged(t *testing.T) {
 	t.Parallel()
 	want := map[string]string{"a b=:": " x\\y\r\n\té😀=#", "#c": "", "d": `ends with \`}
 	path := filepath.Join(t.TempDir(), "p")
-	if err := writePrivate(path, formatProperties(want)); err != nil {
+	if err := properties.WritePrivate(path, properties.Format(want)); err != nil {
 		t.Fatal(err)
 	}
 	if got, err := readProperties(path); err != nil || !maps.Equal(got, want) {

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/quorumrecovery"
-	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
 )
 
 func newQuorum(e *env) *cobra.Command {
@@ -36,13 +36,13 @@ Reset the other controllers that still have a disk. Start all nodes, and add the
 }
 
 // withStopped runs f with the locked directories of the node that the flags configure.
-func (o *serveOptions) withStopped(cmd *cobra.Command, f func(*node.Stopped) error) error {
+func (o *serveOptions) withStopped(cmd *cobra.Command, f func(*datadir.Stopped) error) error {
 	o.dirGiven = cmd.Flags().Changed("data-dir")
 	c, _, err := o.parse()
 	if err != nil {
 		return err
 	}
-	stopped, err := node.OpenStopped(vfs.OS(), c)
+	stopped, err := datadir.OpenStopped(vfs.OS(), c)
 	if err != nil {
 		return err
 	}
@@ -64,19 +64,19 @@ and sensitive settings, so keep it private. It is valid until the node starts ag
 		Example: "  stele quorum report --config server.properties > node1.json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.withStopped(cmd, func(stopped *node.Stopped) error {
+			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
 				shown := time.Now()
 				report, err := stopped.Report(cmd.Context(), func(replicas int) {
 					if time.Since(shown) >= reportProgressInterval {
 						shown = time.Now()
-						fmt.Fprintf(e.err, "%s read\n", display.Plural(replicas, "replica"))
+						fmt.Fprintf(e.err, "%s read\n", humanize.Plural(replicas, "replica"))
 					}
 				})
 				if err != nil {
 					return err
 				}
 				if report.MetadataError != "" {
-					fmt.Fprintln(e.err, "warning: the metadata is unreadable:", display.OneLine(report.MetadataError))
+					fmt.Fprintln(e.err, "warning: the metadata is unreadable:", humanize.OneLine(report.MetadataError))
 				}
 				return e.json(report)
 			})
@@ -88,7 +88,7 @@ and sensitive settings, so keep it private. It is valid until the node starts ag
 
 func newQuorumRecover(e *env) *cobra.Command {
 	var o serveOptions
-	var options node.RecoverOptions
+	var options datadir.RecoverOptions
 	cmd := &cobra.Command{
 		Use:   "recover REPORT...",
 		Short: "Make this stopped controller the only voter of a new quorum",
@@ -114,7 +114,7 @@ again with the same reports.`,
 				}
 				options.Reports = append(options.Reports, reports...)
 			}
-			return o.withStopped(cmd, func(stopped *node.Stopped) error {
+			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
 				plan, backup, err := stopped.Recover(options)
 				if err != nil {
 					return err
@@ -133,7 +133,7 @@ again with the same reports.`,
 }
 
 // readReports decodes the concatenated reports in a file, or in stdin if name is "-".
-func readReports(name string, stdin io.Reader) (reports []rebuild.Report, err error) {
+func readReports(name string, stdin io.Reader) (reports []quorumrecovery.Report, err error) {
 	if name != "-" {
 		f, err := os.Open(name)
 		if err != nil {
@@ -143,7 +143,7 @@ func readReports(name string, stdin io.Reader) (reports []rebuild.Report, err er
 		stdin = f
 	}
 	for decoder := json.NewDecoder(stdin); ; {
-		var report rebuild.Report
+		var report quorumrecovery.Report
 		switch err := decoder.Decode(&report); {
 		case err == nil:
 			reports = append(reports, report)
@@ -158,22 +158,22 @@ func readReports(name string, stdin io.Reader) (reports []rebuild.Report, err er
 }
 
 // showRecovery prints a plan. backup is empty for a dry run.
-func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
+func (e *env) showRecovery(plan *quorumrecovery.Plan, backup string) error {
 	if e.output == "json" {
 		return e.json(struct {
 			DryRun bool   `json:"dryRun"`
 			Backup string `json:"backup,omitempty"`
-			*rebuild.Plan
+			*quorumrecovery.Plan
 		}{backup == "", backup, plan})
 	}
 	nodes := table{header: []string{"NODE", "METADATA EPOCH", "METADATA END", "REPLICAS", "LEADERS"}}
-	leaders, states := map[int32]int{}, map[rebuild.State]int{}
+	leaders, states := map[int32]int{}, map[quorumrecovery.State]int{}
 	for _, p := range plan.Partitions {
 		leaders[p.Leader]++
 		states[p.State]++
 	}
 	for _, n := range plan.Nodes {
-		nodes.add(n.Node, display.Number(int64(n.MetadataEpoch)), display.Number(n.MetadataEndOffset), n.Replicas,
+		nodes.add(n.Node, humanize.Number(int64(n.MetadataEpoch)), humanize.Number(n.MetadataEndOffset), n.Replicas,
 			leaders[n.Node])
 	}
 	if err := e.show(nil, nodes); err != nil {
@@ -182,7 +182,7 @@ func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
 	e.printLine("metadata from node %d; new quorum epoch %d, next producer id %d", plan.Source, plan.QuorumEpoch,
 		plan.NextProducerID)
 	e.printLine("partitions: %d recovered, %d empty, %d offline, %d out of sync; --output json lists them",
-		states[rebuild.Recovered], states[rebuild.Empty], states[rebuild.Offline], states[rebuild.OutOfSync])
+		states[quorumrecovery.Recovered], states[quorumrecovery.Empty], states[quorumrecovery.Offline], states[quorumrecovery.OutOfSync])
 	for _, warning := range plan.Warnings {
 		e.printLine("warning: %s", warning)
 	}
@@ -192,7 +192,7 @@ func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
 	}
 	e.printLine("this node is now the only voter; the replaced files are in %s", backup)
 	if len(plan.Reset) > 0 {
-		e.printLine("next: run `stele quorum reset` on node %s", display.IDs(plan.Reset))
+		e.printLine("next: run `stele quorum reset` on node %s", humanize.IDs(plan.Reset))
 	}
 	e.printLine("next: start all nodes, then add the other controllers with `stele cluster voters add`")
 	return nil
@@ -200,7 +200,7 @@ func (e *env) showRecovery(plan *rebuild.Plan, backup string) error {
 
 func newQuorumReset(e *env) *cobra.Command {
 	var o serveOptions
-	var options node.ResetOptions
+	var options datadir.ResetOptions
 	cmd := &cobra.Command{
 		Use:   "reset",
 		Short: "Discard a stopped controller's metadata log and vote, and keep its replicas",
@@ -210,7 +210,7 @@ stele cluster voters add. The replaced files are archived in the metadata direct
 		Example: "  stele quorum reset --config server.properties",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return o.withStopped(cmd, func(stopped *node.Stopped) error {
+			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
 				backup, err := stopped.Reset(options)
 				switch {
 				case err != nil:

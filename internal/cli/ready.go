@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 func newReady(e *env) *cobra.Command {
@@ -28,7 +30,7 @@ check. To check the whole cluster, use stele doctor.`,
 			if err != nil {
 				return err
 			}
-			host, port, err := net.SplitHostPort(c.String("http.listen"))
+			host, port, err := net.SplitHostPort(c.String(config.HTTPListen))
 			if err != nil {
 				return usagef("the node has no health check, because http.listen is empty")
 			}
@@ -36,7 +38,7 @@ check. To check the whole cluster, use stele doctor.`,
 				host = "localhost"
 			}
 			url := "http://" + net.JoinHostPort(host, port) + "/readyz"
-			if strings.EqualFold(c.String("http.security.protocol"), "SSL") {
+			if strings.EqualFold(c.String(config.HTTPSecurityProtocol), "SSL") {
 				url = strings.Replace(url, "http", "https", 1)
 			}
 			if inSync {

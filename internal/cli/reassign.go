@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -31,26 +31,26 @@ Every command can be repeated safely.`,
 	}
 	cmd.AddCommand(newReassignPlanCommand(e), newReassignList(e),
 		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end",
-			(*admin.Reassigner).Execute),
+			(*reassign.Reassigner).Execute),
 		newReassignRun(e, "undo", "Restore the original replicas of every partition in a plan",
-			(*admin.Reassigner).Undo),
+			(*reassign.Reassigner).Undo),
 		newReassignStep(e, "pause", "Pause replication for a plan; execute resumes it",
-			"paused; the command that started it, execute or undo, resumes it", (*admin.Reassigner).Pause),
+			"paused; the command that started it, execute or undo, resumes it", (*reassign.Reassigner).Pause),
 		newReassignStep(e, "cancel", "Cancel the unfinished moves of a plan",
-			"cancelled; partitions that were done stay where they are", (*admin.Reassigner).Cancel),
+			"cancelled; partitions that were done stay where they are", (*reassign.Reassigner).Cancel),
 		newReassignStep(e, "verify", "Check that a plan is done (exit status 1 if not), and then remove its throttle",
-			planDone, (*admin.Reassigner).Verify))
+			planDone, (*reassign.Reassigner).Verify))
 	return cmd
 }
 
 // withReassigner runs work without a timeout, because a reassignment can take days.
-func (e *env) withReassigner(cmd *cobra.Command, work func(context.Context, *admin.Reassigner) error) error {
+func (e *env) withReassigner(cmd *cobra.Command, work func(context.Context, *reassign.Reassigner) error) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	r := admin.NewReassigner(client, func(line string) { fmt.Fprintln(e.err, line) })
+	r := reassign.New(client, func(line string) { fmt.Fprintln(e.err, line) })
 	// Add connection advice only to the first request. Later, an unreachable broker may be the one being drained.
 	if err := client.Ping(cmd.Context()); err != nil {
 		return d.Explain(err)
@@ -59,8 +59,8 @@ func (e *env) withReassigner(cmd *cobra.Command, work func(context.Context, *adm
 }
 
 func newReassignPlanCommand(e *env) *cobra.Command {
-	var goal admin.PlacementGoal
-	var throttle admin.Rate
+	var goal reassign.PlacementGoal
+	var throttle reassign.Rate
 	var from, save string
 	cmd := &cobra.Command{
 		Use:   "plan [TOPIC...]",
@@ -84,16 +84,16 @@ with the fewest replicas of its partition.`,
 			case from == "" && !hasGoal:
 				return usagef("partition reassign plan: a goal is required: --drain BROKER, --balance, --replication-factor N or --reassignment-json-file FILE")
 			}
-			propose := func(l *admin.Layout) ([]admin.Move, error) { return l.PlaceTopics(topics, goal) }
+			propose := func(l *reassign.Layout) ([]reassign.Move, error) { return l.PlaceTopics(topics, goal) }
 			if from != "" {
 				given, err := readReassignPlan(from)
 				if err != nil {
 					return err
 				}
 				topics, throttle = given.Topics(), cmp.Or(throttle, given.Throttle)
-				propose = func(l *admin.Layout) ([]admin.Move, error) { return l.Locate(given.Partitions) }
+				propose = func(l *reassign.Layout) ([]reassign.Move, error) { return l.Locate(given.Partitions) }
 			}
-			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+			return e.withReassigner(cmd, func(ctx context.Context, r *reassign.Reassigner) error {
 				l, err := r.Layout(ctx, topics)
 				if err != nil {
 					return err
@@ -102,7 +102,7 @@ with the fewest replicas of its partition.`,
 				if err != nil {
 					return err
 				}
-				return e.offerPlan(l, admin.NewPlan(moves, throttle), save)
+				return e.offerPlan(l, reassign.NewPlan(moves, throttle), save)
 			})
 		},
 	}
@@ -119,7 +119,7 @@ with the fewest replicas of its partition.`,
 }
 
 // offerPlan shows a new plan, and saves it if there is a path.
-func (e *env) offerPlan(l *admin.Layout, plan admin.Plan, path string) error {
+func (e *env) offerPlan(l *reassign.Layout, plan reassign.Plan, path string) error {
 	if err := l.CheckIdle(plan); err != nil {
 		return err
 	}
@@ -145,7 +145,7 @@ func newReassignList(e *env) *cobra.Command {
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+			return e.withReassigner(cmd, func(ctx context.Context, r *reassign.Reassigner) error {
 				l, err := r.Layout(ctx, nil)
 				if err != nil {
 					return err
@@ -162,7 +162,7 @@ func newReassignList(e *env) *cobra.Command {
 }
 
 // planStep is a Reassigner operation on a saved plan.
-type planStep func(*admin.Reassigner, context.Context, *admin.Layout, admin.Plan) (*admin.PlanStatus, error)
+type planStep func(*reassign.Reassigner, context.Context, *reassign.Layout, reassign.Plan) (*reassign.PlanStatus, error)
 
 const planDone = "done: all partitions match the plan, new replicas are in sync, and the throttle is removed"
 
@@ -178,10 +178,10 @@ func newReassignStep(e *env, name, short, success string, step planStep) *cobra.
 			if err != nil {
 				return err
 			}
-			if slices.ContainsFunc(plan.Partitions, func(m admin.Move) bool { return len(m.Before) == 0 }) {
+			if slices.ContainsFunc(plan.Partitions, func(m reassign.Move) bool { return len(m.Before) == 0 }) {
 				return usagef("%s lacks the original replicas: convert it with `stele partition reassign plan --reassignment-json-file %[1]s --save FILE`", args[0])
 			}
-			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+			return e.withReassigner(cmd, func(ctx context.Context, r *reassign.Reassigner) error {
 				l, err := r.Layout(ctx, plan.Topics())
 				if err != nil {
 					return err
@@ -204,11 +204,11 @@ func newReassignStep(e *env, name, short, success string, step planStep) *cobra.
 
 // newReassignRun is newReassignStep with the flags --throttle and --no-wait.
 func newReassignRun(e *env, name, short string, step planStep) *cobra.Command {
-	var throttle admin.Rate
+	var throttle reassign.Rate
 	var noWait bool
 	var cmd *cobra.Command
 	cmd = newReassignStep(e, name, short, planDone,
-		func(r *admin.Reassigner, ctx context.Context, l *admin.Layout, plan admin.Plan) (*admin.PlanStatus, error) {
+		func(r *reassign.Reassigner, ctx context.Context, l *reassign.Layout, plan reassign.Plan) (*reassign.PlanStatus, error) {
 			if cmd.Flags().Changed("throttle") {
 				plan.Throttle = throttle
 			}
@@ -220,12 +220,12 @@ func newReassignRun(e *env, name, short string, step planStep) *cobra.Command {
 	return cmd
 }
 
-func readReassignPlan(path string) (admin.Plan, error) {
+func readReassignPlan(path string) (reassign.Plan, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
-		return admin.Plan{}, usagef("read the plan: %w", err)
+		return reassign.Plan{}, usagef("read the plan: %w", err)
 	}
-	plan, err := admin.ParsePlan(text)
+	plan, err := reassign.ParsePlan(text)
 	if err != nil {
 		return plan, usagef("%s is not a reassignment plan: %w", path, err)
 	}
@@ -233,7 +233,7 @@ func readReassignPlan(path string) (admin.Plan, error) {
 }
 
 // savePlan never overwrites a file: an earlier plan is the only record of how to undo it.
-func savePlan(p admin.Plan, path string) error {
+func savePlan(p reassign.Plan, path string) error {
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
 	if errors.Is(err, os.ErrExist) {
 		return fmt.Errorf(
@@ -248,10 +248,10 @@ func savePlan(p admin.Plan, path string) error {
 }
 
 // showMoves prints each partition of a plan with its state.
-func (e *env) showMoves(v admin.PlanStatus) error {
+func (e *env) showMoves(v reassign.PlanStatus) error {
 	t := table{header: []string{"PARTITION", "FROM", "TO", "SIZE", "TO COPY", "STATE"}}
 	for _, m := range v.Partitions {
-		t.add(m, display.IDs(m.Before), display.IDs(m.Replicas), display.Bytes(m.Size), display.Bytes(m.ToCopy),
+		t.add(m, humanize.IDs(m.Before), humanize.IDs(m.Replicas), humanize.Bytes(m.Size), humanize.Bytes(m.ToCopy),
 			m.State)
 	}
 	err := e.show(v, t)
@@ -262,7 +262,7 @@ func (e *env) showMoves(v admin.PlanStatus) error {
 }
 
 // showPlan prints the moves, their effect on each broker, and the estimate.
-func (e *env) showPlan(v admin.PlanStatus) error {
+func (e *env) showPlan(v reassign.PlanStatus) error {
 	if len(v.Partitions) == 0 && e.output != "json" {
 		e.printLine("nothing has to move")
 		return nil
@@ -274,12 +274,12 @@ func (e *env) showPlan(v admin.PlanStatus) error {
 	t := table{header: []string{"BROKER", "REPLICAS", "LEADERS", "SIZE", "RECEIVES", "SENDS"}}
 	for _, b := range v.Brokers {
 		t.add(b.Broker, change(b.Before.Replicas, b.After.Replicas), change(b.Before.Leaders, b.After.Leaders),
-			change(display.Bytes(b.Before.Bytes), display.Bytes(b.After.Bytes)), display.Bytes(b.Receives),
-			display.Bytes(b.Sends))
+			change(humanize.Bytes(b.Before.Bytes), humanize.Bytes(b.After.Bytes)), humanize.Bytes(b.Receives),
+			humanize.Bytes(b.Sends))
 	}
 	e.printLine("")
 	err := e.show(v, t)
-	e.printLine("\n%s to move, %s to copy; %s", display.Plural(len(v.Partitions), "partition"), display.Bytes(v.ToCopy),
+	e.printLine("\n%s to move, %s to copy; %s", humanize.Plural(len(v.Partitions), "partition"), humanize.Bytes(v.ToCopy),
 		v.Estimate())
 	return err
 }

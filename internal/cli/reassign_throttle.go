@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/reassign"
 )
 
 func newPartitionThrottle(e *env) *cobra.Command {
@@ -26,7 +26,7 @@ from all brokers. In-sync replicas are never throttled, but their traffic counts
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: cobra.FixedCompletions([]string{"off"}, cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var rate admin.Rate
+			var rate reassign.Rate
 			if len(args) == 0 && confirm {
 				return usagef("partition throttle --execute: give the rate, such as 50MB, or off")
 			}
@@ -35,7 +35,7 @@ from all brokers. In-sync replicas are never throttled, but their traffic counts
 					return usagef("partition throttle %s: %w", args[0], err)
 				}
 			}
-			return e.withReassigner(cmd, func(ctx context.Context, r *admin.Reassigner) error {
+			return e.withReassigner(cmd, func(ctx context.Context, r *reassign.Reassigner) error {
 				l, err := r.Layout(ctx, nil)
 				switch {
 				case err != nil:
@@ -61,7 +61,7 @@ from all brokers. In-sync replicas are never throttled, but their traffic counts
 	return cmd
 }
 
-func (e *env) showRates(ctx context.Context, r *admin.Reassigner, l *admin.Layout) error {
+func (e *env) showRates(ctx context.Context, r *reassign.Reassigner, l *reassign.Layout) error {
 	rates, err := r.Rates(ctx, l)
 	if err != nil {
 		return err
@@ -70,7 +70,7 @@ func (e *env) showRates(ctx context.Context, r *admin.Reassigner, l *admin.Layou
 		if rate < 0 {
 			return "-"
 		}
-		return cmp.Or(admin.Rate(rate).String(), "paused")
+		return cmp.Or(reassign.Rate(rate).String(), "paused")
 	}
 	t := table{header: []string{"BROKER", "LEADER RATE", "FOLLOWER RATE"}}
 	for _, b := range rates {

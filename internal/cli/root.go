@@ -82,7 +82,7 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	if e.client != nil {
 		e.client.Close()
 	}
-	if rejected, ok := errors.AsType[*diagnose.Error](context.Cause(ctx)); ok {
+	if rejected, ok := errors.AsType[*dialcheck.Error](context.Cause(ctx)); ok {
 		err = rejected
 	}
 	if err == nil && len(e.missing) > 0 {
@@ -97,7 +97,7 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	}
 	fmt.Fprintf(errOut, "stele: %s\n", strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; "))
 	var usage usageError
-	var path *inspect.ArgumentError
+	var path *dump.ArgumentError
 	if errors.As(err, &usage) || errors.As(err, &path) {
 		return exitUsage
 	}

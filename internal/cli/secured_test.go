@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/cli/properties"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/pki"
@@ -106,7 +107,7 @@ func (s *secured) client(listener, protocol, trust string, lines ...string) stri
 }
 
 func login(user, password string) string {
-	return formatProperties(map[string]string{"sasl.jaas.config": jaasConfig("SCRAM", user, password)})
+	return properties.Format(map[string]string{"sasl.jaas.config": properties.JAASConfig("SCRAM", user, password)})
 }
 
 // run runs a command with a properties file, or on the listener OPEN if file is empty.

@@ -13,6 +13,9 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
+	"github.com/stelelog/stele/internal/node/s3store"
+	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 )
@@ -86,7 +89,8 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	if _, err := os.Stat(config.ContainerFile); sources.Container && o.configFile == "" && !os.IsNotExist(err) {
 		o.configFile = config.ContainerFile
 	}
-	if sources.FileName = o.configFile; o.configFile == "" {
+	sources.FileName = o.configFile
+	if o.configFile == "" {
 		// An unconfigured node is for development, where a new group need not wait for more members.
 		if len(o.set) == 0 && !slices.ContainsFunc(sources.Env, setsQuorum) {
 			sources.File, sources.FileName = "group.initial.rebalance.delay.ms=0", "default"
@@ -129,7 +133,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	if err != nil {
 		return err
 	}
-	logger, level, err := telemetry.NewLogger(e.err, o.logFormat, o.logLevel)
+	logger, level, err := metrics.NewLogger(e.err, o.logFormat, o.logLevel)
 	if err != nil {
 		return usageError{err}
 	}
@@ -144,13 +148,13 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 
 	options := node.Options{
 		LogLevel: level, MemoryLimit: memoryLimit(), CollectGarbage: true, Profiles: profiles.Handler(),
-		Format: format.options,
+		Console: webconsole.New, OpenS3: s3store.Open, Format: format.options,
 	}
 	if o.onReady != nil {
 		options.OnReady = func() { o.onReady(c) }
 	}
 	err = node.Run(ctx, c, logger, options)
-	if errors.Is(err, node.ErrFormatOptions) {
+	if errors.Is(err, datadir.ErrFormatOptions) {
 		return usagef("%s: %w", formatVariable, err)
 	}
 	return err

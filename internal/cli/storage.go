@@ -8,10 +8,11 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
 )
 
 func newStorage(e *env) *cobra.Command {
@@ -50,14 +51,14 @@ node. The exit status is 1 if a directory is unformatted or does not match the s
 			if err != nil {
 				return err
 			}
-			views, errs := node.DescribeDirectories(vfs.OS(), c)
+			views, errs := datadir.Describe(vfs.OS(), c)
 			t := table{header: []string{"DIR", "STATE", "CLUSTER", "NODE", "DIRECTORY", "QUORUM"}}
 			for _, v := range views {
 				id := "-"
 				if v.Node != nil {
 					id = strconv.Itoa(int(*v.Node))
 				}
-				t.add(v.Dir, v.State, display.Text(v.Cluster), id, display.Text(v.Directory), display.Text(v.Quorum))
+				t.add(v.Dir, v.State, humanize.Text(v.Cluster), id, humanize.Text(v.Directory), humanize.Text(v.Quorum))
 			}
 			if err := e.show(views, t); err != nil {
 				return err
@@ -117,13 +118,13 @@ other. Give every controller the same users: the first active one creates them.`
 }
 
 // formatStorage formats the directories of the node that o describes, and prints the result.
-func (e *env) formatStorage(o serveOptions, options node.FormatOptions) error {
+func (e *env) formatStorage(o serveOptions, options datadir.FormatOptions) error {
 	c, _, err := o.parse()
 	if err != nil {
 		return err
 	}
-	formatted, cluster, err := node.Format(c, options)
-	if errors.Is(err, node.ErrFormatOptions) {
+	formatted, cluster, err := datadir.Format(c, options)
+	if errors.Is(err, datadir.ErrFormatOptions) {
 		return usageError{err}
 	}
 	if err != nil {
@@ -134,10 +135,10 @@ func (e *env) formatStorage(o serveOptions, options node.FormatOptions) error {
 		fmt.Fprintln(e.err, "warning: --add-scram applies only when a controller's metadata directory is formatted")
 	}
 	if e.output == "json" {
-		return e.json(map[string]any{"cluster": cluster, "node": c.Int("node.id"), "formatted": formatted})
+		return e.json(map[string]any{"cluster": cluster, "node": c.Int(config.NodeID), "formatted": formatted})
 	}
 	for _, dir := range formatted {
-		e.printLine("formatted %s for node %d of cluster %s", dir, c.Int("node.id"), cluster)
+		e.printLine("formatted %s for node %d of cluster %s", dir, c.Int(config.NodeID), cluster)
 	}
 	return nil
 }

@@ -7,12 +7,12 @@ import (
 	"github.com/spf13/pflag"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
 )
 
 // formatFlags are the flags of `stele storage format` that `kafka-storage.sh format` also has, under the same names.
 type formatFlags struct {
-	node.FormatOptions
+	datadir.FormatOptions
 	release string
 }
 
@@ -32,7 +32,7 @@ func (f *formatFlags) register(flags *pflag.FlagSet) {
 }
 
 // options returns the options after the flags have been parsed.
-func (f *formatFlags) options() (node.FormatOptions, error) {
+func (f *formatFlags) options() (datadir.FormatOptions, error) {
 	o := f.FormatOptions
 	if f.release == "" {
 		return o, nil
@@ -53,7 +53,7 @@ var patchVersion = regexp.MustCompile(`^(\d+\.\d+)\.\d+$`)
 
 // kafkaFormatArgs are the arguments of `kafka-storage.sh format`.
 type kafkaFormatArgs struct {
-	options           node.FormatOptions
+	options           datadir.FormatOptions
 	clusterID, config string
 }
 
@@ -73,7 +73,8 @@ func parseKafkaFormatArgs(source string, args []string) (parsed kafkaFormatArgs,
 	if flags.NArg() > 0 { // not shown, because it may be the rest of a password
 		return parsed, usagef("%s: a word belongs to no option; %s", source, advice)
 	}
-	if parsed.options, err = f.options(); err != nil {
+	parsed.options, err = f.options()
+	if err != nil {
 		return parsed, usagef("%s: %w", source, err)
 	}
 	return parsed, nil

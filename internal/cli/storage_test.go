@@ -10,7 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // offline runs a command that needs no cluster.
@@ -32,7 +32,7 @@ func TestStorage(t *testing.T) {
 		!strings.Contains(r.out, `"cluster": "here"`) || !strings.Contains(r.out, dir) {
 		t.Errorf("%+v", r)
 	}
-	id := testutil.MetaProperties(t, dir).DirectoryID
+	id := harness.MetaProperties(t, dir).DirectoryID
 	if r := offline("storage", "info", "-d", dir); r.status != 0 || !strings.Contains(r.out, id.String()) ||
 		!strings.Contains(r.out, "controller") {
 		t.Errorf("%+v", r)
@@ -56,8 +56,8 @@ func TestStorage(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.Stop()
-	if testutil.MetaProperties(t, dir).DirectoryID != id || n.ClusterID() != "here" {
-		t.Errorf("the node started as %s of %s", testutil.MetaProperties(t, dir).DirectoryID, n.ClusterID())
+	if harness.MetaProperties(t, dir).DirectoryID != id || n.ClusterID() != "here" {
+		t.Errorf("the node started as %s of %s", harness.MetaProperties(t, dir).DirectoryID, n.ClusterID())
 	}
 	fresh := filepath.Join(t.TempDir(), "data")
 	for _, args := range [][]string{
@@ -81,7 +81,7 @@ func TestStorage(t *testing.T) {
 
 // A cluster formatted at an older metadata.version writes that level's versions of broker, partition and registration
 // change records.
-func TestM011_formatted_at_each_level(t *testing.T) {
+func TestRecordsHaveTheVersionsOfTheFormattedLevel(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		level                       int
@@ -173,7 +173,7 @@ func TestClusterFeatures(t *testing.T) {
 	addr := n.Addr("PLAINTEXT").String()
 	shows := func(name, level string) {
 		t.Helper()
-		testutil.Until(t, name+" is at "+level, func() bool {
+		harness.Until(t, name+" is at "+level, func() bool {
 			for _, line := range strings.Split(runAt(addr, "", "cluster", "features", "describe").out, "\n") {
 				if words := strings.Fields(line); len(words) == 3 && words[0] == name && words[1] == level {
 					return true

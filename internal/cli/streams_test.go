@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -25,7 +25,7 @@ func TestStreamsGroupCommands(t *testing.T) {
 	}
 	defer n.Stop()
 	addr := n.Addr("PLAINTEXT").String()
-	conn, err := wire.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{})
+	conn, err := rpc.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, rpc.DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

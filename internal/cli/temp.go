@@ -15,6 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/embedded"
+	"github.com/stelelog/stele/embedded/s3"
+	"github.com/stelelog/stele/internal/node"
 )
 
 // tempAddress is the line that stele temp prints.
@@ -57,7 +59,7 @@ disk, a new group does not wait for more members, and the environment holds no s
 }
 
 func tempOptions(brokers int, topics, settings []string) (embedded.Options, error) {
-	o := embedded.Options{Brokers: brokers, Settings: map[string]string{}}
+	o := embedded.Options{Brokers: brokers, Settings: map[string]string{}, Parts: []embedded.Part{s3.Part()}}
 	if brokers < 1 || brokers > 32 {
 		return o, usagef("--brokers %d: expected 1 to 32", brokers)
 	}
@@ -71,7 +73,10 @@ func tempOptions(brokers int, topics, settings []string) (embedded.Options, erro
 	}
 	given, err := parseSettings(settings)
 	for name, value := range given {
-		o.Settings[name] = *value
+		// The temporary nodes serve no HTTP. Package embedded would reject these settings without its console.
+		if !node.IsConsoleSetting(name) {
+			o.Settings[name] = *value
+		}
 	}
 	return o, err
 }

@@ -16,12 +16,14 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/node/s3store"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
@@ -76,7 +78,7 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 		} else if b.Error != "" {
 			state, failures = "failing", append(failures, fmt.Sprintf("broker %d: %s", b.Broker, b.Error))
 		}
-		brokers.add(b.Broker, display.Text(b.URL), b.Incarnation, age(b.Snapshot), state)
+		brokers.add(b.Broker, humanize.Text(b.URL), b.Incarnation, age(b.Snapshot), state)
 	}
 	partitions := table{header: slices.Concat([]string{"TOPIC", "PARTITION"}, tierHeader, []string{"STATE"})}
 	problems := map[kafka.TopicPartition]string{}
@@ -116,15 +118,15 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 var tierHeader = []string{"REMOTE", "LOCAL", "REMOTE SIZE", "UPLOAD LAG", "RECOVERY POINT"}
 
 // tierCells returns the cells below tierHeader. p is nil if its leader did not respond.
-func tierCells(p *wire.TierPartition) []any {
+func tierCells(p *extension.TierPartition) []any {
 	if p == nil {
 		return []any{"?", "?", "?", "?", "?"}
 	}
-	local, lag := offsetRange(p.LocalStart, p.HighWatermark), display.Bytes(p.LagBytes)
+	local, lag := offsetRange(p.LocalStart, p.HighWatermark), humanize.Bytes(p.LagBytes)
 	if p.RemoteEnd < 0 {
 		return []any{"?", local, "?", lag, "?"}
 	}
-	return []any{offsetRange(p.LogStart, p.RemoteEnd), local, display.Bytes(p.RemoteBytes), lag, age(p.OldestPending)}
+	return []any{offsetRange(p.LogStart, p.RemoteEnd), local, humanize.Bytes(p.RemoteBytes), lag, age(p.OldestPending)}
 }
 
 // offsetRange formats [start, end) by its first and last offset.
@@ -140,7 +142,7 @@ func age(timestamp int64) string {
 	if timestamp < 0 {
 		return "-"
 	}
-	return display.Duration(max(time.Since(time.UnixMilli(timestamp)).Round(time.Second), time.Second)) + " ago"
+	return humanize.Duration(max(time.Since(time.UnixMilli(timestamp)).Round(time.Second), time.Second)) + " ago"
 }
 
 // storeFlags locate the store for commands that access it directly.
@@ -178,11 +180,12 @@ func (e *env) openBucket(cmd *cobra.Command, f storeFlags) (b tier.Bucket, err e
 	if err != nil {
 		return b, usageError{err}
 	}
-	store, err := node.OpenStore(c, vfs.OS())
+	store, err := node.OpenStore(c, vfs.OS(), s3store.Open)
 	if err != nil {
 		return b, usageError{err}
 	}
-	if b.Store = tier.WithDeadlines(store); f.clusterID != "" {
+	b.Store = tier.WithDeadlines(store)
+	if f.clusterID != "" {
 		b.ClusterID = f.clusterID
 	} else if f.url != "" {
 		ids, err := tier.ClusterIDs(cmd.Context(), b.Store)
@@ -251,7 +254,8 @@ read-only and safe while the cluster runs. The exit status is 1 if anything is m
 				return err
 			}
 			result := verifiedStore{ClusterID: bucket.ClusterID, Snapshots: []verifiedSnapshot{}}
-			if result.Partitions, err = e.verifyPartitions(cmd.Context(), bucket, topics, data); err != nil {
+			result.Partitions, err = e.verifyPartitions(cmd.Context(), bucket, topics, data)
+			if err != nil {
 				return err
 			}
 			snapshots, err := bucket.Snapshots(cmd.Context())
@@ -280,7 +284,7 @@ const verifyConcurrency = 16
 func (e *env) verifyPartitions(
 	ctx context.Context, bucket tier.Bucket, topics []string, data bool,
 ) (all []verifiedPartition, err error) {
-	definitions, err := admin.TieredTopics(ctx, bucket)
+	definitions, err := restore.TieredTopics(ctx, bucket)
 	if err != nil {
 		return nil, err
 	}
@@ -309,7 +313,7 @@ func (e *env) verifyPartitions(
 			id := kafka.TopicIDPartition{TopicID: all[i].TopicID, Partition: all[i].Partition}
 			all[i].Verification, err = bucket.Verify(ctx, id, data, func(size int64) {
 				progress("verified %d of %d partitions, %s", partitions.Load(), len(all),
-					display.Bytes(bytes.Add(size)))
+					humanize.Bytes(bytes.Add(size)))
 			})
 			return err
 		})
@@ -321,7 +325,7 @@ func (e *env) showVerified(result verifiedStore) error {
 	t := table{header: []string{"TOPIC", "PARTITION", "OFFSETS", "OBJECTS", "SIZE", "UNREFERENCED", "PROBLEMS"}}
 	var problems []string
 	for _, p := range result.Partitions {
-		t.add(p.Topic, p.Partition, offsetRange(p.Start, p.End), p.Objects, display.Bytes(p.Bytes), p.Unreferenced,
+		t.add(p.Topic, p.Partition, offsetRange(p.Start, p.End), p.Objects, humanize.Bytes(p.Bytes), p.Unreferenced,
 			len(p.Problems))
 		for _, problem := range p.Problems {
 			problems = append(problems, fmt.Sprintf("%s-%d: %s", p.Topic, p.Partition, problem))
@@ -331,15 +335,15 @@ func (e *env) showVerified(result verifiedStore) error {
 		return err
 	}
 	for _, s := range result.Snapshots {
-		e.printLine("snapshot %s: %s, %s, %s; metadata changed %s", s.Name, display.Plural(s.Topics, "topic"),
-			display.Plural(s.ACLs, "ACL"), display.Plural(s.Offsets, "committed offset"), age(s.Time))
+		e.printLine("snapshot %s: %s, %s, %s; metadata changed %s", s.Name, humanize.Plural(s.Topics, "topic"),
+			humanize.Plural(s.ACLs, "ACL"), humanize.Plural(s.Offsets, "committed offset"), age(s.Time))
 	}
 	for _, problem := range problems {
 		e.printLine("%s", problem)
 	}
 	if len(problems) > 0 {
 		return fmt.Errorf("found %s in the store; recover the objects from a backup or an earlier version, or run "+
-			"`stele tier repair`", display.Plural(len(problems), "problem"))
+			"`stele tier repair`", humanize.Plural(len(problems), "problem"))
 	}
 	return nil
 }

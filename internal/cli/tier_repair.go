@@ -9,7 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -48,7 +48,7 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
 			if err != nil {
 				return err
 			}
-			definitions, err := admin.TieredTopics(cmd.Context(), bucket)
+			definitions, err := restore.TieredTopics(cmd.Context(), bucket)
 			if err != nil {
 				return err
 			}
@@ -89,7 +89,7 @@ func (e *env) repairPartitions(
 	for partition := first; partition < end; partition++ {
 		o.Progress = func(bytes int64) {
 			checked += bytes
-			progress("checking partition %d, %s so far", partition, display.Bytes(checked))
+			progress("checking partition %d, %s so far", partition, humanize.Bytes(checked))
 		}
 		id := kafka.TopicIDPartition{TopicID: topic, Partition: partition}
 		result, err := bucket.Repair(ctx, id, o)
@@ -126,7 +126,7 @@ func (e *env) showRepaired(topic string, repaired []repairedPartition, dryRun bo
 		}
 		t.add(topic, p.Partition, manifest, offsetRanges(p.Recovered), offsetRanges(p.GivenUp))
 	}
-	partitions, offsets := display.Plural(len(repaired), "partition"), display.Plural(int(givenUp), "offset")
+	partitions, offsets := humanize.Plural(len(repaired), "partition"), humanize.Plural(int(givenUp), "offset")
 	if dryRun {
 		e.printLine("This dry run changed nothing. A repair of %s would give up %s.", partitions, offsets)
 	} else {

@@ -5,7 +5,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -47,7 +47,7 @@ cluster.
 			}
 			defer client.Close()
 			progress := e.throttledProgress()
-			resolution, err := admin.PlanResolution(cmd.Context(), client, bucket, admin.ResolveOptions{
+			resolution, err := restore.PlanResolution(cmd.Context(), client, bucket, restore.ResolveOptions{
 				KeepLocal: keep == "local", Topics: topics,
 				Progress: func(done, total int) { progress("%d of %d manifests", done, total) },
 			})
@@ -67,10 +67,10 @@ cluster.
 	return cmd
 }
 
-func (e *env) showResolution(r *admin.Resolution, keep string) error {
+func (e *env) showResolution(r *restore.Resolution, keep string) error {
 	if e.output == "json" {
 		return e.json(struct {
-			*admin.Resolution
+			*restore.Resolution
 			Kept string `json:"kept,omitempty"`
 		}{r, keep})
 	}
@@ -106,7 +106,7 @@ func (e *env) showResolution(r *admin.Resolution, keep string) error {
 	if uncompared > 0 {
 		e.printLine("In %s the remote log is no longer than the leader's, but may have other records, which "+
 			"--keep local discards.",
-			display.Plural(uncompared, "partition"))
+			humanize.Plural(uncompared, "partition"))
 	}
 	switch {
 	case keep == "":

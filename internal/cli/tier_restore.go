@@ -7,13 +7,13 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 func newTierRestore(e *env) *cobra.Command {
 	var store storeFlags
-	var o admin.RestoreOptions
+	var o restore.Options
 	var all, dryRun bool
 	cmd := &cobra.Command{
 		Use:   "restore [TOPIC...]",
@@ -31,7 +31,8 @@ has finished. If it is interrupted, run it again. On a secured cluster, run it a
   stele tier restore orders payments --replication-factor 1`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
-			if o.Topics = topics; all == (len(topics) > 0) {
+			o.Topics = topics
+			if all == (len(topics) > 0) {
 				return usagef("tier restore: name the topics, or pass --all")
 			}
 			if cmd.Flags().Changed("replication-factor") && o.ReplicationFactor < 1 {
@@ -48,7 +49,7 @@ has finished. If it is interrupted, run it again. On a secured cluster, run it a
 			defer client.Close()
 			progress := e.throttledProgress()
 			o.Progress = func(step string, done, total int) { progress("%s: %d of %d", step, done, total) }
-			restore, err := admin.PlanRestore(cmd.Context(), client, bucket, o)
+			restore, err := restore.Plan(cmd.Context(), client, bucket, o)
 			if err != nil {
 				return d.Explain(err)
 			}
@@ -71,7 +72,7 @@ has finished. If it is interrupted, run it again. On a secured cluster, run it a
 	return cmd
 }
 
-func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
+func (e *env) showRestore(r *restore.Restore, dryRun bool) error {
 	t := table{header: []string{"TOPIC", "PARTITION", "OFFSETS", "SIZE", "NOTE"}}
 	for _, topic := range r.Topics {
 		note := "-"
@@ -89,11 +90,11 @@ func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
 				t.add(topic.Topic, p.Partition, "-", "-", "failed: damaged in the store")
 				continue
 			}
-			t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), display.Bytes(p.Bytes), note)
+			t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), humanize.Bytes(p.Bytes), note)
 		}
 	}
 	if err := e.show(struct {
-		*admin.Restore
+		*restore.Restore
 		DryRun bool `json:"dryRun"`
 	}{r, dryRun}, t); err != nil {
 		return err
@@ -117,12 +118,12 @@ func (e *env) showRestore(r *admin.Restore, dryRun bool) error {
 			o.Group, o.From, o.To)
 	}
 	if r.Snapshot != "" {
-		e.printLine("snapshot %s: %s, %s, %s, %s, %s", r.Snapshot, display.Plural(r.Offsets, "committed offset"),
-			display.Plural(r.Configs, "setting"), display.Plural(r.ACLs, "ACL"), display.Plural(r.Quotas, "quota"),
-			display.Plural(r.Credentials, "credential"))
+		e.printLine("snapshot %s: %s, %s, %s, %s, %s", r.Snapshot, humanize.Plural(r.Offsets, "committed offset"),
+			humanize.Plural(r.Configs, "setting"), humanize.Plural(r.ACLs, "ACL"), humanize.Plural(r.Quotas, "quota"),
+			humanize.Plural(r.Credentials, "credential"))
 	}
 	for _, warning := range r.Warnings {
-		fmt.Fprintln(e.err, "warning:", display.OneLine(warning))
+		fmt.Fprintln(e.err, "warning:", humanize.OneLine(warning))
 	}
 	if dryRun {
 		e.printLine("dry run: nothing was changed")

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
@@ -176,7 +176,7 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 		"2 problems")
 }
 
-func TestR21_restore_of_a_secured_cluster(t *testing.T) {
+func TestSecuredClusterIsRestored(t *testing.T) {
 	t.Parallel()
 	store, old := lostCluster(t)
 	old.expect("tier restore --all", 1, "has not lost its metadata")
@@ -228,7 +228,7 @@ func TestR21_restore_of_a_secured_cluster(t *testing.T) {
 	// A repeated restore keeps newer commits, and still knows where the restored records end.
 	n.commit("behind", "orders", 6)
 	n.expect("group delete ahead", 0)
-	var again admin.Restore
+	var again restore.Restore
 	n.must(json.Unmarshal([]byte(n.expect("tier restore --all -o json", 0, "keeps its offset 6")), &again))
 	if again.Incarnation != 1 || len(again.Lowered) != 1 || again.Lowered[0].To != 4 {
 		t.Errorf("the second restore: %+v", again)

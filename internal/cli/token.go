@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/cli/properties"
 )
 
 func newToken(e *env) *cobra.Command {
@@ -83,12 +84,12 @@ func newTokenCreate(e *env) *cobra.Command {
 				}
 				view := viewToken(token)
 				view.HMAC = base64.StdEncoding.EncodeToString(token.HMAC)
-				view.JAASConfig = jaasConfig("SCRAM", view.ID, view.HMAC, `tokenauth="true"`)
+				view.JAASConfig = properties.JAASConfig("SCRAM", view.ID, view.HMAC, `tokenauth="true"`)
 				if e.output == "json" {
 					return e.json(view)
 				}
 				e.printLine("created token %s of %s; it expires at %s. Use it with a SCRAM mechanism and:", view.ID,
-					view.Owner, display.Time(&view.Expires))
+					view.Owner, humanize.Time(&view.Expires))
 				e.printLine("sasl.jaas.config=%s", view.JAASConfig)
 				return nil
 			})
@@ -122,8 +123,8 @@ func newTokenList(e *env) *cobra.Command {
 				for _, token := range tokens {
 					view := viewToken(token)
 					views = append(views, view)
-					t.add(view.ID, view.Owner, display.Text(strings.Join(view.Renewers, ",")),
-						display.Time(&view.Expires), display.Time(&view.MaxLifetime))
+					t.add(view.ID, view.Owner, humanize.Text(strings.Join(view.Renewers, ",")),
+						humanize.Time(&view.Expires), humanize.Time(&view.MaxLifetime))
 				}
 				return e.show(views, t)
 			})
@@ -148,13 +149,14 @@ func (e *env) changeToken(
 			return fmt.Errorf("%s: no such token; `stele token list` shows those that you may see", what)
 		}
 		view := viewToken(tokens[at])
-		if view.Expires, err = change(adm, ctx, tokens[at].HMAC, period); err != nil {
+		view.Expires, err = change(adm, ctx, tokens[at].HMAC, period)
+		if err != nil {
 			return admin.WrapError(what, err)
 		}
 		if e.output == "json" {
 			return e.json(view)
 		}
-		e.printLine("the expiry of token %s is now %s", id, display.Time(&view.Expires))
+		e.printLine("the expiry of token %s is now %s", id, humanize.Time(&view.Expires))
 		return nil
 	})
 }

@@ -238,15 +238,15 @@ func (e *env) showTopic(view admin.Topic) error {
 	}
 	for _, p := range view.Partitions {
 		row := []any{
-			fmt.Sprintf("  %d", p.Partition), display.Number(int64(p.Leader)), display.Number(int64(p.LeaderEpoch)),
-			display.Text(display.IDs(p.Replicas)), display.Text(display.IDs(p.ISR)), display.Text(display.IDs(p.ELR)),
-			display.Text(display.IDs(p.Offline)), display.Number(p.LogStartOffset), display.Number(p.HighWatermark),
+			fmt.Sprintf("  %d", p.Partition), humanize.Number(int64(p.Leader)), humanize.Number(int64(p.LeaderEpoch)),
+			humanize.Text(humanize.IDs(p.Replicas)), humanize.Text(humanize.IDs(p.ISR)), humanize.Text(humanize.IDs(p.ELR)),
+			humanize.Text(humanize.IDs(p.Offline)), humanize.Number(p.LogStartOffset), humanize.Number(p.HighWatermark),
 		}
 		if tiered {
 			row = append(row, tierCells(p.Tier)...)
 		}
 		if trouble {
-			row = append(row, display.Text(p.Error))
+			row = append(row, humanize.Text(p.Error))
 		}
 		t.add(row...)
 	}

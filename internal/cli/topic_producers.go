@@ -50,8 +50,8 @@ func (e *env) showProducers(view admin.TopicProducers) error {
 		if p.LastTimestamp >= 0 {
 			last = time.UnixMilli(p.LastTimestamp).Format(time.RFC3339)
 		}
-		t.add(fmt.Sprintf("  %d", p.Partition), p.ProducerID, p.Epoch, display.Number(int64(p.LastSequence)), last,
-			display.Number(int64(p.CoordinatorEpoch)), display.Number(p.TxnStartOffset))
+		t.add(fmt.Sprintf("  %d", p.Partition), p.ProducerID, p.Epoch, humanize.Number(int64(p.LastSequence)), last,
+			humanize.Number(int64(p.CoordinatorEpoch)), humanize.Number(p.TxnStartOffset))
 	}
 	return e.show(nil, t)
 }

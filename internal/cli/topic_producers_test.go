@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // Producers are listed by partition, with unknown values as "-" or -1. --open keeps only those with an open
@@ -33,7 +33,7 @@ func TestTopicProducers(t *testing.T) {
 		return r.out
 	}
 	must("topic", "create", "made", "-p", "3")
-	conn, err := wire.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{})
+	conn, err := rpc.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, rpc.DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ func TestTopicProducers(t *testing.T) {
 		p.Partition, p.Records = int32(partition), b.Bytes()
 		topic.Topic, topic.Partitions = "made", append(topic.Partitions, p)
 		req.Topics = append(req.Topics, topic)
-		resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
+		resp, err := conn.Request(t.Context(), harness.AtMost(req, 11))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -113,8 +113,8 @@ and after a coordinator change until the client's next request.`,
 func (e *env) showTxn(v admin.Transaction) error {
 	e.printLine("%s  %s  coordinator %d", v.ID, v.State, v.Coordinator)
 	e.printLine("  producer   %d, epoch %d", v.ProducerID, v.ProducerEpoch)
-	e.printLine("  client     %s at %s", display.Text(v.ClientID), display.Text(v.ClientHost))
-	e.printLine("  open for   %s of %s", display.Millis(v.AgeMs), time.Duration(v.TimeoutMs)*time.Millisecond)
+	e.printLine("  client     %s at %s", humanize.Text(v.ClientID), humanize.Text(v.ClientHost))
+	e.printLine("  open for   %s of %s", humanize.Millis(v.AgeMs), time.Duration(v.TimeoutMs)*time.Millisecond)
 	t := table{header: []string{"  TOPIC", "PARTITIONS"}}
 	var topics []string
 	for topic := range v.Partitions {
@@ -122,7 +122,7 @@ func (e *env) showTxn(v admin.Transaction) error {
 	}
 	slices.Sort(topics)
 	for _, topic := range topics {
-		t.add("  "+topic, display.IDs(v.Partitions[topic]))
+		t.add("  "+topic, humanize.IDs(v.Partitions[topic]))
 	}
 	return e.show(nil, t)
 }
@@ -159,8 +159,8 @@ with its producer and, if known, its client and host.`,
 					},
 				}
 				for _, r := range rows {
-					t.add(r.Topic, r.Partition, r.StartOffset, r.ProducerID, r.ProducerEpoch, display.Millis(r.AgeMs),
-						display.Text(r.ID), display.Text(r.State), display.Text(r.ClientID), display.Text(r.ClientHost),
+					t.add(r.Topic, r.Partition, r.StartOffset, r.ProducerID, r.ProducerEpoch, humanize.Millis(r.AgeMs),
+						humanize.Text(r.ID), humanize.Text(r.State), humanize.Text(r.ClientID), humanize.Text(r.ClientHost),
 						r.Hanging)
 				}
 				return e.show(rows, t)

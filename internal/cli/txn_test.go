@@ -14,8 +14,8 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // An open transaction is listed and described with its client and host. One that no coordinator tracks is reported as
@@ -124,7 +124,7 @@ func TestTxn(t *testing.T) {
 // hang leaves a transaction in a partition that no coordinator knows of.
 func hang(t *testing.T, addr, topic string, partition int32, producer int64, at time.Time) {
 	t.Helper()
-	conn, err := wire.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{})
+	conn, err := rpc.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, rpc.DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -143,7 +143,7 @@ func hang(t *testing.T, addr, topic string, partition int32, producer int64, at 
 	p.Partition, p.Records = partition, b.Bytes()
 	one.Topic, one.Partitions = topic, append(one.Partitions, p)
 	req.Topics = append(req.Topics, one)
-	resp, err := conn.Request(t.Context(), testutil.AtMost(req, 11))
+	resp, err := conn.Request(t.Context(), harness.AtMost(req, 11))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -41,7 +41,7 @@ func newVotersList(e *env) *cobra.Command {
 				}
 				t := table{header: []string{"NODE", "DIRECTORY", "ROLE", "CONTROLLERS", "LOG END"}}
 				for _, v := range voters {
-					t.add(v.Node, v.Directory, v.Role, strings.Join(v.Controllers, " "), display.Number(v.LogEndOffset))
+					t.add(v.Node, v.Directory, v.Role, strings.Join(v.Controllers, " "), humanize.Number(v.LogEndOffset))
 				}
 				return e.show(voters, t)
 			})

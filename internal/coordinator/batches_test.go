@@ -45,7 +45,7 @@ func TestBatchesKeepTheLimitAndCommitsWhole(t *testing.T) {
 			err := errors.Join(commitTogether(t, r, double, double, double)...)
 			if err == nil {
 				accepted++
-			} else if accepted > 0 || !errors.Is(err, shard.ErrUnknownServer) || p.count() > 0 {
+			} else if accepted > 0 || !errors.Is(err, timeline.ErrUnknownServer) || p.count() > 0 {
 				t.Errorf("limit %d: %v", limit, err)
 			}
 			for _, b := range p.batches {
@@ -65,7 +65,7 @@ func TestBatchesKeepTheLimitAndCommitsWhole(t *testing.T) {
 func TestRecordThatCannotBeEncodedFailsAlone(t *testing.T) {
 	withRuntime(t, func(t *testing.T, r *Runtime, p *memoryPartition) {
 		errs := commitTogether(t, r, commitOf("g", 0, 1, 0), commitOf(strings.Repeat("g", 40_000), 0, 1, 0))
-		expect(t, "<nil> true 1", errs[0], errors.Is(errs[1], shard.ErrUnknownServer), p.end)
+		expect(t, "<nil> true 1", errs[0], errors.Is(errs[1], timeline.ErrUnknownServer), p.end)
 	})
 }
 
@@ -114,7 +114,7 @@ func TestRegularExpressionsResolveInTheBackground(t *testing.T) {
 // A shard that reloads within one leader epoch gives back the memory of its previous state.
 func TestReloadReleasesMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory, p := &shard.Memory{Max: 1 << 20}, newMemoryPartition()
+		memory, p := &timeline.Memory{Max: 1 << 20}, newMemoryPartition()
 		r := New(Options{Config: group.Config{Memory: memory}, Logger: slog.New(slog.DiscardHandler)})
 		r.SetPartitions(1)
 		r.Elected(0, 0, p)

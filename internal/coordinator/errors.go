@@ -18,18 +18,18 @@ func writeError(err error) error {
 	switch {
 	case err == nil:
 		return nil
-	case errors.Is(err, core.ErrNotEnoughReplicas), errors.Is(err, core.ErrNotEnoughReplicasAfterAppend),
-		errors.Is(err, core.ErrUnknownTopicOrPartition), errors.Is(err, core.ErrTimedOut),
+	case errors.Is(err, partitionstate.ErrNotEnoughReplicas), errors.Is(err, partitionstate.ErrNotEnoughReplicasAfterAppend),
+		errors.Is(err, partitionstate.ErrUnknownTopicOrPartition), errors.Is(err, partitionstate.ErrTimedOut),
 		errors.Is(err, context.DeadlineExceeded):
-		return shard.ErrCoordinatorNotAvailable
-	case errors.Is(err, core.ErrNotLeaderOrFollower), errors.Is(err, core.ErrFencedLeaderEpoch),
+		return timeline.ErrCoordinatorNotAvailable
+	case errors.Is(err, partitionstate.ErrNotLeaderOrFollower), errors.Is(err, partitionstate.ErrFencedLeaderEpoch),
 		errors.As(err, &storage),
-		errors.Is(err, shard.ErrNotCoordinator), errors.Is(err, errEndMoved):
-		return shard.ErrNotCoordinator
+		errors.Is(err, timeline.ErrNotCoordinator), errors.Is(err, errEndMoved):
+		return timeline.ErrNotCoordinator
 	case errors.Is(err, replica.ErrInvalidProducerEpoch), errors.Is(err, replica.ErrInvalidTxnState):
 		return err
 	}
-	return shard.ErrUnknownServer
+	return timeline.ErrUnknownServer
 }
 
 // errEndMoved reports that another leader wrote to the partition, so the shard's state is stale and must be reloaded.

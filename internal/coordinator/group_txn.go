@@ -41,7 +41,7 @@ func (r *Runtime) TxnOffsetCommit(
 		}
 	}
 	return call[*group.CommitReply](ctx, r.host, req.Group,
-		func(s *group.Shard, now time.Time, to shard.ReplyTo) group.Effects {
+		func(s *group.Shard, now time.Time, to timeline.ReplyTo) group.Effects {
 			fx := s.TxnOffsetCommit(now, to, req)
 			fx.Guard = guard
 			return fx
@@ -67,7 +67,7 @@ func (r *Runtime) CompleteTransaction(ctx context.Context, partition int32, m re
 	case <-ctx.Done():
 		return ctx.Err()
 	case <-one.done:
-		return shard.ErrNotCoordinator
+		return timeline.ErrNotCoordinator
 	}
 }
 
@@ -75,14 +75,14 @@ func (r *Runtime) CompleteTransaction(ctx context.Context, partition int32, m re
 func (r *runner[S, R]) mark(m record.EndTxnMarker, v2 bool, written chan<- error) {
 	_ = r.flush() // flush fails the affected requests itself
 	if r.moved != nil {
-		written <- shard.ErrNotCoordinator
+		written <- timeline.ErrNotCoordinator
 		return
 	}
 	b := &pending{base: r.end, last: r.end, expires: r.now().Add(r.timeout), written: written}
 	err := r.partition.Append(record.NewEndTxnBatch(m, r.now().UnixMilli()), r.epoch, b.base, AppendOptions{TxnV2: v2})
 	if err != nil {
 		if errors.Is(err, errEndMoved) {
-			r.moved, err = err, shard.ErrNotCoordinator
+			r.moved, err = err, timeline.ErrNotCoordinator
 		}
 		written <- err
 		return

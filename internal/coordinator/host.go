@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // maxConcurrentLoads limits the shards of a host that load at the same time, because each holds a read buffer.
@@ -29,11 +30,11 @@ type machine[R any] interface {
 	ReplayEndTxn(offset, producerID int64, commit bool)
 	Revert(offset int64)
 	Committed(hw int64)
-	Loaded(now time.Time) shard.Effects[R]
-	Unload() shard.Effects[R]
-	Finish(now time.Time, id shard.WriteID, err error) shard.Effects[R]
+	Loaded(now time.Time) timeline.Effects[R]
+	Unload() timeline.Effects[R]
+	Finish(now time.Time, id timeline.WriteID, err error) timeline.Effects[R]
 	NextDeadline() (at time.Time, ok bool)
-	Tick(now time.Time) shard.Effects[R]
+	Tick(now time.Time) timeline.Effects[R]
 	Release()
 }
 
@@ -45,11 +46,11 @@ type kind[S machine[R], R any] struct {
 	decode  func(key, value []byte) (rec R, known bool, err error)
 	timeout time.Duration // replication timeout of a write
 	// watch, if set, is called when a load begins. seen is then called for every record, and loaded at the end.
-	watch func() (seen func(R), loaded func(s S) shard.Effects[R])
+	watch func() (seen func(R), loaded func(s S) timeline.Effects[R])
 	// before, if set, is called before each event.
 	before func(s S)
 	// outcome delivers the result of Effects.Background. It is nil for shards without background work.
-	outcome func(s S, now time.Time, of any) shard.Effects[R]
+	outcome func(s S, now time.Time, of any) timeline.Effects[R]
 	// after, if set, is called after the shard has been given the high watermark.
 	after func(r *runner[S, R])
 }
@@ -58,6 +59,7 @@ type kind[S machine[R], R any] struct {
 type host[S machine[R], R any] struct {
 	kind    kind[S, R]
 	logger  *slog.Logger
+	ledger  *events.Ledger
 	now     func() time.Time
 	image   atomic.Pointer[metadata.Image] // last applied image; initially nil
 	slots   chan struct{}                  // semaphore for loads
@@ -72,11 +74,13 @@ type host[S machine[R], R any] struct {
 	closed     bool
 
 	waitMu  sync.Mutex
-	waiting map[shard.ReplyTo]chan shard.Response
-	lastTo  shard.ReplyTo
+	waiting map[timeline.ReplyTo]chan timeline.Response
+	lastTo  timeline.ReplyTo
 }
 
-func newHost[S machine[R], R any](k kind[S, R], logger *slog.Logger, now func() time.Time) *host[S, R] {
+func newHost[S machine[R], R any](
+	k kind[S, R], logger *slog.Logger, ledger *events.Ledger, now func() time.Time,
+) *host[S, R] {
 	if now == nil {
 		now = time.Now
 	}
@@ -84,9 +88,9 @@ func newHost[S machine[R], R any](k kind[S, R], logger *slog.Logger, now func() 
 		logger = slog.Default()
 	}
 	return &host[S, R]{
-		kind: k, logger: logger, now: now, slots: make(chan struct{}, maxConcurrentLoads),
+		kind: k, logger: logger, ledger: ledger, now: now, slots: make(chan struct{}, maxConcurrentLoads),
 		shards:  map[int32]*runner[S, R]{},
-		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[shard.ReplyTo]chan shard.Response{},
+		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[timeline.ReplyTo]chan timeline.Response{},
 		logless: map[int32]bool{},
 	}
 }
@@ -103,7 +107,7 @@ func (h *host[S, R]) SetPartitions(n int32) {
 func (h *host[S, R]) Elected(partition, leaderEpoch int32, p Partition) {
 	h.mu.Lock()
 	old := h.shards[partition]
-	if h.closed || old != nil && old.epoch >= leaderEpoch {
+	if h.closed || (old != nil && old.epoch >= leaderEpoch) {
 		h.mu.Unlock()
 		return
 	}
@@ -124,7 +128,7 @@ func (h *host[S, R]) Elected(partition, leaderEpoch int32, p Partition) {
 func (h *host[S, R]) Resigned(partition, leaderEpoch int32) {
 	h.mu.Lock()
 	old := h.shards[partition]
-	if old == nil || leaderEpoch >= 0 && old.epoch >= leaderEpoch {
+	if old == nil || (leaderEpoch >= 0 && old.epoch >= leaderEpoch) {
 		h.mu.Unlock()
 		return
 	}
@@ -192,12 +196,12 @@ func (h *host[S, R]) shardAt(partition int32) (*runner[S, R], error) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	if h.closed {
-		return nil, shard.ErrCoordinatorNotAvailable
+		return nil, timeline.ErrCoordinatorNotAvailable
 	}
 	if one := h.shards[partition]; one != nil {
 		return one, nil
 	}
-	return nil, shard.ErrNotCoordinator
+	return nil, timeline.ErrNotCoordinator
 }
 
 func (h *host[S, R]) all() []*runner[S, R] {
@@ -228,7 +232,7 @@ func (h *host[S, R]) isClosed() bool {
 	return h.closed
 }
 
-func (h *host[S, R]) deliver(to shard.ReplyTo, response shard.Response) {
+func (h *host[S, R]) deliver(to timeline.ReplyTo, response timeline.Response) {
 	h.waitMu.Lock()
 	ch := h.waiting[to]
 	delete(h.waiting, to)
@@ -238,8 +242,8 @@ func (h *host[S, R]) deliver(to shard.ReplyTo, response shard.Response) {
 	}
 }
 
-func (h *host[S, R]) wait() (shard.ReplyTo, chan shard.Response) {
-	ch := make(chan shard.Response, 1)
+func (h *host[S, R]) wait() (timeline.ReplyTo, chan timeline.Response) {
+	ch := make(chan timeline.Response, 1)
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
 	h.lastTo++
@@ -247,24 +251,24 @@ func (h *host[S, R]) wait() (shard.ReplyTo, chan shard.Response) {
 	return h.lastTo, ch
 }
 
-func (h *host[S, R]) forget(to shard.ReplyTo) {
+func (h *host[S, R]) forget(to timeline.ReplyTo) {
 	h.waitMu.Lock()
 	defer h.waitMu.Unlock()
 	delete(h.waiting, to)
 }
 
 // call runs a request on the shard of an id and waits for the reply.
-func call[T shard.Response, S machine[R], R any](
-	ctx context.Context, h *host[S, R], id string, request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R],
+func call[T timeline.Response, S machine[R], R any](
+	ctx context.Context, h *host[S, R], id string, request func(s S, now time.Time, to timeline.ReplyTo) timeline.Effects[R],
 ) (T, error) {
 	return callAndPark[T](ctx, h, id, nil, request)
 }
 
 // callAndPark is like call, for requests that can wait for a long time. parked, if not nil, is called on the caller's
 // goroutine once the shard has consumed the request without replying.
-func callAndPark[T shard.Response, S machine[R], R any](
+func callAndPark[T timeline.Response, S machine[R], R any](
 	ctx context.Context, h *host[S, R], id string, parked func(),
-	request func(s S, now time.Time, to shard.ReplyTo) shard.Effects[R],
+	request func(s S, now time.Time, to timeline.ReplyTo) timeline.Effects[R],
 ) (T, error) {
 	var none T
 	one, err := h.shardOf(id)
@@ -308,7 +312,7 @@ func callAndPark[T shard.Response, S machine[R], R any](
 	case response := <-reply:
 		return response.(T), nil
 	default:
-		return none, shard.ErrNotCoordinator
+		return none, timeline.ErrNotCoordinator
 	}
 }
 
@@ -327,7 +331,7 @@ func read[T any, S machine[R], R any](
 	case <-ctx.Done():
 		return none, ctx.Err()
 	case <-one.done:
-		return none, shard.ErrNotCoordinator
+		return none, timeline.ErrNotCoordinator
 	}
 }
 

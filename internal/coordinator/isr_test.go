@@ -32,7 +32,7 @@ func syncOf(groupID, member string, generation int32) *kmsg.SyncGroupRequest {
 
 // Below min ISR, group writes fail with COORDINATOR_NOT_AVAILABLE and never become visible. A stable fetch that waits
 // for an unreplicated write fails too.
-func TestG057_min_isr_is_lost(t *testing.T) {
+func TestWritesBelowMinISRNeverBecomeVisible(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
@@ -90,9 +90,9 @@ func TestG057_min_isr_is_lost(t *testing.T) {
 		go func() { _, _ = r.OffsetCommit(t.Context(), commitOf("kept", 0, 6, 3)) }()
 		synctest.Wait()
 		before := time.Now()
-		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), true); err == nil &&
-			!errors.Is(reply.Err, group.ErrCoordinatorNotAvailable) ||
-			err != nil && !errors.Is(err, group.ErrCoordinatorNotAvailable) || time.Since(before) > 5*time.Second {
+		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), true); (err == nil &&
+			!errors.Is(reply.Err, group.ErrCoordinatorNotAvailable)) ||
+			(err != nil && !errors.Is(err, group.ErrCoordinatorNotAvailable)) || time.Since(before) > 5*time.Second {
 			t.Errorf("stable fetch behind a write that is not replicated: %+v, %v, after %v", reply, err,
 				time.Since(before))
 		}

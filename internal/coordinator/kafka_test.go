@@ -10,11 +10,11 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
-func TestG060_segment_written_by_kafka(t *testing.T) {
+func TestSegmentWrittenByKafkaLoads(t *testing.T) {
 	// A segment of __consumer_offsets that Apache Kafka 4.4 wrote loads to the groups and offsets that its own tools
 	// show.
 	segment, err := os.ReadFile(
-		"../../test/reference/testdata/kafka-4.4.0/datadir/__consumer_offsets-0/00000000000000000000.log")
+		"../../test/harness/reference/testdata/kafka-4.4.0/datadir/__consumer_offsets-0/00000000000000000000.log")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -199,7 +199,8 @@ func (m *markerSender) dispatch(ctx context.Context, requests *sync.WaitGroup) {
 		}
 		n := min(len(queue), markersInRequest)
 		tasks := queue[:n:n]
-		if m.queues[broker] = queue[n:]; n == len(queue) {
+		m.queues[broker] = queue[n:]
+		if n == len(queue) {
 			delete(m.queues, broker)
 		}
 		m.busy[broker] = m.request(ctx, requests, broker, tasks)

@@ -118,7 +118,8 @@ func (p *memoryPartition) Scan(fn func(record.Batch) error) (int64, error) {
 func (p *memoryPartition) HighWatermark() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.looks++; p.held && p.looks > 10000 {
+	p.looks++
+	if p.held && p.looks > 10000 {
 		panic("the shard looks at a high watermark that does not move, over and over")
 	}
 	return p.hw
@@ -139,4 +140,4 @@ func (p *memoryPartition) Watch(wake func()) func() {
 
 func (p *memoryPartition) MaxBatchBytes() int { return p.limit }
 
-var errNotEnough = errors.Join(core.ErrNotEnoughReplicas)
+var errNotEnough = errors.Join(partitionstate.ErrNotEnoughReplicas)

@@ -29,8 +29,8 @@ func (r replicaPartition) Append(batch record.Batch, leaderEpoch int32, expected
 func (r replicaPartition) Guard(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
 	guard, err := r.p.GuardTxnOffsets(producerID, producerEpoch, v2)
 	switch {
-	case errors.Is(err, core.ErrNotLeaderOrFollower):
-		return nil, shard.ErrNotCoordinator
+	case errors.Is(err, partitionstate.ErrNotLeaderOrFollower):
+		return nil, timeline.ErrNotCoordinator
 	case err != nil || !guard.Held():
 		return nil, err
 	}

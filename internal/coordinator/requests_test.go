@@ -46,16 +46,16 @@ func withRuntime(t *testing.T, test func(t *testing.T, r *Runtime, p *memoryPart
 func TestWriteErrorsAreRetriableWhereKafkasAre(t *testing.T) {
 	t.Parallel()
 	for want, causes := range map[error][]error{
-		shard.ErrCoordinatorNotAvailable: {
-			core.ErrNotEnoughReplicas, core.ErrNotEnoughReplicasAfterAppend, core.ErrUnknownTopicOrPartition,
-			core.ErrTimedOut, context.DeadlineExceeded,
+		timeline.ErrCoordinatorNotAvailable: {
+			partitionstate.ErrNotEnoughReplicas, partitionstate.ErrNotEnoughReplicasAfterAppend, partitionstate.ErrUnknownTopicOrPartition,
+			partitionstate.ErrTimedOut, context.DeadlineExceeded,
 		},
-		shard.ErrNotCoordinator: {
-			core.ErrNotLeaderOrFollower, core.ErrFencedLeaderEpoch, &replica.StorageError{}, errEndMoved,
+		timeline.ErrNotCoordinator: {
+			partitionstate.ErrNotLeaderOrFollower, partitionstate.ErrFencedLeaderEpoch, &replica.StorageError{}, errEndMoved,
 		},
 		replica.ErrInvalidProducerEpoch: {replica.ErrInvalidProducerEpoch},
 		replica.ErrInvalidTxnState:      {replica.ErrInvalidTxnState},
-		shard.ErrUnknownServer:          {group.ErrRecordField},
+		timeline.ErrUnknownServer:       {group.ErrRecordField},
 	} {
 		for i, cause := range causes {
 			if got := writeError(cause); got != want {
@@ -85,15 +85,15 @@ func TestRequestsWithoutTheShard(t *testing.T) {
 			}
 		}
 		r.SetPartitions(0)
-		expect(t, "true", errors.Is(errorOf(r.DescribeGroup(ctx, "g")), shard.ErrNotCoordinator))
+		expect(t, "true", errors.Is(errorOf(r.DescribeGroup(ctx, "g")), timeline.ErrNotCoordinator))
 		r.SetPartitions(1)
 		r.Resigned(0, -1)
 		tx.Resigned(0, 1)
-		check(shard.ErrNotCoordinator)
+		check(timeline.ErrNotCoordinator)
 		r.Close()
 		tx.Close()
 		r.Elected(0, 5, newMemoryPartition())
-		check(shard.ErrCoordinatorNotAvailable)
+		check(timeline.ErrCoordinatorNotAvailable)
 		expect(t, "true true", errorOf(r.ListGroups(ctx, nil, nil)) != nil, errorOf(tx.List(ctx, txn.Filter{})) != nil)
 	})
 }
@@ -179,25 +179,25 @@ func TestMarkerOutcomes(t *testing.T) {
 			synctest.Wait()
 		}
 		p.hold()
-		complete(shard.ErrCoordinatorNotAvailable, 5*time.Second)
+		complete(timeline.ErrCoordinatorNotAvailable, 5*time.Second)
 		time.AfterFunc(time.Second, p.release)
 		complete(nil, time.Second)
 		p.fail(errNotEnough)
 		complete(errNotEnough, 0)
 		p.fail(nil)
 		p.stranger(t, 1)
-		complete(shard.ErrNotCoordinator, 0)
+		complete(timeline.ErrNotCoordinator, 0)
 		expect(t, "2", r.Activity().Loads)
 		p.hold()
 		time.AfterFunc(time.Second, func() { r.Resigned(0, 1) })
-		complete(shard.ErrNotCoordinator, time.Second)
+		complete(timeline.ErrNotCoordinator, time.Second)
 	})
 }
 
 // A waiting join gives back its request memory, and is failed when the shard unloads. Unloading releases the state.
 func TestWaitingJoinIsParkedAndFailedOnUnload(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		memory, p := &shard.Memory{Max: 1 << 20}, newMemoryPartition()
+		memory, p := &timeline.Memory{Max: 1 << 20}, newMemoryPartition()
 		r := New(Options{
 			Config: group.Config{NewUUID: func() string { return "1" }, Memory: memory},
 			Logger: slog.New(slog.DiscardHandler),
@@ -214,7 +214,7 @@ func TestWaitingJoinIsParkedAndFailedOnUnload(t *testing.T) {
 		time.AfterFunc(time.Second, func() { r.Resigned(0, 2) })
 		reply, err := r.JoinGroup(t.Context(), group.RequestContext{}, req, func() { parked = true })
 		synctest.Wait()
-		expect(t, "true true <nil> 0 0", parked, errors.Is(reply.Err, shard.ErrNotCoordinator), err, memory.Bytes(),
+		expect(t, "true true <nil> 0 0", parked, errors.Is(reply.Err, timeline.ErrNotCoordinator), err, memory.Bytes(),
 			len(p.watchers))
 		req.SessionTimeoutMillis = 1
 		reply, err = r.JoinGroup(t.Context(), group.RequestContext{}, req, nil)
@@ -277,7 +277,7 @@ func TestTransactionsWaitForProducerIDs(t *testing.T) {
 		p.hold()
 		start := time.Now()
 		reply, _ = tx.InitProducerID(t.Context(), req)
-		expect(t, "true 30s", errors.Is(reply.Err, shard.ErrCoordinatorNotAvailable), time.Since(start))
+		expect(t, "true 30s", errors.Is(reply.Err, timeline.ErrCoordinatorNotAvailable), time.Since(start))
 		req.TimeoutMs = 0
 		reply, _ = tx.InitProducerID(t.Context(), req)
 		expect(t, "true", errors.Is(reply.Err, txn.ErrInvalidTransactionTimeout))

@@ -9,10 +9,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Options configures a Runtime.
@@ -20,6 +22,7 @@ type Options struct {
 	Config        group.Config
 	CommitTimeout time.Duration // offsets.commit.timeout.ms; zero: 5 s
 	Logger        *slog.Logger
+	Ledger        *events.Ledger   // nil: events are only logged
 	Now           func() time.Time // nil: time.Now
 }
 
@@ -36,7 +39,7 @@ type Runtime struct {
 // New returns a Runtime with no shards loaded.
 func New(opts Options) *Runtime {
 	if opts.CommitTimeout == 0 {
-		opts.CommitTimeout = 5 * time.Second
+		opts.CommitTimeout = config.Defaults().Duration(config.OffsetsCommitTimeoutMs)
 	}
 	r := &Runtime{config: opts.Config}
 	r.host = newHost(kind[*group.Shard, group.Record]{
@@ -50,7 +53,7 @@ func New(opts Options) *Runtime {
 		outcome: func(s *group.Shard, now time.Time, of any) group.Effects {
 			return s.RegexesResolved(now, of.(*group.RegexResult))
 		},
-	}, opts.Logger, opts.Now)
+	}, opts.Logger, opts.Ledger, opts.Now)
 	return r
 }
 
@@ -135,7 +138,7 @@ func (r *Runtime) gone(stored storedTopics) []group.DeletedTopic {
 	for name, ids := range stored {
 		topic, exists := image.Topic(name)
 		for _, id := range ids {
-			if !exists || id != [16]byte{} && id != [16]byte(topic.ID) {
+			if !exists || (id != [16]byte{} && id != [16]byte(topic.ID)) {
 				deleted = append(deleted, group.DeletedTopic{Topic: name, TopicID: id})
 			}
 		}

@@ -87,7 +87,7 @@ func TestRepliesWaitForTheHighWatermark(t *testing.T) {
 }
 
 // 100 queued commits share one append, and all replies follow it.
-func TestG058_queued_commits_share_a_batch(t *testing.T) {
+func TestQueuedCommitsShareABatch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
@@ -268,7 +268,7 @@ func TestPartitionForIsJavasHash(t *testing.T) {
 	}
 }
 
-func TestG056_loading(t *testing.T) {
+func TestRequestsFailWhileAShardLoads(t *testing.T) {
 	// While a shard loads, its requests and ListGroups fail with ErrLoading instead of returning empty results.
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
@@ -391,7 +391,7 @@ func TestWritesLargerThanABatch(t *testing.T) {
 
 // A new coordinator serves no request until the high watermark covers its loaded records, so committed offsets never go
 // backwards.
-func TestB128_a_new_coordinator_never_reads_behind_the_old(t *testing.T) {
+func TestANewCoordinatorNeverReadsBehindTheOld(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)

@@ -29,13 +29,14 @@ var errReplay = errors.New("cannot replay a record")
 // runner owns one shard and the goroutine that drives it.
 type runner[S machine[R], R any] struct {
 	*kind[S, R]
-	id        int32 // partition number
-	partition Partition
-	epoch     int32 // leader epoch under which the shard was loaded
-	deliver   func(shard.ReplyTo, shard.Response)
-	logger    *slog.Logger
-	notes     *slog.Logger // for ledger events, which name their own topic and partition
-	now       func() time.Time
+	id          int32 // partition number
+	partition   Partition
+	epoch       int32 // leader epoch under which the shard was loaded
+	deliver     func(timeline.ReplyTo, timeline.Response)
+	logger      *slog.Logger
+	ledger      *events.Ledger
+	eventLogger *slog.Logger // without the attributes of logger: an event names its own topic and partition
+	now         func() time.Time
 
 	slots   chan struct{} // host.slots
 	workers chan struct{} // host.workers
@@ -75,8 +76,8 @@ type pending struct {
 	builder *record.Builder
 	base    int64
 	last    int64 // offset of its last record
-	replies []shard.Reply
-	writes  []shard.WriteID
+	replies []timeline.Reply
+	writes  []timeline.WriteID
 	expires time.Time
 	txn     bool
 	opts    AppendOptions
@@ -99,8 +100,8 @@ func (h *host[S, R]) newRunner(partition int32, p Partition, epoch int32) *runne
 	ctx, cancel := context.WithCancel(context.Background())
 	one := &runner[S, R]{
 		kind: &h.kind, id: partition, partition: p, epoch: epoch, deliver: h.deliver,
-		logger: h.logger.With("topic", h.kind.topic, "partition", partition), notes: h.logger, now: h.now,
-		slots: h.slots, workers: h.workers, counts: &h.counts,
+		logger: h.logger.With("topic", h.kind.topic, "partition", partition), ledger: h.ledger, eventLogger: h.logger,
+		now: h.now, slots: h.slots, workers: h.workers, counts: &h.counts,
 		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, life: ctx,
 		done: make(chan struct{}),
 	}
@@ -117,7 +118,7 @@ func (r *runner[S, R]) enqueue(ctx context.Context, e func(*runner[S, R])) error
 	case r.events <- e:
 		return nil
 	case <-r.done:
-		return shard.ErrNotCoordinator
+		return timeline.ErrNotCoordinator
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -132,7 +133,7 @@ func (r *runner[S, R]) unavailable() error {
 	case active:
 		return nil
 	}
-	return shard.ErrNotCoordinator
+	return timeline.ErrNotCoordinator
 }
 
 func (r *runner[S, R]) setStatus(s status) {
@@ -194,7 +195,7 @@ func (r *runner[S, R]) run(ctx context.Context) {
 
 // loadWithRetries is like load, but retries after errors of the log, which may be temporary. It returns an error only
 // if ctx is done or a record is corrupt.
-func (r *runner[S, R]) loadWithRetries(ctx context.Context) (loaded func(S) shard.Effects[R], err error) {
+func (r *runner[S, R]) loadWithRetries(ctx context.Context) (loaded func(S) timeline.Effects[R], err error) {
 	for tries := 0; ; tries++ {
 		if loaded, err = r.load(ctx); err == nil || ctx.Err() != nil || errors.Is(err, errReplay) {
 			return loaded, err
@@ -211,7 +212,7 @@ func (r *runner[S, R]) loadWithRetries(ctx context.Context) (loaded func(S) shar
 }
 
 // load replays the whole partition. It returns the callback to run when the shard becomes active, or nil.
-func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) shard.Effects[R], err error) {
+func (r *runner[S, R]) load(ctx context.Context) (loaded func(S) timeline.Effects[R], err error) {
 	r.loads.Add(1)
 	select {
 	case r.slots <- struct{}{}:
@@ -322,7 +323,7 @@ func (r *runner[S, R]) loop(ctx context.Context) (cause error) {
 		r.arm(timer)
 		select {
 		case <-ctx.Done():
-			return shard.ErrNotCoordinator
+			return timeline.ErrNotCoordinator
 		case e := <-r.events:
 			r.handle(e)
 			r.drain()
@@ -391,9 +392,9 @@ func (r *runner[S, R]) arm(timer *time.Timer) {
 
 // applyEffects adds an event's records to the batch and replays them. It sends replies at once, or attaches them to the
 // batch that they must wait for.
-func (r *runner[S, R]) applyEffects(fx shard.Effects[R]) {
+func (r *runner[S, R]) applyEffects(fx timeline.Effects[R]) {
 	for _, note := range fx.Notes {
-		ledger.Record(r.notes, note)
+		r.ledger.Record(r.eventLogger, note)
 	}
 	if fx.Background != nil {
 		r.runInBackground(fx.Background) // even if the write fails: the shard expects a result
@@ -402,7 +403,7 @@ func (r *runner[S, R]) applyEffects(fx shard.Effects[R]) {
 	if len(fx.Records) > 0 {
 		var err error
 		if holder, err = r.write(fx); err != nil {
-			r.fail(fx.Replies, []shard.WriteID{fx.Write}, err)
+			r.fail(fx.Replies, []timeline.WriteID{fx.Write}, err)
 			return
 		}
 	} else if r.batch != nil {
@@ -461,7 +462,7 @@ type encoded[R any] struct {
 // write adds records to the open batch, flushing it when full. Atomic records that exceed the batch limit are rejected.
 // On error, no record of an atomic write has been replayed: if an earlier batch failed, they were computed from
 // reverted state.
-func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
+func (r *runner[S, R]) write(fx timeline.Effects[R]) (*pending, error) {
 	all := make([]encoded[R], len(fx.Records))
 	size := 0
 	limit := r.partition.MaxBatchBytes()
@@ -473,12 +474,12 @@ func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
 		all[i] = encoded[R]{rec, key, value}
 		one := record.MaxRecordSize(key, value, nil)
 		size += one
-		if record.HeaderSize+one > limit || !fx.Splittable && record.HeaderSize+size > limit {
+		if record.HeaderSize+one > limit || (!fx.Splittable && record.HeaderSize+size > limit) {
 			return nil, fmt.Errorf("%d bytes of records do not fit in a batch of %d: %w", size, limit,
-				shard.ErrUnknownServer)
+				timeline.ErrUnknownServer)
 		}
 	}
-	if fx.HasProducer || r.batch != nil && r.batch.builder.Size()+size > limit {
+	if fx.HasProducer || (r.batch != nil && r.batch.builder.Size()+size > limit) {
 		if err := r.flush(); err != nil {
 			return nil, err
 		}
@@ -506,7 +507,7 @@ func (r *runner[S, R]) write(fx shard.Effects[R]) (*pending, error) {
 	return r.batch, nil
 }
 
-func (r *runner[S, R]) begin(fx shard.Effects[R]) {
+func (r *runner[S, R]) begin(fx timeline.Effects[R]) {
 	opts := record.BuilderOptions{}
 	if fx.HasProducer {
 		opts.Transactional = true
@@ -552,7 +553,7 @@ func (r *runner[S, R]) settle() {
 	}
 }
 
-func (r *runner[S, R]) fail(replies []shard.Reply, writes []shard.WriteID, err error) {
+func (r *runner[S, R]) fail(replies []timeline.Reply, writes []timeline.WriteID, err error) {
 	clientErr := writeError(err)
 	for _, reply := range replies {
 		response := reply.Response
@@ -603,7 +604,7 @@ func (r *runner[S, R]) expire() {
 		replies, writes := b.replies, b.writes
 		b.replies, b.writes = nil, nil
 		r.counts.failed.Add(1)
-		b.notify(shard.ErrCoordinatorNotAvailable)
+		b.notify(timeline.ErrCoordinatorNotAvailable)
 		r.fail(replies, writes, context.DeadlineExceeded)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // ShareOptions configures Shares.
@@ -20,6 +21,7 @@ type ShareOptions struct {
 	// Prune deletes the records below offset in a partition of __share_group_state. It must not wait for followers.
 	Prune  func(partition int32, offset int64)
 	Logger *slog.Logger
+	Ledger *events.Ledger   // nil: events are only logged
 	Now    func() time.Time // nil: time.Now
 }
 
@@ -45,7 +47,7 @@ func NewShares(opts ShareOptions) *Shares {
 				opts.Prune(r.id, offset)
 			}
 		},
-	}, opts.Logger, opts.Now)
+	}, opts.Logger, opts.Ledger, opts.Now)
 	return c
 }
 
@@ -58,8 +60,8 @@ func (c *Shares) Apply(brokerID int32, replicas *replica.Manager, img *metadata.
 // package share, a reply may have those that Runtime's methods return.
 func (c *Shares) Do(ctx context.Context, reqs []share.Request) []share.Reply {
 	type call struct {
-		to    shard.ReplyTo
-		reply chan shard.Response
+		to    timeline.ReplyTo
+		reply chan timeline.Response
 		one   *runner[*share.Shard, *share.Record]
 	}
 	replies, calls := make([]share.Reply, len(reqs)), make([]call, len(reqs))
@@ -82,7 +84,7 @@ func (c *Shares) Do(ctx context.Context, reqs []share.Request) []share.Reply {
 			case <-ctx.Done():
 				replies[i].Err = ctx.Err()
 			case <-call.one.done:
-				replies[i].Err = shard.ErrNotCoordinator
+				replies[i].Err = timeline.ErrNotCoordinator
 			}
 		}
 		if replies[i].Err != nil {
@@ -94,7 +96,7 @@ func (c *Shares) Do(ctx context.Context, reqs []share.Request) []share.Reply {
 
 // CallShareGroups runs a request on the share groups of the shard that has groupID. T is the type of the reply. It
 // blocks and fails like the methods of Runtime.
-func CallShareGroups[T shard.Response](
+func CallShareGroups[T timeline.Response](
 	ctx context.Context, r *Runtime, groupID string,
 	request func(groups group.ShareGroups, now time.Time, to group.ReplyTo) group.Effects,
 ) (T, error) {

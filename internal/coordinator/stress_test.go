@@ -115,7 +115,7 @@ func stress(t *testing.T, seed uint64) {
 		case 0:
 			p.fail(errNotEnough)
 		case 1:
-			p.fail(core.ErrNotLeaderOrFollower)
+			p.fail(partitionstate.ErrNotLeaderOrFollower)
 		case 2, 3, 4:
 			p.fail(nil)
 		case 5:
@@ -231,7 +231,7 @@ func stay(ctx context.Context, r *Runtime, groupID string, joined *group.JoinRep
 
 // Loading removes the offsets of topics deleted while the shard was unloaded. Offsets of existing topics stay, with or
 // without a topic id.
-func TestB013_topics_deleted_while_unloaded(t *testing.T) {
+func TestLoadingRemovesOffsetsOfTopicsDeletedMeanwhile(t *testing.T) {
 	// A group's offsets of a topic that was deleted are never given to a topic of the same name.
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()

@@ -7,11 +7,13 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // TransactionOptions configures Transactions.
@@ -26,6 +28,7 @@ type TransactionOptions struct {
 	// blocks until they are replicated or ctx ends.
 	WriteMarkers func(ctx context.Context, broker int32, markers []Marker) [][]MarkerOutcome
 	Logger       *slog.Logger
+	Ledger       *events.Ledger   // nil: events are only logged
 	Now          func() time.Time // nil: time.Now
 }
 
@@ -41,7 +44,7 @@ type Transactions struct {
 // NewTransactions returns a coordinator with no shards loaded. The caller must Close it.
 func NewTransactions(opts TransactionOptions) *Transactions {
 	if opts.CommitTimeout == 0 {
-		opts.CommitTimeout = 30 * time.Second
+		opts.CommitTimeout = config.Defaults().Duration(config.RequestTimeoutMs)
 	}
 	t := &Transactions{opts: opts}
 	t.host = newHost(kind[*txn.Shard, *txn.Record]{
@@ -53,7 +56,7 @@ func NewTransactions(opts TransactionOptions) *Transactions {
 				t.markers.send(r, markers)
 			}
 		},
-	}, opts.Logger, opts.Now)
+	}, opts.Logger, opts.Ledger, opts.Now)
 	t.markers = newMarkerSender(t.host, opts.NodeID, opts.WriteMarkers)
 	return t
 }
@@ -92,7 +95,7 @@ func (t *Transactions) InitProducerID(ctx context.Context, req txn.InitRequest) 
 	}
 	return withProducerID(ctx, t, func() (*txn.InitReply, error, error) {
 		reply, err := call[*txn.InitReply](ctx, t.host, req.ID,
-			func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+			func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
 				return s.InitProducerID(now, to, req)
 			})
 		if err != nil {
@@ -107,7 +110,7 @@ func (t *Transactions) AddPartitions(ctx context.Context, req txn.AddRequest) (*
 	if req.ID == "" {
 		return &txn.AddReply{Err: txn.ErrInvalidRequest}, nil // whether or not a shard is loaded
 	}
-	return call[*txn.AddReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+	return call[*txn.AddReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
 		return s.AddPartitions(now, to, req)
 	})
 }
@@ -119,7 +122,7 @@ func (t *Transactions) EndTxn(ctx context.Context, req txn.EndRequest) (*txn.End
 	}
 	return withProducerID(ctx, t, func() (*txn.EndReply, error, error) {
 		reply, err := call[*txn.EndReply](ctx, t.host, req.ID,
-			func(s *txn.Shard, now time.Time, to shard.ReplyTo) txn.Effects {
+			func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
 				return s.EndTxn(now, to, req)
 			})
 		if err != nil {
@@ -145,7 +148,7 @@ func (t *Transactions) Describe(ctx context.Context, id string) (txn.Description
 // incomplete list.
 func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, error) {
 	if t.isClosed() {
-		return nil, shard.ErrCoordinatorNotAvailable
+		return nil, timeline.ErrCoordinatorNotAvailable
 	}
 	var listed []txn.Listed
 	for _, one := range t.all() {
@@ -153,7 +156,7 @@ func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, er
 		switch {
 		case err == nil:
 			listed = append(listed, part...)
-		case errors.Is(err, shard.ErrNotCoordinator):
+		case errors.Is(err, timeline.ErrNotCoordinator):
 		default:
 			return nil, err
 		}

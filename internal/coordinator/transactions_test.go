@@ -143,7 +143,7 @@ func stateOf(t *testing.T, tx *Transactions, id string) string {
 
 // Markers go to each partition's leader with the coordinator epoch, and are retried at the current leader. Deleted
 // partitions are skipped.
-func TestT030_T031_markers_until_written(t *testing.T) {
+func TestMarkersAreRetriedUntilWritten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		down := true
 		l := &leaders{result: func(broker int32, m Marker) []MarkerOutcome {
@@ -225,7 +225,7 @@ func TestAMarkerWaitsForALeaderlessPartition(t *testing.T) {
 }
 
 // A new coordinator resumes prepared transactions in its own epoch, after its log is replicated.
-func TestT027_next_coordinator(t *testing.T) {
+func TestNextCoordinatorResumesPreparedTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		l := &leaders{result: func(int32, Marker) []MarkerOutcome { return nil }}
@@ -260,14 +260,14 @@ func TestT027_next_coordinator(t *testing.T) {
 			t.Error(err)
 		}
 		tx.Resigned(0, 9)
-		if _, err := tx.Describe(t.Context(), "tx"); !errors.Is(err, shard.ErrNotCoordinator) {
+		if _, err := tx.Describe(t.Context(), "tx"); !errors.Is(err, timeline.ErrNotCoordinator) {
 			t.Errorf("after the resignation: %v", err)
 		}
 	})
 }
 
 // A completion that fails below min ISR is written once the ISR recovers.
-func TestT040_completion_is_tried_again(t *testing.T) {
+func TestCompletionIsTriedAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		l := &leaders{
@@ -282,7 +282,7 @@ func TestT040_completion_is_tried_again(t *testing.T) {
 		}
 		if reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{
 			ID: "other", TimeoutMs: 1, ProducerID: -1, ProducerEpoch: -1,
-		}); err != nil || !errors.Is(reply.Err, shard.ErrCoordinatorNotAvailable) {
+		}); err != nil || !errors.Is(reply.Err, timeline.ErrCoordinatorNotAvailable) {
 			t.Errorf("%+v, %v", reply, err)
 		}
 		p.fail(nil)
@@ -328,7 +328,7 @@ func TestMarkersOfThePreviousLoadAreDropped(t *testing.T) {
 		reply, err := tx.InitProducerID(t.Context(), txn.InitRequest{
 			ID: "other", TimeoutMs: 60000, ProducerID: -1, ProducerEpoch: -1,
 		})
-		if err != nil || !errors.Is(reply.Err, shard.ErrNotCoordinator) {
+		if err != nil || !errors.Is(reply.Err, timeline.ErrNotCoordinator) {
 			t.Errorf("%+v, %v", reply, err)
 		}
 		synctest.Wait()
@@ -422,7 +422,7 @@ func txnOffsetOf(groupID string, offset int64) *kmsg.TxnOffsetCommitRequest {
 
 // A loading group shard rejects markers with a retriable error. A written marker resolves the pending offsets, also
 // after a reload.
-func TestT037_markers_go_through_the_group(t *testing.T) {
+func TestMarkersGoThroughTheGroup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newMemoryPartition()
 		p.slow = make(chan struct{})
@@ -432,7 +432,7 @@ func TestT037_markers_go_through_the_group(t *testing.T) {
 		if err := r.CompleteTransaction(t.Context(), 0, marker, true); !errors.Is(err, ErrLoading) {
 			t.Errorf("while it loads: %v", err)
 		}
-		if err := r.CompleteTransaction(t.Context(), 9, marker, true); !errors.Is(err, shard.ErrNotCoordinator) {
+		if err := r.CompleteTransaction(t.Context(), 9, marker, true); !errors.Is(err, timeline.ErrNotCoordinator) {
 			t.Errorf("another partition: %v", err)
 		}
 		close(p.slow)
@@ -510,7 +510,7 @@ func TestUnverifiedOffsets(t *testing.T) {
 			p.guards != 1 {
 			t.Errorf("%+v, %v, %d guarded appends", reply, err, p.guards)
 		}
-		if got := errors.Is(writeError(group.ErrNotCoordinator), shard.ErrNotCoordinator); !got {
+		if got := errors.Is(writeError(group.ErrNotCoordinator), timeline.ErrNotCoordinator); !got {
 			t.Error("the shards' errors are not one")
 		}
 	})

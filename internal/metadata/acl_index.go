@@ -69,7 +69,8 @@ func (x ACLIndex) change(
 	})
 	key := append([]byte{byte(r.ResourceType)}, r.indexedName()...)
 	x.patterns = x.patterns.update(string(key), func(n patternCount) (patternCount, bool) {
-		if n.all += added; r.matchesLongerNames() {
+		n.all += added
+		if r.matchesLongerNames() {
 			n.prefixes += added
 		}
 		return n, n.all > 0

@@ -31,7 +31,7 @@ var (
 )
 
 // Each reference metadata record encodes to and decodes from its expected bytes.
-func TestM001_worked_examples(t *testing.T) {
+func TestRecordsEncodeToTheirReferenceBytes(t *testing.T) {
 	t.Parallel()
 	partition := &PartitionRecord{TopicID: tid, Replicas: []int32{1, 2, 3}, ISR: []int32{1},
 		RemovingReplicas: []int32{}, AddingReplicas: []int32{},
@@ -161,9 +161,9 @@ func TestM001_worked_examples(t *testing.T) {
 // drawValue fills v with random content. options is the field's kafka tag.
 func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 	switch {
-	case v.Type() == reflect.TypeFor[codec.Tags]():
+	case v.Type() == reflect.TypeFor[schema.Tags]():
 		if rapid.Bool().Draw(t, "unknown tag") {
-			v.Set(reflect.ValueOf(codec.Tags{
+			v.Set(reflect.ValueOf(schema.Tags{
 				{Number: 50, Value: append([]byte{}, rapid.SliceOf(rapid.Byte()).Draw(t, "tag")...)},
 			}))
 		}
@@ -181,7 +181,7 @@ func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 		v.Set(reflect.ValueOf(rapid.Ptr(rapid.String(), true).Draw(t, "nullable string")))
 	case v.Kind() == reflect.Struct:
 		// Decoding a minimal encoding sets the defaults of the fields that this version lacks.
-		if _, err := codec.Decode(codec.Append(nil, v.Addr().Interface(), version), v.Addr().Interface(),
+		if _, err := schema.Decode(schema.Append(nil, v.Addr().Interface(), version), v.Addr().Interface(),
 			version); err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 	case v.Kind() == reflect.Slice:
 		n, nullable := rapid.IntRange(0, 3).Draw(t, "count"), strings.Contains(options, "nullable")
 		// An empty tagged array that is not nullable is omitted and decodes as nil.
-		if nullable && rapid.Bool().Draw(t, "null") || n == 0 && !nullable && strings.Contains(options, "tag=") {
+		if (nullable && rapid.Bool().Draw(t, "null")) || (n == 0 && !nullable && strings.Contains(options, "tag=")) {
 			return
 		}
 		v.Set(reflect.MakeSlice(v.Type(), n, n))
@@ -206,7 +206,7 @@ func drawValue(t *rapid.T, v reflect.Value, options string, version int16) {
 }
 
 // Every record round-trips at every version with random fields and unknown tags. Any truncated encoding is an error.
-func TestM002_random_round_trip(t *testing.T) {
+func TestRandomRecordsRoundTrip(t *testing.T) {
 	t.Parallel()
 	if len(schemas) != 27 {
 		t.Fatalf("%d kinds of record", len(schemas))
@@ -239,7 +239,7 @@ func TestM002_random_round_trip(t *testing.T) {
 
 // Bad frame versions, unknown keys, unsupported versions and trailing bytes have distinct error types. Unknown tags are
 // preserved.
-func TestM002_typed_errors(t *testing.T) {
+func TestDecodingErrorsHaveDistinctTypes(t *testing.T) {
 	t.Parallel()
 	good, _ := AppendRecord(nil, &TopicRecord{Name: "foo", TopicID: tid}, 0)
 	for _, c := range []struct {
@@ -255,9 +255,9 @@ func TestM002_typed_errors(t *testing.T) {
 		{"trailing byte", append(bytes.Clone(good), 0), new(*TrailingBytesError)},
 		{
 			"huge array", append([]byte{1, 3, 0, 0, 0, 0, 0}, append(tid[:], 0xff, 0xff, 0xff, 0xff, 0x0f)...),
-			new(*codec.MalformedError),
+			new(*schema.MalformedError),
 		},
-		{"empty", nil, new(*codec.MalformedError)},
+		{"empty", nil, new(*schema.MalformedError)},
 	} {
 		_, _, err := DecodeRecord(c.b)
 		if !errors.As(err, c.kind) {
@@ -267,7 +267,7 @@ func TestM002_typed_errors(t *testing.T) {
 	tagged := append(bytes.Clone(good[:len(good)-1]), 1, 7, 2, 0xaa, 0xbb)
 	rec, _, err := DecodeRecord(tagged)
 	if err != nil ||
-		!reflect.DeepEqual(rec.(*TopicRecord).Unknown, codec.Tags{{Number: 7, Value: []byte{0xaa, 0xbb}}}) {
+		!reflect.DeepEqual(rec.(*TopicRecord).Unknown, schema.Tags{{Number: 7, Value: []byte{0xaa, 0xbb}}}) {
 		t.Errorf("%+v %v", rec, err)
 	}
 	if _, err := AppendRecord(nil, &TopicRecord{}, 1); !errors.As(err, new(*RecordVersionError)) {
@@ -276,7 +276,7 @@ func TestM002_typed_errors(t *testing.T) {
 	if _, err := DecodeControl(7, nil); !errors.As(err, new(*UnknownControlTypeError)) {
 		t.Error(err)
 	}
-	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: codec.Tags{{Number: 9, Value: []byte("raft")}}})
+	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: schema.Tags{{Number: 9, Value: []byte("raft")}}})
 	control, err := DecodeControl(ControlLeaderChange, body)
 	if err != nil || !bytes.Equal(AppendControl(nil, control), body) {
 		t.Errorf("a foreign tag did not survive: %+v %v", control, err)
@@ -302,7 +302,7 @@ func FuzzDecodeRecord(f *testing.F) {
 			Rack: new("r"), LogDirs: []kafka.UUID{{1}}, CordonedLogDirs: []kafka.UUID{},
 		},
 		&PartitionRecord{Replicas: []int32{1, 2}, ISR: []int32{1}, Directories: []kafka.UUID{{1}}},
-		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: codec.Tags{{Number: 77, Value: []byte("x")}}},
+		&PartitionChangeRecord{ISR: []int32{1}, Leader: 1, Unknown: schema.Tags{{Number: 77, Value: []byte("x")}}},
 	} {
 		b, err := AppendRecord(nil, rec, schemas[rec.RecordKey()].maxVersion)
 		if err != nil {

@@ -31,7 +31,7 @@ type ControlRecord interface {
 type Voter struct {
 	VoterID          int32
 	VoterDirectoryID kafka.UUID `kafka:"since=1"`
-	Unknown          codec.Tags
+	Unknown          schema.Tags
 }
 
 // LeaderChange is the first record of a leader epoch.
@@ -40,7 +40,7 @@ type LeaderChange struct {
 	LeaderID       int32
 	Voters         []Voter
 	GrantingVoters []Voter
-	Unknown        codec.Tags
+	Unknown        schema.Tags
 }
 
 // SnapshotHeader is the first record of a snapshot (KIP-630).
@@ -48,20 +48,20 @@ type SnapshotHeader struct {
 	Version int16
 	// LastContainedLogTimestamp is the append time of the last contained record, in ms.
 	LastContainedLogTimestamp int64
-	Unknown                   codec.Tags
+	Unknown                   schema.Tags
 }
 
 // SnapshotFooter is the last record of a snapshot. A file without it is incomplete.
 type SnapshotFooter struct {
 	Version int16
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // KRaftVersion finalizes kraft.version.
 type KRaftVersion struct {
 	Version      int16
 	KRaftVersion int16
-	Unknown      codec.Tags
+	Unknown      schema.Tags
 }
 
 // VoterEndpoint is one address of a voter.
@@ -69,14 +69,14 @@ type VoterEndpoint struct {
 	Name    string
 	Host    string
 	Port    uint16
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // VersionRange is a range of kraft.version.
 type VersionRange struct {
 	Min     int16
 	Max     int16
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // VotersEntry holds a voter's identity, endpoints and supported kraft.version range.
@@ -85,14 +85,14 @@ type VotersEntry struct {
 	VoterDirectoryID    kafka.UUID
 	Endpoints           []VoterEndpoint
 	KRaftVersionFeature VersionRange
-	Unknown             codec.Tags
+	Unknown             schema.Tags
 }
 
 // Voters is the complete voter set (KIP-853).
 type Voters struct {
 	Version int16
 	Voters  []VotersEntry
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // ControlType implements ControlRecord.
@@ -102,14 +102,14 @@ func (*SnapshotFooter) ControlType() ControlType { return ControlSnapshotFooter 
 func (*KRaftVersion) ControlType() ControlType   { return ControlKRaftVersion }
 func (*Voters) ControlType() ControlType         { return ControlVoters }
 
-var controlSchemas = func() map[ControlType]*schema {
-	out := map[ControlType]*schema{}
+var controlSchemas = func() map[ControlType]*recordLayout {
+	out := map[ControlType]*recordLayout{}
 	for _, s := range []struct {
 		rec ControlRecord
 		max int16
 	}{{&LeaderChange{}, 1}, {&SnapshotHeader{}, 0}, {&SnapshotFooter{}, 0}, {&KRaftVersion{}, 0}, {&Voters{}, 0}} {
 		t := reflect.TypeOf(s.rec).Elem()
-		out[s.rec.ControlType()] = &schema{name: t.Name(), maxVersion: s.max, typ: t}
+		out[s.rec.ControlType()] = &recordLayout{name: t.Name(), maxVersion: s.max, typ: t}
 	}
 	return out
 }()
@@ -129,7 +129,7 @@ func ControlKey(t ControlType) []byte {
 // ParseControlKey reads the key of a control record. Versions above 0 may be longer.
 func ParseControlKey(key []byte) (ControlType, error) {
 	if len(key) < 4 || int16(binary.BigEndian.Uint16(key)) < 0 {
-		return 0, &codec.MalformedError{What: "control record key", Offset: len(key)}
+		return 0, &schema.MalformedError{What: "control record key", Offset: len(key)}
 	}
 	return ControlType(binary.BigEndian.Uint16(key[2:])), nil
 }
@@ -137,7 +137,7 @@ func ParseControlKey(key []byte) (ControlType, error) {
 // AppendControl appends the encoded value of rec, at the version in its Version field.
 func AppendControl(dst []byte, rec ControlRecord) []byte {
 	v := reflect.ValueOf(rec).Elem()
-	return codec.Append(dst, rec, int16(v.FieldByName("Version").Int()))
+	return schema.Append(dst, rec, int16(v.FieldByName("Version").Int()))
 }
 
 // DecodeControl decodes a control record value of type t. The result does not alias value.
@@ -147,14 +147,14 @@ func DecodeControl(t ControlType, value []byte) (ControlRecord, error) {
 		return nil, &UnknownControlTypeError{t}
 	}
 	if len(value) < 2 {
-		return nil, fmt.Errorf("%s: %w", s.name, &codec.MalformedError{What: "Version", Offset: 0})
+		return nil, fmt.Errorf("%s: %w", s.name, &schema.MalformedError{What: "Version", Offset: 0})
 	}
 	version := int16(binary.BigEndian.Uint16(value))
 	if version < 0 || version > s.maxVersion {
 		return nil, &RecordVersionError{s.name, uint32(uint16(version)), s.maxVersion}
 	}
 	p := reflect.New(s.typ)
-	rest, err := codec.Decode(value, p.Interface(), version)
+	rest, err := schema.Decode(value, p.Interface(), version)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.name, err)
 	}

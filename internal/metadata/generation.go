@@ -30,7 +30,7 @@ func (c *Copy) Newer(other *Copy) bool {
 	if c == nil || other == nil {
 		return c != nil
 	}
-	return c.Epoch > other.Epoch || c.Epoch == other.Epoch && c.EndOffset > other.EndOffset
+	return c.Epoch > other.Epoch || (c.Epoch == other.Epoch && c.EndOffset > other.EndOffset)
 }
 
 // Image decodes the copy.

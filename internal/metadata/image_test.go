@@ -149,7 +149,7 @@ func TestImageThroughEverySplit(t *testing.T) {
 }
 
 // Replaying a snapshot yields the same image as replaying the log.
-func TestM006_snapshot_round_trip(t *testing.T) {
+func TestSnapshotReplaysToTheImageOfTheLog(t *testing.T) {
 	t.Parallel()
 	img := replayAll(t, EmptyImage(), 0, sampleLog())
 	var recs []Record
@@ -245,7 +245,7 @@ func TestReplayErrors(t *testing.T) {
 }
 
 // An open metadata transaction is hidden from the stable image. An abort discards its changes but advances the offset.
-func TestM042_transactions_are_atomic(t *testing.T) {
+func TestTransactionsAreAtomic(t *testing.T) {
 	t.Parallel()
 	base := replayAll(t, EmptyImage(), 0, []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 33}})
 	open := replayAll(t, base, 1, []Record{&BeginTransactionRecord{}, &TopicRecord{Name: "a", TopicID: tid}})
@@ -356,7 +356,7 @@ func TestUUID(t *testing.T) {
 }
 
 // Parsing meta.properties checks the version, required keys and reserved directory IDs.
-func TestM003_meta_properties(t *testing.T) {
+func TestMetaPropertiesAreValidated(t *testing.T) {
 	t.Parallel()
 	for text, key := range map[string]string{
 		"version=1\ncluster.id=c\nnode.id=1\ndirectory.id=ICEiIyQlJicoKSorLC0uLw": "",
@@ -371,7 +371,7 @@ func TestM003_meta_properties(t *testing.T) {
 	} {
 		_, err := ParseMetaProperties([]byte(text))
 		var me *MetaPropertiesError
-		if key == "" && err != nil || key != "" && (!errors.As(err, &me) || me.Key != key) {
+		if (key == "" && err != nil) || (key != "" && (!errors.As(err, &me) || me.Key != key)) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
@@ -391,7 +391,7 @@ func TestM003_meta_properties(t *testing.T) {
 }
 
 // Record versions follow metadata.version, and a downgrade across a format change is reported as lossy.
-func TestM011_record_versions_by_level(t *testing.T) {
+func TestRecordVersionsFollowTheMetadataVersion(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		level               Level

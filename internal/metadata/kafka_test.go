@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-const kafkaDir = "../../test/reference/testdata/kafka-4.4.0/datadir"
+const kafkaDir = "../../test/harness/reference/testdata/kafka-4.4.0/datadir"
 
 type logged struct {
 	offset     int64
@@ -105,7 +105,7 @@ func replayFile(t *testing.T, path string) *Image {
 }
 
 // A metadata log and snapshots from Kafka 4.4 decode, re-encode to the same bytes and yield the expected image.
-func TestM010_kafka_log_and_snapshots(t *testing.T) {
+func TestLogAndSnapshotsOfKafkaRoundTrip(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(kafkaDir, "__cluster_metadata-0")
 	img := replayFile(t, filepath.Join(dir, "00000000000000000000.log"))
@@ -167,7 +167,7 @@ func TestM010_kafka_log_and_snapshots(t *testing.T) {
 }
 
 // Kafka's meta.properties and quorum-state files round-trip.
-func TestM009_kafka_side_files(t *testing.T) {
+func TestSideFilesOfKafkaRoundTrip(t *testing.T) {
 	t.Parallel()
 	text, err := os.ReadFile(filepath.Join(kafkaDir, "meta.properties"))
 	if err != nil {

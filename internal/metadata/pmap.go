@@ -53,7 +53,7 @@ func (m Map[K, V]) From(key K) iter.Seq2[K, V] {
 }
 
 func (n *node[K, V]) walk(yield func(K, V) bool) bool {
-	return n == nil || n.left.walk(yield) && yield(n.key, n.value) && n.right.walk(yield)
+	return n == nil || (n.left.walk(yield) && yield(n.key, n.value) && n.right.walk(yield))
 }
 
 func (n *node[K, V]) walkFrom(compare func(a, b K) int, key K, yield func(K, V) bool) bool {

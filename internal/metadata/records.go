@@ -27,7 +27,7 @@ type Endpoint struct {
 	Host             string
 	Port             uint16
 	SecurityProtocol int16
-	Unknown          codec.Tags
+	Unknown          schema.Tags
 }
 
 // FeatureRange is the range of a feature's levels that a node supports.
@@ -35,7 +35,7 @@ type FeatureRange struct {
 	Name                string
 	MinSupportedVersion int16
 	MaxSupportedVersion int16
-	Unknown             codec.Tags
+	Unknown             schema.Tags
 }
 
 // RegisterBrokerRecord replaces the registration of a broker.
@@ -51,21 +51,21 @@ type RegisterBrokerRecord struct {
 	InControlledShutdown bool         `kafka:"since=1"`
 	LogDirs              []kafka.UUID `kafka:"since=3,tag=0"`
 	CordonedLogDirs      []kafka.UUID `kafka:"since=4,tag=1,nullable"`
-	Unknown              codec.Tags
+	Unknown              schema.Tags
 }
 
 // UnregisterBrokerRecord removes a broker.
 type UnregisterBrokerRecord struct {
 	BrokerID    int32
 	BrokerEpoch int64
-	Unknown     codec.Tags
+	Unknown     schema.Tags
 }
 
 // TopicRecord adds a topic without partitions.
 type TopicRecord struct {
 	Name    string
 	TopicID kafka.UUID
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // PartitionRecord adds or replaces a partition.
@@ -83,7 +83,7 @@ type PartitionRecord struct {
 	Directories            []kafka.UUID `kafka:"since=1"`
 	EligibleLeaderReplicas []int32      `kafka:"since=2,tag=1,nullable"`
 	LastKnownELR           []int32      `kafka:"since=2,tag=2,nullable"`
-	Unknown                codec.Tags
+	Unknown                schema.Tags
 }
 
 // ConfigRecord sets one configuration value, or removes it when Value is nil.
@@ -92,7 +92,7 @@ type ConfigRecord struct {
 	ResourceName string
 	Name         string
 	Value        *string
-	Unknown      codec.Tags
+	Unknown      schema.Tags
 }
 
 // LeaderUnchanged in a PartitionChangeRecord keeps the current leader and leader epoch.
@@ -111,27 +111,27 @@ type PartitionChangeRecord struct {
 	EligibleLeaderReplicas []int32      `kafka:"since=2,tag=6,nullable"`
 	LastKnownELR           []int32      `kafka:"since=2,tag=7,nullable"`
 	Directories            []kafka.UUID `kafka:"since=1,tag=8,nullable"`
-	Unknown                codec.Tags
+	Unknown                schema.Tags
 }
 
 // FenceBrokerRecord fences a broker. It is not written since metadata.version 3.3-IV2.
 type FenceBrokerRecord struct {
 	ID      int32
 	Epoch   int64
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // UnfenceBrokerRecord unfences a broker. It is not written since metadata.version 3.3-IV2.
 type UnfenceBrokerRecord struct {
 	ID      int32
 	Epoch   int64
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // RemoveTopicRecord removes a topic with its partitions and settings.
 type RemoveTopicRecord struct {
 	TopicID kafka.UUID
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // DelegationTokenRecord adds or replaces a token.
@@ -143,7 +143,7 @@ type DelegationTokenRecord struct {
 	MaxTimestamp        int64
 	ExpirationTimestamp int64
 	TokenID             string
-	Unknown             codec.Tags
+	Unknown             schema.Tags
 }
 
 // UserScramCredentialRecord adds or replaces a credential.
@@ -154,21 +154,21 @@ type UserScramCredentialRecord struct {
 	StoredKey  []byte
 	ServerKey  []byte
 	Iterations int32
-	Unknown    codec.Tags
+	Unknown    schema.Tags
 }
 
 // FeatureLevelRecord finalizes a feature at a level; level 0 removes it.
 type FeatureLevelRecord struct {
 	Name         string
 	FeatureLevel int16
-	Unknown      codec.Tags
+	Unknown      schema.Tags
 }
 
 // QuotaEntity is one component of a quota entity. A nil name means the default entity.
 type QuotaEntity struct {
 	EntityType string
 	EntityName *string
-	Unknown    codec.Tags
+	Unknown    schema.Tags
 }
 
 // ClientQuotaRecord sets or removes one quota of an entity.
@@ -177,7 +177,7 @@ type ClientQuotaRecord struct {
 	Key     string
 	Value   float64
 	Remove  bool
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // ProducerIDsRecord allocates the producer IDs below NextProducerID.
@@ -185,7 +185,7 @@ type ProducerIDsRecord struct {
 	BrokerID       int32
 	BrokerEpoch    int64 `kafka:"default=-1"`
 	NextProducerID int64
-	Unknown        codec.Tags
+	Unknown        schema.Tags
 }
 
 // BrokerRegistrationChangeRecord changes parts of a registration.
@@ -196,7 +196,7 @@ type BrokerRegistrationChangeRecord struct {
 	InControlledShutdown int8         `kafka:"since=1,tag=1"`
 	LogDirs              []kafka.UUID `kafka:"since=2,tag=2"`
 	CordonedLogDirs      []kafka.UUID `kafka:"since=3,tag=3,nullable"`
-	Unknown              codec.Tags
+	Unknown              schema.Tags
 }
 
 // AccessControlEntryRecord adds an ACL.
@@ -209,50 +209,50 @@ type AccessControlEntryRecord struct {
 	Host           string
 	Operation      int8
 	PermissionType int8
-	Unknown        codec.Tags
+	Unknown        schema.Tags
 }
 
 // RemoveAccessControlEntryRecord removes an ACL.
 type RemoveAccessControlEntryRecord struct {
 	ID      kafka.UUID
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // NoOpRecord only advances the offset (KIP-835).
-type NoOpRecord struct{ Unknown codec.Tags }
+type NoOpRecord struct{ Unknown schema.Tags }
 
 // ZkMigrationStateRecord is left by a ZooKeeper migration and is ignored.
 type ZkMigrationStateRecord struct {
 	ZkMigrationState int8
-	Unknown          codec.Tags
+	Unknown          schema.Tags
 }
 
 // RemoveUserScramCredentialRecord removes a credential.
 type RemoveUserScramCredentialRecord struct {
 	Name      string
 	Mechanism int8
-	Unknown   codec.Tags
+	Unknown   schema.Tags
 }
 
 // BeginTransactionRecord starts a metadata transaction (KIP-868).
 type BeginTransactionRecord struct {
 	Name    *string `kafka:"tag=0"`
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // EndTransactionRecord commits the open metadata transaction.
-type EndTransactionRecord struct{ Unknown codec.Tags }
+type EndTransactionRecord struct{ Unknown schema.Tags }
 
 // AbortTransactionRecord rolls back the open metadata transaction.
 type AbortTransactionRecord struct {
 	Reason  *string `kafka:"tag=0"`
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // RemoveDelegationTokenRecord removes a token.
 type RemoveDelegationTokenRecord struct {
 	TokenID string
-	Unknown codec.Tags
+	Unknown schema.Tags
 }
 
 // RegisterControllerRecord replaces the registration of a controller.
@@ -262,19 +262,19 @@ type RegisterControllerRecord struct {
 	ZkMigrationReady bool
 	EndPoints        []Endpoint
 	Features         []FeatureRange
-	Unknown          codec.Tags
+	Unknown          schema.Tags
 }
 
 // ClearELRRecord empties the eligible leader replicas of a topic, or of all topics when the name is empty.
 type ClearELRRecord struct {
 	TopicName string
-	Unknown   codec.Tags
+	Unknown   schema.Tags
 }
 
 // UnregisterControllerRecord removes a controller.
 type UnregisterControllerRecord struct {
 	ControllerID int32
-	Unknown      codec.Tags
+	Unknown      schema.Tags
 }
 
 // RecordKey implements Record.
@@ -306,15 +306,15 @@ func (*RegisterControllerRecord) RecordKey() int16        { return 27 }
 func (*ClearELRRecord) RecordKey() int16                  { return 28 }
 func (*UnregisterControllerRecord) RecordKey() int16      { return 29 }
 
-// schema describes a record type.
-type schema struct {
+// recordLayout describes a record type.
+type recordLayout struct {
 	name       string
 	maxVersion int16
 	typ        reflect.Type
 }
 
-var schemas = func() map[int16]*schema {
-	out := map[int16]*schema{}
+var schemas = func() map[int16]*recordLayout {
+	out := map[int16]*recordLayout{}
 	for _, s := range []struct {
 		rec Record
 		max int16
@@ -332,7 +332,7 @@ var schemas = func() map[int16]*schema {
 		{&RegisterControllerRecord{}, 0}, {&ClearELRRecord{}, 0}, {&UnregisterControllerRecord{}, 0},
 	} {
 		t := reflect.TypeOf(s.rec).Elem()
-		out[s.rec.RecordKey()] = &schema{name: t.Name(), maxVersion: s.max, typ: t}
+		out[s.rec.RecordKey()] = &recordLayout{name: t.Name(), maxVersion: s.max, typ: t}
 	}
 	return out
 }()
@@ -385,18 +385,18 @@ func AppendRecord(dst []byte, rec Record, version int16) ([]byte, error) {
 	dst = binary.AppendUvarint(dst, frameVersion)
 	dst = binary.AppendUvarint(dst, uint64(rec.RecordKey()))
 	dst = binary.AppendUvarint(dst, uint64(version))
-	return codec.Append(dst, rec, version), nil
+	return schema.Append(dst, rec, version), nil
 }
 
 // DecodeRecord decodes a framed record. The result does not alias b. It returns *FrameVersionError,
-// *UnknownRecordError, *RecordVersionError, *TrailingBytesError or *codec.MalformedError.
+// *UnknownRecordError, *RecordVersionError, *TrailingBytesError or *schema.MalformedError.
 func DecodeRecord(b []byte) (rec Record, version int16, err error) {
 	var header [3]uint64
 	rest := b
 	for i, field := range []string{"frame version", "record kind", "record version"} {
 		value, n := binary.Uvarint(rest)
 		if n <= 0 || value > math.MaxUint32 {
-			return nil, 0, &codec.MalformedError{What: field, Offset: len(b) - len(rest)}
+			return nil, 0, &schema.MalformedError{What: field, Offset: len(b) - len(rest)}
 		}
 		if header[i], rest = value, rest[n:]; header[0] != frameVersion {
 			return nil, 0, &FrameVersionError{uint32(value)}
@@ -411,7 +411,7 @@ func DecodeRecord(b []byte) (rec Record, version int16, err error) {
 		return nil, 0, &RecordVersionError{s.name, uint32(v), s.maxVersion}
 	}
 	p := reflect.New(s.typ)
-	rest, err = codec.Decode(rest, p.Interface(), int16(v))
+	rest, err = schema.Decode(rest, p.Interface(), int16(v))
 	if err != nil {
 		return nil, 0, fmt.Errorf("%s version %d: %w", s.name, v, err)
 	}

@@ -77,8 +77,11 @@ func (t *trie[V]) update(key string, change func(old V) (value V, keep bool)) *t
 	}
 	if rest := key[common:]; rest != "" {
 		n.setChild(rest[0], n.child(rest[0]).update(rest, change))
-	} else if n.value, n.hasValue = change(n.value); !n.hasValue {
-		n.value = *new(V)
+	} else {
+		n.value, n.hasValue = change(n.value)
+		if !n.hasValue {
+			n.value = *new(V)
+		}
 	}
 	switch {
 	case n.hasValue || len(n.children) > 1:

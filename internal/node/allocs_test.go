@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
@@ -31,7 +32,7 @@ func startRaw(tb testing.TB, topic string, partitions int32) *rawNode {
 	}
 	tb.Cleanup(n.Stop)
 	addr := n.Addr("PLAINTEXT").String()
-	conn, err := wire.Dial(tb.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{})
+	conn, err := rpc.Dial(tb.Context(), (&net.Dialer{}).DialContext, addr, rpc.DialOptions{})
 	if err != nil {
 		tb.Fatal(err)
 	}

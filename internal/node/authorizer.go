@@ -37,46 +37,48 @@ func (s *aclSources) newest() *metadata.Image {
 	return image
 }
 
-// configureAuthorizer sets n.authorizer according to authorizer.class.name.
-func (n *Node) configureAuthorizer() error {
-	c := n.config
-	if n.authorizer = n.opts.Authorizer; n.authorizer != nil {
+// configureAuthorizer sets s.authorizer according to authorizer.class.name.
+func (s *securityPart) configureAuthorizer() error {
+	c := s.config
+	s.authorizer = s.opts.Authorizer
+	if s.authorizer != nil {
 		return nil
 	}
-	if c.String("authorizer.class.name") == "" {
-		n.authorizer = security.AllowAll{}
-		for _, name := range []string{"super.users", "allow.everyone.if.no.acl.found"} {
-			if c.IsSet(name) {
-				n.logger.Warn("setting ignored", "name", name,
+	if c.String(config.AuthorizerClassName) == "" {
+		s.authorizer = security.AllowAll{}
+		for _, key := range []config.BrokerKey{config.SuperUsers, config.AllowEveryoneIfNoACLFound} {
+			if c.IsSet(key) {
+				s.logger.Warn("setting ignored", "name", key.Name(),
 					"cause", "ACLs are not enforced; set authorizer.class.name="+config.StandardAuthorizer)
 			}
 		}
 		return nil
 	}
-	policy := acl.NewPolicy(config.SplitPrincipals(c.String("super.users")), c.Bool("allow.everyone.if.no.acl.found"))
-	if c.HasRole("controller") && len(c.List("controller.quorum.voters")) > 1 && len(policy.SuperUsers) == 0 {
+	policy := acl.NewPolicy(config.SplitPrincipals(c.String(config.SuperUsers)),
+		c.Bool(config.AllowEveryoneIfNoACLFound))
+	if c.HasRole("controller") && len(c.List(config.ControllerQuorumVoters)) > 1 && len(policy.SuperUsers) == 0 {
 		return errors.New("super.users is empty: add the principals of all controllers, because they must elect a " +
 			"leader before they can load any ACL")
 	}
-	n.authorizer = &acl.Authorizer{Policy: policy, Image: n.acls.newest, OnDenied: n.recordDenial}
+	s.authorizer = &acl.Authorizer{Policy: policy, Image: s.acls.newest, OnDenied: s.recordDenial}
 	return nil
 }
 
 // recordDenial records the audit event of a denied operation.
-func (n *Node) recordDenial(
+func (s *securityPart) recordDenial(
 	ctx security.RequestContext, op security.Operation, resource security.Resource, decision acl.Decision,
 ) {
 	api, _ := wire.Lookup(ctx.APIKey)
-	info := ledger.DenialInfo{
+	info := events.DenialInfo{
 		Principal: ctx.Principal.String(), Host: ctx.ClientAddr.String(), Operation: op.String(),
 		ResourceType: resource.Type.String(), Resource: resource.Name, API: api.Name, Listener: ctx.Listener,
 	}
-	entry := ledger.Entry{Reason: ledger.NoAllowACL, Actor: ledger.Client(ctx.ClientID, info.Host)}
+	entry := events.Entry{Reason: events.NoAllowACL, Actor: events.Client(ctx.ClientID, info.Host)}
 	switch decision.Basis {
 	case acl.DenyACL:
-		entry.Reason, info.ACL = ledger.DenyACL, acl.Format(decision.Entry)
+		entry.Reason, info.ACL = events.DenyACL, acl.Format(decision.Entry)
 	case acl.NotLoaded:
-		entry.Reason = ledger.ACLsNotLoaded
+		entry.Reason = events.ACLsNotLoaded
 	}
 	switch resource.Type {
 	case security.Topic:
@@ -87,6 +89,6 @@ func (n *Node) recordDenial(
 	entry.Cause = fmt.Sprintf("%s may not %s %s %s: %s", info.Principal, op, resource.Type, resource.Name,
 		entry.Reason.Description())
 	entry.Info = info
-	n.denials.Add(1)
-	ledger.Record(n.logger, entry)
+	s.denials.Add(1)
+	s.ledger.Record(s.logger, entry)
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -48,7 +49,7 @@ func (d *denyOne) set(denied ...denial) {
 }
 
 // authorizedNode starts a node with authorizer d, and connects to its client and controller listeners.
-func authorizedNode(t *testing.T, d *denyOne) (broker, controller *wire.Conn) {
+func authorizedNode(t *testing.T, d *denyOne) (broker, controller *rpc.Conn) {
 	t.Helper()
 	c, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: []string{
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "offsets.topic.num.partitions=1",
@@ -67,8 +68,8 @@ func authorizedNode(t *testing.T, d *denyOne) (broker, controller *wire.Conn) {
 	if err := n.Ready(ctx); err != nil {
 		t.Fatal(err)
 	}
-	dial := func(listener string) *wire.Conn {
-		conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, n.Addr(listener).String(), wire.DialOptions{})
+	dial := func(listener string) *rpc.Conn {
+		conn, err := rpc.Dial(ctx, (&net.Dialer{}).DialContext, n.Addr(listener).String(), rpc.DialOptions{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -135,13 +136,13 @@ func TestInvalidEventRequestsAreRejected(t *testing.T) {
 	broker, _ := authorizedNode(t, rights)
 	rejected := func(field string, want *kerr.Error) {
 		req := kmsg.NewPtrDescribeClusterRequest()
-		req.UnknownTags.Set(wire.TagLedger, []byte(field))
+		extension.TagEvents.Set(&req.UnknownTags, []byte(field))
 		resp, err := req.RequestWith(t.Context(), broker)
-		if err != nil || resp.ErrorCode != want.Code || wire.LedgerField(&resp.UnknownTags) != nil {
+		if err != nil || resp.ErrorCode != want.Code || extension.TagEvents.Get(&resp.UnknownTags) != nil {
 			t.Errorf("%q: %+v, %v", field, resp, err)
 		}
 	}
 	rejected("[", kerr.InvalidRequest)
-	rights.set(denial{security.Read, security.Resource{Type: security.Topic, Name: ledger.Topic}})
+	rights.set(denial{security.Read, security.Resource{Type: security.Topic, Name: events.Topic}})
 	rejected("{}", kerr.TopicAuthorizationFailed)
 }

@@ -20,13 +20,13 @@ type ListenerReport struct {
 // would. It binds no port, contacts no server and changes nothing, so Kafka may be running with the same files.
 func CheckListeners(c *config.Broker) (reports []ListenerReport) {
 	opts := Options{}.withDefaults()
-	n := &Node{config: c, fs: opts.FS, opts: opts}
-	uses, _ := n.listenerUses()
+	security := &securityPart{shared: &shared{config: c, fs: opts.FS, opts: opts}}
+	uses, _ := security.listenerUses()
 	for _, o := range uses {
 		if o.Protocol == config.Plaintext {
 			continue
 		}
-		o.Metadata, o.Env = metadata.EmptyImage, n.securityEnv()
+		o.Metadata, o.Env = metadata.EmptyImage, security.securityEnv()
 		l, err := authn.NewListener(o, c)
 		if err != nil {
 			// The node would not start. The other listeners are still checked, so that one run shows every problem.

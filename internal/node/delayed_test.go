@@ -11,14 +11,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
-func dialNode(t *testing.T, addr string) *wire.Conn {
+func dialNode(t *testing.T, addr string) *rpc.Conn {
 	t.Helper()
-	c, err := wire.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{ClientID: "test"})
+	c, err := rpc.Dial(t.Context(), (&net.Dialer{}).DialContext, addr, rpc.DialOptions{ClientID: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,8 +47,8 @@ func startWithGroups(t *testing.T, set ...string) *Node {
 	}
 	t.Cleanup(n.Stop)
 	addr := n.Addr("PLAINTEXT").String()
-	createTopic(t, testutil.Client(t, n), "t")
-	testutil.Until(t, "the broker has the topic", func() bool { _, ok := n.Image().Topic("t"); return ok })
+	createTopic(t, harness.Client(t, n), "t")
+	harness.Until(t, "the broker has the topic", func() bool { _, ok := n.Image().Topic("t"); return ok })
 	c, err := kgo.NewClient(kgo.SeedBrokers(addr))
 	if err != nil {
 		t.Fatal(err)
@@ -121,7 +122,7 @@ func TestDelayedRequestsDoNotStarveOthers(t *testing.T) {
 func TestEventsDoNotRevealTheBrokerIdentity(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t)
-	if page := n.ledger.Read(time.Now(), ledger.ID{}, 1); page.Last.Incarnation == n.incarnation.String() {
+	if page := n.ledger.Read(time.Now(), events.ID{}, 1); page.Last.Incarnation == n.incarnation.String() {
 		t.Error("the cursor of every event page is the incarnation ID that IsBroker accepts")
 	}
 }
@@ -129,10 +130,11 @@ func TestEventsDoNotRevealTheBrokerIdentity(t *testing.T) {
 func TestBrokerIdentityRequiresTheIncarnationID(t *testing.T) {
 	t.Parallel()
 	n := startWithGroups(t)
-	if !n.brokerAPI.IsBroker(wire.BrokerIdentity{ID: n.ID(), Incarnation: n.incarnation}) {
+	if !n.broker.api.IsBroker(extension.BrokerIdentity{ID: n.ID(), Incarnation: n.incarnation}) {
 		t.Error("the broker's own identity is rejected")
 	}
-	if n.brokerAPI.IsBroker(wire.BrokerIdentity{ID: n.ID()}) || n.brokerAPI.IsBroker(wire.BrokerIdentity{ID: 99}) {
+	if n.broker.api.IsBroker(extension.BrokerIdentity{ID: n.ID()}) ||
+		n.broker.api.IsBroker(extension.BrokerIdentity{ID: 99}) {
 		t.Error("a broker id alone is accepted")
 	}
 }

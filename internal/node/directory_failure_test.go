@@ -12,12 +12,12 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // When one of two log directories fails, it is removed from the registration, its replicas leave the ISR and clients
 // see them as offline. When the second fails too, the node fails with an error that names it.
-func TestM029_log_directories_fail(t *testing.T) {
+func TestFailedLogDirectoryTakesOnlyItsReplicasOffline(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	first, second, meta := filepath.Join(dir, "first"), filepath.Join(dir, "second"), filepath.Join(dir, "meta")
@@ -27,11 +27,11 @@ func TestM029_log_directories_fail(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer n.Stop()
-	if _, err := kadm.NewClient(testutil.Client(t, n)).CreateTopic(t.Context(), 6, 1, nil, "t"); err != nil {
+	if _, err := kadm.NewClient(harness.Client(t, n)).CreateTopic(t.Context(), 6, 1, nil, "t"); err != nil {
 		t.Fatal(err)
 	}
 	ids := map[string]kafka.UUID{
-		first: testutil.MetaProperties(t, first).DirectoryID, second: testutil.MetaProperties(t, second).DirectoryID,
+		first: harness.MetaProperties(t, first).DirectoryID, second: harness.MetaProperties(t, second).DirectoryID,
 	}
 	placed := func() map[kafka.UUID][]int32 {
 		found := map[kafka.UUID][]int32{}
@@ -42,7 +42,7 @@ func TestM029_log_directories_fail(t *testing.T) {
 		}
 		return found
 	}
-	testutil.Until(t, "every partition has a place in one of two directories", func() bool {
+	harness.Until(t, "every partition has a place in one of two directories", func() bool {
 		found := placed()
 		return len(found[ids[first]]) == 3 && len(found[ids[second]]) == 3
 	})
@@ -64,17 +64,17 @@ func TestM029_log_directories_fail(t *testing.T) {
 		one.Partition, one.Records = partition, large
 		topic.Topic, topic.Partitions = "t", append(topic.Partitions, one)
 		req.Topics = append(req.Topics, topic)
-		testutil.Request[*kmsg.ProduceResponse](t, n, "PLAINTEXT", testutil.AtMost(req, 12))
+		harness.Request[*kmsg.ProduceResponse](t, n, "PLAINTEXT", harness.AtMost(req, 12))
 	}
-	testutil.Until(t, "the registration has one directory", func() bool {
+	harness.Until(t, "the registration has one directory", func() bool {
 		write(lost[0])
 		b, _ := n.Quorum().Committed().Broker(n.ID())
 		return slices.Equal(b.Directories, []kafka.UUID{ids[first]})
 	})
 	req := kmsg.NewPtrMetadataRequest()
 	req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("t")}}
-	testutil.Until(t, "clients see which replicas are offline", func() bool {
-		for _, p := range testutil.Request[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
+	harness.Until(t, "clients see which replicas are offline", func() bool {
+		for _, p := range harness.Request[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
 			gone := slices.Contains(lost, p.Partition)
 			if gone != (p.Leader == -1) || gone != slices.Equal(p.OfflineReplicas, []int32{n.ID()}) {
 				return false
@@ -91,7 +91,7 @@ func TestM029_log_directories_fail(t *testing.T) {
 		t.Fatal(err)
 	}
 	kept := placed()[ids[first]]
-	testutil.Until(t, "the process ends", func() bool {
+	harness.Until(t, "the process ends", func() bool {
 		write(kept[0])
 		select {
 		case err := <-n.failed:

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/api"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
@@ -62,15 +63,15 @@ The number of series does not grow with partitions: per-partition metrics are se
 		"`/metrics/partitions?topic=NAME`" + `, and at most ` + "`metrics.max.topics`" +
 		` topics have series of their own. A topic gets them with its first traffic, the busiest first, and keeps them until it is deleted.
 `)
-	table := func(title string, metrics []telemetry.Metric) {
+	table := func(title string, gauges []metrics.Metric) {
 		fmt.Fprintf(&b, "\n## %s\n\n| metric | kind | description | Kafka |\n| --- | --- | --- | --- |\n", title)
-		for _, m := range metrics {
+		for _, m := range gauges {
 			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", code(m.Name), m.Kind, cell(m.Help), code(m.Kafka))
 		}
 	}
-	table("Clients and requests", slices.Concat(network.Metrics(), server.SessionMetrics()))
-	table("Node, partitions, topics, groups and disks", nodeMetrics.Metrics())
-	table("One topic: `/metrics/partitions?topic=NAME`", partitionCatalog.Metrics())
+	table("Clients and requests", slices.Concat(network.Metrics(), api.SessionMetrics()))
+	table("Node, partitions, topics, groups and disks", componentMetrics())
+	table("One topic: `/metrics/partitions?topic=NAME`", replica.PartitionMetrics())
 	return b.String()
 }
 
@@ -186,8 +187,8 @@ Names, types and defaults are Apache Kafka's. Sources in order of precedence: ` 
 func served() (map[int16]int16, map[int16]int16) {
 	onBroker, onController := map[int16]int16{}, map[int16]int16{}
 	add := func(h network.Handler) {
-		api, _ := wire.Lookup(h.Key)
-		newest := api.Max
+		served, _ := wire.Lookup(h.Key)
+		newest := served.Max
 		if h.MaxVersion > 0 {
 			newest = min(newest, h.MaxVersion)
 		}
@@ -198,10 +199,10 @@ func served() (map[int16]int16, map[int16]int16) {
 			onController[h.Key] = newest
 		}
 	}
-	for _, h := range server.NewBrokerAPI().Handlers(true) {
+	for _, h := range api.NewBrokerAPI().Handlers(true) {
 		add(h)
 	}
-	for _, h := range server.NewControllerAPI("").Handlers() {
+	for _, h := range api.NewControllerAPI("").Handlers() {
 		add(h)
 	}
 	// The network layer handles ApiVersions.
@@ -264,7 +265,7 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. Like Kafka, Stele advertis
 | ` + "`__cluster_metadata`" + ` and its snapshots | Kafka 4.0 to 4.4 | Kafka 4.4's records |
 | [remote tier](../design/tiered-storage.md) | only Stele's, not that of a Kafka plug-in | Stele's format 1 |
 `)
-	b.WriteString("\n## Accepted differences\n\n`test/differential` sends the same valid, unusual and malformed requests to Apache Kafka 4.4.0 and to Stele, and compares the responses field by field. Only the differences below are accepted. A run also fails if a listed difference no longer occurs, unless it is marked rare.\n\n| | difference | why |\n| --- | --- | --- |\n")
+	b.WriteString("\n## Accepted differences\n\n`test/compat/differential` sends the same valid, unusual and malformed requests to Apache Kafka 4.4.0 and to Stele, and compares the responses field by field. Only the differences below are accepted. A run also fails if a listed difference no longer occurs, unless it is marked rare.\n\n| | difference | why |\n| --- | --- | --- |\n")
 	for _, d := range differential.Accepted {
 		id := d.ID
 		if d.Rare {

@@ -13,13 +13,14 @@ import (
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/server/interbroker"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // leaderContract sends a fetcher's requests to an endpoint and returns the results.
 func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (responses []string) {
 	t.Helper()
-	p, err := n.replicas.Partition(topic, 0)
+	p, err := n.broker.replicas.Partition(topic, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,13 +28,13 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	q := replica.FollowQuery{Topic: topic, TopicID: p.TopicID(), Partition: 0}
-	note := func(what string, at core.OffsetAndEpoch, err error) {
+	note := func(what string, at partitionstate.OffsetAndEpoch, err error) {
 		switch {
-		case errors.Is(err, core.ErrFencedLeaderEpoch):
+		case errors.Is(err, partitionstate.ErrFencedLeaderEpoch):
 			responses = append(responses, what+": fenced")
-		case errors.Is(err, core.ErrUnknownLeaderEpoch):
+		case errors.Is(err, partitionstate.ErrUnknownLeaderEpoch):
 			responses = append(responses, what+": unknown epoch")
-		case errors.Is(err, core.ErrUnknownTopicOrPartition):
+		case errors.Is(err, partitionstate.ErrUnknownTopicOrPartition):
 			responses = append(responses, what+": unknown partition")
 		case err != nil:
 			responses = append(responses, what+": "+err.Error())
@@ -44,9 +45,9 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 	for _, of := range []struct {
 		what string
 		ts   int64
-	}{{"earliest", core.EarliestTimestamp}, {"latest", core.LatestTimestamp},
-		{"earliest local", core.EarliestLocalTimestamp},
-		{"earliest pending upload", core.EarliestPendingUploadTimestamp}} {
+	}{{"earliest", partitionstate.EarliestTimestamp}, {"latest", partitionstate.LatestTimestamp},
+		{"earliest local", partitionstate.EarliestLocalTimestamp},
+		{"earliest pending upload", partitionstate.EarliestPendingUploadTimestamp}} {
 		q.CurrentLeaderEpoch = current
 		at, err := l.Offset(ctx, q, of.ts)
 		note(of.what, at, err)
@@ -60,13 +61,13 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 			continue
 		}
 		q.CurrentLeaderEpoch = failure
-		at, err := l.Offset(ctx, q, core.LatestTimestamp)
+		at, err := l.Offset(ctx, q, partitionstate.LatestTimestamp)
 		note(fmt.Sprintf("latest, requested in epoch %d", failure), at, err)
 		at, err = l.EndOffset(ctx, q, 0)
 		note(fmt.Sprintf("end of 0, requested in epoch %d", failure), at, err)
 	}
 	q.CurrentLeaderEpoch, q.Partition = current, 99
-	at, err := l.Offset(ctx, q, core.LatestTimestamp)
+	at, err := l.Offset(ctx, q, partitionstate.LatestTimestamp)
 	note("no such partition", at, err)
 	at, err = l.EndOffset(ctx, q, 0)
 	note("end of 0 of no such partition", at, err)
@@ -81,7 +82,7 @@ func leaderContract(t *testing.T, n *Node, l replica.Leader, topic string) (resp
 		case len(got) == 0:
 			responses = append(responses, what+": nothing")
 		case got[0].Err != nil:
-			note(what, core.OffsetAndEpoch{}, got[0].Err)
+			note(what, partitionstate.OffsetAndEpoch{}, got[0].Err)
 		case got[0].Diverging:
 			responses = append(responses, fmt.Sprintf("%s: diverging %+v", what, got[0].DivergingEpoch))
 		default:
@@ -107,15 +108,15 @@ func TestLeaderEndpointsKeepOneContract(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { n.Stop() }()
-	cl := testutil.Client(t, n)
+	cl := harness.Client(t, n)
 	createTopic(t, cl, "empty")
 	createTopic(t, cl, "t")
 	produceTo(t, cl, "t", 10)
 	check := func(when string, topic string, want ...string) {
 		t.Helper()
-		remote := n.broker.Leader(n.ID(), n.followOptions())
+		remote := interbroker.NewLeader(n.broker.lifecycle, n.ID(), n.broker.followOptions())
 		defer remote.Close()
-		local := leaderContract(t, n, n.replicas.Local(), topic)
+		local := leaderContract(t, n, n.broker.replicas.Local(), topic)
 		other := leaderContract(t, n, remote, topic)
 		for i := range local {
 			if local[i] != other[i] {
@@ -138,7 +139,7 @@ func TestLeaderEndpointsKeepOneContract(t *testing.T) {
 	if n, err = startFor(t.Context(), dir); err != nil {
 		t.Fatal(err)
 	}
-	p, err := n.replicas.Partition("t", 0)
+	p, err := n.broker.replicas.Partition("t", 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -170,9 +171,9 @@ func produceTo(t *testing.T, cl *kgo.Client, topic string, count int) {
 	}
 }
 
-// E-078 over the wire: AlterReplicaLogDirs moves a partition at a dynamically configurable rate, DescribeLogDirs shows
+// AlterReplicaLogDirs moves a partition at a dynamically configurable rate, DescribeLogDirs shows
 // the future replica and its lag, and the directory assignment survives a restart.
-func TestE078_AlterReplicaLogDirs(t *testing.T) {
+func TestAlterReplicaLogDirsMovesAPartitionAtTheSetRate(t *testing.T) {
 	t.Parallel()
 	base := t.TempDir()
 	a, b := filepath.Join(base, "a"), filepath.Join(base, "b")
@@ -185,11 +186,11 @@ func TestE078_AlterReplicaLogDirs(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { n.Stop() }()
-	cl := testutil.Client(t, n)
+	cl := harness.Client(t, n)
 	createTopic(t, cl, "t")
 	produceTo(t, cl, "t", 20)
 	where := func() (all []string) {
-		for _, d := range n.replicas.DescribeLogDirs() {
+		for _, d := range n.broker.replicas.DescribeLogDirs() {
 			for _, r := range d.Replicas {
 				if r.Topic == "t" {
 					all = append(all, fmt.Sprintf("%s %v %d", filepath.Base(d.Path), r.IsFuture, r.OffsetLag))
@@ -252,7 +253,7 @@ func TestE078_AlterReplicaLogDirs(t *testing.T) {
 			return ""
 		}
 		id, _ := state.Directory(1)
-		for path, at := range n.plan.IDs {
+		for path, at := range n.data.IDs {
 			if at == id {
 				return path
 			}
@@ -264,7 +265,7 @@ func TestE078_AlterReplicaLogDirs(t *testing.T) {
 	if n, err = startFor(t.Context(), base, set...); err != nil {
 		t.Fatal(err)
 	}
-	p, err := n.replicas.Partition("t", 0)
+	p, err := n.broker.replicas.Partition("t", 0)
 	if err != nil || p.Positions().End != 25 || place() != to {
 		t.Errorf("after a restart: %v, %+v, in %s", err, p.Positions(), place())
 	}

@@ -37,7 +37,8 @@ type fuzzed struct {
 
 func (z *fuzzed) start(t testing.TB) {
 	var err error
-	if z.dir, err = os.MkdirTemp("", "stele-fuzz"); err != nil {
+	z.dir, err = os.MkdirTemp("", "stele-fuzz")
+	if err != nil {
 		t.Fatal(err)
 	}
 	z.n, err = startFor(context.Background(), z.dir, "auto.create.topics.enable=false",
@@ -204,7 +205,8 @@ func FuzzFrames(f *testing.F) {
 		if len(body) > 8<<10 || tooMuchForFuzzing(api.Key, v, body) {
 			return
 		}
-		if z.requests++; z.n != nil && z.requests > fuzzLife {
+		z.requests++
+		if z.n != nil && z.requests > fuzzLife {
 			z.stop(t)
 			z.n = nil
 		}

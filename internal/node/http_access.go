@@ -7,21 +7,21 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin/console"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
+	"github.com/stelelog/stele/internal/security/localhttp"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// listenHTTPSocket opens the socket of http.listen, with TLS if http.security.protocol is SSL.
-func (n *Node) listenHTTPSocket(network, address string) (net.Listener, error) {
-	l, err := n.opts.Listen(network, address)
+// listenSocket opens the socket of http.listen, with TLS if http.security.protocol is SSL.
+func (h *httpPart) listenSocket(network, address string) (net.Listener, error) {
+	l, err := h.opts.Listen(network, address)
 	if err != nil {
 		return nil, err
 	}
 	l = &evictingListener{Listener: l}
-	secured := n.secured(config.HTTPListener)
+	secured := h.security.secured(config.HTTPListener)
 	if secured == nil {
 		return l, nil
 	}
@@ -32,14 +32,14 @@ func (n *Node) listenHTTPSocket(network, address string) (net.Listener, error) {
 
 var errNoCredentials = errors.New("no credentials")
 
-// httpPrincipal authenticates a request over TLS, by its SCRAM user name and password or by its client certificate.
-func (n *Node) httpPrincipal(r *http.Request, ip net.IP) (security.Principal, error) {
+// principal authenticates a request over TLS, by its SCRAM user name and password or by its client certificate.
+func (h *httpPart) principal(r *http.Request, ip net.IP) (security.Principal, error) {
 	if r.TLS == nil {
 		return security.Anonymous, errNoCredentials
 	}
 	user, password, basic := r.BasicAuth()
 	if !basic {
-		principal, err := n.secured(config.HTTPListener).Server().CertificatePrincipal(*r.TLS)
+		principal, err := h.security.secured(config.HTTPListener).Server().CertificatePrincipal(*r.TLS)
 		if err == nil && principal == security.Anonymous {
 			err = errNoCredentials
 		}
@@ -47,34 +47,36 @@ func (n *Node) httpPrincipal(r *http.Request, ip net.IP) (security.Principal, er
 	}
 	// One at a time, with the delay after a failure, which bounds both the CPU time and the rate of guesses.
 	select {
-	case n.checkingPassword <- struct{}{}:
-		defer func() { <-n.checkingPassword }()
+	case h.checkingPassword <- struct{}{}:
+		defer func() { <-h.checkingPassword }()
 	case <-r.Context().Done():
 		return security.Anonymous, r.Context().Err()
 	}
-	identity, err := authn.VerifyPassword(n.credentials(), user, password)
+	identity, err := authn.VerifyPassword(h.security.credentials(), user, password)
 	if err != nil {
-		ledger.Record(n.logger, ledger.Entry{
-			Reason: ledger.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + ip.String(),
-			Info: ledger.AuthenticationInfo{Host: ip.String(), Listener: config.HTTPListener, Mechanism: "Basic"},
+		h.ledger.Record(h.logger, events.Entry{
+			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + ip.String(),
+			Info: events.AuthenticationInfo{Host: ip.String(), Listener: config.HTTPListener, Mechanism: "Basic"},
 		})
 		// Not cut short if the client disconnects, and capped because other clients wait for the lock.
-		<-time.After(min(n.config.Duration("connection.failed.authentication.delay.ms"), time.Second))
+		<-time.After(min(h.config.Duration(config.ConnectionFailedAuthenticationDelayMs), time.Second))
 	}
 	return identity.Principal, err
 }
 
-// forAdministrators restricts h to local programs and to principals with ALTER on the cluster.
-func (n *Node) forAdministrators(h http.Handler) http.Handler {
+// forAdministrators restricts next to local programs and to principals with ALTER on the cluster.
+func (h *httpPart) forAdministrators(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if console.IsLocal(r) {
-			h.ServeHTTP(w, r)
+		if localhttp.IsLocal(r) {
+			next.ServeHTTP(w, r)
 			return
 		}
 		host, _, _ := net.SplitHostPort(r.RemoteAddr)
 		ip := net.ParseIP(host)
-		principal, err := n.httpPrincipal(r, ip)
-		client := security.RequestContext{Principal: principal, ClientAddr: ip, APIKey: -1, Listener: config.HTTPListener}
+		principal, err := h.principal(r, ip)
+		client := security.RequestContext{
+			Principal: principal, ClientAddr: ip, APIKey: -1, Listener: config.HTTPListener,
+		}
 		switch {
 		case r.TLS == nil:
 			http.Error(w, "profiles are served only on loopback, or to administrators with http.security.protocol=SSL",
@@ -83,10 +85,10 @@ func (n *Node) forAdministrators(h http.Handler) http.Handler {
 			w.Header().Set("WWW-Authenticate", `Basic realm="Stele", charset="UTF-8"`)
 			http.Error(w, "authenticate with a SCRAM user name and password, or with a client certificate",
 				http.StatusUnauthorized)
-		case !n.authorizer.Authorize(client, security.Alter, security.TheCluster):
+		case !h.security.authorizer.Authorize(client, security.Alter, security.TheCluster):
 			http.Error(w, principal.String()+" lacks ALTER on the cluster", http.StatusForbidden)
 		default:
-			h.ServeHTTP(w, r)
+			next.ServeHTTP(w, r)
 		}
 	})
 }

@@ -11,44 +11,43 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin/console"
-	"github.com/stelelog/stele/internal/admin/console/payload"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
-// mountConsole serves the web console at /, unless it is disabled.
-func (n *Node) mountConsole(pages *http.ServeMux) error {
-	c := n.config
-	if !c.Bool("console.enable") {
+// hasConsole reports whether the web console is linked and enabled.
+func (h *httpPart) hasConsole() bool {
+	return h.opts.Console != nil && h.config.Bool(config.ConsoleEnable)
+}
+
+// mountConsole serves the web console at /, if the node has one.
+func (h *httpPart) mountConsole(pages *http.ServeMux) error {
+	c := h.config
+	if !h.hasConsole() {
 		return nil
 	}
-	name := c.String("console.listener.name")
+	name := c.String(config.ConsoleListenerName)
 	if name != "" && c.HasRole("broker") && !slices.ContainsFunc(c.AdvertisedListeners(),
 		func(l config.Listener) bool { return strings.EqualFold(l.Name, name) }) {
 		return fmt.Errorf("console.listener.name: %s is not one of the client listeners in advertised.listeners", name)
 	}
-	registry, err := payload.NewRegistry(c.List("console.schema.registry.url"),
-		c.String("console.schema.registry.user.info"), n.opts.Dial)
-	if err != nil {
-		return fmt.Errorf("console.schema.registry.url: %w", err)
-	}
-	handler := console.New(console.Options{
-		Node: n.id, Cluster: n.consoleCluster, Registry: registry, Hosts: c.List("console.hosts"), Logger: n.logger,
-		RemoteAnonymous: c.Bool("console.remote.anonymous.enable"),
-		RemotePlaintext: c.Bool("console.remote.plaintext.enable"),
+	handler, err := h.opts.Console(ConsoleOptions{
+		Config: c, Cluster: h.consoleCluster, Dial: h.opts.Dial, Logger: h.logger,
 	})
-	n.onStop(handler.Close)
+	if err != nil {
+		return err
+	}
+	h.onStop(handler.Close)
 	pages.Handle("/", handler)
 	return nil
 }
 
 // consoleURL returns the address of the console for a browser on this host.
-func (n *Node) consoleURL() string {
+func (h *httpPart) consoleURL() string {
 	scheme := "http://"
-	if n.secured(config.HTTPListener) != nil {
+	if h.security.secured(config.HTTPListener) != nil {
 		scheme = "https://"
 	}
-	host, port, _ := net.SplitHostPort(n.HTTPAddr().String())
+	host, port, _ := net.SplitHostPort(h.endpoint.Addr().String())
 	if net.ParseIP(host).IsUnspecified() {
 		host = "localhost"
 	}
@@ -57,32 +56,33 @@ func (n *Node) consoleURL() string {
 
 // consoleCluster returns how the console reaches the brokers, or why it cannot. It never includes the node's own
 // credentials.
-func (n *Node) consoleCluster() (console.Cluster, error) {
-	if !n.config.HasRole("broker") {
-		return console.Cluster{}, errors.New("this node is a dedicated controller and has no client listener; open " +
-			"the console on the http.listen address of any broker. /readyz on this address reports the controller's state")
+func (h *httpPart) consoleCluster() (ConsoleCluster, error) {
+	if !h.config.HasRole("broker") {
+		return ConsoleCluster{}, errors.New("this node is a dedicated controller and has no client listener; open " +
+			"the console on the http.listen address of any broker. /readyz on this address reports the controller's " +
+			"state")
 	}
 	select {
-	case <-n.serving:
+	case <-h.broker.serving:
 	default:
-		return console.Cluster{}, fmt.Errorf("this broker does not serve clients yet (%s); try another broker's "+
-			"console, or run `stele doctor`", strings.Join(n.readiness.Missing(), "; "))
+		return ConsoleCluster{}, fmt.Errorf("this broker does not serve clients yet (%s); try another broker's "+
+			"console, or run `stele doctor`", strings.Join(h.readiness.Missing(), "; "))
 	}
-	l, mechanisms, err := n.consoleListener()
+	l, mechanisms, err := h.consoleListener()
 	if err != nil {
-		return console.Cluster{}, err
+		return ConsoleCluster{}, err
 	}
-	l = n.bound(l)
-	cluster := console.Cluster{
-		Bound: n.server.Addr(l.Name).String(), Advertised: net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port))),
+	l = h.addresses.Listener(l)
+	cluster := ConsoleCluster{
+		Bound: h.server.Addr(l.Name).String(), Advertised: net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port))),
 		Mechanisms: mechanisms,
 	}
-	for _, advertised := range n.advertised() {
+	for _, advertised := range h.advertised() {
 		cluster.Hosts = append(cluster.Hosts, advertised.Host)
 	}
 	cluster.Dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-		conn, err := n.opts.Dial(ctx, network, address)
-		if secured := n.secured(l.Name); err == nil && secured != nil && secured.Server().TLS != nil {
+		conn, err := h.opts.Dial(ctx, network, address)
+		if secured := h.security.secured(l.Name); err == nil && secured != nil && secured.Server().TLS != nil {
 			return secured.SecureAnonymously(ctx, conn, address)
 		}
 		return conn, err
@@ -92,14 +92,14 @@ func (n *Node) consoleCluster() (console.Cluster, error) {
 
 // consoleListener selects the advertised listener of the console, and the SASL mechanisms with which a person can log
 // in there. Unless console.listener.name says so, it does not bypass authentication through an open listener.
-func (n *Node) consoleListener() (l config.Listener, mechanisms []string, err error) {
-	listeners := n.config.AdvertisedListeners()
-	if name := n.config.String("console.listener.name"); name != "" {
+func (h *httpPart) consoleListener() (l config.Listener, mechanisms []string, err error) {
+	listeners := h.config.AdvertisedListeners()
+	if name := h.config.String(config.ConsoleListenerName); name != "" {
 		listeners = slices.DeleteFunc(slices.Clone(listeners),
 			func(l config.Listener) bool { return !strings.EqualFold(l.Name, name) })
 	}
 	for _, l := range listeners {
-		secured := n.secured(l.Name)
+		secured := h.security.secured(l.Name)
 		if secured == nil {
 			continue
 		}
@@ -119,7 +119,7 @@ func (n *Node) consoleListener() (l config.Listener, mechanisms []string, err er
 	}
 	// Other listeners may advertise addresses that only clients outside a container network can reach.
 	at := slices.IndexFunc(listeners, func(l config.Listener) bool {
-		return l.Name == n.config.InterBrokerListener() && n.secured(l.Name) == nil
+		return l.Name == h.config.InterBrokerListener() && h.security.secured(l.Name) == nil
 	})
 	return listeners[max(at, 0)], nil, err
 }

@@ -41,7 +41,8 @@ func (l *evictingListener) Accept() (net.Conn, error) {
 func (l *evictingListener) add(c *evictableConn) *evictableConn {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.open = append(l.open, c); len(l.open) <= maxHTTPConnections {
+	l.open = append(l.open, c)
+	if len(l.open) <= maxHTTPConnections {
 		return nil
 	}
 	counts := map[string]int{}

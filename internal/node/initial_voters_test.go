@@ -9,6 +9,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -25,7 +26,7 @@ func TestInitialControllersFormAQuorumAndAnEmptiedOneGetsANewID(t *testing.T) {
 		c := memberConfig(t, i, "process.roles=controller", "listeners=CONTROLLER://"+addrs[i], "log.dirs="+dirs[i],
 			"controller.quorum.bootstrap.servers="+strings.Join(addrs, ","))
 		n, err := Start(t.Context(), c, slog.New(slog.DiscardHandler),
-			Options{Format: FormatOptions{InitialControllers: strings.Join(list, ",")}})
+			Options{Format: datadir.FormatOptions{InitialControllers: strings.Join(list, ",")}})
 		if err != nil {
 			t.Error(err)
 			return

@@ -18,19 +18,20 @@ type memoryBudgets struct {
 
 // newMemoryBudgets returns the configured bounds. Defaults are lowered to fit a process limited to limit bytes.
 func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
-	setting := func(name string, share int64) int64 {
-		if c.IsSet(name) {
-			return c.Long(name)
+	setting := func(key config.BrokerNumber, share int64) int64 {
+		if c.IsSet(key) {
+			return c.Long(key)
 		}
-		return min(c.Long(name), share)
+		return min(c.Long(key), share)
 	}
 	b := memoryBudgets{
-		requests: c.Long("queued.max.request.bytes"),
+		requests: c.Long(config.QueuedMaxRequestBytes),
 		response: min(2*network.DefaultRequestMemory, limit/8),
-		groups:   setting("group.coordinator.max.bytes", limit/8),
-		sessions: setting("max.incremental.fetch.session.cache.bytes", limit/32),
+		groups:   setting(config.GroupCoordinatorMaxBytes, limit/8),
+		sessions: setting(config.MaxIncrementalFetchSessionCacheBytes, limit/32),
 	}
-	if b.stage = b.requests; b.requests <= 0 {
+	b.stage = b.requests
+	if b.requests <= 0 {
 		b.stage = min(network.DefaultRequestMemory, limit/16)
 		b.requests = min(network.DefaultRequestMemory, limit/8)
 	}
@@ -38,7 +39,7 @@ func newMemoryBudgets(c *config.Broker, limit int64) memoryBudgets {
 	return b
 }
 
-func (n *Node) memory() memoryBudgets { return newMemoryBudgets(n.config, n.opts.MemoryLimit) }
+func (n *shared) memory() memoryBudgets { return newMemoryBudgets(n.config, n.opts.MemoryLimit) }
 
 // producerMemory is the part of the memory limit, in bytes, for which one producer state is allowed by default. A state
 // takes about 300 bytes.

@@ -8,19 +8,24 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/node/datadir"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 // Options are the dependencies of a node that are not settings. The zero value runs it on this machine's disks and
-// network, and leaves the Go runtime alone.
+// network, without the web console and the S3 client, and leaves the Go runtime alone.
 type Options struct {
 	// LogLevel is the logger's level, which IncrementalAlterConfigs can change. If nil, the level is fixed.
 	LogLevel *slog.LevelVar
 	// Profiles serves /debug/pprof/ to administrators, unless it is nil.
 	Profiles http.Handler
+	// Console creates the web console; pass webconsole.New. If it is nil, the node has no console.
+	Console func(ConsoleOptions) (Console, error)
+	// OpenS3 opens the store of an s3:// URL; pass s3store.Open. If it is nil, the node supports only file:// URLs.
+	OpenS3 OpenS3Func
 	// Authorizer replaces the one that authorizer.class.name selects, unless it is nil.
 	Authorizer security.Authorizer
 	// MemoryLimit is the memory, in bytes, from which the default budgets are derived. 0 means no limit.
@@ -28,7 +33,7 @@ type Options struct {
 	// CollectGarbage allows the node to force a garbage collection. Set it only if the node owns the process.
 	CollectGarbage bool
 	// Format applies if the node formats new directories. Its fields IgnoreFormatted and FS are not used.
-	Format FormatOptions
+	Format datadir.FormatOptions
 	// OnReady, unless it is nil, is called by Run when it logs that the node is ready.
 	OnReady func()
 
@@ -37,7 +42,7 @@ type Options struct {
 	FS     vfs.FS
 	Store  tier.Store // replaces the store that remote.log.storage.url names
 	Listen func(network, address string) (net.Listener, error)
-	Dial   wire.DialFunc    // to controllers and to other brokers
+	Dial   rpc.DialFunc     // to controllers and to other brokers
 	Now    func() time.Time // the clock of replicas, coordinators and the controller; nil: time.Now
 	// Leader wraps the endpoint through which followers fetch from broker id.
 	Leader func(id int32, l replica.Leader) replica.Leader

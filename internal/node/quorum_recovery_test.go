@@ -12,8 +12,10 @@ import (
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/control/quorumrecovery"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/node/datadir"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/log"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // offlineNode is a single node on in-memory disks.
@@ -23,7 +25,7 @@ type offlineNode struct {
 }
 
 // newOfflineNode returns a stopped node that has the topic orders, its disk and its report.
-func newOfflineNode(t *testing.T) (offlineNode, *vfs.Mem, rebuild.Report) {
+func newOfflineNode(t *testing.T) (offlineNode, *vfs.Mem, quorumrecovery.Report) {
 	c, _, err := config.Parse(config.Sources{DataDir: "/data", Set: []string{
 		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=", "log.dir.reserve.bytes=0",
 		"ledger.topic.enable=false",
@@ -34,7 +36,7 @@ func newOfflineNode(t *testing.T) (offlineNode, *vfs.Mem, rebuild.Report) {
 	o.check(err)
 	defer n.Kill()
 	o.check(n.Ready(t.Context()))
-	client := testutil.Client(t, n)
+	client := harness.Client(t, n)
 	createTopic(t, client, "orders")
 	produceTo(t, client, "orders", 10)
 	n.Stop()
@@ -48,17 +50,17 @@ func (o offlineNode) check(err error) {
 	}
 }
 
-func (o offlineNode) with(disk vfs.FS, f func(*Stopped) error) {
+func (o offlineNode) with(disk vfs.FS, f func(*datadir.Stopped) error) {
 	o.t.Helper()
-	stopped, err := OpenStopped(disk, o.c)
+	stopped, err := datadir.OpenStopped(disk, o.c)
 	o.check(err)
 	defer stopped.Close()
 	o.check(f(stopped))
 }
 
-func (o offlineNode) report(disk vfs.FS) (r rebuild.Report) {
+func (o offlineNode) report(disk vfs.FS) (r quorumrecovery.Report) {
 	o.t.Helper()
-	o.with(disk, func(s *Stopped) (err error) {
+	o.with(disk, func(s *datadir.Stopped) (err error) {
 		r, err = s.Report(o.t.Context(), func(int) {})
 		return err
 	})
@@ -69,7 +71,7 @@ func (o offlineNode) report(disk vfs.FS) (r rebuild.Report) {
 }
 
 // crashes runs f, and returns the disk as a power loss before each write, or after the last one, could leave it.
-func (o offlineNode) crashes(disk *vfs.Mem, f func(*Stopped) error) (clones []*vfs.Mem) {
+func (o offlineNode) crashes(disk *vfs.Mem, f func(*datadir.Stopped) error) (clones []*vfs.Mem) {
 	watched := vfs.NewFault(disk)
 	watched.Watch(func(op vfs.Operation) *vfs.Failure {
 		if op.Kind == vfs.OpSync || op.Kind == vfs.OpSyncDir || op.Kind == vfs.OpRename || op.Kind == vfs.OpRemove {
@@ -85,8 +87,8 @@ func (o offlineNode) crashes(disk *vfs.Mem, f func(*Stopped) error) (clones []*v
 func TestInterruptedQuorumRecoveryIsSafeAndRepeatable(t *testing.T) {
 	t.Parallel()
 	o, disk, report := newOfflineNode(t)
-	options := RecoverOptions{Reports: []rebuild.Report{report}}
-	run := func(s *Stopped) error {
+	options := datadir.RecoverOptions{Reports: []quorumrecovery.Report{report}}
+	run := func(s *datadir.Stopped) error {
 		_, _, err := s.Recover(options)
 		return err
 	}
@@ -100,8 +102,8 @@ func TestInterruptedQuorumRecoveryIsSafeAndRepeatable(t *testing.T) {
 		n, err := Start(t.Context(), o.c, slog.New(slog.DiscardHandler),
 			Options{FS: crashed.CrashClone(vfs.LoseNothing, 0)})
 		if err == nil {
-			_, kept := n.host.Committed().Topic("orders")
-			if outcome = "old"; n.host.Status().LeaderEpoch > metadata.EpochsPerGeneration {
+			_, kept := n.controller.host.Committed().Topic("orders")
+			if outcome = "old"; n.controller.host.Status().LeaderEpoch > metadata.EpochsPerGeneration {
 				outcome = "new"
 			}
 			if n.Kill(); !kept {
@@ -132,8 +134,8 @@ func TestInterruptedQuorumRecoveryIsSafeAndRepeatable(t *testing.T) {
 func TestInterruptedQuorumResetIsRepeatable(t *testing.T) {
 	t.Parallel()
 	o, disk, report := newOfflineNode(t)
-	run := func(s *Stopped) error {
-		_, err := s.Reset(ResetOptions{Force: true})
+	run := func(s *datadir.Stopped) error {
+		_, err := s.Reset(datadir.ResetOptions{Force: true})
 		return err
 	}
 	for i, crashed := range o.crashes(disk, run) {
@@ -152,11 +154,12 @@ func TestQuorumDryRunsChangeNothing(t *testing.T) {
 	o, disk, report := newOfflineNode(t)
 	watched := vfs.NewFault(disk)
 	watched.Trace()
-	o.with(watched, func(s *Stopped) error {
-		if _, _, err := s.Recover(RecoverOptions{Reports: []rebuild.Report{report}, DryRun: true}); err != nil {
+	o.with(watched, func(s *datadir.Stopped) error {
+		dryRun := datadir.RecoverOptions{Reports: []quorumrecovery.Report{report}, DryRun: true}
+		if _, _, err := s.Recover(dryRun); err != nil {
 			return err
 		}
-		_, err := s.Reset(ResetOptions{Force: true, DryRun: true})
+		_, err := s.Reset(datadir.ResetOptions{Force: true, DryRun: true})
 		return err
 	})
 	o.report(watched)
@@ -171,8 +174,8 @@ func TestResetOfTheOnlyVoterNeedsForce(t *testing.T) {
 	t.Parallel()
 	o, disk, _ := newOfflineNode(t)
 	for _, state := range []string{"intact", "missing"} {
-		o.with(disk, func(s *Stopped) error {
-			if _, err := s.Reset(ResetOptions{}); err == nil || !strings.Contains(err.Error(), "--force") {
+		o.with(disk, func(s *datadir.Stopped) error {
+			if _, err := s.Reset(datadir.ResetOptions{}); err == nil || !strings.Contains(err.Error(), "--force") {
 				t.Errorf("with raft-state %s, the reset returned %v", state, err)
 			}
 			return nil
@@ -191,7 +194,7 @@ func TestABrokerWithoutAVoteSavesAPrivateCopyOfTheMetadata(t *testing.T) {
 	for id, settings := range map[int][]string{2: brokerOnly, 3: {bothListeners}} {
 		n := startMember(t, Options{}, id, append([]string{following(voter)}, settings...)...)
 		n.Stop()
-		info, err := os.Stat(filepath.Join(n.plan.MetadataDir, savedMetadataName))
+		info, err := os.Stat(filepath.Join(n.data.MetadataDir, extension.FileMetadataCopy))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -200,7 +203,7 @@ func TestABrokerWithoutAVoteSavesAPrivateCopyOfTheMetadata(t *testing.T) {
 		}
 	}
 	voter.Stop()
-	if _, err := os.Stat(filepath.Join(voter.plan.MetadataDir, savedMetadataName)); err == nil {
+	if _, err := os.Stat(filepath.Join(voter.data.MetadataDir, extension.FileMetadataCopy)); err == nil {
 		t.Error("the voter saved a copy, although it has the log")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"sync"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/metadata"
@@ -13,15 +14,15 @@ import (
 )
 
 // quotaOptions reads client quotas from the node's latest metadata image, so that a change applies to the next request.
-func (n *Node) quotaOptions() network.QuotaOptions {
-	window := n.config.Duration("quota.window.size.seconds")
+func (n *shared) quotaOptions() network.QuotaOptions {
+	window := n.config.Duration(config.QuotaWindowSizeSeconds)
 	n.quotaHosts.ctx, n.quotaHosts.cancel = context.WithCancel(context.Background())
 	n.onStop(n.quotaHosts.stop)
 	return network.QuotaOptions{
 		Host:   n.quotaHosts.nameOf,
 		Window: window,
 		// Kafka averages a rate over at least the complete windows, which allows a burst of this length.
-		Burst: saturate.Duration(max(1, n.config.Long("quota.window.num")-1), window),
+		Burst: saturate.Duration(max(1, n.config.Long(config.QuotaWindowNum)-1), window),
 		Rules: func() quota.Rules {
 			if newest := n.image.Load(); newest != nil {
 				if image := (*newest)(); image.ClientQuotas().Len() > 0 {
@@ -55,7 +56,7 @@ func (h *quotaHosts) stop() {
 
 // resolveQuotaHosts looks up the names that delta changed, or all if it is nil. It does not wait, because a slow DNS
 // server must not delay metadata.
-func (n *Node) resolveQuotaHosts(image *metadata.Image, delta *metadata.Delta) {
+func (n *shared) resolveQuotaHosts(image *metadata.Image, delta *metadata.Delta) {
 	if delta != nil && len(delta.Quotas) == 0 {
 		return
 	}

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"io"
 	"io/fs"
@@ -17,10 +16,9 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
-	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/log"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // During log recovery, /readyz fails and reports the progress in bytes and logs, even while the disk is stalled.
@@ -33,7 +31,7 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, topic := range []string{"a", "b", "c"} {
-		client := testutil.Client(t, n)
+		client := harness.Client(t, n)
 		createTopic(t, client, topic)
 		produceTo(t, client, topic, 200)
 	}
@@ -66,12 +64,8 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var logged testutil.LockedBuffer
-	again := &Node{
-		config: c, fs: disk, opts: Options{FS: disk}.withDefaults(),
-		logger: slog.New(slog.NewTextHandler(&logged, nil)), id: int32(c.Int("node.id")),
-		incarnation: kafka.NewUUID(rand.Reader), failed: make(chan error, 1),
-	}
+	var logged harness.LockedBuffer
+	again := newNode(c, slog.New(slog.NewTextHandler(&logged, nil)), Options{FS: disk})
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	if err := again.start(ctx); err != nil {
@@ -122,7 +116,7 @@ func TestReadyzReportsRecoveryProgress(t *testing.T) {
 		!strings.Contains(logged.String(), "cleanStop=false") {
 		t.Errorf("the log does not report it:\n%s", logged.String())
 	}
-	client := testutil.Client(t, again)
+	client := harness.Client(t, again)
 	client.AddConsumeTopics("c")
 	records := 0
 	for records < 200 && ctx.Err() == nil {

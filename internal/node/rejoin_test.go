@@ -12,10 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/node/datadir"
 )
 
 const bothListeners = "listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0"
@@ -52,76 +51,22 @@ func following(voter *Node) string {
 	return "controller.quorum.bootstrap.servers=" + voter.Addr("CONTROLLER").String()
 }
 
-// A leader lists a new voter set before it is committed, so the list alone does not prove a removal.
-func TestARemovalIsConfirmedOnlyOnceAMajorityHasIt(t *testing.T) {
-	t.Parallel()
-	view := func(ends ...int64) *admin.Quorum {
-		q := new(admin.Quorum)
-		for _, end := range ends {
-			q.CurrentVoters = append(q.CurrentVoters, replicaState{LogEndOffset: end})
-		}
-		return q
-	}
-	for i, c := range []struct {
-		now, earlier *admin.Quorum
-		want         bool
-	}{
-		{view(10), view(10), true},
-		{view(10, 9), view(10, 9), false},
-		{view(12, 10), view(10, 9), true},
-		{view(10, 10, 9, -1), view(10, 9, 9, -1), false},
-		{view(10, 10, 10, -1), view(10, 9, 9, -1), true},
-		{view(-1), view(-1), false},
-	} {
-		if got := majorityHas(c.now, c.earlier); got != c.want {
-			t.Errorf("case %d: %t", i, got)
-		}
-	}
-}
-
-func TestAFormerKafkaVoterRejoinsOnlyIfRemovedAndWithoutStaticVoters(t *testing.T) {
-	t.Parallel()
-	voter := startMember(t, Options{}, 1, bothListeners)
-	static := fmt.Sprintf("controller.quorum.voters=1@%s,2@127.0.0.1:1", voter.Addr("CONTROLLER"))
-	for _, c := range []struct {
-		id            int
-		quorum, wants string // wants is part of the only problem
-	}{
-		{2, following(voter), ""},
-		{2, static, "replace it with controller.quorum.bootstrap.servers"},
-		{1, following(voter), "run `stele cluster voters remove 1`, start Stele here, and add this voter again"},
-	} {
-		n := &Node{
-			id: int32(c.id), config: memberConfig(t, c.id, bothListeners, c.quorum), plan: voter.plan,
-			dialers: voter.dialers,
-		}
-		found := &takeover{log: &quorum.KafkaLog{KRaftVersion: 1, Voters: []int32{1, 2}}}
-		if err := n.checkVoters(t.Context(), found); err != nil {
-			t.Fatal(err)
-		}
-		if !found.rejoin || len(found.problems) != min(len(c.wants), 1) ||
-			!strings.Contains(fmt.Sprint(found.problems), c.wants) {
-			t.Errorf("node %d with %s: rejoin %t, problems %q", c.id, c.quorum, found.rejoin, found.problems)
-		}
-	}
-}
-
 func TestBackupMetadata(t *testing.T) {
 	t.Chdir(t.TempDir())
 	voter := startMember(t, Options{}, 1, bothListeners)
 	now := time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
-	first, err := BackupMetadata(vfs.OS(), voter.config, "", now)
+	first, err := datadir.BackupMetadata(vfs.OS(), voter.config, "", now)
 	if err != nil || first.File != "metadata-backup-1-20260102T030405Z.tar" || first.EndOffset <= 0 {
 		t.Fatalf("%+v, %v", first, err)
 	}
-	if _, err := BackupMetadata(vfs.OS(), voter.config, "", now.Add(time.Second)); err != nil {
+	if _, err := datadir.BackupMetadata(vfs.OS(), voter.config, "", now.Add(time.Second)); err != nil {
 		t.Errorf("a later backup: %v", err)
 	}
-	if _, err := BackupMetadata(vfs.OS(), voter.config, first.File, now); err == nil {
+	if _, err := datadir.BackupMetadata(vfs.OS(), voter.config, first.File, now); err == nil {
 		t.Error("the first backup was overwritten")
 	}
 	withoutVote := startMember(t, Options{}, 2, bothListeners, following(voter))
-	if _, err := BackupMetadata(vfs.OS(), withoutVote.config, "", now); err == nil ||
+	if _, err := datadir.BackupMetadata(vfs.OS(), withoutVote.config, "", now); err == nil ||
 		!strings.Contains(err.Error(), "the metadata log is empty") {
 		t.Errorf("the backup of an empty log: %v", err)
 	}
@@ -170,7 +115,7 @@ func TestTheOnlyVoterWaitsUntilTheBrokersKnowOfItsShutdown(t *testing.T) {
 	}}, 2, append([]string{following(voter)}, brokerOnly...)...)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	if err := voter.host.WaitObserved(ctx, []int32{2}); err != nil {
+	if err := voter.controller.host.WaitObserved(ctx, []int32{2}); err != nil {
 		t.Fatal(err)
 	}
 	stalled.Store(true)

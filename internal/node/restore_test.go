@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // A record that the controller cannot replay would stop it.
@@ -18,7 +18,7 @@ func TestInvalidRestoreRequestsAreRejected(t *testing.T) {
 	send := func(name, field string) int16 {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: 1}}
-		req.UnknownTags.Set(wire.TagRestore, []byte(field))
+		extension.TagRestore.Set(&req.UnknownTags, []byte(field))
 		resp, err := broker.Request(t.Context(), req)
 		if err != nil {
 			t.Fatal(err)
@@ -26,7 +26,7 @@ func TestInvalidRestoreRequestsAreRejected(t *testing.T) {
 		return resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode
 	}
 	identity := func(name string, id byte, epoch int32) string {
-		field, _ := json.Marshal(wire.Restore{Topics: map[string]wire.RestoredTopic{name: {ID: [16]byte{id},
+		field, _ := json.Marshal(extension.Restore{Topics: map[string]extension.RestoredTopic{name: {ID: [16]byte{id},
 			LeaderEpoch: epoch}}})
 		return string(field)
 	}

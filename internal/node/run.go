@@ -33,17 +33,17 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 	}
 	n.logListeners()
 	logger.Info("memory budgets", "memoryLimit", n.opts.MemoryLimit)
-	n.warnOfOverriddenSettings()
+	n.broker.warnOfOverriddenSettings()
 
 	failed := make(<-chan error)
-	if n.broker != nil {
-		failed = n.broker.Failed()
+	if n.broker.lifecycle != nil {
+		failed = n.broker.lifecycle.Failed()
 	}
-	for joined := n.joined; ; joined = nil {
+	for joined := n.controller.joined; ; joined = nil {
 		select {
 		case <-joined:
 			took := time.Since(started).Round(time.Millisecond)
-			logger.Info("ready", "cluster", n.plan.ClusterID, "node", n.id, "took", took.String())
+			logger.Info("ready", "cluster", n.data.ClusterID, "node", n.id, "took", took.String())
 			if opts.OnReady != nil {
 				opts.OnReady()
 			}
@@ -70,9 +70,9 @@ func (n *Node) logListeners() {
 			"advertised", addr)
 		conn, err := net.DialTimeout("tcp", addr, time.Second)
 		if err != nil {
-			ledger.Record(n.logger, ledger.Entry{
-				Reason: ledger.ListenerUnreachable, Cause: err.Error(),
-				Info: ledger.BrokerInfo{Broker: n.id, Listener: endpoint.Name, Address: addr},
+			n.ledger.Record(n.logger, events.Entry{
+				Reason: events.ListenerUnreachable, Cause: err.Error(),
+				Info: events.BrokerInfo{Broker: n.id, Listener: endpoint.Name, Address: addr},
 			})
 			continue
 		}
@@ -80,8 +80,8 @@ func (n *Node) logListeners() {
 	}
 	if addr := n.HTTPAddr(); addr != nil {
 		n.logger.Info("http", "bound", addr.String(), "paths", "/readyz /livez /metrics /debug/pprof/")
-		if n.broker != nil && n.config.Bool("console.enable") {
-			n.logger.Info("console", "url", n.consoleURL())
+		if n.broker.lifecycle != nil && n.http.hasConsole() {
+			n.logger.Info("console", "url", n.http.consoleURL())
 		}
 	}
 	for _, l := range n.config.ControllerListeners() {
@@ -91,17 +91,17 @@ func (n *Node) logListeners() {
 
 // warnOfOverriddenSettings logs the static settings that a cluster-wide dynamic value overrides. min.insync.replicas
 // gets such a value automatically at the cluster's first start (KIP-966).
-func (n *Node) warnOfOverriddenSettings() {
-	if n.broker == nil {
+func (b *brokerPart) warnOfOverriddenSettings() {
+	if b.lifecycle == nil {
 		return
 	}
-	cluster, ok := n.broker.Image().ConfigResources().Get(metadata.ConfigResource{Type: metadata.ResourceBroker})
+	cluster, ok := b.lifecycle.Image().ConfigResources().Get(metadata.ConfigResource{Type: metadata.ResourceBroker})
 	if !ok {
 		return
 	}
 	for name, value := range cluster.All() {
-		if given, ok := n.config.Given(name); ok && given != value {
-			n.logger.Warn("static setting is overridden by a cluster-wide value", "name", name,
+		if given, ok := b.config.Given(name); ok && given != value {
+			b.logger.Warn("static setting is overridden by a cluster-wide value", "name", name,
 				"fix", "stele config set --all-brokers "+name+"=VALUE")
 		}
 	}

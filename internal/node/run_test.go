@@ -18,7 +18,7 @@ func TestOverriddenSettingIsWarnedOf(t *testing.T) {
 		n.Stop()
 		var logged strings.Builder
 		n.logger = slog.New(slog.NewTextHandler(&logged, nil))
-		n.warnOfOverriddenSettings()
+		n.broker.warnOfOverriddenSettings()
 		if warned := strings.Contains(logged.String(), "--all-brokers min.insync.replicas="); warned != (value == "2") {
 			t.Errorf("started with %s: %q", value, logged.String())
 		}

@@ -8,19 +8,40 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
+
+// securityPart authenticates and authorizes: it keeps the TLS and SASL state of the listeners current, supplies the
+// dialers with this node's own credentials, and holds the authorizer.
+type securityPart struct {
+	*shared
+
+	authorizer security.Authorizer // never nil once the listeners are open
+	acls       aclSources
+	denials    atomic.Int64
+
+	dialers   dialers
+	listeners []*authn.Listener // those that use TLS or SASL; fixed after load
+	// reloading is held from reading the settings until they are applied, so that older ones cannot replace newer ones.
+	reloading sync.Mutex
+
+	mu       sync.Mutex // a leaf; guards reported
+	reported map[string]reportedProblem
+}
 
 const (
 	// reloadInterval is how often the files of secured listeners are compared with those in use. Comparing contents
@@ -37,18 +58,8 @@ const (
 
 // dialers holds one dialer for each listener to which a node sends requests.
 type dialers struct {
-	controller  wire.Dialer // controller.listener.names
-	interBroker wire.Dialer // inter.broker.listener.name
-}
-
-// listenerSecurity holds the listeners that use TLS or SASL, and the problems that have been reported for them.
-type listenerSecurity struct {
-	listeners []*authn.Listener // fixed after loadSecurity
-	// reloading is held from reading the settings until they are applied, so that older ones cannot replace newer ones.
-	reloading sync.Mutex
-
-	mu       sync.Mutex // a leaf
-	reported map[string]reportedProblem
+	controller  rpc.Dialer // controller.listener.names
+	interBroker rpc.Dialer // inter.broker.listener.name
 }
 
 type reportedProblem struct {
@@ -57,21 +68,22 @@ type reportedProblem struct {
 }
 
 // secured returns the named listener, or nil if it uses neither TLS nor SASL.
-func (n *Node) secured(name string) *authn.Listener {
-	at := slices.IndexFunc(n.security.listeners, func(l *authn.Listener) bool { return l.Name() == name })
+func (s *securityPart) secured(name string) *authn.Listener {
+	at := slices.IndexFunc(s.listeners, func(l *authn.Listener) bool { return l.Name() == name })
 	if at < 0 {
 		return nil
 	}
-	return n.security.listeners[at]
+	return s.listeners[at]
 }
 
 // listenerUses returns the listeners that the node binds or connects to.
-func (n *Node) listenerUses() (uses []authn.ListenerOptions, controller string) {
-	c := n.config
-	if names := c.List("controller.listener.names"); len(names) > 0 {
+func (s *securityPart) listenerUses() (uses []authn.ListenerOptions, controller string) {
+	c := s.config
+	if names := c.List(config.ControllerListenerNames); len(names) > 0 {
 		controller = strings.ToUpper(names[0])
 		uses = append(uses, authn.ListenerOptions{
-			Name: controller, Controller: true, Connect: true, Mechanism: c.String("sasl.mechanism.controller.protocol"),
+			Name: controller, Controller: true, Connect: true,
+			Mechanism: c.String(config.SASLMechanismControllerProtocol),
 		})
 	}
 	for _, l := range c.ControllerListeners() {
@@ -85,55 +97,55 @@ func (n *Node) listenerUses() (uses []authn.ListenerOptions, controller string) 
 		if c.HasRole("broker") {
 			uses = append(uses, authn.ListenerOptions{
 				Name: l.Name, Accept: true, Connect: l.Name == c.InterBrokerListener(),
-				Mechanism: c.String("sasl.mechanism.inter.broker.protocol"),
+				Mechanism: c.String(config.SASLMechanismInterBrokerProtocol),
 			})
 		}
 	}
 	for i := range uses {
 		uses[i].Protocol, _ = c.SecurityProtocol(uses[i].Name) // validated by Parse
 	}
-	if c.String("http.security.protocol") == "SSL" && c.String("http.listen") != "" {
+	if c.String(config.HTTPSecurityProtocol) == "SSL" && c.String(config.HTTPListen) != "" {
 		uses = append(uses, authn.ListenerOptions{Name: config.HTTPListener, Protocol: config.SSL, Accept: true})
 	}
 	return uses, controller
 }
 
-// loadSecurity loads the certificates and credentials of all listeners, and creates the dialers.
-func (n *Node) loadSecurity() error {
-	uses, controller := n.listenerUses()
-	n.security.reported = map[string]reportedProblem{}
+// load loads the certificates and credentials of all listeners, and creates the dialers.
+func (s *securityPart) load() error {
+	uses, controller := s.listenerUses()
+	s.reported = map[string]reportedProblem{}
 	for _, o := range uses {
 		if o.Protocol == config.Plaintext {
 			continue
 		}
-		o.ClusterID, o.Metadata = n.plan.ClusterID, n.credentials
-		o.Env = n.securityEnv()
-		l, err := authn.NewListener(o, n.config)
+		o.ClusterID, o.Metadata = s.data.ClusterID, s.credentials
+		o.Env = s.securityEnv()
+		l, err := authn.NewListener(o, s.config)
 		if err != nil {
 			return err
 		}
-		n.onStop(l.Close)
-		n.security.listeners = append(n.security.listeners, l)
-		n.logSecurityWarnings(l)
+		s.onStop(l.Close)
+		s.listeners = append(s.listeners, l)
+		s.logSecurityWarnings(l)
 	}
-	n.dialers = dialers{controller: n.dialer(controller), interBroker: n.dialer(n.config.InterBrokerListener())}
-	n.warnOfUnusedSecurity(uses)
+	s.dialers = dialers{controller: s.dialer(controller), interBroker: s.dialer(s.config.InterBrokerListener())}
+	s.warnOfUnusedSecurity(uses)
 	ctx, cancel := context.WithCancel(context.Background())
 	var watching sync.WaitGroup
-	for _, l := range n.security.listeners {
-		watching.Go(func() { every(ctx, func() { n.reloadListener(l) }) })
+	for _, l := range s.listeners {
+		watching.Go(func() { every(ctx, func() { s.reloadListener(l) }) })
 		// Separately, so that a slow OAuth server does not delay a new certificate.
-		watching.Go(func() { every(ctx, func() { n.refreshSigningKeys(ctx, l) }) })
+		watching.Go(func() { every(ctx, func() { s.refreshSigningKeys(ctx, l) }) })
 	}
-	n.onStop(func() {
+	s.onStop(func() {
 		cancel()
 		watching.Wait()
 	})
 	return nil
 }
 
-func (n *Node) securityEnv() authn.Env {
-	return authn.Env{ReadFile: n.readCredentialFile, ReadDir: n.fs.ReadDir, Dial: n.opts.Dial}
+func (s *securityPart) securityEnv() authn.Env {
+	return authn.Env{ReadFile: s.readCredentialFile, ReadDir: s.fs.ReadDir, Dial: s.opts.Dial}
 }
 
 // every calls f at once and then at reloadInterval, until ctx is done.
@@ -150,72 +162,75 @@ func every(ctx context.Context, f func()) {
 	}
 }
 
-// warnOfUnusedSecurity logs TLS and SASL settings that no listener uses, since their operator believes the node secured.
-func (n *Node) warnOfUnusedSecurity(uses []authn.ListenerOptions) {
+// warnOfUnusedSecurity logs TLS and SASL settings that no listener uses, since their operator believes the node
+// secured.
+func (s *securityPart) warnOfUnusedSecurity(uses []authn.ListenerOptions) {
 	// The first entry of a name counts, so this one applies only if the HTTP listener has no TLS.
 	uses = append(slices.Clip(uses), authn.ListenerOptions{Name: config.HTTPListener, Protocol: config.Plaintext})
 	for kind, used := range map[string]func(config.SecurityProtocol) bool{
 		"ssl.": config.SecurityProtocol.TLS, "sasl.": config.SecurityProtocol.SASL,
 	} {
 		anyUses := slices.ContainsFunc(uses, func(o authn.ListenerOptions) bool { return used(o.Protocol) })
-		for _, name := range n.config.GivenNames() {
+		for _, name := range s.config.GivenNames() {
 			d, ok := config.LookupBroker(name)
 			if !ok || !d.IsListenerSecurity() || !strings.Contains("."+name, "."+kind) {
 				continue
 			}
 			// A prefix may also name a listener of other nodes, in a file that all nodes share.
-			at := slices.IndexFunc(uses, func(o authn.ListenerOptions) bool { return o.Name == config.ListenerOf(name) })
+			at := slices.IndexFunc(uses,
+				func(o authn.ListenerOptions) bool { return o.Name == config.ListenerOf(name) })
 			if at >= 0 && !used(uses[at].Protocol) {
-				n.logger.Warn("setting ignored", "name", name, "cause", "the security protocol of its listener does not "+
-					"use it; see listener.security.protocol.map and http.security.protocol")
+				s.logger.Warn("setting ignored", "name", name, "cause",
+					"the security protocol of its listener does not "+
+						"use it; see listener.security.protocol.map and http.security.protocol")
 			} else if !anyUses {
-				n.logger.Warn("setting ignored", "name", name,
+				s.logger.Warn("setting ignored", "name", name,
 					"cause", "no listener has a security protocol that uses it; see listener.security.protocol.map")
 			}
 		}
 	}
 }
 
-func (n *Node) logSecurityWarnings(l *authn.Listener) {
+func (s *securityPart) logSecurityWarnings(l *authn.Listener) {
 	for _, warning := range l.Warnings() {
-		n.logger.Warn("security configuration warning", "listener", l.Name(), "cause", warning)
+		s.logger.Warn("security configuration warning", "listener", l.Name(), "cause", warning)
 	}
 }
 
 // readCredentialFile reads a file that a dynamic setting may name, so it rejects devices, pipes and huge files.
-func (n *Node) readCredentialFile(name string) ([]byte, error) {
-	info, err := n.fs.Stat(name)
+func (s *securityPart) readCredentialFile(name string) ([]byte, error) {
+	info, err := s.fs.Stat(name)
 	if err != nil {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() || info.Size() > maxCredentialFile {
 		return nil, fmt.Errorf("%s is not a regular file of at most %d bytes", name, maxCredentialFile)
 	}
-	return vfs.ReadFile(n.fs, name)
+	return vfs.ReadFile(s.fs, name)
 }
 
 // credentials returns the metadata with which listeners authenticate. Until the node has caught up, it has no users:
 // stale metadata could contain a deleted one. Broker listeners authenticate only after that.
-func (n *Node) credentials() *metadata.Image {
-	if image := n.acls.newest(); image != nil {
+func (s *securityPart) credentials() *metadata.Image {
+	if image := s.acls.newest(); image != nil {
 		return image
 	}
 	return metadata.EmptyImage()
 }
 
 // dialer returns the dialer for connections to a listener of other nodes.
-func (n *Node) dialer(name string) wire.Dialer {
-	l := n.secured(name)
+func (s *securityPart) dialer(name string) rpc.Dialer {
+	l := s.secured(name)
 	if l == nil || l.Client() == nil {
-		return wire.Dialer{Transport: n.opts.Dial}
+		return rpc.Dialer{Transport: s.opts.Dial}
 	}
-	d := wire.Dialer{
+	d := rpc.Dialer{
 		Transport: func(ctx context.Context, network, address string) (net.Conn, error) {
-			return l.Client().Dialer(n.opts.Dial)(ctx, network, address)
+			return l.Client().Dialer(s.opts.Dial)(ctx, network, address)
 		},
 		OnError: func(address string, err error) {
-			if _, rejected := errors.AsType[*wire.SASLError](err); rejected || authn.RejectedByTLS(err) {
-				n.reportProblem(ledger.PeerRejected, ledger.SecurityInfo{Listener: name, Address: address}, err)
+			if _, rejected := errors.AsType[*rpc.SASLError](err); rejected || authn.RejectedByTLS(err) {
+				s.reportProblem(events.PeerRejected, events.SecurityInfo{Listener: name, Address: address}, err)
 			}
 		},
 	}
@@ -226,21 +241,21 @@ func (n *Node) dialer(name string) wire.Dialer {
 }
 
 // settings returns the static settings with the dynamic ones of this node, as far as it knows them.
-func (n *Node) settings() config.Layers {
-	if image := n.acls.newest(); image != nil {
-		return broker.Layers(image, n.config, n.id)
+func (s *securityPart) settings() config.Layers {
+	if image := s.acls.newest(); image != nil {
+		return lifecycle.Layers(image, s.config, s.id)
 	}
-	return config.Layers{Static: n.config}
+	return config.Layers{Static: s.config}
 }
 
 // checkSecurityChange returns an error if a listener could not be loaded with the proposed dynamic settings.
-func (n *Node) checkSecurityChange(proposed config.Layers, changed []string) error {
+func (s *securityPart) checkSecurityChange(proposed config.Layers, changed []string) error {
 	for _, name := range changed {
-		if listener := config.ListenerOf(name); listener != "" && n.secured(listener) == nil {
+		if listener := config.ListenerOf(name); listener != "" && s.secured(listener) == nil {
 			return fmt.Errorf("%s would have no effect: this node has no such listener with TLS or SASL", name)
 		}
 	}
-	for _, l := range n.security.listeners {
+	for _, l := range s.listeners {
 		affected := slices.ContainsFunc(changed, func(name string) bool {
 			listener := config.ListenerOf(name)
 			return listener == l.Name() || listener == "" // a setting without a prefix applies to every listener
@@ -256,27 +271,27 @@ func (n *Node) checkSecurityChange(proposed config.Layers, changed []string) err
 }
 
 // reloadListener applies changed files and dynamic settings, and reports certificates that expire.
-func (n *Node) reloadListener(l *authn.Listener) {
-	n.security.reloading.Lock()
-	replaced, err := l.Reload(n.settings())
-	n.security.reloading.Unlock()
-	n.reportProblem(ledger.ReloadRejected, ledger.SecurityInfo{Listener: l.Name()}, err)
+func (s *securityPart) reloadListener(l *authn.Listener) {
+	s.reloading.Lock()
+	replaced, err := l.Reload(s.settings())
+	s.reloading.Unlock()
+	s.reportProblem(events.ReloadRejected, events.SecurityInfo{Listener: l.Name()}, err)
 	if replaced {
-		info := ledger.SecurityInfo{Listener: l.Name()}
+		info := events.SecurityInfo{Listener: l.Name()}
 		if certificates := l.Certificates(); len(certificates) > 0 {
 			info.Subject, info.Expires = certificates[0].Subject, certificates[0].NotAfter.Format(time.RFC3339)
 		}
-		ledger.Record(n.logger, ledger.Entry{Reason: ledger.CredentialsReloaded, Info: info})
-		n.logSecurityWarnings(l)
+		s.ledger.Record(s.logger, events.Entry{Reason: events.CredentialsReloaded, Info: info})
+		s.logSecurityWarnings(l)
 	}
 	for _, c := range l.Certificates() {
-		info := ledger.SecurityInfo{Listener: l.Name(), Subject: c.Subject, Expires: c.NotAfter.Format(time.RFC3339)}
+		info := events.SecurityInfo{Listener: l.Name(), Subject: c.Subject, Expires: c.NotAfter.Format(time.RFC3339)}
 		cause := fmt.Errorf("the certificate %s in the %s is valid until %s; replace the file, which is then reloaded",
 			c.Subject, c.Store, info.Expires)
 		if time.Until(c.NotAfter) < 0 {
-			n.reportProblem(ledger.CertificateExpired, info, cause)
+			s.reportProblem(events.CertificateExpired, info, cause)
 		} else if expiring(c) {
-			n.reportProblem(ledger.CertificateExpiring, info, cause)
+			s.reportProblem(events.CertificateExpiring, info, cause)
 		}
 	}
 }
@@ -286,36 +301,22 @@ func expiring(c authn.Certificate) bool {
 	return time.Until(c.NotAfter) < min(expiryNotice, c.NotAfter.Sub(c.NotBefore)/5)
 }
 
-// addStatus adds the certificates and the controller's vote to a broker's status.
-func (n *Node) addStatus(status *wire.NodeStatus) {
-	for _, l := range n.security.listeners {
-		for _, c := range l.Certificates() {
-			if expiring(c) {
-				status.Expiring = append(status.Expiring,
-					wire.Certificate{Listener: l.Name(), Store: c.Store, Subject: c.Subject, NotAfter: c.NotAfter})
-			}
-		}
-	}
-	status.KRaftVersion = n.broker.KRaftVersion()
-	if n.host != nil && !n.host.Status().Voting {
-		status.WithoutVote = n.ownController()
-	}
-}
-
-func (n *Node) refreshSigningKeys(ctx context.Context, l *authn.Listener) {
+func (s *securityPart) refreshSigningKeys(ctx context.Context, l *authn.Listener) {
 	if err := l.RefreshKeys(ctx); ctx.Err() == nil {
-		n.reportProblem(ledger.SigningKeysUnavailable, ledger.SecurityInfo{Listener: l.Name()}, err)
+		s.reportProblem(events.SigningKeysUnavailable, events.SecurityInfo{Listener: l.Name()}, err)
 	}
 }
 
 // reportProblem records an event unless the same problem was recorded recently. A nil err ends the problem.
-func (n *Node) reportProblem(reason ledger.Reason, info ledger.SecurityInfo, err error) {
-	s, key := &n.security, fmt.Sprint(reason, info.Listener, info.Address, info.Subject)
+func (s *securityPart) reportProblem(reason events.Reason, info events.SecurityInfo, err error) {
+	key := fmt.Sprint(reason, info.Listener, info.Address, info.Subject)
 	s.mu.Lock()
 	last := s.reported[key]
 	// Errors of connections differ in ports and times, so a new text alone is no new problem.
-	fresh := err != nil && (time.Since(last.at) >= problemRepeat ||
-		last.cause != err.Error() && (reason == ledger.ReloadRejected || time.Since(last.at) >= time.Minute))
+	newTextCounts := reason == events.ReloadRejected || time.Since(last.at) >= time.Minute
+	changed := err != nil && last.cause != err.Error() && newTextCounts
+	dueAgain := err != nil && time.Since(last.at) >= problemRepeat
+	fresh := changed || dueAgain
 	if err == nil {
 		delete(s.reported, key)
 	} else if fresh {
@@ -323,18 +324,30 @@ func (n *Node) reportProblem(reason ledger.Reason, info ledger.SecurityInfo, err
 	}
 	s.mu.Unlock()
 	if fresh {
-		ledger.Record(n.logger, ledger.Entry{Reason: reason, Cause: err.Error(), Info: info})
+		s.ledger.Record(s.logger, events.Entry{Reason: reason, Cause: err.Error(), Info: info})
 	}
 }
 
-var metricCertificateExpiry = nodeMetrics.Gauge("stele_certificate_expiry_timestamp_seconds",
+var metricCertificateExpiry = catalog.Gauge("stele_certificate_expiry_timestamp_seconds",
 	"Unix time at which a listener's certificate, or a CA certificate that it depends on, expires.", "")
 
-func (n *Node) collectCertificates(sink telemetry.Sink) {
-	for _, l := range n.security.listeners {
+func (s *securityPart) collectCertificates(sink metrics.Sink) {
+	for _, l := range s.listeners {
 		for _, c := range l.Certificates() {
 			sink.Value(metricCertificateExpiry, float64(c.NotAfter.Unix()), "listener", l.Name(), "store", c.Store,
 				"subject", c.Subject)
 		}
 	}
+}
+
+// requestController sends one request to the controller at addr, over a new connection with this node's credentials.
+func (s *securityPart) requestController(ctx context.Context, addr string, req kmsg.Request) (kmsg.Response, error) {
+	ctx, cancel := context.WithTimeout(ctx, s.config.Duration(config.ControllerQuorumRequestTimeoutMs))
+	defer cancel()
+	conn, err := s.dialers.controller.Dial(ctx, addr, rpc.DialOptions{ClientID: fmt.Sprint("controller-", s.id)})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return conn.Request(ctx, req)
 }

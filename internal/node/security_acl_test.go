@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 func aclFilter(kind kmsg.ACLResourceType) *kmsg.DescribeACLsRequest {
@@ -36,10 +36,10 @@ func aclRemoval(topic string) *kmsg.DeleteACLsRequest {
 
 // ACLs created on one listener are visible on the other, an invalid ACL fails alone, an invalid filter closes the
 // connection, and DeleteAcls returns the deleted ACLs.
-func TestM054_acls_over_the_wire(t *testing.T) {
+func TestACLsAreSharedByBothListeners(t *testing.T) {
 	t.Parallel()
 	broker, controller := authorizedNode(t, &denyOne{})
-	request := func(conn *wire.Conn, req kmsg.Request) kmsg.Response {
+	request := func(conn *rpc.Conn, req kmsg.Request) kmsg.Response {
 		t.Helper()
 		resp, err := conn.Request(t.Context(), req)
 		if err != nil {
@@ -47,7 +47,7 @@ func TestM054_acls_over_the_wire(t *testing.T) {
 		}
 		return resp
 	}
-	for name, conn := range map[string]*wire.Conn{"b": broker, "c": controller} {
+	for name, conn := range map[string]*rpc.Conn{"b": broker, "c": controller} {
 		made := request(conn, aclRule(name, "")).(*kmsg.CreateACLsResponse)
 		if len(made.Results) != 2 || made.Results[0].ErrorCode != 0 ||
 			made.Results[1].ErrorCode != kerr.InvalidRequest.Code {

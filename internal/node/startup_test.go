@@ -6,21 +6,21 @@ import (
 	"net"
 	"testing"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // ApiVersions is served throughout startup, while components are still being created. This test is meant for the race
 // detector.
 func TestClientsDuringStart(t *testing.T) {
 	t.Parallel()
-	addr := fmt.Sprint("127.0.0.1:", testutil.FreePort(t))
+	addr := fmt.Sprint("127.0.0.1:", harness.FreePort(t))
 	ctx, cancel := context.WithCancel(t.Context())
 	requested := make(chan int)
 	go func() {
 		n := 0
 		for ctx.Err() == nil {
-			if conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, addr, wire.DialOptions{}); err == nil {
+			if conn, err := rpc.Dial(ctx, (&net.Dialer{}).DialContext, addr, rpc.DialOptions{}); err == nil {
 				conn.Close()
 				n++
 			}

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-func TestM048_topic_authorization(t *testing.T) {
+func TestUnauthorizedClientLearnsNothingAboutATopic(t *testing.T) {
 	// Without Describe permission, a client gets TOPIC_AUTHORIZATION_FAILED and learns neither a topic's name nor
 	// whether it exists. A denied creation or partition increase does not affect other topics in the request.
 	t.Parallel()

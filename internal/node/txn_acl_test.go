@@ -8,7 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/security"
 )
 
-func TestT015_T038_transaction_authorization(t *testing.T) {
+func TestTransactionAPIsAreAuthorized(t *testing.T) {
 	// AddPartitionsToTxn v4+ without ClusterAction returns CLUSTER_AUTHORIZATION_FAILED and adds nothing;
 	// DescribeTransactions omits topics without Describe permission.
 	t.Parallel()

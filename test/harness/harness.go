@@ -1,29 +1,37 @@
-// Package harness builds the stele binary and runs it as child processes for tests.
+// Package harness has what the test suites share: one way each to run servers, to send requests and to wait.
 //
-// Start with [Node], a restartable server. [Process] is the layer below it, for suites that need their own command
-// line, log files or readiness check. The package holds no correctness checkers: each suite has its own, so that a
-// bug in one checker cannot hide a fault from the others.
+//   - [Cluster] is a set of stele processes. Each is a [Server], which can also run alone. Below it is [Node], which
+//     adds no settings and needs no test, for suites that choose every setting themselves. [Process] is any child
+//     process. Package inprocess runs nodes inside the test process instead, and package reference runs Apache Kafka.
+//   - [Conn] sends requests exactly as they are given. [Connect] opens a connection that negotiates versions.
+//   - [Eventually] waits for a condition.
+//
+// The package holds no correctness checkers: each suite has its own, so that a bug in one checker cannot hide a fault
+// from the others.
 package harness
 
 import (
-	"context"
 	"crypto/sha256"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
-	"github.com/stelelog/stele/test/harness/reference"
+	"github.com/stelelog/stele/internal/base/invariant"
 )
 
-// Build compiles cmd/stele to path, without cgo like a release. It does nothing if path is up to date.
+// Build compiles cmd/stele to path, without cgo like a release. It checks invariants if the caller does. It does
+// nothing if path is up to date.
 func Build(path string, tags ...string) error {
 	IgnoreProfiles()
+	if invariant.Enabled {
+		tags = append(slices.Clone(tags), "invariants")
+	}
 	cmd := exec.Command("go", "build", "-buildvcs=false", "-tags="+strings.Join(tags, ","), "-o", path,
 		"github.com/stelelog/stele/cmd/stele")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -63,6 +71,10 @@ var sharedBinary = sync.OnceValues(func() (string, error) {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX); err != nil {
 		return "", fmt.Errorf("locking %s: %w", lock.Name(), err)
 	}
+	if invariant.Enabled {
+		// Benchmarks and plain runs of go test must not replace the binary of a suite that is running.
+		dir = filepath.Join(dir, "invariants")
+	}
 	path := filepath.Join(dir, "stele")
 	return path, Build(path)
 })
@@ -77,10 +89,10 @@ func MustBinary(t testing.TB) string {
 	return path
 }
 
-// FreePort returns an unused loopback TCP port below the ephemeral range, a different one on each call.
+// FreePort is like [ReservePort] but fails the test on an error.
 func FreePort(t testing.TB) int {
 	t.Helper()
-	port, err := reference.FreePort()
+	port, err := ReservePort()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -99,31 +111,4 @@ func SetFlags(settings ...string) (flags []string) {
 		flags = append(flags, "--set", setting)
 	}
 	return flags
-}
-
-// Poll calls check once per interval until it returns nil. If ctx ends first, the error wraps the last one of check.
-func Poll(ctx context.Context, interval time.Duration, check func() error) error {
-	tick := time.NewTicker(interval)
-	defer tick.Stop()
-	for {
-		err := check()
-		if err == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%w (last: %w)", ctx.Err(), err)
-		case <-tick.C:
-		}
-	}
-}
-
-// Eventually calls check once per interval until it returns nil, and fails the test after timeout.
-func Eventually(t testing.TB, timeout, interval time.Duration, check func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	if err := Poll(ctx, interval, check); err != nil {
-		t.Fatalf("after %v: %v", timeout, err)
-	}
 }

@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"os"
 	"os/exec"
 	"syscall"
 	"time"
-
-	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // ErrStopTimeout means that a process did not exit in time after SIGTERM and was killed.
@@ -25,7 +24,7 @@ type Process struct {
 
 func start(cmd *exec.Cmd) (*Process, error) {
 	if cmd.SysProcAttr == nil {
-		cmd.SysProcAttr = reference.ChildAttributes()
+		cmd.SysProcAttr = childAttributes()
 	}
 	if err := cmd.Start(); err != nil {
 		return nil, err
@@ -50,6 +49,14 @@ func StartProcess(cmd *exec.Cmd, logPath string) (*Process, error) {
 	return start(cmd)
 }
 
+// Pid returns the process ID, or 0 if p is nil.
+func (p *Process) Pid() int {
+	if p == nil {
+		return 0
+	}
+	return p.Cmd.Process.Pid
+}
+
 // Kill sends SIGKILL and waits for the exit. It does nothing if p is nil or has exited.
 func (p *Process) Kill() {
 	if p != nil {
@@ -57,6 +64,29 @@ func (p *Process) Kill() {
 		<-p.Done
 	}
 }
+
+// Running reports whether the process has been started and has not exited. A paused process is running.
+func (p *Process) Running() bool {
+	if p == nil {
+		return false
+	}
+	select {
+	case <-p.Done:
+		return false
+	default:
+		return true
+	}
+}
+
+// Pause sends SIGSTOP, and returns when all threads of the process have stopped. It must not be paused already.
+func (p *Process) Pause() {
+	// Both calls fail only if the process has exited, and then it does nothing any more either.
+	_ = p.Cmd.Process.Signal(syscall.SIGSTOP)
+	_, _ = syscall.Wait4(p.Cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
+}
+
+// Resume continues a paused process.
+func (p *Process) Resume() { _ = p.Cmd.Process.Signal(syscall.SIGCONT) }
 
 // Stop sends SIGTERM and waits for the exit. It returns [os.ErrProcessDone] if the process had already exited,
 // [ErrStopTimeout] after timeout, and an [exec.ExitError] if the exit status is not 0.
@@ -74,22 +104,41 @@ func (p *Process) Stop(timeout time.Duration) error {
 	}
 }
 
+// Await calls check, with a pause after each attempt, until it returns nil. It fails if the process exits or ctx ends
+// first.
+func (p *Process) Await(ctx context.Context, pause time.Duration, check func() error) error {
+	var exited error
+	err := PollWithPause(ctx, pause, func() error {
+		err := check()
+		if err != nil && !p.Running() {
+			exited = fmt.Errorf("the process exited: %v", p.Cmd.ProcessState)
+			return nil
+		}
+		return err
+	})
+	return errors.Join(exited, err)
+}
+
 // WaitReadyz polls /readyz at httpAddr (host:port) until the status is 200, the process exits or ctx ends.
 func (p *Process) WaitReadyz(ctx context.Context, httpAddr string) error {
-	client := http.Client{Timeout: time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	for {
-		if resp, err := client.Get("http://" + httpAddr + "/readyz"); err == nil {
-			resp.Body.Close()
-			if resp.StatusCode == http.StatusOK {
-				return nil
-			}
-		}
-		select {
-		case <-p.Done:
-			return fmt.Errorf("stele exited during startup: %v", p.Cmd.ProcessState)
-		case <-ctx.Done():
-			return fmt.Errorf("stele was not ready in time: %w", ctx.Err())
-		case <-time.After(10 * time.Millisecond):
-		}
+	if err := p.Await(ctx, 10*time.Millisecond, func() error { return Readyz(httpAddr, time.Second) }); err != nil {
+		return fmt.Errorf("stele did not become ready: %w", err)
 	}
+	return nil
+}
+
+// Readyz requests /readyz at httpAddr (host:port) once. It returns nil if the node is ready. If the node responds that
+// it is not, the error has the status and the unmet conditions.
+func Readyz(httpAddr string, timeout time.Duration) error {
+	client := http.Client{Timeout: timeout, Transport: &http.Transport{DisableKeepAlives: true}}
+	resp, err := client.Get("http://" + httpAddr + "/readyz")
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusOK {
+		return nil
+	}
+	body, _ := io.ReadAll(resp.Body) // the status alone is enough for an error
+	return fmt.Errorf("%s: %s", resp.Status, body)
 }

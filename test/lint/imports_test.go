@@ -4,7 +4,9 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
+	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,7 +18,8 @@ const module = "github.com/stelelog/stele"
 // A layer is a package with the project packages that it may import directly. Names omit the prefix "internal/".
 type layer struct {
 	name string
-	// imports is separated by spaces. "*" allows every earlier layer. Every layer may import the earlier basic ones.
+	// imports has the last elements of their names, separated by spaces.
+	// "*" allows every earlier layer. Every layer may import the earlier basic ones.
 	imports string
 	traits  trait
 }
@@ -30,60 +33,102 @@ const (
 	pureLayer = offline | noEffects
 )
 
+// folders lists the folders of internal/, lowest first. A package imports only from its own folder and earlier ones.
+// docs/design/architecture.md shows the same picture.
+var folders = []string{
+	"base", "telemetry", "protocol", "metadata", "security", "storage", "control", "replication", "coordinator",
+	"server", "admin", "node", "cli",
+}
+
 // layers lists every production package, lowest first.
 var layers = []layer{
-	{"kafka", "", basic | pureLayer},
-	{"saturate", "", basic | pureLayer},
-	{"backoff", "", basic | pureLayer},
-	{"quota", "", basic | pureLayer},
-	{"display", "", basic | pureLayer},
-	{"candidate", "", basic | pureLayer},
-	{"vfs", "", offline},
-	{"record", "", pureLayer},
-	{"config", "", pureLayer},
-	{"telemetry", "", 0},
+	{"base/kafka", "", basic | pureLayer},
+	{"base/saturate", "", basic | pureLayer},
+	{"base/backoff", "", basic | pureLayer},
+	{"base/quota", "", basic | pureLayer},
+	{"base/humanize", "", basic | pureLayer},
+	{"base/invariant", "", basic | offline},
+	{"base/vfs", "", offline},
+	{"base/config", "", basic | pureLayer},
+
+	{"telemetry/metrics", "", 0},
 	{"telemetry/profiles", "", 0},
-	{"codec", "", pureLayer},
-	{"wire", "", 0},
-	{"ledger", "", offline},
-	{"epoch", "vfs", pureLayer},
-	{"metadata", "config codec", pureLayer},
+	{"telemetry/events", "", offline},
+
+	{"protocol/record", "", pureLayer},
+	{"protocol/schema", "", pureLayer},
+	{"protocol/extension", "schema", basic | pureLayer},
+	{"protocol/wire", "", 0},
+	{"protocol/rpc", "wire", 0},
+
+	{"metadata", "schema", pureLayer},
+
 	{"security", "metadata", 0},
 	{"security/acl", "metadata security", 0},
-	{"security/authn", "config metadata security", 0},
-	{"log/index", "record vfs", pureLayer},
-	{"log/producer", "record vfs log/index", pureLayer},
-	{"log/diskspace", "vfs", offline},
-	{"log", "ledger record epoch vfs log/index log/producer log/diskspace", offline},
-	{"controller", "metadata config", pureLayer},
-	{"rebuild", "epoch metadata", pureLayer},
-	{"shard", "ledger", pureLayer},
-	{"group", "codec ledger metadata shard", pureLayer},
-	{"txn", "codec metadata shard", pureLayer},
-	{"share", "codec epoch ledger metadata shard", pureLayer},
-	{"tier", "config ledger log log/producer epoch record metadata vfs", offline},
-	{"tier/s3", "tier", 0},
-	{"tier/storetest", "tier", 0},
-	{"replica/core", "epoch", pureLayer},
-	{"replica", "ledger log log/index log/producer log/diskspace epoch record metadata replica/core tier", 0},
-	{"quorum", "codec ledger controller metadata log record epoch wire vfs", 0},
-	{"coordinator", "ledger shard group txn share replica replica/core metadata record", 0},
-	{"sharefetch", "ledger log metadata record replica replica/core shard share tier wire", 0},
-	{"clientmetrics", "config metadata record", 0},
-	{"broker", "*", 0},
-	{"network", "wire ledger security security/authn config telemetry", 0},
-	{"server", "*", 0},
-	{"inspect", "vfs record config codec epoch metadata log log/index log/producer group txn share quorum tier", 0},
-	{"diagnose", "", 0},
-	{"consumer", "record diagnose", 0},
-	{"clientconfig", "config security/authn consumer", 0},
-	{"admin", "record config wire ledger metadata tier consumer security security/acl", 0},
-	{"doctor", "admin config wire", 0},
-	{"migrate", "admin config doctor ledger metadata", 0},
-	{"console/payload", "", 0},
-	{"console", "admin config console/payload doctor ledger record security wire", 0},
+	{"security/authn", "metadata security", 0},
+	{"security/dialcheck", "", 0},
+	{"security/localhttp", "", 0},
+
+	{"storage/leaderepoch", "vfs", pureLayer},
+	{"storage/index", "record vfs", pureLayer},
+	{"storage/producer", "record vfs index", pureLayer},
+	{"storage/diskspace", "vfs", offline},
+	{"storage/segment", "record leaderepoch vfs index", offline},
+	{"storage/log", "events record leaderepoch vfs index producer diskspace segment", offline},
+	{"storage/fsck", "record leaderepoch vfs index producer segment log", offline},
+	{"storage/tier", "events log producer leaderepoch record metadata vfs", offline},
+	{"storage/tier/s3", "tier", 0},
+	{"storage/tier/storetest", "tier", 0},
+
+	{"control/election", "", basic | pureLayer},
+	{"control/controller", "metadata", pureLayer},
+	{"control/quorumrecovery", "leaderepoch metadata", pureLayer},
+	{"control/quorum", "schema events controller metadata log fsck record leaderepoch wire rpc vfs metrics", 0},
+
+	{"replication/partitionstate", "leaderepoch", pureLayer},
+	{"replication/replica", "events log index producer diskspace leaderepoch record metadata partitionstate " +
+		"tier metrics", 0},
+
+	{"coordinator/timeline", "events", pureLayer},
+	{"coordinator/group", "schema events metadata timeline", pureLayer},
+	{"coordinator/txn", "schema metadata timeline", pureLayer},
+	{"coordinator/share", "schema leaderepoch events metadata timeline", pureLayer},
+	{"coordinator", "events timeline group txn share replica partitionstate metadata record metrics", 0},
+
+	{"server/sharepartition", "events log metadata record replica partitionstate timeline share tier " +
+		"wire metrics", 0},
+	{"server/clientmetrics", "metadata record metrics", 0},
+	{"server/fetchsession", "replica security", 0},
+	{"server/lifecycle", "*", 0},
+	{"server/interbroker", "*", 0},
+	{"server/network/budget", "", offline},
+	{"server/network", "budget wire events security authn metrics", 0},
+	{"server/api", "*", 0},
+
+	{"consumer", "record dialcheck", 0},
+	{"clientconfig", "authn consumer", 0},
+
+	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
+	{"admin", "record wire rpc events metadata tier consumer security acl", 0},
+	{"admin/explain", "admin events", 0},
+	{"admin/reassign", "admin metadata", 0},
+	{"admin/restore", "admin metadata tier security acl", 0},
+	{"admin/doctor", "admin wire", 0},
+	{"admin/migrate", "admin reassign doctor events metadata", 0},
+	{"admin/console/payload", "", 0},
+	{"admin/console", "admin explain reassign payload doctor events record security localhttp wire", 0},
+
+	{"node/advertise", "metadata", 0},
+	{"node/datadir", "vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
+		"api admin advertise", 0},
 	{"node", "*", 0},
-	{"embedded", "config vfs metadata log node", 0},
+	{"node/s3store", "tier s3", 0},
+	{"node/webconsole", "console payload node", 0},
+	{"embedded", "vfs metadata log node", 0},
+	{"embedded/console", "embedded node webconsole", 0},
+	{"embedded/s3", "embedded node s3store", 0},
+	{"cli/properties", "", 0},
+	{"cli/devcluster", "admin properties", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
 	{"deploy/assets", "cli", 0},
@@ -142,7 +187,7 @@ func mayImport(from, to int) bool {
 		return false
 	}
 	allowed := layers[from].imports
-	return layers[to].traits&basic != 0 || allowed == "*" || slices.Contains(strings.Fields(allowed), layers[to].name)
+	return layers[to].traits&basic != 0 || allowed == "*" || slices.Contains(strings.Fields(allowed), path.Base(layers[to].name))
 }
 
 func TestImportsFollowTheLayers(t *testing.T) {
@@ -162,8 +207,8 @@ func TestImportsFollowTheLayers(t *testing.T) {
 				t.Errorf("%s imports %s but may import only %q; move shared code to a lower layer", dir, to,
 					layers[from].imports)
 			}
-			if imported == module+"/internal/tier/s3" && dir != "internal/node" {
-				t.Errorf("%s imports %s; use tier.Store, which internal/node opens", dir, imported)
+			if imported == module+"/internal/storage/tier/s3" && dir != "internal/node/s3store" {
+				t.Errorf("%s imports %s; use tier.Store, which internal/node/s3store opens", dir, imported)
 			}
 			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" && dir != "deploy/assets" {
 				t.Errorf("%s imports %s; flags and commands belong in internal/cli", dir, imported)
@@ -171,6 +216,43 @@ func TestImportsFollowTheLayers(t *testing.T) {
 		}
 		if layers[from].traits&offline != 0 && slices.Contains(p.Deps, "net") {
 			t.Errorf("%s links package net; find the import with: go list -deps ./%s", dir, dir)
+		}
+	}
+}
+
+// The layers are in the order of their folders, and import only earlier layers, so the folders have no cycle.
+func TestFoldersImportOnlyEarlierFolders(t *testing.T) {
+	t.Parallel()
+	entries, err := os.ReadDir(filepath.Join(root(t), "internal"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, entry := range entries {
+		if !slices.Contains(folders, entry.Name()) {
+			t.Errorf("internal/%s is not one of the folders %v; move it into one", entry.Name(), folders)
+		}
+	}
+	latest := 0
+	for _, l := range layers {
+		folder, _, _ := strings.Cut(l.name, "/")
+		position := slices.Index(folders, folder)
+		if position < 0 {
+			continue // a public package or a command
+		}
+		if position < latest {
+			t.Errorf("the layer %s comes after the folder %s, want it before", l.name, folders[latest])
+		}
+		latest = max(latest, position)
+	}
+}
+
+// A program that imports package embedded gets the libraries of the console and of S3 only if it asks for them.
+func TestEmbeddedLinksNeitherTheConsoleNorTheS3Client(t *testing.T) {
+	t.Parallel()
+	optional := []string{module + "/internal/admin/console", module + "/internal/storage/tier/s3", "github.com/minio"}
+	for _, linked := range listPackages(t, "./embedded")[0].Deps {
+		if under(linked+"/", optional...) {
+			t.Errorf("embedded links %s, want it only in a program that passes it in node.Options", linked)
 		}
 	}
 }

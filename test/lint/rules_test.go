@@ -2,7 +2,6 @@ package lint
 
 import (
 	"bufio"
-	"go/ast"
 	"go/parser"
 	"go/token"
 	"os"
@@ -65,8 +64,9 @@ var rules = []rule{
 		pattern: regexp.MustCompile(
 			`\bos\.(Open|OpenFile|Create|Rename|Remove|RemoveAll|Mkdir|MkdirAll|ReadFile|WriteFile|ReadDir|Stat|Truncate)\(`),
 		in: func(p string) bool {
-			return !isTest(p) && under(p, "internal/log", "internal/epoch", "internal/quorum", "internal/replica",
-				"internal/coordinator", "internal/broker", "internal/controller", "internal/metadata", "internal/group")
+			return !isTest(p) && under(p, "internal/storage/log", "internal/storage/segment", "internal/storage/fsck",
+				"internal/storage/leaderepoch", "internal/control", "internal/replication", "internal/coordinator",
+				"internal/server/lifecycle", "internal/server/interbroker", "internal/metadata")
 		},
 		instead: "go through vfs.FS, so that faults and crashes can be tested",
 	},
@@ -75,6 +75,12 @@ var rules = []rule{
 		pattern: regexp.MustCompile(`\btime\.Sleep\(`),
 		in:      func(p string) bool { return under(p, "internal", "consumer", "cmd") },
 		instead: "wait for the event itself (channel, condition, testing/synctest); a sleep is a guess",
+	},
+	{
+		name:    "case number",
+		pattern: regexp.MustCompile(`^func Test[A-Z]\d{2,}|\b[ABCEGMST]-\d{3}\b`),
+		in:      isTest,
+		instead: "name the behaviour, and cite a KIP or a KAFKA issue if there is one",
 	},
 	{
 		name:    "left open",
@@ -86,17 +92,20 @@ var rules = []rule{
 		name:    "protocol error codes outside server",
 		pattern: regexp.MustCompile(`"github.com/twmb/franz-go/pkg/kerr"`),
 		in: func(p string) bool {
-			return !isTest(p) && under(p, "internal") &&
-				!under(p, "internal/server", "internal/cli", "internal/broker", "internal/network", "internal/diagnose", "internal/admin",
-					"internal/node")
+			isAdminClient := under(p, "internal/admin") &&
+				!under(p, "internal/admin/doctor", "internal/admin/migrate", "internal/admin/dump", "internal/admin/console")
+			speaksProtocol := isAdminClient || under(p, "internal/server/api", "internal/server/lifecycle",
+				"internal/server/interbroker", "internal/server/network", "internal/security/dialcheck",
+				"internal/node", "internal/cli")
+			return !isTest(p) && under(p, "internal") && !speaksProtocol
 		},
 		instead: "return a typed error; server's errors.go is the one table (broker reads codes that a controller sent)",
 	},
 	{
 		name:    "connection without a dialer",
-		pattern: regexp.MustCompile(`\bwire\.Dial\(`),
+		pattern: regexp.MustCompile(`\brpc\.Dial\(`),
 		in:      func(p string) bool { return !isTest(p) && under(p, "internal") },
-		instead: "use the wire.Dialer that package node builds for the listener",
+		instead: "use the rpc.Dialer that package node builds for the listener",
 	},
 	{
 		name:    "printing",
@@ -190,45 +199,6 @@ func TestFilesAndPackagesHaveOneSubject(t *testing.T) {
 			t.Errorf("%s: package %s has a generic name; name it after its subject", path, name)
 		}
 	}
-}
-
-// Every numbered test opens with a sentence that restates its case, so that a
-// reader needs no other document.
-func TestNumberedTestsRestateTheirCase(t *testing.T) {
-	t.Parallel()
-	numbered := regexp.MustCompile(`^Test[AEMSGCTB][0-9]+_`)
-	for _, path := range files(t) {
-		if !isTest(path) {
-			continue
-		}
-		parsed, err := parser.ParseFile(token.NewFileSet(), filepath.Join(root(t), path), nil, parser.ParseComments)
-		if err != nil {
-			t.Errorf("%s: %v", path, err)
-			continue
-		}
-		for _, declaration := range parsed.Decls {
-			function, ok := declaration.(*ast.FuncDecl)
-			if !ok || !numbered.MatchString(function.Name.Name) {
-				continue
-			}
-			if function.Doc == nil && !opensWithComment(parsed, function) {
-				t.Errorf("%s: %s needs a first sentence that restates its case", path, function.Name.Name)
-			}
-		}
-	}
-}
-
-func opensWithComment(file *ast.File, function *ast.FuncDecl) bool {
-	if function.Body == nil {
-		return false
-	}
-	first := function.Body.Rbrace
-	if len(function.Body.List) > 0 {
-		first = function.Body.List[0].Pos()
-	}
-	return slices.ContainsFunc(file.Comments, func(group *ast.CommentGroup) bool {
-		return group.Pos() > function.Body.Lbrace && group.Pos() < first
-	})
 }
 
 func TestPackagesHaveADocComment(t *testing.T) {

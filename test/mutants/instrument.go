@@ -28,7 +28,7 @@ func (s site) String() string { return fmt.Sprintf("%s %s: %s", s.position, s.op
 // switchSource is added to each mutated package. Its arguments are the package's name, directory and number of sites.
 //
 // A site is reported as reached only if the mutant can change the result there: a < b needs equal operands, for
-// example. A test file that does not reach a site cannot kill it, and is not run.
+// example. A test that does not reach a site cannot kill it, and is not run.
 const switchSource = `package %s
 
 import ("cmp"; "os"; "slices"; "strconv"; "strings"; "sync/atomic")
@@ -128,8 +128,9 @@ func (in *instrumenter) visit(n ast.Node) {
 	comparison := binary != nil && binary.Op.Precedence() == token.EQL.Precedence()
 	e, _ := n.(ast.Expr)
 	constant := in.info.Types[e].Value != nil
-	if in.conditions[n] || comparison && !constant {
-		wrap("((", fmt.Sprintf(") != _mut(%d))", in.add(n, "negate")))
+	if in.conditions[n] || (comparison && !constant) {
+		// The conversion admits a named boolean type. The result is untyped, so it fits wherever n did.
+		wrap("(bool(", fmt.Sprintf(") != _mut(%d))", in.add(n, "negate")))
 	}
 	if constant {
 		return
@@ -161,10 +162,15 @@ func (in *instrumenter) binary(n *ast.BinaryExpr, wrap func(before, after string
 	operator := func(text string) { in.replace(n.OpPos, len(n.Op.String()), text) }
 	switch n.Op {
 	case token.LAND, token.LOR:
+		if _, plain := types.Unalias(in.info.TypeOf(n)).(*types.Basic); !plain {
+			// The rewritten expression is untyped, so a variable that it declares would lose the named type. A copy of
+			// the original, which is never evaluated, supplies that type without naming its package.
+			wrap(fmt.Sprintf("((false && (%s)) || ", in.source(n)), ")")
+		}
 		// De Morgan's laws swap the operator without copying the operands, and keep the short circuit.
 		negate := fmt.Sprintf(") != _mut(%d)", in.add(n, "and-or"))
-		wrap("(((", negate+negate+")")
-		operator(fmt.Sprintf("%s %s (", negate, n.Op))
+		wrap("((bool(", negate+negate+")")
+		operator(fmt.Sprintf("%s %s bool(", negate, n.Op))
 	case token.LSS, token.LEQ, token.GTR, token.GEQ:
 		tie := map[token.Token]int{token.LSS: -1, token.LEQ: 1, token.GTR: 1, token.GEQ: -1}[n.Op]
 		wrap(fmt.Sprintf("_mutCompare(%d, %d, ", in.add(n, "boundary"), tie), fmt.Sprintf(") %s 0", n.Op))
@@ -235,12 +241,16 @@ func (in *instrumenter) markStatements(list []ast.Stmt) {
 }
 
 // onlyText reports whether n only produces text for people, and so is not mutated: an Error or String method, a call
-// that logs, panics or formats a message, or an if statement that only logs or panics.
+// that logs, panics or formats a message, or an if statement that only logs or panics. An assertion of package
+// invariant is not mutated either: it is a part of the tests, and a release does not contain it.
 func (in *instrumenter) onlyText(n ast.Node) bool {
 	switch n := n.(type) {
 	case *ast.FuncDecl:
 		return n.Recv != nil && (n.Name.Name == "Error" || n.Name.Name == "String")
 	case *ast.IfStmt:
+		if in.source(n.Cond) == "invariant.Enabled" {
+			return true
+		}
 		return n.Init == nil && n.Else == nil && len(n.Body.List) == 1 && in.onlyText(n.Body.List[0])
 	case *ast.ExprStmt:
 		return in.onlyText(n.X)
@@ -250,6 +260,9 @@ func (in *instrumenter) onlyText(n ast.Node) bool {
 			name = selector.Sel
 		}
 		if f, ok := in.info.Uses[name].(*types.Func); ok && f.Pkg() != nil {
+			if f.Pkg().Name() == "invariant" {
+				return true
+			}
 			return f.Pkg().Path() == "log/slog" || f.Pkg().Path() == "fmt" || f.Name() == "errorf"
 		}
 		return in.builtin(n) == "panic"

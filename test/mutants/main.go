@@ -35,7 +35,9 @@ var (
 	sample    = flag.Int("sample", 0, "run this many generated mutants instead of the patches")
 	seed      = flag.Uint64("seed", 0, "seed of the sample; 0 picks a new one")
 	match     = flag.String("match", "", "run only the sampled mutants whose description matches this regexp")
+	only      = flag.String("packages", "", "sample only the packages whose directory matches this regexp")
 	unreached = flag.Bool("unreached", false, "also list all generated mutants that no test reaches")
+	budget    = flag.Duration("budget", 0, "give each mutant only the fastest tests, for this long; finds gaps, but is no score")
 	minKilled = flag.Int("min", 0, "fail if less than this percentage of the sample is killed")
 
 	expectFailures = []string{"RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=1ms"}
@@ -45,7 +47,10 @@ var (
 	testFailure = regexp.MustCompile(`(?m)^(--- FAIL: \S+|panic: .*|fatal error: .*)`)
 )
 
-const clusterSim = "./test/sim/cluster"
+const (
+	clusterSim    = "./test/sim/cluster"
+	invariantsTag = "-tags=invariants"
+)
 
 type mutant struct {
 	name     string
@@ -115,7 +120,8 @@ func apply(patch, tmp string) (mutant, error) {
 			return m, err
 		}
 	}
-	if m.overlay, err = writeOverlay(dir, files); err != nil {
+	m.overlay, err = writeOverlay(dir, files)
+	if err != nil {
 		return m, err
 	}
 	git := exec.Command("git", "apply")
@@ -205,7 +211,8 @@ func (m mutant) check() error {
 }
 
 func goTest(args ...string) *exec.Cmd {
-	cmd := exec.Command("go", append([]string{"test", "-count=1", "-vet=off", "-failfast"}, args...)...)
+	cmd := exec.Command("go", append([]string{"test", "-count=1", "-vet=off", "-failfast", invariantsTag},
+		args...)...)
 	cmd.Env = append(os.Environ(), expectFailures...)
 	return cmd
 }

@@ -20,14 +20,23 @@ import (
 	"time"
 )
 
+// tierSuite runs whole replicas, so it also tests their part of tiered storage.
+var tierSuite = suite{dir: "internal/storage/tier"}
+
 // targets maps each mutated package to the suites that run after its own tests.
 var targets = map[string][]suite{
-	"internal/replica/core": {{dir: "internal/replica"}},
-	"internal/controller":   {{dir: "test/sim/control"}},
-	"internal/txn":          {{dir: "internal/coordinator"}, {dir: "test/sim", files: "txn_"}},
-	"internal/group":        {{dir: "internal/coordinator"}, {dir: "test/sim", files: "group_"}},
-	"internal/coordinator":  nil,
-	"consumer":              {{dir: "test/sim/cluster", files: "consumer_"}},
+	"internal/storage/segment":            {{dir: "internal/storage/log"}, {dir: "internal/storage/fsck"}},
+	"internal/storage/fsck":               {{dir: "internal/storage/log"}, {dir: "internal/admin/dump"}},
+	"internal/storage/log":                {{dir: "internal/replication/replica"}, tierSuite, {dir: "test/sim/storage"}},
+	"internal/storage/tier":               {{dir: "internal/replication/replica", files: "tiered"}},
+	"internal/control/quorum":             {{dir: "test/sim/control"}},
+	"internal/replication/replica":        {tierSuite},
+	"internal/replication/partitionstate": {{dir: "internal/replication/replica"}, tierSuite},
+	"internal/control/controller":         {{dir: "test/sim/control"}},
+	"internal/coordinator/txn":            {{dir: "internal/coordinator"}, {dir: "test/sim", files: "txn_"}},
+	"internal/coordinator/group":          {{dir: "internal/coordinator"}, {dir: "test/sim", files: "group_"}},
+	"internal/coordinator":                nil,
+	"consumer":                            {{dir: "test/sim/cluster", files: "consumer_"}},
 }
 
 // runSample tests a random sample of the generated mutants, and fails if too few are killed.
@@ -36,8 +45,16 @@ func runSample(tmp string) error {
 	if err != nil {
 		return fmt.Errorf("-match: %w", err)
 	}
+	selected, err := regexp.Compile(*only)
+	if err != nil {
+		return fmt.Errorf("-packages: %w", err)
+	}
+	dirs := slices.DeleteFunc(slices.Sorted(maps.Keys(targets)), func(dir string) bool { return !selected.MatchString(dir) })
+	if len(dirs) == 0 {
+		return fmt.Errorf("-packages: none of %v matches %q", slices.Sorted(maps.Keys(targets)), *only)
+	}
 	files := map[string][]byte{"test/harness/mutants.go": []byte(harnessSource)}
-	sites, err := instrumentPackages(slices.Sorted(maps.Keys(targets)), files)
+	sites, err := instrumentPackages(dirs, files)
 	if err != nil {
 		return err
 	}
@@ -54,10 +71,10 @@ func runSample(tmp string) error {
 	if len(drawn) == 0 {
 		return fmt.Errorf("no mutant of the sample matches %q", *match)
 	}
-	r := &runner{tmp: tmp, overlay: overlay, prepared: map[suite][]*testFile{}}
+	r := &runner{tmp: tmp, overlay: overlay, prepared: map[suite][]*test{}}
 	killed, total := map[string]int{}, map[string]int{}
 	for _, s := range drawn {
-		tests, err := r.testFiles(s.pkg)
+		tests, err := r.tests(s.pkg)
 		if err != nil {
 			return err
 		}
@@ -96,9 +113,9 @@ func draw(sites []site, n int, seed uint64) (drawn []site) {
 	return drawn
 }
 
-func printUnreached(sites []site, pkg string, tests []*testFile) {
+func printUnreached(sites []site, pkg string, tests []*test) {
 	for _, s := range sites {
-		if s.pkg == pkg && !slices.ContainsFunc(tests, func(f *testFile) bool { return f.reached[s.key()] }) {
+		if s.pkg == pkg && !slices.ContainsFunc(tests, func(t *test) bool { return t.reached[s.key()] }) {
 			fmt.Println("unreached", s)
 		}
 	}

@@ -9,6 +9,6 @@
 // protocol, in a group that moves between the classic and consumer protocols. Workers are killed, paused and replaced,
 // and leaders fail and lose unreplicated records. It checks that consumers see no open or aborted transactions (P6),
 // offsets keep their epochs and never regress (P9), transactions are atomic and visible once (P11), and assignments
-// match a model. Replication, the coordinator runtime and inter-broker requests are modeled; test/chaos covers the real
+// match a model. Replication, the coordinator runtime and inter-broker requests are modeled; test/e2e/chaos covers the real
 // ones.
 package sim

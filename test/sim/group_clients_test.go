@@ -196,7 +196,7 @@ func (c *consumer) sync(joined *group.JoinReply) {
 
 func (c *consumer) heartbeat() {
 	// Commits do not signal a rebalance, so commit-only members heartbeat occasionally and once faults end.
-	if !c.stable || c.commitsOnly && len(c.owned) > 0 && !c.w.calm && !c.w.chance(5) {
+	if !c.stable || (c.commitsOnly && len(c.owned) > 0 && !c.w.calm && !c.w.chance(5)) {
 		return
 	}
 	attempt := c.attempt

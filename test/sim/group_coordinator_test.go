@@ -232,7 +232,8 @@ func (c *coordinator) apply(fx group.Effects, r *request) {
 	case len(c.batch) > 0 && !c.flushing:
 		c.flushing = true
 		c.w.after(c.w.between(0, 5*time.Millisecond), func() {
-			if c.flushing = false; c.w.lead == c {
+			c.flushing = false
+			if c.w.lead == c {
 				c.flush()
 			}
 		})

@@ -48,7 +48,8 @@ func (a *assignments) apply(e entry) {
 		}
 		a.epoch = rec.Value.Epoch
 	case *group.ConsumerMemberRecord:
-		if a.members[rec.Member] = rec.Value; rec.Value == nil {
+		a.members[rec.Member] = rec.Value
+		if rec.Value == nil {
 			delete(a.members, rec.Member)
 		}
 	case *group.ConsumerTargetMemberRecord:
@@ -76,7 +77,8 @@ func (a *assignments) classic(v *group.GroupMetadataValue, converted bool) {
 	for _, m := range v.Members {
 		shares[m.MemberID] = assignedIn(m.Assignment)
 	}
-	if a.classicMembers = len(shares); converted && len(shares) > 0 {
+	a.classicMembers = len(shares)
+	if converted && len(shares) > 0 {
 		a.w.count("group: downgraded with members")
 	}
 	a.w.totals["group: classic assignments"]++
@@ -125,7 +127,7 @@ func (a *assignments) current(id string, is *group.ConsumerCurrentValue) {
 	}
 	a.currents[id] = is
 	a.w.note("| %s in epoch %d has %v, revokes %v", id, is.Epoch, numbers(is.Assigned), numbers(is.Revoking))
-	if is.Epoch > max(a.targetEpoch, 1) || was != nil && is.Epoch > 0 && is.Epoch < was.Epoch {
+	if is.Epoch > max(a.targetEpoch, 1) || (was != nil && is.Epoch > 0 && is.Epoch < was.Epoch) {
 		a.w.fail("%s is in epoch %d after %+v, at target epoch %d", id, is.Epoch, was, a.targetEpoch)
 	}
 	if was == nil && is.Epoch == is.PreviousEpoch {

@@ -49,13 +49,13 @@ func rpc[T any](w *pipeline, r route, silence T, serve func(reply func(T)), resp
 
 // add is AddPartitionsToTxn at the coordinator.
 func (w *pipeline) add(req txn.AddRequest, reply func(error)) {
-	w.txns.submit(func(response shard.Response) {
+	w.txns.submit(func(response timeline.Response) {
 		if r := response.(*txn.AddReply); r.Missing != nil {
 			reply(txn.ErrTransactionAbortable)
 		} else {
 			reply(r.Err)
 		}
-	}, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.AddPartitions(w.now, to, req) })
+	}, func(s *txn.Shard, to timeline.ReplyTo) txn.Effects { return s.AddPartitions(w.now, to, req) })
 }
 
 // verify models the partition leader's check with the coordinator before a transaction's first write.
@@ -106,7 +106,7 @@ func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitReques
 		return h.log.GuardTxnOffsets(by.id, by.epoch, by.v2())
 	}, reply, func(guard log.TxnGuard) {
 		h.flush()
-		h.submit(func(r shard.Response) { reply(errorOf(r)) }, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		h.submit(func(r timeline.Response) { reply(errorOf(r)) }, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 			fx := s.TxnOffsetCommit(w.now, to, req)
 			fx.Guard = guard
 			return fx

@@ -95,7 +95,7 @@ func (w *pipeline) checkVisible(serial int, it item) {
 // checkFetched checks that a stable offset has its epoch and is not behind an acknowledged commit (P9).
 func (w *pipeline) checkFetched(p group.FetchedPartition, acknowledged int64) {
 	w.totals["offsets: fetched"]++
-	if max(p.Offset, 0) < acknowledged || p.Offset >= 0 && p.LeaderEpoch != epochAt(p.Offset) {
+	if max(p.Offset, 0) < acknowledged || (p.Offset >= 0 && p.LeaderEpoch != epochAt(p.Offset)) {
 		w.fail("P9: %+v is fetched after the commit of %d", p, acknowledged)
 	}
 }
@@ -144,7 +144,7 @@ func (w *pipeline) checkFinal() {
 		w.fail("%s is still %v", id.ID, id.State)
 	}
 	for _, t := range w.transactions {
-		if t.read != len(t.items) && (t.read > 0 || t.commits && t.acknowledged) {
+		if t.read != len(t.items) && (t.read > 0 || (t.commits && t.acknowledged)) {
 			w.fail("P11: %d of the %d records of transaction %d are visible", t.read, len(t.items), t.serial)
 		}
 		if !t.acknowledged && t.read > 0 {

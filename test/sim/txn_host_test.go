@@ -14,10 +14,10 @@ type machine[R any] interface {
 	ReplayEndTxn(offset, producerID int64, commit bool)
 	Revert(offset int64)
 	Committed(hw int64)
-	Loaded(now time.Time) shard.Effects[R]
-	Finish(now time.Time, id shard.WriteID, err error) shard.Effects[R]
+	Loaded(now time.Time) timeline.Effects[R]
+	Finish(now time.Time, id timeline.WriteID, err error) timeline.Effects[R]
 	NextDeadline() (time.Time, bool)
-	Tick(now time.Time) shard.Effects[R]
+	Tick(now time.Time) timeline.Effects[R]
 }
 
 // A host drives one shard on its partition by the rules of internal/coordinator, but on the event loop.
@@ -29,8 +29,8 @@ type host[S machine[R], R any] struct {
 
 	shard   S
 	active  bool
-	handles map[shard.ReplyTo]func(shard.Response)
-	last    shard.ReplyTo
+	handles map[timeline.ReplyTo]func(timeline.Response)
+	last    timeline.ReplyTo
 	batch   *openBatch
 }
 
@@ -53,7 +53,7 @@ func (h *host[S, R]) attach() {
 }
 
 func (h *host[S, R]) load() {
-	h.shard, h.active, h.handles = h.make(), true, map[shard.ReplyTo]func(shard.Response){}
+	h.shard, h.active, h.handles = h.make(), true, map[timeline.ReplyTo]func(timeline.Response){}
 	for offset := int64(0); offset < h.end(); {
 		batches, _ := h.fetch(offset, 1<<20, false)
 		for _, b := range batches {
@@ -73,7 +73,7 @@ func (h *host[S, R]) load() {
 }
 
 // submit passes a request to the shard. There is no response without a coordinator.
-func (h *host[S, R]) submit(respond func(shard.Response), request func(s S, to shard.ReplyTo) shard.Effects[R]) {
+func (h *host[S, R]) submit(respond func(timeline.Response), request func(s S, to timeline.ReplyTo) timeline.Effects[R]) {
 	if h.active {
 		h.last++
 		h.handles[h.last] = respond
@@ -81,7 +81,7 @@ func (h *host[S, R]) submit(respond func(shard.Response), request func(s S, to s
 	}
 }
 
-func (h *host[S, R]) respond(to shard.ReplyTo, response shard.Response) {
+func (h *host[S, R]) respond(to timeline.ReplyTo, response timeline.Response) {
 	respond := h.handles[to]
 	if respond == nil {
 		h.w.fail("request %d is answered twice: %+v", to, response)
@@ -108,7 +108,7 @@ func (h *host[S, R]) term() func() bool {
 }
 
 // apply executes effects. The open batch must be flushed before transactional ones.
-func (h *host[S, R]) apply(fx shard.Effects[R]) {
+func (h *host[S, R]) apply(fx timeline.Effects[R]) {
 	producerID, opts := int64(-1), record.BuilderOptions{}
 	if fx.HasProducer {
 		producerID = fx.ProducerID

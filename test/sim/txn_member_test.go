@@ -36,14 +36,14 @@ type membership struct {
 // callGroup sends a request to the group coordinator. A timeout yields errRetry.
 func callGroup[T any, P interface {
 	*T
-	shard.Response
-}](k *worker, timeout time.Duration, request func(*group.Shard, shard.ReplyTo) group.Effects, then func(P)) {
-	rpc(k.w, route{timeout: timeout}, P(new(T)).Failed(errRetry), func(reply func(shard.Response)) {
+	timeline.Response
+}](k *worker, timeout time.Duration, request func(*group.Shard, timeline.ReplyTo) group.Effects, then func(P)) {
+	rpc(k.w, route{timeout: timeout}, P(new(T)).Failed(errRetry), func(reply func(timeline.Response)) {
 		if !k.w.groups.active {
 			reply(P(new(T)).Failed(errRetry))
 		}
 		k.w.groups.submit(reply, request)
-	}, func(r shard.Response) { k.run(func() { then(r.(P)) }) })
+	}, func(r timeline.Response) { k.run(func() { then(r.(P)) }) })
 }
 
 func (k *worker) own(partitions []int32) {
@@ -79,7 +79,7 @@ func (k *worker) leave() {
 		k.sendBeat(beat, func(*group.ConsumerHeartbeatReply) {})
 	} else if k.instanceID == nil {
 		req := &kmsg.LeaveGroupRequest{Version: 2, Group: pipelineGroup, MemberID: k.memberID}
-		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		callGroup(k, requestTimeout, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 			return s.LeaveGroup(k.w.now, to, req)
 		}, func(*group.LeaveReply) {})
 	}
@@ -110,7 +110,7 @@ func (k *worker) handleError(err error) {
 
 func (k *worker) sendBeat(req *kmsg.ConsumerGroupHeartbeatRequest, then func(*group.ConsumerHeartbeatReply)) {
 	w := k.w
-	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+	callGroup(k, requestTimeout, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 		fx := s.ConsumerGroupHeartbeat(w.now, to, group.RequestContext{ClientID: k.txnProducer.name}, req)
 		if fx.Background != nil {
 			w.groups.later(w.between(0, 300*time.Millisecond), func() {
@@ -131,7 +131,7 @@ func (k *worker) heartbeat() {
 		req := &kmsg.HeartbeatRequest{
 			Version: 4, Group: pipelineGroup, Generation: k.generation, MemberID: k.memberID, InstanceID: k.instanceID,
 		}
-		callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+		callGroup(k, requestTimeout, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 			return s.Heartbeat(k.w.now, to, req)
 		}, func(r *group.HeartbeatReply) {
 			if r.Err != nil && !errors.Is(r.Err, errRetry) && k.inSync {
@@ -146,7 +146,8 @@ func (k *worker) heartbeat() {
 				k.soon(k.heartbeat)
 				return
 			}
-			if k.generation, k.inSync = r.Epoch, true; r.HasAssignment {
+			k.generation, k.inSync = r.Epoch, true
+			if r.HasAssignment {
 				k.assigned = numbers(r.Assignment)
 			}
 			k.after(r.Interval, k.heartbeat)
@@ -196,7 +197,7 @@ func (k *worker) join() {
 			{Name: "in-turn", Metadata: subscription.AppendTo(nil)},
 		},
 	}
-	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 		return s.JoinGroup(k.w.now, to, group.RequestContext{ClientID: k.txnProducer.name}, req)
 	}, func(r *group.JoinReply) {
 		if r.Err == nil || errors.Is(r.Err, group.ErrMemberIDRequired) {
@@ -222,7 +223,7 @@ func (k *worker) sync(joined *group.JoinReply) {
 	if !joined.SkipAssignment {
 		req.GroupAssignment, withheld = assignCooperatively(joined.Members, partitions)
 	}
-	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+	callGroup(k, rebalanceTimeout+requestTimeout, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 		return s.SyncGroup(k.w.now, to, req)
 	}, func(r *group.SyncReply) {
 		defer k.soon(k.poll)

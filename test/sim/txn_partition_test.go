@@ -15,7 +15,7 @@ import (
 )
 
 // errRetry represents any retriable error with an unknown outcome.
-var errRetry = shard.ErrCoordinatorNotAvailable
+var errRetry = timeline.ErrCoordinatorNotAvailable
 
 // A partition is the real log of whichever broker leads it. Replication is modelled: the high watermark lags, and a new
 // leader may lack what is above it.

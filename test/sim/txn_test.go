@@ -100,7 +100,8 @@ func (w *pipeline) growInput(partitions int32) {
 			panic(err)
 		}
 	}
-	if w.image, w.inputs = delta.Apply(int64(partitions), 0), partitions; w.groups.active {
+	w.image, w.inputs = delta.Apply(int64(partitions), 0), partitions
+	if w.groups.active {
 		w.groups.shard.SetImage(w.image)
 	}
 	for _, k := range w.workers {
@@ -163,7 +164,7 @@ func (w *pipeline) startWorker(name string, instanceID *string) *worker {
 	if !k.classic {
 		k.memberID = fmt.Sprint(name, "-n", w.nextID())
 	}
-	if w.onlyV2[name] || w.level == txn.Version2 && w.chance(30) {
+	if w.onlyV2[name] || (w.level == txn.Version2 && w.chance(30)) {
 		k.txnProducer.version = txn.Version2
 	}
 	w.workers = append(slices.DeleteFunc(w.workers, func(k *worker) bool { return k.dead }), k)
@@ -232,7 +233,8 @@ func runPipeline(seed uint64, totals map[string]int) *pipeline {
 	}
 	w.assignments, w.cooperative, w.classic, w.assignor =
 		newAssignments(w), w.chance(50), 70, group.Assignors()[w.rng.IntN(2)]
-	if w.level = txn.Version2; seed%4 == 0 {
+	w.level = txn.Version2
+	if seed%4 == 0 {
 		w.level = txn.Version1
 	}
 	w.startCoordinators()

@@ -91,11 +91,11 @@ func (k *worker) initProducer() {
 	req := txn.InitRequest{
 		ID: k.txnProducer.name, TimeoutMs: 6000, ProducerID: k.txnProducer.id, ProducerEpoch: k.txnProducer.epoch,
 	}
-	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(shard.Response)) {
-		k.w.txns.submit(reply, func(s *txn.Shard, to shard.ReplyTo) txn.Effects {
+	rpc(k.w, route{timeout: requestTimeout}, (&txn.InitReply{}).Failed(errRetry), func(reply func(timeline.Response)) {
+		k.w.txns.submit(reply, func(s *txn.Shard, to timeline.ReplyTo) txn.Effects {
 			return s.InitProducerID(k.w.now, to, req)
 		})
-	}, func(response shard.Response) {
+	}, func(response timeline.Response) {
 		k.soon(func() {
 			switch r := response.(*txn.InitReply); {
 			case r.Err == nil:
@@ -162,7 +162,7 @@ func (k *worker) poll() {
 func (k *worker) fetchPositions(partitions []int32) {
 	req := group.FetchRequest{Group: pipelineGroup, Topics: []group.FetchTopic{{Topic: topic, Partitions: partitions}}}
 	acknowledged := k.w.acknowledged
-	callGroup(k, requestTimeout, func(s *group.Shard, to shard.ReplyTo) group.Effects {
+	callGroup(k, requestTimeout, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
 		return s.FetchStable(to, req)
 	}, func(r *group.FetchReply) {
 		for _, t := range r.Topics {
@@ -260,20 +260,21 @@ func (k *worker) end(t *transaction, how string) {
 	}
 	var next *txn.EndReply
 	k.retry(false, func(reply func(error)) {
-		k.w.txns.submit(func(response shard.Response) {
+		k.w.txns.submit(func(response timeline.Response) {
 			r := response.(*txn.EndReply)
 			if r.Err == nil {
 				next = r
 			}
 			reply(r.Err)
-		}, func(s *txn.Shard, to shard.ReplyTo) txn.Effects { return s.EndTxn(k.w.now, to, req) })
+		}, func(s *txn.Shard, to timeline.ReplyTo) txn.Effects { return s.EndTxn(k.w.now, to, req) })
 	}, func(err error) {
 		if err != nil {
 			k.fenced(err)
 			return
 		}
 		k.w.count(fmt.Sprintf("transactions: version %d %s", t.by.version, how))
-		if t.acknowledged = true; t.commits {
+		t.acknowledged = true
+		if t.commits {
 			for p, end := range t.ends {
 				k.positions[p], k.w.acknowledged[p] = end, max(k.w.acknowledged[p], end)
 			}

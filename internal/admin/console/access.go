@@ -2,11 +2,12 @@ package console
 
 import (
 	"cmp"
-	"net"
 	"net/http"
 	"net/netip"
 	"slices"
 	"strings"
+
+	"github.com/stelelog/stele/internal/security/localhttp"
 )
 
 const contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
@@ -20,46 +21,14 @@ func setSecurityHeaders(h http.Header) {
 	h.Set("Cache-Control", "no-store")
 }
 
-// IsLocal reports whether a request comes from a program on this host, and not through a proxy or from a web page whose
-// host name was rebound to a loopback address. A proxy that forwards TCP from loopback to loopback is undetectable.
-func IsLocal(r *http.Request) bool {
-	// Service mesh sidecars connect from another loopback address, or to the pod's address.
-	peer, err := netip.ParseAddrPort(r.RemoteAddr)
-	if addr := peer.Addr().Unmap(); err != nil || addr != netip.IPv6Loopback() && addr.String() != "127.0.0.1" {
-		return false
-	}
-	if own, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr); ok && !own.IP.IsLoopback() {
-		return false
-	}
-	// By default nginx adds no header and replaces Host, but it uses HTTP/1.0.
-	if !r.ProtoAtLeast(1, 1) {
-		return false
-	}
-	for name := range r.Header {
-		if name == "Forwarded" || name == "Via" || name == "X-Real-Ip" || strings.HasPrefix(name, "X-Forwarded-") ||
-			strings.HasPrefix(name, "X-Envoy-") {
-			return false
-		}
-	}
-	addr, err := netip.ParseAddr(hostOf(r))
-	return hostOf(r) == "localhost" || err == nil && (addr.IsLoopback() || addr.IsUnspecified())
-}
-
-// hostOf returns the Host header without the port.
-func hostOf(r *http.Request) string {
-	if host, _, err := net.SplitHostPort(r.Host); err == nil {
-		return host
-	}
-	return strings.Trim(r.Host, "[]")
-}
-
 // checkAccess sets r.cluster, and returns an error unless the request may reach the console at all.
 func (r *request) checkAccess() (err error) {
 	o := &r.h.o
-	if r.cluster, err = o.Cluster(); err != nil {
+	r.cluster, err = o.Cluster()
+	if err != nil {
 		return &pageError{http.StatusServiceUnavailable, "The console is not available on this node", err.Error()}
 	}
-	local, host := IsLocal(r.Request), hostOf(r.Request)
+	local, host := localhttp.IsLocal(r.Request), localhttp.Host(r.Request)
 	_, notAddress := netip.ParseAddr(host)
 	forbidden := func(title, text string) error { return &pageError{http.StatusForbidden, title, text} }
 	switch anonymous := len(r.cluster.Mechanisms) == 0; {

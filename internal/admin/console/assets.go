@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/console/payload"
+	"github.com/stelelog/stele/internal/admin/explain"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -43,12 +44,12 @@ func serveStatic(w http.ResponseWriter, r *http.Request) {
 
 var templates = sync.OnceValue(func() *template.Template {
 	return template.Must(template.New("").Funcs(template.FuncMap{
-		"number": anyNumber, "bytes": func(n int64) string { return dashed(display.Bytes(n)) }, "plural": display.Plural,
-		"millis": func(ms int64) string { return dashed(display.Millis(ms)) },
+		"number": anyNumber, "bytes": func(n int64) string { return dashed(humanize.Bytes(n)) }, "plural": humanize.Plural,
+		"millis": func(ms int64) string { return dashed(humanize.Millis(ms)) },
 		"time":   timeText, "seconds": secondsText, "prose": prose, "name": payload.Printable,
 		"topicURL": topicURL, "partitionURL": partitionURL, "groupURL": groupURL,
 		"has":  slices.Contains[[]int32],
-		"ids":  func(ids []int32) string { return dashed(strings.ReplaceAll(display.IDs(ids), ",", ", ")) },
+		"ids":  func(ids []int32) string { return dashed(strings.ReplaceAll(humanize.IDs(ids), ",", ", ")) },
 		"list": func(values ...any) []any { return values },
 		"sub":  func(a, b int64) int64 { return a - b },
 		"tone": func(state string) string { return tones[state] },
@@ -58,19 +59,19 @@ var templates = sync.OnceValue(func() *template.Template {
 // tones maps states and findings to the CSS class of their badge.
 var tones = map[string]string{
 	"Stable": "good", "online": "good", "leader": "good", "CompleteCommit": "good", "committed": "good",
-	"elected": "good", admin.FindingFine: "good",
+	"elected": "good", explain.FindingFine: "good",
 
-	"Ongoing": "info", admin.FindingBehind: "info",
+	"Ongoing": "info", explain.FindingBehind: "info",
 
 	"PreparingRebalance": "warning", "CompletingRebalance": "warning", "Assigning": "warning", "Reconciling": "warning",
 	admin.NotReady: "warning", "cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
-	admin.FindingAtRisk: "warning", admin.FindingUnassigned: "warning", admin.FindingTransaction: "warning",
-	admin.FindingHot: "warning", admin.FindingMaybeTruncated: "warning", admin.FindingRemoved: "warning",
-	admin.FindingEpochUnknown: "warning", admin.FindingHistory: "warning", admin.FindingRedelivered: "warning",
+	explain.FindingAtRisk: "warning", explain.FindingUnassigned: "warning", explain.FindingTransaction: "warning",
+	explain.FindingHot: "warning", explain.FindingMaybeTruncated: "warning", explain.FindingRemoved: "warning",
+	explain.FindingEpochUnknown: "warning", explain.FindingHistory: "warning", explain.FindingRedelivered: "warning",
 
-	"offline": "critical", "missing": "critical", "aborted": "critical", admin.FindingTopicGone: "critical",
-	admin.FindingUnavailable: "critical", admin.FindingTruncated: "critical", admin.FindingBelowLogStart: "critical",
-	admin.FindingAboveLogEnd: "critical",
+	"offline": "critical", "missing": "critical", "aborted": "critical", explain.FindingTopicGone: "critical",
+	explain.FindingUnavailable: "critical", explain.FindingTruncated: "critical", explain.FindingBelowLogStart: "critical",
+	explain.FindingAboveLogEnd: "critical",
 }
 
 // unknown stands for a value that is not available.
@@ -126,7 +127,7 @@ func secondsText(s *admin.Seconds) string {
 	case time.Duration(*s) < time.Second:
 		return "0s"
 	}
-	return display.Duration(time.Duration(*s))
+	return humanize.Duration(time.Duration(*s))
 }
 
 // prose returns a message as HTML in which the parts in backticks are code.

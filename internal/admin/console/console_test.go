@@ -21,6 +21,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/webconsole"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -49,7 +50,7 @@ func start(t testing.TB, settings ...string) *site {
 	must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler), node.Options{})
+	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler), node.Options{Console: webconsole.New})
 	must(t, err)
 	t.Cleanup(n.Stop)
 	must(t, n.Ready(ctx))

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/explain"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -41,7 +42,7 @@ func (row *groupRow) add(lag admin.GroupLag, topic string) {
 
 // longer returns the longer duration. nil is unknown.
 func longer(a, b *admin.Seconds) *admin.Seconds {
-	if a == nil || b != nil && *b > *a {
+	if a == nil || (b != nil && *b > *a) {
 		return b
 	}
 	return a
@@ -64,7 +65,7 @@ func groupsPage(r *request) error {
 		if !slices.Contains(view.States, g.State) {
 			view.States = append(view.States, g.State)
 		}
-		return !matches(view.Search, g.Group) || view.State != "" && g.State != view.State
+		return !matches(view.Search, g.Group) || (view.State != "" && g.State != view.State)
 	})
 	slices.Sort(view.States)
 	groups, view.Pager = paginate(r, groups)
@@ -87,21 +88,21 @@ func groupsPage(r *request) error {
 const groupHistory = 24 * time.Hour
 
 type groupView struct {
-	admin.Explanation
+	explain.Explanation
 	Tone       string
 	Lag        int64
 	LagTime    *admin.Seconds
-	Rows       []admin.PartitionExplanation
+	Rows       []explain.PartitionExplanation
 	Pager      pager
-	Findings   []admin.PartitionExplanation // the first few that need attention
-	Rebalances []*ledger.Event
-	Others     []*ledger.Event
+	Findings   []explain.PartitionExplanation // the first few that need attention
+	Rebalances []*events.Event
+	Others     []*events.Event
 }
 
 func groupPage(r *request) error {
 	const maxFindings, maxEvents, maxMembers = 5, 20, 500
 	r.live = true
-	x, err := admin.NewExplainer(r.client, r.param("id"), groupHistory).Explain(r.ctx)
+	x, err := explain.New(r.client, r.param("id"), groupHistory).Explain(r.ctx)
 	if err != nil {
 		return err
 	}
@@ -109,7 +110,8 @@ func groupPage(r *request) error {
 	view := groupView{Explanation: x, Tone: "good"}
 	rank := []string{"good", "info", "warning", "critical"}
 	for _, p := range x.Partitions {
-		if view.Lag += max(0, p.Lag); p.Lag > 0 {
+		view.Lag += max(0, p.Lag)
+		if p.Lag > 0 {
 			view.LagTime = longer(view.LagTime, p.LagTime)
 		} else if p.Lag == 0 {
 			view.LagTime = longer(view.LagTime, new(admin.Seconds))
@@ -122,11 +124,11 @@ func groupPage(r *request) error {
 			view.Findings = append(view.Findings, p)
 		}
 	}
-	slices.SortStableFunc(view.Findings, func(a, b admin.PartitionExplanation) int {
+	slices.SortStableFunc(view.Findings, func(a, b explain.PartitionExplanation) int {
 		return slices.Index(rank, tones[b.Finding]) - slices.Index(rank, tones[a.Finding])
 	})
 	for _, e := range slices.Backward(x.Events) {
-		if e.Kind == ledger.Rebalance || e.Kind == ledger.MemberJoined || e.Kind == ledger.MemberLeft {
+		if e.Kind == events.Rebalance || e.Kind == events.MemberJoined || e.Kind == events.MemberLeft {
 			view.Rebalances = append(view.Rebalances, e)
 		} else {
 			view.Others = append(view.Others, e)
@@ -167,7 +169,8 @@ func resetPage(r *request) error {
 		Changes   []admin.OffsetChange
 	}{Topic: r.param("topic"), To: r.param("to")}
 	var err error
-	if view.Group, err = admin.DescribeGroup(r.ctx, r.client, r.param("id")); err != nil {
+	view.Group, err = admin.DescribeGroup(r.ctx, r.client, r.param("id"))
+	if err != nil {
 		return err
 	}
 	for _, o := range view.Group.Offsets {
@@ -179,7 +182,8 @@ func resetPage(r *request) error {
 		if view.Topic != "" {
 			target.Topics = []string{view.Topic}
 		}
-		if target.To, err = admin.ParsePosition(view.To, time.Now().UTC()); len(target.Topics) == 0 {
+		target.To, err = admin.ParsePosition(view.To, time.Now().UTC())
+		if len(target.Topics) == 0 {
 			err = invalid("the group has no committed offsets; `stele group reset-offsets` can set them for a new topic")
 		}
 		if err == nil {

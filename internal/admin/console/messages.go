@@ -75,7 +75,8 @@ func messagesPage(r *request) error {
 	}
 	view.Incomplete = len(r.problems) > 0
 	if r.fromScript() {
-		if view.Problems = r.problems; r.failure != "" {
+		view.Problems = r.problems
+		if r.failure != "" {
 			view.Problems = []string{r.failure}
 		}
 		return r.fragment("messages-step", view)
@@ -88,7 +89,8 @@ func (v *messagesView) scan(r *request) error {
 	live := v.Start == "live"
 	s := admin.Scan{Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget}
 	var err error
-	if s.Ranges, err = v.ranges(r); err != nil {
+	s.Ranges, err = v.ranges(r)
+	if err != nil {
 		return err
 	}
 	release, err := r.h.scans.acquire(r.ctx)
@@ -129,7 +131,7 @@ func (v *messagesView) scan(r *request) error {
 	if len(cursor) > 0 || live {
 		v.Next = r.with("cursor", strings.Join(cursor, "."), "read", fmt.Sprint(v.Read), "found", fmt.Sprint(v.Found))
 		pageFull := v.Found/pageSize > earlier("found")/pageSize
-		v.Automatic = live || len(r.problems) == 0 && !pageFull && v.Read/maxSearched == earlier("read")/maxSearched
+		v.Automatic = live || (len(r.problems) == 0 && !pageFull && v.Read/maxSearched == earlier("read")/maxSearched)
 	}
 	return nil
 }
@@ -374,12 +376,14 @@ func (r *request) postedRecord(t topicHeader) (rec *kgo.Record, err error) {
 	}
 	rec = &kgo.Record{Topic: t.Name, Partition: -1}
 	if text("key") != "" {
-		if rec.Key, err = data("key"); err != nil {
+		rec.Key, err = data("key")
+		if err != nil {
 			return nil, err
 		}
 	}
 	if r.field("value-format") != "null" {
-		if rec.Value, err = data("value"); err != nil {
+		rec.Value, err = data("value")
+		if err != nil {
 			return nil, err
 		}
 	}

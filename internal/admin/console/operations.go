@@ -8,31 +8,32 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 func eventsPage(r *request) error {
-	events, gaps, err := admin.NewEventReader(r.client).Next(r.ctx)
+	recorded, gaps, err := admin.NewEventReader(r.client).Next(r.ctx)
 	if err != nil {
 		return err
 	}
 	view := struct {
 		Search, Kind string
 		Warnings     bool
-		Kinds        []ledger.Kind
-		Events       []*ledger.Event
+		Kinds        []events.Kind
+		Events       []*events.Event
 		Gaps         []string
 		Pager        pager
-	}{Search: r.param("q"), Kind: r.param("kind"), Warnings: r.param("warnings") != "", Kinds: ledger.Kinds(), Gaps: gaps}
-	events = slices.DeleteFunc(events, func(e *ledger.Event) bool {
+	}{Search: r.param("q"), Kind: r.param("kind"), Warnings: r.param("warnings") != "", Kinds: events.Kinds(), Gaps: gaps}
+	recorded = slices.DeleteFunc(recorded, func(e *events.Event) bool {
 		// As in `stele events`, the routine events of internal topics are shown only on request.
-		routine := strings.HasPrefix(e.Topic, "__") && !e.Warning && e.Kind != ledger.Denied
-		return view.Kind != "" && string(e.Kind) != view.Kind || view.Warnings && !e.Warning ||
-			routine && !strings.HasPrefix(view.Search, "__") ||
+		routine := strings.HasPrefix(e.Topic, "__") && !e.Warning && e.Kind != events.Denied
+		return (view.Kind != "" && string(e.Kind) != view.Kind) || (view.Warnings && !e.Warning) ||
+			(routine && !strings.HasPrefix(view.Search, "__")) ||
 			!matches(view.Search, e.Topic, e.Group, e.Message, e.Cause, e.Actor, string(e.Reason))
 	})
-	slices.Reverse(events)
-	view.Events, view.Pager = paginate(r, events)
+	slices.Reverse(recorded)
+	view.Events, view.Pager = paginate(r, recorded)
 	return r.render("events", "Events", view)
 }
 
@@ -63,7 +64,8 @@ func transactionsPage(r *request) error {
 	var queries sync.WaitGroup
 	for i, t := range listed {
 		queries.Go(func() {
-			if view.Transactions[i], errs[i] = transactions.Describe(ctx, t.ID); errs[i] != nil {
+			view.Transactions[i], errs[i] = transactions.Describe(ctx, t.ID)
+			if errs[i] != nil {
 				view.Transactions[i] = admin.Transaction{
 					ID: t.ID, State: t.State, ProducerID: t.ProducerID, Coordinator: t.Coordinator, ProducerEpoch: -1,
 					AgeMs: -1,
@@ -77,7 +79,7 @@ func transactionsPage(r *request) error {
 }
 
 type moveRow struct {
-	admin.MoveStatus
+	reassign.MoveStatus
 	Percent int64
 }
 
@@ -85,16 +87,16 @@ func reassignmentsPage(r *request) error {
 	r.live = true
 	ctx, cancel := r.limited()
 	defer cancel()
-	layout, err := admin.NewReassigner(r.client, func(string) {}).Layout(ctx, nil)
+	layout, err := reassign.New(r.client, func(string) {}).Layout(ctx, nil)
 	if err != nil {
 		return err
 	}
 	view := struct {
-		admin.PlanStatus
+		reassign.PlanStatus
 		Moves []moveRow
 		Pager pager
 	}{PlanStatus: layout.Status(layout.InProgress())}
-	var visible []admin.MoveStatus
+	var visible []reassign.MoveStatus
 	visible, view.Pager = paginate(r, view.Partitions)
 	for _, m := range visible {
 		row := moveRow{MoveStatus: m}

@@ -6,7 +6,7 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -14,11 +14,11 @@ import (
 type partitionFacts struct {
 	admin.PartitionState
 	Epochs                  []admin.LeaderEpoch // oldest first
-	Events                  []*ledger.Event     // oldest first
+	Events                  []*events.Event     // oldest first
 	LogStart, HighWatermark int64
 	ReplicaEnds             []int64 // in the order of Replicas
 	Commits                 []admin.GroupCommit
-	Tier                    *wire.TierPartition // nil unless the partition is tiered
+	Tier                    *extension.TierPartition // nil unless the partition is tiered
 }
 
 func partitionPage(r *request) error {
@@ -42,8 +42,8 @@ func partitionPage(r *request) error {
 		Timeline       *timeline
 		ELR            []int32
 		RecentEpochs   []admin.LeaderEpoch
-		RecentEvents   []*ledger.Event
-		Waiting        *ledger.Event // why the partition has no leader
+		RecentEvents   []*events.Event
+		Waiting        *events.Event // why the partition has no leader
 		Previous, Next int32         // neighbouring partitions, or -1
 	}{
 		Topic: t, partitionFacts: facts, Timeline: drawTimeline(facts), Previous: p.Partition - 1, Next: -1,
@@ -52,7 +52,7 @@ func partitionPage(r *request) error {
 	if int(p.Partition)+1 < len(t.Partitions) {
 		view.Next = p.Partition + 1
 	}
-	if at := slices.IndexFunc(view.RecentEvents, func(e *ledger.Event) bool { return e.Kind == ledger.Recovery }); at >= 0 {
+	if at := slices.IndexFunc(view.RecentEvents, func(e *events.Event) bool { return e.Kind == events.Recovery }); at >= 0 {
 		view.Waiting = view.RecentEvents[at]
 	}
 	eligible, err := admin.EligibleLeaders(r.ctx, r.client, t.Name, p.Partition, 1)

@@ -116,7 +116,8 @@ func (r *request) lease() (client *kgo.Client, release func(), err error) {
 	pooled, ok := r.session.take(time.Now())
 	if !ok {
 		pooled.created = time.Now()
-		if pooled.Client, err = r.h.newClient(r.cluster, r.session); err != nil {
+		pooled.Client, err = r.h.newClient(r.cluster, r.session)
+		if err != nil {
 			return nil, nil, err
 		}
 	}

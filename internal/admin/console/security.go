@@ -47,7 +47,8 @@ func aclsPage(r *request) error {
 		Explanation admin.AccessExplanation
 	}{Query: r.URL.Query(), Types: resourceTypes}
 	entries, err := admin.ListACLs(r.ctx, r.client, admin.AllACLs)
-	if view.Disabled = admin.IsSecurityDisabled(err); err != nil && !view.Disabled {
+	view.Disabled = admin.IsSecurityDisabled(err)
+	if err != nil && !view.Disabled {
 		return err
 	}
 	search := r.param("q")
@@ -80,7 +81,8 @@ func (r *request) accessQuery() (q admin.AccessQuery, err error) {
 		principal = "User:" + principal
 	}
 	q.Principal = security.ParsePrincipal(principal)
-	if q.Host, err = netip.ParseAddr(r.param("host")); err != nil && r.param("host") != "" {
+	q.Host, err = netip.ParseAddr(r.param("host"))
+	if err != nil && r.param("host") != "" {
 		return q, invalid("the host must be an IP address")
 	}
 	at := slices.IndexFunc(resourceTypes, func(t security.ResourceType) bool { return t.String() == r.param("type") })
@@ -120,7 +122,7 @@ func quotasPage(r *request) error {
 			row := quotaRow{entity, v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64)}
 			switch {
 			case strings.HasSuffix(v.Key, "_byte_rate") && v.Value < 1e18:
-				row.Value = fmt.Sprint(display.Bytes(int64(v.Value)), "/s")
+				row.Value = fmt.Sprint(humanize.Bytes(int64(v.Value)), "/s")
 			case strings.HasSuffix(v.Key, "_percentage"):
 				row.Value += "%"
 			default:

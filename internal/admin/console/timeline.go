@@ -133,7 +133,8 @@ func (t *timeline) epochsWithRecords() (epochs []admin.LeaderEpoch) {
 			e.EndOffset = max(e.EndOffset, f.HighWatermark)
 		}
 		if e.StartOffset >= 0 {
-			if e.StartOffset = max(e.StartOffset, f.LogStart); e.StartOffset < e.EndOffset {
+			e.StartOffset = max(e.StartOffset, f.LogStart)
+			if e.StartOffset < e.EndOffset {
 				epochs = append(epochs, e)
 			}
 		}
@@ -150,10 +151,10 @@ func (t *timeline) epochsWithRecords() (epochs []admin.LeaderEpoch) {
 // findCuts collects the newest truncations within the log. Replicas that truncated the same range share a branch.
 func (t *timeline) findCuts() {
 	for _, e := range slices.Backward(t.facts.Events) {
-		if e.Kind != ledger.Truncation {
+		if e.Kind != events.Truncation {
 			continue
 		}
-		info := ledger.Decode[ledger.TruncationInfo](e)
+		info := events.Decode[events.TruncationInfo](e)
 		at := slices.IndexFunc(t.Cuts, func(c cut) bool { return c.from == info.From && c.to == info.To })
 		switch {
 		case info.From <= info.To || info.To < max(0, t.facts.LogStart):
@@ -247,7 +248,7 @@ func (t *timeline) drawEpochs(epochs []admin.LeaderEpoch) {
 		t.Blocks, offsets = append(t.Blocks, b), append(offsets, e.EndOffset)
 	}
 	emptyLog := f.HighWatermark >= 0 && f.HighWatermark == f.LogStart
-	if len(f.Epochs) > 0 && (emptyLog || len(epochs) > 0 && epochs[len(epochs)-1].Epoch < f.LeaderEpoch) {
+	if len(f.Epochs) > 0 && (emptyLog || (len(epochs) > 0 && epochs[len(epochs)-1].Epoch < f.LeaderEpoch)) {
 		const width = 96
 		x := t.x(slices.Max(offsets)) + 4
 		t.Blocks = append(t.Blocks, epochBlock{
@@ -281,7 +282,7 @@ func (t *timeline) drawCuts() {
 		if len(c.brokers) > 1 {
 			who = "brokers "
 		}
-		c.Label = fmt.Sprintf("%s%s truncated %s (%s to %s)", who, display.IDs(c.brokers), records(c.from-c.to),
+		c.Label = fmt.Sprintf("%s%s truncated %s (%s to %s)", who, humanize.IDs(c.brokers), records(c.from-c.to),
 			number(c.to), number(c.from-1))
 		c.X, c.Y = t.x(c.to), 22+cutHeight*i
 		c.Stem, c.Width = t.BandTop-c.Y+4, max(6, t.x(c.from)-c.X-10)

@@ -317,7 +317,7 @@ func createTopic(r *request) error {
 func (r *request) awaitPartitions(name string, count int) {
 	for range 200 {
 		topics, err := admin.ListTopicStates(r.ctx, r.client, name)
-		if admin.IsDenied(err) || count == 0 && err != nil {
+		if admin.IsDenied(err) || (count == 0 && err != nil) {
 			return
 		}
 		if count > 0 && len(topics) == 1 && len(topics[0].Partitions) >= count {

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // snapshot is the input of the rules. Data that could not be collected is absent, and has an entry in unchecked.
@@ -38,7 +38,7 @@ type snapshot struct {
 	adding    map[kafka.TopicPartition][]int32           // replicas that reassignments are adding
 
 	dirs    map[int32][]admin.LogDir
-	tier    map[int32]wire.TierStatus
+	tier    map[int32]extension.TierStatus
 	hanging []admin.OpenTransaction
 	groups  []admin.GroupLag
 	// expiringBelow has, for partitions where a lag in time is not exact, the first offset that retention.ms spares.
@@ -147,7 +147,7 @@ func (c *collector) noteLimits() {
 		c.skip("certificates, transactions, and topics and groups that you may not describe",
 			errors.New("this needs DESCRIBE on the cluster"))
 	case status.HiddenTopics > 0:
-		c.skip(display.Plural(status.HiddenTopics, "topic"), errors.New("this needs DESCRIBE on every topic"))
+		c.skip(humanize.Plural(status.HiddenTopics, "topic"), errors.New("this needs DESCRIBE on every topic"))
 	}
 }
 
@@ -257,7 +257,7 @@ func (c *collector) readTransactions(ctx context.Context) {
 func (c *collector) readConfigs(ctx context.Context) {
 	topics := map[string]bool{}
 	for _, p := range c.partitions {
-		if len(p.isr) < len(p.replicas) || c.options.CanStop != nil && slices.Contains(p.isr, *c.options.CanStop) {
+		if len(p.isr) < len(p.replicas) || (c.options.CanStop != nil && slices.Contains(p.isr, *c.options.CanStop)) {
 			topics[p.id.Topic] = true
 		}
 	}
@@ -289,6 +289,6 @@ func (c *collector) readExpiry(ctx context.Context) {
 	}
 	c.expiringBelow = c.direct.ListOffsets(ctx, timestamps)
 	if failed := len(timestamps) - len(c.expiringBelow); failed > 0 {
-		c.skip("retention", fmt.Errorf("the lookup by time failed in %s", display.Plural(failed, "partition")))
+		c.skip("retention", fmt.Errorf("the lookup by time failed in %s", humanize.Plural(failed, "partition")))
 	}
 }

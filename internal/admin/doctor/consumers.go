@@ -24,7 +24,7 @@ func (s *snapshot) checkTransactions() (found []Finding) {
 			Summary: fmt.Sprintf("a hanging transaction blocks read_committed consumers of %s at offset %d", at,
 				t.StartOffset),
 			Evidence: []string{fmt.Sprintf("producer %d last wrote %s ago, and no coordinator tracks its transaction",
-				t.ProducerID, display.Duration(saturate.Millis(t.AgeMs)))},
+				t.ProducerID, humanize.Duration(saturate.Millis(t.AgeMs)))},
 			Advice: "abort it", Fix: fmt.Sprintf("stele txn abort %s %s %d", flags, operand(t.Topic), t.Partition),
 		})
 	}
@@ -56,7 +56,7 @@ func (s *snapshot) risk(p *admin.PartitionLag, size int64) string {
 			spared = p.HighWatermark
 		}
 		// Without the time of the next record, a single offset may be a transaction marker.
-		if p.LagTime != nil && time.Duration(*p.LagTime) > age || listed && p.HighWatermark-p.Lag+1 < spared {
+		if (p.LagTime != nil && time.Duration(*p.LagTime) > age) || (listed && p.HighWatermark-p.Lag+1 < spared) {
 			return "retention.ms"
 		}
 	}
@@ -155,9 +155,9 @@ func (r *topicRisk) record(g *admin.GroupLag, p *admin.PartitionLag, setting str
 	}
 	r.needed[setting] = max(r.needed[setting], used)
 	r.add(g.Group, at, func() string {
-		line := fmt.Sprintf("%s (%s) is %s behind in %s", g.Group, g.State, display.Plural(int(p.Lag), "record"), at)
+		line := fmt.Sprintf("%s (%s) is %s behind in %s", g.Group, g.State, humanize.Plural(int(p.Lag), "record"), at)
 		if p.Exact {
-			line += ", the first of them " + display.Duration(age) + " old"
+			line += ", the first of them " + humanize.Duration(age) + " old"
 		}
 		return line
 	})

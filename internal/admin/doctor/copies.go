@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // The rules in this file concern records that are lost, or whose last copy is at risk.
@@ -32,10 +32,10 @@ func (f *Finding) concerns(broker int32, p Partition) {
 }
 
 // checkDamagedSegments reports one broker's damaged segments. They are critical once no other copy could be found.
-func checkDamagedSegments(id int32, status *wire.NodeStatus) Finding {
+func checkDamagedSegments(id int32, status *extension.NodeStatus) Finding {
 	f := Finding{
 		Check: SegmentDamaged, Severity: Warning, Nodes: []int32{id},
-		Summary: fmt.Sprintf("broker %d has %s", id, display.Plural(status.DamagedSegments, "damaged segment")),
+		Summary: fmt.Sprintf("broker %d has %s", id, humanize.Plural(status.DamagedSegments, "damaged segment")),
 		Advice:  "check the disk; segments are repaired if another replica has them, and this command names them",
 		Fix:     fmt.Sprintf("stele events --kind disk --node %d", id),
 	}
@@ -105,9 +105,9 @@ func (s *snapshot) checkRemoteLogs() (found []Finding) {
 		}
 	}
 	conflict.Summary = fmt.Sprintf("the remote store has other records than the brokers in %s",
-		display.Plural(len(conflict.Partitions), "partition"))
+		humanize.Plural(len(conflict.Partitions), "partition"))
 	damage.Summary = fmt.Sprintf("remote records of %s are missing or corrupt",
-		display.Plural(len(damage.Partitions), "partition"))
+		humanize.Plural(len(damage.Partitions), "partition"))
 	for _, f := range [...]Finding{conflict, damage} {
 		if slices.Sort(f.Evidence); f.Nodes != nil {
 			found = append(found, f)
@@ -117,9 +117,9 @@ func (s *snapshot) checkRemoteLogs() (found []Finding) {
 }
 
 // explained reports whether another finding gives the reason why a partition's uploads fail.
-func explained(status wire.TierStatus, p wire.TierPartition) bool {
+func explained(status extension.TierStatus, p extension.TierPartition) bool {
 	fenced := status.Broker != nil && status.Broker.Fenced
-	return fenced || slices.ContainsFunc(status.Problems, func(problem wire.TierProblem) bool {
+	return fenced || slices.ContainsFunc(status.Problems, func(problem extension.TierProblem) bool {
 		return problem.Topic == p.Topic && problem.Partition == p.Partition
 	})
 }
@@ -153,7 +153,7 @@ func (s *snapshot) checkDiscarded() []Finding {
 	}
 	slices.Sort(f.Evidence)
 	f.Summary = fmt.Sprintf("committed records were removed from %s, and a copy is still kept",
-		display.Plural(len(f.Partitions), "partition"))
+		humanize.Plural(len(f.Partitions), "partition"))
 	return []Finding{f}
 }
 
@@ -181,7 +181,7 @@ func (s *snapshot) checkLost() []Finding {
 		return nil
 	}
 	slices.Sort(f.Evidence)
-	f.Summary = "committed records of " + display.Plural(len(f.Partitions), "partition") + " are lost"
+	f.Summary = "committed records of " + humanize.Plural(len(f.Partitions), "partition") + " are lost"
 	return []Finding{f}
 }
 
@@ -195,7 +195,7 @@ func (s *snapshot) checkRetentionPause() []Finding {
 		return []Finding{{
 			Check: RetentionPaused, Severity: Warning, Fix: "stele cluster resume-retention",
 			Summary: fmt.Sprintf("retention and compaction are paused for another %s, after a restore or recovery",
-				display.Duration(max(left, time.Minute))),
+				humanize.Duration(max(left, time.Minute))),
 			Advice: "the settings may be older than the records: check retention.ms, retention.bytes and " +
 				"cleanup.policy of every topic, then resume",
 		}}

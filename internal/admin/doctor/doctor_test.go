@@ -12,7 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // healthySnapshot has three combined nodes, and the topic t with 60 partitions of three replicas.
@@ -24,7 +24,7 @@ func healthySnapshot() *snapshot {
 		}},
 	}
 	for id := int32(1); id <= 3; id++ {
-		s.brokers = append(s.brokers, admin.Probe{Broker: admin.Broker{Broker: id}, Status: &wire.NodeStatus{Node: id}})
+		s.brokers = append(s.brokers, admin.Probe{Broker: admin.Broker{Broker: id}, Status: &extension.NodeStatus{Node: id}})
 		s.dirs[id] = []admin.LogDir{{Broker: id, Dir: "/d", State: "online", Total: 1e12, Usable: 3e10}}
 		s.quorum.CurrentVoters = append(s.quorum.CurrentVoters,
 			kmsg.DescribeQuorumResponseTopicPartitionReplicaState{ReplicaID: id, LastFetchTimestamp: 100_000})
@@ -36,12 +36,12 @@ func healthySnapshot() *snapshot {
 	return s
 }
 
-// These are the cases that are slow or unreliable to stage; test/doctor stages the others on real nodes.
+// These are the cases that are slow or unreliable to stage; test/e2e/doctor stages the others on real nodes.
 func TestRules(t *testing.T) {
 	t.Parallel()
 	filling := func(other, observed int64) func(*snapshot) {
 		return func(s *snapshot) {
-			s.dirs[2][0].DiskSpace = &wire.DiskSpace{
+			s.dirs[2][0].DiskSpace = &extension.DiskSpace{
 				Level: levelFilling, BytesPerSec: 1e7, OtherBytesPerSec: other, ObservedSeconds: observed,
 				SecondsLeft: new(int64(3000)),
 			}
@@ -93,7 +93,7 @@ func TestRules(t *testing.T) {
 			s.brokers[2].Status.MetadataLagMs, s.options.CanStop = 6000, new(int32(2))
 		}, UnsafeToStop, "60 partitions would fall below"},
 		"a stop while another broker's disk is full": {func(s *snapshot) {
-			s.dirs = map[int32][]admin.LogDir{3: {{DiskSpace: &wire.DiskSpace{Level: levelReserve}}}}
+			s.dirs = map[int32][]admin.LogDir{3: {{DiskSpace: &extension.DiskSpace{Level: levelReserve}}}}
 			s.options.CanStop = new(int32(2))
 		}, UnsafeToStop, "60 partitions would fall below"},
 		"a stop of an unknown node": {
@@ -106,10 +106,10 @@ func TestRules(t *testing.T) {
 		}, Skew, "stele partition elect --all"},
 		"one broker stores most": {func(s *snapshot) { s.dirs[3][0].Size = 5e11 }, Skew, "broker 3 stores 500.0 GB"},
 		"uploads are slow": {func(s *snapshot) {
-			s.tier = map[int32]wire.TierStatus{1: {Partitions: []wire.TierPartition{{Topic: "t", LagSegments: 9}}}}
+			s.tier = map[int32]extension.TierStatus{1: {Partitions: []extension.TierPartition{{Topic: "t", LagSegments: 9}}}}
 		}, UploadLag, "are behind"},
 		"an old segment has just been closed": {func(s *snapshot) {
-			s.tier = map[int32]wire.TierStatus{1: {Partitions: []wire.TierPartition{{Topic: "t", LagSegments: 1}}}}
+			s.tier = map[int32]extension.TierStatus{1: {Partitions: []extension.TierPartition{{Topic: "t", LagSegments: 1}}}}
 		}, "", ""},
 		"a group is far from retention.bytes": {lagging(1, admin.PartitionLag{Lag: 50, Exact: true}, 1000), "", ""},
 		"many groups are close to retention.bytes": {

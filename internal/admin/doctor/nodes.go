@@ -11,7 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // voterTimeout is the time without a fetch after which a voter counts as down.
@@ -31,10 +31,10 @@ func (s *snapshot) broker(id int32) *admin.Probe {
 // failed reports whether a broker is known to be stopped, fenced or hung.
 func (s *snapshot) failed(id int32) bool {
 	b := s.broker(id)
-	return b == nil || b.Fenced || b.Err != nil && !s.running[id]
+	return b == nil || b.Fenced || (b.Err != nil && !s.running[id])
 }
 
-func isolated(status *wire.NodeStatus) bool {
+func isolated(status *extension.NodeStatus) bool {
 	return status != nil && status.MetadataLagMs > admin.StaleMetadata.Milliseconds()
 }
 
@@ -55,7 +55,7 @@ func (s *snapshot) checkController() []Finding {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("node %d at %s: %s", b.Broker.Broker, b.Address(), b.Problem()))
 		} else if isolated(b.Status) {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("broker %d has had no contact with a controller for %s",
-				b.Broker.Broker, display.Millis(b.Status.MetadataLagMs)))
+				b.Broker.Broker, humanize.Millis(b.Status.MetadataLagMs)))
 		}
 	}
 	if f.Evidence == nil {
@@ -94,7 +94,7 @@ func (s *snapshot) checkBrokers() (found []Finding) {
 				f.Summary = fmt.Sprintf("broker %d is running, but has stale metadata", id)
 			}
 			if isolated(b.Status) {
-				f.Evidence = []string{"no contact with the controller for " + display.Millis(b.Status.MetadataLagMs)}
+				f.Evidence = []string{"no contact with the controller for " + humanize.Millis(b.Status.MetadataLagMs)}
 			}
 			f.Advice = "wait if it is starting or stopping; otherwise check its /readyz, its log and its connection " +
 				"to the controllers"
@@ -106,7 +106,7 @@ func (s *snapshot) checkBrokers() (found []Finding) {
 				b.Address())
 			f.Advice = "set its advertised.listeners to an address that clients can reach and restart it, or open " +
 				"the firewall; a timeout can also mean that it is overloaded"
-		case b.Fenced || errors.Is(b.Err, syscall.ECONNREFUSED) && (s.quorum != nil || s.quorumErr != nil):
+		case b.Fenced || (errors.Is(b.Err, syscall.ECONNREFUSED) && (s.quorum != nil || s.quorumErr != nil)):
 			f.Check, f.Summary = BrokerDown, fmt.Sprintf("broker %d is down", id)
 			f.Advice = fmt.Sprintf("start or restart it on %s; if it will not return, move its replicas with `stele "+
 				"partition reassign plan --drain %d`, then run `stele cluster unregister %[2]d`", b.Host, id)
@@ -162,7 +162,7 @@ func (s *snapshot) checkVoters() (found []Finding) {
 	for _, b := range s.brokers {
 		id := b.Broker.Broker
 		// A new controller must be in sync before it is added to the voters.
-		if b.Status == nil || b.Status.WithoutVote == "" || s.options.InSync && !s.isVoter(id) {
+		if b.Status == nil || b.Status.WithoutVote == "" || (s.options.InSync && !s.isVoter(id)) {
 			continue
 		}
 		f := Finding{
@@ -177,7 +177,7 @@ func (s *snapshot) checkVoters() (found []Finding) {
 		found, withoutVote[id] = append(found, f), true
 	}
 	for _, id := range s.votersDown() {
-		if withoutVote[id] || s.broker(id) != nil && s.failed(id) { // reported with its broker
+		if withoutVote[id] || (s.broker(id) != nil && s.failed(id)) { // reported with its broker
 			continue
 		}
 		found = append(found, Finding{
@@ -206,8 +206,8 @@ func (s *snapshot) checkCertificates() (found []Finding) {
 				f := Finding{
 					Check: CertificateExpiring, Severity: Warning,
 					Summary: fmt.Sprintf("the certificate %s expires in %s", c.Subject,
-						display.Duration(c.NotAfter.Sub(s.now))),
-					Evidence: []string{"it is valid until " + display.Time(&c.NotAfter)},
+						humanize.Duration(c.NotAfter.Sub(s.now))),
+					Evidence: []string{"it is valid until " + humanize.Time(&c.NotAfter)},
 					Advice:   "replace the file on each of these nodes; it is reloaded within seconds, without a restart",
 				}
 				if c.NotAfter.Before(s.now) {

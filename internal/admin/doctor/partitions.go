@@ -21,9 +21,9 @@ func (s *snapshot) minISR(p *partition) int {
 // expected to be behind.
 func (s *snapshot) missing(p *partition) (ids []int32) {
 	for _, id := range p.replicas {
-		if p.leader < 0 && (s.failed(id) || slices.Contains(p.offline, id)) ||
-			p.leader >= 0 && !slices.Contains(p.isr, id) &&
-				(s.options.InSync || !slices.Contains(s.adding[kafka.TopicPartition(p.id)], id)) {
+		if (p.leader < 0 && (s.failed(id) || slices.Contains(p.offline, id))) ||
+			(p.leader >= 0 && !slices.Contains(p.isr, id) &&
+				(s.options.InSync || !slices.Contains(s.adding[kafka.TopicPartition(p.id)], id))) {
 			ids = append(ids, id)
 		}
 	}
@@ -57,7 +57,7 @@ func (s *snapshot) impact(broker int32) Severity {
 // cause says why a broker's replica is missing.
 func (s *snapshot) cause(p *partition, id int32) string {
 	switch b := s.broker(id); {
-	case b == nil || b.Fenced && b.Err != nil:
+	case b == nil || (b.Fenced && b.Err != nil):
 		return fmt.Sprintf("broker %d is down", id)
 	case b.Fenced:
 		return fmt.Sprintf("broker %d is fenced", id)
@@ -97,7 +97,7 @@ func (s *snapshot) checkPartitions() (found []Finding) {
 				f.Partitions = append(f.Partitions, p.id)
 				for _, id := range s.missing(p) {
 					causes[s.cause(p, id)], nodes[id] = true, true
-					failed = failed || slices.Contains(p.offline, id) && !s.failed(id)
+					failed = failed || (slices.Contains(p.offline, id) && !s.failed(id))
 				}
 			}
 		}
@@ -113,7 +113,8 @@ func (s *snapshot) checkPartitions() (found []Finding) {
 		f.Summary = count(len(f.Partitions), "partition", kind.singular, kind.plural) + " because " +
 			strings.Join(listed, " and ")
 		f.Nodes, f.Evidence = slices.Sorted(maps.Keys(nodes)), byTopic(f.Partitions)
-		if f.Fix = "stele doctor --in-sync --wait 30m"; kind.check == Leaderless {
+		f.Fix = "stele doctor --in-sync --wait 30m"
+		if kind.check == Leaderless {
 			f.Fix = "stele topic describe --unavailable-partitions"
 		}
 		if kind.check == Leaderless && len(f.Partitions) > 1 {
@@ -172,12 +173,12 @@ func (s *snapshot) checkStop(node int32) (found []Finding) {
 	const advice = "wait for the other replicas to catch up (--wait); if a topic has too few, add some with `stele " +
 		"partition reassign plan TOPIC --replication-factor N`"
 	if last != nil {
-		unsafe(fmt.Sprintf("without node %d, %s would have no leader", node, display.Plural(len(last), "partition")),
+		unsafe(fmt.Sprintf("without node %d, %s would have no leader", node, humanize.Plural(len(last), "partition")),
 			advice, byTopic(last), last)
 	}
 	if needed != nil {
 		unsafe(fmt.Sprintf("without node %d, %s would fall below min.insync.replicas", node,
-			display.Plural(len(needed), "partition")), advice, byTopic(needed), needed)
+			humanize.Plural(len(needed), "partition")), advice, byTopic(needed), needed)
 	}
 	return found
 }
@@ -191,7 +192,8 @@ func (s *snapshot) canTakeOver(id int32) bool {
 func (s *snapshot) checkInternalTopics() (found []Finding) {
 	replicas := map[string]int{}
 	for _, p := range s.partitions {
-		if n, seen := replicas[p.id.Topic]; config.ReplicationSetting(p.id.Topic) != "" && (!seen ||
+		_, isInternal := config.ReplicationSetting(p.id.Topic)
+		if n, seen := replicas[p.id.Topic]; isInternal && (!seen ||
 			len(p.replicas) < n) {
 			replicas[p.id.Topic] = len(p.replicas)
 		}
@@ -200,7 +202,7 @@ func (s *snapshot) checkInternalTopics() (found []Finding) {
 		if repair := config.ReplicationRepair(config.Defaults(), topic, replicas[topic], len(s.brokers)); repair != "" {
 			found = append(found, Finding{
 				Check: WeakInternalTopic, Severity: Warning, Advice: "raise its replication factor", Fix: repair,
-				Summary: fmt.Sprintf("%s has only %s on %d brokers", topic, display.Plural(replicas[topic], "replica"),
+				Summary: fmt.Sprintf("%s has only %s on %d brokers", topic, humanize.Plural(replicas[topic], "replica"),
 					len(s.brokers)),
 				Evidence: []string{map[string]string{
 					kafka.GroupTopic:       "consumer groups stop while one of its partitions is unavailable",

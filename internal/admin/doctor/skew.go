@@ -52,8 +52,8 @@ func (s *snapshot) checkSkew() (found []Finding) {
 			bytes[most]-bytes[least] > capacity(s.dirs[most])/5 {
 			found = append(found, Finding{
 				Check: Skew, Severity: Warning, Nodes: []int32{most, least}, Evidence: largest(s.dirs[most]...),
-				Summary: fmt.Sprintf("broker %d stores %s, and broker %d stores %s", most, display.Bytes(bytes[most]),
-					least, display.Bytes(bytes[least])),
+				Summary: fmt.Sprintf("broker %d stores %s, and broker %d stores %s", most, humanize.Bytes(bytes[most]),
+					least, humanize.Bytes(bytes[least])),
 				Advice: "check the producers' keys, or move large partitions with `stele partition reassign plan " +
 					"--reassignment-json-file`; this command lists their sizes",
 				Fix: "stele cluster log-dirs --replicas",

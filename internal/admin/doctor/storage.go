@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
-// Values of wire.DiskSpace.Level.
+// Values of extension.DiskSpace.Level.
 const (
 	levelFilling = "filling"
 	levelSoft    = "soft limit"
@@ -74,24 +74,24 @@ func checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool) {
 		f.Check, f.Summary = DiskFilling, "the disk of "+where+" has been filling up"
 		if space.SecondsLeft != nil {
 			f.Summary = fmt.Sprintf("the disk of %s will be full in about %s", where,
-				display.Duration(time.Duration(*space.SecondsLeft)*time.Second))
+				humanize.Duration(time.Duration(*space.SecondsLeft)*time.Second))
 		}
 	default:
 		return f, false
 	}
 	f.Evidence = []string{fmt.Sprintf("%s of %s are free; the logs in this directory take %s",
-		display.Bytes(dir.Usable),
-		display.Bytes(dir.Total), display.Bytes(dir.Size))}
+		humanize.Bytes(dir.Usable),
+		humanize.Bytes(dir.Total), humanize.Bytes(dir.Size))}
 	foreign := 10*dir.Size < dir.Total-dir.Usable
 	if space != nil {
 		f.Evidence = append(f.Evidence, fmt.Sprintf("log.dir.soft.limit.bytes is %s, and log.dir.reserve.bytes is %s",
-			display.Bytes(space.SoftLimit), display.Bytes(space.Reserve)))
+			humanize.Bytes(space.SoftLimit), humanize.Bytes(space.Reserve)))
 		for _, g := range space.Growing {
-			f.Evidence = append(f.Evidence, fmt.Sprintf("%s grows by %s/s", g.Topic, display.Bytes(g.BytesPerSec)))
+			f.Evidence = append(f.Evidence, fmt.Sprintf("%s grows by %s/s", g.Topic, humanize.Bytes(g.BytesPerSec)))
 		}
 		if space.OtherBytesPerSec > 0 {
 			f.Evidence = append(f.Evidence,
-				fmt.Sprintf("other files on the volume grow by %s/s", display.Bytes(space.OtherBytesPerSec)))
+				fmt.Sprintf("other files on the volume grow by %s/s", humanize.Bytes(space.OtherBytesPerSec)))
 		}
 		if f.Check == DiskFilling {
 			foreign = 2*space.OtherBytesPerSec > space.BytesPerSec
@@ -118,7 +118,7 @@ func largest(dirs ...admin.LogDir) (lines []string) {
 		return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b))
 	})
 	for _, topic := range topics[:min(len(topics), 3)] {
-		lines = append(lines, fmt.Sprintf("%s takes %s", topic, display.Bytes(sizes[topic])))
+		lines = append(lines, fmt.Sprintf("%s takes %s", topic, humanize.Bytes(sizes[topic])))
 	}
 	return lines
 }
@@ -159,12 +159,13 @@ func (s *snapshot) checkUploads() []Finding {
 	if f.Nodes == nil {
 		return nil
 	}
-	if f.Summary = "uploads to the remote store are behind"; failing {
+	f.Summary = "uploads to the remote store are behind"
+	if failing {
 		f.Summary = "requests to the remote store fail"
 	}
 	if f.Partitions != nil {
-		f.Summary += fmt.Sprintf(": %s of %s are not uploaded", display.Bytes(pending),
-			display.Plural(len(f.Partitions), "partition"))
+		f.Summary += fmt.Sprintf(": %s of %s are not uploaded", humanize.Bytes(pending),
+			humanize.Plural(len(f.Partitions), "partition"))
 	}
 	slices.SortFunc(f.Partitions, func(a, b Partition) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))

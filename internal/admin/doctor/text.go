@@ -47,7 +47,7 @@ func count(n int, noun, singular, plural string) string {
 	if n == 1 {
 		plural = singular
 	}
-	return display.Plural(n, noun) + " " + plural
+	return humanize.Plural(n, noun) + " " + plural
 }
 
 // byTopic returns one line per topic for partitions that are sorted by topic.
@@ -59,7 +59,7 @@ func byTopic(partitions []Partition) (lines []string) {
 		for ; len(partitions) > 0 && partitions[0].Topic == topic; partitions = partitions[1:] {
 			ids = append(ids, partitions[0].Partition)
 		}
-		line := fmt.Sprintf("%s: partition %s", topic, display.IDs(ids[:min(len(ids), shown)]))
+		line := fmt.Sprintf("%s: partition %s", topic, humanize.IDs(ids[:min(len(ids), shown)]))
 		if len(ids) > shown {
 			line += fmt.Sprintf(" and %d more", len(ids)-shown)
 		}

@@ -1,4 +1,4 @@
-package inspect
+package dump
 
 import (
 	"cmp"
@@ -21,7 +21,9 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/fsck"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -76,7 +78,7 @@ func (d *dumper) file(path string) error {
 		return badArgument("log dump: %s is not a supported file type (%s)", path, strings.Join(dumpable, ", "))
 	}
 	if !d.JSON {
-		fmt.Fprintln(d.out, display.OneLine(path))
+		fmt.Fprintln(d.out, humanize.OneLine(path))
 	}
 	switch dumpable[kind] {
 	case ".log", ".checkpoint", segmentObject:
@@ -119,7 +121,7 @@ func (d *dumper) file(path string) error {
 		return d.epochs(path, data)
 	case "-offset-checkpoint":
 		return d.offsets(path, data)
-	case "raft-state":
+	case extension.FileRaftState:
 		return d.raftState(path, data)
 	case "meta.properties":
 		return d.metaProperties(path, data)
@@ -127,7 +129,7 @@ func (d *dumper) file(path string) error {
 		return d.quorumState(path, data)
 	case log.CleanShutdownName:
 		text := strings.TrimSpace(string(data))
-		return d.line(path, "cleanShutdown", display.Text(text), map[string]any{"text": text})
+		return d.line(path, "cleanShutdown", humanize.Text(text), map[string]any{"text": text})
 	}
 	text := strings.TrimSpace(string(data))
 	return d.line(path, "partitionMetadata", strings.ReplaceAll(text, "\n", "  "), map[string]any{"text": text})
@@ -183,7 +185,7 @@ func (d *dumper) producers(path string, data []byte) error {
 		coordinator, txn := int32(be.Uint32(e[34:])), int64(be.Uint64(e[38:]))
 		return d.line(path, "producer",
 			fmt.Sprintf("producer %d epoch %d last sequence %d last offset %d offset delta %d timestamp %d coordinator epoch %d transaction since %s",
-				id, producerEpoch, sequence, offset, delta, timestamp, coordinator, display.Number(txn)),
+				id, producerEpoch, sequence, offset, delta, timestamp, coordinator, humanize.Number(txn)),
 			map[string]any{
 				"producerId": id, "producerEpoch": producerEpoch, "lastSequence": sequence, "lastOffset": offset,
 				"offsetDelta": delta, "timestamp": timestamp, "coordinatorEpoch": coordinator,
@@ -193,7 +195,7 @@ func (d *dumper) producers(path string, data []byte) error {
 }
 
 func (d *dumper) epochs(path string, data []byte) error {
-	cache, err := epoch.Parse(data)
+	cache, err := leaderepoch.Parse(data)
 	if err != nil {
 		return d.broken(path, "%v", err)
 	}
@@ -239,8 +241,8 @@ func (d *dumper) metaProperties(path string, data []byte) error {
 		directory = m.DirectoryID.String()
 	}
 	return d.line(path, "metaProperties",
-		fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, display.Text(m.ClusterID),
-			display.Number(node), display.Text(directory)),
+		fmt.Sprintf("version %d cluster %s node %s directory %s", m.Version, humanize.Text(m.ClusterID),
+			humanize.Number(node), humanize.Text(directory)),
 		map[string]any{"version": m.Version, "clusterId": m.ClusterID, "nodeId": node, "directoryId": directory})
 }
 
@@ -250,8 +252,8 @@ func (d *dumper) quorumState(path string, data []byte) error {
 		return d.broken(path, "%v", err)
 	}
 	return d.line(path, "quorumState",
-		fmt.Sprintf("leader %s epoch %d voted for %s voters %v version %d", display.Number(int64(q.LeaderID)),
-			q.LeaderEpoch, display.Number(int64(q.VotedID)), q.CurrentVoters, q.DataVersion),
+		fmt.Sprintf("leader %s epoch %d voted for %s voters %v version %d", humanize.Number(int64(q.LeaderID)),
+			q.LeaderEpoch, humanize.Number(int64(q.VotedID)), q.CurrentVoters, q.DataVersion),
 		map[string]any{
 			"leaderId": q.LeaderID, "leaderEpoch": q.LeaderEpoch, "votedId": q.VotedID, "voters": q.CurrentVoters,
 			"version": q.DataVersion,
@@ -277,7 +279,7 @@ func (d *dumper) segment(path string) error {
 	if err != nil {
 		return fmt.Errorf("log dump: %w", err)
 	}
-	err = log.ScanSegment(d.fs, path, func(position int64, b record.Batch) error {
+	err = fsck.ScanSegment(d.fs, path, func(position int64, b record.Batch) error {
 		if err := d.batch(path, position, b); err != nil {
 			return err
 		}
@@ -325,7 +327,7 @@ func (d *dumper) batch(path string, position int64, b record.Batch) error {
 	}
 	text := fmt.Sprintf(
 		"batch %d-%d leader epoch %s records %d position %d bytes %d codec %v timestamp %d (%v) crc %08x%s %s",
-		b.BaseOffset(), b.LastOffset(), display.Number(int64(b.PartitionLeaderEpoch())), b.Count(), position,
+		b.BaseOffset(), b.LastOffset(), humanize.Number(int64(b.PartitionLeaderEpoch())), b.Count(), position,
 		b.Length(), b.Codec(), b.MaxTimestamp(), b.TimestampType(), b.CRC(), producer, strings.Join(marks, " "))
 	return d.line(path, "batch", strings.TrimSpace(text), map[string]any{
 		"baseOffset": b.BaseOffset(), "lastOffset": b.LastOffset(), "leaderEpoch": b.PartitionLeaderEpoch(),
@@ -351,17 +353,17 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 		return d.line(path, "record", fmt.Sprintf("| offset %d timestamp %d %s %s", offset, timestamp, name, text),
 			map[string]any{"offset": offset, "timestamp": timestamp, "type": name, "payload": value})
 	}
-	var headers []display.JSONHeader
+	var headers []humanize.JSONHeader
 	shown := ""
 	for _, h := range r.Headers {
-		header := display.JSONHeader{Key: string(h.Key)}
-		header.Value, header.ValueBase64 = display.JSONText(h.Value)
+		header := humanize.JSONHeader{Key: string(h.Key)}
+		header.Value, header.ValueBase64 = humanize.JSONText(h.Value)
 		headers = append(headers, header)
 		shown += fmt.Sprintf(" header %q=%s", h.Key, quoted(h.Value))
 	}
 	fields := map[string]any{"offset": offset, "timestamp": timestamp}
 	put := func(name string, data []byte) {
-		text, encoded := display.JSONText(data)
+		text, encoded := humanize.JSONText(data)
 		if fields[name] = text; encoded != "" {
 			fields[name+"Base64"] = encoded
 		}
@@ -377,7 +379,7 @@ func (d *dumper) record(path string, b record.Batch, r *record.Record, decode de
 
 // quoted formats bytes as null, a quoted string, or base64.
 func quoted(data []byte) string {
-	text, encoded := display.JSONText(data)
+	text, encoded := humanize.JSONText(data)
 	switch {
 	case text != nil:
 		return strconv.Quote(*text)
@@ -393,7 +395,7 @@ const maxDumpedBatch = 128 << 20
 // dumpable lists the supported file name suffixes, in output order.
 var dumpable = []string{
 	"meta.properties", log.CleanShutdownName, "-offset-checkpoint", "quorum-state", quorum.KeptQuorumState,
-	"raft-state", ".checkpoint",
+	extension.FileRaftState, ".checkpoint",
 	".log", ".index", ".timeindex", ".txnindex", ".snapshot", "leader-epoch-checkpoint", "partition.metadata",
 	segmentObject, savedManifest,
 }

@@ -1,10 +1,10 @@
-// Package inspect dumps and verifies the files of a Stele or Apache Kafka data directory without a running node.
+// Package dump dumps and verifies the files of a Stele or Apache Kafka data directory without a running node.
 //
 // Only Salvage modifies files. Verify holds a directory's lock file while it reads, so that no node starts meanwhile; if
 // a node already holds the lock, a problem is reported only if it persists. Calls share no state and start no goroutines.
 //
 // Start reading at Dump in dump.go and Verify in verify.go. decode.go decodes the records of internal topics.
-package inspect
+package dump
 
 import "fmt"
 

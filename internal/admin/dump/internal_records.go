@@ -1,4 +1,4 @@
-package inspect
+package dump
 
 import (
 	"bytes"
@@ -74,10 +74,10 @@ type (
 			Topic      string  `json:"topic"`
 			Partitions []int32 `json:"partitionIds"`
 		} `json:"transactionPartitions" kafka:"nullable"`
-		LastUpdateMs  int64      `json:"transactionLastUpdateTimestampMs"`
-		StartMs       int64      `json:"transactionStartTimestampMs"`
-		ClientVersion int16      `json:"clientTransactionVersion,omitzero" kafka:"tag=2"`
-		Unknown       codec.Tags `json:"unknownTags,omitempty"`
+		LastUpdateMs  int64       `json:"transactionLastUpdateTimestampMs"`
+		StartMs       int64       `json:"transactionStartTimestampMs"`
+		ClientVersion int16       `json:"clientTransactionVersion,omitzero" kafka:"tag=2"`
+		Unknown       schema.Tags `json:"unknownTags,omitempty"`
 	}
 )
 
@@ -169,7 +169,7 @@ func decodeKeptGroup(typ int16, r *record.Record) (string, any) {
 
 // describe returns the decoded key and value, or an undecoded with the error. A tombstone has a null value.
 func (s recordSchema) describe(r *record.Record) any {
-	key, err := decodeAs(s.key, codec.DecodeLegacy, r.Key[2:], 0)
+	key, err := decodeAs(s.key, schema.DecodeLegacy, r.Key[2:], 0)
 	switch {
 	case err != nil:
 		return undecoded{fmt.Sprintf("key of %s: %v", s.name, err), r.Key, r.Value}
@@ -178,14 +178,14 @@ func (s recordSchema) describe(r *record.Record) any {
 	case len(r.Value) < 2:
 		return undecoded{"value of " + s.name + " has no version", r.Key, r.Value}
 	}
-	version, decode := int16(binary.BigEndian.Uint16(r.Value)), codec.Decode
+	version, decode := int16(binary.BigEndian.Uint16(r.Value)), schema.Decode
 	switch {
 	case s.value == nil:
 		return object{{"key", key}, {"version", version}, {"undecoded", r.Value}}
 	case version < 0 || version > s.version:
 		return undecoded{fmt.Sprintf("%s has unknown version %d", s.name, version), r.Key, r.Value}
 	case version < s.version:
-		decode = codec.DecodeLegacy
+		decode = schema.DecodeLegacy
 	}
 	value, err := decodeAs(s.value, decode, r.Value[2:], version)
 	if err != nil {

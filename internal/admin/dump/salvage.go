@@ -1,4 +1,4 @@
-package inspect
+package dump
 
 import (
 	"fmt"
@@ -9,10 +9,10 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/fsck"
 )
 
-// Loss is a run of damaged batches with the offsets [From, To); see log.Loss.
+// Loss is a run of damaged batches with the offsets [From, To); see fsck.Loss.
 type Loss struct {
 	File     string   `json:"file"`
 	From     int64    `json:"from"`
@@ -22,7 +22,7 @@ type Loss struct {
 	Original string   `json:"original,omitempty"`
 }
 
-// Salvage runs log.Salvage on a partition directory of a stopped node. After an error it returns the losses so far. The
+// Salvage runs fsck.Salvage on a partition directory of a stopped node. After an error it returns the losses so far. The
 // error is an *ArgumentError if dir is not the directory of a topic's partition.
 func Salvage(dir string, execute bool) ([]Loss, error) {
 	dir, err := filepath.Abs(dir)
@@ -47,7 +47,7 @@ func Salvage(dir string, execute bool) ([]Loss, error) {
 	if live {
 		return nil, fmt.Errorf("%s is in use by a running node; stop it first", filepath.Dir(dir))
 	}
-	found, err := log.Salvage(vfs.OS(), dir, execute, time.Now())
+	found, err := fsck.Salvage(vfs.OS(), dir, execute, time.Now())
 	losses := make([]Loss, len(found))
 	for i, l := range found {
 		losses[i] = Loss{

@@ -1,4 +1,4 @@
-package inspect
+package dump
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/storage/fsck"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
@@ -60,7 +61,7 @@ type verification struct {
 
 	image *metadata.Image // nil until a metadata log is found
 	// logs holds the partition reports by data directory, for comparison with image.
-	logs map[string]map[kafka.TopicPartition]log.Report
+	logs map[string]map[kafka.TopicPartition]fsck.Report
 }
 
 // Verify checks the invariants of data directories or partition directories. It calls progress with one line for each
@@ -68,7 +69,7 @@ type verification struct {
 // not be completed, and is an *ArgumentError if a path is not such a directory.
 func Verify(ctx context.Context, dirs []string, progress func(line string)) (Report, error) {
 	v := &verification{
-		ctx: ctx, progress: progress, fs: vfs.OS(), logs: map[string]map[kafka.TopicPartition]log.Report{},
+		ctx: ctx, progress: progress, fs: vfs.OS(), logs: map[string]map[kafka.TopicPartition]fsck.Report{},
 		view: Report{Problems: []Problem{}, Notes: []string{}},
 	}
 	for _, dir := range dirs {
@@ -106,7 +107,7 @@ func (v *verification) dir(dir string) error {
 	if live {
 		v.progress(home + " is in use by a running node: checked as it changes")
 	}
-	ends := map[kafka.TopicPartition]log.Report{}
+	ends := map[kafka.TopicPartition]fsck.Report{}
 	for _, partition := range partitions {
 		report, img, err := v.partition(partition, live)
 		if err != nil {
@@ -128,7 +129,7 @@ func (v *verification) dir(dir string) error {
 	return v.checkpoints(dir, live, ends)
 }
 
-func (v *verification) found(dir string, problems []log.Problem) {
+func (v *verification) found(dir string, problems []fsck.Problem) {
 	for _, p := range problems {
 		shown := Problem{Dir: dir, File: p.File, Text: p.Text}
 		if p.Offset >= 0 {
@@ -150,7 +151,7 @@ const settleTime = 300 * time.Millisecond
 
 // partition checks one partition. In a live directory it reports only problems that persist across checks, since a
 // write in progress can look like corruption.
-func (v *verification) partition(dir string, live bool) (log.Report, *metadata.Image, error) {
+func (v *verification) partition(dir string, live bool) (fsck.Report, *metadata.Image, error) {
 	report, image, err := v.look(dir)
 	for try := 0; live && try < 3 && (len(report.Problems) > 0 || errors.Is(err, fs.ErrNotExist)); try++ {
 		select {
@@ -159,10 +160,10 @@ func (v *verification) partition(dir string, live bool) (log.Report, *metadata.I
 			return report, nil, v.ctx.Err()
 		}
 		if _, gone := v.fs.Stat(dir); errors.Is(gone, fs.ErrNotExist) {
-			return log.Report{Start: -1, End: -1}, nil, nil // deleted meanwhile
+			return fsck.Report{Start: -1, End: -1}, nil, nil // deleted meanwhile
 		}
 		again, img, err2 := v.look(dir)
-		again.Problems = slices.DeleteFunc(again.Problems, func(p log.Problem) bool {
+		again.Problems = slices.DeleteFunc(again.Problems, func(p fsck.Problem) bool {
 			return err == nil && !slices.Contains(report.Problems, p)
 		})
 		report, image, err = again, img, err2
@@ -170,8 +171,8 @@ func (v *verification) partition(dir string, live bool) (log.Report, *metadata.I
 	return report, image, err
 }
 
-func (v *verification) look(dir string) (log.Report, *metadata.Image, error) {
-	report, err := log.VerifyPartition(v.fs, dir)
+func (v *verification) look(dir string) (fsck.Report, *metadata.Image, error) {
+	report, err := fsck.VerifyPartition(v.fs, dir)
 	if err != nil || filepath.Base(dir) != kafka.MetadataTopic+"-0" {
 		return report, nil, err
 	}
@@ -197,7 +198,7 @@ func (v *verification) own(dir string) (any bool, err error) {
 		}
 		any = true
 		if err := check(data); err != nil {
-			v.found(dir, []log.Problem{{File: name, Offset: -1, Text: strings.TrimPrefix(err.Error(), name+": ")}})
+			v.found(dir, []fsck.Problem{{File: name, Offset: -1, Text: strings.TrimPrefix(err.Error(), name+": ")}})
 		}
 		return nil
 	}
@@ -218,7 +219,7 @@ func (v *verification) own(dir string) (any bool, err error) {
 
 // checkpoints parses a data directory's checkpoints. It compares them with the log end offsets only after a clean
 // shutdown, because a crash can lose unsynced records.
-func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPartition]log.Report) error {
+func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPartition]fsck.Report) error {
 	_, err := v.fs.Stat(filepath.Join(dir, log.CleanShutdownName))
 	clean := err == nil && !live
 	for _, name := range []string{
@@ -233,12 +234,12 @@ func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPa
 		}
 		positions, err := log.ParseCheckpoint(data)
 		if err != nil {
-			v.found(dir, []log.Problem{{File: name, Offset: -1, Text: err.Error()}})
+			v.found(dir, []fsck.Problem{{File: name, Offset: -1, Text: err.Error()}})
 			continue
 		}
 		for tp, offset := range positions {
 			if report, ok := logs[tp]; ok && clean && report.End >= 0 && offset > report.End {
-				v.found(dir, []log.Problem{
+				v.found(dir, []fsck.Problem{
 					{
 						File: name, Offset: offset,
 						Text: fmt.Sprintf("checkpoint is out of range for %s, whose log ends at %d", tp, report.End),
@@ -251,7 +252,7 @@ func (v *verification) checkpoints(dir string, live bool, logs map[kafka.TopicPa
 }
 
 // known notes the partitions that do not match the metadata log, if one was found.
-func (v *verification) known(dir string, logs map[kafka.TopicPartition]log.Report) {
+func (v *verification) known(dir string, logs map[kafka.TopicPartition]fsck.Report) {
 	if v.image == nil {
 		return
 	}
@@ -294,7 +295,7 @@ func partitionDirs(dir string) ([]string, error) {
 		}
 		own = own || strings.HasSuffix(entry.Name(), ".log")
 	}
-	if own || len(found) == 0 && partitionDir.MatchString(filepath.Base(dir)) {
+	if own || (len(found) == 0 && partitionDir.MatchString(filepath.Base(dir))) {
 		return []string{dir}, nil
 	}
 	return found, nil

@@ -25,7 +25,7 @@ const (
 func (s *snapshot) check(o Options, r *Report) {
 	block := func(check, summary, advice string) { r.Blockers = append(r.Blockers, Problem{check, summary, advice}) }
 	warn := func(check, summary, advice string) { r.Warnings = append(r.Warnings, Problem{check, summary, advice}) }
-	if _, kraft := s.features[metadata.FeatureMetadataVersion]; s.features != nil && !kraft || s.usesZooKeeper() {
+	if _, kraft := s.features[metadata.FeatureMetadataVersion]; (s.features != nil && !kraft) || s.usesZooKeeper() {
 		block("zookeeper", "the cluster uses ZooKeeper", "migrate to KRaft with Kafka 3.9 first, or mirror")
 		return
 	}
@@ -126,7 +126,7 @@ func (s *snapshot) checkSettings(to Software, block, warn reporter) {
 		if f.blocks {
 			report = block
 		}
-		report(f.Check, fmt.Sprintf("node %s: %s", display.IDs(nodes[f]), f.Summary), f.Advice)
+		report(f.Check, fmt.Sprintf("node %s: %s", humanize.IDs(nodes[f]), f.Summary), f.Advice)
 	}
 }
 

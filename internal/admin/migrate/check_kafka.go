@@ -40,8 +40,8 @@ func (s *snapshot) checkForKafka(block, warn reporter) {
 				"set controller.quorum.voters=%d@%s in the files with which Kafka starts", leader.ID, leader.Controller))
 		}
 	}
-	if slices.ContainsFunc(s.topics, func(t topic) bool { return t.name == ledger.Topic }) {
-		warn("events-topic", "Kafka treats "+ledger.Topic+" as an ordinary topic, which subscriptions can match",
+	if slices.ContainsFunc(s.topics, func(t topic) bool { return t.name == events.Topic }) {
+		warn("events-topic", "Kafka treats "+events.Topic+" as an ordinary topic, which subscriptions can match",
 			"delete it after the migration")
 	}
 }
@@ -57,7 +57,7 @@ func (s *snapshot) steleNodesWhere(match func(id int32) bool) string {
 	if len(ids) == 0 {
 		return ""
 	}
-	return display.IDs(ids)
+	return humanize.IDs(ids)
 }
 
 func (s *snapshot) usesSCRAMForControllers(id int32) bool {

@@ -85,7 +85,8 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 	probes := d.Probe(brief())
 	for _, p := range probes {
 		n := s.node(p.Broker.Broker)
-		if n.Broker = true; p.Status != nil {
+		n.Broker = true
+		if p.Status != nil {
 			n.Software = Stele
 		} else if p.Err == nil {
 			n.Software = Kafka
@@ -123,7 +124,8 @@ func (s *snapshot) readSteleQuorumKind(probes []admin.Probe, to Software) {
 		s.dynamic = s.features[metadata.FeatureKRaftVersion] > 0
 		return
 	}
-	if s.quorumKindUnknown = true; to == Kafka {
+	s.quorumKindUnknown = true
+	if to == Kafka {
 		s.note("cannot tell whether Kafka can take over the quorum",
 			errors.New("a broker does not respond, or this user lacks DESCRIBE on the cluster"))
 	}
@@ -192,7 +194,8 @@ func (s *snapshot) readControllers(brief func() context.Context, access admin.Co
 		all.Go(func() {
 			r := &results[i]
 			// Stele has accepted its settings, and a Stele controller without a vote cannot describe them.
-			if r.probe, r.probeErr = access.Probe(ctx, addresses[id]); r.probe.Kafka {
+			r.probe, r.probeErr = access.Probe(ctx, addresses[id])
+			if r.probe.Kafka {
 				r.settings, r.settingsErr = admin.RequestSettings(ctx, access.At(addresses[id]), id)
 			}
 		})

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // clusterOf parses nodes such as "kbL": the software (k, s or ?), then b for a broker, and c, V or L for a controller
@@ -73,7 +73,8 @@ func apply(t *testing.T, s *snapshot, step Step) {
 		case UpgradeQuorum:
 			s.dynamic = true
 		case RemoveVoter, AddVoter:
-			if s.node(task.Node).Voter = task.Action == AddVoter; !s.dynamic {
+			s.node(task.Node).Voter = task.Action == AddVoter
+			if !s.dynamic {
 				t.Fatalf("%s in a static quorum", task.Action)
 			}
 		case Switch, Start:
@@ -216,15 +217,15 @@ func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
 
 func TestTheWayBackIsSafeOnlyWithEvidenceOfADynamicQuorum(t *testing.T) {
 	t.Parallel()
-	stele := func(status wire.NodeStatus) admin.Probe { return admin.Probe{Status: &status} }
-	kafka, down, denied := admin.Probe{}, admin.Probe{Err: errors.New("refused")}, stele(wire.NodeStatus{Denied: true})
+	stele := func(status extension.NodeStatus) admin.Probe { return admin.Probe{Status: &status} }
+	kafka, down, denied := admin.Probe{}, admin.Probe{Err: errors.New("refused")}, stele(extension.NodeStatus{Denied: true})
 	for name, c := range map[string]struct {
 		probes        []admin.Probe
 		kraftVersion  int16 // in ApiVersions
 		safe, blocked bool
 	}{
-		"Kafka formed it":             {probes: []admin.Probe{denied, stele(wire.NodeStatus{KRaftVersion: 1})}, safe: true},
-		"upgraded under Stele":        {probes: []admin.Probe{kafka, stele(wire.NodeStatus{})}, kraftVersion: 1, blocked: true},
+		"Kafka formed it":             {probes: []admin.Probe{denied, stele(extension.NodeStatus{KRaftVersion: 1})}, safe: true},
+		"upgraded under Stele":        {probes: []admin.Probe{kafka, stele(extension.NodeStatus{})}, kraftVersion: 1, blocked: true},
 		"Kafka brokers see it":        {probes: []admin.Probe{kafka, kafka}, kraftVersion: 1, safe: true},
 		"Kafka brokers do not see it": {probes: []admin.Probe{kafka, kafka}, blocked: true},
 		"access is denied":            {probes: []admin.Probe{kafka, denied}, kraftVersion: 1},

@@ -34,7 +34,8 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 			voters++
 		}
 		if n.Software == Unknown {
-			if n.Software = to; n.Voter {
+			n.Software = to
+			if n.Voter {
 				n.Software = leader.Software
 			}
 			add("", s.startTask(Start, n.ID, n.Software))
@@ -53,7 +54,7 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 		}
 	}
 	for _, n := range slices.Backward(nodes) {
-		if !n.Voter || n.Leader || !handover && n.Software == to {
+		if !n.Voter || n.Leader || (!handover && n.Software == to) {
 			continue
 		}
 		remove := Task{
@@ -76,7 +77,7 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 		add(fmt.Sprintf(handoverRisk, leader.ID, to.Name(), to.other().Name()), s.startTask(Switch, leader.ID, to))
 	}
 	for _, n := range nodes {
-		if stays := n.Leader || n.Voter && !handover && n.Software == to; n.Controller != "" && !stays {
+		if stays := n.Leader || (n.Voter && !handover && n.Software == to); n.Controller != "" && !stays {
 			add("", Task{
 				Action: AddVoter, Node: n.ID, Summary: fmt.Sprintf("add node %d to the voters", n.ID),
 				Command: "stele cluster voters add " + doctor.Quote(n.Controller),

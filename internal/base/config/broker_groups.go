@@ -95,7 +95,7 @@ const assignorPackage = "org.apache.kafka.coordinator.group.assignor."
 
 // ConsumerAssignors returns group.consumer.assignors with Kafka's built-in class names replaced by their short names.
 func (b *Broker) ConsumerAssignors() (names []string) {
-	for _, name := range b.List("group.consumer.assignors") {
+	for _, name := range b.List(GroupConsumerAssignors) {
 		name = strings.TrimSuffix(strings.TrimPrefix(name, assignorPackage), "Assignor")
 		names = append(names, strings.ToLower(name))
 	}

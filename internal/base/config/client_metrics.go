@@ -25,7 +25,7 @@ var clientMetricsTable = newTable("client metrics", clientMetricsDefs)
 var httpURL = Check{"an http or https URL", func(v any) bool {
 	text, _ := v.(string)
 	u, err := url.Parse(text)
-	return text == "" || err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+	return text == "" || (err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != "")
 }}
 
 var headerName = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)

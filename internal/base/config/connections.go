@@ -21,11 +21,11 @@ type ConnectionLimits struct {
 func (l Layers) ConnectionLimits() ConnectionLimits {
 	values := l.EffectiveBroker()
 	limits := ConnectionLimits{
-		Total: values.Int("max.connections"), PerIP: values.Int("max.connections.per.ip"), ByListener: map[string]int{},
-		Rate: values.Int("max.connection.creation.rate"), RateByListener: map[string]int{},
+		Total: values.Int(MaxConnections), PerIP: values.Int(MaxConnectionsPerIP), ByListener: map[string]int{},
+		Rate: values.Int(MaxConnectionCreationRate), RateByListener: map[string]int{},
 	}
-	limits.ByIP, _ = parseAddressLimits(values.String("max.connections.per.ip.overrides"))
-	listeners, _ := ParseListeners(values.String("listeners"))
+	limits.ByIP, _ = parseAddressLimits(values.String(MaxConnectionsPerIPOverrides))
+	listeners, _ := ParseListeners(values.String(Listeners))
 	for _, listener := range listeners {
 		for setting, into := range map[string]map[string]int{
 			"max.connections": limits.ByListener, "max.connection.creation.rate": limits.RateByListener,
@@ -76,9 +76,9 @@ func (l Layers) CheckDynamicRules() error {
 			"max.connections.per.ip", "0", "no client could connect; set max.connections.per.ip.overrides",
 		}
 	}
-	const minLag, maxLag = "log.cleaner.min.compaction.lag.ms", "log.cleaner.max.compaction.lag.ms"
+	minLag, maxLag := LogCleanerMinCompactionLagMs, LogCleanerMaxCompactionLagMs
 	if values.Long(minLag) > values.Long(maxLag) {
-		return &CrossError{minLag, values.String(minLag), "must not be above " + maxLag}
+		return &CrossError{minLag.Name(), values.String(minLag), "must not be above " + maxLag.Name()}
 	}
 	return nil
 }

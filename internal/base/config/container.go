@@ -73,32 +73,32 @@ var listenerHost = regexp.MustCompile(`://(\[[^\]]*\]|[^:,]*):`)
 
 // setContainerDefaults makes a node reachable from outside its container, and keeps its data in a volume.
 func (b *Broker) setContainerDefaults(src Sources) {
-	set := func(name, value string, unless ...string) {
-		if !slices.ContainsFunc(append(unless, name), b.IsSet) {
-			b.given[name] = given{value, "container default"}
+	set := func(key BrokerKey, value string, unless ...BrokerKey) {
+		if !slices.ContainsFunc(append(unless, key), b.IsSet) {
+			b.given[key.Name()] = given{value, "container default"}
 		}
 	}
 	if advertised, ok := b.Given("advertised.listeners"); ok {
 		listeners := listenerHost.ReplaceAllString(advertised, "://:")
-		if b.HasRole("controller") && !b.IsSet("controller.listener.names") && !strings.Contains(listeners, "CONTROLLER:") {
+		if b.HasRole("controller") && !b.IsSet(ControllerListenerNames) && !strings.Contains(listeners, "CONTROLLER:") {
 			listeners += ",CONTROLLER://127.0.0.1:9093"
 		}
-		set("listeners", listeners)
-	} else if !b.IsSet("listeners") {
-		set("listeners", "PLAINTEXT://:9092,CONTROLLER://127.0.0.1:9093")
-		set("advertised.listeners", "PLAINTEXT://localhost:9092")
+		set(Listeners, listeners)
+	} else if !b.IsSet(Listeners) {
+		set(Listeners, "PLAINTEXT://:9092,CONTROLLER://127.0.0.1:9093")
+		set(AdvertisedListeners, "PLAINTEXT://localhost:9092")
 	}
-	set("http.listen", ":9644")
+	set(HTTPListen, ":9644")
 	for _, dir := range kafkaDataDirs {
 		if _, err := src.ReadFile(dir); !errors.Is(err, fs.ErrNotExist) {
-			set("log.dirs", dir, "log.dir")
+			set(LogDirs, dir, LogDir)
 		}
 	}
-	set("log.dirs", containerData, "log.dir")
+	set(LogDirs, containerData, LogDir)
 	// A directory that was formatted with another ID, such as a random one, keeps it.
 	if dirs := b.LogDirs(); len(dirs) > 0 {
 		if _, err := src.ReadFile(path.Join(b.MetadataDir(), "meta.properties")); err != nil {
-			set("cluster.id", cmp.Or(src.ClusterID, containerClusterID))
+			set(ClusterID, cmp.Or(src.ClusterID, containerClusterID))
 		}
 	}
 }

@@ -71,7 +71,7 @@ func TestContainerReportsVariablesWithoutEffect(t *testing.T) {
 	if _, _, err := parseContainer(nil, "", "KAFKA_SSL_KEY_CREDENTIALS=none"); err == nil {
 		t.Error("a missing password file was accepted")
 	}
-	if b, _, _ := Parse(Sources{Env: []string{"KAFKA_NUM_PARTITIONS=3"}}); b.IsSet("num.partitions") {
+	if b, _, _ := Parse(Sources{Env: []string{"KAFKA_NUM_PARTITIONS=3"}}); b.IsSet(NumPartitions) {
 		t.Error("a KAFKA_ variable took effect outside a container")
 	}
 }

@@ -2,7 +2,9 @@
 // DescribeConfigs and the reference documentation. Names, types and defaults match Apache Kafka, except where a
 // setting's Doc notes otherwise.
 //
-// Start with [Def], [Parse] and [Layers]. Precedence is: resource override, per-broker dynamic value, cluster-wide
+// Start with [Def], [Parse] and [Layers]. Code reads a setting by its [Key].
+//
+// Precedence is: resource override, per-broker dynamic value, cluster-wide
 // dynamic value, static value, default.
 //
 // Files and the environment are passed in through [Sources]. The tables are immutable, so all functions are safe for
@@ -131,7 +133,7 @@ func between(min, max int64) Check {
 func eitherOrBetween(alone, min, max int64) Check {
 	return Check{fmt.Sprintf("[%d,...,%d] or %d", min, max, alone), func(v any) bool {
 		n, isInt := v.(int64)
-		return !isInt || n == alone || n >= min && n <= max
+		return !isInt || n == alone || (n >= min && n <= max)
 	}}
 }
 
@@ -189,7 +191,7 @@ var partitionAndBroker = regexp.MustCompile(`^[0-9]+:[0-9]+$`)
 
 var replicaList = Check{"* or partition:broker, ...", func(v any) bool {
 	list, ok := v.([]string)
-	if !ok || len(list) == 1 && list[0] == "*" {
+	if !ok || (len(list) == 1 && list[0] == "*") {
 		return true
 	}
 	return !slices.ContainsFunc(list, func(s string) bool { return s != "" && !partitionAndBroker.MatchString(s) })

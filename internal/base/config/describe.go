@@ -127,10 +127,10 @@ func brokerDefault(name string) (string, bool) {
 	return "", false
 }
 
-// resource resolves a topic's or group's settings: overrides first, then the corresponding broker settings.
-func (l Layers) resource(t *table, overrides map[string]string) Values {
-	return Values{
-		table: t,
+// resourceValues resolves a topic's or group's settings: overrides first, then the corresponding broker settings.
+func resourceValues[R Resource](l Layers, overrides map[string]string) Values[R] {
+	t := tableOf[R]()
+	return Values[R]{
 		lookup: func(name string) (string, bool) {
 			if v, ok := overrides[name]; ok && t.usable(name, v) {
 				return v, true
@@ -146,27 +146,31 @@ func (l Layers) resource(t *table, overrides map[string]string) Values {
 }
 
 // Topic returns the effective settings of a topic with these overrides.
-func (l Layers) Topic(overrides map[string]string) Values { return l.resource(topicTable, overrides) }
+func (l Layers) Topic(overrides map[string]string) TopicValues {
+	return resourceValues[OfTopic](l, overrides)
+}
 
 // Group returns the effective settings of a group with these overrides.
-func (l Layers) Group(overrides map[string]string) Values { return l.resource(groupTable, overrides) }
+func (l Layers) Group(overrides map[string]string) GroupValues {
+	return resourceValues[OfGroup](l, overrides)
+}
 
 // EffectiveBroker returns the settings of a running broker: dynamic ones over the static ones.
-func (l Layers) EffectiveBroker() Values {
-	return Values{table: brokerTable, lookup: l.lookup, fallback: brokerDefault}
+func (l Layers) EffectiveBroker() BrokerValues {
+	return BrokerValues{lookup: l.lookup, fallback: brokerDefault}
 }
 
 // DescribeTopic returns a topic's settings and their sources, sorted by name.
 func (l Layers) DescribeTopic(overrides map[string]string) []Entry {
-	return l.describe(topicTable, overrides, DynamicTopic, l.Topic(overrides))
+	return l.describe(topicTable, overrides, DynamicTopic, l.Topic(overrides).text)
 }
 
 // DescribeGroup returns a group's settings and their sources, sorted by name.
 func (l Layers) DescribeGroup(overrides map[string]string) []Entry {
-	return l.describe(groupTable, overrides, DynamicGroup, l.Group(overrides))
+	return l.describe(groupTable, overrides, DynamicGroup, l.Group(overrides).text)
 }
 
-func (l Layers) describe(t *table, overrides map[string]string, own Source, values Values) []Entry {
+func (l Layers) describe(t *table, overrides map[string]string, own Source, text func(*Def) (string, bool)) []Entry {
 	var out []Entry
 	for _, d := range t.sorted {
 		if d.Internal {
@@ -184,8 +188,8 @@ func (l Layers) describe(t *table, overrides map[string]string, own Source, valu
 		if len(e.Synonyms) > 0 {
 			e.Source = e.Synonyms[0].Source
 		}
-		if text, ok := values.Text(d.Name); ok && !d.Sensitive() {
-			e.Value = new(text)
+		if value, ok := text(d); ok && !d.Sensitive() {
+			e.Value = new(value)
 		}
 		out = append(out, e)
 	}

@@ -18,7 +18,7 @@ func entry(t *testing.T, entries []Entry, name string) Entry {
 }
 
 // A topic setting's precedence is topic, per-broker, cluster-wide, static, default. Its synonyms list all of them.
-func TestB105_topic_values_report_their_source(t *testing.T) {
+func TestTopicValuesReportTheirSource(t *testing.T) {
 	t.Parallel()
 	static, _, err := Parse(Sources{File: "log.retention.hours=1\nmin.insync.replicas=2"})
 	if err != nil {
@@ -71,14 +71,14 @@ func TestB105_topic_values_report_their_source(t *testing.T) {
 			t.Errorf("%s: value %s source %d synonyms %v, want %s %v", c.name, *e.Value, e.Source, got, c.value,
 				c.synonyms)
 		}
-		if text := layers.Topic(c.topic).String(c.name); text != c.value {
+		if text := layers.Topic(c.topic).String(key[OfTopic]{topicTable.byName[c.name]}); text != c.value {
 			t.Errorf("%s: effective %s, want %s", c.name, text, c.value)
 		}
 	}
 }
 
 // Passwords are listed without a value, dynamic settings are not read-only.
-func TestB107_broker_listing_hides_secrets_only(t *testing.T) {
+func TestBrokerListingHidesSecretsOnly(t *testing.T) {
 	t.Parallel()
 	static, _, err := Parse(Sources{Set: []string{"ssl.key.password=x"}})
 	if err != nil {
@@ -124,7 +124,7 @@ func TestValidateTopic(t *testing.T) {
 		{"follower.replication.throttled.replicas", "0:1,*", new(*ValueError)},
 	} {
 		err := ValidateTopic(map[string]string{c.name: c.value})
-		if c.kind == nil && err != nil || c.kind != nil && !errors.As(err, c.kind) {
+		if (c.kind == nil && err != nil) || (c.kind != nil && !errors.As(err, c.kind)) {
 			t.Errorf("%s=%s: %v", c.name, c.value, err)
 		}
 	}
@@ -143,11 +143,11 @@ func TestInvalidStoredValuesCountAsUnset(t *testing.T) {
 	}
 	layers := Layers{Broker: nonsense, Cluster: map[string]string{"min.insync.replicas": "2", "log.retention.ms": "y"}}
 	topic := layers.Topic(map[string]string{"segment.bytes": "much", "cleanup.policy": "burn"})
-	if topic.Int("min.insync.replicas") != 2 || topic.Long("retention.ms") != 604800000 ||
-		topic.Int("segment.bytes") != 1<<30 ||
-		topic.Double("min.cleanable.dirty.ratio") != 0.5 || topic.List("cleanup.policy")[0] != "delete" {
-		t.Error(topic.Int("min.insync.replicas"), topic.Long("retention.ms"),
-			topic.Int("segment.bytes"), topic.List("cleanup.policy"))
+	if topic.Int(TopicMinInsyncReplicas) != 2 || topic.Long(TopicRetentionMs) != 604800000 ||
+		topic.Int(TopicSegmentBytes) != 1<<30 ||
+		topic.Double(TopicMinCleanableDirtyRatio) != 0.5 || topic.List(TopicCleanupPolicy)[0] != "delete" {
+		t.Error(topic.Int(TopicMinInsyncReplicas), topic.Long(TopicRetentionMs),
+			topic.Int(TopicSegmentBytes), topic.List(TopicCleanupPolicy))
 	}
 	if got := entry(t, layers.DescribeBroker(), "min.insync.replicas"); text(got.Value) != "2" ||
 		got.Source != DynamicDefaultBroker {

@@ -45,7 +45,7 @@ var groupDefs = []Def{
 // resetStrategy permits latest, earliest, and by_duration:PnDTnHnMn.nS.
 var resetStrategy = Check{"latest, earliest or by_duration:<PnDTnHnMn.nS>", func(v any) bool {
 	text, _ := v.(string)
-	return text == "latest" || text == "earliest" || durationReset.MatchString(text) && strings.ContainsAny(text[len("by_duration:"):], "0123456789") && !strings.HasSuffix(text, "T")
+	return text == "latest" || text == "earliest" || (durationReset.MatchString(text) && strings.ContainsAny(text[len("by_duration:"):], "0123456789") && !strings.HasSuffix(text, "T"))
 }}
 
 var durationReset = regexp.MustCompile(`(?i)^by_duration:P(\+?\d+D)?(T(\+?\d+H)?(\+?\d+M)?(\+?\d+(\.\d{0,9})?S)?)?$`)
@@ -73,21 +73,43 @@ func ShareOffsetReset(text string) int64 {
 	return int64(min(ms, 1<<62))
 }
 
+// MemberKeys are the settings that each type of group has for its members.
+type MemberKeys struct {
+	SessionTimeout, HeartbeatInterval, AssignmentInterval NumberKey[OfGroup]
+}
+
+// The MemberKeys of consumer groups (KIP-848), share groups (KIP-932) and streams groups (KIP-1071).
+var (
+	ConsumerMembers = MemberKeys{
+		PerGroupConsumerSessionTimeoutMs, PerGroupConsumerHeartbeatIntervalMs, PerGroupConsumerAssignmentIntervalMs,
+	}
+	ShareMembers = MemberKeys{
+		PerGroupShareSessionTimeoutMs, PerGroupShareHeartbeatIntervalMs, PerGroupShareAssignmentIntervalMs,
+	}
+	StreamsMembers = MemberKeys{
+		PerGroupStreamsSessionTimeoutMs, PerGroupStreamsHeartbeatIntervalMs, PerGroupStreamsAssignmentIntervalMs,
+	}
+)
+
 // groupBounds maps group settings to the broker settings that limit them.
-var groupBounds = []struct{ setting, min, max string }{
-	{"consumer.assignment.interval.ms", "group.consumer.min.assignment.interval.ms", "group.consumer.max.assignment.interval.ms"},
-	{"consumer.heartbeat.interval.ms", "group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms"},
-	{"consumer.session.timeout.ms", "group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms"},
-	{"share.assignment.interval.ms", "group.share.min.assignment.interval.ms", "group.share.max.assignment.interval.ms"},
-	{"share.delivery.count.limit", "group.share.min.delivery.count.limit", "group.share.max.delivery.count.limit"},
-	{"share.heartbeat.interval.ms", "group.share.min.heartbeat.interval.ms", "group.share.max.heartbeat.interval.ms"},
-	{"share.partition.max.record.locks", "group.share.min.partition.max.record.locks", "group.share.max.partition.max.record.locks"},
-	{"share.record.lock.duration.ms", "group.share.min.record.lock.duration.ms", "group.share.max.record.lock.duration.ms"},
-	{"share.session.timeout.ms", "group.share.min.session.timeout.ms", "group.share.max.session.timeout.ms"},
-	{"streams.assignment.interval.ms", "group.streams.min.assignment.interval.ms", "group.streams.max.assignment.interval.ms"},
-	{"streams.heartbeat.interval.ms", "group.streams.min.heartbeat.interval.ms", "group.streams.max.heartbeat.interval.ms"},
-	{"streams.num.standby.replicas", "", "group.streams.max.standby.replicas"},
-	{"streams.session.timeout.ms", "group.streams.min.session.timeout.ms", "group.streams.max.session.timeout.ms"},
+var groupBounds = []struct {
+	setting NumberKey[OfGroup]
+	min     *BrokerNumber // nil if there is no lower limit
+	max     BrokerNumber
+}{
+	{PerGroupConsumerAssignmentIntervalMs, &GroupConsumerMinAssignmentIntervalMs, GroupConsumerMaxAssignmentIntervalMs},
+	{PerGroupConsumerHeartbeatIntervalMs, &GroupConsumerMinHeartbeatIntervalMs, GroupConsumerMaxHeartbeatIntervalMs},
+	{PerGroupConsumerSessionTimeoutMs, &GroupConsumerMinSessionTimeoutMs, GroupConsumerMaxSessionTimeoutMs},
+	{PerGroupShareAssignmentIntervalMs, &GroupShareMinAssignmentIntervalMs, GroupShareMaxAssignmentIntervalMs},
+	{PerGroupShareDeliveryCountLimit, &GroupShareMinDeliveryCountLimit, GroupShareMaxDeliveryCountLimit},
+	{PerGroupShareHeartbeatIntervalMs, &GroupShareMinHeartbeatIntervalMs, GroupShareMaxHeartbeatIntervalMs},
+	{PerGroupSharePartitionMaxRecordLocks, &GroupShareMinPartitionMaxRecordLocks, GroupShareMaxPartitionMaxRecordLocks},
+	{PerGroupShareRecordLockDurationMs, &GroupShareMinRecordLockDurationMs, GroupShareMaxRecordLockDurationMs},
+	{PerGroupShareSessionTimeoutMs, &GroupShareMinSessionTimeoutMs, GroupShareMaxSessionTimeoutMs},
+	{PerGroupStreamsAssignmentIntervalMs, &GroupStreamsMinAssignmentIntervalMs, GroupStreamsMaxAssignmentIntervalMs},
+	{PerGroupStreamsHeartbeatIntervalMs, &GroupStreamsMinHeartbeatIntervalMs, GroupStreamsMaxHeartbeatIntervalMs},
+	{PerGroupStreamsNumStandbyReplicas, nil, GroupStreamsMaxStandbyReplicas},
+	{PerGroupStreamsSessionTimeoutMs, &GroupStreamsMinSessionTimeoutMs, GroupStreamsMaxSessionTimeoutMs},
 }
 
 // BoundError reports a group setting outside the broker's limits. Min is -1 if there is no lower limit.
@@ -110,12 +132,12 @@ func (l Layers) ValidateGroup(overrides map[string]string) error {
 	}
 	values, broker := l.Group(overrides), l.EffectiveBroker()
 	for _, b := range groupBounds {
-		if _, set := overrides[b.setting]; !set {
+		if _, set := overrides[b.setting.Name()]; !set {
 			continue
 		}
-		bad := BoundError{Name: b.setting, Min: -1, Max: broker.Int(b.max)}
-		if b.min != "" {
-			bad.Min = broker.Int(b.min)
+		bad := BoundError{Name: b.setting.Name(), Min: -1, Max: broker.Int(b.max)}
+		if b.min != nil {
+			bad.Min = broker.Int(*b.min)
 		}
 		if n := values.Int(b.setting); n < bad.Min || n > bad.Max {
 			return &bad
@@ -124,11 +146,11 @@ func (l Layers) ValidateGroup(overrides map[string]string) error {
 	if topic := overrides["errors.deadletterqueue.topic.name"]; strings.HasPrefix(topic, "__") {
 		return &CrossError{"errors.deadletterqueue.topic.name", topic, "DLQ topic name must not start with '__'"}
 	}
-	for _, kind := range []string{"consumer", "share", "streams"} {
-		session, interval := kind+".session.timeout.ms", kind+".heartbeat.interval.ms"
+	for _, keys := range []MemberKeys{ConsumerMembers, ShareMembers, StreamsMembers} {
+		session, interval := keys.SessionTimeout.Name(), keys.HeartbeatInterval.Name()
 		s, hasSession := overrides[session]
 		h, hasInterval := overrides[interval]
-		if !hasSession && !hasInterval || values.Int(session) > values.Int(interval) {
+		if (!hasSession && !hasInterval) || values.Int(keys.SessionTimeout) > values.Int(keys.HeartbeatInterval) {
 			continue
 		}
 		if hasSession {

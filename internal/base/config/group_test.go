@@ -49,7 +49,7 @@ func TestValidateGroup(t *testing.T) {
 		{map[string]string{"no.such": "1"}, new(*UnknownError)},
 	} {
 		err := Layers{Static: static}.ValidateGroup(c.values)
-		if c.kind == nil && err != nil || c.kind != nil && !errors.As(err, c.kind) {
+		if (c.kind == nil && err != nil) || (c.kind != nil && !errors.As(err, c.kind)) {
 			t.Errorf("%v: %v, want %T", c.values, err, c.kind)
 		}
 	}
@@ -73,7 +73,7 @@ func TestValidateClientMetrics(t *testing.T) {
 		{map[string]string{"match": "client_id=("}, new(*CrossError)},
 	} {
 		err := ValidateClientMetrics(c.values)
-		if c.kind == nil && err != nil || c.kind != nil && !errors.As(err, c.kind) {
+		if (c.kind == nil && err != nil) || (c.kind != nil && !errors.As(err, c.kind)) {
 			t.Errorf("%v: %v, want %T", c.values, err, c.kind)
 		}
 	}

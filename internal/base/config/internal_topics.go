@@ -7,24 +7,24 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-// ReplicationSetting returns the name of the setting for an internal topic's replication factor, "" for other topics.
-func ReplicationSetting(topic string) string {
+// ReplicationSetting returns the setting for an internal topic's replication factor. ok is false for other topics.
+func ReplicationSetting(topic string) (setting BrokerNumber, ok bool) {
 	switch topic {
 	case kafka.GroupTopic, kafka.EventTopic:
-		return "offsets.topic.replication.factor"
+		return OffsetsTopicReplicationFactor, true
 	case kafka.TransactionTopic:
-		return "transaction.state.log.replication.factor"
+		return TransactionStateLogReplicationFactor, true
 	case kafka.ShareTopic:
-		return "share.coordinator.state.topic.replication.factor"
+		return ShareCoordinatorStateTopicReplicationFactor, true
 	}
-	return ""
+	return BrokerNumber{}, false
 }
 
 // StateMinISR returns min.insync.replicas for __transaction_state or __share_group_state with that replication factor.
 func StateMinISR(c *Broker, topic string, factor int) int {
-	setting := "transaction.state.log.min.isr"
+	setting := TransactionStateLogMinISR
 	if topic == kafka.ShareTopic {
-		setting = "share.coordinator.state.topic.min.isr"
+		setting = ShareCoordinatorStateTopicMinISR
 	}
 	if c.IsSet(setting) {
 		return c.Int(setting)
@@ -35,8 +35,8 @@ func StateMinISR(c *Broker, topic string, factor int) int {
 // ReplicationRepair returns the shell command that raises an internal topic from that many replicas to the configured
 // replication factor, as far as that many brokers allow. It returns "" if the topic has enough, or is not internal.
 func ReplicationRepair(c *Broker, topic string, replicas, brokers int) string {
-	setting := ReplicationSetting(topic)
-	if setting == "" {
+	setting, isInternal := ReplicationSetting(topic)
+	if !isInternal {
 		return ""
 	}
 	factor := min(c.Int(setting), brokers)

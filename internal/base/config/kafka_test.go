@@ -24,7 +24,7 @@ type kafkaConfig struct {
 // kafkaConfigs reads a DescribeConfigs response recorded from Kafka 4.4.
 func kafkaConfigs(t *testing.T, file string) []kafkaConfig {
 	t.Helper()
-	b, err := os.ReadFile(filepath.Join("../../test/reference/testdata/kafka-4.4.0/api", file))
+	b, err := os.ReadFile(filepath.Join("../../../test/harness/reference/testdata/kafka-4.4.0/api", file))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -58,7 +58,7 @@ var needRestart = map[string]bool{
 
 // Every Kafka setting is defined with the same type, default, sensitivity and update mode. All others are internal or
 // Stele-specific.
-func TestB105_every_kafka_setting_is_known(t *testing.T) {
+func TestEveryKafkaSettingIsKnown(t *testing.T) {
 	t.Parallel()
 	// Kafka wrote this setting itself when it finalized eligible.leader.replicas.version.
 	layers := Layers{Cluster: map[string]string{"min.insync.replicas": "1"}}

@@ -29,7 +29,7 @@ func (l Listener) Address() string {
 // Wildcard reports whether the listener binds all interfaces, so that its host cannot be advertised.
 func (l Listener) Wildcard() bool {
 	addr, err := netip.ParseAddr(l.Host)
-	return l.Host == "" || err == nil && addr.IsUnspecified()
+	return l.Host == "" || (err == nil && addr.IsUnspecified())
 }
 
 // ParseListeners reads a list of NAME://host:port. Names are compared in upper case and must be unique.
@@ -109,7 +109,7 @@ var ErrNoSecurityProtocol = errors.New("no security protocol is configured for t
 // SecurityProtocol looks up a listener in listener.security.protocol.map. If the map is not set, controller listeners
 // default to PLAINTEXT, unless another listener is secured: the omission is then more likely a mistake.
 func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
-	for _, pair := range SplitList(b.String("listener.security.protocol.map")) {
+	for _, pair := range SplitList(b.String(ListenerSecurityProtocolMap)) {
 		name, protocol, _ := strings.Cut(pair, ":")
 		if trimmedUpper(name) == trimmedUpper(listener) {
 			if p, ok := securityProtocols[trimmedUpper(protocol)]; ok {
@@ -119,7 +119,7 @@ func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
 		}
 	}
 	secured := func(l Listener) bool { return securityProtocols[l.Name] != Plaintext }
-	if !b.IsSet("listener.security.protocol.map") && b.isControllerListener(listener) &&
+	if !b.IsSet(ListenerSecurityProtocolMap) && b.isControllerListener(listener) &&
 		!slices.ContainsFunc(b.ClientListeners(), secured) {
 		return Plaintext, nil
 	}
@@ -127,7 +127,7 @@ func (b *Broker) SecurityProtocol(listener string) (SecurityProtocol, error) {
 }
 
 func (b *Broker) isControllerListener(name string) bool {
-	return slices.ContainsFunc(b.List("controller.listener.names"), func(n string) bool {
+	return slices.ContainsFunc(b.List(ControllerListenerNames), func(n string) bool {
 		return trimmedUpper(n) == name
 	})
 }
@@ -138,7 +138,7 @@ func (b *Broker) ClientListeners() []Listener { return b.listeners(false) }
 // ControllerListeners returns the endpoints of the controller in the order of controller.listener.names. Other nodes
 // connect to the first.
 func (b *Broker) ControllerListeners() []Listener {
-	listeners, names := b.listeners(true), SplitList(trimmedUpper(b.String("controller.listener.names")))
+	listeners, names := b.listeners(true), SplitList(trimmedUpper(b.String(ControllerListenerNames)))
 	slices.SortFunc(listeners, func(x, y Listener) int {
 		return slices.Index(names, x.Name) - slices.Index(names, y.Name)
 	})
@@ -146,14 +146,14 @@ func (b *Broker) ControllerListeners() []Listener {
 }
 
 func (b *Broker) listeners(controller bool) []Listener {
-	all, _ := ParseListeners(b.String("listeners"))
+	all, _ := ParseListeners(b.String(Listeners))
 	return slices.DeleteFunc(all, func(l Listener) bool { return b.isControllerListener(l.Name) != controller })
 }
 
 // AdvertisedListeners returns the non-controller entries of advertised.listeners, or the client listeners if it is not
 // set. The caller replaces port 0 by the bound port, and a wildcard by the host name.
 func (b *Broker) AdvertisedListeners() []Listener {
-	text, ok := b.values().Text("advertised.listeners")
+	text, ok := b.Values().Text(AdvertisedListeners)
 	if !ok {
 		return b.ClientListeners()
 	}
@@ -166,10 +166,10 @@ func (b *Broker) AdvertisedListeners() []Listener {
 // controller.quorum.voters. The caller replaces port 0 by the bound port, and a remaining wildcard by the host name.
 func (b *Broker) AdvertisedControllers() []Listener {
 	listeners := b.ControllerListeners()
-	text, _ := b.values().Text("advertised.listeners")
+	text, _ := b.Values().Text(AdvertisedListeners)
 	advertised, _ := ParseListeners(text)
 	voters, _ := b.QuorumVoters()
-	self := slices.IndexFunc(voters, func(v QuorumVoter) bool { return int(v.ID) == b.Int("node.id") })
+	self := slices.IndexFunc(voters, func(v QuorumVoter) bool { return int(v.ID) == b.Int(NodeID) })
 	for i, l := range listeners {
 		if at := slices.IndexFunc(advertised, func(a Listener) bool { return a.Name == l.Name }); at >= 0 {
 			listeners[i] = advertised[at]
@@ -191,10 +191,10 @@ func hasListener(listeners []Listener, name string) bool {
 // InterBrokerListener returns inter.broker.listener.name. If that is not set, it returns the advertised listener named
 // after security.inter.broker.protocol, or else the first with that protocol.
 func (b *Broker) InterBrokerListener() string {
-	if name := b.String("inter.broker.listener.name"); name != "" {
+	if name := b.String(InterBrokerListenerName); name != "" {
 		return trimmedUpper(name)
 	}
-	protocol := trimmedUpper(b.String("security.inter.broker.protocol"))
+	protocol := trimmedUpper(b.String(SecurityInterBrokerProtocol))
 	clients := b.AdvertisedListeners()
 	if hasListener(clients, protocol) {
 		return protocol
@@ -222,7 +222,7 @@ type QuorumVoter struct {
 // entry.
 func (b *Broker) QuorumVoters() ([]QuorumVoter, error) {
 	var out []QuorumVoter
-	for _, part := range b.List("controller.quorum.voters") {
+	for _, part := range b.List(ControllerQuorumVoters) {
 		voter, ok := parseQuorumVoter(part)
 		if !ok {
 			return nil, &ValueError{"controller.quorum.voters", part, "id@host:port"}
@@ -239,7 +239,7 @@ func (b *Broker) QuorumVoters() ([]QuorumVoter, error) {
 // a listener name, which is ignored.
 func (b *Broker) QuorumBootstrapServers() ([]string, error) {
 	var out []string
-	for _, part := range b.List("controller.quorum.bootstrap.servers") {
+	for _, part := range b.List(ControllerQuorumBootstrapServers) {
 		named := part
 		if !strings.Contains(part, "://") {
 			named = "V://" + part
@@ -254,4 +254,4 @@ func (b *Broker) QuorumBootstrapServers() ([]string, error) {
 }
 
 // Duration returns a time setting; see Values.Duration.
-func (b *Broker) Duration(name string) time.Duration { return b.values().Duration(name) }
+func (b *Broker) Duration(key BrokerNumber) time.Duration { return b.Values().Duration(key) }

@@ -60,7 +60,7 @@ func TestParsePrecedence(t *testing.T) {
 		if err != nil || len(warnings) > 0 {
 			t.Fatal(err, warnings)
 		}
-		if got := b.String(name); got != want {
+		if got := b.String(key[OfBroker]{brokerTable.byName[name]}); got != want {
 			t.Errorf("%s is %q, want %q", name, got, want)
 		}
 	}
@@ -84,7 +84,7 @@ func TestParseDefaults(t *testing.T) {
 	if err != nil || len(warnings) > 0 {
 		t.Fatal(err, warnings)
 	}
-	if !b.HasRole("broker") || !b.HasRole("controller") || b.Int("node.id") != 1 {
+	if !b.HasRole("broker") || !b.HasRole("controller") || b.Int(NodeID) != 1 {
 		t.Error("one node must have both roles and id 1")
 	}
 	if got := b.ClientListeners(); len(got) != 1 || got[0] != (Listener{"PLAINTEXT", "127.0.0.1", 9092}) {
@@ -102,11 +102,11 @@ func TestParseDefaults(t *testing.T) {
 	if b.InterBrokerListener() != "PLAINTEXT" || b.MetadataDir() != "./stele-data" {
 		t.Error(b.InterBrokerListener(), b.MetadataDir())
 	}
-	if b.Duration("broker.session.timeout.ms") != 9*time.Second ||
-		b.Values().Duration("log.retention.ms") != 168*time.Hour {
+	if b.Duration(BrokerSessionTimeoutMs) != 9*time.Second ||
+		b.Values().Duration(LogRetentionMs) != 168*time.Hour {
 		t.Error("durations")
 	}
-	if b.Duration("log.flush.interval.ms") <= 0 {
+	if b.Duration(LogFlushIntervalMs) <= 0 {
 		t.Error("a duration beyond the longest one must not wrap")
 	}
 }

@@ -24,7 +24,7 @@ type provider func(path, key string) (string, error)
 // expanded again. Unlike in Kafka, a reference that cannot be resolved is an error instead of a literal value.
 func (b *Broker) expandReferences(src Sources) error {
 	providers := map[string]provider{}
-	for _, name := range b.List("config.providers") {
+	for _, name := range b.List(ConfigProviders) {
 		p, err := b.newProvider(name, src)
 		if err != nil {
 			return &SourceError{b.given["config.providers"].source, fmt.Errorf("config provider %s: %w", name, err)}
@@ -35,7 +35,8 @@ func (b *Broker) expandReferences(src Sources) error {
 	for _, name := range b.GivenNames() {
 		g := b.given[name]
 		var err error
-		if g.value, err = b.expand(name, g.value); err != nil {
+		g.value, err = b.expand(name, g.value)
+		if err != nil {
 			return &SourceError{g.source, err}
 		}
 		b.given[name] = g

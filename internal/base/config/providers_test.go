@@ -33,10 +33,10 @@ func TestConfigProvidersResolveReferences(t *testing.T) {
 	if err != nil || len(warnings) > 0 {
 		t.Fatal(warnings, err)
 	}
-	if rack, id := b.String("broker.rack"), b.Int("node.id"); rack != "east-b" || id != 7 {
+	if rack, id := b.String(BrokerRack), b.Int(NodeID); rack != "east-b" || id != 7 {
 		t.Errorf("rack %q, node %d; want east-b, 7", rack, id)
 	}
-	if got := b.String("http.listen"); got != "${env:APP_ZONE}${plain}" {
+	if got := b.String(HTTPListen); got != "${env:APP_ZONE}${plain}" {
 		t.Errorf("substituted or plain text was expanded: %q", got)
 	}
 }

@@ -52,7 +52,7 @@ func (d *Def) IsListenerSecurity() bool {
 		}
 	}
 	return strings.HasPrefix(name, "ssl.") || name == "connections.max.reauth.ms" ||
-		strings.HasPrefix(name, "sasl.") && !strings.HasPrefix(name, "sasl.mechanism.")
+		(strings.HasPrefix(name, "sasl.") && !strings.HasPrefix(name, "sasl.mechanism."))
 }
 
 // mechanismDef returns the definition of "MECHANISM.SETTING", such as "scram-sha-256.sasl.jaas.config".
@@ -68,10 +68,10 @@ func mechanismDef(name string) (*Def, bool) {
 // mentionsListener reports whether a listener of this name exists on this node or, as far as it knows, on another.
 func (b *Broker) mentionsListener(name string) bool {
 	name = trimmedUpper(name)
-	listeners, _ := ParseListeners(b.String("listeners"))
+	listeners, _ := ParseListeners(b.String(Listeners))
 	_, unmapped := b.SecurityProtocol(name)
 	return hasListener(listeners, name) || b.isControllerListener(name) || name == HTTPListener ||
-		b.IsSet("listener.security.protocol.map") && unmapped == nil
+		(b.IsSet(ListenerSecurityProtocolMap) && unmapped == nil)
 }
 
 // ListenerOf returns the upper-case listener name in the prefix of a setting, or "" if it has no such prefix.
@@ -83,8 +83,8 @@ func ListenerOf(setting string) string {
 // Listener returns the effective settings of a listener and, unless mechanism is empty, of one SASL mechanism on it.
 // The most specific name wins, whatever its layer: listener.name.LISTENER.MECHANISM.NAME, listener.name.LISTENER.NAME,
 // NAME.
-func (l Layers) Listener(listener, mechanism string) Values {
-	return Values{table: brokerTable, fallback: brokerDefault, lookup: func(name string) (string, bool) {
+func (l Layers) Listener(listener, mechanism string) BrokerValues {
+	return BrokerValues{fallback: brokerDefault, lookup: func(name string) (string, bool) {
 		if text, ok := l.ListenerOverride(listener, mechanism, name); ok {
 			return text, true
 		}
@@ -121,31 +121,31 @@ func (l Layers) ListenerOverride(listener, mechanism, name string) (string, bool
 
 // ClientValues returns the TLS and SASL settings among a Kafka client's properties, which have the broker's names and
 // defaults. The error is a *ValueError, or an *UnsupportedError for a setting that would not take effect.
-func ClientValues(properties map[string]string) (Values, error) {
+func ClientValues(properties map[string]string) (BrokerValues, error) {
 	for _, d := range brokerTable.sorted {
 		text, given := properties[d.Name]
 		if !given || !d.IsListenerSecurity() {
 			continue
 		}
 		if err := d.Validate(text); err != nil {
-			return Values{}, err
+			return BrokerValues{}, err
 		}
 		if err := d.CheckChange(text); err != nil && d.Support.Level == Unsupported {
-			return Values{}, err
+			return BrokerValues{}, err
 		}
 	}
 	lookup := func(name string) (string, bool) {
 		text, ok := properties[name]
 		return text, ok
 	}
-	return Values{table: brokerTable, lookup: lookup, fallback: brokerDefault}, nil
+	return BrokerValues{lookup: lookup, fallback: brokerDefault}, nil
 }
 
 // UnusedSecurity reports whether name is a TLS or SASL setting that no connection of this node uses. Kafka looks at
 // such a value only when it needs it, so many working files contain invalid ones.
 func (b *Broker) UnusedSecurity(name string) bool {
-	listeners, _ := ParseListeners(b.String("listeners"))
-	controllers := b.List("controller.listener.names")
+	listeners, _ := ParseListeners(b.String(Listeners))
+	controllers := b.List(ControllerListenerNames)
 	var users []string // the listeners that would use the setting
 	switch {
 	case ListenerOf(name) != "":
@@ -166,7 +166,7 @@ func (b *Broker) UnusedSecurity(name string) bool {
 		return slices.ContainsFunc(users, func(listener string) bool {
 			protocol, err := b.SecurityProtocol(trimmedUpper(listener))
 			if err != nil && listener == HTTPListener {
-				protocol = securityProtocols[b.String("http.security.protocol")]
+				protocol = securityProtocols[b.String(HTTPSecurityProtocol)]
 			}
 			return layer(protocol)
 		})

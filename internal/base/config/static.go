@@ -26,10 +26,8 @@ func (b *Broker) Given(name string) (string, bool) {
 // GivenNames returns the names of the explicit settings, sorted.
 func (b *Broker) GivenNames() []string { return slices.Sorted(maps.Keys(b.given)) }
 
-func (b *Broker) values() Values { return Layers{Static: b}.EffectiveBroker() }
-
 // Values returns the typed getters of this configuration.
-func (b *Broker) Values() Values { return b.values() }
+func (b *Broker) Values() BrokerValues { return Layers{Static: b}.EffectiveBroker() }
 
 // validate checks all explicit values and returns warnings for unknown or ignored settings.
 func (b *Broker) validate() ([]Warning, error) {
@@ -80,18 +78,18 @@ func (b *Broker) validate() ([]Warning, error) {
 // crossCheck validates the rules that involve several settings.
 func (b *Broker) crossCheck() error {
 	fault := func(name, reason string) error {
-		text, _ := b.values().Text(name)
+		text, _ := b.Values().text(brokerTable.byName[name])
 		source := "default"
 		if g, ok := b.given[name]; ok {
 			source = g.source
 		}
 		return &SourceError{source, &CrossError{name, text, reason}}
 	}
-	roles := b.List("process.roles")
+	roles := b.List(ProcessRoles)
 	if len(roles) == 0 {
 		return fault("process.roles", "must contain broker, controller or both")
 	}
-	listeners, err := ParseListeners(b.String("listeners"))
+	listeners, err := ParseListeners(b.String(Listeners))
 	if err != nil {
 		return fault("listeners", err.Error())
 	}
@@ -102,7 +100,7 @@ func (b *Broker) crossCheck() error {
 			return fault("listener.security.protocol.map", err.Error())
 		}
 	}
-	controllers := SplitList(trimmedUpper(b.String("controller.listener.names")))
+	controllers := SplitList(trimmedUpper(b.String(ControllerListenerNames)))
 	if len(controllers) > 0 {
 		if _, err := b.SecurityProtocol(controllers[0]); err != nil {
 			return fault("listener.security.protocol.map", err.Error())
@@ -122,7 +120,7 @@ func (b *Broker) crossCheck() error {
 			return fault("listeners", "must have at least one listener for clients when process.roles contains broker")
 		}
 	}
-	if text, ok := b.values().Text("advertised.listeners"); ok {
+	if text, ok := b.Values().Text(AdvertisedListeners); ok {
 		advertised, err := ParseListeners(text)
 		if err != nil {
 			return fault("advertised.listeners", err.Error())
@@ -136,8 +134,8 @@ func (b *Broker) crossCheck() error {
 			}
 		}
 	}
-	if b.IsSet("security.inter.broker.protocol") && b.HasRole("broker") {
-		want := securityProtocols[b.String("security.inter.broker.protocol")]
+	if b.IsSet(SecurityInterBrokerProtocol) && b.HasRole("broker") {
+		want := securityProtocols[b.String(SecurityInterBrokerProtocol)]
 		if got, err := b.SecurityProtocol(b.InterBrokerListener()); err == nil && got != want {
 			return fault("security.inter.broker.protocol", fmt.Sprintf("the inter-broker listener %s uses %v; "+
 				"remove this setting and select the listener with inter.broker.listener.name",
@@ -162,91 +160,76 @@ func (b *Broker) crossCheck() error {
 	if conflict, ok := errors.AsType[*CrossError](Layers{Static: b}.CheckDynamicRules()); ok {
 		return fault(conflict.Name, conflict.Reason)
 	}
-	if !slices.Contains(b.List("group.coordinator.rebalance.protocols"), "classic") {
+	if !slices.Contains(b.List(GroupCoordinatorRebalanceProtocols), "classic") {
 		return fault("group.coordinator.rebalance.protocols", "must contain classic, which cannot be disabled")
 	}
-	if _, ok := ParseHeaders(b.String("client.telemetry.otlp.headers")); !ok {
+	if _, ok := ParseHeaders(b.String(ClientTelemetryOTLPHeaders)); !ok {
 		return errors.New("client.telemetry.otlp.headers must be a list of NAME=VALUE with percent-encoded values")
 	}
-	if b.IsSet("broker.id") && b.Int("broker.id") != b.Int("node.id") {
+	if b.IsSet(BrokerID) && b.Int(BrokerID) != b.Int(NodeID) {
 		return fault("broker.id", "must equal node.id; remove one of them")
 	}
-	if g, ok := b.given["zookeeper.connect"]; ok && !b.IsSet("process.roles") {
+	if g, ok := b.given["zookeeper.connect"]; ok && !b.IsSet(ProcessRoles) {
 		// With the default roles, each broker of a ZooKeeper cluster would form a cluster of its own.
 		return &SourceError{g.source, &CrossError{"zookeeper.connect", g.value,
 			"ZooKeeper is not supported; set process.roles and controller.quorum.voters instead"}}
 	}
 	// Brokers use the interval and controllers the timeout, so a dedicated node may not know the other value.
-	const heartbeat, session = "broker.heartbeat.interval.ms", "broker.session.timeout.ms"
+	heartbeat, session := BrokerHeartbeatIntervalMs, BrokerSessionTimeoutMs
 	knowsHeartbeat := b.HasRole("broker") || b.IsSet(heartbeat)
 	knowsSession := b.HasRole("controller") || b.IsSet(session)
 	if knowsHeartbeat && knowsSession && b.Long(heartbeat) > b.Long(session) {
-		return fault(heartbeat, "must not be above "+session)
+		return fault(heartbeat.Name(), "must not be above "+session.Name())
 	}
-	for _, bound := range []struct{ low, high, reason string }{
-		{
-			"group.min.session.timeout.ms", "group.max.session.timeout.ms",
-			"must not be above group.max.session.timeout.ms",
-		},
-		{"replica.fetch.wait.max.ms", "replica.lag.time.max.ms", "must not be above replica.lag.time.max.ms"},
-		{
-			"group.consumer.heartbeat.interval.ms", "group.consumer.session.timeout.ms",
-			"must not be above group.consumer.session.timeout.ms",
-		},
-		{
-			"group.share.heartbeat.interval.ms", "group.share.session.timeout.ms",
-			"must not be above group.share.session.timeout.ms",
-		},
-		{
-			"group.streams.heartbeat.interval.ms", "group.streams.session.timeout.ms",
-			"must not be above group.streams.session.timeout.ms",
-		},
-		{
-			"group.streams.num.standby.replicas", "group.streams.max.standby.replicas",
-			"must not be above group.streams.max.standby.replicas",
-		},
+	for _, bound := range []struct{ low, high BrokerNumber }{
+		{GroupMinSessionTimeoutMs, GroupMaxSessionTimeoutMs},
+		{ReplicaFetchWaitMaxMs, ReplicaLagTimeMaxMs},
+		{GroupConsumerHeartbeatIntervalMs, GroupConsumerSessionTimeoutMs},
+		{GroupShareHeartbeatIntervalMs, GroupShareSessionTimeoutMs},
+		{GroupStreamsHeartbeatIntervalMs, GroupStreamsSessionTimeoutMs},
+		{GroupStreamsNumStandbyReplicas, GroupStreamsMaxStandbyReplicas},
 	} {
 		if b.Long(bound.low) > b.Long(bound.high) {
-			return fault(bound.low, bound.reason)
+			return fault(bound.low.Name(), "must not be above "+bound.high.Name())
 		}
 	}
 	return nil
 }
 
-// Int returns an int setting. See Values for how the getters treat null values and unknown names.
-func (b *Broker) Int(name string) int { return b.values().Int(name) }
+// Int returns an int setting. See Values for how the getters treat null values.
+func (b *Broker) Int(key BrokerNumber) int { return b.Values().Int(key) }
 
 // Long returns a long setting.
-func (b *Broker) Long(name string) int64 { return b.values().Long(name) }
+func (b *Broker) Long(key BrokerNumber) int64 { return b.Values().Long(key) }
 
 // Double returns a double setting.
-func (b *Broker) Double(name string) float64 { return b.values().Double(name) }
+func (b *Broker) Double(key DoubleKey[OfBroker]) float64 { return b.Values().Double(key) }
 
 // Bool returns a boolean setting.
-func (b *Broker) Bool(name string) bool { return b.values().Bool(name) }
+func (b *Broker) Bool(key BoolKey[OfBroker]) bool { return b.Values().Bool(key) }
 
 // String returns a string setting.
-func (b *Broker) String(name string) string { return b.values().String(name) }
+func (b *Broker) String(key BrokerKey) string { return b.Values().String(key) }
 
 // List returns a list setting.
-func (b *Broker) List(name string) []string { return b.values().List(name) }
+func (b *Broker) List(key ListKey[OfBroker]) []string { return b.Values().List(key) }
 
 // IsSet reports whether the setting or one of its alternates is set explicitly.
-func (b *Broker) IsSet(name string) bool { return b.values().IsSet(name) }
+func (b *Broker) IsSet(key BrokerKey) bool { return b.Values().IsSet(key) }
 
 // LogDirs returns log.dirs.
-func (b *Broker) LogDirs() []string { return b.List("log.dirs") }
+func (b *Broker) LogDirs() []string { return b.List(LogDirs) }
 
 // MetadataDir returns metadata.log.dir, or the first log directory if it is not set.
 func (b *Broker) MetadataDir() string {
-	if dir := b.String("metadata.log.dir"); dir != "" {
+	if dir := b.String(MetadataLogDir); dir != "" {
 		return dir
 	}
 	return b.LogDirs()[0]
 }
 
 // HasRole reports whether process.roles contains role ("broker" or "controller").
-func (b *Broker) HasRole(role string) bool { return slices.Contains(b.List("process.roles"), role) }
+func (b *Broker) HasRole(role string) bool { return slices.Contains(b.List(ProcessRoles), role) }
 
 // trimmedUpper normalizes a listener name.
 func trimmedUpper(s string) string { return strings.ToUpper(strings.TrimSpace(s)) }

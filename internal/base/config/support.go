@@ -7,7 +7,7 @@ import (
 )
 
 // Support specifies how Stele treats a Kafka setting that it does not apply. The zero value means that the setting
-// takes effect; test/settings demonstrates the effect of each such setting.
+// takes effect; test/e2e/settings demonstrates the effect of each such setting.
 type Support struct {
 	Level SupportLevel
 	// Reason explains to the operator why the setting does not take effect.
@@ -64,7 +64,7 @@ func (d *Def) isDefault(text string) bool {
 // CheckChange returns an *UnsupportedError if setting d to text on a running cluster must be rejected. Apply it only
 // to new values: a value inherited from Kafka's metadata log must not block other changes to the same resource.
 func (d *Def) CheckChange(text string) error {
-	if d.Support.Level >= Inactive && !d.isDefault(text) || d.Support == lowerCasePrefix {
+	if (d.Support.Level >= Inactive && !d.isDefault(text)) || d.Support == lowerCasePrefix {
 		return &UnsupportedError{d.Name, d.Support.Reason}
 	}
 	return nil

@@ -12,7 +12,7 @@ import (
 
 // RemoteStorageURL returns remote.log.storage.url. The error does not repeat the value, which may contain a secret.
 func (b *Broker) RemoteStorageURL() (*url.URL, error) {
-	text := b.String("remote.log.storage.url")
+	text := b.String(RemoteLogStorageURL)
 	u, err := url.Parse(text)
 	switch {
 	case text == "":
@@ -32,21 +32,24 @@ var bucketName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{1,61}[A-Za-z0-9]
 
 // checkS3 returns the first invalid S3 setting and the reason, or nil. The error does not repeat the value.
 func (b *Broker) checkS3() (name string, err error) {
-	const prefix = "remote.log.storage.s3."
-	for _, name := range [...]string{"endpoint", "region", "sse", "sse.kms.key.id"} {
-		if value := b.String(prefix + name); value != "" && value != "default" && b.HasRole("broker") &&
-			!strings.HasPrefix(b.String("remote.log.storage.url"), "s3:") {
-			return prefix + name, errors.New("has no effect unless remote.log.storage.url is an s3:// URL")
+	usesS3 := strings.HasPrefix(b.String(RemoteLogStorageURL), "s3:")
+	for _, key := range []BrokerText{
+		RemoteLogStorageS3Endpoint, RemoteLogStorageS3Region, RemoteLogStorageS3SSE, RemoteLogStorageS3SSEKMSKeyID,
+	} {
+		value := b.String(key)
+		isChosen := value != "" && value != "default"
+		if isChosen && b.HasRole("broker") && !usesS3 {
+			return key.Name(), errors.New("has no effect unless remote.log.storage.url is an s3:// URL")
 		}
 	}
-	if b.String(prefix+"sse.kms.key.id") != "" && b.String(prefix+"sse") != "aws:kms" {
-		return prefix + "sse.kms.key.id", errors.New("needs " + prefix + "sse=aws:kms")
+	if b.String(RemoteLogStorageS3SSEKMSKeyID) != "" && b.String(RemoteLogStorageS3SSE) != "aws:kms" {
+		return RemoteLogStorageS3SSEKMSKeyID.Name(), fmt.Errorf("needs %s=aws:kms", RemoteLogStorageS3SSE)
 	}
-	if text := b.String(prefix + "endpoint"); text != "" {
+	if text := b.String(RemoteLogStorageS3Endpoint); text != "" {
 		u, err := url.Parse(text)
-		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" ||
+		if err != nil || u.Host == "" || (u.Scheme != "http" && u.Scheme != "https") ||
 			strings.TrimSuffix(text, "/") != u.Scheme+"://"+u.Host {
-			return prefix + "endpoint", errors.New("must be http://host[:port] or https://host[:port]")
+			return RemoteLogStorageS3Endpoint.Name(), errors.New("must be http://host[:port] or https://host[:port]")
 		}
 	}
 	return "", nil
@@ -54,11 +57,11 @@ func (b *Broker) checkS3() (name string, err error) {
 
 // checkRemoteStorage returns why remote.log.storage.url is invalid, or nil. A controller does not use the store.
 func (b *Broker) checkRemoteStorage() error {
-	switch enabled := b.Bool("remote.log.storage.system.enable"); {
+	switch enabled := b.Bool(RemoteLogStorageSystemEnable); {
 	case enabled && b.HasRole("broker"):
 		_, err := b.RemoteStorageURL()
 		return err
-	case !enabled && b.String("remote.log.storage.url") != "":
+	case !enabled && b.String(RemoteLogStorageURL) != "":
 		return errors.New("has no effect without remote.log.storage.system.enable=true")
 	}
 	return nil
@@ -68,36 +71,38 @@ func (b *Broker) checkRemoteStorage() error {
 // KIP-1241). before is nil for a new topic. It returns a *CrossError.
 func (l Layers) ValidateTiering(before, after map[string]string) error {
 	v := l.Topic(after)
-	fault := func(name, reason string) error {
-		text, _ := v.Text(name)
-		return &CrossError{name, text, reason}
+	fault := func(key Key[OfTopic], reason string) error {
+		text, _ := v.Text(key)
+		return &CrossError{key.Name(), text, reason}
 	}
-	const enable = "remote.storage.enable"
+	enable := TopicRemoteStorageEnable
 	was := l.Topic(before).Bool(enable)
 	switch {
-	case !v.Bool(enable) && was && !v.Bool("remote.log.delete.on.disable"):
+	case !v.Bool(enable) && was && !v.Bool(TopicRemoteLogDeleteOnDisable):
 		return fault(enable, "deletes the remote records and needs remote.log.delete.on.disable=true; "+
 			"to keep them readable, set remote.log.copy.disable=true instead")
 	case !v.Bool(enable):
 		return nil
-	case !was && !l.EffectiveBroker().Bool("remote.log.storage.system.enable"):
+	case !was && !l.EffectiveBroker().Bool(RemoteLogStorageSystemEnable):
 		return fault(enable, "needs remote.log.storage.system.enable=true on all brokers and controllers")
-	case slices.Contains(v.List("cleanup.policy"), "compact"):
+	case slices.Contains(v.List(TopicCleanupPolicy), "compact"):
 		return fault(enable, "is not supported for compacted topics")
 	}
-	for _, unit := range [...]string{"ms", "bytes"} {
-		name := "local.retention." + unit
-		total, local, lag := v.Long("retention."+unit), v.Long(name), v.Long("remote.copy.lag."+unit)
+	for _, keys := range []struct{ total, local, lag NumberKey[OfTopic] }{
+		{TopicRetentionMs, TopicLocalRetentionMs, TopicRemoteCopyLagMs},
+		{TopicRetentionBytes, TopicLocalRetentionBytes, TopicRemoteCopyLagBytes},
+	} {
+		total, local, lag := v.Long(keys.total), v.Long(keys.local), v.Long(keys.lag)
 		switch {
 		case local == -2:
 			local = total
 		case total >= 0 && (local == -1 || local > total):
-			return fault(name, fmt.Sprintf("must not exceed retention.%s (%d)", unit, total))
-		case local != total && v.Bool("remote.log.copy.disable"):
-			return fault(name, "must be -2 or equal retention."+unit+" while remote.log.copy.disable is true")
+			return fault(keys.local, fmt.Sprintf("must not exceed %s (%d)", keys.total, total))
+		case local != total && v.Bool(TopicRemoteLogCopyDisable):
+			return fault(keys.local, "must be -2 or equal "+keys.total.Name()+" while remote.log.copy.disable is true")
 		}
 		if local >= 0 && lag > local {
-			return fault("remote.copy.lag."+unit, fmt.Sprintf("must not exceed the local retention (%d)", local))
+			return fault(keys.lag, fmt.Sprintf("must not exceed the local retention (%d)", local))
 		}
 	}
 	return nil

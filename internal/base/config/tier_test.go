@@ -17,7 +17,7 @@ func TestRemoteStorageSettingsAreCheckedAtStartup(t *testing.T) {
 	} {
 		_, _, err := Parse(Sources{Set: strings.Fields(settings)})
 		if (err == nil) != (want == "") ||
-			err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret")) {
+			(err != nil && (!strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "secret"))) {
 			t.Errorf("%s: got %v, want %q", settings, err, want)
 		}
 	}

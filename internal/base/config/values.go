@@ -9,21 +9,24 @@ import (
 	"github.com/stelelog/stele/internal/base/saturate"
 )
 
-// Values provides typed access to effective settings: explicit values first, then alternates, then defaults. Invalid
-// stored values count as unset. The getters panic on an undefined name or the wrong type.
-type Values struct {
-	table  *table
+// Values provides typed access to the effective settings of a resource: explicit values first, then alternates, then
+// defaults. Invalid stored values count as unset.
+type Values[R Resource] struct {
 	lookup func(name string) (string, bool)
 	// fallback returns an alternate's default. It may be nil.
 	fallback func(name string) (string, bool)
 }
 
-func (v Values) def(name string) *Def {
-	d := v.table.byName[name]
-	if d == nil {
-		panic(&UnknownError{Kind: v.table.kind, Name: name})
-	}
-	return d
+// The settings of each resource.
+type (
+	BrokerValues = Values[OfBroker]
+	TopicValues  = Values[OfTopic]
+	GroupValues  = Values[OfGroup]
+)
+
+func (v Values[R]) def(key Key[R]) *Def {
+	var resource R
+	return key.definition(resource)
 }
 
 // scaled converts an alternate's value to the primary setting's unit.
@@ -42,9 +45,10 @@ func scaled(text string, factor int64) string {
 }
 
 // Text returns the value as text, and false when it is null.
-func (v Values) Text(name string) (string, bool) {
-	d := v.def(name)
-	if text, ok := v.lookup(name); ok {
+func (v Values[R]) Text(key Key[R]) (string, bool) { return v.text(v.def(key)) }
+
+func (v Values[R]) text(d *Def) (string, bool) {
+	if text, ok := v.lookup(d.Name); ok {
 		return text, true
 	}
 	for _, alt := range d.Alternates {
@@ -66,9 +70,9 @@ func (v Values) Text(name string) (string, bool) {
 }
 
 // IsSet reports whether the setting or one of its alternates is set explicitly.
-func (v Values) IsSet(name string) bool {
-	d := v.def(name)
-	if _, ok := v.lookup(name); ok {
+func (v Values[R]) IsSet(key Key[R]) bool {
+	d := v.def(key)
+	if _, ok := v.lookup(d.Name); ok {
 		return true
 	}
 	for _, alt := range d.Alternates {
@@ -79,12 +83,11 @@ func (v Values) IsSet(name string) bool {
 	return false
 }
 
-func (v Values) value(name string) any {
-	text, ok := v.Text(name)
+func (v Values[R]) value(d *Def) any {
+	text, ok := v.text(d)
 	if !ok {
 		return nil
 	}
-	d := v.def(name)
 	parsed, err := d.parse(text)
 	if err == nil {
 		return parsed
@@ -94,70 +97,51 @@ func (v Values) value(name string) any {
 		return nil
 	}
 	if parsed, err = d.parse(*d.Default); err != nil {
-		panic(fmt.Sprintf("config: the default of %s: %v", name, err))
+		panic(fmt.Sprintf("config: the default of %s: %v", d.Name, err))
 	}
 	return parsed
 }
 
-// String returns the value of a string, class or password setting, "" when it is null.
-func (v Values) String(name string) string {
-	text, _ := v.Text(name)
-	if t := v.def(name).Type; t == String || t == Class {
+// String returns the value of a setting of any type as text, "" when it is null.
+func (v Values[R]) String(key Key[R]) string {
+	text, _ := v.Text(key)
+	if t := v.def(key).Type; t == String || t == Class {
 		return strings.TrimSpace(text)
 	}
 	return text
 }
 
 // Long returns the value of a numeric setting, 0 when it is null.
-func (v Values) Long(name string) int64 {
-	switch n := v.value(name).(type) {
-	case int64:
-		return n
-	case nil:
-		return 0
-	}
-	panic("config: " + name + " is not a whole number")
+func (v Values[R]) Long(key NumberKey[R]) int64 {
+	n, _ := v.value(key.def).(int64)
+	return n
 }
 
 // Int returns the value of a numeric setting, 0 when it is null.
-func (v Values) Int(name string) int { return int(v.Long(name)) }
+func (v Values[R]) Int(key NumberKey[R]) int { return int(v.Long(key)) }
 
 // Double returns the value of a double setting, 0 when it is null.
-func (v Values) Double(name string) float64 {
-	switch n := v.value(name).(type) {
-	case float64:
-		return n
-	case nil:
-		return 0
-	}
-	panic("config: " + name + " is not a double")
+func (v Values[R]) Double(key DoubleKey[R]) float64 {
+	n, _ := v.value(key.def).(float64)
+	return n
 }
 
 // Bool returns the value of a boolean setting, false when it is null.
-func (v Values) Bool(name string) bool {
-	switch b := v.value(name).(type) {
-	case bool:
-		return b
-	case nil:
-		return false
-	}
-	panic("config: " + name + " is not a boolean")
+func (v Values[R]) Bool(key BoolKey[R]) bool {
+	b, _ := v.value(key.def).(bool)
+	return b
 }
 
 // List returns the parts of a list setting, none when it is null.
-func (v Values) List(name string) []string {
-	switch l := v.value(name).(type) {
-	case []string:
-		return l
-	case nil:
-		return nil
-	}
-	panic("config: " + name + " is not a list")
+func (v Values[R]) List(key ListKey[R]) []string {
+	list, _ := v.value(key.def).([]string)
+	return list
 }
 
 // Duration returns a setting in the unit of its suffix (.ms, .seconds, .minutes, .hours, .days). Negative values, which
 // usually mean no limit, stay negative. Values beyond saturate.MaxDuration are clamped.
-func (v Values) Duration(name string) time.Duration {
+func (v Values[R]) Duration(key NumberKey[R]) time.Duration {
+	name := key.Name()
 	unit := time.Millisecond
 	switch name[strings.LastIndexByte(name, '.')+1:] {
 	case "seconds":
@@ -169,14 +153,14 @@ func (v Values) Duration(name string) time.Duration {
 	case "days":
 		unit = 24 * time.Hour
 	}
-	return saturate.Duration(v.Long(name), unit)
+	return saturate.Duration(v.Long(key), unit)
 }
 
 // SocketBuffer returns the size in bytes of a socket buffer setting, or 0 if the kernel should size the buffer. Kafka's
 // example files spell out the defaults, and a fixed buffer that small would disable autotuning and limit throughput.
-func (v Values) SocketBuffer(name string) int {
-	if v.def(name).isDefault(v.String(name)) {
+func (v Values[R]) SocketBuffer(key NumberKey[R]) int {
+	if key.def.isDefault(v.String(key)) {
 		return 0
 	}
-	return max(v.Int(name), 0)
+	return max(v.Int(key), 0)
 }

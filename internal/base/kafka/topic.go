@@ -47,7 +47,7 @@ func ValidTopicName(name string) string {
 		return "Topic name is invalid: it is longer than 249 characters"
 	}
 	for _, r := range name {
-		if !(r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '.' || r == '_' || r == '-') {
+		if !((r >= 'a' && r <= 'z') || (r >= 'A' && r <= 'Z') || (r >= '0' && r <= '9') || r == '.' || r == '_' || r == '-') {
 			return "Topic name is invalid: '" + name +
 				"' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
 		}

@@ -38,7 +38,7 @@ func (u *UUID) UnmarshalText(text []byte) (err error) {
 // Reserved reports whether u is in Kafka's reserved range: the high 64 bits are 0 and the low 64 bits, signed, are
 // below 100.
 func (u UUID) Reserved() bool {
-	return bytes.Equal(u[:8], make([]byte, 8)) && (u[8] >= 0x80 || bytes.Equal(u[8:15], make([]byte, 7)) && u[15] < 100)
+	return bytes.Equal(u[:8], make([]byte, 8)) && (u[8] >= 0x80 || (bytes.Equal(u[8:15], make([]byte, 7)) && u[15] < 100))
 }
 
 // Compare orders ids by their bytes.

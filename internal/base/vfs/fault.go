@@ -208,7 +208,7 @@ func (f *Fault) checkBytes(kind OpKind, bytes int, names ...string) (short int, 
 }
 
 func (r *faultRule) matches(kind OpKind, names []string) bool {
-	if r.Kind == OpAny && !kind.changes() || r.Kind != OpAny && r.Kind != kind {
+	if (r.Kind == OpAny && !kind.changes()) || (r.Kind != OpAny && r.Kind != kind) {
 		return false
 	}
 	if r.Name == "" {

@@ -26,7 +26,7 @@ func TestUncachedReadsAnyRange(t *testing.T) {
 		for _, size := range []int{1, 61, directAlign, len(data)} {
 			got, want := make([]byte, size), data[off:min(off+size, len(data))]
 			n, err := r.ReadAt(got, int64(off))
-			if !bytes.Equal(got[:n], want) || n == size && err != nil || n < size && err != io.EOF {
+			if !bytes.Equal(got[:n], want) || (n == size && err != nil) || (n < size && err != io.EOF) {
 				t.Errorf("%d bytes at %d: read %d, %v", size, off, n, err)
 			}
 		}

@@ -15,11 +15,11 @@ import (
 
 // ACL protocol codes. In every enum, 0 is UNKNOWN and 1 is ANY.
 const (
-	aclAny           int8 = 1
-	aclMaxResource   int8 = 7
-	aclResourceOfAll int8 = 4
-	aclPatternMatch  int8 = 2
-	aclMaxOperation  int8 = 15
+	aclAny             int8 = 1
+	aclPatternMatch    int8 = 2 // the pattern type MATCH, valid only in a filter
+	aclResourceCluster int8 = 4
+	aclMaxResource     int8 = 7 // USER
+	aclMaxOperation    int8 = 15
 
 	// ClusterResourceName is the only name of a resource of type cluster.
 	ClusterResourceName = "kafka-cluster"
@@ -44,19 +44,23 @@ func (f ACLFilter) Unknown() bool {
 // matches reports whether f selects r. Names match exactly, except that the pattern type MATCH also selects wildcard
 // and prefixed ACLs (KIP-290).
 func (f ACLFilter) matches(r *metadata.AccessControlEntryRecord) bool {
-	is := func(wanted *string, text string) bool { return wanted == nil || *wanted == text }
-	code := func(wanted, has int8) bool { return wanted == aclAny || wanted == has }
-	if !code(f.ResourceType, r.ResourceType) || !is(f.Principal, r.Principal) || !is(f.Host, r.Host) ||
-		!code(f.Operation, r.Operation) || !code(f.PermissionType, r.PermissionType) {
+	textMatches := func(wanted *string, text string) bool { return wanted == nil || *wanted == text }
+	codeMatches := func(wanted, has int8) bool { return wanted == aclAny || wanted == has }
+	entryMatches := textMatches(f.Principal, r.Principal) && textMatches(f.Host, r.Host) &&
+		codeMatches(f.Operation, r.Operation) && codeMatches(f.PermissionType, r.PermissionType)
+	if !entryMatches || !codeMatches(f.ResourceType, r.ResourceType) {
 		return false
 	}
 	if f.PatternType != aclPatternMatch {
-		return code(f.PatternType, r.PatternType) && is(f.ResourceName, r.ResourceName)
+		// The filter asks for ACLs as they were written, so "*" and prefixes have no special meaning.
+		return codeMatches(f.PatternType, r.PatternType) && textMatches(f.ResourceName, r.ResourceName)
 	}
+	// MATCH asks which ACLs the authorizer would apply to the named resource, or to any if there is no name.
 	if f.ResourceName == nil {
 		return true
 	}
 	if r.PatternType == metadata.ACLPrefixed {
+		// A prefixed ACL applies to every name that starts with its own.
 		return strings.HasPrefix(*f.ResourceName, r.ResourceName)
 	}
 	return r.ResourceName == *f.ResourceName || r.ResourceName == "*"
@@ -78,8 +82,9 @@ func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 			continue
 		}
 		rec.ID = c.newACLID()
-		known = known.With(rec)
-		if recs = append(recs, rec); len(recs) > MaxRecordsPerRequest {
+		known = known.With(rec) // a request may name the same ACL twice
+		recs = append(recs, rec)
+		if len(recs) > MaxRecordsPerRequest {
 			return failed(errTooManyRecords)
 		}
 	}
@@ -87,6 +92,7 @@ func (c *Controller) CreateACLs(at At, req *kmsg.CreateACLsRequest) Result {
 	return o.boundedResult(reply)
 }
 
+// newACLID returns a random ID that no stored ACL has.
 func (c *Controller) newACLID() kafka.UUID {
 	for {
 		id := kafka.NewUUID(randomBytes{c.opt.Rand})
@@ -96,13 +102,15 @@ func (c *Controller) newACLID() kafka.UUID {
 	}
 }
 
+// newACL validates one creation and returns its record, without an ID.
 func (o *op) newACL(a *kmsg.CreateACLsRequestCreation) (*metadata.AccessControlEntryRecord, *Error) {
 	rec := &metadata.AccessControlEntryRecord{
 		ResourceType: int8(a.ResourceType), ResourceName: a.ResourceName, PatternType: int8(a.ResourcePatternType),
 		Principal: a.Principal, Host: a.Host, Operation: int8(a.Operation), PermissionType: int8(a.PermissionType),
 	}
+	// A stored ACL must be concrete: the codes UNKNOWN, ANY and MATCH could never apply to a request.
 	switch {
-	case rec.ResourceType == aclResourceOfAll && rec.ResourceName != ClusterResourceName:
+	case rec.ResourceType == aclResourceCluster && rec.ResourceName != ClusterResourceName:
 		return nil, errorf(ErrInvalidRequest, "The only valid name for the CLUSTER resource is %s", ClusterResourceName)
 	case rec.ResourceName == "":
 		return nil, errorf(ErrInvalidRequest, "Invalid empty resource name")
@@ -142,6 +150,7 @@ func (o *op) checkACLHost(host string) *Error {
 		return nil
 	}
 	if o.img.MetadataVersion() < metadata.LevelCIDR {
+		// An older broker would compare the range with client addresses as text, so a DENY would never apply.
 		return errorf(ErrUnsupportedVersion, "CIDR hosts in ACLs require metadata.version %d", metadata.LevelCIDR)
 	}
 	ip, err := netip.ParseAddr(address)
@@ -170,6 +179,7 @@ func DescribeACLs(image *metadata.Image, filter ACLFilter) []*metadata.AccessCon
 	}
 	// Tools delete ACLs with one exact filter each. A full scan per filter would stall the controller.
 	if filter.Principal != nil && filter.ResourceType != aclAny {
+		// The index is by principal and resource type, so it needs both.
 		for rec := range image.ACLIndex().OfPrincipal(*filter.Principal, filter.ResourceType) {
 			collect(rec)
 		}
@@ -206,13 +216,14 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 		}
 		matched := DescribeACLs(o.img, filter)
 		// An ACL counts once per matching filter, because the response repeats it.
-		if matches += len(matched); matches > MaxRecordsPerRequest {
+		matches += len(matched)
+		if matches > MaxRecordsPerRequest {
 			return failed(errorf(ErrInvalidRequest,
 				"the filters match more than %d rules: delete fewer at a time", MaxRecordsPerRequest))
 		}
 		for _, rec := range matched {
 			if removed[rec.ID] {
-				continue
+				continue // an earlier filter matched it
 			}
 			removed[rec.ID] = true
 			recs = append(recs, &metadata.RemoveAccessControlEntryRecord{ID: rec.ID})
@@ -220,5 +231,5 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 		reply.Matched = append(reply.Matched, matched)
 	}
 	o.add(recs...)
-	return o.result(true, reply)
+	return o.atomicResult(reply)
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
@@ -18,7 +19,10 @@ func itoa(id int32) string { return strconv.Itoa(int(id)) }
 // connections.
 const LostConnectionDelay = 500 * time.Millisecond
 
-// contact is a broker's in-memory heartbeat state.
+// contact is what the active controller knows about one incarnation of a broker, apart from the metadata log. It is
+// replaced when the broker registers again, is fenced after a failure, or completes a controlled shutdown.
+//
+// Invariant: refused is set only if lost is.
 type contact struct {
 	// last is the time of the last heartbeat, or zero if there is no session.
 	last time.Time
@@ -41,19 +45,21 @@ type contact struct {
 	// rolledBack is set if this incarnation started from an old copy of its disks.
 	rolledBack bool
 	// logs has the broker's reports for leaderless partitions. It is nil if the broker does not report.
-	logs map[kafka.TopicIDPartition]candidate.Report
+	logs map[kafka.TopicIDPartition]election.Report
 	// reported are the reports of the heartbeat that is being processed.
-	reported []candidate.Report
+	reported []election.Report
 }
 
 // fenceAt returns when and why the broker must be fenced before its session expires. at is zero if there is no reason.
 func (k *contact) fenceAt() (at time.Time, cause string) {
 	if k.refused {
+		// The process has exited, which is stronger evidence than any report of its neighbors.
 		return k.lost.Add(LostConnectionDelay), CauseRefused
 	}
 	return k.unresponsive, CauseUnresponsive
 }
 
+// contact returns the soft state of a broker, and creates it if there is none.
 func (c *Controller) contact(id int32) *contact {
 	k := c.contacts[id]
 	if k == nil {
@@ -68,13 +74,17 @@ func (c *Controller) contact(id int32) *contact {
 func (c *Controller) Touch(now time.Time, id int32, epoch int64) {
 	b, ok := c.img.Broker(id)
 	if !ok || b.Epoch != epoch {
-		return
+		return // a heartbeat of an earlier incarnation must not keep the current one unfenced
 	}
 	k := c.contact(id)
+	// A heartbeat can be processed after a later one has been noted. The session must not become shorter.
 	if now.After(k.last) {
 		k.last = now
 	}
-	k.lost, k.refused, k.unresponsive = time.Time{}, false, time.Time{}
+	// The broker is alive, so all evidence of a failure is void.
+	k.lost = time.Time{}
+	k.refused = false
+	k.unresponsive = time.Time{}
 }
 
 // BrokerConnectionLost records that a broker closed its heartbeat connection. A new incarnation with the same
@@ -85,20 +95,23 @@ func (c *Controller) BrokerConnectionLost(now time.Time, id int32) {
 		return
 	}
 	k := c.contact(id)
-	k.lost, k.refused = now, false
+	k.lost = now
+	k.refused = false // an earlier refusal says nothing about this connection
 }
 
 // BrokerListenerRefused records that the broker's listener refused a connection after BrokerConnectionLost.
 func (c *Controller) BrokerListenerRefused(id int32) {
+	// A heartbeat that arrived during the connection attempt has cleared lost, and outweighs the refusal.
 	if k := c.contacts[id]; k != nil && !k.lost.IsZero() {
 		k.refused = true
 	}
 }
 
 func (c *Controller) sessionTimeout() time.Duration {
-	return c.opt.Static.Duration("broker.session.timeout.ms")
+	return c.opt.Static.Duration(config.BrokerSessionTimeoutMs)
 }
 
+// sessionValid reports whether a broker has a session that has not expired at now.
 func (c *Controller) sessionValid(now time.Time, id int32) bool {
 	k := c.contacts[id]
 	return k != nil && !k.last.IsZero() && now.Sub(k.last) < c.sessionTimeout()
@@ -114,23 +127,41 @@ func (c *Controller) RegisterBroker(at At, req *kmsg.BrokerRegistrationRequest) 
 	if err := o.checkRegistration(req); err != nil {
 		return failed(err)
 	}
-	epoch := at.Next
-	rec := registrationRecord(req, epoch)
+	// Offsets only grow, so each incarnation gets a higher epoch than the one before.
+	rec := registrationRecord(req, at.Next)
 	old, exists := o.img.Broker(req.BrokerID)
-	if exists && old.IncarnationID == rec.IncarnationID {
-		epoch = old.Epoch
-		rec.BrokerEpoch, rec.Fenced, rec.InControlledShutdown = epoch, old.Fenced, old.InControlledShutdown
+	switch {
+	case !exists:
+	// The ID is new or was unregistered, so there is no earlier incarnation to remove.
+	case old.IncarnationID == rec.IncarnationID:
+		// The same process registers again, for example because the response was lost. It has lost no data, and keeps
+		// its epoch and state.
+		rec.BrokerEpoch = old.Epoch
+		rec.Fenced = old.Fenced
+		rec.InControlledShutdown = old.InControlledShutdown
 		rec.CordonedLogDirs = old.CordonedDirectories
-	} else if exists {
-		clean := req.Version >= 3 && req.PreviousBrokerEpoch == old.Epoch
-		o.leaveISRs(req.BrokerID, !clean)
-		k := c.contact(req.BrokerID)
-		*k = contact{offset: -1, registered: at.Now}
-		// Every start removes the clean shutdown marker, so only an old copy of the disks has an earlier epoch's.
-		k.rolledBack = req.Version >= 3 && req.PreviousBrokerEpoch >= 0 && req.PreviousBrokerEpoch < old.Epoch
+	default:
+		o.replaceIncarnation(old, req)
 	}
 	o.add(rec)
-	return o.result(false, RegisterBrokerReply{BrokerEpoch: epoch})
+	return o.splittableResult(RegisterBrokerReply{BrokerEpoch: rec.BrokerEpoch})
+}
+
+// replaceIncarnation removes the previous incarnation of a restarted broker from its partitions and from the soft
+// state.
+func (o *op) replaceIncarnation(old *metadata.BrokerRegistration, req *kmsg.BrokerRegistrationRequest) {
+	// A broker that has flushed its logs stores its epoch in the clean shutdown marker, and reports it from version 3
+	// on (KIP-966). Without that proof, it may have lost acknowledged records.
+	reportsMarker := req.Version >= 3
+	logs := logsMayBeShorter
+	if reportsMarker && req.PreviousBrokerEpoch == old.Epoch {
+		logs = logsIntact
+	}
+	o.leaveISRs(req.BrokerID, logs)
+	// Every start removes the clean shutdown marker, so one of an earlier epoch points to an old copy of the disks. A
+	// broker that was stopped before it got the response to its registration has one too, and cannot be told apart.
+	rolledBack := reportsMarker && req.PreviousBrokerEpoch >= 0 && req.PreviousBrokerEpoch < old.Epoch
+	*o.c.contact(req.BrokerID) = contact{offset: -1, registered: o.now, rolledBack: rolledBack}
 }
 
 func registrationRecord(req *kmsg.BrokerRegistrationRequest, epoch int64) *metadata.RegisterBrokerRecord {
@@ -164,6 +195,7 @@ func (o *op) checkRegistration(req *kmsg.BrokerRegistrationRequest) *Error {
 		return errorf(ErrBrokerIDNotRegistered, "a broker that runs with ZooKeeper cannot register")
 	}
 	if o.img.MetadataVersion() >= metadata.LevelDirectories {
+		// Older metadata versions do not store directories (KIP-858), so brokers need not send them.
 		if err := o.checkDirectories(req); err != nil {
 			return err
 		}
@@ -175,15 +207,23 @@ func (o *op) checkRegistration(req *kmsg.BrokerRegistrationRequest) *Error {
 // connection and both have the same directories.
 func (o *op) checkIncarnation(req *kmsg.BrokerRegistrationRequest) *Error {
 	old, exists := o.img.Broker(req.BrokerID)
-	if !exists || old.IncarnationID == kafka.UUID(req.IncarnationID) || !o.c.sessionValid(o.now, req.BrokerID) {
+	isNewIncarnation := exists && old.IncarnationID != kafka.UUID(req.IncarnationID)
+	if !isNewIncarnation || !o.c.sessionValid(o.now, req.BrokerID) {
+		// No other process can be running under this ID as far as the controller knows.
 		return nil
 	}
-	if k := o.c.contacts[req.BrokerID]; k != nil && !k.lost.IsZero() && sameDirectories(old.Directories, req.LogDirs) {
+	k := o.c.contacts[req.BrokerID]
+	closedConnection := k != nil && !k.lost.IsZero()
+	if closedConnection && sameDirectories(old.Directories, req.LogDirs) {
+		// This is a quick restart on the same disks, and not a second broker with the same node.id. It need not wait
+		// for the old session to expire.
 		return nil
 	}
 	return errorf(ErrDuplicateBrokerRegistration, "another broker with id %d is registered", req.BrokerID)
 }
 
+// sameDirectories reports whether both lists have the same directories. An empty old list proves nothing, and gives
+// false.
 func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
 	if len(old) == 0 || len(old) != len(now) {
 		return false
@@ -196,6 +236,7 @@ func sameDirectories(old []kafka.UUID, now [][16]byte) bool {
 	return true
 }
 
+// checkDirectories verifies that each log directory ID identifies one disk in the cluster.
 func (o *op) checkDirectories(req *kmsg.BrokerRegistrationRequest) *Error {
 	if len(req.LogDirs) == 0 {
 		return errorf(ErrInvalidRegistration, "no log directories are given")
@@ -210,6 +251,7 @@ func (o *op) checkDirectories(req *kmsg.BrokerRegistrationRequest) *Error {
 		}
 		for _, other := range o.img.Brokers().All() {
 			if other.ID != req.BrokerID && slices.Contains(other.Directories, id) {
+				// A copied disk or meta.properties file has the ID of its original.
 				return errorf(ErrInvalidRegistration, "log directory %s belongs to broker %d", id, other.ID)
 			}
 		}
@@ -217,6 +259,7 @@ func (o *op) checkDirectories(req *kmsg.BrokerRegistrationRequest) *Error {
 	return nil
 }
 
+// checkFeatures verifies that the broker supports every finalized feature level, and so can read the metadata log.
 func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 	named := map[string]bool{}
 	for _, f := range req.Features {
@@ -226,7 +269,7 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 		}
 		if level := o.img.Feature(f.Name); level < f.MinSupportedVersion || level > f.MaxSupportedVersion {
 			if f.Name == metadata.FeatureMetadataVersion && level == 0 {
-				continue
+				continue // the cluster has no metadata.version yet, so there is nothing to compare
 			}
 			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker supports %d to %d", f.Name, level,
 				f.MinSupportedVersion, f.MaxSupportedVersion)
@@ -239,7 +282,9 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 	for name, level := range o.img.Features().All() {
 		// Ignore features that this controller does not support either: they were finalized, but unused, before a
 		// takeover from Apache Kafka.
-		if _, served := o.c.opt.Supported(name); level > 0 && !named[name] && served {
+		_, served := o.c.opt.Supported(name)
+		// A broker that does not list a feature supports only level 0.
+		if level > 0 && !named[name] && served {
 			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker does not support it", name, level)
 		}
 	}
@@ -253,9 +298,10 @@ func (c *Controller) UnregisterBroker(at At, id int32) Result {
 	if !ok {
 		return failed(errorf(ErrBrokerIDNotRegistered, "broker %d is not registered", id))
 	}
-	o.leaveISRs(id, true)
+	// The broker's next registration finds no earlier epoch, so a crash in between would go unnoticed.
+	o.leaveISRs(id, logsMayBeShorter)
 	o.add(&metadata.UnregisterBrokerRecord{BrokerID: id, BrokerEpoch: b.Epoch})
-	return o.result(false, nil)
+	return o.splittableResult(nil)
 }
 
 // HeartbeatReply is the result of BrokerHeartbeat.
@@ -264,7 +310,7 @@ type HeartbeatReply struct {
 	IsFenced       bool
 	ShouldShutDown bool
 	// Candidates has all replicas of the reported partitions that remain leaderless, grouped by partition.
-	Candidates []candidate.Report
+	Candidates []election.Report
 }
 
 // Heartbeat renews a broker's session and applies its requested state and log directory changes (KIP-631).
@@ -277,16 +323,16 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 	c.Touch(at.Now, req.BrokerID, req.BrokerEpoch)
 	k := c.contact(req.BrokerID)
 	k.offset = max(k.offset, req.CurrentMetadataOffset)
+	// A broker that has applied its own registration knows every change that removed its previous incarnation.
 	reply := HeartbeatReply{IsCaughtUp: req.CurrentMetadataOffset >= b.RegisteredAt}
-	before := len(o.recs)
 	o.nextState(b, k, req, &reply)
 	o.directoriesFailed(req)
 	o.directoriesCordoned(req)
 	o.relieveFullReplicas(b.ID)
-	if b.InControlledShutdown || req.WantShutdown {
-		if len(o.recs) > before {
-			k.shutdownOffset = at.Next + int64(len(o.recs))
-		}
+	shuttingDown := b.InControlledShutdown || req.WantShutdown
+	if shuttingDown && len(o.recs) > 0 {
+		// The broker may exit only when the others know these changes; see nextState.
+		k.shutdownOffset = at.Next + int64(len(o.recs))
 	}
 	reply.Candidates = o.electReported(k)
 	if reply.ShouldShutDown {
@@ -294,7 +340,7 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 	}
 	// Not atomic, because the changes may exceed one batch. If only a prefix commits, the broker stays unfenced and its
 	// next heartbeat continues the work.
-	return o.result(false, reply)
+	return o.splittableResult(reply)
 }
 
 // nextState moves a broker between fenced, unfenced and shutting down.
@@ -303,23 +349,32 @@ func (o *op) nextState(
 ) {
 	switch {
 	case b.Fenced && req.WantShutdown:
+		// A fenced broker has no leadership to hand over.
 		reply.IsFenced, reply.ShouldShutDown = true, true
 	case b.Fenced && !req.WantFence && reply.IsCaughtUp:
+		// The broker has finished starting, or is back after its session expired.
 		o.unfence(b)
 	case b.Fenced:
+		// It is still recovering its logs, or its metadata is so old that it could act on outdated leaderships.
 		reply.IsFenced = true
 	case b.InControlledShutdown:
+		// Other brokers send clients to this one until they have applied the new leaders. If it exited earlier, those
+		// clients would get connection errors.
 		if !leadsAny(o.img, b.ID) && o.c.othersHaveSeen(b.ID, k.shutdownOffset) {
 			o.fence(b)
 			reply.IsFenced, reply.ShouldShutDown = true, true
 		}
 	case req.WantFence:
+		// The broker asks to be fenced at once, without a controlled shutdown.
 		o.fence(b)
 		reply.IsFenced, reply.ShouldShutDown = true, req.WantShutdown
 	case req.WantShutdown && leadsAny(o.img, b.ID):
+		// Start a controlled shutdown. The record keeps the broker out of ISRs and elections, even after a controller
+		// failover (KIP-841).
 		o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, InControlledShutdown: 1})
-		o.leaveISRs(b.ID, false)
+		o.leaveISRs(b.ID, logsIntact)
 	case req.WantShutdown:
+		// It leads nothing, so no client needs time to move.
 		o.fence(b)
 		reply.IsFenced, reply.ShouldShutDown = true, true
 	}
@@ -329,20 +384,27 @@ func (o *op) nextState(
 func (c *Controller) othersHaveSeen(except int32, end int64) bool {
 	for _, b := range c.img.Brokers().All() {
 		if b.ID == except || !b.Active() {
+			// Only brokers that serve clients can direct them to the wrong leader.
 			continue
 		}
-		if k := c.contacts[b.ID]; k == nil || k.offset < end-1 {
+		k := c.contacts[b.ID]
+		// Without a heartbeat to this controller, the broker's offset is not known.
+		if k == nil || k.offset < end-1 {
 			return false
 		}
 	}
 	return true
 }
 
+// fence removes a broker from its ISRs and marks it as fenced. The mark comes last: if only a prefix of the records
+// commits, the broker is still unfenced and is fenced again.
 func (o *op) fence(b *metadata.BrokerRegistration) {
-	o.leaveISRs(b.ID, false)
+	// If the broker has crashed, its next registration shows that.
+	o.leaveISRs(b.ID, logsIntact)
 	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, Fenced: 1})
 }
 
+// unfence marks a broker as unfenced, and runs the elections that were waiting for it.
 func (o *op) unfence(b *metadata.BrokerRegistration) {
 	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, Fenced: -1})
 	o.takeLeaderless(b.ID)
@@ -365,15 +427,17 @@ func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
 		}
 	}
 	if len(failedDirs) == 0 {
-		return
+		return // an earlier heartbeat has reported them
 	}
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		dir, ok := p.Directory(b.ID)
 		if !ok || !failedDirs[dir] || !slices.Contains(p.ISR, b.ID) {
+			// Only an ISR member in a failed directory could be counted on for records that it can no longer serve.
 			return
 		}
-		change := o.change(topic, p, b.ID, noBroker)
+		change := o.change(topic, p)
+		change.leaving = b.ID
 		change.isr = without(p.ISR, b.ID)
 		if rec := change.build(); rec != nil {
 			recs = append(recs, rec)
@@ -386,8 +450,10 @@ func (o *op) directoriesFailed(req *kmsg.BrokerHeartbeatRequest) {
 	}
 }
 
+// directoriesCordoned stores which of a broker's directories must get no new replicas (KIP-1066).
 func (o *op) directoriesCordoned(req *kmsg.BrokerHeartbeatRequest) {
 	b, ok := o.img.Broker(req.BrokerID)
+	// A nil list means that the broker does not report; an empty one, that nothing is cordoned.
 	if !ok || o.img.MetadataVersion() < metadata.LevelCordonedDirs || req.CordonedLogDirs == nil {
 		return
 	}
@@ -395,11 +461,11 @@ func (o *op) directoriesCordoned(req *kmsg.BrokerHeartbeatRequest) {
 	for i, dir := range req.CordonedLogDirs {
 		cordoned[i] = dir
 	}
-	if b.CordonedDirectories != nil && len(cordoned) == len(b.CordonedDirectories) &&
-		!slices.ContainsFunc(cordoned, func(dir kafka.UUID) bool {
-			return !slices.Contains(b.CordonedDirectories, dir)
-		}) {
-		return
+	isNew := func(dir kafka.UUID) bool { return !slices.Contains(b.CordonedDirectories, dir) }
+	unchanged := b.CordonedDirectories != nil && len(cordoned) == len(b.CordonedDirectories) &&
+		!slices.ContainsFunc(cordoned, isNew)
+	if unchanged {
+		return // otherwise every heartbeat would write a record
 	}
 	o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, CordonedLogDirs: cordoned})
 }
@@ -436,9 +502,10 @@ func (c *Controller) AssignReplicasToDirs(at At, req *kmsg.AssignReplicasToDirsR
 			}
 		}
 	}
-	return o.result(false, reply)
+	return o.splittableResult(reply)
 }
 
+// assignOne records the directory of one replica of broker b.
 func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error {
 	topic, ok := o.img.TopicByID(r.TopicID)
 	if !ok {
@@ -449,17 +516,21 @@ func (o *op) assignOne(b *metadata.BrokerRegistration, r AssignedReplica) *Error
 		return errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", topic.Name, r.Partition)
 	}
 	if !slices.Contains(p.Replicas, b.ID) {
+		// A reassignment has removed the replica since the broker queued this request.
 		return errorf(ErrNotLeaderOrFollower, "broker %d is not a replica of %s-%d", b.ID, topic.Name, r.Partition)
 	}
-	change := o.change(topic, p, noBroker, noBroker)
-	if was, ok := p.Directory(b.ID); r.Directory == kafka.DirLost ||
-		ok && was != r.Directory && !b.DirectoryOnline(was) {
-		// The replica may have lost its data, so it must leave the ELR.
-		change.unclean, change.replaced = []int32{b.ID}, []int32{b.ID}
+	change := o.change(topic, p)
+	previous, assigned := p.Directory(b.ID)
+	leftOfflineDirectory := assigned && previous != r.Directory && !b.DirectoryOnline(previous)
+	if r.Directory == kafka.DirLost || leftOfflineDirectory {
+		// The replica may have lost its data, so it must leave the ELR, and no election may count on its log.
+		change.unclean = []int32{b.ID}
+		change.replaced = []int32{b.ID}
 		delete(o.c.departures[b.ID].partitions, change.key())
 	}
 	change.dirs[b.ID] = r.Directory
 	if !b.DirectoryOnline(r.Directory) {
+		// The directory failed before this assignment arrived, so directoriesFailed did not find the replica in it.
 		change.isr = without(p.ISR, b.ID)
 	}
 	if rec := change.build(); rec != nil {

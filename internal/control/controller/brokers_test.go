@@ -16,7 +16,7 @@ import (
 )
 
 // Registration checks run in order, and the first failure is returned.
-func TestM018_registration_checks(t *testing.T) {
+func TestRegistrationReturnsTheFirstFailedCheck(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
@@ -58,7 +58,7 @@ func TestM018_registration_checks(t *testing.T) {
 		req := registration(1, 1)
 		change(req)
 		if r := k.c.RegisterBroker(k.at(), req); !errors.Is(r.Err, ErrInvalidRegistration) {
-			t.Errorf("%s: %v", name, r.Err)
+			t.Errorf("%s: expected INVALID_REGISTRATION, got %v", name, r.Err)
 		}
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "future.version", FeatureLevel: 1}})
@@ -76,7 +76,7 @@ func TestM018_registration_checks(t *testing.T) {
 
 // Re-registering an incarnation keeps its epoch and state. A new incarnation is rejected during the session and gets a
 // higher epoch after it, or immediately if the old one never sent a heartbeat.
-func TestM019_incarnations_and_sessions(t *testing.T) {
+func TestSameIncarnationKeepsItsEpochAndSession(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -99,7 +99,7 @@ func TestM019_incarnations_and_sessions(t *testing.T) {
 }
 
 // The broker epoch is the offset of the operation's first record, with and without records that clean up first.
-func TestM020_broker_epoch_is_the_first_offset(t *testing.T) {
+func TestBrokerEpochIsTheFirstOffset(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	at := k.next
@@ -118,12 +118,12 @@ func TestM020_broker_epoch_is_the_first_offset(t *testing.T) {
 		t.Errorf("with clean-up: %s, %+v at %d", kinds(r.Records), k.broker(1), at)
 	}
 	if p := k.partition("t", 0); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) || p.LeaderEpoch != 1 {
-		t.Errorf("%+v", p)
+		t.Errorf("expected leader 2 alone in the ISR at leader epoch 1, got %+v", p)
 	}
 }
 
 // A broker is unfenced only when it has applied its own RegisterBroker record.
-func TestM021_unfence_needs_own_registration(t *testing.T) {
+func TestUnfenceNeedsOwnRegistration(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.must(k.c.RegisterBroker(k.at(), registration(1, 1)))
@@ -150,7 +150,7 @@ func TestM021_unfence_needs_own_registration(t *testing.T) {
 }
 
 // Heartbeats drive each broker state transition and write the expected records in order.
-func TestM022_heartbeat_states(t *testing.T) {
+func TestHeartbeatsDriveTheBrokerStates(t *testing.T) {
 	t.Parallel()
 	want := func(fence, shutdown bool) func(*kmsg.BrokerHeartbeatRequest) {
 		return func(h *kmsg.BrokerHeartbeatRequest) { h.WantFence, h.WantShutdown = fence, shutdown }
@@ -207,7 +207,7 @@ func TestM022_heartbeat_states(t *testing.T) {
 }
 
 // Controlled shutdown ends when leaderships are gone and every active broker has seen the last batch of it.
-func TestM023_controlled_shutdown_waits_for_others(t *testing.T) {
+func TestControlledShutdownWaitsForOthers(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
@@ -224,7 +224,7 @@ func TestM023_controlled_shutdown_waits_for_others(t *testing.T) {
 	r := k.must(k.heartbeat(1, nil))
 	if reply := r.Reply.(HeartbeatReply); !reply.ShouldShutDown || !reply.IsFenced ||
 		kinds(r.Records) != "BrokerRegistrationChange" {
-		t.Errorf("%s %+v", kinds(r.Records), reply)
+		t.Errorf("expected the broker to be fenced and told to shut down, got %s %+v", kinds(r.Records), reply)
 	}
 }
 
@@ -246,7 +246,7 @@ func (k *cluster) tick() (fenced []Fenced) {
 }
 
 // A silent broker is fenced after its session and not before; its next heartbeat brings it back with the same epoch.
-func TestM024_silent_broker_is_fenced(t *testing.T) {
+func TestSilentBrokerIsFenced(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
@@ -261,7 +261,8 @@ func TestM024_silent_broker_is_fenced(t *testing.T) {
 	}
 	if !k.broker(1).Fenced || k.broker(2).Fenced || k.partition("t", 0).Leader != 2 ||
 		k.partition("t", 0).LeaderEpoch != 1 {
-		t.Fatalf("%+v %+v", k.broker(1), k.partition("t", 0))
+		t.Fatalf("expected only broker 1 fenced, and leader 2 at epoch 1, got %+v %+v",
+			k.broker(1), k.partition("t", 0))
 	}
 	k.must(k.heartbeat(1, nil))
 	if k.broker(1).Fenced || k.broker(1).Epoch != epoch {
@@ -347,19 +348,20 @@ func TestRecreatedReplicaIsNotEligible(t *testing.T) {
 	}
 	k.fence(1)
 	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || !slices.Equal(p.ELR, []int32{1}) {
-		t.Errorf("%+v", p)
+		t.Errorf("expected no leader and the ELR [1], got %+v", p)
 	}
 }
 
 // UnregisterBroker takes the broker out of ISRs and the cluster; its replicas stay assigned.
-func TestM027_unregister_broker(t *testing.T) {
+func TestUnregisteredBrokerLeavesISRsAndKeepsItsReplicas(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
 	k.topic("t", []int32{1, 2})
 	r := k.must(k.c.UnregisterBroker(k.at(), 1))
 	if kinds(r.Records) != "PartitionChange UnregisterBroker" || len(k.partition("t", 0).Replicas) != 2 {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected a partition change and the unregistration, with both replicas kept, got %v",
+			kinds(r.Records))
 	}
 	if r := k.c.UnregisterBroker(k.at(), 1); !errors.Is(r.Err, ErrBrokerIDNotRegistered) {
 		t.Error(r.Err)
@@ -371,7 +373,7 @@ func TestM027_unregister_broker(t *testing.T) {
 
 // A failed directory leaves the registration, and its replicas leave their ISRs; assignments to directories
 // are checked, and one to a directory that is not online takes the replica out of the ISR.
-func TestM030_directories(t *testing.T) {
+func TestFailedDirectoryTakesItsReplicasOutOfTheISR(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	req := registration(1, 1)
@@ -382,7 +384,7 @@ func TestM030_directories(t *testing.T) {
 	k.start(2)
 	topic := k.topic("t", []int32{1, 2}, []int32{1, 2})
 	if p := k.partition("t", 0); !slices.Equal(p.Directories, []kafka.UUID{kafka.DirUnassigned, dirOf(2)}) {
-		t.Fatalf("%+v", p)
+		t.Fatalf("expected an unassigned directory and broker 2's only one, got %+v", p)
 	}
 	assign := k.assignDirectory
 	epoch := k.broker(1).Epoch
@@ -406,7 +408,7 @@ func TestM030_directories(t *testing.T) {
 	k.must(assign(1, epoch, topic.ID, second, 0))
 	if p := k.partition("t", 0); p.Directories[0] != second || p.Leader != 1 || p.LeaderEpoch != 0 ||
 		p.PartitionEpoch != 1 {
-		t.Errorf("%+v", p)
+		t.Errorf("expected the second directory, leader 1 at epoch 0 and partition epoch 1, got %+v", p)
 	}
 	k.must(assign(1, epoch, topic.ID, kafka.DirLost, 1))
 	if p := k.partition("t", 1); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) {
@@ -415,7 +417,7 @@ func TestM030_directories(t *testing.T) {
 	r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) { h.OfflineLogDirs = [][16]byte{second} }))
 	if kinds(r.Records) != "PartitionChange BrokerRegistrationChange" || k.partition("t", 0).Leader != 2 ||
 		!slices.Equal(k.broker(1).Directories, []kafka.UUID{dirOf(1)}) {
-		t.Error(kinds(r.Records), k.broker(1).Directories)
+		t.Errorf("expected leader 2 and one directory left, got %v, %v", kinds(r.Records), k.broker(1).Directories)
 	}
 	if r := k.must(k.heartbeat(1, func(h *kmsg.BrokerHeartbeatRequest) {
 		h.OfflineLogDirs = [][16]byte{second}
@@ -429,7 +431,7 @@ func TestM030_directories(t *testing.T) {
 }
 
 // Producer ids are given out in blocks of 1000, from 0, each once.
-func TestM053_producer_id_blocks(t *testing.T) {
+func TestProducerIDBlocksAreGivenOutOnce(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -438,7 +440,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 		req.BrokerID, req.BrokerEpoch = 1, k.broker(1).Epoch
 		r := k.must(k.c.AllocateProducerIDs(k.at(), req))
 		if r.Reply != (AllocateProducerIDsReply{want, 1000}) {
-			t.Errorf("%+v", r.Reply)
+			t.Errorf("expected the next block of 1000 IDs, got %+v", r.Reply)
 		}
 	}
 	req := kmsg.NewPtrAllocateProducerIDsRequest()
@@ -448,14 +450,14 @@ func TestM053_producer_id_blocks(t *testing.T) {
 }
 
 // A fresh cluster's first records stand in one transaction and finalize only what is served.
-func TestM005_bootstrap_records(t *testing.T) {
+func TestBootstrapRecordsFormOneTransaction(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	if got := kinds(k.log); got != "BeginTransaction "+strings.Repeat("FeatureLevel ", 6)+"Config EndTransaction" {
-		t.Error(got)
+		t.Errorf("expected six feature levels and a setting in one transaction, got %v", got)
 	}
 	if k.c.Image().MetadataVersion() != metadata.LevelLatest {
-		t.Error(k.c.Image().MetadataVersion())
+		t.Errorf("expected the latest metadata.version, got %v", k.c.Image().MetadataVersion())
 	}
 	if r := k.c.Activate(k.at(), metadata.LevelLatest); len(r.Records) > 0 {
 		t.Error("activated again:", kinds(r.Records))
@@ -465,7 +467,7 @@ func TestM005_bootstrap_records(t *testing.T) {
 	})
 	r := k.must(k.c.Activate(k.at(), metadata.LevelLatest))
 	if kinds(r.Records) != "AbortTransaction" || k.c.Image().Feature("future.version") != 0 {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected the transaction to be aborted, got %v", kinds(r.Records))
 	}
 	if fmt.Sprint(k.c.NextDeadline()) == "" {
 		t.Error("no deadline")
@@ -493,7 +495,7 @@ func TestControllerRegistration(t *testing.T) {
 		t.Error(r.Err)
 	}
 	if r := k.must(k.c.UnregisterController(k.at(), 7, false)); kinds(r.Records) != "UnregisterController" {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected an UnregisterController record, got %v", kinds(r.Records))
 	}
 	req.Features[0].MaxSupportedVersion = 32
 	if r := k.c.RegisterController(k.at(), req); !errors.Is(r.Err, ErrUnsupportedVersion) {
@@ -507,7 +509,7 @@ func TestControllerRegistration(t *testing.T) {
 
 // A fully cordoned broker keeps its replicas but gets no new ones, automatically or manually, until uncordoned. A
 // partial cordon has no effect. The setting requires metadata.version 30.
-func TestM031_cordoned_broker(t *testing.T) {
+func TestCordonedBrokerGetsNoNewReplicas(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	second := kafka.UUID{0: 0xd0, 1: 1, 2: 2}
@@ -618,7 +620,7 @@ func TestLastInSyncOfALeaderlessPartitionIsTheLastKnown(t *testing.T) {
 	b.isr, b.unclean = []int32{}, []int32{1}
 	rec := b.build()
 	if rec == nil || rec.ISR == nil || len(rec.ISR) != 0 || len(rec.LastKnownELR) != 1 || rec.LastKnownELR[0] != 1 {
-		t.Errorf("%+v", rec)
+		t.Errorf("expected an empty ISR and the last known ELR [1], got %+v", rec)
 	}
 }
 
@@ -639,6 +641,6 @@ func TestPauseOfTheControllerFencesNobody(t *testing.T) {
 		k.tick()
 	}
 	if !k.broker(1).Fenced || k.broker(2).Fenced {
-		t.Errorf("%+v %+v", k.broker(1), k.broker(2))
+		t.Errorf("expected only broker 1 to be fenced, got %+v %+v", k.broker(1), k.broker(2))
 	}
 }

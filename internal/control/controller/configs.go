@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
+// maxConfigLength is the longest value, in bytes, that a string of the metadata records can hold in Kafka.
 const maxConfigLength = 32767
 
 // AlteredResource is the outcome for one resource.
@@ -53,6 +54,7 @@ func (c *Controller) IncrementalAlterConfigs(at At, req *kmsg.IncrementalAlterCo
 		reply.Resources = append(reply.Resources, AlteredResource{resource, err})
 	}
 	if req.ValidateOnly {
+		// The records were built so that validation saw their effect. They are not written.
 		o.recs = nil
 	}
 	return o.boundedResult(reply)
@@ -75,11 +77,13 @@ func (c *Controller) AlterConfigs(at At, req *kmsg.AlterConfigsRequest) Result {
 		reply.Resources = append(reply.Resources, AlteredResource{resource, err})
 	}
 	if req.ValidateOnly {
+		// As in IncrementalAlterConfigs, the records served only the validation.
 		o.recs = nil
 	}
 	return o.boundedResult(reply)
 }
 
+// replaceConfigs makes wanted the complete configuration of a resource.
 func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.AlterConfigsRequestResourceConfig) *Error {
 	stored := o.img.Config(resource)
 	var changes []configChange
@@ -96,6 +100,7 @@ func (o *op) replaceConfigs(resource metadata.ConfigResource, wanted []kmsg.Alte
 	}
 	for _, name := range slices.Sorted(maps.Keys(stored)) {
 		if !named[name] {
+			// AlterConfigs is not incremental: a stored key that the request omits returns to its default.
 			changes = append(changes, configChange{name, nil})
 		}
 	}
@@ -118,7 +123,7 @@ func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 		}
 	case metadata.ResourceBroker:
 		if r.Name == "" {
-			return nil
+			return nil // the cluster-wide defaults
 		}
 		id, err := strconv.ParseInt(r.Name, 10, 32)
 		if err != nil || id < 0 {
@@ -133,6 +138,7 @@ func (o *op) checkResource(r metadata.ConfigResource, times int) *Error {
 			return errorf(ErrInvalidRequest, "Subscription name can't be empty")
 		}
 	case metadata.ResourceBrokerLogger:
+		// Log levels belong to one process and are not stored in the metadata.
 		return errorf(ErrInvalidRequest, "loggers are altered at their broker")
 	default:
 		return errorf(ErrUnsupportedVersion, "config resource type %d is not known", r.Type)
@@ -149,7 +155,7 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 		}
 	case metadata.ResourceBroker:
 		if r.Name == "" {
-			return nil
+			return nil // the cluster-wide defaults
 		}
 		id, err := strconv.ParseInt(r.Name, 10, 32)
 		if err != nil {
@@ -157,6 +163,7 @@ func (o *op) resourceExists(r metadata.ConfigResource) *Error {
 		}
 		_, isBroker := o.img.Broker(int32(id))
 		_, isController := o.img.Controller(int32(id))
+		// This node exists even if it has not registered, which old metadata versions do not allow a controller to do.
 		if !isBroker && !isController && int32(id) != o.c.opt.NodeID {
 			return errorf(ErrBrokerIDNotRegistered, "no node has id %d", id)
 		}
@@ -188,6 +195,7 @@ func (o *op) incrementalChanges(
 			if x.Value == nil {
 				return nil, errorf(ErrInvalidRequest, "the value of %s is null", x.Name)
 			}
+			// A key that is not set is edited starting from its default, so APPEND keeps the default's elements.
 			value := o.listValue(resource, def)
 			value = EditList(value, config.SplitList(*x.Value), x.Op)
 			changes = append(changes, configChange{x.Name, new(strings.Join(value, ","))})
@@ -212,7 +220,8 @@ func EditList(list, parts []string, op kmsg.IncrementalAlterConfigOp) []string {
 	}
 	for _, part := range parts {
 		if !in[part] {
-			in[part], list = true, append(list, part)
+			in[part] = true
+			list = append(list, part)
 		}
 	}
 	return list
@@ -254,6 +263,7 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 		}
 		after[ch.name] = *ch.value
 	}
+	// Validate the whole result and not only the changes, because settings constrain each other.
 	if err := o.checkConfigs(resource, after, changes); err != nil {
 		return err
 	}
@@ -265,10 +275,11 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 	var recs []metadata.Record
 	for _, ch := range changes {
 		old, had := stored[ch.name]
+		deletesNothing := ch.value == nil && !had
+		setsSameValue := ch.value != nil && had && old == *ch.value
 		// A broker's settings are written again even when they are the same: the file that a value names may have
 		// changed.
-		if resource.Type != metadata.ResourceBroker &&
-			(ch.value == nil && !had || ch.value != nil && had && old == *ch.value) {
+		if (deletesNothing || setsSameValue) && resource.Type != metadata.ResourceBroker {
 			continue
 		}
 		minISRChanged = minISRChanged || ch.name == "min.insync.replicas"
@@ -277,7 +288,7 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 		})
 	}
 	if minISRChanged && o.img.ELREnabled() {
-		topic := ""
+		topic := "" // a cluster-wide change may affect every topic
 		if resource.Type == metadata.ResourceTopic {
 			topic = resource.Name
 		}
@@ -292,40 +303,49 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 // those too, leaving them offline until an unclean election.
 func (o *op) clearELR(name string) []metadata.Record {
 	recs := []metadata.Record{&metadata.ClearELRRecord{TopicName: name}}
-	restore := func(topic *metadata.Topic, p *metadata.Partition) {
+	// ClearELRRecord has no exceptions, so a later record writes the lists of such a partition again.
+	keep := func(topic *metadata.Topic, p *metadata.Partition) {
 		if len(p.ISR) == 0 && len(p.ELR)+len(p.LastKnownELR) > 0 {
 			rec := metadata.NewPartitionChange(topic.ID, p.ID)
-			rec.EligibleLeaderReplicas, rec.LastKnownELR = orEmpty(p.ELR), orEmpty(p.LastKnownELR)
+			rec.EligibleLeaderReplicas = orEmpty(p.ELR)
+			rec.LastKnownELR = orEmpty(p.LastKnownELR)
 			recs = append(recs, rec)
 		}
 	}
 	if name == "" {
-		o.eachPartition(restore)
+		o.eachPartition(keep)
 	} else if topic, ok := o.img.Topic(name); ok {
 		for _, p := range topic.Partitions().All() {
-			restore(topic, p)
+			keep(topic, p)
 		}
 	}
 	return recs
 }
 
+// checkConfigs validates after, the configuration that a resource would have with the changes applied.
 func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]string, changes []configChange) *Error {
 	var err error
 	switch resource.Type {
 	case metadata.ResourceTopic:
-		if err = config.ValidateTopic(after); err == nil {
+		err = config.ValidateTopic(after)
+		if err == nil {
 			err = o.checkTiering(resource.Name, o.img.Config(resource), after)
 		}
 	case metadata.ResourceGroup:
 		err = o.c.layers(o.img).ValidateGroup(after)
 	case metadata.ResourceClientMetrics:
 		err = config.ValidateClientMetrics(after)
-		if wrong := (*config.RequestError)(nil); errors.As(err, &wrong) {
+		// Clients expect INVALID_REQUEST for some mistakes in a subscription, and INVALID_CONFIG for the rest.
+		var wrong *config.RequestError
+		if errors.As(err, &wrong) {
 			return errorf(ErrInvalidRequest, "%v", err)
 		}
 	case metadata.ResourceBroker:
 		for _, ch := range changes {
-			if ch.name == "min.insync.replicas" && o.img.ELREnabled() && (resource.Name != "" || ch.value == nil) {
+			// The ELR is safe only if the controller and all leaders use the same minimum. A value for one broker would
+			// differ, and so could the static values that apply after a deletion.
+			mayDifferByNode := resource.Name != "" || ch.value == nil
+			if ch.name == "min.insync.replicas" && o.img.ELREnabled() && mayDifferByNode {
 				return errorf(ErrInvalidConfig,
 					"with eligible leader replicas, min.insync.replicas is set for topics or for the whole cluster")
 			}
@@ -335,6 +355,7 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 			}
 		}
 		if resource.Name == "" {
+			// Only the cluster-wide settings hold the incarnation.
 			err = o.checkStoreIncarnation(after)
 		}
 	}
@@ -357,7 +378,10 @@ func checkSupported(resource int8, before, after map[string]string) error {
 		case metadata.ResourceGroup:
 			def, _ = config.GroupDef(name)
 		}
-		if old, had := before[name]; def == nil || had && old == after[name] {
+		old, had := before[name]
+		// A value that is already stored, for example by Apache Kafka, must not block changes of other keys.
+		unchanged := had && old == after[name]
+		if def == nil || unchanged {
 			continue
 		}
 		if err := def.CheckChange(after[name]); err != nil {

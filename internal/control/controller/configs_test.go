@@ -46,7 +46,7 @@ func outcomeOf(t *testing.T, r Result) error {
 }
 
 // Appending and subtracting work on the stored value, or on the default when none is stored.
-func TestB025_append_and_subtract(t *testing.T) {
+func TestAppendAndSubtractStartFromTheStoredValueOrTheDefault(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -85,7 +85,7 @@ func TestB025_append_and_subtract(t *testing.T) {
 }
 
 // Legacy AlterConfigs deletes omitted keys. An invalid value changes nothing.
-func TestB023_alter_configs_replaces(t *testing.T) {
+func TestLegacyAlterConfigsDeletesOmittedKeys(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -109,12 +109,12 @@ func TestB023_alter_configs_replaces(t *testing.T) {
 	r := k.must(k.c.AlterConfigs(k.at(), req))
 	if got := k.c.Image().Config(resource); !reflect.DeepEqual(got, map[string]string{"compression.type": "gzip"}) ||
 		len(r.Records) != 2 {
-		t.Error(got, kinds(r.Records))
+		t.Errorf("expected only compression.type=gzip, from two records, got %v, %v", got, kinds(r.Records))
 	}
 }
 
 // IncrementalAlterConfigs returns the expected error and record count for each request.
-func TestM049_incremental_alter_configs(t *testing.T) {
+func TestIncrementalAlterConfigsValidatesEachChange(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -181,7 +181,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 	} {
 		r := k.must(k.c.IncrementalAlterConfigs(k.at(), c.req))
 		err := outcomeOf(t, r)
-		if c.err == nil && err != nil || c.err != nil && !errors.Is(err, c.err) || len(r.Records) != c.records {
+		if (c.err == nil && err != nil) || (c.err != nil && !errors.Is(err, c.err)) || len(r.Records) != c.records {
 			t.Errorf("%+v: %v, %d records", c.req.Resources[0], err, len(r.Records))
 		}
 	}
@@ -194,7 +194,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 }
 
 // With ELR enabled, min.insync.replicas cannot be set per broker, and changing it clears the ELRs.
-func TestM050_min_isr_with_elr(t *testing.T) {
+func TestMinISRCannotBeSetPerBrokerWithELR(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -211,17 +211,17 @@ func TestM050_min_isr_with_elr(t *testing.T) {
 	}
 	if r := k.must(k.c.IncrementalAlterConfigs(k.at(),
 		incremental(2, "t", configOp{set, name, new("2")}))); kinds(r.Records) != "Config ClearELR" {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected Config ClearELR, got %v", kinds(r.Records))
 	}
 	if r := k.must(k.c.IncrementalAlterConfigs(k.at(),
 		incremental(4, "", configOp{set, name, new("2")}))); kinds(r.Records) != "Config ClearELR" {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected Config ClearELR, got %v", kinds(r.Records))
 	}
 }
 
 // A change of min.insync.replicas, of a topic or of the cluster, clears the eligible leaders of the partitions it
 // concerns and raises the partition epoch of those that had any, and of no others; leaders and leader epochs stay.
-func TestM050_min_isr_clears_eligible_leaders(t *testing.T) {
+func TestMinISRClearsEligibleLeaders(t *testing.T) {
 	t.Parallel()
 	const set, name = kmsg.IncrementalAlterConfigOpSet, "min.insync.replicas"
 	for what, c := range map[string]struct {
@@ -246,7 +246,7 @@ func TestM050_min_isr_clears_eligible_leaders(t *testing.T) {
 			}
 		}
 		if len(before["t-0"].ELR) != 1 || len(before["u-0"].ELR) != 1 || len(before["t-1"].ELR) != 0 {
-			t.Fatalf("%+v", before)
+			t.Fatalf("expected an ELR for t-0 and u-0 but not t-1, got %+v", before)
 		}
 		k.must(k.c.IncrementalAlterConfigs(k.at(), c.req))
 		for key, old := range before {
@@ -265,7 +265,7 @@ func TestM050_min_isr_clears_eligible_leaders(t *testing.T) {
 
 // metadata.version updates must be supported, cannot downgrade across a format change, and are atomic with other
 // features.
-func TestM012_update_features(t *testing.T) {
+func TestFeatureUpdatesAreValidatedAndAtomic(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		from, to metadata.Level
@@ -285,14 +285,14 @@ func TestM012_update_features(t *testing.T) {
 			{Feature: "metadata.version", MaxVersionLevel: int16(c.to), UpgradeType: c.kind},
 		}
 		r := k.c.UpdateFeatures(k.at(), req)
-		if (r.Err == nil) != c.ok || r.Err != nil && !errors.Is(r.Err, ErrInvalidUpdateVersion) {
+		if (r.Err == nil) != c.ok || (r.Err != nil && !errors.Is(r.Err, ErrInvalidUpdateVersion)) {
 			t.Errorf("%d to %d by %d: %v", c.from, c.to, c.kind, r.Err)
 		}
 	}
 }
 
 // A registered broker's range holds a level back, even while the broker is fenced.
-func TestM015_a_broker_holds_the_level_back(t *testing.T) {
+func TestABrokerHoldsTheLevelBack(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "metadata.version", FeatureLevel: 30}})
@@ -309,12 +309,12 @@ func TestM015_a_broker_holds_the_level_back(t *testing.T) {
 	}
 	k.must(k.c.UnregisterBroker(k.at(), 1))
 	if r := k.must(k.c.UpdateFeatures(k.at(), up)); kinds(r.Records) != "FeatureLevel" {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected one FeatureLevel record, got %v", kinds(r.Records))
 	}
 }
 
 // Client quotas are validated, write one record per actual change, and can be described.
-func TestM054_client_quotas(t *testing.T) {
+func TestClientQuotasWriteOneRecordPerChange(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	entity := func(parts ...any) (out []kmsg.AlterClientQuotasRequestEntryEntity) {
@@ -360,7 +360,7 @@ func TestM054_client_quotas(t *testing.T) {
 	r := k.must(alter(entity("user", "a", "client-id", nil), op("producer_byte_rate", 5), op("request_percentage", 1.5),
 		remove))
 	if kinds(r.Records) != "ClientQuota ClientQuota" {
-		t.Error(kinds(r.Records), r.Reply)
+		t.Errorf("expected two ClientQuota records, got %v, %v", kinds(r.Records), r.Reply)
 	}
 	k.must(alter(entity("ip", "1.2.3.4"), op("connection_creation_rate", 5)))
 	describe := func(strict bool, parts ...kmsg.DescribeClientQuotasRequestComponent) int {
@@ -451,9 +451,10 @@ func checkPartitions(t *rapid.T, img *metadata.Image) {
 	t.Helper()
 	for _, topic := range img.Topics().All() {
 		for _, p := range topic.Partitions().All() {
-			if len(p.ISR) == 0 && (!img.ELREnabled() || len(p.LastKnownELR) == 0) || !containsAll(p.Replicas, p.ISR) ||
+			if (len(p.ISR) == 0 && (!img.ELREnabled() || len(p.LastKnownELR) == 0)) || !containsAll(p.Replicas, p.ISR) ||
 				len(p.Directories) != len(p.Replicas) {
-				t.Fatalf("%s: %+v", topic.Name, p)
+				t.Fatalf("%s: expected an ISR of replicas or a last known ELR, and one directory per replica, got %+v",
+					topic.Name, p)
 			}
 			if p.Leader == metadata.NoLeader {
 				continue
@@ -500,7 +501,7 @@ func TestMinISRChangeKeepsEligibleLeadersOfLeaderlessPartitions(t *testing.T) {
 		k.must(k.c.IncrementalAlterConfigs(k.at(), req))
 		k.unfence(2)
 		if p := k.partition("t", 0); p.Leader != 2 || p.RecoveryState != metadata.Recovered {
-			t.Errorf("%+v", p)
+			t.Errorf("expected a clean election of broker 2, got %+v", p)
 		}
 	}
 }

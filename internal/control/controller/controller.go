@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/metadata"
@@ -87,7 +88,7 @@ func failed(err *Error) Result { return Result{Err: err} }
 // MaxRecordsPerRequest bounds the records of one user request.
 const MaxRecordsPerRequest = kafka.MaxRecordsPerRequest
 
-// New returns an inactive controller with empty metadata. Restore state with Load, Replay and CommittedTo.
+// New returns an inactive controller with empty metadata. Give it state with Load, Replay and CommittedTo.
 func New(opt Options) *Controller {
 	if opt.Static == nil {
 		opt.Static = config.Defaults()
@@ -99,13 +100,15 @@ func New(opt Options) *Controller {
 	return &Controller{
 		opt: opt, img: img, committed: img, contacts: map[int32]*contact{}, mutations: newMutationMeters(opt.Static),
 		departures: map[int32]departure{},
-		tokens:     newTokenIndex(opt.Static.String("delegation.token.secret.key")),
+		tokens:     newTokenIndex(opt.Static.String(config.DelegationTokenSecretKey)),
 	}
 }
 
 // Load replaces all state by an image, as read from a snapshot at or below the high watermark.
 func (c *Controller) Load(img *metadata.Image) {
-	c.img, c.committed, c.pending = img, img, nil
+	c.img = img
+	c.committed = img
+	c.pending = nil
 	c.tokens.rebuild(img)
 }
 
@@ -121,6 +124,10 @@ func (c *Controller) CommittedInTransaction() bool { return c.committed.InTransa
 // Replay applies the batch that spans offset to lastOffset. For a control batch, recs is empty and only the offset
 // advances. An error means that the log is inconsistent, and is fatal.
 func (c *Controller) Replay(offset, lastOffset int64, epoch int32, recs []metadata.Record) error {
+	if invariant.Enabled {
+		invariant.Check(offset > c.img.Offset(), "expected a batch after offset %d to replay, but got one at %d",
+			c.img.Offset(), offset)
+	}
 	delta := metadata.NewDelta(c.img)
 	for i, rec := range recs {
 		if err := delta.Replay(rec, offset+int64(i)); err != nil {
@@ -135,23 +142,29 @@ func (c *Controller) Replay(offset, lastOffset int64, epoch int32, recs []metada
 
 // CommittedTo marks all offsets below highWatermark as committed.
 func (c *Controller) CommittedTo(highWatermark int64) {
+	// An image's offset is that of its last record, so a batch commits as a whole or not at all.
 	n := 0
 	for n < len(c.pending) && c.pending[n].Offset() < highWatermark {
 		c.committed = c.pending[n]
 		n++
 	}
+	// Copy the rest, so that the old array does not keep superseded images in memory.
 	c.pending = append([]*metadata.Image(nil), c.pending[n:]...)
 }
 
 // Revert discards all uncommitted changes.
 func (c *Controller) Revert() {
 	if len(c.pending) > 0 {
+		// The index may include uncommitted creations and removals of tokens.
 		c.tokens.rebuild(c.committed)
 	}
-	c.img, c.pending = c.committed, nil
+	c.img = c.committed
+	c.pending = nil
 }
 
 // op accumulates one request's records and the image that they produce.
+//
+// Invariant: img is the controller's image with recs applied, so each step of a request sees the earlier ones.
 type op struct {
 	c     *Controller
 	now   time.Time
@@ -168,6 +181,7 @@ type op struct {
 	throttle time.Duration
 }
 
+// begin starts an operation on the latest image, which includes uncommitted changes.
 func (c *Controller) begin(at At) *op {
 	return &op{
 		c: c, now: at.Now, next: at.Next, delta: metadata.NewDelta(c.img), img: c.img,
@@ -178,6 +192,9 @@ func (c *Controller) begin(at At) *op {
 // add appends records to the operation. It panics if one cannot be replayed, which is a controller bug.
 func (o *op) add(recs ...metadata.Record) {
 	for _, rec := range recs {
+		if invariant.Enabled {
+			o.checkRecord(rec)
+		}
 		if err := o.delta.Replay(rec, o.next+int64(len(o.recs))); err != nil {
 			panic("controller: made a record that cannot be replayed: " + err.Error())
 		}
@@ -186,8 +203,14 @@ func (o *op) add(recs ...metadata.Record) {
 	o.img = o.delta.Current()
 }
 
-func (o *op) result(atomic bool, reply any) Result {
-	return Result{Records: o.recs, Atomic: atomic, Reply: reply, Throttle: o.throttle}
+// atomicResult returns the operation's records, to be committed in one batch.
+func (o *op) atomicResult(reply any) Result {
+	return Result{Records: o.recs, Atomic: true, Reply: reply, Throttle: o.throttle}
+}
+
+// splittableResult returns records of which every prefix is a valid state, so that they may span several batches.
+func (o *op) splittableResult(reply any) Result {
+	return Result{Records: o.recs, Reply: reply, Throttle: o.throttle}
 }
 
 // topicSettings holds the topic configuration that affects elections.
@@ -196,6 +219,7 @@ type topicSettings struct {
 	minISR  int
 }
 
+// layers returns the sources of the defaults that this node applies to topics and groups.
 func (c *Controller) layers(img *metadata.Image) config.Layers {
 	return config.Layers{
 		Broker:  img.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: itoa(c.opt.NodeID)}),
@@ -204,13 +228,14 @@ func (c *Controller) layers(img *metadata.Image) config.Layers {
 	}
 }
 
+// settings returns a topic's effective settings. They are cached, because fencing asks once per partition.
 func (o *op) settings(topic string) topicSettings {
 	if s, ok := o.topics[topic]; ok {
 		return s
 	}
 	values := o.c.layers(o.img).Topic(o.img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
 	s := topicSettings{
-		unclean: values.Bool("unclean.leader.election.enable"), minISR: values.Int("min.insync.replicas"),
+		unclean: values.Bool(config.TopicUncleanLeaderElectionEnable), minISR: values.Int(config.TopicMinInsyncReplicas),
 	}
 	o.topics[topic] = s
 	return s
@@ -226,6 +251,7 @@ func (r randomBytes) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
+// newTopicID returns a random ID that no topic has.
 func (c *Controller) newTopicID() kafka.UUID {
 	for {
 		id := kafka.NewUUID(randomBytes{c.opt.Rand})

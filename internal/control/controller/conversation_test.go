@@ -50,7 +50,7 @@ func (k *cluster) converse(t *testing.T, d *datadriven.TestData, start time.Time
 		for _, part := range strings.Split(list, "/") {
 			var id int
 			if _, err := fmt.Sscan(part, &id); err != nil {
-				t.Fatal(d.Pos, err)
+				t.Fatalf("expected a broker ID, got %v, %v", d.Pos, err)
 			}
 			ids = append(ids, id)
 		}

@@ -20,6 +20,7 @@ func (c *Controller) ReportFullDirectories(id int32, epoch int64, dirs [][16]byt
 	if !ok || b.Epoch != epoch {
 		return
 	}
+	// Keep only registered directories, because placementCandidates compares the two counts.
 	c.contact(id).fullDirs = slices.DeleteFunc(slices.Clone(b.Directories), func(dir kafka.UUID) bool {
 		return !slices.Contains(dirs, [16]byte(dir))
 	})
@@ -46,20 +47,22 @@ func (o *op) canSpare(topic *metadata.Topic, p *metadata.Partition, id int32) bo
 // their ISRs.
 func (o *op) relieveFullReplicas(id int32) {
 	if len(o.c.contact(id).fullDirs) == 0 {
-		return
+		return // the usual case: a heartbeat must not scan all partitions
 	}
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		if !slices.Contains(p.ISR, id) || !o.isFull(p, id) {
 			return
 		}
-		change := o.change(topic, p, noBroker, noBroker)
+		change := o.change(topic, p)
 		alive := change.mayLead
 		change.mayLead = func(broker int32) bool { return alive(broker) && !o.isFull(p, broker) }
 		if !slices.ContainsFunc(p.ISR, change.mayLead) {
 			return // a full leader still serves reads
 		}
-		if change.how = electOnline; o.canSpare(topic, p, id) {
+		// Never an unclean election: a full disk is no reason to lose records.
+		change.how = electOnline
+		if o.canSpare(topic, p, id) {
 			change.isr = without(p.ISR, id)
 		}
 		if rec := change.build(); rec != nil {
@@ -72,19 +75,25 @@ func (o *op) relieveFullReplicas(id int32) {
 // placementCandidates returns the brokers that have disk space. It returns all brokers if too few of those are active,
 // or if they would span fewer racks: a full disk is temporary, but a placement is not.
 func (o *op) placementCandidates(factor int) metadata.Map[int32, *metadata.BrokerRegistration] {
-	candidates, active := o.img.Brokers(), 0
+	candidates := o.img.Brokers()
+	active := 0 // brokers with space that can take replicas now
 	racks, racksWithSpace := map[string]bool{}, map[string]bool{}
 	for id, b := range o.img.Brokers().All() {
 		rack := *cmp.Or(b.Rack, new(""))
 		racks[rack] = true
-		if k := o.c.contacts[id]; k != nil && len(k.fullDirs) >= max(1, len(b.Directories)) {
+		k := o.c.contacts[id]
+		// A broker with no registered directories cannot report any as full.
+		allFull := k != nil && len(k.fullDirs) >= max(1, len(b.Directories))
+		if allFull {
 			candidates = candidates.Delete(id)
 		} else if b.Active() && !b.AllCordoned() {
 			active++
 			racksWithSpace[rack] = true
 		}
 	}
-	if active < factor || len(racksWithSpace) < min(factor, len(racks)) {
+	tooFewRacks := len(racksWithSpace) < min(factor, len(racks))
+	if active < factor || tooFewRacks {
+		// Use the full brokers too, rather than reject the topic or give it less redundancy for good.
 		return o.img.Brokers()
 	}
 	return candidates

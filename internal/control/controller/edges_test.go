@@ -133,8 +133,8 @@ func TestStaleReportsAreDroppedAtTheEndOfARound(t *testing.T) {
 		k.report(id, held(0, 9))
 	}
 	var kept []int
-	for _, n := range []int{candidate.MaxReports, candidate.MaxReports - 1} {
-		k.c.ReportLogs(2, k.broker(2).Epoch, make([]candidate.Report, n))
+	for _, n := range []int{election.MaxReports, election.MaxReports - 1} {
+		k.c.ReportLogs(2, k.broker(2).Epoch, make([]election.Report, n))
 		kept = append(kept, len(k.c.contacts[2].logs))
 	}
 	k.want("reports", kept, "[1 0]")

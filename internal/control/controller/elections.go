@@ -11,6 +11,22 @@ import (
 
 const noBroker int32 = -1
 
+// The ElectionType values of ElectLeaders.
+const (
+	requestPreferred int8 = 0
+	requestUnclean   int8 = 1
+)
+
+// logCondition says whether a broker that leaves its ISRs still has all records that it acknowledged.
+type logCondition int8
+
+const (
+	// logsIntact lets the broker's replicas become or stay eligible leaders (KIP-966).
+	logsIntact logCondition = iota
+	// logsMayBeShorter also removes them from the ELRs, because unflushed records may be lost.
+	logsMayBeShorter
+)
+
 // eachPartition calls f for every partition in the cluster. It is a full scan, so keep it off frequent request paths.
 func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 	for _, topic := range o.img.Topics().All() {
@@ -20,30 +36,33 @@ func (o *op) eachPartition(f func(*metadata.Topic, *metadata.Partition)) {
 	}
 }
 
-// leaveISRs removes a broker from all ISRs and leaderships. If unclean is set, it may have lost data and also leaves
-// the ELRs (KIP-966).
-func (o *op) leaveISRs(broker int32, unclean bool) {
+// leaveISRs removes a broker from all ISRs and leaderships.
+func (o *op) leaveISRs(broker int32, logs logCondition) {
 	var recs []metadata.Record
 	left := map[kafka.TopicIDPartition]bool{}
+	losesEligibility := logs == logsMayBeShorter && o.img.ELREnabled()
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
-		inELR := unclean && o.img.ELREnabled() && slices.Contains(p.ELR, broker)
-		if !slices.Contains(p.ISR, broker) && !inELR {
+		leavesELR := losesEligibility && slices.Contains(p.ELR, broker)
+		if !slices.Contains(p.ISR, broker) && !leavesELR {
 			return
 		}
-		b := o.change(topic, p, broker, noBroker)
-		b.isr = without(p.ISR, broker)
-		if unclean && b.elr {
-			b.unclean = []int32{broker}
+		change := o.change(topic, p)
+		change.leaving = broker
+		change.isr = without(p.ISR, broker)
+		if losesEligibility {
+			change.unclean = []int32{broker}
 		}
-		if rec := b.build(); rec != nil {
+		if rec := change.build(); rec != nil {
 			recs = append(recs, rec)
 		}
-		if !inELR && b.elr {
-			left[b.key()] = true
+		if !leavesELR && change.elr {
+			left[change.key()] = true
 		}
 	})
+	// Remember the ISRs, in case their other members turn out to have stopped at the same time; see stoppedWith. A
+	// broker that was in none, such as a fenced one that registers again, keeps its earlier departure.
 	if len(left) > 0 {
-		o.c.departures[broker] = departure{o.now, o.c.sessionTimeout() / 2, left}
+		o.c.departures[broker] = departure{at: o.now, silence: o.c.sessionTimeout() / 2, partitions: left}
 	}
 	o.add(recs...)
 }
@@ -53,9 +72,12 @@ func (o *op) takeLeaderless(broker int32) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
 		if p.Leader != metadata.NoLeader || !slices.Contains(p.Replicas, broker) {
+			// A returning broker does not take over from a working leader. Preferred elections do that later.
 			return
 		}
-		if rec := o.change(topic, p, noBroker, broker).build(); rec != nil {
+		change := o.change(topic, p)
+		change.returning = broker
+		if rec := change.build(); rec != nil {
 			recs = append(recs, rec)
 		}
 	})
@@ -87,53 +109,74 @@ type ElectLeadersReply struct{ Partitions []PartitionOutcome }
 // ElectLeaders runs preferred (type 0) or unclean (type 1) elections (KIP-460). Nil topics selects all partitions and
 // omits ELECTION_NOT_NEEDED results.
 func (c *Controller) ElectLeaders(at At, req *kmsg.ElectLeadersRequest) Result {
-	w := c.begin(at)
-	if req.ElectionType != 0 && req.ElectionType != 1 {
+	o := c.begin(at)
+	if req.ElectionType != requestPreferred && req.ElectionType != requestUnclean {
 		return failed(errorf(ErrInvalidRequest, "election type %d is not known", req.ElectionType))
+	}
+	elect := o.electPreferredLeader
+	if req.ElectionType == requestUnclean {
+		elect = o.electAnyLeader
 	}
 	var reply ElectLeadersReply
 	if req.Topics == nil {
-		w.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
-			if err := w.electOne(topic, p, req.ElectionType); err == nil || err.Err != ErrElectionNotNeeded {
+		o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
+			// A request for all partitions would otherwise list nearly every partition of the cluster.
+			if err := elect(topic, p); err == nil || err.Err != ErrElectionNotNeeded {
 				reply.Partitions = append(reply.Partitions, PartitionOutcome{topic.Name, p.ID, err})
 			}
 		})
-		return w.result(false, reply)
+		return o.splittableResult(reply)
 	}
 	for _, t := range req.Topics {
 		for _, id := range t.Partitions {
 			outcome := PartitionOutcome{Topic: t.Topic, Partition: id}
-			topic, known := w.img.Topic(t.Topic)
-			if known {
-				var p *metadata.Partition
-				if p, known = topic.Partition(id); known {
-					outcome.Err = w.electOne(topic, p, req.ElectionType)
-				}
-			}
-			if !known {
+			if topic, p, known := o.partition(t.Topic, id); known {
+				outcome.Err = elect(topic, p)
+			} else {
 				outcome.Err = errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, id)
 			}
 			reply.Partitions = append(reply.Partitions, outcome)
 		}
 	}
-	return w.result(false, reply)
+	return o.splittableResult(reply)
 }
 
-func (o *op) electOne(topic *metadata.Topic, p *metadata.Partition, kind int8) *Error {
-	if kind == 0 && p.Leader == p.Replicas[0] || kind == 1 && p.Leader != metadata.NoLeader {
+// partition returns a partition and its topic, with the operation's changes so far.
+func (o *op) partition(name string, id int32) (topic *metadata.Topic, p *metadata.Partition, known bool) {
+	topic, known = o.img.Topic(name)
+	if !known {
+		return nil, nil, false
+	}
+	p, known = topic.Partition(id)
+	return topic, p, known
+}
+
+// electPreferredLeader makes the first replica the leader, if that loses no records.
+func (o *op) electPreferredLeader(topic *metadata.Topic, p *metadata.Partition) *Error {
+	preferred := p.Replicas[0]
+	if p.Leader == preferred {
 		return &Error{Err: ErrElectionNotNeeded}
 	}
-	b := o.change(topic, p, noBroker, noBroker)
-	b.how = electPreferred
-	if kind == 1 {
-		b.how = electRequested
+	change := o.change(topic, p)
+	change.how = electPreferred
+	rec := change.build()
+	if rec == nil || rec.Leader != preferred {
+		// The election may have fallen back to another replica. The client did not ask for that, so nothing is written.
+		return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", preferred, topic.Name, p.ID)
 	}
-	rec := b.build()
-	if rec == nil || rec.Leader == metadata.LeaderUnchanged || kind == 0 && rec.Leader != p.Replicas[0] {
-		if kind == 0 {
-			return errorf(ErrPreferredLeaderNotAvailable, "broker %d cannot lead %s-%d", p.Replicas[0], topic.Name,
-				p.ID)
-		}
+	o.add(rec)
+	return nil
+}
+
+// electAnyLeader gives a leaderless partition a leader, even if that loses records.
+func (o *op) electAnyLeader(topic *metadata.Topic, p *metadata.Partition) *Error {
+	if p.Leader != metadata.NoLeader {
+		return &Error{Err: ErrElectionNotNeeded}
+	}
+	change := o.change(topic, p)
+	change.how = electRequested
+	rec := change.build()
+	if rec == nil || rec.Leader == metadata.LeaderUnchanged {
 		return errorf(ErrEligibleLeadersNotAvailable, "no replica of %s-%d is on a live broker with its log directory "+
 			"online; restore one, or reassign the partition to another broker and elect again to restart it empty",
 			topic.Name, p.ID)
@@ -149,14 +192,20 @@ const recordsPerRun = 1000
 func (o *op) preferLeaders() (more bool) {
 	var recs []metadata.Record
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
-		if more || p.Leader == p.Replicas[0] || !slices.Contains(p.ISR, p.Replicas[0]) || o.isFull(p, p.Replicas[0]) {
+		preferred := p.Replicas[0]
+		if more || p.Leader == preferred {
 			return
 		}
-		b := o.change(topic, p, noBroker, noBroker)
-		b.how = electPreferred
-		rec := b.build()
+		// A full replica would reject writes, and its next heartbeat would move the leadership away again.
+		if !slices.Contains(p.ISR, preferred) || o.isFull(p, preferred) {
+			return
+		}
+		change := o.change(topic, p)
+		change.how = electPreferred
+		rec := change.build()
 		switch {
-		case rec == nil || rec.Leader != p.Replicas[0]:
+		case rec == nil || rec.Leader != preferred:
+			// It is in the ISR but cannot lead, as when it is the last member and is fenced.
 		case len(recs) == recordsPerRun:
 			more = true
 		default:
@@ -174,9 +223,10 @@ func (o *op) electUncleanLeaders() (more bool) {
 		if more || p.Leader != metadata.NoLeader || !o.settings(topic.Name).unclean {
 			return
 		}
-		rec := o.change(topic, p, noBroker, noBroker).build()
+		rec := o.change(topic, p).build()
 		switch {
 		case rec == nil:
+			// No replica can lead, or the election waits for log reports.
 		case len(recs) == recordsPerRun:
 			more = true
 		default:

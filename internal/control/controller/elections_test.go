@@ -116,7 +116,7 @@ func TestLeadersAreRebalanced(t *testing.T) {
 		if enabled {
 			want = [4]int{1: 1500}
 		}
-		if by := led(); by != want || enabled && runs != 2 {
+		if by := led(); by != want || (enabled && runs != 2) {
 			t.Errorf("enabled %v: led by %v, in %d runs", enabled, by, runs)
 		}
 		if p := k.partition("behind", 0); p.Leader != 2 {
@@ -145,7 +145,7 @@ func TestUncleanElectionsByTopic(t *testing.T) {
 	for _, topic := range []string{"permits", "waits"} {
 		if p := k.partition(topic, 0); p.Leader != metadata.NoLeader || len(p.ISR) > 0 ||
 			!slices.Equal(p.ELR, []int32{1}) {
-			t.Fatalf("%s: %+v", topic, p)
+			t.Fatalf("%s: expected no leader, an empty ISR and the ELR [1], got %+v", topic, p)
 		}
 	}
 	k.pass(301*time.Second, 2, 3)
@@ -158,7 +158,7 @@ func TestUncleanElectionsByTopic(t *testing.T) {
 		t.Fatal(err)
 	}
 	if counts := k.pass(301*time.Second, 2, 3); counts["PartitionChangeRecord"] != 1 {
-		t.Errorf("%v", counts)
+		t.Errorf("expected one partition change, got %v", counts)
 	}
 	if p := k.partition("permits", 0); p.Leader != 2 || !slices.Equal(p.ISR, []int32{2}) ||
 		p.RecoveryState != metadata.Recovering {
@@ -184,11 +184,11 @@ func TestDeletionWithAReplicaAway(t *testing.T) {
 	del.TopicNames = []string{"t"}
 	if r := k.must(k.c.DeleteTopics(k.at(), del)); kinds(r.Records) != "RemoveTopic" ||
 		r.Reply.(DeleteTopicsReply).Topics[0].Err != nil {
-		t.Fatalf("%s %+v", kinds(r.Records), r.Reply)
+		t.Fatalf("expected the topic to be removed, got %s %+v", kinds(r.Records), r.Reply)
 	}
 	next := k.topic("t", []int32{1, 2})
 	if next.ID == old.ID || !slices.Equal(k.partition("t", 0).ISR, []int32{1}) {
-		t.Errorf("%+v", k.partition("t", 0))
+		t.Errorf("expected a new topic ID and the ISR [1], got %+v", k.partition("t", 0))
 	}
 	r := k.must(k.heartbeat(2, nil))
 	if kinds(r.Records) != "BrokerRegistrationChange" {
@@ -202,6 +202,6 @@ func TestDeletionWithAReplicaAway(t *testing.T) {
 			{TopicID: old.ID, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: 0}}}}}}
 	if got := k.c.AssignReplicasToDirs(k.at(), req).Reply.(AssignReplicasReply).Replicas[0]; !errors.Is(got.Err,
 		ErrUnknownTopicID) {
-		t.Errorf("%+v", got)
+		t.Errorf("expected UNKNOWN_TOPIC_ID, got %+v", got)
 	}
 }

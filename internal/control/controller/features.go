@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -19,7 +20,6 @@ const (
 // feature that cannot be changed.
 func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Result {
 	o := c.begin(at)
-	var recs []metadata.Record
 	proposed := map[string]int16{}
 	var updates []kmsg.UpdateFeaturesRequestFeatureUpdate // the first of any duplicates wins, as in Kafka
 	for _, u := range req.FeatureUpdates {
@@ -28,21 +28,17 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 			updates = append(updates, u)
 		}
 	}
+	var recs []metadata.Record
 	for _, u := range updates {
-		kind := u.UpgradeType
-		if req.Version == 0 {
-			kind = featureUpgrade
-			if u.AllowDowngrade {
-				kind = featureSafeDowngrade
-			}
-		}
+		kind := upgradeType(req.Version, u)
 		if err := o.checkFeatureUpdate(u.Feature, u.MaxVersionLevel, kind, proposed); err != nil {
 			return failed(err)
 		}
 		if u.Feature == metadata.FeatureKRaftVersion && u.MaxVersionLevel == o.c.opt.KRaftVersion {
-			continue
+			continue // the log's control records already have this level
 		}
 		recs = append(recs, &metadata.FeatureLevelRecord{Name: u.Feature, FeatureLevel: u.MaxVersionLevel})
+		// The records that prepare a change of the ELR feature precede it.
 		if u.Feature == metadata.FeatureELR && u.MaxVersionLevel > 0 {
 			recs = append(o.minISRForELR(), recs...)
 		} else if u.Feature == metadata.FeatureELR {
@@ -53,7 +49,18 @@ func (c *Controller) UpdateFeatures(at At, req *kmsg.UpdateFeaturesRequest) Resu
 	if req.ValidateOnly {
 		o.recs = nil
 	}
-	return o.result(true, nil)
+	return o.atomicResult(nil)
+}
+
+// upgradeType returns the UpgradeType of an update. Version 0 has only a flag for it.
+func upgradeType(version int16, u kmsg.UpdateFeaturesRequestFeatureUpdate) int8 {
+	switch {
+	case version > 0:
+		return u.UpgradeType
+	case u.AllowDowngrade:
+		return featureSafeDowngrade
+	}
+	return featureUpgrade
 }
 
 // checkFeatureUpdate validates one update. Dependencies are checked against the levels that the whole request proposes.
@@ -78,12 +85,14 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 	if level < supported.Min || level > supported.Max {
 		return fail("Local controller %d only supports versions %d-%d", o.c.opt.NodeID, supported.Min, supported.Max)
 	}
+	// Fenced brokers count too: one that does not support the level could not register when it returns.
 	for id, b := range o.img.Brokers().All() {
 		if !b.Supports(name, level) {
 			return fail("Broker %d does not support it.", id)
 		}
 	}
 	if o.img.MetadataVersion() >= metadata.LevelControllerRecords {
+		// Controllers register their supported levels only from this metadata version on (KIP-919).
 		for id, c := range o.img.Controllers().All() {
 			if !c.Supports(name, level) {
 				return fail("Controller %d does not support it.", id)
@@ -92,21 +101,25 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 	}
 	current := o.img.Feature(name)
 	if name == metadata.FeatureKRaftVersion {
+		// After a takeover, the level is in the log's control records and not in the image.
 		current = max(current, o.c.opt.KRaftVersion)
 	}
 	version := o.img.MetadataVersion()
 	if wanted, ok := proposed[metadata.FeatureMetadataVersion]; ok {
+		// The request may raise metadata.version together with a feature that needs it.
 		version = metadata.Level(wanted)
 	}
+	isDowngrade := level < current
 	switch {
-	case level < current && kind == featureUpgrade:
+	case isDowngrade && kind == featureUpgrade:
 		return fail("Can't downgrade the version of this feature without setting the upgrade type to either safe or unsafe downgrade.")
 	case level > current && kind != featureUpgrade:
 		return fail("Can't downgrade to a newer version.")
-	case name == metadata.FeatureKRaftVersion && level < current:
+	case name == metadata.FeatureKRaftVersion && isDowngrade:
 		return fail("This feature cannot be downgraded.")
-	case name == metadata.FeatureMetadataVersion && level < current &&
+	case name == metadata.FeatureMetadataVersion && isDowngrade &&
 		metadata.DowngradeLosesMetadata(metadata.Level(current), metadata.Level(level)):
+		// The log has records or fields that the lower version cannot express, and nothing rewrites it.
 		if kind == featureUnsafeDowngrade {
 			return failWhole("Unsupported metadata.version downgrade from %d to %d. Unsafe metadata downgrade is not supported in this version.",
 				current, level)
@@ -114,6 +127,7 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 		return failWhole("Unsupported metadata.version downgrade from %d to %d. Refusing to perform the requested downgrade because it might delete metadata information.",
 			current, level)
 	case name == metadata.FeatureELR && level > 0 && version < metadata.LevelELR:
+		// Older partition records have no field for the ELR.
 		return fail("It needs metadata.version %d.", metadata.LevelELR)
 	}
 	return nil
@@ -128,8 +142,11 @@ func (o *op) retireELR() (recs []metadata.Record) {
 			return
 		}
 		rec := metadata.NewPartitionChange(topic.ID, p.ID)
-		rec.EligibleLeaderReplicas, rec.LastKnownELR = []int32{}, []int32{}
+		// An empty list clears the field; nil would leave it unchanged.
+		rec.EligibleLeaderReplicas = []int32{}
+		rec.LastKnownELR = []int32{}
 		if len(p.ISR) == 0 && slices.Contains(p.Replicas, candidates[0]) {
+			// Without the ELR, only an ISR member can be elected cleanly.
 			rec.ISR = candidates[:1]
 		}
 		recs = append(recs, rec)
@@ -145,7 +162,7 @@ func (o *op) minISRForELR() []metadata.Record {
 	cluster := metadata.ConfigResource{Type: metadata.ResourceBroker}
 	if _, ok := o.img.ConfigValue(cluster, name); !ok {
 		recs = append(recs, &metadata.ConfigRecord{
-			ResourceType: metadata.ResourceBroker, Name: name, Value: new(o.c.opt.Static.String(name)),
+			ResourceType: metadata.ResourceBroker, Name: name, Value: new(o.c.opt.Static.String(config.MinInsyncReplicas)),
 		})
 	}
 	for resource, values := range o.img.ConfigResources().All() {
@@ -163,43 +180,50 @@ func (o *op) minISRForELR() []metadata.Record {
 // entry of the new term.
 func (c *Controller) Activate(at At, level metadata.Level, credentials ...metadata.Record) Result {
 	o := c.begin(at)
-	c.active, c.activated = true, at.Now
+	c.active = true
+	c.activated = at.Now
+	// Earlier heartbeats went to another controller. Every unfenced broker gets a full session to find this one.
 	c.contacts = map[int32]*contact{}
 	for id, b := range c.img.Brokers().All() {
 		if !b.Fenced {
+			// A fenced broker gets no session, so that its next incarnation can register at once.
 			c.contact(id).last = at.Now
 		}
 	}
 	c.schedules.begin(at.Now, c.opt.Static)
 	if c.img.InTransaction() {
+		// The previous controller failed in the middle of a transaction, which nobody can complete (KIP-868).
 		o.add(&metadata.AbortTransactionRecord{Reason: new("Controller failover")})
 	}
 	if o.img.MetadataVersion() != 0 {
-		return o.result(true, nil)
+		return o.atomicResult(nil) // the cluster is bootstrapped already
 	}
 	recs := append(metadata.BootstrapRecords(level), credentials...)
 	for _, rec := range recs {
 		if f, ok := rec.(*metadata.FeatureLevelRecord); ok && f.Name == metadata.FeatureELR {
+			// The ELR needs a cluster-wide minimum; see minISRForELR.
 			recs = append(recs, &metadata.ConfigRecord{
 				ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas",
-				Value: new(c.opt.Static.String("min.insync.replicas")),
+				Value: new(c.opt.Static.String(config.MinInsyncReplicas)),
 			})
 		}
 	}
 	if level >= metadata.LevelTransactions {
+		// Older metadata versions have no transaction records. The single batch is atomic anyway.
 		o.add(&metadata.BeginTransactionRecord{Name: new("Bootstrap records")})
 	}
 	o.add(recs...)
 	if level >= metadata.LevelTransactions {
 		o.add(&metadata.EndTransactionRecord{})
 	}
-	return o.result(true, nil)
+	return o.atomicResult(nil)
 }
 
 // Deactivate discards soft state and uncommitted changes after leadership is lost.
 func (c *Controller) Deactivate() {
 	c.active = false
-	c.contacts, c.mutations = map[int32]*contact{}, newMutationMeters(c.opt.Static)
+	c.contacts = map[int32]*contact{}
+	c.mutations = newMutationMeters(c.opt.Static)
 	clear(c.departures)
 	c.Revert()
 }

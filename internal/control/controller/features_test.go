@@ -27,7 +27,7 @@ func (k *cluster) updateFeatures(version int16, updates ...featureUpdate) Result
 }
 
 // If either of two updates is invalid, neither applies. Two valid updates are one batch.
-func TestM013_all_or_nothing(t *testing.T) {
+func TestOneInvalidFeatureUpdateRejectsAll(t *testing.T) {
 	t.Parallel()
 	good, bad := featureUpdate{"group.version", 1, 1}, featureUpdate{"transaction.version", 3, 1}
 	for _, updates := range [][]featureUpdate{{good, bad}, {bad, good}, {bad, {"transaction.version", 2, 1}}} {
@@ -42,13 +42,13 @@ func TestM013_all_or_nothing(t *testing.T) {
 	r := k.must(k.updateFeatures(2, good, featureUpdate{"transaction.version", 2, 1}))
 	if !r.Atomic || kinds(r.Records) != "FeatureLevel FeatureLevel" || k.c.Image().Feature("group.version") != 1 ||
 		k.c.Image().Feature("transaction.version") != 2 {
-		t.Errorf("%v %s", r.Atomic, kinds(r.Records))
+		t.Errorf("expected both levels in one batch, got %v %s", r.Atomic, kinds(r.Records))
 	}
 }
 
 // ELR requires metadata.version 23, which the same request may set. Enabling it first sets a cluster-wide
 // min.insync.replicas and removes per-broker values.
-func TestM014_eligible_leader_replicas(t *testing.T) {
+func TestELRRequiresItsMetadataVersion(t *testing.T) {
 	t.Parallel()
 	on := featureUpdate{metadata.FeatureELR, 1, 1}
 	at := func(level int16) *cluster {
@@ -83,21 +83,21 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 	})
 	r := k.must(k.updateFeatures(1, on))
 	if kinds(r.Records) != "Config Config Config FeatureLevel" || !r.Atomic {
-		t.Fatalf("%s", kinds(r.Records))
+		t.Fatalf("expected three Config records and the level in one batch, got %s", kinds(r.Records))
 	}
 	if pinned := r.Records[0].(*metadata.ConfigRecord); pinned.ResourceName != "" ||
 		pinned.Name != "min.insync.replicas" || *pinned.Value != "2" {
-		t.Errorf("%+v", pinned)
+		t.Errorf("expected a cluster-wide min.insync.replicas of 2, got %+v", pinned)
 	}
 	for i, broker := range []string{"1", "2"} {
 		if removed := r.Records[1+i].(*metadata.ConfigRecord); removed.ResourceName != broker ||
 			removed.Name != "min.insync.replicas" || removed.Value != nil {
-			t.Errorf("%+v", removed)
+			t.Errorf("expected the broker's min.insync.replicas to be removed, got %+v", removed)
 		}
 	}
 	if level := r.Records[3].(*metadata.FeatureLevelRecord); level.Name != metadata.FeatureELR ||
 		level.FeatureLevel != 1 || !k.c.Image().ELREnabled() {
-		t.Errorf("%+v", level)
+		t.Errorf("expected the ELR feature at level 1, got %+v", level)
 	}
 	// An existing cluster-wide value is kept.
 	k = at(33)
@@ -105,12 +105,12 @@ func TestM014_eligible_leader_replicas(t *testing.T) {
 		&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "min.insync.replicas", Value: new("3")},
 	})
 	if r := k.must(k.updateFeatures(1, on)); kinds(r.Records) != "FeatureLevel" {
-		t.Errorf("%s", kinds(r.Records))
+		t.Errorf("expected one FeatureLevel record, got %s", kinds(r.Records))
 	}
 }
 
 // A feature goes down by a downgrade only, and at level 0 is not finalized any more.
-func TestM017_transaction_version_down(t *testing.T) {
+func TestFeatureIsLoweredOnlyByADowngrade(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 2, 1}))
@@ -119,11 +119,11 @@ func TestM017_transaction_version_down(t *testing.T) {
 		t.Errorf("by an upgrade: %v", r.Err)
 	}
 	if level, ok := k.c.Image().Features().Get(metadata.FeatureTransaction); !ok || level != 2 {
-		t.Errorf("%d %v", level, ok)
+		t.Errorf("expected transaction.version 2, got %d %v", level, ok)
 	}
 	r := k.must(k.updateFeatures(1, featureUpdate{metadata.FeatureTransaction, 0, 2}))
 	if kinds(r.Records) != "FeatureLevel" {
-		t.Errorf("%s", kinds(r.Records))
+		t.Errorf("expected one FeatureLevel record, got %s", kinds(r.Records))
 	}
 	if level, ok := k.c.Image().Features().Get(metadata.FeatureTransaction); ok {
 		t.Errorf("still finalized at %d", level)
@@ -152,12 +152,12 @@ func TestKRaftVersionAcceptsItsLevelAndRejectsInvalidUpdates(t *testing.T) {
 	k := newCluster(t)
 	for _, u := range []featureUpdate{{metadata.FeatureKRaftVersion, 0, 1}, {metadata.FeatureKRaftVersion, 0, 2}} {
 		if r := k.updateFeatures(2, u); r.Err != nil || len(r.Records) > 0 {
-			t.Errorf("%v: %v, %s", u, r.Err, kinds(r.Records))
+			t.Errorf("%v: expected success without records, got %v, %s", u, r.Err, kinds(r.Records))
 		}
 	}
 	for _, u := range []featureUpdate{{metadata.FeatureKRaftVersion, 1, 2}, {metadata.FeatureKRaftVersion, 2, 1}} {
 		if r := k.updateFeatures(2, u); !errors.Is(r.Err, ErrInvalidUpdateVersion) {
-			t.Errorf("%v: %v", u, r.Err)
+			t.Errorf("%v: expected INVALID_UPDATE_VERSION, got %v", u, r.Err)
 		}
 	}
 }
@@ -174,6 +174,6 @@ func TestTurningELROffStrandsNoPartition(t *testing.T) {
 	k.unfence(1)
 	if lost, led := k.partition("t", 0), k.partition("t", 1); lost.Leader != 1 || len(lost.ELR)+len(led.ELR) > 0 ||
 		len(led.ISR) != 1 || led.ISR[0] != 3 {
-		t.Errorf("%+v, %+v", lost, led)
+		t.Errorf("expected leader 1 for t-0, the ISR [3] for t-1 and no ELRs, got %+v, %+v", lost, led)
 	}
 }

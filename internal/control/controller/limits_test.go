@@ -87,7 +87,8 @@ func (k *cluster) setQuota(entity string, ops ...kmsg.AlterClientQuotasRequestEn
 	entry := kmsg.AlterClientQuotasRequestEntry{Ops: ops}
 	for part := range strings.FieldsFuncSeq(entity, func(r rune) bool { return r == ',' }) {
 		kind, name, named := strings.Cut(part, "=")
-		if entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind}); named {
+		entry.Entity = append(entry.Entity, kmsg.AlterClientQuotasRequestEntryEntity{Type: kind})
+		if named {
 			entry.Entity[len(entry.Entity)-1].Name = &name
 		}
 	}
@@ -516,7 +517,8 @@ func TestAlterPartitionBeforeVersion3(t *testing.T) {
 		req := alterRequest(k, 1, kafka.UUID{9}, k.partition("t", 0))
 		req.Version, req.Topics[0].Partitions[0].NewISR = int16(version), []int32{1, 3}
 		k.want("unknown topic", codeOf(k.c.AlterPartition(k.at(), req)), unknown)
-		if req.Topics[0].Topic = "t"; version == 2 {
+		req.Topics[0].Topic = "t"
+		if version == 2 {
 			req.Topics[0].Topic, req.Topics[0].TopicID = "", topic.ID
 		}
 		req.Topics[0].Partitions = slices.Repeat(req.Topics[0].Partitions, 2)

@@ -3,6 +3,7 @@ package controller
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -14,20 +15,23 @@ const (
 	logBytes    = 16 << 10 // an open replica
 )
 
-// boundedResult is result for a client's request that can add metadata. It fails with ErrPolicyViolation if the request
-// would grow topics beyond a quarter of Options.MemoryLimit, or other metadata beyond a sixteenth.
+// boundedResult is atomicResult for a client's request that can add metadata. It fails with ErrPolicyViolation if the
+// request would grow topics beyond a quarter of Options.MemoryLimit, or other metadata beyond a sixteenth.
 func (o *op) boundedResult(reply any) Result {
 	c := o.c
 	limit := c.opt.MemoryLimit
+	// A request that adds nothing always succeeds, so that a cluster above the limit can shrink.
 	exceeds := func(size func(*metadata.Image) int64, most int64) bool {
 		after := size(o.img)
 		return after > most && after > size(c.img)
 	}
 	const advice = "delete some, or raise the controller's memory limit"
+	exactTopicBytes := func(img *metadata.Image) int64 { return c.topicBytes(img, mostReplicas) }
 	switch {
 	case limit == 0:
-	case len(o.delta.Topics) > 0 && c.topicBytes(o.img, partitionCount) > limit/4 &&
-		exceeds(func(img *metadata.Image) int64 { return c.topicBytes(img, mostReplicas) }, limit/4):
+	// No limit is known.
+	case len(o.delta.Topics) > 0 && c.topicBytes(o.img, partitionCount) > limit/4 && exceeds(exactTopicBytes, limit/4):
+		// The exact size needs a scan of all partitions, so the cheap upper bound is tested first.
 		return failed(errorf(ErrPolicyViolation, "topics and partitions would need more than %d bytes on node %d: %s",
 			limit/4, c.opt.NodeID, advice))
 	case exceeds(settingBytes, limit/16):
@@ -35,10 +39,10 @@ func (o *op) boundedResult(reply any) Result {
 			"configurations, quotas, ACLs and credentials would need more than %d bytes on node %d: %s",
 			limit/16, c.opt.NodeID, advice))
 	}
-	return o.result(true, reply)
+	return o.atomicResult(reply)
 }
 
-// boundedToken is result for a request that creates a token for owner. Tokens have their own share of the memory,
+// boundedToken is atomicResult for a request that creates a token for owner. Tokens have their own share of the memory,
 // because creating one needs no ACL and an administrator cannot remove it. One owner gets a quarter of that share.
 func (o *op) boundedToken(owner string, reply TokenReply) Result {
 	var all, own int64
@@ -47,15 +51,18 @@ func (o *op) boundedToken(owner string, reply TokenReply) Result {
 		for _, renewer := range token.Renewers {
 			n += entryBytes + len(renewer)
 		}
-		if all += imageCopies * int64(n); token.Owner == owner {
+		all += imageCopies * int64(n)
+		if token.Owner == owner {
 			own += imageCopies * int64(n)
 		}
 	}
-	if most := o.c.opt.MemoryLimit / 64; most > 0 && (all > most || own > most/4) {
+	most := o.c.opt.MemoryLimit / 64 // 0: no limit
+	exceeded := all > most || own > most/4
+	if most > 0 && exceeded {
 		return failed(errorf(ErrPolicyViolation, "delegation tokens may use %d bytes on node %d, and those of one "+
 			"owner %d: expire some, or raise the controller's memory limit", most, o.c.opt.NodeID, most/4))
 	}
-	return o.result(true, reply)
+	return o.atomicResult(reply)
 }
 
 // createsCoordinatorTopic reports whether a request only creates a coordinator's topic with its configured size. That
@@ -65,9 +72,9 @@ func (c *Controller) createsCoordinatorTopic(req *kmsg.CreateTopicsRequest) bool
 		return false
 	}
 	name, partitions := req.Topics[0].Topic, int(req.Topics[0].NumPartitions)
-	return name == "__consumer_offsets" && partitions == c.opt.Static.Int("offsets.topic.num.partitions") ||
-		name == "__transaction_state" && partitions == c.opt.Static.Int("transaction.state.log.num.partitions") ||
-		name == "__share_group_state" && partitions == c.opt.Static.Int("share.coordinator.state.topic.num.partitions")
+	return (name == "__consumer_offsets" && partitions == c.opt.Static.Int(config.OffsetsTopicNumPartitions)) ||
+		(name == "__transaction_state" && partitions == c.opt.Static.Int(config.TransactionStateLogNumPartitions)) ||
+		(name == "__share_group_state" && partitions == c.opt.Static.Int(config.ShareCoordinatorStateTopicNumPartitions))
 }
 
 // topicBytes estimates the memory that topics take on a node like this one. If the node is also a broker, that includes
@@ -78,7 +85,7 @@ func (c *Controller) topicBytes(img *metadata.Image, replicas func(*metadata.Ima
 		n += int64(len(name) + (1+topic.NumPartitions())*entryBytes)
 	}
 	if !c.opt.Static.HasRole("broker") {
-		return imageCopies * n
+		return imageCopies * n // a dedicated controller opens no partition logs
 	}
 	return imageCopies*n + replicas(img)*logBytes
 }

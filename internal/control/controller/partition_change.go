@@ -3,16 +3,17 @@ package controller
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// election is a leader election strategy.
-type election int8
+// electionType is a leader election strategy.
+type electionType int8
 
 const (
 	// electOnline keeps a valid leader, and else takes the first valid replica.
-	electOnline election = iota
+	electOnline electionType = iota
 	// electPreferred elects the first replica if it is valid, and otherwise falls back to electOnline.
 	electPreferred
 	// electUnclean is like electOnline but falls back to the most complete live replica, once they have reported.
@@ -24,16 +25,22 @@ const (
 )
 
 // partitionChange builds a PartitionChangeRecord. Set the target fields, then call build once. It does not modify p.
+//
+// Invariant: the result's leader, if any, is a replica in its ISR, and its ISR and ELR are disjoint; see checkChange.
 type partitionChange struct {
-	o     *op
-	topic kafka.UUID
-	p     *metadata.Partition
-	level metadata.Level
+	o      *op
+	topic  kafka.UUID
+	p      *metadata.Partition // the state before the change
+	level  metadata.Level
+	elr    bool // eligible leader replicas are enabled (KIP-966)
+	minISR int
+	how    electionType
+
 	// mayLead reports whether a broker is active and its replica's directory is online.
 	mayLead func(broker int32) bool
-	elr     bool
-	minISR  int
-	how     election
+	// mayLead treats the broker leaving as inactive and the broker returning as active, whatever their registrations
+	// say. Either may be noBroker.
+	leaving, returning int32
 
 	// Target state, initialized from p.
 	isr      []int32
@@ -47,15 +54,17 @@ type partitionChange struct {
 	// replaced are brokers whose log is unusable or was created again. They must also be in unclean.
 	replaced []int32
 
+	// The ELR and the last known ELR, which build derives from the target state.
 	targetELR  []int32
 	targetLast []int32
 }
 
 func newPartitionChange(o *op, topic kafka.UUID, p *metadata.Partition) *partitionChange {
-	b := &partitionChange{o: o, topic: topic, p: p, isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas,
-		adding: p.AddingReplicas,
-		dirs:   map[int32]kafka.UUID{}, recovery: p.RecoveryState, how: electOnline, targetELR: p.ELR,
-		targetLast: p.LastKnownELR}
+	b := &partitionChange{
+		o: o, topic: topic, p: p, how: electOnline, leaving: noBroker, returning: noBroker,
+		isr: p.ISR, replicas: p.Replicas, removing: p.RemovingReplicas, adding: p.AddingReplicas,
+		dirs: map[int32]kafka.UUID{}, recovery: p.RecoveryState, targetELR: p.ELR, targetLast: p.LastKnownELR,
+	}
 	for i, replica := range p.Replicas {
 		if i < len(p.Directories) {
 			b.dirs[replica] = p.Directories[i]
@@ -71,15 +80,20 @@ func (b *partitionChange) key() kafka.TopicIDPartition {
 // build returns the record, or nil if nothing changes.
 func (b *partitionChange) build() *metadata.PartitionChangeRecord {
 	rec := metadata.NewPartitionChange(b.topic, b.p.ID)
+	// Each step needs the one before: the final replicas and ISR decide who is eligible, and that decides who can lead.
 	b.completeReassignment()
 	b.fillELR()
 	b.fillLastKnownELR()
 	b.elect(rec)
 	b.bumpLeaderEpoch(rec)
-	if !slices.Equal(b.isr, b.p.ISR) && (b.elr || len(b.isr) > 0) {
+	// Without the ELR, the last member stays in the ISR. Nothing else would record which replica has all committed
+	// records.
+	keepsLastMember := !b.elr && len(b.isr) == 0
+	if !slices.Equal(b.isr, b.p.ISR) && !keepsLastMember {
 		rec.ISR = orEmpty(b.isr)
 	}
 	if b.level >= metadata.LevelELR {
+		// Older record versions have no fields for these lists.
 		if !slices.Equal(b.targetELR, b.p.ELR) {
 			rec.EligibleLeaderReplicas = orEmpty(b.targetELR)
 		}
@@ -94,9 +108,13 @@ func (b *partitionChange) build() *metadata.PartitionChangeRecord {
 	if b.isNothing(rec) {
 		return nil
 	}
+	if invariant.Enabled {
+		b.checkChange(rec)
+	}
 	return rec
 }
 
+// orEmpty returns ids, but never nil, which in a PartitionChangeRecord means "unchanged".
 func orEmpty(ids []int32) []int32 {
 	if ids == nil {
 		return []int32{}
@@ -104,6 +122,7 @@ func orEmpty(ids []int32) []int32 {
 	return ids
 }
 
+// without returns a copy of ids that lacks gone.
 func without(ids []int32, gone ...int32) []int32 {
 	out := make([]int32, 0, len(ids))
 	for _, id := range ids {
@@ -125,10 +144,17 @@ func (b *partitionChange) completeReassignment() {
 	}
 	isr := without(b.isr, b.removing...)
 	target := without(b.replicas, b.removing...)
-	if len(isr) == 0 || !containsAll(isr, b.adding) || len(b.adding) < len(b.removing) && !containsAll(isr, target) {
+	if len(isr) == 0 || !containsAll(isr, b.adding) {
+		return // the replicas that are being removed may have records that the target lacks
+	}
+	lowersFactor := len(b.adding) < len(b.removing)
+	if lowersFactor && !containsAll(isr, target) {
+		// In-sync replicas would be removed with none in their place, while a remaining one is still behind.
 		return
 	}
-	b.replicas, b.isr, b.adding, b.removing = target, isr, nil, nil
+	b.replicas = target
+	b.isr = isr
+	b.adding, b.removing = nil, nil
 }
 
 // fillELR moves members that leave the ISR into the eligible set while the ISR is below its minimum.
@@ -137,13 +163,15 @@ func (b *partitionChange) fillELR() {
 		return
 	}
 	if b.hasMinISR() {
+		// The high watermark can advance again, so replicas outside the ISR will miss committed records.
 		b.targetELR, b.targetLast = nil, nil
 		return
 	}
+	// The high watermark stands still, so each replica that was in sync or eligible keeps all committed records.
 	var elr []int32
 	for _, id := range slices.Concat(b.p.ELR, b.p.ISR) {
-		if slices.Contains(b.replicas, id) && !slices.Contains(b.isr, id) && !slices.Contains(b.unclean, id) &&
-			!slices.Contains(elr, id) {
+		outsideISR := slices.Contains(b.replicas, id) && !slices.Contains(b.isr, id)
+		if outsideISR && !slices.Contains(b.unclean, id) && !slices.Contains(elr, id) {
 			elr = append(elr, id)
 		}
 	}
@@ -162,18 +190,24 @@ func (b *partitionChange) fillLastKnownELR() {
 	}
 	add := func(ids ...int32) { b.targetLast = slices.Concat(b.targetLast, without(ids, b.targetLast...)) }
 	for _, id := range b.unclean {
-		if !b.hasMinISR() && (slices.Contains(b.p.ISR, id) || slices.Contains(b.p.ELR, id)) {
+		hadCommitted := slices.Contains(b.p.ISR, id) || slices.Contains(b.p.ELR, id)
+		// If the rest of the ISR can commit records, the replica is simply out of sync.
+		if hadCommitted && !b.hasMinISR() {
 			add(id)
 		}
 	}
 	last := b.p.Leader
-	if len(b.isr) == 0 && len(b.p.ISR) > 0 {
+	losesLastMember := len(b.isr) == 0 && len(b.p.ISR) > 0
+	if losesLastMember {
 		if last == metadata.NoLeader { // the last ISR member's directory was offline
 			last = b.p.ISR[0]
 		}
+		// Replicas that stopped together with the last member have every committed record too, but are too many for the
+		// ELR.
 		add(without(b.stoppedWith(last), b.targetELR...)...)
 	}
 	if last != metadata.NoLeader && !b.validLeader(last) {
+		// The last leader comes first, so that chooseLastKnown can prefer it if it is a Kafka broker.
 		b.targetLast = slices.Concat([]int32{last}, without(b.targetLast, last))
 	}
 	// A log that was created again says nothing about committed records. One replica always stays, or none could be
@@ -190,10 +224,15 @@ func (b *partitionChange) trimLastKnownELR() {
 	if len(b.targetLast) == 0 {
 		return
 	}
-	b.targetLast = slices.DeleteFunc(without(b.targetLast, slices.Concat(b.isr, b.targetELR, b.replaced)...),
-		func(id int32) bool { return b.hasMinISR() || !slices.Contains(b.replicas, id) })
+	// Members of the ISR and the ELR are compared anyway, and a replaced log shows nothing.
+	rest := without(b.targetLast, slices.Concat(b.isr, b.targetELR, b.replaced)...)
+	// The others matter only while they are replicas and the high watermark cannot pass them.
+	b.targetLast = slices.DeleteFunc(rest, func(id int32) bool {
+		return b.hasMinISR() || !slices.Contains(b.replicas, id)
+	})
 }
 
+// validLeader reports whether a broker is in the target ISR and can lead now.
 func (b *partitionChange) validLeader(id int32) bool {
 	return slices.Contains(b.isr, id) && slices.Contains(b.replicas, id) && b.mayLead(id)
 }
@@ -203,15 +242,18 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 	if b.how == electPreferred && len(b.replicas) > 0 && b.validLeader(b.replicas[0]) {
 		return b.replicas[0], true
 	}
+	// Keep the leader if possible, because every change interrupts clients.
 	if b.p.Leader != metadata.NoLeader && b.validLeader(b.p.Leader) {
 		return b.p.Leader, true
 	}
 	for _, id := range b.replicas {
 		if b.validLeader(id) {
+			// Replica order is the order of preference.
 			return id, true
 		}
 	}
 	if b.elr && len(b.isr) == 0 {
+		// An eligible replica has every committed record, so it can lead without a comparison of logs (KIP-966).
 		for _, id := range b.replicas {
 			if slices.Contains(b.targetELR, id) && b.mayLead(id) {
 				b.isr = []int32{id}
@@ -220,28 +262,36 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 			}
 		}
 	}
+	// No replica that is known to be complete can lead.
 	leader, clean = b.chooseByLogs()
 	if leader != metadata.NoLeader && clean {
 		// Eligible replicas stay so until the high watermark can pass them, in case this leader loses its disk.
-		b.isr, b.targetELR, b.recovery = []int32{leader}, without(b.targetELR, leader), metadata.Recovered
+		b.isr = []int32{leader}
+		b.targetELR = without(b.targetELR, leader)
+		b.recovery = metadata.Recovered
 		if b.hasMinISR() {
+			// The leader alone can commit records, which the eligible replicas would miss.
 			b.targetELR = nil
 		}
 	}
 	return leader, clean
 }
 
+// elect chooses the leader, adjusts the target state to it, and stores a change of leader in rec.
 func (b *partitionChange) elect(rec *metadata.PartitionChangeRecord) {
 	leader, clean := b.choose()
 	if !clean {
+		// The new leader's log now defines what is committed, so no other replica is known to agree with it.
 		b.isr = []int32{leader}
 		b.targetELR, b.targetLast = nil, nil
 		b.recovery = metadata.Recovering
 	}
 	if leader != metadata.NoLeader {
+		// Without a leader, the whole list is needed for the next election.
 		b.trimLastKnownELR()
 	}
 	if leader != b.p.Leader || !clean {
+		// An unclean election needs a new leader epoch even if the leader is the same, so that followers truncate.
 		rec.Leader = leader
 	}
 }
@@ -250,14 +300,18 @@ func (b *partitionChange) elect(rec *metadata.PartitionChangeRecord) {
 // and, at old metadata versions, when the ISR shrinks.
 func (b *partitionChange) bumpLeaderEpoch(rec *metadata.PartitionChangeRecord) {
 	if rec.Leader != metadata.LeaderUnchanged {
-		return
+		return // the election raises the epoch already
 	}
-	shrinks := b.level < metadata.LevelSkipISREpochBump && !containsAll(b.isr, b.p.ISR) && len(b.isr) > 0
-	if !containsAll(b.replicas, b.p.Replicas) || shrinks {
+	shrinksISR := len(b.isr) > 0 && !containsAll(b.isr, b.p.ISR)
+	removesReplicas := !containsAll(b.replicas, b.p.Replicas)
+	oldVersionShrink := shrinksISR && b.level < metadata.LevelSkipISREpochBump
+	if removesReplicas || oldVersionShrink {
+		// A record that names a leader raises the leader epoch, even if it is the same one.
 		rec.Leader = b.p.Leader
 	}
 }
 
+// placeReplicas stores changes of the replicas, the reassignment and the directories in rec.
 func (b *partitionChange) placeReplicas(rec *metadata.PartitionChangeRecord) {
 	if !slices.Equal(b.replicas, b.p.Replicas) {
 		rec.Replicas = b.replicas
@@ -269,17 +323,19 @@ func (b *partitionChange) placeReplicas(rec *metadata.PartitionChangeRecord) {
 		rec.AddingReplicas = orEmpty(b.adding)
 	}
 	if b.level < metadata.LevelDirectories {
-		return
+		return // older record versions have no directories
 	}
 	dirs := make([]kafka.UUID, len(b.replicas))
 	for i, id := range b.replicas {
 		dirs[i] = b.dirs[id]
 	}
 	if rec.Replicas != nil || !slices.Equal(dirs, b.p.Directories) {
+		// Directories correspond to replicas by position, so a new replica list without them would reset them all.
 		rec.Directories = dirs
 	}
 }
 
+// isNothing reports whether rec leaves every field unchanged.
 func (b *partitionChange) isNothing(rec *metadata.PartitionChangeRecord) bool {
 	return rec.ISR == nil && rec.Leader == metadata.LeaderUnchanged && rec.Replicas == nil &&
 		rec.RemovingReplicas == nil && rec.AddingReplicas == nil &&
@@ -287,23 +343,30 @@ func (b *partitionChange) isNothing(rec *metadata.PartitionChangeRecord) bool {
 		rec.Directories == nil
 }
 
-// change returns a partitionChange configured from the operation's image. Broker gone is treated as inactive and broker
-// back as active; either may be noBroker.
-func (o *op) change(topic *metadata.Topic, p *metadata.Partition, gone, back int32) *partitionChange {
+// change returns a partitionChange configured from the operation's image.
+func (o *op) change(topic *metadata.Topic, p *metadata.Partition) *partitionChange {
 	b := newPartitionChange(o, topic.ID, p)
 	settings := o.settings(topic.Name)
-	b.level, b.elr, b.minISR = o.img.MetadataVersion(), o.img.ELREnabled(), settings.minISR
+	b.level = o.img.MetadataVersion()
+	b.elr = o.img.ELREnabled()
+	b.minISR = settings.minISR
 	if settings.unclean {
 		b.how = electUnclean
 	}
 	img := o.img
 	b.mayLead = func(id int32) bool {
-		broker, ok := img.Broker(id)
-		if !ok || id == gone || id != back && !broker.Active() {
+		broker, registered := img.Broker(id)
+		if !registered || id == b.leaving {
+			// The record that fences or unregisters a leaving broker follows this change, so the image does not show it
+			// yet.
 			return false
 		}
-		dir, ok := b.dirs[id]
-		return !ok || broker.DirectoryOnline(dir)
+		if id != b.returning && !broker.Active() {
+			return false
+		}
+		// A replica without a recorded directory is assumed to be online, as before KIP-858.
+		dir, assigned := b.dirs[id]
+		return !assigned || broker.DirectoryOnline(dir)
 	}
 	return b
 }

@@ -12,8 +12,8 @@ import (
 // ring iterates over brokers round-robin, starting one position further for each partition.
 type ring struct {
 	brokers []int32
-	start   int
-	used    int
+	start   int // index of the first broker of this round
+	used    int // brokers returned in this round
 	round   int
 }
 
@@ -23,6 +23,7 @@ func (r *ring) next(round int) (int32, bool) {
 		return 0, false
 	}
 	if r.round != round {
+		// A new partition starts at the next broker, so that leaders and followers rotate.
 		r.round, r.used = round, 0
 		r.start = (r.start + 1) % len(r.brokers)
 	}
@@ -34,12 +35,14 @@ func (r *ring) next(round int) (int32, bool) {
 	return id, true
 }
 
+// rack holds the usable brokers of one rack.
 type rack struct {
 	name     string
 	unfenced ring
 	fenced   ring
 }
 
+// next returns the rack's next broker for a round. Fenced brokers come last, because their replicas start out of sync.
 func (r *rack) next(round int) (int32, bool) {
 	if id, ok := r.unfenced.next(round); ok {
 		return id, true
@@ -50,10 +53,10 @@ func (r *rack) next(round int) (int32, bool) {
 // placer spreads replicas over racks and brokers in stripes.
 type placer struct {
 	racks    []*rack
-	start    int
-	round    int
-	usable   int
-	unfenced int
+	start    int // index of the first rack of the next partition
+	round    int // partitions placed so far
+	usable   int // brokers in all racks
+	unfenced int // those of them that can lead
 	random   *rand.Rand
 }
 
@@ -63,6 +66,7 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 	byName := map[string]*rack{}
 	for id, b := range brokers.All() {
 		if b.InControlledShutdown || b.AllCordoned() {
+			// A replica there would have to move again, or its operator has asked for no new ones (KIP-1066).
 			continue
 		}
 		// "No rack" sorts before every name.
@@ -85,6 +89,7 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 		}
 	}
 	slices.SortFunc(p.racks, func(a, b *rack) int { return cmp.Compare(a.name, b.name) })
+	// Start at a random rack and broker. Otherwise partition 0 of every topic would have the same leader.
 	if len(p.racks) > 0 {
 		p.start = random.IntN(len(p.racks))
 	}
@@ -102,6 +107,7 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 func (p *placer) check(replicas int) *Error {
 	switch {
 	case p.unfenced == 0:
+		// Fenced brokers can be followers, but each partition needs a leader.
 		return errorf(ErrInvalidReplicationFactor, "all brokers are fenced or shutting down")
 	case replicas > p.usable:
 		return errorf(ErrInvalidReplicationFactor, "replication factor %d, but only %d usable brokers", replicas,
@@ -113,11 +119,14 @@ func (p *placer) check(replicas int) *Error {
 // place returns the next partition's replicas, leader first. check must have succeeded.
 func (p *placer) place(replicas int) []int32 {
 	if p.unfenced > 1 && p.round > 0 && p.round%p.unfenced == 0 {
+		// Every broker has had a turn as leader. A new order gives it other followers, so that its load spreads when it
+		// fails.
 		p.shuffle()
 	}
 	out := make([]int32, 0, replicas)
 	first := p.start
 	leaderRack := -1
+	// The leader is from the first rack that has an unfenced broker.
 	for i := range p.racks {
 		at := (first + i) % len(p.racks)
 		if id, ok := p.racks[at].unfenced.next(p.round); ok {
@@ -126,6 +135,8 @@ func (p *placer) place(replicas int) []int32 {
 			break
 		}
 	}
+	// The followers take one broker from each rack in turn. The leader's rack sits out the first pass, since it has a
+	// replica already.
 	skipped := false
 	for at := first; len(out) < replicas; at = (at + 1) % len(p.racks) {
 		if at == leaderRack && !skipped {
@@ -141,6 +152,7 @@ func (p *placer) place(replicas int) []int32 {
 	return out
 }
 
+// shuffle puts the racks, and the brokers in each, into a random order.
 func (p *placer) shuffle() {
 	p.random.Shuffle(len(p.racks), func(i, j int) { p.racks[i], p.racks[j] = p.racks[j], p.racks[i] })
 	for _, r := range p.racks {
@@ -160,6 +172,7 @@ func (o *op) directoryFor(id int32) kafka.UUID {
 	case !ok || len(b.Directories) == 0 || o.img.MetadataVersion() < metadata.LevelDirectories:
 		return kafka.DirMigrating
 	case len(b.Directories) == 1:
+		// With several directories, the broker chooses one and reports it (KIP-858). Here there is no choice.
 		return b.Directories[0]
 	}
 	return kafka.DirUnassigned

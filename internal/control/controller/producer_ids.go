@@ -21,11 +21,12 @@ func (c *Controller) AllocateProducerIDs(at At, req *kmsg.AllocateProducerIDsReq
 	if _, err := o.checkEpoch(req.BrokerID, req.BrokerEpoch); err != nil {
 		return failed(err)
 	}
+	// After a restore, IDs below FirstProducerID may be in use although the metadata has no record of them.
 	start := max(o.img.NextProducerID(), o.img.FirstProducerID())
 	o.add(&metadata.ProducerIDsRecord{
 		BrokerID: req.BrokerID, BrokerEpoch: req.BrokerEpoch, NextProducerID: start + ProducerIDBlock,
 	})
-	return o.result(true, AllocateProducerIDsReply{start, ProducerIDBlock})
+	return o.atomicResult(AllocateProducerIDsReply{start, ProducerIDBlock})
 }
 
 // RegisterController records a controller's endpoints and supported features (KIP-919).
@@ -46,14 +47,16 @@ func (c *Controller) RegisterController(at At, req *kmsg.ControllerRegistrationR
 		rec.Features = append(rec.Features, metadata.FeatureRange{
 			Name: f.Name, MinSupportedVersion: f.MinSupportedVersion, MaxSupportedVersion: f.MaxSupportedVersion,
 		})
-		if level := o.img.Feature(f.Name); f.Name != metadata.FeatureKRaftVersion &&
-			(level < f.MinSupportedVersion || level > f.MaxSupportedVersion) {
+		level := o.img.Feature(f.Name)
+		supported := level >= f.MinSupportedVersion && level <= f.MaxSupportedVersion
+		// kraft.version is stored in control records, so the image's level says nothing about it.
+		if !supported && f.Name != metadata.FeatureKRaftVersion {
 			return failed(errorf(ErrUnsupportedVersion, "%s is at level %d, the controller supports %d to %d", f.Name,
 				level, f.MinSupportedVersion, f.MaxSupportedVersion))
 		}
 	}
 	o.add(rec)
-	return o.result(true, nil)
+	return o.atomicResult(nil)
 }
 
 // UnregisterController removes a controller's registration. It fails if isVoter is set.
@@ -65,10 +68,11 @@ func (c *Controller) UnregisterController(at At, id int32, isVoter bool) Result 
 	case id == c.opt.NodeID:
 		return failed(errorf(ErrInvalidRequest, "Controller cannot unregister itself while it is active."))
 	case isVoter:
+		// UpdateFeatures could otherwise enable a level that this voter cannot read.
 		return failed(errorf(ErrInvalidRequest, "Controller %d is a voter: remove its vote first.", id))
 	case !known:
 		return failed(errorf(ErrControllerIDNotRegistered, "Controller ID %d is not currently registered.", id))
 	}
 	o.add(&metadata.UnregisterControllerRecord{ControllerID: id})
-	return o.result(true, nil)
+	return o.atomicResult(nil)
 }

@@ -63,6 +63,7 @@ func (c *Controller) AlterClientQuotas(at At, req *kmsg.AlterClientQuotasRequest
 	return o.boundedResult(reply)
 }
 
+// checkQuotaEntity validates an entity. A part with a nil name stands for the default of its type.
 func checkQuotaEntity(entity []metadata.QuotaEntity) *Error {
 	if len(entity) == 0 {
 		return errorf(ErrInvalidRequest, "Invalid empty client quota entity")
@@ -81,6 +82,7 @@ func checkQuotaEntity(entity []metadata.QuotaEntity) *Error {
 		}
 	}
 	if types["ip"] && len(types) > 1 {
+		// Connections are limited before the user and the client ID are known.
 		return errorf(ErrInvalidRequest,
 			"Invalid quota entity combination, IP entity should not be combined with User or ClientId")
 	}
@@ -89,9 +91,11 @@ func checkQuotaEntity(entity []metadata.QuotaEntity) *Error {
 
 var quotaEntityTypes = []string{"user", "client-id", "ip"}
 
+// alterQuotas validates all operations on one entity, and adds records for those that change something.
 func (o *op) alterQuotas(entity []metadata.QuotaEntity, ops []kmsg.AlterClientQuotasRequestEntryOp) *Error {
 	keys := clientQuotaKeys
 	if entity[0].EntityType == "ip" {
+		// checkQuotaEntity has ensured that an ip is the only part.
 		keys = addressQuotaKeys
 	}
 	named := map[string]bool{}
@@ -119,6 +123,7 @@ func (o *op) alterQuotas(entity []metadata.QuotaEntity, ops []kmsg.AlterClientQu
 	return nil
 }
 
+// checkQuota validates a value against the type that keys gives for its key.
 func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 	kind, known := keys[key]
 	whole := func(limit float64, name string) *Error {
@@ -187,6 +192,7 @@ func DescribeClientQuotas(
 	return out, nil
 }
 
+// quotaMatches reports whether q's entity has a matching part for each component of the filter.
 func quotaMatches(q *metadata.ClientQuota, req *kmsg.DescribeClientQuotasRequest) bool {
 	if req.Strict && len(q.Entity) != len(req.Components) {
 		return false
@@ -203,6 +209,7 @@ func quotaMatches(q *metadata.ClientQuota, req *kmsg.DescribeClientQuotasRequest
 				return false
 			}
 		case kmsg.QuotasMatchTypeDefault:
+			// The default entity is stored without a name.
 			if name != nil {
 				return false
 			}

@@ -15,17 +15,14 @@ type AlterReassignmentsReply struct{ Partitions []PartitionOutcome }
 // completes in the first partition change in which the ISR allows it.
 func (c *Controller) AlterPartitionAssignments(at At, req *kmsg.AlterPartitionAssignmentsRequest) Result {
 	o := c.begin(at)
+	// Version 0 has no such flag, and always allows a change (KIP-860).
 	fixedFactor := req.Version >= 1 && !req.AllowReplicationFactorChange
 	var reply AlterReassignmentsReply
 	for _, t := range req.Topics {
 		for i := range t.Partitions {
 			r := &t.Partitions[i]
 			out := PartitionOutcome{Topic: t.Topic, Partition: r.Partition}
-			topic, known := o.img.Topic(t.Topic)
-			var p *metadata.Partition
-			if known {
-				p, known = topic.Partition(r.Partition)
-			}
+			topic, p, known := o.partition(t.Topic, r.Partition)
 			switch {
 			case !known:
 				out.Err = errorf(ErrUnknownTopicOrPartition, "no partition %s-%d", t.Topic, r.Partition)
@@ -37,22 +34,28 @@ func (c *Controller) AlterPartitionAssignments(at At, req *kmsg.AlterPartitionAs
 			reply.Partitions = append(reply.Partitions, out)
 		}
 	}
-	return o.result(true, reply)
+	return o.atomicResult(reply)
 }
 
+// reassign starts moving a partition to the target replicas, replacing any running reassignment. With fixedFactor,
+// their number must stay the same.
 func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int32, fixedFactor bool) *Error {
-	if err := o.checkTarget(target); err != nil {
+	if err := o.checkReplicas(target); err != nil {
 		return err
 	}
+	// During a reassignment, Replicas has both the old and the new replicas. Compare with the number of the running
+	// target.
 	if factor := len(p.Replicas) - len(p.RemovingReplicas); fixedFactor && len(target) != factor {
 		return errorf(ErrInvalidReplicationFactor, "the replication factor would change from %d to %d", factor,
 			len(target))
 	}
 	if !p.Reassigning() && slices.Equal(target, p.Replicas) {
+		// The partition is already where the client wants it.
 		return nil
 	}
-	b := o.change(topic, p, noBroker, noBroker)
-	b.removing, b.adding = without(p.Replicas, target...), without(target, p.Replicas...)
+	b := o.change(topic, p)
+	b.removing = without(p.Replicas, target...)
+	b.adding = without(target, p.Replicas...)
 	// A replica added by the previous reassignment stays in the adding set until it joins the ISR.
 	for _, id := range p.AddingReplicas {
 		if slices.Contains(target, id) && !slices.Contains(p.ISR, id) {
@@ -61,8 +64,10 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 	}
 	slices.Sort(b.removing)
 	slices.Sort(b.adding)
+	// The old replicas stay until the new ones are in sync; see completeReassignment.
 	b.replicas = slices.Concat(target, b.removing)
 	for _, id := range target {
+		// A broker that is a replica already keeps its directory.
 		if _, placed := b.dirs[id]; !placed {
 			b.dirs[id] = o.directoryFor(id)
 		}
@@ -73,7 +78,8 @@ func (o *op) reassign(topic *metadata.Topic, p *metadata.Partition, target []int
 	return nil
 }
 
-func (o *op) checkTarget(target []int32) *Error {
+// checkReplicas verifies that a manual assignment names distinct brokers that can take replicas.
+func (o *op) checkReplicas(target []int32) *Error {
 	if len(target) == 0 {
 		return errorf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
 	}
@@ -96,11 +102,13 @@ func (o *op) cancelReassignment(topic *metadata.Topic, p *metadata.Partition) *E
 	if !p.Reassigning() {
 		return errorf(ErrNoReassignmentInProgress, "%s-%d is not being reassigned", topic.Name, p.ID)
 	}
-	b := o.change(topic, p, noBroker, noBroker)
-	b.replicas, b.isr = without(p.Replicas, p.AddingReplicas...), without(p.ISR, p.AddingReplicas...)
+	b := o.change(topic, p)
+	b.replicas = without(p.Replicas, p.AddingReplicas...)
+	b.isr = without(p.ISR, p.AddingReplicas...)
 	b.adding, b.removing = nil, nil
-	eligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
-	if len(b.isr) == 0 && !eligible {
+	originalIsEligible := len(p.ISR) == 0 && len(without(p.ELR, p.AddingReplicas...)) > 0
+	if len(b.isr) == 0 && !originalIsEligible {
+		// Only the replicas that would be removed are known to have all committed records.
 		if b.how != electUnclean {
 			return errorf(ErrInvalidReplicaAssignment,
 				"no original replica is in the ISR, and unclean.leader.election.enable is false")

@@ -12,7 +12,7 @@ import (
 
 // Each reassignment has the expected initial state and completes at the expected ISR. Also covers canceling, replacing
 // and listing.
-func TestM052_reassignments(t *testing.T) {
+func TestReassignmentCompletesAtTheExpectedISR(t *testing.T) {
 	t.Parallel()
 	move := func(k *cluster, target ...int32) error {
 		req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
@@ -85,7 +85,7 @@ func TestM052_reassignments(t *testing.T) {
 	}
 	for _, bad := range [][]int32{{}, {9}, {1, 1}} {
 		if err := move(k, bad...); !errors.Is(err, ErrInvalidReplicaAssignment) {
-			t.Errorf("%v: %v", bad, err)
+			t.Errorf("%v: expected INVALID_REPLICA_ASSIGNMENT, got %v", bad, err)
 		}
 	}
 	if err := move(k, 3, 4, 5); err != nil {
@@ -93,17 +93,17 @@ func TestM052_reassignments(t *testing.T) {
 	}
 	if got := k.c.ListPartitionReassignments(kmsg.NewPtrListPartitionReassignmentsRequest()); len(got) != 1 ||
 		got[0].Topic != "t" {
-		t.Error(got)
+		t.Errorf("expected one reassignment of t, got %v", got)
 	}
 	if err := move(k); err != nil || state(k) != "[3 1 2] adding [] removing [] isr [1 2 3]" {
-		t.Error(err, state(k))
+		t.Errorf("expected the cancellation to leave [3 1 2], all in sync, got %v, %v", err, state(k))
 	}
 	if got := k.c.ListPartitionReassignments(kmsg.NewPtrListPartitionReassignmentsRequest()); len(got) != 0 {
-		t.Error(got)
+		t.Errorf("expected no reassignments, got %v", got)
 	}
 	if err := errors.Join(move(k, 3, 4, 5), move(k, 1, 4)); err != nil ||
 		state(k) != "[1 4 2 3 5] adding [4] removing [2 3 5] isr [1 2 3]" {
-		t.Error(err, state(k))
+		t.Errorf("expected the second target to replace the first, got %v, %v", err, state(k))
 	}
 }
 

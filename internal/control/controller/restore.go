@@ -37,6 +37,7 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 			return failed(err)
 		}
 		key := metadata.ScramKey{User: rec.Name, Mechanism: rec.Mechanism}
+		// A credential that was created since the backup is newer, and must not be replaced.
 		if _, exists := o.img.ScramCredentials().Get(key); !exists {
 			o.add(rec)
 			reply.Users = append(reply.Users, rec.Name)
@@ -45,16 +46,18 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 	return o.createTopics(req, restore.Topics, reply)
 }
 
+// checkStoredCredential validates a credential from a backup, which has the derived keys and no password.
 func (o *op) checkStoredCredential(rec *metadata.UserScramCredentialRecord) *Error {
 	if err := o.checkScramUser(rec.Name, rec.Mechanism); err != nil {
 		return err
 	}
 	size := sha256.Size
-	if rec.Mechanism == 2 {
+	if rec.Mechanism == scramSHA512 {
 		size = sha512.Size
 	}
-	if rec.Iterations < MinScramIterations || len(rec.StoredKey) != size || len(rec.ServerKey) != size ||
-		len(rec.Name) > maxConfigLength || len(rec.Salt) > maxConfigLength {
+	rightKeySize := len(rec.StoredKey) == size && len(rec.ServerKey) == size
+	tooLong := len(rec.Name) > maxConfigLength || len(rec.Salt) > maxConfigLength
+	if rec.Iterations < MinScramIterations || !rightKeySize || tooLong {
 		return errorf(ErrInvalidRequest, "a restored SCRAM credential is malformed")
 	}
 	return nil
@@ -66,6 +69,7 @@ func (o *op) checkIdentity(identity TopicIdentity) *Error {
 	if other, taken := o.img.TopicByID(identity.ID); taken {
 		return errorf(ErrInvalidRequest, "topic %s already has the id %s", other.Name, identity.ID)
 	}
+	// The upper bound leaves room for later elections, since a leader epoch must never wrap around.
 	if identity.ID.Reserved() || identity.LeaderEpoch <= 0 || identity.LeaderEpoch > math.MaxInt32/2 {
 		return errorf(ErrInvalidRequest, "a topic cannot be restored with id %s and leader epoch %d", identity.ID,
 			identity.LeaderEpoch)

@@ -18,12 +18,18 @@ const (
 	MaxScramIterations = 16384
 )
 
-// scramHash is the hash of a mechanism (1 SHA-256, 2 SHA-512), nil for one that is not known.
+// The SCRAM mechanisms, by their codes in KIP-554.
+const (
+	scramSHA256 int8 = 1
+	scramSHA512 int8 = 2
+)
+
+// scramHash is the hash of a mechanism, nil for one that is not known.
 func scramHash(mechanism int8) func() hash.Hash {
 	switch mechanism {
-	case 1:
+	case scramSHA256:
 		return sha256.New
-	case 2:
+	case scramSHA512:
 		return sha512.New
 	}
 	return nil
@@ -56,6 +62,7 @@ func (c *Controller) AlterUserScramCredentials(at At, req *kmsg.AlterUserSCRAMCr
 			order = append(order, user)
 			wanted[user] = &scramAlteration{rec, err}
 		case earlier.err == nil:
+			// The response has one result per user. An earlier error of that user is kept, since it is more specific.
 			earlier.err = errorf(ErrDuplicateResource, "A user credential cannot be altered twice in the same request")
 		}
 	}
@@ -163,7 +170,8 @@ func DescribeUserScramCredentials(
 	}
 	times := map[string]int{}
 	for _, u := range req.Users {
-		if times[u.Name]++; times[u.Name] == 1 {
+		times[u.Name]++
+		if times[u.Name] == 1 {
 			users = append(users, u.Name)
 		}
 	}
@@ -175,9 +183,9 @@ func DescribeUserScramCredentials(
 		one := DescribedScramUser{User: user, Credentials: found[user]}
 		switch {
 		case times[user] > 1:
-			one.Credentials, one.Err = nil,
-				errorf(ErrDuplicateResource,
-					"Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
+			one.Credentials = nil
+			one.Err = errorf(ErrDuplicateResource,
+				"Cannot describe SCRAM credentials for the same user twice in a single request: %s", user)
 		case len(found[user]) == 0:
 			one.Err = errorf(ErrResourceNotFound, "Attempt to describe a user credential that does not exist: %s", user)
 		}

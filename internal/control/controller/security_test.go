@@ -28,7 +28,7 @@ func scramDown(user string, mechanism int8) kmsg.AlterUserSCRAMCredentialsReques
 }
 
 // SCRAM credentials: error codes, stored keys, describe results and duplicate users.
-func TestM054_scram_credentials(t *testing.T) {
+func TestScramCredentialsAreValidatedAndStored(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	alter := func(
@@ -67,7 +67,7 @@ func TestM054_scram_credentials(t *testing.T) {
 	} {
 		if users := c.r.Reply.(AlterScramReply).Users; len(users) != 1 || !errors.Is(users[0].Err, c.err) ||
 			len(c.r.Records) != 0 {
-			t.Errorf("%s: %+v, %s", c.what, users, kinds(c.r.Records))
+			t.Errorf("%s: expected the case's error and no records, got %+v, %s", c.what, users, kinds(c.r.Records))
 		}
 	}
 	r := k.must(alter(ups{scramUp("b", 2, 16384), scramUp("c", 1, 1)}, scramDown("there", 1)))
@@ -84,12 +84,12 @@ func TestM054_scram_credentials(t *testing.T) {
 	b, _ := k.c.Image().ScramCredentials().Get(metadata.ScramKey{User: "b", Mechanism: 2})
 	if b == nil || !bytes.Equal(b.StoredKey, stored[:]) || !bytes.Equal(b.ServerKey, sign("Server Key")) ||
 		string(b.Salt) != "salt" || b.Iterations != 16384 {
-		t.Errorf("%+v", b)
+		t.Errorf("expected the keys of RFC 5802, the salt and 16384 iterations, got %+v", b)
 	}
 	k.must(alter(ups{scramUp("b", 1, 4096)}))
 	if b, _ := k.c.Image().ScramCredentials().Get(metadata.ScramKey{User: "b", Mechanism: 1}); b == nil ||
 		len(b.StoredKey) != sha256.Size {
-		t.Errorf("%+v", b)
+		t.Errorf("expected a SHA-256 credential, got %+v", b)
 	}
 	describe := func(users ...string) string {
 		req := kmsg.NewPtrDescribeUserSCRAMCredentialsRequest()
@@ -108,10 +108,10 @@ func TestM054_scram_credentials(t *testing.T) {
 	}
 	k.must(alter(ups{scramUp("a", 1, 5000)}))
 	if got := describe(); got != "a[{1 5000}] b[{1 4096} {2 16384}] " {
-		t.Error(got)
+		t.Errorf("expected one credential of a and two of b, got %v", got)
 	}
 	if got := describe("zz", "b", "b"); got != "zz[]RESOURCE_NOT_FOUND b[]DUPLICATE_RESOURCE " {
-		t.Error(got)
+		t.Errorf("expected RESOURCE_NOT_FOUND for zz and DUPLICATE_RESOURCE for b, got %v", got)
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: 10}})
 	if users := alter(ups{scramUp("a", 1, 4096)}).Reply.(AlterScramReply).Users; !errors.Is(users[0].Err,
@@ -128,7 +128,7 @@ func rule(kind, pattern int8, name, principal, host string, operation, permissio
 }
 
 // ACLs: validation errors, deduplication on create, filter matching, and a single removal when two filters match.
-func TestM054_acls(t *testing.T) {
+func TestACLsAreValidatedDeduplicatedAndFiltered(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	create := func(rules ...kmsg.CreateACLsRequestCreation) Result {
@@ -162,7 +162,7 @@ func TestM054_acls(t *testing.T) {
 		{rule(2, 3, "t", user, "fe80::1%eth0/8", 3, 3), ErrInvalidRequest},
 	} {
 		if r := create(c.rule); len(r.Records) > 0 || !errors.Is(r.Reply.(CreateACLsReply).Errs[0], c.err) {
-			t.Errorf("%+v: %v", c.rule, r.Reply)
+			t.Errorf("%+v: expected the ACL to be rejected, got %v", c.rule, r.Reply)
 		}
 	}
 	good := []kmsg.CreateACLsRequestCreation{
@@ -173,7 +173,7 @@ func TestM054_acls(t *testing.T) {
 	}
 	r := k.must(create(append(slices.Clone(good), good[0], rule(2, 3, "", user, all, 3, 3))...))
 	if len(r.Records) != len(good) || !r.Atomic {
-		t.Fatalf("%s %+v", kinds(r.Records), r.Reply)
+		t.Fatalf("expected one record per valid, distinct ACL in one batch, got %s %+v", kinds(r.Records), r.Reply)
 	}
 	for i, err := range r.Reply.(CreateACLsReply).Errs {
 		if (err != nil) != (i == len(good)+1) {
@@ -244,7 +244,7 @@ func TestM054_acls(t *testing.T) {
 }
 
 // Delegation tokens: error codes, timestamps on create, renew and expire, and removal of expired tokens.
-func TestM054_delegation_tokens(t *testing.T) {
+func TestDelegationTokensAreCreatedRenewedAndExpired(t *testing.T) {
 	t.Parallel()
 	const owner, renewer, hour = "User:owner", "User:renewer", int64(3_600_000)
 	create := func(k *cluster, life int64, renewers ...string) Result {
@@ -286,7 +286,7 @@ func TestM054_delegation_tokens(t *testing.T) {
 		made.Token.IssueTimestamp != start ||
 		made.Token.MaxTimestamp != start+168*hour || made.Token.ExpirationTimestamp != start+24*hour ||
 		!hmac.Equal(made.HMAC, mac.Sum(nil)) {
-		t.Errorf("%s %+v", kinds(r.Records), made)
+		t.Errorf("expected a token with the default lifetimes and its HMAC, got %s %+v", kinds(r.Records), made)
 	}
 	if short := create(k, hour).Reply.(TokenReply).Token; short.MaxTimestamp != start+hour ||
 		short.ExpirationTimestamp != start+hour {
@@ -331,7 +331,7 @@ func TestM054_delegation_tokens(t *testing.T) {
 	if found := DescribeDelegationTokens(k.c.Committed(), "secret",
 		func(*metadata.DelegationTokenRecord) bool { return true }); len(found) != 2 ||
 		len(found[0].HMAC) != sha512.Size {
-		t.Errorf("%+v", found)
+		t.Errorf("expected two tokens with SHA-512 HMACs, got %+v", found)
 	}
 	k.tick()
 	if left := k.c.Image().DelegationTokens().Len(); left != 1 {
@@ -344,7 +344,7 @@ func TestM054_delegation_tokens(t *testing.T) {
 }
 
 // Quotas, SCRAM credentials, ACLs and tokens round-trip through a snapshot, also after removals.
-func TestM054_snapshot_keeps_all(t *testing.T) {
+func TestSnapshotKeepsQuotasCredentialsACLsAndTokens(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t, "delegation.token.secret.key=secret")
 	quota := kmsg.NewPtrAlterClientQuotasRequest()
@@ -528,11 +528,11 @@ func TestUnregisterController(t *testing.T) {
 		{-1, false, ErrControllerIDNotRegistered},
 	} {
 		if r := k.c.UnregisterController(k.at(), c.id, c.votes); !errors.Is(r.Err, c.err) || len(r.Records) > 0 {
-			t.Errorf("%d: %v", c.id, r.Err)
+			t.Errorf("%d: expected the case's error and no records, got %v", c.id, r.Err)
 		}
 	}
 	if r := k.must(k.c.UnregisterController(k.at(), 9, false)); kinds(r.Records) != "UnregisterController" {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected an UnregisterController record, got %v", kinds(r.Records))
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: metadata.FeatureMetadataVersion, FeatureLevel: 32}})
 	if r := k.c.UnregisterController(k.at(), 77, false); !errors.Is(r.Err, ErrUnsupportedVersion) {

@@ -182,12 +182,12 @@ func TestFailedDirectoryAffectsOnlyItsReplicas(t *testing.T) {
 
 func TestReportsWithAStateOfTheControllerAreIgnored(t *testing.T) {
 	t.Parallel()
-	for state, want := range map[candidate.State]int{
-		-1: 0, candidate.HasLog: 3, candidate.Unreadable: 3, candidate.NotReported: 0, candidate.CannotReport: 0,
+	for state, want := range map[election.State]int{
+		-1: 0, election.HasLog: 3, election.Unreadable: 3, election.NotReported: 0, election.CannotReport: 0,
 	} {
 		k := newOutage(t)
 		k.crashAll()
-		k.want(fmt.Sprint("candidates after state ", state), len(k.report(1, candidate.Log{State: state})),
+		k.want(fmt.Sprint("candidates after state ", state), len(k.report(1, election.Log{State: state})),
 			fmt.Sprint(want))
 		k.want("candidates without a report", k.must(k.heartbeat(1, nil)).Reply.(HeartbeatReply).Candidates, "[]")
 	}
@@ -196,12 +196,12 @@ func TestReportsWithAStateOfTheControllerAreIgnored(t *testing.T) {
 // An enabled unclean election waits for a restarted in-sync replica that is still fenced only if it may have a log.
 func TestUncleanElectionWaitsForAStartingReplica(t *testing.T) {
 	t.Parallel()
-	for state, want := range map[candidate.State]string{
-		candidate.HasLog: "none", candidate.NotReported: "none", candidate.Unreadable: "2 unclean",
+	for state, want := range map[election.State]string{
+		election.HasLog: "none", election.NotReported: "none", election.Unreadable: "2 unclean",
 	} {
 		k := newOutage(t, "unclean.leader.election.enable=true")
 		k.crashAll()
-		k.c.ReportLogs(3, k.broker(3).Epoch, k.current(candidate.Log{State: state, LastEpoch: 1, EndOffset: 9}))
+		k.c.ReportLogs(3, k.broker(3).Epoch, k.current(election.Log{State: state, LastEpoch: 1, EndOffset: 9}))
 		k.report(1, held(0, 7))
 		k.report(2, held(0, 8))
 		k.expect(want)
@@ -210,20 +210,20 @@ func TestUncleanElectionWaitsForAStartingReplica(t *testing.T) {
 
 func TestUncleanChoiceAmongReplicasWithoutReports(t *testing.T) {
 	t.Parallel()
-	silent, wiped := candidate.Log{State: candidate.NotReported}, candidate.Log{State: candidate.NoLog}
-	required := func(l candidate.Log) candidate.Log { l.Required = true; return l }
+	silent, wiped := election.Log{State: election.NotReported}, election.Log{State: election.NoLog}
+	required := func(l election.Log) election.Log { l.Required = true; return l }
 	for name, c := range map[string]struct {
-		logs []candidate.Log
+		logs []election.Log
 		want int32
 	}{
-		"in sync before a reported one":   {[]candidate.Log{held(0, 9), required(silent)}, 2},
-		"reported, if both were in sync":  {[]candidate.Log{required(silent), required(held(0, 9))}, 2},
-		"reported, if neither was":        {[]candidate.Log{silent, held(0, 9)}, 2},
-		"reported before a wiped one":     {[]candidate.Log{required(wiped), held(0, 9)}, 2},
-		"silent before an empty one":      {[]candidate.Log{silent, held(-1, 0)}, 1},
-		"silent before a wiped one":       {[]candidate.Log{wiped, silent}, 2},
-		"empty before a wiped one":        {[]candidate.Log{wiped, held(-1, 0)}, 2},
-		"the first one, if all are wiped": {[]candidate.Log{wiped, wiped}, 1},
+		"in sync before a reported one":   {[]election.Log{held(0, 9), required(silent)}, 2},
+		"reported, if both were in sync":  {[]election.Log{required(silent), required(held(0, 9))}, 2},
+		"reported, if neither was":        {[]election.Log{silent, held(0, 9)}, 2},
+		"reported before a wiped one":     {[]election.Log{required(wiped), held(0, 9)}, 2},
+		"silent before an empty one":      {[]election.Log{silent, held(-1, 0)}, 1},
+		"silent before a wiped one":       {[]election.Log{wiped, silent}, 2},
+		"empty before a wiped one":        {[]election.Log{wiped, held(-1, 0)}, 2},
+		"the first one, if all are wiped": {[]election.Log{wiped, wiped}, 1},
 	} {
 		c.logs[0].Broker, c.logs[1].Broker = 1, 2
 		if got := chooseUnclean(c.logs); got != c.want {
@@ -249,7 +249,7 @@ func TestLastKnownElectionWaitsForTheBestReplica(t *testing.T) {
 	k.cluster.inSync("t", 0, 1, 2)
 	k.c.ReportLogs(3, k.broker(3).Epoch, nil)
 	k.restart(1, 2)
-	k.report(1, candidate.Log{EndOffset: 5, HighWatermark: 9})
+	k.report(1, election.Log{EndOffset: 5, HighWatermark: 9})
 	k.report(2, held(0, 6))
 	k.expect("none")
 	k.report(3, held(0, 8))

@@ -7,28 +7,32 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
+// sessionChecks is how often sessions are checked per session timeout, which bounds how late a broker is fenced.
+const sessionChecks = 8
+
 // schedules holds the next run time of each periodic task; zero means never.
 type schedules struct {
-	noOp      time.Time
-	stale     time.Time
-	preferred time.Time
-	unclean   time.Time
-	tokens    time.Time
+	noOp      time.Time // append a NoOpRecord, which shows that the quorum can commit (KIP-835)
+	stale     time.Time // fence brokers whose session has expired
+	preferred time.Time // elect preferred leaders
+	unclean   time.Time // retry unclean elections
+	tokens    time.Time // remove expired delegation tokens
 }
 
+// begin schedules the first run of each task that the settings enable.
 func (s *schedules) begin(now time.Time, static *config.Broker) {
 	*s = schedules{}
-	s.noOp = now.Add(static.Duration("metadata.max.idle.interval.ms"))
-	if static.Duration("metadata.max.idle.interval.ms") == 0 {
-		s.noOp = time.Time{}
+	s.noOp = now.Add(static.Duration(config.MetadataMaxIdleIntervalMs))
+	if static.Duration(config.MetadataMaxIdleIntervalMs) == 0 {
+		s.noOp = time.Time{} // 0 disables the task
 	}
-	s.stale = now.Add(static.Duration("broker.session.timeout.ms") / 8)
-	if static.Bool("auto.leader.rebalance.enable") {
-		s.preferred = now.Add(static.Duration("leader.imbalance.check.interval.seconds"))
+	s.stale = now.Add(static.Duration(config.BrokerSessionTimeoutMs) / sessionChecks)
+	if static.Bool(config.AutoLeaderRebalanceEnable) {
+		s.preferred = now.Add(static.Duration(config.LeaderImbalanceCheckIntervalSeconds))
 	}
-	s.unclean = now.Add(static.Duration("unclean.leader.election.interval.ms"))
-	if static.String("delegation.token.secret.key") != "" {
-		s.tokens = now.Add(static.Duration("delegation.token.expiry.check.interval.ms"))
+	s.unclean = now.Add(static.Duration(config.UncleanLeaderElectionIntervalMs))
+	if static.String(config.DelegationTokenSecretKey) != "" {
+		s.tokens = now.Add(static.Duration(config.DelegationTokenExpiryCheckIntervalMs))
 	}
 }
 
@@ -48,6 +52,7 @@ func (c *Controller) NextDeadline() (at time.Time, ok bool) {
 	earliest(c.schedules.unclean)
 	earliest(c.schedules.tokens)
 	for id, k := range c.contacts {
+		// Tick does nothing for a fenced broker, so its deadline would stay due and make the caller spin.
 		if b, known := c.img.Broker(id); known && !b.Fenced {
 			due, _ := k.fenceAt()
 			earliest(due)
@@ -77,8 +82,10 @@ func (c *Controller) Tick(at At) Result {
 	now := at.Now
 	due := func(t time.Time) bool { return !t.IsZero() && !now.Before(t) }
 	if !c.active {
+		// Only the active controller may write records.
 		return Result{}
 	}
+	// Fencing comes first, because partitions are unavailable until it happens.
 	for id, b := range c.img.Brokers().All() {
 		if k := c.contacts[id]; k != nil && !b.Fenced {
 			if at, cause := k.fenceAt(); due(at) {
@@ -88,46 +95,49 @@ func (c *Controller) Tick(at At) Result {
 	}
 	if due(c.schedules.stale) {
 		if b := c.staleBroker(now); b != nil {
+			// Fence one broker per call. The task stays due, so the next call looks for another.
 			return o.endSession(b, CauseExpired)
 		}
-		c.schedules.stale = now.Add(c.sessionTimeout() / 8)
+		c.schedules.stale = now.Add(c.sessionTimeout() / sessionChecks)
 	}
 	if due(c.schedules.preferred) {
-		if !o.preferLeaders() {
-			c.schedules.preferred = now.Add(c.opt.Static.Duration("leader.imbalance.check.interval.seconds"))
+		if more := o.preferLeaders(); !more {
+			c.schedules.preferred = now.Add(c.opt.Static.Duration(config.LeaderImbalanceCheckIntervalSeconds))
 		}
-		return o.result(false, nil)
+		return o.splittableResult(nil)
 	}
 	if due(c.schedules.unclean) {
 		// Set first, because an election that waits for reports moves it forward.
-		c.schedules.unclean = now.Add(c.opt.Static.Duration("unclean.leader.election.interval.ms"))
-		if o.electUncleanLeaders() {
+		c.schedules.unclean = now.Add(c.opt.Static.Duration(config.UncleanLeaderElectionIntervalMs))
+		if more := o.electUncleanLeaders(); more {
 			c.schedules.unclean = now
 		}
-		return o.result(false, nil)
+		return o.splittableResult(nil)
 	}
 	if due(c.schedules.tokens) {
-		if !o.expireTokens() {
-			c.schedules.tokens = now.Add(c.opt.Static.Duration("delegation.token.expiry.check.interval.ms"))
+		if more := o.expireTokens(); !more {
+			c.schedules.tokens = now.Add(c.opt.Static.Duration(config.DelegationTokenExpiryCheckIntervalMs))
 		}
-		return o.result(false, nil)
+		return o.splittableResult(nil)
 	}
 	if due(c.schedules.noOp) {
-		c.schedules.noOp = now.Add(c.opt.Static.Duration("metadata.max.idle.interval.ms"))
+		c.schedules.noOp = now.Add(c.opt.Static.Duration(config.MetadataMaxIdleIntervalMs))
 		o.add(&metadata.NoOpRecord{})
 	}
-	return o.result(false, nil)
+	return o.splittableResult(nil)
 }
 
 // Resume extends broker sessions by the time that the controller was stalled, for example by SIGSTOP or a slow disk.
 // Otherwise it would fence every broker for heartbeats that it could not receive. Call it before Tick.
 func (c *Controller) Resume(now time.Time) {
+	// The session check runs at a fixed interval, so its delay measures the stall.
 	due := c.schedules.stale
 	late := now.Sub(due)
-	if !c.active || late < c.sessionTimeout()/8 {
-		return
+	if !c.active || late < c.sessionTimeout()/sessionChecks {
+		return // there are no sessions, or this is an ordinary scheduling delay
 	}
 	for _, k := range c.contacts {
+		// A heartbeat that was processed after the stall has renewed its session already.
 		if !k.last.IsZero() && !k.last.After(due) {
 			k.last = k.last.Add(late)
 		}
@@ -140,10 +150,12 @@ func (c *Controller) Resume(now time.Time) {
 func (c *Controller) staleBroker(now time.Time) *metadata.BrokerRegistration {
 	for id, b := range c.img.Brokers().All() {
 		if b.Fenced {
+			// A fenced broker cannot be fenced again.
 			continue
 		}
 		k := c.contact(id)
 		if k.last.IsZero() {
+			// Without a start time, a broker that never sends a heartbeat would stay unfenced for ever.
 			k.last = now
 		}
 		if now.Sub(k.last) >= c.sessionTimeout() {
@@ -156,10 +168,13 @@ func (c *Controller) staleBroker(now time.Time) *metadata.BrokerRegistration {
 // endSession fences a broker that has failed.
 func (o *op) endSession(b *metadata.BrokerRegistration, cause string) Result {
 	o.fence(b)
-	if d := o.c.departures[b.ID]; cause == CauseUnresponsive && d.at.Equal(o.now) {
+	d := o.c.departures[b.ID]
+	leftISRsNow := d.at.Equal(o.now) // otherwise d is from an earlier failure
+	if cause == CauseUnresponsive && leftISRsNow {
 		d.silence = min(d.silence, o.c.unresponsiveTimeout()/2) // brokers that hung with it are silent for no longer
 		o.c.departures[b.ID] = d
 	}
+	// End the session, so that a new incarnation can register at once. Its log reports may no longer be true either.
 	*o.c.contact(b.ID) = contact{offset: -1}
-	return o.result(false, Fenced{b.ID, b.Epoch, cause})
+	return o.splittableResult(Fenced{b.ID, b.Epoch, cause})
 }

@@ -11,7 +11,7 @@ import (
 // checkStoreIncarnation rejects cluster-wide settings that lower or omit the incarnation, as a non-incremental
 // AlterConfigs may. The store would then fence the cluster.
 func (o *op) checkStoreIncarnation(after map[string]string) error {
-	const name = metadata.IncarnationSetting
+	name := config.RemoteLogStorageIncarnation
 	before := o.img.Config(metadata.ConfigResource{Type: metadata.ResourceBroker})
 	current := config.Layers{Cluster: before}.EffectiveBroker().Long(name)
 	if next := (config.Layers{Cluster: after}).EffectiveBroker().Long(name); next < current {
@@ -25,7 +25,8 @@ func (o *op) checkTiering(topic string, before, after map[string]string) error {
 	layers := o.c.layers(o.img)
 	switch topic {
 	case kafka.GroupTopic, kafka.TransactionTopic, kafka.ShareTopic, kafka.EventTopic:
-		if layers.Topic(after).Bool("remote.storage.enable") {
+		// Only client topics are tiered. A restore does not bring back the records of these.
+		if layers.Topic(after).Bool(config.TopicRemoteStorageEnable) {
 			return fmt.Errorf("remote.storage.enable is not supported for the internal topic %s", topic)
 		}
 	}

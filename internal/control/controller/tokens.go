@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/metadata"
@@ -35,10 +36,12 @@ func newTokenIndex(secret string) tokenIndex {
 	return tokenIndex{secret, map[[sha256.Size]byte]string{}}
 }
 
+// key returns the digest of the HMAC of the token with this ID.
 func (x tokenIndex) key(id string) [sha256.Size]byte {
 	return sha256.Sum256((&metadata.DelegationTokenRecord{TokenID: id}).HMAC(x.secret))
 }
 
+// rebuild makes the index describe img.
 func (x tokenIndex) rebuild(img *metadata.Image) {
 	clear(x.ids)
 	for id := range img.DelegationTokens().All() {
@@ -46,6 +49,7 @@ func (x tokenIndex) rebuild(img *metadata.Image) {
 	}
 }
 
+// replay updates the index for a batch of records.
 func (x tokenIndex) replay(recs []metadata.Record) {
 	for _, rec := range recs {
 		switch rec := rec.(type) {
@@ -59,7 +63,7 @@ func (x tokenIndex) replay(recs []metadata.Record) {
 
 // tokenSecret returns delegation.token.secret.key, or an error if tokens are unavailable.
 func (o *op) tokenSecret() (string, *Error) {
-	secret := o.c.opt.Static.String("delegation.token.secret.key")
+	secret := o.c.opt.Static.String(config.DelegationTokenSecretKey)
 	switch {
 	case secret == "":
 		return "", errorf(ErrTokenAuthDisabled, "delegation.token.secret.key is not set")
@@ -71,7 +75,7 @@ func (o *op) tokenSecret() (string, *Error) {
 }
 
 // lifetime returns the requested milliseconds capped by the named setting. Values <= 0 select the cap.
-func (o *op) lifetime(requested int64, setting string) time.Duration {
+func (o *op) lifetime(requested int64, setting config.BrokerNumber) time.Duration {
 	longest := o.c.opt.Static.Duration(setting)
 	if requested > 0 && requested < longest.Milliseconds() {
 		return time.Duration(requested) * time.Millisecond
@@ -96,13 +100,14 @@ func (c *Controller) CreateDelegationToken(
 		}
 		renewers = append(renewers, r.PrincipalType+":"+r.PrincipalName)
 	}
-	last := at.Now.Add(o.lifetime(req.MaxLifetimeMillis, "delegation.token.max.lifetime.ms"))
+	// Renewals can extend the token up to this time, but not beyond.
+	last := at.Now.Add(o.lifetime(req.MaxLifetimeMillis, config.DelegationTokenMaxLifetimeMs))
 	rec := &metadata.DelegationTokenRecord{
 		Owner: owner, Requester: requester, Renewers: renewers,
 		TokenID:        kafka.NewUUID(randomBytes{c.opt.Rand}).String(),
 		IssueTimestamp: at.Now.UnixMilli(), MaxTimestamp: last.UnixMilli(),
 		ExpirationTimestamp: min(last.UnixMilli(),
-			at.Now.Add(o.lifetime(0, "delegation.token.expiry.time.ms")).UnixMilli()),
+			at.Now.Add(o.lifetime(0, config.DelegationTokenExpiryTimeMs)).UnixMilli()),
 	}
 	o.add(rec)
 	return o.boundedToken(owner, TokenReply{*rec, rec.HMAC(secret)})
@@ -124,6 +129,7 @@ func (o *op) findToken(given []byte, principal string) (*metadata.DelegationToke
 	case principal != found.Owner && !slices.Contains(found.Renewers, principal):
 		return nil, errorf(ErrTokenOwnerMismatch, "%s is neither owner nor renewer of the token", principal)
 	case found.MaxTimestamp < now || found.ExpirationTimestamp < now:
+		// The periodic task has not removed it yet. A renewal must not make it valid again.
 		return nil, errorf(ErrTokenExpired, "the token has expired")
 	}
 	return found, nil
@@ -134,7 +140,7 @@ func (o *op) reissue(token *metadata.DelegationTokenRecord, expires time.Time) R
 	rec := *token
 	rec.ExpirationTimestamp = min(rec.MaxTimestamp, expires.UnixMilli())
 	o.add(&rec)
-	return o.result(true, TokenReply{Token: rec})
+	return o.atomicResult(TokenReply{Token: rec})
 }
 
 // RenewDelegationToken extends a token by the requested period, capped at delegation.token.expiry.time.ms.
@@ -144,7 +150,7 @@ func (c *Controller) RenewDelegationToken(at At, req *kmsg.RenewDelegationTokenR
 	if err != nil {
 		return failed(err)
 	}
-	return o.reissue(token, at.Now.Add(o.lifetime(req.RenewTimeMillis, "delegation.token.expiry.time.ms")))
+	return o.reissue(token, at.Now.Add(o.lifetime(req.RenewTimeMillis, config.DelegationTokenExpiryTimeMs)))
 }
 
 // ExpireDelegationToken makes a token expire after the requested period, or immediately if that is negative.
@@ -155,10 +161,11 @@ func (c *Controller) ExpireDelegationToken(at At, req *kmsg.ExpireDelegationToke
 		return failed(err)
 	}
 	if req.ExpiryPeriodMillis < 0 {
+		// The token is removed now and not by the periodic task, so that brokers stop accepting it.
 		o.add(&metadata.RemoveDelegationTokenRecord{TokenID: token.TokenID})
 		ended := *token
 		ended.ExpirationTimestamp = at.Now.UnixMilli()
-		return o.result(true, TokenReply{Token: ended})
+		return o.atomicResult(TokenReply{Token: ended})
 	}
 	return o.reissue(token, at.Now.Add(saturate.Millis(req.ExpiryPeriodMillis)))
 }
@@ -172,6 +179,7 @@ func (o *op) expireTokens() (more bool) {
 			continue
 		}
 		if len(recs) == recordsPerRun {
+			// Leave the rest to the next run, so that one run cannot stall the controller.
 			more = true
 			break
 		}

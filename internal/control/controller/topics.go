@@ -46,8 +46,10 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 func (o *op) createTopics(
 	req *kmsg.CreateTopicsRequest, restored map[string]TopicIdentity, reply CreateTopicsReply,
 ) Result {
+	// Rejected names are reported after all others; see CreateTopicsReply.
 	var rejected []CreatedTopic
 	count, reported := map[string]int{}, map[string]bool{}
+	// Count the partitions before placing any, so that a huge number costs neither time nor memory.
 	total := 0
 	for _, t := range req.Topics {
 		count[t.Topic]++
@@ -64,6 +66,7 @@ func (o *op) createTopics(
 		t := &req.Topics[i]
 		switch {
 		case count[t.Topic] > 1:
+			// The entries may contradict each other, so none is applied. The response has one result for the name.
 			if !reported[t.Topic] {
 				reported[t.Topic] = true
 				rejected = append(rejected, CreatedTopic{
@@ -72,6 +75,7 @@ func (o *op) createTopics(
 				})
 			}
 		case t.Topic == kafka.MetadataTopic:
+			// The metadata log is not in the image, so checkName would not find it.
 			rejected = append(rejected, CreatedTopic{
 				Name: t.Topic, NumPartitions: -1, ReplicationFactor: -1,
 				Err: errorf(ErrInvalidRequest, "topic %s cannot be created", t.Topic),
@@ -84,19 +88,22 @@ func (o *op) createTopics(
 			reply.Topics = append(reply.Topics, out)
 		}
 		if len(o.recs) > MaxRecordsPerRequest {
+			// Settings and default partition counts need records too, which the first count did not include.
 			return failed(errTooManyRecords)
 		}
 	}
 	reply.Topics = append(reply.Topics, rejected...)
 	if req.ValidateOnly {
+		// The records were built so that each topic was checked against the ones before. They are not written.
 		o.recs = nil
 	}
 	if o.c.createsCoordinatorTopic(req) {
-		return o.result(true, reply)
+		return o.atomicResult(reply)
 	}
 	return o.boundedResult(reply)
 }
 
+// createOne validates one topic and adds its records. After an error it has added none.
 func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]TopicIdentity) (CreatedTopic, *Error) {
 	if err := o.checkName(t.Topic); err != nil {
 		return CreatedTopic{}, err
@@ -112,8 +119,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]Top
 	if err := o.charge(len(partitions)); err != nil {
 		return CreatedTopic{}, err
 	}
-	identity, ok := restored[t.Topic]
-	if !ok {
+	// A restored topic keeps its ID, under which its remote log is stored. A new one starts at leader epoch 0.
+	identity, isRestored := restored[t.Topic]
+	if !isRestored {
 		identity.ID = o.c.newTopicID()
 	} else if err := o.checkIdentity(identity); err != nil {
 		return CreatedTopic{}, err
@@ -123,6 +131,7 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]Top
 	o.add(&metadata.TopicRecord{Name: t.Topic, TopicID: id})
 	o.add(recs...)
 	if _, set := overrides["min.insync.replicas"]; set && o.img.ELREnabled() {
+		// As in Kafka, every change of this setting is followed by this record, although a new topic has no ELR.
 		o.add(&metadata.ClearELRRecord{TopicName: t.Topic})
 	}
 	batch := make([]metadata.Record, 0, len(partitions))
@@ -132,12 +141,14 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]Top
 		batch = append(batch, rec)
 	}
 	o.add(batch...)
+	// Configs runs on another goroutine, so it may use only this immutable image and the options.
 	c, img := o.c, o.c.img
 	return CreatedTopic{Name: t.Topic, TopicID: id, NumPartitions: int32(len(partitions)),
 		ReplicationFactor: int16(len(partitions[0])),
 		Configs:           func() []config.Entry { return c.layers(img).DescribeTopic(overrides) }}, nil
 }
 
+// newTopicConfigs validates a new topic's settings, and returns them by name and as records.
 func (o *op) newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]string, []metadata.Record, *Error) {
 	overrides := map[string]string{}
 	var recs []metadata.Record
@@ -162,6 +173,7 @@ func (o *op) newTopicConfigs(t *kmsg.CreateTopicsRequestTopic) (map[string]strin
 	return overrides, recs, nil
 }
 
+// checkName verifies that a new topic may have this name.
 func (o *op) checkName(name string) *Error {
 	if wrong := kafka.ValidTopicName(name); wrong != "" {
 		return errorf(ErrInvalidTopic, "%s", wrong)
@@ -170,10 +182,12 @@ func (o *op) checkName(name string) *Error {
 		return errorf(ErrTopicAlreadyExists, "Topic '%s' already exists.", name)
 	}
 	if !strings.ContainsAny(name, "._") {
+		// The name cannot collide with another in metric names.
 		return nil
 	}
 	// Metric names replace "." with "_", so topic names that differ only in those characters collide.
 	if o.metricNames == nil {
+		// Build the table once per request: a scan of all topics for each new one would take quadratic time.
 		o.metricNames = map[string]string{}
 		for other := range o.img.Topics().All() {
 			o.noteMetricName(other)
@@ -205,15 +219,17 @@ func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error
 	if partitions < -1 || partitions == 0 {
 		return nil, errorf(ErrInvalidPartitions, "Number of partitions was set to an invalid non-positive value.")
 	}
+	// -1 selects the controller's default (KIP-464).
 	if partitions == -1 {
-		partitions = o.c.opt.Static.Int("num.partitions")
+		partitions = o.c.opt.Static.Int(config.NumPartitions)
 	}
 	if factor == -1 {
-		factor = o.c.opt.Static.Int("default.replication.factor")
+		factor = o.c.opt.Static.Int(config.DefaultReplicationFactor)
 	}
 	return o.placeAll(partitions, factor)
 }
 
+// placeAll chooses the replicas of the given number of new partitions.
 func (o *op) placeAll(partitions, factor int) ([][]int32, *Error) {
 	p := newPlacer(o.placementCandidates(factor), o.c.opt.Rand)
 	if err := p.check(factor); err != nil {
@@ -234,6 +250,7 @@ func (o *op) activeBroker(id int32) bool {
 	return ok && b.Active()
 }
 
+// assignedPartitions validates a manual assignment, and returns the replicas by partition number.
 func (o *op) assignedPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error) {
 	if t.ReplicationFactor != -1 || t.NumPartitions != -1 {
 		return nil, errorf(ErrInvalidRequest,
@@ -256,26 +273,17 @@ func (o *op) assignedPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *E
 	return out, nil
 }
 
+// checkAssignment validates the replicas of a new partition, which must number factor.
 func (o *op) checkAssignment(replicas []int32, factor int) *Error {
-	if len(replicas) == 0 {
-		return errorf(ErrInvalidReplicaAssignment, "the assignment has no replicas")
-	}
-	for i, id := range replicas {
-		b, ok := o.img.Broker(id)
-		switch {
-		case !ok:
-			return errorf(ErrInvalidReplicaAssignment, "broker %d is not registered", id)
-		case b.AllCordoned():
-			return errorf(ErrInvalidReplicaAssignment, "all log directories of broker %d are cordoned", id)
-		case slices.Contains(replicas[:i], id):
-			return errorf(ErrInvalidReplicaAssignment, "broker %d is assigned twice", id)
-		}
+	if err := o.checkReplicas(replicas); err != nil {
+		return err
 	}
 	if len(replicas) != factor {
 		return errorf(ErrInvalidReplicaAssignment, "the assignment has %d replicas, others have %d", len(replicas),
 			factor)
 	}
 	if !slices.ContainsFunc(replicas, o.activeBroker) {
+		// The partition would start with an empty ISR, and so could never have a clean election.
 		return errorf(ErrInvalidReplicaAssignment, "no assigned broker is alive")
 	}
 	return nil
@@ -286,6 +294,7 @@ func (o *op) newPartition(topic kafka.UUID, id int32, replicas []int32) *metadat
 	rec := &metadata.PartitionRecord{PartitionID: id, TopicID: topic, Replicas: replicas, Leader: metadata.NoLeader}
 	for _, r := range replicas {
 		if o.activeBroker(r) {
+			// A fenced replica joins the ISR later. In it, it would hold back the high watermark.
 			rec.ISR = append(rec.ISR, r)
 		}
 		if o.img.MetadataVersion() >= metadata.LevelDirectories {
@@ -310,14 +319,16 @@ type DeleteTopicsReply struct{ Topics []DeletedTopic }
 
 // DeleteTopics deletes topics by name or ID. The caller must remove unauthorized topics first.
 func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
-	if !c.opt.Static.Bool("delete.topic.enable") {
+	if !c.opt.Static.Bool(config.DeleteTopicEnable) {
 		return failed(errorf(ErrTopicDeletionDisabled, "delete.topic.enable is false"))
 	}
 	o := c.begin(at)
+	// Up to version 5, the request has a list of names. Later ones have a name or an ID for each topic.
 	wanted := req.Topics
 	for _, name := range req.TopicNames {
 		wanted = append(wanted, kmsg.DeleteTopicsRequestTopic{Topic: new(name)})
 	}
+	// Count the mentions of each topic. One that is given by name and also by ID counts twice.
 	names, ids := map[string]int{}, map[kafka.UUID]int{}
 	for _, t := range wanted {
 		if t.Topic != nil {
@@ -337,21 +348,24 @@ func (c *Controller) DeleteTopics(at At, req *kmsg.DeleteTopicsRequest) Result {
 			out.Name = *t.Topic
 		}
 		if seen[out] {
-			continue
+			continue // the response has one result for identical entries
 		}
 		seen[out] = true
 		out = o.deleteOne(out, t.Topic != nil, names, ids)
 		reply.Topics = append(reply.Topics, out)
 	}
-	return o.result(true, reply)
+	return o.atomicResult(reply)
 }
 
+// deleteOne deletes the topic that out identifies, and returns out with the result. names and ids count the mentions in
+// the request.
 func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids map[kafka.UUID]int) DeletedTopic {
 	hasID := out.TopicID != kafka.ZeroUUID
 	var topic *metadata.Topic
 	var ok bool
+	// Look in the image from before the request, so that the result does not depend on the order of its entries.
 	switch {
-	case byName == hasID:
+	case byName == hasID: // both or neither
 		out.Err = errorf(ErrInvalidRequest, "a topic is named either by name or by id")
 		return out
 	case byName:
@@ -363,10 +377,14 @@ func (o *op) deleteOne(out DeletedTopic, byName bool, names map[string]int, ids 
 			out.Err = errorf(ErrUnknownTopicID, "no topic has id %s", out.TopicID)
 		}
 	}
-	if names[out.Name] > 1 && byName || topic != nil && ids[topic.ID] > 1 || !byName && ids[out.TopicID] > 1 {
+	repeatedName := byName && names[out.Name] > 1
+	repeatedID := !byName && ids[out.TopicID] > 1
+	repeatedTopic := topic != nil && ids[topic.ID] > 1
+	if repeatedName || repeatedID || repeatedTopic {
 		out.Err = errorf(ErrInvalidRequest, "the request names the topic more than once")
 	}
 	if topic != nil {
+		// The response has both the name and the ID, whichever the client gave.
 		out.Name, out.TopicID = topic.Name, topic.ID
 	}
 	if out.Err == nil {
@@ -402,6 +420,7 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 			})
 		}
 	}
+	// Map order is random, and the response must be deterministic.
 	slices.SortFunc(reply.Topics, func(a, b GrownTopic) int { return strings.Compare(a.Name, b.Name) })
 	var done []GrownTopic
 	for i := range req.Topics {
@@ -419,16 +438,17 @@ func (c *Controller) CreatePartitions(at At, req *kmsg.CreatePartitionsRequest) 
 	return o.boundedResult(reply)
 }
 
+// growOne validates the request for one topic and adds its new partitions.
 func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 	topic, ok := o.img.Topic(t.Topic)
 	if !ok {
 		return errorf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
 	}
-	now := topic.NumPartitions()
-	more := int(t.Count) - now
+	existing := topic.NumPartitions()
+	more := int(t.Count) - existing
 	switch {
 	case more <= 0:
-		return errorf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, now, t.Count)
+		return errorf(ErrInvalidPartitions, "Topic %s has %d partitions, %d were requested", t.Topic, existing, t.Count)
 	case more > MaxRecordsPerRequest:
 		return errorf(ErrInvalidPartitions, "%d partitions cannot be added at once", more)
 	case t.Assignment != nil && len(t.Assignment) != more:
@@ -438,6 +458,7 @@ func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 	if err := o.charge(more); err != nil {
 		return err
 	}
+	// A topic has no stored replication factor, so new partitions follow partition 0.
 	first, _ := topic.Partition(0)
 	factor := len(first.Replicas)
 	placed := make([][]int32, 0, more)
@@ -448,6 +469,7 @@ func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 		placed = append(placed, a.Replicas)
 	}
 	if len(placed) == 0 {
+		// The client left the placement to the controller.
 		var err *Error
 		if placed, err = o.placeAll(more, factor); err != nil {
 			return err
@@ -455,7 +477,7 @@ func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 	}
 	recs := make([]metadata.Record, 0, more)
 	for i, replicas := range placed {
-		recs = append(recs, o.newPartition(topic.ID, int32(now+i), replicas))
+		recs = append(recs, o.newPartition(topic.ID, int32(existing+i), replicas))
 	}
 	o.add(recs...)
 	return nil

@@ -16,7 +16,7 @@ import (
 )
 
 // With fixed start indexes, replicas are striped across brokers and racks.
-func TestM046_placement_vectors(t *testing.T) {
+func TestReplicasAreStripedAcrossBrokersAndRacks(t *testing.T) {
 	t.Parallel()
 	type list struct {
 		unfenced, fenced []int32
@@ -81,7 +81,7 @@ func TestPlacementIsFair(t *testing.T) {
 		for i, id := range replicas {
 			count[id]++
 			if slices.Contains(replicas[:i], id) {
-				t.Fatal(replicas)
+				t.Fatalf("expected distinct replicas, got %v", replicas)
 			}
 		}
 	}
@@ -112,7 +112,7 @@ func withReplicas(t kmsg.CreateTopicsRequestTopic, partition int32, replicas ...
 
 // An invalid topic fails alone, and the valid ones form one batch. Duplicate and reserved names come last. ValidateOnly
 // writes nothing.
-func TestM045_create_topics(t *testing.T) {
+func TestInvalidTopicFailsAlone(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
@@ -196,7 +196,7 @@ func TestM045_create_topics(t *testing.T) {
 }
 
 // 10000 records fit one batch and 10001 are rejected. 10001 partitions are rejected before other validation.
-func TestM047_most_partitions_of_one_request(t *testing.T) {
+func TestRequestForTooManyPartitionsIsRejected(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1)
@@ -204,14 +204,14 @@ func TestM047_most_partitions_of_one_request(t *testing.T) {
 		req := kmsg.NewPtrCreateTopicsRequest()
 		req.Topics = []kmsg.CreateTopicsRequestTopic{createRequest("big", n, 1)}
 		r := k.c.CreateTopics(k.at(), req)
-		if ok && (r.Err != nil || len(r.Records) != 10000) || !ok && !errors.Is(r.Err, ErrPolicyViolation) {
+		if (ok && (r.Err != nil || len(r.Records) != 10000)) || (!ok && !errors.Is(r.Err, ErrPolicyViolation)) {
 			t.Errorf("%d partitions: %d records, %v", n, len(r.Records), r.Err)
 		}
 	}
 }
 
 // DeleteTopics (by name and ID) and CreatePartitions, including each error.
-func TestM048_delete_topics_and_create_partitions(t *testing.T) {
+func TestTopicDeletionAndPartitionCreationAreValidated(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
@@ -225,13 +225,13 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 	for i, want := range []error{
 		nil, nil, ErrUnknownTopicOrPartition, ErrUnknownTopicID, ErrInvalidRequest, ErrInvalidRequest,
 	} {
-		if got := r.Reply.(DeleteTopicsReply).Topics[i]; want == nil && got.Err != nil ||
-			want != nil && !errors.Is(got.Err, want) {
+		if got := r.Reply.(DeleteTopicsReply).Topics[i]; (want == nil && got.Err != nil) ||
+			(want != nil && !errors.Is(got.Err, want)) {
 			t.Errorf("item %d: %+v, want %v", i, got, want)
 		}
 	}
 	if kinds(r.Records) != "RemoveTopic RemoveTopic" || k.c.Image().Topics().Len() != 1 {
-		t.Error(kinds(r.Records))
+		t.Errorf("expected two topics removed and one left, got %v", kinds(r.Records))
 	}
 	req.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: new("c")}, {TopicID: c.ID}}
 	if r := k.c.DeleteTopics(k.at(), req); len(r.Records) > 0 {
@@ -263,8 +263,8 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 		grow.Topics = nil
 		add(x.name, x.count, x.with...)
 		err := k.c.CreatePartitions(k.at(), grow).Reply.(CreatePartitionsReply).Topics[0].Err
-		if x.err == nil && err != nil || x.err != nil && !errors.Is(err, x.err) {
-			t.Errorf("%+v: %v", x, err)
+		if (x.err == nil && err != nil) || (x.err != nil && !errors.Is(err, x.err)) {
+			t.Errorf("%+v: expected the case's error, got %v", x, err)
 		}
 	}
 	grow.ValidateOnly = true
@@ -275,7 +275,7 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 	grow.ValidateOnly = false
 	k.must(k.c.CreatePartitions(k.at(), grow))
 	if p := k.partition("c", 1); !slices.Equal(p.Replicas, []int32{2, 1}) || p.Leader != 2 {
-		t.Errorf("%+v", p)
+		t.Errorf("expected the replicas [2 1] with leader 2, got %+v", p)
 	}
 	add("c", 5)
 	if r := k.c.CreatePartitions(k.at(), grow); len(r.Records) > 0 ||
@@ -285,7 +285,7 @@ func TestM048_delete_topics_and_create_partitions(t *testing.T) {
 }
 
 // ElectLeaders handles preferred, unclean, unnecessary and impossible elections.
-func TestM051_elect_leaders(t *testing.T) {
+func TestElectLeadersHandlesEachKindOfElection(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2)
@@ -323,7 +323,7 @@ func TestM051_elect_leaders(t *testing.T) {
 	}
 	k.must(k.heartbeat(2, func(h *kmsg.BrokerHeartbeatRequest) { h.WantFence = true }))
 	if p := k.partition("t", 0); p.Leader != metadata.NoLeader || len(p.ISR) > 0 || !slices.Equal(p.ELR, []int32{2}) {
-		t.Fatalf("%+v", p)
+		t.Fatalf("expected no leader, an empty ISR and the ELR [2], got %+v", p)
 	}
 	if r := elect(1, of(0)); !errors.Is(outcome(r, 0), ErrEligibleLeadersNotAvailable) {
 		t.Error(r.Reply)

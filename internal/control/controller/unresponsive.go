@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -21,8 +22,8 @@ type Silence struct {
 
 // unresponsiveTimeout follows the session timeout by default, because an operator raises that to tolerate pauses.
 func (c *Controller) unresponsiveTimeout() time.Duration {
-	if c.opt.Static.IsSet("broker.unresponsive.timeout.ms") {
-		return c.opt.Static.Duration("broker.unresponsive.timeout.ms")
+	if c.opt.Static.IsSet(config.BrokerUnresponsiveTimeoutMs) {
+		return c.opt.Static.Duration(config.BrokerUnresponsiveTimeoutMs)
 	}
 	return max(c.sessionTimeout()/4, minUnresponsiveTimeout)
 }
@@ -37,14 +38,19 @@ func (c *Controller) ReportSilence(now time.Time, id int32, epoch int64, reports
 	c.Touch(now, id, epoch)
 	c.contact(id).silences = reports
 	for _, r := range reports {
+		// A report about an earlier incarnation says nothing about the current one.
 		if b, ok := c.img.Broker(r.Broker); ok && b.Epoch == r.Epoch && c.unresponsive(now, b, r.LastFetch) {
 			c.contact(b.ID).unresponsive = now
 		}
 	}
 }
 
+// unresponsive reports whether this controller and all neighbors of b have lost contact with it. One witness is not
+// enough, because the fault could be its own, or that of a single link.
 func (c *Controller) unresponsive(now time.Time, b *metadata.BrokerRegistration, lastFetch time.Time) bool {
-	timeout, k := c.unresponsiveTimeout(), c.contacts[b.ID]
+	timeout := c.unresponsiveTimeout()
+	k := c.contacts[b.ID]
+	// A recent metadata fetch shows that the broker is alive, even if its next heartbeat is not due yet.
 	if k == nil || now.Sub(lastFetch) < timeout {
 		return false
 	}
@@ -55,13 +61,16 @@ func (c *Controller) unresponsive(now time.Time, b *metadata.BrokerRegistration,
 		quiet = LostConnectionDelay
 	}
 	neighbors := c.img.Neighbors(b.ID)
+	// Without neighbors there is no witness, and only the session timeout applies.
 	if now.Sub(k.last) < quiet || len(neighbors) == 0 {
 		return false
 	}
+	confirms := func(s Silence) bool { return s.Broker == b.ID && s.Epoch == b.Epoch && s.For >= timeout }
 	for _, n := range neighbors {
 		witness := c.contacts[n.ID]
-		if witness == nil || now.Sub(witness.last) >= timeout || !slices.ContainsFunc(witness.silences,
-			func(s Silence) bool { return s.Broker == b.ID && s.Epoch == b.Epoch && s.For >= timeout }) {
+		// An old report does not count, since the broker may have responded to that neighbor since.
+		reportedRecently := witness != nil && now.Sub(witness.last) < timeout
+		if !reportedRecently || !slices.ContainsFunc(witness.silences, confirms) {
 			return false
 		}
 	}

@@ -1,4 +1,4 @@
-package candidate
+package election
 
 import (
 	"fmt"
@@ -93,7 +93,8 @@ func Explain(partition string, logs []Log) Status {
 		}
 		s.Replicas = append(s.Replicas, r)
 		if l.Awaited(best) {
-			if s.WaitingFor = append(s.WaitingFor, l.Broker); l.Damaged() {
+			s.WaitingFor = append(s.WaitingFor, l.Broker)
+			if l.Damaged() {
 				damaged = append(damaged, l.Broker)
 			}
 		} else if l.Required && l.State == NoLog {
@@ -160,7 +161,7 @@ func brokers(ids []int32) string {
 	case 0:
 		return "an unclean election"
 	case 1:
-		return "broker " + display.IDs(ids)
+		return "broker " + humanize.IDs(ids)
 	}
-	return "brokers " + display.IDs(ids)
+	return "brokers " + humanize.IDs(ids)
 }

@@ -11,6 +11,7 @@ import (
 
 	"go.etcd.io/raft/v3"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
@@ -30,27 +31,21 @@ type machine struct {
 	bootstrap  Bootstrap                      // of a new cluster
 
 	replayed int64
-	// active is set on a leader that has applied all entries of earlier terms. The following fields are valid only
-	// then.
-	active    bool
+	// active is set on a leader that has applied all entries of earlier terms.
+	active bool
+	// leadership is valid only while active is set.
+	leadership leadership
+	pending    pendingRequests
+}
+
+// leadership is the active controller's place in the raft log.
+//
+// Invariant: lastIndex is the index of the last stored entry plus proposed.
+type leadership struct {
 	term      uint64 // term of activation
 	lastIndex uint64 // raft index of the last replayed entry
 	proposed  int    // entries proposed since the last drain
 	begun     uint64 // index of the last activation entry
-
-	// waiting holds pending writes and reading holds pending reads, both in index order.
-	waiting, reading []waiter
-	readSeq          uint64 // sequence number of the last ReadIndex request
-}
-
-// waiter is a request that completes when index is committed. A request without records also needs a later ReadIndex
-// confirmation, because the leader may have been deposed without knowing.
-type waiter struct {
-	index   uint64
-	readSeq uint64 // ReadIndex request to wait for, or 0
-	r       *Request
-	result  controller.Result
-	err     error
 }
 
 func newMachine(c *controller.Controller, n *node, bootstrap Bootstrap, logger *slog.Logger) *machine {
@@ -61,6 +56,7 @@ func newMachine(c *controller.Controller, n *node, bootstrap Bootstrap, logger *
 
 // load initializes the controller from the snapshot at the given position.
 func (m *machine) load(fsys vfs.FS, dir string, at position) error {
+	// A position at offset 0 stands for the empty image and has no file to load.
 	if at.EndOffset > 0 {
 		img, err := readImage(fsys, filepath.Join(dir, at.snapshotID().file()), at)
 		if err != nil {
@@ -95,6 +91,8 @@ func (m *machine) publish() { m.image.Store(m.controller.Committed()) }
 // known reports whether the high watermark is known. A leader must first commit an entry of its own term.
 func (m *machine) known() bool {
 	if !m.node.leading() {
+		// A follower applies only what a leader has declared committed. It knows nothing until it has applied
+		// something.
 		return m.node.applied.EndOffset > 0
 	}
 	return m.node.applied.Term == m.node.term
@@ -107,12 +105,17 @@ func (m *machine) apply(c committed) error {
 			return err
 		}
 		// While active, this is an entry that raft itself appended after all proposals.
-		m.lastIndex = c.Position.Index
+		m.leadership.lastIndex = c.Position.Index
+	}
+	if invariant.Enabled {
+		invariant.Check(m.active || m.replayed == c.Position.EndOffset,
+			"expected a standby to have replayed exactly the committed offsets, below %d, but it is at %d",
+			c.Position.EndOffset, m.replayed)
 	}
 	m.controller.CommittedTo(c.Position.EndOffset)
 	// Publish first, so that callers can read their own writes.
 	m.publish()
-	m.complete(c.Position.Index)
+	m.pending.committed(c.Position.Index)
 	return nil
 }
 
@@ -132,6 +135,7 @@ func (m *machine) replay(b record.Batch) error {
 	return nil
 }
 
+// decodeRecords returns the metadata records of a batch. A control batch has none.
 func decodeRecords(b record.Batch) ([]metadata.Record, error) {
 	if b.IsControl() {
 		return nil, nil
@@ -149,26 +153,9 @@ func decodeRecords(b record.Batch) ([]metadata.Record, error) {
 	return recs, it.Err()
 }
 
-// complete finishes the requests that wait for entries up to the committed index.
-func (m *machine) complete(index uint64) {
-	for len(m.waiting) > 0 && m.waiting[0].index <= index {
-		m.waiting[0].finish()
-		m.waiting = m.waiting[1:]
-	}
-	m.release(index)
-}
-
-// release finishes the confirmed reads up to index.
-func (m *machine) release(index uint64) {
-	for len(m.reading) > 0 && m.reading[0].index <= index && m.reading[0].readSeq == 0 {
-		m.reading[0].finish()
-		m.reading = m.reading[1:]
-	}
-}
-
 // confirmReads issues a ReadIndex request if reads have arrived since the last one.
 func (m *machine) confirmReads() error {
-	if n := len(m.reading); n == 0 || m.reading[n-1].readSeq <= m.readSeq {
+	if !m.pending.hasUnrequestedReads() {
 		return nil
 	}
 	return m.reconfirmReads()
@@ -177,46 +164,22 @@ func (m *machine) confirmReads() error {
 // reconfirmReads issues a ReadIndex request for all pending reads. It is also needed after a voter change, when earlier
 // requests may never complete.
 func (m *machine) reconfirmReads() error {
-	if len(m.reading) == 0 {
+	if len(m.pending.reads) == 0 {
 		return nil
 	}
-	m.readSeq++
-	return m.node.readIndex(m.readSeq)
+	return m.node.readIndex(m.pending.nextReadIndex())
 }
 
 // confirmed handles a majority's confirmation of the given ReadIndex request and all earlier ones.
-func (m *machine) confirmed(seq uint64) {
-	for i := range m.reading {
-		if m.reading[i].readSeq <= seq {
-			m.reading[i].readSeq = 0
-		}
-	}
-	m.release(m.node.applied.Index)
-}
+func (m *machine) confirmed(seq uint64) { m.pending.confirmed(seq, m.node.applied.Index) }
 
-func (w waiter) finish() {
-	switch {
-	case w.err != nil:
-		w.r.Done(nil, w.err)
-	case w.result.Err != nil:
-		w.r.Done(w.result.Reply, w.result.Err)
-	default:
-		w.r.Done(w.result.Reply, nil)
-	}
-}
-
-// abandon fails all pending requests with ErrNotController. Their records may or may not commit.
-func (m *machine) abandon() {
-	waiting := append(m.waiting, m.reading...)
-	m.waiting, m.reading = nil, nil
-	for _, w := range waiting {
-		w.r.Done(nil, ErrNotController)
-	}
-}
+// stillLeads reports whether this node leads in the term in which the controller was activated. After a re-election it
+// does not: another leader may have replaced the controller's uncommitted records in between.
+func (m *machine) stillLeads() bool { return m.node.leading() && m.node.term == m.leadership.term }
 
 // resignIfDeposed deactivates the controller if its term of leadership has ended.
 func (m *machine) resignIfDeposed() {
-	if m.active && (!m.node.leading() || m.node.term != m.term) {
+	if m.active && !m.stillLeads() {
 		m.resign()
 	}
 }
@@ -225,52 +188,64 @@ func (m *machine) resignIfDeposed() {
 // by apply.
 func (m *machine) resign() {
 	m.active = false
-	m.abandon()
+	m.pending.abandon()
 	m.controller.Deactivate()
 	m.replayed = m.node.applied.EndOffset
-	m.proposed = 0
+	m.leadership.proposed = 0
 }
 
 // activate activates the controller once the leader has applied the first entry of its term. It reports whether it did,
 // in which case there may be proposals to drain.
 func (m *machine) activate(now time.Time) (bool, error) {
-	if m.active || !m.node.leading() || m.node.applied.Term != m.node.term {
+	if m.active || !m.node.leading() {
+		return false, nil
+	}
+	if m.node.applied.Term != m.node.term {
+		// Entries of earlier terms commit only together with one of this term. Until then, the controller would decide
+		// on metadata that may lack changes that clients were told about.
 		return false, nil
 	}
 	if err := m.catchUp(); err != nil {
 		return false, err
 	}
-	m.active, m.term = true, m.node.term
-	m.log.Info("became the active controller", "epoch", m.term, "offset", m.replayed)
+	m.active = true
+	m.leadership.term = m.node.term
+	m.log.Info("became the active controller", "epoch", m.leadership.term, "offset", m.replayed)
 	at := controller.At{Now: now, Next: m.replayed}
 	err := m.proposeResult(m.controller.Activate(at, m.bootstrap.Level, m.bootstrap.Credentials...), now)
-	m.begun = m.lastIndex
+	m.leadership.begun = m.leadership.lastIndex
 	return true, err
 }
 
 // serving reports whether the controller is active and its activation records are committed.
-func (m *machine) serving() bool { return m.active && m.node.applied.Index >= m.begun }
+func (m *machine) serving() bool { return m.active && m.node.applied.Index >= m.leadership.begun }
 
 // catchUp replays the entries that raft itself appended after the controller's proposals.
 func (m *machine) catchUp() error {
 	s := m.node.store
-	m.lastIndex, m.proposed = s.runs.lastIndex(), 0
+	m.leadership.lastIndex = s.runs.lastIndex()
+	m.leadership.proposed = 0
 	if m.replayed == s.runs.nextOffs {
+		// The usual case: the log has only the controller's own proposals.
 		return nil
 	}
 	return s.batches(m.replayed, s.runs.nextOffs, scanBytes, func(b record.Batch) (bool, error) {
+		// The controller keeps parts of the records, and the batch is valid only during this call.
 		return true, m.replay(b.Clone())
 	})
 }
 
 // verify checks after a drain that the log's offsets match those that the controller replayed.
 func (m *machine) verify() error {
-	if !m.active || !m.node.leading() || m.node.term != m.term {
+	if !m.active || !m.stillLeads() {
 		return nil
 	}
-	if end, ok := m.node.store.runs.offset(m.lastIndex + 1); !ok || end != m.replayed {
+	// Records contain their own offsets, such as broker epochs. At other offsets, the standbys would compute other
+	// metadata than this controller.
+	lastIndex := m.leadership.lastIndex
+	if end, ok := m.node.store.runs.offset(lastIndex + 1); !ok || end != m.replayed {
 		return fmt.Errorf("controller replayed up to offset %d with index %d, in the log that ends at %d", m.replayed,
-			m.lastIndex, end)
+			lastIndex, end)
 	}
 	return m.catchUp()
 }
@@ -287,27 +262,29 @@ func (m *machine) handle(requests []*Request, now time.Time) error {
 }
 
 // park proposes a request's records and queues its response until they commit or leadership is confirmed.
-func (m *machine) park(r *Request, result controller.Result, err error, now time.Time) error {
-	if err == nil {
-		err2 := m.proposeResult(result, now)
-		if errors.Is(err2, ErrNotController) {
-			r.Done(nil, err2)
+// requestErr is the error of Request.Run. The returned error is fatal to the voter.
+func (m *machine) park(r *Request, result controller.Result, requestErr error, now time.Time) error {
+	if requestErr == nil {
+		var unwritable *recordsError
+		switch err := m.proposeResult(result, now); {
+		case errors.Is(err, ErrNotController):
+			// Raft has lost the leadership since the last drain. Nothing was proposed, so there is nothing to wait for.
+			r.Done(nil, err)
 			return nil
-		}
-		var rejected *recordsError
-		if errors.As(err2, &rejected) {
-			err = rejected
-		} else if err2 != nil {
-			return err2
+		case errors.As(err, &unwritable):
+			// The request is too large for its batch. The log is unchanged, so only this request fails.
+			requestErr = unwritable
+		case err != nil:
+			return err
 		}
 	}
-	w := waiter{index: m.lastIndex, r: r, result: result, err: err}
-	if err == nil && len(result.Records) > 0 {
-		m.waiting = append(m.waiting, w)
+	w := waiter{index: m.leadership.lastIndex, request: r, result: result, err: requestErr}
+	if requestErr == nil && len(result.Records) > 0 {
+		m.pending.addWrite(w)
 		return nil
 	}
-	w.readSeq = m.readSeq + 1
-	m.reading = append(m.reading, w)
+	// An error is a read too: "the topic exists" may rest on uncommitted records, or come from a deposed leader.
+	m.pending.addRead(w)
 	return nil
 }
 
@@ -328,15 +305,18 @@ func (m *machine) nextDeadline() (time.Time, bool) { return m.controller.NextDea
 // tick runs up to groupLimit of the controller's due timer tasks.
 func (m *machine) tick(now time.Time) error {
 	m.controller.Resume(now)
+	// The limit lets requests, above all heartbeats, run between the parts of a long task.
 	for range groupLimit {
 		at, ok := m.controller.NextDeadline()
 		if !ok || at.After(now) {
 			return nil
 		}
 		result := m.controller.Tick(controller.At{Now: now, Next: m.replayed})
-		if err := m.proposeResult(result, now); errors.Is(err, ErrNotController) {
-			return nil
-		} else if err != nil {
+		err := m.proposeResult(result, now)
+		if errors.Is(err, ErrNotController) {
+			return nil // the next drain deactivates the controller, and its successor runs the task
+		}
+		if err != nil {
 			return err
 		}
 		if f, ok := result.Reply.(controller.Fenced); ok {
@@ -358,11 +338,16 @@ func (m *machine) proposeResult(result controller.Result, now time.Time) error {
 	if err != nil {
 		return &recordsError{err}
 	}
+	lead := &m.leadership
 	for i, b := range batches {
-		err := m.node.propose(m.term, m.lastIndex, b.data, m.proposed)
+		err := m.node.propose(lead.term, lead.lastIndex, b.data, lead.proposed)
 		var stale *staleProposalError
+		// Either this node no longer leads in the controller's term, or raft accepts no proposals, as from a removed
+		// leader.
 		if errors.As(err, &stale) || errors.Is(err, raft.ErrProposalDropped) {
 			if i > 0 {
+				// Raft gets no input between two batches, so its answer cannot change. If it did, the controller would
+				// hold half an operation.
 				return fmt.Errorf("raft rejected batch %d of an operation after accepting the first: %w", i, err)
 			}
 			return ErrNotController
@@ -370,9 +355,11 @@ func (m *machine) proposeResult(result controller.Result, now time.Time) error {
 		if err != nil {
 			return err
 		}
-		m.lastIndex, m.proposed = m.lastIndex+1, m.proposed+1
+		lead.lastIndex++
+		lead.proposed++
+		// Replay before the commit, so that the next request sees these records and need not wait for them.
 		last := m.replayed + int64(len(b.records)) - 1
-		if err := m.controller.Replay(m.replayed, last, int32(m.term), b.records); err != nil {
+		if err := m.controller.Replay(m.replayed, last, int32(lead.term), b.records); err != nil {
 			return err
 		}
 		m.replayed = last + 1
@@ -394,20 +381,24 @@ func (m *machine) build(result controller.Result, now time.Time) ([]built, error
 	level := m.controller.Image().MetadataVersion()
 	timestamp := now.UnixMilli()
 	var out []built
-	b, first := record.NewBuilder(record.BuilderOptions{}), 0
+	b := record.NewBuilder(record.BuilderOptions{})
+	first := 0 // index of the first record in b
 	for i, rec := range result.Records {
 		value, err := metadata.AppendRecord(nil, rec, level.RecordVersion(rec))
 		if err != nil {
 			return nil, err
 		}
-		full := b.Count() == controller.MaxRecordsPerRequest || b.SizeWith(nil, value, nil) > maxBatchBytes
-		if full && result.Atomic && b.SizeWith(nil, value, nil) > maxBatchBytes {
+		tooLarge := b.SizeWith(nil, value, nil) > maxBatchBytes
+		full := tooLarge || b.Count() == controller.MaxRecordsPerRequest
+		switch {
+		case result.Atomic && tooLarge:
 			return nil, fmt.Errorf("%d records that must be one batch are larger than %d bytes", len(result.Records),
 				maxBatchBytes)
-		}
-		if full && !result.Atomic && b.Count() > 0 {
+		case !result.Atomic && full && b.Count() > 0:
+			// Start the next batch. A single record above the limit gets one to itself.
 			out = append(out, built{b.Bytes(), result.Records[first:i]})
-			b, first = record.NewBuilder(record.BuilderOptions{}), i
+			b = record.NewBuilder(record.BuilderOptions{})
+			first = i
 		}
 		if err := b.Append(timestamp, nil, value, nil); err != nil {
 			return nil, err

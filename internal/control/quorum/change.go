@@ -45,6 +45,7 @@ func (h *Host) RemoveVoter(ctx context.Context, nodeID int32, directoryID kafka.
 	return h.changeVoters(ctx, func(done func(error)) { h.core.RemoveVoter(nodeID, directoryID, done) })
 }
 
+// changeVoters runs begin on the event loop and waits until it calls done. After ctx ends, the change may still commit.
 func (h *Host) changeVoters(ctx context.Context, begin func(done func(error))) error {
 	outcome := make(chan error, 1)
 	err := h.post(func() error {
@@ -52,7 +53,7 @@ func (h *Host) changeVoters(ctx context.Context, begin func(done func(error))) e
 		return nil
 	})
 	if err != nil {
-		return ErrNotController
+		return ErrNotController // the host has stopped
 	}
 	select {
 	case err := <-outcome:
@@ -67,12 +68,13 @@ func (h *Host) changeVoters(ctx context.Context, begin func(done func(error))) e
 // AddVoter is the asynchronous form of Host.AddVoter. It calls done with the result.
 func (c *Core) AddVoter(v Voter, done func(error)) {
 	c.changeVoters(done, func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error) {
+		// Compare only the node ID: two voters on one node would count a single machine twice.
 		if slices.ContainsFunc(now, func(o Voter) bool { return o.VoterID == v.VoterID }) {
 			return nil, nil, fmt.Errorf("%w: %d", ErrDuplicateVoter, v.VoterID)
 		}
 		id := raftIDOf(v)
-		return append(slices.Clone(now), v), []*pb.ConfChangeSingle{{Type: pb.ConfChangeAddNode.Enum(), NodeId: &id}},
-			nil
+		add := &pb.ConfChangeSingle{Type: pb.ConfChangeAddNode.Enum(), NodeId: &id}
+		return append(slices.Clone(now), v), []*pb.ConfChangeSingle{add}, nil
 	})
 }
 
@@ -86,6 +88,7 @@ func (c *Core) RemoveVoter(nodeID int32, directoryID kafka.UUID, done func(error
 		case i < 0:
 			return nil, nil, fmt.Errorf("%w: node %d, directory %s", ErrVoterNotFound, nodeID, directoryID)
 		case len(now) == 1:
+			// Nobody could commit another change, not even one that adds a voter.
 			return nil, nil, ErrLastVoter
 		}
 		id := raftIDOf(now[i])
@@ -100,9 +103,11 @@ func (c *Core) RemoveVoter(nodeID int32, directoryID kafka.UUID, done func(error
 func (c *Core) changeVoters(done func(error), plan func(now []Voter) ([]Voter, []*pb.ConfChangeSingle, error)) {
 	switch {
 	case !c.machine.serving():
+		// A leader that has not applied all earlier terms may not know the current voters.
 		done(ErrNotController)
 		return
 	case c.change != nil, c.node.joint():
+		// Raft allows one change at a time, and would replace a second with an empty entry.
 		done(ErrChangePending)
 		return
 	}
@@ -111,6 +116,8 @@ func (c *Core) changeVoters(done func(error), plan func(now []Voter) ([]Voter, [
 		done(err)
 		return
 	}
+	// Raft's configuration has only raft IDs. The context carries the node IDs and endpoints, and becomes the Voters
+	// record.
 	context := encodeVoters(after)
 	if err := c.node.proposeChange(&pb.ConfChangeV2{Changes: changes, Context: context}); err != nil {
 		done(fmt.Errorf("%w: %w", ErrChangePending, err))
@@ -126,11 +133,12 @@ func (c *Core) changed(e *pb.Entry) bool {
 	}
 	voters, ok := outcome(e)
 	if !ok {
-		return true
+		return true // raft has left a joint configuration; the voters changed when it entered it
 	}
 	c.log.Info("voters of the metadata log changed", "voters", members(voters), "index", e.GetIndex(),
 		"epoch", e.GetTerm())
 	c.board.update(func(s *Status) { s.Voters = c.endpoints(c.node.voters) })
+	// The entry may be an earlier leader's change, or one that this node merely follows.
 	if c.change != nil && string(c.change.context) == string(encodeVoters(voters)) {
 		done := c.change.done
 		c.change = nil
@@ -161,19 +169,22 @@ func (h *Host) voterResponded(ctx context.Context, v Voter) error {
 // Voters and brokers need it to move to another listener.
 func (c *Core) VoterResponded(v Voter) {
 	if !c.machine.serving() {
-		return
+		return // only the leader can change the voter set
 	}
 	after := slices.Clone(c.node.voters)
 	var changes []*pb.ConfChangeSingle
 	for i, known := range after {
 		id, advertised := raftIDOf(known), v.Endpoints
 		if id == c.node.id {
+			// The leader gets no responses from itself, so any response is an occasion to check its own listeners.
 			advertised = c.o.Endpoints
 		} else if id != raftIDOf(v) {
 			continue
 		}
 		if merged, differs := withListeners(known, advertised); differs {
 			after[i].Endpoints = merged
+			// Raft's configuration stays the same. One change is enough to carry the new voter set, even if both voters
+			// differ.
 			changes = []*pb.ConfChangeSingle{{Type: pb.ConfChangeUpdateNode.Enum(), NodeId: &id}}
 		}
 	}
@@ -191,9 +202,13 @@ func withListeners(v Voter, advertised []metadata.VoterEndpoint) (merged []metad
 	kept := 0
 	for _, e := range advertised {
 		if known, ok := endpointOf(v, e.Name); ok {
-			e, kept = known, kept+1
+			e = known
+			kept++
 		}
 		merged = append(merged, e)
 	}
-	return merged, len(merged) > 0 && (kept != len(merged) || kept != len(v.Endpoints))
+	added := kept != len(merged)
+	removed := kept != len(v.Endpoints)
+	// A voter that advertises nothing keeps its endpoints, or it could never be reached again.
+	return merged, len(merged) > 0 && (added || removed)
 }

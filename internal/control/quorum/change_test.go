@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
@@ -47,5 +49,67 @@ func TestSnapshotForASecondVoterDoesNotWaitForPendingWrites(t *testing.T) {
 	}
 	if _, problems, err := Verify(fs, partitionDir(metaDir)); err != nil || len(problems) > 0 {
 		t.Errorf("the snapshot does not match the log: %v, %v", problems, err)
+	}
+}
+
+func TestVoterChangeCompletesOnceWithTheNewVotersPublished(t *testing.T) {
+	t.Parallel()
+	v := scriptedLeader(t)
+	var change trackedRequest
+	v.AddVoter(testVoter(4), func(err error) {
+		change.done(err)
+		expectEqual(t, "voters at completion", members(v.Status().Voters), members(testVoters(1, 2, 3, 4)))
+	})
+	v.advance(0)
+	v.acknowledge(2)
+	v.receive(2, raftMessage(pb.MsgHeartbeat, 2))
+	expectList(t, "results", change.results, nil)
+}
+
+func TestVoterChangeFailsOnceWhenLeadershipIsLost(t *testing.T) {
+	t.Parallel()
+	v := scriptedLeader(t)
+	var proposed trackedRequest
+	v.AddVoter(testVoter(4), proposed.done)
+	v.receive(2, raftMessage(pb.MsgHeartbeat, 2))
+	expectList(t, "results after one change of the leader", proposed.results, ErrNotController)
+	v.receive(3, raftMessage(pb.MsgHeartbeat, 3))
+	expectList(t, "results after two changes of the leader", proposed.results, ErrNotController)
+
+	v = scriptedLeader(t)
+	mustSucceed(t, v.step(2, raftMessage(pb.MsgHeartbeat, 2)))
+	var dropped trackedRequest
+	v.AddVoter(testVoter(4), dropped.done)
+	v.advance(0)
+	if len(dropped.results) != 1 || !errors.Is(dropped.results[0], ErrChangePending) {
+		t.Errorf("expected one ErrChangePending for a change that raft drops, got %v", dropped.results)
+	}
+}
+
+func TestEntryThatLeavesAJointConfigurationIsAChangeWithoutNewVoters(t *testing.T) {
+	t.Parallel()
+	v := scriptedLeader(t)
+	expectEqual(t, "normal entry is a change", v.changed(emptyEntry(9, 1)), false)
+	expectEqual(t, "leaving entry is a change", v.changed(&pb.Entry{Type: pb.EntryConfChangeV2.Enum()}), true)
+	v.logs.expect(t, 0, "voters of the metadata log changed")
+}
+
+func TestKnownListenersKeepTheirAddresses(t *testing.T) {
+	t.Parallel()
+	type endpoints = []metadata.VoterEndpoint
+	plain, tls := metadata.VoterEndpoint{Name: "PLAIN", Port: 1}, metadata.VoterEndpoint{Name: "TLS", Port: 2}
+	moved := metadata.VoterEndpoint{Name: "PLAIN", Port: 3}
+	for name, c := range map[string]struct {
+		known, advertised, want endpoints
+		differs                 bool
+	}{
+		"other address":      {endpoints{plain}, endpoints{moved}, endpoints{plain}, false},
+		"added listener":     {endpoints{plain}, endpoints{moved, tls}, endpoints{plain, tls}, true},
+		"removed listener":   {endpoints{plain, tls}, endpoints{tls}, endpoints{tls}, true},
+		"nothing advertised": {endpoints{plain}, nil, nil, false},
+	} {
+		merged, differs := withListeners(Voter{Endpoints: c.known}, c.advertised)
+		expectList(t, name, merged, c.want...)
+		expectEqual(t, name+": differs", differs, c.differs)
 	}
 }

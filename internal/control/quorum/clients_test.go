@@ -15,9 +15,9 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// M-033: a non-leader returns NOT_LEADER_OR_FOLLOWER, or FENCED_LEADER_EPOCH for an older epoch, with a leader hint. A
+// A non-leader returns NOT_LEADER_OR_FOLLOWER, or FENCED_LEADER_EPOCH for an older epoch, with a leader hint. A
 // newer epoch gets UNKNOWN_LEADER_EPOCH and a wrong cluster INCONSISTENT_CLUSTER_ID; a null cluster ID is accepted.
-func TestM033_non_leader_returns_leader_hint(t *testing.T) {
+func TestNonLeaderReturnsLeaderHint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
@@ -29,8 +29,12 @@ func TestM033_non_leader_returns_leader_hint(t *testing.T) {
 				what  string
 				epoch int32
 				code  int16
-			}{{"in its epoch", epoch, 6}, {"fresh", 0, 74}, {"an epoch above", epoch + 1, 75}} {
-				if id == leader && c.code == 6 {
+			}{
+				{"in its epoch", epoch, codeNotLeaderOrFollower},
+				{"fresh", 0, codeFencedLeaderEpoch},
+				{"an epoch above", epoch + 1, codeUnknownLeaderEpoch},
+			} {
+				if id == leader && c.code == codeNotLeaderOrFollower {
 					c.code = 0
 				}
 				resp := h.Fetch(t.Context(), fetchRequest(18, c.epoch, 0, 0), "CONTROLLER")
@@ -43,7 +47,7 @@ func TestM033_non_leader_returns_leader_hint(t *testing.T) {
 			}
 			other := fetchRequest(18, epoch, 0, 0)
 			other.ClusterID = new("another")
-			if resp := h.Fetch(t.Context(), other, "CONTROLLER"); resp.ErrorCode != 104 {
+			if resp := h.Fetch(t.Context(), other, "CONTROLLER"); resp.ErrorCode != codeInconsistentClusterID {
 				t.Errorf("controller %d, another cluster: error %d", id, resp.ErrorCode)
 			}
 		}
@@ -67,9 +71,9 @@ func createTopic(ctx context.Context, h *Host, name string) (id kafka.UUID, err 
 	return created.TopicID, nil
 }
 
-// M-055: the active controller loses power twice during 1000 concurrent topic creations. Acknowledged topics exist with
+// The active controller loses power twice during 1000 concurrent topic creations. Acknowledged topics exist with
 // the returned ID, the only error is NOT_CONTROLLER, no topic is duplicated, and retries succeed or find the topic.
-func TestM055_controller_killed_amid_creations(t *testing.T) {
+func TestTopicCreationsSurvivePowerLossesOfTheController(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()
@@ -172,9 +176,9 @@ func (tc *testCluster) current() (id int32, h *Host) {
 	return id, h
 }
 
-// M-053 with three controllers: across repeated power losses of the active controller, producer ID blocks have 1000
+// Across repeated power losses of the active controller, producer ID blocks have 1000
 // IDs, increase and never overlap.
-func TestM053_producer_ids_over_failovers(t *testing.T) {
+func TestProducerIDsNeverRepeatAcrossFailovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		tc := newTestCluster(t, Config{})
 		defer tc.close()

@@ -301,7 +301,7 @@ func TestHostsSurviveTheirLeaders(t *testing.T) {
 			tc.start(id)
 			tc.agree()
 			view := tc.network.hosts[id].core.node.store.log.View()
-			installed = installed || view.LogStartOffset > 0 && behind != ""
+			installed = installed || (view.LogStartOffset > 0 && behind != "")
 			view.Release()
 		}
 		if !installed {
@@ -425,7 +425,7 @@ func TestHostRevertsWhenDeposed(t *testing.T) {
 		}
 		synctest.Wait() // requests fail just before the status is published
 		req := fetchRequest(17, old.Status().LeaderEpoch, 0, 0)
-		if p := fetchOne(t, old, req); p.ErrorCode != 6 {
+		if p := fetchOne(t, old, req); p.ErrorCode != codeNotLeaderOrFollower {
 			t.Errorf("a follower answers a fetch with %d", p.ErrorCode)
 		}
 		tc.network.setCut(id, false)
@@ -612,7 +612,7 @@ func TestHostLeadsAtOnceAfterAMembershipChange(t *testing.T) {
 				})
 			})
 			if err != nil {
-				t.Fatal(err, h.Err())
+				t.Fatalf("expected the change to be proposed, got %v, %v", err, h.Err())
 			}
 			synctest.Wait()
 		}
@@ -666,7 +666,7 @@ func TestVoterAdmitsNewlyAddedLeader(t *testing.T) {
 		} {
 			if err := h.Admit(Identity{ClusterID: c.cluster, NodeID: 9},
 				&pb.Message{Type: c.kind.Enum(), To: &c.to}); (err == nil) != c.heard {
-				t.Errorf("%+v: %v", c, err)
+				t.Errorf("%+v: expected admission to match heard, got %v", c, err)
 			}
 		}
 	})

@@ -62,7 +62,7 @@ func (n *node) addChecksum(m *pb.Message) error {
 	for back := range min(m.GetIndex(), maxWithoutRecords) {
 		e, err := n.store.storedEntry(m.GetIndex() - back)
 		if e == nil {
-			return err
+			return err // nil if the entry is below the log start: the request then has no checksum
 		}
 		if crc, ok := checksumOf(e); ok {
 			m.Context, err = binary.Append(nil, binary.BigEndian, entryChecksum{e.GetIndex(), e.GetTerm(), crc})
@@ -84,6 +84,7 @@ func (n *node) compareWithLeader(m *pb.Message) error {
 		theirs = append(theirs, preceding)
 	}
 	for _, e := range m.GetEntries() {
+		// An entry beyond this log's end is new, so there is nothing to compare.
 		if crc, ok := checksumOf(e); ok && e.GetIndex() <= n.store.runs.lastIndex() {
 			theirs = append(theirs, entryChecksum{e.GetIndex(), e.GetTerm(), crc})
 		}
@@ -94,11 +95,14 @@ func (n *node) compareWithLeader(m *pb.Message) error {
 			return err
 		}
 		if ours == nil {
-			continue
+			continue // it is in this voter's snapshot, or has not arrived yet
 		}
 		crc, _ := checksumOf(ours)
-		sameTerm, committed := ours.GetTerm() == their.Term, their.Index <= n.applied.Index
-		if (sameTerm && crc != their.CRC) || (!sameTerm && committed) {
+		sameTerm := ours.GetTerm() == their.Term
+		otherRecords := sameTerm && crc != their.CRC
+		// Another term at an uncommitted index is normal: raft truncates there.
+		replacesCommitted := !sameTerm && their.Index <= n.applied.Index
+		if otherRecords || replacesCommitted {
 			offset, _ := n.store.runs.offset(their.Index)
 			return &OtherHistoryError{Offset: offset}
 		}

@@ -5,13 +5,10 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/schema"
 )
-
-// raftPayloadTag is the control record's tagged field that holds the raft entry type (one byte) and data. Kafka ignores
-// it.
-const raftPayloadTag = 1000
 
 // maxControlBytes limits the decompressed size of a control batch, which is normally uncompressed.
 const maxControlBytes = 8 << 20
@@ -48,24 +45,25 @@ func onlyControl(b record.Batch) (metadata.ControlRecord, error) {
 	if err != nil {
 		return nil, err
 	}
+	// The iterator reports trailing bytes only when it is asked for another record.
 	it.Next()
 	return found, it.Err()
 }
 
 // leaderChange returns a LeaderChange with leader ID -1. The record must be identical on every voter, and raft's empty
 // entry does not identify the leader.
-func leaderChange(unknown codec.Tags) *metadata.LeaderChange {
+func leaderChange(unknown schema.Tags) *metadata.LeaderChange {
 	return &metadata.LeaderChange{LeaderID: -1, Unknown: unknown}
 }
 
 // raftTag wraps a raft payload in a tagged field.
-func raftTag(payload []byte) codec.Tags {
-	return codec.Tags{{Number: raftPayloadTag, Value: payload}}
+func raftTag(payload []byte) schema.Tags {
+	return schema.Tags{{Number: extension.TagRaftPayload.Number, Value: payload}}
 }
 
 // raftPayload returns the raft payload in a control record's tagged fields, if any.
-func raftPayload(tags codec.Tags) (payload []byte, ok bool) {
-	i := slices.IndexFunc(tags, func(t codec.Tag) bool { return t.Number == raftPayloadTag })
+func raftPayload(tags schema.Tags) (payload []byte, ok bool) {
+	i := slices.IndexFunc(tags, func(t schema.Tag) bool { return t.Number == extension.TagRaftPayload.Number })
 	if i < 0 {
 		return nil, false
 	}
@@ -77,6 +75,7 @@ func encodeVoters(voters []Voter) []byte {
 	return metadata.AppendControl(nil, &metadata.Voters{Voters: voters})
 }
 
+// decodeVoters is the inverse of encodeVoters.
 func decodeVoters(body []byte) ([]Voter, error) {
 	rec, err := metadata.DecodeControl(metadata.ControlVoters, body)
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.etcd.io/raft/v3"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
@@ -39,16 +40,36 @@ type Core struct {
 	mirror      metadata.QuorumState // last content written to quorum-state
 	// nextTick is the time of the next raft tick.
 	nextTick time.Time
-	// Time of the next early campaign and number of attempts left; see scheduleCampaign.
-	nextCampaign  time.Time
-	campaignsLeft int
-	served        bool                  // this node has been active or has followed a leader
-	change        *memberChange         // pending voter change, or nil
-	extraPeers    map[uint64]Voter      // peers seen before the voter set was known, by raft ID
-	voterTimes    map[uint64]voterTimes // other voters' activity in this term, by raft ID
-	successors    map[uint64]successor  // by the raft id of the voter that each may replace
-	rejections    map[uint64]int        // by raft ID; see checkForRollback
-	ticks         uint64                // raft ticks since the start
+	ticks    uint64 // raft ticks since the start
+	campaign earlyCampaign
+	// served is set once this node has been active or has followed a leader, which ends its start-up.
+	served     bool
+	change     *memberChange    // pending voter change, or nil
+	extraPeers map[uint64]Voter // peers seen before the voter set was known, by raft ID
+	followers  followerNotes
+}
+
+// followerNotes is what a leader has observed about the other voters, by raft ID.
+//
+// Invariant: all of it was observed in the current term of leadership.
+type followerNotes struct {
+	times      map[uint64]voterTimes // for DescribeQuorum
+	successors map[uint64]successor  // by the voter that each may replace; see Core.OtherDirectory
+	rejections map[uint64]int        // see Core.checkForRollback
+}
+
+func newFollowerNotes() followerNotes {
+	return followerNotes{
+		times: map[uint64]voterTimes{}, successors: map[uint64]successor{}, rejections: map[uint64]int{},
+	}
+}
+
+// earlyCampaign schedules campaigns ahead of raft's election timeout; see Core.scheduleCampaign.
+//
+// Invariant: next is meaningful only while triesLeft is positive.
+type earlyCampaign struct {
+	next      time.Time
+	triesLeft int
 }
 
 // Request is a pending Host.Do call.
@@ -75,11 +96,15 @@ func OpenCore(o Options) (*Core, error) {
 	}
 	o.Config = o.Config.complete()
 	lc := log.DefaultConfig()
-	lc.SegmentBytes, lc.SegmentMs = o.Config.SegmentBytes, o.Config.SegmentMs
-	lc.Cleanup, lc.MaxMessageBytes = log.CleanupNone, math.MaxInt32
+	lc.SegmentBytes = o.Config.SegmentBytes
+	lc.SegmentMs = o.Config.SegmentMs
+	// Only a snapshot makes records dispensable, so the log must not delete any by itself.
+	lc.Cleanup = log.CleanupNone
+	// A voter must be able to store every entry that raft hands it.
+	lc.MaxMessageBytes = math.MaxInt32
 	dir := partitionDir(o.Dir)
 	store, err := openStorage(storageOptions{
-		fs: o.FS, dir: dir, self: o.Identity, logConfig: lc, now: o.Now, logger: o.Logger,
+		fs: o.FS, dir: dir, self: o.Identity, logConfig: lc, now: o.Now, logger: o.Logger, ledger: o.Ledger,
 	})
 	if err != nil {
 		return nil, err
@@ -91,6 +116,7 @@ func OpenCore(o Options) (*Core, error) {
 	return c, nil
 }
 
+// newCore builds the parts of a Core on opened storage, which the caller closes after an error.
 func newCore(o Options, store *storage, dir string) (*Core, error) {
 	n, err := newNode(store, nodeConfig{
 		electionTicks: ticksPerElection, heartbeatTicks: 1, maxMessage: 1 << 20, logger: o.Logger,
@@ -99,13 +125,14 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 		return nil, err
 	}
 	c := &Core{
-		o: o, log: o.Logger, node: n, mirror: metadata.QuorumState{LeaderID: -2}, extraPeers: map[uint64]Voter{},
-		voterTimes: map[uint64]voterTimes{}, rejections: map[uint64]int{},
+		o: o, log: o.Logger, node: n, extraPeers: map[uint64]Voter{}, followers: newFollowerNotes(),
+		// No real state has this leader, so the first writeMirror replaces whatever the file holds.
+		mirror: metadata.QuorumState{LeaderID: -2},
 	}
-	c.successors = map[uint64]successor{}
-	store.waitForDiskSpace, store.onDiskSpace = c.waitForDiskSpace, func() { c.full.Store(false) }
-	if c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background,
-		o.Logger); err != nil {
+	store.waitForDiskSpace = c.waitForDiskSpace
+	store.onDiskSpace = func() { c.full.Store(false) }
+	c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background, o.Logger)
+	if err != nil {
 		return nil, err
 	}
 	c.readKRaftVersion()
@@ -131,10 +158,13 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 
 // Begin starts participating in the quorum. A sole voter is leader when it returns.
 func (c *Core) Begin() error {
+	// Apply the entries that are known to be committed. They may change the voters, and raft does not campaign before
+	// that.
 	if err := c.settle(); err != nil {
 		return err
 	}
 	if c.node.alone() {
+		// Nobody else can lead, so waiting for the election timeout would only delay the start.
 		if err := c.node.campaign(); err != nil {
 			return err
 		}
@@ -153,6 +183,8 @@ func (c *Core) tickInterval() time.Duration { return c.o.Config.ElectionTimeout 
 func (c *Core) Turn(requests []*Request) error {
 	now := c.o.Now()
 	if !now.Before(c.nextTick) {
+		// Missed ticks are not made up for. After a pause, a burst of them would start an election before the waiting
+		// heartbeats are read.
 		c.nextTick = now.Add(c.tickInterval())
 		c.ticks++
 		if err := c.node.tick(); err != nil {
@@ -162,6 +194,7 @@ func (c *Core) Turn(requests []*Request) error {
 	if err := c.maybeCampaign(now); err != nil {
 		return err
 	}
+	// Drain before proposing, so that requests are not run by a controller that the latest input has deposed.
 	if err := c.settle(); err != nil {
 		return err
 	}
@@ -180,17 +213,20 @@ func (c *Core) Deadline() time.Time {
 	if at, ok := c.machine.nextDeadline(); ok && at.Before(next) {
 		next = at
 	}
-	if c.campaignsLeft > 0 && c.nextCampaign.Before(next) {
-		next = c.nextCampaign
+	if c.campaign.triesLeft > 0 && c.campaign.next.Before(next) {
+		next = c.campaign.next
 	}
 	return next
 }
 
 // Abandon fails all pending requests and publishes an inactive status.
 func (c *Core) Abandon() {
-	c.machine.abandon()
+	c.machine.pending.abandon()
 	c.abandonChange()
-	c.board.update(func(s *Status) { s.closing, s.Active = true, false })
+	c.board.update(func(s *Status) {
+		s.closing = true
+		s.Active = false
+	})
 }
 
 // Close waits for any snapshot write and closes the log. err is the failure that stopped the Core, or nil on a clean
@@ -200,6 +236,7 @@ func (c *Core) Close(err error) error {
 	if err == nil {
 		return c.node.store.close()
 	}
+	// After a failure, the state in memory may be ahead of the disk, so the commit index is not written.
 	return errors.Join(err, c.node.store.log.Close())
 }
 
@@ -234,6 +271,7 @@ func (c *Core) waitForDiskSpace() bool {
 	if !c.served || c.o.Pause == nil {
 		return false
 	}
+	// Notify once each time that the disk fills up, and not with every retry.
 	if !c.full.Swap(true) && c.o.OnDiskFull != nil {
 		c.o.OnDiskFull()
 	}
@@ -252,30 +290,36 @@ const (
 // scheduleCampaign schedules a campaign ahead of the election timeout, at startup or when the leader's process has
 // exited. Voters are staggered by node ID.
 func (c *Core) scheduleCampaign() {
-	rank := 0
 	if len(c.node.voters) == 0 {
 		return // not a voter yet
 	}
+	// Voters that campaign at the same moment split the vote. A leader that has exited takes no turn.
+	rank := 0
 	for _, v := range c.node.voters {
 		if v.VoterID < c.o.Identity.NodeID && raftIDOf(v) != c.node.leader {
 			rank++
 		}
 	}
-	c.nextCampaign, c.campaignsLeft = c.o.Now().Add(time.Duration(rank+1)*campaignStagger), campaignTries
+	c.campaign = earlyCampaign{
+		next: c.o.Now().Add(time.Duration(rank+1) * campaignStagger), triesLeft: campaignTries,
+	}
 }
 
 // maybeCampaign starts a scheduled early campaign if it is due and no leader is known.
 func (c *Core) maybeCampaign(now time.Time) error {
-	if c.campaignsLeft == 0 || now.Before(c.nextCampaign) {
+	if c.campaign.triesLeft == 0 || now.Before(c.campaign.next) {
 		return nil
 	}
-	c.campaignsLeft--
+	c.campaign.triesLeft--
 	if c.node.leader != 0 {
-		c.campaignsLeft = 0
+		// An election has succeeded, or the leader was there all along. Raft's own timeout applies from now on.
+		c.campaign.triesLeft = 0
 		return nil
 	}
-	c.nextCampaign = now.Add(time.Duration(len(c.node.voters)) * campaignStagger)
+	// Try again after every other voter has had its turn.
+	c.campaign.next = now.Add(time.Duration(len(c.node.voters)) * campaignStagger)
 	if c.node.role != raft.StateFollower && c.node.role != raft.StatePreCandidate {
+		// This voter has won the pre-vote and waits for votes. A new campaign would discard them.
 		return nil
 	}
 	return c.node.campaign()
@@ -284,11 +328,13 @@ func (c *Core) maybeCampaign(now time.Time) error {
 // propose runs the requests and due timer tasks, and appends their records.
 func (c *Core) propose(now time.Time, requests []*Request) error {
 	if !c.machine.active {
+		// Fail at once, so that the callers look for the active controller.
 		for _, r := range requests {
 			r.Done(nil, ErrNotController)
 		}
 		return nil
 	}
+	// Requests precede timers, so that a broker whose heartbeat has arrived is not fenced.
 	if err := c.machine.handle(requests, now); err != nil {
 		return err
 	}
@@ -305,7 +351,7 @@ func (c *Core) propose(now time.Time, requests []*Request) error {
 func (c *Core) settle() error {
 	for {
 		err := c.node.drain(readyHandlers{
-			send: c.send, restored: c.restored, stateChanged: c.machine.resignIfDeposed, applied: c.applied,
+			send: c.send, installed: c.installed, stateChanged: c.machine.resignIfDeposed, applied: c.applied,
 			confirmed: c.machine.confirmed,
 		})
 		if err != nil {
@@ -320,6 +366,7 @@ func (c *Core) settle() error {
 			return err
 		}
 		c.publish(changed)
+		// Activation may have proposed records, which need another drain.
 		if !activated && !c.node.raft.HasReady() {
 			break
 		}
@@ -334,10 +381,9 @@ func (c *Core) noteLeaderChange() (changed bool) {
 	if s.LeaderID == leaderID && s.LeaderEpoch == int32(c.node.term) && s.Leading == c.node.leading() {
 		return false
 	}
+	// Progress that was observed under another leader says nothing about the current state.
 	c.observers.forget()
-	clear(c.voterTimes)
-	clear(c.successors)
-	clear(c.rejections)
+	c.followers = newFollowerNotes()
 	c.abandonChange()
 	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0,
 		"fromLeader", s.LeaderID,
@@ -356,7 +402,7 @@ func (c *Core) leaderID() int32 {
 			return v.VoterID
 		}
 	}
-	return -1
+	return -1 // the leader was added by a change that this node has not applied yet
 }
 
 // publish updates the Status if it has changed.
@@ -367,17 +413,35 @@ func (c *Core) publish(changed bool) {
 	if c.machine.known() {
 		hw = c.node.applied.EndOffset
 	}
-	if !changed && s.HighWatermark == hw && s.Active == c.machine.serving() && s.Voting == c.node.voting() {
-		return
+	unchanged := !changed && s.HighWatermark == hw && s.Active == c.machine.serving() && s.Voting == c.node.voting()
+	if unchanged {
+		return // each new status wakes all waiting fetches
+	}
+	if invariant.Enabled {
+		invariant.Check(int32(c.node.term) >= s.LeaderEpoch,
+			"expected the quorum epoch to stay at least %d, but it is %d",
+			s.LeaderEpoch, c.node.term)
+		invariant.Check(hw < 0 || hw >= s.HighWatermark,
+			"expected the high watermark of the metadata log to stay at least %d, but it is %d", s.HighWatermark, hw)
+		invariant.Check(!c.machine.active || c.machine.stillLeads(),
+			"expected the controller of epoch %d to have resigned in epoch %d", c.machine.leadership.term, c.node.term)
 	}
 	if hw >= 0 {
 		c.node.store.setHighWatermark(hw)
 	}
-	c.served = c.served || c.machine.serving() || c.leaderID() >= 0 && !c.node.leading()
+	follows := c.leaderID() >= 0 && !c.node.leading()
+	if c.machine.serving() || follows {
+		c.served = true
+	}
 	c.board.update(func(s *Status) {
-		s.LeaderID, s.LeaderEpoch, s.Leading = c.leaderID(), int32(c.node.term), c.node.leading()
-		s.HighWatermark, s.Active, s.Voting = hw, c.machine.serving(), c.node.voting()
-		s.Voters, s.snapshots = c.endpoints(c.node.voters), c.snapshotter.list
+		s.LeaderID = c.leaderID()
+		s.LeaderEpoch = int32(c.node.term)
+		s.Leading = c.node.leading()
+		s.HighWatermark = hw
+		s.Active = c.machine.serving()
+		s.Voting = c.node.voting()
+		s.Voters = c.endpoints(c.node.voters)
+		s.snapshots = c.snapshotter.list
 	})
 }
 
@@ -390,15 +454,19 @@ func (c *Core) writeMirror() error {
 			q.VotedID = v.VoterID
 		}
 	}
-	if q.LeaderID == c.mirror.LeaderID && q.LeaderEpoch == c.mirror.LeaderEpoch && q.VotedID == c.mirror.VotedID &&
-		len(q.CurrentVoters) == len(c.mirror.CurrentVoters) {
+	sameElection := q.LeaderID == c.mirror.LeaderID && q.LeaderEpoch == c.mirror.LeaderEpoch &&
+		q.VotedID == c.mirror.VotedID
+	if sameElection && len(q.CurrentVoters) == len(c.mirror.CurrentVoters) {
 		return nil
 	}
-	if err := writeQuorumState(c.o.FS, c.node.store.dir, q); err != nil && !log.IsFull(err) {
-		return err
-	} else if err == nil {
-		c.mirror = q
+	err := writeQuorumState(c.o.FS, c.node.store.dir, q)
+	if log.IsFull(err) {
+		return nil // raft does not depend on this file, and the next turn tries again
 	}
+	if err != nil {
+		return err
+	}
+	c.mirror = q
 	return nil
 }
 
@@ -406,6 +474,7 @@ func (c *Core) writeMirror() error {
 func (c *Core) applied(e committed) error {
 	c.snapshotter.grew(len(e.Batch))
 	if c.changed(e.Entry) && c.node.leading() {
+		// The majority has changed, and the acknowledgements that pending reads wait for may never come.
 		if err := c.machine.reconfirmReads(); err != nil {
 			return err
 		}
@@ -413,8 +482,8 @@ func (c *Core) applied(e committed) error {
 	return c.machine.apply(e)
 }
 
-// restored loads a snapshot installed from the leader.
-func (c *Core) restored(at position) error {
+// installed loads a snapshot installed from the leader.
+func (c *Core) installed(at position) error {
 	if err := c.snapshotter.reload(c.o.Now()); err != nil {
 		return err
 	}
@@ -425,6 +494,7 @@ func (c *Core) restored(at position) error {
 	return nil
 }
 
+// readKRaftVersion takes the finalized kraft.version from the latest snapshot's control records, if they have one.
 func (c *Core) readKRaftVersion() {
 	for _, rec := range c.snapshotter.head {
 		if version, ok := rec.(*metadata.KRaftVersion); ok {
@@ -437,6 +507,7 @@ func (c *Core) readKRaftVersion() {
 func (c *Core) endpoints(voters []Voter) []Voter {
 	out := append([]Voter(nil), voters...)
 	for i := range out {
+		// The voter set may be older than this node's settings.
 		if out[i].VoterID == c.o.Identity.NodeID && len(c.o.Endpoints) > 0 {
 			out[i].Endpoints = c.o.Endpoints
 		}

@@ -26,8 +26,8 @@ func (h *Host) DescribeQuorum(
 	}
 	status := h.core.Status()
 	// Unless the request names only the metadata partition, every partition in it fails.
-	about := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic && len(req.Topics[0].Partitions) == 1 &&
-		req.Topics[0].Partitions[0].Partition == 0
+	onlyMetadata := len(req.Topics) == 1 && req.Topics[0].Topic == kafka.MetadataTopic &&
+		len(req.Topics[0].Partitions) == 1 && req.Topics[0].Partitions[0].Partition == 0
 	for _, t := range req.Topics {
 		topic := kmsg.NewDescribeQuorumResponseTopic()
 		topic.Topic = t.Topic
@@ -35,15 +35,17 @@ func (h *Host) DescribeQuorum(
 			part := kmsg.NewDescribeQuorumResponseTopicPartition()
 			part.Partition = p.Partition
 			switch {
-			case !about:
+			case !onlyMetadata:
 				part.ErrorCode = h.core.o.ErrorCode(ErrUnknownTopicOrPartition)
 				part.ErrorMessage = message(req.Version, ErrUnknownTopicOrPartition)
 			case !status.Leading:
+				// Only the leader knows the progress of the others.
 				part.ErrorCode = h.core.o.ErrorCode(ErrNotLeaderOrFollower)
 				part.ErrorMessage = message(req.Version, ErrNotLeaderOrFollower)
 			default:
-				part.LeaderID, part.LeaderEpoch, part.HighWatermark =
-					status.LeaderID, status.LeaderEpoch, status.HighWatermark
+				part.LeaderID = status.LeaderID
+				part.LeaderEpoch = status.LeaderEpoch
+				part.HighWatermark = status.HighWatermark
 				part.CurrentVoters = describeVoters(status, progress)
 				part.Observers = slices.DeleteFunc(h.core.observers.list(),
 					func(o kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
@@ -57,7 +59,8 @@ func (h *Host) DescribeQuorum(
 		resp.Topics = append(resp.Topics, topic)
 	}
 	resp.ErrorMessage = message(req.Version, nil)
-	if req.Version >= 2 && about && status.Leading {
+	if req.Version >= 2 && onlyMetadata && status.Leading {
+		// Version 2 added the voters' listeners (KIP-853).
 		resp.Nodes = describeNodes(status)
 	}
 	return resp, nil
@@ -78,32 +81,38 @@ func message(version int16, err error) *string {
 // voterTimes holds when a voter last responded and was last caught up, and the leader's last index at that response.
 type voterTimes struct {
 	lastResponse, caughtUp time.Time
-	last                   uint64
+	leaderIndex            uint64
 }
 
 // recordResponse updates a voter's times on the leader. Append and heartbeat responses stand in for KRaft fetches.
 func (c *Core) recordResponse(m *pb.Message) {
-	if t := m.GetType(); t != pb.MsgAppResp && t != pb.MsgHeartbeatResp || !c.node.leading() {
+	isProgress := m.GetType() == pb.MsgAppResp || m.GetType() == pb.MsgHeartbeatResp
+	if !isProgress || !c.node.leading() {
+		// Votes show no progress, and only a leader tracks any.
 		return
 	}
-	var has, last uint64
+	var voterIndex, leaderIndex uint64
 	c.node.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
 		switch id {
 		case m.GetFrom():
-			has = p.Match
+			voterIndex = p.Match
 		case c.node.id:
-			last = p.Match
+			leaderIndex = p.Match
 		}
 	})
-	now, times := c.o.Now(), c.voterTimes[m.GetFrom()]
+	now := c.o.Now()
+	times := c.followers.times[m.GetFrom()]
 	switch {
-	case has >= last:
+	case voterIndex >= leaderIndex:
 		times.caughtUp = now
-	case has >= times.last && !times.lastResponse.IsZero():
+	case voterIndex >= times.leaderIndex && !times.lastResponse.IsZero():
+		// Under steady writes, a healthy voter is never at the very end. It has all that existed at its previous
+		// response.
 		times.caughtUp = times.lastResponse
 	}
-	times.lastResponse, times.last = now, last
-	c.voterTimes[m.GetFrom()] = times
+	times.lastResponse = now
+	times.leaderIndex = leaderIndex
+	c.followers.times[m.GetFrom()] = times
 }
 
 // voterProgress is the leader's view of one voter.
@@ -118,12 +127,14 @@ func (h *Host) votersProgress(ctx context.Context) (map[uint64]voterProgress, er
 	err := h.post(func() error {
 		progress := map[uint64]voterProgress{}
 		h.core.node.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
-			pos := voterProgress{end: -1, times: h.core.voterTimes[id]}
+			pos := voterProgress{end: -1, times: h.core.followers.times[id]}
+			// Match is 0 until the voter responds, and has no offset if it is below the log start.
 			if end, ok := h.core.node.store.runs.offset(p.Match + 1); ok && p.Match > 0 {
 				pos.end = end
 			}
 			progress[id] = pos
 		})
+		// The leader is caught up by definition, and gets no responses from itself.
 		now := h.core.o.Now()
 		progress[h.core.node.id] = voterProgress{
 			end: h.core.node.store.runs.nextOffs, times: voterTimes{lastResponse: now, caughtUp: now},
@@ -151,11 +162,13 @@ func describeVoters(
 	var out []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	for _, v := range s.Voters {
 		r := kmsg.NewDescribeQuorumResponseTopicPartitionReplicaState()
-		r.ReplicaID, r.ReplicaDirectoryID, r.LogEndOffset = v.VoterID, v.VoterDirectoryID, -1
-		r.LastFetchTimestamp, r.LastCaughtUpTimestamp = -1, -1
+		r.ReplicaID = v.VoterID
+		r.ReplicaDirectoryID = v.VoterDirectoryID
+		r.LogEndOffset, r.LastFetchTimestamp, r.LastCaughtUpTimestamp = -1, -1, -1
 		if pos, ok := progress[raftIDOf(v)]; ok {
 			r.LogEndOffset = pos.end
-			r.LastFetchTimestamp, r.LastCaughtUpTimestamp = milliOr(pos.times.lastResponse), milliOr(pos.times.caughtUp)
+			r.LastFetchTimestamp = milliOr(pos.times.lastResponse)
+			r.LastCaughtUpTimestamp = milliOr(pos.times.caughtUp)
 		}
 		out = append(out, r)
 	}
@@ -170,6 +183,7 @@ func milliOr(t time.Time) int64 {
 	return t.UnixMilli()
 }
 
+// describeNodes lists the voters' controller listeners.
 func describeNodes(s *Status) []kmsg.DescribeQuorumResponseNode {
 	var out []kmsg.DescribeQuorumResponseNode
 	for _, v := range s.Voters {
@@ -191,7 +205,8 @@ const observedInterval = 5 * time.Millisecond
 // WaitObserved blocks until each of the observers with these node IDs has fetched all committed records. It fails if
 // ctx is done or the host stops.
 func (h *Host) WaitObserved(ctx context.Context, ids []int32) error {
-	end, behind := h.Committed().Offset()+1, slices.Clone(ids)
+	end := h.Committed().Offset() + 1
+	behind := slices.Clone(ids)
 	for {
 		for _, o := range h.core.observers.list() {
 			if o.LogEndOffset >= end {

@@ -8,9 +8,11 @@ import (
 	"slices"
 	"time"
 
+	pb "go.etcd.io/raft/v3/raftpb"
+
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	pb "go.etcd.io/raft/v3/raftpb"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // bootstrapName is the file that Kafka up to 4.3 writes at format time; later ones put the same records into the 0-0
@@ -49,6 +51,7 @@ func FormatNoVoter(o FormatOptions) error {
 	return format(o, state{self: o.Identity, membership: &pb.ConfState{}})
 }
 
+// format writes the bootstrap records and then st, which completes the directory.
 func format(o FormatOptions, st state) error {
 	if err := WriteBootstrap(o); err != nil {
 		return err
@@ -78,10 +81,11 @@ func WriteBootstrap(o FormatOptions, head ...metadata.ControlRecord) error {
 	if err := o.FS.MkdirAll(dir, 0o755); err != nil {
 		return err
 	}
+	// Without this, a crash could lose the new directory together with the synced files in it.
 	if err := o.FS.SyncDir(o.Dir); err != nil {
 		return err
 	}
-	if _, err := o.FS.Stat(filepath.Join(dir, stateFileName)); err == nil {
+	if _, err := o.FS.Stat(filepath.Join(dir, extension.FileRaftState)); err == nil {
 		return fmt.Errorf("%s: %w", dir, ErrFormatted)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -128,17 +132,20 @@ func ReadBootstrap(fsys vfs.FS, dir string) (Bootstrap, error) {
 			records = append(records, rec)
 			return err
 		})
-		if errors.Is(err, fs.ErrNotExist) || err == nil && len(records) == 0 {
+		// Kafka up to 4.3 writes no 0-0 checkpoint, or one with only control records.
+		noRecords := err == nil && len(records) == 0
+		if errors.Is(err, fs.ErrNotExist) || noRecords {
 			continue
 		}
 		if err != nil {
 			return Bootstrap{}, err
 		}
 		level, err := bootstrapLevel(records)
-		return Bootstrap{level, slices.DeleteFunc(records, func(rec metadata.Record) bool {
+		credentials := slices.DeleteFunc(records, func(rec metadata.Record) bool {
 			_, credential := rec.(*metadata.UserScramCredentialRecord)
 			return !credential
-		})}, err
+		})
+		return Bootstrap{Level: level, Credentials: credentials}, err
 	}
 	return Bootstrap{Level: metadata.LevelLatest}, nil
 }

@@ -14,7 +14,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // Quorum formation: each voter generates a directory ID and polls the others for theirs. It writes its state only when
@@ -22,11 +23,8 @@ import (
 // stores the full set before it first votes, and a disk that is wiped later is recognized as a different voter (see
 // Identity). After formation, a majority suffices.
 
-// formingName is the marker file of a directory that awaits quorum formation. It is removed once the quorum state
+// MarkForming marks a new metadata directory as awaiting quorum formation. The marker is removed once the quorum state
 // exists. A directory with neither has lost its state and must not vote again.
-const formingName = "quorum-forming"
-
-// MarkForming marks a new metadata directory as awaiting quorum formation.
 func MarkForming(fsys vfs.FS, dir string) error {
 	if err := fsys.MkdirAll(partitionDir(dir), 0o755); err != nil {
 		return err
@@ -34,12 +32,13 @@ func MarkForming(fsys vfs.FS, dir string) error {
 	if err := fsys.SyncDir(dir); err != nil {
 		return err
 	}
-	return vfs.WriteFileAtomic(fsys, filepath.Join(partitionDir(dir), formingName), []byte("version=1\n"))
+	marker := filepath.Join(partitionDir(dir), extension.FileQuorumForming)
+	return vfs.WriteFileAtomic(fsys, marker, []byte("version=1\n"))
 }
 
 // Forming reports whether a metadata directory awaits quorum formation. It removes a stale marker.
 func Forming(fsys vfs.FS, dir string) (bool, error) {
-	_, err := fsys.Stat(filepath.Join(partitionDir(dir), formingName))
+	_, err := fsys.Stat(filepath.Join(partitionDir(dir), extension.FileQuorumForming))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false, nil
 	}
@@ -47,7 +46,7 @@ func Forming(fsys vfs.FS, dir string) (bool, error) {
 		return false, err
 	}
 	// The process may have crashed between writing the state and removing the marker.
-	if _, err := fsys.Stat(filepath.Join(partitionDir(dir), stateFileName)); err == nil {
+	if _, err := fsys.Stat(filepath.Join(partitionDir(dir), extension.FileRaftState)); err == nil {
 		return false, Formed(fsys, dir)
 	}
 	return true, nil
@@ -55,7 +54,7 @@ func Forming(fsys vfs.FS, dir string) (bool, error) {
 
 // Formed removes MarkForming's marker. Call it after Format.
 func Formed(fsys vfs.FS, dir string) error {
-	if err := fsys.Remove(filepath.Join(partitionDir(dir), formingName)); err != nil {
+	if err := fsys.Remove(filepath.Join(partitionDir(dir), extension.FileQuorumForming)); err != nil {
 		return err
 	}
 	return fsys.SyncDir(partitionDir(dir))
@@ -63,6 +62,8 @@ func Formed(fsys vfs.FS, dir string) error {
 
 // Formation is one voter's state machine for quorum formation. It does no IO: the caller passes peers' statements to
 // Observe and polls Decide. It is not safe for concurrent use.
+//
+// Invariant: written is set only after Decide has returned a result. Once rejected is set, result no longer changes.
 type Formation struct {
 	self   func() Voter
 	ids    []int32 // of all voters, sorted
@@ -125,47 +126,42 @@ func members(voters []Voter) string {
 
 // Observe records a peer's statement.
 func (f *Formation) Observe(from Identity, st Statement) {
-	stated, formed := st.Voters, st.Formed
 	me := f.self()
 	if from.NodeID == me.VoterID {
-		return
+		return // no statement about this node counts but its own
 	}
 	if !slices.Contains(f.ids, from.NodeID) {
 		// A voter that was added later takes no part in forming, but may be the only one that knows the old directory.
-		voters, _ := decodeVoters(stated)
+		voters, _ := decodeVoters(st.Voters)
 		old := func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID != me.VoterDirectoryID }
-		if formed && slices.ContainsFunc(voters, old) {
+		if st.Formed && slices.ContainsFunc(voters, old) {
 			f.rejected = &EmptiedDiskError{Self: me, Voter: from.NodeID}
 		}
 		return
 	}
-	one, ok := st.Sender(from)
+	sender, ok := st.Sender(from)
 	if !ok {
-		return
+		return // without its endpoints, the peer cannot be put into a voter set
 	}
-	known := f.voters[from.NodeID]
-	if known.past[from.DirectoryID] {
-		return
+	previous, seen := f.voters[from.NodeID]
+	if previous.past[from.DirectoryID] {
+		return // a delayed statement from before the peer's disk was emptied
 	}
-	next := peerStatement{voter: one, formed: formed, past: known.past}
-	if known.voter.VoterDirectoryID != from.DirectoryID && known.past != nil {
-		next.past = maps.Clone(known.past)
-		next.past[known.voter.VoterDirectoryID] = true
+	next := peerStatement{voter: sender, formed: st.Formed, past: map[kafka.UUID]bool{}}
+	maps.Copy(next.past, previous.past)
+	if seen && previous.voter.VoterDirectoryID != from.DirectoryID {
+		// The peer was emptied during the formation. The quorum must be formed with its new directory.
+		next.past[previous.voter.VoterDirectoryID] = true
 	}
-	if next.past == nil {
-		next.past = map[kafka.UUID]bool{}
-	}
-	if len(stated) > 0 {
-		if set, err := decodeVoters(stated); err == nil {
+	if len(st.Voters) > 0 {
+		if set, err := decodeVoters(st.Voters); err == nil {
 			next.stated = set
 		}
 	}
 	f.voters[from.NodeID] = next
+	isMe := func(v Voter) bool { return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID }
 	// An empty or undecodable voter set is no evidence against this directory.
-	if formed && len(next.stated) > 0 &&
-		!slices.ContainsFunc(next.stated, func(v Voter) bool {
-			return v.VoterID == me.VoterID && v.VoterDirectoryID == me.VoterDirectoryID
-		}) {
+	if st.Formed && len(next.stated) > 0 && !slices.ContainsFunc(next.stated, isMe) {
 		f.rejected = &EmptiedDiskError{Self: me, Voter: from.NodeID}
 	}
 }
@@ -176,8 +172,8 @@ func (f *Formation) set() []Voter {
 	for _, id := range f.ids {
 		if id == f.self().VoterID {
 			all = append(all, f.self())
-		} else if h, ok := f.voters[id]; ok {
-			all = append(all, h.voter)
+		} else if peer, ok := f.voters[id]; ok {
+			all = append(all, peer.voter)
 		} else {
 			return nil
 		}
@@ -198,17 +194,21 @@ func (f *Formation) candidate() []byte {
 
 // agreed returns the agreed voter set, or nil.
 func (f *Formation) agreed() []Voter {
-	for _, h := range f.voters {
-		if h.formed && len(h.stated) > 0 {
-			return h.stated
+	// A peer that has stored a set may have voted with it already, so that set is final. Observe has checked that it
+	// includes this directory.
+	for _, peer := range f.voters {
+		if peer.formed && len(peer.stated) > 0 {
+			return peer.stated
 		}
 	}
 	set := f.set()
 	if set == nil {
+		// Some voter has not responded yet, so its directory ID is not known.
 		return nil
 	}
-	for _, h := range f.voters {
-		if members(h.stated) != members(set) {
+	// Otherwise all must propose the same set, or two voters could store different ones.
+	for _, peer := range f.voters {
+		if members(peer.stated) != members(set) {
 			return nil
 		}
 	}
@@ -220,16 +220,16 @@ func (f *Formation) waitsFor() string {
 	var parts []string
 	set := f.set()
 	for _, id := range f.ids {
-		h, ok := f.voters[id]
+		peer, ok := f.voters[id]
 		switch {
 		case id == f.self().VoterID:
 		case !ok:
 			parts = append(parts, fmt.Sprintf("voter %d has not responded yet", id))
-		case set != nil && len(h.stated) == 0:
+		case set != nil && len(peer.stated) == 0:
 			parts = append(parts, fmt.Sprintf("voter %d has not reached all voters yet", id))
-		case set != nil && members(h.stated) != members(set):
+		case set != nil && members(peer.stated) != members(set):
 			parts = append(parts, fmt.Sprintf("voter %d would form the quorum of %s, this one of %s", id,
-				members(h.stated), members(set)))
+				members(peer.stated), members(set)))
 		}
 	}
 	return strings.Join(parts, "; ")
@@ -276,6 +276,7 @@ func (m *PeerTransport) Form(ctx context.Context, ids []int32, waiting func(stri
 			return result, nil
 		}
 		if text != logged && text != "" {
+			// Report only a change, because statements arrive many times per second.
 			waiting(text)
 			logged = text
 		}
@@ -299,12 +300,8 @@ const formInterval = 50 * time.Millisecond
 
 // poll exchanges statements with the other voters until ctx is done.
 func (m *PeerTransport) poll(ctx context.Context, f *Formation) {
-	conns := map[int32]*wire.Conn{}
-	defer func() {
-		for _, c := range conns {
-			c.Close()
-		}
-	}()
+	links := rpc.NewPool[int32](m.linkOptions())
+	defer links.Close()
 	ticker := time.NewTicker(formInterval)
 	defer ticker.Stop()
 	logged := map[int32]string{}
@@ -313,15 +310,16 @@ func (m *PeerTransport) poll(ctx context.Context, f *Formation) {
 			if id == m.o.Identity.NodeID {
 				continue
 			}
-			if err := m.pollOne(ctx, f, id, conns); err != nil {
-				if c := conns[id]; c != nil {
-					c.Close()
-					delete(conns, id)
-				}
+			if err := m.pollOne(ctx, f, id, links.Link(id)); err != nil {
+				// The connection's state is unknown after an error, so the next round dials again.
+				links.Link(id).Disconnect()
+				// The poll repeats many times per second. Log only a new error, and none that stopping the poll has
+				// caused.
 				if logged[id] != err.Error() && ctx.Err() == nil {
 					logged[id] = err.Error()
 					level := slog.LevelDebug // the voter may not have started yet
 					if errors.Is(err, errPeerDenied) {
+						// This does not pass by itself: an operator must change the settings.
 						level = slog.LevelWarn
 					}
 					m.o.Logger.Log(ctx, level, "voter unreachable", "voter", id, "address", m.o.Addresses[id],
@@ -337,22 +335,21 @@ func (m *PeerTransport) poll(ctx context.Context, f *Formation) {
 	}
 }
 
-func (m *PeerTransport) pollOne(ctx context.Context, f *Formation, id int32, conns map[int32]*wire.Conn) error {
-	if conns[id] == nil {
-		c, err := m.dial(ctx, m.o.Addresses[id])
-		if err != nil {
-			return err
-		}
-		conns[id] = c
+// pollOne exchanges statements with the voter id.
+func (m *PeerTransport) pollOne(ctx context.Context, f *Formation, id int32, link *rpc.Link) error {
+	conn, err := link.Connect(ctx, m.o.Addresses[id])
+	if err != nil {
+		return err
 	}
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
-	resp, err := m.exchange(limited, conns[id], nil)
+	resp, err := m.exchange(limited, conn, nil)
 	if err != nil {
 		return err
 	}
 	from := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID || from.NodeID != id {
+		// A wrong address must not bring another node's directory into the voter set.
 		m.o.Logger.Warn("voter identity mismatch", "voter", id, "address", m.o.Addresses[id], "there", from.String(),
 			"cluster", m.o.Identity.ClusterID)
 		return fmt.Errorf("unexpected peer: %s", from)
@@ -371,6 +368,6 @@ func (m *PeerTransport) observe(from Identity, st Statement) {
 	m.formation.Observe(from, st)
 	select {
 	case m.observed <- struct{}{}:
-	default:
+	default: // Form has a signal waiting already
 	}
 }

@@ -2,11 +2,14 @@ package quorum
 
 import (
 	"errors"
+	"fmt"
+	"strings"
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // formers returns an unconnected Formation for each ID.
@@ -160,7 +163,7 @@ func TestFormingMark(t *testing.T) {
 	}
 	// After a crash here, the next start removes the marker.
 	state(false)
-	if _, err := fs.Stat(partitionDir(metaDir) + "/" + formingName); err == nil {
+	if _, err := fs.Stat(partitionDir(metaDir) + "/" + extension.FileQuorumForming); err == nil {
 		t.Error("the mark is still there")
 	}
 }
@@ -190,5 +193,134 @@ func TestFormationRequiresAllVoters(t *testing.T) {
 	if f[1].agreed() != nil || f[2].agreed() != nil || f[1].candidate() != nil {
 		t.Errorf("two of three agree on %q and %q, and state %x", members(f[1].agreed()), members(f[2].agreed()),
 			f[1].candidate())
+	}
+}
+
+func TestEmptiedDiskIsRejectedByAFormedQuorum(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		from     int32
+		voters   []int32
+		formed   bool
+		rejected bool
+	}{
+		"initial voter knows the old disk": {2, []int32{1, 2, 3}, true, true},
+		"initial voter has only proposed":  {2, []int32{1, 2, 3}, false, false},
+		"later voter knows the old disk":   {4, []int32{1, 4}, true, true},
+		"later voter has only proposed":    {4, []int32{1, 4}, false, false},
+		"later voter never knew this node": {4, []int32{4}, true, false},
+	} {
+		f := former(withNewDisk(testVoter(1)), 1, 2, 3)
+		f.Observe(identityOf(testVoter(c.from)), Statement{
+			Voters: encodeVoters(testVoters(c.voters...)), Formed: c.formed, Self: encodeVoters(testVoters(c.from)),
+		})
+		var emptied *EmptiedDiskError
+		if voters, _, err := f.Decide(); voters != nil || errors.As(err, &emptied) != c.rejected {
+			t.Errorf("%s: expected no voters and a rejection: %v, got %v, %v", name, c.rejected, voters, err)
+		}
+	}
+}
+
+func TestFormationSaysWhatItWaitsFor(t *testing.T) {
+	t.Parallel()
+	f := formers(1, 2)
+	expect := func(want string) {
+		t.Helper()
+		if _, got, _ := f[1].Decide(); !strings.HasPrefix(got, want) || (got == "") != (want == "") {
+			t.Fatalf("expected to wait for %q, got %q", want, got)
+		}
+	}
+	expect("voter 2 has not responded yet")
+	deliver(f[1], f[2])
+	expect("voter 2 has not reached all voters yet")
+	deliver(f[2], former(withNewDisk(testVoter(1)), 1, 2))
+	deliver(f[1], f[2])
+	expect("voter 2 would form the quorum of")
+	deliver(f[2], f[1])
+	deliver(f[1], f[2])
+	expect("")
+	f[1].MarkWritten()
+	if !f[1].Statement().Formed {
+		t.Fatal("expected the statement to say that the voters are stored")
+	}
+}
+
+func TestFormingMarkerKeepsTheInitialVoters(t *testing.T) {
+	t.Parallel()
+	fs := vfs.NewMem()
+	expect := func(when string, want ...Voter) {
+		t.Helper()
+		if got, err := FormingVoters(fs, metaDir); err != nil || members(got) != members(want) {
+			t.Fatalf("%s, expected the voters %q, got %q, %v", when, members(want), members(got), err)
+		}
+	}
+	expect("without a marker")
+	mustSucceed(t, MarkForming(fs, metaDir))
+	expect("with a marker without voters")
+	mustSucceed(t, MarkFormingWith(fs, metaDir, testVoters(1, 2)))
+	expect("with a marker with voters", testVoters(1, 2)...)
+	for _, digits := range []string{"not hexadecimal", "01"} {
+		marker := testDir + "/" + extension.FileQuorumForming
+		mustSucceed(t, vfs.WriteFileAtomic(fs, marker, []byte(formingVotersPrefix+digits)))
+		var corrupt *CorruptStateError
+		if _, err := FormingVoters(fs, metaDir); !errors.As(err, &corrupt) {
+			t.Errorf("expected a CorruptStateError for the voters %q, got %v", digits, err)
+		}
+	}
+}
+
+func TestFormingMarkerReturnsEachDiskError(t *testing.T) {
+	t.Parallel()
+	// If raft-state cannot be found, the directory is still forming; Format then reports the error.
+	exceptState := func(op vfs.Operation, _ int) bool { return strings.HasSuffix(op.Name, extension.FileRaftState) }
+	failEachOperationOf(t, formattedDisk(t, 1), exceptState, func(fs vfs.FS) error {
+		if err := MarkForming(fs, metaDir); err != nil {
+			return err
+		}
+		forming, err := Forming(fs, metaDir)
+		expectEqual(t, "a formatted directory is forming", forming, false)
+		return err
+	})
+}
+
+func TestFormingMarkerWithDigitsAfterTheVotersIsCorrupt(t *testing.T) {
+	t.Parallel()
+	fs := vfs.NewMem()
+	mustSucceed(t, MarkForming(fs, metaDir))
+	putFile(t, fs, extension.FileQuorumForming, fmt.Appendf(nil, "voters=%x0", encodeVoters(testVoters(1))))
+	_, err := FormingVoters(fs, metaDir)
+	expectErrorText(t, "voters", err, "is corrupt")
+}
+
+func TestOrderOfTheConfiguredVotersDoesNotMatter(t *testing.T) {
+	t.Parallel()
+	ids := []int32{2, 1}
+	one, two := former(testVoter(1), ids...), former(testVoter(2), 1, 2)
+	expectList(t, "the caller's list", ids, 2, 1)
+	deliver(one, two)
+	deliver(two, one)
+	expectList(t, "proposed voters", one.Statement().Voters, two.Statement().Voters...)
+	expectEqual(t, "voters for comparison", members(testVoters(2, 1)), members(testVoters(1, 2)))
+}
+
+func TestFormationIgnoresStatementsInItsOwnName(t *testing.T) {
+	t.Parallel()
+	f := former(testVoter(1), 1, 2)
+	twin := withNewDisk(testVoter(1))
+	f.Observe(identityOf(twin), Statement{
+		Voters: encodeVoters([]Voter{twin, testVoter(2)}), Formed: true, Self: encodeVoters([]Voter{twin}),
+	})
+	if voters, _, err := f.Decide(); voters != nil || err != nil {
+		t.Errorf("expected to go on waiting, got %v, %v", voters, err)
+	}
+}
+
+func TestStatementMustDescribeExactlyItsSender(t *testing.T) {
+	t.Parallel()
+	for name, voters := range map[string][]Voter{
+		"two voters": testVoters(1, 2), "another disk": {withNewDisk(testVoter(1))}, "nobody": nil,
+	} {
+		_, ok := Statement{Self: encodeVoters(voters)}.Sender(identityOf(testVoter(1)))
+		expectEqual(t, name+" is accepted", ok, false)
 	}
 }

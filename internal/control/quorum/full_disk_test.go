@@ -125,7 +125,7 @@ func TestFollowerWaitsForDiskSpace(t *testing.T) {
 		t.Helper()
 		m.From, m.To, m.Term = new(raftIDOf(leader)), new(raftIDOf(testVoter(1))), new(uint64(50))
 		if err := h.Receive(t.Context(), identityOf(leader), []*pb.Message{m}); err != nil {
-			t.Fatal(err, h.Err())
+			t.Fatalf("expected the host to accept the message, got %v, %v", err, h.Err())
 		}
 	}
 	receive(&pb.Message{Type: pb.MsgHeartbeat.Enum(), Commit: new(uint64(1))})

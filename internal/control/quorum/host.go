@@ -7,11 +7,12 @@
 // voter is identified by node and directory ID, so a wiped disk never votes as its predecessor.
 //
 // One goroutine, the [Host]'s event loop, owns raft and the controller. Log views, committed images and [Status] may be
-// read from any goroutine. PeerTransport.mu is acquired before sendQueue.mu or statusBoard.mu; those and observers.mu
-// are leaf locks.
+// read from any goroutine. PeerTransport.mu is acquired before the lock of a sendQueue or statusBoard.mu; those and
+// observers.mu are leaf locks.
 package quorum
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -20,9 +21,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Config is the part of the node's settings that concerns the quorum. Zero fields take Kafka's defaults.
@@ -35,16 +38,12 @@ type Config struct {
 	ElectionTimeout time.Duration
 }
 
+// complete returns c with defaults in its zero fields.
 func (c Config) complete() Config {
-	if c.SegmentBytes == 0 {
-		c.SegmentBytes = 1 << 30
-	}
-	if c.SegmentMs == 0 {
-		c.SegmentMs = 7 * 24 * 3600 * 1000
-	}
-	if c.ElectionTimeout == 0 {
-		c.ElectionTimeout = time.Second
-	}
+	defaults := config.Defaults()
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, int32(defaults.Int(config.MetadataLogSegmentBytes)))
+	c.SegmentMs = cmp.Or(c.SegmentMs, defaults.Long(config.MetadataLogSegmentMs))
+	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, defaults.Duration(config.ControllerQuorumElectionTimeoutMs))
 	c.Snapshots = c.Snapshots.complete()
 	return c
 }
@@ -72,6 +71,7 @@ type Options struct {
 	Background func(work func())
 	Now        func() time.Time // nil: time.Now
 	Logger     *slog.Logger     // nil: slog.Default()
+	Ledger     *events.Ledger   // nil: events are only logged
 }
 
 const (
@@ -93,9 +93,9 @@ type Host struct {
 	posts  chan func() error
 	stop   chan struct{}
 	done   chan struct{}
-	start  sync.Once
-	once   sync.Once
-	failed error // the loop's error; read it only after done is closed
+	start  sync.Once // used by Start, or by a Close that comes first
+	once   sync.Once // closes stop
+	failed error     // the loop's error; read it only after done is closed
 }
 
 // request is a Request with a blocked caller.
@@ -156,6 +156,7 @@ func (h *Host) Start() { h.start.Do(func() { go h.loop() }) }
 func (h *Host) Close() error {
 	h.once.Do(func() { close(h.stop) })
 	h.start.Do(func() {
+		// The loop was never started, and now cannot be. Do its cleanup here.
 		h.failed = h.core.Close(nil)
 		close(h.done)
 	})
@@ -248,6 +249,7 @@ func (h *Host) Do(
 	case <-ctx.Done():
 		return nil, h.contextError(ctx)
 	case <-h.done:
+		// If both channels are ready, select picks either. A request that has completed must not be reported as failed.
 		select {
 		case <-r.done:
 			return r.reply, r.err
@@ -296,21 +298,27 @@ func (h *Host) loop() {
 	defer close(h.done)
 	err := h.run()
 	h.core.Abandon()
-	for {
-		select {
-		case r := <-h.queue:
-			r.Done(nil, ErrNotController)
-			continue
-		default:
-		}
-		break
-	}
+	h.failQueued()
 	if err != nil {
 		h.core.log.Error("metadata quorum failed; stopping", "error", err)
 	}
 	h.failed = h.core.Close(err)
 }
 
+// failQueued fails the requests that the event loop has not taken from the queue.
+func (h *Host) failQueued() {
+	for {
+		select {
+		case r := <-h.queue:
+			r.Done(nil, ErrNotController)
+		default:
+			return
+		}
+	}
+}
+
+// run turns the Core after each input and at each deadline. It returns nil after Close, or the error that stops the
+// voter.
 func (h *Host) run() error {
 	if err := h.core.Begin(); err != nil {
 		return err
@@ -357,6 +365,7 @@ func (h *Host) collect(first *request) []*Request {
 			requests = append(requests, &r.Request)
 		}
 		if len(requests) == groupLimit {
+			// The rest waits for the next turn, so that raft's ticks and messages are not held up.
 			return requests
 		}
 		select {

@@ -13,15 +13,30 @@ import (
 	"testing/synctest"
 	"time"
 
+	pb "go.etcd.io/raft/v3/raftpb"
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+
+// Kafka's error codes.
+const (
+	codeUnknownTopicOrPartition = 3
+	codeNotLeaderOrFollower     = 6
+	codeBrokerNotAvailable      = 8
+	codeInvalidRequest          = 42
+	codeFencedLeaderEpoch       = 74
+	codeUnknownLeaderEpoch      = 75
+	codeSnapshotNotFound        = 98
+	codePositionOutOfRange      = 99
+	codeInconsistentClusterID   = 104
+)
 
 // testCodes stands in for the server's table.
 func testCodes(err error) int16 {
@@ -29,13 +44,18 @@ func testCodes(err error) int16 {
 	var unknown *UnknownLeaderEpochError
 	switch {
 	case errors.As(err, &fenced):
-		return 74
+		return codeFencedLeaderEpoch
 	case errors.As(err, &unknown):
-		return 75
+		return codeUnknownLeaderEpoch
 	}
 	for e, code := range map[error]int16{
-		ErrNotLeaderOrFollower: 6, ErrBrokerNotAvailable: 8, ErrInconsistentClusterID: 104, ErrInvalidRequest: 42,
-		ErrUnknownTopicOrPartition: 3, ErrSnapshotNotFound: 98, ErrPositionOutOfRange: 99,
+		ErrNotLeaderOrFollower:     codeNotLeaderOrFollower,
+		ErrBrokerNotAvailable:      codeBrokerNotAvailable,
+		ErrInconsistentClusterID:   codeInconsistentClusterID,
+		ErrInvalidRequest:          codeInvalidRequest,
+		ErrUnknownTopicOrPartition: codeUnknownTopicOrPartition,
+		ErrSnapshotNotFound:        codeSnapshotNotFound,
+		ErrPositionOutOfRange:      codePositionOutOfRange,
 	} {
 		if errors.Is(err, e) {
 			return code
@@ -137,8 +157,8 @@ func sameImage(t testing.TB, a, b *metadata.Image) {
 	}
 }
 
-// M-005: a new log starts with a LeaderChange for leader -1, followed by the bootstrap transaction.
-func TestM005_fresh_log(t *testing.T) {
+// A new log starts with a LeaderChange for leader -1, followed by the bootstrap transaction.
+func TestNewLogStartsWithALeaderChangeAndTheBootstrapRecords(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -181,8 +201,8 @@ func TestM005_fresh_log(t *testing.T) {
 	}
 }
 
-// M-006: a snapshot has its name, header, records in order and footer; loading it alone gives the image of the log.
-func TestM006_snapshot_equals_log(t *testing.T) {
+// A snapshot has its name, header, records in order and footer; loading it alone gives the image of the log.
+func TestSnapshotEqualsLog(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -263,9 +283,9 @@ func waitFor(t testing.TB, h *Host, what func(*Status) bool) {
 	}
 }
 
-// M-007: after many snapshots with little retention the newest is there, the log starts where one of them ends, and the
+// After many snapshots with little retention the newest is there, the log starts where one of them ends, and the
 // retired files are gone.
-func TestM007_retention(t *testing.T) {
+func TestRetentionKeepsTheLogFromASnapshotOn(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -276,7 +296,7 @@ func TestM007_retention(t *testing.T) {
 	})
 	start := int64(0)
 	// How many snapshots there are by then depends on how soon their writers run.
-	for i := 0; i < 600 || start == 0 && i < 100_000; i++ {
+	for i := 0; i < 600 || (start == 0 && i < 100_000); i++ {
 		if _, err := setConfig(t, h, fmt.Sprint("topic-", i%50), strings.Repeat("1", 1+i%9)); err != nil {
 			t.Fatal(err)
 		}
@@ -309,7 +329,7 @@ func TestM007_retention(t *testing.T) {
 	defer closeHost(t, h)
 	list, err := listSnapshots(fs, testDir)
 	if err != nil || len(list) == 0 {
-		t.Fatal(list, err)
+		t.Fatalf("expected a snapshot, got %v, %v", list, err)
 	}
 	found := false
 	for _, id := range list {
@@ -336,9 +356,9 @@ func entriesOf(t testing.TB, fs vfs.FS) []os.DirEntry {
 	return entries
 }
 
-// M-008: after a kill at any file operation, including during a snapshot, the node restarts, removes partial files and
+// After a kill at any file operation, including during a snapshot, the node restarts, removes partial files and
 // has every acknowledged change.
-func TestM008_kill_at_every_operation(t *testing.T) {
+func TestKillAtAnyFileOperationLosesNoAcknowledgedChange(t *testing.T) {
 	t.Parallel()
 	rules := Config{Snapshots: SnapshotRules{BytesBetween: 600, RetentionBytes: 2000}}
 	for skip := 0; skip < 160; skip += 1 + skip/20 {
@@ -383,11 +403,11 @@ func TestM008_kill_at_every_operation(t *testing.T) {
 
 // later reports whether got may come from an unacknowledged request after the acknowledged one.
 func later(got, answered string) bool {
-	return len(got) >= len(answered) && got > answered || len(got) > len(answered)
+	return (len(got) >= len(answered) && got > answered) || len(got) > len(answered)
 }
 
-// M-008: a log that is behind its snapshot starts over there; one that lost more than that is rejected.
-func TestM008_snapshot_ahead_of_the_log(t *testing.T) {
+// A log that is behind its snapshot starts over there; one that lost more than that is rejected.
+func TestLogBehindItsSnapshotStartsOverThere(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatTest(t, fs, testVoter(1), testVoters(1))
@@ -441,8 +461,8 @@ func TestM008_snapshot_ahead_of_the_log(t *testing.T) {
 	}
 }
 
-// M-009: over 50 restarts quorum-state parses and its epoch never falls; each start is a new epoch that knows all.
-func TestM009_epoch_never_falls(t *testing.T) {
+// Over 50 restarts quorum-state parses and its epoch never falls; each start is a new epoch that knows all.
+func TestEpochNeverFalls(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -477,8 +497,8 @@ func TestM009_epoch_never_falls(t *testing.T) {
 	}
 }
 
-// M-020: each request in a batch receives the correct offset for its first record.
-func TestM020_next_offset_is_where_records_land(t *testing.T) {
+// Each request in a batch receives the correct offset for its first record.
+func TestNextOffsetIsWhereRecordsLand(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -587,7 +607,7 @@ func TestHostRejectsForeignDisks(t *testing.T) {
 			t.Errorf("%s opens: %v", o.Identity, err)
 		}
 	}
-	data, err := vfs.ReadFile(fs, filepath.Join(testDir, stateFileName))
+	data, err := vfs.ReadFile(fs, filepath.Join(testDir, extension.FileRaftState))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -843,4 +863,57 @@ func TestAtomicRecordsAreOneBatch(t *testing.T) {
 	if n, err := build(false, 10, maxBatchBytes/9); n != 2 || err != nil {
 		t.Errorf("large records: %d batches, %v", n, err)
 	}
+}
+
+func TestRequestsThatWaitInTheQueueFailWhenTheHostCannotStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newTestDisk(formattedDisk(t, 1))
+		h, err := Open(hostOptions(disk, Config{}))
+		mustSucceed(t, err)
+		queued := newRequest(t.Context(), nil)
+		h.queue <- queued
+		disk.Add(vfs.Rule{Kind: vfs.OpRename, Name: quorumStateName, Err: errPulled})
+		h.Start()
+		synctest.Wait()
+		expectErrorIs(t, "host", h.Err(), errPulled)
+		expectErrorIs(t, "request", queued.err, ErrNotController)
+		expectErrorIs(t, "close", h.Close(), errPulled)
+		disk.expectAllClosed(t)
+	})
+}
+
+func TestHostThatNeverStartedClosesItsFiles(t *testing.T) {
+	t.Parallel()
+	mem, _ := stoppedVoter(t)
+	disk := newTestDisk(mem)
+	h, err := Open(hostOptions(disk, Config{}))
+	mustSucceed(t, err)
+	disk.Add(vfs.Rule{Kind: vfs.OpRename, Name: extension.FileRaftState, Err: errPulled})
+	expectErrorIs(t, "close", h.Close(), errPulled)
+	disk.expectAllClosed(t)
+}
+
+func TestHostStopsIfItCannotRecordASnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := newTestDisk(formattedDisk(t, 1))
+		h := startHost(t, disk, Config{Snapshots: SnapshotRules{BytesBetween: 2000}})
+		_, err := setConfig(t, h, "a", "1")
+		mustSucceed(t, err)
+		synctest.Wait()
+		disk.Add(vfs.Rule{Kind: vfs.OpRename, Name: extension.FileRaftState, Err: errPulled})
+		_, err = setConfig(t, h, "a", strings.Repeat("x", 2000))
+		mustSucceed(t, err)
+		<-time.After(time.Second)
+		expectErrorIs(t, "close", h.Close(), errPulled)
+	})
+}
+
+func TestNodeZeroCountsAsAKnownLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := startScripted(t, []int32{0, 1, 2})
+		h := v.host()
+		expectErrorIs(t, "without a leader", h.WaitLed(within(t, time.Second)), context.DeadlineExceeded)
+		v.receive(0, raftMessage(pb.MsgHeartbeat, 1))
+		expectErrorIs(t, "with leader 0", h.WaitLed(within(t, time.Second)), nil)
+	})
 }

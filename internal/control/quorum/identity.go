@@ -41,6 +41,7 @@ func RaftID(nodeID int32, directoryID kafka.UUID) uint64 {
 	seed := make([]byte, 0, 21)
 	seed = binary.BigEndian.AppendUint32(seed, uint32(nodeID))
 	seed = append(seed, directoryID[:]...)
+	// If a hash is a reserved value, the next round gives another.
 	for round := byte(0); ; round++ {
 		sum := sha256.Sum256(append(seed, round))
 		if id := binary.BigEndian.Uint64(sum[:8]); id != 0 && id < 1<<64-2 {
@@ -98,6 +99,7 @@ func admit(clusterID string, voters []Voter, peer Identity) error {
 		if v.VoterDirectoryID == peer.DirectoryID && peer.ClusterID == clusterID {
 			return nil
 		}
+		// Remember the registered directory, so that the error can tell a replaced disk from a stranger.
 		rejected.Registered, rejected.Known = v.VoterDirectoryID, true
 	}
 	return rejected

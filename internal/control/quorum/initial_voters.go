@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // A dynamic quorum can be formatted with a list of initial voters and their directory IDs (KIP-853). Kafka trusts that
@@ -43,9 +44,11 @@ func (m *PeerTransport) QuorumExists(ctx context.Context, ids []int32, waiting f
 			}
 			exists, err := m.hasQuorum(ctx, id)
 			if exists {
+				// One is enough, even if others are down.
 				return true, nil
 			}
 			if err != nil {
+				// The silent voter could be the only one left with state, so "no" needs an answer from all.
 				m.o.Logger.Debug("voter unreachable", "voter", id, "cause", err)
 				missing = append(missing, fmt.Sprintf("voter %d of cluster %s has not responded at %s", id,
 					m.o.Identity.ClusterID, m.o.Addresses[id]))
@@ -85,7 +88,7 @@ const formingVotersPrefix = "voters="
 // MarkFormingWith is MarkForming for a quorum whose voters are not in the settings.
 func MarkFormingWith(fsys vfs.FS, dir string, voters []Voter) error {
 	text := fmt.Sprintf("version=1\n%s%x\n", formingVotersPrefix, encodeVoters(voters))
-	return vfs.WriteFileAtomic(fsys, filepath.Join(partitionDir(dir), formingName), []byte(text))
+	return vfs.WriteFileAtomic(fsys, filepath.Join(partitionDir(dir), extension.FileQuorumForming), []byte(text))
 }
 
 // FormingVoters returns the voters that were passed to MarkFormingWith, or none if the directory is not in that state.
@@ -93,9 +96,10 @@ func FormingVoters(fsys vfs.FS, dir string) ([]Voter, error) {
 	if forming, err := Forming(fsys, dir); err != nil || !forming {
 		return nil, err
 	}
-	name := filepath.Join(partitionDir(dir), formingName)
+	name := filepath.Join(partitionDir(dir), extension.FileQuorumForming)
 	text, err := vfs.ReadFile(fsys, name)
 	_, digits, found := strings.Cut(string(text), formingVotersPrefix)
+	// A marker without the line was written by MarkForming: the voters are in the settings.
 	if err != nil || !found {
 		return nil, err
 	}

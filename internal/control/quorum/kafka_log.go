@@ -11,7 +11,9 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/fsck"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -61,10 +63,11 @@ func InspectKafka(fsys vfs.FS, metadataDir string, nodeID int32) (*KafkaLog, err
 		return nil, err
 	}
 	k := &kafkaReader{fs: fsys, KafkaLog: KafkaLog{Dir: dir, Epoch: -1, QuorumEpoch: -1}}
-	own, formatted, err := k.stele()
-	if err != nil || own {
+	owner, err := k.readOwner()
+	if err != nil || owner == ownedByStele {
 		return nil, err
 	}
+	formatted := owner == returnedToKafka
 	if !formatted {
 		// A directory that awaits quorum formation was not formatted by Kafka.
 		if forming, err := Forming(fsys, metadataDir); err != nil || forming {
@@ -78,10 +81,14 @@ func InspectKafka(fsys vfs.FS, metadataDir string, nodeID int32) (*KafkaLog, err
 	case k.writtenByKafka && k.EndOffset > 0:
 		// A Kafka node wrote the log, even if it followed a Stele leader.
 	case formatted && k.leader != kafkaLeader:
+		// Stele has run here, and no Kafka leader has followed. The newer epoch is no proof of a Kafka node.
 		return nil, nil
 	case k.leader == steleLeader:
+		// Stele led last and raft-state is missing. A takeover would let the node vote again in an epoch in which it
+		// has voted.
 		return nil, nil
 	case k.leader == noLeader && k.EndOffset > 0 && !k.registeredByKafka(nodeID):
+		// Retention has deleted every LeaderChange, and this node's registration is not Kafka's. Assume the same.
 		return nil, nil
 	case k.EndOffset == 0 && !k.bootstrap:
 		return nil, nil // unformatted
@@ -104,49 +111,68 @@ type kafkaReader struct {
 	KafkaLog
 	fs        vfs.FS
 	leader    leaderKind
-	since     uint64 // leaders up to this epoch are ignored
-	bootstrap bool
+	since     uint64 // Kafka's leaders up to this epoch preceded Stele's use of the directory, and are ignored
+	bootstrap bool   // a bootstrap checkpoint exists, so the directory was formatted
 	delta     *metadata.Delta
 	// writtenByKafka is set if quorum-state has the format of a dynamic quorum, which only Kafka writes.
 	writtenByKafka bool
 }
 
-// stele reports whether raft-state exists (formatted) and still describes the log (own). It does not if another file
-// has a newer epoch, or if Kafka has filled the log of a controller that Stele left empty.
-func (k *kafkaReader) stele() (own, formatted bool, err error) {
+// ownership says whether raft-state describes the log in its directory.
+type ownership uint8
+
+const (
+	// noRaftState: Stele has never used the directory, or has lost the file.
+	noRaftState ownership = iota
+	// ownedByStele: raft-state is current, or is corrupt, which Open reports.
+	ownedByStele
+	// returnedToKafka: raft-state is obsolete, because the files show activity that it does not know of.
+	returnedToKafka
+)
+
+// readOwner compares raft-state with the files that Kafka would have changed since.
+func (k *kafkaReader) readOwner() (ownership, error) {
+	// An unreadable quorum-state is no evidence here. read reports it, unless Stele owns the directory.
 	if text, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, quorumStateName)); err == nil {
 		q, err := metadata.ParseQuorumState(text)
 		k.writtenByKafka = err == nil && q.DataVersion > 0
 	}
-	data, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, stateFileName))
+	data, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, extension.FileRaftState))
 	if errors.Is(err, fs.ErrNotExist) {
-		return false, false, nil
+		return noRaftState, nil
 	}
 	if err != nil {
-		return false, false, err
+		return noRaftState, err
 	}
 	st, err := decodeState(data)
 	if err != nil {
-		return true, true, nil // Open reports the corruption
+		return ownedByStele, nil
 	}
 	newest, err := k.newestEpoch()
-	filled := k.writtenByKafka && len(st.voters) == 0 && !st.reset
-	if err != nil || uint64(newest) <= st.term && !filled {
-		return true, true, err
+	if err != nil {
+		return ownedByStele, err
 	}
-	k.since, k.QuorumEpoch = st.term, int32(st.term)
-	return false, true, nil
+	// Stele writes a term to raft-state before any other file has it.
+	laterEpoch := uint64(newest) > st.term
+	// Kafka can also fill the log of a controller that Stele left empty and without a vote, within the same epoch.
+	filledByKafka := k.writtenByKafka && len(st.voters) == 0 && !st.reset
+	if !laterEpoch && !filledByKafka {
+		return ownedByStele, nil
+	}
+	k.since = st.term
+	k.QuorumEpoch = int32(st.term)
+	return returnedToKafka, nil
 }
 
 // newestEpoch returns the highest epoch in leader-epoch-checkpoint and quorum-state, or 0. Unparsable files are
 // ignored.
 func (k *kafkaReader) newestEpoch() (int32, error) {
 	newest := int32(0)
-	text, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, epoch.CheckpointName))
+	text, err := vfs.ReadFile(k.fs, filepath.Join(k.Dir, leaderepoch.CheckpointName))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return 0, err
 	}
-	if cache, err := epoch.Parse(text); err == nil {
+	if cache, err := leaderepoch.Parse(text); err == nil {
 		if last, ok := cache.Latest(); ok {
 			newest = last.Epoch
 		}
@@ -161,27 +187,30 @@ func (k *kafkaReader) newestEpoch() (int32, error) {
 	return newest, nil
 }
 
+// segmentNameLength is the length of a segment's file name: 20 digits and ".log".
+const segmentNameLength = 24
+
+// read replays the latest snapshot among entries, and then the segments.
 func (k *kafkaReader) read(entries []fs.DirEntry) error {
 	var snapshots []SnapshotID
 	var segments []string
 	for _, e := range entries {
 		if id, ok := parseSnapshotName(e.Name()); ok {
 			snapshots = append(snapshots, id)
-		} else if strings.HasSuffix(e.Name(), ".log") && len(e.Name()) == 24 {
+		} else if strings.HasSuffix(e.Name(), ".log") && len(e.Name()) == segmentNameLength {
 			segments = append(segments, e.Name())
 		}
 	}
 	slices.SortFunc(snapshots, compareSnapshots)
 	slices.Sort(segments)
 	k.delta = metadata.NewDelta(metadata.EmptyImage())
-	for _, id := range snapshots {
-		if id == (SnapshotID{}) {
-			if err := k.format(); err != nil {
-				return err
-			}
+	if slices.Contains(snapshots, SnapshotID{}) {
+		if err := k.format(); err != nil {
+			return err
 		}
 	}
 	k.bootstrap = k.bootstrap || k.exists(filepath.Join(filepath.Dir(k.Dir), bootstrapName))
+	// The bootstrap checkpoint is no snapshot of the log: the first leader appends its records again.
 	if n := len(snapshots); n > 0 && snapshots[n-1] != (SnapshotID{}) {
 		if err := k.snapshot(snapshots[n-1]); err != nil {
 			return err
@@ -193,6 +222,7 @@ func (k *kafkaReader) read(entries []fs.DirEntry) error {
 		}
 	}
 	img := k.delta.Apply(k.EndOffset-1, k.Epoch)
+	// A controller would abort an open metadata transaction when it becomes active (KIP-868).
 	k.Image = img.Stable()
 	return k.quorumState()
 }
@@ -241,9 +271,11 @@ func (k *kafkaReader) control(rec metadata.ControlRecord, at int32) {
 	switch rec := rec.(type) {
 	case *metadata.LeaderChange:
 		if rec.LeaderID < 0 {
+			// Only Stele writes a LeaderChange without a leader. It lists no voters either.
 			k.leader = steleLeader
 			return
 		}
+		// A Kafka leader from before Stele's use of the directory does not show that Kafka has run since.
 		if uint64(at) > k.since || k.since == 0 {
 			k.leader = kafkaLeader
 		}
@@ -262,14 +294,16 @@ func (k *kafkaReader) control(rec metadata.ControlRecord, at int32) {
 // and only if no valid batch follows it.
 func (k *kafkaReader) segment(name string, last bool) error {
 	path := filepath.Join(k.Dir, name)
-	err := log.ScanSegment(k.fs, path, func(_ int64, b record.Batch) error { return k.batch(b) })
+	err := fsck.ScanSegment(k.fs, path, func(_ int64, b record.Batch) error { return k.batch(b) })
 	var corrupt *log.CorruptError
+	// Only the last segment was being written when the process ended.
 	if errors.As(err, &corrupt) && last {
-		whole, scanErr := k.batchFollows(path, corrupt.Offset)
+		intactFollows, scanErr := k.batchFollows(path, corrupt.Offset)
 		if scanErr != nil {
 			return scanErr
 		}
-		if !whole {
+		// An intact batch after the damage shows that it is no torn write. Ignoring it would drop committed metadata.
+		if !intactFollows {
 			k.Torn = fmt.Sprintf("%s at position %d: %v", name, corrupt.Offset, corrupt.Err)
 			return nil
 		}
@@ -280,6 +314,7 @@ func (k *kafkaReader) segment(name string, last bool) error {
 	return nil
 }
 
+// batch checks that b continues the log, and replays it.
 func (k *kafkaReader) batch(b record.Batch) error {
 	controls, records, err := recordsOf(b)
 	if err != nil {
@@ -290,10 +325,11 @@ func (k *kafkaReader) batch(b record.Batch) error {
 		k.control(rec, b.PartitionLeaderEpoch())
 	}
 	if b.NextOffset() <= k.EndOffset {
-		return nil
+		return nil // the snapshot includes it
 	}
 	switch {
 	case b.BaseOffset() != k.EndOffset:
+		// A segment is missing, or the log starts after the snapshot's end.
 		return fmt.Errorf("batch at offset %d where %d was expected", b.BaseOffset(), k.EndOffset)
 	case b.PartitionLeaderEpoch() < k.Epoch:
 		return fmt.Errorf("batch at offset %d of epoch %d follows epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch(),
@@ -304,7 +340,9 @@ func (k *kafkaReader) batch(b record.Batch) error {
 			return err
 		}
 	}
-	k.EndOffset, k.Epoch, k.Timestamp = b.NextOffset(), b.PartitionLeaderEpoch(), b.MaxTimestamp()
+	k.EndOffset = b.NextOffset()
+	k.Epoch = b.PartitionLeaderEpoch()
+	k.Timestamp = b.MaxTimestamp()
 	return nil
 }
 
@@ -324,6 +362,7 @@ func recordsOf(b record.Batch) (controls []metadata.ControlRecord, records []met
 		rec, err := metadata.DecodeControl(kind, it.Record().Value)
 		var unknown *metadata.UnknownControlTypeError
 		if errors.As(err, &unknown) {
+			// A later release may have written it, and it holds no metadata.
 			continue
 		}
 		if err != nil {
@@ -343,10 +382,14 @@ func (k *kafkaReader) batchFollows(path string, position int64) (bool, error) {
 	if position > int64(len(data)) {
 		return false, nil
 	}
+	// The damaged batch's length cannot be trusted, so try every byte position.
 	for data = data[position:]; len(data) > record.HeaderSize; data = data[1:] {
 		b := record.Batch(data)
 		size := b.Length()
-		if data[16] != record.Magic || size < record.HeaderSize || size > len(data) || b.BaseOffset() < k.EndOffset {
+		const magicPosition = 16
+		plausible := data[magicPosition] == record.Magic && size >= record.HeaderSize && size <= len(data)
+		// A batch below the log end holds nothing that the replay lacks.
+		if !plausible || b.BaseOffset() < k.EndOffset {
 			continue
 		}
 		if record.Batch(data[:size:size]).VerifyCRC() == nil {
@@ -368,6 +411,7 @@ func (k *kafkaReader) quorumState() error {
 	name := filepath.Join(k.Dir, quorumStateName)
 	text, err := vfs.ReadFile(k.fs, name)
 	if errors.Is(err, fs.ErrNotExist) {
+		// The node has never been in an election, or an operator has deleted the file. The log's epoch stands.
 		return nil
 	}
 	if err != nil {
@@ -377,7 +421,9 @@ func (k *kafkaReader) quorumState() error {
 	if err != nil {
 		return &KafkaLogError{File: name, Err: err}
 	}
+	// The node may have voted in an epoch that has no batch yet.
 	k.QuorumEpoch = max(k.QuorumEpoch, q.LeaderEpoch)
+	// A static quorum's voters are in the settings, and this file has their latest copy.
 	if len(q.CurrentVoters) > 0 && k.KRaftVersion == 0 {
 		k.Voters = q.CurrentVoters
 	}
@@ -417,12 +463,13 @@ func (k *KafkaLog) Problems(self Identity) []string {
 		}
 	}
 	if k.EndOffset > 0 && k.Image.MetadataVersion() == 0 {
-		found = append(
-			found, "the cluster's first start was not finished: no metadata.version is in the log; start Apache Kafka once more")
+		found = append(found, "the cluster's first start was not finished: no metadata.version is in the log; "+
+			"start Apache Kafka once more")
 	}
 	return found
 }
 
+// idList formats node IDs for a message.
 func idList(ids []int32) string {
 	var text []string
 	for _, id := range ids {

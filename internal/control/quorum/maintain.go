@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,6 +13,8 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
@@ -28,22 +31,14 @@ type SnapshotRules struct {
 	DeleteDelay    time.Duration // how long a retired snapshot stays as .deleted
 }
 
+// complete returns r with defaults in its zero fields.
 func (r SnapshotRules) complete() SnapshotRules {
-	if r.BytesBetween == 0 {
-		r.BytesBetween = 20 << 20
-	}
-	if r.MaxInterval == 0 {
-		r.MaxInterval = time.Hour
-	}
-	if r.RetentionBytes == 0 {
-		r.RetentionBytes = 100 << 20
-	}
-	if r.Retention == 0 {
-		r.Retention = 7 * 24 * time.Hour
-	}
-	if r.DeleteDelay == 0 {
-		r.DeleteDelay = time.Minute
-	}
+	defaults := config.Defaults()
+	r.BytesBetween = cmp.Or(r.BytesBetween, defaults.Long(config.MetadataLogMaxRecordBytesBetweenSnapshots))
+	r.MaxInterval = cmp.Or(r.MaxInterval, defaults.Duration(config.MetadataLogMaxSnapshotIntervalMs))
+	r.RetentionBytes = cmp.Or(r.RetentionBytes, defaults.Long(config.MetadataMaxRetentionBytes))
+	r.Retention = cmp.Or(r.Retention, defaults.Duration(config.MetadataMaxRetentionMs))
+	r.DeleteDelay = cmp.Or(r.DeleteDelay, time.Minute)
 	return r
 }
 
@@ -63,6 +58,9 @@ func (e *DirectoryGoneError) Error() string {
 }
 
 // snapshotter creates snapshots and deletes old ones. It runs on the Core's goroutine, except for writing the file.
+//
+// Invariant: every snapshot in list ends at or above the log start, and at most one write is running. list is replaced
+// and never modified, because published statuses share it.
 type snapshotter struct {
 	fs    vfs.FS
 	dir   string
@@ -78,7 +76,7 @@ type snapshotter struct {
 	head         []metadata.ControlRecord
 	bytes        int64     // appended since the last snapshot
 	since        time.Time // time of the last snapshot or of startup
-	running      bool
+	running      bool      // a write has begun, and its result has not been taken from finished
 	retry        time.Time // earliest next attempt after a failure
 	lastDirCheck time.Time // last directory check
 	// finished delivers the result of a background write.
@@ -86,6 +84,7 @@ type snapshotter struct {
 	retired  []retiredSnapshot
 }
 
+// snapshotOutcome is the result of a background write, with the quorum as of the snapshot's position.
 type snapshotOutcome struct {
 	pos        position
 	membership *pb.ConfState
@@ -94,6 +93,7 @@ type snapshotOutcome struct {
 	err        error
 }
 
+// retiredSnapshot is a renamed snapshot file that is deleted at due.
 type retiredSnapshot struct {
 	name string
 	due  time.Time
@@ -117,8 +117,10 @@ func (k *snapshotter) reload(now time.Time) error {
 	if err != nil {
 		return err
 	}
-	k.bytes, k.list = 0, nil
+	k.bytes = 0
+	k.list = nil
 	for _, id := range found {
+		// An observer that loaded a snapshot below the log start could not continue from it.
 		if id.EndOffset >= k.store.state.base.EndOffset {
 			k.list = append(k.list, id)
 		} else if err := k.remove(id, now); err != nil {
@@ -143,7 +145,7 @@ func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err 
 	}
 	controls, _, err := recordsOf(record.Batch(data[:size:size]))
 	if err != nil {
-		return nil, nil
+		return nil, nil // as above
 	}
 	for _, rec := range controls {
 		if t := rec.ControlType(); t == metadata.ControlKRaftVersion || t == metadata.ControlVoters {
@@ -183,24 +185,34 @@ func (k *snapshotter) due(now time.Time) bool {
 		return false
 	}
 	if k.store.state.snapshot.Index < k.store.changed {
+		// Raft has no snapshot to send until one includes the last voter change; see storage.Snapshot.
 		return true
 	}
 	if k.bytes == 0 {
-		return false
+		return false // the latest snapshot is current, however old it is
 	}
-	return k.rules.BytesBetween > 0 && k.bytes >= k.rules.BytesBetween ||
-		k.rules.MaxInterval > 0 && now.Sub(k.since) >= k.rules.MaxInterval
+	enoughBytes := k.rules.BytesBetween > 0 && k.bytes >= k.rules.BytesBetween
+	oldEnough := k.rules.MaxInterval > 0 && now.Sub(k.since) >= k.rules.MaxInterval
+	return enoughBytes || oldEnough
 }
 
 // begin writes img, which ends at pos, in the background. The result is sent to finished.
 func (k *snapshotter) begin(
 	img *metadata.Image, pos position, membership *pb.ConfState, voters []Voter, now time.Time,
 ) {
-	k.running, k.bytes, k.since = true, 0, now
+	if invariant.Enabled {
+		invariant.Check(img.Offset() == pos.EndOffset-1,
+			"expected the image of a snapshot that ends at offset %d to end there too, but it ends at %d",
+			pos.EndOffset, img.Offset()+1)
+	}
+	k.running = true
+	k.bytes = 0
+	k.since = now
 	outcome := snapshotOutcome{
 		pos: pos, membership: proto.Clone(membership).(*pb.ConfState), voters: voters, started: now,
 	}
 	head := k.headFor(voters)
+	// The image is immutable, so the event loop can go on while it is encoded.
 	k.background(func() {
 		values, err := img.Encoded()
 		if err == nil {
@@ -241,6 +253,7 @@ func (k *snapshotter) retain(now time.Time) error {
 	return nil
 }
 
+// tooLarge reports whether the log and the snapshots together exceed the retention size.
 func (k *snapshotter) tooLarge() (bool, error) {
 	if k.rules.RetentionBytes < 0 {
 		return false, nil
@@ -256,12 +269,16 @@ func (k *snapshotter) tooLarge() (bool, error) {
 	return total > k.rules.RetentionBytes, nil
 }
 
+// tooOld reports whether the last batch in a snapshot is older than the retention time.
 func (k *snapshotter) tooOld(id SnapshotID, now time.Time) (bool, error) {
 	if k.rules.Retention < 0 {
 		return false, nil
 	}
 	pos, err := k.store.positionAt(id.EndOffset)
-	return err == nil && now.UnixMilli()-pos.Timestamp > k.rules.Retention.Milliseconds(), err
+	if err != nil {
+		return false, err
+	}
+	return now.UnixMilli()-pos.Timestamp > k.rules.Retention.Milliseconds(), nil
 }
 
 // retire advances the log start offset to the second snapshot and removes the first.
@@ -272,6 +289,7 @@ func (k *snapshotter) retire(now time.Time) error {
 		return err
 	}
 	from := k.store.state.base.EndOffset
+	// Move the log start first. After a crash, cleanSnapshots then removes the old snapshot.
 	if err := k.store.startAt(base); err != nil {
 		return err
 	}
@@ -288,6 +306,7 @@ func (k *snapshotter) retire(now time.Time) error {
 func (k *snapshotter) sweep(now time.Time) error {
 	k.store.log.DeleteDue(now)
 	for len(k.retired) > 0 && !now.Before(k.retired[0].due) {
+		// A file that is gone already needs no deletion.
 		if err := k.fs.Remove(k.retired[0].name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
@@ -319,9 +338,12 @@ func (c *Core) maintain(now time.Time) error {
 			return err
 		}
 	}
+	// A snapshot that ends inside a metadata transaction would lack its first records, which the log then no longer
+	// has.
+	atBoundary := !c.machine.controller.CommittedInTransaction()
+	hasNewEntries := c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset
 	// Do not wait for proposals in flight: they may need the vote of a new voter, which needs this snapshot first.
-	if !c.machine.controller.CommittedInTransaction() && c.snapshotter.due(now) &&
-		c.node.applied.EndOffset > c.node.store.state.snapshot.EndOffset {
+	if atBoundary && hasNewEntries && c.snapshotter.due(now) {
 		c.snapshotter.begin(c.Committed(), c.node.applied, c.node.membership, c.node.voters, now)
 	}
 	return nil
@@ -337,9 +359,13 @@ func (c *Core) snapshotFinished(s snapshotOutcome) error {
 		c.log.Error("metadata snapshot failed", "endOffset", s.pos.EndOffset, "epoch", s.pos.Term, "error", s.err)
 		return nil
 	}
-	if newest := c.node.store.state.snapshot; s.pos == newest {
+	newest := c.node.store.state.snapshot
+	if s.pos == newest {
+		// The leader's snapshot of the same position was installed during the write. They share one file, which must
+		// stay.
 		return nil
-	} else if s.pos.EndOffset <= newest.EndOffset {
+	}
+	if s.pos.EndOffset <= newest.EndOffset {
 		// A newer snapshot from the leader was installed during the write.
 		return c.snapshotter.remove(s.pos.snapshotID(), c.o.Now())
 	}

@@ -53,7 +53,7 @@ func checkEntry(e *pb.Entry) error {
 	case e.GetType() == pb.EntryNormal && len(e.GetData()) > 0:
 		return checkProposal(e.GetData())
 	case e.GetType() == pb.EntryNormal:
-		return nil
+		return nil // the empty entry that starts a term
 	case e.GetType() != pb.EntryConfChange && e.GetType() != pb.EntryConfChangeV2:
 		return fmt.Errorf("entry type %d", e.GetType())
 	}
@@ -61,6 +61,7 @@ func checkEntry(e *pb.Entry) error {
 	return err
 }
 
+// encodeAt is encodeEntry without the index in its errors.
 func encodeAt(e *pb.Entry, offset, timestamp int64) (record.Batch, error) {
 	if err := checkEntry(e); err != nil {
 		return nil, err
@@ -68,8 +69,10 @@ func encodeAt(e *pb.Entry, offset, timestamp int64) (record.Batch, error) {
 	epoch := int32(e.GetTerm())
 	if e.GetType() == pb.EntryNormal {
 		if len(e.GetData()) == 0 {
+			// Raft's empty entry at the start of a term corresponds to KRaft's LeaderChange.
 			return controlBatch(offset, epoch, timestamp, leaderChange(nil)), nil
 		}
+		// Raft still holds the entry, and may be sending it to other voters.
 		b := record.Batch(e.GetData()).Clone()
 		b.SetBaseOffset(offset)
 		b.SetPartitionLeaderEpoch(epoch)
@@ -77,6 +80,7 @@ func encodeAt(e *pb.Entry, offset, timestamp int64) (record.Batch, error) {
 	}
 	raft := raftTag(append([]byte{byte(e.GetType())}, e.GetData()...))
 	if voters, ok := outcome(e); ok {
+		// Kafka's observers and tools read the Voters record. Raft's own data travels in a field that they ignore.
 		return controlBatch(offset, epoch, timestamp, &metadata.Voters{Voters: voters, Unknown: raft}), nil
 	}
 	return controlBatch(offset, epoch, timestamp, leaderChange(raft)), nil
@@ -90,10 +94,13 @@ func checkProposal(data []byte) error {
 	}
 	switch {
 	case b.IsControl():
+		// decodeEntry would take it for one of raft's own entries.
 		return errors.New("a control batch cannot be proposed")
 	case b.BaseOffset() != 0 || b.PartitionLeaderEpoch() != record.NoLeaderEpoch:
+		// decodeEntry resets both fields, so the entry would not read back as it was proposed.
 		return fmt.Errorf("batch is already assigned offset %d, epoch %d", b.BaseOffset(), b.PartitionLeaderEpoch())
 	case b.LastOffsetDelta() < 0 || b.LastOffsetDelta() == math.MaxInt32:
+		// Every entry must take at least one offset, and its count must fit into an int32.
 		return fmt.Errorf("batch has last offset delta %d", b.LastOffsetDelta())
 	}
 	return nil
@@ -128,12 +135,14 @@ func decodeEntry(b record.Batch, index uint64) (*pb.Entry, error) {
 	return e, nil
 }
 
+// decodeBatch is decodeEntry without the index in its errors.
 func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 	if err := b.VerifyCRC(); err != nil {
 		return nil, err
 	}
 	e := &pb.Entry{Term: new(uint64(b.PartitionLeaderEpoch())), Index: new(index), Type: pb.EntryNormal.Enum()}
 	if !b.IsControl() {
+		// Undo the assignment of offset and epoch, so that the entry is equal to the proposal on every voter.
 		data := b.Clone()
 		data.SetBaseOffset(0)
 		data.SetPartitionLeaderEpoch(record.NoLeaderEpoch)
@@ -144,7 +153,7 @@ func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 	if err != nil {
 		return nil, err
 	}
-	var tags codec.Tags
+	var tags schema.Tags
 	switch c := c.(type) {
 	case *metadata.LeaderChange:
 		tags = c.Unknown
@@ -156,9 +165,10 @@ func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 	payload, ok := raftPayload(tags)
 	if !ok {
 		if c.ControlType() == metadata.ControlVoters {
+			// Apache Kafka wrote it. A takeover starts the raft log after all such batches.
 			return nil, errors.New("a Voters record without a raft payload was not written by this quorum")
 		}
-		return e, nil
+		return e, nil // a LeaderChange without a payload is an empty normal entry
 	}
 	if len(payload) == 0 {
 		return nil, errShort
@@ -168,6 +178,7 @@ func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 		return nil, fmt.Errorf("raft entry type %d in a control record", kind)
 	}
 	e.Type = kind.Enum()
+	// The entry that leaves a joint configuration has no data.
 	if len(payload) > 1 {
 		e.Data = append([]byte(nil), payload[1:]...)
 	}

@@ -177,7 +177,7 @@ func (m *mappingModel) check(t *rapid.T, s *storage) {
 	}
 	for _, drop := range []bool{false, true} {
 		if drop { // bypass the in-memory cache
-			s.recent, s.recentSize = nil, 0
+			s.recent = entryCache{}
 		}
 		if first > last {
 			continue
@@ -263,7 +263,7 @@ func TestRaftMappingProperty(t *testing.T) {
 		}
 		// hard checks that the hard state did not regress, and updates the model with any writes that survived.
 		hard := func(t *rapid.T, done bool, term, commit uint64) {
-			if s.state.term != m.term && s.state.term != term || done && s.state.term != term {
+			if (s.state.term != m.term && s.state.term != term) || (done && s.state.term != term) {
 				t.Fatalf("term is %d after saving %d over %d (done: %v)", s.state.term, term, m.term, done)
 			}
 			m.term, m.commit = s.state.term, max(m.commit, s.state.commit)
@@ -300,7 +300,7 @@ func TestRaftMappingProperty(t *testing.T) {
 						t.Fatalf("crash while appending from %d left the log at %d", from, last)
 					}
 					switch {
-					case last < from || last <= m.last() && m.holds(s, m.entries[from-2:last-1]):
+					case last < from || (last <= m.last() && m.holds(s, m.entries[from-2:last-1])):
 						m.entries, m.ends = m.entries[:last-1], m.ends[:last-1]
 					case last-from < uint64(len(entries)) && m.holds(s, entries[:last-from+1]):
 						m.replace(t, entries[:last-from+1])
@@ -399,8 +399,8 @@ func TestRaftMappingProperty(t *testing.T) {
 	})
 }
 
-// M-001: an empty entry is stored as a LeaderChange for leader -1, and a membership change as a Voters record.
-func TestM001_control_records_of_entries(t *testing.T) {
+// An empty entry is stored as a LeaderChange for leader -1, and a membership change as a Voters record.
+func TestEmptyEntriesAndMembershipChangesAreControlRecords(t *testing.T) {
 	t.Parallel()
 	empty := &pb.Entry{Term: new(uint64(1)), Index: new(uint64(2))}
 	b, err := encodeEntry(empty, 0, 0)
@@ -505,7 +505,7 @@ func TestMessagesThatCannotBeStoredAreRejected(t *testing.T) {
 		},
 	} {
 		if err := checkMessage(c.m); (err == nil) != c.ok {
-			t.Errorf("%s: %v", name, err)
+			t.Errorf("%s: expected an error only for an invalid message, got %v", name, err)
 		}
 	}
 }

@@ -11,10 +11,15 @@ import (
 	"go.etcd.io/raft/v3"
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
+
+	"github.com/stelelog/stele/internal/base/invariant"
 )
 
 // node wraps a raft.RawNode and its storage, with no goroutine, clock or network. drain alone enforces the order of
 // persisting, sending and applying.
+//
+// Invariants: term never falls, and vote changes only from 0 or together with term. Entries are applied in order, and
+// only after they are stored and committed.
 type node struct {
 	id    uint64
 	raft  *raft.RawNode
@@ -64,8 +69,10 @@ func newNode(store *storage, c nodeConfig) (*node, error) {
 		Applied:         store.state.snapshot.Index,
 		MaxSizePerMsg:   c.maxMessage,
 		MaxInflightMsgs: 64,
-		CheckQuorum:     true,
-		PreVote:         true,
+		// A leader that is cut off from the majority steps down, so that brokers look for another.
+		CheckQuorum: true,
+		// A voter that returns from a network partition does not depose a working leader.
+		PreVote: true,
 		// Records are computed for a specific offset, so only the leader may propose them.
 		DisableProposalForwarding: true,
 		StepDownOnRemoval:         true,
@@ -86,6 +93,7 @@ func guard(f func() error) (err error) {
 			return
 		}
 		failure, ok := p.(error)
+		// A runtime error or any other value is a bug, whose stack trace must not be lost.
 		if _, bug := p.(runtime.Error); !ok || bug {
 			panic(p)
 		}
@@ -117,6 +125,7 @@ func (n *node) leading() bool { return n.role == raft.StateLeader }
 func (n *node) propose(term, lastIndex uint64, data []byte, since int) error {
 	stored := n.store.runs.lastIndex()
 	if !n.leading() || n.term != term || stored+uint64(since) != lastIndex {
+		// The records would land at other offsets than those for which they were computed.
 		return &staleProposalError{
 			term: term, lastIndex: lastIndex, nowTerm: n.term, nowLastIndex: stored + uint64(since),
 		}
@@ -136,8 +145,8 @@ func (e *staleProposalError) Error() string {
 type readyHandlers struct {
 	// send is called with outgoing messages, after the state they depend on is durable.
 	send func([]*pb.Message)
-	// restored is called after a leader's snapshot has replaced the local state.
-	restored func(position) error
+	// installed is called after a leader's snapshot has replaced the local state.
+	installed func(position) error
 	// stateChanged is called when the term, leader or role may have changed, before entries are applied.
 	stateChanged func()
 	// applied is called for each committed entry, in order.
@@ -152,26 +161,15 @@ func (n *node) drain(f readyHandlers) error {
 	return guard(func() error { return n.drainAll(f) })
 }
 
+// drainAll is drain without the conversion of panics.
 func (n *node) drainAll(f readyHandlers) error {
 	for n.raft.HasReady() {
 		rd := n.raft.Ready()
-		if !raft.IsEmptySnap(rd.Snapshot) {
-			if err := n.install(rd.Snapshot, rd.HardState, f); err != nil {
-				return err
-			}
-		}
-		if err := n.store.save(rd.HardState, rd.Entries); err != nil {
+		// Messages promise what is on disk: a vote, or the receipt of entries. So the disk comes first.
+		if err := n.persist(rd, f); err != nil {
 			return err
 		}
-		if err := n.store.saveMembershipCommit(rd.CommittedEntries); err != nil {
-			return err
-		}
-		if rd.HardState != nil && !raft.IsEmptyHardState(rd.HardState) {
-			n.term, n.vote = rd.HardState.GetTerm(), rd.HardState.GetVote()
-		}
-		if rd.SoftState != nil {
-			n.leader, n.role = rd.SoftState.Lead, rd.SoftState.RaftState
-		}
+		n.noteState(rd)
 		for _, m := range rd.Messages {
 			if err := n.addChecksum(m); err != nil {
 				return err
@@ -180,6 +178,7 @@ func (n *node) drainAll(f readyHandlers) error {
 		if len(rd.Messages) > 0 {
 			f.send(rd.Messages)
 		}
+		// A deposed controller must discard its proposals before the new leader's entries are applied at their offsets.
 		f.stateChanged()
 		if err := n.apply(rd.CommittedEntries, f.applied); err != nil {
 			return err
@@ -192,11 +191,49 @@ func (n *node) drainAll(f readyHandlers) error {
 	return nil
 }
 
+// persist makes the snapshot, hard state and entries of rd durable.
+func (n *node) persist(rd raft.Ready, f readyHandlers) error {
+	// The entries, if any, follow the snapshot.
+	if !raft.IsEmptySnap(rd.Snapshot) {
+		if err := n.install(rd.Snapshot, rd.HardState, f); err != nil {
+			return err
+		}
+	}
+	if err := n.store.save(rd.HardState, rd.Entries); err != nil {
+		return err
+	}
+	return n.store.saveMembershipCommit(rd.CommittedEntries)
+}
+
+// noteState copies raft's term, vote, leader and role from rd, which has only those that changed.
+func (n *node) noteState(rd raft.Ready) {
+	if hasHardState(rd.HardState) {
+		term, vote := rd.HardState.GetTerm(), rd.HardState.GetVote()
+		if invariant.Enabled {
+			keepsVote := n.vote == 0 || vote == n.vote
+			invariant.Check(term > n.term || (term == n.term && keepsVote),
+				"expected one vote per term and no earlier term, but vote %x in term %d follows vote %x in term %d",
+				vote, term, n.vote, n.term)
+		}
+		n.term, n.vote = term, vote
+	}
+	if rd.SoftState != nil {
+		n.leader, n.role = rd.SoftState.Lead, rd.SoftState.RaftState
+	}
+}
+
+// apply advances the applied position over committed entries, and passes each to the callback.
 func (n *node) apply(entries []*pb.Entry, apply func(committed) error) error {
 	for _, e := range entries {
 		if e.GetIndex() != n.applied.Index+1 {
 			return fmt.Errorf("raft committed index %d after %d", e.GetIndex(), n.applied.Index)
 		}
+		if invariant.Enabled {
+			invariant.Check(e.GetIndex() <= n.store.state.commit && e.GetTerm() >= n.applied.Term,
+				"expected to apply an index up to %d of term %d or later, but got index %d of term %d",
+				n.store.state.commit, n.applied.Term, e.GetIndex(), e.GetTerm())
+		}
+		// The encoding is deterministic, so this gives the stored batch without reading the log.
 		batch, err := encodeEntry(e, n.applied.EndOffset, n.applied.Timestamp)
 		if err != nil {
 			return err
@@ -228,6 +265,7 @@ func (n *node) applyMembership(e *pb.Entry) error {
 	}
 	n.membership = n.raft.ApplyConfChange(c)
 	n.store.changed = e.GetIndex()
+	// The entry that leaves a joint configuration has no voter set.
 	if voters, ok := outcome(e); ok {
 		n.voters = voters
 	}
@@ -240,10 +278,16 @@ func (n *node) install(snapshot *pb.Snapshot, hard *pb.HardState, f readyHandler
 	if err != nil {
 		return err
 	}
-	n.applied, n.voters = pos, voters
+	if invariant.Enabled {
+		invariant.Check(pos.Index > n.applied.Index,
+			"expected a snapshot beyond the applied index %d, but got one at %d",
+			n.applied.Index, pos.Index)
+	}
+	n.applied = pos
+	n.voters = voters
 	n.membership = proto.Clone(snapshot.GetMetadata().GetConfState()).(*pb.ConfState)
 	f.stateChanged()
-	return f.restored(pos)
+	return f.installed(pos)
 }
 
 // tick advances raft's logical clock.
@@ -288,8 +332,10 @@ func (n *node) step(m *pb.Message) error {
 	}
 	return guard(func() error {
 		err := n.raft.Step(n.withSafeCommit(m))
-		if errors.Is(err, raft.ErrStepPeerNotFound) || errors.Is(err, raft.ErrStepLocalMsg) ||
-			errors.Is(err, raft.ErrProposalDropped) {
+		// These concern only the message, such as a late response from a removed voter. This voter is unharmed.
+		irrelevant := errors.Is(err, raft.ErrStepPeerNotFound) || errors.Is(err, raft.ErrStepLocalMsg) ||
+			errors.Is(err, raft.ErrProposalDropped)
+		if irrelevant {
 			return nil
 		}
 		return err
@@ -300,6 +346,7 @@ func (n *node) step(m *pb.Message) error {
 func checkMessage(m *pb.Message) error {
 	switch m.GetType() {
 	case pb.MsgProp:
+		// The records would not have been computed by the active controller for their offsets.
 		return errors.New("forwarded proposals are not allowed")
 	case pb.MsgSnap:
 		_, err := checkSnapshot(m.GetSnapshot())

@@ -66,7 +66,7 @@ type fetchPoint struct {
 // logShape is the log state needed to validate a fetch position.
 type logShape struct {
 	logStart, end int64 // end is the high watermark
-	epochs        epoch.Cache
+	epochs        leaderepoch.Cache
 	snapshots     []SnapshotID // oldest first
 }
 
@@ -80,30 +80,34 @@ type verdict struct {
 func (s logShape) validate(at fetchPoint) verdict {
 	if n := len(s.snapshots); n > 0 {
 		oldest, newest := s.snapshots[0], s.snapshots[n-1]
+		// The records between the fetcher's end and the log start have been deleted.
+		belowStart := at.Offset < s.logStart
+		// The log no longer has the epochs that would show where the fetcher diverges.
+		otherEpochAtStart := at.Offset == s.logStart && s.logStart > 0 && at.Epoch != oldest.Epoch
+		tooOld := belowStart || otherEpochAtStart || at.Epoch < oldest.Epoch
 		switch {
-		case at.Offset == 0,
-			at.Offset < s.logStart,
-			at.Offset == s.logStart && s.logStart > 0 && at.Epoch != oldest.Epoch,
-			at.Epoch < oldest.Epoch:
+		case at.Offset == 0, tooOld:
+			// An empty fetcher gets the snapshot too, which is faster than replaying the whole log.
 			return verdict{snapshot: &newest}
 		case at.Offset == oldest.EndOffset && at.Epoch == oldest.Epoch:
 			return verdict{} // that epoch's batches may already be deleted
 		}
 	}
 	if at.Offset == 0 && s.logStart == 0 {
-		return verdict{}
+		return verdict{} // an empty fetcher has nothing that could diverge
 	}
-	e, end := s.epochs.EndOffsetFor(at.Epoch, s.end)
-	if e < 0 {
+	epoch, end := s.epochs.EndOffsetFor(at.Epoch, s.end)
+	if epoch < 0 {
 		// No records of that epoch are committed, so all of the fetcher's diverge.
-		e, end = 0, s.end
+		epoch, end = 0, s.end
 		if latest, ok := s.epochs.ForOffset(max(s.end-1, 0)); ok {
-			e = latest
+			epoch = latest
 		}
 	}
+	// The epoch may end above the high watermark, and observers must not learn of uncommitted records.
 	end = min(end, s.end)
-	if e != at.Epoch || at.Offset > end {
-		return verdict{diverging: &fetchPoint{Offset: end, Epoch: e}}
+	if epoch != at.Epoch || at.Offset > end {
+		return verdict{diverging: &fetchPoint{Offset: end, Epoch: epoch}}
 	}
 	return verdict{}
 }
@@ -111,6 +115,7 @@ func (s logShape) validate(at fetchPoint) verdict {
 // fetch handles a Fetch received on the named listener, waiting up to MaxWaitMillis or until ctx is done.
 func (o *observers) fetch(ctx context.Context, req *kmsg.FetchRequest, listener string) *kmsg.FetchResponse {
 	resp := req.ResponseKind().(*kmsg.FetchResponse)
+	// The cluster ID is optional in the request.
 	if req.ClusterID != nil && *req.ClusterID != o.clusterID {
 		resp.ErrorCode = o.code(ErrInconsistentClusterID)
 		return resp
@@ -121,7 +126,9 @@ func (o *observers) fetch(ctx context.Context, req *kmsg.FetchRequest, listener 
 	}
 	response := kmsg.NewFetchResponseTopicPartition()
 	status := o.waitAndRead(ctx, req, &response)
-	o.leader(status, &response.CurrentLeader.LeaderID, &response.CurrentLeader.LeaderEpoch)
+	response.CurrentLeader.LeaderID = status.LeaderID
+	response.CurrentLeader.LeaderEpoch = status.LeaderEpoch
+	// With the address, an observer can go straight to a leader that is not in its settings (KIP-853).
 	if e, ok := o.leaderEndpoint(status, listener); ok && req.Version >= 17 {
 		b := kmsg.NewFetchResponseBroker()
 		b.NodeID, b.Host, b.Port = status.LeaderID, e.Host, int32(e.Port)
@@ -149,9 +156,12 @@ func (o *observers) waitAndRead(
 	part := &req.Topics[0].Partitions[0]
 	at := fetchPoint{Offset: part.FetchOffset, Epoch: part.LastFetchedEpoch}
 	view := o.log.View()
-	response.HighWatermark, response.LastStableOffset, response.LogStartOffset = -1, -1, view.LogStartOffset
+	response.HighWatermark, response.LastStableOffset = -1, -1
+	response.LogStartOffset = view.LogStartOffset
 	view.Release()
-	if req.MaxWaitMillis < 0 || at.Offset < 0 || at.Epoch < 0 || at.Epoch > part.CurrentLeaderEpoch {
+	// A fetcher cannot have records of an epoch that it has not heard of.
+	validPoint := at.Offset >= 0 && at.Epoch >= 0 && at.Epoch <= part.CurrentLeaderEpoch
+	if req.MaxWaitMillis < 0 || !validPoint {
 		response.ErrorCode = o.code(ErrInvalidRequest)
 		return o.board.get()
 	}
@@ -169,6 +179,7 @@ func (o *observers) waitAndRead(
 			return status
 		}
 		if !waited {
+			// Note the request once: a later pass is no new sign of life.
 			o.note(req, at.Offset, status)
 		}
 		done, err := o.read(req, at, status, response)
@@ -176,7 +187,9 @@ func (o *observers) waitAndRead(
 			response.ErrorCode = o.code(err)
 			return status
 		}
-		if done || req.MaxWaitMillis == 0 || status.HighWatermark > part.HighWatermark {
+		// A fetcher that has sent its high watermark learns of a higher one at once, even without records (KIP-1166).
+		newHighWatermark := status.HighWatermark > part.HighWatermark
+		if done || req.MaxWaitMillis == 0 || newHighWatermark {
 			return status
 		}
 		select {
@@ -196,26 +209,34 @@ func (o *observers) read(
 	view := o.log.View()
 	defer view.Release()
 	end := max(status.HighWatermark, view.LogStartOffset)
-	response.HighWatermark, response.LogStartOffset = status.HighWatermark, view.LogStartOffset
+	response.HighWatermark = status.HighWatermark
+	response.LogStartOffset = view.LogStartOffset
 	response.LastStableOffset = status.HighWatermark
+	if status.HighWatermark < 0 {
+		return false, nil // a new leader does not know yet what is committed
+	}
 	// The log start offset moves before the status lists the snapshot there. An older snapshot would be fatal to an
 	// observer that has applied more, so wait for the next status.
 	n := len(status.snapshots)
-	if status.HighWatermark < 0 || n > 0 && status.snapshots[n-1].EndOffset < view.LogStartOffset {
+	if n > 0 && status.snapshots[n-1].EndOffset < view.LogStartOffset {
 		return false, nil
 	}
 	shape := logShape{logStart: view.LogStartOffset, end: end, epochs: view.Epochs, snapshots: status.snapshots}
 	switch v := shape.validate(at); {
 	case v.snapshot != nil:
+		// The fetcher must load a snapshot first, with FetchSnapshot (KIP-630).
 		response.SnapshotID.EndOffset, response.SnapshotID.Epoch = v.snapshot.EndOffset, v.snapshot.Epoch
 		return true, nil
 	case v.diverging != nil:
+		// The fetcher has records that this log lacks, and must truncate them (KIP-595).
 		response.DivergingEpoch.EndOffset, response.DivergingEpoch.Epoch = v.diverging.Offset, v.diverging.Epoch
 		return true, nil
 	case at.Offset >= end:
-		return false, nil
+		return false, nil // the fetcher is caught up
 	}
-	data, err := view.Read(at.Offset, end, int(min(max(req.MaxBytes, 0), maxFetchBytes)), true)
+	// The first batch is returned even if it exceeds the limit, or the fetcher could never pass it.
+	maxBytes := int(min(max(req.MaxBytes, 0), maxFetchBytes))
+	data, err := view.Read(at.Offset, end, maxBytes, true)
 	if err != nil {
 		return false, err
 	}
@@ -223,9 +244,7 @@ func (o *observers) read(
 	return len(response.RecordBatches) > 0, err
 }
 
-// leader fills a response's CurrentLeader fields.
-func (o *observers) leader(s *Status, id, epoch *int32) { *id, *epoch = s.LeaderID, s.LeaderEpoch }
-
+// leaderEndpoint returns the leader's address on a listener, if both are known.
 func (o *observers) leaderEndpoint(s *Status, listener string) (metadata.VoterEndpoint, bool) {
 	v, ok := s.voter(s.LeaderID)
 	if !ok {
@@ -238,12 +257,16 @@ func (o *observers) leaderEndpoint(s *Status, listener string) (metadata.VoterEn
 func (o *observers) note(req *kmsg.FetchRequest, offset int64, status *Status) {
 	key := observerKey{id: req.ReplicaID, directory: req.Topics[0].Partitions[0].ReplicaDirectoryID}
 	if req.Version >= 15 {
-		key.id = req.ReplicaState.ID
+		key.id = req.ReplicaState.ID // KIP-903 moved the field
 	}
 	if key.id < 0 {
-		return
+		return // a tool or consumer, not a node
 	}
-	if v, ok := status.voter(key.id); ok && (key.directory == kafka.UUID{} || v.VoterDirectoryID == key.directory) {
+	// A combined node's broker fetches with its voter's node ID, and is listed as that voter. The same ID with another
+	// directory is a controller that waits to replace the voter.
+	voter, isVoterNode := status.voter(key.id)
+	sameDirectory := key.directory == kafka.UUID{} || key.directory == voter.VoterDirectoryID
+	if isVoterNode && sameDirectory {
 		return
 	}
 	now := o.now()
@@ -251,18 +274,23 @@ func (o *observers) note(req *kmsg.FetchRequest, offset int64, status *Status) {
 	defer o.mu.Unlock()
 	seen, known := o.seen[key]
 	if !known && len(o.seen) >= maxObservers {
+		// Make room by dropping silent observers. Any client can invent IDs, so the table must not grow.
 		o.expire(now)
 		if len(o.seen) >= maxObservers {
-			return
+			return // the observer is still served, but not listed
 		}
 	}
 	switch {
 	case offset >= status.HighWatermark:
 		seen.lastCaughtUp = now
 	case offset >= seen.endAtFetch && !seen.lastFetch.IsZero():
+		// Under steady writes, a healthy observer is never at the very end. It has all that existed at its previous
+		// fetch.
 		seen.lastCaughtUp = seen.lastFetch
 	}
-	seen.fetchOffset, seen.endAtFetch, seen.lastFetch = offset, status.HighWatermark, now
+	seen.fetchOffset = offset
+	seen.endAtFetch = status.HighWatermark
+	seen.lastFetch = now
 	o.seen[key] = seen
 }
 
@@ -274,11 +302,11 @@ func (o *observers) list() []kmsg.DescribeQuorumResponseTopicPartitionReplicaSta
 	var out []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 	for key, seen := range o.seen {
 		r := kmsg.NewDescribeQuorumResponseTopicPartitionReplicaState()
-		r.ReplicaID, r.ReplicaDirectoryID, r.LogEndOffset = key.id, key.directory, seen.fetchOffset
-		r.LastFetchTimestamp, r.LastCaughtUpTimestamp = seen.lastFetch.UnixMilli(), -1
-		if !seen.lastCaughtUp.IsZero() {
-			r.LastCaughtUpTimestamp = seen.lastCaughtUp.UnixMilli()
-		}
+		r.ReplicaID = key.id
+		r.ReplicaDirectoryID = key.directory
+		r.LogEndOffset = seen.fetchOffset
+		r.LastFetchTimestamp = seen.lastFetch.UnixMilli()
+		r.LastCaughtUpTimestamp = milliOr(seen.lastCaughtUp)
 		out = append(out, r)
 	}
 	slices.SortFunc(out, func(a, b kmsg.DescribeQuorumResponseTopicPartitionReplicaState) int {
@@ -319,7 +347,8 @@ func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener strin
 	response := kmsg.NewFetchSnapshotResponseTopicPartition()
 	response.Partition = part.Partition
 	response.SnapshotID.EndOffset, response.SnapshotID.Epoch = part.SnapshotID.EndOffset, part.SnapshotID.Epoch
-	o.leader(status, &response.CurrentLeader.LeaderID, &response.CurrentLeader.LeaderEpoch)
+	response.CurrentLeader.LeaderID = status.LeaderID
+	response.CurrentLeader.LeaderEpoch = status.LeaderEpoch
 	if err := o.readSnapshot(req, part, status, &response); err != nil {
 		response.ErrorCode = o.code(err)
 	}
@@ -335,6 +364,7 @@ func (o *observers) fetchSnapshot(req *kmsg.FetchSnapshotRequest, listener strin
 	return resp
 }
 
+// readSnapshot fills the response with the requested chunk of a snapshot file.
 func (o *observers) readSnapshot(
 	req *kmsg.FetchSnapshotRequest, part *kmsg.FetchSnapshotRequestTopicPartition, status *Status,
 	response *kmsg.FetchSnapshotResponseTopicPartition,
@@ -346,6 +376,7 @@ func (o *observers) readSnapshot(
 		return err
 	}
 	id := SnapshotID{EndOffset: part.SnapshotID.EndOffset, Epoch: part.SnapshotID.Epoch}
+	// A file with that name may exist and still not be a snapshot to serve, like the bootstrap checkpoint.
 	if !slices.Contains(status.snapshots, id) {
 		return ErrSnapshotNotFound
 	}
@@ -365,7 +396,8 @@ func (o *observers) readSnapshot(
 		return ErrPositionOutOfRange
 	}
 	response.Size, response.Position = size, part.Position
-	response.Bytes = make([]byte, min(int64(min(max(req.MaxBytes, 0), maxFetchBytes)), size-part.Position))
+	maxBytes := int64(min(max(req.MaxBytes, 0), maxFetchBytes))
+	response.Bytes = make([]byte, min(maxBytes, size-part.Position))
 	if n, err := f.ReadAt(response.Bytes, part.Position); n < len(response.Bytes) {
 		return errors.Join(err, io.ErrUnexpectedEOF)
 	}

@@ -11,7 +11,9 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -43,9 +45,9 @@ func fetchOne(t testing.TB, h *Host, req *kmsg.FetchRequest) kmsg.FetchResponseT
 	return resp.Topics[0].Partitions[0]
 }
 
-// M-032: a new observer fetches with epoch 0 and gets FENCED_LEADER_EPOCH with the leader's ID and, from version 17,
+// A new observer fetches with epoch 0 and gets FENCED_LEADER_EPOCH with the leader's ID and, from version 17,
 // its endpoint.
-func TestM032_fresh_observer_learns_the_leader(t *testing.T) {
+func TestFreshObserverLearnsTheLeader(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -55,20 +57,20 @@ func TestM032_fresh_observer_learns_the_leader(t *testing.T) {
 		req := fetchRequest(version, 0, 0, 0)
 		resp := h.Fetch(t.Context(), req, "CONTROLLER")
 		p := resp.Topics[0].Partitions[0]
-		if p.ErrorCode != 74 || p.CurrentLeader.LeaderID != 1 || p.CurrentLeader.LeaderEpoch != 1 ||
+		if p.ErrorCode != codeFencedLeaderEpoch || p.CurrentLeader.LeaderID != 1 || p.CurrentLeader.LeaderEpoch != 1 ||
 			p.HighWatermark != -1 {
 			t.Errorf("version %d: %+v", version, p)
 		}
-		if version < 17 && len(resp.Brokers) != 0 ||
-			version >= 17 && (len(resp.Brokers) != 1 || resp.Brokers[0].Host != "c1" || resp.Brokers[0].Port != 9001) {
+		if (version < 17 && len(resp.Brokers) != 0) ||
+			(version >= 17 && (len(resp.Brokers) != 1 || resp.Brokers[0].Host != "c1" || resp.Brokers[0].Port != 9001)) {
 			t.Errorf("version %d: endpoints %+v", version, resp.Brokers)
 		}
 	}
 }
 
-// M-033, M-034: bad requests get INVALID_REQUEST at the right level, INCONSISTENT_CLUSTER_ID or UNKNOWN_LEADER_EPOCH. A
+// Bad requests get INVALID_REQUEST at the right level, INCONSISTENT_CLUSTER_ID or UNKNOWN_LEADER_EPOCH. A
 // null cluster ID is accepted.
-func TestM034_bad_requests(t *testing.T) {
+func TestInvalidObserverRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -78,28 +80,40 @@ func TestM034_bad_requests(t *testing.T) {
 		change    func(*kmsg.FetchRequest)
 		top, part int16
 	}{
-		"good":             {func(*kmsg.FetchRequest) {}, 0, 0},
-		"own cluster id":   {func(r *kmsg.FetchRequest) { r.ClusterID = new("test-cluster") }, 0, 0},
-		"other cluster id": {func(r *kmsg.FetchRequest) { r.ClusterID = new("another") }, 104, 0},
-		"no topic":         {func(r *kmsg.FetchRequest) { r.Topics = nil }, 42, 0},
-		"two topics":       {func(r *kmsg.FetchRequest) { r.Topics = append(r.Topics, r.Topics[0]) }, 42, 0},
+		"good":           {func(*kmsg.FetchRequest) {}, 0, 0},
+		"own cluster id": {func(r *kmsg.FetchRequest) { r.ClusterID = new("test-cluster") }, 0, 0},
+		"other cluster id": {func(r *kmsg.FetchRequest) {
+			r.ClusterID = new("another")
+		}, codeInconsistentClusterID, 0},
+		"no topic": {func(r *kmsg.FetchRequest) { r.Topics = nil }, codeInvalidRequest, 0},
+		"two topics": {func(r *kmsg.FetchRequest) {
+			r.Topics = append(r.Topics, r.Topics[0])
+		}, codeInvalidRequest, 0},
 		"two partitions": {func(r *kmsg.FetchRequest) {
 			r.Topics[0].Partitions = append(r.Topics[0].Partitions, r.Topics[0].Partitions[0])
-		}, 42, 0},
-		"other id":                 {func(r *kmsg.FetchRequest) { r.Topics[0].TopicID[15] = 2 }, 42, 0},
-		"partition 1":              {func(r *kmsg.FetchRequest) { r.Topics[0].Partitions[0].Partition = 1 }, 42, 0},
-		"other name at version 12": {func(r *kmsg.FetchRequest) { r.Version, r.Topics[0].Topic = 12, "a" }, 42, 0},
-		"wait < 0":                 {func(r *kmsg.FetchRequest) { r.MaxWaitMillis = -1 }, 0, 42},
-		"offset < 0":               {func(r *kmsg.FetchRequest) { r.Topics[0].Partitions[0].FetchOffset = -1 }, 0, 42},
+		}, codeInvalidRequest, 0},
+		"other id": {func(r *kmsg.FetchRequest) {
+			r.Topics[0].TopicID[15] = 2
+		}, codeInvalidRequest, 0},
+		"partition 1": {func(r *kmsg.FetchRequest) {
+			r.Topics[0].Partitions[0].Partition = 1
+		}, codeInvalidRequest, 0},
+		"other name at version 12": {func(r *kmsg.FetchRequest) {
+			r.Version, r.Topics[0].Topic = 12, "a"
+		}, codeInvalidRequest, 0},
+		"wait < 0": {func(r *kmsg.FetchRequest) { r.MaxWaitMillis = -1 }, 0, codeInvalidRequest},
+		"offset < 0": {func(r *kmsg.FetchRequest) {
+			r.Topics[0].Partitions[0].FetchOffset = -1
+		}, 0, codeInvalidRequest},
 		"last epoch -1": {func(r *kmsg.FetchRequest) {
 			r.Topics[0].Partitions[0].LastFetchedEpoch = -1
-		}, 0, 42},
+		}, 0, codeInvalidRequest},
 		"last epoch > current": {func(r *kmsg.FetchRequest) {
 			r.Topics[0].Partitions[0].LastFetchedEpoch = 2
-		}, 0, 42},
+		}, 0, codeInvalidRequest},
 		"epoch + 1": {func(r *kmsg.FetchRequest) {
 			r.Topics[0].Partitions[0].CurrentLeaderEpoch = 2
-		}, 0, 75},
+		}, 0, codeUnknownLeaderEpoch},
 	} {
 		req := fetchRequest(18, 1, 0, 0)
 		c.change(req)
@@ -113,8 +127,8 @@ func TestM034_bad_requests(t *testing.T) {
 	}
 }
 
-// M-035: a fetch from 0 gets records, or the snapshot's id once there is one, though the log starts at 0 still.
-func TestM035_fetch_from_zero(t *testing.T) {
+// A fetch from 0 gets records, or the snapshot's id once there is one, though the log starts at 0 still.
+func TestFetchFromZeroGetsRecordsOrTheSnapshot(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -162,11 +176,11 @@ func TestAnObserverIsNotSentASnapshotBelowTheLogStart(t *testing.T) {
 	}
 }
 
-// M-036: the table of a leader's responses, on epochs {1:0, 2:50, 4:95}, oldest snapshot (60, 2), end offset 100.
-func TestM036_responses_by_epoch_and_offset(t *testing.T) {
+// The table of a leader's responses, on epochs {1:0, 2:50, 4:95}, oldest snapshot (60, 2), end offset 100.
+func TestFetchResponseFollowsFromEpochAndOffset(t *testing.T) {
 	t.Parallel()
-	cache := epoch.Cache{}
-	for _, e := range []epoch.Entry{
+	cache := leaderepoch.Cache{}
+	for _, e := range []leaderepoch.Entry{
 		{Epoch: 1, StartOffset: 0}, {Epoch: 2, StartOffset: 50}, {Epoch: 4, StartOffset: 95},
 	} {
 		next, _, err := cache.Assign(e.Epoch, e.StartOffset)
@@ -207,9 +221,9 @@ func TestM036_responses_by_epoch_and_offset(t *testing.T) {
 	}
 }
 
-// M-037: an idle fetch returns empty after 500 ms, a NoOpRecord wakes it, and a version 18 fetch with a stale high
+// An idle fetch returns empty after 500 ms, a NoOpRecord wakes it, and a version 18 fetch with a stale high
 // watermark returns immediately.
-func TestM037_long_poll(t *testing.T) {
+func TestIdleFetchWaitsForRecordsOrANewHighWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		fs := vfs.NewMem()
 		formatHost(t, fs)
@@ -267,15 +281,15 @@ func TestFetchWokenByShutdown(t *testing.T) {
 		}()
 		synctest.Wait()
 		closeHost(t, h)
-		if got := <-code; got != 8 {
-			t.Errorf("error %d", got)
+		if got := <-code; got != codeBrokerNotAvailable {
+			t.Errorf("expected BROKER_NOT_AVAILABLE, got error %d", got)
 		}
 	})
 }
 
-// M-038: FetchSnapshot returns the file in 7-byte chunks. It rejects a bad snapshot ID (including 0-0), position,
+// FetchSnapshot returns the file in 7-byte chunks. It rejects a bad snapshot ID (including 0-0), position,
 // partition, cluster or epoch.
-func TestM038_fetch_snapshot(t *testing.T) {
+func TestSnapshotIsFetchedInChunks(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -325,20 +339,36 @@ func TestM038_fetch_snapshot(t *testing.T) {
 		top    int16
 		code   int16
 	}{
-		"other cluster": {func(r *kmsg.FetchSnapshotRequest, _ *part) { r.ClusterID = new("another") }, 104, 0},
+		"other cluster": {func(r *kmsg.FetchSnapshotRequest, _ *part) {
+			r.ClusterID = new("another")
+		}, codeInconsistentClusterID, 0},
 		"two topics": {func(r *kmsg.FetchSnapshotRequest, _ *part) {
 			r.Topics = append(r.Topics, r.Topics[0])
-		}, 42, 0},
-		"other topic":      {func(r *kmsg.FetchSnapshotRequest, _ *part) { r.Topics[0].Topic = "a" }, 0, 3},
-		"other partition":  {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Partition = 1 }, 0, 3},
-		"old epoch":        {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.CurrentLeaderEpoch = 0 }, 0, 74},
-		"new epoch":        {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.CurrentLeaderEpoch = 2 }, 0, 75},
-		"unknown snapshot": {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.SnapshotID.EndOffset++ }, 0, 98},
+		}, codeInvalidRequest, 0},
+		"other topic": {func(r *kmsg.FetchSnapshotRequest, _ *part) {
+			r.Topics[0].Topic = "a"
+		}, 0, codeUnknownTopicOrPartition},
+		"other partition": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.Partition = 1
+		}, 0, codeUnknownTopicOrPartition},
+		"old epoch": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.CurrentLeaderEpoch = 0
+		}, 0, codeFencedLeaderEpoch},
+		"new epoch": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.CurrentLeaderEpoch = 2
+		}, 0, codeUnknownLeaderEpoch},
+		"unknown snapshot": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.SnapshotID.EndOffset++
+		}, 0, codeSnapshotNotFound},
 		"bootstrap": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
 			p.SnapshotID.EndOffset, p.SnapshotID.Epoch = 0, 0
-		}, 0, 98},
-		"position = size": {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Position = int64(len(file)) }, 0, 99},
-		"position < 0":    {func(_ *kmsg.FetchSnapshotRequest, p *part) { p.Position = -1 }, 0, 99},
+		}, 0, codeSnapshotNotFound},
+		"position = size": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.Position = int64(len(file))
+		}, 0, codePositionOutOfRange},
+		"position < 0": {func(_ *kmsg.FetchSnapshotRequest, p *part) {
+			p.Position = -1
+		}, 0, codePositionOutOfRange},
 	} {
 		resp, p := ask(c.change)
 		if resp.ErrorCode != c.top || p.ErrorCode != c.code {
@@ -347,8 +377,8 @@ func TestM038_fetch_snapshot(t *testing.T) {
 	}
 }
 
-// M-039: an observer that lost its log takes the snapshot, then the log, and has the leader's image.
-func TestM039_observer_from_nothing(t *testing.T) {
+// An observer that lost its log takes the snapshot, then the log, and has the leader's image.
+func TestObserverWithoutALogLoadsTheSnapshotAndTheLog(t *testing.T) {
 	t.Parallel()
 	fs := vfs.NewMem()
 	formatHost(t, fs)
@@ -432,7 +462,8 @@ func TestDescribeQuorum(t *testing.T) {
 			{"a"}, {kafka.MetadataTopic, "a"}, {kafka.MetadataTopic, kafka.MetadataTopic},
 		} {
 			resp := ask(names...)
-			if p := resp.Topics[0].Partitions[0]; len(resp.Nodes) != 0 || p.ErrorCode != 3 || p.ErrorMessage == nil ||
+			if p := resp.Topics[0].Partitions[0]; len(resp.Nodes) != 0 ||
+				p.ErrorCode != codeUnknownTopicOrPartition || p.ErrorMessage == nil ||
 				*p.ErrorMessage == "" || p.LeaderID != 0 || p.HighWatermark != 0 || len(p.CurrentVoters) != 0 {
 				t.Errorf("%v: answer %+v", names, resp)
 			}
@@ -475,4 +506,217 @@ func TestDescribeQuorum(t *testing.T) {
 			t.Errorf("observers after five minutes: %+v", p.Observers)
 		}
 	})
+}
+
+func TestFetchAtTheEdgesOfTheLogFindsTheDivergence(t *testing.T) {
+	t.Parallel()
+	epochs, _, err := leaderepoch.Cache{}.Assign(1, 0)
+	mustSucceed(t, err)
+	epochs, _, err = epochs.Assign(2, 50)
+	mustSucceed(t, err)
+	epochs, _, err = epochs.Assign(4, 60)
+	mustSucceed(t, err)
+	from := func(start int64) logShape {
+		return logShape{logStart: start, end: 70, epochs: epochs, snapshots: []SnapshotID{{start, 2}}}
+	}
+	for name, c := range map[string]struct {
+		shape logShape
+		at    fetchPoint
+		want  string
+	}{
+		"empty fetcher":                   {logShape{end: 70, epochs: epochs}, fetchPoint{0, 3}, "records"},
+		"epoch before the first":          {logShape{end: 70, epochs: epochs}, fetchPoint{5, 0}, "&{0 0}"},
+		"unknown epoch":                   {logShape{end: 70, epochs: epochs}, fetchPoint{5, 9}, "&{70 4}"},
+		"unknown epoch, last uncommitted": {logShape{end: 60, epochs: epochs}, fetchPoint{5, 9}, "&{60 2}"},
+		"unknown epoch, empty log":        {logShape{}, fetchPoint{5, 9}, "&{0 0}"},
+		"above the high watermark":        {logShape{end: 55, epochs: epochs}, fetchPoint{58, 2}, "&{55 2}"},
+		"below the log start":             {from(55), fetchPoint{54, 2}, "snapshot"},
+		"other epoch at the log start":    {from(55), fetchPoint{55, 4}, "snapshot"},
+	} {
+		got := "records"
+		if v := c.shape.validate(c.at); v.snapshot != nil {
+			got = "snapshot"
+		} else if v.diverging != nil {
+			got = fmt.Sprint(v.diverging)
+		}
+		expectEqual(t, name, got, c.want)
+	}
+}
+
+func TestFetchNamesTheTopicAsItsVersionDoes(t *testing.T) {
+	t.Parallel()
+	v := scriptedSoleVoter(t)
+	byName, byID := fetchRequest(12, 1, 0, 0), fetchRequest(13, 1, 0, 0)
+	byName.Topics[0].TopicID, byID.Topics[0].Topic = [16]byte{}, ""
+	for _, req := range []*kmsg.FetchRequest{byName, byID} {
+		resp := v.Fetch(t.Context(), req, "CONTROLLER")
+		if resp.ErrorCode != 0 || resp.Topics[0].Topic != req.Topics[0].Topic ||
+			resp.Topics[0].TopicID != req.Topics[0].TopicID {
+			t.Errorf("version %d: expected the request's topic and no error, got %+v", req.Version, resp)
+		}
+	}
+	byID.ClusterID = new("another")
+	expectEqual(t, "topics in the response to another cluster", len(v.Fetch(t.Context(), byID, "").Topics), 0)
+}
+
+func TestFetchReturnsAtLeastOneBatchAndOtherwiseAtMostMaxBytes(t *testing.T) {
+	t.Parallel()
+	v := scriptedSoleVoter(t)
+	whole := v.fetchAs(7, 0).RecordBatches
+	first := record.Batch(whole).Length()
+	for maxBytes, want := range map[int32]int{-1: first, int32(first): first, int32(len(whole)): len(whole)} {
+		req := fetchRequest(17, 1, 0, 0)
+		req.MaxBytes = maxBytes
+		got := v.Fetch(t.Context(), req, "CONTROLLER").Topics[0].Partitions[0].RecordBatches
+		expectEqual(t, fmt.Sprint("bytes for the limit ", maxBytes), len(got), want)
+	}
+	expectEqual(t, "the log has several batches", len(whole) > first, true)
+}
+
+func TestFetchThatMustLoadOrTruncateDoesNotWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := scriptedSoleVoter(t, withSnapshotRules(SnapshotRules{BytesBetween: 1, RetentionBytes: 1}))
+		v.write(topicConfig("a", "1"))
+		v.write(topicConfig("a", "2"))
+		start := v.Status().HighWatermark
+		v.submit(topicConfig("a", "3")) // its snapshot is not recorded yet
+		began := time.Now()
+
+		p := <-v.waitingFetch(0, 0)
+		if p.SnapshotID.EndOffset != start || p.LogStartOffset != start || p.LastStableOffset != start+1 {
+			t.Errorf("expected the snapshot and log start %d, and one more stable offset, got %+v", start, p)
+		}
+		p = <-v.waitingFetch(start+5, 1)
+		if p.DivergingEpoch.EndOffset != start+1 || p.DivergingEpoch.Epoch != 1 {
+			t.Errorf("expected epoch 1 to end at %d, got %+v", start+1, p.DivergingEpoch)
+		}
+		expectEqual(t, "time waited", time.Since(began), 0)
+
+		fenced := v.Fetch(t.Context(), fetchRequest(17, 0, 0, 0), "CONTROLLER").Topics[0].Partitions[0]
+		expectEqual(t, "log start in an error response", fenced.LogStartOffset, start)
+	})
+}
+
+func TestFetchWaitsUntilANewLeaderKnowsItsHighWatermark(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := scriptedFollower(t)
+		v.receive(2, appendRequest(1, logStart, 1, emptyEntry(2, 1)))
+		v.elect()
+		response := v.waitingFetch(1, 1)
+		expectEqual(t, "responses before the first commit", len(response), 0)
+		v.acknowledge(2)
+		if p := <-response; len(p.RecordBatches) == 0 || p.DivergingEpoch.EndOffset != -1 {
+			t.Errorf("expected records and no divergence, got %+v", p)
+		}
+	})
+}
+
+func TestWaitingFetchFailsWhenItsEpochEnds(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := scriptedLeader(t)
+		response := v.waitingFetch(v.Status().HighWatermark, 1)
+		v.receive(2, raftMessage(pb.MsgHeartbeat, 2))
+		if p := <-response; p.ErrorCode != codeNotLeaderOrFollower || p.CurrentLeader.LeaderID != 2 {
+			t.Errorf("expected NOT_LEADER_OR_FOLLOWER and leader 2, got %+v", p)
+		}
+	})
+}
+
+// errorOfCode returns options that map errors to a code, and keep the last one in *seen.
+func errorOfCode(seen *error) func(*Options) {
+	return func(o *Options) {
+		o.ErrorCode = func(err error) int16 {
+			*seen = err
+			return testCodes(err)
+		}
+	}
+}
+
+func TestFetchFailsAtOnceWithEachDiskError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var reported error
+		began := time.Now()
+		failEachOperationOfVoter(t, formattedDisk(t, 1), errorOfCode(&reported), begin, func(v *scriptedVoter) error {
+			reported = nil
+			<-v.waitingFetch(1, 1)
+			return reported
+		})
+		expectEqual(t, "time waited", time.Since(began), 0)
+	})
+}
+
+func fetchSnapshotRequest(id SnapshotID, epoch int32) *kmsg.FetchSnapshotRequest {
+	req := (&Download{id: id}).Request(identityOf(testVoter(7)), epoch)
+	req.Version = 1
+	return req
+}
+
+func TestFetchSnapshotFailsWithEachDiskError(t *testing.T) {
+	t.Parallel()
+	mem, id := diskWithSnapshot(t)
+	var reported error
+	failEachOperationOfVoter(t, mem, errorOfCode(&reported), begin, func(v *scriptedVoter) error {
+		reported = nil
+		v.FetchSnapshot(fetchSnapshotRequest(id, 2), "CONTROLLER")
+		return reported
+	})
+}
+
+func TestFetchSnapshotResponseNamesTheLeaderAndRepeatsTheRequest(t *testing.T) {
+	t.Parallel()
+	mem, id := diskWithSnapshot(t)
+	v := openScripted(t, newTestDisk(mem))
+	begin(v)
+	file, err := vfs.ReadFile(mem, filepath.Join(testDir, id.file()))
+	mustSucceed(t, err)
+	type request = kmsg.FetchSnapshotRequest
+	at := func(position int) func(*request) {
+		return func(r *request) { r.Topics[0].Partitions[0].Position = int64(position) }
+	}
+	for name, c := range map[string]struct {
+		change func(*request)
+		code   int16
+		bytes  int
+	}{
+		"whole file":     {at(0), 0, len(file)},
+		"last byte":      {at(len(file) - 1), 0, 1},
+		"beyond the end": {at(len(file)), codePositionOutOfRange, 0},
+		"small limit":    {func(r *request) { r.MaxBytes = 5 }, 0, 5},
+		"version 0":      {func(r *request) { r.Version = 0 }, 0, len(file)},
+		"no cluster ID":  {func(r *request) { r.ClusterID = nil }, 0, len(file)},
+		"other partition": {func(r *request) { r.Topics[0].Partitions[0].Partition = 3 },
+			codeUnknownTopicOrPartition, 0},
+	} {
+		req := fetchSnapshotRequest(id, 2)
+		c.change(req)
+		resp := v.FetchSnapshot(req, "CONTROLLER")
+		p := resp.Topics[0].Partitions[0]
+		expectEqual(t, name+": error code", p.ErrorCode, c.code)
+		expectEqual(t, name+": bytes", len(p.Bytes), c.bytes)
+		expectEqual(t, name+": topic", resp.Topics[0].Topic, kafka.MetadataTopic)
+		expectEqual(t, name+": partition", p.Partition, req.Topics[0].Partitions[0].Partition)
+		expectList(t, name+": leader and epoch", []int32{p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch}, 1, 2)
+		var endpoints []string
+		for _, n := range resp.NodeEndpoints {
+			endpoints = append(endpoints, fmt.Sprintf("%d %s:%d", n.NodeID, n.Host, n.Port))
+		}
+		expectList(t, name+": endpoints", endpoints, []string{"1 c1:9001"}[:req.Version]...)
+	}
+	expectEqual(t, "endpoints on another listener",
+		len(v.FetchSnapshot(fetchSnapshotRequest(id, 2), "X").NodeEndpoints), 0)
+
+	for want, change := range map[int16]func(*request){
+		codeInconsistentClusterID: func(r *request) { r.ClusterID = new("another") },
+		codeInvalidRequest:        func(r *request) { r.Topics[0].Partitions = nil },
+	} {
+		req := fetchSnapshotRequest(id, 2)
+		change(req)
+		if resp := v.FetchSnapshot(req, "CONTROLLER"); resp.ErrorCode != want || len(resp.Topics) > 0 {
+			t.Errorf("expected only the error %v, got %+v", kerr.ErrorForCode(want), resp)
+		}
+	}
+
+	mustSucceed(t, mem.Remove(filepath.Join(testDir, id.file())))
+	p := v.FetchSnapshot(fetchSnapshotRequest(id, 2), "CONTROLLER").Topics[0].Partitions[0]
+	expectEqual(t, "error code for a deleted file (SNAPSHOT_NOT_FOUND)", p.ErrorCode, codeSnapshotNotFound)
 }

@@ -18,7 +18,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // PeerTransportOptions configures a PeerTransport. All fields except Addresses are required.
@@ -28,7 +29,7 @@ type PeerTransportOptions struct {
 	Addresses map[int32]string
 	// Listeners holds the controller listener names, in order of preference.
 	Listeners []string
-	Dialer    wire.Dialer
+	Dialer    rpc.Dialer
 	// Timeout is controller.quorum.request.timeout.ms.
 	Timeout   time.Duration
 	ErrorCode func(error) int16
@@ -116,6 +117,7 @@ func (m *PeerTransport) Close() {
 
 // Send queues messages for a voter.
 func (m *PeerTransport) Send(to Voter, messages []*pb.Message) {
+	// A snapshot's request lasts as long as the download. In the same queue, it would hold up the heartbeats.
 	var plain, snapshots []*pb.Message
 	for _, message := range messages {
 		if message.GetType() == pb.MsgSnap {
@@ -127,12 +129,12 @@ func (m *PeerTransport) Send(to Voter, messages []*pb.Message) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.closed || m.host == nil {
-		return
+		return // the queues report to the host; raft sends lost messages again
 	}
 	p := m.peerOf(to)
-	p.voter = to
-	p.messages.add(plain)
-	p.snapshots.add(snapshots)
+	p.voter = to // its endpoints may have changed
+	p.messages.queue.Add(plain...)
+	p.snapshots.queue.Add(snapshots...)
 }
 
 // peerOf returns v's peer, creating it if needed. The caller holds mu.
@@ -203,14 +205,14 @@ func (m *PeerTransport) Reach(ctx context.Context, v Voter) error {
 // voters have since been replaced.
 func checkSameQuorum(ours *Status, stated []byte) error {
 	if len(stated) == 0 {
-		return nil
+		return nil // it has no voter set, and so no log
 	}
 	theirs, err := decodeVoters(stated)
 	if err != nil {
 		return fmt.Errorf("%w: decoding its voter set: %w", ErrVoterUnreachable, err)
 	}
 	if len(theirs) == 0 || slices.ContainsFunc(theirs, ours.votes) {
-		return nil
+		return nil // it is empty, or was a voter of this quorum
 	}
 	return fmt.Errorf("%w: none of its voters (%s) is one here; if what it holds is not needed, start it with an empty metadata directory, not formatted with --standalone, and add it again",
 		ErrOtherQuorum, members(theirs))
@@ -229,7 +231,11 @@ func (m *PeerTransport) CheckNoTwin(ctx context.Context, s *Status) error {
 	m.mu.Unlock()
 	// A copy may advertise the same endpoints. But until Attach, a restarted process does not state Formed.
 	resp, err := m.identify(ctx, addr)
-	if err == nil && m.check(voter, resp) == nil && (resp.Formed != own.Formed || !bytes.Equal(resp.Self, own.Self)) {
+	if err != nil || m.check(voter, resp) != nil {
+		return nil // nothing with this node's ids runs there
+	}
+	isThisProcess := resp.Formed == own.Formed && bytes.Equal(resp.Self, own.Self)
+	if !isThisProcess {
 		return fmt.Errorf("%s runs at %s already, so this metadata directory is a copy: a new controller needs its own node.id and an empty directory",
 			m.o.Identity, addr)
 	}
@@ -244,7 +250,7 @@ func (m *PeerTransport) CheckNoOtherQuorum(ctx context.Context, addresses []stri
 	for _, addr := range addresses {
 		resp, err := m.identify(ctx, addr)
 		if err != nil || resp.ClusterID != self.ClusterID {
-			continue
+			continue // at a cluster's first start, the others are not running yet
 		}
 		if voters, err := decodeVoters(resp.Voters); err == nil && slices.ContainsFunc(voters, replaced) {
 			return fmt.Errorf("cluster %s already has a quorum with node %d, at %s: empty the metadata directory "+
@@ -255,7 +261,7 @@ func (m *PeerTransport) CheckNoOtherQuorum(ctx context.Context, addresses []stri
 }
 
 // identify sends an empty request to learn the identity of the controller at addr.
-func (m *PeerTransport) identify(ctx context.Context, addr string) (*wire.QuorumPeerResponse, error) {
+func (m *PeerTransport) identify(ctx context.Context, addr string) (*extension.QuorumPeerResponse, error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()
 	conn, err := m.dial(limited, addr)
@@ -268,13 +274,13 @@ func (m *PeerTransport) identify(ctx context.Context, addr string) (*wire.Quorum
 
 // exchange sends one request. A denial is an error, because its response does not identify the peer.
 func (m *PeerTransport) exchange(
-	ctx context.Context, conn *wire.Conn, messages [][]byte,
-) (*wire.QuorumPeerResponse, error) {
+	ctx context.Context, conn *rpc.Conn, messages [][]byte,
+) (*extension.QuorumPeerResponse, error) {
 	resp, err := conn.Request(ctx, m.request(messages))
 	if err != nil {
 		return nil, err
 	}
-	peer := resp.(*wire.QuorumPeerResponse)
+	peer := resp.(*extension.QuorumPeerResponse)
 	if peer.Denied() {
 		return nil, errPeerDenied
 	}
@@ -299,20 +305,24 @@ func (c *Core) Statement(self Voter) Statement {
 
 // Sender returns the voter that made the statement. ok is false if it is malformed or does not match from.
 func (s Statement) Sender(from Identity) (v Voter, ok bool) {
-	one, err := decodeVoters(s.Self)
-	if err != nil || len(one) != 1 || one[0].VoterID != from.NodeID || one[0].VoterDirectoryID != from.DirectoryID {
+	voters, err := decodeVoters(s.Self)
+	if err != nil || len(voters) != 1 {
 		return Voter{}, false
 	}
-	return one[0], true
+	sender := voters[0]
+	if sender.VoterID != from.NodeID || sender.VoterDirectoryID != from.DirectoryID {
+		return Voter{}, false
+	}
+	return sender, true
 }
 
 // request builds a peer request with zero or more raft messages.
-func (m *PeerTransport) request(messages [][]byte) *wire.QuorumPeerRequest {
+func (m *PeerTransport) request(messages [][]byte) *extension.QuorumPeerRequest {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := m.statement()
 	id := m.o.Identity
-	return &wire.QuorumPeerRequest{
+	return &extension.QuorumPeerRequest{
 		ClusterID: id.ClusterID, NodeID: id.NodeID, DirectoryID: id.DirectoryID,
 		Voters: s.Voters, Formed: s.Formed, Self: s.Self, Messages: messages,
 	}
@@ -320,17 +330,18 @@ func (m *PeerTransport) request(messages [][]byte) *wire.QuorumPeerRequest {
 
 // Serve handles a QuorumPeer request. It blocks while the host is busy and while a snapshot downloads, so the response
 // reports whether the transfer succeeded.
-func (m *PeerTransport) Serve(ctx context.Context, req *wire.QuorumPeerRequest) *wire.QuorumPeerResponse {
+func (m *PeerTransport) Serve(ctx context.Context, req *extension.QuorumPeerRequest) *extension.QuorumPeerResponse {
 	err := m.receive(ctx, req)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	s := m.statement()
 	id := m.o.Identity
-	resp := &wire.QuorumPeerResponse{
+	resp := &extension.QuorumPeerResponse{
 		NewestVersion: req.MaxVersion(), ClusterID: id.ClusterID, NodeID: id.NodeID, DirectoryID: id.DirectoryID,
 		Voters: s.Voters, Formed: s.Formed, Self: s.Self,
 	}
 	if m.host != nil {
+		// A voter of a replaced quorum learns from the epoch that it must stop; see checkNotSuperseded.
 		resp.LeaderEpoch = m.host.Status().LeaderEpoch
 	}
 	if err != nil {
@@ -340,7 +351,8 @@ func (m *PeerTransport) Serve(ctx context.Context, req *wire.QuorumPeerRequest) 
 	return resp
 }
 
-func (m *PeerTransport) receive(ctx context.Context, req *wire.QuorumPeerRequest) error {
+// receive passes a request's statement to the formation, and its raft messages to the host.
+func (m *PeerTransport) receive(ctx context.Context, req *extension.QuorumPeerRequest) error {
 	from := Identity{ClusterID: req.ClusterID, NodeID: req.NodeID, DirectoryID: req.DirectoryID}
 	if from.ClusterID != m.o.Identity.ClusterID {
 		return ErrInconsistentClusterID
@@ -351,6 +363,7 @@ func (m *PeerTransport) receive(ctx context.Context, req *wire.QuorumPeerRequest
 	m.mu.Unlock()
 	switch {
 	case host == nil && len(req.Messages) > 0:
+		// The peer has formed the quorum or started before this node, whose log is not open yet.
 		return ErrBrokerNotAvailable
 	case len(req.Messages) == 0:
 		return nil // only an identity probe
@@ -363,12 +376,14 @@ func (m *PeerTransport) receive(ctx context.Context, req *wire.QuorumPeerRequest
 		}
 		messages = append(messages, message)
 	}
+	// Admit the peer before its endpoints are stored or a snapshot is downloaded from it.
 	if err := host.Admit(from, messages...); err != nil {
 		m.o.Logger.Warn("rejected raft messages from peer", "cause", err)
 		return err
 	}
-	if one, ok := (Statement{Self: req.Self}).Sender(from); ok {
-		if err := host.addPeer(ctx, one); err != nil {
+	// The sender may be a leader that this node's log does not list yet. Raft's responses need its address.
+	if sender, ok := (Statement{Self: req.Self}).Sender(from); ok {
+		if err := host.addPeer(ctx, sender); err != nil {
 			return err
 		}
 	}
@@ -402,14 +417,11 @@ type sendQueue struct {
 	peer     *peer
 	snapshot bool // carries snapshots, which have no timeout
 
-	mu      sync.Mutex
-	waiting [][]byte
-	bytes   int
-	lost    bool // a message was dropped
-	wake    chan struct{}
+	queue   *rpc.Queue[*pb.Message, messageBatch]
+	backlog *messageBacklog // owned by queue
 
 	// Owned by the run goroutine.
-	conn       *wire.Conn
+	link       *rpc.Link
 	pause      time.Duration // current backoff
 	lastError  string        // last logged error
 	graceEnd   time.Time     // end of peerStartupGrace; zero once the voter has been reached
@@ -417,62 +429,74 @@ type sendQueue struct {
 }
 
 func newSendQueue(p *peer, snapshot bool) *sendQueue {
-	return &sendQueue{peer: p, snapshot: snapshot, wake: make(chan struct{}, 1)}
+	backlog := &messageBacklog{}
+	return &sendQueue{
+		peer: p, snapshot: snapshot, queue: rpc.NewQueue(backlog), backlog: backlog,
+		link: rpc.NewLink(p.transport.linkOptions()),
+	}
 }
 
-func (l *sendQueue) add(messages []*pb.Message) {
-	if len(messages) == 0 {
+// messageBatch is the content of one request.
+type messageBatch struct {
+	messages [][]byte
+	lost     bool // a message has been dropped since the previous batch
+}
+
+// messageBacklog is the rpc.Backlog of a sendQueue. It keeps the encoded messages in order, up to peerQueueBytes.
+type messageBacklog struct {
+	waiting [][]byte
+	bytes   int
+	lost    bool
+}
+
+// Add implements rpc.Backlog.
+func (b *messageBacklog) Add(message *pb.Message) {
+	encoded, err := proto.Marshal(message)
+	// An empty backlog accepts a message of any size, which could otherwise never be sent.
+	full := len(b.waiting) > 0 && b.bytes+len(encoded) > peerQueueBytes
+	if err != nil || full {
+		b.lost = true
 		return
 	}
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, message := range messages {
-		b, err := proto.Marshal(message)
-		if err != nil || l.bytes+len(b) > peerQueueBytes && len(l.waiting) > 0 {
-			l.lost = true
-			continue
-		}
-		l.waiting, l.bytes = append(l.waiting, b), l.bytes+len(b)
-	}
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	b.waiting = append(b.waiting, encoded)
+	b.bytes += len(encoded)
 }
 
-// take dequeues the messages for the next request and reports whether any were dropped.
-func (l *sendQueue) take() (batch [][]byte, lost bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	size, n := 0, 0
-	for n < min(len(l.waiting), wire.MaxQuorumPeerMessages) && (n == 0 || size+len(l.waiting[n]) <= peerBatchBytes) {
-		size += len(l.waiting[n])
-		n++
+// Take implements rpc.Backlog. A batch may report a loss and have no messages.
+func (b *messageBacklog) Take() (batch messageBatch, ok bool) {
+	count, size := 0, 0
+	for count < min(len(b.waiting), extension.MaxQuorumPeerMessages) {
+		next := len(b.waiting[count])
+		if count > 0 && size+next > peerBatchBytes { // the first message is sent whatever its size
+			break
+		}
+		size += next
+		count++
 	}
-	batch, l.waiting, l.bytes = l.waiting[:n:n], l.waiting[n:], l.bytes-size
-	lost, l.lost = l.lost, false
-	return batch, lost
+	batch = messageBatch{messages: b.waiting[:count:count], lost: b.lost}
+	b.waiting = b.waiting[count:]
+	b.bytes -= size
+	b.lost = false
+	return batch, count > 0 || batch.lost
 }
 
 // drop discards the queued messages, which would be stale by the time the voter is reachable.
 func (l *sendQueue) drop() {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.waiting, l.bytes, l.lost = nil, 0, false
+	l.queue.Edit(func() { *l.backlog = messageBacklog{} })
 }
 
 func (l *sendQueue) run() {
 	m := l.peer.transport
 	idle := time.NewTimer(peerIdle)
 	defer idle.Stop()
-	defer l.disconnect()
+	defer l.link.Close()
 	for {
-		batch, lost := l.take()
-		if lost {
+		batch, _ := l.queue.Take()
+		if batch.lost {
 			l.report()
 		}
-		if len(batch) > 0 {
-			if err := l.deliver(batch); err != nil {
+		if len(batch.messages) > 0 {
+			if err := l.deliver(batch.messages); err != nil {
 				l.failed(err)
 			} else {
 				l.reached()
@@ -483,18 +507,18 @@ func (l *sendQueue) run() {
 			}
 		}
 		var ended <-chan struct{}
-		if l.conn != nil {
-			ended = l.conn.Done()
+		if conn := l.link.Current(); conn != nil {
+			ended = conn.Done()
 		}
 		select {
 		case <-m.ctx.Done():
 			return
-		case <-l.wake:
+		case <-l.queue.Added():
 		case <-ended:
-			l.disconnect()
+			l.link.Disconnect()
 			l.probe()
 		case <-idle.C:
-			l.disconnect()
+			l.link.Disconnect()
 		}
 	}
 }
@@ -505,9 +529,8 @@ func (l *sendQueue) probe() {
 	m := l.peer.transport
 	voter, addr := l.peer.target()
 	for pause := time.Millisecond; pause <= probeBackoffMax; pause *= 2 {
-		conn, err := m.dial(m.ctx, addr)
+		_, err := l.link.Connect(m.ctx, addr)
 		if err == nil {
-			l.conn = conn
 			return
 		}
 		if errors.Is(err, syscall.ECONNREFUSED) {
@@ -529,13 +552,6 @@ func (l *sendQueue) probe() {
 	}
 }
 
-func (l *sendQueue) disconnect() {
-	if l.conn != nil {
-		l.conn.Close()
-		l.conn = nil
-	}
-}
-
 // deliver sends one request and waits for the response. It reports another directory at the voter's address.
 func (l *sendQueue) deliver(batch [][]byte) error {
 	m := l.peer.transport
@@ -549,14 +565,13 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 		defer cancel()
 		ctx = limited
 	}
-	if l.conn == nil {
-		conn, err := m.dial(ctx, addr)
-		if err != nil {
+	// An open connection stays in use if the voter's address changes. The new address applies to the next dial.
+	if l.link.Current() == nil {
+		if _, err := l.link.Connect(ctx, addr); err != nil {
 			return err
 		}
-		l.conn = conn
 	}
-	peer, err := m.exchange(ctx, l.conn, batch)
+	peer, err := m.exchange(ctx, l.link.Current(), batch)
 	if err != nil {
 		return err
 	}
@@ -566,6 +581,8 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	found := Identity{ClusterID: peer.ClusterID, NodeID: peer.NodeID, DirectoryID: peer.DirectoryID}
 	st := Statement{Voters: peer.Voters, Formed: peer.Formed, Self: peer.Self}
 	if peer.DirectoryID != voter.VoterDirectoryID {
+		// Another disk responds at the voter's address. Either a quorum recovery has replaced this quorum, or the
+		// voter's disk was replaced.
 		if superseded := m.checkNotSuperseded(host.Status(), addr, peer); superseded != nil {
 			return errors.Join(superseded, host.post(func() error { return superseded })) // stops the host
 		}
@@ -576,6 +593,7 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	if err := m.check(voter, peer); err != nil {
 		return err
 	}
+	// Responses are frequent, and each report costs a turn of the event loop.
 	if self, ok := st.Sender(found); ok && time.Since(l.reportedAt) >= listenerReportInterval {
 		l.reportedAt = time.Now()
 		return host.voterResponded(ctx, self)
@@ -583,16 +601,24 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	return nil
 }
 
-func (m *PeerTransport) dial(ctx context.Context, addr string) (*wire.Conn, error) {
-	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
-	defer cancel()
-	return m.o.Dialer.Dial(limited, addr, wire.DialOptions{
-		ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID)),
-	})
+// linkOptions configures connections to other controllers. A failed connection is kept, because its loss is how a
+// sendQueue learns that the voter may have exited; see probe.
+func (m *PeerTransport) linkOptions() rpc.LinkOptions {
+	return rpc.LinkOptions{
+		Dialer:         m.o.Dialer,
+		Dial:           rpc.DialOptions{ClientID: "controller-" + strconv.Itoa(int(m.o.Identity.NodeID))},
+		ConnectTimeout: m.o.Timeout,
+		KeepFailed:     true,
+	}
+}
+
+// dial opens a connection for a single exchange or download. The caller closes it.
+func (m *PeerTransport) dial(ctx context.Context, addr string) (*rpc.Conn, error) {
+	return rpc.NewLink(m.linkOptions()).Connect(ctx, addr)
 }
 
 // check verifies that resp is from the expected voter and has no error.
-func (m *PeerTransport) check(voter Voter, resp *wire.QuorumPeerResponse) error {
+func (m *PeerTransport) check(voter Voter, resp *extension.QuorumPeerResponse) error {
 	got := Identity{ClusterID: resp.ClusterID, NodeID: resp.NodeID, DirectoryID: resp.DirectoryID}
 	want := Identity{ClusterID: m.o.Identity.ClusterID, NodeID: voter.VoterID, DirectoryID: voter.VoterDirectoryID}
 	switch {
@@ -609,8 +635,8 @@ func (m *PeerTransport) check(voter Voter, resp *wire.QuorumPeerResponse) error 
 // failed drops the queued messages, notifies raft and backs off.
 func (l *sendQueue) failed(err error) {
 	m := l.peer.transport
-	wasConnected := l.conn != nil
-	l.disconnect()
+	wasConnected := l.link.Current() != nil
+	l.link.Disconnect()
 	if m.ctx.Err() != nil {
 		return
 	}
@@ -634,7 +660,9 @@ func (l *sendQueue) failed(err error) {
 // still be starting, so it causes a warning only after peerStartupGrace.
 func (l *sendQueue) logFailure(err error, now time.Time) {
 	level, msg := slog.LevelWarn, "voter unreachable"
-	if now.Before(l.graceEnd) && !errors.Is(err, errIdentityMismatch) && !errors.Is(err, errPeerDenied) {
+	// A wrong identity or a denial is a mistake in the settings, which waiting does not cure.
+	misconfigured := errors.Is(err, errIdentityMismatch) || errors.Is(err, errPeerDenied)
+	if now.Before(l.graceEnd) && !misconfigured {
 		level, msg = slog.LevelInfo, "waiting for voter to start"
 	}
 	if line := msg + ": " + err.Error(); line != l.lastError {

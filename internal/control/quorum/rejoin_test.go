@@ -24,7 +24,7 @@ func TestRejoinAndReturnToKafkaInTheSameEpoch(t *testing.T) {
 		t.Fatal(err)
 	}
 	if st, ok := storedState(fs, metaDir); !ok || len(st.voters) > 0 || st.term != uint64(k.QuorumEpoch) {
-		t.Fatalf("%+v", st)
+		t.Fatalf("expected a state without voters in Kafka's epoch, got %+v", st)
 	}
 	if _, err := fs.Stat(filepath.Join(testDir, SnapshotID{}.file())); err == nil {
 		t.Error("the checkpoint with the initial voters remains")
@@ -41,7 +41,7 @@ func TestRejoinAndReturnToKafkaInTheSameEpoch(t *testing.T) {
 		t.Fatal(err)
 	}
 	if again := inspect(t, fs); !again.Returned || again.EndOffset != k.EndOffset {
-		t.Errorf("%+v", again)
+		t.Errorf("expected a returned log with the same end offset, got %+v", again)
 	}
 }
 

@@ -43,24 +43,31 @@ func (c *Core) OtherDirectory(voter Voter, found Identity, st Statement) {
 	}
 	oldID, newID := raftIDOf(voter), RaftID(found.NodeID, found.DirectoryID)
 	at := slices.IndexFunc(c.node.voters, func(v Voter) bool { return raftIDOf(v) == oldID })
-	// A controller that knows voters has a log, which may be of another quorum or restored from a backup.
-	if known, err := decodeVoters(st.Voters); at < 0 || !st.Formed || err != nil || len(known) > 0 {
+	if at < 0 {
+		return // the voter has been removed or replaced since the request was sent
+	}
+	// A controller that knows voters has a log, which may be of another quorum or restored from a backup. One that is
+	// not formed has yet to decide whether it may join.
+	known, err := decodeVoters(st.Voters)
+	if isEmpty := st.Formed && err == nil && len(known) == 0; !isEmpty {
 		return
 	}
-	seen, ok := c.successors[oldID]
+	seen, ok := c.followers.successors[oldID]
 	if !ok || seen.directory != found.DirectoryID {
-		c.successors[oldID] = successor{directory: found.DirectoryID, since: c.ticks}
+		// Start the wait. Any message from the voter cancels it; see Core.Receive.
+		c.followers.successors[oldID] = successor{directory: found.DirectoryID, since: c.ticks}
 		return
 	}
 	if c.ticks-seen.since < replaceAfterTicks {
+		// The voter may still be alive at another address, and would then request votes within this time.
 		return
 	}
 	done := func(err error) {
 		if err != nil {
 			return // the next report retries
 		}
-		delete(c.successors, oldID)
-		ledger.Record(c.log, ledger.Entry{Reason: ledger.VoterReplaced, Info: ledger.BrokerInfo{
+		delete(c.followers.successors, oldID)
+		c.o.Ledger.Record(c.log, events.Entry{Reason: events.VoterReplaced, Info: events.BrokerInfo{
 			Broker: voter.VoterID, FromDirectory: voter.VoterDirectoryID.String(),
 			ToDirectory: found.DirectoryID.String(),
 		}})

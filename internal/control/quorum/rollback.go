@@ -30,8 +30,10 @@ func (n *node) withSafeCommit(m *pb.Message) *pb.Message {
 		verified = n.store.runs.lastIndex()
 	}
 	if m.GetCommit() <= verified {
+		// The usual case: this voter has the leader's own entries up to the commit index.
 		return m
 	}
+	// Raft never lowers its commit index, so a limit of 0 only postpones the commit to the next append.
 	limited := proto.Clone(m).(*pb.Message)
 	limited.Commit = &verified
 	return limited
@@ -44,6 +46,7 @@ func (n *node) rejectsAcknowledged(m *pb.Message) (rejects bool) {
 	}
 	n.raft.WithProgress(func(id uint64, _ raft.ProgressType, p tracker.Progress) {
 		if id == m.GetFrom() {
+			// In the probe state, the leader has gone back as far as it can: to the entry that the voter acknowledged.
 			rejects = p.State == tracker.StateProbe && m.GetIndex() == p.Match
 		}
 	})
@@ -67,21 +70,22 @@ func (c *Core) checkForRollback(m *pb.Message) error {
 	}
 	from := m.GetFrom()
 	if !c.node.rejectsAcknowledged(m) {
-		delete(c.rejections, from)
+		delete(c.followers.rejections, from) // only rejections in a row count
 		return nil
 	}
-	c.rejections[from]++
-	if c.rejections[from] < rejectionsOfRollback {
+	c.followers.rejections[from]++
+	if c.followers.rejections[from] < rejectionsOfRollback {
 		return nil
 	}
-	delete(c.rejections, from)
+	delete(c.followers.rejections, from)
 	if at := slices.IndexFunc(c.node.voters, func(v Voter) bool { return raftIDOf(v) == from }); at >= 0 {
 		acknowledged, _ := c.node.store.runs.offset(m.GetIndex() + 1)
-		ledger.Record(c.log, ledger.Entry{
-			Reason: ledger.VoterRolledBack, Info: ledger.BrokerInfo{Broker: c.node.voters[at].VoterID},
+		c.o.Ledger.Record(c.log, events.Entry{
+			Reason: events.VoterRolledBack, Info: events.BrokerInfo{Broker: c.node.voters[at].VoterID},
 			Cause: fmt.Sprintf("it had acknowledged the metadata log up to offset %d, as if its disk was put back from "+
 				"a snapshot; the leader sends the missing records again", acknowledged),
 		})
 	}
+	// A new leader assumes nothing about what the voters have, and so finds this one's real log end.
 	return c.node.reelect(from)
 }

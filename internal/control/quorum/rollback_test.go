@@ -3,9 +3,12 @@ package quorum
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/internal/base/vfs"
 )
@@ -98,4 +101,60 @@ func TestAVoterWithOtherEntriesOfTheSameTermStops(t *testing.T) {
 			t.Errorf("voter 3 ended with %v, want an OtherHistoryError", err)
 		}
 	})
+}
+
+func TestHeartbeatCommitsOnlyEntriesOfItsOwnLeader(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		term, commit  uint64
+		highWatermark int64
+	}{
+		"within the log":        {1, 2, 1},
+		"at the log end":        {1, 3, 2},
+		"beyond the log end":    {1, 9, 2},
+		"log of an older epoch": {2, 3, -1},
+	} {
+		v := scriptedFollower(t)
+		v.receive(2, appendRequest(1, logStart, 1, emptyEntry(2, 1), emptyEntry(3, 1)))
+		heartbeat := raftMessage(pb.MsgHeartbeat, c.term)
+		heartbeat.Commit = &c.commit
+		v.receive(2, heartbeat)
+		expectEqual(t, name+": high watermark", v.Status().HighWatermark, c.highWatermark)
+	}
+}
+
+func TestOnlyRepeatedRejectionsOfAnAcknowledgedEntryStartANewEpoch(t *testing.T) {
+	t.Parallel()
+	const last = 3 // of a scriptedLeader
+	rejections := func(n int, term, index uint64) (messages []*pb.Message) {
+		for range n {
+			messages = append(messages, appendRejection(term, index))
+		}
+		return messages
+	}
+	almost, enough := rejections(rejectionsOfRollback-1, 1, last), rejections(rejectionsOfRollback, 1, last)
+	accepted, heartbeat := []*pb.Message{appendResponse(1, last)}, []*pb.Message{raftMessage(pb.MsgHeartbeatResp, 1)}
+	for name, c := range map[string]struct {
+		messages  []*pb.Message
+		rollbacks int
+	}{
+		"one too few":            {almost, 0},
+		"enough":                 {enough, 1},
+		"a heartbeat in between": {slices.Concat(almost, heartbeat, almost[:1]), 1},
+		"a success in between":   {slices.Concat(almost, accepted, almost[:1]), 0},
+		"successes":              {slices.Repeat(accepted, rejectionsOfRollback), 0},
+		"of another entry":       {rejections(rejectionsOfRollback, 1, last+1), 0},
+		"of an earlier epoch":    {rejections(rejectionsOfRollback, 0, last), 0},
+	} {
+		v := startScripted(t, []int32{2, 1, 3})
+		v.activate()
+		end := v.Status().HighWatermark
+		for _, m := range c.messages {
+			v.Unreachable(testVoter(2)) // as after its restart; the leader then probes for its log end
+			v.receive(2, m)
+		}
+		expectEqual(t, name+": new epoch", v.Status().LeaderEpoch > 1, c.rollbacks > 0)
+		v.logs.expect(t, c.rollbacks, fmt.Sprintf("it had acknowledged the metadata log up to offset %d,", end))
+		v.logs.expect(t, c.rollbacks, "broker=2")
+	}
 }

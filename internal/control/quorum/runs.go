@@ -51,6 +51,7 @@ func (r *runs) append(term uint64, count int64) {
 	if n := len(r.list); n > 0 {
 		last := &r.list[n-1]
 		if last.term == term && last.stride == count {
+			// The last run describes this entry too, since a run's length is implied by next.
 			r.next++
 			r.nextOffs += count
 			return
@@ -66,6 +67,7 @@ func (r *runs) find(index uint64) (run, bool) {
 	if index <= r.base.Index || index >= r.next {
 		return run{}, false
 	}
+	// i is the first run that starts after index. The first run starts at base.Index+1, so i is at least 1.
 	i := sort.Search(len(r.list), func(i int) bool { return r.list[i].index > index })
 	return r.list[i-1], true
 }
@@ -106,7 +108,7 @@ func (r *runs) indexBefore(offset int64) (uint64, bool) {
 	i := sort.Search(len(r.list), func(i int) bool { return r.list[i].offset > offset })
 	found := r.list[i-1]
 	if (offset-found.offset)%found.stride != 0 {
-		return 0, false
+		return 0, false // inside a batch
 	}
 	return found.index + uint64((offset-found.offset)/found.stride) - 1, true
 }
@@ -117,6 +119,7 @@ func (r *runs) truncate(index uint64) {
 	if !ok {
 		return
 	}
+	// A run that starts below index needs no change, because next bounds it.
 	for n := len(r.list); n > 0 && r.list[n-1].index >= index; n = len(r.list) {
 		r.list = r.list[:n-1]
 	}
@@ -126,9 +129,10 @@ func (r *runs) truncate(index uint64) {
 // trim forgets the entries up to and including base.Index, which becomes the base.
 func (r *runs) trim(base position) {
 	if base.Index >= r.next {
-		*r = newRuns(base)
+		*r = newRuns(base) // no entry remains
 		return
 	}
+	// Find the run that holds the first remaining entry, and make it start there.
 	i := sort.Search(len(r.list), func(i int) bool { return r.list[i].index > base.Index+1 })
 	if i > 0 {
 		first := r.list[i-1]
@@ -136,8 +140,9 @@ func (r *runs) trim(base position) {
 		first.index = base.Index + 1
 		kept := append([]run(nil), r.list[i-1:]...)
 		kept[0] = first
-		// The run that holds the base's last entry may end with it.
-		if len(kept) > 1 && kept[1].index == first.index || first.index == r.next {
+		// The run that holds the base's last entry may end with it, and is then empty.
+		nextRunStartsHere := len(kept) > 1 && kept[1].index == first.index
+		if nextRunStartsHere || first.index == r.next {
 			kept = kept[1:]
 		}
 		r.list = kept

@@ -1,6 +1,7 @@
 package quorum
 
 import (
+	"fmt"
 	"testing"
 
 	"pgregory.net/rapid"
@@ -74,4 +75,62 @@ func TestRunsAgreeWithAPlainList(t *testing.T) {
 			},
 		})
 	})
+}
+
+// threeRuns returns the entries 11 to 15, which start at the offsets 100, 102, 104, 106 and 107.
+func threeRuns() runs {
+	r := newRuns(position{Index: 10, Term: 1, EndOffset: 100})
+	r.append(1, 2)
+	r.append(1, 2)
+	r.append(2, 2)
+	r.append(2, 1)
+	r.append(2, 1)
+	return r
+}
+
+func TestRunsKnowOnlyRetainedEntriesAndTheirBoundaries(t *testing.T) {
+	t.Parallel()
+	r := threeRuns()
+	r.truncate(17) // beyond the end
+	for index, want := range map[uint64]bool{10: false, 11: true, 16: true, 17: false} {
+		_, ok := r.offset(index)
+		expectEqual(t, fmt.Sprintf("index %d has an offset", index), ok, want)
+	}
+	const none = 0
+	for offset, want := range map[int64]uint64{98: none, 100: 10, 101: none, 104: 12, 106: 13, 108: 15, 109: none} {
+		index, ok := r.indexBefore(offset)
+		if index != want || ok != (want != none) {
+			t.Errorf("offset %d: expected the index %d (0 for none), got %d, %v", offset, want, index, ok)
+		}
+	}
+}
+
+// The table of an idle quorum must not grow with its log.
+func TestRunsKeepOneRunPerTermAndSizeAndNoEmptyOne(t *testing.T) {
+	t.Parallel()
+	second, third := run{13, 104, 2, 2}, run{14, 106, 2, 1}
+	trim := func(index uint64, offset int64) func(*runs) {
+		return func(r *runs) { r.trim(position{Index: index, EndOffset: offset}) }
+	}
+	for name, c := range map[string]struct {
+		change func(*runs)
+		want   []run
+		next   uint64
+	}{
+		"appends":                 {func(*runs) {}, []run{{11, 100, 1, 2}, second, third}, 16},
+		"truncation before a run": {func(r *runs) { r.truncate(14) }, []run{{11, 100, 1, 2}, second}, 14},
+		"trim inside a run":       {trim(11, 102), []run{{12, 102, 1, 2}, second, third}, 16},
+		"trim between two runs":   {trim(12, 104), []run{second, third}, 16},
+		"trim of all entries":     {trim(15, 108), nil, 16},
+		"trim beyond the end":     {trim(16, 110), nil, 17},
+		"trim of an empty table": {func(r *runs) {
+			r.truncate(11)
+			r.trim(r.base)
+		}, nil, 11},
+	} {
+		r := threeRuns()
+		c.change(&r)
+		expectList(t, name, r.list, c.want...)
+		expectEqual(t, name+": next index", r.next, c.next)
+	}
 }

@@ -53,6 +53,7 @@ func compareSnapshots(a, b SnapshotID) int {
 
 // parseSnapshotName reads the id out of the name of a finished snapshot.
 func parseSnapshotName(name string) (SnapshotID, bool) {
+	// The stem is 20 digits of offset, a dash and 10 digits of epoch; see SnapshotID.String.
 	stem, ok := strings.CutSuffix(name, snapshotSuffix)
 	if !ok || len(stem) != 31 || stem[20] != '-' {
 		return SnapshotID{}, false
@@ -88,20 +89,31 @@ func cleanSnapshots(fsys vfs.FS, dir string, st *state) error {
 	if err != nil {
 		return err
 	}
-	newest, present := st.snapshot.snapshotID(), false
+	newest := st.snapshot.snapshotID()
+	present := false
 	for _, e := range entries {
 		id, finished := parseSnapshotName(e.Name())
-		leftover := strings.HasSuffix(e.Name(), partSuffix) || strings.HasSuffix(e.Name(), deletedSuffix)
-		present = present || finished && id == newest
-		stale := finished && id != (SnapshotID{}) && id != newest &&
-			(id.EndOffset < st.base.EndOffset || compareSnapshots(id, newest) > 0)
-		if leftover || stale {
+		var remove bool
+		switch {
+		case !finished:
+			// A crash interrupted a write, or came before a delayed deletion.
+			remove = strings.HasSuffix(e.Name(), partSuffix) || strings.HasSuffix(e.Name(), deletedSuffix)
+		case id == newest:
+			present = true
+		case id == SnapshotID{}:
+		// The bootstrap checkpoint is below every log start, but is not subject to retention.
+		default:
+			// A crash came after the log start moved, or before raft-state named the new snapshot.
+			remove = id.EndOffset < st.base.EndOffset || compareSnapshots(id, newest) > 0
+		}
+		if remove {
 			if err := fsys.Remove(filepath.Join(dir, e.Name())); err != nil {
 				return err
 			}
 		}
 	}
 	if newest.EndOffset > 0 && !present {
+		// The log below the snapshot may be deleted, so the metadata cannot be rebuilt without it.
 		return &CorruptStateError{File: filepath.Join(dir, newest.file()), Err: fs.ErrNotExist}
 	}
 	return fsys.SyncDir(dir)
@@ -113,6 +125,7 @@ func writeSnapshot(
 	fsys vfs.FS, dir string, id SnapshotID, timestamp int64, records iter.Seq[[]byte], head ...metadata.ControlRecord,
 ) error {
 	return writePart(fsys, dir, id, func(write func([]byte) error) error {
+		// A snapshot's batches are numbered from 0, independently of the log (KIP-630).
 		offset := int64(0)
 		put := func(b record.Batch) error {
 			b.SetBaseOffset(offset)
@@ -130,6 +143,7 @@ func writeSnapshot(
 		b := record.NewBuilder(record.BuilderOptions{})
 		flush := func() error {
 			if b.Count() == 0 {
+				// The snapshot has no records, and a batch must not be empty.
 				return nil
 			}
 			batch := b.Bytes()
@@ -137,7 +151,8 @@ func writeSnapshot(
 			return put(batch)
 		}
 		for r := range records {
-			if b.Count() == snapshotBatchRecords || b.Count() > 0 && b.SizeWith(nil, r, nil) > snapshotBatchBytes {
+			tooLarge := b.Count() > 0 && b.SizeWith(nil, r, nil) > snapshotBatchBytes
+			if tooLarge || b.Count() == snapshotBatchRecords {
 				if err := flush(); err != nil {
 					return err
 				}
@@ -155,6 +170,7 @@ func writeSnapshot(
 
 // writePart calls fill to write a .part file, then syncs it and renames it to the snapshot's name.
 func writePart(fsys vfs.FS, dir string, id SnapshotID, fill func(write func([]byte) error) error) (err error) {
+	// The random name keeps a background write apart from an install of the same snapshot.
 	part := filepath.Join(dir, fmt.Sprintf("%s-%d%s", id, rand.Uint64(), partSuffix))
 	// Create the file read-only, so that only this handle can write it.
 	f, err := fsys.OpenFile(part, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o444)
@@ -176,6 +192,7 @@ func writePart(fsys vfs.FS, dir string, id SnapshotID, fill func(write func([]by
 		return err
 	}
 	vfs.Failpoint("metadata-snapshot-part")
+	// Sync before the rename, so that a file with a snapshot's name is always complete.
 	if err := f.Sync(); err != nil {
 		return err
 	}
@@ -218,12 +235,15 @@ func readSnapshotWith(
 	return nil
 }
 
+// walkSnapshot is readSnapshot for a file in memory.
 func walkSnapshot(data []byte, f func(value []byte) error) error {
 	return walkSnapshotWith(data, f, func(metadata.ControlRecord) {})
 }
 
+// walkSnapshotWith is readSnapshotWith for a file in memory.
 func walkSnapshotWith(data []byte, f func(value []byte) error, control func(metadata.ControlRecord)) error {
-	next, footer := int64(0), false
+	next := int64(0)
+	footer := false
 	for len(data) > 0 {
 		if len(data) < record.HeaderSize {
 			return record.ErrShort
@@ -234,60 +254,70 @@ func walkSnapshotWith(data []byte, f func(value []byte) error, control func(meta
 		}
 		b := record.Batch(data[:size:size])
 		data = data[size:]
-		if err := b.VerifyCRC(); err != nil {
+		err := b.VerifyCRC()
+		if err != nil {
 			return err
 		}
 		if footer {
 			return errors.New("a batch follows the footer")
 		}
 		if b.BaseOffset() != next {
+			// The CRC does not cover the base offset, and says nothing about a missing batch.
 			return fmt.Errorf("batch at offset %d where %d was expected", b.BaseOffset(), next)
 		}
-		if err := walkSnapshotBatch(b, next == 0, &footer, f, control); err != nil {
+		footer, err = walkSnapshotBatch(b, f, control)
+		if err != nil {
 			return err
 		}
 		next = b.NextOffset()
 	}
 	if !footer {
+		// A file that was cut off between two batches has only valid CRCs.
 		return errors.New("no footer")
 	}
 	return nil
 }
 
+// walkSnapshotBatch passes the records of one batch to f and control, and reports whether it has the footer.
 func walkSnapshotBatch(
-	b record.Batch, first bool, footer *bool, f func(value []byte) error, control func(metadata.ControlRecord),
-) error {
+	b record.Batch, f func(value []byte) error, control func(metadata.ControlRecord),
+) (footer bool, err error) {
+	firstBatch := b.BaseOffset() == 0
 	it := record.NewRecordIterator(b, record.Limits{})
 	defer it.Close()
 	for i := 0; it.Next(); i++ {
 		if !b.IsControl() {
-			if first {
-				return errors.New("no header")
+			if firstBatch {
+				return false, errors.New("no header")
 			}
 			if err := f(it.Record().Value); err != nil {
-				return err
+				return false, err
 			}
 			continue
 		}
 		kind, err := record.ParseControlKey(it.Record().Key)
 		if err != nil {
-			return err
+			return false, err
 		}
-		if first && i == 0 != (kind == record.SnapshotHeader) {
-			return fmt.Errorf("control record %v at the start", kind)
+		// The first batch starts with the header, and has no second one.
+		wantHeader, isHeader := i == 0, kind == record.SnapshotHeader
+		if firstBatch && wantHeader != isHeader {
+			return false, fmt.Errorf("control record %v at the start", kind)
 		}
-		*footer = *footer || kind == record.SnapshotFooter
+		if kind == record.SnapshotFooter {
+			footer = true
+		}
 		rec, err := metadata.DecodeControl(metadata.ControlType(kind), it.Record().Value)
 		var unknown *metadata.UnknownControlTypeError
 		if errors.As(err, &unknown) {
-			continue
+			continue // a later release may have written it, and it holds no metadata
 		}
 		if err != nil {
-			return err
+			return false, err
 		}
 		control(rec)
 	}
-	return it.Err()
+	return footer, it.Err()
 }
 
 // receivedSnapshot is a decoded snapshot from the leader.
@@ -312,13 +342,16 @@ func checkSnapshot(snapshot *pb.Snapshot) (receivedSnapshot, error) {
 	_, r.voters = f.membership()
 	r.file = f.b
 	m := snapshot.GetMetadata()
+	// Raft goes by the metadata and the storage by the position, so they must agree.
+	consistent := m.GetIndex() == r.pos.Index && m.GetTerm() == r.pos.Term
+	inRange := r.pos.Term <= math.MaxInt32 && r.pos.EndOffset >= 0
 	switch {
 	case f.err != nil:
 		return r, f.err
-	case m.GetIndex() != r.pos.Index || m.GetTerm() != r.pos.Term || r.pos.Term > math.MaxInt32 || r.pos.EndOffset < 0:
+	case !consistent || !inRange:
 		return r, fmt.Errorf("snapshot of index %d, term %d holds %+v", m.GetIndex(), m.GetTerm(), r.pos)
 	case r.pos.EndOffset == 0:
-		return r, nil
+		return r, nil // it carries only the voters, and has no file
 	}
 	return r, walkSnapshot(r.file, func([]byte) error { return nil })
 }
@@ -331,6 +364,7 @@ func (s *storage) install(snapshot *pb.Snapshot, hard *pb.HardState) (position, 
 		return position{}, nil, err
 	}
 	pos, voters := r.pos, r.voters
+	// A snapshot at offset 0 carries only the voters, and has no file.
 	if pos.EndOffset > 0 {
 		err := writePart(s.fs, s.dir, pos.snapshotID(), func(write func([]byte) error) error { return write(r.file) })
 		if err != nil {
@@ -339,11 +373,14 @@ func (s *storage) install(snapshot *pb.Snapshot, hard *pb.HardState) (position, 
 	}
 	next := s.state
 	if hard != nil && hard.GetTerm() > 0 {
+		// The snapshot may be of a newer term, and a term must be durable no later than its records.
 		next.term, next.vote = hard.GetTerm(), hard.GetVote()
 	}
 	next.commit = max(next.commit, pos.Index)
-	next.base, next.snapshot, next.reset = pos, pos, true
-	next.membership, next.voters = proto.Clone(snapshot.GetMetadata().GetConfState()).(*pb.ConfState), voters
+	next.base, next.snapshot = pos, pos
+	next.reset = true
+	next.membership = proto.Clone(snapshot.GetMetadata().GetConfState()).(*pb.ConfState)
+	next.voters = voters
 	if err := s.startOver(next); err != nil {
 		return position{}, nil, err
 	}

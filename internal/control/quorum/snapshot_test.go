@@ -3,6 +3,7 @@ package quorum
 import (
 	"bytes"
 	"errors"
+	"math"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -14,11 +15,11 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
-const kafkaLog = "../../test/reference/testdata/kafka-4.4.0/datadir/__cluster_metadata-0"
+const kafkaLog = "../../../test/harness/reference/testdata/kafka-4.4.0/datadir/__cluster_metadata-0"
 
-// M-005, M-010: a metadata log written by Apache Kafka replays to the image in Kafka's snapshot, and its bootstrap
+// A metadata log written by Apache Kafka replays to the image in Kafka's snapshot, and its bootstrap
 // checkpoint is readable.
-func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
+func TestLogOfKafkaReplaysToItsSnapshot(t *testing.T) {
 	t.Parallel()
 	fs := vfs.OS()
 	raw, err := vfs.ReadFile(fs, filepath.Join(kafkaLog, "00000000000000000000.log"))
@@ -27,7 +28,7 @@ func TestM010_log_and_snapshot_of_kafka(t *testing.T) {
 	}
 	list, err := listSnapshots(fs, kafkaLog)
 	if err != nil || len(list) == 0 {
-		t.Fatal(list, err)
+		t.Fatalf("expected a snapshot, got %v, %v", list, err)
 	}
 	id := list[0]
 	m := newMachine(newTestController(fs), nil, Bootstrap{}, quiet)
@@ -238,7 +239,7 @@ func TestUnrecordedSnapshotIsDeleted(t *testing.T) {
 	}
 	defer s.close()
 	if list, err := listSnapshots(fs, testDir); err != nil || len(list) != 0 {
-		t.Errorf("%v %v", list, err)
+		t.Errorf("expected no snapshots, got %v %v", list, err)
 	}
 }
 
@@ -274,5 +275,115 @@ func TestDamagedSnapshotIsRejected(t *testing.T) {
 		if walkSnapshot(data[:n], func([]byte) error { return nil }) == nil {
 			t.Errorf("the first %d bytes of %d pass for a snapshot", n, len(data))
 		}
+	}
+}
+
+func TestOnlyWellFormedNamesAreSnapshots(t *testing.T) {
+	t.Parallel()
+	for name, want := range map[string]bool{
+		"00000000000000000012-0000000003.checkpoint":  true,
+		"00000000000000000012-0000000003":             false,
+		"00000000000000000012-00000000003.checkpoint": false,
+		"0000000000000000001x-0000000003.checkpoint":  false,
+		"00000000000000000012-000000000x.checkpoint":  false,
+		"-0000000000000000012-0000000003.checkpoint":  false,
+		"00000000000000000012--000000003.checkpoint":  false,
+	} {
+		_, ok := parseSnapshotName(name)
+		expectEqual(t, name+" is a snapshot", ok, want)
+	}
+}
+
+func TestStartUpKeepsOnlyTheSnapshotsFromTheLogStartToTheRecordedOne(t *testing.T) {
+	t.Parallel()
+	_, fs := newStorage(t)
+	for _, offset := range []int64{4, 5, 6, 7, 8} {
+		putFile(t, fs, SnapshotID{offset, 1}.file(), nil)
+	}
+	putFile(t, fs, "a"+partSuffix, nil)
+	putFile(t, fs, "a"+deletedSuffix, nil)
+	st := state{base: position{Term: 1, EndOffset: 5}, snapshot: position{Term: 1, EndOffset: 7}}
+	mustSucceed(t, cleanSnapshots(fs, testDir, &st))
+	expectList(t, "files", filesWith(t, fs, snapshotSuffix),
+		SnapshotID{5, 1}.file(), SnapshotID{6, 1}.file(), SnapshotID{7, 1}.file())
+}
+
+func TestSnapshotBatchesAreBoundedAndCarryTheEpoch(t *testing.T) {
+	t.Parallel()
+	small := []byte{1}
+	const sample = snapshotBatchBytes - 1000
+	filler := snapshotBatchBytes - (estimatedSize(t, make([]byte, sample), small) - sample)
+	for name, c := range map[string]struct {
+		values [][]byte
+		want   []int32 // records in each data batch
+	}{
+		"no records": {nil, nil},
+		"one record too many": {slices.Repeat([][]byte{small}, snapshotBatchRecords+1),
+			[]int32{snapshotBatchRecords, 1}},
+		"exactly the size limit": {[][]byte{make([]byte, filler), small}, []int32{2}},
+		"one byte more":          {[][]byte{make([]byte, filler+1), small}, []int32{1, 1}},
+	} {
+		fs, id := vfs.NewMem(), SnapshotID{EndOffset: 5, Epoch: 3}
+		mustSucceed(t, writeSnapshot(fs, "/", id, 0, slices.Values(c.values)))
+		file, err := vfs.ReadFile(fs, "/"+id.file())
+		mustSucceed(t, err)
+		var counts []int32
+		for b := record.Batch(file); len(b) > 0; b = b[b.Length():] {
+			expectEqual(t, name+": epoch", b.PartitionLeaderEpoch(), 3)
+			if !b.IsControl() {
+				counts = append(counts, b.Count())
+			}
+		}
+		expectList(t, name, counts, c.want...)
+	}
+}
+
+func TestSnapshotWriteReturnsEachDiskError(t *testing.T) {
+	t.Parallel()
+	values := slices.Repeat([][]byte{{1}}, snapshotBatchRecords+1)
+	failEachOperationOf(t, vfs.NewMem(), nil, func(fs vfs.FS) error {
+		return writeSnapshot(fs, "/", SnapshotID{EndOffset: 5, Epoch: 1}, 0, slices.Values(values))
+	})
+}
+
+func TestSnapshotMayHaveUnknownButNotDamagedControlRecords(t *testing.T) {
+	t.Parallel()
+	control := func(rec record.ControlRecord) record.Batch { return record.NewControlBatch(0, rec) }
+	for name, c := range map[string]struct {
+		middle record.Batch
+		want   string
+	}{
+		"unknown type": {control(laterControl), "no error"},
+		"empty batch":  {record.EmptyBatch(batchOf(t, 0, nil)), "no error"},
+		"no type":      {badControlKey(t), "key"},
+		"no content":   {control(badControlValue), "Version"},
+	} {
+		file := slices.Concat(control(controlRecord(&metadata.SnapshotHeader{})), placed(1, 0, c.middle),
+			placed(2, 0, control(controlRecord(&metadata.SnapshotFooter{}))))
+		expectErrorText(t, name, walkSnapshot(file, func([]byte) error { return nil }), c.want)
+	}
+}
+
+func TestLeadersSnapshotMustHaveAValidPosition(t *testing.T) {
+	t.Parallel()
+	file := snapshotFile(t, nil)
+	for name, c := range map[string]struct {
+		at     position
+		change func(*pb.SnapshotMetadata)
+		want   string
+	}{
+		"largest epoch":     {at: position{Index: 9, Term: math.MaxInt32, EndOffset: 1}, want: "no error"},
+		"beyond all epochs": {at: position{Index: 9, Term: math.MaxInt32 + 1, EndOffset: 1}, want: "holds"},
+		"negative offset":   {at: position{Index: 9, Term: 2, EndOffset: -1}, want: "holds"},
+		"other index":       {installedAt, func(m *pb.SnapshotMetadata) { m.Index = new(uint64(8)) }, "holds"},
+		"other term":        {installedAt, func(m *pb.SnapshotMetadata) { m.Term = new(uint64(1)) }, "holds"},
+	} {
+		snapshot := snapshotRequest(t, c.at, file).GetSnapshot()
+		if c.change != nil {
+			c.change(snapshot.GetMetadata())
+		}
+		s, _ := newStorage(t)
+		_, _, err := s.install(snapshot, hardState(math.MaxInt32, 9))
+		expectErrorText(t, name, err, c.want)
 	}
 }

@@ -10,7 +10,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // snapshotChunk is the FetchSnapshot size, the default of controller.quorum.fetch.snapshot.max.bytes.
@@ -40,12 +40,16 @@ func NewDownload(message *pb.Message, before *Download) (*Download, error) {
 // Request returns the FetchSnapshot request for the next chunk.
 func (d *Download) Request(self Identity, epoch int32) *kmsg.FetchSnapshotRequest {
 	req := kmsg.NewPtrFetchSnapshotRequest()
-	req.ClusterID, req.ReplicaID, req.MaxBytes = &self.ClusterID, self.NodeID, snapshotChunk
+	req.ClusterID = &self.ClusterID
+	req.ReplicaID = self.NodeID
+	req.MaxBytes = snapshotChunk
 	partition := kmsg.NewFetchSnapshotRequestTopicPartition()
-	partition.CurrentLeaderEpoch, partition.Position = epoch, int64(len(d.bytes))
+	partition.CurrentLeaderEpoch = epoch
+	partition.Position = int64(len(d.bytes))
 	partition.SnapshotID.EndOffset, partition.SnapshotID.Epoch = d.id.EndOffset, d.id.Epoch
 	topic := kmsg.NewFetchSnapshotRequestTopic()
-	topic.Topic, topic.Partitions = kafka.MetadataTopic, append(topic.Partitions, partition)
+	topic.Topic = kafka.MetadataTopic
+	topic.Partitions = append(topic.Partitions, partition)
 	req.Topics = append(req.Topics, topic)
 	return req
 }
@@ -58,14 +62,15 @@ func (d *Download) Take(response *kmsg.FetchSnapshotResponse) (whole bool, err e
 	if len(response.Topics) != 1 || len(response.Topics[0].Partitions) != 1 {
 		return false, errors.New("FetchSnapshot response does not have exactly one partition")
 	}
-	chunk, position := &response.Topics[0].Partitions[0], int64(len(d.bytes))
+	chunk := &response.Topics[0].Partitions[0]
+	position := int64(len(d.bytes))
 	if chunk.ErrorCode != 0 {
 		d.bytes = nil // the snapshot or leader may have changed; restart
 		return false, fmt.Errorf("FetchSnapshot of %s at position %d failed with error code %d", d.id, position,
 			chunk.ErrorCode)
 	}
-	if chunk.SnapshotID.EndOffset != d.id.EndOffset || chunk.SnapshotID.Epoch != d.id.Epoch ||
-		chunk.Position != position {
+	sameSnapshot := chunk.SnapshotID.EndOffset == d.id.EndOffset && chunk.SnapshotID.Epoch == d.id.Epoch
+	if !sameSnapshot || chunk.Position != position {
 		return false, errors.New("FetchSnapshot response has the wrong snapshot ID or position")
 	}
 	d.bytes = append(d.bytes, chunk.Bytes...)
@@ -73,6 +78,7 @@ func (d *Download) Take(response *kmsg.FetchSnapshotResponse) (whole bool, err e
 		return true, nil
 	}
 	if len(chunk.Bytes) == 0 {
+		// The same request would be repeated for ever.
 		return false, errors.New("FetchSnapshot response has an empty chunk")
 	}
 	return false, nil
@@ -80,6 +86,7 @@ func (d *Download) Take(response *kmsg.FetchSnapshotResponse) (whole bool, err e
 
 // Complete attaches the downloaded snapshot file to the raft message.
 func (d *Download) Complete(message *pb.Message) {
+	// The capacity limit forces a copy, because the data may share its array with the sender's message.
 	data := message.GetSnapshot().GetData()
 	message.Snapshot.Data = append(data[:len(data):len(data)], d.bytes...)
 }
@@ -101,9 +108,10 @@ func (m *PeerTransport) fetchSnapshot(ctx context.Context, from Identity, st Sta
 	}
 	m.mu.Lock()
 	addr := m.address(leader)
-	delete(m.downloads, key)
+	delete(m.downloads, key) // it is stored again only if the transfer fails
 	m.mu.Unlock()
 	if err := m.fetchChunks(ctx, addr, int32(message.GetTerm()), d); err != nil {
+		// Keep the chunks. Over a link that often fails, a large snapshot would otherwise never arrive.
 		m.mu.Lock()
 		m.downloads[key] = d
 		m.mu.Unlock()
@@ -113,6 +121,7 @@ func (m *PeerTransport) fetchSnapshot(ctx context.Context, from Identity, st Sta
 	return nil
 }
 
+// fetchChunks downloads the rest of d from the leader of epoch at addr.
 func (m *PeerTransport) fetchChunks(ctx context.Context, addr string, epoch int32, d *Download) error {
 	conn, err := m.dial(ctx, addr)
 	if err != nil {
@@ -134,8 +143,9 @@ func (m *PeerTransport) fetchChunks(ctx context.Context, addr string, epoch int3
 	}
 }
 
+// fetchChunk downloads one chunk. The timeout is per chunk, because a whole snapshot can take any time.
 func (m *PeerTransport) fetchChunk(
-	ctx context.Context, conn *wire.Conn, epoch int32, d *Download,
+	ctx context.Context, conn *rpc.Conn, epoch int32, d *Download,
 ) (whole bool, err error) {
 	limited, cancel := context.WithTimeout(ctx, m.o.Timeout)
 	defer cancel()

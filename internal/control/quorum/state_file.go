@@ -14,10 +14,10 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 const (
-	stateFileName   = "raft-state"
 	quorumStateName = "quorum-state"
 	stateMagic      = "STLQ"
 	stateVersion    = 1
@@ -85,6 +85,7 @@ func appendMembership(b []byte, membership *pb.ConfState, voters []Voter) ([]byt
 	return append(b, body...), nil
 }
 
+// encode returns the content of raft-state.
 func (s *state) encode() ([]byte, error) {
 	b := append([]byte(stateMagic), stateVersion)
 	b = appendString(b, s.self.ClusterID)
@@ -115,6 +116,7 @@ type fields struct {
 	err error
 }
 
+// take returns the next n bytes, or nil after an error.
 func (f *fields) take(n uint64) []byte {
 	if f.err != nil || n > uint64(len(f.b)) {
 		f.err = errShort
@@ -132,6 +134,7 @@ func (f *fields) u64() uint64 {
 	return 0
 }
 
+// bytes returns a field that is preceded by its length.
 func (f *fields) bytes() []byte {
 	n, size := binary.Uvarint(f.b)
 	if f.err != nil || size <= 0 {
@@ -162,14 +165,17 @@ func (f *fields) membership() (*pb.ConfState, []Voter) {
 	return membership, voters
 }
 
+// decodeState is the inverse of state.encode. It rejects a file that is damaged or contradicts itself.
 func decodeState(data []byte) (state, error) {
-	if len(data) < len(stateMagic)+1+4 || string(data[:len(stateMagic)]) != stateMagic {
+	if len(data) < len(stateMagic)+1+crc32.Size || string(data[:len(stateMagic)]) != stateMagic {
 		return state{}, errors.New("not a quorum state")
 	}
-	body, sum := data[:len(data)-4], binary.BigEndian.Uint32(data[len(data)-4:])
+	body := data[:len(data)-crc32.Size]
+	sum := binary.BigEndian.Uint32(data[len(body):])
 	if got := crc32.Checksum(body, castagnoli); got != sum {
 		return state{}, fmt.Errorf("checksum %08x, computed %08x", sum, got)
 	}
+	// The version is checked after the CRC, so that a damaged byte is not reported as a later release.
 	if v := body[len(stateMagic)]; v != stateVersion {
 		return state{}, fmt.Errorf("version %d, only %d is known", v, stateVersion)
 	}
@@ -180,7 +186,9 @@ func decodeState(data []byte) (state, error) {
 		s.self.NodeID = int32(binary.BigEndian.Uint32(b))
 	}
 	copy(s.self.DirectoryID[:], f.take(16))
-	s.term, s.vote, s.commit = f.u64(), f.u64(), f.u64()
+	s.term = f.u64()
+	s.vote = f.u64()
+	s.commit = f.u64()
 	s.base = f.position()
 	if b := f.take(1); b != nil {
 		s.reset = b[0] != 0
@@ -193,18 +201,24 @@ func decodeState(data []byte) (state, error) {
 	if len(f.b) != 0 {
 		return state{}, fmt.Errorf("%d bytes left over", len(f.b))
 	}
-	if s.base.Index > s.snapshot.Index || s.snapshot.Index > s.commit || s.base.EndOffset > s.snapshot.EndOffset ||
-		s.base.EndOffset < 0 {
+	if !s.ordered() {
 		return state{}, fmt.Errorf("log start %+v, snapshot %+v and commit index %d are out of order", s.base,
 			s.snapshot, s.commit)
 	}
 	return s, nil
 }
 
+// ordered reports whether the log start, the snapshot and the commit index are in that order.
+func (s *state) ordered() bool {
+	indexesOrdered := s.base.Index <= s.snapshot.Index && s.snapshot.Index <= s.commit
+	offsetsOrdered := 0 <= s.base.EndOffset && s.base.EndOffset <= s.snapshot.EndOffset
+	return indexesOrdered && offsetsOrdered
+}
+
 // readState reads the state in dir: ErrNotFormatted if there is none, *CorruptStateError, *ForeignDiskError if it is
 // not self's.
 func readState(fsys vfs.FS, dir string, self Identity) (state, error) {
-	name := filepath.Join(dir, stateFileName)
+	name := filepath.Join(dir, extension.FileRaftState)
 	data, err := vfs.ReadFile(fsys, name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return state{}, fmt.Errorf("%s: %w", dir, ErrNotFormatted)
@@ -217,6 +231,7 @@ func readState(fsys vfs.FS, dir string, self Identity) (state, error) {
 		return state{}, &CorruptStateError{File: name, Err: err}
 	}
 	if s.self != self {
+		// The disk is another node's, or meta.properties was replaced. Its vote and log are not this voter's.
 		return state{}, &ForeignDiskError{Dir: dir, Want: self, Got: s.self}
 	}
 	return s, nil
@@ -229,15 +244,16 @@ func StoredDirectoryID(fsys vfs.FS, dir string) (id kafka.UUID, ok bool) {
 	return s.self.DirectoryID, ok
 }
 
+// writeState atomically and durably replaces raft-state.
 func writeState(fsys vfs.FS, dir string, s *state) error {
 	data, err := s.encode()
 	if err != nil {
 		return err
 	}
-	return vfs.WriteFileAtomic(fsys, filepath.Join(dir, stateFileName), data)
+	return vfs.WriteFileAtomic(fsys, filepath.Join(dir, extension.FileRaftState), data)
 }
 
-// writeQuorumState writes the file that Kafka's tools read. It mirrors raft-state, and nothing here reads it back.
+// writeQuorumState writes the file that Kafka and its tools read. It mirrors raft-state, and raft never reads it.
 func writeQuorumState(fsys vfs.FS, dir string, q metadata.QuorumState) error {
 	return vfs.WriteFileAtomic(fsys, filepath.Join(dir, quorumStateName), q.Format())
 }

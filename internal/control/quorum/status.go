@@ -19,7 +19,7 @@ type Status struct {
 	// Voting is true if this node is one of the Voters, and the change that added it is complete.
 	Voting bool
 
-	closing   bool
+	closing   bool         // the host is stopping
 	snapshots []SnapshotID // oldest first
 	changed   chan struct{}
 }
@@ -39,6 +39,7 @@ func (s *Status) voter(nodeID int32) (Voter, bool) {
 
 // checkEpoch verifies that this node is the running leader of the given epoch.
 func (s *Status) checkEpoch(epoch int32) error {
+	// The epoch comes first: its errors tell the fetcher which side has outdated information.
 	switch {
 	case epoch < s.LeaderEpoch:
 		return &FencedLeaderEpochError{Requested: epoch, Current: s.LeaderEpoch}
@@ -47,6 +48,7 @@ func (s *Status) checkEpoch(epoch int32) error {
 	case !s.Leading:
 		return ErrNotLeaderOrFollower
 	case s.closing:
+		// A fetch that is waiting ends at once, and its sender looks for the next leader.
 		return ErrBrokerNotAvailable
 	}
 	return nil
@@ -63,6 +65,7 @@ func newStatusBoard(s Status) *statusBoard {
 	return &statusBoard{cur: &s}
 }
 
+// get returns the newest status, which the caller must not modify.
 func (b *statusBoard) get() *Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()

@@ -13,6 +13,7 @@ import (
 	pb "go.etcd.io/raft/v3/raftpb"
 	"google.golang.org/protobuf/proto"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -21,7 +22,6 @@ import (
 )
 
 const (
-
 	// recentBytes limits the in-memory cache of the log's tail.
 	recentBytes = 4 << 20
 	// scanBytes is how much of the log is read at a time.
@@ -43,6 +43,7 @@ type storage struct {
 	dir    string
 	log    *log.Log
 	logger *slog.Logger
+	ledger *events.Ledger
 
 	state state // as on disk, except that commit may be ahead
 	// durableCommit is a commit index that is known to be on disk.
@@ -55,9 +56,7 @@ type storage struct {
 	// highWatermark is the value last set on the log.
 	highWatermark int64
 
-	// recent holds the last entries of the log, recentSize their bytes.
-	recent     []*pb.Entry
-	recentSize int
+	recent entryCache
 
 	// changed is the index of the last change of the membership that was applied, 0 for none.
 	changed uint64
@@ -76,6 +75,7 @@ type storageOptions struct {
 	logConfig log.Config
 	now       func() time.Time // nil: time.Now
 	logger    *slog.Logger
+	ledger    *events.Ledger // nil: events are only logged
 }
 
 // LostEntriesError means that the log ends below the commit index, so the disk lost synced data. Starting could roll
@@ -108,12 +108,12 @@ func openStorage(o storageOptions) (*storage, error) {
 		FS: o.fs, Dir: o.dir, Topic: kafka.MetadataTopic, Partition: 0, TopicID: TopicID, Config: o.logConfig,
 		// Every append is synced, so the log is durable up to the snapshot.
 		RecoveryPoint: st.snapshot.EndOffset, LogStart: st.base.EndOffset, HighWatermark: -1, Now: o.now,
-		Logger: o.logger,
+		Logger: o.logger, Ledger: o.ledger,
 	})
 	if err != nil {
 		return nil, err
 	}
-	s := &storage{fs: o.fs, dir: o.dir, log: l, logger: o.logger, state: st, durableCommit: st.commit}
+	s := &storage{fs: o.fs, dir: o.dir, log: l, logger: o.logger, ledger: o.ledger, state: st, durableCommit: st.commit}
 	if err := s.load(); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
@@ -122,39 +122,30 @@ func openStorage(o storageOptions) (*storage, error) {
 
 // load reconciles the log with raft-state and builds the table that maps raft indexes to offsets.
 func (s *storage) load() error {
-	end := s.endOffset()
-	if end < s.state.snapshot.EndOffset && s.state.commit > s.state.snapshot.Index {
-		return s.lost(end, 0)
-	}
-	if s.state.reset || end < s.state.snapshot.EndOffset {
-		// A snapshot install was interrupted, or the log ends below the snapshot. Restart the log at the snapshot.
-		if end > s.state.base.EndOffset || end < s.state.snapshot.EndOffset {
-			s.logger.Warn("resetting metadata log to the latest snapshot", "from", end,
-				"to", s.state.snapshot.EndOffset)
-		}
-		next := s.state
-		next.base, next.reset = next.snapshot, true
-		if err := s.startOver(next); err != nil {
-			return err
-		}
+	if err := s.finishReset(); err != nil {
+		return err
 	}
 	s.runs = newRuns(s.state.base)
 	s.lastTimestamp = s.state.base.Timestamp
 	if err := s.scan(); err != nil {
 		return err
 	}
-	if _, ok := s.runs.indexBefore(s.state.snapshot.EndOffset); !ok {
+	at, ok := s.runs.indexBefore(s.state.snapshot.EndOffset)
+	if !ok {
 		return fmt.Errorf("snapshot at offset %d does not end between two batches of the log",
 			s.state.snapshot.EndOffset)
 	}
-	if at, _ := s.runs.indexBefore(s.state.snapshot.EndOffset); at != s.state.snapshot.Index {
+	// Indexes are not stored but counted. If the count differs, this voter would number entries unlike the others.
+	if at != s.state.snapshot.Index {
 		return fmt.Errorf("offset %d is after index %d, but the snapshot there is of index %d",
 			s.state.snapshot.EndOffset, at, s.state.snapshot.Index)
 	}
 	if s.runs.lastIndex() < s.state.commit {
+		// Recovery of the log has truncated damage as if it were a torn write, but those entries had been committed.
 		return s.lost(s.runs.nextOffs, s.runs.lastIndex())
 	}
 	if s.runs.lastTerm() > s.state.term {
+		// A term is stored before its entries, so raft-state is an old copy and may have forgotten a vote.
 		return fmt.Errorf("metadata log has entries of epoch %d, the quorum state is of epoch %d", s.runs.lastTerm(),
 			s.state.term)
 	}
@@ -163,6 +154,27 @@ func (s *storage) load() error {
 	}
 	// A killed process may have left an append or truncation unsynced. Raft assumes that the recovered log is durable.
 	return s.log.Flush()
+}
+
+// finishReset restarts the log at the latest snapshot if a reset was interrupted, or if the log ends below it.
+func (s *storage) finishReset() error {
+	end := s.endOffset()
+	belowSnapshot := end < s.state.snapshot.EndOffset
+	if belowSnapshot && s.state.commit > s.state.snapshot.Index {
+		// The snapshot replaces the lost records up to its end, but not the committed ones after it.
+		return s.lost(end, 0)
+	}
+	if !s.state.reset && !belowSnapshot {
+		return nil
+	}
+	// There is nothing to warn about if the crash came after the log had been emptied.
+	if end > s.state.base.EndOffset || belowSnapshot {
+		s.logger.Warn("resetting metadata log to the latest snapshot", "from", end, "to", s.state.snapshot.EndOffset)
+	}
+	next := s.state
+	next.base = next.snapshot
+	next.reset = true
+	return s.startOver(next)
 }
 
 // inferMembershipCommit raises the commit index to the second-to-last voter change, since a leader appends a change
@@ -174,19 +186,21 @@ func (s *storage) inferMembershipCommit() error {
 	return s.batches(from, s.runs.nextOffs, scanBytes, func(b record.Batch) (bool, error) {
 		index++
 		if !b.IsControl() {
-			return true, nil
+			return true, nil // voter changes are control batches
 		}
 		e, err := decodeEntry(b, index)
 		if err != nil {
 			return false, err
 		}
 		if e.GetType() != pb.EntryNormal {
-			s.state.commit, lastChange = lastChange, index
+			s.state.commit = lastChange
+			lastChange = index
 		}
 		return true, nil
 	})
 }
 
+// lost returns the error for a log that ends below the commit index.
 func (s *storage) lost(endOffset int64, lastIndex uint64) error {
 	return &LostEntriesError{
 		Dir: s.dir, EndOffset: endOffset, LastIndex: lastIndex, Commit: s.state.commit,
@@ -204,6 +218,7 @@ func (s *storage) startOver(next state) error {
 	if err := s.log.TruncateFullyAndStartAt(next.base.EndOffset, "a snapshot is ahead of the log"); err != nil {
 		return err
 	}
+	// The old segments must be gone for good before the flag is cleared, or a crash could bring them back.
 	if err := s.log.Flush(); err != nil {
 		return err
 	}
@@ -214,7 +229,7 @@ func (s *storage) startOver(next state) error {
 	s.state = next
 	s.runs = newRuns(next.base)
 	s.lastTimestamp = next.base.Timestamp
-	s.recent, s.recentSize = nil, 0
+	s.recent = entryCache{}
 	return nil
 }
 
@@ -242,6 +257,7 @@ func (s *storage) scan() error {
 	return err
 }
 
+// scanBatches adds each batch from the log start on to runs.
 func (s *storage) scanBatches() error {
 	return s.batches(s.state.base.EndOffset, math.MaxInt64, scanBytes, func(b record.Batch) (bool, error) {
 		if uint64(b.PartitionLeaderEpoch()) < s.runs.lastTerm() {
@@ -269,16 +285,16 @@ func (s *storage) batches(from, to int64, chunk int, f func(record.Batch) (more 
 		if err != nil {
 			return err
 		}
-		start := from
+		chunkStart := from
 		for len(raw) >= record.HeaderSize {
 			b := record.Batch(raw)
 			size := b.Length()
 			if size < record.HeaderSize || size > len(raw) {
-				break
+				break // the chunk ends inside this batch, and the next read starts with it
 			}
 			b, raw = b[:size:size], raw[size:]
 			if b.NextOffset() <= from {
-				continue
+				continue // the read may start at an earlier batch
 			}
 			if b.BaseOffset() != from {
 				return &gapError{from}
@@ -292,7 +308,8 @@ func (s *storage) batches(from, to int64, chunk int, f func(record.Batch) (more 
 				return nil
 			}
 		}
-		if from == start {
+		if from == chunkStart {
+			// The read returned no batch at from, and repeating it would loop for ever.
 			return &gapError{from}
 		}
 	}
@@ -329,6 +346,7 @@ func (s *storage) Term(index uint64) (uint64, error) {
 		return term, nil
 	}
 	if index < s.state.base.Index {
+		// Raft answers this error by sending a snapshot in place of the deleted entries.
 		return 0, raft.ErrCompacted
 	}
 	return 0, raft.ErrUnavailable
@@ -346,6 +364,7 @@ func (s *storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	size := uint64(0)
 	take := func(e *pb.Entry) bool {
 		size += uint64(proto.Size(e))
+		// The first entry is returned whatever its size, or replication could never pass it.
 		if len(found) > 0 && size > maxSize {
 			return false
 		}
@@ -353,7 +372,8 @@ func (s *storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 		return true
 	}
 	if first := s.firstRecent(); lo >= first {
-		for _, e := range s.recent[lo-first : hi-first] {
+		// The usual case: raft sends or applies entries that it has just stored.
+		for _, e := range s.recent.entries[lo-first : hi-first] {
 			if !take(e) {
 				break
 			}
@@ -374,7 +394,8 @@ func (s *storage) Entries(lo, hi, maxSize uint64) ([]*pb.Entry, error) {
 	return found, err
 }
 
-func (s *storage) firstRecent() uint64 { return s.runs.next - uint64(len(s.recent)) }
+// firstRecent returns the index of the oldest cached entry, or the next index if there is none.
+func (s *storage) firstRecent() uint64 { return s.runs.next - uint64(len(s.recent.entries)) }
 
 // Snapshot implements raft.Storage. The data holds only the position and membership; the receiver fetches the file. A
 // snapshot older than the last voter change is unavailable, because a new voter would not find itself in it.
@@ -396,21 +417,13 @@ func (s *storage) Snapshot() (*pb.Snapshot, error) {
 // save makes raft's hard state and new entries durable. Entries replace whatever the log has from the first one's
 // index on.
 func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
-	if hard != nil && !raft.IsEmptyHardState(hard) {
-		// Do not persist a commit index beyond the entries already on disk.
-		commit := hard.GetCommit()
-		if len(entries) > 0 {
-			commit = min(commit, entries[0].GetIndex()-1)
+	if invariant.Enabled {
+		defer s.checkSaved(s.state.commit)
+	}
+	if hasHardState(hard) {
+		if err := s.saveHardState(hard, entries); err != nil {
+			return err
 		}
-		commit = max(s.state.commit, min(commit, s.runs.lastIndex()))
-		next := s.state
-		next.term, next.vote, next.commit = hard.GetTerm(), hard.GetVote(), commit
-		if next.term != s.state.term || next.vote != s.state.vote {
-			if err := s.writeState(&next); err != nil {
-				return err
-			}
-		}
-		s.state = next
 	}
 	if len(entries) == 0 {
 		return nil
@@ -424,16 +437,54 @@ func (s *storage) save(hard *pb.HardState, entries []*pb.Entry) error {
 	if err := s.log.Flush(); err != nil {
 		return err
 	}
-	if hard != nil && !raft.IsEmptyHardState(hard) {
+	if hasHardState(hard) {
+		// The new entries are durable now, so the commit index may cover them.
 		s.state.commit = max(s.state.commit, min(hard.GetCommit(), s.runs.lastIndex()))
 	}
 	return nil
+}
+
+// hasHardState reports whether raft has handed over a changed term, vote or commit index.
+func hasHardState(hard *pb.HardState) bool { return hard != nil && !raft.IsEmptyHardState(hard) }
+
+// saveHardState stores hard before entries, the new entries that come with it, are written.
+func (s *storage) saveHardState(hard *pb.HardState, entries []*pb.Entry) error {
+	// Do not persist a commit index beyond the entries already on disk, or over ones that are about to be replaced.
+	// After a crash, the voter would report lost entries or apply the wrong ones.
+	commit := min(hard.GetCommit(), s.runs.lastIndex())
+	if len(entries) > 0 {
+		commit = min(commit, entries[0].GetIndex()-1)
+	}
+	next := s.state
+	next.term, next.vote = hard.GetTerm(), hard.GetVote()
+	next.commit = max(s.state.commit, commit)
+	// A voter that forgot its vote could vote twice. A commit index can be learned again, and is not worth an fsync.
+	if next.term != s.state.term || next.vote != s.state.vote {
+		if err := s.writeState(&next); err != nil {
+			return err
+		}
+	}
+	s.state = next
+	return nil
+}
+
+// checkSaved asserts the invariants that save must keep, whether or not it succeeds.
+func (s *storage) checkSaved(commitBefore uint64) {
+	invariant.Check(commitBefore <= s.state.commit && s.state.commit <= s.runs.lastIndex(),
+		"expected a commit index between %d and the last index %d, but it is %d", commitBefore, s.runs.lastIndex(),
+		s.state.commit)
+	invariant.Check(s.runs.lastTerm() <= s.state.term,
+		"expected no entry after the stored term %d, but one has term %d",
+		s.state.term, s.runs.lastTerm())
+	invariant.Check(s.state.ordered(), "expected log start %+v, snapshot %+v and commit index %d to be in order",
+		s.state.base, s.state.snapshot, s.state.commit)
 }
 
 // saveMembershipCommit persists the commit index when a voter change commits. Other commits can be relearned from the
 // next leader, but a voter that reverted to the old voter set could prevent any election.
 func (s *storage) saveMembershipCommit(committed []*pb.Entry) error {
 	for _, e := range committed {
+		// A change that is replayed after a restart is covered by the stored commit index already.
 		if e.GetType() != pb.EntryNormal && e.GetIndex() > s.durableCommit {
 			s.durableCommit = s.state.commit
 			return s.writeState(&s.state)
@@ -445,25 +496,28 @@ func (s *storage) saveMembershipCommit(committed []*pb.Entry) error {
 // retryWhileFull retries f, which must fail atomically, while the disk is full. This blocks the event loop; brokers
 // keep serving with their current metadata.
 func (s *storage) retryWhileFull(f func() error) error {
-	for logged := false; ; logged = true {
+	for waited := false; ; waited = true {
 		err := f()
-		if !log.IsFull(err) || s.waitForDiskSpace == nil || s.log.Err() != nil {
-			if logged && s.onDiskSpace != nil {
+		// A log that has failed for good accepts no append, however much space is freed.
+		canRetry := log.IsFull(err) && s.waitForDiskSpace != nil && s.log.Err() == nil
+		if !canRetry {
+			if waited && s.onDiskSpace != nil {
 				s.onDiskSpace()
 			}
 			return err
 		}
 		if !s.waitForDiskSpace() {
-			return err
+			return err // the node is starting or stopping
 		}
-		if !logged {
-			ledger.Record(s.logger, ledger.Entry{
-				Reason: ledger.MetadataDiskFull, Cause: err.Error(), Info: ledger.DiskInfo{Dir: s.dir},
+		if !waited {
+			s.ledger.Record(s.logger, events.Entry{
+				Reason: events.MetadataDiskFull, Cause: err.Error(), Info: events.DiskInfo{Dir: s.dir},
 			})
 		}
 	}
 }
 
+// writeState stores next in raft-state, and waits for space if the disk is full.
 func (s *storage) writeState(next *state) error {
 	return s.retryWhileFull(func() error { return writeState(s.fs, s.dir, next) })
 }
@@ -471,9 +525,10 @@ func (s *storage) writeState(next *state) error {
 // truncate removes the uncommitted entries from index on, which a newer leader has replaced.
 func (s *storage) truncate(index uint64) error {
 	if index == s.runs.next {
-		return nil
+		return nil // the usual case: the new entries follow the last one
 	}
 	if index <= s.state.commit || index > s.runs.next {
+		// Raft never asks for this. Obeying would drop committed metadata or leave a gap.
 		return fmt.Errorf("raft replaces index %d, but the log ends at %d and %d is committed", index,
 			s.runs.lastIndex(), s.state.commit)
 	}
@@ -481,15 +536,7 @@ func (s *storage) truncate(index uint64) error {
 	if err := s.log.TruncateTo(offset, "raft entries of a newer epoch"); err != nil {
 		return err
 	}
-	if keep := int(index) - int(s.firstRecent()); keep > 0 {
-		s.recent = s.recent[:keep]
-	} else {
-		s.recent = nil
-	}
-	s.recentSize = 0
-	for _, e := range s.recent {
-		s.recentSize += len(e.GetData())
-	}
+	s.recent.keepOldest(max(0, int(index)-int(s.firstRecent())))
 	s.runs.truncate(index)
 	return s.findLastTimestamp()
 }
@@ -499,7 +546,7 @@ func (s *storage) findLastTimestamp() error {
 	s.lastTimestamp = s.state.base.Timestamp
 	last := s.runs.lastIndex()
 	if last == s.state.base.Index {
-		return nil
+		return nil // the log is empty
 	}
 	offset, _ := s.runs.offset(last)
 	return s.batches(offset, s.runs.nextOffs, record.HeaderSize, func(b record.Batch) (bool, error) {
@@ -516,7 +563,8 @@ func (s *storage) append(entries []*pb.Entry) error {
 	}
 	appended := make([]position, 0, len(entries))
 	for _, e := range entries {
-		if e.GetIndex() != pos.Index+1 || e.GetTerm() < pos.Term || e.GetTerm() > math.MaxInt32 {
+		follows := e.GetIndex() == pos.Index+1 && e.GetTerm() >= pos.Term
+		if !follows || e.GetTerm() > math.MaxInt32 {
 			return fmt.Errorf("entry (index %d, term %d) cannot follow (index %d, term %d)", e.GetIndex(), e.GetTerm(),
 				pos.Index, pos.Term)
 		}
@@ -528,23 +576,19 @@ func (s *storage) append(entries []*pb.Entry) error {
 		raw = append(raw, batch...)
 		appended = append(appended, pos)
 	}
+	// Even the leader appends as a follower, because the batches have their offsets and epochs already.
 	if _, err := s.log.AppendAsFollower(raw, int32(pos.Term)); err != nil {
 		return err
 	}
 	if end := s.endOffset(); end != pos.EndOffset {
 		return fmt.Errorf("metadata log ends at %d after an append that ends at %d", end, pos.EndOffset)
 	}
+	// Update the tables only now, so that a failed append can be retried.
 	for i, p := range appended {
 		s.runs.append(p.Term, p.EndOffset-s.runs.nextOffs)
-		s.recent = append(s.recent, entries[i])
-		s.recentSize += len(entries[i].GetData())
+		s.recent.add(entries[i])
 	}
 	s.lastTimestamp = pos.Timestamp
-	for s.recentSize > recentBytes && len(s.recent) > 1 {
-		s.recentSize -= len(s.recent[0].GetData())
-		s.recent[0] = nil
-		s.recent = s.recent[1:]
-	}
 	return nil
 }
 
@@ -561,6 +605,7 @@ func (s *storage) persistCommit() error { return writeState(s.fs, s.dir, &s.stat
 // that is damaged after a crash would be truncated like a torn write, back to the start of the term or the last snapshot,
 // and the topics created since would be forgotten.
 func (s *storage) checkpointCommit(now time.Time) error {
+	// Abs keeps a clock that was set back from suspending the checkpoints.
 	if s.state.commit <= s.durableCommit || now.Sub(s.commitCheckpointed).Abs() < commitCheckpointInterval {
 		return nil
 	}
@@ -578,7 +623,9 @@ func (s *storage) checkpointCommit(now time.Time) error {
 // snapshotTaken records the completed snapshot at pos as the latest.
 func (s *storage) snapshotTaken(pos position, membership *pb.ConfState, voters []Voter) error {
 	next := s.state
-	next.snapshot, next.membership, next.voters = pos, membership, voters
+	next.snapshot = pos
+	next.membership = membership
+	next.voters = voters
 	if err := s.writeState(&next); err != nil {
 		return err
 	}
@@ -595,9 +642,7 @@ func (s *storage) startAt(base position) error {
 	}
 	s.state = next
 	s.runs.trim(base)
-	if n := s.runs.next - 1 - base.Index; uint64(len(s.recent)) > n {
-		s.recent = s.recent[uint64(len(s.recent))-n:]
-	}
+	s.recent.keepNewest(int(s.runs.lastIndex() - base.Index))
 	// The snapshot is committed, but the log's high watermark may lag.
 	s.setHighWatermark(base.EndOffset)
 	return s.log.AdvanceLogStart(base.EndOffset, "snapshot")
@@ -614,7 +659,7 @@ func (s *storage) setHighWatermark(hw int64) {
 // positionAt returns the position at offset, which must be a batch boundary.
 func (s *storage) positionAt(offset int64) (position, error) {
 	if offset == s.state.base.EndOffset {
-		return s.state.base, nil
+		return s.state.base, nil // the batch before it may be deleted
 	}
 	index, ok := s.runs.indexBefore(offset)
 	if !ok {
@@ -622,6 +667,7 @@ func (s *storage) positionAt(offset int64) (position, error) {
 	}
 	p := position{Index: index, EndOffset: offset}
 	p.Term, _ = s.runs.term(index)
+	// Only the batch itself has the timestamp.
 	begin, _ := s.runs.offset(index)
 	err := s.batches(begin, offset, record.HeaderSize, func(b record.Batch) (bool, error) {
 		p.Timestamp = b.MaxTimestamp()
@@ -630,6 +676,7 @@ func (s *storage) positionAt(offset int64) (position, error) {
 	return p, err
 }
 
+// close stores the commit index and closes the log.
 func (s *storage) close() error { return errors.Join(s.persistCommit(), s.log.Close()) }
 
 // partitionDir is the directory of the metadata log inside a metadata directory.

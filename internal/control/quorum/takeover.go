@@ -20,6 +20,7 @@ const KeptQuorumState = "quorum-state.kafka"
 // leader's epoch is higher. Writing the state is the commit point: after an earlier crash the takeover is repeated. k
 // must come from InspectKafka, with the directory locked since.
 func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
+	// Stele overwrites quorum-state with its own election state, so keep Kafka's.
 	keep, err := vfs.ReadFile(fsys, filepath.Join(k.Dir, quorumStateName))
 	if err == nil {
 		err = vfs.WriteFileAtomic(fsys, filepath.Join(k.Dir, KeptQuorumState), keep)
@@ -29,10 +30,12 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	}
 	vfs.Failpoint("takeover-kept")
 	if k.EndOffset == 0 {
+		// Kafka only formatted the directory. The first leader bootstraps the cluster, as after Format.
 		st := initialState(self, []Voter{voter})
 		st.term = uint64(max(k.QuorumEpoch, 0))
 		return writeState(fsys, k.Dir, &st)
 	}
+	// Kafka's batches are not raft entries. The snapshot stands for all of them, as index 1.
 	pos := position{Index: 1, Term: uint64(k.Epoch), EndOffset: k.EndOffset, Timestamp: k.Timestamp}
 	values, err := k.Image.Encoded()
 	if err != nil {
@@ -44,7 +47,8 @@ func TakeOver(fsys vfs.FS, k *KafkaLog, self Identity, voter Voter) error {
 	}
 	vfs.Failpoint("takeover-snapshot")
 	st := initialState(self, []Voter{voter})
-	st.term, st.base, st.snapshot = uint64(k.QuorumEpoch), pos, pos
+	st.term = uint64(k.QuorumEpoch)
+	st.base, st.snapshot = pos, pos
 	return writeState(fsys, k.Dir, &st)
 }
 
@@ -60,6 +64,7 @@ func Rejoin(fsys vfs.FS, metadataDir string, self Identity, leaderEpoch int32) e
 	}
 	st := state{self: self, term: uint64(leaderEpoch), membership: &pb.ConfState{}}
 	if old, ok := storedState(fsys, metadataDir); ok && old.term >= st.term {
+		// The directory ID stays the same, so this voter must not forget a vote that it gave under Stele.
 		st.term, st.vote = old.term, old.vote
 	}
 	return replaceState(fsys, metadataDir, st)
@@ -68,7 +73,7 @@ func Rejoin(fsys vfs.FS, metadataDir string, self Identity, leaderEpoch int32) e
 // soleVoterHead returns the control records of a snapshot that starts a quorum of one voter.
 func soleVoterHead(kraftVersion int16, voter Voter) []metadata.ControlRecord {
 	if kraftVersion == 0 {
-		return nil
+		return nil // Kafka takes a static quorum's voters from its settings
 	}
 	return []metadata.ControlRecord{
 		&metadata.KRaftVersion{KRaftVersion: kraftVersion}, &metadata.Voters{Voters: []Voter{voter}},

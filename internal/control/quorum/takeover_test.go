@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
@@ -48,7 +49,7 @@ func inspect(t *testing.T, fs vfs.FS) *KafkaLog {
 	t.Helper()
 	k, err := InspectKafka(fs, metaDir, 1)
 	if err != nil || k == nil {
-		t.Fatalf("%+v %v", k, err)
+		t.Fatalf("expected a log of Kafka's, got %+v %v", k, err)
 	}
 	return k
 }
@@ -63,11 +64,11 @@ func TestTakeOver(t *testing.T) {
 	k := inspect(t, fs)
 	if !slices.Equal(k.Voters, []int32{1}) || k.KRaftVersion != 0 || k.Torn != "" || k.Returned ||
 		len(k.Problems(kafkaIdentity())) != 0 {
-		t.Fatalf("%+v, %v", k, k.Problems(kafkaIdentity()))
+		t.Fatalf("expected an intact static quorum of node 1, got %+v, %v", k, k.Problems(kafkaIdentity()))
 	}
 	if k.Image.ACLs().Len() != 1 || k.Image.ScramCredentials().Len() != 1 || k.Image.Feature("group.version") != 1 ||
 		k.Epoch != 1 || k.QuorumEpoch != 1 {
-		t.Fatalf("%+v", k)
+		t.Fatalf("expected one ACL, one credential, group.version 1 and epoch 1, got %+v", k)
 	}
 	before, _ := vfs.ReadFile(fs, filepath.Join(testDir, "00000000000000000000.log"))
 	if err := TakeOver(fs, k, kafkaIdentity(), testVoter(1)); err != nil {
@@ -95,7 +96,7 @@ func TestTakeOver(t *testing.T) {
 	}
 	kept, err := vfs.ReadFile(fs, filepath.Join(testDir, KeptQuorumState))
 	if q, parseErr := metadata.ParseQuorumState(kept); err != nil || parseErr != nil || q.LeaderEpoch != 1 {
-		t.Errorf("%q %v %v", kept, err, parseErr)
+		t.Errorf("expected a copy of Kafka's quorum-state of epoch 1, got %q %v %v", kept, err, parseErr)
 	}
 }
 
@@ -168,7 +169,7 @@ func TestTakeOverOfATornLog(t *testing.T) {
 	}
 	var rejected *KafkaLogError
 	if _, err := InspectKafka(fs, metaDir, 1); !errors.As(err, &rejected) || !strings.Contains(err.Error(), name) {
-		t.Errorf("%v", err)
+		t.Errorf("expected a KafkaLogError that names the segment, got %v", err)
 	}
 }
 
@@ -182,14 +183,14 @@ func TestLostStateIsNoTakeOver(t *testing.T) {
 	if err := startHost(t, fs, Config{}).Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := fs.Remove(filepath.Join(testDir, stateFileName)); err != nil {
+	if err := fs.Remove(filepath.Join(testDir, extension.FileRaftState)); err != nil {
 		t.Fatal(err)
 	}
 	if k, err := InspectKafka(fs, metaDir, 1); k != nil || err != nil {
-		t.Errorf("%+v %v", k, err)
+		t.Errorf("expected no log of Kafka's, got %+v %v", k, err)
 	}
 	if _, err := Open(hostOptions(fs, Config{})); !errors.Is(err, ErrNotFormatted) {
-		t.Errorf("%v", err)
+		t.Errorf("expected ErrNotFormatted, got %v", err)
 	}
 }
 
@@ -219,9 +220,9 @@ func TestTakeOverAfterReturn(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Either file suffices, since a crash may have prevented writing the other.
-	checkpoint := filepath.Join(testDir, epoch.CheckpointName)
+	checkpoint := filepath.Join(testDir, leaderepoch.CheckpointName)
 	text, _ := vfs.ReadFile(fs, checkpoint)
-	cache, err := epoch.Parse(text)
+	cache, err := leaderepoch.Parse(text)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -229,11 +230,11 @@ func TestTakeOverAfterReturn(t *testing.T) {
 		t.Fatal(err)
 	}
 	byEpochs := fs.CrashClone(vfs.LoseNothing, 0)
-	if err := vfs.WriteFileAtomic(byEpochs, checkpoint, epoch.Format(cache)); err != nil {
+	if err := vfs.WriteFileAtomic(byEpochs, checkpoint, leaderepoch.Format(cache)); err != nil {
 		t.Fatal(err)
 	}
 	if k := inspect(t, byEpochs); !k.Returned || k.EndOffset != end+1 {
-		t.Fatalf("%+v", k)
+		t.Fatalf("expected a returned log with one more offset, got %+v", k)
 	}
 	if err := writeQuorumState(fs, testDir, metadata.QuorumState{
 		LeaderID: 1, LeaderEpoch: was + 1, VotedID: 1, CurrentVoters: []int32{1},
@@ -242,7 +243,7 @@ func TestTakeOverAfterReturn(t *testing.T) {
 	}
 	k := inspect(t, fs)
 	if !k.Returned || k.EndOffset != end+1 {
-		t.Fatalf("%+v", k)
+		t.Fatalf("expected a returned log with one more offset, got %+v", k)
 	}
 	if img, problems, err := Verify(fs, testDir); err != nil || len(problems) > 0 || img == nil {
 		t.Errorf("what Kafka left does not verify: %v %v", problems, err)
@@ -278,13 +279,13 @@ func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 	}
 	list, err := listSnapshots(fs, testDir)
 	if err != nil || len(list) < 2 {
-		t.Fatal(list, err)
+		t.Fatalf("expected at least two snapshots, got %v, %v", list, err)
 	}
 	for _, id := range list {
 		head, err := snapshotHead(fs, filepath.Join(testDir, id.file()))
 		if err != nil || len(head) != 2 || head[0].(*metadata.KRaftVersion).KRaftVersion != 1 ||
 			head[1].(*metadata.Voters).Voters[0].VoterID != 1 {
-			t.Errorf("%s: %v %v", id, head, err)
+			t.Errorf("%s: expected kraft.version 1 and voter 1 in each snapshot, got %v %v", id, head, err)
 		}
 	}
 
@@ -292,7 +293,7 @@ func TestTakeOverKeepsVotersInTheLog(t *testing.T) {
 	k.VoterSet[0].VoterDirectoryID = kafka.UUID{1: 9}
 	if found := k.Problems(kafkaIdentity()); len(found) != 2 || !strings.Contains(found[0], "1, 2, 3") ||
 		!strings.Contains(found[1], "directory id") {
-		t.Errorf("%q", found)
+		t.Errorf("expected problems with the voters and the directory id, got %q", found)
 	}
 }
 
@@ -319,7 +320,7 @@ func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 	}
 	k := inspect(t, fs)
 	if k.EndOffset != 0 || len(k.Problems(kafkaIdentity())) != 0 {
-		t.Fatalf("%+v %v", k, k.Problems(kafkaIdentity()))
+		t.Fatalf("expected an empty log without problems, got %+v %v", k, k.Problems(kafkaIdentity()))
 	}
 	if err := TakeOver(fs, k, kafkaIdentity(), testVoter(1)); err != nil {
 		t.Fatal(err)
@@ -327,7 +328,7 @@ func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 	h := startHost(t, fs, Config{})
 	defer h.Close()
 	if h.Committed().MetadataVersion() != metadata.LevelLatest {
-		t.Errorf("%v", h.Committed().MetadataVersion())
+		t.Errorf("expected the latest metadata.version, got %v", h.Committed().MetadataVersion())
 	}
 	forming := kafkaOnDisk(t)
 	for _, e := range entries {
@@ -348,5 +349,38 @@ func TestTakeOverOfAFormattedDirectory(t *testing.T) {
 	}
 	if k, err := InspectKafka(forming, metaDir, 1); k != nil || err != nil {
 		t.Errorf("a quorum that forms here is taken for Kafka's: %+v %v", k, err)
+	}
+}
+
+func TestTakeOverReturnsEachDiskError(t *testing.T) {
+	t.Parallel()
+	mem := returnedLog(t)
+	k := inspect(t, mem)
+	failEachOperationOf(t, mem, nil, func(fs vfs.FS) error { return TakeOver(fs, k, kafkaIdentity(), testVoter(1)) })
+}
+
+func TestTakeOverStartsAtKafkasLogEndAndInItsLastEpoch(t *testing.T) {
+	t.Parallel()
+	for end, fs := range map[position]vfs.FS{
+		{Index: 1}:                        diskWith(t, withSnapshot(SnapshotID{}, 0), withQuorumState(0, 2)),
+		{Index: 1, Term: 2, EndOffset: 2}: returnedLog(t),
+	} {
+		mustSucceed(t, TakeOver(fs, inspect(t, fs), kafkaIdentity(), testVoter(1)))
+		st, _ := storedState(fs, metaDir)
+		expectEqual(t, "term", st.term, 2)
+		expectList(t, "log start and snapshot", []position{st.base, st.snapshot}, end, end)
+		head, err := snapshotHead(fs, filepath.Join(testDir, end.snapshotID().file()))
+		if len(head) > 0 || err != nil {
+			t.Errorf("expected no voters in the snapshot of a static quorum, got %v, %v", head, err)
+		}
+	}
+}
+
+func TestRejoinNeedsTheBootstrapCheckpointToBeGone(t *testing.T) {
+	t.Parallel()
+	disk := vfs.NewFault(returnedLog(t), vfs.Rule{Kind: vfs.OpRemove, Name: SnapshotID{}.file(), Err: errPulled})
+	expectErrorIs(t, "failed removal", Rejoin(disk, metaDir, kafkaIdentity(), 2), errPulled)
+	for range 2 { // the second finds no checkpoint
+		mustSucceed(t, Rejoin(disk, metaDir, kafkaIdentity(), 2))
 	}
 }

@@ -35,7 +35,9 @@ func (c *Core) Admit(peer Identity, messages ...*pb.Message) error {
 	leadsOrStands := slices.ContainsFunc(messages, func(m *pb.Message) bool {
 		return m.GetTo() == c.node.id && !raft.IsResponseMsg(m.GetType())
 	})
-	if (len(voters) == 0 || leadsOrStands) && peer.ClusterID == c.o.Identity.ClusterID {
+	joining := len(voters) == 0
+	sameCluster := peer.ClusterID == c.o.Identity.ClusterID
+	if sameCluster && (joining || leadsOrStands) {
 		return nil
 	}
 	return admit(c.o.Identity.ClusterID, voters, peer)
@@ -53,7 +55,7 @@ func (h *Host) Receive(ctx context.Context, peer Identity, messages []*pb.Messag
 // Receive processes messages from a peer that passed Admit.
 func (c *Core) Receive(peer Identity, messages []*pb.Message) error {
 	from := RaftID(peer.NodeID, peer.DirectoryID)
-	delete(c.successors, from) // the voter is alive
+	delete(c.followers.successors, from) // the voter is alive
 	for _, m := range messages {
 		if m.GetFrom() != from || m.GetTo() != c.node.id {
 			// Expected after this node's disk was wiped. The sender learns the new identity from the response.
@@ -117,10 +119,11 @@ func (h *Host) VoterGone(v Voter) error {
 // VoterGone is the synchronous form of [Host.VoterGone].
 func (c *Core) VoterGone(v Voter) error {
 	if c.node.leader != raftIDOf(v) {
-		return nil
+		return nil // the loss of a follower needs no election
 	}
 	c.log.Info("metadata quorum leader is down; scheduling an election", "leader", v.VoterID, "epoch", c.node.term,
 		"cause", "connection closed and reconnect refused")
+	// Schedule first: the order of the campaigns depends on who the leader was.
 	c.scheduleCampaign()
 	return c.node.forgetLeader()
 }
@@ -140,6 +143,7 @@ func (c *Core) send(messages []*pb.Message) {
 			delete(byVoter, raftIDOf(v))
 		}
 	}
+	// The rest is for peers that this node's log does not list yet. The order is fixed so that simulations repeat.
 	for _, id := range slices.Sorted(maps.Keys(byVoter)) {
 		if v, ok := c.extraPeers[id]; ok {
 			c.o.Transport.Send(v, byVoter[id])

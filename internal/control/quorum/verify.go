@@ -10,54 +10,60 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/fsck"
 )
 
 // Verify checks a metadata log written by Stele or Kafka: every record must replay, each snapshot must be complete and
 // match the log, and the quorum files must be consistent with it. It returns the image at the log end, or nil if that
-// cannot be built. err reports IO failures. Use log.Verify to check the segments themselves.
-func Verify(fsys vfs.FS, dir string) (img *metadata.Image, problems []log.Problem, err error) {
-	v := &logVerifier{fs: fsys, dir: dir, next: -1, kafkas: -1}
+// cannot be built. err reports IO failures. Use fsck.Verify to check the segments themselves.
+func Verify(fsys vfs.FS, dir string) (img *metadata.Image, problems []fsck.Problem, err error) {
+	v := &logVerifier{fs: fsys, dir: dir, next: -1, first: -1, kafkaEpoch: -1}
 	err = v.run()
 	if v.img != nil && v.img.InTransaction() {
+		// The log may end inside a metadata transaction, which the next controller aborts.
 		v.img = v.img.Stable()
 	}
 	return v.img, v.problems, err
 }
 
+// logVerifier replays a metadata log and collects its problems.
 type logVerifier struct {
 	fs       vfs.FS
 	dir      string
-	problems []log.Problem
+	problems []fsck.Problem
 
-	img       *metadata.Image // image at next; nil until offset 0 or a snapshot is read
-	next      int64
-	epoch     int32
-	first     int64 // offset of the first batch read
-	broken    bool  // replay failed, so img is invalid
-	kafkas    int32 // the newest epoch that Kafka's own quorum led, -1 none
-	snapshots []SnapshotID
+	img        *metadata.Image // image at next; nil until offset 0 or a snapshot is read
+	next       int64           // offset after the last batch or adopted snapshot, -1 if there is none
+	epoch      int32           // highest epoch so far
+	first      int64           // offset of the first batch read, -1 if there is none
+	broken     bool            // replay failed, so img is invalid until a snapshot replaces it
+	kafkaEpoch int32           // the newest epoch that Kafka's own quorum led, -1 none
+	snapshots  []SnapshotID
 }
 
+// found records a problem. offset is -1 if it concerns the whole file.
 func (v *logVerifier) found(file string, offset int64, format string, args ...any) {
-	v.problems = append(v.problems, log.Problem{File: file, Offset: offset, Text: fmt.Sprintf(format, args...)})
+	v.problems = append(v.problems, fsck.Problem{File: file, Offset: offset, Text: fmt.Sprintf(format, args...)})
 }
 
+// run does the checks of Verify.
 func (v *logVerifier) run() error {
 	// Read the state first, so that on a running node it cannot be ahead of the log.
 	st, err := v.state()
 	if err != nil {
 		return err
 	}
-	if v.snapshots, err = listSnapshots(v.fs, v.dir); err != nil {
+	v.snapshots, err = listSnapshots(v.fs, v.dir)
+	if err != nil {
 		return err
 	}
 	if err := v.log(); err != nil {
 		return err
 	}
 	// If Kafka wrote the log last, raft-state is obsolete and the next start repeats the takeover.
-	if st != nil && v.kafkas <= int32(st.term) {
+	if st != nil && v.kafkaEpoch <= int32(st.term) {
 		v.fits(st)
 	}
 	return v.quorumState()
@@ -65,8 +71,9 @@ func (v *logVerifier) run() error {
 
 // state reads raft-state. It returns nil if the file is missing or corrupt.
 func (v *logVerifier) state() (*state, error) {
-	data, err := vfs.ReadFile(v.fs, filepath.Join(v.dir, stateFileName))
+	data, err := vfs.ReadFile(v.fs, filepath.Join(v.dir, extension.FileRaftState))
 	if errors.Is(err, fs.ErrNotExist) {
+		// A log that only Kafka has used has no such file.
 		return nil, nil
 	}
 	if err != nil {
@@ -74,7 +81,7 @@ func (v *logVerifier) state() (*state, error) {
 	}
 	st, err := decodeState(data)
 	if err != nil {
-		v.found(stateFileName, -1, "%v", err)
+		v.found(extension.FileRaftState, -1, "%v", err)
 		return nil, nil
 	}
 	return &st, nil
@@ -82,17 +89,20 @@ func (v *logVerifier) state() (*state, error) {
 
 // fits checks that raft-state is consistent with the log.
 func (v *logVerifier) fits(st *state) {
+	// These are cases in which openStorage refuses to start.
+	endsBelowSnapshot := v.next >= 0 && v.next < st.snapshot.EndOffset
 	switch {
-	case v.next >= 0 && v.next < st.snapshot.EndOffset && st.commit > st.snapshot.Index:
-		v.found(stateFileName, st.snapshot.EndOffset,
+	case endsBelowSnapshot && st.commit > st.snapshot.Index:
+		v.found(extension.FileRaftState, st.snapshot.EndOffset,
 			"the log ends at %d, below the newest snapshot, and index %d was committed", v.next, st.commit)
 	case v.epoch > int32(st.term):
-		v.found(stateFileName, -1, "it is of epoch %d, the log of %d", st.term, v.epoch)
+		v.found(extension.FileRaftState, -1, "it is of epoch %d, the log of %d", st.term, v.epoch)
 	case st.snapshot.EndOffset > 0 && !slices.Contains(v.snapshots, st.snapshot.snapshotID()):
-		v.found(stateFileName, st.snapshot.EndOffset, "the snapshot %s is not there", st.snapshot.snapshotID())
+		v.found(extension.FileRaftState, st.snapshot.EndOffset, "the snapshot %s is not there", st.snapshot.snapshotID())
 	}
 }
 
+// quorumState checks that quorum-state, if it exists, can be parsed.
 func (v *logVerifier) quorumState() error {
 	text, err := vfs.ReadFile(v.fs, filepath.Join(v.dir, quorumStateName))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -110,11 +120,11 @@ func (v *logVerifier) quorumState() error {
 // log replays the log and checks each snapshot at its end offset.
 func (v *logVerifier) log() error {
 	pending := slices.Clone(v.snapshots)
-	v.first = -1
-	_, err := log.ScanPartition(v.fs, v.dir, func(b record.Batch) error {
+	_, err := fsck.ScanPartition(v.fs, v.dir, func(b record.Batch) error {
 		if v.first < 0 {
 			v.first = b.BaseOffset()
 			v.next = v.first
+			// A log that starts later can be replayed only on top of a snapshot.
 			if v.first == 0 {
 				v.img = metadata.EmptyImage()
 			}
@@ -131,27 +141,31 @@ func (v *logVerifier) log() error {
 	if err != nil {
 		return err
 	}
+	// The remaining snapshots end at or after the log end.
 	for _, id := range pending {
 		if err := v.checkSnapshot(id); err != nil {
 			return err
 		}
 	}
 	if v.broken {
+		// No later snapshot has replaced the image, which lacks the failed records.
 		v.img = nil
 	}
 	return nil
 }
 
+// replay applies one batch to the image, or records why it cannot.
 func (v *logVerifier) replay(b record.Batch) {
 	name := fmt.Sprintf("batch %d-%d", b.BaseOffset(), b.LastOffset())
 	v.epoch = max(v.epoch, b.PartitionLeaderEpoch())
-	if v.next = b.NextOffset(); v.broken {
-		return
+	v.next = b.NextOffset()
+	if v.broken {
+		return // later records would fail only as a consequence of the first problem
 	}
 	controls, records, err := recordsOf(b)
 	for _, rec := range controls {
 		if led, ok := rec.(*metadata.LeaderChange); ok && led.LeaderID >= 0 {
-			v.kafkas = b.PartitionLeaderEpoch()
+			v.kafkaEpoch = b.PartitionLeaderEpoch()
 		}
 	}
 	if err != nil {
@@ -188,31 +202,40 @@ func (v *logVerifier) checkSnapshot(id SnapshotID) error {
 		return err
 	}
 	v.epoch = max(v.epoch, id.Epoch)
-	if v.img == nil || v.next < id.EndOffset {
-		v.img, v.next, v.broken = img, max(v.next, id.EndOffset), v.broken && v.next > id.EndOffset
-		return nil
-	}
-	if v.next > id.EndOffset {
+	switch {
+	case v.img == nil || v.next < id.EndOffset:
+		// The log does not reach from an image to this snapshot, so there is nothing to compare. Continue from it,
+		// unless a batch after its end has failed.
+		v.img = img
+		v.broken = v.broken && v.next > id.EndOffset
+		v.next = max(v.next, id.EndOffset)
+	case v.next > id.EndOffset:
+		// The replay has passed the snapshot's end. That is harmless only if the log starts at or after it.
 		if v.first < id.EndOffset {
 			v.found(id.file(), id.EndOffset, "it does not end between two batches of the log")
 		}
-		return nil
+	case v.broken:
+		// The snapshot covers the failed batch, so the rest of the log can be checked again.
+		v.img = img
+		v.broken = false
+	default:
+		v.compare(id, img)
 	}
-	if v.broken {
-		v.img, v.broken = img, false
-		return nil
-	}
+	return nil
+}
+
+// compare checks that a snapshot's image equals the one that the log gives at the same offset.
+func (v *logVerifier) compare(id SnapshotID, img *metadata.Image) {
 	want, err1 := v.img.Encoded()
 	got, err2 := img.Encoded()
 	if err := errors.Join(err1, err2); err != nil {
 		v.found(id.file(), -1, "%v", err)
-		return nil
+		return
 	}
 	if !slices.EqualFunc(want, got, slices.Equal[[]byte]) {
 		v.found(id.file(), id.EndOffset, "it holds %d records, the log up to there comes to %d others", len(got),
 			len(want))
 	}
-	return nil
 }
 
 // ShownState is the content of a raft-state file, for display.

@@ -86,7 +86,7 @@ func (q *simQuorum) run(v *simVoter) {
 				q.network = append(q.network, proto.Clone(m).(*pb.Message))
 			}
 		},
-		restored:     func(position) error { return nil },
+		installed:    func(position) error { return nil },
 		stateChanged: func() {},
 		applied: func(c committed) error {
 			index := c.Entry.GetIndex()
@@ -362,7 +362,7 @@ func TestStateIsDurableBeforeSend(t *testing.T) {
 				}
 			}
 		},
-		restored: func(position) error { return nil }, stateChanged: func() {},
+		installed: func(position) error { return nil }, stateChanged: func() {},
 		applied: func(committed) error { return nil },
 	}
 	from, to := raftIDOf(other), n.id

@@ -1,4 +1,4 @@
-package rebuild
+package quorumrecovery
 
 import (
 	"math/rand/v2"
@@ -107,7 +107,7 @@ func (r *modelReplica) report() Replica {
 		if offset < r.checkpoint {
 			out.CommittedEpoch = e
 		} else if r.checkpoint >= 0 && e != out.LastEpoch {
-			out.Uncommitted = append(out.Uncommitted, epoch.Entry{Epoch: e, StartOffset: int64(offset)})
+			out.Uncommitted = append(out.Uncommitted, leaderepoch.Entry{Epoch: e, StartOffset: int64(offset)})
 		}
 		out.LastEpoch = e
 	}

@@ -1,4 +1,4 @@
-package rebuild
+package quorumrecovery
 
 import (
 	"cmp"
@@ -86,7 +86,8 @@ func New(o Options) (*Plan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p.old, err = source.Image(); err != nil {
+	p.old, err = source.Image()
+	if err != nil {
 		return nil, fmt.Errorf("the metadata in the report of node %d is corrupt: %w", p.plan.Source, err)
 	}
 	if err := p.checkComplete(); err != nil {
@@ -118,7 +119,8 @@ func New(o Options) (*Plan, error) {
 		return nil, p.err
 	}
 	end := source.EndOffset + p.generations*OffsetGap
-	if p.plan.Metadata, err = metadata.NewCopy(p.next.Apply(end-1, p.plan.QuorumEpoch)); err != nil {
+	p.plan.Metadata, err = metadata.NewCopy(p.next.Apply(end-1, p.plan.QuorumEpoch))
+	if err != nil {
 		return nil, err
 	}
 	p.plan.Metadata.Timestamp, p.plan.Metadata.KRaftVersion = source.Timestamp, source.KRaftVersion
@@ -220,7 +222,7 @@ func (p *planner) checkComplete() error {
 	})
 	if len(missing) > 0 {
 		return fmt.Errorf("there is no report of node %s: add the report of every node whose disks are readable, and "+
-			"name the others with --lost, which gives up the records that only they have", display.IDs(missing))
+			"name the others with --lost, which gives up the records that only they have", humanize.IDs(missing))
 	}
 	// A broker that joined after the surviving metadata is unknown here, so Lost may name more nodes.
 	p.Lost = slices.Compact(slices.Sorted(slices.Values(p.Lost)))

@@ -1,4 +1,4 @@
-package rebuild
+package quorumrecovery
 
 import (
 	"math"
@@ -50,7 +50,7 @@ func orders(epoch int32, end int64) Replica {
 }
 
 // committed sets a replica's high watermark, and the epochs that start at or above it.
-func committed(r Replica, highWatermark int64, uncommitted ...epoch.Entry) Replica {
+func committed(r Replica, highWatermark int64, uncommitted ...leaderepoch.Entry) Replica {
 	r.HighWatermark, r.Uncommitted = highWatermark, uncommitted
 	return r
 }
@@ -94,11 +94,11 @@ func recovered(t *testing.T, o Options) (*Plan, *metadata.Image) {
 
 func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 	type disks = map[int32][]Replica
-	ledBriefly := committed(orders(4, 6), 5, epoch.Entry{Epoch: 4, StartOffset: 5})
+	ledBriefly := committed(orders(4, 6), 5, leaderepoch.Entry{Epoch: 4, StartOffset: 5})
 	electedUncleanly := ledBriefly
 	electedUncleanly.CommittedEpoch = 3
 	// The leader of epoch 0 wrote the offsets 5 and 6 alone, and led again in epoch 2 before it had truncated them.
-	ledTwice := committed(orders(2, 8), 5, epoch.Entry{Epoch: 2, StartOffset: 7})
+	ledTwice := committed(orders(2, 8), 5, leaderepoch.Entry{Epoch: 2, StartOffset: 7})
 	replacedThem, deletedThem := committed(orders(1, 6), 6), ledTwice
 	replacedThem.CommittedEpoch, deletedThem.CommittedEpoch = 1, -1
 	for name, c := range map[string]struct {
@@ -164,7 +164,7 @@ func TestReplicasAndLeaderComeFromTheDisks(t *testing.T) {
 }
 
 func TestThePlanWarnsOfRecordsThatMayHaveBeenCommitted(t *testing.T) {
-	ledBriefly := committed(orders(4, 6), 5, epoch.Entry{Epoch: 4, StartOffset: 5})
+	ledBriefly := committed(orders(4, 6), 5, leaderepoch.Entry{Epoch: 4, StartOffset: 5})
 	for end, want := range map[int64]bool{5: false, 6: true} {
 		plan, _ := recovered(t, options(surviving(t),
 			map[int32][]Replica{1: {committed(orders(0, end), 5)}, 2: {ledBriefly}}))

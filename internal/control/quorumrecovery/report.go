@@ -1,10 +1,10 @@
-// Package rebuild computes the metadata of a new controller quorum after the old one has lost its majority.
+// Package quorumrecovery computes the metadata of a new controller quorum after the old one has lost its majority.
 //
 // The input is one [Report] for each surviving node. The newest copy of the metadata among them may still be behind
 // the lost quorum, so [New] trusts it for settings, ACLs and users, but takes topics, replicas and leaders from the
 // brokers' disks. It also skips ahead every counter that the lost quorum may have advanced. The package does no IO.
 // docs/design/quorum-recovery.md gives the reasoning.
-package rebuild
+package quorumrecovery
 
 import (
 	"time"
@@ -53,7 +53,7 @@ type Replica struct {
 	// CommittedEpoch is the leader epoch of the last record below HighWatermark, or -1 if unknown.
 	CommittedEpoch int32 `json:"committedEpoch"`
 	// Uncommitted lists the leader epochs that have records, but none below a known high watermark.
-	Uncommitted []epoch.Entry `json:"uncommitted,omitempty"`
+	Uncommitted []leaderepoch.Entry `json:"uncommitted,omitempty"`
 	// Remote is set if some of the replica's records are only in remote storage.
 	Remote bool `json:"remote,omitempty"`
 }

@@ -1,4 +1,4 @@
-package rebuild
+package quorumrecovery
 
 import (
 	"cmp"
@@ -134,7 +134,7 @@ func (p *planner) chooseID(name string, byID map[kafka.UUID][]located) kafka.UUI
 	for _, id := range ids {
 		if id != chosen {
 			p.warn("topic %s has the id %s; its directories with the id %s, on broker %s, will be renamed to -stray "+
-				"and kept", name, chosen, id, display.IDs(brokersOf(byID[id])))
+				"and kept", name, chosen, id, humanize.IDs(brokersOf(byID[id])))
 		}
 	}
 	return chosen
@@ -200,12 +200,12 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 		if len(outcome.undecided) > 0 {
 			p.warn("%s-%d: broker %s has records that the new leader %d may lack, and the reports do not show whether "+
 				"they were committed; copy the partition's directories before you start the brokers", name, index,
-				display.IDs(outcome.undecided), outcome.Leader)
+				humanize.IDs(outcome.undecided), outcome.Leader)
 		}
 		if outcome.State == OutOfSync {
 			p.warn("%s-%d: the new leader %d was out of sync, so any records from offset %d on are lost, and its "+
 				"election is unclean; to keep them, add a report with the disks of broker %s", name, index,
-				outcome.Leader, outcome.EndOffset, display.IDs(outcome.inSync))
+				outcome.Leader, outcome.EndOffset, humanize.IDs(outcome.inSync))
 		}
 		if tiered {
 			// The leader then continues at the end of the remote log, which a lost replica may have extended.
@@ -216,10 +216,10 @@ func (p *planner) topic(name string, id kafka.UUID, replicas []located) {
 		states[outcome.State] = append(states[outcome.State], index)
 	}
 	if indexes := states[Offline]; len(indexes) > 0 {
-		p.warn("topic %s: partition %s had replicas only on lost disks and stays offline", name, display.IDs(indexes))
+		p.warn("topic %s: partition %s had replicas only on lost disks and stays offline", name, humanize.IDs(indexes))
 	}
 	if indexes := states[Empty]; len(indexes) > 0 {
-		p.warn("topic %s: partition %s is on no reported disk and restarts empty", name, display.IDs(indexes))
+		p.warn("topic %s: partition %s is on no reported disk and restarts empty", name, humanize.IDs(indexes))
 	}
 }
 
@@ -232,7 +232,7 @@ func (p *planner) createTopic(name string, id kafka.UUID, broker, partitions int
 	// brokers, so each lost one hides about one of the last partitions.
 	if missing := int(defaults.Partitions - partitions); internal && (missing < 0 || missing > len(p.lostBrokers())) {
 		p.warn("topic %s was created with the %s on the disks, although broker %d is configured for %d", name,
-			display.Plural(int(partitions), "partition"), broker, defaults.Partitions)
+			humanize.Plural(int(partitions), "partition"), broker, defaults.Partitions)
 		defaults.Partitions = partitions
 	}
 	if !internal {
@@ -241,7 +241,7 @@ func (p *planner) createTopic(name string, id kafka.UUID, broker, partitions int
 		defaults.Configs = map[string]string{"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 		p.warn("topic %s is on the disks but not in the metadata; it was created with %s and unlimited retention: "+
 			"check its partition count, replicas, settings and ACLs", name,
-			display.Plural(int(partitions), "partition"))
+			humanize.Plural(int(partitions), "partition"))
 	}
 	for _, key := range slices.Sorted(maps.Keys(defaults.Configs)) {
 		p.setConfig(name, key, defaults.Configs[key])
@@ -372,7 +372,7 @@ func (p *planner) lostBrokers() []int32 {
 func (p *planner) diskLost(before *metadata.Partition, broker int32) bool {
 	dir, assigned := before.Directory(broker)
 	r := p.reports[broker]
-	return assigned && (r == nil || dir == kafka.DirLost || !dir.Reserved() && !slices.Contains(r.LogDirectories, dir))
+	return assigned && (r == nil || dir == kafka.DirLost || (!dir.Reserved() && !slices.Contains(r.LogDirectories, dir)))
 }
 
 // skip returns a leader epoch or partition epoch above any that the lost quorum assigned after epoch.
@@ -419,7 +419,7 @@ func (l located) divergesFrom(other located) bool {
 		return false
 	}
 	own := l.epochBelow(other.HighWatermark)
-	return own > other.LastEpoch || own >= 0 && other.CommittedEpoch >= 0 && own != other.CommittedEpoch
+	return own > other.LastEpoch || (own >= 0 && other.CommittedEpoch >= 0 && own != other.CommittedEpoch)
 }
 
 // epochBelow returns the epoch of the last record below offset, which must be above the high watermark, or -1 if it

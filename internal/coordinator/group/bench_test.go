@@ -90,3 +90,35 @@ func BenchmarkManyGroups(b *testing.B) {
 		round(kmsg.ConsumerGroupHeartbeatRequest{MemberEpoch: 2, RebalanceTimeoutMillis: -1})
 	}
 }
+
+// BenchmarkOffsetRecord measures the encoding and decoding of a committed offset, in the two usual value versions.
+func BenchmarkOffsetRecord(b *testing.B) {
+	for version, id := range map[string][16]byte{"v3": {}, "v4": topicID} {
+		rec := &OffsetCommitRecord{
+			Group: "billing-service", Topic: "orders", Partition: 3,
+			Value: &OffsetCommitValue{
+				Offset: 1000, LeaderEpoch: 5, CommitTimestamp: exampleTime, ExpireTimestamp: -1, TopicID: id,
+			},
+		}
+		key, value, err := EncodeRecord(rec)
+		if err != nil {
+			b.Fatal(err)
+		}
+		b.Run("encode/"+version, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, _, err := EncodeRecord(rec); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+		b.Run("decode/"+version, func(b *testing.B) {
+			b.ReportAllocs()
+			for b.Loop() {
+				if _, err := DecodeRecord(key, value); err != nil {
+					b.Fatal(err)
+				}
+			}
+		})
+	}
+}

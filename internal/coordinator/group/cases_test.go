@@ -4,284 +4,284 @@ import "testing"
 
 // Each test in this file runs a script from testdata; see runScript.
 
-func TestB017_null_metadata(t *testing.T) {
+func TestNullOffsetMetadataIsReturnedAsEmpty(t *testing.T) {
 	// Null offset metadata is returned as the empty string, before and after a restart.
-	runScript(t, "B017")
+	runScript(t, "null_offset_metadata_is_returned_as_empty")
 }
 
-func TestB019_leaving_lets_the_rebalance_finish(t *testing.T) {
+func TestLeavingLetsTheRebalanceFinish(t *testing.T) {
 	// A rebalance completes as soon as the last member that has not rejoined leaves.
-	runScript(t, "B019")
+	runScript(t, "leaving_lets_the_rebalance_finish")
 }
 
-func TestB021_member_id_required_by_version(t *testing.T) {
+func TestMemberIDIsRequiredFromVersionFourOn(t *testing.T) {
 	// MEMBER_ID_REQUIRED is returned only from JoinGroup v4 on, and never to static members.
-	runScript(t, "B021")
+	runScript(t, "member_id_is_required_from_version_four_on")
 }
 
-func TestB048_stand_alone_commits(t *testing.T) {
+func TestNonMembersCommitOnlyToAGroupWithoutMembers(t *testing.T) {
 	// Any client may commit to a group without members; otherwise only members may.
-	runScript(t, "B048")
+	runScript(t, "non_members_commit_only_to_a_group_without_members")
 }
 
-func TestB050_static_member_restarts(t *testing.T) {
+func TestStaticMemberThatRestartsInARebalanceFencesItsOldID(t *testing.T) {
 	// A static member that restarts in PreparingRebalance waits under a new member ID, and every API fences the old ID.
-	runScript(t, "B050")
+	runScript(t, "static_member_that_restarts_in_a_rebalance_fences_its_old_id")
 }
 
-func TestB054_describe_and_list(t *testing.T) {
+func TestDescribeAndListCoverUnknownEmptyAndJoiningGroups(t *testing.T) {
 	// DescribeGroups and ListGroups handle an unknown group, an Empty group with offsets, and a group with a waiting
 	// join.
-	runScript(t, "B054")
+	runScript(t, "describe_and_list_cover_unknown_empty_and_joining_groups")
 }
 
-func TestB072_transaction_partly_rejected(t *testing.T) {
+func TestPartlyRejectedTransactionalCommitLeavesNothingUnstable(t *testing.T) {
 	// If one partition of a transactional commit is rejected for its metadata, the others become visible and none stays
 	// unstable.
-	runScript(t, "B072")
+	runScript(t, "partly_rejected_transactional_commit_leaves_nothing_unstable")
 }
 
-func TestB076_transaction_of_a_non_member(t *testing.T) {
+func TestTransactionalCommitOfANonMemberIsRejected(t *testing.T) {
 	// Transactional offset commits are accepted only from members or from producers that send no member identity.
-	runScript(t, "B076")
+	runScript(t, "transactional_commit_of_a_non_member_is_rejected")
 }
 
-func TestB093_committed_epoch_comes_back(t *testing.T) {
+func TestCommittedEpochComesBack(t *testing.T) {
 	// A commit's leader epoch is returned unchanged, or as -1 if absent, before and after a restart.
-	runScript(t, "B093")
+	runScript(t, "committed_epoch_comes_back")
 }
 
-func TestG003_two_members_initial_delay(t *testing.T) {
+func TestSecondMemberExtendsTheInitialDelayOnce(t *testing.T) {
 	// The initial rebalance delay of 3000 ms is extended once when a second member joins during it.
-	runScript(t, "G003")
+	runScript(t, "second_member_extends_the_initial_delay_once")
 }
 
-func TestG004_short_rebalance_timeout(t *testing.T) {
-	// A rebalance timeout of 5000 ms caps the extended initial delay of G003.
-	runScript(t, "G004")
+func TestRebalanceTimeoutCapsTheInitialDelay(t *testing.T) {
+	// A rebalance timeout of 5000 ms caps the extended initial delay.
+	runScript(t, "rebalance_timeout_caps_the_initial_delay")
 }
 
-func TestG005_no_initial_delay(t *testing.T) {
+func TestJoinCompletesAtOnceWithoutAnInitialDelay(t *testing.T) {
 	// Without an initial delay, a single member's join completes immediately.
-	runScript(t, "G005")
+	runScript(t, "join_completes_at_once_without_an_initial_delay")
 }
 
-func TestG006_session_timeout_bounds(t *testing.T) {
+func TestSessionTimeoutBoundsAreInclusive(t *testing.T) {
 	// Session timeouts from 6000 to 1800000 ms are allowed, both inclusive.
-	runScript(t, "G006")
+	runScript(t, "session_timeout_bounds_are_inclusive")
 }
 
-func TestG007_no_such_group(t *testing.T) {
+func TestEmptyAndUnknownGroupIDsAreRejected(t *testing.T) {
 	// Every membership API rejects an empty group ID, and returns UNKNOWN_MEMBER_ID for an unknown group.
-	runScript(t, "G007")
+	runScript(t, "empty_and_unknown_group_ids_are_rejected")
 }
 
-func TestG009_protocols_rejected(t *testing.T) {
+func TestMismatchedProtocolsAreRejected(t *testing.T) {
 	// A join with a mismatched or missing protocol type or protocol list is rejected without changing or creating a
 	// group.
-	runScript(t, "G009")
+	runScript(t, "mismatched_protocols_are_rejected")
 }
 
-func TestG011_group_full(t *testing.T) {
+func TestFullClassicGroupRejectsANewMember(t *testing.T) {
 	// A full group rejects a new member and returns an empty member ID.
-	runScript(t, "G011")
+	runScript(t, "full_classic_group_rejects_a_new_member")
 }
 
-func TestG012_group_too_large_after_load(t *testing.T) {
+func TestLoadedGroupAboveTheSizeLimitRebalances(t *testing.T) {
 	// A loaded group that exceeds the size limit rebalances and rejects the last member to rejoin.
-	runScript(t, "G012")
+	runScript(t, "loaded_group_above_the_size_limit_rebalances")
 }
 
-func TestG013_protocol_vote(t *testing.T) {
+func TestMajoritySelectsTheProtocol(t *testing.T) {
 	// Members that prefer a, b and b select protocol b by majority.
-	runScript(t, "G013")
+	runScript(t, "majority_selects_the_protocol")
 }
 
-func TestG014_member_dies(t *testing.T) {
+func TestExpiredSessionStartsARebalance(t *testing.T) {
 	// After a member's session expires, the next heartbeat reports the rebalance, which completes when the remaining
 	// member rejoins.
-	runScript(t, "G014")
+	runScript(t, "expired_session_starts_a_rebalance")
 }
 
-func TestG015_leader_leaves(t *testing.T) {
+func TestRemainingMemberLeadsWhenTheLeaderLeaves(t *testing.T) {
 	// When the leader leaves, the remaining member becomes the leader.
-	runScript(t, "G015")
+	runScript(t, "remaining_member_leads_when_the_leader_leaves")
 }
 
-func TestG016_join_while_completing(t *testing.T) {
+func TestJoinWhileCompletingFailsTheWaitingSyncs(t *testing.T) {
 	// A join in CompletingRebalance fails the waiting SyncGroup and the leader's late assignment, so both members
 	// rejoin.
-	runScript(t, "G016")
+	runScript(t, "join_while_completing_fails_the_waiting_syncs")
 }
 
-func TestG017_sync_timeout(t *testing.T) {
+func TestLeaderThatNeverSyncsIsRemoved(t *testing.T) {
 	// The leader never syncs: after the rebalance timeout it is removed, and the others rejoin.
-	runScript(t, "G017")
+	runScript(t, "leader_that_never_syncs_is_removed")
 }
 
-func TestG018_same_join_while_completing(t *testing.T) {
+func TestRepeatedJoinWhileCompletingReturnsTheGeneration(t *testing.T) {
 	// A repeated join in CompletingRebalance returns the current generation, with the member list for the leader.
-	runScript(t, "G018")
+	runScript(t, "repeated_join_while_completing_returns_the_generation")
 }
 
-func TestG019_same_join_while_stable(t *testing.T) {
+func TestRepeatedJoinWhileStableRebalancesOnlyForTheLeader(t *testing.T) {
 	// A repeated join in a Stable group returns the current generation to a follower, but starts a rebalance if the
 	// leader sends it.
-	runScript(t, "G019")
+	runScript(t, "repeated_join_while_stable_rebalances_only_for_the_leader")
 }
 
-func TestG020_static_follower_restarts(t *testing.T) {
+func TestRestartedStaticFollowerKeepsItsAssignment(t *testing.T) {
 	// A restarted static follower keeps its generation and assignment without a rebalance. Its old member ID is fenced.
-	runScript(t, "G020")
+	runScript(t, "restarted_static_follower_keeps_its_assignment")
 }
 
-func TestG021_static_leader_restarts(t *testing.T) {
+func TestRestartedStaticLeaderSkipsTheAssignment(t *testing.T) {
 	// A restarted static leader gets SkipAssignment with JoinGroup v9. With v8 it gets the old leader ID, so that it
 	// acts as a follower.
-	runScript(t, "G021")
+	runScript(t, "restarted_static_leader_skips_the_assignment")
 }
 
-func TestG022_static_restart_changes_protocol(t *testing.T) {
+func TestStaticRestartThatChangesTheProtocolRebalances(t *testing.T) {
 	// A static member's restart causes a rebalance if it changes the selected protocol.
-	runScript(t, "G022")
+	runScript(t, "static_restart_that_changes_the_protocol_rebalances")
 }
 
-func TestG023_static_restart_while_completing(t *testing.T) {
+func TestStaticRestartWhileCompletingMakesMembersRejoin(t *testing.T) {
 	// A static member's restart in CompletingRebalance makes the members waiting in SyncGroup rejoin.
-	runScript(t, "G023")
+	runScript(t, "static_restart_while_completing_makes_members_rejoin")
 }
 
-func TestG024_static_restart_fences_parked_join(t *testing.T) {
+func TestStaticRestartFencesItsWaitingJoin(t *testing.T) {
 	// A static member's restart fences its previous waiting join.
-	runScript(t, "G024")
+	runScript(t, "static_restart_fences_its_waiting_join")
 }
 
-func TestG025_duplicate_instance(t *testing.T) {
+func TestDuplicateInstanceFencesTheFirst(t *testing.T) {
 	// A second process with the same instance ID fences every request of the first. An administrator can remove the
 	// member by instance ID.
-	runScript(t, "G025")
+	runScript(t, "duplicate_instance_fences_the_first")
 }
 
-func TestG026_static_member_absent(t *testing.T) {
+func TestAbsentStaticMemberExpires(t *testing.T) {
 	// A static member that does not rejoin is removed when its session expires, which completes the join phase.
-	runScript(t, "G026")
+	runScript(t, "absent_static_member_expires")
 }
 
-func TestG027_cooperative(t *testing.T) {
+func TestCooperativeRebalanceTakesTwoGenerations(t *testing.T) {
 	// A cooperative rebalance takes exactly two generations.
-	runScript(t, "G027")
+	runScript(t, "cooperative_rebalance_takes_two_generations")
 }
 
-func TestG028_pending_member_expires(t *testing.T) {
+func TestPendingMemberExpires(t *testing.T) {
 	// A pending member that never joins expires after its session timeout, which completes the join phase.
-	runScript(t, "G028")
+	runScript(t, "pending_member_expires")
 }
 
-func TestG029_new_member_parked_too_long(t *testing.T) {
+func TestJoinOfANewMemberTimesOut(t *testing.T) {
 	// A new member's join fails, with no member ID, after waiting for 300000 ms.
-	runScript(t, "G029")
+	runScript(t, "join_of_a_new_member_times_out")
 }
 
-func TestG030_sync_names_the_protocol(t *testing.T) {
+func TestSyncMustNameTheProtocol(t *testing.T) {
 	// From SyncGroup v5 on, the protocol type and name must match the group's.
-	runScript(t, "G030")
+	runScript(t, "sync_must_name_the_protocol")
 }
 
-func TestG031_follower_syncs_first(t *testing.T) {
+func TestFollowerThatSyncsFirstWaitsForTheAssignment(t *testing.T) {
 	// If a follower syncs before the leader, both get responses once the assignment is committed.
-	runScript(t, "G031")
+	runScript(t, "follower_that_syncs_first_waits_for_the_assignment")
 }
 
-func TestG032_leader_omits_a_member(t *testing.T) {
+func TestOmittedMemberGetsAnEmptyAssignment(t *testing.T) {
 	// A member omitted by the leader gets an empty assignment, and an assignment for an unknown member is ignored.
-	runScript(t, "G032")
+	runScript(t, "omitted_member_gets_an_empty_assignment")
 }
 
-func TestG033_sync_append_fails(t *testing.T) {
+func TestFailedAppendFailsTheWaitingSyncs(t *testing.T) {
 	// If appending the assignment fails, every waiting SyncGroup fails and the group returns to PreparingRebalance.
-	runScript(t, "G033")
+	runScript(t, "failed_append_fails_the_waiting_syncs")
 }
 
-func TestG034_heartbeat_while_preparing(t *testing.T) {
+func TestHeartbeatWhilePreparingReportsTheRebalance(t *testing.T) {
 	// In PreparingRebalance, a heartbeat returns REBALANCE_IN_PROGRESS, or ILLEGAL_GENERATION for the wrong generation.
-	runScript(t, "G034")
+	runScript(t, "heartbeat_while_preparing_reports_the_rebalance")
 }
 
-func TestG036_leave_several(t *testing.T) {
+func TestLeaveOfSeveralMembersCausesOneRebalance(t *testing.T) {
 	// A LeaveGroup for two members and an unknown one causes a single rebalance.
-	runScript(t, "G036")
+	runScript(t, "leave_of_several_members_causes_one_rebalance")
 }
 
-func TestG040_delete_groups(t *testing.T) {
+func TestOnlyEmptyGroupsAreDeleted(t *testing.T) {
 	// DeleteGroups removes an Empty group with its offsets, and rejects non-empty and unknown groups.
-	runScript(t, "G040")
+	runScript(t, "only_empty_groups_are_deleted")
 }
 
-func TestG041_simple_consumer(t *testing.T) {
+func TestCommitWithoutMembershipCreatesASimpleGroup(t *testing.T) {
 	// A commit without membership creates a simple group that can be listed and described.
-	runScript(t, "G041")
+	runScript(t, "commit_without_membership_creates_a_simple_group")
 }
 
-func TestG042_commit_to_empty_group(t *testing.T) {
+func TestEmptyGroupRejectsCommitsOfFormerMembers(t *testing.T) {
 	// An Empty group accepts a commit from an administrator but not from a former member.
-	runScript(t, "G042")
+	runScript(t, "empty_group_rejects_commits_of_former_members")
 }
 
-func TestG044_who_may_commit_when(t *testing.T) {
+func TestMembersCommitExceptWhileCompleting(t *testing.T) {
 	// A member may commit in Stable and PreparingRebalance but not in CompletingRebalance; an unknown member never may.
-	runScript(t, "G044")
+	runScript(t, "members_commit_except_while_completing")
 }
 
-func TestG045_metadata_size(t *testing.T) {
+func TestOffsetMetadataSizeIsLimitedPerPartition(t *testing.T) {
 	// Offset metadata of 4096 characters is accepted and of 4097 rejected, per partition.
-	runScript(t, "G045")
+	runScript(t, "offset_metadata_size_is_limited_per_partition")
 }
 
-func TestG046_commits_keep_the_session(t *testing.T) {
+func TestCommitsKeepTheSession(t *testing.T) {
 	// Offset commits keep a member's session alive.
-	runScript(t, "G046")
+	runScript(t, "commits_keep_the_session")
 }
 
-func TestG047_retention_from_becoming_empty(t *testing.T) {
+func TestRetentionStartsWhenTheGroupBecomesEmpty(t *testing.T) {
 	// Offset retention starts when a group becomes Empty, and the group is deleted when its offsets expire.
-	runScript(t, "G047")
+	runScript(t, "retention_starts_when_the_group_becomes_empty")
 }
 
-func TestG049_other_type_keeps_offsets(t *testing.T) {
+func TestOtherProtocolTypeKeepsItsOffsets(t *testing.T) {
 	// The offsets of a non-consumer group do not expire while it has members.
-	runScript(t, "G049")
+	runScript(t, "other_protocol_type_keeps_its_offsets")
 }
 
-func TestG050_simple_group_expires(t *testing.T) {
+func TestSimpleGroupExpires(t *testing.T) {
 	// A simple group is deleted when its last commit expires.
-	runScript(t, "G050")
+	runScript(t, "simple_group_expires")
 }
 
-func TestG051_empty_group_without_offsets(t *testing.T) {
+func TestEmptyGroupWithoutOffsetsIsDeleted(t *testing.T) {
 	// The next expiration check deletes an Empty group without offsets, even if it has a pending member.
-	runScript(t, "G051")
+	runScript(t, "empty_group_without_offsets_is_deleted")
 }
 
-func TestG052_retention_of_the_commit(t *testing.T) {
+func TestCommitWithARetentionTimeExpiresByIt(t *testing.T) {
 	// An OffsetCommit v4 with a retention time expires accordingly and is stored in value version 1.
-	runScript(t, "G052")
+	runScript(t, "commit_with_a_retention_time_expires_by_it")
 }
 
-func TestG053_offset_delete(t *testing.T) {
+func TestOffsetDeleteRejectsSubscribedTopics(t *testing.T) {
 	// OffsetDelete rejects subscribed topics and non-consumer groups that have members.
-	runScript(t, "G053")
+	runScript(t, "offset_delete_rejects_subscribed_topics")
 }
 
-func TestG054_topic_deleted(t *testing.T) {
+func TestTopicDeletionRemovesOnlyItsOffsets(t *testing.T) {
 	// Deleting a topic removes its offsets but not those of a recreated topic, and offsets of another topic ID are
 	// never returned.
-	runScript(t, "G054")
+	runScript(t, "topic_deletion_removes_only_its_offsets")
 }
 
-func TestG055_coordinator_moves(t *testing.T) {
+func TestCoordinatorChangeFailsWaitingJoinsAndSyncs(t *testing.T) {
 	// A coordinator change fails all waiting joins and syncs. Members continue from the last persisted state on the new
 	// coordinator.
-	runScript(t, "G055")
+	runScript(t, "coordinator_change_fails_waiting_joins_and_syncs")
 }
 
 func TestAllStaticAbsent(t *testing.T) {

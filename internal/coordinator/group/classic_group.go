@@ -49,7 +49,7 @@ type classicGroup struct {
 
 	rebalance rebalanceTrigger // while Preparing or Completing
 
-	held *shard.Account // memory accounting
+	held *timeline.Account // memory accounting
 }
 
 // A member of a classic group.
@@ -84,7 +84,7 @@ type protocol struct {
 	metadata []byte
 }
 
-func newClassicGroup(now time.Time, id string, h *shard.Account) *classicGroup {
+func newClassicGroup(now time.Time, id string, h *timeline.Account) *classicGroup {
 	g := &classicGroup{id: id, held: h, state: Empty, stateSince: now.UnixMilli()}
 	g.init()
 	return g
@@ -100,7 +100,7 @@ func (g *classicGroup) init() {
 
 // groupFromRecord restores a group from its record, as Stable if it has members. Each member supports only the selected
 // protocol, because the record stores no other.
-func groupFromRecord(id string, v *GroupMetadataValue, h *shard.Account) *classicGroup {
+func groupFromRecord(id string, v *GroupMetadataValue, h *timeline.Account) *classicGroup {
 	g := &classicGroup{
 		held:         h,
 		id:           id,
@@ -401,4 +401,4 @@ func deref(s *string) string {
 	return *s
 }
 
-func equalStrings(a, b *string) bool { return a == b || a != nil && b != nil && *a == *b }
+func equalStrings(a, b *string) bool { return a == b || (a != nil && b != nil && *a == *b) }

@@ -109,7 +109,7 @@ func (s *Shard) acceptsJoin(g *classicGroup, j *join) bool {
 	}
 	switch g.state {
 	case PreparingRebalance:
-		return known != nil && known.joining || g.joiningCount() < s.config.MaxSize
+		return (known != nil && known.joining) || g.joiningCount() < s.config.MaxSize
 	case CompletingRebalance, Stable:
 		return known != nil || len(g.members) < s.config.MaxSize
 	default:
@@ -122,7 +122,7 @@ func (s *Shard) rejectForSize(now time.Time, g *classicGroup, j *join, fx *Effec
 	m, p := g.byID[j.req.MemberID], g.pending[j.req.MemberID]
 	switch {
 	case m != nil:
-		s.removeMember(g, m, departure{reason: ledger.GroupFull}, fx)
+		s.removeMember(g, m, departure{reason: events.GroupFull}, fx)
 	case p != nil:
 		s.removePending(g, p)
 	default:
@@ -198,7 +198,7 @@ func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) 
 
 // rejoin updates an existing member and starts a rebalance.
 func (s *Shard) rejoin(now time.Time, g *classicGroup, m *member, j *join, fx *Effects) {
-	g.rebalance.setOnce(ledger.MemberRejoined, j.req.Reason, m.actor())
+	g.rebalance.setOnce(events.MemberRejoined, j.req.Reason, m.actor())
 	m.update(j)
 	g.count(m)
 	m.parkJoin(j.to, fx)
@@ -237,8 +237,8 @@ func (s *Shard) addMember(now time.Time, g *classicGroup, id string, j *join, fx
 	m.update(j)
 	m.clientID, m.clientHost = j.client.ClientID, j.client.ClientHost
 	g.add(m)
-	noteJoined(fx, g.id, id, j.client, ledger.NewMember)
-	g.rebalance.setOnce(ledger.NewMember, nil, m.actor())
+	noteJoined(fx, g.id, id, j.client, events.NewMember)
+	g.rebalance.setOnce(events.NewMember, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	s.setSession(g, m, now.Add(s.config.NewMemberJoinTimeout))
 	if g.state == PreparingRebalance {
@@ -265,7 +265,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 	m.replyToSync(syncError(ErrFencedInstanceID), fx)
 	before, oldLeader := m.identity(), g.leader.id
 	g.rename(m, id)
-	noteJoined(fx, g.id, id, j.client, ledger.StaticMemberRestart)
+	noteJoined(fx, g.id, id, j.client, events.StaticMemberRestart)
 	m.isNew = false
 	m.update(j)
 	g.count(m)
@@ -290,7 +290,7 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 		return
 	}
 	m.replacements = nil
-	g.rebalance.setOnce(ledger.StaticMemberRestart, nil, m.actor())
+	g.rebalance.setOnce(events.StaticMemberRestart, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	if g.state == PreparingRebalance {
 		s.completeIfAllJoined(now, g, fx)

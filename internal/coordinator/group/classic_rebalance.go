@@ -112,7 +112,7 @@ func (g *classicGroup) electJoined() bool {
 // memberGone.
 func (s *Shard) removeMember(g *classicGroup, m *member, why departure, fx *Effects) {
 	noteLeft(fx, g.id, m.id, m.actor(), m.rebalanceTimeout, why)
-	g.rebalance.setOnce(ledger.MemberRemoved, nil, m.actor())
+	g.rebalance.setOnce(events.MemberRemoved, nil, m.actor())
 	m.replyToJoin(joinError(ErrUnknownMemberID, ""), fx)
 	m.replyToSync(syncError(ErrUnknownMemberID), fx)
 	s.soft.timers.stop(&m.session)

@@ -25,7 +25,7 @@ func checkAssigned(t *rapid.T, sets []ownedSet, want int32) {
 	}
 }
 
-func TestC023_uniform(t *testing.T) {
+func TestUniformAssignorIsBalancedAndSticky(t *testing.T) {
 	// Under random joins and leaves, the uniform assignor keeps sizes within one, assigns no partition twice, and lets
 	// members keep their partitions up to their quota.
 	t.Parallel()

@@ -2,124 +2,124 @@ package group
 
 import "testing"
 
-func TestC005_changing_protocol_when_empty(t *testing.T) {
+func TestEmptyGroupCanChangeItsProtocol(t *testing.T) {
 	// A heartbeat or leave for an unknown group fails, and an empty group can switch protocols.
-	runScript(t, "C005")
+	runScript(t, "empty_group_can_change_its_protocol")
 }
 
-func TestC006_first_member(t *testing.T) {
+func TestFirstMemberGetsAllPartitions(t *testing.T) {
 	// The first member gets all partitions in epoch 2, which writes record types 5, 3, 7, 6 and 8.
-	runScript(t, "C006")
+	runScript(t, "first_member_gets_all_partitions")
 }
 
-func TestC007_second_member(t *testing.T) {
+func TestSecondMemberWaitsForTheRevocation(t *testing.T) {
 	// A second member gets half of the partitions only after the first acknowledges their revocation.
-	runScript(t, "C007")
+	runScript(t, "second_member_waits_for_the_revocation")
 }
 
-func TestC008_assignment_interval(t *testing.T) {
+func TestAssignmentIntervalDelaysTheNextTarget(t *testing.T) {
 	// With an assignment interval of 1000 ms, a member that joins 300 ms after a target assignment waits for the next
 	// one.
-	runScript(t, "C008")
+	runScript(t, "assignment_interval_delays_the_next_target")
 }
 
-func TestC009_lost_reply(t *testing.T) {
+func TestMemberThatMissedAResponseMayUseItsPreviousEpoch(t *testing.T) {
 	// A member that missed a response may use its previous epoch if it owns only assigned partitions; any other epoch
 	// mismatch is fenced.
-	runScript(t, "C009")
+	runScript(t, "member_that_missed_a_response_may_use_its_previous_epoch")
 }
 
-func TestC010_member_dies(t *testing.T) {
+func TestExpiredConsumerLosesItsPartitions(t *testing.T) {
 	// A member whose session expires loses its partitions to the other member and must rejoin.
-	runScript(t, "C010")
+	runScript(t, "expired_consumer_loses_its_partitions")
 }
 
-func TestC011_revocation_too_slow(t *testing.T) {
+func TestMemberThatRevokesTooSlowlyIsRemoved(t *testing.T) {
 	// A member that does not revoke partitions within its rebalance timeout is removed even if it sends heartbeats.
-	runScript(t, "C011")
+	runScript(t, "member_that_revokes_too_slowly_is_removed")
 }
 
-func TestC012_static_leave_and_return(t *testing.T) {
+func TestStaticMemberKeepsItsPartitionsWhileAway(t *testing.T) {
 	// A static member that leaves temporarily keeps its partitions until its session expires. A process that joins with
 	// its instance ID inherits them and fences the old one.
-	runScript(t, "C012")
+	runScript(t, "static_member_keeps_its_partitions_while_away")
 }
 
-func TestC013_instance_in_use(t *testing.T) {
+func TestInstanceIDInUseIsRejected(t *testing.T) {
 	// A join with an instance ID that is in use is rejected without affecting the owner.
-	runScript(t, "C013")
+	runScript(t, "instance_id_in_use_is_rejected")
 }
 
-func TestC014_C015_C016_acknowledging(t *testing.T) {
+func TestOnlyAnOwnedListAcknowledgesARevocation(t *testing.T) {
 	// Only an owned-partition list that omits the partitions acknowledges their revocation. The new owner gets them in
 	// its next heartbeat, after which only full heartbeats return the assignment.
-	runScript(t, "C014")
+	runScript(t, "only_an_owned_list_acknowledges_a_revocation")
 }
 
-func TestC017_C018_names_change(t *testing.T) {
+func TestUnsubscribingRevokesInTheSameHeartbeat(t *testing.T) {
 	// Unsubscribing from a topic revokes it in the same heartbeat and bumps the epoch; a rack or timeout change is
 	// persisted without a bump.
-	runScript(t, "C017")
+	runScript(t, "unsubscribing_revokes_in_the_same_heartbeat")
 }
 
-func TestC019_C020_topics_change(t *testing.T) {
+func TestHeartbeatAssignsAddedPartitionsAndRemovesDeletedOnes(t *testing.T) {
 	// The next heartbeat assigns added partitions and removes those of a deleted topic.
-	runScript(t, "C019")
+	runScript(t, "heartbeat_assigns_added_partitions_and_removes_deleted_ones")
 }
 
-func TestC024_regular_expressions(t *testing.T) {
+func TestRegularExpressionTakesEffectOnceResolved(t *testing.T) {
 	// A regular expression takes effect once resolved. Resolution and new matching topics bump the epoch; an invalid
 	// expression is rejected.
-	runScript(t, "C024")
+	runScript(t, "regular_expression_takes_effect_once_resolved")
 }
 
-func TestC026_commits_across_epochs(t *testing.T) {
+func TestOlderMemberEpochCommitsOnlyPartitionsOwnedSince(t *testing.T) {
 	// A commit with an older member epoch is accepted only if the member has owned all its partitions since that epoch.
 	// OffsetCommit below v9 is rejected.
-	runScript(t, "C026")
+	runScript(t, "older_member_epoch_commits_only_partitions_owned_since")
 }
 
-func TestC032_load(t *testing.T) {
+func TestLoadingRestoresMembersAndTimers(t *testing.T) {
 	// Loading restores every member and restarts its session and rebalance timers.
-	runScript(t, "C032")
+	runScript(t, "loading_restores_members_and_timers")
 }
 
-func TestC028_upgrade_and_downgrade(t *testing.T) {
+func TestClassicGroupIsUpgradedAndDowngraded(t *testing.T) {
 	// A classic group is upgraded when a consumer-protocol member joins, and downgraded when it leaves.
-	runScript(t, "C028")
+	runScript(t, "classic_group_is_upgraded_and_downgraded")
 }
 
-func TestC029_policies(t *testing.T) {
+func TestMigrationPolicyCanForbidConversions(t *testing.T) {
 	// The migration policy can forbid upgrading a classic group and downgrading a consumer group.
-	runScript(t, "C029")
+	runScript(t, "migration_policy_can_forbid_conversions")
 }
 
-func TestC030_classic_requests_in_a_consumer_group(t *testing.T) {
+func TestConsumerGroupValidatesClassicRequests(t *testing.T) {
 	// A consumer group rejects SyncGroup and Heartbeat before the join, with the wrong generation, or from a
 	// consumer-protocol member.
-	runScript(t, "C030")
+	runScript(t, "consumer_group_validates_classic_requests")
 }
 
-func TestC021_full_group(t *testing.T) {
+func TestFullGroupAcceptsOnlyAReturningStaticMember(t *testing.T) {
 	// A full group rejects a new member but accepts a returning static member.
-	runScript(t, "C021")
+	runScript(t, "full_group_accepts_only_a_returning_static_member")
 }
 
-func TestB115_fenced_members_come_back(t *testing.T) {
+func TestFencedMembersComeBack(t *testing.T) {
 	// A member two epochs behind is fenced, and gets its full assignment when it rejoins at epoch 0, in every
 	// reconciliation state.
-	runScript(t, "B115")
+	runScript(t, "fenced_members_come_back")
 }
 
-func TestB117_no_partition_before_it_is_free(t *testing.T) {
+func TestNoPartitionBeforeItIsFree(t *testing.T) {
 	// A partition is not reassigned until its owner revokes it or exceeds its rebalance timeout.
-	runScript(t, "B117")
+	runScript(t, "no_partition_before_it_is_free")
 }
 
-func TestB119_subscriptions_change(t *testing.T) {
+func TestSubscriptionChangeBumpsTheEpoch(t *testing.T) {
 	// Every subscription or topic change bumps the epoch, and the next assignment contains only existing, subscribed
 	// topics.
-	runScript(t, "B119")
+	runScript(t, "subscription_change_bumps_the_epoch")
 }
 
 func TestFailedConversions(t *testing.T) {
@@ -150,7 +150,7 @@ func TestOnlyClassicMembersLeft(t *testing.T) {
 	runScript(t, "only_classic_members_left")
 }
 
-func TestB149_retention_in_a_transaction(t *testing.T) {
+func TestOffsetInAnOpenTransactionDoesNotExpire(t *testing.T) {
 	// An offset in an open transaction does not expire, and takes effect when the transaction commits.
 	runScript(t, "retention_in_a_transaction")
 }

@@ -200,7 +200,7 @@ func (s *Shard) downgrade(
 			return false
 		}
 	}
-	epoch, _ := g.groupEpoch()
+	epoch := g.groupValue().Epoch
 	classic := newClassicGroup(now, g.id, s.held)
 	classic.protocolType, classic.generation = consumerProtocolType, epoch
 	for _, id := range sortedKeys(g.members.Newest()) {
@@ -278,10 +278,7 @@ func (s *Shard) joinConsumers(now time.Time, g *consumerGroup, j *join, fx *Effe
 func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effects) (*JoinReply, error) {
 	req := j.req
 	known, isKnown := g.members.Get(req.MemberID)
-	owner, instance := "", false
-	if req.InstanceID != nil {
-		owner, instance = g.instances[*req.InstanceID]
-	}
+	owner, instance := g.staticMember(req.InstanceID)
 	counted := int64(0)
 	if current, ok := g.members.Get(cmp.Or(owner, req.MemberID)); ok {
 		counted = consumerMemberBytes("", current)
@@ -289,7 +286,7 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 	switch {
 	case s.config.NoUpgrade && s.config.NoDowngrade:
 		return nil, ErrInconsistentGroupProtocol
-	case !isKnown && !instance && len(g.members.Newest()) >= s.config.ConsumerMaxSize, !s.joinFitsMemory(counted, j):
+	case !isKnown && !instance && g.full(s.config.ConsumerMaxSize), !s.joinFitsMemory(counted, j):
 		return nil, ErrGroupMaxSizeReached
 	case req.ProtocolType != consumerProtocolType || len(j.protocols) == 0 || !g.shares(j.protocols, req.MemberID):
 		return nil, ErrInconsistentGroupProtocol
@@ -394,7 +391,7 @@ func (s *Shard) syncConsumer(now time.Time, g *consumerGroup, req *kmsg.SyncGrou
 	}
 	current := g.currentOf(req.MemberID)
 	named := func(p ClassicProtocol) bool { return req.Protocol == nil || p.Name == *req.Protocol }
-	target, _ := g.targetEpoch()
+	target := g.targetEpoch()
 	switch {
 	case req.ProtocolType != nil && *req.ProtocolType != consumerProtocolType,
 		!slices.ContainsFunc(m.Classic.Protocols, named):
@@ -420,9 +417,9 @@ func (s *Shard) heartbeatConsumer(now time.Time, g *consumerGroup, req *kmsg.Hea
 	}
 	s.restartConsumerSession(now, g.id, req.MemberID, millis(m.Classic.SessionTimeoutMs))
 	current := g.currentOf(req.MemberID)
-	target, _ := g.targetEpoch()
+	target := g.targetEpoch()
 	step := current.Epoch < target || current.State == memberUnrevoked
-	if epoch, _ := g.groupEpoch(); g.classic == len(g.members.Newest()) && s.targetDue(now, g, epoch) {
+	if g.classic == len(g.members.Newest()) && s.targetDue(now, g, g.groupValue().Epoch) {
 		step = true // with only classic members, a join must trigger the assignment
 	}
 	if current.State == memberUnreleased {

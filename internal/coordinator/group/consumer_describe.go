@@ -49,12 +49,9 @@ func (s *Shard) DescribeConsumerGroup(id string) DescribedConsumerGroup {
 	if !ok && len(ids) == 0 {
 		return DescribedConsumerGroup{Group: id, Err: ErrGroupIDNotFound, State: Dead}
 	}
-	d := DescribedConsumerGroup{Group: id, Epoch: firstConsumerEpoch, TargetEpoch: firstConsumerEpoch, State: Stable}
+	d := DescribedConsumerGroup{Group: id, Epoch: firstGroupEpoch, TargetEpoch: g.committedTargetEpoch(), State: Stable}
 	if ok {
 		d.Epoch = epoch.Epoch
-	}
-	if target, ok := g.target.Committed(struct{}{}); ok {
-		d.TargetEpoch = target.Epoch
 	}
 	preferred := map[string]int{}
 	for _, member := range ids {

@@ -14,18 +14,12 @@ import (
 //
 // Invariants after each write: no partition has two owners, and member epoch <= target epoch <= group epoch.
 type consumerGroup struct {
-	id       string
-	epoch    *shard.Table[struct{}, *ConsumerGroupValue]
-	target   *shard.Table[struct{}, *ConsumerTargetValue]
-	members  *shard.Table[string, *ConsumerMemberValue]
-	targets  *shard.Table[string, *ConsumerTargetMemberValue]
-	currents *shard.Table[string, *ConsumerCurrentValue]
-	regexes  *shard.Table[string, *ConsumerRegexValue]
-	oldHash  *shard.Table[struct{}, struct{}] // set while a ConsumerPartitionsRecord exists
+	membership[ConsumerGroupValue, *ConsumerMemberValue, ConsumerTargetMemberValue, ConsumerCurrentValue]
+	regexes *timeline.Table[string, *ConsumerRegexValue]
+	oldHash *timeline.Table[struct{}, *struct{}] // set while a ConsumerPartitionsRecord exists
 
 	// Derived from the newest state.
 	owners     map[kafka.TopicIDPartition]string // member id, including pending revocations
-	instances  map[string]string                 // member id by instance id
 	byTopic    map[string]int                    // subscriber count
 	byRegex    map[string]int                    // subscriber count
 	assignors  map[string]int                    // member count by preferred assignor
@@ -33,43 +27,51 @@ type consumerGroup struct {
 	unfinished int                               // members that are revoking or waiting
 }
 
-// firstConsumerEpoch is the epoch of a group, and of its target, before the first one is written (KAFKA-20268).
-const firstConsumerEpoch = 1
+var consumerMembershipRecords = &membershipRecords[ConsumerGroupValue]{
+	group:  func(group string, v ConsumerGroupValue) Record { return &ConsumerGroupRecord{group, &v} },
+	target: func(group string, v ConsumerTargetValue) Record { return &ConsumerTargetRecord{group, &v} },
+	tombstones: func(group, member string) []Record {
+		return []Record{
+			&ConsumerCurrentRecord{Group: group, Member: member},
+			&ConsumerTargetMemberRecord{Group: group, Member: member},
+			&ConsumerMemberRecord{Group: group, Member: member},
+		}
+	},
+}
 
-func newConsumerGroup(id string, h *shard.Account) *consumerGroup {
+func newConsumerGroup(id string, h *timeline.Account) *consumerGroup {
 	g := &consumerGroup{
-		id:      id,
-		epoch:   shard.NewTable(shard.Watch[struct{}, *ConsumerGroupValue]{}),
-		target:  shard.NewTable(shard.Watch[struct{}, *ConsumerTargetValue]{}),
-		oldHash: shard.NewTable(shard.Watch[struct{}, struct{}]{}),
-		owners:  map[kafka.TopicIDPartition]string{}, instances: map[string]string{}, byTopic: map[string]int{},
-		byRegex: map[string]int{}, assignors: map[string]int{},
+		regexes: timeline.NewTable(timeline.Watch[string, *ConsumerRegexValue]{Size: regexBytes, Held: h.Add}),
+		oldHash: timeline.NewTable(timeline.Watch[struct{}, *struct{}]{}),
+		owners:  map[kafka.TopicIDPartition]string{}, byTopic: map[string]int{}, byRegex: map[string]int{},
+		assignors: map[string]int{},
 	}
-	g.members = shard.NewTable(shard.Watch[string, *ConsumerMemberValue]{
-		Changed: func(id string, was, is shard.Value[*ConsumerMemberValue]) {
-			if was.OK {
-				g.countMember(id, was.V, -1)
-			}
-			if is.OK {
-				g.countMember(id, is.V, 1)
-			}
-		},
-		Size: consumerMemberBytes, Held: h.Add,
-	})
-	g.currents = shard.NewTable(shard.Watch[string, *ConsumerCurrentValue]{
-		Changed: func(id string, was, is shard.Value[*ConsumerCurrentValue]) {
-			if was.OK {
-				g.disown(id, was.V)
-			}
-			if is.OK {
-				g.own(id, is.V)
-			}
-		},
-		Size: currentBytes, Held: h.Add,
-	})
-	g.targets = shard.NewTable(shard.Watch[string, *ConsumerTargetMemberValue]{Size: targetBytes, Held: h.Add})
-	g.regexes = shard.NewTable(shard.Watch[string, *ConsumerRegexValue]{Size: regexBytes, Held: h.Add})
+	g.id, g.records = id, consumerMembershipRecords
+	g.groupEpochs = newGroupEpochs(ConsumerGroupValue{Epoch: firstGroupEpoch})
+	g.roster = newRoster(
+		timeline.Watch[string, *ConsumerMemberValue]{Changed: g.memberChanged, Size: consumerMemberBytes, Held: h.Add},
+		timeline.Watch[string, *ConsumerTargetMemberValue]{Size: targetBytes, Held: h.Add},
+		timeline.Watch[string, *ConsumerCurrentValue]{Changed: g.currentChanged, Size: currentBytes, Held: h.Add},
+	)
 	return g
+}
+
+func (g *consumerGroup) memberChanged(_ string, was, is timeline.Value[*ConsumerMemberValue]) {
+	if was.OK {
+		g.countMember(was.V, -1)
+	}
+	if is.OK {
+		g.countMember(is.V, 1)
+	}
+}
+
+func (g *consumerGroup) currentChanged(id string, was, is timeline.Value[*ConsumerCurrentValue]) {
+	if was.OK {
+		g.disown(id, was.V)
+	}
+	if is.OK {
+		g.own(id, is.V)
+	}
 }
 
 func add[K comparable](counts map[K]int, key K, n int) {
@@ -78,14 +80,7 @@ func add[K comparable](counts map[K]int, key K, n int) {
 	}
 }
 
-func (g *consumerGroup) countMember(id string, v *ConsumerMemberValue, n int) {
-	if v.InstanceID != nil {
-		if n > 0 {
-			g.instances[*v.InstanceID] = id
-		} else if g.instances[*v.InstanceID] == id {
-			delete(g.instances, *v.InstanceID)
-		}
-	}
+func (g *consumerGroup) countMember(v *ConsumerMemberValue, n int) {
 	for _, topic := range v.Topics {
 		add(g.byTopic, topic, n)
 	}
@@ -137,32 +132,12 @@ func eachPartition(list []TopicPartitions) func(func(kafka.TopicIDPartition) boo
 	}
 }
 
-// vacant reports whether the group has no records in its newest or committed state.
 func (g *consumerGroup) vacant() bool {
-	return g.epoch.Vacant() && g.target.Vacant() && g.members.Vacant() && g.targets.Vacant() && g.currents.Vacant() &&
-		g.regexes.Vacant() && g.oldHash.Vacant()
+	return g.membershipVacant() && g.regexes.Vacant() && g.oldHash.Vacant()
 }
 
 // exists reports whether the group is visible to requests. g may be nil.
-func (g *consumerGroup) exists() bool {
-	return g != nil && (len(g.epoch.Newest()) > 0 || len(g.members.Newest()) > 0)
-}
-
-// groupEpoch returns the group epoch and the metadata hash of its topics.
-func (g *consumerGroup) groupEpoch() (epoch int32, hash int64) {
-	if v, ok := g.epoch.Get(struct{}{}); ok {
-		return v.Epoch, v.MetadataHash
-	}
-	return firstConsumerEpoch, 0
-}
-
-// targetEpoch returns the target assignment's epoch and its time in Unix ms.
-func (g *consumerGroup) targetEpoch() (epoch int32, at int64) {
-	if v, ok := g.target.Get(struct{}{}); ok {
-		return v.Epoch, v.Timestamp
-	}
-	return firstConsumerEpoch, 0
-}
+func (g *consumerGroup) exists() bool { return g != nil && g.visible() }
 
 // targetOf returns a member's target assignment.
 func (g *consumerGroup) targetOf(member string) []TopicPartitions {
@@ -180,31 +155,13 @@ func (g *consumerGroup) currentOf(member string) *ConsumerCurrentValue {
 	return &ConsumerCurrentValue{}
 }
 
-// checkMember returns the member with the given ids, ErrUnknownMemberID, or ErrFencedInstanceID if the instance id
-// belongs to another member.
-func (g *consumerGroup) checkMember(id string, instanceID *string) (*ConsumerMemberValue, error) {
-	if instanceID != nil {
-		switch owner, ok := g.instances[*instanceID]; {
-		case !ok:
-			return nil, ErrUnknownMemberID
-		case owner != id:
-			return nil, ErrFencedInstanceID
-		}
-	}
-	if m, ok := g.members.Get(id); ok {
-		return m, nil
-	}
-	return nil, ErrUnknownMemberID
-}
-
 // state returns the group's state name.
 func (g *consumerGroup) state() string {
-	epoch, _ := g.groupEpoch()
-	target, _ := g.targetEpoch()
+	target := g.targetEpoch()
 	switch {
-	case len(g.members.Newest()) == 0:
+	case g.empty():
 		return Empty
-	case epoch > target:
+	case g.groupValue().Epoch > target:
 		return Assigning
 	case g.unfinished > 0:
 		return Reconciling
@@ -230,58 +187,35 @@ func (g *consumerGroup) subscribes(topic string) bool {
 	return false
 }
 
-// consumer returns the group with the given id, creating it if needed.
-func (r *replicated) consumer(id string) *consumerGroup {
-	g := r.consumers[id]
-	if g == nil {
-		g = newConsumerGroup(id, r.held)
-		r.consumers[id] = g
-		r.held.Add(g.bytes())
-	}
-	return g
-}
-
-// replayConsumer applies a consumer group record. A tombstone for a missing key is normal after compaction.
+// replayConsumer applies a consumer group record.
 func (r *replicated) replayConsumer(offset int64, rec Record) {
 	switch rec := rec.(type) {
 	case *ConsumerGroupRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.epoch, struct{}{}, rec.Value, rec.Value != nil)
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		replayValue(r, offset, g.epoch, struct{}{}, rec.Value, dropIfVacant)
 	case *ConsumerPartitionsRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.oldHash, struct{}{}, struct{}{}, rec.Present)
-	case *ConsumerMemberRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.members, rec.Member, rec.Value, rec.Value != nil)
-	case *ConsumerTargetRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.target, struct{}{}, rec.Value, rec.Value != nil)
-	case *ConsumerTargetMemberRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.targets, rec.Member, rec.Value, rec.Value != nil)
-	case *ConsumerCurrentRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.currents, rec.Member, rec.Value, rec.Value != nil)
-	case *ConsumerRegexRecord:
-		g := r.consumer(rec.Group)
-		setOrRemove(r, offset, g, g.regexes, rec.Regex, rec.Value, rec.Value != nil)
-	}
-}
-
-func setOrRemove[K comparable, V any](
-	r *replicated, offset int64, g *consumerGroup, t *shard.Table[K, V], key K, value V, set bool,
-) {
-	if set {
-		t.Set(key, value)
-	} else {
-		t.Remove(key)
-	}
-	r.journal.Note(offset, t, func() {
-		if g.vacant() && r.consumers[g.id] == g {
-			delete(r.consumers, g.id)
-			r.held.Add(-g.bytes())
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		var present *struct{}
+		if rec.Present {
+			present = &struct{}{}
 		}
-	})
+		replayValue(r, offset, g.oldHash, struct{}{}, present, dropIfVacant)
+	case *ConsumerMemberRecord:
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		replayValue(r, offset, g.members, rec.Member, rec.Value, dropIfVacant)
+	case *ConsumerTargetRecord:
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		replayValue(r, offset, g.target, struct{}{}, rec.Value, dropIfVacant)
+	case *ConsumerTargetMemberRecord:
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		replayValue(r, offset, g.targets, rec.Member, rec.Value, dropIfVacant)
+	case *ConsumerCurrentRecord:
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		replayValue(r, offset, g.currents, rec.Member, rec.Value, dropIfVacant)
+	case *ConsumerRegexRecord:
+		g, dropIfVacant := groupForReplay(r, r.consumers, rec.Group, newConsumerGroup)
+		replayValue(r, offset, g.regexes, rec.Regex, rec.Value, dropIfVacant)
+	}
 }
 
 func consumerMemberBytes(id string, v *ConsumerMemberValue) int64 {

@@ -2,6 +2,7 @@ package group
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -17,20 +18,6 @@ const (
 	Assigning   = "Assigning"
 	Reconciling = "Reconciling"
 )
-
-// Member epochs that request a permanent or a temporary (static member) leave.
-const (
-	leaveEpoch       = -1
-	staticLeaveEpoch = -2
-)
-
-// An InvalidRequestError reports a request that is invalid regardless of group state.
-type InvalidRequestError struct{ Reason string }
-
-func (e *InvalidRequestError) Error() string { return e.Reason }
-
-// Unwrap returns ErrInvalidRequest.
-func (e *InvalidRequestError) Unwrap() error { return ErrInvalidRequest }
 
 // A ConsumerHeartbeatReply is the result of ConsumerGroupHeartbeat. On error, only Err is set.
 type ConsumerHeartbeatReply struct {
@@ -50,27 +37,29 @@ func (*ConsumerHeartbeatReply) Failed(err error) Response { return &ConsumerHear
 // ErrUnsupportedAssignor.
 func (c Config) ValidateConsumerHeartbeat(req *kmsg.ConsumerGroupHeartbeatRequest) error {
 	c = c.withDefaults()
-	bad := func(reason string) error { return &InvalidRequestError{Reason: reason} }
-	epoch := req.MemberEpoch
-	switch {
-	case req.MemberID == "" && (req.Version >= 1 || epoch > 0 || epoch == leaveEpoch):
-		return bad("MemberId can't be empty.")
-	case req.Group == "":
-		return bad("GroupId can't be empty.")
-	case req.InstanceID != nil && *req.InstanceID == "":
-		return bad("InstanceId can't be empty.")
-	case req.RackID != nil && *req.RackID == "":
-		return bad("RackId can't be empty.")
-	case epoch == 0 && req.RebalanceTimeoutMillis == -1:
-		return bad("RebalanceTimeoutMs must be provided in first request.")
-	case epoch == 0 && (req.Topics == nil || len(req.Topics) > 0):
-		return bad("TopicPartitions must be empty when (re-)joining.")
-	case epoch == 0 && req.SubscribedTopicNames == nil && req.SubscribedTopicRegex == nil:
-		return bad("Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.")
-	case epoch == staticLeaveEpoch && req.InstanceID == nil:
-		return bad("InstanceId can't be null.")
-	case epoch < staticLeaveEpoch:
-		return bad(fmt.Sprintf("MemberEpoch is less than %d.", staticLeaveEpoch))
+	h := heartbeatHeader{
+		group: req.Group, member: req.MemberID, instanceID: req.InstanceID, rackID: req.RackID,
+		epoch: req.MemberEpoch, rebalanceTimeoutMs: req.RebalanceTimeoutMillis,
+	}
+	// In version 0 the coordinator generates the id of a member that joins. Later, the client does (KIP-1082).
+	if needsMemberID := req.Version >= 1 || h.epoch > 0 || h.epoch == leaveEpoch; needsMemberID {
+		if err := h.checkMemberID(); err != nil {
+			return err
+		}
+	}
+	joins := h.epoch == joinEpoch
+	ownsNothing := req.Topics != nil && len(req.Topics) == 0
+	subscribes := req.SubscribedTopicNames != nil || req.SubscribedTopicRegex != nil
+	if err := cmp.Or(
+		h.checkGroupID(),
+		h.checkOptionalIDs(),
+		h.checkRebalanceTimeout(),
+		invalidIf(joins && !ownsNothing, "TopicPartitions must be empty when (re-)joining."),
+		invalidIf(joins && !subscribes,
+			"Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."),
+		h.checkLeaveEpoch(),
+	); err != nil {
+		return err
 	}
 	if req.ServerAssignor != nil && !slices.Contains(c.ConsumerAssignors, *req.ServerAssignor) {
 		return fmt.Errorf("%w: %q; supported assignors are %v", ErrUnsupportedAssignor, *req.ServerAssignor,
@@ -209,19 +198,16 @@ func (b *heartbeatUpdate) findMember() error {
 	if b.id == "" {
 		b.id = b.s.config.NewUUID()
 	}
-	owner, instance := "", false
-	if req.InstanceID != nil {
-		owner, instance = g.instances[*req.InstanceID]
-	}
+	owner, instance := g.staticMember(req.InstanceID)
 	known, ok := g.members.Get(b.id)
-	if !ok && !instance && len(g.members.Newest()) >= b.s.config.ConsumerMaxSize || !b.fitsMemory(known) {
+	addsMember := !ok && !instance
+	if addsMember && g.full(b.s.config.ConsumerMaxSize) {
+		return ErrGroupMaxSizeReached
+	}
+	if !b.fitsMemory(known) {
 		return ErrGroupMaxSizeReached
 	}
 	switch {
-	case req.InstanceID == nil:
-		if !ok && req.MemberEpoch > 0 {
-			return ErrUnknownMemberID
-		}
 	case req.MemberEpoch > 0:
 		if _, err := g.checkMember(b.id, req.InstanceID); err != nil {
 			return err
@@ -257,26 +243,22 @@ func (b *heartbeatUpdate) fitsMemory(known *ConsumerMemberValue) bool {
 	return b.s.held.Admits(b.client.name(), n)
 }
 
-// checkEpoch fences a member with a wrong epoch. The previous epoch is accepted, as after a lost response, if the
-// member owns only assigned partitions.
+// checkEpoch fences a member with a wrong epoch.
 func (b *heartbeatUpdate) checkEpoch() error {
 	current := b.current()
-	epoch := b.req.MemberEpoch
-	switch {
-	case epoch > current.Epoch && b.known != nil && epoch > 0:
-		return ErrFencedMemberEpoch
-	case epoch > 0 && epoch < current.Epoch:
-		if epoch != current.PreviousEpoch || b.req.Topics == nil {
-			return ErrFencedMemberEpoch
+	epochs := memberEpochs{current: current.Epoch, previous: current.PreviousEpoch}
+	return epochs.checkHeartbeat(b.req.MemberEpoch, func() bool {
+		if b.req.Topics == nil {
+			return false // the member does not say what it owns
 		}
 		assigned := ownershipOf(current.Assigned, current.Epoch)
 		for p := range b.owned() {
 			if _, ok := assigned[p]; !ok {
-				return ErrFencedMemberEpoch
+				return false
 			}
 		}
-	}
-	return nil
+		return true
+	})
 }
 
 // current returns the current assignment of the member, or of the static member that it replaces.
@@ -314,7 +296,7 @@ func (b *heartbeatUpdate) update() error {
 	if req.RackID != nil {
 		m.RackID = req.RackID
 	}
-	if req.RebalanceTimeoutMillis != -1 {
+	if req.RebalanceTimeoutMillis != unchangedTimeout {
 		m.RebalanceTimeoutMs = req.RebalanceTimeoutMillis
 	}
 	if req.SubscribedTopicNames != nil {
@@ -357,10 +339,10 @@ func (b *heartbeatUpdate) update() error {
 	}
 
 	if b.known == nil {
-		noteJoined(b.fx, b.g.id, b.id, b.client, ledger.NewMember)
+		noteJoined(b.fx, b.g.id, b.id, b.client, events.NewMember)
 	}
 	if b.replaced != "" {
-		noteJoined(b.fx, b.g.id, b.id, b.client, ledger.StaticMemberRestart)
+		noteJoined(b.fx, b.g.id, b.id, b.client, events.StaticMemberRestart)
 		b.replaceStatic()
 	} else if b.known == nil || !sameMember(b.known, m) {
 		b.fx.Append(&ConsumerMemberRecord{Group: b.g.id, Member: b.id, Value: m})
@@ -396,7 +378,7 @@ func (b *heartbeatUpdate) replaceStatic() {
 	current.Epoch, current.PreviousEpoch = 0, 0
 	target := g.targetOf(b.replaced)
 	if b.replaced != b.id {
-		b.fx.Append(consumerTombstones(g.id, b.replaced)...)
+		g.writeTombstones(b.fx, b.replaced)
 	}
 	b.fx.Append(
 		&ConsumerMemberRecord{Group: g.id, Member: b.id, Value: b.member},
@@ -405,19 +387,11 @@ func (b *heartbeatUpdate) replaceStatic() {
 	)
 }
 
-// consumerTombstones returns the records that remove a member.
-func consumerTombstones(group, member string) []Record {
-	return []Record{
-		&ConsumerCurrentRecord{Group: group, Member: member},
-		&ConsumerTargetMemberRecord{Group: group, Member: member},
-		&ConsumerMemberRecord{Group: group, Member: member},
-	}
-}
-
 // raiseEpoch bumps the group epoch if the subscriptions or the topic metadata changed.
 func (b *heartbeatUpdate) raiseEpoch() {
 	soft := b.s.softConsumer(b.g.id)
-	b.epoch, b.hash = b.g.groupEpoch()
+	stored := b.g.groupValue()
+	b.epoch, b.hash = stored.Epoch, stored.MetadataHash
 	if b.raise || soft.checked != b.s.topology || soft.hash != b.hash { // hashes differ after a failed write
 		hash := b.s.topicsHash(b.topics())
 		b.raise = b.raise || hash != b.hash
@@ -426,9 +400,7 @@ func (b *heartbeatUpdate) raiseEpoch() {
 	if b.raise {
 		b.epoch++
 		b.noteRaised()
-		b.fx.Append(&ConsumerGroupRecord{
-			Group: b.g.id, Value: &ConsumerGroupValue{Epoch: b.epoch, MetadataHash: b.hash},
-		})
+		b.g.writeGroup(b.fx, ConsumerGroupValue{Epoch: b.epoch, MetadataHash: b.hash})
 		if len(b.g.oldHash.Newest()) > 0 {
 			b.fx.Append(&ConsumerPartitionsRecord{Group: b.g.id})
 		}
@@ -515,15 +487,12 @@ func (c *Config) preferred(counts map[string]int) string {
 
 // targetDue reports whether the target is behind epoch and the assignment interval has elapsed.
 func (s *Shard) targetDue(now time.Time, g *consumerGroup, epoch int32) bool {
-	target, at := g.targetEpoch()
-	since := now.UnixMilli() - at // negative if the previous coordinator's clock was ahead
-	return epoch > target && (at == 0 || since < 0 ||
-		since >= s.consumerSettings(g.id).AssignmentInterval.Milliseconds())
+	return epoch > g.targetEpoch() && g.assignmentWait(now, s.consumerSettings(g.id).AssignmentInterval) == 0
 }
 
 // assign computes a new target assignment if one is due.
 func (b *heartbeatUpdate) assign() {
-	b.targetEpoch, _ = b.g.targetEpoch()
+	b.targetEpoch = b.g.targetEpoch()
 	b.target = b.g.targetOf(b.id)
 	if b.replaced != "" {
 		b.target = b.g.targetOf(b.replaced)
@@ -546,8 +515,8 @@ func (b *heartbeatUpdate) assign() {
 	target := b.s.newTarget(b.g, members, b.preferred(b.assignors()), had)
 	for _, id := range sortedKeys(target) {
 		v := &ConsumerTargetMemberValue{Partitions: target[id]}
-		if _, there := b.g.targets.Get(id); there && samePartitions(had(id), v.Partitions) ||
-			!there && len(v.Partitions) == 0 && id != b.id {
+		if _, there := b.g.targets.Get(id); (there && samePartitions(had(id), v.Partitions)) ||
+			(!there && len(v.Partitions) == 0 && id != b.id) {
 			continue
 		}
 		b.fx.Append(&ConsumerTargetMemberRecord{Group: b.g.id, Member: id, Value: v})
@@ -556,9 +525,7 @@ func (b *heartbeatUpdate) assign() {
 	// reconciliation never assigns an owned partition. A group conversion must stay atomic.
 	b.fx.Splittable = b.converts == nil
 	b.target, b.targetEpoch = target[b.id], b.epoch
-	b.fx.Append(&ConsumerTargetRecord{
-		Group: b.g.id, Value: &ConsumerTargetValue{Epoch: b.epoch, Timestamp: b.now.UnixMilli()},
-	})
+	b.g.writeTarget(b.fx, ConsumerTargetValue{Epoch: b.epoch, Timestamp: b.now.UnixMilli()})
 }
 
 // reconcile moves the member one step towards its target and builds the reply.
@@ -603,12 +570,12 @@ func (b *heartbeatUpdate) reconcile() *ConsumerHeartbeatReply {
 	b.s.restartConsumerSession(b.now, g.id, b.id, session)
 	b.s.refreshRegexes(b)
 
-	full := req.RebalanceTimeoutMillis != -1 && (req.SubscribedTopicNames != nil || req.SubscribedTopicRegex != nil) &&
-		req.Topics != nil
+	subscribes := req.SubscribedTopicNames != nil || req.SubscribedTopicRegex != nil
+	full := req.RebalanceTimeoutMillis != unchangedTimeout && subscribes && req.Topics != nil
 	reply := &ConsumerHeartbeatReply{
 		MemberID: b.id, Epoch: next.Epoch, Interval: b.s.nextHeartbeat(b.now, g, settings.HeartbeatInterval),
 	}
-	if req.MemberEpoch == 0 || full || !samePartitions(next.Assigned, current.Assigned) {
+	if req.MemberEpoch == joinEpoch || full || !samePartitions(next.Assigned, current.Assigned) {
 		reply.Assignment, reply.HasAssignment = next.Assigned, true
 	}
 	return reply

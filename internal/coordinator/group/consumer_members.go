@@ -5,15 +5,14 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Kafka's defaults of a consumer group's settings.
-var defaultConsumerSettings = ConsumerSettings{
-	SessionTimeout: 45 * time.Second, HeartbeatInterval: 5 * time.Second, AssignmentInterval: time.Second,
-}
+var defaultConsumerSettings = NewConsumerSettings(config.Layers{}.Group(nil), config.ConsumerMembers)
 
 func (s *Shard) consumerSettings(group string) ConsumerSettings {
 	if s.config.ConsumerSettings == nil {
@@ -33,9 +32,8 @@ type softConsumer struct {
 
 // memberTimers holds the timers of one consumer group member.
 type memberTimers struct {
-	session, rebalance timer
-	join, sync         timer     // classic-protocol members only
-	committedAt        time.Time // only for events
+	memberSession
+	join, sync timer // classic-protocol members only
 }
 
 func (s *Shard) softConsumer(group string) *softConsumer {
@@ -52,13 +50,47 @@ func (s *Shard) timersOf(group, member string) *memberTimers {
 	timers := c.timers[member]
 	if timers == nil {
 		timers = &memberTimers{}
+		timers.session.fire = func(s *Shard, now time.Time, fx *Effects) {
+			timeOutMember(consumerSessions{s}, now, group, member, sessionExpired(timers.timeout), fx)
+		}
 		c.timers[member] = timers
 	}
 	return timers
 }
 
 func (s *Shard) restartConsumerSession(now time.Time, group, member string, timeout time.Duration) {
-	s.startFence(now, &s.timersOf(group, member).session, group, member, timeout, sessionExpired)
+	s.timersOf(group, member).restart(&s.soft.timers, now, timeout)
+}
+
+// consumerSessions is the sessionKeeper of consumer groups.
+type consumerSessions struct{ s *Shard }
+
+func (c consumerSessions) hasOrMayRegain(group, member string) bool {
+	g := c.s.replicated.consumers[group]
+	return g != nil && g.hasOrMayRegain(member)
+}
+
+// sessionTimeout depends on the member, because a classic one sets its own in JoinGroup.
+func (c consumerSessions) sessionTimeout(group, member string) time.Duration {
+	if m, ok := c.s.replicated.consumers[group].member(member); ok && m.Classic != nil {
+		return millis(m.Classic.SessionTimeoutMs)
+	}
+	return c.s.consumerSettings(group).SessionTimeout
+}
+
+func (c consumerSessions) restartSession(now time.Time, group, member string, timeout time.Duration) {
+	c.s.restartConsumerSession(now, group, member, timeout)
+}
+
+func (c consumerSessions) endSession(_ time.Time, group, member string) {
+	c.s.stopTimers(group, member)
+}
+
+func (c consumerSessions) removeMember(now time.Time, group, member string, why departure, fx *Effects) {
+	g := c.s.replicated.consumers[group]
+	if _, ok := g.members.Get(member); ok {
+		c.s.removeConsumers(now, g, []string{member}, why, fx)
+	}
 }
 
 // A nextExpiry caches the earliest session deadline of a group.
@@ -103,7 +135,7 @@ func (s *Shard) nextHeartbeat(now time.Time, g *consumerGroup, interval time.Dur
 // startRebalanceTimer starts a member's revocation timeout. The timer is never stopped; it checks the member's state
 // when it fires.
 func (s *Shard) startRebalanceTimer(now time.Time, group, member string, epoch int32, timeout time.Duration) {
-	t := &s.timersOf(group, member).rebalance
+	t := &s.timersOf(group, member).revocation
 	t.fire = func(s *Shard, now time.Time, fx *Effects) {
 		g := s.replicated.consumers[group]
 		if g == nil {
@@ -115,7 +147,7 @@ func (s *Shard) startRebalanceTimer(now time.Time, group, member string, epoch i
 			s.soft.timers.set(t, now.Add(timeout)) // check again in case the pending write is reverted
 		}
 		if late {
-			s.fenceConsumer(now, group, member, rebalanceTimedOut("give up partitions", timeout), fx)
+			timeOutMember(consumerSessions{s}, now, group, member, rebalanceTimedOut("give up partitions", timeout), fx)
 		}
 	}
 	s.soft.timers.set(t, now.Add(timeout))
@@ -125,7 +157,9 @@ func (s *Shard) startRebalanceTimer(now time.Time, group, member string, epoch i
 func (s *Shard) startFence(
 	now time.Time, t *timer, group, member string, after time.Duration, why func(time.Duration) departure,
 ) {
-	t.fire = func(s *Shard, now time.Time, fx *Effects) { s.fenceConsumer(now, group, member, why(after), fx) }
+	t.fire = func(s *Shard, now time.Time, fx *Effects) {
+		timeOutMember(consumerSessions{s}, now, group, member, why(after), fx)
+	}
 	s.soft.timers.set(t, now.Add(after))
 }
 
@@ -135,8 +169,7 @@ func (s *Shard) stopTimers(group, member string) {
 		return
 	}
 	if timers := soft.timers[member]; timers != nil {
-		s.soft.timers.stop(&timers.session)
-		s.soft.timers.stop(&timers.rebalance)
+		timers.stop(&s.soft.timers)
 		s.soft.timers.stop(&timers.join)
 		s.soft.timers.stop(&timers.sync)
 		delete(soft.timers, member)
@@ -164,6 +197,7 @@ func (s *Shard) consumersLoaded(now time.Time) {
 	}
 }
 
+// startConsumerTimers is like startSessions, and also restarts the revocations that are in progress.
 func (s *Shard) startConsumerTimers(now time.Time, id string) {
 	g := s.replicated.consumers[id]
 	if !g.exists() {
@@ -179,25 +213,6 @@ func (s *Shard) startConsumerTimers(now time.Time, id string) {
 	}
 }
 
-// fenceConsumer removes a member after a session or rebalance timeout.
-func (s *Shard) fenceConsumer(now time.Time, group, member string, why departure, fx *Effects) {
-	g := s.replicated.consumers[group]
-	m, ok := g.member(member)
-	if !ok && (g == nil || !g.members.Unsettled(member)) {
-		s.stopTimers(group, member) // the member left, or its first write failed
-		return
-	}
-	timeout := s.consumerSettings(group).SessionTimeout
-	if ok && m.Classic != nil {
-		timeout = millis(m.Classic.SessionTimeoutMs)
-	}
-	s.restartConsumerSession(now, group, member, timeout) // retries the removal if its write fails
-	if !ok {
-		return
-	}
-	s.removeConsumers(now, g, []string{member}, why, fx)
-}
-
 func (g *consumerGroup) member(id string) (*ConsumerMemberValue, bool) {
 	if g == nil {
 		return nil, false
@@ -208,16 +223,13 @@ func (g *consumerGroup) member(id string) (*ConsumerMemberValue, bool) {
 // removeConsumers removes members and frees their partitions, and downgrades the group if only classic members remain.
 // Their timers keep running in case the write is reverted.
 func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []string, why departure, fx *Effects) {
-	actor := ""
+	r := removal[ConsumerGroupValue]{members: members, next: ConsumerGroupValue{Epoch: g.groupValue().Epoch + 1}}
 	for _, id := range members {
-		if m, ok := g.members.Get(id); ok {
-			actor = ledger.Client(m.ClientID, m.ClientHost)
-			why := why
-			if at := s.commitTime(g.id, id); at != nil && why.reason == ledger.LeaveRequested {
-				why = why.lastCommit(*at, now)
-			}
-			noteLeft(fx, g.id, id, actor, millis(m.RebalanceTimeoutMs), why)
+		why := why
+		if at := s.commitTime(g.id, id); at != nil && why.reason == events.LeaveRequested {
+			why = why.lastCommit(*at, now)
 		}
+		r.actor, _ = g.noteDeparture(fx, id, why)
 	}
 	if s.downgrade(now, g, members, nil, fx) {
 		return
@@ -225,7 +237,6 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 	gone := map[string]*ConsumerMemberValue{}
 	dropped := map[string]int{}
 	for _, id := range members {
-		fx.Append(consumerTombstones(g.id, id)...)
 		gone[id] = nil
 		if m, ok := g.members.Get(id); ok && deref(m.Regex) != "" {
 			dropped[*m.Regex]++
@@ -233,20 +244,12 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 	}
 	for _, regex := range sortedKeys(dropped) {
 		if _, ok := g.regexes.Get(regex); ok && g.byRegex[regex] == dropped[regex] {
-			fx.Append(&ConsumerRegexRecord{Group: g.id, Regex: regex})
+			r.unused = append(r.unused, &ConsumerRegexRecord{Group: g.id, Regex: regex})
 		}
 	}
-	epoch, _ := g.groupEpoch()
-	noteGroupEpoch(fx, g.id, epoch+1, ledger.MemberRemoved, actor)
-	left := len(g.members.Newest()) - len(members)
-	hash := int64(0)
-	if left > 0 {
-		hash = s.topicsHash(g.topics(gone, nil))
-	}
-	fx.Append(&ConsumerGroupRecord{Group: g.id, Value: &ConsumerGroupValue{Epoch: epoch + 1, MetadataHash: hash}})
-	if left == 0 {
-		fx.Append(&ConsumerTargetRecord{Group: g.id, Value: &ConsumerTargetValue{Epoch: epoch + 1}})
-	}
+	// The hash covers the subscribed topics. If it stayed, the next heartbeat could raise the epoch a second time.
+	r.next.MetadataHash = s.topicsHash(g.topics(gone, nil))
+	g.writeRemoval(fx, r)
 }
 
 // deleteConsumer writes tombstones for all records of a group.

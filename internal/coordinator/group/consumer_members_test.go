@@ -33,7 +33,7 @@ func TestMemberIsWrittenOnlyWhenItChanges(t *testing.T) {
 // Once the shared memory is used up, each existing group has its own reserve, and new groups have one in common.
 func TestCommitsOfExistingGroupsHaveTheirOwnReserve(t *testing.T) {
 	t.Parallel()
-	memory := &shard.Memory{Max: 64 * 400}
+	memory := &timeline.Memory{Max: 64 * 400}
 	r := newRig(Config{InitialRebalanceDelay: -1, Memory: memory})
 	r.steps(t, "commit x T-0=1 g=old", "join A v=3", "at 0", "sync A id=A-u1 gen=1")
 	for i := 0; !strings.Contains(r.out.String(), "IS_FULL"); i++ {

@@ -31,7 +31,8 @@ func (m *randomMember) heartbeat(r *rig, full bool) *ConsumerHeartbeatReply {
 	if m.instance != "" {
 		req.InstanceID = &m.instance
 	}
-	if req.MemberEpoch = m.epoch; !m.joined {
+	req.MemberEpoch = m.epoch
+	if !m.joined {
 		req.MemberEpoch, m.owned = 0, nil
 	}
 	if full || m.missed || !m.joined {
@@ -90,10 +91,10 @@ func checkSingleOwner(t *testing.T, seed uint64, r *rig, members []*randomMember
 	}
 }
 
-// TestC035_random_members: under random member, broker and topic changes, no partition has two owners and member epoch
+// Under random member, broker and topic changes, no partition has two owners and member epoch
 // <= target epoch <= group epoch. Reverting to any offset equals a fresh replay. Once changes stop, every partition is
 // assigned, evenly if subscriptions are equal.
-func TestC035_random_members(t *testing.T) {
+func TestNoPartitionHasTwoOwnersUnderRandomChanges(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(40) {
 		rnd := rand.New(rand.NewPCG(seed, 35))
@@ -198,7 +199,7 @@ func TestC035_random_members(t *testing.T) {
 			}
 			owned, least, most = owned+n, min(least, n), max(most, n)
 		}
-		if owned != 16 || alike && most-least > 1 {
+		if owned != 16 || (alike && most-least > 1) {
 			t.Fatalf("seed %d: %d of 16 partitions are assigned, %d to %d each\n%s", seed, owned, least, most,
 				strings.TrimSpace(r.out.String()))
 		}

@@ -2,11 +2,7 @@ package group
 
 import (
 	"cmp"
-	"encoding/binary"
-	"math"
 	"slices"
-
-	"github.com/twmb/franz-go/pkg/kbin"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/schema"
@@ -144,143 +140,98 @@ type ConsumerRegexValue struct {
 	Timestamp int64    `json:"timestamp"` // milliseconds
 }
 
-func appendConsumerKey(w *recordWriter, typ int16, parts ...string) {
-	w.int16(typ)
-	for _, part := range parts {
-		w.string(part)
+func (c *ConsumerGroupRecord) key() any { return &groupKey{recordTypeConsumerMetadata, c.Group} }
+
+func (c *ConsumerGroupRecord) encodeValue() ([]byte, error) { return encodeVersion0(c.Value) }
+
+func (c *ConsumerPartitionsRecord) key() any {
+	return &groupKey{recordTypeConsumerPartitionMetadata, c.Group}
+}
+
+func (c *ConsumerPartitionsRecord) encodeValue() ([]byte, error) { return nil, nil }
+
+func (c *ConsumerMemberRecord) key() any {
+	return &memberKey{recordTypeConsumerMember, c.Group, c.Member}
+}
+
+func (c *ConsumerMemberRecord) encodeValue() ([]byte, error) {
+	if c.Value != nil && !c.Value.fits() {
+		return nil, schema.ErrStringTooLong
 	}
+	return encodeVersion0(c.Value)
 }
 
-func (c *ConsumerGroupRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerMetadata, c.Group)
-}
-
-func (c *ConsumerGroupRecord) appendValue(w *recordWriter) (tombstone bool) {
-	return appendConsumerValue(w, c.Value)
-}
-
-func (c *ConsumerPartitionsRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerPartitionMetadata, c.Group)
-}
-
-func (c *ConsumerPartitionsRecord) appendValue(*recordWriter) (tombstone bool) { return true }
-
-func (c *ConsumerMemberRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerMember, c.Group, c.Member)
-}
-
-func (c *ConsumerMemberRecord) appendValue(w *recordWriter) (tombstone bool) {
-	if v := c.Value; v != nil { // the encoding allows longer strings, but Kafka could not read the record
-		texts := append([]string{
-			deref(v.InstanceID), deref(v.RackID), v.ClientID, deref(v.Regex), deref(v.Assignor),
-		}, v.Topics...)
-		if v.Classic != nil {
-			for _, p := range v.Classic.Protocols {
-				texts = append(texts, p.Name)
-			}
+// fits reports whether Kafka could read the value. The encoding itself allows longer strings.
+func (v *ConsumerMemberValue) fits() bool {
+	texts := []string{deref(v.InstanceID), deref(v.RackID), v.ClientID, deref(v.Regex), deref(v.Assignor)}
+	texts = append(texts, v.Topics...)
+	if v.Classic != nil {
+		for _, p := range v.Classic.Protocols {
+			texts = append(texts, p.Name)
 		}
-		w.tooLong = slices.ContainsFunc(texts, func(s string) bool { return len(s) > math.MaxInt16 })
 	}
-	return appendConsumerValue(w, c.Value)
+	return !slices.ContainsFunc(texts, tooLongForKafka)
 }
 
-func (c *ConsumerTargetRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerTarget, c.Group)
+func (c *ConsumerTargetRecord) key() any { return &groupKey{recordTypeConsumerTarget, c.Group} }
+
+func (c *ConsumerTargetRecord) encodeValue() ([]byte, error) { return encodeVersion0(c.Value) }
+
+func (c *ConsumerTargetMemberRecord) key() any {
+	return &memberKey{recordTypeConsumerTargetMember, c.Group, c.Member}
 }
 
-func (c *ConsumerTargetRecord) appendValue(w *recordWriter) (tombstone bool) {
-	return appendConsumerValue(w, c.Value)
+func (c *ConsumerTargetMemberRecord) encodeValue() ([]byte, error) { return encodeVersion0(c.Value) }
+
+func (c *ConsumerCurrentRecord) key() any {
+	return &memberKey{recordTypeConsumerCurrent, c.Group, c.Member}
 }
 
-func (c *ConsumerTargetMemberRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerTargetMember, c.Group, c.Member)
-}
+func (c *ConsumerCurrentRecord) encodeValue() ([]byte, error) { return encodeVersion0(c.Value) }
 
-func (c *ConsumerTargetMemberRecord) appendValue(w *recordWriter) (tombstone bool) {
-	return appendConsumerValue(w, c.Value)
-}
+func (c *ConsumerRegexRecord) key() any { return &memberKey{recordTypeConsumerRegex, c.Group, c.Regex} }
 
-func (c *ConsumerCurrentRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerCurrent, c.Group, c.Member)
-}
+func (c *ConsumerRegexRecord) encodeValue() ([]byte, error) { return encodeVersion0(c.Value) }
 
-func (c *ConsumerCurrentRecord) appendValue(w *recordWriter) (tombstone bool) {
-	return appendConsumerValue(w, c.Value)
-}
-
-func (c *ConsumerRegexRecord) appendKey(w *recordWriter) {
-	appendConsumerKey(w, recordTypeConsumerRegex, c.Group, c.Regex)
-}
-
-func (c *ConsumerRegexRecord) appendValue(w *recordWriter) (tombstone bool) {
-	return appendConsumerValue(w, c.Value)
-}
-
-// appendConsumerValue appends value in version 0, the only version of all consumer group records.
-func appendConsumerValue[V any](w *recordWriter, value *V) (tombstone bool) {
-	if value != nil {
-		w.int16(0)
-		w.buf = codec.Append(w.buf, value, 0)
-	}
-	return value == nil
-}
-
-// decodeConsumerValue returns nil for a tombstone.
-func decodeConsumerValue[V any](typ int16, data []byte) (*V, error) {
-	if data == nil {
-		return nil, nil
-	}
-	if len(data) < 2 {
-		return nil, &CorruptRecordError{Type: typ, Version: -1, Reason: "value is shorter than its version"}
-	}
-	if version := int16(binary.BigEndian.Uint16(data)); version != 0 {
-		return nil, &CorruptRecordError{Type: typ, Version: version, Reason: "unknown version"}
-	}
-	value := new(V)
-	if _, err := codec.Decode(data[2:], value, 0); err != nil {
-		return nil, &CorruptRecordError{Type: typ, Reason: err.Error()}
-	}
-	return value, nil
-}
-
-// decodeConsumerRecord decodes a consumer group record; key is positioned after the type. done is false for any other
-// type. Empty lists become nil, as in the records that the coordinator builds.
-func decodeConsumerRecord(typ int16, key *kbin.Reader, data []byte) (rec Record, done bool, err error) {
-	switch typ {
+// consumerRecord decodes a consumer group record, or returns nil for any other type. Empty lists become nil, as in the
+// records that the coordinator builds.
+func (d *recordDecoder) consumerRecord() Record {
+	switch d.typ {
 	case recordTypeConsumerMetadata:
-		v, err := decodeConsumerValue[ConsumerGroupValue](typ, data)
-		return &ConsumerGroupRecord{key.String(), v}, true, err
+		r := decodeGroupRecord[ConsumerGroupValue](d)
+		return &ConsumerGroupRecord{r.Group, r.Value}
 	case recordTypeConsumerPartitionMetadata:
-		return &ConsumerPartitionsRecord{Group: key.String(), Present: data != nil}, true, nil
+		return &ConsumerPartitionsRecord{Group: decodeKey[groupKey](d).Group, Present: d.value != nil}
 	case recordTypeConsumerMember:
-		v, err := decodeConsumerValue[ConsumerMemberValue](typ, data)
-		if v != nil && len(v.Topics) == 0 {
-			v.Topics = nil
+		r := decodeMemberRecord[ConsumerMemberValue](d)
+		if r.Value != nil && len(r.Value.Topics) == 0 {
+			r.Value.Topics = nil
 		}
-		return &ConsumerMemberRecord{key.String(), key.String(), v}, true, err
+		return &ConsumerMemberRecord{r.Group, r.Member, r.Value}
 	case recordTypeConsumerTarget:
-		v, err := decodeConsumerValue[ConsumerTargetValue](typ, data)
-		return &ConsumerTargetRecord{key.String(), v}, true, err
+		r := decodeGroupRecord[ConsumerTargetValue](d)
+		return &ConsumerTargetRecord{r.Group, r.Value}
 	case recordTypeConsumerTargetMember:
-		v, err := decodeConsumerValue[ConsumerTargetMemberValue](typ, data)
-		if v != nil {
-			v.Partitions = normalizeAssignment(v.Partitions)
+		r := decodeMemberRecord[ConsumerTargetMemberValue](d)
+		if r.Value != nil {
+			r.Value.Partitions = normalizeAssignment(r.Value.Partitions)
 		}
-		return &ConsumerTargetMemberRecord{key.String(), key.String(), v}, true, err
+		return &ConsumerTargetMemberRecord{r.Group, r.Member, r.Value}
 	case recordTypeConsumerCurrent:
-		v, err := decodeConsumerValue[ConsumerCurrentValue](typ, data)
-		if v != nil {
-			v.Assigned, v.Revoking = normalizeAssignment(v.Assigned), normalizeAssignment(v.Revoking)
+		r := decodeMemberRecord[ConsumerCurrentValue](d)
+		if r.Value != nil {
+			r.Value.Assigned = normalizeAssignment(r.Value.Assigned)
+			r.Value.Revoking = normalizeAssignment(r.Value.Revoking)
 		}
-		return &ConsumerCurrentRecord{key.String(), key.String(), v}, true, err
+		return &ConsumerCurrentRecord{r.Group, r.Member, r.Value}
 	case recordTypeConsumerRegex:
-		v, err := decodeConsumerValue[ConsumerRegexValue](typ, data)
-		if v != nil && len(v.Topics) == 0 {
-			v.Topics = nil
+		r := decodeMemberRecord[ConsumerRegexValue](d)
+		if r.Value != nil && len(r.Value.Topics) == 0 {
+			r.Value.Topics = nil
 		}
-		return &ConsumerRegexRecord{key.String(), key.String(), v}, true, err
+		return &ConsumerRegexRecord{Group: r.Group, Regex: r.Member, Value: r.Value}
 	}
-	return nil, false, nil
+	return nil
 }
 
 // normalizeAssignment sorts topics by id and their partitions by index, and drops epochs that do not match them.

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-func TestC033_records_of_consumer_groups_are_kafkas_bytes(t *testing.T) {
+func TestRecordsOfConsumerGroupsAreKafkasBytes(t *testing.T) {
 	// Every consumer group record encodes to Kafka's bytes and round-trips; unknown tags are skipped.
 	t.Parallel()
 	const g1, m1, id = " 00026731", " 00026731 00026d31", " 0102030405060708090a0b0c0d0e0f10 "
@@ -86,7 +86,7 @@ func TestC033_records_of_consumer_groups_are_kafkas_bytes(t *testing.T) {
 	}
 }
 
-func TestC034_compacted_log_loads(t *testing.T) {
+func TestCompactedLogLoads(t *testing.T) {
 	// A compacted log that holds only tombstones for a member loads to the same state as the full log.
 	t.Parallel()
 	r := newRig(Config{ConsumerSettings: consumerConfig(step{})})

@@ -120,7 +120,7 @@ func (s *Shard) refreshRegexes(b *heartbeatUpdate) {
 		add(used, *b.member.Regex, 1)
 	}
 	soft := &s.softConsumer(b.g.id).regexes
-	if len(used) == 0 || soft.running || !soft.at.IsZero() && b.now.Sub(soft.at) <= regexPause {
+	if len(used) == 0 || soft.running || (!soft.at.IsZero() && b.now.Sub(soft.at) <= regexPause) {
 		return
 	}
 	due := soft.at.IsZero() || b.now.Sub(soft.at) > s.config.RegexRefreshInterval
@@ -183,10 +183,10 @@ func (s *Shard) RegexesResolved(now time.Time, result *RegexResult) Effects {
 			Value: &ConsumerRegexValue{Topics: topics, Version: result.image.Offset(), Timestamp: now.UnixMilli()},
 		})
 	}
-	epoch, oldHash := g.groupEpoch()
+	stored := g.groupValue()
 	hash := s.topicsHash(g.topics(nil, result.topics))
-	if changed || hash != oldHash {
-		fx.Append(&ConsumerGroupRecord{Group: g.id, Value: &ConsumerGroupValue{Epoch: epoch + 1, MetadataHash: hash}})
+	if changed || hash != stored.MetadataHash {
+		g.writeGroup(&fx, ConsumerGroupValue{Epoch: stored.Epoch + 1, MetadataHash: hash})
 	}
 	if fx.Records != nil {
 		s.onFinish(&fx, func(_ WriteID, _ time.Time, err error, _ *Effects) {

@@ -289,11 +289,11 @@ func describeConsumerReply(r *ConsumerHeartbeatReply) string {
 	return fmt.Sprintf("hb epoch=%d %s", r.Epoch, assignment)
 }
 
-// checkConsumers panics if a partition has two owners, or unless member epoch <= target epoch <= group epoch (C-035).
+// checkConsumers panics if a partition has two owners, or unless member epoch <= target epoch <= group epoch.
 func (r *rig) checkConsumers() {
 	for id, g := range r.s.replicated.consumers {
-		epoch, _ := g.groupEpoch()
-		target, _ := g.targetEpoch()
+		epoch := g.groupValue().Epoch
+		target := g.targetEpoch()
 		if target > epoch {
 			panic(fmt.Sprintf("%s: target epoch %d above group epoch %d\n%s", id, target, epoch, r.out.String()))
 		}
@@ -333,7 +333,7 @@ func setWords(sets []ownedSet) []string {
 	return words
 }
 
-func TestC022_range(t *testing.T) {
+func TestRangeAssignorSplitsEachTopicInOrder(t *testing.T) {
 	// The range assignor splits T (4 partitions) and U (3) among three members as {T0, T1, U0}, {T2, U1} and {T3, U2}.
 	// Static members come first, ordered by instance ID.
 	t.Parallel()
@@ -369,7 +369,7 @@ func consumerConfig(st step) func(*metadata.Image, string) ConsumerSettings {
 	}
 }
 
-func TestC025_regex_matches_only_authorized_topics(t *testing.T) {
+func TestRegexMatchesOnlyAuthorizedTopics(t *testing.T) {
 	// A regular expression matches only topics that the client is authorized to describe.
 	t.Parallel()
 	r := newRig(Config{})

@@ -228,7 +228,7 @@ func (s *Shard) DeleteGroup(now time.Time, to ReplyTo, id string) Effects {
 		reply.Err = ErrNonEmptyGroup
 	default:
 		for _, tp := range s.partitionsOf(id) {
-			s.removeOffset(&fx, id, tp, ledger.GroupDeleted, "")
+			s.removeOffset(&fx, id, tp, events.GroupDeleted, "")
 		}
 		if g != nil {
 			s.removeGroup(g, &fx)

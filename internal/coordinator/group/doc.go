@@ -21,6 +21,16 @@
 // Classic membership, waiting (parked) requests and timers are soft state, which is kept only in memory, is not
 // reverted, and is rebuilt by Loaded. Writes that soft state depends on register a compensation that Finish runs.
 //
+// # Membership in consumer, share and streams groups
+//
+// The three protocols use one implementation of members, epochs and removal (membership.go), of the checks of requests
+// (membership_checks.go) and of sessions (membership_sessions.go). Each keeps what is its own:
+//   - What raises the group epoch, because their assignors have different inputs.
+//   - How a member reaches its target. A consumer's partition has one owner, who must revoke it first. A streams task
+//     also has roles, and a process holds it in only one. A share group's partitions are not exclusive.
+//   - How a static member is replaced. In a consumer group, the old or the new member may use the classic protocol.
+//     Share groups have no static members.
+//
 // # Differences from Kafka in classic groups
 //   - A retry replaces a waiting request, which gets ErrRebalanceInProgress.
 //   - A JoinGroup with an invalid protocol type or list does not create the group.

@@ -8,7 +8,7 @@ import (
 
 // Errors in replies, named after Kafka's error codes. Compare them with errors.Is; package server maps them to codes.
 var (
-	ErrCoordinatorNotAvailable  = shard.ErrCoordinatorNotAvailable
+	ErrCoordinatorNotAvailable  = timeline.ErrCoordinatorNotAvailable
 	ErrFencedMemberEpoch        = errors.New("fenced member epoch: the member must rejoin")
 	ErrInvalidRequest           = errors.New("invalid request")
 	ErrInvalidRegularExpression = errors.New("invalid regular expression")
@@ -29,11 +29,11 @@ var (
 	ErrInvalidTopology           = errors.New("invalid topology")
 	ErrMemberIDRequired          = errors.New("member id required")
 	ErrNonEmptyGroup             = errors.New("non empty group")
-	ErrNotCoordinator            = shard.ErrNotCoordinator
+	ErrNotCoordinator            = timeline.ErrNotCoordinator
 	ErrInvalidCommitOffsetSize   = errors.New("the memory for committed offsets is full")
 	ErrOffsetMetadataTooLarge    = errors.New("offset metadata too large")
 	ErrRebalanceInProgress       = errors.New("rebalance in progress")
 	ErrUnknownMemberID           = errors.New("unknown member id")
-	ErrUnknownServer             = shard.ErrUnknownServer
+	ErrUnknownServer             = timeline.ErrUnknownServer
 	ErrUnstableOffsetCommit      = errors.New("unstable offset commit: a transaction holds offsets of this partition")
 )

@@ -14,7 +14,7 @@ import (
 
 // departure describes why a member left its group.
 type departure struct {
-	reason  ledger.Reason
+	reason  events.Reason
 	cause   string
 	stalled time.Duration // longest time that the member may have held partitions without consuming
 	// sinceCommit is the time since the last commit of a member that requested to leave, in ms; nil if there was none.
@@ -39,25 +39,25 @@ var pollTimeoutReasons = []string{
 
 // leaveRequested returns the departure of a member that requested to leave.
 func leaveRequested(clientReason *string) departure {
-	d := departure{reason: ledger.LeaveRequested, cause: withReason(ledger.LeaveRequested, clientReason)}
+	d := departure{reason: events.LeaveRequested, cause: withReason(events.LeaveRequested, clientReason)}
 	if slices.Contains(pollTimeoutReasons, deref(clientReason)) {
-		d.reason = ledger.PollTimeout
+		d.reason = events.PollTimeout
 	}
 	return d
 }
 
 func removedByAdmin(clientReason *string) departure {
-	return departure{reason: ledger.RemovedByAdmin, cause: withReason(ledger.RemovedByAdmin, clientReason)}
+	return departure{reason: events.RemovedByAdmin, cause: withReason(events.RemovedByAdmin, clientReason)}
 }
 
 func sessionExpired(timeout time.Duration) departure {
 	const cause = "no heartbeat within its session timeout of %v: the process died, paused or lost its connection"
-	return departure{reason: ledger.SessionTimeout, cause: fmt.Sprintf(cause, timeout), stalled: timeout}
+	return departure{reason: events.SessionTimeout, cause: fmt.Sprintf(cause, timeout), stalled: timeout}
 }
 
 func rebalanceTimedOut(action string, timeout time.Duration) departure {
 	const cause = "it did not %s within the rebalance timeout (max.poll.interval.ms) of %v"
-	return departure{reason: ledger.PollTimeout, cause: fmt.Sprintf(cause, action, timeout), stalled: timeout}
+	return departure{reason: events.PollTimeout, cause: fmt.Sprintf(cause, action, timeout), stalled: timeout}
 }
 
 func missedRebalance(timeout time.Duration) departure {
@@ -65,40 +65,40 @@ func missedRebalance(timeout time.Duration) departure {
 }
 
 // withReason describes a reason and appends the client's text, truncated to the length that KIP-800 allows.
-func withReason(reason ledger.Reason, clientReason *string) string {
+func withReason(reason events.Reason, clientReason *string) string {
 	if deref(clientReason) == "" {
 		return reason.Description()
 	}
 	return fmt.Sprintf("%s; client reason: %.255s", reason.Description(), *clientReason)
 }
 
-func noteJoined(fx *Effects, group, member string, client RequestContext, reason ledger.Reason) {
-	fx.Notes = append(fx.Notes, ledger.Entry{
-		Group: group, Reason: reason, Actor: ledger.Client(client.ClientID, client.ClientHost),
-		Info: ledger.JoinInfo{Member: member},
+func noteJoined(fx *Effects, group, member string, client RequestContext, reason events.Reason) {
+	fx.Notes = append(fx.Notes, events.Entry{
+		Group: group, Reason: reason, Actor: events.Client(client.ClientID, client.ClientHost),
+		Info: events.JoinInfo{Member: member},
 	})
 }
 
 func noteLeft(fx *Effects, group, member, actor string, pollInterval time.Duration, why departure) {
-	fx.Notes = append(fx.Notes, ledger.Entry{
+	fx.Notes = append(fx.Notes, events.Entry{
 		Group: group, Reason: why.reason, Cause: why.cause, Actor: actor,
-		Info: ledger.LeaveInfo{
+		Info: events.LeaveInfo{
 			Member: member, MaxPollIntervalMs: pollInterval.Milliseconds(), SinceCommitMs: why.sinceCommit,
 			Stalled: why.stalled,
 		},
 	})
 }
 
-func (m *member) actor() string { return ledger.Client(m.clientID, m.clientHost) }
+func (m *member) actor() string { return events.Client(m.clientID, m.clientHost) }
 
 // rebalanceTrigger holds the start time and the first trigger of a classic rebalance in progress.
 type rebalanceTrigger struct {
 	began        time.Time
-	reason       ledger.Reason
+	reason       events.Reason
 	cause, actor string
 }
 
-func (r *rebalanceTrigger) setOnce(reason ledger.Reason, clientReason *string, actor string) {
+func (r *rebalanceTrigger) setOnce(reason events.Reason, clientReason *string, actor string) {
 	if r.reason == "" {
 		r.reason, r.cause, r.actor = reason, withReason(reason, clientReason), actor
 	}
@@ -106,10 +106,10 @@ func (r *rebalanceTrigger) setOnce(reason ledger.Reason, clientReason *string, a
 
 // noteRebalanced emits the event of a rebalance after which the group is Stable or Empty.
 func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
-	g.rebalance.setOnce(ledger.CoordinatorDecision, nil, "")
-	fx.Notes = append(fx.Notes, ledger.Entry{
+	g.rebalance.setOnce(events.CoordinatorDecision, nil, "")
+	fx.Notes = append(fx.Notes, events.Entry{
 		Group: g.id, Reason: g.rebalance.reason, Cause: g.rebalance.cause, Actor: g.rebalance.actor,
-		Info: ledger.RebalanceInfo{
+		Info: events.RebalanceInfo{
 			Generation: g.generation, Members: new(len(g.members)),
 			TookMs: new(now.Sub(g.rebalance.began).Milliseconds()),
 			Eager:  deref(g.protocol) != "cooperative-sticky", // KIP-429
@@ -118,22 +118,31 @@ func (g *classicGroup) noteRebalanced(now time.Time, fx *Effects) {
 	g.rebalance = rebalanceTrigger{}
 }
 
-// noteGroupEpoch emits the event of a KIP-848 rebalance.
-func noteGroupEpoch(fx *Effects, group string, epoch int32, reason ledger.Reason, actor string) {
-	fx.Notes = append(fx.Notes, ledger.Entry{
-		Group: group, Reason: reason, Actor: actor, Info: ledger.RebalanceInfo{GroupEpoch: epoch},
+// noteGroupEpoch emits the event of a rebalance in a consumer, share or streams group.
+func noteGroupEpoch(fx *Effects, group string, epoch int32, reason events.Reason, actor string) {
+	fx.Notes = append(fx.Notes, events.Entry{
+		Group: group, Reason: reason, Actor: actor, Info: events.RebalanceInfo{GroupEpoch: epoch},
 	})
 }
 
-// noteRaised emits the event of a heartbeat that raised the group epoch.
-func (b *heartbeatUpdate) noteRaised() {
-	reason, actor := ledger.SubscriptionChanged, ledger.Client(b.client.ClientID, b.client.ClientHost)
-	if b.known == nil {
-		reason = ledger.NewMember
-	} else if !b.changed && deref(b.known.Assignor) == deref(b.member.Assignor) {
-		reason, actor = ledger.MetadataChanged, ""
+// noteHeartbeatEpoch emits the event of a heartbeat that raised the group epoch.
+func noteHeartbeatEpoch(fx *Effects, group string, epoch int32, reason events.Reason, client RequestContext) {
+	actor := events.Client(client.ClientID, client.ClientHost)
+	if reason == events.MetadataChanged {
+		actor = "" // the member only happened to send the first heartbeat after the change
 	}
-	noteGroupEpoch(b.fx, b.g.id, b.epoch, reason, actor)
+	noteGroupEpoch(fx, group, epoch, reason, actor)
+}
+
+// noteRaised emits the event of a heartbeat that raised the epoch of a consumer group.
+func (b *heartbeatUpdate) noteRaised() {
+	reason := events.SubscriptionChanged
+	if b.known == nil {
+		reason = events.NewMember
+	} else if !b.changed && deref(b.known.Assignor) == deref(b.member.Assignor) {
+		reason = events.MetadataChanged
+	}
+	noteHeartbeatEpoch(b.fx, b.g.id, b.epoch, reason, b.client)
 }
 
 // epochlessEvery is the interval, in milliseconds, between events for a partition whose commits have no leader epoch.
@@ -149,18 +158,18 @@ func reminderDue(group string, tp kafka.TopicPartition, before, now int64) bool 
 // noteCommit emits events for a commit that moves back or has no leader epoch.
 func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
-	emit := func(reason ledger.Reason, info ledger.Payload) {
-		fx.Notes = append(fx.Notes, ledger.Entry{
+	emit := func(reason events.Reason, info events.Payload) {
+		fx.Notes = append(fx.Notes, events.Entry{
 			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c),
 			Info: info,
 		})
 	}
 	if had && v.Offset < old.Offset {
-		emit(ledger.LowerCommit, ledger.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
+		emit(events.LowerCommit, events.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
 	}
 	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 ||
 		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
-		emit(ledger.CommitWithoutEpoch, ledger.EpochlessCommitInfo{Offset: v.Offset})
+		emit(events.CommitWithoutEpoch, events.EpochlessCommitInfo{Offset: v.Offset})
 	}
 }
 
@@ -183,22 +192,22 @@ func (s *Shard) actorOf(c committer) string {
 		return g.byID[c.memberID].actor()
 	}
 	if m, ok := s.replicated.consumers[c.group].member(c.memberID); ok {
-		return ledger.Client(m.ClientID, m.ClientHost)
+		return m.profile().actor()
 	}
 	if g := s.replicated.streams[c.group]; g != nil {
 		if m, ok := g.members.Get(c.memberID); ok {
-			return ledger.Client(m.ClientID, m.ClientHost)
+			return m.profile().actor()
 		}
 	}
 	return "a client that is not a member"
 }
 
 // removeOffset writes an offset's tombstone, and an event that preserves its value.
-func (s *Shard) removeOffset(fx *Effects, group string, tp kafka.TopicPartition, reason ledger.Reason, cause string) {
+func (s *Shard) removeOffset(fx *Effects, group string, tp kafka.TopicPartition, reason events.Reason, cause string) {
 	if old, ok := s.replicated.offset(group, tp); ok {
-		fx.Notes = append(fx.Notes, ledger.Entry{
+		fx.Notes = append(fx.Notes, events.Entry{
 			Group: group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Cause: cause,
-			Info: ledger.OffsetRemovedInfo{Offset: old.Offset},
+			Info: events.OffsetRemovedInfo{Offset: old.Offset},
 		})
 	}
 	fx.Append(offsetTombstone(group, tp))

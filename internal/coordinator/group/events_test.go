@@ -26,7 +26,7 @@ func TestNotes(t *testing.T) {
 		}
 		for i, note := range fx.Notes {
 			var line strings.Builder
-			ledger.Log(slog.New(slog.NewTextHandler(&line, nil)), note)
+			events.Log(slog.New(slog.NewTextHandler(&line, nil)), note)
 			if !strings.Contains(line.String(), want[i]) {
 				t.Errorf("%q is missing in %v", want[i], note)
 			}
@@ -70,10 +70,10 @@ func TestNotes(t *testing.T) {
 }
 
 func TestOnlyKnownLeaveReasonsCountAsASlowPoll(t *testing.T) {
-	for text, want := range map[string]ledger.Reason{
-		"apollo service redeploy":            ledger.LeaveRequested,
-		"no heartbeat from the database":     ledger.LeaveRequested,
-		"consumer poll timeout has expired.": ledger.PollTimeout,
+	for text, want := range map[string]events.Reason{
+		"apollo service redeploy":            events.LeaveRequested,
+		"no heartbeat from the database":     events.LeaveRequested,
+		"consumer poll timeout has expired.": events.PollTimeout,
 	} {
 		if got := leaveRequested(&text).reason; got != want {
 			t.Errorf("%q: got %s, want %s", text, got, want)

@@ -20,7 +20,7 @@ type subscription struct {
 }
 
 func (s subscription) has(topic string) bool {
-	return s.unreadable || s.topics[topic] || s.readBy != nil && s.readBy(topic)
+	return s.unreadable || s.topics[topic] || (s.readBy != nil && s.readBy(topic))
 }
 
 // subscription returns the union of the members' subscriptions. It is unreadable before a protocol is selected, or if
@@ -82,7 +82,7 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 		if entry.ExpireTimestamp >= 0 {
 			cause = "it expired after the retention time that its commit had asked for"
 		}
-		s.removeOffset(fx, id, tp, ledger.OffsetExpired, cause)
+		s.removeOffset(fx, id, tp, events.OffsetExpired, cause)
 	}
 	switch {
 	case !allGone:

@@ -46,7 +46,7 @@ func (r *rig) run(t *testing.T, steps ...string) string {
 	return r.out.String()
 }
 
-func TestG048_topics_not_subscribed_expire(t *testing.T) {
+func TestTopicsNotSubscribedExpire(t *testing.T) {
 	// In a Stable group, only the offsets of unsubscribed topics expire.
 	t.Parallel()
 	r := subscribedRig(Config{OffsetsRetention: 100 * time.Second, RetentionCheckInterval: time.Second})
@@ -61,7 +61,7 @@ func TestG048_topics_not_subscribed_expire(t *testing.T) {
 	}
 }
 
-func TestG048_nothing_expires_in_a_rebalance_or_a_transaction(t *testing.T) {
+func TestNothingExpiresInARebalanceOrATransaction(t *testing.T) {
 	// Offsets do not expire during a rebalance, when the subscription is unknown, or while they are in an open
 	// transaction.
 	t.Parallel()
@@ -78,7 +78,7 @@ func TestG048_nothing_expires_in_a_rebalance_or_a_transaction(t *testing.T) {
 	}
 }
 
-func TestG053_offset_delete_of_a_subscribed_topic(t *testing.T) {
+func TestOffsetDeleteRemovesPendingOffsetsOfUnsubscribedTopics(t *testing.T) {
 	// OffsetDelete rejects subscribed topics and removes other offsets, including pending ones.
 	t.Parallel()
 	r := subscribedRig(Config{})

@@ -18,7 +18,6 @@ const (
 func (s *Shard) Release() { s.held.Release() }
 
 func (g *classicGroup) bytes() int64  { return int64(groupSize + len(g.id)) }
-func (g *consumerGroup) bytes() int64 { return int64(consumerGroupSize + 2*len(g.id)) }
 func (p *pendingMember) bytes() int64 { return int64(memberSize/2 + len(p.id)) }
 
 // name identifies the client for its share of the memory.

@@ -58,7 +58,7 @@ func (r *rig) checkHeld() {
 	}
 }
 
-func tableBytes[V any](t *shard.Table[string, V], size func(string, V) int64) int64 {
+func tableBytes[V any](t *timeline.Table[string, V], size func(string, V) int64) int64 {
 	n := int64(0)
 	for key, v := range t.Newest() {
 		n += size(key, v)
@@ -70,7 +70,7 @@ func tableBytes[V any](t *shard.Table[string, V], size func(string, V) int64) in
 // reusable.
 func TestMemoryOfGroupsIsBounded(t *testing.T) {
 	t.Parallel()
-	r := newRig(Config{InitialRebalanceDelay: -1, Memory: &shard.Memory{Max: 20_000}})
+	r := newRig(Config{InitialRebalanceDelay: -1, Memory: &timeline.Memory{Max: 20_000}})
 	answers := map[string]Response{}
 	r.onResponse = func(name string, response Response) { answers[name] = response }
 	join := func(name, group string, size int) error {
@@ -158,7 +158,7 @@ func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
 				}}})
 		},
 	} {
-		r := newRig(Config{InitialRebalanceDelay: -1, Memory: &shard.Memory{Max: bound}})
+		r := newRig(Config{InitialRebalanceDelay: -1, Memory: &timeline.Memory{Max: bound}})
 		rejected := false
 		r.onResponse = func(_ string, response Response) {
 			switch reply := response.(type) {

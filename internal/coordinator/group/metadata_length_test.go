@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestG045_length_of_metadata(t *testing.T) {
+func TestMetadataLengthIsCountedInUTF16Units(t *testing.T) {
 	// Offset metadata length is counted in UTF-16 code units, as in Java.
 	t.Parallel()
 	for _, c := range []struct {

@@ -329,7 +329,7 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 			tp := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
 			_, stored := s.replicated.offset(req.Group, tp)
 			if stored || s.replicated.isOpen(req.Group, tp) {
-				s.removeOffset(&fx, req.Group, tp, ledger.OffsetDeleted, "")
+				s.removeOffset(&fx, req.Group, tp, events.OffsetDeleted, "")
 			}
 		}
 		reply.Topics[i] = CommittedTopic{Topic: t.Topic, Partitions: results}
@@ -383,7 +383,7 @@ func (s *Shard) TopicsDeleted(topics []DeletedTopic) Effects {
 				entry.TopicID != [16]byte{} && !slices.Contains(ids, entry.TopicID) {
 				continue
 			}
-			s.removeOffset(&fx, group, tp, ledger.TopicDeleted, "")
+			s.removeOffset(&fx, group, tp, events.TopicDeleted, "")
 		}
 	}
 	return fx

@@ -114,11 +114,11 @@ func (s *Shard) check(generations map[string]int32) error {
 		}
 		ids, instances := map[string]bool{}, map[string]bool{}
 		for _, m := range g.members {
-			if ids[m.id] || m.instanceID != nil && instances[*m.instanceID] {
+			if ids[m.id] || (m.instanceID != nil && instances[*m.instanceID]) {
 				return fail("member %s is there twice", m.id)
 			}
 			ids[m.id] = true
-			if g.byID[m.id] != m || m.instanceID != nil && g.byInstance[*m.instanceID] != m {
+			if g.byID[m.id] != m || (m.instanceID != nil && g.byInstance[*m.instanceID] != m) {
 				return fail("member %s is not indexed", m.id)
 			}
 			if m.instanceID != nil {

@@ -45,7 +45,7 @@ func exampleGroup(v int16, instanceID *string) *GroupMetadataValue {
 	return g
 }
 
-func TestG059_records_of_groups_are_kafkas_bytes(t *testing.T) {
+func TestRecordsOfGroupsAreKafkasBytes(t *testing.T) {
 	// Classic group records decode from and encode to Kafka's bytes; fields missing from older versions get their
 	// defaults.
 	t.Parallel()
@@ -99,10 +99,8 @@ func TestG059_records_of_groups_are_kafkas_bytes(t *testing.T) {
 		if want := (&GroupMetadataRecord{Group: "g1", Value: c.value}); !reflect.DeepEqual(rec, want) {
 			t.Errorf("%s decodes to\n%+v, want\n%+v", c.name, rec.(*GroupMetadataRecord).Value, want.Value)
 		}
-		var w recordWriter
-		w.groupMetadataValue(c.value, c.version)
-		if !bytes.Equal(w.buf, want) {
-			t.Errorf("%s encodes to\n%x, want\n%x", c.name, w.buf, want)
+		if got, err := groupMetadataVersions.Append(nil, c.value, c.version); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s encodes to\n%x (%v), want\n%x", c.name, got, err, want)
 		}
 		key, value, err := EncodeRecord(&GroupMetadataRecord{Group: "g1", Value: c.value})
 		if err != nil || !bytes.Equal(key, unhex(t, "0002 0002 6731")) {
@@ -114,7 +112,7 @@ func TestG059_records_of_groups_are_kafkas_bytes(t *testing.T) {
 	}
 }
 
-func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
+func TestRecordsOfOffsetsAreKafkasBytes(t *testing.T) {
 	// Offset records of every version decode from Kafka's bytes and are written in the oldest version that can
 	// represent them.
 	t.Parallel()
@@ -157,10 +155,8 @@ func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
 				t.Errorf("%s decodes to %+v, %v", c.name, rec, err)
 			}
 		}
-		var w recordWriter
-		w.offsetCommitValue(c.value, c.version)
-		if !bytes.Equal(w.buf, want) {
-			t.Errorf("%s encodes to\n%x, want\n%x", c.name, w.buf, want)
+		if got, err := offsetCommitVersions.Append(nil, c.value, c.version); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("%s encodes to\n%x (%v), want\n%x", c.name, got, err, want)
 		}
 		if !c.written {
 			continue
@@ -172,7 +168,7 @@ func TestG059_records_of_offsets_are_kafkas_bytes(t *testing.T) {
 	}
 }
 
-func TestG059_tombstones_and_unknown_types(t *testing.T) {
+func TestTombstonesAndUnknownTypesAreDistinguished(t *testing.T) {
 	// A null value is a tombstone, and an unknown record type is distinguished from a corrupt record.
 	t.Parallel()
 	rec, err := DecodeRecord(unhex(t, "0002 0002 6731"), nil)
@@ -212,7 +208,7 @@ func TestG059_tombstones_and_unknown_types(t *testing.T) {
 	}
 }
 
-func TestB151_a_very_large_group_loads(t *testing.T) {
+func TestAVeryLargeGroupLoads(t *testing.T) {
 	// A 10 MB record for a group of 500 members with 20 KB subscriptions can be loaded.
 	t.Parallel()
 	v := exampleGroup(3, nil)

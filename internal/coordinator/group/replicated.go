@@ -17,8 +17,8 @@ type offsetKey struct {
 }
 
 type (
-	offsetTable  = shard.Table[kafka.TopicPartition, offsetEntry]
-	pendingTable = shard.Table[offsetKey, offsetEntry]
+	offsetTable  = timeline.Table[kafka.TopicPartition, offsetEntry]
+	pendingTable = timeline.Table[offsetKey, offsetEntry]
 )
 
 // replicated is the state derived from the log. Only replay, endTxn and revert change it.
@@ -26,7 +26,7 @@ type (
 // Invariant: replaying a prefix of the log gives the same newest state as replaying all of it and reverting to the end
 // of the prefix.
 type replicated struct {
-	groups    *shard.Table[string, *GroupMetadataValue]
+	groups    *timeline.Table[string, *GroupMetadataValue]
 	consumers map[string]*consumerGroup // by group; vacant entries are dropped
 	shares    map[string]*shareGroup    // by group; vacant entries are dropped
 	streams   map[string]*streamsGroup  // by group; vacant entries are dropped
@@ -35,14 +35,14 @@ type replicated struct {
 	pending map[int64]*pendingTable
 	// open counts the producers with a pending offset, by group and partition. It follows from pending.
 	open    map[string]map[kafka.TopicPartition]int
-	journal shard.Journal
-	held    *shard.Account
+	journal timeline.Journal
+	held    *timeline.Account
 }
 
-func newReplicated(h *shard.Account) *replicated {
+func newReplicated(h *timeline.Account) *replicated {
 	return &replicated{
 		held:      h,
-		groups:    shard.NewTable(shard.Watch[string, *GroupMetadataValue]{Size: groupValueBytes, Held: h.Add}),
+		groups:    timeline.NewTable(timeline.Watch[string, *GroupMetadataValue]{Size: groupValueBytes, Held: h.Add}),
 		consumers: map[string]*consumerGroup{},
 		shares:    map[string]*shareGroup{},
 		streams:   map[string]*streamsGroup{},
@@ -101,7 +101,7 @@ func (r *replicated) endTxn(offset, producerID int64, commit bool) {
 func (r *replicated) setOffset(offset int64, key offsetKey, entry offsetEntry) {
 	t := r.offsets[key.group]
 	if t == nil {
-		t = shard.NewTable(shard.Watch[kafka.TopicPartition, offsetEntry]{
+		t = timeline.NewTable(timeline.Watch[kafka.TopicPartition, offsetEntry]{
 			Size: func(tp kafka.TopicPartition, e offsetEntry) int64 {
 				return offsetBytes(key.group, tp.Topic, e.OffsetCommitValue)
 			},
@@ -128,7 +128,7 @@ func (r *replicated) noteOffsets(offset int64, group string, t *offsetTable) {
 func (r *replicated) setPending(offset, producerID int64, key offsetKey, entry offsetEntry) {
 	t := r.pending[producerID]
 	if t == nil {
-		t = shard.NewTable(shard.Watch[offsetKey, offsetEntry]{
+		t = timeline.NewTable(timeline.Watch[offsetKey, offsetEntry]{
 			Changed: r.countOpen,
 			Size: func(key offsetKey, e offsetEntry) int64 {
 				return offsetBytes(key.group, key.Topic, e.OffsetCommitValue)
@@ -154,7 +154,7 @@ func (r *replicated) notePending(offset, producerID int64, t *pendingTable) {
 	})
 }
 
-func (r *replicated) countOpen(key offsetKey, was, is shard.Value[offsetEntry]) {
+func (r *replicated) countOpen(key offsetKey, was, is timeline.Value[offsetEntry]) {
 	if was.OK == is.OK {
 		return
 	}
@@ -224,5 +224,5 @@ func (r *replicated) isOpen(group string, tp kafka.TopicPartition) bool { return
 // hasOffsets reports whether the group has any stored or pending offset.
 func (r *replicated) hasOffsets(group string) bool {
 	t := r.offsets[group]
-	return t != nil && len(t.Newest()) > 0 || len(r.open[group]) > 0
+	return (t != nil && len(t.Newest()) > 0) || len(r.open[group]) > 0
 }

@@ -6,11 +6,11 @@ import (
 
 // Aliases of the reply types in package shard.
 type (
-	ReplyTo = shard.ReplyTo
-	Reply   = shard.Reply
+	ReplyTo = timeline.ReplyTo
+	Reply   = timeline.Reply
 	// A Response is *JoinReply, *SyncReply, *HeartbeatReply, *LeaveReply, *CommitReply, *FetchReply,
 	// *OffsetDeleteReply or *DeleteReply.
-	Response = shard.Response
+	Response = timeline.Response
 )
 
 // A JoinReply is the result of JoinGroup. On error, Generation is -1 and only MemberID may be set.

@@ -58,7 +58,7 @@ func newRig(config Config) *rig {
 	r.now = r.start
 	r.config.NewUUID = func() string { r.uuids++; return fmt.Sprintf("u%d", r.uuids) }
 	if config.Memory == nil {
-		r.config.Memory = &shard.Memory{Max: 1 << 40}
+		r.config.Memory = &timeline.Memory{Max: 1 << 40}
 	}
 	r.load()
 	return r
@@ -419,7 +419,7 @@ func joinRequest(group, memberID, instance string, session, rebalance int32, pro
 	return req
 }
 
-func dumpTable[K comparable, V any](add func(string, ...any), name string, t *shard.Table[K, *V]) {
+func dumpTable[K comparable, V any](add func(string, ...any), name string, t *timeline.Table[K, *V]) {
 	for key, v := range t.Newest() {
 		add("%s %v %+v", name, key, *v)
 	}

@@ -67,7 +67,7 @@ func TestClientStringsAreCharged(t *testing.T) {
 		{[]string{"commit A T-0=1"}, "txn-commit A T-0=1 producer=1 metadata=%s"},
 	} {
 		for _, limit := range []int64{1 << 30, size} {
-			memory := &shard.Memory{Max: limit}
+			memory := &timeline.Memory{Max: limit}
 			r := newRig(Config{InitialRebalanceDelay: -1, OffsetMetadataMaxBytes: size, Memory: memory})
 			r.steps(t, append([]string{"topics T:1"}, c.before...)...)
 			before := memory.Bytes()
@@ -75,7 +75,7 @@ func TestClientStringsAreCharged(t *testing.T) {
 			r.steps(t, fmt.Sprintf(c.step, strings.Repeat("x", size)))
 			grown, out := memory.Bytes()-before, r.out.String()
 			rejected := strings.Contains(out, "MAX_SIZE_REACHED") || strings.Contains(out, "IS_FULL")
-			if rejected != (limit == size) || !rejected && grown < size-10 || rejected && grown > 0 {
+			if rejected != (limit == size) || (!rejected && grown < size-10) || (rejected && grown > 0) {
 				t.Errorf("%s with a limit of %d: rejected %t, grew by %d", c.step, limit, rejected, grown)
 			}
 		}

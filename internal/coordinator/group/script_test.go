@@ -246,7 +246,7 @@ func (r *rig) step(st step) (*rig, error) {
 	case "free":
 		if r.ballast == 0 { // large enough that a client's share of the reserve is not the limit
 			r.ballast = 1 << 30
-			(&shard.Account{Memory: r.config.Memory}).Add(r.ballast)
+			(&timeline.Account{Memory: r.config.Memory}).Add(r.ballast)
 		}
 		r.config.Memory.Max = r.config.Memory.Bytes() + st.int("bytes", 0)
 	case "hold":

@@ -1,11 +1,13 @@
 package group
 
 import (
+	"cmp"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
@@ -65,39 +67,48 @@ type Config struct {
 	StreamsSettings func(image *metadata.Image, group string) StreamsSettings
 
 	// Memory limits the total state of the shards that share it. Nil means no limit.
-	Memory *shard.Memory
+	Memory *timeline.Memory
 
 	// NewUUID returns the random part of a member id, in the form 8-4-4-4-12.
 	NewUUID func() string
 }
 
+// defaults is read from the table of settings once, because withDefaults is called for every heartbeat.
+var defaults = func() Config {
+	d := config.Defaults()
+	return Config{
+		MinSessionTimeout:      d.Duration(config.GroupMinSessionTimeoutMs),
+		MaxSessionTimeout:      d.Duration(config.GroupMaxSessionTimeoutMs),
+		InitialRebalanceDelay:  d.Duration(config.GroupInitialRebalanceDelayMs),
+		NewMemberJoinTimeout:   5 * time.Minute, // not a setting, in Kafka either
+		OffsetsRetention:       d.Duration(config.OffsetsRetentionMinutes),
+		RetentionCheckInterval: d.Duration(config.OffsetsRetentionCheckIntervalMs),
+		RegexRefreshInterval:   d.Duration(config.GroupConsumerRegexRefreshIntervalMs),
+		MaxSize:                d.Int(config.GroupMaxSize),
+		ConsumerMaxSize:        d.Int(config.GroupConsumerMaxSize),
+		ShareMaxSize:           d.Int(config.GroupShareMaxSize),
+		StreamsMaxSize:         d.Int(config.GroupStreamsMaxSize),
+		OffsetMetadataMaxBytes: d.Int(config.OffsetMetadataMaxBytes),
+	}
+}()
+
 // withDefaults replaces zero fields. It keeps negative ones, which stand for zero, so that it is idempotent.
 func (c Config) withDefaults() Config {
-	orDuration := func(d *time.Duration, def time.Duration) {
-		if *d == 0 {
-			*d = def
-		}
-	}
-	orInt := func(i *int, def int) {
-		if *i == 0 {
-			*i = def
-		}
-	}
-	orDuration(&c.MinSessionTimeout, 6*time.Second)
-	orDuration(&c.MaxSessionTimeout, 30*time.Minute)
-	orDuration(&c.InitialRebalanceDelay, 3*time.Second)
-	orDuration(&c.NewMemberJoinTimeout, 5*time.Minute)
-	orDuration(&c.OffsetsRetention, 7*24*time.Hour)
-	orDuration(&c.RetentionCheckInterval, 10*time.Minute)
-	orDuration(&c.RegexRefreshInterval, 10*time.Minute)
-	orInt(&c.MaxSize, 1<<31-1)
-	orInt(&c.ConsumerMaxSize, 1<<31-1)
-	orInt(&c.ShareMaxSize, 200)
-	orInt(&c.StreamsMaxSize, 1<<31-1)
+	c.MinSessionTimeout = cmp.Or(c.MinSessionTimeout, defaults.MinSessionTimeout)
+	c.MaxSessionTimeout = cmp.Or(c.MaxSessionTimeout, defaults.MaxSessionTimeout)
+	c.InitialRebalanceDelay = cmp.Or(c.InitialRebalanceDelay, defaults.InitialRebalanceDelay)
+	c.NewMemberJoinTimeout = cmp.Or(c.NewMemberJoinTimeout, defaults.NewMemberJoinTimeout)
+	c.OffsetsRetention = cmp.Or(c.OffsetsRetention, defaults.OffsetsRetention)
+	c.RetentionCheckInterval = cmp.Or(c.RetentionCheckInterval, defaults.RetentionCheckInterval)
+	c.RegexRefreshInterval = cmp.Or(c.RegexRefreshInterval, defaults.RegexRefreshInterval)
+	c.MaxSize = cmp.Or(c.MaxSize, defaults.MaxSize)
+	c.ConsumerMaxSize = cmp.Or(c.ConsumerMaxSize, defaults.ConsumerMaxSize)
+	c.ShareMaxSize = cmp.Or(c.ShareMaxSize, defaults.ShareMaxSize)
+	c.StreamsMaxSize = cmp.Or(c.StreamsMaxSize, defaults.StreamsMaxSize)
+	c.OffsetMetadataMaxBytes = cmp.Or(c.OffsetMetadataMaxBytes, defaults.OffsetMetadataMaxBytes)
 	if len(c.ConsumerAssignors) == 0 {
 		c.ConsumerAssignors = Assignors()
 	}
-	orInt(&c.OffsetMetadataMaxBytes, 4096)
 	return c
 }
 
@@ -106,6 +117,15 @@ type ConsumerSettings struct {
 	SessionTimeout     time.Duration // consumer.session.timeout.ms
 	HeartbeatInterval  time.Duration // consumer.heartbeat.interval.ms
 	AssignmentInterval time.Duration // minimum time between target assignments
+}
+
+// NewConsumerSettings returns the settings that keys select from the effective settings of a group.
+func NewConsumerSettings(values config.GroupValues, keys config.MemberKeys) ConsumerSettings {
+	return ConsumerSettings{
+		SessionTimeout:     values.Duration(keys.SessionTimeout),
+		HeartbeatInterval:  values.Duration(keys.HeartbeatInterval),
+		AssignmentInterval: values.Duration(keys.AssignmentInterval),
+	}
 }
 
 // A RequestContext identifies the client of a request.
@@ -117,10 +137,10 @@ type RequestContext struct {
 }
 
 // A WriteID names a write whose outcome changes soft state.
-type WriteID = shard.WriteID
+type WriteID = timeline.WriteID
 
 // Effects is the output of one event.
-type Effects = shard.Effects[Record]
+type Effects = timeline.Effects[Record]
 
 // A Shard is the group coordinator of one __consumer_offsets partition; see the package comment for the calling
 // protocol. It is not safe for concurrent use.
@@ -131,7 +151,7 @@ type Shard struct {
 	topicHashes map[kafka.UUID][]byte // cache for topology
 	replicated  *replicated
 	soft        softState
-	held        *shard.Account
+	held        *timeline.Account
 }
 
 // softState is the state that is not stored in the log. Revert does not change it.
@@ -158,7 +178,7 @@ type finish func(id WriteID, now time.Time, err error, fx *Effects)
 
 // NewShard returns an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
-	h := &shard.Account{Memory: config.Memory}
+	h := &timeline.Account{Memory: config.Memory}
 	return &Shard{
 		config:      config.withDefaults(),
 		held:        h,

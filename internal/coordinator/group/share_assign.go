@@ -69,7 +69,7 @@ func (p *sharePool) assign(members []assignee, sets []map[kafka.TopicIDPartition
 	}
 	for _, m := range p.members {
 		for partition := range eachPartition(members[m].previous) {
-			if open[partition] > 0 && (counts[m] < quota || counts[m] == quota && extra > 0) {
+			if open[partition] > 0 && (counts[m] < quota || (counts[m] == quota && extra > 0)) {
 				if give(m, partition); counts[m] > quota {
 					extra--
 				}
@@ -80,7 +80,7 @@ func (p *sharePool) assign(members []assignee, sets []map[kafka.TopicIDPartition
 		for open[partition] > 0 {
 			best := -1
 			for _, m := range p.members {
-				if (best < 0 || counts[m] < counts[best] || counts[m] == counts[best] && len(sets[m]) < len(sets[best])) &&
+				if (best < 0 || counts[m] < counts[best] || (counts[m] == counts[best] && len(sets[m]) < len(sets[best]))) &&
 					!sets[m][partition] {
 					best = m
 				}

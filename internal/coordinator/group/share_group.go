@@ -7,7 +7,6 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // ShareType is the group type and protocol type of share groups in ListGroups.
@@ -25,38 +24,50 @@ func (s *Shard) ShareGroups() ShareGroups { return ShareGroups{s} }
 
 // A shareGroup is the replicated state of one share group. It exists while any of its records does.
 type shareGroup struct {
-	id       string
-	epoch    *shard.Table[struct{}, *ShareGroupValue]
-	target   *shard.Table[struct{}, *ShareTargetValue]
-	state    *shard.Table[struct{}, *ShareStateValue]
-	members  *shard.Table[string, *ShareMemberValue]
-	targets  *shard.Table[string, *ShareTargetMemberValue]
-	currents *shard.Table[string, *ShareCurrentValue]
+	membership[ShareGroupValue, *ShareMemberValue, ShareTargetMemberValue, ShareCurrentValue]
+	state *timeline.Table[struct{}, *ShareStateValue]
 
 	byTopic map[string]int // subscriber count in the newest state
 }
 
-func newShareGroup(id string, h *shard.Account) *shareGroup {
+var shareMembershipRecords = &membershipRecords[ShareGroupValue]{
+	group: func(group string, v ShareGroupValue) Record {
+		return &GroupRecord[ShareGroupValue]{recordTypeShareMetadata, group, &v}
+	},
+	target: func(group string, v ConsumerTargetValue) Record {
+		return &GroupRecord[ShareTargetValue]{recordTypeShareTarget, group, (*ShareTargetValue)(&v)}
+	},
+	tombstones: func(group, member string) []Record {
+		return []Record{
+			&MemberRecord[ShareCurrentValue]{recordTypeShareCurrent, group, member, nil},
+			&MemberRecord[ShareTargetMemberValue]{recordTypeShareTargetMember, group, member, nil},
+			&MemberRecord[ShareMemberValue]{recordTypeShareMember, group, member, nil},
+		}
+	},
+}
+
+func newShareGroup(id string, h *timeline.Account) *shareGroup {
 	g := &shareGroup{
-		id: id, byTopic: map[string]int{},
-		epoch:  shard.NewTable(shard.Watch[struct{}, *ShareGroupValue]{}),
-		target: shard.NewTable(shard.Watch[struct{}, *ShareTargetValue]{}),
-		state:  shard.NewTable(shard.Watch[struct{}, *ShareStateValue]{Size: shareStateBytes, Held: h.Add}),
-		targets: shard.NewTable(shard.Watch[string, *ShareTargetMemberValue]{
-			Size: func(_ string, v *ShareTargetMemberValue) int64 { return assignedBytes(v.Partitions) }, Held: h.Add,
-		}),
-		currents: shard.NewTable(shard.Watch[string, *ShareCurrentValue]{
-			Size: func(_ string, v *ShareCurrentValue) int64 { return assignedBytes(v.Assigned) }, Held: h.Add,
-		}),
+		byTopic: map[string]int{},
+		state:   timeline.NewTable(timeline.Watch[struct{}, *ShareStateValue]{Size: shareStateBytes, Held: h.Add}),
 	}
-	g.members = shard.NewTable(shard.Watch[string, *ShareMemberValue]{
-		Changed: func(_ string, was, is shard.Value[*ShareMemberValue]) {
-			countTopics(g.byTopic, was.V, -1)
-			countTopics(g.byTopic, is.V, 1)
+	g.id, g.records = id, shareMembershipRecords
+	g.groupEpochs = newGroupEpochs(ShareGroupValue{Epoch: firstGroupEpoch})
+	g.roster = newRoster(
+		timeline.Watch[string, *ShareMemberValue]{Changed: g.memberChanged, Size: shareMemberBytes, Held: h.Add},
+		timeline.Watch[string, *ShareTargetMemberValue]{
+			Size: func(_ string, v *ShareTargetMemberValue) int64 { return assignedBytes(v.Partitions) }, Held: h.Add,
 		},
-		Size: shareMemberBytes, Held: h.Add,
-	})
+		timeline.Watch[string, *ShareCurrentValue]{
+			Size: func(_ string, v *ShareCurrentValue) int64 { return assignedBytes(v.Assigned) }, Held: h.Add,
+		},
+	)
 	return g
+}
+
+func (g *shareGroup) memberChanged(_ string, was, is timeline.Value[*ShareMemberValue]) {
+	countTopics(g.byTopic, was.V, -1)
+	countTopics(g.byTopic, is.V, 1)
 }
 
 func countTopics(counts map[string]int, m *ShareMemberValue, n int) {
@@ -81,30 +92,10 @@ func shareStateBytes(_ struct{}, v *ShareStateValue) int64 {
 	return int64(n + 64*len(v.Deleting))
 }
 
-func (g *shareGroup) bytes() int64 { return int64(consumerGroupSize + 2*len(g.id)) }
+func (g *shareGroup) vacant() bool { return g.membershipVacant() && g.state.Vacant() }
 
 // exists reports whether the group is visible to requests. g may be nil.
-func (g *shareGroup) exists() bool {
-	return g != nil && (len(g.epoch.Newest()) > 0 || len(g.members.Newest()) > 0)
-}
-
-func (g *shareGroup) empty() bool { return len(g.members.Newest()) == 0 }
-
-// valueOr returns the newest value of a key, or fallback.
-func valueOr[K comparable, V any](t *shard.Table[K, *V], key K, fallback V) V {
-	if v, ok := t.Get(key); ok {
-		return *v
-	}
-	return fallback
-}
-
-func (g *shareGroup) groupValue() ShareGroupValue {
-	return valueOr(g.epoch, struct{}{}, ShareGroupValue{Epoch: firstConsumerEpoch})
-}
-
-func (g *shareGroup) targetValue() ShareTargetValue {
-	return valueOr(g.target, struct{}{}, ShareTargetValue{Epoch: firstConsumerEpoch})
-}
+func (g *shareGroup) exists() bool { return g != nil && g.visible() }
 
 func (g *shareGroup) stateName() string {
 	if g.empty() {
@@ -117,63 +108,29 @@ func (g *shareGroup) stateName() string {
 func (r *replicated) replayShare(offset int64, rec Record) {
 	switch rec := rec.(type) {
 	case *GroupRecord[ShareGroupValue]:
-		g := r.share(rec.Group)
-		replayValue(r, offset, g.epoch, struct{}{}, rec.Value, r.dropShare(g))
+		g, dropIfVacant := groupForReplay(r, r.shares, rec.Group, newShareGroup)
+		replayValue(r, offset, g.epoch, struct{}{}, rec.Value, dropIfVacant)
 	case *GroupRecord[ShareTargetValue]:
-		g := r.share(rec.Group)
-		replayValue(r, offset, g.target, struct{}{}, rec.Value, r.dropShare(g))
+		g, dropIfVacant := groupForReplay(r, r.shares, rec.Group, newShareGroup)
+		replayValue(r, offset, g.target, struct{}{}, (*ConsumerTargetValue)(rec.Value), dropIfVacant)
 	case *GroupRecord[ShareStateValue]:
-		g := r.share(rec.Group)
-		replayValue(r, offset, g.state, struct{}{}, rec.Value, r.dropShare(g))
+		g, dropIfVacant := groupForReplay(r, r.shares, rec.Group, newShareGroup)
+		replayValue(r, offset, g.state, struct{}{}, rec.Value, dropIfVacant)
 	case *MemberRecord[ShareMemberValue]:
-		g := r.share(rec.Group)
-		replayValue(r, offset, g.members, rec.Member, rec.Value, r.dropShare(g))
+		g, dropIfVacant := groupForReplay(r, r.shares, rec.Group, newShareGroup)
+		replayValue(r, offset, g.members, rec.Member, rec.Value, dropIfVacant)
 	case *MemberRecord[ShareTargetMemberValue]:
-		g := r.share(rec.Group)
-		replayValue(r, offset, g.targets, rec.Member, rec.Value, r.dropShare(g))
+		g, dropIfVacant := groupForReplay(r, r.shares, rec.Group, newShareGroup)
+		replayValue(r, offset, g.targets, rec.Member, rec.Value, dropIfVacant)
 	case *MemberRecord[ShareCurrentValue]:
-		g := r.share(rec.Group)
-		replayValue(r, offset, g.currents, rec.Member, rec.Value, r.dropShare(g))
-	}
-}
-
-// replayValue sets a key or, for a nil value, removes it. vacated is passed to shard.Journal.Note.
-func replayValue[K comparable, V any](
-	r *replicated, offset int64, t *shard.Table[K, *V], key K, value *V, vacated func(),
-) {
-	if value != nil {
-		t.Set(key, value)
-	} else {
-		t.Remove(key)
-	}
-	r.journal.Note(offset, t, vacated)
-}
-
-// share returns the group with the given id, creating it if needed.
-func (r *replicated) share(id string) *shareGroup {
-	g := r.shares[id]
-	if g == nil {
-		g = newShareGroup(id, r.held)
-		r.shares[id] = g
-		r.held.Add(g.bytes())
-	}
-	return g
-}
-
-// dropShare returns a function that forgets g if it has no records left.
-func (r *replicated) dropShare(g *shareGroup) func() {
-	return func() {
-		if g.epoch.Vacant() && g.target.Vacant() && g.state.Vacant() && g.members.Vacant() && g.targets.Vacant() &&
-			g.currents.Vacant() && r.shares[g.id] == g {
-			delete(r.shares, g.id)
-			r.held.Add(-g.bytes())
-		}
+		g, dropIfVacant := groupForReplay(r, r.shares, rec.Group, newShareGroup)
+		replayValue(r, offset, g.currents, rec.Member, rec.Value, dropIfVacant)
 	}
 }
 
 // A softShare is the unreplicated state of a share group.
 type softShare struct {
-	sessions map[string]*timer // by member id
+	sessions map[string]*memberSession // by member id
 	// The group's metadata hash is up to date for this image and these values.
 	image *metadata.Image
 	state *ShareStateValue
@@ -189,7 +146,7 @@ type softShare struct {
 func (sg ShareGroups) soft(id string) *softShare {
 	soft := sg.s.soft.shares[id]
 	if soft == nil {
-		soft = &softShare{sessions: map[string]*timer{}}
+		soft = &softShare{sessions: map[string]*memberSession{}}
 		sg.s.soft.shares[id] = soft
 	}
 	return soft
@@ -218,47 +175,42 @@ func (sg ShareGroups) find(now time.Time, id string, create bool) (*shareGroup, 
 // loaded starts a full session for every member.
 func (sg ShareGroups) loaded(now time.Time) {
 	for _, id := range sortedKeys(sg.s.replicated.shares) {
-		timeout := sg.settings(id).SessionTimeout
-		for _, member := range sortedKeys(sg.s.replicated.shares[id].members.Newest()) {
-			sg.restartSession(now, id, member, timeout)
-		}
+		startSessions(sg, now, id, sg.s.replicated.shares[id].members.Newest(), sg.settings(id).SessionTimeout)
 	}
 }
 
-// restartSession starts a member's session timer. The timer runs until the member's removal is committed.
+func (sg ShareGroups) hasOrMayRegain(id, member string) bool {
+	g := sg.s.replicated.shares[id]
+	return g != nil && g.hasOrMayRegain(member)
+}
+
+func (sg ShareGroups) sessionTimeout(id, _ string) time.Duration {
+	return sg.settings(id).SessionTimeout
+}
+
 func (sg ShareGroups) restartSession(now time.Time, id, member string, timeout time.Duration) {
 	soft := sg.soft(id)
-	t := soft.sessions[member]
-	if t == nil {
-		t = &timer{fire: func(_ *Shard, now time.Time, fx *Effects) { sg.expireSession(now, id, member, fx) }}
-		soft.sessions[member] = t
+	m := soft.sessions[member]
+	if m == nil {
+		m = &memberSession{}
+		m.session.fire = func(_ *Shard, now time.Time, fx *Effects) {
+			timeOutMember(sg, now, id, member, sessionExpired(sg.sessionTimeout(id, member)), fx)
+		}
+		soft.sessions[member] = m
 	}
-	sg.s.soft.timers.set(t, now.Add(timeout))
+	m.restart(&sg.s.soft.timers, now, timeout)
 }
 
-func (sg ShareGroups) expireSession(now time.Time, id, member string, fx *Effects) {
-	if !sg.endSession(now, id, member) {
-		timeout := sg.settings(id).SessionTimeout
-		sg.restartSession(now, id, member, timeout)
-		sg.remove(sg.s.replicated.shares[id], member, sessionExpired(timeout), fx)
-	}
-}
-
-// endSession drops the timer of a member that has left or has failed to join, because no memory is charged for it. It
-// returns false if the member exists or its removal may be reverted.
-func (sg ShareGroups) endSession(now time.Time, id, member string) bool {
+func (sg ShareGroups) endSession(now time.Time, id, member string) {
 	g, soft := sg.s.replicated.shares[id], sg.soft(id)
-	if g != nil && (g.members.Newest()[member] != nil || g.members.Unsettled(member)) {
-		return false
-	}
-	if t := soft.sessions[member]; t != nil {
-		sg.s.soft.timers.stop(t)
+	if m := soft.sessions[member]; m != nil {
+		m.stop(&sg.s.soft.timers)
 		delete(soft.sessions, member)
 	}
-	if soft.image = nil; !g.exists() || !now.Before(soft.busyUntil) {
+	soft.image = nil
+	if !g.exists() || !now.Before(soft.busyUntil) {
 		sg.dropSoft(id)
 	}
-	return true
 }
 
 // dropSoft forgets the unreplicated state of a group that has no session timers.
@@ -268,27 +220,17 @@ func (sg ShareGroups) dropSoft(id string) {
 	}
 }
 
-// remove removes a member, if it exists. The next heartbeat computes the new assignment.
-func (sg ShareGroups) remove(g *shareGroup, member string, why departure, fx *Effects) {
-	m, ok := g.members.Get(member)
+func (sg ShareGroups) removeMember(_ time.Time, id, member string, why departure, fx *Effects) {
+	g := sg.s.replicated.shares[id]
+	why.stalled = 0 // other members consume the same partitions
+	actor, ok := g.noteDeparture(fx, member, why)
 	if !ok {
 		return
 	}
-	actor, value := ledger.Client(m.ClientID, m.ClientHost), g.groupValue()
-	value.Epoch++
-	why.stalled = 0 // other members consume the same partitions
-	noteLeft(fx, g.id, member, actor, 0, why)
-	noteGroupEpoch(fx, g.id, value.Epoch, ledger.MemberRemoved, actor)
-	fx.Append(
-		&MemberRecord[ShareCurrentValue]{recordTypeShareCurrent, g.id, member, nil},
-		&MemberRecord[ShareTargetMemberValue]{recordTypeShareTargetMember, g.id, member, nil},
-		&MemberRecord[ShareMemberValue]{recordTypeShareMember, g.id, member, nil},
-		&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, g.id, &value},
-	)
-	if len(g.members.Newest()) == 1 { // an empty group has nothing to assign
-		fx.Append(&GroupRecord[ShareTargetValue]{recordTypeShareTarget, g.id, &ShareTargetValue{Epoch: value.Epoch}})
-	}
-	sg.soft(g.id).image = nil
+	next := g.groupValue()
+	next.Epoch++
+	g.writeRemoval(fx, removal[ShareGroupValue]{members: []string{member}, actor: actor, next: next})
+	sg.soft(id).image = nil // the subscriptions have changed, so the next heartbeat computes the hash again
 }
 
 // Describe returns the committed state of a share group. The members have no target assignment, instance id or regular
@@ -304,10 +246,7 @@ func (sg ShareGroups) Describe(id string) DescribedConsumerGroup {
 		return missing
 	}
 	d := DescribedConsumerGroup{
-		Group: id, State: Empty, Epoch: epoch.Epoch, TargetEpoch: firstConsumerEpoch, Assignor: shareAssignor,
-	}
-	if target, ok := g.target.Committed(struct{}{}); ok {
-		d.TargetEpoch = target.Epoch
+		Group: id, State: Empty, Epoch: epoch.Epoch, TargetEpoch: g.committedTargetEpoch(), Assignor: shareAssignor,
 	}
 	var ids []string
 	g.members.CommittedKeys(func(member string) { ids = append(ids, member) })

@@ -1,10 +1,10 @@
 package group
 
 import (
+	"cmp"
 	"encoding/binary"
 	"hash/fnv"
 	"maps"
-	"math"
 	"slices"
 	"time"
 
@@ -37,24 +37,18 @@ const MaxShareMemberID = 36
 
 // ValidateShareHeartbeat runs the checks that do not need a loaded shard. It returns *InvalidRequestError.
 func ValidateShareHeartbeat(req *kmsg.ShareGroupHeartbeatRequest) error {
-	bad := func(reason string) error { return &InvalidRequestError{Reason: reason} }
-	switch {
-	case req.MemberID == "":
-		return bad("MemberId can't be empty.")
-	case req.GroupID == "":
-		return bad("GroupId can't be empty.")
-	case len(req.GroupID) > math.MaxInt16 || len(req.MemberID) > MaxShareMemberID:
-		return bad("GroupId or MemberId is too long.")
-	case req.RackID != nil && *req.RackID == "":
-		return bad("RackId can't be empty.")
-	case req.MemberEpoch == 0 && len(req.SubscribedTopicNames) == 0:
-		return bad("SubscribedTopicNames must be set in first request.")
-	case req.MemberEpoch < leaveEpoch:
-		return bad("MemberEpoch is invalid.")
-	case !(&ShareMemberValue{RackID: req.RackID, Topics: req.SubscribedTopicNames}).fits():
-		return bad("RackId or a topic name is too long.")
-	}
-	return nil
+	h := heartbeatHeader{group: req.GroupID, member: req.MemberID, rackID: req.RackID}
+	subscription := ShareMemberValue{RackID: req.RackID, Topics: req.SubscribedTopicNames}
+	return cmp.Or(
+		h.checkMemberID(),
+		h.checkGroupID(),
+		invalidIf(tooLongForKafka(h.group) || len(h.member) > MaxShareMemberID, "GroupId or MemberId is too long."),
+		h.checkOptionalIDs(),
+		invalidIf(req.MemberEpoch == joinEpoch && len(subscription.Topics) == 0,
+			"SubscribedTopicNames must be set in first request."),
+		invalidIf(req.MemberEpoch < leaveEpoch, "MemberEpoch is invalid."), // there are no static members
+		invalidIf(!subscription.fits(), "RackId or a topic name is too long."),
+	)
 }
 
 // Heartbeat handles a member's join, heartbeat or leave. req must be valid.
@@ -64,15 +58,22 @@ func (sg ShareGroups) Heartbeat(
 	var fx Effects
 	reply := &ShareHeartbeatReply{}
 	b := shareHeartbeat{ShareGroups: sg, now: now, client: client, req: req, fx: &fx, reply: reply}
-	if reply.Err = b.admit(); reply.Err == nil {
+	reply.Err = b.admit()
+	if reply.Err == nil {
 		reply.MemberID, reply.Epoch = req.MemberID, req.MemberEpoch
 		if req.MemberEpoch == leaveEpoch {
-			sg.remove(b.g, req.MemberID, leaveRequested(nil), &fx)
+			sg.removeMember(now, req.GroupID, req.MemberID, leaveRequested(nil), &fx)
 		} else {
 			b.run()
 		}
 		if id, member := req.GroupID, req.MemberID; b.known == nil || req.MemberEpoch == leaveEpoch {
-			sg.s.onFinish(&fx, func(_ WriteID, now time.Time, _ error, _ *Effects) { sg.endSession(now, id, member) })
+			// No memory is charged for a session, so that of a member that has left or has failed to join is not kept
+			// until it expires.
+			sg.s.onFinish(&fx, func(_ WriteID, now time.Time, _ error, _ *Effects) {
+				if !sg.hasOrMayRegain(id, member) {
+					sg.endSession(now, id, member)
+				}
+			})
 		}
 	}
 	fx.ReplyAfterCommit(to, reply)
@@ -97,7 +98,8 @@ type shareHeartbeat struct {
 // admit finds the group and the member, and checks the member's epoch and the limits.
 func (b *shareHeartbeat) admit() (err error) {
 	req := b.req
-	if b.g, err = b.find(b.now, req.GroupID, req.MemberEpoch == 0); err != nil {
+	b.g, err = b.find(b.now, req.GroupID, req.MemberEpoch == joinEpoch)
+	if err != nil {
 		return err
 	}
 	b.known, _ = b.g.members.Get(req.MemberID)
@@ -120,17 +122,16 @@ func (b *shareHeartbeat) admit() (err error) {
 		growth += b.g.bytes()
 	}
 	switch {
-	case b.known == nil && req.MemberEpoch != 0:
+	case b.known == nil && req.MemberEpoch != joinEpoch:
 		return ErrUnknownMemberID
 	case req.MemberEpoch == leaveEpoch:
 		return nil
-	case b.known == nil && len(b.g.members.Newest()) >= b.s.config.ShareMaxSize,
-		!b.s.held.Admits(b.client.name(), growth):
+	case b.known == nil && b.g.full(b.s.config.ShareMaxSize), !b.s.held.Admits(b.client.name(), growth):
 		return ErrGroupMaxSizeReached
-	case req.MemberEpoch != 0 && req.MemberEpoch != b.current.Epoch && req.MemberEpoch != b.current.PreviousEpoch:
-		return ErrFencedMemberEpoch
 	}
-	return nil
+	// Partitions are not exclusive, so it does no harm if the member still consumes one that it has lost.
+	epochs := memberEpochs{current: b.current.Epoch, previous: b.current.PreviousEpoch}
+	return epochs.checkHeartbeat(req.MemberEpoch, func() bool { return true })
 }
 
 // shareRetryInterval is the shortest heartbeat interval of a member that waits for its first partitions to be
@@ -144,7 +145,7 @@ func (b *shareHeartbeat) run() {
 	g, id, settings := b.g, b.req.MemberID, b.settings(b.g.id)
 	b.restartSession(b.now, g.id, id, settings.SessionTimeout)
 	if b.known == nil {
-		noteJoined(b.fx, g.id, id, b.client, ledger.NewMember)
+		noteJoined(b.fx, g.id, id, b.client, events.NewMember)
 	}
 	resubscribed := b.known == nil || !slices.Equal(b.known.Topics, b.member.Topics)
 	if resubscribed || !equalStrings(b.known.RackID, b.member.RackID) || b.known.ClientID != b.member.ClientID ||
@@ -154,11 +155,10 @@ func (b *shareHeartbeat) run() {
 	epoch, initializing := b.refresh(resubscribed)
 
 	b.reply.Interval = settings.HeartbeatInterval
-	target, partitions := g.targetValue(), valueOr(g.targets, id, ShareTargetMemberValue{}).Partitions
-	if epoch > target.Epoch {
-		since := time.Duration(b.now.UnixMilli()-target.Timestamp) * time.Millisecond
-		if wait := settings.AssignmentInterval - since; target.Timestamp == 0 || since < 0 || wait <= 0 {
-			target.Epoch, partitions = epoch, b.assign(epoch)
+	targetEpoch, partitions := g.targetEpoch(), valueOr(g.targets, id, ShareTargetMemberValue{}).Partitions
+	if epoch > targetEpoch {
+		if wait := g.assignmentWait(b.now, settings.AssignmentInterval); wait == 0 {
+			targetEpoch, partitions = epoch, b.assign(epoch)
 		} else if len(partitions) == 0 {
 			b.reply.Interval = min(b.reply.Interval, wait) // an idle member should not wait a whole interval
 		}
@@ -178,7 +178,7 @@ func (b *shareHeartbeat) run() {
 		soft.verified = b.now
 		b.reply.Verify = slices.SortedFunc(maps.Keys(b.stateOf(g).initialized()), comparePartitions)
 	}
-	b.reconcile(target.Epoch, partitions)
+	b.reconcile(targetEpoch, partitions)
 }
 
 // refresh bumps the group epoch if the subscriptions or the assignable partitions have changed, and starts the
@@ -206,16 +206,17 @@ func (b *shareHeartbeat) refresh(resubscribed bool) (epoch int32, initializing b
 	}
 	if hash := int64(h.Sum64()); resubscribed || hash != value.MetadataHash {
 		value = ShareGroupValue{Epoch: value.Epoch + 1, MetadataHash: hash}
-		b.fx.Append(&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, g.id, &value})
-		reason, actor := ledger.SubscriptionChanged, ledger.Client(b.client.ClientID, b.client.ClientHost)
+		g.writeGroup(b.fx, value)
+		reason := events.SubscriptionChanged
 		if b.known == nil {
-			reason = ledger.NewMember
+			reason = events.NewMember
 		} else if !resubscribed {
-			reason, actor = ledger.MetadataChanged, ""
+			reason = events.MetadataChanged
 		}
-		noteGroupEpoch(b.fx, g.id, value.Epoch, reason, actor)
+		noteHeartbeatEpoch(b.fx, g.id, value.Epoch, reason, b.client)
 	}
-	if soft.image, soft.state, soft.hash = b.s.image, stored, value.MetadataHash; len(missing) > 0 {
+	soft.image, soft.state, soft.hash = b.s.image, stored, value.MetadataHash
+	if len(missing) > 0 {
 		soft.image = nil // look again in the next heartbeat
 	}
 	if len(missing) > 0 && !b.now.Before(soft.busyUntil) &&
@@ -245,7 +246,7 @@ func (b *shareHeartbeat) assign(epoch int32) []TopicPartitions {
 		}
 	}
 	var own []TopicPartitions
-	target := &ShareTargetValue{Epoch: epoch}
+	target := ConsumerTargetValue{Epoch: epoch}
 	for i, partitions := range assignShares(all, listOf(b.stateOf(g).initialized())) {
 		if _, has := g.targets.Get(ids[i]); !has || !samePartitions(all[i].previous, partitions) {
 			b.fx.Append(&MemberRecord[ShareTargetMemberValue]{
@@ -261,7 +262,7 @@ func (b *shareHeartbeat) assign(epoch int32) []TopicPartitions {
 	}
 	// A partial write is safe: the epoch comes last, so the target is recomputed.
 	b.fx.Splittable = true
-	b.fx.Append(&GroupRecord[ShareTargetValue]{recordTypeShareTarget, g.id, target})
+	g.writeTarget(b.fx, target)
 	return own
 }
 

@@ -1,10 +1,7 @@
 package group
 
 import (
-	"math"
 	"slices"
-
-	"github.com/twmb/franz-go/pkg/kbin"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -18,36 +15,6 @@ const (
 	recordTypeShareCurrent      = 14
 	recordTypeShareState        = 15
 )
-
-// A GroupRecord sets, or with a nil Value removes, a value whose key is a record type and a group id.
-type GroupRecord[V any] struct {
-	Type  int16
-	Group string
-	Value *V
-}
-
-func (r *GroupRecord[V]) appendKey(w *recordWriter)        { appendConsumerKey(w, r.Type, r.Group) }
-func (r *GroupRecord[V]) appendValue(w *recordWriter) bool { return appendConsumerValue(w, r.Value) }
-
-func decodeGroupRecord[V any](typ int16, key *kbin.Reader, data []byte) (*GroupRecord[V], error) {
-	v, err := decodeConsumerValue[V](typ, data)
-	return &GroupRecord[V]{typ, key.String(), v}, err
-}
-
-// A MemberRecord is like a GroupRecord, with a member id in its key.
-type MemberRecord[V any] struct {
-	Type          int16
-	Group, Member string
-	Value         *V
-}
-
-func (r *MemberRecord[V]) appendKey(w *recordWriter)        { appendConsumerKey(w, r.Type, r.Group, r.Member) }
-func (r *MemberRecord[V]) appendValue(w *recordWriter) bool { return appendConsumerValue(w, r.Value) }
-
-func decodeMemberRecord[V any](typ int16, key *kbin.Reader, data []byte) (*MemberRecord[V], error) {
-	v, err := decodeConsumerValue[V](typ, data)
-	return &MemberRecord[V]{typ, key.String(), key.String(), v}, err
-}
 
 // A ShareGroupValue holds the group epoch and a hash of the partitions that can be assigned.
 type ShareGroupValue struct {
@@ -65,8 +32,7 @@ type ShareMemberValue struct {
 
 // fits reports whether Kafka could read the value. The encoding itself allows longer strings.
 func (v *ShareMemberValue) fits() bool {
-	long := func(s string) bool { return len(s) > math.MaxInt16 }
-	return !long(deref(v.RackID)) && !slices.ContainsFunc(v.Topics, long)
+	return !tooLongForKafka(deref(v.RackID)) && !slices.ContainsFunc(v.Topics, tooLongForKafka)
 }
 
 // A ShareTargetValue holds the epoch of the target assignment and its time in Unix ms, or 0.
@@ -103,33 +69,33 @@ type ShareTopicID struct {
 	Name string     `json:"topicName"`
 }
 
-// decodeShareRecord is like decodeConsumerRecord, for share groups.
-func decodeShareRecord(typ int16, key *kbin.Reader, data []byte) (rec Record, done bool, err error) {
-	switch typ {
+// shareRecord is like consumerRecord, for share groups.
+func (d *recordDecoder) shareRecord() Record {
+	switch d.typ {
 	case recordTypeShareMetadata:
-		rec, err = decodeGroupRecord[ShareGroupValue](typ, key, data)
+		return decodeGroupRecord[ShareGroupValue](d)
 	case recordTypeShareTarget:
-		rec, err = decodeGroupRecord[ShareTargetValue](typ, key, data)
+		return decodeGroupRecord[ShareTargetValue](d)
 	case recordTypeShareState:
-		rec, err = decodeGroupRecord[ShareStateValue](typ, key, data)
+		return decodeGroupRecord[ShareStateValue](d)
 	case recordTypeShareMember:
-		r, err := decodeMemberRecord[ShareMemberValue](typ, key, data)
+		r := decodeMemberRecord[ShareMemberValue](d)
 		if r.Value != nil {
 			r.Value.Topics = sortedNames(r.Value.Topics)
 		}
-		return r, true, err
+		return r
 	case recordTypeShareTargetMember:
-		r, err := decodeMemberRecord[ShareTargetMemberValue](typ, key, data)
+		r := decodeMemberRecord[ShareTargetMemberValue](d)
 		if r.Value != nil {
 			r.Value.Partitions = normalizeAssignment(r.Value.Partitions)
 		}
-		return r, true, err
+		return r
 	case recordTypeShareCurrent:
-		r, err := decodeMemberRecord[ShareCurrentValue](typ, key, data)
+		r := decodeMemberRecord[ShareCurrentValue](d)
 		if r.Value != nil {
 			r.Value.Assigned = normalizeAssignment(r.Value.Assigned)
 		}
-		return r, true, err
+		return r
 	}
-	return rec, rec != nil, err
+	return nil
 }

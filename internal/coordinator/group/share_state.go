@@ -166,7 +166,7 @@ func (sg ShareGroups) BeginReset(
 		if g.exists() {
 			value.Epoch++ // a new state epoch fences the leaders that have the old state in memory
 		}
-		fx.Append(&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, id, &value})
+		g.writeGroup(fx, value)
 		sg.writeState(g, state, fx)
 		sg.soft(id).busyUntil = now.Add(ShareWorkTimeout)
 		reply.StateEpoch = value.Epoch
@@ -242,7 +242,7 @@ func (sg ShareGroups) Deleted(
 	return sg.step(now, to, id, false, func(g *shareGroup, _ *ShareReply, fx *Effects) {
 		if value := g.groupValue(); fencedBy > value.Epoch {
 			value.Epoch = fencedBy
-			fx.Append(&GroupRecord[ShareGroupValue]{recordTypeShareMetadata, id, &value})
+			g.writeGroup(fx, value)
 		}
 		state := sg.stateOf(g)
 		maps.DeleteFunc(state.deleting, func(topic kafka.UUID, _ bool) bool { return topics[topic] })

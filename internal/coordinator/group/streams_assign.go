@@ -58,7 +58,7 @@ func newShares(bins []bin, moreTasks int) *shares {
 func (s *shares) roundsUp(i int) bool { return (s.bins[i].load+1)*s.weights > s.total*s.bins[i].weight }
 
 func (s *shares) fits(i int) bool {
-	return !s.roundsUp(i) || s.extra > 0 && s.bins[i].load*s.weights < s.total*s.bins[i].weight
+	return !s.roundsUp(i) || (s.extra > 0 && s.bins[i].load*s.weights < s.total*s.bins[i].weight)
 }
 
 func (s *shares) add(i int) {

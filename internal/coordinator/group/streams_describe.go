@@ -76,7 +76,7 @@ type DescribedStreamsGroup struct {
 	Topics []string // all topics that Group names
 }
 
-func committedValues[K comparable, V any](t *shard.Table[K, V]) map[K]V {
+func committedValues[K comparable, V any](t *timeline.Table[K, V]) map[K]V {
 	values := map[K]V{}
 	t.CommittedKeys(func(key K) { values[key], _ = t.Committed(key) })
 	return values
@@ -94,11 +94,8 @@ func (sg StreamsGroups) Describe(id string) DescribedStreamsGroup {
 		return DescribedStreamsGroup{Err: ErrGroupIDNotFound}
 	}
 	d := kmsg.StreamsGroupDescribeResponseGroup{
-		Group: id, Epoch: value.Epoch, AssignmentEpoch: firstConsumerEpoch, AssignorName: new(streamsAssignor),
+		Group: id, Epoch: value.Epoch, AssignmentEpoch: g.committedTargetEpoch(), AssignorName: new(streamsAssignor),
 		Topology: sg.layoutOf(id, topology).describe(),
-	}
-	if target, ok := g.target.Committed(struct{}{}); ok {
-		d.AssignmentEpoch = target.Epoch
 	}
 	members, currents := committedValues(g.members), committedValues(g.currents)
 	d.State = streamsState(*value, d.AssignmentEpoch, members, currents)

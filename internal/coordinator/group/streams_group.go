@@ -9,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/protocol/schema"
-	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // StreamsType is the group type and protocol type of streams groups in ListGroups.
@@ -35,17 +34,11 @@ func (s *Shard) StreamsGroups() StreamsGroups { return StreamsGroups{s} }
 
 // A streamsGroup is the replicated state of one streams group. It exists while any of its records does.
 type streamsGroup struct {
-	id       string
-	epoch    *shard.Table[struct{}, *StreamsGroupValue]
-	topology *shard.Table[struct{}, *StreamsTopologyValue]
-	target   *shard.Table[struct{}, *StreamsTargetValue]
-	members  *shard.Table[string, *StreamsMemberValue]
-	targets  *shard.Table[string, *StreamsAssignment]
-	currents *shard.Table[string, *StreamsCurrentValue]
+	membership[StreamsGroupValue, *StreamsMemberValue, StreamsAssignment, StreamsCurrentValue]
+	topology *timeline.Table[struct{}, *StreamsTopologyValue]
 
 	// The other fields follow from the newest state.
 	readers   map[string]string // subtopology by input topic
-	instances map[string]string // member by instance id
 	holders   map[task][]holder
 	endpoints uint32 // sum of endpointSum over the members
 }
@@ -56,28 +49,38 @@ type holder struct {
 	role   taskRole
 }
 
-func newStreamsGroup(id string, h *shard.Account) *streamsGroup {
-	g := &streamsGroup{
-		id: id, instances: map[string]string{}, holders: map[task][]holder{},
-		epoch:  shard.NewTable(shard.Watch[struct{}, *StreamsGroupValue]{}),
-		target: shard.NewTable(shard.Watch[struct{}, *StreamsTargetValue]{}),
-		targets: shard.NewTable(shard.Watch[string, *StreamsAssignment]{
-			Size: streamsTargetBytes, Held: h.Add,
-		}),
-	}
-	g.topology = shard.NewTable(shard.Watch[struct{}, *StreamsTopologyValue]{
+var streamsMembershipRecords = &membershipRecords[StreamsGroupValue]{
+	group: func(group string, v StreamsGroupValue) Record {
+		return &GroupRecord[StreamsGroupValue]{recordTypeStreamsMetadata, group, &v}
+	},
+	target: func(group string, v ConsumerTargetValue) Record {
+		return &GroupRecord[StreamsTargetValue]{recordTypeStreamsTarget, group, (*StreamsTargetValue)(&v)}
+	},
+	tombstones: func(group, member string) []Record {
+		return []Record{
+			&MemberRecord[StreamsCurrentValue]{recordTypeStreamsCurrent, group, member, nil},
+			&MemberRecord[StreamsAssignment]{recordTypeStreamsTargetMember, group, member, nil},
+			&MemberRecord[StreamsMemberValue]{recordTypeStreamsMember, group, member, nil},
+		}
+	},
+}
+
+func newStreamsGroup(id string, h *timeline.Account) *streamsGroup {
+	g := &streamsGroup{holders: map[task][]holder{}}
+	g.id, g.records = id, streamsMembershipRecords
+	g.groupEpochs = newGroupEpochs(StreamsGroupValue{Epoch: firstGroupEpoch, ValidatedEpoch: -1})
+	g.roster = newRoster(
+		timeline.Watch[string, *StreamsMemberValue]{Changed: g.memberChanged, Size: streamsMemberBytes, Held: h.Add},
+		timeline.Watch[string, *StreamsAssignment]{Size: streamsTargetBytes, Held: h.Add},
+		timeline.Watch[string, *StreamsCurrentValue]{Changed: g.currentChanged, Size: streamsCurrentBytes, Held: h.Add},
+	)
+	g.topology = timeline.NewTable(timeline.Watch[struct{}, *StreamsTopologyValue]{
 		Changed: g.topologyChanged, Size: topologyBytes, Held: h.Add,
-	})
-	g.members = shard.NewTable(shard.Watch[string, *StreamsMemberValue]{
-		Changed: g.memberChanged, Size: streamsMemberBytes, Held: h.Add,
-	})
-	g.currents = shard.NewTable(shard.Watch[string, *StreamsCurrentValue]{
-		Changed: g.currentChanged, Size: streamsCurrentBytes, Held: h.Add,
 	})
 	return g
 }
 
-func (g *streamsGroup) topologyChanged(_ struct{}, _, is shard.Value[*StreamsTopologyValue]) {
+func (g *streamsGroup) topologyChanged(_ struct{}, _, is timeline.Value[*StreamsTopologyValue]) {
 	g.readers = map[string]string{}
 	for i := 0; is.OK && i < len(is.V.Subtopologies); i++ {
 		for _, topic := range is.V.Subtopologies[i].inputs() {
@@ -86,18 +89,12 @@ func (g *streamsGroup) topologyChanged(_ struct{}, _, is shard.Value[*StreamsTop
 	}
 }
 
-func (g *streamsGroup) memberChanged(id string, was, is shard.Value[*StreamsMemberValue]) {
-	if was.OK && was.V.InstanceID != nil && g.instances[*was.V.InstanceID] == id {
-		delete(g.instances, *was.V.InstanceID)
-	}
-	if is.OK && is.V.InstanceID != nil {
-		g.instances[*is.V.InstanceID] = id
-	}
+func (g *streamsGroup) memberChanged(id string, was, is timeline.Value[*StreamsMemberValue]) {
 	current, _ := g.currents.Get(id)
 	g.endpoints += endpointSum(is.V, current) - endpointSum(was.V, current)
 }
 
-func (g *streamsGroup) currentChanged(id string, was, is shard.Value[*StreamsCurrentValue]) {
+func (g *streamsGroup) currentChanged(id string, was, is timeline.Value[*StreamsCurrentValue]) {
 	if was.OK {
 		for t := range was.V.held() {
 			g.holders[t.task] = slices.DeleteFunc(g.holders[t.task], func(h holder) bool { return h.member == id })
@@ -121,7 +118,7 @@ func endpointSum(m *StreamsMemberValue, current *StreamsCurrentValue) uint32 {
 		return 0
 	}
 	h := fnv.New32a() // a CRC is linear, so the sum would collide too often when members swap tasks
-	_, _ = h.Write(codec.Append(codec.Append(nil, m.Endpoint, 0), new(current.assigned()), 0))
+	_, _ = h.Write(schema.Append(schema.Append(nil, m.Endpoint, 0), new(current.assigned()), 0))
 	return h.Sum32()
 }
 
@@ -144,7 +141,7 @@ func streamsCurrentBytes(id string, v *StreamsCurrentValue) int64 {
 
 // topologyBytes includes the indexes and the layout that are derived from a topology.
 func topologyBytes(_ struct{}, v *StreamsTopologyValue) int64 {
-	n := len(codec.Append(nil, v, 0))
+	n := len(schema.Append(nil, v, 0))
 	for i := range v.Subtopologies {
 		s := &v.Subtopologies[i]
 		n += 256 + 192*(len(s.Sources)+len(s.RepartitionSinks)) + 96*len(s.Copartitions)
@@ -156,18 +153,16 @@ func topologyBytes(_ struct{}, v *StreamsTopologyValue) int64 {
 }
 
 func streamsMemberBytes(id string, v *StreamsMemberValue) int64 {
-	return int64(memberSize + len(id) + 32*len(v.Tags) + len(codec.Append(nil, v, 0)))
+	return int64(memberSize + len(id) + 32*len(v.Tags) + len(schema.Append(nil, v, 0)))
 }
 
-func (g *streamsGroup) bytes() int64 { return int64(consumerGroupSize + 2*len(g.id)) }
+func (g *streamsGroup) vacant() bool { return g.membershipVacant() && g.topology.Vacant() }
 
 // exists reports whether the group is visible to requests. g may be nil.
-func (g *streamsGroup) exists() bool {
-	return g != nil && (len(g.epoch.Newest()) > 0 || len(g.members.Newest()) > 0)
-}
+func (g *streamsGroup) exists() bool { return g != nil && g.visible() }
 
 // hasMembers may be called on nil.
-func (g *streamsGroup) hasMembers() bool { return g != nil && len(g.members.Newest()) > 0 }
+func (g *streamsGroup) hasMembers() bool { return g != nil && !g.empty() }
 
 // stopped reports whether all members have left, including static members that keep their tasks.
 func (g *streamsGroup) stopped() bool {
@@ -185,20 +180,12 @@ func (g *streamsGroup) subscribes(topic string) bool {
 	return ok && g.hasMembers()
 }
 
-func (g *streamsGroup) groupValue() StreamsGroupValue {
-	return valueOr(g.epoch, struct{}{}, StreamsGroupValue{Epoch: firstConsumerEpoch, ValidatedEpoch: -1})
-}
-
-func (g *streamsGroup) targetValue() StreamsTargetValue {
-	return valueOr(g.target, struct{}{}, StreamsTargetValue{Epoch: firstConsumerEpoch})
-}
-
 func (g *streamsGroup) currentOf(member string) *StreamsCurrentValue {
 	return new(valueOr(g.currents, member, StreamsCurrentValue{State: tasksStable}))
 }
 
 func (g *streamsGroup) stateName() string {
-	return streamsState(g.groupValue(), g.targetValue().Epoch, g.members.Newest(), g.currents.Newest())
+	return streamsState(g.groupValue(), g.targetEpoch(), g.members.Newest(), g.currents.Newest())
 }
 
 func streamsState(
@@ -225,45 +212,23 @@ func streamsState(
 func (r *replicated) replayStreams(offset int64, rec Record) {
 	switch rec := rec.(type) {
 	case *GroupRecord[StreamsGroupValue]:
-		g := r.streamsGroup(rec.Group)
-		replayValue(r, offset, g.epoch, struct{}{}, rec.Value, r.dropStreams(g))
+		g, dropIfVacant := groupForReplay(r, r.streams, rec.Group, newStreamsGroup)
+		replayValue(r, offset, g.epoch, struct{}{}, rec.Value, dropIfVacant)
 	case *GroupRecord[StreamsTopologyValue]:
-		g := r.streamsGroup(rec.Group)
-		replayValue(r, offset, g.topology, struct{}{}, rec.Value, r.dropStreams(g))
+		g, dropIfVacant := groupForReplay(r, r.streams, rec.Group, newStreamsGroup)
+		replayValue(r, offset, g.topology, struct{}{}, rec.Value, dropIfVacant)
 	case *GroupRecord[StreamsTargetValue]:
-		g := r.streamsGroup(rec.Group)
-		replayValue(r, offset, g.target, struct{}{}, rec.Value, r.dropStreams(g))
+		g, dropIfVacant := groupForReplay(r, r.streams, rec.Group, newStreamsGroup)
+		replayValue(r, offset, g.target, struct{}{}, (*ConsumerTargetValue)(rec.Value), dropIfVacant)
 	case *MemberRecord[StreamsMemberValue]:
-		g := r.streamsGroup(rec.Group)
-		replayValue(r, offset, g.members, rec.Member, rec.Value, r.dropStreams(g))
+		g, dropIfVacant := groupForReplay(r, r.streams, rec.Group, newStreamsGroup)
+		replayValue(r, offset, g.members, rec.Member, rec.Value, dropIfVacant)
 	case *MemberRecord[StreamsAssignment]:
-		g := r.streamsGroup(rec.Group)
-		replayValue(r, offset, g.targets, rec.Member, rec.Value, r.dropStreams(g))
+		g, dropIfVacant := groupForReplay(r, r.streams, rec.Group, newStreamsGroup)
+		replayValue(r, offset, g.targets, rec.Member, rec.Value, dropIfVacant)
 	case *MemberRecord[StreamsCurrentValue]:
-		g := r.streamsGroup(rec.Group)
-		replayValue(r, offset, g.currents, rec.Member, rec.Value, r.dropStreams(g))
-	}
-}
-
-// streamsGroup returns the group with the given id, creating it if needed.
-func (r *replicated) streamsGroup(id string) *streamsGroup {
-	g := r.streams[id]
-	if g == nil {
-		g = newStreamsGroup(id, r.held)
-		r.streams[id] = g
-		r.held.Add(g.bytes())
-	}
-	return g
-}
-
-// dropStreams returns a function that forgets g if it has no records left.
-func (r *replicated) dropStreams(g *streamsGroup) func() {
-	return func() {
-		if g.epoch.Vacant() && g.topology.Vacant() && g.target.Vacant() && g.members.Vacant() && g.targets.Vacant() &&
-			g.currents.Vacant() && r.streams[g.id] == g {
-			delete(r.streams, g.id)
-			r.held.Add(-g.bytes())
-		}
+		g, dropIfVacant := groupForReplay(r, r.streams, rec.Group, newStreamsGroup)
+		replayValue(r, offset, g.currents, rec.Member, rec.Value, dropIfVacant)
 	}
 }
 
@@ -285,8 +250,7 @@ func (sg StreamsGroups) reserve(soft *softStreams, tasks int) {
 
 // A softStreamsMember outlives its member by up to a session, in case the removal is reverted.
 type softStreamsMember struct {
-	session, revocation timer
-	committedAt         time.Time
+	memberSession
 	offsets, endOffsets []kmsg.TaskOffset // of the changelogs, as last reported
 	counted             int64             // bytes in the memory account
 }
@@ -325,10 +289,7 @@ func (sg StreamsGroups) layoutOf(id string, topology *StreamsTopologyValue) *lay
 // loaded starts a full session for every member.
 func (sg StreamsGroups) loaded(now time.Time) {
 	for _, id := range sortedKeys(sg.s.replicated.streams) {
-		timeout := sg.settings(id).SessionTimeout
-		for _, member := range sortedKeys(sg.s.replicated.streams[id].members.Newest()) {
-			sg.restartSession(now, id, member, timeout)
-		}
+		startSessions(sg, now, id, sg.s.replicated.streams[id].members.Newest(), sg.settings(id).SessionTimeout)
 	}
 }
 
@@ -341,8 +302,17 @@ func (sg StreamsGroups) unload() {
 	}
 }
 
+func (sg StreamsGroups) hasOrMayRegain(id, member string) bool {
+	g := sg.s.replicated.streams[id]
+	return g != nil && g.hasOrMayRegain(member)
+}
+
+func (sg StreamsGroups) sessionTimeout(id, _ string) time.Duration {
+	return sg.settings(id).SessionTimeout
+}
+
 // restartSession starts a member's session timer, and creates its soft state and the group's if needed.
-func (sg StreamsGroups) restartSession(now time.Time, id, member string, timeout time.Duration) *softStreams {
+func (sg StreamsGroups) restartSession(now time.Time, id, member string, timeout time.Duration) {
 	soft := sg.s.soft.streams[id]
 	if soft == nil {
 		soft = &softStreams{members: map[string]*softStreamsMember{}}
@@ -351,62 +321,46 @@ func (sg StreamsGroups) restartSession(now time.Time, id, member string, timeout
 	m := soft.members[member]
 	if m == nil {
 		m = &softStreamsMember{}
-		m.session.fire = func(_ *Shard, now time.Time, fx *Effects) { sg.expireSession(now, id, member, fx) }
-		m.revocation.fire = func(_ *Shard, _ time.Time, fx *Effects) { sg.expireRevocation(id, member, fx) }
+		m.session.fire = func(_ *Shard, now time.Time, fx *Effects) {
+			timeOutMember(sg, now, id, member, sessionExpired(sg.sessionTimeout(id, member)), fx)
+		}
+		m.revocation.fire = func(_ *Shard, now time.Time, fx *Effects) { sg.expireRevocation(now, id, member, fx) }
 		soft.members[member] = m
 		sg.count(id, member, m)
 	}
-	sg.s.soft.timers.set(&m.session, now.Add(timeout))
-	return soft
+	m.restart(&sg.s.soft.timers, now, timeout)
 }
 
-func (sg StreamsGroups) expireSession(now time.Time, id, member string, fx *Effects) {
-	g, timeout := sg.s.replicated.streams[id], sg.settings(id).SessionTimeout
-	if g != nil && (g.members.Newest()[member] != nil || g.members.Unsettled(member)) {
-		sg.restartSession(now, id, member, timeout)
-		sg.remove(g, member, sessionExpired(timeout), fx)
-		return
-	}
+func (sg StreamsGroups) endSession(_ time.Time, id, member string) {
 	soft := sg.s.soft.streams[id]
-	sg.s.soft.timers.stop(&soft.members[member].revocation)
-	sg.s.held.Add(-soft.members[member].counted)
-	if delete(soft.members, member); len(soft.members) == 0 {
+	m := soft.members[member]
+	m.stop(&sg.s.soft.timers)
+	sg.s.held.Add(-m.counted)
+	delete(soft.members, member)
+	if len(soft.members) == 0 {
 		sg.reserve(soft, 0)
 		delete(sg.s.soft.streams, id)
 	}
 }
 
-func (sg StreamsGroups) expireRevocation(id, member string, fx *Effects) {
+// expireRevocation removes a member that is still revoking tasks. If the write fails, the member's next heartbeat
+// starts the timer again, or its session expires.
+func (sg StreamsGroups) expireRevocation(now time.Time, id, member string, fx *Effects) {
 	if g := sg.s.replicated.streams[id]; g != nil && g.currentOf(member).State == tasksUnrevoked {
 		timeout := millis(valueOr(g.members, member, StreamsMemberValue{}).RebalanceTimeoutMs)
-		sg.remove(g, member, rebalanceTimedOut("revoke its tasks", timeout), fx)
+		sg.removeMember(now, id, member, rebalanceTimedOut("revoke its tasks", timeout), fx)
 	}
 }
 
-// remove removes a member, if it exists. The next heartbeat computes the new assignment.
-func (sg StreamsGroups) remove(g *streamsGroup, member string, why departure, fx *Effects) {
-	m, ok := g.members.Get(member)
+func (sg StreamsGroups) removeMember(_ time.Time, id, member string, why departure, fx *Effects) {
+	g := sg.s.replicated.streams[id]
+	actor, ok := g.noteDeparture(fx, member, why)
 	if !ok {
 		return
 	}
-	actor, value := ledger.Client(m.ClientID, m.ClientHost), g.groupValue()
-	value.Epoch++
-	noteLeft(fx, g.id, member, actor, millis(m.RebalanceTimeoutMs), why)
-	noteGroupEpoch(fx, g.id, value.Epoch, ledger.MemberRemoved, actor)
-	fx.Append(g.tombstones(member)...)
-	fx.Append(&GroupRecord[StreamsGroupValue]{recordTypeStreamsMetadata, g.id, &value})
-	if len(g.members.Newest()) == 1 { // an empty group has nothing to assign
-		target := &StreamsTargetValue{Epoch: value.Epoch}
-		fx.Append(&GroupRecord[StreamsTargetValue]{recordTypeStreamsTarget, g.id, target})
-	}
-}
-
-func (g *streamsGroup) tombstones(member string) []Record {
-	return []Record{
-		&MemberRecord[StreamsCurrentValue]{recordTypeStreamsCurrent, g.id, member, nil},
-		&MemberRecord[StreamsAssignment]{recordTypeStreamsTargetMember, g.id, member, nil},
-		&MemberRecord[StreamsMemberValue]{recordTypeStreamsMember, g.id, member, nil},
-	}
+	next := g.groupValue()
+	next.Epoch++
+	g.writeRemoval(fx, removal[StreamsGroupValue]{members: []string{member}, actor: actor, next: next})
 }
 
 // delete writes the tombstones of a group without members, in an order that Kafka can replay.
@@ -424,34 +378,31 @@ func (g *streamsGroup) delete(fx *Effects) {
 // checkCommitter validates the member and epoch of a commit. An earlier epoch is accepted for the inputs of tasks that
 // have been active on the member since that epoch.
 func (g *streamsGroup) checkCommitter(c committer) error {
-	if c.generation < 0 && (!g.hasMembers() || c.transactional && c.memberID == "" && c.instanceID == nil) {
-		return nil // an administrator, or a producer before KIP-447
-	}
-	stale, current := ErrStaleMemberEpoch, g.currentOf(c.memberID)
-	if c.transactional && c.version < 6 {
-		stale = ErrIllegalGeneration
-	}
-	switch _, ok := g.members.Get(c.memberID); {
-	case !ok:
-		return ErrUnknownMemberID
-	case !c.transactional && c.version < 9:
-		return ErrUnsupportedVersion
-	case c.generation == current.Epoch:
+	if c.needsNoMember(g.empty()) {
 		return nil
-	case c.generation > current.Epoch || c.generation < 0:
-		return stale
 	}
+	if _, ok := g.members.Get(c.memberID); !ok {
+		return ErrUnknownMemberID
+	}
+	current := g.currentOf(c.memberID)
+	epochs := memberEpochs{current: current.Epoch}
+	return epochs.checkCommit(c, func() bool { return g.activeSinceCommitEpoch(current, c) })
+}
+
+// activeSinceCommitEpoch reports whether the tasks that read the partitions of a commit have all been active on a
+// member since the commit's epoch.
+func (g *streamsGroup) activeSinceCommitEpoch(current *StreamsCurrentValue, c committer) bool {
 	held := current.held()
 	for _, t := range c.partitions {
 		subtopology, read := g.readers[t.Topic]
 		for _, p := range t.Partitions {
 			since, ok := held[roleTask{task{subtopology, p.Partition}, activeRole}]
 			if !read || !ok || since > c.generation {
-				return stale
+				return false
 			}
 		}
 	}
-	return nil
+	return true
 }
 
 // checkFetcher validates the member and epoch of an OffsetFetch.
@@ -459,8 +410,5 @@ func (g *streamsGroup) checkFetcher(from *Fetcher) error {
 	if _, ok := g.members.Get(deref(from.MemberID)); !ok {
 		return ErrUnknownMemberID
 	}
-	if g.currentOf(*from.MemberID).Epoch != from.Epoch {
-		return ErrStaleMemberEpoch
-	}
-	return nil
+	return memberEpochs{current: g.currentOf(*from.MemberID).Epoch}.checkFetch(from.Epoch)
 }

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -42,35 +41,32 @@ type StreamsHeartbeatReply struct {
 // Failed implements Response.
 func (*StreamsHeartbeatReply) Failed(err error) Response { return &StreamsHeartbeatReply{Err: err} }
 
-func tooLongForKafka(s string) bool { return len(s) > math.MaxInt16 }
-
 // ValidateStreamsHeartbeat runs the checks that do not need a loaded shard. topology is that of req. It returns
 // *InvalidRequestError or *InvalidTopologyError.
 func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *StreamsTopologyValue) error {
+	h := heartbeatHeader{
+		group: req.Group, member: req.MemberID, instanceID: req.InstanceID, rackID: req.RackID,
+		epoch: req.MemberEpoch, rebalanceTimeoutMs: req.RebalanceTimeoutMillis,
+	}
+	joins := h.epoch == joinEpoch
+	reportsTasks := req.ActiveTasks != nil
+	listsAgree := reportsTasks == (req.StandbyTasks != nil) && reportsTasks == (req.WarmupTasks != nil)
+	ownsNothing := reportsTasks && len(req.ActiveTasks)+len(req.StandbyTasks)+len(req.WarmupTasks) == 0
+	if err := cmp.Or(
+		h.checkMemberID(),
+		h.checkGroupID(),
+		h.checkOptionalIDs(),
+		h.checkRebalanceTimeout(),
+		invalidIf(!listsAgree, "ActiveTasks, StandbyTasks and WarmupTasks must be all null or all non-null."),
+		invalidIf(joins && !ownsNothing, "The task lists must be empty when (re-)joining."),
+		h.checkLeaveEpoch(),
+		invalidIf(joins != (topology != nil), "Topology must be provided when (re-)joining, and only then."),
+	); err != nil {
+		return err
+	}
 	bad := func(reason string) error { return &InvalidRequestError{Reason: reason} }
-	joins := req.MemberEpoch == 0
 	texts := []string{req.Group, req.MemberID, deref(req.InstanceID), deref(req.RackID)}
 	switch {
-	case req.MemberID == "":
-		return bad("MemberId can't be empty.")
-	case req.Group == "":
-		return bad("GroupId can't be empty.")
-	case req.InstanceID != nil && *req.InstanceID == "":
-		return bad("InstanceId can't be empty.")
-	case req.RackID != nil && *req.RackID == "":
-		return bad("RackId can't be empty.")
-	case joins && req.RebalanceTimeoutMillis == -1:
-		return bad("RebalanceTimeoutMs must be provided in first request.")
-	case (req.ActiveTasks == nil) != (req.StandbyTasks == nil), (req.ActiveTasks == nil) != (req.WarmupTasks == nil):
-		return bad("ActiveTasks, StandbyTasks and WarmupTasks must be all null or all non-null.")
-	case joins && (req.ActiveTasks == nil || len(req.ActiveTasks)+len(req.StandbyTasks)+len(req.WarmupTasks) > 0):
-		return bad("The task lists must be empty when (re-)joining.")
-	case req.MemberEpoch == staticLeaveEpoch && req.InstanceID == nil:
-		return bad("InstanceId can't be null.")
-	case req.MemberEpoch < staticLeaveEpoch:
-		return bad(fmt.Sprintf("MemberEpoch is less than %d.", staticLeaveEpoch))
-	case joins != (topology != nil):
-		return bad("Topology must be provided when (re-)joining, and only then.")
 	case len(req.ClientTags) > maxClientTags || slices.ContainsFunc(texts, tooLongForKafka) || hasLongName(req):
 		return bad(fmt.Sprintf("A string is too long, or there are more than %d client tags.", maxClientTags))
 	case reportedTasks(req) > 4*maxTopologyTasks:
@@ -86,7 +82,7 @@ func ValidateStreamsHeartbeat(req *kmsg.StreamsGroupHeartbeatRequest, topology *
 const maxNameBytes = 255
 
 func hasLongName(req *kmsg.StreamsGroupHeartbeatRequest) bool {
-	return req.UserEndpoint != nil && len(req.UserEndpoint.Host) > maxNameBytes ||
+	return (req.UserEndpoint != nil && len(req.UserEndpoint.Host) > maxNameBytes) ||
 		len(deref(req.ProcessID)) > maxNameBytes ||
 		slices.ContainsFunc(req.ClientTags, func(t kmsg.StreamsGroupHeartbeatRequestClientTag) bool {
 			return max(len(t.Key), len(t.Value)) > maxNameBytes
@@ -172,7 +168,7 @@ func (b *streamsHeartbeat) findGroup() error {
 	case b.g.exists():
 	case r.consumers[id].exists(), r.shares[id].exists():
 		return fmt.Errorf("%w: %s is not a streams group", ErrGroupIDNotFound, id)
-	case b.req.MemberEpoch != 0:
+	case b.req.MemberEpoch != joinEpoch:
 		return ErrGroupIDNotFound
 	case b.g == nil:
 		b.g = newStreamsGroup(id, nil)
@@ -184,27 +180,24 @@ func (b *streamsHeartbeat) findGroup() error {
 func (b *streamsHeartbeat) findMember() error {
 	g, req := b.g, b.req
 	b.knownID = req.MemberID
-	if req.InstanceID != nil {
-		owner, ok := g.instances[*req.InstanceID]
-		_, taken := g.members.Get(req.MemberID)
-		switch {
-		case ok && owner == req.MemberID:
-		case req.MemberEpoch != 0 && !ok:
-			return ErrUnknownMemberID
-		case req.MemberEpoch != 0, ok && taken:
-			return ErrFencedInstanceID
-		case ok && g.currentOf(owner).Epoch != staticLeaveEpoch:
-			return ErrUnreleasedInstanceID
-		case ok:
-			b.knownID = owner
+	owner, static := g.staticMember(req.InstanceID)
+	switch {
+	case req.MemberEpoch != joinEpoch:
+		if _, err := g.checkMember(req.MemberID, req.InstanceID); err != nil {
+			return err
 		}
+	case static && owner != req.MemberID: // a restarted static member asks for the place of its old member id
+		if _, taken := g.members.Get(req.MemberID); taken {
+			return ErrFencedInstanceID
+		}
+		if g.currentOf(owner).Epoch != staticLeaveEpoch {
+			return ErrUnreleasedInstanceID
+		}
+		b.knownID = owner
 	}
 	b.known, _ = g.members.Get(b.knownID)
 	b.current = g.currentOf(b.knownID)
-	if b.known == nil && req.MemberEpoch != 0 {
-		return ErrUnknownMemberID
-	}
-	if b.current.Epoch == staticLeaveEpoch && req.MemberEpoch == 0 {
+	if b.current.Epoch == staticLeaveEpoch && req.MemberEpoch == joinEpoch {
 		b.current.Epoch = 0
 	}
 	return nil
@@ -229,11 +222,10 @@ func (b *streamsHeartbeat) findTopology() error {
 }
 
 func sameEncoding[V any](a, b *V) bool {
-	return bytes.Equal(codec.Append(nil, a, 0), codec.Append(nil, b, 0))
+	return bytes.Equal(schema.Append(nil, a, 0), schema.Append(nil, b, 0))
 }
 
-// checkTasks checks the member's epoch and the tasks that it reports. The previous epoch is accepted, as after a lost
-// response, if the member owns only assigned tasks.
+// checkTasks checks the member's epoch and the tasks that it reports.
 func (b *streamsHeartbeat) checkTasks() error {
 	req := b.req
 	if req.ActiveTasks != nil {
@@ -250,9 +242,10 @@ func (b *streamsHeartbeat) checkTasks() error {
 		foreign = b.owned.without(held)
 		maps.DeleteFunc(foreign, func(t roleTask, _ int32) bool { return held.has(t.as(activeRole)) })
 	}
-	if epoch := req.MemberEpoch; epoch != 0 && epoch != b.current.Epoch &&
-		(epoch != b.current.PreviousEpoch || epoch > b.current.Epoch || b.owned == nil || len(foreign) > 0) {
-		return ErrFencedMemberEpoch
+	epochs := memberEpochs{current: b.current.Epoch, previous: b.current.PreviousEpoch}
+	ownsOnlyAssigned := func() bool { return b.owned != nil && len(foreign) == 0 }
+	if err := epochs.checkHeartbeat(req.MemberEpoch, ownsOnlyAssigned); err != nil {
+		return err
 	}
 	for t := range foreign {
 		if b.layout.problem == nil && (t.partition < 0 || t.partition >= b.layout.tasks[t.subtopology]) {
@@ -268,7 +261,7 @@ func (b *streamsHeartbeat) admit() error {
 	m.ClientID, m.ClientHost = b.client.ClientID, b.client.ClientHost
 	m.InstanceID, m.RackID = cmp.Or(req.InstanceID, m.InstanceID), cmp.Or(req.RackID, m.RackID)
 	m.ProcessID = *cmp.Or(req.ProcessID, &m.ProcessID)
-	if req.RebalanceTimeoutMillis != -1 {
+	if req.RebalanceTimeoutMillis != unchangedTimeout {
 		m.RebalanceTimeoutMs = req.RebalanceTimeoutMillis
 	}
 	if req.Topology != nil {
@@ -297,8 +290,8 @@ func (b *streamsHeartbeat) admit() error {
 	if !b.g.hasMembers() { // the reservation of a restarted application lasts until its old sessions expire
 		growth += b.taskGrowth(cmp.Or(b.s.soft.streams[b.g.id], &softStreams{}).admitted)
 	}
-	if b.known == nil && len(b.g.members.Newest()) >= b.s.config.StreamsMaxSize ||
-		!b.s.held.Admits(b.client.name(), growth) {
+	tooMany := b.known == nil && b.g.full(b.s.config.StreamsMaxSize)
+	if tooMany || !b.s.held.Admits(b.client.name(), growth) {
 		return ErrGroupMaxSizeReached
 	}
 	return nil
@@ -324,12 +317,13 @@ func (l *layout) taskCount() (count int) {
 func (b *streamsHeartbeat) leave() {
 	id := b.req.MemberID
 	b.resp.MemberEpoch = b.req.MemberEpoch
-	b.soft = b.restartSession(b.now, b.g.id, id, b.settings(b.g.id).SessionTimeout)
+	b.restartSession(b.now, b.g.id, id, b.settings(b.g.id).SessionTimeout)
+	b.soft = b.s.soft.streams[b.g.id]
 	if b.req.ShutdownApplication {
 		b.soft.shutdownBy = cmp.Or(b.soft.shutdownBy, id)
 	}
 	if b.req.MemberEpoch == leaveEpoch {
-		b.remove(b.g, id, leaveRequested(nil).lastCommit(b.soft.members[id].committedAt, b.now), b.fx)
+		b.removeMember(b.now, b.g.id, id, leaveRequested(nil).lastCommit(b.soft.members[id].committedAt, b.now), b.fx)
 		return
 	}
 	kept := b.current.assigned().set(0)
@@ -344,7 +338,8 @@ func (b *streamsHeartbeat) leave() {
 // is safe: the group epoch, the member, the target assignment with its epoch last, and the member's assignment.
 func (b *streamsHeartbeat) run() {
 	g, id, settings := b.g, b.req.MemberID, b.settings(b.g.id)
-	b.soft = b.restartSession(b.now, g.id, id, settings.SessionTimeout)
+	b.restartSession(b.now, g.id, id, settings.SessionTimeout)
+	b.soft = b.s.soft.streams[g.id]
 	b.soft.layout = b.layout
 	if !g.hasMembers() {
 		b.soft.delayUntil = b.now.Add(settings.InitialDelay)
@@ -366,19 +361,19 @@ func (b *streamsHeartbeat) run() {
 	epoch := b.raiseEpoch(settings)
 	b.writeMember()
 
-	interval, target := settings.HeartbeatInterval, g.targetValue()
+	interval, targetEpoch := settings.HeartbeatInterval, g.targetEpoch()
 	tasks := valueOr(g.targets, b.knownID, StreamsAssignment{})
-	if wait := b.assignmentDelay(epoch, target, settings); wait > 0 {
+	if wait := b.assignmentDelay(epoch, settings); wait > 0 {
 		interval = min(interval, wait)
-	} else if epoch > target.Epoch && !b.s.held.Admits(b.client.name(), b.taskGrowth(b.soft.admitted)) {
+	} else if epoch > targetEpoch && !b.s.held.Admits(b.client.name(), b.taskGrowth(b.soft.admitted)) {
 		// An error would end a running application, which can keep its old assignment instead.
 		b.status(statusAssignmentDelayed,
 			"The coordinator has no memory for these tasks; raise group.coordinator.max.bytes.")
-	} else if epoch > target.Epoch {
-		target.Epoch, tasks = epoch, b.assign(epoch, settings)
+	} else if epoch > targetEpoch {
+		targetEpoch, tasks = epoch, b.assign(epoch, settings)
 		b.reserve(b.soft, b.layout.taskCount())
 	}
-	next := b.reconcile(target.Epoch, tasks)
+	next := b.reconcile(targetEpoch, tasks)
 	if next.State == tasksUnreleased || len(b.layout.missing) > 0 {
 		interval = min(interval, streamsRetryInterval)
 	}
@@ -439,19 +434,19 @@ func (b *streamsHeartbeat) raiseEpoch(settings StreamsSettings) int32 {
 	if b.layout.problem == nil {
 		value.ValidatedEpoch = b.topology.Epoch
 	}
-	reason, actor := ledger.NewMember, ledger.Client(b.client.ClientID, b.client.ClientHost)
+	reason := events.NewMember
 	switch {
 	case b.known == nil:
 	case b.known.ProcessID != b.member.ProcessID || !slices.Equal(b.known.Tags, b.member.Tags):
-		reason = ledger.SubscriptionChanged
+		reason = events.SubscriptionChanged
 	case !sameEncoding(&old, &value):
-		reason, actor = ledger.MetadataChanged, ""
+		reason = events.MetadataChanged
 	default:
 		return old.Epoch
 	}
 	value.Epoch++
-	noteGroupEpoch(b.fx, b.g.id, value.Epoch, reason, actor)
-	b.fx.Append(&GroupRecord[StreamsGroupValue]{recordTypeStreamsMetadata, b.g.id, &value})
+	noteHeartbeatEpoch(b.fx, b.g.id, value.Epoch, reason, b.client)
+	b.g.writeGroup(b.fx, value)
 	if stored, _ := b.g.topology.Get(struct{}{}); stored != b.topology {
 		b.fx.Append(&GroupRecord[StreamsTopologyValue]{recordTypeStreamsTopology, b.g.id, b.topology})
 	}
@@ -464,10 +459,10 @@ func (b *streamsHeartbeat) writeMember() {
 	replaces := b.knownID != id
 	b.fx.Splittable = !replaces
 	if replaces {
-		noteJoined(b.fx, g.id, id, b.client, ledger.StaticMemberRestart)
-		b.fx.Append(g.tombstones(b.knownID)...)
+		noteJoined(b.fx, g.id, id, b.client, events.StaticMemberRestart)
+		g.writeTombstones(b.fx, b.knownID)
 	} else if b.known == nil {
-		noteJoined(b.fx, g.id, id, b.client, ledger.NewMember)
+		noteJoined(b.fx, g.id, id, b.client, events.NewMember)
 	}
 	if replaces || b.known == nil || !sameEncoding(b.known, b.member) {
 		b.fx.Append(&MemberRecord[StreamsMemberValue]{recordTypeStreamsMember, g.id, id, b.member})
@@ -478,17 +473,17 @@ func (b *streamsHeartbeat) writeMember() {
 }
 
 // assignmentDelay returns how long a new target assignment must wait, and adds the status that says so.
-func (b *streamsHeartbeat) assignmentDelay(epoch int32, target StreamsTargetValue, s StreamsSettings) time.Duration {
+func (b *streamsHeartbeat) assignmentDelay(epoch int32, s StreamsSettings) time.Duration {
 	if wait := b.soft.delayUntil.Sub(b.now); wait > 0 {
 		b.status(statusAssignmentDelayed, "The assignment waits for streams.initial.rebalance.delay.ms.")
 		return wait
 	}
-	since := time.Duration(b.now.UnixMilli()-target.Timestamp) * time.Millisecond
-	if epoch <= target.Epoch || target.Timestamp == 0 || since < 0 || since >= s.AssignmentInterval {
+	wait := b.g.assignmentWait(b.now, s.AssignmentInterval)
+	if epoch <= b.g.targetEpoch() || wait == 0 {
 		return 0
 	}
 	b.status(statusAssignmentDelayed, "The assignment waits for streams.assignment.interval.ms.")
-	return s.AssignmentInterval - since
+	return wait
 }
 
 // assign writes a new target assignment, and returns the part of the member that sent the heartbeat.
@@ -522,9 +517,7 @@ func (b *streamsHeartbeat) assign(epoch int32, settings StreamsSettings) (own St
 			own = tasks
 		}
 	}
-	b.fx.Append(&GroupRecord[StreamsTargetValue]{
-		recordTypeStreamsTarget, g.id, &StreamsTargetValue{Epoch: epoch, Timestamp: b.now.UnixMilli()},
-	})
+	g.writeTarget(b.fx, ConsumerTargetValue{Epoch: epoch, Timestamp: b.now.UnixMilli()})
 	return own
 }
 
@@ -547,8 +540,8 @@ func (b *streamsHeartbeat) reconcile(epoch int32, target StreamsAssignment) *Str
 		return next
 	}
 	// After a lost response, the member reports an old epoch or other tasks.
-	if assigned := next.assigned().set(0); b.req.MemberEpoch != current.Epoch || b.req.MemberEpoch == 0 ||
-		!assigned.sameTasks(current.assigned().set(0)) || b.owned != nil && !assigned.sameTasks(b.owned) {
+	if assigned := next.assigned().set(0); b.req.MemberEpoch != current.Epoch || b.req.MemberEpoch == joinEpoch ||
+		!assigned.sameTasks(current.assigned().set(0)) || (b.owned != nil && !assigned.sameTasks(b.owned)) {
 		a := next.assigned().wire()
 		b.resp.ActiveTasks, b.resp.StandbyTasks, b.resp.WarmupTasks = a.ActiveTasks, a.StandbyTasks, a.WarmupTasks
 	}
@@ -595,7 +588,7 @@ func (b *streamsHeartbeat) step(epoch int32, target taskSet) *StreamsCurrentValu
 func (b *streamsHeartbeat) mayRun(lost, kept taskSet) bool {
 	for t := range lost {
 		for role := range warmupRole + 1 {
-			if b.owned == nil || b.owned.has(t.as(role)) && !kept.has(t.as(role)) {
+			if b.owned == nil || (b.owned.has(t.as(role)) && !kept.has(t.as(role))) {
 				return true
 			}
 		}

@@ -25,8 +25,8 @@ func TestStreamsHeartbeatValidation(t *testing.T) {
 			change(req)
 		}
 		err := ValidateStreamsHeartbeat(req, NewStreamsTopology(req.Topology))
-		if want == "" && err != nil ||
-			want != "" && (!errors.Is(err, ErrInvalidRequest) || !strings.Contains(err.Error(), want)) {
+		if (want == "" && err != nil) ||
+			(want != "" && (!errors.Is(err, ErrInvalidRequest) || !strings.Contains(err.Error(), want))) {
 			t.Errorf("%s: got %v, want %q", name, err, want)
 		}
 	}
@@ -128,8 +128,8 @@ func TestStreamsTopologyValidation(t *testing.T) {
 			c.change(v)
 		}
 		err := v.validate()
-		if c.want == "" && err != nil ||
-			c.want != "" && (!errors.Is(err, ErrInvalidTopology) || !strings.Contains(err.Error(), c.want)) {
+		if (c.want == "" && err != nil) ||
+			(c.want != "" && (!errors.Is(err, ErrInvalidTopology) || !strings.Contains(err.Error(), c.want))) {
 			t.Errorf("case %d, %.80s: got %v, want %q", i, c.topology, err, c.want)
 		}
 	}
@@ -387,7 +387,7 @@ func TestStreamsGroupRecoversFromPartialWrites(t *testing.T) {
 		s.log, s.hw = slices.Clone(whole.log[:n]), n
 		s.run("load")
 		if d := s.s.StreamsGroups().Describe("g"); (d.Err == nil) != (n > 1) ||
-			n > 2 && (d.Group.State == Stable) != (n == len(whole.log)) {
+			(n > 2 && (d.Group.State == Stable) != (n == len(whole.log))) {
 			t.Errorf("after %d records: state %q, error %v", n, d.Group.State, d.Err)
 		}
 		if s.run("beat a epoch=2"); n == 1 && !errors.Is(s.reply.Err, ErrUnknownMemberID) {

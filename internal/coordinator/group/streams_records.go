@@ -5,7 +5,6 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -149,27 +148,27 @@ type CopartitionGroup struct {
 	RepartitionSources []int16 `json:"repartitionSourceTopics"`
 }
 
-// decodeStreamsRecord is like decodeConsumerRecord, for streams groups.
-func decodeStreamsRecord(typ int16, key *kbin.Reader, data []byte) (rec Record, done bool, err error) {
-	switch typ {
+// streamsRecord is like consumerRecord, for streams groups.
+func (d *recordDecoder) streamsRecord() Record {
+	switch d.typ {
 	case recordTypeStreamsMetadata:
-		rec, err = decodeGroupRecord[StreamsGroupValue](typ, key, data)
+		return decodeGroupRecord[StreamsGroupValue](d)
 	case recordTypeStreamsTarget:
-		rec, err = decodeGroupRecord[StreamsTargetValue](typ, key, data)
+		return decodeGroupRecord[StreamsTargetValue](d)
 	case recordTypeStreamsMember:
-		rec, err = decodeMemberRecord[StreamsMemberValue](typ, key, data)
+		return decodeMemberRecord[StreamsMemberValue](d)
 	case recordTypeStreamsTargetMember:
-		rec, err = decodeMemberRecord[StreamsAssignment](typ, key, data)
+		return decodeMemberRecord[StreamsAssignment](d)
 	case recordTypeStreamsCurrent:
-		rec, err = decodeMemberRecord[StreamsCurrentValue](typ, key, data)
+		return decodeMemberRecord[StreamsCurrentValue](d)
 	case recordTypeStreamsTopology:
-		r, err := decodeGroupRecord[StreamsTopologyValue](typ, key, data)
+		r := decodeGroupRecord[StreamsTopologyValue](d)
 		if r.Value != nil {
 			r.Value.sort()
 		}
-		return r, true, err
+		return r
 	}
-	return rec, rec != nil, err
+	return nil
 }
 
 // A task processes one partition of each input of a subtopology.

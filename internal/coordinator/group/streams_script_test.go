@@ -195,7 +195,8 @@ func (s *streamsScript) receive(name string, response Response) {
 	if !ok {
 		return
 	}
-	if s.reply = reply; errors.Is(reply.Err, ErrInvalidRequest) {
+	s.reply = reply
+	if errors.Is(reply.Err, ErrInvalidRequest) {
 		s.printf("%s <- INVALID_REQUEST: %v", name, reply.Err)
 		return
 	}

@@ -82,7 +82,8 @@ func streamsRig(config Config, n int, lost func() bool) (*rig, []*streamThread) 
 	r.onResponse = func(name string, response Response) {
 		if reply, ok := response.(*StreamsHeartbeatReply); ok {
 			c := threads[name[0]-'0']
-			if c.waiting = false; !lost() {
+			c.waiting = false
+			if !lost() {
 				c.receive(reply)
 			}
 		}
@@ -303,7 +304,7 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 			t.Errorf("got %.200s and %d tasks, want %q", got, len(threads[0].running), want)
 		}
 	}
-	r, threads := streamsRig(Config{Memory: &shard.Memory{Max: 1 << 20}}, 1, func() bool { return false })
+	r, threads := streamsRig(Config{Memory: &timeline.Memory{Max: 1 << 20}}, 1, func() bool { return false })
 	threads[0].heartbeat(r, many(1500, reader))
 	if !errors.Is(threads[0].reply.Err, ErrGroupMaxSizeReached) || len(r.log) > 0 {
 		t.Errorf("tasks beyond the memory limit: got %v and %d records", threads[0].reply.Err, len(r.log))
@@ -313,7 +314,7 @@ func TestHostileTopologiesAreBounded(t *testing.T) {
 // Many groups can join while the memory is free, because tasks are assigned only after the initial delay.
 func TestStreamsTasksWaitForMemory(t *testing.T) {
 	t.Parallel()
-	memory := &shard.Memory{Max: 1 << 20}
+	memory := &timeline.Memory{Max: 1 << 20}
 	r, threads := streamsRig(Config{Memory: memory}, 1, func() bool { return false })
 	topology := []requestSubtopology{{SourceTopics: []string{"in"}}}
 	r.s.config.StreamsSettings = func(*metadata.Image, string) StreamsSettings {
@@ -333,7 +334,7 @@ func TestStreamsTasksWaitForMemory(t *testing.T) {
 // Members take their tasks in later heartbeats, which are not checked against the limit.
 func TestStreamsAssignmentReservesMemoryForAllTasks(t *testing.T) {
 	t.Parallel()
-	memory := &shard.Memory{Max: 1 << 30}
+	memory := &timeline.Memory{Max: 1 << 30}
 	r, threads := streamsRig(Config{Memory: memory}, 10, func() bool { return false })
 	r.setTopics([]string{"in:5000"})
 	r.s.config.StreamsSettings = func(*metadata.Image, string) StreamsSettings {

@@ -107,7 +107,7 @@ func (s *Subtopology) inputs() []string {
 
 // validate checks everything that does not depend on the cluster's topics.
 func (v *StreamsTopologyValue) validate() error {
-	if n := len(codec.Append(nil, v, 0)); n > maxTopologyBytes {
+	if n := len(schema.Append(nil, v, 0)); n > maxTopologyBytes {
 		return invalidTopology("The topology has %d bytes, but the limit is %d. Split the application.", n,
 			maxTopologyBytes)
 	}

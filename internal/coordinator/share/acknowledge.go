@@ -35,7 +35,7 @@ func ValidateAcknowledgements(acks []Acknowledgement, renew bool) error {
 			return fmt.Errorf("%w: a batch needs one acknowledgement type, or one for each offset", ErrInvalidRequest)
 		}
 		for _, t := range a.Types {
-			if t < Gap || t > Renew || t == Renew && !renew {
+			if t < Gap || t > Renew || (t == Renew && !renew) {
 				return fmt.Errorf("%w: acknowledgement type %d is not allowed", ErrInvalidRequest, t)
 			}
 		}

@@ -106,7 +106,8 @@ type acquisition struct {
 // take acquires the available offsets of b, and reports whether the acquisition may continue after b.
 func (a *acquisition) take(b LogBatch) bool {
 	p := a.p
-	if b.Last = min(b.Last, p.WindowEnd()-1); b.First > b.Last || a.taken >= a.MaxRecords {
+	b.Last = min(b.Last, p.WindowEnd()-1)
+	if b.First > b.Last || a.taken >= a.MaxRecords {
 		return false
 	}
 	if fresh := b.Last + 1 - p.end; fresh > 0 && a.room > 0 {
@@ -127,7 +128,7 @@ func (a *acquisition) take(b LogBatch) bool {
 		if a.Exact {
 			most = min(most, a.MaxRecords-a.taken)
 		}
-		if most == 0 || isolated && a.taken > 0 {
+		if most == 0 || (isolated && a.taken > 0) {
 			return false
 		}
 		r.Last = min(r.Last, r.First+most-1)
@@ -156,7 +157,8 @@ func (p *Partition) isolate(count int16, b LogBatch) (most int64, isolated bool)
 
 func (a *acquisition) lock(r Range, startsBatch bool) {
 	// The count is already at the limit if the last attempt ended with a leader change, or if the limit was lowered.
-	if r.State = Acquired; r.Count < a.p.Limits.DeliveryCount {
+	r.State = Acquired
+	if r.Count < a.p.Limits.DeliveryCount {
 		r.Count++
 	}
 	a.p.update(r.First, r.Last, func(run *Run) { *run = Run{Range: r, Member: a.Member, Expires: a.expires} })

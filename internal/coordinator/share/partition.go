@@ -91,7 +91,7 @@ func (p *Partition) TakeChanges(all bool) Changes {
 		if r.State == Acquired {
 			r.State = Available
 		}
-		if (all || r.Last >= p.changedFrom && r.First < p.changedTo) && (r.State != Available || r.Count > 0) {
+		if (all || (r.Last >= p.changedFrom && r.First < p.changedTo)) && (r.State != Available || r.Count > 0) {
 			c.Ranges = appendRange(c.Ranges, r)
 		}
 	}
@@ -237,7 +237,8 @@ func (p *Partition) normalize() {
 		}
 	}
 	clear(p.runs[len(kept):])
-	if p.runs = kept; cap(kept) > 64 && cap(kept) > 8*len(kept) {
+	p.runs = kept
+	if cap(kept) > 64 && cap(kept) > 8*len(kept) {
 		p.runs = slices.Clone(kept)
 	}
 }

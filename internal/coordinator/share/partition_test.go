@@ -76,7 +76,7 @@ func (m *model) claim(t *rapid.T, c Claim) (acquired []Range) {
 			}
 			o.member, o.count, o.expires = c.Member, r.Count, m.now.Add(modelLimits.LockDuration)
 		}
-		if total += r.Len(); c.Exact && total > c.MaxRecords || r.Count == modelLimits.DeliveryCount && total > 1 {
+		if total += r.Len(); (c.Exact && total > c.MaxRecords) || (r.Count == modelLimits.DeliveryCount && total > 1) {
 			t.Fatalf("%+v acquired too much: %+v", c, acquired)
 		}
 	}
@@ -93,7 +93,7 @@ func (m *model) acknowledge(t *rapid.T) {
 	valid := last < int64(len(m.offsets)) &&
 		!slices.ContainsFunc(m.offsets[first:last+1], func(o modelOffset) bool { return o.member != who })
 	_, err := m.p.Acknowledge(m.now, who, []Acknowledgement{{first, last, types}})
-	if valid != (err == nil) || !valid && !errors.Is(err, ErrInvalidRecordState) && !errors.Is(err, ErrInvalidRequest) {
+	if valid != (err == nil) || (!valid && !errors.Is(err, ErrInvalidRecordState) && !errors.Is(err, ErrInvalidRequest)) {
 		t.Fatalf("%s acknowledges %d to %d: %v", who, first, last, err)
 	}
 	for i := 0; valid && i < len(types); i++ {

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/schema"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
@@ -22,7 +23,7 @@ func EncodeRequests(reqs []Request) kmsg.Request {
 		}, func(_ int, r *Request) kmsg.InitializeShareGroupStateRequestTopicPartition {
 			return kmsg.InitializeShareGroupStateRequestTopicPartition{
 				Partition: r.Key.Partition, StateEpoch: r.StateEpoch, StartOffset: r.StartOffset,
-				UnknownTags: numberTag(r.Client),
+				UnknownTags: numberTag(extension.TagShareClient, r.Client),
 			}
 		})
 		return m
@@ -54,7 +55,8 @@ func EncodeRequests(reqs []Request) kmsg.Request {
 			m.Topics = append(m.Topics, kmsg.DeleteShareGroupStateRequestTopic{TopicID: id, Partitions: list})
 		}, func(_ int, r *Request) kmsg.DeleteShareGroupStateRequestTopicPartition {
 			return kmsg.DeleteShareGroupStateRequestTopicPartition{
-				Partition: r.Key.Partition, UnknownTags: numberTag(uint32(r.StateEpoch)),
+				Partition:   r.Key.Partition,
+				UnknownTags: numberTag(extension.TagShareStateEpoch, uint32(r.StateEpoch)),
 			}
 		})
 		return m
@@ -79,7 +81,8 @@ func DecodeRequests(msg kmsg.Request) (reqs []Request) {
 			for _, p := range t.Partitions {
 				reqs = append(reqs, Request{
 					Op: Initialize, Key: Key{m.GroupID, t.TopicID, p.Partition},
-					StateEpoch: p.StateEpoch, StartOffset: p.StartOffset, Client: numberOf(&p.UnknownTags),
+					StateEpoch: p.StateEpoch, StartOffset: p.StartOffset,
+					Client: numberOf(extension.TagShareClient, &p.UnknownTags),
 				})
 			}
 		}
@@ -107,7 +110,7 @@ func DecodeRequests(msg kmsg.Request) (reqs []Request) {
 			for _, p := range t.Partitions {
 				reqs = append(reqs, Request{
 					Op: Delete, Key: Key{m.GroupID, t.TopicID, p.Partition},
-					StateEpoch: int32(numberOf(&p.UnknownTags)),
+					StateEpoch: int32(numberOf(extension.TagShareStateEpoch, &p.UnknownTags)),
 				})
 			}
 		}
@@ -271,44 +274,41 @@ func fromBatches[B ~stateBatch](batches []B) []Range {
 	return ranges
 }
 
-// tagExtension is the tagged field of a partition that carries what Kafka's requests lack: Request.Client for
-// Initialize, Request.Epochs for Read, and Request.StateEpoch for Delete.
-const tagExtension = 32010
-
-func numberTag(n uint32) (tags kmsg.Tags) {
+// numberTag returns tags with a field that holds n, unless n is 0.
+func numberTag(field *extension.Field, n uint32) (tags kmsg.Tags) {
 	if n != 0 {
-		tags.Set(tagExtension, binary.BigEndian.AppendUint32(nil, n))
+		field.Set(&tags, binary.BigEndian.AppendUint32(nil, n))
 	}
 	return tags
 }
 
-func numberOf(tags *kmsg.Tags) (n uint32) {
-	tags.Each(func(tag uint32, value []byte) {
-		if tag == tagExtension && len(value) == 4 {
-			n = binary.BigEndian.Uint32(value)
-		}
-	})
-	return n
+// numberOf returns what numberTag has put into tags, or 0 if the sender is Apache Kafka.
+func numberOf(field *extension.Field, tags *kmsg.Tags) uint32 {
+	value := field.Get(tags)
+	if len(value) != 4 {
+		return 0
+	}
+	return binary.BigEndian.Uint32(value)
 }
 
-type epochList struct{ Entries []epoch.Entry }
+type epochList struct{ Entries []leaderepoch.Entry }
 
-func epochsTag(entries []epoch.Entry) (tags kmsg.Tags) {
+func epochsTag(entries []leaderepoch.Entry) (tags kmsg.Tags) {
 	if len(entries) > 0 {
-		tags.Set(tagExtension, codec.Append(nil, &epochList{entries}, 0))
+		extension.TagShareLogEpochs.Set(&tags, schema.Append(nil, &epochList{entries}, 0))
 	}
 	return tags
 }
 
-func epochsOf(tags *kmsg.Tags) (entries []epoch.Entry) {
-	tags.Each(func(tag uint32, value []byte) {
-		var list epochList
-		if tag != tagExtension {
-			return
-		}
-		if _, err := codec.Decode(value, &list, 0); err == nil {
-			entries = list.Entries
-		}
-	})
-	return entries
+// epochsOf returns what epochsTag has put into tags, or nil if the sender is Apache Kafka.
+func epochsOf(tags *kmsg.Tags) []leaderepoch.Entry {
+	value, present := extension.TagShareLogEpochs.Lookup(tags)
+	if !present {
+		return nil
+	}
+	var list epochList
+	if _, err := schema.Decode(value, &list, 0); err != nil {
+		return nil
+	}
+	return list.Entries
 }

@@ -54,9 +54,9 @@ func EncodeRecord(rec *Record) (key, value []byte, err error) {
 	typ := int16(recordTypeSnapshot)
 	switch {
 	case rec.Update != nil:
-		typ, value = recordTypeUpdate, codec.Append(make([]byte, 2, 32+20*len(rec.Update.Ranges)), rec.Update, 0)
+		typ, value = recordTypeUpdate, schema.Append(make([]byte, 2, 32+20*len(rec.Update.Ranges)), rec.Update, 0)
 	case rec.Snapshot != nil:
-		value = codec.Append(make([]byte, 2), rec.Snapshot, 0)
+		value = schema.Append(make([]byte, 2), rec.Snapshot, 0)
 	}
 	key = kbin.AppendString(kbin.AppendInt16(make([]byte, 0, 24+len(rec.Key.Group)), typ), rec.Key.Group)
 	return kbin.AppendInt32(kbin.AppendUuid(key, rec.Key.TopicID), rec.Key.Partition), value, nil
@@ -72,18 +72,18 @@ func DecodeRecord(key, value []byte) (rec *Record, known bool, err error) {
 		return nil, false, nil
 	}
 	rec = &Record{}
-	_, err = codec.DecodeLegacy(key[2:], &rec.Key, 0)
+	_, err = schema.DecodeLegacy(key[2:], &rec.Key, 0)
 	switch {
 	case err != nil, value == nil:
 	case len(value) < 2 || binary.BigEndian.Uint16(value) != 0:
 		err = fmt.Errorf("unknown value version %x", value[:min(2, len(value))])
 	case typ == recordTypeSnapshot:
 		rec.Snapshot = &State{}
-		_, err = codec.Decode(value[2:], rec.Snapshot, 0)
+		_, err = schema.Decode(value[2:], rec.Snapshot, 0)
 		rec.Snapshot.Ranges = merge(nil, rec.Snapshot.Ranges, rec.Snapshot.StartOffset)
 	default:
 		rec.Update = &Update{}
-		_, err = codec.Decode(value[2:], rec.Update, 0)
+		_, err = schema.Decode(value[2:], rec.Update, 0)
 	}
 	if err != nil {
 		return nil, true, fmt.Errorf("record of type %d in __share_group_state: %w", typ, err)

@@ -19,7 +19,7 @@ type Config struct {
 	ColdSnapshotInterval time.Duration // share.coordinator.cold.partition.snapshot.interval.ms
 	PruneInterval        time.Duration // share.coordinator.state.topic.prune.interval.ms
 	// Memory limits the total state of the shards that share it. Nil means no limit.
-	Memory *shard.Memory
+	Memory *timeline.Memory
 }
 
 // Op selects one of the share coordinator's APIs.
@@ -45,7 +45,7 @@ type Request struct {
 	Complete    int32   // Write
 	Ranges      []Range // Write
 	// Epochs is the leader epoch history of the reader's log, ending with LeaderEpoch. Kafka brokers send none.
-	Epochs []epoch.Entry
+	Epochs []leaderepoch.Entry
 }
 
 // A Reply is the result of a Request. State is set for Read and Summarize.
@@ -55,10 +55,10 @@ type Reply struct {
 }
 
 // Failed implements shard.Response.
-func (*Reply) Failed(err error) shard.Response { return &Reply{Err: err} }
+func (*Reply) Failed(err error) timeline.Response { return &Reply{Err: err} }
 
 // Effects is the output of one event.
-type Effects = shard.Effects[*Record]
+type Effects = timeline.Effects[*Record]
 
 // storedEpochs limits the leader epochs in a snapshot.
 const storedEpochs = 64
@@ -85,9 +85,9 @@ func storedBytes(key Key, s stored) int64 {
 type Shard struct {
 	config  Config
 	image   *metadata.Image
-	states  *shard.Table[Key, stored]
-	journal shard.Journal
-	held    *shard.Account
+	states  *timeline.Table[Key, stored]
+	journal timeline.Journal
+	held    *timeline.Account
 
 	maxBatchBytes     int
 	highWatermark     int64
@@ -98,10 +98,10 @@ type Shard struct {
 
 // NewShard returns an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
-	held := &shard.Account{Memory: config.Memory}
+	held := &timeline.Account{Memory: config.Memory}
 	return &Shard{
 		config: config, image: metadata.EmptyImage(), held: held, active: true, maxBatchBytes: math.MaxInt,
-		states: shard.NewTable(shard.Watch[Key, stored]{Size: storedBytes, Held: held.Add}),
+		states: timeline.NewTable(timeline.Watch[Key, stored]{Size: storedBytes, Held: held.Add}),
 	}
 }
 
@@ -156,7 +156,7 @@ func (s *Shard) Loaded(now time.Time) Effects {
 func (s *Shard) Unload() Effects { return Effects{} }
 
 // Finish has no effect, because the shard has no unreplicated state that depends on a write.
-func (s *Shard) Finish(time.Time, shard.WriteID, error) Effects { return Effects{} }
+func (s *Shard) Finish(time.Time, timeline.WriteID, error) Effects { return Effects{} }
 
 // Release returns the shard's share of Config.Memory. The shard must not be used afterwards.
 func (s *Shard) Release() { s.held.Release() }
@@ -166,11 +166,12 @@ func (s *Shard) Release() { s.held.Release() }
 // Initialize resets the state. Read fences older leaders, and truncates the state to the part of the log that the
 // reader still has. Write merges a change, and requires a Read since the last Initialize. Delete is fenced by
 // state with a newer epoch, which may have been initialized while the request was delayed.
-func (s *Shard) Handle(now time.Time, to shard.ReplyTo, req *Request) Effects {
+func (s *Shard) Handle(now time.Time, to timeline.ReplyTo, req *Request) Effects {
 	var fx Effects
 	reply := &Reply{}
 	old, known := s.states.Get(req.Key)
-	if reply.Err = s.check(req, old.State); reply.Err == nil {
+	reply.Err = s.check(req, old.State)
+	if reply.Err == nil {
 		switch req.Op {
 		case Initialize:
 			s.initialize(now, req, old.State, &fx)
@@ -183,7 +184,8 @@ func (s *Shard) Handle(now time.Time, to shard.ReplyTo, req *Request) Effects {
 				fx.Append(&Record{Key: req.Key})
 			}
 		case Summarize:
-			if reply.State = (State{StartOffset: Unset, Complete: Unset}); known {
+			reply.State = (State{StartOffset: Unset, Complete: Unset})
+			if known {
 				reply.State = *old.State
 			}
 		}
@@ -249,14 +251,14 @@ func (s *Shard) read(now time.Time, req *Request, old *State, fx *Effects) *Stat
 	}
 	next := *old
 	next.LeaderEpoch, next.Epochs = req.LeaderEpoch, nil
-	if log, err := epoch.New(req.Epochs...); err == nil && log.Len() > 0 {
+	if log, err := leaderepoch.New(req.Epochs...); err == nil && log.Len() > 0 {
 		next.Epochs = slices.Clone(req.Epochs[max(0, len(req.Epochs)-storedEpochs):])
 		if end := old.divergence(log); end < old.end() {
 			next.truncate(end)
 			topic, _ := s.image.TopicByID(req.Key.TopicID)
-			fx.Notes = append(fx.Notes, ledger.Entry{
+			fx.Notes = append(fx.Notes, events.Entry{
 				Group: req.Key.Group, Topic: topic.Name, Partition: new(req.Key.Partition),
-				Reason: ledger.ShareStateTruncated, Info: ledger.CommitMovedBackInfo{From: old.end(), To: end},
+				Reason: events.ShareStateTruncated, Info: events.CommitMovedBackInfo{From: old.end(), To: end},
 			})
 		}
 	}

@@ -85,7 +85,7 @@ func (f *fixture) read(pairs ...int64) string {
 	req := Request{Op: Read}
 	for i := 0; i < len(pairs); i += 2 {
 		req.LeaderEpoch = int32(pairs[i])
-		req.Epochs = append(req.Epochs, epoch.Entry{Epoch: req.LeaderEpoch, StartOffset: pairs[i+1]})
+		req.Epochs = append(req.Epochs, leaderepoch.Entry{Epoch: req.LeaderEpoch, StartOffset: pairs[i+1]})
 	}
 	reply := f.do(req)
 	return fmt.Sprint(reply.StartOffset, reply.Ranges)
@@ -170,7 +170,7 @@ func TestPruningKeepsTheState(t *testing.T) {
 		f.now = f.now.Add(time.Duration(i%3) * 40 * time.Second)
 		f.apply(f.Tick(f.now))
 		from, _ := f.TakePrunable()
-		if f.load(from); f.read(0, 0) != want || i%3 == 2 && from == 0 {
+		if f.load(from); f.read(0, 0) != want || (i%3 == 2 && from == 0) {
 			t.Fatalf("after pruning below %d: %s, want %s", from, f.read(0, 0), want)
 		}
 	}
@@ -214,7 +214,7 @@ func TestFullMemoryRejectsOnlyLargeWrites(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t)
 	f.read(0, 0)
-	f.held.Memory = &shard.Memory{Max: 1}
+	f.held.Memory = &timeline.Memory{Max: 1}
 	if err := f.write(0, 0, alternating(1, prepaidRanges)...); err != nil {
 		t.Error(err)
 	}
@@ -243,7 +243,7 @@ func TestANarrowPartitionProgressesWithoutMemory(t *testing.T) {
 		if err := f.write(0, 0, stored...); err != nil {
 			rt.Fatal(err)
 		}
-		f.held.Memory = &shard.Memory{Max: 1}
+		f.held.Memory = &timeline.Memory{Max: 1}
 		p := NewPartition(&f.do(Request{Op: Read}).State, Limits{DeliveryCount: 2, RecordLocks: 100})
 		p.Narrow = true
 		store := func() {

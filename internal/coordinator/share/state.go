@@ -77,7 +77,7 @@ type Range struct {
 func (r Range) Len() int64 { return r.Last - r.First + 1 }
 
 func (r Range) supersedes(o Range) bool {
-	return r.Count > o.Count || r.Count == o.Count && r.State > o.State
+	return r.Count > o.Count || (r.Count == o.Count && r.State > o.State)
 }
 
 // Unset is the value of a start offset, leader epoch or count that is not known.
@@ -95,8 +95,9 @@ type State struct {
 	WrittenAt int64 `json:"writeTimestamp"`  // Unix ms
 	// Ranges are sorted and disjoint. Other offsets from StartOffset on have never been delivered.
 	Ranges []Range `json:"stateBatches"`
-	// Epochs is the end of the leader epoch history of the log that the offsets refer to. Kafka skips this field.
-	Epochs []epoch.Entry `json:"leaderEpochs,omitempty" kafka:"tag=32010"`
+	// Epochs is the end of the leader epoch history of the log that the offsets refer to. Kafka skips this field,
+	// which is extension.TagShareSnapshotEpochs.
+	Epochs []leaderepoch.Entry `json:"leaderEpochs,omitempty" kafka:"tag=32010"`
 }
 
 // end returns the offset after the last one that the state has information about.
@@ -139,7 +140,7 @@ func mergeSorted(a, b []Range, at int64) []Range {
 		for len(b) > 0 && b[0].Last < max(at, b[0].First) {
 			b = b[1:]
 		}
-		if len(a) == 0 || len(b) > 0 && max(at, b[0].First) < max(at, a[0].First) {
+		if len(a) == 0 || (len(b) > 0 && max(at, b[0].First) < max(at, a[0].First)) {
 			a, b = b, a
 		}
 		if len(a) == 0 {
@@ -173,7 +174,7 @@ func appendRange(list []Range, r Range) []Range {
 
 // divergence returns the first offset that may hold another record in the log with the given leader epochs than in the
 // log that the state refers to. It returns s.end() if there is none, or if the state has no history to compare.
-func (s *State) divergence(log epoch.Cache) int64 {
+func (s *State) divergence(log leaderepoch.Cache) int64 {
 	end := s.end()
 	if n := len(s.Epochs); n == 0 || s.Epochs[n-1].Epoch != s.LeaderEpoch {
 		return end // a Kafka broker has led the partition since the history was stored
@@ -199,7 +200,8 @@ func (s *State) truncate(end int64) {
 	var kept []Range
 	complete := int64(0)
 	for _, r := range s.Ranges {
-		if r.Last = min(r.Last, end-1); r.First <= r.Last {
+		r.Last = min(r.Last, end-1)
+		if r.First <= r.Last {
 			if kept = append(kept, r); r.State.complete() {
 				complete += r.Len()
 			}

@@ -1,4 +1,4 @@
-package shard
+package timeline
 
 import (
 	"context"
@@ -54,7 +54,7 @@ type Effects[R any] struct {
 	// delivers the result as an event. It must return a partial result promptly when ctx ends.
 	Background func(ctx context.Context) any
 	// Notes are events for the ledger. They are recorded without waiting for the records to commit.
-	Notes []ledger.Entry
+	Notes []events.Entry
 }
 
 // Append adds records.

@@ -1,4 +1,4 @@
-package shard
+package timeline
 
 // A Table is a map with two views: the newest state, used by writes, and the committed state, used by reads.
 //

@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 )
 
-func TestT003_init_twice(t *testing.T) {
+func TestSecondInitBumpsTheEpoch(t *testing.T) {
 	// A new transactional id gets epoch 0; a second InitProducerId keeps the producer id and gets epoch 1.
 	t.Parallel()
 	r := newRig(t, 2)
@@ -20,7 +20,7 @@ func TestT003_init_twice(t *testing.T) {
 	r.want("second", r.init("tx", -1, -1), "(4000,1)")
 }
 
-func TestT002_init_rejected(t *testing.T) {
+func TestInvalidInitIsRejected(t *testing.T) {
 	// An empty id, or a producer id without an epoch, gets INVALID_REQUEST; a timeout out of range gets
 	// INVALID_TRANSACTION_TIMEOUT.
 	t.Parallel()
@@ -47,7 +47,7 @@ func TestT002_init_rejected(t *testing.T) {
 	}
 }
 
-func TestT004_retried_init(t *testing.T) {
+func TestRetriedInitReturnsTheSameEpoch(t *testing.T) {
 	// A retried epoch bump (KIP-360) returns the same epoch, and a new producer fences all earlier epochs.
 	t.Parallel()
 	r := newRig(t, 2)
@@ -60,7 +60,7 @@ func TestT004_retried_init(t *testing.T) {
 	r.want("another producer id", r.init("tx", 4001, 5), "90")
 }
 
-func TestT005_init_table(t *testing.T) {
+func TestInitAssignsTheExpectedEpochInEachState(t *testing.T) {
 	// InitProducerId assigns the expected epoch for every input, from Empty and both completed states.
 	t.Parallel()
 	for _, row := range []struct {
@@ -96,7 +96,7 @@ func TestT005_init_table(t *testing.T) {
 	r.want("no producer id at hand", r.init("new", -1, -1), "14")
 }
 
-func TestT006_zombie(t *testing.T) {
+func TestNewProducerAbortsAndFencesTheOldOne(t *testing.T) {
 	// When producer B takes over A's id, A's open transaction is aborted in epoch 1, B gets epoch 2, and A is fenced.
 	t.Parallel()
 	for _, level := range []int16{1, 2} {
@@ -120,14 +120,14 @@ func TestT006_zombie(t *testing.T) {
 	}
 }
 
-func TestT007_failed_fence(t *testing.T) {
+func TestFailedFencingIsRetriedInTheSameEpoch(t *testing.T) {
 	// If the fencing abort cannot be appended, the retry uses the same epoch and the new producer gets the next one.
 	t.Parallel()
 	for _, level := range []int16{1, 2} {
 		r := newRig(t, level)
 		r.init("tx", -1, -1)
 		r.add("tx", 4000, 0, Version2, "p0")
-		r.fail = shard.ErrCoordinatorNotAvailable
+		r.fail = timeline.ErrCoordinatorNotAvailable
 		r.want("B, the append fails", r.init("tx", -1, -1), "15")
 		r.want("B", r.init("tx", -1, -1), "51")
 		r.want("record", r.newest(), "PrepareAbort (4000,1) p0")
@@ -136,7 +136,7 @@ func TestT007_failed_fence(t *testing.T) {
 	}
 }
 
-func TestT008_commit(t *testing.T) {
+func TestEndTxnReturnsTheNextEpoch(t *testing.T) {
 	// With transaction.version 2, EndTxn returns the next transaction's epoch.
 	t.Parallel()
 	r := newRig(t, 2)
@@ -154,7 +154,7 @@ func TestT008_commit(t *testing.T) {
 	r.want("record", r.newest(), "Ongoing (4000,1) p1")
 }
 
-func TestT009_lost_reply(t *testing.T) {
+func TestRetriedEndTxnGetsTheSameResponse(t *testing.T) {
 	// A retried EndTxn gets the same response, or INVALID_TXN_STATE for the opposite result. An empty transaction can
 	// be aborted but not committed.
 	t.Parallel()
@@ -171,7 +171,7 @@ func TestT009_lost_reply(t *testing.T) {
 	r.want("record", r.newest(), "CompleteAbort (4000,2)")
 }
 
-func TestT010_end_table_v2(t *testing.T) {
+func TestEndTxnV5HasTheExpectedResultInEachState(t *testing.T) {
 	// EndTxn v5 returns the expected result for every state, epoch and outcome.
 	t.Parallel()
 	type row struct {
@@ -215,7 +215,7 @@ func TestT010_end_table_v2(t *testing.T) {
 	r.want("no id", r.end("", 4000, 0, Version2, true), "42")
 }
 
-func TestT011_end_table_v0(t *testing.T) {
+func TestOldEndTxnHasTheExpectedResultInEachState(t *testing.T) {
 	// EndTxn up to v4 returns the expected result for every state and outcome, without bumping the epoch.
 	t.Parallel()
 	for _, row := range []struct {
@@ -249,7 +249,7 @@ func TestT011_end_table_v0(t *testing.T) {
 	}
 }
 
-func TestT012_overflow(t *testing.T) {
+func TestExhaustedEpochRotatesTheProducerID(t *testing.T) {
 	// An exhausted epoch rotates the producer id: in EndTxn with version 2, and in the next InitProducerId with version
 	// 1.
 	t.Parallel()
@@ -295,7 +295,7 @@ func TestT012_overflow(t *testing.T) {
 	r.want("another again", r.init("tx", -1, -1), "(5000,0)")
 }
 
-func TestT013_timeout_of_the_last_epoch(t *testing.T) {
+func TestTimeoutInTheLastEpochRotatesTheProducerID(t *testing.T) {
 	// A timeout in the last epoch aborts in epoch 32767 and rotates the producer id. Without an available id it waits
 	// for the next scan.
 	t.Parallel()
@@ -322,7 +322,7 @@ func TestT013_timeout_of_the_last_epoch(t *testing.T) {
 	r.want("damage", r.newest(), "PrepareAbort (4500,32767) p0")
 }
 
-func TestT017_T018_verify(t *testing.T) {
+func TestVerifyOnlySucceedsOnlyInTheOpenTransaction(t *testing.T) {
 	// VerifyOnly succeeds only for a partition of the open transaction in the current epoch, and writes nothing. Adding
 	// a partition twice writes nothing either.
 	t.Parallel()
@@ -351,7 +351,7 @@ func TestT017_T018_verify(t *testing.T) {
 	r.want("done", r.verify("tx", 4000, 0, "p0"), "120")
 }
 
-func TestT016_fenced_and_unknown(t *testing.T) {
+func TestAddPartitionsRejectsFencedAndUnknownProducers(t *testing.T) {
 	// AddPartitions rejects a wrong epoch, a wrong producer id, an unknown or empty transactional id, and a busy id.
 	t.Parallel()
 	r := newRig(t, 2)
@@ -369,7 +369,7 @@ func TestT016_fenced_and_unknown(t *testing.T) {
 	}
 }
 
-func TestT027_T029_failover(t *testing.T) {
+func TestFailoverCompletesPreparedTransactions(t *testing.T) {
 	// After a failover, prepared transactions are completed and open ones continue; the last producer epoch is lost.
 	t.Parallel()
 	r := newRig(t, 2)
@@ -397,7 +397,7 @@ func TestT027_T029_failover(t *testing.T) {
 	r.want("asks again after the failover", r.init("tx", 4000, 2), "90")
 }
 
-func TestT032_timeout(t *testing.T) {
+func TestTimedOutTransactionIsAbortedAndFenced(t *testing.T) {
 	// A transaction with a 60 s timeout is aborted by the scan at 70 s, not at 60 s, and its producer is fenced.
 	t.Parallel()
 	r := newRig(t, 2)
@@ -439,7 +439,7 @@ func TestAFencedProducerStaysFencedAfterAFailover(t *testing.T) {
 	}
 }
 
-func TestT033_expiry(t *testing.T) {
+func TestIdleTransactionalIDsExpire(t *testing.T) {
 	// Empty and completed ids expire after 7 days, but open ones do not. An expired id gets a new producer id, and its
 	// old producer is rejected.
 	t.Parallel()
@@ -454,7 +454,7 @@ func TestT033_expiry(t *testing.T) {
 	if n := len(r.s.ids.Newest()); n != 3 {
 		t.Fatalf("%d ids before", n)
 	}
-	r.fail = shard.ErrCoordinatorNotAvailable
+	r.fail = timeline.ErrCoordinatorNotAvailable
 	r.at(7*24*time.Hour + time.Hour)
 	if n := len(r.s.ids.Newest()); n != 3 {
 		t.Fatalf("%d ids although nothing was written", n)
@@ -468,7 +468,7 @@ func TestT033_expiry(t *testing.T) {
 	r.want("init", r.init("empty", -1, -1), "(5000,0)")
 }
 
-func TestT038_T039_describe_and_list(t *testing.T) {
+func TestDescribeAndListReturnCommittedState(t *testing.T) {
 	// Describe and List return committed state, and filters combine. An id without a transaction matches the duration
 	// filter, as in Kafka.
 	t.Parallel()
@@ -512,22 +512,22 @@ func listed(all []Listed) string {
 	return text
 }
 
-func TestT040_failed_append(t *testing.T) {
+func TestFailedAppendChangesNoState(t *testing.T) {
 	// A failed append changes no state, and a retry succeeds. A failed completion is retried automatically.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
-	for _, err := range []error{shard.ErrCoordinatorNotAvailable, shard.ErrNotCoordinator} {
+	for _, err := range []error{timeline.ErrCoordinatorNotAvailable, timeline.ErrNotCoordinator} {
 		r.fail = err
 		r.want("add", r.add("tx", 4000, 0, Version2, "p0"), code(err))
 		r.want("nothing is left", r.verify("tx", 4000, 0, "p0"), "120")
 	}
 	r.want("add", r.add("tx", 4000, 0, Version2, "p0"), "0")
-	r.fail = shard.ErrCoordinatorNotAvailable
+	r.fail = timeline.ErrCoordinatorNotAvailable
 	r.want("end", r.end("tx", 4000, 0, Version2, true), "15")
 	r.want("markers of an undecided transaction", r.out(), "")
 	r.want("end again", r.end("tx", 4000, 0, Version2, true), "(4000,1)")
-	r.fail = shard.ErrCoordinatorNotAvailable
+	r.fail = timeline.ErrCoordinatorNotAvailable
 	r.mark()
 	r.want("the completion failed", r.newest(), "PrepareCommit (4000,1) p0")
 	r.at(second)
@@ -608,7 +608,7 @@ func TestLateCompletion(t *testing.T) {
 	if len(late) != 1 {
 		t.Fatalf("%d completions are being written", len(late))
 	}
-	r.apply(r.s.Finish(r.now, late[0].id, shard.ErrCoordinatorNotAvailable))
+	r.apply(r.s.Finish(r.now, late[0].id, timeline.ErrCoordinatorNotAvailable))
 	r.commit()
 	r.want("record", r.newest(), "CompleteCommit (4000,0)")
 	r.want("next", r.add("tx", 4000, 0, Version0, "p0"), "0")
@@ -620,7 +620,7 @@ func TestLateCompletion(t *testing.T) {
 }
 
 // The record version and the coordinator's aborts follow the current transaction.version.
-func TestT042_levels(t *testing.T) {
+func TestRecordsFollowTheTransactionVersion(t *testing.T) {
 	t.Parallel()
 	r := newRig(t, 0)
 	r.init("tx", -1, -1)

@@ -25,13 +25,13 @@ type EndReply struct {
 }
 
 // Failed implements shard.Response.
-func (*EndReply) Failed(err error) shard.Response { return endError(err) }
+func (*EndReply) Failed(err error) timeline.Response { return endError(err) }
 
 func endError(err error) *EndReply { return &EndReply{err, NoProducerID, NoEpoch} }
 
 // EndTxn commits or aborts a transaction. The reply is sent when the prepare record is committed; the markers and the
 // completion record follow.
-func (s *Shard) EndTxn(now time.Time, to shard.ReplyTo, req EndRequest) Effects {
+func (s *Shard) EndTxn(now time.Time, to timeline.ReplyTo, req EndRequest) Effects {
 	var fx Effects
 	m, ok := s.ids.Get(req.ID)
 	next, reply := (*Metadata)(nil), endError(nil)
@@ -91,7 +91,7 @@ func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *E
 	current := !rotated && req.ProducerEpoch == m.ProducerEpoch
 	// The previous epoch indicates a retry, unless the coordinator aborted the transaction and fenced the producer.
 	again := m.State.completed() && !m.fenced &&
-		(rotated || req.ProducerEpoch < lastEpoch && m.ProducerEpoch == req.ProducerEpoch+1)
+		(rotated || (req.ProducerEpoch < lastEpoch && m.ProducerEpoch == req.ProducerEpoch+1))
 	switch {
 	case again:
 		if m.State != completeState(req.Commit) {

@@ -23,7 +23,7 @@ type InitReply struct {
 }
 
 // Failed implements shard.Response.
-func (*InitReply) Failed(err error) shard.Response { return initError(err) }
+func (*InitReply) Failed(err error) timeline.Response { return initError(err) }
 
 func initError(err error) *InitReply { return &InitReply{err, NoProducerID, NoEpoch} }
 
@@ -41,11 +41,11 @@ func (c Config) Validate(req InitRequest) error {
 
 // InitProducerID assigns a producer id and epoch, and fences the previous producer. If a transaction is open, it aborts
 // the transaction and replies ErrConcurrentTransactions, so that the producer retries.
-func (s *Shard) InitProducerID(now time.Time, to shard.ReplyTo, req InitRequest) Effects {
+func (s *Shard) InitProducerID(now time.Time, to timeline.ReplyTo, req InitRequest) Effects {
 	var fx Effects
 	ms := now.UnixMilli()
 	m, known := s.ids.Get(req.ID)
-	if known && s.busy(req.ID) || !known && s.ids.Unsettled(req.ID) {
+	if (known && s.busy(req.ID)) || (!known && s.ids.Unsettled(req.ID)) {
 		fx.ReplyAfterCommit(to, initError(ErrConcurrentTransactions))
 		return fx
 	}

@@ -92,9 +92,9 @@ func TestClientStringsAreCharged(t *testing.T) {
 	long := strings.Repeat("x", 30_000)
 	for i, req := range []InitRequest{{ID: long}, {ID: "a", Client: Client{ID: long}}} {
 		r := newRig(t, Version2)
-		r.config.Memory = &shard.Memory{Max: int64(len(long))}
+		r.config.Memory = &timeline.Memory{Max: int64(len(long))}
 		r.load()
-		got := reply[*InitReply](r, func(to shard.ReplyTo) Effects { return r.s.InitProducerID(r.now, to, req) })
+		got := reply[*InitReply](r, func(to timeline.ReplyTo) Effects { return r.s.InitProducerID(r.now, to, req) })
 		r.init("b", -1, -1)
 		r.want(fmt.Sprint("request ", i), fmt.Sprint(got.Err == ErrTooManyIDs, " ", r.add("b", 4000, 0, 2, long+"0")),
 			"true 51")
@@ -195,7 +195,7 @@ func TestFailedCompletionWaitsForItsRetry(t *testing.T) {
 	r := newRig(t, Version2)
 	prepared := Metadata{ProducerID: 1, State: PrepareCommit, Partitions: []kafka.TopicPartition{tp("t0")}}
 	r.put("a", prepared)
-	r.fail = shard.ErrCoordinatorNotAvailable
+	r.fail = timeline.ErrCoordinatorNotAvailable
 	r.mark()
 	r.put("b", prepared)
 	r.mark()
@@ -213,7 +213,7 @@ func TestStaleCompletionRetryIsDropped(t *testing.T) {
 	r.put("a", prepared)
 	r.held = true
 	r.mark()
-	r.apply(r.s.Finish(r.now, r.writes[0].id, shard.ErrCoordinatorNotAvailable))
+	r.apply(r.s.Finish(r.now, r.writes[0].id, timeline.ErrCoordinatorNotAvailable))
 	r.commit()
 	r.put("a", prepared)
 	r.now = r.now.Add(retryPause)

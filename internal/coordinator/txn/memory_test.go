@@ -10,11 +10,11 @@ import (
 
 func TestTransactionalIDsAndTheirPartitionsAreBounded(t *testing.T) {
 	t.Parallel()
-	memory := &shard.Memory{Max: 100_000}
+	memory := &timeline.Memory{Max: 100_000}
 	r := newRig(t, Version2)
 	r.config.Memory = memory
 	r.load()
-	apply := func(fx Effects) shard.Response {
+	apply := func(fx Effects) timeline.Response {
 		for _, rec := range fx.Records {
 			r.s.Replay(r.s.EndOffset(), -1, rec)
 		}

@@ -26,10 +26,10 @@ type AddReply struct {
 }
 
 // Failed implements shard.Response.
-func (*AddReply) Failed(err error) shard.Response { return &AddReply{Err: err} }
+func (*AddReply) Failed(err error) timeline.Response { return &AddReply{Err: err} }
 
 // AddPartitions adds partitions to the producer's transaction, and begins one unless one is open.
-func (s *Shard) AddPartitions(now time.Time, to shard.ReplyTo, req AddRequest) Effects {
+func (s *Shard) AddPartitions(now time.Time, to timeline.ReplyTo, req AddRequest) Effects {
 	var fx Effects
 	if req.VerifyOnly {
 		fx.Reply(to, s.verify(req))

@@ -64,7 +64,7 @@ type model struct {
 	epoch      int16
 }
 
-func TestT041_random_faults(t *testing.T) {
+func TestEachTransactionHasOneOutcomeUnderRandomFaults(t *testing.T) {
 	// Under random requests, failovers and failed or late appends, each transaction has one outcome, markers match it,
 	// epochs never decrease, and all prepared transactions complete.
 	t.Parallel()
@@ -117,7 +117,7 @@ func TestT041_random_faults(t *testing.T) {
 			version := rapid.SampledFrom([]int16{Version0, Version2}).Draw(rt, "version")
 			switch rapid.IntRange(0, 9).Draw(rt, "what") {
 			case 0:
-				got := reply[*InitReply](r, func(to shard.ReplyTo) Effects {
+				got := reply[*InitReply](r, func(to timeline.ReplyTo) Effects {
 					return r.s.InitProducerID(r.now, to, InitRequest{
 						ID: "tx", TimeoutMs: 60000, ProducerID: NoProducerID, ProducerEpoch: NoEpoch,
 					})
@@ -129,7 +129,7 @@ func TestT041_random_faults(t *testing.T) {
 				r.add("tx", p.producerID, p.epoch, version,
 					rapid.SampledFrom([]string{"p0", "p1"}).Draw(rt, "partition"))
 			case 4, 5:
-				got := reply[*EndReply](r, func(to shard.ReplyTo) Effects {
+				got := reply[*EndReply](r, func(to timeline.ReplyTo) Effects {
 					return r.s.EndTxn(r.now, to, EndRequest{
 						ID: "tx", ProducerID: p.producerID, ProducerEpoch: p.epoch, Version: version,
 						Commit: rapid.Bool().Draw(rt, "commit"),
@@ -152,7 +152,7 @@ func TestT041_random_faults(t *testing.T) {
 				}
 				r.mark()
 			case 7:
-				r.fail = shard.ErrCoordinatorNotAvailable
+				r.fail = timeline.ErrCoordinatorNotAvailable
 			case 8:
 				r.held = true
 			case 9:

@@ -7,9 +7,9 @@ import (
 	"math"
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
 // A Record sets, or with a nil Value removes, one transactional id. Records are immutable once made.
@@ -34,50 +34,81 @@ func (e *CorruptRecordError) Error() string {
 // ErrRecordField is returned for a record with a string above the format's limit of 32767 bytes.
 var ErrRecordField = errors.New("a string is too long for a record of __transaction_state")
 
-const maxValueVersion = 1
+// transactionKeyType is the only record type of __transaction_state.
+const transactionKeyType = 0
 
-// tagFenced is an empty tagged field (KIP-915) that marks an abort by the coordinator. The next coordinator could
-// otherwise not tell the fenced producer's EndTxn from a retry. Apache Kafka skips it.
-const tagFenced = 32000
+// A transactionKey is the key of a record. Keys use the encoding before KIP-482.
+type transactionKey struct {
+	Type int16
+	ID   string
+}
+
+// A transactionValue is the stored form of Metadata.
+type transactionValue struct {
+	ProducerID         int64
+	ProducerEpoch      int16
+	TimeoutMs          int32
+	State              State
+	Topics             []transactionTopic `kafka:"nullable"`
+	LastUpdate         int64
+	Start              int64
+	PreviousProducerID int64 `kafka:"tag=0,default=-1"`
+	NextProducerID     int64 `kafka:"tag=1,default=-1"`
+	ClientVersion      int16 `kafka:"tag=2"`
+	NextProducerEpoch  int16 `kafka:"tag=3,default=-1"`
+	// OtherTags holds extension.TagFencedTransaction, if it is set.
+	OtherTags schema.Tags
+}
+
+type transactionTopic struct {
+	Name       string
+	Partitions []int32
+}
+
+var valueVersions = schema.Versions{Newest: 1, FirstFlexible: 1}
 
 // EncodeRecord returns a record's key and value; a nil value is a tombstone. The only error is ErrRecordField.
 func EncodeRecord(rec *Record) (key, value []byte, err error) {
-	if len(rec.ID) > math.MaxInt16 {
+	key, err = schema.AppendLegacy(nil, &transactionKey{Type: transactionKeyType, ID: rec.ID}, 0)
+	if err != nil {
 		return nil, nil, ErrRecordField
 	}
-	k := kmsg.NewTxnMetadataKey()
-	k.TransactionalID = rec.ID
-	key = k.AppendTo(nil)
-	m := rec.Value
-	if m == nil {
+	if rec.Value == nil {
 		return key, nil, nil
 	}
-	v := kmsg.NewTxnMetadataValue()
-	v.Version = rec.Version
-	v.ProducerID, v.ProducerEpoch, v.TimeoutMillis, v.State =
-		m.ProducerID, m.ProducerEpoch, m.TimeoutMs, kmsg.TransactionState(m.State)
-	v.LastUpdateTimestamp, v.StartTimestamp = m.LastUpdate, m.Start
-	v.PreviousProducerID, v.NextProducerID, v.NextProducerEpoch, v.ClientTransactionVersion =
-		m.PreviousProducerID, m.NextProducerID, m.NextProducerEpoch, m.ClientVersion
+	stored := rec.Value.stored()
+	// The flexible encoding allows longer strings, but Kafka could not read the record.
+	if slices.ContainsFunc(stored.Topics, func(t transactionTopic) bool { return len(t.Name) > math.MaxInt16 }) {
+		return nil, nil, ErrRecordField
+	}
+	value, err = valueVersions.Append(nil, stored, rec.Version)
+	if err != nil {
+		return nil, nil, ErrRecordField
+	}
+	return key, value, nil
+}
+
+// stored returns the fields of m that are persisted.
+func (m *Metadata) stored() *transactionValue {
+	v := &transactionValue{
+		ProducerID: m.ProducerID, PreviousProducerID: m.PreviousProducerID, NextProducerID: m.NextProducerID,
+		ProducerEpoch: m.ProducerEpoch, NextProducerEpoch: m.NextProducerEpoch, ClientVersion: m.ClientVersion,
+		TimeoutMs: m.TimeoutMs, State: m.State, LastUpdate: m.LastUpdate, Start: m.Start,
+	}
 	if m.fenced {
-		v.UnknownTags.Set(tagFenced, nil)
+		v.OtherTags = schema.Tags{{Number: extension.TagFencedTransaction.Number}}
 	}
 	if m.State != Empty { // Kafka writes null for Empty
-		v.Topics = []kmsg.TxnMetadataValueTopic{}
+		v.Topics = []transactionTopic{}
 	}
 	for _, tp := range m.Partitions {
-		if n := len(v.Topics); n == 0 || v.Topics[n-1].Topic != tp.Topic {
-			if len(tp.Topic) > math.MaxInt16 {
-				return nil, nil, ErrRecordField
-			}
-			t := kmsg.NewTxnMetadataValueTopic()
-			t.Topic = tp.Topic
-			v.Topics = append(v.Topics, t)
+		if n := len(v.Topics); n == 0 || v.Topics[n-1].Name != tp.Topic {
+			v.Topics = append(v.Topics, transactionTopic{Name: tp.Topic})
 		}
-		t := &v.Topics[len(v.Topics)-1]
-		t.Partitions = append(t.Partitions, tp.Partition)
+		topic := &v.Topics[len(v.Topics)-1]
+		topic.Partitions = append(topic.Partitions, tp.Partition)
 	}
-	return key, v.AppendTo(nil), nil
+	return v
 }
 
 // DecodeRecord decodes one record; a nil value is a tombstone. known is false for an unknown key type, which the caller
@@ -86,46 +117,43 @@ func DecodeRecord(key, value []byte) (rec *Record, known bool, err error) {
 	if len(key) < 2 {
 		return nil, false, &CorruptRecordError{-1, "key is shorter than its type"}
 	}
-	if binary.BigEndian.Uint16(key) != 0 {
+	if binary.BigEndian.Uint16(key) != transactionKeyType {
 		return nil, false, nil
 	}
-	k := kmsg.NewTxnMetadataKey()
-	if err := k.ReadFrom(key); err != nil {
+	var k transactionKey
+	if _, err := schema.DecodeLegacy(key, &k, 0); err != nil {
 		return nil, false, &CorruptRecordError{-1, "key: " + err.Error()}
 	}
-	rec = &Record{ID: k.TransactionalID}
 	if value == nil {
-		return rec, true, nil
+		return &Record{ID: k.ID}, true, nil
 	}
-	if len(value) < 2 {
-		return nil, false, &CorruptRecordError{-1, "value is shorter than its version"}
+	var v transactionValue
+	version, err := valueVersions.Decode(value, &v)
+	if err != nil {
+		return nil, false, &CorruptRecordError{version, err.Error()}
 	}
-	rec.Version = int16(binary.BigEndian.Uint16(value))
-	if rec.Version < 0 || rec.Version > maxValueVersion {
-		return nil, false, &CorruptRecordError{rec.Version, "unknown version"}
-	}
-	v := kmsg.NewTxnMetadataValue()
-	if err := v.ReadFrom(value); err != nil {
-		return nil, false, &CorruptRecordError{rec.Version, err.Error()}
-	}
-	state := State(v.State)
 	if v.State < 0 || int(v.State) >= len(stateNames) {
-		return nil, false, &CorruptRecordError{rec.Version, fmt.Sprintf("state %d", v.State)}
+		return nil, false, &CorruptRecordError{version, fmt.Sprintf("state %d", v.State)}
 	}
+	return &Record{ID: k.ID, Value: v.metadata(), Version: version}, true, nil
+}
+
+// metadata is the inverse of Metadata.stored.
+func (v *transactionValue) metadata() *Metadata {
 	m := &Metadata{
 		ProducerID: v.ProducerID, PreviousProducerID: v.PreviousProducerID, NextProducerID: v.NextProducerID,
-		ProducerEpoch: v.ProducerEpoch, NextProducerEpoch: v.NextProducerEpoch,
-		ClientVersion: v.ClientTransactionVersion,
-		TimeoutMs:     v.TimeoutMillis, State: state, LastUpdate: v.LastUpdateTimestamp, Start: v.StartTimestamp,
+		ProducerEpoch: v.ProducerEpoch, NextProducerEpoch: v.NextProducerEpoch, ClientVersion: v.ClientVersion,
+		TimeoutMs: v.TimeoutMs, State: v.State, LastUpdate: v.LastUpdate, Start: v.Start,
 		lastProducerEpoch: NoEpoch,
 	}
-	v.UnknownTags.Each(func(tag uint32, _ []byte) { m.fenced = m.fenced || tag == tagFenced })
-	for i := range v.Topics {
-		for _, p := range v.Topics[i].Partitions {
-			m.Partitions = append(m.Partitions, kafka.TopicPartition{Topic: v.Topics[i].Topic, Partition: p})
+	m.fenced = slices.ContainsFunc(v.OtherTags, func(tag schema.Tag) bool {
+		return tag.Number == extension.TagFencedTransaction.Number
+	})
+	for _, topic := range v.Topics {
+		for _, partition := range topic.Partitions {
+			m.Partitions = append(m.Partitions, kafka.TopicPartition{Topic: topic.Name, Partition: partition})
 		}
 	}
-	slices.SortFunc(m.Partitions, kafka.TopicPartition.Compare)
-	rec.Value = m
-	return rec, true, nil
+	slices.SortFunc(m.Partitions, kafka.TopicPartition.Compare) // Kafka writes the topics in no fixed order
+	return m
 }

@@ -20,7 +20,7 @@ func unhex(t *testing.T, text string) []byte {
 	return b
 }
 
-func TestE110_values_of_both_versions(t *testing.T) {
+func TestValuesOfBothVersionsRoundTrip(t *testing.T) {
 	// Values of versions 0 and 1 round-trip; unknown tags and key types are skipped; unknown versions and states, and
 	// truncated values, are errors.
 	t.Parallel()
@@ -111,7 +111,7 @@ func FuzzDecodeRecord(f *testing.F) {
 
 func kafkasSegment(t testing.TB) []byte {
 	segment, err := os.ReadFile(
-		"../../test/reference/testdata/kafka-4.4.0/datadir/__transaction_state-0/00000000000000000000.log")
+		"../../../test/harness/reference/testdata/kafka-4.4.0/datadir/__transaction_state-0/00000000000000000000.log")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -26,8 +26,8 @@ type rig struct {
 	held    bool  // freezes the high watermark
 	waiting []waitingReply
 	writes  []waitingWrite
-	replies map[shard.ReplyTo]shard.Response
-	last    shard.ReplyTo
+	replies map[timeline.ReplyTo]timeline.Response
+	last    timeline.ReplyTo
 	markers []Marker // taken, and not yet written
 	level   int16
 	config  Config
@@ -35,19 +35,19 @@ type rig struct {
 
 type waitingReply struct {
 	after int
-	reply shard.Reply
+	reply timeline.Reply
 }
 
 type waitingWrite struct {
 	after int
-	id    shard.WriteID
+	id    timeline.WriteID
 }
 
 const second = time.Second
 
 func newRig(t *testing.T, level int16) *rig {
 	r := &rig{
-		t: t, nextID: 4000, replies: map[shard.ReplyTo]shard.Response{}, level: level, start: time.UnixMilli(1_000_000),
+		t: t, nextID: 4000, replies: map[timeline.ReplyTo]timeline.Response{}, level: level, start: time.UnixMilli(1_000_000),
 		now: time.UnixMilli(1_000_000),
 	}
 	r.config.NextProducerID = func() (int64, bool) {
@@ -162,7 +162,7 @@ func (r *rig) mark() {
 	r.tick()
 }
 
-func reply[T shard.Response](r *rig, request func(to shard.ReplyTo) Effects) T {
+func reply[T timeline.Response](r *rig, request func(to timeline.ReplyTo) Effects) T {
 	r.last++
 	to := r.last
 	r.apply(request(to))
@@ -171,7 +171,7 @@ func reply[T shard.Response](r *rig, request func(to shard.ReplyTo) Effects) T {
 }
 
 func (r *rig) init(id string, producerID int64, epoch int16) string {
-	got := reply[*InitReply](r, func(to shard.ReplyTo) Effects {
+	got := reply[*InitReply](r, func(to timeline.ReplyTo) Effects {
 		return r.s.InitProducerID(r.now, to, InitRequest{
 			ID: id, TimeoutMs: 60000, ProducerID: producerID, ProducerEpoch: epoch,
 		})
@@ -206,7 +206,7 @@ func (r *rig) request(req AddRequest, partitions []string) string {
 	for _, p := range partitions {
 		req.Partitions = append(req.Partitions, tp(p))
 	}
-	got := reply[*AddReply](r, func(to shard.ReplyTo) Effects { return r.s.AddPartitions(r.now, to, req) })
+	got := reply[*AddReply](r, func(to timeline.ReplyTo) Effects { return r.s.AddPartitions(r.now, to, req) })
 	switch {
 	case got == nil:
 		return "parked"
@@ -225,7 +225,7 @@ func (r *rig) request(req AddRequest, partitions []string) string {
 }
 
 func (r *rig) end(id string, producerID int64, epoch, version int16, commit bool) string {
-	got := reply[*EndReply](r, func(to shard.ReplyTo) Effects {
+	got := reply[*EndReply](r, func(to timeline.ReplyTo) Effects {
 		return r.s.EndTxn(r.now, to, EndRequest{
 			ID: id, ProducerID: producerID, ProducerEpoch: epoch, Version: version, Commit: commit,
 		})
@@ -247,7 +247,7 @@ var codes = map[error]string{
 	ErrConcurrentTransactions: "51", ErrInvalidProducerIDMapping: "49", ErrInvalidRequest: "42",
 	ErrInvalidTransactionTimeout: "50", ErrInvalidTxnState: "48",
 	ErrNoProducerID: "14", ErrProducerFenced: "90", ErrTransactionalIDNotFound: "105",
-	shard.ErrCoordinatorNotAvailable: "15", shard.ErrNotCoordinator: "16",
+	timeline.ErrCoordinatorNotAvailable: "15", timeline.ErrNotCoordinator: "16",
 }
 
 func code(err error) string {

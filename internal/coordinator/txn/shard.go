@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 )
 
@@ -25,7 +26,15 @@ type Config struct {
 	// block.
 	NextProducerID func() (int64, bool)
 	// Memory bounds the transactional ids of all shards that share it, and their partitions; nil: no bound.
-	Memory *shard.Memory
+	Memory *timeline.Memory
+}
+
+// defaults is read from the table of settings once, because withDefaults is called for every InitProducerId.
+var defaults = Config{
+	MaxTimeout:     config.Defaults().Duration(config.TransactionMaxTimeoutMs),
+	IDExpiration:   config.Defaults().Duration(config.TransactionalIDExpirationMs),
+	AbortInterval:  config.Defaults().Duration(config.TransactionAbortTimedOutTransactionCleanupIntervalMs),
+	ExpiryInterval: config.Defaults().Duration(config.TransactionRemoveExpiredTransactionCleanupIntervalMs),
 }
 
 func (c Config) withDefaults() Config {
@@ -34,10 +43,10 @@ func (c Config) withDefaults() Config {
 			*d = def
 		}
 	}
-	orDuration(&c.MaxTimeout, 15*time.Minute)
-	orDuration(&c.IDExpiration, 7*24*time.Hour)
-	orDuration(&c.AbortInterval, 10*time.Second)
-	orDuration(&c.ExpiryInterval, time.Hour)
+	orDuration(&c.MaxTimeout, defaults.MaxTimeout)
+	orDuration(&c.IDExpiration, defaults.IDExpiration)
+	orDuration(&c.AbortInterval, defaults.AbortInterval)
+	orDuration(&c.ExpiryInterval, defaults.ExpiryInterval)
 	return c
 }
 
@@ -45,16 +54,16 @@ func (c Config) withDefaults() Config {
 const retryPause = 100 * time.Millisecond
 
 // Effects is the output of one event.
-type Effects = shard.Effects[*Record]
+type Effects = timeline.Effects[*Record]
 
 // A Shard is the transaction coordinator of one __transaction_state partition. It is not safe for concurrent use. Only
 // state replayed from the log survives a restart.
 type Shard struct {
 	config  Config
 	level   int16 // finalized transaction.version
-	ids     *shard.Table[string, *Metadata]
-	journal shard.Journal
-	held    shard.Account
+	ids     *timeline.Table[string, *Metadata]
+	journal timeline.Journal
+	held    timeline.Account
 
 	// The fields below are not replicated, and Revert does not change them.
 	loaded  bool
@@ -64,8 +73,8 @@ type Shard struct {
 	due         []completion
 	nextAbort   time.Time
 	nextExpiry  time.Time
-	writes      map[shard.WriteID][]completion // completions that are being written
-	lastWrite   shard.WriteID
+	writes      map[timeline.WriteID][]completion // completions that are being written
+	lastWrite   timeline.WriteID
 	doneCommits uint64
 	doneAborts  uint64
 	timedOut    uint64
@@ -80,9 +89,9 @@ type completion struct {
 
 // NewShard returns an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
-	s := &Shard{config: config.withDefaults(), sending: map[string]*sending{}, writes: map[shard.WriteID][]completion{}}
+	s := &Shard{config: config.withDefaults(), sending: map[string]*sending{}, writes: map[timeline.WriteID][]completion{}}
 	s.held.Memory = config.Memory
-	s.ids = shard.NewTable(shard.Watch[string, *Metadata]{Settled: s.settled, Size: idBytes, Held: s.held.Add})
+	s.ids = timeline.NewTable(timeline.Watch[string, *Metadata]{Settled: s.settled, Size: idBytes, Held: s.held.Add})
 	return s
 }
 
@@ -167,7 +176,7 @@ func (s *Shard) admits(client Client, n int64) bool { return s.held.Admits(clien
 
 // Finish reports the outcome of a write; err is nil if it was committed. After a failed append, Revert must be called
 // first. Unknown write ids are ignored.
-func (s *Shard) Finish(now time.Time, write shard.WriteID, err error) Effects {
+func (s *Shard) Finish(now time.Time, write timeline.WriteID, err error) Effects {
 	written := s.writes[write]
 	delete(s.writes, write)
 	if err != nil {
@@ -239,7 +248,7 @@ func (s *Shard) expire(now time.Time) Effects {
 	fx := Effects{Splittable: true}
 	for _, id := range s.sortedIDs() {
 		m := s.ids.Newest()[id]
-		if m.State != Empty && !m.State.completed() || s.busy(id) ||
+		if (m.State != Empty && !m.State.completed()) || s.busy(id) ||
 			m.LastUpdate > now.Add(-s.config.IDExpiration).UnixMilli() {
 			continue
 		}
@@ -265,7 +274,7 @@ func (s *Shard) record(id string, m *Metadata) *Record {
 // busy reports whether the id has an uncommitted record or a prepared transaction.
 func (s *Shard) busy(id string) bool {
 	m, ok := s.ids.Get(id)
-	return s.ids.Unsettled(id) || ok && m.State.prepared()
+	return s.ids.Unsettled(id) || (ok && m.State.prepared())
 }
 
 func (s *Shard) sortedIDs() []string {

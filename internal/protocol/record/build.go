@@ -90,7 +90,8 @@ func NewBuilder(opts BuilderOptions) *Builder {
 	}
 	if opts.Codec != None {
 		var err error
-		if b.comp, err = newCompressor(opts.Codec, opts.Level, &b.out); err != nil {
+		b.comp, err = newCompressor(opts.Codec, opts.Level, &b.out)
+		if err != nil {
 			panic(err.Error())
 		}
 	}

@@ -117,8 +117,8 @@ func TestRoundTripEveryLevel(t *testing.T) {
 	}
 }
 
-// B-039: snappy is accepted as a raw block, as chunks of any size, and as concatenated streams.
-func TestB039_snappy_framings(t *testing.T) {
+// Snappy is accepted as a raw block, as chunks of any size, and as concatenated streams.
+func TestSnappyIsAcceptedInEveryFraming(t *testing.T) {
 	t.Parallel()
 	for _, data := range corpus() {
 		got, err := decompressed(Snappy, snappy.Encode(nil, data))
@@ -176,9 +176,9 @@ func lz4Frame(flags, block byte, blocks ...[]byte) []byte {
 	return b
 }
 
-// S-016, B-133: LZ4 frames with content size and checksums are accepted. Bad checksums, linked blocks, reserved bits,
+// LZ4 frames with content size and checksums are accepted. Bad checksums, linked blocks, reserved bits,
 // other versions, dictionaries and trailing bytes are rejected.
-func TestS016_lz4_flavours(t *testing.T) {
+func TestLZ4FramesWithChecksumsAreAccepted(t *testing.T) {
 	t.Parallel()
 	a := unhex(t, recordsA)
 	wantCode(t, "plain", withPayload(t, LZ4, 2, lz4Frame(0x60, 0x40, a)), topic(), 0)
@@ -216,8 +216,8 @@ func TestS016_lz4_flavours(t *testing.T) {
 	wantCode(t, "block checksum", withPayload(t, LZ4, 2, wrongBlock), topic(), 87)
 }
 
-// B-133: frames written by the LZ4 library with its own block sizes and checksums are accepted.
-func TestB133_third_party_lz4(t *testing.T) {
+// Frames written by the LZ4 library with its own block sizes and checksums are accepted.
+func TestFramesOfTheLZ4LibraryAreAccepted(t *testing.T) {
 	t.Parallel()
 	for _, size := range []lz4.BlockSize{lz4.Block64Kb, lz4.Block256Kb, lz4.Block1Mb, lz4.Block4Mb} {
 		for _, sums := range []bool{false, true} {
@@ -243,9 +243,9 @@ func TestB133_third_party_lz4(t *testing.T) {
 	}
 }
 
-// S-017: both members of a two-member gzip stream are read. Trailing bytes, a corrupt trailer and unknown codecs are
+// Both members of a two-member gzip stream are read. Trailing bytes, a corrupt trailer and unknown codecs are
 // rejected.
-func TestS017_gzip_members(t *testing.T) {
+func TestEveryGzipMemberIsRead(t *testing.T) {
 	t.Parallel()
 	a := unhex(t, recordsA)
 	two := append(compressed(t, Gzip, a[:13]), compressed(t, Gzip, a[13:])...)
@@ -340,8 +340,8 @@ func allocated(f func()) uint64 {
 	return after.TotalAlloc - before.TotalAlloc
 }
 
-// S-019: a decompression bomb is rejected early and with little memory. Not parallel: it measures allocation.
-func TestS019_bombs(t *testing.T) {
+// A decompression bomb is rejected early and with little memory. Not parallel: it measures allocation.
+func TestDecompressionBombIsRejectedEarly(t *testing.T) {
 	opts := topic()
 	opts.MaxMessageBytes = 4 << 20
 	declared := withPayload(t, Gzip, 1, compressed(t, Gzip, append(unhex(t, "8080808018"), make([]byte, 1<<20)...)))

@@ -58,7 +58,7 @@ func FuzzBatch(f *testing.F) {
 				n++
 				_, _ = b.OffsetOf(r), b.TimestampOf(r)
 			}
-			if n > max(b.Count(), 0) || !failed && n != b.Count() {
+			if n > max(b.Count(), 0) || (!failed && n != b.Count()) {
 				t.Fatalf("%d records, count %d, failed %t", n, b.Count(), failed)
 			}
 		}

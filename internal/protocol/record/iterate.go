@@ -135,19 +135,23 @@ func (r *Record) parse(b []byte) string {
 	r.Attributes = int8(b[0])
 	b = b[1:]
 	var n int
-	if r.TimestampDelta, n = varlong(b); n == 0 {
+	r.TimestampDelta, n = varlong(b)
+	if n == 0 {
 		return reasonFixed
 	}
 	b = b[n:]
-	if r.OffsetDelta, n = varint(b); n == 0 {
+	r.OffsetDelta, n = varint(b)
+	if n == 0 {
 		return reasonFixed
 	}
 	b = b[n:]
 	var ok bool
-	if r.Key, b, ok = field(b); !ok {
+	r.Key, b, ok = field(b)
+	if !ok {
 		return reasonKey
 	}
-	if r.Value, b, ok = field(b); !ok {
+	r.Value, b, ok = field(b)
+	if !ok {
 		return reasonValue
 	}
 	headers, n := varint(b)
@@ -161,10 +165,12 @@ func (r *Record) parse(b []byte) string {
 	r.Headers = r.Headers[:0]
 	for range headers {
 		var h Header
-		if h.Key, b, ok = field(b); !ok || h.Key == nil {
+		h.Key, b, ok = field(b)
+		if !ok || h.Key == nil {
 			return reasonHeader
 		}
-		if h.Value, b, ok = field(b); !ok {
+		h.Value, b, ok = field(b)
+		if !ok {
 			return reasonHeader
 		}
 		r.Headers = append(r.Headers, h)

@@ -256,12 +256,17 @@ func (s *source) quick(h *recordHead) (nullKey, ok bool) {
 	n := 0
 	if t, tiny := tinyVarint(b[at:]); tiny > 0 {
 		h.timestampDelta, n = int64(t), tiny
-	} else if h.timestampDelta, n = varlong(b[at:]); n == 0 {
-		return false, false
+	} else {
+		h.timestampDelta, n = varlong(b[at:])
+		if n == 0 {
+			return false, false
+		}
 	}
 	at += n
-	if h.offsetDelta, n = tinyVarint(b[at:]); n == 0 {
-		if h.offsetDelta, n = longVarint(b[at:]); n == 0 {
+	h.offsetDelta, n = tinyVarint(b[at:])
+	if n == 0 {
+		h.offsetDelta, n = longVarint(b[at:])
+		if n == 0 {
 			return false, false
 		}
 	}

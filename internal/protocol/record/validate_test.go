@@ -115,8 +115,8 @@ func listed(err error) []int32 {
 	return out
 }
 
-// S-001: batch A is stored as sent, except for its base offset and leader epoch.
-func TestS001_stored_as_sent(t *testing.T) {
+// Batch A is stored as sent, except for its base offset and leader epoch.
+func TestBatchIsStoredAsSent(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "A", example(t, exampleA), topic(), 0)
 	wantBytes(t, info.Batch, example(t, exampleA))
@@ -126,8 +126,8 @@ func TestS001_stored_as_sent(t *testing.T) {
 	}
 }
 
-// S-002, B-031: on a LogAppendTime topic the batch gets the flag, the append time and a new CRC; records stay.
-func TestS002_log_append_time(t *testing.T) {
+// On a LogAppendTime topic the batch gets the flag, the append time and a new CRC; records stay.
+func TestLogAppendTimeIsStamped(t *testing.T) {
 	t.Parallel()
 	opts := topic()
 	opts.TimestampType, opts.Now, opts.AfterMaxMs = LogAppendTime, ts0+1000, 0
@@ -151,8 +151,8 @@ func TestS002_log_append_time(t *testing.T) {
 	}
 }
 
-// S-002, S-018: a batch recompressed for a LogAppendTime topic also gets the flag and the append time.
-func TestS002_log_append_time_of_a_rebuilt_batch(t *testing.T) {
+// A batch recompressed for a LogAppendTime topic also gets the flag and the append time.
+func TestRecompressedBatchGetsTheLogAppendTime(t *testing.T) {
 	t.Parallel()
 	for _, codec := range []Codec{None, Gzip, Snappy, LZ4, Zstd} {
 		for _, s := range []string{exampleA, exampleD} {
@@ -179,8 +179,8 @@ func TestS002_log_append_time_of_a_rebuilt_batch(t *testing.T) {
 	}
 }
 
-// S-002: the LogAppendTime flag is set even if the max timestamp already equals the append time.
-func TestS002_log_append_time_as_sent(t *testing.T) {
+// The LogAppendTime flag is set even if the max timestamp already equals the append time.
+func TestLogAppendTimeFlagIsSetEvenForAnEqualTimestamp(t *testing.T) {
 	t.Parallel()
 	for _, s := range []string{exampleA, exampleD, exampleE, exampleS} {
 		sent := example(t, s)
@@ -196,8 +196,8 @@ func TestS002_log_append_time_as_sent(t *testing.T) {
 	}
 }
 
-// S-003: a flipped bit, a batch of 60 bytes, a length of 13 and magic 3 are corrupt; magic 1 is invalid.
-func TestS003_damage(t *testing.T) {
+// A flipped bit, a batch of 60 bytes, a length of 13 and magic 3 are corrupt; magic 1 is invalid.
+func TestDamagedBatchesAreRejected(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
 	flip := a.Clone()
@@ -222,8 +222,8 @@ func TestS003_damage(t *testing.T) {
 	}
 }
 
-// S-004: a nonzero base offset and a second batch are invalid. A trailing partial batch is ignored.
-func TestS004_one_batch_from_zero(t *testing.T) {
+// A nonzero base offset and a second batch are invalid. A trailing partial batch is ignored.
+func TestOnlyOneBatchFromOffsetZeroIsValid(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
 	b := a.Clone()
@@ -241,8 +241,8 @@ func TestS004_one_batch_from_zero(t *testing.T) {
 	}
 }
 
-// S-005: a batch truncated by one byte, null records and empty records are invalid.
-func TestS005_truncated_null_empty(t *testing.T) {
+// A batch truncated by one byte, null records and empty records are invalid.
+func TestTruncatedNullAndEmptyRecordsAreInvalid(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
 	wantCode(t, "cut", a[:82], topic(), 87)
@@ -251,8 +251,8 @@ func TestS005_truncated_null_empty(t *testing.T) {
 	wantCode(t, "empty", []byte{}, topic(), 87)
 }
 
-// S-006, B-028: the record count must match the header, and offset deltas must be consecutive from 0.
-func TestS006_counts(t *testing.T) {
+// The record count must match the header, and offset deltas must be consecutive from 0.
+func TestCountsMustMatchTheHeader(t *testing.T) {
 	t.Parallel()
 	a := example(t, exampleA)
 	for name, change := range map[string]func(Batch){
@@ -306,9 +306,9 @@ func TestS006_counts(t *testing.T) {
 	}
 }
 
-// S-007: clients may not send markers, delete horizons or a producer ID without a sequence. Coordinators may write
+// Clients may not send markers, delete horizons or a producer ID without a sequence. Coordinators may write
 // markers at any base offset.
-func TestS007_not_from_clients(t *testing.T) {
+func TestClientsMayNotSendMarkersOrDeleteHorizons(t *testing.T) {
 	t.Parallel()
 	b := example(t, exampleB)
 	wantCode(t, "marker with offset", b, topic(), 87)
@@ -324,8 +324,8 @@ func TestS007_not_from_clients(t *testing.T) {
 	wantBytes(t, info.Batch, example(t, exampleB))
 }
 
-// S-008: null keys, null values and header order are preserved.
-func TestS008_nulls_and_headers(t *testing.T) {
+// Null keys, null values and header order are preserved.
+func TestNullsAndHeadersArePreserved(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "C", example(t, exampleC), topic(), 0)
 	want := []*Record{{Headers: []Header{{[]byte("h1"), []byte("x")}, {[]byte("h2"), nil}}}}
@@ -349,8 +349,8 @@ func build(codec Codec, stamps []int64, keys ...string) Batch {
 
 var allCodecs = []Codec{None, Gzip, Snappy, LZ4, Zstd}
 
-// S-009, B-029: on a compacted topic every record without key is listed by its index.
-func TestS009_compacted_needs_keys(t *testing.T) {
+// On a compacted topic every record without key is listed by its index.
+func TestCompactedTopicNeedsKeys(t *testing.T) {
 	t.Parallel()
 	opts := topic()
 	opts.Compact = true
@@ -377,8 +377,8 @@ func TestS009_compacted_needs_keys(t *testing.T) {
 	}
 }
 
-// S-010: timestamp limits are inclusive. A timestamp error takes precedence over a missing key, and both are listed.
-func TestS010_timestamp_limits(t *testing.T) {
+// Timestamp limits are inclusive. A timestamp error takes precedence over a missing key, and both are listed.
+func TestTimestampLimitsAreInclusive(t *testing.T) {
 	t.Parallel()
 	for _, codec := range allCodecs {
 		opts := topic()
@@ -411,9 +411,9 @@ func TestS010_timestamp_limits(t *testing.T) {
 	wantCode(t, "overflow", build(None, []int64{math.MaxInt64, -5}), opts, 32)
 }
 
-// S-011: a missing timestamp is allowed. A client's LogAppendTime flag is cleared if the topic uses CreateTime and the
+// A missing timestamp is allowed. A client's LogAppendTime flag is cleared if the topic uses CreateTime and the
 // timestamp is valid, and rejected otherwise.
-func TestS011_timestamp_types(t *testing.T) {
+func TestTimestampsAreCheckedByTheirType(t *testing.T) {
 	t.Parallel()
 	info := wantCode(t, "-1", build(None, []int64{-1, -1}), topic(), 0)
 	if info.MaxTimestamp != -1 || info.OffsetDeltaOfMaxTimestamp != -1 || info.Batch.MaxTimestamp() != -1 {
@@ -435,8 +435,8 @@ func TestS011_timestamp_types(t *testing.T) {
 	}
 }
 
-// S-012: a wrong max timestamp in the header is corrected, and the first record with the real max is reported.
-func TestS012_max_timestamp_corrected(t *testing.T) {
+// A wrong max timestamp in the header is corrected, and the first record with the real max is reported.
+func TestWrongMaxTimestampIsCorrected(t *testing.T) {
 	t.Parallel()
 	for _, codec := range allCodecs {
 		right := build(codec, []int64{ts0 - 20, ts0, ts0 - 10, ts0})
@@ -450,8 +450,8 @@ func TestS012_max_timestamp_corrected(t *testing.T) {
 	}
 }
 
-// S-013, B-056: max.message.bytes applies to the whole batch, before and after recompression.
-func TestS013_size_limit(t *testing.T) {
+// Max.message.bytes applies to the whole batch, before and after recompression.
+func TestSizeLimitAppliesBeforeAndAfterRecompression(t *testing.T) {
 	t.Parallel()
 	opts := topic()
 	opts.MaxMessageBytes = 82
@@ -479,8 +479,8 @@ func TestS013_size_limit(t *testing.T) {
 	wantCode(t, "large and corrupt", bad, opts, 10)
 }
 
-// S-015, B-041: batches are stored as sent in every codec. Zstd requires Produce v7.
-func TestS015_codecs_stored_as_sent(t *testing.T) {
+// Batches are stored as sent in every codec. Zstd requires Produce v7.
+func TestEveryCodecIsStoredAsSent(t *testing.T) {
 	t.Parallel()
 	batches := map[string]Batch{"D": example(t, exampleD), "E": example(t, exampleE), "S": example(t, exampleS),
 		"bare snappy": withPayload(t, Snappy, 2, append([]byte{0x16, 0x54}, unhex(t, recordsA)...)),
@@ -503,9 +503,9 @@ func TestS015_codecs_stored_as_sent(t *testing.T) {
 	}
 }
 
-// S-018: a different compression.type converts the batch and preserves producer fields and records. Control batches and
+// A different compression.type converts the batch and preserves producer fields and records. Control batches and
 // level-only differences are not converted.
-func TestS018_conversion(t *testing.T) {
+func TestConversionPreservesRecordsAndProducerFields(t *testing.T) {
 	t.Parallel()
 	opts := topic()
 	opts.Convert, opts.Codec = true, Gzip
@@ -558,8 +558,8 @@ func TestS018_conversion(t *testing.T) {
 	}
 }
 
-// S-020: unused attribute bits are preserved unless the broker rewrites the attributes.
-func TestS020_unused_attribute_bits(t *testing.T) {
+// Unused attribute bits are preserved unless the broker rewrites the attributes.
+func TestUnusedAttributeBitsArePreserved(t *testing.T) {
 	t.Parallel()
 	b := edit(example(t, exampleA), func(b Batch) { b[atAttributes], b[atAttributes+1] = 0x01, 0x80 })
 	info := wantCode(t, "kept", b, topic(), 0)

@@ -1,7 +1,9 @@
-package codec
+package schema
 
 import (
+	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 	"reflect"
@@ -16,8 +18,22 @@ import (
 // Append encodes the struct that value points to in the flexible encoding (KIP-482) of the given version. It panics if
 // the struct is not a valid schema.
 func Append(dst []byte, value any, version int16) []byte {
-	v := reflect.ValueOf(value).Elem()
-	return appendStruct(dst, cachedPlan(v.Type()), v, version)
+	w := writer{version: version}
+	return w.encode(dst, value)
+}
+
+// ErrStringTooLong is returned for a string above the 32767 bytes that the encoding before KIP-482 can express.
+var ErrStringTooLong = errors.New("a string is longer than 32767 bytes")
+
+// AppendLegacy is Append for the encoding before KIP-482: fixed-width lengths and no tagged fields. The only error is
+// ErrStringTooLong.
+func AppendLegacy(dst []byte, value any, version int16) ([]byte, error) {
+	w := writer{version: version, legacy: true}
+	dst = w.encode(dst, value)
+	if w.stringTooLong {
+		return nil, ErrStringTooLong
+	}
+	return dst, nil
 }
 
 // Decode reads the flexible encoding of the given version into the struct that value points to, and returns the bytes
@@ -80,6 +96,7 @@ type fieldPlan struct {
 	index    int
 	kind     kind
 	since    int16
+	until    int16
 	tag      int // -1 when the field is not tagged
 	nullable bool
 	def      reflect.Value
@@ -87,11 +104,14 @@ type fieldPlan struct {
 	sub      *structPlan
 }
 
+// inVersion reports whether the field exists in a version.
+func (f *fieldPlan) inVersion(version int16) bool { return f.since <= version && version <= f.until }
+
 type structPlan struct {
 	fields  []fieldPlan // untagged, in wire order
 	tagged  []fieldPlan // sorted by tag
 	unknown int         // index of the Tags field, -1 if there is none
-	minSize int         // minimum encoded size at version 0; bounds array lengths
+	minSize int         // minimum encoded size in any version; bounds array lengths
 }
 
 var (
@@ -107,7 +127,7 @@ func planOf(t reflect.Type) *structPlan {
 			p.unknown = i
 			continue
 		}
-		f := fieldPlan{name: sf.Name, index: i, tag: -1}
+		f := fieldPlan{name: sf.Name, index: i, tag: -1, until: math.MaxInt16}
 		f.setKind(sf.Type)
 		f.def = reflect.Zero(sf.Type)
 		for option := range strings.SplitSeq(sf.Tag.Get("kafka"), ",") {
@@ -117,6 +137,8 @@ func planOf(t reflect.Type) *structPlan {
 			case "":
 			case "since":
 				f.since = int16(n)
+			case "until":
+				f.until = int16(n)
 			case "tag":
 				f.tag = n
 			case "nullable":
@@ -137,7 +159,7 @@ func planOf(t reflect.Type) *structPlan {
 			continue
 		}
 		p.fields = append(p.fields, f)
-		if f.since == 0 {
+		if f.since == 0 && f.until == math.MaxInt16 {
 			p.minSize += f.minSize()
 		}
 	}
@@ -147,7 +169,7 @@ func planOf(t reflect.Type) *structPlan {
 
 func (f *fieldPlan) setKind(t reflect.Type) {
 	switch {
-	case t == uuidType:
+	case t.Kind() == reflect.Array && t.ConvertibleTo(uuidType):
 		f.kind = kindUUID
 	case t.Kind() == reflect.Bool:
 		f.kind = kindBool
@@ -209,7 +231,7 @@ func (f *fieldPlan) isDefault(v reflect.Value) bool {
 		return v.Len() == 0
 	case kindNullableString:
 		return v.IsNil()
-	case kindStruct:
+	case kindStruct, kindUUID:
 		return v.IsZero()
 	case kindNullableStruct:
 		return false // Kafka's default is the empty struct, so it writes the null
@@ -217,23 +239,43 @@ func (f *fieldPlan) isDefault(v reflect.Value) bool {
 	return v.Equal(f.def)
 }
 
-func appendStruct(dst []byte, p *structPlan, v reflect.Value, version int16) []byte {
+// A writer holds the options and the outcome of one encoding.
+type writer struct {
+	version       int16
+	legacy        bool
+	stringTooLong bool // only the legacy encoding sets it
+}
+
+func (w *writer) encode(dst []byte, value any) []byte {
+	v := reflect.ValueOf(value).Elem()
+	return w.appendStruct(dst, cachedPlan(v.Type()), v)
+}
+
+func (w *writer) appendStruct(dst []byte, p *structPlan, v reflect.Value) []byte {
 	for i := range p.fields {
-		if f := &p.fields[i]; version >= f.since {
-			dst = appendField(dst, f, v.Field(f.index), version)
+		if f := &p.fields[i]; f.inVersion(w.version) {
+			dst = w.appendField(dst, f, v.Field(f.index))
 		}
 	}
-	var tags Tags
+	if w.legacy {
+		return dst
+	}
+	return w.appendTags(dst, p, v)
+}
+
+// appendTags appends the tagged fields that end a flexible struct, known and unknown ones in one ascending order.
+func (w *writer) appendTags(dst []byte, p *structPlan, v reflect.Value) []byte {
+	tags := make(Tags, 0, 4) // a constant capacity keeps the usual few tags off the heap
 	if p.unknown >= 0 {
-		tags = slices.Clone(v.Field(p.unknown).Interface().(Tags))
+		tags = append(tags, v.Field(p.unknown).Interface().(Tags)...)
 	}
 	for i := range p.tagged {
 		f := &p.tagged[i]
-		if fv := v.Field(f.index); version >= f.since && !f.isDefault(fv) {
-			tags = append(tags, Tag{uint32(f.tag), appendField(nil, f, fv, version)})
+		if fv := v.Field(f.index); f.inVersion(w.version) && !f.isDefault(fv) {
+			tags = append(tags, Tag{uint32(f.tag), w.appendField(nil, f, fv)})
 		}
 	}
-	slices.SortStableFunc(tags, func(a, b Tag) int { return int(int64(a.Number) - int64(b.Number)) })
+	slices.SortStableFunc(tags, func(a, b Tag) int { return cmp.Compare(a.Number, b.Number) })
 	dst = binary.AppendUvarint(dst, uint64(len(tags)))
 	for _, t := range tags {
 		dst = binary.AppendUvarint(dst, uint64(t.Number))
@@ -243,7 +285,25 @@ func appendStruct(dst []byte, p *structPlan, v reflect.Value, version int16) []b
 	return dst
 }
 
-func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byte {
+// nullLength is the length of a null string, byte string or array.
+const nullLength = -1
+
+// appendLength appends the length or element count of f.
+func (w *writer) appendLength(dst []byte, f *fieldPlan, n int) []byte {
+	switch {
+	case !w.legacy:
+		return binary.AppendUvarint(dst, uint64(n+1))
+	case f.kind == kindString || f.kind == kindNullableString:
+		if n > math.MaxInt16 {
+			w.stringTooLong = true
+		}
+		return binary.BigEndian.AppendUint16(dst, uint16(n))
+	default:
+		return binary.BigEndian.AppendUint32(dst, uint32(n))
+	}
+}
+
+func (w *writer) appendField(dst []byte, f *fieldPlan, v reflect.Value) []byte {
 	switch f.kind {
 	case kindBool:
 		if v.Bool() {
@@ -263,30 +323,29 @@ func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byt
 	case kindFloat64:
 		return binary.BigEndian.AppendUint64(dst, math.Float64bits(v.Float()))
 	case kindString:
-		dst = binary.AppendUvarint(dst, uint64(v.Len())+1)
+		dst = w.appendLength(dst, f, v.Len())
 		return append(dst, v.String()...)
 	case kindNullableString:
 		if v.IsNil() {
-			return append(dst, 0)
+			return w.appendLength(dst, f, nullLength)
 		}
-		dst = binary.AppendUvarint(dst, uint64(v.Elem().Len())+1)
+		dst = w.appendLength(dst, f, v.Elem().Len())
 		return append(dst, v.Elem().String()...)
 	case kindBytes:
 		if f.nullable && v.IsNil() {
-			return append(dst, 0)
+			return w.appendLength(dst, f, nullLength)
 		}
-		dst = binary.AppendUvarint(dst, uint64(v.Len())+1)
+		dst = w.appendLength(dst, f, v.Len())
 		return append(dst, v.Bytes()...)
 	case kindUUID:
-		u := v.Interface().(kafka.UUID)
-		return append(dst, u[:]...)
+		return append(dst, v.Bytes()...)
 	case kindArray:
 		if f.nullable && v.IsNil() {
-			return append(dst, 0)
+			return w.appendLength(dst, f, nullLength)
 		}
-		dst = binary.AppendUvarint(dst, uint64(v.Len())+1)
+		dst = w.appendLength(dst, f, v.Len())
 		for i := range v.Len() {
-			dst = appendField(dst, f.elem, v.Index(i), version)
+			dst = w.appendField(dst, f.elem, v.Index(i))
 		}
 		return dst
 	case kindNullableStruct:
@@ -295,9 +354,9 @@ func appendField(dst []byte, f *fieldPlan, v reflect.Value, version int16) []byt
 		} else if v.IsNil() {
 			return append(dst, 0)
 		}
-		return appendStruct(append(dst, 1), f.sub, v.Elem(), version)
+		return w.appendStruct(append(dst, 1), f.sub, v.Elem())
 	default:
-		return appendStruct(dst, f.sub, v, version)
+		return w.appendStruct(dst, f.sub, v)
 	}
 }
 
@@ -378,7 +437,7 @@ func (r *reader) length(each int, f *fieldPlan) (n int) {
 func readStruct(r *reader, p *structPlan, v reflect.Value, version int16) {
 	for i := range p.fields {
 		f := &p.fields[i]
-		if version < f.since {
+		if !f.inVersion(version) {
 			v.Field(f.index).Set(f.def)
 			continue
 		}
@@ -410,25 +469,40 @@ func readStruct(r *reader, p *structPlan, v reflect.Value, version int16) {
 		if r.err != nil {
 			return
 		}
-		at := slices.IndexFunc(p.tagged, func(f fieldPlan) bool { return f.tag == int(number) && version >= f.since })
-		if at < 0 {
+		f := p.taggedField(int(number), version)
+		if f == nil {
 			unknown = append(unknown, Tag{uint32(number), slices.Clone(value)})
 			continue
 		}
-		f := &p.tagged[at]
-		sub := reader{b: r.b[:r.off], off: r.off - size}
-		readField(&sub, f, v.Field(f.index), version)
-		if sub.err == nil && sub.left() > 0 {
-			sub.fail("bytes left over in " + f.name)
-		}
-		if sub.err != nil {
-			r.err = sub.err
+		readTaggedField(r, f, v.Field(f.index), size, version)
+		if r.err != nil {
 			return
 		}
 	}
 	if p.unknown >= 0 {
 		v.Field(p.unknown).Set(reflect.ValueOf(unknown))
 	}
+}
+
+// taggedField returns the field with a tag number, or nil if the version has none.
+func (p *structPlan) taggedField(number int, version int16) *fieldPlan {
+	for i := range p.tagged {
+		if f := &p.tagged[i]; f.tag == number && f.inVersion(version) {
+			return f
+		}
+	}
+	return nil
+}
+
+// readTaggedField decodes the size bytes that r has just passed. The field must use all of them and no others.
+func readTaggedField(r *reader, f *fieldPlan, v reflect.Value, size int, version int16) {
+	input, end := r.b, r.off
+	r.b, r.off = input[:end], end-size // a second reader would be allocated on the heap
+	readField(r, f, v, version)
+	if r.err == nil && r.left() > 0 {
+		r.fail("bytes left over in " + f.name)
+	}
+	r.b, r.off = input, end
 }
 
 func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
@@ -463,7 +537,7 @@ func readField(r *reader, f *fieldPlan, v reflect.Value, version int16) {
 		}
 	case kindUUID:
 		if b := r.take(16, f.name); b != nil {
-			v.Set(reflect.ValueOf(kafka.UUID(b)))
+			copy(v.Bytes(), b)
 		}
 	case kindString:
 		n := r.length(1, f)

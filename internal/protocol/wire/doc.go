@@ -1,8 +1,9 @@
 // Package wire implements the transport layer of the Kafka protocol: framing, headers, the API version table, buffer
-// pools, allocation-light Produce and Fetch codecs, and a client connection. Other messages are encoded by kmsg.
+// pools, and allocation-light Produce and Fetch codecs. Other messages are encoded by kmsg. Client connections are in
+// package rpc.
 //
-// Start with [DecodeRequestHeader], [DecodeProduce], [FetchResponse.Append] and [Dial]. Every length and count is
-// checked against the available bytes before memory is allocated.
+// Start with [DecodeRequestHeader], [DecodeProduce] and [FetchResponse.Append]. Every length and count is checked
+// against the available bytes before memory is allocated.
 //
-// [Conn] is safe for concurrent use; its lock order is writing, then mu. A [Buffer] or [Names] has a single owner.
+// A [Buffer] or [Names] has a single owner.
 package wire

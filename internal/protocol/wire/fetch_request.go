@@ -5,6 +5,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // DecodeFetch decodes a Fetch request body (v4 to v18) into req, reusing its slices. req does not alias body. From v15,
@@ -112,8 +114,8 @@ func decodeFetchTopic(r *fieldReader, t *kmsg.FetchRequestTopic, version int16, 
 			case tag == 1 && version >= 18:
 				p.HighWatermark = v.Int64()
 				v.whole()
-			case tag == tagLastBatch && len(v.Src) == 12:
-				SetLastBatch(&p, v.Int64(), v.Uint32())
+			case tag == extension.TagLastBatch.Number && len(v.Src) == 12:
+				extension.SetLastBatch(&p, v.Int64(), v.Uint32())
 			}
 		})
 		partitions = append(partitions, p)

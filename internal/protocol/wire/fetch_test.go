@@ -219,9 +219,9 @@ func flatten(t testing.TB, s Segments) []byte {
 	return b
 }
 
-// B-009: a Fetch response matches kmsg's encoding at every version, with records in memory, copied from a file or sent
+// A Fetch response matches kmsg's encoding at every version, with records in memory, copied from a file or sent
 // from it.
-func TestB009_fetch_response_equals_kmsg_at_every_version(t *testing.T) {
+func TestFetchResponseEqualsKmsgAtEveryVersion(t *testing.T) {
 	t.Parallel()
 	file := make(memFile, 1<<20)
 	for i := range file {

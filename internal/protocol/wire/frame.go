@@ -7,7 +7,7 @@ import (
 	"io"
 )
 
-// DefaultMaxFrame is the default of socket.request.max.bytes.
+// DefaultMaxFrame is the largest frame, in bytes, that a reader accepts if no setting gives a limit.
 const DefaultMaxFrame = 104857600
 
 // FrameSizeBytes is the length of a frame's size prefix.

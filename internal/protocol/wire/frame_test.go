@@ -28,7 +28,7 @@ func TestFrameSizeIsRejectedBeforeAllocation(t *testing.T) {
 		head := binary.BigEndian.AppendUint32(nil, uint32(c.size))
 		n, err := ParseFrameSize(head, DefaultMaxFrame)
 		var rejected *FrameSizeError
-		if c.ok && (err != nil || int64(n) != c.size) || !c.ok && !errors.As(err, &rejected) {
+		if (c.ok && (err != nil || int64(n) != c.size)) || (!c.ok && !errors.As(err, &rejected)) {
 			t.Errorf("size %d: %d, %v", c.size, n, err)
 		}
 	}
@@ -90,7 +90,7 @@ func TestRequestHeaderRoundTrip(t *testing.T) {
 			t.Fatalf("%s %d: rest %q, %v", api.Name, version, rest, err)
 		}
 		if h.Key != api.Key || h.Version != version || h.CorrelationID != corr ||
-			client != nil && h.ClientID != *client {
+			(client != nil && h.ClientID != *client) {
 			t.Fatalf("got %+v", h)
 		}
 		for n := range len(frame) - 4 {

@@ -76,7 +76,8 @@ func (f *ShareFetchResponse) Append(correlationID int32) (Segments, error) {
 		dst = kbin.AppendCompactString(kbin.AppendInt32(dst, b.NodeID), b.Host)
 		dst = w.noTags(kbin.AppendCompactNullableString(kbin.AppendInt32(dst, b.Port), b.Rack))
 	}
-	if w.buf.B = w.noTags(dst); w.err != nil {
+	w.buf.B = w.noTags(dst)
+	if w.err != nil {
 		w.buf.Release()
 		return Segments{}, w.err
 	}

@@ -39,7 +39,7 @@ func CheckCounts(req kmsg.Request, body []byte) error {
 		if again[at] != 1 {
 			return nil
 		}
-		if n, size := binary.Uvarint(body[at:]); n == 0 || size == 5 && int32(uint32(n))-1 < 0 {
+		if n, size := binary.Uvarint(body[at:]); n == 0 || (size == 5 && int32(uint32(n))-1 < 0) {
 			return malformed(kmsg.NameForKey(req.Key()) + " has a collection with a null or negative length")
 		}
 		return nil

@@ -51,7 +51,7 @@ func TestProduceBelowThreeIsRejected(t *testing.T) {
 func TestTableIsKafkas(t *testing.T) {
 	t.Parallel()
 	for listener, scope := range map[string]Scope{"broker": ScopeBroker, "controller": ScopeController} {
-		raw, err := os.ReadFile("../../test/reference/testdata/kafka-4.4.0/api/ApiVersions-" + listener + "-v4.json")
+		raw, err := os.ReadFile("../../../test/harness/reference/testdata/kafka-4.4.0/api/ApiVersions-" + listener + "-v4.json")
 		if err != nil {
 			t.Fatal(err)
 		}

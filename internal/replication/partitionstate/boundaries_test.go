@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import (
 	"errors"
@@ -57,7 +57,7 @@ func TestListOffsetsAcrossTiers(t *testing.T) {
 			got += fmt.Sprintf("%d@%d ", found.Offset, found.Epoch)
 		}
 		if got != c.want {
-			t.Errorf("%+v: got %s", c, got)
+			t.Errorf("%+v: got %s, want %v", c, got, c.want)
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import (
 	"slices"
@@ -20,30 +20,42 @@ func (r *Role) NotLeader() error {
 	return &NotLeaderOrFollowerError{Topic: r.Topic, Partition: r.Partition, Current: r.Current()}
 }
 
-// CheckEpoch validates a request's leader epoch. given is false if the epoch is absent: any negative value in Fetch,
-// only -1 in other APIs.
-func (r *Role) CheckEpoch(requested int32, given bool) error {
+// checkEpoch validates a request's leader epoch, which is NoEpoch if absent (KIP-320).
+func (r *Role) checkEpoch(requested int32) error {
 	switch {
-	case !given || requested == r.LeaderEpoch:
+	case requested == NoEpoch || requested == r.LeaderEpoch:
 		return nil
 	case requested < r.LeaderEpoch:
+		// The sender has missed an election, and must refresh its metadata.
 		return &FencedLeaderEpochError{
 			Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current(),
 		}
 	default:
+		// This broker has missed an election, so the sender only needs to retry.
 		return &UnknownLeaderEpochError{
 			Topic: r.Topic, Partition: r.Partition, Requested: requested, Current: r.Current(),
 		}
 	}
 }
 
-// Check validates the leader epoch and then the role. A follower therefore returns NOT_LEADER_OR_FOLLOWER only if the
-// epoch check passes.
-func (r *Role) Check(requested int32, given, leaderRequired bool) error {
-	if err := r.CheckEpoch(requested, given); err != nil {
+// CheckLeader validates a request that only the leader serves. requested is its leader epoch, or NoEpoch. The epoch is
+// checked first, so a follower returns NOT_LEADER_OR_FOLLOWER only if the epoch is current or absent.
+func (r *Role) CheckLeader(requested int32) error {
+	if err := r.checkEpoch(requested); err != nil {
 		return err
 	}
-	if leaderRequired && r.Kind != RoleLeader || r.Kind == RoleNone {
+	if r.Kind != RoleLeader {
+		return r.NotLeader()
+	}
+	return nil
+}
+
+// CheckReplica is like CheckLeader, for a request that any replica serves once it has a role.
+func (r *Role) CheckReplica(requested int32) error {
+	if err := r.checkEpoch(requested); err != nil {
+		return err
+	}
+	if r.Kind == RoleNone {
 		return r.NotLeader()
 	}
 	return nil
@@ -96,14 +108,26 @@ type FetchDecision struct {
 
 // CheckFetchRole validates a Fetch's leader epoch, the local role and, for a follower, membership in the replica set.
 func (r *Role) CheckFetchRole(q FetchQuery) error {
-	given := q.CurrentLeaderEpoch >= 0
-	leaderRequired := q.FromFollower() || !q.MayReadFollower && q.ReplicaID != FutureReplicaID
-	if err := r.Check(q.CurrentLeaderEpoch, given, leaderRequired); err != nil {
+	requested := max(q.CurrentLeaderEpoch, NoEpoch) // in Fetch, every negative epoch means that it is absent
+	// Followers replicate only from the leader, and consumers from before KIP-392 know no other source.
+	oldConsumer := !q.IsReplica() && !q.MayReadFollower
+	var err error
+	if q.FromFollower() || oldConsumer {
+		err = r.CheckLeader(requested)
+	} else {
+		err = r.CheckReplica(requested)
+	}
+	if err != nil {
 		return err
+	}
+	if r.Kind == RoleElected {
+		// The log may be about to jump to the end of the remote log. A consumer that is ahead of it until then would
+		// get OFFSET_OUT_OF_RANGE and reset its position.
+		return r.NotLeader()
 	}
 	if q.FromFollower() && !slices.Contains(r.Replicas, q.ReplicaID) {
 		// A newly added replica may fetch before this broker sees the reassignment.
-		if given {
+		if requested != NoEpoch {
 			return &UnknownLeaderEpochError{
 				Topic: r.Topic, Partition: r.Partition, Requested: q.CurrentLeaderEpoch, Current: r.Current(),
 			}
@@ -115,15 +139,18 @@ func (r *Role) CheckFetchRole(q FetchQuery) error {
 
 // CheckFetchOffset checks for divergence and validates the offset range, after CheckFetchRole. An offset below the log
 // start is out of range even if its epoch also diverges (KAFKA-12996).
-func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache) (FetchDecision, error) {
+func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs leaderepoch.Cache) (FetchDecision, error) {
 	if q.LastFetchedEpoch >= 0 {
 		if q.FetchOffset >= pos.LogStart && EpochLost(q.LastFetchedEpoch, pos, epochs) {
+			// A guessed end of the epoch could make the fetcher truncate valid records, or keep diverged ones.
 			return FetchDecision{}, ErrEpochsLost
 		}
 		found, end := epochs.EndOffsetFor(q.LastFetchedEpoch, pos.End)
-		if found < 0 || end < 0 || q.FetchOffset < pos.LogStart {
+		epochUnknown := found < 0 || end < 0 // newer than every local epoch, or the log has none
+		if epochUnknown || q.FetchOffset < pos.LogStart {
 			return FetchDecision{}, r.outOfRange(q, pos, epochs)
 		}
+		// The fetcher has records of an epoch that this log lacks, or more records of an epoch than this log has.
 		if found < q.LastFetchedEpoch || end < q.FetchOffset {
 			return FetchDecision{Diverging: true, DivergingEpoch: OffsetAndEpoch{Offset: end, Epoch: found}}, nil
 		}
@@ -132,11 +159,13 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 		return FetchDecision{}, r.outOfRange(q, pos, epochs)
 	}
 	if first, ok := epochs.Earliest(); ok && r.unverifiable(q, pos) {
+		// The response sends the follower back to the log start offset.
 		start := OffsetAndEpoch{Offset: pos.LogStart, Epoch: first.Epoch}
 		return FetchDecision{Diverging: true, DivergingEpoch: start}, nil
 	}
 	if q.FetchOffset < pos.LocalLogStart {
 		if q.IsReplica() {
+			// A replica does not copy remote records. It rebuilds its state from the remote tier (KIP-405).
 			return FetchDecision{}, ErrOffsetMovedToTieredStorage
 		}
 		return FetchDecision{Remote: true, Bound: q.Bound(pos)}, nil
@@ -150,12 +179,16 @@ func (r *Role) CheckFetchOffset(q FetchQuery, pos Positions, epochs epoch.Cache)
 // cannot have happened to an eligible leader replica, which must not be sent back: it could be elected while its log
 // ends below committed offsets.
 func (r *Role) unverifiable(q FetchQuery, pos Positions) bool {
-	return q.FromFollower() && q.LastFetchedEpoch < 0 && q.LogStart == q.FetchOffset &&
-		q.FetchOffset > pos.LocalLogStart && !slices.Contains(r.ISR, q.ReplicaID) &&
-		!slices.Contains(r.ELR, q.ReplicaID)
+	if !q.FromFollower() {
+		return false
+	}
+	emptyWithoutEpoch := q.LastFetchedEpoch < 0 && q.LogStart == q.FetchOffset
+	skipsRecords := q.FetchOffset > pos.LocalLogStart
+	electable := slices.Contains(r.ISR, q.ReplicaID) || slices.Contains(r.ELR, q.ReplicaID)
+	return emptyWithoutEpoch && skipsRecords && !electable
 }
 
-func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error {
+func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs leaderepoch.Cache) error {
 	e := &OffsetOutOfRangeError{
 		Topic: r.Topic, Partition: r.Partition, Requested: q.FetchOffset, LogStart: pos.LogStart, LogEnd: pos.End,
 		LastFetchedEpoch: max(q.LastFetchedEpoch, NoEpoch), LatestEpoch: NoEpoch,
@@ -168,23 +201,29 @@ func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs epoch.Cache) error
 
 // EpochLost reports whether the end of leader epoch e may lie among remote records that epochs does not cover, as after
 // the loss of the epoch checkpoint. epochs.EndOffsetFor would then return a guess (KAFKA-20770).
-func EpochLost(e int32, pos Positions, epochs epoch.Cache) bool {
-	if pos.EpochsVerified {
+func EpochLost(e int32, pos Positions, epochs leaderepoch.Cache) bool {
+	hasRemoteRecords := pos.LogStart < pos.LocalLogStart
+	if pos.EpochsVerified || !hasRemoteRecords {
 		return false
 	}
 	first, ok := epochs.Earliest()
-	return pos.LogStart < pos.LocalLogStart && (!ok || first.StartOffset > pos.LogStart && e < first.Epoch)
+	if !ok {
+		return true
+	}
+	// The records between the log start offset and the first known epoch may belong to any earlier epoch.
+	return first.StartOffset > pos.LogStart && e < first.Epoch
 }
 
 // EndOffsetForEpoch implements OffsetForLeaderEpoch. It returns -1 for both fields if the epoch is unknown. The offset
 // may exceed the high watermark.
 func (r *Role) EndOffsetForEpoch(
-	current int32, requested int32, pos Positions, epochs epoch.Cache,
+	current int32, requested int32, pos Positions, epochs leaderepoch.Cache,
 ) (OffsetAndEpoch, error) {
-	if err := r.Check(current, current != NoEpoch, true); err != nil {
+	if err := r.CheckLeader(current); err != nil {
 		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, err
 	}
 	if requested >= 0 && EpochLost(requested, pos, epochs) {
+		// A guess could make a consumer report a truncation that never happened, or miss one that did.
 		return OffsetAndEpoch{Offset: NoOffset, Epoch: NoEpoch}, ErrEpochsLost
 	}
 	found, end := epochs.EndOffsetFor(requested, pos.End)

@@ -1,11 +1,11 @@
-package core
+package partitionstate
 
 import (
 	"errors"
 	"fmt"
 )
 
-// These errors are named after Kafka's; package server maps them to protocol codes.
+// These errors are named after Kafka's; package api maps them to protocol codes.
 var (
 	// ErrUnknownTopicOrPartition: not hosted here, and unknown to the cluster metadata too.
 	ErrUnknownTopicOrPartition = errors.New("unknown topic or partition")
@@ -150,6 +150,7 @@ var ErrOffsetOutOfRange = errors.New("offset out of range")
 
 func (e *OffsetOutOfRangeError) Error() string {
 	if e.LastFetchedEpoch > e.LatestEpoch {
+		// The offset itself may be within the log, so a message about the range would mislead.
 		return fmt.Sprintf("last fetched epoch %d at offset %d of %s-%d is above every known epoch (latest %d)",
 			e.LastFetchedEpoch, e.Requested, e.Topic, e.Partition, e.LatestEpoch)
 	}

@@ -1,12 +1,8 @@
-package core
+package partitionstate
 
 import (
 	"errors"
-	"time"
 )
-
-// FetchBackoff is the default of replica.fetch.backoff.ms.
-const FetchBackoff = time.Second
 
 // FollowStep is a follower's next action after a fetch response.
 type FollowStep int8
@@ -18,7 +14,7 @@ const (
 	FollowTruncate                   // truncate to the diverging epoch; ignore the leader's offsets
 	FollowRange                      // list the leader's offsets, then call OutOfRange
 	FollowTiered                     // rebuild from the remote tier
-	FollowBackoff                    // fetch again after FetchBackoff
+	FollowBackoff                    // fetch again after replica.fetch.backoff.ms
 	FollowStop                       // do not fetch until the leader epoch rises
 	FollowFail                       // as FollowStop, and count it as failed
 )
@@ -40,26 +36,31 @@ type FollowResponse struct {
 var ErrCorrupt = errors.New("corrupt records")
 
 // Follow returns the action for a fetch response, given the requested and current positions.
-func Follow(requested, now FollowPosition, a FollowResponse) FollowStep {
+func Follow(requested, now FollowPosition, response FollowResponse) FollowStep {
 	if requested.FetchOffset != now.FetchOffset || requested.CurrentLeaderEpoch != now.CurrentLeaderEpoch {
-		// This includes FENCED_LEADER_EPOCH for an older epoch: the next fetch uses the new one.
+		// The log or the leader changed while the fetch was in flight, so the response may not continue the log. This
+		// includes FENCED_LEADER_EPOCH for an older epoch: the next fetch uses the new one.
 		return FollowIgnore
 	}
-	switch {
-	case a.Err == nil && a.Diverging:
+	switch err := response.Err; {
+	case err == nil && response.Diverging:
 		return FollowTruncate
-	case a.Err == nil:
+	case err == nil:
 		return FollowAppend
-	case errors.Is(a.Err, ErrOffsetOutOfRange):
+	case errors.Is(err, ErrOffsetOutOfRange):
 		return FollowRange
-	case errors.Is(a.Err, ErrOffsetMovedToTieredStorage):
+	case errors.Is(err, ErrOffsetMovedToTieredStorage):
 		return FollowTiered
-	case errors.Is(a.Err, ErrFencedLeaderEpoch):
+	case errors.Is(err, ErrFencedLeaderEpoch):
+		// This broker has missed an election. Every retry would be fenced until the metadata brings the new epoch.
 		return FollowStop
-	case errors.Is(a.Err, ErrUnknownLeaderEpoch), errors.Is(a.Err, ErrNotLeaderOrFollower),
-		errors.Is(a.Err, ErrUnknownTopicOrPartition), errors.Is(a.Err, ErrUnknownTopicID),
-		errors.Is(a.Err, ErrInconsistentTopicID), errors.Is(a.Err, ErrCorrupt), errors.Is(a.Err, ErrLeaderFailed),
-		errors.Is(a.Err, ErrEpochsLost):
+	case errors.Is(err, ErrUnknownLeaderEpoch), errors.Is(err, ErrNotLeaderOrFollower),
+		errors.Is(err, ErrUnknownTopicOrPartition), errors.Is(err, ErrUnknownTopicID),
+		errors.Is(err, ErrInconsistentTopicID):
+		// The two brokers have applied different metadata, which passes by itself.
+		return FollowBackoff
+	case errors.Is(err, ErrCorrupt), errors.Is(err, ErrLeaderFailed), errors.Is(err, ErrEpochsLost):
+		// The fault is the leader's, and may be repaired within the leader epoch.
 		return FollowBackoff
 	default:
 		return FollowFail

@@ -1,8 +1,10 @@
-package core
+package partitionstate
 
 import (
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/invariant"
 )
 
 // ISRMember is a member of a proposed ISR. BrokerEpoch (-1 if unknown) lets the controller reject a broker that has
@@ -89,7 +91,22 @@ func (s *State) inMaximalISR(id int32) bool {
 	if s.committedISR(id) {
 		return true
 	}
-	return s.pending != nil && s.pending.expand && s.pending.change.Joining == id
+	return s.expanding() && s.pending.change.Joining == id
+}
+
+// expanding reports whether an ISR expansion is in flight.
+func (s *State) expanding() bool { return s.pending != nil && s.pending.kind == isrExpand }
+
+// mayPropose reports whether an ISR change may be sent. A second one would be based on the same partition epoch as the
+// one in flight, and the controller would reject one of them.
+func (s *State) mayPropose() bool { return s.role.Kind == RoleLeader && s.pending == nil }
+
+// propose marks change as in flight.
+func (s *State) propose(kind isrChangeKind, change AlterPartition) {
+	s.pending = &pendingISR{kind: kind, change: change}
+	if invariant.Enabled {
+		s.checkProposal()
+	}
 }
 
 func (s *State) committedISR(id int32) bool { return slices.Contains(s.role.ISR, id) }
@@ -97,7 +114,7 @@ func (s *State) committedISR(id int32) bool { return slices.Contains(s.role.ISR,
 // maximalISRSize is the number of replicas in the maximal ISR.
 func (s *State) maximalISRSize() int {
 	n := len(s.role.ISR)
-	if s.pending != nil && s.pending.expand {
+	if s.expanding() {
 		n++
 	}
 	return n
@@ -106,24 +123,33 @@ func (s *State) maximalISRSize() int {
 // eligible reports whether a replica may join the ISR: its broker is registered, unfenced, not shutting down, and
 // fetching with its current broker epoch.
 func (s *State) eligible(p *Progress, brokers BrokerLookup) bool {
-	b, ok := brokers(p.ID)
-	return ok && !b.Fenced && !b.ShuttingDown &&
-		(p.BrokerEpoch == -1 || p.BrokerEpoch == b.Epoch)
+	broker, registered := brokers(p.ID)
+	if !registered || broker.Fenced || broker.ShuttingDown {
+		return false
+	}
+	// Progress from before a restart describes a log that the broker may have lost since (KIP-903).
+	return p.BrokerEpoch == noBrokerEpoch || p.BrokerEpoch == broker.Epoch
 }
 
 // ProposeExpand proposes adding a follower that has reached both the high watermark and the leader epoch's start
 // offset. ok is false if it does not qualify or a change is in flight.
 func (s *State) ProposeExpand(id int32, hw int64, brokers BrokerLookup) (change AlterPartition, ok bool) {
-	if s.role.Kind != RoleLeader || s.pending != nil || s.inMaximalISR(id) {
+	if !s.mayPropose() || s.inMaximalISR(id) {
 		return AlterPartition{}, false
 	}
 	p := s.follower(id)
-	if p == nil || p.End < hw || p.End < s.role.EpochStart || !s.eligible(p, brokers) {
+	if p == nil {
+		return AlterPartition{}, false
+	}
+	// A new leader's high watermark may trail that of its predecessor, so any record below the start of its epoch may
+	// be committed. A follower that lacks one must not become electable (KAFKA-7128).
+	hasCommitted := p.End >= hw && p.End >= s.role.EpochStart
+	if !hasCommitted || !s.eligible(p, brokers) {
 		return AlterPartition{}, false
 	}
 	change = s.change(append(slices.Clone(s.role.ISR), id), brokers)
 	change.Joining = id
-	s.pending = &pendingISR{change: change, expand: true}
+	s.propose(isrExpand, change)
 	return change, true
 }
 
@@ -132,11 +158,12 @@ func (s *State) ProposeExpand(id int32, hw int64, brokers BrokerLookup) (change 
 func (s *State) ProposeShrink(
 	end int64, now time.Time, lag time.Duration, brokers BrokerLookup,
 ) (change AlterPartition, ok bool) {
-	if s.role.Kind != RoleLeader || s.pending != nil {
+	if !s.mayPropose() {
 		return AlterPartition{}, false
 	}
 	var stay, leave []int32
 	for _, id := range s.role.ISR {
+		// The leader has no progress entry, and always stays.
 		if p := s.follower(id); p != nil && !p.caughtUp(end, now, lag) {
 			leave = append(leave, id)
 		} else {
@@ -148,7 +175,7 @@ func (s *State) ProposeShrink(
 	}
 	change = s.change(stay, brokers)
 	change.Leaving = leave
-	s.pending = &pendingISR{change: change}
+	s.propose(isrShrink, change)
 	return change, true
 }
 
@@ -156,36 +183,49 @@ func (s *State) ProposeShrink(
 // offset after the leader's last unreadable record. ok is false unless that record is uncommitted and an in-sync
 // follower is known to lack it, or if a change is in flight.
 func (s *State) ProposeResign(unreadableEnd, hw int64, brokers BrokerLookup) (change AlterPartition, ok bool) {
-	if s.role.Kind != RoleLeader || s.pending != nil || unreadableEnd <= hw {
+	if !s.mayPropose() {
+		return AlterPartition{}, false
+	}
+	if unreadableEnd <= hw {
+		// The ISR has all committed records, so they can be repaired from a follower.
 		return AlterPartition{}, false
 	}
 	var stay []int32
+	blocksFollower := false
 	for _, id := range s.role.ISR {
-		if p := s.follower(id); p != nil {
-			stay = append(stay, id)
-			ok = ok || p.End != NoOffset && p.End < unreadableEnd
+		p := s.follower(id)
+		if p == nil {
+			continue // the leader itself
+		}
+		stay = append(stay, id)
+		if p.End != NoOffset && p.End < unreadableEnd {
+			blocksFollower = true
 		}
 	}
-	if !ok {
+	if !blocksFollower {
+		// No follower is known to be stuck at the damage, so the high watermark may still pass it.
 		return AlterPartition{}, false
 	}
 	change = s.change(stay, brokers)
 	change.Leaving = []int32{s.role.Leader}
-	s.pending = &pendingISR{change: change, resign: true}
+	s.propose(isrResign, change)
 	return change, true
 }
 
+// change returns the proposal of isr, based on the current state.
 func (s *State) change(isr []int32, brokers BrokerLookup) AlterPartition {
 	c := AlterPartition{
 		Topic: s.role.Topic, Partition: s.role.Partition, LeaderEpoch: s.role.LeaderEpoch,
 		PartitionEpoch: s.role.PartitionEpoch, Joining: -1, NewISR: make([]ISRMember, 0, len(isr)),
 	}
 	for _, id := range isr {
-		m := ISRMember{ID: id, BrokerEpoch: -1}
+		m := ISRMember{ID: id, BrokerEpoch: noBrokerEpoch}
 		if p := s.follower(id); p != nil {
+			// The epoch of the fetch, not of the metadata, lets the controller notice a restart since that fetch.
 			m.BrokerEpoch = p.BrokerEpoch
 		}
-		if m.BrokerEpoch == -1 {
+		if m.BrokerEpoch == noBrokerEpoch {
+			// This is the leader itself, or a follower that has not sent an epoch.
 			if b, ok := brokers(id); ok {
 				m.BrokerEpoch = b.Epoch
 			}
@@ -197,14 +237,14 @@ func (s *State) change(isr []int32, brokers BrokerLookup) AlterPartition {
 
 // AlterPartitionDone applies the controller's response to sent. returned is valid only with AlterAccepted.
 func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, returned LeaderAndISR) AlterReaction {
-	if s.pending == nil || s.pending.change.PartitionEpoch != sent.PartitionEpoch ||
-		s.pending.change.LeaderEpoch != sent.LeaderEpoch || !slices.Equal(s.pending.change.NewISR, sent.NewISR) {
+	if !s.awaitsResponseTo(sent) {
+		// A metadata update has overtaken the response and ended the change.
 		return AlterIgnored
 	}
 	if p := s.follower(sent.Joining); p != nil {
 		p.joinRejected = outcome == AlterRejected
 	}
-	if s.pending.resign && outcome != AlterRetriable {
+	if s.pending.kind == isrResign && outcome != AlterRetriable {
 		// Either a new leader epoch fences further changes, or nothing changed. Apache Kafka's controller always
 		// rejects the request, so waiting for a metadata update would block ISR changes indefinitely.
 		outcome = AlterRejected
@@ -214,24 +254,36 @@ func (s *State) AlterPartitionDone(sent AlterPartition, outcome AlterOutcome, re
 		s.pending = nil
 		return AlterDropped
 	case AlterSuperseded:
+		// The controller has a newer state, which may even be this change. The maximal ISR holds until it arrives.
 		return AlterWaiting
 	case AlterRetriable:
+		// The outcome is unknown, so the change may have been committed.
 		return AlterRetry
 	}
 	if returned.LeaderEpoch != s.role.LeaderEpoch || returned.PartitionEpoch < s.role.PartitionEpoch {
+		// Only metadata starts a leader epoch, and an older state must not replace a newer one.
 		return AlterIgnored
 	}
-	if !s.pending.expand {
+	if s.pending.kind != isrExpand {
 		// Apply shrinks only from metadata, where they are ordered with configuration changes. Under a higher
 		// min.insync.replicas that this broker has not seen yet, the removed replicas may be eligible leaders, which
 		// the high watermark must not pass (KIP-966).
 		return AlterWaiting
 	}
 	s.pending = nil
-	next := s.role.LeaderAndISR
+	next := *s.role
 	next.ISR = returned.ISR
 	next.PartitionEpoch = returned.PartitionEpoch
-	next.Recovering = false
-	s.setRole(RoleLeader, next, s.role.EpochStart, s.role.LeadingSince)
+	s.setRole(next)
 	return AlterAdopted
+}
+
+// awaitsResponseTo reports whether sent is the change in flight.
+func (s *State) awaitsResponseTo(sent AlterPartition) bool {
+	if s.pending == nil {
+		return false
+	}
+	pending := &s.pending.change
+	sameBase := pending.PartitionEpoch == sent.PartitionEpoch && pending.LeaderEpoch == sent.LeaderEpoch
+	return sameBase && slices.Equal(pending.NewISR, sent.NewISR)
 }

@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import "github.com/stelelog/stele/internal/storage/leaderepoch"
 
@@ -18,13 +18,13 @@ func SupportedTimestamp(timestamp int64, version int16) bool {
 	case LatestTimestamp, EarliestTimestamp:
 		return true
 	case MaxTimestamp:
-		return version >= 7
+		return version >= 7 // KIP-734
 	case EarliestLocalTimestamp:
-		return version >= 8
+		return version >= 8 // KIP-405
 	case LatestTieredTimestamp:
-		return version >= 9
+		return version >= 9 // KIP-1005
 	case EarliestPendingUploadTimestamp:
-		return version >= 11
+		return version >= 11 // KIP-1023
 	default:
 		return timestamp >= 0
 	}
@@ -52,7 +52,7 @@ var NoTimestampAndOffset = TimestampAndOffset{Offset: NoOffset, Timestamp: -1, E
 // OffsetSource gives ListOffset access to a partition's log.
 type OffsetSource struct {
 	Positions
-	Epochs epoch.Cache
+	Epochs leaderepoch.Cache
 	// Tiered: the partition has a remote tier. HighestRemote is then the last offset in it, inclusive, -1 before the
 	// first copy.
 	Tiered        bool
@@ -68,13 +68,18 @@ type OffsetSource struct {
 // Until a new leader's high watermark reaches its epoch start offset, consumer lookups that could go backwards fail
 // with ErrOffsetNotAvailable (KIP-207).
 func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, error) {
-	if err := r.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != NoEpoch, q.ReplicaID != DebugConsumerID &&
-		q.ReplicaID != FutureReplicaID); err != nil {
+	check := r.CheckLeader
+	if q.ReplicaID == DebugConsumerID || q.ReplicaID == FutureReplicaID {
+		check = r.CheckReplica
+	}
+	if err := check(q.CurrentLeaderEpoch); err != nil {
 		return NoTimestampAndOffset, err
 	}
 	lastFetchable := src.End
 	lagging := false
 	if q.ReplicaID == ConsumerID {
+		// Consumers must not learn of offsets that they cannot read (P6). The previous leader may have told them of a
+		// high watermark up to the start of this epoch.
 		lagging = r.EpochStart > src.HighWatermark
 		lastFetchable = src.HighWatermark
 		if q.Isolation == ReadCommitted {
@@ -98,6 +103,7 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 		return src.earliest(), nil
 	case EarliestLocalTimestamp:
 		if !src.Tiered {
+			// Without a remote tier, the whole log is local.
 			return src.earliest(), nil
 		}
 		return src.special(src.LocalLogStart), nil
@@ -124,6 +130,7 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 	case ok && found.Offset < lastFetchable:
 		return found, nil
 	case lagging:
+		// The record may be committed already, and the previous leader may have returned it.
 		return NoTimestampAndOffset, ErrOffsetNotAvailable
 	default:
 		return NoTimestampAndOffset, nil
@@ -133,6 +140,7 @@ func (r *Role) ListOffset(q OffsetQuery, src OffsetSource) (TimestampAndOffset, 
 // earliest returns the log start offset, with its epoch if known.
 func (s *OffsetSource) earliest() TimestampAndOffset {
 	t := TimestampAndOffset{Offset: s.LogStart, Timestamp: -1, Epoch: NoEpoch}
+	// If the earliest known epoch starts later, the epoch of the first record is unknown (KAFKA-20770).
 	if first, ok := s.Epochs.Earliest(); ok && first.StartOffset <= s.LogStart {
 		t.Epoch = first.Epoch
 	}
@@ -148,6 +156,7 @@ func (s *OffsetSource) special(offset int64) TimestampAndOffset {
 	return t
 }
 
+// latestTiered returns the last uploaded offset, or NoOffset.
 func (s *OffsetSource) latestTiered() int64 {
 	if !s.Tiered {
 		return NoOffset
@@ -155,15 +164,19 @@ func (s *OffsetSource) latestTiered() int64 {
 	return s.HighestRemote
 }
 
+// earliestPendingUpload returns the first offset that is not uploaded yet, or NoOffset if that is unknown.
 func (s *OffsetSource) earliestPendingUpload() int64 {
 	switch {
 	case !s.Tiered:
 		return NoOffset
 	case s.HighestRemote >= 0:
+		// Retention or DeleteRecords may have moved the log start offset past the uploaded records.
 		return max(s.HighestRemote+1, s.LogStart)
 	case s.LocalLogStart == s.LogStart:
+		// No record is only remote, and none is known to be uploaded.
 		return s.LogStart
 	default:
+		// There are remote records, but this leader has not read the manifest yet.
 		return NoOffset
 	}
 }

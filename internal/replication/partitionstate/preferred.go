@@ -1,11 +1,15 @@
-package core
+package partitionstate
 
 // PreferredReadReplica returns the most caught-up ISR follower in rack that has offset (KIP-392). ok is false if there
 // is none or the leader itself is in rack. pos describes the leader's log.
 func (s *State) PreferredReadReplica(
 	rack string, offset int64, pos Positions, brokers BrokerLookup,
 ) (id int32, ok bool) {
-	if s.role.Kind != RoleLeader || rack == "" || offset < pos.LogStart || offset > pos.End {
+	if s.role.Kind != RoleLeader || rack == "" {
+		return 0, false
+	}
+	if offset < pos.LogStart || offset > pos.End {
+		// The leader itself answers with OFFSET_OUT_OF_RANGE.
 		return 0, false
 	}
 	if self, registered := brokers(s.self); registered && self.Rack == rack {
@@ -14,12 +18,16 @@ func (s *State) PreferredReadReplica(
 	best := NoOffset
 	for i := range s.followers {
 		f := &s.followers[i]
-		b, registered := brokers(f.ID)
-		if !registered || b.Fenced || b.Rack != rack || !s.committedISR(f.ID) {
+		broker, registered := brokers(f.ID)
+		liveInRack := registered && !broker.Fenced && broker.Rack == rack
+		// A replica outside the ISR may be arbitrarily far behind, and would delay the consumer as much.
+		if !liveInRack || !s.committedISR(f.ID) {
 			continue
 		}
-		if f.LogStart != NoOffset && f.LogStart <= offset && offset <= f.End && f.End > best {
-			id, ok, best = f.ID, true, f.End
+		hasOffset := f.LogStart != NoOffset && f.LogStart <= offset && offset <= f.End
+		if hasOffset && f.End > best {
+			id, ok = f.ID, true
+			best = f.End
 		}
 	}
 	return id, ok

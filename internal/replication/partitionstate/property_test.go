@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import (
 	"testing"
@@ -62,7 +62,7 @@ func (m *model) advance() {
 	}
 	for m.hw < m.end {
 		for id := int32(2); id <= 4; id++ {
-			counts := m.isr[id] || id == m.joining || !m.rejected[id] && !m.fenced[id] && !m.slow(id)
+			counts := m.isr[id] || id == m.joining || (!m.rejected[id] && !m.fenced[id] && !m.slow(id))
 			if counts && m.endOf(id) <= m.hw {
 				return
 			}
@@ -126,7 +126,7 @@ func TestHighWatermarkAndISRMatchModel(t *testing.T) {
 						leave = append(leave, id)
 					}
 				}
-				if want := !inFlight && len(leave) > 0; ok != want || ok && len(c.Leaving) != len(leave) {
+				if want := !inFlight && len(leave) > 0; ok != want || (ok && len(c.Leaving) != len(leave)) {
 					t.Fatalf("shrink: %v %v, want %v", ok, c.Leaving, leave)
 				}
 				if ok {

@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import (
 	"fmt"
@@ -24,7 +24,7 @@ type simBroker struct {
 	epoch   int64
 	state   *State
 	records []simRecord
-	epochs  epoch.Cache
+	epochs  leaderepoch.Cache
 	hw      int64
 	failed  bool // its fetcher gave up until the next leader epoch
 }
@@ -191,7 +191,7 @@ func (c *cluster) start(b *simBroker) {
 	b.epoch += 10
 	if !slices.Contains(c.truth.ISR, b.id) && rapid.IntRange(0, 3).Draw(c.t, "disk lost at 0") == 0 {
 		b.truncate(0)
-		b.epochs = epoch.Cache{}
+		b.epochs = leaderepoch.Cache{}
 	}
 	b.hw = rapid.Int64Range(0, b.hw).Draw(c.t, "checkpointed hw")
 	minISR := b.state.minISR
@@ -267,7 +267,7 @@ func (c *cluster) alter(i int) {
 	c.changes = slices.Delete(c.changes, i, i+1)
 	code := int16(0)
 	for _, m := range change.NewISR {
-		if b := c.brokers[m.ID]; !b.up || m.BrokerEpoch != -1 && m.BrokerEpoch != b.epoch {
+		if b := c.brokers[m.ID]; !b.up || (m.BrokerEpoch != -1 && m.BrokerEpoch != b.epoch) {
 			code = 107
 		}
 	}

@@ -1,9 +1,17 @@
-package core
+package partitionstate
 
 import (
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/invariant"
 )
+
+// NoLeader is the leader ID of a partition that has none.
+const NoLeader int32 = -1
+
+// noBrokerEpoch is the broker epoch of a follower that has not fetched yet, or whose Fetch version has no such field.
+const noBrokerEpoch int64 = -1
 
 // Sentinel replica IDs in Fetch and ListOffsets.
 const (
@@ -21,11 +29,17 @@ const (
 // RoleKind is a broker's role for a partition.
 type RoleKind int8
 
-// The roles. RoleNone is that of a partition whose metadata has not been applied yet, or that is leaderless.
+// The roles. [State.NextRole] describes the transitions.
 const (
+	// RoleNone is the role until the partition's metadata is first applied.
 	RoleNone RoleKind = iota
+	// RoleLeader appends and serves all requests.
 	RoleLeader
+	// RoleFollower replicates from the leader. It is also the role while the partition has no leader.
 	RoleFollower
+	// RoleElected is a replica that the controller has made leader, but that may lack records that are in the remote
+	// tier. It neither appends nor serves fetches until its log has been compared with the remote log.
+	RoleElected
 )
 
 func (k RoleKind) String() string {
@@ -34,6 +48,8 @@ func (k RoleKind) String() string {
 		return "leader"
 	case RoleFollower:
 		return "follower"
+	case RoleElected:
+		return "elected"
 	default:
 		return "none"
 	}
@@ -63,11 +79,23 @@ type Role struct {
 	// LeadingSince is the first epoch of this broker's uninterrupted leadership, or -1 if it is not leader. Records
 	// appended in earlier epochs may have been truncated.
 	LeadingSince int32
+	// Unclean is set in RoleElected if an unclean election has taken place since the replica began to wait.
+	Unclean bool
 }
 
-// Current returns the leader and leader epoch.
+// Current returns the leader to which clients are referred, and the leader epoch.
 func (r *Role) Current() LeaderAndEpoch {
+	if r.Kind == RoleElected {
+		// A client that was referred to this broker would only be rejected again.
+		return LeaderAndEpoch{Leader: NoLeader, Epoch: r.LeaderEpoch}
+	}
 	return LeaderAndEpoch{Leader: r.Leader, Epoch: r.LeaderEpoch}
+}
+
+// HasLedSince reports whether this broker leads, and has done so without interruption since leaderEpoch. Only then are
+// the records that it appended in that epoch certain to be still in its log.
+func (r *Role) HasLedSince(leaderEpoch int32) bool {
+	return r.Kind == RoleLeader && r.LeadingSince <= leaderEpoch
 }
 
 // Positions are the offsets of a partition's local log at one moment.
@@ -91,6 +119,7 @@ type Progress struct {
 	// LastCaughtUp is when the replica was last known to hold everything the leader had. Zero: never.
 	LastCaughtUp time.Time
 
+	// lastFetch is the time of the last fetch, and lastFetchLeaderEnd the leader's log end offset at that time.
 	lastFetch          time.Time
 	lastFetchLeaderEnd int64
 	// joinRejected is set if the controller rejected the last ISR expansion with this replica, for example because its
@@ -124,21 +153,30 @@ type State struct {
 	minISR    int // the configured min.insync.replicas
 	role      *Role
 	followers []Progress
-	pending   *pendingISR
+	pending   *pendingISR // nil unless an ISR change is in flight
+	tier      tierWait
 }
 
 // pendingISR is an ISR change in flight.
 type pendingISR struct {
+	kind   isrChangeKind
 	change AlterPartition
-	expand bool
-	resign bool
 }
+
+// isrChangeKind is the purpose of an ISR change.
+type isrChangeKind int8
+
+const (
+	isrExpand isrChangeKind = iota // adds one follower
+	isrShrink                      // removes lagging followers
+	isrResign                      // removes the leader
+)
 
 // NewState returns a State with no role and leader epoch -1. minISR is the topic's min.insync.replicas (>= 1).
 func NewState(self int32, topic string, partition int32, minISR int) *State {
 	return &State{self: self, minISR: minISR, role: &Role{
 		Topic: topic, Partition: partition, EpochStart: NoOffset, LeadingSince: NoEpoch,
-		LeaderAndISR: LeaderAndISR{Leader: -1, LeaderEpoch: NoEpoch, PartitionEpoch: -1},
+		LeaderAndISR: LeaderAndISR{Leader: NoLeader, LeaderEpoch: NoEpoch, PartitionEpoch: -1},
 	}}
 }
 
@@ -171,51 +209,78 @@ func (s *State) BecomeLeader(p LeaderAndISR, end int64, now time.Time) (start Le
 	}
 	wasLeader := s.role.Kind == RoleLeader
 	newEpoch := !wasLeader || p.LeaderEpoch > s.role.LeaderEpoch
-	epochStart, since := s.role.EpochStart, s.role.LeadingSince
+	next := Role{Kind: RoleLeader, LeaderAndISR: p, EpochStart: s.role.EpochStart, LeadingSince: s.role.LeadingSince}
 	if newEpoch {
-		epochStart = end
+		next.EpochStart = end
 	}
 	if !wasLeader {
-		since = p.LeaderEpoch
+		next.LeadingSince = p.LeaderEpoch
 	}
-	// Recovery needs no work; the next AlterPartition reports it as complete.
-	p.Recovering = false
+	// The leader recovery of KIP-704 needs no work; the next AlterPartition reports it as complete.
+	next.Recovering = false
 
+	s.followers = s.progressFor(p, end, now)
+	// Keep the pending change if metadata only repeats the current state: the controller may have committed it, so a
+	// joining replica must stay in the maximal ISR.
+	if newEpoch || p.PartitionEpoch != s.role.PartitionEpoch {
+		s.pending = nil
+	}
+	s.setRole(next)
+	return LeaderStart{NewEpoch: newEpoch, EpochStart: next.EpochStart}, true
+}
+
+// progressFor returns the followers' progress with which this broker leads in state p. It is called before the role
+// changes.
+func (s *State) progressFor(p LeaderAndISR, end int64, now time.Time) []Progress {
+	newEpoch := p.LeaderEpoch > s.role.LeaderEpoch
 	// If an epoch was skipped, another broker may have led and the followers may have truncated, so their recorded
 	// progress is invalid.
-	known := wasLeader && (!newEpoch || p.LeaderEpoch == s.role.LeaderEpoch+1)
+	stillValid := s.role.Kind == RoleLeader && p.LeaderEpoch <= s.role.LeaderEpoch+1
 	followers := make([]Progress, 0, len(p.Replicas))
 	for _, id := range p.Replicas {
 		if id == s.self {
 			continue
 		}
-		f := Progress{ID: id, BrokerEpoch: -1, End: NoOffset, LogStart: NoOffset, lastFetchLeaderEnd: NoOffset}
 		inISR := slices.Contains(p.ISR, id)
-		if old := s.follower(id); old != nil && known {
-			f = *old
-			if newEpoch {
-				f.lastFetchLeaderEnd = end
-				f.lastFetch, f.LastCaughtUp = time.Time{}, time.Time{}
-				if inISR {
-					f.lastFetch, f.LastCaughtUp = now, now
-				}
-			}
-		} else if inISR {
-			f.LastCaughtUp = now
+		old := s.follower(id)
+		switch {
+		case old == nil || !stillValid:
+			followers = append(followers, unknownProgress(id, inISR, now))
+		case newEpoch:
+			followers = append(followers, old.inNewEpoch(inISR, end, now))
+		default:
+			followers = append(followers, *old)
 		}
-		followers = append(followers, f)
 	}
-	s.followers = followers
-	if newEpoch || p.PartitionEpoch != s.role.PartitionEpoch {
-		// Keep the pending change if metadata only repeats the current state: the controller may have committed it, so
-		// a joining replica must stay in the maximal ISR.
-		s.pending = nil
-	}
-	s.setRole(RoleLeader, p, epochStart, since)
-	return LeaderStart{NewEpoch: newEpoch, EpochStart: epochStart}, true
+	return followers
 }
 
-// FollowerStart is the work that the caller of BecomeFollower must do before fetching.
+// unknownProgress returns the progress of a follower that has not fetched from this leader yet.
+func unknownProgress(id int32, inISR bool, now time.Time) Progress {
+	p := Progress{ID: id, BrokerEpoch: noBrokerEpoch, End: NoOffset, LogStart: NoOffset, lastFetchLeaderEnd: NoOffset}
+	if inISR {
+		// It gets replica.lag.time.max.ms to find the new leader. Otherwise the next check would remove it from the
+		// ISR.
+		p.LastCaughtUp = now
+	}
+	return p
+}
+
+// inNewEpoch returns the progress for the next epoch of the same leader. The offsets stay, and the lag is measured
+// anew.
+func (p Progress) inNewEpoch(inISR bool, leaderEnd int64, now time.Time) Progress {
+	p.lastFetchLeaderEnd = leaderEnd
+	var caughtUp time.Time
+	if inISR {
+		// Its fetches are fenced until it learns of the epoch, which must not count as lag.
+		caughtUp = now
+	}
+	p.lastFetch = caughtUp
+	p.LastCaughtUp = caughtUp
+	return p
+}
+
+// FollowerStart is the work that the caller of BecomeFollower or BecomeElected must do before it publishes the role.
 type FollowerStart struct {
 	// Restart is set if the role or leader epoch changed, so fetching must restart at FetchOffset.
 	Restart bool
@@ -229,25 +294,42 @@ type FollowerStart struct {
 // BecomeFollower makes this broker a follower of p.Leader, which may be -1. latest is the log's latest epoch, valid if
 // known is set. If p is stale, nothing changes and ok is false.
 func (s *State) BecomeFollower(p LeaderAndISR, pos Positions, latest int32, known bool) (start FollowerStart, ok bool) {
-	if s.stale(p) {
+	return s.awaitRecords(Role{Kind: RoleFollower, LeaderAndISR: p}, pos, latest, known)
+}
+
+// awaitRecords enters a role in which the log is continued from another source: the leader, or the remote tier.
+func (s *State) awaitRecords(next Role, pos Positions, latest int32, known bool) (start FollowerStart, ok bool) {
+	if s.stale(next.LeaderAndISR) {
 		return FollowerStart{}, false
 	}
-	start.Restart = p.LeaderEpoch > s.role.LeaderEpoch || s.role.Kind != RoleFollower
+	start.Restart = next.LeaderEpoch > s.role.LeaderEpoch || next.Kind != s.role.Kind
 	if known {
-		start.FetchOffset, start.LastFetchedEpoch = pos.End, latest
+		// The source finds any divergence from the last epoch, so the whole log stays for now.
+		start.FetchOffset = pos.End
+		start.LastFetchedEpoch = latest
 	} else {
-		start.FetchOffset, start.LastFetchedEpoch, start.Truncate = pos.HighWatermark, NoEpoch, start.Restart
+		// Without an epoch to compare, only committed records are known to match the source's.
+		start.FetchOffset = pos.HighWatermark
+		start.LastFetchedEpoch = NoEpoch
+		start.Truncate = start.Restart
 	}
 	s.followers = nil
 	s.pending = nil
-	s.setRole(RoleFollower, p, NoOffset, NoEpoch)
+	next.EpochStart = NoOffset
+	next.LeadingSince = NoEpoch
+	s.setRole(next)
 	return start, true
 }
 
-func (s *State) setRole(kind RoleKind, p LeaderAndISR, epochStart int64, since int32) {
-	s.role = &Role{
-		Topic: s.role.Topic, Partition: s.role.Partition, Kind: kind, LeaderAndISR: p, EpochStart: epochStart,
-		LeadingSince: since,
+// setRole ends every transition. The followers and the pending change must already be those of next.
+func (s *State) setRole(next Role) {
+	previous := s.role
+	next.Topic = previous.Topic
+	next.Partition = previous.Partition
+	s.role = &next
+	if invariant.Enabled {
+		s.checkTransition(previous)
+		s.checkRole()
 	}
 }
 
@@ -276,16 +358,20 @@ type FollowerFetch struct {
 func (s *State) UpdateFollower(f FollowerFetch, brokers BrokerLookup) error {
 	p := s.follower(f.ReplicaID)
 	if p == nil {
+		// This broker does not lead, or the fetcher is not one of the partition's replicas.
 		return s.role.NotLeader()
 	}
-	if f.BrokerEpoch != -1 {
+	if f.BrokerEpoch != noBrokerEpoch {
 		if b, ok := brokers(f.ReplicaID); ok && b.Epoch > f.BrokerEpoch {
+			// A delayed fetch of the broker's previous process says nothing about the log that it has now.
 			return s.role.NotLeader()
 		}
 	}
 	if f.FetchOffset >= f.LeaderEnd {
 		p.LastCaughtUp = later(p.LastCaughtUp, f.At)
 	} else if p.lastFetchLeaderEnd != NoOffset && f.FetchOffset >= p.lastFetchLeaderEnd {
+		// Under steady writes a follower is never exactly at the log end. It now has all that the leader had at its
+		// previous fetch, so it was caught up as of then.
 		p.LastCaughtUp = later(p.LastCaughtUp, p.lastFetch)
 	}
 	p.BrokerEpoch = f.BrokerEpoch

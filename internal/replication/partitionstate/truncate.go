@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import "github.com/stelelog/stele/internal/storage/leaderepoch"
 
@@ -13,20 +13,26 @@ type Truncation struct {
 
 // TruncationFor computes the truncation point from the leader's diverging epoch or OffsetForLeaderEpoch response
 // (KIP-279). hw and end are the follower's. The result may be below hw after an unclean election.
-func TruncationFor(leader OffsetAndEpoch, epochs epoch.Cache, hw, end int64) Truncation {
+func TruncationFor(leader OffsetAndEpoch, epochs leaderepoch.Cache, hw, end int64) Truncation {
 	if leader.Offset == NoOffset {
+		// The leader knows nothing of the follower's epoch. Only committed records are certain to match.
 		return Truncation{To: min(hw, end), Finished: true, Epoch: NoEpoch}
 	}
 	if leader.Epoch == NoEpoch {
+		// The response has no epoch, as before KIP-279, so its offset is all there is to go by.
 		return Truncation{To: min(leader.Offset, end), Finished: true, Epoch: NoEpoch}
 	}
 	own, ownEnd := epochs.EndOffsetFor(leader.Epoch, end)
 	switch {
 	case own == NoEpoch:
+		// The follower cannot tell where that epoch ends in its own log.
 		return Truncation{To: min(leader.Offset, end), Finished: true, Epoch: NoEpoch}
 	case own == leader.Epoch:
+		// Both logs have the epoch, so they match up to the earlier of its two ends (P4).
 		return Truncation{To: min(ownEnd, leader.Offset, end), Finished: true, Epoch: own}
 	default:
+		// The follower never had the leader's epoch, and the leader has none of the follower's later ones. Those go,
+		// and the next fetch compares the epoch that remains.
 		return Truncation{To: min(ownEnd, end), Epoch: own}
 	}
 }

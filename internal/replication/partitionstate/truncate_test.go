@@ -1,4 +1,4 @@
-package core
+package partitionstate
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ import (
 
 // logOutline holds a log's offsets and epochs, without records.
 type logOutline struct {
-	epochs            epoch.Cache
+	epochs            leaderepoch.Cache
 	logStart, hw, end int64
 }
 
@@ -74,7 +74,7 @@ func exchange(f, l *logOutline) []string {
 	return append(said, "no end")
 }
 
-func wantExchange(t *testing.T, f, l logOutline, end int64, epochs epoch.Cache, want ...string) {
+func wantExchange(t *testing.T, f, l logOutline, end int64, epochs leaderepoch.Cache, want ...string) {
 	t.Helper()
 	if got := exchange(&f, &l); !slices.Equal(got, want) {
 		t.Errorf("exchange\n got  %q\n want %q", got, want)
@@ -84,24 +84,24 @@ func wantExchange(t *testing.T, f, l logOutline, end int64, epochs epoch.Cache, 
 	}
 }
 
-// TestT1_nothing_is_truncated_above_the_high_watermark: a follower with HW 7 below its end 10 just goes on fetching.
-func TestT1_nothing_is_truncated_above_the_high_watermark(t *testing.T) {
+// A follower with HW 7 below its end 10 just goes on fetching.
+func TestNothingIsTruncatedAboveTheHighWatermark(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(0, 0), hw: 7, end: 10}, logOutline{epochs: caches(0, 0, 1, 10), end: 12},
 		10, caches(0, 0),
 		"fetch(10,0) ok")
 }
 
-// TestT2_same_end_other_history: the follower's offset 1 is of epoch 0, the leader's of epoch 1.
-func TestT2_same_end_other_history(t *testing.T) {
+// The follower's offset 1 is of epoch 0, the leader's of epoch 1.
+func TestEqualEndWithAnotherHistoryIsTruncated(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(0, 0), end: 2}, logOutline{epochs: caches(0, 0, 1, 1), end: 2}, 1,
 		caches(0, 0),
 		"fetch(2,0) diverges (0,1)", "cut 1", "fetch(1,0) ok")
 }
 
-// TestT3_two_steps: for an unknown diverging epoch, the follower first truncates to the end of its next lower epoch.
-func TestT3_two_steps(t *testing.T) {
+// For an unknown diverging epoch, the follower first truncates to the end of its next lower epoch.
+func TestUnknownDivergingEpochTruncatesInTwoSteps(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(1, 0, 3, 20), end: 30},
 		logOutline{epochs: caches(1, 0, 2, 15, 4, 28), end: 40}, 15, caches(1, 0),
@@ -109,39 +109,39 @@ func TestT3_two_steps(t *testing.T) {
 		"fetch(15,1) ok")
 }
 
-// TestT4_leader_begins_above: nothing in common is left on the leader, so the follower starts over at its log start.
-func TestT4_leader_begins_above(t *testing.T) {
+// Nothing in common is left on the leader, so the follower starts over at its log start.
+func TestFollowerStartsOverBelowTheLogStartOfTheLeader(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(1, 0, 3, 20), end: 30},
-		logOutline{epochs: caches(5, 100), logStart: 100, end: 250}, 100, epoch.Cache{},
+		logOutline{epochs: caches(5, 100), logStart: 100, end: 250}, 100, leaderepoch.Cache{},
 		"fetch(30,3) out of range", "start over at 100", "fetch(100,-1) ok")
 }
 
-// TestT5_no_epochs_on_either_side: the fetch is out of range, and the follower truncates to the leader's log end.
-func TestT5_no_epochs_on_either_side(t *testing.T) {
+// The fetch is out of range, and the follower truncates to the leader's log end.
+func TestFollowerWithoutEpochsTruncatesToTheEndOfTheLeader(t *testing.T) {
 	t.Parallel()
-	wantExchange(t, logOutline{hw: 120, end: 120}, logOutline{end: 90}, 90, epoch.Cache{},
+	wantExchange(t, logOutline{hw: 120, end: 120}, logOutline{end: 90}, 90, leaderepoch.Cache{},
 		"fetch(120,-1) out of range", "cut 90", "fetch(90,-1) ok")
 }
 
-// TestT6_ahead_in_the_same_epoch: divergence, not an out of range.
-func TestT6_ahead_in_the_same_epoch(t *testing.T) {
+// Divergence, not an out of range.
+func TestFollowerAheadInTheSameEpochDiverges(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(3, 0), end: 120}, logOutline{epochs: caches(3, 0), end: 90}, 90,
 		caches(3, 0),
 		"fetch(120,3) diverges (3,90)", "cut 90", "fetch(90,3) ok")
 }
 
-// TestT7_an_empty_epoch_is_forgotten: the follower's empty epoch 8 is removed, and no records are truncated.
-func TestT7_an_empty_epoch_is_forgotten(t *testing.T) {
+// The follower's empty epoch 8 is removed, and no records are truncated.
+func TestAnEmptyEpochIsForgotten(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(7, 0, 8, 100), end: 100},
 		logOutline{epochs: caches(7, 0, 9, 100), end: 150}, 100, caches(7, 0),
 		"fetch(100,8) diverges (7,100)", "cut 100", "fetch(100,7) ok")
 }
 
-// TestT8_interleaved_epochs: five diverging responses cause five truncations.
-func TestT8_interleaved_epochs(t *testing.T) {
+// Five diverging responses cause five truncations.
+func TestInterleavedEpochsTruncateOnceEach(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(0, 0, 2, 10, 4, 20, 6, 30, 8, 40), end: 50},
 		logOutline{epochs: caches(0, 0, 1, 5, 3, 15, 5, 25, 7, 35, 9, 45), end: 60}, 5, caches(0, 0),
@@ -152,17 +152,17 @@ func TestT8_interleaved_epochs(t *testing.T) {
 		"fetch(10,0) diverges (0,5)", "cut 5", "fetch(5,0) ok")
 }
 
-// TestT9_own_end_of_the_epoch_is_lower: the follower truncates to its own end of epoch 1, which is below the leader's.
-func TestT9_own_end_of_the_epoch_is_lower(t *testing.T) {
+// The follower truncates to its own end of epoch 1, which is below the leader's.
+func TestFollowerTruncatesToItsOwnLowerEndOfTheEpoch(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(1, 0, 4, 10, 5, 20), end: 25},
 		logOutline{epochs: caches(1, 0, 6, 12), end: 30}, 10, caches(1, 0),
 		"fetch(25,5) diverges (1,12)", "cut 10", "fetch(10,1) ok")
 }
 
-// TestT10_a_lost_cache_at_the_leader_loops: a leader without its epoch cache returns OFFSET_OUT_OF_RANGE forever, which
+// A leader without its epoch cache returns OFFSET_OUT_OF_RANGE forever, which
 // is why a lost cache is rebuilt.
-func TestT10_a_lost_cache_at_the_leader_loops(t *testing.T) {
+func TestLeaderWithoutItsEpochCacheKeepsAFollowerOutOfRange(t *testing.T) {
 	t.Parallel()
 	wantExchange(t, logOutline{epochs: caches(1, 0, 5, 20), end: 30}, logOutline{epochs: caches(1, 0, 4, 20), end: 40},
 		30, caches(1, 0, 5, 20),
@@ -176,7 +176,7 @@ func TestTruncationRows(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		leader OffsetAndEpoch
-		epochs epoch.Cache
+		epochs leaderepoch.Cache
 		want   Truncation
 	}{
 		{"no end known", OffsetAndEpoch{-1, -1}, own, Truncation{To: 17, Finished: true, Epoch: -1}},
@@ -185,7 +185,7 @@ func TestTruncationRows(t *testing.T) {
 		{"same epoch", OffsetAndEpoch{22, 5}, own, Truncation{To: 22, Finished: true, Epoch: 5}},
 		{"lower own epoch", OffsetAndEpoch{22, 4}, own, Truncation{To: 20, Epoch: 2}},
 		{
-			"own cache knows nothing", OffsetAndEpoch{22, 4}, epoch.Cache{},
+			"own cache knows nothing", OffsetAndEpoch{22, 4}, leaderepoch.Cache{},
 			Truncation{To: 22, Finished: true, Epoch: -1},
 		},
 		{"above all own", OffsetAndEpoch{22, 9}, own, Truncation{To: 22, Finished: true, Epoch: -1}},
@@ -196,9 +196,9 @@ func TestTruncationRows(t *testing.T) {
 	}
 }
 
-// TestE065_unknown_offsets_cause_backoff: an unknown (-1) latest or earliest offset causes a backoff, never a
+// An unknown (-1) latest or earliest offset causes a backoff, never a
 // truncation. Also covers the out-of-range vectors.
-func TestE065_unknown_offsets_cause_backoff(t *testing.T) {
+func TestUnknownOffsetsCauseBackoff(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		end, latest, earliest int64
@@ -215,9 +215,9 @@ func TestE065_unknown_offsets_cause_backoff(t *testing.T) {
 	}
 }
 
-// TestE064_follower_step_by_response: each fetch response maps to the expected step, and a stale response is
+// Each fetch response maps to the expected step, and a stale response is
 // ignored.
-func TestE064_follower_step_by_response(t *testing.T) {
+func TestEachFetchResponseMapsToOneStep(t *testing.T) {
 	t.Parallel()
 	now := FollowPosition{FetchOffset: 100, CurrentLeaderEpoch: 5, LastFetchedEpoch: 4}
 	for _, c := range []struct {

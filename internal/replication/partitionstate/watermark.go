@@ -1,8 +1,10 @@
-package core
+package partitionstate
 
 import (
 	"math"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/invariant"
 )
 
 // NextHighWatermark returns the minimum log end offset of the leader, the maximal ISR, and caught-up followers eligible
@@ -13,21 +15,37 @@ import (
 func (s *State) NextHighWatermark(
 	hw, end int64, now time.Time, lag time.Duration, brokers BrokerLookup,
 ) (next int64, advanced bool) {
-	if s.role.Kind != RoleLeader || s.UnderMinISR() {
+	if s.role.Kind != RoleLeader {
+		return hw, false
+	}
+	if s.UnderMinISR() {
+		// The replicas that left the ISR last are eligible leaders, which is safe only while nothing more is committed.
 		return hw, false
 	}
 	next = end
 	for i := range s.followers {
 		f := &s.followers[i]
-		if f.End < next && (s.inMaximalISR(f.ID) ||
-			!f.joinRejected && f.caughtUp(end, now, lag) && s.eligible(f, brokers)) {
+		if f.End >= next {
+			continue
+		}
+		if s.inMaximalISR(f.ID) || s.aboutToJoin(f, end, now, lag, brokers) {
 			next = f.End
 		}
 	}
 	if next <= hw {
+		// This includes an ISR member that has not fetched from this leader yet, whose log end offset is -1.
 		return hw, false
 	}
+	if invariant.Enabled {
+		s.checkHighWatermark(next, end)
+	}
 	return next, true
+}
+
+// aboutToJoin reports whether a follower outside the ISR keeps up with the leader, and would be accepted into the ISR
+// once it reaches the high watermark.
+func (s *State) aboutToJoin(f *Progress, end int64, now time.Time, lag time.Duration, brokers BrokerLookup) bool {
+	return !f.joinRejected && f.caughtUp(end, now, lag) && s.eligible(f, brokers)
 }
 
 // Alone reports whether this is a leader with no followers, whose high watermark tracks its log end offset.
@@ -44,8 +62,11 @@ func FollowerHighWatermark(leaderHW int64, pos Positions) int64 {
 // FollowerLogStart returns the follower's new log start offset. ok is false if the leader's is not higher, or exceeds
 // the follower's updated high watermark.
 func FollowerLogStart(leaderLogStart int64, pos Positions) (next int64, ok bool) {
-	if leaderLogStart <= pos.LogStart || leaderLogStart < 0 ||
-		leaderLogStart > pos.HighWatermark {
+	if leaderLogStart < 0 || leaderLogStart <= pos.LogStart {
+		return pos.LogStart, false
+	}
+	if leaderLogStart > pos.HighWatermark {
+		// The follower is still catching up. Its log start offset must not pass its high watermark (P2).
 		return pos.LogStart, false
 	}
 	return leaderLogStart, true
@@ -58,6 +79,7 @@ func (s *State) LowWatermark(logStart int64, brokers BrokerLookup) (low int64, k
 	for i := range s.followers {
 		f := &s.followers[i]
 		if b, ok := brokers(f.ID); !ok || b.Fenced {
+			// A broker that is down would make every DeleteRecords time out. It catches up when it returns.
 			continue
 		}
 		if f.LogStart == NoOffset {
@@ -94,6 +116,7 @@ func (s *State) SlowestFollower(brokers BrokerLookup) int64 {
 	end := int64(math.MaxInt64)
 	for i := range s.followers {
 		if b, ok := brokers(s.followers[i].ID); ok && !b.Fenced {
+			// Only live followers count, or one that is down would keep compaction from ever removing a tombstone.
 			end = min(end, s.followers[i].End)
 		}
 	}

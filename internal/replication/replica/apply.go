@@ -19,6 +19,25 @@ type assignment struct {
 	state *metadata.Partition
 }
 
+func (a assignment) name() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
+}
+
+// assignmentOf looks a partition up in img.
+func assignmentOf(img *metadata.Image, tp kafka.TopicPartition) (a assignment, ok bool) {
+	topic, ok := img.Topic(tp.Topic)
+	if !ok {
+		return assignment{}, false
+	}
+	state, ok := topic.Partition(tp.Partition)
+	return assignment{topic, state}, ok
+}
+
+// isReplica reports whether the partition is assigned to this broker.
+func (m *Manager) isReplica(state *metadata.Partition) bool {
+	return slices.Contains(state.Replicas, m.o.BrokerID)
+}
+
 func compareAssignments(a, b assignment) int {
 	return cmp.Or(cmp.Compare(a.topic.Name, b.topic.Name), cmp.Compare(a.state.ID, b.state.ID))
 }
@@ -35,10 +54,8 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 		return m.classifyLog(img, tp, id)
 	})
 	for tp, why := range failed {
-		if t, ok := img.Topic(tp.Topic); ok {
-			if state, ok := t.Partition(tp.Partition); ok {
-				m.recordOpenFailure(assignment{t, state}, why)
-			}
+		if a, ok := assignmentOf(img, tp); ok {
+			m.recordOpenFailure(a, why)
 		}
 	}
 	if err == nil {
@@ -53,20 +70,22 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	t, ok := img.Topic(tp.Topic)
 	switch {
 	case id == [16]byte{}:
+		// The directory has no readable topic ID. If the partition is assigned here, its records may be the replica's,
+		// so the verdict names the topic. The partition then fails rather than adopt or discard them.
 		v := log.Verdict{Reason: "no topic id"}
-		if state, found := img.Partition(tp.Topic, tp.Partition); found &&
-			slices.Contains(state.Replicas, m.o.BrokerID) {
+		if state, found := img.Partition(tp.Topic, tp.Partition); found && m.isReplica(state) {
 			v.TopicID = t.ID
 		}
 		return v
 	case !ok || t.ID != id:
+		// The topic was deleted while this broker was down, and may have been created again under the same name.
 		return log.Verdict{Reason: "no such topic"}
 	}
 	state, ok := t.Partition(tp.Partition)
 	switch {
 	case !ok:
 		return log.Verdict{Reason: "no such partition"}
-	case !slices.Contains(state.Replicas, m.o.BrokerID):
+	case !m.isReplica(state):
 		return log.Verdict{Reason: "not a replica"}
 	}
 	return log.Verdict{
@@ -85,50 +104,32 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	m.applying.Lock()
 	defer m.applying.Unlock()
-	select {
-	case <-m.closing:
+	if m.isClosing() {
 		return
-	default:
 	}
 	previous := m.applied
 	m.applied = img
 	m.image.Store(img)
-	changes := &roleChangeLogger{logger: m.o.Logger, events: m.events, before: previous, after: img}
+	changes := m.newRoleChangeLogger(previous, img)
 	var changed []assignment
-	everything := delta == nil || previous == nil || delta.Base() != previous
-	if everything {
+	var scope configScope
+	if delta == nil || previous == nil || delta.Base() != previous {
+		// Nothing says what has changed since the previous image, so anything may have.
 		m.dropVanished(img, changes)
-		for _, t := range img.Topics().All() {
-			for _, p := range t.Partitions().All() {
-				changed = append(changed, assignment{t, p})
-			}
-		}
+		changed = allAssignments(img)
+		scope.all = true
 	} else {
 		changed = m.changedBy(img, delta, changes)
 		changes.recordClusterEvents(m.o.BrokerID, delta, changed)
+		scope = reconfigured(delta)
 	}
+	// Logs are dropped before any is created, because a new topic may have the name of a deleted one.
 	m.dropMoved(changed, changes)
 	m.forgetUnopened(img)
 	m.createMissing(img, changed)
 
-	var topics map[string]bool
-	reconfigure := everything
-	if !everything {
-		topics, reconfigure = reconfigured(delta)
-	}
-	if reconfigure && m.o.Fetchers != nil {
-		m.fetchers.resize(m.o.Fetchers(img))
-	}
-	if reconfigure {
-		m.stopUnreadableTiers(img)
-		// Raise min.insync.replicas before applying ISR shrinks. Otherwise the high watermark could advance under the
-		// old minimum, past replicas that are now eligible leaders (KIP-966).
-		m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
-			p.raiseMinISR(c.MinISR)
-			if c.Tier.Enabled { // a new leader must know that the topic is tiered
-				p.configureLog(c)
-			}
-		})
+	if !scope.empty() {
+		m.configureBeforeRoles(img, scope)
 	}
 	now := m.now()
 	for _, a := range changed {
@@ -138,9 +139,36 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	m.trackLeaderless(img, changed)
 	m.resumeMoves(changed)
 
-	if reconfigure {
-		m.reconfigure(img, topics)
+	if !scope.empty() {
+		m.reconfigure(img, scope)
 	}
+}
+
+// allAssignments returns every partition of the cluster.
+func allAssignments(img *metadata.Image) (all []assignment) {
+	for _, t := range img.Topics().All() {
+		for _, p := range t.Partitions().All() {
+			all = append(all, assignment{t, p})
+		}
+	}
+	return all
+}
+
+// configureBeforeRoles applies the settings on which the role changes of the same image depend.
+func (m *Manager) configureBeforeRoles(img *metadata.Image, scope configScope) {
+	if m.o.Fetchers != nil {
+		m.fetchers.resize(m.o.Fetchers(img))
+	}
+	m.stopUnreadableTiers(img)
+	m.eachConfig(img, scope, func(p *Partition, c TopicConfig) {
+		// Raise min.insync.replicas before applying ISR shrinks. Otherwise the high watermark could advance under the
+		// old minimum, past replicas that are now eligible leaders (KIP-966).
+		p.raiseMinISR(c.MinISR)
+		if c.Tier.Enabled {
+			// A new leader must know that the topic is tiered, or it would not wait for the remote tier.
+			p.configureLog(c)
+		}
+	})
 }
 
 // changedBy returns the partitions changed by delta and drops those of deleted topics.
@@ -162,6 +190,7 @@ func (m *Manager) changedBy(
 			}
 		}
 	}
+	// The delta is a map. Sorting makes the order of the role changes and of their log lines repeatable.
 	slices.SortFunc(changed, compareAssignments)
 	return changed
 }
@@ -171,9 +200,9 @@ func (m *Manager) dropVanished(img *metadata.Image, changes *roleChangeLogger) {
 	for _, p := range m.partitions() {
 		t, ok := img.TopicByID(p.topicID)
 		if !ok {
-			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", changes)
+			m.drop(p, partitionstate.ErrUnknownTopicOrPartition, "topic deleted", changes)
 		} else if _, ok := t.Partition(p.id); !ok {
-			m.drop(p, core.ErrUnknownTopicOrPartition, "partition deleted", changes)
+			m.drop(p, partitionstate.ErrUnknownTopicOrPartition, "partition deleted", changes)
 		}
 	}
 }
@@ -182,18 +211,19 @@ func (m *Manager) dropVanished(img *metadata.Image, changes *roleChangeLogger) {
 func (m *Manager) dropTopic(before *metadata.Image, id kafka.UUID, changes *roleChangeLogger) {
 	t, existed := before.TopicByID(id)
 	if !existed {
+		// It was created and deleted within one delta, so this broker never opened it.
 		return
 	}
 	for _, state := range t.Partitions().All() {
 		if p := m.hosted(assignment{t, state}); p != nil && p.topicID == id {
-			m.drop(p, core.ErrUnknownTopicOrPartition, "topic deleted", changes)
+			m.drop(p, partitionstate.ErrUnknownTopicOrPartition, "topic deleted", changes)
 		}
 	}
 }
 
 // drop stops a partition and deletes its log. Pending requests fail with err.
 func (m *Manager) drop(p *Partition, err error, cause string, changes *roleChangeLogger) {
-	m.remove(p)
+	m.replicas.remove(p)
 	m.fetchers.forget(p)
 	m.endMove(p, cause)
 	m.traffic.leave(p.topic)
@@ -201,10 +231,10 @@ func (m *Manager) drop(p *Partition, err error, cause string, changes *roleChang
 	changes.dropped(p, cause)
 	// The records of a reassigned replica are on other brokers. Those of a deleted topic are nowhere else.
 	disposal := log.Delete
-	if errors.Is(err, core.ErrUnknownTopicOrPartition) {
+	if errors.Is(err, partitionstate.ErrUnknownTopicOrPartition) {
 		disposal = log.Discard
 	}
-	if err := m.o.Dirs.Delete(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, disposal); err != nil {
+	if err := m.o.Dirs.Delete(p.name(), disposal); err != nil {
 		m.o.Logger.Error("failed to delete replica", "topic", p.topic, "partition", p.id, "error", err)
 		_ = p.failedIO(err)
 	}
@@ -214,19 +244,20 @@ func (m *Manager) drop(p *Partition, err error, cause string, changes *roleChang
 func (m *Manager) dropMoved(changed []assignment, changes *roleChangeLogger) {
 	for _, a := range changed {
 		p := m.hosted(a)
-		if p != nil && !slices.Contains(a.state.Replicas, m.o.BrokerID) {
-			m.drop(p, &core.NotLeaderOrFollowerError{Topic: p.topic, Partition: p.id,
-				Current: core.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch}},
-				"reassigned to other brokers", changes)
+		if p == nil || m.isReplica(a.state) {
+			continue
 		}
+		// Requests that still wait here tell their clients where the partition has gone.
+		moved := &partitionstate.NotLeaderOrFollowerError{
+			Topic: p.topic, Partition: p.id,
+			Current: partitionstate.LeaderAndEpoch{Leader: a.state.Leader, Epoch: a.state.LeaderEpoch},
+		}
+		m.drop(p, moved, "reassigned to other brokers", changes)
 	}
 }
 
-func (m *Manager) hosted(a assignment) *Partition {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return m.byName[kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}]
-}
+// hosted returns the local replica with a's name, or nil.
+func (m *Manager) hosted(a assignment) *Partition { return m.replicas.named(a.name()) }
 
 // createMissing creates the logs of newly assigned partitions in parallel.
 func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
@@ -236,95 +267,29 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 	}
 	var all []placed
 	for _, a := range changed {
-		if !slices.Contains(a.state.Replicas, m.o.BrokerID) || m.hosted(a) != nil {
-			continue
-		}
-		if m.awaitsLeader(a) {
+		if !m.isReplica(a.state) || m.hosted(a) != nil || m.awaitsLeader(a) {
 			continue
 		}
 		if err := m.checkTier(img, a.topic.Name); err != nil {
 			m.recordOpenFailure(a, err)
-		} else if path, missing := m.logDirFor(a); missing != nil {
-			m.recordOpenFailure(a, missing)
-		} else {
-			all = append(all, placed{a, m.o.Dirs.Place(path)})
+			continue
 		}
+		path, err := m.logDirFor(a)
+		if err != nil {
+			m.recordOpenFailure(a, err)
+			continue
+		}
+		all = append(all, placed{a, m.o.Dirs.Place(path)})
 	}
+	// All logs are written before any is synced, so that the syncs share the file system's metadata writes.
 	forEachParallel(all, func(one placed) {
-		tp := kafka.TopicPartition{Topic: one.topic.Name, Partition: one.state.ID}
-		one.place.Prepare(tp, one.topic.ID, m.isNew(one.state))
+		one.place.Prepare(one.name(), one.topic.ID, m.isNew(one.state))
 	})
 	forEachParallel(all, func(one placed) {
 		if err := m.create(img, one.topic, one.state, one.place); err != nil {
 			m.recordOpenFailure(one.assignment, err)
 		}
 	})
-}
-
-// applyRole makes a partition leader or follower according to the metadata.
-func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogger) {
-	p := m.hosted(a)
-	if p == nil || p.Err() != nil {
-		return
-	}
-	l := core.LeaderAndISR{Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch,
-		PartitionEpoch: a.state.PartitionEpoch,
-		Replicas:       a.state.Replicas, ISR: a.state.ISR, ELR: a.state.ELR,
-		Recovering: a.state.RecoveryState == metadata.Recovering}
-	defer p.tierRoleChanged()
-	if slices.Contains(l.ISR, m.o.BrokerID) {
-		p.checkpointedHW.Store(core.NoOffset)
-	}
-	p.synced.current = p.synced.current || l.LeaderEpoch == 0 && p.Positions().End == 0
-	if l.Leader == m.o.BrokerID && p.mustAwaitTier(l) {
-		waiting := p.awaitsTier(p.Role())
-		if !waiting {
-			p.beforeElection = changes.before
-		}
-		p.electedUncleanly.Store(l.Recovering || waiting && p.electedUncleanly.Load())
-		p.elected.Store(new(l.LeaderEpoch))
-		l.Leader = -1 // until tierReplica.Lead
-	} else {
-		p.beforeElection, p.behindTier = nil, false
-	}
-	p.synced.observe(m.o.BrokerID, l)
-	if err := p.checkLoadedLog(l); err != nil {
-		m.o.Logger.Error("failed to record lost offsets", "topic", p.topic, "partition", p.id, "error", p.failedIO(err))
-		return
-	}
-	if l.Leader == m.o.BrokerID {
-		m.fetchers.forget(p)
-		was, is, changed, err := p.lead(l, now)
-		switch {
-		case err != nil:
-			m.o.Logger.Error("failed to become leader", "topic", p.topic, "partition", p.id,
-				"leaderEpoch", l.LeaderEpoch, "error", err)
-			_ = p.failedIO(err)
-			m.reportLost(p.topicID, p.id)
-		case changed:
-			pos := p.Positions()
-			if electedUncleanly(changes.before, a) && (was.Kind != core.RoleLeader || was.LeaderEpoch < l.LeaderEpoch) {
-				changes.uncleanElection(is, pos)
-			}
-			changes.roleChange(was, is, pos.End, a)
-			m.recordISRChange(p, was, is)
-		}
-		return
-	}
-	was, is, start, changed, err := p.follow(l)
-	if !changed {
-		return
-	}
-	changes.roleChange(was, is, p.Positions().End, a)
-	if err != nil {
-		m.fetchers.forget(p) // a fetch would continue after records that cannot be validated
-		m.o.Logger.Error("failed to truncate a log without leader epochs; replication resumes in the next leader epoch",
-			"topic", p.topic, "partition", p.id, "cause", p.failedIO(err))
-		return
-	}
-	if start.Restart || was.Leader != is.Leader {
-		m.fetchers.follow(p, is)
-	}
 }
 
 // isNew reports whether no log can exist yet: the replica has no directory assignment, or the partition has never
@@ -336,12 +301,11 @@ func (m *Manager) isNew(state *metadata.Partition) bool {
 // create opens or creates the log of a newly assigned partition.
 func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata.Partition, place *log.Place) error {
 	c := m.o.TopicConfig(img, t.Name)
-	assigned, _ := state.Directory(m.o.BrokerID)
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
-	m.mu.RLock()
-	failed := m.unopened[tp]
-	m.mu.RUnlock()
-	place.LastCopy = failed != errReplaceable || !m.ledElsewhere(state)
+	failed := m.replicas.openError(tp)
+	// Recovery may cut a damaged log short only while another broker is known to lead with the lost records.
+	replaceable := failed == errReplaceable && m.ledElsewhere(state)
+	place.LastCopy = !replaceable
 	l, err := place.Create(tp, t.ID, c.Log, m.isNew(state))
 	if err != nil {
 		return err
@@ -349,10 +313,13 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	p := newPartition(m, t.Name, state.ID, t.ID, l, c.MinISR)
 	p.setThrottled(c)
 	p.configureTier(c.Tier)
-	m.add(p)
+	m.replicas.add(p)
 	for id, path := range m.o.Directories {
+		if path != p.directory() || m.o.DirectoryAssigned == nil {
+			continue
+		}
 		// After a failure, an assignment to the LOST directory may still be on its way to the metadata.
-		if path == p.directory() && (id != assigned || failed != nil) && m.o.DirectoryAssigned != nil {
+		if id != directoryOf(state, m.o.BrokerID) || failed != nil {
 			m.o.DirectoryAssigned(t.ID, state.ID, id)
 		}
 	}
@@ -363,16 +330,20 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 // is missing while the replica is still electable, because an empty log would then replace committed records. A replica
 // that is not electable is replicated from scratch.
 func (m *Manager) logDirFor(a assignment) (path string, missing error) {
-	assigned, _ := a.state.Directory(m.o.BrokerID)
+	assigned := directoryOf(a.state, m.o.BrokerID)
 	path, known := m.o.Directories[assigned]
-	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
+	tp := a.name()
 	// A move is reported to the controller before promotion, so the assigned directory may hold only the future
 	// replica.
-	known = known && !m.o.Dirs.HasOrphanedFuture(tp, a.topic.ID)
-	if known || len(m.o.Directories) == 0 || assigned == kafka.DirUnassigned || a.state.PartitionEpoch == 0 {
+	if known && !m.o.Dirs.HasOrphanedFuture(tp, a.topic.ID) {
+		return path, nil
+	}
+	if len(m.o.Directories) == 0 || m.isNew(a.state) {
+		// Directories are not tracked, or there is no earlier log that could be missing.
 		return path, nil
 	}
 	if path, found := m.o.Dirs.Holds(tp); found {
+		// The log is in another directory than the metadata says, as after an interrupted move.
 		return path, nil
 	}
 	countedOn := a.state.ISR
@@ -380,29 +351,29 @@ func (m *Manager) logDirFor(a assignment) (path string, missing error) {
 		countedOn = slices.Concat(a.state.ELR, a.state.LastKnownELR)
 	}
 	if assigned == kafka.DirMigrating || !slices.Contains(countedOn, m.o.BrokerID) {
+		// The metadata has never named a directory, or no election relies on this replica's records.
 		return "", nil
 	}
 	return "", &log.StorageError{
-		Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: core.ErrDirectoryMissing,
+		Dir: "with id " + assigned.String(), Op: "open " + tp.String(), Err: partitionstate.ErrDirectoryMissing,
 	}
 }
 
 // recordOpenFailure logs and stores the error of a log that failed to open. Requests for the partition return it.
 func (m *Manager) recordOpenFailure(a assignment, err error) {
-	tp := kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}
-	m.mu.Lock()
-	before := m.unopened[tp]
-	m.unopened[tp] = err
-	m.mu.Unlock()
+	tp := a.name()
+	before := m.replicas.setOpenError(tp, err)
 	if log.IsFull(err) {
+		// retryUnopened tries again every second, so only the first failure is logged, and the replica is not lost.
 		if !log.IsFull(before) {
 			m.o.Logger.Error("failed to open replica: disk is full; retrying", "topic", a.topic.Name,
 				"partition", a.state.ID, "error", err)
 		}
 		return
 	}
-	if errors.Is(err, core.ErrDirectoryMissing) {
-		if !errors.Is(before, core.ErrDirectoryMissing) {
+	if errors.Is(err, partitionstate.ErrDirectoryMissing) {
+		// The assignment is left as it is, so that the log is used again if its directory comes back.
+		if !errors.Is(before, partitionstate.ErrDirectoryMissing) {
 			m.o.Logger.Warn("replica is offline until another replica leads or you restore its log directory",
 				"topic", a.topic.Name, "partition", a.state.ID, "error", err)
 		}
@@ -412,11 +383,13 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 		return // reported already
 	}
 	m.o.Logger.Error("failed to open replica", "topic", a.topic.Name, "partition", a.state.ID, "error", err)
+	// A damaged log may be opened several times, and its damage is one event.
 	if !log.IsDamagedFlushed(before) {
 		m.recordDamage(tp, err)
 	}
 	var storage *log.StorageError
 	if errors.As(err, &storage) && storage.Offline {
+		// The controller hears of the whole directory, which covers this replica.
 		m.DirectoryOffline(storage.Dir, storage)
 		return
 	}
@@ -425,30 +398,24 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 
 // retryUnopened retries the partitions that failed to open for a reason that may have passed.
 func (m *Manager) retryUnopened() {
-	wait := m.unopenedWith(func(err error) bool { return log.IsFull(err) || err == errReplaceable })
-	if len(wait) == 0 {
+	due := m.replicas.unopenedWith(func(err error) bool { return log.IsFull(err) || err == errReplaceable })
+	if len(due) == 0 {
 		return
 	}
 	m.applying.Lock()
 	defer m.applying.Unlock()
-	select {
-	case <-m.closing:
-		return
-	default:
-	}
 	img := m.applied
-	if img == nil {
+	if m.isClosing() || img == nil {
+		// The logs are being closed, or the failures are from Load and the first Apply has not run yet.
 		return
 	}
 	var again []assignment
-	for _, tp := range wait {
-		if t, ok := img.Topic(tp.Topic); ok {
-			if state, ok := t.Partition(tp.Partition); ok {
-				again = append(again, assignment{t, state})
-			}
+	for _, tp := range due {
+		if a, ok := assignmentOf(img, tp); ok {
+			again = append(again, a)
 		}
 	}
-	changes := &roleChangeLogger{logger: m.o.Logger, events: m.events}
+	changes := m.newRoleChangeLogger(nil, nil)
 	m.createMissing(img, again)
 	for _, a := range again {
 		m.applyRole(a, m.now(), changes)
@@ -458,13 +425,10 @@ func (m *Manager) retryUnopened() {
 
 // forgetUnopened clears the open errors of partitions that are no longer assigned to this broker.
 func (m *Manager) forgetUnopened(img *metadata.Image) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for tp := range m.unopened {
-		if state, ok := img.Partition(tp.Topic, tp.Partition); !ok || !slices.Contains(state.Replicas, m.o.BrokerID) {
-			delete(m.unopened, tp)
-		}
-	}
+	m.replicas.forgetOpenErrors(func(tp kafka.TopicPartition) bool {
+		state, exists := img.Partition(tp.Topic, tp.Partition)
+		return !exists || !m.isReplica(state)
+	})
 }
 
 // reportLost assigns an unusable replica to the LOST directory, so that the controller treats it as offline (KIP-858).
@@ -474,34 +438,43 @@ func (m *Manager) reportLost(topic kafka.UUID, partition int32) {
 	}
 }
 
-// reconfigured returns the topics whose configuration delta may have changed (nil means all), and whether there are
-// any.
-func reconfigured(delta *metadata.Delta) (topics map[string]bool, any bool) {
-	topics = map[string]bool{}
+// configScope is the set of topics whose configuration may have changed.
+type configScope struct {
+	all    bool            // every topic, and the broker's own settings
+	topics map[string]bool // unused if all is set
+}
+
+func (s configScope) empty() bool { return !s.all && len(s.topics) == 0 }
+
+func (s configScope) includes(topic string) bool { return s.all || s.topics[topic] }
+
+// reconfigured returns the topics whose configuration delta may have changed.
+func reconfigured(delta *metadata.Delta) configScope {
+	topics := map[string]bool{}
 	for r := range delta.Configs {
 		switch r.Type {
 		case metadata.ResourceBroker:
-			return nil, true // broker defaults affect every topic
+			return configScope{all: true} // broker defaults affect every topic
 		case metadata.ResourceTopic:
 			topics[r.Name] = true
 		}
 	}
-	return topics, len(topics) > 0
+	return configScope{topics: topics}
 }
 
-// reconfigure applies the configuration of the given topics, or of all topics if nil.
-func (m *Manager) reconfigure(img *metadata.Image, topics map[string]bool) {
-	if topics == nil && m.o.Rates != nil {
-		m.setRates(m.o.Rates(img))
-	}
-	if topics == nil {
+// reconfigure applies the configuration of the topics in scope.
+func (m *Manager) reconfigure(img *metadata.Image, scope configScope) {
+	if scope.all {
+		if m.o.Rates != nil {
+			m.setRates(m.o.Rates(img))
+		}
 		m.scrubber.configure(img)
 		m.setGrace(img)
+		if m.cleaner != nil {
+			m.cleaner.SetOptions(m.o.Cleaner(img))
+		}
 	}
-	if topics == nil && m.cleaner != nil {
-		m.cleaner.SetOptions(m.o.Cleaner(img))
-	}
-	m.eachConfig(img, topics, func(p *Partition, c TopicConfig) {
+	m.eachConfig(img, scope, func(p *Partition, c TopicConfig) {
 		p.configureLog(c)
 		p.setMinISR(c.MinISR)
 		p.setThrottled(c)
@@ -525,11 +498,11 @@ func (p *Partition) configureLog(c TopicConfig) {
 	p.configureTier(c.Tier)
 }
 
-// eachConfig calls f for the partitions of topics, nil for all, with their configurations.
-func (m *Manager) eachConfig(img *metadata.Image, topics map[string]bool, f func(*Partition, TopicConfig)) {
-	known := map[string]TopicConfig{}
+// eachConfig calls f for the partitions of the topics in scope, with their configurations.
+func (m *Manager) eachConfig(img *metadata.Image, scope configScope, f func(*Partition, TopicConfig)) {
+	known := map[string]TopicConfig{} // a topic's configuration is computed once for all its partitions
 	for _, p := range m.partitions() {
-		if topics != nil && !topics[p.topic] {
+		if !scope.includes(p.topic) {
 			continue
 		}
 		c, ok := known[p.topic]
@@ -544,30 +517,31 @@ func (m *Manager) eachConfig(img *metadata.Image, topics map[string]bool, f func
 // DirectoryOffline stops every partition in the failed log directory at path and calls Options.DirectoryFailed. It is
 // idempotent.
 func (m *Manager) DirectoryOffline(path string, cause error) {
-	m.failedMu.Lock()
-	known := m.failedDirs[path]
-	m.failedDirs[path] = true
-	m.failedMu.Unlock()
-	if known {
+	if first := m.failedDirs.add(path); !first {
+		// Every log in the directory may report the failure, and MarkOffline below may call back.
 		return
 	}
 	m.o.Dirs.MarkOffline(path, cause)
 	var err error = &log.StorageError{Dir: path, Op: "use", Err: cause, Offline: true}
-	if storage := (*log.StorageError)(nil); errors.As(cause, &storage) {
-		err = storage
+	if storage, ok := errors.AsType[*log.StorageError](cause); ok {
+		err = storage // it names the operation that failed
 	}
 	for _, p := range m.partitions() {
-		if mv := m.moveOf(p); mv != nil && (mv.dest == path || p.directory() == path) {
-			mv.cancel(err) // do not wait: the caller may be the move's own goroutine
+		inDirectory := p.directory() == path
+		if mv := m.moveOf(p); mv != nil {
+			if inDirectory || mv.dest == path {
+				mv.cancel(err) // do not wait: the caller may be the move's own goroutine
+			}
 		}
-		if p.directory() != path {
+		if !inDirectory {
 			continue
 		}
 		m.fetchers.forget(p)
 		p.stop(err)
 		if state, ok := m.image.Load().Partition(p.topic, p.id); ok {
 			if at, known := m.o.Directories[directoryOf(state, m.o.BrokerID)]; known && at != path {
-				// A move has not completed. The LOST directory would make the log count as created again when it returns.
+				// A move has not completed. The LOST directory would make the log count as created again when it
+				// returns.
 				m.reportDirectory(p)
 			}
 		}
@@ -583,7 +557,7 @@ func directoryOf(state *metadata.Partition, broker int32) kafka.UUID {
 }
 
 // proposeISR sends an ISR change to the controller.
-func (m *Manager) proposeISR(p *Partition, change core.AlterPartition) {
+func (m *Manager) proposeISR(p *Partition, change partitionstate.AlterPartition) {
 	what := "expand"
 	if change.Joining < 0 {
 		what = "shrink"
@@ -595,24 +569,26 @@ func (m *Manager) proposeISR(p *Partition, change core.AlterPartition) {
 	m.sendISR(p, change)
 }
 
-func (m *Manager) sendISR(p *Partition, change core.AlterPartition) {
+// sendISR sends change, and sends it again for as long as its outcome is unknown.
+func (m *Manager) sendISR(p *Partition, change partitionstate.AlterPartition) {
 	if m.o.AlterPartition == nil {
-		p.alterPartitionDone(change, core.AlterRejected, core.LeaderAndISR{})
+		// There is no controller. Without a response the change would stay in flight for good.
+		p.alterPartitionDone(change, partitionstate.AlterRejected, partitionstate.LeaderAndISR{})
 		return
 	}
-	m.o.AlterPartition(p.topicID, change, func(outcome core.AlterOutcome, returned core.LeaderAndISR) {
+	done := func(outcome partitionstate.AlterOutcome, returned partitionstate.LeaderAndISR) {
 		was, is, reaction := p.alterPartitionDone(change, outcome, returned)
 		switch reaction {
-		case core.AlterAdopted:
+		case partitionstate.AlterAdopted:
+			// The metadata will show no difference when it arrives, so the change is recorded now.
 			m.recordISRChange(p, was, is)
-		case core.AlterRetry:
-			time.AfterFunc(core.AlterPartitionRetry, func() {
-				select {
-				case <-m.closing:
-				default:
+		case partitionstate.AlterRetry:
+			time.AfterFunc(partitionstate.AlterPartitionRetry, func() {
+				if !m.isClosing() {
 					m.sendISR(p, change)
 				}
 			})
 		}
-	})
+	}
+	m.o.AlterPartition(p.topicID, change, done)
 }

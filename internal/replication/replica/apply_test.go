@@ -41,9 +41,9 @@ func (n *node) crash() {
 	n.m.Apply(n.img, nil)
 }
 
-// TestE033_records_and_epochs_survive: fixture F1 keeps its records, timestamps and epochs across a clean stop and a
+// Fixture F1 keeps its records, timestamps and epochs across a clean stop and a
 // kill, and the latest offset carries the new leader epoch.
-func TestE033_records_and_epochs_survive(t *testing.T) {
+func TestRecordsAndEpochsSurviveARestart(t *testing.T) {
 	t.Parallel()
 	for name, again := range map[string]func(*node){"clean": func(n *node) { n.restart() }, "kill": (*node).crash} {
 		t.Run(name, func(t *testing.T) {
@@ -65,9 +65,9 @@ func TestE033_records_and_epochs_survive(t *testing.T) {
 	}
 }
 
-// TestS062_topics_that_are_gone_or_have_another_id: at startup, a log whose topic was deleted or recreated is renamed
+// At startup, a log whose topic was deleted or recreated is renamed
 // as a stray, and its records do not reappear.
-func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
+func TestLogsOfDeletedOrRecreatedTopicsBecomeStrays(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1)
@@ -91,10 +91,10 @@ func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 	n.start()
 	n.m.Apply(n.img, nil)
 	if pos := n.partition("t").Positions(); pos.End != 0 {
-		t.Errorf("%+v", pos)
+		t.Errorf("the offsets are %+v, want log end offset 0", pos)
 	}
-	if _, err := n.m.Partition("gone", 0); kind(err) != "3" {
-		t.Errorf("%v", err)
+	if _, err := n.m.Partition("gone", 0); kind(err) != "UNKNOWN_TOPIC_OR_PARTITION" {
+		t.Errorf("%v, want UNKNOWN_TOPIC_OR_PARTITION", err)
 	}
 	strays := 0
 	entries, err := n.fs.ReadDir("/data")
@@ -107,7 +107,7 @@ func TestS062_topics_that_are_gone_or_have_another_id(t *testing.T) {
 		}
 	}
 	if strays != 2 {
-		t.Errorf("%d strays among %v", strays, entries)
+		t.Errorf("%d strays among %v, want 2", strays, entries)
 	}
 }
 
@@ -144,14 +144,14 @@ func TestRecordsWithoutTopicID(t *testing.T) {
 				t.Errorf("%v, want the bytes %q among the words", err, good)
 			}
 			if pos := n.partition("empty").Positions(); pos.End != 0 {
-				t.Errorf("%+v", pos)
+				t.Errorf("the offsets are %+v, want log end offset 0", pos)
 			}
 			if err := vfs.WriteFileAtomic(n.fs, file, good); err != nil {
 				t.Fatal(err)
 			}
 			n.restart()
 			if pos := n.partition("t").Positions(); pos.End != 3 {
-				t.Errorf("%+v", pos)
+				t.Errorf("the offsets are %+v, want log end offset 3", pos)
 			}
 		})
 	}
@@ -180,11 +180,11 @@ func TestSnapshotReplacesEverything(t *testing.T) {
 	}
 	n.img = d.Apply(9, 0)
 	n.m.Apply(n.img, d)
-	if n.partition("stays").Positions().End != 3 || n.partition("comes").Role().Kind != core.RoleLeader {
+	if n.partition("stays").Positions().End != 3 || n.partition("comes").Role().Kind != partitionstate.RoleLeader {
 		t.Error("something was lost")
 	}
-	if _, err := n.m.Partition("goes", 0); kind(err) != "3" {
-		t.Errorf("%v", err)
+	if _, err := n.m.Partition("goes", 0); kind(err) != "UNKNOWN_TOPIC_OR_PARTITION" {
+		t.Errorf("%v, want UNKNOWN_TOPIC_OR_PARTITION", err)
 	}
 }
 
@@ -199,7 +199,7 @@ func TestFirstDeltaAfterLoad(t *testing.T) {
 	}
 	n.start()
 	n.create("other", 1)
-	if p := n.partition("t"); p.Role().Kind != core.RoleLeader || p.Positions().End != 2 {
+	if p := n.partition("t"); p.Role().Kind != partitionstate.RoleLeader || p.Positions().End != 2 {
 		t.Errorf("%+v", p.Role())
 	}
 }
@@ -215,11 +215,13 @@ func TestReassignedAway(t *testing.T) {
 	c.Replicas, c.ISR, c.Leader, c.Directories = []int32{2}, []int32{2}, 2, make([]kafka.UUID, 1)
 	n.replay(c)
 	_, err := n.m.Partition("t", 0)
-	var not *core.NotLeaderOrFollowerError
-	if !errors.As(err, &not) || not.Current != (core.LeaderAndEpoch{Leader: 2, Epoch: 1}) {
+	var not *partitionstate.NotLeaderOrFollowerError
+	if !errors.As(err, &not) || not.Current != (partitionstate.LeaderAndEpoch{Leader: 2, Epoch: 1}) {
 		t.Errorf("%v", err)
 	}
-	if _, _, err := p.AppendCoordinator(stamped(1, 0), -1, -1, CoordinatorAppend{}); kind(err) != "6" {
+	if _, _, err := p.AppendCoordinator(
+		stamped(1, 0), -1, -1, CoordinatorAppend{},
+	); kind(err) != "NOT_LEADER_OR_FOLLOWER" {
 		t.Errorf("append through a stale reference: %v", err)
 	}
 }
@@ -231,8 +233,8 @@ func TestLeaderless(t *testing.T) {
 	n.create("t", 1)
 	n.elect("t", -1)
 	r := n.produce("t", stamped(1, 0))
-	var not *core.NotLeaderOrFollowerError
-	if !errors.As(r.Err, &not) || not.Current != (core.LeaderAndEpoch{Leader: -1, Epoch: 1}) {
+	var not *partitionstate.NotLeaderOrFollowerError
+	if !errors.As(r.Err, &not) || not.Current != (partitionstate.LeaderAndEpoch{Leader: -1, Epoch: 1}) {
 		t.Errorf("%v", r.Err)
 	}
 }
@@ -247,7 +249,7 @@ func TestStaleMetadataIsIgnored(t *testing.T) {
 	n.mustProduce("t", 1)
 	n.m.Apply(before, nil)
 	if e := n.partition("t").Role().LeaderEpoch; e != 1 {
-		t.Errorf("went back to epoch %d", e)
+		t.Errorf("went back to epoch %d, want 1", e)
 	}
 }
 
@@ -304,9 +306,9 @@ func TestAFailedSyncTakesTheDirectoryOffline(t *testing.T) {
 	})
 }
 
-// TestE072_a_full_disk_fails_only_the_write: a write to a full disk fails and is rolled back. The directory stays
+// A write to a full disk fails and is rolled back. The directory stays
 // online and readable, and writes resume once space is freed.
-func TestE072_a_full_disk_fails_only_the_write(t *testing.T) {
+func TestAFullDiskFailsOnlyTheWrite(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	fault := vfs.NewFault(n.fs)
@@ -325,7 +327,7 @@ func TestE072_a_full_disk_fails_only_the_write(t *testing.T) {
 		t.Errorf("full: %v", r.Err)
 	}
 	if got := n.fetch(consume(0, -1, -1)); got != "[0-1 e0]" {
-		t.Errorf("reads: %s", got)
+		t.Errorf("reads: %s, want [0-1 e0]", got)
 	}
 	fault.Clear()
 	if r := n.produce("t", stamped(1, 0)); r.Err != nil || r.BaseOffset != 2 {
@@ -350,7 +352,7 @@ func TestCheckpointsAndRetentionRunPeriodically(t *testing.T) {
 		<-time.After(10 * time.Minute)
 		synctest.Wait()
 		if pos := n.partition("t").Positions(); pos.LogStart != 3 {
-			t.Errorf("%+v", pos)
+			t.Errorf("the offsets are %+v, want log start offset 3", pos)
 		}
 	})
 }
@@ -448,7 +450,7 @@ func TestALogThatCannotBeOpenedIsReportedLost(t *testing.T) {
 	}
 	n.m.Apply(n.img, nil)
 	if _, err := n.m.Partition("t", 1); err != nil {
-		t.Errorf("the other: %v", err)
+		t.Errorf("the other: %v, want no error", err)
 	}
 }
 
@@ -476,8 +478,8 @@ func TestClosedManager(t *testing.T) {
 		})[0].Err,
 		"err": p.Err(),
 	} {
-		if !errors.Is(err, core.ErrClosed) {
-			t.Errorf("%s: %v", what, err)
+		if !errors.Is(err, partitionstate.ErrClosed) {
+			t.Errorf("%s: %v, want %q", what, err, partitionstate.ErrClosed)
 		}
 	}
 }
@@ -522,10 +524,10 @@ func TestACorruptBatchFailsOnlyItsReads(t *testing.T) {
 	}
 }
 
-// TestB146_an_empty_directory_is_not_taken_for_a_lost_one: an electable replica whose directory is missing returns
+// An electable replica whose directory is missing returns
 // KAFKA_STORAGE_ERROR and is neither recreated nor reassigned. An out-of-sync replica is recreated, and one that is in
 // another directory is found.
-func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
+func TestAnEmptyDirectoryIsNotTakenForALostOne(t *testing.T) {
 	t.Parallel()
 	here, gone := kafka.UUID{1, 1}, kafka.UUID{2, 2}
 	told := make(chan int32, 10)
@@ -552,7 +554,7 @@ func TestB146_an_empty_directory_is_not_taken_for_a_lost_one(t *testing.T) {
 	for p, missing := range []bool{true, false, true, false, false, true, true} {
 		_, err := n.m.Partition("t", int32(p))
 		var storage *log.StorageError
-		if errors.Is(err, core.ErrDirectoryMissing) != missing || missing && !errors.As(err, &storage) {
+		if errors.Is(err, partitionstate.ErrDirectoryMissing) != missing || (missing && !errors.As(err, &storage)) {
 			t.Errorf("t-%d: %v", p, err)
 		}
 	}
@@ -583,7 +585,7 @@ func TestRaisedMinISRAppliesBeforeShrink(t *testing.T) {
 		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2"),
 	}, shrink)
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 0 {
-		t.Errorf("%+v", pos)
+		t.Errorf("the offsets are %+v, want high watermark 0", pos)
 	}
 }
 
@@ -597,7 +599,7 @@ func TestAShrinkDoesNotOvertakeARaisedMinISR(t *testing.T) {
 		t.Fatal(r.Err)
 	}
 	n.partition("t").shrinkISR(time.Now().Add(time.Hour))
-	(<-n.altered).done(core.AlterAccepted, core.LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
+	(<-n.altered).done(partitionstate.AlterAccepted, partitionstate.LeaderAndISR{Leader: 1, PartitionEpoch: 1, ISR: []int32{1}})
 	n.configs["t"] = TopicConfig{MinISR: 2}
 	n.replay(&metadata.ConfigRecord{
 		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("2"),
@@ -626,7 +628,7 @@ func TestLoweredMinISRAppliesAfterElection(t *testing.T) {
 		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: new("1"),
 	})
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 0 {
-		t.Errorf("%+v", pos)
+		t.Errorf("the offsets are %+v, want high watermark 0", pos)
 	}
 }
 
@@ -668,7 +670,7 @@ func TestACheckpointDoesNotCommitOtherRecords(t *testing.T) {
 			crash(n, vfs.LoseNothing)
 			n.elect("t", 1)
 			if pos := n.partition("t").Positions(); pos.HighWatermark != 0 || pos.End != 5 {
-				t.Errorf("%+v", pos)
+				t.Errorf("the offsets are %+v, want high watermark 0 and log end offset 5", pos)
 			}
 		})
 	}

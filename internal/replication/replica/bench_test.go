@@ -15,7 +15,7 @@ import (
 // onDisk puts a node on a real file system.
 func onDisk(b *testing.B) *node {
 	n := &node{t: b, fs: vfs.NewMem(), files: vfs.OS(), logs: &bytesLogger{}, img: metadata.EmptyImage(),
-		configs: map[string]TopicConfig{}, events: &Events{}, path: b.TempDir()}
+		configs: map[string]TopicConfig{}, counters: &Counters{}, path: b.TempDir()}
 	n.start(func(o *Options) { o.Logger = slog.New(slog.DiscardHandler) })
 	b.Cleanup(func() { n.m.Close(b.Context(), -1) })
 	return n
@@ -50,7 +50,7 @@ func BenchmarkFetchIdle(b *testing.B) {
 	n := onDisk(b)
 	const partitions = 100
 	n.create("t", partitions)
-	req := FetchRequest{ReplicaID: core.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: 1 << 20}
+	req := FetchRequest{ReplicaID: partitionstate.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: 1 << 20}
 	for p := range int32(partitions) {
 		req.Partitions = append(req.Partitions, FetchPartition{
 			Topic: "t", Partition: p, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 1 << 20,

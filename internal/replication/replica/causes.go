@@ -36,47 +36,53 @@ func unavailableCause(img *metadata.Image, p *metadata.Partition, id int32) stri
 }
 
 // electionCause returns why a partition's leader or leader epoch changed. before is nil at startup.
-func electionCause(before, after *metadata.Image, a assignment) (reason ledger.Reason, cause string) {
+func electionCause(before, after *metadata.Image, a assignment) (reason events.Reason, cause string) {
 	if before == nil {
-		return ledger.BrokerStarted, ""
+		return events.BrokerStarted, ""
 	}
 	was := previousState(before, a)
 	switch {
 	case was == nil:
-		return ledger.PartitionCreated, ""
+		return events.PartitionCreated, ""
 	case was.Leader == a.state.Leader:
-		return ledger.ReplicasChanged, ""
+		// The controller also raises the leader epoch of an unchanged leader, when the replicas change.
+		return events.ReplicasChanged, ""
 	case electedByLog(before, a):
-		return ledger.MostCompleteLog, ""
+		return events.MostCompleteLog, ""
 	case was.Leader == metadata.NoLeader:
-		return ledger.LeaderRestored, ""
+		return events.LeaderRestored, ""
 	}
 	if why := unavailableCause(after, a.state, was.Leader); why != "" {
-		return ledger.LeaderUnavailable, why
+		return events.LeaderUnavailable, why
 	}
 	if !slices.Contains(a.state.ISR, was.Leader) {
-		return ledger.LeaderUnavailable, fmt.Sprintf("broker %d is no longer in sync", was.Leader)
+		// The broker is alive, but has left the ISR, for example by resigning because of a damaged log.
+		return events.LeaderUnavailable, fmt.Sprintf("broker %d is no longer in sync", was.Leader)
 	}
 	// Besides a preferred election, only a full disk moves leadership away from a live in-sync replica.
 	if a.state.Leader != a.state.Replicas[0] {
-		return ledger.LeaderUnavailable, fmt.Sprintf("broker %d has no disk space", was.Leader)
+		return events.LeaderUnavailable, fmt.Sprintf("broker %d has no disk space", was.Leader)
 	}
-	return ledger.PreferredElection, ""
+	return events.PreferredElection, ""
 }
 
 // isrCause describes why each replica left or joined the ISR.
-func isrCause(img *metadata.Image, was, is *core.Role) string {
+func isrCause(img *metadata.Image, was, is *partitionstate.Role) string {
 	var causes []string
 	p, known := img.Partition(is.Topic, is.Partition)
 	for _, id := range was.ISR {
-		switch {
-		case slices.Contains(is.ISR, id):
-		case known && unavailableCause(img, p, id) != "":
-			causes = append(causes, unavailableCause(img, p, id))
-		default:
-			causes = append(causes,
-				fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms, or its disk is full", id))
+		if slices.Contains(is.ISR, id) {
+			continue
 		}
+		cause := ""
+		if known { // the topic may have been deleted since
+			cause = unavailableCause(img, p, id)
+		}
+		if cause == "" {
+			// The broker is available, and the metadata does not tell these two reasons apart.
+			cause = fmt.Sprintf("broker %d did not catch up within replica.lag.time.max.ms, or its disk is full", id)
+		}
+		causes = append(causes, cause)
 	}
 	for _, id := range is.ISR {
 		if !slices.Contains(was.ISR, id) {
@@ -91,8 +97,12 @@ func isrCause(img *metadata.Image, was, is *core.Role) string {
 func recorder(img *metadata.Image) (id int32, stopping bool) {
 	id, stopping = -1, true
 	for candidate, b := range img.Brokers().All() {
-		if !b.Fenced && (id < 0 || stopping && !b.InControlledShutdown ||
-			stopping == b.InControlledShutdown && candidate < id) {
+		if b.Fenced {
+			continue
+		}
+		staysLonger := stopping && !b.InControlledShutdown
+		winsTie := stopping == b.InControlledShutdown && candidate < id
+		if id < 0 || staysLonger || winsTie {
 			id, stopping = candidate, b.InControlledShutdown
 		}
 	}
@@ -106,48 +116,66 @@ func (s *roleChangeLogger) recordClusterEvents(self int32, delta *metadata.Delta
 	if id != self {
 		return
 	}
+	s.recordFencing(delta)
+	s.recordLeaderless(changed, stopping)
+}
+
+// recordFencing records the brokers that delta fences or unfences.
+func (s *roleChangeLogger) recordFencing(delta *metadata.Delta) {
 	for id := range delta.Brokers {
 		was, known := s.before.Broker(id)
 		is, registered := s.after.Broker(id)
-		if !registered || is.Fenced == (!known || was.Fenced) {
+		wasFenced := !known || was.Fenced // a broker registers as fenced, which is no event
+		if !registered || is.Fenced == wasFenced {
 			continue
 		}
-		reason, cause := ledger.BrokerFenced, "the controller fenced it: its process ended, or its heartbeats stopped"
+		reason, cause := events.BrokerFenced, "the controller fenced it: its process ended, or its heartbeats stopped"
 		if !is.Fenced {
-			reason, cause = ledger.BrokerUnfenced, "it registered and caught up with the metadata"
+			reason, cause = events.BrokerUnfenced, "it registered and caught up with the metadata"
 		} else if was.InControlledShutdown || is.InControlledShutdown {
-			reason, cause = ledger.BrokerShutDown, "controlled shutdown"
+			reason, cause = events.BrokerShutDown, "controlled shutdown"
 		}
-		ledger.Record(s.logger, ledger.Entry{
+		s.ledger.Record(s.logger, events.Entry{
 			Reason: reason, Cause: cause, Actor: "controller",
-			Info: ledger.BrokerInfo{Broker: id, BrokerEpoch: is.Epoch},
+			Info: events.BrokerInfo{Broker: id, BrokerEpoch: is.Epoch},
 		})
 	}
+}
+
+// recordLeaderless records the partitions that have lost their leader, and logs one line for all of them. stopping is
+// set if all brokers are shutting down, in which case this is no fault.
+func (s *roleChangeLogger) recordLeaderless(changed []assignment, stopping bool) {
 	leaderless, first := 0, ""
 	for _, a := range changed {
 		if a.state.Leader != metadata.NoLeader {
 			continue
 		}
-		if was, ok := s.before.Partition(a.topic.Name, a.state.ID); ok && was.Leader != metadata.NoLeader {
-			_, cause := electionCause(s.before, s.after, a)
-			if leaderless++; leaderless == 1 {
-				first = fmt.Sprintf("%s-%d: %s", a.topic.Name, a.state.ID, cmp.Or(cause, "the leader is unavailable"))
-			}
-			ledger.Record(s.logger, ledger.Entry{
-				Quiet: true, Warning: !stopping, // stopping the last broker is not a fault
-				Topic: a.topic.Name, Partition: &a.state.ID, Reason: ledger.LeaderUnavailable, Actor: "controller",
-				Cause: cmp.Or(cause, "the leader is unavailable") + ", and no other replica is in sync",
-				Info: ledger.ElectionInfo{
-					FromLeader: was.Leader, ToLeader: a.state.Leader, FromEpoch: was.LeaderEpoch, EndOffset: -1,
-					LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch, ISR: a.state.ISR,
-				},
-			})
+		was, existed := s.before.Partition(a.topic.Name, a.state.ID)
+		if !existed || was.Leader == metadata.NoLeader {
+			continue // it had no leader to lose
 		}
-	}
-	if level := slog.LevelWarn; leaderless > 0 {
-		if stopping {
-			level = slog.LevelInfo
+		_, cause := electionCause(s.before, s.after, a)
+		cause = cmp.Or(cause, "the leader is unavailable")
+		leaderless++
+		if leaderless == 1 {
+			first = fmt.Sprintf("%s-%d: %s", a.topic.Name, a.state.ID, cause)
 		}
-		s.logger.Log(context.Background(), level, "partitions have no leader", "partitions", leaderless, "first", first)
+		s.ledger.Record(s.logger, events.Entry{
+			Quiet: true, Warning: !stopping,
+			Topic: a.topic.Name, Partition: &a.state.ID, Reason: events.LeaderUnavailable, Actor: "controller",
+			Cause: cause + ", and no other replica is in sync",
+			Info: events.ElectionInfo{
+				FromLeader: was.Leader, ToLeader: a.state.Leader, FromEpoch: was.LeaderEpoch, EndOffset: -1,
+				LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch, ISR: a.state.ISR,
+			},
+		})
 	}
+	if leaderless == 0 {
+		return
+	}
+	level := slog.LevelWarn
+	if stopping {
+		level = slog.LevelInfo
+	}
+	s.logger.Log(context.Background(), level, "partitions have no leader", "partitions", leaderless, "first", first)
 }

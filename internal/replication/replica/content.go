@@ -26,6 +26,7 @@ func checksumAt(v *log.View, offset int64) (sum BatchChecksum) {
 	}
 	// Damage is for the scrub to find and repair.
 	_ = v.Scan(offset, offset+1, func(b record.Batch) error {
+		// Compaction removes records from a batch, or marks it with a delete horizon. Either changes the checksum.
 		asProduced := b.Count() == b.LastOffsetDelta()+1 && !b.HasDeleteHorizon()
 		if asProduced {
 			sum = BatchChecksum{Offset: offset, CRC: b.CRC()}
@@ -47,10 +48,14 @@ type lastBatchCheck struct {
 // batchToCompare returns the checksum that the follower's next fetch carries, or none once a leader has accepted one.
 func (p *Partition) batchToCompare(v *log.View) BatchChecksum {
 	check := p.lastBatch.Load()
-	if check != nil && (check.passed || check.end == v.EndOffset) {
-		return check.sum
+	if check != nil {
+		// The log is read again only when its end has moved. A check that has passed holds no checksum.
+		if check.passed || check.end == v.EndOffset {
+			return check.sum
+		}
 	}
 	current := &lastBatchCheck{end: v.EndOffset, sum: checksumAt(v, v.EndOffset-1)}
+	// The swap fails if the check has passed meanwhile, which must not be undone.
 	p.lastBatch.CompareAndSwap(check, current)
 	return current.sum
 }
@@ -61,21 +66,25 @@ var checkPassed = &lastBatchCheck{passed: true}
 // contentDiverges compares a follower's batch with the leader's log, after their leader epochs have agreed. If it
 // differs, the result makes the follower truncate the whole epoch: both histories began it after the snapshot, so they
 // share none of its records. The follower's next fetch compares the epoch before it.
-func contentDiverges(v *log.View, in *FetchPartition) (to core.OffsetAndEpoch, diverges bool) {
+func contentDiverges(v *log.View, in *FetchPartition) (to partitionstate.OffsetAndEpoch, diverges bool) {
 	theirs := in.LastBatch
 	if theirs == (BatchChecksum{}) || in.LastFetchedEpoch < 0 {
+		// The follower asks for no comparison, or has no epoch that it could truncate.
 		return to, false
 	}
 	ours := checksumAt(v, theirs.Offset)
 	if ours == (BatchChecksum{}) || ours == theirs {
+		// A batch that cannot be compared is given the benefit of the doubt, since a mismatch discards records.
 		return to, false
 	}
 	latest, known := v.Epochs.TruncateFromEnd(theirs.Offset + 1).Latest()
-	return core.OffsetAndEpoch{Offset: latest.StartOffset, Epoch: in.LastFetchedEpoch}, known
+	return partitionstate.OffsetAndEpoch{Offset: latest.StartOffset, Epoch: in.LastFetchedEpoch}, known
 }
 
-// hasEpochOfOtherHistory reports whether a follower that has just started has records of a leader epoch that the controllers
-// have yet to issue. Kafka's response, OFFSET_OUT_OF_RANGE, would make it retry the same fetch without ever truncating.
-func hasEpochOfOtherHistory(in *FetchPartition, leader *core.Role) bool {
-	return in.LastBatch != (BatchChecksum{}) && leader.Kind == core.RoleLeader && in.LastFetchedEpoch > leader.LeaderEpoch
+// hasEpochOfOtherHistory reports whether a follower that has just started has records of a leader epoch that the
+// controllers have yet to issue. Kafka's response, OFFSET_OUT_OF_RANGE, would make it retry the same fetch without ever
+// truncating.
+func hasEpochOfOtherHistory(in *FetchPartition, leader *partitionstate.Role) bool {
+	justStarted := in.LastBatch != (BatchChecksum{})
+	return justStarted && leader.Kind == partitionstate.RoleLeader && in.LastFetchedEpoch > leader.LeaderEpoch
 }

@@ -28,51 +28,42 @@ const replaceInterval = time.Minute
 func (m *Manager) findLeadersOfDamaged(ctx context.Context, tried map[kafka.TopicPartition]time.Time) {
 	maps.DeleteFunc(tried, func(_ kafka.TopicPartition, at time.Time) bool { return time.Since(at) > replaceInterval })
 	failed := map[int32]bool{} // so that a hung leader costs one timeout
-	for _, tp := range m.unopenedWith(log.IsDamagedFlushed) {
-		img := m.image.Load()
-		t, _ := img.Topic(tp.Topic)
-		state, ok := img.Partition(tp.Topic, tp.Partition)
-		if !ok || !m.ledElsewhere(state) || m.o.Leader == nil || !tried[tp].IsZero() || failed[state.Leader] {
+	for _, tp := range m.replicas.unopenedWith(log.IsDamagedFlushed) {
+		a, exists := assignmentOf(m.image.Load(), tp)
+		if !exists || !m.ledElsewhere(a.state) || m.o.Leader == nil {
 			continue
 		}
-		q := FollowQuery{Topic: tp.Topic, TopicID: t.ID, Partition: tp.Partition}
-		q.CurrentLeaderEpoch = state.LeaderEpoch
-		leader := m.o.Leader(state.Leader)
-		_, err := leader.EndOffset(ctx, q, state.LeaderEpoch)
-		if leader.Close(); err != nil {
-			failed[state.Leader] = true
+		if triedRecently := !tried[tp].IsZero(); triedRecently || failed[a.state.Leader] {
 			continue
 		}
-		m.mu.Lock()
-		if log.IsDamagedFlushed(m.unopened[tp]) {
-			m.unopened[tp], tried[tp] = errReplaceable, time.Now()
+		if !m.leaderResponds(ctx, a) {
+			failed[a.state.Leader] = true
+			continue
 		}
-		m.mu.Unlock()
+		// The error is checked again, because Apply may have opened or dropped the log during the request.
+		if m.replicas.replaceOpenError(tp, log.IsDamagedFlushed, errReplaceable) {
+			tried[tp] = time.Now()
+		}
 	}
+}
+
+// leaderResponds reports whether the partition's leader serves it in the current leader epoch, and so has its log.
+func (m *Manager) leaderResponds(ctx context.Context, a assignment) bool {
+	q := FollowQuery{Topic: a.topic.Name, TopicID: a.topic.ID, Partition: a.state.ID}
+	q.CurrentLeaderEpoch = a.state.LeaderEpoch
+	leader := m.o.Leader(a.state.Leader)
+	defer leader.Close()
+	_, err := leader.EndOffset(ctx, q, a.state.LeaderEpoch)
+	return err == nil
 }
 
 // awaitsLeader reports whether a replica was reported as lost because of damage. Opening it would only scan it again.
 func (m *Manager) awaitsLeader(a assignment) bool {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	return log.IsDamagedFlushed(m.unopened[kafka.TopicPartition{Topic: a.topic.Name, Partition: a.state.ID}]) &&
-		directoryOf(a.state, m.o.BrokerID) == kafka.DirLost
+	return log.IsDamagedFlushed(m.replicas.openError(a.name())) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost
 }
 
 func (m *Manager) ledElsewhere(state *metadata.Partition) bool {
 	return state.Leader != metadata.NoLeader && state.Leader != m.o.BrokerID
-}
-
-// unopenedWith returns the partitions whose log failed to open with a matching error.
-func (m *Manager) unopenedWith(matches func(error) bool) (all []kafka.TopicPartition) {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	for tp, err := range m.unopened {
-		if matches(err) {
-			all = append(all, tp)
-		}
-	}
-	return all
 }
 
 // recordDamage records an event with the damaged offsets, if err says that recovery left a log closed because of them.
@@ -81,22 +72,23 @@ func (m *Manager) recordDamage(tp kafka.TopicPartition, err error) {
 	if !ok {
 		return
 	}
-	ledger.Record(m.o.Logger, ledger.Entry{
-		Topic: tp.Topic, Partition: &tp.Partition, Reason: ledger.SegmentDamaged, Cause: err.Error(),
-		Info: ledger.DiskInfo{Log: &ledger.LogChange{From: damage.From, To: damage.To, LeaderEpoch: damage.LastEpoch}},
+	m.o.Ledger.Record(m.o.Logger, events.Entry{
+		Topic: tp.Topic, Partition: &tp.Partition, Reason: events.SegmentDamaged, Cause: err.Error(),
+		Info: events.DiskInfo{Log: &events.LogChange{From: damage.From, To: damage.To, LeaderEpoch: damage.LastEpoch}},
 	})
 }
 
 // damageOfUnopened returns the damaged offsets of the logs that recovery left closed.
 func (m *Manager) damageOfUnopened() (ranges []DamagedRange) {
 	img := m.image.Load()
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	for tp, err := range m.unopened {
+	for tp, err := range m.replicas.openErrors() {
 		damage, isDamaged := errors.AsType[*log.DamagedFlushedError](err)
 		state, exists := img.Partition(tp.Topic, tp.Partition)
 		if isDamaged && exists {
-			ranges = append(ranges, DamagedRange{tp.Topic, tp.Partition, damage.From, damage.To, !m.ledElsewhere(state)})
+			ranges = append(ranges, DamagedRange{
+				Topic: tp.Topic, Partition: tp.Partition, From: damage.From, To: damage.To,
+				Unrepaired: !m.ledElsewhere(state), // without another leader, there is no copy to replicate from
+			})
 		}
 	}
 	return ranges
@@ -105,7 +97,7 @@ func (m *Manager) damageOfUnopened() (ranges []DamagedRange) {
 // checkLoadedLog reports the committed records that a partition's only replica lacks when it first leads, for example
 // after a power loss. By then a tiered log has continued from the remote tier. With several replicas, the controller
 // compares their logs and reports such a loss. The caller holds Manager.applying.
-func (p *Partition) checkLoadedLog(state core.LeaderAndISR) error {
+func (p *Partition) checkLoadedLog(state partitionstate.LeaderAndISR) error {
 	if p.loadedLogChecked || state.Leader == metadata.NoLeader {
 		return nil
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
 
@@ -28,7 +27,7 @@ type DeletedRecords struct {
 }
 
 // DeleteRecords durably advances log start offsets and waits up to timeout for the live followers to do the same
-// (KIP-107). On core.ErrTimedOut the leader's log start offset has still advanced.
+// (KIP-107). On partitionstate.ErrTimedOut the leader's log start offset has still advanced.
 func (m *Manager) DeleteRecords(
 	ctx context.Context, timeout time.Duration, req []DeleteRecordsPartition,
 ) []DeletedRecords {
@@ -36,16 +35,18 @@ func (m *Manager) DeleteRecords(
 	partitions := make([]*Partition, len(req))
 	targets := make([]int64, len(req))
 	for i, in := range req {
-		out[i] = DeletedRecords{Topic: in.Topic, Partition: in.Partition, LowWatermark: core.NoOffset}
+		out[i] = DeletedRecords{Topic: in.Topic, Partition: in.Partition, LowWatermark: partitionstate.NoOffset}
 		p, err := m.Partition(in.Topic, in.Partition)
 		if err == nil {
 			targets[i], err = p.deleteRecords(in.Offset)
 		}
-		if out[i].Err = err; err == nil {
+		out[i].Err = err
+		if err == nil {
 			partitions[i] = p
 		}
 	}
 
+	// The watches come before the first check, so that no follower's progress is missed in between.
 	woken := newSignal()
 	watches := make([]watch, len(req))
 	defer func() {
@@ -61,6 +62,7 @@ func (m *Manager) DeleteRecords(
 	}
 	timer := time.NewTimer(max(0, timeout))
 	defer timer.Stop()
+	// After the timeout there is one more check, so that a partition that has just completed does not time out.
 	for expired := false; ; {
 		waiting := false
 		for i, p := range partitions {
@@ -74,12 +76,12 @@ func (m *Manager) DeleteRecords(
 			case done:
 				out[i].LowWatermark = low
 			case expired:
-				out[i].Err = core.ErrTimedOut
+				out[i].Err = partitionstate.ErrTimedOut
 			default:
 				waiting = true
 				continue
 			}
-			partitions[i] = nil
+			partitions[i] = nil // its result is final
 		}
 		if !waiting {
 			return out
@@ -100,21 +102,23 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	if err := p.Err(); err != nil {
 		return 0, err
 	}
-	if err := role.Check(core.NoEpoch, false, true); err != nil {
+	if err := role.CheckLeader(partitionstate.NoEpoch); err != nil {
 		return 0, err
 	}
 	if c := p.log().Config().Cleanup; c.Compacts() && !c.Deletes() {
-		return 0, core.ErrPolicyViolation
+		// The consumers of a topic that is only compacted rely on finding the latest value of every key.
+		return 0, partitionstate.ErrPolicyViolation
 	}
 	pos := p.Positions()
 	if offset == HighWatermarkOffset {
 		offset = pos.HighWatermark
 	}
 	if offset < 0 || offset > pos.HighWatermark {
-		return 0, &core.OffsetOutOfRangeError{Topic: p.topic, Partition: p.id, Requested: offset,
-			LogStart: pos.LogStart,
-			LogEnd:   pos.HighWatermark, LastFetchedEpoch: core.NoEpoch, LatestEpoch: core.NoEpoch,
-			HighWatermarkBound: true}
+		// Only committed records may be deleted: the log start offset must not pass the high watermark (P2).
+		return 0, &partitionstate.OffsetOutOfRangeError{
+			Topic: p.topic, Partition: p.id, Requested: offset, LogStart: pos.LogStart, LogEnd: pos.HighWatermark,
+			LastFetchedEpoch: partitionstate.NoEpoch, LatestEpoch: partitionstate.NoEpoch, HighWatermarkBound: true,
+		}
 	}
 	// Do this even if the offset is unchanged: an earlier attempt may have failed to persist it on a full disk.
 	p.roleMu.RLock()
@@ -128,26 +132,26 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 	if err != nil {
 		return 0, p.failedIO(err)
 	}
-	p.pokeTier()
+	p.pokeTier() // the remote records below the offset are deleted too
 	return offset, nil
 }
 
 // deletedBelow reports whether the log start offsets of all live replicas have reached target.
 func (p *Partition) deletedBelow(target int64) (low int64, done bool, err error) {
 	if err := p.Err(); err != nil {
-		return core.NoOffset, true, err
+		return partitionstate.NoOffset, true, err
 	}
-	if role := p.role.Load(); role.Kind != core.RoleLeader {
-		return core.NoOffset, true, role.NotLeader()
+	if role := p.role.Load(); role.Kind != partitionstate.RoleLeader {
+		// Only a leader hears the followers' log start offsets.
+		return partitionstate.NoOffset, true, role.NotLeader()
 	}
 	logStart := p.Positions().LogStart
 	p.mu.Lock()
 	low, known := p.state.LowWatermark(logStart, p.m.broker)
 	p.mu.Unlock()
-	if future, ok := p.m.o.Dirs.Future(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); ok {
-		v := future.View()
-		low = min(low, v.LogStartOffset)
-		v.Release()
+	if future, ok := p.m.o.Dirs.Future(p.name()); ok {
+		// A future replica has a copy of the records too.
+		low = min(low, positionsOfLog(future).LogStart)
 	}
 	return low, known && low >= target, nil
 }

@@ -70,6 +70,7 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 		path := p.directory()
 		at := slices.IndexFunc(out, func(d LogDirDescription) bool { return d.Path == path })
 		if at < 0 || out[at].Err != nil || p.Err() != nil {
+			// The log of a failed replica may be closed, and its offsets mean nothing.
 			continue
 		}
 		v := p.log().View()
@@ -81,6 +82,7 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 		at := slices.IndexFunc(out, func(d LogDirDescription) bool { return d.Path == l.LogDir() })
 		p, err := m.Partition(l.Topic(), l.Partition())
 		if at < 0 || err != nil {
+			// The move was aborted, or the partition dropped, since the list was taken.
 			continue
 		}
 		v := l.View()
@@ -122,14 +124,20 @@ func (p *Partition) NextTimestamps(
 // transaction's timeout.
 func (m *Manager) OldTransactions() (old []kafka.TopicPartition) {
 	for _, p := range m.partitions() {
-		if p.Err() != nil || p.Role().Kind != core.RoleLeader {
+		if p.Err() != nil || p.Role().Kind != partitionstate.RoleLeader {
 			continue
 		}
-		if oldest, ok := p.log().OldestTxn(); ok && m.now().UnixMilli()-oldest > m.o.TxnMaxTimeout.Milliseconds() {
-			old = append(old, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
+		if p.txnIdleFor(m.o.TxnMaxTimeout) {
+			old = append(old, p.name())
 		}
 	}
 	return old
+}
+
+// txnIdleFor reports whether the log has an open transaction that has been idle for longer than limit.
+func (p *Partition) txnIdleFor(limit time.Duration) bool {
+	oldest, open := p.log().OldestTxn()
+	return open && p.m.now().UnixMilli()-oldest > limit.Milliseconds()
 }
 
 // lateTxn is the grace period for a coordinator to abort a timed-out transaction.
@@ -158,9 +166,7 @@ type Stats struct {
 // Stats returns the current counts.
 func (m *Manager) Stats() Stats {
 	s := Stats{Waiting: int(m.purgatory.waiting.Load()), Failed: m.fetchers.failed()}
-	m.mu.RLock()
-	s.Offline = len(m.unopened)
-	m.mu.RUnlock()
+	s.Offline = len(m.replicas.openErrors())
 	for _, p := range m.partitions() {
 		s.Partitions++
 		if p.Err() != nil {
@@ -168,12 +174,12 @@ func (m *Manager) Stats() Stats {
 			continue
 		}
 		s.Producers += p.log().ProducerCount()
-		if oldest, ok := p.log().OldestTxn(); ok &&
-			m.now().UnixMilli()-oldest > (m.o.TxnMaxTimeout+lateTxn).Milliseconds() {
+		if p.txnIdleFor(m.o.TxnMaxTimeout + lateTxn) {
 			s.LateTxns++
 		}
 		role := p.Role()
-		if role.Kind != core.RoleLeader {
+		if role.Kind != partitionstate.RoleLeader {
+			// The ISR is counted by its leader only, so that the sum over all brokers counts each partition once.
 			continue
 		}
 		s.Leaders++
@@ -195,7 +201,7 @@ func (m *Manager) Stats() Stats {
 // PartitionDescription is the state of one local replica.
 type PartitionDescription struct {
 	Partition int32
-	core.Positions
+	partitionstate.Positions
 	LeaderEpoch int32
 	Leading     bool
 	InSync      int // replicas in sync, 0 unless leading
@@ -215,7 +221,8 @@ func (m *Manager) DescribeTopic(topic string) []PartitionDescription {
 			Partition: p.id, Positions: p.Positions(), LeaderEpoch: role.LeaderEpoch, Bytes: p.log().Size(),
 			Segments: p.log().SegmentCount(),
 		}
-		if d.Leading = role.Kind == core.RoleLeader; d.Leading {
+		d.Leading = role.Kind == partitionstate.RoleLeader
+		if d.Leading {
 			d.InSync = len(role.ISR)
 		}
 		out = append(out, d)

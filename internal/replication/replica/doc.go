@@ -1,7 +1,7 @@
 // Package replica hosts one broker's partitions, like Kafka's ReplicaManager. It serves Produce, Fetch and offset
-// lookups, replicates from leaders, and moves replicas between log directories. Package core makes the replication
-// decisions; this package adds logs, locks and goroutines. Start with [Manager.Apply], [Manager.Produce] and
-// [Manager.Fetch].
+// lookups, replicates from leaders, and moves replicas between log directories. Package partitionstate makes the
+// replication decisions; this package adds logs, locks and goroutines. Start with [Manager.Apply], [Manager.Produce]
+// and [Manager.Fetch].
 //
 // # Invariants
 //
@@ -15,6 +15,6 @@
 //
 // The lock order is Manager.applying, Partition.roleMu, Partition.mu, then the log's locks. Separately,
 // Manager.applying precedes fetchers.mu, which precedes fetcher.mu, and DelayedProduce.mu and
-// IdlePartitions.mu precede watchList.mu. Manager.mu and watchList.mu are leaf locks. Waiters are woken with no
-// partition or watch list lock held.
+// IdlePartitions.mu precede watchList.mu. The locks of replicaTable, leaderlessSet, failedDirs and watchList are leaf
+// locks. Waiters are woken with no partition or watch list lock held.
 package replica

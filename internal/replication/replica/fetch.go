@@ -34,7 +34,7 @@ type FetchRequest struct {
 	// complete (KIP-74).
 	MinBytes, MaxBytes int
 	MaxWait            time.Duration
-	Isolation          core.Isolation
+	Isolation          partitionstate.Isolation
 	RackID             string // of a consumer, "" unknown
 	Client             uint64 // identifies the connection; see tier.Query
 	Partitions         []FetchPartition
@@ -55,7 +55,7 @@ type FetchedPartition struct {
 	HighWatermark, LastStableOffset, LogStartOffset int64
 	// HasDiverging reports that the fetcher's log diverges at DivergingEpoch. No records are returned in that case.
 	HasDiverging   bool
-	DivergingEpoch core.OffsetAndEpoch
+	DivergingEpoch partitionstate.OffsetAndEpoch
 	// PreferredReadReplica is the broker to fetch from instead, or -1 (KIP-392).
 	PreferredReadReplica int32
 	// Records holds raw batches, starting with the one that contains the fetch offset. The last may be partial. It is
@@ -79,8 +79,8 @@ type FetchedPartition struct {
 type FetchResult struct {
 	Partitions []FetchedPartition
 	Waited     time.Duration // time spent waiting for records
-	// Interrupted is set if the wait ended because an idle partition has become active. The caller must discard the result
-	// and fetch again with that partition.
+	// Interrupted is set if the wait ended because an idle partition has become active. The caller must discard the
+	// result and fetch again with that partition.
 	Interrupted bool
 }
 
@@ -113,6 +113,7 @@ func (r *FetchResult) bytes() (n int) {
 func (m *Manager) Fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	res := m.fetch(ctx, req)
 	if res.Interrupted {
+		// The caller discards this result, so none of it counts as sent.
 		return res
 	}
 	if req.Idle != nil {
@@ -137,6 +138,7 @@ func (m *Manager) countFetch(res *FetchResult, consumer bool) {
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
 		if f.throttled && !consumer {
+			// The quota is for replication. Consumers of a throttled partition do not use it up.
 			throttled += f.Records.Length
 		}
 		m.traffic.all.fetched(f, consumer)
@@ -151,21 +153,33 @@ func (m *Manager) countFetch(res *FetchResult, consumer bool) {
 
 func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	req.MaxBytes = min(req.MaxBytes, m.o.FetchMaxBytes)
-	req.MinBytes = min(req.MinBytes, req.MaxBytes)
+	req.MinBytes = min(req.MinBytes, req.MaxBytes) // a larger minimum could never be reached
 	res := &FetchResult{Partitions: make([]FetchedPartition, len(req.Partitions))}
 	began := m.now()
 	done := m.readAll(&req, res)
 	if !done && res.pending() {
+		// A download may take longer than the consumer's usual wait. It would get one empty response after another.
 		req.MaxWait = max(req.MaxWait, m.o.Tier.Settings().FetchWait)
 	}
 	deadline := began.Add(req.MaxWait)
-	if done || req.MaxWait <= 0 || len(req.Partitions) == 0 && req.Idle == nil || !m.purgatory.enter() {
+	// A session whose partitions are all idle still waits, for one of them to become active.
+	nothingToWaitFor := len(req.Partitions) == 0 && req.Idle == nil
+	if done || req.MaxWait <= 0 || nothingToWaitFor {
+		return res
+	}
+	if !m.purgatory.enter() {
+		// Too many requests wait already, so this one returns what there is.
 		return res
 	}
 	defer m.purgatory.leave()
+	m.awaitRecords(ctx, &req, res, deadline)
+	return res
+}
 
+// awaitRecords reads into res until the fetch can complete, the deadline passes, or the fetch is interrupted.
+func (m *Manager) awaitRecords(ctx context.Context, req *FetchRequest, res *FetchResult, deadline time.Time) {
 	woken := newSignal()
-	watches := m.watchFetch(&req, woken)
+	watches := m.watchFetch(req, woken)
 	defer func() {
 		for i := range watches {
 			watches[i].remove()
@@ -180,10 +194,10 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 	for expired := false; ; {
 		// Read after registering the watches and after each wakeup, so that no append is missed.
 		res.Release()
-		if m.readAll(&req, res) || expired {
-			return res
+		if m.readAll(req, res) || expired {
+			return
 		}
-		res.Release()
+		res.Release() // a view that is held during the wait would keep deleted segments open
 		began := m.now()
 		select {
 		case <-woken:
@@ -195,10 +209,11 @@ func (m *Manager) fetch(ctx context.Context, req FetchRequest) *FetchResult {
 			res.Interrupted = true
 		case <-ctx.Done():
 			res.Waited += m.now().Sub(began)
-			return res
+			return
 		}
-		if res.Waited += m.now().Sub(began); res.Interrupted {
-			return res
+		res.Waited += m.now().Sub(began)
+		if res.Interrupted {
+			return
 		}
 	}
 }
@@ -224,14 +239,15 @@ func (m *Manager) throttleTimer(res *FetchResult, watches []watch) <-chan time.T
 func (m *Manager) watchFetch(req *FetchRequest, woken signal) []watch {
 	kind := boundHighWatermark
 	switch {
-	case req.ReplicaID >= 0 || req.ReplicaID == core.FutureReplicaID:
+	case req.ReplicaID >= 0 || req.ReplicaID == partitionstate.FutureReplicaID:
 		kind = boundEnd
-	case req.Isolation == core.ReadCommitted:
+	case req.Isolation == partitionstate.ReadCommitted:
 		kind = boundLastStable
 	}
 	watches := make([]watch, len(req.Partitions))
 	for i := range req.Partitions {
 		in := &req.Partitions[i]
+		// A partition that is gone needs no watch: the next read fails for it, which ends the wait.
 		if p, err := m.find(in.Topic, in.TopicID, in.Partition); err == nil {
 			watches[i] = watch{kind: kind, offset: in.FetchOffset, waiter: woken}
 			p.wait.add(&watches[i])
@@ -248,22 +264,39 @@ func (m *Manager) readAll(req *FetchRequest, res *FetchResult) (done bool) {
 		out := &res.Partitions[i]
 		m.readPartition(req, &req.Partitions[i], out, left, minOne, now)
 		if out.Records.Length > 0 {
+			// Only the first batch of the response may exceed the limits (KIP-74).
 			minOne = false
 			left = max(0, left-out.Records.Length-out.trimmed)
 		}
-		if out.Err != nil || out.HasDiverging || out.PreferredReadReplica >= 0 ||
-			out.remote != nil && out.Records.Length > 0 { // waiting would not add remote records
+		if out.endsWait() {
 			done = true
 		}
 	}
+	if done {
+		return true
+	}
 	n := res.bytes()
-	return done || n >= req.MinBytes && (n > 0 || !res.pending())
+	if n == 0 && res.pending() {
+		// Even with a MinBytes of 0, an empty response would only make the consumer ask again at once.
+		return false
+	}
+	return n >= req.MinBytes
+}
+
+// endsWait reports whether the result must be returned at once, however few bytes the response has.
+func (f *FetchedPartition) endsWait() bool {
+	fetcherMustAct := f.Err != nil || f.HasDiverging || f.PreferredReadReplica >= 0
+	hasRemoteRecords := f.remote != nil && f.Records.Length > 0 // waiting would not add to them
+	return fetcherMustAct || hasRemoteRecords
 }
 
 // emptyResult returns a result with no records and all offsets -1.
 func (in *FetchPartition) emptyResult() FetchedPartition {
-	return FetchedPartition{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition, PreferredReadReplica: -1,
-		HighWatermark: core.NoOffset, LastStableOffset: core.NoOffset, LogStartOffset: core.NoOffset}
+	return FetchedPartition{
+		Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition, PreferredReadReplica: -1,
+		HighWatermark: partitionstate.NoOffset, LastStableOffset: partitionstate.NoOffset,
+		LogStartOffset: partitionstate.NoOffset,
+	}
 }
 
 // readPartition fills out, reading at most left bytes (or one batch, if minOne).
@@ -278,6 +311,7 @@ func (m *Manager) readPartition(
 	}
 	out.traffic, out.throttled = p.traffic, p.leaderThrottled.Load()
 	if err := p.read(req, in, out, min(left, in.MaxBytes), minOne, now); err != nil {
+		// The read may have filled in a part of the result, and none of that may go out with an error.
 		if out.view != nil {
 			out.view.Release()
 		}
@@ -289,16 +323,17 @@ func (m *Manager) readPartition(
 }
 
 // throttlesFollower reports whether the leader replication quota delays a follower. ISR members are never throttled.
-func (p *Partition) throttlesFollower(role *core.Role, follower int32, now time.Time) bool {
+func (p *Partition) throttlesFollower(role *partitionstate.Role, follower int32, now time.Time) bool {
 	return p.leaderThrottled.Load() && !slices.Contains(role.ISR, follower) && p.m.leaderRate.pause(now) > 0
 }
 
+// read serves one partition of a fetch. It leaves a view in out if the records refer to it, and after an error.
 func (p *Partition) read(
 	req *FetchRequest, in *FetchPartition, out *FetchedPartition, maxBytes int, minOne bool, now time.Time,
 ) error {
 	role, v := p.roleAndView()
 	out.view = v
-	q := core.FetchQuery{
+	q := partitionstate.FetchQuery{
 		ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, FetchOffset: in.FetchOffset,
 		LastFetchedEpoch: in.LastFetchedEpoch, LogStart: in.LogStartOffset, Isolation: req.Isolation,
 		MayReadFollower: req.Version >= followerFetchVersion,
@@ -306,92 +341,143 @@ func (p *Partition) read(
 	if err := role.CheckFetchRole(q); err != nil {
 		return err
 	}
-	if p.awaitsTier(role) {
-		return role.NotLeader()
-	}
 	pos := positionsOf(v)
+	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
 	if id, ok := p.preferred(req, in, role, pos); ok {
+		// The consumer gets no records, and fetches them from the replica in its rack (KIP-392).
 		out.PreferredReadReplica = id
-		out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
-		v.Release()
-		out.view = nil
+		out.releaseView()
 		return nil
 	}
-	d, err := role.CheckFetchOffset(q, pos, v.Epochs)
-	if hasEpochOfOtherHistory(in, role) {
-		latest := core.OffsetAndEpoch{Offset: pos.End, Epoch: role.LeaderEpoch}
-		d, err = core.FetchDecision{Diverging: true, DivergingEpoch: latest}, nil
-	}
+	decision, err := decideFetch(q, in, role, v)
 	if err != nil {
 		return err
 	}
-	if !d.Diverging && q.IsReplica() {
-		d.DivergingEpoch, d.Diverging = contentDiverges(v, in)
+	if decision.Diverging {
+		// The fetch offset is in another history, so it says nothing about the follower's progress.
+		out.HasDiverging, out.DivergingEpoch = true, decision.DivergingEpoch
+		out.releaseView()
+		return nil
 	}
-	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
 	offset := in.FetchOffset
-	progress := core.FollowerFetch{ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: offset,
-		LogStart: in.LogStartOffset, LeaderEnd: pos.End, At: now}
-	if d.Remote {
+	if decision.Remote {
 		remote := tier.Query{
-			Offset: offset, Bound: d.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
+			Offset: offset, Bound: decision.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
 		}
-		if offset, err = p.readRemote(v, remote, out); err != nil {
+		offset, err = p.readRemote(v, remote, out)
+		if err != nil {
 			return err
 		}
 	}
-	if d.Diverging {
-		out.HasDiverging, out.DivergingEpoch = true, d.DivergingEpoch
-	} else if offset == core.NoOffset {
-		if req.Isolation == core.ReadCommitted {
+	if offset == partitionstate.NoOffset {
+		// The remote tier has served the read, or will.
+		if req.Isolation == partitionstate.ReadCommitted {
 			out.AbortedTxns = out.remoteAborted()
 		}
-	} else {
-		if out.held = !d.AtEnd && q.FromFollower() && p.throttlesFollower(role, req.ReplicaID, now); !d.AtEnd &&
-			!out.held {
-			if out.Records, err = v.Read(offset, d.Bound, maxBytes, minOne); err != nil {
-				if q.FromFollower() && offset >= pos.HighWatermark && offset < p.log().UnreadableEnd() {
-					// The follower has all committed records, so it may join the ISR and take over.
-					_ = p.followerFetched(progress, role)
-				}
-				return err
-			}
-			whole := out.Records.Trimmed()
-			out.Records, out.trimmed = whole, out.Records.Length-whole.Length
-		}
-		if req.Isolation == core.ReadCommitted && !q.IsReplica() {
-			if out.AbortedTxns, err = aborted(v, offset, out.Records); err != nil {
-				return err
-			}
-		}
-		if (q.IsReplica() || req.ReplicaID == core.DebugConsumerID) && offset < v.Removal.End {
-			out.Removal = v.Removal
-		}
-		if q.FromFollower() {
-			if out.Removal.End > 0 && p.log().Unreadable() {
-				return errSourceDamaged
-			}
-			if out.Records.Length > 0 {
-				p.checkRefetch(req.ReplicaID, offset, out.Records, now)
-			}
-			if err := p.followerFetched(progress, role); err != nil {
-				return err
-			}
-		}
+		out.releaseView()
+		return nil
 	}
-	if out.Records.Length == 0 || out.remote != nil {
-		v.Release()
-		out.view = nil
+	local := localRead{
+		query: q, role: role, decision: decision, offset: offset, maxBytes: maxBytes, minOne: minOne,
+		progress: partitionstate.FollowerFetch{
+			ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: in.FetchOffset,
+			LogStart: in.LogStartOffset, LeaderEnd: pos.End, At: now,
+		},
+	}
+	if err := p.readLocal(&local, out); err != nil {
+		return err
+	}
+	if out.Records.Length == 0 {
+		out.releaseView()
 	}
 	return nil
 }
 
+// releaseView releases the view of a result that has no local records.
+func (f *FetchedPartition) releaseView() {
+	f.view.Release()
+	f.view = nil
+}
+
+// decideFetch checks the fetcher's position against the log: by leader epochs, and for replicas also by content.
+func decideFetch(
+	q partitionstate.FetchQuery, in *FetchPartition, role *partitionstate.Role, v *log.View,
+) (partitionstate.FetchDecision, error) {
+	if hasEpochOfOtherHistory(in, role) {
+		// The follower truncates the epochs that are newer than the leader's.
+		latest := partitionstate.OffsetAndEpoch{Offset: v.EndOffset, Epoch: role.LeaderEpoch}
+		return partitionstate.FetchDecision{Diverging: true, DivergingEpoch: latest}, nil
+	}
+	decision, err := role.CheckFetchOffset(q, positionsOf(v), v.Epochs)
+	if err == nil && !decision.Diverging && q.IsReplica() {
+		decision.DivergingEpoch, decision.Diverging = contentDiverges(v, in)
+	}
+	return decision, err
+}
+
+// localRead is a validated read of the local log.
+type localRead struct {
+	query    partitionstate.FetchQuery
+	role     *partitionstate.Role
+	decision partitionstate.FetchDecision
+	// offset is the fetch offset or, if no remote record follows that, the offset at which the local log continues.
+	offset   int64
+	maxBytes int
+	minOne   bool
+	progress partitionstate.FollowerFetch // recorded if the fetcher is a follower
+}
+
+// readLocal fills out from its view, and records a follower's progress.
+func (p *Partition) readLocal(r *localRead, out *FetchedPartition) (err error) {
+	q, v, now := &r.query, out.view, r.progress.At
+	hasRecords := !r.decision.AtEnd
+	out.held = hasRecords && q.FromFollower() && p.throttlesFollower(r.role, q.ReplicaID, now)
+	if hasRecords && !out.held {
+		records, err := v.Read(r.offset, r.decision.Bound, r.maxBytes, r.minOne)
+		if err != nil {
+			if q.FromFollower() && r.offset >= v.HighWatermark && r.offset < p.log().UnreadableEnd() {
+				// The follower is stuck at damage but has all committed records, so it may join the ISR and take over.
+				_ = p.followerFetched(r.progress, r.role)
+			}
+			return err
+		}
+		// The fetcher would discard a partial batch at the end, so it is not sent.
+		out.Records = records.Trimmed()
+		out.trimmed = records.Length - out.Records.Length
+	}
+	if q.Isolation == partitionstate.ReadCommitted && !q.IsReplica() {
+		out.AbortedTxns, err = aborted(v, r.offset, out.Records)
+		if err != nil {
+			return err
+		}
+	}
+	// Replicas copy the log, and so does a repair, which reads as a debugging consumer. They must learn that compaction
+	// has removed tombstones or markers ahead of them; see prepareCopy.
+	copiesLog := q.IsReplica() || q.ReplicaID == partitionstate.DebugConsumerID
+	if copiesLog && r.offset < v.Removal.End {
+		out.Removal = v.Removal
+	}
+	if !q.FromFollower() {
+		return nil
+	}
+	if out.Removal.End > 0 && p.log().Unreadable() {
+		// The removal could make the follower empty its log, which may have the only intact copy.
+		return errSourceDamaged
+	}
+	if out.Records.Length > 0 {
+		p.checkRefetch(q.ReplicaID, r.offset, out.Records, now)
+	}
+	return p.followerFetched(r.progress, r.role)
+}
+
 // preferred returns the consumer's preferred read replica, if there is one and the request version supports it.
 func (p *Partition) preferred(
-	req *FetchRequest, in *FetchPartition, role *core.Role, pos core.Positions,
+	req *FetchRequest, in *FetchPartition, role *partitionstate.Role, pos partitionstate.Positions,
 ) (id int32, ok bool) {
-	if !p.m.o.RackAware || req.RackID == "" || req.ReplicaID != core.ConsumerID || req.Version < followerFetchVersion ||
-		role.Kind != core.RoleLeader {
+	consumerInRack := req.ReplicaID == partitionstate.ConsumerID && req.RackID != ""
+	canBeRedirected := consumerInRack && req.Version >= followerFetchVersion
+	// Only the leader knows the followers' progress.
+	if !p.m.o.RackAware || !canBeRedirected || role.Kind != partitionstate.RoleLeader {
 		return 0, false
 	}
 	p.mu.Lock()

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
@@ -27,8 +28,8 @@ type fetchPlan struct {
 
 // fetchTarget is a partition in a fetch request, with its state.
 type fetchTarget struct {
-	p *Partition
-	s *fetchState
+	p     *Partition
+	state *fetchState
 }
 
 // updatePlan brings f.plan up to date.
@@ -39,17 +40,31 @@ func (f *fetcher) updatePlan(now time.Time) {
 	case <-f.wake: // this request covers any added partitions
 	default:
 	}
-	plan, held := &f.plan, f.m.followerRate.pause(now)
+	quotaDelay := f.m.followerRate.pause(now)
+	if !f.replan && quotaDelay == 0 && f.plan.refresh(f.key.leader, now) {
+		return
+	}
+	f.plan = f.newPlan(now, quotaDelay)
+	f.replan = false
+}
+
+// refresh updates the queries of the touched partitions. It returns false if that is not enough, and all partitions
+// must be examined.
+func (plan *fetchPlan) refresh(leader int32, now time.Time) bool {
 	age := now.Sub(plan.made)
-	current := !f.replan && held == 0 && plan.next.IsZero() && age >= 0 && age < replanInterval && len(plan.queries) > 0
+	expired := age < 0 || age >= replanInterval // a negative age means that the clock was set back
+	hasDelayed := !plan.next.IsZero()           // such a partition is not in the plan, and may be due by now
+	if expired || hasDelayed || len(plan.queries) == 0 {
+		return false
+	}
 	for _, i := range plan.touched {
-		if current {
-			plan.queries[i], current = plan.targets[i].p.followQuery(f.key.leader)
+		q, follows := plan.targets[i].p.followQuery(leader)
+		if !follows {
+			return false
 		}
+		plan.queries[i] = q
 	}
-	if !current {
-		f.plan, f.replan = f.newPlan(now, held), false
-	}
+	return true
 }
 
 // newPlan examines all partitions. held is the delay that the replication quota imposes. The caller holds mu.
@@ -62,9 +77,13 @@ func (f *fetcher) newPlan(now time.Time, held time.Duration) fetchPlan {
 	}
 	due := make([]fetchTarget, 0, len(f.parts))
 	for p, s := range f.parts {
+		// A replica that has caught up is never throttled, because it could fall out of the ISR (KIP-73).
+		throttled := held > 0 && !s.inSync && p.followerThrottled.Load()
 		switch {
-		case s.stopped, s.rebuilding:
-		case held > 0 && !s.inSync && p.followerThrottled.Load() && !s.until.After(now.Add(held)):
+		case s.halt != notHalted, s.rebuilding:
+		// No timer ends these. A new leader epoch does, or the end of the rebuild.
+		case throttled && !s.until.After(now.Add(held)):
+			// The quota delays the partition for longer than its backoff does.
 			delay(now.Add(held))
 		case s.until.After(now):
 			delay(s.until)
@@ -73,12 +92,18 @@ func (f *fetcher) newPlan(now time.Time, held time.Duration) fetchPlan {
 		}
 	}
 	slices.SortFunc(due, func(a, b fetchTarget) int { return comparePartitions(a.p, b.p) })
-	plan.targets, plan.queries = due[:0], make([]FollowQuery, 0, len(due))
-	for _, a := range due {
-		if q, ok := a.p.followQuery(f.key.leader); ok {
-			plan.index[a.p.key()], plan.touched = len(plan.queries), append(plan.touched, len(plan.queries))
-			plan.queries, plan.targets = append(plan.queries, q), append(plan.targets, a)
+	plan.targets = due[:0] // filtered in place
+	plan.queries = make([]FollowQuery, 0, len(due))
+	for _, target := range due {
+		q, follows := target.p.followQuery(f.key.leader)
+		if !follows {
+			continue // its role has just changed, and Apply is about to take it from this fetcher
 		}
+		at := len(plan.queries)
+		plan.index[target.p.key()] = at
+		plan.touched = append(plan.touched, at)
+		plan.queries = append(plan.queries, q)
+		plan.targets = append(plan.targets, target)
 	}
 	return plan
 }
@@ -91,7 +116,9 @@ func (f *fetcher) newPlan(now time.Time, held time.Duration) fetchPlan {
 // within a leader epoch, which the ISR depends on anyway. The batches must also continue q's last epoch, so that
 // only the offset changes.
 func offsetAfter(q FollowQuery, a *Followed) (next int64, behind bool) {
-	if !a.Behind() || a.Err != nil || a.Diverging || a.Removal.End > 0 {
+	// With a removal, prepareCopy may empty the log instead of appending.
+	plainAppend := a.Err == nil && !a.Diverging && a.Removal.End <= 0
+	if !a.Behind() || !plainAppend {
 		return q.FetchOffset, false
 	}
 	next = q.FetchOffset
@@ -108,11 +135,11 @@ func offsetAfter(q FollowQuery, a *Followed) (next int64, behind bool) {
 // response of a partition that has left the plan, or whose position has changed.
 func (plan *fetchPlan) fetchAfter(deferred []fetchResult) []fetchResult {
 	return slices.DeleteFunc(deferred, func(t fetchResult) bool {
-		k, ok := plan.index[t.a.key()]
-		if !ok || plan.targets[k] != t.fetchTarget || plan.queries[k].FollowPosition != t.q.FollowPosition {
+		k, planned := plan.index[t.response.key()]
+		if !planned || plan.targets[k] != t.fetchTarget || plan.queries[k].FollowPosition != t.query.FollowPosition {
 			return true
 		}
-		plan.queries[k].FetchOffset, _ = offsetAfter(t.q, t.a)
+		plan.queries[k].FetchOffset, _ = offsetAfter(t.query, t.response)
 		plan.touched = append(plan.touched, k)
 		return false
 	})
@@ -150,18 +177,12 @@ func (plan *fetchPlan) awaitFlushes(ctx context.Context) (waited bool) {
 	return true
 }
 
-// followerFlushPending reports whether this is a follower with records awaiting a required flush.
+// followerFlushPending reports whether this replica does not lead, and has records that await a required flush.
 func (p *Partition) followerFlushPending() bool {
 	pos := p.Positions()
-	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind == core.RoleFollower
+	return pos.AckEnd < pos.End && p.Err() == nil && p.Role().Kind != partitionstate.RoleLeader
 }
 
 func comparePartitions(a, b *Partition) int {
-	if a.topic != b.topic {
-		if a.topic < b.topic {
-			return -1
-		}
-		return 1
-	}
-	return int(a.id) - int(b.id)
+	return cmp.Or(cmp.Compare(a.topic, b.topic), cmp.Compare(a.id, b.id))
 }

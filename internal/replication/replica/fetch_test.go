@@ -14,9 +14,9 @@ import (
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
 
-// TestE019_batches_carry_the_epoch_they_were_appended_in: reading F1 from 0 returns epochs a, b and c. A
+// Reading F1 from 0 returns epochs a, b and c. A
 // producer-supplied epoch is overwritten.
-func TestE019_batches_carry_the_epoch_they_were_appended_in(t *testing.T) {
+func TestBatchesCarryTheEpochTheyWereAppendedIn(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	forged := stamped(1, 21000)
@@ -29,9 +29,9 @@ func TestE019_batches_carry_the_epoch_they_were_appended_in(t *testing.T) {
 	}
 }
 
-// TestE021_at_and_beyond_the_end: offset 20 is empty after the whole wait; 21 is out of range at once, with HW, LSO and
+// Offset 20 is empty after the whole wait; 21 is out of range at once, with HW, LSO and
 // log start -1.
-func TestE021_at_and_beyond_the_end(t *testing.T) {
+func TestFetchWaitsAtTheEndAndIsOutOfRangeBeyondIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := fixtureF1(t)
 		req := consume(20, -1, -1)
@@ -43,22 +43,22 @@ func TestE021_at_and_beyond_the_end(t *testing.T) {
 		req = consume(21, -1, -1)
 		req.MaxWait = 500 * time.Millisecond
 		began = time.Now()
-		if got := n.fetch(req); got != "1" || time.Since(began) != 0 {
+		if got := n.fetch(req); got != "OFFSET_OUT_OF_RANGE" || time.Since(began) != 0 {
 			t.Errorf("beyond: %s after %v", got, time.Since(began))
 		}
 	})
 }
 
-// TestE022_below_the_log_start: after deletion up to 12, offset 11 is out of range and 12 has records.
-func TestE022_below_the_log_start(t *testing.T) {
+// After deletion up to 12, offset 11 is out of range and 12 has records.
+func TestFetchBelowTheLogStartIsOutOfRange(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	n.deleteTo(12)
-	if got := n.fetch(consume(11, -1, -1)); got != "1" {
-		t.Errorf("11: %s", got)
+	if got := n.fetch(consume(11, -1, -1)); got != "OFFSET_OUT_OF_RANGE" {
+		t.Errorf("11: %s, want OFFSET_OUT_OF_RANGE", got)
 	}
 	if got := n.fetch(consume(12, -1, -1)); got != "[10-14 e2][15-19 e5]" {
-		t.Errorf("12: %s", got)
+		t.Errorf("12: %s, want [10-14 e2][15-19 e5]", got)
 	}
 }
 
@@ -68,9 +68,9 @@ func (n *node) deleteTo(offset int64) DeletedRecords {
 		[]DeleteRecordsPartition{{Topic: "t", Offset: offset}})[0]
 }
 
-// TestE023_a_consumer_that_sends_its_last_epoch: (20,c) waits; (20,b) diverges at (b,15); (15,b) has records; (12,a)
+// TestConsumerThatSendsItsLastEpochLearnsOfDivergence: (20,c) waits; (20,b) diverges at (b,15); (15,b) has records; (12,a)
 // diverges at (a,10); (5,c+1) is out of range.
-func TestE023_a_consumer_that_sends_its_last_epoch(t *testing.T) {
+func TestConsumerThatSendsItsLastEpochLearnsOfDivergence(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	for _, c := range []struct {
@@ -79,7 +79,7 @@ func TestE023_a_consumer_that_sends_its_last_epoch(t *testing.T) {
 		want   string
 	}{
 		{20, epochC, "empty"}, {20, epochB, "div(2,15)"}, {15, epochB, "[15-19 e5]"}, {12, epochA, "div(0,10)"},
-		{5, epochC + 1, "1"},
+		{5, epochC + 1, "OFFSET_OUT_OF_RANGE"},
 	} {
 		if got := n.fetch(consume(c.offset, c.last, -1)); got != c.want {
 			t.Errorf("(%d,%d): %s, want %s", c.offset, c.last, got, c.want)
@@ -87,35 +87,35 @@ func TestE023_a_consumer_that_sends_its_last_epoch(t *testing.T) {
 	}
 }
 
-// TestE024_divergence_and_log_start: F1 with records deleted up to 12, g never used between b and c: (13, g) diverges
+// F1 with records deleted up to 12, g never used between b and c: (13, g) diverges
 // at (b,15); (11, g) is out of range without a diverging epoch (KAFKA-12996).
-func TestE024_divergence_and_log_start(t *testing.T) {
+func TestDivergenceIsReportedOnlyAboveTheLogStart(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	n.deleteTo(12)
 	if got := n.fetch(consume(13, epochB+1, -1)); got != "div(2,15)" {
-		t.Errorf("13: %s", got)
+		t.Errorf("13: %s, want div(2,15)", got)
 	}
-	if got := n.fetch(consume(11, epochB+1, -1)); got != "1" {
-		t.Errorf("11: %s", got)
+	if got := n.fetch(consume(11, epochB+1, -1)); got != "OFFSET_OUT_OF_RANGE" {
+		t.Errorf("11: %s, want OFFSET_OUT_OF_RANGE", got)
 	}
 }
 
-// TestE025_beyond_the_end_with_an_epoch: (25, c) diverges at (c,20); without an epoch it is out of range.
-func TestE025_beyond_the_end_with_an_epoch(t *testing.T) {
+// TestFetchBeyondTheEndWithAnEpochDiverges: (25, c) diverges at (c,20); without an epoch it is out of range.
+func TestFetchBeyondTheEndWithAnEpochDiverges(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	if got := n.fetch(consume(25, epochC, -1)); got != "div(5,20)" {
-		t.Errorf("with: %s", got)
+		t.Errorf("with: %s, want div(5,20)", got)
 	}
-	if got := n.fetch(consume(25, -1, -1)); got != "1" {
-		t.Errorf("without: %s", got)
+	if got := n.fetch(consume(25, -1, -1)); got != "OFFSET_OUT_OF_RANGE" {
+		t.Errorf("without: %s, want OFFSET_OUT_OF_RANGE", got)
 	}
 }
 
-// TestE026_diverging_fetch_returns_immediately: every diverging fetch returns immediately, with the high watermark
+// Every diverging fetch returns immediately, with the high watermark
 // and log start offset set.
-func TestE026_diverging_fetch_returns_immediately(t *testing.T) {
+func TestDivergingFetchReturnsImmediately(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := fixtureF1(t)
 		began := time.Now()
@@ -135,21 +135,21 @@ func TestE026_diverging_fetch_returns_immediately(t *testing.T) {
 	})
 }
 
-// TestE020_fetch_checks_the_current_epoch: epoch c-1 gets FENCED_LEADER_EPOCH with a leader hint, and c+1 gets
+// Epoch c-1 gets FENCED_LEADER_EPOCH with a leader hint, and c+1 gets
 // UNKNOWN_LEADER_EPOCH.
-func TestE020_fetch_checks_the_current_epoch(t *testing.T) {
+func TestFetchChecksTheCurrentEpoch(t *testing.T) {
 	t.Parallel()
 	n := fixtureF1(t)
 	res := n.m.Fetch(t.Context(), consume(0, -1, epochC-1))
 	defer res.Release()
-	var fenced *core.FencedLeaderEpochError
-	if !errors.As(res.Partitions[0].Err, &fenced) || fenced.Current != (core.LeaderAndEpoch{Leader: 1, Epoch: epochC}) {
+	var fenced *partitionstate.FencedLeaderEpochError
+	if !errors.As(res.Partitions[0].Err, &fenced) || fenced.Current != (partitionstate.LeaderAndEpoch{Leader: 1, Epoch: epochC}) {
 		t.Errorf("older: %v", res.Partitions[0].Err)
 	}
-	if got := n.fetch(consume(0, -1, epochC+1)); got != "75" {
-		t.Errorf("newer: %s", got)
+	if got := n.fetch(consume(0, -1, epochC+1)); got != "UNKNOWN_LEADER_EPOCH" {
+		t.Errorf("newer: %s, want UNKNOWN_LEADER_EPOCH", got)
 	}
-	if c := n.events.Counts(); c.EpochsFenced != 1 || c.EpochsUnknown != 1 {
+	if c := n.counters.Counts(); c.EpochsFenced != 1 || c.EpochsUnknown != 1 {
 		t.Errorf("%+v", c)
 	}
 	if want := "\"fenced leader epoch\" topic=t partition=0 requested=4 leaderEpoch=5 leader=1 cause=Fetch replica=-1"; !strings.Contains(
@@ -158,9 +158,9 @@ func TestE020_fetch_checks_the_current_epoch(t *testing.T) {
 	}
 }
 
-// TestE027_a_consumer_reads_a_follower: a follower rejects consumers below Fetch v11, and serves later versions up to
+// A follower rejects consumers below Fetch v11, and serves later versions up to
 // its high watermark.
-func TestE027_a_consumer_reads_a_follower(t *testing.T) {
+func TestAConsumerReadsAFollower(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1, 1, 2)
@@ -168,15 +168,15 @@ func TestE027_a_consumer_reads_a_follower(t *testing.T) {
 	n.mustProduce("t", 5)
 	n.elect("t", 2)
 	if got := n.fetch(consume(0, -1, -1)); got != "[0-4 e0]" {
-		t.Errorf("v16: %s", got)
+		t.Errorf("v16: %s, want [0-4 e0]", got)
 	}
 	old := consume(0, -1, -1)
 	old.Version = 10
-	if got := n.fetch(old); got != "6" {
-		t.Errorf("v10: %s", got)
+	if got := n.fetch(old); got != "NOT_LEADER_OR_FOLLOWER" {
+		t.Errorf("v10: %s, want NOT_LEADER_OR_FOLLOWER", got)
 	}
-	if r := n.produce("t", stamped(1, 0)); kind(r.Err) != "6" || r.BaseOffset != -1 {
-		t.Errorf("E-043, produce to the follower: %+v", r)
+	if r := n.produce("t", stamped(1, 0)); kind(r.Err) != "NOT_LEADER_OR_FOLLOWER" || r.BaseOffset != -1 {
+		t.Errorf("produce to the follower: %+v", r)
 	}
 }
 
@@ -205,7 +205,7 @@ func TestLongPollWakesOnProduce(t *testing.T) {
 			t.Errorf("%s after %v", s, time.Since(began))
 		}
 		if w := n.m.purgatory.waiting.Load(); w != 0 {
-			t.Errorf("%d still counted as waiting", w)
+			t.Errorf("%d still counted as waiting, want 0", w)
 		}
 		if p := n.partition("t"); !p.wait.empty() {
 			t.Error("a watch was left behind")
@@ -236,9 +236,9 @@ func TestLongPollEndsWithItsContext(t *testing.T) {
 	})
 }
 
-// TestB097_a_delayed_fetch_learns_of_the_deletion: deleting a topic promptly fails delayed fetches and produces with
-// UNKNOWN_TOPIC_OR_PARTITION. A recreated topic starts at epoch 0 (E-029), and the old ID gets UNKNOWN_TOPIC_ID.
-func TestB097_a_delayed_fetch_learns_of_the_deletion(t *testing.T) {
+// Deleting a topic promptly fails delayed fetches and produces with
+// UNKNOWN_TOPIC_OR_PARTITION. A recreated topic starts at epoch 0, and the old ID gets UNKNOWN_TOPIC_ID.
+func TestADelayedFetchLearnsOfTheDeletion(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1)
@@ -252,26 +252,26 @@ func TestB097_a_delayed_fetch_learns_of_the_deletion(t *testing.T) {
 		synctest.Wait()
 		old := topicID("t")
 		n.replay(&metadata.RemoveTopicRecord{TopicID: old})
-		if s := <-got; s != "3" || time.Since(began) != 0 {
+		if s := <-got; s != "UNKNOWN_TOPIC_OR_PARTITION" || time.Since(began) != 0 {
 			t.Errorf("parked fetch: %s after %v", s, time.Since(began))
 		}
-		if r := n.produce("t", stamped(1, 0)); kind(r.Err) != "3" {
-			t.Errorf("produce: %v", r.Err)
+		if r := n.produce("t", stamped(1, 0)); kind(r.Err) != "UNKNOWN_TOPIC_OR_PARTITION" {
+			t.Errorf("produce: %v, want UNKNOWN_TOPIC_OR_PARTITION", r.Err)
 		}
-		if _, err := n.m.PartitionByID(old, 0); kind(err) != "100" {
-			t.Errorf("old id: %v", err)
+		if _, err := n.m.PartitionByID(old, 0); kind(err) != "UNKNOWN_TOPIC_ID" {
+			t.Errorf("old id: %v, want UNKNOWN_TOPIC_ID", err)
 		}
 		n.createWithID("t", kafka.UUID{7}, 1)
 		if e := n.partition("t").Role().LeaderEpoch; e != 0 {
-			t.Errorf("new topic at epoch %d", e)
+			t.Errorf("new topic at epoch %d, want 0", e)
 		}
 		if s := n.fetch(consume(0, -1, -1)); s != "empty" {
-			t.Errorf("new topic: %s", s)
+			t.Errorf("new topic: %s, want empty", s)
 		}
 		wrong := consume(0, -1, -1)
 		wrong.Partitions[0].TopicID = old
-		if s := n.fetch(wrong); s != "103" {
-			t.Errorf("name with the old id: %s", s)
+		if s := n.fetch(wrong); s != "INCONSISTENT_TOPIC_ID" {
+			t.Errorf("name with the old id: %s, want INCONSISTENT_TOPIC_ID", s)
 		}
 	})
 }
@@ -288,14 +288,14 @@ func TestRecreatedWithinOneDelta(t *testing.T) {
 			TopicID: id, Replicas: []int32{1}, ISR: []int32{1}, Leader: 1, Directories: make([]kafka.UUID, 1),
 		})
 	p := n.partition("t")
-	if p.TopicID() != id || p.Positions().End != 0 || p.Role().Kind != core.RoleLeader {
+	if p.TopicID() != id || p.Positions().End != 0 || p.Role().Kind != partitionstate.RoleLeader {
 		t.Errorf("%v %+v %+v", p.TopicID(), p.Positions(), p.Role())
 	}
 }
 
-// TestE030_a_delayed_fetch_learns_that_leadership_left: a delayed fetch is fenced on a leader change, well before its
+// A delayed fetch is fenced on a leader change, well before its
 // 30 s timeout.
-func TestE030_a_delayed_fetch_learns_that_leadership_left(t *testing.T) {
+func TestADelayedFetchLearnsThatLeadershipLeft(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1, 1, 2)
@@ -309,15 +309,17 @@ func TestE030_a_delayed_fetch_learns_that_leadership_left(t *testing.T) {
 		go func() { got <- n.fetch(old) }()
 		synctest.Wait()
 		n.elect("t", 2)
-		if a, b := <-got, <-got; a+b != "746" && a+b != "674" || time.Since(began) != 0 {
-			t.Errorf("%s and %s after %v", a, b, time.Since(began))
+		a, b := <-got, <-got
+		if min(a, b) != "FENCED_LEADER_EPOCH" || max(a, b) != "NOT_LEADER_OR_FOLLOWER" || time.Since(began) != 0 {
+			t.Errorf("%s and %s after %v, want FENCED_LEADER_EPOCH and NOT_LEADER_OR_FOLLOWER at once",
+				a, b, time.Since(began))
 		}
 	})
 }
 
-// TestB011_a_batch_larger_than_the_limit_is_returned_whole: with 1-byte limits, the response has exactly the first
+// With 1-byte limits, the response has exactly the first
 // batch of the first nonempty partition.
-func TestB011_a_batch_larger_than_the_limit_is_returned_whole(t *testing.T) {
+func TestABatchLargerThanTheLimitIsReturnedWhole(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1)
@@ -348,8 +350,8 @@ func TestB011_a_batch_larger_than_the_limit_is_returned_whole(t *testing.T) {
 	}
 }
 
-// TestB096_a_response_is_bounded_by_the_request: partitions share the request's MaxBytes, which the broker caps.
-func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
+// Partitions share the request's MaxBytes, which the broker caps.
+func TestAResponseIsBoundedByTheRequest(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, func(o *Options) { o.FetchMaxBytes = 4000 })
 	const partitions = 20
@@ -368,7 +370,7 @@ func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
 		}
 	}
 	for _, limit := range []int{1000, 1<<31 - 1} {
-		req := FetchRequest{ReplicaID: core.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: limit}
+		req := FetchRequest{ReplicaID: partitionstate.ConsumerID, Version: 16, MinBytes: 1, MaxBytes: limit}
 		for i := range int32(partitions) {
 			req.Partitions = append(req.Partitions, FetchPartition{
 				Topic: "t", Partition: i, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, MaxBytes: 10 << 20,
@@ -382,9 +384,9 @@ func TestB096_a_response_is_bounded_by_the_request(t *testing.T) {
 	}
 }
 
-// TestE057_a_diverging_follower_makes_no_progress: a shadow follower at 20 brings the high watermark to 20; when it
+// A shadow follower at 20 brings the high watermark to 20; when it
 // then diverges, HW, ISR and its caught-up time stay as they are (KAFKA-13141).
-func TestE057_a_diverging_follower_makes_no_progress(t *testing.T) {
+func TestADivergingFollowerMakesNoProgress(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.register(1, 2)
@@ -412,20 +414,20 @@ func TestE057_a_diverging_follower_makes_no_progress(t *testing.T) {
 	before := p.state.Followers()[0]
 	p.mu.Unlock()
 	if got := shadow(20, 0, 20); got != "div(0,0)" {
-		t.Errorf("%s", got)
+		t.Errorf("%s, want div(0,0)", got)
 	}
-	// E-058: fetches with a stale broker epoch or from a non-replica are rejected.
-	if got := shadow(20, 1, 19); got != "6" {
-		t.Errorf("replica epoch one lower: %s", got)
+	// Fetches with a stale broker epoch or from a non-replica are rejected.
+	if got := shadow(20, 1, 19); got != "NOT_LEADER_OR_FOLLOWER" {
+		t.Errorf("replica epoch one lower: %s, want NOT_LEADER_OR_FOLLOWER", got)
 	}
 	req := consume(20, 1, 1)
 	req.ReplicaID = 9
-	if got := n.fetch(req); got != "75" {
-		t.Errorf("stranger with an epoch: %s", got)
+	if got := n.fetch(req); got != "UNKNOWN_LEADER_EPOCH" {
+		t.Errorf("stranger with an epoch: %s, want UNKNOWN_LEADER_EPOCH", got)
 	}
 	req.Partitions[0].CurrentLeaderEpoch = -1
-	if got := n.fetch(req); got != "6" {
-		t.Errorf("stranger without: %s", got)
+	if got := n.fetch(req); got != "NOT_LEADER_OR_FOLLOWER" {
+		t.Errorf("stranger without: %s, want NOT_LEADER_OR_FOLLOWER", got)
 	}
 	p.mu.Lock()
 	after := p.state.Followers()[0]
@@ -435,9 +437,9 @@ func TestE057_a_diverging_follower_makes_no_progress(t *testing.T) {
 	}
 }
 
-// TestE028_rack_aware_reads: a consumer in the follower's rack is redirected, with offsets but no records. The leader
+// A consumer in the follower's rack is redirected, with offsets but no records. The leader
 // serves consumers in its own rack, without a rack, on old versions, or outside the follower's offset range.
-func TestE028_rack_aware_reads(t *testing.T) {
+func TestConsumerIsRedirectedToItsRack(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, func(o *Options) { o.RackAware = true })
 	for id, rack := range map[int32]string{1: "east", 2: "west"} {
@@ -467,14 +469,14 @@ func TestE028_rack_aware_reads(t *testing.T) {
 		want    string
 	}{{"west", 0, 11, "ask 2"}, {"west", 5, 11, "ask 2"}, {"west", 0, 10, "[0-4 e0]"}, {"east", 0, 11, "[0-4 e0]"},
 		{"north", 0, 11, "[0-4 e0]"},
-		{"", 0, 11, "[0-4 e0]"}, {"west", 6, 11, "1"}} {
+		{"", 0, 11, "[0-4 e0]"}, {"west", 6, 11, "OFFSET_OUT_OF_RANGE"}} {
 		if got := ask(c.rack, c.offset, c.version); got != c.want {
 			t.Errorf("%q at %d, v%d: %s, want %s", c.rack, c.offset, c.version, got, c.want)
 		}
 	}
 	n.setISR("t", 1)
 	if got := ask("west", 0, 11); got != "[0-4 e0]" {
-		t.Errorf("follower out of the ISR: %s", got)
+		t.Errorf("follower out of the ISR: %s, want [0-4 e0]", got)
 	}
 	if s := n.m.Stats(); s != (Stats{Partitions: 1, Leaders: 1, UnderReplicated: 1, AtMinISR: 1}) {
 		t.Errorf("%+v", s)
@@ -487,13 +489,13 @@ func TestCreatingPartitionsLogsOneLineAndNoLeaderChange(t *testing.T) {
 	n.register(2)
 	n.create("t", 50)
 	if got := strings.Count(n.logs.String(), "msg=\"leader change\""); got != 0 {
-		t.Errorf("%d lines in full", got)
+		t.Errorf("%d lines in full, want 0", got)
 	}
 	if !strings.Contains(n.logs.String(), "partitions created\" partitions=50") {
 		t.Errorf("no summary in:\n%s", n.logs)
 	}
-	if got := n.events.Counts().RoleChanges[core.RoleLeader]; got != 50 {
-		t.Errorf("%d counted", got)
+	if got := n.counters.Counts().RoleChanges[partitionstate.RoleLeader]; got != 50 {
+		t.Errorf("%d counted, want 50", got)
 	}
 	n.replay(&metadata.RemoveTopicRecord{TopicID: topicID("t")})
 	if got := strings.Count(n.logs.String(), "msg=\"replica deleted\""); got != applyLines {
@@ -519,7 +521,8 @@ func TestAnEligibleReplicaWithAnEmptyLogIsNotSentBack(t *testing.T) {
 		n.create("t", 1, 1, 2)
 		n.produceAcks("t", 1, stamped(5, 0))
 		change := metadata.NewPartitionChange(topicID("t"), 0)
-		if change.ISR = []int32{1}; eligible {
+		change.ISR = []int32{1}
+		if eligible {
 			change.EligibleLeaderReplicas = []int32{2}
 		}
 		n.replay(change)

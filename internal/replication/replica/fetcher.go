@@ -49,7 +49,7 @@ func newFetchers(m *Manager) *fetchers {
 
 // follow starts replicating a partition from its log end offset, removing it from its previous fetcher. The follower
 // role must already be published.
-func (f *fetchers) follow(p *Partition, role *core.Role) {
+func (f *fetchers) follow(p *Partition, role *partitionstate.Role) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.followLocked(p, role)
@@ -73,9 +73,11 @@ func (f *fetchers) resize(perLeader int) {
 	}
 }
 
-func (f *fetchers) followLocked(p *Partition, role *core.Role) {
+func (f *fetchers) followLocked(p *Partition, role *partitionstate.Role) {
+	// A partition belongs to at most one fetcher, or two could append to its log.
 	f.forgetLocked(p)
-	if f.ended || role.Leader < 0 || f.m.o.Leader == nil {
+	hasLeader := role.Kind == partitionstate.RoleFollower && role.Leader != partitionstate.NoLeader
+	if f.ended || !hasLeader || f.m.o.Leader == nil {
 		return
 	}
 	key := fetcherKey{role.Leader, fetcherIndex(p, f.perLeader)}
@@ -121,6 +123,7 @@ func (f *fetchers) failed() (n int) {
 	return n
 }
 
+// fetcherIndex spreads the partitions over n fetchers. A partition always gets the same one.
 func fetcherIndex(p *Partition, n int) uint32 {
 	h := fnv.New32a()
 	h.Write([]byte(p.topic))
@@ -137,6 +140,7 @@ func (f *fetchers) run(one *fetcher) {
 			continue
 		}
 		f.mu.Lock()
+		// This is checked under the lock, so that no partition is added to a fetcher that is about to exit.
 		if one.empty() {
 			delete(f.all, one.key)
 			f.mu.Unlock()
@@ -168,13 +172,24 @@ type fetcher struct {
 type fetchState struct {
 	pause     time.Duration // current backoff
 	until     time.Time     // end of the backoff
-	stopped   bool          // until the leader epoch rises
-	failed    bool          // stopped by a local error
-	lastError string        // last logged error
-	inSync    bool          // reached the leader's high watermark, so exempt from throttling
-	// rebuilding pauses fetches during a rebuild from the remote tier. triedSkip is set once one has begun.
-	rebuilding, triedSkip bool
+	halt      haltCause
+	lastError string // last logged error
+	inSync    bool   // reached the leader's high watermark, so exempt from throttling
+	// rebuilding is set while a rebuild from the remote tier runs, during which the partition is not fetched.
+	rebuilding bool
+	// triedSkip is set once a rebuild has begun. The follower then accepts the leader's records, so that it catches up
+	// even if it could not skip the uploaded ones.
+	triedSkip bool
 }
+
+// haltCause says why a partition is not fetched until its leader epoch rises, which gives it a new fetchState.
+type haltCause int8
+
+const (
+	notHalted       haltCause = iota
+	haltedByFencing           // the leader has a newer epoch
+	haltedByFailure           // a local error, or a response that no retry can fix
+)
 
 func (f *fetcher) add(p *Partition) {
 	f.mu.Lock()
@@ -213,7 +228,7 @@ func (f *fetcher) failed() (n int) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, s := range f.parts {
-		if s.failed {
+		if s.halt == haltedByFailure {
 			n++
 		}
 	}
@@ -225,6 +240,7 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	f.updatePlan(f.m.now())
 	next := f.plan.next
 	if len(f.plan.queries) == 0 {
+		// Every partition is halted or backing off. Deferred records are dropped, and will be fetched again.
 		f.deferred = nil
 		f.idle(ctx, next)
 		return false
@@ -237,6 +253,7 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	f.deferred = nil
 	fetching, interrupt := context.WithCancel(ctx)
 	done := make(chan struct{})
+	// The records of the previous response are appended while the leader serves this request.
 	go func() {
 		defer close(done)
 		for i := range deferred {
@@ -250,11 +267,14 @@ func (f *fetcher) round(ctx context.Context, leader Leader) (more bool) {
 	<-done
 	for _, t := range deferred {
 		f.finish(ctx, leader, t)
-		if t.step != core.FollowAppend { // a stale response would reset the partition's backoff
-			responses = slices.DeleteFunc(responses, func(a Followed) bool { return a.key() == t.a.key() })
+		if t.step != partitionstate.FollowAppend {
+			// The new response continues records that were not appended. It would be ignored, which resets the
+			// partition's backoff.
+			responses = slices.DeleteFunc(responses, func(a Followed) bool { return a.key() == t.response.key() })
 		}
 	}
 	if err != nil {
+		// An interruption is this fetcher's own doing, and the next request follows at once.
 		if !interrupted {
 			f.leaderFailed(ctx, err)
 		}
@@ -302,6 +322,7 @@ func (f *fetcher) interruptOnChange(ctx context.Context, interrupt func(), next 
 	defer pause.Stop()
 	select {
 	case <-ctx.Done():
+		// The fetch has ended by itself. The signal that was taken above is put back for the next wait.
 		f.wakeUp()
 	case <-pause.C:
 		f.lastInterrupt = time.Now()
@@ -312,8 +333,10 @@ func (f *fetcher) interruptOnChange(ctx context.Context, interrupt func(), next 
 // leaderFailed logs a request-level failure and backs off.
 func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 	if ctx.Err() != nil {
+		// The fetchers are being closed or resized, which is no failure of the leader.
 		return
 	}
+	// A leader that stays down is logged once.
 	if reason := err.Error(); reason != f.lastError {
 		f.lastError = reason
 		f.m.o.Logger.Info("fetch from leader failed; retrying", "leader", f.key.leader, "cause", reason)
@@ -325,15 +348,30 @@ func (f *fetcher) leaderFailed(ctx context.Context, err error) {
 // fetchResult is one partition of a fetch response, and the outcome of applying it.
 type fetchResult struct {
 	fetchTarget
-	q    FollowQuery
-	a    *Followed
-	step core.FollowStep
-	err  error
+	query    FollowQuery
+	response *Followed
+	step     partitionstate.FollowStep
+	err      error
 	// deferred is set if the response is applied while the next fetch is in flight.
 	deferred bool
 }
 
-func (t *fetchResult) apply() { t.step, t.err = t.p.applyFetched(t.q, t.a) }
+func (t *fetchResult) apply() { t.step, t.err = t.p.applyFetched(t.query, t.response) }
+
+// mayDefer reports whether the next fetch may be sent before the records are appended; see offsetAfter.
+func (t *fetchResult) mayDefer() bool {
+	_, behind := offsetAfter(t.query, t.response)
+	// A retry must repeat its offset, which makes the leader verify its own records; see checkRefetch.
+	retrying := t.state.pause != 0
+	// The bytes of a throttled partition must be charged to the quota before the next fetch is planned.
+	return behind && !retrying && !t.p.followerThrottled.Load()
+}
+
+// startsEpoch reports whether the records begin with another leader epoch than the log's last.
+func (t *fetchResult) startsEpoch() bool {
+	records := t.response.Records
+	return len(records) >= record.HeaderSize && record.Batch(records).PartitionLeaderEpoch() != t.query.LastFetchedEpoch
+}
 
 // processResponse applies a fetch response to each partition, or defers that to the next round; see offsetAfter.
 func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses []Followed) {
@@ -341,16 +379,17 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses 
 	all := make([]fetchResult, 0, len(responses))
 	var syncing []*fetchResult // these start a leader epoch, which needs an fsync
 	for i := range responses {
-		a := &responses[i]
-		k, ok := plan.index[a.key()]
-		if !ok || seen[k] { // ignore duplicates, so that each log has one writer
+		response := &responses[i]
+		k, requested := plan.index[response.key()]
+		if !requested || seen[k] { // ignore duplicates, so that each log has one writer
 			continue
 		}
-		seen[k], plan.touched = true, append(plan.touched, k)
-		t := fetchResult{fetchTarget: plan.targets[k], q: plan.queries[k], a: a}
-		skips := len(a.Records) > 0 && !t.s.triedSkip && t.p.maySkipUploaded()
-		// A retry must repeat its offset, which makes the leader verify its own records; see checkRefetch.
-		if _, behind := offsetAfter(t.q, a); behind && !skips && t.s.pause == 0 && !t.p.followerThrottled.Load() {
+		seen[k] = true
+		plan.touched = append(plan.touched, k)
+		t := fetchResult{fetchTarget: plan.targets[k], query: plan.queries[k], response: response}
+		// An empty follower drops the records, and starts after the uploaded ones instead (KIP-1023).
+		skips := len(response.Records) > 0 && !t.state.triedSkip && t.p.maySkipUploaded()
+		if !skips && t.mayDefer() {
 			t.deferred = true
 			f.deferred = append(f.deferred, t)
 			continue
@@ -358,8 +397,9 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses 
 		all = append(all, t)
 		switch t := &all[len(all)-1]; {
 		case skips:
-			t.step = core.FollowTiered
-		case len(a.Records) >= record.HeaderSize && record.Batch(a.Records).PartitionLeaderEpoch() != t.q.LastFetchedEpoch:
+			t.step = partitionstate.FollowTiered
+		case t.startsEpoch():
+			// After a failover this holds for every partition, so the fsyncs run in parallel.
 			syncing = append(syncing, t)
 		default:
 			t.apply()
@@ -369,7 +409,7 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses 
 	throttled := 0
 	for _, t := range all {
 		if t.p.followerThrottled.Load() {
-			throttled += len(t.a.Records)
+			throttled += len(t.response.Records)
 		}
 		f.finish(ctx, leader, t)
 	}
@@ -378,19 +418,21 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses 
 
 // finish takes the step that applying a response has left to do, and updates the partition's state.
 func (f *fetcher) finish(ctx context.Context, leader Leader, t fetchResult) {
-	if t.step == core.FollowRange {
-		t.step, t.err = f.outOfRange(ctx, leader, t.q, t.p)
+	if t.step == partitionstate.FollowRange {
+		t.step, t.err = f.outOfRange(ctx, leader, t.query, t.p)
 	}
 	f.m.notifyFollow(FollowEvent{
-		Partition: t.p, Response: t.a.FollowResponse, Step: t.step, Err: t.err, Deferred: t.deferred,
+		Partition: t.p, Response: t.response.FollowResponse, Step: t.step, Err: t.err, Deferred: t.deferred,
 	})
-	if t.step == core.FollowTiered && t.p.remote.Load() != nil {
-		f.rebuild(ctx, t.fetchTarget, t.q)
+	// If this broker does not know yet that the topic is tiered, the partition backs off instead.
+	if t.step == partitionstate.FollowTiered && t.p.remote.Load() != nil {
+		f.rebuild(ctx, t.fetchTarget, t.query)
 		return
 	}
 	f.updateState(t.fetchTarget, t.step, t.err)
-	if t.step == core.FollowAppend {
-		f.setInSync(t.s, t.a.HighWatermark >= 0 && t.p.Positions().End >= t.a.HighWatermark)
+	if t.step == partitionstate.FollowAppend {
+		leaderHW := t.response.HighWatermark
+		f.setInSync(t.state, leaderHW >= 0 && t.p.Positions().End >= leaderHW)
 	}
 }
 
@@ -401,20 +443,23 @@ func (f *fetcher) setInSync(s *fetchState, inSync bool) {
 }
 
 // updateState updates a partition's backoff after a response and logs any new error.
-func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
+func (f *fetcher) updateState(target fetchTarget, step partitionstate.FollowStep, err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	s := a.s
+	p, s := target.p, target.state
 	switch step {
-	case core.FollowBackoff, core.FollowTiered:
+	case partitionstate.FollowBackoff, partitionstate.FollowTiered:
 		s.pause = backoff.Next(s.pause, firstBackoff, f.m.o.FetchBackoff)
 		s.until = f.m.now().Add(s.pause)
-	case core.FollowStop:
-		s.stopped = true
-	case core.FollowFail:
-		s.stopped, s.failed = true, true
+	case partitionstate.FollowStop:
+		s.halt = max(s.halt, haltedByFencing)
+	case partitionstate.FollowFail:
+		s.halt = haltedByFailure
 	default:
-		s.pause, s.until, s.lastError = 0, time.Time{}, ""
+		// The response was applied or stale, so the partition is fetched again at once.
+		s.pause = 0
+		s.until = time.Time{}
+		s.lastError = ""
 		return
 	}
 	f.replan = true
@@ -423,33 +468,37 @@ func (f *fetcher) updateState(a fetchTarget, step core.FollowStep, err error) {
 		reason = err.Error()
 	}
 	if reason == s.lastError {
+		// A lasting fault is logged once, not at every retry.
 		return
 	}
 	s.lastError = reason
-	role, pos := a.p.Role(), a.p.Positions()
 	line := []any{
-		"topic", a.p.topic, "partition", a.p.id, "leader", f.key.leader, "leaderEpoch", role.LeaderEpoch, "endOffset",
-		pos.End, "cause", reason,
+		"topic", p.topic, "partition", p.id, "leader", f.key.leader, "leaderEpoch", p.Role().LeaderEpoch,
+		"endOffset", p.Positions().End, "cause", reason,
 	}
 	switch {
-	case step == core.FollowFail:
+	case step == partitionstate.FollowFail:
 		f.m.o.Logger.Error("replication failed; partition stopped until the next leader epoch", line...)
-	case step == core.FollowStop:
+	case step == partitionstate.FollowStop:
 		f.m.o.Logger.Info("replica fetch fenced; waiting for the new leader epoch", line...)
-	case step == core.FollowTiered && a.s.rebuilding && !errors.Is(err, errNothingRemote):
+	case step == partitionstate.FollowTiered && s.rebuilding && !errors.Is(err, errNothingRemote):
 		f.m.o.Logger.Info("rebuild from the remote tier failed; retrying", line...)
 	default:
+		// Most of these are part of every leader change, while the brokers' metadata differs.
 		f.m.o.Logger.Debug("replica fetch failed; backing off", line...)
 	}
 }
 
 // outOfRange handles OFFSET_OUT_OF_RANGE by comparing the local log with the leader's offset range.
-func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, p *Partition) (core.FollowStep, error) {
+func (f *fetcher) outOfRange(
+	ctx context.Context, leader Leader, q FollowQuery, p *Partition,
+) (partitionstate.FollowStep, error) {
 	latest, earliest, err := fetchRange(ctx, leader, q)
 	if err != nil {
-		step := core.Follow(q.FollowPosition, q.FollowPosition, core.FollowResponse{Err: err})
-		if step == core.FollowRange || step == core.FollowAppend {
-			step = core.FollowBackoff
+		// The lookup's error is treated like that of a fetch, except that it must not start another lookup.
+		step := partitionstate.Follow(q.FollowPosition, q.FollowPosition, partitionstate.FollowResponse{Err: err})
+		if step == partitionstate.FollowRange || step == partitionstate.FollowAppend {
+			step = partitionstate.FollowBackoff
 		}
 		return step, err
 	}
@@ -459,10 +508,10 @@ func (f *fetcher) outOfRange(ctx context.Context, leader Leader, q FollowQuery, 
 // fetchRange returns the leader's log end offset and, unless that is below the fetch offset, its log start offset. -1
 // means unknown.
 func fetchRange(ctx context.Context, leader Leader, q FollowQuery) (latest, earliest int64, err error) {
-	last, err := leader.Offset(ctx, q, core.LatestTimestamp)
+	last, err := leader.Offset(ctx, q, partitionstate.LatestTimestamp)
 	if err != nil || last.Offset < q.FetchOffset {
-		return last.Offset, core.NoOffset, err
+		return last.Offset, partitionstate.NoOffset, err
 	}
-	first, err := leader.Offset(ctx, q, core.EarliestTimestamp)
+	first, err := leader.Offset(ctx, q, partitionstate.EarliestTimestamp)
 	return last.Offset, first.Offset, err
 }

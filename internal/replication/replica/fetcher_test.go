@@ -81,7 +81,7 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
 		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition,
-			FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
+			FollowResponse: partitionstate.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset,
 			Removal: f.Removal}
 		if f.Records.Length > 0 {
@@ -101,25 +101,25 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	return out, ctx.Err()
 }
 
-func (l *fakeLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
+func (l *fakeLeader) Offset(_ context.Context, q FollowQuery, timestamp int64) (partitionstate.OffsetAndEpoch, error) {
 	if err := l.failure(); err != nil {
-		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
+		return partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}, err
 	}
 	l.mu.Lock()
 	l.requested = append(l.requested, map[int64]string{-1: "latest", -2: "earliest"}[timestamp])
 	unknownOffsets := l.unknownOffsets
 	l.mu.Unlock()
 	if unknownOffsets {
-		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
+		return partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}, nil
 	}
 	res := l.leader.m.ListOffsets(context.Background(), ListOffsetsRequest{ReplicaID: 2, Version: 9,
 		Partitions: []ListOffsetsPartition{{Topic: q.Topic, Partition: q.Partition,
 			CurrentLeaderEpoch: q.CurrentLeaderEpoch, Timestamp: timestamp}}})
-	return core.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err
+	return partitionstate.OffsetAndEpoch{Offset: res[0].Offset, Epoch: res[0].Epoch}, res[0].Err
 }
 
-func (l *fakeLeader) EndOffset(context.Context, FollowQuery, int32) (core.OffsetAndEpoch, error) {
-	return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, nil
+func (l *fakeLeader) EndOffset(context.Context, FollowQuery, int32) (partitionstate.OffsetAndEpoch, error) {
+	return partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}, nil
 }
 
 func (l *fakeLeader) exchange() string {
@@ -313,11 +313,11 @@ func TestFollowerMovesTheHighWatermark(t *testing.T) {
 			t.Fatal(r.Err)
 		}
 		if hw := p.l.partition("t").Positions().HighWatermark; hw != 3 {
-			t.Errorf("acknowledged at high watermark %d", hw)
+			t.Errorf("acknowledged at high watermark %d, want 3", hw)
 		}
 		settle(time.Second)
 		if pos := p.f.partition("t").Positions(); pos.End != 3 || pos.HighWatermark != 3 {
-			t.Errorf("the follower: %+v", pos)
+			t.Errorf("the follower: %+v, want log end offset 3 and high watermark 3", pos)
 		}
 		p.same(t)
 		// The follower also adopts the leader's log start offset.
@@ -351,12 +351,12 @@ func TestFollowerComesBack(t *testing.T) {
 			t.Fatalf("asked for: %+v", shrink.change)
 		}
 		p.l.setISR("t", 1)
-		shrink.done(core.AlterSuperseded, core.LeaderAndISR{})
+		shrink.done(partitionstate.AlterSuperseded, partitionstate.LeaderAndISR{})
 		p.line.setDown(nil)
 		settle(3 * time.Second)
 		expand := <-p.l.altered
 		if expand.change.Joining != 2 || len(expand.change.NewISR) != 2 ||
-			expand.change.NewISR[1] != (core.ISRMember{ID: 2, BrokerEpoch: 20}) {
+			expand.change.NewISR[1] != (partitionstate.ISRMember{ID: 2, BrokerEpoch: 20}) {
 			t.Fatalf("asked for: %+v", expand.change)
 		}
 		p.same(t)
@@ -379,7 +379,7 @@ func TestFollowerRejectsInvalidBatches(t *testing.T) {
 			}
 		}
 		if r := p.l.produce("t", stamped(3, 1000)); r.Err != nil {
-			t.Fatalf("damaged twice on the way: %v", r.Err)
+			t.Fatalf("damaged twice on the way: %v, want no error", r.Err)
 		}
 		p.line.mu.Lock()
 		p.line.tamper = func(_ FollowQuery, a *Followed) {
@@ -394,7 +394,7 @@ func TestFollowerRejectsInvalidBatches(t *testing.T) {
 		<-d.Done()
 		settle(5 * time.Second)
 		if end := p.f.partition("t").Positions().End; end != 3 {
-			t.Errorf("the follower ends at %d", end)
+			t.Errorf("the follower ends at %d, want 3", end)
 		}
 		if p.f.m.Stats().Failed != 1 {
 			t.Errorf("%d partitions have failed", p.f.m.Stats().Failed)
@@ -437,7 +437,7 @@ func TestFollowerDropsNewerEpochBatches(t *testing.T) {
 		<-d.Done()
 		settle(2 * time.Second)
 		if end := p.f.partition("t").Positions().End; end != 0 {
-			t.Errorf("the follower ends at %d", end)
+			t.Errorf("the follower ends at %d, want 0", end)
 		}
 	})
 }
@@ -481,7 +481,7 @@ func TestFollowerPausesWhenItsPositionIsInRange(t *testing.T) {
 				rejected++
 				*a = Followed{
 					TopicID: a.TopicID, Partition: a.Partition,
-					FollowResponse: core.FollowResponse{Err: core.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1,
+					FollowResponse: partitionstate.FollowResponse{Err: partitionstate.ErrOffsetOutOfRange}, HighWatermark: -1, LogStart: -1,
 				}
 			}
 		}
@@ -540,14 +540,14 @@ func TestResponseOfAnEarlierEpochIsNotStored(t *testing.T) {
 		}
 		response := Followed{TopicID: q.TopicID, Partition: q.Partition, HighWatermark: 5, Records: records}
 		p.f.elect("t", 1)
-		for what, do := range map[string]func() (core.FollowStep, error){
-			"append": func() (core.FollowStep, error) { return follower.appendFollowed(q, &response) },
-			"truncate": func() (core.FollowStep, error) {
-				return follower.truncateFollowed(q, core.OffsetAndEpoch{Offset: 0, Epoch: 0})
+		for what, do := range map[string]func() (partitionstate.FollowStep, error){
+			"append": func() (partitionstate.FollowStep, error) { return follower.appendFollowed(q, &response) },
+			"truncate": func() (partitionstate.FollowStep, error) {
+				return follower.truncateFollowed(q, partitionstate.OffsetAndEpoch{Offset: 0, Epoch: 0})
 			},
-			"range": func() (core.FollowStep, error) { return follower.applyRange(q, 100, 50) },
+			"range": func() (partitionstate.FollowStep, error) { return follower.applyRange(q, 100, 50) },
 		} {
-			if step, err := do(); step != core.FollowIgnore || err != nil || follower.Positions().End != 0 {
+			if step, err := do(); step != partitionstate.FollowIgnore || err != nil || follower.Positions().End != 0 {
 				t.Errorf("%s: step %v, %v, positions %+v", what, step, err, follower.Positions())
 			}
 		}

@@ -40,9 +40,9 @@ func isDone(d *DelayedProduce) bool {
 	}
 }
 
-// S-040, many at once: with flush.messages=1, appends proceed during a flush and the next flush acknowledges them all.
+// With flush.messages=1, appends proceed during a flush and the next flush acknowledges them all.
 // Consumers see only flushed records, and other partitions are not delayed.
-func TestS040_one_flush_for_many(t *testing.T) {
+func TestOneFlushAcknowledgesManyAppends(t *testing.T) {
 	t.Parallel()
 	n, f := newFlushingNode(t)
 	var syncs atomic.Int32
@@ -64,14 +64,14 @@ func TestS040_one_flush_for_many(t *testing.T) {
 	for _, d := range append(others, first) {
 		<-d.Done()
 		if r := d.Results()[0]; r.Err != nil {
-			t.Fatalf("%+v", r)
+			t.Fatalf("%+v, want no error", r)
 		}
 	}
 	if got := syncs.Load(); got != 1 {
-		t.Errorf("%d flushes for fifty appends", got)
+		t.Errorf("%d flushes for fifty appends, want 1", got)
 	}
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 51 || pos.AckEnd != 51 {
-		t.Errorf("%+v", pos)
+		t.Errorf("the offsets are %+v, want high watermark 51 and flushed end offset 51", pos)
 	}
 	if n.m.purgatory.waiting.Load() != 0 || !n.partition("t").wait.empty() {
 		t.Error("something still waits")
@@ -90,7 +90,7 @@ func TestFailedFlushAcknowledgesNothing(t *testing.T) {
 	second, third := n.request(1, time.Minute, 0), n.request(-1, time.Minute, 0)
 	close(goOn)
 	<-first.Done()
-	if r := first.Results()[0]; r.Err != nil && kind(r.Err) != "56" {
+	if r := first.Results()[0]; r.Err != nil && kind(r.Err) != "KAFKA_STORAGE_ERROR" {
 		t.Errorf("the first: %+v", r)
 	}
 	for _, d := range []*DelayedProduce{second, third} {
@@ -122,12 +122,12 @@ func TestLeaderFlushCountsForTheHighWatermark(t *testing.T) {
 	close(goOn)
 	<-d.Done()
 	if r := d.Results()[0]; r.Err != nil {
-		t.Errorf("it was replicated when the flush was done: %+v", r)
+		t.Errorf("it was replicated when the flush was done: %+v, want no error", r)
 	}
 	late := n.request(-1, 0, 0)
 	<-late.Done()
-	if r := late.Results()[0]; !errors.Is(r.Err, core.ErrTimedOut) {
-		t.Errorf("no follower has it: %+v", r)
+	if r := late.Results()[0]; !errors.Is(r.Err, partitionstate.ErrTimedOut) {
+		t.Errorf("no follower has it: %+v, want %q", r, partitionstate.ErrTimedOut)
 	}
 }
 

@@ -17,63 +17,82 @@ func (p *Partition) followQuery(leader int32) (q FollowQuery, ok bool) {
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	if role.Kind != core.RoleFollower || role.Leader != leader {
+	if role.Kind != partitionstate.RoleFollower || role.Leader != leader {
 		return q, false
 	}
-	q = FollowQuery{Topic: p.topic, TopicID: p.topicID, Partition: p.id, LogStart: v.LogStartOffset}
-	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, role.LeaderEpoch, core.NoEpoch
-	if latest, known := v.Epochs.Latest(); known {
-		q.LastFetchedEpoch = latest.Epoch
-	}
+	q = p.queryFor(v, role.LeaderEpoch)
 	q.LastBatch = p.batchToCompare(v)
 	return q, true
 }
 
+// queryFor returns the fetch that continues v, which is a view of p's log or of its future replica.
+func (p *Partition) queryFor(v *log.View, leaderEpoch int32) FollowQuery {
+	q := FollowQuery{Topic: p.topic, TopicID: p.topicID, Partition: p.id, LogStart: v.LogStartOffset}
+	q.FetchOffset = v.EndOffset
+	q.CurrentLeaderEpoch = leaderEpoch
+	q.LastFetchedEpoch = partitionstate.NoEpoch
+	if latest, known := v.Epochs.Latest(); known {
+		q.LastFetchedEpoch = latest.Epoch
+	}
+	return q
+}
+
 // applyFetched applies the leader's response to q, unless the fetch position has changed since.
-func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step core.FollowStep, err error) {
+func (p *Partition) applyFetched(q FollowQuery, a *Followed) (step partitionstate.FollowStep, err error) {
 	now, ok := p.followQuery(p.Role().Leader)
 	if !ok {
-		return core.FollowIgnore, nil
+		// The partition was stopped or elected while the fetch was in flight.
+		return partitionstate.FollowIgnore, nil
 	}
-	switch step = core.Follow(q.FollowPosition, now.FollowPosition, a.FollowResponse); step {
-	case core.FollowAppend:
+	switch step = partitionstate.Follow(q.FollowPosition, now.FollowPosition, a.FollowResponse); step {
+	case partitionstate.FollowAppend:
+		// The leader has found no divergence, so later fetches need not carry a checksum.
 		p.lastBatch.Store(checkPassed)
 		return p.appendFollowed(q, a)
-	case core.FollowTruncate:
+	case partitionstate.FollowTruncate:
 		return p.truncateFollowed(q, a.DivergingEpoch)
 	default:
 		return step, a.Err
 	}
 }
 
-// asFollower runs f under roleMu if the partition is still a follower in q's leader epoch. If f may truncate, set
-// truncates to wake all waiters.
-func (p *Partition) asFollower(q FollowQuery, truncates bool, f func() error) (core.FollowStep, error) {
+// logChange says what a follower's step may do to its log.
+type logChange int8
+
+const (
+	onlyAppends logChange = iota
+	mayTruncate
+)
+
+// asFollower runs f under roleMu if the partition is still a follower in q's leader epoch, and returns the next step.
+func (p *Partition) asFollower(q FollowQuery, change logChange, f func() error) (partitionstate.FollowStep, error) {
 	p.roleMu.RLock()
 	role := p.role.Load()
-	if p.Err() != nil || role.Kind != core.RoleFollower || role.LeaderEpoch != q.CurrentLeaderEpoch {
+	if p.Err() != nil || role.Kind != partitionstate.RoleFollower || role.LeaderEpoch != q.CurrentLeaderEpoch {
+		// The response is from a former leader, whose records must not enter the log any more.
 		p.roleMu.RUnlock()
-		return core.FollowIgnore, nil
+		return partitionstate.FollowIgnore, nil
 	}
 	err := f()
 	p.roleMu.RUnlock()
-	if truncates {
+	if change == mayTruncate {
+		// A waiting fetch may now be out of range or diverged, although no offset has passed its own.
 		p.wait.all()
 	} else {
 		p.wakeWaiters()
 	}
 	if err == nil {
-		return core.FollowAppend, nil
+		return partitionstate.FollowAppend, nil
 	}
 	err = p.failedIO(err)
 	var corrupt *record.CorruptError
 	if errors.As(err, &corrupt) {
-		return core.FollowBackoff, err // nothing was appended; the corruption may be transient
+		return partitionstate.FollowBackoff, err // nothing was appended; the corruption may be transient
 	}
 	if log.IsFull(err) || errors.Is(err, errRebuildInSync) || errors.Is(err, log.ErrNeedsRepair) {
-		return core.FollowBackoff, err // the log is intact, and the cause is temporary
+		return partitionstate.FollowBackoff, err // the log is intact, and the cause is temporary
 	}
-	return core.FollowFail, err
+	return partitionstate.FollowFail, err
 }
 
 // storeFollowed appends the leader's records. It rejects batches that do not continue the local log, with an error that
@@ -88,6 +107,7 @@ func (p *Partition) storeFollowed(q FollowQuery, a *Followed) error {
 	if !errors.As(err, &epoch) && !errors.As(err, &offset) {
 		return err
 	}
+	// The two logs disagree although the leader saw no divergence. The error keeps the evidence.
 	return fmt.Errorf(
 		"fetched from offset %d in leader epoch %d, last epoch %d, the leader sent %s; this log has %s: %w",
 		q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch, describeSent(a.Records), p.describeLog(), err)
@@ -103,10 +123,12 @@ func appendReplicated(
 	if _, misplaced := errors.AsType[*log.UnexpectedOffsetError](err); !misplaced {
 		return err
 	}
-	v := l.View()
-	pos, first := positionsOf(v), record.Batch(records)
-	v.Release()
-	if max(pos.LogStart, logStart) < pos.End || first.BaseOffset() >= pos.End || first.LastOffset() < pos.End {
+	pos, first := positionsOfLog(l), record.Batch(records)
+	// DeleteRecords can set the log start offset inside a batch. A follower that starts there still gets the whole
+	// batch.
+	endsInsideBatch := first.BaseOffset() < pos.End && pos.End <= first.LastOffset()
+	hasLiveRecords := max(pos.LogStart, logStart) < pos.End
+	if !endsInsideBatch || hasLiveRecords {
 		return err
 	}
 	if err := l.TruncateFullyAndStartAt(first.BaseOffset(), "the leader's first batch begins earlier"); err != nil {
@@ -125,6 +147,7 @@ func describeSent(records []byte) string {
 	more := 0
 	for b, err := range record.Batches(records) {
 		if err != nil {
+			// The rest cannot be parsed, and the batches so far still serve as evidence.
 			break
 		}
 		if len(all) == evidenceBatches {
@@ -153,14 +176,18 @@ func (p *Partition) describeLog() string {
 }
 
 // appendFollowed appends the leader's records, then updates the high watermark, then the log start offset.
-func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep, error) {
+func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (partitionstate.FollowStep, error) {
 	var wait error
-	step, err := p.asFollower(q, a.Removal.End > 0, func() error {
+	change := onlyAppends
+	if a.Removal.End > 0 {
+		change = mayTruncate // see prepareCopy
+	}
+	step, err := p.asFollower(q, change, func() error {
 		if ok, err := p.prepareCopy(p.log(), a); !ok || err != nil {
 			return err
 		}
-		if q.LastFetchedEpoch == core.NoEpoch && endsInRemoteTier(p.Positions()) {
-			wait = core.ErrEpochsLost // the leader could not check for divergence
+		if q.LastFetchedEpoch == partitionstate.NoEpoch && endsInRemoteTier(p.Positions()) {
+			wait = partitionstate.ErrEpochsLost // the leader could not check for divergence
 		} else if len(a.Records) > 0 {
 			if err := p.storeFollowed(q, a); err != nil {
 				return err
@@ -169,16 +196,22 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep,
 				wait = errAhead // avoid a busy loop until the metadata arrives
 			}
 		}
+		// The high watermark comes first, because the log start offset may only move up to it.
 		if a.HighWatermark >= 0 {
-			p.log().SetHighWatermark(core.FollowerHighWatermark(a.HighWatermark, p.Positions()))
+			p.log().SetHighWatermark(partitionstate.FollowerHighWatermark(a.HighWatermark, p.Positions()))
 		}
-		if start, ok := core.FollowerLogStart(a.LogStart, p.Positions()); ok {
+		if start, ok := partitionstate.FollowerLogStart(a.LogStart, p.Positions()); ok {
 			return p.log().AdvanceLogStart(start, "the leader's log start")
 		}
 		return nil
 	})
-	if wait != nil && err == nil && step == core.FollowAppend {
-		return core.FollowBackoff, wait
+	return backOffFor(wait, step, err)
+}
+
+// backOffFor turns a step that has succeeded into a backoff if wait, the reason for its lack of progress, is not nil.
+func backOffFor(wait error, step partitionstate.FollowStep, err error) (partitionstate.FollowStep, error) {
+	if wait != nil && err == nil && step == partitionstate.FollowAppend {
+		return partitionstate.FollowBackoff, wait
 	}
 	return step, err
 }
@@ -187,17 +220,21 @@ func (p *Partition) appendFollowed(q FollowQuery, a *Followed) (core.FollowStep,
 var errAhead = errors.New("fetched records have a leader epoch newer than this broker's metadata")
 
 // truncateFollowed truncates the log at the point where it diverges from the leader's.
-func (p *Partition) truncateFollowed(q FollowQuery, diverging core.OffsetAndEpoch) (core.FollowStep, error) {
+func (p *Partition) truncateFollowed(
+	q FollowQuery, diverging partitionstate.OffsetAndEpoch,
+) (partitionstate.FollowStep, error) {
 	if p.epochLost(diverging.Epoch) {
-		return core.FollowBackoff, core.ErrEpochsLost
+		// The truncation point would be a guess until the epochs have been read from the manifest.
+		return partitionstate.FollowBackoff, partitionstate.ErrEpochsLost
 	}
-	return p.asFollower(q, true, func() error {
+	return p.asFollower(q, mayTruncate, func() error {
 		v := p.log().View()
 		pos, epochs := positionsOf(v), v.Epochs
 		v.Release()
-		truncation := core.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
+		truncation := partitionstate.TruncationFor(diverging, epochs, pos.HighWatermark, pos.End)
 		p.m.notifyFollow(FollowEvent{
-			Partition: p, Response: core.FollowResponse{Diverging: true}, Step: core.FollowTruncate, Leader: diverging,
+			Partition: p, Response: partitionstate.FollowResponse{Diverging: true},
+			Step: partitionstate.FollowTruncate, Leader: diverging,
 			Truncation: &truncation,
 		})
 		p.logTruncation(q, pos, p.batchStart(truncation.To), diverging)
@@ -221,16 +258,19 @@ func (p *Partition) batchStart(offset int64) int64 {
 
 // logTruncation logs and counts an upcoming truncation. Truncating below the high watermark loses committed records,
 // and happens only after an unclean election or disk loss.
-func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, leader core.OffsetAndEpoch) {
+func (p *Partition) logTruncation(
+	q FollowQuery, pos partitionstate.Positions, to int64, leader partitionstate.OffsetAndEpoch,
+) {
 	if to >= pos.End || pos.LogStart == pos.End {
+		// No record is removed.
 		return
 	}
-	p.m.events.countTruncation(pos, to)
-	line := []any{"topic", p.topic, "partition", p.id, "leader", p.Role().Leader, "leaderEpoch", q.CurrentLeaderEpoch,
-		"from", pos.End, "to", to,
-		"highWatermark", pos.HighWatermark, "lastEpoch", q.LastFetchedEpoch, "leadersEpoch", leader.Epoch,
-		"leadersEndOffset", leader.Offset,
-		"cause", "the leader's history differs"}
+	p.m.counters.countTruncation(pos, to)
+	line := []any{
+		"topic", p.topic, "partition", p.id, "leader", p.Role().Leader, "leaderEpoch", q.CurrentLeaderEpoch,
+		"from", pos.End, "to", to, "highWatermark", pos.HighWatermark, "lastEpoch", q.LastFetchedEpoch,
+		"leadersEpoch", leader.Epoch, "leadersEndOffset", leader.Offset, "cause", "the leader's history differs",
+	}
 	if to < pos.HighWatermark {
 		p.m.o.Logger.Warn("truncating below the high watermark: records that were acknowledged are lost", line...)
 		return
@@ -239,38 +279,35 @@ func (p *Partition) logTruncation(q FollowQuery, pos core.Positions, to int64, l
 }
 
 // applyRange truncates or resets the log to fit the leader's offset range after OFFSET_OUT_OF_RANGE.
-func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (core.FollowStep, error) {
+func (p *Partition) applyRange(q FollowQuery, latest, earliest int64) (partitionstate.FollowStep, error) {
 	var wait error
-	step, err := p.asFollower(q, true, func() error {
+	step, err := p.asFollower(q, mayTruncate, func() error {
 		pos := p.Positions()
-		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
-		case core.RangeTruncate:
+		switch step, to := partitionstate.OutOfRange(pos.End, latest, earliest); step {
+		case partitionstate.RangeTruncate:
 			newEnd := p.batchStart(to)
-			p.m.events.countTruncation(pos, newEnd)
+			p.m.counters.countTruncation(pos, newEnd)
 			p.m.o.Logger.Warn("truncating to the leader's log end offset", "topic", p.topic, "partition", p.id,
 				"from", pos.End, "to", newEnd,
 				"highWatermark", pos.HighWatermark, "leaderEpoch", q.CurrentLeaderEpoch, "cause", "unclean election")
 			return p.truncateDiverged(p.log(), to, "the leader's log ends earlier")
-		case core.RangeStartOver:
+		case partitionstate.RangeStartOver:
 			p.m.o.Logger.Info("log end offset is below the leader's log start offset; resetting the log",
 				"topic", p.topic, "partition", p.id, "from", pos.End, "to", to,
 				"leaderEpoch", q.CurrentLeaderEpoch, "cause", "too far behind")
 			return p.log().TruncateFullyAndStartAt(to, "the leader's log begins later")
-		case core.RangeUnknown:
+		case partitionstate.RangeUnknown:
 			wait = errRangeUnknown
-		case core.RangeContinue:
+		case partitionstate.RangeContinue:
 			wait = errInRange
 		}
 		return nil
 	})
-	if wait != nil && err == nil && step == core.FollowAppend {
-		return core.FollowBackoff, wait
-	}
-	return step, err
+	return backOffFor(wait, step, err)
 }
 
-// errInRange means that the leader's range changed after the fetch, or that the leader lost its epoch cache (T10), in
-// which case the error persists.
+// errInRange means that the leader's range changed after the fetch, or that the leader lost its epoch cache, in which
+// case the error persists.
 var errInRange = errors.New("leader returned OFFSET_OUT_OF_RANGE for an offset within its log")
 
 var errRangeUnknown = errors.New("leader's log start or end offset is unknown")

@@ -67,15 +67,15 @@ func crafted(t *testing.T, f []epochEntry, fEnd int64, l []epochEntry, lEnd int6
 	})
 }
 
-// E-018: a leader rebuilds its lost epoch checkpoint from the log. A follower that diverges at offset 50 truncates
+// A leader rebuilds its lost epoch checkpoint from the log. A follower that diverges at offset 50 truncates
 // there and ends up byte-identical.
-func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
+func TestLeaderRebuildsItsLostEpochCheckpoint(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 0, 80, epochEntry{0, 0}, epochEntry{3, 50})
 		p.f.history(2, 0, 70, epochEntry{0, 0}, epochEntry{2, 50})
 		p.l.reopen(func() {
-			if err := p.l.fs.Remove("/data/t-0/" + epoch.CheckpointName); err != nil {
+			if err := p.l.fs.Remove("/data/t-0/" + leaderepoch.CheckpointName); err != nil {
 				t.Fatal(err)
 			}
 		})
@@ -89,8 +89,8 @@ func TestE018_the_leader_lost_its_epoch_checkpoint(t *testing.T) {
 	})
 }
 
-// E-048, T1: a restarted follower does not truncate to its high watermark; divergence is detected by epoch.
-func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
+// A restarted follower does not truncate to its high watermark; divergence is detected by epoch.
+func TestNothingIsTruncatedToTheHighWatermark(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 0, 10, epochEntry{0, 0})
@@ -106,7 +106,7 @@ func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
 			o.Leader = func(int32) Leader { return p.line }
 		})
 		if pos := p.f.partition("t").Positions(); pos.HighWatermark != 7 || pos.End != 10 {
-			t.Fatalf("after the restart: %+v", pos)
+			t.Fatalf("after the restart: %+v, want high watermark 7 and log end offset 10", pos)
 		}
 		p.l.reach(1, 20)
 		p.f.reach(1, 20)
@@ -121,8 +121,8 @@ func TestE048_nothing_is_truncated_to_the_high_watermark(t *testing.T) {
 	})
 }
 
-// E-049, T3: a follower truncates to 20 and then 15, logs the offsets and epochs, and then matches the leader.
-func TestE049_two_truncations(t *testing.T) {
+// A follower truncates to 20 and then 15, logs the offsets and epochs, and then matches the leader.
+func TestFollowerTruncatesTwiceToMatchTheLeader(t *testing.T) {
 	crafted(t, []epochEntry{{1, 0}, {3, 20}}, 30, []epochEntry{{1, 0}, {2, 15}, {4, 28}}, 40, func(p *pair) {
 		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"30->20", "20->15"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
@@ -130,21 +130,21 @@ func TestE049_two_truncations(t *testing.T) {
 	})
 }
 
-// E-050, T7: the follower's empty epoch is removed from its checkpoint, and no records are truncated.
-func TestE050_an_empty_epoch_vanishes(t *testing.T) {
+// The follower's empty epoch is removed from its checkpoint, and no records are truncated.
+func TestAnEmptyEpochVanishes(t *testing.T) {
 	crafted(t, []epochEntry{{7, 0}, {8, 100}}, 100, []epochEntry{{7, 0}, {9, 100}}, 150, func(p *pair) {
 		if cuts := p.f.truncations(); len(cuts) > 0 {
 			t.Errorf("cuts: %v", cuts)
 		}
-		held, err := vfs.ReadFile(p.f.fs, "/data/t-0/"+epoch.CheckpointName)
+		held, err := vfs.ReadFile(p.f.fs, "/data/t-0/"+leaderepoch.CheckpointName)
 		if err != nil || string(held) != "0\n2\n7 0\n9 100\n" {
 			t.Errorf("the follower's checkpoint: %q, %v", held, err)
 		}
 	})
 }
 
-// E-051, T8: with interleaved epochs, the follower truncates five times and then matches the leader.
-func TestE051_five_truncations(t *testing.T) {
+// With interleaved epochs, the follower truncates five times and then matches the leader.
+func TestFollowerTruncatesThroughInterleavedEpochs(t *testing.T) {
 	crafted(t, []epochEntry{{0, 0}, {2, 10}, {4, 20}, {6, 30}, {8, 40}}, 50,
 		[]epochEntry{{0, 0}, {1, 5}, {3, 15}, {5, 25}, {7, 35}, {9, 45}}, 60, func(p *pair) {
 			if cuts := p.f.truncations(); !slices.Equal(cuts,
@@ -154,8 +154,8 @@ func TestE051_five_truncations(t *testing.T) {
 		})
 }
 
-// E-052, T9: if epoch 1 ends at 12 on the leader and at 10 on the follower, the follower truncates to 10.
-func TestE052_the_lower_end_counts(t *testing.T) {
+// If epoch 1 ends at 12 on the leader and at 10 on the follower, the follower truncates to 10.
+func TestFollowerTruncatesToTheLowerEndOfAnEpoch(t *testing.T) {
 	crafted(t, []epochEntry{{1, 0}, {4, 10}, {5, 20}}, 25, []epochEntry{{1, 0}, {6, 12}}, 30, func(p *pair) {
 		if cuts := p.f.truncations(); !slices.Equal(cuts, []string{"25->10"}) {
 			t.Errorf("cuts: %v\n%s", cuts, p.f.logs)
@@ -163,9 +163,9 @@ func TestE052_the_lower_end_counts(t *testing.T) {
 	})
 }
 
-// E-053, T4: a follower that was away while everything below 100 was deleted starts empty at 100, with that as its log
+// A follower that was away while everything below 100 was deleted starts empty at 100, with that as its log
 // start, and catches up.
-func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
+func TestFollowerStartsOverWhereTheLeaderBegins(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 100, 250, epochEntry{5, 100})
@@ -175,7 +175,7 @@ func TestE053_starts_over_where_the_leader_begins(t *testing.T) {
 		settle(5 * time.Second)
 		p.same(t)
 		if pos := p.f.partition("t").Positions(); pos.LogStart != 100 || pos.End != 250 {
-			t.Errorf("the follower: %+v", pos)
+			t.Errorf("the follower: %+v, want log start offset 100 and log end offset 250", pos)
 		}
 		if !strings.Contains(p.f.logs.String(), "resetting the log") ||
 			!strings.Contains(p.f.logs.String(), "from=30 to=100") {
@@ -206,9 +206,9 @@ func chain(at ...[2]int64) (all []byte) {
 	return all
 }
 
-// E-061: a fetch in epoch 5 returns batches of epochs 5, 5 and 6. The follower drops the last and ends at 120
+// A fetch in epoch 5 returns batches of epochs 5, 5 and 6. The follower drops the last and ends at 120
 // (KAFKA-18723).
-func TestE061_batches_of_a_later_epoch_are_left(t *testing.T) {
+func TestBatchesOfALaterEpochAreNotAppended(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 0, 100, epochEntry{5, 0})
@@ -231,13 +231,13 @@ func TestE061_batches_of_a_later_epoch_are_left(t *testing.T) {
 			t.Errorf("the follower ends at %d, want 120\n%s", pos.End, p.f.logs)
 		}
 		if n := p.f.m.Stats().Failed; n != 0 {
-			t.Errorf("%d partitions have failed", n)
+			t.Errorf("%d partitions have failed, want 0", n)
 		}
 	})
 }
 
-// E-062: overlapping offsets are not stored, and fail only that partition until the next leader epoch.
-func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
+// Overlapping offsets are not stored, and fail only that partition until the next leader epoch.
+func TestOverlappingOffsetsFailOnePartition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		for _, n := range []*node{p.l, p.f} {
@@ -259,13 +259,13 @@ func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
 		}
 		settle(3 * time.Second)
 		if end := p.f.partition("t").Positions().End; end != 0 {
-			t.Errorf("the follower ends at %d", end)
+			t.Errorf("the follower ends at %d, want 0", end)
 		}
 		if n := p.f.m.Stats().Failed; n != 1 {
 			t.Errorf("%d partitions have failed, want 1", n)
 		}
 		if end := p.f.partition("other").Positions().End; end != 5 {
-			t.Errorf("the other partition ends at %d", end)
+			t.Errorf("the other partition ends at %d, want 5", end)
 		}
 		p.line.tamperNext(nil)
 		p.l.elect("t", 1)
@@ -273,13 +273,13 @@ func TestE062_overlapping_offsets_fail_one_partition(t *testing.T) {
 		settle(3 * time.Second)
 		p.same(t)
 		if n := p.f.m.Stats().Failed; n != 0 {
-			t.Errorf("%d partitions have failed after the next leader epoch", n)
+			t.Errorf("%d partitions have failed after the next leader epoch, want 0", n)
 		}
 	})
 }
 
-// E-063: a batch with a bad CRC is not stored, and is refetched after a backoff.
-func TestE063_a_bad_crc_is_refetched(t *testing.T) {
+// A batch with a bad CRC is not stored, and is refetched after a backoff.
+func TestABadCRCIsRefetched(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -310,9 +310,9 @@ func TestE063_a_bad_crc_is_refetched(t *testing.T) {
 	})
 }
 
-// E-076, A12: a leader append panics after writing its bytes. A concurrent follower sees no duplicate offsets, stays in
+// A leader append panics after writing its bytes. A concurrent follower sees no duplicate offsets, stays in
 // sync and ends with an identical log.
-func TestE076_A12_a_panic_in_an_append_reaches_no_follower(t *testing.T) {
+func TestAPanicInAnAppendReachesNoFollower(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		fault := vfs.NewFault(p.l.fs)
@@ -402,9 +402,9 @@ func TestMismatchErrorDescribesBothLogs(t *testing.T) {
 	}
 }
 
-// E-059 at the leader: a follower that restarts with an empty disk is proposed for the ISR only after catching up.
+// A follower that restarts with an empty disk is proposed for the ISR only after catching up.
 // Fetches with its old broker epoch are ignored.
-func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) {
+func TestAnEmptyFollowerIsProposedWhenItHasCaughtUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.create("t", 1, 1, 2)
@@ -412,16 +412,16 @@ func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) 
 			t.Fatal(r.Err)
 		}
 		settle(40 * time.Second)
-		(<-p.l.altered).done(core.AlterSuperseded, core.LeaderAndISR{})
+		(<-p.l.altered).done(partitionstate.AlterSuperseded, partitionstate.LeaderAndISR{})
 		p.l.setISR("t", 1)
 		p.l.replay(&metadata.RegisterBrokerRecord{BrokerID: 2, BrokerEpoch: 55})
 		if hw := p.l.partition("t").Positions().HighWatermark; hw != 50 {
-			t.Fatalf("high watermark %d", hw)
+			t.Fatalf("high watermark %d, want 50", hw)
 		}
 		old := consume(50, -1, p.l.partition("t").Role().LeaderEpoch)
 		old.ReplicaID, old.ReplicaEpoch = 2, 20
-		if got := p.l.fetch(old); got != "6" {
-			t.Errorf("a fetch of the old process: %s", got)
+		if got := p.l.fetch(old); got != "NOT_LEADER_OR_FOLLOWER" {
+			t.Errorf("a fetch of the old process: %s, want NOT_LEADER_OR_FOLLOWER", got)
 		}
 		young := old
 		young.ReplicaEpoch = 55
@@ -438,14 +438,14 @@ func TestE059_an_empty_follower_is_proposed_when_it_has_caught_up(t *testing.T) 
 		young.Partitions[0].FetchOffset = 50
 		p.l.fetch(young)
 		a := <-p.l.altered
-		if a.change.Joining != 2 || !slices.Contains(a.change.NewISR, core.ISRMember{ID: 2, BrokerEpoch: 55}) {
+		if a.change.Joining != 2 || !slices.Contains(a.change.NewISR, partitionstate.ISRMember{ID: 2, BrokerEpoch: 55}) {
 			t.Errorf("proposed: %+v", a.change)
 		}
 	})
 }
 
-// E-027: a follower shows a consumer nothing above its own high watermark, though it has more.
-func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
+// A follower shows a consumer nothing above its own high watermark, though it has more.
+func TestAFollowerServesBelowItsHighWatermark(t *testing.T) {
 	crafted(t, []epochEntry{{0, 0}}, 10, []epochEntry{{0, 0}}, 10, func(p *pair) {
 		p.line.tamperNext(func(*Followed) bool {
 			p.line.down = errors.New("the next answer would bring the high watermark")
@@ -460,8 +460,8 @@ func TestE027_a_follower_serves_below_its_high_watermark(t *testing.T) {
 	})
 }
 
-// E-056: DeleteRecords completes only after the follower has adopted the leader's log start offset.
-func TestE056_a_follower_takes_the_log_start(t *testing.T) {
+// DeleteRecords completes only after the follower has adopted the leader's log start offset.
+func TestAFollowerTakesTheLogStart(t *testing.T) {
 	crafted(t, []epochEntry{{0, 0}}, 80, []epochEntry{{0, 0}}, 80, func(p *pair) {
 		if r, pos := p.l.deleteTo(50), p.f.partition("t").Positions(); r.Err != nil || r.LowWatermark != 50 ||
 			pos.LogStart != 50 {
@@ -470,8 +470,8 @@ func TestE056_a_follower_takes_the_log_start(t *testing.T) {
 	})
 }
 
-// E-064: a diverging response only truncates; its high watermark and log start offset are ignored.
-func TestE064_a_diverging_response_only_truncates(t *testing.T) {
+// A diverging response only truncates; its high watermark and log start offset are ignored.
+func TestADivergingResponseOnlyTruncates(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p := newPair(t)
 		p.l.history(1, 0, 80, epochEntry{0, 0}, epochEntry{3, 50})
@@ -483,18 +483,18 @@ func TestE064_a_diverging_response_only_truncates(t *testing.T) {
 		p.f.reach(1, 4)
 		settle(time.Second)
 		if pos := p.f.partition("t").Positions(); pos.End != 50 || pos.HighWatermark != 0 || pos.LogStart != 0 {
-			t.Errorf("%+v", pos)
+			t.Errorf("the offsets are %+v, want log end offset 50 and high watermark 0 and log start offset 0", pos)
 		}
 	})
 }
 
-// E-065: an out-of-range follower that gets -1 as the leader's end offset does not truncate, and retries about once a
+// An out-of-range follower that gets -1 as the leader's end offset does not truncate, and retries about once a
 // second.
-func TestE065_a_follower_waits_for_a_known_offset(t *testing.T) {
+func TestAFollowerWaitsForAKnownOffset(t *testing.T) {
 	crafted(t, []epochEntry{{0, 0}}, 20, []epochEntry{{0, 0}}, 20, func(p *pair) {
 		p.line.mu.Lock()
 		p.line.unknownOffsets = true
-		p.line.tamper = func(_ FollowQuery, a *Followed) { a.Err = &core.OffsetOutOfRangeError{} }
+		p.line.tamper = func(_ FollowQuery, a *Followed) { a.Err = &partitionstate.OffsetOutOfRangeError{} }
 		p.line.mu.Unlock()
 		settle(20 * time.Second)
 		requested := strings.Count(p.line.exchange(), "latest")
@@ -528,7 +528,7 @@ func TestPartitionedLeader(t *testing.T) {
 		<-waiting.Done()
 		settle(time.Second)
 		p.same(t)
-		if r, counts := waiting.Results()[0], old.m.events.Counts(); kind(r.Err) != "6" ||
+		if r, counts := waiting.Results()[0], old.m.counters.Counts(); kind(r.Err) != "NOT_LEADER_OR_FOLLOWER" ||
 			counts.TruncatedUncommitted != 7 || !slices.Equal(old.truncations(), []string{"7->0"}) {
 			t.Errorf("acks=all: %v; cuts %v, %+v", r.Err, old.truncations(), counts)
 		}
@@ -551,7 +551,7 @@ func TestSeveralFetchersOfOneLeader(t *testing.T) {
 			p.l.mustProduce(topic, 3)
 		}
 		if len(connections) != 3 {
-			t.Errorf("%d connections", len(connections))
+			t.Errorf("%d connections, want 3", len(connections))
 		}
 	})
 }

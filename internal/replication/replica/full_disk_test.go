@@ -72,10 +72,10 @@ func TestFollowerResumesAfterAFullDisk(t *testing.T) {
 		}
 		settle(10 * time.Second)
 		if end := p.f.partition("t").Positions().End; end != 0 {
-			t.Fatalf("on a full disk the follower ends at %d", end)
+			t.Fatalf("on a full disk the follower ends at %d, want 0", end)
 		}
 		if n := p.f.m.Stats().Failed; n != 0 {
-			t.Errorf("%d partitions count as failed", n)
+			t.Errorf("%d partitions count as failed, want 0", n)
 		}
 		fault.Clear()
 		settle(3 * time.Second)

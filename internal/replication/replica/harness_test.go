@@ -18,30 +18,36 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 // node is broker 1's replica manager on an in-memory file system, with its metadata.
 type node struct {
-	t       testing.TB
-	m       *Manager
-	fs      *vfs.Mem
-	files   vfs.FS // fs, perhaps with faults
-	path    string // of the log directory, "" for /data
-	more    []string
-	logs    *bytesLogger
-	img     *metadata.Image
-	offset  int64
-	configs map[string]TopicConfig
-	events  *Events
-	altered chan altered
+	t        testing.TB
+	m        *Manager
+	fs       *vfs.Mem
+	files    vfs.FS // fs, perhaps with faults
+	path     string // of the log directory, "" for /data
+	more     []string
+	logs     *bytesLogger
+	img      *metadata.Image
+	offset   int64
+	configs  map[string]TopicConfig
+	counters *Counters
+	altered  chan altered
+
+	level     slog.LevelVar // of logs
+	ledger    *events.Ledger
+	lastEvent events.ID // the last one that takeEvents has returned
+	open      *openFiles
 }
 
 // altered is an AlterPartition sent by the manager.
 type altered struct {
-	change core.AlterPartition
-	done   func(core.AlterOutcome, core.LeaderAndISR)
+	change partitionstate.AlterPartition
+	done   func(partitionstate.AlterOutcome, partitionstate.LeaderAndISR)
 }
 
 // bytesLogger collects log lines.
@@ -67,13 +73,13 @@ func (b *bytesLogger) String() string {
 func newNode(t testing.TB, with ...func(*Options)) *node {
 	t.Helper()
 	n := &node{t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(),
-		configs: map[string]TopicConfig{},
-		events:  &Events{}, altered: make(chan altered, 100)}
+		configs:  map[string]TopicConfig{},
+		counters: &Counters{}, altered: make(chan altered, 100)}
 	n.files = n.fs
 	n.start(with...)
 	t.Cleanup(func() {
 		if err := n.m.Close(context.Background(), -1); err != nil {
-			t.Errorf("close: %v", err)
+			t.Errorf("close: %v, want no error", err)
 		}
 	})
 	return n
@@ -83,23 +89,43 @@ func newNode(t testing.TB, with ...func(*Options)) *node {
 func newNodeOn(t testing.TB, mem *vfs.Mem, files vfs.FS) *node {
 	t.Helper()
 	n := &node{t: t, fs: mem, files: files, logs: &bytesLogger{}, img: metadata.EmptyImage(),
-		configs: map[string]TopicConfig{},
-		events:  &Events{}, altered: make(chan altered, 100)}
+		configs:  map[string]TopicConfig{},
+		counters: &Counters{}, altered: make(chan altered, 100)}
 	n.start()
 	t.Cleanup(func() { _ = n.m.Close(context.Background(), -1) })
 	return n
 }
 
+// newNodeWithFaults starts a node on a disk that can fail, with the log directories /data and more.
+func newNodeWithFaults(t testing.TB, more []string, with ...func(*Options)) (*node, *vfs.Fault) {
+	t.Helper()
+	n := &node{
+		t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(), more: more,
+		configs: map[string]TopicConfig{}, counters: &Counters{}, altered: make(chan altered, 100),
+	}
+	fault := vfs.NewFault(n.fs)
+	n.files = fault
+	n.start(with...)
+	t.Cleanup(func() { _ = n.m.Close(context.Background(), -1) }) // fails if the test has broken the disk
+	return n, fault
+}
+
 func (n *node) start(with ...func(*Options)) {
+	if n.open == nil {
+		n.open, n.ledger = newOpenFiles(), events.New(1, "test")
+		// Cleanups run in reverse order, so this one follows the last Close.
+		n.t.Cleanup(func() { n.open.wantNone(n.t) })
+	}
 	o := Options{
-		BrokerID: 1, Events: n.events, Logger: slog.New(slog.NewTextHandler(n.logs, nil)),
+		BrokerID: 1, Counters: n.counters, Ledger: n.ledger,
+		Logger: slog.New(slog.NewTextHandler(n.logs, &slog.HandlerOptions{Level: &n.level})),
 		TopicConfig: func(_ *metadata.Image, topic string) TopicConfig {
 			if c, ok := n.configs[topic]; ok {
 				return c
 			}
 			return TopicConfig{MinISR: 1}
 		},
-		AlterPartition: func(_ kafka.UUID, c core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR)) {
+		AlterPartition: func(_ kafka.UUID, c partitionstate.AlterPartition, done func(partitionstate.AlterOutcome, partitionstate.LeaderAndISR)) {
 			n.altered <- altered{c, done}
 		},
 	}
@@ -252,7 +278,7 @@ func (n *node) partition(topic string) *Partition {
 
 // consume is a raw consumer's request for partition 0 of topic t.
 func consume(offset int64, last, current int32) FetchRequest {
-	return FetchRequest{ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
+	return FetchRequest{ReplicaID: partitionstate.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
 		Partitions: []FetchPartition{{Topic: "t", CurrentLeaderEpoch: current, FetchOffset: offset,
 			LastFetchedEpoch: last,
 			LogStartOffset:   -1, MaxBytes: 1 << 20}}}
@@ -297,8 +323,9 @@ func (n *node) format(f *FetchedPartition) string {
 
 func (n *node) openDirs(o *Options) {
 	n.t.Helper()
-	dirs, err := log.OpenDirs(log.DirsOptions{FS: n.files, Paths: append([]string{cmp.Or(n.path, "/data")}, n.more...),
-		Logger: o.Logger, OnEvent: n.events.LogEvent,
+	dirs, err := log.OpenDirs(log.DirsOptions{FS: trackedFS{n.files, n.open},
+		Paths:  append([]string{cmp.Or(n.path, "/data")}, n.more...),
+		Logger: o.Logger, OnEvent: n.counters.LogEvent,
 		OnOffline: func(dir string, cause error) { n.m.DirectoryOffline(dir, cause) }})
 	if err != nil {
 		n.t.Fatal(err)
@@ -306,28 +333,35 @@ func (n *node) openDirs(o *Options) {
 	o.Dirs = dirs
 }
 
-// kind returns the protocol error code of err as text, or its message if it has none.
+// kind returns the name of the protocol error code of err, or its message if it has none.
 func kind(err error) string {
 	for _, k := range []struct {
 		err  error
 		name string
 	}{
-		{core.ErrOffsetOutOfRange, "1"}, {core.ErrUnknownTopicOrPartition, "3"}, {core.ErrNotLeaderOrFollower, "6"},
-		{core.ErrTimedOut, "7"},
-		{core.ErrNotEnoughReplicas, "19"}, {core.ErrNotEnoughReplicasAfterAppend, "20"},
-		{core.ErrInvalidRequiredAcks, "21"},
-		{core.ErrUnsupportedTimestamp, "35"}, {core.ErrDuplicatePartition, "42"}, {core.ErrPolicyViolation, "44"},
-		{core.ErrFencedLeaderEpoch, "74"},
-		{core.ErrUnknownLeaderEpoch, "75"}, {core.ErrOffsetNotAvailable, "78"}, {core.ErrUnknownTopicID, "100"},
-		{core.ErrInconsistentTopicID, "103"},
-		{core.ErrOffsetMovedToTieredStorage, "109"},
+		{partitionstate.ErrOffsetOutOfRange, "OFFSET_OUT_OF_RANGE"},
+		{partitionstate.ErrUnknownTopicOrPartition, "UNKNOWN_TOPIC_OR_PARTITION"},
+		{partitionstate.ErrNotLeaderOrFollower, "NOT_LEADER_OR_FOLLOWER"},
+		{partitionstate.ErrTimedOut, "REQUEST_TIMED_OUT"},
+		{partitionstate.ErrNotEnoughReplicas, "NOT_ENOUGH_REPLICAS"},
+		{partitionstate.ErrNotEnoughReplicasAfterAppend, "NOT_ENOUGH_REPLICAS_AFTER_APPEND"},
+		{partitionstate.ErrInvalidRequiredAcks, "INVALID_REQUIRED_ACKS"},
+		{partitionstate.ErrUnsupportedTimestamp, "UNSUPPORTED_VERSION"},
+		{partitionstate.ErrDuplicatePartition, "INVALID_REQUEST"},
+		{partitionstate.ErrPolicyViolation, "POLICY_VIOLATION"},
+		{partitionstate.ErrFencedLeaderEpoch, "FENCED_LEADER_EPOCH"},
+		{partitionstate.ErrUnknownLeaderEpoch, "UNKNOWN_LEADER_EPOCH"},
+		{partitionstate.ErrOffsetNotAvailable, "OFFSET_NOT_AVAILABLE"},
+		{partitionstate.ErrUnknownTopicID, "UNKNOWN_TOPIC_ID"},
+		{partitionstate.ErrInconsistentTopicID, "INCONSISTENT_TOPIC_ID"},
+		{partitionstate.ErrOffsetMovedToTieredStorage, "OFFSET_MOVED_TO_TIERED_STORAGE"},
 	} {
 		if errors.Is(err, k.err) {
 			return k.name
 		}
 	}
 	if err == nil {
-		return "0"
+		return "NONE"
 	}
 	return err.Error()
 }

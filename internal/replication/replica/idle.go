@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
 
-// idleFraction limits the time for which a partition stays idle to this fraction of replica.lag.time.max.ms. Only a read
-// records that a follower is caught up, so a longer time would use up the follower's allowance for lag.
+// idleFraction limits the time for which a partition stays idle to this fraction of replica.lag.time.max.ms. Only a
+// read records that a follower is caught up, so a longer time would use up the follower's allowance for lag.
 const idleFraction = 8
 
 // IdlePartitions tracks the partitions that the fetches of one follower's session need not read: the follower is in the
@@ -39,8 +39,8 @@ type idleWatch struct {
 	watch
 	owner *IdlePartitions
 	p     *Partition
-	role  *core.Role
-	pos   core.Positions
+	role  *partitionstate.Role
+	pos   partitionstate.Positions
 }
 
 // NewIdlePartitions returns a set in which all partitions are active.
@@ -65,6 +65,7 @@ func (m *Manager) markIdle(req *FetchRequest, res *FetchResult) {
 	for i := range res.Partitions {
 		in, out := &req.Partitions[i], &res.Partitions[i]
 		if out.Err != nil || out.HasDiverging || out.HighWatermark != in.FetchOffset {
+			// The follower must act on this response, or does not have exactly the committed records.
 			continue
 		}
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
@@ -72,8 +73,11 @@ func (m *Manager) markIdle(req *FetchRequest, res *FetchResult) {
 			continue
 		}
 		role, pos := p.Role(), p.Positions()
-		if role.LeaderEpoch == in.CurrentLeaderEpoch && slices.Contains(role.ISR, req.ReplicaID) &&
-			pos.End == in.FetchOffset && pos.HighWatermark == pos.End && pos.LogStart == out.LogStartOffset {
+		// A follower outside the ISR must keep being read, because only a read proposes to add it.
+		inSync := role.LeaderEpoch == in.CurrentLeaderEpoch && slices.Contains(role.ISR, req.ReplicaID)
+		// The log may have changed since the response was made.
+		upToDate := pos.End == in.FetchOffset && pos.HighWatermark == pos.End && pos.LogStart == out.LogStartOffset
+		if inSync && upToDate {
 			req.Idle.add(&idleWatch{owner: req.Idle, p: p, role: role, pos: pos}, m.o.ReplicaLagMax/idleFraction)
 		}
 	}
@@ -89,6 +93,7 @@ func (s *IdlePartitions) add(w *idleWatch, limit time.Duration) {
 	s.changes = append(s.changes, IdleChange{w.p.key(), true})
 	w.p.wait.add(&w.watch)
 	if !s.expires {
+		// One timer serves all partitions, so some become active before their limit. That only costs a read.
 		s.expires = true
 		time.AfterFunc(limit, s.expire)
 	}
@@ -104,6 +109,7 @@ func (w *idleWatch) wake() {
 	s := w.owner
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	// Another call, or the timer, may have made it active already, and a later watch may have replaced this one.
 	if s.watches[w.p] == w {
 		s.activateLocked(w)
 	}

@@ -113,3 +113,85 @@ func TestATrimmedBatchCountsTowardsMinBytes(t *testing.T) {
 		}
 	})
 }
+
+func TestPartitionBecomesIdleOnlyIfTheResponseIsStillCurrent(t *testing.T) {
+	for name, change := range map[string]func(*idleFixture, *FetchedPartition){
+		"error":                 func(_ *idleFixture, out *FetchedPartition) { out.Err = errOffline },
+		"diverging":             func(_ *idleFixture, out *FetchedPartition) { out.HasDiverging = true },
+		"older high watermark":  func(_ *idleFixture, out *FetchedPartition) { out.HighWatermark = 0 },
+		"deleted topic":         func(f *idleFixture, _ *FetchedPartition) { f.deleteTopic("t") },
+		"later log start":       func(f *idleFixture, _ *FetchedPartition) { _, _ = f.partition("t").deleteRecords(1) },
+		"later committed batch": (*idleFixture).commitAnother,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := newIdleFixture(t)
+			req := consume(1, -1, 0)
+			req.ReplicaID, req.Idle = 2, f.idle
+			res := &FetchResult{Partitions: []FetchedPartition{{HighWatermark: 1}}}
+			change(f, &res.Partitions[0])
+			f.m.markIdle(&req, res)
+			if got := f.changes(); got != "[]" {
+				t.Errorf("%s: the changes are %s, want none", name, got)
+			}
+		})
+	}
+}
+
+func (f *idleFixture) commitAnother(*FetchedPartition) {
+	f.produceAcks("t", 1, stamped(1, 0))
+	f.follow(2, 2, nil)
+	f.follow(3, 2, nil)
+}
+
+func TestEachIdlePeriodEndsOnceAndInTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newIdleFixture(t)
+		want := func(after time.Duration, changes string) {
+			t.Helper()
+			settle(after)
+			if got := f.changes(); got != changes {
+				t.Errorf("after %v more the changes are %s, want %s", after, got, changes)
+			}
+		}
+		const half = time.Second / 2 // of the limit
+		f.follow(2, 1, f.idle)
+		want(half, "[true]")
+		f.follow(2, 1, f.idle) // replaces the watch, and shares its timer
+		want(half, "[true false]")
+		if !f.partition("t").wait.empty() {
+			t.Error("an active partition is watched, want no watch")
+		}
+		f.follow(2, 1, f.idle)
+		want(half, "[true]")
+		want(half, "[false]")
+		f.follow(2, 1, f.idle)
+		f.produceAcks("t", 1, stamped(1, 0))
+		want(2*half, "[true false]")
+	})
+}
+
+func TestPartitionThatChangesBeforeItIsWatchedBecomesActiveAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newIdleFixture(t)
+		p := f.partition("t")
+		w := &idleWatch{owner: f.idle, p: p, role: p.Role(), pos: p.Positions()}
+		f.produceAcks("t", 1, stamped(1, 0))
+		f.idle.add(w, time.Second)
+		if got := f.changes(); got != "[true false]" {
+			t.Errorf("the changes are %s, want [true false]", got)
+		}
+	})
+}
+
+func TestInterruptedFetchMakesNoPartitionIdle(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newIdleFixture(t)
+		f.follow(2, 1, f.idle)
+		req := consume(1, -1, 0)
+		req.ReplicaID, req.Idle, req.MaxWait = 2, f.idle, time.Minute
+		f.fetch(req)
+		if got := f.changes(); got != "[true false]" {
+			t.Errorf("the changes are %s, want [true false]", got)
+		}
+	})
+}

@@ -10,17 +10,18 @@ import (
 )
 
 // Leader is a source of replication, like Kafka's LeaderEndPoint: a remote leader or, for a future replica, the local
-// replica in any role. It is used by one goroutine. Implementations translate protocol errors to those of package core.
+// replica in any role. It is used by one goroutine. Implementations translate protocol errors to those of package
+// partitionstate.
 type Leader interface {
 	// Fetch long-polls for records at the given positions, which it must not retain. Repeated calls must not starve
-	// any partition. Unchanged partitions may be omitted. The error applies to the whole request. Records are valid until
-	// the next call or, if any partition is Behind, the one after it. Canceling ctx abandons the request.
+	// any partition. Unchanged partitions may be omitted. The error applies to the whole request. Records are valid
+	// until the next call or, if any partition is Behind, the one after it. Canceling ctx abandons the request.
 	Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error)
 	// Offset returns the offset and epoch for LatestTimestamp, EarliestTimestamp, EarliestLocalTimestamp or
 	// EarliestPendingUploadTimestamp. Either may be -1 (unknown).
-	Offset(ctx context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error)
+	Offset(ctx context.Context, q FollowQuery, timestamp int64) (partitionstate.OffsetAndEpoch, error)
 	// EndOffset returns the largest known epoch <= epoch and its end offset, or -1 for both.
-	EndOffset(ctx context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error)
+	EndOffset(ctx context.Context, q FollowQuery, epoch int32) (partitionstate.OffsetAndEpoch, error)
 	// Close releases the connection, if any.
 	Close()
 }
@@ -30,7 +31,7 @@ type FollowQuery struct {
 	Topic     string
 	TopicID   kafka.UUID
 	Partition int32
-	core.FollowPosition
+	partitionstate.FollowPosition
 	LogStart int64 // log start offset of the follower
 	// LastBatch is set until a leader has compared the follower's log with its own by content.
 	LastBatch BatchChecksum
@@ -40,12 +41,12 @@ type FollowQuery struct {
 type Followed struct {
 	TopicID   kafka.UUID
 	Partition int32
-	core.FollowResponse
-	DivergingEpoch core.OffsetAndEpoch // valid if Diverging is set
-	HighWatermark  int64               // the leader's, -1 unknown
-	LogStart       int64               // the leader's, -1 unknown
-	Removal        log.Removal         // the leader's, if the fetch offset is below its end; otherwise zero
-	Records        []byte              // raw batches; the last may be partial
+	partitionstate.FollowResponse
+	DivergingEpoch partitionstate.OffsetAndEpoch // valid if Diverging is set
+	HighWatermark  int64                         // the leader's, -1 unknown
+	LogStart       int64                         // the leader's, -1 unknown
+	Removal        log.Removal                   // the leader's, if the fetch offset is below its end; otherwise zero
+	Records        []byte                        // raw batches; the last may be partial
 }
 
 // Behind reports whether the records begin below the leader's high watermark, as for a replica that is catching up.

@@ -17,10 +17,10 @@ type ListOffsetsPartition struct {
 	Timestamp          int64
 }
 
-// ListOffsetsRequest looks up offsets by timestamp or by a sentinel such as core.LatestTimestamp.
+// ListOffsetsRequest looks up offsets by timestamp or by a sentinel such as partitionstate.LatestTimestamp.
 type ListOffsetsRequest struct {
 	ReplicaID  int32
-	Isolation  core.Isolation
+	Isolation  partitionstate.Isolation
 	Version    int16
 	Client     uint64 // identifies the connection; see tier.Query
 	Partitions []ListOffsetsPartition
@@ -30,12 +30,12 @@ type ListOffsetsRequest struct {
 type ListedOffset struct {
 	Topic     string
 	Partition int32
-	core.TimestampAndOffset
+	partitionstate.TimestampAndOffset
 	Err error
 }
 
 // ListOffsets returns results in request order. Every occurrence of a duplicated partition fails with
-// core.ErrDuplicatePartition. Lookups in the remote tier run in parallel until ctx is done or
+// partitionstate.ErrDuplicatePartition. Lookups in the remote tier run in parallel until ctx is done or
 // remote.list.offsets.request.timeout.ms has passed.
 func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []ListedOffset {
 	named := make(map[kafka.TopicPartition]int, len(req.Partitions))
@@ -51,16 +51,18 @@ func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []Lis
 	out := make([]ListedOffset, len(req.Partitions))
 	for i := range req.Partitions {
 		in := &req.Partitions[i]
-		out[i] = ListedOffset{Topic: in.Topic, Partition: in.Partition, TimestampAndOffset: core.NoTimestampAndOffset}
+		out[i] = ListedOffset{
+			Topic: in.Topic, Partition: in.Partition, TimestampAndOffset: partitionstate.NoTimestampAndOffset,
+		}
 		switch {
 		case named[kafka.TopicPartition{Topic: in.Topic, Partition: in.Partition}] > 1:
-			out[i].Err = core.ErrDuplicatePartition
-		case !core.SupportedTimestamp(in.Timestamp, req.Version):
-			out[i].Err = core.ErrUnsupportedTimestamp
+			out[i].Err = partitionstate.ErrDuplicatePartition
+		case !partitionstate.SupportedTimestamp(in.Timestamp, req.Version):
+			out[i].Err = partitionstate.ErrUnsupportedTimestamp
 		default:
 			p, err := m.Partition(in.Topic, in.Partition)
 			lookUp := func() {
-				out[i].TimestampAndOffset, out[i].Err = p.ListOffset(ctx, core.OffsetQuery{
+				out[i].TimestampAndOffset, out[i].Err = p.ListOffset(ctx, partitionstate.OffsetQuery{
 					Timestamp: in.Timestamp, ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch,
 					Isolation: req.Isolation,
 				})
@@ -70,6 +72,7 @@ func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []Lis
 			case err != nil:
 				out[i].Err = err
 			case p.searchesRemote(in.Timestamp):
+				// One slow object must not use up the time of the other partitions.
 				remote = append(remote, lookUp)
 			default:
 				lookUp()
@@ -80,33 +83,35 @@ func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []Lis
 	return out
 }
 
-// ListOffset looks up one offset; see [core.Role.ListOffset]. ctx limits the wait for the remote tier.
-func (p *Partition) ListOffset(ctx context.Context, q core.OffsetQuery) (core.TimestampAndOffset, error) {
+// ListOffset looks up one offset; see [partitionstate.Role.ListOffset]. ctx limits the wait for the remote tier.
+func (p *Partition) ListOffset(
+	ctx context.Context, q partitionstate.OffsetQuery,
+) (partitionstate.TimestampAndOffset, error) {
 	if err := p.Err(); err != nil {
-		return core.NoTimestampAndOffset, err
+		return partitionstate.NoTimestampAndOffset, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
 	// Search the whole local log; role.ListOffset applies the visibility bound.
-	src := core.OffsetSource{
-		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: core.NoOffset,
-		ForTime: func(ts int64) (core.TimestampAndOffset, bool, error) {
+	src := partitionstate.OffsetSource{
+		Positions: positionsOf(v), Epochs: v.Epochs, HighestRemote: partitionstate.NoOffset,
+		ForTime: func(ts int64) (partitionstate.TimestampAndOffset, bool, error) {
 			return offsetFound(v.OffsetForTime(ts, v.EndOffset))
 		},
-		ForMaxTimestamp: func() (core.TimestampAndOffset, bool, error) {
+		ForMaxTimestamp: func() (partitionstate.TimestampAndOffset, bool, error) {
 			return offsetFound(v.MaxTimestamp(v.EndOffset))
 		},
 	}
 	p.addRemoteSource(ctx, &src, role, v)
 	t, err := role.ListOffset(q, src)
 	if err != nil {
-		return core.NoTimestampAndOffset, p.failedIO(err)
+		return partitionstate.NoTimestampAndOffset, p.failedIO(err)
 	}
 	return t, nil
 }
 
-func offsetFound(f log.Found, ok bool, err error) (core.TimestampAndOffset, bool, error) {
-	return core.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
+func offsetFound(f log.Found, ok bool, err error) (partitionstate.TimestampAndOffset, bool, error) {
+	return partitionstate.TimestampAndOffset{Offset: f.Offset, Timestamp: f.Timestamp, Epoch: f.Epoch}, ok, err
 }
 
 // EpochQuery is one partition of an OffsetForLeaderEpoch request.
@@ -122,7 +127,7 @@ type EpochQuery struct {
 type EpochEnd struct {
 	Topic     string
 	Partition int32
-	core.OffsetAndEpoch
+	partitionstate.OffsetAndEpoch
 	Err error
 }
 
@@ -133,12 +138,14 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 		q := &queries[i]
 		out[i] = EpochEnd{
 			Topic: q.Topic, Partition: q.Partition,
-			OffsetAndEpoch: core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch},
+			OffsetAndEpoch: partitionstate.OffsetAndEpoch{
+				Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch,
+			},
 		}
 		p, err := m.Partition(q.Topic, q.Partition)
 		if err == nil {
 			out[i].OffsetAndEpoch, err = p.OffsetForLeaderEpoch(q.CurrentLeaderEpoch, q.LeaderEpoch)
-			m.logEpochError("OffsetForLeaderEpoch", core.ConsumerID, err)
+			m.logEpochError("OffsetForLeaderEpoch", partitionstate.ConsumerID, err)
 		}
 		out[i].Err = err
 	}
@@ -147,9 +154,9 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 
 // OffsetForLeaderEpoch returns the end of the requested epoch in the leader's log. current is the client's current
 // leader epoch, or -1.
-func (p *Partition) OffsetForLeaderEpoch(current, requested int32) (core.OffsetAndEpoch, error) {
+func (p *Partition) OffsetForLeaderEpoch(current, requested int32) (partitionstate.OffsetAndEpoch, error) {
 	if err := p.Err(); err != nil {
-		return core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}, err
+		return partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()

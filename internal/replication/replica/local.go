@@ -22,10 +22,11 @@ func (l localLeader) Close() {}
 
 // Fetch implements Leader.
 func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Followed, error) {
+	// Under a low quota, one large fetch would be followed by a long pause.
 	most := l.m.moveRate.limit(localMaxBytes)
 	req := FetchRequest{
-		ReplicaID: core.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion, MinBytes: 1, MaxBytes: most,
-		MaxWait: localWait,
+		ReplicaID: partitionstate.FutureReplicaID, ReplicaEpoch: -1, Version: followerFetchVersion,
+		MinBytes: 1, MaxBytes: most, MaxWait: localWait,
 	}
 	for _, q := range requested {
 		req.Partitions = append(req.Partitions, FetchPartition{Topic: q.Topic, TopicID: q.TopicID,
@@ -36,16 +37,18 @@ func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 	res := l.m.fetch(ctx, req)
 	defer res.Release()
 	if err := ctx.Err(); err != nil {
+		// A canceled fetch has released its records, and would look like an empty response.
 		return nil, err
 	}
 	out := make([]Followed, 0, len(res.Partitions))
 	for i := range res.Partitions {
 		f := &res.Partitions[i]
 		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition,
-			FollowResponse: core.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
+			FollowResponse: partitionstate.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset,
 			Removal: f.Removal}
 		if f.Records.Length > 0 {
+			// The records are copied, because the view is released when this returns.
 			records, err := f.Records.ReadAll(nil)
 			if err != nil {
 				return nil, err
@@ -61,33 +64,36 @@ func (l localLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 const localMaxBytes = 1 << 20
 
 // Offset implements Leader.
-func (l localLeader) Offset(ctx context.Context, q FollowQuery, timestamp int64) (core.OffsetAndEpoch, error) {
-	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
+func (l localLeader) Offset(
+	ctx context.Context, q FollowQuery, timestamp int64,
+) (partitionstate.OffsetAndEpoch, error) {
+	unknown := partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
 	if err != nil {
 		return unknown, err
 	}
-	t, err := p.ListOffset(ctx, core.OffsetQuery{
-		Timestamp: timestamp, ReplicaID: core.FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
+	t, err := p.ListOffset(ctx, partitionstate.OffsetQuery{
+		Timestamp: timestamp, ReplicaID: partitionstate.FutureReplicaID, CurrentLeaderEpoch: q.CurrentLeaderEpoch,
 	})
-	return core.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
+	return partitionstate.OffsetAndEpoch{Offset: t.Offset, Epoch: t.Epoch}, err
 }
 
 // EndOffset implements Leader.
-func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (core.OffsetAndEpoch, error) {
-	unknown := core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
+func (l localLeader) EndOffset(_ context.Context, q FollowQuery, epoch int32) (partitionstate.OffsetAndEpoch, error) {
+	unknown := partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}
 	p, err := l.m.find(q.Topic, q.TopicID, q.Partition)
 	if err != nil {
 		return unknown, err
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	if err := role.Check(q.CurrentLeaderEpoch, q.CurrentLeaderEpoch != core.NoEpoch, false); err != nil || epoch < 0 {
+	if err := role.CheckReplica(q.CurrentLeaderEpoch); err != nil || epoch < 0 {
 		return unknown, err
 	}
-	if core.EpochLost(epoch, positionsOf(v), v.Epochs) {
-		return unknown, core.ErrEpochsLost
+	if partitionstate.EpochLost(epoch, positionsOf(v), v.Epochs) {
+		// As on a remote leader, a guess is worse than an error (KAFKA-20770).
+		return unknown, partitionstate.ErrEpochsLost
 	}
 	found, end := v.Epochs.EndOffsetFor(epoch, v.EndOffset)
-	return core.OffsetAndEpoch{Offset: end, Epoch: found}, nil
+	return partitionstate.OffsetAndEpoch{Offset: end, Epoch: found}, nil
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -9,12 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // TopicConfig is the part of a topic's effective configuration that replicas use.
@@ -27,12 +30,21 @@ type TopicConfig struct {
 	Tier                               tier.TopicConfig
 }
 
+// Schedule holds the timing of the background tasks. Zero means Kafka's default.
+type Schedule struct {
+	HighWatermarkCheckpointInterval time.Duration // replica.high.watermark.checkpoint.interval.ms, 5 s
+	CheckpointInterval              time.Duration // log.flush.(start.)offset.checkpoint.interval.ms, 60 s
+	RetentionInterval               time.Duration // log.retention.check.interval.ms, 5 min
+	ProducerExpiryInterval          time.Duration // producer.id.expiration.check.interval.ms, 10 min
+	InitialDelay                    time.Duration // log.initial.task.delay.ms, 30 s
+}
+
 // Options configure a Manager. BrokerID, Dirs and TopicConfig are required; zero durations and limits mean Kafka's
 // defaults.
 type Options struct {
 	BrokerID int32
 	// Dirs are the log directories, opened; Close closes them. Their OnOffline should call Manager.DirectoryOffline,
-	// their OnEvent Events.LogEvent.
+	// their OnEvent Counters.LogEvent.
 	Dirs *log.Dirs
 	// Tier is nil without tiered storage. It must be closed before the Manager.
 	Tier *tier.Manager
@@ -55,10 +67,11 @@ type Options struct {
 	// number of directories).
 	MoveThreads int
 	// Usage returns the total and usable bytes of a directory's volume. It may be nil.
-	Usage  func(path string) (total, usable int64, err error)
-	Events *Events // optional
-	Logger *slog.Logger
-	Now    func() time.Time
+	Usage    func(path string) (total, usable int64, err error)
+	Counters *Counters // optional
+	Logger   *slog.Logger
+	Ledger   *events.Ledger // nil: events are only logged
+	Now      func() time.Time
 
 	// ReplicaLagMax is how long a follower may lag and stay in the ISR (replica.lag.time.max.ms, 30 s).
 	ReplicaLagMax time.Duration
@@ -77,14 +90,10 @@ type Options struct {
 	// MaxWaiting limits the number of delayed requests; further ones time out immediately. The default is 100000.
 	MaxWaiting int
 
-	HighWatermarkCheckpointInterval time.Duration // replica.high.watermark.checkpoint.interval.ms, 5 s
-	CheckpointInterval              time.Duration // log.flush.(start.)offset.checkpoint.interval.ms, 60 s
-	RetentionInterval               time.Duration // log.retention.check.interval.ms, 5 min
-	ProducerExpiryInterval          time.Duration // producer.id.expiration.check.interval.ms, 10 min
-	InitialDelay                    time.Duration // log.initial.task.delay.ms, 30 s
+	Schedule
 
 	// VerifyTxn verifies partitions with the transaction coordinator and returns one error or nil per partition, in
-	// order. It may block until ctx is done. If nil, verification fails with core.ErrTxnUnverified.
+	// order. It may block until ctx is done. If nil, verification fails with partitionstate.ErrTxnUnverified.
 	VerifyTxn func(ctx context.Context, v TxnVerification) []error
 	// TxnMaxTimeout is the longest time that a transaction may be open (transaction.max.timeout.ms, 15 min).
 	TxnMaxTimeout time.Duration
@@ -92,7 +101,8 @@ type Options struct {
 	// AlterPartition sends an ISR change to the controller and calls done with the response, from any goroutine. It
 	// must not block. If nil, every change is rejected.
 	AlterPartition func(
-		topic kafka.UUID, change core.AlterPartition, done func(outcome core.AlterOutcome, returned core.LeaderAndISR),
+		topic kafka.UUID, change partitionstate.AlterPartition,
+		done func(outcome partitionstate.AlterOutcome, returned partitionstate.LeaderAndISR),
 	)
 	// The following callbacks may run on any goroutine, including within Apply. They must not block or call Apply or
 	// Close.
@@ -109,8 +119,13 @@ type Options struct {
 // Manager hosts this broker's partitions. Apply must be called from one goroutine; other methods are safe for
 // concurrent use.
 type Manager struct {
-	o         Options
-	events    *Events
+	o        Options
+	counters *Counters
+
+	replicas   replicaTable
+	leaderless leaderlessSet
+	failedDirs failedDirs
+
 	purgatory purgatory
 	fetchers  *fetchers
 	moves     *moves
@@ -118,11 +133,9 @@ type Manager struct {
 	traffic   trafficTable
 	// Replication quotas.
 	leaderRate, followerRate, moveRate byteRate
-	closing                            chan struct{} // closed when Close begins
-	stopped                            sync.WaitGroup
-	closeOnce                          sync.Once
-	closeErr                           error
+	lines                              lineLimits
 
+	// image is the latest metadata. It is stored before its changes are applied.
 	image    atomic.Pointer[metadata.Image]
 	applying sync.Mutex      // held by Apply and by Close
 	applied  *metadata.Image // last applied image, or nil; guarded by applying
@@ -130,48 +143,59 @@ type Manager struct {
 	cleaner     *log.Cleaner
 	stopCleaner context.CancelFunc
 
-	mu     sync.RWMutex // guards the maps
-	byName map[kafka.TopicPartition]*Partition
-	byID   map[kafka.TopicIDPartition]*Partition
-	// unopened holds the errors of assigned partitions whose logs failed to open.
-	unopened map[kafka.TopicPartition]error
-
-	leaderlessMu sync.Mutex // a leaf lock; guards the map and its values, whose assignments never change
-	leaderless   map[kafka.TopicIDPartition]*leaderless
-
-	waitLines  quota.LogLimiter
-	isrLines   quota.LogLimiter
-	epochLines quota.LogLimiter
-
-	failedMu   sync.Mutex
-	failedDirs map[string]bool
+	closing   chan struct{} // closed when Close begins
+	stopped   sync.WaitGroup
+	closeOnce sync.Once
+	closeErr  error
 }
 
-func (o Options) complete() Options {
-	set := func(d *time.Duration, standard time.Duration) {
-		if *d == 0 {
-			*d = standard
-		}
+// lineLimits limits the log lines of which one incident can cause one for each partition.
+type lineLimits struct {
+	leaderless, isr, epoch quota.LogLimiter
+}
+
+// failedDirs is the set of log directories that have failed. A directory never leaves it.
+type failedDirs struct {
+	mu    sync.Mutex
+	paths map[string]bool
+}
+
+// add reports whether path was not in the set yet.
+func (f *failedDirs) add(path string) (first bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.paths[path] {
+		return false
 	}
-	set(&o.ReplicaLagMax, 30*time.Second)
-	set(&o.HighWatermarkCheckpointInterval, 5*time.Second)
-	set(&o.CheckpointInterval, time.Minute)
-	set(&o.RetentionInterval, 5*time.Minute)
-	set(&o.ProducerExpiryInterval, 10*time.Minute)
-	set(&o.InitialDelay, 30*time.Second)
-	set(&o.TxnMaxTimeout, 15*time.Minute)
-	set(&o.FetchBackoff, core.FetchBackoff)
+	f.paths[path] = true
+	return true
+}
+
+// complete returns the options with their defaults filled in.
+func (o Options) complete() Options {
+	defaults := config.Defaults()
+	set := func(d *time.Duration, setting config.BrokerNumber) { *d = cmp.Or(*d, defaults.Duration(setting)) }
+	set(&o.ReplicaLagMax, config.ReplicaLagTimeMaxMs)
+	set(&o.HighWatermarkCheckpointInterval, config.ReplicaHighWatermarkCheckpointIntervalMs)
+	set(&o.CheckpointInterval, config.LogFlushOffsetCheckpointIntervalMs)
+	set(&o.RetentionInterval, config.LogRetentionCheckIntervalMs)
+	set(&o.ProducerExpiryInterval, config.ProducerIDExpirationCheckIntervalMs)
+	set(&o.InitialDelay, config.LogInitialTaskDelayMs)
+	set(&o.TxnMaxTimeout, config.TransactionMaxTimeoutMs)
+	set(&o.FetchBackoff, config.ReplicaFetchBackoffMs)
+	// A backoff of almost zero would make a failing follower spin.
 	o.FetchBackoff = max(o.FetchBackoff, firstBackoff)
 	if o.MoveThreads <= 0 {
 		o.MoveThreads = max(1, len(o.Dirs.Online())+len(o.Dirs.Offline()))
 	}
+	// The paths are compared as strings with those of Dirs, which are clean.
 	directories := make(map[kafka.UUID]string, len(o.Directories))
 	for id, path := range o.Directories {
 		directories[id] = filepath.Clean(path)
 	}
 	o.Directories = directories
 	if o.FetchMaxBytes == 0 {
-		o.FetchMaxBytes = 55 << 20
+		o.FetchMaxBytes = defaults.Int(config.FetchMaxBytes)
 	}
 	if o.MaxWaiting == 0 {
 		o.MaxWaiting = 100_000
@@ -182,24 +206,22 @@ func (o Options) complete() Options {
 	if o.Logger == nil {
 		o.Logger = slog.Default()
 	}
-	if o.Events == nil {
-		o.Events = &Events{}
+	if o.Counters == nil {
+		o.Counters = &Counters{}
 	}
 	return o
 }
 
 // New creates an empty Manager and starts its background tasks. Call Load and Apply to add partitions.
 func New(o Options) *Manager {
-	m := &Manager{
-		o: o.complete(), closing: make(chan struct{}),
-		byName: map[kafka.TopicPartition]*Partition{}, byID: map[kafka.TopicIDPartition]*Partition{},
-		unopened:   map[kafka.TopicPartition]error{},
-		leaderless: map[kafka.TopicIDPartition]*leaderless{},
-		failedDirs: map[string]bool{}, stopCleaner: func() {},
-	}
-	m.fetchers, m.scrubber.m = newFetchers(m), m
+	m := &Manager{o: o.complete(), closing: make(chan struct{}), stopCleaner: func() {}}
+	m.replicas.init()
+	m.leaderless.all = map[kafka.TopicIDPartition]*leaderless{}
+	m.failedDirs.paths = map[string]bool{}
+	m.fetchers = newFetchers(m)
+	m.scrubber.m = m
 	m.moves = newMoves(m.o.MoveThreads)
-	m.events = m.o.Events
+	m.counters = m.o.Counters
 	m.purgatory.limit = int64(m.o.MaxWaiting)
 	m.image.Store(metadata.EmptyImage())
 	m.stopped.Add(1)
@@ -213,7 +235,8 @@ func (m *Manager) startCleaner(img *metadata.Image) {
 		return
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	m.cleaner, m.stopCleaner = log.NewCleaner(m.o.Dirs, m.o.Cleaner(img)), stop
+	m.cleaner = log.NewCleaner(m.o.Dirs, m.o.Cleaner(img))
+	m.stopCleaner = stop
 	m.stopped.Go(func() { m.cleaner.Run(ctx) })
 }
 
@@ -229,44 +252,54 @@ func (m *Manager) CleanerStats() (s log.CleanerStats, ok bool) {
 
 func (m *Manager) now() time.Time { return m.o.Now() }
 
+// isClosing reports whether Close has begun.
+func (m *Manager) isClosing() bool {
+	select {
+	case <-m.closing:
+		return true
+	default:
+		return false
+	}
+}
+
 // broker looks a broker up in the image last applied.
-func (m *Manager) broker(id int32) (core.BrokerStatus, bool) {
+func (m *Manager) broker(id int32) (partitionstate.BrokerStatus, bool) {
 	b, ok := m.image.Load().Broker(id)
 	if !ok {
-		return core.BrokerStatus{}, false
+		return partitionstate.BrokerStatus{}, false
 	}
 	rack := ""
 	if b.Rack != nil {
 		rack = *b.Rack
 	}
-	return core.BrokerStatus{Epoch: b.Epoch, Fenced: b.Fenced, ShuttingDown: b.InControlledShutdown, Rack: rack}, true
+	return partitionstate.BrokerStatus{
+		Epoch: b.Epoch, Fenced: b.Fenced, ShuttingDown: b.InControlledShutdown, Rack: rack,
+	}, true
 }
 
 // Partition returns a hosted partition. It fails with *log.StorageError or *log.CorruptError if the log is unusable,
-// *core.NotLeaderOrFollowerError if the partition exists only on other brokers, and core.ErrUnknownTopicOrPartition if
-// it does not exist.
+// *partitionstate.NotLeaderOrFollowerError if the partition exists only on other brokers, and
+// partitionstate.ErrUnknownTopicOrPartition if it does not exist.
 func (m *Manager) Partition(topic string, partition int32) (*Partition, error) {
 	if topic == "" {
-		return nil, core.ErrUnknownTopicOrPartition // find would treat "" as a lookup by ID
+		return nil, partitionstate.ErrUnknownTopicOrPartition // find would treat "" as a lookup by ID
 	}
 	return m.find(topic, kafka.UUID{}, partition)
 }
 
-// PartitionByID is like Partition but takes a topic ID. It also fails with core.ErrUnknownTopicID.
+// PartitionByID is like Partition but takes a topic ID. It also fails with partitionstate.ErrUnknownTopicID.
 func (m *Manager) PartitionByID(id kafka.UUID, partition int32) (*Partition, error) {
 	return m.find("", id, partition)
 }
 
 // find looks up a partition by topic name or id. If both are given, they must match.
 func (m *Manager) find(topic string, id kafka.UUID, partition int32) (*Partition, error) {
-	m.mu.RLock()
 	var p *Partition
 	if topic != "" {
-		p = m.byName[kafka.TopicPartition{Topic: topic, Partition: partition}]
+		p = m.replicas.named(kafka.TopicPartition{Topic: topic, Partition: partition})
 	} else {
-		p = m.byID[kafka.TopicIDPartition{TopicID: id, Partition: partition}]
+		p = m.replicas.withID(kafka.TopicIDPartition{TopicID: id, Partition: partition})
 	}
-	m.mu.RUnlock()
 	if p == nil {
 		return nil, m.notHosted(topic, id, partition)
 	}
@@ -281,67 +314,48 @@ func (m *Manager) notHosted(topic string, id kafka.UUID, partition int32) error 
 	img := m.image.Load()
 	t, ok := img.Topic(topic)
 	if topic == "" {
-		if t, ok = img.TopicByID(id); !ok {
-			return core.ErrUnknownTopicID
+		// Requests that name a topic by its ID have their own error code (KIP-516).
+		t, ok = img.TopicByID(id)
+		if !ok {
+			return partitionstate.ErrUnknownTopicID
 		}
 	}
 	if !ok {
-		return core.ErrUnknownTopicOrPartition
+		return partitionstate.ErrUnknownTopicOrPartition
 	}
 	p, ok := t.Partition(partition)
 	if !ok {
-		return core.ErrUnknownTopicOrPartition
+		return partitionstate.ErrUnknownTopicOrPartition
 	}
-	m.mu.RLock()
-	why := m.unopened[kafka.TopicPartition{Topic: t.Name, Partition: partition}]
-	m.mu.RUnlock()
-	if why != nil {
+	if why := m.replicas.openError(kafka.TopicPartition{Topic: t.Name, Partition: partition}); why != nil {
+		// The partition is assigned here, so NOT_LEADER_OR_FOLLOWER would hide the fault.
 		return why
 	}
-	return &core.NotLeaderOrFollowerError{
-		Topic: t.Name, Partition: partition, Current: core.LeaderAndEpoch{Leader: p.Leader, Epoch: p.LeaderEpoch},
+	return &partitionstate.NotLeaderOrFollowerError{
+		Topic: t.Name, Partition: partition, Current: partitionstate.LeaderAndEpoch{
+			Leader: p.Leader, Epoch: p.LeaderEpoch,
+		},
 	}
 }
 
 // partitions returns a snapshot of the hosted partitions.
-func (m *Manager) partitions() []*Partition {
-	m.mu.RLock()
-	defer m.mu.RUnlock()
-	all := make([]*Partition, 0, len(m.byName))
-	for _, p := range m.byName {
-		all = append(all, p)
-	}
-	return all
-}
-
-func (m *Manager) add(p *Partition) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.byName[kafka.TopicPartition{Topic: p.topic, Partition: p.id}] = p
-	m.byID[p.key()] = p
-	delete(m.unopened, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
-}
-
-func (m *Manager) remove(p *Partition) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	delete(m.byName, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
-	delete(m.byID, p.key())
-}
+func (m *Manager) partitions() []*Partition { return m.replicas.all() }
 
 // Close fails pending requests, writes the checkpoints, closes the logs and writes the clean shutdown marker with
-// brokerEpoch (-1 if unknown). If ctx expires first, the shutdown is unclean. Later requests fail with core.ErrClosed.
+// brokerEpoch (-1 if unknown). If ctx expires first, the shutdown is unclean. Later requests fail with
+// partitionstate.ErrClosed.
 func (m *Manager) Close(ctx context.Context, brokerEpoch int64) error {
 	m.closeOnce.Do(func() {
 		close(m.closing)
 		m.applying.Lock()
 		defer m.applying.Unlock()
+		// Everything that writes to a log ends first, so that the checkpoints describe the logs as they are closed.
 		m.fetchers.close()
 		m.moves.close()
 		m.stopCleaner()
 		m.stopped.Wait()
 		for _, p := range m.partitions() {
-			p.stop(core.ErrClosed)
+			p.stop(partitionstate.ErrClosed)
 		}
 		m.closeErr = errors.Join(m.o.Dirs.CheckpointHighWatermarks(), m.o.Dirs.Close(ctx, brokerEpoch))
 	})

@@ -71,7 +71,7 @@ func (s *moves) close() {
 
 // MoveReplica starts moving a replica to the log directory at path and returns immediately. It aborts any move to a
 // different directory, so passing the current directory cancels a move. Errors: ErrTopicNameTooLong, ErrUnknownLogDir,
-// ErrCordonedLogDir, ErrReplicaNotHere, core.ErrUnknownTopicOrPartition, *log.StorageError.
+// ErrCordonedLogDir, ErrReplicaNotHere, partitionstate.ErrUnknownTopicOrPartition, *log.StorageError.
 func (m *Manager) MoveReplica(topic string, partition int32, path string) error {
 	tp := kafka.TopicPartition{Topic: topic, Partition: partition}
 	if err := m.o.Dirs.CheckFuture(tp, path); err != nil {
@@ -79,7 +79,8 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	}
 	p, err := m.Partition(topic, partition)
 	switch {
-	case errors.Is(err, core.ErrNotLeaderOrFollower):
+	case errors.Is(err, partitionstate.ErrNotLeaderOrFollower):
+		// A reassignment tool names the directory before the reassignment creates the replica (KIP-113).
 		m.moves.mu.Lock()
 		m.moves.preferredDirs[tp] = path
 		m.moves.mu.Unlock()
@@ -90,15 +91,18 @@ func (m *Manager) MoveReplica(topic string, partition int32, path string) error 
 	m.applying.Lock() // prevents a concurrent drop
 	defer m.applying.Unlock()
 	if err := p.Err(); err != nil {
+		// It was dropped between the lookup and the lock.
 		return err
 	}
 	if mv := m.moveOf(p); mv != nil {
 		if mv.dest == path {
+			// A repeated request must not discard what has been copied.
 			return nil
 		}
 		m.endMove(p, "a different log directory was requested")
 	}
 	if p.directory() == path {
+		// The replica is there already. If a move was running, the request has canceled it.
 		return nil
 	}
 	start := p.Positions().LogStart
@@ -131,6 +135,7 @@ func (m *Manager) beginMove(p *Partition, path string) {
 	m.moves.mu.Lock()
 	defer m.moves.mu.Unlock()
 	if m.moves.ended {
+		// Close has begun. The future replica stays on disk, and the move resumes after a restart.
 		cancel(nil)
 		return
 	}
@@ -154,6 +159,7 @@ func (m *Manager) resumeMoves(changed []assignment) {
 	none := len(m.moves.preferredDirs) == 0
 	m.moves.mu.Unlock()
 	if futures := m.o.Dirs.Futures(); none && len(futures) == 0 {
+		// This is the usual case, in which Apply need not look at each partition.
 		return
 	}
 	for _, a := range changed {
@@ -161,7 +167,7 @@ func (m *Manager) resumeMoves(changed []assignment) {
 		if p == nil || p.Err() != nil {
 			continue
 		}
-		tp := kafka.TopicPartition{Topic: p.topic, Partition: p.id}
+		tp := p.name()
 		m.moves.mu.Lock()
 		preferredDir, hasPreferred := m.moves.preferredDirs[tp]
 		delete(m.moves.preferredDirs, tp)
@@ -171,6 +177,7 @@ func (m *Manager) resumeMoves(changed []assignment) {
 			continue
 		}
 		if l, ok := m.o.Dirs.Future(tp); ok {
+			// The future replica is from before a restart.
 			path := l.LogDir()
 			m.o.Logger.Info("log directory move resumed", "topic", p.topic, "partition", p.id, "from", p.directory(),
 				"to", path)
@@ -198,10 +205,11 @@ func (m *Manager) endMove(p *Partition, cause string) {
 func (mv *move) abort(cause error) {
 	m, p := mv.m, mv.p
 	m.o.Logger.Info("log directory move aborted", "topic", p.topic, "partition", p.id, "to", mv.dest, "cause", cause)
-	if err := m.o.Dirs.DropFuture(kafka.TopicPartition{Topic: p.topic, Partition: p.id}); err != nil {
+	if err := m.o.Dirs.DropFuture(p.name()); err != nil {
 		m.o.Logger.Warn("failed to delete future replica", "topic", p.topic, "partition", p.id, "error", err)
 	}
 	if mv.reported && p.Err() == nil {
+		// The controller may have committed the destination, where there is no log now.
 		m.reportDirectory(p)
 	}
 }
@@ -217,25 +225,28 @@ func (m *Manager) reportDirectory(p *Partition) {
 
 // run replicates until the future replica is promoted, or returns the error that ended the move.
 func (mv *move) run(ctx context.Context) error {
+	// Compaction could remove tombstones that the future replica has yet to copy, which would make it start again.
 	mv.p.log().PauseCleaning(true)
 	defer func() { mv.p.log().PauseCleaning(false) }()
 	defer mv.source.Close()
 	pause := time.Duration(0)
 	for ctx.Err() == nil && mv.p.Err() == nil {
 		if held := mv.m.moveRate.pause(mv.m.now()); held > 0 {
-			mv.sleep(ctx, held)
+			sleep(ctx, held)
 			continue
 		}
-		future, ok := mv.m.o.Dirs.Future(kafka.TopicPartition{Topic: mv.p.topic, Partition: mv.p.id})
+		future, ok := mv.m.o.Dirs.Future(mv.p.name())
 		if !ok {
 			return errors.New("future replica no longer exists")
 		}
 		step, err := mv.round(ctx, future)
 		switch {
 		case mv.p.directory() == mv.dest:
+			// The round has promoted the future replica.
 			return nil
 		case ctx.Err() != nil:
-		case step == core.FollowFail:
+			// The move was aborted, which is also the cause of any error of this round.
+		case step == partitionstate.FollowFail:
 			mv.warn("replication failed", err)
 			return err
 		case err != nil:
@@ -244,24 +255,15 @@ func (mv *move) run(ctx context.Context) error {
 		default:
 			pause, mv.lastError = 0, ""
 		}
-		mv.sleep(ctx, pause)
+		if pause > 0 {
+			sleep(ctx, pause)
+		}
 	}
 	<-ctx.Done() // the code that stopped the partition also cancels the move
 	return context.Cause(ctx)
 }
 
-func (mv *move) sleep(ctx context.Context, d time.Duration) {
-	if d <= 0 {
-		return
-	}
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-	case <-timer.C:
-	}
-}
-
+// warn logs an error, unless it repeats the previous one.
 func (mv *move) warn(what string, err error) {
 	reason := fmt.Sprint(err)
 	if reason == mv.lastError {
@@ -273,82 +275,86 @@ func (mv *move) warn(what string, err error) {
 }
 
 // query returns the future replica's next fetch, with its offsets and epochs.
-func (mv *move) query(future *log.Log) (q FollowQuery, pos core.Positions, epochs epoch.Cache) {
+func (mv *move) query(future *log.Log) (q FollowQuery, pos partitionstate.Positions, epochs leaderepoch.Cache) {
 	v := future.View()
 	defer v.Release()
-	q = FollowQuery{Topic: mv.p.topic, TopicID: mv.p.topicID, Partition: mv.p.id, LogStart: v.LogStartOffset}
-	q.FetchOffset, q.CurrentLeaderEpoch, q.LastFetchedEpoch = v.EndOffset, mv.p.Role().LeaderEpoch, core.NoEpoch
-	if latest, known := v.Epochs.Latest(); known {
-		q.LastFetchedEpoch = latest.Epoch
-	}
-	return q, positionsOf(v), v.Epochs
+	return mv.p.queryFor(v, mv.p.Role().LeaderEpoch), positionsOf(v), v.Epochs
 }
 
 // round promotes the future replica if it is ready, and otherwise performs one fetch.
-func (mv *move) round(ctx context.Context, future *log.Log) (core.FollowStep, error) {
+func (mv *move) round(ctx context.Context, future *log.Log) (partitionstate.FollowStep, error) {
 	// Hold a slot for one round only, so that all moves progress: DeleteRecords waits for every future replica.
 	select {
 	case mv.m.moves.slots <- struct{}{}:
 		defer func() { <-mv.m.moves.slots }()
 	case <-ctx.Done():
-		return core.FollowIgnore, nil
+		return partitionstate.FollowIgnore, nil
 	}
 	q, pos, epochs := mv.query(future)
+	// The controller is asked only once the copy has caught up, so that the metadata names a nearly complete log.
 	if pos.End == mv.p.Positions().End && mv.accepted() {
 		promoted, err := mv.promote(future)
 		if err != nil {
 			return mv.failure(err)
 		}
 		if promoted {
-			return core.FollowIgnore, nil
+			return partitionstate.FollowIgnore, nil
 		}
 	}
 	responses, err := mv.source.Fetch(ctx, []FollowQuery{q})
 	if err != nil || len(responses) != 1 {
-		return core.FollowBackoff, err
+		return partitionstate.FollowBackoff, err
 	}
 	a := &responses[0]
-	if q.LastFetchedEpoch == core.NoEpoch && endsInRemoteTier(pos) ||
-		a.Diverging && core.EpochLost(a.DivergingEpoch.Epoch, pos, epochs) {
+	lostAllEpochs := q.LastFetchedEpoch == partitionstate.NoEpoch && endsInRemoteTier(pos)
+	lostDivergingEpoch := a.Diverging && partitionstate.EpochLost(a.DivergingEpoch.Epoch, pos, epochs)
+	if lostAllEpochs || lostDivergingEpoch {
 		// Only a rebuild restores the epochs of a future replica.
 		return mv.failure(future.TruncateTo(pos.LogStart, "the leader epochs of its remote records are lost"))
 	}
-	switch step := core.Follow(q.FollowPosition, q.FollowPosition, a.FollowResponse); step {
-	case core.FollowAppend:
+	switch step := partitionstate.Follow(q.FollowPosition, q.FollowPosition, a.FollowResponse); step {
+	case partitionstate.FollowAppend:
 		return mv.appendFetched(future, q, a)
-	case core.FollowTruncate:
-		truncation := core.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
+	case partitionstate.FollowTruncate:
+		truncation := partitionstate.TruncationFor(a.DivergingEpoch, epochs, pos.HighWatermark, pos.End)
 		return mv.failure(mv.p.truncateDiverged(future, truncation.To, "diverged from the current replica"))
-	case core.FollowRange:
-		latest, earliest, err := fetchRange(ctx, mv.source, q)
-		if err != nil {
-			return core.FollowBackoff, err
-		}
-		switch step, to := core.OutOfRange(pos.End, latest, earliest); step {
-		case core.RangeTruncate:
-			return mv.failure(mv.p.truncateDiverged(future, to, "beyond the current replica's log end offset"))
-		case core.RangeStartOver:
-			return mv.failure(future.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
-		case core.RangeUnknown:
-			return core.FollowBackoff, errRangeUnknown
-		}
-		return core.FollowBackoff, errInRange
-	case core.FollowTiered:
+	case partitionstate.FollowRange:
+		return mv.outOfRange(ctx, future, q)
+	case partitionstate.FollowTiered:
+		// The future replica shares the remote records, so it only needs the state at their end.
 		state, err := mv.p.remoteState(ctx, mv.source, q, false)
 		if err != nil {
-			return core.FollowBackoff, err
+			return partitionstate.FollowBackoff, err
 		}
 		defer mv.p.wait.all() // DeleteRecords also waits for the future replica
 		return mv.failure(startAfter(future, state))
-	case core.FollowIgnore:
+	case partitionstate.FollowIgnore:
 		return step, nil
 	default:
-		return core.FollowBackoff, a.Err // retry until the role settles or the partition stops
+		return partitionstate.FollowBackoff, a.Err // retry until the role settles or the partition stops
+	}
+}
+
+// outOfRange handles OFFSET_OUT_OF_RANGE by comparing the future replica with the offsets of the current one.
+func (mv *move) outOfRange(ctx context.Context, future *log.Log, q FollowQuery) (partitionstate.FollowStep, error) {
+	latest, earliest, err := fetchRange(ctx, mv.source, q)
+	if err != nil {
+		return partitionstate.FollowBackoff, err
+	}
+	switch step, to := partitionstate.OutOfRange(q.FetchOffset, latest, earliest); step {
+	case partitionstate.RangeTruncate:
+		return mv.failure(mv.p.truncateDiverged(future, to, "beyond the current replica's log end offset"))
+	case partitionstate.RangeStartOver:
+		return mv.failure(future.TruncateFullyAndStartAt(to, "below the current replica's log start offset"))
+	case partitionstate.RangeUnknown:
+		return partitionstate.FollowBackoff, errRangeUnknown
+	default:
+		return partitionstate.FollowBackoff, errInRange
 	}
 }
 
 // appendFetched appends fetched records, then updates the high watermark and log start offset.
-func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (core.FollowStep, error) {
+func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (partitionstate.FollowStep, error) {
 	defer mv.p.wait.all() // DeleteRecords also waits for the future replica
 	if ok, err := mv.p.prepareCopy(future, a); !ok || err != nil {
 		return mv.failure(err)
@@ -365,39 +371,38 @@ func (mv *move) appendFetched(future *log.Log, q FollowQuery, a *Followed) (core
 
 // updateBounds updates the future replica's high watermark and log start offset.
 func (mv *move) updateBounds(future *log.Log, hw, start int64) error {
-	v := future.View()
-	pos := positionsOf(v)
-	v.Release()
-	future.SetHighWatermark(core.FollowerHighWatermark(hw, pos))
-	if pos.HighWatermark = core.FollowerHighWatermark(hw, pos); start > pos.LogStart {
-		if start > pos.End {
-			// The source has deleted everything replicated so far.
-			return future.TruncateFullyAndStartAt(start, "below the current replica's log start offset")
-		}
-		if next, ok := core.FollowerLogStart(start, pos); ok {
-			return future.AdvanceLogStart(next, "the current replica's log start offset")
-		}
+	pos := positionsOfLog(future)
+	pos.HighWatermark = partitionstate.FollowerHighWatermark(hw, pos)
+	future.SetHighWatermark(pos.HighWatermark)
+	if start > pos.End {
+		// The source has deleted everything replicated so far.
+		return future.TruncateFullyAndStartAt(start, "below the current replica's log start offset")
+	}
+	if next, ok := partitionstate.FollowerLogStart(start, pos); ok {
+		return future.AdvanceLogStart(next, "the current replica's log start offset")
 	}
 	return nil
 }
 
 // failure maps a future replica's error, which may be nil, to the next step. The caller must hold no locks.
-func (mv *move) failure(err error) (core.FollowStep, error) {
+func (mv *move) failure(err error) (partitionstate.FollowStep, error) {
 	var storage *log.StorageError
 	switch {
 	case err == nil:
-		return core.FollowAppend, nil
+		return partitionstate.FollowAppend, nil
 	case errors.As(err, &storage) && storage.Offline:
 		mv.m.DirectoryOffline(storage.Dir, storage)
-	case log.IsFull(err) && !errors.Is(err, errPromote): // a failed promotion discards the future replica
-		return core.FollowBackoff, err
+	case log.IsFull(err) && !errors.Is(err, errPromote):
+		// Space may become free. After a failed promotion, however, the future replica is discarded.
+		return partitionstate.FollowBackoff, err
 	}
-	return core.FollowFail, err
+	return partitionstate.FollowFail, err
 }
 
 // accepted reports whether the controller has assigned the replica to dest. The first call requests the assignment.
 func (mv *move) accepted() bool {
 	if mv.destID == (kafka.UUID{}) || mv.m.o.DirectoryAssigned == nil {
+		// The metadata does not track directories, so there is nothing to wait for.
 		return true
 	}
 	if !mv.reported {
@@ -439,11 +444,8 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	defer v.Release()
 	// Check for divergence first: appending a batch of the latest epoch would hide records that the source has
 	// truncated.
-	if q, _, _ := mv.query(future); q.LastFetchedEpoch != core.NoEpoch && q.FetchOffset > v.LogStartOffset {
-		if e, end := v.Epochs.EndOffsetFor(q.LastFetchedEpoch, v.EndOffset); e != q.LastFetchedEpoch ||
-			end < q.FetchOffset || core.EpochLost(e, positionsOf(v), v.Epochs) {
-			return false, nil // the next fetch detects the divergence
-		}
+	if q, _, _ := mv.query(future); divergesFrom(v, q) {
+		return false, nil // the next fetch detects the divergence
 	}
 	before := future.View()
 	missed := before.Missed(v.Removal)
@@ -454,29 +456,8 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	if err := future.ContinueCopy(v.Removal); err != nil {
 		return false, err
 	}
-	for left := lastBytes; ; {
-		w := future.View()
-		end := w.EndOffset
-		w.Release()
-		if end >= v.EndOffset {
-			break
-		}
-		if left <= 0 {
-			return false, nil
-		}
-		d, err := v.Read(end, v.EndOffset, localMaxBytes, true)
-		if err != nil {
-			return false, err
-		}
-		buf, err := d.ReadAll(nil)
-		if err != nil {
-			return false, err
-		}
-		left -= len(buf)
-		if err := appendReplicated(future, (*log.Log).AppendAsFollower, buf, p.role.Load().LeaderEpoch,
-			v.LogStartOffset); err != nil {
-			return false, err
-		}
+	if complete, err := mv.copyRest(future, v); !complete || err != nil {
+		return false, err
 	}
 	if err := mv.updateBounds(future, v.HighWatermark, v.LogStartOffset); err != nil {
 		return false, err
@@ -488,11 +469,12 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	if !same {
 		return false, nil // the next fetch detects the divergence
 	}
+	// The copied batches do not tell of epochs without records, such as a new leader's own.
 	if err := future.AdoptEpochs(v.Epochs); err != nil {
 		return false, err
 	}
 	from := p.directory()
-	err = p.m.o.Dirs.Promote(kafka.TopicPartition{Topic: p.topic, Partition: p.id}, p.use)
+	err = p.m.o.Dirs.Promote(p.name(), p.use)
 	if err != nil {
 		return false, fmt.Errorf("%w: %w", errPromote, err)
 	}
@@ -504,25 +486,70 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	return true, nil
 }
 
+// divergesFrom reports whether the log that q continues may have records that source lacks.
+func divergesFrom(source *log.View, q FollowQuery) bool {
+	if q.LastFetchedEpoch == partitionstate.NoEpoch || q.FetchOffset <= source.LogStartOffset {
+		// There is no epoch to compare, or no offset that both logs have.
+		return false
+	}
+	epoch, end := source.Epochs.EndOffsetFor(q.LastFetchedEpoch, source.EndOffset)
+	if epoch != q.LastFetchedEpoch || end < q.FetchOffset {
+		return true
+	}
+	// If the source has lost that epoch, its end was only a guess.
+	return partitionstate.EpochLost(epoch, positionsOf(source), source.Epochs)
+}
+
+// copyRest appends the records of source that the future replica lacks. It gives up after lastBytes, because producers
+// are blocked meanwhile.
+func (mv *move) copyRest(future *log.Log, source *log.View) (complete bool, err error) {
+	for left := lastBytes; ; {
+		end := positionsOfLog(future).End
+		if end >= source.EndOffset {
+			return true, nil
+		}
+		if left <= 0 {
+			return false, nil
+		}
+		data, err := source.Read(end, source.EndOffset, localMaxBytes, true)
+		if err != nil {
+			return false, err
+		}
+		records, err := data.ReadAll(nil)
+		if err != nil {
+			return false, err
+		}
+		left -= len(records)
+		leaderEpoch := mv.p.Role().LeaderEpoch
+		err = appendReplicated(future, (*log.Log).AppendAsFollower, records, leaderEpoch, source.LogStartOffset)
+		if err != nil {
+			return false, err
+		}
+	}
+}
+
 var errPromote = errors.New("failed to promote future replica")
 
 // epochsMatch reports whether a future replica's epochs match the log's in [start, end), ignoring empty epochs.
-func epochsMatch(future, log epoch.Cache, start, end int64) bool {
+func epochsMatch(future, log leaderepoch.Cache, start, end int64) bool {
 	if start == end {
+		// There are no records whose epochs could differ.
 		return true
 	}
 	entries := log.Entries()
 	for _, e := range future.Entries() {
 		if e.StartOffset >= end {
+			// The epoch has no records.
 			continue
 		}
-		at := slices.IndexFunc(entries, func(o epoch.Entry) bool { return o.Epoch == e.Epoch })
+		at := slices.IndexFunc(entries, func(o leaderepoch.Entry) bool { return o.Epoch == e.Epoch })
 		// The epoch may start later in the future replica if compaction removed its first records.
 		if at < 0 || entries[at].StartOffset > e.StartOffset {
 			return false
 		}
 	}
-	a, known := future.ForOffset(end - 1)
-	b, wanted := log.ForOffset(end - 1)
-	return known == wanted && a == b
+	// Equal epochs at the last offset imply equal logs below it (P4).
+	futureEpoch, futureKnows := future.ForOffset(end - 1)
+	logEpoch, logKnows := log.ForOffset(end - 1)
+	return futureKnows == logKnows && futureEpoch == logEpoch
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -22,11 +23,11 @@ import (
 func moving(t *testing.T, with ...func(*Options)) *node {
 	t.Helper()
 	n := &node{t: t, fs: vfs.NewMem(), logs: &bytesLogger{}, img: metadata.EmptyImage(),
-		configs: map[string]TopicConfig{},
-		events:  &Events{}, altered: make(chan altered, 100), more: []string{"/b", "/c"}}
+		configs:  map[string]TopicConfig{},
+		counters: &Counters{}, altered: make(chan altered, 100), more: []string{"/b", "/c"}}
 	n.files = n.fs
 	n.start(with...)
-	t.Cleanup(func() { _ = n.m.Close(t.Context(), -1) })
+	t.Cleanup(func() { _ = n.m.Close(context.Background(), -1) })
 	return n
 }
 
@@ -84,9 +85,9 @@ func (n *node) bytesOf() string {
 	return string(raw)
 }
 
-// E-078: topic t of F1 moves to another directory. DescribeLogDirs shows the future replica's lag falling to 0. All
+// Topic t of F1 moves to another directory. DescribeLogDirs shows the future replica's lag falling to 0. All
 // epochs, even empty ones, are preserved in the new checkpoint, and the old log is deleted.
-func TestE078_a_move(t *testing.T) {
+func TestPartitionMovesToAnotherDirectory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		rate := atomic.Int64{}
 		rate.Store(1)
@@ -108,7 +109,7 @@ func TestE078_a_move(t *testing.T) {
 		n.m.moveRate.charge(1000, n.m.now())
 		n.move("/b")
 		if got := n.replicas(); !slices.Equal(got, []string{"/b future lag 20", "/data live lag 0"}) {
-			t.Errorf("while it moves: %v", got)
+			t.Errorf("while it moves: %v, want [/b future lag 20, /data live lag 0]", got)
 		}
 		n.m.setRates(NoRates)
 		settle(5 * time.Second)
@@ -116,13 +117,13 @@ func TestE078_a_move(t *testing.T) {
 			t.Errorf("afterwards: %v\n%s", got, n.logs)
 		}
 		if got := found(t, n.fs); !slices.Equal(got, []string{"/data/t-0...-delete", "/b/t-0"}) {
-			t.Errorf("on disk: %v", got)
+			t.Errorf("on disk: %v, want [/data/t-0...-delete, /b/t-0]", got)
 		}
 		if n.bytesOf() != raw || p.Positions() != pos {
 			t.Errorf("positions %+v, were %+v", p.Positions(), pos)
 		}
 		current := p.Role().LeaderEpoch
-		for requested, want := range map[int32]core.OffsetAndEpoch{
+		for requested, want := range map[int32]partitionstate.OffsetAndEpoch{
 			0: {Offset: 10, Epoch: 0}, 1: {Offset: 10, Epoch: 0}, 2: {Offset: 15, Epoch: 2}, 4: {Offset: 15, Epoch: 2},
 			5: {Offset: 20, Epoch: 5}, current: {Offset: 20, Epoch: current},
 		} {
@@ -130,15 +131,15 @@ func TestE078_a_move(t *testing.T) {
 				t.Errorf("epoch %d ends: %+v, %v, want %+v", requested, got, err, want)
 			}
 		}
-		held, err := vfs.ReadFile(n.fs, "/b/t-0/"+epoch.CheckpointName)
-		if err != nil || string(held) != "0\n7\n0 0\n1 10\n2 10\n3 15\n4 15\n5 15\n6 20\n" &&
-			string(held) != "0\n4\n0 0\n2 10\n5 15\n6 20\n" {
+		held, err := vfs.ReadFile(n.fs, "/b/t-0/"+leaderepoch.CheckpointName)
+		if err != nil || (string(held) != "0\n7\n0 0\n1 10\n2 10\n3 15\n4 15\n5 15\n6 20\n" &&
+			string(held) != "0\n4\n0 0\n2 10\n5 15\n6 20\n") {
 			t.Errorf("checkpoint: %q, %v", held, err)
 		}
 		n.mustProduce("t", 3)
 		n.restart()
 		if pos := n.partition("t").Positions(); pos.End != 23 || pos.HighWatermark != 23 {
-			t.Errorf("after a restart: %+v", pos)
+			t.Errorf("after a restart: %+v, want log end offset 23 and high watermark 23", pos)
 		}
 		if got := found(t, n.fs); !slices.Contains(got, "/b/t-0") || slices.Contains(got, "/data/t-0") {
 			t.Errorf("on disk after a restart: %v", got)
@@ -149,9 +150,9 @@ func TestE078_a_move(t *testing.T) {
 	})
 }
 
-// E-079: under load during a move, offsets stay contiguous, no read is out of range, and the high watermark never
+// Under load during a move, offsets stay contiguous, no read is out of range, and the high watermark never
 // decreases.
-func TestE079_a_move_under_load(t *testing.T) {
+func TestMoveUnderLoadKeepsOffsetsContiguous(t *testing.T) {
 	t.Parallel()
 	n := moving(t)
 	n.create("t", 1)
@@ -224,10 +225,10 @@ func TestE079_a_move_under_load(t *testing.T) {
 	}
 }
 
-// E-080: a new target deletes the first future replica, and the current directory cancels the move. An unknown path
+// A new target deletes the first future replica, and the current directory cancels the move. An unknown path
 // gets LOG_DIR_NOT_FOUND and an unknown partition UNKNOWN_TOPIC_OR_PARTITION. An unhosted one gets
 // REPLICA_NOT_AVAILABLE, and its directory is remembered.
-func TestE080_move_target_changes(t *testing.T) {
+func TestNewTargetReplacesOrCancelsAMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := moving(t)
 		n.create("t", 1)
@@ -237,12 +238,12 @@ func TestE080_move_target_changes(t *testing.T) {
 		n.move("/b")
 		n.move("/c")
 		if got := found(t, n.fs); !slices.Equal(got, []string{"/data/t-0", "/b/t-0...-delete", "/c/t-0...-future"}) {
-			t.Errorf("on disk: %v", got)
+			t.Errorf("on disk: %v, want [/data/t-0, /b/t-0...-delete, /c/t-0...-future]", got)
 		}
 		for _, c := range []struct {
 			topic, path string
 			want        error
-		}{{"t", "/nowhere", ErrUnknownLogDir}, {"t", "/c", nil}, {"no", "/b", core.ErrUnknownTopicOrPartition},
+		}{{"t", "/nowhere", ErrUnknownLogDir}, {"t", "/c", nil}, {"no", "/b", partitionstate.ErrUnknownTopicOrPartition},
 			{strings.Repeat("x", 220), "/b", ErrTopicNameTooLong}} {
 			if err := n.m.MoveReplica(c.topic, 0, c.path); !errors.Is(err, c.want) {
 				t.Errorf("%.5s to %s: %v, want %v", c.topic, c.path, err, c.want)
@@ -250,21 +251,21 @@ func TestE080_move_target_changes(t *testing.T) {
 		}
 		n.m.o.Dirs.Cordon([]string{"/b"})
 		if err := n.m.MoveReplica("t", 0, "/b"); !errors.Is(err, ErrCordonedLogDir) {
-			t.Errorf("to a cordoned directory: %v", err)
+			t.Errorf("to a cordoned directory: %v, want %q", err, ErrCordonedLogDir)
 		}
 		n.m.o.Dirs.Cordon(nil)
 		n.move("/data")
 		if got := n.replicas(); !slices.Equal(got, []string{"/data live lag 0"}) {
-			t.Errorf("after the move was cancelled: %v", got)
+			t.Errorf("after the move was cancelled: %v, want [/data live lag 0]", got)
 		}
 		settle(2 * time.Second)
 		if got := found(t, n.fs); !slices.Equal(got, []string{"/data/t-0"}) {
-			t.Errorf("on disk in the end: %v", got)
+			t.Errorf("on disk in the end: %v, want [/data/t-0]", got)
 		}
 		n.m.setRates(NoRates)
 		n.create("other", 1, 2, 3)
 		if err := n.m.MoveReplica("other", 0, "/c"); !errors.Is(err, ErrReplicaNotHere) {
-			t.Errorf("without a replica: %v", err)
+			t.Errorf("without a replica: %v, want %q", err, ErrReplicaNotHere)
 		}
 		wider := metadata.NewPartitionChange(topicID("other"), 0)
 		wider.Replicas, wider.Directories = []int32{2, 3, 1}, make([]kafka.UUID, 3)
@@ -276,9 +277,9 @@ func TestE080_move_target_changes(t *testing.T) {
 	})
 }
 
-// E-081: the source is truncated to 60 during a move. A future replica at 80 truncates too, one at 55 does not, and
+// The source is truncated to 60 during a move. A future replica at 80 truncates too, one at 55 does not, and
 // both end with the source's epochs.
-func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
+func TestMoveFollowsATruncationOfItsSource(t *testing.T) {
 	for _, at := range []int64{80, 55} {
 		synctest.Test(t, func(t *testing.T) {
 			n := moving(t)
@@ -305,7 +306,7 @@ func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if future.View().EndOffset == 0 {
+			if positionsOfLog(future).End == 0 {
 				if _, err := future.AppendAsFollower(raw, 1); err != nil {
 					t.Fatal(err)
 				}
@@ -327,15 +328,15 @@ func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 				t.Fatal(err)
 			}
 			n.m.setRates(NoRates)
-			before := fmt.Sprint(p.log().View().Epochs.Entries())
+			before := fmt.Sprint(loggedEpochs(p.log()))
 			settle(5 * time.Second)
 			if p.directory() != "/b" {
 				t.Fatalf("not moved: %v\n%s", n.replicas(), n.logs)
 			}
 			if pos := p.Positions(); pos.End != 70 {
-				t.Errorf("%+v", pos)
+				t.Errorf("the offsets are %+v, want log end offset 70", pos)
 			}
-			if got := fmt.Sprint(p.log().View().Epochs.Entries()); got != before {
+			if got := fmt.Sprint(loggedEpochs(p.log())); got != before {
 				t.Errorf("epochs %s, were %s", got, before)
 			}
 			all, err := p.ReadLog(0, make([]byte, 1<<20))
@@ -346,9 +347,9 @@ func TestE081_the_log_is_truncated_while_it_moves(t *testing.T) {
 	}
 }
 
-// E-082: if the target directory fails, the move ends and the partition stays online. If the source directory fails,
+// If the target directory fails, the move ends and the partition stays online. If the source directory fails,
 // the future replica does not replace it.
-func TestE082_a_directory_fails(t *testing.T) {
+func TestFailedDirectoryEndsAMove(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := make(chan kafka.UUID, 10)
 		n := moving(t)
@@ -362,7 +363,7 @@ func TestE082_a_directory_fails(t *testing.T) {
 		n.m.DirectoryOffline("/b", errors.New("pulled out"))
 		settle(time.Second)
 		if got := n.replicas(); !slices.Equal(got, []string{"/data live lag 0"}) {
-			t.Errorf("after the copy's directory failed: %v", got)
+			t.Errorf("after the copy's directory failed: %v, want [/data live lag 0]", got)
 		}
 		n.mustProduce("t", 1)
 		n.move("/c")
@@ -379,9 +380,9 @@ func TestE082_a_directory_fails(t *testing.T) {
 	})
 }
 
-// E-082, and P8: a crash at any disk operation of a move, with or without loss of unsynced data, leaves one complete
+// A crash at any disk operation of a move, with or without loss of unsynced data, leaves one complete
 // replica, and the move can be repeated.
-func TestE082_a_crash_at_any_point_of_a_move(t *testing.T) {
+func TestCrashAtAnyPointOfAMoveLeavesOneReplica(t *testing.T) {
 	t.Parallel()
 	for _, loss := range []vfs.Loss{vfs.LoseNothing, vfs.LoseUnsynced} {
 		for stop := 0; ; stop++ {
@@ -569,7 +570,7 @@ func TestOrphanedFutureReplicaPreventsEmptyLog(t *testing.T) {
 			t.Fatal(err)
 		}
 	}, with)
-	if _, err := n.m.Partition("t", 0); !errors.Is(err, core.ErrDirectoryMissing) {
+	if _, err := n.m.Partition("t", 0); !errors.Is(err, partitionstate.ErrDirectoryMissing) {
 		t.Error(err)
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -34,38 +35,31 @@ type Partition struct {
 	roleMu sync.RWMutex
 	// mu guards state, and orders high watermark updates.
 	mu    sync.Mutex
-	state *core.State
+	state *partitionstate.State
 	// lastFetch holds each follower's last fetch that returned records; see checkRefetch.
 	lastFetch map[int32]repeatedFetch
 
-	role atomic.Pointer[core.Role] // state.Role(), for lock-free reads
-	gone atomic.Pointer[error]     // see Err
+	role atomic.Pointer[partitionstate.Role] // state.Role(), for lock-free reads
+	gone atomic.Pointer[error]               // see Err
 	wait watchList
-	// checkpointedHW is the high watermark in the checkpoint at startup, until the replica is in the ISR again. If it is
-	// beyond the log end offset, the crash lost committed records.
+	// checkpointedHW is the high watermark in the checkpoint at startup, until the replica is in the ISR again. If it
+	// is beyond the log end offset, the crash lost committed records.
 	checkpointedHW atomic.Int64
 	// lastBatch is the state of the comparison with the leader's log by content.
 	lastBatch atomic.Pointer[lastBatchCheck]
 	// loadedLogChecked is set once checkLoadedLog has nothing left to do. Manager.applying guards it.
 	loadedLogChecked bool
 
-	remote  atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
-	elected atomic.Pointer[int32]          // the leader epoch for which awaitsTier holds, or nil
-	// tierReadIn is the leader epoch in which that wait has ended, and beforeElection the metadata that explains the
-	// election during the wait. Manager.applying guards both.
-	tierReadIn int32
-	// behindTier is set while a leader is suspended because the remote log is longer. Manager.applying guards it.
-	behindTier bool
-	// electedUncleanly describes the election in elected.
-	electedUncleanly atomic.Bool
-	synced           syncHistory
-	beforeElection   *metadata.Image
+	remote atomic.Pointer[tier.Partition] // nil unless the topic is or was tiered
+	// beforeElection is, in partitionstate.RoleElected, the metadata from before the election. It only serves to log
+	// the cause. Manager.applying guards it.
+	beforeElection *metadata.Image
 }
 
 func newPartition(m *Manager, topic string, id int32, topicID kafka.UUID, l *log.Log, minISR int) *Partition {
 	p := &Partition{
 		topic: topic, id: id, topicID: topicID, m: m, traffic: m.traffic.join(topic),
-		state: core.NewState(m.o.BrokerID, topic, id, minISR),
+		state: partitionstate.NewState(m.o.BrokerID, topic, id, minISR),
 	}
 	p.role.Store(p.state.Role())
 	p.use(l)
@@ -96,8 +90,12 @@ func (p *Partition) key() kafka.TopicIDPartition {
 	return kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id}
 }
 
+func (p *Partition) name() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: p.topic, Partition: p.id}
+}
+
 // Role returns the current role, which is immutable.
-func (p *Partition) Role() *core.Role { return p.role.Load() }
+func (p *Partition) Role() *partitionstate.Role { return p.role.Load() }
 
 // Err returns why the partition is unusable (deleted, reassigned, directory offline, log corrupt), or nil.
 func (p *Partition) Err() error {
@@ -108,38 +106,41 @@ func (p *Partition) Err() error {
 }
 
 // Positions returns the log's current offsets.
-func (p *Partition) Positions() core.Positions {
-	v := p.log().View()
+func (p *Partition) Positions() partitionstate.Positions { return positionsOfLog(p.log()) }
+
+func positionsOfLog(l *log.Log) partitionstate.Positions {
+	v := l.View()
 	defer v.Release()
 	return positionsOf(v)
 }
 
 // HighWatermarkAsLeader returns the high watermark if this broker has led continuously since leaderEpoch. Otherwise it
-// returns core.NoOffset, because that epoch's records may have been replaced.
+// returns partitionstate.NoOffset, because that epoch's records may have been replaced.
 func (p *Partition) HighWatermarkAsLeader(leaderEpoch int32) int64 {
 	role, v := p.roleAndView()
 	defer v.Release()
-	if role.Kind != core.RoleLeader || leaderEpoch < role.LeadingSince {
-		return core.NoOffset
+	if !role.HasLedSince(leaderEpoch) {
+		return partitionstate.NoOffset
 	}
 	return v.HighWatermark
 }
 
 // roleAndView returns a consistent role and log view: the view has no appends or truncations from a later role. The
 // caller releases the view.
-func (p *Partition) roleAndView() (*core.Role, *log.View) {
+func (p *Partition) roleAndView() (*partitionstate.Role, *log.View) {
 	for {
 		role, l := p.role.Load(), p.log()
 		v := l.View()
 		if p.role.Load() == role && p.log() == l {
 			return role, v
 		}
+		// The role or the log changed in between, so the view may belong to either.
 		v.Release()
 	}
 }
 
-func positionsOf(v *log.View) core.Positions {
-	return core.Positions{
+func positionsOf(v *log.View) partitionstate.Positions {
+	return partitionstate.Positions{
 		LogStart: v.LogStartOffset, LocalLogStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark,
 		LastStable: v.LastStableOffset, End: v.EndOffset, AckEnd: v.AckEnd, EpochsVerified: v.EpochsVerified(),
 	}
@@ -150,8 +151,12 @@ func (p *Partition) usable(topicID kafka.UUID) error {
 	if err := p.Err(); err != nil {
 		return err
 	}
-	if topicID != (kafka.UUID{}) && p.topicID != (kafka.UUID{}) && topicID != p.topicID {
-		return &core.InconsistentTopicIDError{Topic: p.topic, Partition: p.id, Requested: topicID, Have: p.topicID}
+	bothKnown := topicID != (kafka.UUID{}) && p.topicID != (kafka.UUID{})
+	if bothKnown && topicID != p.topicID {
+		// The topic was deleted and created again, and one side has not heard of it yet.
+		return &partitionstate.InconsistentTopicIDError{
+			Topic: p.topic, Partition: p.id, Requested: topicID, Have: p.topicID,
+		}
 	}
 	return nil
 }
@@ -165,59 +170,6 @@ func (p *Partition) stop(err error) {
 	p.wait.all()
 }
 
-// lead becomes leader, or updates the ISR within the current leader epoch. changed is false if l is stale.
-func (p *Partition) lead(l core.LeaderAndISR, now time.Time) (was, is *core.Role, changed bool, err error) {
-	p.roleMu.Lock()
-	p.mu.Lock()
-	was = p.state.Role()
-	v := p.log().View()
-	end := v.EndOffset
-	v.Release()
-	start, ok := p.state.BecomeLeader(l, end, now)
-	if ok && start.NewEpoch {
-		_, err = p.log().BecomeLeader(l.LeaderEpoch)
-	}
-	is = p.state.Role()
-	if ok && err == nil {
-		p.role.Store(is)
-		p.advanceLocked(now)
-	}
-	p.mu.Unlock()
-	p.roleMu.Unlock()
-	if err != nil {
-		p.stop(err)
-		return was, was, false, err
-	}
-	if ok {
-		p.wait.all()
-	}
-	return was, is, ok, nil
-}
-
-// follow becomes a follower of l.Leader. start specifies where fetching begins.
-func (p *Partition) follow(l core.LeaderAndISR) (was, is *core.Role, start core.FollowerStart, changed bool, err error) {
-	p.roleMu.Lock()
-	p.mu.Lock()
-	was = p.state.Role()
-	v := p.log().View()
-	latest, known := v.Epochs.Latest()
-	start, changed = p.state.BecomeFollower(l, positionsOf(v), latest.Epoch, known)
-	v.Release()
-	is = p.state.Role()
-	p.mu.Unlock()
-	if start.Truncate {
-		// Without epochs, records above the high watermark cannot be validated. Truncate before publishing the role,
-		// after which a fetcher may append and acknowledge new records.
-		err = p.log().TruncateTo(start.FetchOffset, "no leader epoch is known")
-	}
-	p.role.Store(is)
-	p.roleMu.Unlock()
-	if changed {
-		p.wait.all()
-	}
-	return was, is, start, changed, err
-}
-
 // advanceLocked advances the high watermark if possible. The leader counts with its AckEnd, so under flush.messages
 // consumers see a record only after its flush, while followers may fetch it earlier. The caller holds mu.
 func (p *Partition) advanceLocked(now time.Time) (moved bool) {
@@ -228,7 +180,19 @@ func (p *Partition) advanceLocked(now time.Time) (moved bool) {
 	if ok {
 		p.log().SetHighWatermark(next)
 	}
+	if invariant.Enabled {
+		p.checkPositions()
+	}
 	return ok
+}
+
+// checkPositions asserts P2 for the offsets on which the replication decisions are based.
+func (p *Partition) checkPositions() {
+	pos := p.Positions()
+	ordered := pos.LogStart <= pos.HighWatermark && pos.HighWatermark <= pos.End && pos.LastStable <= pos.HighWatermark
+	if !ordered { // so that a passing check does not allocate
+		invariant.Check(false, "P2: the offsets of %s-%d are out of order: %+v", p.topic, p.id, pos)
+	}
 }
 
 // wakeWaiters wakes the waiters whose offset has been reached.
@@ -245,6 +209,7 @@ func (p *Partition) flushed(err error) {
 		p.wait.all()
 		return
 	}
+	// A stopped partition may be about to lose its log, so it commits nothing more.
 	p.mu.Lock()
 	if p.Err() == nil {
 		p.advanceLocked(p.m.now())
@@ -271,38 +236,51 @@ func (p *Partition) raiseMinISR(n int) {
 	p.state.RaiseMinISR(n)
 }
 
-// append writes one batch as leader, holding off role changes until it is published. If all is set, min.insync.replicas
+// append writes one batch as leader, holding off role changes until it is published. With acksAll, min.insync.replicas
 // is enforced. leaderEpoch must be current or -1. With a single replica, the append also commits the batch.
 func (p *Partition) append(
-	records []byte, all bool, leaderEpoch int32, o log.AppendOptions,
-) (info log.AppendInfo, role *core.Role, err error) {
+	records []byte, acks int16, leaderEpoch int32, o log.AppendOptions,
+) (info log.AppendInfo, role *partitionstate.Role, err error) {
 	p.roleMu.RLock()
 	role = p.role.Load()
-	if err = p.Err(); err == nil {
-		err = role.Check(leaderEpoch, leaderEpoch != core.NoEpoch, true)
-	}
-	if err == nil {
-		p.mu.Lock()
-		if all {
-			err = p.state.CheckAppendAll()
-		}
-		o.Alone, o.Deferred = p.state.Alone(), true
-		p.mu.Unlock()
-	}
-	if err == nil {
-		info, err = p.log().AppendAsLeader(records, role.LeaderEpoch, o)
-	}
-	if err == nil && !info.Duplicate && !info.Replicated {
-		p.mu.Lock()
-		p.advanceLocked(p.m.now())
-		p.mu.Unlock()
-	}
+	info, err = p.appendInRole(role, records, acks, leaderEpoch, o)
 	p.roleMu.RUnlock()
 	if err != nil {
+		// failedIO may stop the partition, which needs roleMu.
 		return log.AppendInfo{}, role, p.failedIO(err)
 	}
 	p.wakeWaiters()
 	return info, role, nil
+}
+
+// appendInRole is the part of append for which the caller read-locks roleMu.
+func (p *Partition) appendInRole(
+	role *partitionstate.Role, records []byte, acks int16, leaderEpoch int32, o log.AppendOptions,
+) (info log.AppendInfo, err error) {
+	if err := p.Err(); err != nil {
+		return info, err
+	}
+	if err := role.CheckLeader(leaderEpoch); err != nil {
+		return info, err
+	}
+	p.mu.Lock()
+	if acks == acksAll {
+		err = p.state.CheckAppendAll()
+	}
+	o.Alone = p.state.Alone()
+	p.mu.Unlock()
+	if err != nil {
+		return info, err
+	}
+	o.Deferred = true // appends share one flush in the background, after which the log calls p.flushed
+	info, err = p.log().AppendAsLeader(records, role.LeaderEpoch, o)
+	if err == nil && !info.Duplicate && !info.Replicated {
+		// If the leader is alone in the ISR, no follower's fetch will come to advance the high watermark.
+		p.mu.Lock()
+		p.advanceLocked(p.m.now())
+		p.mu.Unlock()
+	}
+	return info, err
 }
 
 // failedIO stops the partition or its directory if err is fatal to the log; a rolled-back write is not. It returns err,
@@ -315,12 +293,15 @@ func (p *Partition) failedIO(err error) error {
 		p.m.DirectoryOffline(storage.Dir, storage)
 	case errors.As(err, &corrupt):
 		if l := p.log(); l.Err() == nil {
-			l.SuspectSegment(corrupt) // only a read failed
+			// Only a read failed. The other segments stay available, and the scrubber checks and repairs this one.
+			l.SuspectSegment(corrupt)
 		} else if p.Err() == nil {
+			// The log itself has failed. The controller must hear of it, so that it elects another replica.
 			p.stop(err)
 			p.m.reportLost(p.topicID, p.id)
 		}
 	case errors.Is(err, log.ErrClosed) && p.Err() != nil:
+		// The request raced with a deletion or shutdown, whose error tells the client what to do.
 		return p.Err()
 	}
 	return err
@@ -336,7 +317,7 @@ func (p *Partition) acked(required int64, epoch int32) (done bool, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	role := p.state.Role()
-	if role.Kind != core.RoleLeader || epoch < role.LeadingSince {
+	if !role.HasLedSince(epoch) {
 		return true, role.NotLeader()
 	}
 	v := p.log().View()
@@ -351,20 +332,22 @@ func (p *Partition) flushedTo(required int64, epoch int32) (done bool, err error
 	}
 	role, v := p.roleAndView()
 	defer v.Release()
-	if v.EndOffset < required && (role.Kind != core.RoleLeader || epoch < role.LeadingSince) {
-		return true, role.NotLeader() // truncated after a leader change
+	if v.EndOffset < required && !role.HasLedSince(epoch) {
+		// The records were truncated after a leader change, so no flush will reach them.
+		return true, role.NotLeader()
 	}
 	return v.AckEnd >= required, nil
 }
 
 // followerFetched records a follower fetch served under role, then expands the ISR and advances the high watermark if
 // possible.
-func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error {
+func (p *Partition) followerFetched(f partitionstate.FollowerFetch, role *partitionstate.Role) error {
 	p.mu.Lock()
-	now := p.state.Role()
-	if now.LeaderEpoch != role.LeaderEpoch || now.Kind != core.RoleLeader {
+	current := p.state.Role()
+	if current.LeaderEpoch != role.LeaderEpoch || current.Kind != partitionstate.RoleLeader {
+		// The fetch was checked for divergence in another epoch, so its offset may not describe this log.
 		p.mu.Unlock()
-		return now.NotLeader()
+		return current.NotLeader()
 	}
 	if err := p.state.UpdateFollower(f, p.m.broker); err != nil {
 		p.mu.Unlock()
@@ -377,6 +360,7 @@ func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error
 	p.advanceLocked(f.At)
 	p.mu.Unlock()
 	if propose {
+		// This comes after the unlock, because the response may arrive within the call, and takes the locks again.
 		p.m.proposeISR(p, change)
 	}
 	p.wakeWaiters()
@@ -385,7 +369,8 @@ func (p *Partition) followerFetched(f core.FollowerFetch, role *core.Role) error
 
 // shrinkISR proposes removing lagging followers from the ISR.
 func (p *Partition) shrinkISR(now time.Time) {
-	if p.Err() != nil || len(p.role.Load().ISR) < 2 {
+	hasFollowersInSync := len(p.role.Load().ISR) > 1
+	if p.Err() != nil || !hasFollowersInSync {
 		return
 	}
 	p.mu.Lock()
@@ -401,15 +386,16 @@ func (p *Partition) shrinkISR(now time.Time) {
 
 // alterPartitionDone applies an AlterPartition response.
 func (p *Partition) alterPartitionDone(
-	sent core.AlterPartition, outcome core.AlterOutcome, returned core.LeaderAndISR,
-) (was, is *core.Role, reaction core.AlterReaction) {
+	sent partitionstate.AlterPartition, outcome partitionstate.AlterOutcome, returned partitionstate.LeaderAndISR,
+) (was, is *partitionstate.Role, reaction partitionstate.AlterReaction) {
 	p.roleMu.Lock()
 	p.mu.Lock()
 	was = p.state.Role()
 	reaction = p.state.AlterPartitionDone(sent, outcome, returned)
 	is = p.state.Role()
 	p.role.Store(is)
-	moved := reaction == core.AlterAdopted && p.Err() == nil && p.advanceLocked(p.m.now())
+	// A larger ISR may have reached min.insync.replicas, which lets the high watermark advance again.
+	moved := reaction == partitionstate.AlterAdopted && p.Err() == nil && p.advanceLocked(p.m.now())
 	p.mu.Unlock()
 	p.roleMu.Unlock()
 	if moved {
@@ -421,19 +407,20 @@ func (p *Partition) alterPartitionDone(
 // AppendCoordinator appends a batch to an internal topic with acks=all checks. The batch is committed once
 // HighWatermarkAsLeader exceeds last.
 //
-// Nothing is written if leaderEpoch, the coordinator's epoch, is not current (*core.FencedLeaderEpochError,
-// *core.UnknownLeaderEpochError or *core.NotLeaderOrFollowerError), or if expectedEnd is neither -1 nor the log end
-// offset (*log.UnexpectedOffsetError).
+// Nothing is written if leaderEpoch, the coordinator's epoch, is not current (*partitionstate.FencedLeaderEpochError,
+// *partitionstate.UnknownLeaderEpochError or *partitionstate.NotLeaderOrFollowerError), or if expectedEnd is neither -1
+// nor the log end offset (*log.UnexpectedOffsetError).
 func (p *Partition) AppendCoordinator(
 	records []byte, leaderEpoch int32, expectedEnd int64, c CoordinatorAppend,
 ) (base, last int64, err error) {
 	o := log.AppendOptions{
-		Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != core.NoOffset, ExpectedEndOffset: expectedEnd,
-		Guard: c.Guard, TxnV2: c.TxnV2,
+		Origin: log.OriginCoordinator, CheckEndOffset: expectedEnd != partitionstate.NoOffset,
+		ExpectedEndOffset: expectedEnd,
+		Guard:             c.Guard, TxnV2: c.TxnV2,
 	}
-	info, _, err := p.append(records, true, leaderEpoch, o)
+	info, _, err := p.append(records, acksAll, leaderEpoch, o)
 	if err != nil {
-		return core.NoOffset, core.NoOffset, err
+		return partitionstate.NoOffset, partitionstate.NoOffset, err
 	}
 	return info.BaseOffset, info.LastOffset, nil
 }
@@ -449,7 +436,7 @@ type TxnGuard = log.TxnGuard
 
 // GuardTxnOffsets checks leadership and calls [log.Log.GuardTxnOffsets].
 func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
-	if err := p.Role().Check(core.NoEpoch, false, true); err != nil {
+	if err := p.Role().CheckLeader(partitionstate.NoEpoch); err != nil {
 		return TxnGuard{}, err
 	}
 	return p.log().GuardTxnOffsets(producerID, producerEpoch, v2)
@@ -458,15 +445,12 @@ func (p *Partition) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bo
 // MaxBatchBytes returns the topic's max.message.bytes.
 func (p *Partition) MaxBatchBytes() int { return int(p.log().Config().MaxMessageBytes) }
 
-// LeaderEpochs returns the log's leader epoch history, oldest first. On a leader it ends with the current epoch.
-func (p *Partition) LeaderEpochs() []epoch.Entry {
-	role, v := p.roleAndView()
+// LeaderEpochs returns the log's leader epoch history, oldest first. On a leader it ends with the current epoch, even
+// if that has no records, because lead adds the epoch to the log before it publishes the role. The share coordinator
+// relies on that: it takes a stored history that ends earlier for an outdated one, and then detects no truncation.
+func (p *Partition) LeaderEpochs() []leaderepoch.Entry {
+	v := p.log().View()
 	defer v.Release()
-	if epochs, _, err := v.Epochs.Assign(role.LeaderEpoch, role.EpochStart); err == nil {
-		if latest, ok := v.Epochs.Latest(); !ok || latest.Epoch < role.LeaderEpoch {
-			return epochs.Entries()
-		}
-	}
 	return v.Epochs.Entries()
 }
 
@@ -496,6 +480,7 @@ func (p *Partition) ReadLog(offset int64, buf []byte) ([]byte, error) {
 		return nil, p.failedIO(err)
 	}
 	p.checkCRCs(offset, buf)
+	// The size limit may have cut the last batch short.
 	whole := 0
 	for b, err := range record.Batches(buf) {
 		if err != nil {

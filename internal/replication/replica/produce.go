@@ -26,6 +26,13 @@ type ProducePartition struct {
 	rejected error
 }
 
+// The values of a Produce request's acks.
+const (
+	acksAll    int16 = -1
+	acksNone   int16 = 0
+	acksLeader int16 = 1
+)
+
 // ProduceRequest lists the batches to append, in order.
 type ProduceRequest struct {
 	// Acks selects when a batch completes: 0 after the leader's write, 1 after any flush that flush.messages requires,
@@ -104,6 +111,7 @@ func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 		size := len(req.Partitions[i].Records)
 		p, info := d.append(&req, i, o)
 		if err := d.results[i].Err; err != nil {
+			// Each partition keeps at least one, so that its producer learns what is wrong.
 			recordErrors -= limitRecordErrors(err, max(recordErrors, 1))
 		}
 		m.traffic.all.produced(&d.results[i], size, info.Duplicate)
@@ -111,6 +119,7 @@ func (m *Manager) Produce(req ProduceRequest) *DelayedProduce {
 			p.traffic.produced(&d.results[i], size, info.Duplicate)
 		}
 		if info.SyncedEpochs && !epochsSynced {
+			// This was the first batch of a leader epoch. After a failover, the other partitions have new epochs too.
 			m.syncEpochs(req.Partitions[i+1:])
 			epochsSynced = true
 		}
@@ -127,6 +136,7 @@ func (m *Manager) syncEpochs(partitions []ProducePartition) {
 	forEachParallel(partitions, func(in ProducePartition) {
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
 		if err != nil || in.rejected != nil {
+			// No append will follow, so nothing needs the epoch yet.
 			return
 		}
 		p.roleMu.RLock()
@@ -141,21 +151,26 @@ func (m *Manager) syncEpochs(partitions []ProducePartition) {
 // append writes the i-th batch and fills in its result. p is nil when the partition is not here.
 func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions) (p *Partition, info log.AppendInfo) {
 	in, out := &req.Partitions[i], &d.results[i]
-	*out = ProduceResult{Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition,
-		BaseOffset: core.NoOffset, LastOffset: core.NoOffset, LogAppendTime: -1, LogStartOffset: core.NoOffset}
-	if req.Acks < -1 || req.Acks > 1 {
-		out.Err = core.ErrInvalidRequiredAcks
+	*out = ProduceResult{
+		Topic: in.Topic, TopicID: in.TopicID, Partition: in.Partition, LogAppendTime: -1,
+		BaseOffset: partitionstate.NoOffset, LastOffset: partitionstate.NoOffset,
+		LogStartOffset: partitionstate.NoOffset,
+	}
+	if req.Acks != acksAll && req.Acks != acksNone && req.Acks != acksLeader {
+		out.Err = partitionstate.ErrInvalidRequiredAcks
 		return nil, info
 	}
-	if p, out.Err = d.m.find(in.Topic, in.TopicID, in.Partition); out.Err != nil {
+	p, out.Err = d.m.find(in.Topic, in.TopicID, in.Partition)
+	if out.Err != nil {
 		return nil, info
 	}
-	if out.Err = in.rejected; out.Err != nil {
+	out.Err = in.rejected
+	if out.Err != nil {
 		out.Rejected = true
 		return p, info
 	}
 	o.Guard = in.guard
-	info, role, err := p.append(in.Records, req.Acks == -1, core.NoEpoch, o)
+	info, role, err := p.append(in.Records, req.Acks, partitionstate.NoEpoch, o)
 	if err != nil {
 		out.Err = err
 		return p, log.AppendInfo{}
@@ -163,10 +178,13 @@ func (d *DelayedProduce) append(req *ProduceRequest, i int, o log.AppendOptions)
 	d.throttle = max(d.throttle, info.Throttle)
 	out.BaseOffset, out.LastOffset = info.BaseOffset, info.LastOffset
 	out.LogAppendTime, out.LogStartOffset = info.LogAppendTime, info.LogStartOffset
-	if req.Acks == -1 && !info.Replicated || req.Acks == 1 && info.Held {
+	awaitsReplication := req.Acks == acksAll && !info.Replicated
+	awaitsFlush := req.Acks == acksLeader && info.Held
+	if awaitsReplication || awaitsFlush {
 		a := &pendingAck{
-			all: req.Acks == -1, d: d, p: p, result: out, required: info.LastOffset + 1, epoch: role.LeaderEpoch,
+			all: awaitsReplication, d: d, p: p, result: out, required: info.LastOffset + 1, epoch: role.LeaderEpoch,
 		}
+		// A duplicate of an earlier batch, for example, may be acknowledged already.
 		if done, err := a.reached(); done {
 			out.settle(err)
 		} else {
@@ -188,10 +206,10 @@ func (a *pendingAck) reached() (done bool, err error) {
 func (d *DelayedProduce) park(timeout time.Duration) {
 	d.open = len(d.pending)
 	d.done = make(chan struct{})
-	// The timer starts last, so that it cannot fire before all watches are registered.
 	if !d.m.purgatory.enter() {
+		// Too many requests wait already. The batches stay in the log, as after any timeout.
 		for _, a := range d.pending {
-			a.result.settle(core.ErrTimedOut)
+			a.result.settle(partitionstate.ErrTimedOut)
 		}
 		close(d.done)
 		return
@@ -207,13 +225,18 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 	for _, a := range d.pending {
 		a.wake()
 	}
+	// The timer starts last, so that it cannot fire before all watches are registered.
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
-	case d.open == 0 || !d.pending[0].all: // acks is the same for the whole request
+	case d.open == 0:
+	// The checks above have completed every batch.
+	case !d.pending[0].all:
+	// acks is the same for the whole request. With acks=1 it waits only for flushes, which have no timeout.
 	case timeout > 0:
 		d.timer = time.AfterFunc(timeout, d.expire)
 	default:
+		// The producer asked not to wait, so this does not count as a timeout in the metrics.
 		d.expireLocked(func() {})
 	}
 }
@@ -222,7 +245,7 @@ func (d *DelayedProduce) park(timeout time.Duration) {
 func (r *ProduceResult) settle(err error) {
 	if err != nil {
 		r.Err = err
-		r.BaseOffset, r.LastOffset, r.LogAppendTime = core.NoOffset, core.NoOffset, -1
+		r.BaseOffset, r.LastOffset, r.LogAppendTime = partitionstate.NoOffset, partitionstate.NoOffset, -1
 	}
 }
 
@@ -233,11 +256,13 @@ func (a *pendingAck) wake() {
 		if !a.overdue.Load() {
 			return
 		}
-		if done, err = a.p.flushedTo(a.required, a.epoch); !done {
+		// The timeout has passed, and the response was only held back for the flush; see expireLocked.
+		done, err = a.p.flushedTo(a.required, a.epoch)
+		if !done {
 			return
 		}
 		if err == nil {
-			err = core.ErrTimedOut
+			err = partitionstate.ErrTimedOut
 		}
 	}
 	a.d.mu.Lock()
@@ -248,12 +273,14 @@ func (a *pendingAck) wake() {
 // finish completes the batch once, and the request if no batches remain. The caller holds d.mu.
 func (a *pendingAck) finish(err error) {
 	if a.settled {
+		// A wakeup and the timeout, or two wakeups, have raced.
 		return
 	}
 	a.settled = true
 	a.result.settle(err)
 	a.watch.remove()
-	if a.d.open--; a.d.open == 0 {
+	a.d.open--
+	if a.d.open == 0 {
 		if a.d.timer != nil {
 			a.d.timer.Stop()
 		}
@@ -266,7 +293,7 @@ func (a *pendingAck) finish(err error) {
 func (d *DelayedProduce) expire() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.expireLocked(d.m.events.produceTimedOut)
+	d.expireLocked(d.m.counters.produceTimedOut)
 }
 
 // expireLocked times out the pending batches. Unflushed batches first wait for their flush, because the timeout covers
@@ -281,12 +308,13 @@ func (d *DelayedProduce) expireLocked(count func()) {
 			a.overdue.Store(true)
 			a.watch = watch{kind: boundAck, offset: a.required - 1, waiter: a}
 			a.p.wait.add(&a.watch)
+			// The flush may have completed before the new watch was in place.
 			if done, _ = a.p.flushedTo(a.required, a.epoch); !done {
 				continue
 			}
 		}
 		count()
-		a.finish(core.ErrTimedOut)
+		a.finish(partitionstate.ErrTimedOut)
 	}
 }
 
@@ -302,6 +330,7 @@ func limitRecordErrors(err error, limit int) int {
 		return 0
 	}
 	if len(*records) > limit {
+		// A copy, so that the large array can be freed.
 		*records = slices.Clone((*records)[:limit])
 	}
 	return len(*records)

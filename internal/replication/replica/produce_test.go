@@ -13,9 +13,9 @@ import (
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
-// TestE045_required_acks: a sole ISR member completes acks 0, 1 and all immediately and advances the high watermark.
-// Other values (E-045) and unhosted or unknown partitions are rejected.
-func TestE045_required_acks(t *testing.T) {
+// A sole ISR member completes acks 0, 1 and all immediately and advances the high watermark.
+// Other values and unhosted or unknown partitions are rejected.
+func TestSoleReplicaAcknowledgesAtOnce(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.create("t", 1)
@@ -29,16 +29,16 @@ func TestE045_required_acks(t *testing.T) {
 			t.Errorf("acks %d: %+v", acks, pos)
 		}
 	}
-	if r := n.produceAcks("t", 2, stamped(1, 0)); kind(r.Err) != "21" || r.BaseOffset != -1 {
+	if r := n.produceAcks("t", 2, stamped(1, 0)); kind(r.Err) != "INVALID_REQUIRED_ACKS" || r.BaseOffset != -1 {
 		t.Errorf("acks 2: %+v", r)
 	}
 	r := n.produceAcks("elsewhere", 1, stamped(1, 0))
-	var not *core.NotLeaderOrFollowerError
-	if !errors.As(r.Err, &not) || not.Current != (core.LeaderAndEpoch{Leader: 2, Epoch: 0}) {
+	var not *partitionstate.NotLeaderOrFollowerError
+	if !errors.As(r.Err, &not) || not.Current != (partitionstate.LeaderAndEpoch{Leader: 2, Epoch: 0}) {
 		t.Errorf("elsewhere: %v", r.Err)
 	}
-	if r := n.produceAcks("nowhere", 1, stamped(1, 0)); kind(r.Err) != "3" {
-		t.Errorf("nowhere: %v", r.Err)
+	if r := n.produceAcks("nowhere", 1, stamped(1, 0)); kind(r.Err) != "UNKNOWN_TOPIC_OR_PARTITION" {
+		t.Errorf("nowhere: %v, want UNKNOWN_TOPIC_OR_PARTITION", r.Err)
 	}
 }
 
@@ -54,38 +54,40 @@ func TestProduceManyPartitions(t *testing.T) {
 	}})
 	<-d.Done()
 	r := d.Results()
-	if r[0].BaseOffset != 0 || kind(r[1].Err) != "3" || r[2].Err == nil || r[2].BaseOffset != -1 ||
+	if r[0].BaseOffset != 0 || kind(r[1].Err) != "UNKNOWN_TOPIC_OR_PARTITION" || r[2].Err == nil ||
+		r[2].BaseOffset != -1 ||
 		r[3].BaseOffset != 2 || r[3].LastOffset != 4 {
 		t.Errorf("%+v", r)
 	}
 }
 
-// TestE044_under_min_isr: with one of two replicas down and min ISR 2, acks=all is rejected before the append. An
+// With one of two replicas down and min ISR 2, acks=all is rejected before the append. An
 // acks=1 record stays invisible until the follower returns.
-func TestE044_under_min_isr(t *testing.T) {
+func TestProduceBelowMinISRIsRejectedBeforeTheAppend(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.configs["t"] = TopicConfig{MinISR: 2}
 	n.register(1, 2)
 	n.create("t", 1, 1, 2)
 	n.setISR("t", 1)
-	if r := n.produce("t", stamped(1, 0)); kind(r.Err) != "19" || n.partition("t").Positions().End != 0 {
+	if r := n.produce("t", stamped(1, 0)); kind(r.Err) != "NOT_ENOUGH_REPLICAS" ||
+		n.partition("t").Positions().End != 0 {
 		t.Errorf("acks=all: %+v", r)
 	}
 	if r := n.produceAcks("t", 1, stamped(1, 0)); r.Err != nil {
-		t.Errorf("acks=1: %+v", r)
+		t.Errorf("acks=1: %+v, want no error", r)
 	}
 	if got := n.fetch(consume(0, -1, -1)); got != "empty" {
-		t.Errorf("a consumer sees %s", got)
+		t.Errorf("a consumer sees %s, want empty", got)
 	}
 	n.shadow(1, 0)
 	a := <-n.altered
-	if a.change.Joining != 2 || a.change.NewISR[1] != (core.ISRMember{ID: 2, BrokerEpoch: 20}) {
+	if a.change.Joining != 2 || a.change.NewISR[1] != (partitionstate.ISRMember{ID: 2, BrokerEpoch: 20}) {
 		t.Errorf("%+v", a.change)
 	}
-	a.done(core.AlterAccepted, core.LeaderAndISR{Leader: 1, LeaderEpoch: 0, PartitionEpoch: 2, ISR: []int32{1, 2}})
+	a.done(partitionstate.AlterAccepted, partitionstate.LeaderAndISR{Leader: 1, LeaderEpoch: 0, PartitionEpoch: 2, ISR: []int32{1, 2}})
 	if got := n.fetch(consume(0, -1, -1)); got != "[0-0 e0]" {
-		t.Errorf("with the peer back a consumer sees %s", got)
+		t.Errorf("with the peer back a consumer sees %s, want [0-0 e0]", got)
 	}
 }
 
@@ -95,7 +97,7 @@ func (n *node) shadow(offset int64, epoch int32) {
 	req := consume(offset, -1, epoch)
 	req.ReplicaID, req.ReplicaEpoch = 2, 20
 	req.Partitions[0].LogStartOffset = 0
-	if s := n.fetch(req); s == "6" || s == "74" || s == "75" {
+	if s := n.fetch(req); s == "NOT_LEADER_OR_FOLLOWER" || s == "FENCED_LEADER_EPOCH" || s == "UNKNOWN_LEADER_EPOCH" {
 		n.t.Fatalf("follower's fetch: %s", s)
 	}
 }
@@ -144,27 +146,27 @@ func TestDelayedProduceTimesOut(t *testing.T) {
 			})
 		}
 		began := time.Now()
-		if d := request(0); kind(d.Results()[0].Err) != "7" {
-			t.Errorf("no time: %v", d.Results()[0].Err)
+		if d := request(0); kind(d.Results()[0].Err) != "REQUEST_TIMED_OUT" {
+			t.Errorf("no time: %v, want REQUEST_TIMED_OUT", d.Results()[0].Err)
 		}
 		d := request(time.Second)
-		if full := request(time.Hour); kind(full.Results()[0].Err) != "7" {
-			t.Errorf("purgatory full: %v", full.Results()[0].Err)
+		if full := request(time.Hour); kind(full.Results()[0].Err) != "REQUEST_TIMED_OUT" {
+			t.Errorf("purgatory full: %v, want REQUEST_TIMED_OUT", full.Results()[0].Err)
 		}
 		<-d.Done()
-		if r := d.Results()[0]; kind(r.Err) != "7" || r.BaseOffset != -1 || r.LogStartOffset != 0 ||
+		if r := d.Results()[0]; kind(r.Err) != "REQUEST_TIMED_OUT" || r.BaseOffset != -1 || r.LogStartOffset != 0 ||
 			time.Since(began) != time.Second {
 			t.Errorf("%+v after %v", r, time.Since(began))
 		}
-		if n.events.Counts().ProduceTimeouts != 1 || n.m.purgatory.waiting.Load() != 0 {
-			t.Errorf("%+v", n.events.Counts())
+		if n.counters.Counts().ProduceTimeouts != 1 || n.m.purgatory.waiting.Load() != 0 {
+			t.Errorf("%+v", n.counters.Counts())
 		}
 	})
 }
 
-// TestE046_leadership_lost_while_waiting: a pending acks=all produce fails with NOT_LEADER_OR_FOLLOWER on a leader
+// A pending acks=all produce fails with NOT_LEADER_OR_FOLLOWER on a leader
 // change, but keeps waiting if the same broker is re-elected.
-func TestE046_leadership_lost_while_waiting(t *testing.T) {
+func TestPendingProduceFailsWhenLeadershipIsLost(t *testing.T) {
 	t.Parallel()
 	n := newNode(t)
 	n.register(1, 2)
@@ -180,8 +182,8 @@ func TestE046_leadership_lost_while_waiting(t *testing.T) {
 	}
 	n.elect("t", 2)
 	<-d.Done()
-	if r := d.Results()[0]; kind(r.Err) != "6" {
-		t.Errorf("%+v", r)
+	if r := d.Results()[0]; kind(r.Err) != "NOT_LEADER_OR_FOLLOWER" {
+		t.Errorf("%+v, want NOT_LEADER_OR_FOLLOWER", r)
 	}
 }
 
@@ -206,7 +208,7 @@ func TestNotEnoughReplicasAfterAppend(t *testing.T) {
 	p.mu.Unlock()
 	p.wakeWaiters()
 	<-d.Done()
-	if r := d.Results()[0]; kind(r.Err) != "20" || p.Positions().End != 1 {
+	if r := d.Results()[0]; kind(r.Err) != "NOT_ENOUGH_REPLICAS_AFTER_APPEND" || p.Positions().End != 1 {
 		t.Errorf("%+v", r)
 	}
 }
@@ -225,17 +227,17 @@ func TestMinISRChangeMovesTheHighWatermark(t *testing.T) {
 		ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "min.insync.replicas", Value: &one,
 	})
 	if pos := n.partition("t").Positions(); pos.HighWatermark != 3 {
-		t.Errorf("%+v", pos)
+		t.Errorf("the offsets are %+v, want high watermark 3", pos)
 	}
 	if r := n.produceAcks("t", 1, stamped(30, 0)); r.Err == nil {
 		t.Error("max.message.bytes is not in force")
 	}
 }
 
-// TestE031_read_committed_and_E039: an open transaction from offset 20 on: read_committed waits at LSO 20 while HW
+// An open transaction from offset 20 on: read_committed waits at LSO 20 while HW
 // grows, latest is 25 uncommitted and 20 committed, a time above the LSO is not found; after the abort the records come
 // with the aborted transaction.
-func TestE031_read_committed_and_E039(t *testing.T) {
+func TestReadCommittedStopsAtTheLastStableOffset(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := fixtureF1(t)
 		b := record.NewBuilder(record.BuilderOptions{
@@ -254,18 +256,18 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 			t.Fatalf("%+v", r)
 		}
 		if pos := n.partition("t").Positions(); pos.LastStable != 20 || pos.HighWatermark != 25 {
-			t.Fatalf("%+v", pos)
+			t.Fatalf("the offsets are %+v, want last stable offset 20 and high watermark 25", pos)
 		}
-		list := func(iso core.Isolation, ts int64) string {
-			return n.listAs(ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7, Isolation: iso,
+		list := func(iso partitionstate.Isolation, ts int64) string {
+			return n.listAs(ListOffsetsRequest{ReplicaID: partitionstate.ConsumerID, Version: 7, Isolation: iso,
 				Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: ts}}})
 		}
 		if got := list(0, -1) + list(1, -1) + list(0, 23000) +
 			list(1, 23000); got != "(25,-1,5)(20,-1,5)(22,23000,5)(-1,-1,-1)" {
-			t.Errorf("E-039: %s", got)
+			t.Errorf("%s", got)
 		}
 		req := consume(20, -1, -1)
-		req.Isolation, req.MaxWait = core.ReadCommitted, 30*time.Second
+		req.Isolation, req.MaxWait = partitionstate.ReadCommitted, 30*time.Second
 		got := make(chan *FetchResult)
 		began := time.Now()
 		go func() { got <- n.m.Fetch(t.Context(), req) }()
@@ -289,7 +291,7 @@ func TestE031_read_committed_and_E039(t *testing.T) {
 		if time.Since(began) != 0 {
 			t.Errorf("after %v", time.Since(began))
 		}
-		req.Isolation = core.ReadUncommitted
+		req.Isolation = partitionstate.ReadUncommitted
 		res = n.m.Fetch(t.Context(), req)
 		if res.Partitions[0].AbortedTxns != nil {
 			t.Error("aborted transactions told to read_uncommitted")
@@ -313,7 +315,7 @@ func TestAppendCoordinator(t *testing.T) {
 		t.Fatalf("%d %d %v", base, last, err)
 	}
 	if mu.Lock(); heard != 3 {
-		t.Errorf("heard of %d", heard)
+		t.Errorf("heard of %d, want 3", heard)
 	}
 	mu.Unlock()
 	stop()
@@ -322,8 +324,8 @@ func TestAppendCoordinator(t *testing.T) {
 		t.Errorf("wrong end: %v", err)
 	}
 	n.elect("t", 1)
-	if _, _, err := p.AppendCoordinator(stamped(3, 0), 0, 3, CoordinatorAppend{}); kind(err) != "74" {
-		t.Errorf("old epoch: %v", err)
+	if _, _, err := p.AppendCoordinator(stamped(3, 0), 0, 3, CoordinatorAppend{}); kind(err) != "FENCED_LEADER_EPOCH" {
+		t.Errorf("old epoch: %v, want FENCED_LEADER_EPOCH", err)
 	}
 	if _, _, err := p.AppendCoordinator(stamped(2, 0), 1, -1, CoordinatorAppend{}); err != nil || heard != 3 {
 		t.Errorf("%v, heard of %d after stop", err, heard)

@@ -23,7 +23,7 @@ const (
 	boundAny                            // any change at all
 )
 
-func (k boundKind) of(pos core.Positions) int64 {
+func (k boundKind) of(pos partitionstate.Positions) int64 {
 	switch k {
 	case boundEnd:
 		return pos.End
@@ -65,6 +65,7 @@ func (l *watchList) add(w *watch) {
 func (w *watch) remove() {
 	l := w.list
 	if l == nil {
+		// It was never added.
 		return
 	}
 	l.mu.Lock()
@@ -72,6 +73,7 @@ func (w *watch) remove() {
 	if w.at < 0 {
 		return
 	}
+	// The last watch takes the free place, so that a removal needs no search.
 	last := len(l.watches) - 1
 	moved := l.watches[last]
 	l.watches[w.at], moved.at = moved, w.at
@@ -84,7 +86,7 @@ func (w *watch) remove() {
 func (l *watchList) empty() bool { return l.count.Load() == 0 }
 
 // passed wakes the watches whose offset pos has passed.
-func (l *watchList) passed(pos core.Positions) {
+func (l *watchList) passed(pos partitionstate.Positions) {
 	l.wake(func(w *watch) bool {
 		due := w.kind == boundAny || w.kind.of(pos) > w.offset
 		if due && w.kind == boundEnd {
@@ -103,7 +105,7 @@ func (l *watchList) wake(due func(*watch) bool) {
 	if l.empty() {
 		return
 	}
-	var few [8]waiter
+	var few [8]waiter // avoids an allocation in the usual case
 	woken := few[:0]
 	l.mu.Lock()
 	for _, w := range l.watches {
@@ -112,6 +114,7 @@ func (l *watchList) wake(due func(*watch) bool) {
 		}
 	}
 	l.mu.Unlock()
+	// A waiter may remove its watch, which takes the lock.
 	for _, w := range woken {
 		w.wake()
 	}

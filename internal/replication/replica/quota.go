@@ -44,11 +44,14 @@ type byteRate struct {
 func (r *byteRate) set(perSecond int64, now time.Time) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	// The time until now is credited at the old rate.
 	r.refill(now)
 	if !r.bounded {
+		// A quota that has just been switched on starts afresh, without the debt of an earlier one.
 		r.bucket = quota.Bucket{}
 	}
-	r.bounded, r.rate = perSecond != math.MaxInt64, float64(perSecond)
+	r.bounded = perSecond != math.MaxInt64
+	r.rate = float64(perSecond)
 	r.refill(now)
 }
 
@@ -93,6 +96,7 @@ func (r *byteRate) pause(now time.Time) time.Duration {
 	case r.bucket.Tokens() > 0:
 		return 0
 	case r.rate <= 0:
+		// The bucket never refills, so only a new rate can end the wait.
 		return maxPause
 	}
 	return min(maxPause, r.bucket.Delay()+time.Millisecond)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
 
 // throttledPair returns a pair with the given rates. The flags select which replicas are throttled.
@@ -75,7 +76,7 @@ func TestReplicationQuotas(t *testing.T) {
 				p.line.mu.Unlock()
 				settle(8 * time.Second)
 				got, all := p.f.partition("t").log().Size(), p.l.partition("t").log().Size()
-				if slow := got < all; slow != c.slow || c.slow && (got < 40_000 || got > 120_000) {
+				if slow := got < all; slow != c.slow || (c.slow && (got < 40_000 || got > 120_000)) {
 					t.Errorf("%d of %d bytes after eight seconds", got, all)
 				}
 				if c.slow {
@@ -190,7 +191,100 @@ func TestThrottledPartitionHoldsUpNoOther(t *testing.T) {
 			}
 		}
 		if end := p.f.partition("t").Positions().End; end != 0 {
-			t.Errorf("the throttled replica has come to %d", end)
+			t.Errorf("the throttled replica has come to %d, want 0", end)
 		}
+	})
+}
+
+func TestQuotaPausesUntilItsDebtIsRepaid(t *testing.T) {
+	t.Parallel()
+	start := time.Unix(1000, 0)
+	for name, c := range map[string]struct {
+		use   func(*byteRate)
+		after time.Duration
+		want  time.Duration
+	}{
+		"within the burst": {func(r *byteRate) { r.charge(999, start) }, 0, 0},
+		"in debt":          {func(r *byteRate) { r.charge(1500, start) }, 0, 501 * time.Millisecond},
+		"one response above the debt limit": {
+			func(r *byteRate) { r.charge(21_000, start) }, 19500 * time.Millisecond, 501 * time.Millisecond,
+		},
+		"several responses within the debt limit": {
+			func(r *byteRate) { r.charge(2000, start); r.charge(2000, start) }, 2500 * time.Millisecond,
+			501 * time.Millisecond,
+		},
+		"a new rate keeps the debt": {
+			func(r *byteRate) { r.charge(2000, start); r.set(2000, start) }, 0, 501 * time.Millisecond,
+		},
+		"the time before a new rate counts at the old one": {
+			func(r *byteRate) { r.charge(3000, start); r.set(2000, start.Add(time.Second)) }, time.Second,
+			501 * time.Millisecond,
+		},
+		"switching it off clears the debt": {
+			func(r *byteRate) { r.charge(5000, start); r.set(math.MaxInt64, start); r.set(1000, start) }, 0, 0,
+		},
+		"a rate of zero": {func(r *byteRate) { r.set(0, start) }, time.Hour, maxPause},
+	} {
+		var rate byteRate
+		rate.set(1000, start)
+		c.use(&rate)
+		if got := rate.pause(start.Add(c.after)); got != c.want {
+			t.Errorf("%s: the pause is %v, want %v", name, got, c.want)
+		}
+	}
+}
+
+// throttledLeader leads t-0 with one batch, under a quota of 1,000 bytes per second. Of its followers, broker 2 is in
+// sync and broker 3 is not.
+func throttledLeader(t *testing.T, throttled bool, with ...func(*Options)) *node {
+	n := newNode(t, with...)
+	n.configs["t"] = TopicConfig{MinISR: 1, LeaderThrottled: Throttled{All: throttled}}
+	n.create("t", 1, 1, 2, 3)
+	n.setISR("t", 1, 2)
+	n.produceAcks("t", 1, sizedBatch(1500))
+	n.fetch(replicate(2, 1))
+	n.m.setRates(Rates{Leader: 1000})
+	return n
+}
+
+func TestLeaderQuotaCountsReplicationAndDelaysOnlyFollowersOutOfSync(t *testing.T) {
+	for name, c := range map[string]struct {
+		throttled        bool
+		replica          int32
+		charged, delayed bool
+	}{
+		"out of sync":   {true, 3, true, true},
+		"in sync":       {true, 2, true, false},
+		"consumer":      {true, partitionstate.ConsumerID, false, false},
+		"not throttled": {false, 3, false, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := throttledLeader(t, c.throttled)
+			n.fetch(replicate(c.replica, 0))
+			if charged := n.m.leaderRate.pause(time.Now()) > 0; charged != c.charged {
+				t.Errorf("%s: the fetch uses the quota: %t, want %t", name, charged, c.charged)
+			}
+			n.m.leaderRate.charge(1500, time.Now())
+			if delayed := n.fetch(replicate(c.replica, 0)) == "empty"; delayed != c.delayed {
+				t.Errorf("%s: the quota withholds the records: %t, want %t", name, delayed, c.delayed)
+			}
+		})
+	}
+}
+
+func TestThrottledFetchSleepsUntilTheQuotaAllowsItsRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var clock testClock
+		n := throttledLeader(t, true, clock.install)
+		n.m.leaderRate.charge(1500, n.m.now())
+		follower := n.startFetch(replicate(3, 0))
+		reads := clock.reads.Load()
+		settle(500 * time.Millisecond)
+		if got := clock.reads.Load() - reads; got > 0 || !n.partition("t").wait.empty() {
+			t.Errorf("the fetch read the clock %d times, or watches the partition; want it to sleep", got)
+		}
+		clock.advance(501 * time.Millisecond)
+		settle(time.Millisecond)
+		n.wantFetched(follower, "[0-0 e0]")
 	})
 }

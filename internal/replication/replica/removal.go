@@ -10,8 +10,8 @@ import (
 
 // errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
 // cannot be elected.
-var errRebuildInSync = errors.New("the replica must discard committed records to fetch them again, and waits until it " +
-	"has left the ISR and the ELR; if too few other replicas are in sync for that, lower the topic's " +
+var errRebuildInSync = errors.New("the replica must discard committed records to fetch them again, and waits until " +
+	"it has left the ISR and the ELR; if too few other replicas are in sync for that, lower the topic's " +
 	"min.insync.replicas until this one has caught up")
 
 // prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
@@ -26,6 +26,7 @@ func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
 	}
 	discards := pos.End > pos.LogStart
 	if discards && p.electable(l) {
+		// An emptied replica in the ISR could be elected, and would then lose committed records.
 		return false, errRebuildInSync
 	}
 	cause := fmt.Sprintf("compaction has removed tombstones or transaction markers up to offset %d, "+
@@ -34,8 +35,10 @@ func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
 		return false, err
 	}
 	if discards && l == p.log() {
-		p.m.events.rebuilds.Add(1)
+		// The metric counts only followers that lost records, and no future replicas.
+		p.m.counters.rebuilds.Add(1)
 	}
+	// The log now ends at the source's log start offset. The records continue it only if it ended there before.
 	return pos.End == a.LogStart, nil
 }
 
@@ -51,7 +54,8 @@ func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error 
 	v := l.View()
 	start, end := v.LogStartOffset, v.EndOffset
 	v.Release()
-	if start < to && to < min(end, l.CompactedTo()) && !p.electable(l) {
+	inCompactedSection := start < to && to < min(end, l.CompactedTo())
+	if inCompactedSection && !p.electable(l) {
 		return l.TruncateFullyAndStartAt(start, reason+", within the compacted section")
 	}
 	err := l.TruncateTo(to, reason)
@@ -59,13 +63,16 @@ func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error 
 	if !ok {
 		return err
 	}
-	// The records between the two offsets may be committed, and electing this replica would then lose them.
-	if l == p.log() && (p.electable(l) || p.inELR()) {
+	// The offset is within damaged batches, so the log can only be cut before them. The records between the two offsets
+	// may be committed, and electing this replica would then lose them.
+	mayBeElected := p.electable(l) || p.inELR()
+	if l == p.log() && mayBeElected {
 		return fmt.Errorf("%w: %w", errRebuildInSync, err)
 	}
 	return l.TruncateTo(inside.From, reason+", and the preceding batches are damaged")
 }
 
+// inELR reports whether this replica is an eligible leader in the latest metadata (KIP-966).
 func (p *Partition) inELR() bool {
 	state, ok := p.m.image.Load().Partition(p.topic, p.id)
 	return ok && slices.Contains(state.ELR, p.m.o.BrokerID)

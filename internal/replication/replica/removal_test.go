@@ -58,7 +58,7 @@ func (n *node) fence(fenced bool) {
 func (c *compacted) append(b []byte, o log.AppendOptions) {
 	c.t.Helper()
 	for _, n := range c.leaders {
-		if _, _, err := n.partition("t").append(record.Batch(b).Clone(), false, core.NoEpoch, o); err != nil {
+		if _, _, err := n.partition("t").append(record.Batch(b).Clone(), acksLeader, partitionstate.NoEpoch, o); err != nil {
 			c.t.Fatal(err)
 		}
 	}
@@ -179,7 +179,7 @@ func (n *node) wantTable(want map[string]string) {
 
 func (c *compacted) wantRebuilds(want int64) {
 	c.t.Helper()
-	if got := c.f.events.Counts().CompactionRebuilds; got != want {
+	if got := c.f.counters.Counts().CompactionRebuilds; got != want {
 		c.t.Errorf("%d rebuilds, want %d", got, want)
 	}
 }

@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,6 +59,7 @@ func (s *scrubber) repair(ctx context.Context) {
 			if p.Err() != nil {
 				continue
 			}
+			// Damage is known in memory only, so the segments that the checkpoint lists are checked again.
 			for _, d := range before {
 				if d.compare(p) == 0 {
 					p.log().Suspect(d.Offset)
@@ -74,11 +76,13 @@ func (s *scrubber) repair(ctx context.Context) {
 			}
 		}
 		if ctx.Err() != nil {
+			// The round was cut short, and saving its incomplete list would forget damage.
 			return
 		}
 		states, before = next, nil
 		slices.SortFunc(ranges, func(a, b DamagedRange) int {
-			return compareScrubPositions(scrubPosition{a.Topic, a.Partition, a.From}, scrubPosition{b.Topic, b.Partition, b.From})
+			return cmp.Or(
+				cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.From, b.From))
 		})
 		s.ranges.Store(&ranges)
 		slices.SortFunc(damaged, compareScrubPositions)
@@ -95,6 +99,7 @@ func (s *scrubber) repairPartition(ctx context.Context, p *Partition, state *rep
 	if state != nil && began.Before(state.due) {
 		return state
 	}
+	// A reader's error only makes a segment a suspect. The scrub decides whether it is damaged.
 	suspects := l.TakeSuspects()
 	for _, base := range suspects {
 		_, err := l.Scrub(base, func(bytes int) error {
@@ -121,14 +126,18 @@ func (s *scrubber) repairPartition(ctx context.Context, p *Partition, state *rep
 			continue
 		}
 		_ = p.failedIO(err)
-		if failures[d.Base] = state.failures[d.Base]; errors.Is(err, log.ErrCleaning) || p.Err() != nil {
+		failures[d.Base] = state.failures[d.Base]
+		if errors.Is(err, log.ErrCleaning) || p.Err() != nil {
+			// This attempt says nothing about whether an intact copy exists, so it does not count.
 			continue
 		}
-		if failures[d.Base]++; failures[d.Base] == repairAttempts {
+		failures[d.Base]++
+		if failures[d.Base] == repairAttempts { // reported once, although the attempts go on
 			l.ReportUnrepaired(d, err)
 		}
 	}
-	state.failures, state.pause = failures, backoff.Next(state.pause, scrubPoll/2, maxRepairBackoff)
+	state.failures = failures
+	state.pause = backoff.Next(state.pause, scrubPoll/2, maxRepairBackoff)
 	state.due = time.Now().Add(max(state.pause, repairRest*time.Since(began)))
 	return state
 }
@@ -138,7 +147,9 @@ func (s *scrubber) repairPartition(ctx context.Context, p *Partition, state *rep
 func (p *Partition) peers(ctx context.Context) (peers []log.Peer, closeAll func()) {
 	var opened []Peer
 	for _, id := range p.Role().Replicas {
-		if b, ok := p.m.broker(id); !ok || b.Fenced || id == p.m.o.BrokerID || p.m.o.Peer == nil {
+		broker, registered := p.m.broker(id)
+		isLivePeer := registered && !broker.Fenced && id != p.m.o.BrokerID
+		if !isLivePeer || p.m.o.Peer == nil {
 			continue
 		}
 		peer := p.m.o.Peer(id)
@@ -152,9 +163,10 @@ func (p *Partition) peers(ctx context.Context) (peers []log.Peer, closeAll func(
 				}
 				q := FollowQuery{Topic: p.topic, TopicID: p.topicID, Partition: p.id}
 				q.FetchOffset = offset
-				var a Followed
-				if a, unreachable = peer.Read(ctx, q); unreachable != nil {
-					return nil, log.Removal{}, unreachable
+				a, err := peer.Read(ctx, q)
+				if err != nil {
+					unreachable = err
+					return nil, log.Removal{}, err
 				}
 				return a.Records, a.Removal, a.Err
 			},
@@ -199,6 +211,7 @@ func (p *Partition) checkRefetch(follower int32, offset int64, d log.Data, now t
 	repeated := known && last.offset == offset
 	due := repeated && now.Sub(last.since).Abs() >= scrubPoll
 	if due || !repeated {
+		// The clock restarts, so that a stuck follower causes at most one read in each interval.
 		if p.lastFetch == nil {
 			p.lastFetch = map[int32]repeatedFetch{}
 		}

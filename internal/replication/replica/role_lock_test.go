@@ -93,7 +93,7 @@ func TestAConfigurationChangeDuringAPromotionReachesTheNewLog(t *testing.T) {
 		p.configureLog(TopicConfig{Log: c})
 	})
 	if got := p.log().Config().RetentionMs; got != 12345 {
-		t.Errorf("retention.ms is %d", got)
+		t.Errorf("retention.ms is %d, want 12345", got)
 	}
 }
 
@@ -104,7 +104,7 @@ func TestDeleteRecordsDuringAPromotionReachesTheNewLog(t *testing.T) {
 		}
 	})
 	if got := p.Positions().LogStart; got != 3 {
-		t.Errorf("the log start offset is %d", got)
+		t.Errorf("the log start offset is %d, want 3", got)
 	}
 }
 
@@ -117,12 +117,12 @@ func TestDeleteRecordsThatIsOvertakenByALeaderChangeDeletesNothing(t *testing.T)
 	p.roleMu.Lock() // as in Partition.follow
 	done := runUntilBlocked("deleteRecords", func() { _, err = p.deleteRecords(3) })
 	p.mu.Lock()
-	p.state.BecomeFollower(core.LeaderAndISR{Leader: 2, LeaderEpoch: 1, PartitionEpoch: 1}, p.Positions(), 0, true)
+	p.state.BecomeFollower(partitionstate.LeaderAndISR{Leader: 2, LeaderEpoch: 1, PartitionEpoch: 1}, p.Positions(), 0, true)
 	p.role.Store(p.state.Role())
 	p.mu.Unlock()
 	p.roleMu.Unlock()
 	<-done
-	if start := p.Positions().LogStart; !errors.Is(err, core.ErrNotLeaderOrFollower) || start != 0 {
+	if start := p.Positions().LogStart; !errors.Is(err, partitionstate.ErrNotLeaderOrFollower) || start != 0 {
 		t.Errorf("log start offset %d, %v", start, err)
 	}
 }

@@ -48,6 +48,7 @@ func (m *Manager) schedule() {
 				m.o.Tier.SetDiskShort(short)
 			}
 			if short && now.Sub(early) >= shortRetention {
+				// The disk could fill up before the next regular check, so whatever is due is deleted now.
 				early = now
 				for _, p := range m.partitions() {
 					p.pokeTier()
@@ -84,10 +85,9 @@ func (m *Manager) report(what string, err error) {
 // retain applies retention to every log.
 func (m *Manager) retain() {
 	for _, p := range m.partitions() {
-		select {
-		case <-m.closing:
+		if m.isClosing() {
+			// Close waits for this goroutine, and there may be thousands of logs left.
 			return
-		default:
 		}
 		if p.Err() != nil {
 			continue
@@ -97,6 +97,7 @@ func (m *Manager) retain() {
 		case err != nil:
 			m.report("retention", p.failedIO(err))
 		case n > 0:
+			// The log start offset has moved, which DeleteRecords requests and idle followers must see.
 			p.wakeWaiters()
 		}
 	}

@@ -124,7 +124,7 @@ func (m *Manager) ScrubStats() ScrubStats {
 	s := &m.scrubber
 	progress := s.snapshot()
 	stats := ScrubStats{Bytes: s.bytes.Load(), LastPass: progress.Finished, Damaged: len(progress.Damaged),
-		Repaired: m.events.repaired.Load()}
+		Repaired: m.counters.logs[log.EventRepaired].Load()}
 	for _, d := range m.Discarded() {
 		stats.DiscardedBytes += d.Bytes
 	}
@@ -172,10 +172,12 @@ func (s *scrubber) scrub(ctx context.Context) {
 	for wait := s.m.o.InitialDelay; sleep(ctx, wait); wait = scrubPoll {
 		o, progress, now := s.options.Load(), s.snapshot(), s.m.now()
 		// The absolute value keeps a clock that was set back from postponing the pass.
-		if o.BytesPerSecond <= 0 || progress.Next == nil && now.Sub(progress.Started).Abs() < o.Interval {
+		betweenPasses := progress.Next == nil
+		resting := betweenPasses && now.Sub(progress.Started).Abs() < o.Interval
+		if o.BytesPerSecond <= 0 || resting {
 			continue
 		}
-		if progress.Next == nil {
+		if betweenPasses {
 			progress.Next = &scrubPosition{}
 			s.update(func(p *scrubProgress) { p.Started, p.Next = now, progress.Next })
 		}
@@ -194,12 +196,14 @@ func (s *scrubber) pass(ctx context.Context, from scrubPosition) bool {
 	for _, p := range all {
 		at := scrubPosition{Topic: p.topic, Partition: p.id}
 		if from.compare(p) == 0 {
+			// The previous pass was interrupted within this partition.
 			at = from
 		}
 		// The end is fixed now, because producers may be faster than the scrub.
 		for end := p.Positions().End; at.Offset < end && p.Err() == nil; {
 			s.update(func(progress *scrubProgress) { progress.Next = new(at) })
 			if now := s.m.now(); now.Sub(saved).Abs() >= s.m.o.CheckpointInterval {
+				// A pass can take days, and a restart should not repeat it.
 				saved = now
 				s.save()
 			}
@@ -208,6 +212,7 @@ func (s *scrubber) pass(ctx context.Context, from scrubPosition) bool {
 				return false
 			}
 			if s.failed(p, err) || next <= at.Offset {
+				// One partition that fails or makes no progress must not keep the scrub from the others.
 				break
 			}
 			at.Offset = next
@@ -218,6 +223,7 @@ func (s *scrubber) pass(ctx context.Context, from scrubPosition) bool {
 
 // failed handles the result of log.Log.Scrub and reports whether it is an error.
 func (s *scrubber) failed(p *Partition, err error) bool {
+	// A closed log was deleted or moved, which is no failure.
 	if err != nil && err != log.ErrClosed {
 		s.m.o.Logger.Warn("scrub failed; skipping the segment", "topic", p.topic, "partition", p.id,
 			"cause", p.failedIO(err))
@@ -238,6 +244,7 @@ func (s *scrubber) throttle(ctx context.Context, bytes int) error {
 		s.allowance.Refill(s.m.now(), float64(rate), 0)
 		wait := min(scrubPoll, s.allowance.Delay())
 		if wait < time.Millisecond {
+			// The read is charged afterwards, as debt, because it may be larger than what a second allows.
 			s.allowance.Take(float64(max(bytes, minScrubRead)))
 			s.bytes.Add(int64(bytes))
 			return nil

@@ -38,7 +38,7 @@ func (n *node) wantProposal(isr ...int32) altered {
 	n.t.Helper()
 	select {
 	case a := <-n.altered:
-		if !slices.EqualFunc(a.change.NewISR, isr, func(m core.ISRMember, id int32) bool { return m.ID == id }) {
+		if !slices.EqualFunc(a.change.NewISR, isr, func(m partitionstate.ISRMember, id int32) bool { return m.ID == id }) {
 			n.t.Fatalf("proposed %+v, want the ISR %v", a.change, isr)
 		}
 		return a
@@ -64,7 +64,7 @@ func damagedTail(t *testing.T, minISR int) *pair {
 	p.l.damageLastBatch()
 	p.line.tamper = func(_ FollowQuery, a *Followed) {
 		if _, ok := errors.AsType[*CorruptLogError](a.Err); ok {
-			a.Err = core.ErrCorrupt // as after a round trip through the protocol
+			a.Err = partitionstate.ErrCorrupt // as after a round trip through the protocol
 		}
 	}
 	return p
@@ -76,7 +76,7 @@ func TestALeaderWithDamagedUncommittedRecordsResigns(t *testing.T) {
 		p.line.setDown(nil)
 		settle(10 * time.Second)
 		// Apache Kafka's controller rejects the request, which must not block later ISR changes.
-		p.l.wantProposal(2).done(core.AlterSuperseded, core.LeaderAndISR{})
+		p.l.wantProposal(2).done(partitionstate.AlterSuperseded, partitionstate.LeaderAndISR{})
 		settle(2 * time.Second)
 		p.l.wantProposal(2)
 
@@ -85,7 +85,7 @@ func TestALeaderWithDamagedUncommittedRecordsResigns(t *testing.T) {
 		p.l.elect("t", 2)
 		old := p.l.partition("t")
 		q, _ := old.followQuery(2)
-		if _, err := old.truncateFollowed(q, core.OffsetAndEpoch{Offset: 3, Epoch: 0}); err != nil {
+		if _, err := old.truncateFollowed(q, partitionstate.OffsetAndEpoch{Offset: 3, Epoch: 0}); err != nil {
 			t.Fatal(err)
 		}
 		if old.Positions().End != 3 || old.log().Unreadable() {
@@ -117,7 +117,7 @@ func TestAnElectableReplicaDoesNotTruncateCommittedDamage(t *testing.T) {
 		change.ISR, change.EligibleLeaderReplicas = []int32{2}, []int32{1}
 		p.l.replay(change)
 		if err := truncate(); !errors.Is(err, errRebuildInSync) {
-			t.Fatalf("in the ELR: %v, %+v", err, old.Positions())
+			t.Fatalf("in the ELR: %v, %+v, want %q", err, old.Positions(), errRebuildInSync)
 		}
 		change.EligibleLeaderReplicas = []int32{}
 		p.l.replay(change)
@@ -230,4 +230,101 @@ func TestAFollowerRepairsADamagedMarkerAndThenTruncates(t *testing.T) {
 		}
 		p.same(t)
 	})
+}
+
+// scrubbing is an option for a scrub that begins after a second, reads one small segment in each second, and starts a
+// pass every 20 seconds.
+func scrubbing(o *Options) {
+	o.InitialDelay, o.CheckpointInterval = time.Second, 2*time.Second
+	o.Scrub = func(*metadata.Image) ScrubOptions { return ScrubOptions{minScrubRead, 20 * time.Second} }
+}
+
+// withSegments creates topics with two segments of one record each, and returns the size of a segment.
+func (n *node) withSegments(topics ...string) int64 {
+	size := len(recent(1))
+	for _, topic := range topics {
+		n.configs[topic] = TopicConfig{MinISR: 1, Log: log.Config{SegmentBytes: int32(size)}}
+		n.create(topic, 1)
+		for range 2 {
+			n.must(n.produce(topic, recent(1)).Err)
+		}
+	}
+	return int64(size)
+}
+
+func (n *node) wantScrubbed(want int64) {
+	n.t.Helper()
+	if got := n.m.ScrubStats().Bytes; got != want {
+		n.t.Errorf("the scrub has read %d bytes, want %d", got, want)
+	}
+}
+
+func TestScrubReadsEverySegmentOnceInEachInterval(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		began := time.Now()
+		n := newNode(t, scrubbing)
+		size := n.withSegments("a", "b")
+		settle(20 * time.Second)
+		n.wantScrubbed(4 * size)
+		if got := n.m.ScrubStats().LastPass.Sub(began); got != 4*time.Second {
+			t.Errorf("the pass ended after %v, want 4s", got)
+		}
+		settle(time.Second)
+		n.wantScrubbed(5 * size)
+	})
+}
+
+func TestDisabledScrubStartsNoPass(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, func(o *Options) { o.InitialDelay = time.Second })
+		settle(2 * time.Second)
+		if got := n.m.o.Dirs.ReadScrubCheckpoint(); got != nil {
+			t.Errorf("the checkpoint is %s, want none", got)
+		}
+	})
+}
+
+func TestScrubSavesItsProgressAndResumesThere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, scrubbing)
+		size := n.withSegments("d", "c", "b", "a")
+		wantSaved := func(want string) {
+			t.Helper()
+			if got := string(n.m.o.Dirs.ReadScrubCheckpoint()); !strings.Contains(got, want) {
+				t.Errorf("the checkpoint is %q, want it to have %s", got, want)
+			}
+		}
+		// The third segment is read two seconds into the pass.
+		for _, d := range []time.Duration{3 * time.Second, time.Second} {
+			settle(d)
+			wantSaved(`"next":{"topic":"b","partition":0,"offset":1}`)
+		}
+		settle(time.Second)
+		n.restart(scrubbing)
+		wantSaved(`"next":{"topic":"c","partition":0,"offset":1}`)
+		settle(10 * time.Second)
+		n.wantScrubbed(3 * size)
+	})
+}
+
+func TestScrubGoesOnAfterAPartitionThatItCannotRead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t, scrubbing)
+		size := n.withSegments("a", "b")
+		n.must(n.partition("a").log().Close())
+		settle(5 * time.Second)
+		n.wantScrubbed(2 * size)
+		n.wantLogged(0, "scrub failed")
+	})
+}
+
+func TestStatisticsSumTheDiscardedRecords(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, func(o *Options) { o.Grace = func(*metadata.Image) log.Grace { return log.Grace{Ms: 1 << 30} } })
+	size := n.withSegments("a", "b")
+	n.deleteTopic("a")
+	n.deleteTopic("b")
+	if got := n.m.ScrubStats().DiscardedBytes; got != 4*size {
+		t.Errorf("%d bytes are kept, want %d", got, 4*size)
+	}
 }

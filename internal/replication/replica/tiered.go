@@ -3,9 +3,7 @@ package replica
 import (
 	"errors"
 	"fmt"
-	"slices"
 
-	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -52,18 +50,24 @@ func (m *Manager) stopUnreadableTiers(img *metadata.Image) {
 
 // configureTier attaches the partition to the remote tier if it has or had one. The caller holds Manager.applying.
 func (p *Partition) configureTier(c tier.TopicConfig) {
+	// The attachment stays when tiering is disabled, because the remote records are then deleted (KIP-950).
 	if remote := p.remote.Load(); remote != nil {
 		remote.Configure(c)
 		return
 	}
 	v := p.log().View()
 	defer v.Release()
-	if p.m.o.Tier == nil || p.Err() != nil || !c.Enabled && !c.DeleteOnDisable && !v.UsesRemote() {
+	if p.m.o.Tier == nil || p.Err() != nil {
 		return
 	}
-	id := kafka.TopicIDPartition{TopicID: p.topicID, Partition: p.id}
-	p.remote.Store(p.m.o.Tier.Add(p.topic, id, c, tierReplica{p}))
-	if p.Err() != nil { // stopped concurrently
+	// Tiering may have been disabled while this broker was down, with remote records left to delete.
+	mayHaveRemoteRecords := c.Enabled || c.DeleteOnDisable || v.UsesRemote()
+	if !mayHaveRemoteRecords {
+		return
+	}
+	p.remote.Store(p.m.o.Tier.Add(p.topic, p.key(), c, tierReplica{p}))
+	if p.Err() != nil {
+		// The partition was stopped concurrently, and stop may have found nothing to detach.
 		p.detachTier()
 	}
 }
@@ -78,7 +82,7 @@ func (p *Partition) detachTier() {
 // tierRoleChanged abandons remote work of an earlier role.
 func (p *Partition) tierRoleChanged() {
 	if remote := p.remote.Load(); remote != nil {
-		remote.SetRole(p.tierRole(p.Role()))
+		remote.SetRole(tierRole(p.Role()))
 	}
 }
 
@@ -105,59 +109,16 @@ func (p *Partition) TierStatus() tier.Status {
 	return tier.Status{}
 }
 
-// awaitsTier reports whether the replica was elected, in role's epoch or later, but does not lead yet. Its log may be
-// about to jump, so it must not serve reads as a follower either.
-func (p *Partition) awaitsTier(role *core.Role) bool {
-	elected := p.elected.Load()
-	return elected != nil && *elected >= role.LeaderEpoch && role.Kind != core.RoleLeader
-}
-
-func (p *Partition) tierRole(role *core.Role) tier.Role {
-	r := tier.Role{Duty: tier.Following, LeaderEpoch: role.LeaderEpoch}
-	if role.Kind == core.RoleLeader {
-		r.Duty = tier.Leading
-	} else if p.awaitsTier(role) && *p.elected.Load() == role.LeaderEpoch {
-		r.Duty, r.Unclean = tier.Elected, p.electedUncleanly.Load()
+// tierRole returns the remote tier's view of a role. It is the only place that makes a tier.Role for a replica.
+func tierRole(role *partitionstate.Role) tier.Role {
+	duty := tier.Following
+	switch role.Kind {
+	case partitionstate.RoleLeader:
+		duty = tier.Leading
+	case partitionstate.RoleElected:
+		duty = tier.Elected
 	}
-	return r
-}
-
-// mustAwaitTier reports whether a new leader may lack uploaded records, and so must read the manifest before its first
-// append. Any other election does not wait for the store. The caller holds Manager.applying.
-func (p *Partition) mustAwaitTier(l core.LeaderAndISR) bool {
-	role := p.Role()
-	if p.behindTier {
-		return true
-	}
-	if p.tiered() == nil || l.LeaderEpoch == 0 || l.LeaderEpoch == p.tierReadIn ||
-		role.Kind == core.RoleLeader && l.LeaderEpoch <= role.LeaderEpoch+1 {
-		return false
-	}
-	pos := p.Positions()
-	// The directory may be an older copy, which nothing in it reveals.
-	if pos.End > pos.LogStart && !p.synced.current {
-		return true
-	}
-	// A replica that has only just been rebuilt lacks the markers of the transactions that are open at its end.
-	lacksMarkers := pos.End == pos.LocalLogStart && pos.LastStable < pos.HighWatermark
-	return l.Recovering || pos.End == pos.LogStart && !p.synced.once || lacksMarkers || p.awaitsTier(role)
-}
-
-// syncHistory records whether a replica has been in sync since this process opened it. If so, an empty log at a clean
-// election means that the partition is empty. Otherwise the disk may have been wiped, or the topic restored.
-type syncHistory struct {
-	once, outsideISR bool
-	// current is like once, but leader epoch 0 counts only for a log that was empty in it.
-	current bool
-}
-
-// observe applies a state of the partition. A leader that waits for the store is -1 in it.
-func (h *syncHistory) observe(self int32, l core.LeaderAndISR) {
-	inISR := slices.Contains(l.ISR, self)
-	// Membership alone proves nothing, because a restored partition starts with a full ISR.
-	addedByLeader := h.outsideISR && inISR && l.Leader >= 0
-	h.once, h.outsideISR = h.once || l.LeaderEpoch == 0 || l.Leader == self || addedByLeader, !inISR
-	h.current = h.current || l.Leader == self && l.LeaderEpoch > 0 || addedByLeader
+	return tier.Role{Duty: duty, LeaderEpoch: role.LeaderEpoch, Unclean: role.Unclean}
 }
 
 // tierReplica implements tier.Replica.
@@ -166,14 +127,15 @@ type tierReplica struct{ p *Partition }
 // State implements tier.Replica.
 func (r tierReplica) State() (tier.Role, log.Config, *log.View) {
 	role, v := r.p.roleAndView()
-	return r.p.tierRole(role), r.p.log().Config(), v
+	return tierRole(role), r.p.log().Config(), v
 }
 
 // Update implements tier.Replica.
 func (r tierReplica) Update(role tier.Role, f func(*log.Log) error) error {
-	p, err := r.p, tier.ErrRoleChanged
+	p := r.p
+	err := tier.ErrRoleChanged
 	p.roleMu.RLock()
-	if p.Err() == nil && p.tierRole(p.Role()) == role {
+	if p.Err() == nil && tierRole(p.Role()) == role {
 		err = f(p.log())
 	}
 	p.roleMu.RUnlock()
@@ -185,28 +147,35 @@ func (r tierReplica) Update(role tier.Role, f func(*log.Log) error) error {
 }
 
 // Lead implements tier.Replica.
-func (r tierReplica) Lead(role tier.Role) { r.reapply(role, false) }
+func (r tierReplica) Lead(role tier.Role) { r.changeRole(role, (*partitionstate.State).EndTierWait) }
 
 // Suspend implements tier.Replica.
-func (r tierReplica) Suspend(role tier.Role) { r.reapply(role, true) }
+func (r tierReplica) Suspend(role tier.Role) { r.changeRole(role, (*partitionstate.State).Suspend) }
 
-// reapply applies the partition's metadata again, now that the log has been compared with the manifest.
-func (r tierReplica) reapply(role tier.Role, behind bool) {
+// changeRole tells the state machine what the tier has found out in role, and applies the partition's metadata again.
+func (r tierReplica) changeRole(role tier.Role, report func(*partitionstate.State)) {
 	p, m := r.p, r.p.m
 	m.applying.Lock()
 	defer m.applying.Unlock()
 	topic, ok := m.applied.TopicByID(p.topicID)
-	if !ok || p.Err() != nil || p.tierRole(p.Role()) != role {
+	if !ok || p.Err() != nil || tierRole(p.Role()) != role {
+		// The metadata changed while the tier read the manifest, so its finding is out of date.
 		return
 	}
-	if state, ok := topic.Partition(p.id); ok {
-		if p.tierReadIn, p.behindTier = role.LeaderEpoch, behind; behind {
-			p.beforeElection = m.applied
-		}
-		changes := &roleChangeLogger{logger: m.o.Logger, events: m.events, before: p.beforeElection, after: m.applied}
-		m.applyRole(assignment{topic, state}, m.now(), changes)
-		changes.done(m.applied.Offset())
+	state, ok := topic.Partition(p.id)
+	if !ok {
+		return
 	}
+	p.mu.Lock()
+	report(p.state)
+	p.mu.Unlock()
+	changes := m.newRoleChangeLogger(m.applied, m.applied)
+	if role.Duty == tier.Elected {
+		// The event of the delayed leader change gives the cause of the election.
+		changes.before = p.beforeElection
+	}
+	m.applyRole(assignment{topic, state}, m.now(), changes)
+	changes.done(m.applied.Offset())
 }
 
 // Wake implements tier.Replica.

@@ -16,20 +16,27 @@ import (
 func (p *Partition) readRemote(v *log.View, q tier.Query, out *FetchedPartition) (local int64, err error) {
 	remote := p.remote.Load()
 	if remote == nil {
-		return core.NoOffset, fmt.Errorf("%w: this broker has no remote.log.storage.url", tier.ErrUnavailable)
+		// The log has remote records from an earlier configuration, and nothing to read them with.
+		return partitionstate.NoOffset, fmt.Errorf("%w: this broker has no remote.log.storage.url", tier.ErrUnavailable)
 	}
 	records, err := remote.Read(v, q)
 	switch {
-	case errors.Is(err, tier.ErrPending), err != nil && p.Positions().LogStart > q.Offset:
-		out.pending = true // in the second case the next attempt is out of range
-		return core.NoOffset, nil
+	case errors.Is(err, tier.ErrPending):
+		// The download goes on in the background, and wakes the fetch.
+		out.pending = true
+		return partitionstate.NoOffset, nil
+	case err != nil && p.Positions().LogStart > q.Offset:
+		// Retention deleted the records during the read. That is no fault of the store: the next attempt is out of
+		// range.
+		out.pending = true
+		return partitionstate.NoOffset, nil
 	case err != nil:
-		return core.NoOffset, err
+		return partitionstate.NoOffset, err
 	case records.Data.Length == 0 && records.Offset >= v.LocalLogStartOffset:
 		return records.Offset, nil
 	}
 	out.remote, out.Records = records, records.Data
-	return core.NoOffset, nil
+	return partitionstate.NoOffset, nil
 }
 
 // remoteAborted returns the aborted transactions of a remote read. The slice is never nil.
@@ -65,24 +72,32 @@ func (r *FetchResult) remoteTimer() <-chan time.Time {
 }
 
 // addRemoteSource extends the lookups of src, which cover the local log, to the remote tier.
-func (p *Partition) addRemoteSource(ctx context.Context, src *core.OffsetSource, role *core.Role, v *log.View) {
+func (p *Partition) addRemoteSource(
+	ctx context.Context, src *partitionstate.OffsetSource, role *partitionstate.Role, v *log.View,
+) {
 	remote := p.remote.Load()
-	if remote == nil || !p.log().Config().Tiered && !v.UsesRemote() {
+	if remote == nil {
+		return
+	}
+	if !p.log().Config().Tiered && !v.UsesRemote() {
+		// Tiering was disabled, and the remote records are no longer part of the log.
 		return
 	}
 	src.Tiered, src.HighestRemote = true, remote.HighestRemote(role.LeaderEpoch)
 	forTime, forMax := src.ForTime, src.ForMaxTimestamp
-	src.ForTime = func(ts int64) (core.TimestampAndOffset, bool, error) {
+	src.ForTime = func(ts int64) (partitionstate.TimestampAndOffset, bool, error) {
+		// The remote records are the older ones, so a match among them comes first.
 		if f, ok, err := remote.OffsetForTime(ctx, v, ts); err != nil || ok {
 			return offsetFound(f, ok, err)
 		}
 		return forTime(ts)
 	}
-	src.ForMaxTimestamp = func() (core.TimestampAndOffset, bool, error) {
+	src.ForMaxTimestamp = func() (partitionstate.TimestampAndOffset, bool, error) {
 		local, found, err := forMax()
 		if err != nil {
 			return local, false, err
 		}
+		// The remote tier only needs to look for a timestamp that is at least the local maximum.
 		if f, ok, err := remote.MaxTimestamp(ctx, v, max(local.Timestamp, 0)); err != nil || ok {
 			return offsetFound(f, ok, err)
 		}
@@ -92,7 +107,9 @@ func (p *Partition) addRemoteSource(ctx context.Context, src *core.OffsetSource,
 
 // searchesRemote reports whether a lookup may wait for the remote tier.
 func (p *Partition) searchesRemote(timestamp int64) bool {
-	if p.remote.Load() == nil || timestamp < 0 && timestamp != core.MaxTimestamp {
+	// The other special timestamps are answered from the log's offsets.
+	searchesRecords := timestamp >= 0 || timestamp == partitionstate.MaxTimestamp
+	if p.remote.Load() == nil || !searchesRecords {
 		return false
 	}
 	pos := p.Positions()

@@ -29,25 +29,29 @@ func (p *Partition) remoteState(
 ) (*tier.State, error) {
 	remote := p.remote.Load()
 	if remote == nil {
-		return nil, core.ErrOffsetMovedToTieredStorage // this broker's metadata lags
+		return nil, partitionstate.ErrOffsetMovedToTieredStorage // this broker's metadata lags
 	}
-	earliest, err := source.Offset(ctx, q, core.EarliestTimestamp)
+	earliest, err := source.Offset(ctx, q, partitionstate.EarliestTimestamp)
 	if err != nil {
 		return nil, err
 	}
-	from := core.OffsetAndEpoch{Offset: core.NoOffset}
+	from := partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset}
 	if skipUploaded {
-		from, err = source.Offset(ctx, q, core.EarliestPendingUploadTimestamp)
+		from, err = source.Offset(ctx, q, partitionstate.EarliestPendingUploadTimestamp)
 	}
-	if err == nil && from.Offset == core.NoOffset {
-		from, err = source.Offset(ctx, q, core.EarliestLocalTimestamp)
+	if err == nil && from.Offset == partitionstate.NoOffset {
+		// The source may not know yet what is uploaded. Its local log start offset is always a valid place to begin.
+		from, err = source.Offset(ctx, q, partitionstate.EarliestLocalTimestamp)
 	}
 	switch {
 	case err != nil:
 		return nil, err
 	case from.Offset <= max(q.FetchOffset, earliest.Offset):
+		// The source's offsets have changed since its response, or it has nothing uploaded to skip.
 		return nil, errNothingRemote
-	case from.Epoch == core.NoEpoch || earliest.Epoch == core.NoEpoch && !knowsAllEpochs(ctx, source, q):
+	case from.Epoch == partitionstate.NoEpoch:
+		return nil, errEpochUnknown
+	case earliest.Epoch == partitionstate.NoEpoch && !knowsAllEpochs(ctx, source, q):
 		return nil, errEpochUnknown
 	}
 	state, err := remote.StateFrom(ctx, earliest.Offset, from.Offset)
@@ -68,7 +72,9 @@ func (p *Partition) remoteState(
 		return nil, fmt.Errorf("the remote log has leader epoch %d at offset %d, but the source's epoch %d ends at %d",
 			last, r.End-1, end.Epoch, end.Offset)
 	}
-	r.Start, r.Epochs = earliest.Offset, r.Epochs.TruncateFromStart(earliest.Offset)
+	// The manifest may still list records that the source has deleted.
+	r.Start = earliest.Offset
+	r.Epochs = r.Epochs.TruncateFromStart(earliest.Offset)
 	return state, nil
 }
 
@@ -76,12 +82,13 @@ func (p *Partition) remoteState(
 // of a compacted log has no epoch at its log start offset either.
 func knowsAllEpochs(ctx context.Context, source Leader, q FollowQuery) bool {
 	end, err := source.EndOffset(ctx, q, 0)
-	return err == nil && end.Offset != core.NoOffset
+	return err == nil && end.Offset != partitionstate.NoOffset
 }
 
 // startAfter replaces the content of l with the remote records of state.
 func startAfter(l *log.Log, state *tier.State) error {
-	return l.StartAfterRemote(state.Remote, state.Producers, "the earlier records are in the remote tier", state.Replaced)
+	const reason = "the earlier records are in the remote tier"
+	return l.StartAfterRemote(state.Remote, state.Producers, reason, state.Replaced)
 }
 
 // maySkipUploaded reports whether a follower should start after the uploaded records (KIP-1023). An ISR member must
@@ -91,42 +98,47 @@ func (p *Partition) maySkipUploaded() bool {
 		return false
 	}
 	pos := p.Positions()
-	return pos.End == pos.LogStart && !slices.Contains(p.Role().ISR, p.m.o.BrokerID)
+	isEmpty := pos.End == pos.LogStart
+	return isEmpty && !slices.Contains(p.Role().ISR, p.m.o.BrokerID)
 }
 
 // rebuild pauses a follower and rebuilds it from the remote tier in the background, so that a slow store does not delay
 // the fetcher's other partitions. It runs on the fetcher's goroutine.
-func (f *fetcher) rebuild(ctx context.Context, a fetchTarget, q FollowQuery) {
-	skip := a.p.maySkipUploaded()
+func (f *fetcher) rebuild(ctx context.Context, target fetchTarget, q FollowQuery) {
+	skip := target.p.maySkipUploaded()
 	f.mu.Lock()
-	a.s.rebuilding, a.s.triedSkip, f.replan = true, true, true
+	target.state.rebuilding = true
+	target.state.triedSkip = true
+	f.replan = true
 	f.mu.Unlock()
 	f.m.fetchers.running.Go(func() {
-		step, err := f.m.fetchers.rebuildFollower(ctx, f.key.leader, a.p, q, skip)
-		f.updateState(a, step, err)
+		step, err := f.m.fetchers.rebuildFollower(ctx, f.key.leader, target.p, q, skip)
+		f.updateState(target, step, err)
 		f.mu.Lock()
 		defer f.mu.Unlock()
-		a.s.rebuilding = false
+		target.state.rebuilding = false
 		f.notify()
 	})
 }
 
+// rebuildFollower replaces a follower's log with the state at the end of the remote records.
 func (f *fetchers) rebuildFollower(
 	ctx context.Context, leaderID int32, p *Partition, q FollowQuery, skipUploaded bool,
-) (core.FollowStep, error) {
+) (partitionstate.FollowStep, error) {
 	select {
 	case f.rebuilds <- struct{}{}:
 		defer func() { <-f.rebuilds }()
 	case <-ctx.Done():
-		return core.FollowIgnore, nil
+		return partitionstate.FollowIgnore, nil
 	}
+	// The fetcher goes on using its own connection for the other partitions.
 	leader := f.m.o.Leader(leaderID)
 	defer leader.Close()
 	state, err := p.remoteState(ctx, leader, q, skipUploaded)
 	if err != nil {
-		return core.FollowTiered, err
+		return partitionstate.FollowTiered, err
 	}
-	return p.asFollower(q, true, func() error {
+	return p.asFollower(q, mayTruncate, func() error {
 		if p.Positions().End != q.FetchOffset {
 			return nil // another fetcher has taken over in the same leader epoch
 		}
@@ -134,15 +146,16 @@ func (f *fetchers) rebuildFollower(
 	})
 }
 
-// epochLost is core.EpochLost for the partition's log. A follower waits until its tier worker has restored the epochs.
+// epochLost is partitionstate.EpochLost for the partition's log. A follower waits until its tier worker has restored
+// the epochs.
 // It must not restart its log instead, because it may be in the ISR.
 func (p *Partition) epochLost(epoch int32) bool {
 	v := p.log().View()
 	defer v.Release()
-	return core.EpochLost(epoch, positionsOf(v), v.Epochs)
+	return partitionstate.EpochLost(epoch, positionsOf(v), v.Epochs)
 }
 
 // endsInRemoteTier reports whether a log has remote records and no local ones.
-func endsInRemoteTier(pos core.Positions) bool {
+func endsInRemoteTier(pos partitionstate.Positions) bool {
 	return pos.LogStart < pos.LocalLogStart && pos.LocalLogStart == pos.End
 }

@@ -55,6 +55,7 @@ func (t *traffic) produced(r *ProduceResult, size int, duplicate bool) {
 
 func (t *traffic) fetched(f *FetchedPartition, consumer bool) {
 	if !consumer {
+		// As in Kafka, replication is counted apart from the consumers' fetches.
 		t.bytesOutFollowers.Add(int64(f.Records.Length))
 		return
 	}
@@ -105,11 +106,13 @@ func (t *trafficTable) leave(topic string) {
 	if own == nil {
 		return
 	}
-	if own.partitions--; own.partitions > 0 {
+	own.partitions--
+	if own.partitions > 0 {
 		return
 	}
 	delete(t.topics, topic)
 	if own.shown {
+		// Its place in the metrics becomes free for another topic.
 		t.shown--
 	}
 }
@@ -125,6 +128,7 @@ func (t *trafficTable) list(limit int) []TopicTraffic {
 		case own.shown:
 			shown = append(shown, TopicTraffic{name, now})
 		case now != Traffic{}:
+			// A topic without traffic does not take one of the limited places.
 			waiting = append(waiting, TopicTraffic{name, now})
 		}
 	}

@@ -17,7 +17,7 @@ func TestTrafficCounts(t *testing.T) {
 	var tr traffic
 	tr.produced(&ProduceResult{BaseOffset: 10, LastOffset: 14}, 100, false)
 	tr.produced(&ProduceResult{BaseOffset: 10, LastOffset: 14}, 100, true)
-	tr.produced(&ProduceResult{BaseOffset: core.NoOffset, LastOffset: core.NoOffset, Err: errors.New("no")}, 7, false)
+	tr.produced(&ProduceResult{BaseOffset: partitionstate.NoOffset, LastOffset: partitionstate.NoOffset, Err: errors.New("no")}, 7, false)
 	tr.fetched(&FetchedPartition{Records: log.Data{Length: 50}}, true)
 	tr.fetched(&FetchedPartition{Err: errors.New("no")}, true)
 	tr.fetched(&FetchedPartition{Records: log.Data{Length: 9}}, false)
@@ -70,4 +70,34 @@ func TestTrafficListIsBounded(t *testing.T) {
 	if got := names(0); len(got) != 3 {
 		t.Fatalf("%v: a lower limit takes no place away", got)
 	}
+}
+
+func TestPlacesInTheTrafficListGoToTheTopicsWithTheMostBytesInAndOut(t *testing.T) {
+	t.Parallel()
+	var table trafficTable
+	want := func(limit int, topics string) {
+		t.Helper()
+		got := ""
+		for _, listed := range table.list(limit) {
+			got += listed.Topic
+		}
+		if got != topics {
+			t.Errorf("with a limit of %d the topics are %q, want %q", limit, got, topics)
+		}
+	}
+	for topic, bytes := range map[string][2]int64{"a": {5, 0}, "b": {6, 1}, "c": {4, 4}, "d": {1, 8}, "e": {0, 0}} {
+		own := table.join(topic)
+		own.bytesIn.Add(bytes[0])
+		own.bytesOut.Add(bytes[1])
+	}
+	want(1, "d")
+	want(2, "cd")
+	table.join("d")
+	table.leave("d") // one partition remains
+	table.leave("e") // it had no place
+	table.leave("unknown")
+	want(2, "cd")
+	table.leave("d")
+	want(2, "bc")
+	want(9, "abc")
 }

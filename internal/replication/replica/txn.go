@@ -26,7 +26,7 @@ const txnV2Produce = 12
 // in req, so that Produce rejects those that failed. It skips partitions where the transaction is already open, and
 // blocks until the coordinator responds or ctx is done.
 //
-// The only request-level error is core.ErrSeveralProducers.
+// The only request-level error is partitionstate.ErrSeveralProducers.
 func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, transactionalID string) error {
 	v := TxnVerification{TransactionalID: transactionalID, Add: req.Version >= txnV2Produce}
 	var batches []record.Batch // by partition of req, nil unless transactional
@@ -39,7 +39,8 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 			batches = make([]record.Batch, len(req.Partitions))
 			v.ProducerID, v.ProducerEpoch = batch.ProducerID(), batch.ProducerEpoch()
 		} else if batch.ProducerID() != v.ProducerID || batch.ProducerEpoch() != v.ProducerEpoch {
-			return core.ErrSeveralProducers
+			// One verification names one producer, so the other's batches would be written unverified.
+			return partitionstate.ErrSeveralProducers
 		}
 		batches[i] = batch
 	}
@@ -51,12 +52,13 @@ func (m *Manager) AdmitTransaction(ctx context.Context, req *ProduceRequest, tra
 		in := &req.Partitions[i]
 		p, err := m.find(in.Topic, in.TopicID, in.Partition)
 		if err == nil {
-			err = p.Role().Check(core.NoEpoch, false, true)
+			err = p.Role().CheckLeader(partitionstate.NoEpoch)
 		}
 		if err == nil {
 			in.guard, err = p.log().GuardTxn(batch, v.Add)
 		}
 		in.rejected = err
+		// There is no guard if the transaction is open in this log already, or if the partition was rejected.
 		if in.guard.Held() {
 			requested = append(requested, in)
 			v.Partitions = append(v.Partitions, kafka.TopicPartition{Topic: p.topic, Partition: p.id})
@@ -78,7 +80,7 @@ func (m *Manager) verifyTxn(ctx context.Context, v TxnVerification) []error {
 	}
 	responses := make([]error, len(v.Partitions))
 	for i := range responses {
-		responses[i] = core.ErrTxnUnverified
+		responses[i] = partitionstate.ErrTxnUnverified
 	}
 	return responses
 }

@@ -88,7 +88,9 @@ func TestAdmitTransaction(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i, want := range []string{"0", "6", errOther.Error(), "0", "3"} {
+	for i, want := range []string{
+		"NONE", "NOT_LEADER_OR_FOLLOWER", errOther.Error(), "NONE", "UNKNOWN_TOPIC_OR_PARTITION",
+	} {
 		if logged := kind(got[i].Err); logged != want {
 			t.Errorf("%s: %s, want %s", got[i].Topic, logged, want)
 		}
@@ -105,7 +107,7 @@ func TestAdmitTransaction(t *testing.T) {
 		t.Errorf("asked %+v", c.requested[1:])
 	}
 	if _, err := n.admitted(12, []string{"a", "b"}, txnBatch(7, 3, 2),
-		txnBatch(8, 3, 0)); !errors.Is(err, core.ErrSeveralProducers) || len(c.requested) != 2 {
+		txnBatch(8, 3, 0)); !errors.Is(err, partitionstate.ErrSeveralProducers) || len(c.requested) != 2 {
 		t.Errorf("two producers: %v, asked %d times", err, len(c.requested))
 	}
 	if got, err := n.admitted(12, []string{"a"}, txnBatch(7, 2, 2)); err != nil ||
@@ -120,14 +122,14 @@ func TestNoCoordinator(t *testing.T) {
 	n := newNode(t)
 	n.create("t", 1)
 	if got, err := n.admitted(12, []string{"t"}, txnBatch(7, 3, 0)); err != nil ||
-		!errors.Is(got[0].Err, core.ErrTxnUnverified) || n.partition("t").Positions().End != 0 {
+		!errors.Is(got[0].Err, partitionstate.ErrTxnUnverified) || n.partition("t").Positions().End != 0 {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
 
-// TestB068_batch_behind_an_abort: after an abort marker, a batch needs a new verification, even if one was in flight.
+// After an abort marker, a batch needs a new verification, even if one was in flight.
 // The last stable offset stays at the high watermark.
-func TestB068_batch_behind_an_abort(t *testing.T) {
+func TestBatchAfterAnAbortNeedsANewVerification(t *testing.T) {
 	t.Parallel()
 	var c fakeCoordinator
 	n := newNode(t, func(o *Options) { o.VerifyTxn = c.verify })
@@ -193,7 +195,7 @@ func TestMarkersWaitForReplicas(t *testing.T) {
 		}
 		fetch(1)
 		if pos := n.partition("t").Positions(); pos.LastStable != 0 || pos.HighWatermark != 1 {
-			t.Errorf("the follower has the data alone: %+v", pos)
+			t.Errorf("the follower has the data alone: %+v, want last stable offset 0 and high watermark 1", pos)
 		}
 		fetch(2)
 		<-marked.Done()
@@ -203,18 +205,18 @@ func TestMarkersWaitForReplicas(t *testing.T) {
 		late := n.mark("t", 5*time.Second, endOf(7, 0, true, 0))
 		began := time.Now()
 		<-late.Done()
-		if r := late.Results()[0]; kind(r.Err) != "7" || time.Since(began) != 5*time.Second {
+		if r := late.Results()[0]; kind(r.Err) != "REQUEST_TIMED_OUT" || time.Since(began) != 5*time.Second {
 			t.Errorf("%+v after %v", r, time.Since(began))
 		}
 		n.setISR("t", 1)
 		few := n.mark("t", 5*time.Second, endOf(7, 0, true, 0))
 		<-few.Done()
-		if r := few.Results()[0]; kind(r.Err) != "19" || n.partition("t").Positions().End != 3 {
+		if r := few.Results()[0]; kind(r.Err) != "NOT_ENOUGH_REPLICAS" || n.partition("t").Positions().End != 3 {
 			t.Errorf("%+v, %+v", r, n.partition("t").Positions())
 		}
 		n.elect("t", 2)
-		if r := n.mark("t", time.Second, endOf(7, 0, true, 0)).Results()[0]; kind(r.Err) != "6" {
-			t.Errorf("not the leader: %+v", r)
+		if r := n.mark("t", time.Second, endOf(7, 0, true, 0)).Results()[0]; kind(r.Err) != "NOT_LEADER_OR_FOLLOWER" {
+			t.Errorf("not the leader: %+v, want NOT_LEADER_OR_FOLLOWER", r)
 		}
 	})
 }
@@ -250,4 +252,55 @@ func TestLateTransactions(t *testing.T) {
 		<-n.mark("t", time.Second, endOf(7, 0, false, 0)).Done()
 		late("ended", 0)
 	})
+}
+
+func TestOnlyTheLeaderReportsATransactionThatOutlastsEveryTimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		now := time.Now()
+		n := newNode(t, func(o *Options) {
+			o.VerifyTxn, o.TxnMaxTimeout = (&fakeCoordinator{}).verify, time.Minute
+			o.Now = func() time.Time { return now }
+		})
+		n.create("t", 1, 1, 2)
+		n.setISR("t", 1)
+		if _, err := n.admitted(11, []string{"t"}, txnBatch(7, 0, 0)); err != nil {
+			t.Fatal(err)
+		}
+		expect := func(when string, want int) {
+			t.Helper()
+			if got := n.m.OldTransactions(); len(got) != want {
+				t.Errorf("%s, the old transactions are in %v, want %d partitions", when, got, want)
+			}
+		}
+		synctest.Wait()
+		now = now.Add(time.Minute)
+		expect("at the timeout", 0)
+		now = now.Add(time.Millisecond)
+		expect("after the timeout", 1)
+		n.elect("t", 2)
+		expect("on a follower", 0)
+	})
+}
+
+// Consumers skip aborted records by walking this list, while the log has it in the order of the markers.
+func TestAbortedTransactionsAreSortedByFirstOffset(t *testing.T) {
+	t.Parallel()
+	n := newNode(t, func(o *Options) { o.VerifyTxn = (&fakeCoordinator{}).verify })
+	n.create("t", 1)
+	for _, id := range []int64{7, 8} {
+		if _, err := n.admitted(11, []string{"t"}, txnBatch(id, 0, 0)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, id := range []int64{8, 7} {
+		<-n.mark("t", time.Second, endOf(id, 0, false, 0)).Done()
+	}
+	req := consume(0, -1, -1)
+	req.Isolation = partitionstate.ReadCommitted
+	res := n.m.Fetch(t.Context(), req)
+	defer res.Release()
+	got := res.Partitions[0].AbortedTxns
+	if len(got) != 2 || got[0].FirstOffset != 0 || got[1].FirstOffset != 1 {
+		t.Errorf("the aborted transactions are %+v, want those at offsets 0 and 1, in that order", got)
+	}
 }

@@ -39,13 +39,13 @@ func TestWatchesWakeWhenTheirBoundHasPassed(t *testing.T) {
 				wantLSO, wantAny)
 		}
 	}
-	l.passed(core.Positions{End: 9, HighWatermark: 9, LastStable: 9})
+	l.passed(partitionstate.Positions{End: 9, HighWatermark: 9, LastStable: 9})
 	check("at", 0, 0, 0, 1)
-	l.passed(core.Positions{End: 10, HighWatermark: 9, LastStable: 9})
+	l.passed(partitionstate.Positions{End: 10, HighWatermark: 9, LastStable: 9})
 	check("end", 1, 0, 0, 2)
-	l.passed(core.Positions{End: 10, HighWatermark: 10, LastStable: 9})
+	l.passed(partitionstate.Positions{End: 10, HighWatermark: 10, LastStable: 9})
 	check("high watermark", 1, 1, 0, 3)
-	l.passed(core.Positions{End: 10, HighWatermark: 10, LastStable: 10})
+	l.passed(partitionstate.Positions{End: 10, HighWatermark: 10, LastStable: 10})
 	check("last stable", 1, 2, 1, 4)
 	l.all()
 	check("all", 2, 3, 2, 5)
@@ -61,9 +61,9 @@ func TestWatchesWakeWhenTheirBoundHasPassed(t *testing.T) {
 	}
 }
 
-// TestB044_a_delayed_fetch_learns_of_a_new_epoch: a delayed fetch is fenced by a new leader epoch, even with the same
+// A delayed fetch is fenced by a new leader epoch, even with the same
 // leader. A fetch without an epoch keeps waiting.
-func TestB044_a_delayed_fetch_learns_of_a_new_epoch(t *testing.T) {
+func TestADelayedFetchLearnsOfANewEpoch(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		n.create("t", 1)
@@ -75,7 +75,7 @@ func TestB044_a_delayed_fetch_learns_of_a_new_epoch(t *testing.T) {
 		go func() { got <- "unnamed " + n.fetch(unnamed) }()
 		synctest.Wait()
 		n.elect("t", 1)
-		if s := <-got; s != "named 74" || time.Since(began) != 0 {
+		if s := <-got; s != "named FENCED_LEADER_EPOCH" || time.Since(began) != 0 {
 			t.Errorf("%s after %v", s, time.Since(began))
 		}
 		if s := <-got; s != "unnamed empty" || time.Since(began) != time.Minute {
@@ -99,7 +99,7 @@ func TestAcknowledgementOfAnEarlierEpoch(t *testing.T) {
 	}
 	n.elect("t", 2)
 	n.elect("t", 1)
-	if done, err := p.acked(1, 0); !done || kind(err) != "6" {
+	if done, err := p.acked(1, 0); !done || kind(err) != "NOT_LEADER_OR_FOLLOWER" {
 		t.Errorf("an earlier leader epoch: %v %v", done, err)
 	}
 }
@@ -113,9 +113,9 @@ func TestProgressOfAnEarlierEpochDoesNotCount(t *testing.T) {
 	p := n.partition("t")
 	role := p.Role()
 	n.elect("t", 1)
-	f := core.FollowerFetch{ReplicaID: 2, BrokerEpoch: 20, FetchOffset: 0, LeaderEnd: 0, At: time.Now()}
-	if err := p.followerFetched(f, role); kind(err) != "6" {
-		t.Errorf("%v", err)
+	f := partitionstate.FollowerFetch{ReplicaID: 2, BrokerEpoch: 20, FetchOffset: 0, LeaderEnd: 0, At: time.Now()}
+	if err := p.followerFetched(f, role); kind(err) != "NOT_LEADER_OR_FOLLOWER" {
+		t.Errorf("%v, want NOT_LEADER_OR_FOLLOWER", err)
 	}
 	if err := p.followerFetched(f, p.Role()); err != nil {
 		t.Error(err)
@@ -159,7 +159,7 @@ func TestDeletionBelowADelayedFetch(t *testing.T) {
 			t.Fatal(err)
 		}
 		req := consume(0, -1, -1)
-		req.Isolation, req.MaxWait = core.ReadCommitted, time.Hour
+		req.Isolation, req.MaxWait = partitionstate.ReadCommitted, time.Hour
 		got := make(chan string)
 		began := time.Now()
 		go func() { got <- n.fetch(req) }()
@@ -167,7 +167,7 @@ func TestDeletionBelowADelayedFetch(t *testing.T) {
 		if r := n.deleteTo(-1); r.Err != nil {
 			t.Fatal(r.Err)
 		}
-		if s := <-got; s != "1" || time.Since(began) != 0 {
+		if s := <-got; s != "OFFSET_OUT_OF_RANGE" || time.Since(began) != 0 {
 			t.Errorf("%s after %v", s, time.Since(began))
 		}
 	})
@@ -193,7 +193,9 @@ func TestEverythingAtOnce(t *testing.T) {
 			}
 		})
 	}
-	fine := map[string]bool{"0": true, "1": true, "3": true, "6": true, "7": true, "74": true, "75": true, "100": true}
+	fine := map[string]bool{"NONE": true, "OFFSET_OUT_OF_RANGE": true, "UNKNOWN_TOPIC_OR_PARTITION": true,
+		"NOT_LEADER_OR_FOLLOWER": true, "REQUEST_TIMED_OUT": true, "FENCED_LEADER_EPOCH": true,
+		"UNKNOWN_LEADER_EPOCH": true, "UNKNOWN_TOPIC_ID": true}
 	check := func(what string, err error) {
 		if !fine[kind(err)] {
 			t.Errorf("%s: %v", what, err)
@@ -210,14 +212,14 @@ func TestEverythingAtOnce(t *testing.T) {
 			res := n.m.Fetch(t.Context(), req)
 			f := &res.Partitions[0]
 			if _, err := f.Records.ReadAll(nil); err != nil {
-				t.Errorf("read: %v", err)
+				t.Errorf("read: %v, want no error", err)
 			}
 			check("fetch", f.Err)
 			res.Release()
 		})
 	}
 	until(func() {
-		check("list", n.m.ListOffsets(context.Background(), ListOffsetsRequest{ReplicaID: core.ConsumerID, Version: 7,
+		check("list", n.m.ListOffsets(context.Background(), ListOffsetsRequest{ReplicaID: partitionstate.ConsumerID, Version: 7,
 			Partitions: []ListOffsetsPartition{{Topic: "t", CurrentLeaderEpoch: -1, Timestamp: 1}}})[0].Err)
 		check("delete", n.deleteTo(-1).Err)
 	})

@@ -121,7 +121,7 @@ func (p Policy) AllowsAny(
 			if e.PermissionType != metadata.ACLAllow || !implies(security.Operation(e.Operation), op) {
 				continue
 			}
-			if e.PatternType == metadata.ACLPrefixed && allows(e.ResourceName+unusedSuffix) || allows(e.ResourceName) {
+			if (e.PatternType == metadata.ACLPrefixed && allows(e.ResourceName+unusedSuffix)) || allows(e.ResourceName) {
 				return true
 			}
 		}

@@ -26,7 +26,8 @@ func allow(principal string, op security.Operation, name string) *Entry {
 		Operation: int8(op), PermissionType: metadata.ACLAllow,
 	}
 	var prefixed bool
-	if e.ResourceName, prefixed = strings.CutSuffix(name, "+"); prefixed {
+	e.ResourceName, prefixed = strings.CutSuffix(name, "+")
+	if prefixed {
 		e.PatternType = metadata.ACLPrefixed
 	}
 	return e
@@ -47,7 +48,7 @@ func indexOf(entries ...*Entry) (index metadata.ACLIndex) {
 
 func topic(name string) security.Resource { return security.Resource{Type: security.Topic, Name: name} }
 
-func TestB110_longer_prefixes_do_not_hide_shorter_ones(t *testing.T) {
+func TestLongerPrefixesDoNotHideShorterOnes(t *testing.T) {
 	// Every matching prefix counts, whatever longer prefixes exist, and a DENY on a prefix wins over every ALLOW.
 	t.Parallel()
 	var index metadata.ACLIndex
@@ -74,7 +75,7 @@ func TestB110_longer_prefixes_do_not_hide_shorter_ones(t *testing.T) {
 	}
 }
 
-func TestB114_write_on_any_topic_respects_denies(t *testing.T) {
+func TestWriteOnAnyTopicRespectsDenies(t *testing.T) {
 	// An idempotent producer needs WRITE on at least one topic that no DENY covers.
 	t.Parallel()
 	const self, w = "User:alice", security.Write
@@ -141,14 +142,14 @@ func scan(
 	covered, allowed := false, false
 	for _, e := range entries {
 		if e.ResourceType != int8(on.Type) ||
-			e.PatternType == metadata.ACLPrefixed && !strings.HasPrefix(on.Name, e.ResourceName) ||
-			e.PatternType == metadata.ACLLiteral && e.ResourceName != on.Name && e.ResourceName != "*" {
+			(e.PatternType == metadata.ACLPrefixed && !strings.HasPrefix(on.Name, e.ResourceName)) ||
+			(e.PatternType == metadata.ACLLiteral && e.ResourceName != on.Name && e.ResourceName != "*") {
 			continue
 		}
 		covered = true
 		network, _ := netip.ParsePrefix(e.Host)
-		if e.Principal != who.String() && e.Principal != "User:*" ||
-			e.Host != "*" && e.Host != from.String() && !network.Contains(from) {
+		if (e.Principal != who.String() && e.Principal != "User:*") ||
+			(e.Host != "*" && e.Host != from.String() && !network.Contains(from)) {
 			continue
 		}
 		named := security.Operation(e.Operation)
@@ -156,7 +157,7 @@ func scan(
 		if e.PermissionType == metadata.ACLDeny && exact {
 			return DenyACL
 		}
-		allowed = allowed || e.PermissionType == metadata.ACLAllow && (exact || slices.Contains(implied[op], named))
+		allowed = allowed || (e.PermissionType == metadata.ACLAllow && (exact || slices.Contains(implied[op], named)))
 	}
 	switch {
 	case allowed:

@@ -62,14 +62,15 @@ func NewClient(properties map[string]string, env Env) (*Client, error) {
 	}
 	c := &Client{Protocol: protocol}
 	if protocol.TLS() {
-		if c.tls, err = l.tls(v); err != nil {
+		c.tls, err = l.tls(v)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if protocol.SASL() {
 		mechanism := strings.ToUpper(strings.TrimSpace(cmp.Or(given["sasl.mechanism"], config.MechanismGSSAPI)))
 		m, err := l.module(jaasSource{
-			inline: v.String("sasl.jaas.config"), file: v.String("java.security.auth.login.config"),
+			inline: v.String(config.SASLJAASConfig), file: v.String(config.JavaSecurityAuthLoginConfig),
 			sections: []string{"KafkaClient"},
 		}, mechanism)
 		if err != nil {
@@ -108,8 +109,8 @@ var librdkafkaOptions = map[string]string{
 // IsClientProperty reports whether NewClient reads a property.
 func IsClientProperty(name string) bool {
 	d, known := config.BrokerDef(name)
-	return known && d.IsListenerSecurity() || librdkafkaNames[name] != "" || librdkafkaOptions[name] != "" ||
-		name == "security.protocol" || name == "sasl.mechanism" || known && strings.HasPrefix(name, "java.security.")
+	return (known && d.IsListenerSecurity()) || librdkafkaNames[name] != "" || librdkafkaOptions[name] != "" ||
+		name == "security.protocol" || name == "sasl.mechanism" || (known && strings.HasPrefix(name, "java.security."))
 }
 
 func (l *loader) translateLibrdkafka(properties map[string]string) error {
@@ -170,7 +171,7 @@ func librdkafkaLogin(properties map[string]string) map[string]string {
 }
 
 // login sets c.SASL.
-func (l *loader) login(c *Client, mechanism string, v config.Values, m loginModule) (err error) {
+func (l *loader) login(c *Client, mechanism string, v config.BrokerValues, m loginModule) (err error) {
 	user, password := m.options["username"], m.options["password"]
 	scram := saslscram.Auth{User: user, Pass: password, IsToken: m.enabled("tokenauth")}
 	switch mechanism {
@@ -197,8 +198,8 @@ func (l *loader) login(c *Client, mechanism string, v config.Values, m loginModu
 // withoutFAST disables FAST negotiation, which Active Directory does not support.
 var withoutFAST = krbclient.DisablePAFXFAST(true)
 
-func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error {
-	service := cmp.Or(v.String("sasl.kerberos.service.name"), m.options["serviceName"])
+func (l *loader) kerberosLogin(c *Client, v config.BrokerValues, m loginModule) error {
+	service := cmp.Or(v.String(config.SASLKerberosServiceName), m.options["serviceName"])
 	if service == "" {
 		return errors.New("set sasl.kerberos.service.name, usually to kafka")
 	}
@@ -216,7 +217,8 @@ func (l *loader) kerberosLogin(c *Client, v config.Values, m loginModule) error 
 	} else {
 		path := cmp.Or(m.options["ticketCache"], l.env.Getenv("KRB5CCNAME"), "/tmp/krb5cc_"+strconv.Itoa(os.Getuid()))
 		cache = &ticketCache{path: strings.TrimPrefix(path, "FILE:"), read: l.env.ReadFile, settings: settings}
-		if c.kerberos, err = cache.loadIfChanged(); err != nil {
+		c.kerberos, err = cache.loadIfChanged()
+		if err != nil {
 			return fmt.Errorf("cannot use the Kerberos ticket cache %s: %w; run kinit with a FILE: cache, or "+
 				"configure a keytab", path, err)
 		}
@@ -264,7 +266,7 @@ type ticketCache struct {
 func (t *ticketCache) loadIfChanged() (client *krbclient.Client, err error) {
 	defer recoverInvalid(&err)
 	data, err := t.read(t.path)
-	if err != nil || t.loaded != nil && bytes.Equal(data, t.loaded) {
+	if err != nil || (t.loaded != nil && bytes.Equal(data, t.loaded)) {
 		return nil, err
 	}
 	var cache credentials.CCache

@@ -126,7 +126,7 @@ func (l *loader) expandProperties(modules []loginModule) error {
 				resolved = resolved && defined
 				return value
 			})
-			if !resolved || text != "" && m.options[option] == "" {
+			if !resolved || (text != "" && m.options[option] == "") {
 				return fmt.Errorf("option %s refers to a system property that is undefined or empty; define it with "+
 					"-DNAME=VALUE in KAFKA_OPTS", option)
 			}
@@ -198,7 +198,8 @@ func (s *jaasScanner) advance() rune {
 		return endOfText
 	}
 	r := s.text[0]
-	if s.text = s.text[1:]; r == '\n' {
+	s.text = s.text[1:]
+	if r == '\n' {
 		s.line++
 	}
 	return r

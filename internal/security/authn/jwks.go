@@ -48,7 +48,7 @@ type keySet struct {
 }
 
 // endpointURL parses an https, http or file URL, and returns the path if it is a file.
-func (l *loader) endpointURL(v config.Values, setting string) (u *url.URL, file string, err error) {
+func (l *loader) endpointURL(v config.BrokerValues, setting config.BrokerText) (u *url.URL, file string, err error) {
 	allowed, restricted := l.systemList(config.PropertyAllowedOAuthURLs)
 	if restricted && !slices.Contains(allowed, v.String(setting)) {
 		return nil, "", fmt.Errorf("%s is not in -D%s; add it there", setting, config.PropertyAllowedOAuthURLs)
@@ -65,7 +65,7 @@ func (l *loader) endpointURL(v config.Values, setting string) (u *url.URL, file 
 
 // oauthClient returns the client for the OAuth server. As in Kafka, its TLS settings are ssl.* options of the login
 // module, and the listener's trust store does not apply.
-func (l *loader) oauthClient(v config.Values, m loginModule) (*http.Client, error) {
+func (l *loader) oauthClient(v config.BrokerValues, m loginModule) (*http.Client, error) {
 	options, err := config.ClientValues(m.options)
 	if err != nil {
 		return nil, err
@@ -74,8 +74,8 @@ func (l *loader) oauthClient(v config.Values, m loginModule) (*http.Client, erro
 	if err != nil {
 		return nil, fmt.Errorf("JAAS option %w", err)
 	}
-	connect := cmp.Or(v.Duration("sasl.login.connect.timeout.ms"), defaultOAuthTimeout)
-	read := cmp.Or(v.Duration("sasl.login.read.timeout.ms"), defaultOAuthTimeout)
+	connect := cmp.Or(v.Duration(config.SASLLoginConnectTimeoutMs), defaultOAuthTimeout)
+	read := cmp.Or(v.Duration(config.SASLLoginReadTimeoutMs), defaultOAuthTimeout)
 	dial := l.env.Dial
 	secure := material.base.Clone()
 	secure.Certificates = material.pairs
@@ -94,16 +94,16 @@ func (l *loader) oauthClient(v config.Values, m loginModule) (*http.Client, erro
 }
 
 // keySet returns the configured key set. It downloads nothing, so an unreachable OAuth server cannot prevent a start.
-func (l *loader) keySet(v config.Values, m loginModule, previous *keySet) (*keySet, error) {
-	const setting = "sasl.oauthbearer.jwks.endpoint.url"
+func (l *loader) keySet(v config.BrokerValues, m loginModule, previous *keySet) (*keySet, error) {
+	setting := config.SASLOAuthBearerJWKSEndpointURL
 	u, file, err := l.endpointURL(v, setting)
 	if err != nil {
 		return nil, err
 	}
 	k := &keySet{
-		url: u, interval: v.Duration("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
-		minPause:    v.Duration("sasl.oauthbearer.jwks.endpoint.retry.backoff.ms"),
-		maxPause:    v.Duration("sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms"),
+		url: u, interval: v.Duration(config.SASLOAuthBearerJWKSEndpointRefreshMs),
+		minPause:    v.Duration(config.SASLOAuthBearerJWKSEndpointRetryBackoffMs),
+		maxPause:    v.Duration(config.SASLOAuthBearerJWKSEndpointRetryBackoffMaxMs),
 		downloading: make(chan struct{}, 1),
 	}
 	k.keys.Store(new([]jwkset.JWK))
@@ -181,7 +181,7 @@ func (k *keySet) downloadSince(ctx context.Context, since time.Time) error {
 		return ctx.Err()
 	}
 	wait := time.Until(k.notBefore)
-	if k.attempted.After(since) || k.err != nil && wait > 0 {
+	if k.attempted.After(since) || (k.err != nil && wait > 0) {
 		return k.err
 	}
 	select {
@@ -212,7 +212,8 @@ func (k *keySet) download(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err() // says nothing about the server
 	}
-	if k.attempted, k.err = started, nil; err != nil {
+	k.attempted, k.err = started, nil
+	if err != nil {
 		k.err = fmt.Errorf("cannot download the signing keys from %s: %w", k.url.Redacted(), err)
 		k.pause = backoff.Next(k.pause, k.minPause, k.maxPause)
 		k.notBefore, k.stale = time.Now().Add(k.pause), time.Time{}

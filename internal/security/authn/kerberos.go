@@ -76,7 +76,7 @@ func parseKeytab(data []byte) (kt *keytab.Keytab, err error) {
 	return kt, kt.Unmarshal(data)
 }
 
-func (l *loader) kerberos(v config.Values, m loginModule, replays *replayCache) (*kerberos, error) {
+func (l *loader) kerberos(v config.BrokerValues, m loginModule, replays *replayCache) (*kerberos, error) {
 	c, err := l.krb5Config(v)
 	if err != nil {
 		return nil, err
@@ -91,7 +91,7 @@ func (l *loader) kerberos(v config.Values, m loginModule, replays *replayCache) 
 	}
 	k := &kerberos{keytab: kt, skew: c.LibDefaults.Clockskew, replays: replays}
 	k.service, _ = types.ParseSPNString(name)
-	k.names, err = parseKerberosRules(v.List("sasl.kerberos.principal.to.local.rules"), defaultRealm)
+	k.names, err = parseKerberosRules(v.List(config.SASLKerberosPrincipalToLocalRules), defaultRealm)
 	return k, err
 }
 

@@ -26,9 +26,9 @@ type store struct {
 }
 
 // keyPairs loads the key store. It returns none if no key store is configured.
-func (l *loader) keyPairs(v config.Values) ([]tls.Certificate, error) {
-	path, key := v.String("ssl.keystore.location"), v.String("ssl.keystore.key")
-	chain, keyPassword := v.String("ssl.keystore.certificate.chain"), v.String("ssl.key.password")
+func (l *loader) keyPairs(v config.BrokerValues) ([]tls.Certificate, error) {
+	path, key := v.String(config.SSLKeystoreLocation), v.String(config.SSLKeystoreKey)
+	chain, keyPassword := v.String(config.SSLKeystoreCertificateChain), v.String(config.SSLKeyPassword)
 	var s store
 	var err error
 	origin := "ssl.keystore.location " + path
@@ -37,7 +37,8 @@ func (l *loader) keyPairs(v config.Values) ([]tls.Certificate, error) {
 		origin = "ssl.keystore.key and ssl.keystore.certificate.chain"
 		s, err = parsePEM(key+"\n"+chain, keyPassword, true)
 	case path != "":
-		s, err = l.readStore(storeOfSettings(v, "ssl.keystore"), true)
+		file := storeOfSettings(v, config.SSLKeystoreLocation, config.SSLKeystoreType, config.SSLKeystorePassword)
+		s, err = l.readStore(file, true)
 	default:
 		return nil, nil
 	}
@@ -52,8 +53,8 @@ func (l *loader) keyPairs(v config.Values) ([]tls.Certificate, error) {
 }
 
 // trusted loads the trust store of the settings, or else that of the JVM options. It returns none if there is neither.
-func (l *loader) trusted(v config.Values) ([]*x509.Certificate, error) {
-	path, inline := v.String("ssl.truststore.location"), v.String("ssl.truststore.certificates")
+func (l *loader) trusted(v config.BrokerValues) ([]*x509.Certificate, error) {
+	path, inline := v.String(config.SSLTruststoreLocation), v.String(config.SSLTruststoreCertificates)
 	var s store
 	var err error
 	origin := "ssl.truststore.location " + path
@@ -62,7 +63,8 @@ func (l *loader) trusted(v config.Values) ([]*x509.Certificate, error) {
 		origin = "ssl.truststore.certificates"
 		s, err = parsePEM(inline, "", false)
 	case path != "":
-		s, err = l.readStore(storeOfSettings(v, "ssl.truststore"), false)
+		file := storeOfSettings(v, config.SSLTruststoreLocation, config.SSLTruststoreType, config.SSLTruststorePassword)
+		s, err = l.readStore(file, false)
 	case l.system[config.PropertyTrustStore] != "":
 		file := l.defaultTrustStore()
 		origin = "-D" + config.PropertyTrustStore + " " + file.path
@@ -87,12 +89,12 @@ type storeFile struct {
 	formatSetting, passwordSetting string
 }
 
-// storeOfSettings returns the store that the settings with the given prefix describe.
-func storeOfSettings(v config.Values, prefix string) storeFile {
+// storeOfSettings returns the key store or trust store that the settings describe.
+func storeOfSettings(v config.BrokerValues, location, format, password config.BrokerText) storeFile {
 	return storeFile{
-		path: v.String(prefix + ".location"), format: v.String(prefix + ".type"),
-		password: v.String(prefix + ".password"), keyPassword: v.String("ssl.key.password"),
-		formatSetting: prefix + ".type", passwordSetting: prefix + ".password",
+		path: v.String(location), format: v.String(format),
+		password: v.String(password), keyPassword: v.String(config.SSLKeyPassword),
+		formatSetting: format.Name(), passwordSetting: password.Name(),
 	}
 }
 
@@ -199,7 +201,8 @@ func parsePKCS12(data []byte, password string, withKeys bool) (s store, err erro
 		return store{}, err
 	}
 	if !withKeys {
-		if s.certificates, err = pkcs12.DecodeTrustStore(data, password); err == nil {
+		s.certificates, err = pkcs12.DecodeTrustStore(data, password)
+		if err == nil {
 			return s, nil
 		}
 		// As in Java, a file without a password, such as cacerts, can be read with any.

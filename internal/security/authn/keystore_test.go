@@ -22,7 +22,7 @@ func fixture(t testing.TB, name string) string {
 	return string(data)
 }
 
-func values(t testing.TB, settings ...string) config.Values {
+func values(t testing.TB, settings ...string) config.BrokerValues {
 	t.Helper()
 	properties := map[string]string{}
 	for _, s := range settings {
@@ -38,7 +38,7 @@ func values(t testing.TB, settings ...string) config.Values {
 
 func wantError(t *testing.T, err error, part string) {
 	t.Helper()
-	if part == "" && err != nil || part != "" && (err == nil || !strings.Contains(err.Error(), part)) {
+	if (part == "" && err != nil) || (part != "" && (err == nil || !strings.Contains(err.Error(), part))) {
 		t.Errorf("error %v, want %q", err, part)
 	}
 	if err != nil && strings.Contains(err.Error(), "secret") {

@@ -28,8 +28,8 @@ var (
 )
 
 // krb5Config reads the Kerberos configuration. With no file at the default path, it returns the defaults.
-func (l *loader) krb5Config(v config.Values) (*krbconfig.Config, error) {
-	const setting = "java.security.krb5.conf"
+func (l *loader) krb5Config(v config.BrokerValues) (*krbconfig.Config, error) {
+	setting := config.JavaSecurityKrb5Conf
 	path := v.String(setting)
 	if fromEnv := l.env.Getenv("KRB5_CONFIG"); fromEnv != "" && !v.IsSet(setting) {
 		path = fromEnv

@@ -83,7 +83,8 @@ func (l *Listener) load(settings config.Layers, previous *loaded) (next *loaded,
 	ld, v := newLoader(l.o.Env), settings.Listener(l.o.Name, "")
 	next = &loaded{files: ld.files, dynamic: settings.Broker}
 	if l.o.Protocol.TLS() {
-		if next.tls, err = ld.tls(v); err != nil {
+		next.tls, err = ld.tls(v)
+		if err != nil {
 			return nil, err
 		}
 		next.certificates = next.tls.certificates()
@@ -94,12 +95,14 @@ func (l *Listener) load(settings config.Layers, previous *loaded) (next *loaded,
 		}
 	}
 	if l.o.Accept {
-		if next.server, err = l.loadServer(ld, settings, next, previous); err != nil {
+		next.server, err = l.loadServer(ld, settings, next, previous)
+		if err != nil {
 			return nil, err
 		}
 	}
 	if l.o.Connect {
-		if next.client, err = l.loadClient(ld, settings, next); err != nil {
+		next.client, err = l.loadClient(ld, settings, next)
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -111,34 +114,36 @@ func (l *Listener) module(ld *loader, settings config.Layers, mechanism string) 
 	inline, _ := settings.ListenerOverride(l.o.Name, mechanism, "sasl.jaas.config")
 	global := settings.EffectiveBroker()
 	return ld.module(jaasSource{
-		inline: inline, file: global.String("java.security.auth.login.config"),
+		inline: inline, file: global.String(config.JavaSecurityAuthLoginConfig),
 		sections: []string{strings.ToLower(l.o.Name) + ".KafkaServer", "KafkaServer"},
-		fallback: global.String("sasl.jaas.config"),
+		fallback: global.String(config.SASLJAASConfig),
 	}, mechanism)
 }
 
 func (l *Listener) loadServer(ld *loader, settings config.Layers, next, previous *loaded) (s *Server, err error) {
 	v := settings.Listener(l.o.Name, "")
-	s = &Server{MaxMessage: v.Int("sasl.server.max.receive.size"), mechanisms: map[string]enabledMechanism{}}
+	s = &Server{MaxMessage: v.Int(config.SASLServerMaxReceiveSize), mechanisms: map[string]enabledMechanism{}}
 	if next.tls != nil {
 		clientAuth, prefixed := settings.ListenerOverride(l.o.Name, "", "ssl.client.auth")
-		if global := v.String("ssl.client.auth"); !prefixed && l.o.Protocol == config.SSL &&
+		if global := v.String(config.SSLClientAuth); !prefixed && l.o.Protocol == config.SSL &&
 			l.o.Name != config.HTTPListener {
 			clientAuth = global
 		} else if !prefixed && l.o.Protocol.SASL() && !strings.EqualFold(global, "none") { // KIP-684
 			ld.warnings = append(ld.warnings, "ssl.client.auth applies to a SASL_SSL listener only with its prefix")
 		}
-		if s.TLS, err = next.tls.serverConfig(clientAuth); err != nil {
+		s.TLS, err = next.tls.serverConfig(clientAuth)
+		if err != nil {
 			return nil, err
 		}
-		if s.subjects, err = parseSubjectRules(v.String("ssl.principal.mapping.rules")); err != nil {
+		s.subjects, err = parseSubjectRules(v.String(config.SSLPrincipalMappingRules))
+		if err != nil {
 			return nil, err
 		}
 	}
 	if !l.o.Protocol.SASL() {
 		return s, nil
 	}
-	for _, name := range v.List("sasl.enabled.mechanisms") {
+	for _, name := range v.List(config.SASLEnabledMechanisms) {
 		m, err := l.loadMechanism(ld, settings, name, next, previous)
 		if err != nil {
 			return nil, fmt.Errorf("SASL mechanism %s (in sasl.enabled.mechanisms): %w", name, err)
@@ -146,7 +151,7 @@ func (l *Listener) loadServer(ld *loader, settings config.Layers, next, previous
 		if _, twice := s.mechanisms[name]; !twice {
 			s.Mechanisms = append(s.Mechanisms, name)
 		}
-		s.mechanisms[name] = enabledMechanism{m, settings.Listener(l.o.Name, name).Duration("connections.max.reauth.ms")}
+		s.mechanisms[name] = enabledMechanism{m, settings.Listener(l.o.Name, name).Duration(config.ConnectionsMaxReauthMs)}
 	}
 	if len(s.Mechanisms) == 0 {
 		return nil, errors.New("sasl.enabled.mechanisms is empty")
@@ -176,7 +181,7 @@ func (l *Listener) loadMechanism(
 	}
 	s := &scram{
 		scramHash: scramHashes[name], metadata: l.o.Metadata, clusterID: l.o.ClusterID,
-		tokenSecret: v.String("delegation.token.secret.key"),
+		tokenSecret: v.String(config.DelegationTokenSecretKey),
 	}
 	if l.o.Controller {
 		s.ownUser, s.ownPassword = m.options["username"], m.options["password"]

@@ -74,7 +74,8 @@ func compilePattern(text string) (p pattern, err error) {
 	if text, err = fromJavaSyntax(text); err != nil {
 		return p, err
 	}
-	if p.anywhere, err = regexp2.Compile(text, regexp2.RE2, regexp2.OptionMaintainCaptureOrder()); err == nil {
+	p.anywhere, err = regexp2.Compile(text, regexp2.RE2, regexp2.OptionMaintainCaptureOrder())
+	if err == nil {
 		p.whole, err = regexp2.Compile(`\A(?:`+text+`)\z`, regexp2.RE2)
 	}
 	return p, err

@@ -34,7 +34,7 @@ func TestSubjectRules(t *testing.T) {
 		if err == nil {
 			got, err = rules.user(c.subject)
 		}
-		if err != nil && !strings.HasPrefix(err.Error(), c.want) || err == nil && got != c.want {
+		if (err != nil && !strings.HasPrefix(err.Error(), c.want)) || (err == nil && got != c.want) {
 			t.Errorf("%s for %s: %q %v, want %q", c.rules, c.subject, got, err, c.want)
 		}
 	}
@@ -61,7 +61,7 @@ func TestKerberosRules(t *testing.T) {
 		if at := strings.LastIndex(c.principal, "@"); err == nil {
 			got, err = rules.user(strings.Split(c.principal[:at], "/"), c.principal[at+1:])
 		}
-		if err != nil && !strings.Contains(err.Error(), c.want) || err == nil && got != c.want {
+		if (err != nil && !strings.Contains(err.Error(), c.want)) || (err == nil && got != c.want) {
 			t.Errorf("%s for %s: %q %v, want %q", c.rules, c.principal, got, err, c.want)
 		}
 	}

@@ -47,8 +47,8 @@ func mentionsUnsecured(m loginModule) bool {
 
 // oauth builds the mechanism. Kafka accepts unsigned tokens unless a handler class is set; here they must be requested.
 // previous is the key set of the configuration in use, or nil.
-func (l *loader) oauth(v config.Values, m loginModule, previous *keySet) (*oauth, error) {
-	handler, url := v.String("sasl.server.callback.handler.class"), v.String("sasl.oauthbearer.jwks.endpoint.url")
+func (l *loader) oauth(v config.BrokerValues, m loginModule, previous *keySet) (*oauth, error) {
+	handler, url := v.String(config.SASLServerCallbackHandlerClass), v.String(config.SASLOAuthBearerJWKSEndpointURL)
 	switch {
 	case handler == config.UnsecuredValidatorHandler && url != "":
 		return nil, errors.New("sasl.server.callback.handler.class accepts unsigned tokens, although " +
@@ -61,19 +61,19 @@ func (l *loader) oauth(v config.Values, m loginModule, previous *keySet) (*oauth
 			"sasl.server.callback.handler.class=" + config.UnsecuredValidatorHandler)
 	}
 	o := &oauth{
-		userClaim: v.String("sasl.oauthbearer.sub.claim.name"), skew: v.Duration("sasl.oauthbearer.clock.skew.seconds"),
+		userClaim: v.String(config.SASLOAuthBearerSubClaimName), skew: v.Duration(config.SASLOAuthBearerClockSkewSeconds),
 	}
 	options := []jwt.ParserOption{
 		jwt.WithValidMethods(signatureAlgorithms), jwt.WithExpirationRequired(), jwt.WithLeeway(o.skew),
 	}
-	if issuer := v.String("sasl.oauthbearer.expected.issuer"); issuer != "" {
+	if issuer := v.String(config.SASLOAuthBearerExpectedIssuer); issuer != "" {
 		options = append(options, jwt.WithIssuer(issuer))
-	} else if !v.Bool("sasl.oauthbearer.allow.unverified.issuer") {
+	} else if !v.Bool(config.SASLOAuthBearerAllowUnverifiedIssuer) {
 		return nil, errors.New("set sasl.oauthbearer.expected.issuer, or sasl.oauthbearer.allow.unverified.issuer=true")
 	}
-	if audiences := v.List("sasl.oauthbearer.expected.audience"); len(audiences) > 0 {
+	if audiences := v.List(config.SASLOAuthBearerExpectedAudience); len(audiences) > 0 {
 		options = append(options, jwt.WithAudience(audiences...))
-	} else if !v.Bool("sasl.oauthbearer.allow.unverified.audience") {
+	} else if !v.Bool(config.SASLOAuthBearerAllowUnverifiedAudience) {
 		return nil, errors.New("set sasl.oauthbearer.expected.audience, or " +
 			"sasl.oauthbearer.allow.unverified.audience=true")
 	}

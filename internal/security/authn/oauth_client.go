@@ -22,7 +22,7 @@ import (
 // A tokenSource returns a bearer token for a new SASL session.
 type tokenSource func(context.Context) (string, error)
 
-func (l *loader) oauthLogin(v config.Values, m loginModule) (sasl.Mechanism, error) {
+func (l *loader) oauthLogin(v config.BrokerValues, m loginModule) (sasl.Mechanism, error) {
 	source, err := l.tokenSource(v, m)
 	if err != nil {
 		return nil, err
@@ -41,10 +41,10 @@ func (l *loader) oauthLogin(v config.Values, m loginModule) (sasl.Mechanism, err
 	}), nil
 }
 
-func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error) {
-	const setting = "sasl.oauthbearer.token.endpoint.url"
-	handler := v.String("sasl.login.callback.handler.class")
-	if handler == config.UnsecuredLoginHandler || handler == "" && v.String(setting) == "" && mentionsUnsecured(m) {
+func (l *loader) tokenSource(v config.BrokerValues, m loginModule) (tokenSource, error) {
+	setting := config.SASLOAuthBearerTokenEndpointURL
+	handler := v.String(config.SASLLoginCallbackHandlerClass)
+	if handler == config.UnsecuredLoginHandler || (handler == "" && v.String(setting) == "" && mentionsUnsecured(m)) {
 		return unsignedTokens(m)
 	}
 	u, file, err := l.endpointURL(v, setting)
@@ -59,9 +59,9 @@ func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error
 	}
 	credentials := clientcredentials.Config{
 		TokenURL:     u.String(),
-		ClientID:     cmp.Or(v.String("sasl.oauthbearer.client.credentials.client.id"), m.options["clientId"]),
-		ClientSecret: cmp.Or(v.String("sasl.oauthbearer.client.credentials.client.secret"), m.options["clientSecret"]),
-		Scopes:       strings.Fields(cmp.Or(v.String("sasl.oauthbearer.scope"), m.options["scope"])),
+		ClientID:     cmp.Or(v.String(config.SASLOAuthBearerClientCredentialsClientID), m.options["clientId"]),
+		ClientSecret: cmp.Or(v.String(config.SASLOAuthBearerClientCredentialsClientSecret), m.options["clientSecret"]),
+		Scopes:       strings.Fields(cmp.Or(v.String(config.SASLOAuthBearerScope), m.options["scope"])),
 	}
 	if credentials.ClientID == "" || credentials.ClientSecret == "" {
 		return nil, errors.New("set sasl.oauthbearer.client.credentials.client.id and .client.secret, or the JAAS " +
@@ -72,7 +72,7 @@ func (l *loader) tokenSource(v config.Values, m loginModule) (tokenSource, error
 		return nil, err
 	}
 	sender := *client
-	if !v.Bool("sasl.oauthbearer.header.urlencode") {
+	if !v.Bool(config.SASLOAuthBearerHeaderUrlencode) {
 		sender.Transport = unencodedBasicAuth{client.Transport, credentials.ClientID, credentials.ClientSecret}
 	}
 	return cachedTokens(func(ctx context.Context) (*oauth2.Token, error) {

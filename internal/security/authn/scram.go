@@ -163,7 +163,8 @@ func gs2Header(message string) (actAs, rest string, err error) {
 }
 
 func parseClientFirst(message string) (first clientFirst, err error) {
-	if first.actAs, first.bare, err = gs2Header(message); err != nil {
+	first.actAs, first.bare, err = gs2Header(message)
+	if err != nil {
 		return first, err
 	}
 	first.header = strings.TrimSuffix(message, first.bare)

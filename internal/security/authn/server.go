@@ -113,7 +113,8 @@ func (e *Exchange) Step(ctx context.Context, message []byte) (reply []byte, iden
 		}
 		return nil, nil, failure
 	}
-	if e.next = out.next; e.next != nil {
+	e.next = out.next
+	if e.next != nil {
 		return out.challenge, nil, nil
 	}
 	identity = &Identity{Principal: userPrincipal(out.user), DelegationToken: out.token, Expires: out.expires}

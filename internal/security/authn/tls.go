@@ -34,12 +34,14 @@ var defaultSuites = []uint16{
 	tls.TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256, tls.TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
 }
 
-func (l *loader) tls(v config.Values) (m *tlsMaterial, err error) {
-	m = &tlsMaterial{verifyHost: v.String("ssl.endpoint.identification.algorithm") != ""}
-	if m.pairs, err = l.keyPairs(v); err != nil {
+func (l *loader) tls(v config.BrokerValues) (m *tlsMaterial, err error) {
+	m = &tlsMaterial{verifyHost: v.String(config.SSLEndpointIdentificationAlgorithm) != ""}
+	m.pairs, err = l.keyPairs(v)
+	if err != nil {
 		return nil, err
 	}
-	if m.trusted, err = l.trusted(v); err != nil {
+	m.trusted, err = l.trusted(v)
+	if err != nil {
 		return nil, err
 	}
 	// Kafka connections last long and carry bulk data, so neither resumption nor small first records pay.
@@ -55,9 +57,9 @@ func (l *loader) tls(v config.Values) (m *tlsMaterial, err error) {
 }
 
 // negotiable sets the versions and cipher suites of m.
-func (l *loader) negotiable(v config.Values, m *tlsMaterial) error {
+func (l *loader) negotiable(v config.BrokerValues, m *tlsMaterial) error {
 	c := m.base
-	protocols := v.List("ssl.enabled.protocols")
+	protocols := v.List(config.SSLEnabledProtocols)
 	if len(protocols) == 0 {
 		protocols = []string{"TLSv1.2", "TLSv1.3"}
 	}
@@ -71,7 +73,7 @@ func (l *loader) negotiable(v config.Values, m *tlsMaterial) error {
 		return errors.New("ssl.enabled.protocols must contain TLSv1.2 or TLSv1.3")
 	}
 	c.CipherSuites = defaultSuites
-	if names := v.List("ssl.cipher.suites"); len(names) > 0 {
+	if names := v.List(config.SSLCipherSuites); len(names) > 0 {
 		var modern []uint16
 		c.CipherSuites, modern = l.cipherSuites(names)
 		v12, v13 = v12 && len(c.CipherSuites) > 0, v13 && len(modern) > 0
@@ -337,7 +339,7 @@ func chainOf(pair tls.Certificate) (chain []*x509.Certificate) {
 
 // checkReplacement returns an error if m must not replace old on a running listener. mutual is set if other nodes verify
 // the certificate with what is presumably the same trust store.
-func (m *tlsMaterial) checkReplacement(old *tlsMaterial, v config.Values, mutual bool) error {
+func (m *tlsMaterial) checkReplacement(old *tlsMaterial, v config.BrokerValues, mutual bool) error {
 	if len(m.pairs) == 0 {
 		return nil
 	}
@@ -352,11 +354,11 @@ func (m *tlsMaterial) checkReplacement(old *tlsMaterial, v config.Values, mutual
 		return nil
 	}
 	previous := old.pairs[0].Leaf
-	if from, to := subjectName(previous), subjectName(leaf); from != to && !v.Bool("ssl.allow.dn.changes") {
+	if from, to := subjectName(previous), subjectName(leaf); from != to && !v.Bool(config.SSLAllowDNChanges) {
 		return fmt.Errorf("the subject changes from %s to %s; restart the node, or set ssl.allow.dn.changes", from, to)
 	}
 	for _, name := range alternativeNames(previous) {
-		if !slices.Contains(alternativeNames(leaf), name) && !v.Bool("ssl.allow.san.changes") {
+		if !slices.Contains(alternativeNames(leaf), name) && !v.Bool(config.SSLAllowSanChanges) {
 			return fmt.Errorf("the new certificate lacks the name %s; restart the node, or set ssl.allow.san.changes",
 				name)
 		}

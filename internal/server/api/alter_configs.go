@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -308,7 +308,8 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, 
 		}
 	}
 	proposed := layers(v.image, v.static, v.loggers.id)
-	if proposed.Broker = after; broker == "" {
+	proposed.Broker = after
+	if broker == "" {
 		proposed.Broker, proposed.Cluster = nil, after
 	}
 	if err := proposed.CheckDynamicRules(); err != nil {

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"slices"
@@ -15,21 +15,22 @@ import (
 // recordAccessChanges records an event for each ACL, credential, token or quota that a request changed. It must never
 // pass on a salt, a salted password or a token's HMAC.
 func recordAccessChanges(r *network.Request, resp kmsg.Response) {
-	done := func(code int16, reason ledger.Reason, info ledger.AccessInfo) {
+	done := func(code int16, reason events.Reason, info events.AccessInfo) {
 		if code == 0 {
-			recordEvent(r, ledger.Entry{Reason: reason, Info: info})
+			recordEvent(r, events.Entry{Reason: reason, Info: info})
 		}
 	}
-	token := func(code int16, reason ledger.Reason, info ledger.TokenInfo) {
-		if info.Principal, info.Host = r.Principal.String(), r.ClientAddr.String(); code == 0 {
-			recordEvent(r, ledger.Entry{Reason: reason, Info: info})
+	token := func(code int16, reason events.Reason, info events.TokenInfo) {
+		info.Principal, info.Host = r.Principal.String(), r.ClientAddr.String()
+		if code == 0 {
+			recordEvent(r, events.Entry{Reason: reason, Info: info})
 		}
 	}
 	switch resp := resp.(type) {
 	case *kmsg.CreateACLsResponse:
 		creations := r.Msg.(*kmsg.CreateACLsRequest).Creations
 		for i, c := range creations[:min(len(creations), len(resp.Results))] {
-			done(resp.Results[i].ErrorCode, ledger.ACLCreated, ledger.AccessInfo{ACL: acl.Format(&acl.Entry{
+			done(resp.Results[i].ErrorCode, events.ACLCreated, events.AccessInfo{ACL: acl.Format(&acl.Entry{
 				ResourceType: int8(c.ResourceType), ResourceName: c.ResourceName,
 				PatternType: int8(c.ResourcePatternType), Principal: c.Principal, Host: c.Host,
 				Operation: int8(c.Operation), PermissionType: int8(c.PermissionType),
@@ -38,7 +39,7 @@ func recordAccessChanges(r *network.Request, resp kmsg.Response) {
 	case *kmsg.DeleteACLsResponse:
 		for _, result := range resp.Results {
 			for _, m := range result.MatchingACLs {
-				done(m.ErrorCode, ledger.ACLDeleted, ledger.AccessInfo{ACL: acl.Format(&acl.Entry{
+				done(m.ErrorCode, events.ACLDeleted, events.AccessInfo{ACL: acl.Format(&acl.Entry{
 					ResourceType: int8(m.ResourceType), ResourceName: m.ResourceName,
 					PatternType: int8(m.ResourcePatternType), Principal: m.Principal, Host: m.Host,
 					Operation: int8(m.Operation), PermissionType: int8(m.PermissionType),
@@ -52,12 +53,12 @@ func recordAccessChanges(r *network.Request, resp kmsg.Response) {
 		}
 		mechanisms := map[int8]string{1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 		for _, d := range req.Deletions {
-			done(codes[d.Name], ledger.CredentialDeleted,
-				ledger.AccessInfo{User: d.Name, Mechanism: mechanisms[d.Mechanism]})
+			done(codes[d.Name], events.CredentialDeleted,
+				events.AccessInfo{User: d.Name, Mechanism: mechanisms[d.Mechanism]})
 		}
 		for _, u := range req.Upsertions {
-			done(codes[u.Name], ledger.CredentialSet,
-				ledger.AccessInfo{User: u.Name, Mechanism: mechanisms[u.Mechanism]})
+			done(codes[u.Name], events.CredentialSet,
+				events.AccessInfo{User: u.Name, Mechanism: mechanisms[u.Mechanism]})
 		}
 	case *kmsg.AlterClientQuotasResponse:
 		req, accepted := r.Msg.(*kmsg.AlterClientQuotasRequest), map[string]bool{}
@@ -67,23 +68,23 @@ func recordAccessChanges(r *network.Request, resp kmsg.Response) {
 		for _, entry := range req.Entries {
 			entity := quotaEntityText(entry.Entity)
 			for _, op := range entry.Ops {
-				info := ledger.AccessInfo{Entity: entity, Quota: op.Key}
+				info := events.AccessInfo{Entity: entity, Quota: op.Key}
 				if !op.Remove {
 					info.Value = strconv.FormatFloat(op.Value, 'f', -1, 64)
 				}
 				if accepted[entity] {
-					done(0, ledger.QuotaChanged, info)
+					done(0, events.QuotaChanged, info)
 				}
 			}
 		}
 	case *kmsg.CreateDelegationTokenResponse:
-		token(resp.ErrorCode, ledger.TokenCreated, ledger.TokenInfo{
+		token(resp.ErrorCode, events.TokenCreated, events.TokenInfo{
 			Token: resp.TokenID, Owner: resp.PrincipalType + ":" + resp.PrincipalName, Expiry: resp.ExpiryTimestamp,
 		})
 	case *kmsg.RenewDelegationTokenResponse:
-		token(resp.ErrorCode, ledger.TokenRenewed, ledger.TokenInfo{Expiry: resp.ExpiryTimestamp})
+		token(resp.ErrorCode, events.TokenRenewed, events.TokenInfo{Expiry: resp.ExpiryTimestamp})
 	case *kmsg.ExpireDelegationTokenResponse:
-		token(resp.ErrorCode, ledger.TokenExpired, ledger.TokenInfo{Expiry: resp.ExpiryTimestamp})
+		token(resp.ErrorCode, events.TokenExpired, events.TokenInfo{Expiry: resp.ExpiryTimestamp})
 	}
 }
 
@@ -106,42 +107,42 @@ func quotaEntityText[Part kmsg.AlterClientQuotasRequestEntryEntity | kmsg.AlterC
 // recordClusterChanges records an event for each change that a request made to features, voters, registrations, groups
 // or replica directories.
 func recordClusterChanges(r *network.Request, resp kmsg.Response) {
-	node := func(code int16, reason ledger.Reason, id int32) {
+	node := func(code int16, reason events.Reason, id int32) {
 		if code == 0 {
-			recordEvent(r, ledger.Entry{Reason: reason, Info: ledger.AdminInfo{Node: &id}})
+			recordEvent(r, events.Entry{Reason: reason, Info: events.AdminInfo{Node: &id}})
 		}
 	}
 	switch resp := resp.(type) {
 	case *kmsg.UpdateFeaturesResponse:
 		if req := r.Msg.(*kmsg.UpdateFeaturesRequest); resp.ErrorCode == 0 && !req.ValidateOnly {
 			for _, u := range req.FeatureUpdates {
-				recordEvent(r, ledger.Entry{
-					Reason: ledger.FeatureUpdated,
-					Info:   ledger.AdminInfo{Feature: u.Feature, Level: &u.MaxVersionLevel},
+				recordEvent(r, events.Entry{
+					Reason: events.FeatureUpdated,
+					Info:   events.AdminInfo{Feature: u.Feature, Level: &u.MaxVersionLevel},
 				})
 			}
 		}
 	case *kmsg.AddRaftVoterResponse:
-		node(resp.ErrorCode, ledger.VoterAdded, r.Msg.(*kmsg.AddRaftVoterRequest).VoterID)
+		node(resp.ErrorCode, events.VoterAdded, r.Msg.(*kmsg.AddRaftVoterRequest).VoterID)
 	case *kmsg.RemoveRaftVoterResponse:
-		node(resp.ErrorCode, ledger.VoterRemoved, r.Msg.(*kmsg.RemoveRaftVoterRequest).VoterID)
+		node(resp.ErrorCode, events.VoterRemoved, r.Msg.(*kmsg.RemoveRaftVoterRequest).VoterID)
 	case *kmsg.UnregisterBrokerResponse:
-		node(resp.ErrorCode, ledger.NodeUnregistered, r.Msg.(*kmsg.UnregisterBrokerRequest).BrokerID)
+		node(resp.ErrorCode, events.NodeUnregistered, r.Msg.(*kmsg.UnregisterBrokerRequest).BrokerID)
 	case *kmsg.UnregisterControllerResponse:
-		node(resp.ErrorCode, ledger.NodeUnregistered, r.Msg.(*kmsg.UnregisterControllerRequest).ControllerID)
+		node(resp.ErrorCode, events.NodeUnregistered, r.Msg.(*kmsg.UnregisterControllerRequest).ControllerID)
 	case *kmsg.DeleteGroupsResponse:
 		for _, g := range resp.Groups {
 			if g.ErrorCode == 0 {
-				recordEvent(r, ledger.Entry{Group: g.Group, Reason: ledger.GroupRemoved, Info: ledger.AdminInfo{}})
+				recordEvent(r, events.Entry{Group: g.Group, Reason: events.GroupRemoved, Info: events.AdminInfo{}})
 			}
 		}
 	case *kmsg.AlterReplicaLogDirsResponse:
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
 				if p.ErrorCode == 0 {
-					recordEvent(r, ledger.Entry{
-						Topic: t.Topic, Partition: &p.Partition, Reason: ledger.ReplicaMoveRequested,
-						Info: ledger.AdminInfo{},
+					recordEvent(r, events.Entry{
+						Topic: t.Topic, Partition: &p.Partition, Reason: events.ReplicaMoveRequested,
+						Info: events.AdminInfo{},
 					})
 				}
 			}

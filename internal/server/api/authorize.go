@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"encoding/json"
@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -45,13 +45,13 @@ func authorizeCreate(r *network.Request, topic string) bool {
 // authorizeConsume reports whether a consumer may fetch from a topic. The events topic names all topics and groups, so
 // it also requires DESCRIBE on the cluster, with which DescribeLogDirs and ListGroups reveal those names too.
 func authorizeConsume(r *network.Request, topic string) bool {
-	return authorizeTopic(r, security.Read, topic) && (topic != ledger.Topic || authorizeCluster(r, security.Describe))
+	return authorizeTopic(r, security.Read, topic) && (topic != events.Topic || authorizeCluster(r, security.Describe))
 }
 
 // authorizeProduce reports whether the client may produce to a topic. Brokers write the events topic with
 // CLUSTER_ACTION, so that the ACLs of a cluster that came from Kafka suffice, and no client can forge events.
 func authorizeProduce(r *network.Request, topic string) bool {
-	if topic == ledger.Topic {
+	if topic == events.Topic {
 		return authorizeCluster(r, security.ClusterAction)
 	}
 	return authorizeTopic(r, security.Write, topic)
@@ -61,7 +61,7 @@ func authorizeProduce(r *network.Request, topic string) bool {
 // id, which anyone can send.
 func checkInternalProduce(r *network.Request) error {
 	switch {
-	case r.ClientID != broker.AdminClientID:
+	case r.ClientID != interbroker.AdminClientID:
 		return kerr.InvalidTopicException
 	case !authorizeCluster(r, security.ClusterAction):
 		return kerr.TopicAuthorizationFailed
@@ -69,7 +69,7 @@ func checkInternalProduce(r *network.Request) error {
 	return nil
 }
 
-// auditForwardedDenials records the denials that a controller reported in wire.TagDenials, by repeating the checks.
+// auditForwardedDenials records the denials that a controller reported in extension.TagDenials, by repeating the checks.
 func auditForwardedDenials(r *network.Request, field []byte) {
 	var denials []network.Denial
 	if json.Unmarshal(field, &denials) == nil {

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/control/controller"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // probeTimeout bounds a connection attempt to a broker. A timeout is not evidence that the broker is dead.
@@ -105,7 +105,7 @@ func (w *brokerWatch) recordFetch(broker int32, at time.Time) {
 }
 
 // silences converts the reports of a heartbeat for the controller, whose clock shows now.
-func (w *brokerWatch) silences(reports []wire.SilentBroker, now time.Time) (all []controller.Silence) {
+func (w *brokerWatch) silences(reports []extension.SilentBroker, now time.Time) (all []controller.Silence) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, r := range reports {

@@ -1,10 +1,11 @@
-package server
+package api
 
 import (
 	"crypto/rand"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/server/clientmetrics"
@@ -27,11 +28,12 @@ func (a *brokerAPI) getTelemetrySubscriptions(
 		_, _ = rand.Read(instance[:]) // never fails
 	}
 	s, err := a.ClientMetrics.Subscribe(telemetryClient(r, instance))
-	if resp.ErrorCode = errorCode(err); err == nil {
+	resp.ErrorCode = errorCode(err)
+	if err == nil {
 		resp.ClientInstanceID, resp.SubscriptionID, resp.RequestedMetrics = instance, s.ID, s.Metrics
 		resp.AcceptedCompressionTypes = []int8{int8(record.Zstd), int8(record.LZ4), int8(record.Gzip), int8(record.Snappy)}
 		resp.PushIntervalMillis, resp.DeltaTemporality = int32(s.Interval.Milliseconds()), true
-		resp.TelemetryMaxBytes = int32(a.Config.Int("telemetry.max.bytes"))
+		resp.TelemetryMaxBytes = int32(a.Config.Int(config.TelemetryMaxBytes))
 	}
 	return resp
 }

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"encoding/json"
@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -20,8 +20,8 @@ const (
 )
 
 // describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
-// tagged field wire.TagLedger, the state of tiered storage in wire.TagTier, why partitions have no leader in
-// wire.TagRecovery, and the node's health in wire.TagNodeStatus.
+// tagged field extension.TagEvents, the state of tiered storage in extension.TagTier, why partitions have no leader in
+// extension.TagLeaderless, and the node's health in extension.TagNodeStatus.
 func (a *brokerAPI) describeCluster(
 	r *network.Request, req *kmsg.DescribeClusterRequest,
 ) *kmsg.DescribeClusterResponse {
@@ -36,21 +36,23 @@ func (a *brokerAPI) describeCluster(
 		resp.ErrorCode, resp.ErrorMessage = err.Code, &err.Description
 		return resp
 	}
-	if requested := wire.LedgerField(&req.UnknownTags); requested != nil {
+	if requested := extension.TagEvents.Get(&req.UnknownTags); requested != nil {
 		page, err := a.readLedger(r, requested)
-		if resp.ErrorCode = errorCode(err); err != nil {
+		resp.ErrorCode = errorCode(err)
+		if err != nil {
 			return resp
 		}
-		resp.UnknownTags.Set(wire.TagLedger, page)
+		extension.TagEvents.Set(&resp.UnknownTags, page)
 	}
-	if requested := wire.TierField(&req.UnknownTags); requested != nil {
+	if requested := extension.TagTier.Get(&req.UnknownTags); requested != nil {
 		status, err := a.describeTier(r, requested)
-		if resp.ErrorCode = errorCode(err); err != nil {
+		resp.ErrorCode = errorCode(err)
+		if err != nil {
 			return resp
 		}
-		resp.UnknownTags.Set(wire.TagTier, status)
+		extension.TagTier.Set(&resp.UnknownTags, status)
 	}
-	if topic := string(wire.RecoveryField(&req.UnknownTags)); topic != "" {
+	if topic := string(extension.TagLeaderless.Get(&req.UnknownTags)); topic != "" {
 		if kafka.ValidTopicName(topic) != "" {
 			resp.ErrorCode = kerr.InvalidRequest.Code
 			return resp
@@ -60,10 +62,10 @@ func (a *brokerAPI) describeCluster(
 			return resp
 		}
 		status, _ := json.Marshal(a.Replicas.RecoveryStatus(topic)) // cannot fail
-		resp.UnknownTags.Set(wire.TagRecovery, status)
+		extension.TagLeaderless.Set(&resp.UnknownTags, status)
 	}
-	if wire.NodeStatusField(&req.UnknownTags) != nil {
-		resp.UnknownTags.Set(wire.TagNodeStatus, a.nodeStatus(r))
+	if extension.TagNodeStatus.Get(&req.UnknownTags) != nil {
+		extension.TagNodeStatus.Set(&resp.UnknownTags, a.nodeStatus(r))
 	}
 	image := a.image()
 	resp.ClusterID = a.ClusterID
@@ -76,7 +78,7 @@ func (a *brokerAPI) describeCluster(
 	var alive []int32
 	for id, registration := range image.Brokers().All() {
 		endpoint, ok := registration.Endpoint(r.Listener)
-		if !ok || registration.Fenced && !req.IncludeFencedBrokers {
+		if !ok || (registration.Fenced && !req.IncludeFencedBrokers) {
 			continue
 		}
 		b := kmsg.NewDescribeClusterResponseBroker()

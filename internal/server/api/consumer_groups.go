@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -16,7 +17,7 @@ import (
 // servesConsumerGroups reports whether both group.version and this broker's settings enable KIP-848 groups.
 func (a *brokerAPI) servesConsumerGroups() bool {
 	return a.image().Feature(metadata.FeatureGroup) >= 1 &&
-		slices.Contains(a.Config.List("group.coordinator.rebalance.protocols"), group.ConsumerType)
+		slices.Contains(a.Config.List(config.GroupCoordinatorRebalanceProtocols), group.ConsumerType)
 }
 
 // consumerGroupHeartbeat handles a KIP-848 member's join, heartbeat or leave. v1 adds regular expressions and
@@ -158,7 +159,8 @@ func (a *brokerAPI) describeConsumerGroup(
 		member.SubscribedTopicRegex = &m.Regex
 		member.Assignment.TopicPartitions, member.TargetAssignment.TopicPartitions =
 			describedPartitions(m.Assigned), describedPartitions(m.Target)
-		if member.MemberType = 1; m.SpeaksClassic {
+		member.MemberType = 1
+		if m.SpeaksClassic {
 			member.MemberType = 0
 		}
 		out.Members = append(out.Members, member)

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -43,7 +43,7 @@ type ControllerNode struct {
 	OwnBroker int32
 	Logger    *slog.Logger   // nil discards messages
 	LogLevel  *slog.LevelVar // see Node
-	Dial      wire.DialFunc  // probes broker listeners; nil uses TCP
+	Dial      rpc.DialFunc   // probes broker listeners; nil uses TCP
 	// Reach verifies that a prospective voter is running. If it is nil, AddRaftVoter always fails.
 	Reach         func(context.Context, quorum.Voter) error
 	CheckSecurity SecurityCheck
@@ -193,15 +193,15 @@ func (a *ControllerAPI) fetchMetadata(r *network.Request) network.Response {
 	req := r.Fetch
 	if ready := r.AuthorizerReady(); !ready || !authorizeNode(r) {
 		resp := req.ResponseKind().(*kmsg.FetchResponse)
-		if resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code; !ready {
+		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
+		if !ready {
 			resp.ErrorCode = kerr.NotController.Code
 		}
 		return network.Reply(resp)
 	}
-	if err := r.Hold(fetchCost(r), true); err != nil {
+	if err := r.HoldFetch(fetchCost(r)); err != nil {
 		return network.CloseConnection(err)
 	}
-	r.ReleaseBody()
 	if _, registered := a.host.Committed().Broker(req.ReplicaState.ID); registered {
 		a.watch.recordFetch(req.ReplicaState.ID, r.Received)
 	}

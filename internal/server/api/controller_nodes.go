@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/server/network"
 )
 
@@ -36,14 +36,14 @@ func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error
 func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerHeartbeatRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)
-	logs, reportsLogs, err := wire.LogReports(&req.UnknownTags, candidate.MaxReports)
+	logs, reportsLogs, err := election.Reports(&req.UnknownTags, election.MaxReports)
 	if err != nil {
 		return nil, kerr.InvalidRequest
 	}
 	reply, err := do[controller.HeartbeatReply](a, r,
 		func(c *controller.Controller, at controller.At) controller.Result {
-			c.ReportSilence(at.Now, req.BrokerID, req.BrokerEpoch, a.watch.silences(wire.SilentBrokers(req), at.Now))
-			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, wire.FullDirectories(req))
+			c.ReportSilence(at.Now, req.BrokerID, req.BrokerEpoch, a.watch.silences(extension.SilentBrokers(req), at.Now))
+			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, extension.FullDirectories(req))
 			if reportsLogs {
 				c.ReportLogs(req.BrokerID, req.BrokerEpoch, logs)
 			}
@@ -54,8 +54,9 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 	}
 	a.watch.recordContact(r.ConnID, req.BrokerID, req.BrokerEpoch)
 	resp.IsCaughtUp, resp.IsFenced, resp.ShouldShutdown = reply.IsCaughtUp, reply.IsFenced, reply.ShouldShutDown
+	extension.Announce(&resp.UnknownTags)
 	if len(reply.Candidates) > 0 {
-		wire.SetLogReports(&resp.UnknownTags, reply.Candidates)
+		election.SetReports(&resp.UnknownTags, reply.Candidates, extension.SharedVersion(&req.UnknownTags))
 	}
 	return resp, nil
 }

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"cmp"
@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/control/controller"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -17,7 +17,7 @@ import (
 // the response.
 func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	if field := wire.RestoreField(&req.UnknownTags); field != nil {
+	if field := extension.TagRestore.Get(&req.UnknownTags); field != nil {
 		return a.restoreTopics(r, field)
 	}
 	allowed := *req
@@ -138,7 +138,8 @@ func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) 
 	resp.ThrottleMillis = throttle
 	for _, deleted := range reply.Topics {
 		t := kmsg.NewDeleteTopicsResponseTopic()
-		if t.Topic, t.TopicID = textOrNil(deleted.Name), deleted.TopicID; t.TopicID == [16]byte{} &&
+		t.Topic, t.TopicID = textOrNil(deleted.Name), deleted.TopicID
+		if t.TopicID == [16]byte{} &&
 			protocolError(deleted.Err) != kerr.InvalidRequest {
 			t.Topic = &deleted.Name // requested by name, possibly an empty one
 		}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"encoding/json"
@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
@@ -59,9 +60,9 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	// Clients read events only from brokers, so a controller-only node also lets the broker record its denials.
 	if len(inner.Denials()) > 0 && a.node.OwnBroker < 0 {
 		denials, _ := json.Marshal(inner.Denials()) // cannot fail
-		tags.Set(wire.TagDenials, denials)
+		extension.TagDenials.Set(tags, denials)
 	}
-	tags.Set(wire.TagMetadataOffset, kbin.AppendInt64(nil, a.host.Committed().Offset()))
+	extension.TagMetadataOffset.Set(tags, kbin.AppendInt64(nil, a.host.Committed().Offset()))
 	response.SetVersion(inner.Version)
 	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
 	return response.AppendTo(data), nil

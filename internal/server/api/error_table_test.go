@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"os"
@@ -15,8 +15,10 @@ func TestEveryNamedErrorHasACode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, dir := range []string{"controller", "group", "quorum", "replica/core", "txn"} {
-		text, err := os.ReadFile("../" + dir + "/errors.go")
+	for _, dir := range []string{
+		"control/controller", "control/quorum", "coordinator/group", "coordinator/txn", "replication/partitionstate",
+	} {
+		text, err := os.ReadFile("../../" + dir + "/errors.go")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -34,4 +36,6 @@ func TestEveryNamedErrorHasACode(t *testing.T) {
 }
 
 // inside lists errors that never reach a client, or are aliases of other errors.
-var inside = map[string]bool{"core.ErrCorrupt": true, "core.ErrLeaderFailed": true, "quorum.ErrNotController": true}
+var inside = map[string]bool{
+	"partitionstate.ErrCorrupt": true, "partitionstate.ErrLeaderFailed": true, "quorum.ErrNotController": true,
+}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/clientmetrics"
+	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -28,31 +29,31 @@ var sentinels = []struct {
 	err  error
 	code *kerr.Error
 }{
-	{core.ErrUnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
-	{core.ErrUnknownTopicID, kerr.UnknownTopicID},
-	{core.ErrNotEnoughReplicas, kerr.NotEnoughReplicas},
-	{core.ErrNotEnoughReplicasAfterAppend, kerr.NotEnoughReplicasAfterAppend},
-	{core.ErrInvalidRequiredAcks, kerr.InvalidRequiredAcks},
-	{core.ErrTimedOut, kerr.RequestTimedOut},
-	{core.ErrOffsetNotAvailable, kerr.OffsetNotAvailable},
-	{core.ErrEpochsLost, kerr.KafkaStorageError},
-	{core.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
-	{core.ErrDuplicatePartition, kerr.InvalidRequest},
-	{core.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
+	{partitionstate.ErrUnknownTopicOrPartition, kerr.UnknownTopicOrPartition},
+	{partitionstate.ErrUnknownTopicID, kerr.UnknownTopicID},
+	{partitionstate.ErrNotEnoughReplicas, kerr.NotEnoughReplicas},
+	{partitionstate.ErrNotEnoughReplicasAfterAppend, kerr.NotEnoughReplicasAfterAppend},
+	{partitionstate.ErrInvalidRequiredAcks, kerr.InvalidRequiredAcks},
+	{partitionstate.ErrTimedOut, kerr.RequestTimedOut},
+	{partitionstate.ErrOffsetNotAvailable, kerr.OffsetNotAvailable},
+	{partitionstate.ErrEpochsLost, kerr.KafkaStorageError},
+	{partitionstate.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
+	{partitionstate.ErrDuplicatePartition, kerr.InvalidRequest},
+	{partitionstate.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
 	{tier.ErrUnavailable, kerr.KafkaStorageError},
-	{core.ErrPolicyViolation, kerr.PolicyViolation},
-	{core.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as in Kafka: all clients retry it
-	{core.ErrSeveralProducers, kerr.InvalidProducerIDMapping},
-	{core.ErrClosed, kerr.NotLeaderForPartition},
+	{partitionstate.ErrPolicyViolation, kerr.PolicyViolation},
+	{partitionstate.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as in Kafka: all clients retry it
+	{partitionstate.ErrSeveralProducers, kerr.InvalidProducerIDMapping},
+	{partitionstate.ErrClosed, kerr.NotLeaderForPartition},
 	{replica.ErrReplicaNotHere, kerr.ReplicaNotAvailable},
 	{replica.ErrUnknownLogDir, kerr.LogDirNotFound},
 	{replica.ErrCordonedLogDir, kerr.InvalidReplicaAssignment},
 	{replica.ErrTopicNameTooLong, kerr.InvalidTopicException},
-	{core.ErrNotLeaderOrFollower, kerr.NotLeaderForPartition},
-	{core.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch},
-	{core.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch},
-	{core.ErrInconsistentTopicID, kerr.InconsistentTopicID},
-	{core.ErrOffsetOutOfRange, kerr.OffsetOutOfRange},
+	{partitionstate.ErrNotLeaderOrFollower, kerr.NotLeaderForPartition},
+	{partitionstate.ErrFencedLeaderEpoch, kerr.FencedLeaderEpoch},
+	{partitionstate.ErrUnknownLeaderEpoch, kerr.UnknownLeaderEpoch},
+	{partitionstate.ErrInconsistentTopicID, kerr.InconsistentTopicID},
+	{partitionstate.ErrOffsetOutOfRange, kerr.OffsetOutOfRange},
 
 	{producer.ErrOutOfOrderSequence, kerr.OutOfOrderSequenceNumber},
 	{producer.ErrInvalidProducerEpoch, kerr.InvalidProducerEpoch},
@@ -97,10 +98,10 @@ var sentinels = []struct {
 	{share.ErrUnknownPartition, kerr.UnknownTopicOrPartition},
 	{share.ErrUninitialized, kerr.InvalidRequest},
 	{share.ErrStateLimit, kerr.GroupMaxSizeReached},
-	{sharefetch.ErrSessionNotFound, kerr.ShareSessionNotFound},
-	{sharefetch.ErrInvalidSessionEpoch, kerr.InvalidShareSessionEpoch},
-	{sharefetch.ErrSessionLimitReached, kerr.ShareSessionLimitReached},
-	{sharefetch.ErrUnreadable, kerr.KafkaStorageError},
+	{sharepartition.ErrSessionNotFound, kerr.ShareSessionNotFound},
+	{sharepartition.ErrInvalidSessionEpoch, kerr.InvalidShareSessionEpoch},
+	{sharepartition.ErrSessionLimitReached, kerr.ShareSessionLimitReached},
+	{sharepartition.ErrUnreadable, kerr.KafkaStorageError},
 
 	{clientmetrics.ErrInvalidInstance, kerr.InvalidRequest},
 	{clientmetrics.ErrThrottled, kerr.ThrottlingQuotaExceeded},
@@ -120,9 +121,9 @@ var sentinels = []struct {
 	{txn.ErrTooManyIDs, kerr.PolicyViolation},
 	{txn.ErrTransactionAbortable, kerr.TransactionAbortable},
 	{txn.ErrTransactionalIDNotFound, kerr.TransactionalIDNotFound},
-	{broker.ErrTxnNetwork, kerr.NetworkException},
+	{interbroker.ErrTxnNetwork, kerr.NetworkException},
 
-	{broker.ErrNoController, kerr.RequestTimedOut},
+	{lifecycle.ErrNoController, kerr.RequestTimedOut},
 
 	{controller.ErrTopicAlreadyExists, kerr.TopicAlreadyExists},
 	{controller.ErrInvalidTopic, kerr.InvalidTopicException},

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -7,11 +7,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/server/fetchsession"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -35,11 +38,10 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	if r.FromBroker() {
 		sessions = a.brokerSessions
 	}
-	cost := fetchCost(r) + int64(sessions.size(req.SessionID))*network.PartitionCost
-	if err := r.Hold(cost, true); err != nil {
+	cost := fetchCost(r) + int64(sessions.Size(req.SessionID))*network.PartitionCost
+	if err := r.HoldFetch(cost); err != nil {
 		return network.CloseConnection(err)
 	}
-	r.ReleaseBody()
 	resp := &wire.FetchResponse{Version: req.Version}
 	release := func() {}
 	follower := req.ReplicaID >= 0 && authorizeNode(r)
@@ -48,15 +50,16 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 	}
 	maxBytes, withinQuota := r.AdmitFetch()
 	req.MaxBytes = min(req.MaxBytes, maxBytes)
-	if !withinQuota && req.SessionEpoch == initialSessionEpoch {
-		req.SessionEpoch = finalSessionEpoch // a new session would need a response with every partition
+	if !withinQuota && req.SessionEpoch == fetchsession.InitialEpoch {
+		req.SessionEpoch = fetchsession.FinalEpoch // a new session would need a response with every partition
 	}
-	if session, err := sessions.begin(req, fetcher{r.Principal, follower}); err != nil {
+	from := fetchsession.Fetcher{Principal: r.Principal, Follower: follower}
+	if session, err := sessions.Begin(req, from); err != nil {
 		resp.ErrorCode = sessionErrorCode(err)
 	} else if withinQuota {
 		release = a.fetch(r, req, resp, session)
 	} else {
-		resp.SessionID = session.sessionID
+		resp.SessionID = session.SessionID
 	}
 	if r.Metered() && withinQuota {
 		r.ChargeFetch(resp.Size())
@@ -81,24 +84,26 @@ func (a *brokerAPI) handleFetch(r *network.Request) network.Response {
 // isRepair reports whether another broker fetches to repair a damaged segment. As for replication, CLUSTER_ACTION
 // suffices.
 func isRepair(r *network.Request, req *kmsg.FetchRequest) bool {
-	return req.ReplicaID == core.DebugConsumerID && r.FromBroker()
+	return req.ReplicaID == partitionstate.DebugConsumerID && r.FromBroker()
 }
 
 // fetch fills resp. The segment files that it refers to stay valid until release is called.
 func (a *brokerAPI) fetch(
-	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext,
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchsession.Fetch,
 ) (release func()) {
 	query := replica.FetchRequest{
-		ReplicaID: max(req.ReplicaID, core.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
+		ReplicaID: max(req.ReplicaID, partitionstate.DebugConsumerID), ReplicaEpoch: req.ReplicaState.Epoch, Version: req.Version,
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
 		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
-		Isolation: core.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID, Idle: session.idle(),
+		Isolation: partitionstate.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID,
+		Idle: session.Idle(),
 	}
 	ctx := r.Context()
 	r.StartClock()
 	for {
 		var rejected map[int]error
-		if query.Partitions, rejected = a.admitFetch(r, req, session); len(rejected) > 0 {
+		query.Partitions, rejected = a.admitFetch(r, req, session)
+		if len(rejected) > 0 {
 			query.MaxWait = 0 // return errors without waiting for other partitions
 		}
 		result := a.Replicas.Fetch(ctx, query)
@@ -108,17 +113,17 @@ func (a *brokerAPI) fetch(
 			return result.Release
 		}
 		query.MaxWait -= result.Waited
-		session.addActivated()
+		session.AddActivated()
 	}
 }
 
 func sessionErrorCode(err error) int16 {
 	switch {
-	case errors.Is(err, errSessionNotFound):
+	case errors.Is(err, fetchsession.ErrNotFound):
 		return kerr.FetchSessionIDNotFound.Code
-	case errors.Is(err, errSessionEpochInvalid):
+	case errors.Is(err, fetchsession.ErrInvalidEpoch):
 		return kerr.InvalidFetchSessionEpoch.Code
-	case errors.Is(err, errSessionTopicID):
+	case errors.Is(err, fetchsession.ErrTopicID):
 		return kerr.FetchSessionTopicIDError.Code
 	}
 	return kerr.UnknownServerError.Code
@@ -127,21 +132,21 @@ func sessionErrorCode(err error) int16 {
 // admitFetch resolves and authorizes the fetch targets. It returns the partitions to read, and the errors of the rest
 // by target index.
 func (a *brokerAPI) admitFetch(
-	r *network.Request, req *kmsg.FetchRequest, session *fetchContext,
+	r *network.Request, req *kmsg.FetchRequest, session *fetchsession.Fetch,
 ) ([]replica.FetchPartition, map[int]error) {
 	image := a.image()
-	clusterDenied := req.ReplicaID >= 0 && !session.follower
+	clusterDenied := req.ReplicaID >= 0 && !session.Follower
 	rejected := map[int]error{}
-	admitted := make([]replica.FetchPartition, 0, len(session.targets))
-	for i := range session.targets {
-		t := &session.targets[i]
-		name := t.topic
-		if t.topicID != ([16]byte{}) {
-			topic, ok := image.TopicByID(t.topicID)
-			if ok && t.name != topic.Name {
-				session.setTopicName(t, topic.Name)
+	admitted := make([]replica.FetchPartition, 0, len(session.Targets))
+	for i := range session.Targets {
+		t := &session.Targets[i]
+		name := t.Topic
+		if t.TopicID != ([16]byte{}) {
+			topic, ok := image.TopicByID(t.TopicID)
+			if ok && t.Name != topic.Name {
+				session.SetTopicName(t, topic.Name)
 			}
-			name = t.name // a session keeps the name of a deleted topic
+			name = t.Name // a session keeps the name of a deleted topic
 		}
 		switch {
 		case clusterDenied:
@@ -153,16 +158,16 @@ func (a *brokerAPI) admitFetch(
 		case req.Version < zstdFetch && req.ReplicaID < 0 && a.usesZstd(image, name):
 			rejected[i] = kerr.UnsupportedCompressionType
 		default:
-			if _, ok := image.Partition(name, t.partition); !ok {
+			if _, ok := image.Partition(name, t.Partition); !ok {
 				rejected[i] = kerr.UnknownTopicOrPartition
 				continue
 			}
 			admitted = append(admitted, replica.FetchPartition{
-				Topic: name, TopicID: kafka.UUID(t.topicID), Partition: t.partition,
-				CurrentLeaderEpoch: t.currentLeaderEpoch,
-				FetchOffset:        t.fetchOffset, LastFetchedEpoch: t.lastFetchedEpoch,
-				LogStartOffset: t.logStartOffset,
-				MaxBytes:       int(t.maxBytes), LastBatch: t.lastBatch,
+				Topic: name, TopicID: kafka.UUID(t.TopicID), Partition: t.Partition,
+				CurrentLeaderEpoch: t.CurrentLeaderEpoch,
+				FetchOffset:        t.FetchOffset, LastFetchedEpoch: t.LastFetchedEpoch,
+				LogStartOffset: t.LogStartOffset,
+				MaxBytes:       int(t.MaxBytes), LastBatch: t.LastBatch,
 			})
 		}
 	}
@@ -176,20 +181,20 @@ const zstdFetch = 10
 // topics are not detected.
 func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
 	stored := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
-	return layers(image, a.Config, a.ID).Topic(stored).String("compression.type") == "zstd"
+	return layers(image, a.Config, a.ID).Topic(stored).String(config.TopicCompressionType) == "zstd"
 }
 
 // fetchResponse builds the response, grouping consecutive partitions of the same topic.
 func (a *brokerAPI) fetchResponse(
-	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchContext, rejected map[int]error,
-	result *replica.FetchResult,
+	r *network.Request, req *kmsg.FetchRequest, resp *wire.FetchResponse, session *fetchsession.Fetch,
+	rejected map[int]error, result *replica.FetchResult,
 ) {
-	resp.SessionID = session.sessionID
+	resp.SessionID = session.SessionID
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
 	next := 0
-	for i := range session.targets {
-		t := &session.targets[i]
-		p := emptyFetchPartition(t.partition)
+	for i := range session.Targets {
+		t := &session.Targets[i]
+		p := emptyFetchPartition(t.Partition)
 		if err := rejected[i]; err != nil {
 			p.ErrorCode = errorCode(err)
 		} else {
@@ -199,16 +204,16 @@ func (a *brokerAPI) fetchResponse(
 			}
 			next++
 		}
-		seen := fetched{
-			key: t.fetchKey, bytes: p.Range.Length, failed: p.ErrorCode != 0, highWatermark: p.HighWatermark,
-			logStartOffset: p.LogStartOffset,
-			redirected:     p.PreferredReadReplica >= 0 || p.DivergingEpoch.Epoch >= 0,
+		seen := fetchsession.Result{
+			Key: t.Key, Bytes: p.Range.Length, Failed: p.ErrorCode != 0, HighWatermark: p.HighWatermark,
+			LogStartOffset: p.LogStartOffset,
+			Redirected:     p.PreferredReadReplica >= 0 || p.DivergingEpoch.Epoch >= 0,
 		}
-		if !session.include(seen) {
+		if !session.Include(seen) {
 			continue
 		}
-		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != t.topic || resp.Topics[n-1].TopicID != t.topicID {
-			resp.Topics = append(resp.Topics, wire.FetchResponseTopic{Topic: t.topic, TopicID: t.topicID})
+		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != t.Topic || resp.Topics[n-1].TopicID != t.TopicID {
+			resp.Topics = append(resp.Topics, wire.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID})
 		}
 		topic := &resp.Topics[len(resp.Topics)-1]
 		topic.Partitions = append(topic.Partitions, p)
@@ -243,12 +248,12 @@ func fillFetchPartition(
 		p.DivergingEpoch.Epoch, p.DivergingEpoch.EndOffset = f.DivergingEpoch.Epoch, f.DivergingEpoch.Offset
 	}
 	if f.Removal.End > 0 {
-		wire.SetRemoval(&p.FetchResponseTopicPartition, f.Removal.End, f.Removal.ID)
+		extension.SetRemoval(&p.FetchResponseTopicPartition, f.Removal.End, f.Removal.ID)
 	}
 	if f.Records.Length > 0 {
 		p.Range = wire.FileRange{File: f.Records.File, Position: f.Records.Position, Length: f.Records.Length}
 	}
-	if core.Isolation(req.IsolationLevel) == core.ReadCommitted {
+	if partitionstate.Isolation(req.IsolationLevel) == partitionstate.ReadCommitted {
 		p.AbortedTransactions = abortedOf(f.AbortedTxns)
 	}
 }
@@ -264,14 +269,14 @@ func abortedOf(txns []log.AbortedTxn) []kmsg.FetchResponseTopicPartitionAbortedT
 }
 
 // currentLeader returns the leader hint in a not-leader or fenced-epoch error.
-func currentLeader(err error) (core.LeaderAndEpoch, bool) {
-	var elsewhere *core.NotLeaderOrFollowerError
-	var fenced *core.FencedLeaderEpochError
+func currentLeader(err error) (partitionstate.LeaderAndEpoch, bool) {
+	var elsewhere *partitionstate.NotLeaderOrFollowerError
+	var fenced *partitionstate.FencedLeaderEpochError
 	switch {
 	case errors.As(err, &elsewhere):
 		return elsewhere.Current, true
 	case errors.As(err, &fenced):
 		return fenced.Current, true
 	}
-	return core.LeaderAndEpoch{}, false
+	return partitionstate.LeaderAndEpoch{}, false
 }

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -73,7 +73,7 @@ func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, erro
 	ctx, cancel := context.WithTimeout(r.DetachedContext(), forwardTimeout)
 	defer cancel()
 	before := a.image()
-	response, err := a.Broker.Forward(ctx, broker.Forwarded{
+	response, err := a.Broker.Forward(ctx, lifecycle.Forwarded{
 		Request: frame, PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 		DelegationToken: r.DelegationToken, Disconnected: r.Context().Done(),
 		OnDenials: func(field []byte) { auditForwardedDenials(r, field) },
@@ -115,10 +115,10 @@ func (a *brokerAPI) awaitApplied(r *network.Request, offset int64) {
 
 // notForwarded returns the error response for a request that could not be forwarded.
 func notForwarded(r *network.Request, err error) network.Response {
-	if errors.Is(err, broker.ErrVersionUnknownToController) {
+	if errors.Is(err, lifecycle.ErrVersionUnknownToController) {
 		return network.CloseConnection(err) // makes the client renegotiate API versions
 	}
-	if errors.Is(err, broker.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
+	if errors.Is(err, lifecycle.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
 		err = kerr.RequestTimedOut
 	} else if errors.Is(err, kerr.MessageTooLarge) {
 		err = kerr.MessageTooLarge

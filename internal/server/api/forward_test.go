@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -17,7 +17,7 @@ import (
 
 // A request that cannot be forwarded gets REQUEST_TIMED_OUT without a controller, UNKNOWN_SERVER_ERROR after an invalid
 // response, and a closed connection if the controller lacks the version.
-func TestM026_forwarding_failures(t *testing.T) {
+func TestForwardingFailuresHaveTheirOwnErrors(t *testing.T) {
 	t.Parallel()
 	keys := slices.Sorted(maps.Keys(forwardableHandlers()))
 	for _, key := range keys {
@@ -33,7 +33,7 @@ func TestM026_forwarding_failures(t *testing.T) {
 				err  error
 				want int16
 			}{
-				{fmt.Errorf("%w: refused", broker.ErrNoController), 7},
+				{fmt.Errorf("%w: refused", lifecycle.ErrNoController), 7},
 				{context.DeadlineExceeded, 7},
 				{errors.New("forwarding to the controller: odd"), -1},
 			} {
@@ -51,7 +51,7 @@ func TestM026_forwarding_failures(t *testing.T) {
 					t.Errorf("%s after %v: %d, want %d", name, row.err, got, row.want)
 				}
 			}
-			if notForwarded(r, broker.ErrVersionUnknownToController).CloseReason() == nil {
+			if notForwarded(r, lifecycle.ErrVersionUnknownToController).CloseReason() == nil {
 				t.Errorf("%s: a version that the controller does not know leaves the connection open", name)
 			}
 		}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -209,7 +209,7 @@ func (a *brokerAPI) fetchGroup(
 	out := empty
 	for _, topic := range reply.Topics {
 		known, found := image.Topic(topic.Topic)
-		if all && (!permitsTopic(r, security.Describe, topic.Topic) || req.Version >= offsetsByID && !found) {
+		if all && (!permitsTopic(r, security.Describe, topic.Topic) || (req.Version >= offsetsByID && !found)) {
 			continue
 		}
 		t := kmsg.NewOffsetFetchResponseGroupTopic()

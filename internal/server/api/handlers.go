@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"crypto/subtle"
@@ -12,9 +12,11 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/clientmetrics"
+	"github.com/stelelog/stele/internal/server/fetchsession"
+	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -26,25 +28,25 @@ type Node struct {
 	ID        int32
 	ClusterID string
 	Config    *config.Broker
-	Broker    *broker.Broker
+	Broker    *lifecycle.Broker
 	Replicas  *replica.Manager
 	Tier      *tier.Manager // nil without tiered storage
 	Groups    *coordinator.Runtime
 	Txns      *coordinator.Transactions
-	Txn       *broker.TxnChannel
-	Ledger    *ledger.Ledger
+	Txn       *interbroker.TxnChannel
+	Ledger    *events.Ledger
 	Logger    *slog.Logger
 	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
 	Now       func() time.Time // nil: time.Now
 
-	Shares           *sharefetch.Manager
+	Shares           *sharepartition.Manager
 	ShareCoordinator *coordinator.Shares
-	ShareChannel     *broker.ShareChannel
+	ShareChannel     *interbroker.ShareChannel
 
 	ClientMetrics *clientmetrics.Receiver // nil without client telemetry
 
 	CheckSecurity SecurityCheck
-	Status        func(*wire.NodeStatus) // adds the state of the controller and the listeners; optional
+	Status        func(*extension.NodeStatus) // adds the state of the controller and the listeners; optional
 
 	SessionMemory int // bytes; max.incremental.fetch.session.cache.bytes
 }
@@ -67,12 +69,12 @@ func (b *BrokerAPI) Open(node Node) {
 	if node.LogLevel == nil {
 		node.LogLevel = new(slog.LevelVar)
 	}
-	slots := node.Config.Int("max.incremental.fetch.session.cache.slots")
+	slots := node.Config.Int(config.MaxIncrementalFetchSessionCacheSlots)
 	b.node = &brokerAPI{
 		Node:           node,
-		sessions:       newFetchSessions(slots, node.SessionMemory, node.Now),
-		brokerSessions: newFetchSessions(slots, node.SessionMemory, node.Now),
-		creating:       newTopicCreation(node.Broker, node.Config, node.Logger),
+		sessions:       fetchsession.NewCache(slots, node.SessionMemory, node.Now),
+		brokerSessions: fetchsession.NewCache(slots, node.SessionMemory, node.Now),
+		creating:       newTopicCreation(node.Broker, node.Config, node.Logger, node.Ledger),
 	}
 	close(b.opened)
 }
@@ -87,7 +89,7 @@ func (b *BrokerAPI) Close() {
 }
 
 // IsBroker reports whether claimed matches a broker's current registration. It is false until the API is open.
-func (b *BrokerAPI) IsBroker(claimed wire.BrokerIdentity) bool {
+func (b *BrokerAPI) IsBroker(claimed extension.BrokerIdentity) bool {
 	select {
 	case <-b.opened:
 		registered, ok := b.node.image().Broker(claimed.ID)
@@ -100,8 +102,8 @@ func (b *BrokerAPI) IsBroker(claimed wire.BrokerIdentity) bool {
 // brokerAPI holds the handlers of client listeners.
 type brokerAPI struct {
 	Node
-	sessions       *fetchSessions
-	brokerSessions *fetchSessions // separate, so that clients cannot evict followers
+	sessions       *fetchsession.Cache
+	brokerSessions *fetchsession.Cache // separate, so that clients cannot evict followers
 	creating       *topicCreation
 }
 
@@ -110,7 +112,7 @@ func (a *brokerAPI) image() *metadata.Image { return a.Broker.Image() }
 
 // internalTopics lists the topics that clients may read but not write.
 var internalTopics = map[string]bool{
-	kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, ledger.Topic: true,
+	kafka.GroupTopic: true, kafka.TransactionTopic: true, kafka.ShareTopic: true, events.Topic: true,
 }
 
 // leaderEndpoints collects the endpoints of the leaders named in a response, which saves the client a Metadata request

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"encoding/json"
@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
@@ -44,7 +44,7 @@ func (a *brokerAPI) describeLogDirs(
 		out.IsCordoned = dir.Cordoned
 		if space := diskSpaceOf(dir); space != nil {
 			if value, err := json.Marshal(space); err == nil {
-				out.UnknownTags.Set(wire.TagDiskSpace, value)
+				extension.TagDiskSpace.Set(&out.UnknownTags, value)
 			}
 		}
 		for _, found := range dir.Replicas {
@@ -101,12 +101,12 @@ func (a *brokerAPI) alterReplicaLogDirs(
 }
 
 // diskSpaceOf returns the disk space report of a directory, or nil if it is not filling up.
-func diskSpaceOf(dir replica.LogDirDescription) *wire.DiskSpace {
+func diskSpaceOf(dir replica.LogDirDescription) *extension.DiskSpace {
 	r := dir.DiskSpace
-	if r == nil || r.Level == diskspace.Plenty && !r.HasTimeLeft {
+	if r == nil || (r.Level == diskspace.Plenty && !r.HasTimeLeft) {
 		return nil
 	}
-	out := &wire.DiskSpace{
+	out := &extension.DiskSpace{
 		Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve,
 		BytesPerSec: int64(r.BytesPerSecond), ObservedSeconds: int64(r.Observed.Seconds()),
 		OtherBytesPerSec: int64(dir.OtherGrowth),
@@ -115,7 +115,7 @@ func diskSpaceOf(dir replica.LogDirDescription) *wire.DiskSpace {
 		out.SecondsLeft = new(int64(r.TimeLeft.Seconds()))
 	}
 	for _, g := range dir.Growing {
-		out.Growing = append(out.Growing, wire.TopicGrowth{Topic: g.Topic, BytesPerSec: int64(g.BytesPerSecond)})
+		out.Growing = append(out.Growing, extension.TopicGrowth{Topic: g.Topic, BytesPerSec: int64(g.BytesPerSecond)})
 	}
 	return out
 }

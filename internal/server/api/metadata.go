@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"math/rand/v2"
@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -53,7 +54,7 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 			resp.AuthorizedOperations = authorizedOperations(r, security.TheCluster)
 		}
 	}
-	all := req.Topics == nil || req.Version == 0 && len(req.Topics) == 0
+	all := req.Topics == nil || (req.Version == 0 && len(req.Topics) == 0)
 	if all {
 		for name, topic := range image.Topics().All() {
 			if permitsTopic(r, security.Describe, name) {
@@ -84,7 +85,7 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		seen[key] = true
 		topic := a.metadataTopic(r, image, req, &req.Topics[i])
 		if create && topic.ErrorCode == kerr.UnknownTopicOrPartition.Code &&
-			a.Config.Bool("auto.create.topics.enable") {
+			a.Config.Bool(config.AutoCreateTopicsEnable) {
 			if authorizeCreate(r, *topic.Topic) {
 				missing = append(missing, *topic.Topic) // reported as unknown until creation completes
 			} else {

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"encoding/json"
@@ -7,19 +7,20 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
-// nodeStatus serves the tagged field wire.TagNodeStatus. Its details require DESCRIBE on the cluster.
+// nodeStatus serves the tagged field extension.TagNodeStatus. Its details require DESCRIBE on the cluster.
 func (a *brokerAPI) nodeStatus(r *network.Request) []byte {
-	status := wire.NodeStatus{Node: a.ID, MetadataLagMs: a.Broker.MetadataLag().Milliseconds()}
-	if status.Denied = !permitsCluster(r, security.Describe); !status.Denied {
+	status := extension.NodeStatus{Node: a.ID, MetadataLagMs: a.Broker.MetadataLag().Milliseconds()}
+	status.Denied = !permitsCluster(r, security.Describe)
+	if !status.Denied {
 		for name := range a.image().Topics().All() {
 			if !permitsTopic(r, security.Describe, name) {
 				status.HiddenTopics++
@@ -39,21 +40,21 @@ func (a *brokerAPI) nodeStatus(r *network.Request) []byte {
 }
 
 // addDamageAndDiscarded lists the records that are damaged or discarded, in the topics that the client may describe.
-func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *wire.NodeStatus) {
+func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *extension.NodeStatus) {
 	for _, d := range a.Replicas.Damaged() {
-		if len(status.Damaged) < wire.MaxListed && permitsTopic(r, security.Describe, d.Topic) {
-			status.Damaged = append(status.Damaged, wire.DamagedRange(d))
+		if len(status.Damaged) < extension.MaxListed && permitsTopic(r, security.Describe, d.Topic) {
+			status.Damaged = append(status.Damaged, extension.DamagedRange(d))
 		}
 	}
-	paused := broker.Settings(a.image(), a.Config, a.ID).Long(metadata.RetentionPauseSetting)
+	paused := lifecycle.Settings(a.image(), a.Config, a.ID).Long(config.LogRetentionPausedUntilMs)
 	if paused > time.Now().UnixMilli() {
 		status.RetentionPausedUntil = paused
 	}
-	grace := broker.Grace(a.image(), a.Config, a.ID)
-	var losses, requested []wire.Discarded
+	grace := lifecycle.Grace(a.image(), a.Config, a.ID)
+	var losses, requested []extension.Discarded
 	add := func(all []log.Discarded, remote bool) {
 		for _, d := range all {
-			shown := wire.Discarded{
+			shown := extension.Discarded{
 				Topic: d.Topic, Partition: d.Partition, From: d.From, To: d.To, Bytes: d.Bytes, Time: d.Time,
 				Until: grace.End(d.Time), Cause: d.Cause, Requested: d.Requested, Remote: remote, Location: d.Dir,
 				Lost: d.Lost,
@@ -72,20 +73,20 @@ func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *wire.NodeS
 	}
 	add(a.Replicas.Discarded(), false)
 	all := append(losses, requested...)
-	status.Discarded = all[:min(len(all), wire.MaxListed)]
+	status.Discarded = all[:min(len(all), extension.MaxListed)]
 	status.MoreDiscarded = len(all) - len(status.Discarded)
 }
 
 // maxLagLookups limits the offsets of one ListOffsets request whose timestamps are read from disk.
 const maxLagLookups = 20_000
 
-// addOffsetTimes serves wire.SetLagOffsets for a partition whose high watermark is in result. It returns how many of
+// addOffsetTimes serves extension.SetLagOffsets for a partition whose high watermark is in result. It returns how many of
 // the allowed lookups it made.
 func (a *brokerAPI) addOffsetTimes(
 	topic string, requested *kmsg.ListOffsetsRequestTopicPartition, result *kmsg.ListOffsetsResponseTopicPartition,
 	allowed int,
 ) int {
-	offsets, ok := wire.LagOffsets(requested, allowed)
+	offsets, ok := extension.LagOffsets(requested, allowed)
 	if !ok || result.ErrorCode != 0 {
 		return 0
 	}
@@ -93,14 +94,14 @@ func (a *brokerAPI) addOffsetTimes(
 	if err != nil {
 		return 0
 	}
-	var times wire.OffsetTimes
+	var times extension.OffsetTimes
 	times.LogStart, times.LocalStart = p.NextTimestamps(offsets, result.Offset, func(timestamp int64, found bool) {
 		if !found {
-			timestamp = wire.TimeNoRecord
+			timestamp = extension.TimeNoRecord
 		}
 		times.Timestamps = append(times.Timestamps, timestamp)
 	})
-	wire.SetOffsetTimes(result, times)
+	extension.SetOffsetTimes(result, times)
 	return len(offsets)
 }
 
@@ -109,6 +110,6 @@ func measuresLag(r *network.Request, topic *kmsg.ListOffsetsRequestTopic) bool {
 	if len(topic.Partitions) == 0 {
 		return false
 	}
-	_, ok := wire.LagOffsets(&topic.Partitions[0], 0)
+	_, ok := extension.LagOffsets(&topic.Partitions[0], 0)
 	return ok && permitsCluster(r, security.ClusterAction)
 }

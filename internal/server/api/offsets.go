@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -16,15 +16,15 @@ import (
 // listOffsets looks up offsets by timestamp, including special timestamps such as earliest and latest.
 //
 // Versions: v2 isolation level; v4 leader epochs; v5 OFFSET_NOT_AVAILABLE instead of LEADER_NOT_AVAILABLE; v7, v8, v9
-// and v11 add special timestamps. From v6, Stele also returns the timestamps at given offsets; see wire.LagQuery.
+// and v11 add special timestamps. From v6, Stele also returns the timestamps at given offsets; see extension.LagQuery.
 func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest) *kmsg.ListOffsetsResponse {
 	query := replica.ListOffsetsRequest{
-		ReplicaID: req.ReplicaID, Isolation: core.Isolation(req.IsolationLevel), Version: req.Version, Client: r.ConnID,
+		ReplicaID: req.ReplicaID, Isolation: partitionstate.Isolation(req.IsolationLevel), Version: req.Version, Client: r.ConnID,
 	}
 	// Other replica ids reveal offsets above the high watermark and those of followers, as DescribeLogDirs does.
-	if req.ReplicaID != core.ConsumerID && !permitsCluster(r, security.ClusterAction) &&
+	if req.ReplicaID != partitionstate.ConsumerID && !permitsCluster(r, security.ClusterAction) &&
 		!permitsCluster(r, security.Describe) {
-		query.ReplicaID = core.ConsumerID
+		query.ReplicaID = partitionstate.ConsumerID
 	}
 	allowed := make([]bool, len(req.Topics))
 	for i := range req.Topics {

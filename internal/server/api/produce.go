@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
@@ -32,7 +33,7 @@ type produceSlot struct {
 func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 	req := r.Produce
 	cost, responseSize := produceCost(r)
-	if err := r.Hold(cost, false); err != nil {
+	if err := r.HoldProduce(cost); err != nil {
 		return network.CloseConnection(err)
 	}
 	slots, partitions := a.admitProduce(r, req)
@@ -41,7 +42,6 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 		Version: req.Version, Partitions: partitions,
 	}
 	if req.TransactionID != nil {
-		r.ReleaseAdmission()
 		if err := a.admitTransaction(r, &appends, *req.TransactionID); err != nil {
 			for i := range slots {
 				slots[i].err, slots[i].pending = err, -1
@@ -49,15 +49,8 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 			appends.Partitions = nil
 		}
 		r.StartClock()
-		defer r.ShrinkHold(cost - int64(r.Size))
 	}
 	delayed := a.Replicas.Produce(appends)
-	for i := range req.Topics {
-		for k := range req.Topics[i].Partitions {
-			req.Topics[i].Partitions[k].Records = nil // would keep the frame alive during replication
-		}
-	}
-	r.ReleaseBody()
 	return network.Later(delayed.Done(), func() network.Response {
 		resp := a.produceResponse(r, req, slots, delayed.Results())
 		throttle := delayed.Throttle().Truncate(time.Millisecond)
@@ -83,9 +76,6 @@ func produceCost(r *network.Request) (cost, responseSize int64) {
 		names += len(r.Produce.Topics[i].Topic)
 	}
 	cost = int64(network.RequestCost + len(r.ClientID) + names + entries*network.PartitionCost)
-	if r.Produce.TransactionID != nil {
-		cost += int64(r.Size) // the records are kept while the transaction is verified
-	}
 	return cost, int64(names + (1+entries)*encodedEntry)
 }
 
@@ -155,7 +145,7 @@ func (a *brokerAPI) transactionUnauthorized(r *network.Request, req *kmsg.Produc
 func (a *brokerAPI) admitTransaction(
 	r *network.Request, appends *replica.ProduceRequest, transactionalID string,
 ) error {
-	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
+	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration(config.RequestTimeoutMs))
 	defer cancel()
 	return a.Replicas.AdmitTransaction(ctx, appends, transactionalID)
 }
@@ -209,7 +199,7 @@ func (a *brokerAPI) produceResponse(
 				if p.LogStartOffset < 0 && !(slot.pending >= 0 && results[slot.pending].Rejected) {
 					p.LogStartOffset = a.logStartForError(p.ErrorCode, slot)
 				}
-				var elsewhere *core.NotLeaderOrFollowerError
+				var elsewhere *partitionstate.NotLeaderOrFollowerError
 				if errors.As(err, &elsewhere) && req.Version >= 10 {
 					p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch =
 						elsewhere.Current.Leader, elsewhere.Current.Epoch

@@ -1,8 +1,11 @@
-package server
+package api
 
-import "github.com/stelelog/stele/internal/telemetry/metrics"
+import (
+	"github.com/stelelog/stele/internal/server/fetchsession"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
+)
 
-var sessionCatalog telemetry.Catalog
+var sessionCatalog metrics.Catalog
 
 var (
 	metricSessions = sessionCatalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.",
@@ -16,23 +19,21 @@ var (
 )
 
 // SessionMetrics returns the metrics that BrokerAPI.Collect may emit.
-func SessionMetrics() []telemetry.Metric { return sessionCatalog.Metrics() }
+func SessionMetrics() []metrics.Metric { return sessionCatalog.Metrics() }
 
 // Collect writes the fetch session metrics to sink. It writes nothing before Open.
-func (b *BrokerAPI) Collect(sink telemetry.Sink) {
+func (b *BrokerAPI) Collect(sink metrics.Sink) {
 	select {
 	case <-b.opened:
 	default:
 		return
 	}
 	var sessions, partitions, evicted int
-	for _, c := range []*fetchSessions{b.node.sessions, b.node.brokerSessions} {
-		c.mu.Lock()
-		sessions, evicted = sessions+len(c.sessions), evicted+c.evicted
-		for _, s := range c.sessions {
-			partitions += s.size
-		}
-		c.mu.Unlock()
+	for _, cache := range []*fetchsession.Cache{b.node.sessions, b.node.brokerSessions} {
+		stats := cache.Stats()
+		sessions += stats.Sessions
+		partitions += stats.Partitions
+		evicted += stats.Evicted
 	}
 	sink.Value(metricSessions, float64(sessions))
 	sink.Value(metricSessionSlots, float64(partitions))

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"errors"
@@ -22,7 +22,7 @@ import (
 const recordLimitMode = 1 // ShareAcquireMode (KIP-1206)
 
 // shareRequest checks the fields that ShareFetch and ShareAcknowledge have in common.
-func (a *brokerAPI) shareRequest(r *network.Request, id, member *string) (*sharefetch.Request, error) {
+func (a *brokerAPI) shareRequest(r *network.Request, id, member *string) (*sharepartition.Request, error) {
 	switch {
 	case !a.servesShareGroups():
 		return nil, kerr.UnsupportedVersion
@@ -36,7 +36,7 @@ func (a *brokerAPI) shareRequest(r *network.Request, id, member *string) (*share
 	}
 	image := a.image()
 	var allowed kafka.UUID // the last topic that was authorized
-	return &sharefetch.Request{Group: *id, Member: *member, Check: func(p kafka.TopicIDPartition) error {
+	return &sharepartition.Request{Group: *id, Member: *member, Check: func(p kafka.TopicIDPartition) error {
 		topic, ok := image.TopicByID(p.TopicID)
 		switch {
 		case !ok:
@@ -60,8 +60,8 @@ type acknowledgementBatch = struct {
 
 func sharePartition[B ~acknowledgementBatch](
 	topic kafka.UUID, partition int32, batches []B,
-) sharefetch.RequestPartition {
-	p := sharefetch.RequestPartition{TopicIDPartition: kafka.TopicIDPartition{TopicID: topic, Partition: partition}}
+) sharepartition.RequestPartition {
+	p := sharepartition.RequestPartition{TopicIDPartition: kafka.TopicIDPartition{TopicID: topic, Partition: partition}}
 	for i := range batches {
 		b := acknowledgementBatch(batches[i])
 		p.Acknowledgements = append(p.Acknowledgements,
@@ -100,7 +100,7 @@ func (a *brokerAPI) handleShareFetch(r *network.Request) network.Response {
 	return network.ReplySegments(frame, result.Release)
 }
 
-func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) (*sharefetch.Result, error) {
+func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) (*sharepartition.Result, error) {
 	q, err := a.shareRequest(r, req.GroupID, req.MemberID)
 	switch {
 	case err != nil:
@@ -126,7 +126,8 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 		}
 	}
 	maxBytes, withinQuota := r.AdmitFetch()
-	if q.MaxBytes = int(min(req.MaxBytes, maxBytes)); !withinQuota {
+	q.MaxBytes = int(min(req.MaxBytes, maxBytes))
+	if !withinQuota {
 		q.MaxRecords, q.MaxWait = 0, 0 // the acknowledgements still apply, and no record is locked in vain
 	}
 	ctx := r.Context()
@@ -134,7 +135,7 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 	result, err := a.Shares.Fetch(ctx, q)
 	if err == nil {
 		r.DiscountWait(result.Waited)
-	} else if errors.Is(err, sharefetch.ErrSessionLimitReached) { // clients retry at once
+	} else if errors.Is(err, sharepartition.ErrSessionLimitReached) { // clients retry at once
 		select {
 		case <-time.After(q.MaxWait):
 		case <-r.Context().Done():
@@ -144,12 +145,12 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 }
 
 // sortByTopic orders results so that each topic appears once in the response.
-func sortByTopic(results []sharefetch.PartitionResult) []sharefetch.PartitionResult {
-	slices.SortStableFunc(results, func(a, b sharefetch.PartitionResult) int { return a.TopicID.Compare(b.TopicID) })
+func sortByTopic(results []sharepartition.PartitionResult) []sharepartition.PartitionResult {
+	slices.SortStableFunc(results, func(a, b sharepartition.PartitionResult) int { return a.TopicID.Compare(b.TopicID) })
 	return results
 }
 
-func (a *brokerAPI) shareFetchResponse(r *network.Request, result *sharefetch.Result) *wire.ShareFetchResponse {
+func (a *brokerAPI) shareFetchResponse(r *network.Request, result *sharepartition.Result) *wire.ShareFetchResponse {
 	resp := &wire.ShareFetchResponse{}
 	resp.AcquisitionLockTimeoutMillis = int32(result.LockDuration.Milliseconds())
 	endpoints := leaderEndpoints{image: a.image(), listener: r.Listener}
@@ -199,7 +200,7 @@ func (a *brokerAPI) shareAcknowledge(
 	r *network.Request, req *kmsg.ShareAcknowledgeRequest,
 ) *kmsg.ShareAcknowledgeResponse {
 	resp := req.ResponseKind().(*kmsg.ShareAcknowledgeResponse)
-	var result *sharefetch.Result
+	var result *sharepartition.Result
 	q, err := a.shareRequest(r, req.GroupID, req.MemberID)
 	if err == nil {
 		q.Epoch, q.Renew = req.ShareSessionEpoch, req.IsRenewAck

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -87,9 +87,9 @@ func (a *brokerAPI) restoreLostShares(r *network.Request, id string, partitions 
 	}, func() ([]kafka.TopicIDPartition, error) { return a.sharePartitions(ctx, id) })
 	for _, p := range restored {
 		if topic, ok := a.image().TopicByID(p.TopicID); ok {
-			ledger.Record(r.Logger(), ledger.Entry{
-				Group: id, Topic: topic.Name, Partition: new(p.Partition), Reason: ledger.ShareStateLost,
-				Info: ledger.OffsetRemovedInfo{Offset: share.Unset},
+			r.RecordEvent(events.Entry{
+				Group: id, Topic: topic.Name, Partition: new(p.Partition), Reason: events.ShareStateLost,
+				Info: events.OffsetRemovedInfo{Offset: share.Unset},
 			})
 		}
 	}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -37,7 +37,7 @@ func (a *brokerAPI) describeShareGroupOffsets(
 		var err error
 		out.Topics, err = a.shareOffsetTopics(r, in, listed)
 		out.ErrorCode, out.ErrorMessage = describeError(err)
-		if wire.InFlightField(&in.UnknownTags) != nil {
+		if extension.TagInFlight.Get(&in.UnknownTags) != nil {
 			a.addInFlight(in.GroupID, out.Topics)
 		}
 		if !r.Reserve(&out) {
@@ -49,7 +49,7 @@ func (a *brokerAPI) describeShareGroupOffsets(
 	ctx, cancel := context.WithTimeout(r.Context(), 2*group.ShareWorkTimeout)
 	defer cancel()
 	for i, g := range resp.Groups {
-		if wire.InFlightField(&req.Groups[i].UnknownTags) == nil {
+		if extension.TagInFlight.Get(&req.Groups[i].UnknownTags) == nil {
 			a.addShareOffsets(ctx, g.GroupID, g.Topics, req.Version >= 1)
 		}
 	}
@@ -135,7 +135,8 @@ func (a *brokerAPI) addShareOffsets(ctx context.Context, id string, topics []sha
 	}
 	for i, reply := range replies {
 		p := outs[i]
-		if p.ErrorCode, p.ErrorMessage = describeError(reply.Err); reply.Err != nil {
+		p.ErrorCode, p.ErrorMessage = describeError(reply.Err)
+		if reply.Err != nil {
 			continue
 		}
 		p.StartOffset, p.LeaderEpoch = reply.StartOffset, reply.LeaderEpoch
@@ -145,10 +146,10 @@ func (a *brokerAPI) addShareOffsets(ctx context.Context, id string, topics []sha
 	}
 }
 
-// maxInFlightRuns limits the entries of wire.TagInFlight for one partition. The oldest ones hold up the start offset.
+// maxInFlightRuns limits the entries of extension.TagInFlight for one partition. The oldest ones hold up the start offset.
 const maxInFlightRuns = 100
 
-// addInFlight adds wire.TagInFlight to the partitions that this broker has in memory.
+// addInFlight adds extension.TagInFlight to the partitions that this broker has in memory.
 func (a *brokerAPI) addInFlight(id string, topics []shareOffsetsTopic) {
 	seen := map[kafka.TopicIDPartition]bool{}
 	for _, t := range topics {
@@ -158,18 +159,18 @@ func (a *brokerAPI) addInFlight(id string, topics []shareOffsetsTopic) {
 				continue
 			}
 			seen[p] = true
-			var list []wire.InFlight
+			var list []extension.InFlight
 			for _, run := range a.Shares.InFlight(id, p) {
 				if run.Count > 0 && run.State != share.Acknowledged && run.State != share.Archived &&
 					len(list) < maxInFlightRuns {
-					list = append(list, wire.InFlight{
+					list = append(list, extension.InFlight{
 						FirstOffset: run.First, LastOffset: run.Last, State: run.State.String(),
 						DeliveryCount: run.Count, Member: run.Member, LockExpiresMs: run.Expires,
 					})
 				}
 			}
 			if field, err := json.Marshal(list); err == nil && list != nil {
-				t.Partitions[i].UnknownTags.Set(wire.TagInFlight, field)
+				extension.TagInFlight.Set(&t.Partitions[i].UnknownTags, field)
 			}
 		}
 	}
@@ -240,9 +241,9 @@ func (a *brokerAPI) resetShares(
 	for i, reply := range replies {
 		outs[i].ErrorCode, outs[i].ErrorMessage = describeError(reply.Err)
 		if reply.Err == nil && last[partitions[i]] == i {
-			recordEvent(r, ledger.Entry{
-				Group: req.GroupID, Topic: names[i], Partition: new(outs[i].Partition), Info: ledger.AdminInfo{},
-				Reason: ledger.ShareOffsetsReset, Cause: fmt.Sprintf("the start offset was set to %d", offsets[i]),
+			recordEvent(r, events.Entry{
+				Group: req.GroupID, Topic: names[i], Partition: new(outs[i].Partition), Info: events.AdminInfo{},
+				Reason: events.ShareOffsetsReset, Cause: fmt.Sprintf("the start offset was set to %d", offsets[i]),
 			})
 		}
 	}
@@ -303,9 +304,10 @@ func (a *brokerAPI) deleteShareTopics(
 		if !had {
 			err, out.TopicID = errNoShareOffsets, kafka.ZeroUUID
 		}
-		if out.ErrorCode, out.ErrorMessage = describeError(err); err == nil {
-			recordEvent(r, ledger.Entry{
-				Group: req.GroupID, Topic: out.Topic, Reason: ledger.ShareOffsetsDeleted, Info: ledger.AdminInfo{},
+		out.ErrorCode, out.ErrorMessage = describeError(err)
+		if err == nil {
+			recordEvent(r, events.Entry{
+				Group: req.GroupID, Topic: out.Topic, Reason: events.ShareOffsetsDeleted, Info: events.AdminInfo{},
 			})
 		}
 	}

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"cmp"
@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
@@ -24,7 +25,7 @@ const descriptionNotStored = 1
 func (a *brokerAPI) admitStreamsGroup(r *network.Request, op security.Operation, id string) error {
 	switch {
 	case a.image().Feature(metadata.FeatureStreams) < 1,
-		!slices.Contains(a.Config.List("group.coordinator.rebalance.protocols"), group.StreamsType):
+		!slices.Contains(a.Config.List(config.GroupCoordinatorRebalanceProtocols), group.StreamsType):
 		return kerr.UnsupportedVersion
 	case !authorizeGroup(r, op, id):
 		return kerr.GroupAuthorizationFailed

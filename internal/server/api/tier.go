@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"encoding/json"
@@ -7,16 +7,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// describeTier serves the tagged field wire.TagTier. A request for all topics requires DESCRIBE on the cluster, and a
+// describeTier serves the tagged field extension.TagTier. A request for all topics requires DESCRIBE on the cluster, and a
 // partition requires DESCRIBE on its topic. The store's address and errors also require DESCRIBE on the cluster.
 func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, error) {
 	var names []string
@@ -32,15 +33,15 @@ func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, 
 			return nil, kerr.TopicAuthorizationFailed
 		}
 	}
-	var status wire.TierStatus
+	var status extension.TierStatus
 	if permitsCluster(r, security.Describe) {
-		status.Broker = &wire.TierBroker{Snapshot: -1}
+		status.Broker = &extension.TierBroker{Snapshot: -1}
 	}
 	if a.Tier == nil {
 		return json.Marshal(status)
 	}
 	if b := status.Broker; b != nil {
-		b.Enabled, b.URL, b.Incarnation = true, a.Config.String("remote.log.storage.url"), a.Tier.Settings().Incarnation
+		b.Enabled, b.URL, b.Incarnation = true, a.Config.String(config.RemoteLogStorageURL), a.Tier.Settings().Incarnation
 		b.Snapshot, b.Error = a.Tier.Health()
 		b.SecondWriter, b.Fenced = a.Tier.SecondWriter()
 	}
@@ -51,13 +52,13 @@ func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, 
 		if status.Broker == nil {
 			p.Detail = ""
 		}
-		status.Problems = append(status.Problems, wire.TierProblem(p))
+		status.Problems = append(status.Problems, extension.TierProblem(p))
 	}
 	for _, p := range a.Tier.Report(selected) {
 		if p.Error != "" && status.Broker == nil {
 			p.Error = "uploads fail; the details require DESCRIBE on the cluster"
 		}
-		status.Partitions = append(status.Partitions, wire.TierPartition(p))
+		status.Partitions = append(status.Partitions, extension.TierPartition(p))
 	}
 	return json.Marshal(status)
 }
@@ -65,14 +66,14 @@ func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, 
 // maxTierField bounds the JSON in a request, whose decoded form is outside the request memory budget.
 const maxTierField = 1 << 20
 
-// restoreTopics serves a CreateTopics request with the tagged field wire.TagRestore. It requires ALTER on the cluster,
+// restoreTopics serves a CreateTopics request with the tagged field extension.TagRestore. It requires ALTER on the cluster,
 // which lets a client grant itself any permission: a chosen topic ID gives access to that topic's remote records. The
 // mutation quota does not apply.
 func (a *ControllerAPI) restoreTopics(r *network.Request, field []byte) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
 	reply, err := a.restore(r, req, field)
 	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
-	result := wire.Restored{Users: reply.Users, ProducerIDsIssued: reply.ProducerIDsIssued}
+	result := extension.Restored{Users: reply.Users, ProducerIDsIssued: reply.ProducerIDsIssued}
 	if err != nil {
 		if protocolError(err) == kerr.NotController {
 			return nil, err
@@ -84,7 +85,7 @@ func (a *ControllerAPI) restoreTopics(r *network.Request, field []byte) (kmsg.Re
 		resp.Topics = append(resp.Topics, createdTopic(r, &reply.Topics[i]))
 	}
 	encoded, _ := json.Marshal(result) // cannot fail
-	resp.UnknownTags.Set(wire.TagRestore, encoded)
+	extension.TagRestore.Set(&resp.UnknownTags, encoded)
 	return resp, nil
 }
 
@@ -94,7 +95,7 @@ func (a *ControllerAPI) restore(
 	if !authorizeCluster(r, security.Alter) {
 		return none, kerr.ClusterAuthorizationFailed
 	}
-	var requested wire.Restore
+	var requested extension.Restore
 	if len(field) > maxTierField || json.Unmarshal(field, &requested) != nil {
 		return none, kerr.InvalidRequest
 	}
@@ -118,30 +119,30 @@ func (a *ControllerAPI) restore(
 	})
 }
 
-// recordRestore records the events of a successful request with wire.TagRestore.
+// recordRestore records the events of a successful request with extension.TagRestore.
 func recordRestore(r *network.Request, resp *kmsg.CreateTopicsResponse) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	var requested wire.Restore
-	var result wire.Restored
-	if req.ValidateOnly || json.Unmarshal(wire.RestoreField(&resp.UnknownTags), &result) != nil || result.Code != 0 ||
-		json.Unmarshal(wire.RestoreField(&req.UnknownTags), &requested) != nil {
+	var requested extension.Restore
+	var result extension.Restored
+	if req.ValidateOnly || json.Unmarshal(extension.TagRestore.Get(&resp.UnknownTags), &result) != nil || result.Code != 0 ||
+		json.Unmarshal(extension.TagRestore.Get(&req.UnknownTags), &requested) != nil {
 		return
 	}
 	for _, t := range resp.Topics {
 		if _, ok := requested.Topics[t.Topic]; ok && t.ErrorCode == 0 {
-			recordEvent(r, ledger.Entry{Topic: t.Topic, Reason: ledger.TopicRestored, Info: ledger.TierInfo{}})
+			recordEvent(r, events.Entry{Topic: t.Topic, Reason: events.TopicRestored, Info: events.TierInfo{}})
 		}
 	}
 	for _, user := range result.Users {
-		recordEvent(r, ledger.Entry{Reason: ledger.CredentialSet, Info: ledger.AccessInfo{User: user}})
+		recordEvent(r, events.Entry{Reason: events.CredentialSet, Info: events.AccessInfo{User: user}})
 	}
 	for _, o := range requested.Lowered {
-		ledger.Record(r.Logger(), ledger.Entry{
-			Group: o.Group, Topic: o.Topic, Partition: &o.Partition, Reason: ledger.OffsetRestored,
+		r.RecordEvent(events.Entry{
+			Group: o.Group, Topic: o.Topic, Partition: &o.Partition, Reason: events.OffsetRestored,
 			Actor: eventActor(r),
 			Cause: fmt.Sprintf("%s was restored only up to offset %d",
 				kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}, o.To),
-			Info: ledger.CommitMovedBackInfo{From: o.From, To: o.To},
+			Info: events.CommitMovedBackInfo{From: o.From, To: o.To},
 		})
 	}
 }

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"slices"
@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -100,12 +101,12 @@ func (a *ControllerAPI) expireToken(r *network.Request) (kmsg.Response, error) {
 func (a *brokerAPI) describeTokens(
 	r *network.Request, req *kmsg.DescribeDelegationTokenRequest,
 ) *kmsg.DescribeDelegationTokenResponse {
-	return describedTokens(r, req, a.image(), a.Config.String("delegation.token.secret.key"))
+	return describedTokens(r, req, a.image(), a.Config.String(config.DelegationTokenSecretKey))
 }
 
 func (a *ControllerAPI) describeTokens(r *network.Request) (kmsg.Response, error) {
 	return describedTokens(r, r.Msg.(*kmsg.DescribeDelegationTokenRequest), a.host.Committed(),
-		a.node.Config.String("delegation.token.secret.key")), nil
+		a.node.Config.String(config.DelegationTokenSecretKey)), nil
 }
 
 // describedTokens lists the tokens of the requested owners, or of all owners. A token is visible to its owner, its

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"cmp"
@@ -37,9 +37,10 @@ const (
 // topicCreation creates missing topics in the background, with at most one request in flight per topic. stop ends its
 // goroutines.
 type topicCreation struct {
-	broker *broker.Broker
+	broker *lifecycle.Broker
 	config *config.Broker
 	logger *slog.Logger
+	ledger *events.Ledger
 
 	mu       sync.Mutex
 	inFlight map[string]bool
@@ -49,11 +50,13 @@ type topicCreation struct {
 	cancel   context.CancelFunc
 }
 
-func newTopicCreation(b *broker.Broker, c *config.Broker, logger *slog.Logger) *topicCreation {
+func newTopicCreation(
+	b *lifecycle.Broker, c *config.Broker, logger *slog.Logger, ledger *events.Ledger,
+) *topicCreation {
 	ctx, cancel := context.WithCancel(context.Background())
 	return &topicCreation{
-		broker: b, config: c, logger: logger, inFlight: map[string]bool{}, failures: map[string]creationFailure{},
-		ctx: ctx, cancel: cancel,
+		broker: b, config: c, logger: logger, ledger: ledger,
+		inFlight: map[string]bool{}, failures: map[string]creationFailure{}, ctx: ctx, cancel: cancel,
 	}
 }
 
@@ -78,24 +81,24 @@ func (t *topicCreation) forClient(r *network.Request, names []string) {
 func (t *topicCreation) withDefaults(name string) kmsg.CreateTopicsRequestTopic {
 	topic := kmsg.NewCreateTopicsRequestTopic()
 	topic.Topic, topic.NumPartitions, topic.ReplicationFactor = name, -1, -1
-	if t.config.IsSet("num.partitions") {
-		topic.NumPartitions = int32(t.config.Int("num.partitions"))
+	if t.config.IsSet(config.NumPartitions) {
+		topic.NumPartitions = int32(t.config.Int(config.NumPartitions))
 	}
-	if t.config.IsSet("default.replication.factor") {
-		topic.ReplicationFactor = int16(t.config.Int("default.replication.factor"))
+	if t.config.IsSet(config.DefaultReplicationFactor) {
+		topic.ReplicationFactor = int16(t.config.Int(config.DefaultReplicationFactor))
 	}
 	return topic
 }
 
 // asClient creates topics with the client's principal.
 func (t *topicCreation) asClient(r *network.Request, topics []kmsg.CreateTopicsRequestTopic) {
-	client := broker.Forwarded{
+	client := lifecycle.Forwarded{
 		PrincipalType: r.Principal.Type, PrincipalName: r.Principal.Name, ClientAddress: r.ClientAddr,
 	}
 	clientID := r.ClientID
-	created := ledger.Entry{
-		Reason: ledger.TopicCreated, Cause: "automatic creation for " + r.Principal.String(), Actor: eventActor(r),
-		Info: ledger.AdminInfo{},
+	created := events.Entry{
+		Reason: events.TopicCreated, Cause: "automatic creation for " + r.Principal.String(), Actor: eventActor(r),
+		Info: events.AdminInfo{},
 	}
 	t.start(topics, func(ctx context.Context, req *kmsg.CreateTopicsRequest) (*kmsg.CreateTopicsResponse, error) {
 		resp, err := t.forward(ctx, req, client, clientID)
@@ -103,8 +106,9 @@ func (t *topicCreation) asClient(r *network.Request, topics []kmsg.CreateTopicsR
 			return nil, err
 		}
 		for _, topic := range resp.Topics {
-			if created.Topic = topic.Topic; topic.ErrorCode == 0 {
-				ledger.Record(t.logger, created)
+			created.Topic = topic.Topic
+			if topic.ErrorCode == 0 {
+				t.ledger.Record(t.logger, created)
 			}
 		}
 		t.rememberFailures(resp.Topics)
@@ -149,7 +153,7 @@ type createFunc func(context.Context, *kmsg.CreateTopicsRequest) (*kmsg.CreateTo
 
 // forward sends req on behalf of client.
 func (t *topicCreation) forward(
-	ctx context.Context, req *kmsg.CreateTopicsRequest, client broker.Forwarded, clientID string,
+	ctx context.Context, req *kmsg.CreateTopicsRequest, client lifecycle.Forwarded, clientID string,
 ) (*kmsg.CreateTopicsResponse, error) {
 	req.Version = 6 // from this version, the mutation quota rejects topics; nothing here would wait for a throttle
 	frame := kmsg.NewRequestFormatter(kmsg.FormatterClientID(clientID)).AppendRequest(nil, req, 0)
@@ -168,7 +172,7 @@ func (t *topicCreation) forward(
 
 // internal creates an internal topic.
 func (t *topicCreation) internal(name string) {
-	replicas := broker.InternalReplicationFactor(t.broker.Image(), t.config, name)
+	replicas := lifecycle.InternalReplicationFactor(t.broker.Image(), t.config, name)
 	if topic, ok := InternalTopic(t.config, name, replicas); ok {
 		t.start([]kmsg.CreateTopicsRequestTopic{topic}, t.broker.CreateInternalTopic)
 	}
@@ -186,27 +190,27 @@ func InternalTopic(c *config.Broker, name string, replicas int) (topic kmsg.Crea
 	}
 	switch name {
 	case kafka.GroupTopic:
-		topic.NumPartitions = int32(c.Int("offsets.topic.num.partitions"))
+		topic.NumPartitions = int32(c.Int(config.OffsetsTopicNumPartitions))
 		set("cleanup.policy", "compact")
 		set("compression.type", "producer")
-		set("segment.bytes", c.String("offsets.topic.segment.bytes"))
+		set("segment.bytes", c.String(config.OffsetsTopicSegmentBytes))
 	case kafka.TransactionTopic:
-		topic.NumPartitions = int32(c.Int("transaction.state.log.num.partitions"))
+		topic.NumPartitions = int32(c.Int(config.TransactionStateLogNumPartitions))
 		set("cleanup.policy", "compact")
 		set("compression.type", "uncompressed")
 		set("unclean.leader.election.enable", "false")
 		set("min.insync.replicas", fmt.Sprint(config.StateMinISR(c, name, replicas)))
-		set("segment.bytes", c.String("transaction.state.log.segment.bytes"))
+		set("segment.bytes", c.String(config.TransactionStateLogSegmentBytes))
 	case kafka.ShareTopic:
-		topic.NumPartitions = int32(c.Int("share.coordinator.state.topic.num.partitions"))
+		topic.NumPartitions = int32(c.Int(config.ShareCoordinatorStateTopicNumPartitions))
 		set("cleanup.policy", "delete") // the coordinator prunes it
 		set("retention.ms", "-1")
 		set("retention.bytes", "-1") // a broker-wide log.retention.bytes must not delete state
 		set("compression.type", "producer")
 		set("min.insync.replicas", fmt.Sprint(config.StateMinISR(c, name, replicas)))
-		set("segment.bytes", c.String("share.coordinator.state.topic.segment.bytes"))
-	case ledger.Topic:
-		if !c.Bool("ledger.topic.enable") {
+		set("segment.bytes", c.String(config.ShareCoordinatorStateTopicSegmentBytes))
+	case events.Topic:
+		if !c.Bool(config.LedgerTopicEnable) {
 			return topic, false
 		}
 		// The replication factor follows __consumer_offsets, so events need no additional brokers.
@@ -277,8 +281,8 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, send crea
 		if err == nil || err == kerr.TopicAlreadyExists || err == kerr.ThrottlingQuotaExceeded { // the client retries
 			continue
 		}
-		setting := config.ReplicationSetting(resp.Topics[i].Topic)
-		if setting != "" && err == kerr.InvalidReplicationFactor {
+		setting, isInternal := config.ReplicationSetting(resp.Topics[i].Topic)
+		if isInternal && err == kerr.InvalidReplicationFactor {
 			err = fmt.Errorf("fewer brokers than %s=%d: start more, or lower it", setting, t.config.Int(setting))
 		}
 		if internalTopics[resp.Topics[i].Topic] && err == kerr.TopicAuthorizationFailed {

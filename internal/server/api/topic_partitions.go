@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"slices"
@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -25,14 +26,14 @@ func (a *brokerAPI) describeTopicPartitions(
 	first, start := "", int32(0)
 	if req.Cursor != nil {
 		first, start = req.Cursor.Topic, req.Cursor.Partition
-		if start < 0 || !all && !slices.Contains(names, first) {
+		if start < 0 || (!all && !slices.Contains(names, first)) {
 			return rejectPage(req, kerr.InvalidRequest)
 		}
 		names = slices.DeleteFunc(names, func(name string) bool { return name < first })
 	}
 	page := &topicPage{
 		image: image, listener: r.Listener,
-		remaining: max(min(int(req.ResponsePartitionLimit), a.Config.Int("max.request.partition.size.limit")), 1),
+		remaining: max(min(int(req.ResponsePartitionLimit), a.Config.Int(config.MaxRequestPartitionSizeLimit)), 1),
 	}
 	var hidden []string
 	for _, name := range names {

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"context"
@@ -13,15 +13,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/network"
 )
 
@@ -72,7 +73,7 @@ func (a *brokerAPI) initTransactional(
 		resp.ErrorCode = kerr.TransactionalIDAuthorizationFailed.Code
 		return resp
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
+	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration(config.RequestTimeoutMs))
 	defer cancel()
 	reply, err := a.Txns.InitProducerID(ctx, txn.InitRequest{
 		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID,
@@ -256,7 +257,7 @@ func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.En
 	if req.Version >= endTxnV2 {
 		version = txn.Version2
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
+	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration(config.RequestTimeoutMs))
 	defer cancel()
 	reply, err := a.Txns.EndTxn(ctx, txn.EndRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit,
@@ -344,7 +345,7 @@ func (a *brokerAPI) txnOffsetCommit(
 
 // commitInTransaction commits validated offsets and returns one result per partition, in request order.
 func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetCommitRequest) []error {
-	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration("request.timeout.ms"))
+	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration(config.RequestTimeoutMs))
 	defer cancel()
 	reply, err := a.Groups.TxnOffsetCommit(ctx, req, func(ctx context.Context, partition int32, add bool) error {
 		return a.Txn.Verify(ctx, replica.TxnVerification{
@@ -368,7 +369,7 @@ func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetC
 
 // txnOffsetCode returns the TxnOffsetCommit error code for one partition.
 func txnOffsetCode(version int16, err error) int16 {
-	if errors.Is(err, broker.ErrTxnNetwork) {
+	if errors.Is(err, interbroker.ErrTxnNetwork) {
 		err = kerr.CoordinatorLoadInProgress
 	}
 	code := errorCode(err)
@@ -430,8 +431,8 @@ func (a *brokerAPI) describeTransaction(
 		out.Topics[n-1].Partitions = append(out.Topics[n-1].Partitions, tp.Partition)
 	}
 	if found.Client != (txn.Client{}) {
-		out.UnknownTags.Set(wire.TagTransactionClientID, []byte(found.Client.ID))
-		out.UnknownTags.Set(wire.TagTransactionClientHost, []byte(found.Client.Host))
+		extension.TagTransactionClientID.Set(&out.UnknownTags, []byte(found.Client.ID))
+		extension.TagTransactionClientHost.Set(&out.UnknownTags, []byte(found.Client.Host))
 	}
 }
 

@@ -1,4 +1,4 @@
-package server
+package api
 
 import (
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -31,7 +31,7 @@ func (a *brokerAPI) writeTxnMarkers(
 		codes: map[markedPartition]int16{}, waiting: map[markedPartition]bool{},
 	}
 	// An administrator may abort a transaction without CLUSTER_ACTION, which must not be audited as a denial.
-	allowed := permitsCluster(r, security.Alter) && !permitsCluster(r, security.ClusterAction) || authorizeNode(r)
+	allowed := (permitsCluster(r, security.Alter) && !permitsCluster(r, security.ClusterAction)) || authorizeNode(r)
 	for i := range req.Markers {
 		if allowed {
 			w.add(&req.Markers[i], a.checkMarker)

@@ -146,14 +146,16 @@ func (e *Exporter) finish(ctx context.Context, q queued, err error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.bytes -= q.size()
-	if e.byAddress[q.address] -= q.size(); e.byAddress[q.address] == 0 {
+	e.byAddress[q.address] -= q.size()
+	if e.byAddress[q.address] == 0 {
 		delete(e.byAddress, q.address)
 	}
 	if err == nil {
 		e.stats.Exported++
 		return
 	}
-	if e.stats.Failed++; ctx.Err() == nil && time.Since(e.warned) >= time.Minute {
+	e.stats.Failed++
+	if ctx.Err() == nil && time.Since(e.warned) >= time.Minute {
 		e.warned = time.Now()
 		e.opts.Logger.Warn("client metrics were not exported; check client.telemetry.otlp.url", "cause", err)
 	}

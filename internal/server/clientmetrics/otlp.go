@@ -25,7 +25,7 @@ func split(message []byte, first func(value []byte) error) (rest []byte, err err
 	for len(message) > 0 {
 		field, typ, n := protowire.ConsumeField(message)
 		switch {
-		case n < 0 || field == firstField && typ != protowire.BytesType:
+		case n < 0 || (field == firstField && typ != protowire.BytesType):
 			return nil, ErrMalformed
 		case field == firstField:
 			_, _, tag := protowire.ConsumeTag(message)

@@ -116,7 +116,8 @@ func (r *rules) subscription(c Client) Subscription {
 		}
 	}
 	slices.Sort(s.Metrics)
-	if s.Metrics = slices.Compact(s.Metrics); slices.Contains(s.Metrics, "*") {
+	s.Metrics = slices.Compact(s.Metrics)
+	if slices.Contains(s.Metrics, "*") {
 		s.Metrics = []string{"*"}
 	}
 	s.ID = int32(crc32.ChecksumIEEE(fmt.Appendf(c.Instance[:], "%q %d", s.Metrics, s.Interval)))

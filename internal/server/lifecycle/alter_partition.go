@@ -1,13 +1,13 @@
-package broker
+package lifecycle
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 )
 
@@ -18,68 +18,76 @@ type isrChanges struct {
 	id    int32
 	epoch func() int64
 
-	mu      sync.Mutex
-	pending map[kafka.TopicIDPartition]isrChange
-	wake    chan struct{}
+	queue *rpc.Queue[keyedISRChange, isrBatch]
 }
 
 type isrChange struct {
-	change core.AlterPartition
-	done   func(core.AlterOutcome, core.LeaderAndISR)
+	change partitionstate.AlterPartition
+	done   func(partitionstate.AlterOutcome, partitionstate.LeaderAndISR)
 }
 
 func newISRChanges(id int32) *isrChanges {
-	return &isrChanges{id: id, pending: map[kafka.TopicIDPartition]isrChange{}, wake: make(chan struct{}, 1)}
+	return &isrChanges{id: id, queue: rpc.NewQueue(isrBacklog{})}
 }
 
 // AlterPartition queues an ISR change and later calls done with the result. It implements
 // replica.Options.AlterPartition.
 func (b *Broker) AlterPartition(
-	topic kafka.UUID, change core.AlterPartition, done func(core.AlterOutcome, core.LeaderAndISR),
+	topic kafka.UUID, change partitionstate.AlterPartition, done func(partitionstate.AlterOutcome, partitionstate.LeaderAndISR),
 ) {
 	b.inSync.add(kafka.TopicIDPartition{TopicID: topic, Partition: change.Partition}, isrChange{change, done})
 }
 
-// add queues a change unless one with a newer partition epoch is queued, as can happen when an obsolete change is
-// retried.
+// add queues a change without blocking.
 func (c *isrChanges) add(key kafka.TopicIDPartition, change isrChange) {
-	c.mu.Lock()
-	if queued, ok := c.pending[key]; !ok || queued.change.PartitionEpoch <= change.change.PartitionEpoch {
-		c.pending[key] = change
-	}
-	c.mu.Unlock()
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	c.queue.Add(keyedISRChange{key, change})
 }
 
 // maxISRChanges keeps a request within the controller's decoding limits.
 const maxISRChanges = 1000
 
-// take dequeues the changes for the next request.
-func (c *isrChanges) take() map[kafka.TopicIDPartition]isrChange {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	batch := map[kafka.TopicIDPartition]isrChange{}
-	for key, change := range c.pending {
+type keyedISRChange struct {
+	key kafka.TopicIDPartition
+	isrChange
+}
+
+// isrBatch is the changes of one request.
+type isrBatch map[kafka.TopicIDPartition]isrChange
+
+// isrBacklog is the rpc.Backlog of the changes that have not been sent. It has at most one for each partition.
+type isrBacklog map[kafka.TopicIDPartition]isrChange
+
+// Add implements rpc.Backlog.
+func (b isrBacklog) Add(next keyedISRChange) {
+	queued, ok := b[next.key]
+	if ok && queued.change.PartitionEpoch > next.change.PartitionEpoch {
+		return // the retry of an obsolete change; the newer one would never complete if it were replaced
+	}
+	b[next.key] = next.isrChange
+}
+
+// Take implements rpc.Backlog.
+func (b isrBacklog) Take() (batch isrBatch, ok bool) {
+	batch = isrBatch{}
+	for key, change := range b {
 		if len(batch) == maxISRChanges {
 			break
 		}
 		batch[key] = change
-		delete(c.pending, key)
+		delete(b, key)
 	}
-	return batch
+	return batch, len(batch) > 0
 }
 
+// run sends queued changes until ctx is done.
 func (c *isrChanges) run(ctx context.Context) {
 	for {
 		select {
-		case <-c.wake:
+		case <-c.queue.Added():
 		case <-ctx.Done():
 			return
 		}
-		for batch := c.take(); len(batch) > 0 && ctx.Err() == nil; batch = c.take() {
+		for batch, ok := c.queue.Take(); ok && ctx.Err() == nil; batch, ok = c.queue.Take() {
 			c.send(ctx, batch)
 		}
 	}
@@ -89,7 +97,7 @@ func (c *isrChanges) run(ctx context.Context) {
 const alterPartitionTimeout = 10 * time.Second
 
 // send sends one batch and completes its changes. Those missing from the response are retriable.
-func (c *isrChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]isrChange) {
+func (c *isrChanges) send(ctx context.Context, batch isrBatch) {
 	limited, cancel := context.WithTimeout(ctx, alterPartitionTimeout)
 	defer cancel()
 	resp, err := c.do(limited, c.request(batch))
@@ -103,7 +111,7 @@ func (c *isrChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]
 					key := kafka.TopicIDPartition{TopicID: topic.TopidID, Partition: p.Partition}
 					if one, ok := batch[key]; ok {
 						delete(batch, key)
-						one.done(core.AlterOutcomeOf(p.ErrorCode), core.LeaderAndISR{
+						one.done(partitionstate.AlterOutcomeOf(p.ErrorCode), partitionstate.LeaderAndISR{
 							Leader: p.LeaderID, LeaderEpoch: p.LeaderEpoch, PartitionEpoch: p.PartitionEpoch,
 							ISR: p.ISR, Recovering: p.LeaderRecoveryState == 1,
 						})
@@ -113,11 +121,11 @@ func (c *isrChanges) send(ctx context.Context, batch map[kafka.TopicIDPartition]
 		}
 	}
 	for _, one := range batch {
-		one.done(core.AlterRetriable, core.LeaderAndISR{})
+		one.done(partitionstate.AlterRetriable, partitionstate.LeaderAndISR{})
 	}
 }
 
-func (c *isrChanges) request(batch map[kafka.TopicIDPartition]isrChange) *kmsg.AlterPartitionRequest {
+func (c *isrChanges) request(batch isrBatch) *kmsg.AlterPartitionRequest {
 	req := kmsg.NewPtrAlterPartitionRequest()
 	req.BrokerID, req.BrokerEpoch = c.id, c.epoch()
 	topics := map[kafka.UUID][]kmsg.AlterPartitionRequestTopicPartition{}

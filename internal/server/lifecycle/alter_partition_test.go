@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -31,9 +31,9 @@ func TestISRChangesAreSplitIntoRequests(t *testing.T) {
 	}
 	lastResponse := 0
 	for i := range int32(all) {
-		c.add(kafka.TopicIDPartition{TopicID: kafka.UUID{1}, Partition: i}, isrChange{core.AlterPartition{Partition: i},
-			func(outcome core.AlterOutcome, _ core.LeaderAndISR) {
-				if lastResponse++; outcome != core.AlterRetriable {
+		c.add(kafka.TopicIDPartition{TopicID: kafka.UUID{1}, Partition: i}, isrChange{partitionstate.AlterPartition{Partition: i},
+			func(outcome partitionstate.AlterOutcome, _ partitionstate.LeaderAndISR) {
+				if lastResponse++; outcome != partitionstate.AlterRetriable {
 					t.Errorf("outcome %v", outcome)
 				}
 				if lastResponse == all {
@@ -52,9 +52,10 @@ func TestALateRetryDisplacesNoChange(t *testing.T) {
 	t.Parallel()
 	c := newISRChanges(1)
 	for _, epoch := range []int32{3, 4, 3} {
-		c.add(kafka.TopicIDPartition{}, isrChange{change: core.AlterPartition{PartitionEpoch: epoch}})
+		c.add(kafka.TopicIDPartition{}, isrChange{change: partitionstate.AlterPartition{PartitionEpoch: epoch}})
 	}
-	if got := c.take()[kafka.TopicIDPartition{}].change; got.PartitionEpoch != 4 {
+	batch, _ := c.queue.Take()
+	if got := batch[kafka.TopicIDPartition{}].change; got.PartitionEpoch != 4 {
 		t.Errorf("asked for %+v", got)
 	}
 }

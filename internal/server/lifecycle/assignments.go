@@ -1,9 +1,8 @@
-package broker
+package lifecycle
 
 import (
 	"context"
 	"log/slog"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -11,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 const (
@@ -27,60 +27,64 @@ type assignments struct {
 	epoch  func() int64
 	logger *slog.Logger
 
-	mu      sync.Mutex
-	pending map[kafka.TopicIDPartition]kafka.UUID
-	wake    chan struct{}
+	queue   *rpc.Queue[assignment, assignmentBatch]
+	pending assignmentBacklog // owned by queue
 }
 
-func newAssignments(id int32, logger *slog.Logger) *assignments {
-	return &assignments{
-		id: id, logger: logger, pending: map[kafka.TopicIDPartition]kafka.UUID{}, wake: make(chan struct{}, 1),
-	}
+type assignment struct {
+	replica kafka.TopicIDPartition
+	dir     kafka.UUID
 }
 
-// add queues an assignment without blocking.
-func (a *assignments) add(key kafka.TopicIDPartition, dir kafka.UUID) {
-	a.mu.Lock()
-	a.pending[key] = dir
-	a.mu.Unlock()
-	select {
-	case a.wake <- struct{}{}:
-	default:
-	}
-}
+// assignmentBatch is the assignments of one request: the directory ID of each replica.
+type assignmentBatch map[kafka.TopicIDPartition]kafka.UUID
 
-// take returns the assignments for the next request, leaving them queued.
-func (a *assignments) take() map[kafka.TopicIDPartition]kafka.UUID {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	batch := map[kafka.TopicIDPartition]kafka.UUID{}
-	for key, dir := range a.pending {
+// assignmentBacklog is the rpc.Backlog of the assignments that the controller has not yet accepted.
+type assignmentBacklog map[kafka.TopicIDPartition]kafka.UUID
+
+// Add implements rpc.Backlog.
+func (b assignmentBacklog) Add(a assignment) { b[a.replica] = a.dir }
+
+// Take implements rpc.Backlog. The assignments stay queued, so they are sent again until they are settled.
+func (b assignmentBacklog) Take() (batch assignmentBatch, ok bool) {
+	batch = assignmentBatch{}
+	for key, dir := range b {
 		if len(batch) == assignmentsPerRequest {
 			break
 		}
 		batch[key] = dir
 	}
-	return batch
+	return batch, len(batch) > 0
+}
+
+func newAssignments(id int32, logger *slog.Logger) *assignments {
+	pending := assignmentBacklog{}
+	return &assignments{id: id, logger: logger, queue: rpc.NewQueue(pending), pending: pending}
+}
+
+// add queues an assignment without blocking.
+func (a *assignments) add(key kafka.TopicIDPartition, dir kafka.UUID) {
+	a.queue.Add(assignment{key, dir})
 }
 
 // settled dequeues a completed assignment unless a newer one has replaced it.
 func (a *assignments) settled(key kafka.TopicIDPartition, dir kafka.UUID) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.pending[key] == dir {
-		delete(a.pending, key)
-	}
+	a.queue.Edit(func() {
+		if a.pending[key] == dir {
+			delete(a.pending, key)
+		}
+	})
 }
 
 // run sends queued assignments until ctx is done.
 func (a *assignments) run(ctx context.Context) {
 	delay := assignmentBackoff
 	for {
-		batch := a.take()
-		if len(batch) == 0 {
+		batch, ok := a.queue.Take()
+		if !ok {
 			delay = assignmentBackoff
 			select {
-			case <-a.wake:
+			case <-a.queue.Added():
 				continue
 			case <-ctx.Done():
 				return
@@ -100,7 +104,7 @@ func (a *assignments) run(ctx context.Context) {
 }
 
 // send sends one batch and reports whether no retry is needed.
-func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition]kafka.UUID) bool {
+func (a *assignments) send(ctx context.Context, batch assignmentBatch) bool {
 	resp, err := a.do(ctx, a.request(batch))
 	if err != nil {
 		return false
@@ -131,7 +135,7 @@ func (a *assignments) send(ctx context.Context, batch map[kafka.TopicIDPartition
 	return all
 }
 
-func (a *assignments) request(batch map[kafka.TopicIDPartition]kafka.UUID) *kmsg.AssignReplicasToDirsRequest {
+func (a *assignments) request(batch assignmentBatch) *kmsg.AssignReplicasToDirsRequest {
 	req := kmsg.NewPtrAssignReplicasToDirsRequest()
 	req.BrokerID, req.BrokerEpoch = a.id, a.epoch()
 	byDir := map[kafka.UUID]map[kafka.UUID][]int32{}

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // Endpoint is an advertised listener, as it goes into the registration.
@@ -46,8 +46,8 @@ type Options struct {
 	// MinQuorumEpoch is the lowest quorum epoch whose controllers the broker follows.
 	MinQuorumEpoch   int32
 	Controllers      []Controller // voters or bootstrap servers
-	ControllerDialer wire.Dialer  // for the controller listener
-	BrokerDialer     wire.Dialer  // for the inter-broker listener
+	ControllerDialer rpc.Dialer   // for the controller listener
+	BrokerDialer     rpc.Dialer   // for the inter-broker listener
 	// InterBrokerListener is the name of the listener on which other brokers are pinged.
 	InterBrokerListener string
 
@@ -64,8 +64,8 @@ type Options struct {
 	FullDirectories func() [][16]byte
 	// LeaderlessLogs returns the reports for the local replicas of partitions without a leader. OnCandidates receives
 	// the controller's view of those that still have none. Set both or neither; they must not block.
-	LeaderlessLogs func() []candidate.Report
-	OnCandidates   func([]candidate.Report)
+	LeaderlessLogs func() []election.Report
+	OnCandidates   func([]election.Report)
 	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
 	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
 	OnHealthChange func(problem string)
@@ -121,6 +121,12 @@ func New(opts Options) *Broker {
 	b.inSync.do, b.inSync.epoch = b.channel.Do, b.Epoch
 	return b
 }
+
+// NodeID returns the broker's node.id.
+func (b *Broker) NodeID() int32 { return b.opts.NodeID }
+
+// Logger returns the broker's logger.
+func (b *Broker) Logger() *slog.Logger { return b.opts.Logger }
 
 // Start begins fetching metadata and registering in the background. Use Ready to wait for completion.
 func (b *Broker) Start() {

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -164,9 +164,9 @@ func TestNothingIsPublishedTooEarly(t *testing.T) {
 	}
 }
 
-// E-017: no image is published before this incarnation's registration, because older images would resume the previous
+// No image is published before this incarnation's registration, because older images would resume the previous
 // incarnation's leader epochs.
-func TestE017_nothing_is_applied_before_the_own_registration(t *testing.T) {
+func TestNothingIsAppliedBeforeTheOwnRegistration(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), &metadata.RegisterBrokerRecord{
@@ -209,7 +209,7 @@ func TestFirstImageHasCaughtUp(t *testing.T) {
 }
 
 // A transaction over three batches: nothing of it is visible until its end; an aborted one never is.
-func TestM042_transaction_is_published_whole(t *testing.T) {
+func TestTransactionIsPublishedWhole(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), registered())
@@ -234,7 +234,7 @@ func TestM042_transaction_is_published_whole(t *testing.T) {
 
 // Uncommitted batches are not applied. If the leader truncates them, the observer does too and applies their
 // replacements.
-func TestM041_uncommitted_batches_are_truncated(t *testing.T) {
+func TestUncommittedBatchesAreNotApplied(t *testing.T) {
 	t.Parallel()
 	f := newFakeController(t)
 	f.append(true, version(), registered())
@@ -356,7 +356,7 @@ func TestBrokerFollowsEpochsAndReportsRejection(t *testing.T) {
 		f.change(func() { f.heartbeatCode = step.code })
 		select {
 		case problem := <-told:
-			if !strings.Contains(problem, step.want) || step.want == "" && problem != "" {
+			if !strings.Contains(problem, step.want) || (step.want == "" && problem != "") {
 				t.Fatalf("told %q, want %q", problem, step.want)
 			}
 		case <-ctx.Done():

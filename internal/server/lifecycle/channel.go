@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // Controller is a configured controller address.
@@ -33,25 +33,28 @@ const connectTimeout = 10 * time.Second
 // channel sends requests to the active controller. It discovers the controller, keeps one connection to it, and retries
 // after a disconnect or NOT_CONTROLLER. It is safe for concurrent use.
 type channel struct {
-	nodeID int32
-	dialer wire.Dialer
+	link   *rpc.Link
 	target func() (addr string, changed <-chan struct{}) // quorum leader known to the observer
 	logger *slog.Logger
-	denied denialLog
+	denied DenialLog
 
-	life    context.Context // ends when the channel is closed
-	end     context.CancelFunc
-	dialing chan struct{} // semaphore that allows one dial at a time
-
-	mu   sync.Mutex // guards the fields below; never held over IO
-	conn *wire.Conn
-	addr string
+	life context.Context // ends when the channel is closed
+	end  context.CancelFunc
 }
 
 func newChannel(
-	nodeID int32, dialer wire.Dialer, target func() (string, <-chan struct{}), logger *slog.Logger,
+	nodeID int32, dialer rpc.Dialer, target func() (string, <-chan struct{}), logger *slog.Logger,
 ) *channel {
-	c := &channel{nodeID: nodeID, dialer: dialer, target: target, logger: logger, dialing: make(chan struct{}, 1)}
+	link := rpc.NewLink(rpc.LinkOptions{
+		Dialer:         dialer,
+		Dial:           rpc.DialOptions{ClientID: fmt.Sprint("broker-", nodeID)},
+		ConnectTimeout: connectTimeout,
+		// A lost connection fails one attempt, so that the next waits for channelRetry or for a new leader.
+		KeepFailed: true,
+		// A forwarded request has its client's context, which closing the channel does not end.
+		CloseCancelsDial: true,
+	})
+	c := &channel{link: link, target: target, logger: logger}
 	c.life, c.end = context.WithCancel(context.Background())
 	return c
 }
@@ -111,7 +114,7 @@ func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, err
 			}
 		}
 	})
-	conn, err := c.connection(ctx)
+	conn, err := c.link.ConnectResolving(ctx, c.controllerAddress)
 	if err != nil {
 		return nil, err
 	}
@@ -120,78 +123,30 @@ func (c *channel) try(ctx context.Context, req kmsg.Request) (kmsg.Response, err
 		// Keep the shared connection if only this caller canceled: closing it would make other in-flight requests
 		// execute twice. A timeout does indicate a dead connection.
 		if !errors.Is(err, context.Canceled) {
-			c.drop(conn)
+			c.link.Drop(conn)
 		}
 		return nil, err
 	}
-	c.denied.check(c.logger, first, resp)
+	c.denied.Check(c.logger, first, resp)
 	if topLevelError(resp) == kerr.NotController.Code {
-		c.drop(conn)
+		c.link.Drop(conn)
 		return nil, errNotController
 	}
 	return resp, nil
 }
 
-// connection returns the connection to the active controller, dialing if needed.
-func (c *channel) connection(ctx context.Context) (*wire.Conn, error) {
-	select {
-	case c.dialing <- struct{}{}:
-		defer func() { <-c.dialing }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
+// controllerAddress returns the address of the active controller.
+func (c *channel) controllerAddress() (string, error) {
 	addr, _ := c.target()
 	if addr == "" {
-		return nil, errControllerUnknown
+		return "", errControllerUnknown
 	}
-	if conn := c.cached(addr); conn != nil {
-		return conn, nil
-	}
-	connecting, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	defer context.AfterFunc(c.life, cancel)()
-	conn, err := c.dialer.Dial(connecting, addr, wire.DialOptions{ClientID: fmt.Sprint("broker-", c.nodeID)})
-	if err != nil {
-		return nil, err
-	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.life.Err() != nil {
-		conn.Close()
-		return nil, net.ErrClosed
-	}
-	c.conn, c.addr = conn, addr
-	return conn, nil
-}
-
-// cached returns the existing connection to addr, or nil. It closes a connection to another address.
-func (c *channel) cached(addr string) *wire.Conn {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.conn != nil && c.addr != addr {
-		c.conn.Close()
-		c.conn = nil
-	}
-	return c.conn
-}
-
-func (c *channel) drop(conn *wire.Conn) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.conn == conn {
-		c.conn = nil
-	}
-	conn.Close()
+	return addr, nil
 }
 
 func (c *channel) close() {
 	c.end()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.conn != nil {
-		c.conn.Close()
-		c.conn = nil
-	}
+	c.link.Close()
 }
 
 // topLevelError returns a controller response's top-level error code, or 0 if it has none.

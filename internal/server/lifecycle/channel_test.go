@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
@@ -75,7 +76,7 @@ func TestCanceledRequestKeepsConnection(t *testing.T) {
 		}
 	})
 	never := make(chan struct{})
-	c := newChannel(1, wire.Dialer{}, func() (string, <-chan struct{}) {
+	c := newChannel(1, rpc.Dialer{}, func() (string, <-chan struct{}) {
 		return l.Addr().String(), never
 	}, slog.New(slog.DiscardHandler))
 	defer serving.Wait()
@@ -119,7 +120,7 @@ func TestChannelWithHangingDial(t *testing.T) {
 		return nil, ctx.Err()
 	}
 	never := make(chan struct{})
-	c := newChannel(1, wire.Dialer{Transport: dial}, func() (string, <-chan struct{}) {
+	c := newChannel(1, rpc.Dialer{Transport: dial}, func() (string, <-chan struct{}) {
 		return "192.0.2.1:9093", never
 	}, slog.New(slog.DiscardHandler))
 	first := make(chan error, 1)
@@ -149,7 +150,7 @@ func TestChannelLeavesAnUnreachableFormerLeader(t *testing.T) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}
-		c := newChannel(1, wire.Dialer{Transport: dial}, func() (string, <-chan struct{}) {
+		c := newChannel(1, rpc.Dialer{Transport: dial}, func() (string, <-chan struct{}) {
 			select {
 			case <-elected:
 				return "new:9093", nil

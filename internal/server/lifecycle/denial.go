@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"log/slog"
@@ -15,12 +15,12 @@ const denialAdvice = "this broker's principal lacks CLUSTER_ACTION on the cluste
 	"as \"access denied\": add it to super.users on all nodes, or run " +
 	"`stele acl add --allow-principal PRINCIPAL --cluster --operation cluster-action,create`"
 
-// denialLog logs that another node denied a request of this broker, at most once a minute. Callers retry such requests,
+// DenialLog logs that another node denied a request of this broker, at most once a minute. Callers retry such requests,
 // because an administrator can grant the permission at any time. The zero value is ready and safe for concurrent use.
-type denialLog struct{ last atomic.Pointer[time.Time] }
+type DenialLog struct{ last atomic.Pointer[time.Time] }
 
-// check logs resp if it is a denial. peer is the other node's address or ID.
-func (d *denialLog) check(logger *slog.Logger, peer any, resp kmsg.Response) {
+// Check logs resp if it is a denial. peer is the other node's address or ID.
+func (d *DenialLog) Check(logger *slog.Logger, peer any, resp kmsg.Response) {
 	if !isDenial(resp) {
 		return
 	}
@@ -32,7 +32,7 @@ func (d *denialLog) check(logger *slog.Logger, peer any, resp kmsg.Response) {
 }
 
 // seen reports whether any request was denied.
-func (d *denialLog) seen() bool { return d.last.Load() != nil }
+func (d *DenialLog) seen() bool { return d.last.Load() != nil }
 
 // isDenial reports whether a response to a broker says that it lacks CLUSTER_ACTION. That fails all partitions alike.
 func isDenial(resp kmsg.Response) bool {

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Forwarded is a client's request on its way to the active controller (KIP-590).
@@ -24,7 +24,7 @@ type Forwarded struct {
 	DelegationToken bool
 	// Disconnected, unless nil, is closed when the client is gone. That ends the retries, but not an attempt in progress.
 	Disconnected <-chan struct{}
-	// OnDenials, unless nil, receives the tagged field wire.TagDenials if the response has it.
+	// OnDenials, unless nil, receives the tagged field extension.TagDenials if the response has it.
 	OnDenials func(field []byte)
 }
 
@@ -53,14 +53,12 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) (ForwardedResponse, e
 	}
 	envelope := resp.(*kmsg.EnvelopeResponse)
 	response := ForwardedResponse{Frame: envelope.ResponseData, MetadataOffset: -1}
-	envelope.UnknownTags.Each(func(tag uint32, field []byte) {
-		switch {
-		case tag == wire.TagDenials && f.OnDenials != nil:
-			f.OnDenials(field)
-		case tag == wire.TagMetadataOffset && len(field) == 8:
-			response.MetadataOffset = int64(binary.BigEndian.Uint64(field))
-		}
-	})
+	if denials, present := extension.TagDenials.Lookup(&envelope.UnknownTags); present && f.OnDenials != nil {
+		f.OnDenials(denials)
+	}
+	if offset := extension.TagMetadataOffset.Get(&envelope.UnknownTags); len(offset) == 8 {
+		response.MetadataOffset = int64(binary.BigEndian.Uint64(offset))
+	}
 	switch envelope.ErrorCode {
 	case 0:
 		return response, nil

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"fmt"
@@ -186,7 +186,7 @@ func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) er
 				return fmt.Errorf("metadata snapshot %d-%d: %w", endOffset, epoch, err)
 			}
 			header = header || kind == record.SnapshotHeader
-			footer = footer || kind == record.SnapshotFooter && len(rest) == 0
+			footer = footer || (kind == record.SnapshotFooter && len(rest) == 0)
 		}
 	}
 	if !header || !footer {

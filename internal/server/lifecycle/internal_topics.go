@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"github.com/stelelog/stele/internal/base/config"
@@ -10,8 +10,8 @@ import (
 // the other nodes of a new cluster may not have started yet.
 func InternalReplicationFactor(image *metadata.Image, c *config.Broker, topic string) int {
 	single := c.HasRole("controller") && image.Brokers().Len() <= 1 && image.Controllers().Len() <= 1 &&
-		len(c.List("controller.quorum.voters")) <= 1 && len(c.List("controller.quorum.bootstrap.servers")) <= 1
-	setting := config.ReplicationSetting(topic)
+		len(c.List(config.ControllerQuorumVoters)) <= 1 && len(c.List(config.ControllerQuorumBootstrapServers)) <= 1
+	setting, _ := config.ReplicationSetting(topic)
 	if single && !c.IsSet(setting) {
 		return 1
 	}

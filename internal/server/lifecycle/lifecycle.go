@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // State is a broker's lifecycle state, with Kafka's numeric values.
@@ -62,7 +62,7 @@ type lifecycle struct {
 	do      func(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	applied func() int64 // last metadata offset applied to the image; -1 before the first
 	image   func() *metadata.Image
-	silent  func() []wire.SilentBroker
+	silent  func() []extension.SilentBroker
 	logger  *slog.Logger
 
 	state        atomic.Int32
@@ -80,8 +80,10 @@ type lifecycle struct {
 	lastResponse atomic.Int64           // time of the last heartbeat response, in Unix nanoseconds
 	rejected     atomic.Pointer[string] // why the controller rejects this broker, or nil
 	problem      string                 // last value passed to OnHealthChange; owned by run
-	unsentLogs   []candidate.Report     // the rest of the current round of log reports; owned by run
-	logsChanged  atomic.Bool            // a partition has lost its leader since that round began
+	unsentLogs   []election.Report      // the rest of the current round of log reports; owned by run
+	// controllerVersion is what the latest heartbeat response announced, or 0 before the first; owned by run.
+	controllerVersion extension.Version
+	logsChanged       atomic.Bool // a partition has lost its leader since that round began
 }
 
 func newLifecycle(opts *Options) *lifecycle {
@@ -250,10 +252,11 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if l.opts.FullDirectories != nil {
 		full = l.opts.FullDirectories()
 	}
-	wire.SetFullDirectories(req, full)
-	wire.SetSilentBrokers(req, l.silent())
+	extension.SetFullDirectories(req, full)
+	extension.SetSilentBrokers(req, l.silent())
 	logs := l.nextLogReports()
-	wire.SetLogReports(&req.UnknownTags, logs)
+	extension.Announce(&req.UnknownTags)
+	election.SetReports(&req.UnknownTags, logs, l.controllerVersion)
 	attempt, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	resp, err := l.do(attempt, req)
@@ -262,6 +265,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.lastResponse.Store(time.Now().UnixNano())
 	response := resp.(*kmsg.BrokerHeartbeatResponse)
+	l.controllerVersion = extension.SharedVersion(&response.UnknownTags)
 	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		reason := err.Error()
 		if old := l.rejected.Swap(&reason); old == nil || *old != reason {
@@ -276,7 +280,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.rejected.Store(nil)
 	l.unsentLogs = l.unsentLogs[len(logs):]
-	if candidates, _, err := wire.LogReports(&response.UnknownTags, math.MaxInt); err == nil && len(candidates) > 0 {
+	if candidates, _, err := election.Reports(&response.UnknownTags, math.MaxInt); err == nil && len(candidates) > 0 {
 		l.opts.OnCandidates(candidates)
 	}
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
@@ -310,12 +314,12 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 
 // nextLogReports returns the reports for one heartbeat. All reports are repeated in every heartbeat interval, so they
 // need no acknowledgement and reach a new active controller too.
-func (l *lifecycle) nextLogReports() []candidate.Report {
+func (l *lifecycle) nextLogReports() []election.Report {
 	if len(l.unsentLogs) == 0 && l.opts.LeaderlessLogs != nil {
 		l.logsChanged.Store(false)
 		l.unsentLogs = l.opts.LeaderlessLogs()
 	}
-	return l.unsentLogs[:min(len(l.unsentLogs), candidate.MaxReports)]
+	return l.unsentLogs[:min(len(l.unsentLogs), election.MaxReports)]
 }
 
 // setHealth calls OnHealthChange if the problem has changed.

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -11,27 +11,27 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/control/election"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // A round of reports is split over consecutive heartbeats, loses none to a failed one, and then starts again.
 func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
-	all := make([]candidate.Report, 10*candidate.MaxReports+1)
+	all := make([]election.Report, 10*election.MaxReports+1)
 	for i := range all {
 		all[i].Partition.Partition = int32(i)
 	}
 	l := newLifecycle(&Options{
 		HeartbeatInterval: time.Hour, Logger: slog.New(slog.DiscardHandler),
-		LeaderlessLogs: func() []candidate.Report { return all },
+		LeaderlessLogs: func() []election.Report { return all },
 	})
-	l.applied, l.silent = func() int64 { return 0 }, func() []wire.SilentBroker { return nil }
-	var received []candidate.Report
+	l.applied, l.silent = func() int64 { return 0 }, func() []extension.SilentBroker { return nil }
+	var received []election.Report
 	requests := 0
 	l.do = func(_ context.Context, req kmsg.Request) (kmsg.Response, error) {
 		if requests++; requests%4 == 0 {
 			return nil, errors.New("connection reset")
 		}
-		reports, _, err := wire.LogReports(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags, candidate.MaxReports)
+		reports, _, err := election.Reports(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags, election.MaxReports)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -46,5 +46,32 @@ func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
 		if !slices.Equal(received, all) {
 			t.Errorf("round %d: %d of %d reports", round, len(received), len(all))
 		}
+	}
+}
+
+func TestLogReportsUseTheEncodingThatTheControllerLastAnnounced(t *testing.T) {
+	l := newLifecycle(&Options{
+		HeartbeatInterval: time.Hour, Logger: slog.New(slog.DiscardHandler),
+		LeaderlessLogs: func() []election.Report { return make([]election.Report, 1) },
+	})
+	l.applied, l.silent = func() int64 { return 0 }, func() []extension.SilentBroker { return nil }
+	for i, step := range []struct{ controllerAnnounces, wantExtensible bool }{
+		{controllerAnnounces: true, wantExtensible: false}, // nothing is known before the first response
+		{controllerAnnounces: true, wantExtensible: true},
+		{controllerAnnounces: false, wantExtensible: true}, // an older controller has become active
+		{controllerAnnounces: false, wantExtensible: false},
+	} {
+		l.do = func(_ context.Context, req kmsg.Request) (kmsg.Response, error) {
+			_, extensible := extension.TagLogReports.Lookup(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags)
+			if extensible != step.wantExtensible {
+				t.Errorf("heartbeat %d: the extensible encoding is used: %v, want %v", i, extensible, step.wantExtensible)
+			}
+			resp := &kmsg.BrokerHeartbeatResponse{IsCaughtUp: true}
+			if step.controllerAnnounces {
+				extension.Announce(&resp.UnknownTags)
+			}
+			return resp, nil
+		}
+		l.heartbeat(t.Context())
 	}
 }

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -11,7 +11,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 const (
@@ -114,15 +115,15 @@ func (w *neighbors) update(ctx context.Context, image *metadata.Image) {
 
 // ping sends ApiVersions whenever it is due, on a connection of its own, so that no other request can delay it.
 func (w *neighbors) ping(ctx context.Context, n *neighbor) {
-	link := newPeers(w.broker, w.broker.opts.InterBrokerListener, "broker-ping")
-	defer link.close()
+	link := NewPeers(w.broker, w.broker.opts.InterBrokerListener, "broker-ping")
+	defer link.Close()
 	for pause := time.Duration(0); ; {
 		attempt, cancel := context.WithTimeout(ctx, connectTimeout)
-		resp, err := link.do(attempt, n.id, w.broker.identity().Ping(), 0)
+		resp, err := link.Do(attempt, n.id, rpc.Ping(w.broker.identity()), 0)
 		cancel()
 		var retry <-chan time.Time
 		switch {
-		case err == nil && !wire.AcknowledgesBroker(resp.(*kmsg.ApiVersionsResponse)):
+		case err == nil && !extension.AcknowledgesBroker(resp.(*kmsg.ApiVersionsResponse)):
 			return
 		case err == nil:
 			n.missed.Store(0)
@@ -146,10 +147,10 @@ func (w *neighbors) ping(ctx context.Context, n *neighbor) {
 }
 
 // silent returns the neighbors that have left a ping unanswered.
-func (w *neighbors) silent() (all []wire.SilentBroker) {
+func (w *neighbors) silent() (all []extension.SilentBroker) {
 	for _, n := range *w.watched.Load() {
 		if missed := n.missed.Load(); missed >= reportAfter {
-			all = append(all, wire.SilentBroker{ID: n.id, Epoch: n.epoch, For: time.Duration(missed) * pingInterval})
+			all = append(all, extension.SilentBroker{ID: n.id, Epoch: n.epoch, For: time.Duration(missed) * pingInterval})
 		}
 	}
 	return all

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -16,7 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 const (
@@ -35,15 +35,15 @@ type observer struct {
 	apply   func(batches []record.Batch, highWatermark int64) error
 	restore func(snapshot []byte, endOffset int64, lastEpoch int32) error
 	logger  *slog.Logger
-	denied  denialLog
+	denied  DenialLog
 
 	state *observerState
 	addrs map[int32]string            // last known address of each controller
 	leads atomic.Pointer[knownLeader] // read by the controller channels
 	// current is when the image was last known to be caught up; initially the creation time.
 	current      atomic.Pointer[time.Time]
-	connAddr     string // address of conn, or of the last attempt to connect
-	conn         *wire.Conn
+	connAddr     string // address of the link's connection, or of the last attempt to connect
+	link         *rpc.Link
 	lastTried    int         // index of the configured controller that was tried last
 	otherCluster atomic.Bool // a controller has rejected this broker's cluster id
 	// replacedQuorum is set once a leader below Options.MinQuorumEpoch has responded.
@@ -64,6 +64,12 @@ func newObserver(
 		opts: opts, apply: apply, restore: restore, logger: opts.Logger, state: newObserverState(),
 		addrs: map[int32]string{},
 	}
+	o.link = rpc.NewLink(rpc.LinkOptions{
+		Dialer:         opts.ControllerDialer,
+		Dial:           rpc.DialOptions{ClientID: fmt.Sprintf("broker-%d-observer", opts.NodeID)},
+		ConnectTimeout: opts.QuorumRequestTimeout,
+		KeepFailed:     true, // a lost connection must fail a request, so that the observer looks for the leader again
+	})
 	for _, c := range opts.Controllers {
 		if c.ID >= 0 {
 			o.addrs[c.ID] = c.Addr
@@ -85,7 +91,7 @@ func (o *observer) leaderAddr() (addr string, changed <-chan struct{}) {
 // run fetches until ctx ends. It returns an error only if continuing could build an image that diverges from the
 // quorum's; the process must then exit.
 func (o *observer) run(ctx context.Context) error {
-	defer o.disconnect()
+	defer o.link.Close()
 	var last string
 	for ctx.Err() == nil {
 		err := o.fetch(ctx)
@@ -111,15 +117,8 @@ func (o *observer) run(ctx context.Context) error {
 	return nil
 }
 
-func (o *observer) disconnect() {
-	if o.conn != nil {
-		o.conn.Close()
-		o.conn = nil
-	}
-}
-
 // connect keeps a connection to the leader, or to any controller while none is known.
-func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
+func (o *observer) connect(ctx context.Context) (*rpc.Conn, error) {
 	addr, known := o.addrs[o.state.leader.id], o.state.leader.id != noLeader
 	if !known || addr == "" {
 		if len(o.opts.Controllers) == 0 {
@@ -127,8 +126,8 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 				errors.New(
 					"no controller is configured: set controller.quorum.voters or controller.quorum.bootstrap.servers")
 		}
-		if o.conn != nil && !known {
-			o.disconnect()
+		if !known {
+			o.link.Disconnect()
 		}
 		// Use round-robin, because each attempt at an unreachable controller uses up part of the broker's session.
 		for range o.opts.Controllers {
@@ -138,21 +137,12 @@ func (o *observer) connect(ctx context.Context) (*wire.Conn, error) {
 			}
 		}
 	}
-	if o.conn != nil && o.connAddr == addr {
-		return o.conn, nil
-	}
-	o.disconnect()
 	o.connAddr = addr
-	attempt, cancel := context.WithTimeout(ctx, o.opts.QuorumRequestTimeout)
-	defer cancel()
-	conn, err := o.opts.ControllerDialer.Dial(attempt, addr, wire.DialOptions{
-		ClientID: fmt.Sprintf("broker-%d-observer", o.opts.NodeID),
-	})
+	conn, err := o.link.Connect(ctx, addr)
 	if err != nil {
 		o.leaderLost()
 		return nil, err
 	}
-	o.conn = conn
 	return conn, nil
 }
 
@@ -170,11 +160,11 @@ func (o *observer) request(ctx context.Context, req kmsg.Request, wait time.Dura
 	defer cancel()
 	resp, err := conn.Request(attempt, req)
 	if err != nil {
-		o.disconnect()
+		o.link.Disconnect()
 		o.leaderLost()
 		return nil, err
 	}
-	o.denied.check(o.logger, o.connAddr, resp)
+	o.denied.Check(o.logger, o.connAddr, resp)
 	return resp, nil
 }
 
@@ -269,7 +259,7 @@ func (o *observer) partitionError(code int16) error {
 		if addr := o.addrs[o.state.leader.id]; o.state.leader.id != noLeader && addr != "" && addr != o.connAddr {
 			return nil // redirected to the leader; retry without backoff
 		}
-		o.disconnect()
+		o.link.Disconnect()
 		if errors.Is(err, kerr.NotLeaderForPartition) {
 			o.leaderLost() // no leader hint; try the other controllers
 		}

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"errors"
@@ -31,7 +31,7 @@ type observerState struct {
 	highWatermark int64 // -1 until known
 	applied       int64 // end offset of the batches returned by advance
 	end           position
-	epochs        epoch.Cache
+	epochs        leaderepoch.Cache
 	pending       []record.Batch
 }
 
@@ -150,7 +150,7 @@ func (s *observerState) restart(endOffset int64, lastEpoch int32) error {
 	if endOffset < s.applied {
 		return fatalf("snapshot ends at %d, below offset %d that was applied", endOffset, s.applied)
 	}
-	epochs, _, err := epoch.Cache{}.Assign(lastEpoch, endOffset)
+	epochs, _, err := leaderepoch.Cache{}.Assign(lastEpoch, endOffset)
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"errors"
@@ -43,7 +43,7 @@ func follower(t *testing.T, epoch int32) *observerState {
 
 // Batches above the high watermark wait until it has passed them, and come out
 // once, in order.
-func TestM043_batches_above_high_watermark_wait(t *testing.T) {
+func TestBatchesAboveHighWatermarkWait(t *testing.T) {
 	t.Parallel()
 	s := follower(t, 3)
 	if err := s.append(join(batchAt(t, 0, 3, 2), batchAt(t, 2, 3, 3), batchAt(t, 5, 3, 1))); err != nil {
@@ -83,7 +83,7 @@ func TestObserverStopsAtInvalidBatch(t *testing.T) {
 }
 
 // A diverging epoch above the high watermark truncates; below it, it is fatal.
-func TestM041_divergence(t *testing.T) {
+func TestObserverTruncatesOnlyAboveTheHighWatermark(t *testing.T) {
 	t.Parallel()
 	s := follower(t, 5)
 	if err := s.append(join(batchAt(t, 0, 2, 10), batchAt(t, 10, 3, 5), batchAt(t, 15, 5, 5))); err != nil {

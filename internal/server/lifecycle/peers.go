@@ -1,143 +1,86 @@
-package broker
+package lifecycle
 
 import (
 	"context"
+	"errors"
 	"net"
 	"strconv"
-	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
-// peers holds one lazily dialed connection per broker. Responses from a broker arrive in request order. It is safe for
+// ErrBrokerUnknown means that the metadata has no usable address for a broker.
+var ErrBrokerUnknown = errors.New("broker is unregistered, fenced or has no inter-broker listener")
+
+// Peers holds one lazily dialed connection per broker. Responses from a broker arrive in request order. It is safe for
 // concurrent use.
-type peers struct {
+type Peers struct {
 	broker   *Broker
 	listener string // inter-broker listener name
-	clientID string
-	denied   denialLog
-
-	mu     sync.Mutex
-	byID   map[int32]*peer
-	closed bool
+	links    *rpc.Pool[int32]
+	denied   DenialLog
 }
 
-type peer struct {
-	dialing chan struct{} // semaphore that allows one dial at a time
-	conn    *wire.Conn    // guarded by peers.mu
-	addr    string
+// NewPeers returns a set without connections, for the named listener. The caller must Close it.
+func NewPeers(b *Broker, listener, clientID string) *Peers {
+	return &Peers{broker: b, listener: listener, links: rpc.NewPool[int32](b.LinkOptions(clientID))}
 }
 
-func newPeers(b *Broker, listener, clientID string) *peers {
-	return &peers{broker: b, listener: listener, clientID: clientID, byID: map[int32]*peer{}}
+// LinkOptions returns the options for a connection to another broker's inter-broker listener.
+func (b *Broker) LinkOptions(clientID string) rpc.LinkOptions {
+	return rpc.LinkOptions{
+		Dialer:         b.opts.BrokerDialer,
+		Dial:           rpc.DialOptions{ClientID: clientID, Broker: b.identity()},
+		ConnectTimeout: connectTimeout,
+	}
 }
 
-// do sends req to a broker and waits for the response. An error drops the connection. It returns
-// *wire.UnsupportedVersionError without sending if the broker's highest version is below version.
-func (p *peers) do(ctx context.Context, id int32, req kmsg.Request, version int16) (kmsg.Response, error) {
-	conn, err := p.connection(ctx, id)
+// Do sends req to a broker and waits for the response. An error drops the connection. It returns
+// *rpc.UnsupportedVersionError without sending if the broker's highest version is below version.
+func (p *Peers) Do(ctx context.Context, id int32, req kmsg.Request, version int16) (kmsg.Response, error) {
+	addr, err := p.address(id)
+	if err != nil {
+		return nil, err
+	}
+	link := p.links.Link(id)
+	conn, err := link.Connect(ctx, addr)
 	if err != nil {
 		return nil, err
 	}
 	if from, to, ok := conn.PeerVersions(req.Key()); ok && to < version {
-		return nil, &wire.UnsupportedVersionError{
+		return nil, &rpc.UnsupportedVersionError{
 			Key: req.Key(), PeerMin: from, PeerMax: to, OurMin: version, OurMax: req.MaxVersion(), Want: -1,
 		}
 	}
 	resp, err := conn.Request(ctx, req)
 	if err != nil {
-		p.drop(id, conn)
+		link.Drop(conn)
 		return nil, err
 	}
-	p.denied.check(p.broker.opts.Logger, id, resp)
+	p.denied.Check(p.broker.opts.Logger, id, resp)
 	return resp, nil
 }
 
-func (p *peers) connection(ctx context.Context, id int32) (*wire.Conn, error) {
+// address returns the address of an unfenced broker.
+func (p *Peers) address(id int32) (string, error) {
 	registration, ok := p.broker.Image().Broker(id)
 	if !ok || registration.Fenced {
-		return nil, errLeaderUnknown
+		return "", ErrBrokerUnknown
 	}
 	endpoint, ok := registration.Endpoint(p.listener)
 	if !ok {
-		return nil, errLeaderUnknown
+		return "", ErrBrokerUnknown
 	}
-	addr := net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port)))
-	p.mu.Lock()
-	one := p.byID[id]
-	if one == nil {
-		one = &peer{dialing: make(chan struct{}, 1)}
-		p.byID[id] = one
-	}
-	p.mu.Unlock()
-	select {
-	case one.dialing <- struct{}{}:
-		defer func() { <-one.dialing }()
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-	if conn := p.cached(one, addr); conn != nil {
-		return conn, nil
-	}
-	limited, cancel := context.WithTimeout(ctx, connectTimeout)
-	defer cancel()
-	options := wire.DialOptions{ClientID: p.clientID, Broker: p.broker.identity()}
-	conn, err := p.broker.opts.BrokerDialer.Dial(limited, addr, options)
-	if err != nil {
-		return nil, err
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.closed {
-		conn.Close()
-		return nil, net.ErrClosed
-	}
-	one.conn, one.addr = conn, addr
-	return conn, nil
+	return net.JoinHostPort(endpoint.Host, strconv.Itoa(int(endpoint.Port))), nil
 }
 
-// cached returns the peer's open connection to addr, or nil.
-func (p *peers) cached(one *peer, addr string) *wire.Conn {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if one.conn == nil {
-		return nil
-	}
-	select {
-	case <-one.conn.Done():
-		one.conn = nil
-	default:
-		if one.addr != addr {
-			one.conn.Close()
-			one.conn = nil
-		}
-	}
-	return one.conn
-}
-
-func (p *peers) drop(id int32, conn *wire.Conn) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if one := p.byID[id]; one != nil && one.conn == conn {
-		one.conn = nil
-	}
-	conn.Close()
-}
-
-func (p *peers) close() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.closed = true
-	for _, one := range p.byID {
-		if one.conn != nil {
-			one.conn.Close()
-		}
-	}
-}
+// Close closes the connections, which fails the requests in flight and all later ones.
+func (p *Peers) Close() { p.links.Close() }
 
 // identity lets other brokers serve this broker's connections outside their clients' memory budgets.
-func (b *Broker) identity() *wire.BrokerIdentity {
-	return &wire.BrokerIdentity{ID: b.opts.NodeID, Incarnation: b.opts.IncarnationID}
+func (b *Broker) identity() *extension.BrokerIdentity {
+	return &extension.BrokerIdentity{ID: b.opts.NodeID, Incarnation: b.opts.IncarnationID}
 }

@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -79,7 +79,8 @@ func (p *producerIDs) take() (int64, bool) {
 func (p *producerIDs) abandonBelow(floor int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.floor = floor; p.next < floor {
+	p.floor = floor
+	if p.next < floor {
 		p.next = p.end
 	}
 }

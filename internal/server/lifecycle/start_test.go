@@ -1,4 +1,4 @@
-package broker
+package lifecycle
 
 import (
 	"context"
@@ -13,12 +13,12 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
-// M-028: without a controller, startup fails with an explanation after initial.broker.registration.timeout.ms (one
+// Without a controller, startup fails with an explanation after initial.broker.registration.timeout.ms (one
 // minute). It succeeds if the controllers start after 50 seconds.
-func TestM028_start_without_controllers(t *testing.T) {
+func TestStartWithoutControllersFailsWithAnExplanation(t *testing.T) {
 	for name, up := range map[string]time.Duration{"never": 0, "after 50 s": 50 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -31,7 +31,7 @@ func TestM028_start_without_controllers(t *testing.T) {
 					NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1,
 					LogDirIDs:   [][16]byte{{9}},
 					Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
-					ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
+					ControllerDialer: rpc.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 						if up == 0 || time.Since(start) < up {
 							return nil, errors.New("connection refused")
 						}
@@ -63,9 +63,9 @@ func TestM028_start_without_controllers(t *testing.T) {
 	}
 }
 
-// M-026: a broker keeps running on its current image while all controllers are unreachable for a minute. Forwarded
+// A broker keeps running on its current image while all controllers are unreachable for a minute. Forwarded
 // requests time out with ErrNoController, and succeed once the controllers return.
-func TestM026_all_controllers_unreachable(t *testing.T) {
+func TestBrokerKeepsItsImageWhileControllersAreUnreachable(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := &fakeController{t: t, grown: make(chan struct{}), epoch: 1, conns: map[net.Conn]bool{}}
 		f.append(true, version(), topic("t", 1), unfenced())
@@ -77,7 +77,7 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 		b := New(Options{
 			NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, PreviousBrokerEpoch: -1, LogDirIDs: [][16]byte{{9}},
 			Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
-			ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
+			ControllerDialer: rpc.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				mu.Lock()
 				defer mu.Unlock()
 				if away {
@@ -110,7 +110,7 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 			Request: []byte{0, 19, 0, 7}, PrincipalType: "User", PrincipalName: "a",
 			ClientAddress: net.IPv4(127, 0, 0, 1),
 		})
-		if waited := time.Since(start); !errors.Is(err, ErrNoController) && !errors.Is(err, context.DeadlineExceeded) ||
+		if waited := time.Since(start); (!errors.Is(err, ErrNoController) && !errors.Is(err, context.DeadlineExceeded)) ||
 			waited != time.Minute {
 			t.Errorf("after %v: %v", waited, err)
 		}
@@ -147,9 +147,9 @@ func TestM026_all_controllers_unreachable(t *testing.T) {
 	})
 }
 
-// M-040: a leader change during a snapshot download restarts it in the new epoch, whether or not the snapshot ID
+// A leader change during a snapshot download restarts it in the new epoch, whether or not the snapshot ID
 // changes.
-func TestM040_leader_changes_during_a_snapshot(t *testing.T) {
+func TestLeaderChangeRestartsASnapshotDownload(t *testing.T) {
 	t.Parallel()
 	for name, another := range map[string]bool{"another snapshot": true, "the same snapshot": false} {
 		f := newFakeController(t)
@@ -206,7 +206,7 @@ func TestSlowRecoveryOutlastsTheRegistrationTimeout(t *testing.T) {
 		var serving sync.WaitGroup
 		b := New(Options{
 			NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
-			ControllerDialer: wire.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
+			ControllerDialer: rpc.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
 				ours, theirs := net.Pipe()
 				serving.Go(func() { f.serve(theirs) })
 				return ours, nil

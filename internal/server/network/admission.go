@@ -1,7 +1,6 @@
 package network
 
 import (
-	"context"
 	"errors"
 	"runtime"
 	"sync/atomic"
@@ -9,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network/budget"
 )
 
 // DefaultRequestMemory is the size in bytes from which the budgets are derived when queued.max.request.bytes is -1 and
@@ -25,25 +25,25 @@ const (
 // budgets holds a budget for each stage of one class of traffic. A request takes them in the order of the fields, so
 // the stages cannot deadlock. The zero value is unlimited.
 type budgets struct {
-	receiving *budget // bodies that are still arriving, in proportion to the bytes received
-	appending *budget // Produce and raft requests, until their records are written
-	decoding  *budget // other requests, at their worst-case size, until they are decoded
-	handling  *budget // decoded requests, at their measured size; the only budget held while a request waits
-	sending   *budget // responses, until the socket has accepted them
+	receiving *budget.Budget // bodies that are still arriving, in proportion to the bytes received
+	appending *budget.Budget // Produce and raft requests, until their records are written
+	decoding  *budget.Budget // other requests, at their worst-case size, until they are decoded
+	handling  *budget.Budget // decoded requests, at their measured size; the only budget held while a request waits
+	sending   *budget.Budget // responses, until the socket has accepted them
 }
 
 func newBudgets(n int64) *budgets {
 	return &budgets{
-		receiving: newBudget(n/8, n/2, n/4),
-		appending: newBudget(n/4, n/2, n/2),
-		decoding:  newBudget(n/8, n/8, n/8),
-		handling:  newBudget(n/2, n/4, n/4),
-		sending:   newBudget(n/4, n/4, n/8),
+		receiving: budget.New(n/8, n/2, n/4),
+		appending: budget.New(n/4, n/2, n/2),
+		decoding:  budget.New(n/8, n/8, n/8),
+		handling:  budget.New(n/2, n/4, n/4),
+		sending:   budget.New(n/4, n/4, n/8),
 	}
 }
 
 func (b *budgets) used() int64 {
-	return b.receiving.used() + b.appending.used() + b.decoding.used() + b.handling.used() + b.sending.used()
+	return b.receiving.Used() + b.appending.Used() + b.decoding.Used() + b.handling.Used() + b.sending.Used()
 }
 
 // traffic separates the memory of requests that depend on each other. A client's request may wait for replication or
@@ -108,65 +108,10 @@ func (c *conn) checkPeer() error {
 	return nil
 }
 
-// Hold charges n bytes to the handling budget until the response is encoded. It is called at most once, before the
-// request can wait for anything. If other requests need the memory, a long poll's context is cancelled, and any other
-// client request loses its connection. The error is *TooCostlyError or the reason why the connection ended.
-func (r *Request) Hold(n int64, longPoll bool) error {
-	c := r.conn
-	if r.FromBroker() {
-		return nil
-	}
-	if c.allowanceUsed.Add(n) <= requestAllowance {
-		r.allowance = n
-		return nil
-	}
-	c.allowanceUsed.Add(-n)
-	// The frame itself is limited by socket.request.max.bytes.
-	if most := max(c.srv.opts.RequestMemory, DefaultRequestMemory/2) + int64(r.Size); n > most {
-		return &TooCostlyError{Key: r.Key, Size: r.Size, Cost: n, Max: most}
-	}
-	r.admitted.shrink(n + int64(r.Size))
-	r.handling = r.budgets.handling.grant(n)
-	if err := r.take(r.handling, n); err != nil {
-		return err
-	}
-	if longPoll {
-		r.ctx, r.cancel = context.WithCancel(c.handling)
-		r.handling.preemptible(true, r.cancel)
-	} else if r.Scope == wire.ScopeBroker {
-		preempted, cancel := context.WithCancel(c.srv.running)
-		r.preempted, r.cancel = preempted, cancel
-		r.handling.preemptible(false, func() {
-			c.kill(errPreempted)
-			cancel()
-		})
-	}
-	return nil
-}
-
-// ShrinkHold reduces the memory charged by Hold to n bytes.
-func (r *Request) ShrinkHold(n int64) { r.handling.shrink(n) }
-
-// ReleaseAdmission returns the memory under which the request was received and decoded.
-func (r *Request) ReleaseAdmission() {
-	r.receiving.release()
-	r.admitted.release()
-	r.receiving, r.admitted = nil, nil
-}
-
-// ReleaseRequest drops the request's frame and message, and returns all memory except that of the response.
-func (r *Request) ReleaseRequest() {
-	r.ReleaseBody()
-	r.Msg, r.Produce, r.Fetch = nil, nil, nil
-	r.handling.release()
-	r.conn.allowanceUsed.Add(-r.allowance)
-	r.handling, r.allowance = nil, 0
-}
-
 // collectBefore runs the garbage collector before an allocation of n bytes under g, if n is a large part of the budget
 // and more such requests are queued. Served back to back, they would allocate faster than their memory is reclaimed.
-func (c *conn) collectBefore(n int64, g *grant) {
-	if o := &c.srv.opts; o.CollectGarbage && n > max(o.RequestMemory, DefaultRequestMemory)/4 && g.contended() {
+func (c *conn) collectBefore(n int64, g *budget.Grant) {
+	if o := &c.srv.opts; o.CollectGarbage && n > max(o.RequestMemory, DefaultRequestMemory)/4 && g.Contended() {
 		runtime.GC()
 	}
 }
@@ -181,7 +126,7 @@ const (
 
 // enforceRate closes the connection if a transfer of size bytes, whose progress is added to moved, is too slow while
 // other requests are queued for the memory of g. Without contention a client may be as slow as the timeouts allow.
-func (c *conn) enforceRate(g *grant, moved *atomic.Int64, size int) (stop func()) {
+func (c *conn) enforceRate(g *budget.Grant, moved *atomic.Int64, size int) (stop func()) {
 	if g == nil {
 		return func() {}
 	}
@@ -195,7 +140,7 @@ func (c *conn) enforceRate(g *grant, moved *atomic.Int64, size int) (stop func()
 			case stopped.Load():
 			case !slow, moved == &c.bytesRead && unread(c.nc) >= firstBytes: // in the latter case this node is behind
 				schedule(slowPeriods)
-			case periodsLeft <= 1 && g.contended():
+			case periodsLeft <= 1 && g.Contended():
 				c.kill(errTooSlow)
 			default:
 				schedule(periodsLeft - 1)

@@ -11,25 +11,27 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network/budget"
 )
 
 // exhaust takes all of a budget until the test ends or release is called.
-func (b *budget) exhaust(t *testing.T) (release func()) {
-	var grants []*grant
-	for _, l := range []*lane{&b.small, &b.medium, &b.large} {
-		for range 2 { // the capacity and the overdraft
-			g := &grant{lane: l}
-			if err := g.take(t.Context(), l.capacity, noCheck); err != nil {
-				t.Fatal(err)
+func exhaust(t *testing.T, b *budget.Budget) (release func()) {
+	var grants []*budget.Grant
+	for _, class := range []int64{budget.SmallClass, budget.MediumClass, budget.MediumClass + 1} {
+		// The first grant exceeds the capacity and becomes the overdraft. Ever smaller ones then fill the capacity.
+		for n := int64(1 << 30); n > 0; n /= 2 {
+			if g := b.Grant(class); g.Try(n) {
+				grants = append(grants, g)
 			}
-			grants = append(grants, g)
 		}
 	}
 	release = func() {
 		for _, g := range grants {
-			g.release()
+			g.Release()
 		}
 	}
 	t.Cleanup(release)
@@ -62,16 +64,16 @@ func TestWaitingRequestsHoldNoAdmissionMemory(t *testing.T) {
 		dialRaw(t, addr).send(metadataFrame(100))
 	}
 	waitFor(t, "all requests to be admitted", func() bool { return waiting.Load() == 300 })
-	if b := s.traffic.clients; b.handling.used() == 0 || b.used() != b.handling.used() {
-		t.Errorf("%d bytes are held, %d of them for handling", b.used(), b.handling.used())
+	if b := s.traffic.clients; b.handling.Used() == 0 || b.used() != b.handling.Used() {
+		t.Errorf("%d bytes are held, %d of them for handling", b.used(), b.handling.Used())
 	}
 }
 
 func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T) {
 	t.Parallel()
-	broker := wire.BrokerIdentity{ID: 2, Incarnation: [16]byte{7}}
+	broker := extension.BrokerIdentity{ID: 2, Incarnation: [16]byte{7}}
 	s, addr := start(t, Options{
-		IsBroker: func(claimed wire.BrokerIdentity) bool { return claimed == broker },
+		IsBroker: func(claimed extension.BrokerIdentity) bool { return claimed == broker },
 		Listeners: []Listener{
 			{Name: "PLAINTEXT", Address: "127.0.0.1:0", Scope: wire.ScopeBroker},
 			{Name: "CONTROLLER", Address: "127.0.0.1:0", Scope: wire.ScopeController},
@@ -79,13 +81,13 @@ func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T
 		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker | wire.ScopeController, ControlPlane: true,
 			Handle: func(r *Request) Response { return Reply(r.Fetch.ResponseKind()) }}},
 	})
-	s.traffic.clients.decoding.exhaust(t)
-	s.traffic.admin.decoding.exhaust(t)
-	fetch := func(addr string, claimed *wire.BrokerIdentity, timeout time.Duration) error {
+	exhaust(t, s.traffic.clients.decoding)
+	exhaust(t, s.traffic.admin.decoding)
+	fetch := func(addr string, claimed *extension.BrokerIdentity, timeout time.Duration) error {
 		ctx, cancel := context.WithTimeout(t.Context(), timeout)
 		defer cancel()
-		options := wire.DialOptions{ClientID: "broker-2-fetcher", Broker: claimed}
-		c, err := wire.Dial(ctx, new(net.Dialer).DialContext, addr, options)
+		options := rpc.DialOptions{ClientID: "broker-2-fetcher", Broker: claimed}
+		c, err := rpc.Dial(ctx, new(net.Dialer).DialContext, addr, options)
 		if err != nil {
 			return err
 		}
@@ -101,7 +103,7 @@ func TestOnlyVerifiedBrokersAndControllerTrafficBypassClientBudgets(t *testing.T
 	if err := fetch(s.Addr("CONTROLLER").String(), nil, 10*time.Second); err != nil {
 		t.Errorf("controller listener: %v", err)
 	}
-	for _, claimed := range []*wire.BrokerIdentity{nil, {ID: broker.ID}} {
+	for _, claimed := range []*extension.BrokerIdentity{nil, {ID: broker.ID}} {
 		if err := fetch(addr, claimed, 200*time.Millisecond); err == nil {
 			t.Errorf("a client that claims %v was served", claimed)
 		}
@@ -121,13 +123,14 @@ func TestBrokerIdentityWithoutClusterActionIsAClient(t *testing.T) {
 	t.Parallel()
 	fromBroker := make(chan bool, 1)
 	_, addr := start(t, Options{
-		IsBroker: func(wire.BrokerIdentity) bool { return true }, Authorizer: withoutClusterAction{},
+		IsBroker: func(extension.BrokerIdentity) bool { return true }, Authorizer: withoutClusterAction{},
 		Handlers: []Handler{{Key: wire.KeyFetch, Scopes: wire.ScopeBroker, Handle: func(r *Request) Response {
 			fromBroker <- r.FromBroker()
 			return Reply(r.Fetch.ResponseKind())
 		}}},
 	})
-	c, err := wire.Dial(t.Context(), new(net.Dialer).DialContext, addr, wire.DialOptions{Broker: &wire.BrokerIdentity{}})
+	c, err := rpc.Dial(t.Context(), new(net.Dialer).DialContext, addr,
+		rpc.DialOptions{Broker: &extension.BrokerIdentity{}})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,10 +180,10 @@ func TestTricklingSenderIsDisconnectedWhenOthersNeedItsMemory(t *testing.T) {
 func TestCompleteRequestNeedsNoReceivingMemory(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{Handlers: []Handler{produceHandler(okProduce)}})
-	s.traffic.clients.receiving.exhaust(t)
+	exhaust(t, s.traffic.clients.receiving)
 	c, b := dialRaw(t, addr), produceFrame(20_000)
 	c.send(b[:5000])
-	waitFor(t, "the request to be queued", s.traffic.clients.receiving.grant(20_000).contended)
+	waitFor(t, "the request to be queued", s.traffic.clients.receiving.Grant(20_000).Contended)
 	c.send(b[5000:])
 	c.wantResponse(1)
 }
@@ -200,12 +203,12 @@ func TestAmplifiedResponseIsBounded(t *testing.T) {
 		}
 		return Reply(resp)
 	}))}})
-	release := s.traffic.clients.sending.exhaust(t)
+	release := exhaust(t, s.traffic.clients.sending)
 	c := dialRaw(t, addr)
 	c.send(metadataFrame(1))
 	c.wantResponse(1)
 	c.send(metadataFrame(200))
-	waitFor(t, "the response to be queued", s.traffic.clients.sending.grant(1).contended)
+	waitFor(t, "the response to be queued", s.traffic.clients.sending.Grant(1).Contended)
 	release()
 	if n := len(c.wantResponse(1)); n < 200*len(name) {
 		t.Errorf("the response has only %d bytes", n)

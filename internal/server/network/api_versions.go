@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
@@ -46,8 +47,9 @@ func (s *Server) handleApiVersions(r *Request) Response {
 		// Truncated copies: the connection keeps them outside any budget.
 		r.conn.software = fmt.Sprintf("%.255s", req.ClientSoftwareName)
 		r.conn.softwareVersion = fmt.Sprintf("%.255s", req.ClientSoftwareVersion)
-		if r.conn.broker = wire.ClaimedBroker(req); r.conn.broker != nil {
-			wire.AcknowledgeBroker(resp)
+		r.conn.broker = extension.ClaimedBroker(req)
+		if r.conn.broker != nil {
+			extension.AcknowledgeBroker(resp)
 		}
 	} else if r.conn.software == "" {
 		s.metrics.clientSoftware("unknown", "unknown") // not sent before v3

@@ -14,7 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
-const recordings = "../../test/reference/testdata/kafka-4.4.0/api/"
+const recordings = "../../../test/harness/reference/testdata/kafka-4.4.0/api/"
 
 // recorded returns a response recorded from Apache Kafka 4.4.0, starting at its correlation id.
 func recorded(t *testing.T, name string) []byte {

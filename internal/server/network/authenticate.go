@@ -135,9 +135,9 @@ func (c *conn) recordAuthentication(err error) {
 	}
 	c.srv.metrics.authentication(c.ln.name, c.mechanism, result)
 	if err != nil {
-		ledger.Record(c.srv.log, ledger.Entry{
-			Reason: ledger.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + c.ip.String(),
-			Info: ledger.AuthenticationInfo{Host: c.ip.String(), Listener: c.ln.name, Mechanism: c.mechanism},
+		c.srv.opts.Ledger.Record(c.srv.log, events.Entry{
+			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + c.ip.String(),
+			Info: events.AuthenticationInfo{Host: c.ip.String(), Listener: c.ln.name, Mechanism: c.mechanism},
 		})
 	}
 }
@@ -287,8 +287,8 @@ func (c *conn) saslStep(
 		return false, err
 	}
 	reply, identity, failure := exchange.Step(ctx, message)
-	if renewing && (mechanism != c.mechanism || identity != nil && (identity.Principal != c.identity.Principal ||
-		identity.DelegationToken != c.identity.DelegationToken)) {
+	if renewing && (mechanism != c.mechanism || (identity != nil && (identity.Principal != c.identity.Principal ||
+		identity.DelegationToken != c.identity.DelegationToken))) {
 		cause := errors.New("the principal and the SASL mechanism cannot change during re-authentication")
 		failure = &authn.Failure{Message: "Authentication failed: " + cause.Error(), Cause: cause}
 	}
@@ -299,7 +299,8 @@ func (c *conn) saslStep(
 	}
 	resp := &kmsg.SASLAuthenticateResponse{ErrorMessage: new(""), SASLAuthBytes: reply}
 	if done = identity != nil; done {
-		if c.identity = *identity; !identity.Expires.IsZero() {
+		c.identity = *identity
+		if !identity.Expires.IsZero() {
 			resp.SessionLifetimeMillis = max(1, time.Until(identity.Expires).Milliseconds())
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
@@ -24,6 +23,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
@@ -37,7 +37,7 @@ type securedServer struct {
 	*Server
 	t      testing.TB
 	ca     *pki.Identity
-	events *ledger.Ledger
+	events *events.Ledger
 	net    *simnet.Network // nil on loopback
 	addr   string
 }
@@ -46,7 +46,7 @@ type securedServer struct {
 // o.Listen set to net.Listen on loopback.
 func startSecured(t testing.TB, protocol config.SecurityProtocol, o Options, settings ...string) *securedServer {
 	t.Helper()
-	s := &securedServer{t: t, ca: pki.NewCA("ca"), events: ledger.New(1, "test"), addr: "127.0.0.1:0"}
+	s := &securedServer{t: t, ca: pki.NewCA("ca"), events: events.New(1, "test"), addr: "127.0.0.1:0"}
 	static, _, err := config.Parse(config.Sources{Set: append([]string{
 		"ssl.keystore.key=" + string(s.ca.Issue("server", "server").PEM()),
 		"ssl.truststore.certificates=" + string(s.ca.CertificatePEM()), "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256",
@@ -71,12 +71,13 @@ func startSecured(t testing.TB, protocol config.SecurityProtocol, o Options, set
 		o.Listen = s.net.Attach(1).Listen
 	}
 	o.Listeners = []Listener{{Name: "L", Address: s.addr, Scope: wire.ScopeBroker, Security: secured}}
-	o.Logger = s.events.Logger(slog.New(slog.DiscardHandler))
+	o.Ledger = s.events
 	o.Handlers = append(o.Handlers, metadataHandler(func(r *Request) Response {
 		return Reply(&kmsg.MetadataResponse{Brokers: []kmsg.MetadataResponseBroker{{Host: r.Principal.Name}}})
 	}))
 	var bound string
-	if s.Server, bound = start(t, o); s.net == nil {
+	s.Server, bound = start(t, o)
+	if s.net == nil {
 		s.addr = bound
 	}
 	return s
@@ -105,9 +106,9 @@ func (s *securedServer) connect(host int, c *tls.Config) *rawClient {
 func (s *securedServer) wantFailure(cause string) {
 	s.t.Helper()
 	synctest.Wait()
-	events := s.events.Read(time.Now(), ledger.ID{}, 1000).Events
-	if len(events) == 0 || !strings.Contains(events[len(events)-1].Cause, cause) {
-		s.t.Errorf("events %+v, want the cause %q", events, cause)
+	recorded := s.events.Read(time.Now(), events.ID{}, 1000).Events
+	if len(recorded) == 0 || !strings.Contains(recorded[len(recorded)-1].Cause, cause) {
+		s.t.Errorf("events %+v, want the cause %q", recorded, cause)
 	}
 }
 
@@ -144,7 +145,7 @@ func (c *rawClient) login(user, password string) *kmsg.SASLAuthenticateResponse 
 }
 
 // Every SCRAM error gets a response before the connection closes, and an unknown user looks like a wrong password.
-func TestB108_ScramErrorsAreAnswered(t *testing.T) {
+func TestEveryScramErrorGetsAResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSecured(t, config.SASLPlaintext, Options{FailedAuthenticationDelay: time.Second})
 		messages := map[string]bool{}
@@ -251,7 +252,7 @@ func TestSessionMustBeRenewedByTheSamePrincipal(t *testing.T) {
 func TestOwnClientRenewsItsSessionUnderLoad(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := startSecured(t, config.SASLPlaintext, Options{}, "connections.max.reauth.ms=1000")
-		conn, err := wire.Dial(t.Context(), s.net.Attach(2).Dial, s.addr, wire.DialOptions{
+		conn, err := rpc.Dial(t.Context(), s.net.Attach(2).Dial, s.addr, rpc.DialOptions{
 			SASL: func() sasl.Mechanism { return plain.Auth{User: "alice", Pass: "a"}.AsMechanism() },
 		})
 		if err != nil {

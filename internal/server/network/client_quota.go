@@ -10,8 +10,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/server/network/budget"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -51,8 +53,10 @@ type clientQuotas struct {
 }
 
 func newClientQuotas(o QuotaOptions) *clientQuotas {
-	setDefault(&o.Window, time.Second)
-	setDefault(&o.Burst, 10*time.Second)
+	defaults := config.Defaults()
+	setDefault(&o.Window, defaults.Duration(config.QuotaWindowSizeSeconds))
+	completeWindows := time.Duration(defaults.Long(config.QuotaWindowNum) - 1)
+	setDefault(&o.Burst, completeWindows*defaults.Duration(config.QuotaWindowSizeSeconds))
 	if o.Rules == nil {
 		o.Rules = func() quota.Rules { return nil }
 	}
@@ -131,7 +135,7 @@ func (c *conn) awaitQuota(key int16, size int) error {
 func (c *conn) inheritThrottle(key int16, size int) error {
 	t, quotas := &c.throttle, c.srv.quota
 	rules := quotas.Rules()
-	if rules == nil || t.charged[quota.Request] && (key != wire.KeyProduce || t.charged[quota.Produce]) ||
+	if rules == nil || (t.charged[quota.Request] && (key != wire.KeyProduce || t.charged[quota.Produce])) ||
 		c.exemptAPI(key) || c.mayBeNode(key) {
 		return nil
 	}
@@ -141,7 +145,7 @@ func (c *conn) inheritThrottle(key int16, size int) error {
 	}
 	now, user := time.Now(), c.identity.Principal.Name
 	for _, kind := range [...]quota.Kind{quota.Request, quota.Produce} {
-		if t.charged[kind] || kind == quota.Produce && key != wire.KeyProduce {
+		if t.charged[kind] || (kind == quota.Produce && key != wire.KeyProduce) {
 			continue
 		}
 		if q := quota.ForClient(rules, kind, user, clientID); q.Applies() {
@@ -231,12 +235,12 @@ func (r *Request) DiscountWait(d time.Duration) { r.usage.spent -= max(0, d) }
 // Metered reports whether a client quota may apply to the request.
 func (r *Request) Metered() bool { return r.usage.rules != nil }
 
-// take is grant.take for a request in a handler. Waiting for memory is not request time.
-func (r *Request) take(g *grant, n int64) error {
+// take is Grant.Take for a request in a handler. Waiting for memory is not request time.
+func (r *Request) take(g *budget.Grant, n int64) error {
 	if r.stopClock() {
 		defer r.StartClock()
 	}
-	return g.take(r.conn.ctx, n, r.conn.checkPeer)
+	return g.Take(r.conn.ctx, n, r.conn.checkPeer)
 }
 
 func (r *Request) quota(kind quota.Kind) quota.Quota {
@@ -256,7 +260,8 @@ func (r *Request) AdmitFetch() (maxBytes int32, ok bool) {
 	}
 	t, quotas, now := &r.conn.throttle, r.conn.srv.quota, time.Now()
 	balance, delay := quotas.meters.Balance(now, &q)
-	if t.fetchDelayed = delay > 0 && !t.fetchDelayed; t.fetchDelayed {
+	t.fetchDelayed = delay > 0 && !t.fetchDelayed
+	if t.fetchDelayed {
 		r.throttle(now, &q, delay)
 		return 0, false
 	}
@@ -320,17 +325,17 @@ func (r *Request) throttle(now time.Time, q *quota.Quota, delay time.Duration) {
 	if now.Sub(t.lastEvent) >= throttleEventInterval {
 		t.lastEvent = now
 		host := r.ClientAddr.String()
-		r.conn.srv.recordThrottle(now, q, ledger.Client(r.ClientID, host), ledger.ThrottleInfo{
+		r.conn.srv.recordThrottle(now, q, events.Client(r.ClientID, host), events.ThrottleInfo{
 			Principal: r.Principal.String(), Host: host, ThrottleMs: int64(ceilMillis(delay)),
 		})
 	}
 }
 
-func (s *Server) recordThrottle(now time.Time, q *quota.Quota, actor string, info ledger.ThrottleInfo) {
+func (s *Server) recordThrottle(now time.Time, q *quota.Quota, actor string, info events.ThrottleInfo) {
 	if ok, _ := s.quota.events.Allow(now, throttleEventsPerSecond); ok {
 		info.Quota = q.Kind.String()
-		ledger.Record(s.log, ledger.Entry{
-			Reason: ledger.QuotaExceeded, Actor: actor, Info: info,
+		s.opts.Ledger.Record(s.log, events.Entry{
+			Reason: events.QuotaExceeded, Actor: actor, Info: info,
 			Cause: fmt.Sprintf("it exceeded %v=%.12g of %v", q.Kind, q.Limit, q.Entity),
 		})
 	}

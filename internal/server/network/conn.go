@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/authn"
@@ -68,8 +69,8 @@ type conn struct {
 	readUntil  time.Time // current read deadline; reader only
 	writeUntil time.Time // current write deadline
 
-	software, softwareVersion string               // set by ApiVersions, which never overlaps other requests
-	broker                    *wire.BrokerIdentity // set by ApiVersions; unverified
+	software, softwareVersion string                    // set by ApiVersions, which never overlaps other requests
+	broker                    *extension.BrokerIdentity // set by ApiVersions; unverified
 
 	allowanceUsed           atomic.Int64 // bytes of requestAllowance
 	bytesRead, bytesWritten atomic.Int64 // for enforceRate
@@ -429,7 +430,8 @@ func (c *conn) enqueue(r *Request) {
 func (c *conn) dequeue() *Request {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.responding = len(c.queue) > 0; !c.responding {
+	c.responding = len(c.queue) > 0
+	if !c.responding {
 		return nil
 	}
 	r := c.queue[0]

@@ -160,7 +160,6 @@ func TestProduceOverlapsAndOthersWait(t *testing.T) {
 	_, addr := start(t, Options{Handlers: []Handler{
 		produceHandler(func(r *Request) Response {
 			n := appended.Add(1) - 1
-			r.ReleaseBody()
 			arrived <- n
 			return Later(gates[n], func() Response { answered.Add(1); return okProduce(r) })
 		}),
@@ -243,8 +242,8 @@ func TestInFlightIsBounded(t *testing.T) {
 	}
 }
 
-// B-007: a Produce with acks=0 gets no response, and closes the connection if it fails.
-func TestB007_acks_zero(t *testing.T) {
+// A Produce with acks=0 gets no response, and closes the connection if it fails.
+func TestAcksZeroGetsNoResponseAndClosesOnFailure(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{Handlers: []Handler{
 		produceHandler(func(r *Request) Response {
@@ -335,9 +334,9 @@ func TestRejectedRequestsCloseTheConnection(t *testing.T) {
 	}
 }
 
-// B-015: a tiny request with huge counts or lengths is rejected without allocating, and other connections are
+// A tiny request with huge counts or lengths is rejected without allocating, and other connections are
 // unaffected.
-func TestB015_large_counts_in_tiny_requests(t *testing.T) {
+func TestLargeCountsInTinyRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{
 		Handlers: []Handler{
@@ -449,9 +448,9 @@ func TestDisabledAndZeroLimits(t *testing.T) {
 	dialRaw(t, addr).wantClosed()
 }
 
-// B-058: a reset cancels a waiting request, a half-closed connection still gets its response, and a client that stops
+// A reset cancels a waiting request, a half-closed connection still gets its response, and a client that stops
 // reading is disconnected.
-func TestB058_vanished_clients(t *testing.T) {
+func TestVanishedClientsAreReleased(t *testing.T) {
 	t.Parallel()
 	parked, woken := make(chan struct{}, 1), make(chan struct{}, 1)
 	big := make([]byte, 64<<20)

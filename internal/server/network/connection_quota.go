@@ -50,7 +50,8 @@ func (q *connectionQuota) acquire(ln *listener, ip string) (limit string, value 
 func (q *connectionQuota) release(ln *listener, ip string) {
 	q.total--
 	q.byListener[ln.name]--
-	if q.byIP[ip]--; q.byIP[ip] == 0 {
+	q.byIP[ip]--
+	if q.byIP[ip] == 0 {
 		delete(q.byIP, ip)
 	}
 }

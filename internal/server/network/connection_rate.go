@@ -62,6 +62,6 @@ func (s *Server) addressWithinQuota(now time.Time, ln *listener, nc net.Conn) bo
 	s.metrics.connectionRejected(q.Kind.String())
 	s.logConnection(slog.LevelDebug, "connection rejected", "listener", ln.name, "client", remote, "limit", q.Kind,
 		"value", q.Limit)
-	s.recordThrottle(now, &q, "client at "+ip, ledger.ThrottleInfo{Host: ip})
+	s.recordThrottle(now, &q, "client at "+ip, events.ThrottleInfo{Host: ip})
 	return false
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
@@ -33,14 +34,15 @@ const (
 
 // Estimates of memory, in bytes.
 const (
-	emptyProduceCost = 100 << 10                       // the partitions without records that a Produce request may name
-	quorumPeerCost   = wire.MaxQuorumPeerMessages * 32 // the slices of a QuorumPeer request
-	RequestCost      = 1 << 10                         // any request in progress
-	PartitionCost    = 512                             // a partition of a Produce or Fetch request in progress
-	elementCost      = 256                             // a handler's copies of an array element, and its result
-	heavyElementCost = 4 << 10                         // an element with a goroutine, or with a topic's configuration
-	tagMapCost       = 400                             // kmsg's map of unknown tagged fields
-	tagCost          = 64                              // an entry of that map
+	emptyProduceCost = 100 << 10 // the partitions without records that a Produce request may name
+	RequestCost      = 1 << 10   // any request in progress
+	PartitionCost    = 512       // a partition of a Produce or Fetch request in progress
+	elementCost      = 256       // a handler's copies of an array element, and its result
+	heavyElementCost = 4 << 10   // an element with a goroutine, or with a topic's configuration
+	tagMapCost       = 400       // kmsg's map of unknown tagged fields
+
+	quorumPeerCost = extension.MaxQuorumPeerMessages * 32 // the slices of a QuorumPeer request
+	tagCost        = 64                                   // an entry of that map
 )
 
 // envelopeOverhead is the most, in bytes, that forwarding is expected to add to a request.

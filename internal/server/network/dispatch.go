@@ -13,6 +13,8 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network/budget"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Handler serves one API on the listeners of Scopes. An API without a handler is not advertised.
@@ -52,7 +54,7 @@ type Request struct {
 	Size                          int // bytes of the frame
 
 	// Exactly one of these is set, depending on Key.
-	Produce *kmsg.ProduceRequest // its records are slices of the frame and may be patched in place
+	Produce *kmsg.ProduceRequest // its records may be patched in place, and are valid until Handle returns
 	Fetch   *kmsg.FetchRequest
 	Msg     kmsg.Request
 
@@ -60,6 +62,7 @@ type Request struct {
 	body *wire.Buffer
 	resp Response
 	ran  bool // Handle has been called already
+	held bool // hold has been called already
 
 	denials []Denial // audited so far; see Authorize
 	usage   usage
@@ -71,10 +74,12 @@ type Request struct {
 	tooCostly error           // set for an Envelope whose content must not be decoded
 
 	budgets                                *budgets
-	receiving, admitted, handling, sending *grant        // admitted is from the appending or the decoding budget
+	receiving, admitted, handling, sending *budget.Grant // admitted is from the appending or the decoding budget
 	allowance                              int64         // bytes of the connection's requestAllowance
 	reserved, responseSize                 int64         // bytes granted for the response, and charged so far
 	builders                               chan struct{} // semaphore of boundResponse, while it is held
+
+	replicationCost int64 // bytes of handling memory that a Produce request keeps after its handler has returned
 }
 
 // ClientPort returns the source port of the connection, in decimal.
@@ -114,7 +119,10 @@ func (r *Request) OnDisconnect(f func()) (stop func() bool) { return context.Aft
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
 
-// Frame returns the encoded header and body. It must not be called after ReleaseBody.
+// RecordEvent records an event in the server's ledger, and logs it.
+func (r *Request) RecordEvent(entry events.Entry) { r.conn.srv.opts.Ledger.Record(r.Logger(), entry) }
+
+// Frame returns the encoded header and body. It must not be called after HoldFetch or ReleaseRequest.
 func (r *Request) Frame() []byte { return r.body.B }
 
 // ErrNotForwardable is returned by Unwrap for an API that is not allowed in an Envelope.
@@ -145,27 +153,11 @@ func (r *Request) Unwrap(
 	return inner, r.conn.decode(inner, body)
 }
 
-// ReleaseBody frees the request's frame early, so that a Produce request does not hold its records while it waits for
-// replication. The records must not be used afterwards.
-func (r *Request) ReleaseBody() {
-	defer r.ReleaseAdmission()
-	if r.body == nil {
-		return
-	}
-	r.conn.bodyReleased(r.Size)
-	// Byte slices decoded by kmsg point into the frame, and handlers may retain them (group member metadata, for
-	// example). Only Produce and Fetch frames are therefore pooled.
-	if r.Produce != nil || r.Fetch != nil {
-		r.body.Release()
-	}
-	r.body = nil
-}
-
 // done releases everything that the request holds.
 func (r *Request) done() {
 	r.ReleaseRequest()
 	r.LeaveBuilders()
-	r.sending.release()
+	r.sending.Release()
 	if r.cancel != nil {
 		r.cancel()
 	}
@@ -295,6 +287,9 @@ func (c *conn) run(r *Request) (resp Response) {
 	}()
 	r.StartClock()
 	defer r.charge()
+	if r.Key == wire.KeyProduce {
+		defer r.releaseRecords()
+	}
 	return c.ln.handlers[r.Key].Handle(r)
 }
 

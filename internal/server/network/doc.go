@@ -1,5 +1,5 @@
 // Package network implements listeners, connections, memory budgets and request dispatch. The API handlers are in
-// package server. Start with [Server] and [Handler], then conn.go and admission.go.
+// package api. Start with [Server] and [Handler], then conn.go, admission.go and request_memory.go.
 //
 // Invariants:
 //   - Responses on a connection are sent in request order.
@@ -8,6 +8,7 @@
 //   - Replication and controller traffic never wait for memory that clients hold.
 //   - A malformed request or a handler panic closes only its own connection.
 //
-// A Server owns one goroutine per listener and two per connection. Lock order: metrics.mu, then Server.mu or lane.mu;
-// conn.mu and pendingConns.mu are leaves. No lock but socket.mu is held during IO, and none while a handler runs.
+// A Server owns one goroutine per listener and two per connection. Lock order: metrics.mu, then Server.mu or the
+// mutex of a budget; conn.mu and pendingConns.mu are leaves. No lock but socket.mu is held during IO, and none while a
+// handler runs.
 package network

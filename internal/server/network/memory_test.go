@@ -23,7 +23,7 @@ func TestMemoryStaysWithinItsBudget(t *testing.T) {
 	var served atomic.Int32
 	_, addr := start(t, Options{Handlers: []Handler{
 		metadataHandler(okMetadata),
-		produceHandler(func(r *Request) Response { served.Add(1); r.ReleaseBody(); return okProduce(r) }),
+		produceHandler(func(r *Request) Response { served.Add(1); return okProduce(r) }),
 	}})
 	produce := kmsg.NewPtrProduceRequest()
 	produce.Version, produce.Acks = 9, 1
@@ -146,16 +146,16 @@ func heapInUse() int64 {
 func TestDisconnectedClientsLeaveTheQueue(t *testing.T) {
 	t.Parallel()
 	s, addr := start(t, Options{RequestMemory: 1 << 20, Handlers: []Handler{produceHandler(okProduce)}})
-	held := s.traffic.clients.receiving.grant(700 << 10)
-	s.traffic.clients.receiving.exhaust(t)
+	held := s.traffic.clients.receiving.Grant(700 << 10)
+	exhaust(t, s.traffic.clients.receiving)
 	large := produceRequest(1)
 	large.Topics[0].Partitions[0].Records = make([]byte, 700<<10)
 	c := dialRaw(t, addr)
 	c.send(frame(large, 1)[:8<<10])
-	waitFor(t, "the request to stand in line", func() bool { return held.contended() })
+	waitFor(t, "the request to stand in line", func() bool { return held.Contended() })
 	if err := c.Conn.(*net.TCPConn).SetLinger(0); err != nil {
 		t.Fatal(err)
 	}
 	c.Close()
-	waitFor(t, "the line to be empty", func() bool { return !held.contended() && s.Connections() == 0 })
+	waitFor(t, "the line to be empty", func() bool { return !held.Contended() && s.Connections() == 0 })
 }

@@ -23,9 +23,9 @@ type Stats struct {
 	Panics          uint64 // handler panics
 }
 
-type metrics struct {
+type serverMetrics struct {
 	panics atomic.Uint64
-	apis   [128]telemetry.Durations // indexed by API key
+	apis   [128]metrics.Durations // indexed by API key
 
 	acceptDelayMillis atomic.Uint64
 
@@ -35,32 +35,32 @@ type metrics struct {
 	authentications    map[[3]string]uint64
 }
 
-func newMetrics() *metrics {
-	return &metrics{
+func newMetrics() *serverMetrics {
+	return &serverMetrics{
 		accepted: map[string]uint64{}, rejected: map[string]uint64{}, software: map[[2]string]uint64{},
 		authentications: map[[3]string]uint64{},
 	}
 }
 
-func (m *metrics) observe(r *Request) {
+func (m *serverMetrics) observe(r *Request) {
 	if r.Key >= 0 && int(r.Key) < len(m.apis) {
 		m.apis[r.Key].Observe(time.Since(r.Received))
 	}
 }
 
-func (m *metrics) connectionAccepted(listener string) {
+func (m *serverMetrics) connectionAccepted(listener string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.accepted[listener]++
 }
 
-func (m *metrics) connectionRejected(limit string) {
+func (m *serverMetrics) connectionRejected(limit string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.rejected[limit]++
 }
 
-func (m *metrics) authentication(listener, mechanism, result string) {
+func (m *serverMetrics) authentication(listener, mechanism, result string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.authentications[[3]string{listener, mechanism, result}]++
@@ -69,7 +69,7 @@ func (m *metrics) authentication(listener, mechanism, result string) {
 // maxSoftware limits the distinct client software labels, because clients choose their values.
 const maxSoftware = 200
 
-func (m *metrics) clientSoftware(name, version string) {
+func (m *serverMetrics) clientSoftware(name, version string) {
 	key := [2]string{name, version}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -92,7 +92,7 @@ func (s *Server) Stats() Stats {
 }
 
 // catalog holds this package's metric definitions.
-var catalog telemetry.Catalog
+var catalog metrics.Catalog
 
 var (
 	metricConnections = catalog.Gauge("stele_connections", "Open connections.",
@@ -127,10 +127,10 @@ var (
 )
 
 // Metrics returns the metrics that Collect may emit.
-func Metrics() []telemetry.Metric { return catalog.Metrics() }
+func Metrics() []metrics.Metric { return catalog.Metrics() }
 
 // Collect writes the server's metrics to sink.
-func (s *Server) Collect(sink telemetry.Sink) {
+func (s *Server) Collect(sink metrics.Sink) {
 	st := s.Stats()
 	sink.Value(metricConnections, float64(st.Connections))
 	sink.Value(metricMemory, float64(st.RequestMemory))

@@ -85,7 +85,7 @@ func (p *pendingConns) evict() (evicted *conn, wait time.Duration) {
 	p.mu.Lock()
 	for _, conns := range p.byIP {
 		oldest := conns.Front().Value.(*pendingConn)
-		if conns.Len() > most || conns.Len() == most && oldest.since.Before(victim.since) {
+		if conns.Len() > most || (conns.Len() == most && oldest.since.Before(victim.since)) {
 			victim, most = oldest, conns.Len()
 		}
 	}

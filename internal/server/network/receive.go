@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/server/network/budget"
 )
 
 // bodyGrowth is the largest ratio between the buffer of an incomplete body and the bytes that have arrived.
@@ -82,8 +83,8 @@ func (c *conn) readBody(r *Request) error {
 	case r.Key == wire.KeyApiVersions && cost <= requestAllowance:
 		stage = nil // a broker must be able to identify itself while clients fill the budgets
 	}
-	r.admitted = stage.grant(cost)
-	if err := r.admitted.take(c.ctx, cost, c.checkPeer); err != nil {
+	r.admitted = stage.Grant(cost)
+	if err := r.admitted.Take(c.ctx, cost, c.checkPeer); err != nil {
 		return err
 	}
 	c.collectBefore(cost/2, r.admitted) // the cost is a worst case
@@ -101,13 +102,13 @@ func (c *conn) awaitBody(r *Request) error {
 			n /= bodyGrowth
 		}
 		if r.receiving == nil {
-			r.receiving = r.budgets.receiving.grant(int64(r.Size))
+			r.receiving = r.budgets.receiving.Grant(int64(r.Size))
 		}
 		memory := int64(wire.BufferSize(n))
-		if !r.receiving.try(memory) && r.Size <= mediumClass {
+		if !r.receiving.Try(memory) && r.Size <= budget.MediumClass {
 			growReceiveBuffer(c.nc, r.Size)
 		}
-		err := r.receiving.take(c.handling, memory, func() error {
+		err := r.receiving.Take(c.handling, memory, func() error {
 			if c.complete(r, c.arrived(r)) {
 				return errArrived
 			}
@@ -238,6 +239,9 @@ func (c *conn) decodeFrame(r *Request) error {
 	if err := c.decode(r, rest); err != nil || r.Msg == nil || r.Key == wire.KeyQuorumPeer {
 		return err
 	}
-	defer r.ReleaseAdmission()
-	return r.Hold(handlingCost(r), r.Key == wire.KeyShareFetch)
+	defer r.releaseAdmission()
+	if r.Key == wire.KeyShareFetch {
+		return r.hold(handlingCost(r), longPoll)
+	}
+	return r.hold(handlingCost(r), awaitsResult)
 }

@@ -50,7 +50,7 @@ func (c *conn) writeMessage(r *Request) error {
 	buf.B = appendResponse(buf.B, r, r.resp.msg)
 	r.resp.msg = nil
 	r.ReleaseRequest()
-	r.sending.shrink(int64(cap(buf.B)))
+	r.sending.Shrink(int64(cap(buf.B)))
 	defer c.enforceRate(r.sending, &c.bytesWritten, len(buf.B))()
 	return c.writeBytes(buf.B)
 }

@@ -3,6 +3,8 @@ package network
 import (
 	"context"
 	"runtime"
+
+	"github.com/stelelog/stele/internal/server/network/budget"
 )
 
 // maxBuilders limits the responses of one describe or list API that are built at the same time.
@@ -61,16 +63,16 @@ func (r *Request) LeaveBuilders() {
 func (r *Request) Reserve(part any) bool {
 	r.responseSize += SizeOf(part)
 	return r.responseSize <= max(r.reserved, responseAllowance) ||
-		r.responseSize <= r.conn.srv.opts.MaxResponse && r.TrySending(r.responseClass())
+		(r.responseSize <= r.conn.srv.opts.MaxResponse && r.TrySending(r.responseClass()))
 }
 
 // responseClass returns the upper bound of the size class of the response being built.
 func (r *Request) responseClass() int64 {
 	switch {
-	case r.responseSize <= smallClass:
-		return smallClass
-	case r.responseSize <= mediumClass:
-		return mediumClass
+	case r.responseSize <= budget.SmallClass:
+		return budget.SmallClass
+	case r.responseSize <= budget.MediumClass:
+		return budget.MediumClass
 	}
 	return r.conn.srv.opts.MaxResponse
 }
@@ -80,9 +82,9 @@ func (r *Request) TrySending(n int64) bool {
 	if n <= max(r.reserved, responseAllowance) {
 		return true
 	}
-	r.sending.release()
-	r.sending, r.reserved = r.budgets.sending.grant(n), 0
-	if !r.sending.try(n) {
+	r.sending.Release()
+	r.sending, r.reserved = r.budgets.sending.Grant(n), 0
+	if !r.sending.Try(n) {
 		r.sending = nil
 		return false
 	}
@@ -95,17 +97,17 @@ func (r *Request) AwaitSending(n int64) error {
 	if r.TrySending(n) {
 		return nil
 	}
-	r.sending, r.reserved = r.budgets.sending.grant(n), n
+	r.sending, r.reserved = r.budgets.sending.Grant(n), n
 	return r.take(r.sending, n)
 }
 
 // ReuseOrAwaitSending is AwaitSending, except that a response that fits in the request's handling memory is sent under
 // that. A preempted long poll would otherwise keep this memory while it queues behind slow readers.
 func (r *Request) ReuseOrAwaitSending(n int64) error {
-	if n <= responseAllowance || r.handling == nil || n > r.handling.held {
+	if n <= responseAllowance || r.handling == nil || n > r.handling.Held() {
 		return r.AwaitSending(n)
 	}
-	r.sending.release()
+	r.sending.Release()
 	r.sending, r.handling = r.handling, nil
 	return nil
 }

@@ -13,8 +13,11 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/quota"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network/budget"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Options configures a Server. Zero values select the defaults.
@@ -23,6 +26,7 @@ type Options struct {
 	Handlers   []Handler
 	Authorizer security.Authorizer // default security.AllowAll
 	Logger     *slog.Logger
+	Ledger     *events.Ledger // nil: events are only logged
 
 	ClusterID string
 	NodeID    int32
@@ -32,7 +36,7 @@ type Options struct {
 	// block.
 	OnPeerClosed func(PeerClosed)
 	// IsBroker reports whether an identity is that of a registered broker; nil: none is. It must not block.
-	IsBroker func(wire.BrokerIdentity) bool
+	IsBroker func(extension.BrokerIdentity) bool
 	// MaxResponse limits the memory of one describe or list response, in bytes. It is at least RequestMemory.
 	MaxResponse int64
 	// CollectGarbage allows forced garbage collections between large requests. Set it only if the node owns the
@@ -68,15 +72,16 @@ type PeerClosed struct {
 }
 
 func (o Options) withDefaults() Options {
-	setDefault(&o.MaxRequest, wire.DefaultMaxFrame)
-	setDefault(&o.MaxIdle, 10*time.Minute)
+	defaults := config.Defaults()
+	setDefault(&o.MaxRequest, defaults.Int(config.SocketRequestMaxBytes))
+	setDefault(&o.MaxIdle, defaults.Duration(config.ConnectionsMaxIdleMs))
 	if o.MaxIdle < 0 {
 		o.MaxIdle = math.MaxInt64
 	}
 	setDefault(&o.Limits, &config.ConnectionLimits{Total: math.MaxInt, PerIP: math.MaxInt, Rate: math.MaxInt})
 	setDefault(&o.MaxSockets, math.MaxInt)
 	setDefault(&o.WriteTimeout, 30*time.Second)
-	setDefault(&o.AuthenticationTimeout, 30*time.Second)
+	setDefault(&o.AuthenticationTimeout, defaults.Duration(config.ConnectionAuthenticationTimeoutMs))
 	setDefault(&o.MaxInFlight, 64)
 	setDefault(&o.MaxInFlightBytes, 8<<20)
 	if o.RequestMemory <= 0 {
@@ -84,9 +89,9 @@ func (o Options) withDefaults() Options {
 	}
 	o.RequestMemory = min(o.RequestMemory, math.MaxInt64/4) // sums of sizes must not overflow
 	setDefault(&o.BudgetSize, o.RequestMemory)
-	o.MaxResponse = max(o.MaxResponse, o.RequestMemory, mediumClass)
+	o.MaxResponse = max(o.MaxResponse, o.RequestMemory, budget.MediumClass)
 	if o.IsBroker == nil {
-		o.IsBroker = func(wire.BrokerIdentity) bool { return false }
+		o.IsBroker = func(extension.BrokerIdentity) bool { return false }
 	}
 	if o.Authorizer == nil {
 		o.Authorizer = security.AllowAll{}
@@ -118,7 +123,7 @@ type Server struct {
 	opts    Options
 	log     *slog.Logger
 	traffic traffic
-	metrics *metrics
+	metrics *serverMetrics
 	lines   quota.LogLimiter
 	batches chan struct{} // one element for each batch buffer in use
 	quota   *clientQuotas

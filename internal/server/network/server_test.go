@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
 
@@ -94,7 +95,7 @@ func TestAdminClientReadsVersions(t *testing.T) {
 func TestOwnClientPipelines(t *testing.T) {
 	t.Parallel()
 	_, addr := start(t, Options{Handlers: []Handler{metadataHandler(okMetadata)}})
-	c, err := wire.Dial(t.Context(), new(net.Dialer).DialContext, addr, wire.DialOptions{ClientID: "test"})
+	c, err := rpc.Dial(t.Context(), new(net.Dialer).DialContext, addr, rpc.DialOptions{ClientID: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,7 +19,7 @@ func socketClosed(socket int) bool {
 	const tcpClosed = 0 // TCPS_CLOSED in tcp_fsm.h
 	info, err := unix.GetsockoptTCPConnectionInfo(socket, unix.IPPROTO_TCP, unix.TCP_CONNECTION_INFO)
 	// macOS rejects TCP options on a socket that was reset.
-	return err == unix.ECONNRESET || err == nil && info.State == tcpClosed
+	return err == unix.ECONNRESET || (err == nil && info.State == tcpClosed)
 }
 
 // socketUnread returns the number of bytes in a socket's receive buffer.

@@ -46,7 +46,8 @@ func (s *socket) Read(p []byte) (int, error) {
 	}
 	if s.ahead != nil {
 		n := copy(p, s.unread)
-		if s.unread = s.unread[n:]; len(s.unread) == 0 {
+		s.unread = s.unread[n:]
+		if len(s.unread) == 0 {
 			s.ahead.Release()
 			s.ahead, s.unread = nil, nil
 		}

@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"encoding/binary"
@@ -43,12 +43,12 @@ type acquisition struct {
 }
 
 // read reads the log at offset without waiting. The caller must release the result.
-func (p *partition) read(offset int64, maxBytes int, isolation core.Isolation, connection uint64) *replica.FetchResult {
+func (p *partition) read(offset int64, maxBytes int, isolation partitionstate.Isolation, connection uint64) *replica.FetchResult {
 	return p.m.o.Replicas.Peek(replica.FetchRequest{
-		ReplicaID: core.ConsumerID, ReplicaEpoch: -1, MaxBytes: maxBytes, Isolation: isolation, Client: connection,
+		ReplicaID: partitionstate.ConsumerID, ReplicaEpoch: -1, MaxBytes: maxBytes, Isolation: isolation, Client: connection,
 		Partitions: []replica.FetchPartition{{
 			TopicID: p.id.TopicID, Partition: p.id.Partition, CurrentLeaderEpoch: p.leaderEpoch, FetchOffset: offset,
-			LastFetchedEpoch: core.NoEpoch, LogStartOffset: core.NoOffset, MaxBytes: maxBytes,
+			LastFetchedEpoch: partitionstate.NoEpoch, LogStartOffset: partitionstate.NoOffset, MaxBytes: maxBytes,
 		}},
 	})
 }
@@ -62,8 +62,8 @@ func (p *partition) position(maxRecords int64) (from, span int64) {
 	if pos, start := p.hosted.Positions(), p.state.StartOffset(); pos.LogStart > start {
 		lost := p.state.DeleteBelow(pos.LogStart)
 		if lost > 0 {
-			p.record(ledger.BelowLogStart, fmt.Sprintf("up to %d records were deleted before their delivery", lost),
-				ledger.OutOfRangeInfo{Offset: start, LogStart: pos.LogStart, LogEnd: pos.End})
+			p.record(events.BelowLogStart, fmt.Sprintf("up to %d records were deleted before their delivery", lost),
+				events.OutOfRangeInfo{Offset: start, LogStart: pos.LogStart, LogEnd: pos.End})
 		}
 		if lost > 0 || p.state.StartOffset() > start {
 			p.changedLocked()
@@ -103,7 +103,7 @@ func (p *partition) acquire(q *quota) (acquisition, error) {
 			return got, nil
 		}
 		read.Release()
-		if got.pending || err != nil && !errors.Is(err, core.ErrOffsetOutOfRange) {
+		if got.pending || (err != nil && !errors.Is(err, partitionstate.ErrOffsetOutOfRange)) {
 			return got, err
 		}
 		previous = from // try again if the batches were skipped or deleted
@@ -113,7 +113,7 @@ func (p *partition) acquire(q *quota) (acquisition, error) {
 
 // acquireFrom acquires records of f, a read at offset from, and trims f to the batches that contain them.
 func (p *partition) acquireFrom(q *quota, from, span int64, f *replica.FetchedPartition) (acquisition, error) {
-	if f.Err != nil || f.Records.Length == 0 || !q.first && f.Records.Length > q.bytes {
+	if f.Err != nil || f.Records.Length == 0 || (!q.first && f.Records.Length > q.bytes) {
 		return acquisition{pending: f.Pending()}, f.Err
 	}
 	batches, ends, err := scan(f.Records, f.AbortedTxns, from, span)
@@ -171,7 +171,7 @@ func scan(d log.Data, aborted []log.AbortedTxn, from, span int64) (batches []sha
 		for ; len(aborted) > 0 && aborted[0].FirstOffset <= b.LastOffset(); aborted = aborted[1:] {
 			aborting[aborted[0].ProducerID] = true
 		}
-		skip := b.IsControl() || b.Count() == 0 || b.IsTransactional() && aborting[b.ProducerID()]
+		skip := b.IsControl() || b.Count() == 0 || (b.IsTransactional() && aborting[b.ProducerID()])
 		if b.IsControl() {
 			delete(aborting, b.ProducerID())
 		}

@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"context"
@@ -65,12 +65,14 @@ func (p *partition) waitingRuns() (runs []share.Run, stored *commit) {
 	defer p.mu.Unlock()
 	if p.lock() {
 		for _, r := range p.state.Runs() {
-			if r.Last = min(r.Last, p.state.WindowEnd()-1); r.State == share.Archiving && r.First <= r.Last {
+			r.Last = min(r.Last, p.state.WindowEnd()-1)
+			if r.State == share.Archiving && r.First <= r.Last {
 				runs = append(runs, r)
 			}
 		}
 	}
-	if p.archiving = len(runs) > 0; p.archiving {
+	p.archiving = len(runs) > 0
+	if p.archiving {
 		stored = p.changedLocked()
 	}
 	return runs, stored
@@ -86,7 +88,7 @@ func (p *partition) archived(runs []share.Run, last int64, failure error) {
 		p.state.Archive(r.First, min(r.Last, last))
 	}
 	if failure != nil {
-		p.record(ledger.DeadLetterFailed, failure.Error(), ledger.UndeliveredInfo{
+		p.record(events.DeadLetterFailed, failure.Error(), events.UndeliveredInfo{
 			FirstOffset: runs[0].First, LastOffset: last, DeliveryCount: int32(runs[0].Count),
 		})
 	}
@@ -176,7 +178,7 @@ type sourceReader struct {
 // record returns the record at offset, or nil if it has been deleted or cannot be decoded.
 func (s *sourceReader) record(ctx context.Context, offset int64) (*record.Record, error) {
 	for offset > s.end {
-		read := s.p.read(offset, 1, core.ReadUncommitted, 0)
+		read := s.p.read(offset, 1, partitionstate.ReadUncommitted, 0)
 		f := read.Partitions[0]
 		var data []byte
 		if f.Err == nil && f.Records.Length > 0 {
@@ -186,7 +188,7 @@ func (s *sourceReader) record(ctx context.Context, offset int64) (*record.Record
 		switch {
 		case len(data) > 0 && f.Err == nil:
 			s.decode(data, offset)
-		case errors.Is(f.Err, core.ErrOffsetOutOfRange):
+		case errors.Is(f.Err, partitionstate.ErrOffsetOutOfRange):
 			return nil, nil
 		case f.Err != nil:
 			return nil, f.Err

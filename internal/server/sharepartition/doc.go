@@ -1,4 +1,4 @@
-// Package sharefetch serves ShareFetch and ShareAcknowledge on a partition leader (KIP-932). It keeps the share
+// Package sharepartition serves ShareFetch and ShareAcknowledge on a partition leader (KIP-932). It keeps the share
 // sessions, drives a share.Partition for each group and partition, and stores their changes at the share coordinators.
 // Start with [Manager.Fetch], then partition.go.
 //
@@ -8,4 +8,4 @@
 //
 // Lock order: partition.acquiring or group.releasing, Manager.mu, partition.mu. Only partition.acquiring is held
 // during IO.
-package sharefetch
+package sharepartition

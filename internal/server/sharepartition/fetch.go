@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"context"
@@ -177,12 +177,13 @@ func (f *fetcher) run(ctx context.Context) {
 			f.res.entry(id)
 		}
 		if p := f.open(id, f.req.Check(id)); p != nil {
-			if f.sources = append(f.sources, p); f.added[id] {
+			f.sources = append(f.sources, p)
+			if f.added[id] {
 				p.verify()
 			}
 		}
 	}
-	if f.req.Renew || len(f.sources) == 0 && !f.deferred {
+	if f.req.Renew || (len(f.sources) == 0 && !f.deferred) {
 		return
 	}
 	wait := f.req.MaxWait
@@ -215,7 +216,8 @@ func (f *fetcher) run(ctx context.Context) {
 			expired = true
 		case <-ctx.Done():
 		}
-		if f.res.Waited += f.m.o.Now().Sub(began); ctx.Err() != nil {
+		f.res.Waited += f.m.o.Now().Sub(began)
+		if ctx.Err() != nil {
 			return
 		}
 	}
@@ -252,7 +254,8 @@ func (f *fetcher) reopen() {
 		if errors.Is(cause, errReload) {
 			cause = nil
 		}
-		if f.sources[i] = f.open(p.id, cause); f.sources[i] != nil && f.waiter != nil {
+		f.sources[i] = f.open(p.id, cause)
+		if f.sources[i] != nil && f.waiter != nil {
 			f.sources[i].watch(f.waiter)
 		}
 	}
@@ -279,7 +282,7 @@ func (f *fetcher) attempt(last bool) (done, pending bool) {
 		}
 	}
 	for _, p := range f.sources {
-		if p == nil || q.MaxRecords <= 0 || !q.first && q.bytes <= 0 {
+		if p == nil || q.MaxRecords <= 0 || (!q.first && q.bytes <= 0) {
 			continue
 		}
 		got, err := p.acquire(&q)

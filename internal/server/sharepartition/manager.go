@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"context"
@@ -17,13 +17,14 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Settings holds the settings of a share group that concern the partition leaders.
 type Settings struct {
 	share.Limits
-	Isolation core.Isolation // share.isolation.level
-	// Reset is share.auto.offset.reset: core.LatestTimestamp, core.EarliestTimestamp, or an age in ms.
+	Isolation partitionstate.Isolation // share.isolation.level
+	// Reset is share.auto.offset.reset: partitionstate.LatestTimestamp, partitionstate.EarliestTimestamp, or an age in ms.
 	Reset           int64
 	DeadLetterTopic string // errors.deadletterqueue.topic.name
 	CopyRecords     bool   // errors.deadletterqueue.copy.record.enable
@@ -41,18 +42,19 @@ type Cluster interface {
 	Produce(ctx context.Context, topic string, partition int32, batch record.Batch) error
 }
 
-// Options configures a Manager. Only Memory and Now are optional.
+// Options configures a Manager. Only Memory, Ledger and Now are optional.
 type Options struct {
 	Replicas *replica.Manager
 	Cluster  Cluster
 	Image    func() *metadata.Image
 	Settings func(image *metadata.Image, group string) Settings
 
-	MaxSessions  int           // group.share.max.share.sessions
-	Memory       *shard.Memory // limits the size of all sessions
-	MaxBytes     int           // fetch.max.bytes
-	WriteTimeout time.Duration // for one read or write of state, including retries
+	MaxSessions  int              // group.share.max.share.sessions
+	Memory       *timeline.Memory // limits the size of all sessions
+	MaxBytes     int              // fetch.max.bytes
+	WriteTimeout time.Duration    // for one read or write of state, including retries
 	Logger       *slog.Logger
+	Ledger       *events.Ledger // nil: events are only logged
 	Now          func() time.Time
 }
 
@@ -106,7 +108,7 @@ type Manager struct {
 	groups      map[string]*group
 	total       usage
 	connections map[uint64]usage
-	held        shard.Account
+	held        timeline.Account
 
 	jobMu sync.Mutex // leaf lock; orders the start of jobs before the wait in Close
 	jobs  sync.WaitGroup
@@ -139,7 +141,7 @@ func New(o Options) *Manager {
 		o.Now = time.Now
 	}
 	m := &Manager{
-		o: o, groups: map[string]*group{}, connections: map[uint64]usage{}, held: shard.Account{Memory: o.Memory},
+		o: o, groups: map[string]*group{}, connections: map[uint64]usage{}, held: timeline.Account{Memory: o.Memory},
 		began: time.Now(),
 	}
 	m.life, m.cancel = context.WithCancel(context.Background())
@@ -158,7 +160,7 @@ func (m *Manager) Close() {
 	}
 	m.mu.Unlock()
 	for _, p := range all {
-		p.close(core.ErrClosed)
+		p.close(partitionstate.ErrClosed)
 	}
 	m.jobs.Wait()
 }
@@ -199,14 +201,14 @@ func (m *Manager) partition(s *session, id kafka.TopicIDPartition, load bool) (*
 		return nil, err
 	}
 	role := hosted.Role()
-	if err := role.Check(core.NoEpoch, false, true); err != nil || !load {
+	if err := role.CheckLeader(partitionstate.NoEpoch); err != nil || !load {
 		return nil, err
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	u, used := s.group.uses[id]
 	if s.closed.Load() || !used || m.life.Err() != nil {
-		return nil, core.ErrClosed
+		return nil, partitionstate.ErrClosed
 	}
 	if p = s.group.partitions[id]; p == nil || p.life.Err() != nil {
 		if !m.mayLoad(s.connection) {

@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"context"
@@ -19,7 +19,7 @@ import (
 )
 
 // errReload closes a partition whose state may be loaded again. To a client, it is a leader change.
-var errReload = fmt.Errorf("%w: the share partition was reloaded", core.ErrNotLeaderOrFollower)
+var errReload = fmt.Errorf("%w: the share partition was reloaded", partitionstate.ErrNotLeaderOrFollower)
 
 // Backoff between attempts to load or store state, or to write dead letters.
 const (
@@ -117,7 +117,7 @@ func (p *partition) key() share.Key {
 
 func (p *partition) leads() bool {
 	role := p.hosted.Role()
-	return role.Kind == core.RoleLeader && role.LeaderEpoch == p.leaderEpoch && p.hosted.Err() == nil
+	return role.Kind == partitionstate.RoleLeader && role.LeaderEpoch == p.leaderEpoch && p.hosted.Err() == nil
 }
 
 func (p *partition) logChanged() {
@@ -191,10 +191,10 @@ func (p *partition) load() {
 			p.loaded(&reply.State, fresh)
 			return
 		case errors.Is(reply.Err, share.ErrFencedLeaderEpoch):
-			p.close(core.ErrNotLeaderOrFollower)
+			p.close(partitionstate.ErrNotLeaderOrFollower)
 			return
 		case errors.Is(reply.Err, share.ErrUninitialized):
-			p.close(fmt.Errorf("%w: %v", shard.ErrUnknownServer, reply.Err)) // the code that clients expect
+			p.close(fmt.Errorf("%w: %v", timeline.ErrUnknownServer, reply.Err)) // the code that clients expect
 			return
 		case errors.Is(reply.Err, share.ErrInvalidRequest):
 			p.close(reply.Err)
@@ -217,12 +217,12 @@ func (p *partition) warn(message string, cause error) {
 func (p *partition) resetOffset() (int64, error) {
 	ctx, cancel := context.WithTimeout(p.life, time.Minute)
 	defer cancel()
-	q := core.OffsetQuery{
-		Timestamp: p.m.settingsOf(p.group).Reset, ReplicaID: core.ConsumerID, CurrentLeaderEpoch: p.leaderEpoch,
+	q := partitionstate.OffsetQuery{
+		Timestamp: p.m.settingsOf(p.group).Reset, ReplicaID: partitionstate.ConsumerID, CurrentLeaderEpoch: p.leaderEpoch,
 	}
 	// The end is looked up first, so that no record that arrives meanwhile is skipped.
 	latest := q
-	latest.Timestamp = core.LatestTimestamp
+	latest.Timestamp = partitionstate.LatestTimestamp
 	end, err := p.hosted.ListOffset(ctx, latest)
 	if err != nil || q == latest {
 		return end.Offset, err
@@ -265,7 +265,7 @@ func (p *partition) lock() bool {
 func (p *partition) changedLocked() *commit {
 	for _, r := range p.state.TakeExhausted() {
 		p.m.counts.exhausted.Add(r.Len())
-		p.record(ledger.DeliveryLimitReached, "", ledger.UndeliveredInfo{
+		p.record(events.DeliveryLimitReached, "", events.UndeliveredInfo{
 			FirstOffset: r.First, LastOffset: r.Last, DeliveryCount: int32(r.Count),
 		})
 	}
@@ -281,8 +281,8 @@ func (p *partition) changedLocked() *commit {
 	return p.next
 }
 
-func (p *partition) record(reason ledger.Reason, cause string, info ledger.Payload) {
-	ledger.Record(p.m.o.Logger, ledger.Entry{
+func (p *partition) record(reason events.Reason, cause string, info events.Payload) {
+	p.m.o.Ledger.Record(p.m.o.Logger, events.Entry{
 		Group: p.group.id, Topic: p.hosted.Topic(), Partition: new(p.id.Partition), Reason: reason, Cause: cause,
 		Info: info,
 	})
@@ -293,7 +293,8 @@ func (p *partition) store() {
 	for failures := 0; ; {
 		p.mu.Lock()
 		c := p.next
-		if p.next = nil; p.state == nil || c == nil && failures == 0 {
+		p.next = nil
+		if p.state == nil || (c == nil && failures == 0) {
 			p.writing = false
 			p.mu.Unlock()
 			p.m.evict(p)
@@ -342,7 +343,7 @@ func (p *partition) outcome(err error, report bool) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, share.ErrFencedLeaderEpoch):
-		p.close(core.ErrNotLeaderOrFollower)
+		p.close(partitionstate.ErrNotLeaderOrFollower)
 	case errors.Is(err, share.ErrFencedStateEpoch), errors.Is(err, share.ErrUninitialized):
 		p.close(errReload)
 	case errors.Is(err, share.ErrStateLimit):
@@ -359,7 +360,7 @@ func (p *partition) outcome(err error, report bool) error {
 	if p.m.counts.failedWrites.Add(1); report {
 		p.warn("share partition state was not stored; delivery pauses until a retry succeeds", err)
 	}
-	return shard.ErrCoordinatorNotAvailable
+	return timeline.ErrCoordinatorNotAvailable
 }
 
 // verify checks in the background that the state has not been reset or deleted since it was loaded.
@@ -430,7 +431,8 @@ func (p *partition) expire() {
 	}
 	now := p.m.lockTime()
 	expired, next := p.state.Expire(now)
-	if p.timerAt = 0; next != 0 {
+	p.timerAt = 0
+	if next != 0 {
 		p.expireAtLocked(now, next)
 	}
 	if expired > 0 {
@@ -446,7 +448,7 @@ func (p *partition) nextLocked(maxRecords int64) (from, span int64) {
 	}
 	pos := p.hosted.Positions()
 	bound := pos.HighWatermark
-	if p.m.settingsOf(p.group).Isolation == core.ReadCommitted {
+	if p.m.settingsOf(p.group).Isolation == partitionstate.ReadCommitted {
 		bound = pos.LastStable
 	}
 	if from, span = p.state.Next(maxRecords); from >= bound && from >= pos.LogStart {

@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"fmt"
@@ -124,7 +124,8 @@ func (g *group) replace(before, after []kafka.TopicIDPartition) (unused []*parti
 	count := func(ids []kafka.TopicIDPartition, n int) {
 		for _, id := range ids {
 			u := g.uses[id]
-			if u.sessions += n; u.sessions > 0 {
+			u.sessions += n
+			if u.sessions > 0 {
 				g.uses[id] = u
 			} else {
 				delete(g.uses, id)

@@ -1,4 +1,4 @@
-package sharefetch
+package sharepartition
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 func openSession(m *Manager, connection uint64, member string) (turn, error) {
@@ -48,7 +48,7 @@ func TestOneConnectionCannotTakeAllSessionsOrLoads(t *testing.T) {
 
 func TestASessionCanBeReopenedWhileTheMemoryIsFull(t *testing.T) {
 	t.Parallel()
-	memory := &shard.Memory{Max: 2 * sessionSize}
+	memory := &timeline.Memory{Max: 2 * sessionSize}
 	m := New(Options{MaxSessions: 10, Memory: memory})
 	defer m.Close()
 	for connection := range uint64(3) {
@@ -87,8 +87,8 @@ func TestClosingASessionBlocksNoOtherRequest(t *testing.T) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	go m.end(closing.session)
-	testutil.Until(t, "the session to close", closing.closed.Load)
-	testutil.Until(t, "the manager's lock", m.mu.TryLock)
+	harness.Until(t, "the session to close", closing.closed.Load)
+	harness.Until(t, "the manager's lock", m.mu.TryLock)
 	m.mu.Unlock()
 	if closing.group.releasing.TryLock() {
 		t.Error("a new session of the member would not wait for the release")

@@ -5,11 +5,12 @@ import (
 	"path/filepath"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // BallastName is the reserve file, which preallocates part of the reserve. Shrinking it lets the node start or write
 // metadata on a completely full disk.
-const BallastName = ".stele-reserve"
+const BallastName = extension.FileReserve
 
 const (
 	// MaxBallast is the maximum size of the reserve file in bytes.

@@ -138,7 +138,7 @@ func (l *policy) settle(free int64) (changed bool) {
 
 // rejects reports whether a write of n bytes must be rejected, and if so enters the Reserve level.
 func (l *policy) rejects(n, free int64) bool {
-	if l.limits.Reserve <= 0 || l.level != Reserve && free-n >= l.limits.Reserve {
+	if l.limits.Reserve <= 0 || (l.level != Reserve && free-n >= l.limits.Reserve) {
 		return false
 	}
 	l.level, l.wanted = Reserve, max(l.wanted, n)

@@ -31,9 +31,9 @@ func TestDefaultLimitsScaleWithTheVolume(t *testing.T) {
 	}
 }
 
-// TestE072_disk_space_levels: a filling volume passes through the warning, soft limit and reserve levels with the
+// A filling volume passes through the warning, soft limit and reserve levels with the
 // expected forecast, and leaves each with hysteresis when space is freed.
-func TestE072_disk_space_levels(t *testing.T) {
+func TestFillingVolumePassesThroughEachLevel(t *testing.T) {
 	t.Parallel()
 	type step struct {
 		seconds int // time since the previous step
@@ -73,8 +73,8 @@ func TestE072_disk_space_levels(t *testing.T) {
 			if !ok {
 				left = unknown
 			}
-			if l.level != s.level || left.Round(time.Millisecond) != s.left.Round(time.Millisecond) &&
-				s.left != unknown || ok != (s.left != unknown) {
+			if l.level != s.level || (left.Round(time.Millisecond) != s.left.Round(time.Millisecond) &&
+				s.left != unknown) || ok != (s.left != unknown) {
 				t.Errorf("%s, step %d: %v, %v left, want %v, %v", name, i, l.level, left, s.level, s.left)
 			}
 			if changed != (level != l.level) {
@@ -121,7 +121,8 @@ func TestPacerHoldsTheRate(t *testing.T) {
 		}
 		last = rate
 	}
-	if l.level = Filling; func() bool { _, ok := l.rate(1); return ok }() {
+	l.level = Filling
+	if func() bool { _, ok := l.rate(1); return ok }() {
 		t.Error("slowed above the soft limit")
 	}
 	rapid.Check(t, func(t *rapid.T) {

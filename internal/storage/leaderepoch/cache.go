@@ -1,9 +1,9 @@
-// Package epoch implements a replica's leader epoch cache (KIP-101, KIP-279) and its checkpoint file. Followers and
+// Package leaderepoch implements a replica's leader epoch cache (KIP-101, KIP-279) and its checkpoint file. Followers and
 // consumers use the cache to find where their log diverges from the leader's.
 //
 // Start with [Cache.Assign] and [Cache.EndOffsetFor]. Entries strictly increase in both epoch and offset. A Cache is
 // immutable, so the package has no locks.
-package epoch
+package leaderepoch
 
 import (
 	"fmt"

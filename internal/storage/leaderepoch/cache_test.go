@@ -1,4 +1,4 @@
-package epoch
+package leaderepoch
 
 import (
 	"testing"
@@ -100,7 +100,7 @@ func TestEpochVectorsLookup(t *testing.T) {
 		0: -1, 19: -1, 20: 2, 34: 2, 35: 3, 49: 3, 50: 6, 79: 6, 80: 7, 99: 7, 100: 7, 1000: 7,
 	} {
 		got, ok := c.ForOffset(o)
-		if ok != (want >= 0) || ok && got != want {
+		if ok != (want >= 0) || (ok && got != want) {
 			t.Errorf("epochForOffset(%d) = %d, %v; want %d", o, got, ok, want)
 		}
 	}

@@ -1,4 +1,4 @@
-package epoch
+package leaderepoch
 
 import (
 	"bytes"

@@ -1,4 +1,4 @@
-package epoch
+package leaderepoch
 
 import (
 	"errors"
@@ -43,7 +43,7 @@ func TestCheckpointDamage(t *testing.T) {
 	} {
 		_, err := Parse([]byte(in))
 		var bad *CorruptError
-		if (err == nil) != ok || err != nil && !errors.As(err, &bad) {
+		if (err == nil) != ok || (err != nil && !errors.As(err, &bad)) {
 			t.Errorf("%q: %v", in, err)
 		}
 	}

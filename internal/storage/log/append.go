@@ -8,12 +8,14 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // AppendOrigin identifies the source of an append, which determines how it is validated.
@@ -99,6 +101,7 @@ func describeBatch(b record.Batch, at int) batchInfo {
 // With OriginQuorum, records may hold several batches, which are stored unchanged.
 func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions) (AppendInfo, error) {
 	if o.Origin == OriginQuorum {
+		// The quorum has already assigned offsets and epochs, so these batches take the follower's path.
 		return l.appendAsIs(records, math.MaxInt32, &o)
 	}
 	batch, err := record.SplitProduce(records)
@@ -113,16 +116,22 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 	if err != nil {
 		return AppendInfo{}, err
 	}
-	batch, info.Rebuilt, info.MaxTimestamp, info.Bytes =
-		valid.Batch, valid.Rebuilt, valid.MaxTimestamp, len(valid.Batch)
+	batch = valid.Batch
+	info.Rebuilt = valid.Rebuilt
+	info.MaxTimestamp = valid.MaxTimestamp
+	info.Bytes = len(batch)
 	if c.LogAppendTime {
+		// The validation has stamped the batch with the broker's time, which the response must report.
 		info.LogAppendTime = batch.MaxTimestamp()
 	}
 	if len(batch) > int(c.SegmentBytes) {
+		// Not even an empty segment could hold the batch.
 		return AppendInfo{}, &RecordListTooLargeError{len(batch), int(c.SegmentBytes)}
 	}
 	if o.Origin == OriginClient {
-		if info.Throttle, err = l.o.space.Admit(len(batch), l.o.Now); err != nil {
+		// Only clients are throttled or rejected. The disk reserve is kept for markers and coordinators.
+		info.Throttle, err = l.o.space.Admit(len(batch), l.o.Now)
+		if err != nil {
 			return AppendInfo{}, l.retriableError("append", err)
 		}
 	}
@@ -137,11 +146,13 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 		return AppendInfo{}, err
 	}
 	if duplicate != nil {
+		// A retry gets the response of the original (P11), and like that must wait for a pending flush.
 		return AppendInfo{BaseOffset: duplicate.BaseOffset(), LastOffset: duplicate.LastOffset,
 			LogAppendTime:  duplicate.Timestamp,
 			LogStartOffset: l.logStart, Duplicate: true, MaxTimestamp: duplicate.Timestamp,
-			Held: l.held(duplicate.LastOffset), Throttle: info.Throttle}, nil
+			Held: l.deferred.holds(duplicate.LastOffset), Throttle: info.Throttle}, nil
 	}
+	// A replica can be elected before it has copied all of a compacted log. From here on its records are its own.
 	if err := l.endCopy(); err != nil {
 		return AppendInfo{}, err
 	}
@@ -149,11 +160,12 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 	batch.SetPartitionLeaderEpoch(leaderEpoch)
 	l.batches = append(l.batches[:0], describeBatch(batch, 0))
 	info.BaseOffset, info.LastOffset = batch.BaseOffset(), batch.LastOffset()
-	info.SyncedEpochs = l.epochsStale
-	if err := l.store(batch, l.batches, o.Alone, o.Deferred); err != nil {
+	info.SyncedEpochs = l.epochs.needsSave()
+	if err := l.store(batch, l.batches, storeOptions{alone: o.Alone, deferred: o.Deferred}); err != nil {
 		return AppendInfo{}, err
 	}
-	info.LogStartOffset, info.Held = l.logStart, l.held(info.LastOffset)
+	info.LogStartOffset = l.logStart
+	info.Held = l.deferred.holds(info.LastOffset)
 	info.Replicated = o.Alone && !info.Held
 	return info, nil
 }
@@ -170,6 +182,7 @@ func validateOptions(c *Config, o *AppendOptions) record.ValidateOptions {
 	if c.LogAppendTime {
 		v.TimestampType = record.LogAppendTime
 	}
+	// compression.type=producer names no codec, and keeps that of the batch.
 	if codec, ok := record.ParseCodec(c.CompressionType); ok {
 		v.Convert, v.Codec = true, codec
 		switch codec {
@@ -188,42 +201,56 @@ func (l *Log) leaderMayAppend(leaderEpoch int32, o *AppendOptions) error {
 	if err := l.usable(); err != nil {
 		return err
 	}
-	if last, ok := l.epochs.Latest(); ok && last.Epoch > leaderEpoch {
+	if last, ok := l.epochs.cache.Latest(); ok && last.Epoch > leaderEpoch {
+		// The caller's leadership has ended while it waited for the lock, or before. Epochs must not decrease (P1).
 		return &UnexpectedEpochError{Latest: last.Epoch, Got: leaderEpoch, Offset: l.leo}
 	}
 	if o.CheckEndOffset && o.ExpectedEndOffset != l.leo {
+		// The caller prepared the batch for an offset at which the log does not end.
 		return &UnexpectedOffsetError{Expected: l.leo, Got: o.ExpectedEndOffset}
 	}
 	return nil
 }
 
+// checkProducer validates b against its producer's state. If b is a retry, it returns the original batch.
 func (l *Log) checkProducer(b record.Batch, o *AppendOptions, c *Config) (*producer.BatchMetadata, error) {
+	table := &l.producers.table
 	if l.leo == 0 {
-		l.producers.Complete = true // the partition has never had a record
+		table.Complete = true // the partition has never had a record
 	}
 	if !b.HasProducerID() {
+		// The producer is not idempotent, so there is no sequence number to check.
 		return nil, nil
 	}
-	if !b.IsControl() {
-		if o.Origin == OriginClient && !l.admitsProducer(b.ProducerID()) {
-			return nil, ErrTooManyProducers
+	if b.IsControl() {
+		// A marker has no sequence number. Only its producer epoch and coordinator epoch can be stale.
+		marker, isMarker, err := record.ParseEndTxnMarker(b)
+		if err != nil || !isMarker {
+			return nil, err
 		}
-		g := l.guards[b.ProducerID()]
-		opts := producer.CheckOptions{
-			FromClient: o.Origin == OriginClient, GuardExpired: o.Guard.Held() && o.Guard.g != g,
-			Unverified: c.TxnVerificationStrict && !o.TxnVerified && (g == nil || o.Guard.g != g),
-			TxnV2:      o.TxnV2 || o.Guard.Held() && o.Guard.g.v2, MaxFirstSequence: math.MaxInt32,
-		}
-		if g != nil {
-			opts.MaxFirstSequence = g.lowest
-		}
-		return l.producers.Check(b, opts)
+		return nil, table.CheckMarker(marker, o.TxnV2)
 	}
-	m, ok, err := record.ParseEndTxnMarker(b)
-	if err != nil || !ok {
-		return nil, err
+	if o.Origin == OriginClient && !l.admitsProducer(b.ProducerID()) {
+		// Only clients are limited. The broker's own writes must not fail because of a flood of producer IDs.
+		return nil, ErrTooManyProducers
 	}
-	return nil, l.producers.CheckMarker(m, o.TxnV2)
+	// A marker that arrived during the verification has removed the guard. The batch would then open a transaction that
+	// no coordinator ends (KIP-890).
+	current := l.producers.guards[b.ProducerID()]
+	guardValid := current != nil && o.Guard.g == current
+	guardIsV2 := o.Guard.Held() && o.Guard.g.v2
+	opts := producer.CheckOptions{
+		FromClient:       o.Origin == OriginClient,
+		GuardExpired:     o.Guard.Held() && !guardValid,
+		Unverified:       c.TxnVerificationStrict && !o.TxnVerified && !guardValid,
+		TxnV2:            o.TxnV2 || guardIsV2,
+		MaxFirstSequence: math.MaxInt32,
+	}
+	if current != nil {
+		// An earlier batch may still await its verification, and must not be overtaken.
+		opts.MaxFirstSequence = current.lowest
+	}
+	return table.Check(b, opts)
 }
 
 // AppendAsFollower appends fetched batches unchanged. It stops before the first batch with a leader epoch above
@@ -243,6 +270,7 @@ func (l *Log) AppendAsFollowerDeferred(records []byte, maxEpoch int32) (AppendIn
 
 func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (AppendInfo, error) {
 	clientBytes := 0
+	// Verify all CRCs before taking the lock, so that a corrupt response appends nothing.
 	for b, err := range record.Batches(records) {
 		if err == nil {
 			err = b.VerifyCRC()
@@ -255,8 +283,8 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 		}
 	}
 	// As on the leader, the disk reserve is kept for markers, coordinators and the metadata log.
-	if clientBytes > 0 && o.Origin != OriginQuorum && l.o.Topic != kafka.GroupTopic &&
-		l.o.Topic != kafka.TransactionTopic {
+	isInternal := o.Origin == OriginQuorum || l.o.Topic == kafka.GroupTopic || l.o.Topic == kafka.TransactionTopic
+	if clientBytes > 0 && !isInternal {
 		if _, err := l.o.space.Admit(clientBytes, l.o.Now); err != nil {
 			return AppendInfo{}, l.retriableError("append", err)
 		}
@@ -271,10 +299,11 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 	}
 	info := AppendInfo{BaseOffset: l.leo, LastOffset: l.leo - 1, LogAppendTime: -1, MaxTimestamp: record.NoTimestamp,
 		LogStartOffset: l.logStart}
-	if err := l.followerMayAppend(records, maxEpoch, o.Origin == OriginQuorum); err != nil {
+	if err := l.followerMayAppend(records, maxEpoch, o.Origin); err != nil {
 		return AppendInfo{}, err
 	}
 	if len(l.batches) == 0 {
+		// The response had no whole batch, or only batches of a later leader epoch.
 		return info, nil
 	}
 	info.BaseOffset = l.batches[0].base
@@ -283,7 +312,7 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 		info.Bytes += b.size
 	}
 	info.LastOffset = l.batches[len(l.batches)-1].last
-	err := l.store(records, l.batches, false, o.Deferred)
+	err := l.store(records, l.batches, storeOptions{deferred: o.Deferred})
 	info.LogStartOffset = l.logStart
 	if err != nil {
 		return AppendInfo{}, err
@@ -291,47 +320,56 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 	return info, nil
 }
 
-// followerMayAppend validates offsets and epochs and fills l.batches. If contiguous is set, it rejects offset gaps.
-func (l *Log) followerMayAppend(records []byte, maxEpoch int32, contiguous bool) error {
+// followerMayAppend validates offsets and epochs and fills l.batches.
+func (l *Log) followerMayAppend(records []byte, maxEpoch int32, origin AppendOrigin) error {
 	l.batches = l.batches[:0]
 	expected, at := l.leo, 0
-	latest := record.NoLeaderEpoch
-	if last, ok := l.epochs.Latest(); ok {
-		latest = last.Epoch
-	}
+	latest := l.epochs.latest()
 	for b := range record.Batches(records) {
-		i := describeBatch(b, at)
-		if i.epoch > maxEpoch {
+		info := describeBatch(b, at)
+		if info.epoch > maxEpoch {
+			// The follower has not checked its log for divergence against that epoch's leader yet.
 			return nil
 		}
-		if i.base < expected || contiguous && i.base != expected || i.last < i.base {
-			return &UnexpectedOffsetError{Expected: expected, Got: i.base}
+		// Compaction leaves gaps in a leader's log, but the metadata log has none.
+		illegalGap := origin == OriginQuorum && info.base > expected
+		if info.base < expected || illegalGap || info.last < info.base {
+			return &UnexpectedOffsetError{Expected: expected, Got: info.base}
 		}
-		if i.epoch >= 0 {
-			if i.epoch < latest {
-				return &UnexpectedEpochError{Latest: latest, Got: i.epoch, Offset: i.base}
+		// A batch may have no leader epoch, and then cannot be out of order.
+		if info.epoch >= 0 {
+			if info.epoch < latest {
+				// The batch belongs to a history from which this log has diverged (P1).
+				return &UnexpectedEpochError{Latest: latest, Got: info.epoch, Offset: info.base}
 			}
-			latest = i.epoch
+			latest = info.epoch
 		}
-		l.batches = append(l.batches, i)
-		expected = i.last + 1
-		at += i.size
+		l.batches = append(l.batches, info)
+		expected = info.last + 1
+		at += info.size
 	}
 	return nil
 }
 
+// storeOptions has the fields of AppendOptions that apply to store.
+type storeOptions struct{ alone, deferred bool }
+
 // store persists new leader epochs, writes validated batches with one write per segment, flushes if required, and
 // publishes a new view. A panic leaves the state unknown, so it fails the log. The caller holds mu.
-func (l *Log) store(data []byte, batches []batchInfo, alone, deferred bool) (err error) {
+func (l *Log) store(data []byte, batches []batchInfo, o storeOptions) (err error) {
+	if invariant.Enabled {
+		l.checkBatches(batches)
+	}
 	defer func() {
 		if r := recover(); r != nil {
 			err = l.corrupt(l.leo, fmt.Errorf("%w: %v", errPanic, r))
 		}
 	}()
+	// Offsets may be reused from here on, so whatever removed their earlier records must be durable first.
 	if err := l.savePositionsDue(); err != nil {
 		return err
 	}
-	if err := l.syncFound(); err != nil {
+	if err := l.syncInheritedTail(); err != nil {
 		return err
 	}
 	if err := l.assignEpochs(batches); err != nil {
@@ -339,44 +377,65 @@ func (l *Log) store(data []byte, batches []batchInfo, alone, deferred bool) (err
 	}
 	published := l.leo
 	for len(batches) > 0 {
-		if l.mustRoll(&batches[0], l.active.size, l.active.size > 0) {
+		if l.mustRoll(&batches[0], l.active.size) {
 			if err := l.roll(l.nextBase(&batches[0])); err != nil {
 				return l.afterFailure(published, l.diskError("roll", err))
 			}
 		}
-		n, size := 1, batches[0].size
-		for n < len(batches) && !l.mustRoll(&batches[n], l.active.size+int64(size), true) && l.indexHasSpace(n) {
-			size += batches[n].size
-			n++
-		}
-		if err := l.writeRun(data[batches[0].at:batches[0].at+size], batches[:n]); err != nil {
+		count, size := l.nextRun(batches)
+		start := batches[0].at
+		if err := l.writeRun(data[start:start+size], batches[:count]); err != nil {
+			if invariant.Enabled {
+				l.checkRolledBack(&batches[0])
+			}
 			return l.afterFailure(published, err)
 		}
-		batches = batches[n:]
+		batches = batches[count:]
 	}
 	if l.pendingIndex() > pendingIndexEntries {
-		if err := l.writeIndexes(false); err != nil {
+		// The batches are written, so a failure here must not fail the append.
+		if err := l.writeIndexes(skipEmptyIndexes); err != nil {
 			l.reportIndexError(err)
 		}
 	}
-	if c := l.config.Load(); l.leo-l.recoveryPoint.Load() >= c.FlushMessages || l.heldFrom >= 0 {
-		if deferred {
+	// Acknowledgements keep their order: behind a batch that awaits a flush, this one does too.
+	flushDue := l.leo-l.RecoveryPoint() >= l.config.Load().FlushMessages
+	if flushDue || l.deferred.holding {
+		if o.deferred {
+			// Readers may see the batch at once, but View.AckEnd stays before it.
 			l.flushLater(published)
 		} else if err := l.flushLocked(); err != nil {
 			return err
 		}
 	}
-	if alone && l.heldFrom < 0 {
+	if o.alone && !l.deferred.holding {
+		// With no other replica and no flush to wait for, the batch is committed.
 		l.setHighWatermark(l.leo)
 	}
 	l.publish()
 	return nil
 }
 
+// nextRun returns the number and total bytes of the leading batches that fit into the active segment. The first one is
+// known to fit.
+func (l *Log) nextRun(batches []batchInfo) (count, size int) {
+	count, size = 1, batches[0].size
+	for count < len(batches) {
+		// The run's index entries are not added yet, so reserve one for each batch.
+		if l.mustRoll(&batches[count], l.active.size+int64(size)) || !l.indexHasSpace(count) {
+			break
+		}
+		size += batches[count].size
+		count++
+	}
+	return count, size
+}
+
 // nextBase returns the base offset of a new segment for b. It uses the log end offset even if b starts later, so that
 // uncompacted segments are contiguous and recovery can detect a lost segment tail.
 func (l *Log) nextBase(b *batchInfo) int64 {
 	if b.last-l.leo > math.MaxInt32 {
+		// The gap is too wide for an index, which stores offsets relative to the base in 32 bits.
 		return b.base
 	}
 	return l.leo
@@ -385,11 +444,10 @@ func (l *Log) nextBase(b *batchInfo) int64 {
 // afterFailure publishes the batches written before an append failed, drops the epochs of the others from the cache,
 // and returns err. The epoch checkpoint is corrected by the next append.
 func (l *Log) afterFailure(published int64, err error) error {
-	if c := l.epochs.TruncateFromEnd(l.leo + 1); !c.Equal(l.epochs) {
-		l.epochs, l.epochsStale = c, true
-		published = -1 // a roll may have published the dropped epochs
-	}
-	if l.leo != published {
+	// An epoch that starts exactly at the log end offset stays: it may be the current leader's. A roll may have
+	// published the dropped ones.
+	droppedEpochs := l.epochs.update(l.epochs.cache.TruncateFromEnd(l.leo + 1))
+	if droppedEpochs || l.leo != published {
 		l.publish()
 	}
 	return err
@@ -408,22 +466,18 @@ func (l *Log) pendingIndex() int {
 // assignEpochs checkpoints the batches' leader epochs before the batches are written. On failure the epoch cache is
 // unchanged.
 func (l *Log) assignEpochs(batches []batchInfo) error {
-	before := l.epochs
+	before := l.epochs.cache
 	for i := range batches {
 		if batches[i].epoch < 0 {
 			continue
 		}
-		next, changed, err := l.epochs.Assign(batches[i].epoch, batches[i].base)
-		if err != nil {
+		if _, err := l.epochs.assign(batches[i].epoch, batches[i].base); err != nil {
 			return err
-		}
-		if changed {
-			l.epochs, l.epochsStale = next, true
 		}
 	}
 	if err := l.persistNewEpochs(); err != nil {
-		l.epochs, l.epochsStale = before, true // the file may hold the old or the new epochs
-		return l.diskError("write "+epoch.CheckpointName, err)
+		l.epochs.set(before)
+		return l.diskError("write "+leaderepoch.CheckpointName, err)
 	}
 	return nil
 }
@@ -432,8 +486,11 @@ func (l *Log) assignEpochs(batches []batchInfo) error {
 // retriable; any other error takes the log directory offline.
 func (l *Log) diskError(op string, err error) error {
 	var se *StorageError
-	if errors.As(err, &se) && (!se.Offline || l.failed != nil) {
-		return err
+	if errors.As(err, &se) {
+		// A callee has classified the error. If it calls for going offline, this log may have yet to do so.
+		if alreadyHandled := !se.Offline || l.failed != nil; alreadyHandled {
+			return err
+		}
 	}
 	if IsFull(err) || outOfHandles(err) {
 		return l.retriableError(op, err)
@@ -445,22 +502,19 @@ func (l *Log) diskError(op string, err error) error {
 func IsFull(err error) bool { return errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) }
 
 // mustRoll reports whether b needs a new segment, given an active segment of size bytes.
-func (l *Log) mustRoll(b *batchInfo, size int64, notEmpty bool) bool {
-	base := l.list.last().base
-	if b.last-base > math.MaxInt32 {
+func (l *Log) mustRoll(b *batchInfo, size int64) bool {
+	if b.last-l.list.last().base > math.MaxInt32 {
+		// An index stores offsets relative to the segment's base in 32 bits.
 		return true
 	}
-	if !notEmpty {
+	if size == 0 {
+		// A new segment would have no more room than this one.
 		return false
 	}
 	c := l.config.Load()
-	if size > int64(c.SegmentBytes)-int64(b.size) || size+int64(b.size) > math.MaxInt32 {
-		return true
-	}
-	if len(l.active.offsets.Entries) >= c.maxOffsetEntries() || len(l.active.times.Entries) >= c.maxTimeEntries() {
-		return true
-	}
-	return l.tooOld(b, c)
+	segmentFull := size > int64(c.SegmentBytes)-int64(b.size) || size+int64(b.size) > math.MaxInt32
+	indexFull := !l.indexHasSpace(0)
+	return segmentFull || indexFull || l.tooOld(b, c)
 }
 
 // tooOld reports whether segment.ms has elapsed between the segment's first batch and b. A first timestamp of 0 is
@@ -470,6 +524,7 @@ func (l *Log) tooOld(b *batchInfo, c *Config) bool {
 	if first := l.activeMeta.firstTimestamp; first > 0 {
 		return saturate.Add(b.maxTimestamp, -first) > limit
 	}
+	// Without a timestamp to compare with, the broker's clock decides.
 	return l.active.size > 0 && l.now().UnixMilli()-l.activeMeta.created.UnixMilli() > limit
 }
 
@@ -478,13 +533,14 @@ func (l *Log) roll(base int64) error {
 	vfs.Failpoint("log-roll")
 	old := l.list.last()
 	if l.active.size == 0 && old.base == base {
+		// The new segment would be the same empty file.
 		return nil
 	}
 	sealed, err := l.seal()
 	if err != nil {
 		return err
 	}
-	if l.recoveryPoint.Load() >= base {
+	if l.RecoveryPoint() >= base {
 		// The segment is below the recovery point, so recovery will skip it once a newer segment exists. Sync its
 		// indexes first.
 		if err := l.syncIndexes(l.o.Dir, old.base); err != nil {
@@ -498,22 +554,25 @@ func (l *Log) roll(base int64) error {
 	if err != nil {
 		return err
 	}
-	if err := l.writeSnapshot(base, false); err != nil {
+	// The snapshot only shortens a replay, so the roll goes on without it.
+	if err := l.writeSnapshot(base, syncLater); err != nil {
 		l.o.Logger.Warn("failed to write producer snapshot", "topic", l.o.Topic, "partition", l.o.Partition,
 			"offset", base, "cause", err)
 	}
 	old.sealed = sealed
 	l.setSegments(append(slices.Clip(l.list.segs), next))
-	l.active, l.activeMeta = emptyState(base), l.newMeta()
+	l.active = emptyState(base)
+	l.activeMeta = l.newMeta()
 	l.publish()
-	if l.recoveryPoint.Load() >= base {
-		if err := l.syncFile(l.path(snapshotName(base))); err != nil {
+	if l.RecoveryPoint() >= base {
+		// Recovery would start at the new segment already, so its name and its snapshot cannot wait for a flush.
+		if err := l.syncFile(l.path(segment.SnapshotName(base))); err != nil {
 			return l.offline("roll", err)
 		}
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 			return l.offline("roll", err)
 		}
-		l.dirSynced = l.dirChanges
+		l.durable.dirWasSynced()
 	}
 	l.event(Event{Kind: EventSegmentRolled, From: old.base, To: base, Cause: "append"})
 	l.queueSync()
@@ -521,14 +580,19 @@ func (l *Log) roll(base int64) error {
 }
 
 // setSegments replaces the segment list. The caller must then call publish.
-func (l *Log) setSegments(segs []*segment) {
+func (l *Log) setSegments(segs []*logSegment) {
+	if invariant.Enabled {
+		l.checkSegments(segs)
+	}
 	old := l.list
 	for _, s := range segs {
 		if s.lent == nil {
+			// Wrap each file once, so that a read does not allocate a wrapper.
 			s.lent = lentFile{s.file, l}
 		}
 	}
-	l.list, l.loaded = newSegmentList(segs), loadedState{}
+	l.list = newSegmentList(segs)
+	l.opened.loaded = loadedState{} // the files have changed since Open
 	l.sealedSize = 0
 	for _, s := range segs[:len(segs)-1] {
 		l.sealedSize += s.sealed.size
@@ -542,64 +606,79 @@ func (l *Log) setSegments(segs []*segment) {
 // after the write succeeds.
 func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	seg, pos := l.list.last(), l.active.size
-	written, committing := false, false
+	stage := stagePreparing
 	defer func() {
 		if r := recover(); r != nil {
-			err = l.afterPanic(fmt.Errorf("%w: %v", errPanic, r), written, committing, seg, pos)
+			err = l.afterPanic(fmt.Errorf("%w: %v", errPanic, r), stage, seg, pos)
 		}
 	}()
 	st, meta := l.active, l.activeMeta
 	interval := int64(l.config.Load().IndexIntervalBytes)
 	for i := range batches {
 		if st.size == 0 {
+			// segment.ms is measured from the segment's first batch.
 			meta.firstTimestamp = batches[i].maxTimestamp
 		}
 		st.add(seg.base, &batches[i], &meta.sinceIndexEntry, interval)
 	}
-	written = true
+	stage = stageWriting
 	if _, err := seg.file.WriteAt(data, pos); err != nil {
 		return l.rollBack(seg, pos, err)
 	}
 	vfs.Failpoint("log-append-written")
 
-	committing = true
+	stage = stageCommitting
 	wall := l.now().UnixMilli()
-	known := len(l.producers.ByID)
+	known := len(l.producers.table.ByID)
 	for i := range batches {
 		b := record.Batch(data[batches[i].at-batches[0].at:][:batches[i].size])
-		if aborted, ok := l.producers.Appended(b, wall); ok {
+		if aborted, ok := l.producers.table.Appended(b, wall); ok {
+			// The batch is an abort marker. read_committed needs the transaction in this segment's index.
 			st.txns = append(st.txns, aborted)
 		}
-		l.unguard(b)
+		l.producers.guards.appended(b)
 	}
-	if len(l.producers.ByID) > known && l.overProducerLimit() {
-		l.evictIdleProducers()
+	if len(l.producers.table.ByID) > known && l.overProducerLimit() {
+		// A follower cannot reject a producer that its leader has admitted, so it can only evict idle ones.
+		l.producers.evictIdle(l.now(), l.o.Producers)
 	}
-	l.active, l.activeMeta, l.leo = st, meta, st.end
+	l.active = st
+	l.activeMeta = meta
+	l.leo = st.end
 	return nil
 }
 
 // rollBack truncates the file to pos after a failed write and syncs it, so that a crash cannot resurrect the bytes at
 // offsets that have been reused.
-func (l *Log) rollBack(seg *segment, pos int64, cause error) error {
+func (l *Log) rollBack(seg *logSegment, pos int64, cause error) error {
 	if err := seg.file.Truncate(pos); err != nil {
 		return l.offline("roll back append", errors.Join(err, cause))
 	}
 	if err := seg.file.Sync(); err != nil {
 		return l.offline("roll back append", errors.Join(err, cause))
 	}
-	l.activeMeta.allocated = false
+	l.activeMeta.allocated = false // the truncation has removed the preallocated space too
 	l.event(Event{Kind: EventAppendRolledBack, From: l.leo, To: l.leo, Cause: cause.Error()})
 	return l.retriableError("append", cause)
 }
 
-// afterPanic rolls back an append that panicked. If the in-memory state was partly updated, it also fails the log.
-func (l *Log) afterPanic(cause error, written, committing bool, seg *segment, pos int64) error {
-	if !written {
+// writeStage is how far writeRun has got.
+type writeStage uint8
+
+const (
+	stagePreparing  writeStage = iota // nothing has changed
+	stageWriting                      // the file may have some of the bytes
+	stageCommitting                   // the producer state may have some of the batches
+)
+
+// afterPanic cleans up after a panic in writeRun. The log stays usable only if it was the write itself that panicked.
+func (l *Log) afterPanic(cause error, stage writeStage, seg *logSegment, pos int64) error {
+	if stage == stagePreparing {
 		return l.corrupt(l.leo, cause)
 	}
 	err := l.rollBack(seg, pos, cause)
-	if committing && l.failed == nil {
+	if stage == stageCommitting && l.failed == nil {
+		// The producer state cannot be rolled back, and would take a retry of these batches for a duplicate.
 		return l.corrupt(l.leo, cause)
 	}
 	return err

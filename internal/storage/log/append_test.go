@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // onFault wraps the tester's file system for fault injection.
@@ -27,7 +28,7 @@ func (x *tester) onFault() *vfs.Fault {
 
 // Timestamp lookups and retention run while a writer with alternating timestamps rolls constantly. No call fails and
 // the max timestamp never decreases.
-func TestA1_readers_under_a_rolling_writer(t *testing.T) {
+func TestReadersAreConsistentUnderARollingWriter(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1200, IndexIntervalBytes: 100, RetentionBytes: 2500, RetentionMs: -1})
 	rolled := make(chan *View, 4) // views published by a roll, before its triggering batch
@@ -115,7 +116,7 @@ func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 	t.Logf("%d appends in %d segments and %d operations of readers in %v", n, x.log.SegmentCount(), operations.Load(),
 		time.Since(began).Round(time.Millisecond))
 	if x.leo() != n {
-		t.Errorf("end offset %d", x.leo())
+		t.Errorf("end offset %d, want %v", x.leo(), n)
 	}
 	v := x.log.View()
 	defer v.Release()
@@ -133,7 +134,7 @@ func TestA1_readers_under_a_rolling_writer(t *testing.T) {
 
 // A max timestamp reader pauses just after a roll while two batches with decreasing timestamps arrive. Both appends
 // succeed and the max is preserved.
-func TestA2_reader_across_a_roll(t *testing.T) {
+func TestPausedReaderDoesNotChangeOffsetsAcrossARoll(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 1, SegmentBytes: 2400})
 	x.now = time.UnixMilli(1749554797191)
@@ -160,7 +161,7 @@ func TestA2_reader_across_a_roll(t *testing.T) {
 }
 
 // A failed index write does not fail the produce, shift offsets or break lookups.
-func TestA3_index_write_fails(t *testing.T) {
+func TestFailedIndexWriteDoesNotFailTheAppend(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 2000, IndexIntervalBytes: 100})
 	f := x.onFault()
@@ -183,7 +184,7 @@ func TestA3_index_write_fails(t *testing.T) {
 	}
 	check()
 	if x.count(EventRebuilt) == 0 {
-		t.Error("no event was emitted")
+		t.Error("got no event, want EventRebuilt")
 	}
 	f.Clear()
 	x.close().open(clean)
@@ -191,32 +192,33 @@ func TestA3_index_write_fails(t *testing.T) {
 }
 
 // A panic during an append rolls back its bytes, and the next batch gets its offset.
-func TestA4_panic_during_an_append(t *testing.T) {
+func TestPanicDuringAnAppendRollsItBack(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	f := x.onFault()
 	x.open().append(batch(100, 2000, ts0))
-	size := len(x.file(logName(0)))
+	size := len(x.file(segment.LogName(0)))
 	f.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Panic: true, Short: 1 << 20})
 	_, err := x.try(batch(10, 400, ts0), 0, AppendOptions{})
 	var se *StorageError
 	if !errors.As(err, &se) || !errors.Is(err, errPanic) || se.Offline {
 		t.Fatalf("%v", err)
 	}
-	if x.leo() != 100 || len(x.file(logName(0))) != size {
-		t.Errorf("end %d, %d bytes", x.leo(), len(x.file(logName(0))))
+	if x.leo() != 100 || len(x.file(segment.LogName(0))) != size {
+		t.Errorf("end %d, %d bytes; want 100 and %v", x.leo(), len(x.file(segment.LogName(0))), size)
 	}
 	if info := x.append(batch(10, 400, ts0)); info.BaseOffset != 100 {
-		t.Errorf("base offset %d", info.BaseOffset)
+		t.Errorf("base offset %d, want 100", info.BaseOffset)
 	}
 }
 
-// A4 with a panic in an index write, after the batch is stored: nothing is rolled back and no offset is reused. A panic
+// A panic in an index write, after the batch is stored: nothing is rolled back and no offset is reused. A panic
 // during a roll may fail the log.
-func TestA4_index_panics_after_the_write(t *testing.T) {
+func TestPanicInAnIndexWriteReusesNoOffset(t *testing.T) {
 	t.Parallel()
 	for file, kind := range map[string]vfs.OpKind{
-		indexName(0): vfs.OpWrite, timeName(0): vfs.OpWrite, ".log": vfs.OpCreate, ".snapshot": vfs.OpCreate,
+		segment.IndexName(0): vfs.OpWrite, segment.TimeIndexName(0): vfs.OpWrite, ".log": vfs.OpCreate,
+		".snapshot": vfs.OpCreate,
 	} {
 		for skip := range 3 {
 			x := newTester(t, Config{IndexIntervalBytes: 1, SegmentBytes: 20_000})
@@ -260,12 +262,12 @@ func TestA4_index_panics_after_the_write(t *testing.T) {
 
 // The disk fills after 137 bytes of a batch. The append fails and is durably rolled back, and the next successful batch
 // gets its offset.
-func TestA5_disk_full(t *testing.T) {
+func TestPartialWriteToAFullDiskIsRolledBack(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	f := x.onFault()
 	x.open().append(batch(100, 4096, ts0))
-	size := len(x.file(logName(0)))
+	size := len(x.file(segment.LogName(0)))
 	f.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Short: 137})
 	f.Trace()
 	_, err := x.try(batch(10, 500, ts0), 0, AppendOptions{})
@@ -273,24 +275,24 @@ func TestA5_disk_full(t *testing.T) {
 	if !errors.As(err, &se) || se.Offline || !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("%v", err)
 	}
-	if x.leo() != 100 || len(x.file(logName(0))) != size {
-		t.Errorf("end %d, %d bytes", x.leo(), len(x.file(logName(0))))
+	if x.leo() != 100 || len(x.file(segment.LogName(0))) != size {
+		t.Errorf("end %d, %d bytes; want 100 and %v", x.leo(), len(x.file(segment.LogName(0))), size)
 	}
-	path := x.dir + "/" + logName(0)
+	path := x.dir + "/" + segment.LogName(0)
 	if got, want := f.Operations(),
 		[]string{"write " + path, "truncate " + path, "sync " + path}; !slices.Equal(got, want) {
 		t.Errorf("operations %v, want %v", got, want)
 	}
 	if x.log.Err() != nil {
-		t.Errorf("the log is out: %v", x.log.Err())
+		t.Errorf("the log has failed with %v, want it to stay usable", x.log.Err())
 	}
 	if info := x.append(batch(10, 500, ts0)); info.BaseOffset != 100 || fmt.Sprint(x.offsets()) != "[0 100]" {
-		t.Errorf("base offset %d, batches %v", info.BaseOffset, x.offsets())
+		t.Errorf("base offset %d, batches %v; want 100 and [0 100]", info.BaseOffset, x.offsets())
 	}
 }
 
 // If the rollback also fails, the directory goes offline. After a restart the log end offset is unchanged.
-func TestA6_rollback_fails(t *testing.T) {
+func TestFailedRollbackTakesTheDirectoryOffline(t *testing.T) {
 	t.Parallel()
 	for _, kind := range []vfs.OpKind{vfs.OpTruncate, vfs.OpSync} {
 		x := newTester(t, Config{})
@@ -317,13 +319,13 @@ func TestA6_rollback_fails(t *testing.T) {
 		}
 		v.Release()
 		if x.crash(vfs.LoseNothing, 0).open(); x.leo() != 100 {
-			t.Errorf("%v: end %d after the restart", kind, x.leo())
+			t.Errorf("%v: end %d after the restart, want 100", kind, x.leo())
 		}
 	}
 }
 
 // No crash resurrects a failed batch at an offset that has been reused.
-func TestA9_failed_batch_never_reappears(t *testing.T) {
+func TestFailedBatchNeverReappears(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(50) {
 		x := newTester(t, Config{})
@@ -335,7 +337,7 @@ func TestA9_failed_batch_never_reappears(t *testing.T) {
 		dead := idempotent(666, 0, 0, 10, false)
 		f.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Short: len(dead)})
 		if _, err := x.try(dead, 0, AppendOptions{}); err == nil {
-			t.Fatal("no error")
+			t.Fatal("the append succeeded, want an error")
 		}
 		x.append(batch(1, 100, ts0))
 		x.crash(vfs.LoseSome, seed).open(recoverFrom(100))
@@ -351,7 +353,7 @@ func TestA9_failed_batch_never_reappears(t *testing.T) {
 
 // A failure at any file operation of a rolling append leaves increasing offsets and a log end offset that matches the
 // data, also on a follower.
-func TestA10_every_operation_fails(t *testing.T) {
+func TestFailureAtAnyOperationKeepsOffsetsIncreasing(t *testing.T) {
 	t.Parallel()
 	for _, how := range []error{syscall.ENOSPC, syscall.EIO} {
 		for n := 0; ; n++ {
@@ -395,12 +397,12 @@ func TestA10_every_operation_fails(t *testing.T) {
 }
 
 // If the epoch checkpoint cannot be synced, neither the batch nor its epoch is stored.
-func TestA11_epoch_sync_fails(t *testing.T) {
+func TestFailedEpochSyncStoresNothing(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	f := x.onFault()
 	x.open().append(batch(1, 100, ts0))
-	size := len(x.file(logName(0)))
+	size := len(x.file(segment.LogName(0)))
 	f.Add(vfs.Rule{Kind: vfs.OpSync, Name: "leader-epoch-checkpoint", Err: syscall.EIO})
 	_, err := x.try(batch(1, 100, ts0), 1, AppendOptions{})
 	var se *StorageError
@@ -409,13 +411,14 @@ func TestA11_epoch_sync_fails(t *testing.T) {
 	}
 	v := x.log.View()
 	defer v.Release()
-	if v.EndOffset != 1 || len(x.file(logName(0))) != size || v.Epochs.String() != "{0:0}" {
-		t.Errorf("end %d, %d bytes, epochs %v", v.EndOffset, len(x.file(logName(0))), v.Epochs)
+	if v.EndOffset != 1 || len(x.file(segment.LogName(0))) != size || v.Epochs.String() != "{0:0}" {
+		t.Errorf("end %d, %d bytes, epochs %v; want 1 and %v and {0:0}",
+			v.EndOffset, len(x.file(segment.LogName(0))), v.Epochs, size)
 	}
 }
 
 // Each roll condition triggers a roll at its threshold.
-func TestS031_when_segments_roll(t *testing.T) {
+func TestSegmentRollsAtEachThreshold(t *testing.T) {
 	t.Parallel()
 	hour := int64(3600000)
 	for _, c := range []struct {
@@ -445,17 +448,17 @@ func TestS031_when_segments_roll(t *testing.T) {
 			}
 			x.now = x.now.Add(c.alsoCreated)
 			b := c.next(x)
-			if got := x.log.mustRoll(&b, x.log.active.size, true); got != c.rolls {
-				t.Errorf("rolls: %v", got)
+			if got := x.log.mustRoll(&b, x.log.active.size); got != c.rolls {
+				t.Errorf("rolls: %v, want %v", got, c.rolls)
 			}
 		})
 	}
 	x := newTester(t, Config{}).open(startAt(10))
-	if b := (batchInfo{size: 100, last: 10 + math.MaxInt32}); x.log.mustRoll(&b, 0, false) {
-		t.Error("the last relative offset rolls")
+	if b := (batchInfo{size: 100, last: 10 + math.MaxInt32}); x.log.mustRoll(&b, 0) {
+		t.Error("the largest relative offset rolls the segment, want it to fit")
 	}
-	if b := (batchInfo{size: 100, last: 11 + math.MaxInt32}); !x.log.mustRoll(&b, 0, false) {
-		t.Error("an offset beyond int32 does not roll")
+	if b := (batchInfo{size: 100, last: 11 + math.MaxInt32}); !x.log.mustRoll(&b, 0) {
+		t.Error("a relative offset beyond int32 does not roll the segment, want a roll")
 	}
 	_, err := newTester(t, Config{SegmentBytes: 1000}).open().try(exactly(1001, ts0), 0, AppendOptions{})
 	if !errors.Is(err, ErrRecordListTooLarge) {
@@ -482,16 +485,16 @@ func fullIndex(bytes int32) Config {
 }
 
 // A log idle for eight days does not roll by itself; the next append rolls by the first batch's timestamp.
-func TestS032_idle_segment(t *testing.T) {
+func TestIdleSegmentRollsOnlyAtTheNextAppend(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{RetentionMs: -1}).open()
 	x.append(batch(1, 100, ts0))
 	x.now = x.now.Add(8 * 24 * time.Hour)
 	if n, err := x.log.Retain(x.now); err != nil || n != 0 || x.log.SegmentCount() != 1 {
-		t.Errorf("%d segments went, %d left, %v", n, x.log.SegmentCount(), err)
+		t.Errorf("%d segments were deleted, %d left, %v", n, x.log.SegmentCount(), err)
 	}
 	if x.append(batch(1, 100, x.now.UnixMilli())); x.log.SegmentCount() != 2 {
-		t.Errorf("%d segments", x.log.SegmentCount())
+		t.Errorf("%d segments, want 2", x.log.SegmentCount())
 	}
 }
 
@@ -513,7 +516,7 @@ func TestFollowerAppend(t *testing.T) {
 	}
 	v := x.log.View()
 	if v.Epochs.String() != "{5:0, 6:20}" {
-		t.Errorf("epochs %v", v.Epochs)
+		t.Errorf("epochs %v, want {5:0, 6:20}", v.Epochs)
 	}
 	v.Release()
 	if info, err := x.log.AppendAsFollower(set(30, 7), 6); err != nil || info.LastOffset != 29 {
@@ -535,7 +538,7 @@ func TestFollowerAppend(t *testing.T) {
 		t.Errorf("damage: %v", err)
 	}
 	if x.leo() != 30 {
-		t.Fatalf("end %d", x.leo())
+		t.Fatalf("end %d, want 30", x.leo())
 	}
 	// Compaction gaps are accepted, and a batch larger than segment.bytes gets its own segment.
 	big := exactly(5000, ts0)
@@ -545,7 +548,7 @@ func TestFollowerAppend(t *testing.T) {
 		t.Fatalf("end %d, %v", x.leo(), err)
 	}
 	if got := fmt.Sprint(x.offsets()); got != "[0 10 20 50 95]" {
-		t.Errorf("batches %s", got)
+		t.Errorf("batches %s, want [0 10 20 50 95]", got)
 	}
 }
 
@@ -565,8 +568,8 @@ func TestQuorumAppend(t *testing.T) {
 	if info, err := x.log.AppendAsLeader(entries, 0, o); err != nil || info.LastOffset != 2 {
 		t.Fatalf("%+v %v", info, err)
 	}
-	if !bytes.Equal(x.file(logName(0)), want) {
-		t.Error("the bytes differ")
+	if !bytes.Equal(x.file(segment.LogName(0)), want) {
+		t.Error("the segment's bytes differ, want exactly those that were fetched")
 	}
 	if err := x.log.Flush(); err != nil || x.log.RecoveryPoint() != 3 {
 		t.Errorf("recovery point %d, %v", x.log.RecoveryPoint(), err)
@@ -592,12 +595,12 @@ func TestQuorumAppend(t *testing.T) {
 	}
 	x.close().open(clean, startAt(1))
 	if got := fmt.Sprint(x.offsets()); got != "[1]" {
-		t.Errorf("batches %s", got)
+		t.Errorf("batches %s, want [1]", got)
 	}
 }
 
 // With flush.messages=1 every acknowledged batch survives power loss. Otherwise only a suffix is lost.
-func TestS040_flush_messages(t *testing.T) {
+func TestFlushedBatchesSurvivePowerLoss(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(30) {
 		x := newTester(t, Config{FlushMessages: 1, SegmentBytes: 700}).open()
@@ -609,7 +612,7 @@ func TestS040_flush_messages(t *testing.T) {
 		for _, loss := range []vfs.Loss{vfs.LoseUnsynced, vfs.LoseSome} {
 			y := x.fork(loss, seed).open(recoverFrom(0))
 			if got := len(y.offsets()); got != n {
-				t.Errorf("%d of %d batches are left", got, n)
+				t.Errorf("%d of %d batches are left, want %v", got, n, n)
 			}
 		}
 	}
@@ -635,7 +638,7 @@ func TestS040_flush_messages(t *testing.T) {
 
 // On a full disk, appends fail with a retriable error while reads, retention and Open work. The directory stays online,
 // and appends resume at the right offset.
-func TestB086_full_disk(t *testing.T) {
+func TestFullDiskFailsOnlyAppends(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 500, IndexIntervalBytes: 100, RetentionBytes: 500, RetentionMs: -1})
 	f := x.onFault()
@@ -658,13 +661,13 @@ func TestB086_full_disk(t *testing.T) {
 			}
 		}
 		if x.log.Err() != nil {
-			t.Fatalf("the log is out: %v", x.log.Err())
+			t.Fatalf("the log has failed with %v, want it to stay usable", x.log.Err())
 		}
 	}
 	rejected()
 	want := len(x.offsets())
 	if n, err := x.log.Retain(x.now); err != nil || n == 0 {
-		t.Errorf("%d segments went, %v", n, err)
+		t.Errorf("%d segments were deleted, %v", n, err)
 	} else if got := len(x.offsets()); got >= want {
 		t.Errorf("%d batches are left of %d", got, want)
 	}
@@ -672,8 +675,8 @@ func TestB086_full_disk(t *testing.T) {
 	f.Clear()
 	x.crash(vfs.LoseNothing, 0)
 	f = x.onFault()
-	for _, n := range must(fileNames(x.mem, x.dir)) {
-		if o, ok := fileOffset(n); ok && n == indexName(o) {
+	for _, n := range must(segment.ListFiles(x.mem, x.dir)) {
+		if o, ok := segment.FileOffset(n); ok && n == segment.IndexName(o) {
 			if err := x.mem.Remove(x.dir + "/" + n); err != nil {
 				t.Fatal(err)
 			}
@@ -682,7 +685,7 @@ func TestB086_full_disk(t *testing.T) {
 	full()
 	x.open(recoverFrom(30))
 	if got := len(x.offsets()); got != want || x.leo() != 36 {
-		t.Errorf("after a restart: %d batches of %d, end %d", got, want, x.leo())
+		t.Errorf("after a restart: %d batches of %d, end %d; want %v and 36", got, want, x.leo(), want)
 	}
 	rejected()
 	f.Clear()

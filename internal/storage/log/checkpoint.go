@@ -23,8 +23,8 @@ const (
 
 var errCheckpoint = errors.New("checkpoint file is corrupt")
 
-// formatCheckpoint encodes a checkpoint file: version 0, the entry count, then sorted "topic partition offset" lines.
-func formatCheckpoint(m map[kafka.TopicPartition]int64) []byte {
+// FormatCheckpoint encodes a checkpoint file: version 0, the entry count, then sorted "topic partition offset" lines.
+func FormatCheckpoint(m map[kafka.TopicPartition]int64) []byte {
 	b := append(strconv.AppendInt([]byte("0\n"), int64(len(m)), 10), '\n')
 	for _, tp := range slices.SortedFunc(maps.Keys(m), kafka.TopicPartition.Compare) {
 		b = append(b, tp.Topic...)
@@ -37,8 +37,8 @@ func formatCheckpoint(m map[kafka.TopicPartition]int64) []byte {
 	return b
 }
 
-// parseCheckpoint decodes a checkpoint file. An empty or version-only file yields an empty map.
-func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
+// ParseCheckpoint decodes a checkpoint file. An empty or version-only file yields an empty map.
+func ParseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 	m := map[kafka.TopicPartition]int64{}
 	if len(data) == 0 {
 		return m, nil
@@ -52,19 +52,21 @@ func parseCheckpoint(data []byte) (map[kafka.TopicPartition]int64, error) {
 	}
 	count, err := strconv.Atoi(string(bytes.TrimSpace(lines[1])))
 	if err != nil || count != len(lines)-2 {
+		// The file has no checksum. The count is all that shows a file that was cut short.
 		return nil, fmt.Errorf("%w: entry count is %.20q, but %d lines follow", errCheckpoint, lines[1], len(lines)-2)
 	}
 	for i, line := range lines[2:] {
-		f := bytes.Fields(line)
-		if len(f) != 3 {
-			return nil, fmt.Errorf("%w: line %d has %d fields, want 3", errCheckpoint, i+3, len(f))
+		lineNumber := i + 3
+		fields := bytes.Fields(line)
+		if len(fields) != 3 {
+			return nil, fmt.Errorf("%w: line %d has %d fields, want 3", errCheckpoint, lineNumber, len(fields))
 		}
-		p, err1 := strconv.ParseInt(string(f[1]), 10, 32)
-		o, err2 := strconv.ParseInt(string(f[2]), 10, 64)
-		if err1 != nil || err2 != nil || p < 0 || o < 0 {
-			return nil, fmt.Errorf("%w: line %d: %.80q", errCheckpoint, i+3, line)
+		partition, partitionErr := strconv.ParseInt(string(fields[1]), 10, 32)
+		offset, offsetErr := strconv.ParseInt(string(fields[2]), 10, 64)
+		if partitionErr != nil || offsetErr != nil || partition < 0 || offset < 0 {
+			return nil, fmt.Errorf("%w: line %d: %.80q", errCheckpoint, lineNumber, line)
 		}
-		m[kafka.TopicPartition{Topic: string(f[0]), Partition: int32(p)}] = o
+		m[kafka.TopicPartition{Topic: string(fields[0]), Partition: int32(partition)}] = offset
 	}
 	return m, nil
 }
@@ -81,7 +83,7 @@ func readCheckpoint(
 	if err != nil {
 		return nil, err
 	}
-	m, err := parseCheckpoint(data)
+	m, err := ParseCheckpoint(data)
 	if err == nil {
 		return m, nil
 	}

@@ -4,16 +4,20 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"math"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // errCleanAborted means that the log was truncated, deleted or reconfigured during cleaning. The pass can be retried.
@@ -63,11 +67,12 @@ type cleaning struct {
 // clean removes superseded records below d.Uncleanable, concurrently with reads and appends. It returns
 // errCleanAborted, *uncleanableError or *StorageError.
 func (l *Log) clean(d Dirtiness, o cleanOptions) (CleanResult, error) {
-	if !l.rewriting.TryLock() {
+	if !l.compaction.rewriting.TryLock() {
+		// Segments are being repaired, or a transaction index is being rebuilt from them.
 		return CleanResult{}, errCleanAborted
 	}
-	defer l.rewriting.Unlock()
-	if l.repaired.Load() {
+	defer l.compaction.rewriting.Unlock()
+	if l.damage.repaired.Load() {
 		return CleanResult{}, errCleanAborted // d is out of date
 	}
 	l.mu.Lock()
@@ -78,21 +83,31 @@ func (l *Log) clean(d Dirtiness, o cleanOptions) (CleanResult, error) {
 	if v.closed {
 		return CleanResult{}, errCleanAborted
 	}
+	reachesActiveSegment := d.FirstDirty < d.Uncleanable && d.Uncleanable > v.list.last().base
+	if reachesActiveSegment {
+		// The log was truncated after d was computed, so that range no longer consists of sealed, committed records.
+		return CleanResult{}, errCleanAborted
+	}
 	c := &cleaning{l: l, o: o, dir: dir, view: v, truncations: truncations, dirt: d}
 	return c.run()
 }
 
 func (c *cleaning) run() (CleanResult, error) {
-	l, conf := c.l, c.l.config.Load()
+	l := c.l
+	conf := l.config.Load()
 	keys := newOffsetMap(c.dirt.FirstDirty, c.dirt.Uncleanable, c.o.mapBytes, c.o.mapLoad)
 	end, err := c.index(keys)
 	if err != nil {
 		return c.result, err
 	}
-	c.result.From, c.result.To, c.result.Keys = c.dirt.FirstDirty, end, keys.size
-	c.filter = filter{keys: keys, txns: transactionsOf(c.view, 0), nowMs: c.o.now.UnixMilli(),
-		retentionMs: conf.DeleteRetentionMs,
-		uncleanable: c.dirt.Uncleanable}
+	c.result.From = c.dirt.FirstDirty
+	c.result.To = end
+	c.result.Keys = keys.size
+	// The whole log up to end is rewritten, because a dirty record may supersede one that was cleaned before.
+	c.filter = filter{
+		keys: keys, txns: transactionsOf(c.view, 0), nowMs: c.o.now.UnixMilli(),
+		retentionMs: conf.DeleteRetentionMs, uncleanable: c.dirt.Uncleanable,
+	}
 	for group := range c.groups(end, conf) {
 		if err := c.cleanGroup(group); err != nil {
 			l.dropCleaned()
@@ -101,10 +116,11 @@ func (c *cleaning) run() (CleanResult, error) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// After a truncation, end may lie beyond records that were never cleaned, which would then count as clean.
 	if err := c.unchanged(); err != nil {
 		return c.result, err
 	}
-	l.cleanedTo.Store(end)
+	l.compaction.cleanedTo.Store(end)
 	l.event(Event{Kind: EventCleaned, From: c.result.From, To: end, Bytes: c.result.BytesBefore - c.result.BytesAfter,
 		Cause: fmt.Sprintf("compacted from %d to %d bytes and from %d to %d records", c.result.BytesBefore,
 			c.result.BytesAfter, c.result.RecordsBefore, c.result.RecordsAfter)})
@@ -141,35 +157,16 @@ func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 	segs := c.view.list.segs
 	for i := c.view.list.find(c.dirt.FirstDirty); i < len(segs) && segs[i].base < c.dirt.Uncleanable; i++ {
 		pos := int64(0)
-		if rel := c.dirt.FirstDirty - segs[i].base - 1; rel > 0 {
+		// If the last pass filled its map, the dirty range starts inside a segment.
+		if lastClean := c.dirt.FirstDirty - 1 - segs[i].base; lastClean > 0 {
 			st := c.view.state(i)
-			if pos, err = st.offsets.Lookup(rel); err != nil {
+			if pos, err = st.offsets.Lookup(lastClean); err != nil {
 				return 0, c.readError(segs[i].base, err)
 			}
 		}
-		err := c.scan(i, pos, func(b record.Batch) error {
-			if b.LastOffset() < c.dirt.FirstDirty && !b.IsTransactional() {
-				return nil
-			}
-			if b.IsControl() {
-				if _, _, _, err := txns.marker(b); err != nil {
-					return err
-				}
-			} else if !txns.data(b) {
-				full, err := indexBatch(keys, b, c.dirt.FirstDirty)
-				if err != nil {
-					return err
-				}
-				if full {
-					return errMapFull
-				}
-			}
-			if b.LastOffset() >= c.dirt.FirstDirty {
-				keys.latest = b.LastOffset()
-			}
-			return nil
-		})
+		err := c.scan(i, pos, func(b record.Batch) error { return c.indexBatch(keys, txns, b) })
 		if err == errMapFull {
+			// This pass cleans up to the last mapped record, and the next one continues there.
 			c.result.MapFull = true
 			return keys.latest + 1, nil
 		}
@@ -180,17 +177,46 @@ func (c *cleaning) index(keys *offsetMap) (end int64, err error) {
 	return c.dirt.Uncleanable, nil
 }
 
-// indexBatch adds the keys of b at or above offset from to the offset map.
-func indexBatch(keys *offsetMap, b record.Batch, from int64) (full bool, err error) {
-	for r, err := range b.Keys() {
-		if err != nil {
-			return false, err
+// indexBatch adds the dirty records of b to the offset map. It returns errMapFull if not all of them fit.
+func (c *cleaning) indexBatch(keys *offsetMap, txns *transactions, b record.Batch) error {
+	dirty := b.LastOffset() >= c.dirt.FirstDirty
+	if !dirty && !b.IsTransactional() {
+		// The offset index is sparse, so the scan starts early. Of those batches, only transactional ones matter.
+		return nil
+	}
+	if b.IsControl() {
+		// The key of a marker is its type, which must not supersede that of another marker.
+		if _, err := txns.marker(b); err != nil {
+			return err
 		}
-		if r.Key != nil && r.Offset >= from && !keys.put(r.Key, r.Offset) {
-			return true, nil
+	} else if aborted := txns.data(b); !aborted {
+		// An aborted record must not supersede a committed one.
+		if err := indexKeys(keys, b, c.dirt.FirstDirty); err != nil {
+			return err
 		}
 	}
-	return false, nil
+	if dirty {
+		// The map covers the whole batch, even if its last offsets have no keys.
+		keys.latest = b.LastOffset()
+	}
+	return nil
+}
+
+// indexKeys adds the keys of b at or above offset from to the offset map, or returns errMapFull.
+func indexKeys(keys *offsetMap, b record.Batch, from int64) error {
+	for r, err := range b.Keys() {
+		if err != nil {
+			return err
+		}
+		// A record has no key if it was written before the topic became compacted.
+		if r.Key == nil || r.Offset < from {
+			continue
+		}
+		if !keys.put(r.Key, r.Offset) {
+			return errMapFull
+		}
+	}
+	return nil
 }
 
 // errMapFull ends the scan that fills the map.
@@ -200,19 +226,28 @@ var errMapFull = errors.New("offset map is full")
 func (c *cleaning) scan(i int, pos int64, fn func(record.Batch) error) error {
 	seg := c.view.list.segs[i]
 	if _, damaged := seg.unreadableAround(seg.base); damaged != nil {
+		// The new segment would lack the damaged batches, and nothing would show that they need a repair.
 		return &uncleanableError{damaged.from, errDamaged}
 	}
-	s := &batchScanner{file: seg.file, end: c.view.state(i).size, pos: pos}
+	s := &segment.BatchScanner{File: seg.file, End: c.view.state(i).size, Pos: pos}
 	at := seg.base
+	end := c.view.EndOffset
+	if segs := c.view.list.segs; i+1 < len(segs) {
+		end = segs[i+1].base
+	}
 	for {
-		b, err := s.next()
+		b, err := s.Next()
 		switch {
 		case err == io.EOF:
 			return nil
-		case errors.Is(err, errTorn):
+		case errors.Is(err, segment.ErrTorn):
 			return &uncleanableError{at, err}
 		case err != nil:
 			return c.readError(at, err)
+		case b.BaseOffset() < at || b.LastOffset() >= end:
+			// The CRC does not cover the base offset. A pass that believed a damaged one would name a new segment
+			// after it, and delete the originals.
+			return &uncleanableError{at, fmt.Errorf("%w: base offset %d is out of order", segment.ErrTorn, b.BaseOffset())}
 		}
 		if err := c.checked(len(b)); err != nil {
 			return err
@@ -220,6 +255,7 @@ func (c *cleaning) scan(i int, pos int64, fn func(record.Batch) error) error {
 		var invalid *record.InvalidRecordError
 		switch err := fn(b); {
 		case errors.As(err, &invalid):
+			// The CRC is right, but the records cannot be decoded. Another pass would fail in the same way.
 			return &uncleanableError{b.BaseOffset(), err}
 		case err != nil:
 			return err
@@ -238,36 +274,20 @@ func (c *cleaning) readError(at int64, err error) error {
 	return c.l.offline(fmt.Sprintf("read at offset %d", at), err)
 }
 
-// groups yields index ranges [from, to) of the segments below end. Each range fits in one new segment.
-func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool) {
+// segmentRange is the segments of a view with the indexes [from, to).
+type segmentRange struct{ from, to int }
+
+// groups yields the segments below the offset end, in ranges that each fit in one new segment.
+func (c *cleaning) groups(end int64, conf *Config) iter.Seq[segmentRange] {
 	segs := c.view.list.segs
-	n := 0
-	for n < len(segs)-1 && segs[n].base < end {
-		n++
+	count := 0
+	for count < len(segs)-1 && segs[count].base < end { // the active segment is never cleaned
+		count++
 	}
-	lastOffset := func(i int) int64 {
-		if i+1 < n {
-			return segs[i+1].base - 1
-		}
-		return c.dirt.Uncleanable - 1
-	}
-	return func(yield func([2]int) bool) {
-		for from := 0; from < n; {
-			size, offsets, times := int64(0), 0, 0
-			to := from
-			for ; to < n; to++ {
-				st := c.view.state(to)
-				size += st.size
-				offsets += st.offsets.Len() * index.OffsetEntrySize
-				times += st.times.Len() * index.TimeEntrySize
-				fits := size <= int64(conf.SegmentBytes) && offsets <= int(conf.SegmentIndexBytes) &&
-					times <= int(conf.SegmentIndexBytes) &&
-					(st.size == 0 || lastOffset(to)-segs[from].base <= math.MaxInt32)
-				if to > from && !fits {
-					break
-				}
-			}
-			if !yield([2]int{from, to}) {
+	return func(yield func(segmentRange) bool) {
+		for from := 0; from < count; {
+			to := c.groupEnd(from, count, conf)
+			if !yield(segmentRange{from, to}) {
 				return
 			}
 			from = to
@@ -275,16 +295,46 @@ func (c *cleaning) groups(end int64, conf *Config) func(yield func([2]int) bool)
 	}
 }
 
-// cleanGroup compacts the segments [group[0], group[1]) into new segments and swaps them in.
-func (c *cleaning) cleanGroup(group [2]int) error {
-	old := c.view.list.segs[group[0]:group[1]]
-	c.filter.producers, c.filter.removable, c.filter.removed = c.l.lastOfProducers(), c.l.removableBelow(), 0
+// groupEnd returns the end of the group that starts with segment from, which is at most count. It goes by the sizes
+// before cleaning, since those after it are not known yet.
+func (c *cleaning) groupEnd(from, count int, conf *Config) int {
+	segs := c.view.list.segs
+	var logBytes int64
+	var offsetIndexBytes, timeIndexBytes int
+	for i := from; i < count; i++ {
+		st := c.view.state(i)
+		logBytes += st.size
+		offsetIndexBytes += st.offsets.Len() * index.OffsetEntrySize
+		timeIndexBytes += st.times.Len() * index.TimeEntrySize
+		lastOffset := c.dirt.Uncleanable - 1
+		if i+1 < count {
+			lastOffset = segs[i+1].base - 1
+		}
+		logFits := logBytes <= int64(conf.SegmentBytes)
+		indexesFit := max(offsetIndexBytes, timeIndexBytes) <= int(conf.SegmentIndexBytes)
+		// An index entry has 32 bits for the offset. An empty segment adds no offsets, however wide its range.
+		offsetsFit := st.size == 0 || !overflows(segs[from].base, lastOffset)
+		fits := logFits && indexesFit && offsetsFit
+		// The first segment is taken even if it does not fit, as after segment.bytes was lowered.
+		if i > from && !fits {
+			return i
+		}
+	}
+	return count
+}
+
+// cleanGroup compacts a group of segments into new ones and swaps them in.
+func (c *cleaning) cleanGroup(group segmentRange) error {
+	old := c.view.list.segs[group.from:group.to]
+	c.filter.producers = c.l.lastOfProducers()
+	c.filter.removable = c.l.removableBelow()
+	c.filter.removed = 0
 	w := &cleanedWriter{l: c.l, dir: c.dir, limit: math.MaxInt32}
 	defer w.close()
 	if err := w.next(old[0].base); err != nil {
 		return c.writeError(err)
 	}
-	for i := group[0]; i < group[1]; i++ {
+	for i := group.from; i < group.to; i++ {
 		c.result.BytesBefore += c.view.state(i).size
 		err := c.scan(i, 0, func(b record.Batch) error {
 			c.result.RecordsBefore += int64(b.Count())
@@ -302,7 +352,7 @@ func (c *cleaning) cleanGroup(group [2]int) error {
 			return err
 		}
 	}
-	info, err := c.l.o.FS.Stat(filepath.Join(c.dir, logName(old[len(old)-1].base)))
+	info, err := c.l.o.FS.Stat(filepath.Join(c.dir, segment.LogName(old[len(old)-1].base)))
 	if err != nil {
 		return errCleanAborted // the segment was deleted concurrently
 	}
@@ -327,7 +377,7 @@ func (c *cleaning) writeError(err error) error {
 	c.l.mu.Lock()
 	defer c.l.mu.Unlock()
 	if c.l.usable() != nil {
-		return errCleanAborted
+		return errCleanAborted // the log was deleted or has failed meanwhile, which explains the error
 	}
 	return c.l.offline("clean", err)
 }
@@ -339,14 +389,13 @@ func (l *Log) dropCleaned() {
 	if l.failed != nil || l.closed {
 		return // they are removed at the next startup
 	}
-	names, err := fileNames(l.o.FS, l.o.Dir)
+	names, err := segment.ListFiles(l.o.FS, l.o.Dir)
 	if err != nil {
 		return
 	}
-	for _, n := range names {
-		if _, named := fileOffset(n); named && len(n) > len(cleanedSuffix) &&
-			n[len(n)-len(cleanedSuffix):] == cleanedSuffix {
-			_ = l.o.FS.Remove(l.path(n))
+	for _, name := range names {
+		if _, named := segment.FileOffset(name); named && strings.HasSuffix(name, segment.CleanedSuffix) {
+			_ = l.o.FS.Remove(l.path(name)) // otherwise the next startup removes it
 		}
 	}
 }
@@ -355,8 +404,8 @@ func (l *Log) dropCleaned() {
 type cleanedWriter struct {
 	l     *Log
 	dir   string
-	done  []*segment
-	cur   *segment
+	done  []*logSegment
+	cur   *logSegment
 	state segmentState
 	since int64 // bytes since the last index entry
 	buf   []byte
@@ -366,26 +415,31 @@ type cleanedWriter struct {
 
 const cleanedBufSize = 256 << 10
 
-func (w *cleanedWriter) path(name string) string { return filepath.Join(w.dir, name+cleanedSuffix) }
+func (w *cleanedWriter) path(name string) string {
+	return filepath.Join(w.dir, name+segment.CleanedSuffix)
+}
 
+// next completes the current segment, if any, and starts one at base.
 func (w *cleanedWriter) next(base int64) error {
 	if w.cur != nil {
 		if err := w.endSegment(); err != nil {
 			return err
 		}
 	}
-	f, err := w.l.o.FS.OpenFile(w.path(logName(base)), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	f, err := w.l.o.FS.OpenFile(w.path(segment.LogName(base)), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return err
 	}
-	f = w.l.o.Handles.adopt(f, w.dir, base, logFile, true)
-	w.cur, w.state, w.since, w.at = &segment{base: base, file: f}, emptyState(base), 0, 0
+	w.cur = &logSegment{base: base, file: w.l.o.Handles.adopt(f, w.dir, base, logFile, temporaryName)}
+	w.state = emptyState(base)
+	w.since = 0
+	w.at = 0
 	return nil
 }
 
 // add appends one batch. It starts another segment on overflow, which recompression can cause.
 func (w *cleanedWriter) add(b record.Batch, entry index.TxnEntry, indexed bool) error {
-	if w.state.size+int64(len(b)) > w.limit || b.LastOffset()-w.cur.base > math.MaxInt32 {
+	if w.state.size+int64(len(b)) > w.limit || overflows(w.cur.base, b.LastOffset()) {
 		if err := w.next(b.BaseOffset()); err != nil {
 			return err
 		}
@@ -404,6 +458,7 @@ func (w *cleanedWriter) add(b record.Batch, entry index.TxnEntry, indexed bool) 
 		}
 	}
 	if len(b) > cap(w.buf) {
+		// The buffer is empty now, so writing past it keeps the order.
 		_, err := w.cur.file.WriteAt(b, w.at)
 		w.at += int64(len(b))
 		return err
@@ -433,16 +488,17 @@ func (w *cleanedWriter) endSegment() error {
 	base := w.cur.base
 	w.state.addTimeEntry(base)
 	w.l.mu.Lock()
-	empty := w.l.wantsTxnIndex(w.state.size)
+	wantsTxnIndex := w.l.wantsTxnIndex(w.state.size)
 	w.l.mu.Unlock()
 	files := []struct {
 		name string
 		data []byte
-	}{{indexName(base), index.FormatOffsetEntries(w.state.offsets.Entries)},
-		{timeName(base), index.FormatTimeEntries(w.state.times.Entries)},
-		{txnName(base), index.FormatTxnEntries(w.state.txns)}}
+	}{{segment.IndexName(base), index.FormatOffsetEntries(w.state.offsets.Entries)},
+		{segment.TimeIndexName(base), index.FormatTimeEntries(w.state.times.Entries)},
+		{segment.TxnIndexName(base), index.FormatTxnEntries(w.state.txns)}}
 	for _, f := range files {
-		if len(f.data) == 0 && f.name == txnName(base) && !empty {
+		if f.name == segment.TxnIndexName(base) && len(f.data) == 0 && !wantsTxnIndex {
+			// Most segments have no transaction index; see txn_recovery.go.
 			continue
 		}
 		if err := vfs.ReplaceFile(w.l.o.FS, w.path(f.name), f.data); err != nil {
@@ -457,9 +513,10 @@ func (w *cleanedWriter) endSegment() error {
 		if err != nil {
 			return nil, err
 		}
-		return w.l.o.Handles.adopt(f, w.dir, base, kind, true), nil
+		return w.l.o.Handles.adopt(f, w.dir, base, kind, temporaryName), nil
 	})
-	w.done, w.cur = append(w.done, w.cur), nil
+	w.done = append(w.done, w.cur)
+	w.cur = nil
 	return nil
 }
 
@@ -470,7 +527,7 @@ func (w *cleanedWriter) finish(modified time.Time) error {
 		return err
 	}
 	for _, s := range w.done {
-		if err := w.l.o.FS.SetModTime(w.path(logName(s.base)), modified); err != nil {
+		if err := w.l.o.FS.SetModTime(w.path(segment.LogName(s.base)), modified); err != nil {
 			return err
 		}
 	}
@@ -480,6 +537,7 @@ func (w *cleanedWriter) finish(modified time.Time) error {
 // close releases the segments that were not swapped in.
 func (w *cleanedWriter) close() {
 	for _, s := range append(slices.Clip(w.done), w.cur) {
+		// A segment that was swapped in is referenced by the log. For any other, dropping a reference closes its files.
 		if s != nil && s.refs.Load() == 0 {
 			s.refs.Store(1)
 			s.release()
@@ -489,11 +547,13 @@ func (w *cleanedWriter) close() {
 
 // cleanedFiles returns the names of a segment's index and log files.
 func cleanedFiles(base int64) []string {
-	return []string{indexName(base), timeName(base), txnName(base), logName(base)}
+	return []string{
+		segment.IndexName(base), segment.TimeIndexName(base), segment.TxnIndexName(base), segment.LogName(base),
+	}
 }
 
 // swap replaces old with the segments of w.
-func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
+func (c *cleaning) swap(old []*logSegment, w *cleanedWriter) error {
 	l := c.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -504,8 +564,9 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 	if at < 0 {
 		return errCleanAborted // retention deleted a segment concurrently
 	}
-	removal := l.removal // saved even if unchanged: a compacted log without the file counts as Kafka's
+	removal := l.compaction.removal // saved even if unchanged: a compacted log without the file counts as Kafka's
 	if c.filter.removed > 0 {
+		// A replica that has not yet copied the removed tombstones or markers must be able to notice; see Removal.
 		removal = newRemoval(max(removal.End, c.filter.removed))
 	}
 	if err := l.saveRemoval(removal); err != nil {
@@ -515,9 +576,11 @@ func (c *cleaning) swap(old []*segment, w *cleanedWriter) error {
 }
 
 // indexOfSealed returns the index of a run of sealed segments, or -1 if the log no longer has it. The caller holds mu.
-func (l *Log) indexOfSealed(run []*segment) int {
+func (l *Log) indexOfSealed(run []*logSegment) int {
 	at := slices.Index(l.list.segs, run[0])
-	if at < 0 || at+len(run) >= len(l.list.segs) || !slices.Equal(l.list.segs[at:at+len(run)], run) {
+	end := at + len(run)
+	sealed := at >= 0 && end < len(l.list.segs) // a truncation can make a sealed segment the active one
+	if !sealed || !slices.Equal(l.list.segs[at:end], run) {
 		return -1
 	}
 	return at
@@ -526,9 +589,12 @@ func (l *Log) indexOfSealed(run []*segment) int {
 // replaceSegments replaces old, at index at, in three crash-safe steps: rename .cleaned to .swap, retire the old files,
 // drop the .swap suffix. The end of the first step is the commit point: after it, startup completes the swap. The
 // caller holds mu.
-func (l *Log) replaceSegments(at int, old, cleaned []*segment) error {
+func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
+	if invariant.Enabled {
+		l.checkReplacement(old, cleaned)
+	}
 	vfs.Failpoint("cleaned-written")
-	if err := l.renameCleaned(cleaned, cleanedSuffix, swapSuffix); err != nil {
+	if err := l.commitSwap(cleaned); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-decided")
@@ -539,10 +605,11 @@ func (l *Log) replaceSegments(at int, old, cleaned []*segment) error {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-retired")
-	if err := l.renameCleaned(cleaned, swapSuffix, ""); err != nil {
+	if err := l.completeSwap(cleaned); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-done")
+	// The files have their final names, by which the file cache can reopen them.
 	for _, s := range cleaned {
 		unpinFile(s.file)
 		unpinFile(s.sealed.offsets.File)
@@ -551,28 +618,26 @@ func (l *Log) replaceSegments(at int, old, cleaned []*segment) error {
 	return nil
 }
 
-// renameCleaned changes the suffix of the segments' files, newest segment first.
-func (l *Log) renameCleaned(segs []*segment, from, to string) error {
-	// File systems may reorder directory operations, so sync between the critical ones. The oldest segment's .cleaned
-	// file marks the swap as uncommitted: it must be durable before the first rename and be renamed last. When dropping
-	// .swap, the remaining .swap files must be a contiguous prefix, because startup deletes all other files in their
-	// offset range.
-	several, in := len(segs) > 1, from == cleanedSuffix
-	if several && in {
+// commitSwap renames the segments' files from .cleaned to .swap, newest segment first.
+//
+// The oldest segment's .cleaned log file marks the swap as uncommitted. File systems may reorder directory operations,
+// so with several segments, syncs make sure that it is durable before the first rename, and that it is renamed last.
+func (l *Log) commitSwap(segs []*logSegment) error {
+	several := len(segs) > 1
+	if several {
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 			return err
 		}
 	}
 	for i, s := range slices.Backward(segs) {
-		for k, name := range cleanedFiles(s.base) {
-			if several && (in && i == 0 && name == logName(s.base) || !in && k == 0 && i < len(segs)-1) {
+		for _, name := range cleanedFiles(s.base) {
+			commitPoint := i == 0 && name == segment.LogName(s.base)
+			if several && commitPoint {
 				if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 					return err
 				}
 			}
-			vfs.Failpoint("swap-rename")
-			if err := l.o.FS.Rename(l.path(name+from), l.path(name+to)); err != nil &&
-				!(name == txnName(s.base) && isNotExist(err)) {
+			if err := l.changeSuffix(s.base, name, segment.CleanedSuffix, segment.SwapSuffix); err != nil {
 				return err
 			}
 		}
@@ -580,15 +645,44 @@ func (l *Log) renameCleaned(segs []*segment, from, to string) error {
 	return l.o.FS.SyncDir(l.o.Dir)
 }
 
+// completeSwap drops the suffix .swap from the segments' files, newest segment first.
+func (l *Log) completeSwap(segs []*logSegment) error {
+	for _, s := range slices.Backward(segs) {
+		for _, name := range cleanedFiles(s.base) {
+			if err := l.changeSuffix(s.base, name, segment.SwapSuffix, ""); err != nil {
+				return err
+			}
+		}
+		// Startup deletes all other files in the offset range of the .swap files. Those that a crash leaves must
+		// therefore be the oldest ones, without a renamed segment between them.
+		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// changeSuffix renames one file of the segment at base.
+func (l *Log) changeSuffix(base int64, name, from, to string) error {
+	vfs.Failpoint("swap-rename")
+	err := l.o.FS.Rename(l.path(name+from), l.path(name+to))
+	if name == segment.TxnIndexName(base) && isNotExist(err) {
+		// A segment need not have a transaction index.
+		return nil
+	}
+	return err
+}
+
 // retireReplaced schedules replaced segments for deletion. It keeps the first one's producer snapshot, whose offset is
 // still a segment base.
-func (l *Log) retireReplaced(old []*segment) error {
+func (l *Log) retireReplaced(old []*logSegment) error {
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
 	for i, s := range old {
+		// Views may still read the segment, and its name is about to be that of the new one.
 		s.pin()
 		names := cleanedFiles(s.base)
 		if i > 0 {
-			names = append(names, snapshotName(s.base))
+			names = append(names, segment.SnapshotName(s.base))
 		}
 		for _, name := range names {
 			vfs.Failpoint("swap-retire")

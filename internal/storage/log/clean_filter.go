@@ -35,6 +35,7 @@ func transactionsOf(v *View, from int64) *transactions {
 	return t
 }
 
+// reach opens the aborted transactions that start at or below offset.
 func (t *transactions) reach(offset int64) {
 	for len(t.aborted) > 0 && t.aborted[0].FirstOffset <= offset {
 		if e := t.aborted[0]; t.open[e.ProducerID] == nil {
@@ -58,28 +59,39 @@ func (t *transactions) data(b record.Batch) (aborted bool) {
 	return false
 }
 
-// marker records a control batch. empty means that no data of its transaction remains, so the marker may be removed. If
-// indexed is set, entry belongs in the new transaction index.
-func (t *transactions) marker(b record.Batch) (empty bool, entry index.TxnEntry, indexed bool, err error) {
+// endedTxn is what remains of the transaction that a marker ends.
+type endedTxn struct {
+	// empty is set if none of its data remains, so that the marker may be removed.
+	empty bool
+	// indexed is set if it was aborted and is not empty. entry then belongs in the new transaction index.
+	indexed bool
+	entry   index.TxnEntry
+}
+
+// marker records a control batch.
+func (t *transactions) marker(b record.Batch) (endedTxn, error) {
 	t.reach(b.LastOffset())
 	if b.Count() == 0 {
-		return true, index.TxnEntry{}, false, nil // emptied by an earlier pass
+		// An earlier pass has removed the marker and kept its header.
+		return endedTxn{empty: true}, nil
 	}
-	m, ok, err := record.ParseEndTxnMarker(b)
-	if err != nil || !ok {
-		return false, index.TxnEntry{}, false, err
+	m, isMarker, err := record.ParseEndTxnMarker(b)
+	if err != nil || !isMarker {
+		// Other control records end no transaction, and are never removed.
+		return endedTxn{}, err
 	}
 	if m.Commit {
 		seen := t.committed[b.ProducerID()]
 		delete(t.committed, b.ProducerID())
-		return !seen, index.TxnEntry{}, false, nil
+		return endedTxn{empty: !seen}, nil
 	}
 	txn := t.open[b.ProducerID()]
 	delete(t.open, b.ProducerID())
 	if txn == nil || !txn.seen {
-		return true, index.TxnEntry{}, false, nil
+		// The transaction wrote nothing to this partition, or an earlier pass has removed its batches.
+		return endedTxn{empty: true}, nil
 	}
-	return false, txn.entry, true, nil
+	return endedTxn{indexed: true, entry: txn.entry}, nil
 }
 
 // lastOfProducer identifies a producer's most recent batch.
@@ -92,11 +104,12 @@ type lastOfProducer struct {
 func (l *Log) lastOfProducers() map[int64]lastOfProducer {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := make(map[int64]lastOfProducer, len(l.producers.ByID))
-	for id, st := range l.producers.ByID {
+	out := make(map[int64]lastOfProducer, len(l.producers.table.ByID))
+	for id, st := range l.producers.table.ByID {
 		last := lastOfProducer{epoch: st.Epoch}
 		if m, ok := st.LastBatch(); ok {
-			last.offset, last.hasData = m.LastOffset, true
+			last.offset = m.LastOffset
+			last.hasData = true
 		}
 		out[id] = last
 	}
@@ -121,51 +134,74 @@ type filter struct {
 // apply returns the replacement for b: b itself, a rebuilt batch that is valid until the next call, or nil to drop it.
 // If indexed is set, b is an abort marker and entry belongs in the transaction index.
 func (f *filter) apply(b record.Batch) (out record.Batch, entry index.TxnEntry, indexed bool, err error) {
-	if b.IsControl() {
-		empty, entry, indexed, err := f.txns.marker(b)
-		if err != nil {
-			return nil, entry, false, err
-		}
-		_, set := b.DeleteHorizon()
-		switch {
-		case !empty:
-			return b, entry, indexed, nil
-		case b.Count() == 0:
-			return f.emptied(b), entry, false, nil
-		case f.expired(b):
-			f.removed = b.NextOffset()
-			return f.emptied(b), entry, false, nil
-		case set:
-			return b, entry, false, nil
-		}
-		out, err := f.rebuild(b, nil, new(f.nowMs+saturate.Millis(f.retentionMs).Milliseconds()))
+	if !b.IsControl() {
+		out, err = f.applyToData(b)
 		return out, entry, false, err
 	}
-	if f.txns.data(b) {
-		return f.emptied(b), entry, false, nil
+	txn, err := f.txns.marker(b)
+	if err != nil {
+		return nil, entry, false, err
+	}
+	if !txn.empty {
+		// Consumers need the marker for as long as a batch of its transaction remains.
+		return b, txn.entry, txn.indexed, nil
+	}
+	out, err = f.applyToUnneededMarker(b)
+	return out, entry, false, err
+}
+
+// applyToUnneededMarker handles the marker of a transaction of which no batch remains. Like a tombstone, it stays for
+// delete.retention.ms, because a consumer that has read the transaction's records may still be waiting for it.
+func (f *filter) applyToUnneededMarker(b record.Batch) (record.Batch, error) {
+	_, hasHorizon := b.DeleteHorizon()
+	switch {
+	case b.Count() == 0:
+		// An earlier pass has kept the header, which may no longer be needed.
+		return f.emptied(b), nil
+	case f.expired(b):
+		f.removed = b.NextOffset()
+		return f.emptied(b), nil
+	case hasHorizon:
+		// Setting the horizon again would postpone the removal with every pass.
+		return b, nil
+	}
+	return f.rebuild(b, nil, f.newHorizon())
+}
+
+// applyToData handles a batch that is not a control batch.
+func (f *filter) applyToData(b record.Batch) (record.Batch, error) {
+	if aborted := f.txns.data(b); aborted {
+		return f.emptied(b), nil
 	}
 	if b.BaseOffset() > f.keys.latest {
-		return b, entry, false, nil // beyond the offset map
+		// The offset map was full before this batch, so nothing is known about its keys.
+		return b, nil
 	}
 	kept, tombstones, err := f.decide(b)
+	if err != nil {
+		return nil, err
+	}
+	horizon, hasHorizon := b.DeleteHorizon()
+	// A tombstone beyond the map has not yet removed the older values of its key, so its time must not start to run.
+	fullyMapped := b.LastOffset() <= f.keys.latest
 	switch {
-	case err != nil:
-		return nil, entry, false, err
 	case kept == 0:
-		return f.emptied(b), entry, false, nil
-	}
-	horizon, set := b.DeleteHorizon()
-	switch {
-	case tombstones && !set && b.LastOffset() <= f.keys.latest: // set the delete horizon once (KIP-534)
-		out, err = f.rebuild(b, f.keep, new(f.nowMs+saturate.Millis(f.retentionMs).Milliseconds()))
+		return f.emptied(b), nil
+	case tombstones && !hasHorizon && fullyMapped:
+		// The first pass that keeps a tombstone sets the time of its removal (KIP-534).
+		return f.rebuild(b, f.keep, f.newHorizon())
 	case kept == int(b.Count()):
-		out = b
-	case set:
-		out, err = f.rebuild(b, f.keep, &horizon)
-	default:
-		out, err = f.rebuild(b, f.keep, nil)
+		// Copying the batch avoids compressing it again.
+		return b, nil
+	case hasHorizon:
+		return f.rebuild(b, f.keep, &horizon)
 	}
-	return out, entry, false, err
+	return f.rebuild(b, f.keep, nil)
+}
+
+// newHorizon returns the time, in Unix ms, from which a tombstone or marker that this pass keeps may be removed.
+func (f *filter) newHorizon() *int64 {
+	return new(f.nowMs + saturate.Millis(f.retentionMs).Milliseconds())
 }
 
 // emptied handles a batch with no surviving records. It returns an empty batch if the header is needed to preserve a
@@ -180,17 +216,20 @@ func (f *filter) emptied(b record.Batch) record.Batch {
 	return nil
 }
 
+// lastOfItsProducer reports whether a replica that rebuilds the producer's state from the log needs the header of b.
 func (f *filter) lastOfItsProducer(b record.Batch) bool {
 	if !b.HasProducerID() {
 		return false
 	}
 	last, ok := f.producers[b.ProducerID()]
 	if !ok {
+		// The producer has expired.
 		return false
 	}
 	if last.hasData {
 		return last.offset == b.LastOffset()
 	}
+	// The producer has only written markers in its current epoch. They carry the epoch that fences older instances.
 	return b.IsControl() && b.ProducerEpoch() == last.epoch
 }
 
@@ -209,9 +248,19 @@ func (f *filter) decide(b record.Batch) (kept int, tombstones bool, err error) {
 			return 0, false, err
 		}
 		mapped := r.Offset <= f.keys.latest
-		keep := !mapped || r.Key != nil && !f.keys.newer(r.Key, r.Offset)
-		if keep && mapped && r.Tombstone && expired {
-			keep, f.removed = false, b.NextOffset()
+		keep := false
+		switch {
+		case !mapped:
+			// The offset map became full inside this batch. The next pass decides.
+			keep = true
+		case r.Key == nil:
+			// It was written before the topic became compacted. Apache Kafka removes it too.
+		case f.keys.newer(r.Key, r.Offset):
+			// A newer record supersedes it.
+		case r.Tombstone && expired:
+			f.removed = b.NextOffset()
+		default:
+			keep = true
 		}
 		f.keep = append(f.keep, keep)
 		if keep {
@@ -238,6 +287,7 @@ func (f *filter) rebuild(b record.Batch, keep []bool, horizon *int64) (record.Ba
 	if err := builder.AppendFrom(b, keep); err != nil {
 		return nil, err
 	}
+	// The batch keeps its offset range, from which the producer's last sequence number follows.
 	builder.SetLastOffsetDelta(b.LastOffsetDelta())
 	out := builder.Bytes()
 	out.SetPartitionLeaderEpoch(b.PartitionLeaderEpoch())

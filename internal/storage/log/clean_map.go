@@ -41,15 +41,16 @@ const (
 // newOffsetMap returns a map for the offsets [from, to) with the given load factor. It uses at most maxBytes, plus 1/16
 // for the bitmap and 1/8 while resizing.
 func newOffsetMap(from, to, maxBytes int64, load float64) *offsetMap {
-	expected := to - from
-	maxSlots := max(maxBytes/offsetMapEntrySize, 1)
-	n := min(maxSlots, int64(float64(expected)/load)+1)
-	limit := max(int64(float64(n)*load), 1)
-	n = max(n, limit+1) // keep one slot free so that probing terminates
-	m := &offsetMap{maxSlots: n, limit: int(limit), load: load, latest: -1, from: from}
+	// There cannot be more keys than offsets, so a small range does not get the whole buffer.
+	offsets := to - from
+	affordable := max(maxBytes/offsetMapEntrySize, 1)
+	slots := min(affordable, int64(float64(offsets)/load)+1)
+	limit := max(int64(float64(slots)*load), 1) // with no key at all, a pass would make no progress
+	slots = max(slots, limit+1)                 // keep one slot free so that probing terminates
+	m := &offsetMap{maxSlots: slots, limit: int(limit), load: load, latest: -1, from: from}
 	m.slots = make([]offsetSlot, m.nextSize(0))
-	if expected > 0 && expected/8 <= maxBytes/supersededPart {
-		m.superseded = make([]uint64, (expected+63)/64)
+	if bitmapBytes := offsets / 8; offsets > 0 && bitmapBytes <= maxBytes/supersededPart {
+		m.superseded = make([]uint64, (offsets+63)/64)
 	}
 	return m
 }
@@ -58,6 +59,7 @@ func newOffsetMap(from, to, maxBytes int64, load float64) *offsetMap {
 func (m *offsetMap) nextSize(now int64) int64 {
 	next := max(now*growth, firstSlots)
 	if next*8 > m.maxSlots {
+		// Both tables exist during a resize, so a later step from this size would exceed the memory bound.
 		return m.maxSlots
 	}
 	return next
@@ -85,12 +87,15 @@ func hashKey(key []byte) [2]uint64 {
 
 // find returns the slot of h, or the free slot in which to insert it.
 func (m *offsetMap) find(h [2]uint64) *offsetSlot {
-	for i, _ := bits.Mul64(h[0], uint64(len(m.slots))); ; {
+	// The high half of the product maps the hash to a slot without a division.
+	i, _ := bits.Mul64(h[0], uint64(len(m.slots)))
+	for {
 		s := &m.slots[i]
 		if s.after == 0 || s.hash == h {
 			return s
 		}
-		if i++; i == uint64(len(m.slots)) {
+		i++
+		if i == uint64(len(m.slots)) {
 			i = 0
 		}
 	}
@@ -117,7 +122,10 @@ func (m *offsetMap) put(key []byte, offset int64) bool {
 
 // newer reports whether key occurs at a higher offset.
 func (m *offsetMap) newer(key []byte, offset int64) bool {
-	if at := offset - m.from; m.superseded != nil && at >= 0 && offset <= m.latest {
+	// The bitmap covers only the dirty range. The records that earlier passes have kept need the hash table.
+	inBitmap := m.superseded != nil && m.from <= offset && offset <= m.latest
+	if inBitmap {
+		at := offset - m.from
 		return m.superseded[at/64]&(1<<(at%64)) != 0
 	}
 	return m.find(hashKey(key)).after-1 > offset

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 const modelRetention = 1000 * time.Millisecond
@@ -175,7 +176,9 @@ func (m *cleanModel) pass() {
 	}
 }
 
-func (m *cleanModel) save() { m.cleaned, m.point = m.x.log.cleanedTo.Load(), m.x.log.RecoveryPoint() }
+func (m *cleanModel) save() {
+	m.cleaned, m.point = m.x.log.compaction.cleanedTo.Load(), m.x.log.RecoveryPoint()
+}
 
 func (m *cleanModel) reopen() {
 	m.f = m.x.onFault()
@@ -230,9 +233,9 @@ func (m *cleanModel) inLog(fn func(b record.Batch)) {
 	defer v.Release()
 	next := int64(-1)
 	for i, seg := range v.list.segs {
-		s := &batchScanner{file: seg.file, end: v.state(i).size}
+		s := &segment.BatchScanner{File: seg.file, End: v.state(i).size}
 		for {
-			b, err := s.next()
+			b, err := s.Next()
 			if err != nil {
 				break
 			}
@@ -368,7 +371,7 @@ func (m *cleanModel) checkCompacted(r CleanResult, d Dirtiness) {
 // Compaction preserves its invariants under random batches, offset map sizes, crashes and restarts. Each key keeps its
 // last committed value, offsets increase, aborted records stay hidden, the log end offset is unchanged, tombstones last
 // for delete.retention.ms, and retries remain duplicates.
-func TestS070_compaction_property(t *testing.T) {
+func TestCompactionKeepsItsInvariantsUnderRandomFaults(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(rt *rapid.T) {
 		m := &cleanModel{t: rt, batches: map[int64]record.Batch{}, aborted: map[int64]bool{}, open: map[int64][]int64{},

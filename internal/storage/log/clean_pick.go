@@ -4,6 +4,8 @@ import (
 	"math"
 	"path/filepath"
 	"time"
+
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Dirtiness describes how much of a log needs compaction.
@@ -37,28 +39,23 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 		return Dirtiness{}, false, ErrClosed
 	}
 	c := l.config.Load()
-	if l.cleaningPaused.Load() || c.Paused(now) {
+	if l.compaction.paused.Load() || c.Paused(now) {
+		// An empty range keeps the cleaner away from the log.
 		return Dirtiness{FirstDirty: v.LogStartOffset, Uncleanable: v.LogStartOffset}, false, nil
 	}
-	first := l.cleanedTo.Load()
+	first := l.compaction.cleanedTo.Load()
 	if first < v.LogStartOffset || first > v.EndOffset {
+		// Below the start, the log was never cleaned or its start has advanced since, which is normal. Beyond the end,
+		// the checkpoint describes records that the log no longer has.
 		reset = first > v.EndOffset
 		first = v.LogStartOffset
 	}
 	segs := v.list.segs
-	bound := min(v.LastStableOffset, segs[len(segs)-1].base)
 	from := v.list.find(first)
 	nowMs := now.UnixMilli()
-	if c.MinCompactionLagMs > 0 {
-		for i := from; i < len(segs)-1; i++ {
-			if l.segmentMaxTimestamp(v, i) > nowMs-c.MinCompactionLagMs {
-				bound = min(bound, segs[i].base)
-				break
-			}
-		}
-	}
-	bound = max(first, bound)
-	d.FirstDirty, d.Uncleanable = first, segs[v.list.find(bound)].base
+	bound := max(first, l.cleanableBound(v, from, nowMs, c.MinCompactionLagMs))
+	d.FirstDirty = first
+	d.Uncleanable = segs[v.list.find(bound)].base // only whole segments are cleaned
 	for i, s := range segs {
 		if s.base < first {
 			d.CleanBytes += v.state(i).size
@@ -71,6 +68,24 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 		d.Overdue, err = overdue(v, from, nowMs-c.MaxCompactionLagMs)
 	}
 	return d, reset, err
+}
+
+// cleanableBound returns the offset from which no record may be compacted yet. from is the first dirty segment.
+func (l *Log) cleanableBound(v *View, from int, nowMs, minLagMs int64) int64 {
+	segs := v.list.segs
+	active := len(segs) - 1
+	// A record above the last stable offset may yet be aborted or truncated, so it must not supersede another.
+	bound := min(v.LastStableOffset, segs[active].base)
+	if minLagMs <= 0 {
+		// Without min.compaction.lag.ms, not even a timestamp in the future holds a segment back.
+		return bound
+	}
+	for i := from; i < active; i++ {
+		if l.segmentMaxTimestamp(v, i) > nowMs-minLagMs {
+			return min(bound, segs[i].base)
+		}
+	}
+	return bound
 }
 
 // overdue reports whether a sealed segment at index from or later starts with a batch older than before (Unix ms).
@@ -92,7 +107,7 @@ func (l *Log) segmentMaxTimestamp(v *View, i int) int64 {
 	if t := v.state(i).maxTimestamp.timestamp; t >= 0 {
 		return t
 	}
-	info, err := l.o.FS.Stat(filepath.Join(l.Dir(), logName(v.list.segs[i].base)))
+	info, err := l.o.FS.Stat(filepath.Join(l.Dir(), segment.LogName(v.list.segs[i].base)))
 	if err != nil {
 		return l.now().UnixMilli() // treat as new, so that it is not cleaned
 	}
@@ -103,5 +118,5 @@ func (l *Log) segmentMaxTimestamp(v *View, i int) int64 {
 func (l *Log) CompactedTo() int64 {
 	v := l.View()
 	defer v.Release()
-	return max(l.cleanedTo.Load(), v.Removal.End)
+	return max(l.compaction.cleanedTo.Load(), v.Removal.End)
 }

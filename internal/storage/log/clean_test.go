@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // kv is one keyed record; a value of "-" is a tombstone.
@@ -73,9 +74,9 @@ func (x *tester) batches() []string {
 	defer v.Release()
 	var out []string
 	for i, seg := range v.list.segs {
-		s := &batchScanner{file: seg.file, end: v.state(i).size}
+		s := &segment.BatchScanner{File: seg.file, End: v.state(i).size}
 		for {
-			b, err := s.next()
+			b, err := s.Next()
 			if err != nil {
 				break
 			}
@@ -140,7 +141,7 @@ func compact(c Config) Config {
 
 // Four passes over records, tombstones, an aborted transaction and idempotent producers yield the expected attributes,
 // timestamps, transaction index and checkpoint.
-func TestS066_example(t *testing.T) {
+func TestSuccessivePassesRemoveRecordsTombstonesAndMarkers(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{DeleteRetentionMs: 1000, SegmentBytes: 1 << 20}))
 	x.now = time.UnixMilli(500)
@@ -177,9 +178,9 @@ func TestS066_example(t *testing.T) {
 		"9-9 9:k5=h",
 		"10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m")
 	v := x.log.View()
-	b, err := readBatch(v.list.segs[0].file, 0, 1, nil)
+	b, err := segment.ReadBatch(v.list.segs[0].file, 0, 1, nil)
 	if err == nil {
-		b, err = readBatch(v.list.segs[0].file, 0, int(v.list.segs[0].sealed.size), nil)
+		b, err = segment.ReadBatch(v.list.segs[0].file, 0, int(v.list.segs[0].sealed.size), nil)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -196,7 +197,7 @@ func TestS066_example(t *testing.T) {
 		t.Errorf("%d segments, transactions %v", len(v.list.segs), got)
 	}
 	v.Release()
-	if got := x.log.cleanedTo.Load(); got != 10 {
+	if got := x.log.compaction.cleanedTo.Load(); got != 10 {
 		t.Errorf("checkpoint %d", got)
 	}
 
@@ -218,7 +219,7 @@ func TestS066_example(t *testing.T) {
 		var got, onDisk []index.TxnEntry
 		for i, s := range v.list.segs {
 			got = append(got, v.state(i).txns...)
-			if name := txnName(s.base); x.exists(name) {
+			if name := segment.TxnIndexName(s.base); x.exists(name) {
 				onDisk = append(onDisk, must(index.ParseTxnIndex(x.file(name), s.base))...)
 			}
 		}
@@ -230,13 +231,13 @@ func TestS066_example(t *testing.T) {
 
 	roll()
 	x.log.mu.Lock()
-	delete(x.log.producers.ByID, 9) // simulate expiration
+	delete(x.log.producers.table.ByID, 9) // simulate expiration
 	x.log.mu.Unlock()
 	x.now = time.UnixMilli(20000)
 	x.mustPass()
 	wantBatches(t, x, "pass 2", "7-7 ABORT", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
 		"12-12 12:k1=m")
-	if got := x.log.cleanedTo.Load(); got != 13 {
+	if got := x.log.compaction.cleanedTo.Load(); got != 13 {
 		t.Errorf("checkpoint %d", got)
 	}
 	txns("pass 2", index.TxnEntry{ProducerID: 9, FirstOffset: 6, LastOffset: 7, LastStableOffset: 8})
@@ -281,7 +282,7 @@ func TestS066_example(t *testing.T) {
 	}
 	retry("retry")
 	x.close()
-	names, err := fileNames(x.fs, x.dir)
+	names, err := segment.ListFiles(x.fs, x.dir)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -298,7 +299,7 @@ func TestS066_example(t *testing.T) {
 
 // A log is cleaned if it strictly exceeds the dirty ratio or is overdue. Records within min.compaction.lag.ms or at or
 // above an open transaction are kept.
-func TestS067_cleanable_range(t *testing.T) {
+func TestLogIsCleanedWhenDirtyOrOverdue(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		clean, dirty int64
@@ -348,7 +349,7 @@ func TestS067_cleanable_range(t *testing.T) {
 		x := newTester(t, compact(Config{SegmentBytes: 300, MaxCompactionLagMs: 10_000})).open()
 		x.append(exactlyKeyed(200, ts0, "a"))
 		x.append(exactlyKeyed(200, ts0, "b"))
-		x.log.cleanedTo.Store(0)
+		x.log.compaction.cleanedTo.Store(0)
 		for at, want := range map[int64]bool{10_000: false, 10_001: true} {
 			d, _, err := x.log.Dirtiness(time.UnixMilli(ts0 + at))
 			if err != nil || d.Overdue != want {
@@ -384,7 +385,7 @@ func TestS067_cleanable_range(t *testing.T) {
 		t.Parallel()
 		x := newTester(t, compact(Config{SegmentBytes: 300})).open()
 		x.append(exactlyKeyed(200, ts0, "a"))
-		x.log.cleanedTo.Store(7)
+		x.log.compaction.cleanedTo.Store(7)
 		d, reset, err := x.log.Dirtiness(x.now)
 		if err != nil || !reset || d.FirstDirty != 0 {
 			t.Errorf("%+v, reset %t, %v", d, reset, err)
@@ -398,7 +399,7 @@ func exactlyKeyed(size int, ts int64, key string) record.Batch {
 
 // With a three-key offset map, a pass stops mid-segment at the fourth key. Further passes reach the same result as one
 // pass with a large map.
-func TestS068_map_full(t *testing.T) {
+func TestFullOffsetMapStopsThePass(t *testing.T) {
 	t.Parallel()
 	make := func() *tester {
 		x := newTester(t, compact(Config{SegmentBytes: 500})).open()
@@ -413,8 +414,8 @@ func TestS068_map_full(t *testing.T) {
 	one.mustPass()
 	small := func(o *cleanOptions) { o.mapBytes, o.mapLoad = 4*offsetMapEntrySize, 0.9 }
 	r := many.mustPass(small)
-	if !r.MapFull || r.Keys != 3 || many.log.cleanedTo.Load() != r.To || r.To == 0 {
-		t.Fatalf("%+v, checkpoint %d", r, many.log.cleanedTo.Load())
+	if !r.MapFull || r.Keys != 3 || many.log.compaction.cleanedTo.Load() != r.To || r.To == 0 {
+		t.Fatalf("%+v, checkpoint %d", r, many.log.compaction.cleanedTo.Load())
 	}
 	for range 200 {
 		d, _, err := many.log.Dirtiness(many.now)
@@ -444,14 +445,14 @@ func (x *tester) table() map[string]string {
 	aborted := transactionsOf(v, 0)
 	out := map[string]string{}
 	for i, seg := range v.list.segs {
-		s := &batchScanner{file: seg.file, end: v.state(i).size}
+		s := &segment.BatchScanner{File: seg.file, End: v.state(i).size}
 		for {
-			b, err := s.next()
+			b, err := s.Next()
 			if err != nil {
 				break
 			}
 			if b.IsControl() {
-				if _, _, _, err := aborted.marker(b); err != nil {
+				if _, err := aborted.marker(b); err != nil {
 					x.t.Fatal(err)
 				}
 				continue
@@ -475,9 +476,9 @@ func (x *tester) table() map[string]string {
 	return out
 }
 
-// A corrupt batch marks its partition uncleanable until it is repaired and reports the offset. Appends, other reads and other
-// partitions are unaffected.
-func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
+// A corrupt batch marks its partition uncleanable until it is repaired and reports the offset. Appends, other reads and
+// other partitions are unaffected.
+func TestDamageEndsCompactionOfOneLog(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d1").start()
 	cfg := compact(Config{SegmentBytes: 300})
@@ -494,7 +495,7 @@ func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 			l.SetHighWatermark(info.LastOffset + 1)
 		}
 	}
-	f, err := b.fs.OpenFile("/d1/bad-0/"+logName(2), 2, 0)
+	f, err := b.fs.OpenFile("/d1/bad-0/"+segment.LogName(2), 2, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -541,7 +542,7 @@ func TestS069_damage_ends_compaction_of_one_log(t *testing.T) {
 
 // A record key with the same bytes as a marker's key does not supersede markers. After two passes only the last
 // committed values remain.
-func TestB078_markers_are_not_keys(t *testing.T) {
+func TestMarkersAreNotKeys(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 400, DeleteRetentionMs: 1000})).open()
 	want := map[string]string{}
@@ -588,7 +589,7 @@ func TestB078_markers_are_not_keys(t *testing.T) {
 
 // A tombstone stays readable for delete.retention.ms after the first pass over it. After its removal the key stays
 // deleted, also across a restart.
-func TestB080_tombstones(t *testing.T) {
+func TestTombstoneStaysForTheDeleteRetention(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, compact(Config{SegmentBytes: 200, DeleteRetentionMs: 5000})).open()
 	for _, r := range []kv{{"a", "1"}, {"b", "1"}, {"a", "-"}} {
@@ -624,7 +625,7 @@ func TestB080_tombstones(t *testing.T) {
 }
 
 // If the log start offset is inside a segment, the dirty range starts there.
-func TestB082_log_start_inside_a_segment(t *testing.T) {
+func TestDirtyRangeBeginsAtTheLogStart(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{Cleanup: CleanupCompactDelete, SegmentBytes: 100_000}).open()
 	for i := range 100 {
@@ -638,7 +639,7 @@ func TestB082_log_start_inside_a_segment(t *testing.T) {
 	for i := range 20 {
 		x.append(keyed(ts0, record.BuilderOptions{}, kv{fmt.Sprint("k", i%10), fmt.Sprint("new", i)}))
 		d, _, err := x.log.Dirtiness(x.now)
-		if err != nil || d.FirstDirty < 60 || i == 0 && d.FirstDirty != 60 {
+		if err != nil || d.FirstDirty < 60 || (i == 0 && d.FirstDirty != 60) {
 			t.Fatalf("%+v, %v", d, err)
 		}
 		x.mustPass()
@@ -650,7 +651,7 @@ func TestB082_log_start_inside_a_segment(t *testing.T) {
 
 // Any kind of crash at any file operation of a pass preserves each key's last value, the log end offset and offset
 // order.
-func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
+func TestCrashAtAnyOperationOfAPassKeepsTheLastValues(t *testing.T) {
 	t.Parallel()
 	points := 0
 	for n, more := 0, true; more; n++ {
@@ -693,12 +694,12 @@ func TestS058_crash_at_every_operation_of_a_swap(t *testing.T) {
 			if y.leo() != end {
 				t.Fatalf("operation %d, image %d: the log ends at %d, want %d", n, i, y.leo(), end)
 			}
-			names, err := fileNames(y.fs, y.dir)
+			names, err := segment.ListFiles(y.fs, y.dir)
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, name := range names {
-				if strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix) {
+				if strings.HasSuffix(name, segment.CleanedSuffix) || strings.HasSuffix(name, segment.SwapSuffix) {
 					t.Fatalf("operation %d, image %d: %s is left", n, i, name)
 				}
 			}
@@ -733,12 +734,12 @@ func TestCleanOnADiskThatFails(t *testing.T) {
 		if !errors.As(err, &se) || se.Offline {
 			t.Fatalf("write %d: %v", n, err)
 		}
-		names, err := fileNames(x.fs, x.dir)
+		names, err := segment.ListFiles(x.fs, x.dir)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, name := range names {
-			if strings.HasSuffix(name, cleanedSuffix) {
+			if strings.HasSuffix(name, segment.CleanedSuffix) {
 				t.Errorf("write %d: %s is left", n, name)
 			}
 		}
@@ -803,17 +804,17 @@ func TestCleanAborts(t *testing.T) {
 			if name == "close" || name == "renamed" {
 				return
 			}
-			names, err := fileNames(x.fs, x.dir)
+			names, err := segment.ListFiles(x.fs, x.dir)
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, n := range names {
-				if strings.HasSuffix(n, cleanedSuffix) || strings.HasSuffix(n, swapSuffix) {
+				if strings.HasSuffix(n, segment.CleanedSuffix) || strings.HasSuffix(n, segment.SwapSuffix) {
 					t.Errorf("%s is left", n)
 				}
 			}
-			if name == "truncation" && x.log.cleanedTo.Load() > 20 {
-				t.Errorf("checkpoint %d above the truncation", x.log.cleanedTo.Load())
+			if name == "truncation" && x.log.compaction.cleanedTo.Load() > 20 {
+				t.Errorf("checkpoint %d above the truncation", x.log.compaction.cleanedTo.Load())
 			}
 		})
 	}
@@ -897,8 +898,8 @@ func TestCleanedOutputOfSeveralSegments(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range old {
-		s := &batchScanner{file: old[i].file, end: v.state(i).size}
-		for b, err := s.next(); err == nil; b, err = s.next() {
+		s := &segment.BatchScanner{File: old[i].file, End: v.state(i).size}
+		for b, err := s.Next(); err == nil; b, err = s.Next() {
 			if err := w.add(b, index.TxnEntry{}, false); err != nil {
 				t.Fatal(err)
 			}
@@ -940,7 +941,7 @@ func TestCleanedOutputOfSeveralSegments(t *testing.T) {
 
 // A crash at any file operation of a multi-segment swap loses no record and leaves no temporary file, even if renames
 // are reordered.
-func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
+func TestCrashInASwapOfSeveralSegmentsLosesNothing(t *testing.T) {
 	t.Parallel()
 	for n, more := 0, true; more; n++ {
 		x := newTester(t, compact(Config{SegmentBytes: 1000}))
@@ -960,8 +961,8 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range old {
-			s := &batchScanner{file: old[i].file, end: v.state(i).size}
-			for b, err := s.next(); err == nil; b, err = s.next() {
+			s := &segment.BatchScanner{File: old[i].file, End: v.state(i).size}
+			for b, err := s.Next(); err == nil; b, err = s.Next() {
 				if err := w.add(b, index.TxnEntry{}, false); err != nil {
 					t.Fatal(err)
 				}
@@ -993,8 +994,8 @@ func TestS058_crash_in_a_swap_of_several_segments(t *testing.T) {
 				t.Fatalf("operation %d, image %d: %v in a log that ends at %d, want %v and %d", n, i, got, y.leo(),
 					want, end)
 			}
-			for _, name := range must(fileNames(y.fs, y.dir)) {
-				if strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix) {
+			for _, name := range must(segment.ListFiles(y.fs, y.dir)) {
+				if strings.HasSuffix(name, segment.CleanedSuffix) || strings.HasSuffix(name, segment.SwapSuffix) {
 					t.Fatalf("operation %d, image %d: %s is left", n, i, name)
 				}
 			}
@@ -1012,9 +1013,9 @@ func TestCompactionPreservesModificationTimes(t *testing.T) {
 		x.now = x.now.Add(time.Second)
 	}
 	x.now = x.now.Add(time.Second)
-	before := must(x.fs.Stat(x.dir + "/" + logName(0))).ModTime()
+	before := must(x.fs.Stat(x.dir + "/" + segment.LogName(0))).ModTime()
 	x.mustPass()
-	if after := must(x.fs.Stat(x.dir + "/" + logName(0))).ModTime(); after.Before(before) ||
+	if after := must(x.fs.Stat(x.dir + "/" + segment.LogName(0))).ModTime(); after.Before(before) ||
 		!after.Before(x.now.Add(-time.Second)) {
 		t.Errorf("the file is of %v, its parts were of %v and later; now it is %v", after, before, x.now)
 	}
@@ -1062,7 +1063,7 @@ func TestTruncationMovesTheCleanersCheckpoint(t *testing.T) {
 		x.append(exactlyKeyed(200, ts0, "k"))
 	}
 	x.mustPass()
-	if got := x.log.cleanedTo.Load(); got != 5 {
+	if got := x.log.compaction.cleanedTo.Load(); got != 5 {
 		t.Fatalf("checkpoint %d", got)
 	}
 	if err := x.log.TruncateTo(4, "test"); err != nil {
@@ -1071,13 +1072,13 @@ func TestTruncationMovesTheCleanersCheckpoint(t *testing.T) {
 	v := x.log.View()
 	base := v.list.last().base
 	v.Release()
-	if got := x.log.cleanedTo.Load(); got > base {
+	if got := x.log.compaction.cleanedTo.Load(); got > base {
 		t.Errorf("checkpoint %d, the last segment begins at %d", got, base)
 	}
 	if err := x.log.TruncateFullyAndStartAt(100, "test"); err != nil {
 		t.Fatal(err)
 	}
-	if got := x.log.cleanedTo.Load(); got >= 0 {
+	if got := x.log.compaction.cleanedTo.Load(); got >= 0 {
 		t.Errorf("checkpoint %d after a new start", got)
 	}
 }
@@ -1110,7 +1111,7 @@ func TestCompactedGapsAreNotLosses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	points, err := parseCheckpoint(data)
+	points, err := ParseCheckpoint(data)
 	if err != nil || points[tp] < last {
 		t.Errorf("recovery points %v, %v; the last segment begins at %d", points, err, last)
 	}
@@ -1118,7 +1119,7 @@ func TestCompactedGapsAreNotLosses(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m, err := parseCheckpoint(cleaned); err != nil || m[tp] != last {
+	if m, err := ParseCheckpoint(cleaned); err != nil || m[tp] != last {
 		t.Errorf("cleaner's checkpoint %v, %v, want %d", m, err, last)
 	}
 }
@@ -1141,14 +1142,14 @@ func TestTheDirtiestLogIsCleanedFirst(t *testing.T) {
 			}
 			l.SetHighWatermark(info.LastOffset + 1)
 		}
-		l.cleanedTo.Store(4)
+		l.compaction.cleanedTo.Store(4)
 	}
 	c := NewCleaner(b.dirs, DefaultCleanerOptions())
 	var order []int32
 	for {
 		before := map[int32]int64{}
 		for _, l := range b.dirs.Logs() {
-			before[l.o.Partition] = l.cleanedTo.Load()
+			before[l.o.Partition] = l.compaction.cleanedTo.Load()
 		}
 		cleaned, err := c.CleanOne(context.Background())
 		if err != nil {
@@ -1158,7 +1159,7 @@ func TestTheDirtiestLogIsCleanedFirst(t *testing.T) {
 			break
 		}
 		for _, l := range b.dirs.Logs() {
-			if l.cleanedTo.Load() != before[l.o.Partition] {
+			if l.compaction.cleanedTo.Load() != before[l.o.Partition] {
 				order = append(order, l.o.Partition)
 			}
 		}

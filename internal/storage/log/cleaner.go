@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
 )
@@ -20,10 +21,23 @@ type CleanerOptions struct {
 	Backoff           time.Duration // log.cleaner.backoff.ms
 }
 
-// DefaultCleanerOptions returns Kafka's defaults.
-func DefaultCleanerOptions() CleanerOptions {
-	return CleanerOptions{Threads: 1, DedupeBufferBytes: 128 << 20, LoadFactor: 0.9, Backoff: 15 * time.Second}
+// NewCleanerOptions returns the options for a broker's effective settings. A disabled cleaner has no threads.
+func NewCleanerOptions(broker config.BrokerValues) CleanerOptions {
+	o := CleanerOptions{
+		Threads:           broker.Int(config.LogCleanerThreads),
+		DedupeBufferBytes: broker.Long(config.LogCleanerDedupeBufferSize),
+		LoadFactor:        broker.Double(config.LogCleanerIoBufferLoadFactor),
+		MaxBytesPerSecond: broker.Double(config.LogCleanerIoMaxBytesPerSecond),
+		Backoff:           broker.Duration(config.LogCleanerBackoffMs),
+	}
+	if !broker.Bool(config.LogCleanerEnable) {
+		o.Threads = 0
+	}
+	return o
 }
+
+// DefaultCleanerOptions returns the options if nothing is set.
+func DefaultCleanerOptions() CleanerOptions { return NewCleanerOptions(config.Defaults().Values()) }
 
 // CleanerStats holds the cleaner's statistics since startup.
 type CleanerStats struct {
@@ -85,10 +99,11 @@ func (c *Cleaner) SetOptions(o CleanerOptions) {
 	if c.o == o {
 		return
 	}
-	c.o, c.allowance = o, quota.Bucket{}
+	c.o = o
+	c.allowance = quota.Bucket{}
 	select {
 	case c.changed <- struct{}{}:
-	default:
+	default: // a restart is already pending, and will read the new options
 	}
 }
 
@@ -162,22 +177,26 @@ func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 		return false, c.failed(ld, err)
 	}
 	o := c.options()
-	r, err := l.clean(d, cleanOptions{now: now, mapBytes: o.DedupeBufferBytes / int64(max(o.Threads, 1)),
+	result, err := l.clean(d, cleanOptions{
+		now:       now,
+		mapBytes:  o.DedupeBufferBytes / int64(max(o.Threads, 1)),
 		mapLoad:   o.LoadFactor,
-		cancelled: ctx.Done(), throttle: func(bytes int) error { return c.throttle(ctx, bytes) }})
-	var bad *uncleanableError
-	switch {
-	case errors.As(err, &bad):
-		c.markUncleanable(l, bad)
-		return false, err
-	case err != nil:
+		cancelled: ctx.Done(),
+		throttle:  func(bytes int) error { return c.throttle(ctx, bytes) },
+	})
+	if corrupt, ok := errors.AsType[*uncleanableError](err); ok {
+		// The log would stay the dirtiest one and be chosen again and again, at the expense of all others.
+		c.markUncleanable(l, corrupt)
+	}
+	if err != nil {
 		return false, err
 	}
 	c.mu.Lock()
 	c.stats.Passes++
-	c.stats.BytesRead += r.BytesBefore
-	c.stats.BytesWritten += r.BytesAfter
-	c.stats.LastPass, c.stats.LastTime = c.now().Sub(now), c.now()
+	c.stats.BytesRead += result.BytesBefore
+	c.stats.BytesWritten += result.BytesAfter
+	c.stats.LastPass = c.now().Sub(now)
+	c.stats.LastTime = c.now()
 	c.mu.Unlock()
 	return true, c.failed(ld, c.dirs.saveCleanedTo(ld))
 }
@@ -198,25 +217,32 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 	c.forget(logs)
 	c.stats.MaxDirtyRatio = 0
 	for _, l := range logs {
-		if !c.busy[l] && l.repaired.Swap(false) {
+		// A repair may have removed the obstacle. While a thread has claimed the log, the flag is left for it, because
+		// it tells that thread that its Dirtiness is out of date.
+		if !c.busy[l] && l.damage.repaired.Swap(false) {
 			delete(c.uncleanable, l)
 		}
 		conf := l.config.Load()
-		if _, given := c.uncleanable[l]; given || c.busy[l] || !conf.Cleanup.Compacts() || l.broken.Load() != nil {
+		_, uncleanable := c.uncleanable[l]
+		available := !uncleanable && !c.busy[l] && l.broken.Load() == nil
+		if !available || !conf.Cleanup.Compacts() {
 			continue
 		}
 		d, reset, err := l.Dirtiness(now)
 		if err != nil {
+			// A log that was closed or cannot be read must not keep the others from being cleaned.
 			continue
 		}
 		if reset {
+			// Once the log has grown past the checkpoint, it would pass for valid, and hide dirty records.
 			c.dirs.o.Logger.Warn("cleaner checkpoint out of range; cleaning from the log start offset",
 				"topic", l.o.Topic, "partition", l.o.Partition,
-				"checkpoint", l.cleanedTo.Load(), "logStart", d.FirstDirty)
-			l.cleanedTo.Store(-1)
+				"checkpoint", l.compaction.cleanedTo.Load(), "logStart", d.FirstDirty)
+			l.compaction.cleanedTo.Store(-1)
 		}
 		c.stats.MaxDirtyRatio = max(c.stats.MaxDirtyRatio, d.Ratio())
-		if d.Cleanable(conf.MinCleanableRatio) && (best == nil || d.Ratio() > dirt.Ratio()) {
+		dirtiest := best == nil || d.Ratio() > dirt.Ratio()
+		if dirtiest && d.Cleanable(conf.MinCleanableRatio) {
 			best, dirt = l, d
 		}
 	}
@@ -242,6 +268,7 @@ func (c *Cleaner) markUncleanable(l *Log, why *uncleanableError) {
 	c.mu.Lock()
 	c.uncleanable[l] = Uncleanable{Dir: l.logDir, Offset: why.Offset, Cause: why.Err.Error()}
 	c.mu.Unlock()
+	// The scrub determines the extent of the damage, which can then be repaired from another replica.
 	l.Suspect(why.Offset)
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,9 +1,11 @@
 package log
 
 import (
-	"math"
+	"cmp"
+	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/storage/index"
 )
 
@@ -32,21 +34,21 @@ type Config struct {
 	SegmentBytes       int32
 	SegmentMs          int64
 	SegmentJitterMs    int64
-	SegmentIndexBytes  int32
+	SegmentIndexBytes  int32 // segment.index.bytes: a segment is rolled when an index reaches this size
 	IndexIntervalBytes int32
 	Preallocate        bool
 
 	MaxMessageBytes      int32
-	MaxDecompressedBytes int64 // 0 means math.MaxInt32
-	CompressionType      string
-	GzipLevel            int
+	MaxDecompressedBytes int64  // 0 means math.MaxInt32
+	CompressionType      string // a codec, or "producer" to keep that of each batch
+	GzipLevel            int    // the levels apply only if CompressionType names that codec
 	LZ4Level             int
 	ZstdLevel            int
 	LogAppendTime        bool // message.timestamp.type
 	TimestampBeforeMaxMs int64
 	TimestampAfterMaxMs  int64
 
-	FlushMessages int64
+	FlushMessages int64 // unflushed offsets at which an append flushes before it is acknowledged
 	FlushMs       int64
 
 	Cleanup               Cleanup
@@ -64,26 +66,68 @@ type Config struct {
 	TxnVerificationStrict bool  // transaction.partition.verification.enable
 }
 
-// DefaultConfig returns Kafka's defaults.
-func DefaultConfig() Config {
-	return Config{
-		SegmentBytes: 1 << 30, SegmentMs: 604800000, SegmentIndexBytes: 10485760, IndexIntervalBytes: 4096,
-		MaxMessageBytes: 1048588, CompressionType: "producer", GzipLevel: -1, LZ4Level: 9, ZstdLevel: 3,
-		TimestampBeforeMaxMs: math.MaxInt64, TimestampAfterMaxMs: 3600000,
-		FlushMessages: math.MaxInt64, FlushMs: math.MaxInt64,
-		RetentionMs: 604800000, RetentionBytes: -1, FileDeleteDelayMs: 60000, MaxCompactionLagMs: math.MaxInt64,
-		DeleteRetentionMs: 86400000, MinCleanableRatio: 0.5, ProducerExpirationMs: 86400000, MaxProducers: 1000000,
-		TxnVerificationStrict: true,
+// NewConfig returns the Config for the effective settings of a topic and of its broker. It leaves Tiered and
+// PausedUntil unset, because they depend on more than the settings.
+func NewConfig(topic config.TopicValues, broker config.BrokerValues) Config {
+	c := Config{
+		SegmentBytes:       int32(topic.Int(config.TopicSegmentBytes)),
+		SegmentMs:          topic.Long(config.TopicSegmentMs),
+		SegmentJitterMs:    topic.Long(config.TopicSegmentJitterMs),
+		SegmentIndexBytes:  int32(topic.Int(config.TopicSegmentIndexBytes)),
+		IndexIntervalBytes: int32(topic.Int(config.TopicIndexIntervalBytes)),
+		Preallocate:        topic.Bool(config.TopicPreallocate),
+
+		MaxMessageBytes:      int32(topic.Int(config.TopicMaxMessageBytes)),
+		MaxDecompressedBytes: topic.Long(config.TopicMaxDecompressedMessageBytes),
+		CompressionType:      topic.String(config.TopicCompressionType),
+		GzipLevel:            topic.Int(config.TopicCompressionGzipLevel),
+		LZ4Level:             topic.Int(config.TopicCompressionLZ4Level),
+		ZstdLevel:            topic.Int(config.TopicCompressionZstdLevel),
+		LogAppendTime:        topic.String(config.TopicMessageTimestampType) == "LogAppendTime",
+		TimestampBeforeMaxMs: topic.Long(config.TopicMessageTimestampBeforeMaxMs),
+		TimestampAfterMaxMs:  topic.Long(config.TopicMessageTimestampAfterMaxMs),
+
+		FlushMessages: topic.Long(config.TopicFlushMessages),
+		FlushMs:       topic.Long(config.TopicFlushMs),
+
+		Cleanup:               cleanupOf(topic.List(config.TopicCleanupPolicy)),
+		RetentionMs:           topic.Long(config.TopicRetentionMs),
+		RetentionBytes:        topic.Long(config.TopicRetentionBytes),
+		FileDeleteDelayMs:     topic.Long(config.TopicFileDeleteDelayMs),
+		MaxCompactionLagMs:    topic.Long(config.TopicMaxCompactionLagMs),
+		MinCompactionLagMs:    topic.Long(config.TopicMinCompactionLagMs),
+		DeleteRetentionMs:     topic.Long(config.TopicDeleteRetentionMs),
+		MinCleanableRatio:     topic.Double(config.TopicMinCleanableDirtyRatio),
+		ProducerExpirationMs:  broker.Long(config.ProducerIDExpirationMs),
+		MaxProducers:          broker.Long(config.ProducerIDMaxCount),
+		TxnVerificationStrict: broker.Bool(config.TransactionPartitionVerificationEnable),
 	}
+	// Kafka's own tests use this setting to get segments below the minimum of segment.bytes.
+	if topic.IsSet(config.TopicInternalSegmentBytes) {
+		c.SegmentBytes = int32(topic.Int(config.TopicInternalSegmentBytes))
+	}
+	return c
 }
 
-func orDefault[T comparable](v, d T) T {
-	var zero T
-	if v == zero {
-		return d
+// cleanupOf returns the policy for the values of cleanup.policy.
+func cleanupOf(policies []string) Cleanup {
+	deletes := slices.Contains(policies, "delete")
+	compacts := slices.Contains(policies, "compact")
+	switch {
+	case deletes && compacts:
+		return CleanupCompactDelete
+	case compacts:
+		return CleanupCompact
+	case deletes:
+		return CleanupDelete
 	}
-	return v
+	return CleanupNone
 }
+
+var defaultConfig = NewConfig(config.Layers{}.Topic(nil), config.Defaults().Values())
+
+// DefaultConfig returns the Config of a topic if nothing is set.
+func DefaultConfig() Config { return defaultConfig }
 
 // complete fills in defaults if SegmentMs is zero.
 func (c Config) complete() Config {
@@ -91,28 +135,28 @@ func (c Config) complete() Config {
 		return c
 	}
 	d := DefaultConfig()
-	c.SegmentBytes = orDefault(c.SegmentBytes, d.SegmentBytes)
+	c.SegmentBytes = cmp.Or(c.SegmentBytes, d.SegmentBytes)
 	c.SegmentMs = d.SegmentMs
-	c.SegmentIndexBytes = orDefault(c.SegmentIndexBytes, d.SegmentIndexBytes)
-	c.IndexIntervalBytes = orDefault(c.IndexIntervalBytes, d.IndexIntervalBytes)
-	c.MaxMessageBytes = orDefault(c.MaxMessageBytes, d.MaxMessageBytes)
-	c.CompressionType = orDefault(c.CompressionType, d.CompressionType)
-	c.GzipLevel = orDefault(c.GzipLevel, d.GzipLevel)
-	c.LZ4Level = orDefault(c.LZ4Level, d.LZ4Level)
-	c.ZstdLevel = orDefault(c.ZstdLevel, d.ZstdLevel)
-	c.TimestampBeforeMaxMs = orDefault(c.TimestampBeforeMaxMs, d.TimestampBeforeMaxMs)
-	c.TimestampAfterMaxMs = orDefault(c.TimestampAfterMaxMs, d.TimestampAfterMaxMs)
-	c.FlushMessages = orDefault(c.FlushMessages, d.FlushMessages)
-	c.FlushMs = orDefault(c.FlushMs, d.FlushMs)
-	c.RetentionMs = orDefault(c.RetentionMs, d.RetentionMs)
-	c.RetentionBytes = orDefault(c.RetentionBytes, d.RetentionBytes)
-	c.FileDeleteDelayMs = orDefault(c.FileDeleteDelayMs, d.FileDeleteDelayMs)
-	c.MaxCompactionLagMs = orDefault(c.MaxCompactionLagMs, d.MaxCompactionLagMs)
-	c.DeleteRetentionMs = orDefault(c.DeleteRetentionMs, d.DeleteRetentionMs)
-	c.MinCleanableRatio = orDefault(c.MinCleanableRatio, d.MinCleanableRatio)
-	c.ProducerExpirationMs = orDefault(c.ProducerExpirationMs, d.ProducerExpirationMs)
-	c.MaxProducers = orDefault(c.MaxProducers, d.MaxProducers)
-	c.TxnVerificationStrict = orDefault(c.TxnVerificationStrict, d.TxnVerificationStrict)
+	c.SegmentIndexBytes = cmp.Or(c.SegmentIndexBytes, d.SegmentIndexBytes)
+	c.IndexIntervalBytes = cmp.Or(c.IndexIntervalBytes, d.IndexIntervalBytes)
+	c.MaxMessageBytes = cmp.Or(c.MaxMessageBytes, d.MaxMessageBytes)
+	c.CompressionType = cmp.Or(c.CompressionType, d.CompressionType)
+	c.GzipLevel = cmp.Or(c.GzipLevel, d.GzipLevel)
+	c.LZ4Level = cmp.Or(c.LZ4Level, d.LZ4Level)
+	c.ZstdLevel = cmp.Or(c.ZstdLevel, d.ZstdLevel)
+	c.TimestampBeforeMaxMs = cmp.Or(c.TimestampBeforeMaxMs, d.TimestampBeforeMaxMs)
+	c.TimestampAfterMaxMs = cmp.Or(c.TimestampAfterMaxMs, d.TimestampAfterMaxMs)
+	c.FlushMessages = cmp.Or(c.FlushMessages, d.FlushMessages)
+	c.FlushMs = cmp.Or(c.FlushMs, d.FlushMs)
+	c.RetentionMs = cmp.Or(c.RetentionMs, d.RetentionMs)
+	c.RetentionBytes = cmp.Or(c.RetentionBytes, d.RetentionBytes)
+	c.FileDeleteDelayMs = cmp.Or(c.FileDeleteDelayMs, d.FileDeleteDelayMs)
+	c.MaxCompactionLagMs = cmp.Or(c.MaxCompactionLagMs, d.MaxCompactionLagMs)
+	c.DeleteRetentionMs = cmp.Or(c.DeleteRetentionMs, d.DeleteRetentionMs)
+	c.MinCleanableRatio = cmp.Or(c.MinCleanableRatio, d.MinCleanableRatio)
+	c.ProducerExpirationMs = cmp.Or(c.ProducerExpirationMs, d.ProducerExpirationMs)
+	c.MaxProducers = cmp.Or(c.MaxProducers, d.MaxProducers)
+	c.TxnVerificationStrict = cmp.Or(c.TxnVerificationStrict, d.TxnVerificationStrict)
 	return c
 }
 
@@ -123,6 +167,8 @@ func (c *Config) Paused(now time.Time) bool { return now.UnixMilli() < c.PausedU
 // segmentMs returns the age at which a segment is rolled.
 func (c *Config) segmentMs() int64 {
 	if c.Cleanup.Compacts() {
+		// The cleaner skips the active segment, so max.compaction.lag.ms can only be met if that is rolled in time
+		// (KIP-354).
 		return min(c.SegmentMs, c.MaxCompactionLagMs)
 	}
 	return c.SegmentMs

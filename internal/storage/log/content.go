@@ -11,11 +11,12 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Digest identifies a run of batches by content (P13). Equal offsets and leader epochs do not, because a node that was
-// rolled back or cloned issues the same numbers again. It covers each batch's offsets, leader epoch and CRC, so it needs
-// only the headers. The zero value is the digest of no batches.
+// rolled back or cloned issues the same numbers again. It covers each batch's offsets, leader epoch and CRC, so it
+// needs only the headers. The zero value is the digest of no batches.
 type Digest struct{ sum hash.Hash }
 
 // Add extends the run by a batch, of which it reads the header.
@@ -44,10 +45,10 @@ func (d *Digest) String() string {
 func (v *View) Digest(from, to int64) (string, error) {
 	var digest Digest
 	err := v.eachExtent(from, to, func(x extent) error {
-		headers := newHeaderReader(x.seg.lent, x.end)
-		defer headers.close()
+		headers := segment.NewHeaderReader(x.seg.lent, x.end)
+		defer headers.Close()
 		for pos := x.pos; ; {
-			b, err := headers.header(pos)
+			b, err := headers.Header(pos)
 			if err == io.EOF {
 				return nil
 			} else if err != nil {
@@ -63,25 +64,25 @@ func (v *View) Digest(from, to int64) (string, error) {
 	return digest.String(), err
 }
 
-// Scan calls visit for each local batch that overlaps [from, to), and stops at its first error. The batch is valid during
-// the call. Each has passed the checks of Scrub; for one that does not, Scan returns *CorruptError.
+// Scan calls visit for each local batch that overlaps [from, to), and stops at its first error. The batch is valid
+// during the call. Each has passed the checks of Scrub; for one that does not, Scan returns *CorruptError.
 func (v *View) Scan(from, to int64, visit func(record.Batch) error) error {
 	return v.eachExtent(from, to, func(x extent) error { return x.scan(visit) })
 }
 
 // MayBeCompacted reports whether compaction may have removed records from this log or the log that it was copied from.
 func (v *View) MayBeCompacted() bool {
-	return v.removalSaved || v.log.cleanedTo.Load() > 0 || v.log.config.Load().Cleanup.Compacts()
+	return v.removalSaved || v.log.compaction.cleanedTo.Load() > 0 || v.log.config.Load().Cleanup.Compacts()
 }
 
 // extent is the part of one segment that has the batches overlapping the offsets [from, to).
 type extent struct {
-	seg      *segment
+	seg      *logSegment
 	dir      string
 	from, to int64
 	pos, end int64 // the bytes from the first such batch to the end of the segment
 	limit    int64 // the offset after the segment
-	epochs   epoch.Cache
+	epochs   leaderepoch.Cache
 	logStart int64
 }
 
@@ -116,9 +117,11 @@ func (v *View) extent(i int, from, to int64) (x extent, err error) {
 	}
 	x.from, x.to = max(from, seg.base), min(to, x.limit)
 	if _, damaged := seg.unreadableAround(x.from); damaged != nil && damaged.from < x.to {
-		return x, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: damaged.from, Err: errDamaged}
+		// Damaged batches must be neither uploaded nor taken as proof of equal content (P13).
+		return x, &CorruptError{Dir: v.dir, Segment: segment.LogName(seg.base), Offset: damaged.from, Err: errDamaged}
 	}
 	if x.from > seg.base {
+		// The range starts inside the segment.
 		x.pos, err = v.endPosition(i, x.from)
 	}
 	return x, err
@@ -126,12 +129,14 @@ func (v *View) extent(i int, from, to int64) (x extent, err error) {
 
 // scan reads the extent's batches with the checks of Scrub.
 func (x extent) scan(visit func(record.Batch) error) error {
-	batches := &batchScanner{file: x.seg.lent, pos: x.pos, end: x.end}
+	batches := &segment.BatchScanner{File: x.seg.lent, Pos: x.pos, End: x.end}
 	for next, first := x.from, true; ; first = false {
 		if next >= x.to && x.to < x.limit {
+			// The range is complete, and damage after it must not fail the scan. A range that includes the end of the
+			// segment is read to the end of the file instead.
 			return nil
 		}
-		b, err := batches.next()
+		b, err := batches.Next()
 		if err == io.EOF {
 			return nil
 		}
@@ -142,6 +147,7 @@ func (x extent) scan(visit func(record.Batch) error) error {
 			return x.failed(next, err)
 		}
 		if b.BaseOffset() >= x.to {
+			// The range ends in a gap that compaction left.
 			return nil
 		}
 		if err := visit(b); err != nil {
@@ -157,11 +163,13 @@ func (x extent) check(b record.Batch, next int64, first bool) error {
 	if first {
 		lowest = x.seg.base // the range may start inside this batch
 	}
-	if b.BaseOffset() < lowest || b.LastOffset() < next || b.LastOffset() >= x.limit {
-		return fmt.Errorf("%w: offsets %d to %d are out of order", errTorn, b.BaseOffset(), b.LastOffset())
+	overlapsPrevious := b.BaseOffset() < lowest || b.LastOffset() < next
+	beyondSegment := b.LastOffset() >= x.limit
+	if overlapsPrevious || beyondSegment {
+		return fmt.Errorf("%w: offsets %d to %d are out of order", segment.ErrTorn, b.BaseOffset(), b.LastOffset())
 	}
-	if want, differs := epochDiffers(x.epochs, x.logStart, b); differs {
-		return fmt.Errorf("%w: leader epoch is %d, but the epoch checkpoint has %d", errTorn,
+	if want, differs := segment.EpochDiffers(x.epochs, x.logStart, b); differs {
+		return fmt.Errorf("%w: leader epoch is %d, but the epoch checkpoint has %d", segment.ErrTorn,
 			b.PartitionLeaderEpoch(), want)
 	}
 	return nil
@@ -169,8 +177,8 @@ func (x extent) check(b record.Batch, next int64, first bool) error {
 
 // failed classifies an error of reading the batch that was expected at offset.
 func (x extent) failed(offset int64, err error) error {
-	if errors.Is(err, errTorn) {
-		return &CorruptError{Dir: x.dir, Segment: logName(x.seg.base), Offset: offset, Err: err}
+	if errors.Is(err, segment.ErrTorn) {
+		return &CorruptError{Dir: x.dir, Segment: segment.LogName(x.seg.base), Offset: offset, Err: err}
 	}
 	return err
 }

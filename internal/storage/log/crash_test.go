@@ -74,7 +74,7 @@ func crashAt(t *testing.T, n int, act func(*tester) error, start, durable int64)
 					v.LogStartOffset)
 			}
 		}
-		if v.LogStartOffset > start && v.LogStartOffset != 100 || v.EndOffset < durable {
+		if (v.LogStartOffset > start && v.LogStartOffset != 100) || v.EndOffset < durable {
 			t.Errorf("operation %d image %d (%s): log [%d,%d), synced are [%d,%d)", n, i, fmt.Sprint(f.Operations()),
 				v.LogStartOffset, v.EndOffset, start, durable)
 		}

@@ -15,6 +15,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/diskspace"
@@ -38,6 +39,7 @@ type DirsOptions struct {
 	RecoveryThreads int
 	Now             func() time.Time
 	Logger          *slog.Logger
+	Ledger          *events.Ledger // nil: events are only logged
 	OnEvent         func(Event)
 	// OnOffline is called once for each directory that goes offline, with no locks held.
 	OnOffline func(dir string, cause error)
@@ -63,8 +65,10 @@ type Dirs struct {
 	// futures holds the future logs of partitions that are moving between directories.
 	futures map[kafka.TopicPartition]*Log
 	orphans []*Log // closed future logs without a current log
-	loaded  bool
-	closed  bool
+	// loaded is set once Load has seen every partition. Until then, a checkpoint entry without an open log may belong
+	// to a log that is yet to be opened.
+	loaded bool
+	closed bool // no more background tasks are accepted
 
 	producers ProducerTotal
 	handles   *Handles
@@ -88,39 +92,63 @@ const maxFlushes = 64
 
 // logDir is one log directory.
 type logDir struct {
-	path  string
-	lock  io.Closer
-	count atomic.Int64 // number of logs, including those being created
-	// cordoned directories get no new logs
+	path string
+	// count is the number of logs, including those being created.
+	count atomic.Int64
+	// cordoned is set if the directory gets no new logs (KIP-1066).
 	cordoned atomic.Bool
+	// shared has the options that are common to all logs in the directory.
+	shared Options
+	// flushSlots is a semaphore for deferred flushes.
+	flushSlots chan struct{}
 
-	shared Options // options common to all logs in the directory
-	space  *diskspace.Monitor
-	// lowSpace is set at the soft limit, where file.delete.delay.ms is ignored.
+	spaceState
+	lastShutdown
+	checkpointWriter
+
+	mu      sync.Mutex // guards the fields below
+	lock    io.Closer  // the lock file; nil unless it is held
+	offline error      // cause of the failure; nil while online
+	checkpointContents
+	// unopened has the partitions that are on the disk but failed to open. They keep their checkpoint entries.
+	unopened  map[kafka.TopicPartition]bool
+	pending   []pendingDelete
+	discarded []Discarded
+}
+
+// spaceState is what CheckDiskSpace knows about the free space of a log directory. full implies lowSpace.
+type spaceState struct {
+	space *diskspace.Monitor
+	// lowSpace is set from the soft limit on, where file.delete.delay.ms is ignored.
 	lowSpace atomic.Bool
 	// full is set when free space has reached the reserve.
 	full atomic.Bool
-	// The level that CheckDiskSpace last reported, and when.
+	// The level that was last reported, and when.
 	reportedLevel diskspace.Level
 	reportedAt    time.Time
+}
 
-	mu      sync.Mutex
-	offline error // cause of the failure; nil while online
-	// Contents of the checkpoint files.
+// lastShutdown is what the clean shutdown marker of a log directory said. It is constant after OpenDirs.
+type lastShutdown struct {
+	clean bool
+	// cleanBrokerEpoch is -1 if clean is not set, or if the marker has no epoch.
+	cleanBrokerEpoch int64
+}
+
+// checkpointContents is what the checkpoint files of a log directory contain. A map is replaced after its file was
+// written, and is never modified.
+type checkpointContents struct {
 	recoveryPoints, logStarts, highWatermarks, cleanedTo, topicIDs map[kafka.TopicPartition]int64
-	// a partition missing from recoveryPoints was never flushed
-	pointsComplete   bool
-	clean            bool
-	cleanBrokerEpoch int64 // -1 unknown
-	pending          []pendingDelete
-	discarded        []Discarded
-	// partitions on disk that failed to open
-	unopened map[kafka.TopicPartition]bool
-	writeMu  sync.Mutex // serializes checkpoint writes
+	// pointsComplete is set if a partition that is missing from recoveryPoints was never flushed. Otherwise the file
+	// was lost, and the recovery point of such a partition is unknown.
+	pointsComplete bool
+}
+
+// checkpointWriter serializes the durable writes to a log directory itself, and lets concurrent callers share one.
+type checkpointWriter struct {
+	writeMu sync.Mutex
 	// topicIDsStale is set if a log was added since TopicIDCheckpoint was written.
 	topicIDsStale atomic.Bool
-	// flushSlots is a semaphore for deferred flushes.
-	flushSlots chan struct{}
 	// requests counts calls of savePositions; saved is the count covered by the last write.
 	requests, saved atomic.Int64
 	// prepared counts the directories of new logs; preparedSynced, guarded by writeMu, those that are durable.
@@ -128,44 +156,34 @@ type logDir struct {
 	preparedSynced int64
 }
 
+// markUnopened keeps the checkpoint entries of a partition that is on the disk but has no open log.
+func (ld *logDir) markUnopened(tp kafka.TopicPartition) {
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	ld.unopened[tp] = true
+}
+
+// failedTo returns the error for an operation whose failure means that the directory has failed.
+func (ld *logDir) failedTo(op string, err error) *StorageError {
+	return &StorageError{Dir: ld.path, Op: op, Err: err, Offline: true}
+}
+
 // OpenDirs creates and locks the log directories, reads their checkpoints, and consumes their clean shutdown markers.
 //
 // If another process holds a lock, it returns an error wrapping vfs.ErrLocked and modifies no data. Other failures take
 // a directory offline; if none remains, it returns ErrNoLogDir.
 func OpenDirs(o DirsOptions) (*Dirs, error) {
-	if o.Now == nil {
-		o.Now = time.Now
-	}
-	if o.Logger == nil {
-		o.Logger = slog.Default()
-	}
-	if o.RecoveryThreads <= 0 {
-		o.RecoveryThreads = 2
-	}
-	if o.MaxOpenFiles <= 0 {
-		o.MaxOpenFiles = math.MaxInt
-	}
+	o.applyDefaults()
 	d := &Dirs{
 		o: o, logs: map[kafka.TopicPartition]*Log{}, futures: map[kafka.TopicPartition]*Log{},
 		work: make(chan func(), 1024), handles: NewHandles(o.FS, o.MaxOpenFiles),
 	}
-	for _, p := range o.Paths {
-		d.dirs = append(d.dirs, &logDir{path: filepath.Clean(p), cleanBrokerEpoch: -1,
-			flushSlots: make(chan struct{}, maxFlushes), unopened: map[kafka.TopicPartition]bool{},
-			space: diskspace.NewMonitor(o.FS, filepath.Clean(p), o.Limits)})
-		d.share(d.dirs[len(d.dirs)-1])
+	for _, path := range o.Paths {
+		d.dirs = append(d.dirs, d.newLogDir(filepath.Clean(path)))
 	}
-	for _, ld := range d.dirs {
-		if ld.offline = o.Failed[ld.path]; ld.offline != nil {
-			continue
-		}
-		if err := d.lockDir(ld); err != nil {
-			if errors.Is(err, vfs.ErrLocked) {
-				d.unlock()
-				return nil, fmt.Errorf("log directory %s is in use: %w", ld.path, err)
-			}
-			ld.offline = err
-		}
+	// All locks are taken before any marker is consumed, so that a second process on the same directories changes none.
+	if err := d.lockAll(); err != nil {
+		return nil, err
 	}
 	for _, ld := range d.dirs {
 		if ld.offline == nil {
@@ -178,9 +196,10 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 		return nil, fmt.Errorf("%w: %w", ErrNoLogDir, d.dirs[0].offline)
 	}
 	for _, ld := range d.dirs {
+		// These directories never pass through MarkOffline, which reports later failures.
 		if ld.offline != nil {
-			ledger.Record(d.o.Logger, ledger.Entry{
-				Reason: ledger.DirectoryOffline, Cause: fmt.Sprint(ld.offline), Info: ledger.DiskInfo{Dir: ld.path},
+			d.o.Ledger.Record(d.o.Logger, events.Entry{
+				Reason: events.DirectoryOffline, Cause: fmt.Sprint(ld.offline), Info: events.DiskInfo{Dir: ld.path},
 			})
 		}
 	}
@@ -189,6 +208,51 @@ func OpenDirs(o DirsOptions) (*Dirs, error) {
 		go d.background()
 	}
 	return d, nil
+}
+
+func (o *DirsOptions) applyDefaults() {
+	if o.Now == nil {
+		o.Now = time.Now
+	}
+	if o.Logger == nil {
+		o.Logger = slog.Default()
+	}
+	if o.RecoveryThreads <= 0 {
+		o.RecoveryThreads = config.Defaults().Int(config.NumRecoveryThreadsPerDataDir)
+	}
+	if o.MaxOpenFiles <= 0 {
+		o.MaxOpenFiles = math.MaxInt
+	}
+}
+
+func (d *Dirs) newLogDir(path string) *logDir {
+	ld := &logDir{
+		path:         path,
+		flushSlots:   make(chan struct{}, maxFlushes),
+		spaceState:   spaceState{space: diskspace.NewMonitor(d.o.FS, path, d.o.Limits)},
+		lastShutdown: lastShutdown{cleanBrokerEpoch: -1},
+		unopened:     map[kafka.TopicPartition]bool{},
+	}
+	d.share(ld)
+	return ld
+}
+
+// lockAll locks every directory that has not failed. If another process has one of the locks, it releases all.
+func (d *Dirs) lockAll() error {
+	for _, ld := range d.dirs {
+		ld.offline = d.o.Failed[ld.path]
+		if ld.offline != nil {
+			continue
+		}
+		err := d.lockDir(ld)
+		if errors.Is(err, vfs.ErrLocked) {
+			// The disk works, so this is no reason to continue without it: another broker is running there.
+			d.unlock()
+			return fmt.Errorf("log directory %s is in use: %w", ld.path, err)
+		}
+		ld.offline = err
+	}
+	return nil
 }
 
 // background runs queued tasks until Close.
@@ -243,7 +307,9 @@ func (d *Dirs) readDir(ld *logDir) error {
 	data, err := vfs.ReadFile(d.o.FS, marker)
 	switch {
 	case err == nil:
-		ld.clean, ld.cleanBrokerEpoch = true, parseCleanShutdown(data)
+		// The marker must be durably gone before the first write. Otherwise the start after a crash would find it, and
+		// skip recovery.
+		ld.lastShutdown = lastShutdown{clean: true, cleanBrokerEpoch: parseCleanShutdown(data)}
 		if err := d.o.FS.Remove(marker); err != nil {
 			return err
 		}
@@ -302,10 +368,11 @@ func (d *Dirs) foundPositions(ld *logDir) error {
 		return err
 	}
 	if slices.ContainsFunc(entries, os.DirEntry.IsDir) {
+		// The file may have been removed. Its absence then does not show that these partitions were never flushed.
 		return nil
 	}
 	ld.pointsComplete = true
-	return vfs.WriteFileAtomic(d.o.FS, path, formatCheckpoint(nil))
+	return vfs.WriteFileAtomic(d.o.FS, path, FormatCheckpoint(nil))
 }
 
 // Online returns the paths of the online directories.
@@ -347,7 +414,9 @@ func (d *Dirs) dir(path string) (*logDir, bool) {
 func (d *Dirs) CleanBrokerEpoch() (int64, bool) {
 	epoch := d.dirs[0].cleanBrokerEpoch
 	for _, ld := range d.dirs {
-		if ld.failure() != nil || !ld.clean || ld.cleanBrokerEpoch < 0 || ld.cleanBrokerEpoch != epoch {
+		stoppedCleanly := ld.clean && ld.cleanBrokerEpoch >= 0
+		// The epoch tells the controller that no replica has lost records, so every directory must confirm it.
+		if ld.failure() != nil || !stoppedCleanly || ld.cleanBrokerEpoch != epoch {
 			return 0, false
 		}
 	}
@@ -368,10 +437,11 @@ func (d *Dirs) MarkOffline(path string, cause error) {
 	}
 	ld.mu.Unlock()
 	if !first {
+		// Every log on a failed disk reports it. The first cause is kept, and OnOffline is called once.
 		return
 	}
-	ledger.Record(d.o.Logger, ledger.Entry{
-		Reason: ledger.DirectoryOffline, Cause: fmt.Sprint(cause), Info: ledger.DiskInfo{Dir: path},
+	d.o.Ledger.Record(d.o.Logger, events.Entry{
+		Reason: events.DirectoryOffline, Cause: fmt.Sprint(cause), Info: events.DiskInfo{Dir: path},
 	})
 	for _, l := range d.everyLog() {
 		if d.dirOf(l) == ld {
@@ -432,12 +502,19 @@ func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID 
 	defer ld.mu.Unlock()
 	point := get(ld.recoveryPoints)
 	if point < 0 && ld.pointsComplete {
+		// The log was created after the last checkpoint, so none of it is known to be flushed.
 		point = 0
 	}
 	o := ld.shared
-	o.Dir, o.Topic, o.Partition, o.TopicID, o.Config = dir, tp.Topic, tp.Partition, topicID, c
-	o.RecoveryPoint, o.LogStart, o.HighWatermark, o.CleanedTo =
-		point, get(ld.logStarts), get(ld.highWatermarks), get(ld.cleanedTo)
+	o.Dir = dir
+	o.Topic = tp.Topic
+	o.Partition = tp.Partition
+	o.TopicID = topicID
+	o.Config = c
+	o.RecoveryPoint = point
+	o.LogStart = get(ld.logStarts)
+	o.HighWatermark = get(ld.highWatermarks)
+	o.CleanedTo = get(ld.cleanedTo)
 	o.Clean = ld.clean
 	return o
 }
@@ -445,7 +522,7 @@ func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID 
 // share initializes ld.shared.
 func (d *Dirs) share(ld *logDir) {
 	ld.shared = Options{
-		FS: d.o.FS, Now: d.o.Now, Logger: d.o.Logger, OnEvent: d.o.OnEvent,
+		FS: d.o.FS, Now: d.o.Now, Logger: d.o.Logger, Ledger: d.o.Ledger, OnEvent: d.o.OnEvent,
 		OnOffline: func(se *StorageError) {
 			// This runs with Log.mu held and MarkOffline locks every log, so defer it.
 			d.enqueue(func() { d.MarkOffline(ld.path, se) })
@@ -479,6 +556,7 @@ func (d *Dirs) enqueue(f func()) {
 	select {
 	case d.work <- f:
 	default:
+		// The caller may hold a Log.mu that the queued tasks need, so waiting for room could deadlock.
 		d.wg.Add(1)
 		go func() {
 			defer d.wg.Done()
@@ -491,9 +569,11 @@ func (d *Dirs) enqueue(f func()) {
 func (d *Dirs) reportOpen(ld *logDir, err error) error {
 	var se *StorageError
 	if !errors.As(err, &se) || !se.Offline {
+		// The error concerns one log, such as a corrupt one. The others in the directory stay online.
 		return err
 	}
 	if IsFull(err) {
+		// Retention can free space only while the directory is online. The caller may try again.
 		return &StorageError{Dir: se.Dir, Op: se.Op, Err: se.Err}
 	}
 	d.MarkOffline(ld.path, err)
@@ -540,9 +620,7 @@ func (d *Dirs) choose(path string) (*logDir, error) {
 		if ld.failure() != nil {
 			continue
 		}
-		if best == nil ||
-			cmp.Or(compareBool(ld.cordoned.Load(), best.cordoned.Load()), compareBool(ld.full.Load(), best.full.Load()),
-				cmp.Compare(ld.count.Load(), best.count.Load())) < 0 {
+		if best == nil || ld.betterForNewLog(best) {
 			best = ld
 		}
 	}
@@ -551,6 +629,16 @@ func (d *Dirs) choose(path string) (*logDir, error) {
 	}
 	best.count.Add(1)
 	return best, nil
+}
+
+// betterForNewLog reports whether ld is preferred to other. A cordoned or full directory is a last resort, but is not
+// excluded: the replica has been assigned to this broker and must go somewhere.
+func (ld *logDir) betterForNewLog(other *logDir) bool {
+	return cmp.Or(
+		compareBool(ld.cordoned.Load(), other.cordoned.Load()),
+		compareBool(ld.full.Load(), other.full.Load()),
+		cmp.Compare(ld.count.Load(), other.count.Load()),
+	) < 0
 }
 
 // compareBool orders false before true.
@@ -660,29 +748,40 @@ func (d *Dirs) closeLogs(ctx context.Context, ld *logDir) (errs []error) {
 	return errs
 }
 
+// closeDir closes the logs of ld, and writes the clean shutdown marker if none of them needs recovery.
 func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) error {
 	errs := d.closeLogs(ctx, ld)
 	if err := ctx.Err(); err != nil {
+		// Some logs may not have been flushed.
 		return err
 	}
-	if off := ld.failure(); off != nil {
+	if ld.failure() != nil {
+		// The failure was reported when it happened, and the directory's lock is no longer held.
 		return nil
 	}
 	if err := d.savePositions(ld); err != nil {
 		errs = append(errs, err)
 	}
-	d.mu.Lock()
-	complete := d.loaded || ld.clean
-	d.mu.Unlock()
-	ld.mu.Lock()
-	unrecovered := len(ld.unopened) > 0 && !ld.clean
-	ld.mu.Unlock()
-	// Omit the marker if any log still needs recovery.
-	if len(errs) > 0 || !complete || unrecovered {
+	// The marker makes the next start skip recovery, so it requires that every log was flushed and recovered.
+	if len(errs) > 0 || d.needsRecovery(ld) {
 		return errors.Join(errs...)
 	}
 	if err := d.writeLogStartCopy(ld, brokerEpoch); err != nil {
 		return err
 	}
 	return vfs.WriteFileAtomic(d.o.FS, filepath.Join(ld.path, CleanShutdownName), formatCleanShutdown(brokerEpoch))
+}
+
+// needsRecovery reports whether ld may have a log that has not been opened since the last crash.
+func (d *Dirs) needsRecovery(ld *logDir) bool {
+	if ld.clean {
+		// A log that was not opened is still as the last clean shutdown left it.
+		return false
+	}
+	d.mu.Lock()
+	loaded := d.loaded
+	d.mu.Unlock()
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	return !loaded || len(ld.unopened) > 0
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // formatCleanShutdown encodes a clean shutdown marker.
@@ -64,7 +65,7 @@ func (d *Dirs) saveCleanedTo(ld *logDir) error {
 // writeCleanedTo writes the cleaner checkpoint. The caller holds writeMu.
 func (d *Dirs) writeCleanedTo(ld *logDir) error {
 	return d.saveCheckpoint(ld, CleanerCheckpoint, &ld.cleanedTo, func(l *Log) (int64, bool) {
-		offset := l.cleanedTo.Load()
+		offset := l.compaction.cleanedTo.Load()
 		return offset, offset > 0
 	})
 }
@@ -77,6 +78,7 @@ func (d *Dirs) eachOnline(f func(*logDir) error) error {
 			continue
 		}
 		if err := f(ld); err != nil {
+			// On a full disk the old file is still in place, and the next periodic call tries again.
 			if !IsFull(err) {
 				d.MarkOffline(ld.path, err)
 			}
@@ -94,6 +96,7 @@ func (d *Dirs) savePositions(ld *logDir) error {
 	ld.writeMu.Lock()
 	defer ld.writeMu.Unlock()
 	if ld.saved.Load() >= mine {
+		// While this call waited for the lock, another one read the positions and wrote them.
 		return nil
 	}
 	covered := ld.requests.Load()
@@ -106,8 +109,8 @@ func (d *Dirs) savePositions(ld *logDir) error {
 
 // writePositions writes all checkpoints of ld. The caller holds writeMu.
 func (d *Dirs) writePositions(ld *logDir) error {
-	// Advancing a log start offset raises the recovery point without flushing the data below it. The recovery points are
-	// therefore read before the log start offsets, and written after them.
+	// Advancing a log start offset raises the recovery point without flushing the data below it. The recovery points
+	// are therefore read before the log start offsets, and written after them.
 	points := map[*Log]int64{}
 	for _, l := range d.everyLog() {
 		points[l] = l.RecoveryPoint()
@@ -140,6 +143,7 @@ func (d *Dirs) saveCheckpoint(
 	ld.mu.Lock()
 	next := maps.Clone(*saved)
 	if loaded {
+		// The open logs are added below. Any other entry is that of a deleted log, unless the log failed to open.
 		maps.DeleteFunc(next, func(tp kafka.TopicPartition, _ int64) bool { return !ld.unopened[tp] })
 	}
 	ld.mu.Unlock()
@@ -148,6 +152,7 @@ func (d *Dirs) saveCheckpoint(
 			continue
 		}
 		if l.broken.Load() != nil {
+			// The positions in the memory of a failed log may not match its files. Recovery needs the last saved ones.
 			ld.mu.Lock()
 			old, ok := (*saved)[l.tp()]
 			ld.mu.Unlock()
@@ -172,9 +177,10 @@ func (d *Dirs) writeCheckpoint(
 	same := maps.Equal(*saved, next)
 	ld.mu.Unlock()
 	if same {
+		// An idle broker does not write and sync its checkpoints at every interval.
 		return nil
 	}
-	if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(ld.path, name), formatCheckpoint(next)); err != nil {
+	if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(ld.path, name), FormatCheckpoint(next)); err != nil {
 		return &StorageError{Dir: ld.path, Op: "write " + name, Err: err, Offline: !IsFull(err)}
 	}
 	ld.mu.Lock()
@@ -195,11 +201,15 @@ func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 			ld.mu.Unlock()
 			continue // common case; cloning would make bulk creation quadratic
 		}
-		next, unopened := maps.Clone(*c.content), maps.Clone(ld.unopened)
+		next := maps.Clone(*c.content)
+		unopened := maps.Clone(ld.unopened)
 		ld.mu.Unlock()
 		d.mu.Lock()
 		maps.DeleteFunc(next, func(other kafka.TopicPartition, _ int64) bool {
-			return other == tp || d.loaded && other.Topic == tp.Topic && d.logs[other] == nil && !unopened[other]
+			// Before Load has finished, a partition without a log may simply not have been reached.
+			deleted := d.loaded && d.logs[other] == nil && !unopened[other]
+			deletedSibling := deleted && other.Topic == tp.Topic
+			return other == tp || deletedSibling
 		})
 		d.mu.Unlock()
 		if err := d.writeCheckpoint(ld, c.name, c.content, next); err != nil {
@@ -210,7 +220,7 @@ func (d *Dirs) dropFromCheckpoints(ld *logDir, tp kafka.TopicPartition) error {
 }
 
 // ScrubCheckpoint names the file, in the first online log directory, that holds the progress of the broker's scrub.
-const ScrubCheckpoint = "scrub-checkpoint"
+const ScrubCheckpoint = extension.FileScrubCheckpoint
 
 // ReadScrubCheckpoint returns the content of ScrubCheckpoint, or nil if it cannot be read.
 func (d *Dirs) ReadScrubCheckpoint() (data []byte) {

@@ -37,17 +37,24 @@ func (d *Dirs) Place(path string) *Place {
 // Prepare does the writes of Create that need no sync. It is optional; Create returns its errors, and must get the same
 // arguments. Preparing many logs before creating any lets their syncs share the file system's metadata writes.
 func (p *Place) Prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) {
-	if _, open := p.d.Log(tp.Topic, tp.Partition); !open && !p.prepared {
-		if p.prepared, p.err = true, p.prepare(tp, topicID, isNew); p.err == nil {
-			p.number = p.ld.prepared.Add(1)
-		}
+	if _, open := p.d.Log(tp.Topic, tp.Partition); open || p.prepared {
+		// Create returns an open log as it is. It also calls Prepare, whether or not its caller has.
+		return
+	}
+	p.err = p.prepare(tp, topicID, isNew)
+	p.prepared = true
+	if p.err == nil {
+		p.number = p.ld.prepared.Add(1)
 	}
 }
 
 func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) error {
 	d, ld := p.d, p.ld
-	if off := d.Offline(); len(off) > 0 && !isNew && !p.holds(tp) {
-		return &StorageError{Dir: off[0], Op: "create " + tp.String(),
+	offline := d.Offline()
+	mayBeInOfflineDir := len(offline) > 0 && !isNew && !p.holds(tp)
+	if mayBeInOfflineDir {
+		// An empty log would take the place of a replica that may have committed records.
+		return &StorageError{Dir: offline[0], Op: "create " + tp.String(),
 			Err:     errors.New("the partition may exist in this offline directory"),
 			Offline: true}
 	}
@@ -59,6 +66,7 @@ func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) e
 		return d.reportOpen(ld, err)
 	}
 	if _, err := d.o.FS.Stat(dir); !isNotExist(err) {
+		// Load could not open this log, or an earlier creation failed halfway. Its files must not be overwritten.
 		return d.checkExisting(ld, tp, topicID)
 	}
 	// Do not inherit the checkpointed offsets of a deleted topic with the same name.
@@ -70,17 +78,18 @@ func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) e
 		err = vfs.ReplaceFile(d.o.FS, filepath.Join(dir, PartitionMetadataName), formatPartitionMetadata(topicID))
 	}
 	if err != nil {
-		return d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create " + tp.String(), Err: err, Offline: true})
+		return d.reportOpen(ld, ld.failedTo("create "+tp.String(), err))
 	}
 	return nil
 }
 
-// moveAwayEarlierTopic renames the directory of tp if it failed to open, and belongs to a deleted topic of the same name.
-// Delete removes only open logs, so that directory would keep the new topic's replica offline until a restart.
+// moveAwayEarlierTopic renames the directory of tp if it failed to open, and belongs to a deleted topic of the same
+// name. Delete removes only open logs, so that directory would keep the new topic's replica offline until a restart.
 func (d *Dirs) moveAwayEarlierTopic(ld *logDir, tp kafka.TopicPartition, topicID [16]byte) error {
 	ld.mu.Lock()
 	unopened := ld.unopened[tp]
-	// The directory also has another ID if its partition.metadata is damaged. An empty log would then replace its records.
+	// The directory also has another ID if its partition.metadata is damaged. An empty log would then replace its
+	// records.
 	belongsToTopic := ld.topicIDs[tp] == hashTopicID(topicID)
 	ld.mu.Unlock()
 	if !unopened || belongsToTopic || topicID == ([16]byte{}) {
@@ -101,15 +110,14 @@ func (d *Dirs) moveAwayEarlierTopic(ld *logDir, tp kafka.TopicPartition, topicID
 
 // checkExisting returns an error if the directory of tp, which is not open, cannot be shown to belong to topicID.
 func (d *Dirs) checkExisting(ld *logDir, tp kafka.TopicPartition, topicID [16]byte) error {
-	ld.mu.Lock()
-	ld.unopened[tp] = true // preserve its checkpoints until it is open
-	ld.mu.Unlock()
+	ld.markUnopened(tp)
 	dir := filepath.Join(ld.path, tp.String())
 	_, unreadable := ReadPartitionMetadata(d.o.FS, dir)
 	if diskFailed(unreadable) {
-		return d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "open " + tp.String(), Err: unreadable, Offline: true})
+		return d.reportOpen(ld, ld.failedTo("open "+tp.String(), unreadable))
 	}
 	if unreadable != nil {
+		// Without a topic ID the directory can be used only if it never had records. Open checks a readable ID.
 		return d.reportOpen(ld, checkUnidentified(d.o.FS, dir, topicID, unreadable))
 	}
 	return nil
@@ -119,6 +127,7 @@ func (d *Dirs) checkExisting(ld *logDir, tp kafka.TopicPartition, topicID [16]by
 func (p *Place) Create(tp kafka.TopicPartition, topicID [16]byte, c Config, isNew bool) (*Log, error) {
 	l, created, err := p.create(tp, topicID, c, isNew)
 	if !created && p.ld != nil {
+		// Place has counted the log in advance.
 		p.ld.count.Add(-1)
 	}
 	return l, err
@@ -131,11 +140,12 @@ func (p *Place) create(
 	if l, ok := d.Log(tp.Topic, tp.Partition); ok {
 		return l, false, l.Err()
 	}
-	if p.Prepare(tp, topicID, isNew); p.err != nil {
+	p.Prepare(tp, topicID, isNew)
+	if p.err != nil {
 		return nil, false, p.err
 	}
 	if err := d.syncPrepared(ld, p.number); err != nil {
-		return nil, false, d.reportOpen(ld, &StorageError{Dir: ld.path, Op: "create " + tp.String(), Err: err, Offline: true})
+		return nil, false, d.reportOpen(ld, ld.failedTo("create "+tp.String(), err))
 	}
 	o := d.options(ld, tp, filepath.Join(ld.path, tp.String()), topicID, c)
 	o.LastCopy = p.LastCopy
@@ -143,6 +153,7 @@ func (p *Place) create(
 		return nil, false, d.reportOpen(ld, err)
 	}
 	if other, ok := d.add(ld, l); !ok {
+		// A concurrent call has created the log first.
 		return other, false, other.Err()
 	}
 	return l, true, nil

@@ -12,17 +12,17 @@ import (
 type duplicateDirError struct{ first, second string }
 
 func (e *duplicateDirError) Error() string {
-	return fmt.Sprintf("the same partition is in %s and in %s; compare them with stele log dump, move the outdated one "+
-		"out of its log directory, and restart", e.first, e.second)
+	return fmt.Sprintf("the same partition is in %s and in %s; compare them with stele log dump, move the outdated "+
+		"one out of its log directory, and restart", e.first, e.second)
 }
 
 // resolveDuplicates renames the unassigned copy of a partition that is in two directories to -stray, before any log is
-// opened. That happens when a replica was created again while its directory was offline, and the directory has returned.
-// names lists the subdirectories of each log directory.
+// opened. That happens when a replica was created again while its directory was offline, and the directory has
+// returned. names lists the subdirectories of each log directory.
 //
 // The assignment in the metadata can lag behind, so it returns *duplicateDirError rather than give up the more complete
 // copy of a required replica.
-func (d *Dirs) resolveDuplicates(names map[*logDir][]string, judge func(kafka.TopicPartition, [16]byte) Verdict) error {
+func (d *Dirs) resolveDuplicates(names map[*logDir][]string, judge judgeFunc) error {
 	copies := map[string]int{}
 	for _, all := range names {
 		for _, name := range all {
@@ -34,34 +34,57 @@ func (d *Dirs) resolveDuplicates(names map[*logDir][]string, judge func(kafka.To
 			if copies[name] < 2 || ld.failure() != nil {
 				continue
 			}
-			tp, suffix, ok := parseDirName(name)
-			path := filepath.Join(ld.path, name)
-			id, err := ReadPartitionMetadata(d.o.FS, path)
-			if !ok || suffix != "" || err != nil {
-				continue
+			if err := d.resolveDuplicate(ld, name, names, judge); err != nil {
+				return err
 			}
-			v := judge(tp, id)
-			assigned, ok := d.dir(v.Assigned)
-			if v.Assigned == "" || !ok || assigned == ld || assigned.failure() != nil ||
-				!slices.Contains(names[assigned], name) {
-				continue
-			}
-			kept := filepath.Join(assigned.path, name)
-			keptID, err := ReadPartitionMetadata(d.o.FS, kept)
-			switch {
-			case err == nil && keptID != id, err != nil && onlyPrepared(d.o.FS, kept):
-				continue // no copy of this replica
-			case diskFailed(err) && !v.Required:
-				continue // loadDir takes that directory offline
-			case err != nil, v.Required && d.mayBeAhead(tp, ld, assigned):
-				return &duplicateDirError{path, kept}
-			}
-			if err := d.stray(ld, tp, path, "the metadata names the copy in "+assigned.path); err != nil {
-				d.MarkOffline(ld.path, err)
-			}
-			names[ld] = slices.DeleteFunc(names[ld], func(other string) bool { return other == name })
 		}
 	}
+	return nil
+}
+
+// resolveDuplicate renames the directory name in ld and removes it from names, if the metadata assigns the partition to
+// another log directory that has the same replica. Otherwise it leaves the directory to loadDir.
+func (d *Dirs) resolveDuplicate(ld *logDir, name string, names map[*logDir][]string, judge judgeFunc) error {
+	tp, suffix, validName := parseDirName(name)
+	path := filepath.Join(ld.path, name)
+	id, err := ReadPartitionMetadata(d.o.FS, path)
+	if !validName || suffix != "" || err != nil {
+		// This is not a current log of a known topic, so the metadata says nothing about it.
+		return nil
+	}
+	verdict := judge(tp, id)
+	assigned, configured := d.dir(verdict.Assigned)
+	assignedElsewhere := verdict.Assigned != "" && configured && assigned != ld
+	if !assignedElsewhere {
+		return nil
+	}
+	if assigned.failure() != nil || !slices.Contains(names[assigned], name) {
+		// The assigned directory has no copy that could take the place of this one.
+		return nil
+	}
+	kept := filepath.Join(assigned.path, name)
+	keptID, err := ReadPartitionMetadata(d.o.FS, kept)
+	switch {
+	case err == nil && keptID != id:
+		// The other directory belongs to a deleted topic with the same name.
+		return nil
+	case err != nil && onlyPrepared(d.o.FS, kept):
+		// A crash interrupted the creation of the other directory, which has no records.
+		return nil
+	case diskFailed(err) && !verdict.Required:
+		// loadDir takes the other log directory offline.
+		return nil
+	case err != nil:
+		// The other directory cannot be shown to be this replica, so only the operator can choose.
+		return &duplicateDirError{path, kept}
+	case verdict.Required && d.mayBeAhead(tp, ld, assigned):
+		// This copy may have committed records that the assigned one lacks.
+		return &duplicateDirError{path, kept}
+	}
+	if err := d.stray(ld, tp, path, "the metadata names the copy in "+assigned.path); err != nil {
+		d.MarkOffline(ld.path, err)
+	}
+	names[ld] = slices.DeleteFunc(names[ld], func(other string) bool { return other == name })
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
@@ -25,7 +26,7 @@ import (
 // crash at any point leaves exactly one current log and loses no appends.
 
 // futureMarker names an empty file that marks a future log.
-const futureMarker = "copy"
+const futureMarker = extension.FileFutureMarker
 
 // ErrTopicNameTooLong is returned if a future log's directory name would exceed the file name limit.
 var ErrTopicNameTooLong = errors.New("the topic's name is too long for a move between log directories")
@@ -77,6 +78,7 @@ func (d *Dirs) CreateFuture(tp kafka.TopicPartition, path string, start int64) (
 		return nil, fmt.Errorf("move %s: %w", tp, ErrClosed)
 	}
 	ld, _ := d.dir(path)
+	// The partition may have been in this directory before. The new log must not inherit its offsets.
 	if err := d.dropFromCheckpoints(ld, tp); err != nil {
 		return nil, d.reportOpen(ld, err)
 	}
@@ -148,9 +150,7 @@ func (d *Dirs) DropFuture(tp kafka.TopicPartition) error {
 	ld.count.Add(-1)
 	to := filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
 	if err := l.renameAway(to); err != nil {
-		if ld.failure() == nil {
-			d.MarkOffline(ld.path, err)
-		}
+		d.MarkOffline(ld.path, err)
 		return err
 	}
 	d.deleteLater(ld, to, 0)
@@ -164,18 +164,18 @@ func (d *Dirs) deleteLater(ld *logDir, path string, delay time.Duration) {
 }
 
 // AdoptEpochs replaces the leader epoch cache of a future log with c, including epochs without records.
-func (l *Log) AdoptEpochs(c epoch.Cache) error {
+func (l *Log) AdoptEpochs(c leaderepoch.Cache) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return err
 	}
-	if c.Equal(l.epochs) {
+	if c.Equal(l.epochs.cache) {
 		return nil
 	}
-	l.epochs, l.epochsStale = c, true
+	l.epochs.set(c)
 	if err := l.persistEpochs(); err != nil {
-		return l.diskError("write "+epoch.CheckpointName, err)
+		return l.diskError("write "+leaderepoch.CheckpointName, err)
 	}
 	l.publish()
 	return nil
@@ -191,6 +191,7 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	old, live := d.logs[tp]
 	d.mu.Unlock()
 	if !ok || !live {
+		// The move was cancelled, or the replica was deleted.
 		return fmt.Errorf("promote future log of %s: %w", tp, ErrClosed)
 	}
 	// Keep the closed future log registered, or a concurrent checkpoint would drop its log start offset.
@@ -216,13 +217,15 @@ func (d *Dirs) Promote(tp kafka.TopicPartition, install func(*Log)) error {
 	}
 	d.mu.Lock()
 	delete(d.futures, tp)
-	d.logs[tp], d.sorted = l, nil
+	d.logs[tp] = l
+	d.sorted = nil
 	d.mu.Unlock()
 	to.topicIDsStale.Store(true)
 	from.count.Add(-1)
 	install(l)
 	old.abandon()
 	d.deleteLater(from, away, saturate.Millis(l.Config().FileDeleteDelayMs))
+	// The move is committed, so a failure here does not undo it.
 	if err := d.unmark(l.Dir()); err != nil {
 		d.o.Logger.Warn("failed to remove future log marker; will retry at the next move or restart", "dir", l.Dir(),
 			"cause", err)
@@ -270,25 +273,40 @@ func (d *Dirs) underLiveName(tp kafka.TopicPartition, future *Log, to *logDir, h
 		return nil, failed("sync directory", err)
 	}
 	o := d.options(to, tp, live, old.o.TopicID, old.Config())
-	o.RecoveryPoint, o.LogStart, o.HighWatermark, o.CleanedTo, o.Clean = end, start, hw, -1, true
-	l, err := Open(o)
-	if err == nil {
-		if v := l.View(); v.EndOffset != end || v.LogStartOffset != start {
-			err = fmt.Errorf("reopened with offsets %d to %d, want %d to %d", v.LogStartOffset, v.EndOffset, start, end)
-			v.Release()
-			l.abandon()
-		} else {
-			v.Release()
-		}
-	}
-	if err == nil {
-		err = l.AdoptEpochs(future.epochs) // Open drops a trailing epoch without records
-	}
+	// The checkpoints may be out of date. The log was flushed and closed just now, so it needs no recovery.
+	o.RecoveryPoint = end
+	o.LogStart = start
+	o.HighWatermark = hw
+	o.CleanedTo = -1
+	o.Clean = true
+	l, err := reopen(o)
 	if err != nil {
+		return nil, failed("open future log of "+tp.String(), err)
+	}
+	// Open drops a trailing epoch without records.
+	if err := l.AdoptEpochs(future.epochs.cache); err != nil {
+		l.abandon()
 		return nil, failed("open future log of "+tp.String(), err)
 	}
 	l.replaceProducers(producers) // a snapshot has only the last of five retriable batches
 	l.SetHighWatermark(hw)
+	return l, nil
+}
+
+// reopen opens a log that was just closed, and fails unless it spans the offsets from o.LogStart to o.RecoveryPoint.
+func reopen(o Options) (*Log, error) {
+	l, err := Open(o)
+	if err != nil {
+		return nil, err
+	}
+	v := l.View()
+	start, end := v.LogStartOffset, v.EndOffset
+	v.Release()
+	if start != o.LogStart || end != o.RecoveryPoint {
+		// The current log is about to be deleted, so this one must have all of its records.
+		l.abandon()
+		return nil, fmt.Errorf("reopened with offsets %d to %d, want %d to %d", start, end, o.LogStart, o.RecoveryPoint)
+	}
 	return l, nil
 }
 
@@ -299,9 +317,15 @@ func (l *Log) renameOpen(to string) error {
 	if l.closed {
 		return ErrClosed
 	}
+	// The file cache would reopen an evicted file by its old path.
 	for _, s := range l.list.segs {
 		s.pin()
 	}
+	return l.renameDir(to)
+}
+
+// renameDir durably renames the log's directory. The caller holds mu.
+func (l *Log) renameDir(to string) error {
 	if err := l.o.FS.Rename(l.o.Dir, to); err != nil {
 		return &StorageError{Dir: filepath.Dir(to), Op: "rename " + filepath.Base(l.o.Dir), Err: err, Offline: true}
 	}
@@ -347,10 +371,14 @@ func (d *Dirs) resolvePromotions(names map[*logDir][]string) {
 			where[name] = append(where[name], ld)
 		}
 	}
-	elsewhere := len(d.Offline()) > 0
+	someOffline := len(d.Offline()) > 0
 	for name, all := range where {
 		tp, suffix, ok := parseDirName(name)
-		if !ok || suffix != "" || len(all) < 2 && !elsewhere {
+		if !ok || suffix != "" {
+			continue
+		}
+		if onlyCopy := len(all) == 1 && !someOffline; onlyCopy {
+			// If it is marked, its promotion was committed; see matchFutures.
 			continue
 		}
 		for _, ld := range all {
@@ -358,11 +386,12 @@ func (d *Dirs) resolvePromotions(names map[*logDir][]string) {
 			if !d.marked(path) {
 				continue
 			}
+			// If the current log may be in an offline directory, the marked log reverts to a future log.
 			to := filepath.Join(ld.path, futureName(tp))
 			if len(all) > 1 {
+				// The current log is there, so the promotion did not reach its commit point.
 				to = filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
 			}
-			// If the current log may be in an offline directory, the marked log reverts to a future log.
 			d.o.Logger.Warn("rolling back interrupted promotion of future log", "topic", tp.Topic,
 				"partition", tp.Partition, "dir", path, "to", to)
 			if err := d.o.FS.Rename(path, to); err != nil {
@@ -381,7 +410,7 @@ func (d *Dirs) resolvePromotions(names map[*logDir][]string) {
 
 // loadFuture opens a future log found at startup.
 func (d *Dirs) loadFuture(
-	ld *logDir, tp kafka.TopicPartition, path string, judge func(kafka.TopicPartition, [16]byte) Verdict,
+	ld *logDir, tp kafka.TopicPartition, path string, judge judgeFunc,
 ) error {
 	id, err := ReadPartitionMetadata(d.o.FS, path)
 	var v Verdict
@@ -389,6 +418,7 @@ func (d *Dirs) loadFuture(
 		v = judge(tp, id)
 	}
 	if !v.Keep {
+		// This includes a future log without a readable topic ID. It is only a copy, so it is not kept as a stray.
 		d.o.Logger.Info("deleting future log: partition is no longer on this broker", "topic", tp.Topic,
 			"partition", tp.Partition, "dir", path)
 		d.deleteLater(ld, path, 0)
@@ -413,6 +443,7 @@ func (d *Dirs) loadFuture(
 	}
 	d.mu.Unlock()
 	if twice {
+		// A partition has one future log at most. Either will do, since both are copies of the current log.
 		l.abandon()
 		d.deleteLater(ld, path, 0)
 		return nil
@@ -424,9 +455,10 @@ func (d *Dirs) loadFuture(
 // matchFutures pairs future logs with current logs after loading. An orphan is closed but kept on disk, since its
 // current log may be in an unavailable directory.
 func (d *Dirs) matchFutures() {
+	// While a directory is offline, it may have the unmarked log, and the marker is all that tells the two apart.
 	if len(d.Offline()) == 0 {
 		for _, l := range d.Logs() {
-			if !l.wasFuture {
+			if !l.opened.wasFuture {
 				continue
 			}
 			// The promotion committed, but a crash left the marker behind.
@@ -448,6 +480,7 @@ func (d *Dirs) matchFutures() {
 			d.dirOf(l).count.Add(-1)
 			l.abandon()
 		case d.dirOf(old) == d.dirOf(l):
+			// The partition is already in the directory that it was moving to.
 			_ = d.DropFuture(l.tp()) // an error takes the directory offline
 		}
 	}

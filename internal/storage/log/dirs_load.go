@@ -50,6 +50,10 @@ type Verdict struct {
 	TopicID [16]byte
 }
 
+// judgeFunc looks a partition directory up in the metadata. The topic ID is zero if the directory has no readable one.
+type judgeFunc = func(tp kafka.TopicPartition, topicID [16]byte) Verdict
+
+// suffixed matches <topic>-<partition>.<unique ID>-<suffix>.
 var suffixed = regexp.MustCompile(`^(.+)-(\d+)\.([0-9a-f]{32})-(delete|stray|future)$`)
 
 // parseDirName parses a partition directory name. suffix is empty for a current log.
@@ -60,6 +64,7 @@ func parseDirName(name string) (tp kafka.TopicPartition, suffix string, ok bool)
 	} else {
 		if strings.HasSuffix(name, deleteSuffix) || strings.HasSuffix(name, straySuffix) ||
 			strings.HasSuffix(name, futureSuffix) {
+			// The unique ID is missing or malformed.
 			return tp, "", false
 		}
 		i := strings.LastIndexByte(name, '-')
@@ -69,7 +74,9 @@ func parseDirName(name string) (tp kafka.TopicPartition, suffix string, ok bool)
 		topic, number = name[:i], name[i+1:]
 	}
 	p, err := strconv.ParseInt(number, 10, 32)
-	if err != nil || p < 0 || strconv.FormatInt(p, 10) != number {
+	// With "t-01" or "t-+1", two directories could stand for one partition.
+	canonical := err == nil && p >= 0 && strconv.FormatInt(p, 10) == number
+	if !canonical {
 		return tp, "", false
 	}
 	return kafka.TopicPartition{Topic: topic, Partition: int32(p)}, suffix, true
@@ -94,13 +101,45 @@ var notLogs = map[string]bool{RemoteCacheDir: true, "__cluster_metadata-0": true
 func (d *Dirs) Load(
 	ctx context.Context, judge func(tp kafka.TopicPartition, topicID [16]byte) Verdict,
 ) (failed map[kafka.TopicPartition]error, err error) {
-	failed = map[kafka.TopicPartition]error{}
 	start := d.o.Now()
 	d.loading.began.Store(start.UnixNano())
+
+	// What depends on several log directories is decided first, because opening a log may modify it.
+	found := d.listSubdirectories()
+	d.resolvePromotions(found)
+	if err := d.resolveDuplicates(found, judge); err != nil {
+		return nil, err
+	}
+	d.addMissingDirs(found, judge)
+
+	run := &loadRun{d: d, judge: judge, failed: map[kafka.TopicPartition]error{}}
 	clean := true
-	var mu sync.Mutex
-	var wg sync.WaitGroup
-	var fatal error
+	for _, ld := range d.dirs {
+		names, listed := found[ld]
+		if !listed || ld.failure() != nil {
+			continue
+		}
+		clean = clean && ld.clean
+		run.start(ctx, ld, names)
+	}
+	fatal := run.wait(ctx)
+
+	d.matchFutures()
+	d.restartGrowth(start)
+	d.mu.Lock()
+	d.loaded = fatal == nil
+	loaded := len(d.logs)
+	d.mu.Unlock()
+	if loaded+len(run.failed) > 0 {
+		d.o.Logger.Info("logs loaded", "logs", loaded, "failed", len(run.failed), "cleanStop", clean,
+			"took", d.o.Now().Sub(start).Round(time.Microsecond).String())
+	}
+	return run.failed, fatal
+}
+
+// listSubdirectories returns the names of the possible logs in each online directory. A directory that cannot be listed
+// goes offline.
+func (d *Dirs) listSubdirectories() map[*logDir][]string {
 	found := map[*logDir][]string{}
 	for _, ld := range d.dirs {
 		if ld.failure() != nil {
@@ -111,143 +150,155 @@ func (d *Dirs) Load(
 			d.MarkOffline(ld.path, err)
 			continue
 		}
-		found[ld] = []string{}
+		found[ld] = []string{} // even an empty directory is listed, since addMissingDirs may find that it lost logs
 		for _, e := range entries {
 			if e.IsDir() && !notLogs[e.Name()] {
 				found[ld] = append(found[ld], e.Name())
 			}
 		}
 	}
-	d.resolvePromotions(found)
-	if err := d.resolveDuplicates(found, judge); err != nil {
-		return nil, err
-	}
-	d.addMissingDirs(found, judge)
-	for _, ld := range d.dirs {
-		all, ok := found[ld]
-		if !ok || ld.failure() != nil {
-			continue
-		}
-		clean = clean && ld.clean
-		names := make(chan string, len(all))
-		for _, name := range all {
-			names <- name
-		}
-		close(names)
-		d.expect(ld, all)
-		for range d.o.RecoveryThreads {
-			wg.Add(1)
-			go func() {
-				defer wg.Done()
-				for name := range names {
-					if ctx.Err() != nil || ld.failure() != nil {
-						return
-					}
-					tp, err := d.loadDir(ld, name, judge)
-					d.loading.logsDone.Add(1)
-					var twice *duplicateDirError
-					mu.Lock()
-					if errors.As(err, &twice) {
-						fatal = err
-					} else if err != nil {
-						failed[tp] = err
-					}
-					mu.Unlock()
-				}
-			}()
-		}
-	}
-	done := make(chan struct{})
-	var reporter sync.WaitGroup
-	reporter.Go(func() { d.logProgress(done) })
-	wg.Wait()
-	close(done)
-	reporter.Wait()
-	if fatal == nil {
-		fatal = ctx.Err()
-	}
-	d.matchFutures()
-	d.markSizes(start, true)
-	d.mu.Lock()
-	d.loaded = fatal == nil
-	loaded := len(d.logs)
-	d.mu.Unlock()
-	if loaded+len(failed) > 0 {
-		d.o.Logger.Info("logs loaded", "logs", loaded, "failed", len(failed), "cleanStop", clean,
-			"took", d.o.Now().Sub(start).Round(time.Microsecond).String())
-	}
-	return failed, fatal
+	return found
 }
 
-func (d *Dirs) loadDir(
-	ld *logDir, name string, judge func(kafka.TopicPartition, [16]byte) Verdict,
-) (kafka.TopicPartition, error) {
+// loadRun is the concurrent part of one Load call.
+type loadRun struct {
+	d       *Dirs
+	judge   judgeFunc
+	threads sync.WaitGroup
+
+	mu     sync.Mutex
+	failed map[kafka.TopicPartition]error
+	fatal  error
+}
+
+// start begins to load the given subdirectories of ld.
+func (r *loadRun) start(ctx context.Context, ld *logDir, names []string) {
+	queue := make(chan string, len(names))
+	for _, name := range names {
+		queue <- name
+	}
+	close(queue)
+	r.d.expect(ld, names)
+	for range r.d.o.RecoveryThreads {
+		r.threads.Go(func() {
+			for name := range queue {
+				if ctx.Err() != nil || ld.failure() != nil {
+					return
+				}
+				r.load(ld, name)
+			}
+		})
+	}
+}
+
+func (r *loadRun) load(ld *logDir, name string) {
+	tp, err := r.d.loadDir(ld, name, r.judge)
+	r.d.loading.logsDone.Add(1)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if _, duplicate := errors.AsType[*duplicateDirError](err); duplicate {
+		// Which copy was opened first is a matter of chance, so the broker must not serve it.
+		r.fatal = err
+	} else if err != nil {
+		r.failed[tp] = err
+	}
+}
+
+// wait logs the progress until all threads have ended, and returns the error that prevents the broker's start, if any.
+func (r *loadRun) wait(ctx context.Context) error {
+	done := make(chan struct{})
+	var reporter sync.WaitGroup
+	reporter.Go(func() { r.d.logProgress(done) })
+	r.threads.Wait()
+	close(done)
+	reporter.Wait()
+	if r.fatal != nil {
+		return r.fatal
+	}
+	return ctx.Err()
+}
+
+// loadDir handles one subdirectory of ld according to its name.
+func (d *Dirs) loadDir(ld *logDir, name string, judge judgeFunc) (kafka.TopicPartition, error) {
 	tp, suffix, ok := parseDirName(name)
 	path := filepath.Join(ld.path, name)
-	switch {
-	case !ok:
+	if !ok {
 		d.o.Logger.Warn("ignoring directory: not a valid partition name", "dir", path)
 		return tp, nil
-	case suffix == deleteSuffix:
+	}
+	switch suffix {
+	case deleteSuffix:
 		if note, ok := readDiscarded(d.o.FS, path); ok {
+			// The grace period continues across restarts.
 			ld.addDiscarded(note)
-			return tp, nil
+		} else {
+			// The topic's file.delete.delay.ms is no longer known.
+			d.deleteLater(ld, path, defaultDeleteDelay)
 		}
-		ld.mu.Lock()
-		ld.pending = append(ld.pending, pendingDelete{path, d.o.Now().Add(defaultDeleteDelay)})
-		ld.mu.Unlock()
 		return tp, nil
-	case suffix == futureSuffix:
+	case futureSuffix:
 		return tp, d.loadFuture(ld, tp, path, judge)
-	case suffix != "":
+	case straySuffix:
 		d.o.Logger.Warn("ignoring stray partition directory", "dir", path)
 		return tp, nil
 	}
+	return tp, d.loadCurrent(ld, tp, path, judge)
+}
+
+// loadCurrent opens the log in a partition directory without a suffix, if the metadata assigns it to this broker.
+func (d *Dirs) loadCurrent(ld *logDir, tp kafka.TopicPartition, path string, judge judgeFunc) error {
 	id, unreadable := d.identify(ld, tp, judge)
 	if failure, ok := errors.AsType[*StorageError](unreadable); ok {
-		ld.mu.Lock()
-		ld.unopened[tp] = true
-		ld.mu.Unlock()
-		return tp, d.reportOpen(ld, failure)
+		// An I/O error says nothing about the topic of the directory, so it must not become a stray.
+		ld.markUnopened(tp)
+		return d.reportOpen(ld, failure)
 	}
 	if unreadable != nil {
-		id = [16]byte{} // unknown topic ID
+		id = [16]byte{} // identify may have read an ID that it does not trust
 	}
-	v := judge(tp, id)
-	if !v.Keep {
-		if unreadable != nil && v.TopicID != ([16]byte{}) {
-			if err := checkUnidentified(d.o.FS, path, v.TopicID, unreadable); err != nil {
-				ld.mu.Lock()
-				ld.unopened[tp] = true
-				ld.mu.Unlock()
-				return tp, d.reportOpen(ld, err)
-			}
-		}
-		if unreadable != nil && onlyPrepared(d.o.FS, path) && d.o.FS.RemoveAll(path) == nil {
-			return tp, nil // a crash interrupted its creation, and perhaps that of thousands more
-		}
-		return tp, d.stray(ld, tp, path, v.Reason)
+	verdict := judge(tp, id)
+	switch {
+	case !verdict.Keep && unreadable != nil:
+		return d.setAsideUnidentified(ld, tp, path, verdict, unreadable)
+	case !verdict.Keep:
+		// The topic was deleted, or the replica was reassigned, while the broker was down.
+		return d.stray(ld, tp, path, verdict.Reason)
+	case verdict.Unusable != nil:
+		ld.markUnopened(tp)
+		return verdict.Unusable
 	}
-	if v.Unusable != nil {
-		ld.mu.Lock()
-		ld.unopened[tp] = true
-		ld.mu.Unlock()
-		return tp, v.Unusable
-	}
-	o := d.options(ld, tp, path, id, v.Config)
-	o.identified, o.LastCopy = unreadable == nil, v.LastCopy
+	o := d.options(ld, tp, path, id, verdict.Config)
+	o.identified = unreadable == nil
+	o.LastCopy = verdict.LastCopy
 	l, err := Open(o)
 	if err != nil {
-		ld.mu.Lock()
-		ld.unopened[tp] = true
-		ld.mu.Unlock()
-		return tp, d.reportOpen(ld, err)
+		ld.markUnopened(tp)
+		return d.reportOpen(ld, err)
 	}
 	if other, ok := d.add(ld, l); !ok {
-		return tp, &duplicateDirError{other.Dir(), path}
+		// resolveDuplicates could not choose between the copies.
+		return &duplicateDirError{other.Dir(), path}
 	}
 	ld.count.Add(1)
-	return tp, nil
+	return nil
+}
+
+// setAsideUnidentified handles a partition directory whose topic ID is unknown, for the reason unreadable.
+func (d *Dirs) setAsideUnidentified(
+	ld *logDir, tp kafka.TopicPartition, path string, verdict Verdict, unreadable error,
+) error {
+	if hasAssignedName := verdict.TopicID != ([16]byte{}); hasAssignedName {
+		// Any records may be those of the assigned replica, which an empty log would then replace.
+		if err := checkUnidentified(d.o.FS, path, verdict.TopicID, unreadable); err != nil {
+			ld.markUnopened(tp)
+			return d.reportOpen(ld, err)
+		}
+	}
+	// A crash interrupted its creation, and perhaps that of thousands more, which would all remain as strays.
+	if onlyPrepared(d.o.FS, path) && d.o.FS.RemoveAll(path) == nil {
+		return nil
+	}
+	return d.stray(ld, tp, path, verdict.Reason)
 }
 
 // onlyPrepared reports whether dir has nothing but the files that Place.Prepare writes.
@@ -263,7 +314,8 @@ func (d *Dirs) add(ld *logDir, l *Log) (other *Log, ok bool) {
 	d.mu.Lock()
 	other, exists := d.logs[l.tp()]
 	if !exists {
-		d.logs[l.tp()], d.sorted = l, nil
+		d.logs[l.tp()] = l
+		d.sorted = nil
 	}
 	d.mu.Unlock()
 	if exists {
@@ -311,21 +363,18 @@ func (d *Dirs) Delete(tp kafka.TopicPartition, disposal Disposal) error {
 	var note Discarded
 	keep := false
 	if disposal == Discard {
+		// The note is written before the rename. Without it, the next start would delete the renamed directory.
 		note, keep = l.noteDeletion(to)
 	}
 	if err := l.renameAway(to); err != nil {
-		if ld.failure() == nil {
-			d.MarkOffline(ld.path, err)
-		}
+		d.MarkOffline(ld.path, err)
 		return err
 	}
 	if keep {
 		ld.addDiscarded(note)
 		return nil
 	}
-	ld.mu.Lock()
-	ld.pending = append(ld.pending, pendingDelete{to, d.o.Now().Add(delay)})
-	ld.mu.Unlock()
+	d.deleteLater(ld, to, delay)
 	return nil // the next checkpoint write drops its entries
 }
 
@@ -336,18 +385,12 @@ func (l *Log) renameAway(to string) error {
 	if !l.closed {
 		segs := l.list.segs
 		l.closeFiles()
+		// Views may still read these segments, and the file cache would reopen an evicted file by its old path.
 		for _, s := range segs {
 			s.pin()
 		}
 	}
-	if err := l.o.FS.Rename(l.o.Dir, to); err != nil {
-		return &StorageError{Dir: filepath.Dir(to), Op: "rename " + filepath.Base(l.o.Dir), Err: err, Offline: true}
-	}
-	l.o.Dir = to
-	if err := l.o.FS.SyncDir(filepath.Dir(to)); err != nil {
-		return &StorageError{Dir: filepath.Dir(to), Op: "sync directory", Err: err, Offline: true}
-	}
-	return nil
+	return l.renameDir(to)
 }
 
 // Housekeep enforces flush.ms and removes files whose deletion delay has passed. It skips the delay when disk space is
@@ -382,6 +425,7 @@ func (ld *logDir) takeDue(now time.Time) []pendingDelete {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 	if ld.offline != nil {
+		// A failed directory is not modified. Load finds the -delete directories again after a restart.
 		return nil
 	}
 	var due, kept []pendingDelete
@@ -403,4 +447,11 @@ func (d *Dirs) ExpireProducers() int {
 		n += l.ExpireProducers()
 	}
 	return n
+}
+
+// ParsePartitionDir parses a partition directory name. It returns false for invalid names and for -delete, -stray and
+// -future directories.
+func ParsePartitionDir(name string) (tp kafka.TopicPartition, ok bool) {
+	tp, suffix, ok := parseDirName(name)
+	return tp, ok && suffix == ""
 }

@@ -9,17 +9,18 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // A partition directory that was removed or emptied looks like that of a replica that is yet to be created. An empty
 // log would take its place and assign its offsets again. The offset checkpoints show that the replica had records, but
-// they name a partition only by its topic's name, and they keep the entries of a deleted replica until their next write.
-// TopicIDCheckpoint therefore records which topic each entry belongs to, and the metadata tells whether the replica is
-// still meant to be in this log directory.
+// they name a partition only by its topic's name, and they keep the entries of a deleted replica until their next
+// write. TopicIDCheckpoint therefore records which topic each entry belongs to, and the metadata tells whether the
+// replica is still meant to be in this log directory.
 
 // TopicIDCheckpoint names the file that identifies the topic of each current log in a log directory. It has the format
 // of the offset checkpoints, with a hash of the topic ID in place of the offset. Apache Kafka ignores it.
-const TopicIDCheckpoint = "topic-id-checkpoint"
+const TopicIDCheckpoint = extension.FileTopicIDCheckpoint
 
 // hashTopicID returns the value that stands for a topic ID in TopicIDCheckpoint. Like an offset, it is not negative.
 func hashTopicID(id [16]byte) int64 {
@@ -56,17 +57,19 @@ type checkpointedReplica struct {
 // findCheckpointed returns false if the checkpoints of ld have no entry for tp, or only that of a replica that was
 // deleted, or that belonged to an earlier topic with the same name.
 func (ld *logDir) findCheckpointed(
-	tp kafka.TopicPartition, judge func(kafka.TopicPartition, [16]byte) Verdict,
+	tp kafka.TopicPartition, judge judgeFunc,
 ) (checkpointedReplica, bool) {
 	ld.mu.Lock()
 	hash, listed := ld.topicIDs[tp]
 	end := max(ld.recoveryPoints[tp], ld.highWatermarks[tp])
 	ld.mu.Unlock()
 	if !listed {
+		// The partition was never here, or the checkpoints were written by Apache Kafka.
 		return checkpointedReplica{}, false
 	}
 	topicID := judge(tp, [16]byte{}).TopicID
 	if topicID == ([16]byte{}) || hashTopicID(topicID) != hash {
+		// The broker no longer has a partition with this name, or has that of a newer topic.
 		return checkpointedReplica{}, false
 	}
 	return checkpointedReplica{topicID: topicID, verdict: judge(tp, topicID), end: end}, true
@@ -81,7 +84,7 @@ func (r checkpointedReplica) mustHaveRecordsIn(ld *logDir) bool {
 
 // addMissingDirs adds to names, which lists the subdirectories of each log directory, the partition directories that
 // must have records but do not exist. loadDir then handles them like emptied ones.
-func (d *Dirs) addMissingDirs(names map[*logDir][]string, judge func(kafka.TopicPartition, [16]byte) Verdict) {
+func (d *Dirs) addMissingDirs(names map[*logDir][]string, judge judgeFunc) {
 	exists := map[string]bool{}
 	for _, all := range names {
 		for _, name := range all {
@@ -96,6 +99,7 @@ func (d *Dirs) addMissingDirs(names map[*logDir][]string, judge func(kafka.Topic
 			if exists[tp.String()] {
 				continue
 			}
+			// The directory is gone. That is normal if the replica was deleted or moved since the checkpoint.
 			if replica, ok := ld.findCheckpointed(tp, judge); ok && replica.mustHaveRecordsIn(ld) {
 				names[ld] = append(names[ld], tp.String())
 			}
@@ -107,7 +111,7 @@ func (d *Dirs) addMissingDirs(names map[*logDir][]string, judge func(kafka.Topic
 // its records, identify first restores the ID. A *StorageError is a failure of the disk, and any other error says why
 // the ID is unknown.
 func (d *Dirs) identify(
-	ld *logDir, tp kafka.TopicPartition, judge func(kafka.TopicPartition, [16]byte) Verdict,
+	ld *logDir, tp kafka.TopicPartition, judge judgeFunc,
 ) (id [16]byte, err error) {
 	dir := filepath.Join(ld.path, tp.String())
 	id, err = ReadPartitionMetadata(d.o.FS, dir)
@@ -120,6 +124,8 @@ func (d *Dirs) identify(
 	if agreesWithCheckpoint {
 		return id, nil
 	}
+	// The ID is unreadable, or is not the checkpointed one. That is suspicious only if the checkpointed replica
+	// should still be on this broker.
 	replica, ok := ld.findCheckpointed(tp, judge)
 	if !ok {
 		return id, err
@@ -129,11 +135,13 @@ func (d *Dirs) identify(
 		err = fmt.Errorf("%s: the topic id differs from the one in %s", PartitionMetadataName, TopicIDCheckpoint)
 	}
 	if !replica.mustHaveRecordsIn(ld) {
+		// No records are known to be lost, so there is no reason to recreate the directory.
 		return id, err
 	}
 	_, statErr := d.o.FS.Stat(dir)
 	hasNoRecords := isNotExist(statErr) || checkUnidentified(d.o.FS, dir, replica.topicID, err) == nil
 	if !hasNoRecords {
+		// The records cannot be shown to belong to this topic. The operator decides; see checkUnidentified.
 		return id, err
 	}
 	return replica.topicID, d.recreateDir(ld, tp, replica)
@@ -152,6 +160,8 @@ func (d *Dirs) recreateDir(ld *logDir, tp kafka.TopicPartition, replica checkpoi
 		// in its checkpoint, and shows afterwards whether records were not uploaded; see Log.ReportLostRecords.
 		point = 0
 	}
+	// The recovery point is saved first. If a crash left the new directory without it, the log could pass for one that
+	// never had records.
 	ld.writeMu.Lock()
 	ld.mu.Lock()
 	points := maps.Clone(ld.recoveryPoints)
@@ -164,7 +174,8 @@ func (d *Dirs) recreateDir(ld *logDir, tp kafka.TopicPartition, replica checkpoi
 	}
 	err = d.o.FS.MkdirAll(dir, 0o755)
 	if err == nil {
-		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, PartitionMetadataName), formatPartitionMetadata(replica.topicID))
+		content := formatPartitionMetadata(replica.topicID)
+		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(dir, PartitionMetadataName), content)
 	}
 	if err == nil {
 		err = d.o.FS.SyncDir(ld.path)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 var orders = kafka.TopicPartition{Topic: "orders"}
@@ -32,7 +33,8 @@ func (b *broker) check(err error) {
 	}
 }
 
-// withOrders returns a running broker with five committed records in /d1/orders-0, whose high watermark is checkpointed.
+// withOrders returns a running broker with five committed records in /d1/orders-0, whose high watermark is
+// checkpointed.
 func withOrders(t *testing.T) *broker {
 	b := newBroker(t, "/d1", "/d2").start()
 	b.create("orders", 0, Config{})
@@ -173,7 +175,7 @@ func TestRaisedLogStartOffsetIsCorrectedFromTheCopyOfTheSameShutdown(t *testing.
 func TestDamagedLogOfADeletedTopicDoesNotBlockANewTopicOfThatName(t *testing.T) {
 	b := withOrders(t)
 	b.stop()
-	b.check(vfs.WriteFileAtomic(b.fs, "/d1/orders-0/"+logName(0), nil))
+	b.check(vfs.WriteFileAtomic(b.fs, "/d1/orders-0/"+segment.LogName(0), nil))
 	if err := b.load(topicID, requiredInD1); !IsDamagedFlushed(err) {
 		t.Fatalf("the start gave %v, want the log to stay closed as damaged", err)
 	}

@@ -49,7 +49,7 @@ const diskWarningInterval = time.Hour
 // CheckDiskSpace samples free space, emits disk events, and reports whether retention should run early. Call it about
 // once a second, from one goroutine.
 func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
-	d.markSizes(now, false)
+	d.sampleSizes(now)
 	for _, ld := range d.dirs {
 		if ld.failure() != nil {
 			continue
@@ -59,10 +59,12 @@ func (d *Dirs) CheckDiskSpace(now time.Time) (short bool) {
 		ld.full.Store(level == diskspace.Reserve)
 		short = short || level >= diskspace.SoftLimit
 		// Compare with the last reported level, since an append may have changed the level between samples.
-		if changed := level != ld.reportedLevel; changed ||
-			level != diskspace.Plenty && now.Sub(ld.reportedAt) >= diskWarningInterval {
+		changed := level != ld.reportedLevel
+		reminderDue := level != diskspace.Plenty && now.Sub(ld.reportedAt) >= diskWarningInterval
+		if changed || reminderDue {
 			d.reportDiskSpace(ld, ld.reportedLevel, level)
-			ld.reportedLevel, ld.reportedAt = level, now
+			ld.reportedLevel = level
+			ld.reportedAt = now
 		}
 	}
 	return short
@@ -74,7 +76,7 @@ func (d *Dirs) reportDiskSpace(ld *logDir, before, level diskspace.Level) {
 	if !ok {
 		return
 	}
-	space := &ledger.DiskSpace{
+	space := &events.DiskSpace{
 		Level: level.String(), Before: before.String(), UsableBytes: r.Usable, TotalBytes: r.Total,
 		SoftLimitBytes: r.Limits.Soft, ReserveBytes: r.Limits.Reserve,
 		BytesPerSecond: int64(r.BytesPerSecond), FullIn: r.TimeLeft.Round(time.Second),
@@ -84,12 +86,12 @@ func (d *Dirs) reportDiskSpace(ld *logDir, before, level diskspace.Level) {
 	for _, g := range growing {
 		space.Growing = append(space.Growing, g.Topic)
 	}
-	reasons := map[diskspace.Level]ledger.Reason{
-		diskspace.Plenty: ledger.DiskRecovered, diskspace.Filling: ledger.DiskFilling,
-		diskspace.SoftLimit: ledger.DiskNearlyFull, diskspace.Reserve: ledger.DiskFull,
+	reasons := map[diskspace.Level]events.Reason{
+		diskspace.Plenty: events.DiskRecovered, diskspace.Filling: events.DiskFilling,
+		diskspace.SoftLimit: events.DiskNearlyFull, diskspace.Reserve: events.DiskFull,
 	}
-	ledger.Record(d.o.Logger, ledger.Entry{
-		Reason: reasons[level], Info: ledger.DiskInfo{Dir: r.Path, Space: space},
+	d.o.Ledger.Record(d.o.Logger, events.Entry{
+		Reason: reasons[level], Info: events.DiskInfo{Dir: r.Path, Space: space},
 		Cause: fmt.Sprintf("%d of %d MiB are free on its volume, and log.dir.reserve.bytes keeps %d MiB",
 			r.Usable>>20, r.Total>>20, r.Limits.Reserve>>20),
 	})
@@ -104,21 +106,32 @@ type TopicGrowth struct {
 	BytesPerSecond float64
 }
 
-// markSizes samples log sizes for Growing, once per growthWindow. first discards earlier samples.
-func (d *Dirs) markSizes(now time.Time, first bool) {
+// restartGrowth takes the first sample for Growing. An earlier one would count the loaded logs as growth.
+func (d *Dirs) restartGrowth(now time.Time) {
 	d.growth.Lock()
 	defer d.growth.Unlock()
-	if first {
-		d.growth.marked = time.Time{}
+	d.growth.marked = time.Time{}
+	d.markSizes(now)
+}
+
+// sampleSizes samples the log sizes for Growing, once per growthWindow.
+func (d *Dirs) sampleSizes(now time.Time) {
+	d.growth.Lock()
+	defer d.growth.Unlock()
+	if d.growth.marked.IsZero() || now.Sub(d.growth.marked) >= growthWindow {
+		d.markSizes(now)
 	}
-	if !d.growth.marked.IsZero() && now.Sub(d.growth.marked) < growthWindow {
-		return
-	}
-	d.growth.markedBefore, d.growth.marked = d.growth.marked, now
+}
+
+// markSizes takes a sample and keeps the one before it. The caller holds the lock of d.growth.
+func (d *Dirs) markSizes(now time.Time) {
+	d.growth.markedBefore = d.growth.marked
+	d.growth.marked = now
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, l := range d.logs {
-		l.sizeBefore, l.sizeMarked = l.sizeMarked, l.cur.Load().Size
+		l.sizeSamples.previous = l.sizeSamples.latest
+		l.sizeSamples.latest = l.cur.Load().Size
 	}
 }
 
@@ -143,9 +156,11 @@ func AttributeGrowth(growing []TopicGrowth, fillRate float64) (topics []TopicGro
 func (d *Dirs) Growing(path string) []TopicGrowth {
 	d.growth.Lock()
 	defer d.growth.Unlock()
-	since, before := d.growth.markedBefore, true
-	if since.IsZero() {
-		since, before = d.growth.marked, false
+	// The latest sample may be only seconds old, so the one before it gives a steadier rate.
+	hasTwoSamples := !d.growth.markedBefore.IsZero()
+	since := d.growth.marked
+	if hasTwoSamples {
+		since = d.growth.markedBefore
 	}
 	if since.IsZero() {
 		return nil
@@ -158,9 +173,9 @@ func (d *Dirs) Growing(path string) []TopicGrowth {
 		if l.logDir != path {
 			continue
 		}
-		mark := l.sizeMarked
-		if before {
-			mark = l.sizeBefore
+		mark := l.sizeSamples.latest
+		if hasTwoSamples {
+			mark = l.sizeSamples.previous
 		}
 		if more := l.cur.Load().Size - mark; more != 0 {
 			grown[l.o.Topic] += more
@@ -191,8 +206,9 @@ func (d *Dirs) ReleaseBallast(path string) bool {
 
 // releaseAtStart shrinks the reserve file so that the broker can start on a full disk.
 func (d *Dirs) releaseAtStart(ld *logDir) {
-	if _, usable, err := d.o.FS.Usage(ld.path); err == nil && usable < diskspace.BallastSlice &&
-		diskspace.ReleaseBallast(d.o.FS, ld.path) {
+	_, usable, err := d.o.FS.Usage(ld.path)
+	full := err == nil && usable < diskspace.BallastSlice
+	if full && diskspace.ReleaseBallast(d.o.FS, ld.path) {
 		d.o.Logger.Warn("disk full; released part of the reserve file to allow startup", "dir", ld.path,
 			"usableBytes", usable)
 	}

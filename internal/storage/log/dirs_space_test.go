@@ -57,10 +57,10 @@ func mustAppend(t *testing.T, l *Log, o AppendOptions) AppendInfo {
 	return info
 }
 
-// TestE072_reserve_rejects_only_clients: at the reserve, client writes fail with a disk-full error. Coordinator writes,
+// At the reserve, client writes fail with a disk-full error. Coordinator writes,
 // reads, deletes and retention continue, and the directory stays online. Writes resume without an offset gap when space
 // is freed.
-func TestE072_reserve_rejects_only_clients(t *testing.T) {
+func TestReserveRejectsOnlyClients(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 0, Reserve: 10000}, "/a", "/b")
 	l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, topicID, Config{}, "/a", true)
@@ -124,9 +124,9 @@ func TestE072_reserve_rejects_only_clients(t *testing.T) {
 	}
 }
 
-// TestE072_soft_limit_slows_producers: below the soft limit, writes succeed with a throttle time, early retention is
+// Below the soft limit, writes succeed with a throttle time, early retention is
 // requested, and deletion delays are skipped.
-func TestE072_soft_limit_slows_producers(t *testing.T) {
+func TestSoftLimitSlowsProducers(t *testing.T) {
 	t.Parallel()
 	x, d, fault := fillingDirs(t, diskspace.Limits{Soft: 1 << 20, Reserve: 1 << 10}, "/a")
 	l, err := d.Create(kafka.TopicPartition{Topic: "t", Partition: 0}, topicID, Config{}, "", true)

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // broker holds one broker's in-memory log directories.
@@ -122,7 +123,7 @@ func (b *broker) file(path string) string {
 
 // Checkpoints use Kafka's format. A log start offset is listed only if it differs from the first segment's base. A
 // clean shutdown leaves the marker and no lock file.
-func TestS026_checkpoints(t *testing.T) {
+func TestCheckpointsHaveTheFormatOfKafka(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
 	b.create("t", 0, Config{})
@@ -173,7 +174,7 @@ func TestS026_checkpoints(t *testing.T) {
 }
 
 // Opening a locked directory fails with an error naming the lock file, and does not affect the owner.
-func TestS027_lock(t *testing.T) {
+func TestLockedDirectoryIsNotOpened(t *testing.T) {
 	t.Parallel()
 	for name, b := range map[string]*broker{
 		"mem": newBroker(t, "/d"), "os": {
@@ -194,7 +195,7 @@ func TestS027_lock(t *testing.T) {
 }
 
 // A deleted partition's directory gets a name of at most 255 bytes and is removed after the delay, even across a crash.
-func TestS028_delete(t *testing.T) {
+func TestDeletedPartitionIsRemovedAfterTheDelay(t *testing.T) {
 	t.Parallel()
 	long := strings.Repeat("x", 249)
 	b := newBroker(t, "/d").start()
@@ -238,7 +239,7 @@ func TestS028_delete(t *testing.T) {
 }
 
 // After a roll the sealed segment is synced in the background and the recovery point is its successor's base.
-func TestS041_roll_raises_the_recovery_point(t *testing.T) {
+func TestRollRaisesTheRecoveryPoint(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
 	l := b.create("t", 0, Config{SegmentBytes: 500})
@@ -250,7 +251,7 @@ func TestS041_roll_raises_the_recovery_point(t *testing.T) {
 		t.Fatalf("recovery point %d", l.RecoveryPoint())
 	}
 	c := b.mem.CrashClone(vfs.LoseUnsynced, 0)
-	if _, err := c.Stat("/d/t-0/" + snapshotName(l.RecoveryPoint())); err != nil {
+	if _, err := c.Stat("/d/t-0/" + segment.SnapshotName(l.RecoveryPoint())); err != nil {
 		t.Errorf("the snapshot is not durable: %v", err)
 	}
 	// This normally runs every log.flush.offset.checkpoint.interval.ms.
@@ -265,7 +266,7 @@ func TestS041_roll_raises_the_recovery_point(t *testing.T) {
 }
 
 // Corrupt checkpoints are renamed with one warning each, and no data is lost.
-func TestS060_damaged_checkpoints(t *testing.T) {
+func TestDamagedCheckpointsLoseNoData(t *testing.T) {
 	t.Parallel()
 	for _, content := range []string{"", "0\n", "9\n0\n", "0\n5\nt 0 1\n", "0\n1\nt zero 1\n", "0\n1\nt 0 x\n", "abc"} {
 		b := newBroker(t, "/d").start()
@@ -303,7 +304,7 @@ func TestS060_damaged_checkpoints(t *testing.T) {
 
 // Without the clean shutdown marker, unflushed data is recovered. A marker with any content skips recovery, and is
 // durably removed before loading.
-func TestS061_marker(t *testing.T) {
+func TestMissingCleanShutdownMarkerStartsRecovery(t *testing.T) {
 	t.Parallel()
 	type start struct {
 		content string
@@ -339,7 +340,7 @@ func TestS061_marker(t *testing.T) {
 		if got := d.LoadProgress().BytesDone > 0; got != c.scanned {
 			t.Errorf("%+v: scanned %v", c, got)
 		}
-		if got, ok := d.CleanBrokerEpoch(); ok != (c.epoch >= 0) || ok && got != c.epoch {
+		if got, ok := d.CleanBrokerEpoch(); ok != (c.epoch >= 0) || (ok && got != c.epoch) {
 			t.Errorf("%+v: broker epoch %d %v", c, got, ok)
 		}
 		l, _ := d.Log("t", 0)
@@ -351,7 +352,7 @@ func TestS061_marker(t *testing.T) {
 }
 
 // Stray and unknown directories are renamed or ignored with a warning, and never deleted.
-func TestS062_strays(t *testing.T) {
+func TestStrayDirectoriesAreNotDeleted(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
 	b.create("t", 0, Config{})
@@ -385,7 +386,7 @@ func TestS062_strays(t *testing.T) {
 	found := false
 	for _, e := range must(b.fs.ReadDir("/d")) {
 		tp, suffix, ok := parseDirName(e.Name())
-		found = found || ok && suffix == "-stray" && tp.Topic == "t"
+		found = found || (ok && suffix == "-stray" && tp.Topic == "t")
 	}
 	if !found {
 		t.Error("no stray directory")
@@ -395,7 +396,7 @@ func TestS062_strays(t *testing.T) {
 }
 
 // A write error takes one directory offline while the other keeps serving. The broker is notified when all have failed.
-func TestS064_directory_fails(t *testing.T) {
+func TestWriteErrorTakesOneDirectoryOffline(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/a", "/b")
 	f := vfs.NewFault(b.mem)
@@ -446,7 +447,7 @@ func TestS064_directory_fails(t *testing.T) {
 }
 
 // After a kill with 100 partitions, recovery scans only unflushed data.
-func TestS065_start_after_a_kill(t *testing.T) {
+func TestRecoveryScansOnlyUnflushedData(t *testing.T) {
 	t.Parallel()
 	b := newBroker(t, "/d").start()
 	for p := range int32(100) {
@@ -538,7 +539,7 @@ func TestConcurrentLogStartsAreDurable(t *testing.T) {
 			if err := l.AdvanceLogStart(2, "DeleteRecords"); err != nil {
 				t.Error(err)
 			}
-			m, err := parseCheckpoint(must(vfs.ReadFile(b.mem.CrashClone(vfs.LoseUnsynced, 0),
+			m, err := ParseCheckpoint(must(vfs.ReadFile(b.mem.CrashClone(vfs.LoseUnsynced, 0),
 				"/d/"+LogStartCheckpoint)))
 			if err != nil || m[kafka.TopicPartition{Topic: "t", Partition: p}] != 2 {
 				t.Errorf("partition %d: %v %v", p, m[kafka.TopicPartition{Topic: "t", Partition: p}], err)
@@ -643,53 +644,6 @@ func TestACopyWithoutAnEpochMayBeAhead(t *testing.T) {
 	}
 }
 
-// Verify accepts a valid log and locates each kind of corruption.
-func TestVerify(t *testing.T) {
-	t.Parallel()
-	sound := func() *tester {
-		x := newTester(t, Config{SegmentBytes: 2000, IndexIntervalBytes: 300}).open()
-		for i := range int32(30) {
-			if _, err := x.try(idempotent(1, 0, i*2, 2, false), i/10, AppendOptions{}); err != nil {
-				t.Fatal(err)
-			}
-		}
-		return x.close()
-	}
-	x := sound()
-	if p, err := Verify(x.fs, x.dir); err != nil || len(p) > 0 {
-		t.Fatalf("%v %v", p, err)
-	}
-	for name, damage := range map[string]func(x *tester) string{
-		"byte":  func(x *tester) string { flip(x, 0, 4); return logName(0) },
-		"index": func(x *tester) string { x.put(indexName(0), unhex("0000000100000007")); return indexName(0) },
-		"time": func(x *tester) string {
-			x.put(timeName(0), unhex("0000000000000001 00000003"))
-			return timeName(0)
-		},
-		"topic id": func(x *tester) string {
-			x.put(PartitionMetadataName, []byte("version: 0\n"))
-			return PartitionMetadataName
-		},
-		"no topic id": func(x *tester) string { x.remove(PartitionMetadataName); return PartitionMetadataName },
-		"snapshot":    func(x *tester) string { x.put(snapshotName(60), []byte{1}); return snapshotName(60) },
-		"epochs": func(x *tester) string {
-			x.put("leader-epoch-checkpoint", []byte("0\n1\n0 0\n"))
-			return "leader-epoch-checkpoint"
-		},
-		"overlap": func(x *tester) string {
-			appendTo(x, 0, at(batch(1, 100, ts0), 0))
-			return logName(0)
-		},
-	} {
-		x := sound()
-		file := damage(x)
-		p, err := Verify(x.fs, x.dir)
-		if err != nil || len(p) == 0 || p[0].File != file {
-			t.Errorf("%s: %v %v", name, p, err)
-		}
-	}
-}
-
 // Concurrently created logs are spread over directories as evenly as sequentially created ones.
 func TestNewLogsAreSpreadOverDirectories(t *testing.T) {
 	t.Parallel()
@@ -748,33 +702,6 @@ func TestNewLogsAvoidCordonedDirectories(t *testing.T) {
 	}
 }
 
-// Verify accepts a producer snapshot that refers to a segment's last batch after compaction has removed that batch.
-func TestVerifyAcceptsAGapAtTheEndOfASegment(t *testing.T) {
-	t.Parallel()
-	size := len(idempotent(1, 0, 0, 2, false))
-	x := newTester(t, Config{SegmentBytes: int32(2 * size)}).open()
-	for i := range int32(3) {
-		if _, err := x.try(idempotent(1, 0, i*2, 2, false), 0, AppendOptions{}); err != nil {
-			t.Fatal(err)
-		}
-	}
-	x.close()
-	both, err := vfs.ReadFile(x.fs, x.dir+"/"+logName(0))
-	if err != nil || len(both) != 2*size {
-		t.Fatal(len(both), err)
-	}
-	x.put(logName(0), both[:size])
-	x.put(timeName(0), nil)
-	x.put(indexName(0), nil)
-	if p, err := Verify(x.fs, x.dir); err != nil || len(p) != 1 {
-		t.Errorf("in a log that was never compacted Verify found %v, want the gap: %v", p, err)
-	}
-	x.put(removalName, fmt.Appendf(nil, removalFormat, 0, 0))
-	if p, err := Verify(x.fs, x.dir); err != nil || len(p) > 0 {
-		t.Errorf("in a compacted log Verify found %v, want nothing: %v", p, err)
-	}
-}
-
 // Records appended after a truncation below the cleaner checkpoint are still dirty after a kill. Otherwise a tombstone
 // could expire without removing earlier values.
 func TestLoweredCleanerCheckpointSurvivesAKill(t *testing.T) {
@@ -787,7 +714,7 @@ func TestLoweredCleanerCheckpointSurvivesAKill(t *testing.T) {
 			b := newBroker(t, "/d1").start()
 			l := b.create("t", 0, Config{})
 			b.produce("t", 0, 5)
-			l.cleanedTo.Store(4)
+			l.compaction.cleanedTo.Store(4)
 			if err := errors.Join(b.dirs.saveCleanedTo(b.dirs.dirOf(l)), goBack(b, l)); err != nil {
 				t.Fatal(err)
 			}

@@ -11,6 +11,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Committed records that leave a log for any reason other than retention, compaction, DeleteRecords or a completed
@@ -19,7 +21,7 @@ import (
 // and earlier releases do not know the note, and remove the directory like any other with that suffix.
 
 // discardedNote names the file that holds a Discarded as JSON.
-const discardedNote = "discarded"
+const discardedNote = extension.FileDiscardedNote
 
 // Grace decides how long discarded records are kept, on disks and in the remote tier. The zero value keeps none.
 type Grace struct {
@@ -38,12 +40,12 @@ func (g Grace) End(discardedAt int64) int64 {
 }
 
 // Disposal says what happens to the files of records that leave a log.
-type Disposal bool
+type Disposal uint8
 
 // The disposals.
 const (
-	Delete  Disposal = false // nobody needs the records, or another copy of them was verified
-	Discard Disposal = true  // they may be the only copy, and are kept for the grace period
+	Delete  Disposal = iota // nobody needs the records, or another copy of them was verified
+	Discard                 // they may be the only copy, and are kept for the grace period
 )
 
 // Discarded describes the records [From, To) of one replica that are kept for the grace period.
@@ -95,8 +97,11 @@ func (l *Log) startDiscarding(from, to, bytes int64, cause string) (*discarding,
 func (l *Log) ReportLostRecords(highWatermark int64) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil || highWatermark <= l.leo {
+	if err := l.usable(); err != nil {
 		return err
+	}
+	if highWatermark <= l.leo {
+		return nil
 	}
 	const cause = "the only replica had lost them when it started"
 	l.event(Event{
@@ -115,7 +120,9 @@ func (l *Log) saveNote(note Discarded) (*discarding, error) {
 	if !l.keepsDiscarded() {
 		return nil, nil
 	}
-	note.Topic, note.Partition, note.Time = l.o.Topic, l.o.Partition, l.now().UnixMilli()
+	note.Topic = l.o.Topic
+	note.Partition = l.o.Partition
+	note.Time = l.now().UnixMilli()
 	note.Dir = filepath.Join(l.logDir, suffixedName(l.tp(), deleteSuffix))
 	err := l.o.FS.MkdirAll(note.Dir, 0o755)
 	if err == nil {
@@ -143,12 +150,12 @@ func (l *Log) notKeptIfFull(err error, note Discarded) error {
 }
 
 // copyTail keeps the bytes [pos, size) of a segment that is about to be truncated at pos.
-func (d *discarding) copyTail(seg *segment, pos, size int64) error {
+func (d *discarding) copyTail(seg *logSegment, pos, size int64) error {
 	if d == nil || pos == size {
 		return nil
 	}
-	path := filepath.Join(d.note.Dir, logName(d.note.From))
-	if err := copyFile(d.l.o.FS, io.NewSectionReader(seg.file, pos, size-pos), size-pos, path); err != nil {
+	path := filepath.Join(d.note.Dir, segment.LogName(d.note.From))
+	if err := segment.CopyFile(d.l.o.FS, io.NewSectionReader(seg.file, pos, size-pos), size-pos, path); err != nil {
 		_ = d.l.o.FS.Remove(path) // free the space, which the truncation may need
 		return d.l.notKeptIfFull(err, d.note)
 	}
@@ -156,11 +163,11 @@ func (d *discarding) copyTail(seg *segment, pos, size int64) error {
 }
 
 // take moves the .log file of a segment out of the log's directory. On a full disk it leaves the file in place.
-func (d *discarding) take(seg *segment) error {
+func (d *discarding) take(seg *logSegment) error {
 	if d == nil {
 		return nil
 	}
-	l, name := d.l, logName(seg.base)
+	l, name := d.l, segment.LogName(seg.base)
 	// The removal of its indexes must be durable first, because no renamed .log file will be left to explain them.
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 		return err
@@ -210,6 +217,7 @@ func readDiscarded(fsys vfs.FS, dir string) (note Discarded, ok bool) {
 	}
 	data, err := vfs.ReadFile(fsys, path)
 	if err != nil || json.Unmarshal(data, &note) != nil {
+		// The note's existence shows that the records were meant to be kept. Its modification time tells since when.
 		tp, _, _ := parseDirName(filepath.Base(dir))
 		note = Discarded{
 			Topic: tp.Topic, Partition: tp.Partition, Time: info.ModTime().UnixMilli(),
@@ -260,12 +268,14 @@ func (d *Dirs) Discarded() (all []Discarded) {
 // purgeDiscarded deletes the discarded records whose grace period has ended, and all of them if the disk is short of
 // space: producers would otherwise be throttled for the sake of records that probably nobody needs.
 func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time) {
-	grace, short := d.Grace(), ld.lowSpace.Load()
+	grace := d.Grace()
+	lowSpace := ld.lowSpace.Load()
+	inGrace := func(note Discarded) bool { return now.UnixMilli() < grace.End(note.Time) }
 	var due []Discarded
 	ld.mu.Lock()
 	if ld.offline == nil {
 		ld.discarded = slices.DeleteFunc(ld.discarded, func(note Discarded) bool {
-			if !short && now.UnixMilli() < grace.End(note.Time) {
+			if inGrace(note) && !lowSpace {
 				return false
 			}
 			due = append(due, note)
@@ -274,7 +284,7 @@ func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time) {
 	}
 	ld.mu.Unlock()
 	for _, note := range due {
-		if now.UnixMilli() < grace.End(note.Time) {
+		if inGrace(note) {
 			d.o.Logger.Warn("deleting discarded records early, because the disk is nearly full", "topic", note.Topic,
 				"partition", note.Partition, "from", note.From, "to", note.To, "dir", note.Dir)
 		}

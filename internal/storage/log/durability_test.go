@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // An append's flush syncs a new segment's directory entry even while an earlier, slower flush is still in progress.
@@ -25,16 +26,16 @@ func TestFlushSyncsDirectoryDuringAnotherFlush(t *testing.T) {
 	x.append(exactly(100, ts0))
 	x.append(exactly(100, ts0)) // rolls a segment
 	began, goOn := make(chan struct{}), make(chan struct{})
-	f.Add(vfs.Rule{Kind: vfs.OpSync, Name: logName(0), Before: func() { close(began); <-goOn }})
+	f.Add(vfs.Rule{Kind: vfs.OpSync, Name: segment.LogName(0), Before: func() { close(began); <-goOn }})
 	done := make(chan error)
 	go func() { done <- x.log.Flush() }()
 	<-began
 	x.append(exactly(100, ts0)) // the third message triggers a flush
 	if got := x.log.RecoveryPoint(); got != 4 {
-		t.Errorf("recovery point %d", got)
+		t.Errorf("recovery point %d, want 4", got)
 	}
 	if got := x.fork(vfs.LoseUnsynced, 0).open(recoverFrom(0)).leo(); got != 4 {
-		t.Errorf("the log ends at %d after a loss of power, flushed were 4 records", got)
+		t.Errorf("the log ends at %d after a loss of power, flushed were 4 records; want 4", got)
 	}
 	close(goOn)
 	if err := <-done; err != nil {
@@ -52,10 +53,10 @@ func TestUnsyncedTailIsFlushedAtOpen(t *testing.T) {
 	x.cfg.FlushMessages = 1
 	x.open(recoverFrom(0)) // the previous instance's data is still unsynced
 	if got := x.leo(); got != 2 {
-		t.Fatalf("the log ends at %d", got)
+		t.Fatalf("the log ends at %d, want 2", got)
 	}
 	if got := x.fork(vfs.LoseUnsynced, 0).open(recoverFrom(0)).leo(); got != 2 {
-		t.Errorf("the log ended at 2, and after a loss of power at %d", got)
+		t.Errorf("the log ended at 2, and after a loss of power at %d; want 2", got)
 	}
 }
 
@@ -68,7 +69,7 @@ func TestTruncatedSnapshotDoesNotReappear(t *testing.T) {
 		x.append(idempotent(1, 0, i, 1, false))
 	}
 	x.close().open(clean) // leaves a snapshot at 4
-	if !x.exists(snapshotName(4)) {
+	if !x.exists(segment.SnapshotName(4)) {
 		t.Fatal("no snapshot at the end")
 	}
 	if err := x.log.TruncateTo(2, "test"); err != nil {
@@ -76,7 +77,7 @@ func TestTruncatedSnapshotDoesNotReappear(t *testing.T) {
 	}
 	for seed := range uint64(20) {
 		y := x.fork(vfs.LoseSome, seed)
-		if y.exists(snapshotName(4)) {
+		if y.exists(segment.SnapshotName(4)) {
 			t.Fatalf("seed %d: the snapshot of the truncated records is back", seed)
 		}
 	}
@@ -91,9 +92,9 @@ func TestLoweredRecoveryPointIsSavedBeforeAnAppend(t *testing.T) {
 		x.append(exactly(100, ts0))
 	}
 	x.close()
-	data := x.file(logName(0))
+	data := x.file(segment.LogName(0))
 	data[250] ^= 1
-	x.put(logName(0), data)
+	x.put(segment.LogName(0), data)
 	saved := int64(4)
 	x.open(recoverFrom(4), func(o *Options) {
 		o.SavePositions = func() error { saved = x.log.RecoveryPoint(); return nil }
@@ -111,9 +112,9 @@ func TestRecoveryKeepsACopyOfDamagedFlushedData(t *testing.T) {
 			x.append(exactly(100, ts0))
 		}
 		x.close()
-		data := x.file(logName(0))
+		data := x.file(segment.LogName(0))
 		data[250] ^= 1
-		x.put(logName(0), data)
+		x.put(segment.LogName(0), data)
 		x.open(recoverFrom(recoveryPoint)).close()
 		x.open()
 		entries, err := x.log.o.FS.ReadDir(x.dir)
@@ -164,7 +165,7 @@ func TestFailedRollLeavesNoFile(t *testing.T) {
 	f := x.onFault()
 	x.open()
 	x.append(exactly(300, ts0))
-	f.Add(vfs.Rule{Kind: vfs.OpTruncate, Name: logName(1)})
+	f.Add(vfs.Rule{Kind: vfs.OpTruncate, Name: segment.LogName(1)})
 	if _, err := x.try(exactly(400, ts0), 0, AppendOptions{}); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("%v", err)
 	}
@@ -192,8 +193,8 @@ func TestFailedAppendLeavesNoEpochAboveTheEnd(t *testing.T) {
 		b.SetPartitionLeaderEpoch(int32(i))
 		raw = append(raw, b...)
 	}
-	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: logName(2)})
-	f.Add(vfs.Rule{Kind: vfs.OpCreate, Name: logName(2)})
+	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: segment.LogName(2)})
+	f.Add(vfs.Rule{Kind: vfs.OpCreate, Name: segment.LogName(2)})
 	if _, err := x.log.AppendAsFollower(raw, 9); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("%v", err)
 	}
@@ -201,8 +202,8 @@ func TestFailedAppendLeavesNoEpochAboveTheEnd(t *testing.T) {
 	b := exactly(100, ts0)
 	b.SetBaseOffset(7)
 	b.SetPartitionLeaderEpoch(8)
-	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: logName(2)})
-	f.Add(vfs.Rule{Kind: vfs.OpCreate, Name: logName(2)})
+	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: segment.LogName(2)})
+	f.Add(vfs.Rule{Kind: vfs.OpCreate, Name: segment.LogName(2)})
 	if _, err := x.log.AppendAsFollower(b, 9); !errors.Is(err, syscall.ENOSPC) {
 		t.Fatalf("%v", err)
 	}
@@ -224,7 +225,7 @@ func TestNoCleanMarkerOverAnUnrecoveredLog(t *testing.T) {
 	b.kill(vfs.LoseNothing)
 	f := vfs.NewFault(b.mem)
 	b.fs = f
-	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: "t-0/" + logName(0)})
+	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: "t-0/" + segment.LogName(0)})
 	d, err := OpenDirs(b.options())
 	if err != nil {
 		t.Fatal(err)
@@ -246,8 +247,9 @@ func TestNoCleanMarkerOverAnUnrecoveredLog(t *testing.T) {
 	b.start().kill(vfs.LoseNothing)
 	f = vfs.NewFault(b.mem)
 	b.fs = f
-	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: "t-0/" + logName(0)})
-	if b.dirs, err = OpenDirs(b.options()); err != nil {
+	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: "t-0/" + segment.LogName(0)})
+	b.dirs, err = OpenDirs(b.options())
+	if err != nil {
 		t.Fatal(err)
 	}
 	if failed, err = b.dirs.Load(context.Background(), keepAll); err != nil || len(failed) != 1 {
@@ -276,7 +278,7 @@ func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 	b.stop()
 	f := vfs.NewFault(b.mem)
 	b.fs = f
-	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: "t-19/" + logName(0)})
+	f.Add(vfs.Rule{Kind: vfs.OpOpen, Name: "t-19/" + segment.LogName(0)})
 	d, err := OpenDirs(b.options())
 	if err != nil {
 		t.Fatal(err)
@@ -292,12 +294,12 @@ func TestDeletedPartitionsLeaveTheCheckpointsTogether(t *testing.T) {
 		}
 	}
 	if n := f.Changes(); n != 2*19 {
-		t.Errorf("%d operations for 19 partitions: %v", n, f.Operations())
+		t.Errorf("%d operations for 19 partitions: %v, want %v", n, f.Operations(), 2*19)
 	}
 	if err := d.CheckpointPositions(); err != nil {
 		t.Fatal(err)
 	}
-	m, err := parseCheckpoint([]byte(b.file("/d/" + RecoveryPointCheckpoint)))
+	m, err := ParseCheckpoint([]byte(b.file("/d/" + RecoveryPointCheckpoint)))
 	if _, unopened := m[kafka.TopicPartition{Topic: "t", Partition: 19}]; err != nil || len(m) != 2 || !unopened {
 		t.Errorf("%v %v", m, err)
 	}
@@ -317,7 +319,7 @@ func TestTransactionIndexIsSyncedWithItsSegment(t *testing.T) {
 		},
 		"while": func(t *testing.T, x *tester, f *vfs.Fault, roll func()) {
 			began, goOn := make(chan struct{}), make(chan struct{})
-			f.Add(vfs.Rule{Kind: vfs.OpSync, Name: logName(0), Before: func() { close(began); <-goOn }})
+			f.Add(vfs.Rule{Kind: vfs.OpSync, Name: segment.LogName(0), Before: func() { close(began); <-goOn }})
 			done := make(chan error)
 			go func() { done <- x.log.Flush() }()
 			<-began
@@ -346,7 +348,7 @@ func TestTransactionIndexIsSyncedWithItsSegment(t *testing.T) {
 				y := x.fork(vfs.LoseSome, seed).open(recoverFrom(x.log.RecoveryPoint()))
 				v := y.log.View()
 				if got := v.AbortedTxns(0, 18); len(got) != 6 {
-					t.Fatalf("seed %d: %d aborted transactions, there were 6", seed, len(got))
+					t.Fatalf("seed %d: %d aborted transactions, there were 6; want 6", seed, len(got))
 				}
 				v.Release()
 			}
@@ -364,7 +366,7 @@ func TestNoCleanMarkerAfterAFailedClose(t *testing.T) {
 	b.create("t", 0, Config{})
 	b.create("u", 0, Config{})
 	b.produce("t", 0, 3)
-	f.Add(vfs.Rule{Kind: vfs.OpSync, Name: "t-0/" + logName(0), Err: syscall.EIO})
+	f.Add(vfs.Rule{Kind: vfs.OpSync, Name: "t-0/" + segment.LogName(0), Err: syscall.EIO})
 	if err := b.dirs.Close(context.Background(), 42); !errors.Is(err, syscall.EIO) {
 		t.Errorf("%v", err)
 	}
@@ -399,7 +401,7 @@ func TestLogStartStaysCheckpointedDuringDeletion(t *testing.T) {
 		images = append(images, b.mem.CrashClone(vfs.LoseUnsynced, 0))
 	}})
 	if n := must(l.Retain(b.now)); n != 2 {
-		t.Fatalf("%d segments went", n)
+		t.Fatalf("%d segments were deleted, want 2", n)
 	}
 	f.Clear()
 	if len(images) < 4 {
@@ -412,7 +414,8 @@ func TestLogStartStaysCheckpointedDuringDeletion(t *testing.T) {
 		y.start()
 		l, _ := y.dirs.Log("t", 0)
 		if v := l.View(); v.LogStartOffset != border {
-			t.Errorf("image %d: the log starts at %d, %d was acknowledged", i, v.LogStartOffset, border)
+			t.Errorf("image %d: the log starts at %d, %d was acknowledged; want %v",
+				i, v.LogStartOffset, border, border)
 		}
 		y.stop()
 	}

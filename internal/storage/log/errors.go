@@ -40,8 +40,9 @@ func (e *StorageError) Unwrap() error { return e.Err }
 // otherwise Log.Err returns the error.
 type CorruptError struct {
 	Dir, Segment string
-	Offset       int64
-	Err          error
+	// Offset is where the operation met the corruption. It may be no more exact than the segment's base offset.
+	Offset int64
+	Err    error
 }
 
 func (e *CorruptError) Error() string {

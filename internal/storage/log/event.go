@@ -29,16 +29,43 @@ const (
 	EventDamaged                           // a segment has damaged batches within [From, To)
 	EventRepaired                          // the damaged batches within [From, To) were replaced
 	EventUnrepaired                        // no replica could supply the damaged batches within [From, To)
+
+	// EventKinds is the number of kinds, for arrays that have an element for each.
+	EventKinds = iota
 )
 
-// eventNames are also the label values of stele_log_events_total, with underscores for spaces.
-var eventNames = [...]string{"log truncated", "log fully truncated", "log start moved", "log recovered",
-	"log file rebuilt",
-	"segment rolled", "segments deleted", "append rolled back", "log directory failed",
-	"segment held by a future timestamp", "log cleaned", "log lost", "log not cleanable", "segment damaged",
-	"segment repaired", "segment not repaired"}
+// eventKinds says how each kind is reported. One with a reason is recorded for `stele events`. The others are routine, or
+// are recorded by the part of the broker that handles them, and are only logged.
+var eventKinds = [EventKinds]struct {
+	// name is also the label value of stele_log_events_total, with underscores for spaces.
+	name    string
+	reason  events.Reason
+	payload func(events.LogChange) events.Payload
+	level   slog.Level // of a kind without a reason
+}{
+	EventTruncated:        {name: "log truncated", reason: events.LogDiverged, payload: truncationPayload},
+	EventStartedAt:        {name: "log fully truncated", reason: events.LogReset, payload: truncationPayload},
+	EventLogStartMoved:    {name: "log start moved", reason: events.LogStartMoved, payload: logStartPayload},
+	EventRecovered:        {name: "log recovered", reason: events.LogRecovered, payload: truncationPayload},
+	EventRebuilt:          {name: "log file rebuilt", level: slog.LevelWarn},
+	EventSegmentRolled:    {name: "segment rolled", level: slog.LevelDebug},
+	EventSegmentsDeleted:  {name: "segments deleted", level: slog.LevelInfo},
+	EventAppendRolledBack: {name: "append rolled back", reason: events.AppendRolledBack, payload: diskPayload},
+	EventOffline:          {name: "log directory failed", level: slog.LevelError},
+	EventHeldByFuture:     {name: "segment held by a future timestamp", level: slog.LevelWarn},
+	EventCleaned:          {name: "log cleaned", level: slog.LevelInfo},
+	EventLost:             {name: "log lost", reason: events.LogLost, payload: diskPayload},
+	EventUncleanable:      {name: "log not cleanable", reason: events.LogUncleanable, payload: diskPayload},
+	EventDamaged:          {name: "segment damaged", reason: events.SegmentDamaged, payload: diskPayload},
+	EventRepaired:         {name: "segment repaired", reason: events.SegmentRepaired, payload: diskPayload},
+	EventUnrepaired:       {name: "segment not repaired", reason: events.SegmentUnrepaired, payload: diskPayload},
+}
 
-func (k EventKind) String() string { return eventNames[k] }
+func truncationPayload(c events.LogChange) events.Payload { return events.TruncationInfo(c) }
+func logStartPayload(c events.LogChange) events.Payload   { return events.LogStartInfo(c) }
+func diskPayload(c events.LogChange) events.Payload       { return events.DiskInfo{Log: &c} }
+
+func (k EventKind) String() string { return eventKinds[k].name }
 
 // Event describes a change to a log's offsets, files or health.
 type Event struct {
@@ -59,48 +86,25 @@ func (e Event) String() string {
 		e.LeaderEpoch, e.Cause)
 }
 
-// report records an event in the ledger, or only logs it if it is routine.
+// report records or logs an event, as eventKinds says.
 func (l *Log) report(e Event) {
-	change := ledger.LogChange{From: e.From, To: e.To, LeaderEpoch: e.LeaderEpoch, Bytes: e.Bytes}
-	record := func(reason ledger.Reason, info ledger.Payload) {
-		ledger.Record(l.o.Logger, ledger.Entry{
-			Topic: e.Topic, Partition: &e.Partition, Reason: reason, Cause: e.Cause, Info: info, Warning: e.Committed,
-		})
-	}
-	logAt := func(level slog.Level) {
-		l.o.Logger.Log(context.Background(), level, e.Kind.String(), "topic", e.Topic, "partition", e.Partition,
+	kind := eventKinds[e.Kind]
+	if kind.reason == "" {
+		l.o.Logger.Log(context.Background(), kind.level, kind.name, "topic", e.Topic, "partition", e.Partition,
 			"from", e.From, "to", e.To, "leaderEpoch", e.LeaderEpoch, "bytes", e.Bytes, "cause", e.Cause)
+		return
 	}
-	switch e.Kind {
-	case EventTruncated:
-		record(ledger.LogDiverged, ledger.TruncationInfo(change))
-	case EventStartedAt:
-		record(ledger.LogReset, ledger.TruncationInfo(change))
-	case EventRecovered:
-		record(ledger.LogRecovered, ledger.TruncationInfo(change))
-	case EventLogStartMoved:
-		record(ledger.LogStartMoved, ledger.LogStartInfo(change))
-	case EventLost:
-		record(ledger.LogLost, ledger.DiskInfo{Log: &change})
-	case EventUncleanable:
-		record(ledger.LogUncleanable, ledger.DiskInfo{Log: &change})
-	case EventDamaged:
-		record(ledger.SegmentDamaged, ledger.DiskInfo{Log: &change})
-	case EventRepaired:
-		record(ledger.SegmentRepaired, ledger.DiskInfo{Log: &change})
-	case EventUnrepaired:
-		record(ledger.SegmentUnrepaired, ledger.DiskInfo{Log: &change})
-	case EventAppendRolledBack: // producers retry on a full disk
-		if ok, suppressed := l.rollbackLines.Allow(l.now(), 1); ok {
-			record(ledger.AppendRolledBack, ledger.DiskInfo{Log: &change, Suppressed: suppressed})
+	change := events.LogChange{From: e.From, To: e.To, LeaderEpoch: e.LeaderEpoch, Bytes: e.Bytes}
+	payload := kind.payload(change)
+	if e.Kind == EventAppendRolledBack {
+		// Producers retry for as long as the disk is full, and each attempt would be an event.
+		allowed, suppressed := l.rollbackLines.Allow(l.now(), 1)
+		if !allowed {
+			return
 		}
-	case EventSegmentRolled:
-		logAt(slog.LevelDebug)
-	case EventRebuilt, EventHeldByFuture:
-		logAt(slog.LevelWarn)
-	case EventOffline:
-		logAt(slog.LevelError)
-	default:
-		logAt(slog.LevelInfo)
+		payload = events.DiskInfo{Log: &change, Suppressed: suppressed}
 	}
+	l.o.Ledger.Record(l.o.Logger, events.Entry{
+		Topic: e.Topic, Partition: &e.Partition, Reason: kind.reason, Cause: e.Cause, Info: payload, Warning: e.Committed,
+	})
 }

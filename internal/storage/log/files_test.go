@@ -11,7 +11,7 @@ import (
 )
 
 // After one batch and a clean shutdown, the files match Kafka's format byte for byte.
-func TestS021_files_after_a_clean_stop(t *testing.T) {
+func TestFilesAfterACleanStopMatchKafka(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	x.topic = [16]byte{1, 2, 3}
@@ -37,7 +37,7 @@ func TestS021_files_after_a_clean_stop(t *testing.T) {
 }
 
 // Sixteen batches of 1000 bytes at an interval of 4096 make index entries at batches 6, 11 and 16.
-func TestS022_index_interval(t *testing.T) {
+func TestIndexEntriesFollowTheInterval(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	for i := range 16 {
@@ -58,7 +58,7 @@ func TestS022_index_interval(t *testing.T) {
 }
 
 // Decreasing timestamps yield one time index entry, written on close.
-func TestS023_falling_timestamps(t *testing.T) {
+func TestFallingTimestampsYieldOneTimeIndexEntry(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	for i := range 5 {
@@ -72,7 +72,7 @@ func TestS023_falling_timestamps(t *testing.T) {
 }
 
 // An idempotent producer's snapshot matches the reference encoding.
-func TestS024_producer_snapshot(t *testing.T) {
+func TestProducerSnapshotMatchesTheReferenceEncoding(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(100))
 	p := &producer.Table{}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Flush syncs all appended data and advances the recovery point, without blocking appends. An error takes the directory
@@ -19,7 +20,9 @@ func (l *Log) Flush() error {
 // flushSealed syncs the sealed segments with their indexes and producer snapshots, and advances the recovery point to
 // the active segment's base.
 func (l *Log) flushSealed() error {
-	return l.flushView(func(v *View) int64 { return v.list.last().base })
+	// The active segment starts above the log end offset if the append that needed that gap has failed. A recovery point
+	// up there would make the log look damaged after a crash.
+	return l.flushView(func(v *View) int64 { return min(v.list.last().base, v.EndOffset) })
 }
 
 // flushView syncs the segments between the recovery point and upTo outside the lock.
@@ -31,34 +34,32 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	}
 	v := l.View()
 	defer v.Release()
-	truncations, dir, changes := l.truncations, l.o.Dir, l.dirChanges
-	dirDirty, epochsDirty := l.dirSynced < changes, l.epochsUnsynced
+	truncations, dir := l.truncations, l.o.Dir
+	plan := l.durable.planFlush()
 	l.mu.Unlock()
 
 	target := upTo(v)
-	err := l.syncView(v, dir, dirDirty, target)
-	if err == nil && epochsDirty {
-		err = l.syncFile(filepath.Join(dir, epoch.CheckpointName))
-	}
+	err := l.syncView(v, dir, plan, target)
 
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	truncated := l.truncations != truncations
 	if err != nil {
-		if errors.Is(err, fs.ErrNotExist) && (l.truncations != truncations || l.closed || l.o.Dir != dir) {
-			return nil // truncated or deleted concurrently
+		filesMoved := truncated || l.closed || l.o.Dir != dir
+		if errors.Is(err, fs.ErrNotExist) && filesMoved {
+			// A concurrent truncation, deletion or rename took the files away. The disk is fine.
+			return nil
 		}
 		return l.offline("flush", err)
 	}
-	l.lastFlush = l.now()
-	l.dirSynced = max(l.dirSynced, changes)
-	l.epochsUnsynced = l.epochsUnsynced && (!epochsDirty || l.dirChanges != changes)
-	if l.truncations == truncations && target > l.recoveryPoint.Load() {
-		l.recoveryPoint.Store(target)
+	l.durable.flushed(plan, l.now())
+	if truncated {
+		// The offsets below target may have new records by now, which this flush did not sync.
+		return nil
 	}
-	if l.truncations == truncations && l.heldFrom >= 0 && target > l.heldFrom {
-		if l.heldFrom = target; target >= l.leo {
-			l.heldFrom = -1
-		}
+	l.durable.raiseRecoveryPoint(target)
+	if l.deferred.releaseBelow(target, l.leo) {
+		// View.AckEnd has advanced.
 		l.publish()
 	}
 	return nil
@@ -68,19 +69,18 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 func (l *Log) SetOnFlushed(f func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.onFlushed = f
+	l.deferred.onFlushed = f
 }
 
 // flushLater withholds acknowledgements at and above from, and starts a background flush unless one is running. The
 // caller holds mu.
 func (l *Log) flushLater(from int64) {
-	if l.heldFrom < 0 {
-		l.heldFrom = from
-	}
-	if l.flushing {
+	l.deferred.hold(from)
+	if l.deferred.running {
+		// That flush repeats until nothing is held, so the appends that arrive meanwhile share one sync.
 		return
 	}
-	l.flushing = true
+	l.deferred.running = true
 	if l.o.Flush != nil {
 		l.o.Flush(l.flushHeld)
 		return
@@ -88,13 +88,11 @@ func (l *Log) flushLater(from int64) {
 	go l.flushHeld()
 }
 
-// held reports whether offset awaits a deferred flush. The caller holds mu.
-func (l *Log) held(offset int64) bool { return l.heldFrom >= 0 && l.heldFrom <= offset }
-
 // flushHeld flushes until no append awaits a flush.
 func (l *Log) flushHeld() {
 	for more := true; more; {
 		if l.o.FlushSlots != nil {
+			// Wait until few enough logs are syncing. The appends that arrive meanwhile join this flush.
 			l.o.FlushSlots <- struct{}{}
 		}
 		err := l.Flush()
@@ -102,9 +100,10 @@ func (l *Log) flushHeld() {
 			<-l.o.FlushSlots
 		}
 		l.mu.Lock()
-		more = err == nil && l.heldFrom >= 0
-		l.flushing = more
-		onFlushed := l.onFlushed
+		// After an error the log has failed or is closed, and the held offsets are never acknowledged.
+		more = err == nil && l.deferred.holding
+		l.deferred.running = more
+		onFlushed := l.deferred.onFlushed
 		l.mu.Unlock()
 		if onFlushed != nil {
 			onFlushed(err)
@@ -116,25 +115,20 @@ func (l *Log) flushHeld() {
 func (l *Log) flushLocked() error {
 	// The writer's state may be ahead of the published view.
 	v := &View{EndOffset: l.leo, log: l, dir: l.o.Dir, list: l.list, active: l.active}
-	if err := l.syncView(v, l.o.Dir, l.dirSynced < l.dirChanges, l.leo); err != nil {
+	plan := l.durable.planFlush()
+	if err := l.syncView(v, l.o.Dir, plan, l.leo); err != nil {
 		return l.offline("flush", err)
 	}
-	if l.epochsUnsynced {
-		if err := l.syncFile(l.path(epoch.CheckpointName)); err != nil {
-			return l.offline("flush", err)
-		}
-	}
-	l.dirSynced, l.epochsUnsynced = l.dirChanges, false
-	l.lastFlush = l.now()
-	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), l.leo))
-	l.heldFrom = -1
+	l.durable.flushed(plan, l.now())
+	l.durable.raiseRecoveryPoint(l.leo)
+	l.deferred.releaseAll()
 	return nil
 }
 
-// syncFound syncs the log's tail before the first append after an unclean shutdown. Otherwise power loss could undo the
-// previous process's unsynced truncation and resurrect records at reused offsets.
-func (l *Log) syncFound() error {
-	if !l.foundUnsynced {
+// syncInheritedTail syncs the log's tail before the first append after an unclean shutdown. Otherwise power loss could
+// undo the previous process's unsynced truncation and resurrect records at reused offsets.
+func (l *Log) syncInheritedTail() error {
+	if !l.durable.inheritedTailUnsynced {
 		return nil
 	}
 	if err := l.list.last().file.Sync(); err != nil {
@@ -143,39 +137,51 @@ func (l *Log) syncFound() error {
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 		return l.offline("sync", err)
 	}
-	l.dirSynced, l.foundUnsynced = l.dirChanges, false
-	l.retiring.Store(false)
+	l.durable.dirWasSynced()
+	l.durable.inheritedTailUnsynced = false
+	l.durable.deletionsUnsynced.Store(false)
 	return nil
 }
 
-// syncView syncs the segments between the recovery point and target. It skips the active segment's indexes, which
-// recovery rebuilds.
-func (l *Log) syncView(v *View, dir string, dirDirty bool, target int64) error {
-	point := l.recoveryPoint.Load()
-	last := len(v.list.segs) - 1
+// syncView syncs the segments between the recovery point and target, and what plan lists.
+func (l *Log) syncView(v *View, dir string, plan flushPlan, target int64) error {
+	point := l.RecoveryPoint()
 	if first := v.list.segs[0].base; first >= point {
-		if err := l.syncFile(filepath.Join(dir, snapshotName(first))); err != nil {
+		// Each snapshot is synced with the segment before it, but the first one has no such segment.
+		if err := l.syncFile(filepath.Join(dir, segment.SnapshotName(first))); err != nil {
 			return err
 		}
 	}
-	for i, s := range v.list.segs {
-		// Include a segment that ends exactly at the recovery point: its data is synced, but its indexes and the
+	for i, seg := range v.list.segs {
+		isActive := i == len(v.list.segs)-1
+		// A segment that ends exactly at the recovery point is not done: its data is synced, but its indexes and the
 		// following snapshot are not.
-		if i != last && v.list.segs[i+1].base < point || s.base >= target && !(i == last && target == v.EndOffset) {
+		alreadySynced := !isActive && v.list.segs[i+1].base < point
+		// A flush of the whole log includes the active segment even if that is empty. A killed process may have
+		// truncated it without a sync, and a power loss would then bring the records back. The quorum flushes at
+		// start-up so that it can vote by what its log has now.
+		flushesWholeLog := isActive && target == v.EndOffset
+		wanted := seg.base < target || flushesWholeLog
+		if alreadySynced || !wanted {
 			continue
 		}
-		if err := s.file.Sync(); err != nil {
+		if err := seg.file.Sync(); err != nil {
 			return err
 		}
-		if i == last {
-			continue
+		if isActive {
+			continue // recovery rebuilds its indexes
 		}
-		if err := l.syncDerived(dir, s.base, v.list.segs[i+1].base); err != nil {
+		if err := l.syncDerived(dir, seg.base, v.list.segs[i+1].base); err != nil {
 			return err
 		}
 	}
-	if dirDirty {
-		return l.o.FS.SyncDir(dir)
+	if plan.syncDir {
+		if err := l.o.FS.SyncDir(dir); err != nil {
+			return err
+		}
+	}
+	if plan.syncEpochs {
+		return l.syncFile(filepath.Join(dir, leaderepoch.CheckpointName))
 	}
 	return nil
 }
@@ -185,12 +191,12 @@ func (l *Log) syncDerived(dir string, base, next int64) error {
 	if err := l.syncIndexes(dir, base); err != nil {
 		return err
 	}
-	return l.syncFile(filepath.Join(dir, snapshotName(next)))
+	return l.syncFile(filepath.Join(dir, segment.SnapshotName(next)))
 }
 
 // syncIndexes syncs the indexes of the sealed segment at base.
 func (l *Log) syncIndexes(dir string, base int64) error {
-	for _, name := range [...]string{indexName(base), timeName(base), txnName(base)} {
+	for _, name := range segment.IndexNames(base) {
 		if err := l.syncFile(filepath.Join(dir, name)); err != nil {
 			return err
 		}
@@ -202,6 +208,7 @@ func (l *Log) syncIndexes(dir string, base int64) error {
 func (l *Log) syncFile(path string) error {
 	f, err := l.o.FS.OpenFile(path, os.O_RDWR, 0)
 	if errors.Is(err, fs.ErrNotExist) {
+		// Indexes and snapshots are optional: one may never have been needed, or its write may have failed.
 		return nil
 	}
 	if err != nil {
@@ -216,16 +223,18 @@ func (l *Log) syncFile(path string) error {
 
 // queueSync schedules a background flush of the sealed segments, unless one is queued. The caller holds mu.
 func (l *Log) queueSync() {
-	if l.syncQueued {
+	if l.durable.syncQueued {
+		// The queued flush has not taken its view yet, so it will cover this segment too.
 		return
 	}
 	if l.o.Background == nil {
 		return // the owner calls Flush or relies on recovery
 	}
-	l.syncQueued = true
+	l.durable.syncQueued = true
 	l.o.Background(func() {
+		// Clear the flag before the flush, so that a roll during it queues another one.
 		l.mu.Lock()
-		l.syncQueued = false
+		l.durable.syncQueued = false
 		l.mu.Unlock()
 		_ = l.flushSealed() // an error takes the directory offline
 	})
@@ -235,8 +244,9 @@ func (l *Log) queueSync() {
 func (l *Log) FlushDue(now time.Time) error {
 	c := l.config.Load()
 	l.mu.Lock()
-	due := now.Sub(l.lastFlush).Milliseconds() >= c.FlushMs && l.leo > l.recoveryPoint.Load() && l.failed == nil &&
-		!l.closed
+	intervalPassed := now.Sub(l.durable.lastFlush).Milliseconds() >= c.FlushMs
+	hasUnflushed := l.leo > l.RecoveryPoint()
+	due := intervalPassed && hasUnflushed && l.usable() == nil
 	l.mu.Unlock()
 	if !due {
 		return nil
@@ -263,21 +273,26 @@ func (l *Log) Close() error {
 // closesAsIs reports whether Close has nothing to write, because the log is unchanged since a clean load or was never
 // written. A new leader epoch without batches does not count: Open would drop it.
 func (l *Log) closesAsIs() bool {
-	if l.positionsUnsaved || l.activeMeta.allocated {
+	if l.durable.checkpoints != checkpointsSafe || l.activeMeta.allocated {
+		// Even without appends, Open may have found the log below a checkpoint, or preallocated a segment that must be
+		// trimmed.
 		return false
 	}
-	if l.loaded.list == l.list && l.loaded.leo == l.leo && l.loaded.logStart == l.logStart {
+	if unchanged := l.opened.loaded == (loadedState{l.list, l.leo, l.logStart}); unchanged {
 		return true
 	}
 	// An empty new log was made durable when it was created.
-	return l.leo == 0 && len(l.list.segs) == 1 && l.loaded.list == nil && l.truncations == 0 &&
-		len(l.producers.ByID) == 0
+	isEmpty := l.leo == 0 && len(l.list.segs) == 1 && len(l.producers.table.ByID) == 0
+	isNew := l.opened.loaded.list == nil && l.truncations == 0
+	return isEmpty && isNew
 }
 
 func (l *Log) closeClean() error {
 	if l.closesAsIs() {
 		return nil
 	}
+	// The next Open will not scan the active segment. Like a sealed one, it needs a time index that ends with the
+	// largest timestamp, and a file that ends with the last batch.
 	seg := l.list.last()
 	l.active.addTimeEntry(seg.base)
 	if l.activeMeta.allocated {
@@ -285,14 +300,14 @@ func (l *Log) closeClean() error {
 			return l.offline("close", err)
 		}
 	}
-	l.dirChanges++
+	l.durable.dirChanged()
 	if err := l.flushLocked(); err != nil {
 		return err
 	}
-	if err := l.writeIndexes(true); err != nil {
+	if err := l.writeIndexes(createEmptyIndexes); err != nil {
 		return l.diskError("close", err)
 	}
-	for _, name := range [...]string{indexName(seg.base), timeName(seg.base), txnName(seg.base)} {
+	for _, name := range segment.IndexNames(seg.base) {
 		if err := l.syncFile(l.path(name)); err != nil {
 			return l.offline("close", err)
 		}
@@ -300,7 +315,7 @@ func (l *Log) closeClean() error {
 	if err := l.persistEpochs(); err != nil {
 		return l.diskError("close", err)
 	}
-	if err := l.writeSnapshot(l.leo, true); err != nil {
+	if err := l.writeSnapshot(l.leo, syncNow); err != nil {
 		return l.diskError("close", err)
 	}
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
@@ -314,9 +329,10 @@ func (l *Log) closeClean() error {
 // ErrClosed.
 func (l *Log) closeFiles() {
 	l.closed = true
-	l.countProducers(0)
+	l.producers.setCount(0, l.o.Producers)
+	// The last view keeps the offsets, because the checkpoints are written after the logs are closed.
 	none := &View{LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo,
-		HighWatermark: l.hw, AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs, log: l, dir: l.o.Dir,
+		HighWatermark: l.hw, AckEnd: l.leo, LastStableOffset: l.hw, Epochs: l.epochs.cache, log: l, dir: l.o.Dir,
 		list: newSegmentList(nil), closed: true, remote: l.remote,
 		firstBase: l.list.segs[0].base}
 	none.refs.Store(1)

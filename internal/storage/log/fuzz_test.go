@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Open never panics on arbitrary segment, index and snapshot bytes. If it succeeds, the log can be appended to, read
@@ -28,9 +29,9 @@ func FuzzOpen(f *testing.F) {
 				b.SetMaxTimestamp(b.TimestampType(), b.MaxTimestamp())
 			}
 		}
-		x.put(logName(0), log)
-		x.put(indexName(0), index)
-		x.put(timeName(0), times)
+		x.put(segment.LogName(0), log)
+		x.put(segment.IndexName(0), index)
+		x.put(segment.TimeIndexName(0), times)
 		x.put("leader-epoch-checkpoint", epochs)
 		o := x.options()
 		o.Clean = wasClean

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Handles is a bounded cache of open segment files, with CLOCK eviction. Only files that are in use or pinned may
@@ -58,11 +59,19 @@ const (
 func (k fileKind) name(base int64) string {
 	switch k {
 	case offsetIndexFile:
-		return indexName(base)
+		return segment.IndexName(base)
 	case timeIndexFile:
-		return timeName(base)
+		return segment.TimeIndexName(base)
 	}
-	return logName(base)
+	return segment.LogName(base)
+}
+
+// openFlag returns the mode in which an existing file is opened. Only the indexes of sealed segments have handles.
+func (k fileKind) openFlag() int {
+	if k == logFile {
+		return os.O_RDWR
+	}
+	return os.O_RDONLY
 }
 
 // handle is a segment file that may be closed when idle and reopened by name. It must be pinned open before the file is
@@ -88,28 +97,33 @@ type handle struct {
 	lost atomic.Pointer[error]
 }
 
+// notOpen is the value of handle.users while the file is closed.
 const notOpen = -1 << 30
 
 // lazy returns a handle that opens an existing file on first use. If hs is nil, it opens the file immediately.
 func (hs *Handles) lazy(fsys vfs.FS, dir string, base int64, kind fileKind) (vfs.File, error) {
 	if hs == nil {
-		flag := os.O_RDONLY
-		if kind == logFile {
-			flag = os.O_RDWR
-		}
-		return fsys.OpenFile(filepath.Join(dir, kind.name(base)), flag, 0)
+		return fsys.OpenFile(filepath.Join(dir, kind.name(base)), kind.openFlag(), 0)
 	}
 	h := &handle{owner: hs, dir: dir, base: base, kind: kind}
 	h.users.Store(notOpen)
 	return h, nil
 }
 
-// adopt adds an open file to the cache. Set pinned if the file still has a temporary name.
-func (hs *Handles) adopt(f vfs.File, dir string, base int64, kind fileKind, pinned bool) vfs.File {
+// naming says whether a file can be reopened by the name of its segment.
+type naming uint8
+
+const (
+	finalName     naming = iota
+	temporaryName        // it cannot, so it stays open until unpinFile
+)
+
+// adopt adds an open file to the cache. If hs is nil, it returns f.
+func (hs *Handles) adopt(f vfs.File, dir string, base int64, kind fileKind, name naming) vfs.File {
 	if hs == nil {
 		return f
 	}
-	h := &handle{owner: hs, dir: dir, base: base, kind: kind, file: f, pinned: pinned}
+	h := &handle{owner: hs, dir: dir, base: base, kind: kind, file: f, pinned: name == temporaryName}
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	hs.evict()
@@ -143,7 +157,8 @@ func (hs *Handles) insert(h *handle) {
 // remove deletes a handle from the ring. The caller holds hs.mu.
 func (hs *Handles) remove(h *handle) {
 	last := hs.open[len(hs.open)-1]
-	hs.open[h.slot], last.slot = last, h.slot
+	hs.open[h.slot] = last
+	last.slot = h.slot
 	hs.open[len(hs.open)-1] = nil
 	hs.open = hs.open[:len(hs.open)-1]
 	hs.closed.Add(1)
@@ -159,29 +174,15 @@ func (hs *Handles) evict() {
 // dirtyLookahead is the number of dirty files that the search for a clean one passes.
 const dirtyLookahead = 64
 
-// closeOne tries to close an idle file, and reports whether it did. A dirty file must be synced first, or a
-// writeback error would go unnoticed. The caller holds hs.mu, which is released for the sync.
+// closeOne tries to close an idle file, and reports whether it did. The caller holds hs.mu, which may be released.
 func (hs *Handles) closeOne() bool {
 	h := hs.victim()
 	if h == nil {
 		return false
 	}
-	if h.dirty.Swap(false) {
-		h.users.Store(1)
-		hs.mu.Unlock()
-		h.syncing.Lock()
-		if err := h.file.Sync(); err != nil {
-			h.lost.Store(&err)
-		}
-		h.syncing.Unlock()
-		hs.mu.Lock()
-		if h.users.Add(-1); !h.users.CompareAndSwap(0, notOpen) {
-			return false // in use again; its last user handles a concurrent Close
-		}
-		if (h.dirty.Load() || h.pinned) && !h.final.Load() {
-			h.users.Store(0)
-			return false
-		}
+	// A dirty file must be synced first, or a writeback error would go unnoticed.
+	if h.dirty.Swap(false) && !hs.syncVictim(h) {
+		return false
 	}
 	h.file.Close()
 	h.file = nil
@@ -189,10 +190,36 @@ func (hs *Handles) closeOne() bool {
 	return true
 }
 
+// syncVictim syncs the result of victim, and reports whether it can still be closed. The caller holds hs.mu, which is
+// released for the sync, so that a slow disk does not block the opening of other files.
+func (hs *Handles) syncVictim(h *handle) bool {
+	h.users.Store(1) // others may use the file meanwhile, but cannot close it
+	hs.mu.Unlock()
+	h.syncing.Lock()
+	if err := h.file.Sync(); err != nil {
+		h.lost.Store(&err)
+	}
+	h.syncing.Unlock()
+	hs.mu.Lock()
+	h.users.Add(-1)
+	if !h.users.CompareAndSwap(0, notOpen) {
+		// It is in use again. Its last user handles a concurrent Close.
+		return false
+	}
+	neededAgain := h.dirty.Load() || h.pinned
+	// A Close during the sync has left the closing to this call.
+	if neededAgain && !h.final.Load() {
+		h.users.Store(0)
+		return false
+	}
+	return true
+}
+
 // victim returns an idle handle, preferably a clean one, after setting its users to notOpen. It returns nil if all are
 // pinned or in use. The caller holds hs.mu.
 func (hs *Handles) victim() *handle {
 	passed := 0
+	// The first round may only clear reference bits, and the second may pass only dirty files. The third takes those.
 	for i := range 3 * len(hs.open) {
 		if hs.hand >= len(hs.open) {
 			hs.hand = 0
@@ -200,7 +227,9 @@ func (hs *Handles) victim() *handle {
 		h := hs.open[hs.hand]
 		switch {
 		case h.pinned || h.used.Swap(false):
+			// A pinned file could not be reopened, and a recently used one gets another round.
 		case h.dirty.Load() && passed < dirtyLookahead && i < 2*len(hs.open):
+			// Closing it would cost a sync.
 			passed++
 		case h.users.CompareAndSwap(0, notOpen):
 			return h
@@ -212,12 +241,14 @@ func (hs *Handles) victim() *handle {
 
 // acquire opens the file if necessary and prevents its eviction until release.
 func (h *handle) acquire() (vfs.File, error) {
+	// An open file is acquired without the lock that all logs share.
 	for {
-		n := h.users.Load()
-		if n < 0 {
+		users := h.users.Load()
+		if users < 0 {
 			break
 		}
-		if h.users.CompareAndSwap(n, n+1) {
+		if h.users.CompareAndSwap(users, users+1) {
+			// Every read of a busy file comes here, and an atomic load is cheaper than storing the same value again.
 			if !h.used.Load() {
 				h.used.Store(true)
 			}
@@ -228,6 +259,7 @@ func (h *handle) acquire() (vfs.File, error) {
 	hs.mu.Lock()
 	defer hs.mu.Unlock()
 	if h.users.Load() < 0 && !h.final.Load() {
+		// The file is still closed and is about to be opened, which needs room.
 		hs.evict()
 	}
 	f, err := h.openLocked()
@@ -270,17 +302,14 @@ func outOfHandles(err error) bool {
 }
 
 func (hs *Handles) openFile(h *handle) (vfs.File, error) {
-	flag := os.O_RDONLY
-	if h.kind == logFile {
-		flag = os.O_RDWR
-	}
-	return hs.fs.OpenFile(h.path(), flag, 0)
+	return hs.fs.OpenFile(h.path(), h.kind.openFlag(), 0)
 }
 
 func (h *handle) path() string { return filepath.Join(h.dir, h.kind.name(h.base)) }
 
 func (h *handle) release() {
 	if h.users.Add(-1) == 0 && h.final.Load() {
+		// Close was called while the file was in use.
 		h.Close()
 	}
 }
@@ -354,9 +383,11 @@ func (h *handle) Sync() error {
 	defer h.release()
 	h.syncing.RLock()
 	defer h.syncing.RUnlock()
+	// The kernel may have dropped the pages that it could not write, so another sync would succeed without them.
 	if err := h.lost.Load(); err != nil {
 		return *err
 	}
+	// The flag is cleared first, so that a write during the sync sets it again.
 	h.dirty.Store(false)
 	if err := f.Sync(); err != nil {
 		h.dirty.Store(true)

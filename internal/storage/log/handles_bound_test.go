@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // boundedBroker returns a broker with an open file limit, on a file system that counts open files.
@@ -192,14 +193,14 @@ func TestHandlesUnderLoad(t *testing.T) {
 	hs := NewHandles(mem, minHandles)
 	var files []vfs.File
 	for i := range int64(60) {
-		f, err := mem.OpenFile("/"+logName(i), os.O_RDWR|os.O_CREATE, 0o644)
+		f, err := mem.OpenFile("/"+segment.LogName(i), os.O_RDWR|os.O_CREATE, 0o644)
 		if err != nil {
 			t.Fatal(err)
 		}
 		if _, err := f.WriteAt(fmt.Appendf(nil, "%08d", i), 0); err != nil {
 			t.Fatal(err)
 		}
-		files = append(files, hs.adopt(f, "/", i, logFile, false))
+		files = append(files, hs.adopt(f, "/", i, logFile, finalName))
 	}
 	var wg sync.WaitGroup
 	until := time.Now().Add(300 * time.Millisecond)

@@ -3,13 +3,29 @@
 //
 // Start with [Log.AppendAsLeader], [View.Read] and [Open]. [Dirs] manages all logs of a broker.
 //
+// # Parts of a log
+//
+// A [Log] is a list of segments, three offsets, and parts that each state an invariant of their own:
+//
+//   - durability and deferredFlush (durability.go) know what a power loss would take, and what may be acknowledged.
+//   - leaderEpochs (epochs.go) is the leader epoch cache and the state of its checkpoint.
+//   - producerTracker (producers.go) has the sequence numbers and open transactions; replay.go rebuilds it.
+//   - damageSummary (damage.go) leads to what scrub.go and missing.go have found, which repair.go replaces.
+//   - compactionState (removal.go) knows what compaction has removed.
+//
+// [Open] has three phases: recovery_load.go takes flushed segments from their indexes, recovery_scan.go validates the
+// others, and recovery_install.go decides the offsets and publishes the first view.
+//
 // # Invariants
+//
+// A build with the tag "invariants" asserts P1, P2 and P7 and those of the parts; see invariants.go. In addition:
 //
 //   - Writers serialize on Log.mu and publish an immutable [View]. The bytes visible through a view never change, even
 //     after truncation or deletion.
 //   - Data between the log start offset and the recovery point is durable.
 //   - A leader epoch is checkpointed before its first batch is written. Power loss may bring back an earlier checkpoint
-//     only if that is a prefix of the new one and the recovery point is not past the batch, so that the scan adds the rest.
+//     only if that is a prefix of the new one and the recovery point is not past the batch, so that the scan adds the
+//     rest.
 //   - No crash leaves a log that ends below its checkpointed recovery point: a truncation lowers that first. The other
 //     checkpoints that it lowers are durable before the next append.
 //   - A new [Removal] is durable before a tombstone or marker is removed, and is published in the same view.
@@ -23,7 +39,7 @@
 // Locks are acquired from left to right, and never two Log.mu at once:
 //
 //	Cleaner.mu -> Log.mu -> logDir.writeMu -> Dirs.mu or logDir.mu
-//	Log.rewriting -> Log.mu -> Handles.mu
+//	Log.compaction.rewriting -> Log.mu -> Handles.mu
 //	Dirs.growth -> Dirs.mu
 //	Dirs.choosing -> logDir.mu
 //
@@ -41,7 +57,6 @@ package log
 
 import (
 	"errors"
-	"fmt"
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
@@ -49,11 +64,12 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/diskspace"
-	"github.com/stelelog/stele/internal/storage/leaderepoch"
-	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Options configures Open. FS and Dir are required.
@@ -81,13 +97,15 @@ type Options struct {
 
 	Now    func() time.Time // nil: time.Now
 	Logger *slog.Logger     // nil: slog.Default()
-	// OnEvent is called synchronously for each event, possibly with Log.mu held.
+	Ledger *events.Ledger   // nil: events are only logged
+	// OnEvent is called synchronously for each Event, also for those that are not recorded in Ledger, possibly with
+	// Log.mu held. The broker counts them for its metrics.
 	OnEvent func(Event)
 	// OnOffline is called once, with Log.mu held, when an I/O error requires taking the directory offline.
 	OnOffline func(*StorageError)
 	// SavePositions durably writes the directory's checkpoints. It is called with Log.mu held: before a
-	// truncation below the recovery point, and before the next append once the log is truncated below another checkpoint
-	// or its start offset advances.
+	// truncation below the recovery point, and before the next append once the log is truncated below another
+	// checkpoint or its start offset advances.
 	SavePositions func() error
 	// Producers counts producers across logs, for producer.id.max.count. nil disables the limit.
 	Producers *ProducerTotal
@@ -112,74 +130,56 @@ type Options struct {
 
 // Log is the log of one partition. It is safe for concurrent use; writes are serialized.
 type Log struct {
+	// These fields need no lock, except that a rename changes o.Dir under mu.
 	o      Options
 	logDir string // the log directory that holds o.Dir
 	config atomic.Pointer[Config]
-	cur    atomic.Pointer[View]
-
-	recoveryPoint   atomic.Int64 // lower offsets are flushed; written under mu
-	cleanedTo       atomic.Int64 // the cleaner's checkpoint, -1 none
-	cleaningPaused  atomic.Bool
-	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
-	retiring        atomic.Bool                  // segment deletion is not yet durable; keep checkpointing logStart
-
+	cur    atomic.Pointer[View]  // the latest published view
 	broken atomic.Pointer[error] // copy of failed for lock-free readers
+	damage damageSummary
 
-	suspected   atomic.Bool // a segment may be suspected
-	everDamaged atomic.Bool // a segment may be damaged
-	repaired    atomic.Bool // a segment was repaired since the cleaner last examined the log
-	rewriting   sync.Mutex  // held by compaction and Repair, which both write .cleaned files
-
+	// mu guards the fields below, except where their types say otherwise.
 	mu     sync.Mutex
 	failed error // set once, by fail; no more writes
-	closed bool
+	closed bool  // a failed log must still be closed
 
 	list       *segmentList
 	active     segmentState // state of the active segment
-	sealedSize int64        // total bytes of the sealed segments
 	activeMeta activeMeta
+	sealedSize int64 // total bytes of the sealed segments
 
-	producersEvicted time.Time // time of the last evictIdleProducers scan
-	rollbackLines    quota.LogLimiter
-
+	// The log start offset, log end offset and high watermark.
 	logStart, leo, hw int64
-	remote            bool  // the directory has remoteMarker, or remotePresumed is set
-	remotePresumed    bool  // see View.PresumesRemote
-	epochsUnverified  bool  // see View.EpochsVerified
-	hwPeak            int64 // upper bound on the checkpointed high watermark
-	epochs            epoch.Cache
-	epochsStale       bool         // epochs differs from the checkpoint file
-	epochsSaved       *epoch.Cache // content of the checkpoint file; nil if unknown
-	removal           Removal
-	removalSaved      bool // the file removalName holds removal
-	producers         producer.Table
-	guards            map[int64]*guard // pending transaction verifications, by producer ID
-	producerCount     atomic.Int32     // size of producers, for lock-free readers
-	oldestTxn         atomic.Int64     // cached result of OldestTxn; 0 if none
-	snapshotAt        int64            // offset of the newest producer snapshot, -1: none
-	positionsUnsaved  bool             // the checkpoints must be written before the next append
-	pointUnsaved      bool             // the checkpointed recovery point may be above recoveryPoint
-	loadStart         int64            // the log start while the log is being loaded
-	foundUnsynced     bool             // the previous process may not have synced its last truncation
-	epochsUnsynced    bool             // the next flush must sync the first epoch checkpoint
-	// dirChanges counts directory entry changes, and dirSynced those known to be durable. Unlike a dirty flag, counters
-	// stay correct when a flush runs outside mu.
-	dirChanges, dirSynced int
-	lastFlush             time.Time
-	heldFrom              int64 // first offset awaiting a deferred flush, or -1
-	flushing              bool  // a deferred flush is running
-	onFlushed             func(error)
-	truncations           int // lets flushes and the cleaner detect a concurrent truncation
-	pendingDeletes        []pendingDelete
-	blockedSegment        int64 // segment base of the last EventHeldByFuture
-	batches               []batchInfo
-	syncQueued            bool
+	// truncations lets work that runs outside mu detect that offsets may have been reused meanwhile.
+	truncations int
 
-	names     []string    // directory listing cached during Open; nil when stale
-	wasFuture bool        // Open found futureMarker in the directory
-	loaded    loadedState // durable state after a clean load
-	// sizeMarked and sizeBefore are the last two samples of Dirs.markSizes, guarded by Dirs.growth.
-	sizeMarked, sizeBefore int64
+	durable    durability
+	deferred   deferredFlush
+	epochs     leaderEpochs
+	producers  producerTracker
+	compaction compactionState
+	retention  retentionState
+	remote     remoteUse
+	opened     openedState
+
+	batches       []batchInfo // reused by every append, to avoid an allocation
+	rollbackLines quota.LogLimiter
+	// sizeSamples has the last two samples of Dirs.markSizes. Dirs.growth guards it.
+	sizeSamples struct{ latest, previous int64 }
+}
+
+// openedState is what Open found in the partition directory.
+type openedState struct {
+	names      []string    // directory listing cached during Open; nil when stale
+	localStart int64       // the local log start offset while there is no segment list yet
+	wasFuture  bool        // the directory had futureMarker
+	loaded     loadedState // durable state after a clean load
+}
+
+// retentionState is what one retention pass leaves for the next.
+type retentionState struct {
+	pendingDeletes []pendingDelete
+	blockedSegment int64 // segment base of the last EventHeldByFuture, or -1
 }
 
 // loadedState lets Close detect that a log is unchanged since it was opened.
@@ -197,6 +197,18 @@ type activeMeta struct {
 	// Number of entries already in each index file; -1 if the file must be rewritten.
 	offsetsWritten, timesWritten, txnsWritten int
 	allocated                                 bool // the file is preallocated
+}
+
+// rewriteIndexes makes the next write replace the index files, whose content is unknown or out of date.
+func (m *activeMeta) rewriteIndexes() {
+	m.offsetsWritten = -1
+	m.timesWritten = -1
+	m.txnsWritten = -1
+}
+
+// indexFilesValid reports whether every index file holds a prefix of its entries.
+func (m *activeMeta) indexFilesValid() bool {
+	return m.offsetsWritten >= 0 && m.timesWritten >= 0 && m.txnsWritten >= 0
 }
 
 // pendingDelete is a file that was renamed .deleted.
@@ -224,7 +236,7 @@ func (l *Log) Dir() string {
 func (l *Log) LogDir() string { return l.logDir }
 
 // PauseCleaning pauses or resumes compaction of the log.
-func (l *Log) PauseCleaning(pause bool) { l.cleaningPaused.Store(pause) }
+func (l *Log) PauseCleaning(pause bool) { l.compaction.paused.Store(pause) }
 
 // Config returns the current configuration.
 func (l *Log) Config() Config { return *l.config.Load() }
@@ -246,6 +258,7 @@ var lastConfig atomic.Pointer[Config]
 // View returns a snapshot of the log that survives truncation, deletion and Close. The caller must Release it.
 func (l *Log) View() *View {
 	for {
+		// acquire fails only if a writer has just replaced the view, so the next load finds a newer one.
 		if v := l.cur.Load(); v.acquire() {
 			return v
 		}
@@ -255,16 +268,31 @@ func (l *Log) View() *View {
 // publish exposes the writer's state to readers as a new View. The caller holds mu.
 func (l *Log) publish() {
 	v := &View{
-		LogStartOffset: l.logStart, LocalLogStartOffset: l.localStart(), EndOffset: l.leo, HighWatermark: l.hw,
-		AckEnd: l.leo, LastStableOffset: l.lastStableOffset(), Epochs: l.epochs, log: l, dir: l.o.Dir, list: l.list,
-		active: l.active, remote: l.remote, presumed: l.remotePresumed, unverified: l.epochsUnverified,
-		Size: l.sealedSize + l.active.size, firstBase: l.list.segs[0].base, Removal: l.removal,
-		removalSaved: l.removalSaved, truncations: l.truncations,
+		LogStartOffset:      l.logStart,
+		LocalLogStartOffset: l.localStart(),
+		EndOffset:           l.leo,
+		HighWatermark:       l.hw,
+		LastStableOffset:    l.lastStableOffset(),
+		AckEnd:              l.deferred.ackEnd(l.leo),
+		Epochs:              l.epochs.cache,
+		Size:                l.size(),
+		Removal:             l.compaction.removal,
+
+		dir:              l.o.Dir,
+		log:              l,
+		list:             l.list,
+		active:           l.active,
+		firstBase:        l.list.segs[0].base,
+		remote:           l.remote,
+		epochsUnverified: l.epochs.unverified,
+		removalSaved:     l.compaction.removalSaved,
+		truncations:      l.truncations,
 	}
-	if l.heldFrom >= 0 {
-		v.AckEnd = min(l.heldFrom, l.leo)
+	if invariant.Enabled {
+		l.checkView(v)
 	}
-	l.countProducers(len(l.producers.ByID))
+	l.producers.publishCount(l.o.Producers)
+	// The log holds a reference to its current view, and each view holds one to its segments.
 	v.refs.Store(1)
 	l.list.refs.Add(1)
 	if old := l.cur.Swap(v); old != nil {
@@ -272,8 +300,12 @@ func (l *Log) publish() {
 	}
 }
 
+// size returns the bytes of all segments. The caller holds mu.
+func (l *Log) size() int64 { return l.sealedSize + l.active.size }
+
 func (l *Log) lastStableOffset() int64 {
-	if first, ok := l.producers.FirstUnstable(); ok {
+	if first, ok := l.producers.table.FirstUnstable(); ok {
+		// The transaction may have begun in records that were deleted since, or that are not committed yet.
 		return min(max(first, l.logStart), l.hw)
 	}
 	return l.hw
@@ -286,6 +318,7 @@ func (l *Log) SetHighWatermark(hw int64) {
 	defer l.mu.Unlock()
 	hw = min(max(hw, l.logStart), l.leo)
 	if hw == l.hw || l.closed {
+		// A closed log has released its segments, and cannot publish a view of them.
 		return
 	}
 	l.setHighWatermark(hw)
@@ -293,8 +326,9 @@ func (l *Log) SetHighWatermark(hw int64) {
 }
 
 func (l *Log) setHighWatermark(hw int64) {
-	l.hw, l.hwPeak = hw, max(l.hwPeak, hw)
-	l.producers.Replicated(hw)
+	l.hw = hw
+	l.durable.highWatermarkSet(hw)
+	l.producers.table.Replicated(hw)
 }
 
 // LoadedHighWatermark returns the checkpointed high watermark with which the log was opened, or -1. It exceeds the
@@ -309,18 +343,19 @@ func (l *Log) BecomeLeader(e int32) (startOffset int64, err error) {
 	if err := l.usable(); err != nil {
 		return 0, err
 	}
-	if last, ok := l.epochs.Latest(); ok && last.Epoch > e {
+	if last, ok := l.epochs.cache.Latest(); ok && last.Epoch > e {
+		// The log has seen a later leader. Starting e now would make its epochs decrease (P1).
 		return 0, &UnexpectedEpochError{Latest: last.Epoch, Got: e, Offset: l.leo}
 	}
-	next, changed, err := l.epochs.Assign(e, l.leo)
+	changed, err := l.epochs.assign(e, l.leo)
 	if err != nil {
 		return 0, err
 	}
 	if changed {
-		l.epochs, l.epochsStale = next, true
 		l.publish()
 	}
-	last, _ := l.epochs.Latest()
+	// If e was already the latest epoch, it keeps its earlier start offset.
+	last, _ := l.epochs.cache.Latest()
 	return last.StartOffset, nil
 }
 
@@ -357,6 +392,7 @@ func (l *Log) Err() error {
 func (l *Log) MarkOffline(cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// An earlier failure stays the reported cause. OnOffline is not called, since the directory's owner already knows.
 	if l.failed == nil {
 		l.fail(&StorageError{Dir: l.logDir, Op: "use", Err: cause, Offline: true})
 	}
@@ -371,6 +407,7 @@ func (l *Log) fail(err error) {
 // offline fails the log after an I/O error and calls OnOffline. The caller holds mu.
 func (l *Log) offline(op string, err error) error {
 	se := &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err, Offline: true}
+	// Several operations may run into the same disk failure. Only the first reports it.
 	if l.failed == nil {
 		l.fail(se)
 		l.event(Event{Kind: EventOffline, From: l.leo, To: l.leo, Cause: se.Error()})
@@ -383,7 +420,7 @@ func (l *Log) offline(op string, err error) error {
 
 // corrupt fails this log but not its directory. The caller holds mu.
 func (l *Log) corrupt(offset int64, err error) error {
-	ce := &CorruptError{Dir: l.o.Dir, Segment: logName(l.list.last().base), Offset: offset, Err: err}
+	ce := &CorruptError{Dir: l.o.Dir, Segment: segment.LogName(l.list.last().base), Offset: offset, Err: err}
 	l.lose(ce)
 	return ce
 }
@@ -403,7 +440,7 @@ func (l *Log) retriableError(op string, err error) error {
 
 func (l *Log) event(e Event) {
 	e.Topic, e.Partition, e.LeaderEpoch = l.o.Topic, l.o.Partition, -1
-	if last, ok := l.epochs.Latest(); ok {
+	if last, ok := l.epochs.cache.Latest(); ok {
 		e.LeaderEpoch = last.Epoch
 	}
 	l.report(e)
@@ -413,7 +450,7 @@ func (l *Log) event(e Event) {
 }
 
 // RecoveryPoint returns the offset below which the log is durable.
-func (l *Log) RecoveryPoint() int64 { return l.recoveryPoint.Load() }
+func (l *Log) RecoveryPoint() int64 { return l.durable.recoveryPoint.Load() }
 
 // Size returns the log's size in bytes, excluding indexes.
 func (l *Log) Size() int64 {
@@ -429,41 +466,10 @@ func (l *Log) SegmentCount() int {
 	return len(v.list.segs)
 }
 
-// persistEpochs writes the leader epoch checkpoint if it is stale. The caller holds mu.
-func (l *Log) persistEpochs() error {
-	if !l.epochsStale {
-		return nil
-	}
-	return l.writeEpochs(epoch.Write)
-}
-
-// persistNewEpochs is persistEpochs before an append. If epochs were only added, it leaves the directory sync to the
-// next flush, which halves the syncs of a failover. The first checkpoint of a log is not synced at all, because recovery
-// rebuilds one that is missing or incomplete. It cannot do either for the epochs of remote segments.
-func (l *Log) persistNewEpochs() error {
-	if !l.epochsStale || l.epochsSaved == nil || !l.epochs.Extends(*l.epochsSaved, l.recoveryPoint.Load()) ||
-		l.remote || l.config.Load().Tiered {
-		return l.persistEpochs()
-	}
-	l.dirChanges++
-	if l.leo == 0 && l.epochsSaved.Len() == 0 && l.epochs.Len() == 1 {
-		l.epochsUnsynced = true
-		return l.writeEpochs(epoch.Create)
-	}
-	return l.writeEpochs(epoch.Replace)
-}
-
-func (l *Log) writeEpochs(write func(vfs.FS, string, epoch.Cache) error) error {
-	l.epochsSaved = nil
-	if err := write(l.o.FS, l.path(epoch.CheckpointName), l.epochs); err != nil {
-		return err
-	}
-	l.epochsStale, l.epochsSaved = false, new(l.epochs)
-	return nil
-}
-
 func (l *Log) path(name string) string { return filepath.Join(l.o.Dir, name) }
 
+// drawJitter returns the milliseconds by which a new segment rolls early, so that segments created together do not all
+// roll together.
 func (l *Log) drawJitter() int64 {
 	c := l.config.Load()
 	limit := min(c.SegmentJitterMs, c.segmentMs())
@@ -472,11 +478,5 @@ func (l *Log) drawJitter() int64 {
 	}
 	return rand.Int64N(limit)
 }
-
-func logName(base int64) string      { return fmt.Sprintf("%020d.log", base) }
-func indexName(base int64) string    { return fmt.Sprintf("%020d.index", base) }
-func timeName(base int64) string     { return fmt.Sprintf("%020d.timeindex", base) }
-func txnName(base int64) string      { return fmt.Sprintf("%020d.txnindex", base) }
-func snapshotName(base int64) string { return fmt.Sprintf("%020d.snapshot", base) }
 
 var errPanic = errors.New("panic during append")

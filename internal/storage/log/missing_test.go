@@ -11,12 +11,15 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // fourSegments returns a log of four batches in a segment each. Offsets 0 and 1 are a transaction that offset 2 aborts.
 func fourSegments(t *testing.T) *tester {
 	x := newTester(t, Config{SegmentBytes: 100}).open()
-	for _, b := range []record.Batch{idempotent(1, 0, 0, 1, true), idempotent(1, 0, 1, 1, true), nil, batch(1, 10, ts0)} {
+	for _, b := range []record.Batch{idempotent(1, 0, 0, 1, true), idempotent(1, 0, 1, 1, true), nil,
+		batch(1, 10, ts0)} {
 		if b == nil {
 			x.end(marker(1, 0, false, 0))
 		} else if _, err := x.try(b, 0, AppendOptions{TxnVerified: true, Origin: OriginCoordinator}); err != nil {
@@ -54,18 +57,21 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 		base    int64
 		damage  func(*tester, int64)
 	}{
-		"file removed":               {CleanupDelete, 2, func(x *tester, base int64) { x.remove(logName(base)) }},
-		"file emptied":               {CleanupDelete, 2, func(x *tester, base int64) { x.put(logName(base), nil) }},
+		"file removed": {CleanupDelete, 2,
+			func(x *tester, base int64) { x.remove(segment.LogName(base)) }},
+		"file emptied": {CleanupDelete, 2,
+			func(x *tester, base int64) { x.put(segment.LogName(base), nil) }},
 		"removed with its indexes":   {CleanupDelete, 2, removeAll},
 		"first one with its indexes": {CleanupDelete, 0, removeAll},
 		"first one, after a crash":   {CleanupDelete, 0, removeAll},
 		"without a recovery point":   {CleanupDelete, 2, removeAll},
-		"compacted log":              {CleanupCompact, 1, func(x *tester, base int64) { x.remove(logName(base)) }},
+		"compacted log": {CleanupCompact, 1,
+			func(x *tester, base int64) { x.remove(segment.LogName(base)) }},
 		"just after its compaction": {CleanupCompact, 1, func(x *tester, base int64) {
-			for _, name := range []string{indexName(base), timeName(base), logName(base)} {
-				x.put(name+deletedSuffix, nil)
+			for _, name := range []string{segment.IndexName(base), segment.TimeIndexName(base), segment.LogName(base)} {
+				x.put(name+segment.DeletedSuffix, nil)
 			}
-			x.remove(logName(base))
+			x.remove(segment.LogName(base))
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -84,17 +90,63 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 			_, err := v.Read(c.base, 4, 1000, true)
 			v.Release()
 			damaged := x.log.Damaged()
-			if _, corrupt := errors.AsType[*CorruptError](err); !corrupt || len(damaged) != 1 || damaged[0].From != c.base {
-				t.Fatalf("the read returned %v and the damage is %+v, want offset %d to be damaged", err, damaged, c.base)
+			if _, corrupt := errors.AsType[*CorruptError](err); !corrupt || len(damaged) != 1 ||
+				damaged[0].From != c.base {
+				t.Fatalf("the read returned %v and the damage is %+v, want offset %d to be damaged", err, damaged,
+					c.base)
 			}
 			if err := x.log.Repair(damaged[0].Base, []Peer{peerOf(intact.log)}); err != nil {
 				t.Fatal(err)
 			}
-			if got, want := x.offsets(), intact.offsets(); !slices.Equal(got, want) || !slices.Equal(x.aborted(), intact.aborted()) {
-				t.Errorf("the repaired log has offsets %v and aborted transactions %v, want %v and %v", got, x.aborted(),
+			if got, want := x.offsets(), intact.offsets(); !slices.Equal(got, want) ||
+				!slices.Equal(x.aborted(), intact.aborted()) {
+				t.Errorf("the repaired log has offsets %v and aborted transactions %v, want %v and %v", got,
+					x.aborted(),
 					want, intact.aborted())
 			}
 		})
+	}
+}
+
+func TestEpochThatBeganInAMissingSegmentIsRestoredFromAPeer(t *testing.T) {
+	t.Parallel()
+	oneSegmentEach := func(epochs ...int32) *tester {
+		x := newTester(t, Config{SegmentBytes: 100}).open()
+		for _, leaderEpoch := range epochs {
+			if _, err := x.try(batch(1, 10, ts0), leaderEpoch, AppendOptions{}); err != nil {
+				t.Fatal(err)
+			}
+		}
+		x.log.SetHighWatermark(int64(len(epochs)))
+		return x
+	}
+	intact, otherHistory := oneSegmentEach(1, 3, 5, 5), oneSegmentEach(1, 2, 4, 4)
+	x := oneSegmentEach(1, 3, 5, 5).close()
+	x.remove(segment.LogName(1))
+	x.remove(leaderepoch.CheckpointName)
+	x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })
+	base := x.log.Damaged()[0].Base
+
+	if err := x.log.Repair(base, []Peer{peerOf(otherHistory.log)}); err == nil {
+		t.Fatal("the log was repaired from a replica with other leader epochs, want an error")
+	}
+	damagedPeer := Peer{Name: "damaged", Read: func(offset int64) ([]byte, Removal, error) {
+		data, removal, err := intact.fetch(offset)
+		data[len(data)-1]++
+		return data, removal, err
+	}}
+	if err := x.log.Repair(base, []Peer{damagedPeer}); err == nil {
+		t.Fatal("the log was repaired from a replica with invalid CRCs, want an error")
+	}
+	expect(t, "the epochs after the failed repairs", x.viewUntilEnd(t).Epochs.String(), "{1:0, 5:2}")
+	if err := x.log.Repair(base, []Peer{peerOf(intact.log)}); err != nil {
+		t.Fatalf("the repair from an intact replica failed: %v", err)
+	}
+	got, want := x.log.View(), intact.log.View()
+	defer got.Release()
+	defer want.Release()
+	if !got.Epochs.Equal(want.Epochs) {
+		t.Errorf("the repaired log has the leader epochs %v, want %v", got.Epochs, want.Epochs)
 	}
 }
 
@@ -104,13 +156,14 @@ func TestDamagedIndexOfAbortedTransactionsIsRebuilt(t *testing.T) {
 	for name, content := range map[string][]byte{"emptied, at the start": nil, "changed, by the scrub": otherProducer} {
 		t.Run(name, func(t *testing.T) {
 			intact, x := fourSegments(t), fourSegments(t).close()
-			x.put(txnName(2), content)
+			x.put(segment.TxnIndexName(2), content)
 			x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })
 			if strings.HasSuffix(name, "scrub") {
 				if _, err := x.log.Scrub(2, func(int) error { return nil }); err != nil {
 					t.Fatal(err)
 				}
 			}
+			expect(t, "the number of EventRebuilt", x.count(EventRebuilt), 1)
 			if got, want := x.aborted(), intact.aborted(); !slices.Equal(got, want) {
 				t.Errorf("the aborted transactions are %v, want %v", got, want)
 			}
@@ -127,7 +180,7 @@ func TestTransactionThatBeganInAMissingSegmentStaysOpen(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	x.close().remove(logName(4))
+	x.close().remove(segment.LogName(4))
 	x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 6, 4 })
 	x.log.SetHighWatermark(6)
 	v := x.log.View()

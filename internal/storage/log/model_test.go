@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // model is the expected content of a log, including the part that must survive a crash.
@@ -121,7 +122,7 @@ func (k *machine) truncateModel(at int64, v *View) {
 		m.batches = m.batches[:len(m.batches)-1]
 	}
 	m.end = v.EndOffset
-	if m.end > at || len(m.batches) > 0 && m.end <= m.batches[len(m.batches)-1].last {
+	if m.end > at || (len(m.batches) > 0 && m.end <= m.batches[len(m.batches)-1].last) {
 		k.t.Fatalf("truncation to %d ended at %d", at, m.end)
 	}
 	m.logStart, m.hw, m.durable = v.LogStartOffset, min(m.hw, m.end), min(m.durable, m.end)
@@ -186,7 +187,7 @@ func (k *machine) restart() {
 	problems, err := Verify(k.x.fs, k.x.dir)
 	for _, p := range problems {
 		// Data below the log start offset may be unsynced and torn.
-		if base, ok := fileOffset(p.File); !ok || base >= k.m.logStart {
+		if base, ok := segment.FileOffset(p.File); !ok || base >= k.m.logStart {
 			k.t.Fatalf("verify: %v", p)
 		}
 	}
@@ -207,7 +208,7 @@ func (k *machine) crash() {
 	k.x.open(k.options())
 	v := k.x.log.View()
 	defer v.Release()
-	if v.EndOffset < k.m.durable || loss == vfs.LoseNothing && v.EndOffset != k.m.end {
+	if v.EndOffset < k.m.durable || (loss == vfs.LoseNothing && v.EndOffset != k.m.end) {
 		k.t.Fatalf("crash %d left the end at %d of %d, durable %d", loss, v.EndOffset, k.m.end, k.m.durable)
 	}
 	for len(k.m.batches) > 0 && k.m.batches[len(k.m.batches)-1].last >= v.EndOffset {

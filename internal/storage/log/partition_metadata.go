@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // PartitionMetadataName is the file in a partition's directory that holds the topic id.
@@ -30,18 +31,19 @@ func parsePartitionMetadata(data []byte) ([16]byte, error) {
 	if len(lines) != 2 {
 		return id, fmt.Errorf("%s: %d lines instead of 2", PartitionMetadataName, len(lines))
 	}
-	v, ok := strings.CutPrefix(lines[0], "version: ")
-	n, err := strconv.Atoi(v)
-	if !ok || err != nil || n < 0 {
+	digits, ok := strings.CutPrefix(lines[0], "version: ")
+	version, err := strconv.Atoi(digits)
+	if !ok || err != nil || version < 0 {
 		return id, fmt.Errorf("%s: version line %.40q", PartitionMetadataName, lines[0])
 	}
-	v, ok = strings.CutPrefix(lines[1], "topic_id: ")
-	b, err := base64.RawURLEncoding.DecodeString(v)
-	if !ok || err != nil || len(b) != 16 {
+	encoded, ok := strings.CutPrefix(lines[1], "topic_id: ")
+	decoded, err := base64.RawURLEncoding.DecodeString(encoded)
+	if !ok || err != nil || len(decoded) != len(id) {
 		return id, fmt.Errorf("%s: topic id line %.60q", PartitionMetadataName, lines[1])
 	}
-	copy(id[:], b)
+	copy(id[:], decoded)
 	if id == ([16]byte{}) {
+		// No topic has this ID. To the callers it means that the ID is unknown.
 		return id, errNoTopicID
 	}
 	return id, nil
@@ -71,6 +73,7 @@ func ensurePartitionMetadata(fsys vfs.FS, dir string, id [16]byte) error {
 	case diskFailed(err):
 		return err
 	case err != nil:
+		// Overwriting a malformed file would adopt records that may belong to a deleted topic with the same name.
 		return &CorruptError{Dir: dir, Segment: PartitionMetadataName, Err: err}
 	case have != id:
 		return &CorruptError{Dir: dir, Segment: PartitionMetadataName, Err: ErrInconsistentTopicID}
@@ -82,22 +85,23 @@ func ensurePartitionMetadata(fsys vfs.FS, dir string, id [16]byte) error {
 // cause that state, because the ID is synced before the first append, and the records may belong to an older topic with
 // the same name. I/O errors are returned as *StorageError.
 func checkUnidentified(fsys vfs.FS, dir string, id [16]byte, cause error) error {
-	names, err := fileNames(fsys, dir)
+	names, err := segment.ListFiles(fsys, dir)
 	if err != nil {
 		return &StorageError{Dir: filepath.Dir(dir), Op: "list " + dir, Err: err, Offline: true}
 	}
-	for _, n := range names {
-		o, ok := fileOffset(n)
-		if !ok || n != logName(o) {
+	for _, name := range names {
+		base, ok := segment.FileOffset(name)
+		if !ok || name != segment.LogName(base) {
 			continue
 		}
-		info, err := fsys.Stat(filepath.Join(dir, n))
+		info, err := fsys.Stat(filepath.Join(dir, name))
 		if err != nil {
-			return &StorageError{Dir: filepath.Dir(dir), Op: "stat " + n + " in " + dir, Err: err, Offline: true}
+			return &StorageError{Dir: filepath.Dir(dir), Op: "stat " + name + " in " + dir, Err: err, Offline: true}
 		}
-		if info.Size() > 0 || o > 0 { // a nonzero base means that earlier records were deleted
-			return &CorruptError{Dir: dir, Segment: PartitionMetadataName, Offset: o, Err: fmt.Errorf(
-				"%w; cannot identify the topic of the existing records: if they belong to topic id %s, write %q into the file, otherwise move the directory away; then restart",
+		if info.Size() > 0 || base > 0 { // a nonzero base means that earlier records were deleted
+			return &CorruptError{Dir: dir, Segment: PartitionMetadataName, Offset: base, Err: fmt.Errorf(
+				"%w; cannot identify the topic of the existing records: if they belong to topic id %s, write %q into "+
+					"the file, otherwise move the directory away; then restart",
 				cause, base64.RawURLEncoding.EncodeToString(id[:]), formatPartitionMetadata(id))}
 		}
 	}

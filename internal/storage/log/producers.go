@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // ProducerTotal counts producer entries across a node's logs, to enforce producer.id.max.count. The zero value is ready
@@ -18,10 +19,60 @@ type ProducerTotal struct{ n atomic.Int64 }
 // Count returns the current total.
 func (t *ProducerTotal) Count() int64 { return t.n.Load() }
 
-// countProducers updates the per-log and per-node producer counts. The caller holds mu.
-func (l *Log) countProducers(n int) {
-	if old := l.producerCount.Swap(int32(n)); int(old) != n && l.o.Producers != nil {
-		l.o.Producers.n.Add(int64(n) - int64(old))
+// producerTracker is what a log knows about its idempotent and transactional producers (KIP-98). Log.mu guards it,
+// except that the atomics may be read without it.
+//
+// Invariant: the log's share of the node's ProducerTotal equals count, and there are at most maxGuards guards.
+type producerTracker struct {
+	table        producer.Table
+	guards       txnGuards
+	snapshotAt   int64     // offset of the newest producer snapshot, or -1
+	lastEviction time.Time // of the last scan of evictIdle
+
+	count     atomic.Int32 // size of table as of the last publishCount
+	oldestTxn atomic.Int64 // cached result of Log.OldestTxn; 0 if none
+}
+
+// publishCount updates the log's and the node's number of producers. total may be nil.
+func (p *producerTracker) publishCount(total *ProducerTotal) { p.setCount(len(p.table.ByID), total) }
+
+func (p *producerTracker) setCount(count int, total *ProducerTotal) {
+	previous := int(p.count.Swap(int32(count)))
+	if previous != count && total != nil {
+		total.n.Add(int64(count - previous))
+	}
+}
+
+// overLimit reports whether the node has reached limit, its producer.id.max.count, and this log must not add to that.
+// total is nil if there is no limit.
+func (p *producerTracker) overLimit(total *ProducerTotal, limit int64) bool {
+	own := int64(len(p.table.ByID))
+	if total == nil || own < guaranteedProducers {
+		return false
+	}
+	excess := total.Count() - limit
+	if hasLargeShare := own >= limit/100; hasLargeShare {
+		return excess >= 0
+	}
+	// Logs with less than 1% share a further 25%, so that a flood in one topic does not lock producers out of others.
+	return excess >= limit/4
+}
+
+// evictIdle removes the producers that are no longer active.
+func (p *producerTracker) evictIdle(now time.Time, total *ProducerTotal) {
+	// During a flood, every rejected batch would otherwise scan the table. The clock may also have been set back.
+	if now.Sub(p.lastEviction).Abs() < 10*time.Second {
+		return
+	}
+	p.lastEviction = now
+	p.table.Expire(now.UnixMilli(), producerIdleTime.Milliseconds())
+	p.publishCount(total)
+}
+
+// snapshotRemoved records that there is no snapshot file at offset any more.
+func (p *producerTracker) snapshotRemoved(offset int64) {
+	if p.snapshotAt == offset {
+		p.snapshotAt = -1
 	}
 }
 
@@ -38,49 +89,41 @@ const (
 	guaranteedProducers = 32
 )
 
-// overProducerLimit reports whether the node is at producer.id.max.count and this log has a large share of it. Logs
-// with less than 1% share a further 25%, so that a flood in one topic does not lock producers out of others. The caller
-// holds mu.
+// overProducerLimit reports whether the log may not have another producer. The caller holds mu.
 func (l *Log) overProducerLimit() bool {
-	own, limit := int64(len(l.producers.ByID)), l.config.Load().MaxProducers
-	if l.o.Producers == nil || own < guaranteedProducers {
-		return false
-	}
-	excess := l.o.Producers.Count() - limit
-	return excess >= 0 && (own >= limit/100 || excess >= limit/4)
+	return l.producers.overLimit(l.o.Producers, l.config.Load().MaxProducers)
 }
 
 // admitsProducer reports whether a leader may append a batch of a producer. The state of an active producer is never
 // evicted for a new one, because its next retry would be stored twice. The caller holds mu.
 func (l *Log) admitsProducer(id int64) bool {
-	if l.producers.ByID[id] != nil || !l.overProducerLimit() {
+	if l.producers.table.ByID[id] != nil || !l.overProducerLimit() {
 		return true
 	}
-	l.evictIdleProducers()
+	l.producers.evictIdle(l.now(), l.o.Producers)
 	return !l.overProducerLimit()
 }
 
-// evictIdleProducers removes the producers that are no longer active. It scans at most once every ten seconds. The
-// caller holds mu.
-func (l *Log) evictIdleProducers() {
-	if now := l.now(); now.Sub(l.producersEvicted).Abs() >= 10*time.Second {
-		l.producersEvicted = now
-		l.producers.Expire(now.UnixMilli(), producerIdleTime.Milliseconds())
-		l.countProducers(len(l.producers.ByID))
-	}
-}
+// syncMode says when a file that is written becomes durable.
+type syncMode uint8
 
-// writeSnapshot writes a producer snapshot at offset. Without sync it becomes durable at the next flush; losing it only
-// lengthens recovery.
-func (l *Log) writeSnapshot(offset int64, sync bool) error {
-	if l.snapshotAt == offset {
+const (
+	syncLater syncMode = iota // with the next flush
+	syncNow
+)
+
+// writeSnapshot writes a producer snapshot at offset, unless there is one. Losing it only lengthens recovery.
+func (l *Log) writeSnapshot(offset int64, mode syncMode) error {
+	if l.producers.snapshotAt == offset {
+		// Nothing was appended since that snapshot.
 		return nil
 	}
-	l.names = nil
-	data, path := producer.FormatSnapshot(&l.producers), l.path(snapshotName(offset))
+	l.opened.names = nil
+	data := producer.FormatSnapshot(&l.producers.table)
+	path := l.path(segment.SnapshotName(offset))
 	vfs.Failpoint("producer-snapshot-part")
 	var err error
-	if sync {
+	if mode == syncNow {
 		err = vfs.WriteFileAtomic(l.o.FS, path, data)
 	} else {
 		err = vfs.ReplaceFile(l.o.FS, path, data)
@@ -89,7 +132,7 @@ func (l *Log) writeSnapshot(offset int64, sync bool) error {
 		return err
 	}
 	vfs.Failpoint("producer-snapshot-renamed")
-	l.snapshotAt = offset
+	l.producers.snapshotAt = offset
 	return nil
 }
 
@@ -109,8 +152,8 @@ type ProducerState struct {
 func (l *Log) ProducerStates() []ProducerState {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := make([]ProducerState, 0, len(l.producers.ByID))
-	for _, st := range l.producers.ByID {
+	out := make([]ProducerState, 0, len(l.producers.table.ByID))
+	for _, st := range l.producers.table.ByID {
 		s := ProducerState{st.ID, st.Epoch, record.NoSequence, st.LastTimestamp, st.CoordinatorEpoch, st.TxnFirstOffset}
 		if m, ok := st.LastBatch(); ok {
 			s.LastSequence = m.LastSequence
@@ -122,22 +165,26 @@ func (l *Log) ProducerStates() []ProducerState {
 }
 
 // ProducerCount returns the number of producers, without blocking.
-func (l *Log) ProducerCount() int { return int(l.producerCount.Load()) }
+func (l *Log) ProducerCount() int { return int(l.producers.count.Load()) }
 
 // OldestTxn returns the earliest last-activity time (Unix ms) of any producer with an open transaction, or false if
 // there is none. It does not block: during a write it returns the previous result.
 func (l *Log) OldestTxn() (ms int64, ok bool) {
 	if l.mu.TryLock() {
 		oldest := int64(0)
-		for _, t := range l.producers.Open {
-			if st := l.producers.ByID[t.ProducerID]; st != nil && (oldest == 0 || st.LastSeen < oldest) {
-				oldest = max(st.LastSeen, 1)
+		for _, t := range l.producers.table.Open {
+			st := l.producers.table.ByID[t.ProducerID]
+			if st == nil {
+				continue
+			}
+			if oldest == 0 || st.LastSeen < oldest {
+				oldest = max(st.LastSeen, 1) // 0 would mean that there is none
 			}
 		}
-		l.oldestTxn.Store(oldest)
+		l.producers.oldestTxn.Store(oldest)
 		l.mu.Unlock()
 	}
-	ms = l.oldestTxn.Load()
+	ms = l.producers.oldestTxn.Load()
 	return ms, ms > 0
 }
 
@@ -147,10 +194,11 @@ func (l *Log) ExpireProducers() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now, expiration := l.now().UnixMilli(), l.config.Load().ProducerExpirationMs
-	expired := l.producers.Expire(now, expiration)
-	l.expireGuards(now, expiration)
+	expired := l.producers.table.Expire(now, expiration)
+	l.producers.guards.expire(now, expiration)
 	if !l.closed {
-		l.countProducers(len(l.producers.ByID))
+		// A closed log has given up its share of the total, and would never release it again.
+		l.producers.publishCount(l.o.Producers)
 	}
 	return expired
 }
@@ -159,7 +207,7 @@ func (l *Log) ExpireProducers() int {
 func (l *Log) cloneProducers() producer.Table {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.producers.Clone()
+	return l.producers.table.Clone()
 }
 
 // replaceProducers installs the producer state of a log with the same records.
@@ -167,7 +215,10 @@ func (l *Log) replaceProducers(p producer.Table) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.closed {
-		l.producers, l.snapshotAt, l.loaded = p, -1, loadedState{}
+		l.producers.table = p
+		// The files no longer match the state, so Close must write a snapshot.
+		l.producers.snapshotAt = -1
+		l.opened.loaded = loadedState{}
 		l.publish()
 	}
 }

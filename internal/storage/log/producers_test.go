@@ -13,7 +13,7 @@ import (
 )
 
 // Sequence validation handles duplicates, gaps, overlaps, and stale and bumped epochs.
-func TestS033_sequence_vectors(t *testing.T) {
+func TestSequencesAreValidated(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(100))
 	for i, c := range []struct {
@@ -35,17 +35,17 @@ func TestS033_sequence_vectors(t *testing.T) {
 		{5, 20, 1, 0, false, producer.ErrInvalidProducerEpoch},
 	} {
 		info, err := x.try(idempotent(4000, c.epoch, c.first, c.count, false), 0, AppendOptions{})
-		if !errors.Is(err, c.err) || err == nil && (info.BaseOffset != c.base || info.Duplicate != c.duplicate) {
+		if !errors.Is(err, c.err) || (err == nil && (info.BaseOffset != c.base || info.Duplicate != c.duplicate)) {
 			t.Errorf("step %d: %+v, %v", i, info, err)
 		}
 	}
 	if x.leo() != 121 {
-		t.Errorf("end offset %d", x.leo())
+		t.Errorf("end offset %d, want 121", x.leo())
 	}
 }
 
 // Five batches are remembered: the third of seven is a duplicate with its base offset, the second is out of order.
-func TestS034_five_batches_remembered(t *testing.T) {
+func TestFiveBatchesAreRemembered(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	for seq := range int32(7) {
@@ -67,7 +67,7 @@ func (x *tester) expireAProducer() {
 	x.append(idempotent(999, 0, 0, 1, false))
 	x.log.mu.Lock()
 	defer x.log.mu.Unlock()
-	x.log.producers.Expire(math.MaxInt64, 0)
+	x.log.producers.table.Expire(math.MaxInt64, 0)
 }
 
 // A producer without state must start at sequence 0 (KAFKA-15591), unless the log may have lost its state.
@@ -103,7 +103,7 @@ func TestAnUnknownProducerMayContinueItsSequenceOnlyIfStateMayBeLost(t *testing.
 }
 
 // Sequence numbers wrap from math.MaxInt32 to 0.
-func TestS035_sequence_wraps(t *testing.T) {
+func TestSequenceWraps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	x.expireAProducer()
@@ -121,7 +121,7 @@ func TestS035_sequence_wraps(t *testing.T) {
 }
 
 // After a clean stop and after a kill the next sequence is accepted, and the last batch is still a duplicate.
-func TestS036_sequences_survive_restarts(t *testing.T) {
+func TestSequencesSurviveRestarts(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 400}).open()
 	seq := int32(0)
@@ -140,13 +140,13 @@ func TestS036_sequences_survive_restarts(t *testing.T) {
 		seq += 2
 	}
 	if x.leo() != 24 {
-		t.Errorf("end offset %d", x.leo())
+		t.Errorf("end offset %d, want 24", x.leo())
 	}
 }
 
 // A producer idle for producer.id.expiration.ms may continue with any sequence. Open transactions prevent expiry, and
 // deleting data does not cause it.
-func TestS037_producers_expire(t *testing.T) {
+func TestProducersExpire(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{ProducerExpirationMs: 5000, SegmentBytes: 200, RetentionMs: -1}).open()
 	x.append(idempotent(1, 0, 0, 5, false))
@@ -155,11 +155,11 @@ func TestS037_producers_expire(t *testing.T) {
 		t.Fatal(err)
 	}
 	if must(x.log.Retain(x.now)) == 0 {
-		t.Error("no segment went")
+		t.Error("Retain did not delete one segment, want the one below the log start offset deleted")
 	}
 	x.now = x.now.Add(4999 * time.Millisecond)
 	if n := x.log.ExpireProducers(); n != 0 {
-		t.Errorf("%d went too early", n)
+		t.Errorf("%d segments were deleted too early, want 0", n)
 	}
 	if _, err := x.try(idempotent(1, 0, 77, 1, false), 0, AppendOptions{}); !errors.Is(err,
 		producer.ErrOutOfOrderSequence) {
@@ -167,13 +167,13 @@ func TestS037_producers_expire(t *testing.T) {
 	}
 	x.now = x.now.Add(time.Second)
 	if n := x.log.ExpireProducers(); n != 1 {
-		t.Errorf("%d went", n)
+		t.Errorf("%d segments were deleted, want 1", n)
 	}
 	x.append(idempotent(1, 0, 77, 1, false))
 	now := x.now
 	x.now = x.now.AddDate(10, 0, 0)
 	if n := x.log.ExpireProducers(); n != 1 {
-		t.Errorf("ten years later %d went, want the idle one alone", n)
+		t.Errorf("ten years later %d segments were deleted, want the idle one alone", n)
 	}
 	x.now = now
 	x.append(idempotent(1, 0, 77, 1, false))
@@ -186,7 +186,7 @@ func TestS037_producers_expire(t *testing.T) {
 
 // The log rejects markers from a stale coordinator, non-transactional batches inside a transaction, unverified
 // transactions, and transaction.version 2 markers without an epoch bump.
-func TestS039_transaction_fences(t *testing.T) {
+func TestLogEnforcesTransactionFences(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	if _, err := x.try(idempotent(1, 1, 0, 1, true), 0, AppendOptions{}); !errors.Is(err, producer.ErrInvalidTxnState) {
@@ -225,7 +225,7 @@ func TestS039_transaction_fences(t *testing.T) {
 }
 
 // A duplicate is detected even when the segment is due to roll.
-func TestS042_duplicate_at_a_roll(t *testing.T) {
+func TestDuplicateIsDetectedAtARoll(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 100}).open()
 	b := idempotent(1, 0, 0, 3, false)
@@ -236,7 +236,7 @@ func TestS042_duplicate_at_a_roll(t *testing.T) {
 }
 
 // A rejected batch does not advance the producer's sequence.
-func TestB062_rejected_batches_leave_no_trace(t *testing.T) {
+func TestRejectedBatchesLeaveNoTrace(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{})
 	f := x.onFault()
@@ -244,7 +244,7 @@ func TestB062_rejected_batches_leave_no_trace(t *testing.T) {
 	for range 3 {
 		f.Add(vfs.Rule{Kind: vfs.OpWrite, Name: ".log", Short: 20})
 		if _, err := x.try(idempotent(1, 0, 0, 2, false), 0, AppendOptions{}); err == nil {
-			t.Fatal("no error")
+			t.Fatal("the append succeeded, want an error")
 		}
 	}
 	x.append(idempotent(1, 0, 0, 2, false))
@@ -302,11 +302,11 @@ func FuzzOffsetCheckpoint(f *testing.F) {
 	f.Add([]byte("0\n2\nt 0 5\nu-v 17 9\n"))
 	f.Add([]byte("9\n0\n"))
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m, err := parseCheckpoint(data)
+		m, err := ParseCheckpoint(data)
 		if err != nil {
 			return
 		}
-		again, err := parseCheckpoint(formatCheckpoint(m))
+		again, err := ParseCheckpoint(FormatCheckpoint(m))
 		if err != nil || len(again) != len(m) {
 			t.Fatalf("%v", err)
 		}
@@ -335,11 +335,11 @@ func TestOldRecordsDoNotExpireTheirProducer(t *testing.T) {
 	x.append(idempotent(1, 0, 0, 1, false)) // its timestamp is a year old
 	x.now = x.now.Add(999 * time.Millisecond)
 	if n := x.log.ExpireProducers(); n != 0 {
-		t.Errorf("%d producers expired", n)
+		t.Errorf("%d producers expired, want 0", n)
 	}
 	x.now = x.now.Add(time.Millisecond)
 	if n := x.log.ExpireProducers(); n != 1 {
-		t.Errorf("%d producers expired", n)
+		t.Errorf("%d producers expired, want 1", n)
 	}
 }
 
@@ -382,7 +382,7 @@ func TestProducerFloodNeverEvictsAnActiveProducer(t *testing.T) {
 	}
 	x.close()
 	if n := total.Count(); n != 20 {
-		t.Errorf("%d producers are remembered after one partition was closed", n)
+		t.Errorf("%d producers are remembered after one partition was closed, want 20", n)
 	}
 }
 
@@ -443,7 +443,7 @@ func TestRetriesOverARollAndAKill(t *testing.T) {
 		}
 	}
 	if info := x.append(idempotent(7, 0, 10, 1, false)); info.BaseOffset != 10 {
-		t.Errorf("the next is at %d", info.BaseOffset)
+		t.Errorf("the next is at %d, want 10", info.BaseOffset)
 	}
 }
 

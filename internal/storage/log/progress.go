@@ -3,10 +3,12 @@ package log
 import (
 	"fmt"
 	"path/filepath"
+	"slices"
 	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // progressEvery is the interval between progress messages during Load.
@@ -29,6 +31,7 @@ func (p LoadProgress) Percent() float64 {
 	if all == 0 {
 		return 100
 	}
+	// Bytes is an estimate, which recovery can exceed.
 	return min(100*float64(done)/float64(all), 100)
 }
 
@@ -70,6 +73,7 @@ func (d *Dirs) expect(ld *logDir, names []string) {
 	c := &d.loading
 	c.logs.Add(int64(len(names)))
 	if ld.clean {
+		// No log is scanned after a clean shutdown.
 		return
 	}
 	for _, name := range names {
@@ -86,16 +90,16 @@ func (d *Dirs) expect(ld *logDir, names []string) {
 
 // bytesFrom returns the total size of the segment containing offset point and all later ones.
 func bytesFrom(fsys vfs.FS, dir string, point int64) (total int64) {
-	names, err := fileNames(fsys, dir)
+	names, err := segment.ListFiles(fsys, dir)
 	if err != nil {
 		return 0 // Open will report the error
 	}
-	for i := len(names) - 1; i >= 0; i-- {
-		base, ok := fileOffset(names[i])
-		if !ok || names[i] != logName(base) {
+	for _, name := range slices.Backward(names) {
+		base, ok := segment.FileOffset(name)
+		if !ok || name != segment.LogName(base) {
 			continue
 		}
-		if info, err := fsys.Stat(filepath.Join(dir, names[i])); err == nil {
+		if info, err := fsys.Stat(filepath.Join(dir, name)); err == nil {
 			total += info.Size()
 		}
 		if base <= point {

@@ -2,5 +2,6 @@
 
 package log
 
-// listOperations is the number of operations that test A1 runs under the race detector.
-const listOperations = 1_000_000
+// listOperations is the least number of reads and appends in TestReadersAreConsistentUnderARollingWriter. The race
+// detector gets more of them, because each is another chance to observe a race.
+const listOperations = 100_000

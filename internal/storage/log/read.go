@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Data is a byte range of batches in a segment file. It is valid and immutable until its view is released.
@@ -28,7 +29,7 @@ func (d Data) ReadAll(buf []byte) ([]byte, error) {
 	if d.Length == 0 {
 		return buf[:0], nil
 	}
-	b, err := readBatch(d.File, d.Position, d.Length, buf)
+	b, err := segment.ReadBatch(d.File, d.Position, d.Length, buf)
 	return b, err
 }
 
@@ -42,16 +43,19 @@ const (
 // fetches it again, which can double the bytes sent. If a header cannot be read, Trimmed returns d.
 func (d Data) Trimmed() Data {
 	if d.FirstBatchSize < trimBatchSize || d.Length > trimHeaders*d.FirstBatchSize {
+		// The partial batch is a small share of the response, and not worth reading the headers.
 		return d
 	}
-	r := newHeaderReader(d.File, math.MaxInt64)
-	defer r.close()
+	// The last batch may extend beyond d, which must not count as torn.
+	r := segment.NewHeaderReader(d.File, math.MaxInt64)
+	defer r.Close()
 	for whole, i := d.FirstBatchSize, 0; whole < d.Length && i < trimHeaders; i++ {
-		b, err := r.header(d.Position + int64(whole))
+		b, err := r.Header(d.Position + int64(whole))
 		if err != nil {
 			break
 		}
 		if b.Length() > d.Length-whole {
+			// This is the partial batch.
 			d.Length = whole
 		}
 		whole += b.Length()
@@ -79,7 +83,9 @@ func (v *View) readFailed(err error) error {
 func (l *Log) readFailed(se *StorageError) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failed == nil && !l.closed && !outOfHandles(se.Err) && !errors.Is(se.Err, ErrClosed) {
+	// A lack of file descriptors passes, and a view that outlives its log says nothing about the disk.
+	diskFailed := !outOfHandles(se.Err) && !errors.Is(se.Err, ErrClosed)
+	if l.usable() == nil && diskFailed {
 		_ = l.offline(se.Op, se.Err)
 	}
 }
@@ -104,21 +110,30 @@ func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
 	}
 	floor, damaged := seg.unreadableAround(offset)
 	if damaged != nil && damaged.from <= max(offset, seg.base) {
-		return located{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: errDamaged}
+		// The offset is in known damage. Skipping to the next intact batch would hide the loss from the reader.
+		return located{}, false, &CorruptError{
+			Dir: v.dir, Segment: segment.LogName(seg.base), Offset: offset, Err: errDamaged,
+		}
 	}
 	pos, err := st.offsets.Lookup(offset - seg.base)
 	if err != nil || pos < floor {
+		// The index only saves time. Without it, or if it leads across damage, the headers are read from floor on.
 		pos = floor
 	}
 	b, ok, err = v.scan(i, pos, offset)
-	if pos > floor && (errors.Is(err, errTorn) || !ok && err == nil || b.base > offset && pos == b.pos) {
+	// A wrong index entry leads into the middle of a batch, beyond the last one, or to a batch after the wanted one.
+	foundNothing := !ok && err == nil
+	mayHaveSkipped := b.base > offset && pos == b.pos
+	indexSuspect := errors.Is(err, segment.ErrTorn) || foundNothing || mayHaveSkipped
+	if pos > floor && indexSuspect {
 		b, ok, err = v.scan(i, floor, offset)
 	}
 	switch {
 	case err == nil:
 		return b, ok, nil
-	case errors.Is(err, errTorn):
-		return located{}, false, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: err}
+	case errors.Is(err, segment.ErrTorn):
+		// An invalid header is damage in this log. Only an I/O error takes the directory offline.
+		return located{}, false, &CorruptError{Dir: v.dir, Segment: segment.LogName(seg.base), Offset: offset, Err: err}
 	default:
 		return located{}, false, v.readFailed(err)
 	}
@@ -126,10 +141,10 @@ func (v *View) locate(i int, offset int64) (b located, ok bool, err error) {
 
 // scan walks batch headers from pos to the first batch whose last offset is >= offset.
 func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
-	r := newHeaderReader(v.list.segs[i].file, v.state(i).size)
-	defer r.close()
+	r := segment.NewHeaderReader(v.list.segs[i].file, v.state(i).size)
+	defer r.Close()
 	for {
-		b, err := r.header(pos)
+		b, err := r.Header(pos)
 		if err == io.EOF {
 			return located{}, false, nil
 		}
@@ -138,8 +153,8 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 		}
 		if b.LastOffset() >= offset {
 			return located{
-				pos, b.Length(), b.BaseOffset(), b.LastOffset(), b.MaxTimestamp(), b.PartitionLeaderEpoch(),
-				b.IsControl(),
+				pos: pos, size: b.Length(), base: b.BaseOffset(), last: b.LastOffset(),
+				maxTimestamp: b.MaxTimestamp(), epoch: b.PartitionLeaderEpoch(), control: b.IsControl(),
 			}, true, nil
 		}
 		pos += int64(b.Length())
@@ -163,10 +178,12 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 	}
 	bound = min(bound, v.EndOffset)
 	if offset >= bound {
+		// The offset is valid, but the reader may not see it yet.
 		return Data{}, nil
 	}
 	for i := v.list.find(offset); i < len(v.list.segs); i++ {
 		if v.list.segs[i].base >= bound {
+			// Compaction has removed everything from offset up to bound.
 			return Data{}, nil
 		}
 		first, ok, err := v.locate(i, offset)
@@ -174,9 +191,11 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 			return Data{}, err
 		}
 		if !ok {
+			// Compaction has removed the rest of this segment, so the read continues in the next one.
 			continue
 		}
 		if _, damaged := v.list.segs[i].unreadableAround(offset); damaged != nil && damaged.from <= bound {
+			// Serve the intact batches before the damage. The read that reaches it fails.
 			return v.list.segs[i].data(i, first, damaged.pos, maxBytes, minOneBatch), nil
 		}
 		end, err := v.endPosition(i, bound)
@@ -194,6 +213,7 @@ func (v *View) endPosition(i int, bound int64) (int64, error) {
 	if bound >= st.end {
 		return st.size, nil
 	}
+	// A batch that contains bound is excluded whole, because a reader would get all its records.
 	b, ok, err := v.locate(i, bound)
 	if err != nil || !ok {
 		return st.size, err
@@ -201,12 +221,13 @@ func (v *View) endPosition(i int, bound int64) (int64, error) {
 	return b.pos, nil
 }
 
-func (s *segment) data(i int, first located, end int64, maxBytes int, minOneBatch bool) Data {
+func (s *logSegment) data(i int, first located, end int64, maxBytes int, minOneBatch bool) Data {
 	if end < first.pos+int64(first.size) {
 		return Data{} // bound lies inside the first batch
 	}
 	length := int(min(end-first.pos, int64(max(maxBytes, 0))))
 	if length < first.size {
+		// A response with only part of a batch would give the reader nothing to advance by (KIP-74).
 		if !minOneBatch {
 			return Data{}
 		}
@@ -236,12 +257,16 @@ func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) 
 			break
 		}
 		i := v.list.find(offset)
-		switch b, ok, err := v.locate(i, offset); {
-		case err != nil, !ok && i+1 == len(v.list.segs):
+		b, ok, err := v.locate(i, offset)
+		isLastSegment := i+1 == len(v.list.segs)
+		switch {
+		case err != nil, !ok && isLastSegment:
+			// There may be records, but their time is unknown.
 			return -1, true
 		case !ok: // compaction removed the rest of the segment
 			offset = v.list.segs[i+1].base
 		case b.control:
+			// A marker is not a record that a consumer waits for.
 			offset = b.last + 1
 		default:
 			return max(b.maxTimestamp, -1), b.base < bound
@@ -250,8 +275,8 @@ func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) 
 	return -1, true
 }
 
-// TimestampAt returns the largest timestamp (Unix ms) of the local batch that contains offset, or -1 if there is none or
-// it cannot be read.
+// TimestampAt returns the largest timestamp (Unix ms) of the local batch that contains offset, or -1 if there is none
+// or it cannot be read.
 func (v *View) TimestampAt(offset int64) int64 {
 	if v.usable() != nil || offset < v.LocalLogStartOffset {
 		return -1
@@ -269,9 +294,11 @@ func (v *View) OffsetForTime(ts, bound int64) (f Found, ok bool, err error) {
 	}
 	for i := v.list.find(v.LocalLogStartOffset); i < len(v.list.segs); i++ {
 		if v.maxTimestamp(i).timestamp < ts {
+			// Timestamps need not increase, so every segment is considered, but this one has no match.
 			continue
 		}
 		f, ok, err = v.findTime(i, ts)
+		// If nothing was found, the segment's matching records are below the log start offset, and the search goes on.
 		if err != nil || ok {
 			return f, ok && f.Offset < bound, err
 		}
@@ -283,54 +310,56 @@ func (v *View) findTime(i int, ts int64) (Found, bool, error) {
 	seg, st := v.list.segs[i], v.state(i)
 	rel, err := st.times.Lookup(ts)
 	if err != nil {
+		// The index only saves time, so search the whole segment.
 		rel = 0
 	}
 	first, ok, err := v.locate(i, max(seg.base+rel, v.LocalLogStartOffset))
 	if err != nil || !ok {
 		return Found{}, false, err
 	}
-	r := newHeaderReader(seg.file, st.size)
-	defer r.close()
+	r := segment.NewHeaderReader(seg.file, st.size)
+	defer r.Close()
 	for pos, next := first.pos, first.base; ; {
-		h, err := r.header(pos)
+		header, err := r.Header(pos)
 		if err == io.EOF {
 			return Found{}, false, nil
 		}
 		if err != nil {
 			return Found{}, false, v.headerError(seg, next, err)
 		}
-		if h.MaxTimestamp() >= ts {
-			f, ok, err := v.firstRecord(seg, pos, h.Length(), ts)
+		if header.MaxTimestamp() >= ts {
+			// The record with that timestamp may be below the log start offset, and then the search goes on.
+			f, ok, err := v.firstRecord(seg, pos, header.Length(), ts)
 			if err != nil || ok {
 				return f, ok, err
 			}
 		}
-		pos, next = pos+int64(h.Length()), h.NextOffset()
+		pos, next = pos+int64(header.Length()), header.NextOffset()
 	}
 }
 
 // headerError classifies a failure to read the header of the batch that is expected at offset.
-func (v *View) headerError(seg *segment, offset int64, err error) error {
-	if errors.Is(err, errTorn) {
-		return &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: offset, Err: err}
+func (v *View) headerError(seg *logSegment, offset int64, err error) error {
+	if errors.Is(err, segment.ErrTorn) {
+		return &CorruptError{Dir: v.dir, Segment: segment.LogName(seg.base), Offset: offset, Err: err}
 	}
 	return v.readFailed(err)
 }
 
 // firstRecord finds the first record of a batch with a timestamp of at least ts and not below the log start.
-func (v *View) firstRecord(seg *segment, pos int64, size int, ts int64) (Found, bool, error) {
-	b, err := readBatch(seg.file, pos, size, nil)
+func (v *View) firstRecord(seg *logSegment, pos int64, size int, ts int64) (Found, bool, error) {
+	b, err := segment.ReadBatch(seg.file, pos, size, nil)
 	if err != nil {
 		return Found{}, false, v.readFailed(err)
 	}
 	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
 			return Found{}, false, &CorruptError{
-				Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err,
+				Dir: v.dir, Segment: segment.LogName(seg.base), Offset: b.BaseOffset(), Err: err,
 			}
 		}
-		if t, o := r.Timestamp, r.Offset; t >= ts && o >= v.LocalLogStartOffset {
-			return Found{Offset: o, Timestamp: t, Epoch: b.PartitionLeaderEpoch()}, true, nil
+		if r.Timestamp >= ts && r.Offset >= v.LocalLogStartOffset {
+			return Found{Offset: r.Offset, Timestamp: r.Timestamp, Epoch: b.PartitionLeaderEpoch()}, true, nil
 		}
 	}
 	return Found{}, false, nil
@@ -344,21 +373,13 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	}
 	best, largest := -1, timestampOffset{record.NoTimestamp, -1}
 	for i := v.list.find(v.LocalLogStartOffset); i < len(v.list.segs); i++ {
-		l := v.maxTimestamp(i)
-		if v.list.segs[i].base < v.LocalLogStartOffset && l.timestamp >= 0 {
-			// DeleteRecords may have removed that record, even from the middle of a batch.
-			b, ok, err := v.locate(i, l.offset)
-			if err != nil {
-				return Found{}, false, err
-			}
-			if !ok || b.base < v.LocalLogStartOffset {
-				if l, err = v.maxTimestampFrom(i, v.LocalLogStartOffset); err != nil {
-					return Found{}, false, err
-				}
-			}
+		candidate, err := v.maxUndeletedTimestamp(i)
+		if err != nil {
+			return Found{}, false, err
 		}
-		if l.timestamp > largest.timestamp {
-			best, largest = i, l
+		// Of equal timestamps, the one with the lowest offset wins.
+		if candidate.timestamp > largest.timestamp {
+			best, largest = i, candidate
 		}
 	}
 	if best < 0 {
@@ -376,6 +397,24 @@ func (v *View) MaxTimestamp(bound int64) (f Found, ok bool, err error) {
 	return f, ok && f.Offset < bound, err
 }
 
+// maxUndeletedTimestamp returns the max timestamp of segment i at or above the local log start offset.
+func (v *View) maxUndeletedTimestamp(i int) (timestampOffset, error) {
+	largest := v.maxTimestamp(i)
+	partlyDeleted := v.list.segs[i].base < v.LocalLogStartOffset
+	if !partlyDeleted || largest.timestamp < 0 {
+		return largest, nil
+	}
+	// DeleteRecords may have removed that record, even from the middle of a batch.
+	b, ok, err := v.locate(i, largest.offset)
+	if err != nil {
+		return largest, err
+	}
+	if ok && b.base >= v.LocalLogStartOffset {
+		return largest, nil
+	}
+	return v.maxTimestampFrom(i, v.LocalLogStartOffset)
+}
+
 // maxTimestampFrom returns the max timestamp in segment i at or above offset.
 func (v *View) maxTimestampFrom(i int, offset int64) (timestampOffset, error) {
 	seg, st := v.list.segs[i], v.state(i)
@@ -384,41 +423,42 @@ func (v *View) maxTimestampFrom(i int, offset int64) (timestampOffset, error) {
 	if err != nil || !ok {
 		return largest, err
 	}
-	r := newHeaderReader(seg.file, st.size)
-	defer r.close()
+	r := segment.NewHeaderReader(seg.file, st.size)
+	defer r.Close()
 	for pos, next := first.pos, first.base; ; {
-		h, err := r.header(pos)
+		header, err := r.Header(pos)
 		if err == io.EOF {
 			return largest, nil
 		}
 		if err != nil {
 			return largest, v.headerError(seg, next, err)
 		}
-		if t := h.MaxTimestamp(); t > largest.timestamp {
-			last := h.LastOffset()
-			if h.BaseOffset() < offset {
-				if t, err = v.maxRecordTimestamp(seg, pos, h.Length(), offset); err != nil {
+		if timestamp := header.MaxTimestamp(); timestamp > largest.timestamp {
+			last := header.LastOffset()
+			if header.BaseOffset() < offset {
+				// The header's timestamp may be that of a record below offset.
+				if timestamp, err = v.maxRecordTimestamp(seg, pos, header.Length(), offset); err != nil {
 					return largest, err
 				}
 			}
-			if t > largest.timestamp {
-				largest = timestampOffset{t, last}
+			if timestamp > largest.timestamp {
+				largest = timestampOffset{timestamp, last}
 			}
 		}
-		pos, next = pos+int64(h.Length()), h.NextOffset()
+		pos, next = pos+int64(header.Length()), header.NextOffset()
 	}
 }
 
 // maxRecordTimestamp returns the max timestamp of the batch's records at or above offset, or -1.
-func (v *View) maxRecordTimestamp(seg *segment, pos int64, size int, offset int64) (int64, error) {
-	b, err := readBatch(seg.file, pos, size, nil)
+func (v *View) maxRecordTimestamp(seg *logSegment, pos int64, size int, offset int64) (int64, error) {
+	b, err := segment.ReadBatch(seg.file, pos, size, nil)
 	if err != nil {
 		return 0, v.readFailed(err)
 	}
 	largest := record.NoTimestamp
 	for r, err := range b.Stamps(record.Limits{}) {
 		if err != nil {
-			return 0, &CorruptError{Dir: v.dir, Segment: logName(seg.base), Offset: b.BaseOffset(), Err: err}
+			return 0, &CorruptError{Dir: v.dir, Segment: segment.LogName(seg.base), Offset: b.BaseOffset(), Err: err}
 		}
 		if r.Offset >= offset {
 			largest = max(largest, r.Timestamp)
@@ -441,6 +481,7 @@ func (v *View) UpperBound(d Data) (int64, error) {
 	case ok:
 		return v.list.segs[d.segment].base + rel, nil
 	case d.segment+1 < len(v.list.segs):
+		// No index entry follows d, but a read never spans segments.
 		return v.list.segs[d.segment+1].base, nil
 	default:
 		return v.EndOffset, nil
@@ -456,6 +497,7 @@ func (v *View) AbortedTxns(start, end int64) []AbortedTxn {
 				out = append(out, AbortedTxn{e.ProducerID, e.FirstOffset})
 			}
 			if e.LastStableOffset >= end {
+				// Every transaction that began below end was complete at this marker, so no later entry can overlap.
 				return out
 			}
 		}

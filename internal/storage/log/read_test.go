@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 func (x *tester) read(offset, bound int64, maxBytes int, minOne bool) []record.Batch {
@@ -34,8 +35,9 @@ func (x *tester) read(offset, bound int64, maxBytes int, minOne bool) []record.B
 // reopenWithoutIndexes closes the log, deletes its index files and reopens it.
 func (x *tester) reopenWithoutIndexes() {
 	x.close()
-	for _, n := range must(fileNames(x.fs, x.dir)) {
-		if o, ok := fileOffset(n); ok && n != logName(o) && n != snapshotName(o) && n != txnName(o) {
+	for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
+		if o, ok := segment.FileOffset(n); ok && n != segment.LogName(o) && n != segment.SnapshotName(o) &&
+			n != segment.TxnIndexName(o) {
 			x.remove(n)
 		}
 	}
@@ -43,7 +45,7 @@ func (x *tester) reopenWithoutIndexes() {
 }
 
 // A fetch from the middle of a batch returns the whole batch.
-func TestS043_whole_batch(t *testing.T) {
+func TestReadInsideABatchReturnsTheWholeBatch(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	x.append(batch(10, 400, ts0))
@@ -51,12 +53,12 @@ func TestS043_whole_batch(t *testing.T) {
 		if b := x.read(5, 10, 1000, true); len(b) != 1 || b[0].BaseOffset() != 0 {
 			t.Errorf("%d batches", len(b))
 		}
-		x.reopenWithoutIndexes() // S-050
+		x.reopenWithoutIndexes()
 	}
 }
 
 // maxBytes may truncate a later batch, but never the first.
-func TestS044_limits(t *testing.T) {
+func TestByteLimitNeverCutsTheFirstBatch(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	for range 3 {
@@ -92,7 +94,7 @@ func TestS044_limits(t *testing.T) {
 }
 
 // A read stops at the end of a segment. A read inside an offset gap returns the next batch.
-func TestS045_across_segments_and_holes(t *testing.T) {
+func TestReadStopsAtSegmentEndsAndSkipsGaps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1000, IndexIntervalBytes: 200}).open()
 	for _, base := range []int64{0, 10, 20, 40, 50, 90, 100} {
@@ -113,7 +115,7 @@ func TestS045_across_segments_and_holes(t *testing.T) {
 			}
 		}
 		if got := fmt.Sprint(x.offsets()); got != "[0 10 20 40 50 90 100]" {
-			t.Errorf("batches %s", got)
+			t.Errorf("batches %s, want [0 10 20 40 50 90 100]", got)
 		}
 		x.reopenWithoutIndexes()
 		x.log.SetHighWatermark(110)
@@ -121,7 +123,7 @@ func TestS045_across_segments_and_holes(t *testing.T) {
 }
 
 // A range that holds only markers and emptied batches is returned, so that readers can pass it.
-func TestS046_only_markers(t *testing.T) {
+func TestRangeOfOnlyMarkersIsReturned(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	empty := record.EmptyBatch(batch(3, 200, ts0))
@@ -136,7 +138,7 @@ func TestS046_only_markers(t *testing.T) {
 }
 
 // Two interleaved transactions yield the expected last stable offsets and aborted transaction lists.
-func TestS047_S038_transactions(t *testing.T) {
+func TestInterleavedTransactionsHaveTheExpectedStableOffsets(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open(startAt(10))
 	lso := func(hw, want int64) {
@@ -174,11 +176,11 @@ func TestS047_S038_transactions(t *testing.T) {
 			}
 		}
 		if got := v.AbortedTxns(19, 20); got == nil {
-			t.Error("none is a null list")
+			t.Error("AbortedTxns returned nil, want an empty list")
 		}
 		v.Release()
 		x.close()
-		entries, err := index.ParseTxnIndex(x.file(txnName(10)), 10)
+		entries, err := index.ParseTxnIndex(x.file(segment.TxnIndexName(10)), 10)
 		if err != nil || fmt.Sprint(entries) != "[{1 10 18 15}]" {
 			t.Errorf("transaction index %v, %v", entries, err)
 		}
@@ -188,7 +190,7 @@ func TestS047_S038_transactions(t *testing.T) {
 
 // An aborted transaction is indexed, in Kafka's format, in the segment of its marker. The entry is rebuilt after a
 // crash.
-func TestS025_abort_across_segments(t *testing.T) {
+func TestAbortIsIndexedInTheSegmentOfItsMarker(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 800}).open(startAt(100))
 	x.append(idempotent(4000, 5, 0, 5, true))
@@ -199,21 +201,22 @@ func TestS025_abort_across_segments(t *testing.T) {
 	x.end(marker(4000, 5, true, 3)) // a commit adds no entry
 	x.close()
 	want := unhex("0000 0000000000000fa0 0000000000000064 0000000000000069 000000000000006a")
-	if got := x.file(txnName(105)); !slices.Equal(got, want) {
+	if got := x.file(segment.TxnIndexName(105)); !slices.Equal(got, want) {
 		t.Errorf("transaction index %x", got)
 	}
-	if x.exists(txnName(100)) {
-		t.Error("the data's segment has an index")
+	if x.exists(segment.TxnIndexName(100)) {
+		t.Error("the data's segment has a transaction index, want it only in the marker's segment")
 	}
-	x.remove(txnName(105))
+	x.remove(segment.TxnIndexName(105))
 	x.open(recoverFrom(100))
-	if got := fmt.Sprint(must(index.ParseTxnIndex(x.file(txnName(105)), 105))); got != "[{4000 100 105 106}]" {
-		t.Errorf("rebuilt: %s", got)
+	if got := fmt.Sprint(must(index.ParseTxnIndex(x.file(segment.TxnIndexName(105)),
+		105))); got != "[{4000 100 105 106}]" {
+		t.Errorf("rebuilt: %s, want [{4000 100 105 106}]", got)
 	}
 }
 
 // Timestamp and max timestamp lookups return the first matching record in offset order.
-func TestS048_by_time(t *testing.T) {
+func TestLookupByTimeReturnsTheFirstMatch(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	put := func(ts ...int64) {
@@ -273,9 +276,8 @@ func TestS048_by_time(t *testing.T) {
 	}
 }
 
-// S-050: deleting any or all index files, after a clean or unclean shutdown, does not change the results of S-043 to
-// S-048.
-func TestS050_index_files_deleted(t *testing.T) {
+// Deleting any or all index files, after a clean or unclean shutdown, does not change the results of reads.
+func TestDeletedIndexFilesChangeNoResult(t *testing.T) {
 	t.Parallel()
 	write := func() *tester {
 		x := newTester(t, Config{SegmentBytes: 2500, IndexIntervalBytes: 300}).open()
@@ -333,7 +335,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 			end := x.leo()
 			x.close()
 			gone := 0
-			for _, n := range must(fileNames(x.fs, x.dir)) {
+			for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
 				if slices.ContainsFunc(kinds, func(kind string) bool {
 					return strings.HasSuffix(n, kind) && len(n) == 20+len(kind)
 				}) {
@@ -357,7 +359,7 @@ func TestS050_index_files_deleted(t *testing.T) {
 
 // Timestamp lookups skip records without timestamps. If all lack one, the max timestamp lookup returns the first record
 // and retention uses the file's modification time.
-func TestS049_no_timestamps(t *testing.T) {
+func TestLookupSkipsRecordsWithoutTimestamps(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 200, RetentionMs: 1000}).open()
 	for range 4 {
@@ -372,10 +374,10 @@ func TestS049_no_timestamps(t *testing.T) {
 	}
 	v.Release()
 	if n := must(x.log.Retain(x.now)); n != 0 {
-		t.Errorf("%d segments went at once", n)
+		t.Errorf("%d segments were deleted at once, want 0", n)
 	}
 	if n := must(x.log.Retain(x.now.Add(1001 * time.Millisecond))); n != 4 {
-		t.Errorf("%d segments went", n)
+		t.Errorf("%d segments were deleted, want 4", n)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 const recoveredBytes = 256 << 20
@@ -49,10 +50,10 @@ func BenchmarkRecovery(b *testing.B) {
 func BenchmarkChecksum(b *testing.B) {
 	dir := writtenLog(b)
 	table := crc32.MakeTable(crc32.Castagnoli)
-	buf := make([]byte, scanBufSize)
+	buf := make([]byte, segment.ScanBufSize)
 	b.SetBytes(recoveredBytes)
 	for b.Loop() {
-		f, err := os.Open(dir + "/" + logName(0))
+		f, err := os.Open(dir + "/" + segment.LogName(0))
 		if err != nil {
 			b.Fatal(err)
 		}

@@ -7,6 +7,7 @@ import (
 	"math"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // The CRC of a batch does not cover its base offset, length or leader epoch, so the bytes alone cannot tell damage from
@@ -42,87 +43,48 @@ func (d *loader) isCleanEnd(end int64) bool {
 	return point <= 0 || point == end
 }
 
-// flushedBoundary returns the recovery point if a batch or segment must end exactly there, and otherwise -1. The log
-// start offset can raise it to the middle of a batch, and Kafka may compact the batch that ended there.
-func flushedBoundary(recoveryPoint, logStart, cleanedTo int64) int64 {
-	if logStart < recoveryPoint && cleanedTo <= recoveryPoint {
-		return recoveryPoint
-	}
-	return -1
-}
-
 // headerDamaged reports whether the base offset or leader epoch of b, which its CRC does not cover, may be damaged.
-// batches has just read b from segment i; next and lastEpoch are those after the batch before it.
-func (d *loader) headerDamaged(i int, b record.Batch, batches *batchScanner, next int64, lastEpoch int32) (bool, error) {
+// batches has just read b from segment i, and order describes the batches before it.
+func (d *loader) headerDamaged(i int, b record.Batch, batches *segment.BatchScanner, order scanOrder) (bool, error) {
+	next, lastEpoch := order.next, order.lastEpoch
 	o := &d.l.o
-	flushed, afterGap := next < o.RecoveryPoint, b.BaseOffset() > next
-	if flushed && afterGap && i+1 < len(d.segs) && b.LastOffset() >= d.segs[i+1].base {
+	flushed := next < o.RecoveryPoint
+	afterGap := b.BaseOffset() > next
+	reachesNextSegment := i+1 < len(d.segs) && b.LastOffset() >= d.segs[i+1].base
+	if flushed && afterGap && reachesNextSegment {
+		// Compaction makes gaps, but never moves a batch into the offsets of the next segment.
 		return true, nil
 	}
-	boundary := flushedBoundary(o.RecoveryPoint, o.LogStart, o.CleanedTo)
-	if raised, err := baseOffsetRaised(b, batches, next, boundary); raised || err != nil {
+	boundary := segment.FlushedBoundary(o.RecoveryPoint, o.LogStart, o.CleanedTo)
+	if raised, err := segment.BaseOffsetRaised(b, batches, next, boundary); raised || err != nil {
 		return raised, err
 	}
-	_, differs := epochDiffers(d.checkpoint, o.LogStart, b)
-	if !flushed && !differs {
+	_, contradictsCheckpoint := segment.EpochDiffers(d.checkpoint, o.LogStart, b)
+	if !flushed && !contradictsCheckpoint {
+		// The remaining checks need the recovery point or the epoch checkpoint as evidence.
 		return false, nil
 	}
-	following, err := batches.peek()
+	following, err := batches.Peek()
 	if err != nil {
 		return false, err
 	}
-	if !flushed { // the epoch checkpoint may not cover b, so the batch after it must contradict it too
-		if following == nil || following.PartitionLeaderEpoch() < max(lastEpoch, 0) ||
-			following.PartitionLeaderEpoch() >= b.PartitionLeaderEpoch() {
+	if !flushed {
+		// A power loss may have taken the epoch of b from the checkpoint, so the batch after b must contradict it too.
+		if following == nil {
 			return false, nil
 		}
-		return nextIsIntact(batches)
+		followingEpoch := following.PartitionLeaderEpoch()
+		onlyBIsTooHigh := max(lastEpoch, 0) <= followingEpoch && followingEpoch < b.PartitionLeaderEpoch()
+		if !onlyBIsTooHigh {
+			return false, nil
+		}
+		return segment.NextIsIntact(batches)
 	}
-	if (afterGap || d.l.config.Load().Cleanup.Compacts()) && stopsShort(b, following, boundary) {
+	mayHaveGaps := afterGap || d.l.config.Load().Cleanup.Compacts()
+	if mayHaveGaps && segment.StopsShort(b, following, boundary) {
 		return true, nil // b may have been lowered into a gap
 	}
-	return differs && epochStandsAlone(b, following, lastEpoch), nil
-}
-
-// stopsShort reports whether b ends below boundary, the result of flushedBoundary, although the following header, which
-// may be nil, is not that of a flushed batch after b. One of the two is damaged or missing.
-func stopsShort(b, following record.Batch, boundary int64) bool {
-	return b.NextOffset() < boundary &&
-		(following == nil || following.BaseOffset() < b.NextOffset() || following.BaseOffset() >= boundary)
-}
-
-// baseOffsetRaised reports whether the gap between next and b, which batches has just read, is due to a damaged base
-// offset rather than to compaction. That shows if b skips boundary, the result of flushedBoundary, or overlaps an intact
-// batch after it.
-func baseOffsetRaised(b record.Batch, batches *batchScanner, next, boundary int64) (bool, error) {
-	if b.BaseOffset() <= next {
-		return false, nil
-	}
-	if next < boundary && boundary < b.NextOffset() {
-		return true, nil
-	}
-	following, err := batches.peek()
-	if following == nil || following.BaseOffset() <= next+int64(b.LastOffsetDelta()) ||
-		following.BaseOffset() >= b.NextOffset() {
-		return false, err
-	}
-	return nextIsIntact(batches)
-}
-
-// nextIsIntact reports whether the next batch of batches is valid, without advancing. A torn header can have any values.
-func nextIsIntact(batches *batchScanner) (bool, error) {
-	_, err := (&batchScanner{file: batches.file, pos: batches.pos, end: batches.end}).next()
-	if errors.Is(err, errTorn) {
-		return false, nil
-	}
-	return err == nil, err
-}
-
-// epochStandsAlone reports whether neither neighbour of b has its leader epoch. If the epoch checkpoint disagrees with
-// such a batch, the batch is taken to be the damaged one.
-func epochStandsAlone(b, following record.Batch, lastEpoch int32) bool {
-	e := b.PartitionLeaderEpoch()
-	return e != lastEpoch && (following == nil || following.PartitionLeaderEpoch() != e)
+	return contradictsCheckpoint && segment.EpochStandsAlone(b, following, lastEpoch), nil
 }
 
 // protectFlushed is called before recovery ends the log after the valid batches of segment i, which invalid more bytes
@@ -137,12 +99,16 @@ func (d *loader) protectFlushed(i int, invalid int64) error {
 	}
 	switch {
 	case max(valid.end, l.o.LogStart) >= l.o.RecoveryPoint:
+		// Only unflushed or deleted records are lost, as after any crash.
 		return nil
 	case !l.o.LastCopy && invalid == 0 && i+1 >= len(d.segs):
+		// Flushed records are missing, but recovery removes no bytes, so there is nothing to copy.
 		return nil
 	case !l.o.LastCopy:
+		// Another replica leads, so the log is truncated and fetches the records again.
 		return d.keepCopies(i)
 	}
+	// The log stays as it is. Describe what it would hold without the damage.
 	intact, err := d.intactAfter(i, valid.size, valid.end)
 	if err != nil {
 		return err
@@ -150,14 +116,16 @@ func (d *loader) protectFlushed(i int, invalid int64) error {
 	damage := &DamagedFlushedError{
 		EndOffset: max(intact.end, l.o.RecoveryPoint), LastEpoch: intact.lastEpoch, From: max(valid.end, l.o.LogStart),
 	}
-	if e, ok := l.epochs.ForOffset(damage.EndOffset - 1); ok {
+	if e, ok := l.epochs.cache.ForOffset(damage.EndOffset - 1); ok {
+		// The last flushed batches may be the damaged ones, so that only the checkpoint knows their epoch.
 		damage.LastEpoch = max(damage.LastEpoch, e)
 	}
 	damage.To = damage.EndOffset
 	if intact.first > damage.From {
+		// The damage ends before the end of the log.
 		damage.To = intact.first
 	}
-	return &CorruptError{Dir: l.o.Dir, Segment: logName(base), Offset: valid.end, Err: damage}
+	return &CorruptError{Dir: l.o.Dir, Segment: segment.LogName(base), Offset: valid.end, Err: damage}
 }
 
 // intactBatches describes the intact batches that follow an invalid one.
@@ -175,28 +143,33 @@ func (d *loader) intactAfter(i int, pos, offset int64) (intactBatches, error) {
 		if err != nil {
 			return found, err
 		}
-		batches := &batchScanner{file: seg.file, end: size}
+		batches := &segment.BatchScanner{File: seg.file, End: size}
 		for invalid := k == 0; ; {
 			if invalid {
-				if pos, _, err = findIntact(seg.file, pos, size, found.end, seg.base+math.MaxInt32); err != nil {
+				// The length of an invalid batch cannot be trusted, so search for the next intact one.
+				pos, _, err = segment.FindIntact(seg.file, pos, size, found.end, seg.base+math.MaxInt32)
+				if err != nil {
 					return found, err
 				}
-				batches = &batchScanner{file: seg.file, pos: pos, end: size}
+				batches = &segment.BatchScanner{File: seg.file, Pos: pos, End: size}
 			}
-			pos = batches.pos
-			b, err := batches.next()
+			pos = batches.Pos
+			b, err := batches.Next()
 			if err == io.EOF {
 				break
 			}
-			if invalid = errors.Is(err, errTorn); err == nil {
-				if found.first < 0 {
-					found.first = b.BaseOffset()
-				}
-				found.end = max(found.end, b.NextOffset())
-				found.lastEpoch = max(found.lastEpoch, b.PartitionLeaderEpoch())
-			} else if !invalid {
+			invalid = errors.Is(err, segment.ErrTorn)
+			if invalid {
+				continue
+			}
+			if err != nil {
 				return found, err
 			}
+			if found.first < 0 {
+				found.first = b.BaseOffset()
+			}
+			found.end = max(found.end, b.NextOffset())
+			found.lastEpoch = max(found.lastEpoch, b.PartitionLeaderEpoch())
 		}
 	}
 	return found, nil
@@ -206,16 +179,16 @@ func (d *loader) intactAfter(i int, pos, offset int64) (intactBatches, error) {
 func (d *loader) keepCopies(i int) error {
 	l, now := d.l, d.l.now()
 	for _, seg := range d.segs[i:] {
-		path := corruptName(l.path(logName(seg.base)), now)
+		path := segment.CorruptName(l.path(segment.LogName(seg.base)), now)
 		size, err := seg.file.Size()
 		if err == nil {
-			err = copyFile(l.o.FS, seg.file, size, path)
+			err = segment.CopyFile(l.o.FS, seg.file, size, path)
 		}
 		if err != nil {
 			_ = l.o.FS.Remove(path) // the original is unchanged
 			return fmt.Errorf("keep a copy of a damaged segment: %w", err)
 		}
 	}
-	d.kept = corruptName("*.log", now)
+	d.kept = segment.CorruptName("*.log", now)
 	return l.o.FS.SyncDir(l.o.Dir)
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // storedBatch is an undamaged batch and its place in the log.
@@ -81,7 +82,7 @@ func newStoppedLog(t *testing.T, shape, stop string) *stoppedLog {
 			roll()
 		}
 		if strings.Contains(stop, "torn") {
-			s.put(logName(last.segment), s.file(logName(last.segment))[:last.pos+len(last.Batch)-5])
+			s.put(segment.LogName(last.segment), s.file(segment.LogName(last.segment))[:last.pos+len(last.Batch)-5])
 		} else {
 			s.end = s.leo()
 		}
@@ -99,7 +100,7 @@ func (s *stoppedLog) reopen(x *tester, lastCopy bool) (err error) {
 // segments returns the content of the .log files.
 func (x *tester) segments() map[string]string {
 	files := map[string]string{}
-	for _, name := range must(fileNames(x.fs, x.dir)) {
+	for _, name := range must(segment.ListFiles(x.fs, x.dir)) {
 		if strings.HasSuffix(name, ".log") {
 			files[name] = string(x.file(name))
 		}
@@ -238,11 +239,15 @@ func TestNoFlippedBitInFlushedDataReusesOffsetsOrDiscardsTheLastCopy(t *testing.
 func TestALastCopyWithMissingFlushedDataStaysOfflineUntilItIsSalvaged(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(x *tester){
-		"ends inside a batch":   func(x *tester) { x.put(logName(12), x.file(logName(12))[:3*replicaBatch+70]) },
-		"ends after a batch":    func(x *tester) { x.put(logName(12), x.file(logName(12))[:3*replicaBatch]) },
-		"empty active segment":  func(x *tester) { x.put(logName(12), nil) },
-		"active segment lost":   func(x *tester) { x.remove(logName(12)) },
-		"all segments are lost": func(x *tester) { x.remove(logName(0)); x.remove(logName(12)) },
+		"ends inside a batch": func(x *tester) {
+			x.put(segment.LogName(12), x.file(segment.LogName(12))[:3*replicaBatch+70])
+		},
+		"ends after a batch": func(x *tester) {
+			x.put(segment.LogName(12), x.file(segment.LogName(12))[:3*replicaBatch])
+		},
+		"empty active segment":  func(x *tester) { x.put(segment.LogName(12), nil) },
+		"active segment lost":   func(x *tester) { x.remove(segment.LogName(12)) },
+		"all segments are lost": func(x *tester) { x.remove(segment.LogName(0)); x.remove(segment.LogName(12)) },
 	} {
 		for _, wasClean := range []bool{true, false} {
 			s := &stoppedLog{tester: newReplica(t, 3).close(), flushed: 24, clean: wasClean}
@@ -295,9 +300,13 @@ func TestNoCrashMakesAHealthyLogLookDamaged(t *testing.T) {
 	t.Parallel()
 	tp := kafka.TopicPartition{Topic: "t"}
 	for name, act := range map[string]func(b *broker, f *vfs.Fault, l *Log) error{
-		"truncation":        func(_ *broker, _ *vfs.Fault, l *Log) error { return l.TruncateTo(3, "test") },
-		"restart below":     func(_ *broker, _ *vfs.Fault, l *Log) error { return l.TruncateFullyAndStartAt(2, "test") },
-		"restart above":     func(_ *broker, _ *vfs.Fault, l *Log) error { return l.TruncateFullyAndStartAt(99, "test") },
+		"truncation": func(_ *broker, _ *vfs.Fault, l *Log) error { return l.TruncateTo(3, "test") },
+		"restart below": func(_ *broker, _ *vfs.Fault, l *Log) error {
+			return l.TruncateFullyAndStartAt(2, "test")
+		},
+		"restart above": func(_ *broker, _ *vfs.Fault, l *Log) error {
+			return l.TruncateFullyAndStartAt(99, "test")
+		},
 		"log start advance": func(_ *broker, _ *vfs.Fault, l *Log) error { return l.AdvanceLogStart(17, "test") },
 		"truncation below the log start": func(_ *broker, _ *vfs.Fault, l *Log) error {
 			return errors.Join(l.AdvanceLogStart(17, "test"), l.TruncateTo(7, "test"))

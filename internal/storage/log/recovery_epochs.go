@@ -6,31 +6,36 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // readEpochs loads the leader epoch checkpoint. A corrupt file is renamed and kept for diagnosis.
-func (d *loader) readEpochs(haveData bool) error {
+func (d *loader) readEpochs(segments int) error {
 	l := d.l
-	path := l.path(epoch.CheckpointName)
-	c, err := epoch.Read(l.o.FS, path)
-	var bad *epoch.CorruptError
+	path := l.path(leaderepoch.CheckpointName)
+	c, err := leaderepoch.Read(l.o.FS, path)
+	var bad *leaderepoch.CorruptError
 	switch {
 	case err == nil && c.Len() > 0:
-		l.epochs, d.checkpoint, l.epochsSaved = c, c, &c
+		l.epochs.loaded(c)
+		d.checkpoint = c
 		return nil
 	case err == nil || isNotExist(err):
-		d.rebuildEpochs, l.epochsStale = haveData, haveData // a new log has no checkpoint yet
-		if !haveData {
-			l.epochsSaved = &epoch.Cache{}
+		// A new log has no checkpoint yet. Any other may have lost it, or its unsynced content.
+		if segments > 0 {
+			d.rebuildEpochs = true
+			l.epochs.forgetFile()
 		}
 		return nil
 	case !errors.As(err, &bad):
+		// An I/O error says nothing about the file's content, so it must not be replaced.
 		return err
 	}
 	if err := keepCorrupt(l.o.FS, path, l.now()); err != nil {
 		return err
 	}
-	d.rebuildEpochs, l.epochsStale = true, true
+	d.rebuildEpochs = true
+	l.epochs.forgetFile()
 	l.event(Event{Kind: EventRebuilt, Cause: err.Error()})
 	return nil
 }
@@ -42,44 +47,49 @@ func (d *loader) coverEpochs() error {
 	if len(d.segs) == 0 || d.states[0].size == 0 {
 		return nil
 	}
+	// Find the first batch that reaches the log start offset.
 	i := len(d.segs) - 1
-	for i > 0 && d.segs[i].base > l.loadStart {
+	for i > 0 && d.segs[i].base > l.opened.localStart {
 		i--
 	}
-	pos, err := d.states[i].offsets.Lookup(l.loadStart - d.segs[i].base)
+	pos, err := d.states[i].offsets.Lookup(l.opened.localStart - d.segs[i].base)
 	if err != nil {
 		return err
 	}
-	r := newHeaderReader(d.segs[i].file, d.states[i].size)
-	defer r.close()
-	b, err := r.header(pos)
-	for ; err == nil && b.LastOffset() < l.loadStart; b, err = r.header(pos) {
+	r := segment.NewHeaderReader(d.segs[i].file, d.states[i].size)
+	defer r.Close()
+	b, err := r.Header(pos)
+	for ; err == nil && b.LastOffset() < l.opened.localStart; b, err = r.Header(pos) {
 		pos += int64(b.Length())
 	}
-	if err == io.EOF || errors.Is(err, errTorn) { // a damaged header is for the scrub to repair
+	if err == io.EOF || errors.Is(err, segment.ErrTorn) { // a damaged header is for the scrub to repair
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	first := max(b.BaseOffset(), l.loadStart)
-	if e, ok := l.epochs.ForOffset(first); b.PartitionLeaderEpoch() < 0 || ok && e == b.PartitionLeaderEpoch() {
+	first := max(b.BaseOffset(), l.opened.localStart)
+	cached, covered := l.epochs.cache.ForOffset(first)
+	agrees := covered && cached == b.PartitionLeaderEpoch()
+	if b.PartitionLeaderEpoch() < 0 || agrees {
 		return nil
 	}
 	// Unless the following batch contradicts the cache too, it is the header that is damaged.
-	if _, covered := l.epochs.ForOffset(first); covered {
-		following, err := r.header(pos + int64(b.Length()))
+	if covered {
+		following, err := r.Header(pos + int64(b.Length()))
 		if err != nil {
+			// There is no second batch to ask, so the cache is trusted.
 			return nil
 		}
-		if _, differs := epochDiffers(l.epochs, l.loadStart, following); !differs {
+		if _, differs := segment.EpochDiffers(l.epochs.cache, l.opened.localStart, following); !differs {
 			return nil
 		}
 	}
 	l.event(Event{
-		Kind: EventRebuilt, From: first, To: l.leo, Cause: epoch.CheckpointName + ": does not cover the first batch",
+		Kind: EventRebuilt, From: first, To: l.leo,
+		Cause: leaderepoch.CheckpointName + ": does not cover the first batch",
 	})
-	l.epochs, l.epochsStale = epoch.Cache{}, true
+	l.epochs.set(leaderepoch.Cache{})
 	return d.scanEpochs(len(d.segs))
 }
 
@@ -88,11 +98,12 @@ func (d *loader) scanEpochs(n int) error {
 	l := d.l
 	for i := range n {
 		if d.belowStart(i) {
+			// Deleted records need no epochs, and their segment may be torn.
 			continue
 		}
-		r := newHeaderReader(d.segs[i].file, d.states[i].size)
+		r := segment.NewHeaderReader(d.segs[i].file, d.states[i].size)
 		for pos := int64(0); ; {
-			b, err := r.header(pos)
+			b, err := r.Header(pos)
 			if err == io.EOF {
 				break
 			}
@@ -100,23 +111,23 @@ func (d *loader) scanEpochs(n int) error {
 				err = l.assignScanned(b)
 			}
 			if err != nil {
-				r.close()
+				r.Close()
 				return unreadable(l.o.Dir, d.segs[i], pos, err)
 			}
 			pos += int64(b.Length())
 		}
-		r.close()
+		r.Close()
 	}
 	return nil
 }
 
 // assignScanned adds a scanned batch's leader epoch to the cache.
 func (l *Log) assignScanned(b record.Batch) error {
-	e := b.PartitionLeaderEpoch()
-	if last, ok := l.epochs.Latest(); e < 0 || ok && last.Epoch >= e {
+	epoch := b.PartitionLeaderEpoch()
+	if epoch <= l.epochs.latest() {
+		// The batch has no epoch, or the checkpoint already covers it.
 		return nil
 	}
-	next, changed, err := l.epochs.Assign(e, b.BaseOffset())
-	l.epochs, l.epochsStale = next, l.epochsStale || changed
+	_, err := l.epochs.assign(epoch, b.BaseOffset())
 	return err
 }

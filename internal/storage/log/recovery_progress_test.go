@@ -105,7 +105,7 @@ func TestRecoveryReportsProgress(t *testing.T) {
 				}
 			}
 			at := time.Duration(lines) * progressEvery
-			if percent <= last && percent < 100 || percent > 100 {
+			if (percent <= last && percent < 100) || percent > 100 {
 				t.Errorf("%d%% after %d%%: %s", percent, last, line)
 			}
 			last = percent

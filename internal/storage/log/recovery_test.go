@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // threeSegments returns a log with segments of 100, 100 and 50 records, in batches of 10.
@@ -23,24 +24,24 @@ func threeSegments(t *testing.T) *tester {
 		x.append(one)
 	}
 	if n := x.log.SegmentCount(); n != 3 || x.leo() != 250 {
-		t.Fatalf("%d segments to %d", n, x.leo())
+		t.Fatalf("%d segments to %d, want 3 and 250", n, x.leo())
 	}
 	return x
 }
 
 // flip corrupts one byte of the batch at offset.
-func flip(x *tester, segment, offset int64) {
-	data := slices.Clone(x.file(logName(segment)))
+func flip(x *tester, base, offset int64) {
+	data := slices.Clone(x.file(segment.LogName(base)))
 	for b := range record.Batches(data) {
 		if b.BaseOffset() == offset {
 			b[len(b)-2] ^= 0x10
 		}
 	}
-	x.put(logName(segment), data)
+	x.put(segment.LogName(base), data)
 }
 
 // Recovery scans, truncates and keeps the expected data in each unclean shutdown scenario.
-func TestS057_recovery_table(t *testing.T) {
+func TestRecoveryKeepsTheExpectedDataAfterEachCrash(t *testing.T) {
 	t.Parallel()
 	for _, c := range []struct {
 		name     string
@@ -85,7 +86,7 @@ func TestS057_recovery_table(t *testing.T) {
 			x.events = nil
 			var sizes []int64
 			for _, base := range []int64{0, 100, 200} {
-				sizes = append(sizes, int64(len(x.file(logName(base)))))
+				sizes = append(sizes, int64(len(x.file(segment.LogName(base)))))
 			}
 			scanned, want := int64(0), int64(0)
 			x.open(func(o *Options) {
@@ -128,12 +129,12 @@ func TestS057_recovery_table(t *testing.T) {
 	}
 }
 
-func appendTo(x *tester, segment int64, tail []byte) {
-	x.put(logName(segment), append(slices.Clone(x.file(logName(segment))), tail...))
+func appendTo(x *tester, base int64, tail []byte) {
+	x.put(segment.LogName(base), append(slices.Clone(x.file(segment.LogName(base))), tail...))
 }
 
 // A torn or zero-filled tail is truncated to the last complete batch, with one warning that gives the byte count.
-func TestA13_torn_and_zero_tails(t *testing.T) {
+func TestTornAndZeroTailsAreTruncated(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func([]byte) ([]byte, int64){
 		"torn": func(b []byte) ([]byte, int64) { return b[:len(b)-200], int64(500 - 200) },
@@ -146,12 +147,12 @@ func TestA13_torn_and_zero_tails(t *testing.T) {
 			for range 3 {
 				x.append(exactly(500, ts0))
 			}
-			data, dropped := damage(slices.Clone(x.file(logName(0))))
-			x.put(logName(0), data)
+			data, dropped := damage(slices.Clone(x.file(segment.LogName(0))))
+			x.put(segment.LogName(0), data)
 			x.events = nil
 			x.open()
-			if x.leo() != 2 || len(x.file(logName(0))) != 1000 {
-				t.Errorf("end %d, %d bytes", x.leo(), len(x.file(logName(0))))
+			if x.leo() != 2 || len(x.file(segment.LogName(0))) != 1000 {
+				t.Errorf("end %d, %d bytes; want 2 and 1000", x.leo(), len(x.file(segment.LogName(0))))
 			}
 			if x.count(EventRecovered) != 1 || x.events[len(x.events)-1].Bytes != dropped {
 				t.Errorf("events %v, want one of %d bytes", x.events, dropped)
@@ -162,7 +163,7 @@ func TestA13_torn_and_zero_tails(t *testing.T) {
 
 // A log with a corrupt tail (bad length, 1 to 61 missing bytes, a flipped byte, zeros or noise) opens and loses only
 // that tail.
-func TestB084_damaged_tails(t *testing.T) {
+func TestDamagedTailLosesOnlyItself(t *testing.T) {
 	t.Parallel()
 	length := func(v uint32) func([]byte) []byte {
 		return func(b []byte) []byte {
@@ -183,19 +184,19 @@ func TestB084_damaged_tails(t *testing.T) {
 		for range 3 {
 			x.append(exactly(500, ts0))
 		}
-		x.put(logName(0), damage(slices.Clone(x.file(logName(0)))))
+		x.put(segment.LogName(0), damage(slices.Clone(x.file(segment.LogName(0)))))
 		x.open()
 		if got := x.offsets(); fmt.Sprint(got) != "[0 1]" {
-			t.Errorf("%s: batches %v", name, got)
+			t.Errorf("%s: batches %v, want [0 1]", name, got)
 		}
 		if info := x.append(batch(1, 80, ts0)); info.BaseOffset != 2 {
-			t.Errorf("%s: next append at %d", name, info.BaseOffset)
+			t.Errorf("%s: next append at %d, want 2", name, info.BaseOffset)
 		}
 	}
 }
 
 // A batch written but not yet indexed or published before a kill is recovered, with its index entry and epoch.
-func TestA7_crash_after_the_bytes(t *testing.T) {
+func TestUnpublishedBatchIsRecoveredAfterACrash(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{IndexIntervalBytes: 100}).open()
 	for i := range 10 {
@@ -207,7 +208,7 @@ func TestA7_crash_after_the_bytes(t *testing.T) {
 	appendTo(x, 0, lost)
 	x.crash(vfs.LoseNothing, 0).open()
 	if x.leo() != 110 {
-		t.Fatalf("end offset %d", x.leo())
+		t.Fatalf("end offset %d, want 110", x.leo())
 	}
 	v := x.log.View()
 	defer v.Release()
@@ -215,7 +216,7 @@ func TestA7_crash_after_the_bytes(t *testing.T) {
 		t.Errorf("by time: %+v %v %v", f, ok, err)
 	}
 	if n := v.active.offsets.Len(); n != 10 {
-		t.Errorf("%d index entries", n)
+		t.Errorf("%d index entries, want 10", n)
 	}
 	if e, ok := v.Epochs.Latest(); !ok || e.Epoch != 0 {
 		t.Errorf("epochs %v", v.Epochs)
@@ -223,7 +224,7 @@ func TestA7_crash_after_the_bytes(t *testing.T) {
 }
 
 // An epoch that was assigned, but got no data before the process died, is gone after the restart.
-func TestA8_crash_after_the_epoch(t *testing.T) {
+func TestEpochWithoutDataIsDroppedAfterACrash(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	x.append(batch(100, 2000, ts0))
@@ -231,7 +232,7 @@ func TestA8_crash_after_the_epoch(t *testing.T) {
 	x.crash(vfs.LoseNothing, 0).open()
 	v := x.log.View()
 	if v.EndOffset != 100 || v.Epochs.String() != "{0:0}" {
-		t.Errorf("end %d, epochs %v", v.EndOffset, v.Epochs)
+		t.Errorf("end %d, epochs %v; want 100 and {0:0}", v.EndOffset, v.Epochs)
 	}
 	v.Release()
 	if start, err := x.log.BecomeLeader(7); err != nil || start != 100 {
@@ -269,11 +270,11 @@ func TestEpochVectorsRebuild(t *testing.T) {
 			x.open(func(o *Options) { o.Clean, o.RecoveryPoint = wasClean, 7 })
 			v := x.log.View()
 			if v.Epochs.String() != "{0:0, 2:3, 4:6, 6:9}" {
-				t.Errorf("%q clean %v: epochs %v", damage, wasClean, v.Epochs)
+				t.Errorf("%q clean %v: epochs %v, want {0:0, 2:3, 4:6, 6:9}", damage, wasClean, v.Epochs)
 			}
 			v.Release()
 			kept := false
-			for _, n := range must(fileNames(x.fs, x.dir)) {
+			for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
 				kept = kept || strings.HasPrefix(n, "leader-epoch-checkpoint.corrupt-")
 			}
 			if damaged := len(damage) > 4; kept != (damaged || damage == "7\n0\n") && damage != "lost" {
@@ -291,7 +292,7 @@ func must[T any](v T, err error) T {
 }
 
 // The log reads the same after any index, snapshot or checkpoint is deleted, truncated, zeroed or randomized.
-func TestS059_derived_files(t *testing.T) {
+func TestDamagedDerivedFilesChangeNoRead(t *testing.T) {
 	t.Parallel()
 	derivedFiles(t, func(string) bool { return true })
 	for _, ext := range []string{".index", ".timeindex", ".txnindex", ".snapshot"} {
@@ -318,10 +319,10 @@ func derivedFiles(t *testing.T, ofKind func(string) bool) {
 			x.log.SetHighWatermark(end)
 			aborted := x.aborted()
 			if len(aborted) != 8 {
-				t.Fatalf("%d aborted transactions", len(aborted))
+				t.Fatalf("%d aborted transactions, want 8", len(aborted))
 			}
 			x.close()
-			for _, n := range must(fileNames(x.fs, x.dir)) {
+			for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
 				if strings.HasSuffix(n, ".log") || !strings.HasPrefix(n, "0") || !ofKind(n) {
 					continue
 				}
@@ -357,7 +358,7 @@ func derivedFiles(t *testing.T, ofKind func(string) bool) {
 }
 
 // An interrupted swap is completed or rolled back, leaving either the old or the new records.
-func TestS058_interrupted_swap(t *testing.T) {
+func TestInterruptedSwapIsCompletedOrRolledBack(t *testing.T) {
 	t.Parallel()
 	old0, old5 := record.Batch(nil), record.Batch(nil)
 	set := func(n int, at int64) record.Batch {
@@ -375,26 +376,30 @@ func TestS058_interrupted_swap(t *testing.T) {
 		left  string
 	}{
 		{
-			"writing", map[string][]byte{logName(0): old0, logName(5): old5, logName(0) + ".cleaned": merged}, "[0 5]",
+			"writing", map[string][]byte{segment.LogName(0): old0, segment.LogName(5): old5,
+				segment.LogName(0) + ".cleaned": merged}, "[0 5]",
 			"0 5",
 		},
 		{
 			"renaming", map[string][]byte{
-				logName(0): old0, logName(5): old5, logName(0) + ".swap": merged, indexName(0) + ".cleaned": nil,
+				segment.LogName(0): old0, segment.LogName(5): old5, segment.LogName(0) + ".swap": merged,
+				segment.IndexName(0) + ".cleaned": nil,
 			}, "[0 5]", "0 5",
 		},
 		{
 			"swapped", map[string][]byte{
-				logName(0): old0, logName(5): old5, logName(0) + ".swap": merged, indexName(0) + ".swap": nil,
-				snapshotName(5): {1},
+				segment.LogName(0): old0, segment.LogName(5): old5, segment.LogName(0) + ".swap": merged,
+				segment.IndexName(0) + ".swap": nil,
+				segment.SnapshotName(5):        {1},
 			}, "[0 5]", "0",
 		},
 		{
 			"half deleted", map[string][]byte{
-				logName(0) + ".deleted": old0, logName(5): old5, logName(0) + ".swap": merged,
+				segment.LogName(0) + ".deleted": old0, segment.LogName(5): old5, segment.LogName(0) + ".swap": merged,
 			}, "[0 5]", "0",
 		},
-		{"last renames", map[string][]byte{logName(0): merged, indexName(0) + ".swap": nil}, "[0 5]", "0"},
+		{"last renames", map[string][]byte{segment.LogName(0): merged, segment.IndexName(0) + ".swap": nil}, "[0 5]",
+			"0"},
 	} {
 		x := newTester(t, Config{})
 		if err := x.fs.MkdirAll(x.dir, 0o755); err != nil {
@@ -405,16 +410,16 @@ func TestS058_interrupted_swap(t *testing.T) {
 		}
 		x.open()
 		if got := fmt.Sprint(x.offsets()); got != c.want {
-			t.Errorf("%s: batches %s", c.name, got)
+			t.Errorf("%s: batches %s, want %v", c.name, got, c.want)
 		}
 		var left []string
-		for _, n := range must(fileNames(x.fs, x.dir)) {
-			o, ok := fileOffset(n)
-			if ok && n == logName(o) {
+		for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
+			o, ok := segment.FileOffset(n)
+			if ok && n == segment.LogName(o) {
 				left = append(left, fmt.Sprint(o))
 			}
 			if strings.HasSuffix(n, ".cleaned") || strings.HasSuffix(n, ".swap") || strings.HasSuffix(n, ".deleted") {
-				t.Errorf("%s: %s is left", c.name, n)
+				t.Errorf("%s: %s is left, want it removed", c.name, n)
 			}
 		}
 		if strings.Join(left, " ") != c.left {
@@ -442,25 +447,26 @@ func TestRecoveryRejectsDecreasingEpochs(t *testing.T) {
 }
 
 // A preallocated segment is trimmed to its real size after a roll, a clean shutdown or a crash.
-func TestS029_preallocate(t *testing.T) {
+func TestPreallocatedSegmentIsTrimmed(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{Preallocate: true, SegmentBytes: 1000}).open()
 	x.append(exactly(400, ts0))
-	if n := len(x.file(logName(0))); n != 1000 {
-		t.Errorf("%d bytes while active", n)
+	if n := len(x.file(segment.LogName(0))); n != 1000 {
+		t.Errorf("%d bytes while active, want 1000", n)
 	}
 	x.append(exactly(400, ts0))
 	x.append(exactly(400, ts0))
-	if n := len(x.file(logName(0))); n != 800 {
-		t.Errorf("%d bytes after the roll", n)
+	if n := len(x.file(segment.LogName(0))); n != 800 {
+		t.Errorf("%d bytes after the roll, want 800", n)
 	}
 	crashed := x.fork(vfs.LoseNothing, 0).open()
-	if crashed.leo() != 3 || len(crashed.file(logName(2))) != 400 {
-		t.Errorf("after a crash: end %d, %d bytes", crashed.leo(), len(crashed.file(logName(2))))
+	if crashed.leo() != 3 || len(crashed.file(segment.LogName(2))) != 400 {
+		t.Errorf("after a crash: end %d, %d bytes; want 3 and 400", crashed.leo(),
+			len(crashed.file(segment.LogName(2))))
 	}
 	x.close()
-	if n := len(x.file(logName(2))); n != 400 {
-		t.Errorf("%d bytes after a clean stop", n)
+	if n := len(x.file(segment.LogName(2))); n != 400 {
+		t.Errorf("%d bytes after a clean stop, want 400", n)
 	}
 }
 
@@ -470,27 +476,27 @@ func TestDamageBelowTheRecoveryPoint(t *testing.T) {
 	t.Parallel()
 	for _, wasClean := range []bool{true, false} {
 		x := threeSegments(t).close()
-		data := slices.Clone(x.file(logName(0)))
+		data := slices.Clone(x.file(segment.LogName(0)))
 		at := len(data) / 10 * 5
 		data[at+8], data[at+9] = 0x7f, 0xff // the length of batch 50
-		x.put(logName(0), data)
-		x.remove(indexName(0))
+		x.put(segment.LogName(0), data)
+		x.remove(segment.IndexName(0))
 		x.open(func(o *Options) { o.RecoveryPoint, o.Clean = 200, wasClean })
-		if x.leo() != 250 || len(x.file(logName(0))) != len(data) {
-			t.Errorf("clean %v: end %d, %d bytes of %d", wasClean, x.leo(), len(x.file(logName(0))), len(data))
+		if x.leo() != 250 || len(x.file(segment.LogName(0))) != len(data) {
+			t.Errorf("clean %v: end %d, %d bytes of %d", wasClean, x.leo(), len(x.file(segment.LogName(0))), len(data))
 		}
 		v := x.log.View()
 		for offset, sound := range map[int64]bool{0: true, 49: true, 50: false, 99: false, 100: true, 240: true} {
 			_, err := v.Read(offset, 250, 100, true)
 			var ce *CorruptError
-			if (err == nil) != sound || err != nil && !errors.As(err, &ce) {
+			if (err == nil) != sound || (err != nil && !errors.As(err, &ce)) {
 				t.Errorf("clean %v: read %d: %v", wasClean, offset, err)
 			}
 		}
 		v.Release()
 		x.log.SetHighWatermark(250)
 		if info := x.append(batch(1, 80, ts0)); info.BaseOffset != 250 {
-			t.Errorf("next append at %d", info.BaseOffset)
+			t.Errorf("next append at %d, want 250", info.BaseOffset)
 		}
 	}
 }
@@ -499,8 +505,8 @@ func TestDamageBelowTheRecoveryPoint(t *testing.T) {
 func TestLostTailIsReported(t *testing.T) {
 	t.Parallel()
 	for name, damage := range map[string]func(x *tester){
-		"gone":  func(x *tester) { x.remove(logName(200)) },
-		"empty": func(x *tester) { x.put(logName(200), nil) },
+		"gone":  func(x *tester) { x.remove(segment.LogName(200)) },
+		"empty": func(x *tester) { x.put(segment.LogName(200), nil) },
 		"none":  func(x *tester) {},
 	} {
 		for _, wasClean := range []bool{true, false} {
@@ -533,11 +539,11 @@ func TestRecoveryEndsAtABatchThatDoesNotFollow(t *testing.T) {
 	for range 3 {
 		x.append(exactly(100, ts0))
 	}
-	again := append([]byte(nil), x.file(logName(0))[100:]...)
-	x.put(logName(0), append(x.file(logName(0)), again...))
+	again := append([]byte(nil), x.file(segment.LogName(0))[100:]...)
+	x.put(segment.LogName(0), append(x.file(segment.LogName(0)), again...))
 	x.open(recoverFrom(0))
-	if got := x.offsets(); len(got) != 3 || len(x.file(logName(0))) != 300 {
-		t.Errorf("batches at %v in %d bytes", got, len(x.file(logName(0))))
+	if got := x.offsets(); len(got) != 3 || len(x.file(segment.LogName(0))) != 300 {
+		t.Errorf("batches at %v in %d bytes", got, len(x.file(segment.LogName(0))))
 	}
 }
 
@@ -558,11 +564,11 @@ func TestHoleBetweenSegments(t *testing.T) {
 			}
 			x.append(b.Bytes())
 		}
-		data := x.file(logName(0))
-		x.put(logName(0), data[:len(data)/3*2])
+		data := x.file(segment.LogName(0))
+		x.put(segment.LogName(0), data[:len(data)/3*2])
 		x.open(recoverFrom(0), func(o *Options) { o.CleanedTo = c.cleanedTo })
 		if got := len(x.offsets()); got != c.want {
-			t.Errorf("%+v: %d batches", c, got)
+			t.Errorf("%+v: %d batches, want %v", c, got, c.want)
 		}
 	}
 }
@@ -573,8 +579,8 @@ func TestSwapReplacesEverything(t *testing.T) {
 	x := newTester(t, Config{}).open()
 	x.append(exactly(100, ts0))
 	x.close()
-	x.put(logName(0)+swapSuffix, x.file(logName(0)))
-	x.put(txnName(0), index.FormatTxnEntries([]index.TxnEntry{
+	x.put(segment.LogName(0)+segment.SwapSuffix, x.file(segment.LogName(0)))
+	x.put(segment.TxnIndexName(0), index.FormatTxnEntries([]index.TxnEntry{
 		{ProducerID: 1, FirstOffset: 0, LastOffset: 0, LastStableOffset: 1},
 	}))
 	x.open(clean)
@@ -596,15 +602,15 @@ func TestTimeIndexThatEndsInZeros(t *testing.T) {
 		}
 		first := x.log.SegmentCount() - 1
 		if first < 1 {
-			t.Fatal("one segment")
+			t.Fatal("the log has one segment, want several")
 		}
 		for range 8 {
 			x.append(batch(1, 200, ts0))
 		}
 		x.close()
 		var name string
-		for _, n := range must(fileNames(x.fs, x.dir)) { // find the segment with the max timestamp
-			if o, ok := fileOffset(n); ok && n == timeName(o) && o <= 9 {
+		for _, n := range must(segment.ListFiles(x.fs, x.dir)) { // find the segment with the max timestamp
+			if o, ok := segment.FileOffset(n); ok && n == segment.TimeIndexName(o) && o <= 9 {
 				name = n
 			}
 		}

@@ -9,17 +9,19 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // With tiered storage (KIP-405) a log may start below its first segment. Leaders delete the remote records below the
 // log start offset, so it must never rise by accident. An offset that is too low is harmless: the remote log raises it.
 
 // remoteMarker names an empty file that is durable before the first segment stops implying the log start offset.
-const remoteMarker = "remote-tier"
+const remoteMarker = extension.FileRemoteMarker
 
 // RemoteCacheDir is the directory, inside a log directory, for cached remote data. Kafka reserves the same name.
 const RemoteCacheDir = "remote-log-index-cache"
@@ -27,51 +29,71 @@ const RemoteCacheDir = "remote-log-index-cache"
 // Remote describes the records [Start, End) in the remote tier.
 type Remote struct {
 	Start, End int64
-	Epochs     epoch.Cache
+	Epochs     leaderepoch.Cache
 }
+
+// remoteUse says whether a log has records below its first segment.
+type remoteUse uint8
+
+const (
+	remoteUnused   remoteUse = iota
+	remotePresumed           // there is no remoteMarker, but there may be such records; see View.PresumesRemote
+	remoteMarked             // the directory has remoteMarker
+)
+
+func (r remoteUse) used() bool { return r != remoteUnused }
 
 // CommonEnd returns the offset up to which the remote records equal those of a log with the given epochs and log end
 // offset. ok is false if they have no known record in common.
-func (r Remote) CommonEnd(epochs epoch.Cache, end int64) (common int64, ok bool) {
+func (r Remote) CommonEnd(epochs leaderepoch.Cache, end int64) (common int64, ok bool) {
 	return epochs.CommonEnd(r.Epochs, min(r.End, end))
 }
 
 // localStart returns the first offset that can be read locally. The caller holds mu.
 func (l *Log) localStart() int64 {
-	if l.remote {
+	if l.remote.used() {
 		return max(l.logStart, l.list.segs[0].base)
 	}
 	return l.logStart
 }
 
 // UsesRemote reports whether the log has relied on the remote tier since its last reset or DropRemote.
-func (v *View) UsesRemote() bool { return v.remote }
+func (v *View) UsesRemote() bool { return v.remote.used() }
 
 // PresumesRemote reports whether a tiered log was opened with neither a marker nor a checkpoint that explains its first
 // segment's offset. Either its segments were copied without them, or the earlier ones expired before the topic became
 // tiered. The log starts at the lower offset; a leader calls DropRemote if the remote log lacks those records.
-func (v *View) PresumesRemote() bool { return v.presumed }
+func (v *View) PresumesRemote() bool { return v.remote == remotePresumed && !v.closed }
 
 // EpochsVerified reports that a log with remote records has lost none of their leader epochs. Its first epoch may still
 // start above the log start offset, if it was copied from a compacted log. After Open, only AdoptRemote can tell.
-func (v *View) EpochsVerified() bool { return v.remote && !v.unverified }
+func (v *View) EpochsVerified() bool { return v.remote.used() && !v.epochsUnverified }
 
-// setRemote durably creates or removes remoteMarker. The caller holds mu.
-func (l *Log) setRemote(remote bool) (err error) {
-	switch {
-	case remote == l.remote && !l.remotePresumed:
+// markRemote durably creates remoteMarker. The caller holds mu.
+func (l *Log) markRemote() error {
+	if l.remote == remoteMarked {
 		return nil
-	case remote:
-		err = vfs.WriteFileAtomic(l.o.FS, l.path(remoteMarker), nil)
-	default:
-		if err = removeIfExists(l.o.FS, l.path(remoteMarker)); err == nil {
-			err = l.o.FS.SyncDir(l.o.Dir)
-		}
 	}
-	if err == nil {
-		l.remote, l.remotePresumed = remote, false
+	if err := vfs.WriteFileAtomic(l.o.FS, l.path(remoteMarker), nil); err != nil {
+		return err
 	}
-	return err
+	l.remote = remoteMarked
+	return nil
+}
+
+// unmarkRemote durably removes remoteMarker. The caller holds mu.
+func (l *Log) unmarkRemote() error {
+	if l.remote == remoteUnused {
+		return nil
+	}
+	if err := segment.RemoveIfExists(l.o.FS, l.path(remoteMarker)); err != nil {
+		return err
+	}
+	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+		return err
+	}
+	l.remote = remoteUnused
+	return nil
 }
 
 // LocalRetentionEnd returns the offset below which the segments breach local retention; a negative limit is no limit.
@@ -82,7 +104,9 @@ func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64
 	if err := l.usable(); err != nil {
 		return 0, err
 	}
-	size := l.sealedSize + l.active.size
+	size := l.size()
+	// due must be called once for each segment, oldest first. A segment is too large only if the rest still reaches the
+	// limit.
 	due := func(i int) bool {
 		size -= l.stateOf(i).size
 		tooLarge := retentionBytes >= 0 && size >= retentionBytes
@@ -94,7 +118,10 @@ func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64
 		n++
 	}
 	end := l.list.segs[n].base
-	if n == last && l.active.size > 0 && l.hw == l.leo && due(last) {
+	onlyActiveIsLeft := n == last && l.active.size > 0
+	if onlyActiveIsLeft && l.hw == l.leo && due(last) {
+		// On a full disk the roll fails, but the sealed segments must still be reported, since deleting them frees
+		// space.
 		if err := l.roll(l.leo); ifNotFull(err) != nil {
 			return 0, l.diskError("roll", err)
 		}
@@ -123,18 +150,22 @@ func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
 		return err
 	}
 	if checked.log != l || checked.truncations != l.truncations {
+		// The comparison was of other records, perhaps at the same offsets.
 		return ErrTruncated
 	}
 	n := l.list.find(min(end, l.hw))
 	if n == 0 {
+		// No whole segment is below end and committed.
 		return nil
 	}
-	if !l.remote || l.remotePresumed {
-		if err := l.setRemote(true); err != nil {
+	if l.remote != remoteMarked {
+		// Once the first segment is gone, only the marker and the checkpoint keep Open from raising the log start
+		// offset.
+		if err := l.markRemote(); err != nil {
 			return l.diskError("write "+remoteMarker, err)
 		}
 		l.publish()
-		l.positionsUnsaved = true
+		l.durable.checkpointsChanged()
 		if err := ifNotFull(l.savePositionsDue()); err != nil {
 			return err
 		}
@@ -144,6 +175,7 @@ func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
 	}
 	var keep *discarding
 	if disposal == Discard {
+		// The remote tier no longer has these records, so this may be their last copy.
 		bytes := int64(0)
 		for i := range n {
 			bytes += l.stateOf(i).size
@@ -161,10 +193,11 @@ func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
 // the earlier segments are gone. The caller holds mu.
 func (l *Log) keepProducersAt(i int) error {
 	base := l.list.segs[i].base
-	path := l.path(snapshotName(base))
+	path := l.path(segment.SnapshotName(base))
 	if _, err := l.o.FS.Stat(path); !isNotExist(err) {
 		return l.syncFile(path)
 	}
+	// The roll failed to write the snapshot, or it was lost since.
 	p, err := l.replayProducers(l.list.segs, l.stateOf, base, base)
 	if err != nil {
 		return err
@@ -186,46 +219,67 @@ func (l *Log) adoptRemote(r Remote, logStart int64) error {
 	if err := l.usable(); err != nil {
 		return err
 	}
-	first, known := l.epochs.Earliest()
+	first, known := l.epochs.cache.Earliest()
 	if !known {
-		first = epoch.Entry{Epoch: math.MaxInt32, StartOffset: l.localStart()}
+		// With no local record and no checkpoint, any remote epoch may precede the local log.
+		first = leaderepoch.Entry{Epoch: math.MaxInt32, StartOffset: l.localStart()}
 	}
-	incomplete := l.remote && first.StartOffset > max(l.logStart, r.Start)
-	common, ok := r.CommonEnd(l.epochs, l.leo)
-	if !ok && incomplete {
+	// A cache that was rebuilt from the local batches starts at the first of them.
+	lacksRemoteEpochs := l.remote.used() && first.StartOffset > max(l.logStart, r.Start)
+	common, sameHistory := r.CommonEnd(l.epochs.cache, l.leo)
+	if !sameHistory && lacksRemoteEpochs {
 		// No epoch is left to compare. The marker shows that this log deleted these records because r had them.
-		common = min(first.StartOffset, r.End)
-		for _, e := range r.Epochs.Entries() {
-			if e.Epoch > first.Epoch {
-				common = min(common, e.StartOffset)
-			}
-		}
-		ok = common > r.Start
+		common = r.endBefore(first)
+		sameHistory = common > r.Start
 	}
-	if !ok {
+	if !sameHistory {
+		// r may describe other records at the same offsets, so neither its epochs nor its start apply.
 		return nil
 	}
-	if incomplete && common > l.logStart {
-		merged := r.Epochs.Range(l.logStart, min(common, first.StartOffset))
-		for _, e := range l.epochs.Entries() {
-			merged, _, _ = merged.Assign(e.Epoch, e.StartOffset) // entries are never negative
-		}
-		restored := !merged.Equal(l.epochs)
-		l.epochs, l.epochsStale, l.epochsUnverified = merged, l.epochsStale || restored, false
-		l.publish()
-		if restored {
-			l.event(Event{Kind: EventRebuilt, From: l.logStart, To: first.StartOffset,
-				Cause: epoch.CheckpointName + ": epochs of remote records restored from the manifest"})
-			if err := l.persistEpochs(); err != nil {
-				return l.diskError("write "+epoch.CheckpointName, err)
-			}
+	if lacksRemoteEpochs && common > l.logStart {
+		remoteEpochs := r.Epochs.Range(l.logStart, min(common, first.StartOffset))
+		if err := l.prependEpochs(remoteEpochs, first.StartOffset); err != nil {
+			return err
 		}
 	}
 	if logStart > l.logStart {
 		l.moveLogStart(logStart, "the remote log's start")
-		l.positionsUnsaved = true
+		l.durable.checkpointsChanged()
 	}
 	return l.savePositionsDue()
+}
+
+// endBefore returns the offset up to which the remote records can precede a log that begins with first. Those of a
+// later leader epoch cannot (P1).
+func (r Remote) endBefore(first leaderepoch.Entry) int64 {
+	end := min(first.StartOffset, r.End)
+	for _, e := range r.Epochs.Entries() {
+		if e.Epoch > first.Epoch {
+			end = min(end, e.StartOffset)
+		}
+	}
+	return end
+}
+
+// prependEpochs puts the epochs of the remote records before those of the cache, which start at localFrom. The caller
+// holds mu.
+func (l *Log) prependEpochs(remoteEpochs leaderepoch.Cache, localFrom int64) error {
+	merged := remoteEpochs
+	for _, e := range l.epochs.cache.Entries() {
+		merged, _, _ = merged.Assign(e.Epoch, e.StartOffset) // entries are never negative
+	}
+	changed := l.epochs.update(merged)
+	l.epochs.unverified = false
+	l.publish()
+	if !changed {
+		return nil
+	}
+	l.event(Event{Kind: EventRebuilt, From: l.logStart, To: localFrom,
+		Cause: leaderepoch.CheckpointName + ": epochs of remote records restored from the manifest"})
+	if err := l.persistEpochs(); err != nil {
+		return l.diskError("write "+leaderepoch.CheckpointName, err)
+	}
+	return nil
 }
 
 // DropRemote raises the log start offset to the first local record, because the remote records are gone or are about to
@@ -233,17 +287,17 @@ func (l *Log) adoptRemote(r Remote, logStart int64) error {
 func (l *Log) DropRemote(reason string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil || !l.remote {
+	if err := l.usable(); err != nil || !l.remote.used() {
 		return err
 	}
 	if start := l.localStart(); start > l.logStart {
 		l.moveLogStart(start, reason)
 	}
 	// Without the marker, Open would take the epochs of the remote records for those of a missing segment.
-	if err := dropEpochsIfFull(l.o.FS, l.path(epoch.CheckpointName), l.persistEpochs()); err != nil {
-		return l.diskError("write "+epoch.CheckpointName, err)
+	if err := dropEpochsIfFull(l.o.FS, l.path(leaderepoch.CheckpointName), l.persistEpochs()); err != nil {
+		return l.diskError("write "+leaderepoch.CheckpointName, err)
 	}
-	if err := l.setRemote(false); err != nil {
+	if err := l.unmarkRemote(); err != nil {
 		return l.diskError("remove "+remoteMarker, err)
 	}
 	l.publish()
@@ -257,6 +311,8 @@ func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string, disposa
 	if err != nil {
 		return err
 	}
+	// A snapshot has no activity times. Count its producers as active now, so that one that is retrying does not
+	// expire.
 	for _, st := range producers.ByID {
 		st.LastSeen = max(st.LastSeen, l.now().UnixMilli())
 	}
@@ -272,16 +328,18 @@ func (l *Log) StartAfterRemote(r Remote, snapshot []byte, reason string, disposa
 // no segment, and creating one commits the state. The caller holds mu.
 func (l *Log) writeRemoteState(r Remote, producers *producer.Table) error {
 	if r.Start == r.End {
-		return l.setRemote(false)
+		// This is a plain full truncation: no remote record precedes the new log.
+		return l.unmarkRemote()
 	}
-	l.epochsSaved = nil
-	if err := epoch.Write(l.o.FS, l.path(epoch.CheckpointName), r.Epochs); err != nil {
+	l.epochs.forgetFile()
+	if err := leaderepoch.Write(l.o.FS, l.path(leaderepoch.CheckpointName), r.Epochs); err != nil {
 		return err
 	}
-	if err := vfs.WriteFileAtomic(l.o.FS, l.path(snapshotName(r.End)), producer.FormatSnapshot(producers)); err != nil {
+	snapshotPath := l.path(segment.SnapshotName(r.End))
+	if err := vfs.WriteFileAtomic(l.o.FS, snapshotPath, producer.FormatSnapshot(producers)); err != nil {
 		return err
 	}
-	return l.setRemote(true)
+	return l.markRemote()
 }
 
 // Sealed is the part [Start, End) of one segment that will not change, with the state that an upload needs. It keeps
@@ -290,7 +348,7 @@ type Sealed struct {
 	Start, End int64
 	// Batches begins with the batch that contains Start.
 	Batches *io.SectionReader
-	Epochs  epoch.Cache
+	Epochs  leaderepoch.Cache
 	// Aborted has the aborted transactions that overlap the range.
 	Aborted []index.TxnEntry
 	// Producers is the producer snapshot at End.
@@ -310,6 +368,7 @@ func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
 		return nil, err
 	}
 	if v.list.find(offset) == len(v.list.segs)-1 {
+		// The active segment is still growing.
 		return nil, nil
 	}
 	return v.SealedTo(offset, v.EndOffset, previous)
@@ -327,12 +386,14 @@ func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
 	i := v.list.find(offset)
 	s := &Sealed{Start: offset, End: min(to, v.SegmentEnd(offset)), Epochs: v.Epochs, Compacted: v.MayBeCompacted()}
 	if s.End <= offset || s.End > v.LastStableOffset {
+		// The range is empty, or may still be truncated or have a transaction whose outcome is unknown.
 		return nil, nil
 	}
 	// A sole replica is elected cleanly after a power loss, and would then remove the uploaded records that it lost.
 	if v.log.RecoveryPoint() < s.End {
 		flush := v.log.flushSealed
 		if i == len(v.list.segs)-1 {
+			// flushSealed stops at the base of the active segment.
 			flush = v.log.Flush
 		}
 		if err := flush(); err != nil {
@@ -340,18 +401,23 @@ func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
 		}
 	}
 	var err error
-	if s.extent, err = v.extent(i, offset, s.End); err != nil {
+	s.extent, err = v.extent(i, offset, s.End)
+	if err != nil {
 		return nil, err
 	}
 	if s.End < s.extent.limit {
-		if s.extent.end, err = v.endPosition(i, s.End); err != nil {
+		// The range ends inside the segment.
+		s.extent.end, err = v.endPosition(i, s.End)
+		if err != nil {
 			return nil, err
 		}
 	}
 	s.Batches = io.NewSectionReader(s.extent.seg.lent, s.extent.pos, s.extent.end-s.extent.pos)
-	if s.Producers, err = v.ProducersAt(s.End, previous); err != nil {
+	s.Producers, err = v.ProducersAt(s.End, previous)
+	if err != nil {
 		return nil, err
 	}
+	// A transaction is indexed in the segment of its marker, which may be any later one.
 	for k := i; k < len(v.list.segs); k++ {
 		for _, e := range v.state(k).txns {
 			if e.LastOffset >= s.Start && e.FirstOffset < s.End {
@@ -359,6 +425,7 @@ func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
 			}
 		}
 	}
+	// The result outlives the view.
 	s.extent.seg.refs.Add(1)
 	return s, nil
 }
@@ -385,10 +452,12 @@ func (v *View) ProducersAt(offset int64, previous *Sealed) ([]byte, error) {
 	first := v.list.find(v.LocalLogStartOffset)
 	var table producer.Table
 	from := v.LocalLogStartOffset
+	// Search backwards for a snapshot. A missing or corrupt one only makes the replay longer.
 	for i := v.list.find(offset); i >= first; i-- {
 		base := v.list.segs[i].base
-		data, err := vfs.ReadFile(v.log.o.FS, filepath.Join(v.dir, snapshotName(base)))
+		data, err := vfs.ReadFile(v.log.o.FS, filepath.Join(v.dir, segment.SnapshotName(base)))
 		if isNotExist(err) && previous != nil && previous.End == base {
+			// The preceding upload has computed this state already.
 			data, err = previous.Producers, nil
 		}
 		if isNotExist(err) {

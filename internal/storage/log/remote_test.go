@@ -78,14 +78,14 @@ func TestCrashDuringOffloadKeepsTheLogStartEpochsAndProducers(t *testing.T) {
 		v := l.View()
 		defer v.Release()
 		if got := describeTiered(l); got != fmt.Sprint("0 ", v.LocalLogStartOffset, " 4 {1:0} 4") ||
-			completed && v.LocalLogStartOffset != 3 {
+			(completed && v.LocalLogStartOffset != 3) {
 			t.Fatalf("recovered %s", got)
 		}
 	})
 }
 
 func TestCrashDuringARebuildLeavesAPrefixOrTheNewState(t *testing.T) {
-	epochs, _ := epoch.New(epoch.Entry{Epoch: 1}, epoch.Entry{Epoch: 5, StartOffset: 50})
+	epochs, _ := leaderepoch.New(leaderepoch.Entry{Epoch: 1}, leaderepoch.Entry{Epoch: 5, StartOffset: 50})
 	one := map[int64]*producer.State{9: {ID: 9, TxnFirstOffset: -1}}
 	snapshot := producer.FormatSnapshot(&producer.Table{ByID: one})
 	afterEachCrash(t, func(l *Log) error {

@@ -5,12 +5,15 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"sync"
+	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // removalName names the file that holds a log's Removal.
-const removalName = "compaction-removal"
+const removalName = extension.FileRemoval
 
 const removalFormat = "version: 0\nend: %d\nid: %d\n"
 
@@ -26,8 +29,22 @@ type Removal struct {
 	ID int64
 }
 
+// compactionState is what a log knows about its compaction. The atomics need no lock, and Log.mu guards the Removal.
+//
+// Invariant: no tombstone or marker at or above removal.End has been removed.
+type compactionState struct {
+	cleanedTo       atomic.Int64 // the cleaner's checkpoint, or -1
+	paused          atomic.Bool
+	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
+	rewriting       sync.Mutex                   // held by compaction and Repair, which both write .cleaned files
+
+	removal      Removal
+	removalSaved bool // the file removalName holds removal
+}
+
 func newRemoval(end int64) Removal {
 	if end <= 0 {
+		// Nothing was removed. Without a random ID, all such logs have the same Removal.
 		return Removal{}
 	}
 	return Removal{End: end, ID: rand.Int64()}
@@ -36,8 +53,9 @@ func newRemoval(end int64) Removal {
 // readRemoval loads the log's Removal. Without a valid file it assumes the worst, at the cost of rebuilding replicas
 // needlessly: Kafka does not write the file, and may have removed anything below its cleaner checkpoint.
 func (l *Log) readRemoval() error {
-	l.removal, l.removalSaved = newRemoval(l.o.CleanedTo), false
-	if !slices.Contains(l.names, removalName) {
+	l.compaction.removal = newRemoval(l.o.CleanedTo)
+	l.compaction.removalSaved = false
+	if !slices.Contains(l.opened.names, removalName) {
 		return nil
 	}
 	data, err := vfs.ReadFile(l.o.FS, l.path(removalName))
@@ -46,32 +64,35 @@ func (l *Log) readRemoval() error {
 	}
 	var r Removal
 	if _, err := fmt.Sscanf(string(data), removalFormat, &r.End, &r.ID); err != nil || r.End < 0 {
-		l.removal = newRemoval(max(l.o.CleanedTo, l.o.HighWatermark))
-		l.event(Event{Kind: EventRebuilt, To: l.removal.End, Cause: removalName + ": corrupt"})
+		// The file shows that the log was compacted, but no longer how far. Compaction stays below the high watermark.
+		l.compaction.removal = newRemoval(max(l.o.CleanedTo, l.o.HighWatermark))
+		l.event(Event{Kind: EventRebuilt, To: l.compaction.removal.End, Cause: removalName + ": corrupt"})
 		return nil
 	}
-	l.removal, l.removalSaved = r, true
+	l.compaction.removal = r
+	l.compaction.removalSaved = true
 	return nil
 }
 
 // saveRemoval durably replaces the log's Removal. The caller holds mu, and must then publish.
 func (l *Log) saveRemoval(r Removal) error {
-	if l.removalSaved && r == l.removal {
+	if l.compaction.removalSaved && r == l.compaction.removal {
 		return nil
 	}
 	data := fmt.Appendf(nil, removalFormat, r.End, r.ID)
 	if err := vfs.WriteFileAtomic(l.o.FS, l.path(removalName), data); err != nil {
-		l.removalSaved = false // the file may hold either value
+		l.compaction.removalSaved = false // the file may hold either value
 		return l.diskError("write "+removalName, err)
 	}
-	l.removal, l.removalSaved = r, true
+	l.compaction.removal = r
+	l.compaction.removalSaved = true
 	return nil
 }
 
 // endCopy lowers the Removal of a log that was truncated or incompletely copied, before it gets records from another
 // source. It then no longer matches the log that it was copied from. The caller holds mu.
 func (l *Log) endCopy() error {
-	if l.removal.End <= l.leo {
+	if l.compaction.removal.End <= l.leo {
 		return nil
 	}
 	if err := l.saveRemoval(newRemoval(l.leo)); err != nil {
@@ -92,7 +113,8 @@ func (l *Log) RestartCopy(source Removal, start int64, reason string) error {
 	if err := l.usable(); err != nil {
 		return err
 	}
-	if l.leo != start || l.logStart != start || len(l.producers.ByID) > 0 {
+	alreadyEmpty := l.leo == start && l.logStart == start && len(l.producers.table.ByID) == 0
+	if !alreadyEmpty {
 		if err := l.startAt(start, reason, Delete); err != nil {
 			return err
 		}
@@ -109,8 +131,12 @@ func (l *Log) RestartCopy(source Removal, start int64, reason string) error {
 func (l *Log) ContinueCopy(source Removal) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if err := l.usable(); err != nil || l.removal == source {
+	if err := l.usable(); err != nil {
 		return err
+	}
+	if l.compaction.removal == source {
+		// This log is a copy of the source, perhaps unfinished, and stays one.
+		return nil
 	}
 	return l.endCopy()
 }
@@ -118,18 +144,19 @@ func (l *Log) ContinueCopy(source Removal) error {
 // SetSlowestFollower sets a function that returns the lowest log end offset of the replicas that are fetching from this
 // log. Compaction keeps the tombstones and markers that they still need, so that they are not restarted. The function
 // is called with none of this package's locks held.
-func (l *Log) SetSlowestFollower(end func() int64) { l.slowestFollower.Store(&end) }
+func (l *Log) SetSlowestFollower(end func() int64) { l.compaction.slowestFollower.Store(&end) }
 
 // removableBelow returns the offset below which compaction may remove expired tombstones and markers. It is 0 while
 // this log or a follower is being copied, because any removal would restart the copy.
 func (l *Log) removableBelow() int64 {
 	below := int64(math.MaxInt64)
-	if end := l.slowestFollower.Load(); end != nil {
+	if end := l.compaction.slowestFollower.Load(); end != nil {
 		below = (*end)()
 	}
 	v := l.View()
 	defer v.Release()
-	if min(below, v.EndOffset) < v.Removal.End {
+	copyInProgress := min(below, v.EndOffset) < v.Removal.End
+	if copyInProgress {
 		return 0
 	}
 	return below

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 func (x *tester) removal() Removal {
@@ -118,7 +119,7 @@ func TestASnapshotDoesNotReopenATransactionWhoseMarkerWasRemoved(t *testing.T) {
 	x := compactedTester(t)
 	x.write(record.BuilderOptions{Producer: producerOptions(7, 0), Transactional: true}, kv{"k", "aborted"})
 	x.write(record.BuilderOptions{}, kv{"other", "v"})
-	open := x.file(snapshotName(1))
+	open := x.file(segment.SnapshotName(1))
 	x.end(marker(7, 0, false, 0))
 	x.passes(1)
 	x.now = x.now.Add(48 * time.Hour)
@@ -129,12 +130,12 @@ func TestASnapshotDoesNotReopenATransactionWhoseMarkerWasRemoved(t *testing.T) {
 	// Only the snapshot with the open transaction is left, as when its segment is too large to be merged.
 	x.close()
 	for _, offset := range must(x.log.snapshotOffsets()) {
-		x.remove(snapshotName(offset))
+		x.remove(segment.SnapshotName(offset))
 	}
-	x.put(snapshotName(1), open)
+	x.put(segment.SnapshotName(1), open)
 	v := x.open(clean, func(o *Options) { o.HighWatermark = 100 }).log.View()
 	defer v.Release()
 	if v.LastStableOffset != v.EndOffset {
-		t.Errorf("last stable offset %d, log end offset %d", v.LastStableOffset, v.EndOffset)
+		t.Errorf("last stable offset %d, log end offset %d; want %v", v.LastStableOffset, v.EndOffset, v.EndOffset)
 	}
 }

@@ -10,7 +10,9 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Peer is another replica of a log.
@@ -31,10 +33,11 @@ var ErrCleaning = errors.New("the log is being compacted")
 // The new segment is verified, synced and swapped in like a compacted one. After an error, which says why each peer
 // could not help, the log's records are unchanged. It does nothing if the segment is not damaged.
 func (l *Log) Repair(base int64, peers []Peer) error {
-	if !l.rewriting.TryLock() {
+	if !l.compaction.rewriting.TryLock() {
+		// The cleaner writes files with the same names.
 		return ErrCleaning
 	}
-	defer l.rewriting.Unlock()
+	defer l.compaction.rewriting.Unlock()
 	r, err := l.startRepair(base)
 	if r == nil {
 		return err
@@ -43,8 +46,13 @@ func (l *Log) Repair(base int64, peers []Peer) error {
 	if err := l.flushForRewrite(); err != nil {
 		return err
 	}
+	if err := r.repairMissingEpochs(peers); err != nil {
+		return err
+	}
 	err = r.splice(peers)
 	if r.compacted && errors.Is(err, errCompactedDifferently) {
+		// No peer has exactly the damaged batches any more. The fallback replaces everything that may have been
+		// compacted.
 		for _, peer := range peers {
 			failed := r.copyPrefix(peer)
 			if failed == nil {
@@ -60,12 +68,23 @@ func (l *Log) Repair(base int64, peers []Peer) error {
 func (l *Log) ReportUnrepaired(d Damage, cause error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.event(Event{Kind: EventUnrepaired, From: d.From, To: d.To, Cause: fmt.Sprintf("%s: %v. Start the other "+
-		"replicas or restore the file from a backup; otherwise move consumers to offset %d, or give up the "+
-		"batches with stele log salvage", l.path(logName(d.Base)), cause, d.To)})
+	advice := fmt.Sprintf("Start the other replicas or restore the file from a backup; otherwise move consumers to "+
+		"offset %d, or give up the batches with stele log salvage", d.To)
+	v := l.View()
+	defer v.Release()
+	// A leader that was elected after a full outage may be the only replica that ever had some of the damaged records.
+	// Its followers then stop at the damage, and a salvage would also give up the part of it that they have intact.
+	if d.To > v.HighWatermark {
+		advice += fmt.Sprintf(". If this broker leads the partition and its followers are stuck, stop it and run "+
+			"`stele partition elect --unclean`, which keeps their records; those from offset %d on are not known "+
+			"to be committed", v.HighWatermark)
+	}
+	l.event(Event{Kind: EventUnrepaired, From: d.From, To: d.To,
+		Cause: fmt.Sprintf("%s: %v. %s", l.path(segment.LogName(d.Base)), cause, advice)})
 }
 
-// flushForRewrite flushes the log and saves its recovery point, above which recovery truncates at corruption and at gaps.
+// flushForRewrite flushes the log and saves its recovery point, above which recovery truncates at corruption and at
+// gaps.
 func (l *Log) flushForRewrite() error {
 	if err := l.Flush(); err != nil {
 		return err
@@ -93,7 +112,8 @@ type repairing struct {
 	truncations int
 	at          int // index of the damaged segment in view
 	ranges      []damagedRange
-	compacted   bool // this log or a peer may lack records that the other has
+	epochs      leaderepoch.Cache // what the peers' batches must agree with
+	compacted   bool              // this log or a peer may lack records that the other has
 }
 
 // startRepair seals the damaged segment if it is active. It returns nil if there is nothing to repair.
@@ -106,15 +126,18 @@ func (l *Log) startRepair(base int64) (*repairing, error) {
 	at := l.list.find(base)
 	ranges := l.list.segs[at].damagedRanges()
 	if len(ranges) == 0 {
+		// The segment was repaired, truncated or deleted since the caller saw its damage.
 		return nil, nil
 	}
 	if at == len(l.list.segs)-1 {
+		// Only a sealed segment can be swapped while appends continue.
 		if err := l.roll(l.leo); err != nil {
 			return nil, l.diskError("roll", err)
 		}
 	}
+	view := l.View()
 	return &repairing{
-		l: l, dir: l.o.Dir, view: l.View(), truncations: l.truncations, at: at, ranges: ranges,
+		l: l, dir: l.o.Dir, view: view, truncations: l.truncations, at: at, ranges: ranges, epochs: view.Epochs,
 		compacted: l.config.Load().Cleanup.Compacts() || l.CompactedTo() > l.logStart,
 	}, nil
 }
@@ -150,11 +173,12 @@ func (r *repairing) splice(peers []Peer) error {
 // adder returns the function that appends a batch to the segment that replaces the damaged one.
 func (r *repairing) adder(w *cleanedWriter) (func(record.Batch) error, error) {
 	st := r.view.state(r.at)
-	if !st.incomplete {
+	if st.contents != batchesLost {
 		w.state.txns = slices.Clone(st.txns) // the records stay the same
 		return func(b record.Batch) error { return r.written(w.add(b, index.TxnEntry{}, false)) }, nil
 	}
-	// The index of aborted transactions was lost with the batches. Without it, read_committed would return their records.
+	// The index of aborted transactions was lost with the batches. Without it, read_committed would return their
+	// records.
 	return r.indexingAdder(w)
 }
 
@@ -180,17 +204,20 @@ func (r *repairing) indexingAdder(w *cleanedWriter) (func(record.Batch) error, e
 // scanLocal calls fn with the batches in the bytes [pos, end) of segment i.
 func (r *repairing) scanLocal(i int, pos, end int64, fn func(record.Batch) error) error {
 	seg := r.view.list.segs[i]
-	s := &batchScanner{file: seg.lent, pos: pos, end: end}
+	s := &segment.BatchScanner{File: seg.lent, Pos: pos, End: end}
 	for next := seg.base; ; {
-		b, err := s.next()
+		b, err := s.Next()
 		if err == io.EOF {
 			return nil
 		}
-		if err == nil && (b.BaseOffset() < next || b.LastOffset() >= r.endOf(i)) {
-			err = fmt.Errorf("%w: base offset %d is out of order", errTorn, b.BaseOffset())
+		if err == nil {
+			// The CRC does not cover the base offset, and a wrong one must not be copied into the new segment.
+			if b.BaseOffset() < next || b.LastOffset() >= r.endOf(i) {
+				err = fmt.Errorf("%w: base offset %d is out of order", segment.ErrTorn, b.BaseOffset())
+			}
 		}
-		if errors.Is(err, errTorn) {
-			r.l.suspect(seg) // damaged since it was scrubbed
+		if errors.Is(err, segment.ErrTorn) {
+			r.l.damage.suspect(seg) // damaged since it was scrubbed
 		}
 		if err == nil {
 			err = fn(b)
@@ -223,15 +250,19 @@ func (r *repairing) read(peer Peer, offset int64) (batches []record.Batch, remov
 			invalid = b.VerifyCRC()
 		}
 		if invalid != nil {
+			// The peer's copy is damaged here too.
 			err = invalid
 			break
 		}
-		if n := len(batches); b.LastOffset() < offset || n > 0 && b.BaseOffset() < batches[n-1].NextOffset() {
+		n := len(batches)
+		overlapsPrevious := n > 0 && b.BaseOffset() < batches[n-1].NextOffset()
+		if b.LastOffset() < offset || overlapsPrevious {
 			// Either of the two batches may have the wrong base offset.
-			batches, err = batches[:max(n-1, 0)], fmt.Errorf("its base offset %d is out of order", b.BaseOffset())
+			batches = batches[:max(n-1, 0)]
+			err = fmt.Errorf("its base offset %d is out of order", b.BaseOffset())
 			break
 		}
-		if want, differs := epochDiffers(r.view.Epochs, r.view.LogStartOffset, b); differs {
+		if want, differs := segment.EpochDiffers(r.epochs, r.view.LogStartOffset, b); differs {
 			err = fmt.Errorf("its leader epoch at offset %d is %d, not %d",
 				b.BaseOffset(), b.PartitionLeaderEpoch(), want)
 			break
@@ -239,6 +270,7 @@ func (r *repairing) read(peer Peer, offset int64) (batches []record.Batch, remov
 		batches = append(batches, b)
 	}
 	if len(batches) > 0 {
+		// The valid prefix is progress. Another peer may have what follows.
 		err = nil
 	}
 	return batches, removal, err
@@ -256,49 +288,63 @@ type filling struct {
 func (r *repairing) fill(d damagedRange, peers []Peer, add func(record.Batch) error) error {
 	f := filling{next: max(d.from, r.view.LogStartOffset), pos: d.pos, dense: true, same: true}
 	if f.next >= d.to {
-		return nil
+		return nil // all damaged records are below the log start offset
 	}
 	if d.missing() && r.compacted {
 		return errCompactedDifferently // nothing is left that shows which records this replica had kept
 	}
-	// In a compacted log, more bytes would be records that this replica has removed, perhaps with their tombstones.
-	complete := func() bool {
-		if r.compacted || !f.dense {
-			return f.pos == d.end && (f.same || f.next == d.to)
+	for !r.isFilled(&f, d) {
+		if err := r.fillFromAny(&f, d, peers, add); err != nil {
+			return err
 		}
-		return f.next == d.to
-	}
-	for !complete() {
-		before, failed := f.next, errors.New("no other replica is online")
-		for i, peer := range peers {
-			batches, _, err := r.read(peer, f.next)
-			for _, b := range batches {
-				if complete() {
-					break
-				}
-				if err = r.accept(&f, d, b); err != nil {
-					break
-				}
-				if err := add(b); err != nil {
-					return err
-				}
-			}
-			if f.next > before {
-				break
-			}
-			if err = fmt.Errorf("%s: %w", peer.Name, err); i > 0 {
-				err = fmt.Errorf("%w; %w", failed, err)
-			}
-			failed = err
-		}
-		if f.next == before {
-			return failed
-		}
-		if f.next == d.to && !complete() {
+		if f.next == d.to && !r.isFilled(&f, d) {
+			// The offsets are used up, but the batches have another size than the damaged ones.
 			return fmt.Errorf("another replica: %w", errCompactedDifferently)
 		}
 	}
 	return nil
+}
+
+// isFilled reports whether the batches of f are all that d held.
+func (r *repairing) isFilled(f *filling, d damagedRange) bool {
+	if f.dense && !r.compacted {
+		// Every offset has its record, so none can be missing or extra.
+		return f.next == d.to
+	}
+	// In a compacted log, more bytes would be records that this replica has removed, perhaps with their tombstones. If
+	// the CRCs were the same, the range may end with a gap.
+	return f.pos == d.end && (f.same || f.next == d.to)
+}
+
+// fillFromAny advances f by one response of the first peer that has the next batch. If none has, the error says why for
+// each.
+func (r *repairing) fillFromAny(f *filling, d damagedRange, peers []Peer, add func(record.Batch) error) error {
+	before := f.next
+	failures := errors.New("no other replica is online")
+	for i, peer := range peers {
+		batches, _, refusal := r.read(peer, f.next)
+		for _, b := range batches {
+			if r.isFilled(f, d) {
+				break // the response continues beyond the damage
+			}
+			if refusal = r.accept(f, d, b); refusal != nil {
+				break
+			}
+			if err := add(b); err != nil {
+				return err
+			}
+		}
+		if f.next > before {
+			return nil
+		}
+		refusal = fmt.Errorf("%s: %w", peer.Name, refusal)
+		if i == 0 {
+			failures = refusal
+		} else {
+			failures = fmt.Errorf("%w; %w", failures, refusal)
+		}
+	}
+	return failures
 }
 
 // accept advances f if b can be the next batch of d.
@@ -308,10 +354,17 @@ func (r *repairing) accept(f *filling, d damagedRange, b record.Batch) error {
 	if err != nil && err != io.EOF {
 		return err
 	}
-	straddles := f.pos == d.pos && d.from <= b.BaseOffset() && b.BaseOffset() < f.next // the log start offset
-	dense := f.dense && (b.BaseOffset() == f.next || straddles) && b.Count() == b.LastOffsetDelta()+1
-	same := f.same && n == len(stored) && stored.CRC() == b.CRC() && (b.BaseOffset() >= f.next || straddles)
-	if !dense && !same || b.NextOffset() > d.to {
+	// The first batch may begin below the log start offset, from which it was requested.
+	straddlesStart := f.pos == d.pos && d.from <= b.BaseOffset() && b.BaseOffset() < f.next
+	followsDirectly := b.BaseOffset() == f.next || straddlesStart
+	follows := b.BaseOffset() >= f.next || straddlesStart
+	hasEveryOffset := b.Count() == b.LastOffsetDelta()+1
+	hasStoredCRC := n == len(stored) && stored.CRC() == b.CRC()
+
+	dense := f.dense && followsDirectly && hasEveryOffset
+	same := f.same && follows && hasStoredCRC
+	proven := dense || same
+	if !proven || b.NextOffset() > d.to {
 		return errCompactedDifferently
 	}
 	*f = filling{next: b.NextOffset(), pos: f.pos + int64(len(b)), dense: dense, same: same}
@@ -327,6 +380,7 @@ func (r *repairing) copyPrefix(peer Peer) error {
 		to++
 	}
 	if to == len(segs) || segs[to].base > v.HighWatermark {
+		// Peers serve only committed records, and the active segment cannot be replaced.
 		return errors.New("this replica has not caught up")
 	}
 	end := segs[to].base
@@ -346,6 +400,7 @@ func (r *repairing) copyPrefix(peer Peer) error {
 				return err
 			}
 			if b.BaseOffset() < segs[i].base || b.LastOffset() >= segs[i+1].base {
+				// The replicas rolled their segments at different offsets, and a batch cannot be split.
 				return fmt.Errorf("its batch at offset %d spans two segments", b.BaseOffset())
 			}
 			entry, aborted := producers.Appended(b, 0)
@@ -362,12 +417,12 @@ func (r *repairing) copyPrefix(peer Peer) error {
 	}, func() error {
 		// The peer may have superseded records, which must be compacted before their tombstones expire.
 		l := r.l
-		l.cleanedTo.Store(-1)
-		l.positionsUnsaved = true
+		l.compaction.cleanedTo.Store(-1)
+		l.durable.checkpointsChanged()
 		if err := l.savePositionsDue(); err != nil {
 			return err
 		}
-		return l.saveRemoval(newRemoval(max(l.removal.End, min(theirs.End, end))))
+		return l.saveRemoval(newRemoval(max(l.compaction.removal.End, min(theirs.End, end))))
 	})
 }
 
@@ -382,9 +437,11 @@ func (r *repairing) scanPeer(peer Peer, end int64, fn func(record.Batch) error) 
 		if next == start {
 			first = removal
 		} else if removal != first && removal.End > 0 {
+			// The batches copied so far may have a value whose tombstone the later ones lack.
 			return first, errors.New("it removed tombstones during the copy")
 		}
 		for i, b := range batches {
+			// Only the first batch may begin below the requested offset, which is then the log start offset.
 			if b.BaseOffset() < next && next > start {
 				return first, fmt.Errorf("its base offset %d is out of order", b.BaseOffset())
 			}
@@ -399,6 +456,7 @@ func (r *repairing) scanPeer(peer Peer, end int64, fn func(record.Batch) error) 
 				}
 			}
 			if b.BaseOffset() >= end {
+				// The response continues beyond the section that is being replaced.
 				return first, nil
 			}
 			if err := fn(b); err != nil {
@@ -419,13 +477,20 @@ func (r *repairing) checkOpenTxns(producers *producer.Table, from int, end int64
 		st := r.view.state(i)
 		err := r.scanLocal(i, 0, st.size, func(b record.Batch) error {
 			if len(producers.Open) == 0 || producers.Open[0].First >= end {
+				// Every transaction that began in the copied section has ended.
 				return errScanDone
 			}
 			want, aborted := producers.Appended(b, 0)
 			producers.Replicated(b.NextOffset())
-			if aborted && want.FirstOffset < end && !slices.ContainsFunc(st.txns, func(e index.TxnEntry) bool {
+			if !aborted || want.FirstOffset >= end {
+				// Only aborted transactions with records in the copied section matter here.
+				return nil
+			}
+			isIndexed := slices.ContainsFunc(st.txns, func(e index.TxnEntry) bool {
 				return e.LastOffset == want.LastOffset && e.FirstOffset <= want.FirstOffset
-			}) {
+			})
+			if !isIndexed {
+				// read_committed would return the copied records of this transaction.
 				return fmt.Errorf("it has yet to compact the aborted transaction at offset %d", want.FirstOffset)
 			}
 			return nil
@@ -451,8 +516,9 @@ func (r *repairing) rewrite(from, to int, how string, write func(*cleanedWriter)
 	if _, err := l.o.space.Admit(int(size), l.o.Now); err != nil {
 		return err
 	}
+	// Retention uses the modification time of a segment without timestamps, so the new file keeps it.
 	modified := l.now() // if the file was removed
-	info, err := l.o.FS.Stat(filepath.Join(r.dir, logName(old[len(old)-1].base)))
+	info, err := l.o.FS.Stat(filepath.Join(r.dir, segment.LogName(old[len(old)-1].base)))
 	if err == nil {
 		modified = info.ModTime()
 	} else if !isNotExist(err) {
@@ -475,7 +541,7 @@ func (r *repairing) rewrite(from, to int, how string, write func(*cleanedWriter)
 	return err
 }
 
-func (r *repairing) swap(old []*segment, w *cleanedWriter, how string, prepare func() error) error {
+func (r *repairing) swap(old []*logSegment, w *cleanedWriter, how string, prepare func() error) error {
 	l := r.l
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -484,9 +550,10 @@ func (r *repairing) swap(old []*segment, w *cleanedWriter, how string, prepare f
 	}
 	at := l.indexOfSealed(old)
 	if at < 0 || l.truncations != r.truncations || l.o.Dir != r.dir {
+		// The new segments were written without the lock, from records that may no longer be the log's.
 		return errSegmentChanged
 	}
-	l.repaired.Store(true)
+	l.damage.repaired.Store(true)
 	if prepare != nil {
 		if err := prepare(); err != nil {
 			return err
@@ -498,7 +565,7 @@ func (r *repairing) swap(old []*segment, w *cleanedWriter, how string, prepare f
 	for _, s := range old {
 		if ranges := s.damagedRanges(); len(ranges) > 0 {
 			l.event(Event{Kind: EventRepaired, From: ranges[0].from, To: ranges[len(ranges)-1].to,
-				Cause: l.path(logName(s.base)) + ": " + how})
+				Cause: l.path(segment.LogName(s.base)) + ": " + how})
 		}
 	}
 	return nil

@@ -3,14 +3,17 @@ package log
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"maps"
 	"os"
 	"slices"
+	"strings"
 	"syscall"
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // replicaBatch is the size in bytes of each batch of newReplica.
@@ -41,12 +44,12 @@ func (x *tester) commit() *tester {
 // flip durably inverts the bits of mask in one byte of the segment at base.
 func (x *tester) flip(base int64, pos int, mask byte) {
 	x.t.Helper()
-	f, err := x.fs.OpenFile(x.dir+"/"+logName(base), os.O_RDWR, 0)
+	f, err := x.fs.OpenFile(x.dir+"/"+segment.LogName(base), os.O_RDWR, 0)
 	if err != nil {
 		x.t.Fatal(err)
 	}
 	defer f.Close()
-	_, err = f.WriteAt([]byte{x.file(logName(base))[pos] ^ mask}, int64(pos))
+	_, err = f.WriteAt([]byte{x.file(segment.LogName(base))[pos] ^ mask}, int64(pos))
 	if err = errors.Join(err, f.Sync()); err != nil {
 		x.t.Fatal(err)
 	}
@@ -109,7 +112,7 @@ func TestAFlippedBitAnywhereInASegmentIsRepaired(t *testing.T) {
 				x := newReplica(t, 2)
 				x.flip(base, pos, mask)
 				err := x.repairFrom(peer)
-				if err != nil || !bytes.Equal(x.file(logName(base)), peer.file(logName(base))) {
+				if err != nil || !bytes.Equal(x.file(segment.LogName(base)), peer.file(segment.LogName(base))) {
 					t.Fatalf("segment %d, byte %d, mask %#x: not restored: %v", base, pos, mask, err)
 				}
 				if left := x.scrub(); len(left) > 0 || x.count(EventDamaged) != 1 || x.count(EventRepaired) != 1 {
@@ -123,13 +126,14 @@ func TestAFlippedBitAnywhereInASegmentIsRepaired(t *testing.T) {
 func TestReplicasThatAreAllDamagedRepairEachOther(t *testing.T) {
 	t.Parallel()
 	all := []*tester{newReplica(t, 0), newReplica(t, 0), newReplica(t, 0)}
-	want := all[0].file(logName(0))
+	want := all[0].file(segment.LogName(0))
 	for i, x := range all { // each of the first three batches is intact on one replica
 		x.flip(0, i*replicaBatch+70, 1)
 		x.flip(0, (i+1)%3*replicaBatch+70, 1)
 	}
 	for i, x := range all {
-		if err := x.repairFrom(all[(i+1)%3], all[(i+2)%3]); err != nil || !bytes.Equal(x.file(logName(0)), want) {
+		if err := x.repairFrom(all[(i+1)%3], all[(i+2)%3]); err != nil ||
+			!bytes.Equal(x.file(segment.LogName(0)), want) {
 			t.Errorf("replica %d is not restored: %v", i, err)
 		}
 	}
@@ -139,11 +143,12 @@ func TestTheLastCopyIsKeptAndItsIntactRecordsAreServed(t *testing.T) {
 	t.Parallel()
 	for _, pos := range []int{7, 8, 70} { // base offset, length, records
 		x, damagedToo, otherHistory := newReplica(t, 1), newReplica(t, 1), newReplica(t, 0)
-		intact := x.file(logName(0))
+		intact := x.file(segment.LogName(0))
 		x.flip(0, replicaBatch+pos, 0x40)
 		damagedToo.flip(0, replicaBatch+71, 1)
-		before := x.file(logName(0))
-		if err := x.repairFrom(damagedToo, otherHistory); err == nil || !bytes.Equal(x.file(logName(0)), before) {
+		before := x.file(segment.LogName(0))
+		if err := x.repairFrom(damagedToo, otherHistory); err == nil ||
+			!bytes.Equal(x.file(segment.LogName(0)), before) {
 			t.Fatalf("byte %d: the segment was replaced: %v", pos, err)
 		}
 		if got := x.scrub(); !slices.Equal(got, []Damage{{0, 3, 6}}) || x.count(EventDamaged) != 1 {
@@ -178,7 +183,7 @@ func TestACrashDuringARepairLeavesTheOldOrTheNewSegment(t *testing.T) {
 	fault := vfs.NewFault(x.mem)
 	x.fs = fault
 	x.open(clean).flip(0, replicaBatch+70, 1)
-	damaged := x.file(logName(0))
+	damaged := x.file(segment.LogName(0))
 	var images []*tester
 	fault.Watch(func(vfs.Operation) *vfs.Failure {
 		images = append(images, x.fork(vfs.LoseUnsynced, 0), x.fork(vfs.LoseNothing, 0))
@@ -188,8 +193,8 @@ func TestACrashDuringARepairLeavesTheOldOrTheNewSegment(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i, y := range images {
-		got := y.open(recoverFrom(24)).file(logName(0))
-		if y.leo() != 24 || !bytes.Equal(got, damaged) && !bytes.Equal(got, peer.file(logName(0))) {
+		got := y.open(recoverFrom(24)).file(segment.LogName(0))
+		if y.leo() != 24 || (!bytes.Equal(got, damaged) && !bytes.Equal(got, peer.file(segment.LogName(0)))) {
 			t.Fatalf("image %d: end offset %d, segment of %d bytes", i, y.leo(), len(got))
 		}
 	}
@@ -203,7 +208,7 @@ func TestARepairedSegmentKeepsItsAbortedTransactions(t *testing.T) {
 		y.end(marker(7, 0, false, 0))
 		y.commit()
 	}
-	x.flip(0, len(x.file(logName(0)))-1, 1) // the marker
+	x.flip(0, len(x.file(segment.LogName(0)))-1, 1) // the marker
 	if err := x.repairFrom(peer); err != nil {
 		t.Fatal(err)
 	}
@@ -237,7 +242,7 @@ func TestARepairFromADifferentlyCompactedPeerRestoresNoDeletedKey(t *testing.T) 
 		if err := x.repairFrom(peer); err != nil {
 			t.Fatalf("compacted %v: %v", localIsCompacted, err)
 		}
-		x.log.repaired.Store(false) // as the cleaner does
+		x.log.damage.repaired.Store(false) // as the cleaner does
 		for pass := range 3 {
 			if got := x.table(); !maps.Equal(got, map[string]string{"a": "1", "b": "1", "filler": "x"}) {
 				t.Errorf("compacted %v, after %d passes: %v", localIsCompacted, pass, got)
@@ -277,7 +282,7 @@ func TestATruncationDoesNotTrustDamagedHeaders(t *testing.T) {
 		if x.count(EventOffline) > 0 {
 			t.Errorf("byte %d: the directory went offline: %v", pos, err)
 		}
-		if size := len(x.file(logName(0))); x.leo() != int64(size/replicaBatch*3) {
+		if size := len(x.file(segment.LogName(0))); x.leo() != int64(size/replicaBatch*3) {
 			t.Errorf("byte %d: end offset %d, but only %d batches are left", pos, x.leo(), size/replicaBatch)
 		}
 	}
@@ -299,7 +304,8 @@ func TestATruncationKeepsNoFewerBatchesThanItsEndOffsetImplies(t *testing.T) {
 				if err := x.truncateDamaged(9); err != nil && x.count(EventLost) == 1 {
 					continue // the log has failed, which is not silent
 				}
-				if kept := len(x.file(logName(0))); kept%size != 0 || x.leo() != int64(kept/size*3) || x.leo() > 9 {
+				if kept := len(x.file(segment.LogName(0))); kept%size != 0 || x.leo() != int64(kept/size*3) ||
+					x.leo() > 9 {
 					t.Errorf("index interval %d, batch %d, byte %d, bit %d: end offset %d with %d bytes of %d each",
 						interval, n/8, field, n%8, x.leo(), kept, size)
 				}
@@ -377,6 +383,44 @@ func TestAScrubWithoutFileDescriptorsLeavesTheDirectoryOnline(t *testing.T) {
 	_, err := x.log.Scrub(0, func(int) error { return nil })
 	if fault.Clear(); err == nil || x.log.Err() != nil || len(x.scrub()) > 0 {
 		t.Errorf("error %v, events %v", err, x.events)
+	}
+}
+
+func TestAPeerWhoseBatchesAreDamagedIsNotUsed(t *testing.T) {
+	t.Parallel()
+	intact := newReplica(t, 2)
+	// The local damage is in the batch with offsets 3 to 5, so that is the first one of each response.
+	for name, change := range map[string]func(first record.Batch){
+		"a record":              func(b record.Batch) { b[replicaBatch-1]++ },
+		"a lowered base offset": func(b record.Batch) { b.SetBaseOffset(0) },
+		"a raised base offset":  func(b record.Batch) { b.SetBaseOffset(4) },
+		"the leader epoch":      func(b record.Batch) { b.SetPartitionLeaderEpoch(3) },
+	} {
+		damagedPeer := Peer{Name: "damaged", Read: func(offset int64) ([]byte, Removal, error) {
+			data, removal, err := intact.fetch(offset)
+			change(data)
+			return data, removal, err
+		}}
+		x := newReplica(t, 2)
+		x.flip(0, 2*replicaBatch-1, 1)
+		x.scrub()
+		if err := x.log.Repair(0, []Peer{damagedPeer}); err == nil {
+			t.Errorf("the repair from a peer with damage in %s succeeded, want an error", name)
+		}
+		succeed(t, x.log.Repair(0, []Peer{damagedPeer, {Name: "intact", Read: intact.fetch}}))
+		repaired := bytes.Equal(x.file(segment.LogName(0)), intact.file(segment.LogName(0)))
+		expect(t, "whether the second peer's batch was taken after damage in "+name, repaired, true)
+	}
+}
+
+func TestAnUncleanElectionIsSuggestedOnlyForUncommittedDamage(t *testing.T) {
+	t.Parallel()
+	for highWatermark, want := range map[int64]bool{5: true, 6: false} {
+		x := newReplica(t, 2)
+		x.log.SetHighWatermark(highWatermark)
+		x.log.ReportUnrepaired(Damage{Base: 0, From: 3, To: 6}, errDamaged)
+		suggested := strings.Contains(x.events[len(x.events)-1].Cause, "--unclean")
+		expect(t, fmt.Sprint("the suggestion with the high watermark ", highWatermark), suggested, want)
 	}
 }
 

@@ -8,9 +8,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
-
-const deletedSuffix = ".deleted"
 
 // AdvanceLogStart durably raises the log start offset, for DeleteRecords or to follow the leader. A lower offset is
 // ignored; one above the high watermark returns *OffsetOutOfRangeError. The next Retain deletes the segments below it.
@@ -21,12 +20,14 @@ func (l *Log) AdvanceLogStart(offset int64, reason string) error {
 		return err
 	}
 	if offset > l.hw {
+		// The log start offset must not pass the high watermark (P2).
 		return &OffsetOutOfRangeError{Requested: offset, LogStart: l.logStart, EndOffset: l.hw}
 	}
 	if offset > l.logStart {
 		l.moveLogStart(offset, reason)
-		l.positionsUnsaved = true
+		l.durable.checkpointsChanged()
 	}
+	// Also if the offset is not new: this may be the retry of a call that failed to save it.
 	return l.savePositionsDue()
 }
 
@@ -35,11 +36,10 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 	from := l.logStart
 	l.logStart = offset
 	l.hw = max(l.hw, offset)
-	if truncated := l.epochs.TruncateFromStart(offset); !truncated.Equal(l.epochs) {
-		l.epochs, l.epochsStale = truncated, true
-	}
+	l.epochs.update(l.epochs.cache.TruncateFromStart(offset))
 	l.publish()
-	l.recoveryPoint.Store(max(l.recoveryPoint.Load(), offset)) // after publish; see Dirs.writePositions
+	// Deleted records need no flush. This comes after publish; see Dirs.writePositions.
+	l.durable.raiseRecoveryPoint(offset)
 	l.event(Event{Kind: EventLogStartMoved, From: from, To: offset, Cause: reason})
 }
 
@@ -48,7 +48,8 @@ func (l *Log) moveLogStart(offset int64, reason string) {
 // Open notices if the first segment has disappeared.
 func (l *Log) LogStartToSave() (int64, bool) {
 	v := l.cur.Load()
-	implied := v.LogStartOffset <= v.firstBase && !v.remote && !l.config.Load().Tiered && !l.retiring.Load()
+	tiered := v.remote.used() || l.config.Load().Tiered
+	implied := v.LogStartOffset <= v.firstBase && !tiered && !l.durable.deletionsUnsynced.Load()
 	closedWithRecords := v.closed && v.EndOffset > v.LogStartOffset
 	return v.LogStartOffset, !implied || closedWithRecords
 }
@@ -63,34 +64,50 @@ func (l *Log) Retain(now time.Time) (int, error) {
 	}
 	l.deleteDue(now)
 	c := l.config.Load()
-	n, err := l.retainWhile("log start", func(i int) bool {
+	// Segments below the log start offset are deleted whatever the cleanup policy is.
+	deleted, err := l.retainWhile("log start", func(i int) bool {
 		return i+1 < len(l.list.segs) && l.list.segs[i+1].base <= l.logStart
 	})
-	if err != nil || !c.Cleanup.Deletes() || c.Tiered || c.Paused(now) {
-		return n, err
+	// Package tier applies the limits to a tiered log, because they span both tiers.
+	limitsApply := c.Cleanup.Deletes() && !c.Tiered && !c.Paused(now)
+	if err != nil || !limitsApply {
+		return deleted, err
 	}
-	if total := l.sealedSize + l.active.size; c.RetentionBytes >= 0 && total >= c.RetentionBytes {
-		surplus := total - c.RetentionBytes
-		m, err := l.retainWhile("retention.bytes", func(i int) bool {
-			surplus -= l.stateOf(i).size
-			return surplus >= 0
-		})
-		if n += m; err != nil {
-			return n, err
-		}
+	bySize, err := l.retainBytes(c)
+	deleted += bySize
+	if err != nil {
+		return deleted, err
 	}
+	byAge, err := l.retainAge(c, now.UnixMilli())
+	return deleted + byAge, err
+}
+
+// retainBytes applies retention.bytes. The caller holds mu.
+func (l *Log) retainBytes(c *Config) (deleted int, err error) {
+	if c.RetentionBytes < 0 || l.size() < c.RetentionBytes {
+		return 0, nil
+	}
+	surplus := l.size() - c.RetentionBytes
+	return l.retainWhile("retention.bytes", func(i int) bool {
+		// A segment is deleted only if the rest still reaches the limit.
+		surplus -= l.stateOf(i).size
+		return surplus >= 0
+	})
+}
+
+// retainAge applies retention.ms. The caller holds mu.
+func (l *Log) retainAge(c *Config, nowMs int64) (deleted int, err error) {
 	if c.RetentionMs < 0 {
-		return n, nil
+		return 0, nil
 	}
-	nowMs := now.UnixMilli()
-	m, err := l.retainWhile("retention.ms", func(i int) bool {
+	return l.retainWhile("retention.ms", func(i int) bool {
 		largest := l.retentionTimestamp(i)
 		if largest-nowMs > c.TimestampAfterMaxMs {
+			// A timestamp far in the future keeps this segment and all later ones, which can fill the disk.
 			l.heldByFuture(l.list.segs[i].base, largest)
 		}
 		return nowMs-largest > c.RetentionMs
 	})
-	return n + m, err
 }
 
 func (l *Log) stateOf(i int) *segmentState {
@@ -103,24 +120,25 @@ func (l *Log) stateOf(i int) *segmentState {
 // retentionTimestamp returns the max timestamp of segment i, or its modification time if it has none. A segment
 // whose timestamps are not all known expires no earlier than the next one.
 func (l *Log) retentionTimestamp(i int) int64 {
-	if st := l.stateOf(i); st.partial && i+1 < len(l.list.segs) {
+	if st := l.stateOf(i); st.hidesBatches() && i+1 < len(l.list.segs) {
 		return max(st.maxTimestamp.timestamp, l.retentionTimestamp(i+1))
 	}
-	if t := l.stateOf(i).maxTimestamp.timestamp; t >= 0 {
-		return t
+	if largest := l.stateOf(i).maxTimestamp.timestamp; largest >= 0 {
+		return largest
 	}
-	info, err := l.o.FS.Stat(l.path(logName(l.list.segs[i].base)))
+	info, err := l.o.FS.Stat(l.path(segment.LogName(l.list.segs[i].base)))
 	if err != nil {
 		return l.now().UnixMilli() // treat as new, so that it is not deleted
 	}
 	return info.ModTime().UnixMilli()
 }
 
+// heldByFuture emits EventHeldByFuture once for a segment, although every retention pass meets it.
 func (l *Log) heldByFuture(base, largest int64) {
-	if l.blockedSegment == base {
+	if l.retention.blockedSegment == base {
 		return
 	}
-	l.blockedSegment = base
+	l.retention.blockedSegment = base
 	l.event(Event{Kind: EventHeldByFuture, From: base, To: l.leo,
 		Cause: "max timestamp " + time.UnixMilli(largest).UTC().Format(time.RFC3339)})
 }
@@ -133,7 +151,11 @@ func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error)
 		if n < last {
 			end = l.list.segs[n+1].base
 		}
-		if n == last && l.active.size == 0 || l.hw < end || !qualifies(n) {
+		// An empty active segment would only be replaced by another. Deleting uncommitted records would move the log
+		// start offset past the high watermark (P2).
+		isEmptyActive := n == last && l.active.size == 0
+		hasUncommitted := l.hw < end
+		if isEmptyActive || hasUncommitted || !qualifies(n) {
 			break
 		}
 	}
@@ -141,6 +163,7 @@ func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error)
 		return 0, nil
 	}
 	if n > last {
+		// All segments qualify, but a log needs an active one.
 		switch err := l.roll(l.leo); {
 		case IsFull(err) && last > 0:
 			n = last // cannot roll on a full disk; delete only the sealed segments
@@ -154,6 +177,7 @@ func (l *Log) retainWhile(cause string, qualifies func(i int) bool) (int, error)
 // deleteOldest raises the log start offset over the n oldest segments and removes them.
 func (l *Log) deleteOldest(n int, cause string) error {
 	if newStart := l.list.segs[n].base; newStart > l.logStart {
+		// DeleteRecords may already have moved it further, into the first segment that stays.
 		l.moveLogStart(newStart, cause)
 	}
 	return l.removeOldest(n, cause, nil)
@@ -168,39 +192,47 @@ func (l *Log) removeOldest(n int, cause string, keep *discarding) error {
 		event.Bytes += l.stateOf(i).size
 	}
 	// Keep checkpointing the log start offset until the renames are durable, since a crash could undo them.
-	l.retiring.Store(true)
+	l.durable.deletionsUnsynced.Store(true)
 	l.setSegments(slices.Clone(l.list.segs[n:]))
 	l.publish()
-	if err := l.retireSegments(gone, false, keep); err != nil {
+	if err := l.retireSegments(gone, oldestFirst, keep); err != nil {
 		return l.offlineUnlessTyped("delete segments", err)
 	}
-	l.retiring.Store(false)
-	// Retention must work on a full disk. Outdated epochs are harmless in a tiered log, but in any other Open would take
-	// them for those of a missing segment.
-	if err := l.persistEpochs(); err != nil && !l.remote {
-		if err := dropEpochsIfFull(l.o.FS, l.path(epoch.CheckpointName), err); err != nil {
-			return l.diskError("write "+epoch.CheckpointName, err)
+	l.durable.deletionsUnsynced.Store(false)
+	// Retention must work on a full disk. Outdated epochs are harmless in a tiered log, but in any other Open would
+	// take them for those of a missing segment.
+	if err := l.persistEpochs(); err != nil && !l.remote.used() {
+		if err := dropEpochsIfFull(l.o.FS, l.path(leaderepoch.CheckpointName), err); err != nil {
+			return l.diskError("write "+leaderepoch.CheckpointName, err)
 		}
 	}
 	l.event(event)
 	return nil
 }
 
-// retireSegments renames segment files for deletion after file.delete.delay.ms. Truncation sets newestFirst, so that a
-// crash leaves no gap. keep, if not nil, gets the .log files instead.
-func (l *Log) retireSegments(segs []*segment, newestFirst bool, keep *discarding) error {
+// retireOrder is the order in which segments are removed. It is chosen so that a crash leaves no gap.
+type retireOrder uint8
+
+const (
+	oldestFirst retireOrder = iota // for retention
+	newestFirst                    // for a truncation
+)
+
+// retireSegments renames segment files for deletion after file.delete.delay.ms. keep, if not nil, gets the .log files
+// instead.
+func (l *Log) retireSegments(segs []*logSegment, order retireOrder, keep *discarding) error {
 	if len(segs) == 0 {
 		return nil
 	}
-	order := slices.Clone(segs)
-	if newestFirst {
-		slices.Reverse(order)
+	ordered := slices.Clone(segs)
+	if order == newestFirst {
+		slices.Reverse(ordered)
 	}
 	due := l.now().Add(saturate.Millis(l.config.Load().FileDeleteDelayMs))
-	for _, s := range order {
+	for _, s := range ordered {
 		s.pin()
 		// The indexes go first. Open takes indexes without their .log file for the traces of a missing one.
-		for _, name := range [...]string{indexName(s.base), timeName(s.base), txnName(s.base)} {
+		for _, name := range segment.IndexNames(s.base) {
 			if err := l.retireFile(name, due); err != nil {
 				return err
 			}
@@ -208,7 +240,7 @@ func (l *Log) retireSegments(segs []*segment, newestFirst bool, keep *discarding
 		if err := keep.take(s); err != nil {
 			return err
 		}
-		for _, name := range [...]string{logName(s.base), snapshotName(s.base)} {
+		for _, name := range [...]string{segment.LogName(s.base), segment.SnapshotName(s.base)} {
 			if err := l.retireFile(name, due); err != nil {
 				return err
 			}
@@ -218,18 +250,19 @@ func (l *Log) retireSegments(segs []*segment, newestFirst bool, keep *discarding
 }
 
 func (l *Log) retireFile(name string, due time.Time) error {
-	from, to := l.path(name), l.path(name+deletedSuffix)
+	from, to := l.path(name), l.path(name+segment.DeletedSuffix)
 	if err := l.o.FS.Rename(from, to); err != nil {
 		if isNotExist(err) {
+			// Not every segment has every file, and the .log file may have been taken to be kept.
 			return nil
 		}
 		return err
 	}
-	l.names = nil
-	if strings.HasSuffix(name, ".snapshot") && snapshotOffset(name) == l.snapshotAt {
-		l.snapshotAt = -1
+	l.opened.names = nil
+	if strings.HasSuffix(name, ".snapshot") {
+		l.producers.snapshotRemoved(segment.SnapshotOffset(name))
 	}
-	l.pendingDeletes = append(l.pendingDeletes, pendingDelete{to, due})
+	l.retention.pendingDeletes = append(l.retention.pendingDeletes, pendingDelete{to, due})
 	return nil
 }
 
@@ -244,8 +277,8 @@ func (l *Log) DeleteDue(now time.Time) {
 }
 
 func (l *Log) deleteDue(now time.Time) {
-	kept := l.pendingDeletes[:0]
-	for _, p := range l.pendingDeletes {
+	kept := l.retention.pendingDeletes[:0]
+	for _, p := range l.retention.pendingDeletes {
 		if p.due.After(now) {
 			kept = append(kept, p)
 			continue
@@ -253,5 +286,5 @@ func (l *Log) deleteDue(now time.Time) {
 		// On failure the file is removed at the next startup.
 		_ = l.o.FS.Remove(filepath.Join(l.o.Dir, filepath.Base(p.path)))
 	}
-	l.pendingDeletes = kept
+	l.retention.pendingDeletes = kept
 }

@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Retention applies size before time, oldest segment first. It advances the log start offset and renames files
 // immediately, and removes them after the delay.
-func TestS051_retention_vector(t *testing.T) {
+func TestRetentionAppliesSizeBeforeTime(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{RetentionBytes: 700, RetentionMs: 600, TimestampBeforeMaxMs: 1 << 60})
 	x.now = time.UnixMilli(900)
@@ -33,40 +34,41 @@ func TestS051_retention_vector(t *testing.T) {
 	roll(2, 300, 300)
 	x.log.SetHighWatermark(3)
 	if n := must(x.log.Retain(x.now)); n != 1 {
-		t.Fatalf("%d segments went", n)
+		t.Fatalf("%d segments were deleted, want 1", n)
 	}
 	check := func(start int64, segments int) {
 		t.Helper()
 		v := x.log.View()
 		defer v.Release()
 		if v.LogStartOffset != start || len(v.Segments()) != segments || v.EndOffset != 3 || v.HighWatermark != 3 {
-			t.Errorf("[%d,%d) hw %d, %d segments", v.LogStartOffset, v.EndOffset, v.HighWatermark, len(v.Segments()))
+			t.Errorf("[%d,%d) hw %d, %d segments; want %v and %v and 3 and 3",
+				v.LogStartOffset, v.EndOffset, v.HighWatermark, len(v.Segments()), start, segments)
 		}
 	}
 	check(1, 2)
-	if x.exists(logName(0)) || !x.exists(logName(0)+".deleted") {
-		t.Error("the file is not renamed")
+	if x.exists(segment.LogName(0)) || !x.exists(segment.LogName(0)+".deleted") {
+		t.Error("the segment file kept its name, want it renamed to .deleted")
 	}
 	x.log.DeleteDue(x.now.Add(59 * time.Second))
-	if !x.exists(logName(0) + ".deleted") {
-		t.Error("the file is gone too early")
+	if !x.exists(segment.LogName(0) + ".deleted") {
+		t.Error("the .deleted file is gone, want it kept for file.delete.delay.ms")
 	}
 	x.log.DeleteDue(x.now.Add(60 * time.Second))
-	if x.exists(logName(0) + ".deleted") {
-		t.Error("the file is still there")
+	if x.exists(segment.LogName(0) + ".deleted") {
+		t.Error("the .deleted file still exists, want it removed after file.delete.delay.ms")
 	}
 	if n := must(x.log.Retain(time.UnixMilli(1101))); n != 2 {
-		t.Errorf("%d segments went", n)
+		t.Errorf("%d segments were deleted, want 2", n)
 	}
 	check(3, 1)
 	x.log.SetConfig(Config{})
 	if info := x.append(batch(1, 100, 900)); info.BaseOffset != 3 {
-		t.Errorf("next append at %d", info.BaseOffset)
+		t.Errorf("next append at %d, want 3", info.BaseOffset)
 	}
 }
 
 // Size retention keeps at least retention.bytes.
-func TestS052_retention_bytes(t *testing.T) {
+func TestSizeRetentionKeepsAtLeastItsLimit(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 100, RetentionMs: -1}).open()
 	for range 4 {
@@ -78,13 +80,13 @@ func TestS052_retention_bytes(t *testing.T) {
 	}{{301, 0}, {300, 1}, {-1, 0}} {
 		x.log.SetConfig(Config{SegmentBytes: 100, RetentionMs: -1, RetentionBytes: c.bytes})
 		if n := must(x.log.Retain(x.now)); n != c.went {
-			t.Errorf("retention.bytes %d: %d went", c.bytes, n)
+			t.Errorf("retention.bytes %d: %d segments were deleted, want %v", c.bytes, n, c.went)
 		}
 	}
 }
 
 // A future timestamp blocks retention of its segment and all later ones, and is reported once.
-func TestS053_future_timestamp(t *testing.T) {
+func TestFutureTimestampBlocksRetention(t *testing.T) {
 	t.Parallel()
 	cfg := Config{SegmentBytes: 100, RetentionMs: 1000, TimestampAfterMaxMs: 1 << 50}
 	x := newTester(t, cfg).open()
@@ -96,18 +98,18 @@ func TestS053_future_timestamp(t *testing.T) {
 		must(x.log.Retain(x.now.Add(time.Hour)))
 	}
 	if x.log.SegmentCount() != 2 || x.count(EventHeldByFuture) != 1 {
-		t.Errorf("%d segments, reported %d times", x.log.SegmentCount(), x.count(EventHeldByFuture))
+		t.Errorf("%d segments, reported %d times; want 2 and 1", x.log.SegmentCount(), x.count(EventHeldByFuture))
 	}
 }
 
 // Retention reduces an idle topic to one empty segment at the log end offset.
-func TestS054_idle_topic(t *testing.T) {
+func TestRetentionEmptiesAnIdleTopic(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{RetentionMs: 1}).open()
 	x.append(batch(10, 400, ts0))
 	for i, want := range []int{1, 0, 0} {
 		if n := must(x.log.Retain(x.now.Add(time.Hour))); n != want {
-			t.Errorf("pass %d: %d went", i, n)
+			t.Errorf("pass %d: %d segments were deleted, want %v", i, n, want)
 		}
 		v := x.log.View()
 		if v.LogStartOffset != 10 || v.EndOffset != 10 || v.Size != 0 || fmt.Sprint(v.Segments()) != "[{10 10 0 -1}]" {
@@ -117,13 +119,13 @@ func TestS054_idle_topic(t *testing.T) {
 	}
 	x.crash(vfs.LoseNothing, 0).open()
 	if v := x.log.View(); v.LogStartOffset != 10 || v.EndOffset != 10 {
-		t.Errorf("after a crash [%d,%d)", v.LogStartOffset, v.EndOffset)
+		t.Errorf("after a crash [%d,%d); want 10 and 10", v.LogStartOffset, v.EndOffset)
 	}
 }
 
 // DeleteRecords durably advances the log start offset before returning. The next retention pass deletes whole segments
 // below it, never past the high watermark.
-func TestS055_delete_records(t *testing.T) {
+func TestDeleteRecordsAdvancesTheLogStartDurably(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{SegmentBytes: 1000, RetentionMs: -1})
 	saved := 0
@@ -139,16 +141,16 @@ func TestS055_delete_records(t *testing.T) {
 		t.Errorf("to save: %d %v", start, ok)
 	}
 	if must(x.log.Retain(x.now)) != 0 || x.log.SegmentCount() != segments {
-		t.Error("a segment went")
+		t.Error("a segment was deleted, want all kept")
 	}
 	if err := x.log.AdvanceLogStart(20, "DeleteRecords"); err != nil {
 		t.Fatal(err)
 	}
 	if must(x.log.Retain(x.now)) != 1 {
-		t.Error("no segment went")
+		t.Error("Retain did not delete one segment, want the one below the log start offset deleted")
 	}
 	if _, ok := x.log.LogStartToSave(); ok {
-		t.Error("a segment's name tells the log start")
+		t.Error("the log start offset is to be saved, want it implied by the first segment's name")
 	}
 	var oor *OffsetOutOfRangeError
 	if err := x.log.AdvanceLogStart(101, "DeleteRecords"); !errors.As(err, &oor) {
@@ -160,12 +162,12 @@ func TestS055_delete_records(t *testing.T) {
 	v := x.log.View()
 	defer v.Release()
 	if v.Epochs.String() != "{0:20}" {
-		t.Errorf("epochs %v", v.Epochs)
+		t.Errorf("epochs %v, want {0:20}", v.Epochs)
 	}
 }
 
 // With an empty cleanup.policy, size and time retention do not apply.
-func TestS056_no_policy(t *testing.T) {
+func TestEmptyCleanupPolicyDeletesNothing(t *testing.T) {
 	t.Parallel()
 	for _, policy := range []Cleanup{CleanupNone, CleanupCompact} {
 		cfg := DefaultConfig()
@@ -178,13 +180,13 @@ func TestS056_no_policy(t *testing.T) {
 		}
 		x.log.SetHighWatermark(4)
 		if n := must(x.log.Retain(x.now.Add(time.Hour))); n != 0 {
-			t.Errorf("policy %d: %d went", policy, n)
+			t.Errorf("policy %d: %d segments were deleted, want 0", policy, n)
 		}
 		if err := x.log.AdvanceLogStart(2, "DeleteRecords"); err != nil {
 			t.Fatal(err)
 		}
 		if n := must(x.log.Retain(x.now)); n != 2 {
-			t.Errorf("policy %d: %d went by log start", policy, n)
+			t.Errorf("policy %d: %d segments were deleted by log start, want 2", policy, n)
 		}
 	}
 }
@@ -210,15 +212,15 @@ func TestRetentionStopsAtTheHighWatermark(t *testing.T) {
 	v := x.log.View()
 	defer v.Release()
 	if n := must(x.log.Retain(x.now.Add(time.Hour))); n != 3 {
-		t.Errorf("%d went", n)
+		t.Errorf("%d segments were deleted, want 3", n)
 	}
 	x.log.DeleteDue(x.now.Add(100 * time.Hour))
 	if n := len(readAll(t, v)); n != 6 {
-		t.Errorf("the old view has %d batches", n)
+		t.Errorf("the old view has %d batches, want 6", n)
 	}
-	for _, n := range must(fileNames(x.fs, x.dir)) {
+	for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
 		if strings.HasSuffix(n, ".deleted") {
-			t.Errorf("%s is left", n)
+			t.Errorf("%s is left, want it removed", n)
 		}
 	}
 }
@@ -255,9 +257,9 @@ func TestPositionsStayInOrder(t *testing.T) {
 	check(2, 2)
 }
 
-// TestB088_retention_uses_record_timestamps: a record from the year 3000 blocks retention and is reported.
+// A record from the year 3000 blocks retention and is reported.
 // LogAppendTime topics ignore client timestamps, and records without one use the file's modification time.
-func TestB088_retention_uses_record_timestamps(t *testing.T) {
+func TestRetentionUsesRecordTimestamps(t *testing.T) {
 	t.Parallel()
 	far := time.Date(3000, 1, 1, 0, 0, 0, 0, time.UTC).UnixMilli()
 	for _, c := range []struct {
@@ -283,13 +285,13 @@ func TestB088_retention_uses_record_timestamps(t *testing.T) {
 		c.cfg.TimestampAfterMaxMs = 3600000
 		x.log.SetConfig(c.cfg)
 		if n := must(x.log.Retain(x.now.Add(2 * time.Second))); n != 0 {
-			t.Errorf("%s: %d segments went at their age", c.name, n)
+			t.Errorf("%s: %d segments were deleted at their age, want 0", c.name, n)
 		}
 		if n := must(x.log.Retain(x.now.Add(2001 * time.Millisecond))); n != c.went {
-			t.Errorf("%s: %d segments went, want %d", c.name, n, c.went)
+			t.Errorf("%s: %d segments were deleted, want %d", c.name, n, c.went)
 		}
 		if n := x.count(EventHeldByFuture); n != c.message {
-			t.Errorf("%s: reported %d times", c.name, n)
+			t.Errorf("%s: reported %d times, want %v", c.name, n, c.message)
 		}
 	}
 }
@@ -307,18 +309,29 @@ func TestRetentionFreesSpaceOnAFullDisk(t *testing.T) {
 	fault.Add(vfs.Rule{Kind: vfs.OpCreate, Count: -1})
 	later := x.now.Add(time.Hour)
 	if n := must(x.log.Retain(later)); n != 3 || x.log.SegmentCount() != 1 {
-		t.Errorf("%d segments went, %d are left", n, x.log.SegmentCount())
+		t.Errorf("%d segments were deleted, %d are left; want 3 and 1", n, x.log.SegmentCount())
 	}
 	if _, err := x.log.Retain(later); !IsFull(err) || x.log.Err() != nil {
 		t.Errorf("the last one on a full disk: %v, %v", err, x.log.Err())
 	}
 	fault.Clear()
 	if n := must(x.log.Retain(later)); n != 1 {
-		t.Errorf("with free space %d segments went", n)
+		t.Errorf("with free space %d segments were deleted, want 1", n)
 	}
 	if info := x.append(batch(1, 90, ts0)); info.BaseOffset != 4 {
-		t.Errorf("next append at %d", info.BaseOffset)
+		t.Errorf("next append at %d, want 4", info.BaseOffset)
 	}
+}
+
+func TestAFutureTimestampInTheFirstSegmentIsReportedOnce(t *testing.T) {
+	c := DefaultConfig()
+	x := newTester(t, c).open()
+	x.append(batch(1, 100, ts0))
+	clockSetBack := x.now.Add(-2 * time.Hour)
+	for range 2 {
+		expect(t, "the number of deleted segments", must(x.log.Retain(clockSetBack)), 0)
+	}
+	expect(t, "the number of EventHeldByFuture", x.count(EventHeldByFuture), 1)
 }
 
 func TestADamagedHeaderDoesNotMakeASegmentExpireEarly(t *testing.T) {
@@ -334,7 +347,7 @@ func TestADamagedHeaderDoesNotMakeASegmentExpireEarly(t *testing.T) {
 	for range 2 {                   // the first start saves incomplete indexes
 		x.open(clean, recoverFrom(4)).log.SetHighWatermark(4)
 		if n := must(x.log.Retain(x.now)); n != 0 {
-			t.Fatalf("%d segments were deleted 100 ms after their last record", n)
+			t.Fatalf("%d segments were deleted 100 ms after their last record, want 0", n)
 		}
 		v := x.log.View()
 		if got := v.Segments()[0].LargestTimestamp; got < 5000 {

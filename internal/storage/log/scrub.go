@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // errDamaged is the cause of a *CorruptError for offsets that Scrub has found damaged.
@@ -37,7 +38,7 @@ type Damage struct {
 }
 
 // damagedRanges returns the damage that Scrub has found, in order.
-func (s *segment) damagedRanges() []damagedRange {
+func (s *logSegment) damagedRanges() []damagedRange {
 	if ranges := s.damage.Load(); ranges != nil {
 		return *ranges
 	}
@@ -46,11 +47,12 @@ func (s *segment) damagedRanges() []damagedRange {
 
 // unreadableAround returns the byte position after the last unreadable range below offset, and the first unreadable
 // range that ends above offset, or nil.
-func (s *segment) unreadableAround(offset int64) (floor int64, next *damagedRange) {
+func (s *logSegment) unreadableAround(offset int64) (floor int64, next *damagedRange) {
 	ranges := s.damagedRanges()
 	for i := range ranges {
 		switch r := &ranges[i]; {
 		case r.readable:
+			// Only a leader epoch differs, so these batches are still served.
 		case r.to <= max(offset, s.base):
 			floor = r.end
 		default:
@@ -62,7 +64,7 @@ func (s *segment) unreadableAround(offset int64) (floor int64, next *damagedRang
 
 // Damaged returns the segments in which Scrub has found damage, oldest first.
 func (l *Log) Damaged() (all []Damage) {
-	if !l.everDamaged.Load() {
+	if !l.damage.everDamaged.Load() {
 		return nil
 	}
 	v := l.View()
@@ -81,13 +83,14 @@ func (l *Log) Unreadable() bool { return l.UnreadableEnd() >= 0 }
 // UnreadableEnd returns the offset after the last record that damage prevents reading, or -1 if there is none.
 func (l *Log) UnreadableEnd() int64 {
 	end := int64(-1)
-	if !l.everDamaged.Load() {
+	if !l.damage.everDamaged.Load() {
 		return end
 	}
 	v := l.View()
 	defer v.Release()
 	for _, s := range v.list.segs {
 		for _, r := range s.damagedRanges() {
+			// Damage below the log start offset is in records that nobody can ask for.
 			if !r.readable && r.to > max(v.LogStartOffset, s.base) {
 				end = r.to
 			}
@@ -107,28 +110,24 @@ func (l *Log) Suspect(offset int64) {
 	v := l.View()
 	defer v.Release()
 	if v.closed {
+		// The view of a closed log has no segments.
 		return
 	}
 	if s := v.list.segs[v.list.find(offset)]; s.damage.Load() == nil {
-		l.suspect(s)
+		l.damage.suspect(s)
 	}
 }
 
 // SuspectSegment calls Suspect for the segment that a read error names.
 func (l *Log) SuspectSegment(err *CorruptError) {
-	if base, ok := fileOffset(err.Segment); ok {
+	if base, ok := segment.FileOffset(err.Segment); ok {
 		l.Suspect(base)
 	}
 }
 
-func (l *Log) suspect(s *segment) {
-	s.suspected.Store(true)
-	l.suspected.Store(true)
-}
-
 // TakeSuspects returns the base offsets of the segments suspected since the last call, for Scrub.
 func (l *Log) TakeSuspects() (bases []int64) {
-	if !l.suspected.Swap(false) {
+	if !l.damage.anySuspect.Swap(false) {
 		return nil
 	}
 	v := l.View()
@@ -151,7 +150,8 @@ func (l *Log) TakeSuspects() (bases []int64) {
 func (l *Log) Scrub(offset int64, throttle func(bytes int) error) (next int64, err error) {
 	s, err := l.startScrub(offset, throttle)
 	if s.seg != nil && isNotExist(err) {
-		// The file was removed while the log was open. Readers may still have it open, but it would not survive a restart.
+		// The file was removed while the log was open. Readers may still have it open, but it would not survive a
+		// restart.
 		gone := damagedRange{from: s.seg.base, to: s.limit, end: s.size, cause: "was removed"}
 		return s.limit, ignoreChanged(s.record([]damagedRange{gone}))
 	}
@@ -160,13 +160,16 @@ func (l *Log) Scrub(offset int64, throttle func(bytes int) error) (next int64, e
 	}
 	defer s.file.Close()
 	found, err := s.scan()
-	if err == nil && len(found) > 0 && !slices.Equal(found, s.seg.damagedRanges()) {
+	isNewDamage := len(found) > 0 && !slices.Equal(found, s.seg.damagedRanges())
+	if err == nil && isNewDamage {
+		// Damage stops the offsets from being served, so a single bad read is not enough.
 		found, err = s.scan()
 	}
 	if err == nil {
 		err = s.record(found)
 	}
 	if err == nil && len(found) == 0 && s.hasMarkers {
+		// Only a segment with markers can have aborted transactions, and only an intact one can be replayed.
 		err = l.checkTxnIndex(s.seg.base)
 	}
 	return s.limit, ignoreChanged(err)
@@ -183,14 +186,14 @@ func ignoreChanged(err error) error {
 // if the segment is unchanged afterwards.
 type scrubbing struct {
 	l           *Log
-	seg         *segment
+	seg         *logSegment
 	file        vfs.File // nil if there is nothing to scan
 	disk        io.ReaderAt
 	size, limit int64 // bytes, and the offset after the segment
-	incomplete  bool  // see segmentState
-	hasMarkers  bool  // the scan has met a transaction marker
+	contents    segmentContents
+	hasMarkers  bool // the scan has met a transaction marker
 	logStart    int64
-	epochs      epoch.Cache
+	epochs      leaderepoch.Cache
 	truncations int
 	throttle    func(int) error
 	reader      *bufio.Reader
@@ -200,7 +203,8 @@ func (l *Log) startScrub(offset int64, throttle func(int) error) (*scrubbing, er
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := &scrubbing{
-		l: l, limit: l.leo, logStart: l.logStart, epochs: l.epochs, truncations: l.truncations, throttle: throttle,
+		l: l, limit: l.leo, logStart: l.logStart, epochs: l.epochs.cache,
+		truncations: l.truncations, throttle: throttle,
 	}
 	if err := l.usable(); err != nil {
 		return s, err
@@ -208,14 +212,18 @@ func (l *Log) startScrub(offset int64, throttle func(int) error) (*scrubbing, er
 	i := l.list.find(max(offset, l.logStart))
 	s.seg, s.size = l.list.segs[i], l.active.size
 	if i+1 < len(l.list.segs) {
-		s.size, s.limit, s.incomplete = s.seg.sealed.size, l.list.segs[i+1].base, s.seg.sealed.incomplete
+		s.size = s.seg.sealed.size
+		s.limit = l.list.segs[i+1].base
+		s.contents = s.seg.sealed.contents
 	}
 	if s.size == 0 {
+		// There is nothing to read. If the file was emptied, the damage that Open recorded stays.
 		return s, nil
 	}
 	// The name refers to this segment only under the lock.
-	f, err := l.o.FS.OpenFile(l.path(logName(s.seg.base)), os.O_RDONLY, 0)
+	f, err := l.o.FS.OpenFile(l.path(segment.LogName(s.seg.base)), os.O_RDONLY, 0)
 	if err == nil {
+		// The page cache could hide damage on the disk.
 		s.file, s.disk = f, vfs.Uncached(f)
 	}
 	return s, err
@@ -224,7 +232,11 @@ func (l *Log) startScrub(offset int64, throttle func(int) error) (*scrubbing, er
 // unchanged returns errSegmentChanged if the scanned bytes may no longer be the log's. The caller holds Log.mu.
 func (s *scrubbing) unchanged() error {
 	l := s.l
-	if l.usable() != nil || l.truncations != s.truncations || l.list.segs[l.list.find(s.seg.base)] != s.seg {
+	if l.usable() != nil || l.truncations != s.truncations {
+		return errSegmentChanged
+	}
+	// Compaction and repair put another segment at the same offsets, and retention removes it.
+	if l.list.segs[l.list.find(s.seg.base)] != s.seg {
 		return errSegmentChanged
 	}
 	return nil
@@ -238,6 +250,7 @@ func (s *scrubbing) ReadAt(p []byte, pos int64) (int, error) {
 	n, err := s.disk.ReadAt(p, pos)
 	s.l.mu.Lock()
 	defer s.l.mu.Unlock()
+	// Check this first: a read that a truncation made fail is no reason to take the directory offline.
 	if err := s.unchanged(); err != nil {
 		return 0, err
 	}
@@ -249,7 +262,7 @@ func (s *scrubbing) ReadAt(p []byte, pos int64) (int, error) {
 
 func (s *scrubbing) seek(pos int64) {
 	if s.reader == nil {
-		s.reader = bufio.NewReaderSize(nil, int(min(scanBufSize, s.size)))
+		s.reader = bufio.NewReaderSize(nil, int(min(segment.ScanBufSize, s.size)))
 	}
 	s.reader.Reset(io.NewSectionReader(s, pos, s.size-pos))
 }
@@ -261,49 +274,70 @@ func (s *scrubbing) scan() (found []damagedRange, err error) {
 	// If the previous batch follows a gap, its base offset may be the wrong one. doubted is then the range it would
 	// start.
 	var doubted *damagedRange
-	open := false // the last range has no end yet
+	inDamage := false // the last range has no end yet
 	s.seek(0)
 	for pos := int64(0); pos < s.size; {
 		problem, framed, err := s.readBatch(pos, header)
 		if err != nil {
 			return nil, err
 		}
-		base, end := header.BaseOffset(), pos+int64(header.Length())
+		base := header.BaseOffset()
+		end := pos + int64(header.Length())
 		start := damagedRange{from: next, pos: pos}
-		if problem == "" && (base < next || base >= s.limit || header.LastOffset() >= s.limit) {
+		// The CRC does not cover the base offset, so only the neighbours can show that it is wrong.
+		overlapsPrevious := base < next
+		beyondSegment := base >= s.limit || header.LastOffset() >= s.limit
+		if problem == "" && (overlapsPrevious || beyondSegment) {
 			problem = fmt.Sprintf("base offset %d is out of order", base)
-			if doubted != nil && base < next {
+			if doubted != nil && overlapsPrevious {
+				// Either this batch was lowered or the previous one was raised, so both count as damaged.
 				start = *doubted
 			}
 		}
 		if problem != "" {
-			if !open {
-				found, open = openRange(found, start, fmt.Sprintf("at position %d: %s", pos, problem)), true
-				next, doubted = found[len(found)-1].from, nil
+			if !inDamage {
+				found = openRange(found, start, fmt.Sprintf("at position %d: %s", pos, problem))
+				inDamage = true
+				// No offset from the start of the range on is certain.
+				next = found[len(found)-1].from
+				doubted = nil
 			}
 			if pos, err = s.resume(pos, end, framed); err != nil {
 				return nil, err
 			}
 			continue
 		}
-		if open {
-			found[len(found)-1].to, found[len(found)-1].end, open = base, pos, false
+		if inDamage {
+			// The first valid batch ends the range.
+			found[len(found)-1].closeAt(base, pos)
+			inDamage = false
 		}
-		if doubted = nil; base > next {
+		doubted = nil
+		if base > next {
+			// Only the next batch can show whether compaction made this gap, or the base offset was raised.
 			doubted = &start
 		}
-		if want, ok := epochDiffers(s.epochs, s.logStart, header); ok {
+		if want, differs := segment.EpochDiffers(s.epochs, s.logStart, header); differs {
 			found = addEpochMismatch(found, header, pos, want)
 		}
 		s.hasMarkers = s.hasMarkers || header.IsControl()
-		pos, next = end, header.NextOffset()
+		pos = end
+		next = header.NextOffset()
 	}
-	if open {
-		found[len(found)-1].to, found[len(found)-1].end = s.limit, s.size
-	} else if s.incomplete && next < s.limit {
+	switch {
+	case inDamage:
+		found[len(found)-1].closeAt(s.limit, s.size)
+	case s.contents == batchesLost && next < s.limit:
+		// The gap that Open found looks like compaction to a scan, and must not be forgotten.
 		found = append(found, missingRange(next, s.limit, s.size))
 	}
 	return found, nil
+}
+
+// closeAt ends the range before the batch with the given base offset and byte position.
+func (r *damagedRange) closeAt(offset, pos int64) {
+	r.to = offset
+	r.end = pos
 }
 
 // openRange appends an unreadable range that has no end yet. It absorbs the ranges that it touches.
@@ -312,30 +346,28 @@ func openRange(found []damagedRange, r damagedRange, cause string) []damagedRang
 	for n := len(found); n > 0 && found[n-1].end >= r.pos; n-- {
 		last := found[n-1]
 		if last.readable && last.end == r.pos {
+			// Its batches are intact and only adjacent, so they can still be served.
 			break
 		}
-		r.from, r.pos, r.cause, found = min(r.from, last.from), min(r.pos, last.pos), last.cause, found[:n-1]
+		r.from = min(r.from, last.from)
+		r.pos = min(r.pos, last.pos)
+		r.cause = last.cause
+		found = found[:n-1]
 	}
 	return append(found, r)
 }
 
 // addEpochMismatch adds the batch at pos to the readable ranges.
 func addEpochMismatch(found []damagedRange, b record.Batch, pos int64, want int32) []damagedRange {
-	if n := len(found); n == 0 || !found[n-1].readable || found[n-1].end != pos {
+	n := len(found)
+	continuesLast := n > 0 && found[n-1].readable && found[n-1].end == pos
+	if !continuesLast {
 		found = append(found, damagedRange{from: b.BaseOffset(), pos: pos, readable: true, cause: fmt.Sprintf(
 			"at position %d: leader epoch is %d, but the epoch checkpoint has %d",
 			pos, b.PartitionLeaderEpoch(), want)})
 	}
-	last := &found[len(found)-1]
-	last.to, last.end = b.NextOffset(), pos+int64(b.Length())
+	found[len(found)-1].closeAt(b.NextOffset(), pos+int64(b.Length()))
 	return found
-}
-
-// epochDiffers reports whether epochs assigns b another leader epoch than its header does.
-func epochDiffers(epochs epoch.Cache, logStart int64, b record.Batch) (want int32, differs bool) {
-	want, known := epochs.ForOffset(b.BaseOffset())
-	got := b.PartitionLeaderEpoch()
-	return want, known && b.BaseOffset() >= logStart && got != record.NoLeaderEpoch && got != want
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -347,14 +379,18 @@ const crcStart = 21
 // as the segment. problem is empty for a valid batch. framed is set if the length is plausible.
 func (s *scrubbing) readBatch(pos int64, header record.Batch) (problem string, framed bool, err error) {
 	_, err = io.ReadFull(s.reader, header)
-	if length := int64(header.Length()); err == nil && (length < record.HeaderSize || length > s.size-pos) {
+	length := int64(header.Length())
+	lengthPlausible := length >= record.HeaderSize && length <= s.size-pos
+	if err == nil && !lengthPlausible {
 		return fmt.Sprintf("length is %d bytes", length), false, nil
 	}
 	crc := crc32.Checksum(header[crcStart:], castagnoli)
 	for left := header.Length() - record.HeaderSize; err == nil && left > 0; {
+		// Peek fills the buffer, whose bytes are then checksummed without a copy.
 		if _, err = s.reader.Peek(1); err == nil {
 			chunk, _ := s.reader.Peek(min(left, s.reader.Buffered()))
-			crc, left = crc32.Update(crc, castagnoli, chunk), left-len(chunk)
+			crc = crc32.Update(crc, castagnoli, chunk)
+			left -= len(chunk)
 			_, err = s.reader.Discard(len(chunk))
 		}
 	}
@@ -366,6 +402,7 @@ func (s *scrubbing) readBatch(pos int64, header record.Batch) (problem string, f
 	case crc != header.CRC():
 		return "CRC mismatch", true, nil
 	case header.Magic() != record.Magic:
+		// The CRC does not cover the magic byte.
 		return fmt.Sprintf("magic is %d", header.Magic()), true, nil
 	}
 	return "", true, nil
@@ -379,6 +416,7 @@ func (s *scrubbing) resume(pos, end int64, framed bool) (int64, error) {
 		return 0, err
 	}
 	if !framed || indexed < end {
+		// The length is impossible, or would skip a batch that the index knows, so it is damaged too.
 		end = indexed
 		s.seek(end)
 	}
@@ -419,13 +457,14 @@ func (s *scrubbing) record(found []damagedRange) error {
 		return err
 	}
 	if len(found) == 0 {
+		// What an earlier scrub found is no longer there, so the offsets are served again.
 		s.seg.damage.Store(nil)
 		return nil
 	}
-	l.everDamaged.Store(true)
-	if s.seg.damage.Swap(&found) == nil {
+	if isNew := l.damage.mark(s.seg, found); isNew {
+		// Every pass finds unrepaired damage again, but it is reported once.
 		l.event(Event{Kind: EventDamaged, From: found[0].from, To: found[len(found)-1].to,
-			Cause: l.path(logName(s.seg.base)) + " " + found[0].cause})
+			Cause: l.path(segment.LogName(s.seg.base)) + " " + found[0].cause})
 	}
 	return nil
 }

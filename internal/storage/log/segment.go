@@ -4,13 +4,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"math"
 	"os"
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 const (
@@ -22,13 +22,14 @@ const (
 )
 
 // createSegment creates an empty segment at base, replacing any leftover files.
-func (l *Log) createSegment(base int64) (*segment, error) {
-	for _, name := range [...]string{indexName(base), timeName(base), txnName(base)} {
-		if err := removeIfExists(l.o.FS, l.path(name)); err != nil {
+func (l *Log) createSegment(base int64) (*logSegment, error) {
+	// An earlier segment with this base offset may have left indexes, which would be taken for the new one's.
+	for _, name := range segment.IndexNames(base) {
+		if err := segment.RemoveIfExists(l.o.FS, l.path(name)); err != nil {
 			return nil, err
 		}
 	}
-	f, err := l.o.FS.OpenFile(l.path(logName(base)), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
+	f, err := l.o.FS.OpenFile(l.path(segment.LogName(base)), os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return nil, err
 	}
@@ -36,11 +37,11 @@ func (l *Log) createSegment(base int64) (*segment, error) {
 		if err := f.Truncate(int64(c.SegmentBytes)); err != nil {
 			f.Close()
 			// A leftover file would shadow later appends to the previous segment.
-			return nil, errors.Join(err, removeIfExists(l.o.FS, l.path(logName(base))))
+			return nil, errors.Join(err, segment.RemoveIfExists(l.o.FS, l.path(segment.LogName(base))))
 		}
 	}
-	l.dirChanges++
-	return &segment{base: base, file: l.o.Handles.adopt(f, l.o.Dir, base, logFile, false)}, nil
+	l.durable.dirChanged()
+	return &logSegment{base: base, file: l.o.Handles.adopt(f, l.o.Dir, base, logFile, finalName)}, nil
 }
 
 // emptyState returns the state of an empty segment.
@@ -53,19 +54,13 @@ func (l *Log) newMeta() activeMeta {
 		allocated: l.config.Load().Preallocate}
 }
 
-func removeIfExists(fsys vfs.FS, path string) error {
-	if err := fsys.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
-
 // add accounts for an appended batch and adds index entries if due. sinceIndexEntry counts the bytes since the last
 // entry.
 func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, interval int64) {
 	if b.maxTimestamp > st.maxTimestamp.timestamp {
 		st.maxTimestamp = timestampOffset{b.maxTimestamp, b.last}
 	}
+	// An index entry has 32 bits for the position, so batches beyond that get none.
 	if *sinceIndexEntry > interval && st.size <= math.MaxInt32 {
 		st.offsets.Entries = append(st.offsets.Entries, index.OffsetEntry{
 			RelativeOffset: int32(b.last - base), Position: int32(st.size),
@@ -81,7 +76,8 @@ func (st *segmentState) add(base int64, b *batchInfo, sinceIndexEntry *int64, in
 // addTimeEntry indexes the largest timestamp so far, if it is later than the last one indexed.
 func (st *segmentState) addTimeEntry(base int64) {
 	n := len(st.times.Entries)
-	if st.maxTimestamp.timestamp < 0 || n > 0 && st.times.Entries[n-1].Timestamp >= st.maxTimestamp.timestamp {
+	alreadyIndexed := n > 0 && st.times.Entries[n-1].Timestamp >= st.maxTimestamp.timestamp
+	if st.maxTimestamp.timestamp < 0 || alreadyIndexed {
 		return
 	}
 	st.times.Entries = append(st.times.Entries, index.TimeEntry{
@@ -92,6 +88,7 @@ func (st *segmentState) addTimeEntry(base int64) {
 // truncate returns the state truncated to byte position pos and end offset end. Appending to the result does not affect
 // st.
 func (st segmentState) truncate(base, pos, end int64) segmentState {
+	// Each slice loses its spare capacity, so that an append copies it and leaves the entries of older views alone.
 	n := 0
 	for n < len(st.offsets.Entries) && int64(st.offsets.Entries[n].Position) < pos {
 		n++
@@ -107,7 +104,12 @@ func (st segmentState) truncate(base, pos, end int64) segmentState {
 		n++
 	}
 	st.txns = st.txns[:n:n]
-	st.size, st.end, st.incomplete = pos, end, false
+	st.size = pos
+	st.end = end
+	if st.contents == batchesLost {
+		// The segment is now the last one, so no gap follows it.
+		st.contents = batchesHidden
+	}
 	return st
 }
 
@@ -116,6 +118,7 @@ func scanMaxTimestamp(f vfs.File, base int64, st *segmentState) (timestampOffset
 	largest := timestampOffset{record.NoTimestamp, base}
 	from := int64(0)
 	if n := len(st.times.Entries); n > 0 {
+		// An entry has the largest timestamp up to its offset, so only later batches can exceed it.
 		e := st.times.Entries[n-1]
 		largest = timestampOffset{e.Timestamp, base + int64(e.RelativeOffset)}
 		pos, err := st.offsets.Lookup(int64(e.RelativeOffset))
@@ -124,10 +127,10 @@ func scanMaxTimestamp(f vfs.File, base int64, st *segmentState) (timestampOffset
 		}
 		from = pos
 	}
-	r := newHeaderReader(f, st.size)
-	defer r.close()
+	r := segment.NewHeaderReader(f, st.size)
+	defer r.Close()
 	for pos := from; ; {
-		b, err := r.header(pos)
+		b, err := r.Header(pos)
 		if err == io.EOF {
 			return largest, nil
 		}
@@ -141,38 +144,53 @@ func scanMaxTimestamp(f vfs.File, base int64, st *segmentState) (timestampOffset
 	}
 }
 
+// emptyIndexes says whether an index without entries gets a file.
+type emptyIndexes uint8
+
+const (
+	skipEmptyIndexes   emptyIndexes = iota // while the segment is being appended to
+	createEmptyIndexes                     // when Open may read the files next, and would take a missing one for lost
+)
+
 // writeIndexes writes the active segment's pending index entries. After an error or panic the entries stay in memory
 // and the next call retries; the appended batches are unaffected.
-func (l *Log) writeIndexes(create bool) (err error) {
-	base, st, m := l.list.last().base, &l.active, &l.activeMeta
+func (l *Log) writeIndexes(empty emptyIndexes) (err error) {
+	base := l.list.last().base
+	st, meta := &l.active, &l.activeMeta
 	defer func() {
 		if r := recover(); r != nil {
-			m.offsetsWritten, m.timesWritten, m.txnsWritten = -1, -1, -1
+			meta.rewriteIndexes()
 			err = fmt.Errorf("%w: %v", errPanic, r)
 		}
 	}()
-	err1 := writeIndexTail(l.o.FS, l.path(indexName(base)), index.OffsetEntrySize, &m.offsetsWritten,
-		len(st.offsets.Entries), create,
+	offsetsErr := writeIndexTail(l.o.FS, l.path(segment.IndexName(base)), index.OffsetEntrySize, &meta.offsetsWritten,
+		len(st.offsets.Entries), empty,
 		func(from int) []byte { return index.FormatOffsetEntries(st.offsets.Entries[from:]) })
-	err2 := writeIndexTail(l.o.FS, l.path(timeName(base)), index.TimeEntrySize, &m.timesWritten, len(st.times.Entries),
-		create,
+	timesErr := writeIndexTail(l.o.FS, l.path(segment.TimeIndexName(base)), index.TimeEntrySize, &meta.timesWritten,
+		len(st.times.Entries), empty,
 		func(from int) []byte { return index.FormatTimeEntries(st.times.Entries[from:]) })
-	err3 := writeIndexTail(l.o.FS, l.path(txnName(base)), index.TxnEntrySize, &m.txnsWritten, len(st.txns), create &&
-		l.wantsTxnIndex(st.size),
+	if empty == createEmptyIndexes && !l.wantsTxnIndex(st.size) {
+		// Most segments have no transaction index; see txn_recovery.go.
+		empty = skipEmptyIndexes
+	}
+	txnsErr := writeIndexTail(l.o.FS, l.path(segment.TxnIndexName(base)), index.TxnEntrySize, &meta.txnsWritten,
+		len(st.txns), empty,
 		func(from int) []byte { return index.FormatTxnEntries(st.txns[from:]) })
-	return errors.Join(err1, err2, err3)
+	return errors.Join(offsetsErr, timesErr, txnsErr)
 }
 
-// writeIndexTail appends the entries from index *written, or rewrites the file if *written is negative. If create is
-// set, it creates the file even without entries.
+// writeIndexTail brings an index file up to count entries. It appends those from number *written on, or rewrites the
+// file if *written is negative.
 func writeIndexTail(
-	fsys vfs.FS, path string, entrySize int, written *int, count int, create bool, format func(int) []byte,
+	fsys vfs.FS, path string, entrySize int, written *int, count int, empty emptyIndexes, format func(int) []byte,
 ) error {
-	if *written == count && !(create && count == 0) {
+	needsEmptyFile := count == 0 && empty == createEmptyIndexes
+	if *written == count && !needsEmptyFile {
 		return nil
 	}
-	if *written < 0 && count == 0 && !create {
-		if err := removeIfExists(fsys, path); err != nil {
+	if *written < 0 && count == 0 && !needsEmptyFile {
+		// The file may still have entries for batches that were truncated.
+		if err := segment.RemoveIfExists(fsys, path); err != nil {
 			return err
 		}
 		*written = 0
@@ -193,6 +211,7 @@ func writeIndexTail(
 		return err
 	}
 	defer f.Close()
+	// The file may be longer than its entries, because Kafka preallocates the indexes of an active segment.
 	if err := f.Truncate(int64(from) * int64(entrySize)); err != nil {
 		return err
 	}
@@ -210,7 +229,7 @@ func (l *Log) reportIndexError(err error) {
 	base := l.list.last().base
 	l.event(Event{
 		Kind: EventRebuilt, From: base, To: l.leo,
-		Cause: "index of segment " + logName(base) + " not written: " + err.Error(),
+		Cause: "index of segment " + segment.LogName(base) + " not written: " + err.Error(),
 	})
 }
 
@@ -219,16 +238,18 @@ func (l *Log) seal() (segmentState, error) {
 	seg := l.list.last()
 	l.active.addTimeEntry(seg.base)
 	if l.activeMeta.allocated {
+		// Open would take the zeros after the last batch for damage.
 		if err := seg.file.Truncate(l.active.size); err != nil {
 			return segmentState{}, err
 		}
 		l.activeMeta.allocated = false
 	}
-	if err := l.writeIndexes(true); err != nil {
+	if err := l.writeIndexes(createEmptyIndexes); err != nil {
+		// The roll goes on, and reads use the entries in memory.
 		l.reportIndexError(err)
 		l.removeIndexes(seg.base)
 		// If the roll fails, this segment stays active and its indexes must be rewritten.
-		l.activeMeta.offsetsWritten, l.activeMeta.timesWritten, l.activeMeta.txnsWritten = -1, -1, -1
+		l.activeMeta.rewriteIndexes()
 		return l.active, nil
 	}
 	return compactIndexes(l.active, l.indexFiles(seg.base)), nil
@@ -237,8 +258,8 @@ func (l *Log) seal() (segmentState, error) {
 // removeIndexes removes the index files of a segment after a failed write. A missing index is rebuilt at the next
 // start; an incomplete one might not be noticed.
 func (l *Log) removeIndexes(base int64) {
-	for _, name := range [...]string{indexName(base), timeName(base), txnName(base)} {
-		_ = removeIfExists(l.o.FS, l.path(name))
+	for _, name := range segment.IndexNames(base) {
+		_ = segment.RemoveIfExists(l.o.FS, l.path(name))
 	}
 }
 
@@ -250,6 +271,7 @@ func (l *Log) indexFiles(base int64) func(fileKind) (vfs.File, error) {
 // compactIndexes reduces a sealed segment's memory: large indexes become file-backed and small ones drop spare
 // capacity.
 func compactIndexes(st segmentState, open func(fileKind) (vfs.File, error)) segmentState {
+	// If a file cannot be opened, its entries stay in memory, which is just as correct.
 	if n := len(st.offsets.Entries); n > inMemoryIndexEntries {
 		if f, err := open(offsetIndexFile); err == nil {
 			st.offsets = index.Offsets{File: f, Count: n}

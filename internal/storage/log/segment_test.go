@@ -55,7 +55,7 @@ func TestLargeIndexesAreFileBacked(t *testing.T) {
 		x.append(batch(2, 200, ts0+int64(i)))
 	}
 	if got := len(readAll(t, old)); got != n+1 {
-		t.Errorf("the old view has %d batches", got)
+		t.Errorf("the old view has %d batches, want %v", got, n+1)
 	}
 	for i := range n {
 		if f, ok, err := old.OffsetForTime(ts0+int64(i), old.EndOffset); err != nil || !ok || f.Offset != int64(2*i) {
@@ -64,7 +64,7 @@ func TestLargeIndexesAreFileBacked(t *testing.T) {
 	}
 	old.Release()
 	if got := len(x.offsets()); got != n {
-		t.Errorf("%d batches", got)
+		t.Errorf("%d batches, want %v", got, n)
 	}
 }
 

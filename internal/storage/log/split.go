@@ -7,7 +7,10 @@ import (
 	"math"
 	"os"
 
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // overflowError reports a segment whose relative offsets overflow int32. Old Kafka versions could write such segments.
@@ -16,7 +19,7 @@ type overflowError struct {
 }
 
 func (e *overflowError) Error() string {
-	return fmt.Sprintf("segment %s holds offset %d, too far from its base", logName(e.base), e.offset)
+	return fmt.Sprintf("segment %s holds offset %d, too far from its base", segment.LogName(e.base), e.offset)
 }
 
 // overflows reports whether last, relative to base, overflows int32.
@@ -25,7 +28,7 @@ func overflows(base, last int64) bool { return last-base > math.MaxInt32 }
 // split rewrites a segment with offset overflow as several segments, using the cleaner's crash-safe swap. It runs
 // during Open.
 func (l *Log) split(base int64) error {
-	old, err := l.o.FS.OpenFile(l.path(logName(base)), os.O_RDONLY, 0)
+	old, err := l.o.FS.OpenFile(l.path(segment.LogName(base)), os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -34,84 +37,103 @@ func (l *Log) split(base int64) error {
 	if err != nil {
 		return err
 	}
-	info, err := l.o.FS.Stat(l.path(logName(base)))
+	info, err := l.o.FS.Stat(l.path(segment.LogName(base)))
 	if err != nil {
 		return err
 	}
-	aborted := map[int64]index.TxnEntry{}
 	txns, _, err := l.readTxnIndex(base) // Open rebuilds a corrupt index
 	if err != nil {
 		return err
 	}
-	for _, e := range txns {
-		aborted[e.LastOffset] = e
-	}
 	w := &cleanedWriter{l: l, dir: l.o.Dir, limit: math.MaxInt32}
 	defer w.close()
-	s := &batchScanner{file: old, end: size}
-	for {
-		b, err := s.next()
-		if err == io.EOF {
-			break
-		}
-		if errors.Is(err, errTorn) && w.cur != nil {
-			// Keep the corrupt tail; recovery decides whether to truncate it.
-			if err := w.copyRest(old, s.pos, size); err != nil {
-				return err
-			}
-			break
-		}
-		if err != nil {
-			return err
-		}
-		if w.cur == nil || overflows(w.cur.base, b.LastOffset()) {
-			// Keep segments contiguous, as nextBase does, so that recovery sees no gap.
-			first := base
-			if w.cur != nil {
-				first = w.state.end
-			}
-			if overflows(first, b.LastOffset()) {
-				first = b.BaseOffset()
-			}
-			if err := w.next(first); err != nil {
-				return err
-			}
-		}
-		entry, indexed := aborted[b.LastOffset()]
-		if err := w.add(b, entry, indexed); err != nil {
-			return err
-		}
+	if err := w.copySplit(old, base, size, txns); err != nil {
+		return err
 	}
 	if err := w.finish(info.ModTime()); err != nil {
 		return err
 	}
-	total, last := int64(0), w.done[len(w.done)-1]
-	for _, seg := range w.done {
-		n, err := seg.file.Size()
-		if err != nil {
-			return err
-		}
-		total += n
+	// The original is about to be deleted, so every byte of it must have been copied.
+	total, err := totalFileSize(w.done)
+	if err != nil {
+		return err
 	}
 	if total != size {
 		return &CorruptError{
-			Dir: l.o.Dir, Segment: logName(base), Offset: base,
+			Dir: l.o.Dir, Segment: segment.LogName(base), Offset: base,
 			Err: fmt.Errorf("splitting changed the size from %d to %d bytes", size, total),
 		}
 	}
-	if err := l.renameCleaned(w.done, cleanedSuffix, swapSuffix); err != nil {
+	if err := l.commitSwap(w.done); err != nil {
 		return err
 	}
-	if err := l.retireReplaced([]*segment{{base: base}}); err != nil {
+	if err := l.retireReplaced([]*logSegment{{base: base}}); err != nil {
 		return err
 	}
-	if err := l.renameCleaned(w.done, swapSuffix, ""); err != nil {
+	if err := l.completeSwap(w.done); err != nil {
 		return err
 	}
-	l.event(Event{Kind: EventRebuilt, From: base, To: last.base, Bytes: size,
-		Cause: fmt.Sprintf("%s split into %d segments because of offset overflow",
-			logName(base), len(w.done))})
+	l.event(Event{
+		Kind: EventRebuilt, From: base, To: w.done[len(w.done)-1].base, Bytes: size,
+		Cause: fmt.Sprintf("%s split into %d segments because of offset overflow", segment.LogName(base), len(w.done)),
+	})
 	return nil
+}
+
+func totalFileSize(segs []*logSegment) (total int64, err error) {
+	for _, seg := range segs {
+		size, err := seg.file.Size()
+		if err != nil {
+			return 0, err
+		}
+		total += size
+	}
+	return total, nil
+}
+
+// copySplit copies the segment at base, and starts a new one wherever the relative offsets would overflow. txns is its
+// transaction index.
+func (w *cleanedWriter) copySplit(old vfs.File, base, size int64, txns []index.TxnEntry) error {
+	abortedAt := map[int64]index.TxnEntry{} // by the offset of the marker
+	for _, e := range txns {
+		abortedAt[e.LastOffset] = e
+	}
+	batches := &segment.BatchScanner{File: old, End: size}
+	for {
+		b, err := batches.Next()
+		switch {
+		case err == io.EOF:
+			return nil
+		case errors.Is(err, segment.ErrTorn) && w.cur != nil:
+			// Keep the corrupt tail; recovery decides whether to truncate it.
+			return w.copyRest(old, batches.Pos, size)
+		case err != nil:
+			return err
+		}
+		if w.cur == nil || overflows(w.cur.base, b.LastOffset()) {
+			if err := w.next(w.splitBase(base, b)); err != nil {
+				return err
+			}
+		}
+		entry, indexed := abortedAt[b.LastOffset()]
+		if err := w.add(b, entry, indexed); err != nil {
+			return err
+		}
+	}
+}
+
+// splitBase returns the base offset of a new segment that starts with b. base is that of the original segment.
+func (w *cleanedWriter) splitBase(base int64, b record.Batch) int64 {
+	// Keep segments contiguous, as nextBase does, so that recovery sees no gap.
+	contiguous := base
+	if w.cur != nil {
+		contiguous = w.state.end
+	}
+	if overflows(contiguous, b.LastOffset()) {
+		// The gap before b is itself too wide for one segment.
+		return b.BaseOffset()
+	}
+	return contiguous
 }
 
 // copyRest appends the bytes [from, to) of f to the segment that is being written.
@@ -119,7 +141,8 @@ func (w *cleanedWriter) copyRest(f io.ReaderAt, from, to int64) error {
 	if err := w.flush(); err != nil {
 		return err
 	}
-	for buf := make([]byte, min(to-from, cleanedBufSize)); from < to; {
+	buf := make([]byte, min(to-from, cleanedBufSize))
+	for from < to {
 		n, err := f.ReadAt(buf[:min(int64(len(buf)), to-from)], from)
 		if n == 0 && err != nil {
 			return err
@@ -127,7 +150,8 @@ func (w *cleanedWriter) copyRest(f io.ReaderAt, from, to int64) error {
 		if _, err := w.cur.file.WriteAt(buf[:n], w.at); err != nil {
 			return err
 		}
-		from, w.at = from+int64(n), w.at+int64(n)
+		from += int64(n)
+		w.at += int64(n)
 	}
 	return nil
 }

@@ -8,11 +8,12 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // A segment with offset overflow, as written by Kafka 2.1 and older, is split without losing records or leaving
 // temporary files, even with a crash at any step.
-func TestS063_overflowed_segment(t *testing.T) {
+func TestOverflowedSegmentIsSplit(t *testing.T) {
 	t.Parallel()
 	const far = int64(1) << 31
 	for _, how := range []func(*Options){clean, recoverFrom(0)} {
@@ -30,7 +31,7 @@ func TestS063_overflowed_segment(t *testing.T) {
 			if err := x.fs.MkdirAll(x.dir, 0o755); err != nil {
 				t.Fatal(err)
 			}
-			x.put(logName(0), append(raw, tail...))
+			x.put(segment.LogName(0), append(raw, tail...))
 			if err := x.fs.SyncDir("/data"); err != nil {
 				t.Fatal(err)
 			}
@@ -56,8 +57,8 @@ func TestS063_overflowed_segment(t *testing.T) {
 				t.Errorf("by time: %+v %v %v", at, ok, err)
 			}
 			v.Release()
-			for _, n := range must(fileNames(x.fs, x.dir)) {
-				if strings.HasSuffix(n, cleanedSuffix) || strings.HasSuffix(n, swapSuffix) {
+			for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
+				if strings.HasSuffix(n, segment.CleanedSuffix) || strings.HasSuffix(n, segment.SwapSuffix) {
 					t.Errorf("%s is left", n)
 				}
 			}

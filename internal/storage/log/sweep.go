@@ -7,47 +7,22 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"sort"
-	"strconv"
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/vfs"
-)
-
-const (
-	cleanedSuffix = ".cleaned"
-	swapSuffix    = ".swap"
-	tmpSuffix     = ".tmp"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 func isNotExist(err error) bool { return errors.Is(err, fs.ErrNotExist) }
 
-// fileOffset parses the 20-digit offset at the start of a file name.
-func fileOffset(name string) (int64, bool) {
-	digits, _, ok := strings.Cut(name, ".")
-	if !ok || len(digits) != 20 {
-		return 0, false
-	}
-	o, err := strconv.ParseInt(digits, 10, 64)
-	return o, err == nil && o >= 0
-}
-
-// snapshotOffset returns the offset in a snapshot file name, or -1 for other files.
-func snapshotOffset(name string) int64 {
-	o, ok := fileOffset(name)
-	if !ok || filepath.Ext(name) != ".snapshot" {
-		return -1
-	}
-	return o
-}
-
-// sweep completes or rolls back deletions and cleaner swaps interrupted by a crash, and returns the remaining file
-// names.
-func sweep(fsys vfs.FS, dir string) ([]string, error) {
-	names, err := fileNames(fsys, dir)
+// Sweep completes or rolls back deletions and cleaner swaps interrupted by a crash, and returns the remaining file
+// names, sorted. No log may be open in dir.
+func Sweep(fsys vfs.FS, dir string) ([]string, error) {
+	names, err := segment.ListFiles(fsys, dir)
 	if err != nil || !slices.ContainsFunc(names, isLeftover) {
 		return names, err
 	}
+	// The renamed files are the evidence for the next two steps, so they are removed last.
 	if err := removeIndexesOfDeleted(fsys, dir, names); err != nil {
 		return nil, err
 	}
@@ -57,43 +32,47 @@ func sweep(fsys vfs.FS, dir string) ([]string, error) {
 	if err := sweepLeftovers(fsys, dir, names); err != nil {
 		return nil, err
 	}
-	return fileNames(fsys, dir)
+	return segment.ListFiles(fsys, dir)
 }
 
 // isLeftover reports whether name has a temporary suffix.
 func isLeftover(name string) bool {
-	return strings.HasSuffix(name, deletedSuffix) || strings.HasSuffix(name, tmpSuffix) ||
-		strings.HasSuffix(name, cleanedSuffix) || strings.HasSuffix(name, swapSuffix)
+	return strings.HasSuffix(name, segment.DeletedSuffix) || strings.HasSuffix(name, segment.TmpSuffix) ||
+		strings.HasSuffix(name, segment.CleanedSuffix) || strings.HasSuffix(name, segment.SwapSuffix)
 }
 
+// sweepLeftovers removes the files of deleted segments and of unfinished writes, and completes a committed swap.
 func sweepLeftovers(fsys vfs.FS, dir string, names []string) error {
-	var err error
-	remove := func(name string) error { return removeIfExists(fsys, filepath.Join(dir, name)) }
-	leastCleaned := int64(math.MaxInt64)
+	remove := func(name string) error { return segment.RemoveIfExists(fsys, filepath.Join(dir, name)) }
+	firstCleaned := int64(math.MaxInt64)
 	var kept []string
-	for _, n := range names {
-		o, named := fileOffset(n)
+	for _, name := range names {
+		base, named := segment.FileOffset(name)
 		switch {
-		case !named || strings.Contains(n, ".checkpoint"):
+		case !named || strings.Contains(name, ".checkpoint"):
+			// It is not a file of a segment. The snapshots of the metadata log also have an offset in their names.
 			continue
-		case strings.HasSuffix(n, deletedSuffix), strings.HasSuffix(n, tmpSuffix):
-			if err := remove(n); err != nil {
+		case strings.HasSuffix(name, segment.DeletedSuffix), strings.HasSuffix(name, segment.TmpSuffix):
+			if err := remove(name); err != nil {
 				return err
 			}
 			continue
-		case strings.HasSuffix(n, cleanedSuffix):
-			leastCleaned = min(leastCleaned, o)
+		case strings.HasSuffix(name, segment.CleanedSuffix):
+			firstCleaned = min(firstCleaned, base)
 		}
-		kept = append(kept, n)
+		kept = append(kept, name)
 	}
-	kept, err = removeMatching(kept, remove, func(n string, o int64) bool {
-		return strings.HasSuffix(n, swapSuffix) && o >= leastCleaned
+	// A swap renames its newest segment first. The .swap files from a .cleaned one on are therefore an incomplete set,
+	// and the segments that they were to replace are still there.
+	kept, err := removeMatching(kept, remove, func(name string, base int64) bool {
+		return strings.HasSuffix(name, segment.SwapSuffix) && base >= firstCleaned
 	})
 	if err != nil {
 		return err
 	}
-	kept, err = removeMatching(kept, remove, func(n string, _ int64) bool {
-		return strings.HasSuffix(n, cleanedSuffix)
+	// The .cleaned files go last, because without them those .swap files would look committed.
+	kept, err = removeMatching(kept, remove, func(name string, _ int64) bool {
+		return strings.HasSuffix(name, segment.CleanedSuffix)
 	})
 	if err != nil {
 		return err
@@ -101,54 +80,57 @@ func sweepLeftovers(fsys vfs.FS, dir string, names []string) error {
 	return finishSwap(fsys, dir, kept, remove)
 }
 
+// removeMatching removes the files that match, given their names and offsets, and returns the names of the others.
 func removeMatching(names []string, remove func(string) error, matches func(string, int64) bool) ([]string, error) {
-	kept := names[:0:0]
-	for _, n := range names {
-		if o, _ := fileOffset(n); matches(n, o) {
-			if err := remove(n); err != nil {
-				return nil, err
-			}
-			continue
+	var kept []string
+	for _, name := range names {
+		offset, _ := segment.FileOffset(name)
+		if !matches(name, offset) {
+			kept = append(kept, name)
+		} else if err := remove(name); err != nil {
+			return nil, err
 		}
-		kept = append(kept, n)
 	}
 	return kept, nil
 }
 
 // finishSwap replaces the segments covered by .swap files with those files.
 func finishSwap(fsys vfs.FS, dir string, names []string, remove func(string) error) error {
+	isSwap := func(name string) bool { return strings.HasSuffix(name, segment.SwapSuffix) }
+	if !slices.ContainsFunc(names, isSwap) {
+		return nil
+	}
+	// The range stays empty if a crash has left the suffix only on indexes.
 	from, to := int64(math.MaxInt64), int64(-1)
-	swaps := false
-	for _, n := range names {
-		swaps = swaps || strings.HasSuffix(n, swapSuffix)
-		if !strings.HasSuffix(n, ".log"+swapSuffix) {
+	for _, name := range names {
+		if !strings.HasSuffix(name, ".log"+segment.SwapSuffix) {
 			continue
 		}
-		o, _ := fileOffset(n)
-		end, err := endOfFile(fsys, filepath.Join(dir, n), o)
+		base, _ := segment.FileOffset(name)
+		end, err := endOfFile(fsys, filepath.Join(dir, name), base)
 		if err != nil {
 			return err
 		}
-		from, to = min(from, o), max(to, end)
+		from = min(from, base)
+		to = max(to, end)
 	}
-	if !swaps {
-		return nil
-	}
-	names, err := removeMatching(names, remove, func(n string, o int64) bool {
-		return !strings.HasSuffix(n, swapSuffix) && o >= from && o < to
+	names, err := removeMatching(names, remove, func(name string, base int64) bool {
+		return !isSwap(name) && from <= base && base < to
 	})
 	if err != nil {
 		return err
 	}
+	// Once the suffix is gone, nothing would show that an old segment overlaps a new one.
 	if err := fsys.SyncDir(dir); err != nil {
 		return err
 	}
-	for _, n := range names {
-		if strings.HasSuffix(n, swapSuffix) {
-			if err := fsys.Rename(filepath.Join(dir, n),
-				filepath.Join(dir, strings.TrimSuffix(n, swapSuffix))); err != nil {
-				return err
-			}
+	for _, name := range names {
+		if !isSwap(name) {
+			continue
+		}
+		path := filepath.Join(dir, name)
+		if err := fsys.Rename(path, strings.TrimSuffix(path, segment.SwapSuffix)); err != nil {
+			return err
 		}
 	}
 	return fsys.SyncDir(dir)
@@ -165,31 +147,15 @@ func endOfFile(fsys vfs.FS, path string, base int64) (int64, error) {
 	if err != nil {
 		return 0, err
 	}
-	r := newHeaderReader(f, size)
-	defer r.close()
+	r := segment.NewHeaderReader(f, size)
+	defer r.Close()
 	end := base
 	for pos := int64(0); ; {
-		b, err := r.header(pos)
+		b, err := r.Header(pos)
 		if err != nil {
 			return end, nil // end of file, or a torn tail
 		}
 		end = b.NextOffset()
 		pos += int64(b.Length())
 	}
-}
-
-// fileNames returns the sorted names of the files in dir.
-func fileNames(fsys vfs.FS, dir string) ([]string, error) {
-	entries, err := fsys.ReadDir(dir)
-	if err != nil {
-		return nil, err
-	}
-	names := make([]string, 0, len(entries))
-	for _, e := range entries {
-		if !e.IsDir() {
-			names = append(names, e.Name())
-		}
-	}
-	sort.Strings(names)
-	return names, nil
 }

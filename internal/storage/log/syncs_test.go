@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 func TestSyncsOfNewLogsAndNewLeaderEpochs(t *testing.T) {
@@ -59,7 +60,7 @@ func TestAFlushMakesTheEpochCheckpointDurable(t *testing.T) {
 		if err := x.log.Flush(); err != nil {
 			t.Fatal(err)
 		}
-		saved, err := epoch.Read(x.mem.CrashClone(vfs.LoseUnsynced, 0), x.dir+"/"+epoch.CheckpointName)
+		saved, err := leaderepoch.Read(x.mem.CrashClone(vfs.LoseUnsynced, 0), x.dir+"/"+leaderepoch.CheckpointName)
 		if err != nil || saved.Len() != int(e)+1 {
 			t.Errorf("leader epoch %d: after power loss the checkpoint is %v, error %v", e, saved, err)
 		}
@@ -72,7 +73,8 @@ func TestEvictionSyncsOutsideTheCacheLock(t *testing.T) {
 	fault := vfs.NewFault(vfs.NewMem())
 	hs := NewHandles(fault, minHandles)
 	create := func(base int64) vfs.File {
-		return hs.adopt(must(fault.OpenFile("/"+logName(base), os.O_RDWR|os.O_CREATE, 0o644)), "/", base, logFile, false)
+		return hs.adopt(must(fault.OpenFile("/"+segment.LogName(base), os.O_RDWR|os.O_CREATE, 0o644)), "/", base,
+			logFile, finalName)
 	}
 	var files []vfs.File
 	for base := range int64(minHandles) {
@@ -112,13 +114,14 @@ func TestTheTopicIDIsDurableBeforeAPreallocatedSegmentExists(t *testing.T) {
 	fault, checked := vfs.NewFault(mem), false
 	d := must(OpenDirs(DirsOptions{FS: fault, Paths: []string{"/data"}}))
 	defer d.Abandon()
-	fault.Add(vfs.Rule{Kind: vfs.OpTruncate, Name: logName(0), Count: 1, Before: func() {
+	fault.Add(vfs.Rule{Kind: vfs.OpTruncate, Name: segment.LogName(0), Count: 1, Before: func() {
 		checked = true
 		if id, err := ReadPartitionMetadata(mem.CrashClone(vfs.LoseUnsynced, 0), "/data/t-0"); id != topicID {
-			t.Errorf("after power loss the topic ID is %v, error %v", id, err)
+			t.Errorf("after power loss the topic ID is %v, error %v; want %v", id, err, topicID)
 		}
 	}})
-	must(d.Create(kafka.TopicPartition{Topic: "t"}, topicID, Config{Preallocate: true, SegmentBytes: 1 << 10}, "", true))
+	must(d.Create(kafka.TopicPartition{Topic: "t"}, topicID, Config{Preallocate: true, SegmentBytes: 1 << 10}, "",
+		true))
 	if !checked {
 		t.Error("no segment was preallocated")
 	}
@@ -132,9 +135,9 @@ func TestLoadRemovesAnUnwantedDirectoryOnlyIfItsCreationWasInterrupted(t *testin
 	}{
 		{nil, 0},
 		{[]string{PartitionMetadataName, PartitionMetadataName + ".tmp"}, 0},
-		{[]string{PartitionMetadataName, logName(0)}, 1},
+		{[]string{PartitionMetadataName, segment.LogName(0)}, 1},
 		{[]string{PartitionMetadataName + ".bak"}, 1},
-		{[]string{"orders-0/" + logName(0)}, 1}, // an operator's backup, with a name like a partition's
+		{[]string{"orders-0/" + segment.LogName(0)}, 1}, // an operator's backup, with a name like a partition's
 	} {
 		mem := vfs.NewMem()
 		if err := mem.MkdirAll("/data/t-0", 0o755); err != nil {

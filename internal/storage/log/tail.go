@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Tail describes the end of a closed log, as recovery would find it.
@@ -24,7 +25,7 @@ type Tail struct {
 	CommittedEpoch int32
 	// Uncommitted lists the leader epochs that have records, but none below HighWatermark. It is empty if the high
 	// watermark or the epochs are unknown.
-	Uncommitted []epoch.Entry
+	Uncommitted []leaderepoch.Entry
 	// Remote is set if some records are only in remote storage.
 	Remote bool
 }
@@ -43,8 +44,9 @@ func NewTailReader(fsys vfs.FS, logDir string) TailReader {
 		if err != nil {
 			return nil
 		}
+		// A malformed file yields an empty map, so that it can be told from a missing one.
 		offsets := map[kafka.TopicPartition]int64{}
-		if parsed, err := parseCheckpoint(data); err == nil {
+		if parsed, err := ParseCheckpoint(data); err == nil {
 			maps.Copy(offsets, parsed)
 		}
 		return offsets
@@ -56,40 +58,18 @@ func NewTailReader(fsys vfs.FS, logDir string) TailReader {
 // stops at the first one that is incomplete, corrupt or missing.
 func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 	fsys, recoveryPoint := r.fs, r.recoveryPoints[tp]
-	names, err := fileNames(fsys, dir)
+	names, err := segment.ListFiles(fsys, dir)
 	if err != nil {
 		return Tail{}, err
 	}
 	tail := Tail{LastEpoch: -1, CommittedEpoch: -1, Remote: slices.Contains(names, remoteMarker)}
-	var bases []int64
-	var scanned []epoch.Entry
-	for _, name := range names {
-		if base, ok := fileOffset(name); ok && name == logName(base) {
-			bases = append(bases, base)
-		}
-	}
-	for i, base := range bases {
-		if i+1 < len(bases) && bases[i+1] < recoveryPoint {
-			continue
-		}
-		tail.EndOffset = max(tail.EndOffset, base)
-		err := tail.scan(fsys, dir, base, recoveryPoint, &scanned)
-		if err != nil && !errors.Is(err, errTorn) {
-			return Tail{}, err
-		}
-		if i+1 == len(bases) || bases[i+1] <= recoveryPoint {
-			continue // flushed segments are never truncated
-		}
-		next := bases[i+1]
-		hole := r.recoveryPoints != nil && next > max(tail.EndOffset, r.cleanedTo[tp]) &&
-			!overflows(tail.EndOffset, next)
-		if err != nil || hole { // see loader.holeAfter
-			break
-		}
+	scanned, err := r.findEnd(&tail, dir, names, tp)
+	if err != nil {
+		return Tail{}, err
 	}
 	highWatermark, known := r.highWatermarks[tp]
 	tail.HighWatermark = min(max(highWatermark, 0), tail.EndOffset)
-	epochs, err := epoch.Read(fsys, filepath.Join(dir, epoch.CheckpointName))
+	epochs, err := leaderepoch.Read(fsys, filepath.Join(dir, leaderepoch.CheckpointName))
 	if err != nil && recoveryPoint > 0 {
 		return tail, nil // a missing or corrupt checkpoint leaves the epochs of flushed records unknown
 	}
@@ -101,6 +81,7 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 		}
 	}
 	if last, ok := epochs.ForOffset(tail.EndOffset); ok && tail.LastEpoch < 0 && tail.EndOffset > 0 {
+		// The scan met no batch, as when retention has deleted them all. The checkpoint still has their last epoch.
 		tail.LastEpoch = last
 	}
 	for _, e := range epochs.Entries() {
@@ -108,16 +89,55 @@ func (r TailReader) Read(dir string, tp kafka.TopicPartition) (Tail, error) {
 			tail.CommittedEpoch = e.Epoch
 		}
 		if known && e.StartOffset >= highWatermark && e.StartOffset < tail.EndOffset {
+			// The epoch starts above the committed records, and has at least one record.
 			tail.Uncommitted = append(tail.Uncommitted, e)
 		}
 	}
 	return tail, nil
 }
 
+// findEnd sets the end offset and last epoch of tail from the segments among names. It returns the leader epochs of the
+// batches that it read.
+func (r TailReader) findEnd(
+	tail *Tail, dir string, names []string, tp kafka.TopicPartition,
+) (scanned []leaderepoch.Entry, err error) {
+	recoveryPoint := r.recoveryPoints[tp]
+	var bases []int64
+	for _, name := range names {
+		if base, ok := segment.FileOffset(name); ok && name == segment.LogName(base) {
+			bases = append(bases, base)
+		}
+	}
+	for i, base := range bases {
+		isLast := i+1 == len(bases)
+		if !isLast && bases[i+1] < recoveryPoint {
+			// The segment is flushed, and a later one has the last flushed batch.
+			continue
+		}
+		tail.EndOffset = max(tail.EndOffset, base)
+		err := tail.scan(r.fs, dir, base, recoveryPoint, &scanned)
+		torn := errors.Is(err, segment.ErrTorn)
+		if err != nil && !torn {
+			return nil, err
+		}
+		if isLast || bases[i+1] <= recoveryPoint {
+			continue // flushed segments are never truncated
+		}
+		// Recovery ends the log at a gap that neither compaction nor an index overflow explains; see loader.holeAfter.
+		next := bases[i+1]
+		unexplainedGap := next > max(tail.EndOffset, r.cleanedTo[tp]) && !overflows(tail.EndOffset, next)
+		hole := r.recoveryPoints != nil && unexplainedGap
+		if torn || hole {
+			break
+		}
+	}
+	return scanned, nil
+}
+
 // scan advances the tail over a segment's batches, beginning with one below from if there is any. It appends each
 // new leader epoch to epochs.
-func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64, epochs *[]epoch.Entry) error {
-	f, err := fsys.OpenFile(filepath.Join(dir, logName(base)), os.O_RDONLY, 0)
+func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64, epochs *[]leaderepoch.Entry) error {
+	f, err := fsys.OpenFile(filepath.Join(dir, segment.LogName(base)), os.O_RDONLY, 0)
 	if err != nil {
 		return err
 	}
@@ -126,9 +146,9 @@ func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64, epochs *[]epoch.E
 	if err != nil {
 		return err
 	}
-	s := &batchScanner{file: f, end: size, pos: positionBelow(fsys, f, dir, base, from, size)}
+	s := &segment.BatchScanner{File: f, End: size, Pos: segment.PositionBelow(fsys, f, dir, base, from, size)}
 	for {
-		b, err := s.next()
+		b, err := s.Next()
 		if err == io.EOF {
 			return nil
 		}
@@ -136,7 +156,8 @@ func (t *Tail) scan(fsys vfs.FS, dir string, base, from int64, epochs *[]epoch.E
 			return err
 		}
 		if e := b.PartitionLeaderEpoch(); e > max(t.LastEpoch, -1) && b.BaseOffset() >= 0 {
-			*epochs = append(*epochs, epoch.Entry{Epoch: e, StartOffset: b.BaseOffset()})
+			// The batch starts an epoch. A negative base offset is damage, which the epoch cache would reject.
+			*epochs = append(*epochs, leaderepoch.Entry{Epoch: e, StartOffset: b.BaseOffset()})
 		}
 		t.EndOffset, t.LastEpoch = b.NextOffset(), b.PartitionLeaderEpoch()
 	}

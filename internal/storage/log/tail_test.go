@@ -31,7 +31,7 @@ func TestTailAgreesWithRecovery(t *testing.T) {
 		crashed := x.fork(vfs.LoseSome, seed)
 		x.close()
 		tp := kafka.TopicPartition{Topic: "t"}
-		points := formatCheckpoint(map[kafka.TopicPartition]int64{tp: recoveryPoint})
+		points := FormatCheckpoint(map[kafka.TopicPartition]int64{tp: recoveryPoint})
 		if err := vfs.WriteFileAtomic(crashed.fs, "/data/"+RecoveryPointCheckpoint, points); err != nil {
 			t.Fatal(err)
 		}
@@ -56,11 +56,11 @@ func TestTailListsTheEpochsAboveTheHighWatermark(t *testing.T) {
 	x.close()
 	tp := kafka.TopicPartition{Topic: "t"}
 	for checkpoint, want := range map[int64]Tail{
-		2: {HighWatermark: 2, Uncommitted: []epoch.Entry{{Epoch: 1, StartOffset: 2}, {Epoch: 2, StartOffset: 4}}},
-		3: {HighWatermark: 3, CommittedEpoch: 1, Uncommitted: []epoch.Entry{{Epoch: 2, StartOffset: 4}}},
+		2: {HighWatermark: 2, Uncommitted: []leaderepoch.Entry{{Epoch: 1, StartOffset: 2}, {Epoch: 2, StartOffset: 4}}},
+		3: {HighWatermark: 3, CommittedEpoch: 1, Uncommitted: []leaderepoch.Entry{{Epoch: 2, StartOffset: 4}}},
 		9: {HighWatermark: 6, CommittedEpoch: 2},
 	} {
-		data := formatCheckpoint(map[kafka.TopicPartition]int64{tp: checkpoint})
+		data := FormatCheckpoint(map[kafka.TopicPartition]int64{tp: checkpoint})
 		if err := vfs.WriteFileAtomic(x.fs, "/data/"+HighWatermarkCheckpoint, data); err != nil {
 			t.Fatal(err)
 		}
@@ -79,17 +79,18 @@ func TestTailFindsTheEpochsThatPowerLossTookFromTheCheckpoint(t *testing.T) {
 		must(x.try(batch(2, 100, ts0), e, AppendOptions{}))
 	}
 	for name, content := range map[string][]byte{
-		"/data/" + HighWatermarkCheckpoint: formatCheckpoint(map[kafka.TopicPartition]int64{tp: 2}),
-		x.dir + "/" + epoch.CheckpointName: epoch.Format(must(epoch.New(epoch.Entry{}))),
+		"/data/" + HighWatermarkCheckpoint:       FormatCheckpoint(map[kafka.TopicPartition]int64{tp: 2}),
+		x.dir + "/" + leaderepoch.CheckpointName: leaderepoch.Format(must(leaderepoch.New(leaderepoch.Entry{}))),
 	} {
 		if err := vfs.WriteFileAtomic(x.fs, name, content); err != nil {
 			t.Fatal(err)
 		}
 	}
-	want := Tail{EndOffset: 4, LastEpoch: 1, HighWatermark: 2, Uncommitted: []epoch.Entry{{Epoch: 1, StartOffset: 2}}}
+	want := Tail{EndOffset: 4, LastEpoch: 1, HighWatermark: 2,
+		Uncommitted: []leaderepoch.Entry{{Epoch: 1, StartOffset: 2}}}
 	for _, state := range []string{"earlier", "missing"} {
 		if state == "missing" {
-			x.remove(epoch.CheckpointName)
+			x.remove(leaderepoch.CheckpointName)
 		}
 		if tail, err := NewTailReader(x.fs, "/data").Read(x.dir, tp); err != nil || !reflect.DeepEqual(tail, want) {
 			t.Errorf("%s checkpoint: got %+v, %v; want %+v", state, tail, err, want)

@@ -4,31 +4,39 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // TruncateTo durably truncates the log to offset, rounded down to the end of a batch. Below the first segment it
 // truncates fully and restarts at offset, or at the log start offset if that is lower. At or above the log end offset
 // it only drops epochs without records. Existing views are unaffected. Protecting them and lowering the recovery point
-// need disk space, so on a full disk it may remove nothing and return an error for which IsFull is true. It also changes
-// nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches, or ErrNeedsRepair. If offset is
-// below the high watermark, the removed records are kept for the grace period.
+// need disk space, so on a full disk it may remove nothing and return an error for which IsFull is true. It also
+// changes nothing, and returns *InsideDamageError, if offset is inside a run of damaged batches, or ErrNeedsRepair. If
+// offset is below the high watermark, the removed records are kept for the grace period.
 func (l *Log) TruncateTo(offset int64, reason string) error {
-	err := l.truncateTo(offset, reason, false)
+	err := l.truncateTo(offset, reason, headersUnchecked)
 	if err == errNotContiguous {
 		// Only a scrub can tell which header is wrong. If it fails, the end offset still follows from the batches kept.
 		_, _ = l.Scrub(offset, func(int) error { return nil })
-		err = l.truncateTo(offset, reason, true)
+		err = l.truncateTo(offset, reason, headersScrubbed)
 	}
 	return err
 }
 
-func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
+// headerTrust says whether a truncation can rely on the batch headers of a segment.
+type headerTrust uint8
+
+const (
+	headersUnchecked headerTrust = iota // a gap may be damage
+	headersScrubbed                     // the damage is known, so any other gap comes from compaction
+)
+
+func (l *Log) truncateTo(offset int64, reason string, trust headerTrust) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
@@ -38,28 +46,33 @@ func (l *Log) truncateTo(offset int64, reason string, scrubbed bool) error {
 	case offset < 0:
 		return fmt.Errorf("cannot truncate %s to offset %d", l.o.Dir, offset)
 	case offset >= l.leo:
-		if truncated := l.epochs.TruncateFromEnd(l.leo); !truncated.Equal(l.epochs) {
-			l.epochs, l.epochsStale = truncated, true
+		// No record is removed. But this replica may have led an epoch without appending, which would conflict with the
+		// leader's batches.
+		if l.epochs.update(l.epochs.cache.TruncateFromEnd(l.leo)) {
 			l.publish()
 		}
 		return nil
 	case offset < l.list.segs[0].base:
+		// No local record stays. In a tiered log, offset may be among the remote records, whose epochs are dropped too.
 		return l.startAt(min(offset, l.logStart), reason, l.disposalFrom(offset))
 	}
-	from, bytes, committed := l.leo, l.sealedSize+l.active.size, l.cur.Load().HighWatermark
-	kept, err := l.truncateAt(offset, scrubbed, reason)
+	from, bytes := l.leo, l.size()
+	committed := l.cur.Load().HighWatermark
+	kept, err := l.truncateAt(offset, trust, reason)
 	if err != nil {
-		if _, inside := errors.AsType[*InsideDamageError](err); inside || err == errNotContiguous ||
-			errors.Is(err, ErrNeedsRepair) {
+		_, insideDamage := errors.AsType[*InsideDamageError](err)
+		if insideDamage || err == errNotContiguous || errors.Is(err, ErrNeedsRepair) {
+			// Nothing has changed yet, so the log stays usable and the caller can retry.
 			return err
 		}
-		if errors.Is(err, errTorn) { // a damaged batch is not a failure of the directory
+		if errors.Is(err, segment.ErrTorn) {
+			// A damaged batch fails this log, but is not a failure of the directory.
 			return l.corrupt(offset, err)
 		}
 		return l.offlineUnlessTyped("truncate", err)
 	}
 	l.event(Event{
-		Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.sealedSize - l.active.size,
+		Kind: EventTruncated, From: from, To: l.leo, Bytes: bytes - l.size(),
 		Cause: kept.explain(reason), Committed: l.leo < committed,
 	})
 	return nil
@@ -74,6 +87,8 @@ func (l *Log) disposalFrom(offset int64) Disposal {
 	return Delete
 }
 
+// offlineUnlessTyped handles the error of an operation that may have been left half done. A *StorageError was handled
+// where it arose, a *CorruptError fails this log, and any other takes the directory offline. The caller holds mu.
 func (l *Log) offlineUnlessTyped(op string, err error) error {
 	var se *StorageError
 	var ce *CorruptError
@@ -88,24 +103,31 @@ func (l *Log) offlineUnlessTyped(op string, err error) error {
 }
 
 // truncateAt removes the batches from offset on, which is in a local segment. It returns where they are kept, or nil.
-func (l *Log) truncateAt(offset int64, scrubbed bool, reason string) (keep *discarding, err error) {
+func (l *Log) truncateAt(offset int64, trust headerTrust, reason string) (keep *discarding, err error) {
+	// First compute the new state. Up to lowerRecoveryPoint, an error leaves the log unchanged.
 	i := l.list.find(offset)
 	seg := l.list.segs[i]
 	st := l.active
 	if i < len(l.list.segs)-1 {
+		// The segment becomes the active one again, whose indexes are appended to in memory.
 		if st, err = seg.sealed.inMemory(); err != nil {
 			return nil, err
 		}
 	}
-	if _, d := seg.unreadableAround(offset); d != nil && max(d.from, l.logStart) < offset {
-		return nil, &InsideDamageError{Offset: offset, From: max(d.from, l.logStart)}
+	if _, damage := seg.unreadableAround(offset); damage != nil {
+		// The batch boundaries inside damage are unknown, so it can only be removed whole. That takes records below
+		// offset, which is for the caller to decide.
+		if from := max(damage.from, l.logStart); from < offset {
+			return nil, &InsideDamageError{Offset: offset, From: from}
+		}
 	}
-	pos, end, err := findTruncationPoint(seg, &st, offset, scrubbed)
+	pos, end, err := findTruncationPoint(seg, &st, offset, trust)
 	if err != nil {
 		return nil, err
 	}
 	st = st.truncate(seg.base, pos, end)
-	if st.maxTimestamp, err = scanMaxTimestamp(seg.file, seg.base, &st); err != nil {
+	st.maxTimestamp, err = scanMaxTimestamp(seg.file, seg.base, &st)
+	if err != nil {
 		return nil, err
 	}
 	first, err := firstTimestamp(seg.file, st.size)
@@ -120,13 +142,16 @@ func (l *Log) truncateAt(offset int64, scrubbed bool, reason string) (keep *disc
 		return nil, err
 	}
 	// Copy before changing anything, so that a full disk only delays the truncation until the readers have finished.
-	copied := l.hasReaders(seg)
-	if copied {
+	method := truncateInPlace
+	if l.hasReaders(seg) {
+		// Truncating the file would change bytes that a fetch may be sending.
+		method = replaceWithCopy
 		if err := l.copyPrefix(seg, st.size); err != nil {
 			return nil, l.diskError("truncate", err)
 		}
 	}
 	if l.disposalFrom(end) == Discard {
+		// Committed records are being removed, as after an unclean election. They may be the only copy.
 		if keep, err = l.discardTail(i, pos, end, reason); err != nil {
 			return nil, err
 		}
@@ -135,16 +160,16 @@ func (l *Log) truncateAt(offset int64, scrubbed bool, reason string) (keep *disc
 		defer l.Suspect(seg.base) // the damaged positions may be reused
 	}
 	l.truncations++
-	if err := l.retireSegments(l.list.segs[i+1:], true, keep); err != nil {
+	if err := l.retireSegments(l.list.segs[i+1:], newestFirst, keep); err != nil {
 		return nil, err
 	}
-	if l.cleanedTo.Load() > seg.base {
+	if l.compaction.cleanedTo.Load() > seg.base {
 		// Lower the cleaner checkpoint, or new records would count as compacted after a restart.
-		l.cleanedTo.Store(seg.base)
-		l.positionsUnsaved = true
+		l.compaction.cleanedTo.Store(seg.base)
+		l.durable.checkpointsChanged()
 	}
 	kept := slices.Clip(slices.Clone(l.list.segs[:i]))
-	if err := l.replaceTail(kept, seg, st, first, copied); err != nil {
+	if err := l.replaceTail(kept, seg, st, first, method); err != nil {
 		return nil, err
 	}
 	return keep, l.afterTruncation(producers)
@@ -176,7 +201,8 @@ func (l *Log) producersAt(i int, st *segmentState) (producer.Table, error) {
 		}
 		return l.stateOf(k)
 	}, st.end, min(l.hw, st.end))
-	if errors.Is(err, errTorn) {
+	if errors.Is(err, segment.ErrTorn) {
+		// The damaged batch is one that stays, so the truncation cannot get rid of it.
 		err = fmt.Errorf("%w: %w", ErrNeedsRepair, err)
 	}
 	return p, err
@@ -185,11 +211,9 @@ func (l *Log) producersAt(i int, st *segmentState) (producer.Table, error) {
 // lowerRecoveryPoint durably lowers the recovery point to at most offset. It must precede the removal of the records
 // from offset on, because Open takes a log that ends below its recovery point as damaged.
 func (l *Log) lowerRecoveryPoint(offset int64) error {
-	if l.recoveryPoint.Load() > offset {
-		l.recoveryPoint.Store(offset)
-		l.positionsUnsaved, l.pointUnsaved = true, true
-	}
-	if !l.pointUnsaved {
+	l.durable.lowerRecoveryPoint(offset)
+	// Open, or an earlier truncation that failed on a full disk, may have lowered it without saving it.
+	if l.durable.checkpoints != checkpointsDueBeforeTruncation {
 		return nil
 	}
 	return l.savePositionsDue()
@@ -199,57 +223,104 @@ func (l *Log) lowerRecoveryPoint(offset int64) error {
 var errNotContiguous = errors.New("the batches at the truncation offset are not contiguous")
 
 // findTruncationPoint returns the position of the first batch that reaches offset, and the offset after the batch
-// before it. Unless the segment was just scrubbed, it returns errNotContiguous if a header may be damaged.
-func findTruncationPoint(seg *segment, st *segmentState, offset int64, scrubbed bool) (pos, end int64, err error) {
+// before it. With headersUnchecked, it returns errNotContiguous if a header may be damaged.
+func findTruncationPoint(
+	seg *logSegment, st *segmentState, offset int64, trust headerTrust,
+) (pos, end int64, err error) {
 	if offset >= st.end {
+		// offset is in a gap after the segment's last batch, so only later segments are removed.
 		return st.size, st.end, nil
 	}
-	// The headers of damaged batches may have wrong offsets and lengths.
+	// The headers of damaged batches may have wrong offsets and lengths, so the search starts after them.
 	end = seg.base
-	for _, d := range seg.damagedRanges() {
+	for _, damage := range seg.damagedRanges() {
 		switch {
-		case d.readable || d.from > offset:
-		case d.to > offset:
-			return d.pos, d.from, nil
+		case damage.readable || damage.from > offset:
+		// The search can read these headers, or stops before them.
+		case damage.to > offset:
+			// offset is in the damage, which is removed whole.
+			return damage.pos, damage.from, nil
 		default:
-			pos, end = d.end, d.to
+			pos, end = damage.end, damage.to
 		}
 	}
-	indexed := false // pos is from the index, and end is not known yet
-	if !scrubbed && offset > end {
-		at, err := st.offsets.Lookup(offset - 1 - seg.base)
-		if err != nil {
-			return 0, 0, err
-		}
-		pos, indexed = max(pos, at), at > pos
+	if trust == headersScrubbed {
+		return searchScrubbed(seg, st, offset, pos, end)
 	}
-	r := newHeaderReader(seg.file, st.size)
-	defer r.close()
-	for ; ; indexed = false {
-		b, err := r.header(pos)
+	return searchContiguous(seg, st, offset, pos, end)
+}
+
+// searchScrubbed is findTruncationPoint from byte pos on, where the batches before end at offset end.
+func searchScrubbed(seg *logSegment, st *segmentState, offset, pos, end int64) (int64, int64, error) {
+	headers := segment.NewHeaderReader(seg.file, st.size)
+	defer headers.Close()
+	for {
+		b, err := headers.Header(pos)
 		switch {
-		case err != nil && err != io.EOF && !errors.Is(err, errTorn):
-			return 0, 0, err
-		case !scrubbed && (err != nil || indexed && b.LastOffset() >= offset || !indexed && b.BaseOffset() != end):
-			return 0, 0, errNotContiguous
 		case err == io.EOF:
 			return pos, end, nil
 		case err != nil:
 			return 0, 0, err
-		case b.LastOffset() >= offset && end < offset && !scrubbed: // rare, unless the last offset is damaged
-			return 0, 0, errNotContiguous
 		case b.LastOffset() >= offset:
 			return pos, end, nil
 		}
-		pos, end = pos+int64(b.Length()), b.NextOffset()
+		pos += int64(b.Length())
+		end = b.NextOffset()
+	}
+}
+
+// searchContiguous is like searchScrubbed, but starts from the index and accepts only batches that follow each other
+// without a gap up to exactly offset. A damaged header could otherwise make the truncation remove too much or too
+// little.
+func searchContiguous(seg *logSegment, st *segmentState, offset, pos, end int64) (int64, int64, error) {
+	endKnown := true
+	if offset > end {
+		// Start at or before the last batch that stays, since that determines the new log end offset.
+		indexed, err := st.offsets.Lookup(offset - 1 - seg.base)
+		if err != nil {
+			return 0, 0, err
+		}
+		if indexed > pos {
+			pos = indexed
+			endKnown = false
+		}
+	}
+	headers := segment.NewHeaderReader(seg.file, st.size)
+	defer headers.Close()
+	for {
+		b, err := headers.Header(pos)
+		if err == io.EOF || errors.Is(err, segment.ErrTorn) {
+			// offset is below the segment's end, so there must be a batch that reaches it.
+			return 0, 0, errNotContiguous
+		}
+		if err != nil {
+			return 0, 0, err
+		}
+		reachesOffset := b.LastOffset() >= offset
+		switch {
+		case !endKnown && reachesOffset:
+			// The index says that this batch ends below offset.
+			return 0, 0, errNotContiguous
+		case endKnown && b.BaseOffset() != end:
+			// Either compaction left a gap, or a base offset is damaged.
+			return 0, 0, errNotContiguous
+		case reachesOffset && end < offset:
+			// offset is inside this batch. That is rare, unless its last offset is damaged.
+			return 0, 0, errNotContiguous
+		case reachesOffset:
+			return pos, end, nil
+		}
+		pos += int64(b.Length())
+		end = b.NextOffset()
+		endKnown = true
 	}
 }
 
 // firstTimestamp returns the max timestamp of the first batch, or -1 for an empty segment.
 func firstTimestamp(f vfs.File, size int64) (int64, error) {
-	r := newHeaderReader(f, size)
-	defer r.close()
-	b, err := r.header(0)
+	r := segment.NewHeaderReader(f, size)
+	defer r.Close()
+	b, err := r.Header(0)
 	if err == io.EOF {
 		return record.NoTimestamp, nil
 	}
@@ -260,46 +331,63 @@ func firstTimestamp(f vfs.File, size int64) (int64, error) {
 }
 
 // hasReaders reports whether a view other than the log's own references seg.
-func (l *Log) hasReaders(seg *segment) bool {
-	return l.cur.Load().refs.Load() > 1 || l.list.refs.Load() > 2 || seg.refs.Load() > 1
+func (l *Log) hasReaders(seg *logSegment) bool {
+	currentViewInUse := l.cur.Load().refs.Load() > 1
+	olderViewInUse := l.list.refs.Load() > 2 // the log and its current view hold one reference each
+	usedOutsideList := seg.refs.Load() > 1   // by an older segment list, or by an upload
+	return currentViewInUse || olderViewInUse || usedOutsideList
 }
 
 // copyPrefix durably copies the first size bytes of seg to a temporary file, which it removes on failure.
-func (l *Log) copyPrefix(seg *segment, size int64) error {
-	tmp := l.path(logName(seg.base)) + tmpSuffix
-	err := copyFile(l.o.FS, seg.file, size, tmp)
+func (l *Log) copyPrefix(seg *logSegment, size int64) error {
+	tmp := l.path(segment.LogName(seg.base)) + segment.TmpSuffix
+	err := segment.CopyFile(l.o.FS, seg.file, size, tmp)
 	if err != nil {
 		_ = l.o.FS.Remove(tmp) // startup removes it otherwise
 	}
 	return err
 }
 
-// replaceTail publishes kept followed by seg truncated to st. If no view references seg, it truncates the file in
-// place. Otherwise it replaces the file with a copy of the retained prefix, and readers keep the unlinked original.
-// copied is set if copyPrefix has made that copy.
-func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first int64, copied bool) error {
-	path := l.path(logName(seg.base))
+// tailMethod is how a truncation shortens a segment's file.
+type tailMethod uint8
+
+const (
+	// truncateInPlace needs no disk space, but is safe only while no view references the segment.
+	truncateInPlace tailMethod = iota
+	// replaceWithCopy renames the file that copyPrefix has made over the segment. Readers keep the unlinked original.
+	replaceWithCopy
+)
+
+// replaceTail publishes kept followed by seg truncated to st, and then shortens the file.
+func (l *Log) replaceTail(kept []*logSegment, seg *logSegment, st segmentState, first int64, method tailMethod) error {
+	path := l.path(segment.LogName(seg.base))
 	f, err := l.o.Handles.lazy(l.o.FS, l.o.Dir, seg.base, logFile)
 	if err != nil {
 		return err
 	}
-	tail := &segment{base: seg.base, file: f}
+	tail := &logSegment{base: seg.base, file: f}
 	l.installTail(kept, tail, st, first)
-	if !copied && seg.refs.Load() > 0 { // a reader arrived after hasReaders
-		err := l.copyPrefix(tail, st.size)
-		if copied = err == nil; !copied && (!IsFull(err) || seg.refs.Load() > 0) {
+	if method == truncateInPlace && seg.refs.Load() > 0 {
+		// A reader arrived after hasReaders. No further one can, now that the new view is published.
+		switch err := l.copyPrefix(tail, st.size); {
+		case err == nil:
+			method = replaceWithCopy
+		case IsFull(err) && seg.refs.Load() == 0:
+		// There is no space for the copy, but the reader has finished meanwhile.
+		default:
 			return err
 		}
 	}
-	if !copied {
+	if method == truncateInPlace {
 		if err := f.Truncate(st.size); err != nil {
 			return err
 		}
 		return f.Sync()
 	}
+	// After the rename, the file cache would reopen the copy for those who read the original.
 	pinFile(seg.file)
 	pinFile(tail.file)
-	if err := l.o.FS.Rename(path+tmpSuffix, path); err != nil {
+	if err := l.o.FS.Rename(path+segment.TmpSuffix, path); err != nil {
 		return err
 	}
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
@@ -308,59 +396,29 @@ func (l *Log) replaceTail(kept []*segment, seg *segment, st segmentState, first 
 	if f, err = l.o.Handles.lazy(l.o.FS, l.o.Dir, seg.base, logFile); err != nil {
 		return err
 	}
-	l.installTail(kept, &segment{base: seg.base, file: f}, st, first)
+	l.installTail(kept, &logSegment{base: seg.base, file: f}, st, first)
 	return nil
 }
 
 // installTail replaces the segments with kept followed by tail, the new active segment.
-func (l *Log) installTail(kept []*segment, tail *segment, st segmentState, first int64) {
+func (l *Log) installTail(kept []*logSegment, tail *logSegment, st segmentState, first int64) {
 	l.setSegments(append(slices.Clip(kept), tail))
 	l.active = st
 	l.activeMeta = l.newMeta()
 	l.activeMeta.allocated = false
 	l.activeMeta.firstTimestamp = first
-	l.activeMeta.offsetsWritten, l.activeMeta.timesWritten, l.activeMeta.txnsWritten = -1, -1, -1
+	l.activeMeta.rewriteIndexes()
 	l.leo = st.end
-	if l.heldFrom >= l.leo {
-		l.heldFrom = -1
-	}
+	l.deferred.truncatedTo(l.leo)
 	if l.leo < l.logStart {
 		// Lower the checkpointed log start offset, or a restart would drop new records.
-		l.logStart, l.positionsUnsaved = l.leo, true
+		l.logStart = l.leo
+		l.durable.checkpointsChanged()
 	}
-	if l.leo < l.hwPeak {
-		// Lower the checkpointed high watermark, or new records would count as committed after a restart.
-		l.hwPeak, l.positionsUnsaved = l.leo, true
-	}
+	l.durable.truncatedTo(l.leo)
 	l.hw = min(l.hw, l.leo)
-	l.epochs, l.epochsStale = l.epochs.TruncateFromEnd(l.leo), true
+	l.epochs.set(l.epochs.cache.TruncateFromEnd(l.leo))
 	l.publish()
-}
-
-// copyFile copies the first size bytes of f to a new file at path, durably.
-func copyFile(fsys vfs.FS, f io.ReaderAt, size int64, path string) error {
-	out, err := fsys.OpenFile(path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
-	if err != nil {
-		return err
-	}
-	buf := make([]byte, min(size, 1<<20))
-	for at := int64(0); at < size; {
-		n, err := f.ReadAt(buf[:min(int64(len(buf)), size-at)], at)
-		if n == 0 && err != nil {
-			out.Close()
-			return err
-		}
-		if _, err := out.WriteAt(buf[:n], at); err != nil {
-			out.Close()
-			return err
-		}
-		at += int64(n)
-	}
-	if err := out.Sync(); err != nil {
-		out.Close()
-		return err
-	}
-	return out.Close()
 }
 
 // afterTruncation rewinds the producer state, snapshots and indexes to the new log end offset.
@@ -368,16 +426,16 @@ func (l *Log) afterTruncation(producers producer.Table) error {
 	if err := l.removeSnapshotsAbove(l.leo); err != nil {
 		return err
 	}
-	if l.dirSynced < l.dirChanges {
+	if l.durable.dirNeedsSync() {
 		// A crash must not resurrect a snapshot of the truncated records.
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 			return err
 		}
-		l.dirSynced = l.dirChanges
+		l.durable.dirWasSynced()
 	}
 	l.installProducers(producers)
-	l.producers.Replicated(l.hw)
-	if err := l.writeIndexes(true); err != nil {
+	l.producers.table.Replicated(l.hw)
+	if err := l.writeIndexes(createEmptyIndexes); err != nil {
 		l.reportIndexError(err)
 	}
 	l.publish()
@@ -387,7 +445,7 @@ func (l *Log) afterTruncation(producers producer.Table) error {
 // savePositionsDue writes the checkpoints if one was lowered or the log start offset advanced. Appends fail until it
 // succeeds, so a truncation on a full disk can defer it.
 func (l *Log) savePositionsDue() error {
-	if !l.positionsUnsaved {
+	if l.durable.checkpoints == checkpointsSafe {
 		return nil
 	}
 	if l.o.SavePositions != nil {
@@ -395,7 +453,7 @@ func (l *Log) savePositionsDue() error {
 			return l.diskError("write checkpoints", err)
 		}
 	}
-	l.positionsUnsaved, l.pointUnsaved = false, false
+	l.durable.checkpoints = checkpointsSafe
 	return nil
 }
 
@@ -420,7 +478,7 @@ func (l *Log) startAt(offset int64, reason string, disposal Disposal) error {
 
 // restart replaces the log with an empty one that continues r, which may be empty too. The caller holds mu.
 func (l *Log) restart(r Remote, producers producer.Table, reason string, disposal Disposal) error {
-	from, bytes := l.leo, l.sealedSize+l.active.size
+	from, bytes := l.leo, l.size()
 	err := l.lowerRecoveryPoint(0) // a crash can leave any prefix of the log, or no segment
 	var keep *discarding
 	if err == nil && disposal == Discard {
@@ -440,8 +498,8 @@ func (l *Log) restart(r Remote, producers producer.Table, reason string, disposa
 func (l *Log) dropAll(r Remote, producers producer.Table, keep *discarding) error {
 	offset := r.End
 	l.truncations++
-	l.cleanedTo.Store(-1)
-	if err := l.retireSegments(l.list.segs, true, keep); err != nil {
+	l.compaction.cleanedTo.Store(-1)
+	if err := l.retireSegments(l.list.segs, newestFirst, keep); err != nil {
 		return err
 	}
 	if err := l.removeSnapshotsAbove(-1); err != nil {
@@ -454,20 +512,25 @@ func (l *Log) dropAll(r Remote, producers producer.Table, keep *discarding) erro
 	if err != nil {
 		return err
 	}
-	l.setSegments([]*segment{seg})
-	l.active, l.activeMeta = emptyState(offset), l.newMeta()
-	l.logStart, l.leo, l.hw, l.heldFrom = r.Start, offset, offset, -1
-	l.epochs, l.epochsStale = r.Epochs, true
-	l.producers = producers
+	l.setSegments([]*logSegment{seg})
+	l.active = emptyState(offset)
+	l.activeMeta = l.newMeta()
+	l.logStart = r.Start
+	l.leo = offset
+	l.hw = offset
+	l.deferred.releaseAll()
+	l.epochs.set(r.Epochs)
+	l.producers.table = producers
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
 		return err
 	}
-	l.recoveryPoint.Store(offset)
-	l.dirSynced = l.dirChanges
+	// Only now is the new segment sure to survive a crash, so that the log cannot end below this recovery point.
+	l.durable.recoveryPoint.Store(offset)
+	l.durable.dirWasSynced()
 	if err := ifNotFull(l.persistEpochs()); err != nil { // on a full disk the next append retries
 		return err
 	}
 	l.publish()
-	l.positionsUnsaved = true
+	l.durable.checkpointsChanged()
 	return ifNotFull(l.savePositionsDue())
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // generation returns a batch at offset base whose value identifies the truncation round gen.
@@ -159,7 +160,7 @@ func TestTruncateAnywhere(t *testing.T) {
 			}
 			if held {
 				if n := len(readAll(t, v)); n != 20 {
-					t.Errorf("cut %d: the old view has %d batches", cut, n)
+					t.Errorf("cut %d: the old view has %d batches, want 20", cut, n)
 				}
 				v.Release()
 			}
@@ -171,7 +172,7 @@ func TestTruncateAnywhere(t *testing.T) {
 				}
 				w := x.log.View()
 				defer w.Release()
-				if last, ok := w.Epochs.Latest(); ok != (end > 0) || ok && last.Epoch != int32((end-1)/10) {
+				if last, ok := w.Epochs.Latest(); ok != (end > 0) || (ok && last.Epoch != int32((end-1)/10)) {
 					t.Errorf("cut %d %s: epochs %v", cut, when, w.Epochs)
 				}
 			}
@@ -209,7 +210,7 @@ func TestFullTruncationOnAFullDisk(t *testing.T) {
 	}
 	fault.Clear()
 	if info := x.append(batch(1, 90, ts0)); info.BaseOffset != 100 {
-		t.Errorf("next append at %d", info.BaseOffset)
+		t.Errorf("next append at %d, want 100", info.BaseOffset)
 	}
 }
 
@@ -226,7 +227,7 @@ func TestTruncateFullyAndStartAt(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n := len(readAll(t, v)); n != 9 {
-			t.Errorf("the old view has %d batches", n)
+			t.Errorf("the old view has %d batches, want 9", n)
 		}
 		v.Release()
 		for _, when := range []string{"now", "after a crash"} {
@@ -237,7 +238,7 @@ func TestTruncateFullyAndStartAt(t *testing.T) {
 			}
 			v.Release()
 			if info := x.append(idempotent(7, 0, int32(at), 1, false)); info.BaseOffset != at {
-				t.Errorf("%s: next append at %d", when, info.BaseOffset)
+				t.Errorf("%s: next append at %d, want %v", when, info.BaseOffset, at)
 			}
 			if err := x.log.TruncateFullyAndStartAt(at, "again"); err != nil {
 				t.Fatal(err)
@@ -261,17 +262,17 @@ func TestTruncateAtTheEdges(t *testing.T) {
 	}
 	v := x.log.View()
 	if v.Epochs.String() != "{0:50}" || v.EndOffset != 60 {
-		t.Errorf("epochs %v, end %d", v.Epochs, v.EndOffset)
+		t.Errorf("epochs %v, end %d; want {0:50} and 60", v.Epochs, v.EndOffset)
 	}
 	v.Release()
 	if n := x.count(EventTruncated); n != 0 {
-		t.Errorf("%d truncations reported", n)
+		t.Errorf("%d truncations reported, want 0", n)
 	}
 	if err := x.log.TruncateTo(20, "below"); err != nil {
 		t.Fatal(err)
 	}
 	if v := x.log.View(); v.LogStartOffset != 20 || v.EndOffset != 20 {
-		t.Errorf("[%d,%d)", v.LogStartOffset, v.EndOffset)
+		t.Errorf("[%d,%d); want 20 and 20", v.LogStartOffset, v.EndOffset)
 	}
 	if x.count(EventStartedAt) != 1 {
 		t.Errorf("events %v", x.events)
@@ -293,7 +294,7 @@ func TestIndexIsValidAfterTruncation(t *testing.T) {
 			x.append(batch(1, 150, ts0+int64(i)))
 		}
 		x.close()
-		if _, err := index.ParseOffsetIndex(x.file(indexName(0)), 1<<20); err != nil {
+		if _, err := index.ParseOffsetIndex(x.file(segment.IndexName(0)), 1<<20); err != nil {
 			t.Errorf("cut at %d: %v", 3*cut, err)
 		}
 		if problems, err := Verify(x.fs, x.dir); err != nil || len(problems) > 0 {

@@ -1,6 +1,8 @@
 package log
 
 import (
+	"time"
+
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/producer"
 )
@@ -31,9 +33,10 @@ type guard struct {
 func (l *Log) GuardTxn(b record.Batch, v2 bool) (TxnGuard, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	st := l.producers.ByID[b.ProducerID()]
+	st := l.producers.table.ByID[b.ProducerID()]
 	if st != nil && st.Epoch == b.ProducerEpoch() {
 		if _, duplicate := st.Duplicate(b.BaseSequence(), b.LastSequence()); duplicate {
+			// The append will answer with the original offsets and write nothing.
 			return TxnGuard{}, nil
 		}
 	}
@@ -47,65 +50,80 @@ func (l *Log) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (T
 	return l.guardTxn(producerID, producerEpoch, record.NoSequence, v2)
 }
 
-func (l *Log) guardTxn(id int64, e int16, first int32, v2 bool) (TxnGuard, error) {
-	if st := l.producers.ByID[id]; st != nil {
+func (l *Log) guardTxn(id int64, epoch int16, firstSequence int32, v2 bool) (TxnGuard, error) {
+	if st := l.producers.table.ByID[id]; st != nil {
 		switch {
-		case st.Epoch == e && st.TxnFirstOffset >= 0:
+		case st.Epoch == epoch && st.TxnFirstOffset >= 0:
+			// The log already has records of this transaction, and no marker for it.
 			return TxnGuard{}, nil
-		case e < st.Epoch:
-			return TxnGuard{}, &producer.InvalidProducerEpochError{ProducerID: id, Epoch: e, Current: st.Epoch}
+		case epoch < st.Epoch:
+			// The producer was fenced, so there is no need to ask the coordinator.
+			return TxnGuard{}, &producer.InvalidProducerEpochError{ProducerID: id, Epoch: epoch, Current: st.Epoch}
 		}
 	}
 	if !v2 && !l.config.Load().TxnVerificationStrict {
 		return TxnGuard{}, nil
 	}
-	g := l.guards[id]
-	switch {
-	case g == nil:
-		if l.guards == nil {
-			l.guards = map[int64]*guard{}
-		}
-		if len(l.guards) >= maxGuards {
-			l.dropOldestGuard()
-		}
-		g = &guard{epoch: e, lowest: first, v2: v2, since: l.now().UnixMilli()}
-		l.guards[id] = g
-	case e > g.epoch:
-		g.epoch, g.lowest, g.v2 = e, first, v2
-	case e == g.epoch:
-		g.lowest = min(g.lowest, first)
-	}
-	return TxnGuard{g}, nil
+	return TxnGuard{l.producers.guards.acquire(id, epoch, firstSequence, v2, l.o.Now)}, nil
 }
 
-func (l *Log) dropOldestGuard() {
+// txnGuards has the pending transaction verifications, by producer ID. The zero value has none.
+type txnGuards map[int64]*guard
+
+// acquire returns the guard of a producer, which all its requests in flight share.
+func (guards *txnGuards) acquire(id int64, epoch int16, firstSequence int32, v2 bool, now func() time.Time) *guard {
+	g := (*guards)[id]
+	switch {
+	case g == nil:
+		if *guards == nil {
+			*guards = txnGuards{}
+		}
+		if len(*guards) >= maxGuards {
+			// If that guard is still in use, its append is rejected as if a marker had come first.
+			guards.dropOldest()
+		}
+		g = &guard{epoch: epoch, lowest: firstSequence, v2: v2, since: now().UnixMilli()}
+		(*guards)[id] = g
+	case epoch > g.epoch:
+		// Sequence numbers start again in each producer epoch.
+		g.epoch = epoch
+		g.lowest = firstSequence
+		g.v2 = v2
+	case epoch == g.epoch:
+		// Verifications can complete in any order, but the earliest batch must be appended first.
+		g.lowest = min(g.lowest, firstSequence)
+	}
+	return g
+}
+
+func (guards txnGuards) dropOldest() {
 	oldest := int64(-1)
-	for id, g := range l.guards {
-		if oldest < 0 || g.since < l.guards[oldest].since {
+	for id, g := range guards {
+		if oldest < 0 || g.since < guards[oldest].since {
 			oldest = id
 		}
 	}
-	delete(l.guards, oldest)
+	delete(guards, oldest)
 }
 
-// unguard clears a producer's guard after its data or end marker is appended. In transaction.version 2 a marker has the
-// next transaction's epoch, so a guard with that epoch is kept. The caller holds mu.
-func (l *Log) unguard(b record.Batch) {
-	if len(l.guards) == 0 || !b.IsTransactional() {
+// appended clears a producer's guard after its data or end marker is appended.
+func (guards txnGuards) appended(b record.Batch) {
+	if len(guards) == 0 || !b.IsTransactional() {
 		return
 	}
-	if g := l.guards[b.ProducerID()]; g != nil && b.IsControl() && g.v2 &&
-		g.epoch == b.ProducerEpoch() {
-		return
+	// In transaction.version 2 a marker has the next transaction's epoch, so a guard with that epoch is still needed.
+	g := guards[b.ProducerID()]
+	guardsNextTxn := g != nil && b.IsControl() && g.v2 && g.epoch == b.ProducerEpoch()
+	if !guardsNextTxn {
+		delete(guards, b.ProducerID())
 	}
-	delete(l.guards, b.ProducerID())
 }
 
-// expireGuards removes old guards that were never followed by an append.
-func (l *Log) expireGuards(nowMs, expirationMs int64) {
-	for id, g := range l.guards {
+// expire removes old guards that were never followed by an append.
+func (guards txnGuards) expire(nowMs, expirationMs int64) {
+	for id, g := range guards {
 		if nowMs-g.since >= expirationMs {
-			delete(l.guards, id)
+			delete(guards, id)
 		}
 	}
 }

@@ -28,7 +28,7 @@ func (x *tester) verified(b record.Batch, g TxnGuard) (AppendInfo, error) {
 
 // A marker written during verification invalidates the guard, so a late coordinator response cannot admit the batch. A
 // new verification succeeds.
-func TestT022_marker_ends_a_verification(t *testing.T) {
+func TestMarkerEndsAVerification(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	b := idempotent(1, 0, 0, 2, true)
@@ -51,8 +51,8 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	if _, err := x.verified(idempotent(1, 0, 2, 1, true), again); err != nil {
 		t.Error(err)
 	}
-	if len(x.log.guards) != 0 {
-		t.Errorf("%d guards are left", len(x.log.guards))
+	if len(x.log.producers.guards) != 0 {
+		t.Errorf("%d guards are left, want 0", len(x.log.producers.guards))
 	}
 	// A duplicate needs no verification, even after its transaction has ended.
 	x.end(marker(1, 0, true, 0))
@@ -67,9 +67,9 @@ func TestT022_marker_ends_a_verification(t *testing.T) {
 	}
 }
 
-// TestT023_marker_of_previous_transaction: in transaction.version 2, a late marker of the previous transaction has the
+// In transaction.version 2, a late marker of the previous transaction has the
 // new transaction's epoch and keeps its guard.
-func TestT023_marker_of_previous_transaction(t *testing.T) {
+func TestMarkerOfThePreviousTransactionKeepsTheGuard(t *testing.T) {
 	t.Parallel()
 	x := newTester(t, Config{}).open()
 	first := idempotent(1, 0, 0, 2, true)
@@ -164,20 +164,21 @@ func TestGuardsExpire(t *testing.T) {
 	g := x.guarded(b, false)
 	x.now = x.now.Add(999 * time.Millisecond)
 	x.log.ExpireProducers()
-	if len(x.log.guards) != 1 {
+	if len(x.log.producers.guards) != 1 {
 		t.Error("forgotten early")
 	}
 	x.now = x.now.Add(time.Millisecond)
 	x.log.ExpireProducers()
-	if _, err := x.verified(b, g); len(x.log.guards) != 0 || !errors.Is(err, producer.ErrInvalidTxnState) {
-		t.Errorf("%d guards are left; append: %v", len(x.log.guards), err)
+	if _, err := x.verified(b, g); len(x.log.producers.guards) != 0 || !errors.Is(err, producer.ErrInvalidTxnState) {
+		t.Errorf("%d guards are left; append: %v", len(x.log.producers.guards), err)
 	}
 	for id := range int64(maxGuards + 5) {
 		x.now = x.now.Add(time.Millisecond)
 		x.guarded(idempotent(id, 0, 0, 1, true), false)
 	}
-	if n := len(x.log.guards); n != maxGuards || x.log.guards[4] != nil || x.log.guards[5] == nil {
-		t.Errorf("%d guards; 4: %v, 5: %v", n, x.log.guards[4], x.log.guards[5])
+	if n := len(x.log.producers.guards); n != maxGuards || x.log.producers.guards[4] != nil ||
+		x.log.producers.guards[5] == nil {
+		t.Errorf("%d guards; 4: %v, 5: %v", n, x.log.producers.guards[4], x.log.producers.guards[5])
 	}
 }
 

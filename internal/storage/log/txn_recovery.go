@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/index"
 	"github.com/stelelog/stele/internal/storage/producer"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Only segments with aborted transactions have a transaction index, so a lost index is not evident. Open therefore
@@ -19,41 +20,41 @@ const emptyTxnIndexFrom = 1 << 20
 // wantsTxnIndex reports whether a segment of this size gets a transaction index even if it is empty. The caller holds
 // mu.
 func (l *Log) wantsTxnIndex(size int64) bool {
-	return size >= emptyTxnIndexFrom && l.producers.SeenMarkers()
+	return size >= emptyTxnIndexFrom && l.producers.table.SeenMarkers()
 }
 
-// restoreTxnIndexes rebuilds lost transaction indexes of the segments that recovery did not scan. Producer state must
-// be restored first.
-func (d *loader) restoreTxnIndexes() error {
+// rebuildLostTxnIndexes rebuilds lost transaction indexes of the segments that recovery did not scan. Producer state
+// must be rebuilt first.
+func (d *loader) rebuildLostTxnIndexes() error {
 	lost, err := d.lostTxnIndexes()
 	if err != nil || len(lost) == 0 {
 		return err
 	}
 	l := d.l
 	first, last := lost[0], lost[len(lost)-1]
-	state := func(i int) *segmentState { return &d.states[i] }
-	p, err := l.replayProducers(d.segs[:first], state, d.segs[first].base, d.segs[first].base)
+	p, err := l.replayProducers(d.segs[:first], d.stateOf, d.segs[first].base, d.segs[first].base)
 	if err != nil {
 		return err
 	}
 	wall := l.now().UnixMilli()
+	// The segments in between are replayed too, because a transaction can begin in any of them.
 	for i := first; i <= last; i++ {
 		seg, st := d.segs[i], &d.states[i]
-		if data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(seg.base))); err == nil {
+		if data, err := vfs.ReadFile(l.o.FS, l.path(segment.SnapshotName(seg.base))); err == nil {
 			if known, err := producer.ParseSnapshot(data); err == nil {
 				p = known // the snapshot includes batches since removed by compaction
 			}
 		}
+		_, isLost := slices.BinarySearch(lost, i)
 		take := func(index.TxnEntry) {}
-		mine := lost[0] == i
-		if mine {
-			lost = append(lost[1:], -1)
+		if isLost {
 			take = func(e index.TxnEntry) { st.txns = append(st.txns, e) }
 		}
 		if err := replaySegment(l.o.Dir, &p, seg, st, seg.base, st.end, wall, take); err != nil {
 			return err
 		}
-		if mine && (len(st.txns) > 0 || st.size >= emptyTxnIndexFrom && p.SeenMarkers()) {
+		wantsEmptyIndex := st.size >= emptyTxnIndexFrom && p.SeenMarkers()
+		if isLost && (len(st.txns) > 0 || wantsEmptyIndex) {
 			if err := d.saveTxnIndex(i); err != nil {
 				return err
 			}
@@ -66,18 +67,23 @@ func (d *loader) restoreTxnIndexes() error {
 func (d *loader) saveTxnIndex(i int) error {
 	l, seg, st := d.l, d.segs[i], &d.states[i]
 	if len(st.txns) > 0 {
-		l.event(Event{Kind: EventRebuilt, From: seg.base, To: st.end, Cause: txnName(seg.base) + ": lost"})
+		// If the replay found no aborted transaction, no index was lost.
+		l.event(Event{Kind: EventRebuilt, From: seg.base, To: st.end, Cause: segment.TxnIndexName(seg.base) + ": lost"})
 	}
-	err := vfs.ReplaceFileSynced(l.o.FS, l.path(txnName(seg.base)), index.FormatTxnEntries(st.txns))
+	// The node must start on a full disk. Reads then use the entries in memory.
+	err := vfs.ReplaceFileSynced(l.o.FS, l.path(segment.TxnIndexName(seg.base)), index.FormatTxnEntries(st.txns))
 	if err != nil && !IsFull(err) {
 		return err
 	}
+	// attachSegments has already copied the state to the log, so that copy needs the entries too.
 	if i < len(d.segs)-1 {
 		seg.sealed.txns = st.txns
 		return nil
 	}
 	l.active.txns = st.txns
-	if l.activeMeta.txnsWritten = len(st.txns); err != nil {
+	l.activeMeta.txnsWritten = len(st.txns)
+	if err != nil {
+		// The disk was full, so the next write of the indexes must replace the file.
 		l.activeMeta.txnsWritten = -1
 	}
 	return nil
@@ -86,32 +92,38 @@ func (d *loader) saveTxnIndex(i int) error {
 // lostTxnIndexes returns the segments whose transaction index may have been lost.
 func (d *loader) lostTxnIndexes() ([]int, error) {
 	l := d.l
-	has, transactional := map[string]bool{}, l.producers.SeenMarkers()
-	names := l.names
+	has := map[string]bool{}
+	transactional := l.producers.table.SeenMarkers()
+	names := l.opened.names
 	if names == nil { // the cached listing is stale
 		var err error
-		if names, err = fileNames(l.o.FS, l.o.Dir); err != nil {
+		if names, err = segment.ListFiles(l.o.FS, l.o.Dir); err != nil {
 			return nil, err
 		}
 	}
 	for _, n := range names {
 		if strings.HasSuffix(n, ".txnindex") {
-			has[n], transactional = true, true
+			has[n] = true
+			transactional = true
 		}
 	}
 	if !transactional {
+		// Nothing suggests that the log ever had a transaction, so it is spared the scan.
 		return nil, nil
 	}
 	var lost []int
 	for i := range min(d.recoverFrom, len(d.segs)) {
 		seg, st := d.segs[i], &d.states[i]
 		// Only a large segment gets an empty index on purpose. That of a small one may have been emptied.
-		knownEmpty := has[txnName(seg.base)] && st.size >= emptyTxnIndexFrom
-		if d.belowStart(i) || st.size == 0 || len(st.txns) > 0 || knownEmpty {
+		knownEmpty := has[segment.TxnIndexName(seg.base)] && st.size >= emptyTxnIndexFrom
+		hasReadableRecords := !d.belowStart(i) && st.size > 0
+		hasIndex := len(st.txns) > 0 || knownEmpty
+		if !hasReadableRecords || hasIndex {
 			continue
 		}
-		if data, err := vfs.ReadFile(l.o.FS, l.path(snapshotName(st.end))); err == nil {
+		if data, err := vfs.ReadFile(l.o.FS, l.path(segment.SnapshotName(st.end))); err == nil {
 			if p, err := producer.ParseSnapshot(data); err == nil && !p.SeenMarkers() {
+				// No producer had written a marker by the end of this segment.
 				continue
 			}
 		} else if !isNotExist(err) {
@@ -122,34 +134,41 @@ func (d *loader) lostTxnIndexes() ([]int, error) {
 	return lost, nil
 }
 
-// checkTxnIndex rewrites the sealed segment at base if its transaction index lacks an aborted transaction, whose records
-// read_committed would return. The index has no checksum, so only a replay shows that it was emptied or changed. The
-// segment's batches must be intact. Compacted logs are skipped, because their markers outlive their transactions.
+// checkTxnIndex rewrites the sealed segment at base if its transaction index lacks an aborted transaction, whose
+// records read_committed would return. The index has no checksum, so only a replay shows that it was emptied or
+// changed. The segment's batches must be intact. Compacted logs are skipped, because their markers outlive their
+// transactions.
 func (l *Log) checkTxnIndex(base int64) error {
-	if !l.rewriting.TryLock() {
+	if !l.compaction.rewriting.TryLock() {
 		return nil // the segment may be about to be replaced; the next scrub checks it
 	}
-	defer l.rewriting.Unlock()
+	defer l.compaction.rewriting.Unlock()
 	l.mu.Lock()
 	r := &repairing{l: l, dir: l.o.Dir, view: l.View(), truncations: l.truncations}
 	l.mu.Unlock()
 	v := r.view
 	defer v.Release()
 	if v.closed || v.MayBeCompacted() || len(l.Damaged()) > 0 {
+		// With damage anywhere in the log, the replay could be the one that is wrong.
 		return nil
 	}
 	r.at = v.list.find(base)
-	if sealed := r.at+1 < len(v.list.segs); !sealed || v.list.segs[r.at].base != base || base < v.LocalLogStartOffset {
+	isSealed := r.at+1 < len(v.list.segs)
+	if !isSealed || v.list.segs[r.at].base != base || base < v.LocalLogStartOffset {
+		// Only a sealed segment can be replaced, and the replay needs all its batches.
 		return nil
 	}
 	producers, err := r.producersAtStart()
 	if err != nil {
 		return err
 	}
-	seg, st, complete := v.list.segs[r.at], v.state(r.at), true
+	seg, st := v.list.segs[r.at], v.state(r.at)
+	complete := true
 	err = replaySegment(r.dir, &producers, seg, st, base, st.end, 0, func(want index.TxnEntry) {
 		complete = complete && slices.ContainsFunc(st.txns, func(e index.TxnEntry) bool {
-			return e.ProducerID == want.ProducerID && e.LastOffset == want.LastOffset && e.FirstOffset <= want.FirstOffset
+			// A replay cannot see the deleted records of a transaction, so the index may have an earlier first offset.
+			sameMarker := e.ProducerID == want.ProducerID && e.LastOffset == want.LastOffset
+			return sameMarker && e.FirstOffset <= want.FirstOffset
 		})
 	})
 	if err != nil || complete {
@@ -170,6 +189,9 @@ func (l *Log) checkTxnIndex(base int64) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.event(Event{Kind: EventRebuilt, From: base, To: st.end, Cause: txnName(base) + ": lacked an aborted transaction"})
+	l.event(Event{
+		Kind: EventRebuilt, From: base, To: st.end,
+		Cause: segment.TxnIndexName(base) + ": lacked an aborted transaction",
+	})
 	return nil
 }

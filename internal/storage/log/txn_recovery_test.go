@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // damages lists ways to corrupt a file; nil deletes it.
@@ -85,7 +86,7 @@ func hidden(t failer, x *tester, when string) {
 
 // Aborted records stay hidden after any index or snapshot is deleted, truncated, zeroed or randomized. Rebuilt indexes
 // equal the originals.
-func TestS059_aborted_stays_hidden(t *testing.T) {
+func TestAbortedRecordsStayHiddenAfterDamageToDerivedFiles(t *testing.T) {
 	t.Parallel()
 	type target struct{ name, suffix string }
 	for damage, change := range damages {
@@ -96,7 +97,7 @@ func TestS059_aborted_stays_hidden(t *testing.T) {
 			x.close()
 			before := map[string][]byte{}
 			targets := []target{{"", ".index"}, {"", ".timeindex"}, {"", ".txnindex"}, {"", ".snapshot"}, {"", ""}}
-			for _, n := range must(fileNames(x.fs, x.dir)) {
+			for _, n := range must(segment.ListFiles(x.fs, x.dir)) {
 				if strings.HasSuffix(n, ".txnindex") {
 					before[n] = slices.Clone(x.file(n))
 					targets = append(targets, target{n, ""})
@@ -108,9 +109,9 @@ func TestS059_aborted_stays_hidden(t *testing.T) {
 			for _, at := range targets {
 				when := fmt.Sprintf("%s %s%s, clean %t", damage, at.name, at.suffix, wasClean)
 				y := x.fork(vfs.LoseNothing, 0)
-				for _, n := range must(fileNames(y.fs, y.dir)) {
+				for _, n := range must(segment.ListFiles(y.fs, y.dir)) {
 					if strings.HasSuffix(n, ".log") || !strings.HasPrefix(n, "0") || !strings.HasSuffix(n, at.suffix) ||
-						at.name != "" && n != at.name {
+						(at.name != "" && n != at.name) {
 						continue
 					}
 					if change == nil {
@@ -147,8 +148,8 @@ func TestEmptyTxnIndexes(t *testing.T) {
 		v := x.log.View()
 		defer v.Release()
 		for _, s := range v.list.segs {
-			if x.exists(txnName(s.base)) {
-				sizes = append(sizes, len(x.file(txnName(s.base))))
+			if x.exists(segment.TxnIndexName(s.base)) {
+				sizes = append(sizes, len(x.file(segment.TxnIndexName(s.base))))
 			} else {
 				sizes = append(sizes, -1)
 			}
@@ -173,15 +174,15 @@ func TestEmptyTxnIndexes(t *testing.T) {
 	x.close()
 	x.open(clean)
 	if got := fmt.Sprint(index()); got != "[-1 -1 0 0]" {
-		t.Errorf("sizes %s", got)
+		t.Errorf("sizes %s, want [-1 -1 0 0]", got)
 	}
 	v := x.log.View()
 	base := v.list.segs[2].base
 	v.Release()
 	x.close()
-	x.remove(txnName(base))
+	x.remove(segment.TxnIndexName(base))
 	x.open(clean)
 	if got := fmt.Sprint(index()); got != "[-1 -1 0 0]" {
-		t.Errorf("after the loss of one: sizes %s", got)
+		t.Errorf("after the loss of one: sizes %s, want [-1 -1 0 0]", got)
 	}
 }

@@ -190,6 +190,6 @@ func TestLogStartPassesAnOpenTransaction(t *testing.T) {
 	v := x.log.View()
 	defer v.Release()
 	if v.LastStableOffset != 3 {
-		t.Errorf("last stable offset %d, log start %d", v.LastStableOffset, v.LogStartOffset)
+		t.Errorf("last stable offset %d, log start %d; want 3", v.LastStableOffset, v.LogStartOffset)
 	}
 }

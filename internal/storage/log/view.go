@@ -27,7 +27,7 @@ type View struct {
 	// flush.messages is pending.
 	AckEnd int64
 	// Epochs is the leader epoch cache.
-	Epochs epoch.Cache
+	Epochs leaderepoch.Cache
 	// Size is the log's size in bytes, indexes not counted.
 	Size int64
 	// Removal describes the tombstones and markers that compaction has removed.
@@ -38,15 +38,14 @@ type View struct {
 	list   *segmentList
 	active segmentState
 	// firstBase is the first segment's base offset. It is also set for a closed log, whose view has no segments.
-	firstBase  int64
-	closed     bool
-	remote     bool
-	presumed   bool
-	unverified bool
-	// removalSaved and truncations are the fields of Log.
-	removalSaved bool
-	truncations  int
-	refs         atomic.Int64
+	firstBase int64
+	closed    bool // the view was published by Close, and cannot be read
+	// The following are copies of the log's state.
+	remote           remoteUse
+	epochsUnverified bool
+	removalSaved     bool
+	truncations      int
+	refs             atomic.Int64
 }
 
 // acquire adds a reference. It returns false if the view was replaced and fully released, and the caller must reload.
@@ -55,6 +54,7 @@ func (v *View) acquire() bool {
 	for {
 		n := v.refs.Load()
 		if n == 0 {
+			// The view's files may be closed already.
 			return false
 		}
 		if v.refs.CompareAndSwap(n, n+1) {
@@ -76,6 +76,7 @@ func (v *View) Release() {
 // state returns the state of segment i in this view.
 func (v *View) state(i int) *segmentState {
 	if i == len(v.list.segs)-1 {
+		// The writer goes on changing the active segment, so each view has its own copy of that state.
 		return &v.active
 	}
 	return &v.list.segs[i].sealed
@@ -89,12 +90,14 @@ func (v *View) maxTimestamp(i int) timestampOffset {
 // Segments describes the segments, oldest first.
 func (v *View) Segments() []SegmentInfo {
 	out := make([]SegmentInfo, len(v.list.segs))
+	// Going backwards, this is the largest timestamp reported for the segment after the current one.
 	following := record.NoTimestamp
 	for i, s := range slices.Backward(v.list.segs) {
 		st := v.state(i)
-		if !st.partial {
+		if !st.hidesBatches() {
 			following = st.maxTimestamp.timestamp
 		} else if following >= 0 {
+			// The hidden batches may be newer than the known ones; see SegmentInfo.LargestTimestamp.
 			following = max(following, st.maxTimestamp.timestamp)
 		}
 		out[i] = SegmentInfo{BaseOffset: s.base, EndOffset: st.end, Size: st.size, LargestTimestamp: following}
@@ -115,12 +118,12 @@ type SegmentInfo struct {
 
 // segmentList is an immutable, reference-counted list of segments, oldest first. It is empty only for a closed log.
 type segmentList struct {
-	segs []*segment
+	segs []*logSegment
 	refs atomic.Int64
 }
 
 // newSegmentList returns a list with one reference, owned by the caller.
-func newSegmentList(segs []*segment) *segmentList {
+func newSegmentList(segs []*logSegment) *segmentList {
 	l := &segmentList{segs: segs}
 	l.refs.Store(1)
 	for _, s := range segs {
@@ -137,7 +140,7 @@ func (l *segmentList) release() {
 	}
 }
 
-func (l *segmentList) last() *segment { return l.segs[len(l.segs)-1] }
+func (l *segmentList) last() *logSegment { return l.segs[len(l.segs)-1] }
 
 // find returns the index of the last segment with base <= offset, or 0 if there is none.
 func (l *segmentList) find(offset int64) int {
@@ -166,14 +169,11 @@ type segmentState struct {
 	offsets      index.Offsets
 	times        index.Times
 	txns         []index.TxnEntry
-	// partial is set if damage hides some of the batches, so that maxTimestamp may be too low.
-	partial bool
-	// incomplete is set if the batches between the end of the file and the next segment are lost.
-	incomplete bool
+	contents     segmentContents
 }
 
-// segment is one .log file. It is closed when neither the log nor a view refers to it.
-type segment struct {
+// logSegment is one .log file. It is closed when neither the log nor a view refers to it.
+type logSegment struct {
 	base int64
 	file vfs.File
 	// lent wraps file for readers outside this package.
@@ -209,6 +209,7 @@ func (f lentFile) ReadFailed(err error) {
 // Lend returns the underlying file for sendfile. It stays open until done is called.
 func (f lentFile) Lend() (file *os.File, done func(), ok bool) {
 	if h, is := f.File.(*handle); is {
+		// The file cache could otherwise close the descriptor during the transfer.
 		return h.Lend()
 	}
 	file, ok = f.File.OSFile()
@@ -216,7 +217,7 @@ func (f lentFile) Lend() (file *os.File, done func(), ok bool) {
 }
 
 // pin keeps the segment's files open for existing readers before the files are renamed.
-func (s *segment) pin() {
+func (s *logSegment) pin() {
 	pinFile(s.file)
 	if f := s.sealed.offsets.File; f != nil {
 		pinFile(f)
@@ -226,7 +227,7 @@ func (s *segment) pin() {
 	}
 }
 
-func (s *segment) release() {
+func (s *logSegment) release() {
 	if s.refs.Add(-1) != 0 {
 		return
 	}

@@ -76,7 +76,8 @@ func ParseSnapshot(data []byte) (Table, error) {
 			return Table{}, fmt.Errorf("invalid snapshot entry for producer %d", st.ID)
 		}
 		if m.LastOffset >= 0 {
-			if m.FirstSequence = m.LastSequence; m.LastSequence >= 0 {
+			m.FirstSequence = m.LastSequence
+			if m.LastSequence >= 0 {
 				m.FirstSequence = record.DecrementSequence(m.LastSequence, m.OffsetDelta)
 			}
 			st.Remember(m)

@@ -195,7 +195,7 @@ func (p *Table) CheckMarker(m record.EndTxnMarker, v2 bool) error {
 		st = &State{Epoch: -1, CoordinatorEpoch: -1, TxnFirstOffset: -1}
 	}
 	same := m.ProducerEpoch == st.Epoch
-	if m.ProducerEpoch < st.Epoch || v2 && same && st.TxnFirstOffset >= 0 && st.Epoch < math.MaxInt16 {
+	if m.ProducerEpoch < st.Epoch || (v2 && same && st.TxnFirstOffset >= 0 && st.Epoch < math.MaxInt16) {
 		return &InvalidProducerEpochError{m.ProducerID, m.ProducerEpoch, st.Epoch}
 	}
 	if m.CoordinatorEpoch < st.CoordinatorEpoch {

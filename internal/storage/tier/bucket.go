@@ -77,6 +77,7 @@ func (b Bucket) Read(ctx context.Context, key string, v any) (Version, error) {
 func (b Bucket) Write(ctx context.Context, key string, v any, expected Version) (Version, error) {
 	data := Encode(v)
 	if len(data) > MaxDocumentBytes {
+		// Store.Get would refuse to read it back.
 		return Absent, fmt.Errorf("write %s: %d bytes exceed the limit of %d", key, len(data), MaxDocumentBytes)
 	}
 	version, err := b.Store.PutIf(ctx, key, data, expected)
@@ -107,8 +108,9 @@ func (b Bucket) Page(ctx context.Context, p kafka.TopicIDPartition, page Entry) 
 		return nil, err
 	}
 	entries = entriesFrom(entries, page.Start)
-	if len(entries) == 0 || entries[0].Start > page.Start || entries[len(entries)-1].End != page.End ||
-		checkContiguous(entries) != nil {
+	spansPage := len(entries) > 0 && entries[0].Start <= page.Start && entries[len(entries)-1].End == page.End
+	if !spansPage || checkContiguous(entries) != nil {
+		// Readers index the entries by offset, and rely on finding one for each offset of the page.
 		return nil, fmt.Errorf("read %s: %w: does not cover offsets %d to %d", key, ErrCorrupt, page.Start, page.End)
 	}
 	return entries, nil
@@ -130,7 +132,7 @@ func (b Bucket) Entries(ctx context.Context, p kafka.TopicIDPartition, m *Manife
 // Trailer reads the trailer of an entry that is not Lost.
 func (b Bucket) Trailer(ctx context.Context, p kafka.TopicIDPartition, e Entry) (*Trailer, error) {
 	t, key := &Trailer{}, b.Key(p, e.Object)
-	if e.TrailerSize == 0 { // see missingEntry
+	if e.isPlaceholder() {
 		return nil, fmt.Errorf("no object has offsets %d to %d (%w)", e.Start, e.End-1, ErrNotFound)
 	}
 	var data bytes.Buffer
@@ -139,7 +141,10 @@ func (b Bucket) Trailer(ctx context.Context, p kafka.TopicIDPartition, e Entry) 
 		err = Decode(data.Bytes(), t)
 	}
 	// The entry of an object that was found by listing has no offsets yet.
-	if err == nil && e.End > 0 && (t.Start > e.Start || t.End < e.End) {
+	hasOffsets := e.End > 0
+	coversEntry := t.Start <= e.Start && e.End <= t.End
+	if err == nil && hasOffsets && !coversEntry {
+		// The trailer is intact, but another object was copied to this key.
 		err = fmt.Errorf("%w: it has offsets %d to %d", ErrCorrupt, t.Start, t.End-1)
 	}
 	if err != nil {
@@ -167,8 +172,11 @@ func (b Bucket) copyRange(ctx context.Context, w io.Writer, key string, position
 		return err
 	}
 	defer r.Close()
-	n, err := io.CopyBuffer(w, io.LimitReader(r, length), make([]byte, max(1, min(length, 128<<10))))
+	const maxBuffer = 128 << 10
+	buffer := make([]byte, max(1, min(length, maxBuffer))) // CopyBuffer panics on an empty one
+	n, err := io.CopyBuffer(w, io.LimitReader(r, length), buffer)
 	if err == nil && n < length {
+		// The store has ended the response without an error, so the object is shorter than it was uploaded.
 		return fmt.Errorf("%w: got %d of %d bytes", ErrCorrupt, n, length)
 	}
 	return err
@@ -222,7 +230,8 @@ type deletionMarker struct {
 }
 
 // Topics returns the stored definitions, without topics that are being deleted. Two may have the same name. If the
-// definition of a topic with a manifest is missing or corrupt, the newest cluster snapshot that has the topic stands in.
+// definition of a topic with a manifest is missing or corrupt, the newest cluster snapshot that has the topic stands
+// in.
 func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 	ids, err := b.topicIDs(ctx, topicsPrefix)
 	if err != nil {
@@ -233,7 +242,8 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 		return nil, err
 	}
 	var all []TopicDefinition
-	known, corrupt := map[kafka.UUID]bool{}, map[kafka.UUID]error{}
+	known := map[kafka.UUID]bool{} // topics that are deleted or have a definition, and need no snapshot
+	corrupt := map[kafka.UUID]error{}
 	for _, id := range deleted {
 		known[id] = true
 	}
@@ -244,9 +254,10 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 		var t TopicDefinition
 		switch _, err := b.Read(ctx, b.ClusterKey(topicsPrefix+id.String()), &t); {
 		case err == nil:
-			all, known[id] = append(all, t), true
+			all = append(all, t)
+			known[id] = true
 		case errors.Is(err, ErrCorrupt):
-			corrupt[id] = err
+			corrupt[id] = err // an error only if no snapshot has the topic
 		case !errors.Is(err, ErrNotFound):
 			return nil, err
 		}
@@ -263,7 +274,9 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 
 // topicsFromSnapshots returns the tiered topics in the cluster snapshots that are not known, but have a manifest. The
 // others were deleted.
-func (b Bucket) topicsFromSnapshots(ctx context.Context, known map[kafka.UUID]bool) (found []TopicDefinition, err error) {
+func (b Bucket) topicsFromSnapshots(
+	ctx context.Context, known map[kafka.UUID]bool,
+) (found []TopicDefinition, err error) {
 	snapshots, err := b.Snapshots(ctx)
 	if err != nil && !damaged(err) {
 		return nil, err
@@ -273,14 +286,20 @@ func (b Bucket) topicsFromSnapshots(ctx context.Context, known map[kafka.UUID]bo
 			if known[t.ID] || !t.Tiered() {
 				continue
 			}
-			known[t.ID] = true
-			if _, _, err := b.Manifest(ctx, kafka.TopicIDPartition{TopicID: t.ID}); errors.Is(err, ErrNotFound) {
+			known[t.ID] = true // the snapshots are newest first, so no older one is used
+			_, _, err := b.Manifest(ctx, kafka.TopicIDPartition{TopicID: t.ID})
+			if errors.Is(err, ErrNotFound) {
+				// The snapshot may be older than the topic's deletion, so only a manifest shows that it has records.
 				continue
-			} else if err != nil && !damaged(err) {
+			}
+			// A damaged manifest still shows that, and can be rebuilt.
+			if err != nil && !damaged(err) {
 				return nil, err
 			}
 			// The retention that the topic inherited is unknown, so none is assumed.
-			t.FromSnapshot, t.Incarnation, t.Defaults = true, s.Incarnation, Retention{Ms: -1, Bytes: -1}
+			t.Defaults = Retention{Ms: -1, Bytes: -1}
+			t.FromSnapshot = true
+			t.Incarnation = s.Incarnation
 			found = append(found, t)
 		}
 	}
@@ -291,6 +310,7 @@ func (b Bucket) topicsFromSnapshots(ctx context.Context, known map[kafka.UUID]bo
 func (b Bucket) topicIDs(ctx context.Context, prefix string) (ids []kafka.UUID, err error) {
 	prefix = b.ClusterKey(prefix)
 	err = b.Store.List(ctx, prefix, func(o Object) error {
+		// Other names are skipped, such as the temporary files of a directory store.
 		if id, err := kafka.ParseUUID(strings.TrimPrefix(o.Key, prefix)); err == nil {
 			ids = append(ids, id)
 		}
@@ -325,6 +345,7 @@ func (b Bucket) Probe(ctx context.Context) (err error) {
 		}
 		return nil
 	}
+	// Two leaders that both create a manifest must not both succeed.
 	if err := mustConflict(Absent); err != nil {
 		return err
 	}
@@ -332,12 +353,14 @@ func (b Bucket) Probe(ctx context.Context) (err error) {
 	if err != nil {
 		return err
 	}
+	// Nor may a deposed leader replace the manifest of its successor.
 	if err := mustConflict(first); err != nil {
 		return err
 	}
 	var content int
 	version, err := b.Read(ctx, key, &content)
-	if err == nil && (content != 2 || version != second) {
+	sawLatest := content == 2 && version == second
+	if err == nil && !sawLatest {
 		return fmt.Errorf("read %s: the store did not return the latest write; it must be strongly consistent", key)
 	}
 	return err

@@ -43,6 +43,7 @@ func await(ctx context.Context, try func() error) error {
 		if !errors.Is(err, ErrPending) {
 			return err
 		}
+		// A load that could not start has no channel, so only the timer ends its wait.
 		pending, _ := errors.AsType[pendingError](err)
 		timer := time.NewTimer(PollInterval)
 		select {
@@ -97,12 +98,34 @@ type item[T any] struct {
 	value   T
 	err     error
 
-	loading  bool
-	users    int
-	loaded   time.Time
-	finished bool // a reader has reached its end
-	ahead    bool // counted in cache.ahead
+	// An item cannot be evicted while it is loading or has users. After that it can once it is finished, or loadGrace
+	// after loaded.
+	loading bool
+	users   int
+	loaded  time.Time
+	// finished is set if a reader has reached the item's end, or its load has failed.
+	finished bool
+	// ahead is set from a read-ahead until the first real read, in any of the states above. The item then counts in
+	// cache.ahead.
+	ahead bool
 }
+
+// evictable reports whether the item may be removed. The caller holds cache.mu.
+func (it *item[T]) evictable(now time.Time) bool {
+	inUse := it.loading || it.users > 0
+	protected := !it.finished && now.Sub(it.loaded) < loadGrace
+	return !inUse && !protected
+}
+
+// readProgress is what a reader says about an item when it releases it.
+type readProgress int8
+
+const (
+	// mayReturn keeps the item protected for the rest of loadGrace.
+	mayReturn readProgress = iota
+	// doneWithItem lets the item be evicted at once.
+	doneWithItem
+)
 
 // load describes how to fill a cache entry.
 type load[T any] struct {
@@ -129,8 +152,10 @@ func (c *cache[T]) get(l load[T]) (*item[T], error) {
 	defer c.mu.Unlock()
 	now := time.Now()
 	it := c.items[l.key]
-	if it != nil && !it.loading && it.err != nil {
+	loadFailed := it != nil && !it.loading && it.err != nil
+	if loadFailed {
 		if now.Sub(it.loaded) < errorLifetime {
+			// Readers retry at once, and would otherwise send a request each to a store that is failing.
 			return nil, it.err
 		}
 		c.remove(it)
@@ -142,7 +167,9 @@ func (c *cache[T]) get(l load[T]) (*item[T], error) {
 		}
 	}
 	if it.ahead && !l.ahead {
-		it.ahead, c.ahead = false, c.ahead-it.size
+		// The reader has arrived, which frees that much of the budget for reading ahead.
+		it.ahead = false
+		c.ahead -= it.size
 	}
 	if it.loading {
 		return nil, pendingError{it.done}
@@ -161,7 +188,10 @@ func (c *cache[T]) start(l load[T], now time.Time) *item[T] {
 	started := c.m.spawn(func() {
 		value, err := l.run(c.m.ctx)
 		c.mu.Lock()
-		it.value, it.err, it.loading, it.loaded, it.finished = value, err, false, time.Now(), err != nil
+		it.value, it.err = value, err
+		it.loading = false
+		it.loaded = time.Now()
+		it.finished = err != nil // an error must not hold space that another load needs
 		c.loads--
 		if err == nil && l.retained != nil {
 			c.recharge(it, l.retained(value))
@@ -171,10 +201,13 @@ func (c *cache[T]) start(l load[T], now time.Time) *item[T] {
 		l.done()
 	})
 	if !started {
-		return nil
+		return nil // the Manager is closed
 	}
-	it.element, c.items[l.key] = c.order.PushBack(it), it
-	if c.used, c.loads = c.used+l.size, c.loads+1; l.ahead {
+	it.element = c.order.PushBack(it)
+	c.items[l.key] = it
+	c.used += l.size
+	c.loads++
+	if l.ahead {
 		c.ahead += l.size
 	}
 	return it
@@ -183,32 +216,65 @@ func (c *cache[T]) start(l load[T], now time.Time) *item[T] {
 // takeTurn reports whether l can start and still leave capacity for the clients that have waited longer. Otherwise it
 // queues l's client. The caller holds mu.
 func (c *cache[T]) takeTurn(l load[T], now time.Time) bool {
+	// A client that has stopped asking must not hold its reservation.
 	c.waiters = slices.DeleteFunc(c.waiters, func(w waiter) bool { return now.Sub(w.lastTry) >= waiterLifetime })
-	place, reserved, throttled := 0, int64(0), false
-	for ; place < len(c.waiters) && (l.ahead || c.waiters[place].client != l.client); place++ {
-		reserved, throttled = reserved+c.waiters[place].size, throttled || c.waiters[place].throttled
+	if l.ahead {
+		// Half of the loads and of the space is kept for records that a client has asked for.
+		overBudget := c.loads >= maxLoads/2 || c.ahead+l.size > c.limit/2
+		if overBudget {
+			return false
+		}
 	}
-	if l.ahead && (c.loads >= maxLoads/2 || c.ahead+l.size > c.limit/2) {
-		return false
+	place := c.placeOf(l.reader)
+	reserved := int64(0)
+	earlierIsThrottled := false
+	for _, earlier := range c.waiters[:place] {
+		reserved += earlier.size
+		earlierIsThrottled = earlierIsThrottled || earlier.throttled
 	}
-	// An item that exceeds the limit fits into an empty cache.
-	fits := c.loads+place < maxLoads && (c.makeRoom(reserved+l.size, now) || c.used == 0 && place == 0)
-	granted := fits && !throttled && (l.admit == nil || l.admit())
-	w := waiter{l.client, l.size, now, fits}
-	switch queued := place < len(c.waiters); {
+	fits := false
+	if c.loads+place < maxLoads {
+		hasRoom := c.makeRoom(reserved+l.size, now)
+		// An item that exceeds the limit fits into an empty cache, or it could never be read.
+		hasCacheToItself := c.used == 0 && place == 0
+		fits = hasRoom || hasCacheToItself
+	}
+	// The next quota belongs to the client that has waited for it. admit comes last, because it charges the quota.
+	granted := fits && !earlierIsThrottled
+	if granted && l.admit != nil {
+		granted = l.admit()
+	}
+
+	waiting := waiter{client: l.client, size: l.size, lastTry: now, throttled: fits}
+	queued := place < len(c.waiters)
+	switch {
 	case granted && queued:
 		c.waiters = slices.Delete(c.waiters, place, place+1)
 	case queued:
-		c.waiters[place] = w
+		c.waiters[place] = waiting // the client keeps its one place, whatever it asks for now
 	case !granted && !l.ahead:
-		c.waiters = append(c.waiters, w)
+		c.waiters = append(c.waiters, waiting)
 	}
 	return granted
 }
 
+// placeOf returns the number of waiters that are served before a reader. The caller holds mu.
+func (c *cache[T]) placeOf(by reader) int {
+	if by.ahead {
+		return len(c.waiters) // a read-ahead yields to everyone
+	}
+	for place, w := range c.waiters {
+		if w.client == by.client {
+			return place
+		}
+	}
+	return len(c.waiters)
+}
+
 // recharge changes the size of an item. The caller holds mu.
 func (c *cache[T]) recharge(it *item[T], size int64) {
-	if c.used += size - it.size; it.ahead {
+	c.used += size - it.size
+	if it.ahead {
 		c.ahead += size - it.size
 	}
 	it.size = size
@@ -218,7 +284,8 @@ func (c *cache[T]) recharge(it *item[T], size int64) {
 func (c *cache[T]) makeRoom(size int64, now time.Time) bool {
 	for e := c.order.Front(); e != nil && c.used+size > c.limit; {
 		it := e.Value.(*item[T])
-		if e = e.Next(); !it.loading && it.users == 0 && (it.finished || now.Sub(it.loaded) >= loadGrace) {
+		e = e.Next() // before remove unlinks the element
+		if it.evictable(now) {
 			c.remove(it)
 		}
 	}
@@ -228,7 +295,8 @@ func (c *cache[T]) makeRoom(size int64, now time.Time) bool {
 func (c *cache[T]) remove(it *item[T]) {
 	delete(c.items, it.key)
 	c.order.Remove(it.element)
-	if c.used -= it.size; it.ahead {
+	c.used -= it.size
+	if it.ahead {
 		c.ahead -= it.size
 	}
 	if it.err == nil && c.evicted != nil {
@@ -236,11 +304,14 @@ func (c *cache[T]) remove(it *item[T]) {
 	}
 }
 
-// release ends a use. finished reports that the reader has no further need for the item.
-func (c *cache[T]) release(it *item[T], finished bool) {
+// release ends a use.
+func (c *cache[T]) release(it *item[T], progress readProgress) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	it.users, it.finished = it.users-1, it.finished || finished
+	it.users--
+	if progress == doneWithItem {
+		it.finished = true
+	}
 }
 
 // value is get for a value that stays valid after eviction.
@@ -249,7 +320,7 @@ func (c *cache[T]) value(l load[T]) (value T, err error) {
 	if err != nil {
 		return value, err
 	}
-	defer c.release(it, false)
+	defer c.release(it, mayReturn)
 	return it.value, nil
 }
 

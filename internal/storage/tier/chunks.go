@@ -68,9 +68,11 @@ func (c *chunkCache) onDisk() bool {
 
 // resize applies the configured size to the cache in use and empties the other.
 func (c *chunkCache) resize() {
-	disk, memory := c.m.Settings().CacheBytes, int64(0)
+	disk := c.m.Settings().CacheBytes
+	memory := int64(0)
 	if !c.onDisk() {
-		disk, memory = 0, min(disk, memoryCacheBytes)
+		memory = min(disk, memoryCacheBytes)
+		disk = 0
 	}
 	c.disk.setLimit(disk)
 	c.memory.setLimit(memory)
@@ -84,12 +86,12 @@ type openChunk struct {
 	item *item[*chunkFile]
 }
 
-func (o *openChunk) close(finished bool) {
+func (o *openChunk) close(progress readProgress) {
 	o.file.Close()
-	o.from.release(o.item, finished)
+	o.from.release(o.item, progress)
 }
 
-// diskFailed switches to the cache in memory.
+// diskFailed switches to the cache in memory. It returns ErrPending, so that the read is repeated there.
 func (c *chunkCache) diskFailed(err error) error {
 	if c.onDisk() {
 		c.m.o.Logger.Warn("remote read cache failed; using memory for a minute", "dir", c.dir, "error", err)
@@ -121,12 +123,12 @@ func (c *chunkCache) get(p *Partition, e Entry, chunk Chunk, by reader) (*openCh
 		return nil, err
 	}
 	if by.ahead {
-		from.release(it, false)
+		from.release(it, mayReturn)
 		return nil, nil
 	}
 	file, err := it.value.fs.OpenFile(it.value.path, os.O_RDONLY, 0)
 	if err != nil {
-		from.release(it, true)
+		from.release(it, doneWithItem) // so that the switch to memory evicts it at once
 		return nil, c.diskFailed(err)
 	}
 	return &openChunk{it.value, file, from, it}, nil
@@ -135,9 +137,10 @@ func (c *chunkCache) get(p *Partition, e Entry, chunk Chunk, by reader) (*openCh
 func (c *chunkCache) download(
 	ctx context.Context, fsys vfs.FS, p *Partition, e Entry, chunk Chunk,
 ) (*chunkFile, error) {
-	c.removeOld()
+	c.removeOld() // waits for the removal at start-up, which would otherwise take this file too
 	w := &chunkWriter{chunkFile: &chunkFile{fs: fsys, path: filepath.Join(c.dir, randomName())}}
-	if w.err = fsys.MkdirAll(c.dir, 0o755); w.err == nil {
+	w.err = fsys.MkdirAll(c.dir, 0o755)
+	if w.err == nil {
 		w.file, w.err = fsys.OpenFile(w.path, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	}
 	if w.err != nil {
@@ -152,6 +155,7 @@ func (c *chunkCache) download(
 	}
 	_ = fsys.Remove(w.path) // otherwise removed at the next start
 	if w.err != nil {
+		// The download has failed because of the local file, which must not be reported as a failure of the store.
 		return nil, c.diskFailed(w.err)
 	}
 	return nil, p.loadFailed(ctx, e, offsetRange{chunk.Start, chunk.End}, err)
@@ -167,23 +171,30 @@ type chunkWriter struct {
 }
 
 func (w *chunkWriter) Write(data []byte) (int, error) {
-	if _, w.err = w.file.WriteAt(data, w.size); w.err != nil {
+	_, w.err = w.file.WriteAt(data, w.size)
+	if w.err != nil {
 		return 0, w.err
 	}
 	start := w.size
 	w.size += int64(len(data))
-	for at := w.next + int64(len(w.header)); at < w.size; at = w.next + int64(len(w.header)) {
+	for {
+		// w.header has the part of the next batch's offset and length that earlier writes have delivered.
+		at := w.next + int64(len(w.header))
+		if at >= w.size {
+			break
+		}
 		rest := data[at-start:]
 		w.header = append(w.header, rest[:min(len(rest), record.LogOverhead-len(w.header))]...)
 		if len(w.header) < record.LogOverhead {
-			break
+			break // the next write has the rest of it
 		}
 		b := record.Batch(w.header)
 		if n := len(w.index); n == 0 || w.next-w.index[n-1].position >= indexInterval {
 			w.index = append(w.index, batchPosition{b.BaseOffset(), w.next})
 		}
 		// The checksum is verified later, so the length may be anything.
-		w.next, w.header = w.next+int64(max(b.Length(), record.HeaderSize)), w.header[:0]
+		w.next += int64(max(b.Length(), record.HeaderSize))
+		w.header = w.header[:0]
 	}
 	return len(data), nil
 }
@@ -192,6 +203,7 @@ func (w *chunkWriter) Write(data []byte) (int, error) {
 // false. The header is valid during the call.
 func (o *openChunk) batches(offset int64, visit func(header record.Batch, position int64) bool) error {
 	position := int64(0)
+	// The index is sparse, so the scan starts at the last indexed batch that does not begin above offset.
 	if i := sort.Search(len(o.index), func(i int) bool { return o.index[i].baseOffset > offset }); i > 0 {
 		position = o.index[i-1].position
 	}
@@ -204,14 +216,17 @@ func (o *openChunk) batches(offset int64, visit func(header record.Batch, positi
 		b := record.Batch(header)
 		length := b.Length()
 		if length < record.HeaderSize {
+			// The download passed its checksum, so the file was damaged since. The scan might never advance.
 			return fmt.Errorf("invalid batch at position %d of %s", position, o.path)
 		}
 		if b.LastOffset() >= offset && !visit(b, position) {
 			return nil
 		}
-		if position += int64(length); length <= r.Buffered() {
+		position += int64(length)
+		if length <= r.Buffered() {
 			_, _ = r.Discard(length) // cannot fail within the buffer
 		} else {
+			// Only headers are needed, so the rest of a large batch is skipped without reading it.
 			r.Reset(io.NewSectionReader(o.file, position, o.size-position))
 		}
 	}

@@ -1,7 +1,6 @@
 package tier
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -14,15 +13,16 @@ import (
 // A new leader compares its log with the remote log, by leader epochs and then by content. There are three outcomes:
 //
 //   - The remote log is a prefix of the leader's. Uploads continue at its end.
-//   - The leader's log is a strict prefix of the remote log. The leader continues at the remote end; see takeOver.
-//   - They differ. The leader's log wins only if an unclean election or an operator chose that, and the replaced objects
-//     are then kept for the grace period. Otherwise neither is changed, and the conflict is reported.
+//   - The leader's log is a strict prefix of the remote log. The leader continues at the remote end; see prepareToLead.
+//   - They differ. The leader's log wins only if an unclean election or an operator chose that, and the replaced
+//     objects are then kept for the grace period. Otherwise neither is changed, and the conflict is reported.
 
 // acquire reads the manifest and returns a copy that names this leader as the owner. It rebuilds one that is missing or
 // corrupt from the segment objects. It returns ErrNotFound if there are none, or if the log is empty.
 func (w *worker) acquire() (*Manifest, error) {
 	m, version, err := w.m.readManifest(w.ctx, w.id)
-	w.version = version
+	w.stored = m
+	w.version = version // also of a corrupt manifest, so that the commit can replace it
 	if damaged(err) {
 		m, err = w.rebuildManifest(err)
 	} else if err == nil {
@@ -32,13 +32,15 @@ func (w *worker) acquire() (*Manifest, error) {
 		return nil, err
 	}
 	if m.Owner.Compare(w.owner()) > 0 {
+		// This leader was deposed and has not heard of it yet. A write would take the manifest from its successor.
 		return nil, w.fencedBy(m)
 	}
 	m.Owner = w.owner()
 	return m, nil
 }
 
-// deposedFor is how long a leader may stay in its epoch after a later leader of its own cluster has claimed the manifest.
+// deposedFor is how long a leader may stay in its epoch after a later leader of its own cluster has claimed the
+// manifest.
 // By then its metadata has caught up, or it has lost its session.
 const deposedFor = time.Minute
 
@@ -50,29 +52,33 @@ func (w *worker) fencedBy(m *Manifest) error {
 		w.fencedAt = time.Now()
 	}
 	if time.Since(w.fencedAt) < deposedFor {
+		// This is normal during a leader change, and ends when the metadata arrives.
 		return err
 	}
+	// No later leader of this cluster explains the owner, so waiting does not help and an operator must decide.
 	return &ConflictError{From: m.LogStart, To: m.End(), cause: err.Error() + ", and knows of no later one"}
 }
 
 // rebuildManifest replaces a manifest that could not be read because of cause.
 func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
-	h, err := w.history()
+	local, err := w.history()
 	if err != nil {
 		return nil, err
 	}
 	// If the last objects are gone too, only a local log shows that their offsets were used. An operator must decide.
-	if h.end == h.logStart && w.role.Duty == Elected {
+	if local.empty() && w.role.Duty == Elected {
 		return nil, cause
 	}
-	m, err := manifestRequest(w.ctx, w.m, w.rebuildRequest(h.logStart))
+	m, err := manifestRequest(w.ctx, w.m, w.rebuildRequest(local.logStart))
 	if err != nil {
 		return nil, err
 	}
-	if m.End() == m.LogStart {
+	if m.empty() {
+		// No object has a record to keep, as in a new partition. The caller treats it like one that never had a
+		// manifest.
 		return nil, fmt.Errorf("%w (%s)", ErrNotFound, cause.Error())
 	}
-	w.record(ledger.RemoteLogRepaired, offsetRange{m.LogStart, m.End()},
+	w.record(events.RemoteLogRepaired, offsetRange{m.LogStart, m.End()},
 		"the manifest is rebuilt from the segment objects: "+cause.Error())
 	return m, m.paginate(w.put)
 }
@@ -100,36 +106,43 @@ type relation struct {
 // relate compares the log with m. If the last batch with a common leader epoch is equal, so are those before it, as
 // good as certainly; offload checks them all before it deletes any.
 func (w *worker) relate(m *Manifest) (relation, error) {
-	h, err := w.history()
+	local, err := w.history()
 	if err != nil {
 		return relation{}, err
 	}
-	common, ok := m.remote().CommonEnd(h.epochs, h.end)
-	if !ok {
-		return relation{h, h.behind(m)}, nil
+	common, overlaps := m.remote().CommonEnd(local.epochs, local.end)
+	if !overlaps {
+		// No offset has the same leader epoch in both, so there is no content to compare.
+		return relation{agreed: local, behind: local.behind(m)}, nil
 	}
-	ctx, p := w.ctx, w.Partition
+	ctx, p := w.ctx, w.Partition // manifestRequest may abandon the comparison, so it must not refer to the worker
 	compare := func(r offsetRange) error {
-		_, err := manifestRequest(ctx, w.m, func() (struct{}, error) { return struct{}{}, p.compare(ctx, m, r, false) })
+		_, err := manifestRequest(ctx, w.m, func() (struct{}, error) {
+			return struct{}{}, p.compare(ctx, m, r, trustTrailers)
+		})
 		return err
 	}
 	err = compare(offsetRange{common - 1, common})
 	conflict, differs := errors.AsType[*ConflictError](err)
 	if differs || m.KeepLocal {
+		// A difference is known, or an operator has decided one, so all local records are searched for where it begins.
 		// Damage may hide the first difference. The one that is known is then the best estimate.
-		err = compare(offsetRange{h.localStart, common})
+		err = compare(offsetRange{local.localStart, common})
 		if first, ok := errors.AsType[*ConflictError](err); ok {
-			conflict, differs = first, true
+			conflict = first
+			differs = true
 		}
 	}
-	if _, found := errors.AsType[*ConflictError](err); err != nil && !found && !inconclusive(err) {
+	// A damaged copy must not prevent the claim, without which nothing is repaired. The leader epochs then decide.
+	requestFailed := err != nil && !isConflict(err) && !inconclusive(err)
+	if requestFailed {
 		return relation{}, err
 	}
 	if differs {
-		h.end = conflict.From
-		return relation{agreed: h}, nil
+		local.end = conflict.From
+		return relation{agreed: local}, nil
 	}
-	return relation{h, h.behind(m)}, nil
+	return relation{agreed: local, behind: local.behind(m)}, nil
 }
 
 // claim fences earlier leaders and makes the manifest agree with this leader's log.
@@ -140,6 +153,7 @@ func (w *worker) claim() error {
 	} else if err != nil {
 		return err
 	}
+	// A log that has lost its epoch checkpoint would otherwise seem to have nothing in common with the manifest.
 	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RestoreEpochs(next.remote()) }); err != nil {
 		return err
 	}
@@ -151,6 +165,8 @@ func (w *worker) claim() error {
 		return err
 	}
 	if rel.behind && !next.KeepLocal {
+		// The replica began to lead without having read the manifest, and each append would reuse an uploaded offset.
+		// It becomes Elected again, and continues at the remote end; see prepareToLead.
 		w.replica.Suspend(w.role)
 		return ErrRoleChanged
 	}
@@ -170,17 +186,18 @@ func (w *worker) claim() error {
 	return w.reconcile(next, rel.agreed.end)
 }
 
-// adoptStartOfEmpty raises the log start offset over remote records that the previous leader has deleted, if it has deleted
-// all of them. Such a manifest has no leader epoch left by which AdoptRemote could recognize this log, and the records
-// would be reported as lost. No local record is deleted on its word. After an unclean election it may be that of another
-// history, so the report is then right.
+// adoptStartOfEmpty raises the log start offset over remote records that the previous leader has deleted, if it has
+// deleted all of them. Such a manifest has no leader epoch left by which AdoptRemote could recognize this log, and the
+// records would be reported as lost. No local record is deleted on its word. After an unclean election it may be that
+// of another history, so the report is then right.
 func (w *worker) adoptStartOfEmpty(m *Manifest) error {
-	if m.End() > m.LogStart || w.unclean {
+	if !m.empty() || w.election == uncleanElection {
 		return nil
 	}
 	return w.replica.Update(w.role, func(l *log.Log) error {
 		v := l.View()
-		start, target := v.LogStartOffset, min(m.LogStart, v.LocalLogStartOffset, v.HighWatermark)
+		start := v.LogStartOffset
+		target := min(m.LogStart, v.LocalLogStartOffset, v.HighWatermark)
 		v.Release()
 		if target <= start {
 			return nil
@@ -190,21 +207,22 @@ func (w *worker) adoptStartOfEmpty(m *Manifest) error {
 }
 
 // checkConflict fails if claiming m would remove uploaded records that nobody chose to give up.
-func (w *worker) checkConflict(m *Manifest, h history) error {
-	removed := h.unshared(m)
+func (w *worker) checkConflict(m *Manifest, local history) error {
+	removed := local.unshared(m)
 	if removed.empty() || m.KeepLocal {
 		return nil
 	}
 	conflict := &ConflictError{From: removed.from, To: removed.to}
 	switch {
-	case h.restartedAfter(m):
+	case local.restartedAfter(m):
 		// An unclean election accepts the loss of the latest records. This would be the loss of all.
 		conflict.cause = "a leader with an empty disk did not find the remote log, and restarted the log at 0"
-	case !w.unclean:
+	case w.election == cleanElection:
+		// A clean election promises that no committed record is lost, and both histories have committed records.
 		conflict.cause = "the leader accepted other records at these offsets, as happens when an old disk is started " +
 			"while the store is unreachable"
 	default:
-		return nil
+		return nil // whoever allowed the unclean election has accepted the loss
 	}
 	return conflict
 }
@@ -216,9 +234,10 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 		return err
 	}
 	defer v.Release()
-	h, before := historyOf(v), next.next()
-	h.end = max(min(h.end, agreedEnd), h.logStart)
-	removed, gap, err := next.reconcile(h, w.deletionDue(c), w.readPage)
+	before := next.next()
+	local := historyOf(v)
+	local.end = max(min(local.end, agreedEnd), local.logStart)
+	removed, gap, err := next.reconcile(local, w.deletionDue(c), w.readPage)
 	if err != nil {
 		return err
 	}
@@ -235,7 +254,7 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 	if err != nil {
 		return err
 	}
-	next.KeepLocal = false
+	next.KeepLocal = false // the operator's decision applies to one claim, and not to a later conflict
 	if !removed.empty() || !gap.empty() {
 		if err := w.finishEntries(next, v); err != nil {
 			return err
@@ -245,18 +264,20 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 		return err
 	}
 	if !removed.empty() {
-		w.record(ledger.RemoteLogTruncated, removed, cause)
+		w.record(events.RemoteLogTruncated, removed, cause)
 	}
 	for _, d := range lost {
-		w.record(ledger.RemoteRecordsLost, offsetRange{d.From, d.To},
+		w.record(events.RemoteRecordsLost, offsetRange{d.From, d.To},
 			"the leader had deleted its copy, and the remote log lacks them")
 	}
 	if next.LogStart <= v.LogStartOffset {
 		return nil
 	}
+	// The remote log starts above this log, as after fillGap has found none of its remote records. Consumers would wait
+	// for ever at the offsets in between.
 	err = w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("no earlier remote records") })
 	if err != nil {
-		w.owned = nil
+		w.dropClaim() // so that the next round tries again
 	}
 	return err
 }
@@ -268,10 +289,11 @@ func (w *worker) discard(next, before *Manifest, removed offsetRange, cause stri
 	if err != nil {
 		return "", err
 	}
+	// Dropping the entries has scheduled their objects for deletion, which would not wait for the grace period.
 	next.Pending = slices.Clone(before.Pending)
 	next.Discarded = append(next.Discarded, Discarded{
 		Object: name, From: removed.from, To: removed.to, Bytes: max(before.Size()-next.Size(), 0),
-		Time: w.m.o.Now().UnixMilli(), Cause: cause, Requested: !w.enabled,
+		Time: w.m.o.Now().UnixMilli(), Cause: cause, Requested: w.tiering == tieringOff,
 	})
 	return cause + "; the previous manifest is saved as " + w.m.bucket.Key(w.id, name), nil
 }
@@ -284,47 +306,53 @@ func (w *worker) fillGap(next, before *Manifest, gap offsetRange, c log.Config, 
 	}
 	if before.KeepLocal {
 		next.Pending = nil // the overruled writer has released objects that this log needs; the audit finds the others
-		next.Collected = 0
+		next.requestAudit()
 	}
 	// An object that was cut at the start of the gap may have its records too, and no two entries can share it.
-	if n := len(next.Entries); n >= 2 && next.Entries[n-2].Partial && !next.Entries[n-2].Lost() {
+	// So its entry, which precedes that of the gap, is merged into the gap and looked for again.
+	if n := len(next.Entries); n >= 2 && next.Entries[n-2].cut() {
 		gap.from = next.Entries[n-2].Start
 		next.Entries = append(next.Entries[:n-2], lostEntry(gap))
 	}
-	m := w.newMender(next, c, v)
-	if err := m.mend([]Damage{{From: gap.from, To: gap.to}}); err != nil {
+	search := w.newRepairer(next, c, v)
+	if err := search.repair([]Damage{{From: gap.from, To: gap.to}}); err != nil {
 		return nil, err
 	}
-	if len(m.missing) == 0 {
+	missing := search.missing
+	if len(missing) == 0 {
 		return nil, nil
 	}
-	// Giving these up would lose records that the right store still has.
-	if last := m.missing[len(m.missing)-1]; last.To > before.MaxEnd {
+	if last := missing[len(missing)-1]; last.To > before.MaxEnd {
+		// The leader deleted these records because a manifest had them, but this one never did. Giving them up would
+		// lose records that the right store still has.
 		return nil, &Damage{From: max(last.From, before.MaxEnd), To: last.To, Object: manifestName, Cause: fmt.Sprintf(
 			"they are only in the remote tier, but %s is an outdated copy that never had them; check "+
 				"remote.log.storage.url, or give them up with `stele tier repair %s --partition %d --end-offset %d`",
 			w.m.bucket.Key(w.id, manifestName), w.topic, w.id.Partition, last.To)}
 	}
-	if len(next.Pages) == 0 && len(next.Entries) == 1 && next.Entries[0].Lost() {
+	allLost := len(next.Pages) == 0 && len(next.Entries) == 1 && next.Entries[0].Lost()
+	if allLost {
 		next.clear(gap.to, 0) // the log may as well start after them
 	}
-	return m.missing, nil
+	return missing, nil
 }
 
 // finishEntries restores the invariants of next after entries were replaced.
 func (w *worker) finishEntries(next *Manifest, v *log.View) (err error) {
-	if n := len(next.Entries); n == 0 || !next.Entries[n-1].Partial {
-		next.Producers = nil
+	if !next.endsPartially() {
+		next.Producers = nil // the last object's trailer has the state at the remote end
 	} else if next.End() >= v.LocalLogStartOffset {
-		if next.Producers, err = v.ProducersAt(next.End(), nil); err != nil {
+		// No trailer has the producer state at this offset, and a replica that continues there needs it.
+		next.Producers, err = v.ProducersAt(next.End(), nil)
+		if err != nil {
 			return err
 		}
 	}
 	return next.paginate(w.put)
 }
 
-// dropPresumed starts the log at its first segment if it only presumed earlier remote records, and the remote log, which
-// never went beyond maxEnd, cannot have them.
+// dropPresumed starts the log at its first segment if it only presumed earlier remote records, and the remote log,
+// which never went beyond maxEnd, cannot have them.
 func (w *worker) dropPresumed(maxEnd int64) error {
 	return w.replica.Update(w.role, func(l *log.Log) error {
 		v := l.View()
@@ -341,90 +369,22 @@ func (w *worker) create() error {
 	if err := w.dropPresumed(0); err != nil {
 		return err
 	}
-	h, err := w.history()
+	local, err := w.history()
 	if err != nil {
 		return err
 	}
-	if h.logStart < h.localStart {
-		return &Damage{From: h.logStart, To: h.localStart, Object: manifestName, Cause: fmt.Sprintf(
+	if local.hasRemoteRecords() {
+		// The log has deleted segments because a store had them, so this is the wrong store or it was emptied. A new
+		// manifest would give the records up.
+		return &Damage{From: local.logStart, To: local.localStart, Object: manifestName, Cause: fmt.Sprintf(
 			"they are only in the remote tier, but %s is missing, and so are their objects; check "+
 				"remote.log.storage.url, or give them up with DeleteRecords at offset %d",
-			w.m.bucket.Key(w.id, manifestName), h.localStart)}
+			w.m.bucket.Key(w.id, manifestName), local.localStart)}
 	}
 	return w.commit(&Manifest{
-		Owner: w.owner(), Sequence: 1, LogStart: h.logStart, MaxProducerID: -1, Collected: w.m.o.Now().UnixMilli(),
+		Owner: w.owner(), Sequence: 1, LogStart: local.logStart, MaxProducerID: -1,
+		Collected: w.m.o.Now().UnixMilli(),
+		// Objects of earlier leaders may be left from a manifest that was lost.
 		KeepBelowEpoch: w.role.LeaderEpoch,
 	})
-}
-
-// disable discards the remote log of a topic that is no longer tiered (KIP-950). The manifest stays, as a fence.
-func (w *worker) disable() error {
-	if w.role.Duty == Elected {
-		w.replica.Lead(w.role)
-		return nil
-	}
-	if !w.m.o.Active() {
-		return errInactive // the setting may be out of date
-	}
-	if w.owned == nil {
-		w.forgetManifest()
-	}
-	err := w.replica.Update(w.role, func(l *log.Log) error { return l.DropRemote("remote storage was disabled") })
-	if err != nil || w.role.Duty != Leading {
-		return err
-	}
-	if w.owned != nil {
-		return w.collectGarbage()
-	}
-	return w.clearRemote()
-}
-
-// clearRemote claims the manifest and discards all its entries.
-func (w *worker) clearRemote() error {
-	if err := w.m.writable(w.ctx); err != nil {
-		return err
-	}
-	next, err := w.acquire()
-	if errors.Is(err, ErrNotFound) {
-		w.owned = &Manifest{Owner: w.owner(), Collected: never} // nothing to delete, now or later
-		return nil
-	} else if err != nil {
-		return err
-	}
-	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
-		return err
-	}
-	c, v, err := w.view()
-	if err != nil {
-		return err
-	}
-	defer v.Release()
-	before := next.next()
-	next.clear(v.LogStartOffset, w.deletionDue(c))
-	if removed := (offsetRange{before.LogStart, before.End()}); !removed.empty() {
-		if _, err := w.discard(next, before, removed, "remote storage was disabled"); err != nil {
-			return err
-		}
-	}
-	if next.KeepBelowEpoch > 0 {
-		next.KeepBelowEpoch, next.Collected = 0, 0
-	}
-	next.KeepLocal = false
-	return w.commit(next)
-}
-
-// unshared returns the offsets of m, from the log start offset on, whose records the log does not have.
-func (h history) unshared(m *Manifest) offsetRange {
-	common, _ := m.remote().CommonEnd(h.epochs, h.end)
-	return offsetRange{max(common, m.LogStart, h.logStart), m.End()}
-}
-
-// restartedAfter reports whether a leader started this log at offset 0 after the last record of m was written. An empty
-// leader does that only if it looked in another store. Once retention or DeleteRecords has removed the start of that
-// log, this no longer shows, nor matters: the remote records are older than the removed ones.
-func (h history) restartedAfter(m *Manifest) bool {
-	first, ok := h.epochs.Earliest()
-	last, _ := m.remote().Epochs.Latest()
-	agreed := *cmp.Or(m.AgreedEpoch, &last.Epoch)
-	return ok && first.StartOffset == 0 && first.Epoch > max(agreed, last.Epoch)
 }

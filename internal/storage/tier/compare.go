@@ -25,6 +25,11 @@ func (e *ConflictError) Error() string {
 	return fmt.Sprintf("the remote log conflicts with this replica from offset %d on: %s", e.From, e.cause)
 }
 
+func isConflict(err error) bool {
+	_, conflict := errors.AsType[*ConflictError](err)
+	return conflict
+}
+
 // Damage is a range of offsets [From, To) that cannot be read from the remote log. As an error it matches ErrCorrupt.
 type Damage struct {
 	From int64 `json:"from"`
@@ -59,10 +64,19 @@ type comparison struct {
 	id       kafka.TopicIDPartition
 	manifest *Manifest
 	local    *log.View
-	// readBack also checks that the objects are still intact. Otherwise their trailers stand for them, which is enough to
-	// tell two histories apart, but not to delete the local copy.
-	readBack bool
+	depth    comparisonDepth
 }
+
+// comparisonDepth says what a comparison proves about the objects.
+type comparisonDepth int8
+
+const (
+	// trustTrailers lets the trailers stand for the objects. That is enough to tell two histories apart, but not to
+	// delete the local copy.
+	trustTrailers comparisonDepth = iota
+	// checkObjects also checks that the objects are still intact.
+	checkObjects
+)
 
 // run compares the offsets [from, to), which must be local and within the manifest. It returns *ConflictError at the
 // first batch that differs, *Damage if the remote copy is unreadable or incomplete, *log.CorruptError if the local one
@@ -93,14 +107,16 @@ func (c comparison) entry(e Entry, r offsetRange) error {
 	if err != nil {
 		return asDamage(err, e, e.offsets())
 	}
-	download := c.readBack
-	if download && e.Version != Absent {
+	depth := c.depth
+	if depth == checkObjects && e.Version != Absent {
 		// The store has checked the upload against its checksum, and guards an object that nobody has replaced.
 		version, err := storedVersion(c.ctx, c.bucket.Store, c.bucket.Key(c.id, e.Object))
 		if err != nil {
 			return asDamage(err, e, e.offsets())
 		}
-		download = version != e.Version
+		if version == e.Version {
+			depth = trustTrailers
+		}
 	}
 	// Each span is a chunk and the offsets that compaction has left unused before it.
 	spanStart := t.Start
@@ -110,22 +126,24 @@ func (c comparison) entry(e Entry, r offsetRange) error {
 		if span.intersect(r).empty() {
 			continue
 		}
-		if err := c.chunk(e, t, chunk, span, r, download); err != nil {
+		if err := c.chunk(e, t, chunk, span, r, depth); err != nil {
 			return asDamage(err, e, span)
 		}
 	}
+	// The object has no batch after its last chunk. The local log may have one there only if compaction explains it.
 	return asDamage(c.batches(t, nil, offsetRange{max(spanStart, r.from), r.to}), e, e.offsets())
 }
 
 // chunk compares the offsets r within the span of one chunk.
-func (c comparison) chunk(e Entry, t *Trailer, chunk Chunk, span, r offsetRange, download bool) error {
+func (c comparison) chunk(e Entry, t *Trailer, chunk Chunk, span, r offsetRange, depth comparisonDepth) error {
 	spanIsLocal := c.local.LocalLogStartOffset <= span.from && span.to <= c.local.EndOffset
 	if chunk.Digest != "" && spanIsLocal {
 		digest, err := c.local.Digest(span.from, span.to)
 		if err == nil && digest == chunk.Digest {
-			if !download {
+			if depth == trustTrailers {
 				return nil
 			}
+			// The same batches were uploaded. The chunk's checksum shows whether the store still has them.
 			return c.bucket.Chunk(c.ctx, c.id, e, chunk, io.Discard)
 		}
 	}
@@ -150,27 +168,37 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 		}
 		remote = append(remote, b)
 	}
-	// An object of an earlier release does not say whether its log was compacted, but the replicas share their settings.
+	// An object of an earlier release does not say whether its log was compacted, but the replicas share their
+	// settings.
 	writtenByEarlierRelease := len(t.Chunks) == 0 || t.Chunks[0].Digest == ""
-	remoteCompacted := t.Compacted || (writtenByEarlierRelease && c.local.MayBeCompacted())
+	presumedCompacted := writtenByEarlierRelease && c.local.MayBeCompacted()
+	remoteCompacted := t.Compacted || presumedCompacted
 	return c.local.Scan(r.from, r.to, func(local record.Batch) error {
+		// These are below r, or compaction has removed them from the local log.
 		for len(remote) > 0 && remote[0].LastOffset() < local.BaseOffset() {
 			remote = remote[1:]
 		}
 		absent := len(remote) == 0 || remote[0].BaseOffset() > local.LastOffset()
+		mayBeAbsent := remoteCompacted || local.Count() == 0
 		switch {
-		case absent && (remoteCompacted || local.Count() == 0):
+		case absent && mayBeAbsent:
+			// Compaction has removed the batch on the uploader, or it has no record to lose.
 			return nil
 		case absent:
-			return fmt.Errorf("%w: the object lacks offsets %d to %d", ErrCorrupt, local.BaseOffset(), local.LastOffset())
+			// Nothing contradicts the local batch, so this is no conflict. An upload of the local copy repairs it.
+			return fmt.Errorf("%w: the object lacks offsets %d to %d",
+				ErrCorrupt, local.BaseOffset(), local.LastOffset())
 		case !sameOrigin(local, remote[0]):
+			// Two different appends were given these offsets.
 			return c.conflictAt(max(min(local.BaseOffset(), remote[0].BaseOffset()), r.from))
 		case local.CRC() == remote[0].CRC():
+			// This is the usual case, and needs no decompression.
 			return nil
 		case !remoteCompacted && remote[0].Count() < local.Count():
 			// `stele log salvage` on the uploader has replaced the batch with an empty one.
 			return fmt.Errorf("%w: the object lacks records at offset %d", ErrCorrupt, local.BaseOffset())
 		case !sameRecords(local, remote[0]):
+			// Compaction changes a batch's checksum, but not the records that it keeps.
 			return c.conflictAt(max(local.BaseOffset(), r.from))
 		}
 		return nil
@@ -187,8 +215,8 @@ func sameOrigin(a, b record.Batch) bool {
 	if a.Count() == 0 || b.Count() == 0 {
 		return true
 	}
-	return a.BaseOffset() == b.BaseOffset() && a.LastOffset() == b.LastOffset() &&
-		a.PartitionLeaderEpoch() == b.PartitionLeaderEpoch() && a.ProducerID() == b.ProducerID()
+	sameOffsets := a.BaseOffset() == b.BaseOffset() && a.LastOffset() == b.LastOffset()
+	return sameOffsets && a.PartitionLeaderEpoch() == b.PartitionLeaderEpoch() && a.ProducerID() == b.ProducerID()
 }
 
 // maxComparedBatch bounds the decompressed bytes of a batch whose records are compared.
@@ -201,7 +229,7 @@ func sameRecords(a, b record.Batch) bool {
 	theirs := map[int64]*record.Record{}
 	for r, err := range b.Records(limits) {
 		if err != nil {
-			return false
+			return false // records that cannot be decoded are not known to be equal, so neither copy may be deleted
 		}
 		theirs[b.OffsetOf(r)] = r.Clone()
 	}
@@ -214,8 +242,9 @@ func sameRecords(a, b record.Batch) bool {
 		if other == nil {
 			continue
 		}
-		if a.TimestampOf(r) != b.TimestampOf(other) || !bytes.Equal(r.Key, other.Key) ||
-			!bytes.Equal(r.Value, other.Value) || !slices.EqualFunc(r.Headers, other.Headers, sameHeader) {
+		sameContent := bytes.Equal(r.Key, other.Key) && bytes.Equal(r.Value, other.Value) &&
+			slices.EqualFunc(r.Headers, other.Headers, sameHeader)
+		if !sameContent || a.TimestampOf(r) != b.TimestampOf(other) {
 			return false
 		}
 	}
@@ -223,11 +252,13 @@ func sameRecords(a, b record.Batch) bool {
 }
 
 // compare runs a comparison of the offsets r with the replica's current log, as far as both have them.
-func (p *Partition) compare(ctx context.Context, m *Manifest, r offsetRange, readBack bool) error {
+func (p *Partition) compare(ctx context.Context, m *Manifest, r offsetRange, depth comparisonDepth) error {
 	_, _, v := p.replica.State()
 	defer v.Release()
-	r = r.intersect(offsetRange{v.LocalLogStartOffset, v.EndOffset}).intersect(offsetRange{m.LogStart, m.End()})
-	return comparison{ctx, p.m.bucket, p.id, m, v, readBack}.run(r.from, r.to)
+	r = r.intersect(offsetRange{v.LocalLogStartOffset, v.EndOffset})
+	r = r.intersect(offsetRange{m.LogStart, m.End()})
+	c := comparison{ctx: ctx, bucket: p.m.bucket, id: p.id, manifest: m, local: v, depth: depth}
+	return c.run(r.from, r.to)
 }
 
 // inconclusive reports whether a comparison failed because one of the two copies is damaged.

@@ -37,6 +37,7 @@ func NewDirectory(fsys vfs.FS, root string) Store { return &directory{fsys, file
 // path returns the file name of a key.
 func (d *directory) path(ctx context.Context, key string) (string, error) {
 	if !filepath.IsLocal(key) {
+		// Object names come from manifests, and must not lead to a file outside the store.
 		return "", fmt.Errorf("invalid object key %q", key)
 	}
 	return filepath.Join(d.root, key), ctx.Err()
@@ -55,6 +56,7 @@ func (d *directory) notFound(err error) error {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+	// An unmounted volume must not look like an empty store, in which a leader would start a new remote log.
 	if err := d.checkRoot(); err != nil {
 		return err
 	}
@@ -64,7 +66,7 @@ func (d *directory) notFound(err error) error {
 // makeDir durably creates dir and its parents below the root.
 func (d *directory) makeDir(dir string) error {
 	if dir == d.root {
-		return d.checkRoot()
+		return d.checkRoot() // creating it would put the objects on the disk below a missing mount
 	}
 	if _, err := d.fs.Stat(dir); err == nil {
 		return nil
@@ -100,7 +102,8 @@ func (d *directory) stage(ctx context.Context, path string, body Body) (tmp stri
 }
 
 func copyBody(ctx context.Context, f vfs.File, body Body) error {
-	buf, sum := make([]byte, min(body.Size, 1<<20)), uint32(0)
+	buf := make([]byte, min(body.Size, 1<<20))
+	sum := uint32(0)
 	for at := int64(0); at < body.Size; at += int64(len(buf)) {
 		if err := ctx.Err(); err != nil {
 			return err
@@ -115,6 +118,7 @@ func copyBody(ctx context.Context, f vfs.File, body Body) error {
 		sum = crc32.Update(sum, castagnoli, buf)
 	}
 	if sum != body.CRC32C {
+		// The source has returned other bytes than when it was validated.
 		return fmt.Errorf("the upload has checksum %08x, want %08x", sum, body.CRC32C)
 	}
 	return f.Sync()
@@ -235,7 +239,7 @@ func (d *directory) List(ctx context.Context, prefix string, visit func(Object) 
 	}
 	entries, err := d.fs.ReadDir(filepath.Join(d.root, prefix))
 	if errors.Is(err, fs.ErrNotExist) {
-		return d.checkRoot()
+		return d.checkRoot() // a prefix without objects has no directory
 	} else if err != nil {
 		return err
 	}
@@ -243,8 +247,9 @@ func (d *directory) List(ctx context.Context, prefix string, visit func(Object) 
 		info, err := e.Info()
 		switch {
 		case errors.Is(err, fs.ErrNotExist), e.Name() == lockDir:
-			continue
+			continue // it was deleted since ReadDir, or it is no object
 		case err != nil:
+			return err
 		case e.IsDir():
 			err = d.List(ctx, prefix+e.Name()+"/", visit)
 		default:
@@ -270,11 +275,13 @@ func (d *directory) Delete(ctx context.Context, keys []string) error {
 		}
 		dirs[filepath.Dir(path)] = true
 	}
+	// A deleted topic must leave no empty directories behind.
 	for dir := range dirs {
 		for dir != d.root && d.fs.Remove(dir) == nil { // fails unless the directory is empty
 			dir = filepath.Dir(dir)
 		}
 	}
+	// If the volume is not mounted, the files only seemed to be gone already.
 	return d.checkRoot()
 }
 

@@ -1,8 +1,10 @@
 // Package tier keeps the older segments of a partition in an object store (KIP-405). The store is the source of truth:
 // each partition has one [Manifest], which its leader replaces by compare-and-swap. See docs/design/tiered-storage.md.
 //
-// Start with [Manifest] for the state, [Bucket] for the layout, and worker.lead for the leader's work. owner.go decides
-// which cluster may write, claim.go what a new leader does, and compare.go whether two copies are the same.
+// Start with [Manifest] for the state, [Bucket] for the layout, and worker.lead for the leader's work.
+//
+// worker.go has the states of a partition's goroutine. owner.go decides which cluster may write, elected.go and
+// claim.go what a new leader does, and compare.go whether two copies are the same.
 //
 // # Invariants
 //
@@ -12,9 +14,11 @@
 //     released is never referenced again, unless an operator has overruled the writer that released it.
 //   - A replica reads from the manifest only up to the last offset at which both have the same leader epoch.
 //   - A local record is deleted because it is remote only after the two were compared by content (P13).
-//   - Uploaded records are removed only by retention, DeleteRecords, an unclean election or an operator. In the last two
-//     cases their objects are kept for the grace period.
+//   - Uploaded records are removed only by retention, DeleteRecords, an unclean election or an operator. In the last
+//     two cases their objects are kept for the grace period.
 //   - A missing or unreadable manifest never causes a deletion, local or remote.
+//
+// invariants.go asserts those that concern one commit of a manifest.
 //
 // # Locks
 //

@@ -43,6 +43,7 @@ func Decode(data []byte, v any) error {
 		return fmt.Errorf("%w: it has no format version", ErrCorrupt)
 	}
 	if e.Version > formatVersion {
+		// This is not ErrCorrupt, or a leader would replace the intact manifest of a later release.
 		return fmt.Errorf("format version %d is not supported; upgrade Stele", e.Version)
 	}
 	if sum := crc32.Checksum(e.Body, castagnoli); sum != e.CRC32C {

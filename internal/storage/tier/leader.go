@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -17,36 +18,43 @@ func (w *worker) lead() error {
 	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
 		return err
 	}
-	if w.owned == nil {
+	if !w.hasClaim() {
 		if err := w.claim(); err != nil {
 			return err
 		}
 	}
-	// None of these may stop uploads by failing, as it does if an object is damaged or the store denies deletions. Each
-	// is left out for the rest of the round once it has failed.
-	steps := [...]func() error{w.expire, w.offloadOrMend, w.collectGarbage}
-	var failures [len(steps)]error
+	// None of these may stop uploads by failing, as it does if an object is damaged or the store denies deletions.
 	damageErr := w.recheckDamage()
-	for uploaded := (*log.Sealed)(nil); w.owned != nil; {
-		for i, step := range steps {
-			if failures[i] == nil && w.owned != nil {
-				failures[i] = step()
-			}
-		}
-		if w.owned == nil {
-			break // a write of the manifest has failed
+	var expireErr, offloadErr, garbageErr error
+	var uploaded *log.Sealed
+	for w.hasClaim() {
+		w.runUnlessFailed(w.expire, &expireErr)
+		w.runUnlessFailed(w.offloadOrRepair, &offloadErr)
+		w.runUnlessFailed(w.collectGarbage, &garbageErr)
+		if !w.hasClaim() {
+			break // a write of the manifest has failed, so the remote end is unknown until the next claim
 		}
 		var err error
-		if uploaded, err = w.upload(uploaded); err != nil || uploaded == nil {
-			return errors.Join(err, damageErr, errors.Join(failures[:]...), w.checkAfter(failures[1]))
+		uploaded, err = w.upload(uploaded)
+		if err != nil || uploaded == nil {
+			return errors.Join(err, damageErr, expireErr, offloadErr, garbageErr, w.checkAfter(offloadErr))
 		}
 	}
-	return errors.Join(damageErr, errors.Join(failures[:]...))
+	return errors.Join(damageErr, expireErr, offloadErr, garbageErr)
+}
+
+// runUnlessFailed runs a step of lead and keeps its error in failure. A step that has failed is left out for the rest
+// of the round, so that it does not delay every upload of a backlog.
+func (w *worker) runUnlessFailed(step func() error, failure *error) {
+	if *failure == nil && w.hasClaim() {
+		*failure = step()
+	}
 }
 
 // checkAfter looks for an operator's decision if local retention has found a conflict.
 func (w *worker) checkAfter(offloadErr error) error {
-	if _, conflict := errors.AsType[*ConflictError](offloadErr); conflict && w.owned != nil {
+	if isConflict(offloadErr) && w.hasClaim() {
+		// The decision is written to the manifest, which a leader with a claim would otherwise not read again.
 		return w.checkStillOwned()
 	}
 	return nil
@@ -57,8 +65,10 @@ func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role
 // commit replaces the manifest. After an error the write may still take effect. The next claim finds out, and its own
 // write excludes one that is still in flight.
 func (w *worker) commit(next *Manifest) error {
-	w.owned, next.MaxEnd = nil, max(next.MaxEnd, next.End())
-	if w.role.Duty == Leading { // it has reconciled the manifest with its log
+	w.dropClaim() // until the write is known to have succeeded
+	next.MaxEnd = max(next.MaxEnd, next.End())
+	if w.role.Duty == Leading {
+		// A leader has reconciled the manifest with its log. An Elected replica has not done that yet.
 		next.AgreedEpoch = new(w.role.LeaderEpoch)
 	}
 	if err := next.check(); err != nil {
@@ -70,17 +80,26 @@ func (w *worker) commit(next *Manifest) error {
 	if err := w.m.writable(w.ctx); err != nil {
 		return err
 	}
-	ctx, key, expected := w.ctx, w.m.bucket.Key(w.id, manifestName), w.version
+	if invariant.Enabled {
+		assertCommit(w.stored, next)
+	}
+	// The request must not refer to fields that later rounds change, because manifestRequest may abandon it.
+	ctx, expected := w.ctx, w.version
+	key := w.m.bucket.Key(w.id, manifestName)
 	version, err := manifestRequest(ctx, w.m, func() (Version, error) {
 		return w.m.bucket.Write(ctx, key, next, expected)
 	})
 	if err != nil {
 		return err
 	}
-	w.owned, w.version = next, version
+	w.owned = next
+	w.stored = next
+	w.version = version
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.manifest = next; w.role.Duty == Leading {
+	w.manifest = next
+	if w.role.Duty == Leading {
+		// Only now may the manifest be reported as this leader's progress; see Partition.claimed.
 		w.claimedIn = w.role.LeaderEpoch
 	}
 	return nil
@@ -103,40 +122,46 @@ func (w *worker) readPage(page Entry) (entries []Entry, err error) {
 // expire applies retention to both tiers, and commits a log start offset that retention or DeleteRecords has raised.
 // The log's own offset rises first, so that no reader is sent to a deleted object.
 func (w *worker) expire() error {
-	c, v, err := w.view()
+	config, v, err := w.view()
 	if err != nil {
 		return err
 	}
-	start, hw := v.LogStartOffset, v.HighWatermark
-	segments, err := v.SegmentsFrom(max(w.owned.End(), start))
+	start, highWatermark := v.LogStartOffset, v.HighWatermark
+	notUploaded, err := v.SegmentsFrom(max(w.owned.End(), start))
 	v.Release()
 	if err != nil {
 		return err
 	}
 	// Retention must not count what DeleteRecords has removed.
 	next := w.owned.next()
-	next.expire(start, w.deletionDue(c), w.readPage)
+	next.expire(start, w.deletionDue(config), w.readPage)
+
 	var pageErr error
-	if c.Cleanup.Deletes() && !c.Paused(w.m.o.Now()) {
+	// Retention is paused after a restore or an operator's resolution, whose settings may be out of date.
+	retentionApplies := config.Cleanup.Deletes() && !config.Paused(w.m.o.Now())
+	if retentionApplies {
 		now := w.m.o.Now().UnixMilli()
 		var tail []Entry
-		size := segments[len(segments)-1].Size
-		for _, s := range segments[:len(segments)-1] {
+		tailSize := notUploaded[len(notUploaded)-1].Size // the active segment counts, but cannot expire
+		for _, s := range notUploaded[:len(notUploaded)-1] {
 			tail = append(tail, Entry{End: s.EndOffset, Size: s.Size, MaxTimestamp: s.LargestTimestamp, Uploaded: now})
-			size += s.Size
+			tailSize += s.Size
 		}
+		limit := Retention{Ms: config.RetentionMs, Bytes: config.RetentionBytes}
 		var retained int64
-		retained, pageErr = next.retainedStart(Retention{c.RetentionMs, c.RetentionBytes}, now, tail, size, w.readPage)
-		if retained > start && retained <= hw {
+		retained, pageErr = next.retainedStart(limit, now, tail, tailSize, w.readPage)
+		// Local segments can expire before they are committed, but the log start offset must not pass the high
+		// watermark.
+		if retained > start && retained <= highWatermark {
 			err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdvanceLogStart(retained, "retention") })
 			if err != nil {
 				return err
 			}
-			next.expire(retained, w.deletionDue(c), w.readPage)
+			next.expire(retained, w.deletionDue(config), w.readPage)
 		}
 	}
 	if next.LogStart == w.owned.LogStart {
-		return pageErr
+		return pageErr // nothing has expired, and an idle partition must not cost a write per round
 	}
 	return errors.Join(pageErr, w.commit(next))
 }
@@ -155,8 +180,10 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 		return nil, err
 	}
 	if v.LogStartOffset > w.owned.LogStart {
+		// DeleteRecords has raised the offset since expire ran, perhaps beyond the remote end. An upload from there
+		// would leave a gap in the manifest, so the next round commits the offset first.
 		v.Release()
-		w.Poke() // the log start offset must be committed first
+		w.Poke()
 		return nil, nil
 	}
 	sealed, err := v.Sealed(w.owned.End(), previous)
@@ -190,11 +217,14 @@ func (w *worker) uploadSealed(sealed *log.Sealed) (*segmentObject, error) {
 		return nil, w.localError(err)
 	}
 	e := &object.entry
-	if e.Object, err = w.put(e.Start, segmentSuffix, object.body); err != nil {
+	e.Object, err = w.put(e.Start, segmentSuffix, object.body)
+	if err != nil {
 		return nil, err
 	}
 	key := w.m.bucket.Key(w.id, e.Object)
-	if e.Version, err = storedVersion(w.ctx, w.m.bucket.Store, key); err != nil {
+	// With the version, a replica can later tell that the object is unchanged without downloading it.
+	e.Version, err = storedVersion(w.ctx, w.m.bucket.Store, key)
+	if err != nil {
 		return nil, fmt.Errorf("read %s after its upload: %w", key, err)
 	}
 	e.Uploaded = w.m.o.Now().UnixMilli()
@@ -211,23 +241,41 @@ func (w *worker) localError(err error) error {
 
 // uploadDue reports whether the next segment is sealed, stable and past the copy lag.
 func (w *worker) uploadDue() (bool, error) {
-	c := w.topicConfig()
+	config := w.topicConfig()
 	_, v, err := w.view()
 	if err != nil {
 		return false, err
 	}
 	defer v.Release()
 	segments, err := v.SegmentsFrom(max(w.owned.End(), v.LogStartOffset))
-	if err != nil || c.CopyDisabled || len(segments) < 2 || segments[0].EndOffset > v.LastStableOffset {
+	if err != nil || config.CopyDisabled {
 		return false, err
 	}
-	behind := int64(0)
-	for _, s := range segments[1:] {
-		behind += s.Size
+	if len(segments) < 2 {
+		return false, nil // only the active segment is left, which still changes
 	}
-	age := w.m.o.Now().UnixMilli() - segments[0].LargestTimestamp
-	return c.CopyLagMs < 0 && c.CopyLagBytes < 0 || c.CopyLagMs == 0 || c.CopyLagMs > 0 && age >= c.CopyLagMs ||
-		c.CopyLagBytes >= 0 && behind >= c.CopyLagBytes, nil
+	oldest := segments[0]
+	if oldest.EndOffset > v.LastStableOffset {
+		// Its records could still be truncated, or its trailer could lack a transaction that is aborted later.
+		return false, nil
+	}
+	laterBytes := int64(0)
+	for _, s := range segments[1:] {
+		laterBytes += s.Size
+	}
+	ageMs := w.m.o.Now().UnixMilli() - oldest.LargestTimestamp
+	return config.pastCopyLag(ageMs, laterBytes), nil
+}
+
+// pastCopyLag reports whether a segment with the given age, and laterBytes of log after it, may be uploaded (KIP-1241).
+func (c TopicConfig) pastCopyLag(ageMs, laterBytes int64) bool {
+	// Without either limit, the segment would never be uploaded.
+	noLimit := c.CopyLagMs < 0 && c.CopyLagBytes < 0
+	// A lag of 0 also covers timestamps in the future, whose age is negative.
+	noDelay := c.CopyLagMs == 0
+	oldEnough := c.CopyLagMs > 0 && ageMs >= c.CopyLagMs
+	farEnoughBehind := c.CopyLagBytes >= 0 && laterBytes >= c.CopyLagBytes
+	return noLimit || noDelay || oldEnough || farEnoughBehind
 }
 
 // put stores an object under a new name. A retry gets another name, so a late write cannot replace its result.
@@ -247,7 +295,7 @@ func (w *worker) put(start int64, suffix string, body Body) (name string, err er
 func (w *worker) collectGarbage() error {
 	// A store that denies deletions must not keep the audit from finding missing objects.
 	deleteErr := w.deleteReleased()
-	if w.owned == nil || !w.auditDue() {
+	if !w.hasClaim() || !w.auditDue() {
 		return deleteErr
 	}
 	return errors.Join(deleteErr, w.audit())

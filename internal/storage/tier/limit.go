@@ -47,10 +47,13 @@ func (q *byteQuota) take(n, perSecond int64) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if perSecond == math.MaxInt64 {
+		// No limit is set. A debt from an earlier limit must not carry over to a later one.
 		q.bucket = quota.Bucket{}
 		return true
 	}
-	if q.bucket.Refill(time.Now(), float64(perSecond), float64(perSecond)); q.bucket.Tokens() <= 0 {
+	q.bucket.Refill(time.Now(), float64(perSecond), float64(perSecond))
+	// Any balance admits a transfer, because one may be larger than a whole second's quota.
+	if q.bucket.Tokens() <= 0 {
 		return false
 	}
 	q.bucket.Take(float64(n))

@@ -17,13 +17,22 @@ type search struct {
 	from, to, localStart int64
 	// timestamp is the lowest one of interest.
 	timestamp int64
-	// first ends the search at the first match. Otherwise each match raises timestamp above its own, and a summary can
-	// stand for its records.
-	first bool
+	goal      searchGoal
 
 	found log.Found
 	ok    bool
 }
+
+// searchGoal is what a search looks for.
+type searchGoal int8
+
+const (
+	// firstMatch ends the search at the first record with a timestamp of at least search.timestamp.
+	firstMatch searchGoal = iota
+	// largestTimestamp lets each match raise search.timestamp above its own. Only the timestamp of the result is valid,
+	// so a summary can stand for its records.
+	largestTimestamp
+)
 
 type clientKey struct{}
 
@@ -40,7 +49,7 @@ func readerOf(ctx context.Context) reader {
 // OffsetForTime returns the first remote record with a timestamp of at least ts. ok is false if the caller must search
 // the local log. It waits for the store until ctx is done.
 func (p *Partition) OffsetForTime(ctx context.Context, v *log.View, ts int64) (f log.Found, ok bool, err error) {
-	s := &search{p: p, ctx: ctx, by: readerOf(ctx), timestamp: ts, first: true}
+	s := &search{p: p, ctx: ctx, by: readerOf(ctx), timestamp: ts, goal: firstMatch}
 	err = s.run(v)
 	return s.found, s.ok, err
 }
@@ -48,17 +57,19 @@ func (p *Partition) OffsetForTime(ctx context.Context, v *log.View, ts int64) (f
 // MaxTimestamp returns the first remote record with the largest timestamp, if that is at least ts. It waits for the
 // store until ctx is done.
 func (p *Partition) MaxTimestamp(ctx context.Context, v *log.View, ts int64) (f log.Found, ok bool, err error) {
-	s := &search{p: p, ctx: ctx, by: readerOf(ctx), timestamp: ts}
+	s := &search{p: p, ctx: ctx, by: readerOf(ctx), timestamp: ts, goal: largestTimestamp}
 	if err := s.run(v); err != nil || !s.ok {
 		return log.Found{}, false, err
 	}
+	// The timestamp may come from a summary, so a second search finds its offset.
 	return p.OffsetForTime(ctx, v, s.found.Timestamp)
 }
 
 func (s *search) run(v *log.View) error {
-	s.from, s.localStart = v.LogStartOffset, v.LocalLogStartOffset
+	s.from = v.LogStartOffset
+	s.localStart = v.LocalLogStartOffset
 	if s.from == s.localStart {
-		return nil
+		return nil // all records are local, so the lookup must not depend on the store
 	}
 	var m *Manifest
 	err := await(s.ctx, func() (err error) {
@@ -73,7 +84,11 @@ func (s *search) run(v *log.View) error {
 			continue
 		}
 		var entries []Entry
-		if err := await(s.ctx, func() (err error) { entries, err = s.p.page(page, s.by); return err }); err != nil {
+		err := await(s.ctx, func() (err error) {
+			entries, err = s.p.page(page, s.by)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 		if err := s.entries(entries); err != nil {
@@ -85,19 +100,33 @@ func (s *search) run(v *log.View) error {
 
 // needs reports whether the records that e summarizes must be examined.
 func (s *search) needs(e Entry) bool {
-	if s.ok && (s.first || s.found.Timestamp == math.MaxInt64) || e.MaxTimestamp < s.timestamp ||
-		e.Start >= s.localStart {
+	if s.complete() || e.MaxTimestamp < s.timestamp {
 		return false
 	}
-	if !s.first && !e.Partial && e.Start >= s.from && e.End <= s.to {
+	if e.Start >= s.localStart {
+		return false // the caller searches the local log
+	}
+	// Otherwise the summary's timestamp may be that of a record that was deleted, truncated or is of another history.
+	summaryIsExact := !e.Partial && e.Start >= s.from && e.End <= s.to
+	if s.goal == largestTimestamp && summaryIsExact {
 		s.match(log.Found{Timestamp: e.MaxTimestamp})
 		return false
 	}
 	return true
 }
 
+// complete reports whether no later record can change the result.
+func (s *search) complete() bool {
+	if !s.ok {
+		return false
+	}
+	return s.goal == firstMatch || s.found.Timestamp == math.MaxInt64
+}
+
 func (s *search) match(f log.Found) {
-	s.found, s.ok, s.timestamp = f, true, min(f.Timestamp, math.MaxInt64-1)+1
+	s.found = f
+	s.ok = true
+	s.timestamp = min(f.Timestamp, math.MaxInt64-1) + 1 // a client can choose a timestamp at which +1 would overflow
 }
 
 func (s *search) entries(entries []Entry) error {
@@ -106,12 +135,17 @@ func (s *search) entries(entries []Entry) error {
 			continue
 		}
 		var t *Trailer
-		if err := await(s.ctx, func() (err error) { t, err = s.p.trailer(e, s.by); return err }); err != nil {
+		err := await(s.ctx, func() (err error) {
+			t, err = s.p.trailer(e, s.by)
+			return err
+		})
+		if err != nil {
 			return err
 		}
 		for _, c := range t.chunksFrom(s.from) {
 			summary := Entry{Start: c.Start, End: c.End, MaxTimestamp: c.MaxTimestamp, Partial: c.End > e.End}
-			if c.Start >= e.End || !s.needs(summary) {
+			truncatedAway := c.Start >= e.End // the object of a partial entry continues beyond it
+			if truncatedAway || !s.needs(summary) {
 				continue
 			}
 			if err := await(s.ctx, func() error { return s.chunk(e, c) }); err != nil {
@@ -128,11 +162,11 @@ func (s *search) chunk(e Entry, c Chunk) error {
 	if err != nil {
 		return err
 	}
-	defer chunk.close(false)
+	defer chunk.close(mayReturn)
 	var readErr, batchErr error
 	err = chunk.batches(s.from, func(header record.Batch, position int64) bool {
 		if header.BaseOffset() >= min(e.End, s.to) {
-			return false
+			return false // from here on, the object has records that are not in this log
 		}
 		if header.MaxTimestamp() < s.timestamp {
 			return true
@@ -143,12 +177,14 @@ func (s *search) chunk(e Entry, c Chunk) error {
 			return false
 		}
 		for r, err := range b.Stamps(record.Limits{}) {
-			if batchErr = err; err != nil {
+			if err != nil {
+				batchErr = err
 				return false
 			}
+			// DeleteRecords can put the log start offset inside a batch.
 			if r.Timestamp >= s.timestamp && r.Offset >= s.from {
 				s.match(log.Found{Offset: r.Offset, Timestamp: r.Timestamp, Epoch: b.PartitionLeaderEpoch()})
-				if s.first {
+				if s.goal == firstMatch {
 					return false
 				}
 			}
@@ -157,6 +193,7 @@ func (s *search) chunk(e Entry, c Chunk) error {
 	})
 	switch {
 	case batchErr != nil:
+		// The file was read, but its records cannot be decoded. Reading them from memory would not help.
 		return unavailable(batchErr)
 	case readErr != nil:
 		return s.p.m.chunks.diskFailed(readErr)

@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -45,7 +44,7 @@ type Settings struct {
 	Grace log.Grace
 }
 
-// Options configure a Manager. All fields are required.
+// Options configure a Manager. All fields but Ledger are required.
 type Options struct {
 	Bucket Bucket
 	// FS and Dir hold the chunk cache, and the IDs of deleted topics until the store has their markers.
@@ -63,6 +62,7 @@ type Options struct {
 	// Now is the clock for retention and for the times in manifests.
 	Now    func() time.Time
 	Logger *slog.Logger
+	Ledger *events.Ledger // nil: events are only logged
 }
 
 // Manager runs the remote tier of one broker's replicas. Apply must be called from one goroutine; other methods are
@@ -92,14 +92,12 @@ type Manager struct {
 	mu          sync.Mutex
 	partitions  map[*Partition]bool
 	definitions map[kafka.UUID]*storedDefinition
-	deletions   map[kafka.UUID]bool // deleted topics; true once recorded in Dir
+	deletions   map[kafka.UUID]bool // deleted topics that have no marker in the store yet; true once recorded in Dir
 	kept        []log.Discarded     // deleted topics whose objects await the end of the grace period
 	probeErr    error
 	snapshotErr error
 	snapshotAt  time.Time
-	failing     int  // tasks whose last attempt failed
-	reported    bool // a failure was reported since failing was 0
-	failures    quota.LogLimiter
+	taskFailures
 }
 
 // New returns a Manager. It does not wait for the store. Call Apply before Add.
@@ -116,7 +114,8 @@ func New(o Options) *Manager {
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.image.Store(metadata.EmptyImage())
 	m.settings.Store(new(o.Settings(m.image.Load())))
-	m.pages, m.trailers = newCache[[]Entry](m, documentCacheBytes), newCache[*Trailer](m, documentCacheBytes)
+	m.pages = newCache[[]Entry](m, documentCacheBytes)
+	m.trailers = newCache[*Trailer](m, documentCacheBytes)
 	m.chunks = newChunkCache(m)
 	m.spawn(m.probe)
 	m.spawn(m.deleteTopics)
@@ -140,7 +139,7 @@ const closeTimeout = 5 * time.Second
 // Close cancels all requests to the store and waits for the background work. A system call on a hung mount cannot be
 // cancelled, so it gives up after closeTimeout. Such a goroutine fails at its next step, as after a role change.
 func (m *Manager) Close() {
-	m.mu.Lock()
+	m.mu.Lock() // so that spawn adds no goroutine once the wait has begun
 	m.cancel()
 	m.mu.Unlock()
 	done := make(chan struct{})
@@ -159,11 +158,13 @@ func (m *Manager) Close() {
 // delta is the change that led to img, or nil.
 func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	previous := m.image.Load()
+	// A delta from another base does not say what has changed since the image that this Manager last saw.
 	everything := delta == nil || delta.Base() != previous
 	if everything || len(delta.Configs) > 0 {
 		before := m.settings.Swap(new(m.o.Settings(img)))
 		m.chunks.resize()
 		if now := m.Settings(); now.Grace != before.Grace || now.Incarnation != before.Incarnation {
+			// Either decides what is done with a deletion marker, and the next check may be OrphanInterval away.
 			defer m.wakeDeletions() // after the image is stored
 		}
 	}
@@ -177,7 +178,9 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		return
 	}
 	for _, t := range previous.Topics().All() {
-		if _, ok := img.TopicByID(t.ID); !ok && img.Offset() > previous.Offset() {
+		_, exists := img.TopicByID(t.ID)
+		// An image that is not later may lack the topic only because it predates it.
+		if !exists && img.Offset() > previous.Offset() {
 			m.topicDeleted(t.ID)
 		}
 	}
@@ -201,7 +204,7 @@ func (m *Manager) probe() {
 		m.mu.Lock()
 		m.probeErr = err
 		m.mu.Unlock()
-		pause := task.finished(err, ledger.Entry{})
+		pause := task.finished(err, events.Entry{})
 		if err == nil {
 			close(m.probed)
 			return
@@ -219,8 +222,8 @@ var (
 	ErrFenced = errors.New("the remote log has a newer owner")
 )
 
-// writable returns nil if this broker may write to the store: it is active, the store has passed the probe, and no other
-// cluster is known to write there.
+// writable returns nil if this broker may write to the store: it is active, the store has passed the probe, and no
+// other cluster is known to write there.
 func (m *Manager) writable(ctx context.Context) error {
 	if !m.o.Active() {
 		return errInactive
@@ -233,6 +236,7 @@ func (m *Manager) writable(ctx context.Context) error {
 
 // awaitProbe returns nil once the store has passed the probe. It waits briefly for the first one.
 func (m *Manager) awaitProbe(ctx context.Context) error {
+	// The usual case needs no timer, and must not lose the select below to a ctx that is done.
 	select {
 	case <-m.probed:
 		return nil
@@ -270,7 +274,8 @@ type Stats struct {
 // Stats returns the current statistics.
 func (m *Manager) Stats() Stats {
 	m.mu.Lock()
-	partitions, failing := slices.Collect(maps.Keys(m.partitions)), m.failing
+	partitions := slices.Collect(maps.Keys(m.partitions))
+	failing := m.failing
 	m.mu.Unlock()
 	s := Stats{
 		Requests: m.meter.counts(), UploadedBytes: m.meter.uploaded.Load(), DownloadedBytes: m.meter.downloaded.Load(),

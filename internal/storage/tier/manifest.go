@@ -51,7 +51,8 @@ type Entry struct {
 	Version Version `json:"version,omitempty"`
 }
 
-// Lost reports whether the entry stands for records that an unclean election or an operator gave up. Consumers skip them.
+// Lost reports whether the entry stands for records that an unclean election or an operator gave up. Consumers skip
+// them.
 func (e Entry) Lost() bool { return e.Object == "" }
 
 func lostEntry(r offsetRange) Entry {
@@ -65,6 +66,12 @@ func missingEntry(r offsetRange) Entry {
 	return e
 }
 
+// isPlaceholder reports whether e is a lostEntry or a missingEntry, for which the store has no object.
+func (e Entry) isPlaceholder() bool { return e.TrailerSize == 0 }
+
+// cut reports whether e covers only a part of its object.
+func (e Entry) cut() bool { return e.Partial && !e.Lost() }
+
 func (e Entry) offsets() offsetRange { return offsetRange{e.Start, e.End} }
 
 func (e Entry) overlaps(d Damage) bool { return d.From < e.End && e.Start < d.To }
@@ -74,8 +81,8 @@ func (e Entry) damage(cause error) Damage {
 	return Damage{From: e.Start, To: e.End, Object: e.Object, Cause: cause.Error()}
 }
 
-// Discarded is an earlier remote log, whose offsets [From, To) were removed other than by retention or DeleteRecords. Its
-// objects are kept for the grace period.
+// Discarded is an earlier remote log, whose offsets [From, To) were removed other than by retention or DeleteRecords.
+// Its objects are kept for the grace period.
 type Discarded struct {
 	// Object is the name of its saved manifest.
 	Object string `json:"object"`
@@ -107,7 +114,7 @@ type Manifest struct {
 	Pages    []Entry `json:"pages,omitempty"`
 	Entries  []Entry `json:"entries,omitempty"`
 	// Epochs has the leader epochs of [LogStart, End()).
-	Epochs []epoch.Entry `json:"epochs,omitempty"`
+	Epochs []leaderepoch.Entry `json:"epochs,omitempty"`
 	// MaxEnd is the highest End() ever committed. No replica has relied on this manifest for a later offset.
 	MaxEnd int64 `json:"maxEnd"`
 	// AgreedEpoch is the latest leader epoch whose leader had this manifest as a prefix of its log, or nil if unknown.
@@ -144,22 +151,36 @@ func (m *Manifest) End() int64 {
 	return m.LogStart
 }
 
+// empty reports whether the remote log has no offsets.
+func (m *Manifest) empty() bool { return m.End() == m.LogStart }
+
+// endsPartially reports whether the last entry is Partial, so that no trailer has the producer state at End().
+func (m *Manifest) endsPartially() bool {
+	n := len(m.Entries)
+	return n > 0 && m.Entries[n-1].Partial
+}
+
+// requestAudit makes the leader list the partition's objects soon. It is for objects that become garbage without being
+// added to Pending.
+func (m *Manifest) requestAudit() { m.Collected = 0 }
+
 // Size returns the number of bytes of batches in the remote log.
 func (m *Manifest) Size() int64 { return summarize(m.Pages).Size + summarize(m.Entries).Size }
 
 // remote returns the history that the manifest describes.
 func (m *Manifest) remote() log.Remote {
-	epochs, _ := epoch.New(m.Epochs...) // validated by check
+	epochs, _ := leaderepoch.New(m.Epochs...) // validated by check
 	return log.Remote{Start: m.LogStart, End: m.End(), Epochs: epochs}
 }
 
 // check validates the manifest's invariants.
 func (m *Manifest) check() error {
-	if _, err := epoch.New(m.Epochs...); err != nil {
+	if _, err := leaderepoch.New(m.Epochs...); err != nil {
 		return err
 	}
 	all := slices.Concat(m.Pages, m.Entries)
-	if m.LogStart < 0 || len(all) > 0 && (all[0].Start > m.LogStart || all[0].End <= m.LogStart) {
+	firstHasLogStart := len(all) == 0 || all[0].offsets().contains(m.LogStart)
+	if m.LogStart < 0 || !firstHasLogStart {
 		return fmt.Errorf("the first entry does not contain the log start offset %d", m.LogStart)
 	}
 	return checkContiguous(all)
@@ -168,9 +189,11 @@ func (m *Manifest) check() error {
 func checkContiguous(entries []Entry) error {
 	for i, e := range entries {
 		if e.TrailerSize < 0 || e.TrailerSize > MaxDocumentBytes {
+			// A trailer is read into memory.
 			return fmt.Errorf("the entry for offsets %d to %d has a trailer of %d bytes", e.Start, e.End, e.TrailerSize)
 		}
-		if e.End <= e.Start || e.Size < 0 || i > 0 && e.Start != entries[i-1].End {
+		followsPrevious := i == 0 || e.Start == entries[i-1].End
+		if e.offsets().empty() || e.Size < 0 || !followsPrevious {
 			return fmt.Errorf("the entry for offsets %d to %d does not continue the log", e.Start, e.End)
 		}
 	}
@@ -189,8 +212,11 @@ func summarize(entries []Entry) Entry {
 		if i == 0 {
 			s.Start = e.Start
 		}
-		s.End, s.Size, s.Partial = e.End, s.Size+e.Size, s.Partial || e.Partial
-		s.MaxTimestamp, s.Uploaded = max(s.MaxTimestamp, e.MaxTimestamp), max(s.Uploaded, e.Uploaded)
+		s.End = e.End
+		s.Size += e.Size
+		s.Partial = s.Partial || e.Partial
+		s.MaxTimestamp = max(s.MaxTimestamp, e.MaxTimestamp)
+		s.Uploaded = max(s.Uploaded, e.Uploaded)
 	}
 	return s
 }
@@ -211,14 +237,19 @@ func (m *Manifest) find(offset int64, read pageReader) (Entry, error) {
 func (m *Manifest) next() *Manifest {
 	n := *m
 	n.Sequence++
-	n.Pages, n.Entries, n.Pending = slices.Clone(m.Pages), slices.Clone(m.Entries), slices.Clone(m.Pending)
-	n.Damaged, n.Discarded = slices.Clone(m.Damaged), slices.Clone(m.Discarded)
+	// Epochs and Producers can be shared, because they are replaced and never changed in place.
+	n.Pages = slices.Clone(m.Pages)
+	n.Entries = slices.Clone(m.Entries)
+	n.Pending = slices.Clone(m.Pending)
+	n.Damaged = slices.Clone(m.Damaged)
+	n.Discarded = slices.Clone(m.Discarded)
 	return &n
 }
 
 // add appends an entry that starts at End(). epochs is the leader's epoch cache.
-func (m *Manifest) add(e Entry, epochs epoch.Cache) {
-	m.Entries, m.Producers = append(m.Entries, e), nil
+func (m *Manifest) add(e Entry, epochs leaderepoch.Cache) {
+	m.Entries = append(m.Entries, e)
+	m.Producers = nil // it was the state at the previous end
 	m.Epochs = epochs.Range(m.LogStart, e.End).Entries()
 }
 
@@ -226,14 +257,16 @@ func (m *Manifest) add(e Entry, epochs epoch.Cache) {
 func (m *Manifest) page(n int, name string) {
 	summary := summarize(m.Entries[:n])
 	summary.Object = name
-	m.Pages, m.Entries = append(m.Pages, summary), slices.Clone(m.Entries[n:])
+	m.Pages = append(m.Pages, summary)
+	m.Entries = slices.Clone(m.Entries[n:])
 }
 
 // release schedules the objects of entries for deletion at due.
 func (m *Manifest) release(due int64, entries ...Entry) {
 	for _, e := range entries {
 		if len(m.Pending) >= maxPending {
-			m.Collected = 0
+			// Every commit writes the whole list, so it must stay small. The audit finds the rest as orphans.
+			m.requestAudit()
 			return
 		}
 		if !e.Lost() {
@@ -248,32 +281,44 @@ func (m *Manifest) expire(start, due int64, read pageReader) {
 	if start <= m.LogStart {
 		return
 	}
+	m.expirePages(start, due, read)
+	kept := entriesFrom(m.Entries, start)
+	m.release(due, m.Entries[:len(m.Entries)-len(kept)]...)
+	m.Entries = kept
+	m.LogStart = start
+	m.trim()
+}
+
+// expirePages is the part of expire that concerns the pages.
+func (m *Manifest) expirePages(start, due int64, read pageReader) {
 	for len(m.Pages) > 0 && m.Pages[0].Start < start {
 		page := m.Pages[0]
-		if page.End <= start && len(m.Pending) >= maxPending {
-			m.Pages, m.Collected = m.Pages[1:], 0
+		whollyExpired := page.End <= start
+		if whollyExpired && len(m.Pending) >= maxPending {
+			// None of its objects could be added to Pending, so reading the page would be of no use.
+			m.Pages = m.Pages[1:]
+			m.requestAudit()
 			continue
 		}
 		entries, err := read(page)
-		if err != nil && page.End > start {
-			break
-		} else if err != nil {
-			m.Collected = 0
+		if err != nil {
+			if !whollyExpired {
+				return // it still has live records, so it stays as it is
+			}
+			// An unreadable page must not hold up retention or DeleteRecords.
+			m.requestAudit()
 		}
 		kept := entriesFrom(entries, start)
 		m.release(due, entries[:len(entries)-len(kept)]...)
 		if len(kept) > 0 {
+			// The page object is immutable. Its summary starts later, which makes readers skip the expired entries.
 			m.Pages[0] = summarize(kept)
 			m.Pages[0].Object = page.Object
-			break
+			return
 		}
 		m.release(due, page)
 		m.Pages = m.Pages[1:]
 	}
-	kept := entriesFrom(m.Entries, start)
-	m.release(due, m.Entries[:len(m.Entries)-len(kept)]...)
-	m.Entries, m.LogStart = kept, start
-	m.trim()
 }
 
 // trim drops the epochs, the damage and the producer state that belong to no entry any more.
@@ -293,9 +338,11 @@ func (m *Manifest) truncate(end, due int64, read pageReader) error {
 		page := m.Pages[n-1]
 		m.Pages = m.Pages[:n-1]
 		if page.Start >= end {
-			m.Collected = 0
+			// Nothing of the page stays, so it is not read. The audit finds it and its objects.
+			m.requestAudit()
 			continue
 		}
+		// A page is immutable, so the entries of the one that contains end move back into the manifest.
 		entries, err := read(page)
 		if err != nil {
 			return err
@@ -303,13 +350,15 @@ func (m *Manifest) truncate(end, due int64, read pageReader) error {
 		m.release(due, page)
 		m.Entries = slices.Concat(entries, m.Entries)
 	}
-	n := len(m.Entries) - len(entriesFrom(m.Entries, end))
-	if n < len(m.Entries) && m.Entries[n].Start < end {
-		m.Entries[n].End, m.Entries[n].Partial = end, true
-		n++
+	kept := len(m.Entries) - len(entriesFrom(m.Entries, end))
+	endsInsideEntry := kept < len(m.Entries) && m.Entries[kept].Start < end
+	if endsInsideEntry {
+		m.Entries[kept].End = end
+		m.Entries[kept].Partial = true
+		kept++
 	}
-	m.release(due, m.Entries[n:]...)
-	m.Entries = m.Entries[:n]
+	m.release(due, m.Entries[kept:]...)
+	m.Entries = m.Entries[:kept]
 	m.trim()
 	return nil
 }
@@ -317,47 +366,23 @@ func (m *Manifest) truncate(end, due int64, read pageReader) error {
 // clear removes all entries and restarts the remote log at start.
 func (m *Manifest) clear(start, due int64) {
 	if len(m.Pages) > 0 {
-		m.Collected = 0
+		m.requestAudit() // which finds the pages and their objects, so that they need not be read here
 	}
 	m.release(due, m.Entries...)
-	m.LogStart, m.Pages, m.Entries, m.Epochs, m.Producers, m.Damaged = start, nil, nil, nil, nil, nil
-}
-
-// history is the part of a leader's log that a manifest must agree with.
-type history struct {
-	logStart, localStart, end int64
-	epochs                    epoch.Cache
-}
-
-func historyOf(v *log.View) history {
-	return history{v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs}
-}
-
-// behind reports whether the log is a strict prefix of the remote log of m.
-func (h history) behind(m *Manifest) bool {
-	r := m.remote()
-	common, ok := r.CommonEnd(h.epochs, h.end)
-	return h.end < r.End && (h.end == h.logStart || h.end <= r.Start && !h.newerThan(m) || ok && common == h.end)
-}
-
-// newerThan reports whether the log has a record of a later leader epoch than any in the history of m. That is the only
-// sign of a different history if the log ends below the remote log.
-func (h history) newerThan(m *Manifest) bool {
-	var known []int32
-	if m.AgreedEpoch != nil {
-		known = append(known, *m.AgreedEpoch)
-	}
-	if n := len(m.Epochs); n > 0 {
-		known = append(known, m.Epochs[n-1].Epoch)
-	}
-	last, ok := h.epochs.ForOffset(h.end - 1)
-	return ok && len(known) > 0 && last > slices.Max(known)
+	m.LogStart = start
+	m.Pages = nil
+	m.Entries = nil
+	m.Epochs = nil
+	m.Producers = nil
+	m.Damaged = nil
 }
 
 // offsetRange is the offsets [from, to).
 type offsetRange struct{ from, to int64 }
 
 func (r offsetRange) empty() bool { return r.to <= r.from }
+
+func (r offsetRange) contains(offset int64) bool { return r.from <= offset && offset < r.to }
 
 func (r offsetRange) intersect(other offsetRange) offsetRange {
 	return offsetRange{max(r.from, other.from), min(r.to, other.to)}
@@ -371,17 +396,21 @@ func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, ga
 	common, ok := m.remote().CommonEnd(h.epochs, h.end)
 	switch {
 	case !ok || common <= h.logStart:
+		// The two have no record in common that the leader still retains.
 		m.clear(h.logStart, due)
 	case m.KeepLocal && m.LogStart > h.logStart:
-		// Another writer has expired records that this log retains. The entries are found again in the gap, or uploaded.
+		// Another writer has expired records that this log retains. The entries are found again in the gap, or
+		// uploaded.
 		m.clear(h.logStart, due)
 	case common < m.End():
+		// The histories diverge at common. The caller has checked that the leader's may win.
 		if err := m.truncate(common, due, read); err != nil {
 			return removed, gap, err
 		}
 	}
 	// Raising the log start offset over the gap would delete the intact records below it.
-	if gap = (offsetRange{m.End(), h.localStart}); !gap.empty() {
+	gap = offsetRange{m.End(), h.localStart}
+	if !gap.empty() {
 		m.add(lostEntry(gap), h.epochs)
 	}
 	return removed, gap, nil
@@ -393,28 +422,27 @@ func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, ga
 func (m *Manifest) retainedStart(
 	limit Retention, nowMs int64, tail []Entry, tailSize int64, read pageReader,
 ) (int64, error) {
-	start, size := m.LogStart, m.Size()+tailSize
+	start := m.LogStart
+	size := m.Size() + tailSize
 	// drop advances start over the entries that have expired, and reports whether all have.
 	drop := func(entries ...Entry) bool {
 		for _, e := range entries {
-			age := nowMs - e.MaxTimestamp
-			if e.MaxTimestamp < 0 {
-				age = nowMs - e.Uploaded
-			}
-			if (limit.Bytes < 0 || size-e.Size < limit.Bytes) && (limit.Ms < 0 || age <= limit.Ms) {
+			if !limit.expires(e, size, nowMs) {
 				return false
 			}
-			start, size = e.End, size-e.Size
+			start = e.End
+			size -= e.Size
 		}
 		return true
 	}
-	if limit.Ms < 0 && (limit.Bytes < 0 || size < limit.Bytes) {
-		return start, nil
+	withinSize := limit.Bytes < 0 || size < limit.Bytes
+	if limit.Ms < 0 && withinSize {
+		return start, nil // nothing can expire, so no page needs to be read
 	}
 	for _, page := range m.Pages {
 		entries, err := read(page)
 		if err != nil {
-			entries = []Entry{page}
+			entries = []Entry{page} // its summary has the total size and the latest timestamp
 		}
 		if !drop(entries...) {
 			return start, err
@@ -424,4 +452,16 @@ func (m *Manifest) retainedStart(
 		drop(tail...)
 	}
 	return start, nil
+}
+
+// expires reports whether e, the oldest entry of a log of logSize bytes, breaches either limit.
+func (r Retention) expires(e Entry, logSize, nowMs int64) bool {
+	age := nowMs - e.MaxTimestamp
+	if e.MaxTimestamp < 0 {
+		age = nowMs - e.Uploaded // no record has a timestamp
+	}
+	tooOld := r.Ms >= 0 && age > r.Ms
+	// As in Kafka, a segment goes only if the rest of the log still has retention.bytes.
+	tooLarge := r.Bytes >= 0 && logSize-e.Size >= r.Bytes
+	return tooOld || tooLarge
 }

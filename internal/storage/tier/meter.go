@@ -72,10 +72,13 @@ func (m *meter) begin(ctx context.Context, op operation, bytes int64) *request {
 func (r *request) result(err error) error {
 	switch cause := context.Cause(r.ctx); {
 	case err == nil, err == io.EOF, errors.Is(err, ErrNotFound), errors.Is(err, ErrConflict):
+		// These are responses of a store that works.
 		return err
 	case errors.Is(cause, context.Canceled):
+		// The caller has given up, as at a role change. Whatever error the store made of that is no failure.
 		return cause
 	case cause != nil:
+		// A deadline has passed, and the store's error may only say that the request was cancelled.
 		err = fmt.Errorf("%w: %s", errTimeout, err.Error())
 	}
 	r.m.failed[r.op].Add(1)
@@ -123,6 +126,7 @@ func (m *meter) GetRange(ctx context.Context, key string, position, length int64
 	r := m.begin(ctx, opGetRange, length)
 	body, err := m.store.GetRange(r.ctx, key, position, length)
 	if err != nil {
+		// There is no body whose Close would end the request.
 		defer r.end()
 		return nil, r.result(err)
 	}
@@ -163,13 +167,14 @@ func (m *meter) List(ctx context.Context, prefix string, visit func(Object) erro
 	defer r.end()
 	var stopped error
 	err := m.store.List(r.ctx, prefix, func(o Object) error {
+		// The time that visit takes is not the store's.
 		r.timer.Stop()
 		defer r.timer.Reset(requestTimeout)
 		stopped = visit(o)
 		return stopped
 	})
 	if stopped != nil {
-		return stopped
+		return stopped // the caller's own error does not count as a failed request
 	}
 	return r.result(err)
 }

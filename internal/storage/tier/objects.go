@@ -68,7 +68,7 @@ func (l listing) check(e Entry, key string) error {
 type foundObject struct {
 	Entry
 	uploader      int32
-	epochs        epoch.Cache
+	epochs        leaderepoch.Cache
 	maxProducerID int64
 }
 
@@ -90,24 +90,29 @@ func (b Bucket) readObjects(
 	return found, nil
 }
 
-func (b Bucket) readObject(ctx context.Context, p kafka.TopicIDPartition, s segmentName, o Object) (foundObject, error) {
+func (b Bucket) readObject(
+	ctx context.Context, p kafka.TopicIDPartition, s segmentName, o Object,
+) (foundObject, error) {
 	var footer bytes.Buffer
 	if err := b.copyRange(ctx, &footer, o.Key, max(o.Size-footerSize, 0), footerSize); err != nil {
 		return foundObject{}, err
 	}
 	found := foundObject{Entry: Entry{Object: s.name, MaxTimestamp: -1}, uploader: s.uploader, maxProducerID: -1}
 	var err error
-	if found.Size, found.TrailerSize, err = splitObject(footer.Bytes(), o.Size); err != nil {
+	found.Size, found.TrailerSize, err = splitObject(footer.Bytes(), o.Size)
+	if err != nil {
 		return found, err
 	}
 	t, err := b.Trailer(ctx, p, found.Entry)
 	if err != nil {
 		return found, err
 	}
-	if found.epochs, err = epoch.New(t.Epochs...); err != nil || t.Start != s.start || t.End <= t.Start {
+	found.epochs, err = leaderepoch.New(t.Epochs...)
+	if err != nil || t.Start != s.start || t.End <= t.Start {
 		return found, fmt.Errorf("%s: %w: its trailer does not match its name", o.Key, ErrCorrupt)
 	}
-	found.Start, found.End, found.Uploaded = t.Start, t.End, o.Modified.UnixMilli()
+	found.Start, found.End = t.Start, t.End
+	found.Uploaded = o.Modified.UnixMilli()
 	for _, c := range t.Chunks {
 		found.MaxTimestamp = max(found.MaxTimestamp, c.MaxTimestamp)
 	}
@@ -150,8 +155,41 @@ func (o foundObject) epochAt(offset int64) int32 {
 //
 // It works backwards, because a later object shows where the history before it ended: after a truncation, the objects
 // of the replaced history continue beyond that offset.
-func chain(objects []foundObject, r offsetRange, known epoch.Cache) (entries []foundObject) {
-	// objects is sorted by Start. reach[i] is the highest End among the first i+1, which bounds each search.
+func chain(objects []foundObject, r offsetRange, known leaderepoch.Cache) (entries []foundObject) {
+	candidates := newCandidates(objects, known)
+	laterEpoch := int32(math.MaxInt32) // the leader epoch that follows the offsets still to be covered
+	for end := r.to; end > r.from; {
+		best, bestEnd := candidates.best(offsetRange{r.from, end}, laterEpoch)
+		if bestEnd < end {
+			entries = append(entries, foundObject{Entry: lostEntry(offsetRange{bestEnd, end})})
+		}
+		if best == nil {
+			break
+		}
+		chosen := *best
+		chosen.Partial = bestEnd < chosen.End || chosen.Start < r.from
+		chosen.Start = max(chosen.Start, r.from)
+		chosen.End = bestEnd
+		entries = append(entries, chosen)
+		// An object of a compacted log may have no epoch at its start. The previous bound then still holds.
+		if first := chosen.epochAt(chosen.Start); first >= 0 {
+			laterEpoch = first
+		}
+		end = chosen.Start
+	}
+	slices.Reverse(entries)
+	return entries
+}
+
+// candidates are the objects among which chain chooses.
+type candidates struct {
+	objects []foundObject // sorted by Start
+	// reach[i] is the highest End among the first i+1 objects, which bounds each search.
+	reach []int64
+	known leaderepoch.Cache
+}
+
+func newCandidates(objects []foundObject, known leaderepoch.Cache) candidates {
 	reach := make([]int64, len(objects))
 	for i, o := range objects {
 		reach[i] = o.End
@@ -159,38 +197,34 @@ func chain(objects []foundObject, r offsetRange, known epoch.Cache) (entries []f
 			reach[i] = max(reach[i], reach[i-1])
 		}
 	}
-	laterEpoch := int32(math.MaxInt32) // epochs never decrease along a log (P1)
-	for at := r.to; at > r.from; {
-		best, bestEnd := -1, r.from
-		i := sort.Search(len(objects), func(i int) bool { return objects[i].Start >= at }) - 1
-		for ; i >= 0 && reach[i] >= bestEnd; i-- {
-			o, end := objects[i], min(objects[i].End, at)
-			want, isKnown := known.ForOffset(end - 1)
-			otherHistory := o.epochAt(end-1) > laterEpoch || (isKnown && o.epochAt(end-1) != want)
-			if otherHistory || end <= r.from || end < bestEnd {
-				continue
-			}
-			if best < 0 || end > bestEnd || uploadedLater(o, objects[best]) {
-				best, bestEnd = i, end
-			}
+	return candidates{objects: objects, reach: reach, known: known}
+}
+
+// best returns the object that comes closest to the end of r, and the offset up to which it covers r. Its records there
+// have at most laterEpoch. Without such an object, it returns nil and r.from.
+func (c candidates) best(r offsetRange, laterEpoch int32) (best *foundObject, bestEnd int64) {
+	bestEnd = r.from
+	startingBelowEnd := sort.Search(len(c.objects), func(i int) bool { return c.objects[i].Start >= r.to })
+	for i := startingBelowEnd - 1; i >= 0 && c.reach[i] >= bestEnd; i-- {
+		object := &c.objects[i]
+		end := min(object.End, r.to)
+		if end <= r.from || end < bestEnd {
+			continue
 		}
-		if bestEnd < at {
-			entries = append(entries, foundObject{Entry: lostEntry(offsetRange{bestEnd, at})})
+		epoch := object.epochAt(end - 1)
+		wanted, isKnown := c.known.ForOffset(end - 1)
+		contradictsLog := isKnown && epoch != wanted
+		// Epochs never decrease along a log (P1), so records of a higher one cannot precede those already chosen.
+		otherHistory := contradictsLog || epoch > laterEpoch
+		if otherHistory {
+			continue
 		}
-		if best < 0 {
-			break
+		if best == nil || end > bestEnd || uploadedLater(*object, *best) {
+			best = object
+			bestEnd = end
 		}
-		o := objects[best]
-		o.Partial = bestEnd < o.End || o.Start < r.from
-		o.Start, o.End = max(o.Start, r.from), bestEnd
-		entries = append(entries, o)
-		if first := o.epochAt(o.Start); first >= 0 {
-			laterEpoch = first
-		}
-		at = o.Start
 	}
-	slices.Reverse(entries)
-	return entries
+	return best, bestEnd
 }
 
 // uploadedLater orders two objects with the same offsets. The later one has replaced the other, if they differ at all.
@@ -213,15 +247,18 @@ func (m *Manifest) extend(entries []foundObject) {
 		if o.Lost() {
 			o.Entry = missingEntry(o.offsets())
 		}
-		m.Entries, m.Producers = append(m.Entries, o.Entry), nil
+		m.Entries = append(m.Entries, o.Entry)
+		m.Producers = nil // it was the state at the previous end
 		m.MaxProducerID = max(m.MaxProducerID, o.maxProducerID)
 		for _, e := range o.epochs.Range(o.Start, o.End).Entries() {
+			// An epoch that spans several objects is in each trailer, and keeps the start offset of the first.
 			if last, ok := epochs.Latest(); !ok || e.Epoch > last.Epoch {
 				epochs, _, _ = epochs.Assign(e.Epoch, e.StartOffset) // validated by readObject
 			}
 		}
 	}
-	m.Epochs, m.MaxEnd = epochs.Entries(), max(m.MaxEnd, m.End())
+	m.Epochs = epochs.Entries()
+	m.MaxEnd = max(m.MaxEnd, m.End())
 }
 
 // rebuildManifest returns a manifest of the listed segment objects, whose entries are not in pages yet. It starts at
@@ -231,6 +268,7 @@ func (b Bucket) rebuildManifest(
 ) (*Manifest, error) {
 	m := &Manifest{Sequence: 1, LogStart: max(logStart, 0), MaxProducerID: -1}
 	for i, s := range listed.segments() {
+		// The latest uploader had claimed the lost manifest, and the leaders before it must stay fenced.
 		m.Owner.LeaderEpoch = max(m.Owner.LeaderEpoch, s.uploader)
 		if i == 0 && logStart < 0 {
 			m.LogStart = s.start
@@ -242,9 +280,10 @@ func (b Bucket) rebuildManifest(
 	if err != nil {
 		return nil, err
 	}
+	// Expired objects stay in the store for a while, and must not bring their records back.
 	objects = slices.DeleteFunc(objects, func(o foundObject) bool { return o.End <= m.LogStart })
 	if len(objects) > 0 {
-		m.extend(chain(objects, offsetRange{m.LogStart, lastOf(objects).End}, epoch.Cache{}))
+		m.extend(chain(objects, offsetRange{m.LogStart, lastOf(objects).End}, leaderepoch.Cache{}))
 	}
 	return m, nil
 }
@@ -258,7 +297,7 @@ func (b Bucket) extendByLaterObjects(
 	if err != nil || len(later) == 0 {
 		return false, err
 	}
-	m.extend(chain(later, offsetRange{m.End(), lastOf(later).End}, epoch.Cache{}))
+	m.extend(chain(later, offsetRange{m.End(), lastOf(later).End}, leaderepoch.Cache{}))
 	return true, nil
 }
 
@@ -297,7 +336,8 @@ func (b Bucket) contents(ctx context.Context, p kafka.TopicIDPartition, m *Manif
 		} else if err != nil {
 			return c, err
 		}
-		c.entries, c.objects[page.Object] = append(c.entries, entries...), true
+		c.entries = append(c.entries, entries...)
+		c.objects[page.Object] = true
 	}
 	c.entries = append(c.entries, m.Entries...)
 	for _, e := range c.entries {
@@ -308,10 +348,12 @@ func (b Bucket) contents(ctx context.Context, p kafka.TopicIDPartition, m *Manif
 
 // mayReference reports whether an object is referenced, or may be by a page that cannot be read.
 func (c contents) mayReference(name string) bool {
-	start, _, ok := parseObjectName(name)
-	return c.objects[name] || (ok && slices.ContainsFunc(c.unreadable, func(page Damage) bool {
-		return page.From <= start && start < page.To
-	}))
+	if c.objects[name] {
+		return true
+	}
+	start, _, parsed := parseObjectName(name)
+	mayBeIn := func(page Damage) bool { return page.From <= start && start < page.To }
+	return parsed && slices.ContainsFunc(c.unreadable, mayBeIn)
 }
 
 // listedDamage returns the unreadable pages, and the entries whose objects the listing lacks or has with another size.
@@ -337,6 +379,7 @@ func SavedObjects(ctx context.Context, store Store, name string) ([]Entry, error
 	for _, page := range saved.Pages {
 		var entries []Entry
 		if _, err := b.Read(ctx, page.Object, &entries); damaged(err) {
+			// The other pages are still of use, and the caller learns of the gap when it reads this entry.
 			entries = []Entry{missingEntry(page.offsets())}
 		} else if err != nil {
 			return nil, err

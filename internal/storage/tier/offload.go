@@ -35,6 +35,7 @@ func (w *worker) offload(m *Manifest, end int64) error {
 	}
 }
 
+// offloadOldest is offload for the first local segment. It deletes nothing unless that ends at or below limit.
 func (w *worker) offloadOldest(m *Manifest, limit int64) (deleted bool, err error) {
 	if err := w.m.uploads.acquire(w.ctx); err != nil {
 		return false, err
@@ -49,14 +50,16 @@ func (w *worker) offloadOldest(m *Manifest, limit int64) (deleted bool, err erro
 	// Leader epochs that differ are normal until a new leader has claimed the manifest, and need no download to tell.
 	common, agrees := m.remote().CommonEnd(v.Epochs, v.HighWatermark)
 	uploaded := agrees && m.LogStart <= v.LogStartOffset && segment.to <= common
-	if segment.empty() || segment.to > limit || !uploaded {
+	due := !segment.empty() && segment.to <= limit
+	if !due || !uploaded {
 		return false, nil
 	}
 	// Another cluster could delete the objects at any time.
 	if err := w.m.writable(w.ctx); err != nil {
 		return false, err
 	}
-	disposal, err := w.verifySegment(comparison{w.ctx, w.m.bucket, w.id, m, v, true}, segment)
+	c := comparison{ctx: w.ctx, bucket: w.m.bucket, id: w.id, manifest: m, local: v, depth: checkObjects}
+	disposal, err := w.compareSegment(c, segment)
 	if err != nil {
 		return false, err
 	}
@@ -69,20 +72,23 @@ func (w *worker) offloadOldest(m *Manifest, limit int64) (deleted bool, err erro
 	return err == nil, err
 }
 
-// verifySegment compares a local segment with the remote log, and returns how it may be removed.
-func (w *worker) verifySegment(c comparison, segment offsetRange) (log.Disposal, error) {
+// compareSegment compares a local segment with the remote log, and returns how it may be removed.
+func (w *worker) compareSegment(c comparison, segment offsetRange) (log.Disposal, error) {
 	disposal := log.Delete
 	for from := segment.from; ; {
 		err := c.run(from, segment.to)
 		damage, isDamage := errors.AsType[*Damage](err)
+		givenUp := isDamage && damage.Object == ""
 		switch {
-		case isDamage && damage.Object == "" && w.role.Duty == Following:
-			// An unclean election or an operator gave these offsets up. Only a leader could upload them again, and waiting
-			// for that would fill the disk.
-			disposal, from = log.Discard, damage.To
+		case givenUp && w.role.Duty == Following:
+			// An unclean election or an operator gave these offsets up. Only a leader could upload them again, and
+			// waiting for that would fill the disk.
+			disposal = log.Discard
+			from = damage.To
 		case isDamage:
 			return disposal, fmt.Errorf("the local copy is kept, because the remote one is damaged: %w", err)
 		case inconclusive(err):
+			// The remote copy is not the damaged one, so the local one is.
 			return disposal, w.localError(err)
 		default:
 			return disposal, err
@@ -90,8 +96,8 @@ func (w *worker) verifySegment(c comparison, segment offsetRange) (log.Disposal,
 	}
 }
 
-// offloadOrMend applies local retention on a leader. It uploads again what the remote log turns out to lack.
-func (w *worker) offloadOrMend() error {
+// offloadOrRepair applies local retention on a leader. It uploads again what the remote log turns out to lack.
+func (w *worker) offloadOrRepair() error {
 	end, due, err := w.localRetentionEnd()
 	if err != nil || !due {
 		return err
@@ -100,10 +106,11 @@ func (w *worker) offloadOrMend() error {
 		err := w.offload(w.owned, end)
 		damage, ok := errors.AsType[*Damage](err)
 		if !ok || damage.From <= attempted {
+			// If the same damage is found again, the repair has not helped, and another would loop for ever.
 			return err
 		}
 		attempted = damage.From
-		if err := w.mend(w.owned.next(), []Damage{*damage}); err != nil {
+		if err := w.repair(w.owned.next(), []Damage{*damage}); err != nil {
 			return err
 		}
 	}
@@ -112,7 +119,7 @@ func (w *worker) offloadOrMend() error {
 // follow deletes the local segments that are due and uploaded. It reads the manifest only if there are any, or if the
 // log has lost the epochs of its remote records.
 func (w *worker) follow() error {
-	h, err := w.history()
+	local, err := w.history()
 	if err != nil {
 		return err
 	}
@@ -120,8 +127,8 @@ func (w *worker) follow() error {
 	if err != nil {
 		return err
 	}
-	_, epochsKnown := h.epochs.ForOffset(h.logStart)
-	epochsLost := !epochsKnown && h.logStart < h.localStart
+	_, epochsKnown := local.epochs.ForOffset(local.logStart)
+	epochsLost := !epochsKnown && local.hasRemoteRecords()
 	if !due && !epochsLost {
 		return nil
 	}

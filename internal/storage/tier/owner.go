@@ -40,18 +40,22 @@ type Identity struct {
 	Previous *Writer
 }
 
-// succeeds reports whether earlier can be a past process of this broker in this cluster. With exact, it must be the
-// very last one.
-func (id Identity) succeeds(earlier Writer, exact bool) bool {
+// succeeds reports whether earlier can be a past process of the broker with the given identity, in its cluster.
+func (o *clusterOwner) succeeds(id Identity, earlier Writer) bool {
 	switch {
 	case id.Previous != nil && earlier.Process == id.Previous.Process:
+		// This is a plain restart.
 		return true
-	case exact:
+	case len(o.Refused) > 0:
+		// Once a copy of the cluster is known to exist, its broker epochs may overtake the original's, and prove
+		// nothing.
 		return false
 	case id.Previous != nil:
 		// The processes in between did not reach the store. Any later registration would be in the metadata.
 		return earlier.BrokerEpoch < id.Previous.BrokerEpoch
 	}
+	// The metadata has no earlier registration, as after a quorum recovery. A cluster that lost its disks has none
+	// either, but its broker epochs start again at the bottom.
 	return earlier.BrokerEpoch < id.BrokerEpoch
 }
 
@@ -89,35 +93,39 @@ func secondWriter(format string, args ...any) error {
 	return &SecondWriterError{fmt.Sprintf(format, args...)}
 }
 
-// admit decides whether a process of the given incarnation may write, and records the decision in o. signed is the entry
-// that the process has written in this incarnation, or nil. changed reports that o must be stored first.
+// admit decides whether a process of the given incarnation may write, and records the decision in o. signed is the
+// entry that the process has written in this incarnation, or nil. changed reports that o must be stored first.
 func (o *clusterOwner) admit(id Identity, incarnation int64, signed *Writer) (changed bool, verdict error) {
 	if o.Incarnation > incarnation {
+		// A restore or `stele tier resolve` has given the store to another cluster.
 		return false, secondWriter("the store was taken over by a cluster of incarnation %d, and this one has "+
 			"remote.log.storage.incarnation=%d; stop this cluster", o.Incarnation, incarnation)
 	}
 	if o.Incarnation < incarnation {
-		*o, changed = clusterOwner{Incarnation: incarnation}, true // the document was lost, or is an old copy
+		// The document was lost, or is an old copy. What it says about an earlier incarnation no longer applies.
+		*o = clusterOwner{Incarnation: incarnation}
+		changed = true
 	}
 	if len(o.Rivals) == 2 {
 		return false, o.rivalry()
 	}
 	last, known := o.Writers[id.Broker]
-	// Once a copy of the cluster is known to exist, its broker epochs may overtake the original's, and prove nothing.
-	exact := len(o.Refused) > 0
 	switch {
 	case known && last.Process == id.Process:
+		// This process has signed already, and is checking again.
 		return changed, nil
 	case known && signed != nil && last.BrokerEpoch > signed.BrokerEpoch:
 		// Another process has taken this one's place, but the controller still has this one registered.
 		o.Rivals = []Writer{*signed, last}
 		return true, o.rivalry()
-	case known && signed == nil && !id.succeeds(last, exact):
+	case known && signed == nil && !o.succeeds(id, last):
+		// Another cluster has written under this broker ID. It keeps the store, and learns of this one from Refused.
 		refusal := secondWriter("the store was last written by %s, which this cluster does not know: this cluster "+
 			"was rolled back, emptied or copied, or a copy of it has run; stop the other one if it still runs, and %s",
 			last, resolveAdvice)
 		return o.refuse(id.Writer), refusal
 	}
+	// This process is the broker's first or a restart, or the document has lost its signature.
 	if o.Writers == nil {
 		o.Writers = map[int32]Writer{}
 	}
@@ -240,7 +248,7 @@ func (m *Manager) admitted(ctx context.Context, maxAge time.Duration) error {
 		last := m.admission.current()
 		switch {
 		case last.at.IsZero() || last.incarnation != m.Settings().Incarnation:
-			return false, nil
+			return false, nil // nothing was checked yet in this incarnation
 		case last.failure != nil:
 			return time.Since(last.at) < failureLifetime, last.failure
 		}
@@ -254,6 +262,7 @@ func (m *Manager) admitted(ctx context.Context, maxAge time.Duration) error {
 	}
 	if known, err := result(); known {
 		m.admission.turn.release()
+		// The caller that had the turn before has just checked.
 		return err
 	}
 	// The check outlives this caller, whose deadline may be short, because others wait for it.
@@ -278,13 +287,14 @@ func (m *Manager) checkOwner() error {
 	before := m.admission.current()
 	check := before
 	if incarnation := m.Settings().Incarnation; incarnation != before.incarnation {
-		check = ownerCheck{incarnation: incarnation}
+		check = ownerCheck{incarnation: incarnation} // a signature in an earlier incarnation no longer counts
 	}
-	for check.failure = ErrConflict; errors.Is(check.failure, ErrConflict); {
+	check.failure = m.signOwner(&check)
+	for errors.Is(check.failure, ErrConflict) { // another broker has signed at the same time
 		check.failure = m.signOwner(&check)
 	}
 	if errors.Is(check.failure, errInactive) {
-		return errInactive
+		return errInactive // not published, because it says nothing about the store
 	}
 	check.at = time.Now()
 	m.admission.mu.Lock()
@@ -293,8 +303,11 @@ func (m *Manager) checkOwner() error {
 	if check.failure != nil {
 		return check.failure
 	}
+	// The check is repeated every interval, so only a change is an event.
 	if conflict := check.conflict(); conflict != "" && conflict != before.conflict() {
-		ledger.Record(m.o.Logger, ledger.Entry{Reason: ledger.SecondWriter, Cause: conflict, Info: ledger.TierInfo{}})
+		m.o.Ledger.Record(m.o.Logger, events.Entry{
+			Reason: events.SecondWriter, Cause: conflict, Info: events.TierInfo{},
+		})
 	}
 	return check.verdict
 }
@@ -321,6 +334,7 @@ func (m *Manager) signOwner(check *ownerCheck) error {
 	if verdict == nil && check.signed == nil {
 		check.signed = new(owner.Writers[id.Broker])
 		if hadWriter && last.Process != id.Process {
+			// The replaced process may still be running, if this one is its copy; see mayDelete.
 			check.replacedAt = time.Now()
 		}
 	}
@@ -352,5 +366,6 @@ func (m *Manager) mayDelete(ctx context.Context) error {
 	if !replacedAt.IsZero() && time.Since(replacedAt) < 3*m.o.Interval {
 		return errNewWriter
 	}
+	// A deletion cannot be undone, so it does not rely on an earlier check.
 	return m.admitted(ctx, 0)
 }

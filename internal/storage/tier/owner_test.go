@@ -15,10 +15,12 @@ func TestOnlyASuccessorOfTheLastWriterIsAdmitted(t *testing.T) {
 		self, previous, signed *Writer
 		copyIsKnown, admitted  bool
 	}{
-		"a restart":                              {self: process(2, 60), previous: last, admitted: true},
-		"a restart that missed the store":        {self: process(3, 70), previous: process(2, 60), admitted: true},
-		"a restart after a quorum recovery":      {self: process(2, 1e9), admitted: true},
-		"a restart while a copy is known":        {self: process(2, 60), previous: last, copyIsKnown: true, admitted: true},
+		"a restart":                         {self: process(2, 60), previous: last, admitted: true},
+		"a restart that missed the store":   {self: process(3, 70), previous: process(2, 60), admitted: true},
+		"a restart after a quorum recovery": {self: process(2, 1e9), admitted: true},
+		"a restart while a copy is known": {
+			self: process(2, 60), previous: last, copyIsKnown: true, admitted: true,
+		},
 		"an old copy of the document":            {self: process(2, 60), signed: process(2, 60), admitted: true},
 		"a rollback":                             {self: process(2, 40), previous: process(0, 10)},
 		"a rollback that has caught up":          {self: process(2, 90), previous: process(0, 10)},

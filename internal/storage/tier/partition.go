@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -33,7 +32,8 @@ const (
 	Leading               // uploads segments and applies retention
 )
 
-// Role is a replica's duty in a leader epoch.
+// Role is a replica's duty in a leader epoch. It is a view of the replica's role in package partitionstate, which
+// decides all transitions; package replica derives it in tierRole.
 type Role struct {
 	Duty        Duty
 	LeaderEpoch int32
@@ -77,9 +77,7 @@ type Partition struct {
 	failure   error    // of the last round
 	problem   *Problem // the conflict or damage that the rounds have met since the last successful one
 	suspects  []Damage // see suspect
-	// chunkEnds has the end offsets of recently finished chunks, which identify sequential readers.
-	chunkEnds [16]int64
-	nextEnd   int
+	chunkEnds recentEnds
 }
 
 // Add starts the background work for a replica. The caller must call Remove when the replica stops.
@@ -128,6 +126,7 @@ func (p *Partition) Configure(c TopicConfig) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if c.Enabled != p.config.Enabled || c.CopyDisabled != p.config.CopyDisabled {
+		// A round can upload a backlog for a long time, and must not go on under the previous setting.
 		p.interrupt()
 	}
 	p.config = c
@@ -140,115 +139,11 @@ func (p *Partition) topicConfig() TopicConfig {
 	return p.config
 }
 
-// worker is the state of a partition's goroutine.
-type worker struct {
-	*Partition
-	ctx     context.Context // of the current round
-	role    Role
-	enabled bool
-	// owned and version are the manifest that this leader committed last. owned is nil until it has claimed it, and
-	// after a write with an unknown outcome.
-	owned   *Manifest
-	version Version
-	// electedAt is when the replica began to wait as Elected.
-	electedAt time.Time
-	// fencedAt is when this leader first found a later owner in the manifest, or zero.
-	fencedAt time.Time
-	// incomplete is set while an Elected replica is known to lack uploaded records or their transaction markers.
-	incomplete bool
-	// unclean is set from an unclean election until the replica follows again.
-	unclean bool
-}
-
-// run performs rounds until ctx is done.
-func (p *Partition) run(ctx context.Context) {
-	w, task := &worker{Partition: p}, task{m: p.m}
-	defer task.stop()
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-p.poked:
-		case <-timer.C:
-		}
-		err := w.round(ctx)
-		p.noteOutcome(err)
-		pause := task.finished(err, p.event())
-		switch {
-		case err == nil:
-			pause = p.m.o.Interval
-		case w.role.Duty == Elected:
-			pause = min(pause, time.Second) // the partition is unavailable meanwhile
-		}
-		timer.Reset(pause)
-	}
-}
-
-// round does the work that is due in the current role.
-func (w *worker) round(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
-	// Until the role is known, every SetRole interrupts the round.
-	w.mu.Lock()
-	w.Partition.role, w.interrupt = Role{LeaderEpoch: -2}, cancel
-	enabled := w.config.Enabled
-	w.mu.Unlock()
-	role, _, v := w.replica.State()
-	v.Release()
-	w.mu.Lock()
-	w.Partition.role = role
-	w.mu.Unlock()
-	if role != w.role || enabled != w.enabled {
-		w.owned, w.fencedAt = nil, time.Time{}
-	}
-	if w.owned != nil && w.owned.Owner.Incarnation != w.m.Settings().Incarnation {
-		w.owned = nil // an operator has resolved a conflict
-	}
-	if role.Duty == Elected && w.role.Duty != Elected {
-		// Only Replica.Suspend ends a leadership within its epoch.
-		suspended := w.role.Duty == Leading && w.role.LeaderEpoch == role.LeaderEpoch
-		w.electedAt, w.incomplete = time.Now(), suspended
-	}
-	w.unclean = role.Unclean || w.unclean && role.Duty != Following
-	w.ctx, w.role, w.enabled = ctx, role, enabled
-	switch {
-	case !enabled:
-		return w.disable()
-	case role.Duty == Elected:
-		return w.takeOver()
-	case role.Duty == Leading:
-		return w.lead()
-	}
-	return errors.Join(w.follow(), w.recheckSuspects())
-}
-
 // forgetManifest drops a manifest that may describe deleted objects.
 func (p *Partition) forgetManifest() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.manifest = nil
-}
-
-// view returns the log, or ErrRoleChanged. The caller releases the view.
-func (w *worker) view() (log.Config, *log.View, error) {
-	role, c, v := w.replica.State()
-	if role != w.role {
-		v.Release()
-		return c, nil, ErrRoleChanged
-	}
-	return c, v, nil
-}
-
-// history returns the log's offsets and epochs.
-func (w *worker) history() (history, error) {
-	_, v, err := w.view()
-	if err != nil {
-		return history{}, err
-	}
-	defer v.Release()
-	return historyOf(v), nil
 }
 
 // refresh reads the manifest, restores the log's epochs from it if they are lost, and makes it available to readers.
@@ -267,8 +162,10 @@ func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	// A concurrent commit may be newer.
-	if p.manifest == before || p.manifest == nil || m.Sequence > p.manifest.Sequence {
+	// A concurrent commit may be newer. Without one, even a lower sequence is current, because a rebuilt manifest
+	// starts again at 1.
+	noConcurrentCommit := p.manifest == before || p.manifest == nil
+	if noConcurrentCommit || m.Sequence > p.manifest.Sequence {
 		p.manifest = m
 	}
 	return m, nil
@@ -289,25 +186,27 @@ func (m *Manager) readManifest(ctx context.Context, id kafka.TopicIDPartition) (
 // manifestRequest runs f in a request slot, and waits for it until ctx is done. A system call on a hung mount ignores
 // ctx, and must not keep an elected replica from leading. The slots bound the number of abandoned calls.
 func manifestRequest[T any](ctx context.Context, m *Manager, f func() (T, error)) (none T, _ error) {
-	if m.requests.acquire(ctx) == nil {
-		var value T
-		done := make(chan error, 1)
-		if !m.spawn(func() {
-			defer m.requests.release()
-			var err error
-			value, err = f()
-			done <- err
-		}) {
-			m.requests.release()
-			return none, m.ctx.Err()
-		}
-		select {
-		case err := <-done:
-			return value, err
-		case <-ctx.Done():
-		}
+	if m.requests.acquire(ctx) != nil {
+		return none, timedOut(ctx)
 	}
-	return none, timedOut(ctx)
+	var value T
+	done := make(chan error, 1)
+	started := m.spawn(func() {
+		defer m.requests.release()
+		var err error
+		value, err = f()
+		done <- err
+	})
+	if !started { // the Manager is closed
+		m.requests.release()
+		return none, m.ctx.Err()
+	}
+	select {
+	case err := <-done:
+		return value, err
+	case <-ctx.Done():
+		return none, timedOut(ctx)
+	}
 }
 
 // timedOut returns the error of a wait for the store that ctx has ended.
@@ -319,23 +218,26 @@ func timedOut(ctx context.Context) error {
 }
 
 // event returns an event about the partition, without a reason.
-func (p *Partition) event() ledger.Entry {
-	return ledger.Entry{Topic: p.topic, Partition: &p.id.Partition}
+func (p *Partition) event() events.Entry {
+	return events.Entry{Topic: p.topic, Partition: &p.id.Partition}
 }
 
 // record reports an event about the offsets r.
-func (p *Partition) record(reason ledger.Reason, r offsetRange, cause string) {
+func (p *Partition) record(reason events.Reason, r offsetRange, cause string) {
 	e := p.event()
-	e.Reason, e.Cause, e.Info = reason, cause, ledger.TierInfo{From: r.from, To: r.to}
-	ledger.Record(p.m.o.Logger, e)
+	e.Reason, e.Cause, e.Info = reason, cause, events.TierInfo{From: r.from, To: r.to}
+	p.m.o.Ledger.Record(p.m.o.Logger, e)
 }
 
 // claimed returns the manifest if this replica has claimed it in leaderEpoch, and otherwise nil.
 func (p *Partition) claimed(leaderEpoch int32) *Manifest {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.claimedIn != leaderEpoch || p.manifest == nil || p.manifest.Owner.LeaderEpoch != leaderEpoch {
+	if p.claimedIn != leaderEpoch || p.manifest == nil {
 		return nil
+	}
+	if p.manifest.Owner.LeaderEpoch != leaderEpoch {
+		return nil // a reader has since loaded the manifest of another owner
 	}
 	return p.manifest
 }
@@ -343,7 +245,7 @@ func (p *Partition) claimed(leaderEpoch int32) *Manifest {
 // HighestRemote returns the last uploaded offset. It is -1 if there is none, or if this replica has not claimed the
 // manifest in leaderEpoch.
 func (p *Partition) HighestRemote(leaderEpoch int32) int64 {
-	if m := p.claimed(leaderEpoch); m != nil && m.End() > m.LogStart {
+	if m := p.claimed(leaderEpoch); m != nil && !m.empty() {
 		return m.End() - 1
 	}
 	return -1
@@ -366,11 +268,13 @@ func (p *Partition) Status() (s Status) {
 	}
 	from := v.LocalLogStartOffset
 	if m := p.claimed(role.LeaderEpoch); m != nil {
-		from, s.RemoteBytes = max(from, m.End()), m.Size()
+		from = max(from, m.End())
+		s.RemoteBytes = m.Size()
 	}
 	if segments, err := v.SegmentsFrom(from); err == nil {
 		for _, sealed := range segments[:len(segments)-1] {
-			s.LagBytes, s.LagSegments = s.LagBytes+sealed.Size, s.LagSegments+1
+			s.LagBytes += sealed.Size
+			s.LagSegments++
 		}
 	}
 	return s

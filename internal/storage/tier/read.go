@@ -41,82 +41,128 @@ type Records struct {
 	Aborted []log.AbortedTxn
 
 	chunk    *openChunk
-	finished bool
+	progress readProgress
 }
 
 // Release frees the cache entry. It is idempotent.
 func (r *Records) Release() {
 	if r.chunk != nil {
-		r.chunk.close(r.finished)
-		r.chunk, r.Data = nil, log.Data{}
+		r.chunk.close(r.progress)
+		r.chunk = nil
+		r.Data = log.Data{}
 	}
 }
 
 // Read returns records from q.Offset, which is in [v.LogStartOffset, v.LocalLogStartOffset). It never waits for the
 // store: it returns ErrPending and downloads in the background. Other errors match ErrUnavailable.
 func (p *Partition) Read(v *log.View, q Query) (*Records, error) {
-	r := &Records{Offset: q.Offset}
-	for r.Offset < min(q.Bound, v.LocalLogStartOffset) && (q.MaxBytes > 0 || q.MinOneBatch) {
-		m, end, err := p.covering(v, r.Offset)
+	result := &Records{Offset: q.Offset}
+	// The earlier partitions of a fetch may have used up its size, and a download would then be wasted.
+	mayReturnRecords := q.MaxBytes > 0 || q.MinOneBatch
+	for mayReturnRecords && result.Offset < min(q.Bound, v.LocalLogStartOffset) {
+		m, agreedEnd, err := p.covering(v, result.Offset)
 		if err != nil {
 			return nil, err
 		}
-		e, t, err := p.segmentAt(m, r.Offset, reader{client: q.Client})
+		entry, trailer, err := p.segmentAt(m, result.Offset, reader{client: q.Client})
 		if err != nil {
 			return nil, err
 		}
-		if chunks := t.chunksFrom(r.Offset); len(chunks) > 0 && chunks[0].Start < e.End {
-			q.Offset, q.Bound = r.Offset, min(q.Bound, end, e.End)
-			return r, p.readChunk(r, q, m, e, t, chunks[0], min(end, v.LocalLogStartOffset))
+		remoteOnlyEnd := min(agreedEnd, v.LocalLogStartOffset)
+		chunks := trailer.chunksFrom(result.Offset)
+		entryHasRecordsLeft := len(chunks) > 0 && chunks[0].Start < entry.End
+		if entryHasRecordsLeft {
+			q.Offset = result.Offset
+			// Beyond either end, the object may have the records of another history.
+			q.Bound = min(q.Bound, agreedEnd, entry.End)
+			return result, p.readChunk(result, q, locatedChunk{chunks[0], m, entry, trailer}, remoteOnlyEnd)
 		}
-		r.Offset = min(e.End, end, v.LocalLogStartOffset) // compacted before the topic was tiered, or lost
+		// The rest of the entry was compacted before the topic was tiered, or is lost. Consumers skip such offsets.
+		result.Offset = min(entry.End, remoteOnlyEnd)
 	}
-	return r, nil
+	return result, nil
 }
 
-// readChunk fills r from one chunk, and reads ahead up to the offset aheadTo if the reader is sequential.
-func (p *Partition) readChunk(r *Records, q Query, m *Manifest, e Entry, t *Trailer, c Chunk, aheadTo int64) error {
-	chunk, err := p.m.chunks.get(p, e, c, reader{client: q.Client})
+// locatedChunk is a chunk with the documents that led to it.
+type locatedChunk struct {
+	Chunk
+	manifest *Manifest
+	entry    Entry
+	trailer  *Trailer
+}
+
+// recentEnds has the end offsets of the chunks that were last read to their end. A read of a chunk that starts at one
+// of them is taken for that of a sequential reader.
+type recentEnds struct {
+	offsets [16]int64
+	next    int // the index of the oldest
+}
+
+// contains is false for 0, the value of the unused places.
+func (r *recentEnds) contains(offset int64) bool {
+	return offset > 0 && slices.Contains(r.offsets[:], offset)
+}
+
+func (r *recentEnds) add(offset int64) {
+	if slices.Contains(r.offsets[:], offset) {
+		return // many readers of one chunk must not displace the others
+	}
+	r.offsets[r.next] = offset
+	r.next = (r.next + 1) % len(r.offsets)
+}
+
+// readChunk fills result from one chunk, and reads ahead up to the offset aheadTo if the reader is sequential.
+func (p *Partition) readChunk(result *Records, q Query, at locatedChunk, aheadTo int64) error {
+	chunk, err := p.m.chunks.get(p, at.entry, at.Chunk, reader{client: q.Client})
 	p.mu.Lock()
-	sequential := c.Start > 0 && slices.Contains(p.chunkEnds[:], c.Start)
+	sequential := p.chunkEnds.contains(at.Start)
 	p.mu.Unlock()
 	if sequential {
-		p.readAhead(m, c.End, aheadTo)
+		// This comes before the check of err, so that the next chunks are downloaded while this one is pending.
+		p.readAhead(at.manifest, at.End, aheadTo)
 	}
 	if err != nil {
 		return err
 	}
-	position, first, err := chunk.locate(q.Offset)
+	position, firstSize, err := chunk.locate(q.Offset)
 	end := chunk.size
-	if err == nil && q.Bound < c.End {
+	if err == nil && q.Bound < at.End {
 		end, _, err = chunk.locate(q.Bound)
 	}
 	if err != nil {
-		chunk.close(true)
+		chunk.close(doneWithItem)
 		return p.m.chunks.diskFailed(err)
 	}
 	length := int(min(end-position, int64(q.MaxBytes)))
 	if q.MinOneBatch {
-		length = max(length, first)
+		length = max(length, firstSize) // a batch above the limit must not block its consumer (KIP-74)
 	}
-	if length < first || position+int64(first) > end || first == 0 {
-		chunk.close(false)
+	hasBatchBelowBound := firstSize != 0 && position+int64(firstSize) <= end
+	if !hasBatchBelowBound || length < firstSize {
+		chunk.close(mayReturn)
 		return nil
 	}
-	r.chunk, r.finished = chunk, position+int64(length) == end
-	r.Data = log.Data{File: chunk.file, Position: position, Length: length, FirstBatchSize: first}
-	for _, a := range t.Aborted {
-		if a.Last >= q.Offset && a.First < min(c.End, q.Bound) {
-			r.Aborted = append(r.Aborted, log.AbortedTxn{ProducerID: a.ProducerID, FirstOffset: a.First})
-		}
-	}
-	slices.SortStableFunc(r.Aborted, func(a, b log.AbortedTxn) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if r.finished && !slices.Contains(p.chunkEnds[:], c.End) {
-		p.chunkEnds[p.nextEnd], p.nextEnd = c.End, (p.nextEnd+1)%len(p.chunkEnds)
+	result.chunk = chunk
+	result.Data = log.Data{File: chunk.file, Position: position, Length: length, FirstBatchSize: firstSize}
+	result.Aborted = at.trailer.abortedIn(offsetRange{q.Offset, min(at.End, q.Bound)})
+	if position+int64(length) == end {
+		result.progress = doneWithItem
+		p.mu.Lock()
+		p.chunkEnds.add(at.End)
+		p.mu.Unlock()
 	}
 	return nil
+}
+
+// abortedIn returns the aborted transactions that overlap r, sorted by first offset.
+func (t *Trailer) abortedIn(r offsetRange) (aborted []log.AbortedTxn) {
+	for _, txn := range t.Aborted {
+		if txn.Last >= r.from && txn.First < r.to {
+			aborted = append(aborted, log.AbortedTxn{ProducerID: txn.ProducerID, FirstOffset: txn.First})
+		}
+	}
+	slices.SortStableFunc(aborted, func(a, b log.AbortedTxn) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
+	return aborted
 }
 
 // readAhead starts the downloads of the chunks in [from, to), as far as their trailers are cached.
@@ -127,10 +173,11 @@ func (p *Partition) readAhead(m *Manifest, from, to int64) {
 		}
 		e, t, err := p.segmentAt(m, from, reader{ahead: true})
 		if err != nil {
-			return
+			return // usually the trailer is pending, and the next read goes further
 		}
 		chunks := t.chunksFrom(from)
-		if from = e.End; len(chunks) > 0 {
+		from = e.End
+		if len(chunks) > 0 {
 			_, _ = p.m.chunks.get(p, e, chunks[0], reader{ahead: true}) // the reader gets any error on arrival
 			from = min(from, chunks[0].End)
 		}
@@ -148,36 +195,47 @@ type reloadState struct {
 func (p *Partition) covering(v *log.View, offset int64) (m *Manifest, end int64, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if m = p.manifest; m != nil && offset >= m.LogStart {
+	m = p.manifest
+	if m != nil && offset >= m.LogStart {
 		if end, ok := m.remote().CommonEnd(v.Epochs, v.EndOffset); ok && offset < end {
 			return m, end, nil
 		}
 	}
-	r := &p.reload
-	if r.running == nil && time.Since(r.finished) < errorLifetime {
-		if r.err != nil {
-			return nil, 0, unavailable(r.err)
-		}
-		if m == nil || m.Owner.LeaderEpoch < p.role.LeaderEpoch || offset >= m.End() {
-			return nil, 0, ErrPending // the leader is about to change it
-		}
-		return nil, 0, unavailable(fmt.Errorf("the manifest does not have offset %d of this replica's log", offset))
+	// This replica has not read the manifest yet, or its copy is older than its log.
+	if p.reload.running != nil {
+		return nil, 0, pendingError{p.reload.running}
 	}
-	if r.running == nil {
-		done := make(chan struct{})
-		if !p.m.spawn(func() {
-			_, err := p.refresh(p.m.ctx)
-			p.mu.Lock()
-			p.reload = reloadState{finished: time.Now(), err: err}
-			p.mu.Unlock()
-			close(done)
-			p.replica.Wake()
-		}) {
-			return nil, 0, unavailable(p.m.ctx.Err())
-		}
-		r.running = done
+	if time.Since(p.reload.finished) >= errorLifetime {
+		return nil, 0, p.startReload()
 	}
-	return nil, 0, pendingError{r.running}
+	// A reload has just ended without helping. Readers retry at once, and must not cause a request each.
+	if p.reload.err != nil {
+		return nil, 0, unavailable(p.reload.err)
+	}
+	notYetClaimed := m == nil || m.Owner.LeaderEpoch < p.role.LeaderEpoch
+	if notYetClaimed || offset >= m.End() {
+		return nil, 0, ErrPending // the leader is about to change it
+	}
+	return nil, 0, unavailable(fmt.Errorf("the manifest does not have offset %d of this replica's log", offset))
+}
+
+// startReload reads the manifest in the background, and returns the error for the read that must wait for it. The
+// caller holds mu.
+func (p *Partition) startReload() error {
+	done := make(chan struct{})
+	started := p.m.spawn(func() {
+		_, err := p.refresh(p.m.ctx)
+		p.mu.Lock()
+		p.reload = reloadState{finished: time.Now(), err: err}
+		p.mu.Unlock()
+		close(done)
+		p.replica.Wake()
+	})
+	if !started { // the Manager is closed
+		return unavailable(p.m.ctx.Err())
+	}
+	p.reload.running = done
+	return pendingError{done}
 }
 
 // segmentAt returns the entry that contains offset, and its trailer without the producer state.
@@ -192,7 +250,7 @@ func (p *Partition) segmentAt(m *Manifest, offset int64, by reader) (Entry, *Tra
 
 func (p *Partition) trailer(e Entry, by reader) (*Trailer, error) {
 	if e.Lost() {
-		return &Trailer{}, nil
+		return &Trailer{}, nil // without chunks, so that readers skip the entry
 	}
 	return p.m.trailers.value(load[*Trailer]{
 		key: p.m.bucket.Key(p.id, e.Object), size: min(e.TrailerSize, documentCacheBytes/16), reader: by,
@@ -202,6 +260,7 @@ func (p *Partition) trailer(e Entry, by reader) (*Trailer, error) {
 			if err != nil {
 				return nil, p.loadFailed(ctx, e, e.offsets(), err)
 			}
+			// Readers need neither, and the state of many producers would fill the cache.
 			t.Producers, t.Epochs = nil, nil
 			return t, nil
 		},
@@ -248,6 +307,7 @@ func (p *Partition) Batches(ctx context.Context, offset int64) ([]byte, error) {
 	if slices.ContainsFunc(p.problems(), func(problem Problem) bool { return problem.Conflict }) {
 		return nil, errors.New("it conflicts with this replica")
 	}
+	// Nor may another cluster have written to the store.
 	if err := p.m.writable(ctx); err != nil {
 		return nil, err
 	}
@@ -275,6 +335,7 @@ func (p *Partition) Batches(ctx context.Context, offset int64) ([]byte, error) {
 		}
 		var wanted []byte
 		for batch, err := range record.Batches(chunk.Bytes()) {
+			// The object of a partial entry continues with records that were truncated.
 			if err == nil && batch.LastOffset() >= offset && batch.BaseOffset() < e.End {
 				wanted = append(wanted, batch...)
 			}

@@ -5,13 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/producer"
-	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // State is what a replica needs to continue a log at Remote.End; see log.Log.StartAfterRemote.
@@ -34,6 +32,7 @@ func (p *Partition) StateFrom(ctx context.Context, logStart, offset int64) (*Sta
 		return nil, err
 	}
 	if offset <= m.LogStart || offset > m.End() {
+		// The state at an offset comes from the object that has the record before it.
 		return nil, fmt.Errorf("the remote log has offsets %d to %d, but offset %d is needed", m.LogStart, m.End()-1,
 			offset-1)
 	}
@@ -42,14 +41,17 @@ func (p *Partition) StateFrom(ctx context.Context, logStart, offset int64) (*Sta
 		return nil, err
 	}
 	s.Replaced, err = p.disposalOfLocal(ctx, m, logStart)
-	if _, differs := errors.AsType[*ConflictError](err); differs {
-		s.Replaced, err = log.Discard, nil // the leader decides the history, and has verified the remote one
+	if isConflict(err) {
+		// The leader decides the history, and has verified the remote one. The local records are kept for the grace
+		// period.
+		s.Replaced = log.Discard
+		return s, nil
 	}
 	return s, err
 }
 
-// disposalOfLocal compares all local records from offset from on with the remote log that is about to replace them. They
-// may be deleted only if it has them all. It returns *ConflictError if it has others.
+// disposalOfLocal compares all local records from offset from on with the remote log that is about to replace them.
+// They may be deleted only if it has them all. It returns *ConflictError if it has others.
 func (p *Partition) disposalOfLocal(ctx context.Context, m *Manifest, from int64) (log.Disposal, error) {
 	_, _, v := p.replica.State()
 	local := offsetRange{max(from, v.LocalLogStartOffset), v.EndOffset}
@@ -57,19 +59,25 @@ func (p *Partition) disposalOfLocal(ctx context.Context, m *Manifest, from int64
 	if local.empty() {
 		return log.Delete, nil
 	}
-	err := p.compare(ctx, m, local, true)
+	err := p.compare(ctx, m, local, checkObjects)
 	if damage, ok := errors.AsType[*Damage](err); ok && damage.Object != "" {
+		// The object was expected to be there, unlike one of offsets that were given up, so it needs a repair.
 		p.suspect(*damage)
 	}
-	if inconclusive(err) || (err == nil && local.from < m.LogStart) {
+	partlyCompared := err == nil && local.from < m.LogStart
+	if inconclusive(err) || partlyCompared {
+		// The local records may be the only copy, so they are kept for the grace period (P13).
 		return log.Discard, nil
 	}
 	return log.Delete, err
 }
 
+// stateFrom returns the state at the first offset, at or above offset, for which m has the producer state.
 func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Manifest, offset int64) (*State, error) {
 	read := func(page Entry) ([]Entry, error) { return b.Page(ctx, p, page) }
 	e, err := m.find(offset-1, read)
+	// The trailer of a partial entry has the producer state of another offset. Only for the last entry does the
+	// manifest have the right one.
 	for err == nil && e.Partial && e.End < m.End() {
 		e, err = m.find(e.End, read)
 	}
@@ -77,13 +85,15 @@ func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Mani
 		return nil, err
 	}
 	s := &State{Remote: m.remote(), Producers: m.Producers}
-	s.Remote.End, s.Remote.Epochs = e.End, s.Remote.Epochs.TruncateFromEnd(e.End)
+	s.Remote.End = e.End
+	s.Remote.Epochs = s.Remote.Epochs.TruncateFromEnd(e.End)
 	if !e.Lost() {
 		t, err := b.Trailer(ctx, p, e)
 		if err != nil {
 			return nil, err
 		}
-		if s.aborted = append([]AbortedTxn{}, t.Aborted...); !e.Partial {
+		s.aborted = append([]AbortedTxn{}, t.Aborted...) // not nil, even if it is empty
+		if !e.Partial {
 			s.Producers = t.Producers
 		}
 	}
@@ -98,230 +108,16 @@ func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Mani
 func (s *State) markers() (all []record.EndTxnMarker) {
 	table, _ := producer.ParseSnapshot(s.Producers) // validated by stateFrom
 	for _, open := range table.Open {
-		st := table.ByID[open.ProducerID]
-		aborted := s.aborted == nil || slices.ContainsFunc(s.aborted, func(t AbortedTxn) bool {
+		writer := table.ByID[open.ProducerID]
+		// Committing a transaction whose outcome is lost could expose records that were aborted.
+		outcomeLost := s.aborted == nil
+		aborted := outcomeLost || slices.ContainsFunc(s.aborted, func(t AbortedTxn) bool {
 			return t.ProducerID == open.ProducerID && t.First == open.First
 		})
 		all = append(all, record.EndTxnMarker{
-			Commit: !aborted, ProducerID: st.ID, ProducerEpoch: st.Epoch, CoordinatorEpoch: max(st.CoordinatorEpoch, 0),
+			Commit: !aborted, ProducerID: writer.ID, ProducerEpoch: writer.Epoch,
+			CoordinatorEpoch: max(writer.CoordinatorEpoch, 0), // it is -1 until the producer's first marker
 		})
 	}
 	return all
-}
-
-// uncleanWait is the least that a replica waits for the store after an unclean election. It probably lacks records.
-const uncleanWait = 30 * time.Second
-
-// takeOver lets an Elected replica lead once it has continued the remote log or knows that it cannot. An empty replica
-// waits indefinitely, because its first append would conflict with the whole remote log. So does an incomplete one, and
-// any replica if Settings.LeaderWait says so.
-func (w *worker) takeOver() error {
-	h, err := w.history()
-	if err != nil {
-		return err
-	}
-	// Only stable records are uploaded, so a transaction that began in the remote tier is complete.
-	open, err := w.openBelow(h.localStart)
-	if err != nil {
-		return err
-	}
-	w.incomplete = w.incomplete || h.end == h.logStart || len(open) > 0
-	wait := w.m.Settings().LeaderWait
-	waitsForever := wait < 0
-	if w.role.Unclean {
-		wait = max(wait, uncleanWait)
-	}
-	deadline := w.electedAt.Add(wait)
-	if !w.incomplete && !waitsForever {
-		var cancel context.CancelFunc
-		w.ctx, cancel = context.WithDeadline(w.ctx, deadline)
-		defer cancel()
-	}
-	err = w.continueRemote()
-	// continueRemote may have learned that the log is incomplete.
-	givesUp := !w.incomplete && !waitsForever && !time.Now().Before(deadline)
-	if err == nil || givesUp {
-		w.replica.Lead(w.role)
-		return err
-	}
-	if damaged(err) {
-		err = fmt.Errorf("%w; %s", err, RepairAdvice(w.topic, w.id.Partition))
-	}
-	return fmt.Errorf("the new leader may lack uploaded records, so the partition is unavailable for now: %w", err)
-}
-
-// openBelow returns the producers whose open transaction in the local log began below offset.
-func (w *worker) openBelow(offset int64) (producers []int64, err error) {
-	_, v, err := w.view()
-	if err != nil {
-		return nil, err
-	}
-	defer v.Release()
-	if v.LastStableOffset >= offset {
-		return nil, nil
-	}
-	snapshot, err := v.ProducersAt(v.EndOffset, nil)
-	if err != nil {
-		return nil, err
-	}
-	table, err := producer.ParseSnapshot(snapshot)
-	for _, open := range table.Open {
-		if open.First < offset {
-			producers = append(producers, open.ProducerID)
-		}
-	}
-	return producers, err
-}
-
-// continueRemote moves the log to the end of the remote log if it is a prefix of it, and completes the transactions
-// that are open there. It can be repeated after a failure or a crash at any point.
-func (w *worker) continueRemote() error {
-	if err := w.m.writable(w.ctx); err != nil {
-		return err
-	}
-	h, err := w.history()
-	if err != nil {
-		return err
-	}
-	m, err := w.acquire()
-	if errors.Is(err, ErrNotFound) {
-		if h.end > h.logStart {
-			return nil
-		}
-		_, err := w.m.bucket.CheckUnused(w.ctx, w.id, h.end)
-		return err
-	} else if err != nil {
-		return err
-	}
-	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RestoreEpochs(m.remote()) }); err != nil {
-		return err
-	}
-	// An operator's choice of the local records cannot have meant an empty log, whose disk may have been wiped since.
-	if m.KeepLocal && h.end > h.logStart {
-		return nil
-	}
-	m.KeepLocal = false
-	// After a clean election a difference is a conflict, and both histories are kept. After an unclean one the claim would
-	// give up the uploaded records, which were committed, for local ones that are not known to be.
-	if w.role.Unclean {
-		if err := w.truncateSuperseded(m); err != nil {
-			return err
-		}
-	}
-	rel, err := w.relate(m)
-	if err != nil {
-		return err
-	}
-	if rel.behind {
-		w.incomplete = true
-		if err := w.completeManifest(m); err != nil {
-			return err
-		}
-	}
-	// Fence the previous leader first, or it could upload past the offset at which this one continues.
-	if err := w.commit(m); err != nil {
-		return err
-	}
-	if rel.behind {
-		err = w.startAfter(m, rel.agreed)
-	} else if common, ok := m.remote().CommonEnd(rel.agreed.epochs, rel.agreed.end); !ok || common < m.End() {
-		return nil // the claim decides
-	}
-	if err != nil {
-		return err
-	}
-	return w.completeTransactions(m)
-}
-
-// truncateSuperseded removes the records above the high watermark at whose offsets a later leader has uploaded others, as
-// a follower of that leader would have.
-func (w *worker) truncateSuperseded(m *Manifest) error {
-	return w.replica.Update(w.role, func(l *log.Log) error {
-		v := l.View()
-		h, committed := historyOf(v), v.HighWatermark
-		v.Release()
-		unshared := h.unshared(m)
-		if unshared.empty() || unshared.from >= h.end || unshared.from < committed {
-			return nil
-		}
-		ours, knowsOurs := h.epochs.ForOffset(h.end - 1)
-		theirs, knowsTheirs := m.remote().Epochs.ForOffset(unshared.from)
-		if !knowsOurs || !knowsTheirs || theirs <= ours {
-			return nil
-		}
-		return l.TruncateTo(unshared.from, "a later leader has uploaded other records at these offsets")
-	})
-}
-
-// completeManifest prepares m for a leader that will continue at its end. Such a leader has no records that would show
-// m to be an outdated copy, and would then reuse the offsets of the later objects.
-func (w *worker) completeManifest(m *Manifest) error {
-	listed, err := w.m.bucket.list(w.ctx, w.id)
-	if err != nil {
-		return err
-	}
-	if _, err := w.m.bucket.extendByLaterObjects(w.ctx, w.id, m, listed); err != nil {
-		return err
-	}
-	m.KeepBelowEpoch = max(m.KeepBelowEpoch, w.role.LeaderEpoch) // what was left out may still be an only copy
-	return m.paginate(w.put)
-}
-
-// startAfter replaces the log h with an empty one at the end of m.
-func (w *worker) startAfter(m *Manifest, h history) (err error) {
-	r := m.remote()
-	if last, ok := r.Epochs.Latest(); ok && last.Epoch > w.role.LeaderEpoch {
-		return &ConflictError{From: h.end, To: r.End, cause: fmt.Sprintf("it has records of leader epoch %d, above the "+
-			"current epoch %d; to continue after them, skip the used epochs with `stele quorum recover`",
-			last.Epoch, w.role.LeaderEpoch)}
-	}
-	s := &State{Remote: r, Producers: producer.FormatSnapshot(&producer.Table{})}
-	if r.Start < r.End {
-		if s, err = w.m.bucket.stateFrom(w.ctx, w.id, m, r.End); err != nil {
-			return err
-		}
-	}
-	if s.Replaced, err = w.disposalOfLocal(w.ctx, m, h.logStart); err != nil {
-		return err
-	}
-	s.Remote.Start = max(r.Start, h.logStart)
-	s.Remote.Epochs = s.Remote.Epochs.Range(s.Remote.Start, r.End)
-	err = w.replica.Update(w.role, func(l *log.Log) error {
-		return l.StartAfterRemote(s.Remote, s.Producers, "continuing at the end of the remote log", s.Replaced)
-	})
-	if err == nil {
-		w.record(ledger.RemoteLogContinued, offsetRange{h.end, r.End}, "the new leader did not have these offsets")
-	}
-	return err
-}
-
-// completeTransactions appends the missing markers of the transactions that began in m, which is a prefix of the log.
-func (w *worker) completeTransactions(m *Manifest) error {
-	open, err := w.openBelow(m.End())
-	if err != nil || len(open) == 0 || m.LogStart == m.End() {
-		return err
-	}
-	w.incomplete = true
-	s, err := w.m.bucket.stateFrom(w.ctx, w.id, m, m.End())
-	if err != nil {
-		return err
-	}
-	return w.replica.Update(w.role, func(l *log.Log) error {
-		for _, marker := range s.markers() {
-			if !slices.Contains(open, marker.ProducerID) {
-				continue
-			}
-			batch := record.NewEndTxnBatch(marker, w.m.o.Now().UnixMilli())
-			_, err := l.AppendAsLeader(batch, w.role.LeaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator})
-			if errors.Is(err, producer.ErrInvalidProducerEpoch) {
-				// The marker was lost, and the producer has written to this log in a later epoch. The marker of that
-				// transaction ends both. A retry would fail again, and keep the partition unavailable for ever.
-				continue
-			}
-			if err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }

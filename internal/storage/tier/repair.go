@@ -83,30 +83,38 @@ func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, o RepairOp
 		return result, err
 	}
 	damage, _, err := b.findDamage(ctx, p, m, listed, o.Data, o.Progress)
-	missingEnd := offsetRange{max(m.MaxEnd, m.End()), o.EndOffset}
-	if err != nil || (len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest && missingEnd.empty()) {
+	if err != nil {
 		return result, err
 	}
+	missingEnd := offsetRange{max(m.MaxEnd, m.End()), o.EndOffset}
+	intact := len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest && missingEnd.empty()
+	if intact {
+		return result, nil // a write would only make the leader claim the manifest again
+	}
 	put := func(start int64, suffix string, body Body) (string, error) {
+		// The owner's epoch is -1 after Bucket.KeepLocal, which is not a valid leader epoch.
 		name := objectName(start, max(m.Owner.LeaderEpoch, 0), suffix)
 		if o.DryRun {
 			return name, nil
 		}
 		return name, b.Store.Put(ctx, b.Key(p, name), body)
 	}
-	mender := &mender{ctx: ctx, bucket: b, id: p, next: m, epochs: m.remote().Epochs, put: put, giveUp: true}
-	if err := mender.mend(damage); err != nil {
+	repairer := &repairer{
+		ctx: ctx, bucket: b, id: p, next: m, epochs: m.remote().Epochs, put: put, withoutOtherCopy: giveUp,
+	}
+	if err := repairer.repair(damage); err != nil {
 		return result, err
 	}
-	for _, r := range mender.restored {
+	for _, r := range repairer.repaired {
 		result.Recovered = appendRange(result.Recovered, r)
 	}
-	for _, d := range mender.missing {
+	for _, d := range repairer.missing {
 		result.GivenUp = appendRange(result.GivenUp, offsetRange{d.From, d.To})
 	}
 	if !missingEnd.empty() {
 		// The leader, which knows their epochs, marks them as lost once the manifest admits to having had them.
-		m.MaxEnd, result.GivenUp = missingEnd.to, appendRange(result.GivenUp, missingEnd)
+		m.MaxEnd = missingEnd.to
+		result.GivenUp = appendRange(result.GivenUp, missingEnd)
 	}
 	if o.DryRun {
 		return result, nil
@@ -117,7 +125,9 @@ func (b Bucket) Repair(ctx context.Context, p kafka.TopicIDPartition, o RepairOp
 	if err := m.paginate(put); err != nil {
 		return result, err
 	}
-	m.Damaged, m.KeepBelowEpoch = nil, max(m.KeepBelowEpoch, m.Owner.LeaderEpoch+1)
+	m.Damaged = nil
+	// The objects that were given up may be partly readable, so the audit must leave them to the operator.
+	m.KeepBelowEpoch = max(m.KeepBelowEpoch, m.Owner.LeaderEpoch+1)
 	if err := m.check(); err != nil {
 		return result, fmt.Errorf("refusing to write an invalid manifest: %w", err)
 	}
@@ -137,6 +147,7 @@ func (b Bucket) manifestToRepair(
 		return nil, Absent, nil, err
 	}
 	if readErr != nil {
+		// The manifest is missing or corrupt, so only the objects say what the remote log has.
 		result.Manifest = true
 		if m, err = b.rebuildManifest(ctx, p, listed, -1); err == nil {
 			m.reserveUnreadableEnd(listed)
@@ -147,6 +158,7 @@ func (b Bucket) manifestToRepair(
 	if len(m.unreferencedTail(listed)) == 0 {
 		return m, version, listed, nil
 	}
+	// The manifest is an outdated copy. A leader that continued at its end would reuse the later objects' offsets.
 	result.Manifest, err = b.extendByLaterObjects(ctx, p, m, listed)
 	return m, version, listed, err
 }
@@ -155,16 +167,24 @@ func (b Bucket) manifestToRepair(
 // not reused. Its end is unknown, but no segment spans more than 2^31 offsets.
 func (m *Manifest) reserveUnreadableEnd(listed listing) {
 	segments := listed.segments()
-	if n := len(segments); n > 0 && segments[n-1].start >= m.End() && segments[n-1].uploader == m.Owner.LeaderEpoch {
-		m.extend([]foundObject{{Entry: lostEntry(offsetRange{m.End(), segments[n-1].start + math.MaxInt32 + 1})}})
+	if len(segments) == 0 {
+		return
+	}
+	last := segments[len(segments)-1]
+	leftOut := last.start >= m.End()
+	// An object of an earlier leader that lies beyond the end belongs to a history that was replaced.
+	ofLatestLeader := last.uploader == m.Owner.LeaderEpoch
+	if leftOut && ofLatestLeader {
+		m.extend([]foundObject{{Entry: lostEntry(offsetRange{m.End(), last.start + math.MaxInt32 + 1})}})
 	}
 }
 
 // keepLastProducers gives a manifest whose last entry was given up the producer state of the last complete object.
 func (b Bucket) keepLastProducers(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) error {
-	if n := len(m.Entries); n == 0 || !m.Entries[n-1].Partial || m.Producers != nil {
+	if !m.endsPartially() || m.Producers != nil {
 		return nil
 	}
+	// If no object is complete, a leader continues without producer state. Without any snapshot it could not continue.
 	m.Producers = producer.FormatSnapshot(&producer.Table{})
 	for _, e := range slices.Backward(m.Entries) {
 		if e.Partial {
@@ -181,7 +201,8 @@ func (b Bucket) keepLastProducers(ctx context.Context, p kafka.TopicIDPartition,
 
 // KeepLocal lets the partition's leader replace the remote records that it does not have, as an operator's decision of
 // a conflict. The replaced objects are kept for the grace period. incarnation is that of the cluster whose records
-// stay; a manifest of an earlier one is taken from its owner. A partition without a readable manifest needs no decision.
+// stay; a manifest of an earlier one is taken from its owner. A partition without a readable manifest needs no
+// decision.
 func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, incarnation int64) error {
 	for {
 		m, version, err := b.Manifest(ctx, p)
@@ -193,6 +214,8 @@ func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, incarna
 		m = m.next()
 		m.KeepLocal = true
 		if m.Owner.Incarnation < incarnation {
+			// The other cluster's leader epochs may be higher than ours. -1 lets any leader of this incarnation claim
+			// it.
 			m.Owner = Owner{Incarnation: incarnation, LeaderEpoch: -1}
 		}
 		if _, err := b.Write(ctx, b.Key(p, manifestName), m, version); !errors.Is(err, ErrConflict) {

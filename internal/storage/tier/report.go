@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// PartitionReport is a leader's view of a tiered partition, for operators. See wire.TierPartition for the fields.
+// PartitionReport is a leader's view of a tiered partition, for operators. See extension.TierPartition for the fields.
 type PartitionReport struct {
 	Topic                                          string
 	Partition                                      int32
@@ -47,6 +47,7 @@ func (p *Partition) report() (r PartitionReport, leads bool) {
 		LagBytes: status.LagBytes, LagSegments: status.LagSegments, OldestPending: -1,
 	}
 	if m := p.claimed(role.LeaderEpoch); m != nil {
+		// DeleteRecords can raise the log start offset beyond the remote end before the leader commits it.
 		r.RemoteEnd = max(m.End(), r.LogStart)
 		r.OldestPending = v.TimestampAt(max(r.RemoteEnd, r.LocalStart))
 	}
@@ -65,7 +66,7 @@ func interrupted(err error) bool {
 		errors.Is(err, log.ErrTruncated)
 }
 
-// Problem is a range of a remote log that needs an operator. See wire.TierProblem for the fields.
+// Problem is a range of a remote log that needs an operator. See extension.TierProblem for the fields.
 type Problem struct {
 	Topic     string
 	Partition int32
@@ -82,11 +83,12 @@ func (p *Partition) noteOutcome(err error) {
 		return
 	}
 	var found *Problem
-	reason := ledger.RemoteLogConflict
+	reason := events.RemoteLogConflict
 	if conflict, ok := errors.AsType[*ConflictError](err); ok {
 		found = &Problem{Conflict: true, From: conflict.From, To: conflict.To, Detail: conflict.Error()}
 	} else if damage, ok := errors.AsType[*Damage](err); ok {
-		found, reason = &Problem{From: damage.From, To: damage.To, Detail: damage.Cause}, ledger.RemoteObjectDamaged
+		found = &Problem{From: damage.From, To: damage.To, Detail: damage.Cause}
+		reason = events.RemoteObjectDamaged
 	}
 	p.mu.Lock()
 	before := p.problem
@@ -95,8 +97,12 @@ func (p *Partition) noteOutcome(err error) {
 		p.problem = found
 	}
 	p.mu.Unlock()
-	isNew := found != nil && (before == nil || before.Conflict != found.Conflict || before.From != found.From)
-	if isNew {
+	if found == nil {
+		return
+	}
+	// Every round meets the problem again, so only a new one is an event.
+	alreadyKnown := before != nil && before.Conflict == found.Conflict && before.From == found.From
+	if !alreadyKnown {
 		p.record(reason, offsetRange{found.From, found.To}, found.Detail)
 	}
 }
@@ -112,6 +118,7 @@ func (p *Partition) problems() (all []Problem) {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	// A round that fails on damage that the manifest lists must not make it count twice.
 	if p.problem != nil && !slices.ContainsFunc(all, func(other Problem) bool { return other.To == p.problem.To }) {
 		all = append(all, *p.problem)
 	}
@@ -138,7 +145,7 @@ func (m *Manager) Problems(selected func(topic string) bool) (all []Problem) {
 func (m *Manager) SecondWriter() (description string, fenced bool) {
 	check := m.admission.current()
 	if check.incarnation != m.Settings().Incarnation {
-		return "", false
+		return "", false // an operator has resolved what that check found
 	}
 	return check.conflict(), check.verdict != nil
 }
@@ -177,7 +184,8 @@ func (m *Manager) allPartitions() []*Partition {
 func (m *Manager) Health() (snapshot int64, failure string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if snapshot = -1; !m.snapshotAt.IsZero() {
+	snapshot = -1
+	if !m.snapshotAt.IsZero() {
 		snapshot = m.snapshotAt.UnixMilli()
 	}
 	for _, err := range [...]error{m.probeErr, m.snapshotErr} {

@@ -24,10 +24,10 @@ const footerSize = 8
 // Trailer has everything needed to read a segment object and to continue the log at its end.
 type Trailer struct {
 	// Start and End are the offsets [Start, End) that were uploaded.
-	Start  int64         `json:"start"`
-	End    int64         `json:"end"`
-	Chunks []Chunk       `json:"chunks"`
-	Epochs []epoch.Entry `json:"epochs"`
+	Start  int64               `json:"start"`
+	End    int64               `json:"end"`
+	Chunks []Chunk             `json:"chunks"`
+	Epochs []leaderepoch.Entry `json:"epochs"`
 	// Aborted has every aborted transaction that overlaps the object, even if its marker is in a later segment. Any
 	// other transaction in the object was committed.
 	Aborted []AbortedTxn `json:"aborted,omitempty"`
@@ -81,18 +81,20 @@ func buildSegment(s *log.Sealed) (*segmentObject, error) {
 	for _, a := range s.Aborted {
 		t.Aborted = append(t.Aborted, AbortedTxn{a.ProducerID, a.FirstOffset, a.LastOffset})
 	}
-	o := &segmentObject{entry: Entry{Start: s.Start, End: s.End, MaxTimestamp: -1}, maxProducerID: -1}
+	object := &segmentObject{entry: Entry{Start: s.Start, End: s.End, MaxTimestamp: -1}, maxProducerID: -1}
+	entry, body := &object.entry, &object.body
 	err := s.Scan(func(b record.Batch) {
+		// A chunk ends only between batches, so that each can be served by itself.
 		if n := len(t.Chunks); n == 0 || t.Chunks[n-1].Size >= chunkSize {
-			t.Chunks = append(t.Chunks, Chunk{Position: o.entry.Size, Start: b.BaseOffset(), MaxTimestamp: -1})
+			t.Chunks = append(t.Chunks, Chunk{Position: entry.Size, Start: b.BaseOffset(), MaxTimestamp: -1})
 			digests = append(digests, log.Digest{})
 		}
 		digests[len(digests)-1].Add(b)
-		c := &t.Chunks[len(t.Chunks)-1]
-		c.Size, c.End, c.MaxTimestamp = c.Size+int64(len(b)), b.NextOffset(), max(c.MaxTimestamp, b.MaxTimestamp())
-		c.CRC32C, o.body.CRC32C = crc32.Update(c.CRC32C, castagnoli, b), crc32.Update(o.body.CRC32C, castagnoli, b)
-		o.entry.Size, o.entry.MaxTimestamp = c.Position+c.Size, max(o.entry.MaxTimestamp, c.MaxTimestamp)
-		o.maxProducerID = max(o.maxProducerID, b.ProducerID())
+		t.Chunks[len(t.Chunks)-1].add(b)
+		body.CRC32C = crc32.Update(body.CRC32C, castagnoli, b)
+		entry.Size += int64(len(b))
+		entry.MaxTimestamp = max(entry.MaxTimestamp, b.MaxTimestamp())
+		object.maxProducerID = max(object.maxProducerID, b.ProducerID())
 	})
 	if err != nil {
 		return nil, err
@@ -101,11 +103,20 @@ func buildSegment(s *log.Sealed) (*segmentObject, error) {
 		t.Chunks[i].Digest = digests[i].String()
 	}
 	tail := Encode(t)
-	o.entry.TrailerSize = int64(len(tail))
+	entry.TrailerSize = int64(len(tail))
 	tail = binary.BigEndian.AppendUint64(tail, uint64(len(tail)))
-	o.body.ReaderAt, o.body.Size = joined{s.Batches, tail}, o.entry.Size+int64(len(tail))
-	o.body.CRC32C = crc32.Update(o.body.CRC32C, castagnoli, tail)
-	return o, nil
+	body.ReaderAt = joined{s.Batches, tail}
+	body.Size = entry.Size + int64(len(tail))
+	body.CRC32C = crc32.Update(body.CRC32C, castagnoli, tail)
+	return object, nil
+}
+
+// add extends the chunk by the batch that follows it. It does not update Digest.
+func (c *Chunk) add(b record.Batch) {
+	c.Size += int64(len(b))
+	c.End = b.NextOffset()
+	c.MaxTimestamp = max(c.MaxTimestamp, b.MaxTimestamp())
+	c.CRC32C = crc32.Update(c.CRC32C, castagnoli, b)
 }
 
 // joined reads head followed by tail.
@@ -122,6 +133,7 @@ func (j joined) ReadAt(p []byte, at int64) (n int, err error) {
 			return n, err
 		}
 	}
+	// from is negative if the read ends within head.
 	if from := at + int64(n) - j.head.Size(); from >= 0 && from < int64(len(j.tail)) {
 		n += copy(p[n:], j.tail[from:])
 	}

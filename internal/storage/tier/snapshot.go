@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -46,7 +47,8 @@ type Snapshot struct {
 	ACLs        []*metadata.AccessControlEntryRecord  `json:"acls"`
 	Quotas      []*metadata.ClientQuotaRecord         `json:"quotas"`
 	Credentials []*metadata.UserScramCredentialRecord `json:"credentials"`
-	// OffsetParts is the number of offsets documents. It is 0 in the snapshots of earlier releases, which omit empty ones.
+	// OffsetParts is the number of offsets documents. It is 0 in the snapshots of earlier releases, which omit empty
+	// ones.
 	OffsetParts int `json:"offsetParts,omitempty"`
 }
 
@@ -108,19 +110,23 @@ func (m *Manager) StartSnapshots(o SnapshotOptions) {
 var errNoSnapshot = errors.New("the cluster has no tiered topic, or a group coordinator is loading")
 
 func (s *snapshotter) run() {
-	m, task := s.m, task{m: s.m}
+	m := s.m
+	task := task{m: m}
 	for pause := time.Duration(0); sleep(m.ctx, pause) == nil; {
 		err := s.round(m.ctx)
 		if errors.Is(err, errNoSnapshot) || interrupted(err) {
+			// This is neither a snapshot nor a failure. The cause may pass long before the next snapshot would be due.
 			pause = min(s.o.Interval, max(m.o.Interval, time.Second))
 			continue
 		}
 		m.mu.Lock()
-		if m.snapshotErr = err; err == nil {
+		m.snapshotErr = err
+		if err == nil {
 			m.snapshotAt = m.o.Now()
 		}
 		m.mu.Unlock()
-		if pause = task.finished(err, ledger.Entry{}); err == nil {
+		pause = task.finished(err, events.Entry{})
+		if err == nil {
 			pause = s.o.Interval
 		}
 	}
@@ -139,6 +145,7 @@ func (s *snapshotter) round(ctx context.Context) error {
 		return err
 	}
 	if time.Since(s.auditedAt) >= s.m.o.OrphanInterval {
+		// A document that has gone missing is written again, even if its groups are idle.
 		clear(s.saved)
 		s.auditedAt = time.Now()
 	}
@@ -149,22 +156,26 @@ func (s *snapshotter) round(ctx context.Context) error {
 	if postponed != nil && !errors.Is(postponed, errNoSnapshot) {
 		return postponed
 	}
-	for id, b := range img.Brokers().All() {
-		if b.Fenced {
-			continue
-		}
-		if id != s.o.BrokerID {
-			break
-		}
-		snapshot := snapshotOf(img, s.o.Credentials)
-		snapshot.Incarnation = incarnation
-		content, err := json.Marshal(snapshot)
-		if err == nil {
-			err = s.save(ctx, prefix+metadataName, img.Offset(), content)
-		}
-		return cmp.Or(err, postponed)
+	if !s.writesMetadata(img) {
+		return postponed
 	}
-	return postponed
+	snapshot := snapshotOf(img, s.o)
+	snapshot.Incarnation = incarnation
+	content, err := json.Marshal(snapshot)
+	if err == nil {
+		err = s.save(ctx, prefix+metadataName, img.Offset(), content)
+	}
+	return cmp.Or(err, postponed)
+}
+
+// writesMetadata reports whether this broker is the unfenced one with the lowest ID.
+func (s *snapshotter) writesMetadata(img *metadata.Image) bool {
+	for id, broker := range img.Brokers().All() {
+		if !broker.Fenced {
+			return id == s.o.BrokerID
+		}
+	}
+	return false
 }
 
 // snapshotOrigin returns a topic ID that identifies the cluster's metadata log, or false if no topic is tiered. It
@@ -181,6 +192,8 @@ func snapshotOrigin(img *metadata.Image) (kafka.UUID, bool) {
 	return kafka.ZeroUUID, false
 }
 
+// saveOffsets stores the offsets of the partitions of __consumer_offsets that this broker leads. It returns
+// errNoSnapshot if it had to leave one out.
 func (s *snapshotter) saveOffsets(ctx context.Context, img *metadata.Image, prefix string) (postponed error) {
 	topic, ok := img.Topic(kafka.GroupTopic)
 	if !ok {
@@ -193,6 +206,7 @@ func (s *snapshotter) saveOffsets(ctx context.Context, img *metadata.Image, pref
 		}
 		offsets, err := s.o.Offsets(ctx, n)
 		if err != nil {
+			// The coordinator is still loading this partition, which must not hold up the others.
 			postponed = errNoSnapshot
 			continue
 		}
@@ -219,7 +233,8 @@ func (s *snapshotter) save(ctx context.Context, key string, order int64, content
 		if err != nil && !damaged(err) {
 			return err
 		}
-		if err == nil && (stored.Order > order || bytes.Equal(stored.Content, content)) {
+		upToDate := stored.Order > order || bytes.Equal(stored.Content, content)
+		if err == nil && upToDate {
 			return nil
 		}
 		_, err = s.m.bucket.Write(ctx, key, snapshotPart{order, s.m.o.Now().UnixMilli(), content}, version)
@@ -229,43 +244,29 @@ func (s *snapshotter) save(ctx context.Context, key string, order int64, content
 	}
 }
 
-func snapshotOf(img *metadata.Image, credentials bool) *Snapshot {
+// snapshotOf returns the part of img that a restore needs.
+func snapshotOf(img *metadata.Image, o SnapshotOptions) *Snapshot {
 	s := &Snapshot{}
 	if offsets, ok := img.Topic(kafka.GroupTopic); ok {
 		s.OffsetParts = offsets.NumPartitions()
 	}
 	for name, topic := range img.Topics().All() {
-		if name == kafka.GroupTopic || name == kafka.TransactionTopic || name == kafka.ShareTopic ||
-			name == kafka.EventTopic {
-			continue
+		internal := name == kafka.GroupTopic || name == kafka.TransactionTopic || name == kafka.ShareTopic ||
+			name == kafka.EventTopic
+		if internal {
+			continue // the restored cluster creates its own
 		}
 		t := TopicDefinition{
 			ID: topic.ID, Name: name, Partitions: int32(topic.NumPartitions()),
 			Configs: img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: name}),
 		}
 		if first, ok := topic.Partition(0); ok {
+			// During a reassignment, Replicas has both the old and the new ones.
 			t.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
 		}
 		s.Topics = append(s.Topics, t)
 	}
-	for resource := range img.ConfigResources().All() {
-		clusterWide := resource == metadata.ConfigResource{Type: metadata.ResourceBroker}
-		if !clusterWide && resource.Type != metadata.ResourceGroup {
-			continue
-		}
-		values := img.Config(resource)
-		for name := range values {
-			def, known := config.LookupBroker(name)
-			ofThisClusterOnly := name == metadata.IncarnationSetting || name == metadata.RetentionPauseSetting
-			secret := !credentials && (!known || def.Sensitive())
-			if clusterWide && (ofThisClusterOnly || secret) {
-				delete(values, name)
-			}
-		}
-		if len(values) > 0 {
-			s.Configs = append(s.Configs, ResourceConfig{resource.Type, resource.Name, values})
-		}
-	}
+	s.Configs = restorableConfigs(img, o)
 	for _, acl := range img.ACLs().All() {
 		s.ACLs = append(s.ACLs, acl)
 	}
@@ -274,12 +275,41 @@ func snapshotOf(img *metadata.Image, credentials bool) *Snapshot {
 			s.Quotas = append(s.Quotas, &metadata.ClientQuotaRecord{Entity: q.Entity, Key: key, Value: value})
 		}
 	}
-	if credentials {
+	if o.Credentials {
 		for _, credential := range img.ScramCredentials().All() {
 			s.Credentials = append(s.Credentials, credential)
 		}
 	}
 	return s
+}
+
+// restorableConfigs returns the cluster-wide broker settings and the group settings. A topic's are in its definition,
+// and those of a single broker do not apply to the brokers of another cluster.
+func restorableConfigs(img *metadata.Image, o SnapshotOptions) (configs []ResourceConfig) {
+	for resource := range img.ConfigResources().All() {
+		clusterWide := resource == metadata.ConfigResource{Type: metadata.ResourceBroker}
+		if !clusterWide && resource.Type != metadata.ResourceGroup {
+			continue
+		}
+		values := img.Config(resource)
+		if clusterWide {
+			maps.DeleteFunc(values, func(name, _ string) bool { return !o.savesBrokerSetting(name) })
+		}
+		if len(values) > 0 {
+			configs = append(configs, ResourceConfig{resource.Type, resource.Name, values})
+		}
+	}
+	return configs
+}
+
+// savesBrokerSetting reports whether a cluster-wide broker setting belongs in a snapshot.
+func (o SnapshotOptions) savesBrokerSetting(name string) bool {
+	if name == metadata.IncarnationSetting || name == metadata.RetentionPauseSetting {
+		return false // a restore sets both itself, and the old values would undo that
+	}
+	definition, known := config.LookupBroker(name)
+	mayBeSecret := !known || definition.Sensitive()
+	return o.Credentials || !mayBeSecret
 }
 
 // keys lists the objects below prefix, sorted.
@@ -309,8 +339,8 @@ func (b Bucket) readPart(ctx context.Context, key string, v any) (int64, error) 
 	return part.Time, nil
 }
 
-// Snapshots returns the stored snapshots, newest first. It returns ErrCorrupt, with the readable ones, if the metadata of
-// one is corrupt.
+// Snapshots returns the stored snapshots, newest first. It returns ErrCorrupt, with the readable ones, if the metadata
+// of one is corrupt.
 func (b Bucket) Snapshots(ctx context.Context) (all []*Snapshot, damage error) {
 	prefix := b.ClusterKey(snapshotsPrefix)
 	keys, err := b.keys(ctx, prefix)
@@ -320,10 +350,11 @@ func (b Bucket) Snapshots(ctx context.Context) (all []*Snapshot, damage error) {
 	for _, key := range keys {
 		name, ok := strings.CutSuffix(strings.TrimPrefix(key, prefix), metadataName)
 		if !ok {
-			continue
+			continue // an offsets document
 		}
 		s := &Snapshot{Name: name}
-		if s.Time, err = b.readPart(ctx, key, s); err == nil {
+		s.Time, err = b.readPart(ctx, key, s)
+		if err == nil {
 			all = append(all, s)
 		} else if damaged(err) {
 			damage = errors.Join(damage, err)
@@ -346,6 +377,7 @@ func (b Bucket) CommittedOffsets(ctx context.Context, s *Snapshot) (all []Commit
 		return nil, err
 	}
 	var unreadable []string
+	// Without this count, a lost document would look like a partition without groups.
 	for n := range s.OffsetParts {
 		if key := fmt.Sprint(prefix, n); !slices.Contains(keys, key) {
 			unreadable = append(unreadable, key)
@@ -361,8 +393,8 @@ func (b Bucket) CommittedOffsets(ctx context.Context, s *Snapshot) (all []Commit
 		all = append(all, offsets...)
 	}
 	if len(unreadable) > 0 {
-		return all, fmt.Errorf("%w: snapshot %s lacks the committed offsets of some groups: %d of its documents, such as "+
-			"%s, are missing or corrupt", ErrCorrupt, s.Name, len(unreadable), unreadable[0])
+		return all, fmt.Errorf("%w: snapshot %s lacks the committed offsets of some groups: %d of its "+
+			"documents, such as %s, are missing or corrupt", ErrCorrupt, s.Name, len(unreadable), unreadable[0])
 	}
 	return all, nil
 }

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"go.uber.org/goleak"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -22,7 +23,7 @@ const counterEnv, increments = "TIER_TEST_COUNTER", 40
 func TestMain(m *testing.M) {
 	dir := os.Getenv(counterEnv)
 	if dir == "" {
-		os.Exit(m.Run())
+		goleak.VerifyTestMain(m) // exits
 	}
 	b := tier.Bucket{Store: tier.NewDirectory(vfs.OS(), dir), ClusterID: "c"}
 	for done := 0; done < increments; {

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -43,7 +44,7 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 	}
 	m.mu.Unlock()
 	if !ok {
-		return ErrRoleChanged
+		return ErrRoleChanged // the topic was deleted, and its replicas are about to stop
 	}
 	if err := stored.lock.acquire(ctx); err != nil {
 		return err
@@ -55,28 +56,38 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 		MetadataOffset: img.Offset(), Defaults: m.Settings().Retention,
 	}
 	if stored.sameAs(&want) {
-		return nil
+		return nil // every round of every partition comes here, and must not cost a request
 	}
 	if first, ok := topic.Partition(0); ok {
+		// During a reassignment, Replicas has both the old and the new ones.
 		want.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
 	}
-	for key := m.bucket.ClusterKey(topicsPrefix + id.String()); ; {
+	if err := m.bucket.storeDefinition(ctx, want); err != nil {
+		return err
+	}
+	stored.TopicDefinition = want
+	return nil
+}
+
+// storeDefinition writes want, unless the store has an intact definition that is the same or newer.
+func (b Bucket) storeDefinition(ctx context.Context, want TopicDefinition) error {
+	key := b.ClusterKey(topicsPrefix + want.ID.String())
+	for {
 		var have TopicDefinition
-		version, err := m.bucket.Read(ctx, key, &have)
+		version, err := b.Read(ctx, key, &have)
 		if err != nil && !damaged(err) {
 			return err
 		}
+		// The leaders of all partitions write the definition. One whose metadata lags must not undo a change.
 		older := cmp.Or(cmp.Compare(have.Incarnation, want.Incarnation),
 			cmp.Compare(have.MetadataOffset, want.MetadataOffset)) < 0
-		if err != nil || (older && !have.sameAs(&want)) {
-			if _, err = m.bucket.Write(ctx, key, want, version); errors.Is(err, ErrConflict) {
-				continue
-			} else if err != nil {
-				return err
-			}
+		outdated := older && !have.sameAs(&want)
+		if err == nil && !outdated {
+			return nil
 		}
-		stored.TopicDefinition = want
-		return nil
+		if _, err := b.Write(ctx, key, want, version); !errors.Is(err, ErrConflict) {
+			return err
+		}
 	}
 }
 
@@ -90,9 +101,6 @@ func (m *Manager) forgetDefinition(id kafka.UUID) {
 // A topic's objects are deleted only after a broker has seen the topic disappear from its metadata. Absence from the
 // metadata is not enough: a cluster that lost all its disks has no topics, and must leave the store intact. The broker
 // writes a marker, and the objects stay until the grace period that starts with it has ended.
-
-// deletedSuffix marks the file that remembers a deleted topic across a restart while the store is down.
-const deletedSuffix = ".deleted-topic"
 
 // topicDeleted queues the deletion of a topic's objects. Every broker does, so that any one can finish it.
 func (m *Manager) topicDeleted(id kafka.UUID) {
@@ -110,21 +118,22 @@ func (m *Manager) wakeDeletions() {
 	}
 }
 
+// deletedFile returns the file that remembers a deleted topic across a restart while the store is down.
 func (m *Manager) deletedFile(id kafka.UUID) string {
-	return filepath.Join(m.o.Dir, id.String()+deletedSuffix)
+	return filepath.Join(m.o.Dir, id.String()+extension.FileDeletedTopicSuffix)
 }
 
 // deleteTopics deletes the objects of deleted topics until Close.
 func (m *Manager) deleteTopics() {
 	entries, _ := m.o.FS.ReadDir(m.o.Dir) // usually missing
 	for _, e := range entries {
-		if name, ok := strings.CutSuffix(e.Name(), deletedSuffix); ok {
+		if name, ok := strings.CutSuffix(e.Name(), extension.FileDeletedTopicSuffix); ok {
 			if id, err := kafka.ParseUUID(name); err == nil {
 				m.topicDeleted(id)
 			}
 		}
 	}
-	defer m.rememberDeletions()
+	defer m.rememberDeletions() // for a topic that is deleted just before Close
 	task := task{m: m}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
@@ -136,7 +145,7 @@ func (m *Manager) deleteTopics() {
 		case <-timer.C:
 		}
 		wait, err := m.purgeDeleted(m.rememberDeletions())
-		if pause := task.finished(err, ledger.Entry{}); err != nil {
+		if pause := task.finished(err, events.Entry{}); err != nil {
 			timer.Reset(pause)
 		} else {
 			timer.Reset(wait)
@@ -166,6 +175,7 @@ func (m *Manager) rememberDeletions() map[kafka.UUID]bool {
 func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, err error) {
 	ctx := m.ctx
 	if !m.o.Active() {
+		// The metadata may be out of date, and it decides whether a marked topic exists.
 		return 0, errInactive
 	}
 	for id := range queued {
@@ -173,6 +183,7 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, 
 			return 0, err
 		}
 		if err := m.o.FS.Remove(m.deletedFile(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			// The marker is stored, so the file only makes the next start repeat this.
 			m.o.Logger.Warn("failed to remove the record of a deleted topic", "topicId", id, "error", err)
 		}
 		m.mu.Lock()
@@ -187,10 +198,11 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, 
 	var kept []log.Discarded
 	for _, id := range marked {
 		waiting, failure := m.applyMarker(ctx, id)
-		err = errors.Join(err, failure)
+		err = errors.Join(err, failure) // one topic must not hold up the others
 		if waiting == nil {
 			continue
 		}
+		// The next call comes when the first grace period ends.
 		left := m.Settings().Grace.End(waiting.Time) - m.o.Now().UnixMilli()
 		wait = min(wait, saturate.Millis(max(left, 1)))
 		kept = append(kept, log.Discarded{
@@ -236,8 +248,11 @@ func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (*deletionMark
 }
 
 // dropForeignMarker removes the marker of a topic that exists in img, unless img may only be lagging. A copy of this
-// cluster wrote it, or this cluster before it was restored from a backup. A restore would otherwise leave the topic out.
-func (m *Manager) dropForeignMarker(ctx context.Context, key string, marker *deletionMarker, img *metadata.Image) error {
+// cluster wrote it, or this cluster before it was restored from a backup. A restore would otherwise leave the topic
+// out.
+func (m *Manager) dropForeignMarker(
+	ctx context.Context, key string, marker *deletionMarker, img *metadata.Image,
+) error {
 	ofEarlierIncarnation := marker.Incarnation < m.Settings().Incarnation
 	caughtUp := marker.MetadataOffset > 0 && marker.MetadataOffset <= img.Offset()
 	if !ofEarlierIncarnation && !caughtUp {
@@ -259,17 +274,16 @@ func (m *Manager) newMarker(name string) *deletionMarker {
 // markDeleted writes a topic's deletion marker if the topic has anything in the store.
 func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
 	if _, restored := m.image.Load().TopicByID(id); restored {
-		return nil
+		return nil // a restore has created the topic again, with its old ID
 	}
 	definition := TopicDefinition{Name: id.String()}
 	_, err := m.bucket.Read(ctx, m.bucket.ClusterKey(topicsPrefix+id.String()), &definition)
 	if damaged(err) {
 		// Another broker may have finished before this one's last upload arrived.
-		found := errors.New("found")
-		if err = m.bucket.Store.List(ctx, m.bucket.TopicPrefix(id), func(Object) error { return found }); err == nil {
-			return nil
-		} else if errors.Is(err, found) {
-			err = nil
+		var hasObjects bool
+		hasObjects, err = m.bucket.hasObjects(ctx, m.bucket.TopicPrefix(id))
+		if err == nil && !hasObjects {
+			return nil // there is nothing to delete, as for every topic that was never tiered
 		}
 	}
 	if err != nil {
@@ -285,15 +299,27 @@ func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
 	return err
 }
 
+// hasObjects reports whether any object is below prefix. It ends the listing at the first.
+func (b Bucket) hasObjects(ctx context.Context, prefix string) (bool, error) {
+	found := errors.New("found")
+	err := b.Store.List(ctx, prefix, func(Object) error { return found })
+	if errors.Is(err, found) {
+		return true, nil
+	}
+	return false, err
+}
+
 // purge removes a marked topic's objects, then its definition, then the marker.
 func (m *Manager) purge(ctx context.Context, id kafka.UUID) error {
 	var batch []string
 	var failed error
 	flush := func() {
-		failed, batch = cmp.Or(m.bucket.deleteKeys(ctx, batch), failed), nil // one failure must not block the rest
+		failed = cmp.Or(m.bucket.deleteKeys(ctx, batch), failed) // one failure must not block the rest
+		batch = nil
 	}
 	err := m.bucket.Store.List(ctx, m.bucket.TopicPrefix(id), func(o Object) error {
-		if batch = append(batch, o.Key); len(batch) == MaxDeleteKeys {
+		batch = append(batch, o.Key)
+		if len(batch) == MaxDeleteKeys {
 			flush()
 		}
 		return ctx.Err()
@@ -301,8 +327,9 @@ func (m *Manager) purge(ctx context.Context, id kafka.UUID) error {
 	if err != nil {
 		return fmt.Errorf("list %s: %w", m.bucket.TopicPrefix(id), err)
 	}
-	if flush(); failed != nil {
-		return failed
+	flush()
+	if failed != nil {
+		return failed // the marker stays, so that some broker tries again
 	}
 	for _, prefix := range [...]string{topicsPrefix, deletedPrefix} {
 		if err := m.bucket.deleteKeys(ctx, []string{m.bucket.ClusterKey(prefix + id.String())}); err != nil {

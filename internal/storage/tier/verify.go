@@ -33,6 +33,7 @@ func (b Bucket) Verify(
 	v := Verification{Problems: []string{}}
 	m, _, err := b.Manifest(ctx, p)
 	if errors.Is(err, ErrNotFound) {
+		// A missing or corrupt manifest is a result of the check, and not a failure to complete it.
 		v.Problems = append(v.Problems, err.Error()+"; a new partition gets it within a few seconds")
 		return v, nil
 	} else if damaged(err) {
@@ -102,17 +103,19 @@ func (b Bucket) problemsOf(
 	}
 	now, _, err := b.Manifest(ctx, p)
 	if damaged(err) {
-		now = m
+		now = m // it was damaged since it was read, and explains nothing
 	} else if err != nil {
 		return nil, err
 	}
 	for _, d := range damage {
+		// An object that has expired or was truncated since is rightly gone.
 		if now.LogStart < d.To && d.From < now.End() {
 			problems = append(problems, d.Error())
 		}
 	}
 	if tail := now.unreferencedTail(listed); len(tail) > 0 {
-		problems = append(problems, fmt.Sprintf("%s is an outdated copy: it ends at offset %d, but %s was uploaded later",
+		problems = append(problems, fmt.Sprintf(
+			"%s is an outdated copy: it ends at offset %d, but %s was uploaded later",
 			b.Key(p, manifestName), now.End(), tail[len(tail)-1].name))
 	}
 	return problems, nil
@@ -125,13 +128,24 @@ func (m *Manifest) continuedBy(s segmentName) bool {
 	if released || len(m.Discarded) > 0 {
 		return false
 	}
-	return s.start >= m.End() && s.uploader >= max(*cmp.Or(m.AgreedEpoch, &m.Owner.LeaderEpoch), m.KeepBelowEpoch)
+	// A leader before the one that last agreed with m may have uploaded another history. If that one is unknown, the
+	// owner stands in.
+	agreedEpoch := m.Owner.LeaderEpoch
+	if m.AgreedEpoch != nil {
+		agreedEpoch = *m.AgreedEpoch
+	}
+	// The objects below KeepBelowEpoch were there when m was created, rebuilt or repaired, and were left out.
+	ofThisHistory := s.uploader >= max(agreedEpoch, m.KeepBelowEpoch)
+	return s.start >= m.End() && ofThisHistory
 }
 
 // unreferencedTail returns the objects that show m to be outdated. One that starts at its end may be an upload that was
 // not committed, but a leader uploads the next one only after a commit.
 func (m *Manifest) unreferencedTail(listed listing) []segmentName {
-	return slices.DeleteFunc(listed.segments(), func(s segmentName) bool { return !m.continuedBy(s) || s.start == m.End() })
+	return slices.DeleteFunc(listed.segments(), func(s segmentName) bool {
+		mayBeUncommitted := s.start == m.End()
+		return mayBeUncommitted || !m.continuedBy(s)
+	})
 }
 
 // findDamage checks every page and object of m. It downloads the records that m lists as damaged, and with data all.
@@ -145,9 +159,9 @@ func (b Bucket) findDamage(
 	for _, e := range referenced.entries {
 		sameObject := func(d Damage) bool { return d.Object == e.Object }
 		if e.Lost() || slices.ContainsFunc(damage, sameObject) {
-			continue
+			continue // there is no object to read, or the listing has already shown it to be damaged
 		}
-		var download offsetRange
+		var download offsetRange // if it stays empty, only the trailer is read
 		if data || slices.ContainsFunc(m.Damaged, sameObject) {
 			download = e.offsets()
 		}
@@ -175,7 +189,7 @@ func (b Bucket) OpenTransactions(
 	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, end int64,
 ) (open []OpenTransaction, err error) {
 	if end <= m.LogStart {
-		return nil, nil
+		return nil, nil // no record is below end
 	}
 	s, err := b.stateFrom(ctx, p, m, end)
 	if err != nil {
@@ -190,12 +204,14 @@ func (b Bucket) OpenTransactions(
 // ClusterIDs returns the IDs of clusters that have objects in a store. It lists a limited number of objects, so the
 // result may be incomplete.
 func ClusterIDs(ctx context.Context, store Store) (ids []string, err error) {
-	left, enough := 10_000, errors.New("enough")
+	left := 10_000
+	enough := errors.New("enough")
 	err = store.List(ctx, "", func(o Object) error {
 		if id, _, ok := strings.Cut(o.Key, "/"); ok && !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
-		if left--; left == 0 {
+		left--
+		if left == 0 {
 			return enough
 		}
 		return nil

@@ -1,11 +1,14 @@
-// Package ledger records a node's events: elections, truncations, rebalances and other changes, each with its reason,
+// Package events records a node's events: elections, truncations, rebalances and other changes, each with its reason,
 // actor and cost. docs/reference/events.md describes them for operators.
 //
-// Start with [Entry] and [Record]. An entry has a [Reason] code and one typed [Payload] per [Kind]. Record derives the
-// stored [Event], the counter and the log line from it, so the three cannot disagree.
+// Start with [Entry] and [Ledger.Record]. An entry has a [Reason] code and one typed [Payload] per [Kind]. Record
+// derives the stored [Event], the counter and the log line from it, so the three cannot disagree.
+//
+// A node has one [Ledger], and passes it to each component that records events, in an option named Ledger. A pure state
+// machine returns entries among its effects instead, and its runtime records them.
 //
 // A [Ledger] is safe for concurrent use and bounded in memory. Its mutex is a leaf lock and is never held across IO.
-package ledger
+package events
 
 import (
 	"fmt"

@@ -1,4 +1,4 @@
-package ledger
+package events
 
 import (
 	"cmp"
@@ -56,8 +56,8 @@ func New(node int32, incarnation string) *Ledger {
 	return l
 }
 
-// record counts and stores an event, and reports whether it was coalesced with others.
-func (l *Ledger) record(e Event) (coalesced bool) {
+// store counts and stores an event, and reports whether it was coalesced with others.
+func (l *Ledger) store(e Event) (coalesced bool) {
 	if e.Topic == Topic && e.Kind != Admin && e.Kind != ConfigChange && e.Kind != Denied {
 		return false
 	}
@@ -73,14 +73,16 @@ func (l *Ledger) record(e Event) (coalesced bool) {
 	client := ""
 	if e.Kind.Unprivileged() {
 		client = e.Details["principal"] + " at " + e.Details["host"]
-		if about.actor = client; r.clients[client] == perClient {
+		about.actor = client
+		if r.clients[client] == perClient {
 			if about = (subject{actor: client}); r.repeats[about] == nil {
 				r.repeats[about] = nil // the remaining events are coalesced as repeats of one subject
 			}
 		}
 	}
 	if last, again := r.repeats[about]; again {
-		if e.Coalesced = 1; last != nil {
+		e.Coalesced = 1
+		if last != nil {
 			e.Coalesced += last.Coalesced
 		}
 		r.repeats[about] = &e
@@ -179,7 +181,8 @@ func (l *Ledger) Read(now time.Time, after ID, limit int) Page {
 	page.Lost = l.lost
 	l.mu.Unlock()
 	slices.SortFunc(page.Events, func(a, b *Event) int { return cmp.Compare(a.Sequence, b.Sequence) })
-	if page.More = len(page.Events) > limit; page.More {
+	page.More = len(page.Events) > limit
+	if page.More {
 		page.Events = page.Events[:limit]
 	}
 	if n := len(page.Events); n > 0 {

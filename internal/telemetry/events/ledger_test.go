@@ -1,4 +1,4 @@
-package ledger
+package events
 
 import (
 	"bytes"
@@ -12,18 +12,18 @@ import (
 
 func newLogged() (*Ledger, *slog.Logger, *bytes.Buffer) {
 	l, lines := New(7, "one"), new(bytes.Buffer)
-	return l, l.Logger(slog.New(slog.NewTextHandler(lines, nil))), lines
+	return l, slog.New(slog.NewTextHandler(lines, nil)), lines
 }
 
 // Record produces the log line, the counter and the event, whose JSON format is stable.
 func TestOneCallMakesLineCountAndEvent(t *testing.T) {
 	l, logger, lines := newLogged()
-	Record(logger, Entry{
+	l.Record(logger, Entry{
 		Topic: "t", Partition: new(int32(2)), Reason: LogRecovered, Cause: "why",
 		Info: TruncationInfo{From: 120, To: 90},
 	})
-	Record(logger, Entry{Quiet: true, Group: strings.Repeat("g", 1<<15), Info: ElectionInfo{}})
-	Record(logger, Entry{Topic: Topic, Info: ElectionInfo{}})
+	l.Record(logger, Entry{Quiet: true, Group: strings.Repeat("g", 1<<15), Info: ElectionInfo{}})
+	l.Record(logger, Entry{Topic: Topic, Info: ElectionInfo{}})
 	logger.Info("plain")
 	events := l.Read(time.Now(), ID{}, 10).Events
 	if counts, _ := l.Counts(); len(events) != 2 || counts[Truncation] != 1 || counts[Election] != 1 ||
@@ -49,7 +49,7 @@ func TestRepeatsAreCoalesced(t *testing.T) {
 	for range 4 {
 		clients.Go(func() {
 			for range 250 {
-				Record(logger, Entry{Topic: "t", Info: OutOfRangeInfo{}})
+				l.Record(logger, Entry{Topic: "t", Info: OutOfRangeInfo{}})
 				l.Read(time.Now(), ID{}, 1)
 			}
 		})
@@ -65,9 +65,9 @@ func TestRepeatsAreCoalesced(t *testing.T) {
 // Events above the rate limit are summarized and counted as lost, without affecting other kinds.
 func TestOverflowIsSummarized(t *testing.T) {
 	l, now := New(1, "one"), time.Now()
-	l.record(Event{Time: now, Kind: Election})
+	l.store(Event{Time: now, Kind: Election})
 	for range perWindow + 5000 {
-		l.record(Event{Time: now, Kind: LogStart, Cost: Cost{Records: 2}})
+		l.store(Event{Time: now, Kind: LogStart, Cost: Cost{Records: 2}})
 	}
 	page := l.Read(now.Add(window), ID{}, ringSize)
 	sum := page.Events[len(page.Events)-1]
@@ -84,7 +84,7 @@ func TestRingsDropTheOldest(t *testing.T) {
 	l.Retained(ID{"one", 30})
 	for range ringSize + 100 {
 		now = now.Add(time.Second)
-		l.record(Event{Time: now, Kind: Disk})
+		l.store(Event{Time: now, Kind: Disk})
 	}
 	next := int64(101)
 	for page := (Page{More: true, Last: ID{"an earlier process", 500}}); page.More; {
@@ -102,9 +102,9 @@ func TestRingsDropTheOldest(t *testing.T) {
 }
 
 func BenchmarkRecord(b *testing.B) {
-	logger := New(1, "one").Logger(slog.New(slog.DiscardHandler))
+	l, logger := New(1, "one"), slog.New(slog.DiscardHandler)
 	for b.Loop() {
-		Record(logger, Entry{
+		l.Record(logger, Entry{
 			Topic: "t", Reason: LogStartMoved, Cause: "retention.ms", Info: LogStartInfo{From: 1000, To: 2000},
 		})
 	}
@@ -114,10 +114,10 @@ func BenchmarkRecord(b *testing.B) {
 func TestOverflowHidesNoWarning(t *testing.T) {
 	l, logger, lines := newLogged()
 	for range perWindow {
-		Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
+		l.Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
 	}
-	Record(logger, Entry{Reason: LogRecovered, Cause: "loss", Info: TruncationInfo{}})
-	Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
+	l.Record(logger, Entry{Reason: LogRecovered, Cause: "loss", Info: TruncationInfo{}})
+	l.Record(logger, Entry{Reason: LogDiverged, Info: TruncationInfo{}})
 	sum := l.Read(time.Now().Add(window), ID{}, ringSize).Events[perWindow]
 	if logged := strings.Contains(lines.String(), "loss"); !logged || !sum.Warning {
 		t.Errorf("logged: %t, the sum: %+v", logged, sum)
@@ -128,8 +128,8 @@ func TestOverflowHidesNoWarning(t *testing.T) {
 func TestRepeatsEndWithTheirWindow(t *testing.T) {
 	for _, step := range []time.Duration{window, -time.Hour} {
 		l, now := New(1, "one"), time.Now()
-		l.record(Event{Time: now, Kind: OutOfRange})
-		if l.record(Event{Time: now.Add(step), Kind: OutOfRange}) {
+		l.store(Event{Time: now, Kind: OutOfRange})
+		if l.store(Event{Time: now.Add(step), Kind: OutOfRange}) {
 			t.Errorf("still a repeat after %v", step)
 		}
 	}
@@ -140,7 +140,7 @@ func TestALongClientIDKeepsItsHost(t *testing.T) {
 	l, logger, _ := newLogged()
 	const host = "2001:1db8:1111:2222:3333:4444:5555:6666"
 	actor := Client(strings.Repeat("c", 1<<15), host)
-	Record(logger, Entry{Reason: TopicDeleted, Actor: actor, Info: AdminInfo{}})
+	l.Record(logger, Entry{Reason: TopicDeleted, Actor: actor, Info: AdminInfo{}})
 	if got := l.Read(time.Now(), ID{}, 1).Events[0].Actor; got != actor || !strings.HasSuffix(got, host) {
 		t.Error(got)
 	}
@@ -149,9 +149,18 @@ func TestALongClientIDKeepsItsHost(t *testing.T) {
 // Deleting or reconfiguring the events topic is recorded as an event.
 func TestChangesToTheTopicAreEvents(t *testing.T) {
 	l, logger, _ := newLogged()
-	Record(logger, Entry{Reason: TopicDeleted, Topic: Topic, Info: AdminInfo{}})
-	Record(logger, Entry{Reason: SettingChanged, Topic: Topic, Info: ConfigInfo{}})
+	l.Record(logger, Entry{Reason: TopicDeleted, Topic: Topic, Info: AdminInfo{}})
+	l.Record(logger, Entry{Reason: SettingChanged, Topic: Topic, Info: ConfigInfo{}})
 	if events := l.Read(time.Now(), ID{}, 10).Events; len(events) != 2 {
 		t.Error(events)
+	}
+}
+
+func TestANilLedgerOnlyWritesTheLogLine(t *testing.T) {
+	var none *Ledger
+	_, logger, lines := newLogged()
+	none.Record(logger, Entry{Reason: TopicDeleted, Topic: "t", Info: AdminInfo{}})
+	if want := `msg="topic deleted" topic=t`; !strings.Contains(lines.String(), want) {
+		t.Errorf("logged %q, want a line with %q", lines, want)
 	}
 }

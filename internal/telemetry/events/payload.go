@@ -1,4 +1,4 @@
-package ledger
+package events
 
 import (
 	"log/slog"
@@ -33,6 +33,8 @@ func (p ElectionInfo) describe(reason Reason) (Kind, Cost, string) {
 		return Election, Cost{}, "partition created"
 	case reason == BrokerStarted:
 		return Election, Cost{}, "partition loaded"
+	case p.Role == "elected":
+		return Election, Cost{}, "elected as leader; waiting for the remote tier"
 	case p.ToLeader < 0:
 		return Election, Cost{}, "partition has no leader"
 	}
@@ -318,7 +320,7 @@ func details(payload reflect.Value) (attrs []slog.Attr) {
 	for field, value := range payload.Fields() {
 		tag, tagged := field.Tag.Lookup("detail")
 		key, omit := strings.CutSuffix(tag, ",omit")
-		if !tagged || omit && value.IsZero() {
+		if !tagged || (omit && value.IsZero()) {
 			continue
 		}
 		if value = reflect.Indirect(value); value.Kind() == reflect.Struct {

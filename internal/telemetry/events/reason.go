@@ -1,4 +1,4 @@
-package ledger
+package events
 
 import "log/slog"
 

@@ -1,4 +1,4 @@
-package ledger
+package events
 
 import (
 	"cmp"
@@ -25,13 +25,17 @@ type Entry struct {
 	Quiet bool
 }
 
-// Record stores and counts an event in the ledger of logger, whatever the log level, and writes its log line. With a
-// logger that does not come from Ledger.Logger, it only writes the line.
-func Record(logger *slog.Logger, entry Entry) {
+// Record stores and counts an event, whatever the log level, and writes its log line to logger.
+//
+// A nil Ledger only writes the line. Offline tools and the tests of single components run without a ledger.
+func (l *Ledger) Record(logger *slog.Logger, entry Entry) {
 	e, attrs := entry.event()
-	// Coalesced warnings keep their level, because the log line is then the only record of a loss.
-	if h, ok := logger.Handler().(handler); ok && h.ledger.record(e) && levels[entry.Reason] < slog.LevelWarn {
-		entry.Quiet = true
+	if l != nil {
+		coalesced := l.store(e)
+		// Coalesced warnings keep their level, because the log line is then the only record of a loss.
+		if coalesced && levels[entry.Reason] < slog.LevelWarn {
+			entry.Quiet = true
+		}
 	}
 	entry.log(logger, e, attrs)
 }
@@ -52,7 +56,8 @@ func (entry Entry) event() (Event, []slog.Attr) {
 	if entry.Partition != nil {
 		e.Partition = *entry.Partition
 	}
-	if e.Kind, e.Cost, e.Message = entry.Info.describe(entry.Reason); e.Message == "" {
+	e.Kind, e.Cost, e.Message = entry.Info.describe(entry.Reason)
+	if e.Message == "" {
 		e.Message = entry.Reason.Description()
 	} else if e.Cause == "" {
 		e.Cause = entry.Reason.Description()
@@ -86,21 +91,4 @@ func (entry Entry) log(logger *slog.Logger, e Event, details []slog.Attr) {
 	add("cost", e.Cost.String())
 	add("reason", string(e.Reason))
 	logger.LogAttrs(context.Background(), level, e.Message, attrs...)
-}
-
-// Logger returns a logger that writes to next and carries l for Record. A package that emits events therefore needs
-// no dependency besides its logger. Ordinary log calls pass through unchanged.
-func (l *Ledger) Logger(next *slog.Logger) *slog.Logger { return slog.New(handler{next.Handler(), l}) }
-
-type handler struct {
-	slog.Handler
-	ledger *Ledger
-}
-
-func (h handler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return handler{h.Handler.WithAttrs(attrs), h.ledger}
-}
-
-func (h handler) WithGroup(name string) slog.Handler {
-	return handler{h.Handler.WithGroup(name), h.ledger}
 }

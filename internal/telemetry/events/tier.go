@@ -1,4 +1,4 @@
-package ledger
+package events
 
 // Reasons of Tier.
 const (

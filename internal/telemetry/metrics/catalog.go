@@ -1,4 +1,4 @@
-package telemetry
+package metrics
 
 // Kind is a Prometheus metric type.
 type Kind string

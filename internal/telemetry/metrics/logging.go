@@ -1,9 +1,9 @@
-// Package telemetry provides a node's logger, metrics registry, readiness state and HTTP endpoint. Other packages
+// Package metrics provides a node's logger, metrics registry, readiness state and HTTP endpoint. Other packages
 // define and own their metrics.
 //
 // Start with [Registry] and [Handler]. Collectors run with no lock of this package held. Callbacks passed to
 // [Readiness.Explain] run under the Readiness mutex.
-package telemetry
+package metrics
 
 import (
 	"fmt"

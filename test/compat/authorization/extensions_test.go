@@ -12,9 +12,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // tenants is a node with the topics "open" and "secret", and the users alice and bob, who have no ACLs at first.
@@ -63,7 +64,7 @@ func (c tenants) expect(user, clientID string, req kmsg.Request, want error) kms
 
 func eventsRequest() kmsg.Request {
 	req := kmsg.NewPtrDescribeClusterRequest()
-	req.UnknownTags.Set(wire.TagLedger, []byte("{}"))
+	extension.TagEvents.Set(&req.UnknownTags, []byte("{}"))
 	return req
 }
 
@@ -71,14 +72,14 @@ func eventsRequest() kmsg.Request {
 func (c tenants) events(user string) string {
 	c.t.Helper()
 	resp := c.expect(user, "", eventsRequest(), nil).(*kmsg.DescribeClusterResponse)
-	return string(wire.LedgerField(&resp.UnknownTags))
+	return string(extension.TagEvents.Get(&resp.UnknownTags))
 }
 
 // storedEvents returns the content of the events topic once it contains text.
 func (c tenants) storedEvents(text string) (stored string) {
 	c.events("admin") // creates the topic
-	testutil.Until(c.t, text+" in "+ledger.Topic, func() bool {
-		req := fetch(12, -1, ledger.Topic, [16]byte{}).(*kmsg.FetchRequest)
+	harness.Until(c.t, text+" in "+events.Topic, func() bool {
+		req := fetch(12, -1, events.Topic, [16]byte{}).(*kmsg.FetchRequest)
 		req.Topics[0].Partitions[0].PartitionMaxBytes = 10 << 20
 		stored = string(admin[*kmsg.FetchResponse](c.server, req).Topics[0].Partitions[0].RecordBatches)
 		return strings.Contains(stored, text)
@@ -86,9 +87,9 @@ func (c tenants) storedEvents(text string) (stored string) {
 	return stored
 }
 
-func (c tenants) recorded(kind ledger.Kind) []*ledger.Event {
-	events := c.node.Ledger().Read(time.Now(), ledger.ID{}, 100_000).Events
-	return slices.DeleteFunc(events, func(e *ledger.Event) bool { return e.Kind != kind })
+func (c tenants) recorded(kind events.Kind) []*events.Event {
+	recorded := c.node.Ledger().Read(time.Now(), events.ID{}, 100_000).Events
+	return slices.DeleteFunc(recorded, func(e *events.Event) bool { return e.Kind != kind })
 }
 
 func TestEventsRevealOnlyWhatTheClientMayDescribe(t *testing.T) {
@@ -107,17 +108,17 @@ func TestEventsRevealOnlyWhatTheClientMayDescribe(t *testing.T) {
 	}}})
 	c.expect("bob", "", produce(12, "open", [16]byte{}, nil), kerr.TopicAuthorizationFailed)
 	hidden := []string{`"topic":"secret"`, "secret-group", "123456789", "User:bob", "secret"}
-	events := c.events("alice")
-	testutil.Contains(t, events, `"topic":"open"`)
+	recorded := c.events("alice")
+	harness.Contains(t, recorded, `"topic":"open"`)
 	for _, text := range hidden {
-		if strings.Contains(events, text) {
+		if strings.Contains(recorded, text) {
 			t.Errorf("the events reveal %s", text)
 		}
 	}
-	c.expect("alice", "", fetch(12, -1, ledger.Topic, [16]byte{}), kerr.TopicAuthorizationFailed)
+	c.expect("alice", "", fetch(12, -1, events.Topic, [16]byte{}), kerr.TopicAuthorizationFailed)
 	c.allow("alice", onCluster(describe), "")
-	c.expect("alice", "", fetch(12, -1, ledger.Topic, [16]byte{}), nil)
-	testutil.Contains(t, c.events("alice"), hidden...)
+	c.expect("alice", "", fetch(12, -1, events.Topic, [16]byte{}), nil)
+	harness.Contains(t, c.events("alice"), hidden...)
 }
 
 func TestClientIDDoesNotPermitWritingInternalTopics(t *testing.T) {
@@ -127,10 +128,10 @@ func TestClientIDDoesNotPermitWritingInternalTopics(t *testing.T) {
 	admin[kmsg.Response](c.server, &kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{"any"}})
 	c.allow("alice", onTopic(write), "*")
 	c.allow("bob", onCluster(clusterAction), "")
-	for _, topic := range []string{"__consumer_offsets", ledger.Topic} {
+	for _, topic := range []string{"__consumer_offsets", events.Topic} {
 		c.expect("alice", "__admin_client", produce(12, topic, [16]byte{}, nil), kerr.TopicAuthorizationFailed)
 	}
-	c.expect("bob", "__admin_client", produce(12, ledger.Topic, [16]byte{}, nil), nil) // as a broker does
+	c.expect("bob", "__admin_client", produce(12, events.Topic, [16]byte{}, nil), nil) // as a broker does
 }
 
 func TestReplicaIDDoesNotRevealUncommittedOffsets(t *testing.T) {
@@ -181,9 +182,10 @@ func TestRegexSubscriptionSkipsHiddenTopicsWithoutADenial(t *testing.T) {
 		Group: "g", MemberID: "m", RebalanceTimeoutMillis: 60_000, SubscribedTopicRegex: new(".*"),
 		Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	}
-	testutil.Until(t, "an assignment", func() bool {
+	harness.Until(t, "an assignment", func() bool {
 		resp := c.expect("alice", "", req, nil).(*kmsg.ConsumerGroupHeartbeatResponse)
-		if req.MemberEpoch = resp.MemberEpoch; resp.Assignment == nil || len(resp.Assignment.Topics) == 0 {
+		req.MemberEpoch = resp.MemberEpoch
+		if resp.Assignment == nil || len(resp.Assignment.Topics) == 0 {
 			return false
 		}
 		if open, _ := c.node.Image().Topic("open"); len(resp.Assignment.Topics) != 1 ||
@@ -199,7 +201,7 @@ func TestRegexSubscriptionSkipsHiddenTopicsWithoutADenial(t *testing.T) {
 	} {
 		c.expect("alice", "", listing, nil)
 	}
-	for _, e := range c.recorded(ledger.Denied) {
+	for _, e := range c.recorded(events.Denied) {
 		t.Errorf("a filter was audited: %s", e.Cause)
 	}
 }
@@ -212,22 +214,22 @@ func TestDenialsAreAuditedAndCannotDisplaceOtherEvents(t *testing.T) {
 	}
 	c.allow("bob", grant{write, kmsg.ACLResourceTypeTopic, true}, "sec")
 	c.expect("bob", "app", produce(12, "secret", [16]byte{}, nil), kerr.TopicAuthorizationFailed)
-	denials := c.recorded(ledger.Denied)
+	denials := c.recorded(events.Denied)
 	logged := strings.Count(c.node.log.String(), `msg="access denied"`)
 	if len(denials) > 50 || logged > 50 {
 		t.Errorf("%d events and %d log lines", len(denials), logged)
 	}
 	last := denials[len(denials)-1]
-	if got, want := ledger.Decode[ledger.DenialInfo](last), (ledger.DenialInfo{
+	if got, want := events.Decode[events.DenialInfo](last), (events.DenialInfo{
 		Principal: "User:bob", Host: "127.0.0.1", Operation: "WRITE", ResourceType: "TOPIC", Resource: "secret",
 		API: "Produce", Listener: "PLAINTEXT", ACL: "DENY User:bob WRITE on TOPIC sec (prefixed) from 127.0.0.0/8",
-	}); got != want || last.Reason != ledger.DenyACL || last.Actor != "client app at 127.0.0.1" {
+	}); got != want || last.Reason != events.DenyACL || last.Actor != "client app at 127.0.0.1" {
 		t.Errorf("the other client's denial is %+v", last)
 	}
-	if counts, lost := c.node.Ledger().Counts(); counts[ledger.Denied] != 1501 || lost != 0 {
-		t.Errorf("%d denials counted, %d events lost", counts[ledger.Denied], lost)
+	if counts, lost := c.node.Ledger().Counts(); counts[events.Denied] != 1501 || lost != 0 {
+		t.Errorf("%d denials counted, %d events lost", counts[events.Denied], lost)
 	}
-	if strings.Contains(c.storedEvents(string(ledger.ACLCreated)), "flood-") {
+	if strings.Contains(c.storedEvents(string(events.ACLCreated)), "flood-") {
 		t.Error("denials use up the retention of the events topic")
 	}
 }
@@ -252,8 +254,8 @@ func TestAccessChangesAreAuditedWithoutSecrets(t *testing.T) {
 		{ResourceType: 1, ResourcePatternType: 1, Operation: alter, PermissionType: 1},
 	}}, nil)
 	var got []string
-	for _, e := range slices.Concat(c.recorded(ledger.Access)[2:], c.recorded(ledger.Token)) {
-		testutil.Contains(t, e.Cause+e.Actor, "User:alice", "127.0.0.1")
+	for _, e := range slices.Concat(c.recorded(events.Access)[2:], c.recorded(events.Token)) {
+		harness.Contains(t, e.Cause+e.Actor, "User:alice", "127.0.0.1")
 		delete(e.Details, "expiryTimestamp")
 		details, _ := json.Marshal(e.Details)
 		got = append(got, fmt.Sprintf("%s %s", e.Reason, details))
@@ -273,7 +275,7 @@ func TestAccessChangesAreAuditedWithoutSecrets(t *testing.T) {
 	}
 }
 
-func TestB112_acl_filters_by_pattern_type(t *testing.T) {
+func TestACLFiltersByPatternType(t *testing.T) {
 	// MATCH finds the literal, prefixed and wildcard ACLs that apply to a name. ANY and the exact pattern types compare
 	// names. DeleteAcls returns each removed ACL, and a filter that matches nothing is not an error.
 	t.Parallel()
@@ -332,7 +334,7 @@ func TestB112_acl_filters_by_pattern_type(t *testing.T) {
 	}
 }
 
-func TestB114_idempotence_needs_write_on_some_topic(t *testing.T) {
+func TestIdempotenceNeedsWriteOnSomeTopic(t *testing.T) {
 	// InitProducerId without a transactional id is allowed if the user may write at least one topic, which need not
 	// exist. A transactional id needs its own ACL.
 	t.Parallel()

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"math"
-	"net"
 	"reflect"
 	"slices"
 	"strings"
@@ -17,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -164,22 +164,18 @@ func (m *matrix) settings() []string {
 type server struct {
 	t     *testing.T
 	addrs map[wire.Scope]string
-	conns map[string]*wire.Conn // by user and address
+	conns map[string]*rpc.Conn // by user and address
 }
 
 func newServer(t *testing.T, broker, controller string) *server {
 	return &server{
 		t: t, addrs: map[wire.Scope]string{wire.ScopeBroker: broker, wire.ScopeController: controller},
-		conns: map[string]*wire.Conn{},
+		conns: map[string]*rpc.Conn{},
 	}
 }
 
-func (s *server) dial(ctx context.Context, scope wire.Scope, user, clientID string) *wire.Conn {
-	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, s.addrs[scope], wire.DialOptions{ClientID: clientID})
-	if err != nil {
-		s.t.Fatal(err)
-	}
-	s.t.Cleanup(conn.Close)
+func (s *server) dial(ctx context.Context, scope wire.Scope, user, clientID string) *rpc.Conn {
+	conn := harness.Connect(ctx, s.t, s.addrs[scope], clientID)
 	if user == "" {
 		return conn
 	}
@@ -209,7 +205,8 @@ func (s *server) send(scope wire.Scope, user, clientID string, req kmsg.Request)
 		s.t.Fatalf("no response to %+v", req)
 	}
 	authenticates := req.Key() == int16(kmsg.SASLHandshake) || req.Key() == int16(kmsg.SASLAuthenticate)
-	if s.conns[key] = conn; err != nil || user == "" || authenticates {
+	s.conns[key] = conn
+	if err != nil || user == "" || authenticates {
 		conn.Close()
 		delete(s.conns, key)
 	}

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
@@ -524,7 +525,7 @@ func controllerRows() []row {
 		fixed("", &kmsg.AllocateProducerIDsRequest{BrokerID: 98}, node),
 		fixed("", &kmsg.AssignReplicasToDirsRequest{BrokerID: 98}, node),
 		fixed("", &kmsg.ControllerRegistrationRequest{ControllerID: 99}, node),
-		fixed("", &wire.QuorumPeerRequest{ClusterID: "other"}, node),
+		fixed("", &extension.QuorumPeerRequest{ClusterID: "other"}, node),
 		api("for a super user", func(x *target) kmsg.Request {
 			inner := &kmsg.CreateTopicsRequest{
 				Version: 7, TimeoutMillis: 30_000, Topics: []kmsg.CreateTopicsRequestTopic{newTopic(x.topic())},

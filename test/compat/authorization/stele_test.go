@@ -11,12 +11,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/inprocess"
 )
 
 // differences lists the cells in which Stele deliberately differs from Kafka.
@@ -49,27 +49,19 @@ var differences = []struct{ cells, stele, reason string }{
 // stele is a node in the test process.
 type stele struct {
 	*node.Node
-	log   testutil.LockedBuffer
+	log   harness.LockedBuffer
 	level slog.LevelVar
 }
 
 func startStele(t *testing.T, settings ...string) *stele {
-	c, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: append([]string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
-		"client.telemetry.otlp.url=http://127.0.0.1:1", // no client has a subscription, so nothing is sent
-	}, settings...)})
-	if err != nil {
-		t.Fatal(err)
-	}
 	n := &stele{}
-	logger := slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: &n.level}))
-	if n.Node, err = node.Start(t.Context(), c, logger, node.Options{LogLevel: &n.level}); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(n.Kill)
-	if err := n.Ready(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	n.Node = inprocess.Run(t, inprocess.Options{
+		Dir: t.TempDir(),
+		// No client has a subscription, so nothing is sent to this address.
+		Settings: append([]string{"client.telemetry.otlp.url=http://127.0.0.1:1"}, settings...),
+		Logger:   slog.New(slog.NewTextHandler(&n.log, &slog.HandlerOptions{Level: &n.level})),
+		Node:     node.Options{LogLevel: &n.level},
+	})
 	return n
 }
 
@@ -103,8 +95,8 @@ func (n *stele) state(s *server) (state []string) {
 	for _, g := range admin[*kmsg.ListGroupsResponse](s, &kmsg.ListGroupsRequest{}).Groups {
 		add(g)
 	}
-	events, _ := n.Ledger().Counts()
-	add(n.level.Level(), events[ledger.Admin], events[ledger.Access], events[ledger.ConfigChange])
+	recorded, _ := n.Ledger().Counts()
+	add(n.level.Level(), recorded[events.Admin], recorded[events.Access], recorded[events.ConfigChange])
 	return state
 }
 
@@ -142,7 +134,7 @@ func TestMatrixMatchesKafka(t *testing.T) {
 	}
 	for _, c := range m.cells {
 		if want, recorded := expected[c.key()]; !recorded {
-			t.Errorf("%s is not recorded; run: go test -tags interop ./test/authorization -run TestKafka -update",
+			t.Errorf("%s is not recorded; run: go test -tags interop ./test/compat/authorization -run TestKafka -update",
 				c.key())
 		} else if got := results[c.key()]; got != want {
 			t.Errorf("%s\n got: %s\nwant: %s", c.key(), got, want)

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // streamsRows has the APIs of streams groups (KIP-1071).
@@ -48,10 +48,10 @@ func TestStreamsGroupUsesTheMembersPermissions(t *testing.T) {
 			return strings.Contains(fmt.Sprint(resp.Status), text)
 		}
 	}
-	testutil.Until(t, "a denial", status("Unauthorized to CREATE on topics invalid, log."))
+	harness.Until(t, "a denial", status("Unauthorized to CREATE on topics invalid, log."))
 	c.allow("alice", onTopic(create), "log")
 	c.allow("alice", onTopic(create), "invalid")
-	testutil.Until(t, "a rejection", status("missing: invalid; Creation failed: invalid (INVALID_REPLICATION_FACTOR"))
+	harness.Until(t, "a rejection", status("missing: invalid; Creation failed: invalid (INVALID_REPLICATION_FACTOR"))
 	c.expect("bob", "", &kmsg.StreamsGroupDescribeRequest{Groups: []string{"g"}}, kerr.TopicAuthorizationFailed)
 }
 

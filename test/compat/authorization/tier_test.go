@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // A chosen topic ID gives access to that topic's remote records, and the request can also create credentials.
@@ -18,7 +18,7 @@ func TestRestoreNeedsAlterOnTheCluster(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
 	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{newTopic("restored")}}
-	req.UnknownTags.Set(wire.TagRestore, []byte("{}"))
+	extension.TagRestore.Set(&req.UnknownTags, []byte("{}"))
 	create := grant{op: kmsg.ACLOperationCreate, kind: kmsg.ACLResourceTypeTopic}
 	c.allow("alice", create, "*")
 	c.expect("alice", "", req, kerr.ClusterAuthorizationFailed)
@@ -36,7 +36,7 @@ func TestRecoveryStatusNeedsDescribe(t *testing.T) {
 		"open": nil, "secret": kerr.TopicAuthorizationFailed, "not a name": kerr.InvalidRequest,
 	} {
 		req := kmsg.NewPtrDescribeClusterRequest()
-		req.UnknownTags.Set(wire.TagRecovery, []byte(topic))
+		extension.TagLeaderless.Set(&req.UnknownTags, []byte(topic))
 		c.expect("alice", "", req, want)
 	}
 }
@@ -46,7 +46,7 @@ func TestTierStatusNeedsDescribe(t *testing.T) {
 	c := newTenants(t)
 	status := func(topics string) kmsg.Request {
 		req := kmsg.NewPtrDescribeClusterRequest()
-		req.UnknownTags.Set(wire.TagTier, []byte(topics))
+		extension.TagTier.Set(&req.UnknownTags, []byte(topics))
 		return req
 	}
 	c.allow("alice", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeTopic}, "open")
@@ -62,31 +62,31 @@ func TestEventsWithErrorsOfTheStoreNeedDescribeOnTheCluster(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
 	c.allow("alice", onTopic(read), "*")
-	for _, reason := range []ledger.Reason{ledger.RemoteStoreFailed, ledger.RemoteObjectDamaged} {
-		ledger.Record(c.node.Ledger().Logger(slog.New(slog.DiscardHandler)), ledger.Entry{
-			Topic: "open", Reason: reason, Cause: "s3://private-bucket", Info: ledger.TierInfo{},
+	for _, reason := range []events.Reason{events.RemoteStoreFailed, events.RemoteObjectDamaged} {
+		c.node.Ledger().Record(slog.New(slog.DiscardHandler), events.Entry{
+			Topic: "open", Reason: reason, Cause: "s3://private-bucket", Info: events.TierInfo{},
 		})
 	}
 	if strings.Contains(c.events("alice"), "private-bucket") {
 		t.Error("the events reveal the store")
 	}
-	testutil.Contains(t, c.events("admin"), "private-bucket")
+	harness.Contains(t, c.events("admin"), "private-bucket")
 }
 
 func TestEventsWithFilePathsNeedDescribeOnTheCluster(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
 	c.allow("alice", onTopic(read), "*")
-	for _, reason := range []ledger.Reason{
-		ledger.SegmentDamaged, ledger.SegmentRepaired, ledger.SegmentUnrepaired, ledger.LogLost, ledger.LogUncleanable,
-		ledger.AppendRolledBack,
+	for _, reason := range []events.Reason{
+		events.SegmentDamaged, events.SegmentRepaired, events.SegmentUnrepaired, events.LogLost, events.LogUncleanable,
+		events.AppendRolledBack,
 	} {
-		ledger.Record(c.node.Ledger().Logger(slog.New(slog.DiscardHandler)), ledger.Entry{
-			Topic: "open", Reason: reason, Cause: "/private-directory/open-0/0.log", Info: ledger.DiskInfo{},
+		c.node.Ledger().Record(slog.New(slog.DiscardHandler), events.Entry{
+			Topic: "open", Reason: reason, Cause: "/private-directory/open-0/0.log", Info: events.DiskInfo{},
 		})
 	}
 	if strings.Contains(c.events("alice"), "private-directory") {
 		t.Error("the events reveal the log directory")
 	}
-	testutil.Contains(t, c.events("admin"), "private-directory")
+	harness.Contains(t, c.events("admin"), "private-directory")
 }

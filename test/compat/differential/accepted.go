@@ -68,7 +68,7 @@ var Accepted = []Difference{
 		}},
 	{"broken-utf8", "A response echoes a name that is not valid UTF-8", "Kafka replaces invalid bytes with U+FFFD; Stele returns them unchanged", always,
 		func(f Finding) bool {
-			return f.Malformed && (f.Kafka == absent || f.Stele == absent || f.ends("ResourceName", "Topic", "Group")) && strings.Contains(f.Kafka+f.Stele, "\ufffd") || f.Malformed && strings.Contains(f.Stele, `\ufffd`)
+			return (f.Malformed && (f.Kafka == absent || f.Stele == absent || f.ends("ResourceName", "Topic", "Group")) && strings.Contains(f.Kafka+f.Stele, "\ufffd")) || (f.Malformed && strings.Contains(f.Stele, `\ufffd`))
 		}},
 	{"empty-topic", "A request lists a topic without partitions", "Kafka omits the topic from the response; Stele returns it with no partitions", always,
 		func(f Finding) bool {
@@ -150,7 +150,7 @@ var Accepted = []Difference{
 			case 15:
 				return f.kafkaText("State") == "Empty" && f.steleText("State") == "Dead"
 			case 16:
-				return f.at("Groups[] (count)") || f.at("Groups[]") && f.Stele == absent && f.kafkaText("ProtocolType") == ""
+				return f.at("Groups[] (count)") || (f.at("Groups[]") && f.Stele == absent && f.kafkaText("ProtocolType") == "")
 			case 42:
 				return f.ends("ErrorCode") && f.Kafka == "0" && f.Stele == "69"
 			case 47:
@@ -170,11 +170,11 @@ var Accepted = []Difference{
 		}},
 	{"own-addresses", "Configs that hold a server's address, directory, ID or telemetry plug-in differ", "The values are specific to each server", always,
 		func(f Finding) bool {
-			return f.Key == 32 && (f.ends("Value") && slices.Contains(ownSettings, f.kafkaText("Name")) || f.eitherText("Name") == "metric.reporters")
+			return f.Key == 32 && ((f.ends("Value") && slices.Contains(ownSettings, f.kafkaText("Name"))) || f.eitherText("Name") == "metric.reporters")
 		}},
 	{"own-settings", "Some broker configs exist on only one server", "Stele adds its own configs and omits those of features that it lacks", always,
 		func(f Finding) bool {
-			return f.Key == 32 && (f.at("Resources[].Configs[]") && f.brokerResource() && (f.Kafka == absent || f.Stele == absent) || f.at("Resources[].Configs[] (count)") && f.brokerResource())
+			return f.Key == 32 && ((f.at("Resources[].Configs[]") && f.brokerResource() && (f.Kafka == absent || f.Stele == absent)) || (f.at("Resources[].Configs[] (count)") && f.brokerResource()))
 		}},
 	{"own-defaults", "Defaults differ for log.dirs, listeners, and the replication factor and minimum ISR of internal topics", "Stele's defaults let a single node run without configuration", always,
 		func(f Finding) bool {

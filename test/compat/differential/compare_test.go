@@ -195,7 +195,7 @@ func unset(v reflect.Value, kind string) bool {
 	case reflect.String:
 		return v.Len() == 0
 	case reflect.Int16, reflect.Int32, reflect.Int64:
-		return v.Int() < 0 && kind != "subscription" || v.Int() == 0 && kind != "producer"
+		return (v.Int() < 0 && kind != "subscription") || (v.Int() == 0 && kind != "producer")
 	}
 	return false
 }
@@ -216,7 +216,7 @@ func (c *comparison) near(path, field string, kafka, stele reflect.Value) bool {
 		return kafka.Int() > 0 && stele.Int() > 0 // depends on the coordinator implementation
 	}
 	position := field == "FinalizedFeaturesEpoch" || field == "TotalBytes" || field == "UsableBytes" ||
-		c.key == 55 && (field == "LogEndOffset" || field == "HighWatermark" || field == "LeaderEpoch")
+		(c.key == 55 && (field == "LogEndOffset" || field == "HighWatermark" || field == "LeaderEpoch"))
 	return position && kafka.Int() > 0 && stele.Int() > 0
 }
 

@@ -55,7 +55,7 @@ const (
 )
 
 // rejected reports whether both servers advertise a version but always reject it. Key 93 needs a plug-in.
-func rejected(key, version int16) bool { return key == 0 && version < 3 || key == 93 }
+func rejected(key, version int16) bool { return (key == 0 && version < 3) || key == 93 }
 
 // short describes the coverage threshold that a key and version misses, or returns "".
 func (f figures) short(key, version int16) string {

@@ -258,7 +258,8 @@ var generators = map[int16]generator{
 		req.AllowAutoTopicCreation = l.chance(50)
 		for _, name := range []string{f.one, f.three}[:1+l.rng.IntN(2)] {
 			t := kmsg.NewMetadataRequestTopic()
-			if t.Topic = &name; version >= 12 && l.chance(50) {
+			t.Topic = &name
+			if version >= 12 && l.chance(50) {
 				t.Topic, t.TopicID = nil, topicID(name)
 			}
 			req.Topics = append(req.Topics, t)
@@ -554,7 +555,8 @@ func deleteRequest(name string, byID bool) *kmsg.DeleteTopicsRequest {
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TimeoutMillis = 20000
 	t := kmsg.NewDeleteTopicsRequestTopic()
-	if t.Topic = &name; byID {
+	t.Topic = &name
+	if byID {
 		t.Topic, t.TopicID = nil, topicID(name)
 	}
 	req.Topics, req.TopicNames = append(req.Topics, t), append(req.TopicNames, name)

@@ -3,6 +3,7 @@
 package differential
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"math"
@@ -15,6 +16,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // run holds the servers, coverage and findings of one differential run.
@@ -244,7 +247,8 @@ func (l *lane) record(got sent, connection string, malformed bool) {
 		return
 	}
 	for i := range got.findings {
-		if got.findings[i].Malformed, got.findings[i].Odd = malformed, l.bent; malformed && l.damage != "" {
+		got.findings[i].Malformed, got.findings[i].Odd = malformed, l.bent
+		if malformed && l.damage != "" {
 			got.findings[i].Path += " [" + l.damage + "]"
 		}
 	}
@@ -253,7 +257,7 @@ func (l *lane) record(got sent, connection string, malformed bool) {
 			connection,
 			show(got.req), show(got.outcomes[0].resp), show(got.outcomes[1].resp))
 	})
-	if l.aside > 0 || l.lastPhase && !slices.Contains(LastKeys, got.req.Key()) { // other keys are not topped up again
+	if l.aside > 0 || (l.lastPhase && !slices.Contains(LastKeys, got.req.Key())) { // other keys are not topped up again
 		return
 	}
 	l.coverage.count(got.req.Key(), got.version, got.ok() && !malformed, malformed, len(got.findings) == 0, fresh == 0)
@@ -449,45 +453,50 @@ const settling = 30 * time.Second
 func (l *lane) settle(topic string, partitions int) {
 	var unsettled [2]bool
 	l.both(func(i int, s *side) {
-		unsettled[i] = true
-		for deadline := time.Now().Add(settling); time.Now().Before(deadline); time.Sleep(3 * time.Millisecond) {
-			req := kmsg.NewPtrMetadataRequest()
-			req.AllowAutoTopicCreation = false
-			t := kmsg.NewMetadataRequestTopic()
-			t.Topic = &topic
-			req.Topics = append(req.Topics, t)
-			o := s.exchange("settle", req, 12, nil, responseTimeout)
-			if o.fate == notRecorded {
-				unsettled[i] = false
-				return
-			}
-			if o.fate != answered {
-				s.hangUp("settle")
-				continue
-			}
-			found := o.resp.(*kmsg.MetadataResponse).Topics[0]
-			s.ids.strings["cluster"] = *o.resp.(*kmsg.MetadataResponse).ClusterID
-			s.partitions = len(found.Partitions)
-			if partitions == 0 && found.ErrorCode == 3 {
-				unsettled[i] = false
-				return
-			}
-			led := found.ErrorCode == 0 && len(found.Partitions) >= partitions && partitions > 0
-			for _, p := range found.Partitions {
-				led = led && p.ErrorCode == 0 && p.Leader >= 0
-			}
-			if led && s.leads(topic, partitions) {
-				s.ids.topics[topic] = found.TopicID
-				unsettled[i] = false
-				return
-			}
-		}
+		ctx, cancel := context.WithTimeout(context.Background(), settling)
+		defer cancel()
+		err := harness.PollWithPause(ctx, 3*time.Millisecond, func() error {
+			return harness.Expect(s.settled(topic, partitions), "not settled")
+		})
+		unsettled[i] = err != nil
 	})
 	if unsettled[0] || unsettled[1] {
 		// Abort the lane, since later differences would only be consequences.
 		panic(fmt.Sprintf("topic %s does not come to %d partitions in %v, by Kafka: %t, by Stele: %t", topic,
 			partitions, settling, !unsettled[0], !unsettled[1]))
 	}
+}
+
+// settled makes one check for settle, and remembers the IDs that it learns.
+func (s *side) settled(topic string, partitions int) bool {
+	req := kmsg.NewPtrMetadataRequest()
+	req.AllowAutoTopicCreation = false
+	t := kmsg.NewMetadataRequestTopic()
+	t.Topic = &topic
+	req.Topics = append(req.Topics, t)
+	o := s.exchange("settle", req, 12, nil, responseTimeout)
+	if o.fate == notRecorded {
+		return true
+	}
+	if o.fate != answered {
+		s.hangUp("settle")
+		return false
+	}
+	found := o.resp.(*kmsg.MetadataResponse).Topics[0]
+	s.ids.strings["cluster"] = *o.resp.(*kmsg.MetadataResponse).ClusterID
+	s.partitions = len(found.Partitions)
+	if partitions == 0 && found.ErrorCode == 3 {
+		return true
+	}
+	led := found.ErrorCode == 0 && len(found.Partitions) >= partitions && partitions > 0
+	for _, p := range found.Partitions {
+		led = led && p.ErrorCode == 0 && p.Leader >= 0
+	}
+	if !led || !s.leads(topic, partitions) {
+		return false
+	}
+	s.ids.topics[topic] = found.TopicID
+	return true
 }
 
 // leads reports whether ListOffsets succeeds for every partition.
@@ -515,4 +524,7 @@ func contains[T any](s []T, fn func(T) bool) bool {
 	return false
 }
 
-func (l *lane) pause() { time.Sleep(10 * time.Millisecond) }
+func (l *lane) pause() { time.Sleep(pauseTime) }
+
+// pauseTime separates two attempts while a server applies a change.
+const pauseTime = 10 * time.Millisecond

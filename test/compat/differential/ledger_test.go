@@ -66,7 +66,8 @@ func (l *ledger) add(findings []Finding, example func() string) int {
 	unaccepted := 0
 	for _, f := range findings {
 		if id, ok := acceptedAs(f); ok {
-			if l.accepted[id]++; l.accepted[id] == 1 {
+			l.accepted[id]++
+			if l.accepted[id] == 1 {
 				l.examples[id] = fmt.Sprintf("%s: %s\n    kafka: %s\n    stele: %s\n    %s\n", id, f.Path, f.Kafka,
 					f.Stele, example())
 			}

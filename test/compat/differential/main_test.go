@@ -415,7 +415,7 @@ func declined(o outcome) bool {
 func (l *lane) startOver(f *fixture, got sent) {
 	p, silent := got.req.(*kmsg.ProduceRequest)
 	silent = silent && p.Acks == 0
-	alike := len(got.findings) == 0 || declined(got.outcomes[0]) && declined(got.outcomes[1])
+	alike := len(got.findings) == 0 || (declined(got.outcomes[0]) && declined(got.outcomes[1]))
 	if key := got.req.Key(); (key == produce || key == 21) && (silent || !alike || namesTwice(got.req)) {
 		*f = *l.fixture()
 	}

@@ -102,8 +102,8 @@ func (l *lane) strangeName(key int16, field string) string {
 		// Avoid the internal topic: all lanes write to it, and deleting or expanding it would break the coordinator.
 		name = "no-such-topic"
 	}
-	if slices.Contains(LastKeys, key) && (strings.HasPrefix(field, "Group") && name != "" ||
-		key == 88 && validTopic.MatchString(name+"-suffix") && strings.IndexAny(name, "._") != 0 && name != "") {
+	if slices.Contains(LastKeys, key) && ((strings.HasPrefix(field, "Group") && name != "") ||
+		(key == 88 && validTopic.MatchString(name+"-suffix") && strings.IndexAny(name, "._") != 0 && name != "")) {
 		// The servers initialize such a group, or create such a topic, in the background.
 		return l.fresh(name)
 	}

@@ -4,11 +4,11 @@ package differential
 
 import (
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/coordinator/share"
+	"github.com/stelelog/stele/test/harness"
 )
 
 func init() {
@@ -79,12 +79,11 @@ func (r *run) electShareCoordinator() {
 		key := share.Key{Group: "anybody", TopicID: s.ids.topics["share-coordinator"]}
 		find := &kmsg.FindCoordinatorRequest{CoordinatorType: 2, CoordinatorKeys: []string{key.String()}}
 		summary := share.EncodeRequests([]share.Request{{Op: share.Summarize, Key: key}})
-		for deadline := time.Now().Add(settling); time.Now().Before(deadline); l.pause() {
+		_ = harness.PollFor(settling, pauseTime, func() error { // the scenarios report a coordinator that is missing
 			s.exchange(mainConn, find, 6, nil, responseTimeout)
-			if o := s.exchange(mainConn, summary, 0, nil, responseTimeout); successful(o) || o.fate == notRecorded {
-				return
-			}
-		}
+			o := s.exchange(mainConn, summary, 0, nil, responseTimeout)
+			return harness.Expect(successful(o) || o.fate == notRecorded, "the share coordinator is not loaded")
+		})
 	})
 }
 
@@ -204,7 +203,8 @@ func (l *lane) shareStateRequest(f *fixture, op share.Op) kmsg.Request {
 	for req.Op = range min(op, share.Write+1) {
 		l.prepare(func() { l.shareState(req) })
 	}
-	if req.Op = op; op == share.Delete {
+	req.Op = op
+	if op == share.Delete {
 		req.StateEpoch = 0
 	}
 	return share.EncodeRequests([]share.Request{req})

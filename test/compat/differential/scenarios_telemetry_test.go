@@ -4,9 +4,10 @@ package differential
 
 import (
 	"encoding/binary"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 func init() {
@@ -49,12 +50,11 @@ func telemetryPlay(l *lane) {
 	addAlter(subscribe, kmsg.ConfigResourceTypeClientMetrics, "all", 0, "interval.ms", new("280000"))
 	l.do(l.version(44), subscribe)
 	l.both(func(_ int, s *side) {
-		for deadline := time.Now().Add(settling); time.Now().Before(deadline); l.pause() {
+		_ = harness.PollFor(settling, pauseTime, func() error { // the following requests are compared in any case
 			o := s.exchange(mainConn, &kmsg.GetTelemetrySubscriptionsRequest{}, 0, &clientID, responseTimeout)
-			if resp, ok := o.resp.(*kmsg.GetTelemetrySubscriptionsResponse); !ok || len(resp.RequestedMetrics) > 0 {
-				return
-			}
-		}
+			resp, ok := o.resp.(*kmsg.GetTelemetrySubscriptionsResponse)
+			return harness.Expect(!ok || len(resp.RequestedMetrics) > 0, "the subscription has no effect yet")
+		})
 	})
 	for _, change := range []func(*kmsg.PushTelemetryRequest){
 		func(*kmsg.PushTelemetryRequest) {},

@@ -434,7 +434,8 @@ func configsPlay(l *lane) {
 		r.ResourceType, r.ResourceName = kind, name
 		for i := 0; i < len(settings); i += 2 {
 			c := kmsg.NewAlterConfigsRequestResourceConfig()
-			if c.Name = settings[i]; settings[i+1] != "null" {
+			c.Name = settings[i]
+			if settings[i+1] != "null" {
 				c.Value = &settings[i+1]
 			}
 			r.Configs = append(r.Configs, c)

@@ -4,11 +4,9 @@ package differential
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -69,27 +67,18 @@ func servers(ctx context.Context, t *testing.T, both bool) (addrs [2]string) {
 }
 
 func startStele(ctx context.Context, t *testing.T, path string) string {
-	ports := [3]int{harness.FreePort(t), harness.FreePort(t), harness.FreePort(t)}
-	addr := fmt.Sprintf("127.0.0.1:%d", ports[0])
-	args := []string{"serve", "--data-dir", filepath.Join(t.TempDir(), "stele"),
-		"--set", fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://127.0.0.1:%d", addr, ports[1]),
-		"--set", fmt.Sprintf("controller.quorum.voters=1@127.0.0.1:%d", ports[1]),
-		"--set", fmt.Sprintf("http.listen=127.0.0.1:%d", ports[2])}
+	server := harness.NewServer(t, filepath.Join(t.TempDir(), "stele"))
+	server.Binary = path
 	collector := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
 	t.Cleanup(collector.Close)
-	args = append(args, harness.SetFlags(append(settings, "client.telemetry.otlp.url="+collector.URL)...)...)
-	logPath := filepath.Join(os.TempDir(), "stele-differential-server.log")
-	_ = os.Remove(logPath) // the log of the previous run
-	cmd := exec.Command(path, args...)
-	// read as settings
-	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "STELE_") })
-	process, err := harness.StartProcess(cmd, logPath)
-	if err != nil {
-		t.Fatal(err)
+	server.Defaults, server.Settings = settings, []string{"client.telemetry.otlp.url=" + collector.URL}
+	server.LogFile = filepath.Join(os.TempDir(), "stele-differential-server.log")
+	_ = os.Remove(server.LogFile) // the log of the previous run
+	// The node would read this suite's variables as settings.
+	server.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "STELE_") })
+	t.Cleanup(server.Kill)
+	if err := server.RunUntilReadyz(ctx); err != nil {
+		t.Fatalf("%v\nsee %s", err, server.LogFile)
 	}
-	t.Cleanup(process.Kill)
-	if err := process.WaitReadyz(ctx, fmt.Sprint("127.0.0.1:", ports[2])); err != nil {
-		t.Fatalf("%v; see %s", err, logPath)
-	}
-	return addr
+	return server.Addr
 }

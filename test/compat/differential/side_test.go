@@ -7,13 +7,13 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // responseTimeout bounds the wait for an expected response.
@@ -74,9 +74,10 @@ type side struct {
 
 func (s *side) replayed() bool { return s.tape != nil && s.tape.replayed }
 
+// conn is a connection whose frames the lane encodes itself, because it also varies their headers.
 type conn struct {
-	net.Conn
-	next int32
+	harness.Conn
+	next int32 // the latest correlation ID
 }
 
 // connection returns the named connection, opening it if needed.
@@ -88,7 +89,7 @@ func (s *side) connection(name string) (*conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", s.name, err)
 	}
-	s.conns[name] = &conn{Conn: c, next: 100}
+	s.conns[name] = &conn{Conn: harness.Conn{Conn: c}, next: 100}
 	return s.conns[name], nil
 }
 
@@ -108,20 +109,12 @@ func frame(req kmsg.Request, version int16, correlation int32, client *string) [
 	})
 }
 
+func (c *conn) closeWrite() error { return c.Conn.Conn.(*net.TCPConn).CloseWrite() }
+
 // readFrame reads one response frame.
 func (c *conn) readFrame(wait time.Duration) ([]byte, error) {
 	_ = c.SetReadDeadline(time.Now().Add(wait))
-	var size [4]byte
-	if _, err := io.ReadFull(c, size[:]); err != nil {
-		return nil, err
-	}
-	n := binary.BigEndian.Uint32(size[:])
-	if n > 1<<28 {
-		return nil, fmt.Errorf("an answer of %d bytes", n)
-	}
-	b := make([]byte, n)
-	_, err := io.ReadFull(c, b)
-	return b, err
+	return c.ReadFrame()
 }
 
 // classify converts a response frame or read error to an outcome.
@@ -268,7 +261,7 @@ func (s *side) stub(connection string, b []byte, key, version int16, correlation
 	if got.fate != silent {
 		return got
 	}
-	_ = c.Conn.(*net.TCPConn).CloseWrite()
+	_ = c.closeWrite()
 	first, err = c.readFrame(responseTimeout)
 	if got := classify(first, err, key, version, correlation); got.fate != closed {
 		return outcome{fate: "silent, and then " + got.fate, resp: got.resp, frame: got.frame, why: got.why}

@@ -3,7 +3,7 @@
 //
 // Record a new version's directory with that version's code:
 //
-//	go test ./test/golden -run TestWrite -update=v0.2
+//	go test ./test/compat/golden -run TestWrite -update=v0.2
 //
 // Never regenerate an existing directory. One directory was written by Apache Kafka (see kafka/record) and tests
 // takeover.

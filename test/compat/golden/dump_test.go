@@ -17,7 +17,7 @@ import (
 // data directory. This covers batches, indexes, producer snapshots, and metadata, group and transaction records.
 func TestDumpIsKafkas(t *testing.T) {
 	t.Parallel()
-	const recorded = "../reference/testdata/kafka-4.4.0"
+	const recorded = "../../harness/reference/testdata/kafka-4.4.0"
 	var files []string
 	said := map[string][]byte{}
 	err := filepath.WalkDir(filepath.Join(recorded, "dump"), func(path string, d os.DirEntry, err error) error {

@@ -189,7 +189,7 @@ func TestEveryVersionOpens(t *testing.T) {
 					t.Errorf("%s: an append came to %v, not %d: %v", topic, r, end, err)
 				}
 			}
-			n.stop(t)
+			n.Shutdown(t)
 			verify(t, dir)
 		})
 	}
@@ -253,7 +253,7 @@ func TestWrite(t *testing.T) {
 	for i := range 4 {
 		write(n, "rolled", first.Add(time.Duration(i)*2*time.Hour), kgo.NoCompression(), "before ", "a restart ")
 	}
-	n.stop(t)
+	n.Shutdown(t)
 
 	n = start(t, dir, snapshots)
 	admin = kadm.NewClient(n.client(t))
@@ -282,7 +282,7 @@ func TestWrite(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := observe(t, n, "codecs", "rolled")
-	n.stop(t)
+	n.Shutdown(t)
 	verify(t, dir)
 
 	snapshotsThere, _ := filepath.Glob(filepath.Join(dir, "__cluster_metadata-0", "*[1-9]*-*.checkpoint"))

@@ -14,42 +14,27 @@ import (
 // timeout bounds every operation on a node.
 const timeout = 30 * time.Second
 
-// node is a running Stele node.
-type node struct {
-	harness.Node
-	addr string
-}
+// node is a standalone server, with the helpers of this suite.
+type node struct{ *harness.Server }
 
 func start(t *testing.T, dir string, set ...string) *node {
 	t.Helper()
-	defaults := []string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=", "log.retention.ms=-1",
-		"offsets.topic.num.partitions=1", "offsets.retention.minutes=2147483647", "group.initial.rebalance.delay.ms=0",
-	}
-	n := &node{}
+	n := &node{&harness.Server{
+		Dir: dir, Settings: set, Timeout: timeout,
+		Defaults: []string{
+			"log.retention.ms=-1", "offsets.topic.num.partitions=1", "offsets.retention.minutes=2147483647",
+			"group.initial.rebalance.delay.ms=0",
+		},
+	}}
 	t.Cleanup(n.Kill)
-	err := n.Start(dir, append(defaults, set...)...)
-	if err == nil {
-		n.addr, err = n.WaitReady(timeout)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	n.Run(t)
 	return n
-}
-
-// stop shuts the node down cleanly.
-func (n *node) stop(t *testing.T) {
-	t.Helper()
-	if err := n.Stop(timeout); err != nil {
-		t.Fatalf("stopping stele: %v\n%s", err, n.Log())
-	}
 }
 
 func (n *node) client(t *testing.T, options ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	client, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(n.addr), kgo.MetadataMinAge(20 * time.Millisecond),
+		kgo.SeedBrokers(n.Addr), kgo.MetadataMinAge(20 * time.Millisecond),
 	}, options...)...)
 	if err != nil {
 		t.Fatal(err)

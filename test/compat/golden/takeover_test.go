@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"os"
 	"os/exec"
@@ -43,11 +44,11 @@ func kafkaDir(t *testing.T) (dir string, known kafka.Golden) {
 	return dir, known
 }
 
-// TestS030_takes_over_a_kafka_directory: a node started on a cleanly stopped Kafka 4.4 directory serves all its
+// A node started on a cleanly stopped Kafka 4.4 directory serves all its
 // records, configs, groups and committed offsets. The idempotent producer continues: a retry is a duplicate, the next
 // batch is appended and a gap is rejected. This holds across restarts, and records of unsupported features are
 // preserved.
-func TestS030_takes_over_a_kafka_directory(t *testing.T) {
+func TestNodeTakesOverAKafkaDirectory(t *testing.T) {
 	t.Parallel()
 	dir, known := kafkaDir(t)
 	internal := map[string][]byte{}
@@ -62,12 +63,12 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 	want := known.State
 	for round := range 3 {
 		n := start(t, dir, "metadata.log.max.record.bytes.between.snapshots=1")
-		got, err := kafka.Observe(t.Context(), n.addr, kafka.Classic, kafka.Static)
+		got, err := kafka.Observe(t.Context(), n.Addr, kafka.Classic, kafka.Static)
 		if err != nil {
 			t.Fatal(err)
 		}
 		same(t, want, got)
-		if commits, err := kafka.Commits(t.Context(), n.addr, kafka.Consumer); err != nil ||
+		if commits, err := kafka.Commits(t.Context(), n.Addr, kafka.Consumer); err != nil ||
 			!reflect.DeepEqual(commits, known.Consumer) {
 			t.Errorf("commits of group %s: %v instead of %v: %v", kafka.Consumer, commits, known.Consumer, err)
 		}
@@ -89,7 +90,7 @@ func TestS030_takes_over_a_kafka_directory(t *testing.T) {
 		// Only that topic has changed.
 		delete(want.Topics, "idempotent")
 		delete(want.LogDirs, "idempotent-0")
-		n.stop(t)
+		n.Shutdown(t)
 		if round == 0 {
 			verify(t, dir)
 		}
@@ -151,7 +152,7 @@ func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 		}
 	}
 	n := start(t, dir)
-	got, err := kafka.Observe(t.Context(), n.addr, kafka.Classic, kafka.Static)
+	got, err := kafka.Observe(t.Context(), n.Addr, kafka.Classic, kafka.Static)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -166,7 +167,7 @@ func TestTakeoverAfterAnUncleanStop(t *testing.T) {
 		base != p.LastOffset+2 {
 		t.Errorf("the next batch came to offset %d instead of %d: %v", base, p.LastOffset+2, err)
 	}
-	n.stop(t)
+	n.Shutdown(t)
 	verify(t, dir)
 }
 
@@ -237,7 +238,7 @@ func rejectedAs(t *testing.T, roles, dir string, words ...string) {
 func TestTakeoverOfAnOpenTransaction(t *testing.T) {
 	t.Parallel()
 	dir := filepath.Join(t.TempDir(), "data")
-	if err := os.CopyFS(dir, os.DirFS("../reference/testdata/kafka-4.4.0/datadir")); err != nil {
+	if err := os.CopyFS(dir, os.DirFS("../../harness/reference/testdata/kafka-4.4.0/datadir")); err != nil {
 		t.Fatal(err)
 	}
 	n := start(t, dir, "transaction.abort.timed.out.transaction.cleanup.interval.ms=100")
@@ -258,7 +259,7 @@ func TestTakeoverOfAnOpenTransaction(t *testing.T) {
 	if a, b := stable["open"][0].Offset, ends["open"][0].Offset; err1 != nil || err2 != nil || a != b || b <= 0 {
 		t.Errorf("last stable offset %d, end %d: %v, %v", a, b, err1, err2)
 	}
-	n.stop(t)
+	n.Shutdown(t)
 }
 
 // Takeover reports all blockers together: unreadable group records and missing partition directories. It also
@@ -381,9 +382,7 @@ func TestTakeoverRecordsSurviveCompaction(t *testing.T) {
 		}
 	}
 	cleaned := regexp.MustCompile(`__consumer_offsets 0 (\d+)`)
-	ticker := time.NewTicker(20 * time.Millisecond)
-	defer ticker.Stop()
-	for deadline := time.After(timeout); ; {
+	harness.Eventually(t, timeout, 20*time.Millisecond, func() error {
 		offsets := kadm.Offsets{}
 		offsets.AddOffset("codecs", 1, 3, 0)
 		if err := admin.CommitAllOffsets(t.Context(), "another", offsets); err != nil {
@@ -392,16 +391,12 @@ func TestTakeoverRecordsSurviveCompaction(t *testing.T) {
 		text, err := os.ReadFile(filepath.Join(dir, "cleaner-offset-checkpoint"))
 		if m := cleaned.FindSubmatch(text); err == nil && m != nil {
 			if to, err := strconv.Atoi(string(m[1])); err == nil && to > 20 { // beyond the records written by Kafka
-				break
+				return nil
 			}
 		}
-		select {
-		case <-ticker.C:
-		case <-deadline:
-			t.Fatalf("not cleaned: %s", text)
-		}
-	}
-	n.stop(t)
+		return fmt.Errorf("not cleaned: %s", text)
+	})
+	n.Shutdown(t)
 	for _, topic := range topics {
 		after := newest(topic + "-0")
 		for key, value := range before[topic] {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // manager is a client with admin operations. It returns errCannot for those it lacks.
@@ -60,27 +62,33 @@ func (s *suite) admin(t *testing.T, c client) {
 		details, err := adm.ListTopics(ctx, topic)
 		return len(details[topic].Partitions), errors.Join(err, details[topic].Err)
 	}
+	configValue := func(ctx context.Context, topic, name string) (string, error) {
+		list, err := adm.DescribeTopicConfigs(ctx, topic)
+		if err != nil {
+			return "", err
+		}
+		r, err := list.On(topic, nil)
+		if err = errors.Join(err, r.Err); err != nil {
+			return "", err
+		}
+		i := slices.IndexFunc(r.Configs, func(c kadm.Config) bool { return c.Key == name })
+		if i < 0 || r.Configs[i].Value == nil {
+			return "", fmt.Errorf("%s has no config %s", topic, name)
+		}
+		return *r.Configs[i].Value, nil
+	}
 	// config waits up to 5 s for a topic config to have a value.
 	config := func(ctx context.Context, topic, name, want string) error {
-		for end := time.Now().Add(5 * time.Second); ; {
-			list, err := adm.DescribeTopicConfigs(ctx, topic)
-			if err != nil {
-				return err
+		var result error
+		_ = harness.PollFor(5*time.Second, 50*time.Millisecond, func() error {
+			var value string
+			if value, result = configValue(ctx, topic, name); result != nil {
+				return nil // only a wrong value is retried
 			}
-			r, err := list.On(topic, nil)
-			if err = errors.Join(err, r.Err); err != nil {
-				return err
-			}
-			i := slices.IndexFunc(r.Configs, func(c kadm.Config) bool { return c.Key == name })
-			if i < 0 || r.Configs[i].Value == nil {
-				return fmt.Errorf("%s has no config %s", topic, name)
-			}
-			err = expect("config "+name, *r.Configs[i].Value, want)
-			if err == nil || time.Now().After(end) {
-				return err
-			}
-			time.Sleep(50 * time.Millisecond)
-		}
+			result = expect("config "+name, value, want)
+			return result
+		})
+		return result
 	}
 	// offsets makes a group with a commit at 5 in each of the topic's two partitions.
 	offsets := func(ctx context.Context, group, topic string) error {

@@ -61,7 +61,8 @@ func startApp(t *testing.T, name, folder, cp string, args ...string) *app {
 	}
 	a := &app{name: name, done: make(chan struct{})}
 	a.cmd = exec.Command(script, append([]string{"java", "-cp", cp}, args...)...)
-	if a.cmd.Env, err = appEnv(folder); err != nil {
+	a.cmd.Env, err = appEnv(folder)
+	if err != nil {
 		t.Fatal(err)
 	}
 	a.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
@@ -114,8 +115,7 @@ func (a *app) stop() error {
 	case <-time.After(40 * time.Second):
 		return fmt.Errorf("%s did not end within 40 s of TERM", a.name)
 	}
-	// 143 is a JVM's exit status after it has run its shutdown hooks for TERM.
-	if exit := (*exec.ExitError)(nil); errors.As(a.err, &exit) && exit.ExitCode() == 143 {
+	if reference.StoppedCleanly(a.err) {
 		return nil
 	}
 	return a.err
@@ -274,7 +274,7 @@ func streamsTopics(ctx context.Context, addr string) error {
 		}
 		found := false
 		for _, c := range r.Configs {
-			found = found || c.Value != nil && c.Key+"="+*c.Value == want
+			found = found || (c.Value != nil && c.Key+"="+*c.Value == want)
 		}
 		if !found {
 			return mismatch(topic + " has not " + want)

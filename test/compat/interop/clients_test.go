@@ -523,7 +523,7 @@ func (s *suite) mixture(ctx context.Context, c client) ([]record, error) {
 				_, _, limited = limitOf(c.name(), "write-timestamps")
 			}
 			if limited || w.name == "write-binary" || w.name == "write-partition" ||
-				strings.HasPrefix(w.name, "codec-") && w.codec != codec {
+				(strings.HasPrefix(w.name, "codec-") && w.codec != codec) {
 				continue
 			}
 			records = append(records, w.records...)

@@ -14,38 +14,24 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // newTrio starts three nodes that form one cluster, named trio; adapt may add to the settings of each.
 func newTrio(t *testing.T, ctx context.Context, adapt ...func(i int, n *stele)) (nodes []*stele, bootstrap string) {
 	t.Helper()
-	var voters, addrs []string
-	for id := 1; id <= 3; id++ {
-		n := newStele(t, nil)
-		n.logPath = filepath.Join(scratch, fmt.Sprintf("stele-%d-of-%s.log", id, t.Name()))
-		nodes = append(nodes, n)
-		voters = append(voters, fmt.Sprintf("%d@%s", id, n.ControllerAddr()))
-		addrs = append(addrs, n.Addr())
-	}
-	var starting sync.WaitGroup
-	errs := make([]error, len(nodes))
+	nodes = newSteleCluster(t, "cluster.id=trio", "offsets.topic.replication.factor=3",
+		"offsets.topic.num.partitions=3", "min.insync.replicas=2", "group.initial.rebalance.delay.ms=0")
+	var addrs []string
 	for i, n := range nodes {
-		n.settings = []string{fmt.Sprintf("node.id=%d", i+1), "cluster.id=trio",
-			"controller.quorum.voters=" + strings.Join(voters, ","),
-			"offsets.topic.replication.factor=3", "offsets.topic.num.partitions=3", "min.insync.replicas=2",
-			"group.initial.rebalance.delay.ms=0"}
+		addrs = append(addrs, n.Addr())
 		for _, f := range adapt {
 			f(i, n)
 		}
-		starting.Go(func() { errs[i] = n.Start(ctx) })
-		t.Cleanup(n.Kill)
 	}
-	starting.Wait()
-	for _, err := range errs {
-		if err != nil {
-			t.Fatal(err)
-		}
+	if err := harness.Each(nodes, func(_ int, n *stele) error { return n.Start(ctx) }); err != nil {
+		t.Fatal(err)
 	}
 	return nodes, strings.Join(addrs, ",")
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	format "github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -159,21 +160,19 @@ func compacted(ctx context.Context, t *testing.T, addr, data string, start int64
 	for p := range left {
 		end, _ := ends.Lookup(topic, int32(p))
 		active := activeBase(t, filepath.Join(data, fmt.Sprintf("%s-%d", topic, p)))
-		for {
-			records := readPartition(ctx, t, addr, topic, int32(p), end.Offset)
-			if done(records, active) {
-				for _, r := range records {
-					left[p] = append(left[p], fmt.Sprintf("%d %q %q %d %v", r.Offset, r.Key, r.Value,
-						r.Timestamp.UnixMilli(), r.Headers))
-				}
-				left[p] = append(left[p], fmt.Sprintf("active segment from %d, end %d", active, end.Offset))
-				break
-			}
-			if ctx.Err() != nil {
-				t.Fatalf("%s, partition %d was not compacted", addr, p)
-			}
-			time.Sleep(200 * time.Millisecond)
+		var records []*kgo.Record
+		err := harness.PollWithPause(ctx, 200*time.Millisecond, func() error {
+			records = readPartition(ctx, t, addr, topic, int32(p), end.Offset)
+			return harness.Expect(done(records, active), "%s, partition %d was not compacted", addr, p)
+		})
+		if err != nil {
+			t.Fatal(err)
 		}
+		for _, r := range records {
+			left[p] = append(left[p], fmt.Sprintf("%d %q %q %d %v", r.Offset, r.Key, r.Value,
+				r.Timestamp.UnixMilli(), r.Headers))
+		}
+		left[p] = append(left[p], fmt.Sprintf("active segment from %d, end %d", active, end.Offset))
 	}
 	return left
 }

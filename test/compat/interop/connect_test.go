@@ -15,7 +15,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/test/harness/reference"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // fileCopy is a file that Kafka Connect copies to a topic, and from there to another file.
@@ -30,7 +30,7 @@ func newFileCopy(t *testing.T, ctx context.Context, target target) *fileCopy {
 	if err := createTopic(ctx, target.Addr(), "lines", 1, nil); err != nil {
 		t.Fatal(err)
 	}
-	port, err := reference.FreePort()
+	port, err := harness.ReservePort()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -164,9 +164,9 @@ func TestConnect(t *testing.T) {
 	connectStep(t, "topic", errors.Join(err, expect("records", len(got), f.written)))
 }
 
-// TestB102_connect_distributed copies a file with a distributed Connect worker, which uses its own group protocol and
+// Copies a file with a distributed Connect worker, which uses its own group protocol and
 // compacted topics. The worker resumes after two restarts, the second following a broker kill.
-func TestB102_connect_distributed(t *testing.T) {
+func TestDistributedConnectWorkerCopiesAFile(t *testing.T) {
 	cp, err := appClasses("connect")
 	if err != nil {
 		t.Fatal(err)

@@ -71,7 +71,7 @@ func (s *stage) expectResume(
 ) (*consumer.Record, []consumer.ResetEvent) {
 	s.t.Helper()
 	r, resets := s.readTo(a, 0)
-	if r.Offset != offset || len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause {
+	if r.Offset != offset || len(resets) != min(1, len(cause)) || (cause != "" && resets[0].Cause != cause) {
 		s.t.Fatalf("went on at %d after %v, not at %d after %q", r.Offset, resets, offset, cause)
 	}
 	return r, resets

@@ -126,7 +126,8 @@ func (g *mixedGroup) joinFranz(s memberOptions) (ask func(op string) (response, 
 func (g *mixedGroup) update(m *mixedMember, op string) {
 	g.t.Helper()
 	var err error
-	if m.last, err = m.roundTrip(op); err != nil {
+	m.last, err = m.roundTrip(op)
+	if err != nil {
 		g.t.Fatalf("%s, %s: %v", m.name, op, err)
 	}
 }
@@ -318,7 +319,7 @@ func (g *mixedGroup) rolling() {
 	g.finish(7 * 6)
 }
 
-func TestC024_C028_consumer_protocol_of_three_clients(t *testing.T) {
+func TestThreeClientsShareAConsumerProtocolGroup(t *testing.T) {
 	// The Java client, librdkafka and franz-go share groups of the consumer protocol by regular expressions, as static
 	// members, and through a rolling upgrade from the classic protocol and back: no partition has two owners, and
 	// offsets are kept.

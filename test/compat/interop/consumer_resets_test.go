@@ -44,7 +44,7 @@ func TestKAFKA19902(t *testing.T) {
 				t.Errorf("%s read %d records from %d on, not those from %d to %d", a.group, len(records),
 					records[0].Offset, from[i], last.Offset)
 			}
-			if a.java == nil && (len(resets) != min(1, len(cause)) || cause != "" && resets[0].Cause != cause) {
+			if a.java == nil && (len(resets) != min(1, len(cause)) || (cause != "" && resets[0].Cause != cause)) {
 				t.Errorf("%s received the reset events %v, want cause %q", a.group, resets, cause)
 			}
 		}

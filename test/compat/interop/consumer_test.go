@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // pkg is the fixture for testing the consumer package against a target.
@@ -96,12 +97,9 @@ func (p *pkg) close(c *consumer.Consumer) {
 
 func (p *pkg) eventually(what string, done func() bool) {
 	p.t.Helper()
-	for deadline := time.Now().Add(40 * time.Second); !done(); {
-		if time.Now().After(deadline) {
-			p.t.Fatalf("%s: not in 40 s", what)
-		}
-		<-time.After(5 * time.Millisecond)
-	}
+	harness.Eventually(p.t, 40*time.Second, 5*time.Millisecond, func() error {
+		return harness.Expect(done(), "%s", what)
+	})
 }
 
 // serves reports whether the target has an API.

@@ -18,11 +18,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
-// TestG027_cooperative: a group of a client that rebalances cooperatively grows from one member to two in exactly two
+// A group of a client that rebalances cooperatively grows from one member to two in exactly two
 // generations: one in which the first gives up its half, and one in which the second gets it.
-func TestG027_cooperative(t *testing.T) {
+func TestCooperativeClientRebalancesInTwoGenerations(t *testing.T) {
 	t.Parallel()
 	n := newTarget(t)
 	for name, join := range map[string]func(t *testing.T, addr, topic, group string) *cooperator{
@@ -76,16 +78,11 @@ func (c *cooperator) now(partitions int) {
 // await waits until the member owns want partitions.
 func (c *cooperator) await(t *testing.T, want int) {
 	t.Helper()
-	has := -1
-	for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
+	harness.Eventually(t, 30*time.Second, 10*time.Millisecond, func() error {
 		c.mu.Lock()
-		has = c.has
-		c.mu.Unlock()
-		if has == want {
-			return
-		}
-	}
-	t.Fatalf("a member has %d partitions, want %d", has, want)
+		defer c.mu.Unlock()
+		return harness.Expect(c.has == want, "a member has %d partitions, want %d", c.has, want)
+	})
 }
 
 func kgoCooperator(t *testing.T, addr, topic, group string) *cooperator {

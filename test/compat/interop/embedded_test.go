@@ -16,14 +16,14 @@ import (
 func TestAnotherModuleEmbedsACluster(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
-	repository, err := filepath.Abs("../..")
+	repository, err := filepath.Abs("../../..")
 	if err == nil {
 		err = os.CopyFS(dir, os.DirFS("testdata/embedding"))
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	guide := harness.CodeBlocks(t, "../../docs/how-to/embed.md", "Add it to your module")[0].Text
+	guide := harness.CodeBlocks(t, "../../../docs/how-to/embed.md", "Add it to your module")[0].Text
 	cmd := exec.Command("sh", "-ec", "go mod init example.com/embedding\n"+
 		"go mod edit -require github.com/IBM/sarama@v1.61.1\n"+
 		strings.ReplaceAll(guide, "../stele", repository)+"\ngo test -vet=off -timeout 5m")

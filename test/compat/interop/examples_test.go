@@ -30,7 +30,7 @@ func TestExampleFixturesStartATemporaryNode(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			dir, bin, temp := t.TempDir(), t.TempDir(), t.TempDir()
-			if err := os.CopyFS(dir, os.DirFS("../../examples/"+name)); err != nil {
+			if err := os.CopyFS(dir, os.DirFS("../../../examples/"+name)); err != nil {
 				t.Fatal(err)
 			}
 			if err := os.Symlink(harness.MustBinary(t), filepath.Join(bin, "stele")); err != nil {

@@ -27,7 +27,7 @@ func TestFlinkExactlyOnce(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), 6*time.Minute)
 	defer cancel()
 	nodes, bootstrap := newTrio(t, ctx, func(_ int, n *stele) {
-		n.settings = append(n.settings, "transaction.state.log.num.partitions=3")
+		n.set("transaction.state.log.num.partitions=3")
 	})
 	s := newStage(t, nodes[0], nodes[1], nodes[2])
 	for _, topic := range []string{"lines", "loud"} {

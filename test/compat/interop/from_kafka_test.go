@@ -123,7 +123,7 @@ func (s *stele) useKafkaConfig(node *reference.Node, data string) error {
 			kept = append(kept, line)
 		}
 	}
-	return os.WriteFile(s.configFile, []byte(strings.Join(kept, "")), 0o644)
+	return os.WriteFile(s.server.ConfigFile, []byte(strings.Join(kept, "")), 0o644)
 }
 
 // takeoverTest hands one data directory back and forth between Kafka and Stele.
@@ -182,7 +182,8 @@ func newestByKey(topic kafka.Topic) map[string]kafka.Record {
 	newest := map[string]kafka.Record{}
 	for _, p := range topic.Partitions {
 		for _, r := range p.Records {
-			if r.Codec = 0; r.Value == nil { // the cleaner may recompress it
+			r.Codec = 0
+			if r.Value == nil { // the cleaner may recompress it
 				delete(newest, *r.Key)
 			} else {
 				newest[*r.Key] = r
@@ -378,11 +379,11 @@ func (x *takeoverTest) startKafka() {
 	}
 }
 
-// TestS030_stele_takes_over: started on a stopped Kafka broker's data directory and server.properties, Stele keeps all
+// Started on a stopped Kafka broker's data directory and server.properties, Stele keeps all
 // records, offsets, epochs, configs, groups and producer state, and running clients continue. This holds across
 // restarts, back on Kafka, and on Stele again after Kafka is killed. An open transaction and a non-empty KIP-848 group
 // also survive.
-func TestS030_stele_takes_over(t *testing.T) {
+func TestSteleTakesOverFromKafka(t *testing.T) {
 	if onKafka() {
 		t.Skip("Apache Kafka does not take over from itself here")
 	}
@@ -403,7 +404,8 @@ func TestS030_stele_takes_over(t *testing.T) {
 	x.startKafka()
 	t.Cleanup(node.Kill)
 	x.java = newSurvivingClients(t, node.Addr())
-	if x.at, err = kafka.Workload(ctx, node.Addr()); err != nil {
+	x.at, err = kafka.Workload(ctx, node.Addr())
+	if err != nil {
 		t.Fatal(err)
 	}
 	if err := createTopic(ctx, node.Addr(), "java", 1, nil); err != nil {
@@ -426,8 +428,8 @@ func TestS030_stele_takes_over(t *testing.T) {
 	}
 
 	x.s = newStele(t, nil)
-	x.s.dir, x.s.port, x.s.cport, x.s.configFile =
-		node.Data(), node.Port, node.ControllerPort, filepath.Join(t.TempDir(), "server.properties")
+	x.s.server.Dir, x.s.server.Addr, x.s.server.ControllerAddr = node.Data(), node.Addr(), node.ControllerAddr()
+	x.s.server.ConfigFile = filepath.Join(t.TempDir(), "server.properties")
 	if err := x.s.useKafkaConfig(node, node.Data()); err != nil {
 		t.Fatal(err)
 	}
@@ -522,7 +524,7 @@ func (x *takeoverTest) inUse() error {
 	if err != nil {
 		return err
 	}
-	if tx := transactions["tx-open"]; tx.Err != nil || tx.State != "Ongoing" && tx.State != "CompleteAbort" {
+	if tx := transactions["tx-open"]; tx.Err != nil || (tx.State != "Ongoing" && tx.State != "CompleteAbort") {
 		return fmt.Errorf("the open transaction: %+v", tx)
 	}
 	groups, err := admin.DescribeConsumerGroups(x.ctx, "modern-java")

@@ -12,7 +12,7 @@ import (
 )
 
 // saramaVersions are the Kafka releases that sarama is configured for. A numbered release uses that release's request
-// versions without ApiVersions (B-060); "newest" negotiates them.
+// versions without ApiVersions; "newest" negotiates them.
 var saramaVersions = []string{"2.1.0", "2.8.0", "3.6.0", "4.0.0", "newest"}
 
 func init() {

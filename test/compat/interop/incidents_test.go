@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/test/harness/reference"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // These tests stage ten incidents on real processes. In each, a command must print the cause and its evidence within
@@ -147,7 +147,7 @@ func TestIncident_last_stable_offset_held_by_a_producer(t *testing.T) {
 		`is open from 100 on (transactional id "checkout-7")`))
 }
 
-// The reserve exceeds the volume's size, so the events topic is unwritable too. test/chaos fills real volumes.
+// The reserve exceeds the volume's size, so the events topic is unwritable too. test/e2e/chaos fills real volumes.
 func TestIncident_disk_filling(t *testing.T) {
 	s := incident(t, 1, 1)
 	s.billing().readsOnce(s.write("orders", 0, 100))
@@ -157,7 +157,7 @@ func TestIncident_disk_filling(t *testing.T) {
 }
 
 func TestIncident_unreachable_advertised_address(t *testing.T) {
-	port, err := reference.FreePort()
+	port, err := harness.ReservePort()
 	if err != nil {
 		t.Fatal(err)
 	}

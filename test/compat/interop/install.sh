@@ -45,11 +45,11 @@ fi
 here=$(dirname "${BASH_SOURCE[0]}")
 "$here/node/resolve.sh" >/dev/null & # compiles librdkafka while the others download
 javascript=$!
-"$here/../reference/kafka.sh" classpath >/dev/null
-for pom in "$here"/apps/*/pom.xml "$here/../reference/tiered/pom.xml"; do
-	STELE_REFERENCE_POM=$pom "$here/../reference/kafka.sh" classpath >/dev/null
+"$here/../../harness/reference/kafka.sh" classpath >/dev/null
+for pom in "$here"/apps/*/pom.xml "$here/../../harness/reference/tiered/pom.xml"; do
+	STELE_REFERENCE_POM=$pom "$here/../../harness/reference/kafka.sh" classpath >/dev/null
 done
 "$here/python/venv.sh" >/dev/null
-"$here/../s3server/versitygw.sh" >/dev/null
+"$here/../../harness/s3server/versitygw.sh" >/dev/null
 (cd "$here/goclients" && GOFLAGS='' GOWORK=off "${GO:-go}" mod download)
 wait "$javascript"

@@ -55,7 +55,7 @@ func TestMirrorMakerAsDocumented(t *testing.T) {
 	source.commit("billing", "orders", 6, -1) // the end of partition 0, after three records and three markers
 
 	file := filepath.Join(t.TempDir(), "mm2.properties")
-	text := harness.CodeBlocks(t, "../../docs/how-to/migrate.md", "Mirror")[0].Text
+	text := harness.CodeBlocks(t, "../../../docs/how-to/migrate.md", "Mirror")[0].Text
 	text = strings.NewReplacer("kafka-1:9092", source.bootstrap, "stele-1:9092", copied.bootstrap).Replace(text)
 	source.must(os.WriteFile(file, []byte(text), 0o644))
 	startApp(t, "mirror-maker", "mirror", cp, "org.apache.kafka.connect.mirror.MirrorMaker", file)

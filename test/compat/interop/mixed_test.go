@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -138,10 +139,10 @@ func (m *mixed) groupReads(topic, group string, count int) error {
 	return err
 }
 
-// TestM044_kafka_broker_in_a_stele_quorum: a Kafka broker registers with three Stele controllers, is unfenced, and
+// A Kafka broker registers with three Stele controllers, is unfenced, and
 // replays their snapshot and log. It leads and follows partitions with a Stele broker, survives a controller failover,
 // and is fenced and readmitted after a kill.
-func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
+func TestKafkaBrokerRunsInASteleQuorum(t *testing.T) {
 	if onKafka() {
 		t.Skip("a quorum of Stele")
 	}
@@ -149,16 +150,13 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	defer cancel()
 	nodes, _ := newTrio(t, ctx, func(i int, n *stele) {
 		// Take snapshots early, and replicate __consumer_offsets on both kinds of broker.
-		n.settings = append(n.settings, "metadata.log.max.record.bytes.between.snapshots=2000",
+		n.set("metadata.log.max.record.bytes.between.snapshots=2000",
 			"offsets.topic.replication.factor=2", "min.insync.replicas=1")
 		if i > 0 {
-			n.settings = append(n.settings, "process.roles=controller", "listeners=CONTROLLER://"+n.ControllerAddr())
+			n.set("process.roles=controller", "listeners=CONTROLLER://"+n.ControllerAddr())
 		}
 	})
-	var voters []string // with kraft.version 0, Kafka reads the voters from its config
-	for i, n := range nodes {
-		voters = append(voters, fmt.Sprintf("%d@%s", i+1, n.ControllerAddr()))
-	}
+	voters := votersOf(nodes) // with kraft.version 0, Kafka reads the voters from its config
 	m := &mixed{t: t, ctx: ctx, label: "kafka-broker", tools: newToolbox(t), seeds: []string{nodes[0].Addr()}}
 	at := []string{"--bootstrap-server", nodes[0].Addr()}
 	for i := range 20 {
@@ -174,8 +172,7 @@ func TestM044_kafka_broker_in_a_stele_quorum(t *testing.T) {
 	}
 	m.kafka = kafka
 	err = kafka.Format(ctx, "trio", "process.roles=broker", "node.id=10", "listeners=PLAINTEXT://"+kafka.Addr(),
-		"controller.quorum.voters="+strings.Join(voters, ","), "offsets.topic.replication.factor=2",
-		"offsets.topic.num.partitions=3")
+		voters, "offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -378,10 +375,10 @@ func sameMetadata(tools *toolbox, kafka, stele string) error {
 	return nil
 }
 
-// TestM044_stele_broker_under_a_kafka_controller: a Stele broker registers with a controller of Apache Kafka, whose
+// A Stele broker registers with a controller of Apache Kafka, whose
 // features are finalized at the levels that Stele serves, follows its metadata, and shares partitions with a broker of
 // Apache Kafka.
-func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
+func TestSteleBrokerRunsUnderAKafkaController(t *testing.T) {
 	if onKafka() {
 		t.Skip("a broker of Stele")
 	}
@@ -419,14 +416,13 @@ func TestM044_stele_broker_under_a_kafka_controller(t *testing.T) {
 	n := newStele(t, []string{"process.roles=broker", "node.id=10", "cluster.id=" + cluster,
 		"broker.heartbeat.interval.ms=500",
 		"offsets.topic.replication.factor=2", "offsets.topic.num.partitions=3", "group.initial.rebalance.delay.ms=0"})
-	n.settings = append(n.settings, "listeners=PLAINTEXT://"+n.Addr(),
-		"controller.quorum.voters=1@"+kafka.ControllerAddr())
+	n.set("listeners=PLAINTEXT://"+n.Addr(), harness.Voters(kafka.ControllerAddr()))
 	t.Cleanup(n.Kill)
 	m.check("starts", func() error { return n.Start(ctx) })
 	m.seeds = []string{n.Addr(), kafka.Addr()}
 	here, there := []string{"--bootstrap-server", n.Addr()}, []string{"--bootstrap-server", kafka.Addr()}
 	m.check("registered-and-unfenced", func() error {
-		return m.awaitOutput([]string{fmt.Sprintf(`(?m)^10 +127\.0\.0\.1 +%d +null +unfenced +broker`, n.port)},
+		return m.awaitOutput([]string{fmt.Sprintf(`(?m)^10 +127\.0\.0\.1 +%d +null +unfenced +broker`, n.port())},
 			"ClusterTool", "list-endpoints", "--include-fenced-brokers", "--bootstrap-server", kafka.Addr())
 	})
 	m.check("knows-what-was-before", func() error {

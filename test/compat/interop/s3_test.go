@@ -115,7 +115,7 @@ func TestS3MultipartUploadStreamsAndRetriesOnePart(t *testing.T) {
 	}
 }
 
-func TestR15_S3_rejects_an_upload_with_altered_bytes(t *testing.T) {
+func TestS3StoreRejectsAnUploadWithAlteredBytes(t *testing.T) {
 	t.Parallel()
 	server, store := startS3(t)
 	var aborted atomic.Int32
@@ -156,20 +156,19 @@ func TestS3MisconfigurationIsExplainedAndBlocksNothing(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			addr, dir := harness.FreeAddr(t), t.TempDir()
-			serve := exec.Command("env", c.variable, binary, "serve", "--data-dir", dir+"/data")
-			serve.Args = append(serve.Args, harness.SetFlags(append(server.Settings("x"), c.setting, "http.listen=",
-				"listeners=PLAINTEXT://"+addr+",CONTROLLER://"+harness.FreeAddr(t))...)...)
-			process, err := harness.StartProcess(serve, dir+"/log")
+			node := harness.Node{Prefix: []string{"env", c.variable}, LogFile: dir + "/log"}
+			err := node.Start(dir+"/data", append(server.Settings("x"), c.setting, "http.listen=",
+				"listeners=PLAINTEXT://"+addr+",CONTROLLER://"+harness.FreeAddr(t))...)
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer process.Kill()
+			defer node.Kill()
 			eventually := func(args, want string) {
 				harness.Eventually(t, time.Minute, 100*time.Millisecond, func() error {
 					cmd := exec.Command(binary, append(strings.Fields(args), "-b", addr)...)
 					cmd.Stdin = strings.NewReader("hello\n")
 					out, err := cmd.CombinedOutput()
-					if !strings.Contains(string(out), want) || want == "" && err != nil {
+					if !strings.Contains(string(out), want) || (want == "" && err != nil) {
 						return fmt.Errorf("stele %s: %v: %s", args, err, out)
 					}
 					return nil

@@ -141,7 +141,8 @@ func (s *site) mechanism(l login) sasl.Mechanism {
 		return secret.AsSha512Mechanism()
 	case "OAUTHBEARER":
 		return oauth.Oauth(func(context.Context) (a oauth.Auth, err error) {
-			if a.Token = unsignedToken(l.user, time.Hour); l.issuer != "" {
+			a.Token = unsignedToken(l.user, time.Hour)
+			if l.issuer != "" {
 				a.Token, err = s.token(l.issuer, l.user, l.audience)
 			}
 			return a, err
@@ -207,7 +208,7 @@ func (s *site) franzRoundTrip(a attempt) error {
 				return err
 			}
 			fetches.EachRecord(func(r *kgo.Record) {
-				found = found || bytes.Equal(r.Key, key) && bytes.Equal(r.Value, sent.Value)
+				found = found || (bytes.Equal(r.Key, key) && bytes.Equal(r.Value, sent.Value))
 			})
 		}
 	}

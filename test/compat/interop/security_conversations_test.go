@@ -5,10 +5,8 @@ package interop
 import (
 	"crypto/tls"
 	"encoding/asn1"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"strings"
@@ -17,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kbin"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/pki"
 )
 
@@ -91,7 +90,7 @@ func awkwardSubjects() map[string][]byte {
 // conversation is a raw connection, and a transcript of the server's responses.
 type conversation struct {
 	n          *securedNode
-	conn       net.Conn
+	conn       *harness.Conn
 	transcript []string
 	ended      bool
 }
@@ -105,7 +104,7 @@ func (n *securedNode) converse(listener string, certificate *pki.Identity, scrip
 	if strings.HasSuffix(securedListeners[listener], "SSL") {
 		conn = tls.Client(conn, n.clientTLS(certificate))
 	}
-	c := &conversation{n: n, conn: conn}
+	c := &conversation{n: n, conn: &harness.Conn{Conn: conn}}
 	script(c)
 	for range 2 { // during an exchange, Kafka sends an empty response before it closes the connection
 		req := &kmsg.MetadataRequest{Version: 1, Topics: []kmsg.MetadataRequestTopic{}}
@@ -126,16 +125,12 @@ func (c *conversation) exchange(frame []byte) (reply []byte, ok bool) {
 	if c.ended {
 		return nil, false
 	}
-	var size uint32
 	_, err := c.conn.Write(frame)
 	if err == nil {
-		err = binary.Read(c.conn, binary.BigEndian, &size)
+		reply, err = c.conn.ReadFrame()
 	}
-	if err == nil {
-		reply = make([]byte, size)
-		_, err = io.ReadFull(c.conn, reply)
-	}
-	if c.ended = err != nil; errors.Is(err, os.ErrDeadlineExceeded) {
+	c.ended = err != nil
+	if errors.Is(err, os.ErrDeadlineExceeded) {
 		c.note("no response")
 	} else if c.ended {
 		c.note("closed")
@@ -228,7 +223,7 @@ func (c *conversation) whoAmI() {
 	}
 }
 
-// conversations returns the transcripts of well-formed and malformed SASL exchanges, which include case B-108.
+// conversations returns the transcripts of well-formed and malformed SASL exchanges.
 func (n *securedNode) conversations() map[string]string {
 	const sha256, sha512, bearer = "SCRAM-SHA-256", "SCRAM-SHA-512", "OAUTHBEARER"
 	seen := map[string]string{}

@@ -9,7 +9,6 @@ import (
 	"os/exec"
 	"regexp"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
@@ -18,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -61,30 +61,26 @@ func TestSecuredNodes(t *testing.T) {
 
 func (s *site) securedPair(mechanism string) {
 	nodes := []*stele{newStele(s.T, nil), newStele(s.T, nil)}
+	voters := harness.Voters(fmt.Sprint("localhost:", nodes[0].controllerPort()),
+		fmt.Sprint("localhost:", nodes[1].controllerPort()))
 	properties := func(id, port int, more ...string) []string {
 		return append(append(s.settings(strings.ReplaceAll(interNodeProperties, "$MECHANISM", mechanism)),
-			fmt.Sprint("node.id=", id), fmt.Sprint("advertised.listeners=SASL_SSL://localhost:", port),
-			fmt.Sprintf("controller.quorum.voters=1@localhost:%d,2@localhost:%d", nodes[0].cport, nodes[1].cport)),
+			fmt.Sprint("node.id=", id), fmt.Sprint("advertised.listeners=SASL_SSL://localhost:", port), voters),
 			more...)
 	}
-	var starting sync.WaitGroup
-	errs := make([]error, len(nodes))
 	for i, n := range nodes {
 		name := fmt.Sprint(mechanism, "-", i+1)
-		s.write(name+".properties", strings.Join(properties(i+1, n.port, "cluster.id=pair", "log.dirs="+n.dir,
+		s.write(name+".properties", strings.Join(properties(i+1, n.port(), "cluster.id=pair", "log.dirs="+n.Data(),
 			"listeners=SASL_SSL://"+n.Addr()+",CONTROLLER://"+n.ControllerAddr(),
 			"ssl.keystore.location=$DIR/"+[]string{"aes.pem", "3des.pem"}[i]), "\n"))
-		n.configFile, n.logPath = s.path(name+".properties"), s.path(name+".log")
+		n.server.ConfigFile, n.server.LogFile = s.path(name+".properties"), s.path(name+".log")
 		s.Cleanup(n.Kill)
-		starting.Go(func() {
-			ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
-			defer cancel()
-			errs[i] = n.Start(ctx)
-		})
 	}
-	starting.Wait()
-	s.must(errs[0])
-	s.must(errs[1])
+	s.must(harness.Each(nodes, func(_ int, n *stele) error {
+		ctx, cancel := context.WithTimeout(s.ctx, time.Minute)
+		defer cancel()
+		return n.Start(ctx)
+	}))
 	brokers := []int32{1, 2}
 	if mechanism == "GSSAPI" {
 		kafka, err := reference.Reserve(s.path("kafka"))
@@ -96,8 +92,8 @@ func (s *site) securedPair(mechanism string) {
 		brokers = append(brokers, 3)
 	}
 	user := func(name string) *kgo.Client {
-		return s.franz(login{addr: fmt.Sprint("localhost:", nodes[0].port), protocol: "SASL_SSL", mechanism: mechanism,
-			user: name, issuer: "default", audience: "kafka"})
+		return s.franz(login{addr: fmt.Sprint("localhost:", nodes[0].port()), protocol: "SASL_SSL",
+			mechanism: mechanism, user: name, issuer: "default", audience: "kafka"})
 	}
 	s.replicates(user("carol"), user("App/host.example"), brokers)
 	if mechanism == "OAUTHBEARER" {

@@ -129,7 +129,7 @@ func TestSecuredKafkaIsTakenOver(t *testing.T) {
 	n.must(kafka.Stop())
 
 	node := newStele(t, nil)
-	node.configFile = n.path("kafka/server.properties")
+	node.server.ConfigFile = n.path("kafka/server.properties")
 	t.Cleanup(node.Kill)
 	n.must(node.Start(n.ctx))
 	n.must(survivor.ProduceSync(n.ctx, kgo.StringRecord("after")).FirstErr())
@@ -138,7 +138,7 @@ func TestSecuredKafkaIsTakenOver(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(want)) {
 		if own, deliberate := securityDifferences[name]; deliberate && own == want[name] {
 			t.Errorf("%s is no longer a difference", name)
-		} else if deliberate && got[name] != own || !deliberate && got[name] != want[name] {
+		} else if (deliberate && got[name] != own) || (!deliberate && got[name] != want[name]) {
 			t.Errorf("%s:\nKafka: %s\nStele: %s", name, want[name], got[name])
 		}
 	}
@@ -147,10 +147,10 @@ func TestSecuredKafkaIsTakenOver(t *testing.T) {
 	n.must(err)
 	n.write("observations.json", string(text))
 
-	log, err := os.ReadFile(node.log())
+	log, err := os.ReadFile(node.server.LogFile)
 	n.must(err)
 	for line := range strings.Lines(string(log)) {
-		if strings.Contains(line, "does not support") && !strings.Contains(line, "finalized features") ||
+		if (strings.Contains(line, "does not support") && !strings.Contains(line, "finalized features")) ||
 			strings.Contains(line, "-secret") {
 			t.Errorf("the log has a secret, or reports lost functionality: %s", line)
 		}

@@ -119,10 +119,12 @@ func parseStele(line []byte) (record, error) {
 	}
 	r := record{Partition: j.Partition, Offset: j.Offset, Timestamp: j.Timestamp}
 	var err error
-	if r.Key, err = steleField(j.Key, j.KeyBase64); err != nil {
+	r.Key, err = steleField(j.Key, j.KeyBase64)
+	if err != nil {
 		return r, err
 	}
-	if r.Value, err = steleField(j.Value, j.ValueBase64); err != nil {
+	r.Value, err = steleField(j.Value, j.ValueBase64)
+	if err != nil {
 		return r, err
 	}
 	for _, h := range j.Headers {

@@ -63,9 +63,9 @@ func contentsOf(ctx context.Context, addr string) (contents, error) {
 	return c, nil
 }
 
-// TestS030_kafka_takes_over: Apache Kafka starts on a stopped Stele node's data directory with all records and
+// Apache Kafka starts on a stopped Stele node's data directory with all records and
 // committed offsets intact.
-func TestS030_kafka_takes_over(t *testing.T) {
+func TestKafkaTakesOverFromStele(t *testing.T) {
 	if onKafka() {
 		t.Skip("Apache Kafka does not take over from itself here")
 	}
@@ -87,7 +87,7 @@ func TestS030_kafka_takes_over(t *testing.T) {
 	}
 
 	s := target.(*stele)
-	node := &reference.Node{Dir: t.TempDir(), Port: s.port, ControllerPort: s.cport}
+	node := &reference.Node{Dir: t.TempDir(), Port: s.port(), ControllerPort: s.controllerPort()}
 	if err := os.Symlink(target.Data(), filepath.Join(node.Dir, "data")); err != nil {
 		t.Fatal(err)
 	}

@@ -5,10 +5,10 @@ package interop
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strconv"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -64,78 +64,69 @@ func newTarget(t *testing.T, settings ...string) target {
 	return n
 }
 
-// stele is one `stele serve` process.
-type stele struct {
-	dir, logPath       string
-	port, cport, hport int
-	settings           []string
-	configFile         string           // if set, replaces the address and directory flags
-	process            *harness.Process // nil while stopped
-}
+// stele makes a server of the harness a target. The server's Process is nil while it is stopped.
+type stele struct{ server *harness.Server }
 
+// newStele prepares a single node.
 func newStele(t *testing.T, settings []string) *stele {
 	t.Helper()
-	s := &stele{dir: filepath.Join(t.TempDir(), "stele"), settings: settings}
-	s.logPath = filepath.Join(scratch, "stele-of-"+t.Name()+".log") // outlives a test that failed
-	s.port, s.cport, s.hport = harness.FreePort(t), harness.FreePort(t), harness.FreePort(t)
+	server := harness.NewServer(t, filepath.Join(t.TempDir(), "stele"))
+	server.Settings = settings
+	server.LogFile = filepath.Join(scratch, "stele-of-"+t.Name()+".log") // outlives a test that failed
 	t.Cleanup(func() {
 		if t.Failed() {
-			if text, err := os.ReadFile(s.log()); err == nil {
-				t.Logf("the end of %s:\n%s", s.log(), tail(string(text), 60))
-			}
+			t.Logf("the end of %s:\n%s", server.LogFile, server.LogTail(60))
 		}
 	})
-	return s
+	return &stele{server}
 }
 
-func (s *stele) log() string            { return s.logPath }
-func (s *stele) Addr() string           { return "127.0.0.1:" + strconv.Itoa(s.port) }
-func (s *stele) ControllerAddr() string { return "127.0.0.1:" + strconv.Itoa(s.cport) }
-func (s *stele) Data() string           { return s.dir }
-
-func (s *stele) Pid() int {
-	if s.process == nil {
-		return 0
+// newSteleCluster prepares three combined nodes. The settings must include cluster.id.
+func newSteleCluster(t *testing.T, settings ...string) (nodes []*stele) {
+	t.Helper()
+	cluster := harness.NewCluster(t, harness.ClusterOptions{Brokers: 3, Settings: settings, HTTP: true})
+	for _, server := range cluster.Brokers {
+		server.LogFile = filepath.Join(scratch, fmt.Sprintf("stele-%d-of-%s.log", server.ID, t.Name()))
+		nodes = append(nodes, &stele{server})
 	}
-	return s.process.Cmd.Process.Pid
+	return nodes
 }
 
-func (s *stele) Start(ctx context.Context) error {
-	path, err := harness.Binary()
-	if err != nil {
-		return err
-	}
-	args := []string{"serve", "--data-dir", s.dir,
-		"--set", fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://%s", s.Addr(), s.ControllerAddr()),
-		"--set", fmt.Sprintf("controller.quorum.voters=1@%s", s.ControllerAddr()),
-		"--set", fmt.Sprintf("http.listen=127.0.0.1:%d", s.hport),
-	}
-	if s.configFile != "" {
-		args = []string{"serve", "--config", s.configFile, "--set", fmt.Sprintf("http.listen=127.0.0.1:%d", s.hport)}
-	}
-	args = append(args, harness.SetFlags(s.settings...)...)
-	if s.process, err = harness.StartProcess(exec.Command(path, args...), s.log()); err != nil {
-		return err
-	}
-	if err := s.process.WaitReadyz(ctx, fmt.Sprint("127.0.0.1:", s.hport)); err != nil {
-		text, _ := os.ReadFile(s.log())
-		return fmt.Errorf("%w\n%s", err, tail(string(text), 20))
-	}
-	return nil
-}
+func (s *stele) Addr() string                    { return s.server.Addr }
+func (s *stele) ControllerAddr() string          { return s.server.ControllerAddr }
+func (s *stele) Data() string                    { return s.server.Dir }
+func (s *stele) Pid() int                        { return s.server.Pid() }
+func (s *stele) Start(ctx context.Context) error { return s.server.RunUntilReadyz(ctx) }
 
 func (s *stele) Stop() error {
-	if s.process == nil {
+	process := s.server.Process
+	if process == nil {
 		return nil
 	}
-	process := s.process
-	s.process = nil
+	s.server.Process = nil
 	return process.Stop(30 * time.Second)
 }
 
 func (s *stele) Kill() {
-	s.process.Kill()
-	s.process = nil
+	s.server.Kill()
+	s.server.Process = nil
+}
+
+// set adds settings, which override the earlier ones from the next start on.
+func (s *stele) set(settings ...string) {
+	s.server.Settings = slices.Concat(s.server.Settings, settings)
+}
+
+func (s *stele) port() int           { return int(netip.MustParseAddrPort(s.Addr()).Port()) }
+func (s *stele) controllerPort() int { return int(netip.MustParseAddrPort(s.ControllerAddr()).Port()) }
+
+// votersOf returns the setting controller.quorum.voters for nodes with the IDs 1, 2 and so on.
+func votersOf[T target](nodes []T) string {
+	var addrs []string
+	for _, n := range nodes {
+		addrs = append(addrs, n.ControllerAddr())
+	}
+	return harness.Voters(addrs...)
 }
 
 func tail(text string, lines int) string {

@@ -22,7 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
@@ -55,47 +55,33 @@ func newThreeNodes(ctx context.Context, t *testing.T, kafka bool, more ...string
 		"min.insync.replicas=2", "group.initial.rebalance.delay.ms=0",
 		"broker.heartbeat.interval.ms=500", "auto.leader.rebalance.enable=false"}
 	c := &threeNodes{tools: newToolbox(t), output: map[string]string{}}
-	var voters []string
-	var foreign [3]*reference.Node
-	for i := range c.nodes {
-		if !kafka {
-			n := newStele(t, nil)
-			n.logPath = filepath.Join(scratch, fmt.Sprintf("stele-%d-of-%s.log", i+1, t.Name()))
+	settings = append(settings, more...)
+	if !kafka {
+		for i, n := range newSteleCluster(t, append(settings, "cluster.id="+sameClusterID)...) {
 			c.nodes[i] = n
-		} else {
-			n, err := reference.Reserve(filepath.Join(scratch, fmt.Sprintf("kafka-%d-of-%s", i+1, t.Name())))
-			if err != nil {
-				return nil, err
-			}
-			for _, feature := range []string{"group", "share", "streams", "transaction"} {
-				n.FormatArgs = append(n.FormatArgs, "--feature", feature+".version=0")
-			}
-			foreign[i], c.nodes[i] = n, n
 		}
-		voters = append(voters, fmt.Sprintf("%d@%s", i+1, c.nodes[i].ControllerAddr()))
+		return c, nil
 	}
-	settings = append(append(settings, more...), "controller.quorum.voters="+strings.Join(voters, ","))
-	return c, c.each(func(i int, n target) error {
-		t.Cleanup(n.Kill)
-		own := append([]string{fmt.Sprintf("node.id=%d", i+1)}, settings...)
-		if s, ok := n.(*stele); ok {
-			s.settings = append(own, "cluster.id="+sameClusterID)
-			return nil
+	var nodes []*reference.Node
+	for i := range c.nodes {
+		n, err := reference.Reserve(filepath.Join(scratch, fmt.Sprintf("kafka-%d-of-%s", i+1, t.Name())))
+		if err != nil {
+			return nil, err
 		}
-		return foreign[i].Format(ctx, sameClusterID, own...)
+		for _, feature := range []string{"group", "share", "streams", "transaction"} {
+			n.FormatArgs = append(n.FormatArgs, "--feature", feature+".version=0")
+		}
+		t.Cleanup(n.Kill)
+		nodes, c.nodes[i] = append(nodes, n), n
+	}
+	settings = append(settings, votersOf(nodes))
+	return c, harness.Each(nodes, func(i int, n *reference.Node) error {
+		return n.Format(ctx, sameClusterID, append([]string{fmt.Sprintf("node.id=%d", i+1)}, settings...)...)
 	})
 }
 
 // each calls do for all nodes in parallel.
-func (c *threeNodes) each(do func(i int, n target) error) error {
-	var all sync.WaitGroup
-	var errs [3]error
-	for i, n := range c.nodes {
-		all.Go(func() { errs[i] = do(i, n) })
-	}
-	all.Wait()
-	return errors.Join(errs[:]...)
-}
+func (c *threeNodes) each(do func(i int, n target) error) error { return harness.Each(c.nodes[:], do) }
 
 // settled waits until every partition of a topic has the wanted replicas in sync and a leader among them.
 func (c *threeNodes) settled(ctx context.Context, topic string, isr ...int32) error {
@@ -817,7 +803,7 @@ func (c *threeNodes) runAll(ctx context.Context, files map[string]string) error 
 	return c.dump()
 }
 
-// leaderless records node 1's responses to consumer fetches of a leaderless partition (E-055): an error in versions
+// leaderless records node 1's responses to consumer fetches of a leaderless partition: an error in versions
 // before KIP-392, and its local data since.
 func (c *threeNodes) leaderless(ctx context.Context) error {
 	admin, err := kadm.NewOptClient(kgo.SeedBrokers(c.nodes[0].Addr()))
@@ -829,7 +815,7 @@ func (c *threeNodes) leaderless(ctx context.Context) error {
 		kadm.AlterPartitionAssignmentsReq{"orphan": {0: {3, 1}}}); err != nil {
 		return err
 	}
-	conn, err := wire.Dial(ctx, new(net.Dialer).DialContext, c.nodes[0].Addr(), wire.DialOptions{})
+	conn, err := rpc.Dial(ctx, new(net.Dialer).DialContext, c.nodes[0].Addr(), rpc.DialOptions{})
 	if err != nil {
 		return err
 	}

@@ -20,7 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	batches "github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -33,7 +33,7 @@ const (
 // expected log state.
 type txnWriter struct {
 	ctx  context.Context
-	conn *wire.Conn
+	conn *rpc.Conn
 	end  int64 // of the log
 
 	sequence  map[int64]int32
@@ -45,7 +45,7 @@ type txnWriter struct {
 }
 
 func newTxnWriter(ctx context.Context, addr string) (*txnWriter, error) {
-	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, addr, wire.DialOptions{})
+	conn, err := rpc.Dial(ctx, (&net.Dialer{}).DialContext, addr, rpc.DialOptions{})
 	if err != nil {
 		return nil, err
 	}
@@ -371,7 +371,7 @@ func (w *txnWriter) dumped(t *testing.T, target target) {
 // takenOver starts Apache Kafka on the data directory.
 func (w *txnWriter) takenOver(t *testing.T, s *stele, open int64) {
 	t.Helper()
-	node := &reference.Node{Dir: t.TempDir(), Port: s.port, ControllerPort: s.cport}
+	node := &reference.Node{Dir: t.TempDir(), Port: s.port(), ControllerPort: s.controllerPort()}
 	if err := os.Symlink(s.Data(), filepath.Join(node.Dir, "data")); err != nil {
 		t.Fatal(err)
 	}
@@ -398,7 +398,7 @@ func (w *txnWriter) takenOver(t *testing.T, s *stele, open int64) {
 	}
 	check("taken-over")
 	w.conn.Close()
-	conn, err := wire.Dial(w.ctx, (&net.Dialer{}).DialContext, node.Addr(), wire.DialOptions{})
+	conn, err := rpc.Dial(w.ctx, (&net.Dialer{}).DialContext, node.Addr(), rpc.DialOptions{})
 	if err != nil {
 		t.Fatal(err)
 	}

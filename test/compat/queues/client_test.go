@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
 	"reflect"
 	"slices"
 	"strings"
@@ -15,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -33,22 +32,15 @@ type queue struct {
 	addr  string
 	name  string
 	id    [16]byte
-	conn  *wire.Conn
+	conn  *rpc.Conn
 	lines []string
 
 	partition int32 // to which records are written, and from which they are fetched
 }
 
-func (q *queue) dial() *wire.Conn {
-	conn, err := wire.Dial(q.t.Context(), (&net.Dialer{}).DialContext, q.addr, wire.DialOptions{ClientID: "queues"})
-	if err != nil {
-		q.t.Fatal(err)
-	}
-	q.t.Cleanup(conn.Close)
-	return conn
-}
+func (q *queue) dial() *rpc.Conn { return harness.Connect(q.t.Context(), q.t, q.addr, "queues") }
 
-func (q *queue) sendOn(conn *wire.Conn, req kmsg.Request) kmsg.Response {
+func (q *queue) sendOn(conn *rpc.Conn, req kmsg.Request) kmsg.Response {
 	q.t.Helper()
 	ctx, cancel := context.WithTimeout(q.t.Context(), time.Minute)
 	defer cancel()
@@ -63,10 +55,8 @@ func (q *queue) sendOn(conn *wire.Conn, req kmsg.Request) kmsg.Response {
 func (q *queue) until(req kmsg.Request, done func(summary string) bool) (resp kmsg.Response) {
 	q.t.Helper()
 	harness.Eventually(q.t, 30*time.Second, 20*time.Millisecond, func() error {
-		if resp = q.sendOn(q.conn, req); !done(summary(resp)) {
-			return fmt.Errorf("%T: %s", req, summary(resp))
-		}
-		return nil
+		resp = q.sendOn(q.conn, req)
+		return harness.Expect(done(summary(resp)), "%T: %s", req, summary(resp))
 	})
 	return resp
 }
@@ -181,7 +171,7 @@ func (q *queue) offsets() *kmsg.DescribeShareGroupOffsetsRequest {
 // A session is a member's share session, on a connection of its own.
 type session struct {
 	*queue
-	conn   *wire.Conn
+	conn   *rpc.Conn
 	member string
 	epoch  int32
 }

@@ -89,7 +89,7 @@ func membership(q *queue) {
 	q.step("describe empty", &kmsg.ShareGroupDescribeRequest{GroupIDs: []string{q.name}})
 }
 
-// sessions covers case B-120.
+// sessions opens, continues and misuses share sessions.
 func sessions(q *queue) {
 	type fetch = *kmsg.ShareFetchRequest
 	q.produce(5)
@@ -138,7 +138,7 @@ func acknowledgements(q *queue) {
 	q.step("start offset", q.offsets())
 }
 
-// closing covers case B-122.
+// closing ends share sessions that still hold records.
 func closing(q *queue) {
 	q.produce(10)
 	a, b := q.session("a"), q.session("b")

@@ -2,7 +2,6 @@ package queues
 
 import (
 	"fmt"
-	"io"
 	"log/slog"
 	"os"
 	"slices"
@@ -13,10 +12,10 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/inprocess"
 )
 
 const recording = "testdata/kafka.txt"
@@ -39,25 +38,7 @@ var differences = map[string]string{
 }
 
 func startStele(t *testing.T, dir string, more ...string) *node.Node {
-	return startWith(t, dir, io.Discard, node.Options{}, more...)
-}
-
-func startWith(t *testing.T, dir string, log io.Writer, options node.Options, more ...string) *node.Node {
-	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: slices.Concat([]string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
-	}, settings, more)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	n, err := node.Start(t.Context(), c, slog.New(slog.NewTextHandler(log, nil)), options)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(n.Kill)
-	if err := n.Ready(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	return n
+	return inprocess.Run(t, inprocess.Options{Dir: dir, Settings: slices.Concat(settings, more)})
 }
 
 // compare checks a transcript against the recording, in which instead replaces the results of some steps.
@@ -85,14 +66,14 @@ func compare(t *testing.T, lines []string, instead map[string]string) {
 }
 
 // Sessions, acknowledgements and their errors are Kafka's: an opening fetch cannot acknowledge, and closing a session
-// releases exactly the member's own records (B-120, B-122).
-func TestB120_B122_responses_match_kafka(t *testing.T) {
+// releases exactly the member's own records.
+func TestResponsesMatchKafka(t *testing.T) {
 	t.Parallel()
 	compare(t, transcript(t, startStele(t, t.TempDir()).Addr("PLAINTEXT").String()), differences)
 }
 
 // After a crash, unfinished records are delivered again and accepted ones are not, wherever the gaps are.
-func TestB136_a_crash_keeps_acknowledgements_and_redelivers_the_rest(t *testing.T) {
+func TestACrashKeepsAcknowledgementsAndRedeliversTheRest(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	n := startStele(t, dir)
@@ -136,9 +117,10 @@ func TestAFetchWithAGroupIDThatCannotBeStoredIsRejected(t *testing.T) {
 func TestLostStateIsInitializedAgain(t *testing.T) {
 	t.Parallel()
 	var ahead atomic.Int64
-	var log testutil.LockedBuffer
-	n := startWith(t, t.TempDir(), &log, node.Options{
-		Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) },
+	var log harness.LockedBuffer
+	n := inprocess.Run(t, inprocess.Options{
+		Dir: t.TempDir(), Settings: settings, Logger: slog.New(slog.NewTextHandler(&log, nil)),
+		Node: node.Options{Now: func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }},
 	})
 	q := newQueue(t, n.Addr("PLAINTEXT").String(), "lost")
 	q.produce(3)

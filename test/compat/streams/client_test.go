@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net"
 	"reflect"
 	"slices"
 	"strings"
@@ -14,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -34,7 +33,7 @@ type (
 type app struct {
 	t        *testing.T
 	name     string
-	conn     *wire.Conn
+	conn     *rpc.Conn
 	topology []subtopology
 	lines    []string
 	markers  int
@@ -62,14 +61,7 @@ func newApp(t *testing.T, addr, name string, groupSettings ...string) *app {
 	return a
 }
 
-func (a *app) connect(addr string) {
-	conn, err := wire.Dial(a.t.Context(), (&net.Dialer{}).DialContext, addr, wire.DialOptions{ClientID: "streams"})
-	if err != nil {
-		a.t.Fatal(err)
-	}
-	a.t.Cleanup(conn.Close)
-	a.conn = conn
-}
+func (a *app) connect(addr string) { a.conn = harness.Connect(a.t.Context(), a.t, addr, "streams") }
 
 func (a *app) createTopic(name string, partitions int32) {
 	a.until(&kmsg.CreateTopicsRequest{TimeoutMillis: 30_000, Topics: []kmsg.CreateTopicsRequestTopic{
@@ -141,7 +133,7 @@ func fields(v reflect.Value) string {
 	var parts []string
 	for field, value := range v.Fields() {
 		switch value = reflect.Indirect(value); {
-		case !value.IsValid() || field.Name == "UnknownTags" || value.IsZero() && field.Name != "StatusCode":
+		case !value.IsValid() || field.Name == "UnknownTags" || (value.IsZero() && field.Name != "StatusCode"):
 		case field.Name == "ErrorCode":
 			parts = append(parts, "ErrorCode="+kerr.TypedErrorForCode(int16(value.Int())).Message)
 		case value.Kind() == reflect.Struct:
@@ -200,7 +192,8 @@ func (m *member) beat(step string, changes ...func(heartbeat)) {
 		change(req)
 	}
 	if resp := m.step(m.id+" "+step, req).(*kmsg.StreamsGroupHeartbeatResponse); resp.ErrorCode == 0 {
-		if m.epoch, m.endpoint = resp.MemberEpoch, resp.EndpointInformationEpoch; resp.ActiveTasks != nil {
+		m.epoch, m.endpoint = resp.MemberEpoch, resp.EndpointInformationEpoch
+		if resp.ActiveTasks != nil {
 			m.active, m.standby = resp.ActiveTasks, resp.StandbyTasks
 		}
 	}

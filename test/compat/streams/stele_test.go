@@ -1,14 +1,13 @@
 package streams
 
 import (
-	"log/slog"
 	"os"
 	"slices"
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/test/harness/inprocess"
 )
 
 const recording = "testdata/kafka.txt"
@@ -24,21 +23,7 @@ var differences = map[string]string{
 const parameters = "TaskOffsetIntervalMillis=60000 AcceptableRecoveryLag=10000"
 
 func startStele(t *testing.T, dir string, more ...string) *node.Node {
-	c, _, err := config.Parse(config.Sources{DataDir: dir, Set: slices.Concat([]string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=",
-	}, settings, more)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	n, err := node.Start(t.Context(), c, slog.New(slog.DiscardHandler), node.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(n.Kill)
-	if err := n.Ready(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	return n
+	return inprocess.Run(t, inprocess.Options{Dir: dir, Settings: slices.Concat(settings, more)})
 }
 
 // compare checks a transcript against the recording, in which instead replaces the results of some steps.

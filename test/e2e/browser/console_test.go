@@ -7,9 +7,7 @@ import (
 	"fmt"
 	"net/url"
 	"os"
-	"path/filepath"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -27,47 +25,44 @@ const hostile = `"><img src=x onerror=alert(1)><script>alert(2)</script>`
 
 // cluster has an open listener for the test, and one with TLS and SCRAM for the console. Node 1 is the only controller.
 type cluster struct {
-	t        *testing.T
-	nodes    [4]harness.Node // by ID
-	settings [4][]string
-	dir      string
-	addr     string
-	console  string
-	client   *kgo.Client
-	adm      *kadm.Client
-	written  int
+	t       *testing.T
+	servers []*harness.Server // servers[0] is node 1
+	addr    string
+	console string
+	client  *kgo.Client
+	adm     *kadm.Client
+	written int
 }
 
 func startCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, dir: t.TempDir(), console: harness.FreeAddr(t)}
-	controller, ca := harness.FreeAddr(t), pki.NewCA("test")
-	for id := 1; id <= 3; id++ {
-		keys := filepath.Join(c.dir, fmt.Sprint(id, ".pem"))
-		must(t, os.WriteFile(keys, append(ca.Issue(fmt.Sprint(id), "127.0.0.1").PEM(), ca.CertificatePEM()...), 0o600))
-		listeners := "listeners=PLAINTEXT://" + harness.FreeAddr(t) + ",SASL_SSL://" + harness.FreeAddr(t)
-		own := []string{listeners, "process.roles=broker", "http.listen="}
-		if id == 1 {
-			own = []string{listeners + ",CONTROLLER://" + controller, "http.listen=" + c.console}
-		}
-		c.settings[id] = append(own, fmt.Sprint("node.id=", id), "cluster.id=production",
-			fmt.Sprint("broker.rack=zone-", id),
-			"controller.quorum.voters=1@"+controller, "ssl.keystore.type=PEM", "ssl.keystore.location="+keys,
+	nodes := harness.NewCluster(t, harness.ClusterOptions{
+		Brokers: 3, Combined: 1, Timeout: time.Minute,
+		Settings: []string{
+			"cluster.id=production", "ssl.keystore.type=PEM",
 			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_SSL:SASL_SSL",
-			"sasl.enabled.mechanisms=SCRAM-SHA-256", "authorizer.class.name="+config.StandardAuthorizer,
+			"sasl.enabled.mechanisms=SCRAM-SHA-256", "authorizer.class.name=" + config.StandardAuthorizer,
 			"super.users=User:ANONYMOUS;User:admin", "offsets.topic.num.partitions=1", "default.replication.factor=3",
 			"offsets.topic.replication.factor=3", "transaction.state.log.replication.factor=3",
 			"transaction.state.log.num.partitions=1", "group.initial.rebalance.delay.ms=0", "min.insync.replicas=1",
 			"broker.heartbeat.interval.ms=200", "auto.leader.rebalance.enable=false",
 			// surviveHungBroker needs the hung broker to remain the leader.
-			"broker.session.timeout.ms=45000", "broker.unresponsive.timeout.ms=45000")
-		must(t, c.nodes[id].Start(filepath.Join(c.dir, fmt.Sprint(id)), c.settings[id]...))
-		t.Cleanup(c.nodes[id].Kill)
+			"broker.session.timeout.ms=45000", "broker.unresponsive.timeout.ms=45000",
+		},
+	})
+	c := &cluster{t: t, servers: nodes.Brokers, addr: nodes.Brokers[0].Addr, console: harness.FreeAddr(t)}
+	c.node(1).HTTPAddr = c.console
+	ca := pki.NewCA("test")
+	for _, s := range c.servers {
+		keys := s.Dir + ".pem"
+		identity := ca.Issue(fmt.Sprint(s.ID), "127.0.0.1")
+		must(t, os.WriteFile(keys, append(identity.PEM(), ca.CertificatePEM()...), 0o600))
+		listeners := "listeners=PLAINTEXT://" + s.Addr + ",SASL_SSL://" + harness.FreeAddr(t)
+		if s.ControllerAddr != "" {
+			listeners += ",CONTROLLER://" + s.ControllerAddr
+		}
+		s.Settings = []string{listeners, fmt.Sprint("broker.rack=zone-", s.ID), "ssl.keystore.location=" + keys}
 	}
-	for id := 3; id >= 1; id-- {
-		var err error
-		c.addr, err = c.nodes[id].WaitReady(time.Minute)
-		must(t, err)
-	}
+	nodes.Run(t)
 	c.client = c.newClient()
 	c.adm = kadm.NewClient(c.client)
 	return c
@@ -81,13 +76,11 @@ func (c *cluster) newClient(options ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-func (c *cluster) stop(id int) { must(c.t, c.nodes[id].Stop(30*time.Second)) }
+func (c *cluster) node(id int) *harness.Server { return c.servers[id-1] }
 
-func (c *cluster) restart(id int) {
-	must(c.t, c.nodes[id].Start(filepath.Join(c.dir, fmt.Sprint(id)), c.settings[id]...))
-	_, err := c.nodes[id].WaitReady(time.Minute)
-	must(c.t, err)
-}
+func (c *cluster) stop(id int) { must(c.t, c.node(id).Stop(30*time.Second)) }
+
+func (c *cluster) restart(id int) { c.node(id).Run(c.t) }
 
 // await waits until orders-0 has a leader, or none if it is -1, and that many in-sync replicas.
 func (c *cluster) await(leader int32, inSync int) {
@@ -97,7 +90,7 @@ func (c *cluster) await(leader int32, inSync int) {
 		if err != nil {
 			return err
 		}
-		if p := topics[0].Partitions[0]; p.Leader != leader || leader >= 0 && len(p.ISR) != inSync {
+		if p := topics[0].Partitions[0]; p.Leader != leader || (leader >= 0 && len(p.ISR) != inSync) {
 			return fmt.Errorf("the partition is %+v", p)
 		}
 		return nil
@@ -322,7 +315,8 @@ func inspectCluster(c *cluster, b *tab) {
 }
 
 func surviveHungBroker(c *cluster, b *tab) {
-	must(c.t, c.nodes[3].Cmd.Process.Signal(syscall.SIGSTOP))
+	c.node(3).Pause()
+	must(c.t, harness.Expect(c.node(3).Running(), "node 3 has exited, want it paused"))
 	b.open("/", "Controller quorum")
 	b.await("[...document.querySelectorAll('.finding h2')].some(h => h.textContent.includes('broker 3'))")
 	b.open("/topics/orders/p/0", "Epoch timeline", "broker 1")

@@ -18,6 +18,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // admins are workers that change disjoint topics, configs and quotas and track the expected state. A change with an
@@ -137,7 +139,7 @@ func (a *admins) topics(ctx context.Context, worker int, random *rand.Rand) {
 	for ctx.Err() == nil {
 		live = slices.DeleteFunc(live, func(t *resource) bool { return !t.free() || t.may[0] == absent })
 		switch {
-		case len(live) == 0 || len(live) < 8 && random.IntN(3) == 0:
+		case len(live) == 0 || (len(live) < 8 && random.IntN(3) == 0):
 			t := &resource{name: fmt.Sprintf("topic-%d-%d", worker, made), may: []string{absent}}
 			made++
 			partitions, retention := 1+random.IntN(3), strconv.Itoa(1_000_000+random.IntN(1_000_000))
@@ -283,14 +285,13 @@ func (a *admins) totals() string {
 // wrongAt returns the differences between a broker's metadata and the expected state. It retries until the timeout
 // because the broker may lag.
 func (a *admins) wrongAt(addr string, within time.Duration) (wrong []string) {
-	deadline := time.Now().Add(within)
-	for {
+	ctx, cancel := context.WithTimeout(context.Background(), within)
+	defer cancel()
+	_ = harness.PollWithPause(ctx, 100*time.Millisecond, func() error { // the caller reports the last differences
 		wrong = a.look(addr)
-		if len(wrong) == 0 || time.Now().After(deadline) {
-			return wrong
-		}
-		<-time.After(100 * time.Millisecond)
-	}
+		return harness.Expect(len(wrong) == 0, "the metadata differs")
+	})
+	return wrong
 }
 
 func (a *admins) look(addr string) (wrong []string) {

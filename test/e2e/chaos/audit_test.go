@@ -16,6 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // audit compares acknowledged and consumed records with the files of every replica, which it decodes with franz-go. It
@@ -97,17 +99,16 @@ func (c *audit) awaitEnd(t *testing.T, group string, topics ...string) {
 		defer c.mu.Unlock()
 		return c.view(tp).next[group]
 	}
-	deadline := time.After(2 * time.Minute)
-	for _, r := range records {
-		for slices.Contains(topics, r.Topic) && position(r.topicPartition) <= r.Offset {
-			select {
-			case <-deadline:
-				t.Fatalf("%s stays at offset %d of %v, though %d was acknowledged", group, position(r.topicPartition),
-					r.topicPartition, r.Offset)
-			case <-time.After(50 * time.Millisecond):
+	harness.Eventually(t, 2*time.Minute, 50*time.Millisecond, func() error {
+		for ; len(records) > 0; records = records[1:] {
+			r := records[0]
+			if slices.Contains(topics, r.Topic) && position(r.topicPartition) <= r.Offset {
+				return fmt.Errorf("%s stays at offset %d of %v, though %d was acknowledged", group,
+					position(r.topicPartition), r.topicPartition, r.Offset)
 			}
 		}
-	}
+		return nil
+	})
 }
 
 // take checks the logs of stopped nodes and reports every violation. compacted is set if the run outlasted the
@@ -153,7 +154,7 @@ func (c *audit) take(t *testing.T, nodes []*node, compacted bool) {
 	}
 	t.Logf("census: %d acknowledged records in each of %d replicas; offsets that consumers skipped: %v", len(records),
 		len(nodes), gaps)
-	if gaps[gapControl] == 0 || gaps[gapAborted] == 0 || compacted && gaps[gapCompacted] == 0 {
+	if gaps[gapControl] == 0 || gaps[gapAborted] == 0 || (compacted && gaps[gapCompacted] == 0) {
 		t.Error("consumers did not meet every kind of gap")
 	}
 }
@@ -169,7 +170,7 @@ func (c *audit) checkReplica(
 		}
 	}
 	for offset, shown := range c.view(tp).shown {
-		if log.hidden[offset] != "" || log.records[offset] != shown && !log.compacted(tp, offset, shown.key) {
+		if log.hidden[offset] != "" || (log.records[offset] != shown && !log.compacted(tp, offset, shown.key)) {
 			c.history.fault("%s offset %d: consumers were shown %v, the log has %v %s", name, offset, shown,
 				log.records[offset], log.hidden[offset])
 		}

@@ -32,7 +32,7 @@ var goroutineTotal = regexp.MustCompile(`goroutine profile: total (\d+)`)
 // usage samples the process, and gets the goroutine count from its HTTP listener.
 func (n *node) usage(httpPort int) usage {
 	n.t.Helper()
-	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid()))
+	fds, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.Pid()))
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -51,7 +51,7 @@ func (n *node) usage(httpPort int) usage {
 		n.t.Fatalf("no goroutines in %.200s", text)
 	}
 	goroutines, _ := strconv.Atoi(string(m[1]))
-	resident, err := probe.RSS(n.pid())
+	resident, err := probe.RSS(n.Pid())
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -60,7 +60,7 @@ func (n *node) usage(httpPort int) usage {
 
 // All resources of a connection are released soon after connections.max.idle.ms if the client half-closes or resets it
 // during a delayed fetch, sends half a frame, or never reads a large response.
-func TestB058_broken_and_vanished_clients(t *testing.T) {
+func TestBrokenAndVanishedClientsAreReleased(t *testing.T) {
 	port := harness.FreePort(t)
 	n := newNode(t, "connections.max.idle.ms=5000", fmt.Sprintf("http.listen=127.0.0.1:%d", port))
 	n.start()
@@ -69,7 +69,7 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	n.fill("large", 6, 900_000)
 	n.settled(6 * time.Second) // let the setup connections go idle
 	before := n.usage(port)
-	if err := probe.ResetPeak(n.pid()); err != nil {
+	if err := probe.ResetPeak(n.Pid()); err != nil {
 		t.Fatal(err)
 	}
 
@@ -103,16 +103,13 @@ func TestB058_broken_and_vanished_clients(t *testing.T) {
 	gone := func(b usage) bool {
 		return b.descriptors <= before.descriptors+20 && b.goroutines <= before.goroutines+60
 	}
-	for {
+	_ = harness.PollFor(20*time.Second, 100*time.Millisecond, func() error { // reported below, with the figures
 		after = n.usage(port)
-		if gone(after) || time.Since(begun) > 20*time.Second {
-			break
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
+		return harness.Expect(gone(after), "the usage is %v", after)
+	})
 	took := time.Since(begun)
 	served := by.mustStop(t)
-	peak, err := probe.PeakRSS(n.pid())
+	peak, err := probe.PeakRSS(n.Pid())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // checker compares a history with the broker's state. Each check reads the new records and rereads the tail that a
@@ -178,21 +180,20 @@ func (j *checker) read(ctx context.Context, admin *kadm.Client, whole bool) (wro
 func listed[O interface{ Error() error }](
 	ctx context.Context, topics []string, list func(context.Context, ...string) (O, error),
 ) (O, error) {
-	for {
-		offsets, err := list(ctx, topics...)
+	var offsets O
+	var err error
+	_ = harness.PollWithPause(ctx, 20*time.Millisecond, func() error { // err has the outcome of the last attempt
+		offsets, err = list(ctx, topics...)
 		if err == nil {
 			err = offsets.Error()
 		}
 		var answered *kerr.Error
-		if err == nil || errors.As(err, &answered) && !answered.Retriable {
-			return offsets, err
+		if errors.As(err, &answered) && !answered.Retriable {
+			return nil
 		}
-		select {
-		case <-ctx.Done():
-			return offsets, err
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
+		return err
+	})
+	return offsets, err
 }
 
 // add notes a record; one that was read before must be the same.

@@ -6,9 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -20,6 +18,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // cluster is a set of nodes, each on a host of its own. Node i is on host i+1 of the network; clients are on host 0.
@@ -50,11 +50,11 @@ func (c *cluster) add(settings ...string) *node {
 	w, h := c.network, len(c.nodes)+1
 	disk := smallDisk(c.t, clusterDiskMiB)
 	n := newNode(c.t)
-	n.data, n.host, n.port, n.wrap = filepath.Join(disk, "data"), w.name(h), 9092, w.enter(h)
+	n.data, n.host, n.port, n.Prefix = filepath.Join(disk, "data"), w.name(h), 9092, w.enter(h)
 	n.settings = append([]string{
 		fmt.Sprint("node.id=", h), "cluster.id=chaos", "listeners=PLAINTEXT://:9092,CONTROLLER://:9093",
 		"http.listen=:9644",
-		fmt.Sprintf("controller.quorum.voters=1@%s:9093,2@%s:9093,3@%s:9093", w.name(1), w.name(2), w.name(3)),
+		harness.Voters(w.name(1)+":9093", w.name(2)+":9093", w.name(3)+":9093"),
 		"offsets.topic.num.partitions=4", "transaction.state.log.num.partitions=4",
 		"group.initial.rebalance.delay.ms=0",
 	}, settings...)
@@ -80,30 +80,16 @@ func (c *cluster) start() {
 	c.settled("at the start")
 }
 
-// readyz returns "" if the node is ready, else why not.
-func (n *node) readyz() string {
-	client := http.Client{Timeout: 2 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	resp, err := client.Get("http://" + net.JoinHostPort(n.host, "9644") + "/readyz")
-	if err != nil {
-		return err.Error()
-	}
-	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusOK {
-		return ""
-	}
-	body, _ := io.ReadAll(resp.Body)
-	return resp.Status + ": " + string(body)
-}
+// readyz returns nil if the node is ready, else why not.
+func (n *node) readyz() error { return harness.Readyz(net.JoinHostPort(n.host, "9644"), 2*time.Second) }
 
 func (c *cluster) awaitReady(nodes ...*node) {
 	c.t.Helper()
-	deadline := time.Now().Add(time.Minute)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
 	for _, n := range nodes {
-		for why := n.readyz(); why != ""; why = n.readyz() {
-			if n.mustRun(); time.Now().After(deadline) {
-				c.t.Fatalf("%s is not ready: %s\n%s", n.host, why, c.logs())
-			}
-			<-time.After(20 * time.Millisecond)
+		if err := n.Await(ctx, 20*time.Millisecond, n.readyz); err != nil {
+			c.t.Fatalf("%s is not ready: %v\n%s", n.host, err, c.logs())
 		}
 	}
 }
@@ -114,22 +100,18 @@ func (c *cluster) settled(when string, topics ...string) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 90*time.Second)
 	defer cancel()
-	for {
+	err := harness.PollWithPause(ctx, 100*time.Millisecond, func() error {
 		views, errs := make([]string, len(c.nodes)), make([]error, len(c.nodes))
 		for i, n := range c.nodes {
 			n.mustRun()
 			views[i], errs[i] = c.leadersAt(ctx, i, topics)
 		}
 		err := errors.Join(errs...)
-		if err == nil && len(slices.Compact(views)) == 1 {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			c.t.Fatalf("%s: the nodes do not agree that all replicas are in sync: %v %q\n%s", when, err, views,
-				c.logs())
-		case <-time.After(100 * time.Millisecond):
-		}
+		agreed := err == nil && len(slices.Compact(views)) == 1
+		return harness.Expect(agreed, "%v %q", err, views)
+	})
+	if err != nil {
+		c.t.Fatalf("%s: the nodes do not agree that all replicas are in sync: %v\n%s", when, err, c.logs())
 	}
 }
 
@@ -181,17 +163,12 @@ func (c *cluster) logs() string {
 // awaitLog waits until a node's log has a text.
 func (c *cluster) awaitLog(i int, text string) {
 	c.t.Helper()
-	deadline := time.After(60 * time.Second)
-	for {
-		log, err := os.ReadFile(c.nodes[i].logFile())
-		if err == nil && strings.Contains(string(log), text) {
-			return
-		}
-		select {
-		case <-deadline:
-			c.t.Fatalf("node %d did not say %q within a minute\n%s", i+1, text, c.logs())
-		case <-time.After(50 * time.Millisecond):
-		}
+	err := harness.PollFor(time.Minute, 50*time.Millisecond, func() error {
+		log, err := os.ReadFile(c.nodes[i].LogFile)
+		return harness.Expect(err == nil && strings.Contains(string(log), text), "node %d did not say %q", i+1, text)
+	})
+	if err != nil {
+		c.t.Fatalf("after a minute: %v\n%s", err, c.logs())
 	}
 }
 
@@ -204,17 +181,17 @@ func (c *cluster) arguments(args ...string) []string {
 // way.
 func (c *cluster) command(args []string) string {
 	c.t.Helper()
-	deadline := time.Now().Add(60 * time.Second)
-	for {
-		out, err := exec.Command(stele, c.arguments(args...)...).CombinedOutput()
-		if err == nil {
-			return string(out)
-		}
-		if time.Now().After(deadline) {
-			c.t.Fatalf("stele %s: %v\n%s\n%s", strings.Join(args, " "), err, out, c.logs())
-		}
-		<-time.After(200 * time.Millisecond)
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	var out []byte
+	err := harness.PollWithPause(ctx, 200*time.Millisecond, func() (err error) {
+		out, err = exec.Command(stele, c.arguments(args...)...).CombinedOutput()
+		return err
+	})
+	if err != nil {
+		c.t.Fatalf("stele %s: %v\n%s\n%s", strings.Join(args, " "), err, out, c.logs())
 	}
+	return string(out)
 }
 
 // finish stops all nodes cleanly and verifies their data directories.

@@ -187,7 +187,7 @@ func (p *profiles) wrong(ctx context.Context) (wrong []string) {
 	for key, want := range acked {
 		got := found[key]
 		if got.counter < want.counter ||
-			got.counter == want.counter && (got.offset != want.offset || got.tp != want.tp) {
+			(got.counter == want.counter && (got.offset != want.offset || got.tp != want.tp)) {
 			wrong = append(wrong, fmt.Sprintf("%s: %s was acknowledged as %d at %d, is %d at %d", profilesTopic, key,
 				want.counter, want.offset, got.counter, got.offset))
 		}

@@ -67,7 +67,8 @@ func beCrowd(addr string) int {
 			defer mu.Unlock()
 			report.Answers += answers
 			if err != nil {
-				if report.Errors++; report.First == "" {
+				report.Errors++
+				if report.First == "" {
 					report.First = err.Error()
 				}
 			}
@@ -171,7 +172,7 @@ func TestCrowd(t *testing.T) {
 	}()
 	lines := bufio.NewScanner(out)
 	said := func(want string) string {
-		if !lines.Scan() || want != "" && lines.Text() != want {
+		if !lines.Scan() || (want != "" && lines.Text() != want) {
 			t.Fatalf("the crowd said %q, want %q\n%s", lines.Text(), want, n.log())
 		}
 		return lines.Text()
@@ -188,13 +189,13 @@ func TestCrowd(t *testing.T) {
 		t.Fatal(err)
 	}
 	said("active")
-	if err := probe.ResetPeak(n.pid()); err != nil {
+	if err := probe.ResetPeak(n.Pid()); err != nil {
 		t.Fatal(err)
 	}
 	by = startBystander(n)
 	time.Sleep(6 * time.Second)
 	busy := by.mustStop(t)
-	peak, err := probe.PeakRSS(n.pid())
+	peak, err := probe.PeakRSS(n.Pid())
 	if err != nil {
 		t.Fatal(err)
 	}

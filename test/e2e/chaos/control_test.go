@@ -18,7 +18,7 @@ import (
 func (c *cluster) wipe(i int) {
 	c.t.Helper()
 	n := c.nodes[i]
-	n.kill()
+	n.Kill()
 	if err := os.RemoveAll(n.data); err != nil {
 		c.t.Fatal(err)
 	}
@@ -30,7 +30,7 @@ func (c *cluster) wipe(i int) {
 // place of others.
 func runbook(t *testing.T, heading string, words map[string]string) (commands [][]string) {
 	t.Helper()
-	block := harness.CodeBlocks(t, "../../docs/how-to/deploy.md", heading)[0].Text
+	block := harness.CodeBlocks(t, "../../../docs/how-to/deploy.md", heading)[0].Text
 	for line := range strings.Lines(block) {
 		line, _, _ = strings.Cut(line, "#")
 		f := strings.Fields(line)

@@ -75,12 +75,12 @@ const streamsInstances = 3
 // applications returns a word count in a streams group, and two copiers on each of three clients. Those of librdkafka
 // speak one group protocol each, so that their group is converted whenever one of them is lost.
 func applications(t *testing.T, dir, bootstrap string) []*application {
-	interop := filepath.Join("..", "interop")
+	interop := filepath.Join("..", "..", "compat", "interop")
 	streams := filepath.Join(interop, "apps", "streams")
 	classes, err := reference.Programs(t.Context(), filepath.Join(streams, "pom.xml"), filepath.Join(dir, "classes"),
 		filepath.Join(streams, "StreamsApp.java"), "copiers/Copier.java")
 	if err != nil {
-		t.Fatalf("%v; test/interop/install.sh brings what is needed", err)
+		t.Fatalf("%v; test/compat/interop/install.sh brings what is needed", err)
 	}
 	script, err := reference.Script()
 	if err != nil {
@@ -88,7 +88,7 @@ func applications(t *testing.T, dir, bootstrap string) []*application {
 	}
 	python, err := exec.Command(filepath.Join(interop, "python", "venv.sh")).Output()
 	if err != nil {
-		t.Fatalf("venv.sh: %v; test/interop/install.sh brings what is needed", err)
+		t.Fatalf("venv.sh: %v; test/compat/interop/install.sh brings what is needed", err)
 	}
 	// a JVM that is killed leaves its native libraries there
 	java := []string{script, "java", "-Djava.io.tmpdir=" + dir, "-cp", classes}

@@ -14,20 +14,23 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sys/unix"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // dirOf waits until a partition is created in one of dirs and returns that directory.
-func dirOf(t *testing.T, topic string, partition int32, dirs ...string) string {
+func dirOf(t *testing.T, topic string, partition int32, dirs ...string) (found string) {
 	t.Helper()
-	for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+	harness.Eventually(t, 5*time.Second, 5*time.Millisecond, func() error {
 		for _, dir := range dirs {
 			if _, err := os.Stat(filepath.Join(dir, fmt.Sprintf("%s-%d", topic, partition))); err == nil {
-				return dir
+				found = dir
+				return nil
 			}
 		}
-	}
-	t.Fatalf("%s-%d is in none of %v", topic, partition, dirs)
-	return ""
+		return fmt.Errorf("%s-%d is in none of %v", topic, partition, dirs)
+	})
+	return found
 }
 
 // untilRejected produces until a write fails and returns the error. A missing volume is detected only when a file is
@@ -43,10 +46,10 @@ func (f *filler) untilRejected(topic string, partition int32) error {
 	return nil
 }
 
-// TestS064_other_directories_survive_a_lost_volume: when one of two log directories is unmounted, its partitions return
+// When one of two log directories is unmounted, its partitions return
 // KAFKA_STORAGE_ERROR and then lose their leader. The others stay available, new partitions avoid the directory, and
 // the CLI reports it offline. A restart does not mistake the empty mount point for the lost directory.
-func TestS064_other_directories_survive_a_lost_volume(t *testing.T) {
+func TestOtherDirectoriesSurviveALostVolume(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1", "replica.high.watermark.checkpoint.interval.ms=100000")
 	stays, goes := filepath.Join(folder(t), "stays"), filepath.Join(disk, "goes")
@@ -107,10 +110,10 @@ func TestS064_other_directories_survive_a_lost_volume(t *testing.T) {
 	n.start()
 	n.mustReady()
 	serves("after a restart without the volume")
-	if said, _ := os.ReadFile(n.logFile()); !strings.Contains(string(said), "restore its log directory") {
+	if said, _ := os.ReadFile(n.LogFile); !strings.Contains(string(said), "restore its log directory") {
 		t.Errorf("nothing is said of the missing directory:\n%s", said)
 	}
-	n.kill()
+	n.Kill()
 }
 
 // checkLog verifies that a partition contains every acknowledged record.
@@ -121,9 +124,9 @@ func checkLog(t *testing.T, n *node, l *history, partition int32) {
 	}
 }
 
-// TestS064_exits_without_a_log_directory: when the last log directory is lost, the process exits with an error that
+// When the last log directory is lost, the process exits with an error that
 // names it.
-func TestS064_exits_without_a_log_directory(t *testing.T) {
+func TestNodeExitsWithoutALogDirectory(t *testing.T) {
 	disk := smallDisk(t, 64)
 	n := newNode(t, "log.initial.task.delay.ms=1")
 	goes := filepath.Join(disk, "goes")

@@ -58,7 +58,7 @@ func TestSecuredClusterSurvivesDisasters(t *testing.T) {
 	c.nodes[2].start()
 	c.settled("after a restart", "kept")
 	for _, n := range c.nodes {
-		n.kill()
+		n.Kill()
 	}
 	must(t, os.RemoveAll(filepath.Join(c.nodes[2].data, "kept-0")))
 	c.start()
@@ -66,7 +66,7 @@ func TestSecuredClusterSurvivesDisasters(t *testing.T) {
 
 	c.nodes[0].stop()
 	for _, n := range c.nodes[1:] {
-		n.kill()
+		n.Kill()
 		must(t, os.RemoveAll(n.data))
 	}
 	c.replace("report.json", c.nodes[0].offline("quorum", "report"))

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // reader reads a topic's first partition over and over, on a connection of its own.
@@ -124,11 +125,11 @@ func diskSpaceOf(t *testing.T, n *node, dir string) (level string, growing []str
 	return "", nil
 }
 
-// TestE072_disk_space_policy: when one of two log directories fills to its reserve, writes to it fail with
+// When one of two log directories fills to its reserve, writes to it fail with
 // KAFKA_STORAGE_ERROR while reads, deletes, offset commits and the other directory keep working. The CLI names the
 // growing topic. Writes resume after space is freed in each of three ways, with no loss or duplicates. The node also
 // starts on a completely full disk.
-func TestE072_disk_space_policy(t *testing.T) {
+func TestFullVolumeRejectsOnlyItsWrites(t *testing.T) {
 	disk := smallDisk(t, 64)
 	const reserve = 4 << 20
 	n := newNode(t, "offsets.topic.num.partitions=2", "log.initial.task.delay.ms=1",
@@ -142,16 +143,17 @@ func TestE072_disk_space_policy(t *testing.T) {
 	n.mustAck("probe", "probe-start")
 	createTopics(t, n, 2, 1, "logs", "ballast", "short")
 	// Two partitions of each topic: one in each directory.
-	at := func(topic, dir string) int32 {
-		for deadline := time.Now().Add(5 * time.Second); time.Now().Before(deadline); time.Sleep(5 * time.Millisecond) {
+	at := func(topic, dir string) (partition int32) {
+		n.eventually(5*time.Second, 5*time.Millisecond, func() error {
 			for p := range int32(2) {
 				if _, err := os.Stat(filepath.Join(dir, fmt.Sprintf("%s-%d", topic, p))); err == nil {
-					return p
+					partition = p
+					return nil
 				}
 			}
-		}
-		t.Fatalf("no partition of %s is in %s", topic, dir)
-		return -1
+			return fmt.Errorf("no partition of %s is in %s", topic, dir)
+		})
+		return partition
 	}
 	logs, elsewhere := at("logs", full), at("logs", roomy)
 	history := newHistory()
@@ -253,11 +255,10 @@ func TestE072_disk_space_policy(t *testing.T) {
 		}
 		f.untilWritable(fmt.Sprintf("round %d, %s", round, kind), "logs")
 		// Writes resume early, so wait until all the space is free before the next round.
-		for deadline := time.Now().Add(20 * time.Second); freeOn(t, disk) < 40<<20; time.Sleep(20 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatalf("round %d: %d bytes are free after %s\n%s", round, freeOn(t, disk), kind, n.log())
-			}
-		}
+		n.eventually(20*time.Second, 20*time.Millisecond, func() error {
+			free := freeOn(t, disk)
+			return harness.Expect(free >= 40<<20, "round %d: %d bytes are free after %s", round, free, kind)
+		})
 		if after := reads.reads.Load(); after == before {
 			t.Errorf("round %d: no read in the meantime", round)
 		}
@@ -269,15 +270,11 @@ func TestE072_disk_space_policy(t *testing.T) {
 	t.Logf("%d reads; %d of %d writes in the background were rejected; %d acknowledged in all", reads.reads.Load(),
 		refused.Load(), tried.Load(), len(history.records))
 
-	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-		if _, err := os.Stat(filepath.Join(full, ".stele-reserve")); err == nil {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("what is kept for a start on a full disk did not come back\n%s", n.log())
-		}
-	}
-	n.kill()
+	n.eventually(5*time.Second, 50*time.Millisecond, func() error {
+		_, err := os.Stat(filepath.Join(full, ".stele-reserve"))
+		return harness.Expect(err == nil, "what is kept for a start on a full disk did not come back")
+	})
+	n.Kill()
 	external = fill(t, disk)
 	f.conn = nil
 	n.start()
@@ -295,7 +292,7 @@ func TestE072_disk_space_policy(t *testing.T) {
 	}
 	f.untilWritable("started on a full disk, then freed", "logs")
 	checker.check("at the end", true)
-	if said, err := os.ReadFile(n.logFile()); err != nil || !strings.Contains(string(said), "log directory is full") {
+	if said, err := os.ReadFile(n.LogFile); err != nil || !strings.Contains(string(said), "log directory is full") {
 		t.Errorf("the log does not say that the directory is full: %v\n%s", err, n.log())
 	}
 }
@@ -343,15 +340,10 @@ func TestSoftLimitSlowsProducers(t *testing.T) {
 		[]kadm.AlterConfig{{Name: "retention.bytes", Value: &little}}, "logs"); err != nil {
 		t.Fatal(err)
 	}
-	for deadline := time.Now().Add(20 * time.Second); ; time.Sleep(200 * time.Millisecond) {
+	n.eventually(20*time.Second, 200*time.Millisecond, func() error {
 		level, _ := diskSpaceOf(t, n, n.data)
-		if level == "plenty" || level == "filling" {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("retention made no room: %q\n%s", level, n.log())
-		}
-	}
+		return harness.Expect(level == "plenty" || level == "filling", "retention made no room: %q", level)
+	})
 	t.Logf("%d bytes in 0.5 s above the soft limit, %d in 6 s below it", fast, slow)
 }
 
@@ -375,13 +367,11 @@ func commitOf(topic string, partition int32, at int64) kadm.Offsets {
 // mustReady waits until the node serves requests.
 func (n *node) mustReady() {
 	n.t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); time.Sleep(20 * time.Millisecond) {
+	n.eventually(20*time.Second, 20*time.Millisecond, func() error {
 		n.mustRun()
-		if exec.Command(stele, "cluster", "describe", "-b", n.addr()).Run() == nil {
-			return
-		}
-	}
-	n.t.Fatalf("not ready\n%s", n.log())
+		err := exec.Command(stele, "cluster", "describe", "-b", n.addr()).Run()
+		return harness.Expect(err == nil, "not ready: %v", err)
+	})
 }
 
 // fillTo creates a file that leaves left bytes free under dir and returns its path.

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // smallDisk mounts a file system of mib MiB on a new directory.
@@ -84,10 +85,11 @@ func (f *filler) write(topic string, partition int32, size int) error {
 	f.next++
 	offset, err := f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
 	// As in Kafka, a topic becomes usable shortly after the CreateTopics response.
-	for deadline := time.Now().Add(2 * time.Second); errors.Is(err, kerr.UnknownTopicOrPartition) &&
-		time.Now().Before(deadline); {
-		time.Sleep(5 * time.Millisecond)
-		offset, err = f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
+	if errors.Is(err, kerr.UnknownTopicOrPartition) {
+		_ = harness.PollFor(2*time.Second, 5*time.Millisecond, func() error { // err has the outcome of the last attempt
+			offset, err = f.conn.Produce(topic, partition, []byte(key), valueOf(key, size))
+			return harness.Expect(!errors.Is(err, kerr.UnknownTopicOrPartition), "the topic is unknown")
+		})
 	}
 	if err == nil {
 		f.history.acknowledged(acked{topicPartition{topic, partition}, offset, key})
@@ -109,14 +111,16 @@ func (f *filler) untilFull(topic string, size, most int) error {
 // untilWritable produces until a write succeeds.
 func (f *filler) untilWritable(when, topic string) {
 	f.t.Helper()
-	var err error
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
-		if err = errors.Join(f.write(topic, 0, 16<<10), f.write(topic, 1, 16<<10)); err == nil {
-			return
+	err := harness.PollFor(10*time.Second, 50*time.Millisecond, func() error {
+		err := errors.Join(f.write(topic, 0, 16<<10), f.write(topic, 1, 16<<10))
+		if err != nil {
+			f.n.mustRun()
 		}
-		f.n.mustRun()
+		return err
+	})
+	if err != nil {
+		f.t.Fatalf("%s: writes did not come back: %v\n%s", when, err, f.n.log())
 	}
-	f.t.Fatalf("%s: writes did not come back: %v\n%s", when, err, f.n.log())
 }
 
 // TestFullDisk: on a full disk, writes fail with KAFKA_STORAGE_ERROR while reads continue, and resume once space is
@@ -169,7 +173,7 @@ func TestFullDisk(t *testing.T) {
 
 	name := fill(t, disk)
 	full(f.untilFull("logs", 20<<10, 100))
-	n.kill()
+	n.Kill()
 	if err := os.Remove(name); err != nil {
 		t.Fatal(err)
 	}
@@ -213,7 +217,7 @@ func TestFullDiskUnderClients(t *testing.T) {
 		time.Sleep(time.Duration(300+random.IntN(1200)) * time.Millisecond)
 		n.mustRun()
 		if random.IntN(2) == 0 {
-			n.kill()
+			n.Kill()
 		}
 		if err := os.Remove(name); err != nil {
 			t.Fatal(err)
@@ -226,15 +230,13 @@ func TestFullDiskUnderClients(t *testing.T) {
 		}
 	}
 	before := load.writes.Load()
-	for deadline := time.Now().Add(10 * time.Second); load.writes.Load() < before+
-		500; time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("producers did not come back: %d writes\n%s", load.writes.Load()-before, n.log())
-		}
-	}
+	n.eventually(10*time.Second, 20*time.Millisecond, func() error {
+		writes := load.writes.Load() - before
+		return harness.Expect(writes >= 500, "producers did not come back: %d writes", writes)
+	})
 	load.cancel()
 	checker.check("at the end", true)
-	n.kill()
+	n.Kill()
 	n.start()
 	n.mustAck("probe", "probe-end")
 	checker.check("after a kill", true)

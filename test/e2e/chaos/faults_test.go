@@ -69,7 +69,7 @@ func (c *cluster) runFaults(
 		round++
 		<-time.After(time.Duration(300+random.IntN(1000)) * time.Millisecond)
 		var names []string
-		for len(names) == 0 || len(names) == 1 && round%3 == 0 {
+		for len(names) == 0 || (len(names) == 1 && round%3 == 0) {
 			if len(deck) == 0 {
 				deck = random.Perm(len(faults))
 			}
@@ -123,14 +123,15 @@ func (c *cluster) heal() {
 
 func (c *cluster) crash(nodes ...int) {
 	for _, i := range nodes {
-		c.nodes[i].kill()
+		c.nodes[i].Kill()
 	}
 }
 
 func (c *cluster) freeze(i int) {
-	process := c.nodes[i].Cmd.Process
-	_ = process.Signal(syscall.SIGSTOP) // it may have been killed in this round
-	c.repairs = append(c.repairs, func() { _ = process.Signal(syscall.SIGCONT) })
+	process := c.nodes[i].Process
+	// It may have been killed in this round. Unlike Pause, the bare signal is also safe for a frozen process.
+	_ = process.Cmd.Process.Signal(syscall.SIGSTOP)
+	c.repairs = append(c.repairs, process.Resume)
 }
 
 // cutFrom cuts the links of a node to others, both ways. Clients still reach it.

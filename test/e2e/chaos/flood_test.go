@@ -50,7 +50,7 @@ func TestFloods(t *testing.T) {
 	} {
 		t.Run(a.name, func(t *testing.T) {
 			before := n.settled(500 * time.Millisecond)
-			if err := probe.ResetPeak(n.pid()); err != nil {
+			if err := probe.ResetPeak(n.Pid()); err != nil {
 				t.Fatal(err)
 			}
 			by := startBystander(n)
@@ -70,7 +70,7 @@ func TestFloods(t *testing.T) {
 			wg.Wait()
 			served := by.mustStop(t)
 			n.mustRun()
-			peak, err := probe.PeakRSS(n.pid())
+			peak, err := probe.PeakRSS(n.Pid())
 			if err != nil {
 				t.Fatal(err)
 			}

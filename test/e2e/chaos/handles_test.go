@@ -19,7 +19,7 @@ import (
 func TestManyPartitionsFewHandles(t *testing.T) {
 	const topics, partitions = 2, 1500
 	n := newNode(t, "log.initial.task.delay.ms=1")
-	n.wrap = []string{"sh", "-c", `ulimit -n 1024; exec "$@"`, "sh"}
+	n.Prefix = []string{"sh", "-c", `ulimit -n 1024; exec "$@"`, "sh"}
 	n.start()
 	n.mustAck("probe", "probe-start")
 	names := []string{"many-0", "many-1"}
@@ -73,7 +73,7 @@ func TestManyPartitionsFewHandles(t *testing.T) {
 	write(0)
 	write(1)
 	read(2)
-	handles, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.pid()))
+	handles, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", n.Pid()))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -81,7 +81,7 @@ func TestManyPartitionsFewHandles(t *testing.T) {
 		t.Errorf("%d handles are open", len(handles))
 	}
 	n.stop()
-	said, err := os.ReadFile(n.logFile())
+	said, err := os.ReadFile(n.LogFile)
 	if err != nil || strings.Contains(string(said), "too many open files") {
 		t.Errorf("%v\n%s", err, n.log())
 	}

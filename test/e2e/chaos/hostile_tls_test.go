@@ -44,7 +44,7 @@ func TestHostileTLSClients(t *testing.T) {
 	n := &tlsNode{node: newNode(t), secured: harness.FreeAddr(t), config: ca.ClientConfig("localhost", nil)}
 	store := filepath.Join(n.dir, "node.pem")
 	must(t, os.WriteFile(store, ca.Issue("node", "localhost").PEM(), 0o600))
-	n.wrap, n.settings = wrap, append(n.settings,
+	n.Prefix, n.settings = wrap, append(n.settings,
 		fmt.Sprintf("listeners=PLAINTEXT://%s,SASL_SSL://%s,CONTROLLER://%s", n.addr(), n.secured, harness.FreeAddr(t)),
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_SSL:SASL_SSL,CONTROLLER:PLAINTEXT",
 		"ssl.keystore.type=PEM", "ssl.keystore.location="+store, "sasl.enabled.mechanisms=PLAIN",
@@ -111,7 +111,7 @@ func (n *tlsNode) stall(t *testing.T, from string, reconnect bool) {
 	inParallel(stalledHandshakes, func(i int) {
 		// Starting all at once would also stall the well-behaved client, which runs in this process.
 		<-time.After(time.Duration(i) * 400 * time.Microsecond)
-		for first := true; first || reconnect && ctx.Err() == nil; first = false {
+		for first := true; first || (reconnect && ctx.Err() == nil); first = false {
 			conn, err := dialer.DialContext(ctx, "tcp", n.secured)
 			if err != nil {
 				return
@@ -154,7 +154,7 @@ func (n *tlsNode) beside(t *testing.T, name string, maxRSS int64, attack func(t 
 		open, err := connect()
 		must(t, err)
 		defer open.Close()
-		must(t, probe.ResetPeak(n.pid()))
+		must(t, probe.ResetPeak(n.Pid()))
 		var stop atomic.Bool
 		var running sync.WaitGroup
 		for kind, once := range map[string]func() error{
@@ -184,7 +184,7 @@ func (n *tlsNode) beside(t *testing.T, name string, maxRSS int64, attack func(t 
 		attack(t)
 		stop.Store(true)
 		running.Wait()
-		peak, err := probe.PeakRSS(n.pid())
+		peak, err := probe.PeakRSS(n.Pid())
 		must(t, err)
 		if t.Logf("peak RSS %d MB", peak>>20); peak > maxRSS {
 			t.Errorf("want at most %d MB", maxRSS>>20)

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // The tests in this file deploy clusters as operators do: one host per node, and Kafka's defaults.
@@ -162,7 +164,7 @@ func TestHostsRollingWipe(t *testing.T) {
 			c.command([]string{"topic", "create", "kept"})
 			before := c.voters()
 			if founder := c.nodes[0]; kind == "dynamic" {
-				founder.kill()
+				founder.Kill()
 				founder.data += "-new"
 				founder.format("--standalone")
 				founder.mustNotStart("already has a quorum")
@@ -199,7 +201,8 @@ func TestHostsDuplicateNodeID(t *testing.T) {
 	second.start()
 	c.awaitLog(3, "this controller has no vote")
 	<-time.After(6 * time.Second) // longer than a replacement takes
-	if why, now := second.readyz(), c.voters(); !strings.Contains(why, "no vote") || !maps.Equal(now, before) {
+	why, now := fmt.Sprint(second.readyz()), c.voters()
+	if !strings.Contains(why, "no vote") || !maps.Equal(now, before) {
 		t.Fatalf("/readyz: %q; the voters were %v and are %v", why, before, now)
 	}
 	voter.start()
@@ -209,7 +212,7 @@ func TestHostsDuplicateNodeID(t *testing.T) {
 	c.set(c.nodes[3:], "log.dirs="+copied, "advertised.listeners=CONTROLLER://HOST3:9093")
 	second.mustNotStart("is a copy")
 
-	voter.kill()
+	voter.Kill()
 	second.settings = own
 	second.start()
 	for _, command := range runbook(t, "Moving a voter",
@@ -237,9 +240,9 @@ func TestHostsNameAppearsAndMoves(t *testing.T) {
 	c.roundTrip("before", 3)
 
 	c.network.isolate(3) // no connection is closed, as when a machine loses power
-	n.kill()
+	n.Kill()
 	c.network.resolve(name, 3, 4)
-	n.host, n.wrap = c.network.name(4), c.network.enter(4)
+	n.host, n.Prefix = c.network.name(4), c.network.enter(4)
 	n.start()
 	c.awaitReady(n)
 	c.settled("at the new address", "before")
@@ -302,11 +305,11 @@ func fencedLine(i int) string { return fmt.Sprint(`"broker fenced" broker=`, i+1
 // awaitFenced waits up to 30 s for the broker of node i to be fenced.
 func (c *cluster) awaitFenced(i int) {
 	c.t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); !strings.Contains(c.logs(), fencedLine(i)); {
-		if <-time.After(50 * time.Millisecond); time.Now().After(deadline) {
-			c.t.Fatalf("broker %d was not fenced before its session expired\n%s", i+1, c.logs())
-		}
-	}
+	harness.Eventually(c.t, 30*time.Second, 50*time.Millisecond, func() error {
+		logs := c.logs()
+		return harness.Expect(strings.Contains(logs, fencedLine(i)),
+			"broker %d was not fenced before its session expired\n%s", i+1, logs)
+	})
 }
 
 // A broker advertises localhost, so its address always refuses the controller. That is no evidence of a crash.
@@ -340,7 +343,7 @@ func TestHostsTwoRolesOnOneHost(t *testing.T) {
 	}
 	broker.settings = []string{servers, "process.roles=broker", "node.id=2", "listeners=PLAINTEXT://:9092",
 		"offsets.topic.replication.factor=1", "group.initial.rebalance.delay.ms=0"}
-	controller.wrap, c.front.seeds = broker.wrap, []string{broker.addr()}
+	controller.Prefix, c.front.seeds = broker.Prefix, []string{broker.addr()}
 	controller.format("--standalone")
 	controller.start()
 	c.awaitLog(0, "msg=ready")

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 const (
@@ -34,7 +35,7 @@ func TestMemoryUnderBadInput(t *testing.T) {
 	n.start()
 	n.mustAck("probe", "probe-1")
 	time.Sleep(2 * time.Second)
-	idle, err := probe.RSS(n.pid())
+	idle, err := probe.RSS(n.Pid())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -61,11 +62,11 @@ func TestMemoryUnderBadInput(t *testing.T) {
 	}
 	for _, attack := range attacks {
 		// A new process, because the previous attack's requests are still queued after their clients have left.
-		n.kill()
+		n.Kill()
 		n.start()
 		n.mustAck("probe", "probe-1")
 		t.Run(attack.name, func(t *testing.T) {
-			if err := probe.ResetPeak(n.pid()); err != nil {
+			if err := probe.ResetPeak(n.Pid()); err != nil {
 				t.Fatal(err)
 			}
 			by := startBystander(n)
@@ -82,7 +83,7 @@ func TestMemoryUnderBadInput(t *testing.T) {
 			wg.Wait()
 			served, worst, err := by.stop()
 			n.mustRun()
-			peak, peakErr := probe.PeakRSS(n.pid())
+			peak, peakErr := probe.PeakRSS(n.Pid())
 			if peakErr != nil {
 				t.Fatal(peakErr)
 			}
@@ -281,9 +282,9 @@ func (by *bystander) once(ctx context.Context, producer, consumer *kgo.Client) e
 }
 
 func (by *bystander) stop() (int, time.Duration, error) {
-	for deadline := time.Now().Add(5 * time.Second); by.count.Load() < 5 && time.Now().Before(deadline); {
-		time.Sleep(10 * time.Millisecond)
-	}
+	_ = harness.PollFor(5*time.Second, 10*time.Millisecond, func() error { // the count is returned in any case
+		return harness.Expect(by.count.Load() >= 5, "the bystander has too few responses")
+	})
 	by.cancel()
 	<-by.done
 	return int(by.count.Load()), by.worst, by.err

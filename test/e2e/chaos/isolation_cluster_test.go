@@ -10,7 +10,6 @@ import (
 	"reflect"
 	"regexp"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -43,18 +42,16 @@ type limitedCluster struct {
 
 func newLimitedCluster(t *testing.T) *limitedCluster {
 	c := &limitedCluster{versions: map[kmsg.Key]int16{}, served: map[kmsg.Key][]string{}}
-	var voters []string
-	for i := range 3 {
-		c.controllers = append(c.controllers, fmt.Sprintf("127.0.0.1:%d", harness.FreePort(t)))
-		voters = append(voters, fmt.Sprintf("%d@%s", i+1, c.controllers[i]))
+	for range 3 {
+		c.controllers = append(c.controllers, harness.FreeAddr(t))
 	}
 	for i := range 3 {
 		wrap := limitMemory(t) // first, so that its cleanup runs after the node's
 		n := newNode(t)
-		n.wrap, n.settings = wrap, []string{
+		n.Prefix, n.settings = wrap, []string{
 			fmt.Sprintf("listeners=PLAINTEXT://%s,CONTROLLER://%s", n.addr(), c.controllers[i]), "http.listen=",
 			"client.telemetry.otlp.url=http://127.0.0.1:1/v1/metrics",
-			fmt.Sprint("node.id=", i+1), "cluster.id=chaos", "controller.quorum.voters=" + strings.Join(voters, ","),
+			fmt.Sprint("node.id=", i+1), "cluster.id=chaos", harness.Voters(c.controllers...),
 		}
 		n.start()
 		c.nodes = append(c.nodes, n)
@@ -144,17 +141,13 @@ func requestOnce(addr string, req kmsg.Request, timeout time.Duration) (kmsg.Res
 	return resp, nil
 }
 
-func retryUntilOK(t *testing.T, addr string, req kmsg.Request) kmsg.Response {
+func retryUntilOK(t *testing.T, addr string, req kmsg.Request) (resp kmsg.Response) {
 	t.Helper()
-	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(50 * time.Millisecond) {
-		resp, err := requestOnce(addr, req, 30*time.Second)
-		if err == nil {
-			return resp
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(err)
-		}
-	}
+	harness.Eventually(t, 30*time.Second, 50*time.Millisecond, func() (err error) {
+		resp, err = requestOnce(addr, req, 30*time.Second)
+		return err
+	})
+	return resp
 }
 
 func (c *limitedCluster) setUp(t *testing.T, req kmsg.Request) kmsg.Response {
@@ -195,8 +188,8 @@ func (c *limitedCluster) beside(t *testing.T, name string, victim []kmsg.Request
 			running.Wait()
 			var peaks []int64
 			for i, n := range c.nodes {
-				peak, err := probe.PeakRSS(n.pid())
-				if err = cmp.Or(err, probe.ResetPeak(n.pid())); err != nil || peak >= nodeMemory {
+				peak, err := probe.PeakRSS(n.Pid())
+				if err = cmp.Or(err, probe.ResetPeak(n.Pid())); err != nil || peak >= nodeMemory {
 					t.Errorf("node %d: peak RSS %d MB, %v", i+1, peak>>20, err)
 				}
 				peaks = append(peaks, peak>>20)

@@ -16,7 +16,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 	"time"
 
@@ -71,9 +70,8 @@ func TestClientIsolation(t *testing.T) {
 
 	// Without the other nodes, all that depends on replication or on the controller waits as long as it can.
 	for _, n := range c.nodes[1:] {
-		if err := n.Cmd.Process.Signal(syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
+		n.Pause()
+		n.mustRun()
 	}
 	c.beside(t, "longest waits", append(reads, produce(1)), func(t *testing.T) {
 		holdOpen(t, c.broker, slices.Repeat(c.framesOfEveryAPI(4000, 200), 2*scale), 0)

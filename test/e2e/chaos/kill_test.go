@@ -60,9 +60,9 @@ var flushedPoints = append([]string{"log-roll", "checkpoint-tmp-written", "check
 	"rename-after", "log-append-written",
 	"producer-snapshot-part", "producer-snapshot-renamed", "epoch-assigned"}, swapPoints...)
 
-// TestE073_kills_with_flush: no acknowledged record is lost in a kill loop with flush.messages=1 and rapid segment
+// No acknowledged record is lost in a kill loop with flush.messages=1 and rapid segment
 // rolls. At least half of the KILLS kills (default 25) hit rolls, checkpoints, renames or cleaner swaps.
-func TestE073_kills_with_flush(t *testing.T) {
+func TestKillsWithFlushLoseNoAcknowledgedRecord(t *testing.T) {
 	kills := 25
 	if text := os.Getenv("KILLS"); text != "" {
 		n, err := strconv.Atoi(text)
@@ -113,7 +113,7 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 	for i := range plan {
 		k := kill{Point: plan[i]}
 		armed := filepath.Join(n.dir, fmt.Sprintf("armed-%d", i))
-		n.kill() // the previous process
+		n.Kill() // the previous process
 		began := time.Now()
 		n.start(fmt.Sprintf("STELE_FAILPOINT=%s:%d@%s", k.Point, 1+random.IntN(hitsOf(k.Point)), armed))
 		key := fmt.Sprintf("probe-%d", i)
@@ -137,7 +137,7 @@ func killLoop(t *testing.T, kills, atPoint int, medianRestart time.Duration, pla
 			case <-time.After(8 * time.Second):
 			}
 		}
-		n.kill()
+		n.Kill()
 		history.mu.Lock()
 		history.kills = append(history.kills, k)
 		history.mu.Unlock()
@@ -174,7 +174,7 @@ func dieWhileStarting(t *testing.T, n *node, point string, hit int) {
 	if _, _, err := n.firstAck("probe", "probe-starting"); err != nil && !n.killed() {
 		t.Fatalf("the process ended by itself: %v\n%s", err, n.log())
 	}
-	n.kill()
+	n.Kill()
 }
 
 func report(t *testing.T, l *history, o *load, atPoint int, medianRestart time.Duration) {

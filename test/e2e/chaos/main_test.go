@@ -73,7 +73,7 @@ func run(m *testing.M) int {
 		os.RemoveAll(scratch)
 		return 0
 	}
-	fmt.Printf("chaos: data directories, logs and histories are in %s\nchaos: this repeats it: CHAOS_SEED=%d test/chaos/run.sh -run '%s'\n",
+	fmt.Printf("chaos: data directories, logs and histories are in %s\nchaos: this repeats it: CHAOS_SEED=%d test/e2e/chaos/run.sh -run '%s'\n",
 		scratch, seed, flag.Lookup("test.run").Value)
 	return code
 }

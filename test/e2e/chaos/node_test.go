@@ -24,30 +24,29 @@ import (
 
 // node is one `stele serve` process at a time on one data directory and fixed ports.
 type node struct {
+	harness.Node // its LogFile is that of the latest process
+
 	t        *testing.T
 	dir      string // holds data/ and a log per start
 	data     string
 	host     string
 	port     int
 	settings []string
-	wrap     []string  // optional command prefix
 	seeds    []string  // bootstrap addresses; defaults to this node
 	access   []kgo.Opt // TLS and SASL of clients
 	flags    []string  // TLS and SASL of commands
-
-	starts           int
-	*harness.Process // the latest process; nil before the first start
+	starts   int
 }
 
 func newNode(t *testing.T, settings ...string) *node {
 	dir := folder(t)
 	n := &node{t: t, dir: dir, host: "127.0.0.1", data: filepath.Join(dir, "data")}
-	n.port = harness.FreePort(t)
+	n.Binary, n.port = stele, harness.FreePort(t)
 	n.settings = append([]string{
 		fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d", n.port, harness.FreePort(t)),
 		"http.listen=",
 	}, settings...)
-	t.Cleanup(n.kill)
+	t.Cleanup(n.Kill)
 	return n
 }
 
@@ -58,31 +57,28 @@ func (n *node) bootstrap() []string {
 	}
 	return []string{n.addr()}
 }
-func (n *node) pid() int        { return n.Cmd.Process.Pid }
-func (n *node) logFile() string { return filepath.Join(n.dir, fmt.Sprintf("stele-%d.log", n.starts)) }
 
+// command returns the command that start would run.
 func (n *node) command() *exec.Cmd {
-	args := []string{"serve", "--data-dir", n.data}
-	for _, s := range n.settings {
-		args = append(args, "--set", s)
-	}
-	command := append(append([]string(nil), n.wrap...), stele)
-	cmd := exec.Command(command[0], append(command[1:], args...)...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	return cmd
-}
-
-// start executes the process; environment is added to ours.
-func (n *node) start(environment ...string) {
 	n.t.Helper()
-	n.starts++
-	cmd := n.command()
-	cmd.Env = append(os.Environ(), environment...)
-	process, err := harness.StartProcess(cmd, n.logFile())
+	cmd, err := n.Command(n.data, n.settings...)
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	n.Process = process
+	return cmd
+}
+
+// start executes the process; environment is added to ours, for this process only.
+func (n *node) start(environment ...string) {
+	n.t.Helper()
+	n.starts++
+	n.LogFile = filepath.Join(n.dir, fmt.Sprintf("stele-%d.log", n.starts))
+	n.Env = append(os.Environ(), environment...)
+	err := n.Start(n.data, n.settings...)
+	n.Env = nil
+	if err != nil {
+		n.t.Fatal(err)
+	}
 }
 
 // exited returns a channel that is closed when the latest process exits, or nil if none was started.
@@ -109,22 +105,20 @@ func (n *node) mustRun() {
 	}
 }
 
+// eventually is [harness.Eventually] with the node's log in the failure.
+func (n *node) eventually(timeout, interval time.Duration, check func() error) {
+	n.t.Helper()
+	if err := harness.PollFor(timeout, interval, check); err != nil {
+		n.t.Fatalf("after %v: %v\n%s", timeout, err, n.log())
+	}
+}
+
 // log returns the tail of the latest process's log.
 func (n *node) log() string {
 	if n.Process == nil {
 		return "(see the logs of the cluster's nodes)"
 	}
-	text, err := os.ReadFile(n.logFile())
-	if err != nil {
-		return err.Error()
-	}
-	lines := strings.Split(strings.TrimSpace(string(text)), "\n")
-	return strings.Join(lines[max(0, len(lines)-30):], "\n")
-}
-
-// kill is kill -9, and waits until the process is gone.
-func (n *node) kill() {
-	n.Kill()
+	return n.LogTail(30)
 }
 
 // stop is a clean stop.
@@ -176,7 +170,7 @@ func (n *node) client(options ...kgo.Opt) *kgo.Client {
 func (n *node) settled(wait time.Duration) int64 {
 	n.t.Helper()
 	time.Sleep(wait)
-	bytes, err := probe.RSS(n.pid())
+	bytes, err := probe.RSS(n.Pid())
 	if err != nil {
 		n.t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ import (
 // The packaging tests run what users install. runc takes the place of Docker and of the kubelet, on the hosts of a
 // network.
 
-const repository = "../.."
+const repository = "../../.."
 
 // stdout runs a command in the repository's root, and returns its standard output.
 func stdout(t *testing.T, args ...string) string {

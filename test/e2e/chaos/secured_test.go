@@ -28,7 +28,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/quorum"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/pki"
 )
@@ -169,10 +170,10 @@ func (c *securedCluster) replaceCA() {
 }
 
 // send sends one request over a new connection. An error code anywhere in the response is returned as an error.
-func (c *securedCluster) send(d wire.Dialer, addr string, req kmsg.Request) (kmsg.Response, error) {
+func (c *securedCluster) send(d rpc.Dialer, addr string, req kmsg.Request) (kmsg.Response, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
 	defer cancel()
-	conn, err := d.Dial(ctx, addr, wire.DialOptions{ClientID: "controller-1"})
+	conn, err := d.Dial(ctx, addr, rpc.DialOptions{ClientID: "controller-1"})
 	if err != nil {
 		return nil, err
 	}
@@ -189,19 +190,19 @@ func (c *securedCluster) send(d wire.Dialer, addr string, req kmsg.Request) (kms
 func (c *securedCluster) rejectsIntruders() {
 	t := c.t
 	as := func(user string) func() sasl.Mechanism { return func() sasl.Mechanism { return scramOf(user) } }
-	node, app := wire.Dialer{Transport: c.dial, SASL: as("node")}, wire.Dialer{Transport: c.dial, SASL: as("app")}
+	node, app := rpc.Dialer{Transport: c.dial, SASL: as("node")}, rpc.Dialer{Transport: c.dial, SASL: as("app")}
 	foreign := &tls.Dialer{Config: c.ca.ClientConfig("", pki.NewCA("CA 1").Issue("host"))}
-	intruders := map[string]wire.Dialer{
+	intruders := map[string]rpc.Dialer{
 		"plaintext": {Transport: new(net.Dialer).DialContext}, "without SASL": {Transport: c.dial},
 		"unknown user":        {Transport: c.dial, SASL: as("nobody")},
 		"foreign certificate": {Transport: foreign.DialContext, SASL: as("node")},
 		"client":              app,
 	}
-	var voters []*wire.QuorumPeerResponse
+	var voters []*extension.QuorumPeerResponse
 	for _, n := range c.nodes {
-		resp, err := c.send(node, n.host+":9093", &wire.QuorumPeerRequest{ClusterID: "chaos"})
+		resp, err := c.send(node, n.host+":9093", &extension.QuorumPeerRequest{ClusterID: "chaos"})
 		must(t, err)
-		voters = append(voters, resp.(*wire.QuorumPeerResponse))
+		voters = append(voters, resp.(*extension.QuorumPeerResponse))
 	}
 	const forgedEpoch = 1000
 	forged := func(i int, kind pb.MessageType) kmsg.Request {
@@ -211,7 +212,7 @@ func (c *securedCluster) rejectsIntruders() {
 			To: new(quorum.RaftID(to.NodeID, to.DirectoryID)),
 		})
 		must(t, err)
-		return &wire.QuorumPeerRequest{
+		return &extension.QuorumPeerRequest{
 			ClusterID: "chaos", NodeID: from.NodeID, DirectoryID: from.DirectoryID, Messages: [][]byte{message},
 		}
 	}
@@ -237,7 +238,7 @@ func (c *securedCluster) rejectsIntruders() {
 				resp, err := c.send(d, n.host+r.port, r.req)
 				denied := errors.Is(err, kerr.ClusterAuthorizationFailed) ||
 					errors.Is(err, kerr.TopicAuthorizationFailed)
-				if name == "client" && !denied || name != "client" && resp != nil {
+				if (name == "client" && !denied) || (name != "client" && resp != nil) {
 					t.Errorf("%T of the intruder %q at %s: %v, %+v", r.req, name, n.host+r.port, err, resp)
 				}
 			}

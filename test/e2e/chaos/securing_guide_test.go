@@ -69,7 +69,7 @@ func followSecuringGuide(t *testing.T, dynamic bool) {
 	app.flows()
 
 	restarts := 0
-	for _, block := range harness.CodeBlocks(t, "../../docs/how-to/secure.md", "") {
+	for _, block := range harness.CodeBlocks(t, "../../../docs/how-to/secure.md", "") {
 		if block.Language == "properties" {
 			for i, n := range c.nodes {
 				n.stop()

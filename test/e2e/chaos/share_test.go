@@ -71,7 +71,8 @@ func (h *queueHistory) consume(ctx context.Context, n *node, member string) {
 			err := client.FlushAcks(life)
 			h.mu.Lock()
 			for _, value := range accepted {
-				if h.accepted[value] = true; err == nil && !failed {
+				h.accepted[value] = true
+				if err == nil && !failed {
 					h.confirmed[value] = time.Now()
 				}
 			}
@@ -130,7 +131,7 @@ func TestShareGroupUnderKills(t *testing.T) {
 			confirmed = len(h.confirmed)
 			return nil
 		})
-		n.kill()
+		n.Kill()
 		n.start()
 		c.awaitReady(n)
 		c.settled("after a kill", "jobs")

@@ -178,7 +178,7 @@ func TestStartRefusals(t *testing.T) {
 		n.data = filepath.Join(disk, "data")
 		n.start()
 		n.mustAck("probe", "probe-1")
-		n.kill()
+		n.Kill()
 		name := fill(t, disk)
 		expectStartFailure(t, n, disk, n.data, "full")
 		if err := os.Remove(name); err != nil {
@@ -221,7 +221,7 @@ func TestKilledWhileFormatting(t *testing.T) {
 			n.start(fmt.Sprintf("STELE_FAILPOINT=%s:%d", point, hit))
 			if _, _, err := n.firstAck("probe", "probe-1"); err == nil {
 				t.Logf("%s is hit %d times before the first acknowledged write", point, hit-1)
-				n.kill()
+				n.Kill()
 				break
 			}
 			<-n.exited()
@@ -232,7 +232,7 @@ func TestKilledWhileFormatting(t *testing.T) {
 			if _, _, err := n.firstAck("probe", "probe-1"); err != nil {
 				t.Fatalf("after a kill at %s:%d: %v\n%s", point, hit, err, n.log())
 			}
-			n.kill()
+			n.Kill()
 		}
 	}
 }

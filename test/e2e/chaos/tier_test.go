@@ -37,7 +37,7 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 	}
 	t.Cleanup(store.Stop)
 	for _, n := range c.nodes {
-		n.settings, n.wrap = append(n.settings, store.Settings("chaos")...), append(n.wrap, "env", "NO_PROXY=*")
+		n.settings, n.Prefix = append(n.settings, store.Settings("chaos")...), append(n.Prefix, "env", "NO_PROXY=*")
 	}
 	c.start()
 	c.command(strings.Fields(fmt.Sprintf("topic create %s --if-not-exists -p %d -c remote.storage.enable=true "+
@@ -94,7 +94,7 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 	uploaded := c.awaitUploads(2 * tieredPartitions)
 
 	for _, n := range c.nodes {
-		n.kill()
+		n.Kill()
 		if err := os.RemoveAll(n.data); err != nil {
 			t.Fatal(err)
 		}

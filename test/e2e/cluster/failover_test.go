@@ -18,12 +18,12 @@ import (
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // A partition whose only replica stops has LEADER_NOT_AVAILABLE and a higher leader epoch; when the broker returns, it
 // leads in the next epoch.
-func TestE015_only_replica_away(t *testing.T) {
+func TestPartitionIsLeaderlessWhileItsOnlyReplicaIsAway(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.start(1, 2, 3)
@@ -32,29 +32,29 @@ func TestE015_only_replica_away(t *testing.T) {
 	one.Topic, one.NumPartitions, one.ReplicationFactor = "only", -1, -1
 	one.ReplicaAssignment = []kmsg.CreateTopicsRequestTopicReplicaAssignment{{Partition: 0, Replicas: []int32{2}}}
 	create.Topics, create.TimeoutMillis = append(create.Topics, one), 20000
-	if made := testutil.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[1], "PLAINTEXT",
+	if made := harness.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[1], "PLAINTEXT",
 		create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
 	shown := func() kmsg.MetadataResponseTopicPartition {
 		req := kmsg.NewPtrMetadataRequest()
 		req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("only")}}
-		resp := testutil.Request[*kmsg.MetadataResponse](t, tr.nodes[1], "PLAINTEXT", req)
+		resp := harness.Request[*kmsg.MetadataResponse](t, tr.nodes[1], "PLAINTEXT", req)
 		if len(resp.Topics) != 1 || len(resp.Topics[0].Partitions) != 1 {
 			return kmsg.MetadataResponseTopicPartition{Leader: -2}
 		}
 		return resp.Topics[0].Partitions[0]
 	}
-	testutil.Until(t, "broker 2 leads", func() bool { return shown().Leader == 2 })
+	harness.Until(t, "broker 2 leads", func() bool { return shown().Leader == 2 })
 	epoch := shown().LeaderEpoch
 	tr.stop(2)
-	testutil.Until(t, "nobody leads", func() bool { return shown().Leader == -1 })
+	harness.Until(t, "nobody leads", func() bool { return shown().Leader == -1 })
 	if p := shown(); p.ErrorCode != 5 || p.LeaderEpoch != epoch+1 || !slices.Equal(p.Replicas, []int32{2}) ||
 		!slices.Equal(p.OfflineReplicas, []int32{2}) {
 		t.Errorf("away: %+v after epoch %d", p, epoch)
 	}
 	tr.start(2)
-	testutil.Until(t, "broker 2 leads again", func() bool { return shown().Leader == 2 })
+	harness.Until(t, "broker 2 leads again", func() bool { return shown().Leader == 2 })
 	if p := shown(); p.ErrorCode != 0 || p.LeaderEpoch != epoch+2 || !slices.Equal(p.ISR, []int32{2}) {
 		t.Errorf("back: %+v after epoch %d", p, epoch)
 	}
@@ -62,7 +62,7 @@ func TestE015_only_replica_away(t *testing.T) {
 
 // AddRaftVoter and RemoveRaftVoter return Kafka's error codes on the active controller, on a standby and through a
 // broker; DescribeQuorum lists voters and observers with directories, endpoints and offsets.
-func TestM056_voters(t *testing.T) {
+func TestVoterChangesReturnTheErrorsOfKafka(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.separateRoles = true
@@ -89,10 +89,10 @@ func TestM056_voters(t *testing.T) {
 		one.Topic = "__cluster_metadata"
 		one.Partitions = append(one.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 		req.Topics = append(req.Topics, one)
-		return testutil.Request[*kmsg.DescribeQuorumResponse](t, tr.nodes[11], "PLAINTEXT", req)
+		return harness.Request[*kmsg.DescribeQuorumResponse](t, tr.nodes[11], "PLAINTEXT", req)
 	}
 	var voters []kmsg.DescribeQuorumResponseTopicPartitionReplicaState
-	testutil.Until(t, "three voters and an observer, none of whom lags far behind", func() bool {
+	harness.Until(t, "three voters and an observer, none of whom lags far behind", func() bool {
 		p := describe().Topics[0].Partitions[0]
 		voters = p.CurrentVoters
 		close := func(r kmsg.DescribeQuorumResponseTopicPartitionReplicaState) bool {
@@ -133,16 +133,16 @@ func TestM056_voters(t *testing.T) {
 		{"remove nobody", remove("trio", 9, dir), 127},
 	} {
 		for where, n := range map[string]*node.Node{"PLAINTEXT": tr.nodes[11], "CONTROLLER": tr.nodes[leader]} {
-			if got := voterCode(testutil.Request[kmsg.Response](t, n, where, c.req)); got != c.code {
+			if got := voterCode(harness.Request[kmsg.Response](t, n, where, c.req)); got != c.code {
 				t.Errorf("%s, at %s: code %d, want %d", c.what, where, got, c.code)
 			}
 		}
-		if got := voterCode(testutil.Request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 &&
+		if got := voterCode(harness.Request[kmsg.Response](t, tr.nodes[follower], "CONTROLLER", c.req)); got != 6 &&
 			c.code != 104 {
 			t.Errorf("%s, at a controller that does not lead: code %d", c.what, got)
 		}
 	}
-	// M-057: a standby controller returns NOT_CONTROLLER on the Envelope itself, so that the broker looks for the
+	// A standby controller returns NOT_CONTROLLER on the Envelope itself, so that the broker looks for the
 	// active one.
 	id := "test"
 	envelope := kmsg.NewPtrEnvelopeRequest()
@@ -152,7 +152,7 @@ func TestM056_voters(t *testing.T) {
 	envelope.RequestPrincipal = []byte{0, 0, 5, 'U', 's', 'e', 'r', 2, 'a', 0, 0}
 	envelope.ClientHostAddress = []byte{127, 0, 0, 1}
 	for node, code := range map[int]int16{leader: 0, follower: 41} {
-		if got := testutil.Request[*kmsg.EnvelopeResponse](t, tr.nodes[node], "CONTROLLER",
+		if got := harness.Request[*kmsg.EnvelopeResponse](t, tr.nodes[node], "CONTROLLER",
 			envelope); got.ErrorCode != code || (got.ResponseData == nil) != (code != 0) {
 			t.Errorf("envelope to controller %d: %+v, want %d", node, got, code)
 		}
@@ -174,7 +174,7 @@ func voterCode(resp kmsg.Response) int16 {
 
 // When the active one of three dedicated controllers stops, the brokers stay unfenced, produce requests succeed, and
 // the next controller serves heartbeats and admin requests.
-func TestM025_active_controller_goes_away(t *testing.T) {
+func TestBrokersKeepServingWhenTheActiveControllerStops(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.separateRoles = true
@@ -215,10 +215,10 @@ func TestM025_active_controller_goes_away(t *testing.T) {
 	t.Logf("the next controller had made a topic after %v", time.Since(since))
 	produce()
 	for _, n := range brokers {
-		if state := n.Broker().State(); state != broker.StateRunning {
+		if state := n.Broker().State(); state != lifecycle.StateRunning {
 			t.Errorf("broker %d is %v", n.ID(), state)
 		}
-		testutil.Until(t, fmt.Sprintf("broker %d follows controller %d", n.ID(), next), func() bool {
+		harness.Until(t, fmt.Sprintf("broker %d follows controller %d", n.ID(), next), func() bool {
 			id, _ := n.Broker().QuorumLeader()
 			return id == int32(next)
 		})
@@ -277,11 +277,11 @@ func TestDescribeToleratesHungBroker(t *testing.T) {
 		{Partition: 0, Replicas: []int32{11}}, {Partition: 1, Replicas: []int32{12}},
 	}
 	create.Topics, create.TimeoutMillis = append(create.Topics, one), 20000
-	if made := testutil.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT",
+	if made := harness.Request[*kmsg.CreateTopicsResponse](t, tr.nodes[11], "PLAINTEXT",
 		create); made.Topics[0].ErrorCode != 0 {
 		t.Fatalf("%+v", made.Topics)
 	}
-	testutil.Until(t, "the topic is there", func() bool {
+	harness.Until(t, "the topic is there", func() bool {
 		return strings.Contains(stele(0, "topic", "list").out, "t ")
 	})
 	described := stele(1, "topic", "describe", "t").out
@@ -298,7 +298,7 @@ func TestDescribeToleratesHungBroker(t *testing.T) {
 	tr.stop(1)
 	tr.stop(2)
 	// If controller 3 is the leader, it describes the quorum as before until its fetch timeout makes it resign.
-	testutil.Until(t, "the quorum has no leader", func() bool {
+	harness.Until(t, "the quorum has no leader", func() bool {
 		r = runAt(addr, "", "cluster", "quorum")
 		return r.status != 0
 	})
@@ -315,11 +315,11 @@ func TestEventsWithoutAQuorum(t *testing.T) {
 	tr.startWith([]string{"controlled.shutdown.enable=false"}, 1, 2, 3)
 	addr := tr.nodes[1].Addr("PLAINTEXT").String()
 	tr.stop(3)
-	testutil.Until(t, "broker 3 to be fenced", func() bool {
-		return slices.ContainsFunc(tr.nodes[1].Ledger().Read(time.Now(), ledger.ID{}, 100).Events,
-			func(e *ledger.Event) bool { return strings.Contains(e.Cause, "fenced") })
+	harness.Until(t, "broker 3 to be fenced", func() bool {
+		return slices.ContainsFunc(tr.nodes[1].Ledger().Read(time.Now(), events.ID{}, 100).Events,
+			func(e *events.Event) bool { return strings.Contains(e.Cause, "fenced") })
 	})
 	tr.stop(2)
 	r := runAt(addr, "", "events")
-	testutil.Contains(t, r.out+r.err, "broker fenced", "broker=3", "note: read the events of broker 2")
+	harness.Contains(t, r.out+r.err, "broker fenced", "broker=3", "note: read the events of broker 2")
 }

@@ -16,15 +16,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/inprocess"
 )
 
 // laggingNode is a combined node whose broker receives the metadata log late.
 type laggingNode struct {
 	*node.Node
-	log testutil.LockedBuffer
+	log harness.LockedBuffer
 	// arrival returns a channel that is ready when a response to a metadata fetch may arrive.
 	arrival atomic.Pointer[func() <-chan time.Time]
 }
@@ -52,13 +52,6 @@ func (c *laggingConn) Read(p []byte) (int, error) {
 }
 
 func startLaggingNode(t *testing.T) *laggingNode {
-	settings, _, err := config.Parse(config.Sources{DataDir: t.TempDir(), Set: []string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=", "super.users=User:ANONYMOUS",
-		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-	}})
-	if err != nil {
-		t.Fatal(err)
-	}
 	n := &laggingNode{}
 	n.arrival.Store(new(func() <-chan time.Time { return time.After(30 * time.Millisecond) }))
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
@@ -68,14 +61,13 @@ func startLaggingNode(t *testing.T) *laggingNode {
 		}
 		return &laggingConn{Conn: conn, node: n}, nil
 	}
-	n.Node, err = node.Start(t.Context(), settings, slog.New(slog.NewTextHandler(&n.log, nil)), node.Options{Dial: dial})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(n.Kill)
-	if err := n.Ready(t.Context()); err != nil {
-		t.Fatal(err)
-	}
+	n.Node = inprocess.Run(t, inprocess.Options{
+		Dir: t.TempDir(), Logger: slog.New(slog.NewTextHandler(&n.log, nil)), Node: node.Options{Dial: dial},
+		Settings: []string{
+			"super.users=User:ANONYMOUS",
+			"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+		},
+	})
 	return n
 }
 
@@ -89,7 +81,7 @@ func (n *laggingNode) stall(t *testing.T) {
 // partitions returns the number of partitions with a leader that the broker reports for a topic.
 func (n *laggingNode) partitions(t *testing.T, topic string) (led int) {
 	req := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: &topic}}}
-	for _, p := range testutil.Request[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
+	for _, p := range harness.Request[*kmsg.MetadataResponse](t, n, "PLAINTEXT", req).Topics[0].Partitions {
 		if p.Leader >= 0 {
 			led++
 		}
@@ -109,7 +101,7 @@ func topicCreation(topic string, timeout time.Duration) *kmsg.CreateTopicsReques
 func (n *laggingNode) forwardedChanges(t *testing.T) (keys []kmsg.Key) {
 	served := func(listener string) (keys []kmsg.Key) {
 		req := &kmsg.ApiVersionsRequest{ClientSoftwareName: "test", ClientSoftwareVersion: "1"}
-		for _, api := range testutil.Request[*kmsg.ApiVersionsResponse](t, n, listener, testutil.AtMost(req, 3)).ApiKeys {
+		for _, api := range harness.Request[*kmsg.ApiVersionsResponse](t, n, listener, harness.AtMost(req, 3)).ApiKeys {
 			keys = append(keys, kmsg.Key(api.ApiKey))
 		}
 		return keys
@@ -132,8 +124,8 @@ func TestABrokerCatchesUpBeforeItRespondsToAnyForwardedChange(t *testing.T) {
 		t.Fatalf("found only these forwarded APIs: %v", keys)
 	}
 	for _, key := range keys {
-		testutil.Request[kmsg.Response](t, n, "CONTROLLER", topicCreation(key.Name(), time.Minute))
-		testutil.Request[kmsg.Response](t, n, "PLAINTEXT", key.Request())
+		harness.Request[kmsg.Response](t, n, "CONTROLLER", topicCreation(key.Name(), time.Minute))
+		harness.Request[kmsg.Response](t, n, "PLAINTEXT", key.Request())
 		if n.partitions(t, key.Name()) != 1 {
 			t.Errorf("the broker responded to %s before it had applied what the controller had committed", key.Name())
 		}
@@ -143,7 +135,7 @@ func TestABrokerCatchesUpBeforeItRespondsToAnyForwardedChange(t *testing.T) {
 func TestTheNextRequestFindsWhatAnAcknowledgedChangeHasDone(t *testing.T) {
 	t.Parallel()
 	n, ctx := startLaggingNode(t), t.Context()
-	admin := kadm.NewClient(testutil.Client(t, n))
+	admin := kadm.NewClient(harness.Client(t, n))
 	must := func(_ any, err error) {
 		t.Helper()
 		if err != nil {
@@ -215,14 +207,14 @@ func TestABrokerThatCannotCatchUpReturnsTheControllersResult(t *testing.T) {
 	n.stall(t)
 	const warning = "a change is committed, but this broker has not applied it yet"
 
-	testutil.Request[kmsg.Response](t, n, "CONTROLLER", topicCreation("unseen", time.Minute))
-	testutil.Request[kmsg.Response](t, n, "PLAINTEXT", kmsg.NewPtrListPartitionReassignmentsRequest())
+	harness.Request[kmsg.Response](t, n, "CONTROLLER", topicCreation("unseen", time.Minute))
+	harness.Request[kmsg.Response](t, n, "PLAINTEXT", kmsg.NewPtrListPartitionReassignmentsRequest())
 	if strings.Contains(n.log.String(), warning) {
 		t.Error("a request that changes nothing waited for the broker to catch up")
 	}
-	resp := testutil.Request[*kmsg.CreateTopicsResponse](t, n, "PLAINTEXT", topicCreation("late", 4*time.Second))
+	resp := harness.Request[*kmsg.CreateTopicsResponse](t, n, "PLAINTEXT", topicCreation("late", 4*time.Second))
 	if err := kerr.ErrorForCode(resp.Topics[0].ErrorCode); err != nil {
 		t.Errorf("a topic that the controller created is reported as %v", err)
 	}
-	testutil.Contains(t, n.log.String(), warning)
+	harness.Contains(t, n.log.String(), warning)
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 var smallInternalTopics = []string{
@@ -25,9 +25,9 @@ var smallInternalTopics = []string{
 // awaitInternalTopics triggers the creation of the internal topics, and waits until they have that many replicas.
 func awaitInternalTopics(t *testing.T, n *node.Node, replicas int, txnMinISR string) {
 	t.Helper()
-	client := testutil.Client(t, n)
-	for kind, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, ledger.Topic} {
-		testutil.Until(t, fmt.Sprintf("%s has %d replicas", name, replicas), func() bool {
+	client := harness.Client(t, n)
+	for kind, name := range []string{kafka.GroupTopic, kafka.TransactionTopic, events.Topic} {
+		harness.Until(t, fmt.Sprintf("%s has %d replicas", name, replicas), func() bool {
 			createEventTopic(t, n)
 			req := &kmsg.FindCoordinatorRequest{CoordinatorType: int8(kind % 2), CoordinatorKeys: []string{"k"}}
 			_, _ = client.SeedBrokers()[0].Request(t.Context(), req)
@@ -35,7 +35,7 @@ func awaitInternalTopics(t *testing.T, n *node.Node, replicas int, txnMinISR str
 			return ok && len(p.Replicas) == replicas
 		})
 	}
-	testutil.Until(t, "min.insync.replicas is "+txnMinISR, func() bool {
+	harness.Until(t, "min.insync.replicas is "+txnMinISR, func() bool {
 		topic := metadata.ConfigResource{Type: metadata.ResourceTopic, Name: kafka.TransactionTopic}
 		return n.Image().Config(topic)["min.insync.replicas"] == txnMinISR
 	})
@@ -62,9 +62,9 @@ func TestGrownClusterWarnsWithARepairThatWorks(t *testing.T) {
 	awaitInternalTopics(t, first, 1, "1")
 	tr.separateRoles = true
 	tr.startWith(set, 11, 12)
-	testutil.Until(t, "the broker warns", func() bool {
-		for _, e := range first.Ledger().Read(time.Now(), ledger.ID{}, 1000).Events {
-			if strings.Contains(ledger.Decode[ledger.BrokerInfo](e).Repair,
+	harness.Until(t, "the broker warns", func() bool {
+		for _, e := range first.Ledger().Read(time.Now(), events.ID{}, 1000).Events {
+			if strings.Contains(events.Decode[events.BrokerInfo](e).Repair,
 				"plan __consumer_offsets --replication-factor 3") {
 				return true
 			}
@@ -72,7 +72,7 @@ func TestGrownClusterWarnsWithARepairThatWorks(t *testing.T) {
 		return false
 	})
 	describe := func() string { return runAt(first.Addr("PLAINTEXT").String(), "", "cluster", "describe").err }
-	testutil.Until(t, "cluster describe warns", func() bool { return strings.Count(describe(), "on 3 brokers") == 3 })
+	harness.Until(t, "cluster describe warns", func() bool { return strings.Count(describe(), "on 3 brokers") == 3 })
 	for _, warning := range strings.Split(describe(), "repair: ")[1:] {
 		repair, _, _ := strings.Cut(warning, "\n")
 		for command := range strings.SplitSeq(repair, " && ") {
@@ -84,7 +84,7 @@ func TestGrownClusterWarnsWithARepairThatWorks(t *testing.T) {
 		}
 	}
 	awaitInternalTopics(t, first, 3, "2")
-	testutil.Until(t, "the warnings are gone", func() bool { return describe() == "" })
+	harness.Until(t, "the warnings are gone", func() bool { return describe() == "" })
 }
 
 // With a broker down, each command prints what it could get, says that the result is incomplete, and exits with 1.
@@ -97,8 +97,8 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 	awaitInternalTopics(t, tr.nodes[1], 1, "1")
 	tr.ok("topic", "create", "spread", "--partitions", "3", "--replication-factor", "1")
 	image := tr.nodes[tr.leader()].Quorum().Committed()
-	events, _ := image.Partition(ledger.Topic, 0)
-	down, group, offline := events.Leader, "", int32(0)
+	recorded, _ := image.Partition(events.Topic, 0)
+	down, group, offline := recorded.Leader, "", int32(0)
 	for i, name := range []string{"c", "a", "b"} { // these hash to partitions 0, 1 and 2
 		tr.ok("group", "reset-offsets", name, "--topic", "spread", "--to", "earliest", "--execute")
 		if p, _ := image.Partition(kafka.GroupTopic, int32(i)); p.Leader != down {
@@ -114,7 +114,7 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 		fmt.Sprint("partition history spread ", offline): "EPOCH",
 	}
 	for command := range commands {
-		testutil.Until(t, command+" succeeds", func() bool {
+		harness.Until(t, command+" succeeds", func() bool {
 			return runAt(tr.bootstrap(), "", strings.Fields(command)...).status == 0
 		})
 	}
@@ -136,6 +136,6 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 // createEventTopic reads the broker's events, which starts the creation of their topic.
 func createEventTopic(t *testing.T, n *node.Node) {
 	req := kmsg.NewPtrDescribeClusterRequest()
-	req.UnknownTags.Set(wire.TagLedger, []byte("{}"))
-	testutil.Request[*kmsg.DescribeClusterResponse](t, n, "PLAINTEXT", req)
+	extension.TagEvents.Set(&req.UnknownTags, []byte("{}"))
+	harness.Request[*kmsg.DescribeClusterResponse](t, n, "PLAINTEXT", req)
 }

@@ -16,10 +16,10 @@ import (
 
 	"go.uber.org/goleak"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/cli"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/inprocess"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -64,7 +64,7 @@ type cluster struct {
 func newCluster(t *testing.T) *cluster {
 	tr := &cluster{t: t, dir: t.TempDir(), ports: map[int]int{}, nodes: map[int]*node.Node{}}
 	for i := 1; i <= 3; i++ {
-		tr.ports[i] = testutil.FreePort(t)
+		tr.ports[i] = harness.FreePort(t)
 	}
 	t.Cleanup(tr.stopAll)
 	return tr
@@ -94,14 +94,13 @@ func (tr *cluster) try(ctx context.Context, i int, w io.Writer, set ...string) e
 	if tr.ownSettings != nil {
 		set = append(tr.ownSettings(i), set...)
 	}
-	c, _, err := config.Parse(config.Sources{DataDir: tr.dataDir(i), Set: append([]string{
-		role, "http.listen=", fmt.Sprint("node.id=", i),
-		"cluster.id=trio", "broker.heartbeat.interval.ms=200", "controller.quorum.voters=" + tr.voters(),
-	}, set...)})
-	if err != nil {
-		return err
-	}
-	n, err := node.Start(ctx, c, slog.New(slog.NewTextHandler(w, nil)), node.Options{})
+	n, err := inprocess.Launch(ctx, inprocess.Options{
+		Dir: tr.dataDir(i), Logger: slog.New(slog.NewTextHandler(w, nil)),
+		Settings: append([]string{
+			role, fmt.Sprint("node.id=", i), "cluster.id=trio", "broker.heartbeat.interval.ms=200",
+			"controller.quorum.voters=" + tr.voters(),
+		}, set...),
+	})
 	if err != nil {
 		return err
 	}
@@ -132,7 +131,7 @@ func (tr *cluster) startWith(set []string, ids ...int) {
 		one.nodes = map[int]*node.Node{}
 		started[k] = &one
 		wg.Go(func() {
-			var log testutil.LockedBuffer
+			var log harness.LockedBuffer
 			if err := one.try(ctx, i, &log, set...); err != nil {
 				errs[k] = fmt.Errorf("node %d: %w\n%s", i, err, &log)
 			}
@@ -157,7 +156,7 @@ func (tr *cluster) stop(i int) {
 func (tr *cluster) awaitFenced(id int32) {
 	tr.t.Helper()
 	for i, n := range tr.nodes {
-		testutil.Until(tr.t, fmt.Sprintf("node %d knows that broker %d is gone", i, id), func() bool {
+		harness.Until(tr.t, fmt.Sprintf("node %d knows that broker %d is gone", i, id), func() bool {
 			b, _ := n.Image().Broker(id)
 			return b.Fenced
 		})
@@ -191,19 +190,18 @@ func (tr *cluster) ok(args ...string) string {
 }
 
 // leader waits for an active controller and returns its node ID.
-func (tr *cluster) leader() int {
+func (tr *cluster) leader() (id int) {
 	tr.t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for time.Now().Before(deadline) {
+	harness.Eventually(tr.t, 20*time.Second, 5*time.Millisecond, func() error {
 		for i, n := range tr.nodes {
 			if n.Quorum() != nil && n.Quorum().Status().Active {
-				return i
+				id = i
+				return nil
 			}
 		}
-		<-time.After(5 * time.Millisecond)
-	}
-	tr.t.Fatal("no active controller")
-	return 0
+		return errors.New("no active controller")
+	})
+	return id
 }
 
 // outOfSync counts the partitions of a topic with less than three replicas in sync.

@@ -4,17 +4,15 @@ import (
 	"bytes"
 	"context"
 	"fmt"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/inprocess"
 )
 
 // Three nodes with the same voter list form a cluster, survive the loss of the active controller, and keep their
@@ -75,12 +73,12 @@ func TestThreeNodesReplicate(t *testing.T) {
 		tr.stop(gone)
 		produce()
 		tr.start(gone)
-		deadline := time.Now().Add(20 * time.Second)
-		for tr.outOfSync("copied") > 0 {
-			if time.Now().After(deadline) {
-				t.Fatalf("node %d does not get in sync again:\n%s", gone, tr.ok("topic", "describe", "copied"))
-			}
-			<-time.After(10 * time.Millisecond)
+		err := harness.PollFor(20*time.Second, 10*time.Millisecond, func() error {
+			behind := tr.outOfSync("copied")
+			return harness.Expect(behind == 0, "%d partitions are out of sync", behind)
+		})
+		if err != nil {
+			t.Fatalf("node %d does not get in sync again: %v\n%s", gone, err, tr.ok("topic", "describe", "copied"))
 		}
 	}
 	got := strings.Split(strings.TrimSpace(tr.ok("consume", "copied", "--stop-at-end")), "\n")
@@ -98,8 +96,7 @@ func TestControllersRegisterWithTheActiveOne(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
 	tr.start(1, 2, 3)
-	deadline := time.Now().Add(20 * time.Second)
-	for {
+	harness.Eventually(t, 20*time.Second, 5*time.Millisecond, func() error {
 		known := 0
 		for i, n := range tr.nodes {
 			if c, ok := tr.nodes[tr.leader()].Quorum().Committed().Controller(int32(i)); ok &&
@@ -107,18 +104,12 @@ func TestControllersRegisterWithTheActiveOne(t *testing.T) {
 				known++
 			}
 		}
-		if known == 3 {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d of 3 are registered", known)
-		}
-		<-time.After(5 * time.Millisecond)
-	}
+		return harness.Expect(known == 3, "%d of 3 are registered", known)
+	})
 }
 
 // A voter whose disk was emptied is replaced automatically, and is ready only then. It can also be removed and added by
-// hand (M-056).
+// hand.
 func TestEmptiedVoterIsReplaced(t *testing.T) {
 	t.Parallel()
 	tr := newCluster(t)
@@ -130,7 +121,7 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	tr.start(3)
-	testutil.Until(t, "node 3 is ready", func() bool { return len(tr.nodes[3].NotReady()) == 0 })
+	harness.Until(t, "node 3 is ready", func() bool { return len(tr.nodes[3].NotReady()) == 0 })
 	voters := func() map[string]string {
 		t.Helper()
 		found := map[string]string{}
@@ -213,12 +204,9 @@ func TestDynamicQuorum(t *testing.T) {
 	tr.awaitFenced(1)
 	tr.ok("topic", "create", "later", "--replication-factor", "2")
 	for _, command := range []string{"topic describe kept", "events --warnings"} {
-		for deadline := time.Now().Add(30 * time.Second); !strings.Contains(runAt(tr.bootstrap(), "",
-			strings.Fields(command)...).out, "acks=all are rejected"); {
-			if time.Now().After(deadline) {
-				t.Fatalf("%s does not say that too few are in sync", command)
-			}
-		}
+		harness.Until(t, command+" says that too few are in sync", func() bool {
+			return strings.Contains(runAt(tr.bootstrap(), "", strings.Fields(command)...).out, "acks=all are rejected")
+		})
 	}
 	tr.startWith(dynamic, 1)
 	if _, ok := tr.nodes[1].Image().Topic("later"); !ok {
@@ -319,15 +307,11 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, when := range []string{"emptied", "started again"} {
-		c, _, err := config.Parse(config.Sources{DataDir: tr.dataDir(3), Set: []string{
-			fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[3]), "http.listen=", "node.id=3",
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		n, err := inprocess.Launch(ctx, inprocess.Options{Dir: tr.dataDir(3), Settings: []string{
+			fmt.Sprintf("listeners=CONTROLLER://127.0.0.1:%d", tr.ports[3]), "node.id=3",
 			"cluster.id=trio", "process.roles=controller", "controller.quorum.voters=" + tr.voters(),
 		}})
-		if err != nil {
-			t.Fatal(err)
-		}
-		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-		n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler), node.Options{})
 		cancel()
 		if err != nil {
 			t.Fatal(err)

@@ -14,8 +14,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // movingTopic is a topic of three partitions with two replicas each on three nodes, and a producer that numbers its
@@ -86,7 +86,7 @@ func (m *movingTopic) underLoad(work func()) {
 }
 
 // view runs a command of `stele partition` that shows a plan.
-func (m *movingTopic) view(args ...string) (v admin.PlanStatus) {
+func (m *movingTopic) view(args ...string) (v reassign.PlanStatus) {
 	m.t.Helper()
 	out := m.ok(append([]string{"partition", "-o", "json"}, args...)...)
 	if err := json.Unmarshal([]byte(out), &v); err != nil {
@@ -101,9 +101,9 @@ func (m *movingTopic) rejected(words string, args ...string) {
 }
 
 // awaitAssignment waits until every running broker has the plan's replicas, also on disk, and no throttle remains.
-func (m *movingTopic) awaitAssignment(plan admin.Plan) {
+func (m *movingTopic) awaitAssignment(plan reassign.Plan) {
 	m.t.Helper()
-	testutil.Until(m.t, "replicas are where they belong", func() bool {
+	harness.Until(m.t, "replicas are where they belong", func() bool {
 		for id, n := range m.nodes {
 			for _, move := range plan.Partitions {
 				p, _ := n.Image().Partition(move.Topic, move.Partition)
@@ -116,14 +116,14 @@ func (m *movingTopic) awaitAssignment(plan admin.Plan) {
 		}
 		return true
 	})
-	testutil.Until(m.t, "no throttle is left", func() bool {
+	harness.Until(m.t, "no throttle is left", func() bool {
 		return strings.Count(m.ok("partition", "throttle"), "-") == 2*len(m.nodes) &&
 			!strings.Contains(m.ok("config", "get", "--topic", movingName), "throttled")
 	})
 }
 
 // plan makes and saves a plan.
-func (m *movingTopic) plan(args ...string) (string, admin.Plan, admin.PlanStatus) {
+func (m *movingTopic) plan(args ...string) (string, reassign.Plan, reassign.PlanStatus) {
 	m.t.Helper()
 	path := filepath.Join(m.t.TempDir(), "plan.json")
 	v := m.view(append([]string{"reassign", "plan", "--save", path}, args...)...)
@@ -131,7 +131,7 @@ func (m *movingTopic) plan(args ...string) (string, admin.Plan, admin.PlanStatus
 	if err != nil {
 		m.t.Fatal(err)
 	}
-	plan, err := admin.ParsePlan(text)
+	plan, err := reassign.ParsePlan(text)
 	if err != nil {
 		m.t.Fatal(err)
 	}
@@ -151,11 +151,11 @@ func TestReassignUnderLoad(t *testing.T) {
 	m.underLoad(func() {
 		m.rejected("the plan is not done", "reassign", "verify", path)
 		m.view("reassign", "execute", path, "--no-wait")
-		testutil.Until(t, "copying has begun", func() bool { return m.view("reassign", "list").ToCopy < v.ToCopy })
+		harness.Until(t, "copying has begun", func() bool { return m.view("reassign", "list").ToCopy < v.ToCopy })
 		m.rejected("is being reassigned", "reassign", "plan", "--replication-factor", "1")
 
 		m.view("reassign", "pause", path)
-		testutil.Until(t, "the pause shows", func() bool {
+		harness.Until(t, "the pause shows", func() bool {
 			return strings.Contains(m.ok("partition", "throttle"), "paused")
 		})
 		if fast := m.view("throttle", "1GB"); fast.Seconds != 1 ||
@@ -182,9 +182,9 @@ func TestReassignUnderLoad(t *testing.T) {
 }
 
 // awaitStandstill waits until a new replica has not grown for longer than a non-zero throttle could delay it.
-func (m *movingTopic) awaitStandstill(move admin.Move) {
+func (m *movingTopic) awaitStandstill(move reassign.Move) {
 	size, since := int64(-1), time.Now()
-	testutil.Until(m.t, "copying stands still", func() bool {
+	harness.Until(m.t, "copying stands still", func() bool {
 		info, err := os.Stat(filepath.Join(m.dataDir(int(move.Added()[0])), move.String(), "00000000000000000000.log"))
 		if err == nil && info.Size() != size {
 			size, since = info.Size(), time.Now()
@@ -198,7 +198,7 @@ func (m *movingTopic) awaitStandstill(move admin.Move) {
 func TestReassignGoals(t *testing.T) {
 	t.Parallel()
 	m := newMovingTopic(t)
-	carryOut := func(args ...string) admin.PlanStatus {
+	carryOut := func(args ...string) reassign.PlanStatus {
 		t.Helper()
 		path, plan, v := m.plan(args...)
 		m.view("reassign", "execute", path)
@@ -225,7 +225,7 @@ func TestReassignGoals(t *testing.T) {
 		if v := carryOut("--balance"); v.ToCopy != 0 {
 			t.Errorf("%d bytes are copied to balance leaders", v.ToCopy)
 		}
-		testutil.Until(t, "each broker leads one partition", func() bool {
+		harness.Until(t, "each broker leads one partition", func() bool {
 			leaders := map[int32]bool{}
 			for i := range int32(3) {
 				p, _ := m.nodes[1].Image().Partition(movingName, i)

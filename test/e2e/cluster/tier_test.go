@@ -13,7 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // tiered is the topic "t", whose only replica starts on node 1, in a cluster with a directory as its store.
@@ -42,11 +42,11 @@ func (c tiered) must(err error) {
 }
 
 // positions returns the offsets of a node's replica, or zeros.
-func (c tiered) positions(id int) core.Positions {
+func (c tiered) positions(id int) partitionstate.Positions {
 	if p, err := c.nodes[id].Replicas().Partition("t", 0); err == nil {
 		return p.Positions()
 	}
-	return core.Positions{}
+	return partitionstate.Positions{}
 }
 
 // dirOf returns which of a node's log directories has the replica, or 0.
@@ -60,7 +60,7 @@ func (c tiered) dirOf(id int) int {
 }
 
 func (c tiered) checkpoint(id int) string {
-	return filepath.Join(c.logDir(id, c.dirOf(id)), "t-0", epoch.CheckpointName)
+	return filepath.Join(c.logDir(id, c.dirOf(id)), "t-0", leaderepoch.CheckpointName)
 }
 
 // earliest returns node 1's answer to ListOffsets for the earliest offset.
@@ -69,7 +69,7 @@ func (c tiered) earliest() kmsg.ListOffsetsResponseTopicPartition {
 	req.Topics = []kmsg.ListOffsetsRequestTopic{{
 		Topic: "t", Partitions: []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: -2}},
 	}}
-	return testutil.Request[*kmsg.ListOffsetsResponse](c.t, c.nodes[1], "PLAINTEXT", req).Topics[0].Partitions[0]
+	return harness.Request[*kmsg.ListOffsetsResponse](c.t, c.nodes[1], "PLAINTEXT", req).Topics[0].Partitions[0]
 }
 
 // restart restarts node 1 and waits until it leads, in a higher epoch.
@@ -77,15 +77,15 @@ func (c tiered) restart(whileDown func()) {
 	c.stop(1)
 	whileDown()
 	c.startNodes(1)
-	testutil.Until(c.t, "node 1 leads", func() bool { return c.earliest().ErrorCode == 0 })
+	harness.Until(c.t, "node 1 leads", func() bool { return c.earliest().ErrorCode == 0 })
 }
 
 // A leader whose epoch checkpoint is missing or truncated reports epoch -1 for its remote records. A new follower and a
 // directory move wait, and then get the true epochs from the remote tier (KAFKA-20770).
 func TestRebuildAfterTheLeaderLostItsEpochs(t *testing.T) {
-	for name, damage := range map[string]func(path string, latest epoch.Entry) error{
-		"missing": func(path string, _ epoch.Entry) error { return os.Remove(path) },
-		"truncated": func(path string, latest epoch.Entry) error {
+	for name, damage := range map[string]func(path string, latest leaderepoch.Entry) error{
+		"missing": func(path string, _ leaderepoch.Entry) error { return os.Remove(path) },
+		"truncated": func(path string, latest leaderepoch.Entry) error {
 			return os.WriteFile(path, fmt.Appendf(nil, "0\n1\n%d %d\n", latest.Epoch, latest.StartOffset), 0o644)
 		},
 	} {
@@ -98,10 +98,10 @@ func TestRebuildAfterTheLeaderLostItsEpochs(t *testing.T) {
 			c.produce(0, 20)
 			c.restart(func() {})
 			c.produce(20, 40)
-			testutil.Until(t, "local segments are deleted", func() bool { return c.positions(1).LocalLogStart > 30 })
+			harness.Until(t, "local segments are deleted", func() bool { return c.positions(1).LocalLogStart > 30 })
 			want, err := os.ReadFile(c.checkpoint(1))
 			c.must(err)
-			epochs, err := epoch.Parse(want)
+			epochs, err := leaderepoch.Parse(want)
 			c.must(err)
 			latest, _ := epochs.Latest()
 
@@ -115,22 +115,22 @@ func TestRebuildAfterTheLeaderLostItsEpochs(t *testing.T) {
 			from := c.dirOf(1)
 			c.must(c.nodes[1].Replicas().MoveReplica("t", 0, c.logDir(1, 3-from)))
 			c.assign(1, 2)
-			testutil.Until(t, "node 2 has a replica", func() bool { return c.dirOf(2) > 0 })
+			harness.Until(t, "node 2 has a replica", func() bool { return c.dirOf(2) > 0 })
 			c.must(os.Rename(c.store+".away", c.store))
 
-			testutil.Until(t, "both copies are complete", func() bool {
+			harness.Until(t, "both copies are complete", func() bool {
 				return c.dirOf(1) != from && c.positions(2).End == 40
 			})
 			for id := 1; id <= 2; id++ {
 				data, err := os.ReadFile(c.checkpoint(id))
 				c.must(err)
-				if got, err := epoch.Parse(data); err != nil || !got.TruncateFromEnd(40).Equal(epochs) ||
+				if got, err := leaderepoch.Parse(data); err != nil || !got.TruncateFromEnd(40).Equal(epochs) ||
 					c.positions(id).LogStart != 0 || c.positions(id).LocalLogStart <= 30 {
 					t.Errorf("node %d has epochs %v (%v) and %+v, want %v", id, got, err, c.positions(id), epochs)
 				}
 			}
 			c.assign(2)
-			testutil.Until(t, "node 1 has no replica", func() bool { return c.dirOf(1) == 0 })
+			harness.Until(t, "node 1 has no replica", func() bool { return c.dirOf(1) == 0 })
 			c.consume(40, epochs)
 		})
 	}
@@ -146,7 +146,7 @@ func (c tiered) createTopic() {
 		topic.Configs = append(topic.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: name, Value: &value})
 	}
 	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}, TimeoutMillis: 20000}
-	resp := testutil.Request[*kmsg.CreateTopicsResponse](c.t, c.nodes[1], "PLAINTEXT", req)
+	resp := harness.Request[*kmsg.CreateTopicsResponse](c.t, c.nodes[1], "PLAINTEXT", req)
 	if resp.Topics[0].ErrorCode != 0 {
 		c.t.Fatalf("%+v", resp.Topics)
 	}
@@ -157,7 +157,7 @@ func (c tiered) assign(replicas ...int32) {
 	req.Topics = []kmsg.AlterPartitionAssignmentsRequestTopic{{
 		Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: replicas}},
 	}}
-	testutil.Request[*kmsg.AlterPartitionAssignmentsResponse](c.t, c.nodes[1], "PLAINTEXT", req)
+	harness.Request[*kmsg.AlterPartitionAssignmentsResponse](c.t, c.nodes[1], "PLAINTEXT", req)
 }
 
 func (c tiered) client(options ...kgo.Opt) *kgo.Client {
@@ -178,7 +178,7 @@ func (c tiered) produce(from, to int64) {
 	}
 }
 
-func (c tiered) consume(end int64, epochs epoch.Cache) {
+func (c tiered) consume(end int64, epochs leaderepoch.Cache) {
 	client := c.client(kgo.ConsumeTopics("t"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(c.t.Context(), time.Minute)

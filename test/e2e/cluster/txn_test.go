@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -18,8 +17,7 @@ import (
 
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // replicatedTransactions are settings with which three nodes tolerate the abrupt loss of one.
@@ -53,7 +51,7 @@ func create(ctx context.Context, t *testing.T, adm *kadm.Client, topic string, p
 	t.Helper()
 	for {
 		resp, err := adm.CreateTopic(ctx, partitions, replicas, nil, topic)
-		if err == nil && resp.Err == nil || resp.ErrMessage == "" && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		if (err == nil && resp.Err == nil) || (resp.ErrMessage == "" && errors.Is(ctx.Err(), context.DeadlineExceeded)) {
 			return
 		}
 		if ctx.Err() != nil {
@@ -80,7 +78,7 @@ func (tr *cluster) fixedPorts() []string {
 	var listeners []string
 	for i := 1; i <= 3; i++ {
 		listeners = append(listeners, fmt.Sprintf("listeners=PLAINTEXT://127.0.0.1:%d,CONTROLLER://127.0.0.1:%d",
-			testutil.FreePort(tr.t), tr.ports[i]))
+			harness.FreePort(tr.t), tr.ports[i]))
 	}
 	return listeners
 }
@@ -105,7 +103,7 @@ func (tr *cluster) startAll(set []string) (again func(i int)) {
 	return again
 }
 
-func TestT027_T028_T029_coordinator_lost(t *testing.T) {
+func TestTransactionsContinueThroughARollingRestart(t *testing.T) {
 	// Producers of both transaction versions continue while each node restarts in turn, the coordinator first:
 	// committed records appear once, aborted ones never, and no transaction stays open.
 	t.Parallel()
@@ -252,7 +250,7 @@ func readCommitted(ctx context.Context, t *testing.T, addrs []string, topic stri
 	return seen
 }
 
-func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
+func TestTransactionCompletesWhenItsPartitionReturns(t *testing.T) {
 	// EndTxn succeeds while a partition's leader is down and completes when it returns; until then the next transaction
 	// gets CONCURRENT_TRANSACTIONS. While the coordinator is down, a first batch gets NOT_ENOUGH_REPLICAS (below
 	// Produce v12), and succeeds afterwards.
@@ -307,11 +305,7 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 		}
 	}
 	state := func() string { return describe().State }
-	conn, err := wire.Dial(ctx, (&net.Dialer{}).DialContext, tr.nodes[stays].Addr("PLAINTEXT").String(),
-		wire.DialOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn := harness.Connect(ctx, t, tr.nodes[stays].Addr("PLAINTEXT").String(), "")
 	defer conn.Close()
 	var producer kadm.DescribedTransaction
 	first := func(version int16, partition int32) int16 {
@@ -364,7 +358,7 @@ func TestT020_T021_T030_partitions_and_coordinator_away(t *testing.T) {
 	}
 	again(home)
 	for code := int16(19); code != 0; {
-		if code = first(12, leaders[stays]); ctx.Err() != nil || code != 0 && code != 19 {
+		if code = first(12, leaders[stays]); ctx.Err() != nil || (code != 0 && code != 19) {
 			t.Fatalf("when the coordinator is back: error %d", code)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-const root = "../.."
+const root = "../../.."
 
 func read(t *testing.T, path string) string {
 	t.Helper()
@@ -28,18 +28,12 @@ func read(t *testing.T, path string) string {
 func startNode(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	var node harness.Node
-	err := node.Start(filepath.Join(dir, "stele-data"),
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+	node := &harness.Server{
+		Dir: filepath.Join(dir, "stele-data"), Settings: []string{"http.listen=127.0.0.1:0"}, Timeout: time.Minute,
 	}
 	t.Cleanup(node.Kill)
-	addr, err := node.WaitReady(time.Minute)
-	if err != nil {
-		t.Fatal(err)
-	}
-	installClient(t, dir, addr)
+	node.Run(t)
+	installClient(t, dir, node.Addr)
 	return dir
 }
 
@@ -107,7 +101,7 @@ func TestRelativeLinksResolve(t *testing.T) {
 					target = filepath.Join(filepath.Dir(page), m[1])
 				}
 				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", `\.?[ -]`) + `$`)
-				if _, err := os.Stat(target); err != nil || m[2] != "" && !heading.MatchString(read(t, target)) {
+				if _, err := os.Stat(target); err != nil || (m[2] != "" && !heading.MatchString(read(t, target))) {
 					t.Errorf("%s: broken link %s", page, m[0])
 				}
 			}

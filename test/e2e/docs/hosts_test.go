@@ -95,26 +95,14 @@ func (h *hosts) configure(n int, settings ...string) {
 	h.check(os.WriteFile(h.config(n), []byte(h.translate(n, strings.ReplaceAll(text, "$n", fmt.Sprint(n)))), 0o644))
 }
 
-func (h *hosts) running(n int) bool {
-	if h.nodes[n].Process == nil {
-		return false
-	}
-	select {
-	case <-h.nodes[n].Done:
-		return false
-	default:
-		return true
-	}
-}
-
 // systemctl starts, stops or restarts a node. Like the real one, it does not wait for readiness.
 func (h *hosts) systemctl(verb string, n int) error {
-	if verb != "start" && h.running(n) {
+	if verb != "start" && h.nodes[n].Running() {
 		if err := h.nodes[n].Stop(waitTimeout); err != nil {
 			return err
 		}
 	}
-	if verb == "stop" || h.running(n) {
+	if verb == "stop" || h.nodes[n].Running() {
 		return nil
 	}
 	text, err := os.ReadFile(h.config(n))
@@ -153,10 +141,7 @@ func (h *hosts) destroy(nodes ...int) {
 func (h *hosts) awaitLog(n int, text string) {
 	h.t.Helper()
 	harness.Eventually(h.t, waitTimeout, 20*time.Millisecond, func() error {
-		if len(h.nodes[n].Lines(text)) == 0 {
-			return fmt.Errorf("node%d has not logged %q", n, text)
-		}
-		return nil
+		return harness.Expect(len(h.nodes[n].Lines(text)) > 0, "node%d has not logged %q", n, text)
 	})
 }
 

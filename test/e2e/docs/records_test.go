@@ -140,7 +140,7 @@ func (r *records) verify() map[place]*kgo.Record {
 		}
 		for record := range fetches.RecordsAll() {
 			at, value := place{record.Topic, record.Partition, record.Offset}, string(record.Value)
-			if want, ok := r.acknowledged[at]; ok && want != value || values[value] || value == uncommitted {
+			if want, ok := r.acknowledged[at]; (ok && want != value) || values[value] || value == uncommitted {
 				t.Fatalf("%v holds %q (a duplicate: %t), want %q", at, value, values[value], want)
 			}
 			delete(missing, at)

@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -22,32 +21,20 @@ import (
 
 const waitTimeout = time.Minute
 
-type node struct {
-	harness.Node
-	dir, client, controller, http string
-}
-
 // cluster is a set of combined nodes. nodes[0] is node 1.
 type cluster struct {
 	t        *testing.T
-	nodes    []*node
+	nodes    []*harness.Server
 	settings []string
 }
 
+// newCluster starts a cluster and waits until it is healthy.
 func newCluster(t *testing.T, size int, settings ...string) *cluster {
 	t.Parallel()
-	c := &cluster{t: t}
-	var voters []string
-	for id := 1; id <= size; id++ {
-		n := &node{dir: t.TempDir(), client: harness.FreeAddr(t), controller: harness.FreeAddr(t),
-			http: harness.FreeAddr(t)}
-		c.nodes, voters = append(c.nodes, n), append(voters, fmt.Sprintf("%d@%s", id, n.controller))
-		t.Cleanup(n.Kill)
-	}
-	c.settings = append([]string{
-		"cluster.id=doctor", "controller.quorum.voters=" + strings.Join(voters, ","), "offsets.topic.num.partitions=2",
-		"transaction.state.log.num.partitions=2", "group.initial.rebalance.delay.ms=0",
-	}, settings...)
+	c := newStoppedCluster(t, size, append([]string{
+		"cluster.id=doctor", "offsets.topic.num.partitions=2", "transaction.state.log.num.partitions=2",
+		"group.initial.rebalance.delay.ms=0",
+	}, settings...))
 	for id := 1; id <= size; id++ {
 		c.start(id)
 	}
@@ -55,20 +42,23 @@ func newCluster(t *testing.T, size int, settings ...string) *cluster {
 	return c
 }
 
-func (c *cluster) start(id int, settings ...string) {
-	n := c.nodes[id-1]
-	c.must(n.Start(n.dir, slices.Concat([]string{
-		fmt.Sprint("node.id=", id), "http.listen=" + n.http,
-		"listeners=PLAINTEXT://" + n.client + ",CONTROLLER://" + n.controller,
-	}, c.settings, settings)...))
+// newStoppedCluster starts nothing, so that the caller can prepare the nodes' directories.
+func newStoppedCluster(t *testing.T, size int, settings []string) *cluster {
+	servers := harness.NewCluster(t, harness.ClusterOptions{
+		Brokers: size, Settings: settings, HTTP: true, Timeout: waitTimeout,
+	})
+	return &cluster{t: t, nodes: servers.Brokers, settings: servers.Settings}
 }
+
+// start launches a node with additional settings, and does not wait for it.
+func (c *cluster) start(id int, settings ...string) { c.nodes[id-1].Launch(c.t, settings...) }
 
 // startWithTLS starts a node with an additional TLS listener, whose key and certificate are in file.
 func (c *cluster) startWithTLS(id int, file string) {
 	n := c.nodes[id-1]
 	c.start(id, "ssl.keystore.type=PEM", "ssl.keystore.location="+file,
 		"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SSL:SSL",
-		"listeners=PLAINTEXT://"+n.client+",CONTROLLER://"+n.controller+",SSL://"+harness.FreeAddr(c.t))
+		"listeners=PLAINTEXT://"+n.Addr+",CONTROLLER://"+n.ControllerAddr+",SSL://"+harness.FreeAddr(c.t))
 }
 
 func (c *cluster) must(err error) {
@@ -80,7 +70,7 @@ func (c *cluster) must(err error) {
 
 func (c *cluster) bootstrap() (addrs []string) {
 	for _, n := range c.nodes {
-		addrs = append(addrs, n.client)
+		addrs = append(addrs, n.Addr)
 	}
 	return addrs
 }
@@ -149,7 +139,7 @@ func (c *cluster) prints(script string, words ...string) {
 func (c *cluster) serves(path string, words ...string) {
 	c.t.Helper()
 	c.eventually(func() error {
-		resp, err := http.Get("http://" + c.nodes[0].http + path)
+		resp, err := http.Get("http://" + c.nodes[0].HTTPAddr + path)
 		if err != nil {
 			return err
 		}

@@ -79,7 +79,7 @@ func (c *cluster) offloads(topic string, offset int) {
 
 func (c *cluster) restart(id int) {
 	c.t.Helper()
-	c.must(c.nodes[id-1].Stop(waitTimeout))
+	c.nodes[id-1].Shutdown(c.t)
 	c.start(id)
 	c.sh("stele doctor --in-sync --wait 1m")
 }
@@ -87,9 +87,9 @@ func (c *cluster) restart(id int) {
 // copyDisk stops node 1 to copy its directory, and starts it again.
 func (c *cluster) copyDisk() string {
 	c.t.Helper()
-	c.must(c.nodes[0].Stop(waitTimeout))
+	c.nodes[0].Shutdown(c.t)
 	saved := c.t.TempDir()
-	c.must(os.CopyFS(saved, os.DirFS(c.nodes[0].dir)))
+	c.must(os.CopyFS(saved, os.DirFS(c.nodes[0].Dir)))
 	c.start(1)
 	c.sh("stele doctor --in-sync --wait 1m")
 	return saved
@@ -113,7 +113,7 @@ func TestRollbackOfTheWholeNodeKeepsBothHistories(t *testing.T) {
 	c.restart(1)
 	c.offloads("orders", 200)
 
-	c.nodes[0].dir = saved
+	c.nodes[0].Dir = saved
 	c.restart(1)
 	c.write("orders", "new", 150)
 	c.restart(1)
@@ -141,23 +141,22 @@ func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
 			c.write("events", "base", 30)
 			c.offloads("orders", 30)
 			c.offloads("events", 30)
-			n := &node{client: harness.FreeAddr(t), controller: harness.FreeAddr(t), http: harness.FreeAddr(t)}
+			clone := newStoppedCluster(t, 1, c.settings)
+			n := clone.nodes[0]
 			if originalRestarted {
-				n.dir = c.copyDisk()
+				n.Dir = c.copyDisk()
 				c.prints("stele tier status -o json", `"remoteEndOffset": 30`)
 			} else {
-				n.dir = t.TempDir()
-				c.must(os.CopyFS(n.dir, os.DirFS(c.nodes[0].dir)))
+				n.Dir = t.TempDir()
+				c.must(os.CopyFS(n.Dir, os.DirFS(c.nodes[0].Dir)))
 			}
-			clone := &cluster{t: t, nodes: []*node{n}, settings: c.settings}
-			t.Cleanup(n.Kill)
-			clone.start(1, "controller.quorum.voters=1@"+n.controller)
+			clone.start(1)
 			clone.retry("stele config set --all-brokers log.discarded.retention.ms=0")
 			clone.write("orders", "copy", 30)
 			clone.sh("stele topic delete events")
 
 			c.write("orders", "real", 20)
-			c.finds("second-writer", n.client)
+			c.finds("second-writer", n.Addr)
 			clone.prints("stele doctor", "[second-writer]")
 			c.restart(1)
 			c.sh("stele tier resolve --keep local; stele cluster resume-retention")
@@ -177,12 +176,12 @@ func TestMissingSegmentFileOfTheLeaderIsRepairedFromAFollower(t *testing.T) {
 			c.assign("orders", 1, "1,2,3")
 			c.write("orders", "base", 60)
 			c.sh("stele doctor --in-sync --wait 1m")
-			c.must(c.nodes[0].Stop(waitTimeout))
-			file := c.glob(c.nodes[0].dir, "orders-0/*.log")[segment]
+			c.nodes[0].Shutdown(c.t)
+			file := c.glob(c.nodes[0].Dir, "orders-0/*.log")[segment]
 			for _, path := range c.glob(strings.TrimSuffix(file, "log") + "*") {
 				c.must(os.Remove(path))
 			}
-			if out, err := c.try("stele log verify " + c.nodes[0].dir); err == nil {
+			if out, err := c.try("stele log verify " + c.nodes[0].Dir); err == nil {
 				t.Errorf("log verify passed, want it to name the gap: %s", out)
 			}
 			c.start(1)
@@ -204,10 +203,10 @@ func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	c.offloads("orders", 50)
 
 	n := c.nodes[0]
-	c.must(n.Stop(waitTimeout))
-	n.dir = saved
+	n.Shutdown(c.t)
+	n.Dir = saved
 	flags := strings.Join(harness.SetFlags(append(c.settings, "node.id=1",
-		"listeners=PLAINTEXT://"+n.client+",CONTROLLER://"+n.controller)...), " ") + " --data-dir " + saved
+		"listeners=PLAINTEXT://"+n.Addr+",CONTROLLER://"+n.ControllerAddr)...), " ") + " --data-dir " + saved
 	_, err := c.paste("stele quorum report " + flags + " > 1.json; stele quorum recover " + flags + " 1.json")
 	c.must(err)
 	c.start(1)
@@ -241,7 +240,7 @@ func TestRepairRebuildsARemovedManifestFromTheObjects(t *testing.T) {
 	c.sh("stele topic create orders" + offloaded)
 	c.write("orders", "base", 60)
 	c.offloads("orders", 60)
-	c.must(c.nodes[0].Stop(waitTimeout))
+	c.nodes[0].Shutdown(c.t)
 	c.must(os.Remove(c.glob(store, "doctor/*/0/manifest")[0]))
 	_, err := c.paste("stele tier repair orders --partition 0 --cluster-id doctor --url file://" + store)
 	c.must(err)
@@ -258,12 +257,12 @@ func TestOldDiskThatStartsWithoutTheStoreStaysACriticalFinding(t *testing.T) {
 	c.offloads("orders", 60)
 	uploaded := c.glob(store, "doctor/*/0/*.segment")
 
-	c.must(c.nodes[0].Stop(waitTimeout))
-	c.nodes[0].dir = saved
+	c.nodes[0].Shutdown(c.t)
+	c.nodes[0].Dir = saved
 	c.must(os.Rename(store, store+".away"))
 	c.start(1)
 	c.write("orders", "new", 10)
-	c.must(c.nodes[0].Stop(waitTimeout))
+	c.nodes[0].Shutdown(c.t)
 	c.must(errors.Join(os.RemoveAll(store), os.Rename(store+".away", store)))
 	c.start(1)
 	c.finds("second-writer", "stele tier resolve")

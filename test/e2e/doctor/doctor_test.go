@@ -3,7 +3,6 @@ package doctor
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,10 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/pki"
-	"github.com/stelelog/stele/test/testutil"
 )
 
 // assign moves all partitions of a topic to the given replicas.
@@ -41,7 +38,7 @@ func TestOutages(t *testing.T) {
 	c.sh("stele topic create strict --replication-factor 3 --config min.insync.replicas=3")
 	c.prints("stele doctor --can-stop 2", "1 partition would have no leader", "strict: partition 0")
 
-	c.must(c.nodes[1].Stop(waitTimeout))
+	c.nodes[1].Shutdown(c.t)
 	c.finds("broker-down leaderless under-min-isr under-replicated", "broker 2 is down", "2 of 3 voters",
 		"1 partition has no leader because broker 2 is down", "single: partition", "strict: partition 0")
 	c.prints("stele doctor --can-stop 3", "the quorum would have no majority", "safe: partition 0")
@@ -82,7 +79,7 @@ func TestLayout(t *testing.T) {
 
 func TestUnreachableAddress(t *testing.T) {
 	c := newCluster(t, 3)
-	c.must(c.nodes[2].Stop(waitTimeout))
+	c.nodes[2].Shutdown(c.t)
 	nowhere := harness.FreeAddr(t)
 	c.start(3, "advertised.listeners=PLAINTEXT://"+nowhere)
 	c.nodes = c.nodes[:2] // no bootstrap server can vouch for node 3
@@ -127,8 +124,7 @@ func TestConditionsOfOneNode(t *testing.T) {
 
 // hang writes a transactional record that no coordinator knows of.
 func (c *cluster) hang(topic string) {
-	conn, err := wire.Dial(c.t.Context(), (&net.Dialer{}).DialContext, c.nodes[0].client, wire.DialOptions{})
-	c.must(err)
+	conn := harness.Connect(c.t.Context(), c.t, c.nodes[0].Addr, "")
 	defer conn.Close()
 	b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 987654}, Transactional: true})
 	c.must(b.Append(time.Now().UnixMilli(), nil, nil, nil))
@@ -137,7 +133,7 @@ func (c *cluster) hang(topic string) {
 	req.Topics = []kmsg.ProduceRequestTopic{
 		{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Bytes()}}},
 	}
-	_, err = conn.Request(c.t.Context(), testutil.AtMost(req, 11))
+	_, err := conn.Request(c.t.Context(), harness.AtMost(req, 11))
 	c.must(err)
 }
 
@@ -149,7 +145,7 @@ func TestExpiringCertificate(t *testing.T) {
 	c.must(os.WriteFile(file, ca.Sign(template).PEM(), 0o600))
 	n := c.nodes[0]
 	c.sh("stele topic create wide --partitions 20")
-	c.must(n.Stop(waitTimeout))
+	n.Shutdown(c.t)
 	if lines := n.Lines("no leader"); len(lines) > 1 {
 		t.Errorf("a stop logged %d lines about leaders", len(lines))
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/test/harness/pki"
 )
 
-const monitoring = "../../deploy/monitoring/"
+const monitoring = "../../../deploy/monitoring/"
 
 // monitoringQueries returns the dashboard's queries, and each alert's expression without its threshold.
 func monitoringQueries(c *cluster) (queries []string) {
@@ -60,7 +60,7 @@ func TestMonitoringQueriesReturnDataFromPrometheus(t *testing.T) {
 	c := newCluster(t, 3, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+t.TempDir())
 	n := c.nodes[2]
 	c.must(os.WriteFile(pem, pki.NewCA("ca").Issue("node", "127.0.0.1").PEM(), 0o600))
-	c.must(n.Stop(waitTimeout))
+	n.Shutdown(c.t)
 	c.startWithTLS(3, pem)
 	c.sh(`stele doctor --in-sync --wait 1m
 stele topic create orders --partitions 3
@@ -72,7 +72,7 @@ seq 30 | stele produce orders`)
 	c.must(os.WriteFile(config, fmt.Appendf(nil, `global: {scrape_interval: 1s, evaluation_interval: 1s}
 rule_files: [%q]
 scrape_configs: [{job_name: stele, static_configs: [{targets: [%q, %q, %q]}]}]
-`, rules, c.nodes[0].http, c.nodes[1].http, n.http), 0o600))
+`, rules, c.nodes[0].HTTPAddr, c.nodes[1].HTTPAddr, n.HTTPAddr), 0o600))
 	addr := harness.FreeAddr(t)
 	prometheus, err := harness.StartProcess(exec.Command("prometheus", "--config.file="+config,
 		"--storage.tsdb.path="+dir+"/tsdb", "--web.listen-address="+addr), filepath.Join(dir, "log"))

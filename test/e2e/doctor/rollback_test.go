@@ -22,7 +22,7 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 	c.killAll()
 	saved := []string{t.TempDir(), t.TempDir()}
 	for i, dir := range saved {
-		c.must(os.CopyFS(dir, os.DirFS(c.nodes[i].dir)))
+		c.must(os.CopyFS(dir, os.DirFS(c.nodes[i].Dir)))
 	}
 	// The same nodes start first in both histories, so that both have the same epochs.
 	startTwo := func() {
@@ -38,7 +38,7 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 	abandonedEpoch := c.quorumEpoch()
 	c.killAll()
 
-	c.nodes[0].dir, c.nodes[1].dir = saved[0], saved[1]
+	c.nodes[0].Dir, c.nodes[1].Dir = saved[0], saved[1]
 	startTwo()
 	for c.quorumEpoch() < abandonedEpoch { // after an extra election, node 3 would lead and the others would stop
 		c.killAll()
@@ -51,11 +51,11 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 		if !wasReset && contains(third.Log(), "other records at offset", "stele quorum reset") == nil {
 			wasReset = true
 			third.Kill()
-			_, err := c.paste("stele quorum reset --data-dir " + third.dir + " --set node.id=3")
+			_, err := c.paste("stele quorum reset --data-dir " + third.Dir + " --set node.id=3")
 			c.must(err)
 			c.start(3)
 		}
-		dump, _ := c.paste("stele log dump --records " + third.dir + "/orders-0/*.log") // it fails during a truncation
+		dump, _ := c.paste("stele log dump --records " + third.Dir + "/orders-0/*.log") // it fails during a truncation
 		if strings.Contains(dump, `"old-`) {
 			return fmt.Errorf("node 3 still has records of the abandoned history:\n%s", third.Log())
 		}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/stelelog/stele/internal/admin/doctor"
 	"github.com/stelelog/stele/internal/control/quorum"
-	"github.com/stelelog/stele/test/harness"
 )
 
 // sweep is the files of a stopped cluster. Each case starts a copy of them in which one path is damaged.
@@ -84,7 +83,7 @@ func newSweep(t *testing.T, size int, killed bool) *sweep {
 	c.write("cold", "warm", 30)
 	c.retry("stele tier verify")
 	c.sh("stele doctor --in-sync --wait 1m")
-	c.prints("cat "+c.nodes[0].dir+"/replication-offset-checkpoint", "plain 0 30\n", "cold 0 60\n")
+	c.prints("cat "+c.nodes[0].Dir+"/replication-offset-checkpoint", "plain 0 30\n", "cold 0 60\n")
 	if killed {
 		c.checkpointsCommitIndex()
 	}
@@ -96,9 +95,9 @@ func newSweep(t *testing.T, size int, killed bool) *sweep {
 		if killed {
 			n.Kill()
 		} else {
-			c.must(n.Stop(waitTimeout))
+			n.Shutdown(c.t)
 		}
-		c.must(os.CopyFS(filepath.Join(s.original, fmt.Sprint("node", i+1)), os.DirFS(n.dir)))
+		c.must(os.CopyFS(filepath.Join(s.original, fmt.Sprint("node", i+1)), os.DirFS(n.Dir)))
 	}
 	c.must(os.CopyFS(filepath.Join(s.original, "store"), os.DirFS(store)))
 	return s
@@ -107,7 +106,7 @@ func newSweep(t *testing.T, size int, killed bool) *sweep {
 // checkpointsCommitIndex waits until node 1 has stored a commit index that covers its current metadata log.
 func (c *cluster) checkpointsCommitIndex() {
 	stored := func() uint64 {
-		data, err := os.ReadFile(filepath.Join(c.nodes[0].dir, "__cluster_metadata-0", "raft-state"))
+		data, err := os.ReadFile(filepath.Join(c.nodes[0].Dir, "__cluster_metadata-0", "raft-state"))
 		c.must(err)
 		state, err := quorum.ParseState(data)
 		c.must(err)
@@ -126,17 +125,11 @@ func (c *cluster) checkpointsCommitIndex() {
 func (s *sweep) run(t *testing.T, path, how string) {
 	t.Parallel()
 	root := t.TempDir()
-	c := &cluster{t: t}
-	var voters []string
-	for id := 1; id <= s.size; id++ {
-		n := &node{dir: fmt.Sprint(root, "/node", id), client: harness.FreeAddr(t), controller: harness.FreeAddr(t),
-			http: harness.FreeAddr(t)}
-		c.nodes, voters = append(c.nodes, n), append(voters, fmt.Sprintf("%d@%s", id, n.controller))
-		t.Cleanup(n.Kill)
+	store := "remote.log.storage.url=file://" + root + "/store"
+	c := newStoppedCluster(t, s.size, slices.Concat(s.settings, []string{store}))
+	for _, n := range c.nodes {
+		n.Dir = fmt.Sprint(root, "/node", n.ID)
 	}
-	c.settings = slices.Concat(s.settings, []string{
-		"controller.quorum.voters=" + strings.Join(voters, ","), "remote.log.storage.url=file://" + root + "/store",
-	})
 	c.must(os.CopyFS(root, os.DirFS(s.original)))
 	c.must(damage(filepath.Join(root, path), how))
 	for id := 1; id <= s.size; id++ {
@@ -146,7 +139,7 @@ func (s *sweep) run(t *testing.T, path, how string) {
 	if _, err := n.WaitReady(waitTimeout); err != nil {
 		// The node's identity and its metadata log cannot be rebuilt from its own disk.
 		irreplaceable := path == "node1/meta.properties" || strings.Contains(path, "__cluster_metadata-0")
-		if !irreplaceable || !strings.Contains(n.Log(), n.dir) {
+		if !irreplaceable || !strings.Contains(n.Log(), n.Dir) {
 			t.Fatalf("the node did not start, or did not say which files are damaged: %v", err)
 		}
 		t.Log("outcome: the node refuses to start")
@@ -257,8 +250,8 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 	// Giving up the named records makes the others readable, which shows that doctor has named no more and no fewer.
 	if slices.Contains(found.checks, doctor.SegmentDamaged) {
 		c.prints("stele events --kind disk", topic+"-0: segment is damaged")
-		c.must(c.nodes[0].Stop(waitTimeout))
-		_, err := c.paste("stele log salvage --execute " + filepath.Join(c.nodes[0].dir, topic+"-0"))
+		c.nodes[0].Shutdown(c.t)
+		_, err := c.paste("stele log salvage --execute " + filepath.Join(c.nodes[0].Dir, topic+"-0"))
 		c.must(err)
 		c.start(1)
 	} else if slices.Contains(found.checks, doctor.RemoteDamaged) {

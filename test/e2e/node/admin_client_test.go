@@ -5,9 +5,10 @@ import (
 	"net"
 	"strconv"
 	"testing"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // topicSpec describes a topic to create. A zero partition count or replication factor is sent as -1.
@@ -93,15 +94,13 @@ func (c *client) named(version int16, autoCreate bool, names ...string) *kmsg.Me
 }
 
 // awaitTopic polls until a topic exists.
-func (c *client) awaitTopic(name string) kmsg.MetadataResponseTopic {
+func (c *client) awaitTopic(name string) (found kmsg.MetadataResponseTopic) {
 	c.t.Helper()
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if t := c.named(12, false, name).Topics[0]; t.ErrorCode == 0 {
-			return t
-		}
-	}
-	c.t.Fatalf("topic %s does not come", name)
-	return kmsg.MetadataResponseTopic{}
+	await(c.t, func() error {
+		found = c.named(12, false, name).Topics[0]
+		return harness.Expect(found.ErrorCode == 0, "waiting for topic %s: error %d", name, found.ErrorCode)
+	})
+	return found
 }
 
 // absent fails the test if a topic exists.
@@ -230,12 +229,11 @@ func (c *client) replace(
 // eventually polls until done returns true. The controller responds before the broker has applied a change.
 func (c *client) eventually(what string, done func() bool) {
 	c.t.Helper()
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if done() {
-			return
-		}
+	// The test continues after a timeout, so that the caller can report what it saw last.
+	err := harness.PollFor(testTimeout, pollInterval, func() error { return harness.Expect(done(), "%s", what) })
+	if err != nil {
+		c.t.Error(err)
 	}
-	c.t.Errorf("%s: not in time", what)
 }
 
 func (c *client) wantConfig(kind kmsg.ConfigResourceType, resource, name, value string, source kmsg.ConfigSource) {
@@ -263,5 +261,5 @@ func (n *node) controller(t testing.TB) *client {
 		t.Fatalf("DescribeQuorum: %+v", found)
 	}
 	l := found.Nodes[0].Listeners[0]
-	return (&node{addr: net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port)))}).dial(t)
+	return nodeAt(net.JoinHostPort(l.Host, strconv.Itoa(int(l.Port)))).dial(t)
 }

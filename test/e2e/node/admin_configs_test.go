@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestB023_alter_configs_replaces(t *testing.T) {
+func TestAlterConfigsResetsOmittedSettings(t *testing.T) {
 	// AlterConfigs resets omitted settings to their defaults. validate_only changes nothing and returns INVALID_CONFIG
 	// for an invalid value.
 	t.Parallel()
@@ -39,7 +39,7 @@ func TestB023_alter_configs_replaces(t *testing.T) {
 	c.wantConfig(ofTopic, tp.name, "compression.type", "gzip", kmsg.ConfigSourceDynamicTopicConfig)
 }
 
-func TestB025_append_and_subtract(t *testing.T) {
+func TestAppendAndSubtractChangeListSettings(t *testing.T) {
 	// APPEND and SUBTRACT modify a list setting, starting from its default if it is unset, and return INVALID_CONFIG
 	// for other types.
 	t.Parallel()
@@ -69,7 +69,7 @@ func TestB025_append_and_subtract(t *testing.T) {
 	}
 }
 
-func TestM049_incremental_alter_configs(t *testing.T) {
+func TestIncrementalAlterConfigsRejectsInvalidChanges(t *testing.T) {
 	// IncrementalAlterConfigs rejects a null SET, a 32768-character value, an unknown topic or setting, and duplicates.
 	// Resources fail independently, and results keep the request order.
 	t.Parallel()
@@ -146,7 +146,7 @@ func TestM049_incremental_alter_configs(t *testing.T) {
 	c.wantConfig(ofTopic, tp.name, "max.message.bytes", "3000", kmsg.ConfigSourceDynamicTopicConfig)
 }
 
-func TestB107_dynamic_broker_settings(t *testing.T) {
+func TestDynamicBrokerSettingsSurviveARestart(t *testing.T) {
 	// Cluster-wide and per-broker settings report their sources, survive a restart, and fall back to the static or
 	// default value when deleted. Unknown settings return INVALID_CONFIG, and read-only or malformed ones
 	// INVALID_REQUEST (KAFKA-13609), each with a message.
@@ -171,7 +171,7 @@ func TestB107_dynamic_broker_settings(t *testing.T) {
 		"this broker, allowed": {"1", set("log.cleaner.threads", "2"), 0},
 	} {
 		got := c.alterAll(1, false, altered{ofBroker, row.broker, []alteration{row.change}})[0]
-		if got.ErrorCode != row.want || row.want != 0 && deref(got.ErrorMessage) == "" {
+		if got.ErrorCode != row.want || (row.want != 0 && deref(got.ErrorMessage) == "") {
 			t.Errorf("%s: %d %q, want %d", name, got.ErrorCode, deref(got.ErrorMessage), row.want)
 		}
 	}
@@ -188,7 +188,7 @@ func TestB107_dynamic_broker_settings(t *testing.T) {
 		}
 		c.wantConfig(ofBroker, "1", "log.retention.bytes", "9000000", kmsg.ConfigSourceDynamicBrokerConfig)
 		c.wantConfig(ofTopic, tp.name, "retention.bytes", "9000000", kmsg.ConfigSourceDynamicBrokerConfig)
-		n.restart(t)
+		n.Restart(t)
 		c = n.dial(t)
 		c.wantConfig(ofBroker, "1", "log.retention.bytes", "9000000", kmsg.ConfigSourceDynamicBrokerConfig)
 		var sources []kmsg.ConfigSource
@@ -231,7 +231,7 @@ func TestDynamicMessageLimit(t *testing.T) {
 	})
 }
 
-func TestB105_describe_configs_by_version(t *testing.T) {
+func TestDescribeConfigsHasTheFieldsOfEachVersion(t *testing.T) {
 	// DescribeConfigs returns sources, types (from v3) and ordered synonyms. It rejects an unknown topic, omits unknown
 	// keys, and returns null for sensitive values.
 	t.Parallel()
@@ -294,7 +294,7 @@ type described struct {
 
 func recorded(t *testing.T, file string) []described {
 	t.Helper()
-	b, err := os.ReadFile("../reference/testdata/kafka-4.4.0/api/" + file)
+	b, err := os.ReadFile("../../harness/reference/testdata/kafka-4.4.0/api/" + file)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -307,7 +307,7 @@ func recorded(t *testing.T, file string) []described {
 	return response.Resources[0].Configs
 }
 
-func TestB105_same_settings_as_kafka(t *testing.T) {
+func TestSettingsMatchThoseOfKafka(t *testing.T) {
 	// Topic and broker configs match Apache Kafka 4.4 in name, type, read-only and sensitive flags and synonym order,
 	// with the listed exceptions.
 	t.Parallel()

@@ -88,7 +88,7 @@ type logged struct {
 // metadataLog reads the complete batches of a node's metadata log. The node may be running.
 func (n *node) metadataLog(t testing.TB) []logged {
 	t.Helper()
-	files, err := filepath.Glob(filepath.Join(n.dir, "__cluster_metadata-0", "*.log"))
+	files, err := filepath.Glob(filepath.Join(n.Dir, "__cluster_metadata-0", "*.log"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no metadata log: %v", err)
 	}
@@ -127,12 +127,12 @@ func (n *node) since(t testing.TB, offset int64) []logged {
 	return out
 }
 
-func TestM003_meta_properties(t *testing.T) {
+func TestNewNodeKeepsItsIDsAcrossRestarts(t *testing.T) {
 	// A new node writes meta.properties v1 and keeps its three IDs across restarts. A missing directory.id is
 	// generated, and a reserved one prevents startup.
 	t.Parallel()
 	n := start(t)
-	path := filepath.Join(n.dir, "meta.properties")
+	path := filepath.Join(n.Dir, "meta.properties")
 	properties := func() map[string]string {
 		values := map[string]string{}
 		for line := range strings.Lines(string(n.read(t, path))) {
@@ -147,42 +147,40 @@ func TestM003_meta_properties(t *testing.T) {
 		len(first["directory.id"]) != 22 {
 		t.Fatalf("%v", first)
 	}
-	n.restart(t)
+	n.Restart(t)
 	if again := properties(); again["cluster.id"] != first["cluster.id"] ||
 		again["directory.id"] != first["directory.id"] {
 		t.Errorf("after a restart: %v, before %v", again, first)
 	}
-	n.stop(t)
+	n.Shutdown(t)
 	reserved := strings.Replace(string(n.read(t, path)), first["directory.id"], "AAAAAAAAAAAAAAAAAAAAAw", 1)
 	if err := os.WriteFile(path, []byte(reserved), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if err := n.launch(); err == nil {
+	if err := n.TryRun(); err == nil {
 		t.Error("a node with a reserved directory id starts")
 	} else if !strings.Contains(err.Error(), "AAAAAAAAAAAAAAAAAAAAAw") {
 		t.Errorf("the error does not name the id: %v", err)
 	}
 }
 
-func TestM004_foreign_directory(t *testing.T) {
+func TestForeignDirectoryFailsTheStart(t *testing.T) {
 	// A log directory of another cluster or node fails startup with one line that names the file and both IDs.
 	t.Parallel()
 	one, two := start(t), start(t)
-	one.stop(t)
-	two.stop(t)
+	one.Shutdown(t)
+	two.Shutdown(t)
 	for name, change := range map[string]func(string) string{
 		"cluster": func(s string) string { return s },
 		"node":    func(s string) string { return strings.Replace(s, "node.id=1", "node.id=9", 1) },
 	} {
-		mixed := &node{
-			dir: one.dir, set: []string{"log.dirs=" + one.dir + "," + two.dir, "metadata.log.dir=" + one.dir},
-		}
-		path := filepath.Join(two.dir, "meta.properties")
+		mixed := newNode(one.Dir, "log.dirs="+one.Dir+","+two.Dir, "metadata.log.dir="+one.Dir)
+		path := filepath.Join(two.Dir, "meta.properties")
 		kept := string(two.read(t, path))
 		if err := os.WriteFile(path, []byte(change(kept)), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		err := mixed.launch()
+		err := mixed.TryRun()
 		if err == nil {
 			mixed.Kill()
 			t.Errorf("%s: started", name)
@@ -195,7 +193,7 @@ func TestM004_foreign_directory(t *testing.T) {
 	}
 }
 
-func TestM005_first_records(t *testing.T) {
+func TestNewMetadataLogHasTheBootstrapRecords(t *testing.T) {
 	// A new node's metadata log holds a LeaderChange, a transaction with the feature levels, the controller and broker
 	// registrations, and the unfencing.
 	t.Parallel()
@@ -235,7 +233,7 @@ func TestM005_first_records(t *testing.T) {
 	}
 }
 
-func TestM016_features_in_api_versions(t *testing.T) {
+func TestApiVersionsListsFeaturesByVersion(t *testing.T) {
 	// On both listeners, ApiVersions v3 omits features whose minimum is 0 and v4 includes them. The finalized features
 	// epoch is the metadata image's offset.
 	t.Parallel()
@@ -301,7 +299,7 @@ func (c *client) finalized(name string) int16 {
 	return -1
 }
 
-func TestM013_two_features_one_bad(t *testing.T) {
+func TestOneInvalidFeatureFailsTheRequest(t *testing.T) {
 	// One invalid feature fails the whole UpdateFeatures request with INVALID_UPDATE_VERSION. Only v0 and v1 return
 	// per-feature results, and validate_only changes nothing.
 	t.Parallel()
@@ -317,7 +315,7 @@ func TestM013_two_features_one_bad(t *testing.T) {
 			}
 			good := c.updateFeatures(version, version > 0, 1, map[string]int16{"metadata.version": 33})
 			if good.ErrorCode != 0 || (len(good.Results) == 1) != (version <= 1) ||
-				version <= 1 && (good.Results[0].Feature != "metadata.version" || good.Results[0].ErrorCode != 0) {
+				(version <= 1 && (good.Results[0].Feature != "metadata.version" || good.Results[0].ErrorCode != 0)) {
 				t.Errorf("%s v%d, good: %+v", name, version, good)
 			}
 			if down := c.updateFeatures(version, false, 2,
@@ -331,7 +329,7 @@ func TestM013_two_features_one_bad(t *testing.T) {
 	}
 }
 
-func TestM018_registration_checks(t *testing.T) {
+func TestRegistrationChecksRunInOrder(t *testing.T) {
 	// Broker registration checks run in order: cluster ID, ZooKeeper migration, directories, feature ranges, presence
 	// of metadata.version.
 	t.Parallel()
@@ -381,7 +379,7 @@ func TestM018_registration_checks(t *testing.T) {
 	}
 }
 
-func TestM020_broker_epochs_are_offsets(t *testing.T) {
+func TestBrokerEpochsAreOffsets(t *testing.T) {
 	// A broker's epoch is the offset of the first record of its registration, with and without clean-up records before
 	// it; the same incarnation keeps its epoch.
 	t.Parallel()
@@ -405,7 +403,7 @@ func TestM020_broker_epochs_are_offsets(t *testing.T) {
 	}
 }
 
-func TestM021_caught_up(t *testing.T) {
+func TestBrokerStaysFencedUntilItHasCaughtUp(t *testing.T) {
 	// A broker stays fenced until it has applied its own registration record.
 	t.Parallel()
 	n := start(t)
@@ -428,7 +426,7 @@ func TestM021_caught_up(t *testing.T) {
 	}
 }
 
-func TestM022_heartbeat_states(t *testing.T) {
+func TestHeartbeatsDriveTheBrokerStates(t *testing.T) {
 	// Heartbeats drive each broker state transition and write the expected records.
 	t.Parallel()
 	n := start(t)
@@ -476,7 +474,7 @@ func TestM022_heartbeat_states(t *testing.T) {
 	step("unfenced, leads nothing, shut down", false, true, true, true, "fenced")
 }
 
-func TestM019_second_incarnation(t *testing.T) {
+func TestSecondIncarnationIsRejectedDuringALiveSession(t *testing.T) {
 	// A new incarnation gets DUPLICATE_BROKER_REGISTRATION during a live session, unless the old one closed its
 	// connection and the directories match.
 	t.Parallel()
@@ -592,7 +590,7 @@ func TestDeadBrokerIsFencedAtOnce(t *testing.T) {
 	}
 }
 
-func TestM053_producer_id_blocks(t *testing.T) {
+func TestProducerIDBlocksNeverOverlap(t *testing.T) {
 	// Producer ID blocks start at 0, 1000 and 2000 across restarts and never overlap.
 	t.Parallel()
 	n := start(t)
@@ -608,9 +606,9 @@ func TestM053_producer_id_blocks(t *testing.T) {
 		}
 		if round == 0 {
 			n.Kill()
-			n.run(t)
+			n.Run(t)
 		} else {
-			n.restart(t)
+			n.Restart(t)
 		}
 	}
 	s := n.fakeBroker(t, 77)
@@ -621,7 +619,7 @@ func TestM053_producer_id_blocks(t *testing.T) {
 		req.BrokerID, req.BrokerEpoch = 77, s.epoch
 		got := do[*kmsg.AllocateProducerIDsResponse](s.client, 0, req)
 		if got.ErrorCode != 0 || got.ProducerIDLen != 1000 || got.ProducerIDStart%1000 != 0 ||
-			last >= 0 && got.ProducerIDStart != last+1000 {
+			(last >= 0 && got.ProducerIDStart != last+1000) {
 			t.Errorf("%+v after %d", got, last)
 		}
 		last = got.ProducerIDStart
@@ -641,7 +639,7 @@ func principalOf(kind, name string) []byte {
 	return kbin.AppendUvarint(data, 0)
 }
 
-func TestM057_envelope(t *testing.T) {
+func TestEnvelopeForwardsOnlyValidRequests(t *testing.T) {
 	// Envelope forwards a valid request, and rejects a malformed principal or address, an API that cannot be forwarded,
 	// and an unsupported or malformed inner request.
 	t.Parallel()
@@ -673,7 +671,7 @@ func TestM057_envelope(t *testing.T) {
 		req := kmsg.NewPtrEnvelopeRequest()
 		req.RequestData, req.RequestPrincipal, req.ClientHostAddress = row.data, row.principal, row.address
 		got := do[*kmsg.EnvelopeResponse](c, 0, req)
-		if got.ErrorCode != row.want || row.want != 0 && got.ResponseData != nil {
+		if got.ErrorCode != row.want || (row.want != 0 && got.ResponseData != nil) {
 			t.Errorf("%s: error %d, %d bytes; want %d", name, got.ErrorCode, len(got.ResponseData), row.want)
 		}
 		if row.want == 0 {

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestM059_auto_creation(t *testing.T) {
+func TestMetadataCreatesAMissingTopicIfAllowed(t *testing.T) {
 	// Metadata returns UNKNOWN_TOPIC_OR_PARTITION for a missing topic and, if the request allows it, creates the topic
 	// with num.partitions partitions.
 	t.Parallel()
@@ -37,7 +37,7 @@ func TestM059_auto_creation(t *testing.T) {
 	}
 }
 
-func TestM059_internal_topic_with_a_high_factor(t *testing.T) {
+func TestInternalTopicWaitsForEnoughBrokers(t *testing.T) {
 	// FindCoordinator keeps returning COORDINATOR_NOT_AVAILABLE if the replication factor of __consumer_offsets exceeds
 	// the number of brokers.
 	t.Parallel()
@@ -52,7 +52,7 @@ func TestM059_internal_topic_with_a_high_factor(t *testing.T) {
 	c.absent("__consumer_offsets")
 }
 
-func TestB038_produce_after_auto_creation(t *testing.T) {
+func TestAutoCreatedTopicIsWritable(t *testing.T) {
 	// Metadata auto-creates a writable topic unless auto.create.topics.enable=false. Produce never creates one.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -80,7 +80,7 @@ func TestB038_produce_after_auto_creation(t *testing.T) {
 	off.absent("never")
 }
 
-func TestB100_null_names_and_ids(t *testing.T) {
+func TestMetadataRejectsNullNamesAndIDsInOldVersions(t *testing.T) {
 	// Metadata v10 and v11 return INVALID_REQUEST for a null name or a topic ID. From v12 on, IDs are resolved, and an
 	// unknown ID or an entry with neither name nor ID is rejected.
 	t.Parallel()
@@ -119,7 +119,7 @@ func TestB100_null_names_and_ids(t *testing.T) {
 	}
 }
 
-func TestM058_metadata_of_one_broker(t *testing.T) {
+func TestMetadataDescribesASingleBroker(t *testing.T) {
 	// Metadata of a single node returns its address, a live controller, leaders with epochs, no offline replicas and,
 	// on request, the authorized operations.
 	t.Parallel()
@@ -137,7 +137,7 @@ func TestM058_metadata_of_one_broker(t *testing.T) {
 			got.Brokers[0].Port == 0 || got.Brokers[0].Rack != nil {
 			t.Errorf("v%d brokers: %+v", version, got.Brokers)
 		}
-		if version >= 1 && got.ControllerID != 1 || version >= 2 && deref(got.ClusterID) == "" {
+		if (version >= 1 && got.ControllerID != 1) || (version >= 2 && deref(got.ClusterID) == "") {
 			t.Errorf("v%d: controller %d, cluster %q", version, got.ControllerID, deref(got.ClusterID))
 		}
 		cluster, operations := int32(-2147483648), int32(-2147483648)
@@ -150,11 +150,11 @@ func TestM058_metadata_of_one_broker(t *testing.T) {
 		if got.AuthorizedOperations != cluster || got.Topics[0].AuthorizedOperations != operations {
 			t.Errorf("v%d: operations %d and %d", version, got.AuthorizedOperations, got.Topics[0].AuthorizedOperations)
 		}
-		if version >= 10 && got.Topics[0].TopicID != tp.id || len(got.Topics[0].Partitions) != 2 {
+		if (version >= 10 && got.Topics[0].TopicID != tp.id) || len(got.Topics[0].Partitions) != 2 {
 			t.Errorf("v%d: %+v", version, got.Topics[0])
 		}
 		for _, p := range got.Topics[0].Partitions {
-			if p.ErrorCode != 0 || p.Leader != 1 || version >= 7 && p.LeaderEpoch != 0 || len(p.Replicas) != 1 ||
+			if p.ErrorCode != 0 || p.Leader != 1 || (version >= 7 && p.LeaderEpoch != 0) || len(p.Replicas) != 1 ||
 				len(p.ISR) != 1 || len(p.OfflineReplicas) != 0 {
 				t.Errorf("v%d: %+v", version, p)
 			}
@@ -177,7 +177,7 @@ func TestMetadata_null_and_empty_topics(t *testing.T) {
 		return n, has
 	}
 	for version := int16(0); version <= 13; version++ {
-		if n, has := listed(version, []kmsg.MetadataRequestTopic{}); version == 0 && !has || version > 0 && n != 0 {
+		if n, has := listed(version, []kmsg.MetadataRequestTopic{}); (version == 0 && !has) || (version > 0 && n != 0) {
 			t.Errorf("v%d empty: %d topics", version, n)
 		}
 		if version > 0 {
@@ -188,7 +188,7 @@ func TestMetadata_null_and_empty_topics(t *testing.T) {
 	}
 }
 
-func TestB104_internal_topics_have_their_settings(t *testing.T) {
+func TestInternalTopicsHaveTheirSettings(t *testing.T) {
 	// Auto-creation gives __consumer_offsets compaction and the configured partition count, and never creates the
 	// transaction topic with default settings.
 	t.Parallel()
@@ -266,7 +266,7 @@ func TestDescribeCluster_every_version(t *testing.T) {
 	}
 }
 
-func TestM058_offline_replicas(t *testing.T) {
+func TestMetadataListsOfflineReplicas(t *testing.T) {
 	// A partition whose only replica is fenced returns LEADER_NOT_AVAILABLE, keeps its ISR and lists the replica as
 	// offline. Metadata v0 omits unavailable replicas and returns REPLICA_NOT_AVAILABLE. A leader without the listener
 	// returns LISTENER_NOT_FOUND from v6 on, and LEADER_NOT_AVAILABLE before.
@@ -280,7 +280,8 @@ func TestM058_offline_replicas(t *testing.T) {
 			req.Listeners[0].Name = "ELSEWHERE"
 		}
 		resp := do[*kmsg.BrokerRegistrationResponse](s.client, 4, req)
-		if s.epoch = resp.BrokerEpoch; resp.ErrorCode != 0 {
+		s.epoch = resp.BrokerEpoch
+		if resp.ErrorCode != 0 {
 			t.Fatalf("register: %d", resp.ErrorCode)
 		}
 		if got := s.heartbeat(1<<40, false, false); got.IsFenced {
@@ -305,7 +306,7 @@ func TestM058_offline_replicas(t *testing.T) {
 			offline := func(want ...int32) bool { return version < 5 || slices.Equal(p.OfflineReplicas, want) }
 			switch *found.Topic {
 			case "alone":
-				if p.Leader != -1 || p.ErrorCode != 5 || version >= 7 && p.LeaderEpoch != 1 || len(p.ISR) > 0 ||
+				if p.Leader != -1 || p.ErrorCode != 5 || (version >= 7 && p.LeaderEpoch != 1) || len(p.ISR) > 0 ||
 					!offline(77) {
 					t.Errorf("v%d alone: %+v", version, p)
 				}
@@ -323,7 +324,7 @@ func TestM058_offline_replicas(t *testing.T) {
 				if version >= 6 {
 					wantCode = 72
 				}
-				if p.Leader != -1 || p.ErrorCode != wantCode || version >= 7 && p.LeaderEpoch != 0 || !offline(78) {
+				if p.Leader != -1 || p.ErrorCode != wantCode || (version >= 7 && p.LeaderEpoch != 0) || !offline(78) {
 					t.Errorf("v%d elsewhere: %+v", version, p)
 				}
 			}

@@ -4,9 +4,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // elected sends ElectLeaders and returns the top-level and per-partition error codes.
@@ -23,9 +24,9 @@ func elected(c *client, kind int8, topics ...kmsg.ElectLeadersRequestTopic) (top
 	return resp.ErrorCode, codes
 }
 
-func TestM051_leaders_on_one_node(t *testing.T) {
+func TestElectionOnOneNodeIsNotNeeded(t *testing.T) {
 	// On one node, preferred and unclean elections return ELECTION_NOT_NEEDED for a named partition and omit it for a
-	// null list. Unknown partitions and election types are rejected (M-051).
+	// null list. Unknown partitions and election types are rejected.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -43,9 +44,9 @@ func TestM051_leaders_on_one_node(t *testing.T) {
 	}
 }
 
-func TestM050_assignments_on_one_node(t *testing.T) {
+func TestReassignmentOnOneNodeChangesNothing(t *testing.T) {
 	// On one node, reassignment to the current replicas is a no-op. Invalid replica lists, unknown partitions,
-	// canceling without a reassignment and, in v1, a disallowed replication factor change are rejected (part of M-050).
+	// canceling without a reassignment and, in v1, a disallowed replication factor change are rejected.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -92,9 +93,9 @@ func TestM050_assignments_on_one_node(t *testing.T) {
 	}
 }
 
-func TestM027_a_live_broker_is_unregistered(t *testing.T) {
+func TestUnregisteredLiveBrokerNeedsARestart(t *testing.T) {
 	// An unregistered live broker gets STALE_BROKER_EPOCH, reports it in /readyz, and registers again only after a
-	// restart. Unregistering an unknown broker returns BROKER_ID_NOT_REGISTERED (M-027).
+	// restart. Unregistering an unknown broker returns BROKER_ID_NOT_REGISTERED.
 	t.Parallel()
 	n := start(t, "broker.heartbeat.interval.ms=100")
 	c := n.dial(t)
@@ -107,14 +108,12 @@ func TestM027_a_live_broker_is_unregistered(t *testing.T) {
 	if resp := do[*kmsg.UnregisterBrokerResponse](c, 0, req); resp.ErrorCode != 0 {
 		t.Fatalf("unregistered: %d", resp.ErrorCode)
 	}
-	for deadline := time.Now().Add(testTimeout); !strings.Contains(n.Log(), "broker heartbeat rejected"); {
-		if time.Now().After(deadline) {
-			t.Fatalf("no heartbeat was rejected:\n%s", n.Log())
-		}
-		<-time.After(20 * time.Millisecond)
-	}
+	await(t, func() error {
+		log := n.Log()
+		return harness.Expect(strings.Contains(log, "broker heartbeat rejected"), "no heartbeat was rejected:\n%s", log)
+	})
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	if brokers := do[*kmsg.MetadataResponse](n.dial(t), 12, kmsg.NewPtrMetadataRequest()).Brokers; len(brokers) != 1 {
 		t.Errorf("after the next start: %+v", brokers)
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 func topicACL(topic string) kmsg.CreateACLsRequestCreation {
@@ -16,9 +18,9 @@ func topicACL(topic string) kmsg.CreateACLsRequestCreation {
 	return one
 }
 
-func TestM054_acls_without_an_authorizer(t *testing.T) {
+func TestACLAPIsAreDisabledWithoutAnAuthorizer(t *testing.T) {
 	// Without an authorizer, the ACL APIs return SECURITY_DISABLED with Kafka's message on both listeners. An UNKNOWN
-	// element in a filter or ACL closes the connection (M-054).
+	// element in a filter or ACL closes the connection.
 	t.Parallel()
 	n := start(t)
 	for name, dial := range map[string]func() *client{
@@ -56,9 +58,9 @@ func TestM054_acls_without_an_authorizer(t *testing.T) {
 	}
 }
 
-func TestM054_scram_over_the_wire(t *testing.T) {
+func TestScramCredentialsSurviveARestart(t *testing.T) {
 	// SCRAM credentials can be set and described on both listeners and survive a restart. Responses have one result per
-	// user and no salts or keys (M-054).
+	// user and no salts or keys.
 	t.Parallel()
 	n := start(t)
 	c, controller := n.dial(t), n.controller(t)
@@ -111,12 +113,10 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 	const want = "a:0/1-4096/2-8192 b:0/2-16384 "
 	check := func(when string) {
 		t.Helper()
-		for deadline := time.Now().Add(testTimeout); describe(c) != want; {
-			if time.Now().After(deadline) {
-				t.Fatalf("%s: the broker shows %s", when, describe(c))
-			}
-			<-time.After(10 * time.Millisecond)
-		}
+		await(t, func() error {
+			got := describe(c)
+			return harness.Expect(got == want, "%s: the broker shows %s, want %s", when, got, want)
+		})
 		if got := describe(controller); got != want {
 			t.Errorf("%s: the controller shows %s", when, got)
 		}
@@ -126,7 +126,7 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 	}
 	check("set")
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	c, controller = n.dial(t), n.controller(t)
 	check("after a kill")
 	if got := alter(c, nil, kmsg.AlterUserSCRAMCredentialsRequestDeletion{Name: "b", Mechanism: 2}); got != "b:0 " {
@@ -134,9 +134,9 @@ func TestM054_scram_over_the_wire(t *testing.T) {
 	}
 }
 
-func TestM054_tokens_over_a_plain_listener(t *testing.T) {
+func TestTokenRequestsAreRejectedOnAPlainListener(t *testing.T) {
 	// On PLAINTEXT listeners, every delegation token request returns DELEGATION_TOKEN_REQUEST_NOT_ALLOWED, with or
-	// without a secret key, and reports owner and requester as Kafka does (M-054).
+	// without a secret key, and reports owner and requester as Kafka does.
 	t.Parallel()
 	n := start(t, "delegation.token.secret.key=secret")
 	for name, c := range map[string]*client{"broker": n.dial(t), "controller": n.controller(t)} {
@@ -200,7 +200,7 @@ func TestMutationQuotaOverTheWire(t *testing.T) {
 		"broker": func() *client { return n.dial(t) }, "controller": func() *client { return n.controller(t) },
 	} {
 		slow := dial()
-		slow.id = "slow-" + name
+		slow.conn.ClientID = "slow-" + name
 		// The token bucket holds at most 22, so this exceeds it by at least three.
 		if code, _ := create(slow, 7, "q-"+name, 25); code != 0 {
 			t.Errorf("%s: from a full bucket: %d", name, code)

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestM045_create_topics(t *testing.T) {
+func TestInvalidTopicsFailIndependently(t *testing.T) {
 	// CreateTopics fails each invalid topic independently, and lists topics rejected by the initial checks last.
 	// ValidateOnly creates nothing.
 	t.Parallel()
@@ -90,7 +90,7 @@ func TestM045_create_topics(t *testing.T) {
 	c.absent(base + "-tried")
 }
 
-func TestM045_created_topics_show_their_settings(t *testing.T) {
+func TestCreatedTopicsShowTheirSettings(t *testing.T) {
 	// CreateTopics returns the partition count, replication factor and sorted configs from v5 on, and the topic ID from
 	// v7 on.
 	t.Parallel()
@@ -128,7 +128,7 @@ func TestM045_created_topics_show_their_settings(t *testing.T) {
 	}
 }
 
-func TestB036_factor_and_partitions(t *testing.T) {
+func TestReplicationFactorAndPartitionCountAreValidated(t *testing.T) {
 	// On one broker, replication factors 2 and 0 and a partition count of 0 are rejected, and -1 selects the default.
 	// validate_only gives the same results.
 	t.Parallel()
@@ -151,7 +151,7 @@ func TestB036_factor_and_partitions(t *testing.T) {
 	}
 }
 
-func TestB102_existing_and_odd_topics(t *testing.T) {
+func TestExistingTopicsAndInvalidAssignmentsAreRejected(t *testing.T) {
 	// CreateTopics rejects an existing or duplicate name, an assignment combined with counts, a duplicate replica, and
 	// a gap in partition numbers.
 	t.Parallel()
@@ -159,7 +159,7 @@ func TestB102_existing_and_odd_topics(t *testing.T) {
 	name := c.topic(1).name
 	for version := int16(2); version <= 7; version++ {
 		resp := do[*kmsg.CreateTopicsResponse](c, version, createRequest(false, topicSpec{name: name})).Topics[0]
-		if resp.ErrorCode != 36 || deref(resp.ErrorMessage) == "" || resp.NumPartitions != -1 && version >= 5 {
+		if resp.ErrorCode != 36 || deref(resp.ErrorMessage) == "" || (resp.NumPartitions != -1 && version >= 5) {
 			t.Errorf("v%d: %+v", version, resp)
 		}
 	}
@@ -194,7 +194,7 @@ func TestB102_existing_and_odd_topics(t *testing.T) {
 	c.absent(base + "twice")
 }
 
-func TestM047_many_partitions(t *testing.T) {
+func TestTooManyPartitionsAreRejected(t *testing.T) {
 	// A request for more than 10000 partitions or metadata records fails with POLICY_VIOLATION.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -233,7 +233,7 @@ func (c *client) grow(version int16, validateOnly bool, name string, count int32
 	return do[*kmsg.CreatePartitionsResponse](c, version, req).Topics[0].ErrorCode
 }
 
-func TestM048_create_partitions(t *testing.T) {
+func TestCreatePartitionsIsValidated(t *testing.T) {
 	// CreatePartitions rejects an unknown or duplicate topic, a count that does not increase, and an assignment of the
 	// wrong size or with an unknown broker. validate_only changes nothing.
 	t.Parallel()
@@ -280,7 +280,7 @@ func TestM048_create_partitions(t *testing.T) {
 	}
 }
 
-func TestM048_delete_topics(t *testing.T) {
+func TestTopicsAreDeletedByNameAndID(t *testing.T) {
 	// DeleteTopics works by name and by ID. It rejects unknown topics, entries with neither or both, and topics listed
 	// twice in either form.
 	t.Parallel()
@@ -350,7 +350,7 @@ func TestM048_delete_topics(t *testing.T) {
 	}
 }
 
-func TestB097_deletion_completes_waiting_requests(t *testing.T) {
+func TestDeletionCompletesWaitingRequests(t *testing.T) {
 	// Deleting a topic completes its waiting fetches and frees the name immediately. Of two deletions, exactly one
 	// succeeds.
 	t.Parallel()
@@ -393,7 +393,7 @@ func TestB097_deletion_completes_waiting_requests(t *testing.T) {
 	}
 	fetched := waiting.only(waiting.response(12, req, correlation).(*kmsg.FetchResponse))
 	if took := time.Since(begun); took > 10*time.Second ||
-		fetched.ErrorCode != 3 && fetched.ErrorCode != 6 && fetched.ErrorCode != 100 {
+		(fetched.ErrorCode != 3 && fetched.ErrorCode != 6 && fetched.ErrorCode != 100) {
 		t.Errorf("the fetch: error %d after %s", fetched.ErrorCode, took)
 	}
 	producers.Wait()

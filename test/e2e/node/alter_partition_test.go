@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestE066_alter_partition_is_checked(t *testing.T) {
+func TestAlterPartitionIsChecked(t *testing.T) {
 	// AlterPartition rejects a stale or future leader or partition epoch, a sender that is not the leader, an ISR
 	// without the leader or with a fenced broker, and a stale broker epoch. An unchanged ISR succeeds without an epoch
 	// bump.

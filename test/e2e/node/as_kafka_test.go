@@ -51,7 +51,7 @@ func TestTrailingRequestBytes(t *testing.T) {
 	} {
 		version := min(req.MaxVersion(), 9)
 		c.write(sized4(append(layOut(version, req), 1, 2, 3)))
-		if _, err := c.frame(); err != nil {
+		if _, err := c.conn.ReadFrame(); err != nil {
 			t.Errorf("%s: %v", kmsg.NameForKey(req.Key()), err)
 		}
 	}
@@ -105,7 +105,7 @@ func TestClientIDOfNegativeLength(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	c.write([]byte{0, 0, 0, 10, 0, 18, 0, 0, 0, 0, 0, 1, 0xff, 0xf0})
-	if _, err := c.frame(); err != nil {
+	if _, err := c.conn.ReadFrame(); err != nil {
 		t.Error(err)
 	}
 }

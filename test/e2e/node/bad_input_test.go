@@ -52,9 +52,9 @@ func (n *node) sockets(t testing.TB) int {
 // framed adds the length prefix.
 func framed(b []byte) []byte { return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...) }
 
-// TestB015_oversized_length_fields: small requests that declare huge arrays, strings or tags close their connections
+// Small requests that declare huge arrays, strings or tags close their connections
 // without allocating that memory or affecting other clients.
-func TestB015_oversized_length_fields(t *testing.T) {
+func TestOversizedLengthFieldsCloseOnlyTheirConnection(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	noTimeRoll := n.dial(t)
@@ -94,11 +94,11 @@ func TestB015_oversized_length_fields(t *testing.T) {
 				clients = append(clients, c)
 			}
 			for _, c := range clients {
-				if tcp, ok := c.conn.(*net.TCPConn); ok {
+				if tcp, ok := c.conn.Conn.(*net.TCPConn); ok {
 					_ = tcp.CloseWrite() // end an incomplete frame
 				}
 				_ = c.conn.SetReadDeadline(time.Now().Add(testTimeout))
-				if got, err := c.frame(); err == nil {
+				if got, err := c.conn.ReadFrame(); err == nil {
 					t.Fatalf("answered with %x", got)
 				} else if os.IsTimeout(err) {
 					t.Fatal("neither answered nor closed")
@@ -113,9 +113,9 @@ func TestB015_oversized_length_fields(t *testing.T) {
 	noTimeRoll.mustProduce(tp, 0, exampleA())
 }
 
-// TestS019_gzip_bomb: a small gzip batch that declares a 2 GiB record and expands to 200 MB is rejected quickly, with
+// A small gzip batch that declares a 2 GiB record and expands to 200 MB is rejected quickly, with
 // bounded memory.
-func TestS019_gzip_bomb(t *testing.T) {
+func TestGzipBombIsRejectedQuickly(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -162,7 +162,7 @@ func TestHalf_a_request(t *testing.T) {
 	for _, part := range []int{3, 8, 20, len(whole) / 2, len(whole) - 1} {
 		cut := n.dial(t)
 		cut.write(whole[:part])
-		_ = cut.conn.(*net.TCPConn).CloseWrite()
+		_ = cut.conn.Conn.(*net.TCPConn).CloseWrite()
 		cut.closed()
 	}
 	if end := c.end(tp); end != 0 {
@@ -170,9 +170,9 @@ func TestHalf_a_request(t *testing.T) {
 	}
 }
 
-// TestB058_broken_clients: connections that are reset or half-closed during a long poll, or idle in mid-frame, are
+// Connections that are reset or half-closed during a long poll, or idle in mid-frame, are
 // released promptly along with their requests.
-func TestB058_broken_clients(t *testing.T) {
+func TestBrokenConnectionsAreReleased(t *testing.T) {
 	t.Parallel()
 	n := start(t, "connections.max.idle.ms=2000")
 	c := n.dial(t)
@@ -189,17 +189,17 @@ func TestB058_broken_clients(t *testing.T) {
 		req.MaxWaitMillis = 30000
 		broken.send(12, req)
 		if i%3 == 0 {
-			_ = broken.conn.(*net.TCPConn).SetLinger(0) // a reset
+			_ = broken.conn.Conn.(*net.TCPConn).SetLinger(0) // a reset
 			broken.conn.Close()
 			continue
 		}
-		_ = broken.conn.(*net.TCPConn).CloseWrite()
+		_ = broken.conn.Conn.(*net.TCPConn).CloseWrite()
 		halves = append(halves, broken)
 	}
 	deadline := time.Now().Add(testTimeout / 2)
 	for _, half := range halves {
 		_ = half.conn.SetReadDeadline(deadline)
-		if _, err := half.frame(); os.IsTimeout(err) {
+		if _, err := half.conn.ReadFrame(); os.IsTimeout(err) {
 			t.Fatal("a half closed connection is neither answered nor closed")
 		}
 	}
@@ -211,9 +211,9 @@ func TestB058_broken_clients(t *testing.T) {
 	}
 }
 
-// TestB060_every_version_works: every advertised API version returns a fully decodable response to a default request,
+// Every advertised API version returns a fully decodable response to a default request,
 // except Produce v0 to v2.
-func TestB060_every_version_works(t *testing.T) {
+func TestEveryVersionWorks(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -301,7 +301,7 @@ func TestRandom_requests(t *testing.T) {
 			continue
 		}
 		_ = conn.conn.SetReadDeadline(time.Now().Add(3 * time.Second))
-		if _, err := conn.frame(); err != nil {
+		if _, err := conn.conn.ReadFrame(); err != nil {
 			conn.conn.Close()
 			conn = nil
 		}

@@ -2,10 +2,8 @@ package node
 
 import (
 	"bytes"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"strings"
 	"sync/atomic"
@@ -14,38 +12,29 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
 )
 
-// client sends raw requests over one connection.
+// client is a raw connection whose methods fail the test on an error.
 type client struct {
 	t    testing.TB
-	conn net.Conn
-	id   string
-	next int32
+	conn *harness.Conn
 }
 
 func (n *node) dial(t testing.TB) *client {
 	t.Helper()
-	conn, err := net.DialTimeout("tcp", n.addr, testTimeout)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(testTimeout))
-	return &client{t: t, conn: conn, id: "node-test"}
+	return &client{t: t, conn: harness.MustDial(t, n.Addr, "node-test", testTimeout)}
 }
 
 // send writes a request and returns its correlation id.
 func (c *client) send(version int16, req kmsg.Request) int32 {
 	c.t.Helper()
 	req.SetVersion(version)
-	c.next++
-	c.write(wire.AppendFrame(nil, func(b []byte) []byte {
-		b = wire.AppendRequestHeader(b, req.Key(), version, c.next, &c.id, req.IsFlexible())
-		return req.AppendTo(b)
-	}))
-	return c.next
+	correlation, err := c.conn.Send(req)
+	if err != nil {
+		c.t.Fatalf("write: %v", err)
+	}
+	return correlation
 }
 
 func (c *client) write(b []byte) {
@@ -55,25 +44,10 @@ func (c *client) write(b []byte) {
 	}
 }
 
-// frame reads one response frame.
-func (c *client) frame() ([]byte, error) {
-	var size [4]byte
-	if _, err := io.ReadFull(c.conn, size[:]); err != nil {
-		return nil, err
-	}
-	n := binary.BigEndian.Uint32(size[:])
-	if n > 1<<28 {
-		return nil, fmt.Errorf("an answer of %d bytes", n)
-	}
-	b := make([]byte, n)
-	_, err := io.ReadFull(c.conn, b)
-	return b, err
-}
-
 // response reads the response to a sent request and verifies that it re-encodes to the same bytes.
 func (c *client) response(version int16, req kmsg.Request, correlation int32) kmsg.Response {
 	c.t.Helper()
-	frame, err := c.frame()
+	frame, err := c.conn.ReadFrame()
 	if err != nil {
 		c.t.Fatalf("%s v%d: no response: %v", kmsg.NameForKey(req.Key()), version, err)
 	}
@@ -83,17 +57,10 @@ func (c *client) response(version int16, req kmsg.Request, correlation int32) km
 func (c *client) decode(version int16, req kmsg.Request, correlation int32, frame []byte) kmsg.Response {
 	c.t.Helper()
 	name := fmt.Sprintf("%s v%d", kmsg.NameForKey(req.Key()), version)
-	got, body, err := wire.DecodeResponseHeader(frame, req.Key(), req.IsFlexible())
+	req.SetVersion(version)
+	resp, body, err := harness.DecodeResponse(req, correlation, frame)
 	if err != nil {
-		c.t.Fatalf("%s: header: %v", name, err)
-	}
-	if got != correlation {
-		c.t.Fatalf("%s: answer to %d, want to %d", name, got, correlation)
-	}
-	resp := req.ResponseKind()
-	resp.SetVersion(version)
-	if err := resp.ReadFrom(body); err != nil {
-		c.t.Fatalf("%s: %v in %x", name, err, body)
+		c.t.Fatalf("%s: %v", name, err)
 	}
 	if again := resp.AppendTo(nil); !bytes.Equal(again, body) {
 		c.t.Fatalf("%s: the response has bytes that its version has not:\n got %x\nwant %x", name, body, again)
@@ -113,7 +80,7 @@ func (c *client) closed() {
 	_ = c.conn.SetReadDeadline(time.Now().Add(testTimeout))
 	n, err := c.conn.Read(make([]byte, 1))
 	var timeout net.Error
-	if n != 0 || err == nil || errors.As(err, &timeout) && timeout.Timeout() {
+	if n != 0 || err == nil || (errors.As(err, &timeout) && timeout.Timeout()) {
 		c.t.Fatalf("want the connection closed, got %d bytes, %v", n, err)
 	}
 }
@@ -165,22 +132,16 @@ func (c *client) createTopic(name string, partitions int, settings ...string) to
 // topic of that name is ignored.
 func (c *client) led(tp topic, partitions int) {
 	c.t.Helper()
-	var last kmsg.MetadataResponseTopic
-	for deadline := time.Now().Add(testTimeout); ; {
-		last = c.metadata(tp)
+	await(c.t, func() error {
+		last := c.metadata(tp)
 		ready := last.ErrorCode == 0 && len(last.Partitions) == partitions &&
 			(tp.id == [16]byte{} || last.TopicID == tp.id)
 		for i := 0; ready && i < partitions; i++ {
 			p := last.Partitions[i]
 			ready = p.ErrorCode == 0 && p.Leader >= 0 && c.offset(4, tp, p.Partition, -1, p.LeaderEpoch).ErrorCode == 0
 		}
-		if ready {
-			return
-		}
-		if time.Now().After(deadline) {
-			c.t.Fatalf("%s is not led: %+v", tp.name, last)
-		}
-	}
+		return harness.Expect(ready, "%s is not led: %+v", tp.name, last)
+	})
 }
 
 func (c *client) metadata(tp topic) kmsg.MetadataResponseTopic {
@@ -295,7 +256,7 @@ func fetchRequest(positions ...position) *kmsg.FetchRequest {
 func (c *client) fetchAll(version int16, req *kmsg.FetchRequest) *kmsg.FetchResponse {
 	c.t.Helper()
 	correlation := c.send(version, req)
-	frame, err := c.frame()
+	frame, err := c.conn.ReadFrame()
 	if err != nil {
 		c.t.Fatalf("Fetch v%d: no response: %v", version, err)
 	}

@@ -1,12 +1,14 @@
 package node
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // Compaction keeps only each key's last value in the inactive segments of a compacted topic, and leaves other topics
@@ -30,20 +32,16 @@ func TestCompaction(t *testing.T) {
 	if code := c.alter(kmsg.ConfigResourceTypeBroker, "", set("log.cleaner.threads", "1")); code != 0 {
 		t.Fatalf("error %d", code)
 	}
-	deadline := time.Now().Add(testTimeout)
-	for {
+	harness.Eventually(t, testTimeout, 10*time.Millisecond, func() error {
 		left := c.all(compacted)
-		if len(left) <= 2 {
-			if last := left[len(left)-1]; last.LastOffset() != 9 {
-				t.Errorf("the last offset is %d", last.LastOffset())
-			}
-			break
+		if len(left) > 2 {
+			return fmt.Errorf("%d batches are left, want at most 2", len(left))
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%d batches are left", len(left))
+		if last := left[len(left)-1]; last.LastOffset() != 9 {
+			t.Errorf("the last offset is %d", last.LastOffset())
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
+		return nil
+	})
 	if got := len(c.all(kept)); got != 10 {
 		t.Errorf("%d batches of a topic that is not compacted", got)
 	}

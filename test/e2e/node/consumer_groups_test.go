@@ -44,7 +44,7 @@ func (c *client) joinConsumer(group, member string, tp topic) int32 {
 	return joined.MemberEpoch
 }
 
-func TestC001_consumer_protocol_off(t *testing.T) {
+func TestConsumerProtocolIsUnsupportedWhenOff(t *testing.T) {
 	// With group.version 0, ConsumerGroupHeartbeat and ConsumerGroupDescribe return UNSUPPORTED_VERSION.
 	t.Parallel()
 	n := start(t)
@@ -67,9 +67,9 @@ func TestC001_consumer_protocol_off(t *testing.T) {
 	}
 }
 
-func TestC002_C003_C004_malformed_heartbeats(t *testing.T) {
+func TestMalformedHeartbeatsAreRejected(t *testing.T) {
 	// Malformed heartbeats return INVALID_REQUEST with a message, no member ID and epoch 0. An empty member ID is
-	// generated in v0 and rejected in v1 (C-003). An unknown assignor returns UNSUPPORTED_ASSIGNOR (C-004).
+	// generated in v0 and rejected in v1. An unknown assignor returns UNSUPPORTED_ASSIGNOR.
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp, group := c.topic(1), c.groupID()
@@ -108,7 +108,7 @@ func TestC002_C003_C004_malformed_heartbeats(t *testing.T) {
 	}
 }
 
-func TestC027_offset_fetch_of_members(t *testing.T) {
+func TestOffsetFetchValidatesTheMember(t *testing.T) {
 	// OffsetFetch v9 returns STALE_MEMBER_EPOCH for a wrong member epoch and UNKNOWN_MEMBER_ID for an unknown member,
 	// and succeeds without a member ID.
 	t.Parallel()
@@ -134,7 +134,7 @@ func TestC027_offset_fetch_of_members(t *testing.T) {
 	}
 }
 
-func TestC031_describe_of_a_mixed_group(t *testing.T) {
+func TestDescribeReportsTheProtocolOfEachMember(t *testing.T) {
 	// ConsumerGroupDescribe reports each member's protocol from v1 on. DescribeGroups reports a mixed group as Dead,
 	// with GROUP_ID_NOT_FOUND from v6 on.
 	t.Parallel()
@@ -171,7 +171,7 @@ func TestC031_describe_of_a_mixed_group(t *testing.T) {
 	}
 }
 
-func TestC032_coordinator_moves(t *testing.T) {
+func TestReconciliationContinuesOnANewCoordinator(t *testing.T) {
 	// If the coordinator is killed during a revocation, the new one restores the member epochs and states, and
 	// reconciliation continues.
 	t.Parallel()
@@ -278,7 +278,7 @@ func TestC032_coordinator_moves(t *testing.T) {
 	}
 }
 
-func TestG037_G039_consumer_groups_among_others(t *testing.T) {
+func TestClassicAPIsReportAConsumerGroupAsDead(t *testing.T) {
 	// DescribeGroups reports a consumer group as Dead, with GROUP_ID_NOT_FOUND from v6 on. ListGroups lists it in every
 	// version and filters it by state and type.
 	t.Parallel()
@@ -299,7 +299,7 @@ func TestG037_G039_consumer_groups_among_others(t *testing.T) {
 		{5, nil, []string{"Consumer"}, true}, {5, nil, []string{"classic"}, false}, {5, nil, []string{"odd"}, false},
 	} {
 		if listed, ok := c.listedGroup(f.version, group, f.states, f.types); ok != f.want ||
-			ok && (listed.ProtocolType != "consumer" || f.version == 5 && listed.GroupType != "consumer") {
+			(ok && (listed.ProtocolType != "consumer" || (f.version == 5 && listed.GroupType != "consumer"))) {
 			t.Errorf("%+v: %+v, %t", f, listed, ok)
 		}
 	}

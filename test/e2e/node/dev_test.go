@@ -19,7 +19,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/test/harness"
-	"github.com/stelelog/stele/test/harness/reference"
 )
 
 // devCluster is a `stele dev` process and its output.
@@ -38,7 +37,8 @@ func startDev(t *testing.T, dir string, port int, settings ...string) *devCluste
 	}
 	d := &devCluster{t: t, cmd: exec.Command(harness.MustBinary(t), args...), lines: make(chan string, 1000)}
 	var err error
-	if d.in, err = d.cmd.StdinPipe(); err != nil {
+	d.in, err = d.cmd.StdinPipe()
+	if err != nil {
 		t.Fatal(err)
 	}
 	out, err := d.cmd.StdoutPipe()
@@ -91,7 +91,7 @@ func freePorts(t *testing.T) int {
 	defer takingPorts.Unlock()
 	first := 0
 	for inARow := 0; inARow < 22; inARow++ {
-		port, err := reference.FreePort()
+		port, err := harness.ReservePort()
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -165,7 +165,7 @@ func TestDevelopersCluster(t *testing.T) {
 	}
 }
 
-func TestB052_coordinators_through_a_rolling_restart(t *testing.T) {
+func TestGroupsJoinDuringARollingRestart(t *testing.T) {
 	// On a new three-node cluster and during a rolling restart, fifty groups can join promptly at the broker that
 	// FindCoordinator returns.
 	t.Parallel()

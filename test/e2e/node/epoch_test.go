@@ -27,8 +27,8 @@ func writeHistory(t testing.TB, n *node, names ...string) map[string]history {
 	}
 	for i, size := range []int{10, 5, 5} {
 		if i > 0 {
-			n.restart(t)
-			n.restart(t) // create an epoch without records
+			n.Restart(t)
+			n.Restart(t) // create an epoch without records
 			c = n.dial(t)
 		}
 		for _, name := range names {
@@ -49,9 +49,9 @@ func writeHistory(t testing.TB, n *node, names ...string) map[string]history {
 	return made
 }
 
-// TestE001_new_topic: a new topic has leader epoch 0; epoch 0 ends at 0, and at 10 after ten
+// A new topic has leader epoch 0; epoch 0 ends at 0, and at 10 after ten
 // records.
-func TestE001_new_topic(t *testing.T) {
+func TestNewTopicHasLeaderEpochZero(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -79,8 +79,8 @@ func histories(t *testing.T) (*client, map[string]history) {
 	}
 	past.once.Do(func() {
 		past.failed = true
-		n := &node{dir: filepath.Join(sharedDir, "history")}
-		n.run(t)
+		n := newNode(filepath.Join(sharedDir, "history"))
+		n.Run(t)
 		past.n = n
 		past.made = writeHistory(t, n, "plain", "deleted-5", "deleted-22", "deleted-24", "deleted-92", "deleted-all",
 			"session", "session-epoch")
@@ -92,9 +92,9 @@ func histories(t *testing.T) (*client, map[string]history) {
 	return past.n.dial(t), past.made
 }
 
-// TestE002_each_epoch_ends_where_the_next_begins: with epochs a, b and c from 0, 10 and 15, each ends where the next
+// With epochs a, b and c from 0, 10 and 15, each ends where the next
 // begins, and c at 20.
-func TestE002_each_epoch_ends_where_the_next_begins(t *testing.T) {
+func TestEachEpochEndsWhereTheNextBegins(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -103,16 +103,16 @@ func TestE002_each_epoch_ends_where_the_next_begins(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, h.c, epochEnd{0, h.c, 20})
 }
 
-// TestE003_epoch_never_used: an epoch without records has the end offset of the preceding epoch.
-func TestE003_epoch_never_used(t *testing.T) {
+// An epoch without records has the end offset of the preceding epoch.
+func TestUnusedEpochEndsWhereThePreviousOneDoes(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
 	c.wantEpochEnd(h.topic, h.c, h.a+1, epochEnd{0, h.a, 10})
 }
 
-// TestE004_epoch_unknown: a future or undefined epoch returns (-1, -1) without an error.
-func TestE004_epoch_unknown(t *testing.T) {
+// A future or undefined epoch returns (-1, -1) without an error.
+func TestUnknownEpochHasNoEndOffset(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -120,8 +120,8 @@ func TestE004_epoch_unknown(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, -1, epochEnd{0, -1, -1})
 }
 
-// TestE005_after_DeleteRecords: after DeleteRecords, an epoch entirely below the log start offset ends at that offset.
-func TestE005_after_DeleteRecords(t *testing.T) {
+// After DeleteRecords, an epoch entirely below the log start offset ends at that offset.
+func TestDeletedEpochEndsAtTheLogStart(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["deleted-5"]
@@ -133,9 +133,9 @@ func TestE005_after_DeleteRecords(t *testing.T) {
 	c.wantEpochEnd(h.topic, h.c, h.b, epochEnd{0, h.b, 15})
 }
 
-// TestE006_current_epoch_is_checked: an older current leader epoch, including -2, returns FENCED_LEADER_EPOCH, a newer
+// An older current leader epoch, including -2, returns FENCED_LEADER_EPOCH, a newer
 // one returns UNKNOWN_LEADER_EPOCH, and -1 skips the check.
-func TestE006_current_epoch_is_checked(t *testing.T) {
+func TestCurrentEpochIsChecked(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -145,9 +145,9 @@ func TestE006_current_epoch_is_checked(t *testing.T) {
 	c.wantEpochEnd(h.topic, -2, h.a, epochEnd{74, -1, -1})
 }
 
-// TestE010_versions: OffsetForLeaderEpoch v2, which has no replica ID, gives the same results as v4; v1 closes the
+// OffsetForLeaderEpoch v2, which has no replica ID, gives the same results as v4; v1 closes the
 // connection.
-func TestE010_versions(t *testing.T) {
+func TestOffsetForLeaderEpochAgreesAcrossVersions(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -160,9 +160,9 @@ func TestE010_versions(t *testing.T) {
 	c.closed()
 }
 
-// TestE007_unknown_topic_partition_id: OffsetForLeaderEpoch and Fetch v12 return UNKNOWN_TOPIC_OR_PARTITION for an
+// OffsetForLeaderEpoch and Fetch v12 return UNKNOWN_TOPIC_OR_PARTITION for an
 // unknown partition, and Fetch v13 returns UNKNOWN_TOPIC_ID for an unknown topic ID.
-func TestE007_unknown_topic_partition_id(t *testing.T) {
+func TestUnknownTopicsPartitionsAndIDsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -192,7 +192,7 @@ func checkpointOf(h history) string {
 	return fmt.Sprintf("0\n3\n%d 0\n%d 10\n%d 15\n", h.a, h.b, h.c)
 }
 
-// wantEnds verifies the epoch end offsets of E-002 under the current leader epoch.
+// wantEnds verifies the epoch end offsets of h under the current leader epoch.
 func (c *client) wantEnds(h history) {
 	c.t.Helper()
 	now := c.leaderEpoch(h.topic)
@@ -201,47 +201,47 @@ func (c *client) wantEnds(h history) {
 	c.wantEpochEnd(h.topic, now, h.c, epochEnd{0, h.c, 20})
 }
 
-// TestE011_checkpoint_lost: a deleted leader epoch checkpoint is rebuilt at startup with the same end offsets.
-func TestE011_checkpoint_lost(t *testing.T) {
+// A deleted leader epoch checkpoint is rebuilt at startup with the same end offsets.
+func TestLostEpochCheckpointIsRebuilt(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	h := writeHistory(t, n, "lost")["lost"]
-	n.stop(t)
+	n.Shutdown(t)
 	if got, want := string(n.read(t, n.path("lost", "leader-epoch-checkpoint"))), checkpointOf(h); got != want {
 		t.Errorf("checkpoint: %q, want %q", got, want)
 	}
 	if err := os.Remove(n.path("lost", "leader-epoch-checkpoint")); err != nil {
 		t.Fatal(err)
 	}
-	n.run(t)
+	n.Run(t)
 	n.dial(t).wantEnds(h)
 }
 
-// TestE012_checkpoint_damaged: a leader epoch checkpoint with a wrong entry count is set aside and rebuilt with the
+// A leader epoch checkpoint with a wrong entry count is set aside and rebuilt with the
 // same end offsets.
-func TestE012_checkpoint_damaged(t *testing.T) {
+func TestDamagedEpochCheckpointIsRebuilt(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	h := writeHistory(t, n, "damaged")["damaged"]
-	n.stop(t)
+	n.Shutdown(t)
 	damaged := strings.Replace(checkpointOf(h), "\n3\n", "\n5\n", 1)
 	if err := os.WriteFile(n.path("damaged", "leader-epoch-checkpoint"), []byte(damaged), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	n.run(t)
+	n.Run(t)
 	n.dial(t).wantEnds(h)
 	if kept, _ := filepath.Glob(n.path("damaged", "*.corrupt-*")); len(kept) != 1 {
 		t.Errorf("the damaged checkpoint was not set aside: %v", kept)
 	}
 }
 
-// TestE013_killed: epoch end offsets survive kill -9, and the leader epoch is bumped.
-func TestE013_killed(t *testing.T) {
+// Epoch end offsets survive kill -9, and the leader epoch is bumped.
+func TestEpochEndOffsetsSurviveAKill(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	h := writeHistory(t, n, "killed")["killed"]
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	c := n.dial(t)
 	c.wantEnds(h)
 	if now := c.leaderEpoch(h.topic); now <= h.c {
@@ -249,18 +249,18 @@ func TestE013_killed(t *testing.T) {
 	}
 }
 
-// E-014: after two restarts without writes, the first empty epoch resolves to the last record's
+// After two restarts without writes, the first empty epoch resolves to the last record's
 // epoch and the current one to itself, both ending at 20. ListOffsets for the latest offset returns the leader's epoch,
-// not the last batch's (E-033).
-func TestE014_E033_epochs_without_data(t *testing.T) {
+// not the last batch's.
+func TestEpochsWithoutDataEndAtTheLogEnd(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	h := writeHistory(t, n, "quiet")["quiet"]
-	n.restart(t)
+	n.Restart(t)
 	c := n.dial(t)
 	d := c.leaderEpoch(h.topic)
 	c.wantOffset(h.topic, -1, found{20, -1, d})
-	n.restart(t)
+	n.Restart(t)
 	c = n.dial(t)
 	f := c.leaderEpoch(h.topic)
 	if d <= h.c || f <= d {
@@ -270,9 +270,9 @@ func TestE014_E033_epochs_without_data(t *testing.T) {
 	c.wantEpochEnd(h.topic, f, f, epochEnd{0, f, 20})
 }
 
-// TestE017_killed_and_back: after kill -9 and a restart within the session timeout, the leader epoch is
+// After kill -9 and a restart within the session timeout, the leader epoch is
 // above the old one before the first produce is accepted.
-func TestE017_killed_and_back(t *testing.T) {
+func TestLeaderEpochRisesAfterAKill(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -280,7 +280,7 @@ func TestE017_killed_and_back(t *testing.T) {
 	old := c.leaderEpoch(tp)
 	c.mustProduce(tp, 0, plain(1, stamp))
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	for {
 		p := c.produce(9, tp, 0, plain(1, stamp))
@@ -299,9 +299,9 @@ func TestE017_killed_and_back(t *testing.T) {
 	}
 }
 
-// TestE019_batches_carry_their_epoch: batches carry the epoch in which they were appended, whatever the producer put
+// Batches carry the epoch in which they were appended, whatever the producer put
 // there.
-func TestE019_batches_carry_their_epoch(t *testing.T) {
+func TestBatchesCarryTheirEpoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -322,9 +322,9 @@ func TestE019_batches_carry_their_epoch(t *testing.T) {
 	}
 }
 
-// TestE020_fenced_names_the_leader: from Fetch v16 on, FENCED_LEADER_EPOCH includes the current leader, its epoch and
+// From Fetch v16 on, FENCED_LEADER_EPOCH includes the current leader, its epoch and
 // its address. UNKNOWN_LEADER_EPOCH never does.
-func TestE020_fenced_names_the_leader(t *testing.T) {
+func TestFencedResponseNamesTheLeader(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -354,9 +354,9 @@ func TestE020_fenced_names_the_leader(t *testing.T) {
 	}
 }
 
-// TestE032_special_offsets: ListOffsets returns the leader's epoch for the latest offset, the first epoch for the
+// ListOffsets returns the leader's epoch for the latest offset, the first epoch for the
 // earliest, and no tiered offset.
-func TestE032_special_offsets(t *testing.T) {
+func TestSpecialOffsetsCarryTheirEpochs(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -367,9 +367,9 @@ func TestE032_special_offsets(t *testing.T) {
 	c.wantOffset(h.topic, -6, found{-1, -1, -1})
 }
 
-// TestE034_offsets_by_time: a timestamp lookup returns the matching record's epoch, and nothing for a time after the
+// A timestamp lookup returns the matching record's epoch, and nothing for a time after the
 // last record.
-func TestE034_offsets_by_time(t *testing.T) {
+func TestLookupByTimeReturnsTheEpochOfTheRecord(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -378,9 +378,9 @@ func TestE034_offsets_by_time(t *testing.T) {
 	c.wantOffset(h.topic, 0, found{0, stamp, h.a})
 }
 
-// TestE038_ListOffsets_checks_the_epoch: ListOffsets rejects a stale or future current leader epoch in every version
+// ListOffsets rejects a stale or future current leader epoch in every version
 // that has the field.
-func TestE038_ListOffsets_checks_the_epoch(t *testing.T) {
+func TestListOffsetsChecksTheEpoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -391,16 +391,16 @@ func TestE038_ListOffsets_checks_the_epoch(t *testing.T) {
 		}{{h.c - 1, 74}, {h.c + 1, 75}, {h.c, 0}, {-1, 0}, {-2, 74}} {
 			p := c.offset(version, h.topic, 0, -1, test.epoch)
 			if p.ErrorCode != test.want ||
-				test.want != 0 && (p.Offset != -1 || p.LeaderEpoch != -1 || p.Timestamp != -1) {
+				(test.want != 0 && (p.Offset != -1 || p.LeaderEpoch != -1 || p.Timestamp != -1)) {
 				t.Errorf("v%d, epoch %d: %+v, want error %d", version, test.epoch, p, test.want)
 			}
 		}
 	}
 }
 
-// TestE040_all_deleted: after all records are deleted, the earliest and latest offsets are equal and carry the current
+// After all records are deleted, the earliest and latest offsets are equal and carry the current
 // epoch.
-func TestE040_all_deleted(t *testing.T) {
+func TestEmptiedLogHasEqualEarliestAndLatestOffsets(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["deleted-all"]
@@ -409,9 +409,9 @@ func TestE040_all_deleted(t *testing.T) {
 	c.wantOffset(h.topic, -1, found{20, -1, h.c})
 }
 
-// TestB092_end_offsets_of_epochs: OffsetForLeaderEpoch handles known, skipped, unknown and deleted epochs, and a wrong
+// OffsetForLeaderEpoch handles known, skipped, unknown and deleted epochs, and a wrong
 // current epoch.
-func TestB092_end_offsets_of_epochs(t *testing.T) {
+func TestEndOffsetsOfEpochsAreLookedUp(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]

@@ -63,7 +63,7 @@ func (d *strict) partition(version int16) {
 		preferred = d.int32()
 	}
 	records := d.bytes()
-	if code != 0 && records > 0 || preferred >= 0 && records > 0 {
+	if (code != 0 && records > 0) || (preferred >= 0 && records > 0) {
 		d.fail("error %d, preferred replica %d and %d bytes of records", code, preferred, records)
 	}
 	d.tags(partitionTags, version)

@@ -5,11 +5,13 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
-// TestE021_at_and_above_the_end: a fetch at the log end waits and returns nothing; a fetch beyond it returns
+// A fetch at the log end waits and returns nothing; a fetch beyond it returns
 // OFFSET_OUT_OF_RANGE with all offsets -1.
-func TestE021_at_and_above_the_end(t *testing.T) {
+func TestFetchWaitsAtTheEndAndIsOutOfRangeBeyondIt(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -32,8 +34,8 @@ func TestE021_at_and_above_the_end(t *testing.T) {
 	}
 }
 
-// TestE022_below_the_log_start: after DeleteRecords(12) offset 11 is out of range and 12 has records.
-func TestE022_below_the_log_start(t *testing.T) {
+// After DeleteRecords(12) offset 11 is out of range and 12 has records.
+func TestFetchBelowTheLogStartIsOutOfRange(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["deleted-22"]
@@ -69,9 +71,9 @@ func (c *client) wantDivergence(h history, offset int64, last int32, want diverg
 	}
 }
 
-// TestE023_divergence: Fetch returns a diverging epoch if the last fetched epoch ended below the fetch offset,
+// Fetch returns a diverging epoch if the last fetched epoch ended below the fetch offset,
 // OFFSET_OUT_OF_RANGE for a future epoch, and records otherwise.
-func TestE023_divergence(t *testing.T) {
+func TestFetchReportsTheDivergingEpoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -93,9 +95,9 @@ func TestE023_divergence(t *testing.T) {
 	}
 }
 
-// TestE024_divergence_below_the_log_start: below the log start a fetch is out of range even where its epoch diverges as
+// Below the log start a fetch is out of range even where its epoch diverges as
 // well (KAFKA-12996).
-func TestE024_divergence_below_the_log_start(t *testing.T) {
+func TestOutOfRangeWinsOverDivergenceBelowTheLogStart(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["deleted-24"]
@@ -104,9 +106,9 @@ func TestE024_divergence_below_the_log_start(t *testing.T) {
 	c.wantDivergence(h, 11, h.c-1, divergence{1, -1, -1, false})
 }
 
-// TestE025_divergence_above_the_end: a fetch beyond the log end diverges at the end if it carries the current epoch,
+// A fetch beyond the log end diverges at the end if it carries the current epoch,
 // and is out of range without an epoch.
-func TestE025_divergence_above_the_end(t *testing.T) {
+func TestFetchBeyondTheEndWithAnEpochDiverges(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["plain"]
@@ -114,9 +116,9 @@ func TestE025_divergence_above_the_end(t *testing.T) {
 	c.wantDivergence(h, 25, -1, divergence{1, -1, -1, false})
 }
 
-// TestE026_divergence_in_a_session: an incremental session repeats a diverging epoch until the fetcher corrects its
+// An incremental session repeats a diverging epoch until the fetcher corrects its
 // offset, then omits the idle partition.
-func TestE026_divergence_in_a_session(t *testing.T) {
+func TestSessionRepeatsADivergingEpoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["session"]
@@ -137,9 +139,9 @@ func TestE026_divergence_in_a_session(t *testing.T) {
 	}
 }
 
-// TestB044_session_remembers_the_epoch: a fetch session keeps validating the leader epoch from its first request. A
+// A fetch session keeps validating the leader epoch from its first request. A
 // sessionless fetch rejects a wrong epoch and skips the check for -1.
-func TestB044_session_remembers_the_epoch(t *testing.T) {
+func TestSessionRemembersTheEpoch(t *testing.T) {
 	t.Parallel()
 	c, made := histories(t)
 	h := made["session-epoch"]
@@ -156,8 +158,8 @@ func TestB044_session_remembers_the_epoch(t *testing.T) {
 	}
 }
 
-// TestE029_recreated_topic: after a topic is recreated, its old ID is unknown and its leader epoch restarts at 0.
-func TestE029_recreated_topic(t *testing.T) {
+// After a topic is recreated, its old ID is unknown and its leader epoch restarts at 0.
+func TestRecreatedTopicRestartsAtEpochZero(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	old := c.topic(1)
@@ -188,15 +190,13 @@ func (c *client) deleteTopic(tp topic) {
 	if got := do[*kmsg.DeleteTopicsResponse](c, 4, req).Topics[0]; got.ErrorCode != 0 {
 		c.t.Fatalf("delete %s: error %d", tp.name, got.ErrorCode)
 	}
-	for deadline := time.Now().Add(testTimeout); c.offset(4, tp, 0, -1, -1).ErrorCode != 3; {
-		if time.Now().After(deadline) {
-			c.t.Fatalf("%s is still there", tp.name)
-		}
-	}
+	await(c.t, func() error {
+		return harness.Expect(c.offset(4, tp, 0, -1, -1).ErrorCode == 3, "%s is still there", tp.name)
+	})
 }
 
-// TestE030_leader_leaves_a_long_poll: a waiting fetch ends as soon as a controlled shutdown removes leadership.
-func TestE030_leader_leaves_a_long_poll(t *testing.T) {
+// A waiting fetch ends as soon as a controlled shutdown removes leadership.
+func TestWaitingFetchEndsWhenTheLeaderLeaves(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -206,8 +206,8 @@ func TestE030_leader_leaves_a_long_poll(t *testing.T) {
 	req.MaxWaitMillis = 30000
 	correlation := c.send(12, req)
 	before := time.Now()
-	n.stop(t)
-	if frame, err := c.frame(); err == nil {
+	n.Shutdown(t)
+	if frame, err := c.conn.ReadFrame(); err == nil {
 		p := c.only(c.decode(12, req, correlation, frame).(*kmsg.FetchResponse))
 		if p.ErrorCode != 6 && p.ErrorCode != 74 {
 			t.Errorf("error %d, want 6 or 74", p.ErrorCode)

@@ -10,14 +10,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestB009_aborted_transactions: on a log written by Apache Kafka, every version of a read_committed fetch lists the
+// On a log written by Apache Kafka, every version of a read_committed fetch lists the
 // returned range's aborted transactions in offset order; read_uncommitted returns null.
-func TestB009_aborted_transactions(t *testing.T) {
+func TestReadCommittedListsAbortedTransactions(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	tp := n.dial(t).topic(1)
-	n.stop(t)
-	recorded := "../reference/testdata/kafka-4.4.0/datadir/transactions-0/"
+	n.Shutdown(t)
+	recorded := "../../harness/reference/testdata/kafka-4.4.0/datadir/transactions-0/"
 	for _, file := range []string{
 		"00000000000000000000.log", "00000000000000000000.index", "00000000000000000000.timeindex",
 		"00000000000000000000.txnindex", "00000000000000000010.snapshot", "leader-epoch-checkpoint",
@@ -31,10 +31,10 @@ func TestB009_aborted_transactions(t *testing.T) {
 		}
 	}
 	// Remove the clean shutdown marker to force log recovery.
-	if err := os.Remove(filepath.Join(n.dir, ".kafka_cleanshutdown")); err != nil {
+	if err := os.Remove(filepath.Join(n.Dir, ".kafka_cleanshutdown")); err != nil {
 		t.Fatal(err)
 	}
-	n.run(t)
+	n.Run(t)
 	c := n.dial(t)
 	c.led(tp, 1)
 	first, second := kmsg.FetchResponseTopicPartitionAbortedTransaction{ProducerID: 3, FirstOffset: 3},
@@ -63,9 +63,9 @@ func TestB009_aborted_transactions(t *testing.T) {
 	}
 }
 
-// TestB009_every_fetch_version: in every Fetch version, empty, non-empty, partly failed and read_committed responses
+// In every Fetch version, empty, non-empty, partly failed and read_committed responses
 // decode completely with two independent decoders.
-func TestB009_every_fetch_version(t *testing.T) {
+func TestEveryFetchVersionDecodes(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -76,7 +76,7 @@ func TestB009_every_fetch_version(t *testing.T) {
 			t.Errorf("v%d, no records: %+v", version, p)
 		}
 		if p := c.fetch(version, at(tp, 0)); p.ErrorCode != 0 || len(p.RecordBatches) != 83 ||
-			p.LastStableOffset != 2 || version >= 5 && p.LogStartOffset != 0 {
+			p.LastStableOffset != 2 || (version >= 5 && p.LogStartOffset != 0) {
 			t.Errorf("v%d, a batch: %+v", version, p)
 		}
 		missing := at(tp, 0)
@@ -95,8 +95,8 @@ func TestB009_every_fetch_version(t *testing.T) {
 	}
 }
 
-// TestB011_first_batch_whole: a fetch with a one-byte limit returns one complete batch at a time, even one of 300 KB.
-func TestB011_first_batch_whole(t *testing.T) {
+// A fetch with a one-byte limit returns one complete batch at a time, even one of 300 KB.
+func TestFirstBatchIsReturnedWhole(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -120,9 +120,9 @@ func TestB011_first_batch_whole(t *testing.T) {
 	}
 }
 
-// TestB096_total_is_bounded: a fetch of 20 partitions exceeds its total limit by at most one batch. Excessive limits
+// A fetch of 20 partitions exceeds its total limit by at most one batch. Excessive limits
 // are capped, and negative ones are harmless.
-func TestB096_total_is_bounded(t *testing.T) {
+func TestFetchTotalIsBounded(t *testing.T) {
 	t.Parallel()
 	n := start(t, "fetch.max.bytes=1000000")
 	c := n.dial(t)
@@ -166,8 +166,8 @@ func TestB096_total_is_bounded(t *testing.T) {
 	}
 }
 
-// TestS043_offset_inside_a_batch: a fetch at 5 in a batch of 0 to 9 returns the batch from 0.
-func TestS043_offset_inside_a_batch(t *testing.T) {
+// A fetch at 5 in a batch of 0 to 9 returns the batch from 0.
+func TestFetchInsideABatchReturnsAllOfIt(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -179,9 +179,9 @@ func TestS043_offset_inside_a_batch(t *testing.T) {
 	}
 }
 
-// TestS044_limits: the first batch is complete regardless of the limit, a later one may be partial or absent, and
+// The first batch is complete regardless of the limit, a later one may be partial or absent, and
 // partitions beyond the limit are empty.
-func TestS044_limits(t *testing.T) {
+func TestFetchLimitsCutOnlyLaterBatches(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -216,9 +216,9 @@ func TestS044_limits(t *testing.T) {
 	}
 }
 
-// TestS045_across_segments: a log of several segments is read without a gap, one fetch never crossing the end
+// A log of several segments is read without a gap, one fetch never crossing the end
 // of a segment.
-func TestS045_across_segments(t *testing.T) {
+func TestSegmentsAreReadWithoutAGap(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "segment.bytes=1048576")
@@ -237,15 +237,15 @@ func TestS045_across_segments(t *testing.T) {
 	}
 }
 
-// TestS046_nothing_but_markers_and_empty_batches: empty batches and transaction markers are returned, so that a
+// Empty batches and transaction markers are returned, so that a
 // consumer can advance past them.
-func TestS046_nothing_but_markers_and_empty_batches(t *testing.T) {
+func TestMarkersAndEmptyBatchesAreReturned(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	c.mustProduce(tp, 0, exampleA())
-	n.stop(t)
+	n.Shutdown(t)
 	emptied := unhex(`0000000000000002 00000031 00000000 02 896264e9 0000 00000001 ffffffffffffffff 0000018bcfe56805
 		0000000000000fa0 0005 00000000 00000000`)
 	marker := put32(put64(exampleB(), 0, 4), atEpoch, 0)
@@ -259,10 +259,10 @@ func TestS046_nothing_but_markers_and_empty_batches(t *testing.T) {
 	if err := log.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.Remove(n.dir + "/.kafka_cleanshutdown"); err != nil {
+	if err := os.Remove(n.Dir + "/.kafka_cleanshutdown"); err != nil {
 		t.Fatal(err)
 	}
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	c.led(tp, 1)
 	for _, offset := range []int64{2, 3} {

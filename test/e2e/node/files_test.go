@@ -28,17 +28,17 @@ func hexOf(t testing.TB, path string) string {
 
 // This test checks the files of one node after a clean shutdown.
 //
-// S-021: after one batch of 83 bytes the log has 83 bytes, the index none, the time index one entry, and a
+// After one batch of 83 bytes the log has 83 bytes, the index none, the time index one entry, and a
 // snapshot without producers stands at 2; no transaction index; partition.metadata has no final newline, the
 // lock is gone, and the marker parses as JSON version 0.
 //
-// S-022: sixteen batches of 1000 bytes leave three index entries, at 5000, 10000 and 15000.
+// Sixteen batches of 1000 bytes leave three index entries, at 5000, 10000 and 15000.
 //
-// S-023: falling timestamps leave one time index entry, written at the close.
+// Falling timestamps leave one time index entry, written at the close.
 //
-// S-024: an idempotent producer's state is in the snapshot, field by field.
+// An idempotent producer's state is in the snapshot, field by field.
 //
-// S-026: checkpoints have one line per partition; log starts list a topic only after DeleteRecords moved
+// Checkpoints have one line per partition; log starts list a topic only after DeleteRecords moved
 // it off its first segment's base.
 func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 	t.Parallel()
@@ -58,7 +58,7 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 	c.mustProduce(producer, 0, idempotent(4000, 5, 8, 2))
 	c.mustProduce(deleted, 0, plain(10, stamp))
 	c.mustDeleteRecords(deleted, 4)
-	n.stop(t)
+	n.Shutdown(t)
 
 	t.Run("S021_one_batch", func(t *testing.T) {
 		for file, want := range map[string]string{
@@ -80,11 +80,11 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 			"partition.metadata"))); !regexp.MustCompile(`^version: 0\ntopic_id: [A-Za-z0-9_-]{22}$`).MatchString(got) {
 			t.Errorf("partition.metadata: %q", got)
 		}
-		if _, err := os.Stat(filepath.Join(n.dir, ".lock")); err == nil {
+		if _, err := os.Stat(filepath.Join(n.Dir, ".lock")); err == nil {
 			t.Error("the lock file is still there")
 		}
 		var marker struct{ Version, BrokerEpoch *int64 }
-		if err := json.Unmarshal(n.read(t, filepath.Join(n.dir, ".kafka_cleanshutdown")), &marker); err != nil ||
+		if err := json.Unmarshal(n.read(t, filepath.Join(n.Dir, ".kafka_cleanshutdown")), &marker); err != nil ||
 			marker.Version == nil || *marker.Version != 0 || marker.BrokerEpoch == nil || *marker.BrokerEpoch < 0 {
 			t.Errorf("clean shutdown marker: %v, %+v", err, marker)
 		}
@@ -125,7 +125,7 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 			// Unlike Kafka, a clean stop also saves the offsets that the first segments imply, to notice a missing one.
 			"log-start-offset-checkpoint": {"deleted 0 4", "falling 0 0", "many 0 0", "one 0 0", "producer 0 0"},
 		} {
-			text := string(n.read(t, filepath.Join(n.dir, file)))
+			text := string(n.read(t, filepath.Join(n.Dir, file)))
 			lines := strings.Split(strings.TrimSuffix(text, "\n"), "\n")
 			rest := strings.Join(lines[min(2, len(lines)):], "\n")
 			if lines[0] != "0" || len(lines) != len(want)+2 || lines[1] != itoa(len(want)) {
@@ -140,7 +140,7 @@ func TestFiles_S021_S022_S023_S024_S026(t *testing.T) {
 	})
 
 	// The state is unchanged after a clean restart.
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	c.led(many, 1)
 	if got := c.end(many); got != 16 {
@@ -189,19 +189,19 @@ func snapshotOf(t testing.TB, dir string) map[string]string {
 	return files
 }
 
-// TestS027_second_process: a second process on the same directory fails with an error that names the lock, without
+// A second process on the same directory fails with an error that names the lock, without
 // affecting the first.
-func TestS027_second_process(t *testing.T) {
+func TestSecondProcessOnADirectoryFails(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
 	tp := c.topic(1)
-	output, status := attempt(t, n.dir)
+	output, status := attempt(t, n.Dir)
 	if status != 1 || !strings.Contains(output, ".lock") || strings.Count(output, "stele: ") != 1 {
 		t.Errorf("status %d: %s", status, output)
 	}
 	c.mustProduce(tp, 0, exampleA())
-	n.restart(t)
+	n.Restart(t)
 	c = n.dial(t)
 	c.led(tp, 1)
 	if got := c.end(tp); got != 2 {
@@ -214,8 +214,8 @@ func TestS027_second_process(t *testing.T) {
 func TestForeign_data_directories(t *testing.T) {
 	t.Parallel()
 	n := start(t)
-	n.stop(t)
-	properties := filepath.Join(n.dir, "meta.properties")
+	n.Shutdown(t)
+	properties := filepath.Join(n.Dir, "meta.properties")
 	good := string(n.read(t, properties))
 	for _, test := range []struct {
 		name    string
@@ -228,7 +228,7 @@ func TestForeign_data_directories(t *testing.T) {
 		{"newer version", strings.Replace(good, "version=1", "version=9", 1), nil, "version"},
 		{"unreadable", "version=1\nnode.id=\\u00", nil, "meta.properties"},
 		{"not a number", strings.Replace(good, "node.id=1", "node.id=x", 1), nil, "node.id"},
-		{"something else's", "", nil, n.dir},
+		{"something else's", "", nil, n.Dir},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			if test.content == "" {
@@ -238,8 +238,8 @@ func TestForeign_data_directories(t *testing.T) {
 			} else if err := os.WriteFile(properties, []byte(test.content), 0o644); err != nil {
 				t.Fatal(err)
 			}
-			before := snapshotOf(t, n.dir)
-			output, status := attempt(t, n.dir, test.set...)
+			before := snapshotOf(t, n.Dir)
+			output, status := attempt(t, n.Dir, test.set...)
 			var last string
 			for _, line := range strings.Split(output, "\n") {
 				if strings.HasPrefix(line, "stele: ") {
@@ -249,7 +249,7 @@ func TestForeign_data_directories(t *testing.T) {
 			if status != 1 || !strings.Contains(last, test.message) || strings.Count(last, "stele: ") != 1 {
 				t.Errorf("status %d, output %q", status, output)
 			}
-			after := snapshotOf(t, n.dir)
+			after := snapshotOf(t, n.Dir)
 			for path, content := range before {
 				if after[path] != content {
 					t.Errorf("%s changed", path)

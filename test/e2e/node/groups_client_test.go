@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // freshName returns a unique name derived from the test's.
@@ -31,18 +33,15 @@ func (c *client) groupID() string {
 // coordinator waits until a group's coordinator serves requests.
 func (c *client) coordinator(id string) {
 	c.t.Helper()
-	var last int16
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(2 * time.Millisecond) {
+	await(c.t, func() error {
 		find := kmsg.NewPtrFindCoordinatorRequest()
 		find.CoordinatorKey = id
-		if last = do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode; last != 0 {
-			continue
+		code := do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode
+		if code == 0 {
+			code = c.fetchOffsets(7, id, nil).ErrorCode
 		}
-		if last = c.fetchOffsets(7, id, nil).ErrorCode; last == 0 {
-			return
-		}
-	}
-	c.t.Fatalf("group %s has no coordinator: error %d", id, last)
+		return harness.Expect(code == 0, "group %s has no coordinator: error %d", id, code)
+	})
 }
 
 // joinSpec holds the parameters of a JoinGroup request.
@@ -296,24 +295,19 @@ func (c *client) wantState(group, want string) {
 // awaitState polls until a group is in the given state.
 func (c *client) awaitState(group, want string) {
 	c.t.Helper()
-	got := ""
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if got = c.describeGroup(5, group).State; got == want {
-			return
-		}
-	}
-	c.t.Fatalf("group %s stays %s, want %s", group, got, want)
+	await(c.t, func() error {
+		got := c.describeGroup(5, group).State
+		return harness.Expect(got == want, "group %s stays %s, want %s", group, got, want)
+	})
 }
 
 // awaitMembers polls until a group has want members.
 func (c *client) awaitMembers(group string, want int) {
 	c.t.Helper()
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
-		if len(c.describeGroup(5, group).Members) == want {
-			return
-		}
-	}
-	c.t.Fatalf("group %s does not come to %d members", group, want)
+	await(c.t, func() error {
+		got := len(c.describeGroup(5, group).Members)
+		return harness.Expect(got == want, "group %s has %d members, want %d", group, got, want)
+	})
 }
 
 // listedGroup finds a group in ListGroups.

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-func TestE106_commit_with_its_epoch(t *testing.T) {
+func TestCommitIsReturnedWithItsEpoch(t *testing.T) {
 	// OffsetFetch v5 and later returns the leader epoch sent in OffsetCommit v6 and later, -1 for an older commit, and
 	// (-1, -1, "") without a commit.
 	t.Parallel()
@@ -36,7 +36,7 @@ func TestE106_commit_with_its_epoch(t *testing.T) {
 	}
 }
 
-func TestE107_epoch_is_stored_as_sent(t *testing.T) {
+func TestEpochIsStoredAsSent(t *testing.T) {
 	// A commit's leader epoch is stored unchanged even if it is far above the partition's.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -64,7 +64,7 @@ func (c *client) recreate(tp topic) topic {
 	return c.createTopic(tp.name, 1)
 }
 
-func TestE108_offsets_of_a_recreated_topic(t *testing.T) {
+func TestRecreatedTopicHasNoOffsets(t *testing.T) {
 	// After a topic is recreated, OffsetFetch v10 for the new ID returns offset and epoch -1.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -75,7 +75,7 @@ func TestE108_offsets_of_a_recreated_topic(t *testing.T) {
 	c.wantStored(10, group, c.recreate(tp), storedOffset{0, -1, -1, ""})
 }
 
-func TestB013_offsets_of_a_deleted_topic(t *testing.T) {
+func TestCommitForADeletedTopicIsRejected(t *testing.T) {
 	// A recreated topic inherits no offsets, by name or by ID, and a commit for the old ID returns UNKNOWN_TOPIC_ID,
 	// before and after a restart.
 	t.Parallel()
@@ -101,13 +101,13 @@ func TestB013_offsets_of_a_deleted_topic(t *testing.T) {
 		if all := c.fetchOffsets(8, group, nil); all.ErrorCode != 0 || len(all.Topics) != 0 {
 			t.Errorf("all topics: %+v", all)
 		}
-		n.restart(t)
+		n.Restart(t)
 		c = n.dial(t)
 		c.coordinator(group)
 	}
 }
 
-func TestG054_deleted_topic_loses_its_offsets(t *testing.T) {
+func TestDeletedTopicLosesItsOffsets(t *testing.T) {
 	// After a topic is recreated, OffsetFetch never returns an offset of the old topic.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -121,7 +121,7 @@ func TestG054_deleted_topic_loses_its_offsets(t *testing.T) {
 	}
 }
 
-func TestE109_bytes_in_the_log(t *testing.T) {
+func TestOffsetRecordsHaveTheBytesOfKafka(t *testing.T) {
 	// The records in __consumer_offsets are, byte for byte, the ones Kafka writes: key type 1 and value version 4 with
 	// the topic's id; key type 2 and value version 3 for a new group.
 	t.Parallel()
@@ -167,7 +167,7 @@ func TestE109_bytes_in_the_log(t *testing.T) {
 	}
 }
 
-func TestB017_null_metadata(t *testing.T) {
+func TestNullMetadataIsStoredAsEmpty(t *testing.T) {
 	// Metadata null, empty and "x" are accepted; null is stored and returned as the empty string, before and after a
 	// restart.
 	t.Parallel()
@@ -190,13 +190,13 @@ func TestB017_null_metadata(t *testing.T) {
 				}
 			}
 		}
-		n.restart(t)
+		n.Restart(t)
 		c = n.dial(t)
 		c.coordinator(base)
 	}
 }
 
-func TestB093_epoch_over_a_restart(t *testing.T) {
+func TestCommittedEpochSurvivesAKill(t *testing.T) {
 	// A commit's leader epoch, or -1 for none, survives kill -9.
 	t.Parallel()
 	n := start(t)
@@ -209,13 +209,13 @@ func TestB093_epoch_over_a_restart(t *testing.T) {
 		c.wantStored(5, base+"3", tp, storedOffset{0, 5, 3, ""})
 		c.wantStored(5, base+"none", tp, storedOffset{0, 5, -1, ""})
 		n.Kill()
-		n.run(t)
+		n.Run(t)
 		c = n.dial(t)
 		c.coordinator(base)
 	}
 }
 
-func TestB046_no_coordinator_is_an_error(t *testing.T) {
+func TestNoCoordinatorIsAnError(t *testing.T) {
 	// Without a coordinator, OffsetFetch returns an error per partition in v1, at the top level in v2 to v7, and per
 	// group from v8 on.
 	t.Parallel()
@@ -236,7 +236,7 @@ func TestB046_no_coordinator_is_an_error(t *testing.T) {
 	}
 }
 
-func TestB048_who_may_commit(t *testing.T) {
+func TestOnlyGroupsWithoutMembersAcceptCommitsWithoutAGeneration(t *testing.T) {
 	// Unknown and Empty groups accept commits without a generation, but Stable groups do not. A commit with a
 	// generation is rejected if the group or member is unknown or the generation is stale.
 	t.Parallel()
@@ -269,7 +269,7 @@ func TestB048_who_may_commit(t *testing.T) {
 	}
 }
 
-func TestG041_simple_consumer(t *testing.T) {
+func TestCommitWithoutAGenerationCreatesASimpleGroup(t *testing.T) {
 	// A commit with generation -1 creates a simple group without a protocol type. With a generation, an unknown group
 	// returns ILLEGAL_GENERATION up to v8 and GROUP_ID_NOT_FOUND from v9 on.
 	t.Parallel()
@@ -294,7 +294,7 @@ func TestG041_simple_consumer(t *testing.T) {
 	}
 }
 
-func TestG042_commit_to_an_empty_group(t *testing.T) {
+func TestEmptyGroupRejectsCommitsOfFormerMembers(t *testing.T) {
 	// An Empty group accepts an administrator's commit and returns UNKNOWN_MEMBER_ID to a former member.
 	t.Parallel()
 	n := shared(t)
@@ -312,7 +312,7 @@ func TestG042_commit_to_an_empty_group(t *testing.T) {
 	c.wantStored(8, group, tp, storedOffset{0, 5, -1, ""})
 }
 
-func TestG043_commit_while_preparing(t *testing.T) {
+func TestMemberMayCommitWhilePreparing(t *testing.T) {
 	// A Stable group returns UNKNOWN_MEMBER_ID for a commit without a member ID; a member may commit in
 	// PreparingRebalance.
 	t.Parallel()
@@ -331,7 +331,7 @@ func TestG043_commit_while_preparing(t *testing.T) {
 	}
 }
 
-func TestG044_commit_while_completing(t *testing.T) {
+func TestCommitWhileCompletingIsRejected(t *testing.T) {
 	// A commit in CompletingRebalance returns REBALANCE_IN_PROGRESS.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -370,7 +370,7 @@ func (c *client) deleteOffsets(group string, topics ...string) (int16, []int16) 
 	return resp.ErrorCode, codes
 }
 
-func TestG053_offset_delete(t *testing.T) {
+func TestOffsetDeleteRemovesOnlyUnsubscribedTopics(t *testing.T) {
 	// OffsetDelete succeeds only for existing, unsubscribed topics, with results in request order. It rejects unknown
 	// groups and non-consumer groups that have members.
 	t.Parallel()
@@ -400,7 +400,7 @@ func TestG053_offset_delete(t *testing.T) {
 	}
 }
 
-func TestG045_metadata_too_long(t *testing.T) {
+func TestTooLongMetadataFailsOnlyItsPartition(t *testing.T) {
 	// Within one request, metadata of 4096 characters is stored, 4097 returns OFFSET_METADATA_TOO_LARGE, and an unknown
 	// partition fails independently.
 	t.Parallel()
@@ -439,8 +439,8 @@ func TestOffsetFetch_several_groups(t *testing.T) {
 		}
 		for i, want := range []topic{two, one} {
 			topics := resp.Groups[i].Topics
-			if len(topics) != 1 || version < 10 && topics[0].Topic != want.name ||
-				version >= 10 && topics[0].TopicID != want.id || topics[0].Partitions[0].Offset != int64(2-i) {
+			if len(topics) != 1 || (version < 10 && topics[0].Topic != want.name) ||
+				(version >= 10 && topics[0].TopicID != want.id) || topics[0].Partitions[0].Offset != int64(2-i) {
 				t.Errorf("v%d: %+v", version, topics)
 			}
 		}

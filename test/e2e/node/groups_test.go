@@ -12,7 +12,7 @@ import (
 
 var memberID = regexp.MustCompile(`^node-test-[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{12}$`)
 
-func TestG001_first_join_gets_an_id(t *testing.T) {
+func TestFirstJoinGetsAnID(t *testing.T) {
 	// From v4 on, a JoinGroup without a member ID returns MEMBER_ID_REQUIRED with <client>-<uuid>, and the group is
 	// listed as Empty.
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestG001_first_join_gets_an_id(t *testing.T) {
 	}
 }
 
-func TestG002_old_versions_join_at_once(t *testing.T) {
+func TestOldVersionsJoinAtOnce(t *testing.T) {
 	// JoinGroup v3 without a member ID completes after group.initial.rebalance.delay.ms.
 	t.Parallel()
 	n := start(t, "group.initial.rebalance.delay.ms=700")
@@ -49,7 +49,7 @@ func TestG002_old_versions_join_at_once(t *testing.T) {
 	}
 }
 
-func TestB021_ids_by_version(t *testing.T) {
+func TestMemberIDIsRequiredByVersion(t *testing.T) {
 	// JoinGroup up to v3 joins directly with a new member ID; later versions return MEMBER_ID_REQUIRED, except to
 	// static members.
 	t.Parallel()
@@ -76,7 +76,7 @@ func TestB021_ids_by_version(t *testing.T) {
 	}
 }
 
-func TestG007_empty_group_id(t *testing.T) {
+func TestEmptyGroupIDIsRejected(t *testing.T) {
 	// JoinGroup, SyncGroup, Heartbeat and LeaveGroup return INVALID_GROUP_ID for an empty group ID.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -95,7 +95,7 @@ func TestG007_empty_group_id(t *testing.T) {
 	}
 }
 
-func TestG008_unknown_group(t *testing.T) {
+func TestJoinOfAnUnknownGroupWithAMemberIDIsRejected(t *testing.T) {
 	// JoinGroup with a member ID for an unknown group returns UNKNOWN_MEMBER_ID and echoes the ID.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -106,7 +106,7 @@ func TestG008_unknown_group(t *testing.T) {
 	}
 }
 
-func TestG009_inconsistent_protocols(t *testing.T) {
+func TestInconsistentProtocolsAreRejected(t *testing.T) {
 	// A join with a different protocol type or no common protocol returns INCONSISTENT_GROUP_PROTOCOL and leaves the
 	// group Stable.
 	t.Parallel()
@@ -128,7 +128,7 @@ func TestG009_inconsistent_protocols(t *testing.T) {
 	c.wantState(group, "Stable")
 }
 
-func TestG010_empty_protocols(t *testing.T) {
+func TestEmptyProtocolsAreRejected(t *testing.T) {
 	// A join to an Empty group without a protocol type or protocols returns INCONSISTENT_GROUP_PROTOCOL.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -145,7 +145,7 @@ func TestG010_empty_protocols(t *testing.T) {
 	c.wantState(group, "Empty")
 }
 
-func TestG020_static_restart_of_a_follower(t *testing.T) {
+func TestRestartedStaticFollowerKeepsItsAssignment(t *testing.T) {
 	// A restarted static follower gets a new member ID with the same generation and assignment, and its old ID is
 	// fenced.
 	t.Parallel()
@@ -197,7 +197,7 @@ func staticLeader(c *client, group, instance string) (member string, generation 
 	return joined.MemberID, joined.Generation
 }
 
-func TestG021_static_restart_of_a_leader(t *testing.T) {
+func TestRestartedStaticLeaderSkipsTheAssignment(t *testing.T) {
 	// For a restarted static leader, JoinGroup v9 returns the new ID as leader, the members and SkipAssignment; v8
 	// returns the old ID and no members.
 	t.Parallel()
@@ -223,7 +223,7 @@ func TestG021_static_restart_of_a_leader(t *testing.T) {
 	}
 }
 
-func TestG025_fenced_instance(t *testing.T) {
+func TestReplacedInstanceIsFencedByEveryAPI(t *testing.T) {
 	// After a second process takes over an instance ID, every API returns FENCED_INSTANCE_ID to the first. An
 	// administrator can remove the member by instance ID.
 	t.Parallel()
@@ -258,7 +258,7 @@ func TestG025_fenced_instance(t *testing.T) {
 	c.wantState(group, "Empty")
 }
 
-func TestB050_static_restart_in_each_state(t *testing.T) {
+func TestStaticRestartFencesWaitingRequestsInEachState(t *testing.T) {
 	// A static member that restarts during a rebalance replaces its old member ID, whose waiting joins and syncs return
 	// FENCED_INSTANCE_ID.
 	t.Parallel()
@@ -307,7 +307,7 @@ func TestB050_static_restart_in_each_state(t *testing.T) {
 	})
 }
 
-func TestG030_sync_names_the_protocol(t *testing.T) {
+func TestSyncMustNameTheProtocol(t *testing.T) {
 	// SyncGroup v5 returns INCONSISTENT_GROUP_PROTOCOL for a missing protocol type or a missing or wrong protocol name.
 	t.Parallel()
 	n := shared(t)
@@ -329,7 +329,7 @@ func TestG030_sync_names_the_protocol(t *testing.T) {
 	}
 }
 
-func TestG034_heartbeat_while_preparing(t *testing.T) {
+func TestHeartbeatWhilePreparingReportsTheRebalance(t *testing.T) {
 	// In PreparingRebalance, a heartbeat returns REBALANCE_IN_PROGRESS, or ILLEGAL_GENERATION for the wrong generation.
 	t.Parallel()
 	n := shared(t)
@@ -346,7 +346,7 @@ func TestG034_heartbeat_while_preparing(t *testing.T) {
 	}
 }
 
-func TestG035_leave_of_an_unknown_member(t *testing.T) {
+func TestLeaveOfAnUnknownMemberIsRejected(t *testing.T) {
 	// LeaveGroup returns UNKNOWN_MEMBER_ID at the top level in v2 and per member in v3.
 	t.Parallel()
 	n := shared(t)
@@ -371,7 +371,7 @@ func TestG035_leave_of_an_unknown_member(t *testing.T) {
 	c.wantState(group, "Stable")
 }
 
-func TestG036_leave_in_a_batch(t *testing.T) {
+func TestLeaveOfSeveralMembersCausesOneRebalance(t *testing.T) {
 	// LeaveGroup v3 for two members and an unknown one returns results in request order and causes one rebalance.
 	t.Parallel()
 	n := shared(t)
@@ -398,7 +398,7 @@ func TestG036_leave_in_a_batch(t *testing.T) {
 	}
 }
 
-func TestB019_leaving_ends_a_rebalance(t *testing.T) {
+func TestLeavingEndsARebalance(t *testing.T) {
 	// A rebalance completes as soon as the missing member leaves or its session expires. If all sessions expire, the
 	// group becomes Empty.
 	t.Parallel()
@@ -449,7 +449,7 @@ func TestB019_leaving_ends_a_rebalance(t *testing.T) {
 	})
 }
 
-func TestG037_describe_by_version(t *testing.T) {
+func TestUnknownGroupIsDescribedAsDead(t *testing.T) {
 	// DescribeGroups reports an unknown group as Dead, with GROUP_ID_NOT_FOUND and a message in v6. Only a Stable group
 	// reports its protocol and metadata.
 	t.Parallel()
@@ -490,7 +490,7 @@ func TestG037_describe_by_version(t *testing.T) {
 	}
 }
 
-func TestG038_describe_while_completing(t *testing.T) {
+func TestCompletingGroupIsDescribedWithoutMetadata(t *testing.T) {
 	// A group in CompletingRebalance is described with its members but without protocol or metadata.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -503,7 +503,7 @@ func TestG038_describe_while_completing(t *testing.T) {
 	}
 }
 
-func TestB054_empty_and_parked_groups(t *testing.T) {
+func TestEmptyAndJoiningGroupsAreDescribed(t *testing.T) {
 	// An Empty group with offsets keeps its protocol type, a group with a waiting join can be described, and ListGroups
 	// filters ignore case.
 	t.Parallel()
@@ -529,7 +529,7 @@ func TestB054_empty_and_parked_groups(t *testing.T) {
 	}
 }
 
-func TestG039_list_groups(t *testing.T) {
+func TestListGroupsFiltersByStateAndType(t *testing.T) {
 	// ListGroups filters by state from v4 on, ignoring case and surrounding space, and by type from v5 on. An unknown
 	// value matches nothing.
 	t.Parallel()
@@ -543,7 +543,7 @@ func TestG039_list_groups(t *testing.T) {
 	}
 	for version := int16(0); version <= 5; version++ {
 		if found, ok := c.listedGroup(version, stable, nil, nil); !ok || found.ProtocolType != "consumer" ||
-			version >= 4 && found.GroupState != "Stable" || version >= 5 && found.GroupType != "classic" {
+			(version >= 4 && found.GroupState != "Stable") || (version >= 5 && found.GroupType != "classic") {
 			t.Errorf("v%d: %+v, %t", version, found, ok)
 		}
 	}
@@ -583,7 +583,7 @@ func TestG039_list_groups(t *testing.T) {
 	}
 }
 
-func TestG040_delete_groups(t *testing.T) {
+func TestOnlyEmptyGroupsAreDeleted(t *testing.T) {
 	// DeleteGroups removes an Empty group with its offsets, and returns NON_EMPTY_GROUP for a Stable group and
 	// GROUP_ID_NOT_FOUND for an unknown one.
 	t.Parallel()
@@ -612,7 +612,7 @@ func TestG040_delete_groups(t *testing.T) {
 	}
 }
 
-func TestB052_found_coordinator_serves_requests(t *testing.T) {
+func TestFoundCoordinatorServesRequests(t *testing.T) {
 	// On a new node, FindCoordinator succeeds after a few retries, and the returned broker never responds with
 	// NOT_COORDINATOR.
 	t.Parallel()

@@ -6,7 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // wantAppend produces a batch and verifies the error code and base offset.
@@ -23,9 +26,9 @@ func (c *client) end(tp topic) int64 {
 	return c.offset(4, tp, 0, -1, -1).Offset
 }
 
-// TestB003_resent_batches: a retry of any of the last five batches returns its original offset; no retry is appended
+// A retry of any of the last five batches returns its original offset; no retry is appended
 // twice.
-func TestB003_resent_batches(t *testing.T) {
+func TestResentBatchesReturnTheirOriginalOffsets(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -53,9 +56,9 @@ func TestB003_resent_batches(t *testing.T) {
 	}
 }
 
-// TestS033_sequences: sequence validation handles in-order, duplicate, skipped and overlapping batches, stale epochs,
+// Sequence validation handles in-order, duplicate, skipped and overlapping batches, stale epochs,
 // and new epochs, which must start at 0.
-func TestS033_sequences(t *testing.T) {
+func TestSequencesAreValidated(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -89,9 +92,9 @@ func TestABatchThatOvertakesTheFirstIsRejectedOnANewPartition(t *testing.T) {
 	}
 }
 
-// TestB062_rejected_batch_keeps_the_sequence: a batch rejected for its CRC, acks or partition does not advance the
+// A batch rejected for its CRC, acks or partition does not advance the
 // producer's sequence.
-func TestB062_rejected_batch_keeps_the_sequence(t *testing.T) {
+func TestRejectedBatchKeepsTheSequence(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -111,9 +114,9 @@ func TestB062_rejected_batch_keeps_the_sequence(t *testing.T) {
 	c.wantAppend(tp, idempotent(id, 0, 1, 1), 0, 1)
 }
 
-// TestB064_state_expires_alone: producer state survives the deletion of its records. After producer.id.expiration.ms of
+// Producer state survives the deletion of its records. After producer.id.expiration.ms of
 // inactivity, any sequence is accepted.
-func TestB064_state_expires_alone(t *testing.T) {
+func TestProducerStateOutlivesItsRecords(t *testing.T) {
 	t.Parallel()
 	n := start(t, "producer.id.expiration.ms=1500", "producer.id.expiration.check.interval.ms=100")
 	c := n.dial(t)
@@ -129,20 +132,18 @@ func TestB064_state_expires_alone(t *testing.T) {
 	c.mustDeleteRecords(tp, 5)
 	c.wantAppend(tp, at(7, 1), 45, -1)
 	c.wantAppend(tp, at(5, 1), 0, 5)
-	for deadline := time.Now().Add(testTimeout); ; {
-		p := c.produce(9, tp, 0, at(100, 1))
-		if p.ErrorCode == 0 {
-			break
+	await(t, func() error {
+		code := c.produce(9, tp, 0, at(100, 1)).ErrorCode
+		if code != 0 && code != kerr.OutOfOrderSequenceNumber.Code {
+			t.Fatalf("after the expiry: error %d", code)
 		}
-		if p.ErrorCode != 45 || time.Now().After(deadline) {
-			t.Fatalf("after the expiry: error %d", p.ErrorCode)
-		}
-	}
+		return harness.Expect(code == 0, "the producer has not expired")
+	})
 }
 
-// TestB066_duplicates_after_kill: after kill -9, a retried batch is recognized as a duplicate and the next sequence is
+// After kill -9, a retried batch is recognized as a duplicate and the next sequence is
 // accepted.
-func TestB066_duplicates_after_kill(t *testing.T) {
+func TestDuplicatesAreDetectedAfterAKill(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -158,7 +159,7 @@ func TestB066_duplicates_after_kill(t *testing.T) {
 			c.send(9, produceRequest(9, -1, tp, 0, idempotent(id, 0, next, 1))) // killed before the response is read
 		}
 		n.Kill()
-		n.run(t)
+		n.Run(t)
 		c = n.dial(t)
 		c.led(tp, 1)
 		c.wantAppend(tp, idempotent(id, 0, next-1, 1), 0, int64(next-1))

@@ -18,7 +18,7 @@ var notYet = map[int16]string{
 // recordedVersions loads a recorded Apache Kafka ApiVersions response.
 func recordedVersions(t *testing.T, name string, version int16) *kmsg.ApiVersionsResponse {
 	t.Helper()
-	text, err := os.ReadFile("../reference/testdata/kafka-4.4.0/api/ApiVersions-" + name + ".hex")
+	text, err := os.ReadFile("../../harness/reference/testdata/kafka-4.4.0/api/ApiVersions-" + name + ".hex")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -54,7 +54,7 @@ func TestDescribeLogDirs(t *testing.T) {
 		}
 		for _, dir := range all.Dirs {
 			if known := dir.TotalBytes > dir.UsableBytes && dir.UsableBytes > 0; dir.ErrorCode != 0 ||
-				known != (version >= 4) || !known && dir.TotalBytes != -1 || dir.IsCordoned {
+				known != (version >= 4) || (!known && dir.TotalBytes != -1) || dir.IsCordoned {
 				t.Errorf("v%d: %+v", version, dir)
 			}
 		}
@@ -113,15 +113,15 @@ func TestLogDirsRelative(t *testing.T) {
 	// A relative log directory is reported and cordoned by its absolute path.
 	t.Parallel()
 	n := start(t)
-	n.stop(t)
-	n.set, n.in = []string{"log.dirs=data"}, filepath.Dir(n.dir)
-	n.run(t)
+	n.Shutdown(t)
+	n.Settings, n.WorkDir = []string{"log.dirs=data"}, filepath.Dir(n.Dir)
+	n.Run(t)
 	c := n.dial(t)
 	all := do[*kmsg.DescribeLogDirsResponse](c, 5, logDirsRequest())
-	if len(all.Dirs) != 1 || all.Dirs[0].Dir != n.dir {
-		t.Fatalf("%+v, want %s", all, n.dir)
+	if len(all.Dirs) != 1 || all.Dirs[0].Dir != n.Dir {
+		t.Fatalf("%+v, want %s", all, n.Dir)
 	}
-	if code := c.alter(ofBroker, "1", set("cordoned.log.dirs", n.dir)); code != 0 {
+	if code := c.alter(ofBroker, "1", set("cordoned.log.dirs", n.Dir)); code != 0 {
 		t.Fatalf("cordon: %d", code)
 	}
 	c.eventually("it is cordoned", func() bool {
@@ -154,10 +154,10 @@ func TestDescribeLogDirsOffline(t *testing.T) {
 	})
 }
 
-// TestB086_disk_reserve_rejects_only_produce: when free disk space falls to the reserve, Produce returns
+// When free disk space falls to the reserve, Produce returns
 // KAFKA_STORAGE_ERROR with advice, or a retriable error in old versions. Commits, reads and topic operations continue,
 // and writes resume automatically.
-func TestB086_disk_reserve_rejects_only_produce(t *testing.T) {
+func TestDiskReserveRejectsOnlyProduce(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -186,7 +186,7 @@ func TestB086_disk_reserve_rejects_only_produce(t *testing.T) {
 	all := do[*kmsg.DescribeLogDirsResponse](c, 4, logDirsRequest())
 	told := false
 	all.Dirs[0].UnknownTags.Each(func(tag uint32, value []byte) {
-		told = told || tag == 21332 && strings.Contains(string(value), `"level":"reserve"`)
+		told = told || (tag == 21332 && strings.Contains(string(value), `"level":"reserve"`))
 	})
 	if !told {
 		t.Errorf("the directory does not say that it is full: %+v", all.Dirs)

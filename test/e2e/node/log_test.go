@@ -32,9 +32,9 @@ func lz4Of(t testing.TB, b []byte, options ...lz4.Option) []byte {
 	return out.Bytes()
 }
 
-// TestS016_lz4_frames: LZ4 frames with a content size, block checksums or a content checksum are accepted; linked
+// LZ4 frames with a content size, block checksums or a content checksum are accepted; linked
 // blocks and wrong header or block checksums are rejected.
-func TestS016_lz4_frames(t *testing.T) {
+func TestLZ4FramesAreValidated(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	body := exampleA()[record.HeaderSize:]
@@ -64,9 +64,9 @@ func TestS016_lz4_frames(t *testing.T) {
 	})
 }
 
-// TestS034_seven_batches: after seven batches, a retry of the third is a duplicate that returns its original offset and
+// After seven batches, a retry of the third is a duplicate that returns its original offset and
 // max timestamp; a retry of the second is out of order.
-func TestS034_seven_batches(t *testing.T) {
+func TestOnlyTheLastFiveBatchesAreDuplicates(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -80,15 +80,15 @@ func TestS034_seven_batches(t *testing.T) {
 	c.wantAppend(tp, idempotent(4000, 0, 1, 1), 45, -1)
 }
 
-// TestS035_sequences_wrap: sequence numbers wrap, so after four records from 2147483646 the next sequence is 2.
-func TestS035_sequences_wrap(t *testing.T) {
+// Sequence numbers wrap, so after four records from 2147483646 the next sequence is 2.
+func TestSequencesWrap(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	// On a new partition a producer must start at sequence 0. After a restart, its state may have expired.
 	c.wantAppend(tp, idempotent(3000, 0, 0, 1), 0, 0)
-	n.restart(t)
+	n.Restart(t)
 	c = n.dial(t)
 	c.led(tp, 1)
 	high := resealed(put32(idempotent(4000, 0, 0, 4), atSequence, math.MaxInt32-1))
@@ -98,15 +98,15 @@ func TestS035_sequences_wrap(t *testing.T) {
 	c.wantAppend(tp, idempotent(4000, 0, 2, 1), 0, 5)
 }
 
-// TestS036_restart_between_sequences: after a clean restart or kill -9, the last sequence is a duplicate and the next
+// After a clean restart or kill -9, the last sequence is a duplicate and the next
 // is accepted.
-func TestS036_restart_between_sequences(t *testing.T) {
+func TestSequencesSurviveARestart(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
 	tp := c.topic(1)
 	next := int32(0)
-	for _, again := range []func(){func() { n.restart(t) }, func() { n.Kill(); n.run(t) }, func() { n.restart(t) }} {
+	for _, again := range []func(){func() { n.Restart(t) }, func() { n.Kill(); n.Run(t) }, func() { n.Restart(t) }} {
 		c.wantAppend(tp, idempotent(4000, 0, next, 2), 0, int64(next))
 		again()
 		c = n.dial(t)
@@ -117,9 +117,9 @@ func TestS036_restart_between_sequences(t *testing.T) {
 	c.wantAppend(tp, idempotent(4000, 0, next, 2), 0, int64(next))
 }
 
-// TestS048_time_vectors: with unordered timestamps, a lookup returns the first record at or after the target time that
+// With unordered timestamps, a lookup returns the first record at or after the target time that
 // is not below the log start.
-func TestS048_time_vectors(t *testing.T) {
+func TestLookupByTimeHandlesUnorderedTimestamps(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -139,9 +139,9 @@ func TestS048_time_vectors(t *testing.T) {
 	c.wantOffset(tp, 85, found{1, 90, 0})
 }
 
-// TestE074_derived_files_deleted: timestamp lookups and duplicate detection are unchanged after all indexes and
+// Timestamp lookups and duplicate detection are unchanged after all indexes and
 // snapshots are deleted.
-func TestE074_derived_files_deleted(t *testing.T) {
+func TestDeletedDerivedFilesChangeNoResult(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -161,7 +161,7 @@ func TestE074_derived_files_deleted(t *testing.T) {
 		}
 	}
 	check("before")
-	n.stop(t)
+	n.Shutdown(t)
 	gone := 0
 	for _, kind := range []string{"*.index", "*.timeindex", "*.snapshot"} {
 		files, err := filepath.Glob(n.path(tp.name, kind))
@@ -178,17 +178,17 @@ func TestE074_derived_files_deleted(t *testing.T) {
 	if gone < 5 {
 		t.Fatalf("only %d files to delete", gone)
 	}
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	c.led(tp, 1)
 	check("after")
 }
 
-// TestE075_trailing_garbage_in_the_log: 300 random bytes appended to the active segment are truncated at startup with
+// 300 random bytes appended to the active segment are truncated at startup with
 // one warning, after both clean and unclean shutdowns.
-func TestE075_trailing_garbage_in_the_log(t *testing.T) {
+func TestTrailingGarbageIsTruncated(t *testing.T) {
 	t.Parallel()
-	for name, end := range map[string]func(*node){"stopped": func(n *node) { n.stop(t) }, "killed": (*node).Kill} {
+	for name, end := range map[string]func(*node){"stopped": func(n *node) { n.Shutdown(t) }, "killed": (*node).Kill} {
 		n := start(t)
 		c := n.dial(t)
 		tp := c.topic(1)
@@ -206,7 +206,7 @@ func TestE075_trailing_garbage_in_the_log(t *testing.T) {
 		if err := log.Close(); err != nil {
 			t.Fatal(err)
 		}
-		n.run(t)
+		n.Run(t)
 		c = n.dial(t)
 		c.led(tp, 1)
 		if end := c.end(tp); end != 10 {
@@ -227,9 +227,9 @@ func TestE075_trailing_garbage_in_the_log(t *testing.T) {
 	}
 }
 
-// TestE077_timestamps_fall_after_a_roll: a record with an older timestamp is accepted right after a segment roll and
+// A record with an older timestamp is accepted right after a segment roll and
 // does not change the max timestamp.
-func TestE077_timestamps_fall_after_a_roll(t *testing.T) {
+func TestOlderTimestampIsAcceptedAfterARoll(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "segment.bytes=1048576")
@@ -256,9 +256,9 @@ func TestOffsets_are_contiguous(t *testing.T) {
 		}
 		if round%2 == 0 {
 			n.Kill()
-			n.run(t)
+			n.Run(t)
 		} else {
-			n.restart(t)
+			n.Restart(t)
 		}
 		c = n.dial(t)
 		c.led(tp, 1)

@@ -25,7 +25,7 @@ func TestABadBatchBelowTheRecoveryPointFailsOnlyItsReads(t *testing.T) {
 			c.mustProduce(tp, 0, sized(400_000, stamp))
 		}
 		c.mustProduce(other, 0, plain(3, stamp))
-		n.stop(t)
+		n.Shutdown(t)
 		path := n.path(tp.name, "00000000000000000000.log")
 		data := n.read(t, path)
 		before := len(data)
@@ -35,11 +35,11 @@ func TestABadBatchBelowTheRecoveryPointFailsOnlyItsReads(t *testing.T) {
 			t.Fatal(err)
 		}
 		if unclean {
-			if err := os.Remove(n.dir + "/.kafka_cleanshutdown"); err != nil {
+			if err := os.Remove(n.Dir + "/.kafka_cleanshutdown"); err != nil {
 				t.Fatal(err)
 			}
 		}
-		n.run(t)
+		n.Run(t)
 		c = n.dial(t)
 		c.led(tp, 1)
 		c.led(other, 1)
@@ -76,6 +76,6 @@ func TestABadBatchBelowTheRecoveryPointFailsOnlyItsReads(t *testing.T) {
 		if len(dirs.Dirs) != 1 || dirs.Dirs[0].ErrorCode != 0 {
 			t.Errorf("unclean %v: the directory is not online: %+v", unclean, dirs.Dirs)
 		}
-		n.stop(t)
+		n.Shutdown(t)
 	}
 }

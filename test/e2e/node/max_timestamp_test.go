@@ -8,9 +8,9 @@ import (
 	"time"
 )
 
-// TestE071_largest_timestamp_under_a_rolling_writer: concurrent max timestamp lookups never decrease and no produce
+// Concurrent max timestamp lookups never decrease and no produce
 // fails while segments roll with unordered timestamps. It runs for two seconds; set E071_SECONDS=60 for the full case.
-func TestE071_largest_timestamp_under_a_rolling_writer(t *testing.T) {
+func TestMaxTimestampNeverFallsUnderARollingWriter(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	writer := n.dial(t)

@@ -31,7 +31,7 @@ func TestMemory_bodies_that_decode_to_much(t *testing.T) {
 			if _, err := heavy.conn.Write(request); err != nil {
 				return // rejected by closing the connection
 			}
-			_, _ = heavy.frame()
+			_, _ = heavy.conn.ReadFrame()
 		}()
 	}
 	worst := time.Duration(0)

@@ -9,8 +9,8 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
-// TestE035_largest_timestamp_twice: if two records share the max timestamp, ListOffsets returns the first.
-func TestE035_largest_timestamp_twice(t *testing.T) {
+// If two records share the max timestamp, ListOffsets returns the first.
+func TestFirstOfEqualMaxTimestampsIsReturned(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -28,9 +28,9 @@ func TestE035_largest_timestamp_twice(t *testing.T) {
 	c.wantOffset(tp, -3, found{7, stamp + 1000, 0})
 }
 
-// TestE036_timestamps_of_later_versions: ListOffsets rejects special timestamps introduced by later versions; -2 works
+// ListOffsets rejects special timestamps introduced by later versions; -2 works
 // in v1, without an epoch.
-func TestE036_timestamps_of_later_versions(t *testing.T) {
+func TestTimestampsOfLaterVersionsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -43,19 +43,19 @@ func TestE036_timestamps_of_later_versions(t *testing.T) {
 				want = 35
 			}
 			p := c.offset(version, tp, 0, timestamp, -1)
-			if p.ErrorCode != want || want != 0 && (p.Offset != -1 || p.Timestamp != -1 || p.LeaderEpoch != -1) {
+			if p.ErrorCode != want || (want != 0 && (p.Offset != -1 || p.Timestamp != -1 || p.LeaderEpoch != -1)) {
 				t.Errorf("v%d, timestamp %d: %+v, want error %d", version, timestamp, p, want)
 			}
-			if timestamp == -2 && (p.Offset != 0 || version >= 4 && p.LeaderEpoch != 0 ||
-				version < 4 && p.LeaderEpoch != -1) {
+			if timestamp == -2 && (p.Offset != 0 || (version >= 4 && p.LeaderEpoch != 0) ||
+				(version < 4 && p.LeaderEpoch != -1)) {
 				t.Errorf("v%d, earliest: %+v", version, p)
 			}
 		}
 	}
 }
 
-// TestE037_partition_twice: ListOffsets rejects every entry of a duplicated partition and serves the others.
-func TestE037_partition_twice(t *testing.T) {
+// ListOffsets rejects every entry of a duplicated partition and serves the others.
+func TestDuplicatePartitionInListOffsetsIsRejected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(3)
@@ -72,8 +72,8 @@ func TestE037_partition_twice(t *testing.T) {
 	}
 }
 
-// TestB001_time_lookup_inside_batches: timestamp lookups return the exact record within plain and compressed batches.
-func TestB001_time_lookup_inside_batches(t *testing.T) {
+// Timestamp lookups return the exact record within plain and compressed batches.
+func TestLookupByTimeFindsRecordsInsideBatches(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	for _, codec := range []record.Codec{record.None, record.Gzip, record.Zstd} {
@@ -101,9 +101,9 @@ func TestB001_time_lookup_inside_batches(t *testing.T) {
 	}
 }
 
-// TestB033_time_past_the_newest: a timestamp lookup past the last record, or in an empty or fully deleted log, returns
+// A timestamp lookup past the last record, or in an empty or fully deleted log, returns
 // -1 for offset, timestamp and epoch without an error.
-func TestB033_time_past_the_newest(t *testing.T) {
+func TestLookupPastTheNewestRecordFindsNothing(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	data, empty, deleted := c.topic(1), c.topic(1), c.topic(1)
@@ -122,9 +122,9 @@ func TestB033_time_past_the_newest(t *testing.T) {
 	c.wantOffset(deleted, 500, found{-1, -1, -1})
 }
 
-// TestB035_start_inside_a_batch: after DeleteRecords moves the log start into a batch, a fetch there returns the whole
+// After DeleteRecords moves the log start into a batch, a fetch there returns the whole
 // batch and a fetch below is out of range, including after a restart or kill -9.
-func TestB035_start_inside_a_batch(t *testing.T) {
+func TestLogStartInsideABatchReturnsTheWholeBatch(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -148,18 +148,18 @@ func TestB035_start_inside_a_batch(t *testing.T) {
 	}
 	check("at once")
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	check("after a kill")
-	n.restart(t)
+	n.Restart(t)
 	check("after a clean restart")
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	check("after another kill")
 }
 
-// TestB090_largest_timestamp: the max timestamp lookup finds the exact record, including in compressed batches and
+// The max timestamp lookup finds the exact record, including in compressed batches and
 // after a restart, and nothing in an empty log or after deletion.
-func TestB090_largest_timestamp(t *testing.T) {
+func TestMaxTimestampLookupFindsTheExactRecord(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -177,7 +177,7 @@ func TestB090_largest_timestamp(t *testing.T) {
 			c.wantOffset(tp, -3, found{1, 30, 0})
 		}
 		c.wantOffset(empty, -3, found{-1, -1, -1})
-		n.restart(t)
+		n.Restart(t)
 		c = n.dial(t)
 		for _, tp := range append(topics, empty) {
 			c.led(tp, 1)
@@ -187,8 +187,8 @@ func TestB090_largest_timestamp(t *testing.T) {
 	c.wantOffset(topics[0], -3, found{-1, -1, -1})
 }
 
-// TestB155_ListOffsets_v0: ListOffsets v0 is not advertised, and using it closes the connection.
-func TestB155_ListOffsets_v0(t *testing.T) {
+// ListOffsets v0 is not advertised, and using it closes the connection.
+func TestListOffsetsV0ClosesTheConnection(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -202,9 +202,9 @@ func TestB155_ListOffsets_v0(t *testing.T) {
 	c.closed()
 }
 
-// TestS055_delete_records_errors: DeleteRecords rejects unknown partitions, internal topics and offsets beyond the end,
+// DeleteRecords rejects unknown partitions, internal topics and offsets beyond the end,
 // treats -1 as the high watermark, and keeps the request order.
-func TestS055_delete_records_errors(t *testing.T) {
+func TestDeleteRecordsIsValidated(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2)
@@ -232,9 +232,9 @@ func TestS055_delete_records_errors(t *testing.T) {
 	}
 }
 
-// TestS055_log_start_after_a_kill: an acknowledged DeleteRecords survives an immediate kill -9, both in mid-segment and
+// An acknowledged DeleteRecords survives an immediate kill -9, both in mid-segment and
 // at the log end.
-func TestS055_log_start_after_a_kill(t *testing.T) {
+func TestLogStartSurvivesAKill(t *testing.T) {
 	t.Parallel()
 	n := start(t)
 	c := n.dial(t)
@@ -246,7 +246,7 @@ func TestS055_log_start_after_a_kill(t *testing.T) {
 	c.mustDeleteRecords(inside, 13)
 	c.mustDeleteRecords(all, 20)
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	for tp, from := range map[topic]int64{inside: 13, all: 20} {
 		c.led(tp, 1)

@@ -16,6 +16,9 @@ import (
 // testTimeout bounds operations that should be quick, allowing for a busy machine.
 const testTimeout = 20 * time.Second
 
+// pollInterval is the time between two checks of an awaited condition.
+const pollInterval = time.Millisecond
+
 // sharedDir holds the data of the nodes that several tests share.
 var sharedDir string
 
@@ -36,14 +39,22 @@ func TestMain(m *testing.M) {
 	os.Exit(status)
 }
 
-// node is a restartable stele process.
-type node struct {
-	harness.Node
-	dir  string
-	in   string // working directory, "" for the test's
-	set  []string
-	addr string // of the client listener
+// node is a standalone server, with the helpers of this suite.
+type node struct{ *harness.Server }
+
+// newNode returns a node on dir that has not been started, with settings name=value.
+func newNode(dir string, set ...string) *node {
+	return &node{&harness.Server{
+		Dir: dir, Settings: set, Timeout: testTimeout,
+		Defaults: []string{
+			"log.retention.ms=-1", "offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1",
+			"group.initial.rebalance.delay.ms=0",
+		},
+	}}
 }
+
+// nodeAt returns a node that can only be dialled, because something else runs it.
+func nodeAt(addr string) *node { return &node{&harness.Server{Addr: addr}} }
 
 // start runs a node on a new directory, with settings name=value, and stops it with
 // the test.
@@ -52,8 +63,8 @@ func start(t testing.TB, set ...string) *node {
 	if os.Getenv("STELE_NODE_TARGET") != "" {
 		t.Skip("needs a node of its own")
 	}
-	n := &node{dir: filepath.Join(t.TempDir(), "data"), set: set}
-	n.run(t)
+	n := newNode(filepath.Join(t.TempDir(), "data"), set...)
+	n.Run(t)
 	t.Cleanup(n.Kill)
 	return n
 }
@@ -68,11 +79,12 @@ var common struct {
 func shared(t testing.TB) *node {
 	t.Helper()
 	if target := os.Getenv("STELE_NODE_TARGET"); target != "" {
-		return &node{addr: target}
+		return nodeAt(target)
 	}
 	common.once.Do(func() {
-		n := &node{dir: filepath.Join(sharedDir, "data")}
-		if common.err = n.launch(); common.err == nil {
+		n := newNode(filepath.Join(sharedDir, "data"))
+		common.err = n.TryRun()
+		if common.err == nil {
 			common.n = n
 		}
 	})
@@ -82,46 +94,15 @@ func shared(t testing.TB) *node {
 	return common.n
 }
 
-// run restarts a stopped node.
-func (n *node) run(t testing.TB) {
+// await waits until check returns nil, and fails the test after testTimeout.
+func await(t testing.TB, check func() error) {
 	t.Helper()
-	if err := n.launch(); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func (n *node) launch() error {
-	defaults := []string{
-		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://127.0.0.1:0", "http.listen=", "log.retention.ms=-1",
-		"offsets.topic.num.partitions=1", "transaction.state.log.num.partitions=1",
-		"group.initial.rebalance.delay.ms=0",
-	}
-	n.WorkDir = n.in
-	err := n.Start(n.dir, append(defaults, n.set...)...)
-	if err == nil {
-		n.addr, err = n.WaitReady(testTimeout)
-	}
-	return err
-}
-
-// stop ends the process cleanly.
-func (n *node) stop(t testing.TB) {
-	t.Helper()
-	if err := n.Stop(testTimeout); err != nil {
-		t.Fatalf("stopping stele: %v\n%s", err, n.Log())
-	}
-}
-
-// restart stops the node cleanly and runs it again.
-func (n *node) restart(t testing.TB) {
-	t.Helper()
-	n.stop(t)
-	n.run(t)
+	harness.Eventually(t, testTimeout, pollInterval, check)
 }
 
 // path returns the path of a file in a partition's directory.
 func (n *node) path(topic string, file string) string {
-	return filepath.Join(n.dir, topic+"-0", file)
+	return filepath.Join(n.Dir, topic+"-0", file)
 }
 
 func (n *node) read(t testing.TB, path string) []byte {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // stored is a decoded record with its absolute offset and timestamp.
@@ -48,15 +49,15 @@ func recordsOf(t testing.TB, raw []byte) []stored {
 	return all
 }
 
-// TestS001_stored_as_sent: a batch is stored byte for byte, including its CRC, except for the base offset and leader
+// A batch is stored byte for byte, including its CRC, except for the base offset and leader
 // epoch.
-func TestS001_stored_as_sent(t *testing.T) {
+func TestBatchIsStoredAsSent(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	for version := int16(3); version <= 13; version++ {
 		tp := c.topic(1)
 		p := c.produce(version, tp, 0, exampleA())
-		if p.ErrorCode != 0 || p.BaseOffset != 0 || p.LogAppendTime != -1 || version >= 5 && p.LogStartOffset != 0 {
+		if p.ErrorCode != 0 || p.BaseOffset != 0 || p.LogAppendTime != -1 || (version >= 5 && p.LogStartOffset != 0) {
 			t.Fatalf("v%d: %+v", version, p)
 		}
 		want := put32(exampleA(), atEpoch, c.leaderEpoch(tp))
@@ -73,9 +74,9 @@ func TestS001_stored_as_sent(t *testing.T) {
 	}
 }
 
-// TestS002_log_append_time: on a LogAppendTime topic, the response and the batch's max timestamp hold the append time,
+// On a LogAppendTime topic, the response and the batch's max timestamp hold the append time,
 // the flag and CRC are updated, and the records are unchanged.
-func TestS002_log_append_time(t *testing.T) {
+func TestLogAppendTimeIsStamped(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "message.timestamp.type=LogAppendTime")
@@ -121,9 +122,9 @@ func rejectAll(t *testing.T, rejections []rejection, settings ...string) {
 	}
 }
 
-// TestS003_corrupt_or_foreign: a flipped bit, an impossible size or an unknown magic returns CORRUPT_MESSAGE, and an
+// A flipped bit, an impossible size or an unknown magic returns CORRUPT_MESSAGE, and an
 // older magic returns INVALID_RECORD. Nothing is stored.
-func TestS003_corrupt_or_foreign(t *testing.T) {
+func TestCorruptAndOldBatchesAreRejected(t *testing.T) {
 	t.Parallel()
 	flipped := exampleA()
 	flipped[len(flipped)-2] ^= 1
@@ -143,9 +144,9 @@ func TestS003_corrupt_or_foreign(t *testing.T) {
 	})
 }
 
-// TestS004_one_batch_from_zero: a nonzero base offset or a second batch is invalid; a trailing partial batch is
+// A nonzero base offset or a second batch is invalid; a trailing partial batch is
 // dropped.
-func TestS004_one_batch_from_zero(t *testing.T) {
+func TestOnlyOneBatchFromOffsetZeroIsValid(t *testing.T) {
 	t.Parallel()
 	rejectAll(t, []rejection{
 		{"base offset 5", put64(exampleA(), 0, 5), 87},
@@ -159,8 +160,8 @@ func TestS004_one_batch_from_zero(t *testing.T) {
 	}
 }
 
-// TestS005_truncated_null_empty: truncated, null and empty records are invalid.
-func TestS005_truncated_null_empty(t *testing.T) {
+// Truncated, null and empty records are invalid.
+func TestTruncatedNullAndEmptyRecordsAreInvalid(t *testing.T) {
 	t.Parallel()
 	rejectAll(t, []rejection{
 		{"cut by a byte", exampleA()[:82], 87},
@@ -169,8 +170,8 @@ func TestS005_truncated_null_empty(t *testing.T) {
 	})
 }
 
-// TestS006_counts: the last offset delta and the record count must match the records.
-func TestS006_counts(t *testing.T) {
+// The last offset delta and the record count must match the records.
+func TestCountsMustMatchTheRecords(t *testing.T) {
 	t.Parallel()
 	counts := func(last, count int32) []byte {
 		return resealed(put32(put32(exampleA(), atLastDelta, last), atCount, count))
@@ -183,9 +184,9 @@ func TestS006_counts(t *testing.T) {
 	})
 }
 
-// TestS007_flags: a marker from a client, the delete horizon flag and a producer without a sequence are
+// A marker from a client, the delete horizon flag and a producer without a sequence are
 // invalid.
-func TestS007_flags(t *testing.T) {
+func TestClientsMayNotSendMarkersOrDeleteHorizons(t *testing.T) {
 	t.Parallel()
 	rejectAll(t, []rejection{
 		{"marker", exampleB(), 87},
@@ -194,8 +195,8 @@ func TestS007_flags(t *testing.T) {
 	})
 }
 
-// TestS008_nulls_and_headers: null key, null value and the headers come back in order.
-func TestS008_nulls_and_headers(t *testing.T) {
+// Null key, null value and the headers come back in order.
+func TestNullsAndHeadersArePreserved(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -235,9 +236,9 @@ func errorRecords(t testing.TB, p kmsg.ProduceResponseTopicPartition) []int32 {
 	return indexes
 }
 
-// TestS009_compacted_topic_wants_keys: a compacted topic rejects a record without a key, and reports its index from v8
+// A compacted topic rejects a record without a key, and reports its index from v8
 // on.
-func TestS009_compacted_topic_wants_keys(t *testing.T) {
+func TestCompactedTopicNeedsKeys(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "cleanup.policy=compact")
@@ -254,9 +255,9 @@ func TestS009_compacted_topic_wants_keys(t *testing.T) {
 	}
 }
 
-// TestB029_bad_records_beside_good_partitions: keyless records fail only their own partition of a compacted topic, and
+// Keyless records fail only their own partition of a compacted topic, and
 // all are listed.
-func TestB029_bad_records_beside_good_partitions(t *testing.T) {
+func TestInvalidRecordsFailOnlyTheirPartition(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(2, "cleanup.policy=compact")
@@ -282,9 +283,9 @@ func TestB029_bad_records_beside_good_partitions(t *testing.T) {
 	}
 }
 
-// TestS010_time_limits: out-of-range timestamps are rejected with their indexes. If a key is also missing, both records
+// Out-of-range timestamps are rejected with their indexes. If a key is also missing, both records
 // are listed and the timestamp error is returned.
-func TestS010_time_limits(t *testing.T) {
+func TestOutOfRangeTimestampsAreRejected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "message.timestamp.after.max.ms=3600000", "message.timestamp.before.max.ms=60000",
@@ -306,9 +307,9 @@ func TestS010_time_limits(t *testing.T) {
 	}
 }
 
-// TestS011_time_flags: a CreateTime topic accepts records without timestamps and clears the LogAppendTime flag; a
+// A CreateTime topic accepts records without timestamps and clears the LogAppendTime flag; a
 // LogAppendTime topic rejects that flag.
-func TestS011_time_flags(t *testing.T) {
+func TestTimestampFlagFollowsTheTopic(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	create, appended := c.topic(1), c.topic(1, "message.timestamp.type=LogAppendTime")
@@ -321,9 +322,9 @@ func TestS011_time_flags(t *testing.T) {
 	}
 }
 
-// TestS012_max_timestamp_corrected: a wrong max timestamp in the batch header is corrected, with a new CRC, and
+// A wrong max timestamp in the batch header is corrected, with a new CRC, and
 // ListOffsets returns the true value.
-func TestS012_max_timestamp_corrected(t *testing.T) {
+func TestWrongMaxTimestampIsCorrected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1)
@@ -334,9 +335,9 @@ func TestS012_max_timestamp_corrected(t *testing.T) {
 	c.wantOffset(tp, -3, found{1, stamp + 5, 0})
 }
 
-// TestS013_max_message_bytes: max.message.bytes applies exactly, both to the batch as sent and after the broker
+// Max.message.bytes applies exactly, both to the batch as sent and after the broker
 // re-encodes it.
-func TestS013_max_message_bytes(t *testing.T) {
+func TestMaxMessageBytesAppliesExactly(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	c.rejected(9, c.topic(1, "max.message.bytes=82"), exampleA(), 10)
@@ -345,8 +346,8 @@ func TestS013_max_message_bytes(t *testing.T) {
 	c.rejected(9, c.topic(1, "max.message.bytes=500", "compression.type=uncompressed"), zeros, 10)
 }
 
-// TestS014_larger_than_a_segment: a batch larger than a segment is rejected even if it is within max.message.bytes.
-func TestS014_larger_than_a_segment(t *testing.T) {
+// A batch larger than a segment is rejected even if it is within max.message.bytes.
+func TestBatchLargerThanASegmentIsRejected(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "segment.bytes=1048576", "max.message.bytes=2000000")
@@ -361,9 +362,9 @@ func zstdOf(b []byte) []byte {
 	return w.EncodeAll(b, nil)
 }
 
-// TestS015_codecs: gzip, lz4, framed and unframed snappy, and zstd batches are stored as sent; zstd is rejected below
+// Gzip, lz4, framed and unframed snappy, and zstd batches are stored as sent; zstd is rejected below
 // v7.
-func TestS015_codecs(t *testing.T) {
+func TestEveryCodecIsStoredAsSent(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	body := exampleA()[record.HeaderSize:]
@@ -385,9 +386,9 @@ func TestS015_codecs(t *testing.T) {
 	c.rejected(6, c.topic(1), packed, 76)
 }
 
-// TestB039_snappy_in_both_framings: raw and chunked snappy are accepted by plain, compacted and gzip topics, and are
+// Raw and chunked snappy are accepted by plain, compacted and gzip topics, and are
 // stored unchanged unless recompressed.
-func TestB039_snappy_in_both_framings(t *testing.T) {
+func TestSnappyIsAcceptedInBothFramings(t *testing.T) {
 	t.Parallel()
 	n := start(t, "log.cleaner.backoff.ms=20")
 	c := n.dial(t)
@@ -457,9 +458,9 @@ func TestB039_snappy_in_both_framings(t *testing.T) {
 	}
 }
 
-// TestB041_zstd_and_old_versions: zstd requires Produce v7, and a topic with compression.type=zstd requires Fetch v10.
+// Zstd requires Produce v7, and a topic with compression.type=zstd requires Fetch v10.
 // With compression.type=producer, zstd batches are returned to every Fetch version.
-func TestB041_zstd_and_old_versions(t *testing.T) {
+func TestZstdNeedsNewVersions(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	packed := withBody(exampleA(), 4, zstdOf(exampleA()[record.HeaderSize:]))
@@ -486,9 +487,9 @@ func TestB041_zstd_and_old_versions(t *testing.T) {
 	c.rejected(6, c.topic(1), packed, 76)
 }
 
-// TestS017_trailing_compressed_data: concatenated gzip members are accepted; trailing bytes after the last record and
+// Concatenated gzip members are accepted; trailing bytes after the last record and
 // unknown codecs are invalid.
-func TestS017_trailing_compressed_data(t *testing.T) {
+func TestTrailingCompressedDataIsValidated(t *testing.T) {
 	t.Parallel()
 	body := exampleA()[record.HeaderSize:]
 	pack := func(parts ...[]byte) []byte {
@@ -513,9 +514,9 @@ func TestS017_trailing_compressed_data(t *testing.T) {
 	})
 }
 
-// TestS018_topic_compression: batches are recompressed to the topic's codec with records and producer fields unchanged;
+// Batches are recompressed to the topic's codec with records and producer fields unchanged;
 // compression.type=producer stores them as sent.
-func TestS018_topic_compression(t *testing.T) {
+func TestBatchesAreRecompressedToTheCodecOfTheTopic(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "compression.type=gzip")
@@ -552,8 +553,8 @@ func TestS018_topic_compression(t *testing.T) {
 	}
 }
 
-// TestS020_unused_attribute_bits: unused attribute bits are preserved unless the broker rewrites the attributes.
-func TestS020_unused_attribute_bits(t *testing.T) {
+// Unused attribute bits are preserved unless the broker rewrites the attributes.
+func TestUnusedAttributeBitsArePreserved(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	odd := resealed(put16(exampleA(), atAttributes, 0x0180))
@@ -568,9 +569,9 @@ func TestS020_unused_attribute_bits(t *testing.T) {
 	}
 }
 
-// TestE045_rejected_produce: acks=2 and writes to internal topics are rejected, and acks=0 to an unknown partition
+// Acks=2 and writes to internal topics are rejected, and acks=0 to an unknown partition
 // closes the connection.
-func TestE045_rejected_produce(t *testing.T) {
+func TestInvalidAcksAndInternalTopicsAreRejected(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -598,11 +599,10 @@ func TestE045_rejected_produce(t *testing.T) {
 	find := kmsg.NewPtrFindCoordinatorRequest()
 	find.CoordinatorKey = "g"
 	offsets := topic{name: "__consumer_offsets"}
-	for deadline := time.Now().Add(testTimeout); do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode != 0; {
-		if time.Now().After(deadline) {
-			t.Fatal("no coordinator")
-		}
-	}
+	await(t, func() error {
+		code := do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode
+		return harness.Expect(code == 0, "no coordinator: error %d", code)
+	})
 	if p := c.produce(9, offsets, 0, exampleA()); p.ErrorCode != 17 {
 		t.Errorf("write to an internal topic: error %d, want 17", p.ErrorCode)
 	}
@@ -611,9 +611,9 @@ func TestE045_rejected_produce(t *testing.T) {
 	c.closed()
 }
 
-// TestB007_acks_zero_is_silent: Produce with acks=0 stores the records without a response, and closes the connection on
+// Produce with acks=0 stores the records without a response, and closes the connection on
 // failure.
-func TestB007_acks_zero_is_silent(t *testing.T) {
+func TestAcksZeroIsSilent(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -637,9 +637,9 @@ func TestB007_acks_zero_is_silent(t *testing.T) {
 	}
 }
 
-// TestB028_header_disagrees_with_records: batches with a valid CRC but wrong counts, deltas, record sizes or base
+// Batches with a valid CRC but wrong counts, deltas, record sizes or base
 // offset are rejected.
-func TestB028_header_disagrees_with_records(t *testing.T) {
+func TestHeaderThatDisagreesWithItsRecordsIsRejected(t *testing.T) {
 	t.Parallel()
 	three := plain(3, stamp)
 	with := func(last, count int32) []byte {
@@ -667,9 +667,9 @@ func TestB028_header_disagrees_with_records(t *testing.T) {
 	c.wantOffset(tp, stamp+2, found{2, stamp + 2, 0})
 }
 
-// TestB031_broker_stamped_batches: LogAppendTime sets the flag, time and CRC of plain and compressed batches, which
+// LogAppendTime sets the flag, time and CRC of plain and compressed batches, which
 // stay readable after a switch to CreateTime.
-func TestB031_broker_stamped_batches(t *testing.T) {
+func TestStampedBatchesStayReadableAfterAChangeOfType(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	tp := c.topic(1, "message.timestamp.type=LogAppendTime")
@@ -692,14 +692,9 @@ func TestB031_broker_stamped_batches(t *testing.T) {
 	c.mustProduce(tp, 0, exampleD())
 	check(c.stored(tp, 0), 8)
 	c.alterTopic(tp, "message.timestamp.type", "CreateTime")
-	for deadline := time.Now().Add(testTimeout); ; {
-		if p := c.produce(9, tp, 0, exampleA()); p.LogAppendTime == -1 {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal("the topic stays on LogAppendTime")
-		}
-	}
+	await(t, func() error {
+		return harness.Expect(c.produce(9, tp, 0, exampleA()).LogAppendTime == -1, "the topic stays on LogAppendTime")
+	})
 	raw := c.stored(tp, 0)
 	found := batches(t, raw)
 	if last := found[len(found)-1]; last.Attributes() != 0 || last.MaxTimestamp() != stamp+5 {
@@ -722,9 +717,9 @@ func (c *client) alterTopic(tp topic, name, value string) {
 	}
 }
 
-// TestB056_size_limits: max.message.bytes is an inclusive limit on the compressed size. A request above
+// Max.message.bytes is an inclusive limit on the compressed size. A request above
 // socket.request.max.bytes closes the connection before its body is sent.
-func TestB056_size_limits(t *testing.T) {
+func TestSizeLimitAppliesToTheCompressedSize(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -749,12 +744,12 @@ func TestB056_size_limits(t *testing.T) {
 	frame := func(size int) []byte {
 		req := produceRequest(9, -1, tp, 0, sized(size, stamp))
 		return wire.AppendFrame(nil, func(b []byte) []byte {
-			return req.AppendTo(wire.AppendRequestHeader(b, 0, 9, 1, &c.id, true))
+			return req.AppendTo(wire.AppendRequestHeader(b, 0, 9, 1, &c.conn.ClientID, true))
 		})
 	}
 	exact := 20000 - (len(frame(19000)) - 4 - 19000)
 	c.write(frame(exact))
-	if response, err := c.frame(); err != nil || len(frame(exact)) != 20004 {
+	if response, err := c.conn.ReadFrame(); err != nil || len(frame(exact)) != 20004 {
 		t.Errorf("a request of %d bytes: %x, %v", len(frame(exact))-4, response, err)
 	}
 	if end := c.offset(4, tp, 0, -1, -1).Offset; end != 1 {

@@ -143,7 +143,7 @@ func (c *client) wantQuotas(want []string, strict bool, filter ...match) {
 
 const producerRate = "producer_byte_rate"
 
-func TestM054_client_quotas(t *testing.T) {
+func TestClientQuotasSurviveARestart(t *testing.T) {
 	// Client quotas can be set, filtered, changed and removed on both listeners, and survive a restart; validate_only
 	// changes nothing.
 	t.Parallel()
@@ -198,7 +198,7 @@ func TestM054_client_quotas(t *testing.T) {
 		}
 	}
 	check()
-	n.restart(t)
+	n.Restart(t)
 	c = n.dial(t)
 	check()
 
@@ -215,7 +215,7 @@ func TestM054_client_quotas(t *testing.T) {
 	c.wantQuotas([]string{annApp}, false, byName("user", "ann"))
 }
 
-func TestM054_client_quota_faults(t *testing.T) {
+func TestInvalidQuotaFailsOnlyItsEntity(t *testing.T) {
 	// An invalid AlterClientQuotas entry returns INVALID_REQUEST for that entity only, in request order. So does an
 	// invalid filter, except that an unknown entity type returns UNSUPPORTED_VERSION.
 	t.Parallel()

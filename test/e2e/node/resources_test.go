@@ -71,7 +71,7 @@ func TestListConfigResources(t *testing.T) {
 	c.eventually("the subscription is gone", func() bool { return c.resources(0) == "" })
 }
 
-func TestM049_groups_and_subscriptions(t *testing.T) {
+func TestInvalidGroupAndSubscriptionSettingsAreRejected(t *testing.T) {
 	// Invalid group and client metrics configs return Kafka's error codes on both listeners. Valid ones are described
 	// with their source, and unset ones with their default.
 	t.Parallel()
@@ -183,7 +183,7 @@ func TestControllerDescribesConfigs(t *testing.T) {
 		} {
 			at, there := c.configs(version, r.kind, r.name), controller.configs(version, r.kind, r.name)
 			if at.ErrorCode != r.want || there.ErrorCode != r.want || len(at.Configs) != len(there.Configs) ||
-				r.want == 0 && len(at.Configs) == 0 {
+				(r.want == 0 && len(at.Configs) == 0) {
 				t.Errorf("v%d, type %d %q: codes %d and %d, want %d; %d and %d settings", version, r.kind, r.name,
 					at.ErrorCode, there.ErrorCode, r.want, len(at.Configs), len(there.Configs))
 				continue
@@ -262,7 +262,7 @@ func TestLoggers(t *testing.T) {
 		t.Errorf("at the controller: %d, then %s", code, level())
 	}
 	c.alter(ofLogger, "1", set("root", "INFO"))
-	n.restart(t)
+	n.Restart(t)
 	c = n.dial(t)
 	if level() != "INFO" {
 		t.Errorf("after a restart: %s", level())

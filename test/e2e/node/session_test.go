@@ -59,9 +59,9 @@ func forget(req *kmsg.FetchRequest, tp topic, partitions ...int32) *kmsg.FetchRe
 	return req
 }
 
-// TestB042_idle_session: an incremental fetch of 50 idle partitions waits and returns none; after a produce it
+// An incremental fetch of 50 idle partitions waits and returns none; after a produce it
 // immediately returns only that partition.
-func TestB042_idle_session(t *testing.T) {
+func TestIdleSessionReturnsOnlyChangedPartitions(t *testing.T) {
 	t.Parallel()
 	n := shared(t)
 	c := n.dial(t)
@@ -95,9 +95,9 @@ func TestB042_idle_session(t *testing.T) {
 	}
 }
 
-// TestB156_forgotten_by_id: a forgotten partition is not served until it is added again, at its new offset. Forgetting
+// A forgotten partition is not served until it is added again, at its new offset. Forgetting
 // all partitions closes the session.
-func TestB156_forgotten_by_id(t *testing.T) {
+func TestForgottenPartitionIsNotServed(t *testing.T) {
 	t.Parallel()
 	c := shared(t).dial(t)
 	one, two := c.topic(2), c.topic(1)

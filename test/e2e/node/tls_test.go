@@ -33,21 +33,19 @@ func tempFile(t *testing.T, content []byte) string {
 // node is ready.
 func startServe(t *testing.T, env []string, settings ...string) (waitReady func()) {
 	t.Helper()
-	httpAddr, log := harness.FreeAddr(t), filepath.Join(t.TempDir(), "log")
-	cmd := exec.Command(harness.MustBinary(t), "serve", "--set", "http.listen="+httpAddr)
-	cmd.Args, cmd.Env = append(cmd.Args, harness.SetFlags(settings...)...), append(os.Environ(), env...)
-	process, err := harness.StartProcess(cmd, log)
-	if err != nil {
+	httpAddr := harness.FreeAddr(t)
+	n := &harness.Node{Binary: harness.MustBinary(t), LogFile: filepath.Join(t.TempDir(), "log")}
+	n.Env = append(os.Environ(), env...)
+	if err := n.Start("", append([]string{"http.listen=" + httpAddr}, settings...)...); err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(process.Kill)
+	t.Cleanup(n.Kill)
 	return func() {
 		t.Helper()
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
-		if err := process.WaitReadyz(ctx, httpAddr); err != nil {
-			text, _ := os.ReadFile(log)
-			t.Fatalf("expected the node to become ready, got %v:\n%s", err, text)
+		if err := n.WaitReadyz(ctx, httpAddr); err != nil {
+			t.Fatalf("expected the node to become ready, got %v:\n%s", err, n.Log())
 		}
 	}
 }
@@ -137,7 +135,7 @@ func TestListOfOnlyAES256SuitesServesClientsWithAES256(t *testing.T) {
 
 func TestMigrateCheckFindsProblemsInTheFilesOfANode(t *testing.T) {
 	t.Parallel()
-	const stores = "../../internal/security/authn/testdata/"
+	const stores = "../../../internal/security/authn/testdata/"
 	key, keyErr := os.ReadFile(stores + "key.pem")
 	signedWithSHA1, certificateErr := os.ReadFile(stores + "sha1.pem")
 	if err := errors.Join(keyErr, certificateErr); err != nil {

@@ -21,7 +21,7 @@ var transactionalClients = map[string][]kgo.Opt{
 func kgoClient(t *testing.T, n *node, opts ...kgo.Opt) *kgo.Client {
 	t.Helper()
 	cl, err := kgo.NewClient(append([]kgo.Opt{
-		kgo.SeedBrokers(n.addr), kgo.AllowAutoTopicCreation(), kgo.MetadataMinAge(20 * time.Millisecond),
+		kgo.SeedBrokers(n.Addr), kgo.AllowAutoTopicCreation(), kgo.MetadataMinAge(20 * time.Millisecond),
 	}, opts...)...)
 	if err != nil {
 		t.Fatal(err)
@@ -107,7 +107,7 @@ func TestTransactionsWithOffsets(t *testing.T) {
 			defer cancel()
 			turns := 0
 			session := func() *kgo.GroupTransactSession {
-				s, err := kgo.NewGroupTransactSession(append(opts, kgo.SeedBrokers(n.addr),
+				s, err := kgo.NewGroupTransactSession(append(opts, kgo.SeedBrokers(n.Addr),
 					kgo.TransactionalID("loop-"+in.name), kgo.DefaultProduceTopic(out.name),
 					kgo.MetadataMinAge(20*time.Millisecond),
 					kgo.ConsumerGroup("loop-"+in.name), kgo.ConsumeTopics(in.name),

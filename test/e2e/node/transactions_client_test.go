@@ -28,11 +28,12 @@ var unverified struct {
 func transactional(t testing.TB) *client {
 	t.Helper()
 	if target := os.Getenv("STELE_NODE_TARGET"); target != "" {
-		return (&node{addr: target}).dial(t)
+		return nodeAt(target).dial(t)
 	}
 	unverified.once.Do(func() {
-		n := &node{dir: filepath.Join(sharedDir, "unverified"), set: []string{verificationOff}}
-		if unverified.err = n.launch(); unverified.err == nil {
+		n := newNode(filepath.Join(sharedDir, "unverified"), verificationOff)
+		unverified.err = n.TryRun()
+		if unverified.err == nil {
 			unverified.n = n
 		}
 	})

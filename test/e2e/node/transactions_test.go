@@ -11,9 +11,9 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
-// TestS038_last_stable_offset: with overlapping transactions, the last stable offset in ListOffsets and Fetch is the
+// With overlapping transactions, the last stable offset in ListOffsets and Fetch is the
 // first offset of the earliest open one, and read_committed stops there.
-func TestS038_last_stable_offset(t *testing.T) {
+func TestLastStableOffsetIsTheEarliestOpenTransaction(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
 	tp, one, two := c.topic(1, noTimeRoll), c.producerID(), c.producerID()
@@ -41,10 +41,10 @@ func TestS038_last_stable_offset(t *testing.T) {
 	look("both ended", 20, 20, "[10 15 18 19]")
 }
 
-// TestS039_marker_errors: markers with a stale coordinator or producer epoch are rejected, as is a non-transactional
+// Markers with a stale coordinator or producer epoch are rejected, as is a non-transactional
 // batch inside a transaction. With transaction.version 2, a marker must bump the epoch, and a retried marker is
 // accepted.
-func TestS039_marker_errors(t *testing.T) {
+func TestStaleMarkersAreRejected(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
 	tp, id := c.topic(1, noTimeRoll), c.producerID()
@@ -89,9 +89,9 @@ func TestS039_marker_errors(t *testing.T) {
 	c.store(tp, txnBatch(id, 6, 0, 1), 4)
 }
 
-// TestS047_aborted_lists: in every Fetch version and in sessions, an aborted transaction is listed only for fetches
+// In every Fetch version and in sessions, an aborted transaction is listed only for fetches
 // that overlap it. The list is otherwise empty, or null for read_uncommitted.
-func TestS047_aborted_lists(t *testing.T) {
+func TestAbortedTransactionIsListedOnlyForOverlappingFetches(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
 	tp, one, two := c.topic(1, noTimeRoll), c.producerID(), c.producerID()
@@ -139,9 +139,9 @@ func TestS047_aborted_lists(t *testing.T) {
 	}
 }
 
-// TestB074_fetch_inside_an_aborted_transaction: a transaction aborted over offsets 10 to 15 is listed for fetches from
+// A transaction aborted over offsets 10 to 15 is listed for fetches from
 // 10, 12 and 15, but not from 16.
-func TestB074_fetch_inside_an_aborted_transaction(t *testing.T) {
+func TestFetchInsideAnAbortedTransactionListsIt(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
 	tp, id := c.topic(1, noTimeRoll), c.producerID()
@@ -158,9 +158,9 @@ func TestB074_fetch_inside_an_aborted_transaction(t *testing.T) {
 	}
 }
 
-// TestE031_E039_read_committed_waits: an open transaction hides its offsets from read_committed ListOffsets. A
+// An open transaction hides its offsets from read_committed ListOffsets. A
 // read_committed fetch waits until the abort, then returns the records and the aborted transaction.
-func TestE031_E039_read_committed_waits(t *testing.T) {
+func TestReadCommittedWaits(t *testing.T) {
 	t.Parallel()
 	c, other := transactional(t), transactional(t)
 	tp, id := c.topic(1, noTimeRoll), c.producerID()
@@ -208,9 +208,9 @@ func TestE031_E039_read_committed_waits(t *testing.T) {
 	}
 }
 
-// TestB005_parked_fetch_names_aborted: a waiting fetch lists the aborted transaction with its records, and a fetch in a
+// A waiting fetch lists the aborted transaction with its records, and a fetch in a
 // later segment lists that segment's aborted transactions by first offset.
-func TestB005_parked_fetch_names_aborted(t *testing.T) {
+func TestWaitingFetchListsAbortedTransactions(t *testing.T) {
 	t.Parallel()
 	c, other := transactional(t), transactional(t)
 	tp, id := c.topic(1, noTimeRoll, "segment.bytes=1048576"), c.producerID()
@@ -237,9 +237,9 @@ func TestB005_parked_fetch_names_aborted(t *testing.T) {
 	}
 }
 
-// TestB129_all_producers_are_described: DescribeProducers reports idempotent producers and those with completed or open
+// DescribeProducers reports idempotent producers and those with completed or open
 // transactions, with -1 for unknown fields, before and after a kill. An unknown partition is rejected.
-func TestB129_all_producers_are_described(t *testing.T) {
+func TestAllProducersAreDescribed(t *testing.T) {
 	t.Parallel()
 	n := start(t, verificationOff)
 	c := n.dial(t)
@@ -275,9 +275,9 @@ func TestB129_all_producers_are_described(t *testing.T) {
 			t.Errorf("topic %q: %+v", name, got)
 		}
 	}
-	for _, restart := range []func(){func() { n.Kill() }, func() { n.stop(t) }} {
+	for _, restart := range []func(){func() { n.Kill() }, func() { n.Shutdown(t) }} {
 		restart()
-		n.run(t)
+		n.Run(t)
 		c = n.dial(t)
 		c.led(tp, 1)
 		if got := describe(); got != want {
@@ -293,9 +293,9 @@ func TestB129_all_producers_are_described(t *testing.T) {
 	}
 }
 
-// TestB147_operator_aborts: an administrator's abort marker ends a hanging transaction and advances the last stable
+// An administrator's abort marker ends a hanging transaction and advances the last stable
 // offset, unless its epoch is stale. A redundant abort or a later commit marker is harmless.
-func TestB147_operator_aborts(t *testing.T) {
+func TestOperatorAbortsAHangingTransaction(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
 	tp, id := c.topic(2, noTimeRoll), c.producerID()
@@ -366,9 +366,9 @@ func TestWriteTxnMarkers_many(t *testing.T) {
 	}
 }
 
-// TestS018_marker_on_a_compressed_topic: markers are stored uncompressed, with Kafka's bytes, regardless of the topic's
+// Markers are stored uncompressed, with Kafka's bytes, regardless of the topic's
 // codec, and honor LogAppendTime.
-func TestS018_marker_on_a_compressed_topic(t *testing.T) {
+func TestMarkersAreStoredUncompressed(t *testing.T) {
 	t.Parallel()
 	c := transactional(t)
 	for _, settings := range [][]string{
@@ -437,7 +437,7 @@ func rejectsUnverified(t *testing.T, c *client, want int16) {
 			from.name = ""
 		}
 		if p := c.inTransaction(version, from, txnBatch(id, 0, 0, 1)); p.ErrorCode != want || p.BaseOffset != -1 ||
-			version >= 5 && p.LogStartOffset != -1 {
+			(version >= 5 && p.LogStartOffset != -1) {
 			t.Errorf("v%d: error %d, base offset %d, log start %d", version, p.ErrorCode, p.BaseOffset,
 				p.LogStartOffset)
 		}

@@ -2,10 +2,13 @@ package node
 
 import (
 	"fmt"
+	"slices"
 	"testing"
-	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // producer is a transactional producer driven by raw requests.
@@ -20,19 +23,16 @@ type producer struct {
 func (c *client) transactor() *producer {
 	c.t.Helper()
 	p := &producer{c: c, txn: c.freshName()}
-	var last int16
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
+	await(c.t, func() error {
 		find := kmsg.NewPtrFindCoordinatorRequest()
 		find.CoordinatorKey, find.CoordinatorType = p.txn, 1
-		if last = do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode; last != 0 {
-			continue
+		code := do[*kmsg.FindCoordinatorResponse](c, 2, find).ErrorCode
+		if code == 0 {
+			code = p.init(5, 60000)
 		}
-		if last = p.init(5, 60000); last == 0 {
-			return p
-		}
-	}
-	c.t.Fatalf("%s has no transaction coordinator: error %d", p.txn, last)
-	return nil
+		return harness.Expect(code == 0, "%s has no transaction coordinator: error %d", p.txn, code)
+	})
+	return p
 }
 
 // init sends InitProducerId without a current producer ID or epoch.
@@ -56,15 +56,15 @@ func (c *client) initTxn(
 }
 
 // until retries a request while it returns CONCURRENT_TRANSACTIONS.
-func until(t testing.TB, request func() int16) int16 {
+func until(t testing.TB, request func() int16) (code int16) {
 	t.Helper()
-	var code int16
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
-		if code = request(); code != 51 {
-			return code
-		}
+	err := harness.PollFor(testTimeout, pollInterval, func() error {
+		code = request()
+		return harness.Expect(code != kerr.ConcurrentTransactions.Code, "the previous transaction has not finished")
+	})
+	if err != nil {
+		t.Error(err)
 	}
-	t.Errorf("the transaction before is never finished")
 	return code
 }
 
@@ -155,16 +155,18 @@ func (c *client) fetchStable(group string, tp topic) storedOffset {
 func (c *client) settled(group string, tp topic) int64 {
 	c.t.Helper()
 	var last storedOffset
-	for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
-		if last = c.fetchStable(group, tp); last.code == 0 {
-			return last.offset
-		}
+	err := harness.PollFor(testTimeout, pollInterval, func() error {
+		last = c.fetchStable(group, tp)
+		return harness.Expect(last.code == 0, "the offset stays unstable: %+v", last)
+	})
+	if err != nil {
+		c.t.Error(err)
+		return -1
 	}
-	c.t.Errorf("the offset stays unstable: %+v", last)
-	return -1
+	return last.offset
 }
 
-func TestT001_T002_init(t *testing.T) {
+func TestInitProducerIDAssignsIDsAndEpochs(t *testing.T) {
 	// Without a transactional ID, InitProducerId returns a new producer ID at epoch 0. It rejects an empty
 	// transactional ID, a producer ID or epoch without the other, and an out-of-range timeout.
 	t.Parallel()
@@ -195,7 +197,7 @@ func TestT001_T002_init(t *testing.T) {
 	}
 }
 
-func TestT014_partitions_rejected_together(t *testing.T) {
+func TestPartitionsAreRejectedTogether(t *testing.T) {
 	// If AddPartitionsToTxn includes an unknown or internal topic, nothing is added and the valid partitions return
 	// OPERATION_NOT_ATTEMPTED.
 	t.Parallel()
@@ -223,7 +225,7 @@ func TestT014_partitions_rejected_together(t *testing.T) {
 	}
 }
 
-func TestT016_several_transactions(t *testing.T) {
+func TestAddPartitionsHandlesEachTransactionAlone(t *testing.T) {
 	// AddPartitionsToTxn v4 handles each transaction independently; VerifyOnly adds nothing.
 	t.Parallel()
 	c := shared(t).dial(t)
@@ -263,7 +265,7 @@ func TestT016_several_transactions(t *testing.T) {
 	}
 }
 
-func TestT019_first_version(t *testing.T) {
+func TestVersionOneRejectsAPartitionThatWasNotAdded(t *testing.T) {
 	// With transaction.version 1, a batch for a partition that was not added returns TRANSACTION_ABORTABLE, or
 	// INVALID_TXN_STATE to older producers. EndTxn keeps the epoch and may be retried only with the same result.
 	t.Parallel()
@@ -300,7 +302,7 @@ func TestT019_first_version(t *testing.T) {
 	}
 }
 
-func TestT024_T025_T026_sequences(t *testing.T) {
+func TestVersionTwoAddsThePartitionOnProduce(t *testing.T) {
 	// With transaction.version 2, Produce adds the partition implicitly, and a non-transactional batch inside the
 	// transaction returns INVALID_TXN_STATE. New epochs and unknown producers must start at sequence 0.
 	t.Parallel()
@@ -335,7 +337,7 @@ func TestT024_T025_T026_sequences(t *testing.T) {
 	}
 }
 
-func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
+func TestTransactionalOffsetsArePendingUntilTheCommit(t *testing.T) {
 	// Pending transactional offsets are unstable with RequireStable and invisible without it, until the commit applies
 	// or the abort drops them. This holds with and without AddOffsetsToTxn.
 	t.Parallel()
@@ -392,7 +394,7 @@ func TestT034_E108_offsets_in_a_transaction(t *testing.T) {
 	}
 }
 
-func TestT035_B149_later_commit_wins(t *testing.T) {
+func TestLaterCommitWins(t *testing.T) {
 	// Between a transactional and a plain offset commit, the later record wins regardless of the marker's position,
 	// before and after a kill.
 	t.Parallel()
@@ -423,13 +425,13 @@ func TestT035_B149_later_commit_wins(t *testing.T) {
 	}
 	look("at once")
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	c.coordinator(before)
 	look("after a kill")
 }
 
-func TestT036_members_in_a_transaction(t *testing.T) {
+func TestTransactionalCommitValidatesTheMember(t *testing.T) {
 	// TxnOffsetCommit accepts a request without member identity, and rejects a wrong generation or a fenced instance.
 	// With a generation, an unknown group returns ILLEGAL_GENERATION, or GROUP_ID_NOT_FOUND from v6 on.
 	t.Parallel()
@@ -481,7 +483,7 @@ func (c *client) describeTxn(id string) kmsg.DescribeTransactionsResponseTransac
 	return do[*kmsg.DescribeTransactionsResponse](c, 0, req).TransactionStates[0]
 }
 
-func TestT038_T039_describe_and_list(t *testing.T) {
+func TestTransactionsAreDescribedAndListed(t *testing.T) {
 	// DescribeTransactions reports an open transaction and rejects unknown and empty IDs. ListTransactions reports
 	// unknown state filters and rejects an invalid pattern.
 	t.Parallel()
@@ -546,7 +548,7 @@ func TestT038_T039_describe_and_list(t *testing.T) {
 	}
 }
 
-func TestB070_transaction_timeout(t *testing.T) {
+func TestTimedOutTransactionIsAbortedAndFenced(t *testing.T) {
 	// The broker aborts a transaction that times out and fences its producer in every version. After InitProducerId,
 	// the next transaction commits.
 	t.Parallel()
@@ -565,11 +567,10 @@ func TestB070_transaction_timeout(t *testing.T) {
 			if code := p.send(version, tp, 0, 2); code != 0 {
 				t.Fatalf("produce: error %d", code)
 			}
-			for deadline := time.Now().Add(testTimeout); c.describeTxn(p.txn).State != "CompleteAbort"; {
-				if time.Now().After(deadline) {
-					t.Fatalf("it is not aborted: %+v", c.describeTxn(p.txn))
-				}
-			}
+			await(t, func() error {
+				got := c.describeTxn(p.txn)
+				return harness.Expect(got.State == "CompleteAbort", "it is not aborted: %+v", got)
+			})
 			if c.stable(tp) != c.end(tp) {
 				t.Errorf("stable %d, end %d", c.stable(tp), c.end(tp))
 			}
@@ -623,17 +624,17 @@ func TestTransactionsAfterAKill(t *testing.T) {
 	}
 	decided.mustEnd(5, true)
 	n.Kill()
-	n.run(t)
+	n.Run(t)
 	c = n.dial(t)
 	c.led(tp, 1)
 	open.c, decided.c = c, c
 	again := func(request func() int16) int16 {
 		var code int16
-		for deadline := time.Now().Add(testTimeout); time.Now().Before(deadline); {
-			if code = request(); code != 51 && code != 14 && code != 15 && code != 16 && code != 19 {
-				break
-			}
-		}
+		// After a timeout, the caller reports the last code.
+		_ = harness.PollFor(testTimeout, pollInterval, func() error {
+			code = request()
+			return harness.Expect(!slices.Contains([]int16{51, 14, 15, 16, 19}, code), "error %d", code)
+		})
 		return code
 	}
 	if code := again(func() int16 { return open.send(12, tp, 1, 1) }); code != 0 {
@@ -646,14 +647,13 @@ func TestTransactionsAfterAKill(t *testing.T) {
 		t.Errorf("the next of the other: error %d", code)
 	}
 	decided.mustEnd(5, false)
-	for deadline := time.Now().Add(testTimeout); c.stable(tp) != c.end(tp); {
-		if time.Now().After(deadline) {
-			t.Fatalf("stable %d, end %d", c.stable(tp), c.end(tp))
-		}
-	}
+	await(t, func() error {
+		stable, end := c.stable(tp), c.end(tp)
+		return harness.Expect(stable == end, "stable %d, end %d", stable, end)
+	})
 }
 
-func TestT042_level_is_raised_under_an_open_transaction(t *testing.T) {
+func TestOpenTransactionCompletesAcrossAVersionUpgrade(t *testing.T) {
 	// A transaction that is open during an upgrade to transaction.version 2 completes under version 1, and the next
 	// uses version 2.
 	t.Parallel()

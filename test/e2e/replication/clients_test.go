@@ -3,7 +3,6 @@ package replication
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"sync"
@@ -14,15 +13,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // inVersion sends a request as it is, in one version, on a connection of its own.
 func inVersion[T kmsg.Response](c *cluster, broker int32, version int16, req kmsg.Request) T {
 	c.t.Helper()
-	conn, err := probe.Dial(c.brokers[broker].addr, waitTimeout)
+	conn, err := harness.Dial(c.brokers[broker].Addr, "probe", waitTimeout)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -47,13 +45,13 @@ func firstOfProducer(t *testing.T, id int64, timeout time.Duration) *kmsg.Produc
 		}}
 }
 
-// E-043: a follower rejects Produce with NOT_LEADER_OR_FOLLOWER and, from version 10, the leader's ID and address.
-func TestE043_a_follower_names_the_leader(t *testing.T) {
+// A follower rejects Produce with NOT_LEADER_OR_FOLLOWER and, from version 10, the leader's ID and address.
+func TestAFollowerNamesTheLeader(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 1) // the follower has taken its role
-	for version, want := range map[int16]string{9: "6 -1 -1", 10: "6 1 0 1@" + c.brokers[1].addr} {
+	for version, want := range map[int16]string{9: "6 -1 -1", 10: "6 1 0 1@" + c.brokers[1].Addr} {
 		resp := inVersion[*kmsg.ProduceResponse](c, 2, version, firstOfProducer(t, 77, waitTimeout))
 		p := resp.Topics[0].Partitions[0]
 		got := fmt.Sprint(p.ErrorCode, p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch)
@@ -66,16 +64,16 @@ func TestE043_a_follower_names_the_leader(t *testing.T) {
 	}
 }
 
-// E-041, E-046: a leader is killed with an unacknowledged record on one follower. While the new leader's high watermark
+// A leader is killed with an unacknowledged record on one follower. While the new leader's high watermark
 // lags, ListOffsets returns OFFSET_NOT_AVAILABLE (LEADER_NOT_AVAILABLE before v5). The producer's retry is
 // deduplicated.
-func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
+func TestUnacknowledgedRecordOfADeadLeaderStaysConsistent(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
 	c.create("t", []int32{1, 2, 3})
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	replicated := int64(len(c.equal("t", 5, 1, 2, 3)))
-	c.brokers[3].pause()
+	c.brokers[3].Pause()
 	if p := inVersion[*kmsg.ProduceResponse](c, 1, 9,
 		firstOfProducer(t, 77, 100*time.Millisecond)).Topics[0].Partitions[0]; p.ErrorCode != 7 {
 		t.Fatalf("without broker 3: %+v", p)
@@ -99,7 +97,7 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	if v5, v4, byTime := list(5, -1), list(4, -1), list(5, 0); v5 != "78 -1" || v4 != "5 -1" || byTime != "0 0" {
 		t.Errorf("latest: %s, in version 4: %s, by time: %s", v5, v4, byTime)
 	}
-	c.brokers[3].resume()
+	c.brokers[3].Resume()
 	if p := inVersion[*kmsg.ProduceResponse](c, 2, 9,
 		firstOfProducer(t, 77, waitTimeout)).Topics[0].Partitions[0]; p.ErrorCode != 0 || p.BaseOffset != 5 {
 		t.Errorf("the retry: %+v", p)
@@ -110,19 +108,19 @@ func TestE041_E046_a_leader_dies_before_it_acknowledges(t *testing.T) {
 	c.equal("t", 6, 2, 3)
 }
 
-// B-146: a leader restarts with an empty disk. A client that bootstraps from it can produce, and consumes every
+// A leader restarts with an empty disk. A client that bootstraps from it can produce, and consumes every
 // acknowledged record in a group.
-func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
+func TestClientsFindTheLeaderFromAnEmptiedBroker(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "offsets.topic.replication.factor=3", "min.insync.replicas=2")
 	c.create("t", []int32{2, 1, 3})
 	c.mustProduce(2, "t", -1, "r", 0, 100)
 	c.brokers[2].Kill()
-	if err := os.RemoveAll(c.brokers[2].dirs[0]); err != nil {
+	if err := os.RemoveAll(c.brokers[2].Dir); err != nil {
 		t.Fatal(err)
 	}
-	c.brokers[2].begin()
-	client, err := kgo.NewClient(kgo.SeedBrokers(c.brokers[2].addr), kgo.MetadataMinAge(20*time.Millisecond),
+	c.brokers[2].Launch(t)
+	client, err := kgo.NewClient(kgo.SeedBrokers(c.brokers[2].Addr), kgo.MetadataMinAge(20*time.Millisecond),
 		kgo.ConsumerGroup("g"), kgo.ConsumeTopics("t"))
 	if err != nil {
 		t.Fatal(err)
@@ -130,7 +128,7 @@ func TestB146_clients_begin_at_an_emptied_broker(t *testing.T) {
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*waitTimeout)
 	defer cancel()
-	c.brokers[2].wait()
+	c.brokers[2].AwaitReady(t)
 	if err := client.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte("r100")}).FirstErr(); err != nil {
 		t.Fatal(err)
 	}
@@ -154,14 +152,11 @@ func TestProduceIsPipelinedOverReplication(t *testing.T) {
 	c := newCluster(t, 2, "broker.session.timeout.ms=300000", "replica.lag.time.max.ms=300000")
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 1)
-	conn, err := wire.Dial(t.Context(), new(net.Dialer).DialContext, c.brokers[1].addr, wire.DialOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	conn := harness.Connect(t.Context(), t, c.brokers[1].Addr, "")
 	var senders sync.WaitGroup
 	defer senders.Wait()
 	defer conn.Close()
-	c.brokers[2].pause()
+	c.brokers[2].Pause()
 	var resumed atomic.Bool
 	for i := range int64(5) {
 		req, before := firstOfProducer(t, i, time.Hour), c.brokers[1].logSize("t")
@@ -179,27 +174,27 @@ func TestProduceIsPipelinedOverReplication(t *testing.T) {
 		})
 	}
 	resumed.Store(true)
-	c.brokers[2].resume()
+	c.brokers[2].Resume()
 	senders.Wait()
 }
 
 // logSize is the bytes in the first segment of partition 0, 0 while there is none.
 func (n *node) logSize(topic string) int64 {
-	info, err := os.Stat(filepath.Join(n.dirs[0], topic+"-0", "00000000000000000000.log"))
+	info, err := os.Stat(filepath.Join(n.Dir, topic+"-0", "00000000000000000000.log"))
 	if err != nil {
 		return 0
 	}
 	return info.Size()
 }
 
-// E-028: with the rack-aware selector the leader sends a consumer in the follower's rack there, and the follower serves
+// With the rack-aware selector the leader sends a consumer in the follower's rack there, and the follower serves
 // it.
-func TestE028_a_consumer_is_sent_to_its_rack(t *testing.T) {
+func TestAConsumerIsSentToItsRack(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector")
 	c.brokers[2].stop()
-	c.brokers[2].settings = append(c.brokers[2].settings, "broker.rack=west")
-	c.brokers[2].start()
+	c.brokers[2].Settings = append(c.brokers[2].Settings, "broker.rack=west")
+	c.brokers[2].Run(t)
 	c.create("t", []int32{1, 2})
 	c.mustProduce(1, "t", -1, "a", 0, 5)
 	c.equal("t", 5, 1, 2)

@@ -6,12 +6,9 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -19,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/bench/probe"
 	_ "github.com/stelelog/stele/internal/cli" // what is built and run: without it results are taken from the cache
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/test/harness"
@@ -28,21 +24,16 @@ import (
 // waitTimeout limits normally fast operations, with a margin for busy machines.
 const waitTimeout = 60 * time.Second
 
-// node is a server process, restartable on the same data.
+// node is a server of the cluster, with the helpers of this suite.
 type node struct {
-	harness.Node
-	t        testing.TB
-	id       int32
-	dirs     []string
-	settings []string
-	addr     string // client listener; empty for the controller
-	http     string
+	*harness.Server
+	t testing.TB
 }
 
 // cluster is a controller, id 100, and brokers from 1 on.
 type cluster struct {
 	t          testing.TB
-	controller *node
+	controller *harness.Server
 	brokers    map[int32]*node
 	client     *kgo.Client
 }
@@ -50,50 +41,25 @@ type cluster struct {
 // slots bounds how many clusters run at once: a machine has few processors.
 var slots = make(chan struct{}, 6)
 
-// ports returns n unused addresses.
-func ports(t testing.TB, n int) (addrs []string) {
-	t.Helper()
-	for range n {
-		addrs = append(addrs, harness.FreeAddr(t))
-	}
-	return addrs
-}
-
 // newCluster starts a controller and n brokers with settings name=value.
 func newCluster(t testing.TB, n int32, set ...string) *cluster {
 	t.Helper()
 	slots <- struct{}{}
 	t.Cleanup(func() { <-slots })
-	free := ports(t, int(2*n)+1)
-	dir := t.TempDir()
-	common := []string{"cluster.id=replication", "controller.quorum.voters=100@" + free[0],
-		"controller.listener.names=CONTROLLER", "group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=1",
-		"broker.heartbeat.interval.ms=200", "replica.fetch.wait.max.ms=100", "replica.fetch.backoff.ms=100",
-		"log.retention.ms=-1"}
-	c := &cluster{t: t, brokers: map[int32]*node{}}
-	make := func(id int32, addr, http string, more ...string) *node {
-		data := filepath.Join(dir, fmt.Sprint(id))
-		settings := slices.Concat(common, set, []string{fmt.Sprint("node.id=", id), "http.listen=" + http}, more)
-		one := &node{t: t, id: id, dirs: []string{data}, settings: settings, addr: addr, http: http}
-		t.Cleanup(one.Kill)
-		return one
+	servers := harness.NewCluster(t, harness.ClusterOptions{
+		Brokers: int(n), Controllers: 1, HTTP: true, Timeout: waitTimeout,
+		Settings: append([]string{
+			"cluster.id=replication", "controller.listener.names=CONTROLLER", "group.initial.rebalance.delay.ms=0",
+			"offsets.topic.num.partitions=1", "broker.heartbeat.interval.ms=200", "replica.fetch.wait.max.ms=100",
+			"replica.fetch.backoff.ms=100", "log.retention.ms=-1",
+		}, set...),
+	})
+	servers.Run(t)
+	c := &cluster{t: t, controller: servers.Controllers[0], brokers: map[int32]*node{}}
+	for _, broker := range servers.Brokers {
+		c.brokers[broker.ID] = &node{Server: broker, t: t}
 	}
-	c.controller = make(100, "", "", "process.roles=controller", "listeners=CONTROLLER://"+free[0])
-	var seeds []string
-	for id := int32(1); id <= n; id++ {
-		addr := free[id]
-		c.brokers[id] = make(id, addr, free[n+id], "process.roles=broker", "listeners=PLAINTEXT://"+addr)
-		seeds = append(seeds, addr)
-	}
-	c.controller.begin()
-	for _, b := range c.brokers {
-		b.begin()
-	}
-	c.controller.wait()
-	for _, b := range c.brokers {
-		b.wait()
-	}
-	client, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(20*time.Millisecond),
+	client, err := kgo.NewClient(kgo.SeedBrokers(servers.Bootstrap()...), kgo.MetadataMinAge(20*time.Millisecond),
 		kgo.RetryTimeout(5*time.Second),
 		kgo.RequestTimeoutOverhead(3*time.Second), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
@@ -101,59 +67,22 @@ func newCluster(t testing.TB, n int32, set ...string) *cluster {
 	}
 	c.client = client
 	t.Cleanup(client.Close)
-	t.Cleanup(func() {
-		if t.Failed() && os.Getenv("STELE_LOGS") != "" {
-			for _, b := range c.brokers {
-				t.Logf("broker %d:\n%s", b.id, b.Log())
-			}
-			t.Logf("controller:\n%s", c.controller.Log())
-		}
-	})
 	return c
 }
 
-// begin starts the process; wait waits until it is ready.
-func (n *node) begin() {
-	n.t.Helper()
-	if err := n.Start(n.dirs[0], n.settings...); err != nil {
-		n.t.Fatal(err)
-	}
-}
-
-func (n *node) wait() {
-	n.t.Helper()
-	if _, err := n.WaitReady(waitTimeout); err != nil {
-		n.t.Fatalf("node %d: %v", n.id, err)
-	}
-}
-
-func (n *node) start() {
-	n.t.Helper()
-	n.begin()
-	n.wait()
-}
-
-// stop ends the process cleanly.
+// stop ends the process with SIGTERM. Unlike Shutdown, it accepts any exit status.
 func (n *node) stop() {
 	n.t.Helper()
 	var exit *exec.ExitError
 	if err := n.Stop(waitTimeout); err != nil && !errors.As(err, &exit) {
-		n.t.Fatalf("stopping node %d: %v\n%s", n.id, err, n.Log())
+		n.t.Fatalf("stopping node %d: %v\n%s", n.ID, err, n.Log())
 	}
 }
-
-// pause returns when all threads of the process have stopped.
-func (n *node) pause() {
-	_ = n.Cmd.Process.Signal(syscall.SIGSTOP)
-	_, _ = syscall.Wait4(n.Cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
-}
-
-func (n *node) resume() { _ = n.Cmd.Process.Signal(syscall.SIGCONT) }
 
 // metric is the value of a series in the node's metrics, "" when it is not there.
 func (n *node) metric(series string) string {
 	n.t.Helper()
-	resp, err := http.Get("http://" + n.http + "/metrics")
+	resp, err := http.Get("http://" + n.HTTPAddr + "/metrics")
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -174,10 +103,8 @@ func (n *node) metric(series string) string {
 func (c *cluster) until(what string, f func() (done bool, instead string)) {
 	c.t.Helper()
 	harness.Eventually(c.t, waitTimeout, 20*time.Millisecond, func() error {
-		if done, instead := f(); !done {
-			return fmt.Errorf("waiting until %s: %s", what, instead)
-		}
-		return nil
+		done, instead := f()
+		return harness.Expect(done, "waiting until %s: %s", what, instead)
 	})
 }
 
@@ -267,10 +194,8 @@ func (c *cluster) state(topic string, wanted func(state) bool) (s state) {
 	c.t.Helper()
 	c.until("all brokers say what is wanted of "+topic, func() (bool, string) {
 		for id, b := range c.brokers {
-			select {
-			case <-b.Done:
+			if !b.Running() {
 				continue
-			default:
 			}
 			var err error
 			if s, err = c.describe(id, topic); err != nil {
@@ -315,7 +240,8 @@ func (c *cluster) produce(broker int32, topic string, acks int16, prefix string,
 	p.Records = build.Bytes()
 	t.Partitions = append(t.Partitions, p)
 	req.Topics = append(req.Topics, t)
-	conn, err := probe.Dial(c.brokers[broker].addr, waitTimeout) // franz-go would put its own acks in the request
+	// franz-go would put its own acks in the request.
+	conn, err := harness.Dial(c.brokers[broker].Addr, "probe", waitTimeout)
 	if err != nil {
 		return -1, err
 	}
@@ -420,7 +346,7 @@ func (c *cluster) equal(topic string, end int64, brokers ...int32) []byte {
 	c.until(fmt.Sprintf("brokers %v have the same log of %s up to %d", brokers, topic, end), func() (bool, string) {
 		for i, b := range brokers {
 			raw, hw, err := c.read(b, topic, 0)
-			if err != nil || end >= 0 && hw != end {
+			if err != nil || (end >= 0 && hw != end) {
 				return false, fmt.Sprintf("broker %d: high watermark %d, %v", b, hw, err)
 			}
 			if i == 0 {

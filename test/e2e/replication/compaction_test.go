@@ -20,7 +20,7 @@ import (
 // connect returns a client that bootstraps from one broker.
 func (c *cluster) connect(broker int32, opts ...kgo.Opt) *kgo.Client {
 	c.t.Helper()
-	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.brokers[broker].addr), kgo.ProducerLinger(0),
+	cl, err := kgo.NewClient(append(opts, kgo.SeedBrokers(c.brokers[broker].Addr), kgo.ProducerLinger(0),
 		kgo.MetadataMinAge(20*time.Millisecond), kgo.RecordDeliveryTimeout(waitTimeout))...)
 	if err != nil {
 		c.t.Fatal(err)
@@ -136,7 +136,7 @@ func TestAReplicaThatMissedCompactedMarkersAndTombstonesServesTheSameRecords(t *
 	})
 	last := c.put(plain, "filler", []byte("x"))
 
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	c.led("t", 1, 1, 2)
 	c.brokers[1].stop()
 	c.led("t", 2, 2)

@@ -6,9 +6,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// E-015: while the only replica is stopped, Metadata returns LEADER_NOT_AVAILABLE, leader -1 and the next leader epoch.
+// While the only replica is stopped, Metadata returns LEADER_NOT_AVAILABLE, leader -1 and the next leader epoch.
 // On restart it leads in the following epoch.
-func TestE015_the_only_replica_stops_and_returns(t *testing.T) {
+func TestPartitionIsLeaderlessUntilItsOnlyReplicaReturns(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.create("alone", []int32{2})
@@ -30,7 +30,7 @@ func TestE015_the_only_replica_stops_and_returns(t *testing.T) {
 		t.Errorf("without its broker: error %d, leader %d, leader epoch %d after %d", p.ErrorCode, p.Leader,
 			p.LeaderEpoch, was.epoch)
 	}
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	c.led("alone", 2, 2)
 	if p := ask(); p.ErrorCode != 0 || p.Leader != 2 || p.LeaderEpoch != was.epoch+2 {
 		t.Errorf("with its broker: error %d, leader %d, leader epoch %d after %d", p.ErrorCode, p.Leader, p.LeaderEpoch,

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/bench/probe"
+	"github.com/stelelog/stele/test/harness"
 )
 
 const offsetsTopic = "__consumer_offsets"
@@ -85,7 +85,7 @@ func brief(resp kmsg.Response) string {
 // sendAsync sends a request on a new connection and returns a channel for its brief response.
 func (c *cluster) sendAsync(broker int32, req kmsg.Request) <-chan string {
 	c.t.Helper()
-	conn, err := probe.Dial(c.brokers[broker].addr, waitTimeout)
+	conn, err := harness.Dial(c.brokers[broker].Addr, "probe", waitTimeout)
 	if err != nil {
 		c.t.Fatal(err)
 	}
@@ -129,7 +129,7 @@ func (c *cluster) join(group, member string) *kmsg.JoinGroupResponse {
 // commitWithout3 pauses broker 3, and has "kept" commit offset 6, which only brokers 1 and 2 get.
 func (c *cluster) commitWithout3() <-chan string {
 	c.t.Helper()
-	c.brokers[3].pause()
+	c.brokers[3].Pause()
 	before := c.brokers[1].logSize(offsetsTopic)
 	response := c.sendAsync(1, commitOf("kept", 6))
 	c.until("broker 2 has the commit", func() (bool, string) {
@@ -138,9 +138,9 @@ func (c *cluster) commitWithout3() <-chan string {
 	return response
 }
 
-// G-055: when the offsets partition's leader moves, a pending JoinGroup and SyncGroup get NOT_COORDINATOR. The new
+// When the offsets partition's leader moves, a pending JoinGroup and SyncGroup get NOT_COORDINATOR. The new
 // coordinator loads their groups as Stable in the old generation.
-func TestG055_the_coordinator_moves(t *testing.T) {
+func TestCoordinatorMoveFailsWaitingJoinsAndSyncs(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t)
 	first, joins := map[string]string{}, map[string]<-chan string{}
@@ -180,9 +180,9 @@ func TestG055_the_coordinator_moves(t *testing.T) {
 	}
 }
 
-// G-056: a loading coordinator (waiting for a follower) accepts Heartbeat and returns COORDINATOR_LOAD_IN_PROGRESS for
+// A loading coordinator (waiting for a follower) accepts Heartbeat and returns COORDINATOR_LOAD_IN_PROGRESS for
 // all other requests.
-func TestG056_a_loading_coordinator(t *testing.T) {
+func TestLoadingCoordinatorAcceptsOnlyHeartbeats(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t)
 	c.commitWithout3()
@@ -203,14 +203,14 @@ func TestG056_a_loading_coordinator(t *testing.T) {
 	c.expect(2, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{"kept"}}, "14")
 	beat := &kmsg.HeartbeatRequest{Group: "kept", MemberID: "m"}
 	c.expect(2, beat, "0")
-	c.brokers[3].resume()
+	c.brokers[3].Resume()
 	c.expectEventually(2, offsetsOf("kept", false), "0 at 6")
 	c.expect(2, beat, "25")
 }
 
-// G-057: if the offsets partition falls below min.insync.replicas during a commit, join, sync and commit get
+// If the offsets partition falls below min.insync.replicas during a commit, join, sync and commit get
 // COORDINATOR_NOT_AVAILABLE and a stable OffsetFetch gets NOT_COORDINATOR. Rejected writes never become visible.
-func TestG057_the_offsets_partition_loses_min_isr(t *testing.T) {
+func TestGroupRequestsFailBelowMinISR(t *testing.T) {
 	t.Parallel()
 	c := coordinated(t, "min.insync.replicas=3")
 	member := c.join("syncing", "").MemberID
@@ -230,7 +230,7 @@ func TestG057_the_offsets_partition_loses_min_isr(t *testing.T) {
 	}
 	c.expect(1, offsetsOf("kept", false), "0 at 5")
 	c.expect(1, &kmsg.ListGroupsRequest{}, "0 with 2")
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	c.expectEventually(1, offsetsOf("kept", true), "0 at 6")
 	c.expect(1, &kmsg.ListGroupsRequest{}, "0 with 2")
 }

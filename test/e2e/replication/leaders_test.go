@@ -21,15 +21,15 @@ func rounds(few int) int {
 	return few
 }
 
-// E-008: OffsetForLeaderEpoch on a follower returns NOT_LEADER_OR_FOLLOWER for the current epoch, FENCED_LEADER_EPOCH
+// OffsetForLeaderEpoch on a follower returns NOT_LEADER_OR_FOLLOWER for the current epoch, FENCED_LEADER_EPOCH
 // for an older one and UNKNOWN_LEADER_EPOCH for a newer one.
-func TestE008_offset_for_leader_epoch_on_a_follower(t *testing.T) {
+func TestFollowerRejectsOffsetForLeaderEpoch(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.create("t", []int32{1, 2})
 	c.brokers[1].stop()
 	c.led("t", 2, 2)
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 	s := c.led("t", 2, 1, 2)
 	for _, want := range []struct {
 		broker, current int32
@@ -49,13 +49,13 @@ func TestE008_offset_for_leader_epoch_on_a_follower(t *testing.T) {
 	}
 }
 
-// E-016: a paused follower leaves and rejoins the ISR without a leader epoch change.
-func TestE016_the_leader_epoch_outlasts_in_sync_changes(t *testing.T) {
+// A paused follower leaves and rejoins the ISR without a leader epoch change.
+func TestTheLeaderEpochOutlastsInSyncChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2, "replica.lag.time.max.ms=1000", "broker.session.timeout.ms=60000")
 	c.create("t", []int32{1, 2})
 	epoch := c.led("t", 1, 1, 2).epoch
-	c.brokers[2].pause()
+	c.brokers[2].Pause()
 	c.mustProduce(1, "t", 1, "a", 0, 10)
 	c.until("the follower has left the in-sync set", func() (bool, string) {
 		s, err := c.describe(1, "t")
@@ -64,7 +64,7 @@ func TestE016_the_leader_epoch_outlasts_in_sync_changes(t *testing.T) {
 	if s, _ := c.describe(1, "t"); s.epoch != epoch {
 		t.Errorf("leader epoch %d after the shrink, was %d", s.epoch, epoch)
 	}
-	c.brokers[2].resume()
+	c.brokers[2].Resume()
 	if s := c.led("t", 1, 1, 2); s.epoch != epoch {
 		t.Errorf("leader epoch %d after the expansion, was %d", s.epoch, epoch)
 	}
@@ -76,9 +76,9 @@ func TestE016_the_leader_epoch_outlasts_in_sync_changes(t *testing.T) {
 	}
 }
 
-// E-047: acks=all records survive random clean failovers at their acknowledged offsets. The producer is not idempotent;
-// B-128 checks for duplicates.
-func TestE047_clean_failovers_lose_nothing(t *testing.T) {
+// Acks=all records survive random clean failovers at their acknowledged offsets. The producer is not idempotent;
+// TestOffsetsOutlastKillsAndPauses checks for duplicates.
+func TestCleanFailoversLoseNothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
@@ -98,7 +98,7 @@ func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 		after := c.state("t", func(s state) bool { return s.leader > 0 && s.leader != victim && len(s.isr) == 2 })
 		base := c.mustProduce(after.leader, "t", -1, "r", 10*i+9, 1)
 		acked[base] = fmt.Sprint("r", 10*i+9)
-		c.brokers[victim].start()
+		c.brokers[victim].Run(t)
 	}
 	c.state("t", func(s state) bool { return len(s.isr) == 3 })
 	held := values(t, c.equal("t", -1, 1, 2, 3))
@@ -109,7 +109,7 @@ func TestE047_clean_failovers_lose_nothing(t *testing.T) {
 	}
 }
 
-// unclean sets up E-054: broker 2 stops at 90 records, and broker 1 is killed at 120.
+// unclean prepares an unclean election: broker 2 stops at 90 records, and broker 1 is killed at 120.
 func unclean(t *testing.T, allowed string) *cluster {
 	c := newCluster(t, 2, "unclean.leader.election.enable="+allowed)
 	c.create("t", []int32{1, 2})
@@ -122,12 +122,12 @@ func unclean(t *testing.T, allowed string) *cluster {
 	return c
 }
 
-// E-054: broker 2, with 90 of 120 records, is elected uncleanly in a higher epoch. The old leader truncates to 90 and
+// Broker 2, with 90 of 120 records, is elected uncleanly in a higher epoch. The old leader truncates to 90 and
 // rejoins the ISR with an identical log. Metrics and logs report the election and the lost offsets.
-func TestE054_unclean_election(t *testing.T) {
+func TestUncleanElectionStartsAHigherEpoch(t *testing.T) {
 	t.Parallel()
 	c := unclean(t, "true")
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	s := c.led("t", 2, 2)
 	if s.epoch < 1 {
 		t.Errorf("leader epoch %d", s.epoch)
@@ -141,7 +141,7 @@ func TestE054_unclean_election(t *testing.T) {
 	if lines := c.brokers[2].Lines("unclean leader election", `"endOffset":90`); len(lines) != 1 {
 		t.Errorf("told %d times", len(lines))
 	}
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 	c.led("t", 2, 1, 2)
 	c.equal("t", 95, 1, 2)
 	if lines := c.brokers[1].Lines("truncating", `"from":120`, `"to":90`); len(lines) != 1 {
@@ -153,12 +153,12 @@ func TestE054_unclean_election(t *testing.T) {
 	}
 }
 
-// E-055: with unclean elections disabled, the partition stays offline with retriable errors until the old leader
+// With unclean elections disabled, the partition stays offline with retriable errors until the old leader
 // returns with all 120 records.
-func TestE055_no_unclean_election(t *testing.T) {
+func TestPartitionWaitsWithoutAnUncleanElection(t *testing.T) {
 	t.Parallel()
 	c := unclean(t, "false")
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	c.led("t", -1)
 	if _, err := c.produce(2, "t", -1, "c", 90, 1); !kerr.IsRetriable(err) {
 		t.Errorf("produce: %v", err)
@@ -174,16 +174,16 @@ func TestE055_no_unclean_election(t *testing.T) {
 			t.Errorf("fetch v%d: error %d, high watermark %d", version, got.ErrorCode, got.HighWatermark)
 		}
 	}
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 	c.led("t", 1, 1, 2)
 	if held := values(t, c.equal("t", 120, 1, 2)); len(held) != 120 || held[119] != "b119" {
 		t.Errorf("%d records, the last is %q", len(held), held[119])
 	}
 }
 
-// E-059: a follower with a wiped disk rejoins the ISR only after catching up under its new broker epoch. An ISR change
+// A follower with a wiped disk rejoins the ISR only after catching up under its new broker epoch. An ISR change
 // with the old epoch gets INELIGIBLE_REPLICA.
-func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
+func TestWipedFollowerRejoinsOnlyAfterCatchingUp(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 2)
 	c.create("t", []int32{1, 2})
@@ -191,10 +191,10 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	c.equal("t", 500, 1, 2)
 	c.brokers[2].Kill()
 	c.led("t", 1, 1)
-	if err := os.RemoveAll(c.brokers[2].dirs[0]); err != nil {
+	if err := os.RemoveAll(c.brokers[2].Dir); err != nil {
 		t.Fatal(err)
 	}
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	c.led("t", 1, 1, 2)
 	c.equal("t", 500, 1, 2)
 	if lines := c.brokers[1].Lines("ISR expanded", `"to":[1,2]`); len(lines) != 1 {
@@ -202,8 +202,8 @@ func TestE059_a_follower_with_an_empty_disk(t *testing.T) {
 	}
 }
 
-// E-068: DescribeTopicPartitions reports the first five steps of the ELR scenario.
-func TestE068_eligible_leaders(t *testing.T) {
+// DescribeTopicPartitions reports the first five steps of the ELR scenario.
+func TestEligibleLeadersAreDescribed(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
@@ -213,10 +213,8 @@ func TestE068_eligible_leaders(t *testing.T) {
 		t.Helper()
 		c.until(what, func() (bool, string) {
 			for id, b := range c.brokers {
-				select {
-				case <-b.Done:
+				if !b.Running() {
 					continue
-				default:
 				}
 				s, err := c.describe(id, "t")
 				if err != nil || s.leader != leader || !sameMembers(s.isr, isr) || !sameMembers(s.elr, elr) ||
@@ -233,19 +231,19 @@ func TestE068_eligible_leaders(t *testing.T) {
 	row("2 is fenced", 1, []int32{1}, []int32{2}, nil)
 	c.brokers[1].stop()
 	// Restart broker 3, which is not eligible, to query the partition state.
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	row("1 is fenced", -1, nil, []int32{1, 2}, []int32{1})
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	c.state("t", func(s state) bool { return s.leader == 2 && slices.Contains(s.isr, 2) })
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 	c.led("t", 2, 1, 2, 3)
 	row("1 is back", 2, []int32{1, 2, 3}, nil, nil)
 	c.equal("t", 5, 1, 2, 3)
 }
 
-// E-069: after both eligible replicas are killed, their logs are compared. The election does not wait for the replica
+// After both eligible replicas are killed, their logs are compared. The election does not wait for the replica
 // that was out of sync, and is not unclean.
-func TestE069_the_last_known_eligible_replicas(t *testing.T) {
+func TestLastKnownEligibleReplicasAreCompared(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
@@ -255,13 +253,13 @@ func TestE069_the_last_known_eligible_replicas(t *testing.T) {
 	c.brokers[2].Kill()
 	c.led("t", 1, 1)
 	c.brokers[1].Kill()
-	c.brokers[2].start()
+	c.brokers[2].Run(t)
 	c.state("t", func(s state) bool {
 		return s.leader == -1 && len(s.isr) == 0 && slices.Equal(s.elr, []int32{1}) &&
 			slices.Equal(s.last, []int32{1, 2})
 	})
 	epoch := c.state("t", func(s state) bool { return s.leader == -1 }).epoch
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 	s := c.state("t", func(s state) bool { return s.leader > 0 })
 	if s.epoch <= epoch {
 		t.Errorf("leader epoch %d, was %d", s.epoch, epoch)
@@ -271,14 +269,14 @@ func TestE069_the_last_known_eligible_replicas(t *testing.T) {
 		leader.metric("stele_recovery_elections_total"); unclean != "0" || compared != "1" {
 		t.Errorf("%s unclean elections and %s recovery elections", unclean, compared)
 	}
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	c.led("t", s.leader, 1, 2, 3)
 	c.equal("t", 5, 1, 2, 3)
 }
 
-// E-111: a marker with a stale coordinator epoch gets TRANSACTION_COORDINATOR_FENCED, even after a failover.
+// A marker with a stale coordinator epoch gets TRANSACTION_COORDINATOR_FENCED, even after a failover.
 // DescribeProducers works on a follower and returns NOT_LEADER_OR_FOLLOWER on a non-replica.
-func TestE111_markers_of_an_old_coordinator(t *testing.T) {
+func TestMarkersOfAnOldCoordinatorAreFenced(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3)
 	c.create("t", []int32{1, 2})
@@ -323,9 +321,9 @@ func TestE111_markers_of_an_old_coordinator(t *testing.T) {
 	}
 }
 
-// E-112: when the coordinator is killed during commits, a fetched offset always has its own leader epoch and is no
+// When the coordinator is killed during commits, a fetched offset always has its own leader epoch and is no
 // older than the last acknowledged commit.
-func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
+func TestOffsetsAndEpochsStayTogether(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "offsets.topic.replication.factor=3", "min.insync.replicas=2")
 	c.create("t", []int32{1, 2, 3})
@@ -413,7 +411,7 @@ func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 			return err == nil && offset >= acknowledged, fmt.Sprintf("offset %d, acknowledged %d, %v", offset,
 				acknowledged, err)
 		})
-		c.brokers[at].start()
+		c.brokers[at].Run(t)
 		c.state("__consumer_offsets", func(s state) bool { return len(s.isr) == 3 })
 	}
 	if acknowledged < 30 {
@@ -424,18 +422,16 @@ func TestE112_offsets_and_epochs_stay_together(t *testing.T) {
 // alive are the brokers whose process runs.
 func (c *cluster) alive() (ids []int32) {
 	for id, b := range c.brokers {
-		select {
-		case <-b.Done:
-		default:
+		if b.Running() {
 			ids = append(ids, id)
 		}
 	}
 	return ids
 }
 
-// B-127: leaders are repeatedly paused and replaced, sometimes with no writes in between. The replicas end identical
+// Leaders are repeatedly paused and replaced, sometimes with no writes in between. The replicas end identical
 // and in sync, with each acknowledged record stored once at its returned offset.
-func TestB127_fast_leader_changes(t *testing.T) {
+func TestReplicasAgreeAfterFastLeaderChanges(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=1200", "replica.lag.time.max.ms=2000")
 	c.create("t", []int32{1, 2, 3}, "min.insync.replicas=2")
@@ -473,9 +469,9 @@ func TestB127_fast_leader_changes(t *testing.T) {
 	for i := range rounds(3) {
 		leader := leaderBut(paused)
 		write(leader)
-		c.brokers[leader].pause()
+		c.brokers[leader].Pause()
 		if paused > 0 {
-			c.brokers[paused].resume()
+			c.brokers[paused].Resume()
 		}
 		paused = leader
 		next := leaderBut(paused)
@@ -483,7 +479,7 @@ func TestB127_fast_leader_changes(t *testing.T) {
 			write(next)
 		}
 	}
-	c.brokers[paused].resume()
+	c.brokers[paused].Resume()
 	c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
 	held := values(t, c.equal("t", -1, 1, 2, 3))
 	for offset, value := range acked {

@@ -33,7 +33,7 @@ type load struct {
 func (c *cluster) load(groups ...string) *load {
 	l := &load{cluster: c, acked: map[int64]string{}}
 	for _, b := range c.brokers {
-		l.seeds = append(l.seeds, b.addr)
+		l.seeds = append(l.seeds, b.Addr)
 	}
 	c.t.Cleanup(func() { l.writers.Wait(); l.readers.Wait() })
 	l.startWriter("a")
@@ -111,7 +111,7 @@ func (l *load) startReader(group string) {
 				}
 				return
 			}
-			if r.Offset > next || r.Offset < next && !rebalanced {
+			if r.Offset > next || (r.Offset < next && !rebalanced) {
 				l.t.Errorf("reader %q: offset %d where %d is next", group, r.Offset, next)
 			}
 			next, rebalanced = r.Offset+1, false
@@ -176,9 +176,9 @@ func (l *load) verify(brokers ...int32) {
 	}
 }
 
-// E-070: reassigning from brokers 1 and 2 to 2 and 3 under load bumps the leader epoch and loses no records. A
+// Reassigning from brokers 1 and 2 to 2 and 3 under load bumps the leader epoch and loses no records. A
 // concurrent consumer sees no truncation.
-func TestE070_reassignment_under_load(t *testing.T) {
+func TestReassignmentUnderLoadLosesNothing(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=300000")
 	c.create("t", []int32{1, 2})
@@ -199,9 +199,9 @@ func TestE070_reassignment_under_load(t *testing.T) {
 	}
 }
 
-// B-128: under broker kills and pauses, each idempotently produced value is stored once at its returned offset. Neither
+// Under broker kills and pauses, each idempotently produced value is stored once at its returned offset. Neither
 // a standalone nor an auto-committing group consumer skips records or rewinds without a rebalance.
-func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
+func TestOffsetsOutlastKillsAndPauses(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 3, "broker.session.timeout.ms=3000", "min.insync.replicas=2")
 	c.create(offsetsTopic, []int32{1, 2, 3})
@@ -214,9 +214,9 @@ func TestB128_offsets_outlast_kills_and_pauses(t *testing.T) {
 		if i >= 2 {
 			victim = c.brokers[1+rand.Int32N(3)]
 		}
-		hurt, heal := victim.Kill, victim.start
+		hurt, heal := victim.Kill, func() { victim.Run(t) }
 		if i%2 == 1 {
-			hurt, heal = victim.pause, victim.resume
+			hurt, heal = victim.Pause, victim.Resume
 		}
 		hurt()
 		l.written()

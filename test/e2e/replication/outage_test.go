@@ -54,16 +54,16 @@ func TestFullOutageLosesNothing(t *testing.T) {
 				b.Kill()
 			}
 			if wipe {
-				if err := os.RemoveAll(c.brokers[3].dirs[0]); err != nil {
+				if err := os.RemoveAll(c.brokers[3].Dir); err != nil {
 					t.Fatal(err)
 				}
 			}
-			c.controller.begin()
+			c.controller.Launch(t)
 			for _, b := range c.brokers {
-				b.begin()
+				b.Launch(t)
 			}
 			for _, b := range c.brokers {
-				b.wait()
+				b.AwaitReady(t)
 			}
 			for _, topic := range topics {
 				s := c.state(topic, func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
@@ -111,7 +111,7 @@ func TestCleanlyStoppedReplicaLeadsAfterAPowerCut(t *testing.T) {
 	c.mustProduce(1, "t", -1, "v", 0, 100)
 	flushed := int64(len(c.equal("t", 100, 1, 2, 3)))
 	c.brokers[1].stop()
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 	leader := c.state("t", func(s state) bool { return s.leader > 1 && len(s.isr) == 3 }).leader
 	c.mustProduce(leader, "t", -1, "v", 100, 100)
 	c.equal("t", 200, 1, 2, 3)
@@ -123,14 +123,14 @@ func TestCleanlyStoppedReplicaLeadsAfterAPowerCut(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, checkpoint := range []string{"replication-offset-checkpoint", "recovery-point-offset-checkpoint"} {
-			if err := os.RemoveAll(b.dirs[0] + "/" + checkpoint); err != nil {
+			if err := os.RemoveAll(b.Dir + "/" + checkpoint); err != nil {
 				t.Fatal(err)
 			}
 		}
 	}
-	c.controller.start()
+	c.controller.Run(t)
 	for _, id := range []int32{2, 3, 1} {
-		c.brokers[id].start()
+		c.brokers[id].Run(t)
 	}
 	c.led("t", 1, 1, 2, 3)
 	if held := values(t, c.equal("t", 200, 1, 2, 3)); held[199] != "v199" {
@@ -143,7 +143,7 @@ func TestAllLeaderlessPartitionsAreElectedAfterADryRun(t *testing.T) {
 	const partitions = 200
 	c := newCluster(t, 2)
 	stele := func(args string) (string, error) {
-		all := append(strings.Fields(args), "--bootstrap-server", c.brokers[1].addr)
+		all := append(strings.Fields(args), "--bootstrap-server", c.brokers[1].Addr)
 		out, err := exec.Command(harness.MustBinary(t), all...).CombinedOutput()
 		return strings.Join(strings.Fields(string(out)), " "), err
 	}
@@ -158,7 +158,7 @@ func TestAllLeaderlessPartitionsAreElectedAfterADryRun(t *testing.T) {
 	prints("partition elect --unclean --all --dry-run", "No unclean election is needed")
 	c.brokers[1].stop()
 	c.brokers[2].stop()
-	c.brokers[1].start()
+	c.brokers[1].Run(t)
 
 	prints("partition elect --unclean --all --dry-run", "LOST FROM OFFSET PARTITIONS many out-of-sync 2 1 0 0-199 ")
 	var plan struct{ Partitions []map[string]any }

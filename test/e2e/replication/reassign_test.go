@@ -17,10 +17,10 @@ func (c *cluster) reassign(topic string, replicas ...int32) error {
 	return errors.Join(err, answers[topic][0].Err)
 }
 
-// M-052 with real followers: a reassignment to a stopped broker can be listed, canceled (NO_REASSIGNMENT_IN_PROGRESS
+// A reassignment to a stopped broker can be listed, canceled (NO_REASSIGNMENT_IN_PROGRESS
 // the second time) and replaced. It completes when the new replicas catch up. Only removing a replica bumps the leader
 // epoch.
-func TestM052_reassignments_with_real_followers(t *testing.T) {
+func TestReassignmentToAStoppedBrokerCanBeCanceled(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 5)
 	c.create("t", []int32{1, 2, 3})
@@ -55,7 +55,7 @@ func TestM052_reassignments_with_real_followers(t *testing.T) {
 	move(1, 2, 5)
 	move(3, 4, 5)
 	before := comesTo([]int32{3, 4, 5, 1, 2}, []int32{1, 2, 3, 4}, "[4 5] [1 2]")
-	c.brokers[5].start()
+	c.brokers[5].Run(t)
 	moved := comesTo([]int32{3, 4, 5}, []int32{3, 4, 5}, "[] []")
 	move(5, 4, 3)
 	reordered := comesTo([]int32{5, 4, 3}, []int32{3, 4, 5}, "[] []")
@@ -67,8 +67,8 @@ func TestM052_reassignments_with_real_followers(t *testing.T) {
 	}
 }
 
-// M-052 with a retained replica down: a reassignment completes without it, unless it lowers the replication factor.
-func TestM052_a_replica_that_stays_is_down(t *testing.T) {
+// With a retained replica down, a reassignment completes without it, unless it lowers the replication factor.
+func TestReassignmentCompletesWhileARetainedReplicaIsDown(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, 5, "broker.session.timeout.ms=300000")
 	for _, topic := range []string{"same", "fewer"} {
@@ -84,7 +84,7 @@ func TestM052_a_replica_that_stays_is_down(t *testing.T) {
 	if s := c.led("fewer", 1, 1, 2, 4); !slices.Equal(s.replicas, []int32{3, 4, 1, 2}) {
 		t.Errorf("while it waits: %+v", s)
 	}
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	c.led("fewer", 3, 3, 4)
 	c.equal("fewer", 50, 3, 4)
 	c.equal("same", 50, 3, 4, 5)

@@ -29,7 +29,7 @@ func (c *cluster) writeSegments(topic string, replicas ...int32) []byte {
 }
 
 func (n *node) segment(topic string, base int) string {
-	return filepath.Join(n.dirs[0], topic+"-0", fmt.Sprintf("%020d.log", base))
+	return filepath.Join(n.Dir, topic+"-0", fmt.Sprintf("%020d.log", base))
 }
 
 // flip inverts a bit of a segment in place and returns the file's new content.
@@ -88,8 +88,8 @@ func TestTheScrubRepairsLeadersAndFollowersAndKeepsTheLastCopy(t *testing.T) {
 		return len(last.Lines("segment-unrepaired", "alone-0", "move consumers to offset 5,")) == 1, "no event"
 	})
 	last.stop()
-	last.settings = append(last.settings, "log.scrub.bytes.per.second=0") // the checkpoint must restore the damage
-	last.start()
+	last.Settings = append(last.Settings, "log.scrub.bytes.per.second=0") // the checkpoint must restore the damage
+	last.Run(t)
 	c.led("alone", 3, 3)
 	c.until("the damaged batch is not served", func() (bool, string) {
 		_, _, err := c.read(3, "alone", 0)
@@ -115,7 +115,7 @@ func TestALeaderRepairsABatchThatAFollowerRejects(t *testing.T) {
 	c.mustProduce(1, "t", -1, "v", 30, 5)
 	want := c.equal("t", 35, 1, 2)
 	c.brokers[1].flip("t", 30, record.HeaderSize+6)
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	c.led("t", 1, 1, 2, 3)
 	if got := c.equal("t", 35, 1, 2, 3); !bytes.Equal(got, want) {
 		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))
@@ -134,7 +134,7 @@ func TestTheLastCopySurvivesACrashAndCanBeSalvaged(t *testing.T) {
 	}
 	second := record.Batch(c.equal("t", 15, 1)).Length()
 	n.stop() // flushes the log
-	n.start()
+	n.Run(t)
 	c.led("t", 1, 1)
 	c.mustProduce(1, "t", -1, "v", 15, 5)
 	damaged := n.flip("t", 0, second+record.HeaderSize+6)
@@ -148,7 +148,7 @@ func TestTheLastCopySurvivesACrashAndCanBeSalvaged(t *testing.T) {
 	}
 	n.Kill()
 
-	n.start()
+	n.Run(t)
 	c.until("the log names the command", func() (bool, string) {
 		return len(n.Lines("t-0", "stele log salvage")) > 0, n.Log()
 	})
@@ -166,12 +166,12 @@ func TestTheLastCopySurvivesACrashAndCanBeSalvaged(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 
-	n.start()
+	n.Run(t)
 	c.led("t", 1, 1)
 	c.mustProduce(1, "t", -1, "v", 20, 5)
 	records := values(t, c.equal("t", 25, 1))
 	for offset := range int64(25) {
-		if got, ok := records[offset]; ok != (offset < 5 || offset > 9) || ok && got != fmt.Sprint("v", offset) {
+		if got, ok := records[offset]; ok != (offset < 5 || offset > 9) || (ok && got != fmt.Sprint("v", offset)) {
 			t.Errorf("offset %d has %q", offset, got)
 		}
 	}
@@ -188,12 +188,12 @@ func TestADamagedReplicaIsTruncatedOnlyWhenAnotherOneLeads(t *testing.T) {
 	}
 	want, leader, follower := c.equal("t", 15, 2, 3), c.brokers[2], c.brokers[3]
 	follower.stop() // flushes the log
-	follower.start()
+	follower.Run(t)
 	c.led("t", 2, 2, 3)
-	leader.pause()
+	leader.Pause()
 	follower.Kill()
 	damaged := follower.flip("t", 0, record.HeaderSize+6)
-	follower.start()
+	follower.Run(t)
 	c.until("the partition has no leader", func() (bool, string) {
 		s, err := c.describe(1, "t")
 		return err == nil && s.leader < 0, fmt.Sprint(s, err)
@@ -201,7 +201,7 @@ func TestADamagedReplicaIsTruncatedOnlyWhenAnotherOneLeads(t *testing.T) {
 	if kept, err := os.ReadFile(follower.segment("t", 0)); !bytes.Equal(kept, damaged) {
 		t.Fatalf("the only available copy was changed: %v", err)
 	}
-	leader.resume()
+	leader.Resume()
 	c.led("t", 2, 2, 3)
 	if got := c.equal("t", 15, 2, 3); !bytes.Equal(got, want) {
 		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))
@@ -218,10 +218,10 @@ func TestAFullOutageWithOneDamagedReplicaNeedsNoOperator(t *testing.T) {
 	}
 	want := c.equal("t", 15, 1, 2, 3)
 	c.brokers[3].stop() // flushes the log
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	c.led("t", 1, 1, 2, 3)
 	for _, n := range c.brokers {
-		n.pause() // so that no replica leaves the ISR
+		n.Pause() // so that no replica leaves the ISR
 	}
 	// Kill waits for the exit, during which the controller could fence one broker while the others still seem alive.
 	for _, n := range c.brokers {
@@ -233,16 +233,16 @@ func TestAFullOutageWithOneDamagedReplicaNeedsNoOperator(t *testing.T) {
 	c.brokers[3].flip("t", 0, len(want)/3*2+15) // the last batch's leader epoch, which would win the election
 	// Replica 3 is removed from the ISR last, so it is the last known leader.
 	for _, id := range []int32{1, 2} {
-		c.brokers[id].begin()
+		c.brokers[id].Launch(t)
 	}
 	for _, id := range []int32{1, 2} {
-		c.brokers[id].wait()
+		c.brokers[id].AwaitReady(t)
 	}
 	c.until("the partition waits for replica 3", func() (bool, string) {
 		s, err := c.describe(1, "t")
 		return err == nil && s.leader < 0 && slices.Contains(slices.Concat(s.elr, s.last), 3), fmt.Sprint(s, err)
 	})
-	c.brokers[3].start()
+	c.brokers[3].Run(t)
 	c.state("t", func(s state) bool { return s.leader > 0 && len(s.isr) == 3 })
 	if got := c.equal("t", 15, 1, 2, 3); !bytes.Equal(got, want) {
 		t.Errorf("the log has %d bytes, and had %d", len(got), len(want))

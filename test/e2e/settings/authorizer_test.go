@@ -127,8 +127,8 @@ func TestBrokerRecordsDenialsOfAControllerOnlyNode(t *testing.T) {
 		advance(1)
 		_, err = c.send(address(2), alterRequest(kmsg.ConfigResourceTypeTopic, "t", "retention.ms=1"), time.Minute)
 		if counts, _ := c.nodes[2].Ledger().Counts(); !errors.Is(err, kerr.TopicAuthorizationFailed) ||
-			counts[ledger.Denied] != 1 {
-			t.Errorf("error %v, %d denials on the broker", err, counts[ledger.Denied])
+			counts[events.Denied] != 1 {
+			t.Errorf("error %v, %d denials on the broker", err, counts[events.Denied])
 		}
 	})
 }

@@ -14,15 +14,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // Unless a method takes a topic or a node, it uses partition 0 of topic "t", group "g" and node 1.
 
-func (c *cluster) dial(addr string) (*wire.Conn, error) {
+func (c *cluster) dial(addr string) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
 	defer cancel()
-	conn, err := wire.Dial(ctx, c.network.Attach(0).Dial, addr, wire.DialOptions{ClientID: "probe"})
+	conn, err := rpc.Dial(ctx, c.network.Attach(0).Dial, addr, rpc.DialOptions{ClientID: "probe"})
 	if err == nil {
 		c.t.Cleanup(conn.Close)
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
@@ -116,7 +117,7 @@ func (c *cluster) start(id int) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
 	defer cancel()
 	n.Node, err = node.Start(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), node.Options{
-		FS: n.fs, Now: c.now, Store: c.store(), Profiles: profiles.Handler(),
+		FS: n.fs, Now: c.now, Store: c.store(), Profiles: profiles.Handler(), Console: webconsole.New,
 		Listen: func(network, addr string) (net.Listener, error) {
 			l, err := n.host.Listen(network, addr)
 			return tracedListener{l, c}, err

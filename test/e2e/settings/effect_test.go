@@ -190,7 +190,7 @@ func TestSettingWithoutEffectWarnsOrIsRejected(t *testing.T) {
 			setting := d.Name + "=" + otherValue(t, d)
 			_, warnings, err := c.config(1, setting)
 			if reject := d.Support.Level == config.Unsupported; reject != (err != nil) ||
-				!reject && len(warnings) != 1 {
+				(!reject && len(warnings) != 1) {
 				t.Errorf("static %s: warnings %v, error %v", setting, warnings, err)
 			}
 			for _, addr := range []string{"n1:9092", "n1:9093"} {

@@ -1,12 +1,8 @@
 package settings
 
 import (
-	"bufio"
-	"encoding/binary"
 	"fmt"
-	"io"
 	"math"
-	"net"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // setQuota sets a quota of an entity such as "user=ann" or "client-id" (the default), or removes it if value is 0.
@@ -52,34 +49,28 @@ func pacesConnections(c *cluster) bool {
 
 // rawClient is a connection that ignores throttle times, like a client older than KIP-219.
 type rawClient struct {
-	net.Conn
-	c      *cluster
-	in     *bufio.Reader
-	format *kmsg.RequestFormatter
+	*harness.Conn
+	c        *cluster
+	received int32 // the number of responses so far, which is also the correlation ID of the latest
 }
 
 func (c *cluster) rawClient(id string) *rawClient {
 	conn, err := c.network.Attach(0).Dial(c.t.Context(), "tcp", address(1))
 	c.must(err)
 	c.t.Cleanup(func() { conn.Close() })
-	return &rawClient{conn, c, bufio.NewReader(conn), kmsg.NewRequestFormatter(kmsg.FormatterClientID(id))}
+	return &rawClient{Conn: &harness.Conn{Conn: conn, ClientID: id}, c: c}
 }
 
 func (r *rawClient) send(req kmsg.Request) {
-	_, err := r.Write(r.format.AppendRequest(nil, req, 0))
+	_, err := r.Send(req)
 	r.c.must(err)
 }
 
+// receive returns the response to the oldest outstanding request, which must be like req.
 func (r *rawClient) receive(req kmsg.Request) kmsg.Response {
-	var size uint32
-	r.c.must(binary.Read(r.in, binary.BigEndian, &size))
-	frame := make([]byte, size)
-	_, err := io.ReadFull(r.in, frame)
+	r.received++
+	resp, err := r.Receive(req, r.received)
 	r.c.must(err)
-	resp := req.ResponseKind()
-	_, body, err := wire.DecodeResponseHeader(frame, req.Key(), req.IsFlexible())
-	r.c.must(err)
-	r.c.must(resp.ReadFrom(body))
 	return resp
 }
 
@@ -118,7 +109,7 @@ func near(t *testing.T, what string, got, want, tolerance float64) {
 }
 
 // A throttled Produce gets its response at once; the connection is then muted, and the client's own wait counts.
-func TestB123_ProduceIsThrottledAfterItsResponse(t *testing.T) {
+func TestProduceIsThrottledAfterItsResponse(t *testing.T) {
 	for _, version := range []int16{5, 11} {
 		for _, waits := range []float64{0, 4, 11} {
 			withTopic(t, fmt.Sprintf("v%d waits %vs", version, waits), 1, func(t *testing.T, c *cluster) {
@@ -143,7 +134,7 @@ func TestB123_ProduceIsThrottledAfterItsResponse(t *testing.T) {
 }
 
 // A Fetch above the quota is returned empty with a throttle time, and its session stays usable.
-func TestB123_FetchAboveTheQuotaIsEmpty(t *testing.T) {
+func TestFetchAboveTheQuotaIsEmpty(t *testing.T) {
 	for _, version := range []int16{7, 12} {
 		withTopic(t, fmt.Sprint("v", version), 1, func(t *testing.T, c *cluster) {
 			c.write(3, sized(200_000))
@@ -171,7 +162,7 @@ func TestB123_FetchAboveTheQuotaIsEmpty(t *testing.T) {
 }
 
 // A producer that ignores throttle times loses no record under a tight quota, even if it closes without a response.
-func TestB138_OldProducerLosesNothingUnderAQuota(t *testing.T) {
+func TestOldProducerLosesNothingUnderAQuota(t *testing.T) {
 	for _, acks := range []int16{0, 1} {
 		withTopic(t, fmt.Sprint("acks=", acks), 1, func(t *testing.T, c *cluster) {
 			c.setQuota("client-id", "producer_byte_rate", 10_000)
@@ -235,7 +226,7 @@ func TestQuotaHoldsWithinTenPercent(t *testing.T) {
 								advance(0.05)
 								client = c.rawClient("c")
 							case "rotates ids":
-								client.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID(fmt.Sprint(i, n)))
+								client.ClientID = fmt.Sprint(i, n)
 							}
 						}
 					})

@@ -24,7 +24,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness/pki"
 )
 
@@ -243,10 +243,10 @@ func ticket(principal string) client {
 
 var asAlice = password("alice", "a")
 
-func (c *cluster) connect(as client) (*wire.Conn, error) {
+func (c *cluster) connect(as client) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
 	defer cancel()
-	d := wire.Dialer{Transport: c.network.Attach(0).Dial}
+	d := rpc.Dialer{Transport: c.network.Attach(0).Dial}
 	if as.tls != nil {
 		d.Transport = func(ctx context.Context, network, address string) (conn net.Conn, err error) {
 			if conn, err = c.network.Attach(0).Dial(ctx, network, address); err != nil {
@@ -259,7 +259,7 @@ func (c *cluster) connect(as client) (*wire.Conn, error) {
 	if as.sasl != nil {
 		d.SASL = func() sasl.Mechanism { return as.sasl }
 	}
-	conn, err := d.Dial(ctx, secureAddress, wire.DialOptions{})
+	conn, err := d.Dial(ctx, secureAddress, rpc.DialOptions{})
 	if err == nil {
 		c.t.Cleanup(conn.Close)
 	}

@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness/pki"
 )
@@ -40,9 +40,9 @@ func withCluster(t *testing.T, given string, nodes int, test func(c *cluster)) {
 }
 
 // A renewed certificate is used without a restart, a bad one leaves the old one in use, and connections stay open.
-func TestB153_CertificatesAreReloaded(t *testing.T) {
+func TestCertificatesAreReloaded(t *testing.T) {
 	withCluster(t, withTLS+internal+"ssl.client.auth=required", 2, func(c *cluster) {
-		var open []*wire.Conn
+		var open []*rpc.Conn
 		for range 50 {
 			conn, err := c.connect(client{tls: ca.ClientConfig("n1", alice)})
 			c.must(err)
@@ -243,7 +243,7 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 		})
 		c.must(err)
 		_, warnings, _ := c.config(1)
-		seen = append(seen, described, warnings, c.get("/metrics"), c.nodes[1].Ledger().Read(time.Now(), ledger.ID{}, 1000))
+		seen = append(seen, described, warnings, c.get("/metrics"), c.nodes[1].Ledger().Read(time.Now(), events.ID{}, 1000))
 		if at := slices.IndexFunc(seen, func(v any) bool { return strings.Contains(asJSON(v), "hush") }); at >= 0 {
 			c.t.Errorf("a secret is in output %d: %.300s", at, asJSON(seen[at]))
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 var shareProbes = withCoordinators(slices.Concat([]probe{
@@ -160,7 +160,7 @@ func (c *cluster) describeShareGroup() kmsg.ShareGroupDescribeResponseGroup {
 // A shareMember is the member "a" of the share group "g", with a session on node 1.
 type shareMember struct {
 	c        *cluster
-	conn     *wire.Conn
+	conn     *rpc.Conn
 	topic    kafka.UUID
 	epoch    int32
 	acquired int64 // records of the last fetch

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/s3store"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
@@ -49,7 +50,7 @@ var s3Probes = []struct{ setting, given, header, want string }{
 	},
 }
 
-func TestS3SettingChangesRequests(t *testing.T) {
+func TestSettingChangesRequests(t *testing.T) {
 	headers := make(chan http.Header, 1)
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		r.Header.Set("Host", r.Host)
@@ -70,7 +71,7 @@ func TestS3SettingChangesRequests(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			store, err := node.OpenStore(c, nil)
+			store, err := node.OpenStore(c, nil, s3store.Open)
 			if err == nil {
 				err = store.Put(t.Context(), "x", tier.BodyOf([]byte("x")))
 			}

@@ -59,7 +59,7 @@ func startPodman(t *testing.T) *podman {
 		}
 		p.env = append(p.env, variable+"="+file)
 	}
-	p.shell(t, "../..", `make image-compat SHELLS=host IMAGE_BUILDER="unshare --net podman"`)
+	p.shell(t, "../../..", `make image-compat SHELLS=host IMAGE_BUILDER="unshare --net podman"`)
 	service := exec.Command("unshare", "--net", "--mount", "sh", "-c",
 		"ip link set lo up && exec podman system service --time=0 "+socket)
 	service.Env = p.env
@@ -110,7 +110,7 @@ func TestCompatibleImage(t *testing.T) {
 	} {
 		t.Run(module.name, func(t *testing.T) {
 			dir := t.TempDir()
-			p.shell(t, ".", fmt.Sprintf("cp -r %s/. round-trip.sh ../../internal/security/authn/testdata/openssl.p12 %s",
+			p.shell(t, ".", fmt.Sprintf("cp -r %s/. round-trip.sh ../../../internal/security/authn/testdata/openssl.p12 %s",
 				module.name, dir))
 			p.shell(t, dir, module.install)
 			out := p.inside(t, dir, module.run)

@@ -8,14 +8,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // Script finds kafka.sh from any working directory inside the module.
@@ -25,13 +27,13 @@ func Script() (string, error) {
 		return "", err
 	}
 	for {
-		path := filepath.Join(dir, "test", "reference", "kafka.sh")
+		path := filepath.Join(dir, "test", "harness", "reference", "kafka.sh")
 		if _, err := os.Stat(path); err == nil {
 			return path, nil
 		}
 		parent := filepath.Dir(dir)
 		if parent == dir {
-			return "", errors.New("test/reference/kafka.sh not found above the working directory")
+			return "", errors.New("test/harness/reference/kafka.sh not found above the working directory")
 		}
 		dir = parent
 	}
@@ -115,17 +117,20 @@ func Compile(ctx context.Context, classPath, dir string, sources ...string) (str
 	return classPath + ":" + dir, nil
 }
 
-// Node is an Apache Kafka process in combined broker and controller mode. It is not safe for concurrent use.
+// Node is an Apache Kafka process, by default in combined broker and controller mode. It is not safe for concurrent
+// use.
 type Node struct {
 	Dir            string // server.properties, server.log and data/
 	Port           int    // clients
 	ControllerPort int    // controllers
 
 	FormatArgs []string // extra arguments for StorageTool format
+	Env        []string // the whole environment of the server; nil for that of the caller
+	// OwnProperties means that the caller writes server.properties and formats the directory, instead of Format. The
+	// node may then have any roles, and the ports above are not used.
+	OwnProperties bool
 
-	cmd  *exec.Cmd
-	done chan struct{} // closed after the process exits and err is set
-	err  error
+	process *harness.Process // nil while stopped
 }
 
 // NewNode calls Reserve and Format, and returns a node that is ready to start.
@@ -141,10 +146,11 @@ func NewNode(ctx context.Context, dir, clusterID string, settings ...string) (*N
 func Reserve(dir string) (*Node, error) {
 	n := &Node{Dir: dir}
 	var err error
-	if n.Port, err = FreePort(); err != nil {
+	n.Port, err = harness.ReservePort()
+	if err != nil {
 		return nil, err
 	}
-	n.ControllerPort, err = FreePort()
+	n.ControllerPort, err = harness.ReservePort()
 	return n, err
 }
 
@@ -178,93 +184,80 @@ func (n *Node) ControllerAddr() string {
 // Data returns the node's log directory.
 func (n *Node) Data() string { return filepath.Join(n.Dir, "data") }
 
-// Start starts the process and waits until Kafka logs that it has started, which follows unfencing. Output goes to
-// server.log.
-func (n *Node) Start(ctx context.Context) error {
+// Launch starts the process and returns it without waiting for readiness. Output is appended to server.log.
+func (n *Node) Launch() (*harness.Process, error) {
 	script, err := Script()
 	if err != nil {
-		return err
-	}
-	logPath := filepath.Join(n.Dir, "server.log")
-	log, err := os.OpenFile(logPath, os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o644)
-	if err != nil {
-		return err
-	}
-	defer log.Close()
-	before, err := log.Seek(0, 2)
-	if err != nil {
-		return err
+		return nil, err
 	}
 	cmd := exec.Command(script, "serve", n.Dir, strconv.Itoa(n.Port), strconv.Itoa(n.ControllerPort))
-	cmd.Stdout, cmd.Stderr = log, log
-	// A test that is killed must not leave a JVM behind.
-	cmd.SysProcAttr = ChildAttributes()
-	if err := cmd.Start(); err != nil {
-		return err
+	if n.OwnProperties {
+		// The command "serve" would overwrite server.properties.
+		cmd = exec.Command(script, "java", "-Xmx384m", "-Dstele.reference.level=info", "kafka.Kafka",
+			"server.properties")
+		cmd.Dir = n.Dir
 	}
-	done := make(chan struct{})
-	n.cmd, n.done = cmd, done
-	go func() {
-		n.err = cmd.Wait()
-		close(done)
-	}()
-	tick := time.NewTicker(20 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		text, err := os.ReadFile(logPath)
-		if err == nil && int64(len(text)) > before && bytes.Contains(text[before:], []byte("Kafka Server started")) {
-			return nil
-		}
-		select {
-		case <-done:
-			return fmt.Errorf("reference Kafka exited during startup: %v; see %s", n.err, logPath)
-		case <-ctx.Done():
-			return fmt.Errorf("reference Kafka did not start: %w; see %s", ctx.Err(), logPath)
-		case <-tick.C:
-		}
-	}
+	cmd.Env = n.Env
+	n.process, err = harness.StartProcess(cmd, n.logPath())
+	return n.process, err
 }
 
-// Pid returns the process ID, or 0 if the node is not running.
-func (n *Node) Pid() int {
-	if n.cmd == nil {
-		return 0
+func (n *Node) logPath() string { return filepath.Join(n.Dir, "server.log") }
+
+// Start calls Launch and waits until Kafka logs that it has started, which follows unfencing.
+func (n *Node) Start(ctx context.Context) error {
+	earlier, err := os.ReadFile(n.logPath())
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
-	return n.cmd.Process.Pid
+	process, err := n.Launch()
+	if err != nil {
+		return err
+	}
+	err = process.Await(ctx, 20*time.Millisecond, func() error {
+		text, err := os.ReadFile(n.logPath())
+		if err != nil {
+			return err
+		}
+		// The log of an earlier process has the line too.
+		started := len(text) > len(earlier) && bytes.Contains(text[len(earlier):], []byte(StartedLine))
+		return harness.Expect(started, "the log lacks %q", StartedLine)
+	})
+	if err != nil {
+		return fmt.Errorf("reference Kafka did not start: %w; see %s", err, n.logPath())
+	}
+	return nil
 }
+
+// StartedLine is what Kafka logs when it is ready.
+const StartedLine = "Kafka Server started"
+
+// Pid returns the process ID, or 0 if the node is not running.
+func (n *Node) Pid() int { return n.process.Pid() }
 
 // Stop shuts the node down cleanly, if it is running, and waits for it. After a minute it kills the process and returns
 // an error.
 func (n *Node) Stop() error {
-	if n.cmd == nil {
+	if n.process == nil {
 		return nil
 	}
-	cmd := n.cmd
-	n.cmd = nil
-	if err := cmd.Process.Signal(syscall.SIGTERM); err != nil {
-		<-n.done
-		return fmt.Errorf("reference Kafka exited unexpectedly: %v", n.err)
+	process := n.process
+	n.process = nil
+	if err := process.Stop(time.Minute); err != nil && !StoppedCleanly(err) {
+		return fmt.Errorf("stopping reference Kafka: %w", err)
 	}
-	select {
-	case <-n.done:
-	case <-time.After(time.Minute):
-		_ = cmd.Process.Kill()
-		<-n.done
-		return errors.New("reference Kafka did not stop within a minute and was killed")
-	}
-	// 143 is a JVM's exit status after it has run its shutdown hooks for TERM.
-	if exit := (*exec.ExitError)(nil); errors.As(n.err, &exit) && exit.ExitCode() == 143 {
-		return nil
-	}
-	return n.err
+	return nil
+}
+
+// StoppedCleanly reports whether err is the exit status of a JVM that has run its shutdown hooks after SIGTERM.
+func StoppedCleanly(err error) bool {
+	const afterSIGTERM = 128 + 15
+	var exit *exec.ExitError
+	return errors.As(err, &exit) && exit.ExitCode() == afterSIGTERM
 }
 
 // Kill ends the process with SIGKILL and waits for it.
 func (n *Node) Kill() {
-	if n.cmd == nil {
-		return
-	}
-	_ = n.cmd.Process.Kill()
-	<-n.done
-	n.cmd = nil
+	n.process.Kill()
+	n.process = nil
 }

@@ -58,7 +58,7 @@ func Start(ctx context.Context, dir, host string) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("versitygw.sh: %w", err)
 	}
-	port, err := reference.FreePort()
+	port, err := harness.ReservePort()
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,8 @@ func Start(ctx context.Context, dir, host string) (*Server, error) {
 	}
 	cmd := exec.Command(strings.TrimSpace(string(binary)), "--quiet", "--keep-alive", "--access", AccessKey,
 		"--secret", SecretKey, "--port", addr, "posix", root)
-	if s.process, err = harness.StartProcess(cmd, filepath.Join(dir, "s3.log")); err != nil {
+	s.process, err = harness.StartProcess(cmd, filepath.Join(dir, "s3.log"))
+	if err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -23,7 +24,7 @@ func (a *admin) run(ctx context.Context) {
 	for a.step(ctx, 3*time.Second) {
 		k := a.w.kinds[a.rng.IntN(len(a.w.kinds))]
 		switch n := a.rng.IntN(35); {
-		case !a.w.reassignment && (n < 6 || n >= 16 && n < 18):
+		case !a.w.reassignment && (n < 6 || (n >= 16 && n < 18)):
 		case n < 6:
 			a.reassign(ctx, k)
 		case n < 10:
@@ -236,6 +237,41 @@ func (a *admin) giveUpDamagedReplicas(ctx context.Context) {
 	}
 }
 
+// replaceBlockedLeader follows the advice for a leader whose damage no other replica can repair or replicate past: it
+// stops the broker and elects another replica. That must still lose no acknowledged record.
+func (a *admin) replaceBlockedLeader(ctx context.Context) {
+	if !a.w.damagedFiles || a.w.nodesReady() != nil {
+		return
+	}
+	h := a.w.hosts[a.w.fragile-1]
+	for _, attrs := range a.w.lines.warnings(h.now().began) {
+		if !strings.Contains(attrs["cause"], "stop it and run `stele partition elect --unclean") {
+			continue
+		}
+		for _, p := range a.w.partitionsOf(attrs["topic"]) {
+			leads := func() bool {
+				a.w.mu.Lock()
+				defer a.w.mu.Unlock()
+				return p.leader == int32(h.id) && len(p.isr) == 1
+			}
+			if fmt.Sprint(p.id) != attrs["partition"] || !leads() {
+				continue
+			}
+			req := kmsg.NewPtrElectLeadersRequest()
+			req.ElectionType, req.TimeoutMillis = 1, 3000
+			req.Topics = []kmsg.ElectLeadersRequestTopic{{Topic: p.topic.name, Partitions: []int32{p.id}}}
+			a.w.lines.logf("the operator stops node %d and elects another leader of %s", h.id, p)
+			h.stopFor(time.Second, func() {
+				for range 3 { // the node may have been the active controller
+					time.Sleep(3 * time.Second)
+					a.requestElections(ctx, req)
+				}
+			})
+			return
+		}
+	}
+}
+
 // requestElections sends req, and tells the oracle of the losses that the operator accepts with it.
 func (a *admin) requestElections(ctx context.Context, req *kmsg.ElectLeadersRequest) {
 	a.w.mu.Lock()
@@ -328,20 +364,20 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 // A deletion is a DeleteRecords request, and the leader epochs of the log that it was sent to.
 type deletion struct {
 	before       int64
-	epochs       epoch.Cache
+	epochs       leaderepoch.Cache
 	applied      time.Time // when the leader was seen to have applied it, or zero; the request may still have timed out
 	acknowledged bool
 }
 
-func epochsOf(p *replica.Partition) epoch.Cache {
-	epochs, _ := epoch.New(p.LeaderEpochs()...) // a log's own entries are valid
+func epochsOf(p *replica.Partition) leaderepoch.Cache {
+	epochs, _ := leaderepoch.New(p.LeaderEpochs()...) // a log's own entries are valid
 	return epochs
 }
 
 // covers reports whether d applied to the record at offset of a log with these epochs, and not to another record that
 // had its offset before an unclean election. It also covers an older record that returns to a deleted offset with an old
 // disk: the deletion has removed the leader epochs by which a group could tell the two apart.
-func (d *deletion) covers(offset int64, epochs epoch.Cache) bool {
+func (d *deletion) covers(offset int64, epochs leaderepoch.Cache) bool {
 	then, existed := d.epochs.ForOffset(offset)
 	now, exists := epochs.ForOffset(offset)
 	return offset < d.before && existed && exists && now <= then

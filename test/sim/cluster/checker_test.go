@@ -107,7 +107,7 @@ func (j *checker) check(whole bool) error {
 	type leading struct {
 		m    *mirror
 		p    *partitionState
-		role *core.Role
+		role *partitionstate.Role
 		hw   int64
 	}
 	var leaders []leading
@@ -137,7 +137,7 @@ func (j *checker) check(whole bool) error {
 				if err != nil {
 					return fmt.Errorf("node %d, %s, %s in epoch %d: %w", h.id, p, role.Kind, role.LeaderEpoch, err)
 				}
-				if m != nil && l.ready.Load() && role.Kind == core.RoleLeader && one.Role() == role {
+				if m != nil && l.ready.Load() && role.Kind == partitionstate.RoleLeader && one.Role() == role {
 					leaders = append(leaders, leading{m, p, role, pos.HighWatermark})
 				}
 			}
@@ -160,7 +160,7 @@ func (j *checker) check(whole bool) error {
 // read brings the mirror of a replica up to date. nil: the replica went away meanwhile.
 func (j *checker) read(
 	l *process, p *partitionState, one *replica.Partition, whole bool,
-) (*mirror, core.Positions, error) {
+) (*mirror, partitionstate.Positions, error) {
 	key := mirrorKey{l, p}
 	m := j.mirrors[key]
 	seenBefore := m != nil && m.p == one
@@ -198,14 +198,15 @@ func (j *checker) read(
 			return nil, pos, err
 		}
 		// The mirror has the local records, which a rebuild from the remote tier replaces.
-		if pos.LogStart = pos.LocalLogStart; pos.LogStart < m.start {
+		pos.LogStart = pos.LocalLogStart
+		if pos.LogStart < m.start {
 			m.entries = m.entries[:0]
 		}
 	}
 	start := m.start
 	m.start = pos.LogStart
 	// A replica outside the ISR can be emptied, return to a new leader's log start offset and catch up between two checks.
-	if whole || m.outOfSync && pos.LogStart < start {
+	if whole || (m.outOfSync && pos.LogStart < start) {
 		m.entries = m.entries[:0]
 	}
 	m.outOfSync = !slices.Contains(p.isr, int32(l.h.id))
@@ -215,7 +216,7 @@ func (j *checker) read(
 		last := m.entries[n-1]
 		if last.offset < pos.End {
 			raw, err := one.ReadLog(last.offset, j.space())
-			if last.offset < pos.LogStart || err == nil && same(raw, last, p.topic.kind != nil) {
+			if last.offset < pos.LogStart || (err == nil && same(raw, last, p.topic.kind != nil)) {
 				break
 			}
 		}
@@ -227,7 +228,7 @@ func (j *checker) read(
 	// An empty log may accept a batch that starts below its start offset, and a truncated log may restart anywhere.
 	// An empty follower returns to its leader's log start offset, and may have been elected since it was last seen.
 	empty := len(m.entries) == 0 && pos.End >= start && start-pos.LogStart > 3 && j.w.eligible &&
-		!p.uncleanBetween(m.startIn, p.leaderEpoch) && one.Role().Kind == core.RoleLeader &&
+		!p.uncleanBetween(m.startIn, p.leaderEpoch) && one.Role().Kind == partitionstate.RoleLeader &&
 		(one.Role().LeaderEpoch == m.seenIn || pos.LogStart < acknowledged)
 	if pos.LogStart != start && seenBefore { // use the replica's epoch, which may lag
 		m.startIn = m.seenIn
@@ -361,7 +362,7 @@ func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 		at := recordKey{p, e.offset, e.epoch}
 		old, seen := j.truth[at]
 		switch {
-		case !seen || old.begins && !k.begins && old.id == k.id && old.crc == k.crc:
+		case !seen || (old.begins && !k.begins && old.id == k.id && old.crc == k.crc):
 			j.truth[at] = k
 		case old.id != k.id || old.crc != k.crc:
 			return fmt.Errorf(
@@ -378,7 +379,7 @@ func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
 
 // leads checks that a leader is unique (P3), has all committed records (P5), and exposes only records that the ISR has
 // (P6).
-func (j *checker) leads(m *mirror, p *partitionState, role *core.Role, hw int64) error {
+func (j *checker) leads(m *mirror, p *partitionState, role *partitionstate.Role, hw int64) error {
 	if leader, ok := p.leaders[role.LeaderEpoch]; ok && int(leader) != m.l.h.id {
 		return fmt.Errorf("P3: the controllers have made broker %d leader of that epoch", leader)
 	} else if !ok {
@@ -407,7 +408,7 @@ func (j *checker) leads(m *mirror, p *partitionState, role *core.Role, hw int64)
 		}
 		before := one.Role()
 		end := one.Positions().End
-		if before.Kind != core.RoleFollower || before.LeaderEpoch != role.LeaderEpoch || one.Role() != before ||
+		if before.Kind != partitionstate.RoleFollower || before.LeaderEpoch != role.LeaderEpoch || one.Role() != before ||
 			!slices.Contains(before.ISR, id) {
 			continue
 		}

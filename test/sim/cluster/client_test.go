@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 
@@ -23,7 +23,7 @@ type client struct {
 	steps  uint64
 	rng    *rand.Rand // see step
 	net    *simnet.Host
-	conns  map[int]*wire.Conn
+	conns  map[int]*rpc.Conn
 	known  map[string]*knownTopic
 	stale  bool // known needs a refresh
 	coord  int  // the group coordinator, 0 unknown
@@ -44,7 +44,7 @@ type knownPartition struct {
 func (w *world) newClient(name string, number uint64) *client {
 	return &client{
 		w: w, name: name, number: number, rng: rand.New(rand.NewPCG(w.seed, number<<32)),
-		net: w.net.Attach(clientHost), conns: map[int]*wire.Conn{}, stale: true,
+		net: w.net.Attach(clientHost), conns: map[int]*rpc.Conn{}, stale: true,
 	}
 }
 
@@ -95,8 +95,8 @@ func (c *client) request(
 	}
 	if conn == nil {
 		var err error
-		if conn, err = wire.Dial(limited, c.net.Dial, fmt.Sprintf("n%d:9092", node),
-			wire.DialOptions{ClientID: c.name}); err != nil {
+		if conn, err = rpc.Dial(limited, c.net.Dial, fmt.Sprintf("n%d:9092", node),
+			rpc.DialOptions{ClientID: c.name}); err != nil {
 			return nil, err
 		}
 		c.conns[node] = conn

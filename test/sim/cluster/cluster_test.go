@@ -93,7 +93,7 @@ func runSeed(t *testing.T, seed int) (trace []byte, r result) {
 	cmd.Env = append(cmd.Env, fmt.Sprint(workerEnv, "=", seed))
 	output, err := cmd.CombinedOutput()
 	trace, rest, _ := bytes.Cut(output, []byte(resultPrefix))
-	if json.NewDecoder(bytes.NewReader(rest)).Decode(&r) != nil || err != nil && r.Failure == "" {
+	if json.NewDecoder(bytes.NewReader(rest)).Decode(&r) != nil || (err != nil && r.Failure == "") {
 		return output, result{Failure: fmt.Sprint("the simulation crashed: ", err)}
 	}
 	return trace, r

@@ -115,7 +115,7 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 		return
 	}
 	p := &r.Groups[0].Topics[0].Partitions[0]
-	if p.ErrorCode != 0 || r.Groups[0].Topics[0].TopicID != id && r.Groups[0].Topics[0].TopicID != (kafka.UUID{}) {
+	if p.ErrorCode != 0 || (r.Groups[0].Topics[0].TopicID != id && r.Groups[0].Topics[0].TopicID != (kafka.UUID{})) {
 		return
 	}
 	got := oneCommit{p.Offset, p.LeaderEpoch, ""}

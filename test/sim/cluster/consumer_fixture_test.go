@@ -19,7 +19,7 @@ import (
 	stele "github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
-	"github.com/stelelog/stele/test/testutil"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // fixture is a three-node cluster in virtual time for tests of the consumer package. Node 1 is the controller; nodes 2
@@ -292,7 +292,7 @@ func (f *fixture) writeBatch(topic string, partition, n int, options record.Buil
 		sent := kmsg.Request(req)
 		if options.Transactional {
 			req.TransactionID = new("model")
-			sent = testutil.AtMost(req, 11) // later versions would involve the transaction coordinator
+			sent = harness.AtMost(req, 11) // later versions would involve the transaction coordinator
 		}
 		resp, err := request[*kmsg.ProduceResponse](f, t.Partitions[partition].Leader, sent)
 		if err != nil {

@@ -180,7 +180,7 @@ func (l *process) saveBefore(op vfs.Operation) {
 	}
 	for _, name := range []string{op.Name, op.To} {
 		parts := strings.Split(name, "/") // "", the log directory, the partition, and perhaps a file
-		holdsRecords := len(parts) == 3 || len(parts) == 4 && strings.HasSuffix(name, ".log")
+		holdsRecords := len(parts) == 3 || (len(parts) == 4 && strings.HasSuffix(name, ".log"))
 		if holdsRecords && slices.Contains(logDirs, "/"+parts[1]) && isPartition(parts[2]) {
 			l.h.save(l, parts[2])
 		}

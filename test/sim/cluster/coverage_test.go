@@ -77,11 +77,11 @@ func (c *coverage) add(row string, n int) {
 func (c *coverage) followed(e replica.FollowEvent) {
 	if e.Truncation != nil {
 		switch {
-		case e.Leader.Offset == core.NoOffset:
+		case e.Leader.Offset == partitionstate.NoOffset:
 			c.hit("truncate: no end offset, to the high watermark")
-		case e.Leader.Epoch == core.NoEpoch:
+		case e.Leader.Epoch == partitionstate.NoEpoch:
 			c.hit("truncate: no epoch, to the leader's end offset")
-		case e.Truncation.Epoch == core.NoEpoch:
+		case e.Truncation.Epoch == partitionstate.NoEpoch:
 			c.hit("truncate: later epoch, to the leader's end offset")
 		case e.Truncation.Finished:
 			c.hit("truncate: known epoch, to the lower end offset")
@@ -97,26 +97,26 @@ func (c *coverage) followed(e replica.FollowEvent) {
 		c.hit("follow: appended during the next fetch")
 	}
 	switch err := e.Response.Err; {
-	case e.Response.Diverging && e.Step != core.FollowIgnore:
+	case e.Response.Diverging && e.Step != partitionstate.FollowIgnore:
 		c.hit("follow: diverging epoch")
-	case errors.Is(err, core.ErrFencedLeaderEpoch) && e.Step == core.FollowIgnore:
+	case errors.Is(err, partitionstate.ErrFencedLeaderEpoch) && e.Step == partitionstate.FollowIgnore:
 		c.hit("follow: fenced epoch (74), response to an older request")
-	case e.Step == core.FollowIgnore:
-	case errors.Is(err, core.ErrOffsetOutOfRange):
+	case e.Step == partitionstate.FollowIgnore:
+	case errors.Is(err, partitionstate.ErrOffsetOutOfRange):
 		c.hit("follow: offset out of range (1)")
-		if e.Step == core.FollowAppend && e.Partition.Positions().LogStart > 0 {
+		if e.Step == partitionstate.FollowAppend && e.Partition.Positions().LogStart > 0 {
 			c.hit("follow: restarted at the leader's log start offset")
 		}
-	case errors.Is(err, core.ErrOffsetMovedToTieredStorage):
+	case errors.Is(err, partitionstate.ErrOffsetMovedToTieredStorage):
 		c.hit("follow: moved to tiered storage (109)")
-	case errors.Is(err, core.ErrFencedLeaderEpoch):
+	case errors.Is(err, partitionstate.ErrFencedLeaderEpoch):
 		c.hit("follow: fenced epoch (74), stopped")
-	case e.Step == core.FollowFail:
+	case e.Step == partitionstate.FollowFail:
 		c.hit("follow: local failure (56, out of order), stopped")
-	case errors.Is(err, core.ErrCorrupt),
-		e.Step == core.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch newer than"):
+	case errors.Is(err, partitionstate.ErrCorrupt),
+		e.Step == partitionstate.FollowBackoff && err == nil && !strings.Contains(e.Err.Error(), "leader epoch newer than"):
 		c.hit("follow: corrupt records (2 87, CRC), backed off")
-	case e.Step == core.FollowBackoff && err == nil:
+	case e.Step == partitionstate.FollowBackoff && err == nil:
 		c.hit("follow: records of a later epoch than the request's left out (KAFKA-18723)")
 	case err != nil:
 		c.hit("follow: unknown epoch, not leader, unknown topic (75 6 3 100 103), backed off")

@@ -42,6 +42,20 @@ func (h *host) putBack(disks *vfs.Mem) {
 	h.wiped = time.Now()
 }
 
+// damagedFiles returns the names of the files that a fault has damaged since the disks were last replaced.
+func (h *host) damagedFiles() []string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.damaged)
+}
+
+// noteDamaged adds to damagedFiles.
+func (h *host) noteDamaged(names []string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.damaged = append(h.damaged, names...)
+}
+
 // rollBack takes a snapshot of a host, running or after a clean shutdown, and later puts it back.
 func (p *planner) rollBack(h *host) {
 	if p.lossless {
@@ -51,7 +65,8 @@ func (p *planner) rollBack(h *host) {
 	p.add("node put back from a snapshot", func() {
 		p.running.Go(func() {
 			var snapshot *vfs.Mem
-			take := func() { snapshot = h.snapshot() }
+			var damagedInSnapshot []string
+			take := func() { snapshot, damagedInSnapshot = h.snapshot(), h.damagedFiles() }
 			if !clean || !h.stopFor(time.Second, take) {
 				take()
 			}
@@ -70,6 +85,7 @@ func (p *planner) rollBack(h *host) {
 					snapshot = snapshot.CrashClone(vfs.LoseNothing, 0) // makes the copy durable
 				}
 				h.putBack(snapshot)
+				h.noteDamaged(damagedInSnapshot) // the operator may have replaced these files since
 			})
 		})
 	}, "node %d, after a clean shutdown %v, %s later for %s", h.id, clean, age, pause)
@@ -232,13 +248,16 @@ func (w *world) flipped(partition string, err error) bool {
 	})
 }
 
-// unidentifiedDirs returns the directories of a partition that lack a valid partition.metadata.
+// unidentifiedDirs returns the directories of a partition whose partition.metadata is invalid, or has been changed to the
+// ID of no topic that ever existed. The caller holds world.mu.
 func (h *host) unidentifiedDirs(partition string) (dirs []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, logDir := range logDirs {
 		dir := path.Join(logDir, partition)
-		if id, err := log.ReadPartitionMetadata(h.disks, dir); isDir(h.disks, dir) && (err != nil || id == [16]byte{}) {
+		id, err := log.ReadPartitionMetadata(h.disks, dir)
+		identified := err == nil && h.w.decided.topics[id] != nil
+		if isDir(h.disks, dir) && !identified {
 			dirs = append(dirs, dir)
 		}
 	}

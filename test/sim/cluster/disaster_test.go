@@ -16,12 +16,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	steleadmin "github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/control/quorumrecovery"
-	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
 )
 
 // A disaster rewinds, copies or replaces the metadata log, so the checker cannot follow the cluster through it. It
@@ -70,7 +70,8 @@ func (w *world) runDisaster() (err error) {
 	if err := d.set("internal.segment.bytes", "1000"); err != nil {
 		return err
 	}
-	if d.promised, err = d.read(); err != nil {
+	d.promised, err = d.read()
+	if err != nil {
 		return err
 	}
 	run := map[string]func() error{
@@ -198,8 +199,8 @@ func (d *disaster) restore() error {
 	}
 	defer client.Close()
 	err = within(time.Minute, func() error {
-		ctx, o := context.Background(), steleadmin.RestoreOptions{Progress: func(string, int, int) {}}
-		plan, err := steleadmin.PlanRestore(ctx, client, d.remote.operatorBucket(), o)
+		ctx, o := context.Background(), restore.Options{Progress: func(string, int, int) {}}
+		plan, err := restore.Plan(ctx, client, d.remote.operatorBucket(), o)
 		if err != nil {
 			return err
 		}
@@ -238,7 +239,7 @@ func (d *disaster) recoverQuorum() error {
 	}
 	lostFrom := map[int32]int64{}
 	for _, p := range plan.Partitions {
-		if p.Topic == disasterTopic && p.State == rebuild.OutOfSync {
+		if p.Topic == disasterTopic && p.State == quorumrecovery.OutOfSync {
 			lostFrom[p.Partition] = p.EndOffset
 		}
 	}
@@ -278,10 +279,10 @@ func (d *disaster) currentVoters() []*host {
 }
 
 // rebuildQuorum makes the first survivor the only voter.
-func (d *disaster) rebuildQuorum(survivors []*host, lost []int32) (*rebuild.Plan, error) {
-	stopped, o := map[int32]*node.Stopped{}, node.RecoverOptions{Lost: lost}
+func (d *disaster) rebuildQuorum(survivors []*host, lost []int32) (*quorumrecovery.Plan, error) {
+	stopped, o := map[int32]*datadir.Stopped{}, datadir.RecoverOptions{Lost: lost}
 	for _, h := range survivors {
-		s, err := node.OpenStopped(h.disks, d.nodeConfig(h.id))
+		s, err := datadir.OpenStopped(h.disks, d.nodeConfig(h.id))
 		if err != nil {
 			return nil, err
 		}
@@ -298,7 +299,7 @@ func (d *disaster) rebuildQuorum(survivors []*host, lost []int32) (*rebuild.Plan
 	}
 	d.lines.logf("quorum recovered without nodes %v: %q", lost, plan.Warnings)
 	for _, id := range plan.Reset {
-		if _, err := stopped[id].Reset(node.ResetOptions{Force: true}); err != nil {
+		if _, err := stopped[id].Reset(datadir.ResetOptions{Force: true}); err != nil {
 			return nil, err
 		}
 	}
@@ -354,8 +355,8 @@ func (w *world) resolveConflicts() {
 	defer client.Close()
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	o := steleadmin.ResolveOptions{KeepLocal: true, Progress: func(int, int) {}}
-	plan, err := steleadmin.PlanResolution(ctx, client, w.remote.operatorBucket(), o)
+	o := restore.ResolveOptions{KeepLocal: true, Progress: func(int, int) {}}
+	plan, err := restore.PlanResolution(ctx, client, w.remote.operatorBucket(), o)
 	if err == nil && plan.Needed() {
 		w.coverage.hit("tier: conflicts resolved")
 		err = plan.Run(ctx)

@@ -37,7 +37,7 @@ func (w *world) plan() []fault {
 		if w.tiering && p.rng.IntN(10) == 0 {
 			p.breakStore()
 		}
-		if n := p.rng.IntN(100); !w.lossless && (n == 0 || w.tiering && n < 3) {
+		if n := p.rng.IntN(100); !w.lossless && (n == 0 || (w.tiering && n < 3)) {
 			p.divergeLogs()
 		}
 		if !w.lossless && p.down() == 0 && p.rng.IntN(25) == 0 {
@@ -216,7 +216,8 @@ func (p *planner) divergeLogs() {
 	}, "for %s", rounds*round)
 	pair := p.rng.Perm(len(p.hosts))[:2]
 	for i := range rounds {
-		if p.now += round; p.now >= faultTime {
+		p.now += round
+		if p.now >= faultTime {
 			return
 		}
 		h := p.hosts[pair[i%2]]

@@ -85,8 +85,8 @@ func readCommitted(h *host, p *partitionState) (all []visible, err error) {
 	pos := one.Positions()
 	for offset, idle := pos.LogStart, 0; offset < pos.LastStable; {
 		res := replicas.Fetch(context.Background(), replica.FetchRequest{
-			ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
-			MaxWait: time.Second, Isolation: core.ReadCommitted,
+			ReplicaID: partitionstate.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
+			MaxWait: time.Second, Isolation: partitionstate.ReadCommitted,
 			Partitions: []replica.FetchPartition{{
 				TopicID: p.topic.id, Partition: p.id, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, FetchOffset: offset,
 				MaxBytes: 1 << 20,
@@ -212,7 +212,8 @@ func (h *history) checkTransactions(final map[topicPartition][]visible) (map[str
 				continue
 			}
 			there := slices.ContainsFunc(final[w.topicPartition], func(r visible) bool { return r.id == w.id })
-			if t.committed = t.committed || i == 0 && there; t.committed != there {
+			t.committed = t.committed || (i == 0 && there)
+			if t.committed != there {
 				return nil, fmt.Errorf("P11: record %x at offset %d of %v is visible: %v, but its transaction, which "+
 					"starts with %x, is committed: %v", w.id, w.offset, w.topicPartition, there, t.writes[0].id,
 					t.committed)
@@ -230,7 +231,7 @@ func (h *history) checkKeys(final []visible) error {
 	last, unsure := map[string]*write{}, map[string]bool{}
 	for _, w := range h.writes {
 		switch {
-		case w.key == "" || w.txn != nil && !w.txn.committed:
+		case w.key == "" || (w.txn != nil && !w.txn.committed):
 		case w.offset < 0:
 			unsure[w.key] = true
 		case last[w.key] == nil || last[w.key].offset < w.offset:

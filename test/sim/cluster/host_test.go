@@ -180,12 +180,13 @@ func (l *process) run(c *config.Broker) {
 		h.w.coverage.hit("nodes that exited after a failure")
 		if l.number > 200 { // restarts have no pause after healing, and would fill the memory
 			h.w.fail(fmt.Errorf("node %d keeps exiting: %w", h.id, err))
+		} else {
+			go h.crashFor(l, vfs.LoseNothing, false, time.Second, func() {
+				if !l.ready.Load() && l.broken.Load() == nil {
+					h.replaceDamagedDisks()
+				}
+			})
 		}
-		go h.crashFor(l, vfs.LoseNothing, false, time.Second, func() {
-			if !l.ready.Load() && l.broken.Load() == nil {
-				h.replaceDamagedDisks()
-			}
-		})
 		<-l.ctx.Done()
 	}
 	h.mu.Lock()
@@ -317,13 +318,14 @@ func (l *process) hasOfflineDirectory() bool {
 func (l *process) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
 	l.circling.Lock()
-	if e.Truncation == nil && !e.Response.Diverging && e.Step == core.FollowAppend {
+	if e.Truncation == nil && !e.Response.Diverging && e.Step == partitionstate.FollowAppend {
 		delete(l.circles, e.Partition)
 	} else if e.Truncation != nil {
 		if l.circles == nil {
 			l.circles = map[*replica.Partition]int{}
 		}
-		if l.circles[e.Partition]++; l.circles[e.Partition] > 200 {
+		l.circles[e.Partition]++
+		if l.circles[e.Partition] > 200 {
 			l.h.w.fail(
 				fmt.Errorf("node %d, %s-%d: told %d times without end that its history differs, last at (%d, %d)",
 					l.h.id, e.Partition.Topic(), e.Partition.ID(), l.circles[e.Partition], e.Leader.Epoch,
@@ -381,7 +383,7 @@ func (b *badLeader) Fetch(ctx context.Context, asked []replica.FollowQuery) ([]r
 func (b *badLeader) blur(a *replica.Followed) {
 	switch b.rng.IntN(3) {
 	case 0:
-		a.DivergingEpoch.Epoch = core.NoEpoch
+		a.DivergingEpoch.Epoch = partitionstate.NoEpoch
 	case 1:
 		a.DivergingEpoch.Epoch = math.MaxInt32
 	case 2:
@@ -391,7 +393,7 @@ func (b *badLeader) blur(a *replica.Followed) {
 		}
 		if p, err := n.Replicas().PartitionByID(a.TopicID, a.Partition); err == nil &&
 			p.Positions().HighWatermark >= a.DivergingEpoch.Offset {
-			a.DivergingEpoch = core.OffsetAndEpoch{Offset: core.NoOffset, Epoch: core.NoEpoch}
+			a.DivergingEpoch = partitionstate.OffsetAndEpoch{Offset: partitionstate.NoOffset, Epoch: partitionstate.NoEpoch}
 		}
 	}
 }
@@ -417,10 +419,10 @@ func (b *badLeader) corrupt(a *replica.Followed, asked []replica.FollowQuery) {
 			a.Records[21+b.rng.IntN(size-21)] ^= 1 << b.rng.IntN(8)
 		}
 	case 3:
-		a.Err, a.Records = fmt.Errorf("%w: as said by the leader", core.ErrCorrupt), nil
+		a.Err, a.Records = fmt.Errorf("%w: as said by the leader", partitionstate.ErrCorrupt), nil
 	case 4:
-		a.Err, a.Records = core.ErrOffsetMovedToTieredStorage, nil
+		a.Err, a.Records = partitionstate.ErrOffsetMovedToTieredStorage, nil
 	case 5:
-		a.Err, a.Records = fmt.Errorf("%w: something unknown", core.ErrLeaderFailed), nil
+		a.Err, a.Records = fmt.Errorf("%w: something unknown", partitionstate.ErrLeaderFailed), nil
 	}
 }

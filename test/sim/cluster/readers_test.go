@@ -71,7 +71,7 @@ func (r *readers) runMember(ctx context.Context, c *client, slot int) {
 		OnReset: func(e stele.ResetEvent) {
 			delete(next, e.TopicPartition)
 			// A replica that was copied after compaction had removed all records of an epoch does not know that epoch.
-			expected := e.Cause == stele.CauseNoCommit || e.Cause == stele.CauseHistoryDiffers && e.Topic == balances.name
+			expected := e.Cause == stele.CauseNoCommit || (e.Cause == stele.CauseHistoryDiffers && e.Topic == balances.name)
 			if w.coverage.hit("Go consumer: resets, " + string(e.Cause)); w.lossless && !expected {
 				w.fail(fmt.Errorf("P10: %s was reset although nothing was lost: %v", c.name, e))
 			}

@@ -116,7 +116,8 @@ func (q *queue) member(c *client) *shareMember {
 // heartbeat returns the number of topics in a new assignment.
 func (m *shareMember) heartbeat(ctx context.Context) (topics int) {
 	if m.coord == 0 {
-		if m.coord = m.findCoordinator(ctx, groupKey, shareGroup); m.coord == 0 {
+		m.coord = m.findCoordinator(ctx, groupKey, shareGroup)
+		if m.coord == 0 {
 			return 0
 		}
 	}
@@ -130,7 +131,8 @@ func (m *shareMember) heartbeat(ctx context.Context) (topics int) {
 		m.coord, m.epoch = 0, 0
 		return 0
 	}
-	if m.epoch = r.MemberEpoch; r.Assignment == nil {
+	m.epoch = r.MemberEpoch
+	if r.Assignment == nil {
 		return 0
 	}
 	added := int32(m.w.kinds[events].partitions - 1) // no other topic has a partition with this number
@@ -185,7 +187,8 @@ func (m *shareMember) consume(ctx context.Context, tp topicPartition, drain bool
 	}
 	resp, err := m.request(ctx, from.leader, 12*time.Second, req)
 	r, _ := resp.(*kmsg.ShareFetchResponse)
-	if d.received = time.Now(); err != nil || r.ErrorCode != 0 {
+	d.received = time.Now()
+	if err != nil || r.ErrorCode != 0 {
 		m.stale, s.epoch = true, 0
 		return
 	}
@@ -201,7 +204,7 @@ func (m *shareMember) consume(ctx context.Context, tp topicPartition, drain bool
 		}
 		return pick(m.rng, ackAccept, ackAccept, ackAccept, ackAccept, ackRelease, ackReject)
 	})
-	if len(held) == 0 || !drain && (!m.rest(ctx, 300*time.Millisecond) || m.rng.IntN(30) == 0) {
+	if len(held) == 0 || (!drain && (!m.rest(ctx, 300*time.Millisecond) || m.rng.IntN(30) == 0)) {
 		return // the locks expire
 	}
 	acks := kmsg.ShareAcknowledgeRequestTopicPartition{Partition: tp.partition}
@@ -220,7 +223,8 @@ func (m *shareMember) consume(ctx context.Context, tp topicPartition, drain bool
 	})
 	a, _ := resp.(*kmsg.ShareAcknowledgeResponse)
 	alive := err == nil && a.ErrorCode == 0
-	if s.epoch++; !alive {
+	s.epoch++
+	if !alive {
 		s.epoch = 0
 	}
 	locked := alive && sent.Sub(d.sent) < shareLock && d.epoch == m.w.roleAt(d.node, t.id, tp.partition).LeaderEpoch
@@ -242,7 +246,7 @@ func (q *queue) delivered(
 	})
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.stateLost = q.stateLost || p.ErrorCode == kerr.UnknownServerError.Code && !q.w.lossless
+	q.stateLost = q.stateLost || (p.ErrorCode == kerr.UnknownServerError.Code && !q.w.lossless)
 	for _, acquired := range p.AcquiredRecords {
 		for offset := acquired.FirstOffset; offset <= acquired.LastOffset && err == nil; offset++ {
 			id, exists := ids[offset]
@@ -319,7 +323,7 @@ func (q *queue) drain() error {
 				q.mu.Lock()
 				due = slices.DeleteFunc(due, func(r visible) bool {
 					return q.stateLost || q.fate(queued{tp, r.offset, r.id}).settled ||
-						start != nil && r.offset < start.Positions().LogStart
+						(start != nil && r.offset < start.Positions().LogStart)
 				})
 				q.mu.Unlock()
 				if len(due) == 0 {

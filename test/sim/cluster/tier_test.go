@@ -20,8 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-// remoteTier is a store that fails, hangs, loses responses and applies writes late. Its checks hold after every write
-// (B-125, B-140). world.mu guards it.
+// remoteTier is a store that fails, hangs, loses responses and applies writes late. Its checks hold after every write. world.mu guards it.
 type remoteTier struct {
 	w      *world
 	disk   *vfs.Mem
@@ -447,7 +446,7 @@ func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found [
 }
 
 // checkReplica checks that a replica has deleted only uploaded segments.
-func (r *remoteTier) checkReplica(p *partitionState, pos core.Positions) error {
+func (r *remoteTier) checkReplica(p *partitionState, pos partitionstate.Positions) error {
 	l := r.log(p)
 	if pos.LocalLogStart > max(pos.LogStart, l.highest) {
 		return fmt.Errorf("the local log starts at %d, and the remote log has never ended above %d", pos.LocalLogStart,
@@ -489,7 +488,7 @@ func (r *remoteTier) fetch(h *host, p *partitionState, offset int64) (found []en
 		return nil, errNoLeader
 	}
 	res := n.Replicas().Fetch(context.Background(), replica.FetchRequest{
-		ReplicaID: core.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
+		ReplicaID: partitionstate.ConsumerID, ReplicaEpoch: -1, Version: 16, MinBytes: 1, MaxBytes: 1 << 20,
 		MaxWait: 3 * time.Second,
 		Partitions: []replica.FetchPartition{{
 			TopicID: p.topic.id, Partition: p.id, CurrentLeaderEpoch: -1, LastFetchedEpoch: -1, FetchOffset: offset,

@@ -16,7 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/node"
+	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/test/sim/simnet"
@@ -251,11 +251,11 @@ func (w *world) replicaAt(node int, topic kafka.UUID, partition int32) *replica.
 }
 
 // roleAt returns a node's view of a partition, with no epoch or ISR if it has no replica.
-func (w *world) roleAt(node int, topic kafka.UUID, partition int32) core.LeaderAndISR {
+func (w *world) roleAt(node int, topic kafka.UUID, partition int32) partitionstate.LeaderAndISR {
 	if one := w.replicaAt(node, topic, partition); one != nil {
 		return one.Role().LeaderAndISR
 	}
-	return core.LeaderAndISR{LeaderEpoch: core.NoEpoch}
+	return partitionstate.LeaderAndISR{LeaderEpoch: partitionstate.NoEpoch}
 }
 
 // offsets returns the partition that holds the groups' offsets.
@@ -395,8 +395,8 @@ func (w *world) format() error {
 	if !w.voterChanges {
 		return nil
 	}
-	o := node.FormatOptions{MetadataVersion: metadata.LevelLatest, Standalone: true, FS: w.hosts[0].disks}
-	_, _, err := node.Format(w.nodeConfig(1), o)
+	o := datadir.FormatOptions{MetadataVersion: metadata.LevelLatest, Standalone: true, FS: w.hosts[0].disks}
+	_, _, err := datadir.Format(w.nodeConfig(1), o)
 	return err
 }
 
@@ -582,6 +582,7 @@ func (w *world) converge(group *readers) bool {
 		}
 		operator.giveUpWipedLeaders(context.Background())
 		operator.giveUpDamagedReplicas(context.Background())
+		operator.replaceBlockedLeader(context.Background())
 		w.resolveConflicts()
 		w.repairManifests()
 	}
@@ -633,7 +634,7 @@ func (w *world) notConverged(committing bool) string {
 					end = pos.End
 				}
 				if one.Err() != nil || pos.End != end || pos.HighWatermark != end ||
-					w.lossless && pos.LastStable != end {
+					(w.lossless && pos.LastStable != end) {
 					return fmt.Sprintf("%s on %d: %+v, another's end is %d, error %v", p, id, pos, end, one.Err())
 				}
 			}
@@ -700,7 +701,7 @@ func (w *world) checkEvidence(p *partitionState, m *mirror) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, v := range p.evidence {
-		if e, ok := m.at(v.offset); v.offset < m.start || ok && e.id == v.id {
+		if e, ok := m.at(v.offset); v.offset < m.start || (ok && e.id == v.id) {
 			continue
 		}
 		if err := w.judgeLoss(p, v.record(), v.low); err != nil {

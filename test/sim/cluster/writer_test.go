@@ -187,7 +187,8 @@ func (p *writer) coordinator(ctx context.Context, keyType int8) func() int {
 
 func (p *writer) initialize(ctx context.Context) error {
 	req := kmsg.NewPtrInitProducerIDRequest()
-	if req.TransactionTimeoutMillis = int32(transactionTimeout.Milliseconds()); p.transactionalID != "" {
+	req.TransactionTimeoutMillis = int32(transactionTimeout.Milliseconds())
+	if p.transactionalID != "" {
 		req.TransactionalID = &p.transactionalID
 	}
 	p.sequences = map[topicPartition]int32{}

@@ -50,11 +50,11 @@ func (a *admin) try(r *request, op *operation, called time.Duration, attempts in
 	}
 	rest := func() { a.w.after(a.w.between(0, 700*time.Millisecond), a.next) }
 	r.send(a.id, a.leader, 3*time.Second, func(x response, ok bool) {
-		if !ok || x.err != nil && !isFault(x.err) {
+		if !ok || (x.err != nil && !isFault(x.err)) {
 			a.leader = -1
 		}
 		switch {
-		case ok && x.err == nil || ok && isFault(x.err):
+		case (ok && x.err == nil) || (ok && isFault(x.err)):
 			a.w.counts["admin operations answered"]++
 			a.w.mark("answer", int64(a.id), r.next)
 			a.w.history.add(a, op, r, called, a.w.now, op.result(x))

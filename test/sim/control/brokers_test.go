@@ -244,7 +244,8 @@ func (b *broker) apply(one record.Batch) {
 			}
 		}
 	}
-	if b.applied++; b.applied%300 == 0 {
+	b.applied++
+	if b.applied%300 == 0 {
 		k.sameImage(fmt.Sprintf("broker %d", b.id), b.image)
 	}
 }

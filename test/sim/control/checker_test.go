@@ -116,7 +116,8 @@ func (k *checker) committed(s *server, highWatermark int64) {
 		return
 	}
 	s.seen = highWatermark
-	if k.looks++; k.looks%500 == 0 {
+	k.looks++
+	if k.looks%500 == 0 {
 		k.sameImage(fmt.Sprintf("controller %d", s.id), s.core.Committed())
 	}
 }
@@ -239,7 +240,7 @@ func (k *checker) cluster(before, after *metadata.Image, delta *metadata.Delta) 
 				continue
 			}
 			if p.LeaderEpoch < was.LeaderEpoch || p.PartitionEpoch <= was.PartitionEpoch ||
-				p.Leader != was.Leader && p.LeaderEpoch == was.LeaderEpoch {
+				(p.Leader != was.Leader && p.LeaderEpoch == was.LeaderEpoch) {
 				k.w.fail("%s-%d: epochs %d/%d with leader %d follow %d/%d with leader %d", topic.Name, number,
 					p.LeaderEpoch, p.PartitionEpoch, p.Leader, was.LeaderEpoch, was.PartitionEpoch, was.Leader)
 			}

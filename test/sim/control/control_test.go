@@ -224,7 +224,7 @@ func number(t *testing.T, name string, def uint64) uint64 {
 	return n
 }
 
-func TestM060_ControlSim(t *testing.T) {
+func TestControlSim(t *testing.T) {
 	// The control plane keeps its invariants under network, disk, clock and process faults. Each epoch has one
 	// partition leader and one active controller; committed records never change; broker images are prefixes of the
 	// committed log; broker epochs and topic IDs are unique; and responses are committed and computed on committed
@@ -239,7 +239,7 @@ func TestM060_ControlSim(t *testing.T) {
 	for seed := first; seed < first+runs; seed++ {
 		w := run(t, seed, troubleFor)
 		if w.err != nil {
-			t.Errorf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestM060 -count=1", seed,
+			t.Errorf("seed %d: %v\n%s\n%v\nagain: SEED=%d go test ./test/sim/control -run TestControlSim -count=1", seed,
 				w.err, w.report(), totals(w.counts), seed)
 			continue
 		}

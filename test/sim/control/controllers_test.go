@@ -132,12 +132,14 @@ func (s *server) onDisk(op vfs.Operation) *vfs.Failure {
 		short = s.w.rng.IntN(op.Bytes)
 	}
 	if changes && s.crashIn > 0 {
-		if s.crashIn--; s.crashIn == 0 {
+		s.crashIn--
+		if s.crashIn == 0 {
 			s.dying = true
 		}
 	}
 	if changes && s.failIn > 0 {
-		if s.failIn--; s.failIn == 0 {
+		s.failIn--
+		if s.failIn == 0 {
 			s.failing = true
 			s.w.count("disk failures")
 		}
@@ -212,7 +214,8 @@ func (s *server) format() error {
 		return err
 	}
 	var known bool
-	if s.dir, known = quorum.StoredDirectoryID(s.disk, metaDir); !known {
+	s.dir, known = quorum.StoredDirectoryID(s.disk, metaDir)
+	if !known {
 		s.dir = kafka.NewUUID(bytesOf{s.w.rng})
 		if s.static {
 			err = quorum.MarkForming(s.disk, metaDir)

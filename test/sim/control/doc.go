@@ -4,5 +4,5 @@
 // Brokers, admin clients, clocks, processes, disks and the network are simulated, with injected faults.
 //
 // After every step the checker compares each controller's committed log with a reference log, which takes each offset
-// from the first controller to commit it. TestM060_ControlSim lists the other invariants.
+// from the first controller to commit it. TestControlSim lists the other invariants.
 package control

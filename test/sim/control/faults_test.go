@@ -123,7 +123,7 @@ func (w *world) partition() {
 		w.net.cut[[2]int32{from, to}] = true
 	}
 	for _, id := range w.everybody {
-		if id == lonely || few && w.chance(50) || among && w.servers[id] == nil {
+		if id == lonely || (few && w.chance(50)) || (among && w.servers[id] == nil) {
 			continue
 		}
 		if deaf {
@@ -182,7 +182,7 @@ func (w *world) changeVoters() {
 		}
 	}
 	for _, v := range voters {
-		if s := w.servers[v.VoterID]; !s.ready() || w.wiped(v) && !s.manual {
+		if s := w.servers[v.VoterID]; !s.ready() || (w.wiped(v) && !s.manual) {
 			return
 		}
 	}

@@ -19,13 +19,13 @@ func modelEndOffset(brokerEpoch int64, p *metadata.Partition) int64 {
 }
 
 // leaderlessLogs returns the broker's reports according to its copy of the metadata.
-func (b *broker) leaderlessLogs() (reports []candidate.Report) {
+func (b *broker) leaderlessLogs() (reports []election.Report) {
 	for _, topic := range b.image.Topics().All() {
 		for _, p := range topic.Partitions().All() {
 			if p.Leader == metadata.NoLeader && slices.Contains(p.Replicas, b.id) {
-				reports = append(reports, candidate.Report{
+				reports = append(reports, election.Report{
 					Partition: kafka.TopicIDPartition{TopicID: topic.ID, Partition: p.ID}, LeaderEpoch: p.LeaderEpoch,
-					Log: candidate.Log{EndOffset: modelEndOffset(b.epoch, p)},
+					Log: election.Log{EndOffset: modelEndOffset(b.epoch, p)},
 				})
 			}
 		}

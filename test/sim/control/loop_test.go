@@ -24,7 +24,7 @@ type event struct {
 	run func()
 }
 
-func (e event) before(o event) bool { return e.at < o.at || e.at == o.at && e.seq < o.seq }
+func (e event) before(o event) bool { return e.at < o.at || (e.at == o.at && e.seq < o.seq) }
 
 // epoch is when virtual time begins.
 var epoch = time.UnixMilli(1_700_000_000_000)

@@ -106,12 +106,13 @@ func (k *checker) committedAs(r *request) bool {
 func (k *checker) checkResponse(r *request) {
 	k.claims = append(k.claims, claim{r.next + int64(len(r.records)), func() {
 		before := k.imageAt(r.next)
-		if before == nil || len(r.records) > 0 && !k.committedAs(r) {
+		if before == nil || (len(r.records) > 0 && !k.committedAs(r)) {
 			k.w.fail("controller %d has answered %s, whose records for offset %d in epoch %d are not committed",
 				r.server, r.what, r.next, r.epoch)
 			return
 		}
-		if k.looks++; k.looks%50 == 0 {
+		k.looks++
+		if k.looks%50 == 0 {
 			k.sameImage("the controller that computed "+r.what, r.image)
 		}
 		if r.holds != nil {

@@ -8,17 +8,26 @@
 // garbage collection. This command removes the rest by compiling with edited copies of a few runtime files (go build
 // -overlay). It does not change the Go installation, which must be outside the module cache. The first run recompiles
 // all packages.
+//
+// The edits fit the runtime of one minor version of Go, [editedGo]. With any other version, the command says so and
+// runs plain go test: a seed then still fixes the faults and checks the same guarantees, but its trace varies.
 package main
 
 import (
 	"cmp"
 	"encoding/json"
 	"fmt"
+	"go/version"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 )
+
+// editedGo is the minor version of Go that the edits are for. To move to another one, change it, adapt the edits, and
+// check with REPLAYS=n that traces still repeat.
+const editedGo = "go1.26"
 
 // generator is added to the runtime. It replaces the per-thread generators in a process that has turned off
 // asynchronous preemption, as the simulator's workers do. They have one P, so the state needs no lock.
@@ -102,32 +111,71 @@ func main() {
 }
 
 func run() error {
-	dir, err := os.MkdirTemp("", "stele-replay-")
+	// The go command that runs the tests may be of another version than the one that compiled this program.
+	goVersion, err := goEnv("GOVERSION")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	overlay, err := writeOverlay(dir)
-	if err != nil {
-		return err
+	args := []string{"test", "-count=1", "-vet=off", "-tags=invariants"}
+	replay := editsFit(goVersion)
+	if replay {
+		dir, err := os.MkdirTemp("", "stele-replay-")
+		if err != nil {
+			return err
+		}
+		defer func() { _ = os.RemoveAll(dir) }()
+		overlay, err := writeOverlay(dir)
+		if err != nil {
+			return err
+		}
+		args = append(args, "-overlay", overlay)
+	} else {
+		fmt.Fprintf(os.Stderr, "Exact replay needs %s and this is %s, so the seeds run with plain go test and their "+
+			"traces are not compared.\n", editedGo, goVersion)
 	}
-	cmd := exec.Command("go", append([]string{
-		"test", "-count=1", "-vet=off", "-overlay", overlay, "./test/sim/cluster",
-	}, os.Args[1:]...)...)
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "STELE_SIM_REPLAY=1")
+	cmd := exec.Command("go", slices.Concat(args, []string{"./test/sim/cluster"}, os.Args[1:])...)
+	cmd.Env = environment(os.Environ(), replay)
 	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
 	return cmd.Run()
 }
 
+// editsFit reports whether the edits are for a Go version, as printed by `go env GOVERSION`.
+func editsFit(goVersion string) bool {
+	// A toolchain that was built with experiments lists them after a space.
+	release, _, _ := strings.Cut(goVersion, " ")
+	return version.Lang(release) == editedGo
+}
+
+// environment returns the environment of go test. replay says whether the runtime is edited.
+func environment(inherited []string, replay bool) []string {
+	env := slices.DeleteFunc(slices.Clone(inherited), func(variable string) bool {
+		return strings.HasPrefix(variable, "STELE_SIM_REPLAY=")
+	})
+	env = append(env, "CGO_ENABLED=0")
+	if replay {
+		return append(env, "STELE_SIM_REPLAY=1")
+	}
+	// With the normal scheduler two runs of a seed differ, so a comparison of their traces would fail.
+	return append(env, "REPLAYS=0")
+}
+
+func goEnv(name string) (string, error) {
+	value, err := exec.Command("go", "env", name).Output()
+	if err != nil {
+		return "", fmt.Errorf("go env %s: %w", name, err)
+	}
+	return strings.TrimSpace(string(value)), nil
+}
+
 // writeOverlay writes the edited files to dir and returns the path of the overlay description.
 func writeOverlay(dir string) (string, error) {
-	root, err := exec.Command("go", "env", "GOROOT").Output()
+	root, err := goEnv("GOROOT")
 	if err != nil {
-		return "", fmt.Errorf("go env GOROOT: %w", err)
+		return "", err
 	}
 	replace := map[string]string{}
 	for _, e := range edits {
-		original := filepath.Join(strings.TrimSpace(string(root)), "src", e.file)
+		original := filepath.Join(root, "src", e.file)
 		data, err := os.ReadFile(cmp.Or(replace[original], original))
 		if err != nil {
 			return "", err

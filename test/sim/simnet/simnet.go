@@ -74,7 +74,8 @@ func (n *Network) Block(from, to int) (heal func()) {
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		if n.blocked[way]--; n.blocked[way] == 0 {
+		n.blocked[way]--
+		if n.blocked[way] == 0 {
 			n.notifyLocked()
 		}
 	}
@@ -92,7 +93,7 @@ func (n *Network) Reset(a, b int) (count int) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for c := range n.conns {
-		if c.host == a && c.peer.host == b || c.host == b && c.peer.host == a {
+		if (c.host == a && c.peer.host == b) || (c.host == b && c.peer.host == a) {
 			c.resetLocked()
 			count++
 		}
@@ -391,7 +392,8 @@ func (c *conn) tryRead(p []byte) (int, time.Duration, error) {
 		return 0, wait, nil
 	}
 	n := copy(p, c.in[0].bytes)
-	if c.in[0].bytes = c.in[0].bytes[n:]; len(c.in[0].bytes) == 0 {
+	c.in[0].bytes = c.in[0].bytes[n:]
+	if len(c.in[0].bytes) == 0 {
 		c.in = c.in[1:]
 	}
 	return n, 0, nil

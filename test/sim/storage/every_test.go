@@ -220,7 +220,7 @@ func failAt(n int, o vfs.Operation, name string, failure *vfs.Failure) error {
 			return nil
 		case at-1 == n:
 			return failure
-		case !lasting || failure.Err == syscall.ENOSPC && !needsSpace(now.Kind):
+		case !lasting || (failure.Err == syscall.ENOSPC && !needsSpace(now.Kind)):
 			return nil
 		}
 		return &vfs.Failure{Err: failure.Err}

@@ -168,7 +168,8 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 			v.LastStableOffset, v.EndOffset)
 	}
 	var err error
-	if f.batches, err = readAll(v, v.LogStartOffset, v.EndOffset); err != nil {
+	f.batches, err = readAll(v, v.LogStartOffset, v.EndOffset)
+	if err != nil {
 		return fail("%v", err)
 	}
 	if f.start < p.logStart || f.start > max(p.mayStart, p.logStart) {
@@ -212,12 +213,12 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 	}
 	var there []entry // entries below the log end offset
 	for _, e := range append(slices.Clip(p.entries), f.risen...) {
-		if e.last >= f.end || len(f.risen) > 0 && e.base >= f.risen[0].base &&
-			!slices.ContainsFunc(f.risen, func(r entry) bool { return r.crc == e.crc }) {
+		if e.last >= f.end || (len(f.risen) > 0 && e.base >= f.risen[0].base &&
+			!slices.ContainsFunc(f.risen, func(r entry) bool { return r.crc == e.crc })) {
 			continue
 		}
 		if !p.compacts() && !f.present[e.last] && e.last >= f.start {
-			if !e.acked || p.unsure && e.last >= p.synced {
+			if !e.acked || (p.unsure && e.last >= p.synced) {
 				continue
 			}
 			return fail("P8: the batch at %d-%d is missing", e.base, e.last)
@@ -249,7 +250,7 @@ func (p *part) check(v *log.View, loss vfs.Loss) (*found, error) {
 
 // is reports whether b matches e, allowing for compaction.
 func (p *part) is(e *entry, b record.Batch) bool {
-	return e.epoch == b.PartitionLeaderEpoch() && (p.compacts() || e.crc == b.CRC() && e.base == b.BaseOffset())
+	return e.epoch == b.PartitionLeaderEpoch() && (p.compacts() || (e.crc == b.CRC() && e.base == b.BaseOffset()))
 }
 
 func (p *part) ghost(b record.Batch) *entry {
@@ -400,7 +401,7 @@ func checkTimes(v *log.View, f *found) error {
 			return nil // compaction removed the max timestamp record but kept its batch
 		}
 	}
-	if err != nil || ok != (len(stamps) > 0) || ok && (got.Offset != largest.offset || got.Timestamp != largest.ts) {
+	if err != nil || ok != (len(stamps) > 0) || (ok && (got.Offset != largest.offset || got.Timestamp != largest.ts)) {
 		return fmt.Errorf("largest timestamp: %+v %v %v, is %v of %v", got, ok, err, largest, v.Segments())
 	}
 	for i := 0; i < len(stamps); i += max(len(stamps)/8, 1) {

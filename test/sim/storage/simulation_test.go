@@ -108,7 +108,8 @@ func classOf(o vfs.Operation) (classes []string) {
 // intercept decides whether an operation succeeds, fails or triggers a crash.
 func (k *simulation) intercept(o vfs.Operation) *vfs.Failure {
 	if k.crashTarget != "" && k.struck == nil && slices.Contains(classOf(o), k.crashTarget) {
-		if k.crashAt--; k.crashAt < 0 {
+		k.crashAt--
+		if k.crashAt < 0 {
 			k.counts.add(k.crashTarget)
 			k.struck = &crashImage{k.mem.CrashClone(k.loss, k.rng.Uint64()), k.snapshot(), o}
 		}
@@ -120,7 +121,8 @@ func (k *simulation) intercept(o vfs.Operation) *vfs.Failure {
 	if k.countdown < 0 {
 		return nil
 	}
-	if k.countdown--; k.countdown >= 0 {
+	k.countdown--
+	if k.countdown >= 0 {
 		return nil
 	}
 	all := failures(o)

@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/fsck"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/producer"
 )
@@ -454,7 +455,7 @@ func (w *world) replicate(p *part, batches int) error {
 	for i := from; i < len(p.entries); i++ {
 		p.entries[i].acked, p.ghosts = true, nil
 	}
-	if len(p.entries) > from && p.entries[len(p.entries)-1].last+1 != at || len(p.entries) == from && at != p.end {
+	if (len(p.entries) > from && p.entries[len(p.entries)-1].last+1 != at) || (len(p.entries) == from && at != p.end) {
 		return fmt.Errorf("%s ends at %d, which is no batch's end: %w", p.tp, at, err)
 	}
 	p.end = at
@@ -680,7 +681,7 @@ func examine(mem *vfs.Mem, parts []*part, loss vfs.Loss, now time.Time) error {
 		if _, err := mem.Stat(dir); err != nil {
 			continue
 		}
-		problems, err := log.Verify(mem, dir)
+		problems, err := fsck.Verify(mem, dir)
 		if err != nil {
 			return err
 		}

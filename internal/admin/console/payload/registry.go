@@ -61,7 +61,7 @@ func NewRegistry(
 		return nil, nil
 	}
 	for _, text := range urls {
-		if u, err := url.Parse(text); err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Host == "" {
+		if u, err := url.Parse(text); err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
 			return nil, errors.New("each URL must start with http:// or https://")
 		} else if u.User != nil {
 			return nil, errors.New("a URL must not contain credentials; set console.schema.registry.user.info")
@@ -184,7 +184,8 @@ func (r *Registry) cached(id int) *schema {
 func (r *Registry) remember(id int, s *schema) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.bytes += s.size; len(r.schemas) >= maxCachedSchemas || r.bytes > maxCachedBytes {
+	r.bytes += s.size
+	if len(r.schemas) >= maxCachedSchemas || r.bytes > maxCachedBytes {
 		clear(r.schemas)
 		r.bytes = s.size
 	}
@@ -222,7 +223,8 @@ func (r *Registry) load(ctx context.Context, id int, s *schema) error {
 				return err
 			}
 		}
-		if s.size += len(of.Schema); s.size > maxSchemaBytes {
+		s.size += len(of.Schema)
+		if s.size > maxSchemaBytes {
 			return fmt.Errorf("the schema and its references have more than %d bytes", maxSchemaBytes)
 		}
 		sources = append(sources, source{name, of.Schema})

@@ -75,7 +75,7 @@ func New(o Options) (*Store, error) {
 	}
 	endpoint, err := url.Parse(cmp.Or(o.Endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"),
 		"https://s3.amazonaws.com"))
-	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || endpoint.User != nil ||
+	if err != nil || (endpoint.Scheme != "http" && endpoint.Scheme != "https") || endpoint.User != nil ||
 		strings.Trim(endpoint.Path, "/") != "" {
 		return nil, errors.New("the S3 endpoint must be http://host[:port] or https://host[:port]")
 	}
@@ -93,7 +93,8 @@ func New(o Options) (*Store, error) {
 	case "AES256":
 		s.encryption = encrypt.NewSSE()
 	case "aws:kms":
-		if s.encryption, err = encrypt.NewSSEKMS(o.KMSKeyID, nil); err != nil {
+		s.encryption, err = encrypt.NewSSEKMS(o.KMSKeyID, nil)
+		if err != nil {
 			return nil, err
 		}
 	}

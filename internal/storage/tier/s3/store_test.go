@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-// These tests cover responses that a working server does not give. test/interop runs the store against a real one.
+// These tests cover responses that a working server does not give. test/compat/interop runs the store against a real one.
 
 const secret = "very-secret"
 
@@ -99,7 +99,7 @@ func TestConditionalWriteIsSentOnce(t *testing.T) {
 	}
 }
 
-func TestR17_probe_rejects_a_store_without_conditional_writes(t *testing.T) {
+func TestProbeRejectsAStoreWithoutConditionalWrites(t *testing.T) {
 	ignoring := withKeys(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"1"`)
 		if r.Method == http.MethodPost {
@@ -114,7 +114,7 @@ func TestR17_probe_rejects_a_store_without_conditional_writes(t *testing.T) {
 	wantError(t, rejecting.Probe(t.Context()), "must support conditional writes")
 }
 
-func TestR19_delete_fails_if_one_key_fails_in_a_successful_response(t *testing.T) {
+func TestDeleteFailsIfOneKeyFailsInASuccessfulResponse(t *testing.T) {
 	s := withKeys(t, func(w http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); !strings.Contains(string(body), "<Key>a/x</Key>") {
 			t.Errorf("the request lacks the prefix: %s", body)
@@ -139,7 +139,7 @@ func TestCancelledListAndDeleteFail(t *testing.T) {
 	}
 }
 
-func TestR18_temporary_credentials_are_renewed_before_they_expire(t *testing.T) {
+func TestTemporaryCredentialsAreRenewedBeforeTheyExpire(t *testing.T) {
 	var mu sync.Mutex
 	now, issued, down := time.Now(), 0, false
 	service := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -179,7 +179,7 @@ func TestR18_temporary_credentials_are_renewed_before_they_expire(t *testing.T) 
 	}
 }
 
-func TestR18_a_rotated_file_is_read_after_a_rejection(t *testing.T) {
+func TestARotatedFileIsReadAfterARejection(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "credentials")
 	write := func(key string) {
 		text := fmt.Sprintf("[default]\naws_access_key_id=%s\naws_secret_access_key=%s\n", key, secret)

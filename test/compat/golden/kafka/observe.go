@@ -108,7 +108,8 @@ func Observe(ctx context.Context, addr string, groups ...string) (State, error) 
 			to, _ := ends.Lookup(name, p)
 			part := Partition{LogStart: from.Offset, End: to.Offset}
 			var transactional bool
-			if part.Records, transactional, err = read(ctx, addr, name, p, from.Offset, to.Offset, false); err != nil {
+			part.Records, transactional, err = read(ctx, addr, name, p, from.Offset, to.Offset, false)
+			if err != nil {
 				return s, fmt.Errorf("%s-%d: %w", name, p, err)
 			}
 			if transactional {
@@ -125,7 +126,8 @@ func Observe(ctx context.Context, addr string, groups ...string) (State, error) 
 		s.Topics[name] = topic
 	}
 	for _, group := range groups {
-		if s.Groups[group], err = observeGroup(ctx, admin, group); err != nil {
+		s.Groups[group], err = observeGroup(ctx, admin, group)
+		if err != nil {
 			return s, fmt.Errorf("group %s: %w", group, err)
 		}
 	}

@@ -22,7 +22,7 @@ type filler struct {
 
 var (
 	kmsgTags  = reflect.TypeFor[kmsg.Tags]()
-	steleTags = reflect.TypeFor[codec.Tags]()
+	steleTags = reflect.TypeFor[schema.Tags]()
 
 	fillStrings = []string{"", "a", "topic-1", "été", "漢字", "😀", "\x00", "a b\tc\n\"\\",
 		strings.Repeat("x", 127), strings.Repeat("y", 128), strings.Repeat("z", 300)}
@@ -41,10 +41,10 @@ func (r *filler) fill(v reflect.Value, depth int) {
 	case v.Type() == steleTags:
 		found := map[uint32][]byte{}
 		r.tags(func(tag uint32, value []byte) { found[tag] = value })
-		var tags codec.Tags
+		var tags schema.Tags
 		for _, tag := range fillTags { // in ascending order
 			if value, ok := found[tag]; ok {
-				tags = append(tags, codec.Tag{Number: tag, Value: value})
+				tags = append(tags, schema.Tag{Number: tag, Value: value})
 			}
 		}
 		v.Set(reflect.ValueOf(tags))
@@ -58,7 +58,7 @@ func (r *filler) fill(v reflect.Value, depth int) {
 		for i := range v.NumField() {
 			f := v.Type().Field(i)
 			name := v.Type().Name() + "." + f.Name
-			if !f.IsExported() || f.Name == "Version" && depth == 0 || r.version < newFields[name] {
+			if !f.IsExported() || (f.Name == "Version" && depth == 0) || r.version < newFields[name] {
 				continue
 			}
 			r.fill(v.Field(i), depth+1)

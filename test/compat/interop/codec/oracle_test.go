@@ -95,7 +95,8 @@ func startOracle(t *testing.T) *oracle {
 	j := &oracle{cmd: exec.Command(script, "java", "Codec.java")}
 	j.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	j.cmd.Stderr = os.Stderr
-	if j.in, err = j.cmd.StdinPipe(); err != nil {
+	j.in, err = j.cmd.StdinPipe()
+	if err != nil {
 		t.Fatal(err)
 	}
 	out, err := j.cmd.StdoutPipe()

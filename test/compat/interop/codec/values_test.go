@@ -49,7 +49,7 @@ func compareValue(v reflect.Value, want any, path string) error {
 			return compareText(base64.StdEncoding.EncodeToString(v.Bytes()), want, path)
 		}
 		list, ok := want.([]any)
-		if !ok || len(list) != v.Len() || v.IsNil() && len(list) > 0 {
+		if !ok || len(list) != v.Len() || (v.IsNil() && len(list) > 0) {
 			return fmt.Errorf("%s has %d elements, Kafka decoded %v", path, v.Len(), want)
 		}
 		for i := range list {

@@ -26,7 +26,7 @@ const messagesEach = 12
 
 // Stele's codecs (with kmsg) and Kafka's generated classes agree on every version of every request and response. Each
 // side generates random messages, which the other must decode to the same values and re-encode to the same bytes.
-func TestB009_every_message_has_one_meaning(t *testing.T) {
+func TestEveryMessageHasOneMeaning(t *testing.T) {
 	t.Parallel()
 	j := startOracle(t)
 	c := &run{t: t}
@@ -45,7 +45,7 @@ func TestB009_every_message_has_one_meaning(t *testing.T) {
 
 // Stele and Kafka decode Fetch responses identically in every version: empty, with a batch, with a partition error, and
 // with aborted transactions.
-func TestB009_fetch_responses_in_every_version(t *testing.T) {
+func TestFetchResponsesDecodeAsInKafka(t *testing.T) {
 	t.Parallel()
 	batch := bytes.Repeat([]byte{0xab}, 61)
 	partition := func(number int32, records []byte) kmsg.FetchResponseTopicPartition {

@@ -1,4 +1,4 @@
-module github.com/stelelog/stele/test/interop/goclients
+module github.com/stelelog/stele/test/compat/interop/goclients
 
 go 1.26.0
 

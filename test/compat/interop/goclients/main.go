@@ -1,5 +1,5 @@
 // Command goclients drives third-party Go Kafka clients. It reads one JSON request per line from stdin and writes one
-// JSON response per line to stdout. test/interop/driver_test.go defines the requests; bytes are base64 or null.
+// JSON response per line to stdout. test/compat/interop/driver_test.go defines the requests; bytes are base64 or null.
 //
 //	goclients sarama VERSION     with Config.Version set to VERSION, or to the newest that it knows for "newest"
 //	goclients kafka-go

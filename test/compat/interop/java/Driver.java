@@ -45,7 +45,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 
 /**
  * Drives Kafka's Java client. Reads one JSON request per line from stdin and writes one JSON response per line to
- * stdout. test/interop/driver_test.go defines the requests; bytes are base64 or null.
+ * stdout. test/compat/interop/driver_test.go defines the requests; bytes are base64 or null.
  */
 public class Driver {
     static final ObjectMapper JSON = new ObjectMapper();
@@ -254,7 +254,7 @@ public class Driver {
         return answer;
     }
 
-    /** Runs one admin operation; see test/interop/admin_test.go. */
+    /** Runs one admin operation; see test/compat/interop/admin_test.go. */
     static ObjectNode admin(String bootstrap, JsonNode q) throws Exception {
         ObjectNode answer = JSON.createObjectNode();
         ObjectNode a = answer.putObject("admin");

@@ -3,7 +3,6 @@
 package migration
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,6 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/reference"
 )
 
 const (
@@ -127,20 +127,27 @@ func (c *cluster) configure(listener string, settings ...string) {
 	}
 }
 
-// start runs a server in the node's directory, without waiting for it.
-func (c *cluster) start(n *node, program string, args ...string) {
-	cmd := exec.Command(program, args...)
-	cmd.Dir, cmd.Env = n.dir, append(os.Environ(), "STELE_HTTP_LISTEN=127.0.0.1:0")
+// environment is that of all servers. server.properties is also Kafka's, so it has no HTTP address for Stele.
+func environment() []string { return append(os.Environ(), "STELE_HTTP_LISTEN=127.0.0.1:0") }
+
+// startStele runs a build of Stele in the node's directory, without waiting for it.
+func (c *cluster) startStele(n *node, binary string, args ...string) {
+	stele := harness.Node{Binary: binary, Args: args, Env: environment(), WorkDir: n.dir, LogFile: n.path("server.log")}
+	must(c.T, stele.Start(""))
+	n.process = stele.Process
+}
+
+// startKafka runs Apache Kafka in the node's directory, without waiting for it.
+func (c *cluster) startKafka(n *node) {
+	kafka := reference.Node{Dir: n.dir, Env: environment(), OwnProperties: true}
 	var err error
-	n.process, err = harness.StartProcess(cmd, n.path("server.log"))
+	n.process, err = kafka.Launch()
 	must(c.T, err)
 }
 
 // stop shuts a node down cleanly.
 func (c *cluster) stop(n *node) {
-	const jvmAfterSIGTERM = 143
-	var exit *exec.ExitError
-	if err := n.process.Stop(stepTimeout); !errors.As(err, &exit) || exit.ExitCode() != jvmAfterSIGTERM {
+	if err := n.process.Stop(stepTimeout); !reference.StoppedCleanly(err) {
 		must(c.T, err)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io/fs"
 	"net"
@@ -15,7 +14,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -35,7 +33,7 @@ import (
 
 const (
 	clusterID = "bWlncmF0aW9uLXRlc3QtMQ"
-	runbook   = "../../../docs/how-to/migrate.md"
+	runbook   = "../../../../docs/how-to/migrate.md"
 )
 
 // TestCombinedPlaintext migrates three combined Kafka nodes with a static quorum to Stele and back.
@@ -108,17 +106,12 @@ func (c *cluster) client(options ...kgo.Opt) *kgo.Client {
 
 // startKafkaCluster formats and starts all nodes, and waits until they are in sync.
 func (c *cluster) startKafkaCluster(formatArgs func(*node) []string) {
-	errs := make([]error, len(c.nodes))
-	var formatting sync.WaitGroup
-	for i, n := range c.nodes {
-		formatting.Go(func() {
-			_, errs[i] = reference.Run(c.Context(), append([]string{
-				"tool", "StorageTool", "format", "-t", clusterID, "-c", n.path("server.properties"),
-			}, formatArgs(n)...)...)
-		})
-	}
-	formatting.Wait()
-	must(c.T, errors.Join(errs...))
+	must(c.T, harness.Each(c.nodes, func(_ int, n *node) error {
+		_, err := reference.Run(c.Context(), append([]string{
+			"tool", "StorageTool", "format", "-t", clusterID, "-c", n.path("server.properties"),
+		}, formatArgs(n)...)...)
+		return err
+	}))
 	// Kafka brokers that see the first elections of a dynamic quorum sometimes fail to reach its leader afterwards.
 	for _, n := range c.nodes {
 		if n.controller != "" {
@@ -138,18 +131,12 @@ func (c *cluster) awaitKafkaControllers() {
 	harness.Eventually(c.T, stepTimeout, pollInterval, func() error {
 		for _, n := range c.nodes {
 			log, _ := os.ReadFile(n.path("server.log"))
-			if n.controller != "" && !strings.Contains(string(log), "Kafka Server started") {
+			if n.controller != "" && !strings.Contains(string(log), reference.StartedLine) {
 				return fmt.Errorf("controller %d has not started", n.id)
 			}
 		}
 		return nil
 	})
-}
-
-func (c *cluster) startKafka(n *node) {
-	script, err := reference.Script()
-	must(c.T, err)
-	c.start(n, script, "java", "-Xmx384m", "-Dstele.reference.level=info", "kafka.Kafka", "server.properties")
 }
 
 // roundTrip follows the runbook in both directions.
@@ -221,7 +208,7 @@ func (c *cluster) perform(task migrate.Task) {
 		if task.Software == migrate.Kafka {
 			c.startKafka(n)
 		} else {
-			c.start(n, harness.MustBinary(c.T), words[1:]...)
+			c.startStele(n, harness.MustBinary(c.T), words[1:]...)
 		}
 	case migrate.BackUp:
 		n := c.nodes[task.Node-1]
@@ -310,8 +297,8 @@ func (c *cluster) expectVoterRejected(n *node) {
 		_, err := c.stele(n.dir, append([]string{"serve", "--config", "server.properties"},
 			harness.SetFlags(append(settings, "log.dirs="+copied)...)...)...)
 		// A broker's configuration may not name itself as a static voter, which also rejects the start.
-		if err == nil || !strings.Contains(err.Error(), "still a voter") &&
-			(settings == nil || !strings.Contains(err.Error(), "controller.quorum.voters")) {
+		if err == nil || (!strings.Contains(err.Error(), "still a voter") &&
+			(settings == nil || !strings.Contains(err.Error(), "controller.quorum.voters"))) {
 			c.Fatalf("starting Stele on voter %d with %v: %v", n.id, settings, err)
 		}
 	}

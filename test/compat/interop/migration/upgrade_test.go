@@ -27,7 +27,7 @@ func oldBinary(t *testing.T) string {
 	}
 	must(t, os.MkdirAll(filepath.Dir(path), 0o755))
 	// go build renames its output into place, so a partial binary is never used.
-	build := exec.Command("bash", "-o", "pipefail", "-c", `git -C ../../.. archive "$1" | tar -x -C "$2" && cd "$2" &&
+	build := exec.Command("bash", "-o", "pipefail", "-c", `git -C ../../../.. archive "$1" | tar -x -C "$2" && cd "$2" &&
 		CGO_ENABLED=0 go build -trimpath -buildvcs=false -o "$3" ./cmd/stele`, "bash", oldCommit, t.TempDir(), path)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("building commit %s, which needs a clone with the full history: %v\n%s", oldCommit, err, out)
@@ -45,7 +45,7 @@ func TestRollingUpgrade(t *testing.T) {
 	inSync := func() { c.await("doctor", "--in-sync", "--wait", "5s", "--timeout", "10s", "--brokers", "3") }
 	old := oldBinary(t)
 	for _, n := range c.nodes {
-		c.start(n, old, serve...)
+		c.startStele(n, old, serve...)
 	}
 	inSync()
 	l := startLoad(t, c.dir, kgo.SeedBrokers(c.brokers()...))
@@ -54,7 +54,7 @@ func TestRollingUpgrade(t *testing.T) {
 		c.await("doctor", "--can-stop", fmt.Sprint(n.id), "--wait", "5s", "--timeout", "10s")
 		c.stop(n)
 		l.flows()
-		c.start(n, harness.MustBinary(t), serve...)
+		c.startStele(n, harness.MustBinary(t), serve...)
 		inSync()
 		_, err := c.admin("topic", "create", fmt.Sprint("after-", n.id), "--replication-factor", "3")
 		must(t, err)

@@ -1,5 +1,5 @@
 // Drives the JavaScript clients. Reads one JSON request per line from stdin and writes one JSON response per line to
-// stdout. test/interop/driver_test.go defines the requests; bytes are base64 or null.
+// stdout. test/compat/interop/driver_test.go defines the requests; bytes are base64 or null.
 //
 //   node driver.mjs MODULES CLIENT
 //

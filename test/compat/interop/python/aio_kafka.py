@@ -180,7 +180,7 @@ def check(answer):
 
 
 async def admin(request):
-    """Runs one admin operation; see test/interop/admin_test.go."""
+    """Runs one admin operation; see test/compat/interop/admin_test.go."""
     client = AIOKafkaAdminClient(bootstrap_servers=request["bootstrap"])
     await client.start()
     try:

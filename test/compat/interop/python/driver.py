@@ -208,7 +208,7 @@ def only(futures):
 
 
 def admin(request):
-    """Runs one admin operation; see test/interop/admin_test.go."""
+    """Runs one admin operation; see test/compat/interop/admin_test.go."""
     q = request["admin"]
     do, topic, group = q["do"], q.get("topic"), q.get("group")
     client = adm.AdminClient({"bootstrap.servers": request["bootstrap"]})

@@ -148,7 +148,7 @@ class Member:
 
 
 def admin(request):
-    """Runs one admin operation; see test/interop/admin_test.go."""
+    """Runs one admin operation; see test/compat/interop/admin_test.go."""
     client = KafkaAdminClient(bootstrap_servers=request["bootstrap"])
     try:
         return administer(client, request["admin"])

@@ -1,5 +1,5 @@
 """The driver protocol: one JSON request per line on stdin, one JSON response per line on stdout.
-test/interop/driver_test.go defines the requests; bytes are base64 or null."""
+test/compat/interop/driver_test.go defines the requests; bytes are base64 or null."""
 
 import base64
 import json

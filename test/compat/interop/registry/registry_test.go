@@ -66,7 +66,7 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	registry := fmt.Sprint("http://127.0.0.1:", port)
 
 	var settings map[string]any
-	must(t, json.Unmarshal([]byte(harness.CodeBlocks(t, "../../../docs/how-to/schema-registry.md", "")[0].Text),
+	must(t, json.Unmarshal([]byte(harness.CodeBlocks(t, "../../../../docs/how-to/schema-registry.md", "")[0].Text),
 		&settings))
 	settings["bootstrap_uri"], settings["replication_factor"] = broker, 1
 	settings["host"], settings["advertised_hostname"], settings["port"] = "127.0.0.1", "127.0.0.1", port

@@ -1,4 +1,4 @@
-module github.com/stelelog/stele/test/testcontainers/golang
+module github.com/stelelog/stele/test/e2e/testcontainers/golang
 
 go 1.26.0
 

@@ -1,38 +1,31 @@
 package main
 
 import (
-	"encoding/binary"
 	"fmt"
-	"io"
-	"net"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
 )
 
 // exchange sends a request on a new connection and returns the response without its length prefix. The correlation ID
 // is always 1.
 func exchange(addr string, req kmsg.Request, version int16) ([]byte, error) {
-	c, err := net.DialTimeout("tcp", addr, 5*time.Second)
+	c, err := harness.Dial(addr, "recorder", 10*time.Second)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	if err := c.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
-		return nil, err
-	}
 	req.SetVersion(version)
-	f := kmsg.NewRequestFormatter(kmsg.FormatterClientID("recorder"))
-	if _, err := c.Write(f.AppendRequest(nil, req, 1)); err != nil {
+	if _, err := c.Send(req); err != nil {
 		return nil, err
 	}
-	var size [4]byte
-	if _, err := io.ReadFull(c, size[:]); err != nil {
+	response, err := c.ReadFrame()
+	if err != nil {
 		return nil, fmt.Errorf("%s version %d: %w", kmsg.NameForKey(req.Key()), version, err)
 	}
-	body := make([]byte, binary.BigEndian.Uint32(size[:]))
-	_, err = io.ReadFull(c, body)
-	return body, err
+	return response, nil
 }
 
 // decode parses a response returned by exchange.

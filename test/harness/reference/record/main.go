@@ -1,7 +1,7 @@
 // Record runs Apache Kafka and saves its responses and data files as fixtures for tests that run without Java. It
 // replaces the fixtures in the output directory.
 //
-//	go run ./test/reference/record -out test/reference/testdata/kafka-4.4.0
+//	go run ./test/harness/reference/record -out test/harness/reference/testdata/kafka-4.4.0
 package main
 
 import (
@@ -21,6 +21,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -323,17 +324,11 @@ func trimMetadataIndexes(dir string) error {
 
 // waitCleaned waits until the cleaner has compacted the first two segments of the compacted topic.
 func waitCleaned(ctx context.Context, node *reference.Node) error {
-	for {
+	return harness.Poll(ctx, 100*time.Millisecond, func() error {
 		text, err := os.ReadFile(filepath.Join(node.Data(), "cleaner-offset-checkpoint"))
-		if err == nil && strings.Contains(string(text), "compacted 0 20") {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("the cleaner did not reach offset 20 of compacted-0: %w", ctx.Err())
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
+		reached := err == nil && strings.Contains(string(text), "compacted 0 20")
+		return harness.Expect(reached, "the cleaner did not reach offset 20 of compacted-0")
+	})
 }
 
 // dump saves the output of Kafka's DumpLogSegments for each file in the data directory.
@@ -360,7 +355,7 @@ func dump(ctx context.Context, data, out string) error {
 	for _, f := range files {
 		args := []string{"tool", "DumpLogSegments", "--files", f}
 		switch ext := filepath.Ext(f); {
-		case ext == ".checkpoint" || ext == ".log" && strings.HasPrefix(f, "__cluster_metadata"):
+		case ext == ".checkpoint" || (ext == ".log" && strings.HasPrefix(f, "__cluster_metadata")):
 			args = append(args, "--cluster-metadata-decoder")
 		case ext == ".log" && strings.HasPrefix(f, "__consumer_offsets"):
 			args = append(args, "--offsets-decoder")

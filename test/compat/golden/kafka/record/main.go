@@ -1,8 +1,8 @@
 // Record generates the Apache Kafka data directory for the takeover tests:
 //
-//	go run ./test/golden/kafka/record -out test/golden/testdata/kafka-4.4.0
+//	go run ./test/compat/golden/kafka/record -out test/compat/golden/testdata/kafka-4.4.0
 //
-// It needs a JDK and Maven (test/reference). It starts Kafka, runs the workload, saves the client-visible state as
+// It needs a JDK and Maven (test/harness/reference). It starts Kafka, runs the workload, saves the client-visible state as
 // state.json, shuts down cleanly, and packs the unmodified directory as data.tar.gz.
 package main
 
@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/test/compat/golden/kafka"
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
@@ -50,16 +51,19 @@ func record(ctx context.Context, out string) error {
 		return err
 	}
 	golden := kafka.Golden{}
-	if golden.Producer, err = kafka.Workload(ctx, node.Addr()); err != nil {
+	golden.Producer, err = kafka.Workload(ctx, node.Addr())
+	if err != nil {
 		return err
 	}
 	if err := cleaned(ctx, node); err != nil {
 		return err
 	}
-	if golden.State, err = kafka.Observe(ctx, node.Addr(), kafka.Classic, kafka.Static); err != nil {
+	golden.State, err = kafka.Observe(ctx, node.Addr(), kafka.Classic, kafka.Static)
+	if err != nil {
 		return err
 	}
-	if golden.Consumer, err = kafka.Commits(ctx, node.Addr(), kafka.Consumer); err != nil {
+	golden.Consumer, err = kafka.Commits(ctx, node.Addr(), kafka.Consumer)
+	if err != nil {
 		return err
 	}
 	if err := node.Stop(); err != nil {
@@ -80,15 +84,9 @@ func record(ctx context.Context, out string) error {
 
 // cleaned waits until the compacted topic has been cleaned.
 func cleaned(ctx context.Context, node *reference.Node) error {
-	for {
+	return harness.Poll(ctx, 100*time.Millisecond, func() error {
 		text, err := os.ReadFile(filepath.Join(node.Data(), "cleaner-offset-checkpoint"))
-		if err == nil && strings.Contains(string(text), "compacted 0 9") {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("waiting for compaction of compacted-0: %w", ctx.Err())
-		case <-time.After(100 * time.Millisecond):
-		}
-	}
+		reached := err == nil && strings.Contains(string(text), "compacted 0 9")
+		return harness.Expect(reached, "waiting for compaction of compacted-0")
+	})
 }

@@ -1,6 +1,6 @@
 <?xml version="1.0" encoding="UTF-8"?>
 <!-- Kafka Connect with its file connectors: the newest release that both are to be had of.
-     test/reference/kafka.sh resolves it as it does its own pom.xml, when STELE_REFERENCE_POM says so. -->
+     test/harness/reference/kafka.sh resolves it as it does its own pom.xml, when STELE_REFERENCE_POM says so. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>stele.test</groupId>

@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- An OpenID Connect server, which issues the tokens of the OAUTHBEARER tests. test/reference/kafka.sh resolves it as
+<!-- An OpenID Connect server, which issues the tokens of the OAUTHBEARER tests. test/harness/reference/kafka.sh resolves it as
      it does its own pom.xml, when STELE_REFERENCE_POM says so. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>

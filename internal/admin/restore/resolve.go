@@ -1,0 +1,167 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+// stepResolved marks an incarnation that no restore has started, so that a later restore does not continue it.
+const stepResolved = "resolved"
+
+// ResolveOptions configure PlanResolution.
+type ResolveOptions struct {
+	// KeepLocal lets each leader replace the remote records that it does not have. Otherwise a leader whose log is a
+	// prefix of the remote log continues at its end, and one with other records stays in conflict.
+	KeepLocal bool
+	// Topics limits KeepLocal to these topics, unless it is empty.
+	Topics []string
+	// Progress is called after each manifest, possibly concurrently. It must not be nil.
+	Progress func(done, total int)
+}
+
+// Resolution is a planned decision of the conflicts between a cluster and its remote store.
+type Resolution struct {
+	// SecondWriter describes the other cluster that uses the store. Fenced is set if that keeps this one from writing.
+	SecondWriter string `json:"secondWriter,omitempty"`
+	Fenced       bool   `json:"fenced"`
+	// Partitions has those whose remote log may have records that their leader lacks.
+	Partitions []ResolvedPartition `json:"partitions"`
+	// Incarnation is that of the cluster after Run.
+	Incarnation int64 `json:"incarnation,omitempty"`
+
+	client *kgo.Client
+	bucket tier.Bucket
+	o      ResolveOptions
+}
+
+// ResolvedPartition is a partition whose leader has the offsets below LocalEnd, and the store those below RemoteEnd.
+type ResolvedPartition struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	LocalEnd  int64  `json:"localEndOffset"`
+	RemoteEnd int64  `json:"remoteEndOffset"`
+	// DiffersFrom is an offset at which a replica has found other records than its own in the store, or -1. A fenced
+	// cluster has not compared them.
+	DiffersFrom int64 `json:"differsFrom"`
+
+	id kafka.TopicIDPartition
+}
+
+// Needed reports whether there is anything to resolve.
+func (r *Resolution) Needed() bool { return r.SecondWriter != "" || len(r.Partitions) > 0 }
+
+// PlanResolution asks the brokers for their conflicts and reads the manifests concerned. It changes nothing.
+func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o ResolveOptions) (*Resolution, error) {
+	r := &Resolution{Partitions: []ResolvedPartition{}, client: client, bucket: bucket, o: o}
+	status, err := admin.DescribeTier(ctx, client)
+	if err = cmp.Or(err, errors.Join(status.Missing...)); err != nil {
+		return nil, err
+	}
+	if status.ClusterID != bucket.ClusterID {
+		return nil, fmt.Errorf("the cluster has the ID %s, not %s", status.ClusterID, bucket.ClusterID)
+	}
+	for _, b := range status.Brokers {
+		r.SecondWriter, r.Fenced = cmp.Or(r.SecondWriter, b.SecondWriter), r.Fenced || b.Fenced
+	}
+	topics, err := kadm.NewClient(client).ListTopics(ctx, o.Topics...)
+	if err = cmp.Or(err, topics.Error()); err != nil {
+		return nil, admin.WrapError("list topics", err)
+	}
+	conflicts := map[kafka.TopicPartition]int64{}
+	for _, p := range status.Problems {
+		if p.Conflict {
+			conflicts[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = p.From
+		}
+	}
+	for _, p := range status.Partitions {
+		from, conflicting := conflicts[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}]
+		if !conflicting {
+			from = -1
+		}
+		// The other cluster may have written to any partition before this one noticed it.
+		if topic, selected := topics[p.Topic]; selected && (conflicting || r.Fenced) {
+			r.Partitions = append(r.Partitions, ResolvedPartition{
+				Topic: p.Topic, Partition: p.Partition, LocalEnd: p.HighWatermark, DiffersFrom: from,
+				id: kafka.TopicIDPartition{TopicID: kafka.UUID(topic.ID), Partition: p.Partition},
+			})
+		}
+	}
+	slices.SortFunc(r.Partitions, func(a, b ResolvedPartition) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return r, r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
+		m, _, err := bucket.Manifest(ctx, p.id)
+		if errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) {
+			p.RemoteEnd = -1
+			return nil
+		} else if err == nil {
+			p.RemoteEnd = m.End()
+		}
+		return err
+	})
+}
+
+func (r *Resolution) eachPartition(ctx context.Context, f func(context.Context, *ResolvedPartition) error) error {
+	workers, ctx := errgroup.WithContext(ctx)
+	workers.SetLimit(storeRequests)
+	var done atomic.Int64
+	for i := range r.Partitions {
+		workers.Go(func() error {
+			defer func() { r.o.Progress(int(done.Add(1)), len(r.Partitions)) }()
+			return f(ctx, &r.Partitions[i])
+		})
+	}
+	return workers.Wait()
+}
+
+// Run gives the store to this cluster in a new incarnation, which fences every other writer for good. The brokers then
+// apply the decision in the background. If Run is interrupted, the cluster stays fenced, and it can be planned again.
+func (r *Resolution) Run(ctx context.Context) (err error) {
+	// A client that may not finish the resolution must not start it.
+	if err := mayAlterCluster(ctx, r.client); err != nil {
+		return err
+	}
+	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
+	if err != nil {
+		return fmt.Errorf("fence the other writers: %w", err)
+	}
+	if err := r.bucket.MarkRestored(ctx, r.Incarnation, stepResolved); err != nil {
+		return err
+	}
+	if r.o.KeepLocal {
+		err := r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
+			return r.bucket.KeepLocal(ctx, p.id, r.Incarnation)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	// A fenced cluster may be one that was rolled back, with its settings.
+	return assignStore(ctx, r.client, r.Incarnation, r.Fenced)
+}
+
+// mayAlterCluster validates a change of the cluster-wide settings that has no effect.
+func mayAlterCluster(ctx context.Context, client *kgo.Client) error {
+	change := []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "log.discarded.purge.before.ms"}}
+	results, err := kadm.NewClient(client).ValidateAlterBrokerConfigs(ctx, change)
+	for _, result := range results {
+		err = cmp.Or(err, result.Err)
+	}
+	if err != nil {
+		return admin.WrapError("change the cluster's settings", err)
+	}
+	return nil
+}

@@ -1,0 +1,77 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/metadata"
+)
+
+// retentionDefaults is the prefix of the broker settings from which topics inherit their retention.
+const retentionDefaults = "log.retention."
+
+// keepRetention sets Inherited. A restored leader applies retention at once, so a shorter default on any broker would
+// delete the only copy of the records.
+func (r *Restore) keepRetention(ctx context.Context) error {
+	adm := kadm.NewClient(r.client)
+	cluster, err := adm.BrokerMetadata(ctx)
+	if err != nil {
+		return admin.WrapError("describe the cluster", err)
+	}
+	brokers, err := adm.DescribeBrokerConfigs(ctx, cluster.Brokers.NodeIDs()...)
+	for _, b := range brokers {
+		err = cmp.Or(err, b.Err)
+	}
+	if err != nil {
+		return admin.WrapError("read the brokers' retention settings", err)
+	}
+	for _, b := range brokers {
+		values := map[string]string{}
+		for _, c := range b.Configs {
+			if strings.HasPrefix(c.Key, retentionDefaults) && c.Value != nil {
+				values[c.Key] = *c.Value
+			}
+		}
+		// The restored cluster-wide settings replace these, except for the broker's own dynamic ones.
+		for _, c := range r.snapshot.Configs {
+			if c.Type == metadata.ResourceBroker {
+				maps.Copy(values, c.Values)
+			}
+		}
+		for _, c := range b.Configs {
+			if c.Source == kmsg.ConfigSourceDynamicBrokerConfig && c.Value != nil {
+				values[c.Key] = *c.Value
+			}
+		}
+		defaults := config.Layers{Cluster: values}.Topic(nil)
+		for _, t := range r.Topics {
+			if t.Tiered && !t.Exists {
+				t.inherit(config.TopicRetentionMs, t.defaults.Ms, defaults)
+				t.inherit(config.TopicRetentionBytes, t.defaults.Bytes, defaults)
+			}
+		}
+	}
+	return nil
+}
+
+// inherit keeps the old default of a retention setting if the topic has no override and the new default is lower.
+func (t *RestoredTopic) inherit(key config.NumberKey[config.OfTopic], old int64, defaults config.TopicValues) {
+	name := key.Name()
+	_, overridden := t.configs[name]
+	if limit := defaults.Long(key); overridden || limit < 0 || (old >= 0 && old <= limit) {
+		return
+	}
+	if t.Inherited == nil {
+		t.Inherited = map[string]string{}
+	}
+	t.Inherited[name] = strconv.FormatInt(max(old, -1), 10)
+	t.configs[name] = t.Inherited[name]
+}

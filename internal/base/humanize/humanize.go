@@ -1,0 +1,116 @@
+// Package humanize formats values for operators. It is shared by the command line and by the packages that compose
+// diagnoses and dumps, so that a size, a time or a missing value looks the same everywhere. All functions are pure.
+package humanize
+
+import (
+	"encoding/base64"
+	"fmt"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+)
+
+// OneLine replaces control characters with spaces, so that client-supplied names cannot inject lines or terminal
+// escapes.
+func OneLine(text string) string {
+	return strings.Join(strings.FieldsFunc(text, unicode.IsControl), " ")
+}
+
+// IDs formats IDs as Kafka's tools do: 1,2,3.
+func IDs(ids []int32) string {
+	texts := make([]string, len(ids))
+	for i, id := range ids {
+		texts[i] = fmt.Sprint(id)
+	}
+	return strings.Join(texts, ",")
+}
+
+// Number formats value, or returns "-" if it is negative.
+func Number(value int64) string {
+	if value < 0 {
+		return "-"
+	}
+	return fmt.Sprint(value)
+}
+
+// Text returns text, or "-" if it is empty.
+func Text(text string) string {
+	if text == "" {
+		return "-"
+	}
+	return text
+}
+
+// Bytes formats a size with decimal units, or returns "-" if it is negative.
+func Bytes(n int64) string {
+	if n < 0 {
+		return "-"
+	}
+	value, unit := float64(n), 0
+	for units := len(" kMGTP"); value >= 1000 && unit < units-1; unit++ {
+		value /= 1000
+	}
+	if unit == 0 {
+		return fmt.Sprintf("%d B", n)
+	}
+	return fmt.Sprintf("%.1f %cB", value, " kMGTP"[unit])
+}
+
+// Plural returns n and the noun what, with an "s" appended unless n is 1.
+func Plural(n int, what string) string {
+	if n == 1 {
+		return "1 " + what
+	}
+	return fmt.Sprintf("%d %ss", n, what)
+}
+
+// Duration formats d with its two most significant units.
+func Duration(d time.Duration) string {
+	switch {
+	case d < time.Second:
+		return "under a second"
+	case d < time.Minute:
+		return d.Round(time.Second).String()
+	case d < time.Hour:
+		return strings.Replace(d.Round(time.Second).String(), "m0s", "m", 1)
+	case d < 48*time.Hour:
+		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+	}
+	return fmt.Sprintf("%dd%dh", d/(24*time.Hour), d%(24*time.Hour)/time.Hour)
+}
+
+// Time formats t as RFC 3339 in UTC, or returns "-" if it is nil.
+func Time(t *time.Time) string {
+	if t == nil {
+		return "-"
+	}
+	return t.UTC().Format(time.RFC3339)
+}
+
+// Millis formats milliseconds as a duration in whole seconds, or returns "-" if ms is negative.
+func Millis(ms int64) string {
+	if ms < 0 {
+		return "-"
+	}
+	return (time.Duration(ms) * time.Millisecond).Truncate(time.Second).String()
+}
+
+// JSONHeader is the JSON form of a record header; see JSONText.
+type JSONHeader struct {
+	Key         string  `json:"key"`
+	Value       *string `json:"value"`
+	ValueBase64 string  `json:"valueBase64,omitempty"`
+}
+
+// JSONText returns data as text if it is valid UTF-8, and otherwise as base64. For nil data both results are empty.
+func JSONText(data []byte) (*string, string) {
+	if data == nil {
+		return nil, ""
+	}
+	if !utf8.Valid(data) {
+		return nil, base64.StdEncoding.EncodeToString(data)
+	}
+	text := string(data)
+	return &text, ""
+}

@@ -1,0 +1,38 @@
+package election
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// SetReports adds reports, which may be empty, to the tags of a BrokerHeartbeat request or response. receiver is the
+// version that the other node has announced.
+func SetReports(tags *kmsg.Tags, reports []Report, receiver extension.Version) {
+	encoded := make([]extension.LogReport, len(reports))
+	for i, r := range reports {
+		encoded[i] = extension.LogReport{
+			TopicID: r.Partition.TopicID, Partition: r.Partition.Partition, LeaderEpoch: r.LeaderEpoch,
+			Broker: r.Broker, State: int8(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
+			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, Earlier: extension.WithoutPadding(r.Earlier[:]),
+		}
+	}
+	extension.SetLogReports(tags, encoded, receiver)
+}
+
+// Reports returns what SetReports added; present is false if the sender cannot report. It fails if the field is malformed
+// or has more than limit reports.
+func Reports(tags *kmsg.Tags, limit int) (reports []Report, present bool, err error) {
+	decoded, present, err := extension.LogReports(tags, limit)
+	for _, r := range decoded {
+		log := Log{
+			Broker: r.Broker, State: State(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
+			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark,
+		}
+		copy(log.Earlier[:], r.Earlier)
+		partition := kafka.TopicIDPartition{TopicID: r.TopicID, Partition: r.Partition}
+		reports = append(reports, Report{Partition: partition, LeaderEpoch: r.LeaderEpoch, Log: log})
+	}
+	return reports, present, err
+}

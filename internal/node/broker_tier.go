@@ -1,0 +1,123 @@
+package node
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+// OpenStore returns the store that remote.log.storage.url names. It sends no request. If openS3 is nil,
+// only file:// URLs are supported.
+func OpenStore(c *config.Broker, fsys vfs.FS, openS3 OpenS3Func) (tier.Store, error) {
+	u, err := c.RemoteStorageURL()
+	if err != nil {
+		return nil, fmt.Errorf("remote.log.storage.url %w", err)
+	}
+	if u.Scheme == "file" {
+		return tier.NewDirectory(fsys, u.Path), nil
+	}
+	if openS3 == nil {
+		return nil, &NotLinkedError{Setting: config.RemoteLogStorageURL.Name(), Err: ErrNoS3}
+	}
+	return openS3(c)
+}
+
+// openTier creates the tier manager if tiered storage is enabled. The caller registers closeTier.
+func (b *brokerPart) openTier() error {
+	if !b.config.Bool(config.RemoteLogStorageSystemEnable) {
+		return nil
+	}
+	store := b.opts.Store
+	if store == nil {
+		var err error
+		if store, err = OpenStore(b.config, b.fs, b.opts.OpenS3); err != nil {
+			return err
+		}
+	}
+	now := b.opts.Now
+	if now == nil {
+		now = time.Now
+	}
+	started := now()
+	cacheIn := append(b.dirs.Online(), b.config.LogDirs()...)[0]
+	b.tier = tier.New(tier.Options{
+		Bucket: tier.Bucket{Store: store, ClusterID: b.data.ClusterID},
+		FS:     b.fs, Dir: filepath.Join(cacheIn, log.RemoteCacheDir),
+		Interval:       b.config.Duration(config.RemoteLogManagerTaskIntervalMs),
+		OrphanInterval: b.config.Duration(config.RemoteLogManagerOrphanCheckIntervalMs),
+		Settings: func(image *metadata.Image) tier.Settings {
+			return lifecycle.TierSettings(image, b.config, b.id)
+		},
+		Active: b.sessionCurrent, Now: now, Logger: b.logger, Ledger: b.ledger,
+		Identity: func() tier.Identity { return b.tierIdentity(started) },
+	})
+	return nil
+}
+
+// tierIdentity describes this process to the other writers of the store. The broker has registered.
+func (b *brokerPart) tierIdentity(started time.Time) tier.Identity {
+	host, _ := os.Hostname() // it only helps an operator
+	if endpoints := b.advertised(); len(endpoints) > 0 {
+		host = fmt.Sprintf("%s (%s:%d)", host, endpoints[0].Host, endpoints[0].Port)
+	}
+	id := tier.Identity{Writer: tier.Writer{
+		Broker: b.id, Process: b.lifecycle.IncarnationID(), BrokerEpoch: b.lifecycle.Epoch(), Host: host,
+		Started: started.UnixMilli(),
+	}}
+	if r := b.lifecycle.PreviousRegistration(); r != nil {
+		id.Previous = &tier.Writer{Broker: r.BrokerID, Process: r.IncarnationID, BrokerEpoch: r.BrokerEpoch}
+	}
+	return id
+}
+
+// startSnapshots starts the cluster snapshots if tiered storage is enabled.
+func (b *brokerPart) startSnapshots() {
+	if b.tier == nil {
+		return
+	}
+	b.tier.StartSnapshots(tier.SnapshotOptions{
+		BrokerID: b.id, Interval: b.config.Duration(config.RemoteLogStorageSnapshotIntervalMs),
+		Credentials: b.config.Bool(config.RemoteLogStorageSnapshotCredentialsEnable),
+		Offsets: func(ctx context.Context, partition int32) (offsets []tier.CommittedOffset, err error) {
+			groups, err := b.groups.AllOffsets(ctx, partition)
+			for _, g := range groups {
+				for _, t := range g.Topics {
+					for _, p := range t.Partitions {
+						offsets = append(offsets, tier.CommittedOffset{
+							Group: g.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition,
+							Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
+						})
+					}
+				}
+			}
+			return offsets, err
+		},
+	})
+}
+
+// closeTier stops all remote work. It must run before the replicas close.
+func (b *brokerPart) closeTier() {
+	if b.tier != nil {
+		b.tier.Close()
+	}
+}
+
+// sessionCurrent reports whether the broker has applied its own unfencing and has heard from the controller within
+// broker.session.timeout.ms. Its roles are then current, or were a moment ago.
+func (b *brokerPart) sessionCurrent() bool {
+	if !b.running.Load() {
+		return false
+	}
+	own, ok := b.lifecycle.Image().Broker(b.id)
+	return ok && own.Epoch == b.lifecycle.Epoch() && !own.Fenced &&
+		b.lifecycle.MetadataLag() < b.config.Duration(config.BrokerSessionTimeoutMs)
+}

@@ -1,0 +1,76 @@
+package node
+
+import (
+	"log/slog"
+	"net"
+	"sync/atomic"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/node/advertise"
+	"github.com/stelelog/stele/internal/node/datadir"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/internal/telemetry/metrics"
+)
+
+// shared is what all parts of a node use: its settings and identity, its disks and listeners, and its state of health.
+type shared struct {
+	config      *config.Broker
+	fs          vfs.FS
+	opts        Options
+	logger      *slog.Logger
+	ledger      *events.Ledger
+	id          int32
+	incarnation kafka.UUID
+
+	data *datadir.Directories
+	dirs *log.Dirs // the logs in data
+
+	server     *network.Server // all Kafka listeners, of both roles
+	addresses  advertise.Addresses
+	quotaHosts quotaHosts
+	// image supplies the finalized features to ApiVersions, which is served during startup. It is nil until a role has
+	// started.
+	image atomic.Pointer[func() *metadata.Image]
+
+	readiness *metrics.Readiness
+	running   atomic.Bool // set once all components are assigned
+	failed    chan error  // holds the first error that ends the node
+	closers   []func()
+}
+
+// onStop registers the cleanup for a startup step. Kill runs the cleanups in reverse order.
+func (n *shared) onStop(f func()) { n.closers = append(n.closers, f) }
+
+func (n *shared) fail(err error) {
+	select {
+	case n.failed <- err:
+	default:
+	}
+}
+
+// boundAddr returns the address of the named listener, or nil if the listeners are not bound yet.
+func (n *shared) boundAddr(listener string) net.Addr {
+	if n.server == nil {
+		return nil
+	}
+	return n.server.Addr(listener)
+}
+
+// advertised returns the endpoints that the broker registers.
+func (n *shared) advertised() []lifecycle.Endpoint {
+	var endpoints []lifecycle.Endpoint
+	for _, l := range n.config.AdvertisedListeners() {
+		l = n.addresses.Listener(l)
+		protocol, _ := n.config.SecurityProtocol(l.Name)
+		endpoints = append(endpoints, lifecycle.Endpoint{
+			Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: int16(protocol),
+		})
+	}
+	return endpoints
+}

@@ -1,0 +1,32 @@
+// Package webconsole connects the web console to a node. It is separate from package node so that a program links the
+// console only if it passes New as node.Options.Console.
+package webconsole
+
+import (
+	"fmt"
+
+	"github.com/stelelog/stele/internal/admin/console"
+	"github.com/stelelog/stele/internal/admin/console/payload"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/node"
+)
+
+// New returns the console that the node's console.* settings describe. It fails if a schema registry URL is invalid.
+func New(o node.ConsoleOptions) (node.Console, error) {
+	c := o.Config
+	registry, err := payload.NewRegistry(c.List(config.ConsoleSchemaRegistryURL),
+		c.String(config.ConsoleSchemaRegistryUserInfo), o.Dial)
+	if err != nil {
+		return nil, fmt.Errorf("console.schema.registry.url: %w", err)
+	}
+	return console.New(console.Options{
+		Node: int32(c.Int(config.NodeID)),
+		Cluster: func() (console.Cluster, error) {
+			cluster, err := o.Cluster()
+			return console.Cluster(cluster), err
+		},
+		Registry: registry, Hosts: c.List(config.ConsoleHosts), Logger: o.Logger,
+		RemoteAnonymous: c.Bool(config.ConsoleRemoteAnonymousEnable),
+		RemotePlaintext: c.Bool(config.ConsoleRemotePlaintextEnable),
+	}), nil
+}

@@ -1,0 +1,132 @@
+package extension
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Field is a tagged field (KIP-482) that Stele adds to a message or record of Apache Kafka. Kafka and its clients skip
+// it: their own tags start at 0. Unlike a new API, it can be sent with any client library.
+//
+// A number has a meaning only together with its message, so several fields share one.
+type Field struct {
+	Number uint32
+	// Message is the API or record, and the part of it that has the field.
+	Message string
+	Since   Version
+	// Content describes the value. All numbers in it are big-endian.
+	Content string
+}
+
+// Set adds the field to tags, or replaces its value.
+func (f *Field) Set(tags *kmsg.Tags, value []byte) { tags.Set(f.Number, value) }
+
+// Lookup returns the value of the field. present distinguishes an empty field from none.
+func (f *Field) Lookup(tags *kmsg.Tags) (value []byte, present bool) {
+	tags.Each(func(number uint32, found []byte) {
+		if number == f.Number {
+			value = found
+			present = true
+		}
+	})
+	return value, present
+}
+
+// Get returns the value of the field, or nil if tags lacks it.
+func (f *Field) Get(tags *kmsg.Tags) []byte {
+	value, _ := f.Lookup(tags)
+	return value
+}
+
+// Fields returns all fields, in the order of their declaration.
+func Fields() []*Field { return slices.Clone(fields) }
+
+var fields []*Field
+
+func declare(number uint32, message string, since Version, content string) *Field {
+	f := &Field{number, message, since, content}
+	fields = append(fields, f)
+	return f
+}
+
+// Fields between nodes.
+var (
+	TagBrokerIdentity = declare(32001, "ApiVersions", Initial,
+		"In a request, the ID (int32) and the incarnation ID (16 bytes) of the broker that opens the "+
+			"connection. Empty in the response.")
+	TagFullDirectories = declare(32001, "BrokerHeartbeat", Initial,
+		"The IDs (16 bytes each) of the log directories that are down to the disk reserve.")
+	TagSilentBrokers = declare(32002, "BrokerHeartbeat", Initial,
+		"For each neighbor that does not respond: its ID (int32), its broker epoch (int64) and the "+
+			"duration in milliseconds (int64).")
+	TagFixedLogReports = declare(32010, "BrokerHeartbeat", Initial,
+		"Log reports of 50 bytes each, for a node before version 3. A request always has the field, if "+
+			"only empty, to show that the broker can report.")
+	TagFixedEarlierEpochs = declare(32012, "BrokerHeartbeat", ContentIdentity,
+		"For each report in tag 32010, four earlier leader epochs (int32) with their end offsets (int64).")
+	TagLogReports = declare(32013, "BrokerHeartbeat", ExtensibleLogReports,
+		"A list of LogReport in the flexible encoding. A request has the broker's own logs of partitions "+
+			"without a leader, and the response all replicas of those that still have none.")
+	TagVersion = declare(32030, "BrokerHeartbeat", ExtensibleLogReports,
+		"The sender's latest version (int16).")
+	TagLastBatch = declare(32002, "Fetch request, partition", ContentIdentity,
+		"An offset (int64) in the last batch of the follower's log, and the CRC (uint32) of that batch.")
+	TagRemoval = declare(32002, "Fetch response, partition", Initial,
+		"For followers: the offset (int64) below which compaction has removed tombstones and markers, and"+
+			" the ID (int64) of that removal.")
+	TagOffsetTimes = declare(32021, "ListOffsets, partition", Initial,
+		"In a request, offsets (int64). In the response, the log start offset, the local log start offset"+
+			" and a timestamp for each (int64).")
+	TagDenials = declare(21333, "Envelope response", Initial,
+		"A JSON list of the operations that the forwarded request was denied.")
+	TagMetadataOffset = declare(21334, "Envelope response", ContentIdentity,
+		"The offset (int64) of the last metadata record that was committed when the controller responded.")
+)
+
+// Fields for the command line and the console.
+var (
+	TagEvents = declare(32000, "DescribeCluster", Initial,
+		"In a request, the JSON ID of an event. In the response, a JSON page of the events after it.")
+	TagTier = declare(32002, "DescribeCluster", Initial,
+		"In a request, a JSON list of topic names; an empty list selects all. In the response, a JSON "+
+			"TierStatus.")
+	TagLeaderless = declare(32011, "DescribeCluster", Initial,
+		"In a request, a topic name. In the response, a JSON object that says for each of the topic's "+
+			"leaderless partitions what the election waits for.")
+	TagNodeStatus = declare(32020, "DescribeCluster", Initial,
+		"In a request, any value that is not empty. In the response, a JSON NodeStatus.")
+	TagRestore = declare(32003, "CreateTopics", Initial,
+		"In a request, a JSON Restore. In the response, a JSON Restored.")
+	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory", Initial,
+		"A JSON DiskSpace.")
+	TagTransactionClientID = declare(10000, "DescribeTransactions response, transaction", Initial,
+		"The client ID that last used the transactional ID.")
+	TagTransactionClientHost = declare(10001, "DescribeTransactions response, transaction", Initial,
+		"The host that last used the transactional ID.")
+	TagInFlight = declare(21340, "DescribeShareGroupOffsets", Initial,
+		"In a request's group, any value that is not empty. In each partition of the response that the "+
+			"broker leads, a JSON list of InFlight.")
+)
+
+// Fields of the share coordinator's requests.
+var (
+	TagShareClient = declare(32010, "InitializeShareGroupState request, partition", Initial,
+		"A hash (uint32) of the client that is charged for the state.")
+	TagShareLogEpochs = declare(32010, "ReadShareGroupState request, partition", Initial,
+		"The leader epochs of the partition's log, as a list of epoch (int32) and start offset (int64) in"+
+			" the flexible encoding.")
+	TagShareStateEpoch = declare(32010, "DeleteShareGroupState request, partition", Initial,
+		"The state epoch (int32) of the deletion, so that newer state fences it.")
+)
+
+// Fields of stored records.
+var (
+	TagShareSnapshotEpochs = declare(32010, "Records of __share_group_state", Initial,
+		"The latest leader epochs of the partition's log, as in ReadShareGroupState.")
+	TagFencedTransaction = declare(32000, "Records of __transaction_state", Initial,
+		"Empty. It marks an abort by the coordinator, which the next coordinator could otherwise not tell"+
+			" from a retried EndTxn (KIP-915).")
+	TagRaftPayload = declare(1000, "Control records of the metadata log", Initial,
+		"The type (one byte) and the data of the raft entry.")
+)

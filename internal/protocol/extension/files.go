@@ -1,0 +1,67 @@
+package extension
+
+// The names of the files that Stele adds to Apache Kafka's. Files describes them.
+const (
+	FileRaftState          = "raft-state"
+	FileQuorumForming      = "quorum-forming"
+	FileTakeoverChecked    = "takeover-checked"
+	FileMinQuorumEpoch     = "min-quorum-epoch"
+	FileMetadataCopy       = "metadata-copy.json"
+	FileReserve            = ".stele-reserve"
+	FileScrubCheckpoint    = "scrub-checkpoint"
+	FileLogStartCopy       = "log-start-offset-copy"
+	FileTopicIDCheckpoint  = "topic-id-checkpoint"
+	FileDeletedTopicSuffix = ".deleted-topic"
+	FileFutureMarker       = "copy"
+	FileRemoteMarker       = "remote-tier"
+	FileRemoval            = "compaction-removal"
+	FileDiscardedNote      = "discarded"
+)
+
+// File is a file that Stele adds to Apache Kafka's. Kafka ignores it.
+type File struct {
+	Name string
+	// Place is the kind of directory that has it.
+	Place   string
+	Since   Version
+	Content string
+}
+
+// Files returns all files. The objects of the remote tier carry their own format version; see package tier.
+func Files() []File {
+	return []File{
+		{FileRaftState, "metadata log", Initial,
+			"Raft's hard state, the voters, and the index of the first retained batch."},
+		{FileQuorumForming, "metadata log", Initial,
+			"Marks a voter that has not yet formed its quorum. A directory with neither this nor raft-" +
+				"state must not vote."},
+		{FileTakeoverChecked, "metadata log", Initial,
+			"In a Kafka broker's copy of the metadata log, the end offset at which the takeover checks " +
+				"passed."},
+		{FileMinQuorumEpoch, "metadata directory", Initial,
+			"The first epoch of the latest recovered quorum that the broker has followed."},
+		{FileMetadataCopy, "metadata directory", Initial,
+			"A broker's metadata at its last shutdown. Only quorum recovery reads it."},
+		{FileReserve, "log directory", Initial,
+			"Preallocates part of the disk reserve, so that a node can start on a full disk."},
+		{FileScrubCheckpoint, "log directory", Initial,
+			"The progress of the scrub, and the damage that it has found."},
+		{FileLogStartCopy, "log directory", ContentIdentity,
+			"A copy of the log start offsets at a clean shutdown, which shows damage to their checkpoint."},
+		{FileTopicIDCheckpoint, "log directory", ContentIdentity,
+			"A hash of the topic ID of each log, which shows that a partition directory was removed or " +
+				"changed."},
+		{FileDeletedTopicSuffix, "cache of the remote tier", Initial,
+			"After a topic ID, remembers that the objects of the topic are yet to be deleted."},
+		{FileFutureMarker, "partition directory", Initial,
+			"Empty. Marks a log that is being moved to another log directory, until the move is " +
+				"committed."},
+		{FileRemoteMarker, "partition directory", Initial,
+			"Empty. Shows that the log may start below its first local segment."},
+		{FileRemoval, "partition directory", Initial,
+			"The offset below which compaction has removed tombstones and markers, and the ID of that " +
+				"removal."},
+		{FileDiscardedNote, "directory of discarded records", ContentIdentity,
+			"Says which committed records the directory keeps for the grace period, and why."},
+	}
+}

@@ -1,0 +1,84 @@
+package extension
+
+import (
+	"reflect"
+	"testing"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/schema"
+)
+
+func TestMalformedLogReportsAreRejected(t *testing.T) {
+	var none kmsg.Tags
+	if _, present, err := LogReports(&none, 2); present || err != nil {
+		t.Errorf("without the field: present %v, error %v; want neither", present, err)
+	}
+	for version, field := range map[Version]*Field{Initial: TagFixedLogReports, Latest: TagLogReports} {
+		var tags kmsg.Tags
+		SetLogReports(&tags, make([]LogReport, 3), version)
+		if _, _, err := LogReports(&tags, 2); err == nil {
+			t.Errorf("version %d: three reports were accepted, want an error at the limit of two", version)
+		}
+		field.Set(&tags, field.Get(&tags)[:7])
+		if _, _, err := LogReports(&tags, 3); err == nil {
+			t.Errorf("version %d: a partial report was accepted, want an error", version)
+		}
+	}
+}
+
+func TestLogReportsOfAnEarlierReleaseAreAccepted(t *testing.T) {
+	var tags kmsg.Tags
+	value := make([]byte, 50)
+	value[41] = 7 // the end offset
+	TagFixedLogReports.Set(&tags, value)
+	want := []LogReport{{EndOffset: 7}}
+	if got, _, err := LogReports(&tags, 2); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
+}
+
+func TestLogReportsOfALaterReleaseAreAccepted(t *testing.T) {
+	const endOfReport = 2 // the report and the list each end with a count of tagged fields
+	want := []LogReport{{EndOffset: 7, Earlier: []EpochEnd{{Epoch: 1, EndOffset: 2}}}}
+	value := schema.Append(nil, &logReportList{want}, 0)
+	value = append(value[:len(value)-endOfReport], 1, 0, 2, 0xab, 0xcd, 0) // tag 0 of the report has two bytes
+	var tags kmsg.Tags
+	TagLogReports.Set(&tags, value)
+	if got, _, err := LogReports(&tags, 2); err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %v, %v; want %v", got, err, want)
+	}
+}
+
+func TestOlderControllerStillSeesThatTheBrokerCanReport(t *testing.T) {
+	var tags kmsg.Tags
+	SetLogReports(&tags, make([]LogReport, 1), Latest)
+	if reports, present, err := fixedLogReports(&tags, 2); !present || len(reports) > 0 || err != nil {
+		t.Errorf("it reads %v, present %v, error %v; want an empty field", reports, present, err)
+	}
+}
+
+func TestSharedVersionIsTheLowerOne(t *testing.T) {
+	for announced, want := range map[string]Version{
+		"": Initial, "\x00": Initial, "\xff\xff": Initial, "\x00\x03": ExtensibleLogReports, "\x7f\x00": Latest,
+	} {
+		var tags kmsg.Tags
+		TagVersion.Set(&tags, []byte(announced))
+		if got := SharedVersion(&tags); got != want {
+			t.Errorf("the announcement %x gives version %d, want %d", announced, got, want)
+		}
+	}
+}
+
+func FuzzLogReports(f *testing.F) {
+	f.Add(schema.Append(nil, &logReportList{make([]LogReport, 2)}, 0))
+	f.Fuzz(func(t *testing.T, value []byte) {
+		for _, field := range []*Field{TagFixedLogReports, TagLogReports} {
+			var tags kmsg.Tags
+			field.Set(&tags, value)
+			if reports, _, _ := LogReports(&tags, 3); len(reports) > 3 {
+				t.Errorf("tag %d gave %d reports, want at most the limit of 3", field.Number, len(reports))
+			}
+		}
+	})
+}

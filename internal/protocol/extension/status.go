@@ -1,0 +1,142 @@
+package extension
+
+import (
+	"encoding/binary"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// NodeStatus has the facts about a broker's health that Kafka's protocol does not expose.
+type NodeStatus struct {
+	Node int32 `json:"node"`
+	// MetadataLagMs is the time since the broker's metadata was last known to be current.
+	MetadataLagMs int64 `json:"metadataLagMs"`
+	// KRaftVersion is the kraft.version in the control records of the metadata log, which is what Apache Kafka reads.
+	KRaftVersion int16 `json:"kraftVersion,omitempty"`
+	// Denied is set if the client lacks DESCRIBE on the cluster. The following fields are then unset.
+	Denied bool `json:"denied,omitempty"`
+	// HiddenTopics counts the topics that the client may not describe.
+	HiddenTopics int `json:"hiddenTopics,omitempty"`
+	// WithoutVote is the controller listener (host:port) of a node whose controller is not a voter.
+	WithoutVote string `json:"withoutVote,omitempty"`
+	// Expiring lists the certificates of all listeners that have expired or expire soon.
+	Expiring []Certificate `json:"expiring,omitempty"`
+	// OldTransactions lists led partitions with a transaction that has been idle for transaction.max.timeout.ms.
+	OldTransactions []kafka.TopicPartition `json:"oldTransactions,omitempty"`
+	DamagedSegments int                    `json:"damagedSegments,omitempty"`
+	// Damaged has the offsets of the first MaxListed damaged segments.
+	Damaged []DamagedRange `json:"damaged,omitempty"`
+	// Discarded has the first MaxListed sets of records that are kept for the grace period, on this broker's disks or in
+	// the store: first those whose removal nobody requested, then the newest. MoreDiscarded counts the others.
+	Discarded     []Discarded `json:"discarded,omitempty"`
+	MoreDiscarded int         `json:"moreDiscarded,omitempty"`
+	// RetentionPausedUntil is log.retention.paused.until.ms if that time has not come yet, and otherwise 0.
+	RetentionPausedUntil int64 `json:"retentionPausedUntil,omitempty"`
+}
+
+// MaxListed bounds the lists of a NodeStatus that grow with the number of partitions.
+const MaxListed = 1000
+
+// DamagedRange is the offsets [From, To) of a replica, which include all damaged batches of one segment.
+type DamagedRange struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	From      int64  `json:"from"`
+	To        int64  `json:"to"`
+	// Unrepaired is set if several attempts have found no other copy.
+	Unrepaired bool `json:"unrepaired,omitempty"`
+}
+
+// Discarded is the committed records [From, To) of a partition that were removed from its log, and are still kept.
+type Discarded struct {
+	Topic string `json:"topic"`
+	// Partition and Bytes are -1 for the objects of a whole topic, which have no offsets either.
+	Partition int32 `json:"partition"`
+	From      int64 `json:"from"`
+	To        int64 `json:"to"`
+	Bytes     int64 `json:"bytes"`
+	// Time is when they were removed, and Until when they will be deleted, in Unix ms.
+	Time  int64  `json:"timestamp"`
+	Until int64  `json:"keptUntil"`
+	Cause string `json:"cause"`
+	// Requested is set if a user asked for the removal, by deleting the topic or disabling its remote storage.
+	Requested bool `json:"requested"`
+	// Lost is set if the records were gone before they could be kept. Only this description of them is kept.
+	Lost bool `json:"lost,omitempty"`
+	// Location is a directory of the broker or, with Remote, a key or a prefix in the store.
+	Remote   bool   `json:"remote"`
+	Location string `json:"location"`
+}
+
+// Certificate is a certificate in the key store or trust store of a listener.
+type Certificate struct {
+	Listener string    `json:"listener"`
+	Store    string    `json:"store"`
+	Subject  string    `json:"subject"`
+	NotAfter time.Time `json:"notAfter"`
+}
+
+// Special values in OffsetTimes.Timestamps.
+const (
+	TimeUnknown = -1
+	// TimeNoRecord means that there are only transaction markers, or nothing, up to the high watermark.
+	TimeNoRecord = -2
+)
+
+// OffsetTimes is a leader's response to SetLagOffsets.
+type OffsetTimes struct {
+	LogStart, LocalStart int64
+	// Timestamps has, for each requested offset, the largest timestamp (Unix ms) of the first local data batch at or
+	// after it. For an offset below LocalStart, the record at that offset was older.
+	Timestamps []int64
+}
+
+// SetLagOffsets asks for the timestamps at the given offsets, in addition to the partition's ordinary result.
+func SetLagOffsets(p *kmsg.ListOffsetsRequestTopicPartition, offsets []int64) {
+	TagOffsetTimes.Set(&p.UnknownTags, appendInt64s(nil, offsets...))
+}
+
+// LagOffsets returns up to limit of the offsets that SetLagOffsets added. ok is false if it added none.
+func LagOffsets(p *kmsg.ListOffsetsRequestTopicPartition, limit int) (offsets []int64, ok bool) {
+	field := TagOffsetTimes.Get(&p.UnknownTags)
+	return int64s(field[:min(len(field), 8*limit)]), len(field) > 0
+}
+
+// SetOffsetTimes adds the response to SetLagOffsets.
+func SetOffsetTimes(p *kmsg.ListOffsetsResponseTopicPartition, t OffsetTimes) {
+	TagOffsetTimes.Set(&p.UnknownTags, appendInt64s(appendInt64s(nil, t.LogStart, t.LocalStart), t.Timestamps...))
+}
+
+// OffsetTimesOf returns what SetOffsetTimes added. ok is false if the broker added nothing.
+func OffsetTimesOf(p *kmsg.ListOffsetsResponseTopicPartition) (t OffsetTimes, ok bool) {
+	values := int64s(TagOffsetTimes.Get(&p.UnknownTags))
+	if len(values) < 2 {
+		return OffsetTimes{LogStart: -1, LocalStart: -1}, false
+	}
+	return OffsetTimes{values[0], values[1], values[2:]}, true
+}
+
+// At returns the timestamp for the i-th requested offset. A broker omits those beyond its limit per request.
+func (t OffsetTimes) At(i int) int64 {
+	if i >= len(t.Timestamps) {
+		return TimeUnknown
+	}
+	return t.Timestamps[i]
+}
+
+func appendInt64s(field []byte, values ...int64) []byte {
+	for _, v := range values {
+		field = binary.BigEndian.AppendUint64(field, uint64(v))
+	}
+	return field
+}
+
+func int64s(field []byte) (values []int64) {
+	for ; len(field) >= 8; field = field[8:] {
+		values = append(values, int64(binary.BigEndian.Uint64(field)))
+	}
+	return values
+}

@@ -1,0 +1,168 @@
+package replica
+
+import (
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+)
+
+// applyRole gives a partition the role that the metadata implies. The caller holds applying.
+func (m *Manager) applyRole(a assignment, now time.Time, changes *roleChangeLogger) {
+	p := m.hosted(a)
+	if p == nil || p.Err() != nil {
+		return
+	}
+	state := partitionstate.LeaderAndISR{
+		Leader: a.state.Leader, LeaderEpoch: a.state.LeaderEpoch, PartitionEpoch: a.state.PartitionEpoch,
+		Replicas: a.state.Replicas, ISR: a.state.ISR, ELR: a.state.ELR,
+		Recovering: a.state.RecoveryState == metadata.Recovering,
+	}
+	defer p.tierRoleChanged()
+	if slices.Contains(state.ISR, m.o.BrokerID) {
+		// The replica counts as complete again, so what it lost in a crash no longer matters for an election.
+		p.checkpointedHW.Store(partitionstate.NoOffset)
+	}
+	next := p.nextRole(state)
+	switch {
+	case next != partitionstate.RoleElected:
+		p.beforeElection = nil
+	case p.Role().Kind != partitionstate.RoleElected:
+		// The wait begins. By the time it ends, the previous image will no longer show the election.
+		p.beforeElection = changes.before
+	}
+	// An elected replica may still get the records that it lacks from the remote tier.
+	if next != partitionstate.RoleElected {
+		if err := p.checkLoadedLog(state); err != nil {
+			m.o.Logger.Error("failed to record lost offsets", "topic", p.topic, "partition", p.id,
+				"error", p.failedIO(err))
+			return
+		}
+	}
+	if next == partitionstate.RoleLeader {
+		m.makeLeader(p, a, state, now, changes)
+	} else {
+		m.makeFollowerOrElected(p, a, next, state, changes)
+	}
+}
+
+// nextRole calls partitionstate.State.NextRole for the partition's log.
+func (p *Partition) nextRole(state partitionstate.LeaderAndISR) partitionstate.RoleKind {
+	pos := p.Positions()
+	tiered := p.tiered() != nil
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state.NextRole(state, pos, tiered)
+}
+
+// transition is the outcome of applying a state of the partition.
+type transition struct {
+	was, is *partitionstate.Role
+	// applied is false if the state was stale: an AlterPartition response has already brought a newer one.
+	applied bool
+}
+
+func (m *Manager) makeLeader(
+	p *Partition, a assignment, state partitionstate.LeaderAndISR, now time.Time, changes *roleChangeLogger,
+) {
+	m.fetchers.forget(p)
+	t, err := p.lead(state, now)
+	if err != nil {
+		m.o.Logger.Error("failed to become leader", "topic", p.topic, "partition", p.id,
+			"leaderEpoch", state.LeaderEpoch, "error", err)
+		_ = p.failedIO(err)
+		// Otherwise the controller would keep a leader that serves nothing.
+		m.reportLost(p.topicID, p.id)
+		return
+	}
+	if !t.applied {
+		return
+	}
+	pos := p.Positions()
+	startsEpoch := t.was.Kind != partitionstate.RoleLeader || t.was.LeaderEpoch < state.LeaderEpoch
+	if startsEpoch && electedUncleanly(changes.before, a) {
+		changes.uncleanElection(t.is, pos)
+	}
+	changes.roleChange(t.was, t.is, pos.End, a)
+	m.recordISRChange(p, t.was, t.is)
+}
+
+func (m *Manager) makeFollowerOrElected(
+	p *Partition, a assignment, kind partitionstate.RoleKind, state partitionstate.LeaderAndISR,
+	changes *roleChangeLogger,
+) {
+	t, start, err := p.awaitRecords(kind, state)
+	if !t.applied {
+		return
+	}
+	changes.roleChange(t.was, t.is, p.Positions().End, a)
+	if err != nil {
+		m.fetchers.forget(p) // a fetch would continue after records that cannot be validated
+		m.o.Logger.Error("failed to truncate a log without leader epochs; replication resumes in the next leader epoch",
+			"topic", p.topic, "partition", p.id, "cause", p.failedIO(err))
+		return
+	}
+	// After a mere ISR change, the fetcher goes on undisturbed.
+	if start.Restart || t.was.Leader != t.is.Leader {
+		m.fetchers.follow(p, t.is)
+	}
+}
+
+// lead becomes leader, or updates the ISR within the current leader epoch. An error stops the partition.
+func (p *Partition) lead(state partitionstate.LeaderAndISR, now time.Time) (t transition, err error) {
+	p.roleMu.Lock()
+	p.mu.Lock()
+	t.was = p.state.Role()
+	var start partitionstate.LeaderStart
+	start, t.applied = p.state.BecomeLeader(state, p.Positions().End, now)
+	t.is = p.state.Role()
+	if start.NewEpoch {
+		_, err = p.log().BecomeLeader(state.LeaderEpoch)
+	}
+	// The role is published only once the log has the epoch, so that every request in this role finds it there.
+	if t.applied && err == nil {
+		p.role.Store(t.is)
+		p.advanceLocked(now) // the ISR may have lost its slowest member
+	}
+	p.mu.Unlock()
+	p.roleMu.Unlock()
+	if err != nil {
+		p.stop(err)
+		return transition{}, err
+	}
+	if t.applied {
+		p.wait.all()
+	}
+	return t, nil
+}
+
+// awaitRecords enters kind, which is RoleFollower or RoleElected. The role changes even if there is an error.
+func (p *Partition) awaitRecords(
+	kind partitionstate.RoleKind, state partitionstate.LeaderAndISR,
+) (t transition, start partitionstate.FollowerStart, err error) {
+	p.roleMu.Lock()
+	p.mu.Lock()
+	t.was = p.state.Role()
+	v := p.log().View()
+	latest, known := v.Epochs.Latest()
+	if kind == partitionstate.RoleElected {
+		start, t.applied = p.state.BecomeElected(state, positionsOf(v), latest.Epoch, known)
+	} else {
+		start, t.applied = p.state.BecomeFollower(state, positionsOf(v), latest.Epoch, known)
+	}
+	v.Release()
+	t.is = p.state.Role()
+	p.mu.Unlock()
+	if start.Truncate {
+		// Without epochs, records above the high watermark cannot be validated. Truncate before publishing the role,
+		// after which a fetcher may append and acknowledge new records.
+		err = p.log().TruncateTo(start.FetchOffset, "no leader epoch is known")
+	}
+	p.role.Store(t.is)
+	p.roleMu.Unlock()
+	if t.applied {
+		p.wait.all() // requests that wait on a former leader must fail now
+	}
+	return t, start, err
+}

@@ -1,0 +1,245 @@
+package api
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// ledgerPage is the maximum number of events in one response.
+const ledgerPage = 1000
+
+// readLedger serves the tagged field extension.TagEvents. It requires READ on the events topic. Without DESCRIBE on the
+// cluster, the client gets only the events of topics and groups that it may describe.
+func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, error) {
+	if !authorizeTopic(r, security.Read, events.Topic) {
+		return nil, kerr.TopicAuthorizationFailed
+	}
+	var after events.ID
+	if json.Unmarshal(requested, &after) != nil {
+		return nil, kerr.InvalidRequest
+	}
+	if after == (events.ID{}) {
+		a.createLedgerTopic() // created on first use, like other internal topics
+	}
+	page := a.Ledger.Read(a.Now(), after, ledgerPage)
+	if !permitsCluster(r, security.Describe) {
+		page.Events = slices.DeleteFunc(page.Events, func(e *events.Event) bool { return !permitsEvent(r, e) })
+	}
+	return json.Marshal(page)
+}
+
+// permitsEvent reports whether a client without DESCRIBE on the cluster may see an event.
+func permitsEvent(r *network.Request, e *events.Event) bool {
+	op := security.Describe
+	switch {
+	case e.Topic == "" && e.Group == "", e.Kind == events.Denied: // these can name other resources, or ACLs
+		return false
+	case e.Reason == events.RemoteStoreFailed, e.Reason == events.RemoteObjectDamaged,
+		e.Reason == events.RemoteLogRepaired: // see describeTier
+		return false
+	case e.Kind == events.Disk: // the cause can have a path, which DescribeLogDirs does not reveal to this client
+		return false
+	case e.Kind == events.ConfigChange:
+		op = security.DescribeConfigs
+	}
+	return (e.Topic == "" || permitsTopic(r, op, e.Topic)) && (e.Group == "" || permitsGroup(r, op, e.Group))
+}
+
+// CreateLedgerTopic starts creating the events topic if it is missing, without waiting. The API must be open.
+func (b *BrokerAPI) CreateLedgerTopic() { b.node.createLedgerTopic() }
+
+func (a *brokerAPI) createLedgerTopic() {
+	if _, ok := a.image().Topic(events.Topic); !ok {
+		a.creating.internal(events.Topic)
+	}
+}
+
+func eventActor(r *network.Request) string { return events.Client(r.ClientID, r.ClientAddr.String()) }
+
+// recordOutOfRange records an event if err is an out-of-range error, which usually precedes a consumer's offset reset.
+func (a *brokerAPI) recordOutOfRange(r *network.Request, err error) {
+	var out *partitionstate.OffsetOutOfRangeError
+	if !errors.As(err, &out) {
+		return
+	}
+	reason, cause := events.UnknownEpoch, "has a leader epoch that is not in the log"
+	if out.Requested < out.LogStart {
+		reason, cause = events.BelowLogStart, "is below the log start"
+	} else if out.Requested > out.LogEnd {
+		reason, cause = events.BeyondLogEnd, "is beyond the log end"
+	}
+	a.Ledger.Record(a.Logger, events.Entry{
+		Topic: out.Topic, Partition: &out.Partition, Reason: reason, Actor: eventActor(r),
+		Cause: fmt.Sprintf("offset %d %s", out.Requested, cause), Warning: reason == events.BelowLogStart,
+		Info: events.OutOfRangeInfo{Offset: out.Requested, LogStart: out.LogStart, LogEnd: out.LogEnd},
+	})
+}
+
+// recordEvent records an event with the request as its cause and the client as its actor.
+func recordEvent(r *network.Request, entry events.Entry) {
+	entry.Cause = fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
+	entry.Actor = eventActor(r)
+	r.RecordEvent(entry)
+}
+
+// recordForwardedChanges decodes the controller's response and passes it to recordChanges.
+func recordForwardedChanges(r *network.Request, before *metadata.Image, response []byte) {
+	if resp, err := decodeForwarded(r, response); err == nil {
+		recordChanges(r, before, resp)
+	}
+}
+
+// recordChanges records an event for each successful change in an administrative response. The node that the client
+// connected to does this, because the metadata log does not identify the client.
+func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Response) {
+	done := func(code int16, reason events.Reason, topic string, partition *int32, info events.AdminInfo) {
+		if code == 0 {
+			recordEvent(r, events.Entry{Topic: topic, Partition: partition, Reason: reason, Info: info})
+		}
+	}
+	switch resp := resp.(type) {
+	case *kmsg.CreateTopicsResponse:
+		for _, t := range resp.Topics {
+			routine := internalTopics[t.Topic] && permitsCluster(r, security.ClusterAction) // by a broker, on first use
+			if !r.Msg.(*kmsg.CreateTopicsRequest).ValidateOnly && !routine {
+				done(t.ErrorCode, events.TopicCreated, t.Topic, nil, events.AdminInfo{})
+			}
+		}
+		recordRestore(r, resp)
+	case *kmsg.CreatePartitionsResponse:
+		for _, t := range resp.Topics {
+			if !r.Msg.(*kmsg.CreatePartitionsRequest).ValidateOnly {
+				done(t.ErrorCode, events.PartitionsAdded, t.Topic, nil, events.AdminInfo{})
+			}
+		}
+	case *kmsg.DeleteTopicsResponse:
+		for _, t := range resp.Topics {
+			if t.Topic != nil {
+				done(t.ErrorCode, events.TopicDeleted, *t.Topic, nil, events.AdminInfo{})
+			}
+		}
+	case *kmsg.DeleteRecordsResponse:
+		for _, t := range resp.Topics {
+			for _, p := range t.Partitions {
+				if p.ErrorCode == kerr.RequestTimedOut.Code { // only the wait for the followers failed
+					done(0, events.RecordsDeleted, t.Topic, &p.Partition, events.AdminInfo{})
+				}
+				done(p.ErrorCode, events.RecordsDeleted, t.Topic, &p.Partition,
+					events.AdminInfo{Below: &p.LowWatermark})
+			}
+		}
+	case *kmsg.ElectLeadersResponse:
+		reason := events.ElectionRequested
+		if r.Msg.(*kmsg.ElectLeadersRequest).ElectionType == 1 {
+			reason = events.UncleanElectionRequested
+		}
+		for _, t := range resp.Topics {
+			for _, p := range t.Partitions {
+				done(p.ErrorCode, reason, t.Topic, &p.Partition, events.AdminInfo{})
+			}
+		}
+	case *kmsg.AlterPartitionAssignmentsResponse:
+		wanted := map[kafka.TopicPartition][]int32{}
+		for _, t := range r.Msg.(*kmsg.AlterPartitionAssignmentsRequest).Topics {
+			for _, p := range t.Partitions {
+				wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Replicas
+			}
+		}
+		for _, t := range resp.Topics {
+			for _, p := range t.Partitions {
+				if replicas := wanted[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}]; replicas != nil {
+					done(p.ErrorCode, events.ReassignmentRequested, t.Topic, &p.Partition,
+						events.AdminInfo{Replicas: replicas})
+				} else {
+					done(p.ErrorCode, events.ReassignmentCancelled, t.Topic, &p.Partition, events.AdminInfo{})
+				}
+			}
+		}
+	case *kmsg.IncrementalAlterConfigsResponse:
+		recordIncrementalAlter(r, before, resp)
+	case *kmsg.AlterConfigsResponse:
+		recordAlterConfigs(r, before, resp)
+	default:
+		recordAccessChanges(r, resp)
+		recordClusterChanges(r, resp)
+	}
+}
+
+func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
+	req, accepted := r.Msg.(*kmsg.IncrementalAlterConfigsRequest), map[configResource]bool{}
+	for _, response := range resp.Resources {
+		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 &&
+			!req.ValidateOnly
+	}
+	for _, requested := range req.Resources {
+		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
+			old := of.storedIn(before)
+			for _, c := range requested.Configs {
+				recordConfigChange(r, of, old, configOp{c.Name, c.Op, c.Value})
+			}
+		}
+	}
+}
+
+func recordAlterConfigs(r *network.Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
+	req, accepted := r.Msg.(*kmsg.AlterConfigsRequest), map[configResource]bool{}
+	for _, response := range resp.Resources {
+		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 &&
+			!req.ValidateOnly
+	}
+	for _, requested := range req.Resources {
+		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
+			old := of.storedIn(before)
+			for _, c := range requested.Configs {
+				recordConfigChange(r, of, old, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
+				delete(old, c.Name)
+			}
+			for _, name := range slices.Sorted(maps.Keys(old)) { // AlterConfigs removes unlisted settings
+				recordConfigChange(r, of, old, configOp{name: name, op: kmsg.IncrementalAlterConfigOpDelete})
+			}
+		}
+	}
+}
+
+func (c configResource) storedIn(image *metadata.Image) map[string]string {
+	return image.Config(metadata.ConfigResource{Type: int8(c.kind), Name: c.name})
+}
+
+// recordConfigChange records the change of one setting, without the values of sensitive settings.
+func recordConfigChange(r *network.Request, of configResource, old map[string]string, change configOp) {
+	entry := events.Entry{Reason: events.SettingChanged}
+	info := events.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String()), Value: change.value}
+	if value, ok := old[change.name]; ok {
+		info.Was = &value
+	}
+	switch of.kind {
+	case kmsg.ConfigResourceTypeTopic:
+		entry.Topic = of.name
+	case kmsg.ConfigResourceTypeGroupConfig:
+		entry.Group = of.name
+	case kmsg.ConfigResourceTypeBroker:
+		if def, known := config.LookupBroker(change.name); !known || def.Sensitive() {
+			info.Was, info.Value = nil, nil
+		}
+		fallthrough
+	default:
+		info.Resource = strings.TrimSpace(strings.ToLower(of.kind.String()) + " " + of.name)
+	}
+	entry.Info = info
+	recordEvent(r, entry)
+}

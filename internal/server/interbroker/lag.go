@@ -1,0 +1,158 @@
+package interbroker
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+)
+
+const (
+	// lagInterval is how long a measurement is reused, and lagTimeout how long it may take.
+	lagInterval = 5 * time.Second
+	lagTimeout  = 2 * time.Second
+	// maxLagOffsets limits the committed offsets of one measurement.
+	maxLagOffsets = 200_000
+)
+
+// TopicLag is the lag of one group in one topic.
+type TopicLag struct {
+	Group, Topic string
+	Records      int64     // summed over the partitions
+	Oldest       time.Time // timestamp of the oldest unconsumed batch; zero if there is none or it is unknown
+
+	oldestAt group.Commit // the commit that Oldest belongs to
+}
+
+// Lags is one measurement. It must not be modified.
+type Lags struct {
+	Topics []TopicLag // furthest behind in time first
+	// Unknown counts the committed offsets whose lag in records or in time could not be measured.
+	Unknown int
+}
+
+// LagMonitor measures the lag of the groups that this broker coordinates, on demand. A measurement sends one request to
+// each leader. It is safe for concurrent use.
+type LagMonitor struct {
+	broker  *lifecycle.Broker
+	leaders *lifecycle.Peers
+	commits func(ctx context.Context, limit int) ([]group.Commit, int)
+
+	mu   sync.Mutex // held during a measurement, so that concurrent scrapes share it
+	at   time.Time
+	last Lags
+}
+
+// NewLagMonitor returns a monitor that reaches leaders on the given listener. commits is coordinator.Runtime.Commits.
+func NewLagMonitor(
+	b *lifecycle.Broker, listener string, commits func(ctx context.Context, limit int) ([]group.Commit, int),
+) *LagMonitor {
+	return &LagMonitor{broker: b, leaders: lifecycle.NewPeers(b, listener, "stele-lag-monitor"), commits: commits}
+}
+
+// Close closes the connections to the leaders.
+func (m *LagMonitor) Close() { m.leaders.Close() }
+
+// Lags returns a measurement that is at most lagInterval old. It blocks for up to lagTimeout.
+func (m *LagMonitor) Lags() Lags {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if time.Since(m.at) >= lagInterval {
+		ctx, cancel := context.WithTimeout(context.Background(), lagTimeout)
+		defer cancel()
+		m.last, m.at = m.measure(ctx), time.Now()
+	}
+	return m.last
+}
+
+func (m *LagMonitor) measure(ctx context.Context) Lags {
+	commits, omitted := m.commits(ctx, maxLagOffsets)
+	image, queries := m.broker.Image(), map[int32]*extension.LagQuery{}
+	queryOf := map[kafka.TopicPartition]*extension.LagQuery{}
+	commits = slices.DeleteFunc(commits, func(c group.Commit) bool {
+		p, ok := image.Partition(c.Topic, c.Partition)
+		if !ok || c.Offset < 0 {
+			return true
+		}
+		if queries[p.Leader] == nil {
+			queries[p.Leader] = &extension.LagQuery{}
+		}
+		queryOf[c.TopicPartition] = queries[p.Leader]
+		queries[p.Leader].Add(c.TopicPartition, c.Offset)
+		return false
+	})
+	var all sync.WaitGroup
+	for leader, q := range queries {
+		all.Go(func() {
+			if resp, err := m.leaders.Do(ctx, leader, q.Request(), 0); err == nil {
+				q.Read(resp.(*kmsg.ListOffsetsResponse))
+			}
+		})
+	}
+	all.Wait()
+	lags := sumLags(commits, m.last, func(c group.Commit) extension.Lag {
+		return queryOf[c.TopicPartition].Lag(c.TopicPartition, c.Offset)
+	})
+	lags.Unknown += omitted
+	return lags
+}
+
+// sumLags adds up the lags by group and topic. Where the record at an unchanged offset can no longer be read, it keeps
+// the timestamp of the previous measurement, so that the lag of a stuck group continues to grow.
+func sumLags(commits []group.Commit, previous Lags, lagOf func(group.Commit) extension.Lag) (lags Lags) {
+	remembered := map[group.Commit]time.Time{}
+	for _, t := range previous.Topics {
+		if !t.Oldest.IsZero() {
+			remembered[t.oldestAt] = t.Oldest
+		}
+	}
+	index := map[[2]string]int{}
+	for _, c := range commits {
+		lag := lagOf(c)
+		oldest, known := remembered[c]
+		if lag.Exact || !known || (lag.Records == 0 && c.Offset >= lag.LogStart) {
+			if oldest = (time.Time{}); lag.Timestamp >= 0 {
+				oldest = time.UnixMilli(lag.Timestamp)
+			}
+		}
+		if lag.Records < 0 || (lag.Records > 0 && oldest.IsZero()) {
+			lags.Unknown++
+		}
+		if lag.Records < 0 && oldest.IsZero() {
+			continue
+		}
+		// Label values must be UTF-8, and two groups with the same labels would fail the scrape.
+		key := [2]string{strings.ToValidUTF8(c.Group, "\uFFFD"), c.Topic}
+		if _, ok := index[key]; !ok {
+			index[key], lags.Topics = len(lags.Topics), append(lags.Topics, TopicLag{Group: key[0], Topic: c.Topic})
+		}
+		t := &lags.Topics[index[key]]
+		t.Records += max(0, lag.Records)
+		if !oldest.IsZero() && (t.Oldest.IsZero() || oldest.Before(t.Oldest)) {
+			t.Oldest, t.oldestAt = oldest, c
+		}
+	}
+	now := time.Now()
+	slices.SortFunc(lags.Topics, func(a, b TopicLag) int {
+		return cmp.Or(cmp.Compare(b.Age(now), a.Age(now)), cmp.Compare(b.Records, a.Records),
+			cmp.Compare(a.Group, b.Group), cmp.Compare(a.Topic, b.Topic))
+	})
+	return lags
+}
+
+// Age returns the lag in time, or 0 if there is none or it is unknown.
+func (t TopicLag) Age(now time.Time) time.Duration {
+	if t.Oldest.IsZero() {
+		return 0
+	}
+	return max(0, now.Sub(t.Oldest))
+}

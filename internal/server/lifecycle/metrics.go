@@ -1,0 +1,34 @@
+package lifecycle
+
+import (
+	"github.com/stelelog/stele/internal/telemetry/metrics"
+)
+
+// catalog holds this package's metric definitions.
+var catalog metrics.Catalog
+
+var (
+	metricBrokerState = catalog.Gauge("stele_broker_state", "Broker state, numbered as in Kafka; 3 is running.",
+		"kafka.server:type=KafkaServer,name=BrokerState")
+	metricBrokerEpoch = catalog.Gauge("stele_broker_epoch", "Broker epoch; -1 before registration.", "")
+	metricSilent      = catalog.Gauge("stele_broker_silent_neighbors",
+		"Brokers, of the two that this one pings, that do not respond on their inter-broker listener.", "")
+	metricImageOffset = catalog.Gauge("stele_metadata_image_offset",
+		"Last metadata offset that this broker has applied.",
+		"kafka.server:type=broker-metadata-metrics last-applied-record-offset")
+	metricImageLag = catalog.Gauge("stele_metadata_lag_seconds",
+		"Seconds since this broker's metadata was last known to be current; normally at most 0.5.",
+		"kafka.server:type=broker-metadata-metrics last-applied-record-lag-ms")
+)
+
+// Metrics returns the metrics that this package may emit at /metrics.
+func Metrics() []metrics.Metric { return catalog.Metrics() }
+
+// Collect writes the broker's state and the age of its metadata to sink.
+func (b *Broker) Collect(sink metrics.Sink) {
+	sink.Value(metricBrokerState, float64(b.State()), "state", b.State().String())
+	sink.Value(metricBrokerEpoch, float64(b.Epoch()))
+	sink.Value(metricSilent, float64(b.SilentNeighbors()))
+	sink.Value(metricImageOffset, float64(b.Image().Offset()))
+	sink.Value(metricImageLag, b.MetadataLag().Seconds())
+}

@@ -1,0 +1,52 @@
+package fsck
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"slices"
+
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/segment"
+)
+
+// closedLog is what the files next to a closed partition directory say about it. Unknown offsets are -1.
+type closedLog struct {
+	logStart, cleanedTo int64
+	clean               bool // the node was stopped cleanly
+}
+
+// readClosedLog ignores checkpoints that are missing or malformed.
+func readClosedLog(fsys vfs.FS, dir string) (closedLog, error) {
+	c := closedLog{logStart: -1, cleanedTo: -1}
+	tp, ok := log.ParsePartitionDir(filepath.Base(dir))
+	if !ok {
+		// The directory was renamed, so the checkpoints next to it have no entry for it.
+		return c, nil
+	}
+	parent := filepath.Dir(dir)
+	wanted := map[string]*int64{log.LogStartCheckpoint: &c.logStart, log.CleanerCheckpoint: &c.cleanedTo}
+	for name, offset := range wanted {
+		data, err := vfs.ReadFile(fsys, filepath.Join(parent, name))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return c, err
+		}
+		// A malformed file yields no offsets, which leaves this one unknown.
+		offsets, _ := log.ParseCheckpoint(data)
+		if saved, ok := offsets[tp]; ok {
+			*offset = saved
+		}
+	}
+	_, err := fsys.Stat(filepath.Join(parent, log.CleanShutdownName))
+	c.clean = err == nil
+	return c, nil
+}
+
+// missingFiles applies segment.MissingFiles to the directory's files.
+func (c closedLog) missingFiles(names []string) []int64 {
+	return segment.MissingFiles(names, c.logStart, c.clean && !slices.Contains(names, extension.FileRemoteMarker))
+}

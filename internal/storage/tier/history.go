@@ -1,0 +1,82 @@
+package tier
+
+import (
+	"slices"
+
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/internal/storage/log"
+)
+
+// history is the part of a leader's log that a manifest must agree with.
+type history struct {
+	// The log has the offsets [logStart, end), and those from localStart on are on its disk.
+	logStart, localStart, end int64
+	epochs                    leaderepoch.Cache
+}
+
+func historyOf(v *log.View) history {
+	return history{v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs}
+}
+
+// empty reports whether the log has no record in either tier.
+func (h history) empty() bool { return h.end == h.logStart }
+
+// hasRemoteRecords reports whether the log relies on the remote tier for some of its records.
+func (h history) hasRemoteRecords() bool { return h.logStart < h.localStart }
+
+// behind reports whether the log is a strict prefix of the remote log of m.
+func (h history) behind(m *Manifest) bool {
+	remote := m.remote()
+	if h.end >= remote.End {
+		return false
+	}
+	// Without a common offset there is nothing to compare. A log is empty after its disk was wiped, but also after
+	// DeleteRecords, which must not turn a leader with another history into one that continues this one.
+	nothingInCommon := h.empty() || h.end <= remote.Start
+	if nothingInCommon && !h.newerThan(m) {
+		return true
+	}
+	common, overlaps := remote.CommonEnd(h.epochs, h.end)
+	agreesToItsEnd := overlaps && common == h.end
+	return agreesToItsEnd && h.end > h.logStart
+}
+
+// newerThan reports whether the log has, or had before it was emptied, a record of a later leader epoch than any in the
+// history of m. That is the only sign of a different history if the two have no offset in common.
+func (h history) newerThan(m *Manifest) bool {
+	var known []int32
+	if m.AgreedEpoch != nil {
+		known = append(known, *m.AgreedEpoch)
+	}
+	if n := len(m.Epochs); n > 0 {
+		known = append(known, m.Epochs[n-1].Epoch)
+	}
+	// The cache of an emptied log keeps the epoch of its last record, at the log start offset.
+	last, lastIsKnown := h.epochs.ForOffset(max(h.end-1, h.logStart))
+	hadRecords := h.end > 0
+	if !hadRecords || !lastIsKnown || len(known) == 0 {
+		return false // one side has no epoch to compare
+	}
+	return last > slices.Max(known)
+}
+
+// unshared returns the offsets of m, from the log start offset on, whose records the log does not have.
+func (h history) unshared(m *Manifest) offsetRange {
+	common, _ := m.remote().CommonEnd(h.epochs, h.end)
+	return offsetRange{max(common, m.LogStart, h.logStart), m.End()}
+}
+
+// restartedAfter reports whether a leader started this log at offset 0 after the last record of m was written. An empty
+// leader does that only if it looked in another store. Once retention or DeleteRecords has removed the start of that
+// log, this no longer shows, nor matters: the remote records are older than the removed ones.
+func (h history) restartedAfter(m *Manifest) bool {
+	first, ok := h.epochs.Earliest()
+	last, _ := m.remote().Epochs.Latest()
+	lastKnownEpoch := last.Epoch
+	if m.AgreedEpoch != nil {
+		// A leader that had m as a prefix of its log did not restart that log, even if it uploaded nothing.
+		lastKnownEpoch = max(lastKnownEpoch, *m.AgreedEpoch)
+	}
+	startsAtZero := ok && first.StartOffset == 0
+	return startsAtZero && first.Epoch > lastKnownEpoch
+}
