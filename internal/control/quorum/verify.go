@@ -202,7 +202,11 @@ func (v *logVerifier) checkSnapshot(id SnapshotID) error {
 		return err
 	}
 	v.epoch = max(v.epoch, id.Epoch)
+	isNewest := id == v.snapshots[len(v.snapshots)-1]
 	switch {
+	case id.EndOffset < v.first && !isNewest:
+		// Retention moves the log start before it removes the old snapshot, so a crash can leave one behind. A replay
+		// on top of it would lack the deleted batches, and would then differ from the intact snapshots.
 	case v.img == nil || v.next < id.EndOffset:
 		// The log does not reach from an image to this snapshot, so there is nothing to compare. Continue from it,
 		// unless a batch after its end has failed.
