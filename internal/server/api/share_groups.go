@@ -62,7 +62,7 @@ func (a *brokerAPI) shareGroupHeartbeat(
 		// A later heartbeat retries the partitions that fail.
 		_, _ = a.initializeShares(r.Context(), heartbeatStateTimeout, req.GroupID, reqs, share.ErrFencedStateEpoch)
 	}
-	a.restoreLostShares(r, req.GroupID, reply.Verify)
+	a.initializeLostShares(r, req.GroupID, reply.Verify)
 	resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis =
 		&reply.MemberID, reply.Epoch, int32(reply.Interval.Milliseconds())
 	if reply.HasAssignment {
@@ -75,9 +75,9 @@ func (a *brokerAPI) shareGroupHeartbeat(
 	return resp
 }
 
-// restoreLostShares initializes those of the partitions that have no state, for example after an unclean election of
+// initializeLostShares initializes those of the partitions that have no state, for example after an unclean election of
 // their share coordinator. A later heartbeat retries failures.
-func (a *brokerAPI) restoreLostShares(r *network.Request, id string, partitions []kafka.TopicIDPartition) {
+func (a *brokerAPI) initializeLostShares(r *network.Request, id string, partitions []kafka.TopicIDPartition) {
 	if len(partitions) == 0 {
 		return
 	}

@@ -29,7 +29,8 @@ func (c Cleanup) Compacts() bool { return c == CleanupCompact || c == CleanupCom
 // Config holds the topic settings that a log uses, named as in Kafka. Times are in milliseconds, because the common
 // value math.MaxInt64 overflows time.Duration.
 //
-// If SegmentMs is zero, which is otherwise invalid, every zero field takes Kafka's default.
+// If SegmentMs is zero, which is otherwise invalid, every field for which zero has no stated meaning takes Kafka's
+// default.
 type Config struct {
 	SegmentBytes       int32
 	SegmentMs          int64

@@ -205,13 +205,13 @@ func (l *Log) keepProducersAt(i int) error {
 	return ifNotFull(vfs.WriteFileAtomic(l.o.FS, path, producer.FormatSnapshot(&p)))
 }
 
-// AdoptRemote is RestoreEpochs, and also raises the log start offset to that of r. That deletes local records, so the
+// AdoptRemote is RebuildEpochs, and also raises the log start offset to that of r. That deletes local records, so the
 // caller must have compared the log with r by content.
 func (l *Log) AdoptRemote(r Remote) error { return l.adoptRemote(r, r.Start) }
 
-// RestoreEpochs restores the leader epochs of remote records after the epoch checkpoint was lost. It does nothing if r
+// RebuildEpochs rebuilds the leader epochs of remote records after the epoch checkpoint was lost. It does nothing if r
 // belongs to a different history.
-func (l *Log) RestoreEpochs(r Remote) error { return l.adoptRemote(r, 0) }
+func (l *Log) RebuildEpochs(r Remote) error { return l.adoptRemote(r, 0) }
 
 func (l *Log) adoptRemote(r Remote, logStart int64) error {
 	l.mu.Lock()

@@ -89,7 +89,7 @@ func TestLostEpochsOfRemoteRecordsAreTakenFromTheSameHistoryOnly(t *testing.T) {
 		x := newTieredReplica(t).offload(t, 6).close()
 		x.remove(leaderepoch.CheckpointName)
 		expect(t, "EpochsVerified after Open", x.open(clean).viewUntilEnd(t).EpochsVerified(), false)
-		succeed(t, x.log.RestoreEpochs(c.remote))
+		succeed(t, x.log.RebuildEpochs(c.remote))
 		v := x.viewUntilEnd(t)
 		expect(t, "the cache if the remote log "+name, v.Epochs.String(), c.want.String())
 		expect(t, "EpochsVerified if the remote log "+name, v.EpochsVerified(), c.want.Len() > 1)
@@ -102,7 +102,7 @@ func TestOnlyAdoptRemoteOfTheSameHistoryRaisesTheLogStart(t *testing.T) {
 	x := newTieredReplica(t)
 	same := Remote{Start: 3, End: 6, Epochs: x.viewUntilEnd(t).Epochs.Range(3, 6)}
 	other := Remote{Start: 3, End: 6, Epochs: epochsOf(t, leaderepoch.Entry{Epoch: 7, StartOffset: 3})}
-	succeed(t, x.log.RestoreEpochs(same))
+	succeed(t, x.log.RebuildEpochs(same))
 	succeed(t, x.log.AdoptRemote(other))
 	expect(t, "the log start offset", x.viewUntilEnd(t).LogStartOffset, 0)
 	succeed(t, x.log.AdoptRemote(same))

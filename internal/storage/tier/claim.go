@@ -154,7 +154,7 @@ func (w *worker) claim() error {
 		return err
 	}
 	// A log that has lost its epoch checkpoint would otherwise seem to have nothing in common with the manifest.
-	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RestoreEpochs(next.remote()) }); err != nil {
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RebuildEpochs(next.remote()) }); err != nil {
 		return err
 	}
 	if err := w.dropPresumed(next.MaxEnd); err != nil {

@@ -105,7 +105,7 @@ func (w *worker) continueRemote() error {
 		return err
 	}
 	// A log that has lost its epoch checkpoint would otherwise seem to have nothing in common with the manifest.
-	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RestoreEpochs(m.remote()) }); err != nil {
+	if err := w.replica.Update(w.role, func(l *log.Log) error { return l.RebuildEpochs(m.remote()) }); err != nil {
 		return err
 	}
 	// An operator's choice of the local records cannot have meant an empty log, whose disk may have been wiped since.

@@ -157,7 +157,7 @@ func (p *Partition) refresh(ctx context.Context) (*Manifest, error) {
 	}
 	role, _, v := p.replica.State()
 	v.Release()
-	if err := p.replica.Update(role, func(l *log.Log) error { return l.RestoreEpochs(m.remote()) }); err != nil {
+	if err := p.replica.Update(role, func(l *log.Log) error { return l.RebuildEpochs(m.remote()) }); err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
