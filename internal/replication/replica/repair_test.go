@@ -39,6 +39,13 @@ func (r *repairPeers) serve(o *Options) {
 	}
 }
 
+// respondWith changes the records and the delay while the node runs.
+func (r *repairPeers) respondWith(records []byte, delay time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.records, r.delay = records, delay
+}
+
 func (r *repairPeers) Read(ctx context.Context, q FollowQuery) (Followed, error) {
 	r.mu.Lock()
 	records, delay := r.records, r.delay
@@ -99,7 +106,7 @@ func TestSuspectedSegmentIsCheckedAndRepairedFromALivePeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var peers repairPeers
 		n, _, intact := suspectedLog(t, peers.serve)
-		peers.records = intact
+		peers.respondWith(intact, 0)
 		settle(5 * time.Second)
 		peers.wantAsked(t, "2 at 1s")
 		n.wantDamaged()
@@ -126,9 +133,7 @@ func TestRepairBacksOffAndIsReportedOnceAfterThreeFailures(t *testing.T) {
 		settle(6 * time.Second)
 		n.wantLogged(1, report)
 		peers.wantAsked(t, "2 at 1s", "2 at 2s", "2 at 3s", "2 at 5s", "2 at 9s")
-		peers.mu.Lock()
-		peers.records = intact
-		peers.mu.Unlock()
+		peers.respondWith(intact, 0)
 		settle(8 * time.Second)
 		n.wantDamaged()
 	})
@@ -178,9 +183,7 @@ func TestCloseDuringARepairKeepsTheListOfDamageAndReportsNoFailure(t *testing.T)
 		var peers repairPeers
 		n, _, _ := suspectedLog(t, peers.serve)
 		settle(2 * time.Second)
-		peers.mu.Lock()
-		peers.delay = time.Hour
-		peers.mu.Unlock()
+		peers.respondWith(nil, time.Hour)
 		settle(time.Second) // the third attempt waits for its peer
 		n.must(n.m.Close(t.Context(), -1))
 		n.wantLogged(0, "reason=segment-unrepaired")
