@@ -3,3 +3,5 @@
 package log
 
 const listOperations = 30_000
+
+const repeatsWithFailures = true
