@@ -302,7 +302,7 @@ func (b *scriptedBroker) summary() string {
 	if b.dirs == nil {
 		return "stopped"
 	}
-	text := b.describeDirectories()
+	text := strings.TrimSuffix(b.describeDirectories(), ", /b [] counts 0")
 	for _, l := range b.sortedLogs() {
 		if l.Err() != nil {
 			text += ", " + l.Dir() + " failed"
@@ -315,7 +315,7 @@ func (b *scriptedBroker) summary() string {
 			text += " with damage"
 		}
 	}
-	return strings.NewReplacer("/a [t-0] counts 1", "/a", ", /b [] counts 0", "", "/a/t-0 ", "").Replace(text)
+	return shorten(strings.NewReplacer("/a [t-0] counts 1", "/a", "/a/t-0 ", "").Replace(text))
 }
 
 // describeLog omits what has its usual value. A segment is its base offset, its size, the number of entries in its

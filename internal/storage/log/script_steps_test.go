@@ -112,14 +112,13 @@ func (s step) log() *Log {
 
 // preparations are the steps that change the broker's surroundings.
 var preparations = map[string]func(step){
-	"set":        step.set,
-	"wait":       func(s step) { s.now = s.now.Add(time.Duration(s.numberAt(0)) * time.Millisecond) },
-	"kill":       func(s step) { s.crash(vfs.LoseNothing) },
-	"power-loss": func(s step) { s.crash(vfs.LoseUnsynced) },
-	"full":       func(s step) { s.full = !s.has("no") },
-	"free":       func(s step) { s.disk.SetUsage(s.word(0), 1<<30, s.numberAt(1)) },
-	"peer":       step.addPeer,
-	"fail":       step.failNext,
+	"set":  step.set,
+	"wait": func(s step) { s.now = s.now.Add(time.Duration(s.numberAt(0)) * time.Millisecond) },
+	"kill": step.kill,
+	"full": func(s step) { s.full = !s.has("no") },
+	"free": func(s step) { s.disk.SetUsage(s.word(0), 1<<30, s.numberAt(1)) },
+	"peer": step.addPeer,
+	"fail": step.failNext,
 
 	"remove": func(s step) {
 		for _, name := range s.words {
@@ -274,6 +273,11 @@ func (s step) start() (string, error) {
 		}
 		return v
 	})
+	if err != nil {
+		// The broker does not start. Which logs it had opened until then is a matter of chance.
+		s.abandon()
+		return "", err
+	}
 	for _, tp := range slices.SortedFunc(maps.Keys(failed), kafka.TopicPartition.Compare) {
 		err = errors.Join(err, describeLoadFailure(failed[tp]))
 	}
@@ -294,20 +298,26 @@ func (s step) stop() (string, error) {
 	if s.has("too-late") {
 		cancel()
 	}
-	dirs := s.dirs
-	err := errors.Join(dirs.Close(ctx, s.option("epoch", 5)), dirs.Close(ctx, -1))
-	for _, l := range dirs.everyLog() {
-		if s.has("too-late") {
-			l.abandon()
-		}
+	err := errors.Join(s.dirs.Close(ctx, s.option("epoch", 5)), s.dirs.Close(ctx, -1))
+	if s.has("too-late") {
+		s.abandon()
 	}
 	s.dirs = nil
 	return "", err
 }
 
-// crash continues on what would be left of the disk.
-func (s step) crash(loss vfs.Loss) {
-	left := s.mem.CrashClone(loss, 0)
+// abandon closes the files, as the end of the process would.
+func (s step) abandon() {
+	for _, l := range s.dirs.everyLog() {
+		l.abandon()
+	}
+	s.dirs.Abandon()
+	s.dirs = nil
+}
+
+// kill continues on a copy of the disk, as kill -9 would leave it.
+func (s step) kill() {
+	left := s.mem.CrashClone(vfs.LoseNothing, 0)
 	s.close()
 	s.dirs, s.tasks = nil, nil
 	s.useDisk(left)
@@ -458,7 +468,7 @@ func (s step) addPeer() {
 		batches = append(batches, b.Clone())
 		return nil
 	}))
-	s.peers = append(s.peers, Peer{Name: fmt.Sprint("peer ", len(s.peers)+1), Read: func(offset int64) ([]byte, Removal, error) {
+	read := func(offset int64) ([]byte, Removal, error) {
 		if s.has("down") {
 			return nil, Removal{}, errors.New("it is down")
 		}
@@ -469,7 +479,8 @@ func (s step) addPeer() {
 			removal = newRemoval(v.EndOffset)
 		}
 		return s.respond(batches, offset), removal, nil
-	}})
+	}
+	s.peers = append(s.peers, Peer{Name: fmt.Sprint("peer ", len(s.peers)+1), Read: read})
 }
 
 // respond returns the batches of a peer from an offset on.

@@ -3,6 +3,7 @@ package log
 import (
 	"fmt"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
@@ -19,6 +20,7 @@ import (
 //
 // "failures" repeats the preceding case with an I/O error in each file operation of its last step. It lists the
 // different outcomes, and the operations whose failure is not reported. With "full", each write finds the disk full.
+// With "in-log", only the operations on the files of t-0 fail.
 func runScripts(t *testing.T, name string) {
 	t.Parallel()
 	var last script
@@ -27,7 +29,7 @@ func runScripts(t *testing.T, name string) {
 			if !repeatsWithFailures {
 				return d.Expected
 			}
-			return last.failEachOperation(t, d.HasArg("full"))
+			return last.failEachOperation(t, d.HasArg("full"), d.HasArg("in-log"))
 		}
 		lines := strings.Split(d.Input, "\n")
 		when := slices.Index(lines, "when")
@@ -87,7 +89,7 @@ func (s script) transcript(t *testing.T) (text string) {
 }
 
 // failEachOperation returns the output of the directive "failures".
-func (s script) failEachOperation(t *testing.T, fullDisk bool) string {
+func (s script) failEachOperation(t *testing.T, fullDisk, onlyInLog bool) string {
 	cause := syscall.EIO
 	if fullDisk {
 		cause = syscall.ENOSPC
@@ -98,10 +100,15 @@ func (s script) failEachOperation(t *testing.T, fullDisk bool) string {
 	operations := intact.sortedOperations()
 	intact.close()
 
+	restart := "start"
+	if strings.HasPrefix(last, "start") {
+		restart = last // the metadata is still the same
+	}
 	outcomes := map[string]int{}
 	var unreported []string
 	for i, operation := range operations {
-		if fullDisk && !operation.needsSpace() {
+		inOtherDirectory := onlyInLog && filepath.IsAbs(operation.path) && !strings.HasPrefix(operation.path, "/a/t-0")
+		if inOtherDirectory || (fullDisk && !operation.needsSpace()) {
 			continue
 		}
 		b := s.after(t, s.given, earlier)
@@ -114,7 +121,7 @@ func (s script) failEachOperation(t *testing.T, fullDisk bool) string {
 		}
 		outcome := b.summary()
 		b.perform("kill")
-		b.perform("start")
+		b.perform(restart)
 		outcomes[outcome+"; after a restart "+b.summary()]++
 		b.close()
 	}

@@ -95,7 +95,7 @@ var preparations = map[string]func(step){
 	// The local log.
 	"new-disk":       step.newLocalDisk,
 	"delete-records": func(s step) { s.must(s.log.AdvanceLogStart(s.number(s.word(0)), "DeleteRecords")) },
-	"truncate":       func(s step) { s.must(s.log.TruncateTo(s.number(s.word(0)), "test")) },
+	"retain":         func(s step) { _, err := s.log.Retain(s.now()); s.must(err) },
 	"damage-segment": step.damageSegment,
 	"fail-cache":     step.failCache,
 
@@ -121,8 +121,12 @@ var preparations = map[string]func(step){
 // actions are the steps that call this package.
 var actions = map[string]func(step) (string, error){
 	"round": func(s step) (string, error) {
+		began := time.Now()
 		err := s.worker.round(s.t.Context())
 		s.worker.noteOutcome(err)
+		if waited := time.Since(began); waited > 0 {
+			return fmt.Sprint("after ", waited), err
+		}
 		return "", err
 	},
 	"read":          step.read,
@@ -420,10 +424,9 @@ func (s step) read() (string, error) {
 		synctest.Wait() // downloads then reach the store in the same order in every run
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(s.t.Context(), 4550*time.Millisecond) // between two attempts
 	defer cancel()
 	if s.has("once") {
-		cancel()
 		if err := attempt(); err != nil {
 			return fmt.Sprintf("%d wake-ups", s.wakeUps), err
 		}

@@ -3,7 +3,6 @@ package tier
 import (
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -12,25 +11,15 @@ import (
 	"github.com/cockroachdb/datadriven"
 )
 
-// TestScripts runs the cases in testdata. Each has one replica and one store, and performs the rounds of the replica's
+// runScripts runs the cases in testdata. Each has one replica and one store, and performs the rounds of the replica's
 // goroutine one by one. The steps up to the line "when" prepare the situation. For each later step, the expected output
 // has its result, its requests to the store, its events, and what it has changed. script_steps_test.go has the steps.
 //
 // The last step is then repeated with a failure at each point. After a change of behaviour, run the test with -rewrite
 // and read the difference.
-func TestScripts(t *testing.T) {
+func runScripts(t *testing.T, name string) {
 	t.Parallel()
-	files, err := filepath.Glob("testdata/*.txt")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("found %d scripts and the error %v, want some scripts", len(files), err)
-	}
-	for _, file := range files {
-		t.Run(filepath.Base(file), func(t *testing.T) { runScripts(t, file) })
-	}
-}
-
-func runScripts(t *testing.T, file string) {
-	datadriven.RunTest(t, file, func(t *testing.T, d *datadriven.TestData) string {
+	datadriven.RunTest(t, "testdata/"+name+".txt", func(t *testing.T, d *datadriven.TestData) string {
 		lines := strings.Split(d.Input, "\n")
 		when := slices.Index(lines, "when")
 		if when < 0 {
@@ -45,6 +34,15 @@ func runScripts(t *testing.T, file string) {
 		return intact.output + s.failEachCall(t, intact)
 	})
 }
+
+func TestUploadScripts(t *testing.T)    { runScripts(t, "upload") }
+func TestRetentionScripts(t *testing.T) { runScripts(t, "retention") }
+func TestClaimScripts(t *testing.T)     { runScripts(t, "claim") }
+func TestElectedScripts(t *testing.T)   { runScripts(t, "elected") }
+func TestDamageScripts(t *testing.T)    { runScripts(t, "damage") }
+func TestDisableScripts(t *testing.T)   { runScripts(t, "disable") }
+func TestReadScripts(t *testing.T)      { runScripts(t, "read") }
+func TestClusterScripts(t *testing.T)   { runScripts(t, "cluster") }
 
 // script is one case.
 type script struct {

@@ -487,10 +487,6 @@ func (w *world) describe() [4]string {
 	defer v.Release()
 	local := fmt.Sprintf("log: start %d, local %d, stable %d, end %d, epochs %s",
 		v.LogStartOffset, v.LocalLogStartOffset, v.LastStableOffset, v.EndOffset, v.Epochs)
-	entries, _ := w.disk.ReadDir("/data")
-	if kept := len(entries) - 1; kept > 0 {
-		local += fmt.Sprintf(", %d discarded copies", kept)
-	}
 	problems := "problems:"
 	for _, p := range w.manager.Problems(func(string) bool { return true }) {
 		problems += fmt.Sprintf(" %d-%d conflict=%t local=%t", p.From, p.To, p.Conflict, p.LocalCopy)
