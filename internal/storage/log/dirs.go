@@ -307,15 +307,7 @@ func (d *Dirs) readDir(ld *logDir) error {
 	data, err := vfs.ReadFile(d.o.FS, marker)
 	switch {
 	case err == nil:
-		// The marker must be durably gone before the first write. Otherwise the start after a crash would find it, and
-		// skip recovery.
 		ld.lastShutdown = lastShutdown{clean: true, cleanBrokerEpoch: parseCleanShutdown(data)}
-		if err := d.o.FS.Remove(marker); err != nil {
-			return err
-		}
-		if err := d.o.FS.SyncDir(ld.path); err != nil {
-			return err
-		}
 	case !isNotExist(err):
 		return err
 	default:
@@ -333,8 +325,20 @@ func (d *Dirs) readDir(ld *logDir) error {
 		}
 		*c.content = got
 	}
+	// Only the marker shows that the copy is current. If it went first, a failure in between would make the next start
+	// trust a damaged log start offset, and delete records.
 	if err := d.compareLogStartCopy(ld); err != nil {
 		return err
+	}
+	if ld.clean {
+		// The marker must be durably gone before the first write to a log. Otherwise the start after a crash would find
+		// it, and skip recovery.
+		if err := d.o.FS.Remove(marker); err != nil {
+			return err
+		}
+		if err := d.o.FS.SyncDir(ld.path); err != nil {
+			return err
+		}
 	}
 	return d.foundPositions(ld)
 }

@@ -352,10 +352,9 @@ func (d *Dirs) marked(dir string) bool {
 
 // unmark durably removes the future log marker from dir.
 func (d *Dirs) unmark(dir string) error {
-	if !d.marked(dir) {
-		return nil
-	}
-	if err := d.o.FS.Remove(filepath.Join(dir, futureMarker)); err != nil && !isNotExist(err) {
+	if err := d.o.FS.Remove(filepath.Join(dir, futureMarker)); isNotExist(err) {
+		return nil // most logs have never moved
+	} else if err != nil {
 		return err
 	}
 	return d.o.FS.SyncDir(dir)

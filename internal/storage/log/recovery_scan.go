@@ -35,7 +35,13 @@ func (d *loader) recoverSegments() error {
 			return err
 		}
 		d.scanned++
-		endsLog := invalid > 0 || i+1 == len(d.segs) || d.holeAfter(i)
+		endsLog := invalid > 0 || i+1 == len(d.segs)
+		if !endsLog {
+			endsLog, err = d.holeAfter(i)
+			if err != nil {
+				return err
+			}
+		}
 		// The gap after a file that replaceMissingFiles created looks like a hole, but must not end the log.
 		mayLackBatches := !endsLog || slices.Contains(d.replaced, d.segs[i].base)
 		switch {
@@ -97,26 +103,33 @@ func (d *loader) endLogAt(i int, invalid int64) error {
 
 // holeAfter reports whether a crash lost the tail of segment i although the next segment reached the disk. Gaps below
 // the recovery point or the cleaner checkpoint come from compaction and are ignored.
-func (d *loader) holeAfter(i int) bool {
+func (d *loader) holeAfter(i int) (bool, error) {
 	l := d.l
 	if l.o.RecoveryPoint < 0 {
 		// Without a checkpoint the segment may have been flushed, and ending the log here could lose committed records.
-		return false
+		return false, nil
 	}
 	next := d.segs[i+1].base
 	if next <= max(l.o.RecoveryPoint, l.o.CleanedTo) || d.states[i].end >= next {
-		return false
+		return false, nil
 	}
 	// A gap is legitimate if the next batch would have overflowed the relative offset; see nextBase.
 	size, err := d.segs[i+1].file.Size()
 	if err != nil {
-		// Without the next segment's first batch, nothing excuses the gap.
-		return true
+		return false, err
 	}
 	r := segment.NewHeaderReader(d.segs[i+1].file, size)
 	defer r.Close()
 	b, err := r.Header(0)
-	return err != nil || !overflows(d.states[i].end, b.LastOffset())
+	if err == io.EOF || errors.Is(err, segment.ErrTorn) {
+		// Without the next segment's first batch, nothing excuses the gap.
+		return true, nil
+	}
+	if err != nil {
+		// An I/O error says nothing about the gap, and must not cost the later segments.
+		return false, err
+	}
+	return !overflows(d.states[i].end, b.LastOffset()), nil
 }
 
 // scanOrder is what the next batch of a scan must continue.

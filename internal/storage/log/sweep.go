@@ -2,6 +2,7 @@ package log
 
 import (
 	"errors"
+	"io"
 	"io/fs"
 	"math"
 	"os"
@@ -152,8 +153,12 @@ func endOfFile(fsys vfs.FS, path string, base int64) (int64, error) {
 	end := base
 	for pos := int64(0); ; {
 		b, err := r.Header(pos)
+		if err == io.EOF || errors.Is(err, segment.ErrTorn) {
+			return end, nil
+		}
 		if err != nil {
-			return end, nil // end of file, or a torn tail
+			// With an end that is too low, old segments would stay and overlap the new one.
+			return 0, err
 		}
 		end = b.NextOffset()
 		pos += int64(b.Length())
