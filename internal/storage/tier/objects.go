@@ -245,7 +245,7 @@ func (m *Manifest) extend(entries []foundObject) {
 	epochs := m.remote().Epochs
 	for _, o := range entries {
 		if o.Lost() {
-			o.Entry = missingEntry(o.offsets())
+			o = foundObject{Entry: missingEntry(o.offsets()), maxProducerID: -1}
 		}
 		m.Entries = append(m.Entries, o.Entry)
 		m.Producers = nil // it was the state at the previous end
