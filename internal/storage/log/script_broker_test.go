@@ -340,7 +340,8 @@ func describeLog(l *Log) string {
 		}
 		segments = append(segments, text)
 	}
-	text := fmt.Sprintf("%s: %d-%d %v %s", strings.TrimPrefix(l.Dir(), "/a/"), v.LogStartOffset, v.EndOffset, segments, v.Epochs)
+	name := strings.TrimPrefix(l.Dir(), "/a/")
+	text := fmt.Sprintf("%s: %d-%d %v %s", name, v.LogStartOffset, v.EndOffset, segments, v.Epochs)
 	add := func(unusual bool, name string, value any) {
 		if unusual {
 			text += fmt.Sprintf(", %s %v", name, value)

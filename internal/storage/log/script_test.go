@@ -113,7 +113,8 @@ func (s script) failEachOperation(t *testing.T, fullDisk, onlyInLog bool) string
 		}
 		b := s.after(t, s.given, earlier)
 		// The directories work concurrently, so only an operation's own repetitions have a fixed order.
-		repetition := len(slices.DeleteFunc(slices.Clone(operations[:i]), func(o diskOperation) bool { return o != operation }))
+		isOther := func(o diskOperation) bool { return o != operation }
+		repetition := len(slices.DeleteFunc(slices.Clone(operations[:i]), isOther))
 		b.next = injectedFailure{operation: operation, skip: repetition, cause: cause}
 		result, err := b.perform(last)
 		if !strings.Contains(fmt.Sprint(result, err, b.sortedEvents()), cause.Error()) {
