@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
 
-// grace is the grace period of these tests. It spans several audits, which are hourly.
-const grace = 150 * time.Minute
+// grace is the grace period of these tests. It spans several audits.
+const grace = 5 * tiertest.AuditInterval / 2
 
 func TestOldDiskThatLeadsDuringAnOutageIsAConflictUntilResolved(t *testing.T) {
 	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
@@ -32,7 +32,7 @@ func TestOldDiskThatLeadsDuringAnOutageIsAConflictUntilResolved(t *testing.T) {
 		c.KeepLocal(0)
 		c.SetFault(nil)
 		for range 2 { // a restart must not end the conflict
-			tiertest.Settle(2 * time.Hour)
+			tiertest.Settle(2 * tiertest.AuditInterval)
 			c.ExpectProblems(1, "conflict 30-90")
 			c.ExpectRemote(0, 90)
 			c.ExpectRecords(1, 0, "0-29:e0 30-49:e2")
@@ -43,12 +43,12 @@ func TestOldDiskThatLeadsDuringAnOutageIsAConflictUntilResolved(t *testing.T) {
 		c.ExpectProblems(1)
 		c.ExpectLog(1, 0, 50, 50)
 		c.ExpectRecords(1, 0, "0-29:e0 30-49:e2")
-		tiertest.Settle(grace - time.Hour)
+		tiertest.Settle(grace - tiertest.AuditInterval)
 		c.ExpectObjects(uploaded)
 		if kept := c.Broker(1).Tier.Discarded(); len(kept) != 1 || kept[0].From != 30 || kept[0].To != 90 {
 			t.Fatalf("the broker lists %+v as discarded, want offsets 30 to 89", kept)
 		}
-		tiertest.Settle(2 * time.Hour)
+		tiertest.Settle(2 * tiertest.AuditInterval)
 		if left := c.SegmentObjects(); len(left) != 5 {
 			t.Errorf("after the grace period the store has %v, want the 5 objects of the current log", left)
 		}
@@ -61,7 +61,7 @@ func TestLeaderCanBeMadeToWaitForTheStore(t *testing.T) {
 		c.RollBack(false)
 		c.StoreDown()
 		c.Elect(1)
-		tiertest.Settle(time.Hour)
+		tiertest.Settle(tiertest.AuditInterval)
 		c.ExpectNoLeader()
 		c.SetFault(nil)
 		tiertest.Settle(5 * time.Second)
@@ -86,7 +86,7 @@ func TestEqualEpochsWithOtherRecordsAreAConflict(t *testing.T) {
 		c.Write(1, 80)
 		c.KeepLocal(0)
 		c.SetFault(nil)
-		tiertest.Settle(time.Hour)
+		tiertest.Settle(tiertest.AuditInterval)
 		c.ExpectProblems(1, "conflict 30-50")
 		if got := c.FirstTimestamp(1, 30); got != 30 {
 			t.Fatalf("offset 30 has timestamp %d, want 30: that of the acknowledged record", got)
@@ -235,7 +235,7 @@ func TestEveryDamagedObjectIsRepairedOrReportedExactly(t *testing.T) {
 					damage(c, key)
 					c.Restart(1, nil)
 					c.Elect(1)
-					tiertest.Settle(61 * time.Minute)
+					tiertest.Settle(tiertest.AuditInterval + time.Minute)
 					c.ReadAll(1, 0) // only a reader notices a changed byte
 					tiertest.Settle(time.Minute)
 					var from int64
@@ -267,7 +267,7 @@ func TestDamageEndsWhenTheObjectIsPutBack(t *testing.T) {
 		key := c.Bucket.Key(tiertest.Partition, c.Manifest().Entries[2].Object)
 		saved := c.ReadObject(key)
 		damages["removed"](c, key)
-		tiertest.Settle(2 * time.Hour)
+		tiertest.Settle(2 * tiertest.AuditInterval)
 		c.Elect(2) // the manifest remembers the damage
 		tiertest.Settle(time.Minute)
 		c.ExpectProblems(2, "damage 20-30")
@@ -291,7 +291,7 @@ func TestOutdatedManifestIsCompletedFromTheObjects(t *testing.T) {
 			t.Errorf("Verify found %q, want the outdated manifest: %v", v.Problems, err)
 		}
 		c.Elect(1)
-		tiertest.Settle(2 * time.Hour)
+		tiertest.Settle(2 * tiertest.AuditInterval)
 		c.ExpectRecords(1, 0, "0-69:e0")
 	})
 }
@@ -340,7 +340,7 @@ func TestSecondUncleanElectionFindsTheDiscardedObjects(t *testing.T) {
 		c.Broker(3).Paused.Store(true)
 		c.Diverge()
 		c.SetFault(nil)
-		tiertest.Settle(2 * time.Hour)
+		tiertest.Settle(2 * tiertest.AuditInterval)
 		c.ExpectRemote(0, 30)
 		c.ElectUncleanly(1)
 		tiertest.Settle(2 * grace)

@@ -78,7 +78,7 @@ func TestLostOffsetsDocumentIsReportedAndWrittenAgain(t *testing.T) {
 		if !errors.Is(err, tier.ErrCorrupt) || len(offsets) != 1 || offsets[0].Group != "g1" {
 			t.Errorf("got %+v and %v, want the offset of g1 and ErrCorrupt", offsets, err)
 		}
-		tiertest.Settle(time.Hour)
+		tiertest.Settle(tiertest.AuditInterval)
 		if offsets, err := c.Bucket.CommittedOffsets(t.Context(), s); err != nil || len(offsets) != 2 {
 			t.Errorf("after the audit interval: %+v and %v, want both offsets", offsets, err)
 		}

@@ -25,7 +25,7 @@ func TestMarkerOfAnExistingTopicDeletesNothing(t *testing.T) {
 				document := map[string]int64{"incarnation": marker.incarnation, "metadataOffset": marker.metadataOffset}
 				_, err := c.Bucket.Write(t.Context(), prefix+tiertest.Partition.TopicID.String(), document, tier.Absent)
 				c.Must(err)
-				tiertest.Settle(time.Hour + time.Minute)
+				tiertest.Settle(tiertest.AuditInterval + time.Minute)
 				c.ExpectRecords(1, 0, "0-29:e0")
 				if stays := len(c.Objects(prefix)) == 1; stays != marker.stays {
 					t.Errorf("the marker stays: %t, want %t", stays, marker.stays)

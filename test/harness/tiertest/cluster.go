@@ -25,8 +25,7 @@ import (
 )
 
 // Cluster is a set of brokers that share a store and host the tiered topic t, inside a synctest bubble. Each has its
-// own
-// metadata. The ISR is always the leader alone. A batch has 10 records and fills a segment, and the timestamp of a
+// own metadata. The ISR is always the leader alone. A batch has 10 records and fills a segment, and the timestamp of a
 // record is its offset plus 1,000 times its leader epoch, after Base.
 type Cluster struct {
 	T      *testing.T
@@ -44,6 +43,10 @@ type Cluster struct {
 	fault    func(r StoreRequest, do func() error) error
 	requests []StoreRequest
 }
+
+// AuditInterval is the time between the listings of a partition's objects. Brokers run a round in every simulated
+// second, so a test that waits for the usual hour would spend seconds of processor time on it.
+const AuditInterval = 8 * time.Minute
 
 // StoreRequest is a request to the store. Name is the last part of the key.
 type StoreRequest struct {
@@ -126,7 +129,7 @@ func (c *Cluster) Start(b *Broker) {
 	b.open(func(o *replica.Options) {
 		b.Tier = tier.New(tier.Options{
 			Bucket: tier.Bucket{Store: faultyStore{c, b.id}, ClusterID: "c"}, FS: b.FS, Dir: "/cache",
-			Interval: time.Second, OrphanInterval: time.Hour, Now: time.Now, Logger: o.Logger,
+			Interval: time.Second, OrphanInterval: AuditInterval, Now: time.Now, Logger: o.Logger,
 			Active: func() bool { return !b.Fenced.Load() }, Identity: func() tier.Identity { return identity },
 			Settings: func(*metadata.Image) tier.Settings {
 				c.mu.Lock()
@@ -369,7 +372,7 @@ func (c *Cluster) Objects(prefix string) (keys []string) {
 // ExpectNoGarbage checks that, after a check for orphans, the store has exactly the objects that the manifest needs.
 func (c *Cluster) ExpectNoGarbage() {
 	c.T.Helper()
-	Settle(time.Hour + time.Minute)
+	Settle(AuditInterval + time.Minute)
 	m := c.Manifest()
 	entries, err := c.Bucket.Entries(context.Background(), Partition, m)
 	c.Must(err)

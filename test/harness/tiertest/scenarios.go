@@ -93,8 +93,7 @@ func (c *Cluster) AppendOtherRecords(offset int64, leaderEpoch int32) {
 }
 
 // LeaveUncommittedRecords gives broker 2 the offsets 30-39 in epoch 0, above its high watermark. Broker 1 then writes
-// and
-// uploads others in epoch 1.
+// and uploads others in epoch 1.
 func (c *Cluster) LeaveUncommittedRecords() {
 	c.KeepLocal(-1)
 	c.Write(1, 30)
