@@ -772,6 +772,8 @@ func TestHostStopsWhenItsDirectoryIsGone(t *testing.T) {
 		if _, err := setConfig(t, h, "a", "1"); err != nil {
 			t.Fatal(err)
 		}
+		// The response comes before the end of the turn. A write in the rest of it would fail with an error of its own.
+		synctest.Wait()
 		dir := partitionDir(h.core.o.Dir)
 		if err := mem.Rename(dir, dir+".gone"); err != nil {
 			t.Fatal(err)
@@ -779,7 +781,7 @@ func TestHostStopsWhenItsDirectoryIsGone(t *testing.T) {
 		<-h.Done()
 		var gone *DirectoryGoneError
 		if !errors.As(h.Err(), &gone) || gone.Dir != dir {
-			t.Errorf("host stopped with %v", h.Err())
+			t.Errorf("host stopped with %v, want a DirectoryGoneError for %s", h.Err(), dir)
 		}
 		h.Close()
 	})

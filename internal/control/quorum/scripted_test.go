@@ -393,12 +393,26 @@ type scriptedHost struct {
 	// results has the error of each posted function. Read it only after synctest.Wait.
 	results []error
 	stop    func()
+	// handovers receives one value from each call of handOver.
+	handovers chan struct{}
+}
+
+// handOver orders the test's accesses to the voter before those of the event loop. A test must call it before it lets
+// time pass: a timer that wakes another goroutine is no synchronization for the race detector.
+func (h *scriptedHost) handOver() {
+	select {
+	case h.handovers <- struct{}{}:
+	case <-h.done:
+	}
 }
 
 // host must be called inside synctest.Test.
 func (v *scriptedVoter) host() *scriptedHost {
 	stop := make(chan struct{})
-	h := &scriptedHost{Host: &Host{core: v.Core, posts: make(chan func() error), done: make(chan struct{})}}
+	h := &scriptedHost{
+		Host:      &Host{core: v.Core, posts: make(chan func() error), done: make(chan struct{})},
+		handovers: make(chan struct{}),
+	}
 	h.stop = sync.OnceFunc(func() {
 		close(stop)
 		<-h.done
@@ -409,6 +423,7 @@ func (v *scriptedVoter) host() *scriptedHost {
 			select {
 			case f := <-h.posts:
 				h.results = append(h.results, f())
+			case <-h.handovers:
 			case <-stop:
 				return
 			}

@@ -43,6 +43,7 @@ type scriptedLink struct {
 	*PeerTransport
 	t    *testing.T
 	logs logLines
+	host *scriptedHost // nil unless the link reports to a voter
 
 	lock    sync.Mutex
 	script  peerScript
@@ -81,6 +82,7 @@ func newScriptedLink(t *testing.T) *scriptedLink {
 func linkOf(v *scriptedVoter) (*scriptedLink, *scriptedHost) {
 	h := v.host()
 	l := newScriptedLink(v.t)
+	l.host = h
 	l.Attach(h.Host)
 	return l, h
 }
@@ -158,6 +160,9 @@ func (l *scriptedLink) hangUp() {
 
 // after lets d pass and the transport come to rest, and returns the traffic so far.
 func (l *scriptedLink) after(d time.Duration) peerTraffic {
+	if l.host != nil {
+		l.host.handOver()
+	}
 	<-time.After(d)
 	synctest.Wait()
 	l.lock.Lock()
