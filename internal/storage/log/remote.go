@@ -170,7 +170,12 @@ func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
 			return err
 		}
 	}
-	if err := l.keepProducersAt(n); err != nil {
+	switch err := l.keepProducersAt(n); {
+	case IsFull(err):
+		// The segments stay although the disk needs their space. After a crash, nothing else would tell a producer's
+		// retry of one of their batches from a new batch, and it would be stored twice (P11).
+		return l.retriableError("write producer snapshot", err)
+	case err != nil:
 		return l.offlineUnlessTyped("sync producer snapshot", err)
 	}
 	var keep *discarding
@@ -202,7 +207,7 @@ func (l *Log) keepProducersAt(i int) error {
 	if err != nil {
 		return err
 	}
-	return ifNotFull(vfs.WriteFileAtomic(l.o.FS, path, producer.FormatSnapshot(&p)))
+	return vfs.WriteFileAtomic(l.o.FS, path, producer.FormatSnapshot(&p))
 }
 
 // AdoptRemote is RebuildEpochs, and also raises the log start offset to that of r. That deletes local records, so the

@@ -2,9 +2,11 @@ package log
 
 import (
 	"fmt"
+	"syscall"
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/segment"
@@ -57,6 +59,20 @@ func TestOffloadKeepsTheProducersOfRemovedSegmentsWithoutASnapshot(t *testing.T)
 	x.remove(segment.SnapshotName(6))
 	x.offload(t, 6).open(recoverFrom(9))
 	expect(t, "the number of producers after a restart", x.log.ProducerCount(), 3)
+}
+
+func TestOffloadOnAFullDiskWaitsUntilItCanSaveTheProducers(t *testing.T) {
+	x := newTieredReplica(t).commit().offload(t, 3).close()
+	disk := vfs.NewFault(x.fs)
+	x.fs = disk
+	x.open(clean).commit().remove(segment.SnapshotName(6))
+	disk.Add(vfs.Rule{Kind: vfs.OpWrite, Count: 1, Err: syscall.ENOSPC})
+	err := x.log.Offload(x.viewUntilEnd(t), 6, Delete)
+	expectCause(t, "the error", err, syscall.ENOSPC)
+	expect(t, "the local start while the disk is full", x.viewUntilEnd(t).LocalLogStartOffset, 3)
+
+	x.offload(t, 6)
+	expect(t, "the local start once there is space", x.viewUntilEnd(t).LocalLogStartOffset, 6)
 }
 
 func TestATieredLogWithoutItsMarkerStillStartsInTheRemoteTier(t *testing.T) {
