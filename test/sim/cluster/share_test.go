@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
 const (
@@ -51,6 +53,8 @@ type fate struct {
 	settled   bool      // accepted or rejected, perhaps without confirmation, or near the delivery limit
 	confirmed time.Time // of an accept
 	latest    *shareDelivery
+	key       string // set with latest
+	epoch     int32  // leader epoch of the record's batch; set with latest
 }
 
 // A shareDelivery is one ShareFetch response.
@@ -235,11 +239,16 @@ func (m *shareMember) consume(ctx context.Context, tp topicPartition, drain bool
 func (q *queue) delivered(
 	tp topicPartition, p *kmsg.ShareFetchResponseTopicPartition, d *shareDelivery, decide func(count int16) int8,
 ) (held []queued, types []int8) {
-	ids := map[int64]uint64{}
+	type fetched struct {
+		id    uint64
+		key   string
+		epoch int32
+	}
+	records := map[int64]fetched{}
 	err := readBatches(p.Records, true, func(b *readBatch) error {
 		for _, r := range b.records {
 			if !b.control {
-				ids[r.offset] = r.id
+				records[r.offset] = fetched{r.id, string(r.key), b.epoch}
 			}
 		}
 		return nil
@@ -249,13 +258,14 @@ func (q *queue) delivered(
 	q.stateLost = q.stateLost || (p.ErrorCode == kerr.UnknownServerError.Code && !q.w.lossless)
 	for _, acquired := range p.AcquiredRecords {
 		for offset := acquired.FirstOffset; offset <= acquired.LastOffset && err == nil; offset++ {
-			id, exists := ids[offset]
-			r := queued{tp, offset, id}
+			record, exists := records[offset]
+			r := queued{tp, offset, record.id}
 			if held = append(held, r); !exists {
 				types = append(types, ackGap)
 				continue
 			}
 			f := q.fate(r)
+			f.key, f.epoch = record.key, record.epoch
 			f.latest, f.settled = d, f.settled || acquired.DeliveryCount > shareLimit/2
 			types = append(types, decide(acquired.DeliveryCount))
 			if q.w.coverage.hit("share: records delivered"); acquired.DeliveryCount > 1 {
@@ -264,7 +274,7 @@ func (q *queue) delivered(
 			if !q.w.lossless {
 				continue
 			}
-			if err = q.w.history.checkVisible(id, offset); !f.confirmed.IsZero() && d.sent.After(f.confirmed) {
+			if err = q.w.history.checkVisible(record.id, offset); !f.confirmed.IsZero() && d.sent.After(f.confirmed) {
 				err = fmt.Errorf("S3: %+v was delivered again after its accept was confirmed", r)
 			}
 		}
@@ -293,6 +303,22 @@ func (q *queue) acknowledged(held []queued, types []int8, d *shareDelivery, sent
 	}
 }
 
+// superseded reports whether the group was given a record with the key of r that was written after r. Compaction may
+// then have removed r before the group reached it, which S1 allows. An old disk can bring r back without the later
+// record. The caller holds mu.
+func (q *queue) superseded(tp topicPartition, r visible, epochs leaderepoch.Cache) bool {
+	epoch, known := epochs.ForOffset(r.offset)
+	for other, f := range q.records {
+		sameKey := other.topicPartition == tp && f.latest != nil && f.key == r.key
+		// A record that was written after a truncation has a later epoch than the lost ones, and must be delivered.
+		writtenLater := known && other.offset > r.offset && f.epoch >= epoch
+		if sameKey && writtenLater {
+			return true
+		}
+	}
+	return false
+}
+
 // drain consumes the converged cluster until every record in it is settled (S1, S4).
 func (q *queue) drain() error {
 	m := q.member(q.w.newClient("share-drain", 53))
@@ -315,6 +341,11 @@ func (q *queue) drain() error {
 				epochs := epochsOf(leader)
 				for _, d := range q.w.deletions[tp] {
 					due = slices.DeleteFunc(due, func(r visible) bool { return d.covers(r.offset, epochs) })
+				}
+				if q.w.compacts(p) && !q.w.lossless {
+					q.mu.Lock()
+					due = slices.DeleteFunc(due, func(r visible) bool { return q.superseded(tp, r, epochs) })
+					q.mu.Unlock()
 				}
 			}
 			for deadline := time.Now().Add(healTime); err == nil; m.consume(context.Background(), tp, true) {
