@@ -146,7 +146,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	$(MAKE) mutants TURN=
 	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80 -packages "partitionstate|controller|coordinator|consumer"'
-	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 200 -packages "storage|replica$$$$|quorum"'
+	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 200 -min 80 -packages "storage/(log|tier)|replica$$$$|quorum"'
 	$(MAKE) fuzz
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes
