@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"fmt"
 	"log/slog"
 	"testing"
@@ -17,7 +18,8 @@ func onDisk(b *testing.B) *node {
 	n := &node{t: b, fs: vfs.NewMem(), files: vfs.OS(), logs: &bytesLogger{}, img: metadata.EmptyImage(),
 		configs: map[string]TopicConfig{}, counters: &Counters{}, path: b.TempDir()}
 	n.start(func(o *Options) { o.Logger = slog.New(slog.DiscardHandler) })
-	b.Cleanup(func() { n.m.Close(b.Context(), -1) })
+	// The context of b is done before its cleanup runs, and Close would then leave the logs open.
+	b.Cleanup(func() { n.m.Close(context.Background(), -1) })
 	return n
 }
 
