@@ -333,43 +333,44 @@ func (p *Partition) read(
 ) error {
 	role, v := p.roleAndView()
 	out.view = v
-	q := partitionstate.FetchQuery{
-		ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, FetchOffset: in.FetchOffset,
-		LastFetchedEpoch: in.LastFetchedEpoch, LogStart: in.LogStartOffset, Isolation: req.Isolation,
-		MayReadFollower: req.Version >= followerFetchVersion,
+	r := partitionRead{
+		query: partitionstate.FetchQuery{
+			ReplicaID: req.ReplicaID, CurrentLeaderEpoch: in.CurrentLeaderEpoch, FetchOffset: in.FetchOffset,
+			LastFetchedEpoch: in.LastFetchedEpoch, LogStart: in.LogStartOffset, Isolation: req.Isolation,
+			MayReadFollower: req.Version >= followerFetchVersion,
+		},
+		brokerEpoch: req.ReplicaEpoch, role: role, offset: in.FetchOffset, maxBytes: maxBytes, minOne: minOne, now: now,
 	}
-	if err := role.CheckFetchRole(q); err != nil {
+	if err := role.CheckFetchRole(r.query); err != nil {
 		return err
 	}
-	pos := positionsOf(v)
-	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = pos.HighWatermark, pos.LastStable, pos.LogStart
-	if id, ok := p.preferred(req, in, role, pos); ok {
+	out.HighWatermark, out.LastStableOffset, out.LogStartOffset = v.HighWatermark, v.LastStableOffset, v.LogStartOffset
+	if id, ok := p.preferred(req, in, role, v); ok {
 		// The consumer gets no records, and fetches them from the replica in its rack (KIP-392).
 		out.PreferredReadReplica = id
 		out.releaseView()
 		return nil
 	}
-	decision, err := decideFetch(q, in, role, v)
+	err := r.decide(in, v)
 	if err != nil {
 		return err
 	}
-	if decision.Diverging {
+	if r.decision.Diverging {
 		// The fetch offset is in another history, so it says nothing about the follower's progress.
-		out.HasDiverging, out.DivergingEpoch = true, decision.DivergingEpoch
+		out.HasDiverging, out.DivergingEpoch = true, r.decision.DivergingEpoch
 		out.releaseView()
 		return nil
 	}
-	offset := in.FetchOffset
-	if decision.Remote {
+	if r.decision.Remote {
 		remote := tier.Query{
-			Offset: offset, Bound: decision.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
+			Offset: r.offset, Bound: r.decision.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
 		}
-		offset, err = p.readRemote(v, remote, out)
+		r.offset, err = p.readRemote(v, remote, out)
 		if err != nil {
 			return err
 		}
 	}
-	if offset == partitionstate.NoOffset {
+	if r.offset == partitionstate.NoOffset {
 		// The remote tier has served the read, or will.
 		if req.Isolation == partitionstate.ReadCommitted {
 			out.AbortedTxns = out.remoteAborted()
@@ -377,14 +378,7 @@ func (p *Partition) read(
 		out.releaseView()
 		return nil
 	}
-	local := localRead{
-		query: q, role: role, decision: decision, offset: offset, maxBytes: maxBytes, minOne: minOne,
-		progress: partitionstate.FollowerFetch{
-			ReplicaID: req.ReplicaID, BrokerEpoch: req.ReplicaEpoch, FetchOffset: in.FetchOffset,
-			LogStart: in.LogStartOffset, LeaderEnd: pos.End, At: now,
-		},
-	}
-	if err := p.readLocal(&local, out); err != nil {
+	if err := p.readLocal(&r, out); err != nil {
 		return err
 	}
 	if out.Records.Length == 0 {
@@ -399,37 +393,46 @@ func (f *FetchedPartition) releaseView() {
 	f.view = nil
 }
 
-// decideFetch checks the fetcher's position against the log: by leader epochs, and for replicas also by content.
-func decideFetch(
-	q partitionstate.FetchQuery, in *FetchPartition, role *partitionstate.Role, v *log.View,
-) (partitionstate.FetchDecision, error) {
-	if hasEpochOfOtherHistory(in, role) {
-		// The follower truncates the epochs that are newer than the leader's.
-		latest := partitionstate.OffsetAndEpoch{Offset: v.EndOffset, Epoch: role.LeaderEpoch}
-		return partitionstate.FetchDecision{Diverging: true, DivergingEpoch: latest}, nil
-	}
-	decision, err := role.CheckFetchOffset(q, positionsOf(v), v.Epochs)
-	if err == nil && !decision.Diverging && q.IsReplica() {
-		decision.DivergingEpoch, decision.Diverging = contentDiverges(v, in)
-	}
-	return decision, err
-}
-
-// localRead is a validated read of the local log.
-type localRead struct {
-	query    partitionstate.FetchQuery
-	role     *partitionstate.Role
-	decision partitionstate.FetchDecision
+// partitionRead is what the steps of reading one partition share. They take it by pointer: a fetch of many idle
+// partitions spends much of its time copying otherwise.
+type partitionRead struct {
+	query       partitionstate.FetchQuery
+	brokerEpoch int64 // of a fetching replica
+	role        *partitionstate.Role
+	decision    partitionstate.FetchDecision // set by decide
 	// offset is the fetch offset or, if no remote record follows that, the offset at which the local log continues.
 	offset   int64
 	maxBytes int
 	minOne   bool
-	progress partitionstate.FollowerFetch // recorded if the fetcher is a follower
+	now      time.Time
+}
+
+// decide checks the fetcher's position against the log: by leader epochs, and for replicas also by content.
+func (r *partitionRead) decide(in *FetchPartition, v *log.View) (err error) {
+	if hasEpochOfOtherHistory(in, r.role) {
+		// The follower truncates the epochs that are newer than the leader's.
+		latest := partitionstate.OffsetAndEpoch{Offset: v.EndOffset, Epoch: r.role.LeaderEpoch}
+		r.decision = partitionstate.FetchDecision{Diverging: true, DivergingEpoch: latest}
+		return nil
+	}
+	r.decision, err = r.role.CheckFetchOffset(r.query, positionsOf(v), v.Epochs)
+	if err == nil && !r.decision.Diverging && r.query.IsReplica() {
+		r.decision.DivergingEpoch, r.decision.Diverging = contentDiverges(v, in)
+	}
+	return err
+}
+
+// progress returns what the read of v says about a follower.
+func (r *partitionRead) progress(v *log.View) partitionstate.FollowerFetch {
+	return partitionstate.FollowerFetch{
+		ReplicaID: r.query.ReplicaID, BrokerEpoch: r.brokerEpoch, FetchOffset: r.query.FetchOffset,
+		LogStart: r.query.LogStart, LeaderEnd: v.EndOffset, At: r.now,
+	}
 }
 
 // readLocal fills out from its view, and records a follower's progress.
-func (p *Partition) readLocal(r *localRead, out *FetchedPartition) (err error) {
-	q, v, now := &r.query, out.view, r.progress.At
+func (p *Partition) readLocal(r *partitionRead, out *FetchedPartition) (err error) {
+	q, v, now := &r.query, out.view, r.now
 	hasRecords := !r.decision.AtEnd
 	out.held = hasRecords && q.FromFollower() && p.throttlesFollower(r.role, q.ReplicaID, now)
 	if hasRecords && !out.held {
@@ -437,7 +440,7 @@ func (p *Partition) readLocal(r *localRead, out *FetchedPartition) (err error) {
 		if err != nil {
 			if q.FromFollower() && r.offset >= v.HighWatermark && r.offset < p.log().UnreadableEnd() {
 				// The follower is stuck at damage but has all committed records, so it may join the ISR and take over.
-				_ = p.followerFetched(r.progress, r.role)
+				_ = p.followerFetched(r.progress(v), r.role)
 			}
 			return err
 		}
@@ -467,12 +470,12 @@ func (p *Partition) readLocal(r *localRead, out *FetchedPartition) (err error) {
 	if out.Records.Length > 0 {
 		p.checkRefetch(q.ReplicaID, r.offset, out.Records, now)
 	}
-	return p.followerFetched(r.progress, r.role)
+	return p.followerFetched(r.progress(v), r.role)
 }
 
 // preferred returns the consumer's preferred read replica, if there is one and the request version supports it.
 func (p *Partition) preferred(
-	req *FetchRequest, in *FetchPartition, role *partitionstate.Role, pos partitionstate.Positions,
+	req *FetchRequest, in *FetchPartition, role *partitionstate.Role, v *log.View,
 ) (id int32, ok bool) {
 	consumerInRack := req.ReplicaID == partitionstate.ConsumerID && req.RackID != ""
 	canBeRedirected := consumerInRack && req.Version >= followerFetchVersion
@@ -482,7 +485,7 @@ func (p *Partition) preferred(
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.state.PreferredReadReplica(req.RackID, in.FetchOffset, pos, p.m.broker)
+	return p.state.PreferredReadReplica(req.RackID, in.FetchOffset, positionsOf(v), p.m.broker)
 }
 
 // aborted returns the aborted transactions that may overlap the records, sorted by first offset. The slice is non-nil
