@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -456,8 +457,9 @@ func (c *Core) writeMirror() error {
 	}
 	sameElection := q.LeaderID == c.mirror.LeaderID && q.LeaderEpoch == c.mirror.LeaderEpoch &&
 		q.VotedID == c.mirror.VotedID
-	if sameElection && len(q.CurrentVoters) == len(c.mirror.CurrentVoters) {
-		return nil
+	sameVoters := slices.Equal(q.CurrentVoters, c.mirror.CurrentVoters)
+	if sameElection && sameVoters {
+		return nil // this is called in every turn, and a write costs an fsync
 	}
 	err := writeQuorumState(c.o.FS, c.node.store.dir, q)
 	if log.IsFull(err) {

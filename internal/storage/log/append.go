@@ -512,7 +512,7 @@ func (l *Log) mustRoll(b *batchInfo, size int64) bool {
 		return false
 	}
 	c := l.config.Load()
-	segmentFull := size > int64(c.SegmentBytes)-int64(b.size) || size+int64(b.size) > math.MaxInt32
+	segmentFull := size > int64(c.SegmentBytes)-int64(b.size)
 	indexFull := !l.indexHasSpace(0)
 	return segmentFull || indexFull || l.tooOld(b, c)
 }

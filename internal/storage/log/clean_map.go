@@ -68,7 +68,9 @@ func (m *offsetMap) nextSize(now int64) int64 {
 // grow resizes the table if one more key would exceed the load factor.
 func (m *offsetMap) grow() {
 	now := int64(len(m.slots))
-	if now == m.maxSlots || float64(m.size) < float64(now)*min(m.load, 0.7) {
+	// Probing is slow in a nearly full table, so only the final size is filled up to the configured load factor.
+	hasRoom := float64(m.size) < float64(now)*min(m.load, 0.7)
+	if now == m.maxSlots || hasRoom {
 		return
 	}
 	old := m.slots

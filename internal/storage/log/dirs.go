@@ -292,6 +292,7 @@ func (ld *logDir) locked() bool {
 	return ld.lock != nil
 }
 
+// unlock releases the directory's lock file, if it is held. A directory that has failed is unlocked before Close.
 func (ld *logDir) unlock() {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
