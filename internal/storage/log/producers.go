@@ -109,7 +109,7 @@ type syncMode uint8
 
 const (
 	syncLater syncMode = iota // with the next flush
-	syncNow
+	syncNow                   // at once, for a file that no later flush covers, such as one below the recovery point
 )
 
 // writeSnapshot writes a producer snapshot at offset, unless there is one. Losing it only lengthens recovery.
