@@ -74,7 +74,9 @@ func (h history) restartedAfter(m *Manifest) bool {
 	last, _ := m.remote().Epochs.Latest()
 	lastKnownEpoch := last.Epoch
 	if m.AgreedEpoch != nil {
-		// A leader that had m as a prefix of its log did not restart that log, even if it uploaded nothing.
+		// A leader can continue the history of m without uploading anything. Say m has records of epoch 1, this log was
+		// restarted in epoch 2, and the leader of epoch 3 continued m. This log is then merely outdated, and an unclean
+		// election may choose it. Without this case, that would depend on whether epoch 3 had uploaded a segment.
 		lastKnownEpoch = max(lastKnownEpoch, *m.AgreedEpoch)
 	}
 	startsAtZero := ok && first.StartOffset == 0
