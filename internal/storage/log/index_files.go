@@ -64,7 +64,7 @@ func missingIsFault(err error) (rebuild, failed error) {
 func (l *Log) saveIndexes(base int64, st *segmentState, mode syncMode) error {
 	replace := vfs.ReplaceFile
 	if mode == syncNow {
-		// The segment is below the recovery point, so no flush would sync these files, and a start would trust them.
+		// The segment is below the recovery point, so a start would trust these files even if a crash had cut them.
 		replace = vfs.ReplaceFileSynced
 	}
 	if len(st.txns) == 0 {

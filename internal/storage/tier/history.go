@@ -66,17 +66,18 @@ func (h history) unshared(m *Manifest) offsetRange {
 	return offsetRange{max(common, m.LogStart, h.logStart), m.End()}
 }
 
-// restartedAfter reports whether a leader started this log at offset 0 after the last record of m was written. An empty
-// leader does that only if it looked in another store. Once retention or DeleteRecords has removed the start of that
-// log, this no longer shows, nor matters: the remote records are older than the removed ones.
+// restartedAfter reports whether a leader started this log at offset 0 after the last leader that wrote or continued m.
+// An empty leader does that only if it looked in another store. Once retention or DeleteRecords has removed the start
+// of that log, this no longer shows, nor matters: the remote records are older than the removed ones.
 func (h history) restartedAfter(m *Manifest) bool {
 	first, ok := h.epochs.Earliest()
 	last, _ := m.remote().Epochs.Latest()
 	lastKnownEpoch := last.Epoch
 	if m.AgreedEpoch != nil {
 		// A leader can continue the history of m without uploading anything. Say m has records of epoch 1, this log was
-		// restarted in epoch 2, and the leader of epoch 3 continued m. This log is then merely outdated, and an unclean
-		// election may choose it. Without this case, that would depend on whether epoch 3 had uploaded a segment.
+		// restarted in epoch 2, and the leader of epoch 3 continued m. Had that leader uploaded a segment, this log
+		// would look like any replica that is out of sync, and its unclean election would give up all of m. The outcome
+		// of an election must not depend on the time of an upload.
 		lastKnownEpoch = max(lastKnownEpoch, *m.AgreedEpoch)
 	}
 	startsAtZero := ok && first.StartOffset == 0
