@@ -1,12 +1,14 @@
 package log
 
 import (
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/segment"
 )
@@ -57,12 +59,12 @@ func (l *Log) LogStartToSave() (int64, bool) {
 // Retain deletes segments that are below the log start offset or breach retention.bytes or retention.ms, and returns
 // their number. It also removes files whose deletion delay has passed.
 func (l *Log) Retain(now time.Time) (int, error) {
+	l.DeleteDue(now)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return 0, err
 	}
-	l.deleteDue(now)
 	c := l.config.Load()
 	// Segments below the log start offset are deleted whatever the cleanup policy is.
 	deleted, err := l.retainWhile("log start", func(i int) bool {
@@ -266,25 +268,48 @@ func (l *Log) retireFile(name string, due time.Time) error {
 	return nil
 }
 
-// DeleteDue removes the files whose deletion delay has passed.
+// DeleteDue removes the files whose deletion delay has passed. Appends do not wait while the file system frees them.
 func (l *Log) DeleteDue(now time.Time) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	// In a failed log, the renamed files may be all that explains a deletion that was not completed.
-	if l.usable() == nil {
-		l.deleteDue(now)
+	for _, name := range l.takeDue(now) {
+		if f := l.unlink(name); f != nil {
+			_ = f.Close() // it was only opened for reading
+		}
 	}
 }
 
-func (l *Log) deleteDue(now time.Time) {
+// takeDue returns the names of the files whose deletion delay has passed, and forgets them.
+func (l *Log) takeDue(now time.Time) (names []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	kept := l.retention.pendingDeletes[:0]
 	for _, p := range l.retention.pendingDeletes {
 		if p.due.After(now) {
 			kept = append(kept, p)
-			continue
+		} else {
+			names = append(names, filepath.Base(p.path))
 		}
-		// On failure the file is removed at the next startup.
-		_ = l.o.FS.Remove(filepath.Join(l.o.Dir, filepath.Base(p.path)))
 	}
 	l.retention.pendingDeletes = kept
+	return names
+}
+
+// unlink removes a retired file from the log's directory. It returns the file, still open, or nil. A file that it
+// fails to remove is removed at the next startup.
+//
+// A file system frees a file when its last name and its last descriptor are gone, and ext4 takes about a millisecond
+// per megabyte for that. The descriptor moves that time to the caller's Close, outside the lock. The name must be
+// removed under the lock, because a compaction may be retiring another file to it.
+func (l *Log) unlink(name string) vfs.File {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.usable() != nil {
+		// In a failed log, the renamed files may be all that explains a deletion that was not completed.
+		return nil
+	}
+	f, err := l.o.FS.OpenFile(l.path(name), os.O_RDONLY, 0)
+	_ = l.o.FS.Remove(l.path(name))
+	if err != nil {
+		return nil // no descriptor was free, for example; then the removal has freed the file
+	}
+	return f
 }

@@ -3,6 +3,8 @@ package log
 import (
 	"errors"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -359,5 +361,73 @@ func TestADamagedHeaderDoesNotMakeASegmentExpireEarly(t *testing.T) {
 	x.open(clean, recoverFrom(4)).log.SetHighWatermark(4)
 	if n := must(x.log.Retain(time.UnixMilli(7000))); n != 2 {
 		t.Errorf("%d segments were deleted after all records had expired, want 2", n)
+	}
+}
+
+// freeingFS calls onFree when a real file system would free the blocks of the file at path, which is when the file has
+// neither a name nor a descriptor.
+type freeingFS struct {
+	vfs.FS
+	path       string
+	references int
+	onFree     func()
+}
+
+func (f *freeingFS) release() {
+	if f.references--; f.references == 0 {
+		f.onFree()
+	}
+}
+
+func (f *freeingFS) Remove(name string) error {
+	if name == f.path {
+		defer f.release()
+	}
+	return f.FS.Remove(name)
+}
+
+func (f *freeingFS) OpenFile(name string, flag int, perm os.FileMode) (vfs.File, error) {
+	file, err := f.FS.OpenFile(name, flag, perm)
+	if err != nil || name != f.path {
+		return file, err
+	}
+	f.references++
+	return freeingFile{file, f}, nil
+}
+
+type freeingFile struct {
+	vfs.File
+	fs *freeingFS
+}
+
+func (f freeingFile) Close() error {
+	defer f.fs.release()
+	return f.File.Close()
+}
+
+func TestAppendsDoNotWaitWhileADeletedSegmentIsFreed(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, Config{SegmentBytes: 100, RetentionBytes: -1, RetentionMs: -1}) // a segment per batch
+	freed := false
+	x.fs = &freeingFS{FS: x.fs, path: filepath.Join(x.dir, segment.LogName(0)+segment.DeletedSuffix), references: 1,
+		onFree: func() {
+			freed = true
+			if !x.log.mu.TryLock() {
+				t.Error("the file was freed under the lock that appends need, want it freed outside")
+				return
+			}
+			x.log.mu.Unlock()
+		}}
+	x.open()
+	x.append(batch(1, 10, ts0))
+	x.append(batch(1, 10, ts0))
+	x.log.SetHighWatermark(2)
+	if err := x.log.AdvanceLogStart(1, "test"); err != nil {
+		t.Fatal(err)
+	}
+	must(x.log.Retain(x.now))
+	must(x.log.Retain(x.now.Add(time.Hour)))
+	if !freed {
+		t.Error("the deleted segment still has a name or a descriptor, want it freed after file.delete.delay.ms")
 	}
 }
