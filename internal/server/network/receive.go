@@ -194,9 +194,9 @@ func (c *conn) complete(r *Request, arrived int) bool {
 // fill reads until r.body holds n bytes.
 func (c *conn) fill(r *Request, n int) error {
 	if old := r.body; old == nil {
-		r.body = wire.NewBuffer(n)
+		r.body = r.newFrame(n)
 	} else if cap(old.B) < n {
-		r.body = wire.NewBuffer(n)
+		r.body = r.newFrame(n)
 		r.body.B = append(r.body.B, old.B...)
 		old.Release()
 	}

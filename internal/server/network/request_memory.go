@@ -133,12 +133,23 @@ func (r *Request) releaseFrame() {
 		return
 	}
 	r.conn.bodyReleased(r.Size)
-	// Byte slices decoded by kmsg point into the frame, and handlers may retain them (group member metadata, for
-	// example). Only Produce and Fetch frames are therefore pooled.
-	if r.Produce != nil || r.Fetch != nil {
+	if r.hasPooledFrame() {
 		r.body.Release()
 	}
 	r.body = nil
+}
+
+// hasPooledFrame reports whether the request's frame is reused. Byte slices decoded by kmsg point into the frame, and
+// handlers may retain them (group member metadata, for example), so only Produce and Fetch frames are.
+func (r *Request) hasPooledFrame() bool { return r.Key == wire.KeyProduce || r.Key == wire.KeyFetch }
+
+// newFrame returns an empty buffer for n bytes of the request's frame.
+func (r *Request) newFrame(n int) *wire.Buffer {
+	if n == r.Size && !r.hasPooledFrame() {
+		// The pool would never get this buffer back, and its smallest is ten times the size of a heartbeat.
+		return &wire.Buffer{B: make([]byte, 0, n)}
+	}
+	return wire.NewBuffer(n)
 }
 
 // ReleaseRequest drops the request's frame and message, and returns all memory except that of the response. A handler
