@@ -364,10 +364,13 @@ func (r *remoteTier) committed(p *partitionState, by *process) error {
 	if !rebuilt && (m.Owner.Compare(old.Owner) < 0 || m.Sequence != old.Sequence+1) {
 		return fmt.Errorf("write %d of %+v follows write %d of %+v", m.Sequence, m.Owner, old.Sequence, old.Owner)
 	}
+	// What retention or a user has deleted from the store is never due there again, although a later manifest may begin
+	// below it: one that is rebuilt, or one of an uncleanly elected leader that had not heard of the deletion.
+	deletedBelow := m.LogStart
 	if rebuilt {
-		// Only the lost manifest knew that a user had deleted these records. Its successor may begin below them.
-		l.acknowledged = slices.DeleteFunc(l.acknowledged, func(a acknowledgement) bool { return a.offset < l.expiredBelow })
+		deletedBelow = max(deletedBelow, l.expiredBelow)
 	}
+	l.acknowledged = slices.DeleteFunc(l.acknowledged, func(a acknowledgement) bool { return a.offset < deletedBelow })
 	if len(m.Discarded) > len(old.Discarded) { // the end need not move back, because a lost range may follow
 		maps.Copy(l.replaced, before)
 	}
