@@ -185,8 +185,8 @@ func removeIndexesOfDeleted(fsys vfs.FS, dir string, names []string) error {
 	}
 	removed := false
 	for _, name := range names {
-		base, ok := segment.FileOffset(name)
-		if !ok || name != segment.LogName(base)+segment.DeletedSuffix || !segment.WasDeleted(names, base) {
+		base, ok := retiredLogFile(name)
+		if !ok || !segment.WasDeleted(names, base) {
 			continue
 		}
 		if has(segment.LogName(base)) || has(segment.LogName(base)+segment.SwapSuffix) {

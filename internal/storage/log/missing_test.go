@@ -294,3 +294,34 @@ func TestMissingSegmentIsNoticedAlthoughAFullDiskHadNoSpaceForItsIndexes(t *test
 		t.Errorf("the damage is %+v, want offset 1 to be damaged", damaged)
 	}
 }
+
+// A power loss can undo the removal of any of the files that a compaction has replaced. Those that come back must not
+// pass for the evidence that the new segment was deleted on purpose.
+func TestMissingCompactedSegmentIsNoticedAlthoughAPowerLossBringsBackItsPredecessor(t *testing.T) {
+	t.Parallel()
+	for name, removeOldFiles := range map[string]func(*tester){
+		"removed after the delay": func(x *tester) { x.log.DeleteDue(x.now.Add(time.Hour)) },
+		"removed at startup":      func(x *tester) { must(Sweep(x.crash(vfs.LoseNothing, 0).fs, x.dir)) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			x := newTester(t, compact(Config{SegmentBytes: 200})).open()
+			for _, key := range []string{"a", "a", "b"} {
+				x.append(exactlyKeyed(100, ts0, key))
+			}
+			x.log.SetHighWatermark(3)
+			x.mustPass()
+			if err := x.log.Flush(); err != nil {
+				t.Fatal(err)
+			}
+			removeOldFiles(x)
+			for seed := range uint64(50) {
+				y := x.fork(vfs.LoseAny, seed)
+				y.remove(segment.LogName(0))
+				y.open(recoverFrom(3))
+				if damaged := y.log.Damaged(); len(damaged) != 1 || damaged[0].From != 0 {
+					t.Fatalf("crash %d: the damage is %+v, want the first segment to be damaged", seed, damaged)
+				}
+			}
+		})
+	}
+}

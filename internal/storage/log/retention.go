@@ -270,11 +270,34 @@ func (l *Log) retireFile(name string, due time.Time) error {
 
 // DeleteDue removes the files whose deletion delay has passed. Appends do not wait while the file system frees them.
 func (l *Log) DeleteDue(now time.Time) {
-	for _, name := range l.takeDue(now) {
+	for _, name := range logFilesFirst(l.takeDue(now)) {
 		if f := l.unlink(name); f != nil {
 			_ = f.Close() // it was only opened for reading
 		}
 	}
+}
+
+// logFilesFirst returns the names of retired files in the order in which they are removed.
+//
+// A compaction gives its new segment the base offset of the old one. The old .log file then looks like the evidence that
+// the new segment was deleted on purpose, unless the old indexes are still there; see segment.WasDeleted. So it must be
+// gone, durably, before they are. Otherwise a new .log file that went missing would not be noticed.
+func logFilesFirst(names []string) []string {
+	var logFiles, others []string
+	for _, name := range names {
+		if _, ok := retiredLogFile(name); ok {
+			logFiles = append(logFiles, name)
+		} else {
+			others = append(others, name)
+		}
+	}
+	return append(logFiles, others...)
+}
+
+// retiredLogFile reports whether name is that of a .log file that awaits deletion, and returns its base offset.
+func retiredLogFile(name string) (base int64, ok bool) {
+	base, ok = segment.FileOffset(name)
+	return base, ok && name == segment.LogName(base)+segment.DeletedSuffix
 }
 
 // takeDue returns the names of the files whose deletion delay has passed, and forgets them.
@@ -293,8 +316,8 @@ func (l *Log) takeDue(now time.Time) (names []string) {
 	return names
 }
 
-// unlink removes a retired file from the log's directory. It returns the file, still open, or nil. A file that it
-// fails to remove is removed at the next startup.
+// unlink removes a retired file from the log's directory. It returns a .log file, still open, or nil. A file that
+// it fails to remove is removed at the next startup.
 //
 // A file system frees a file when its last name and its last descriptor are gone, and ext4 takes about a millisecond
 // per megabyte for that. The descriptor moves that time to the caller's Close, outside the lock. The name must be
@@ -306,9 +329,21 @@ func (l *Log) unlink(name string) vfs.File {
 		// In a failed log, the renamed files may be all that explains a deletion that was not completed.
 		return nil
 	}
-	f, err := l.o.FS.OpenFile(l.path(name), os.O_RDONLY, 0)
+	base, isLogFile := retiredLogFile(name)
+	if !isLogFile {
+		_ = l.o.FS.Remove(l.path(name)) // indexes and snapshots are small
+		return nil
+	}
+	f, openErr := l.o.FS.OpenFile(l.path(name), os.O_RDONLY, 0)
 	_ = l.o.FS.Remove(l.path(name))
-	if err != nil {
+	hasSuccessor := slices.ContainsFunc(l.list.segs, func(s *logSegment) bool { return s.base == base })
+	if hasSuccessor {
+		// See logFilesFirst.
+		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+			_ = l.diskError("delete segments", err) // reported by the log directory
+		}
+	}
+	if openErr != nil {
 		return nil // no descriptor was free, for example; then the removal has freed the file
 	}
 	return f

@@ -47,7 +47,7 @@ func sweepLeftovers(fsys vfs.FS, dir string, names []string) error {
 	remove := func(name string) error { return segment.RemoveIfExists(fsys, filepath.Join(dir, name)) }
 	firstCleaned := int64(math.MaxInt64)
 	var kept []string
-	for _, name := range names {
+	for _, name := range logFilesFirst(names) {
 		base, named := segment.FileOffset(name)
 		switch {
 		case !named || strings.Contains(name, ".checkpoint"):
@@ -56,6 +56,13 @@ func sweepLeftovers(fsys vfs.FS, dir string, names []string) error {
 		case strings.HasSuffix(name, segment.DeletedSuffix), strings.HasSuffix(name, segment.TmpSuffix):
 			if err := remove(name); err != nil {
 				return err
+			}
+			_, isLogFile := retiredLogFile(name)
+			if isLogFile && slices.Contains(names, segment.LogName(base)) {
+				// See logFilesFirst.
+				if err := fsys.SyncDir(dir); err != nil {
+					return err
+				}
 			}
 			continue
 		case strings.HasSuffix(name, segment.CleanedSuffix):
