@@ -257,7 +257,11 @@ func (w *worker) addSegment(m *Manifest, v *log.View, limit int64) error {
 		return w.localError(err)
 	}
 	defer sealed.Release()
-	object, err := w.uploadSealed(sealed)
+	var needsEnd int64
+	if w.tiering == backupOnly && sealed.Compacted {
+		needsEnd = v.LastStableOffset // compaction has used no record from there on
+	}
+	object, err := w.uploadSealed(sealed, needsEnd)
 	if err != nil {
 		return err
 	}

@@ -317,6 +317,38 @@ func TestBackupThatMissedATombstoneIsReplacedAtOnce(t *testing.T) {
 	})
 }
 
+func TestRebuiltManifestOfACompactedLogLeavesOutAnInterruptedUpload(t *testing.T) {
+	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
+		c := compact(cluster)
+		for i := range 50 {
+			c.put(fmt.Sprint("key", i), true)
+		}
+		tiertest.Settle(backupInterval)
+		end := c.Manifest().End()
+		c.StoreDown()
+		c.put("key0", false) // the copy misses this tombstone, and so is rewritten
+		c.put("key1", true)
+		c.clean()
+
+		// Only the first new object arrives. It lacks the old value of key1, and ends before the new one.
+		c.SetFault(func(r tiertest.StoreRequest, do func() error) error {
+			if r.Op == "put" && r.IsSegment() && !strings.Contains(r.Name, "00000000000000000000-") {
+				return tiertest.ErrStore
+			}
+			return do()
+		})
+		tiertest.Settle(2 * backupInterval)
+		c.StoreDown() // for the broker
+		c.RemoveObject("manifest")
+		_, err := c.Bucket.Repair(t.Context(), tiertest.Partition, tier.RepairOptions{Progress: func(int64) {}})
+		c.Must(err)
+		if keys := c.backedUpKeys(); c.Manifest().End() != end || !keys["key1"] {
+			t.Errorf("the rebuilt backup ends at %d, and has key1: %v; want the earlier copy, which ends at %d and has it",
+				c.Manifest().End(), keys["key1"], end)
+		}
+	})
+}
+
 func TestNewLeaderBacksUpACompactedLogUpToItsOpenTransaction(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)

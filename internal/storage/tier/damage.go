@@ -93,7 +93,7 @@ func (w *worker) uploadAgain(v *log.View, r offsetRange) (entries []Entry, err e
 			// The objects that were uploaded so far are orphans, which the audit releases.
 			return nil, w.localError(err)
 		}
-		object, err := w.uploadSealed(sealed)
+		object, err := w.uploadSealed(sealed, 0)
 		sealed.Release()
 		if err != nil {
 			return nil, err

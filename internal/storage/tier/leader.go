@@ -201,7 +201,7 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 		return nil, w.localError(err)
 	}
 	defer sealed.Release()
-	object, err := w.uploadSealed(sealed)
+	object, err := w.uploadSealed(sealed, 0)
 	if err != nil {
 		return nil, err
 	}
@@ -214,14 +214,15 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 	return sealed, w.commit(next)
 }
 
-// uploadSealed validates a segment and stores it as an object. The result has a complete entry.
-func (w *worker) uploadSealed(sealed *log.Sealed) (*segmentObject, error) {
+// uploadSealed validates a segment and stores it as an object. The result has a complete entry. needsEnd
+// is Trailer.NeedsEnd.
+func (w *worker) uploadSealed(sealed *log.Sealed, needsEnd int64) (*segmentObject, error) {
 	for !w.m.copyQuota.take(sealed.Batches.Size(), w.m.Settings().CopyRate) {
 		if err := sleep(w.ctx, PollInterval); err != nil {
 			return nil, err
 		}
 	}
-	object, err := buildSegment(sealed)
+	object, err := buildSegment(sealed, needsEnd)
 	if err != nil {
 		return nil, w.localError(err)
 	}

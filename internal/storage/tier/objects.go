@@ -70,6 +70,7 @@ type foundObject struct {
 	uploader      int32
 	epochs        leaderepoch.Cache
 	maxProducerID int64
+	needsEnd      int64 // Trailer.NeedsEnd
 }
 
 // readObjects reads the trailers of the listed segment objects that are wanted. It skips those that are damaged.
@@ -112,6 +113,7 @@ func (b Bucket) readObject(
 		return found, fmt.Errorf("%s: %w: its trailer does not match its name", o.Key, ErrCorrupt)
 	}
 	found.Start, found.End = t.Start, t.End
+	found.needsEnd = t.NeedsEnd
 	found.Uploaded = o.Modified.UnixMilli()
 	for _, c := range t.Chunks {
 		found.MaxTimestamp = max(found.MaxTimestamp, c.MaxTimestamp)
@@ -239,6 +241,20 @@ func lastOf(objects []foundObject) foundObject {
 	})
 }
 
+// withoutInterruptedUploads drops the objects of a compacted log whose upload did not get as far as they need. They lack
+// values that were replaced by records which the store does not have, so a copy with them would lose those keys.
+func withoutInterruptedUploads(objects []foundObject) []foundObject {
+	kept := slices.Clone(objects)
+	for len(kept) > 0 {
+		end, before := lastOf(kept).End, len(kept)
+		kept = slices.DeleteFunc(kept, func(o foundObject) bool { return o.needsEnd > end })
+		if len(kept) == before {
+			break // otherwise the copy may have become shorter, and too short for further objects
+		}
+	}
+	return kept
+}
+
 // extend appends the entries that chain has selected, with their epochs. Offsets that no object has become a missing
 // object rather than a Lost entry, because nobody has chosen to give them up.
 func (m *Manifest) extend(entries []foundObject) {
@@ -282,6 +298,10 @@ func (b Bucket) rebuildManifest(
 	}
 	// Expired objects stay in the store for a while, and must not bring their records back.
 	objects = slices.DeleteFunc(objects, func(o foundObject) bool { return o.End <= m.LogStart })
+	// If nothing would be left, the end of the only copy is gone. Its remaining keys are then better than none.
+	if complete := withoutInterruptedUploads(objects); len(complete) > 0 {
+		objects = complete
+	}
 	if len(objects) > 0 {
 		m.extend(chain(objects, offsetRange{m.LogStart, lastOf(objects).End}, leaderepoch.Cache{}))
 	}

@@ -35,6 +35,9 @@ type Trailer struct {
 	Producers []byte `json:"producers"`
 	// Compacted is set if the log was compacted before it was tiered. Other replicas may then have more records.
 	Compacted bool `json:"compacted,omitempty"`
+	// NeedsEnd is set in the backup of a compacted log. The object may lack records that were replaced below this
+	// offset, so a copy that has the object must reach it.
+	NeedsEnd int64 `json:"needsEnd,omitempty"`
 }
 
 // Chunk is a run of whole batches with the offsets [Start, End): the unit of download.
@@ -71,11 +74,11 @@ type segmentObject struct {
 	maxProducerID int64
 }
 
-// buildSegment reads s once to validate its batches and build the trailer.
-func buildSegment(s *log.Sealed) (*segmentObject, error) {
+// buildSegment reads s once to validate its batches and build the trailer. needsEnd is Trailer.NeedsEnd.
+func buildSegment(s *log.Sealed, needsEnd int64) (*segmentObject, error) {
 	t := Trailer{
 		Start: s.Start, End: s.End, Epochs: s.Epochs.Range(s.Start, s.End).Entries(), Producers: s.Producers,
-		Compacted: s.Compacted,
+		Compacted: s.Compacted, NeedsEnd: needsEnd,
 	}
 	var digests []log.Digest // by chunk
 	for _, a := range s.Aborted {
