@@ -14,7 +14,7 @@ type Partition interface {
 	// nil if no verification is needed. v2 is set for transaction.version 2 producers.
 	Guard(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error)
 	// Scan calls fn with every batch from the log start to the log end, and
-	// returns that end.
+	// returns that end. It fails at a batch with a wrong checksum.
 	Scan(fn func(record.Batch) error) (end int64, err error)
 	// HighWatermark returns the high watermark, or -1 after leadership is lost.
 	HighWatermark() int64

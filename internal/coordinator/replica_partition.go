@@ -2,6 +2,7 @@ package coordinator
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -67,6 +68,11 @@ func (r replicaPartition) Scan(fn func(record.Batch) error) (int64, error) {
 				return 0, err
 			}
 			batch := record.Batch(read[:size])
+			// A changed bit would otherwise become a wrong offset or transaction state. ReadLog has asked for the repair
+			// of the segment, so a later load can succeed.
+			if err := batch.VerifyCRC(); err != nil {
+				return 0, fmt.Errorf("the batch at offset %d is damaged: %w", offset, err)
+			}
 			if err := fn(batch); err != nil {
 				return 0, err
 			}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // newReplicas returns a replica manager for broker 1 that does not fetch.
@@ -126,6 +129,51 @@ func TestShardIsLoadedWhenItsLogComesLate(t *testing.T) {
 		synctest.Wait()
 		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil {
 			t.Errorf("the leader of the partition answers: %v", err)
+		}
+	})
+}
+
+func TestShardDoesNotLoadADamagedBatchAndLoadsOnceItIsRepaired(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		disk := vfs.NewMem()
+		replicas, dirs := newReplicas(t, disk)
+		r := New(Options{Logger: slog.New(slog.DiscardHandler)})
+		defer r.Close()
+		following := offsetsLedBy(t, 2, 0)
+		replicas.Apply(following, nil)
+		l, _ := dirs.Log(kafka.GroupTopic, 0)
+		marker := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7}, 0)
+		marker.SetPartitionLeaderEpoch(0)
+		if _, err := l.AppendAsFollower(marker, 0); err != nil {
+			t.Fatal(err)
+		}
+		l.SetHighWatermark(1)
+		file, err := disk.OpenFile(filepath.Join(l.Dir(), segment.LogName(0)), os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer file.Close()
+		// This byte is in the record's value, so the batch can still be decoded.
+		position := len(marker) - 2
+		write := func(value byte) {
+			if _, err := file.WriteAt([]byte{value}, int64(position)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		write(marker[position] ^ 1)
+
+		leading := offsetsLedBy(t, 1, 1)
+		replicas.Apply(leading, nil)
+		r.Apply(1, replicas, leading, nil)
+		synctest.Wait()
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, ErrLoading) {
+			t.Errorf("with a damaged batch, OffsetFetch returns %v, want ErrLoading", err)
+		}
+
+		write(marker[position])
+		<-time.After(2 * time.Second) // virtual time, for the next attempt
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil {
+			t.Errorf("after the repair, OffsetFetch returns %v, want the shard to be loaded", err)
 		}
 	})
 }

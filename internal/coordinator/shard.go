@@ -198,7 +198,7 @@ func (r *runner[S, R]) run(ctx context.Context) {
 }
 
 // loadWithRetries is like load, but retries after errors of the log, which may be temporary. It returns an error only
-// if ctx is done or a record is corrupt.
+// if ctx is done or an intact batch has a record that cannot be decoded.
 func (r *runner[S, R]) loadWithRetries(ctx context.Context) (loaded func(S) timeline.Effects[R], err error) {
 	for tries := 0; ; tries++ {
 		if loaded, err = r.load(ctx); err == nil || ctx.Err() != nil || errors.Is(err, errReplay) {
