@@ -207,6 +207,9 @@ func (s *sourceReader) record(ctx context.Context, offset int64) (*record.Record
 
 func (s *sourceReader) decode(b record.Batch, from int64) {
 	s.records, s.end = map[int64]*record.Record{}, max(from, b.LastOffset())
+	if b.VerifyCRC() != nil {
+		return // the copy would give damaged content a valid checksum
+	}
 	size := 0
 	for r, err := range b.Records(record.InternalLimits) {
 		if err != nil {
