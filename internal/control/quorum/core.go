@@ -37,6 +37,7 @@ type Core struct {
 	kraftVersion atomic.Int32              // in the latest snapshot
 	endOffset    atomic.Int64              // of the metadata log, for the metrics
 	lastTurn     atomic.Pointer[time.Time] // when Turn last began, or nil; see isStuck
+	lostMajority atomic.Bool               // hasLostMajority as of the last Turn
 	votedID      atomic.Int32              // in the current epoch, for the metrics; -1 for none
 
 	node        *node
@@ -208,6 +209,7 @@ func (c *Core) Turn(requests []*Request) error {
 	if err := c.settle(); err != nil {
 		return err
 	}
+	c.lostMajority.Store(c.hasLostMajority(now))
 	if err := c.maybeHandOver(now); err != nil {
 		return err
 	}

@@ -80,7 +80,8 @@ func TestObserversAreListedInOrderUntilTheyExpireOrTheEpochEnds(t *testing.T) {
 		ids = append(ids, id)
 	}
 	v.now = v.now.Add(observerExpiry)
-	v.advance(0) // or the voter would count as stuck
+	v.acknowledge(2)
+	v.advance(0) // or the leader would count as stuck or cut off
 	expectList(t, "at the expiry", v.observerIDs(), ids...)
 	v.fetchAs(12, 0)
 	v.now = v.now.Add(1)

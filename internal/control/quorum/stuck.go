@@ -1,5 +1,7 @@
 package quorum
 
+import "time"
+
 // isStuck reports whether the event loop has not turned for an election timeout, usually because it waits for a stalled
 // or full disk. It is safe for concurrent use.
 //
@@ -10,11 +12,28 @@ func (c *Core) isStuck(s *Status) bool {
 	return len(s.Voters) > 1 && lastTurn != nil && c.o.Now().Sub(*lastTurn) > c.o.Config.ElectionTimeout
 }
 
-// trustedStatus returns the status to show to others. A stuck voter resigns in it: it neither leads nor knows a leader.
-// Brokers would otherwise keep fetching from it and sending it their heartbeats, until its successor fenced them all.
+// hasLostMajority reports whether this is the active leader, and no majority has responded for an election timeout. From
+// then on it may have a successor, but raft takes up to another timeout to step down.
+func (c *Core) hasLostMajority(now time.Time) bool {
+	if !c.machine.serving() {
+		return false // the voters have had no time to respond to a new leader
+	}
+	responding := 0
+	for _, v := range c.node.voters {
+		id := raftIDOf(v)
+		if id == c.node.id || now.Sub(c.followers.times[id].lastResponse) <= c.o.Config.ElectionTimeout {
+			responding++
+		}
+	}
+	return responding <= len(c.node.voters)/2
+}
+
+// trustedStatus returns the status to show to others. A voter that is stuck or has lost its majority resigns in it: it
+// neither leads nor knows a leader. Brokers would otherwise keep fetching from it and take their metadata for current,
+// and keep sending it their heartbeats until its successor fenced them all.
 func (c *Core) trustedStatus() *Status {
 	s := c.board.get()
-	if !c.isStuck(s) {
+	if !c.isStuck(s) && !c.lostMajority.Load() {
 		return s
 	}
 	resigned := *s

@@ -30,3 +30,25 @@ func TestLeaderWhoseEventLoopIsStuckSendsBrokersAwayUnlessItIsTheOnlyVoter(t *te
 		}
 	}
 }
+
+// Raft steps down only after up to two election timeouts, and the others may elect a successor after one.
+func TestLeaderSendsBrokersAwayWhileNoMajorityHasRespondedForAnElectionTimeout(t *testing.T) {
+	t.Parallel()
+	v := scriptedLeader(t)
+	for range ticksPerElection {
+		v.advance(v.tickInterval())
+	}
+	if !v.trustedStatus().Leading {
+		t.Error("it has resigned within an election timeout, want it to lead")
+	}
+	v.advance(v.tickInterval())
+	if !v.Status().Leading || v.trustedStatus().Leading {
+		t.Errorf("raft's role is leader: %v, and brokers see a leader: %v; want true and false", v.Status().Leading,
+			v.trustedStatus().Leading)
+	}
+	v.acknowledge(2)
+	v.advance(0)
+	if !v.trustedStatus().Leading {
+		t.Error("it stays resigned after a majority has responded, want it to lead again")
+	}
+}
