@@ -374,7 +374,8 @@ type freeingFS struct {
 }
 
 func (f *freeingFS) release() {
-	if f.references--; f.references == 0 {
+	f.references--
+	if f.references == 0 {
 		f.onFree()
 	}
 }
