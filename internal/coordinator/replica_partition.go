@@ -45,6 +45,7 @@ const scanBytes = 256 << 10
 func (r replicaPartition) Scan(fn func(record.Batch) error) (int64, error) {
 	positions := r.p.Positions()
 	offset := positions.LogStart
+	var replayedEnd int64
 	var buf []byte
 	if positions.End > offset {
 		buf = make([]byte, 0, scanBytes)
@@ -73,6 +74,11 @@ func (r replicaPartition) Scan(fn func(record.Batch) error) (int64, error) {
 			if err := batch.VerifyCRC(); err != nil {
 				return 0, fmt.Errorf("the batch at offset %d is damaged: %w", offset, err)
 			}
+			// The checksum does not cover the base offset, and a shard panics if its offsets go backwards.
+			if batch.BaseOffset() < replayedEnd || batch.LastOffset() >= r.p.Positions().End {
+				return 0, fmt.Errorf("the batch at offset %d has base offset %d", offset, batch.BaseOffset())
+			}
+			replayedEnd = batch.NextOffset()
 			if err := fn(batch); err != nil {
 				return 0, err
 			}
