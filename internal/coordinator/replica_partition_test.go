@@ -144,10 +144,15 @@ func TestShardDoesNotLoadADamagedBatchAndLoadsOnceItIsRepaired(t *testing.T) {
 		l, _ := dirs.Log(kafka.GroupTopic, 0)
 		marker := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7}, 0)
 		marker.SetPartitionLeaderEpoch(0)
-		if _, err := l.AppendAsFollower(marker, 0); err != nil {
-			t.Fatal(err)
+		var content []byte
+		for offset := range int64(3) {
+			marker.SetBaseOffset(offset)
+			if _, err := l.AppendAsFollower(marker, 0); err != nil {
+				t.Fatal(err)
+			}
+			content = append(content, marker...)
 		}
-		l.SetHighWatermark(1)
+		l.SetHighWatermark(3)
 		file, err := disk.OpenFile(filepath.Join(l.Dir(), segment.LogName(0)), os.O_RDWR, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -160,7 +165,7 @@ func TestShardDoesNotLoadADamagedBatchAndLoadsOnceItIsRepaired(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		write(marker[position] ^ 1)
+		write(content[position] ^ 1)
 
 		leading := offsetsLedBy(t, 1, 1)
 		replicas.Apply(leading, nil)
@@ -170,7 +175,15 @@ func TestShardDoesNotLoadADamagedBatchAndLoadsOnceItIsRepaired(t *testing.T) {
 			t.Errorf("with a damaged batch, OffsetFetch returns %v, want ErrLoading", err)
 		}
 
-		write(marker[position])
+		write(content[position])
+		position = len(marker) + 2 // in the second base offset, which the checksum does not cover
+		write(content[position] ^ 1)
+		<-time.After(3 * loadPause) // virtual time, for the next attempt; the scrub has not run yet
+		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); !errors.Is(err, ErrLoading) {
+			t.Errorf("with a damaged base offset, OffsetFetch returns %v, want ErrLoading", err)
+		}
+
+		write(content[position])
 		<-time.After(2 * time.Second) // virtual time, for the next attempt
 		if _, err := r.OffsetFetch(t.Context(), fetchOf("g"), false); err != nil {
 			t.Errorf("after the repair, OffsetFetch returns %v, want the shard to be loaded", err)
