@@ -23,6 +23,4 @@ type (
 	CorruptLogError = log.CorruptError
 	// UnexpectedOffsetError: the log does not end where AppendCoordinator's caller expected.
 	UnexpectedOffsetError = log.UnexpectedOffsetError
-	// LogOffsetOutOfRangeError is returned by ReadLog for an offset outside the log.
-	LogOffsetOutOfRangeError = log.OffsetOutOfRangeError
 )

@@ -484,9 +484,32 @@ func (p *Partition) WatchHighWatermark(fn func(hw int64)) (cancel func()) {
 	return w.remove
 }
 
-// ReadLog reads complete batches, committed or not, starting with the one that contains offset. It fills buf, growing
-// it if the first batch does not fit. The result is empty at the log end. It fails with *log.OffsetOutOfRangeError, the
-// partition's Err, or a read error.
+// ScanLog calls visit for each batch of the log, committed or not, and returns the log end offset. A batch is valid
+// during the call, and its checksum, offsets and leader epoch are verified. ScanLog fails with the first error of visit,
+// the partition's Err, a read error, or *log.CorruptError, for which it also requests a repair of the segment.
+func (p *Partition) ScanLog(visit func(record.Batch) error) (end int64, err error) {
+	// Batches can be appended during a pass, so the scan ends only when a pass finds none.
+	for {
+		if err := p.Err(); err != nil {
+			return 0, err
+		}
+		v := p.log().View()
+		from := max(end, v.LogStartOffset)
+		end = v.EndOffset
+		err := v.Scan(from, end, visit)
+		v.Release()
+		if err != nil {
+			return 0, p.failedIO(err)
+		}
+		if from >= end {
+			return end, nil
+		}
+	}
+}
+
+// ReadLog returns complete batches as they are stored, even damaged ones, so that replicas can be compared. It starts
+// with the batch that contains offset and fills buf, growing it if that batch does not fit. The result is empty at the
+// log end. It fails with *log.OffsetOutOfRangeError, the partition's Err, or a read error.
 func (p *Partition) ReadLog(offset int64, buf []byte) ([]byte, error) {
 	if err := p.Err(); err != nil {
 		return nil, err

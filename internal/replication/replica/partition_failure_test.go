@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -25,6 +26,7 @@ func TestStoppedPartitionFailsEveryCallWithItsError(t *testing.T) {
 	q := FollowQuery{Topic: "t", FollowPosition: partitionstate.FollowPosition{CurrentLeaderEpoch: -1}}
 	for call, err := range map[string]error{
 		"AppendCoordinator":    appendErr,
+		"ScanLog":              errorOf(p.ScanLog(nil)),
 		"ReadLog":              errorOf(p.ReadLog(0, nil)),
 		"ProducerStates":       errorOf(p.ProducerStates()),
 		"ListOffset":           errorOf(p.ListOffset(t.Context(), partitionstate.OffsetQuery{CurrentLeaderEpoch: -1})),
@@ -202,6 +204,28 @@ func TestReadLogRejectsWhatItCannotReadAndSuspectsDamage(t *testing.T) {
 		n.overwrite(len(stamped(5, 1000)), make([]byte, 30)...)
 		if suspects, err := read(0); suspects != 1 || err == nil {
 			t.Errorf("an invalid header gives %d suspects and %v, want 1 and an error", suspects, err)
+		}
+	})
+}
+
+// The checksum does not cover the base offset. A slightly raised one looks like a gap that compaction left, until the
+// next batch overlaps it.
+func TestScanLogRejectsARaisedBaseOffsetAndSuspectsTheSegment(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := formerLeader(t)
+		p := n.partition("t")
+		ignore := func(record.Batch) error { return nil }
+		if end, err := p.ScanLog(ignore); end != 10 || err != nil {
+			t.Fatalf("the scan of an intact log returns %d and %v, want 10 and no error", end, err)
+		}
+		const lowestByteOfBaseOffset = 7
+		n.overwrite(lowestByteOfBaseOffset, 1)
+		_, err := p.ScanLog(ignore)
+		if _, corrupt := errors.AsType[*log.CorruptError](err); !corrupt {
+			t.Errorf("the scan returns %v, want a *log.CorruptError", err)
+		}
+		if suspects := p.log().TakeSuspects(); len(suspects) != 1 {
+			t.Errorf("the suspected segments are %v, want the only one", suspects)
 		}
 	})
 }
