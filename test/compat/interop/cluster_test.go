@@ -67,7 +67,7 @@ func TestClusterTools(t *testing.T) {
 	tool("describe", "TopicCommand", at+"--describe --topic trio", `ReplicationFactor: 3`, `Isr: \d,\d,\d`)
 
 	cl, err := kgo.NewClient(kgo.SeedBrokers(strings.Split(bootstrap, ",")...), kgo.DefaultProduceTopic("trio"),
-		kgo.MetadataMinAge(50*time.Millisecond))
+		kgo.MetadataMinAge(50*time.Millisecond), kgo.UnknownTopicRetries(-1))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -61,8 +61,10 @@ func (m *mixed) client(seeds ...string) *kgo.Client {
 	if len(seeds) == 0 {
 		seeds = m.seeds
 	}
+	// A broker learns of a topic some time after its creation is confirmed. By default the client gives up after four
+	// attempts, which at this pace take a fraction of a second.
 	cl, err := kgo.NewClient(kgo.SeedBrokers(seeds...), kgo.MetadataMinAge(50*time.Millisecond),
-		kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		kgo.UnknownTopicRetries(-1), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	if err != nil {
 		m.t.Fatal(err)
 	}

@@ -79,7 +79,7 @@ func startLoad(t *testing.T, dir string, options ...kgo.Opt) *load {
 		return slices.Concat([]kgo.Opt{
 			kgo.Dialer(dialRetriable), kgo.MetadataMinAge(100 * time.Millisecond), kgo.RequestRetries(1000),
 			kgo.RetryBackoffFn(func(int) time.Duration { return 100 * time.Millisecond }),
-			kgo.RetryTimeout(time.Minute),
+			kgo.RetryTimeout(time.Minute), kgo.UnknownTopicRetries(-1),
 			kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 			kgo.FetchMaxWait(500 * time.Millisecond), kgo.WithLogger(kgo.BasicLogger(log, level, now)),
 		}, options, more)
