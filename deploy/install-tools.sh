@@ -9,7 +9,9 @@ if [ "${1:-}" = --path ]; then
 	exit
 fi
 packages=(buildah runc rpm systemd iproute2 nftables podman netavark aardvark-dns iptables bash-static busybox-static
-	maven npm python3-venv)
+	maven python3-venv)
+# Some builds of Node.js include npm and conflict with its package.
+command -v npm >/dev/null || packages+=(npm)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends \
