@@ -194,22 +194,26 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 	a.giveUpLostTopic(ctx)
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.TimeoutMillis = 1, 3000
+	// With one fragile node, the others should suffice without an operator. But if a directory of one has failed too, the
+	// controller cannot know that it lost nothing. The election must then still lose nothing.
+	directoryFailed := func(attrs map[string]string) bool { return attrs["reason"] == "directory-offline" }
+	othersSuffice := a.w.lossless && !slices.ContainsFunc(a.w.lines.warnings(a.w.lines.began), directoryFailed)
 	a.w.mu.Lock()
 	for _, t := range a.w.decided.names {
 		for _, p := range t.partitions {
-			if p.leader < 0 && len(p.elr) == 0 &&
-				!slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), func(id int32) bool {
-					return !a.w.decided.directoryGone(p, id) || a.w.hosts[id-1].lost(true).IsZero()
-				}) {
+			hasDisk := func(id int32) bool {
+				return !a.w.decided.directoryGone(p, id) || a.w.hosts[id-1].lost(true).IsZero()
+			}
+			wiped := p.leader < 0 && len(p.elr) == 0 && !slices.ContainsFunc(slices.Concat(p.isr, p.lastKnown), hasDisk)
+			// A partition that is created while all other brokers are fenced has no eligible replica, as in Kafka.
+			onlyOneWasEverInSync := len(p.joined) == 1
+			if wiped && (!othersSuffice || onlyOneWasEverInSync) {
 				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
 			}
 		}
 	}
 	a.w.mu.Unlock()
-	// With one fragile node, the others should suffice without an operator. But if a directory of one has failed too, the
-	// controller cannot know that it lost nothing. The election must then still lose nothing.
-	directoryFailed := func(attrs map[string]string) bool { return attrs["reason"] == "directory-offline" }
-	if len(req.Topics) > 0 && (!a.w.lossless || slices.ContainsFunc(a.w.lines.warnings(a.w.lines.began), directoryFailed)) {
+	if len(req.Topics) > 0 {
 		a.requestElections(ctx, req)
 	}
 }
