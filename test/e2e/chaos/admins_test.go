@@ -72,8 +72,13 @@ func (a *admins) stop() {
 	a.wg.Wait()
 }
 
-func (a *admins) pause()  { a.gate.Lock() }
-func (a *admins) resume() { a.gate.Unlock() }
+// whilePaused runs check while no change is in progress. The workers resume even if check ends the test, or stop would
+// wait for them for ever.
+func (a *admins) whilePaused(check func()) {
+	a.gate.Lock()
+	defer a.gate.Unlock()
+	check()
+}
 
 // client returns a client without retries, because a retry could be applied after the next request.
 func (a *admins) client() *kgo.Client {

@@ -94,13 +94,13 @@ func TestAdminUnderFire(t *testing.T) {
 		when := fmt.Sprintf("after round %d (%s)", round+1, name)
 		c.heal()
 		c.settled(when)
-		w.pause()
-		for i, n := range c.nodes {
-			if wrong := w.wrongAt(n.addr(), 30*time.Second); len(wrong) > 0 {
-				t.Fatalf("%s, node %d: %s\n%s", when, i+1, strings.Join(wrong[:min(10, len(wrong))], "\n"), c.logs())
+		w.whilePaused(func() {
+			for i, n := range c.nodes {
+				if wrong := w.wrongAt(n.addr(), 30*time.Second); len(wrong) > 0 {
+					t.Fatalf("%s, node %d: %s\n%s", when, i+1, strings.Join(wrong[:min(10, len(wrong))], "\n"), c.logs())
+				}
 			}
-		}
-		w.resume()
+		})
 	}
 	w.stop()
 	var names []string
