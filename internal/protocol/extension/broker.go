@@ -43,6 +43,28 @@ func AcknowledgesBroker(resp *kmsg.ApiVersionsResponse) bool {
 	return present
 }
 
+// Forwarder describes one attempt of a broker to forward a request (KIP-590). It lets the controller reject an attempt
+// that arrives after the broker has made another.
+type Forwarder struct {
+	Broker      int32
+	QuorumEpoch int32
+}
+
+// AddTo adds f to req.
+func (f Forwarder) AddTo(req *kmsg.EnvelopeRequest) {
+	value := binary.BigEndian.AppendUint32(nil, uint32(f.Broker))
+	TagForwarder.Set(&req.UnknownTags, binary.BigEndian.AppendUint32(value, uint32(f.QuorumEpoch)))
+}
+
+// ForwarderOf returns the Forwarder in req. ok is false if there is none, as in a request of Apache Kafka.
+func ForwarderOf(req *kmsg.EnvelopeRequest) (f Forwarder, ok bool) {
+	value := TagForwarder.Get(&req.UnknownTags)
+	if len(value) != 4+4 {
+		return Forwarder{}, false
+	}
+	return Forwarder{int32(binary.BigEndian.Uint32(value)), int32(binary.BigEndian.Uint32(value[4:]))}, true
+}
+
 const (
 	silentBrokerBytes = 4 + 8 + 8
 	maxSilentBrokers  = 2

@@ -97,6 +97,8 @@ var (
 	TagScramUser = declare(21335, "Envelope request", ExtensibleLogReports,
 		"Empty. The client has logged in with a SCRAM credential of the metadata log, so it gets no delegation "+
 			"token once its user is deleted.")
+	TagForwarder = declare(21336, "Envelope request", ExtensibleLogReports,
+		"The ID of the broker (int32), and the quorum epoch (int32) that it knew when it sent the request.")
 	TagDenials = declare(21333, "Envelope response", Initial,
 		"A JSON list of the operations that the forwarded request was denied.")
 	TagMetadataOffset = declare(21334, "Envelope response", ContentIdentity,

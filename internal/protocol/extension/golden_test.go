@@ -80,6 +80,10 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	(&BrokerIdentity{ID: 1, Incarnation: [16]byte{2}}).AddTo(&versions)
 	add("broker identity", &versions.UnknownTags)
 
+	var envelope kmsg.EnvelopeRequest
+	Forwarder{Broker: 1, QuorumEpoch: 2}.AddTo(&envelope)
+	add("forwarder", &envelope.UnknownTags)
+
 	var heartbeat kmsg.BrokerHeartbeatRequest
 	SetFullDirectories(&heartbeat, [][16]byte{{1}, {2}})
 	SetSilentBrokers(&heartbeat, []SilentBroker{{ID: 1, Epoch: 2, For: 3 * time.Millisecond}})

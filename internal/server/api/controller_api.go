@@ -31,6 +31,7 @@ type ControllerAPI struct {
 	node        ControllerNode
 	watch       *brokerWatch
 	forwardable map[int16]controllerHandler
+	forwarders  forwarders
 	adminSlot   chan struct{} // held by the administrative request that is queued for the controller
 }
 
@@ -132,7 +133,7 @@ func do[T any](
 		case <-ctx.Done(): // Do reports it, and does not run the request
 		}
 	}
-	reply, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+	reply, err := a.run(ctx, r, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		defer release()
 		return request(c, controller.At{Now: now, Next: next, Owner: r.Owner()}), nil
 	})
@@ -140,6 +141,19 @@ func do[T any](
 		return none, err
 	}
 	return reply.(T), nil
+}
+
+// run is [quorum.Host.Do] for a request that can be forwarded.
+func (a *ControllerAPI) run(
+	ctx context.Context, r *network.Request, fn func(*controller.Controller, time.Time, int64) (controller.Result, error),
+) (any, error) {
+	return a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+		// The broker may have repeated the request while this attempt waited for its turn.
+		if r.Superseded != nil && r.Superseded() {
+			return controller.Result{}, quorum.ErrNotController
+		}
+		return fn(c, now, next)
+	})
 }
 
 // doCharged is like do, but charges the client's controller mutation quota (KIP-599). From version strictSince,
@@ -235,7 +249,7 @@ func (a *ControllerAPI) updateFeatures(r *network.Request) (kmsg.Response, error
 	}
 	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
-	_, err := a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+	_, err := a.run(ctx, r, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		return c.UpdateFeatures(controller.At{Now: now, Next: next}, req), nil
 	})
 	if err != nil {

@@ -81,7 +81,7 @@ func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, er
 	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := a.host.Do(r.Context(),
+	reply, err := a.run(r.Context(), r,
 		func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
 			return controller.Result{Reply: c.ListPartitionReassignments(req)}, nil
 		})
@@ -111,7 +111,7 @@ func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, err
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	_, err := a.host.Do(r.Context(),
+	_, err := a.run(r.Context(), r,
 		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 			return c.UnregisterBroker(controller.At{Now: now, Next: next}, req.BrokerID), nil
 		})
@@ -130,7 +130,7 @@ func (a *ControllerAPI) unregisterController(r *network.Request) (kmsg.Response,
 	votes := slices.ContainsFunc(a.host.Status().Voters, func(v quorum.Voter) bool {
 		return v.VoterID == req.ControllerID
 	})
-	_, err := a.host.Do(r.Context(),
+	_, err := a.run(r.Context(), r,
 		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 			return c.UnregisterController(controller.At{Now: now, Next: next}, req.ControllerID, votes), nil
 		})

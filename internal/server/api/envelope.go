@@ -46,6 +46,10 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
 	}
+	inner.Superseded = a.fence(req, r.ConnID)
+	if inner.Superseded() {
+		return nil, kerr.NotController // a broker that still waits for this attempt reconnects and tries again
+	}
 	inner.DelegationToken = token
 	_, inner.ScramUser = extension.TagScramUser.Lookup(&req.UnknownTags)
 	response, err := a.forwardable[inner.Key](a, inner)

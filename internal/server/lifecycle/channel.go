@@ -62,15 +62,17 @@ func newChannel(
 // Do retries req until the active controller responds, ctx is done or the channel is closed. The response may have any
 // error code except NOT_CONTROLLER.
 func (c *channel) Do(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	return c.doUntil(ctx, nil, req)
+	return c.doUntil(ctx, nil, func() kmsg.Request { return req })
 }
 
-// doUntil is like Do, but starts no further attempt once abandoned is closed.
-func (c *channel) doUntil(ctx context.Context, abandoned <-chan struct{}, req kmsg.Request) (kmsg.Response, error) {
+// doUntil is like Do, but calls request for each attempt, and starts no further one once abandoned is closed.
+func (c *channel) doUntil(
+	ctx context.Context, abandoned <-chan struct{}, request func() kmsg.Request,
+) (kmsg.Response, error) {
 	var last error
 	for {
 		_, changed := c.target()
-		resp, err := c.try(ctx, req)
+		resp, err := c.try(ctx, request())
 		if err == nil {
 			return resp, nil
 		}

@@ -52,7 +52,11 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) (ForwardedResponse, e
 	if f.ScramUser {
 		extension.TagScramUser.Set(&req.UnknownTags, nil)
 	}
-	resp, err := b.forwarding.doUntil(ctx, f.Disconnected, req)
+	resp, err := b.forwarding.doUntil(ctx, f.Disconnected, func() kmsg.Request {
+		_, epoch := b.QuorumLeader()
+		extension.Forwarder{Broker: b.opts.NodeID, QuorumEpoch: epoch}.AddTo(req)
+		return req
+	})
 	if err != nil {
 		return ForwardedResponse{}, err
 	}

@@ -52,11 +52,13 @@ type Request struct {
 	Listener   string // name of the listener
 	Scope      wire.Scope
 	ClientAddr net.IP
-	ConnID     uint64 // unique within the process
+	ConnID     uint64 // unique within the process; a connection that is accepted later has a higher one
 	// SoftwareName and SoftwareVersion come from ApiVersions (KIP-511); they are empty if the client sent none.
 	SoftwareName, SoftwareVersion string
 	Received                      time.Time
 	Size                          int // bytes of the frame
+	// Superseded is nil except in a forwarded request. It reports whether the broker may have sent the request again.
+	Superseded func() bool
 
 	// Exactly one of these is set, depending on Key.
 	Produce *kmsg.ProduceRequest // its records may be patched in place, and are valid until Handle returns

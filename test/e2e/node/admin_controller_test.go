@@ -10,9 +10,11 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kbin"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
@@ -686,13 +688,56 @@ func TestEnvelopeForwardsOnlyValidRequests(t *testing.T) {
 	n.dial(t).awaitTopic("enveloped")
 }
 
+// The network can deliver a broker's first attempt after its second one was acknowledged, and after later changes.
+func TestControllerRejectsAForwardedRequestThatItsBrokerMayHaveRepeated(t *testing.T) {
+	t.Parallel()
+	n := start(t)
+	broker, epoch := int32(1), n.quorum(t).LeaderEpoch
+	forward := func(c *client, topic string, quorumEpoch int32) int16 {
+		create := createRequest(false, topicSpec{name: topic})
+		create.SetVersion(7)
+		req := kmsg.NewPtrEnvelopeRequest()
+		req.RequestData = create.AppendTo(wire.AppendRequestHeader(nil, create.Key(), 7, 1, new("inner"), true))
+		req.RequestPrincipal, req.ClientHostAddress = principalOf("User", "alice"), []byte{127, 0, 0, 1}
+		extension.Forwarder{Broker: broker, QuorumEpoch: quorumEpoch}.AddTo(req)
+		return do[*kmsg.EnvelopeResponse](c, 0, req).ErrorCode
+	}
+	abandoned := n.controller(t)
+	if code := forward(abandoned, "early", epoch); code != 0 {
+		t.Fatalf("a request of the current epoch on the newest connection gets error %d, want none", code)
+	}
+	if code := forward(abandoned, "late", epoch-1); code != kerr.NotController.Code {
+		t.Errorf("a request of an earlier quorum epoch gets error %d, want NOT_CONTROLLER", code)
+	}
+
+	// The node's own broker forwards these requests. If its connection is older than the test's, it has to open a new one.
+	create := func(topic string) int16 {
+		req := createRequest(false, topicSpec{name: topic})
+		return do[*kmsg.CreateTopicsResponse](n.dial(t), 7, req).Topics[0].ErrorCode
+	}
+	if code := create("real"); code != 0 {
+		t.Fatalf("the broker's own request gets error %d, want none", code)
+	}
+	if code := forward(abandoned, "late", epoch); code != kerr.NotController.Code {
+		t.Errorf("a request on a connection that the broker has replaced gets error %d, want NOT_CONTROLLER", code)
+	}
+	if code := create("late"); code != 0 {
+		t.Errorf("creating the topic of the rejected requests gives error %d, want it not to exist", code)
+	}
+}
+
 // highWatermark returns the metadata log's high watermark.
 func (n *node) highWatermark(t testing.TB) int64 {
+	t.Helper()
+	return n.quorum(t).HighWatermark
+}
+
+func (n *node) quorum(t testing.TB) kmsg.DescribeQuorumResponseTopicPartition {
 	t.Helper()
 	req := kmsg.NewPtrDescribeQuorumRequest()
 	one := kmsg.NewDescribeQuorumRequestTopic()
 	one.Topic = "__cluster_metadata"
 	one.Partitions = append(one.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
 	req.Topics = append(req.Topics, one)
-	return do[*kmsg.DescribeQuorumResponse](n.dial(t), 2, req).Topics[0].Partitions[0].HighWatermark
+	return do[*kmsg.DescribeQuorumResponse](n.dial(t), 2, req).Topics[0].Partitions[0]
 }
