@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -292,6 +293,22 @@ func (d *disaster) currentVoters() []*host {
 	})
 }
 
+// report returns the report of a stopped node. If a fault has removed or changed the topic ID of a replica that was then
+// moved to another broker, its directory is still there. The operator removes it when the report advises that.
+func (d *disaster) report(h *host, s *datadir.Stopped) (quorumrecovery.Report, error) {
+	advice := regexp.MustCompile(`^reading the replica in (\S+): .*partition\.metadata.*move the directory away`)
+	for {
+		report, err := s.Report(context.Background(), func(int) {})
+		named := advice.FindStringSubmatch(fmt.Sprint(err))
+		mayBeDamaged := d.damagedFiles && h.id == d.fragile
+		if named == nil || !mayBeDamaged {
+			return report, err
+		}
+		d.lines.logf("the operator removes %s of node %d", named[1], h.id)
+		h.wipe(named[1])
+	}
+}
+
 // rebuildQuorum makes the first survivor the only voter.
 func (d *disaster) rebuildQuorum(survivors []*host, lost []int32) (*quorumrecovery.Plan, error) {
 	stopped, o := map[int32]*datadir.Stopped{}, datadir.RecoverOptions{Lost: lost}
@@ -301,7 +318,7 @@ func (d *disaster) rebuildQuorum(survivors []*host, lost []int32) (*quorumrecove
 			return nil, err
 		}
 		defer s.Close()
-		report, err := s.Report(context.Background(), func(int) {})
+		report, err := d.report(h, s)
 		if err != nil {
 			return nil, err
 		}
