@@ -1,11 +1,14 @@
 package tier
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/producer"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -169,6 +172,55 @@ func (w *worker) claimUncompared(next *Manifest, unshared offsetRange) error {
 	}
 	next.Compacted, next.Outdated, next.KeepLocal = true, true, false
 	return w.commit(next)
+}
+
+// producersAtCut returns the producer snapshot at the end of m, which lies inside its last object.
+func (w *worker) producersAtCut(m *Manifest, v *log.View) ([]byte, error) {
+	if m.Compacted {
+		// The leader may have compacted away an aborted transaction that the object still has. With the leader's state,
+		// a restore would not end that transaction.
+		state, err := w.replayLastObject(m)
+		// A damaged object cannot be restored anyway, and must not keep the copy from being rewritten.
+		if !damaged(err) {
+			return state, err
+		}
+	}
+	return v.ProducersAt(m.End(), nil)
+}
+
+// replayLastObject computes the producer snapshot at the end of m from the store alone.
+func (w *worker) replayLastObject(m *Manifest) ([]byte, error) {
+	last := m.Entries[len(m.Entries)-1]
+	var table producer.Table
+	if last.Start > m.LogStart {
+		before, err := w.m.bucket.stateFrom(w.ctx, w.id, m, last.Start)
+		if err != nil {
+			return nil, err
+		}
+		table, _ = producer.ParseSnapshot(before.Producers) // validated by stateFrom
+	}
+	trailer, err := w.m.bucket.Trailer(w.ctx, w.id, last)
+	if err != nil {
+		return nil, err
+	}
+	for _, chunk := range trailer.Chunks {
+		if chunk.Start >= last.End {
+			break
+		}
+		var data bytes.Buffer
+		if err := w.m.bucket.Chunk(w.ctx, w.id, last, chunk, &data); err != nil {
+			return nil, err
+		}
+		for b, err := range record.Batches(data.Bytes()) {
+			if err != nil {
+				return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
+			}
+			if b.NextOffset() <= last.End {
+				table.Appended(b, 0)
+			}
+		}
+	}
+	return producer.FormatSnapshot(&table), nil
 }
 
 // outdate has a copy with damaged objects rewritten.

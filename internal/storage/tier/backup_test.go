@@ -251,6 +251,14 @@ func (c table) put(key string, hasValue bool) {
 	c.Must(c.Broker(1).Produce("t", b.Bytes()).Err)
 }
 
+// putInTransaction writes a record in a transaction, which stays open.
+func (c table) putInTransaction(producer record.Producer, leaderEpoch int32) {
+	b := record.NewBuilder(record.BuilderOptions{Producer: &producer, Transactional: true})
+	c.Must(b.Append(time.Now().UnixMilli(), []byte("open"), []byte("value"), nil))
+	_, err := c.Broker(1).Log().AppendAsLeader(b.Bytes(), leaderEpoch, log.AppendOptions{TxnVerified: true})
+	c.Must(err)
+}
+
 // clean closes the active segment, and compacts until the tombstones are gone.
 func (c table) clean() {
 	for range 2 {
@@ -354,14 +362,49 @@ func TestNewLeaderBacksUpACompactedLogUpToItsOpenTransaction(t *testing.T) {
 		c := compact(cluster)
 		c.StoreDown()
 		c.put("before", true)
-		b := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: 7}, Transactional: true})
-		c.Must(b.Append(time.Now().UnixMilli(), []byte("open"), []byte("value"), nil))
-		_, err := c.Broker(1).Log().AppendAsLeader(b.Bytes(), 0, log.AppendOptions{TxnVerified: true})
-		c.Must(err)
+		c.putInTransaction(record.Producer{ID: 7}, 0)
 		c.Elect(1)
 		c.SetFault(nil)
 		tiertest.Settle(backupInterval)
 		c.ExpectRemote(0, 1)
+	})
+}
+
+func TestCompactedBackupThatIsCutKnowsItsOpenTransaction(t *testing.T) {
+	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
+		c := compact(cluster)
+		c.put("before", true)
+		c.putInTransaction(record.Producer{ID: 7}, 0)
+		c.StoreDown()
+		withoutMarker := c.Broker(1).FS.CrashClone(vfs.LoseNothing, 0)
+		c.EndTransaction(1, 7, true)
+		c.SetFault(nil)
+		tiertest.Settle(2 * backupInterval)
+		c.ExpectRemote(0, 3)
+
+		// The leader loses the marker, aborts the transaction, and compacts its record away.
+		c.StoreDown()
+		c.Broker(1).FS = withoutMarker
+		c.Restart(1, nil)
+		c.ElectUncleanly(1)
+		c.EndTransaction(1, 7, false)
+		c.putInTransaction(record.Producer{ID: 7, BaseSequence: 1}, 2) // a producer's last batch is never removed
+		c.EndTransaction(1, 7, true)
+		c.clean()
+
+		// The backup is cut, but cannot be rewritten yet.
+		c.SetFault(func(r tiertest.StoreRequest, do func() error) error {
+			if r.Op == "put" && r.IsSegment() {
+				return tiertest.ErrStore
+			}
+			return do()
+		})
+		tiertest.Settle(2 * backupInterval)
+		c.ExpectRemote(0, 2)
+		open, err := c.Bucket.OpenTransactions(t.Context(), tiertest.Partition, c.Manifest(), 2)
+		if err != nil || len(open) != 1 || open[0].ProducerID != 7 {
+			t.Errorf("the open transactions are %+v (%v), want that of producer 7, whose record the backup has", open, err)
+		}
 	})
 }
 

@@ -351,7 +351,7 @@ func (w *worker) finishEntries(next *Manifest, v *log.View) (err error) {
 		next.Producers = nil // the last object's trailer has the state at the remote end
 	} else if next.End() >= v.LocalLogStartOffset {
 		// No trailer has the producer state at this offset, and a replica that continues there needs it.
-		next.Producers, err = v.ProducersAt(next.End(), nil)
+		next.Producers, err = w.producersAtCut(next, v)
 		if err != nil {
 			return err
 		}
