@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -26,6 +27,22 @@ type LogDir struct {
 	// DiskSpace is set if the volume is filling or nearly full.
 	DiskSpace *extension.DiskSpace `json:"diskSpace,omitempty"`
 	Replicas  []Replica            `json:"replicas"`
+}
+
+// foreignForecast is how long the writes of other processes must have been observed before they are extrapolated.
+const foreignForecast = 5 * time.Minute
+
+// IsExpectedToFill reports whether the broker forecasts that the volume will fill up, and the forecast is worth an
+// operator's attention. It is false for a volume that is already below its soft limit.
+func (d LogDir) IsExpectedToFill() bool {
+	space := d.DiskSpace
+	if space == nil || space.Level != "filling" {
+		return false
+	}
+	// A download or a build on a shared volume writes fast and ends soon. Extrapolating it would raise a false alarm.
+	isCausedByLogs := 2*space.OtherBytesPerSec < space.BytesPerSec
+	hasLasted := space.ObservedSeconds >= int64(foreignForecast.Seconds())
+	return isCausedByLogs || hasLasted
 }
 
 // Replica is a partition's log in one directory.

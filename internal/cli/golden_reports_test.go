@@ -209,7 +209,7 @@ func clusterCases() []reportCase {
 	degraded.LeaderlessNames = each(10, func(i int32) string { return fmt.Sprint("solo-", 3*i) })
 	degraded.LogDirs = degraded.LogDirs[:2]
 	degraded.LogDirs[1].DiskSpace = &extension.DiskSpace{
-		Level: "filling", SecondsLeft: new(int64(5430)),
+		Level: "filling", BytesPerSec: 11_000_000, SecondsLeft: new(int64(5430)),
 		Growing: []extension.TopicGrowth{{Topic: "orders", BytesPerSec: 11_000_000}},
 	}
 	headless.QuorumLeader, headless.QuorumEpoch, headless.HighWatermark = -1, -1, -1

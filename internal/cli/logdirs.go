@@ -86,10 +86,8 @@ func diskProblems(views []admin.LogDir) (clauses []string) {
 	add(count(views, func(v admin.LogDir) bool {
 		return v.DiskSpace != nil && v.DiskSpace.Level != plentyOfSpace && v.DiskSpace.Level != fillingUp
 	}), "running out of space")
-	// This level is a forecast, which an almost empty volume can have too.
-	add(count(views, func(v admin.LogDir) bool {
-		return v.DiskSpace != nil && v.DiskSpace.Level == fillingUp
-	}), "expected to fill up if the recent growth continues")
+	// This is a forecast, which an almost empty volume can have too.
+	add(count(views, admin.LogDir.IsExpectedToFill), "expected to fill up if the recent growth continues")
 	return clauses
 }
 

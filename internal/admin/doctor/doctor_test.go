@@ -42,7 +42,7 @@ func TestRules(t *testing.T) {
 	filling := func(other, observed int64) func(*snapshot) {
 		return func(s *snapshot) {
 			s.dirs[2][0].DiskSpace = &extension.DiskSpace{
-				Level: levelFilling, BytesPerSec: 1e7, OtherBytesPerSec: other, ObservedSeconds: observed,
+				Level: "filling", BytesPerSec: 1e7, OtherBytesPerSec: other, ObservedSeconds: observed,
 				SecondsLeft: new(int64(3000)),
 			}
 		}
@@ -68,6 +68,11 @@ func TestRules(t *testing.T) {
 		"topics fill a disk":              {filling(0, 30), DiskFilling, "full in about 50m"},
 		"another process writes a little": {filling(1e7, 30), "", ""},
 		"another process keeps writing":   {filling(1e7, 600), DiskFilling, "are not the main cause"},
+		"another process writes a little to a disk that logs have nearly filled": {func(s *snapshot) {
+			filling(1e7, 30)(s)
+			dir := &s.dirs[2][0]
+			dir.Total, dir.Usable, dir.Size = 100<<20, 10<<20, 85<<20
+		}, "disk-filling skew", "shorten the retention"},
 		"a directory fails": {func(s *snapshot) {
 			s.dirs[1][0].State, s.partitions[0].leader, s.partitions[0].offline = "offline", -1, []int32{1}
 		}, "disk-offline leaderless", "stele log salvage"},

@@ -14,7 +14,6 @@ import (
 
 // Values of extension.DiskSpace.Level.
 const (
-	levelFilling = "filling"
 	levelSoft    = "soft limit"
 	levelReserve = "reserve"
 )
@@ -26,9 +25,6 @@ func level(dir admin.LogDir) string {
 	}
 	return dir.DiskSpace.Level
 }
-
-// foreignForecast is how long other processes must have been observed before their writes are extrapolated.
-const foreignForecast = 5 * time.Minute
 
 func (s *snapshot) checkDisks() (found []Finding) {
 	for _, b := range s.brokers {
@@ -75,10 +71,7 @@ func (s *snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 		f.Summary = "the disk of " + where + " is nearly full: producers are throttled"
 	case byUsage && dir.Total > 0 && dir.Usable >= 0 && dir.Usable < dir.Total/20:
 		f.Summary = "the disk of " + where + " is nearly full"
-	case level(dir) == levelFilling && !isForecastOfMoves:
-		if 2*space.OtherBytesPerSec >= space.BytesPerSec && space.ObservedSeconds < int64(foreignForecast.Seconds()) {
-			return f, false
-		}
+	case dir.IsExpectedToFill() && !isForecastOfMoves:
 		f.Check, f.Summary = DiskFilling, "the disk of "+where+" has been filling up"
 		if space.SecondsLeft != nil {
 			f.Summary = fmt.Sprintf("the disk of %s will be full in about %s if it keeps filling at the recent rate", where,
@@ -104,7 +97,7 @@ func (s *snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 			f.Evidence = append(f.Evidence,
 				fmt.Sprintf("other files on the volume have grown by %s/s over the last minutes", humanize.Bytes(space.OtherBytesPerSec)))
 		}
-		if level(dir) == levelFilling {
+		if dir.IsExpectedToFill() {
 			foreign = 2*space.OtherBytesPerSec > space.BytesPerSec
 		}
 	}
