@@ -408,6 +408,35 @@ func TestCompactedBackupThatIsCutKnowsItsOpenTransaction(t *testing.T) {
 	})
 }
 
+func TestCompactedBackupThatIsCutInsideADamagedObjectIsUploadedAgain(t *testing.T) {
+	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
+		c := compact(cluster)
+		c.StoreDown() // so that one object gets both records
+		c.put("kept", true)
+		withOneRecord := c.Broker(1).FS.CrashClone(vfs.LoseNothing, 0)
+		c.put("lost", true)
+		c.SetFault(nil)
+		tiertest.Settle(2 * backupInterval)
+		c.ExpectRemote(0, 2)
+
+		// The leader loses the second record. The object is gone, so it cannot give the producer state at the cut.
+		c.StoreDown()
+		c.RemoveObject(c.Manifest().Entries[0].Object)
+		c.Broker(1).FS = withOneRecord
+		c.Restart(1, nil)
+		c.ElectUncleanly(1)
+		c.put("later", true)
+		c.put("latest", true)
+		c.SetFault(nil)
+		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		c.ExpectRemote(0, 3)
+		if keys := c.backedUpKeys(); len(keys) != 3 || !keys["kept"] || !keys["later"] || !keys["latest"] {
+			t.Errorf("the backup has the keys %v, want the leader's: kept, later and latest", keys)
+		}
+		expectCurrent(t, cluster, 1)
+	})
+}
+
 func TestStoreHoldsAtMostThreeTimesACompactedLog(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)
