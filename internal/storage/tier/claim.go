@@ -91,7 +91,11 @@ func (w *worker) rebuildRequest(logStart int64) func() (*Manifest, error) {
 		if err != nil {
 			return nil, err
 		}
-		return bucket.rebuildManifest(ctx, id, listed, logStart)
+		readable, err := bucket.readObjects(ctx, id, listed, everySegment)
+		if err != nil {
+			return nil, err
+		}
+		return rebuiltManifest(listed, readable, logStart), nil
 	}
 }
 

@@ -73,6 +73,12 @@ type foundObject struct {
 	needsEnd      int64 // Trailer.NeedsEnd
 }
 
+// isOfCompactedBackup reports whether o was uploaded for the backup of a compacted log.
+func (o foundObject) isOfCompactedBackup() bool { return o.needsEnd > 0 }
+
+// everySegment makes readObjects read all objects.
+func everySegment(segmentName) bool { return true }
+
 // readObjects reads the trailers of the listed segment objects that are wanted. It skips those that are damaged.
 func (b Bucket) readObjects(
 	ctx context.Context, p kafka.TopicIDPartition, listed listing, wanted func(segmentName) bool,
@@ -277,11 +283,10 @@ func (m *Manifest) extend(entries []foundObject) {
 	m.MaxEnd = max(m.MaxEnd, m.End())
 }
 
-// rebuildManifest returns a manifest of the listed segment objects, whose entries are not in pages yet. It starts at
-// logStart, or with the first object if that is -1. It is empty if no readable object ends above the log start offset.
-func (b Bucket) rebuildManifest(
-	ctx context.Context, p kafka.TopicIDPartition, listed listing, logStart int64,
-) (*Manifest, error) {
+// rebuiltManifest returns a manifest of the readable ones among the listed segment objects, whose entries are not in pages
+// yet. It starts at logStart, or with the first object if that is -1. It is empty if no readable object ends above the log
+// start offset.
+func rebuiltManifest(listed listing, readable []foundObject, logStart int64) *Manifest {
 	m := &Manifest{Sequence: 1, LogStart: max(logStart, 0), MaxProducerID: -1}
 	for i, s := range listed.segments() {
 		// The latest uploader had claimed the lost manifest, and the leaders before it must stay fenced.
@@ -292,20 +297,22 @@ func (b Bucket) rebuildManifest(
 	}
 	// The choice among the objects is a guess, so those that it leaves out are not garbage.
 	m.KeepBelowEpoch = m.Owner.LeaderEpoch + 1
-	objects, err := b.readObjects(ctx, p, listed, func(segmentName) bool { return true })
-	if err != nil {
-		return nil, err
-	}
 	// Expired objects stay in the store for a while, and must not bring their records back.
-	objects = slices.DeleteFunc(objects, func(o foundObject) bool { return o.End <= m.LogStart })
+	objects := slices.DeleteFunc(slices.Clone(readable), func(o foundObject) bool { return o.End <= m.LogStart })
 	// If nothing would be left, the end of the only copy is gone. Its remaining keys are then better than none.
 	if complete := withoutInterruptedUploads(objects); len(complete) > 0 {
 		objects = complete
 	}
-	if len(objects) > 0 {
-		m.extend(chain(objects, offsetRange{m.LogStart, lastOf(objects).End}, leaderepoch.Cache{}))
+	if len(objects) == 0 {
+		return m
 	}
-	return m, nil
+	chosen := chain(objects, offsetRange{m.LogStart, lastOf(objects).End}, leaderepoch.Cache{})
+	m.extend(chosen)
+	// The last object decides, because the topic may have become a compacted or a tiered one after the first.
+	m.Compacted = chosen[len(chosen)-1].isOfCompactedBackup()
+	// The objects may be of several copies, and nothing says which tombstones they lack, so none may be added to them.
+	m.Outdated = m.Compacted
+	return m
 }
 
 // extendByLaterObjects adds the objects that were uploaded after m was written, and reports whether there are any. Even

@@ -164,10 +164,13 @@ func (b Bucket) manifestToRepair(
 	if readErr != nil {
 		// The manifest is missing or corrupt, so only the objects say what the remote log has.
 		result.Manifest = true
-		if m, err = b.rebuildManifest(ctx, p, listed, -1); err == nil {
-			m.reserveUnreadableEnd(listed)
+		readable, err := b.readObjects(ctx, p, listed, everySegment)
+		if err != nil {
+			return nil, Absent, nil, err
 		}
-		return m, version, listed, err
+		m = rebuiltManifest(listed, readable, -1)
+		m.reserveUnreadableEnd(listed, readable)
+		return m, version, listed, nil
 	}
 	m = m.next()
 	if len(m.unreferencedTail(listed)) == 0 {
@@ -178,19 +181,21 @@ func (b Bucket) manifestToRepair(
 	return m, version, listed, err
 }
 
-// reserveUnreadableEnd extends a rebuilt manifest over a last object whose trailer is damaged, so that its offsets are
-// not reused. Its end is unknown, but no segment spans more than 2^31 offsets.
-func (m *Manifest) reserveUnreadableEnd(listed listing) {
-	segments := listed.segments()
-	if len(segments) == 0 {
-		return
-	}
-	last := segments[len(segments)-1]
-	leftOut := last.start >= m.End()
-	// An object of an earlier leader that lies beyond the end belongs to a history that was replaced.
-	ofLatestLeader := last.uploader == m.Owner.LeaderEpoch
-	if leftOut && ofLatestLeader {
-		m.extend([]foundObject{{Entry: lostEntry(offsetRange{m.End(), last.start + math.MaxInt32 + 1})}})
+// reserveUnreadableEnd extends a rebuilt manifest over later objects that are not among the readable ones, so that their
+// offsets are not reused. The end of the last one is unknown, but no segment spans more than 2^31 offsets.
+func (m *Manifest) reserveUnreadableEnd(listed listing, readable []foundObject) {
+	for _, s := range slices.Backward(listed.segments()) {
+		if s.start < m.End() {
+			return
+		}
+		// A readable object beyond the end is part of an interrupted upload, which no manifest ever had.
+		isReadable := slices.ContainsFunc(readable, func(o foundObject) bool { return o.Object == s.name })
+		// An object of an earlier leader that lies beyond the end belongs to a history that was replaced.
+		ofLatestLeader := s.uploader == m.Owner.LeaderEpoch
+		if !isReadable && ofLatestLeader {
+			m.extend([]foundObject{{Entry: lostEntry(offsetRange{m.End(), s.start + math.MaxInt32 + 1})}})
+			return
+		}
 	}
 }
 
