@@ -104,7 +104,7 @@ func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error 
 	for _, e := range p.elections {
 		lacked := func(c diskCopy) bool { return c.lacks(s) || w.inOtherHistory(p, s, c) }
 		copies := w.hosts[e.leader-1].copiesDuring(p, e.from, e.to)
-		if e.chosen {
+		if e.chosen || w.isEarlierAttempt(p, s, e.epoch, copies[0]) {
 			// The winner may have had an uncommitted attempt to write the same record at the same offset, and have truncated
 			// it as a follower just before the election.
 			copies = append(copies, w.hosts[e.leader-1].copiesDuring(p, e.to, e.to)...)
