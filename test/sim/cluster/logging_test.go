@@ -24,6 +24,9 @@ type lines struct {
 	// it as damaged is then right. withoutDirectory has the key of replicaOf for each that a node has found missing.
 	putBack          atomic.Bool
 	withoutDirectory sync.Map
+	// notKept has the key of replicaOf for each replica whose records a full disk did not let its node keep at the deletion of
+	// the topic. If the topic is undeleted, that replica is really missing too.
+	notKept sync.Map
 
 	mu    sync.Mutex
 	began time.Time
@@ -77,8 +80,14 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 		h.l.swapped.Store(true)
 		h.l.coverage.hit("admin: directory move completed")
 	}
-	if r.Message == "partition directory was removed or emptied" && h.l.putBack.Load() {
-		h.l.withoutDirectory.Store(h.replicaOf(r), true)
+	if strings.HasPrefix(r.Message, "cannot keep deleted records for the grace period") {
+		h.l.notKept.Store(h.replicaOf(r), true)
+	}
+	if r.Message == "partition directory was removed or emptied" {
+		_, wasNotKept := h.l.notKept.Load(h.replicaOf(r))
+		if wasNotKept || h.l.putBack.Load() {
+			h.l.withoutDirectory.Store(h.replicaOf(r), true)
+		}
 	}
 	r.Attrs(func(a slog.Attr) bool {
 		if a.Key != "cause" && a.Key != "reason" {
