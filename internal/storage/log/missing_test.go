@@ -109,20 +109,47 @@ func TestMissingSegmentIsDamageAndIsRepairedWithItsAbortedTransactions(t *testin
 	}
 }
 
+// oneSegmentEach returns a log with a committed record of each leader epoch, each in a segment of its own.
+func oneSegmentEach(t *testing.T, epochs ...int32) *tester {
+	x := newTester(t, Config{SegmentBytes: 100}).open()
+	for _, leaderEpoch := range epochs {
+		if _, err := x.try(batch(1, 10, ts0), leaderEpoch, AppendOptions{}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	x.log.SetHighWatermark(int64(len(epochs)))
+	return x
+}
+
+func TestEpochThatBeganInAMissingSegmentIsKeptIfThePeerHasCompactedItsFirstRecord(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		epochs  []int32
+		missing int64
+		want    string
+	}{
+		"a later segment":   {[]int32{1, 3, 3, 3}, 1, "{1:0, 3:1}"},
+		"the first segment": {[]int32{3, 3, 3, 3}, 0, "{3:1}"},
+	} {
+		peer := oneSegmentEach(t, c.epochs...)
+		compacted := Peer{Name: "compacted", Read: func(offset int64) ([]byte, Removal, error) {
+			return peerOf(peer.log).Read(max(offset, c.missing+1))
+		}}
+		x := oneSegmentEach(t, c.epochs...).close()
+		x.remove(segment.LogName(c.missing))
+		x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })
+
+		if err := x.log.Repair(x.log.Damaged()[0].Base, []Peer{compacted}); err == nil {
+			t.Errorf("%s was repaired from a replica without its record, want an error", name)
+		}
+		expect(t, "the epochs without "+name, x.viewUntilEnd(t).Epochs.String(), c.want)
+	}
+}
+
 func TestEpochThatBeganInAMissingSegmentIsRestoredFromAPeer(t *testing.T) {
 	t.Parallel()
-	oneSegmentEach := func(epochs ...int32) *tester {
-		x := newTester(t, Config{SegmentBytes: 100}).open()
-		for _, leaderEpoch := range epochs {
-			if _, err := x.try(batch(1, 10, ts0), leaderEpoch, AppendOptions{}); err != nil {
-				t.Fatal(err)
-			}
-		}
-		x.log.SetHighWatermark(int64(len(epochs)))
-		return x
-	}
-	intact, otherHistory := oneSegmentEach(1, 3, 5, 5), oneSegmentEach(1, 2, 4, 4)
-	x := oneSegmentEach(1, 3, 5, 5).close()
+	intact, otherHistory := oneSegmentEach(t, 1, 3, 5, 5), oneSegmentEach(t, 1, 2, 4, 4)
+	x := oneSegmentEach(t, 1, 3, 5, 5).close()
 	x.remove(segment.LogName(1))
 	x.remove(leaderepoch.CheckpointName)
 	x.open(func(o *Options) { o.Clean, o.LogStart, o.RecoveryPoint, o.HighWatermark = true, 0, 4, 4 })

@@ -84,8 +84,11 @@ func (r *repairing) hasBatchIn(i int, theirs record.Batch, end int64) (bool, err
 // extends the epoch before the gap over all of it. Every peer would then be rejected for its epochs, for ever.
 func (r *repairing) repairMissingEpochs(peers []Peer) error {
 	for _, d := range r.ranges {
-		// An epoch that starts inside the gap shows that the cache was not rebuilt without those batches.
-		knowsEpochsInGap := r.epochs.Range(d.from, d.to).Len() > 1
+		// An epoch that starts in the gap shows that the cache was not rebuilt without those batches. It then knows more than
+		// a peer that has compacted them. An entry at the log start offset shows nothing, because entries are moved there.
+		knowsEpochsInGap := slices.ContainsFunc(r.epochs.Entries(), func(e leaderepoch.Entry) bool {
+			return max(d.from, r.view.LogStartOffset+1) <= e.StartOffset && e.StartOffset < d.to
+		})
 		if !d.missing() || knowsEpochsInGap {
 			continue
 		}
@@ -170,10 +173,12 @@ func (r *repairing) replaceEpochs(d damagedRange, inGap []leaderepoch.Entry, wha
 		return errSegmentChanged
 	}
 	entries := slices.Concat(l.epochs.cache.TruncateFromEnd(d.from).Entries(), inGap)
-	for _, e := range l.epochs.cache.Entries() {
-		// The epoch that follows the gap may have begun inside it.
+	// The batches after the gap must keep their epoch, even if it began in the gap and the peer has no batch of it there.
+	// Followers would otherwise take them for another history, and truncate committed records.
+	for _, e := range l.epochs.cache.TruncateFromStart(d.to).Entries() {
+		// The first of these epochs may already have an entry, in or before the gap.
 		isLater := len(entries) == 0 || e.Epoch > entries[len(entries)-1].Epoch
-		if e.StartOffset >= d.to && isLater {
+		if isLater {
 			entries = append(entries, e)
 		}
 	}
