@@ -148,6 +148,12 @@ func (c diskCopy) lacks(s sought) bool {
 	return !movedOn && !c.has(s)
 }
 
+// hasDeleted reports whether the record is only in segments that wait for their removal, below the log start offset.
+func (c diskCopy) hasDeleted(s sought) bool {
+	isServed := func(l diskLog) bool { return l.logStart <= s.offset && l.has(s) }
+	return s.offset >= 0 && c.has(s) && !slices.ContainsFunc(c, isServed)
+}
+
 // epochAt returns the leader epoch that the log's history has at an offset, or -1.
 func (l diskLog) epochAt(offset int64) int32 {
 	found := int32(-1)

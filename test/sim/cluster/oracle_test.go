@@ -158,7 +158,9 @@ func (w *world) availableCopy(p *partitionState, s sought, e election) string {
 		if id == e.leader || !w.hosts[id-1].heldDuring(p, s, e.from, e.to) {
 			continue
 		}
-		if w.isEarlierAttempt(p, s, e.epoch, w.hosts[id-1].copiesDuring(p, e.from, e.from)[0]) {
+		atElection := w.hosts[id-1].copiesDuring(p, e.from, e.from)[0]
+		// A replica that has deleted the record would not have served it as the leader either.
+		if w.isEarlierAttempt(p, s, e.epoch, atElection) || atElection.hasDeleted(s) {
 			continue
 		}
 		if slices.Contains(e.reachable, id) {
