@@ -143,6 +143,15 @@ func (w *worker) claimBackup() error {
 	} else if hidden {
 		return w.claimUncompared(next, unshared)
 	}
+	if unshared.empty() && !next.empty() {
+		// The log seems to continue the copy. If it is wrong about that, a restore would mix two histories.
+		last := offsetRange{next.End() - 1, next.End()}
+		if guessed, err := w.epochIsGuessed(last.from); err != nil {
+			return err
+		} else if guessed {
+			return w.claimUncompared(next, last)
+		}
+	}
 	w.mu.Lock()
 	if w.electedUncleanly {
 		w.election = uncleanElection

@@ -160,6 +160,31 @@ func (w *worker) hiddenByCompaction(m *Manifest, unshared offsetRange) (bool, er
 	return err == nil, w.localError(err)
 }
 
+// epochIsGuessed reports whether compaction has left no batch that shows the leader epoch of offset. A replica that has
+// copied such a log takes the previous epoch there, although the next one may have begun.
+func (w *worker) epochIsGuessed(offset int64) (bool, error) {
+	_, v, err := w.view()
+	if err != nil {
+		return false, err
+	}
+	defer v.Release()
+	if !v.MayBeCompacted() || offset < v.LocalLogStartOffset {
+		return false, nil
+	}
+	presumed, _ := v.Epochs.ForOffset(offset)
+	nextEpochStart, mayHaveMissed := v.Epochs.MayHaveMissed(presumed+1, offset)
+	if !mayHaveMissed {
+		return false, nil
+	}
+	err = v.Scan(offset, nextEpochStart, func(record.Batch) error { return errHasBatch })
+	// A batch that is damaged now has shown its epoch before, and must not prevent the claim.
+	_, isDamaged := errors.AsType[*log.CorruptError](err)
+	if errors.Is(err, errHasBatch) || isDamaged {
+		return false, nil
+	}
+	return err == nil, w.localError(err)
+}
+
 // claimUncompared claims a copy whose offsets unshared are hidden by compaction. It stays valid until its rewrite, and
 // is then kept for the grace period, because nothing has shown that it is of this log (P13).
 func (w *worker) claimUncompared(next *Manifest, unshared offsetRange) error {

@@ -437,6 +437,38 @@ func TestCompactedBackupThatIsCutInsideADamagedObjectIsUploadedAgain(t *testing.
 	})
 }
 
+func TestCompactedBackupIsRewrittenIfTheLeaderCannotTellWhetherItsEndIsOfAnotherHistory(t *testing.T) {
+	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
+		c := compact(cluster)
+		c.SetGrace(time.Hour)
+		c.put("kept", true)
+		oldDisk := c.Broker(1).FS.CrashClone(vfs.LoseNothing, 0)
+		c.put("lost", true)
+		tiertest.Settle(2 * backupInterval)
+		c.ExpectRemote(0, 2)
+
+		// The next leader gives offset 1 to another record, which compaction then removes.
+		c.Broker(1).FS = oldDisk
+		c.Restart(1, nil)
+		c.Elect(1)
+		c.put("replaced", true)
+		c.put("replaced", true)
+		c.clean()
+		c.ExpectProblems(1, "conflict 1-2")
+
+		// Like a new replica, this one knows only the epochs of its batches, and takes offset 1 for one of the first epoch.
+		c.Restart(1, func(disk *vfs.Mem) { c.Must(disk.Remove("/data/t-0/leader-epoch-checkpoint")) })
+		c.Elect(1)
+		tiertest.Settle(2 * backupInterval)
+		if keys := c.backedUpKeys(); keys["lost"] || !keys["kept"] || !keys["replaced"] {
+			t.Errorf("the backup has the keys %v, want only those of the leader's history", keys)
+		}
+		if discarded := c.Manifest().Discarded; len(discarded) != 1 {
+			t.Errorf("the discarded backups are %+v, want the earlier one to be kept", discarded)
+		}
+	})
+}
+
 func TestStoreHoldsAtMostThreeTimesACompactedLog(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)
