@@ -222,7 +222,9 @@ func (a *admin) giveUpWipedLeaders(ctx context.Context) {
 // waits for one, it requests an election, because the controller cannot know that the other replicas lost nothing in
 // their crashes. That must still lose nothing. Otherwise it removes a directory whose topic cannot be identified.
 func (a *admin) giveUpDamagedReplicas(ctx context.Context) {
-	if !a.w.damagedFiles || a.w.nodesReady() != nil {
+	// A snapshot can lack the directory of a replica that its checkpoints still list. That replica counts as damaged too.
+	mayBeDamaged := a.w.damagedFiles || a.w.lines.hasMissingDirectory()
+	if !mayBeDamaged || a.w.nodesReady() != nil {
 		return
 	}
 	h, req := a.w.hosts[a.w.fragile-1], kmsg.NewPtrElectLeadersRequest()

@@ -107,6 +107,14 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 	return nil
 }
 
+// hasMissingDirectory reports whether a node has rightly found a partition directory missing.
+func (l *lines) hasMissingDirectory() bool {
+	for range l.withoutDirectory.Range {
+		return true
+	}
+	return false
+}
+
 // replicaOf names the node, topic and partition of a log line. It leaves out the number of the process: the first one recreates
 // a missing directory without its records, and later ones report that as damage too, until another replica leads.
 func (h *lineHandler) replicaOf(r slog.Record) string {
