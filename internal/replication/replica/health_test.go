@@ -48,17 +48,26 @@ func TestSupersededLeaderRefersClientsToItsSuccessor(t *testing.T) {
 
 func TestHighWatermarkDoesNotWaitForAStalledReplicaThatHasLeftTheISR(t *testing.T) {
 	t.Parallel()
-	n := newNode(t)
-	n.register(1, 2)
-	n.create("t", 1, 1, 2)
-	n.fetchAs(2, 0)
-	n.produceAcks("t", acksLeader, batch(1))
-	demotion := &metadata.BrokerRegistrationChangeRecord{BrokerID: 2, BrokerEpoch: 20}
-	demotion.Unknown = metadata.DemotionTags(extension.Demotion{Cause: extension.CauseDiskStalled})
-	n.replay(demotion)
-	n.setISR("t", 1)
-	if got := n.partition("t").Positions().HighWatermark; got != 1 {
-		t.Errorf("the high watermark is %d, want 1", got)
+	// A healthy follower outside the ISR holds the high watermark back while it keeps up, so that it can join again.
+	for isStalled, want := range map[bool]int64{false: 2, true: 3} {
+		n := newNode(t, func(o *Options) { o.ReplicaLagMax = time.Hour })
+		n.register(1, 2)
+		n.create("t", 1, 1, 2)
+		if isStalled {
+			demotion := &metadata.BrokerRegistrationChangeRecord{BrokerID: 2, BrokerEpoch: 20}
+			demotion.Unknown = metadata.DemotionTags(extension.Demotion{Cause: extension.CauseDiskStalled})
+			n.replay(demotion)
+		}
+		n.setISR("t", 1)
+		// The follower stays one record behind, so it keeps up but is not yet proposed for the ISR.
+		for offset := range int64(2) {
+			n.produceAcks("t", acksLeader, batch(1))
+			n.fetchAs(2, offset)
+		}
+		n.produceAcks("t", acksLeader, batch(1))
+		if got := n.partition("t").Positions().HighWatermark; got != want {
+			t.Errorf("with a stalled follower: %v; the high watermark is %d, want %d", isStalled, got, want)
+		}
 	}
 }
 
