@@ -192,8 +192,7 @@ func (r *Role) unverifiable(q FetchQuery, pos Positions) bool {
 	}
 	emptyWithoutEpoch := q.LastFetchedEpoch < 0 && q.LogStart == q.FetchOffset
 	skipsRecords := q.FetchOffset > pos.LocalLogStart
-	electable := slices.Contains(r.ISR, q.ReplicaID) || slices.Contains(r.ELR, q.ReplicaID)
-	return emptyWithoutEpoch && skipsRecords && !electable
+	return emptyWithoutEpoch && skipsRecords && !r.Electable(q.ReplicaID)
 }
 
 func (r *Role) outOfRange(q FetchQuery, pos Positions, epochs leaderepoch.Cache) error {

@@ -68,6 +68,12 @@ type LeaderAndISR struct {
 	Mirror         MirrorMode
 }
 
+// Electable reports whether a replica is in the ISR or the ELR. The controller elects such a replica without looking at its
+// log, which must therefore keep every committed record.
+func (p *LeaderAndISR) Electable(replica int32) bool {
+	return slices.Contains(p.ISR, replica) || slices.Contains(p.ELR, replica)
+}
+
 // Role is the part of a partition's state that its readers need. A Role is immutable: each change makes a
 // new one, so it may be read without a lock.
 type Role struct {

@@ -75,7 +75,7 @@ func (p *Partition) releaseCompactedAway(ctx context.Context, leader int32, q Fo
 // lost either: compaction has replaced them with later records, which the follower fetches next.
 func (p *Partition) divergeInGap(ctx context.Context, leader int32, q FollowQuery, a *Followed) {
 	l := p.log()
-	// Nothing is compacted beyond the end of a replica in the ISR. This saves a request for each partition in a failover.
+	// Nothing is compacted beyond the end of an electable replica. This saves a request for each partition in a failover.
 	if !l.Config().Cleanup.Compacts() || p.electable(l) {
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -207,14 +208,15 @@ func TestCopyThatMissedARemovalContinuesOnlyFromItsSourcesStart(t *testing.T) {
 	}
 }
 
-func TestOnlyAReplicaOutOfSyncIsEmptiedByATruncationIntoItsCompactedSection(t *testing.T) {
+func TestOnlyAReplicaThatCannotBeElectedIsEmptiedByATruncationIntoItsCompactedSection(t *testing.T) {
 	for name, c := range map[string]struct {
-		inSync  bool
-		to      int64
-		emptied int64
+		isr, elr []int32
+		to       int64
+		emptied  int64
 	}{
 		"inside":         {to: 1, emptied: 1},
-		"in the ISR":     {to: 1, inSync: true},
+		"in the ISR":     {to: 1, isr: []int32{1}},
+		"in the ELR":     {to: 1, elr: []int32{1}},
 		"at its end":     {to: 2},
 		"at its start":   {to: 0},
 		"at the log end": {to: 3},
@@ -227,8 +229,10 @@ func TestOnlyAReplicaOutOfSyncIsEmptiedByATruncationIntoItsCompactedSection(t *t
 				options.DedupeBufferBytes = 1 << 16
 				_, err := log.NewCleaner(n.m.o.Dirs, options).CleanOne(t.Context())
 				n.must(err)
-				if !c.inSync {
-					n.loseLeader("t")
+				if c.isr == nil {
+					change := metadata.NewPartitionChange(topicID("t"), 0)
+					change.Leader, change.ISR, change.EligibleLeaderReplicas = metadata.NoLeader, []int32{}, c.elr
+					n.replay(change)
 				}
 				p := n.partition("t")
 				n.must(p.truncateDiverged(p.log(), c.to, "for the test"))

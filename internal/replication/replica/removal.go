@@ -26,8 +26,10 @@ func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
 		return true, l.ContinueCopy(a.Removal)
 	}
 	discards := pos.End > pos.LogStart
-	if discards && p.electable(l) {
-		// An emptied replica in the ISR could be elected, and would then lose committed records.
+	inISR := l == p.log() && slices.Contains(p.Role().ISR, p.m.o.BrokerID)
+	if discards && inISR {
+		// An emptied replica in the ISR could be elected, and would then lose committed records. One in the ELR does not wait:
+		// it lacks committed records already, and would stay eligible for as long as it keeps the ISR below its minimum.
 		return false, errRebuildInSync
 	}
 	cause := fmt.Sprintf("compaction has removed tombstones or transaction markers up to offset %d, "+
@@ -43,9 +45,9 @@ func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
 	return pos.End == a.LogStart, nil
 }
 
-// electable reports whether l is p's log, rather than its future replica, and is in the ISR.
+// electable reports whether l is p's log, rather than its future replica, and is in the ISR or the ELR.
 func (p *Partition) electable(l *log.Log) bool {
-	return l == p.log() && slices.Contains(p.Role().ISR, p.m.o.BrokerID)
+	return l == p.log() && p.Role().Electable(p.m.o.BrokerID)
 }
 
 // truncateDiverged truncates l, which is p's log or its future replica, to offset to. An unclean election can put that
@@ -62,8 +64,7 @@ func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error 
 	}
 	// The offset is within damaged batches, so the log can only be cut before them. The records between the two offsets
 	// may be committed, and electing this replica would then lose them.
-	mayBeElected := p.electable(l) || p.inELR()
-	if l == p.log() && mayBeElected {
+	if p.electable(l) {
 		return fmt.Errorf("%w: %w", errRebuildInSync, err)
 	}
 	return l.TruncateTo(inside.From, reason+", and the preceding batches are damaged")
@@ -71,16 +72,11 @@ func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error 
 
 // mustCopyAgain reports whether truncateDiverged empties l instead of truncating it to offset to.
 func (p *Partition) mustCopyAgain(l *log.Log, to int64) bool {
-	// This replica may have compacted further than its leader. A rewinding mirror serves no consumer, and waits until its
+	// If an emptied replica were elected, all others would truncate their logs to match it. The exception is a rewinding
+	// mirror, whose followers may have compacted further than their leader. It serves no consumer, and waits until its
 	// in-sync replicas are complete again.
 	mayBeEmptied := !p.electable(l) || p.Role().Mirror == partitionstate.Rewinding
 	return mayBeEmptied && l.CompactionReliedOn(to)
-}
-
-// inELR reports whether this replica is an eligible leader in the latest metadata (KIP-966).
-func (p *Partition) inELR() bool {
-	state, ok := p.m.image.Load().Partition(p.topic, p.id)
-	return ok && slices.Contains(state.ELR, p.m.o.BrokerID)
 }
 
 // slowestFollower returns the lowest log end offset of the live followers; see log.Log.SetSlowestFollower.

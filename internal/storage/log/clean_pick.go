@@ -142,6 +142,7 @@ func (l *Log) CompactionReliedOn(offset int64) bool {
 	if err != nil {
 		return false // the truncation needs the same replay, and reports the error
 	}
-	first, isOpen := producers.FirstUnstable()
+	// After a replay, FirstUnstable would also count the transactions whose markers are below offset and stay.
+	first, isOpen := producers.FirstOpen()
 	return isOpen && first < compactedTo
 }

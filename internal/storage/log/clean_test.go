@@ -134,6 +134,32 @@ func wantBatches(t *testing.T, x *tester, when string, want ...string) {
 	}
 }
 
+func TestCompactionReliedOnATransactionOnlyUpToItsMarker(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, compact(DefaultConfig())).open()
+	plain := record.BuilderOptions{}
+	x.append(keyed(ts0, plain, kv{"k", "old"}))
+	x.append(keyed(ts0, record.BuilderOptions{Producer: producerOptions(1, 0), Transactional: true}, kv{"k", "new"}))
+	x.log.mu.Lock()
+	err := x.log.roll(x.log.leo)
+	x.log.mu.Unlock()
+	if err != nil {
+		t.Fatal(err)
+	}
+	x.append(keyed(ts0, plain, kv{"a", "before the marker"}))
+	x.end(marker(1, 0, true, 0))
+	x.append(keyed(ts0, plain, kv{"b", "after the marker"}))
+	x.mustPass()
+	wantBatches(t, x, "after compaction", "1-1 1:k=new", "2-2 2:a=before the marker", "3-3 COMMIT", "4-4 4:b=after the marker")
+
+	// The old value is gone in favour of the transaction, so a truncation must keep the marker at offset 3.
+	for offset, want := range map[int64]bool{1: true, 2: true, 3: true, 4: false, 5: false} {
+		if got := x.log.CompactionReliedOn(offset); got != want {
+			t.Errorf("compaction relied on the records from offset %d on: %t, want %t", offset, got, want)
+		}
+	}
+}
+
 func compact(c Config) Config {
 	c.Cleanup = CleanupCompact
 	return c

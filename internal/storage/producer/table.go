@@ -77,12 +77,17 @@ type Table struct {
 	Complete bool
 }
 
+// FirstOpen returns the first offset of the earliest transaction that has no marker yet.
+func (p *Table) FirstOpen() (int64, bool) {
+	if len(p.Open) == 0 {
+		return 0, false
+	}
+	return p.Open[0].First, true
+}
+
 // FirstUnstable returns the first offset of the earliest transaction that is ongoing or has an unreplicated marker.
 func (p *Table) FirstUnstable() (int64, bool) {
-	first, ok := int64(0), false
-	if len(p.Open) > 0 {
-		first, ok = p.Open[0].First, true
-	}
+	first, ok := p.FirstOpen()
 	for _, t := range p.unreplicated {
 		if !ok || t.first < first {
 			first, ok = t.first, true
