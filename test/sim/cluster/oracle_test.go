@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -220,6 +221,18 @@ func (w *world) checkReports() error {
 				l.record.id, l.record.offset, witness)
 		}
 		w.coverage.hit("records: lost, and reported with their offsets")
+	}
+	return nil
+}
+
+// checkNoLogWasEmptied checks that no truncation in a lossless scenario has made a replica give up its compacted log. The
+// replica copies the records again, so the other checks notice only if it is elected before it has them.
+func (w *world) checkNoLogWasEmptied() error {
+	for _, attrs := range w.lines.attributesOf(func(one line) bool { return one.text == "" }) {
+		if strings.Contains(attrs["cause"], "within the compacted section; the records are kept") {
+			return fmt.Errorf("%s-%s: a replica emptied its log although no committed record was lost: %s",
+				attrs["topic"], attrs["partition"], attrs["cause"])
+		}
 	}
 	return nil
 }

@@ -369,7 +369,7 @@ func (w *world) run() {
 	}
 	w.check(true)
 	if w.lossless {
-		if err := w.checkHistory(); err != nil {
+		if err := errors.Join(w.checkHistory(), w.checkNoLogWasEmptied()); err != nil {
 			w.fail(err)
 		}
 	}
