@@ -325,6 +325,14 @@ func (o *mirrorOp) recordRewound(
 			Link: state.Link, Topic: topic.Name, Detail: "all partitions are rewound",
 		})
 	} else if len(rewound) > len(state.Rewound) {
+		// The other partitions may take long, and no replica that has missed the rewind may be elected meanwhile.
+		for _, id := range rewound {
+			if p, exists := topic.Partition(id); exists && mayElectUnrewound(state, p) {
+				rec := metadata.NewPartitionChange(topic.ID, id)
+				rec.EligibleLeaderReplicas, rec.LastKnownELR = []int32{}, []int32{}
+				o.add(rec)
+			}
+		}
 		changed := *state
 		changed.Rewound = rewound
 		o.add(changed.Record())

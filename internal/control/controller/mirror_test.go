@@ -222,6 +222,51 @@ func TestAFailedTopicRewindsOnlyOnRequestAndFollowsOnceAllPartitionsHave(t *test
 	k.act(extension.MirrorTruncate, ErrInvalidRequest)
 }
 
+// rewindWithMinISR makes t rewind, with a minimum of two in-sync replicas.
+func (k mirrorCluster) rewindWithMinISR() {
+	k.setTopicSetting("t", "min.insync.replicas", "2")
+	k.report(k.leaderReport(truncatedSource))
+	k.act(extension.MirrorTruncate, nil)
+}
+
+func TestAReplicaThatMissesARewindingIsNoLongerEligible(t *testing.T) {
+	for name, finish := range map[string]func(mirrorCluster){
+		"the partition rewinds first": func(k mirrorCluster) {
+			k.report(k.leaderReport(extension.MirrorPartition{Partition: 0, Rewound: true}))
+		},
+		"the partition rewinds last": func(k mirrorCluster) {
+			k.report(k.leaderReport(extension.MirrorPartition{Partition: 1, Rewound: true}))
+			k.report(k.leaderReport(extension.MirrorPartition{Partition: 0, Rewound: true}))
+		},
+		"forced promotion": func(k mirrorCluster) { k.act(extension.MirrorForce, nil) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newMirrorCluster(t)
+			k.rewindWithMinISR()
+			k.fence(2)
+			if p := k.partition("t", 0); !slices.Equal(p.ELR, []int32{2}) {
+				t.Fatalf("during the rewinding the ELR is %v, want [2]", p.ELR)
+			}
+			finish(k)
+			if p := k.partition("t", 0); len(p.ELR) > 0 {
+				t.Errorf("after the rewinding the ELR is %v, want none", p.ELR)
+			}
+		})
+	}
+}
+
+func TestAReplicaThatLeavesTheISRAfterItHasRewoundStaysEligible(t *testing.T) {
+	k := newMirrorCluster(t)
+	k.rewindWithMinISR()
+	k.report(k.leaderReport(extension.MirrorPartition{Partition: 0, Rewound: true}))
+	k.fence(2)
+	k.report(k.leaderReport(extension.MirrorPartition{Partition: 1, Rewound: true}))
+	k.expectState(extension.MirrorFollowing)
+	if first, second := k.partition("t", 0).ELR, k.partition("t", 1).ELR; !slices.Equal(first, []int32{2}) || len(second) > 0 {
+		t.Errorf("the ELRs are %v and %v, want [2] and none", first, second)
+	}
+}
+
 func TestRecordsLeftAtTheSourceAreRecordedAndReportedOnce(t *testing.T) {
 	k := newMirrorCluster(t)
 	k.act(extension.MirrorForce, nil)

@@ -2,6 +2,7 @@ package controller
 
 import (
 	"math"
+	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -167,9 +168,25 @@ func (o *mirrorOp) setState(topic *metadata.Topic, next *metadata.MirroredTopic,
 	}
 	recs := make([]metadata.Record, 0, topic.NumPartitions())
 	for _, p := range topic.Partitions().All() {
-		recs = append(recs, inLeaderEpoch(topic.ID, p, max(minEpoch, p.LeaderEpoch+1)))
+		rec := inLeaderEpoch(topic.ID, p, max(minEpoch, p.LeaderEpoch+1))
+		if mayElectUnrewound(previous, p) {
+			rec.EligibleLeaderReplicas, rec.LastKnownELR = nil, nil
+		}
+		recs = append(recs, rec)
 	}
 	o.add(recs...)
+}
+
+// mayElectUnrewound reports whether the ELR and the last known ELR of p must be cleared as its rewind ends. A rewind waits
+// only for the ISR. Any other replica may still have the old history, or have been emptied to copy its log again.
+func mayElectUnrewound(state *metadata.MirroredTopic, p *metadata.Partition) bool {
+	if !isRewinding(state) {
+		return false
+	}
+	// Replicas that have left the ISR since the partition was recorded as rewound have the new history.
+	_, alreadyCleared := slices.BinarySearch(state.Rewound, p.ID)
+	// Without an ISR, which a forced promotion does not wait for, nothing else records who can lead.
+	return !alreadyCleared && len(p.ISR) > 0 && len(p.ELR)+len(p.LastKnownELR) > 0
 }
 
 func isRewinding(state *metadata.MirroredTopic) bool {
