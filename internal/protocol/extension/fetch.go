@@ -21,6 +21,20 @@ func Removal(p *kmsg.FetchResponseTopicPartition) (end, id int64) {
 	return int64(binary.BigEndian.Uint64(field)), int64(binary.BigEndian.Uint64(field[8:]))
 }
 
+// SetReliedTo adds to p an offset above every record in whose favour compaction has removed another.
+func SetReliedTo(p *kmsg.FetchResponseTopicPartition, offset int64) {
+	TagReliedTo.Set(&p.UnknownTags, binary.BigEndian.AppendUint64(nil, uint64(offset)))
+}
+
+// ReliedTo returns the offset that SetReliedTo added, or 0.
+func ReliedTo(p *kmsg.FetchResponseTopicPartition) int64 {
+	field := TagReliedTo.Get(&p.UnknownTags)
+	if len(field) < 8 {
+		return 0
+	}
+	return int64(binary.BigEndian.Uint64(field))
+}
+
 // SetLastBatch adds an offset of the follower's last batch, and that batch's CRC, to p.
 func SetLastBatch(p *kmsg.FetchRequestTopicPartition, offset int64, crc uint32) {
 	field := binary.BigEndian.AppendUint64(nil, uint64(offset))

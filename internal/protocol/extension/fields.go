@@ -82,6 +82,8 @@ var (
 	TagRemoval = declare(32002, "Fetch response, partition", Initial,
 		"For followers: the offset (int64) below which compaction has removed tombstones and markers, and"+
 			" the ID (int64) of that removal.")
+	TagReliedTo = declare(32003, "Fetch response, partition", ExtensibleLogReports,
+		"For followers: an offset (int64) above every record in whose favour compaction has removed another.")
 	TagUnmirrored = declare(32110, "Fetch or OffsetForLeaderEpoch response, partition", ExtensibleLogReports,
 		"If the reported leader epoch ends where a promoted mirror does: that offset (int64), and the source's end offset "+
 			"(int64) or -1.")

@@ -63,8 +63,8 @@ func Files() []File {
 		{FileRemoteMarker, "partition directory", Initial,
 			"Empty. Shows that the log may start below its first local segment."},
 		{FileRemoval, "partition directory", Initial,
-			"The offset below which compaction has removed tombstones and markers, and the ID of that " +
-				"removal."},
+			"The offset below which compaction has removed tombstones and markers, the ID of that " +
+				"removal, and the offset up to which compaction has relied on records."},
 		{FileDiscardedNote, "directory of discarded records", ContentIdentity,
 			"Says which committed records the directory keeps for the grace period, and why. For a topic that can " +
 				"be undeleted, it also has the log's checkpointed offsets."},

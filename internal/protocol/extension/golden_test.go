@@ -110,6 +110,10 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	SetRemoval(&fetched, 1, 2)
 	add("removal", &fetched.UnknownTags)
 
+	var compacted kmsg.FetchResponseTopicPartition
+	SetReliedTo(&compacted, 1)
+	add("relied to", &compacted.UnknownTags)
+
 	var list kmsg.ListOffsetsRequestTopicPartition
 	SetLagOffsets(&list, []int64{1, 2})
 	add("lag offsets", &list.UnknownTags)

@@ -265,6 +265,12 @@ func (t *task) applyFetched(fetched *kmsg.FetchResponseTopicPartition, now time.
 	if t.mayHaveMissedTombstones(records, now) {
 		return t.rebuild(fetched.HighWatermark)
 	}
+	if t.leader.Config().Cleanup.Compacts() && lacksOffsets(records, t.end) {
+		// A source does not tell consumers how far it has compacted. It can have relied on any committed record.
+		if err := t.leader.InheritCompaction(fetched.HighWatermark); err != nil {
+			return appendError(err)
+		}
+	}
 	if err := t.append(records); err != nil {
 		return err
 	}

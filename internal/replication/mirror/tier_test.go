@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -149,6 +150,21 @@ func TestARewindingCopiesAgainWhatCompactionHasRemovedInFavourOfTheTail(t *testi
 			})
 		})
 	}
+}
+
+func TestARewindingCopiesAgainWhatTheSourceHadCompactedAway(t *testing.T) {
+	run(t, func(w *world) {
+		w.config = compacted
+		w.source.writeTo(50, "old")
+		beforeCompaction := slices.Clone(w.source.batches)
+		w.source.compactAway(10, 20)
+		w.mirror()
+		// The source elects a replica that has neither compacted nor the records from 30 on.
+		w.source.edit(func() { w.source.batches = beforeCompaction })
+		w.source.restartAt(30, 3)
+		w.setState(extension.MirrorRewinding)
+		w.wantCaughtUp()
+	})
 }
 
 func TestARewindingThatRemovesACommitMarkerRestoresTheValuesThatItsTransactionHadReplaced(t *testing.T) {

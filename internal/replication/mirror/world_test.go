@@ -378,6 +378,7 @@ func (f followedBroker) Fetch(ctx context.Context, requested []replica.FollowQue
 	followed := replica.Followed{
 		TopicID: q.TopicID, FollowResponse: partitionstate.FollowResponse{Err: got.Err, Diverging: got.HasDiverging},
 		DivergingEpoch: got.DivergingEpoch, HighWatermark: got.HighWatermark, LogStart: got.LogStartOffset, Removal: got.Removal,
+		ReliedTo: got.ReliedTo,
 	}
 	var err error
 	if got.Records.Length > 0 {

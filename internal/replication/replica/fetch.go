@@ -71,6 +71,8 @@ type FetchedPartition struct {
 	AbortedTxns []log.AbortedTxn
 	// Removal is the log's Removal if a replica fetches below its end, and otherwise zero.
 	Removal log.Removal
+	// ReliedTo is log.View.ReliedTo if a replica gets records below that offset, and otherwise 0.
+	ReliedTo int64
 
 	// partition and role are what was read, unless Err is set.
 	partition *Partition
@@ -491,6 +493,9 @@ func (p *Partition) readLocal(r *partitionRead, out *FetchedPartition) (err erro
 	copiesLog := q.IsReplica() || q.ReplicaID == partitionstate.DebugConsumerID
 	if copiesLog && r.offset < v.Removal.End {
 		out.Removal = v.Removal
+	}
+	if reliedTo := v.ReliedTo(); q.IsReplica() && out.Records.Length > 0 && r.offset < reliedTo {
+		out.ReliedTo = reliedTo
 	}
 	if !q.FromFollower() {
 		return nil

@@ -83,7 +83,7 @@ func (l *fakeLeader) Fetch(ctx context.Context, requested []FollowQuery) ([]Foll
 		a := Followed{TopicID: requested[i].TopicID, Partition: f.Partition,
 			FollowResponse: partitionstate.FollowResponse{Err: f.Err, Diverging: f.HasDiverging},
 			DivergingEpoch: f.DivergingEpoch, HighWatermark: f.HighWatermark, LogStart: f.LogStartOffset,
-			Removal: f.Removal}
+			Removal: f.Removal, ReliedTo: f.ReliedTo}
 		if f.Records.Length > 0 {
 			records, err := f.Records.ReadAll(nil)
 			if err != nil {

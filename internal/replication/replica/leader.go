@@ -49,6 +49,7 @@ type Followed struct {
 	HighWatermark  int64                         // the leader's, -1 unknown
 	LogStart       int64                         // the leader's, -1 unknown
 	Removal        log.Removal                   // the leader's, if the fetch offset is below its end; otherwise zero
+	ReliedTo       int64                         // the leader's log.View.ReliedTo, if Records begin below it; otherwise 0
 	Records        []byte                        // raw batches; the last may be partial
 }
 

@@ -130,6 +130,11 @@ func (m MirrorLeader) Append(records []byte, end, sourceStart int64) (newEnd int
 	return newEnd, err
 }
 
+// InheritCompaction is [log.Log.InheritCompaction], and precedes the Append of records that the source has compacted.
+func (m MirrorLeader) InheritCompaction(reliedTo int64) error {
+	return m.update(func(l *log.Log) error { return l.InheritCompaction(reliedTo) })
+}
+
 // FollowLogStart raises the log start offset to the source's. It does nothing while that is above the high watermark.
 func (m MirrorLeader) FollowLogStart(sourceStart int64) error {
 	start, rises := partitionstate.FollowerLogStart(sourceStart, m.p.Positions())

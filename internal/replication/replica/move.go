@@ -456,6 +456,12 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	if err := future.ContinueCopy(v.Removal); err != nil {
 		return false, err
 	}
+	if reliedTo := v.ReliedTo(); positionsOfLog(future).End < reliedTo {
+		// The current replica was compacted since the last fetch, beyond the end of the future one.
+		if err := future.InheritCompaction(reliedTo); err != nil {
+			return false, err
+		}
+	}
 	if complete, err := mv.copyRest(future, v); !complete || err != nil {
 		return false, err
 	}

@@ -12,7 +12,7 @@ import (
 // errRebuildInSync delays a rebuild until the leader has removed this replica from the ISR, so that an emptied replica
 // cannot be elected.
 var errRebuildInSync = errors.New("the replica must discard committed records to fetch them again, and waits until " +
-	"it has left the ISR and the ELR; if too few other replicas are in sync for that, lower the topic's " +
+	"no election relies on it; if too few other replicas are in sync for that, lower the topic's " +
 	"min.insync.replicas until this one has caught up")
 
 // prepareCopy makes it safe to append the records of a to l, which is p's log or its future replica. If l may have
@@ -23,7 +23,10 @@ func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
 	missed, pos := v.Missed(a.Removal), positionsOf(v)
 	v.Release()
 	if !missed {
-		return true, l.ContinueCopy(a.Removal)
+		if err := l.ContinueCopy(a.Removal); err != nil {
+			return false, err
+		}
+		return true, l.InheritCompaction(a.ReliedTo)
 	}
 	discards := pos.End > pos.LogStart
 	inISR := l == p.log() && slices.Contains(p.Role().ISR, p.m.o.BrokerID)
@@ -42,7 +45,7 @@ func (p *Partition) prepareCopy(l *log.Log, a *Followed) (ok bool, err error) {
 		p.m.counters.rebuilds.Add(1)
 	}
 	// The log now ends at the source's log start offset. The records continue it only if it ended there before.
-	return pos.End == a.LogStart, nil
+	return pos.End == a.LogStart, l.InheritCompaction(a.ReliedTo)
 }
 
 // electable reports whether l is p's log, rather than its future replica, and is in the ISR or the ELR.
@@ -73,8 +76,8 @@ func (p *Partition) truncateDiverged(l *log.Log, to int64, reason string) error 
 // mustCopyAgain reports whether truncateDiverged empties l instead of truncating it to offset to.
 func (p *Partition) mustCopyAgain(l *log.Log, to int64) bool {
 	// If an emptied replica were elected, all others would truncate their logs to match it. The exception is a rewinding
-	// mirror, whose followers may have compacted further than their leader. It serves no consumer, and waits until its
-	// in-sync replicas are complete again.
+	// mirror, whose followers may have compacted further than their leader. It serves no consumer, waits until its in-sync
+	// replicas are complete again, and then has its ELR cleared.
 	mayBeEmptied := !p.electable(l) || p.Role().Mirror == partitionstate.Rewinding
 	return mayBeEmptied && l.CompactionReliedOn(to)
 }

@@ -367,6 +367,59 @@ func TestATruncationIntoTheCompactedSectionRefetchesSupersededRecords(t *testing
 	})
 }
 
+// As above, but it is the leader that has compacted the value away, and the follower has only copied the result.
+func TestACopyOfACompactedLogRefetchesSupersededRecordsAfterATruncation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCompacted(t)
+		c.put(0, "k", "old")
+		c.put(0, "filler", "x")
+		for _, value := range []string{"lost", "lost too", "also lost"} {
+			c.put(0, "k", value)
+		}
+		c.leaders[0].clean()
+		c.catchUp(map[string]string{"k": "also lost"})
+		c.f.reopen(nil, asBroker(2))
+		c.source = 1
+		stale := c.leaders[1]
+		stale.must(stale.partition("t").log().TruncateTo(2, "for the test"))
+		stale.elect("t", 1)
+		c.f.elect("t", 1)
+		c.mustFetch(1)
+		c.catchUp(map[string]string{"k": "old"})
+	})
+}
+
+func TestAMovedReplicaKnowsWhatItsCompactionReliedOn(t *testing.T) {
+	for _, copiedBy := range []string{"fetch", "promotion"} {
+		synctest.Test(t, func(t *testing.T) {
+			c := newCompacted(t)
+			l := c.leaders[0]
+			p := l.partition("t")
+			c.put(0, "filler", "x")
+			future, err := l.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 0)
+			l.must(err)
+			mv := &move{m: l.m, p: p, dest: "/b", source: l.m.Local()}
+			_, err = mv.round(t.Context(), future)
+			l.must(err)
+			for _, value := range []string{"old", "new", "newer"} {
+				c.put(0, "k", value)
+			}
+			l.clean()
+			if copiedBy == "fetch" {
+				l.m.beginMove(p, "/b")
+				settle(time.Minute)
+			} else {
+				_, err = mv.promote(future)
+				l.must(err)
+			}
+			if relied := p.log().CompactionReliedOn(2); p.directory() != "/b" || !relied {
+				t.Errorf("copied by %s: the replica is in %s, and relies on offset 2: %t; want /b and true", copiedBy,
+					p.directory(), relied)
+			}
+		})
+	}
+}
+
 // Random writes, cleaner passes, restarts, disk losses and changes of the leader, while the follower lags.
 func TestAFollowerOfACompactedLogEndsWithTheCommittedTable(t *testing.T) {
 	t.Parallel()

@@ -284,6 +284,9 @@ func fillFetchPartition(
 	if f.Removal.End > 0 {
 		extension.SetRemoval(&p.FetchResponseTopicPartition, f.Removal.End, f.Removal.ID)
 	}
+	if f.ReliedTo > 0 {
+		extension.SetReliedTo(&p.FetchResponseTopicPartition, f.ReliedTo)
+	}
 	if f.Records.Length > 0 {
 		p.Range = wire.FileRange{File: f.Records.File, Position: f.Records.Position, Length: f.Records.Length}
 	}

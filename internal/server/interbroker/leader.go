@@ -189,6 +189,7 @@ func (l *leaderEndpoint) handleResponse(response *kmsg.FetchResponse) ([]replica
 				Records: p.RecordBatches,
 			}
 			f.Removal.End, f.Removal.ID = extension.Removal(p)
+			f.ReliedTo = extension.ReliedTo(p)
 			f.Err = followError(p.ErrorCode)
 			f.Diverging = p.DivergingEpoch.Epoch >= 0
 			if f.Diverging {

@@ -576,7 +576,8 @@ func (c *cleaning) swap(old []*logSegment, w *cleanedWriter) error {
 		// A replica that has not yet copied the removed tombstones or markers must be able to notice; see Removal.
 		removal = newRemoval(max(removal.End, c.filter.removed))
 	}
-	if err := l.saveRemoval(removal); err != nil {
+	// The cleaner checkpoint cannot serve for this: it is written later, and is reset whenever the log must be cleaned again.
+	if err := l.saveCompaction(removal, c.result.To); err != nil {
 		return err
 	}
 	return l.replaceSegments(at, old, w.done)

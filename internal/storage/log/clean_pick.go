@@ -127,14 +127,19 @@ func (l *Log) CompactedTo() int64 {
 // CompactionReliedOn reports whether compaction may have removed records below offset because of records from offset on. A
 // log that is truncated there could then lack the latest value of a key.
 func (l *Log) CompactionReliedOn(offset int64) bool {
-	compactedTo := l.CompactedTo()
+	reliedTo := l.CompactedTo()
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	// Compaction relies only on committed records. The stored offset may be too high, and must not make a replica give up its
+	// log for the uncommitted records that it truncates after every ordinary leader change.
+	if offset < l.hw {
+		reliedTo = max(reliedTo, l.compaction.reliedTo)
+	}
 	keepsAndRemoves := l.logStart < offset && offset < l.leo
-	if l.usable() != nil || !keepsAndRemoves || compactedTo <= l.logStart {
+	if l.usable() != nil || !keepsAndRemoves || reliedTo <= l.logStart {
 		return false
 	}
-	if offset < compactedTo {
+	if offset < reliedTo {
 		return true
 	}
 	// A transaction that is open at offset was compacted by its marker, and the next history may end it the other way.
@@ -144,5 +149,5 @@ func (l *Log) CompactionReliedOn(offset int64) bool {
 	}
 	// After a replay, FirstUnstable would also count the transactions whose markers are below offset and stay.
 	first, isOpen := producers.FirstOpen()
-	return isOpen && first < compactedTo
+	return isOpen && first < reliedTo
 }

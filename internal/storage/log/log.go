@@ -296,6 +296,7 @@ func (l *Log) publish() {
 		remote:           l.remote,
 		epochsUnverified: l.epochs.unverified,
 		removalSaved:     l.compaction.removalSaved,
+		reliedTo:         l.compaction.reliedTo,
 		truncations:      l.truncations,
 	}
 	if invariant.Enabled {

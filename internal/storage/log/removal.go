@@ -1,6 +1,7 @@
 package log
 
 import (
+	"bytes"
 	"fmt"
 	"math"
 	"math/rand/v2"
@@ -12,10 +13,14 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// removalName names the file that holds a log's Removal.
+// removalName names the file that holds a log's Removal, and the offset of View.ReliedTo.
 const removalName = extension.FileRemoval
 
-const removalFormat = "version: 0\nend: %d\nid: %d\n"
+const (
+	removalFormat = "version: 0\nend: %d\nid: %d\n"
+	// reliedToFormat follows removalFormat. Earlier builds neither write nor read it.
+	reliedToFormat = "relied-to: %d\n"
+)
 
 // Removal describes the tombstones and transaction markers that compaction has removed from a log, or from the log that
 // it was copied from. The zero value means none.
@@ -29,7 +34,7 @@ type Removal struct {
 	ID int64 `json:"id"`
 }
 
-// compactionState is what a log knows about its compaction. The atomics need no lock, and Log.mu guards the Removal.
+// compactionState is what a log knows about its compaction. The atomics need no lock, and Log.mu guards the rest.
 //
 // Invariant: no tombstone or marker at or above removal.End has been removed.
 type compactionState struct {
@@ -39,7 +44,8 @@ type compactionState struct {
 	rewriting       sync.Mutex                   // held by compaction and Repair, which both write .cleaned files
 
 	removal      Removal
-	removalSaved bool // the file removalName holds removal
+	reliedTo     int64 // see View.ReliedTo
+	removalSaved bool  // the file removalName holds removal and reliedTo
 }
 
 func newRemoval(end int64) Removal {
@@ -62,30 +68,74 @@ func (l *Log) readRemoval() error {
 	if err != nil {
 		return err
 	}
-	var r Removal
-	if _, err := fmt.Sscanf(string(data), removalFormat, &r.End, &r.ID); err != nil || r.End < 0 {
+	r, reliedTo, valid := parseRemoval(data)
+	if !valid {
 		// The file shows that the log was compacted, but no longer how far. Compaction stays below the high watermark.
 		l.compaction.removal = newRemoval(max(l.o.CleanedTo, l.o.HighWatermark))
 		l.event(Event{Kind: EventRebuilt, To: l.compaction.removal.End, Cause: removalName + ": corrupt"})
 		return nil
 	}
 	l.compaction.removal = r
+	l.compaction.reliedTo = reliedTo
 	l.compaction.removalSaved = true
 	return nil
 }
 
+// parseRemoval parses the file removalName.
+func parseRemoval(data []byte) (r Removal, reliedTo int64, valid bool) {
+	lines := bytes.NewReader(data)
+	_, err := fmt.Fscanf(lines, removalFormat, &r.End, &r.ID)
+	if err == nil && lines.Len() > 0 {
+		_, err = fmt.Fscanf(lines, reliedToFormat, &reliedTo)
+	}
+	return r, reliedTo, err == nil && r.End >= 0
+}
+
 // saveRemoval durably replaces the log's Removal. The caller holds mu, and must then publish.
-func (l *Log) saveRemoval(r Removal) error {
-	if l.compaction.removalSaved && r == l.compaction.removal {
+func (l *Log) saveRemoval(r Removal) error { return l.saveCompaction(r, 0) }
+
+// saveCompaction is saveRemoval, and also raises the offset of View.ReliedTo to at least reliedTo.
+func (l *Log) saveCompaction(r Removal, reliedTo int64) error {
+	reliedTo = max(reliedTo, l.compaction.reliedTo)
+	if l.compaction.removalSaved && r == l.compaction.removal && reliedTo == l.compaction.reliedTo {
 		return nil
 	}
-	data := fmt.Appendf(nil, removalFormat, r.End, r.ID)
+	data := fmt.Appendf(nil, removalFormat+reliedToFormat, r.End, r.ID, reliedTo)
 	if err := vfs.WriteFileAtomic(l.o.FS, l.path(removalName), data); err != nil {
 		l.compaction.removalSaved = false // the file may hold either value
 		return l.diskError("write "+removalName, err)
 	}
 	l.compaction.removal = r
+	l.compaction.reliedTo = reliedTo
 	l.compaction.removalSaved = true
+	return nil
+}
+
+// ReliedTo returns an offset above every record in whose favour compaction has removed another, from this log or from one
+// that it was copied from. It is 0 if there is none. It is only an upper bound: a mirror estimates it, and no truncation
+// lowers it, so it may be above the log end offset.
+func (v *View) ReliedTo() int64 {
+	// Kafka and earlier builds store only the cleaner checkpoint and the Removal.
+	return max(v.reliedTo, v.log.compaction.cleanedTo.Load(), v.Removal.End)
+}
+
+// InheritCompaction durably raises View.ReliedTo to that of a source log. It must precede the append of that log's records
+// below reliedTo. The copy would otherwise pass for complete after a truncation, although compaction has removed the only
+// values that are left of some keys; see CompactionReliedOn.
+func (l *Log) InheritCompaction(reliedTo int64) error {
+	if reliedTo <= 0 {
+		// Most sources are not compacted, and the file would show that this log is.
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	if err := l.saveCompaction(l.compaction.removal, reliedTo); err != nil {
+		return err
+	}
+	l.publish()
 	return nil
 }
 

@@ -1,6 +1,7 @@
 package log
 
 import (
+	"errors"
 	"testing"
 	"time"
 
@@ -88,6 +89,45 @@ func TestAnUnknownRemovalIsAssumedFromTheCheckpoints(t *testing.T) {
 	x.remove(removalName)
 	check("compacted by Kafka", 3, 3)
 	check("checkpoint out of range", 100, 5)
+}
+
+func TestWhatCompactionReliedOnIsKnownWithoutTheCleanerCheckpoint(t *testing.T) {
+	t.Parallel()
+	x := compactedTester(t)
+	x.passes(5)
+	x.close()
+	check := func(when string, want bool) {
+		t.Helper()
+		x.open(clean, func(o *Options) { o.CleanedTo, o.HighWatermark = -1, 5 })
+		if got := x.log.CompactionReliedOn(3); got != want {
+			t.Errorf("%s: compaction relied on offset 3: %t, want %t", when, got, want)
+		}
+		if got := x.removal().End; got != 0 {
+			t.Errorf("%s: removal up to %d, want none", when, got)
+		}
+		x.close()
+	}
+	check("written by this build", true)
+	x.put(removalName, []byte("version: 0\nend: 0\nid: 0\n"))
+	check("written by an earlier build", false)
+}
+
+func TestAnInheritedCompactionConcernsOnlyTruncationsOfCommittedRecords(t *testing.T) {
+	t.Parallel()
+	x := compactedTester(t)
+	x.write(record.BuilderOptions{}, kv{"k", "a"})
+	x.write(record.BuilderOptions{Producer: producerOptions(1, 0), Transactional: true}, kv{"k", "open"})
+	x.write(record.BuilderOptions{}, kv{"k", "uncommitted"})
+	x.log.SetHighWatermark(2)
+	// The lower offset of a later source must not replace the first.
+	if err := errors.Join(x.log.InheritCompaction(100), x.log.InheritCompaction(1)); err != nil {
+		t.Fatal(err)
+	}
+	for offset, want := range map[int64]bool{1: true, 2: false} {
+		if got := x.log.CompactionReliedOn(offset); got != want {
+			t.Errorf("compaction relied on the records from offset %d on: %t, want %t", offset, got, want)
+		}
+	}
 }
 
 // A replica that leads, or follows another leader, before its copy is complete no longer has that copy.

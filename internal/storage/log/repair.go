@@ -421,7 +421,9 @@ func (r *repairing) copyPrefix(peer Peer) error {
 		if err := l.savePositionsDue(); err != nil {
 			return err
 		}
-		return l.saveRemoval(newRemoval(max(l.compaction.removal.End, min(theirs.End, end))))
+		removal := newRemoval(max(l.compaction.removal.End, min(theirs.End, end)))
+		// The peer may have compacted further than this replica, up to the last stable offset.
+		return l.saveCompaction(removal, v.LastStableOffset)
 	})
 }
 

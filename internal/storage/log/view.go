@@ -44,6 +44,7 @@ type View struct {
 	remote           remoteUse
 	epochsUnverified bool
 	removalSaved     bool
+	reliedTo         int64
 	truncations      int
 	refs             atomic.Int64
 }

@@ -156,3 +156,47 @@ func TestAReplicaThatMissedCompactedMarkersAndTombstonesServesTheSameRecords(t *
 		t.Errorf("stele_compaction_rebuilds_total is %q, want 1", got)
 	}
 }
+
+// Broker 2 copies a log from which broker 1 has removed a value in favour of a newer one. An unclean election of broker 3
+// loses the newer one. Broker 2 is then elected cleanly, and must have the value that broker 3 has served.
+func TestACopyOfACompactedLogHasTheValuesThatAnUncleanElectionBringsBack(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "log.cleaner.backoff.ms=10")
+	c.create("t", []int32{1, 2, 3}, "cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0",
+		"min.insync.replicas=1", "unclean.leader.election.enable=true")
+	c.brokers[2].stop()
+	c.led("t", 1, 1, 3)
+	producer := c.connect(1, kgo.DisableIdempotentWrite())
+	c.put(producer, "k", []byte("old"))
+	last := c.put(producer, "last", []byte("common"))
+	c.brokers[3].stop()
+	c.led("t", 1, 1)
+	c.put(producer, "k", []byte("lost"))
+	c.until("the leader has removed the old value", func() (bool, string) {
+		c.put(producer, "filler", []byte("x"))
+		raw, _, err := c.read(1, "t", 0)
+		left := slices.Collect(maps.Values(values(t, raw)))
+		return err == nil && !slices.Contains(left, "old"), fmt.Sprint("values ", left, err)
+	})
+	// A replica that compacts its copy would know from its own cleaner what it relies on.
+	altered, err := kadm.NewClient(producer).AlterTopicConfigs(t.Context(),
+		[]kadm.AlterConfig{{Name: "min.cleanable.dirty.ratio", Value: new("1")}}, "t")
+	if err != nil || altered[0].Err != nil {
+		t.Fatal(altered, err)
+	}
+	c.brokers[2].Run(t)
+	c.led("t", 1, 1, 2)
+
+	c.brokers[2].stop()
+	c.led("t", 1, 1)
+	c.brokers[1].stop()
+	c.brokers[3].Run(t)
+	c.led("t", 3, 3)
+	c.brokers[2].Run(t)
+	c.led("t", 3, 2, 3)
+	c.brokers[3].stop()
+	c.led("t", 2, 2)
+	if got, want := c.table(last), (map[string]string{"k": "old", "last": "common"}); !maps.Equal(got, want) {
+		t.Errorf("broker 2 serves %v, want %v", got, want)
+	}
+}
