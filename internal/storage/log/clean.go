@@ -102,9 +102,13 @@ func (c *cleaning) run() (CleanResult, error) {
 	c.result.From = c.dirt.FirstDirty
 	c.result.To = end
 	c.result.Keys = keys.size
+	producers, err := c.headersToKeep()
+	if err != nil {
+		return c.result, err
+	}
 	// The whole log up to end is rewritten, because a dirty record may supersede one that was cleaned before.
 	c.filter = filter{
-		keys: keys, txns: transactionsOf(c.view, 0), nowMs: c.o.now.UnixMilli(),
+		keys: keys, txns: transactionsOf(c.view, 0), producers: producers, nowMs: c.o.now.UnixMilli(),
 		retentionMs: conf.DeleteRetentionMs, uncleanable: c.dirt.Uncleanable,
 	}
 	for group := range c.groups(end, conf) {
@@ -333,7 +337,6 @@ func (c *cleaning) groupEnd(from, count int, conf *Config) int {
 // cleanGroup compacts a group of segments into new ones and swaps them in.
 func (c *cleaning) cleanGroup(group segmentRange) error {
 	old := c.view.list.segs[group.from:group.to]
-	c.filter.producers = c.l.lastOfProducers()
 	c.filter.removable = c.l.removableBelow()
 	c.filter.removed = 0
 	w := &cleanedWriter{l: c.l, dir: c.dir, limit: math.MaxInt32}

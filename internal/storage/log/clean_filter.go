@@ -2,11 +2,13 @@ package log
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/index"
+	"github.com/stelelog/stele/internal/storage/producer"
 )
 
 // transactions tracks transaction state while the cleaner scans batches in offset order.
@@ -103,19 +105,53 @@ type lastOfProducer struct {
 	epoch   int16
 }
 
-func (l *Log) lastOfProducers() map[int64]lastOfProducer {
+func lastOf(st *producer.State) lastOfProducer {
+	last := lastOfProducer{epoch: st.Epoch}
+	if m, ok := st.LastBatch(); ok {
+		last.offset = m.LastOffset
+		last.hasData = true
+	}
+	return last
+}
+
+// lastOfProducers returns the latest batch of each producer that has not expired, and whether the log is committed to its
+// end.
+func (l *Log) lastOfProducers() (latest map[int64]lastOfProducer, allCommitted bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	out := make(map[int64]lastOfProducer, len(l.producers.table.ByID))
+	latest = make(map[int64]lastOfProducer, len(l.producers.table.ByID))
 	for id, st := range l.producers.table.ByID {
-		last := lastOfProducer{epoch: st.Epoch}
-		if m, ok := st.LastBatch(); ok {
-			last.offset = m.LastOffset
-			last.hasData = true
-		}
-		out[id] = last
+		latest[id] = lastOf(st)
 	}
-	return out
+	return latest, l.hw >= l.leo
+}
+
+// headersToKeep returns, for each producer that has not expired, the batch whose header the pass must keep.
+func (c *cleaning) headersToKeep() (map[int64]lastOfProducer, error) {
+	keep, allCommitted := c.l.lastOfProducers()
+	if allCommitted {
+		return keep, nil
+	}
+	// A producer's latest batch may be uncommitted. A replica that copies this log could then be elected without that batch
+	// and without the header of the one before, and would reject the producer's retry as out of order. All batches that the
+	// pass cleans are committed, so it keeps the last of those.
+	committed, err := c.view.producerTableAt(c.dirt.Uncleanable, nil)
+	if corrupt, ok := errors.AsType[*CorruptError](err); ok {
+		// The snapshot was missing, and the replay that replaces it met a damaged batch.
+		return nil, &uncleanableError{corrupt.Offset, corrupt.Err}
+	}
+	if errors.Is(err, ErrClosed) {
+		return nil, errCleanAborted // the log or the snapshot's segment was deleted concurrently
+	}
+	if err != nil {
+		return nil, c.readError(c.dirt.Uncleanable, err)
+	}
+	for id, st := range committed.ByID {
+		if _, unexpired := keep[id]; unexpired {
+			keep[id] = lastOf(st)
+		}
+	}
+	return keep, nil
 }
 
 // filter decides which records of each batch survive compaction.

@@ -406,7 +406,8 @@ func TestBatchesWithoutSequences(t *testing.T) {
 		if got := x.log.ProducerStates(); len(got) != 1 || got[0].LastSequence != -1 || got[0].TxnStartOffset != -1 {
 			t.Errorf("reopened %t: %+v", reopened, got)
 		}
-		if got := x.log.lastOfProducers()[7]; got != (lastOfProducer{offset: 1, hasData: true, epoch: 1}) {
+		latest, _ := x.log.lastOfProducers()
+		if got := latest[7]; got != (lastOfProducer{offset: 1, hasData: true, epoch: 1}) {
 			t.Errorf("reopened %t: %+v", reopened, got)
 		}
 		x.close().open(clean, func(o *Options) { o.HighWatermark = 4 })

@@ -451,6 +451,15 @@ func (s *Sealed) Scan(visit func(record.Batch)) error {
 // after the nearest snapshot file or after previous, which may be nil. The result is invalid if the log was truncated
 // after the view was taken.
 func (v *View) ProducersAt(offset int64, previous *Sealed) ([]byte, error) {
+	table, err := v.producerTableAt(offset, previous)
+	if err != nil {
+		return nil, err
+	}
+	return producer.FormatSnapshot(table), nil
+}
+
+// producerTableAt returns the state that ProducersAt encodes.
+func (v *View) producerTableAt(offset int64, previous *Sealed) (*producer.Table, error) {
 	if err := v.usable(); err != nil {
 		return nil, err
 	}
@@ -485,7 +494,7 @@ func (v *View) ProducersAt(offset int64, previous *Sealed) ([]byte, error) {
 			return nil, err
 		}
 	}
-	return producer.FormatSnapshot(&table), nil
+	return &table, nil
 }
 
 // SegmentsFrom describes the local segments that have offsets from offset on, oldest first. The first one's size
