@@ -275,14 +275,25 @@ func (c *cleaning) scan(i int, pos int64, fn func(record.Batch) error) error {
 	}
 }
 
-// readError takes the log directory offline after an I/O error.
+// readError handles a failure to read the log at an offset, as ioError does.
 func (c *cleaning) readError(at int64, err error) error {
+	return c.ioError(fmt.Sprintf("read at offset %d", at), err)
+}
+
+// writeError handles a failure to write cleaned segments, as ioError does.
+func (c *cleaning) writeError(err error) error {
+	return c.ioError("clean "+c.l.tp().String(), err)
+}
+
+// ioError returns the error with which the pass ends. A lack of disk space or file descriptors only stops the pass; any
+// other error takes the log directory offline.
+func (c *cleaning) ioError(op string, err error) error {
 	c.l.mu.Lock()
 	defer c.l.mu.Unlock()
 	if c.l.usable() != nil {
-		return errCleanAborted // the log was closed concurrently
+		return errCleanAborted // the log was deleted or has failed meanwhile, which explains the error
 	}
-	return c.l.offline(fmt.Sprintf("read at offset %d", at), err)
+	return c.l.diskError(op, err)
 }
 
 // segmentRange is the segments of a view with the indexes [from, to).
@@ -376,20 +387,6 @@ func (c *cleaning) cleanGroup(group segmentRange) error {
 		c.result.BytesAfter += s.sealed.size
 	}
 	return nil
-}
-
-// writeError handles a failure to write cleaned segments. A full disk only stops the pass; any other error takes the
-// directory offline.
-func (c *cleaning) writeError(err error) error {
-	if IsFull(err) {
-		return &StorageError{Dir: c.l.logDir, Op: "clean " + c.l.tp().String(), Err: err}
-	}
-	c.l.mu.Lock()
-	defer c.l.mu.Unlock()
-	if c.l.usable() != nil {
-		return errCleanAborted // the log was deleted or has failed meanwhile, which explains the error
-	}
-	return c.l.offline("clean", err)
 }
 
 // dropCleaned removes the .cleaned files of an aborted pass.
