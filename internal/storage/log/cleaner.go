@@ -170,6 +170,20 @@ func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 		defer c.mu.Unlock()
 		delete(c.busy, l)
 	}()
+	cleaned, err = c.pass(ctx, l, d, now)
+	if isShortage(err) {
+		// A shortage neither takes the directory offline nor marks the log as uncleanable, so nothing else tells
+		// the operator why the log keeps growing.
+		c.dirs.o.Logger.Warn("compaction lacks disk space or file descriptors and will be retried; "+
+			"free some space or raise the limit on open files",
+			"topic", l.o.Topic, "partition", l.o.Partition, "error", err)
+	}
+	return cleaned, err
+}
+
+// pass compacts l, which the caller has claimed at the time now, and reports whether the pass completed. It can
+// complete and yet return an error, if the checkpoint cannot be written afterwards.
+func (c *Cleaner) pass(ctx context.Context, l *Log, d Dirtiness, now time.Time) (cleaned bool, err error) {
 	ld := c.dirs.dirOf(l)
 	// Flush first. Recovery treats offset gaps above the recovery point as data loss. Also, a commit marker may be in
 	// the active segment: losing it would leave records superseded by an uncommitted transaction.

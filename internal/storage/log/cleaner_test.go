@@ -2,12 +2,16 @@ package log
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 func TestCleanerThreadsBackOffWhenIdleAndRestartWithNewOptions(t *testing.T) {
@@ -40,6 +44,36 @@ func TestCleanerThreadsBackOffWhenIdleAndRestartWithNewOptions(t *testing.T) {
 		<-time.After(time.Millisecond)
 		expectPasses("after the backoff", 3)
 	})
+}
+
+func TestCleanerWarnsWhenAShortageStopsAPass(t *testing.T) {
+	t.Parallel()
+	for _, shortage := range []error{syscall.EMFILE, syscall.ENOSPC} {
+		b := newBroker(t, "/a")
+		disk := &failingOpens{FS: b.mem, suffix: segment.CleanedSuffix}
+		b.fs = disk
+		b.start()
+		l := b.create("orders", 0, compact(Config{SegmentBytes: 300}))
+		for range 8 {
+			info, err := l.AppendAsLeader(exactlyKeyed(200, ts0, "k"), 0, AppendOptions{})
+			succeed(t, err)
+			l.SetHighWatermark(info.LastOffset + 1)
+		}
+		c := NewCleaner(b.dirs, DefaultCleanerOptions())
+
+		disk.err = shortage
+		if _, err := c.CleanOne(t.Context()); !errors.Is(err, shortage) {
+			t.Fatalf("the pass returned %v, want %v", err, shortage)
+		}
+		expect(t, "the number of warnings after a pass that failed with "+shortage.Error(), b.warnings(), 1)
+
+		disk.err = nil
+		cleaned, err := c.CleanOne(t.Context())
+		succeed(t, err)
+		expect(t, "whether the retry completed", cleaned, true)
+		expect(t, "the number of warnings after the retry", b.warnings(), 1)
+		b.stop()
+	}
 }
 
 func TestCleanerSleepsOnceItIsAheadOfItsRate(t *testing.T) {
