@@ -27,6 +27,9 @@ NO_RACE ?= /test/(e2e/(docs|doctor|node|replication|settings)|compat/golden|lint
 # Seeds per simulator under the race detector; empty for the defaults of the tests.
 RACE_SEEDS ?= 1
 
+# A filter of lines. With THIRD=0, 1 or 2, race has only that third of its packages, and cross of its platforms.
+SELECT_THIRD = $(if $(THIRD),awk 'NR % 3 == $(THIRD)',cat)
+
 SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-txn sim-group sim-doctor
 
 .DEFAULT_GOAL := help
@@ -41,9 +44,9 @@ build: ## build the static binary into bin/stele
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/stele ./cmd/stele
 
 cross: ## compile all packages for Linux and macOS, amd64 and arm64
-	for os in linux darwin; do for arch in amd64 arm64; do \
-		GOOS=$$os GOARCH=$$arch $(GO) build ./... || exit 1; \
-	done; done
+	for platform in $$(printf '%s\n' linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 | $(SELECT_THIRD)); do \
+		GOOS=$${platform%/*} GOARCH=$${platform#*/} $(GO) build ./... || exit 1; \
+	done
 
 release: ## archives, deb and rpm packages and their checksums in bin/release; needs goreleaser
 	@# GoReleaser ignores the commit and its date in a repository without a remote.
@@ -78,7 +81,7 @@ test: ## unit, golden and property tests; needs Go alone
 
 race: ## the in-process tests under the race detector; needs a C compiler
 	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m -exec '$(CURDIR)/test/race-exec.sh' -parallel 4 \
-		$$($(GO) list ./... | grep -Ev '$(NO_RACE)')
+		$$($(GO) list ./... | grep -Ev '$(NO_RACE)' | $(SELECT_THIRD))
 
 lint: ## golangci-lint (with gofmt, vet and staticcheck) and actionlint
 	$(GOLANGCI_LINT) run ./...
