@@ -316,12 +316,13 @@ func (l *Log) takeDue(now time.Time) (names []string) {
 	return names
 }
 
-// unlink removes a retired file from the log's directory. It returns a .log file, still open, or nil. A file that
+// unlink removes a retired file from the log's directory. It returns the file, still open, or nil. A file that
 // it fails to remove is removed at the next startup.
 //
-// A file system frees a file when its last name and its last descriptor are gone, and ext4 takes about a millisecond
-// per megabyte for that. The descriptor moves that time to the caller's Close, outside the lock. The name must be
-// removed under the lock, because a compaction may be retiring another file to it.
+// A file system frees a file when its last name and its last descriptor are gone. ext4 takes about a millisecond per
+// megabyte for that, and with the mount option discard even a small index can wait for a busy disk. The descriptor moves
+// that time to the caller's Close, outside the lock. The name must be removed under the lock, because a compaction may
+// be retiring another file to it.
 func (l *Log) unlink(name string) vfs.File {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -329,14 +330,10 @@ func (l *Log) unlink(name string) vfs.File {
 		// In a failed log, the renamed files may be all that explains a deletion that was not completed.
 		return nil
 	}
-	base, isLogFile := retiredLogFile(name)
-	if !isLogFile {
-		_ = l.o.FS.Remove(l.path(name)) // indexes and snapshots are small
-		return nil
-	}
 	f, openErr := l.o.FS.OpenFile(l.path(name), os.O_RDONLY, 0)
 	_ = l.o.FS.Remove(l.path(name))
-	hasSuccessor := slices.ContainsFunc(l.list.segs, func(s *logSegment) bool { return s.base == base })
+	base, isLogFile := retiredLogFile(name)
+	hasSuccessor := isLogFile && slices.ContainsFunc(l.list.segs, func(s *logSegment) bool { return s.base == base })
 	if hasSuccessor {
 		// See logFilesFirst.
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {

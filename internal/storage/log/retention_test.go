@@ -408,9 +408,16 @@ func (f freeingFile) Close() error {
 
 func TestAppendsDoNotWaitWhileADeletedSegmentIsFreed(t *testing.T) {
 	t.Parallel()
+	for _, name := range []string{segment.LogName(0), segment.IndexName(0), segment.TimeIndexName(0)} {
+		t.Run(name, func(t *testing.T) { expectFreedOutsideTheLock(t, name) })
+	}
+}
+
+// expectFreedOutsideTheLock deletes the first segment of a log, and checks when its file with this name is freed.
+func expectFreedOutsideTheLock(t *testing.T, name string) {
 	x := newTester(t, Config{SegmentBytes: 100, RetentionBytes: -1, RetentionMs: -1}) // a segment per batch
 	freed := false
-	x.fs = &freeingFS{FS: x.fs, path: filepath.Join(x.dir, segment.LogName(0)+segment.DeletedSuffix), references: 1,
+	x.fs = &freeingFS{FS: x.fs, path: filepath.Join(x.dir, name+segment.DeletedSuffix), references: 1,
 		onFree: func() {
 			freed = true
 			if !x.log.mu.TryLock() {
