@@ -34,7 +34,7 @@ SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-tx
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
-.PHONY: mutants soak browser packaging bench bench-docs fuzz clean
+.PHONY: mutants soak browser packaging bench bench-docs bench-headlines fuzz clean
 .PHONY: migration upgrade registry image-context image-compat
 
 help: ## list the targets
@@ -171,6 +171,11 @@ bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those o
 bench-docs: ## one run of the published rows, which generates the figures of the docs; an hour and a half on an idle machine
 	rm -f docs/reference/performance.json
 	bench/run.sh -publish -rounds 5
+
+bench-headlines: ## three runs of the README's rows, whose medians it shows; an hour on an idle machine
+	rm -f docs/reference/headlines/*.json
+	for run in 1 2 3; do bench/run.sh -headlines -sustain 3m -json docs/reference/headlines/$$run.json || exit; done
+	bench/run.sh -publish -print
 
 fuzz: ## every fuzz target for FUZZTIME (default 10s) each
 	test/fuzz.sh

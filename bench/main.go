@@ -65,7 +65,11 @@ func main() {
 	printOnly := flag.Bool("print", false, "print the results in the -json file and exit")
 	noKafka := flag.Bool("no-kafka", false, "measure only Stele")
 	publish := flag.Bool("publish", false, "run the published rows into "+publishedRun+", and update the documentation")
+	headlines := flag.Bool("headlines", false, "run only the rows of the README")
 	flag.Parse()
+	if *headlines {
+		only = cmp.Or(only, headlineRows())
+	}
 	if *publish {
 		only, b.json = cmp.Or(only, publishedRows), publishedRun
 	}

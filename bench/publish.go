@@ -23,18 +23,6 @@ const publishedRows = `^(start|memory|bulk|java|spread|durable|sustained|9,000|g
 // A headline selects a figure by its name and the start of its row's name.
 type headline struct{ label, row, figure string }
 
-// readmeFigures are the few that a newcomer reads. They include one in which Kafka is better.
-var readmeFigures = []headline{
-	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
-	{"Idle memory, MB", "memory:", "idle"},
-	{"Produce with three replicas, MB/s", "bulk: franz-go, produce, three", "rate"},
-	{"Produce with three replicas, CPU s/GB", "bulk: franz-go, produce, three", "cpu"},
-	{"Consume, MB/s", "bulk: franz-go, consume", "rate"},
-	{"End-to-end p99 at 1,000 records/s, ms", "replayed, 1000 ", "p99"},
-	{"Produce p99 at 50 MB/s with compaction and cold reads, ms", "sustained:", "p99"},
-	{"Longest write while a killed leader is replaced, ms", "replicated: kill -9", "longest"},
-}
-
 // chartFigures are those of the chart on the page about performance.
 var chartFigures = []headline{
 	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
@@ -70,14 +58,6 @@ func (r *report) headlines(wanted []headline) iter.Seq2[string, figure] {
 	}
 }
 
-func (r *report) headlineTable(w io.Writer) {
-	fmt.Fprint(w, "| | Stele | Kafka | ratio (range) |\n| --- | --- | --- | --- |\n")
-	for label, f := range r.headlines(readmeFigures) {
-		f.Met = nil
-		fmt.Fprintf(w, "| %s | %s | %s | %s |\n", label, format(median(f.Stele)), format(median(f.Kafka)), f.ratio())
-	}
-}
-
 // shortfalls lists the figures in which Kafka is better or a target is missed.
 func (r *report) shortfalls(w io.Writer) {
 	fmt.Fprint(w, "| row | figure | Stele, Kafka | ratio | better | target |\n| --- | --- | --- | --- | --- | --- |\n")
@@ -107,7 +87,13 @@ func (r *report) documents(root string) (map[string]string, error) {
 				row.Name, row.Stele, r.Machine.Stele, publishedRun)
 		}
 	}
-	parts := map[string]func(io.Writer){"headlines": r.headlineTable, "shortfalls": r.shortfalls, "results": r.markdown}
+	runs, err := loadHeadlineRuns(root)
+	if err != nil {
+		return nil, err
+	}
+	parts := map[string]func(io.Writer){
+		"headlines": runs.medians, "runs": runs.ratios, "shortfalls": r.shortfalls, "results": r.markdown,
+	}
 	files := map[string]string{"docs/images/ratios.svg": r.ratioChart(), "docs/images/warm-up.svg": r.warmUpChart()}
 	for _, name := range []string{"README.md", "docs/reference/performance.md"} {
 		text, err := os.ReadFile(filepath.Join(root, name))

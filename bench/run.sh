@@ -2,7 +2,7 @@
 # make bench: Stele and Apache Kafka side by side on this machine, in one run.
 #
 #   bench/run.sh [-rows REGEXP] [-rounds N] [-seconds S] [-quick] [-all] [-json FILE] [-list] [-print] [-no-kafka] [-cpuprofile DIR]
-#                [-replica-gb N] [-sustain DURATION] [-publish]
+#                [-replica-gb N] [-sustain DURATION] [-publish] [-headlines]
 #
 # SYNC_DELAY_MS=2 adds that time to each sync of both brokers, as on a cloud volume; it needs strace.
 #
