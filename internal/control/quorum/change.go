@@ -156,9 +156,12 @@ func (c *Core) abandonChange() {
 	}
 }
 
-// voterResponded calls Core.VoterResponded on the host's goroutine.
-func (h *Host) voterResponded(ctx context.Context, v Voter) error {
-	return h.postWithin(ctx, func() error {
+// voterResponded calls Core.VoterResponded on the host's goroutine, unless that stays busy for a tick. The caller has
+// heartbeats to send meanwhile, and reports a later response too.
+func (h *Host) voterResponded(ctx context.Context, v Voter) {
+	limited, cancel := context.WithTimeout(ctx, h.core.tickInterval())
+	defer cancel()
+	_ = h.postWithin(limited, func() error {
 		h.core.VoterResponded(v)
 		return nil
 	})

@@ -28,10 +28,11 @@ import (
 // cannot be trusted, and the caller must call Abandon and Close. Admit, Status, Committed, Fetch and FetchSnapshot are
 // safe for concurrent use.
 type Core struct {
-	o         Options
-	log       *slog.Logger
-	board     *statusBoard
-	observers *observers
+	o          Options
+	log        *slog.Logger
+	board      *statusBoard
+	observers  *observers
+	heartbeats *heartbeatRepeater
 
 	full         atomic.Bool               // blocked on a full disk
 	kraftVersion atomic.Int32              // in the latest snapshot
@@ -138,6 +139,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 		// No real state has this leader, so the first writeMirror replaces whatever the file holds.
 		mirror: metadata.QuorumState{LeaderID: -2},
 	}
+	c.heartbeats = newHeartbeatRepeater(c.tickInterval())
 	store.waitForDiskSpace = c.waitForDiskSpace
 	store.onDiskSpace = func() { c.full.Store(false) }
 	c.snapshotter, err = newSnapshotter(o.FS, dir, store, o.Config.Snapshots, o.Now(), o.Background, o.Logger)

@@ -7,8 +7,8 @@
 // voter is identified by node and directory ID, so a wiped disk never votes as its predecessor.
 //
 // One goroutine, the [Host]'s event loop, owns raft and the controller. Log views, committed images and [Status] may be
-// read from any goroutine. PeerTransport.mu is acquired before the lock of a sendQueue or statusBoard.mu; those and
-// observers.mu are leaf locks.
+// read from any goroutine. PeerTransport.mu is acquired before the lock of a sendQueue or statusBoard.mu; those,
+// observers.mu and heartbeatRepeater.mu are leaf locks.
 package quorum
 
 import (
@@ -296,7 +296,12 @@ func (h *Host) postWithin(ctx context.Context, f func() error) error {
 // loop runs the event loop, then fails the queued requests and closes the Core.
 func (h *Host) loop() {
 	defer close(h.done)
+	ended := make(chan struct{})
+	var watching sync.WaitGroup
+	watching.Go(func() { h.watchHeartbeats(ended) })
 	err := h.run()
+	close(ended)
+	watching.Wait()
 	h.core.Abandon()
 	h.failQueued()
 	if err != nil {

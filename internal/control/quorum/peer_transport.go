@@ -601,7 +601,7 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	// Responses are frequent, and each report costs a turn of the event loop.
 	if self, ok := st.Sender(found); ok && time.Since(l.reportedAt) >= listenerReportInterval {
 		l.reportedAt = time.Now()
-		return host.voterResponded(ctx, self)
+		host.voterResponded(ctx, self)
 	}
 	return nil
 }

@@ -2,14 +2,19 @@ package quorum
 
 import "time"
 
-// isStuck reports whether the event loop has not turned for an election timeout, usually because it waits for a stalled
-// or full disk. It is safe for concurrent use.
+// isStuck reports whether, for an election timeout, the event loop has not turned and no heartbeat has been repeated. The
+// usual cause is a stalled or full disk. It is safe for concurrent use.
 //
 // A stuck voter sends no raft heartbeats, so the others elect a new leader, but it cannot learn of that. The only voter
 // of a quorum never counts as stuck, because nobody can replace it.
 func (c *Core) isStuck(s *Status) bool {
 	lastTurn := c.lastTurn.Load()
-	return len(s.Voters) > 1 && lastTurn != nil && c.o.Now().Sub(*lastTurn) > c.o.Config.ElectionTimeout
+	if len(s.Voters) <= 1 || lastTurn == nil {
+		return false
+	}
+	timeoutAgo := c.o.Now().Add(-c.o.Config.ElectionTimeout)
+	// After a repeat the followers still name this leader. If it denied that, brokers would go back and forth.
+	return lastTurn.Before(timeoutAgo) && c.heartbeats.lastRepeat().Before(timeoutAgo)
 }
 
 // hasLostMajority reports whether this is the active leader, and no majority has responded for an election timeout. From

@@ -11,16 +11,20 @@ func TestLeaderWhoseEventLoopIsStuckSendsBrokersAwayUnlessItIsTheOnlyVoter(t *te
 	for name, c := range map[string]struct {
 		voters    int
 		sinceTurn time.Duration
+		repeat    time.Duration // of the heartbeats, after the turn
 		want      error
 	}{
-		"a slow turn":    {3, time.Second, nil},
-		"stuck":          {3, time.Second + 1, ErrNotLeaderOrFollower},
-		"the only voter": {1, time.Hour, nil},
+		"a slow turn":             {3, time.Second, 0, nil},
+		"stuck":                   {3, time.Second + 1, 0, ErrNotLeaderOrFollower},
+		"heartbeats repeated":     {3, 2 * time.Second, time.Second, nil},
+		"stuck after the repeats": {3, 2*time.Second + 1, time.Second, ErrNotLeaderOrFollower},
+		"the only voter":          {1, time.Hour, 0, nil},
 	} {
 		turn := time.Unix(1_700_000_000, 0)
 		core := &Core{
-			o:     Options{Now: func() time.Time { return turn.Add(c.sinceTurn) }, Config: Config{ElectionTimeout: time.Second}},
-			board: newStatusBoard(Status{LeaderID: 1, LeaderEpoch: 4, Leading: true, Voters: make([]Voter, c.voters)}),
+			o:          Options{Now: func() time.Time { return turn.Add(c.sinceTurn) }, Config: Config{ElectionTimeout: time.Second}},
+			board:      newStatusBoard(Status{LeaderID: 1, LeaderEpoch: 4, Leading: true, Voters: make([]Voter, c.voters)}),
+			heartbeats: &heartbeatRepeater{repeatedAt: turn.Add(c.repeat)},
 		}
 		core.lastTurn.Store(&turn)
 		shown := core.trustedStatus()

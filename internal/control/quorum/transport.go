@@ -16,7 +16,7 @@ import (
 // data before calling Host.Receive.
 type Transport interface {
 	// Send queues messages without blocking. It may retain but not modify them. Outcomes are reported through
-	// Host.Unreachable, Host.SnapshotLost and Host.SnapshotDelivered.
+	// Host.Unreachable, Host.SnapshotLost and Host.SnapshotDelivered. A Host calls it from two goroutines.
 	Send(to Voter, messages []*pb.Message)
 }
 
@@ -133,6 +133,7 @@ func (c *Core) send(messages []*pb.Message) {
 	if c.o.Transport == nil {
 		return
 	}
+	c.heartbeats.note(messages, c.node.voters, c.o.Now())
 	byVoter := map[uint64][]*pb.Message{}
 	for _, m := range messages {
 		byVoter[m.GetTo()] = append(byVoter[m.GetTo()], m)
