@@ -290,6 +290,9 @@ func (mv *move) round(ctx context.Context, future *log.Log) (partitionstate.Foll
 	case <-ctx.Done():
 		return partitionstate.FollowIgnore, nil
 	}
+	if logStart := mv.p.Positions().LogStart; startsAbove(future, logStart) {
+		return mv.failure(startAgain(future, logStart))
+	}
 	q, pos, epochs := mv.query(future)
 	// The controller is asked only once the copy has caught up, so that the metadata names a nearly complete log.
 	if pos.End == mv.p.Positions().End && mv.accepted() {
@@ -333,6 +336,26 @@ func (mv *move) round(ctx context.Context, future *log.Log) (partitionstate.Foll
 	default:
 		return partitionstate.FollowBackoff, a.Err // retry until the role settles or the partition stops
 	}
+}
+
+// startsAbove reports whether the future replica lacks the records at the current replica's log start offset. That offset
+// moves back if a new leader has missed a DeleteRecords request, and the current replica then fetches the records again.
+// The future replica only fetches at its end, so it would never get them.
+func startsAbove(future *log.Log, logStart int64) bool {
+	v := future.View()
+	defer v.Release()
+	if v.PresumesRemote() {
+		// A crash has lost its log start offset. The records below its first segment need not be in the remote tier.
+		return v.LocalLogStartOffset > logStart
+	}
+	return v.LogStartOffset > logStart
+}
+
+// startAgain empties the future replica, so that it fetches from logStart on.
+func startAgain(future *log.Log, logStart int64) error {
+	// Otherwise the truncation would report committed records as lost, although the current replica has them.
+	future.SetHighWatermark(positionsOfLog(future).LogStart)
+	return future.TruncateFullyAndStartAt(logStart, "the current replica's log start offset has moved back")
 }
 
 // outOfRange handles OFFSET_OUT_OF_RANGE by comparing the future replica with the offsets of the current one.
@@ -442,6 +465,9 @@ func (mv *move) promote(future *log.Log) (promoted bool, err error) {
 	old := p.log()
 	v := old.View()
 	defer v.Release()
+	if startsAbove(future, v.LogStartOffset) {
+		return false, nil // the next round starts again
+	}
 	// Check for divergence first: appending a batch of the latest epoch would hide records that the source has
 	// truncated.
 	if q, _, _ := mv.query(future); divergesFrom(v, q) {

@@ -55,6 +55,48 @@ func heldMove(t *testing.T, with ...func(*Options)) (*node, *vfs.Fault) {
 	return n, fault
 }
 
+// The current replica fetches deleted records again if its new leader has missed the DeleteRecords request.
+func TestMoveCopiesTheRecordsThatComeBackWhenTheLogStartMovesBack(t *testing.T) {
+	for name, tiered := range map[string]bool{"local": false, "tiered, and its log start lost in a crash": true} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				n := moving(t)
+				n.create("t", 1)
+				n.mustProduce("t", 5)
+				n.mustProduce("t", 5)
+				config := n.partition("t").log().Config()
+				config.Tiered = tiered
+				n.configureLog(config)
+				want := n.bytesOf()
+
+				// This is the future replica of a move that began while the log started at 5.
+				future, err := n.m.o.Dirs.CreateFuture(kafka.TopicPartition{Topic: "t"}, "/b", 5)
+				n.must(err)
+				secondBatch, err := n.partition("t").ReadLog(5, make([]byte, 1<<20))
+				n.must(err)
+				_, err = future.AppendAsFollower(secondBatch, 0)
+				n.must(err)
+				future.SetHighWatermark(10)
+				n.reopen(func() { n.must(n.fs.RemoveAll("/b/" + log.LogStartCheckpoint)) }, func(o *Options) {
+					o.Grace = func(*metadata.Image) log.Grace { return log.Grace{Ms: time.Hour.Milliseconds()} }
+				})
+				settle(5 * time.Second)
+
+				n.wantReplicas("/b live lag 0")
+				if pos := n.partition("t").Positions(); pos.LogStart != 0 || pos.LocalLogStart != 0 {
+					t.Fatalf("the offsets are %+v, want a local log that starts at 0", pos)
+				}
+				if n.bytesOf() != want {
+					t.Error("the moved log has other records than before, want the same")
+				}
+				if discarded := n.m.o.Dirs.Discarded(); len(discarded) > 0 {
+					t.Errorf("the records %+v are reported as discarded, want none", discarded)
+				}
+			})
+		})
+	}
+}
+
 func (n *node) releaseMoves() {
 	n.m.setRates(NoRates)
 	settle(maxPause)
