@@ -40,8 +40,9 @@ func TestExpensiveBatchesDelayNobodyAndEndWithTheirConnections(t *testing.T) {
 	c.mustProduce(tp, 0, emptyHeaders(t, 3)) // too expensive for an ordinary turn, and yet stored
 	c.wantOffset(tp, stamp, found{0, stamp, 0})
 
-	// Together, these would take many minutes.
-	expensive := emptyHeaders(t, 3000)
+	// Together, these would take minutes. A larger batch would get more work in its ordinary turn, and the writes
+	// below wait for those turns, because they come from the same address.
+	expensive := emptyHeaders(t, 1000)
 	var attackers []*client
 	for range 12 {
 		attacker := n.dial(t)

@@ -398,7 +398,8 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		return
 	}
 	if one.DivergingEpoch.Epoch >= 0 {
-		if c.w.coverage.hit("truncations reported to a consumer"); c.w.lossless {
+		c.w.coverage.hit("truncations reported to a consumer")
+		if c.w.mustNotDiverge(t.id, int32(partition)) {
 			c.w.fail(fmt.Errorf("P5: %s-%d diverges at %+v from consumed offset %d", c.kind.name, partition,
 				one.DivergingEpoch, at.offset))
 		}

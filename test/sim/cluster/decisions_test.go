@@ -300,7 +300,7 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 		if r.Leader >= 0 && outside {
 			switch {
 			// The election that gives up a damaged replica is unclean by name. It must still lose no record.
-			case recovering && d.w.lossless && !d.w.uncleanRequested(p):
+			case recovering && d.w.mustLoseNothing(p) && !d.w.uncleanRequested(p):
 				return fmt.Errorf("%s: broker %d is elected uncleanly, although nothing was lost", p, r.Leader)
 			case recovering:
 				d.w.coverage.hit("elections: unclean")

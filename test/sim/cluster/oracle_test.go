@@ -87,7 +87,7 @@ type loss struct {
 
 // judgeLoss returns nil if a record that was committed in a leader epoch may be lost, and otherwise says why not.
 func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error {
-	if w.lossless {
+	if w.mustLoseNothing(p) {
 		return errors.New("the faults of this seed allow no loss")
 	}
 	var destroyed time.Time

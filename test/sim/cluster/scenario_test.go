@@ -12,7 +12,8 @@ import (
 type scenario struct {
 	seed uint64
 	// lossless limits the faults to those that the guarantees cover: min.insync.replicas is 2, no unclean election is
-	// allowed, and only the host fragile loses data that it has acknowledged. No check then excuses anything.
+	// allowed, and only the host fragile loses data that it has acknowledged. No check then excuses anything,
+	// except as world.mustLoseNothing says.
 	lossless bool
 	fragile  int
 	flushed  bool // every append is synced, so any host may lose power

@@ -82,6 +82,28 @@ func (a *admin) giveUpLostTopic(ctx context.Context) {
 	}
 }
 
+// mustLoseNothing reports whether the scenario allows no loss in p. Even a lossless one does if a full disk did not let a
+// broker keep its replica of a deleted topic: the fragile host may then have the only copy. The caller holds world.mu.
+func (w *world) mustLoseNothing(p *partitionState) bool {
+	wasDeleted := p.topic.deleted || !p.topic.undeleted.IsZero()
+	didNotKeep := func(h *host) bool {
+		_, warned := w.lines.notKept.Load(fmt.Sprintf("n%d %s %d", h.id, p.topic.name, p.id))
+		return warned
+	}
+	return w.lossless && (!wasDeleted || !slices.ContainsFunc(w.hosts, didNotKeep))
+}
+
+// mustNotDiverge reports whether a consumer of a partition must never be told of a truncation.
+func (w *world) mustNotDiverge(topic kafka.UUID, partition int32) bool {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	t := w.decided.topics[topic]
+	if t == nil || t.partitions[partition] == nil {
+		return w.lossless // its creation has not been replayed yet
+	}
+	return w.mustLoseNothing(t.partitions[partition])
+}
+
 // undeleteLag bounds how long a group coordinator that serves requests can be unaware of an undelete.
 const undeleteLag = 20 * time.Second
 
