@@ -296,7 +296,9 @@ func (t *tracked) judge(now time.Time, second int64) (notable, ongoing bool) {
 	// unbroken: the client tries only now and then, but it has failed every time.
 	sinceServed := recent
 	if !t.lastServed.IsZero() {
-		sinceServed = recent.within(min(int64(now.Sub(t.lastServed)/time.Second), 64))
+		// On a busy node, a success can be recorded between the reading of now and this call.
+		elapsed := max(now.Sub(t.lastServed), 0)
+		sinceServed = recent.within(min(int64(elapsed/time.Second), 64))
 	}
 	unbroken := sinceServed.count(64) >= 3 && sinceServed.span() >= 20 && sinceServed.count(30) > 0
 
