@@ -106,7 +106,7 @@ type logDir struct {
 	// flushSlots is a semaphore for deferred flushes.
 	flushSlots chan struct{}
 	journal    *journal // nil if it is turned off
-	// savingNotes is held during Dirs.saveNotes, and precedes mu.
+	// savingNotes is held while an unsaved note is written or its directory is renamed. It precedes mu.
 	savingNotes sync.Mutex
 
 	spaceState
@@ -117,7 +117,8 @@ type logDir struct {
 	lock    io.Closer  // the lock file; nil unless it is held
 	offline error      // cause of the failure; nil while online
 	checkpointContents
-	// unopened has the partitions that are on the disk but failed to open. They keep their checkpoint entries.
+	// unopened has the partitions that are on the disk but failed to open, or whose rename was postponed. They keep their
+	// checkpoint entries.
 	unopened  map[kafka.TopicPartition]bool
 	pending   []pendingDelete
 	discarded []Discarded
@@ -799,8 +800,16 @@ func (d *Dirs) closeDir(ctx context.Context, ld *logDir, brokerEpoch int64) erro
 	return vfs.WriteFileAtomic(d.o.FS, filepath.Join(ld.path, CleanShutdownName), formatCleanShutdown(brokerEpoch))
 }
 
-// needsRecovery reports whether ld may have a log that has not been opened since the last crash.
+// needsRecovery reports whether ld may have a log that has not been opened since the last crash, or since it was closed
+// without a flush.
 func (d *Dirs) needsRecovery(ld *logDir) bool {
+	ld.mu.Lock()
+	// If the topic is undeleted while the broker is down, the next start opens that log like any other.
+	hasUnflushedLog := slices.ContainsFunc(ld.discarded, Discarded.awaitsRename)
+	ld.mu.Unlock()
+	if hasUnflushedLog {
+		return true
+	}
 	if ld.clean {
 		// A log that was not opened is still as the last clean shutdown left it.
 		return false

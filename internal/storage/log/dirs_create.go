@@ -65,6 +65,9 @@ func (p *Place) prepare(tp kafka.TopicPartition, topicID [16]byte, isNew bool) e
 		return p.err
 	}
 	dir := filepath.Join(ld.path, tp.String())
+	if err := d.freeName(tp); err != nil {
+		return err
+	}
 	if err := d.moveAwayEarlierTopic(ld, tp, topicID); err != nil {
 		return d.reportOpen(ld, err)
 	}

@@ -411,9 +411,11 @@ func (d *Dirs) remove(tp kafka.TopicPartition, writeNote func(ld *logDir, l *Log
 	if isShortage(err) {
 		// This must not prevent the deletion, which may be meant to free space. Whether the records must go for that is left to
 		// purgeDiscarded, because the shortage may be brief.
-		d.o.Logger.Warn("cannot keep deleted records for the grace period; they are deleted unless this passes soon",
-			"topic", tp.Topic, "partition", tp.Partition, "within", unsavedNoteLimit, "cause", err)
-		note.unsaved = true
+		d.warnOfUnsavedNote(tp, err)
+		note.unsavedIn = to
+		if note.Restorable != nil {
+			ld.postponeRename(note, l.Dir())
+		}
 	} else if err != nil {
 		// The disk is failing. Going on would delete records that were to be kept, so they wait for the next start.
 		err = ld.failedTo("keep the records of "+tp.String(), err)
@@ -424,7 +426,12 @@ func (d *Dirs) remove(tp kafka.TopicPartition, writeNote func(ld *logDir, l *Log
 		return nil // a concurrent call was first
 	}
 	ld.count.Add(-1)
-	if err := l.renameAway(to); err != nil {
+	if note != nil && note.awaitsRename() {
+		err = l.closeInPlace()
+	} else {
+		err = l.renameAway(to)
+	}
+	if err != nil {
 		d.MarkOffline(ld.path, err)
 		return err
 	}
@@ -440,15 +447,32 @@ func (d *Dirs) remove(tp kafka.TopicPartition, writeNote func(ld *logDir, l *Log
 func (l *Log) renameAway(to string) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.closed {
-		segs := l.list.segs
-		l.closeFiles()
-		// Views may still read these segments, and the file cache would reopen an evicted file by its old path.
-		for _, s := range segs {
-			s.pin()
-		}
-	}
+	l.closeBeforeRename()
 	return l.renameDir(to)
+}
+
+// closeInPlace is renameAway for a directory that Dirs.finishRename will rename.
+func (l *Log) closeInPlace() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closeBeforeRename()
+	if err := l.leaveJournal(); err != nil {
+		return &StorageError{Dir: l.logDir, Op: "close " + l.tp().String(), Err: err, Offline: true}
+	}
+	return nil
+}
+
+// closeBeforeRename closes the log without flushing, unless it is closed. The caller holds mu.
+func (l *Log) closeBeforeRename() {
+	if l.closed {
+		return
+	}
+	segs := l.list.segs
+	l.closeFiles()
+	// Views may still read these segments, and the file cache would reopen an evicted file by its old path.
+	for _, s := range segs {
+		s.pin()
+	}
 }
 
 // Housekeep enforces flush.ms and removes files whose deletion delay has passed. It skips the delay when disk space is

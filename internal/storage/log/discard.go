@@ -71,8 +71,14 @@ type Discarded struct {
 	// Dir has the segment files.
 	Dir string `json:"-"`
 
-	purged  bool // see Dirs.PurgeRestorables
-	unsaved bool // Dir lacks this note, because the disk was full
+	purged bool // see Dirs.PurgeRestorables
+	// unsavedIn is empty, unless a full disk has kept this note out of its directory. Then it is the present path of that
+	// directory, which differs from Dir after postponeRename.
+	unsavedIn string
+}
+
+func (d Discarded) tp() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: d.Topic, Partition: d.Partition}
 }
 
 const causeTopicDeleted = "the topic was deleted"
@@ -292,18 +298,26 @@ func (d *Dirs) notes() (all []Discarded) {
 func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time) {
 	grace := d.Grace()
 	inGrace := func(note Discarded) bool {
-		// The limits on free space may be off, and the topic may have been deleted to free a full disk.
-		diskStaysFull := note.unsaved && now.Sub(time.UnixMilli(note.Time)) >= unsavedNoteLimit
-		return !note.purged && !diskStaysFull && now.UnixMilli() < grace.End(note.Time)
+		return !note.purged && now.UnixMilli() < grace.End(note.Time)
 	}
+	// The limits on free space may be off, and the topic may have been deleted to free a full disk.
+	diskStaysFull := func(note Discarded) bool {
+		return note.unsavedIn != "" && now.Sub(time.UnixMilli(note.Time)) >= unsavedNoteLimit
+	}
+	wanted := func(note Discarded) bool { return inGrace(note) && !diskStaysFull(note) }
 	maxBytes, cause := ld.maxDiscardedBytes(grace), "they exceed log.discarded.max.bytes"
 	if ld.lowSpace.Load() {
 		maxBytes, cause = -1, "the disk is nearly full"
 	}
-	for _, note := range ld.takeUnwanted(inGrace, maxBytes) {
-		if inGrace(note) && (note.Bytes > 0 || note.Restorable == nil) {
-			d.o.Logger.Warn("deleting discarded records early, because "+cause, "topic", note.Topic,
-				"partition", note.Partition, "from", note.From, "to", note.To, "dir", note.Dir)
+	for _, note := range d.takeAndRename(ld, wanted, maxBytes) {
+		isEmptyLog := note.Bytes == 0 && note.Restorable != nil
+		switch {
+		case !inGrace(note):
+			// Nobody expects these records to be kept.
+		case diskStaysFull(note):
+			d.warnOfEarlyDeletion(note, "the disk stayed full")
+		case !isEmptyLog:
+			d.warnOfEarlyDeletion(note, cause)
 		}
 		if err := d.removeDiscarded(note); err != nil {
 			d.o.Logger.Warn("failed to delete directory; will retry after restart", "dir", note.Dir, "cause", err)
@@ -311,40 +325,12 @@ func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time) {
 	}
 }
 
-// unsavedNoteLimit is how long deleted records are kept while there is no space for their note.
-const unsavedNoteLimit = 3 * time.Second
-
-// saveNotes writes the notes that a full disk has kept out of their directories. It stops at the first failure.
-func (d *Dirs) saveNotes(ld *logDir) error {
-	// An undelete calls this too, and must not rename a directory while another call writes to it.
-	ld.savingNotes.Lock()
-	defer ld.savingNotes.Unlock()
-	for {
-		ld.mu.Lock()
-		at := slices.IndexFunc(ld.discarded, func(note Discarded) bool { return note.unsaved })
-		if at < 0 || ld.offline != nil {
-			ld.mu.Unlock()
-			return nil
-		}
-		note := ld.discarded[at]
-		ld.mu.Unlock()
-		// The directory is gone if it was purged meanwhile.
-		err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(note.Dir, discardedNote), note.encode())
-		if err != nil && !isNotExist(err) {
-			return err
-		}
-		ld.markSaved(note.Dir)
+func (d *Dirs) warnOfEarlyDeletion(note Discarded, cause string) {
+	attrs := []any{"topic", note.Topic, "partition", note.Partition, "from", note.From, "to", note.To, "dir", note.Dir}
+	if note.Restorable != nil {
+		attrs = append(attrs, "topicId", note.Restorable.TopicID)
 	}
-}
-
-func (ld *logDir) markSaved(dir string) {
-	ld.mu.Lock()
-	defer ld.mu.Unlock()
-	for i := range ld.discarded {
-		if ld.discarded[i].Dir == dir {
-			ld.discarded[i].unsaved = false
-		}
-	}
+	d.o.Logger.Warn("deleting discarded records early, because "+cause, attrs...)
 }
 
 // maxDiscardedBytes resolves Grace.MaxBytes for the volume of ld.
@@ -358,9 +344,9 @@ func (ld *logDir) maxDiscardedBytes(grace Grace) int64 {
 	return math.MaxInt64
 }
 
-// takeUnwanted removes and returns the notes that are not in their grace period, and as many others as exceed maxBytes. A
-// negative maxBytes takes all.
-func (ld *logDir) takeUnwanted(inGrace func(Discarded) bool, maxBytes int64) (unwanted []Discarded) {
+// takeUnwanted removes and returns the notes that are not wanted, and as many others as exceed maxBytes. A negative
+// maxBytes takes all.
+func (ld *logDir) takeUnwanted(wanted func(Discarded) bool, maxBytes int64) (unwanted []Discarded) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 	if ld.offline != nil {
@@ -368,7 +354,7 @@ func (ld *logDir) takeUnwanted(inGrace func(Discarded) bool, maxBytes int64) (un
 	}
 	var bytes int64
 	ld.discarded = slices.DeleteFunc(ld.discarded, func(note Discarded) bool {
-		if inGrace(note) && maxBytes >= 0 {
+		if wanted(note) && maxBytes >= 0 {
 			bytes += note.Bytes
 			return false
 		}

@@ -80,10 +80,17 @@ func (d *Dirs) keepUnopened(ld *logDir, tp kafka.TopicPartition, path string, to
 		}
 		err = vfs.WriteFileAtomic(d.o.FS, filepath.Join(path, discardedNote), note.encode())
 	}
+	note.Dir = filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
+	if isShortage(err) {
+		// As a stray, the directory would neither come back with its topic nor ever free the disk.
+		d.warnOfUnsavedNote(tp, err)
+		ld.postponeRename(&note, path)
+		ld.addDiscarded(note)
+		return nil
+	}
 	if err != nil {
 		return d.stray(ld, tp, path, "its topic was deleted, and the directory cannot be marked: "+err.Error())
 	}
-	note.Dir = filepath.Join(ld.path, suffixedName(tp, deleteSuffix))
 	if err := d.o.FS.Rename(path, note.Dir); err != nil {
 		return ld.failedTo("rename "+tp.String(), err)
 	}
@@ -154,10 +161,6 @@ func (ld *logDir) takeDiscarded(dir string) (note Discarded, ok bool) {
 func (p *Place) restoreDir(tp kafka.TopicPartition) (restored bool, err error) {
 	if p.restoreFrom == "" {
 		return false, nil
-	}
-	// Without its note, the log would be opened without its log start offset.
-	if err := p.d.saveNotes(p.ld); err != nil {
-		return false, p.d.reportOpen(p.ld, p.ld.failedTo("restore "+tp.String(), err))
 	}
 	note, ok := p.ld.takeDiscarded(p.restoreFrom)
 	if !ok {

@@ -139,7 +139,88 @@ func TestDeletionFreesADiskThatStaysFull(t *testing.T) {
 	}
 	b.dirs.Housekeep(b.dirs.o.Now().Add(unsavedNoteLimit))
 	expect(t, "the number of kept logs", len(b.dirs.Restorables()), 0)
+	b.expectNoPartitionDirectory()
 	b.stop()
+}
+
+func (b *broker) expectNoPartitionDirectory() {
+	b.t.Helper()
+	entries, err := b.mem.ReadDir("/data")
+	if err != nil {
+		b.t.Fatal(err)
+	}
+	for _, e := range entries {
+		if _, _, isPartition := parseDirName(e.Name()); isPartition && e.IsDir() {
+			b.t.Errorf("%s is left, want its space to be freed", e.Name())
+		}
+	}
+}
+
+// deletedOnAFullDisk returns a running broker that has deleted t-0 and had no space for the note, which it will lack for
+// as many attempts as given, or always if that is -1.
+func deletedOnAFullDisk(t *testing.T, attempts int) *broker {
+	b := withDeletedRecords(t)
+	b.fs = vfs.NewFault(b.mem, vfs.Rule{Kind: vfs.OpWrite, Name: discardedNote, Err: syscall.ENOSPC, Count: attempts})
+	b.startWithGrace(undeletedVerdict)
+	if err := errors.Join(b.dirs.DeleteRestorable(deletedPartition), b.dirs.CheckpointPositions()); err != nil {
+		t.Fatal(err)
+	}
+	return b
+}
+
+func TestCrashWhileTheDiskIsFullDoesNotTurnADeletionIntoAPurge(t *testing.T) {
+	verdicts := map[string]Verdict{"still deleted": {Restorable: true}, "undeleted meanwhile": undeletedVerdict}
+	for name, verdict := range verdicts {
+		t.Run(name, func(t *testing.T) {
+			b := deletedOnAFullDisk(t, 1).kill(vfs.LoseUnsynced).startWithGrace(verdict)
+			b.expectUndeleted()
+			b.stop()
+		})
+	}
+}
+
+func TestStopIsNotCleanWhileADeletedLogWaitsForSpaceUnflushed(t *testing.T) {
+	b := deletedOnAFullDisk(t, 1).stop().startWithGrace(undeletedVerdict)
+	defer b.stop()
+	expect(t, "whether the last stop was clean", b.dirs.dirs[0].clean, false)
+}
+
+func TestNewTopicTakesTheNameOfADeletedOneOnlyOnceThatIsKept(t *testing.T) {
+	b := deletedOnAFullDisk(t, 2)
+	defer b.stop()
+	if _, err := b.dirs.Create(deletedPartition, [16]byte{8}, DefaultConfig(), "", true); !IsFull(err) {
+		t.Fatalf("got %v, want the error of the full disk", err)
+	}
+	l, err := b.dirs.Create(deletedPartition, [16]byte{8}, DefaultConfig(), "", true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	v := l.View()
+	expect(t, "the end offset of the new topic", v.EndOffset, 0)
+	v.Release()
+	if err := b.dirs.DeleteRestorable(deletedPartition); err != nil {
+		t.Fatal(err)
+	}
+	b.expectUndeleted()
+}
+
+func TestStartOnAFullDiskKeepsADeletedTopicOnlyIfSpaceReturns(t *testing.T) {
+	start := func(t *testing.T, attempts int) *broker {
+		b := withDeletedRecords(t)
+		b.fs = vfs.NewFault(b.mem, vfs.Rule{Kind: vfs.OpWrite, Name: discardedNote, Err: syscall.ENOSPC, Count: attempts})
+		return b.startWithGrace(Verdict{Restorable: true})
+	}
+	t.Run("space returns", func(t *testing.T) {
+		b := start(t, 1)
+		defer b.stop()
+		b.expectUndeleted()
+	})
+	t.Run("the disk stays full", func(t *testing.T) {
+		b := start(t, -1)
+		defer b.stop()
+		b.dirs.Housekeep(b.dirs.o.Now().Add(unsavedNoteLimit))
+		b.expectNoPartitionDirectory()
+	})
 }
 
 func TestFailingDiskDoesNotTurnADeletionIntoAPurge(t *testing.T) {

@@ -25,8 +25,9 @@ type lines struct {
 	putBack          atomic.Bool
 	withoutDirectory sync.Map
 	// notKept has the key of replicaOf for each replica whose records a full disk did not let its node keep at the deletion of
-	// the topic. If the topic is undeleted, that replica is really missing too.
-	notKept sync.Map
+	// the topic. If the topic is undeleted, that replica is really missing too. notKeptByID has the topic ID and the
+	// partition of each, separated by a space.
+	notKept, notKeptByID sync.Map
 
 	mu    sync.Mutex
 	began time.Time
@@ -80,8 +81,9 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 		h.l.swapped.Store(true)
 		h.l.coverage.hit("admin: directory move completed")
 	}
-	if strings.HasPrefix(r.Message, "cannot keep deleted records for the grace period") {
+	if r.Message == "deleting discarded records early, because the disk stayed full" {
 		h.l.notKept.Store(h.replicaOf(r), true)
+		h.l.notKeptByID.Store(attribute(r, "topicId")+" "+attribute(r, "partition"), true)
 	}
 	if r.Message == "partition directory was removed or emptied" {
 		_, wasNotKept := h.l.notKept.Load(h.replicaOf(r))
@@ -105,6 +107,17 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 	})
 	h.l.add(line{who: h.who, record: r, attrs: h.attrs})
 	return nil
+}
+
+// attribute returns the value of an attribute of a log line, or nothing.
+func attribute(r slog.Record, key string) (value string) {
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Key == key {
+			value = a.Value.String()
+		}
+		return true
+	})
+	return value
 }
 
 // hasMissingDirectory reports whether a node has rightly found a partition directory missing.

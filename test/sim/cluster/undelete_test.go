@@ -82,15 +82,12 @@ func (a *admin) giveUpLostTopic(ctx context.Context) {
 	}
 }
 
-// mustLoseNothing reports whether the scenario allows no loss in p. Even a lossless one does if a full disk did not let a
-// broker keep its replica of a deleted topic: the fragile host may then have the only copy. The caller holds world.mu.
+// mustLoseNothing reports whether the scenario allows no loss in p. Even a lossless one does if p's topic was deleted, and a
+// broker has reported that it removed its replica to free a disk that stayed full: the fragile host may then have the only
+// copy. The caller holds world.mu.
 func (w *world) mustLoseNothing(p *partitionState) bool {
-	wasDeleted := p.topic.deleted || !p.topic.undeleted.IsZero()
-	didNotKeep := func(h *host) bool {
-		_, warned := w.lines.notKept.Load(fmt.Sprintf("n%d %s %d", h.id, p.topic.name, p.id))
-		return warned
-	}
-	return w.lossless && (!wasDeleted || !slices.ContainsFunc(w.hosts, didNotKeep))
+	_, removedForSpace := w.lines.notKeptByID.Load(fmt.Sprint(p.topic.id, " ", p.id))
+	return w.lossless && !removedForSpace
 }
 
 // mustNotDiverge reports whether a consumer of a partition must never be told of a truncation.
