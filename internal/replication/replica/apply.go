@@ -141,7 +141,7 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 	m.reviewMovedLogs(img)
 	m.forgetUnopened(img)
 	if scope.all || delta.DeletedTopics {
-		m.purgeRestorables(img)
+		m.reviewRestorables(img)
 	}
 	m.createMissing(img, changed)
 

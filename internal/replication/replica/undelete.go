@@ -27,8 +27,13 @@ func (m *Manager) discardLog(tp kafka.TopicPartition, topicID kafka.UUID) {
 	m.deleteLog(tp, log.Discard)
 }
 
-// purgeRestorables ends the grace period of the kept logs that img shows to be unwanted.
-func (m *Manager) purgeRestorables(img *metadata.Image) {
+// reviewRestorables ends the grace period of the kept logs that img shows to be unwanted, and protects those of undeleted
+// topics.
+func (m *Manager) reviewRestorables(img *metadata.Image) {
+	m.o.Dirs.ProtectRestorables(func(note log.Discarded) bool {
+		_, undeleted := img.TopicByID(note.Restorable.TopicID)
+		return undeleted
+	})
 	m.o.Dirs.PurgeRestorables(func(note log.Discarded) bool {
 		id := note.Restorable.TopicID
 		_, undeleted := img.TopicByID(id)

@@ -335,7 +335,7 @@ func (l *Log) renameDir(to string) error {
 	if err := l.leaveJournal(); err != nil {
 		return &StorageError{Dir: l.logDir, Op: "rename " + filepath.Base(l.o.Dir), Err: err, Offline: true}
 	}
-	if err := l.o.FS.Rename(l.o.Dir, to); err != nil {
+	if err := renameUsingReserve(l.o.FS, l.o.space, l.o.Dir, to); err != nil {
 		return &StorageError{Dir: filepath.Dir(to), Op: "rename " + filepath.Base(l.o.Dir), Err: err, Offline: true}
 	}
 	l.o.Dir = to

@@ -375,7 +375,7 @@ func (d *Dirs) stray(ld *logDir, tp kafka.TopicPartition, path, reason string) e
 	d.o.Logger.Warn("stray partition directory renamed", "topic", tp.Topic, "partition", tp.Partition, "dir", path,
 		"to", to,
 		"cause", reason)
-	if err := d.o.FS.Rename(path, to); err != nil {
+	if err := renameUsingReserve(d.o.FS, ld.space, path, to); err != nil {
 		return &StorageError{Dir: ld.path, Op: "rename stray " + tp.String(), Err: err, Offline: true}
 	}
 	return d.o.FS.SyncDir(ld.path)
@@ -487,8 +487,9 @@ func (d *Dirs) Housekeep(now time.Time) {
 		_ = l.FlushDue(now) // an error takes the directory offline
 	}
 	for _, ld := range d.dirs {
-		_ = d.saveNotes(ld) // the next call retries
-		d.purgeDiscarded(ld, now)
+		// The next call retries. A lack of file descriptors is no reason to delete records, because that would not help.
+		noSpaceForNotes := IsFull(d.saveNotes(ld))
+		d.purgeDiscarded(ld, now, noSpaceForNotes)
 		d.forgetDeletedCorruptFiles(ld)
 		due := now
 		if ld.lowSpace.Load() {

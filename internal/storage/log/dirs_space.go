@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/diskspace"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -202,6 +203,21 @@ func (d *Dirs) ReleaseBallast(path string) bool {
 		return false
 	}
 	return ld.space.Release()
+}
+
+// renameUsingReserve is Rename for the steps that free a full disk: retention and the deletion of a replica. A longer name may
+// need another directory block, and ext4 then fails with ENOSPC. That would take the log directory offline with nothing freed,
+// so the block comes from the reserve file, if there is one. space may be nil.
+func renameUsingReserve(fsys vfs.FS, space *diskspace.Monitor, from, to string) error {
+	err := fsys.Rename(from, to)
+	for IsFull(err) && space != nil && space.Release() {
+		// ext4 does not reuse freed blocks before its journal is committed.
+		if err := fsys.SyncDir(filepath.Dir(to)); err != nil {
+			return err
+		}
+		err = fsys.Rename(from, to)
+	}
+	return err
 }
 
 // releaseAtStart shrinks the reserve file so that the broker can start on a full disk.

@@ -71,7 +71,8 @@ type Discarded struct {
 	// Dir has the segment files.
 	Dir string `json:"-"`
 
-	purged bool // see Dirs.PurgeRestorables
+	purged    bool // see Dirs.PurgeRestorables
+	protected bool // see Dirs.ProtectRestorables
 	// unsavedIn is empty, unless a full disk has kept this note out of its directory. Then it is the present path of that
 	// directory, which differs from Dir after postponeRename.
 	unsavedIn string
@@ -294,22 +295,29 @@ func (d *Dirs) notes() (all []Discarded) {
 
 // purgeDiscarded deletes the discarded records whose grace period has ended, and those beyond Grace.MaxBytes. It deletes
 // all of them if the disk is short of space: producers would otherwise be throttled for the sake of records that probably
-// nobody needs.
-func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time) {
+// nobody needs. noSpaceForNotes is set if a full disk has just made saveNotes fail.
+func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time, noSpaceForNotes bool) {
+	// A new log must not take the name of a directory whose note has been taken here, but which is not renamed yet.
+	ld.savingNotes.Lock()
+	defer ld.savingNotes.Unlock()
 	grace := d.Grace()
 	inGrace := func(note Discarded) bool {
 		return !note.purged && now.UnixMilli() < grace.End(note.Time)
 	}
 	// The limits on free space may be off, and the topic may have been deleted to free a full disk.
 	diskStaysFull := func(note Discarded) bool {
-		return note.unsavedIn != "" && now.Sub(time.UnixMilli(note.Time)) >= unsavedNoteLimit
+		return noSpaceForNotes && note.unsavedIn != "" && now.Sub(time.UnixMilli(note.Time)) >= unsavedNoteLimit
 	}
-	wanted := func(note Discarded) bool { return inGrace(note) && !diskStaysFull(note) }
+	wanted := func(note Discarded) bool { return inGrace(note) && (note.protected || !diskStaysFull(note)) }
 	maxBytes, cause := ld.maxDiscardedBytes(grace), "they exceed log.discarded.max.bytes"
 	if ld.lowSpace.Load() {
 		maxBytes, cause = -1, "the disk is nearly full"
 	}
-	for _, note := range d.takeAndRename(ld, wanted, maxBytes) {
+	for _, note := range ld.takeUnwanted(wanted, maxBytes) {
+		// Partly removed under the name of its partition, the directory could pass for the whole log after a crash.
+		if d.finishRename(ld, note) != nil {
+			return // ld is offline now, and the next start finds the remaining directories again
+		}
 		isEmptyLog := note.Bytes == 0 && note.Restorable != nil
 		switch {
 		case !inGrace(note):
@@ -345,7 +353,7 @@ func (ld *logDir) maxDiscardedBytes(grace Grace) int64 {
 }
 
 // takeUnwanted removes and returns the notes that are not wanted, and as many others as exceed maxBytes. A negative
-// maxBytes takes all.
+// maxBytes takes all. Protected notes do not count.
 func (ld *logDir) takeUnwanted(wanted func(Discarded) bool, maxBytes int64) (unwanted []Discarded) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
@@ -354,6 +362,9 @@ func (ld *logDir) takeUnwanted(wanted func(Discarded) bool, maxBytes int64) (unw
 	}
 	var bytes int64
 	ld.discarded = slices.DeleteFunc(ld.discarded, func(note Discarded) bool {
+		if wanted(note) && note.protected {
+			return false
+		}
 		if wanted(note) && maxBytes >= 0 {
 			bytes += note.Bytes
 			return false
@@ -366,7 +377,7 @@ func (ld *logDir) takeUnwanted(wanted func(Discarded) bool, maxBytes int64) (unw
 	}
 	sortForDeletion(ld.discarded, maxBytes)
 	ld.discarded = slices.DeleteFunc(ld.discarded, func(note Discarded) bool {
-		if bytes <= maxBytes || note.Bytes == 0 {
+		if bytes <= maxBytes || note.Bytes == 0 || note.protected {
 			return false
 		}
 		bytes -= note.Bytes

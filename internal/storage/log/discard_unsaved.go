@@ -38,7 +38,7 @@ func (d *Dirs) finishRename(ld *logDir, note Discarded) error {
 	if !note.awaitsRename() {
 		return nil
 	}
-	err := d.o.FS.Rename(note.unsavedIn, note.Dir)
+	err := renameUsingReserve(d.o.FS, ld.space, note.unsavedIn, note.Dir)
 	if err == nil {
 		err = d.o.FS.SyncDir(ld.path)
 	}
@@ -88,20 +88,6 @@ func (ld *logDir) markSaved(dir string) {
 			ld.discarded[i].unsavedIn = ""
 		}
 	}
-}
-
-// takeAndRename is takeUnwanted, after which each returned directory has its -delete name. A directory that was partly
-// removed under the name of its partition could pass for the whole log after a crash.
-func (d *Dirs) takeAndRename(ld *logDir, wanted func(Discarded) bool, maxBytes int64) []Discarded {
-	ld.savingNotes.Lock()
-	defer ld.savingNotes.Unlock()
-	unwanted := ld.takeUnwanted(wanted, maxBytes)
-	for _, note := range unwanted {
-		if d.finishRename(ld, note) != nil {
-			return nil // ld is offline now, and the next start finds these directories again
-		}
-	}
-	return unwanted
 }
 
 // freeName makes sure that no directory of a deleted topic still waits under the name of tp. While the disk is full, it

@@ -253,7 +253,7 @@ func (l *Log) retireSegments(segs []*logSegment, order retireOrder, keep *discar
 
 func (l *Log) retireFile(name string, due time.Time) error {
 	from, to := l.path(name), l.path(name+segment.DeletedSuffix)
-	if err := l.o.FS.Rename(from, to); err != nil {
+	if err := renameUsingReserve(l.o.FS, l.o.space, from, to); err != nil {
 		if isNotExist(err) {
 			// Not every segment has every file, and the .log file may have been taken to be kept.
 			return nil

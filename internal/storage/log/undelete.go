@@ -91,7 +91,7 @@ func (d *Dirs) keepUnopened(ld *logDir, tp kafka.TopicPartition, path string, to
 	if err != nil {
 		return d.stray(ld, tp, path, "its topic was deleted, and the directory cannot be marked: "+err.Error())
 	}
-	if err := d.o.FS.Rename(path, note.Dir); err != nil {
+	if err := renameUsingReserve(d.o.FS, ld.space, path, note.Dir); err != nil {
 		return ld.failedTo("rename "+tp.String(), err)
 	}
 	ld.addDiscarded(note)
@@ -132,6 +132,18 @@ func (d *Dirs) PurgeRestorables(selected func(Discarded) bool) {
 			if note.Restorable != nil && selected(note) {
 				ld.discarded[i].purged = true
 			}
+		}
+		ld.mu.Unlock()
+	}
+}
+
+// ProtectRestorables keeps the selected logs of deleted topics for their whole grace period, even if the disk is short of
+// space, and ends that protection for all others. It is for undeleted topics, whose logs cannot be opened on a full disk.
+func (d *Dirs) ProtectRestorables(selected func(Discarded) bool) {
+	for _, ld := range d.dirs {
+		ld.mu.Lock()
+		for i, note := range ld.discarded {
+			ld.discarded[i].protected = note.Restorable != nil && selected(note)
 		}
 		ld.mu.Unlock()
 	}

@@ -9,6 +9,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/diskspace"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 var (
@@ -175,6 +177,55 @@ func TestCrashWhileTheDiskIsFullDoesNotTurnADeletionIntoAPurge(t *testing.T) {
 			b := deletedOnAFullDisk(t, 1).kill(vfs.LoseUnsynced).startWithGrace(verdict)
 			b.expectUndeleted()
 			b.stop()
+		})
+	}
+}
+
+func TestFullDiskDoesNotPurgeALogWhoseTopicWasUndeleted(t *testing.T) {
+	b := deletedOnAFullDisk(t, 2)
+	defer b.stop()
+	b.dirs.ProtectRestorables(func(Discarded) bool { return true })
+	b.dirs.dirs[0].lowSpace.Store(true)
+	b.dirs.Housekeep(b.dirs.o.Now().Add(unsavedNoteLimit))
+	b.expectUndeleted()
+}
+
+func TestLackOfFileDescriptorsDoesNotTurnADeletionIntoAPurge(t *testing.T) {
+	b := withDeletedRecords(t)
+	b.fs = vfs.NewFault(b.mem, vfs.Rule{Kind: vfs.OpWrite, Name: discardedNote, Err: syscall.EMFILE, Count: 2})
+	b.startWithGrace(undeletedVerdict)
+	defer b.stop()
+	if err := b.dirs.DeleteRestorable(deletedPartition); err != nil {
+		t.Fatal(err)
+	}
+	b.dirs.Housekeep(b.dirs.o.Now().Add(unsavedNoteLimit))
+	b.expectUndeleted()
+}
+
+func TestRenameThatFreesAFullDiskTakesItsSpaceFromTheReserveFile(t *testing.T) {
+	deleteRecords := func(b *broker) error {
+		l, _ := b.dirs.Log("t", 0)
+		return l.TruncateFullyAndStartAt(9, "test")
+	}
+	steps := map[string]func(*broker) error{
+		deleteSuffix:          func(b *broker) error { return b.dirs.Delete(deletedPartition, Delete) },
+		segment.DeletedSuffix: deleteRecords,
+	}
+	for suffix, step := range steps {
+		t.Run(suffix, func(t *testing.T) {
+			b := withDeletedRecords(t)
+			reserve := make([]byte, diskspace.MaxBallast)
+			if err := vfs.WriteFileAtomic(b.mem, "/data/"+diskspace.BallastName, reserve); err != nil {
+				t.Fatal(err)
+			}
+			b.fs = vfs.NewFault(b.mem, vfs.Rule{Kind: vfs.OpRename, Name: suffix, Err: syscall.ENOSPC})
+			b.startWithGrace(undeletedVerdict)
+			defer b.stop()
+			if err := step(b); err != nil || len(b.dirs.Offline()) > 0 {
+				t.Fatalf("got %v and the offline directories %v, want the deletion to succeed", err, b.dirs.Offline())
+			}
+			expect(t, "the size of the reserve file", diskspace.Ballast(b.mem, "/data"),
+				diskspace.MaxBallast-diskspace.BallastSlice)
 		})
 	}
 }
