@@ -254,11 +254,11 @@ func (w *worker) outdate(next *Manifest, damage []Damage) error {
 		return nil
 	}
 	next.Outdated = true
+	w.record(events.RemoteObjectDamaged, offsetRange{damage[0].From, damage[0].To},
+		damage[0].Cause+"; the backup is uploaded again")
 	if err := w.commit(next); err != nil {
 		return err
 	}
-	w.record(events.RemoteObjectDamaged, offsetRange{damage[0].From, damage[0].To},
-		damage[0].Cause+"; the backup is uploaded again")
 	w.Poke()
 	return nil
 }

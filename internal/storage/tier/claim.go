@@ -272,15 +272,16 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 			return err
 		}
 	}
-	if err := w.commit(next); err != nil {
-		return err
-	}
+	// The reports precede the write; see commit.
 	if !removed.empty() {
 		w.record(events.RemoteLogTruncated, removed, cause)
 	}
 	for _, d := range lost {
 		w.record(events.RemoteRecordsLost, offsetRange{d.From, d.To},
 			"the leader had deleted its copy, and the remote log lacks them")
+	}
+	if err := w.commit(next); err != nil {
+		return err
 	}
 	if next.LogStart <= v.LogStartOffset {
 		return nil

@@ -65,16 +65,16 @@ func (w *worker) repair(next *Manifest, damage []Damage) error {
 	if err := w.finishEntries(next, v); err != nil {
 		return err
 	}
+	for _, d := range next.Damaged {
+		if !slices.ContainsFunc(before, func(old Damage) bool { return sameRange(old, d) }) {
+			w.record(events.RemoteObjectDamaged, offsetRange{d.From, d.To}, d.Cause)
+		}
+	}
 	if err := w.commit(next); err != nil {
 		return err
 	}
 	for _, r := range outcome.repaired {
 		w.record(events.RemoteLogRepaired, r, "the object was missing or corrupt, and another copy was found")
-	}
-	for _, d := range next.Damaged {
-		if !slices.ContainsFunc(before, func(old Damage) bool { return sameRange(old, d) }) {
-			w.record(events.RemoteObjectDamaged, offsetRange{d.From, d.To}, d.Cause)
-		}
 	}
 	return nil
 }

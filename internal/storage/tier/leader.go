@@ -72,6 +72,9 @@ func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role
 
 // commit replaces the manifest. After an error the write may still take effect. The next claim finds out, and its own
 // write excludes one that is still in flight.
+//
+// A caller reports lost or damaged records before the call. After a lost response or a crash, the next attempt finds
+// nothing left to change, and nobody would learn of them. The price is a repeated report if the write must be repeated.
 func (w *worker) commit(next *Manifest) error {
 	w.dropClaim() // until the write is known to have succeeded
 	next.MaxEnd = max(next.MaxEnd, next.End())

@@ -57,7 +57,7 @@ type world struct {
 	inactive    bool
 	metadataAge time.Duration
 	versioned   bool
-	storeIs     string            // "up", "down" or "hanging"
+	storeIs     string            // "up", "down", "hanging" or "losing-responses"
 	labels      map[string]string // short names of the objects that have random ones
 	recording
 }
@@ -339,7 +339,13 @@ func (w *world) PutIf(ctx context.Context, key string, data []byte, expected Ver
 	if err := w.request(ctx, "write", key); err != nil {
 		return Absent, err
 	}
-	return w.direct.Store.PutIf(ctx, key, data, expected)
+	version, err := w.direct.Store.PutIf(ctx, key, data, expected)
+	w.locked(func() {
+		if w.storeIs == "losing-responses" && path.Base(key) == manifestName {
+			version, err = Absent, errors.New("the write took effect, but its response was lost")
+		}
+	})
+	return version, err
 }
 
 // Get implements Store.
