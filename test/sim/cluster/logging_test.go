@@ -186,7 +186,8 @@ func (l *lines) deletedBefore(p *partitionState, offset int64, at time.Time) boo
 	})
 }
 
-// attributesOf returns the attributes of each selected line that a node, but not a clone, has logged.
+// attributesOf returns the attributes of each selected line that a node, but not a clone, has logged. It adds the attribute
+// "process", which names the node and its start.
 func (l *lines) attributesOf(selected func(line) bool) (all []map[string]string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -194,7 +195,7 @@ func (l *lines) attributesOf(selected func(line) bool) (all []map[string]string)
 		if !strings.HasPrefix(one.who, "n") || !selected(one) {
 			continue
 		}
-		attrs := map[string]string{}
+		attrs := map[string]string{"process": one.who}
 		for _, a := range one.attrs {
 			attrs[a.Key] = a.Value.String()
 		}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -227,9 +228,27 @@ func (w *world) checkReports() error {
 
 // checkNoLogWasEmptied checks that no truncation in a lossless scenario has made a replica give up its compacted log. The
 // replica copies the records again, so the other checks notice only if it is elected before it has them.
+//
+// A replica that must truncate inside damaged or missing batches is right to give up its log. Compaction may have relied on a
+// transaction marker among them, and the replica cannot tell on which side of the truncation that marker was.
 func (w *world) checkNoLogWasEmptied() error {
+	damaged, truncatesInDamage := map[string][]offsetRange{}, map[string]bool{}
 	for _, attrs := range w.lines.attributesOf(func(one line) bool { return one.text == "" }) {
-		if strings.Contains(attrs["cause"], "within the compacted section; the records are kept") {
+		replica := attrs["process"] + " " + attrs["topic"] + " " + attrs["partition"]
+		// Events omit an offset of 0.
+		from, _ := strconv.ParseInt(attrs["from"], 10, 64)
+		to, _ := strconv.ParseInt(attrs["to"], 10, 64)
+		_, announcesTruncation := attrs["leadersEndOffset"]
+		isEmptied := strings.Contains(attrs["cause"], "within the compacted section; the records are kept")
+		switch {
+		case attrs["reason"] == "segment-damaged":
+			damaged[replica] = append(damaged[replica], offsetRange{from, to})
+		case attrs["reason"] == "segment-repaired":
+			damaged[replica] = slices.DeleteFunc(damaged[replica], func(r offsetRange) bool { return r.from == from })
+		case announcesTruncation:
+			hasTarget := func(r offsetRange) bool { return r.from < to && to < r.to }
+			truncatesInDamage[replica] = slices.ContainsFunc(damaged[replica], hasTarget)
+		case isEmptied && !truncatesInDamage[replica]:
 			return fmt.Errorf("%s-%s: a replica emptied its log although no committed record was lost: %s",
 				attrs["topic"], attrs["partition"], attrs["cause"])
 		}
