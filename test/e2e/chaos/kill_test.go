@@ -63,7 +63,7 @@ var flushedPoints = append([]string{"log-roll", "checkpoint-tmp-written", "check
 // No acknowledged record is lost in a kill loop with flush.messages=1 and rapid segment
 // rolls. At least half of the KILLS kills (default 25) hit rolls, checkpoints, renames or cleaner swaps.
 func TestKillsWithFlushLoseNoAcknowledgedRecord(t *testing.T) {
-	kills := 25
+	kills := killsPerNode
 	if text := os.Getenv("KILLS"); text != "" {
 		n, err := strconv.Atoi(text)
 		if err != nil {
@@ -71,13 +71,22 @@ func TestKillsWithFlushLoseNoAcknowledgedRecord(t *testing.T) {
 		}
 		kills = n
 	}
-	var plan []string
-	for len(plan) < kills*4/5 {
-		plan = append(plan, flushedPoints[len(plan)%len(flushedPoints)])
+	for done := 0; done < kills && !t.Failed(); done += killsPerNode {
+		count := min(killsPerNode, kills-done)
+		t.Run(fmt.Sprintf("kills %d to %d", done+1, done+count), func(t *testing.T) {
+			var plan []string
+			for len(plan) < count*4/5 {
+				plan = append(plan, flushedPoints[(done+len(plan))%len(flushedPoints)])
+			}
+			// Restarts are slow because each opens thousands of segments.
+			killLoop(t, count, count/2, slowRestart, plan, "log.flush.interval.messages=1", "log.roll.ms=300")
+		})
 	}
-	// Restarts are slow because each opens thousands of segments.
-	killLoop(t, kills, kills/2, slowRestart, plan, "log.flush.interval.messages=1", "log.roll.ms=300")
 }
+
+// killsPerNode is the number of kills after which the test starts again with empty logs. The logs only grow, and all of them
+// are opened and read after each kill, so the time for one node is quadratic in its kills: 200 took half an hour.
+const killsPerNode = 25
 
 // killLoop repeatedly kills a node under load, at the planned failpoints and otherwise at random. At least atPoint
 // failpoints must fire.
