@@ -130,7 +130,11 @@ func (d *Dirs) Load(
 	}
 	fatal := run.wait(ctx)
 
-	d.matchFutures()
+	// After a partition was found twice, the open copy may be the marked one. Without its marker, no later start could
+	// tell that its promotion was interrupted.
+	if fatal == nil {
+		d.matchFutures()
+	}
 	d.restartGrowth(start)
 	d.mu.Lock()
 	d.loaded = fatal == nil
