@@ -102,7 +102,7 @@ type loader struct {
 	// recoverFrom is the index of the first segment that must be scanned, or len(segs) if there is none.
 	recoverFrom int
 	scanFrom    int64 // see open
-	// rebuildEpochs is set if the leader epoch checkpoint is missing or corrupt.
+	// rebuildEpochs is set if the leader epoch checkpoint is missing or corrupt, or later if checkLastEpoch finds it wrong.
 	rebuildEpochs bool
 	checkpoint    leaderepoch.Cache // as it was read; the scan changes the log's copy
 	// replaced has the base offsets of the empty files that stand for missing ones.

@@ -2,7 +2,10 @@ package log
 
 import (
 	"errors"
+	"fmt"
 	"io"
+	"slices"
+	"sort"
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
@@ -47,21 +50,7 @@ func (d *loader) coverEpochs() error {
 	if len(d.segs) == 0 || d.states[0].size == 0 {
 		return nil
 	}
-	// Find the first batch that reaches the log start offset.
-	i := len(d.segs) - 1
-	for i > 0 && d.segs[i].base > l.opened.localStart {
-		i--
-	}
-	pos, err := d.states[i].offsets.Lookup(l.opened.localStart - d.segs[i].base)
-	if err != nil {
-		return err
-	}
-	r := segment.NewHeaderReader(d.segs[i].file, d.states[i].size)
-	defer r.Close()
-	b, err := r.Header(pos)
-	for ; err == nil && b.LastOffset() < l.opened.localStart; b, err = r.Header(pos) {
-		pos += int64(b.Length())
-	}
+	b, following, err := d.headerFrom(l.opened.localStart)
 	if err == io.EOF || errors.Is(err, segment.ErrTorn) { // a damaged header is for the scrub to repair
 		return nil
 	}
@@ -76,8 +65,7 @@ func (d *loader) coverEpochs() error {
 	}
 	// Unless the following batch contradicts the cache too, it is the header that is damaged.
 	if covered {
-		following, err := r.Header(pos + int64(b.Length()))
-		if err != nil {
+		if following == nil {
 			// There is no second batch to ask, so the cache is trusted.
 			return nil
 		}
@@ -91,6 +79,106 @@ func (d *loader) coverEpochs() error {
 	})
 	l.epochs.set(leaderepoch.Cache{})
 	return d.scanEpochs(len(d.segs))
+}
+
+// checkLastEpoch corrects the epoch cache if the last two batches agree on another leader epoch than it has for them. The
+// checkpoint has no checksum, and a flipped bit in it can leave a valid file. With a last epoch that is too high, the
+// replica would win an election against more complete ones, and could not append what its leader sends. A wrong entry
+// further back does less harm, and is left to the scrub; see correctEpochs.
+func (d *loader) checkLastEpoch() error {
+	l := d.l
+	last, found, err := d.batchAt(l.leo - 1)
+	if err != nil || !found {
+		return err
+	}
+	cached, differs := segment.EpochDiffers(l.epochs.cache, l.opened.localStart, last)
+	if !differs {
+		return nil
+	}
+	previous, found, err := d.batchAt(last.BaseOffset() - 1)
+	if err != nil || !found {
+		return err // there is no second batch to ask, so the cache is trusted
+	}
+	_, previousDiffers := segment.EpochDiffers(l.epochs.cache, l.opened.localStart, previous)
+	if !previousDiffers || previous.PartitionLeaderEpoch() != last.PartitionLeaderEpoch() {
+		return nil // the header may be the damaged one, which the scrub decides with another replica
+	}
+	// Only the wrong entry is replaced. A scan of all headers could fail on, or believe, an older one that is damaged.
+	wrong, _ := l.epochs.cache.TruncateFromEnd(l.leo).Latest()
+	start, err := d.findEpochStart(wrong.StartOffset, previous)
+	if err != nil {
+		return err
+	}
+	l.epochs.set(l.epochs.cache.TruncateFromEnd(start))
+	if _, err := l.epochs.assign(last.PartitionLeaderEpoch(), start); err != nil {
+		return err
+	}
+	d.rebuildEpochs = true // so that the file is written
+	l.event(Event{
+		Kind: EventRebuilt, From: start, To: l.leo,
+		Cause: fmt.Sprintf("%s: has leader epoch %d for the last batches, which have %d", leaderepoch.CheckpointName,
+			cached, last.PartitionLeaderEpoch()),
+	})
+	return nil
+}
+
+// findEpochStart returns the offset at which the leader epoch of the batch known begins, which is not below from. Damaged
+// headers can make the result too high, which the scrub then corrects.
+func (d *loader) findEpochStart(from int64, known record.Batch) (start int64, err error) {
+	hasEpoch := func(offset int64) bool {
+		header, _, failed := d.headerFrom(offset)
+		if failed != nil && failed != io.EOF && !errors.Is(failed, segment.ErrTorn) {
+			err = failed
+		}
+		return failed == nil && header.PartitionLeaderEpoch() == known.PartitionLeaderEpoch()
+	}
+	first := max(from, d.l.opened.localStart)
+	if hasEpoch(first) {
+		// The entry has the right start, which may be in the remote tier or in a gap that compaction has left.
+		return from, err
+	}
+	skipped := sort.Search(int(known.BaseOffset()-first), func(i int) bool { return hasEpoch(first + int64(i)) })
+	return first + int64(skipped), err
+}
+
+// batchAt returns the header of the batch that contains offset. found is false if that offset was deleted or compacted, or
+// if a damaged header hides it.
+func (d *loader) batchAt(offset int64) (header record.Batch, found bool, err error) {
+	if offset < d.l.opened.localStart {
+		return nil, false, nil
+	}
+	header, _, err = d.headerFrom(offset)
+	if err == io.EOF || errors.Is(err, segment.ErrTorn) {
+		return nil, false, nil
+	}
+	return header, err == nil && header.BaseOffset() <= offset, err
+}
+
+// headerFrom returns the header of the first batch that reaches offset, in the segment for that offset, and the header
+// that follows it there, or nil. It returns io.EOF if the segment has no such batch.
+func (d *loader) headerFrom(offset int64) (header, following record.Batch, err error) {
+	i := len(d.segs) - 1
+	for i > 0 && d.segs[i].base > offset {
+		i--
+	}
+	pos, err := d.states[i].offsets.Lookup(offset - d.segs[i].base)
+	if err != nil {
+		return nil, nil, err
+	}
+	r := segment.NewHeaderReader(d.segs[i].file, d.states[i].size)
+	defer r.Close()
+	b, err := r.Header(pos)
+	for ; err == nil && b.LastOffset() < offset; b, err = r.Header(pos) {
+		pos += int64(b.Length())
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	header = slices.Clone(b) // the reader reuses its buffer
+	if b, err := r.Header(pos + int64(header.Length())); err == nil {
+		following = slices.Clone(b)
+	}
+	return header, following, nil
 }
 
 // scanEpochs rebuilds the epoch cache from the headers of the first n segments.

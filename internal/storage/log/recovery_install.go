@@ -39,6 +39,9 @@ func (d *loader) decideBounds() error {
 	if err := d.coverEpochs(); err != nil {
 		return err
 	}
+	if err := d.checkLastEpoch(); err != nil {
+		return err
+	}
 	d.lowerCheckpoints()
 	// The checkpoint can have epochs whose records a crash has lost, or that were deleted since it was written.
 	l.epochs.update(l.epochs.cache.TruncateFromEnd(l.leo).TruncateFromStart(l.logStart))

@@ -49,6 +49,9 @@ func (l *Log) Repair(base int64, peers []Peer) error {
 	if err := r.repairMissingEpochs(peers); err != nil {
 		return err
 	}
+	if err := r.correctEpochs(peers); err != nil {
+		return err
+	}
 	err = r.splice(peers)
 	if r.compacted && errors.Is(err, errCompactedDifferently) {
 		// No peer has exactly the damaged batches any more. The fallback replaces everything that may have been

@@ -107,6 +107,63 @@ func (r *repairing) repairMissingEpochs(peers []Peer) error {
 	return nil
 }
 
+// correctEpochs changes the epoch cache where it contradicts batches of this segment that a peer has too. Its checkpoint
+// has no checksum, so it is then the damaged one. Every peer would otherwise be rejected for its epochs, for ever.
+func (r *repairing) correctEpochs(peers []Peer) error {
+	for _, d := range r.ranges {
+		// The wrong epoch would remain as the latest one, starting at the log end offset. It could not be told from the
+		// epoch of a new leader that has written nothing yet.
+		reachesLogEnd := d.to >= r.view.EndOffset
+		if !d.readable || reachesLogEnd {
+			continue
+		}
+		crcs, epochs := map[int64]uint32{}, map[int32]bool{}
+		err := r.scanLocal(r.at, d.pos, d.end, func(b record.Batch) error {
+			crcs[b.BaseOffset()] = b.CRC()
+			epochs[b.PartitionLeaderEpoch()] = true
+			return nil
+		})
+		if err != nil || len(epochs) != 1 {
+			continue // one wrong entry of the cache does not explain this, so the batches are replaced
+		}
+		isOurs := func(b record.Batch) bool {
+			crc, exists := crcs[b.BaseOffset()]
+			return exists && crc == b.CRC() && epochs[b.PartitionLeaderEpoch()]
+		}
+		epoch, confirmed := epochOfAny(peers, d.from, isOurs)
+		if !confirmed {
+			continue
+		}
+		var begins []leaderepoch.Entry
+		if before, known := r.epochs.ForOffset(d.from - 1); !known || before != epoch {
+			begins = []leaderepoch.Entry{{Epoch: epoch, StartOffset: d.from}}
+		}
+		if err := r.replaceEpochs(d, begins, "a damaged entry"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// epochOfAny returns the leader epoch of the first matching batch that a peer sends for one request from offset.
+func epochOfAny(peers []Peer, offset int64, matches func(record.Batch) bool) (epoch int32, found bool) {
+	for _, peer := range peers {
+		data, _, err := peer.Read(offset)
+		if err != nil {
+			continue // splice reports why no peer could help
+		}
+		for b, invalid := range record.Batches(data) {
+			if invalid != nil {
+				break // a response may end with a partial batch
+			}
+			if matches(b) {
+				return b.PartitionLeaderEpoch(), true
+			}
+		}
+	}
+	return 0, false
+}
+
 // epochsAcross returns the leader epochs of a peer's batches in the gap d. ok is false unless a batch of the peer
 // after the gap has the local epoch, which proves that the batches before it are the missing ones (P4).
 func (r *repairing) epochsAcross(d damagedRange, peer Peer) (inGap []leaderepoch.Entry, ok bool) {

@@ -74,7 +74,7 @@ func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role
 // write excludes one that is still in flight.
 //
 // A caller reports lost or damaged records before the call. After a lost response or a crash, the next attempt finds
-// nothing left to change, and nobody would learn of them. The price is a repeated report if the write must be repeated.
+// nothing left to change, and nobody would learn of them. The price is a report too many if the write fails.
 func (w *worker) commit(next *Manifest) error {
 	w.dropClaim() // until the write is known to have succeeded
 	next.MaxEnd = max(next.MaxEnd, next.End())
