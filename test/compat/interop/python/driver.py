@@ -96,6 +96,10 @@ def poll(consumer, timeout):
     msg = consumer.poll(timeout)
     if msg is None:
         return None
+    if msg.error() and "JoinGroup failed: Broker: Group rebalance in progress" in msg.error().str():
+        # A JoinGroup that waits while its group is converted to the consumer protocol gets this error, from Kafka too.
+        # librdkafka passes it to the application, and joins again by itself.
+        return None
     if msg.error():
         raise RuntimeError(str(msg.error()))
     return msg
