@@ -457,8 +457,15 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 	l := r.log(p)
 	if r.w.compacts(p) {
 		l.batches[e.Object] = raw.Bytes()
-	} else if err == nil && (int64(len(found)) != e.End-e.Start || found[0].offset != e.Start) {
-		return fmt.Errorf("%s has %d records for offsets %d to %d", e.Object, len(found), e.Start, e.End)
+	} else if err == nil {
+		if e.Partial {
+			// An upload can reach the store after the next leader has uploaded some of its offsets again. A rebuilt
+			// manifest may then use only the beginning of that object, and readers stop at the entry's end.
+			found = slices.DeleteFunc(found, func(one entry) bool { return one.offset >= e.End })
+		}
+		if int64(len(found)) != e.End-e.Start || found[0].offset != e.Start {
+			return fmt.Errorf("%s has %d records for offsets %d to %d", e.Object, len(found), e.Start, e.End)
+		}
 	}
 	l.forgetRecords(false, func(offset int64) bool { return e.Start <= offset && offset < e.End })
 	for _, one := range found {
