@@ -246,8 +246,10 @@ func (w *world) flipped(partition string, err error) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return slices.ContainsFunc(h.damaged, func(name string) bool {
-		wasFutureReplica := strings.Contains(name, "/"+partition+".") && strings.Contains(name, "-future/")
-		return wasFutureReplica || strings.Contains(name, "/"+partition+"/")
+		// The end of a move and an undelete rename a directory to that of the replica, and the damage comes with it.
+		getsRenamed := strings.Contains(name, "-future/") || strings.Contains(name, "-delete/")
+		wasRenamed := getsRenamed && strings.Contains(name, "/"+partition+".")
+		return wasRenamed || strings.Contains(name, "/"+partition+"/")
 	})
 }
 
