@@ -25,11 +25,11 @@ type topicInfo struct {
 	// disputes counts the consecutive responses that described an older state of the topic, or no such topic.
 	disputes      int
 	disputedSince time.Time
-	brokers       []int32 // live when the cached state was last reported
+	witnesses     []int32 // the brokers that may have reported the cached state; see cluster.witnesses
 }
 
 // How long all Metadata responses must dispute a topic's cached state before they replace it. The longer delay applies
-// if they omit a broker that was live in that state: a broker that is cut off from the controller may list only itself.
+// if they omit a witness of that state: a broker that is cut off from the controller may list only itself.
 const (
 	rollbackDelay        = 3 * time.Second
 	partialRollbackDelay = 5 * time.Minute
@@ -42,7 +42,7 @@ func (t *topicInfo) yields(resp *kmsg.MetadataResponse, now time.Time) bool {
 		return false
 	}
 	delay, listed := rollbackDelay, brokerIDs(resp)
-	if slices.ContainsFunc(t.brokers, func(id int32) bool { return !slices.Contains(listed, id) }) {
+	if slices.ContainsFunc(t.witnesses, func(id int32) bool { return !slices.Contains(listed, id) }) {
 		delay = partialRollbackDelay
 	}
 	return now.Sub(t.disputedSince) >= delay
@@ -64,22 +64,59 @@ type cluster struct {
 	retired   map[[16]byte]bool
 	nodes     map[int32]bool
 	rewritten map[string]bool // topics that were deleted, recreated or rolled back
+	// unlistedSince has the brokers that the last response did not list, and the time of the first such response.
+	unlistedSince map[int32]time.Time
 }
 
 func newCluster() cluster {
 	return cluster{
 		topics: map[string]*topicInfo{}, names: map[[16]byte]string{}, retired: map[[16]byte]bool{},
-		nodes: map[int32]bool{}, rewritten: map[string]bool{},
+		nodes: map[int32]bool{}, rewritten: map[string]bool{}, unlistedSince: map[int32]time.Time{},
 	}
+}
+
+// noteBrokers records which brokers resp lists, and which of the others the consumer knows to exist.
+func (c *cluster) noteBrokers(resp *kmsg.MetadataResponse, now time.Time) {
+	noteUnlisted := func(id int32) {
+		if _, noted := c.unlistedSince[id]; !noted {
+			c.unlistedSince[id] = now
+		}
+	}
+	for id := range c.nodes {
+		noteUnlisted(id)
+	}
+	// A broker that was fenced before the consumer started has never been listed, but can be its bootstrap server.
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			for _, id := range p.OfflineReplicas {
+				noteUnlisted(id)
+			}
+		}
+	}
+	for _, id := range brokerIDs(resp) {
+		c.nodes[id] = true
+		delete(c.unlistedSince, id)
+	}
+}
+
+// witnesses returns the brokers that may have sent resp, which does not name its sender. A fenced broker still follows
+// the metadata and responds, but does not list itself. If only listed brokers counted, one that lags could overrule it.
+// A broker that has been gone for long no longer counts, or every later topic deletion would take the longer delay.
+func (c *cluster) witnesses(resp *kmsg.MetadataResponse, now time.Time) []int32 {
+	ids := brokerIDs(resp)
+	for id, since := range c.unlistedSince {
+		if now.Sub(since) < partialRollbackDelay {
+			ids = append(ids, id)
+		}
+	}
+	return ids
 }
 
 // update applies a Metadata response; all is set if it lists every topic, and confirmed if every broker has just been
 // asked. It reports whether a topic is disputed, in which case the caller should request metadata again.
 func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now time.Time) (disputed bool) {
-	brokers := brokerIDs(resp)
-	for _, id := range brokers {
-		c.nodes[id] = true
-	}
+	c.noteBrokers(resp, now)
+	witnesses := c.witnesses(resp, now)
 	dispute := func(name string) {
 		t := c.topics[name]
 		if t.disputes == 0 {
@@ -105,7 +142,7 @@ func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now t
 		}
 		if t.ErrorCode == codeNone && (!c.retired[t.TopicID] || c.topics[*t.Topic] == nil) {
 			if known := c.merge(t); known.disputes == 0 {
-				known.brokers = brokers
+				known.witnesses = witnesses
 			}
 		}
 	}

@@ -79,6 +79,47 @@ func TestOlderMetadataWithoutAKnownBrokerWaitsLonger(t *testing.T) {
 	}
 }
 
+// A fenced broker still follows the metadata, but is not listed. If a lagging broker could overrule what a fenced one has
+// reported, the consumer would go back to the start of its leader epoch although nothing was lost.
+func TestOlderMetadataWaitsLongerForABrokerThatWasFencedRecently(t *testing.T) {
+	onlyBroker0 := func(resp *kmsg.MetadataResponse) *kmsg.MetadataResponse {
+		resp.Brokers = resp.Brokers[:1]
+		return resp
+	}
+	allFenced := described(1, 5)
+	allFenced.Brokers = nil
+	offlineReplica := onlyBroker0(described(1, 5))
+	offlineReplica.Topics[1].Partitions[0].OfflineReplicas = []int32{1}
+	bothLive, oneFenced := described(1, 4), onlyBroker0(described(1, 5))
+
+	for name, c := range map[string]struct {
+		responses []*kmsg.MetadataResponse // metadata.max.age.ms apart; the last has leader epoch 5
+		wantDelay time.Duration
+	}{
+		"all brokers are fenced":    {[]*kmsg.MetadataResponse{bothLive, allFenced}, partialRollbackDelay},
+		"one broker is fenced":      {[]*kmsg.MetadataResponse{bothLive, oneFenced}, partialRollbackDelay},
+		"fenced before the start":   {[]*kmsg.MetadataResponse{offlineReplica}, partialRollbackDelay},
+		"one broker is long gone":   {[]*kmsg.MetadataResponse{bothLive, oneFenced, oneFenced}, rollbackDelay},
+		"back, and is fenced again": {[]*kmsg.MetadataResponse{offlineReplica, described(1, 5), oneFenced}, partialRollbackDelay},
+	} {
+		t.Run(name, func(t *testing.T) {
+			cache, now := newCluster(), time.Unix(1, 0)
+			for _, resp := range c.responses {
+				now = now.Add(5 * time.Minute)
+				cache.update(resp, true, true, now)
+			}
+			lagging := onlyBroker0(described(1, 4))
+			var delay time.Duration
+			for delay <= partialRollbackDelay && cache.update(lagging, true, true, now.Add(delay)) {
+				delay += time.Second
+			}
+			if delay != c.wantDelay {
+				t.Errorf("the older leader epoch is accepted after %v, want %v", delay, c.wantDelay)
+			}
+		})
+	}
+}
+
 func TestMetadataErrorsAndPartialResponsesChangeNothing(t *testing.T) {
 	cache, electing, other := newCluster(), described(2), described(2)
 	electing.Topics[1].ErrorCode, other.Topics = codeLeaderNotAvailable, nil
