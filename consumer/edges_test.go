@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"net"
 	"slices"
 	"sync/atomic"
@@ -111,8 +112,46 @@ func TestSeekToANewerEpochRefreshesMetadata(t *testing.T) {
 		sent[*kmsg.MetadataRequest](v)
 		v.ok(v.Seek(tp0, Position{3, epoch(6)}))
 		v.idle(time.Second)
-		v.want("confirmations", timesOf[*kmsg.MetadataRequest](v), "[1s 1.1s 1.2s]")
+		// Both brokers repeat the third response, which has already scheduled one more refresh.
+		v.want("confirmations", timesOf[*kmsg.MetadataRequest](v), "[1s 1.1s 1.2s 1.2s 1.2s 1.3s]")
 	})
+}
+
+// A lagging leader does not know the position's epoch. If the consumer believed it, the reset policy would apply.
+func TestPositionInANewerEpochWaitsForBrokersThatMayKnowIt(t *testing.T) {
+	unreachable := kmsg.MetadataResponseBroker{NodeID: 3, Host: "127.0.0.1", Port: 3}
+	for name, c := range map[string]struct {
+		describeBroker3 func(*kmsg.MetadataResponse)
+		validatedLater  bool
+	}{
+		"listed but unreachable": {func(r *kmsg.MetadataResponse) { r.Brokers = append(r.Brokers, unreachable) }, false},
+		"fenced":                 {func(r *kmsg.MetadataResponse) { r.Topics[0].Partitions[0].OfflineReplicas = []int32{3} }, true},
+	} {
+		virtually(t, name, func(t *testing.T, v *virtualCluster) {
+			edit(v, func(_ *kmsg.MetadataRequest, r *kmsg.MetadataResponse) {
+				if len(r.Topics) > 0 {
+					c.describeBroker3(r)
+				}
+			})
+			v.assign(func(o *Options) {
+				alone(o)
+				o.Dialer = func(ctx context.Context, network, address string) (net.Conn, error) {
+					if address == "127.0.0.1:3" {
+						return nil, errors.New("connection refused")
+					}
+					return v.dial(ctx, network, address)
+				}
+			}, tp0)
+			v.ok(v.Seek(tp0, Position{3, epoch(6)}))
+			validated := func() bool { return len(timesOf[*kmsg.OffsetForLeaderEpochRequest](v)) > 0 }
+
+			_, errs := v.consume(partialRollbackDelay - time.Second)
+			v.want("validated against the older leader at once", validated(), "false")
+			v.want("Poll reports the wait", len(errs) > 0, "true")
+			v.consume(time.Minute)
+			v.want("validated after the delay", validated(), fmt.Sprint(c.validatedLater))
+		})
+	}
 }
 
 func TestResponseForAnUnassignedPartitionIsIgnored(t *testing.T) {

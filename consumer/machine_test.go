@@ -273,7 +273,9 @@ func TestOlderLeaderEpochNeedsConsecutiveConfirmations(t *testing.T) {
 		d.elected(1, leaderEpoch)
 		d.want(effects{}, "at 8@7; wait")
 	}
-	d.want(d.elected(1, 6), "at 8@7; request end of epoch 7 from 1")
+	d.want(d.elected(1, 6), "at 8@7; wait")
+	d.onAllBrokersAsked()
+	d.want(effects{}, "at 8@7; request end of epoch 7 from 1")
 }
 
 // A position is not committed between a rollback of the cluster and its validation.

@@ -157,12 +157,16 @@ func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now t
 // needsConfirmation reports whether one more dispute would replace the state of a requested topic.
 func (c *cluster) needsConfirmation(req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse, now time.Time) bool {
 	for name, t := range c.topics {
-		if t.yields(resp, now) && (req.Topics == nil ||
-			slices.ContainsFunc(req.Topics, func(q kmsg.MetadataRequestTopic) bool { return *q.Topic == name })) {
+		if t.yields(resp, now) && requestsTopic(req, name) {
 			return true
 		}
 	}
 	return false
+}
+
+func requestsTopic(req *kmsg.MetadataRequest, name string) bool {
+	return req.Topics == nil ||
+		slices.ContainsFunc(req.Topics, func(q kmsg.MetadataRequestTopic) bool { return *q.Topic == name })
 }
 
 // older reports whether t could describe the topic at a time before the cached state.
@@ -305,7 +309,14 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 		}
 		return nil, err
 	}
-	resp, confirmed := c.confirmDisputes(ctx, req, resp)
+	c.mu.Lock()
+	ahead := c.positionsToConfirm(req, resp)
+	needsAllBrokers := len(ahead) > 0 || c.cluster.needsConfirmation(req, resp, time.Now())
+	c.mu.Unlock()
+	confirmed := false
+	if needsAllBrokers {
+		resp, confirmed = c.askAllBrokers(ctx, req, resp)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.cluster.update(resp, all, confirmed, time.Now()) {
@@ -313,6 +324,11 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	}
 	for _, tp := range sortedKeys(c.parts) {
 		c.applyMetadata(c.parts[tp])
+	}
+	if confirmed {
+		for _, p := range ahead {
+			p.m.onAllBrokersAsked()
+		}
 	}
 	c.subscription.update(&c.cluster)
 	if c.group != nil {
@@ -322,18 +338,29 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	return resp, nil
 }
 
-// confirmDisputes requests metadata from every broker of resp, if a dispute is due to be settled. A rollback moves
-// positions back, and the only reachable brokers may merely be lagging. It returns the last response, which is not
+// positionsToConfirm returns the partitions whose position has a newer epoch than their leader, if asking the brokers of
+// resp can settle that. It cannot while a broker that may know the newer epoch is fenced. The caller holds c.mu.
+func (c *Consumer) positionsToConfirm(req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) (ahead []*partition) {
+	now := time.Now()
+	c.cluster.noteBrokers(resp, now)
+	listsAllWitnesses := len(c.cluster.witnesses(resp, now)) == len(resp.Brokers)
+	if !listsAllWitnesses {
+		return nil
+	}
+	for _, tp := range c.order {
+		if p := c.parts[tp]; p.m.awaitsAllBrokers() && requestsTopic(req, tp.Topic) {
+			ahead = append(ahead, p)
+		}
+	}
+	return ahead
+}
+
+// askAllBrokers requests metadata from every broker of resp, before an older state is trusted. Trusting it moves
+// positions, and the brokers that responded so far may merely be lagging. It returns the last response, which is not
 // applied yet, and whether all brokers have responded.
-func (c *Consumer) confirmDisputes(
+func (c *Consumer) askAllBrokers(
 	ctx context.Context, req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse,
 ) (last *kmsg.MetadataResponse, confirmed bool) {
-	c.mu.Lock()
-	needed := c.cluster.needsConfirmation(req, resp, time.Now())
-	c.mu.Unlock()
-	if !needed {
-		return resp, false
-	}
 	last = resp
 	for _, b := range resp.Brokers {
 		brief, cancel := context.WithTimeout(ctx, rollbackDelay) // other topics are waiting for their metadata

@@ -224,15 +224,29 @@ func (m *machine) fetchable(now time.Time) (fetchTag, bool) {
 }
 
 // outdated reports whether the position's epoch is newer than the known leader's. Validating against such a stale
-// leader would report a false truncation. Metadata that keeps repeating the older epoch is eventually trusted.
+// leader would report a false truncation. The older epoch is trusted only after all brokers have reported it.
 func (m *machine) outdated() bool {
 	epoch, ok := m.pos.Epoch.Get()
 	current, known := m.leader.epoch.Get()
-	return m.has && ok && known && epoch > current && m.confirmed < confirmations
+	// A seek to the start, the end or a time replaces the position, so it need not wait for that position's epoch.
+	replacedBySeek := m.lookup != nil && m.lookup.cause == CauseSeek
+	return m.has && ok && known && epoch > current && m.confirmed < confirmations && !replacedBySeek
 }
 
 // confirmations is the number of Metadata responses needed to trust a leader epoch older than the position's.
+// The last of them is a response from every broker; see onAllBrokersAsked.
 const confirmations = 3
+
+// awaitsAllBrokers reports whether only the last confirmation of an older leader epoch is missing.
+func (m *machine) awaitsAllBrokers() bool { return m.outdated() && m.confirmed == confirmations-1 }
+
+// onAllBrokersAsked is called when the metadata of every broker that may know a newer leader epoch has been applied.
+// Repetition alone proves nothing, because all responses may have come from one broker that lags.
+func (m *machine) onAllBrokersAsked() {
+	if m.awaitsAllBrokers() {
+		m.confirmed++
+	}
+}
 
 // usable reports whether the position is known and validated.
 func (m *machine) usable() bool { return m.has && m.state == fetching }
@@ -287,7 +301,7 @@ func (m *machine) onMetadata(leader leaderAndEpoch, id [16]byte) (eff effects) {
 		m.id = id
 	}
 	if !recreated && leader == m.leader {
-		if m.outdated() {
+		if m.outdated() && !m.awaitsAllBrokers() {
 			m.confirmed++
 		}
 		return eff
@@ -366,8 +380,7 @@ func (m *machine) seek(to Position, now time.Time) (eff effects) {
 	} else {
 		m.history.clear()
 	}
-	m.setPosition(to, false)
-	m.check()
+	m.setGivenPosition(to, false)
 	eff.discard = true
 	if ev.Moved() {
 		eff.events = append(eff.events, ev)
@@ -409,7 +422,14 @@ func (m *machine) seekNearest(now time.Time) (eff effects) {
 // restore starts from a committed position and validates it.
 func (m *machine) restore(to Position, consumed bool) {
 	m.history.clear()
-	m.setPosition(to, consumed)
+	m.setGivenPosition(to, consumed)
+}
+
+// setGivenPosition sets a position that does not come from the leader, and starts its validation. Its epoch may have begun
+// after the brokers last confirmed an older one, so those confirmations no longer count.
+func (m *machine) setGivenPosition(to Position, known bool) {
+	m.setPosition(to, known)
+	m.confirmed = 0
 	m.check()
 }
 

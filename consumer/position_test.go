@@ -104,8 +104,35 @@ func TestValidationWaitsForCurrentMetadata(t *testing.T) {
 	for range confirmations {
 		m.onMetadata(leaderAndEpoch{1, epoch(5)}, [16]byte{1})
 	}
+	m.onAllBrokersAsked()
 	if q, ok, _ := m.nextRequest(now); !ok || q.epoch != 7 {
-		t.Error("metadata that repeats itself is not believed")
+		t.Error("metadata that all brokers repeat is not believed")
+	}
+}
+
+func TestNewPositionDoesNotInheritTheConfirmationsOfTheOldOne(t *testing.T) {
+	t.Parallel()
+	ahead := Position{1000, epoch(1)}
+	for name, move := range map[string]func(*machine){
+		"seek":             func(m *machine) { m.seek(ahead, time.Now()) },
+		"committed offset": func(m *machine) { m.restore(ahead, true) },
+	} {
+		m := machineAt(&machineConfig{}, leaderAndEpoch{1, epoch(5)}, Position{10, epoch(5)})
+		m.onMetadata(leaderAndEpoch{1, epoch(0)}, [16]byte{1}) // a rollback, after which the older epoch is trusted
+		move(m)
+		if q, ok, _ := m.nextRequest(time.Now()); ok {
+			t.Errorf("%s: the leader of epoch 0 is sent %+v, want a wait for newer metadata", name, q)
+		}
+	}
+}
+
+func TestSeekByPolicyDoesNotWaitForTheEpochOfTheOldPosition(t *testing.T) {
+	t.Parallel()
+	m := machineAt(&machineConfig{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(7)})
+	m.check()
+	m.seekByPolicy(ResetEarliest)
+	if q, ok, _ := m.nextRequest(time.Now()); !ok || q.kind != kindLogStart {
+		t.Errorf("the next request is %+v (due: %t), want one for the log start offset", q, ok)
 	}
 }
 

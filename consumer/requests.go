@@ -2,6 +2,7 @@ package consumer
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -39,6 +40,10 @@ func (c *Consumer) requestLoop() {
 	}
 }
 
+// errEpochNotReported is why a partition is not read while its position is ahead of the metadata.
+var errEpochNotReported = errors.New("no broker reports the position's leader epoch yet; " +
+	"bring back the brokers that are fenced or unreachable, or choose another position")
+
 // sendDue starts the requests that are due. It returns the time when the next one is due, or zero if none is scheduled.
 func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 	c.mu.Lock()
@@ -56,6 +61,8 @@ func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 		}
 		if p.m.leader.node < 0 && !p.paused {
 			c.applyEffects(p, effects{raise: p.m.unavailable(c.noLeaderCause(p), now)})
+		} else if p.m.outdated() && !p.paused {
+			c.applyEffects(p, effects{raise: p.m.unavailable(errEpochNotReported, now)})
 		}
 		q, ok, until := p.m.nextRequest(now)
 		at(until)
