@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -82,6 +83,9 @@ func (s *snapshot) adviceFor(y *symptom) (text, fix string) {
 		return "a consumer that has left its group, as after exceeding max.poll.interval.ms, commits in this way. So does one " +
 				"that uses assign(), or a tool that resets offsets: give it a group.id of its own, or stop the members first",
 			"stele group explain " + operand(y.Group)
+	case y.IsGroupOfAnotherType(y.API):
+		return "a group has one type (consumer, share or streams), and this client cannot join the type of group that has its " +
+			"group.id: give the client a group.id of its own; this command shows the groups", "stele group list"
 	case timeout != nil:
 		return timedOut(timeout) + ": commit sooner, or raise that setting of the producer", "stele events --kind transaction"
 	case advice[y.Error] == fencedAdvice && y.TransactionalID != "" && y.Ongoing && s.hasAllRecentEvents:
@@ -91,8 +95,9 @@ func (s *snapshot) adviceFor(y *symptom) (text, fix string) {
 		return s.adviceForUnknown(y)
 	case y.Error == "COORDINATOR_NOT_AVAILABLE" && !s.hasTopic(coordinatorTopic(y)) && s.lacksBrokersFor(coordinatorTopic(y)):
 		setting, _ := config.ReplicationSetting(coordinatorTopic(y))
-		return fmt.Sprintf("%s does not exist, and cannot be created while fewer brokers run than %s, which is 3 by "+
-			"default; %s registered: start more, or lower that setting", coordinatorTopic(y), setting,
+		return fmt.Sprintf("%s does not exist, and cannot be created with fewer brokers than %s, which is 3 by "+
+			"default; %s registered: start more. Lower that setting only if the cluster is meant to stay this small, "+
+			"because fewer replicas survive fewer failures", coordinatorTopic(y), setting,
 			count(len(s.brokers), "broker", "is", "are")), ""
 	case y.Error == "UNSTABLE_OFFSET_COMMIT":
 		return "an open transaction has committed offsets for this group, and the consumer waits for its outcome; its producer " +
@@ -132,20 +137,20 @@ func coordinatorTopic(y *symptom) string {
 	return kafka.GroupTopic
 }
 
-// lacksBrokersFor reports whether fewer brokers may be running than an internal topic needs.
+// lacksBrokersFor reports whether fewer brokers can take a replica than an internal topic needs. A stopped broker can.
 func (s *snapshot) lacksBrokersFor(topic string) bool {
 	const defaultFactor = 3
-	running := 0
+	usable := 0
 	for _, b := range s.brokers {
-		if !b.Fenced {
-			running++
+		if b.Mode != extension.Draining {
+			usable++
 		}
 	}
 	setting, _ := config.ReplicationSetting(topic)
 	if s.brokersWhere(setting.String(), above(0)) != nil { // the default does not apply
-		return s.brokersWhere(setting.String(), above(int64(running))) != nil
+		return s.brokersWhere(setting.String(), above(int64(usable))) != nil
 	}
-	return running < defaultFactor
+	return usable < defaultFactor
 }
 
 func (s *snapshot) hasTopic(topic string) bool {

@@ -216,19 +216,26 @@ func (s *Shard) joinKnown(now time.Time, g *classicGroup, j *join, fx *Effects) 
 
 // rejoin updates an existing member and starts a rebalance.
 func (s *Shard) rejoin(now time.Time, g *classicGroup, m *member, j *join, fx *Effects) {
-	before, _ := subscribedTopics(m.metadataOf(g.protocol))
+	topicsBefore := g.topicsOf(m)
 	m.update(j)
-	after, _ := subscribedTopics(m.metadataOf(g.protocol))
-	slices.Sort(before)
-	slices.Sort(after)
 	reason := events.MemberRejoined
-	if g.protocolType == consumerProtocolType && !slices.Equal(before, after) {
+	if !slices.Equal(topicsBefore, g.topicsOf(m)) {
 		reason = events.SubscriptionChanged
 	}
 	g.rebalance.setOnce(reason, j.req.Reason, m.actor())
 	g.count(m)
 	m.parkJoin(j.to, fx)
 	s.prepareRebalance(now, g, fx)
+}
+
+// topicsOf returns the sorted topics to which a member subscribes. It returns nil if the group's members are not
+// consumers, or if the subscription is unreadable.
+func (g *classicGroup) topicsOf(m *member) []string {
+	topics, readable := subscribedTopics(m.metadataOf(g.protocol))
+	if g.protocolType != consumerProtocolType || !readable {
+		return nil
+	}
+	return sortedNames(topics)
 }
 
 func (s *Shard) addPending(now time.Time, g *classicGroup, id string, session time.Duration) {
@@ -285,11 +292,12 @@ func (m *member) update(j *join) {
 }
 
 // replaceStatic transfers a static member to its restarted process and fences the old member id (KIP-345). A Stable
-// group does not rebalance unless its selected protocol changes.
+// group does not rebalance unless its selected protocol or the member's topics change.
 func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id string, j *join, fx *Effects) {
 	m.replyToJoin(joinError(ErrFencedInstanceID, m.id), fx)
 	m.replyToSync(syncError(ErrFencedInstanceID), fx)
 	before, oldLeader := m.identity(), g.leader.id
+	topicsBefore := g.topicsOf(m)
 	g.rename(m, id)
 	noteJoined(fx, g.id, id, j.client, events.StaticMemberRestart)
 	m.isNew = false
@@ -298,7 +306,11 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 	m.clientID, m.clientHost = j.client.ClientID, j.client.ClientHost
 	s.restartSession(now, g, m)
 
-	if g.state == Stable && equalStrings(g.choose(), g.protocol) {
+	// A member that is redeployed with another topic would never get that topic's partitions from its old assignment
+	// (KAFKA-12759). The rest of a subscription, such as the owned partitions, differs after every restart.
+	sameTopics := slices.Equal(topicsBefore, g.topicsOf(m))
+	sameProtocol := equalStrings(g.choose(), g.protocol)
+	if g.state == Stable && sameProtocol && sameTopics {
 		reply := g.joined(m, false)
 		switch {
 		case j.req.Version < 9:
@@ -316,7 +328,11 @@ func (s *Shard) replaceStatic(now time.Time, g *classicGroup, m *member, id stri
 		return
 	}
 	m.replacements = nil
-	g.rebalance.setOnce(events.StaticMemberRestart, nil, m.actor())
+	reason := events.StaticMemberRestart
+	if sameProtocol && !sameTopics {
+		reason = events.SubscriptionChanged
+	}
+	g.rebalance.setOnce(reason, nil, m.actor())
 	m.parkJoin(j.to, fx)
 	if g.state == PreparingRebalance {
 		s.completeIfAllJoined(now, g, fx)

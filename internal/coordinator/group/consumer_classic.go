@@ -2,6 +2,7 @@ package group
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"time"
 
@@ -131,8 +132,13 @@ func (s *Shard) holdings(g *classicGroup) ([]ownership, bool) {
 // upgrade converts a non-empty classic group to a consumer group. Members keep their partitions, and waiting requests
 // get ErrRebalanceInProgress.
 func (s *Shard) upgrade(now time.Time, g *classicGroup, b *heartbeatUpdate) error {
-	if s.config.NoUpgrade || g.protocolType != consumerProtocolType || len(g.members) > s.config.maxSizes().Consumer {
-		return ErrGroupIDNotFound
+	switch {
+	case s.config.NoUpgrade:
+		return notConvertibleError(g.id, "group.consumer.migration.policy forbids it")
+	case g.protocolType != consumerProtocolType:
+		return wrongTypeError(g.id, fmt.Sprintf("%q", g.protocolType), ConsumerType)
+	case len(g.members) > s.config.maxSizes().Consumer:
+		return notConvertibleError(g.id, "it is larger than group.consumer.max.size")
 	}
 	if g.protocol == nil {
 		// The first rebalance is in progress. Clients retry this error, whereas GROUP_ID_NOT_FOUND is fatal.
@@ -140,7 +146,7 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *heartbeatUpdate) erro
 	}
 	holdings, ok := s.holdings(g)
 	if !ok {
-		return ErrGroupIDNotFound
+		return notConvertibleError(g.id, "its members use a custom assignor or format")
 	}
 	var members, targets, currents []Record
 	for i, m := range g.members {

@@ -122,7 +122,7 @@ func (s *Shard) consumerLeaves(
 ) (*ConsumerHeartbeatReply, error) {
 	g := s.replicated.consumers[req.Group]
 	if !g.exists() {
-		return nil, ErrGroupIDNotFound
+		return nil, errMemberOfUnknownGroup
 	}
 	if _, err := g.checkMember(req.MemberID, req.InstanceID); err != nil {
 		return nil, err
@@ -172,9 +172,11 @@ func (b *heartbeatUpdate) findGroup() error {
 	if b.g.exists() {
 		return nil
 	}
-	if b.req.MemberEpoch > 0 || b.s.replicated.shares[b.req.Group].exists() ||
-		b.s.replicated.streams[b.req.Group].exists() {
-		return ErrGroupIDNotFound
+	if b.req.MemberEpoch != joinEpoch {
+		return errMemberOfUnknownGroup
+	}
+	if actual := b.s.typeOf(b.now, b.req.Group); actual == ShareType || actual == StreamsType {
+		return wrongTypeError(b.req.Group, actual, ConsumerType)
 	}
 	if b.g == nil {
 		b.g = newConsumerGroup(b.req.Group, account{}) // placeholder until its records are replayed

@@ -26,6 +26,14 @@ func TestRegexLifecycle(t *testing.T) { runScript(t, "regex_lifecycle") }
 // A classic member of a consumer group needs a common protocol and room, and must sync in time.
 func TestClassicMemberJoinsConsumers(t *testing.T) { runScript(t, "classic_member_joins_consumers") }
 
+// KAFKA-12759. The order of the topics does not matter.
+func TestStaticMemberThatRestartsWithOtherTopicsCausesARebalance(t *testing.T) {
+	runScript(t, "static_member_changes_its_topics")
+}
+
+// After a failover or a restore, the coordinator has a group's offsets but not its members.
+func TestRunningMemberOfAnUnknownGroupJoinsAgain(t *testing.T) { runScript(t, "member_of_an_unknown_group") }
+
 // A classic member of a consumer group keeps its own session and rebalance timeouts.
 func TestClassicMemberTimers(t *testing.T) { runScript(t, "classic_member_timers") }
 

@@ -161,12 +161,13 @@ func (sg ShareGroups) settings(id string) ConsumerSettings {
 
 // find returns a share group. With create, it returns a placeholder if no group of any type has the id.
 func (sg ShareGroups) find(now time.Time, id string, create bool) (*shareGroup, error) {
-	s := sg.s
-	switch g := s.replicated.shares[id]; {
-	case g.exists():
+	if g := sg.s.replicated.shares[id]; g.exists() {
 		return g, nil
-	case !create, s.group(now, id) != nil, s.replicated.consumers[id].exists(), s.replicated.streams[id].exists(),
-		s.replicated.hasOffsets(id):
+	}
+	if actual := sg.s.typeOf(now, id); actual != "" {
+		return nil, wrongTypeError(id, actual, ShareType)
+	}
+	if !create {
 		return nil, ErrGroupIDNotFound
 	}
 	return newShareGroup(id, account{}), nil

@@ -98,7 +98,11 @@ type shareHeartbeat struct {
 // admit finds the group and the member, and checks the member's epoch and the limits.
 func (b *shareHeartbeat) admit() (err error) {
 	req := b.req
-	b.g, err = b.find(b.now, req.GroupID, req.MemberEpoch == joinEpoch)
+	joins := req.MemberEpoch == joinEpoch
+	if !joins && !b.s.replicated.shares[req.GroupID].exists() {
+		return errMemberOfUnknownGroup
+	}
+	b.g, err = b.find(b.now, req.GroupID, joins)
 	if err != nil {
 		return err
 	}
@@ -122,7 +126,7 @@ func (b *shareHeartbeat) admit() (err error) {
 		growth += b.g.bytes()
 	}
 	switch {
-	case b.known == nil && req.MemberEpoch != joinEpoch:
+	case b.known == nil && !joins:
 		return ErrUnknownMemberID
 	case req.MemberEpoch == leaveEpoch:
 		return nil

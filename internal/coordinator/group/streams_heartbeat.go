@@ -160,6 +160,9 @@ type streamsHeartbeat struct {
 func (b *streamsHeartbeat) findGroup() error {
 	id, r := b.req.Group, b.s.replicated
 	b.g, b.classic = r.streams[id], b.s.group(b.now, id)
+	if b.req.MemberEpoch != joinEpoch && !b.g.exists() {
+		return errMemberOfUnknownGroup
+	}
 	if b.classic != nil && b.classic.state != Empty {
 		return fmt.Errorf("%w: %s is a classic group; stop all its members before changing group.protocol",
 			ErrGroupIDNotFound, id)
@@ -167,9 +170,7 @@ func (b *streamsHeartbeat) findGroup() error {
 	switch {
 	case b.g.exists():
 	case r.consumers[id].exists(), r.shares[id].exists():
-		return fmt.Errorf("%w: %s is not a streams group", ErrGroupIDNotFound, id)
-	case b.req.MemberEpoch != joinEpoch:
-		return ErrGroupIDNotFound
+		return wrongTypeError(id, b.s.typeOf(b.now, id), StreamsType)
 	case b.g == nil:
 		b.g = newStreamsGroup(id, account{})
 	}

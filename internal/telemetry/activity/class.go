@@ -92,6 +92,12 @@ var applicationAPIs = map[string]bool{
 // IsNotice reports whether the client got no error: the broker has only noticed something about its request.
 func (f *Failure) IsNotice() bool { return classes[f.Error] == notice }
 
+// IsGroupOfAnotherType reports whether a member could not join because a group of another type has its group id, as when
+// a share consumer uses the id of a consumer group. A heartbeat gets GROUP_ID_NOT_FOUND for no other reason.
+func (f *Failure) IsGroupOfAnotherType(api string) bool {
+	return f.Error == "GROUP_ID_NOT_FOUND" && strings.HasSuffix(api, "GroupHeartbeat")
+}
+
 func classify(api string, f *Failure) class {
 	isNotFound := strings.HasPrefix(f.Error, "UNKNOWN_TOPIC") || strings.HasSuffix(f.Error, "_NOT_FOUND")
 	isLookup := !applicationAPIs[api] || api == "OffsetFetch"
@@ -106,6 +112,9 @@ func classify(api string, f *Failure) class {
 	case api == "DescribeLogDirs" && f.Error == "KAFKA_STORAGE_ERROR":
 		// This is how the response describes a directory that is offline.
 		return answer
+	case f.IsGroupOfAnotherType(api):
+		// The client stops at once, so there is no second failure to wait for.
+		return final
 	case isLookup && isNotFound:
 		return answer
 	case !applicationAPIs[api] && listed > expected:

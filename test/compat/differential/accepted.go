@@ -200,6 +200,11 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 55 && f.ends("ReplicaDirectoryID") && strings.Trim(f.Kafka, "0") == ""
 		}},
+	{"member-of-unknown-group", "A running member sends a heartbeat for a consumer, share or streams group that does not exist: Kafka returns GROUP_ID_NOT_FOUND", "Stele returns UNKNOWN_MEMBER_ID, so that the member joins again after a failover or a restore instead of stopping", rare,
+		func(f Finding) bool {
+			isHeartbeat := f.Key == 68 || f.Key == 76 || f.Key == 88
+			return isHeartbeat && f.at("ErrorCode") && f.Kafka == "69" && f.Stele == "25"
+		}},
 	{"heartbeat-sooner", "A member of a share or streams group waits for its first partitions or for internal topics: Stele returns a shorter heartbeat interval", "The member gets its assignment as soon as there is one", rare,
 		func(f Finding) bool {
 			return (f.Key == 76 || f.Key == 88) && f.at("HeartbeatIntervalMillis") && f.steleInt("HeartbeatIntervalMillis") > 0 && f.steleInt("HeartbeatIntervalMillis") <= 1000

@@ -22,6 +22,8 @@ const recording = "testdata/kafka.txt"
 
 // differences has Stele's result for the steps in which it deliberately differs from Kafka.
 var differences = map[string]string{
+	// Clients stop for good after Kafka's GROUP_ID_NOT_FOUND, and join again after this error.
+	"membership: unknown group": "ErrorCode=UNKNOWN_MEMBER_ID",
 	// Kafka stores the start offset that applied before an acknowledgement.
 	"acknowledgements: start offset": "{{{StartOffset=2 Lag=6}}}",
 	"limit: offsets":                 "{{{StartOffset=1 Lag=1}}}",

@@ -14,6 +14,10 @@ const recording = "testdata/kafka.txt"
 
 // differences has Stele's result for the steps in which it deliberately differs from Kafka.
 var differences = map[string]string{
+	// Clients stop for good after Kafka's GROUP_ID_NOT_FOUND, and join again after this error.
+	"invalid: a at epoch 1":  "ErrorCode=UNKNOWN_MEMBER_ID AcceptableRecoveryLag=-1",
+	"invalid: a at epoch -1": "ErrorCode=UNKNOWN_MEMBER_ID AcceptableRecoveryLag=-1",
+
 	"members: a repeats its previous epoch": "MemberEpoch=3 " + parameters +
 		" ActiveTasks[{SubtopologyID=0 Partitions#1}]",
 	"epochs: c brings a new topology to the empty group": "MemberEpoch=6 " + parameters +

@@ -35,3 +35,22 @@ func TestWritesWhoseReplicationTimesOutCountAsTraffic(t *testing.T) {
 	})
 	c.prints("stele clients --topic slow --client-id impatient", "REQUEST_TIMED_OUT", "500.1 kB")
 }
+
+// The client stops after its first heartbeat, so that single failure must be enough.
+func TestDoctorNamesAShareConsumerThatUsesTheIDOfAConsumerGroup(t *testing.T) {
+	const cause = "billing is not a share group but a"
+	c := newCluster(t, 1)
+	c.sh("stele topic create jobs && echo job | stele produce jobs")
+	c.sh("stele consume jobs --group billing --from earliest --stop-at-end")
+	conn := harness.MustDial(t, c.nodes[0].Addr, "worker", waitTimeout)
+	resp, err := conn.Request(&kmsg.ShareGroupHeartbeatRequest{
+		Version: 1, GroupID: "billing", MemberID: "worker-1", SubscribedTopicNames: []string{"jobs"},
+	})
+	c.must(err)
+	rejection := resp.(*kmsg.ShareGroupHeartbeatResponse)
+	if rejection.ErrorCode != kerr.GroupIDNotFound.Code {
+		t.Fatalf("got the error code %d, want GROUP_ID_NOT_FOUND", rejection.ErrorCode)
+	}
+	c.must(contains(*rejection.ErrorMessage, cause))
+	c.prints("stele doctor | tr -s ' \n' ' '", cause, "a group.id of its own")
+}
