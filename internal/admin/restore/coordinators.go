@@ -30,15 +30,19 @@ func (r *Restore) checkCoordinators(ctx context.Context, existing kadm.TopicDeta
 	if len(settings) == 0 || len(brokers) == 0 {
 		return nil
 	}
+	registered, err := admin.BrokerLoads(ctx, r.client) // a stopped broker can be given replicas too
+	if err != nil {
+		return err
+	}
 	// A client that may not read the settings learns of the problem when the offsets are committed.
 	resources, _ := kadm.NewClient(r.client).DescribeBrokerConfigs(ctx, brokers[0].Broker)
 	for _, resource := range resources {
 		for _, c := range resource.Configs {
 			replicas, _ := strconv.Atoi(c.MaybeValue())
-			singleNodeDefault := len(brokers) == 1 && c.Source == kmsg.ConfigSourceDefaultConfig // which stands for 1
-			if slices.Contains(settings, c.Key) && replicas > len(brokers) && !singleNodeDefault {
+			singleNodeDefault := len(registered) == 1 && c.Source == kmsg.ConfigSourceDefaultConfig // which stands for 1
+			if slices.Contains(settings, c.Key) && replicas > len(registered) && !singleNodeDefault {
 				return fmt.Errorf("the offsets cannot be restored, because the cluster has %s=%d but only %s; start more "+
-					"brokers, or lower that setting on all nodes", c.Key, replicas, humanize.Plural(len(brokers), "broker"))
+					"brokers, or lower that setting on all nodes", c.Key, replicas, humanize.Plural(len(registered), "broker"))
 			}
 		}
 	}

@@ -39,34 +39,34 @@ func (r *ring) next(round int) (int32, bool) {
 // rack holds the usable brokers of one rack.
 type rack struct {
 	name     string
-	unfenced ring
-	fenced   ring
+	active   ring
+	inactive ring // fenced or shutting down
 }
 
-// next returns the rack's next broker for a round. Fenced brokers come last, because their replicas start out of sync.
+// next returns the rack's next broker for a round. Inactive brokers come last, because their replicas start out of sync.
 func (r *rack) next(round int) (int32, bool) {
-	if id, ok := r.unfenced.next(round); ok {
+	if id, ok := r.active.next(round); ok {
 		return id, true
 	}
-	return r.fenced.next(round)
+	return r.inactive.next(round)
 }
 
 // placer spreads replicas over racks and brokers in stripes.
 type placer struct {
-	racks    []*rack
-	start    int // index of the first rack of the next partition
-	round    int // partitions placed so far
-	usable   int // brokers in all racks
-	unfenced int // those of them that can lead
-	random   *rand.Rand
+	racks  []*rack
+	start  int // index of the first rack of the next partition
+	round  int // partitions placed so far
+	usable int // brokers in all racks
+	active int // those of them that can lead
+	random *rand.Rand
 }
 
-// newPlacer returns a placer over the brokers that are not shutting down, draining or fully cordoned.
+// newPlacer returns a placer over the brokers that are neither draining nor fully cordoned.
 func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random *rand.Rand) *placer {
 	p := &placer{random: random}
 	byName := map[string]*rack{}
 	for id, b := range brokers.All() {
-		if b.InControlledShutdown || b.Mode == extension.Draining || b.AllCordoned() {
+		if b.Mode == extension.Draining || b.AllCordoned() {
 			// A replica there would have to move again, or its operator has asked for no new ones (KIP-1066).
 			continue
 		}
@@ -82,11 +82,13 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 			p.racks = append(p.racks, r)
 		}
 		p.usable++
-		if b.Fenced {
-			r.fenced.brokers = append(r.fenced.brokers, id)
+		if !b.Active() {
+			// A broker that is stopping or has stopped is expected back, so it counts as a follower. Otherwise three nodes
+			// could create no topic with three replicas during any restart.
+			r.inactive.brokers = append(r.inactive.brokers, id)
 		} else {
-			r.unfenced.brokers = append(r.unfenced.brokers, id)
-			p.unfenced++
+			r.active.brokers = append(r.active.brokers, id)
+			p.active++
 		}
 	}
 	slices.SortFunc(p.racks, func(a, b *rack) int { return cmp.Compare(a.name, b.name) })
@@ -95,7 +97,7 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 		p.start = random.IntN(len(p.racks))
 	}
 	for _, r := range p.racks {
-		for _, list := range []*ring{&r.unfenced, &r.fenced} {
+		for _, list := range []*ring{&r.active, &r.inactive} {
 			if len(list.brokers) > 0 {
 				list.start = random.IntN(len(list.brokers))
 			}
@@ -107,19 +109,20 @@ func newPlacer(brokers metadata.Map[int32, *metadata.BrokerRegistration], random
 // check verifies that there are enough brokers for the replication factor.
 func (p *placer) check(replicas int) *Error {
 	switch {
-	case p.unfenced == 0:
-		// Fenced brokers can be followers, but each partition needs a leader.
+	case p.active == 0:
+		// Inactive brokers can be followers, but each partition needs a leader.
 		return errorf(ErrInvalidReplicationFactor, "all brokers are fenced or shutting down")
 	case replicas > p.usable:
-		return errorf(ErrInvalidReplicationFactor, "replication factor %d, but only %d usable brokers", replicas,
-			p.usable)
+		return errorf(ErrInvalidReplicationFactor,
+			"replication factor %d, but only %d usable brokers; stopped brokers count, cordoned and draining brokers do not",
+			replicas, p.usable)
 	}
 	return nil
 }
 
 // place returns the next partition's replicas, leader first. check must have succeeded.
 func (p *placer) place(replicas int) []int32 {
-	if p.unfenced > 1 && p.round > 0 && p.round%p.unfenced == 0 {
+	if p.active > 1 && p.round > 0 && p.round%p.active == 0 {
 		// Every broker has had a turn as leader. A new order gives it other followers, so that its load spreads when it
 		// fails.
 		p.shuffle()
@@ -127,10 +130,10 @@ func (p *placer) place(replicas int) []int32 {
 	out := make([]int32, 0, replicas)
 	first := p.start
 	leaderRack := -1
-	// The leader is from the first rack that has an unfenced broker.
+	// The leader is from the first rack that has an active broker.
 	for i := range p.racks {
 		at := (first + i) % len(p.racks)
-		if id, ok := p.racks[at].unfenced.next(p.round); ok {
+		if id, ok := p.racks[at].active.next(p.round); ok {
 			out = append(out, id)
 			leaderRack = at
 			break
@@ -157,7 +160,7 @@ func (p *placer) place(replicas int) []int32 {
 func (p *placer) shuffle() {
 	p.random.Shuffle(len(p.racks), func(i, j int) { p.racks[i], p.racks[j] = p.racks[j], p.racks[i] })
 	for _, r := range p.racks {
-		for _, list := range []*ring{&r.unfenced, &r.fenced} {
+		for _, list := range []*ring{&r.active, &r.inactive} {
 			p.random.Shuffle(len(list.brokers), func(i, j int) {
 				list.brokers[i], list.brokers[j] = list.brokers[j], list.brokers[i]
 			})

@@ -52,10 +52,10 @@ func TestReplicasAreStripedAcrossBrokersAndRacks(t *testing.T) {
 		p := &placer{random: rand.New(rand.NewPCG(1, 1))}
 		for _, l := range c.racks {
 			p.racks = append(p.racks, &rack{
-				unfenced: ring{brokers: l.unfenced, start: l.start}, fenced: ring{brokers: l.fenced},
+				active: ring{brokers: l.unfenced, start: l.start}, inactive: ring{brokers: l.fenced},
 			})
 			p.usable += len(l.unfenced) + len(l.fenced)
-			p.unfenced += len(l.unfenced)
+			p.active += len(l.unfenced)
 		}
 		for i, want := range c.want {
 			if got := fmt.Sprint(p.place(c.rf)); got != want {
@@ -92,6 +92,33 @@ func TestPlacementIsFair(t *testing.T) {
 	}
 	if _, err := o.placeAll(1, 6); !errors.Is(err, ErrInvalidReplicationFactor) {
 		t.Error(err)
+	}
+}
+
+func TestABrokerThatIsStoppingOrStoppedStillGetsFollowers(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	k.start(1, 2, 3)
+	k.topic("led-by-3", []int32{3, 1, 2})
+	askToStop := func(req *kmsg.BrokerHeartbeatRequest) { req.WantShutdown = true }
+	for _, wantFenced := range []bool{false, true} {
+		k.must(k.heartbeat(1, nil))
+		k.must(k.heartbeat(2, nil))
+		k.must(k.heartbeat(3, askToStop))
+		if b := k.broker(3); !b.InControlledShutdown || b.Fenced != wantFenced {
+			t.Fatalf("broker 3 is %+v, want it in a controlled shutdown with fenced=%t", b, wantFenced)
+		}
+		for factor := 1; factor <= 3; factor++ {
+			placed, err := k.c.begin(k.at()).placeAll(6, factor)
+			if err != nil {
+				t.Fatalf("fenced=%t: want %d replicas to be placed, got %v", wantFenced, factor, err)
+			}
+			for _, replicas := range placed {
+				if slices.Contains(replicas[:min(factor, 2)], 3) {
+					t.Errorf("fenced=%t: the replicas are %v, want broker 3 only as the third", wantFenced, replicas)
+				}
+			}
+		}
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
@@ -41,6 +42,8 @@ type topicCreation struct {
 	config *config.Broker
 	logger *slog.Logger
 	ledger *events.Ledger
+
+	failureLines quota.LogLimiter
 
 	mu       sync.Mutex
 	inFlight map[string]bool
@@ -256,7 +259,11 @@ func (t *topicCreation) start(topics []kmsg.CreateTopicsRequestTopic, send creat
 func (t *topicCreation) createAndLog(topics []kmsg.CreateTopicsRequestTopic, send createFunc) {
 	failed, err := t.create(topics, send)
 	if err != nil && t.ctx.Err() == nil {
-		t.logger.Warn("automatic topic creation failed", "failed", failed, "requested", len(topics), "cause", err)
+		// Clients repeat their lookups at once, and each lookup is another attempt.
+		if allowed, suppressed := t.failureLines.Allow(time.Now(), 1); allowed {
+			t.logger.Warn("automatic topic creation failed", "failed", failed, "requested", len(topics), "cause", err,
+				"suppressed", suppressed)
+		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -283,7 +290,9 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, send crea
 		}
 		setting, isInternal := config.ReplicationSetting(resp.Topics[i].Topic)
 		if isInternal && err == kerr.InvalidReplicationFactor {
-			err = fmt.Errorf("fewer brokers than %s=%d: start more, or lower it", setting, t.config.Int(setting))
+			err = fmt.Errorf("fewer brokers than %s=%d can take a replica; `stele broker list` shows those that have joined. "+
+				"Start the missing brokers. Lower the setting only if the cluster is meant to stay this small, because "+
+				"fewer replicas survive fewer failures", setting, t.config.Int(setting))
 		}
 		if internalTopics[resp.Topics[i].Topic] && err == kerr.TopicAuthorizationFailed {
 			err = errors.New("this broker's principal lacks CREATE on the cluster: grant it with `stele acl add`, " +
