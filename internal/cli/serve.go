@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/internal/node/s3store"
 	"github.com/stelelog/stele/internal/node/webconsole"
+	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
 )
@@ -137,6 +138,7 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	if err != nil {
 		return usageError{err}
 	}
+	logger = events.LimitLog(logger)
 	for _, w := range warnings {
 		logger.Warn("configuration warning", "source", w.Source, "name", w.Name, "cause", w.Message)
 	}

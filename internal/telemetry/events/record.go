@@ -94,5 +94,9 @@ func (entry Entry) log(logger *slog.Logger, e Event, details []slog.Attr) {
 	add("actor", e.Actor)
 	add("cost", e.Cost.String())
 	add("reason", string(e.Reason))
-	logger.LogAttrs(context.Background(), level, e.Message, attrs...)
+	ctx := context.Background()
+	if entry.isAlwaysLogged(e.Kind) {
+		ctx = context.WithValue(ctx, alwaysLogged{}, true)
+	}
+	logger.LogAttrs(ctx, level, e.Message, attrs...)
 }
