@@ -69,7 +69,7 @@ var listenerDefs = []Def{
 
 // replicationDefs are the settings of fetchers and of the ISR.
 var replicationDefs = []Def{
-	{Name: "default.replication.factor", Type: Int, Default: new("1"), Check: between(1, 32767), Doc: "Default replication factor of new topics."},
+	{Name: "default.replication.factor", Type: Int, Default: new("1"), Check: between(1, 32767), Scope: ClusterWide, Doc: "Default replication factor of new topics."},
 	{Name: "fetch.max.bytes", Type: Int, Default: new("57671680"), Check: atLeast(1024), Doc: "Maximum size of a Fetch response."},
 	{Name: "fetch.purgatory.purge.interval.requests", Type: Int, Default: new("1000"), Support: jvmTuning, Doc: "Purgatory purge interval in Kafka. Stele removes completed requests immediately."},
 	{Name: "follower.replication.throttled.rate", Internal: true, Type: Long, Default: new(maxLong), Check: atLeast(0), Scope: ClusterWide, Doc: "Follower-side replication limit for throttled replicas, in bytes per second."},

@@ -56,11 +56,12 @@ var needRestart = map[string]bool{
 	"num.recovery.threads.per.data.dir": true, "sasl.mechanism.inter.broker.protocol": true,
 }
 
-// needNoRestart lists the limits that are read-only in Kafka and dynamic in Stele.
+// needNoRestart lists the settings that are read-only in Kafka and dynamic in Stele.
 var needNoRestart = map[string]bool{
 	"group.max.size": true, "group.consumer.max.size": true, "group.share.max.size": true,
 	"group.streams.max.size": true, "group.share.max.share.sessions": true, "queued.max.request.bytes": true,
 	"socket.request.max.bytes": true, "max.incremental.fetch.session.cache.slots": true, "offset.metadata.max.bytes": true,
+	"default.replication.factor": true,
 }
 
 // Every Kafka setting is defined with the same type, default, sensitivity and update mode. All others are internal or

@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -129,7 +128,7 @@ func (o *mirrorOp) mirrorReplicas(atSource int16) int16 {
 			brokers++
 		}
 	}
-	return int16(max(min(int(atSource), brokers), o.c.opt.Static.Int(config.DefaultReplicationFactor)))
+	return int16(max(min(int(atSource), brokers), o.defaultReplicationFactor()))
 }
 
 func (o *mirrorOp) copySettings(topic *metadata.Topic, link *metadata.MirrorLink, settings map[string]*string) *Error {

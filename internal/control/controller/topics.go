@@ -232,9 +232,13 @@ func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error
 		partitions = o.c.opt.Static.Int(config.NumPartitions)
 	}
 	if factor == -1 {
-		factor = o.c.opt.Static.Int(config.DefaultReplicationFactor)
+		factor = o.defaultReplicationFactor()
 	}
 	return o.placeAll(partitions, factor)
+}
+
+func (o *op) defaultReplicationFactor() int {
+	return o.c.layers(o.img).EffectiveBroker().Int(config.DefaultReplicationFactor)
 }
 
 // placeAll chooses the replicas of the given number of new partitions.

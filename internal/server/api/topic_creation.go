@@ -87,8 +87,9 @@ func (t *topicCreation) withDefaults(name string) kmsg.CreateTopicsRequestTopic 
 	if t.config.IsSet(config.NumPartitions) {
 		topic.NumPartitions = int32(t.config.Int(config.NumPartitions))
 	}
-	if t.config.IsSet(config.DefaultReplicationFactor) {
-		topic.ReplicationFactor = int16(t.config.Int(config.DefaultReplicationFactor))
+	current := lifecycle.Layers(t.broker.Image(), t.config, int32(t.config.Int(config.NodeID))).EffectiveBroker()
+	if current.IsSet(config.DefaultReplicationFactor) {
+		topic.ReplicationFactor = int16(current.Int(config.DefaultReplicationFactor))
 	}
 	return topic
 }

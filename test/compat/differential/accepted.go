@@ -184,9 +184,9 @@ var Accepted = []Difference{
 		func(f Finding) bool {
 			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"listeners", "listener.security.protocol.map", "sasl.mechanism.inter.broker.protocol", "config.providers", "num.recovery.threads.per.data.dir"}, f.kafkaText("Name"))
 		}},
-	{"dynamic-limits", "The limits on requests, sessions, offset metadata and the members of a group are not described as read-only", "Stele can change them without a restart", always,
+	{"dynamic-limits", "The limits on requests, sessions, offset metadata and the members of a group, and default.replication.factor, are not described as read-only", "Stele can change them without a restart", always,
 		func(f Finding) bool {
-			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"group.max.size", "group.consumer.max.size", "group.share.max.size", "group.streams.max.size", "group.share.max.share.sessions", "queued.max.request.bytes", "socket.request.max.bytes", "max.incremental.fetch.session.cache.slots", "offset.metadata.max.bytes"}, f.kafkaText("Name"))
+			return f.Key == 32 && f.ends("ReadOnly") && slices.Contains([]string{"group.max.size", "group.consumer.max.size", "group.share.max.size", "group.streams.max.size", "group.share.max.share.sessions", "queued.max.request.bytes", "socket.request.max.bytes", "max.incremental.fetch.session.cache.slots", "offset.metadata.max.bytes", "default.replication.factor"}, f.kafkaText("Name"))
 		}},
 	{"negative-records", "A malformed flexible Produce request has a negative records length", "Kafka treats the records as null; Stele closes the connection, as for any invalid length", rare,
 		func(f Finding) bool {

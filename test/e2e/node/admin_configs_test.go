@@ -369,8 +369,8 @@ func TestSettingsMatchThoseOfKafka(t *testing.T) {
 				want.ReadOnly = true // dynamic in Kafka, applied only at startup in Stele
 			case "group.max.size", "group.consumer.max.size", "group.share.max.size", "group.streams.max.size",
 				"group.share.max.share.sessions", "queued.max.request.bytes", "socket.request.max.bytes",
-				"max.incremental.fetch.session.cache.slots", "offset.metadata.max.bytes":
-				want.ReadOnly = false // limits, which Stele can change at run time
+				"max.incremental.fetch.session.cache.slots", "offset.metadata.max.bytes", "default.replication.factor":
+				want.ReadOnly = false // Stele can change these at run time
 			}
 			if int8(entry.ConfigType) != want.ConfigType || entry.ReadOnly != want.ReadOnly ||
 				entry.IsSensitive != want.IsSensitive {
