@@ -327,6 +327,9 @@ func TestDelegationTokensAreCreatedRenewedAndExpired(t *testing.T) {
 	if r := renew(k, made.HMAC, owner, -1); !errors.Is(r.Err, ErrTokenExpired) {
 		t.Errorf("after its end: %v", r.Err)
 	}
+	if r := expire(k, made.HMAC, owner, -1); kinds(r.Records) != "RemoveDelegationToken" {
+		t.Errorf("want an expired token to be removed on request, got the error %v", r.Err)
+	}
 	k.must(create(k, -1))
 	if found := DescribeDelegationTokens(k.c.Committed(), "secret",
 		func(*metadata.DelegationTokenRecord) bool { return true }); len(found) != 2 ||

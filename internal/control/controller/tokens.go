@@ -4,7 +4,6 @@ import (
 	"crypto/sha256"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -74,13 +73,14 @@ func (o *op) tokenSecret() (string, *Error) {
 	return secret, nil
 }
 
-// lifetime returns the requested milliseconds capped by the named setting. Values <= 0 select the cap.
-func (o *op) lifetime(requested int64, setting config.BrokerNumber) time.Duration {
-	longest := o.c.opt.Static.Duration(setting)
-	if requested > 0 && requested < longest.Milliseconds() {
-		return time.Duration(requested) * time.Millisecond
+// endOfLifetime returns the time in Unix milliseconds at which the requested milliseconds have passed, but at most those
+// of the named setting. Values <= 0 select the setting.
+func (o *op) endOfLifetime(requested int64, setting config.BrokerNumber) int64 {
+	lifetime := o.c.opt.Static.Long(setting)
+	if requested > 0 {
+		lifetime = min(lifetime, requested)
 	}
-	return longest
+	return saturate.Add(o.now.UnixMilli(), lifetime)
 }
 
 // CreateDelegationToken creates a token for owner. The caller must have authorized requester.
@@ -101,19 +101,18 @@ func (c *Controller) CreateDelegationToken(
 		renewers = append(renewers, r.PrincipalType+":"+r.PrincipalName)
 	}
 	// Renewals can extend the token up to this time, but not beyond.
-	last := at.Now.Add(o.lifetime(req.MaxLifetimeMillis, config.DelegationTokenMaxLifetimeMs))
+	last := o.endOfLifetime(req.MaxLifetimeMillis, config.DelegationTokenMaxLifetimeMs)
 	rec := &metadata.DelegationTokenRecord{
 		Owner: owner, Requester: requester, Renewers: renewers,
 		TokenID:        kafka.NewUUID(randomBytes{c.opt.Rand}).String(),
-		IssueTimestamp: at.Now.UnixMilli(), MaxTimestamp: last.UnixMilli(),
-		ExpirationTimestamp: min(last.UnixMilli(),
-			at.Now.Add(o.lifetime(0, config.DelegationTokenExpiryTimeMs)).UnixMilli()),
+		IssueTimestamp: at.Now.UnixMilli(), MaxTimestamp: last,
+		ExpirationTimestamp: min(last, o.endOfLifetime(0, config.DelegationTokenExpiryTimeMs)),
 	}
 	o.add(rec)
 	return o.boundedToken(owner, TokenReply{*rec, rec.HMAC(secret)})
 }
 
-// findToken returns the unexpired token with the given HMAC, if principal is its owner or a renewer, or if
+// findToken returns the token with the given HMAC, if principal is its owner or a renewer, or if
 // ofAnyOwner is set.
 func (o *op) findToken(given []byte, principal string, ofAnyOwner bool) (*metadata.DelegationTokenRecord, *Error) {
 	if _, err := o.tokenSecret(); err != nil {
@@ -123,23 +122,23 @@ func (o *op) findToken(given []byte, principal string, ofAnyOwner bool) (*metada
 	if id, ok := o.c.tokens.ids[sha256.Sum256(given)]; ok {
 		found, _ = o.img.DelegationTokens().Get(id)
 	}
-	now := o.now.UnixMilli()
 	switch {
 	case found == nil:
 		return nil, errorf(ErrTokenNotFound, "no token has this HMAC")
 	case !ofAnyOwner && principal != found.Owner && !slices.Contains(found.Renewers, principal):
 		return nil, errorf(ErrTokenOwnerMismatch, "%s is neither owner nor renewer of the token", principal)
-	case found.MaxTimestamp < now || found.ExpirationTimestamp < now:
-		// The periodic task has not removed it yet. A renewal must not make it valid again.
-		return nil, errorf(ErrTokenExpired, "the token has expired")
 	}
 	return found, nil
 }
 
-// reissue rewrites a token with a new expiry time, capped at its MaxTimestamp.
-func (o *op) reissue(token *metadata.DelegationTokenRecord, expires time.Time) Result {
+// reissue rewrites a token with a new expiry time in Unix milliseconds, capped at its MaxTimestamp.
+func (o *op) reissue(token *metadata.DelegationTokenRecord, expires int64) Result {
+	if min(token.MaxTimestamp, token.ExpirationTimestamp) < o.now.UnixMilli() {
+		// The periodic task has not removed the token yet. A new expiry time must not make it valid again.
+		return failed(errorf(ErrTokenExpired, "the token has expired"))
+	}
 	rec := *token
-	rec.ExpirationTimestamp = min(rec.MaxTimestamp, expires.UnixMilli())
+	rec.ExpirationTimestamp = min(rec.MaxTimestamp, expires)
 	o.add(&rec)
 	return o.atomicResult(TokenReply{Token: rec})
 }
@@ -151,7 +150,7 @@ func (c *Controller) RenewDelegationToken(at At, req *kmsg.RenewDelegationTokenR
 	if err != nil {
 		return failed(err)
 	}
-	return o.reissue(token, at.Now.Add(o.lifetime(req.RenewTimeMillis, config.DelegationTokenExpiryTimeMs)))
+	return o.reissue(token, o.endOfLifetime(req.RenewTimeMillis, config.DelegationTokenExpiryTimeMs))
 }
 
 // ExpireDelegationToken makes a token expire after the requested period, or immediately if that is negative. An
@@ -171,7 +170,7 @@ func (c *Controller) ExpireDelegationToken(
 		ended.ExpirationTimestamp = at.Now.UnixMilli()
 		return o.atomicResult(TokenReply{Token: ended})
 	}
-	return o.reissue(token, at.Now.Add(saturate.Millis(req.ExpiryPeriodMillis)))
+	return o.reissue(token, saturate.Add(at.Now.UnixMilli(), req.ExpiryPeriodMillis))
 }
 
 // expireTokens removes expired tokens and reports whether work remains.

@@ -277,8 +277,12 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, 
 		maps.Copy(after, stored)
 	}
 	for _, op := range ops {
-		if _, ok := stored[op.name]; ok && op.op == kmsg.IncrementalAlterConfigOpDelete {
-			delete(after, op.name) // also a value from Kafka that Stele would not accept
+		_, isStored := stored[op.name]
+		_, isKnown := config.LookupBroker(op.name)
+		if op.op == kmsg.IncrementalAlterConfigOpDelete && (isStored || !isKnown) {
+			// Kafka may have stored a setting that Stele would not accept. A script that deletes it must also succeed
+			// when it runs again.
+			delete(after, op.name)
 			continue
 		}
 		def, err := dynamicSetting(op.name, broker == "")
