@@ -29,11 +29,16 @@ type hosts struct {
 	// addresses maps those in the runbooks to the local ones, as arguments for strings.NewReplacer.
 	addresses []string
 	brokers   []string // bootstrap servers
+	// shortcuts are settings for every node that make a test faster.
+	shortcuts []string
 }
 
 // newHosts creates hosts 1 to count, with nothing configured or running. brokers are those that clients contact first.
 func newHosts(t *testing.T, count int, brokers ...int) *hosts {
 	h := &hosts{t: t, dir: t.TempDir(), nodes: map[int]*harness.Node{}}
+	h.shortcuts = []string{
+		"offsets.topic.num.partitions=3", "transaction.state.log.num.partitions=3", "log.dir.reserve.bytes=0",
+	}
 	var sed strings.Builder
 	for n := 1; n <= count; n++ {
 		h.nodes[n] = new(harness.Node)
@@ -109,8 +114,7 @@ func (h *hosts) systemctl(verb string, n int) error {
 	if err != nil {
 		return err
 	}
-	settings := append(strings.Fields(h.translate(n, string(text))), "http.listen=", "offsets.topic.num.partitions=3",
-		"transaction.state.log.num.partitions=3", "log.dir.reserve.bytes=0")
+	settings := slices.Concat(strings.Fields(h.translate(n, string(text))), []string{"http.listen="}, h.shortcuts)
 	return h.nodes[n].Start(h.data(n), settings...)
 }
 

@@ -1,0 +1,139 @@
+package applications
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+// MaxPause is the longest time for which a routine operation may hold up an item.
+const MaxPause = 5 * time.Second
+
+// initialRebalanceDelay is the default of group.initial.rebalance.delay.ms. A new classic group waits that long on purpose.
+const initialRebalanceDelay = 3 * time.Second
+
+// maxRepeatAge bounds how far an at-least-once application may go back. Offsets are committed every 5 seconds, and a share
+// group's lock lasts 30 seconds. A later repeat means that a commit or an acknowledgement was lost.
+const maxRepeatAge = 30*time.Second + MaxPause
+
+// An item is one unit of work.
+type item struct {
+	kind   string
+	number int64
+}
+
+func (i item) String() string { return fmt.Sprintf("%s %d", i.kind, i.number) }
+
+// history is what the applications have reported. Its outer maps have the name of an application as their key.
+type history struct {
+	begun     map[item]time.Time
+	done      map[string]map[item][]time.Time // several times if the item was repeated
+	recovered map[string]map[string]int       // counts by the name of the error
+}
+
+func newHistory() *history {
+	return &history{
+		begun: map[item]time.Time{}, done: map[string]map[item][]time.Time{}, recovered: map[string]map[string]int{},
+	}
+}
+
+// add reads the output of an application.
+func (h *history) add(app application, output string) {
+	h.done[app.name] = map[item][]time.Time{}
+	h.recovered[app.name] = map[string]int{}
+	for line := range strings.Lines(output) {
+		isCompleteReport := strings.HasPrefix(line, "@ ") && strings.HasSuffix(line, "\n")
+		if !isCompleteReport {
+			continue
+		}
+		var millis int64
+		var verb string
+		var it item
+		fmt.Sscanf(line, "@ %d %s %s %d", &millis, &verb, &it.kind, &it.number)
+		switch verb {
+		case "begin":
+			h.begun[it] = time.UnixMilli(millis)
+		case "done":
+			h.done[app.name][it] = append(h.done[app.name][it], time.UnixMilli(millis))
+		case "recovered":
+			h.recovered[app.name][it.kind]++
+		}
+	}
+}
+
+// checkProgress returns an error unless app has finished all items that began before a time, and a later item of each kind.
+func (h *history) checkProgress(app application, since time.Time) error {
+	hasLaterItem := map[string]bool{}
+	for it, began := range h.begun {
+		if !slices.Contains(app.kinds, it.kind) {
+			continue
+		}
+		isDone := len(h.done[app.name][it]) > 0
+		if began.Before(since) && !isDone {
+			return fmt.Errorf("the application %s has not finished %v, which began at %s", app.name, it,
+				began.Format("15:04:05.000"))
+		}
+		if began.After(since) && isDone {
+			hasLaterItem[it.kind] = true
+		}
+	}
+	for _, kind := range app.kinds {
+		if !hasLaterItem[kind] {
+			return fmt.Errorf("the application %s has finished no new item of the kind %s", app.name, kind)
+		}
+	}
+	return nil
+}
+
+// longestPause returns the slowest of the items that began after a time and that app has finished.
+func (h *history) longestPause(app application, since time.Time) (slowest item, longest time.Duration) {
+	for it, times := range h.done[app.name] {
+		began := h.begun[it]
+		pause := times[0].Sub(began)
+		if it.kind == "new-group" {
+			pause -= initialRebalanceDelay
+		}
+		if began.After(since) && pause > longest {
+			slowest, longest = it, pause
+		}
+	}
+	return slowest, longest
+}
+
+// repeats returns how often app has processed an item again, and an error if it went back too far.
+func (h *history) repeats(app application) (count int, err error) {
+	for it, times := range h.done[app.name] {
+		count += len(times) - 1
+		if age := times[len(times)-1].Sub(times[0]); age > maxRepeatAge {
+			err = fmt.Errorf("the application %s processed %v again after %v, want at most %v", app.name, it, age, maxRepeatAge)
+		}
+	}
+	return count, err
+}
+
+func (s *Suite) logPath(app application) string { return filepath.Join(s.dir, app.name+".log") }
+
+// output returns all that an application has printed, which is nothing before its first start.
+func (s *Suite) output(app application) string {
+	text, _ := os.ReadFile(s.logPath(app))
+	return string(text)
+}
+
+func (s *Suite) readHistory() *history {
+	h := newHistory()
+	for _, app := range all {
+		h.add(app, s.output(app))
+	}
+	return h
+}
+
+// clientLog returns the last lines that an application's client has logged.
+func (s *Suite) clientLog(app application) string {
+	const shown = 60
+	lines := slices.Collect(strings.Lines(s.output(app)))
+	lines = slices.DeleteFunc(lines, func(line string) bool { return strings.HasPrefix(line, "@ ") })
+	return strings.Join(lines[max(0, len(lines)-shown):], "")
+}

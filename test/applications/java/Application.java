@@ -1,0 +1,75 @@
+import java.util.Properties;
+import org.apache.kafka.common.serialization.StringDeserializer;
+import org.apache.kafka.common.serialization.StringSerializer;
+
+/** What the Java applications share. The Go package beside them describes the lines that they print. */
+final class Application {
+    /** Usage: Application NAME BOOTSTRAP. An exception on any thread ends the process. */
+    public static void main(String[] args) throws Exception {
+        Thread.setDefaultUncaughtExceptionHandler((thread, e) -> exit(e));
+        bootstrap = args[1];
+        switch (args[0]) {
+            case "shop" -> Shop.run();
+            case "bank" -> Bank.run();
+            case "totals" -> Totals.run();
+            case "worker" -> Worker.run();
+            case "deployment" -> Deployment.run();
+            default -> throw new IllegalArgumentException("there is no application " + args[0]);
+        }
+    }
+
+    private static String bootstrap;
+
+    /** Returns the bootstrap servers and the given settings, each of the form name=value. */
+    static Properties settings(String... more) {
+        Properties settings = new Properties();
+        settings.put("bootstrap.servers", bootstrap);
+        for (String setting : more) {
+            String[] nameAndValue = setting.split("=", 2);
+            settings.put(nameAndValue[0], nameAndValue[1]);
+        }
+        return settings;
+    }
+
+    static Properties producerSettings(String... more) {
+        Properties settings = settings(more);
+        settings.put("key.serializer", StringSerializer.class);
+        settings.put("value.serializer", StringSerializer.class);
+        return settings;
+    }
+
+    static Properties consumerSettings(String... more) {
+        Properties settings = settings(more);
+        settings.put("key.deserializer", StringDeserializer.class);
+        settings.put("value.deserializer", StringDeserializer.class);
+        return settings;
+    }
+
+    /** Returns the first number of this process's items. It is above those of earlier processes. */
+    static long firstNumber() {
+        return System.currentTimeMillis();
+    }
+
+    static void begin(String kind, Object number) {
+        report("begin " + kind + " " + number);
+    }
+
+    static void done(String kind, Object number) {
+        report("done " + kind + " " + number);
+    }
+
+    /** Reports an error from which the client's documentation tells an application to recover. */
+    static void recovered(Throwable e) {
+        report("recovered " + e.getClass().getSimpleName() + " 0");
+    }
+
+    static void exit(Throwable e) {
+        e.printStackTrace();
+        Runtime.getRuntime().halt(1);
+    }
+
+    private static void report(String line) {
+        // One write, so that a log line of another thread cannot end up inside this line.
+        System.out.print("@ " + System.currentTimeMillis() + " " + line + "\n");
+    }
+}

@@ -1,0 +1,54 @@
+package applications
+
+import (
+	"maps"
+	"testing"
+	"time"
+)
+
+func TestEachKindOfWrongResultIsFound(t *testing.T) {
+	expected := []item{{"transfers", 1}, {"orders", 1}, {"orders", 2}}
+	right := contents{
+		"transfers": {{"a", "1"}},
+		"ledger":    {{"a", "debit 1"}, {"shop", "credit 1"}},
+		"orders":    {{"a", "1"}, {"a", "2"}},
+		"shipments": {{"a", "1"}, {"a", "1"}, {"a", "2"}},
+		"totals":    {{"a", "2 2"}},
+	}
+	if err := right.check(expected); err != nil {
+		t.Fatalf("want right results to pass, got: %v", err)
+	}
+	for name, changed := range map[string]contents{
+		"a lost transfer":             {"transfers": nil},
+		"a transfer booked twice":     {"ledger": append(right["ledger"], right["ledger"]...)},
+		"a debit without its credit":  {"ledger": {{"a", "debit 1"}}},
+		"an order that is not sent":   {"shipments": {{"a", "2"}}},
+		"an order counted twice":      {"totals": {{"a", "3 2"}}},
+		"an order that is not summed": {"totals": {{"a", "1 1"}}},
+	} {
+		wrong := maps.Clone(right)
+		maps.Copy(wrong, changed)
+		if wrong.check(expected) == nil {
+			t.Errorf("%s was accepted, want an error", name)
+		}
+	}
+}
+
+func TestOneSlowSkippedOrRepeatedItemAmongOthersIsFound(t *testing.T) {
+	worker := application{name: "worker", kinds: []string{"jobs"}}
+	h := newHistory()
+	h.add(application{name: "shop"}, "@ 1000 begin jobs 1\n@ 2000 begin jobs 2\n@ 3000 begin jobs 3\n@ 4000 begin jobs 4\n")
+	h.add(worker, "@ 2100 done jobs 2\n@ 4100 done jobs 4\nWARN a log line\n@ 8000 done jobs 1\n@ 90000 done jobs 2\n")
+	if slowest, pause := h.longestPause(worker, time.UnixMilli(0)); slowest.number != 1 || pause != 7*time.Second {
+		t.Errorf("the longest pause is %v at %v, want 7s at job 1", pause, slowest)
+	}
+	if err := h.checkProgress(worker, time.UnixMilli(2500)); err != nil {
+		t.Errorf("want progress after job 2, got: %v", err)
+	}
+	if h.checkProgress(worker, time.UnixMilli(3500)) == nil {
+		t.Error("job 3 was skipped, want an error")
+	}
+	if count, err := h.repeats(worker); count != 1 || err == nil {
+		t.Errorf("got %d repeats and the error %v, want one repeat that is too late", count, err)
+	}
+}

@@ -1,0 +1,77 @@
+"""The applications that use librdkafka. The Go package beside them describes the lines that they print.
+
+Usage: application.py NAME BOOTSTRAP. An exception ends the process.
+"""
+
+import itertools
+import os
+import sys
+import time
+
+from confluent_kafka import Consumer, KafkaException, Producer
+
+NAME, BOOTSTRAP = sys.argv[1:]
+
+
+def now_in_ms():
+    return time.time_ns() // 1_000_000
+
+
+def report(verb, kind, number):
+    # One write, so that a log line of librdkafka cannot end up inside this line.
+    os.write(1, f"@ {now_in_ms()} {verb} {kind} {number}\n".encode())
+
+
+def check_delivery(error, _message):
+    if error:
+        raise KafkaException(error)
+
+
+def batches(topics, settings):
+    """Yields the records that the group NAME consumes from topics."""
+    consumer = Consumer({"bootstrap.servers": BOOTSTRAP, "group.id": NAME, "auto.offset.reset": "earliest", **settings})
+    consumer.subscribe(topics)
+    while True:
+        records = []
+        for message in consumer.consume(100, timeout=0.1):
+            error = message.error()
+            if not error:
+                records.append(message)
+            elif error.fatal():
+                raise KafkaException(error)
+            else:
+                report("recovered", error.name(), 0)
+        yield consumer, records
+
+
+def sensor():
+    """Writes one reading every three seconds, so its metadata and its connections are often out of date."""
+    producer = Producer({"bootstrap.servers": BOOTSTRAP})
+    for number in itertools.count(now_in_ms()):
+        report("begin", "readings", number)
+        producer.produce("readings", str(number), on_delivery=check_delivery)
+        producer.flush()
+        report("done", "readings", number)
+        time.sleep(3)
+
+
+def pipeline():
+    """Copies each order to shipments at least once: an offset is stored only after its copy is acknowledged."""
+    producer = Producer({"bootstrap.servers": BOOTSTRAP})
+    for consumer, orders in batches(["orders"], {"enable.auto.offset.store": False}):
+        for order in orders:
+            producer.produce("shipments", order.value(), order.key(), on_delivery=check_delivery)
+        producer.flush()
+        for order in orders:
+            consumer.store_offsets(order)
+            report("done", "orders", order.value().decode())
+
+
+def archive():
+    """Reads several topics as one group, with the consumer protocol of KIP-848."""
+    for _, records in batches(["transfers", "orders", "readings"], {"group.protocol": "consumer"}):
+        for record in records:
+            report("done", record.topic(), record.value().decode())
+
+
+{"sensor": sensor, "pipeline": pipeline, "archive": archive}[NAME]()

@@ -1,0 +1,211 @@
+// Package applications runs real applications against a cluster, and judges their results, their errors and their
+// longest pause. Other suites ask whether the log is right; this one asks whether its users would notice anything.
+//
+// The applications use Kafka's Java clients and librdkafka, with default settings wherever their purpose allows it.
+// Nobody stops them, and each is restarted if it exits. A test operates the cluster meanwhile:
+//
+//	suite := applications.Start(t, brokers)
+//	suite.During("a restart of node 1", func() { node.Restart(t) })
+//	suite.CheckResults()
+//
+// An application's work consists of numbered items of several kinds, such as order 17. It prints a line for each step:
+//
+//	@ UNIX_MS begin KIND NUMBER      it creates an item
+//	@ UNIX_MS done KIND NUMBER       it has written or processed an item
+//	@ UNIX_MS recovered ERROR 0      it has handled an error as its client's documentation says
+//
+// An item's pause is the time from begin to done, so a single stalled partition counts. The suite needs what
+// test/compat/interop/install.sh installs, and imports no code of Stele's broker.
+package applications
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/reference"
+)
+
+const (
+	// waitTimeout bounds every wait. It is only reached if a test fails.
+	waitTimeout  = 2 * time.Minute
+	restartDelay = time.Second
+	partitions   = 6
+)
+
+type language int
+
+const (
+	java language = iota
+	python
+)
+
+type application struct {
+	name     string
+	language language
+	kinds    []string // of the items that it must finish
+}
+
+var all = []application{
+	{"shop", java, []string{"transfers", "orders", "jobs"}},
+	{"bank", java, []string{"transfers"}},
+	{"totals", java, []string{"orders"}},
+	{"worker", java, []string{"jobs"}},
+	{"deployment", java, []string{"new-topic", "new-transaction", "new-group"}},
+	{"sensor", python, []string{"readings"}},
+	{"pipeline", python, []string{"orders"}},
+	{"archive", python, []string{"transfers", "orders", "readings"}},
+}
+
+var topics = []string{"transfers", "ledger", "orders", "totals", "shipments", "jobs", "readings"}
+
+// Suite is a set of running applications. Call its methods on the goroutine of the test.
+type Suite struct {
+	t       *testing.T
+	brokers []string
+	dir     string    // has the applications' logs and state
+	judged  time.Time // the items that began earlier are finished, and their pauses have been judged
+}
+
+// Start creates the topics with the cluster's default replication factor, starts the applications, and waits until all
+// make progress. They run until the test ends. An application that exits fails the test.
+func Start(t *testing.T, brokers []string) *Suite {
+	t.Helper()
+	s := &Suite{t: t, brokers: brokers, dir: t.TempDir()}
+	s.prepareCluster()
+	commands := s.build()
+	var supervisors sync.WaitGroup
+	for _, app := range all {
+		line := slices.Concat(commands[app.language], []string{app.name, strings.Join(brokers, ",")})
+		supervisors.Go(func() { s.supervise(t.Context(), app, line) })
+	}
+	t.Cleanup(supervisors.Wait)
+	s.AwaitProgress()
+	s.judged = time.Now() // the earlier items have waited for a JVM to start
+	return s
+}
+
+func (s *Suite) must(what string, err error) {
+	s.t.Helper()
+	if err != nil {
+		s.t.Fatalf("%s: %v", what, err)
+	}
+}
+
+func (s *Suite) connect(options ...kgo.Opt) *kgo.Client {
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(s.brokers...))...)
+	s.must("creating a client", err)
+	return client
+}
+
+func (s *Suite) prepareCluster() {
+	client := s.connect()
+	defer client.Close()
+	created, err := kadm.NewClient(client).CreateTopics(s.t.Context(), partitions, -1, nil, topics...)
+	s.must("creating the applications' topics", errors.Join(err, created.Error()))
+
+	// A share consumer has no setting for where a new group starts.
+	req := kmsg.IncrementalAlterConfigsRequest{Resources: []kmsg.IncrementalAlterConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "workers",
+		Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{
+			{Name: "share.auto.offset.reset", Value: new("earliest")},
+		},
+	}}}
+	resp, err := req.RequestWith(s.t.Context(), client)
+	s.must("configuring the share group", err)
+	s.must("configuring the share group", kerr.ErrorForCode(resp.Resources[0].ErrorCode))
+}
+
+// build compiles the Java applications, and returns the command that starts an application of each language.
+func (s *Suite) build() map[language][]string {
+	script, err := reference.Script()
+	s.must("finding the sources", err)
+	inTests := func(path string) string { return filepath.Join(filepath.Dir(script), "..", "..", path) }
+
+	sources, err := filepath.Glob(inTests("applications/java/*.java"))
+	s.must("finding the sources", err)
+	classPath, err := reference.Programs(s.t.Context(), inTests("compat/interop/apps/streams/pom.xml"), s.dir, sources...)
+	s.must("compiling the Java applications", err)
+	environment, err := exec.Command(inTests("compat/interop/python/venv.sh")).Output()
+	s.must("installing the Python client", err)
+	return map[language][]string{
+		java: {
+			"java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Djava.io.tmpdir=" + s.dir,
+			"-Dlog4j2.configurationFile=file:" + inTests("harness/reference/log4j2.properties"),
+			"-cp", classPath, "Application",
+		},
+		python: {
+			filepath.Join(strings.TrimSpace(string(environment)), "bin", "python"),
+			inTests("applications/python/application.py"),
+		},
+	}
+}
+
+// supervise runs an application until ctx ends, and restarts it as a service manager would.
+func (s *Suite) supervise(ctx context.Context, app application, line []string) {
+	for ctx.Err() == nil {
+		cmd := exec.CommandContext(ctx, line[0], line[1:]...)
+		cmd.Dir = s.dir
+		process, err := harness.StartProcess(cmd, s.logPath(app))
+		if err != nil {
+			s.t.Errorf("starting the application %s: %v", app.name, err)
+			return
+		}
+		<-process.Done
+		if ctx.Err() != nil {
+			return
+		}
+		s.t.Errorf("the application %s ended (%v), want no fatal error:\n%s", app.name, cmd.ProcessState, s.clientLog(app))
+		time.Sleep(restartDelay)
+	}
+}
+
+// AwaitProgress waits until each application has finished all items that exist now, and a newer item of each kind. A
+// test calls it to keep the cluster in a state, such as with a node down, until every application has worked in it.
+func (s *Suite) AwaitProgress() {
+	s.t.Helper()
+	now := time.Now()
+	harness.Eventually(s.t, waitTimeout, 250*time.Millisecond, func() error {
+		h := s.readHistory()
+		for _, app := range all {
+			if err := h.checkProgress(app, now); err != nil {
+				return fmt.Errorf("%w\n%s", err, s.clientLog(app))
+			}
+		}
+		return nil
+	})
+}
+
+// During runs an operation on the cluster, and waits for progress after it. The test fails if any application paused for
+// longer than [MaxPause] since the previous operation ended.
+func (s *Suite) During(operation string, operate func()) {
+	s.t.Helper()
+	operate()
+	ended := time.Now()
+	s.AwaitProgress()
+	h := s.readHistory()
+	var summary []string
+	for _, app := range all {
+		slowest, pause := h.longestPause(app, s.judged)
+		summary = append(summary, fmt.Sprintf("%s %.1f s", app.name, pause.Seconds()))
+		if pause > MaxPause {
+			s.t.Errorf("during %s, the application %s paused for %v at %v, which began at %s; want at most %v:\n%s", operation,
+				app.name, pause, slowest, h.begun[slowest].Format("15:04:05.000"), MaxPause, s.clientLog(app))
+		}
+	}
+	s.t.Logf("longest pauses during %s: %s", operation, strings.Join(summary, ", "))
+	s.judged = ended
+}

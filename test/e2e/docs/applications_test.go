@@ -1,0 +1,105 @@
+//go:build interop
+
+package docs
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/stelelog/stele/test/applications"
+)
+
+// These tests follow the routine guides while real applications run. They judge pauses, so they do not run in parallel.
+
+const awaitSync = "stele doctor --in-sync --wait 2m --brokers 3"
+
+// defaultCluster configures the three nodes of deploy.md, with no other setting, and starts nothing.
+func defaultCluster(t *testing.T) *hosts {
+	h := newHosts(t, 4, 1, 2, 3) // node4 is for add-broker.md
+	h.shortcuts = nil
+	for n := 1; n <= 3; n++ {
+		h.configure(n, combined, "cluster.id=mine", "default.replication.factor=3", "min.insync.replicas=2",
+			"controller.quorum.voters=1@10.0.0.1:9093,2@10.0.0.2:9093,3@10.0.0.3:9093")
+	}
+	return h
+}
+
+func TestApplicationsWhileANodeIsDown(t *testing.T) {
+	h := defaultCluster(t)
+	h.start(1, 2, 3)
+	h.sh(awaitSync)
+	// The cluster's first topic, group, share group and transaction are created without node 3.
+	h.sh("ssh node3 sudo systemctl stop stele")
+	suite := applications.Start(t, h.brokers)
+	suite.During("the return of a stopped node", func() {
+		h.start(3)
+		h.sh(awaitSync)
+	})
+	suite.During("maintenance", func() {
+		h.sh("stele broker maintenance 2 --wait 2m")
+		suite.AwaitProgress()
+		h.sh("ssh node2 sudo systemctl stop stele")
+		suite.AwaitProgress()
+		h.sh("ssh node2 sudo systemctl start stele && stele broker resume 2")
+		h.sh(awaitSync)
+	})
+	suite.During("a stop without maintenance", func() {
+		h.sh("ssh node1 sudo systemctl stop stele")
+		suite.AwaitProgress()
+		h.start(1)
+		h.sh(awaitSync)
+	})
+	// Each node takes a turn, so that the active controller and every coordinator are killed at least once.
+	for _, n := range []int{3, 2, 1} {
+		suite.During(fmt.Sprint("kill -9 of node ", n), func() {
+			h.kill(n)
+			suite.AwaitProgress()
+			h.start(n)
+			h.sh(awaitSync)
+		})
+	}
+	suite.CheckResults()
+}
+
+// STELE_PREVIOUS_BINARY names the build from which to upgrade. By default only the features are older.
+func TestApplicationsThroughRestartUpgradeAndNewHardware(t *testing.T) {
+	h := defaultCluster(t)
+	for n := 1; n <= 3; n++ {
+		h.nodes[n].Binary = os.Getenv("STELE_PREVIOUS_BINARY")
+	}
+	h.start(1, 2, 3)
+	h.sh(awaitSync)
+	h.sh("stele cluster features downgrade transaction.version=1 share.version=1")
+	suite := applications.Start(t, h.brokers)
+	suite.During("the rolling restart of an upgrade", func() {
+		for _, node := range h.nodes {
+			node.Binary = ""
+		}
+		h.follow("rolling-restart.md", "")
+	})
+	suite.During("the upgrade of the features", func() {
+		h.sh("stele cluster features upgrade transaction.version=2 share.version=2")
+	})
+	suite.During("the replacement of a disk", func() {
+		h.follow("replace-disk.md", "Stop the node")
+		h.destroy(3)
+		suite.AwaitProgress()
+		h.follow("replace-disk.md", "Start it")
+	})
+	suite.During("the addition of a broker", func() { h.follow("add-broker.md", "") })
+	suite.During("the removal of a broker", func() { h.follow("remove-broker.md", "Remove it") })
+	suite.CheckResults()
+}
+
+func TestApplicationsWhileOneNodeGrowsToThree(t *testing.T) {
+	h := newHosts(t, 3, 1, 2, 3)
+	h.shortcuts = nil
+	h.configure(1, "listeners=PLAINTEXT://10.0.0.1:9092,CONTROLLER://127.0.0.1:0")
+	h.start(1)
+	h.sh("stele doctor --in-sync --wait 2m")
+	suite := applications.Start(t, h.brokers)
+	suite.During("the growth", func() { h.follow("grow.md", "") })
+	suite.During("kill -9 of the first node", func() { h.kill(1) })
+	suite.CheckResults()
+}
