@@ -27,7 +27,7 @@ var update = flag.Bool("update", false, "regenerate the generated pages of docs/
 func TestDocs(t *testing.T) {
 	t.Parallel()
 	for name, page := range map[string]string{
-		"configuration.md": configurationPage(), "compatibility.md": compatibilityPage(), "metrics.md": metricsPage(),
+		"configuration.md": configurationPage(), "compatibility.md": compatibilityPage(t), "metrics.md": metricsPage(),
 	} {
 		path := filepath.Join("..", "..", "docs", "reference", name)
 		if *update {
@@ -214,7 +214,7 @@ func served() (map[int16]int16, map[int16]int16) {
 // transport instead.
 var kraftAPIs = []int16{52, 53, 54, 82}
 
-func compatibilityPage() string {
+func compatibilityPage(t *testing.T) string {
 	onBroker, onController := served()
 	var b strings.Builder
 	b.WriteString(`# Compatibility
@@ -234,6 +234,8 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. Like Kafka, Stele advertis
 			return fmt.Sprint(newest)
 		case ok:
 			return fmt.Sprintf("%d-%d", api.Min, newest)
+		case strings.HasPrefix(api.Name, "Sasl"): // the listener serves these itself, so they have no handler
+			return fmt.Sprintf("%d-%d", api.Min, api.Max)
 		case slices.Contains(kraftAPIs, api.Key):
 			return "never"
 		case api.Scopes&scope != 0:
@@ -265,6 +267,12 @@ Kafka's column is what Apache Kafka 4.4.0 advertises. Like Kafka, Stele advertis
 | ` + "`__cluster_metadata`" + ` and its snapshots | Kafka 4.0 to 4.4 | Kafka 4.4's records |
 | [remote tier](../design/tiered-storage.md) | only Stele's, not that of a Kafka plug-in | Stele's format 1 |
 `)
+	counts, err := os.ReadFile("../../test/compat/kafkatests/results.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	b.WriteString("\n## Apache Kafka's own tests\n\nA selection of Kafka 4.4.0's integration tests [runs against Stele](../../test/compat/kafkatests/README.md). The last four columns count the runs that fail, by their reason. [One file](../../test/compat/kafkatests/expected-failures.txt) explains each of them.\n\n")
+	b.Write(counts)
 	b.WriteString("\n## Accepted differences\n\n`test/compat/differential` sends the same valid, unusual and malformed requests to Apache Kafka 4.4.0 and to Stele, and compares the responses field by field. Only the differences below are accepted. A run also fails if a listed difference no longer occurs, unless it is marked rare.\n\n| | difference | why |\n| --- | --- | --- |\n")
 	for _, d := range differential.Accepted {
 		id := d.ID

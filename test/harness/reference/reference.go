@@ -111,7 +111,7 @@ func Compile(ctx context.Context, classPath, dir string, sources ...string) (str
 		return classPath, nil
 	}
 	if out, err := exec.CommandContext(ctx, "javac",
-		append([]string{"-nowarn", "-cp", classPath, "-d", dir}, sources...)...).CombinedOutput(); err != nil {
+		append([]string{"-J-XX:TieredStopAtLevel=1", "-proc:none", "-nowarn", "-cp", classPath, "-d", dir}, sources...)...).CombinedOutput(); err != nil {
 		return "", fmt.Errorf("javac: %w\n%s", err, out)
 	}
 	return classPath + ":" + dir, nil
