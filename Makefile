@@ -1,4 +1,4 @@
-# Stele's targets. Each is what CI runs; `make` alone lists them.
+# Stele's targets. `make` alone lists them.
 GO      ?= go
 SEEDS   ?= 150
 MINUTES ?= 3
@@ -18,8 +18,18 @@ LDFLAGS = -s -w -X github.com/stelelog/stele/internal/cli.commit=$(shell git rev
 
 # All targets except race share one set of compiled packages. Vet runs once, in lint.
 export CGO_ENABLED := 0
+# Without -trimpath, the build cache serves only the checkout that has filled it. The tests' own builds inherit it too.
+export GOFLAGS := $(filter-out -trimpath,$(shell $(GO) env GOFLAGS)) -trimpath
 # Every suite checks the invariants of package invariant. A later -tags replaces this one, so it must repeat the tag.
-TEST := $(GO) test -count=1 -vet=off -tags invariants
+CACHED_TEST := $(GO) test -vet=off -tags invariants
+# Go's test cache does not know what a child process depends on, so a suite that starts one must not use the cache.
+TEST := $(CACHED_TEST) -count=1
+
+# $(call packages,pattern) and $(call packages_except,pattern) list packages by their import path.
+packages        = $$($(GO) list ./... | grep -E '$(1)')
+packages_except = $$($(GO) list ./... | grep -Ev '$(1)')
+# The packages of make e2e. All others belong to make test.
+E2E := /stele/(test|bench|consumer)(/|$$)
 
 # Suites that gain little from the race detector: the server is a separate, uninstrumented process, or the simulator
 # has one goroutine. test/e2e/settings is very slow with it. `make soak` includes them all.
@@ -27,8 +37,16 @@ NO_RACE ?= /test/(e2e/(docs|doctor|node|replication|settings)|compat/golden|lint
 # Seeds per simulator under the race detector; empty for the defaults of the tests.
 RACE_SEEDS ?= 1
 
-# A filter of lines. With THIRD=0, 1 or 2, race has only that third of its packages, and cross of its platforms.
-SELECT_THIRD = $(if $(THIRD),awk 'NR % 3 == $(THIRD)',cat)
+# The packages that CI runs under the race detector: those whose goroutines share the most state.
+RACE_IN_CI := /(consumer|coordinator|replication/replica|server/.*)$$
+
+# SUITE-ci is the part of a suite that CI runs, and SUITE-rest is all else. These variables select the tests of each part.
+SLOW_TESTS         = ^($(shell grep '^Test' test/slow-tests.txt | paste -sd '|' -))$$
+TESTS_OF_ci        = -skip=$(SLOW_TESTS)
+TESTS_OF_rest      = -run=$(SLOW_TESTS)
+SELECT_TESTS       = GOFLAGS='$(GOFLAGS) $(TESTS_OF_$(PART))'
+RACE_PACKAGES_ci   = | grep -E '$(RACE_IN_CI)'
+RACE_PACKAGES_rest = | grep -Ev '$(RACE_IN_CI)'
 
 SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-txn sim-group sim-doctor
 
@@ -36,15 +54,16 @@ SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-tx
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
 .PHONY: mutants soak browser packaging bench bench-docs bench-headlines fuzz clean
 .PHONY: migration upgrade registry image-context image-compat
+.PHONY: check check-rest check-all e2e applications kafka-tests
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 build: ## build the static binary into bin/stele
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/stele ./cmd/stele
 
 cross: ## compile all packages for Linux and macOS, amd64 and arm64
-	for platform in $$(printf '%s\n' linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 | $(SELECT_THIRD)); do \
+	for platform in linux/amd64 linux/arm64 darwin/amd64 darwin/arm64; do \
 		GOOS=$${platform%/*} GOARCH=$${platform#*/} $(GO) build ./... || exit 1; \
 	done
 
@@ -75,13 +94,37 @@ run: build ## start a node on 127.0.0.1:9092 with its data in ./stele-data
 quick: ## the tests that the uncommitted changes affect; SINCE=commit for the changes since then
 	test/quick.sh $(SINCE)
 
-test: ## unit, golden and property tests; needs Go alone
-	$(TEST) -skip '^TestFaultAtEveryOperation$$' ./...
-	$(TEST) -v -run '^TestFaultAtEveryOperation$$' ./test/sim/storage
+test: ## the unit, golden and property tests of the broker and the command line; needs Go alone
+	$(CACHED_TEST) $(call packages_except,$(E2E))
+
+e2e: ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
+	$(TEST) -timeout 20m $(call packages,$(E2E))
+
+check: ## what CI runs, the same for every commit; needs root, and .ci/run installs the rest
+	test/check.sh test e2e race-ci browser interop-ci applications-ci chaos-ci --meanwhile lint sim-ci
+
+check-rest: ## all checks that CI leaves out; each of its targets also runs alone
+	test/check.sh applications-rest kafka-tests differential-rest interop-rest chaos-rest race-rest \
+		--meanwhile sim mutants-rest cross
+
+check-all: check check-rest ## every check, except the long runs of soak and the packaging of a release
+
+# The checks use fixed seeds, so that a failure points to the commit. make soak tries new ones.
+race-ci interop-ci applications-ci chaos-ci:
+	$(MAKE) $(@:-ci=) PART=ci CHAOS_SEED=1
+race-rest interop-rest applications-rest chaos-rest:
+	$(MAKE) $(@:-rest=) PART=rest CHAOS_SEED=1
+differential-rest:
+	$(MAKE) differential SEED=1
+sim-ci:
+	$(MAKE) -j2 --output-sync sim SEEDS=30
+# make test is the baseline of the mutants.
+mutants-rest:
+	$(MAKE) mutants MUTANT_FLAGS='-turn 0 -baseline=false'
 
 race: ## the in-process tests under the race detector; needs a C compiler
 	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m -exec '$(CURDIR)/test/race-exec.sh' -parallel 4 \
-		$$($(GO) list ./... | grep -Ev '$(NO_RACE)' | $(SELECT_THIRD))
+		$$($(GO) list ./... | grep -Ev '$(NO_RACE)' $(RACE_PACKAGES_$(PART)))
 
 lint: ## golangci-lint (with gofmt, vet and staticcheck) and actionlint
 	$(GOLANGCI_LINT) run ./...
@@ -93,7 +136,14 @@ vulncheck: ## check for known vulnerabilities; needs access to the Go vulnerabil
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 ./...
 
 interop: ## other people's clients and Apache Kafka's own tools against a running node
-	test/compat/interop/run.sh
+	$(SELECT_TESTS) test/compat/interop/run.sh
+
+applications: ## running applications through the routine guides and with a node down; judges results and pauses
+	test/compat/interop/install.sh
+	$(TEST) -tags interop,invariants -timeout 30m -v -run '^TestApplications' $(TESTS_OF_$(PART):%='%') ./test/e2e/docs
+
+kafka-tests: ## Apache Kafka's own integration tests against Stele; CLASSES=regexp selects some
+	$(TEST) -tags interop,invariants -timeout 2h -v ./test/compat/kafkatests -classes '$(CLASSES)'
 
 migration: ## Kafka to Stele and back, a move by mirroring, and an upgrade from an old build, under load; needs the full git history
 	$(TEST) -tags interop,invariants -timeout 45m -v ./test/compat/interop/migration
@@ -115,13 +165,11 @@ sim: $(SIMULATORS) ## the simulators, in virtual time and safe with -j; SEEDS=n 
 # $(call simulate,divisor,package,pattern) runs SEEDS/divisor seeds, rounded up.
 simulate = SEEDS=$$((($(SEEDS) + $(1) - 1) / $(1))) $(TEST) -timeout 3h -v $(2) -run '$(3)'
 comma := ,
-# TURN=n selects one of three seed ranges for the group and transaction simulators.
-ROTATE = FROM=$$((1 + $(or $(TURN),0) % 3 * $(SEEDS)))
 
 sim-group:
-	$(ROTATE) $(call simulate,1,./test/sim,TestGroupSim)
+	$(call simulate,1,./test/sim,TestGroupSim)
 sim-txn:
-	$(ROTATE) $(call simulate,1,./test/sim,TestTransactionSim)
+	$(call simulate,1,./test/sim,TestTransactionSim)
 sim-storage:
 	$(call simulate,1,./test/sim/storage,TestStorageSim|TestPowerLoss)
 sim-control:
@@ -138,15 +186,15 @@ sim-consumer:
 	$(call simulate,10,./test/sim/cluster,TestConsumerModel)
 
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
-	MINUTES=$(MINUTES) test/e2e/chaos/run.sh
+	$(SELECT_TESTS) MINUTES=$(MINUTES) test/e2e/chaos/run.sh
 
 packaging: ## install and run the deb, the images, the compose files and the Helm chart; needs root and micromamba
 	deploy/install-tools.sh
 	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging,invariants -timeout 1h -v -run '^TestPackaging' ./test/e2e/chaos
 	$(TEST) -tags packaging,invariants -timeout 30m -v ./test/e2e/testcontainers
 
-mutants: ## planted bugs, each of which some test or seed must catch; TURN=n for three of them
-	$(GO) run ./test/mutants $(if $(TURN),-turn $(TURN)) $(MUTANT_FLAGS)
+mutants: ## planted bugs, each of which some test or seed must catch
+	$(GO) run ./test/mutants $(MUTANT_FLAGS)
 
 soak: ## the long runs, with fresh seeds for chaos and differential; takes hours and needs root
 	$(MAKE) cross
@@ -157,12 +205,12 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	SWEEP=all $(TEST) -timeout 1h ./test/e2e/doctor -run AnyOneFile
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/balancer
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/mirror
-	$(MAKE) browser interop differential migration
+	$(MAKE) browser interop applications kafka-tests differential migration
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	SATURATE=1h test/e2e/chaos/run.sh -run TestSaturatedDisk
-	$(MAKE) mutants TURN=
-	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 300 -min 80 -packages "partitionstate|controller|coordinator|consumer"'
-	$(MAKE) mutants TURN= MUTANT_FLAGS='-sample 200 -min 80 -packages "storage/(log|tier)|replica$$$$|quorum"'
+	$(MAKE) mutants
+	$(MAKE) mutants MUTANT_FLAGS='-sample 300 -min 80 -packages "partitionstate|controller|coordinator|consumer"'
+	$(MAKE) mutants MUTANT_FLAGS='-sample 200 -min 80 -packages "storage/(log|tier)|replica$$$$|quorum"'
 	$(MAKE) fuzz
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes

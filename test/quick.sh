@@ -4,7 +4,7 @@
 #
 #   test/quick.sh [COMMIT]     the changes since COMMIT; by default the uncommitted ones
 #
-# The suites that start whole nodes take minutes, and run only if they were changed themselves. `make test` runs them all.
+# The suites that start whole nodes take minutes, and run only if they were changed themselves. `make test e2e` runs them all.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [lint, test, race, cross, vulncheck]
+        target: [lint, test, e2e, race, cross, vulncheck]
     timeout-minutes: 20
     runs-on: ubuntu-latest
     steps:
@@ -32,7 +32,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [sim mutants browser, interop differential, chaos]
+        targets: [sim mutants-rest browser, interop differential-rest, chaos-ci chaos-rest, applications, kafka-tests]
     timeout-minutes: 35
     runs-on: ubuntu-latest
     container:
@@ -41,7 +41,6 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # the commit count selects seeds and mutants
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.targets }}

@@ -32,7 +32,8 @@ func Build(path string, tags ...string) error {
 	if invariant.Enabled {
 		tags = append(slices.Clone(tags), "invariants")
 	}
-	cmd := exec.Command("go", "build", "-buildvcs=false", "-tags="+strings.Join(tags, ","), "-o", path,
+	// Stack traces do not need the debug information, which takes most of the linker's time.
+	cmd := exec.Command("go", "build", "-buildvcs=false", "-ldflags=-w", "-tags="+strings.Join(tags, ","), "-o", path,
 		"github.com/stelelog/stele/cmd/stele")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -54,7 +54,7 @@ var goClients = sync.OnceValues(func() (string, error) {
 	path := filepath.Join(scratch, "goclients")
 	cmd := exec.Command("go", "build", "-o", path, ".")
 	cmd.Dir = "goclients"
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=", "GOWORK=off")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=-trimpath", "GOWORK=off")
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return "", fmt.Errorf("go build in goclients: %w\n%s", err, out)
 	}

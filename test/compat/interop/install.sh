@@ -5,6 +5,12 @@
 # PyPI and npm clients.
 set -euo pipefail
 
+# CI starts this script early, and each suite runs it again. Two runs of apt-get at once would fail. With --close, a
+# service that a package starts does not inherit the lock.
+if [ "${1:-}" != --locked ]; then
+	exec flock --close "$(dirname "${BASH_SOURCE[0]}")" "${BASH_SOURCE[0]}" --locked
+fi
+
 want=()
 command -v kcat >/dev/null 2>&1 || want+=(kcat)
 /usr/bin/python3 -c 'import confluent_kafka' >/dev/null 2>&1 || want+=(python3 python3-confluent-kafka)

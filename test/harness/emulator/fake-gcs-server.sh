@@ -14,7 +14,7 @@ if [ ! -x "$dir/fake-gcs-server" ]; then
 		echo "fake-gcs-server.sh: building fake-gcs-server $version into $dir (once; a minute or two)" >&2
 		cd "$dir"
 		# The flags shorten the build: the tag leaves out gRPC's xDS, and only the standard library is optimized.
-		CGO_ENABLED=0 GOFLAGS='' GOWORK=off GOBIN=$dir/new "${GO:-go}" install -tags disable_grpc_modules \
+		CGO_ENABLED=0 GOFLAGS=-trimpath GOWORK=off GOBIN=$dir/new "${GO:-go}" install -tags disable_grpc_modules \
 			-gcflags 'all=-N -l -dwarf=false' -gcflags std= -ldflags '-s -w' \
 			"github.com/fsouza/fake-gcs-server@$version" >&2
 		mv new/fake-gcs-server fake-gcs-server

@@ -13,7 +13,7 @@ if [ ! -x "$dir/versitygw" ]; then
 		[ -x "$dir/versitygw" ] && exit 0
 		echo "versitygw.sh: building versitygw $version into $dir (once; a few minutes)" >&2
 		cd "$dir"
-		CGO_ENABLED=0 GOFLAGS='' GOWORK=off GOBIN=$dir/new "${GO:-go}" install \
+		CGO_ENABLED=0 GOFLAGS=-trimpath GOWORK=off GOBIN=$dir/new "${GO:-go}" install \
 			"github.com/versity/versitygw/cmd/versitygw@$version" >&2
 		mv new/versitygw versitygw
 	) 9>"$dir/.lock"
