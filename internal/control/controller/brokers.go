@@ -49,6 +49,10 @@ type contact struct {
 	rolledBack bool
 	// marker is the epoch of the clean shutdown that this incarnation reported when it registered, or -1.
 	marker int64
+	// previous describes the incarnation that this one has replaced, if it registered with this controller.
+	previous previousIncarnation
+	// awaited is set if the broker was moved from an ISR to the ELR before its first heartbeat; see keepSilentEligible.
+	awaited bool
 	// logs has the broker's reports for leaderless partitions. It is nil if the broker does not report.
 	logs map[kafka.TopicIDPartition]election.Report
 	// reported are the reports of the heartbeat that is being processed.
@@ -150,6 +154,7 @@ func (o *op) replaceIncarnation(old *metadata.BrokerRegistration, req *kmsg.Brok
 	if reportsMarker && req.PreviousBrokerEpoch == old.Epoch {
 		logs = logsIntact
 	}
+	before := o.img
 	o.leaveISRs(req.BrokerID, logs)
 	// Every start removes the clean shutdown marker, so one of an earlier epoch points to an old copy of the disks.
 	rolledBack := reportsMarker && req.PreviousBrokerEpoch >= 0 && req.PreviousBrokerEpoch < old.Epoch
@@ -161,6 +166,7 @@ func (o *op) replaceIncarnation(old *metadata.BrokerRegistration, req *kmsg.Brok
 		rolledBack = k.rolledBack
 	}
 	*k = contact{offset: -1, registered: o.now, rolledBack: rolledBack, marker: req.PreviousBrokerEpoch}
+	k.previous = previousIncarnation{epoch: old.Epoch, complete: o.completeAtCrash(before, old.ID)}
 }
 
 func registrationRecord(req *kmsg.BrokerRegistrationRequest, epoch int64) *metadata.RegisterBrokerRecord {
@@ -330,6 +336,7 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 	o.nextState(b, k, req, &reply)
 	o.directoriesFailed(req)
 	o.directoriesCordoned(req)
+	o.electAwaited(b.ID, k)
 	o.judgeHealth(b.ID)
 	shuttingDown := b.InControlledShutdown || req.WantShutdown
 	if shuttingDown && len(o.recs) > 0 {

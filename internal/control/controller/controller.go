@@ -225,6 +225,8 @@ func (o *op) splittableResult(reply any) Result {
 type topicSettings struct {
 	unclean bool
 	minISR  int
+	// synced is set for flush.messages=1. Brokers may have other defaults, so it proves nothing about their logs.
+	synced bool
 }
 
 // layers returns the sources of the defaults that this node applies to topics and groups.
@@ -244,6 +246,7 @@ func (o *op) settings(topic string) topicSettings {
 	values := o.c.layers(o.img).Topic(o.img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
 	s := topicSettings{
 		unclean: values.Bool(config.TopicUncleanLeaderElectionEnable), minISR: values.Int(config.TopicMinInsyncReplicas),
+		synced: values.Long(config.TopicFlushMessages) == 1,
 	}
 	o.topics[topic] = s
 	return s

@@ -165,8 +165,9 @@ func (b *partitionChange) chooseByLogs() (leader int32, clean bool) {
 	return metadata.NoLeader, true
 }
 
-// chooseLastKnown selects the most complete replica once every required one has reported. If all of those have lost
-// their logs, an operator must decide, because an empty log directory may be a volume that failed to mount.
+// chooseLastKnown selects the most complete replica once every required one has reported, or synced logs make that
+// unnecessary. If all required replicas have lost their logs, an operator must decide, because an empty log directory
+// may be a volume that failed to mount.
 func (b *partitionChange) chooseLastKnown(logs []election.Log) (leader int32, clean bool) {
 	if len(logs) == 1 && logs[0].Required && b.mayLead(logs[0].Broker) {
 		// No other replica can have more. Kafka counts this as unclean, which on a single node would raise an alert
@@ -188,7 +189,7 @@ func (b *partitionChange) chooseLastKnown(logs []election.Log) (leader int32, cl
 	best, lost, _ := election.MostComplete(logs)
 	damagedMayHaveMore := func(l election.Log) bool { return l.State == election.Unreadable && l.Awaited(best) }
 	switch {
-	case required[election.NotReported]:
+	case required[election.NotReported] && !b.provenBySyncs(best, logs):
 		// That replica may be the only one that has kept all committed records.
 		return metadata.NoLeader, true
 	case required[election.CannotReport] && len(b.targetELR) > 0:

@@ -52,6 +52,9 @@ func (o *op) leaveISRs(broker int32, logs logCondition) {
 		if losesEligibility {
 			change.unclean = []int32{broker}
 		}
+		if o.settings(topic.Name).synced {
+			change.keepSilentEligible()
+		}
 		if rec := change.build(); rec != nil {
 			recs = append(recs, rec)
 		}

@@ -82,6 +82,7 @@ func (b *partitionChange) key() kafka.TopicIDPartition {
 // build returns the record, or nil if nothing changes.
 func (b *partitionChange) build() *metadata.PartitionChangeRecord {
 	rec := metadata.NewPartitionChange(b.topic, b.p.ID)
+	b.forgetOutdatedProofs()
 	// Each step needs the one before: the final replicas and ISR decide who is eligible, and that decides who can lead.
 	b.completeReassignment()
 	b.fillELR()
@@ -255,7 +256,7 @@ func (b *partitionChange) choose() (leader int32, clean bool) {
 	if b.elr && len(b.isr) == 0 {
 		// An eligible replica has every committed record, so it can lead without a comparison of logs (KIP-966).
 		for _, id := range b.replicas {
-			if slices.Contains(b.targetELR, id) && b.mayLead(id) {
+			if slices.Contains(b.targetELR, id) && b.mayLead(id) && !b.o.c.isAwaited(id) {
 				b.isr = []int32{id}
 				b.targetELR = without(b.targetELR, id)
 				return id, true

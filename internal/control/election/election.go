@@ -39,6 +39,9 @@ type Log struct {
 	// Earlier has the leader epochs with records that precede LastEpoch, the latest first. It shows whether the log
 	// contains one that ends in an older epoch. Unused elements are zero.
 	Earlier EarlierEpochs
+	// SyncedBy is the broker epoch of an earlier process that synced every record of this log before it acknowledged it,
+	// if the log still ends where that process left it. Otherwise it is 0.
+	SyncedBy int64
 }
 
 // EarlierEpochs is the part of a log's leader epoch history that a report has room for.
@@ -120,6 +123,12 @@ func (l Log) endOf(epoch int32) (end EpochEnd, ok bool) {
 		}
 	}
 	return EpochEnd{}, false
+}
+
+// Contains reports whether l is known to have every record of other.
+func (l Log) Contains(other Log) bool {
+	sameEnd := l.LastEpoch == other.LastEpoch && l.EndOffset == other.EndOffset
+	return sameEnd || l.extends(other)
 }
 
 // extends reports whether l has every record of other, and more. Two logs with the same leader epoch at an offset are

@@ -16,6 +16,7 @@ func SetReports(tags *kmsg.Tags, reports []Report, receiver extension.Version) {
 			TopicID: r.Partition.TopicID, Partition: r.Partition.Partition, LeaderEpoch: r.LeaderEpoch,
 			Broker: r.Broker, State: int8(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
 			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, Earlier: extension.WithoutPadding(r.Earlier[:]),
+			SyncedBy: r.SyncedBy,
 		}
 	}
 	extension.SetLogReports(tags, encoded, receiver)
@@ -28,7 +29,7 @@ func Reports(tags *kmsg.Tags, limit int) (reports []Report, present bool, err er
 	for _, r := range decoded {
 		log := Log{
 			Broker: r.Broker, State: State(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
-			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark,
+			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, SyncedBy: r.SyncedBy,
 		}
 		log.FromLastLeader = log.State == HasLog && r.LastEpoch >= 0 && r.LastEpoch == r.LeaderEpoch-1
 		copy(log.Earlier[:], r.Earlier)

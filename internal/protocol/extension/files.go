@@ -11,6 +11,7 @@ const (
 	FileProbe              = ".stele-probe"
 	FileScrubCheckpoint    = "scrub-checkpoint"
 	FileTopicIDCheckpoint  = "topic-id-checkpoint"
+	FileSyncedTopics       = "synced-topics.json"
 	FileJournalPrefix      = ".stele-journal-"
 	FileDeletedTopicSuffix = ".deleted-topic"
 	FileFutureMarker       = "copy"
@@ -50,6 +51,8 @@ func Files() []File {
 		{FileJournalPrefix, "log directory", ExtensibleLogReports,
 			"Before 0 or 1, the recent batches of topics with flush.messages. A clean shutdown removes it; after a " +
 				"crash, only a build that knows it may start."},
+		{FileSyncedTopics, "log directory", ExtensibleLogReports,
+			"A broker epoch, and the topics of which that process has synced every record that it acknowledged."},
 		{FileScrubCheckpoint, "log directory", Initial,
 			"The progress of the scrub, and the damage that it has found."},
 		{FileTopicIDCheckpoint, "log directory", ContentIdentity,

@@ -24,6 +24,8 @@ type LogReport struct {
 	HighWatermark int64
 	// Earlier has the leader epochs that precede LastEpoch, the latest first.
 	Earlier []EpochEnd
+	// SyncedBy is a broker epoch. Those are positive, so the field is absent if there is none.
+	SyncedBy int64 `kafka:"tag=0"`
 }
 
 // EpochEnd is a leader epoch and the offset after its last record.

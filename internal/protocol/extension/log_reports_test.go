@@ -42,7 +42,7 @@ func TestLogReportsOfALaterReleaseAreAccepted(t *testing.T) {
 	const endOfReport = 2 // the report and the list each end with a count of tagged fields
 	want := []LogReport{{EndOffset: 7, Earlier: []EpochEnd{{Epoch: 1, EndOffset: 2}}}}
 	value := schema.Append(nil, &logReportList{want}, 0)
-	value = append(value[:len(value)-endOfReport], 1, 0, 2, 0xab, 0xcd, 0) // tag 0 of the report has two bytes
+	value = append(value[:len(value)-endOfReport], 1, 99, 2, 0xab, 0xcd, 0) // tag 99 of the report has two bytes
 	var tags kmsg.Tags
 	TagLogReports.Set(&tags, value)
 	if got, _, err := LogReports(&tags, 2); err != nil || !reflect.DeepEqual(got, want) {

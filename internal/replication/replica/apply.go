@@ -50,6 +50,9 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	m.applying.Lock()
 	defer m.applying.Unlock()
 	m.image.Store(img)
+	if self, registered := img.Broker(m.o.BrokerID); registered {
+		m.synced.brokerEpoch = self.Epoch
+	}
 	m.setGrace(img)
 	failed, err := m.o.Dirs.Load(ctx, func(tp kafka.TopicPartition, id [16]byte) log.Verdict {
 		return m.classifyLog(img, tp, id)
@@ -158,6 +161,9 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 
 	if !scope.empty() {
 		m.reconfigure(img, scope)
+	}
+	if !scope.empty() || len(changed) > 0 {
+		m.recordSyncedTopics()
 	}
 }
 
@@ -346,6 +352,7 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	// Recovery may cut a damaged log short only while another broker is known to lead with the lost records.
 	replaceable := failed == errReplaceable && m.ledElsewhere(state)
 	place.LastCopy = !replaceable
+	m.o.Dirs.PrepareConfig(t.ID, c.Log)
 	l, err := place.Create(tp, t.ID, c.Log, m.isNew(state))
 	if err != nil {
 		return err
@@ -538,8 +545,9 @@ func (m *Manager) CorruptLogStarts() []string { return m.o.Dirs.CorruptLogStarts
 // DamagedJournals returns the paths of the journal files that were set aside because their replay was incomplete.
 func (m *Manager) DamagedJournals() []string { return m.o.Dirs.DamagedJournals() }
 
-// configureLog applies the settings of the log and its remote tier.
+// configureLog applies the settings of the log and its remote tier. The caller holds Manager.applying.
 func (p *Partition) configureLog(c TopicConfig) {
+	p.m.o.Dirs.PrepareConfig(p.topicID, c.Log)
 	p.roleMu.RLock() // excludes promotion of a future replica with the old settings
 	p.log().SetConfig(c.Log)
 	p.roleMu.RUnlock()

@@ -147,6 +147,9 @@ func (m *Manager) describeLog(a assignment) election.Log {
 	}
 	if mirrored := m.image.Load().MirroredTopic(p.topicID); mirrored != nil {
 		discountCopied(&l, mirrored, p.id, v)
+	} else if m.o.Directories[directoryOf(a.state, m.o.BrokerID)] == p.directory() {
+		// A log in another directory than the assigned one may be an old copy, on a disk that had failed.
+		l.SyncedBy = m.o.Dirs.SyncedBy(p.log())
 	}
 	return l
 }

@@ -128,6 +128,7 @@ type Manager struct {
 	moved      movedLogs
 	failedDirs failedDirs
 	health     health
+	synced     syncedTopics
 
 	purgatory purgatory
 	fetchers  *fetchers

@@ -60,6 +60,7 @@ func (m *Manager) schedule() {
 			m.o.Dirs.Housekeep(now)
 			m.retryUnopened()
 			m.retryPostponed()
+			m.retrySyncedTopics()
 		case <-producers.C:
 			m.o.Dirs.ExpireProducers()
 		case <-retention.C:

@@ -112,6 +112,7 @@ type logDir struct {
 	spaceState
 	lastShutdown
 	checkpointWriter
+	synced syncedTopics
 
 	mu      sync.Mutex // guards the fields below
 	lock    io.Closer  // the lock file; nil unless it is held

@@ -134,6 +134,7 @@ func (d *Dirs) Load(
 	// tell that its promotion was interrupted.
 	if fatal == nil {
 		d.matchFutures()
+		d.readSyncedTopics()
 	}
 	d.restartGrowth(start)
 	d.mu.Lock()

@@ -59,6 +59,7 @@ type cluster struct {
 	separateRoles bool
 	// ownSettings, if set, returns further settings of a node.
 	ownSettings func(id int) []string
+	options     map[int]node.Options // may be nil
 }
 
 func newCluster(t *testing.T) *cluster {
@@ -95,7 +96,7 @@ func (tr *cluster) try(ctx context.Context, i int, w io.Writer, set ...string) e
 		set = append(tr.ownSettings(i), set...)
 	}
 	n, err := inprocess.Launch(ctx, inprocess.Options{
-		Dir: tr.dataDir(i), Logger: slog.New(slog.NewTextHandler(w, nil)),
+		Dir: tr.dataDir(i), Logger: slog.New(slog.NewTextHandler(w, nil)), Node: tr.options[i],
 		Settings: append([]string{
 			role, fmt.Sprint("node.id=", i), "cluster.id=trio", "broker.heartbeat.interval.ms=200",
 			"controller.quorum.voters=" + tr.voters(),

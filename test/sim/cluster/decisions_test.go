@@ -306,6 +306,9 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 				d.w.coverage.hit("elections: unclean")
 				p.uncleanIn = append(p.uncleanIn, p.leaderEpoch+1)
 			case len(was.isr) == 0 && len(was.lastKnown) > 0:
+				if len(was.elr) > 0 && d.w.hosts[was.elr[0]-1].now() == nil {
+					d.w.coverage.hit("elections: by logs, while an eligible replica is down")
+				}
 				if !slices.ContainsFunc(slices.Concat(was.elr, was.lastKnown), func(id int32) bool {
 					return !d.w.hosts[id-1].lost(p.topic.kind != nil && p.topic.kind.flush).After(p.joined[id])
 				}) {

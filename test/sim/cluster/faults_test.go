@@ -34,7 +34,11 @@ func (w *world) plan() []fault {
 	p := &planner{world: w, rng: rand.New(rand.NewPCG(w.seed, 0xfa17)), downUntil: map[*host]time.Duration{}}
 	diskRNG := rand.New(rand.NewPCG(w.seed, 0xd15c))
 	storeRNG := rand.New(rand.NewPCG(w.seed, 0xbac1))
+	powerRNG := rand.New(rand.NewPCG(w.seed, 0x90e4))
 	for p.now = time.Second; p.now < faultTime; p.now += p.upTo(2 * w.faultInterval) {
+		if w.flushed && p.down() == 0 && powerRNG.IntN(4) == 0 {
+			p.cutPowerAndLose(pick(powerRNG, w.hosts...))
+		}
 		p.next(w.hosts[p.rng.IntN(len(w.hosts))])
 		p.maybeSickenDisk(diskRNG)
 		p.maybeFailBackupStore(storeRNG)
@@ -184,6 +188,21 @@ func (p *planner) cutPowerAfterShutdown(h *host) {
 			})
 		})
 	}, "node %d stops, the others lose power %s later for %s", h.id, cutAfter, off)
+}
+
+// cutPowerAndLose cuts the power of all hosts. One stays down for so long that synced replicas are elected without it.
+func (p *planner) cutPowerAndLose(late *host) {
+	const short, long = 2 * time.Second, 30 * time.Second
+	p.takeDown(late, long)
+	p.add("power cut after which one host stays down", func() {
+		for _, h := range p.hosts {
+			off := short
+			if h == late {
+				off = long
+			}
+			running(h, func(l *process) { h.crash(l, vfs.LoseUnsynced, true, off) })()
+		}
+	}, "node %d for %s", late.id, long)
 }
 
 // crash kills hosts, with or without their unsynced data.
