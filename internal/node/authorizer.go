@@ -17,7 +17,7 @@ import (
 // aclSources holds the metadata from which a node's authorizer reads the ACLs. A role's entry is nil until that role
 // has caught up with the metadata log, because older ACLs may lack a DENY.
 type aclSources struct {
-	broker     atomic.Pointer[metadata.Image]
+	broker     atomic.Pointer[metadata.Image] // also that of a dedicated controller while it is an observer
 	controller atomic.Pointer[quorum.Host]
 	starting   atomic.Pointer[quorum.Host] // the controller, before it is known to have caught up
 }

@@ -3,8 +3,6 @@ package node
 import (
 	"context"
 	"maps"
-	"net"
-	"strconv"
 	"sync"
 	"time"
 
@@ -69,21 +67,11 @@ type brokerPart struct {
 
 // controllers returns the addresses at which the broker looks for the active controller.
 func (b *brokerPart) controllers() ([]lifecycle.Controller, error) {
-	voters, err := b.config.QuorumVoters()
+	controllers, err := b.configuredControllers()
 	if err != nil {
 		return nil, err
 	}
-	var controllers []lifecycle.Controller
-	for _, voter := range voters {
-		controllers = append(controllers, lifecycle.Controller{
-			ID: voter.ID, Addr: net.JoinHostPort(voter.Host, strconv.Itoa(int(voter.Port))),
-		})
-	}
-	servers, _ := b.config.QuorumBootstrapServers() // validated by Parse
-	for _, addr := range servers {
-		controllers = append(controllers, lifecycle.Controller{ID: -1, Addr: addr})
-	}
-	if len(voters) == 0 && b.controller.host != nil {
+	if len(b.config.List(config.ControllerQuorumVoters)) == 0 && b.controller.host != nil {
 		// The node's own controller is always a candidate, even if the bootstrap list omits it.
 		// Use the bound address, because the advertised one need not be reachable from this machine.
 		own := b.server.Addr(b.config.ControllerListeners()[0].Name)
@@ -143,6 +131,7 @@ func (b *brokerPart) start() error {
 	b.lag = interbroker.NewLagMonitor(b.lifecycle, b.config.InterBrokerListener(), b.groups.Commits)
 	b.onStop(b.lag.Close)
 	b.image.Store(new(b.lifecycle.Image))
+	b.controller.observe.Store(new(b.lifecycle.Observed))
 	b.applier.apply = b.applyToLogs
 	b.onStop(b.applier.running.Wait)
 	b.lifecycle.Start()

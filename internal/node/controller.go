@@ -9,6 +9,7 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -20,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/server/api"
+	"github.com/stelelog/stele/internal/server/lifecycle"
 )
 
 // controllerPart runs the controller role: the node's member of the metadata quorum, and its registration there.
@@ -32,6 +34,9 @@ type controllerPart struct {
 	peers    *quorum.PeerTransport
 	host     *quorum.Host
 	balancer *balancer.Balancer
+
+	// observe returns the metadata that the node fetches as an observer: through its broker, or else while it has no vote.
+	observe atomic.Pointer[func() lifecycle.Observed]
 
 	joined chan struct{} // closed when the node first becomes a voter; immediately on a broker-only node
 }
@@ -50,10 +55,11 @@ func (c *controllerPart) connectControllers() error {
 	for _, l := range c.config.ControllerListeners() {
 		names = append(names, l.Name)
 	}
+	servers, _ := c.config.QuorumBootstrapServers() // validated by Parse
 	c.peers = quorum.NewPeerTransport(quorum.PeerTransportOptions{
 		Identity: c.data.Identity(), Addresses: addresses, Listeners: names, Dialer: c.security.dialers.controller,
 		Timeout: c.config.Duration(config.ControllerQuorumRequestTimeoutMs), ErrorCode: api.ErrorCode,
-		Logger: c.logger,
+		Dynamic: len(voters) == 0, BootstrapServers: servers, Logger: c.logger,
 	})
 	c.onStop(c.peers.Close)
 	return nil
@@ -138,6 +144,7 @@ func (c *controllerPart) start(ctx context.Context) error {
 	c.api.Open(host, api.ControllerNode{
 		ID: c.id, Config: c.config, OwnBroker: c.ownBroker(), Logger: c.logger, LogLevel: c.opts.LogLevel,
 		Dial: c.opts.Dial, Reach: c.peers.Reach, CheckSecurity: c.security.checkSecurityChange, Balancer: c.balancer,
+		Observed: c.observed,
 	})
 	if alone {
 		if err := host.WaitActive(ctx); err != nil {
@@ -152,6 +159,7 @@ func (c *controllerPart) start(ctx context.Context) error {
 	joining, cancel := context.WithCancel(context.Background())
 	var done sync.WaitGroup
 	done.Go(func() { c.followMembership(joining) })
+	done.Go(func() { c.observeWithoutVote(joining) })
 	c.onStop(func() {
 		cancel()
 		done.Wait()

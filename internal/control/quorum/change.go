@@ -157,11 +157,12 @@ func (c *Core) abandonChange() {
 }
 
 // voterResponded calls Core.VoterResponded on the host's goroutine, unless that stays busy for a tick. The caller has
-// heartbeats to send meanwhile, and reports a later response too.
-func (h *Host) voterResponded(ctx context.Context, v Voter) {
+// heartbeats to send meanwhile, and reports a later response too. itsVoters is the encoded voter set in the response.
+func (h *Host) voterResponded(ctx context.Context, v Voter, itsVoters []byte) {
 	limited, cancel := context.WithTimeout(ctx, h.core.tickInterval())
 	defer cancel()
 	_ = h.postWithin(limited, func() error {
+		h.core.commitOwnAddress(itsVoters)
 		h.core.VoterResponded(v)
 		return nil
 	})
@@ -201,6 +202,7 @@ func (c *Core) VoterResponded(v Voter) {
 
 // withListeners returns the endpoints of v for the advertised listeners, and whether a listener was added or removed.
 // A listener that v already has keeps its address: that one is known to be reachable, and the advertised one is not.
+// addresses.go handles a voter that is no longer reachable there.
 func withListeners(v Voter, advertised []metadata.VoterEndpoint) (merged []metadata.VoterEndpoint, differs bool) {
 	kept := 0
 	for _, e := range advertised {

@@ -159,7 +159,8 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 	}
 	c.board = newStatusBoard(Status{
 		LeaderID: -1, LeaderEpoch: int32(n.term), HighWatermark: -1, Voters: c.endpoints(n.voters),
-		snapshots: c.snapshotter.list,
+		storedVoters: n.voters,
+		snapshots:    c.snapshotter.list,
 	})
 	c.observers = &observers{
 		clusterID: o.Identity.ClusterID, nodeID: o.Identity.NodeID, fs: o.FS, dir: dir, log: store.log,

@@ -22,11 +22,16 @@ import (
 	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
-// PeerTransportOptions configures a PeerTransport. All fields except Addresses are required.
+// PeerTransportOptions configures a PeerTransport. Addresses, Dynamic and BootstrapServers are optional.
 type PeerTransportOptions struct {
 	Identity Identity
 	// Addresses holds controller.quorum.voters by node ID. It overrides the voters' advertised endpoints.
 	Addresses map[int32]string
+	// Dynamic is set without controller.quorum.voters. Voters can then change their addresses, and Addresses has those of
+	// the initial voters, which apply only until the quorum is formed.
+	Dynamic bool
+	// BootstrapServers is controller.quorum.bootstrap.servers.
+	BootstrapServers []string
 	// Listeners holds the controller listener names, in order of preference.
 	Listeners []string
 	Dialer    rpc.Dialer
@@ -78,12 +83,16 @@ type PeerTransport struct {
 	downloads map[uint64]*Download
 	formation *Formation    // nil unless a quorum is being formed
 	observed  chan struct{} // signaled when formation receives a statement
+	// announced and provisional have the new addresses of voters, by raft ID; see addresses.go.
+	announced   map[uint64]announcement
+	provisional map[uint64]move
 }
 
 // NewPeerTransport returns a transport with no peers.
 func NewPeerTransport(o PeerTransportOptions) *PeerTransport {
 	m := &PeerTransport{
 		o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1),
+		announced: map[uint64]announcement{}, provisional: map[uint64]move{},
 	}
 	m.self = Voter{
 		VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID,
@@ -105,6 +114,9 @@ func (m *PeerTransport) Attach(host *Host) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.host, m.formation = host, nil
+	if m.o.Dynamic && !m.closed {
+		m.running.Go(func() { m.followAddresses(host) })
+	}
 }
 
 // Close stops the transport's goroutines and waits for them. Later messages are dropped.
@@ -154,11 +166,16 @@ func (m *PeerTransport) peerOf(v Voter) *peer {
 	return p
 }
 
-// address returns a voter's address, or "" if unknown.
+// address returns a voter's address, or "" if unknown. The caller holds mu.
 func (m *PeerTransport) address(v Voter) string {
-	if a, ok := m.o.Addresses[v.VoterID]; ok {
+	if a, ok := m.o.Addresses[v.VoterID]; ok && !m.o.Dynamic {
 		return a
 	}
+	return m.listenerAddress(m.withProvisionalAddress(v))
+}
+
+// listenerAddress returns the address of the preferred listener among the endpoints of v, or "" if it has none.
+func (m *PeerTransport) listenerAddress(v Voter) string {
 	for _, name := range m.o.Listeners {
 		if e, ok := endpointOf(v, name); ok {
 			return addressOf(e)
@@ -227,8 +244,22 @@ func (m *PeerTransport) CheckNoTwin(ctx context.Context, s *Status) error {
 	if !ok || len(s.Voters) == 1 { // a clone of a sole voter is a separate cluster
 		return nil
 	}
+	addresses := []string{m.currentAddress(voter)}
+	if m.o.Dynamic {
+		addresses = append(addresses, m.otherOwnAddresses(ctx, s)...)
+	}
+	slices.Sort(addresses)
+	for _, addr := range slices.Compact(addresses) {
+		if err := m.checkNoTwinAt(ctx, voter, addr); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *PeerTransport) checkNoTwinAt(ctx context.Context, voter Voter, addr string) error {
 	m.mu.Lock()
-	addr, own := m.address(voter), m.statement()
+	own := m.statement()
 	m.mu.Unlock()
 	// A copy may advertise the same endpoints. But until Attach, a restarted process does not state Formed.
 	resp, err := m.identify(ctx, addr)
@@ -295,7 +326,16 @@ func (m *PeerTransport) exchange(
 func (m *PeerTransport) statement() Statement {
 	switch {
 	case m.host != nil:
-		return m.host.core.Statement(m.self)
+		statement := m.host.core.Statement(m.self)
+		if len(m.provisional) > 0 {
+			// This tells a leader that has moved that its new address is reachable.
+			voters := slices.Clone(m.host.Status().Voters)
+			for i, v := range voters {
+				voters[i] = m.withProvisionalAddress(v)
+			}
+			statement.Voters = encodeVoters(voters)
+		}
+		return statement
 	case m.formation != nil:
 		return m.formation.Statement()
 	}
@@ -371,6 +411,7 @@ func (m *PeerTransport) receive(ctx context.Context, req *extension.QuorumPeerRe
 		// The peer has formed the quorum or started before this node, whose log is not open yet.
 		return ErrBrokerNotAvailable
 	case len(req.Messages) == 0:
+		m.noteAnnouncement(from, req, nil)
 		return nil // only an identity probe
 	}
 	messages := make([]*pb.Message, 0, len(req.Messages))
@@ -386,6 +427,7 @@ func (m *PeerTransport) receive(ctx context.Context, req *extension.QuorumPeerRe
 		m.o.Logger.Warn("rejected raft messages from peer", "cause", err)
 		return err
 	}
+	m.noteAnnouncement(from, req, messages)
 	// The sender may be a leader that this node's log does not list yet. Raft's responses need its address.
 	if sender, ok := (Statement{Self: req.Self}).Sender(from); ok {
 		if err := host.addPeer(ctx, sender); err != nil {
@@ -570,11 +612,9 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 		defer cancel()
 		ctx = limited
 	}
-	// An open connection stays in use if the voter's address changes. The new address applies to the next dial.
-	if l.link.Current() == nil {
-		if _, err := l.link.Connect(ctx, addr); err != nil {
-			return err
-		}
+	// This closes a connection to a former address. A copy of the voter may be running there, and must get no messages.
+	if _, err := l.link.Connect(ctx, addr); err != nil {
+		return err
 	}
 	peer, err := m.exchange(ctx, l.link.Current(), batch)
 	if err != nil {
@@ -598,10 +638,11 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	if err := m.check(voter, peer); err != nil {
 		return err
 	}
+	m.forgetAnnouncement(voter)
 	// Responses are frequent, and each report costs a turn of the event loop.
 	if self, ok := st.Sender(found); ok && time.Since(l.reportedAt) >= listenerReportInterval {
 		l.reportedAt = time.Now()
-		host.voterResponded(ctx, self)
+		host.voterResponded(ctx, self, st.Voters)
 	}
 	return nil
 }

@@ -21,7 +21,9 @@ type Status struct {
 
 	closing   bool         // the host is stopping
 	snapshots []SnapshotID // oldest first
-	changed   chan struct{}
+	// storedVoters are the voters on the disk at the start. Unlike Voters, they have the former address of this node.
+	storedVoters []Voter
+	changed      chan struct{}
 }
 
 // Changed returns a channel that is closed when a newer Status is published.

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 )
 
@@ -51,6 +52,8 @@ type ControllerNode struct {
 	CheckSecurity SecurityCheck
 	// Balancer takes the brokers' load reports and provides its status. It may be nil.
 	Balancer *balancer.Balancer
+	// Observed returns the metadata that the node fetches while it has no vote. It may be nil.
+	Observed func() lifecycle.Observed
 }
 
 // NewControllerAPI returns a ControllerAPI whose requests wait until Open is called.
@@ -275,6 +278,13 @@ func (a *ControllerAPI) describeCluster(r *network.Request) kmsg.Response {
 		return resp
 	}
 	image := a.host.Committed()
+	leader, _ := a.host.LeaderAndEpoch()
+	if a.node.Observed != nil && !a.host.Status().Voting {
+		// Raft sends nothing to a controller without a vote, so its own log is empty or old.
+		if observed := a.node.Observed(); observed.Image.Offset() >= image.Offset() {
+			image, leader = observed.Image, observed.LeaderID
+		}
+	}
 	switch {
 	case !authorizeCluster(r, security.Alter):
 		return fail(kerr.ClusterAuthorizationFailed)
@@ -288,7 +298,7 @@ func (a *ControllerAPI) describeCluster(r *network.Request) kmsg.Response {
 		return fail(kerr.UnsupportedVersion)
 	}
 	resp.ClusterID = a.clusterID
-	resp.ControllerID, _ = a.host.LeaderAndEpoch()
+	resp.ControllerID = leader
 	for id, registration := range image.Controllers().All() {
 		endpoint, ok := registration.Endpoint(r.Listener)
 		if !ok {
