@@ -152,8 +152,17 @@ func (c *conn) collectBefore(n int64, g *budget.Grant) {
 const (
 	slowPeriods  = 3
 	rateInterval = 500 * time.Millisecond
-	transferTime = 10 * time.Second
 )
+
+// transferTime returns how long a message of size bytes may take while its memory is needed. A client on a slow link sends
+// the same message again after a disconnect, so the node must not give up before the client would.
+func transferTime(size int) time.Duration {
+	if size <= budget.MediumClass {
+		return 2 * time.Minute // the default delivery.timeout.ms
+	}
+	// Only a few such messages fit the budget, so other owners may have to wait for this one.
+	return 30 * time.Second // the default request.timeout.ms
+}
 
 // enforceRate closes the connection if a transfer of size bytes, whose progress is added to moved, is too slow while
 // other requests are queued for the memory of g. Without contention a client may be as slow as the timeouts allow.
@@ -166,7 +175,7 @@ func (c *conn) enforceRate(g *budget.Grant, moved *atomic.Int64, size int) (stop
 	schedule = func(periodsLeft int) *time.Timer {
 		before := moved.Load()
 		return time.AfterFunc(rateInterval, func() {
-			slow := (moved.Load()-before)*int64(transferTime/rateInterval) < int64(size)
+			slow := (moved.Load()-before)*int64(transferTime(size)/rateInterval) < int64(size)
 			switch {
 			case stopped.Load():
 			case !slow, moved == &c.bytesRead && unread(c.nc) >= firstBytes: // in the latter case this node is behind

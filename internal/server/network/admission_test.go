@@ -4,13 +4,17 @@ import (
 	"context"
 	"errors"
 	"net"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/protocol/wire"
@@ -231,4 +235,34 @@ func TestEnvelopeOfAnAdmittedRequestIsAdmitted(t *testing.T) {
 			t.Fatalf("%d bytes: %v", size, outer)
 		}
 	}
+}
+
+// The batches of 60 producers do not fit the receiving budget together, so some of them are always queued.
+func TestProducersOnSlowLinksAreNotDisconnected(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const producers, bytesPerSecond = 60, 64_000
+		s := startSecured(t, config.SASLPlaintext, Options{Handlers: []Handler{produceHandler(okProduce)}})
+		var clients []*rawClient
+		for range producers {
+			clients = append(clients, s.as("alice", 2))
+		}
+		request := produceFrame(900_000)
+		var sending sync.WaitGroup
+		for _, c := range clients {
+			_ = c.SetDeadline(time.Time{})
+			sending.Go(func() {
+				for part := range slices.Chunk(request, bytesPerSecond/4) {
+					_, _ = c.Write(part) // a failure shows as a missing connection
+					<-time.After(time.Second / 4)
+				}
+			})
+		}
+		sending.Wait()
+		if got := s.Connections(); got != producers {
+			t.Fatalf("%d producers are still connected, want all %d", got, producers)
+		}
+		for _, c := range clients {
+			c.wantResponse(1)
+		}
+	})
 }

@@ -42,6 +42,16 @@ func (c *connectionCount) add(ip string, change int) {
 	}
 }
 
+// isFull reports whether a limit rejects a new connection, whoever its owner turns out to be.
+func (c *connectionCount) isFull(limit int) bool {
+	return int64(c.total) >= c.byOwner.Ceiling("", int64(limit))
+}
+
+// isFullFor reports whether a limit rejects another connection of an owner.
+func (c *connectionCount) isFullFor(owner fair.Owner, limit int) bool {
+	return c.byOwner.Used() >= c.byOwner.Ceiling(owner, int64(limit))
+}
+
 // exceededLimit is the setting that rejects a connection, and its value.
 type exceededLimit struct {
 	name  string
@@ -63,10 +73,10 @@ func newConnectionQuota(o Options, scope wire.Scope) *connectionQuota {
 
 // acquire counts a new connection, or returns the limit that rejects it.
 func (q *connectionQuota) acquire(ln *listener, ip string) (exceeded exceededLimit, ok bool) {
-	if q.total >= q.limits.Total && !ln.dedicated { // KIP-402
+	if q.isFull(q.limits.Total) && !ln.dedicated { // KIP-402
 		return exceededLimit{"max.connections", q.limits.Total}, false
 	}
-	if n, ok := q.limits.ByListener[ln.name]; ok && q.byListener[ln.name].total >= n {
+	if n, ok := q.limits.ByListener[ln.name]; ok && q.byListener[ln.name].isFull(n) {
 		return exceededLimit{"max.connections", n}, false
 	}
 	if n := q.limitOf(ip); q.byIP[ip] >= n {
@@ -77,13 +87,13 @@ func (q *connectionQuota) acquire(ln *listener, ip string) (exceeded exceededLim
 	return exceededLimit{}, true
 }
 
-// allowsOwner reports whether another connection is within its owner's share of max.connections and of the listener's.
+// allowsOwner reports whether max.connections and the listener's limit admit another connection of an owner.
 func (q *connectionQuota) allowsOwner(ln *listener, owner fair.Owner) (exceeded exceededLimit, ok bool) {
-	if !ln.dedicated && !q.byOwner.Allows(owner, 1, int64(q.limits.Total)) {
+	if !ln.dedicated && q.isFullFor(owner, q.limits.Total) {
 		return exceededLimit{"max.connections", q.limits.Total}, false
 	}
 	n, limited := q.limits.ByListener[ln.name]
-	if limited && !q.byListener[ln.name].byOwner.Allows(owner, 1, int64(n)) {
+	if limited && q.byListener[ln.name].isFullFor(owner, n) {
 		return exceededLimit{"max.connections", n}, false
 	}
 	return exceededLimit{}, true

@@ -82,11 +82,8 @@ func (s *Server) takeShare(c *conn) (exceeded exceededLimit, ok bool) {
 	if limit := s.socketLimit(c.ln); !s.sockets.Allows(c.owner, 1, int64(limit)) {
 		return exceededLimit{"max.connections", limit}, false
 	}
-	// Without authentication the settings are exact, as in Kafka. max.connections.per.ip divides them among hosts.
-	if c.identity.Principal != security.Anonymous {
-		if exceeded, ok := s.quotas[c.ln.scope].allowsOwner(c.ln, c.owner); !ok {
-			return exceeded, false
-		}
+	if exceeded, ok := s.quotas[c.ln.scope].allowsOwner(c.ln, c.owner); !ok {
+		return exceeded, false
 	}
 	s.addShare(c, +1)
 	s.addToOwner(c)

@@ -43,8 +43,12 @@ func TestOnePrincipalCannotTakeAllConnections(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				o.Authorizer = onlyBob{}
 				s := startSecured(t, config.SASLPlaintext, o)
+				most := 16 // a setting of Kafka admits as many as in Kafka
+				if limit == "sockets" {
+					most = 14
+				}
 				first := s.as("alice", 2)
-				for i := range 13 {
+				for i := range most - 1 {
 					s.as("alice", 2+i%3) // more hosts do not give it more
 				}
 				s.as("alice", 5).wantClosed()
@@ -52,14 +56,14 @@ func TestOnePrincipalCannotTakeAllConnections(t *testing.T) {
 					t.Errorf("another principal is served as %q, want bob", got)
 				}
 				for _, u := range s.Limits() {
-					if u.Name == limit && (u.LargestUser != "User:alice" || u.LargestUse != 14) {
-						t.Errorf("got %+v, want User:alice with seven eighths of the limit", u)
+					if u.Name == limit && (u.LargestUser != "User:alice" || u.LargestUse != int64(most)) {
+						t.Errorf("got %+v, want User:alice with %d", u, most)
 					}
 				}
 				first.Close()
 				advance(time.Second)
-				if got := s.Connections(); got != 14 {
-					t.Errorf("%d connections are counted, want 13 of alice and one of bob", got)
+				if got := s.Connections(); got != most {
+					t.Errorf("%d connections are counted, want %d of alice and one of bob", got, most-1)
 				}
 			})
 		})

@@ -93,7 +93,7 @@ func (m *Manager) open(req *Request, old *session) (turn, error) {
 		t.bytes = old.bytes // only the difference has to be admitted
 	}
 	switch {
-	case old == nil && !m.owners.Allows(req.Owner, 1, m.o.MaxSessions()):
+	case old == nil && m.owners.Used() >= m.owners.Ceiling(req.Owner, m.o.MaxSessions()):
 		return turn{}, fmt.Errorf("%w; raise group.share.max.share.sessions", ErrSessionLimitReached)
 	case (old == nil || old.connection != req.Connection) &&
 		m.connections[req.Connection].sessions >= maxConnectionSessions:

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
@@ -128,20 +129,33 @@ func TestAPartitionIsUnloadedWhenNoSessionOrLockNeedsIt(t *testing.T) {
 	}
 }
 
-func TestOneOwnerCannotTakeAllSessions(t *testing.T) {
+func TestSessionLimitIsExactUnlessOnePrincipalWouldLockOutAnother(t *testing.T) {
 	t.Parallel()
-	m := New(Options{MaxSessions: atMost(16)})
-	defer m.Close()
-	for i := range uint64(16) {
-		if _, err := openSession(m, i, fmt.Sprint(i)); errors.Is(err, ErrSessionLimitReached) != (i >= 14) {
-			t.Fatalf("session %d got %v, want only those above seven eighths of the limit rejected", i, err)
+	for name, c := range map[string]struct {
+		owners []fair.Owner // each tries to open so many sessions
+		tries  int
+		want   string
+	}{
+		"hosts":              {[]fair.Owner{"10.0.0.1", "10.0.0.2"}, 20, "[10 0]"},
+		"equal principals":   {[]fair.Owner{"User:a", "User:b", "User:c"}, 5, "[5 5 0]"},
+		"dominant principal": {[]fair.Owner{"User:a", "10.0.0.1", "User:b"}, 20, "[10 0 1]"},
+	} {
+		m := New(Options{MaxSessions: atMost(10)})
+		opened := make([]int, len(c.owners))
+		for i, owner := range c.owners {
+			for try := range c.tries {
+				if _, err := m.begin(&Request{
+					Group: "g", Member: fmt.Sprint(owner, try), Owner: owner, Connection: uint64(try),
+					OnDisconnect: func(func()) func() bool { return func() bool { return true } },
+				}, true); err == nil {
+					opened[i]++
+				}
+			}
 		}
-	}
-	if _, err := m.begin(&Request{
-		Group: "g", Member: "other", Owner: "User:other",
-		OnDisconnect: func(func()) func() bool { return func() bool { return true } },
-	}, true); err != nil {
-		t.Errorf("another owner got %v, want a session", err)
+		m.Close()
+		if got := fmt.Sprint(opened); got != c.want {
+			t.Errorf("%s: they have opened %s sessions, want %s", name, got, c.want)
+		}
 	}
 }
 
