@@ -18,6 +18,8 @@ import (
 
 var errNoPurge = errors.New("the broker does not record owners (Apache Kafka and older versions of Stele do not)")
 
+var errNoSelection = errors.New("the broker is too old to select by name or idle time; upgrade it first")
+
 // Purged counts what Purge has removed, or would remove, and what it has kept.
 type Purged struct {
 	Owner  string `json:"owner"`
@@ -30,26 +32,36 @@ type Purged struct {
 
 	OpenTransactions  int `json:"keptOpenTransactions"`
 	GroupsWithMembers int `json:"keptGroupsWithMembers"`
+
+	// In a dry run, these have the names of TransactionalIDs, Groups and GroupSettings.
+	TransactionalIDNames extension.NamePatterns `json:"transactionalIdNames,omitempty"`
+	GroupNames           extension.NamePatterns `json:"groupNames,omitempty"`
+	GroupSettingNames    extension.NamePatterns `json:"groupSettingNames,omitempty"`
 }
 
 // Removed returns the number of all things that were removed.
 func (p Purged) Removed() int { return p.TransactionalIDs + p.Groups + p.GroupSettings + p.Tokens }
 
 // Purge removes the idle transactional ids, the empty groups with their offsets, the group settings and the delegation
-// tokens of an owner, which is a principal or an IP address. It requires ALTER on the cluster, and the usual
+// tokens of an owner, as far as req selects them. It requires ALTER on the cluster, and the usual
 // permissions for settings and tokens. After an error, the result counts what was removed; repeating it is safe.
 //
 // The work has no bound, so each request has its own timeout, and ctx needs none.
-func Purge(ctx context.Context, client *kgo.Client, owner string, dryRun bool) (Purged, error) {
-	p := &purge{client: client, result: Purged{Owner: owner, DryRun: dryRun}, cleared: map[string]bool{}}
+func Purge(ctx context.Context, client *kgo.Client, req extension.Purge) (Purged, error) {
+	p := &purge{client: client, selection: req.PurgeSelection, cleared: map[string]bool{}}
+	p.result = Purged{
+		Owner: req.Owner, DryRun: req.DryRun,
+		TransactionalIDNames: extension.NamePatterns{}, GroupNames: extension.NamePatterns{},
+	}
 	err := describeTimeout(p.run(ctx))
 	return p.result, err
 }
 
 type purge struct {
-	client  *kgo.Client
-	result  Purged
-	cleared map[string]bool // groups whose settings were removed
+	client    *kgo.Client
+	selection extension.PurgeSelection
+	result    Purged
+	cleared   map[string]bool // groups whose settings were removed
 }
 
 func (p *purge) run(ctx context.Context) error {
@@ -67,6 +79,7 @@ func (p *purge) run(ctx context.Context) error {
 	}
 	if p.result.DryRun {
 		p.result.GroupSettings, p.result.Tokens = last.ConfiguredGroups, last.Tokens
+		p.result.GroupSettingNames = last.ConfiguredGroupNames
 		return nil
 	}
 	if last.Tokens > 0 {
@@ -79,8 +92,16 @@ func (p *purge) run(ctx context.Context) error {
 
 // purgeBroker repeats the request until the broker has nothing left to remove, and returns its last response.
 func (p *purge) purgeBroker(ctx context.Context, broker *kgo.Broker) (extension.Purged, error) {
+	if !p.result.DryRun && !p.selection.SelectsAll() {
+		// An earlier broker would ignore the selection and remove everything. A dry run finds that out without harm.
+		if _, err := p.request(ctx, broker, true); err != nil {
+			return extension.Purged{}, err
+		}
+	}
 	for {
-		done, err := p.request(ctx, broker)
+		done, err := p.request(ctx, broker, p.result.DryRun)
+		p.result.TransactionalIDNames.Merge(done.TransactionalIDNames)
+		p.result.GroupNames.Merge(done.GroupNames)
 		p.result.TransactionalIDs += done.TransactionalIDs
 		p.result.Groups += done.Groups
 		if err != nil {
@@ -100,11 +121,12 @@ func (p *purge) purgeBroker(ctx context.Context, broker *kgo.Broker) (extension.
 	}
 }
 
-func (p *purge) request(ctx context.Context, broker *kgo.Broker) (extension.Purged, error) {
+func (p *purge) request(ctx context.Context, broker *kgo.Broker, dryRun bool) (extension.Purged, error) {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
 	req := kmsg.NewPtrDeleteGroupsRequest()
-	field, _ := json.Marshal(extension.Purge{Owner: p.result.Owner, DryRun: p.result.DryRun}) // cannot fail
+	wanted := extension.Purge{Owner: p.result.Owner, DryRun: dryRun, PurgeSelection: p.selection}
+	field, _ := json.Marshal(wanted) // cannot fail
 	extension.TagPurge.Set(&req.UnknownTags, field)
 	var done extension.Purged
 	resp, err := req.RequestWith(ctx, broker)
@@ -116,6 +138,9 @@ func (p *purge) request(ctx context.Context, broker *kgo.Broker) (extension.Purg
 	}
 	if err := json.Unmarshal(field, &done); err != nil {
 		return done, err
+	}
+	if !done.Selects && !p.selection.SelectsAll() {
+		return extension.Purged{}, errNoSelection
 	}
 	return done, kerr.ErrorForCode(done.ErrorCode)
 }

@@ -1,36 +1,48 @@
 package cli
 
 import (
+	"cmp"
+	"maps"
 	"net"
+	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func newClientsPurge(e *env) *cobra.Command {
-	var user, host string
-	var dryRun bool
+	var user, host, match string
+	var idle time.Duration
+	var all, dryRun, yes bool
 	cmd := &cobra.Command{
 		Use:   "purge",
 		Short: "Remove the transactional ids, empty groups, group settings and tokens of a user",
 		Long: `Remove what a user has left behind: its transactional ids, its groups without members and their
 committed offsets, the group settings that it has set, and its delegation tokens. This cannot be
-undone, so look at --dry-run first. Topics, open transactions and groups with members are kept.
+undone. Topics, open transactions and groups with members are kept.
+
+A group whose consumers are only stopped has no members either, and would lose its position. So list
+the names with --dry-run, and select with --match, --idle or both. Only --all removes tokens, and
+--idle keeps group settings and share groups, whose last use is not recorded. The command shows what
+it would remove, and asks. A script must pass --yes.
 
 An id or a group belongs to the user that used it last. Clients that have not authenticated are
 identified by their address: use --host for them. Those that only Apache Kafka or an earlier version
 has written belong to nobody, and are left to expire.
 
-Stop the user's applications first. A producer whose id is removed fails, and a consumer that assigns
+Stop the selected applications first. A producer whose id is removed fails, and a consumer that assigns
 its partitions by itself is not a member of its group.
 
 With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DESCRIBE_TOKENS on the user.`,
 		Example: `  stele clients purge --user ann --dry-run
-  stele clients purge --user ann
-  stele clients purge --host 10.0.0.7`,
+  stele clients purge --user ann --match 'nightly-*'
+  stele clients purge --host 10.0.0.7 --match 'job-*' --idle 24h --yes
+  stele clients purge --user ann --all`,
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -38,17 +50,44 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 			if err != nil {
 				return err
 			}
+			selection := extension.PurgeSelection{Match: match, IdleMs: idle.Milliseconds()}
+			switch {
+			case idle < 0:
+				return usagef("--idle %v: write a positive time, such as 24h", idle)
+			case all && !selection.SelectsAll():
+				return usagef("--all cannot be combined with --match or --idle")
+			case !all && !dryRun && selection.SelectsAll():
+				return usagef("select what to remove with --match PATTERN, --idle TIME or --all; --dry-run lists the names")
+			}
 			client, d, err := e.connect(cmd.Flags())
 			if err != nil {
 				return err
 			}
 			defer client.Close()
-			purged, err := admin.Purge(cmd.Context(), client, owner, dryRun)
+			req := extension.Purge{Owner: owner, PurgeSelection: selection}
+			if dryRun || !yes {
+				req.DryRun = true
+				preview, err := admin.Purge(cmd.Context(), client, req)
+				if err != nil {
+					return d.Explain(err)
+				}
+				if err := e.showPurged(preview); err != nil || dryRun || preview.Removed() == 0 {
+					return err
+				}
+				if !e.canAsk() {
+					return usagef("nothing was removed, because there is no terminal to ask in; pass --yes to confirm")
+				}
+				if err := e.ask(cmd.Context(), "Remove these, with the groups' offsets? This cannot be undone."); err != nil {
+					return err
+				}
+				req.DryRun = false
+			}
+			purged, err := admin.Purge(cmd.Context(), client, req)
 			if err == nil {
 				return e.showPurged(purged)
 			}
 			// The operator must still learn what is gone.
-			if !dryRun && purged.Removed() > 0 {
+			if purged.Removed() > 0 {
 				if err := e.showPurged(purged); err != nil {
 					return err
 				}
@@ -58,7 +97,11 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 	}
 	cmd.Flags().StringVar(&user, "user", "", "the state of this user, such as ann or User:ann")
 	cmd.Flags().StringVar(&host, "host", "", "the state of the clients at this IP address that have not authenticated")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "count what would be removed without removing it")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "list what would be removed without removing it")
+	cmd.Flags().StringVar(&match, "match", "", "only the groups and transactional ids with this name; * stands for any text")
+	cmd.Flags().DurationVar(&idle, "idle", 0, "only the groups and transactional ids that have not been used for this long")
+	cmd.Flags().BoolVar(&all, "all", false, "everything of the user or host, also the offsets of stopped applications")
+	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "remove without a preview and a question")
 	return cmd
 }
 
@@ -89,15 +132,30 @@ func (e *env) showPurged(p admin.Purged) error {
 	}
 	verb, note := "Removed", ""
 	if p.DryRun {
-		verb, note = "Would remove", " Nothing was changed (--dry-run)."
+		verb, note = "Would remove", " Nothing was changed."
 	}
 	e.printLine("%s %s, %s, the settings of %s and %s of %s.%s", verb,
 		humanize.Plural(p.TransactionalIDs, "transactional id"), humanize.Plural(p.Groups, "empty group"),
 		humanize.Plural(p.GroupSettings, "group"), humanize.Plural(p.Tokens, "token"), humanize.Text(p.Owner), note)
+	e.printNamePatterns("transactional id", p.TransactionalIDNames)
+	e.printNamePatterns("empty group", p.GroupNames)
+	e.printNamePatterns("configured group", p.GroupSettingNames)
 	if p.OpenTransactions+p.GroupsWithMembers > 0 {
 		e.printLine("Still in use, and kept: %s and %s with members. Stop the clients, wait for their timeouts, and "+
 			"run this again.", humanize.Plural(p.OpenTransactions, "open transaction"),
 			humanize.Plural(p.GroupsWithMembers, "group"))
 	}
 	return nil
+}
+
+// printNamePatterns prints a line for each pattern, the most frequent first. kind is what the names belong to.
+func (e *env) printNamePatterns(kind string, counts extension.NamePatterns) {
+	byCount := func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) }
+	for _, pattern := range slices.SortedFunc(maps.Keys(counts), byCount) {
+		names := "named " + humanize.Text(pattern)
+		if pattern == extension.OtherNames {
+			names = "with other names"
+		}
+		e.printLine("  %s %s", humanize.Plural(counts[pattern], kind), names)
+	}
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -28,7 +29,7 @@ func TestPurgeRemovesWhatOneUserHasLeftBehind(t *testing.T) {
 	}
 	s.ok("", "", "config", "set", "--group", "kept", "consumer.session.timeout.ms=50000")
 
-	check(t, s.run(ann, "", "clients", "purge", "--user", "ann"), 1, nil, "CLUSTER_AUTHORIZATION_FAILED")
+	check(t, s.run(ann, "", "clients", "purge", "--user", "ann", "--all"), 1, nil, "CLUSTER_AUTHORIZATION_FAILED")
 	check(t, s.run("", "", "clients", "purge"), 2, nil, "--user NAME")
 	out := s.ok("", "", "clients", "purge", "--user", "ann", "--dry-run")
 	if want := "Would remove 0 transactional ids, 1 empty group, the settings of 18 groups"; !strings.Contains(out, want) {
@@ -36,14 +37,41 @@ func TestPurgeRemovesWhatOneUserHasLeftBehind(t *testing.T) {
 	}
 	for _, want := range []admin.Purged{{Owner: "User:ann", Groups: 1, GroupSettings: 18}, {Owner: "User:ann"}} {
 		var got admin.Purged
-		err := json.Unmarshal([]byte(s.ok("", "", "clients", "purge", "--user", "ann", "-o", "json")), &got)
-		if err != nil || got != want {
+		err := json.Unmarshal([]byte(s.ok("", "", "clients", "purge", "--user", "ann", "--all", "-y", "-o", "json")), &got)
+		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v and %v, want %+v", got, err, want)
 		}
 	}
 	out = s.ok("", "", "clients", "purge", "--host", "127.0.0.1", "--dry-run")
 	if want := "1 empty group, the settings of 1 group"; !strings.Contains(out, want) {
 		t.Errorf("for the other owner, the dry run printed %q, want %q", out, want)
+	}
+}
+
+func TestPurgeRemovesOnlyWhatWasSelectedAndConfirmed(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	for _, group := range []string{"billing", "job-1", "job-2"} {
+		s.ok("", "", "group", "reset-offsets", group, "--topic", "ann", "--to", "earliest", "--execute")
+	}
+	s.ok("", "", "config", "set", "--group", "billing", "consumer.session.timeout.ms=50000")
+	for _, step := range []struct {
+		flags  string
+		status int
+		want   string
+	}{
+		{"", 2, "select what to remove"},
+		{"--yes", 2, "select what to remove"},
+		{"--all", 2, "pass --yes"},
+		{"--idle 1h --yes", 0, "0 empty groups, the settings of 0 groups"},
+		{"--dry-run", 0, "2 empty groups named job-*\n  1 empty group named billing"},
+		{"--match job-* --yes", 0, "Removed 0 transactional ids, 2 empty groups, the settings of 0 groups"},
+		{"--dry-run", 0, "1 empty group named billing\n  1 configured group named billing"},
+	} {
+		r := s.run("", "", strings.Fields("clients purge --host 127.0.0.1 "+step.flags)...)
+		if r.status != step.status || !strings.Contains(r.out+r.err, step.want) {
+			t.Fatalf("with %q: got %+v, want status %d and %q", step.flags, r, step.status, step.want)
+		}
 	}
 }
 
@@ -84,7 +112,7 @@ func TestAnOwnerOfTooManyTransactionalIDsIsNamedAndCanBePurged(t *testing.T) {
 		t.Errorf("doctor printed %q, want %q", r.out, want)
 	}
 	want = "Removed 70 transactional ids"
-	if r := runAt(addr, "", "clients", "purge", "--host", "127.0.0.1"); !strings.HasPrefix(r.out, want) {
+	if r := runAt(addr, "", "clients", "purge", "--host", "127.0.0.1", "--all", "-y"); !strings.HasPrefix(r.out, want) {
 		t.Errorf("got %+v, want %q", r, want)
 	}
 	if err := initID(fitting); err != nil {

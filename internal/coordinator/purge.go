@@ -8,15 +8,16 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/coordinator/txn"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Purge removes an owner's idle transactional ids from all shards; see txn.Shard.Purge. It stops at the first shard
 // that is unavailable, and returns its error in the reply, with the totals of the shards before it.
-func (t *Transactions) Purge(ctx context.Context, owner fair.Owner, dryRun bool) txn.PurgeReply {
+func (t *Transactions) Purge(ctx context.Context, req extension.Purge) txn.PurgeReply {
 	var total txn.PurgeReply
 	for _, one := range t.all() {
 		reply, err := callShard[*txn.PurgeReply](ctx, t.host, one, nil,
-			func(s *txn.Shard, _ time.Time, to timeline.ReplyTo) txn.Effects { return s.Purge(to, owner, dryRun) })
+			func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects { return s.Purge(now, to, req) })
 		if err == nil {
 			err = reply.Err
 		}
@@ -25,17 +26,20 @@ func (t *Transactions) Purge(ctx context.Context, owner fair.Owner, dryRun bool)
 			break
 		}
 		total.Removed += reply.Removed
+		total.IDs = append(total.IDs, reply.IDs...)
 		total.Open += reply.Open
 		total.More = total.More || reply.More
 	}
 	return total
 }
 
-// GroupsOf returns an owner's groups in all shards. It fails if a shard is unavailable.
-func (r *Runtime) GroupsOf(ctx context.Context, owner fair.Owner) (group.OwnedGroups, error) {
+// GroupsOf returns the groups that a purge selects in all shards. It fails if a shard is unavailable.
+func (r *Runtime) GroupsOf(ctx context.Context, req extension.Purge) (group.OwnedGroups, error) {
 	var all group.OwnedGroups
 	for _, one := range r.all() {
-		owned, err := read(ctx, one, func(s *group.Shard, _ time.Time) group.OwnedGroups { return s.GroupsOf(owner) })
+		owned, err := read(ctx, one, func(s *group.Shard, now time.Time) group.OwnedGroups {
+			return s.GroupsOf(now, fair.Owner(req.Owner), req.PurgeSelection)
+		})
 		if err != nil {
 			return group.OwnedGroups{}, err
 		}

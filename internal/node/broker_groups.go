@@ -24,6 +24,7 @@ func (b *brokerPart) startGroups() {
 			OffsetsRetention:       b.config.Duration(config.OffsetsRetentionMinutes),
 			RetentionCheckInterval: b.config.Duration(config.OffsetsRetentionCheckIntervalMs), NewUUID: newMemberUUID,
 			Memory:            &b.state.groups,
+			Reserve:           &b.state.existingGroups,
 			ConsumerAssignors: b.config.ConsumerAssignors(),
 			NoUpgrade:         !mayMigrate(b.config, "upgrade"), NoDowngrade: !mayMigrate(b.config, "downgrade"),
 			RegexRefreshInterval: b.config.Duration(config.GroupConsumerRegexRefreshIntervalMs),

@@ -14,15 +14,16 @@ import (
 )
 
 const (
-	// leastOpenTransactionMemory keeps existing producers working if transaction.coordinator.max.bytes is set very low.
-	leastOpenTransactionMemory = 4 << 20
+	// leastWorkingMemory keeps existing producers and groups working if the limit of their coordinator is set very low.
+	leastWorkingMemory = 4 << 20
 	// rejectionLogInterval is the least time between two warnings about the same limit.
 	rejectionLogInterval = 10 * time.Second
 )
 
 // coordinatorMemory holds the limits on the state of a broker's coordinators.
 type coordinatorMemory struct {
-	groups, shareState, shareSessions  timeline.Memory
+	groups, existingGroups             timeline.Memory
+	shareState, shareSessions          timeline.Memory
 	transactionalIDs, openTransactions timeline.Memory
 
 	groupSizes       atomic.Pointer[group.MaxSizes]
@@ -31,13 +32,16 @@ type coordinatorMemory struct {
 
 // configure sets the limits from the broker's settings. Defaults are lowered to fit a process limited to limit bytes.
 func (m *coordinatorMemory) configure(settings config.BrokerValues, limit int64) {
-	groups := settings.LongOrAtMost(config.GroupCoordinatorMaxBytes, limit/8)
+	groups := settings.LongOrAtMost(config.GroupCoordinatorMaxBytes, limit/4)
 	m.groups.SetMax(groups)
-	m.shareState.SetMax(groups / 2)
-	m.shareSessions.SetMax(groups / 2)
+	m.existingGroups.SetMax(max(groups/8, leastWorkingMemory))
+	// Share groups have no offsets that wait a week to expire, so their default is lower.
+	shares := settings.LongOrAtMost(config.GroupCoordinatorMaxBytes, limit/8) / 2
+	m.shareState.SetMax(shares)
+	m.shareSessions.SetMax(shares)
 	ids := settings.LongOrAtMost(config.TransactionCoordinatorMaxBytes, txn.DefaultMemory(limit))
 	m.transactionalIDs.SetMax(ids)
-	m.openTransactions.SetMax(max(ids/8, leastOpenTransactionMemory))
+	m.openTransactions.SetMax(max(ids/8, leastWorkingMemory))
 	m.groupSizes.Store(new(group.NewMaxSizes(settings)))
 	m.maxShareSessions.Store(int64(settings.Int(config.GroupShareMaxShareSessions)))
 }
@@ -46,6 +50,7 @@ func (m *coordinatorMemory) configure(settings config.BrokerValues, limit int64)
 func (m *coordinatorMemory) logRejections(logger *slog.Logger) {
 	const forGroups, forTransactions = "group.coordinator.max.bytes", "transaction.coordinator.max.bytes"
 	m.groups.OnReject = rejectionLogger(logger, "groups and offsets", forGroups)
+	m.existingGroups.OnReject = rejectionLogger(logger, "growth of existing groups", forGroups)
 	m.shareState.OnReject = rejectionLogger(logger, "share partitions", forGroups)
 	m.shareSessions.OnReject = rejectionLogger(logger, "share sessions", forGroups)
 	m.transactionalIDs.OnReject = rejectionLogger(logger, "transactional ids", forTransactions)

@@ -60,8 +60,9 @@ func (n *Node) watchMemory() {
 }
 
 // producerMemory is the part of the memory limit, in bytes, for which one producer state is allowed by default. A state
-// takes about 300 bytes.
-const producerMemory = 4 << 10
+// takes about 250 bytes. With 1 GiB, 1,000 producers on 256 partitions fit twice, as they must after a restart of all of
+// them.
+const producerMemory = 1536
 
 // smallSegmentMemory is the part of the memory limit, in bytes, for which one small segment is allowed by default. A
 // segment takes about 600 bytes, and four files.

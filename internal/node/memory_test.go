@@ -24,8 +24,8 @@ func TestDefaultBudgetsFollowTheMemoryLimit(t *testing.T) {
 func TestDefaultMemoryOfCoordinatorsFollowsTheMemoryLimit(t *testing.T) {
 	t.Parallel()
 	for limit, want := range map[int64][4]int64{
-		64 << 20:      {8 << 20, 4 << 20, 2 << 20, 4 << 20},
-		1 << 30:       {128 << 20, 64 << 20, 256 << 20, 32 << 20},
+		64 << 20:      {16 << 20, 4 << 20, 2 << 20, 4 << 20},
+		1 << 30:       {256 << 20, 64 << 20, 256 << 20, 32 << 20},
 		math.MaxInt64: {512 << 20, 256 << 20, 1 << 30, 128 << 20},
 	} {
 		var m coordinatorMemory

@@ -37,7 +37,9 @@ type limitHelp struct {
 	shared bool
 }
 
-const orPurge = "; `stele clients purge` removes all that one user or host has left behind"
+// orPurge names only the preview. A user or host usually also has groups that are needed, and are just not running.
+const orPurge = "; `stele clients purge --dry-run` with --user or --host lists the names that one user or host has, " +
+	"and --match then removes only those that you select"
 
 // aboveShare explains why a client can be rejected before a limit on connections is full.
 const aboveShare = ", and those of a single principal already at seven eighths of it"
@@ -63,8 +65,8 @@ var groupSizeHelp = limitHelp{
 
 // limitHelps has the limits that reject something when they are full, by extension.LimitUsage.Name.
 var limitHelps = map[string]limitHelp{
-	"max.connections":                    connectionsHelp("new connections are closed"+aboveShare, ""),
-	"listener.name.NAME.max.connections": connectionsHelp("new connections to that listener are closed"+aboveShare, ""),
+	"max.connections":                    connectionsHelp("new connections are closed", ""),
+	"listener.name.NAME.max.connections": connectionsHelp("new connections to that listener are closed", ""),
 	"max.connections.per.ip":             connectionsHelp("that host's new connections are closed", ""),
 	"max.connections.per.ip.overrides": connectionsHelp("that host's new connections are closed",
 		"raise that host's entry in max.connections.per.ip.overrides with `stele config set`"),
@@ -81,11 +83,17 @@ var limitHelps = map[string]limitHelp{
 		raise:  "raise max.connections or max.connections.per.ip in the node's configuration file and restart it",
 	},
 	"group.coordinator.max.bytes": {
-		effect: "the largest user's new members and committed offsets are rejected",
+		effect: "the largest user's new groups are rejected; existing groups keep working",
 		errors: []string{"GROUP_MAX_SIZE_REACHED", "INVALID_COMMIT_OFFSET_SIZE"},
 		free: "delete unused groups with `stele group delete`, and fix applications that take a new group id at each " +
 			"start" + orPurge,
 		shared: true,
+	},
+	"existing-group-memory": {
+		effect: "the largest user's existing groups get no new members, and no offsets for new partitions",
+		errors: []string{"GROUP_MAX_SIZE_REACHED", "INVALID_COMMIT_OFFSET_SIZE"},
+		free:   "look for a group that keeps gaining members in `stele group list`",
+		raise:  "raise group.coordinator.max.bytes with `stele config set`", shared: true,
 	},
 	"group.max.size":          groupSizeHelp,
 	"group.consumer.max.size": groupSizeHelp,
@@ -116,8 +124,8 @@ var limitHelps = map[string]limitHelp{
 		raise: "raise group.coordinator.max.bytes with `stele config set`", shared: true,
 	},
 	"group.share.max.share.sessions": {
-		effect: "the largest user's new share consumers are rejected", errors: []string{"SHARE_SESSION_LIMIT_REACHED"},
-		free: "stop the share consumers that are not needed", shared: true,
+		effect: "new share consumers are rejected", errors: []string{"SHARE_SESSION_LIMIT_REACHED"},
+		free: "stop the share consumers that are not needed",
 	},
 	"producer.id.max.count": {
 		effect: "the topics with the most active producers reject new ones",
@@ -134,7 +142,7 @@ var limitHelps = map[string]limitHelp{
 	"controller.settings.max.bytes": metadataHelp("new topic and group settings",
 		"delete the settings, ACLs, quotas and users that are no longer used"+orPurge),
 	"controller.tokens.max.bytes": metadataHelp("new delegation tokens",
-		"expire unused tokens with `stele token expire`"+orPurge),
+		"expire unused tokens with `stele token expire`"),
 }
 
 // helpFor returns the explanation of a limit.

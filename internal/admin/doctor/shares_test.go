@@ -22,7 +22,7 @@ func TestMemoryOfTransactionalIDsIsReportedBeforeAndWhenItsOwnerIsRejected(t *te
 		"a share that is nearly used up": {165e6, 2e6, []string{"warning broker 1 is at 82%"}},
 		"a share that is used up": {175e6, 2e6, []string{
 			"critical broker 1 has reached the limit transaction.coordinator.max.bytes: principal User:flink",
-			"stele clients purge",
+			"stele clients purge --dry-run",
 		}},
 	} {
 		t.Run(name, func(t *testing.T) {

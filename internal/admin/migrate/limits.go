@@ -97,7 +97,7 @@ func (s *snapshot) checkLimits(warn reporter) {
 		},
 		{
 			"group", "group.coordinator.max.bytes", s.size.groups, s.size.groups * leastGroupBytes / survivors,
-			func(limit int64) int64 { return limit * 8 },
+			func(limit int64) int64 { return limit * 4 },
 		},
 		{"transactional id", "transaction.coordinator.max.bytes", s.size.transactionalIDs, s.size.idBytes / survivors, txn.ProcessMemoryFor},
 	} {

@@ -19,7 +19,7 @@ func TestStateThatASmallNodeCannotHoldIsAWarning(t *testing.T) {
 		"a small cluster":            {"kbL kbV kbV", stateSize{partitions: 2000, mostReplicas: 2000, groups: 5000}, ""},
 		"many replicas":              {"kbL kbV kbV", stateSize{partitions: 9000, mostReplicas: 9000}, "controller.topics.max.bytes="},
 		"with dedicated controllers": {"kL kb kb", stateSize{partitions: 9000, mostReplicas: 9000}, ""},
-		"many groups":                {"kbL kbV kbV", stateSize{groups: 60_000}, "group.coordinator.max.bytes=81920000"},
+		"many groups":                {"kbL kbV kbV", stateSize{groups: 120_000}, "group.coordinator.max.bytes=163840000"},
 		"a Flink job":                {"kbL kbV kbV", stateSize{idBytes: 300e6}, "transaction.coordinator.max.bytes=200000000"},
 		"a list that failed":         {"kbL", stateSize{uncounted: errors.New("broker 1: timeout")}, "cannot count"},
 	} {

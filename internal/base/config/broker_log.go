@@ -62,7 +62,7 @@ var logDefs = []Def{
 	{Name: "num.recovery.threads.per.data.dir", Type: Int, Default: new("2"), Check: between(1, maxThreads), Doc: "Number of logs recovered concurrently per directory."},
 	{Name: "producer.id.expiration.check.interval.ms", Type: Int, Default: new("600000"), Check: atLeast(1), Internal: true, Doc: "Interval between checks for expired producer ids."},
 	{Name: "producer.id.expiration.ms", Type: Int, Default: new("86400000"), Check: atLeast(1), Scope: ClusterWide, Doc: "Idle time after which a producer's state expires."},
-	{Name: "producer.id.max.count", Type: Long, Default: new("1000000"), Check: atLeast(1), Scope: ClusterWide, Doc: "Stele only: maximum producer entries across a node's partitions. The topics of one owner share this number, and a seventh more is kept for other owners. A topic that has used up its share evicts producers idle for 15 minutes and rejects new ones with THROTTLING_QUOTA_EXCEEDED. Active producers keep their state."},
+	{Name: "producer.id.max.count", Type: Long, Default: new("10000000"), Check: atLeast(1), Scope: ClusterWide, Doc: "Stele only: maximum producer entries across a node's partitions. The topics of one owner share this number, and a seventh more is kept for other owners. A topic that has used up its share evicts producers idle for 15 minutes and rejects new ones with THROTTLING_QUOTA_EXCEEDED. Active producers keep their state. Unless set, at most one entry for each 1.5 KiB of the process's memory limit."},
 }
 
 // quorumDefs are the settings of the controller quorum and of the metadata log.

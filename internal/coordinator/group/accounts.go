@@ -1,20 +1,28 @@
 package group
 
 import (
+	"cmp"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // accounts charges the memory of each group of a shard to one owner: the client that last committed an offset or added
 // to the group. Offsets and group epochs store it, so that the next coordinator knows it too. The record of a classic
 // group cannot, so after a load such a group has an owner only if it has offsets, or once a member joins.
 //
-// Invariant: groups has exactly the groups that take memory.
+// An owner that has used up its share gets no new groups, but its existing groups must keep working. Their growth from
+// then on is limited by the reserve. The reserve does not count what they had before, so it is free however far a
+// failover or a lower setting has put the owner above its share.
+//
+// Invariant: groups has exactly the groups that take memory. shard has all their bytes, and reserve the part that
+// groupUse.reserved returns.
 type accounts struct {
-	shard  timeline.Account
-	groups map[string]*groupUse
+	shard, reserve timeline.Account
+	groups         map[string]*groupUse
 	// admitted is the last request that was admitted. If it creates its group, that takes memory only afterwards, when
 	// its records are replayed, and not all of those name the owner.
 	admitted struct {
@@ -26,10 +34,23 @@ type accounts struct {
 type groupUse struct {
 	owner fair.Owner // empty if unknown
 	bytes int64
+	// reserveFrom is the value of bytes when the group began to need the reserve, or 0 if it does not.
+	reserveFrom int64
 }
 
-func newAccounts(memory *timeline.Memory) *accounts {
-	return &accounts{shard: timeline.Account{Memory: memory}, groups: map[string]*groupUse{}}
+// reserved returns the group's bytes that count towards the reserve.
+func (u *groupUse) reserved() int64 {
+	if u.reserveFrom == 0 {
+		return 0
+	}
+	return max(u.bytes-u.reserveFrom, 0)
+}
+
+func newAccounts(memory, reserve *timeline.Memory) *accounts {
+	return &accounts{
+		shard: timeline.Account{Memory: memory}, reserve: timeline.Account{Memory: reserve},
+		groups: map[string]*groupUse{},
+	}
 }
 
 // add records that a group's state has changed by n bytes.
@@ -45,7 +66,9 @@ func (a *accounts) add(group string, n int64) {
 		}
 		a.groups[group] = use
 	}
+	reservedBefore := use.reserved()
 	use.bytes += n
+	a.reserve.Add(use.owner, use.reserved()-reservedBefore)
 	a.shard.Add(use.owner, n)
 	if use.bytes == 0 {
 		delete(a.groups, group)
@@ -68,13 +91,15 @@ func (a *accounts) setOwner(group string, owner fair.Owner) {
 	}
 	a.shard.Add(use.owner, -use.bytes)
 	a.shard.Add(owner, use.bytes)
+	a.reserve.Add(use.owner, -use.reserved())
+	a.reserve.Add(owner, use.reserved())
 	use.owner = owner
 }
 
 // admit reports whether owner may add n bytes to a group. If so, the group becomes that owner's: otherwise the bytes
 // would be charged to another, and the client would never reach its share.
 func (a *accounts) admit(group string, owner fair.Owner, n int64) bool {
-	if !a.shard.Admits(owner, n) {
+	if n > 0 && !a.findMemory(a.groups[group], owner, n) {
 		return false
 	}
 	if n > 0 || a.owner(group) == "" {
@@ -82,6 +107,23 @@ func (a *accounts) admit(group string, owner fair.Owner, n int64) bool {
 		a.admitted.group, a.admitted.owner = group, owner
 	}
 	return true
+}
+
+// findMemory reports whether the owner's share or the reserve has n bytes for a group. use is nil for a new group.
+func (a *accounts) findMemory(use *groupUse, owner fair.Owner, n int64) bool {
+	switch {
+	case use == nil || a.reserve.Memory == nil:
+		return a.shard.Admits(owner, n)
+	case a.shard.Fits(owner, n):
+		// The share has room again, for example after a purge, and covers all of the group.
+		a.reserve.Add(use.owner, -use.reserved())
+		use.reserveFrom = 0
+		return true
+	case a.reserve.Admits(owner, n):
+		use.reserveFrom = cmp.Or(use.reserveFrom, use.bytes)
+		return true
+	}
+	return false
 }
 
 // An account is the part of accounts for one group. The zero value counts nothing.
@@ -132,11 +174,11 @@ type OwnedGroups struct {
 	WithMembers int
 }
 
-// GroupsOf returns the groups that are charged to an owner.
-func (s *Shard) GroupsOf(owner fair.Owner) OwnedGroups {
+// GroupsOf returns the groups that are charged to an owner and are selected.
+func (s *Shard) GroupsOf(now time.Time, owner fair.Owner, selection extension.PurgeSelection) OwnedGroups {
 	var owned OwnedGroups
 	for id, use := range s.held.groups {
-		if use.owner != owner {
+		if use.owner != owner || !selection.Matches(id) {
 			continue
 		}
 		classic, shares := s.soft.groups[id], s.replicated.shares[id]
@@ -144,10 +186,28 @@ func (s *Shard) GroupsOf(owner fair.Owner) OwnedGroups {
 			(shares.exists() && !shares.empty())
 		if hasMembers {
 			owned.WithMembers++
-		} else {
+		} else if selection.IsIdle(now, s.lastUse(now, id)) {
 			owned.Empty = append(owned.Empty, id)
 		}
 	}
 	slices.Sort(owned.Empty)
 	return owned
+}
+
+// lastUse returns when a group without members last committed or changed its state, in Unix ms. It returns now if the
+// group has offsets in an open transaction, or if its records have no time, like those of a share group.
+func (s *Shard) lastUse(now time.Time, group string) int64 {
+	var last int64
+	if classic := s.soft.groups[group]; classic != nil {
+		last = classic.stateSince
+	}
+	if offsets := s.replicated.offsets[group]; offsets != nil {
+		for _, entry := range offsets.Newest() {
+			last = max(last, entry.CommitTimestamp)
+		}
+	}
+	if last <= 0 || len(s.replicated.open[group]) > 0 {
+		return now.UnixMilli()
+	}
+	return last
 }

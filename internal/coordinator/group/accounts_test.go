@@ -2,13 +2,17 @@ package group
 
 import (
 	"fmt"
+	"runtime"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // groupCreations has the ways in which a client creates a group. stored is set if the log then names the owner.
@@ -78,7 +82,88 @@ func TestAGroupBelongsToTheOwnerThatUsedItLast(t *testing.T) {
 	for _, how := range []string{"classic member", "consumer member", "share member"} {
 		use(how, "User:a", how)
 	}
-	if got := r.s.GroupsOf("User:a"); !slices.Equal(got.Empty, []string{"left"}) || got.WithMembers != 3 {
+	got := r.s.GroupsOf(r.now, "User:a", extension.PurgeSelection{})
+	if !slices.Equal(got.Empty, []string{"left"}) || got.WithMembers != 3 {
 		t.Errorf("User:a has %+v, want the empty group left and 3 groups with members", got)
+	}
+}
+
+func TestExistingGroupsKeepWorkingAboveTheLimit(t *testing.T) {
+	t.Parallel()
+	for _, how := range []string{"classic member", "consumer member"} {
+		memory, reserve := &timeline.Memory{Max: 1 << 20}, &timeline.Memory{Max: 100_000}
+		r := newRig(Config{InitialRebalanceDelay: -1, Memory: memory, Reserve: reserve})
+		r.onResponse = func(string, Response) {}
+		grows := func(how string, owner fair.Owner, group string) bool {
+			before := memory.Bytes()
+			r.apply(groupCreations[how].create(r, RequestContext{Owner: owner}, group))
+			return memory.Bytes() > before
+		}
+		grows("commit", "User:b", "other")
+		for i := range 100 {
+			grows("commit", "User:a", fmt.Sprint(i))
+		}
+		memory.SetMax(1) // far below the use, as after a failover
+		if grows(how, "User:a", "new") {
+			t.Errorf("%s: a new group was admitted above the limit", how)
+		}
+		joined := 0
+		for grows(how, "User:a", fmt.Sprint(joined)) {
+			joined++
+		}
+		if joined < 20 || reserve.Bytes() > reserve.Max {
+			t.Errorf("%s: %d groups got a member for %d bytes, want the reserve to limit them", how, joined, reserve.Bytes())
+		}
+		if !grows(how, "User:b", "other") {
+			t.Errorf("%s: another owner's group got no member, want it to have a share of the reserve", how)
+		}
+		r.s.Release()
+		if reserve.Bytes() != 0 {
+			t.Errorf("%s: %d bytes of the reserve are in use without a shard, want none", how, reserve.Bytes())
+		}
+	}
+}
+
+func TestGroupsAreSelectedByNameAndIdleTime(t *testing.T) {
+	t.Parallel()
+	r := newRig(Config{})
+	r.onResponse = func(string, Response) {}
+	for _, group := range []string{"billing", "job-1", "job-2"} {
+		r.advance(r.now.Add(time.Hour))
+		r.apply(groupCreations["commit"].create(r, RequestContext{Owner: "User:a"}, group))
+	}
+	for want, selection := range map[string]extension.PurgeSelection{
+		"[job-1 job-2]": {Match: "job-*"}, "[billing job-1]": {IdleMs: 1000}, "[job-1]": {Match: "job-*", IdleMs: 1000},
+	} {
+		if got := fmt.Sprint(r.s.GroupsOf(r.now, "User:a", selection).Empty); got != want {
+			t.Errorf("%+v selects %s, want %s", selection, got, want)
+		}
+	}
+}
+
+// It is not parallel, because it measures the heap.
+func TestOffsetsTakeAboutTheMemoryThatIsCounted(t *testing.T) {
+	heap := func() int64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return int64(stats.HeapAlloc)
+	}
+	for _, partitions := range []int{1, 120, 200} {
+		memory := &timeline.Memory{}
+		before := heap()
+		state := newReplicated(newAccounts(memory, nil))
+		for i := range 40_000 {
+			n := i / 2 // the second commit of an offset adds to its history
+			state.replay(int64(i), -1, &OffsetCommitRecord{
+				Group: fmt.Sprint("job-", n/partitions), Topic: strings.Repeat("t", 40), Partition: int32(n % partitions),
+				Value: &OffsetCommitValue{},
+			})
+			state.commit(int64(i + 1))
+		}
+		if used, counted := heap()-before, memory.Bytes(); used > counted*5/4 {
+			t.Errorf("groups with %d partitions take %d bytes, want about the %d that are counted", partitions, used, counted)
+		}
+		runtime.KeepAlive(state)
 	}
 }

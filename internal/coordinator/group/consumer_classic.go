@@ -176,7 +176,7 @@ func (s *Shard) upgrade(now time.Time, g *classicGroup, b *heartbeatUpdate) erro
 	records = append(records, currents...)
 
 	// The heartbeat continues with the group that these records will produce.
-	made := newReplicated(newAccounts(nil))
+	made := newReplicated(newAccounts(nil, nil))
 	for i, rec := range records {
 		made.replay(int64(i), -1, rec)
 	}

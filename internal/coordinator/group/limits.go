@@ -47,8 +47,8 @@ func (c *Config) maxSizes() MaxSizes {
 
 // Usage is how much of the limits on groups is in use.
 type Usage struct {
-	// Memory is that of Config.Memory.
-	Memory extension.LimitUsage
+	// Memory and Reserve are those of the Config.
+	Memory, Reserve extension.LimitUsage
 	// The others are the members of the largest group of each type.
 	Classic, Consumer, Share, Streams extension.LimitUsage
 }
@@ -61,6 +61,7 @@ func NewUsage(c Config) Usage {
 	}
 	return Usage{
 		Memory:   c.Memory.Usage("group.coordinator.max.bytes"),
+		Reserve:  c.Reserve.Usage("existing-group-memory"),
 		Classic:  members("group.max.size", sizes.Classic),
 		Consumer: members("group.consumer.max.size", sizes.Consumer),
 		Share:    members("group.share.max.size", sizes.Share),
@@ -92,6 +93,6 @@ func (s *Shard) AddUsage(u Usage) Usage {
 func (u Usage) Limits() []extension.LimitUsage {
 	return []extension.LimitUsage{
 		u.Memory, u.Classic.OfLargestUser(), u.Consumer.OfLargestUser(), u.Share.OfLargestUser(),
-		u.Streams.OfLargestUser(),
+		u.Streams.OfLargestUser(), u.Reserve,
 	}
 }

@@ -6,16 +6,20 @@ import (
 
 // Estimated fixed sizes in bytes, excluding strings and byte slices.
 const (
-	groupSize    = 1024
-	memberSize   = 768
-	protocolSize = 64
-	offsetSize   = 360 // 104 of them for its commitHistory
+	groupSize       = 1024
+	memberSize      = 768
+	protocolSize    = 64
+	offsetSize      = 256 // 104 of them for its commitHistory
+	offsetTableSize = 512
 
 	consumerGroupSize = 2 * groupSize
 )
 
-// Release returns the shard's share of Config.Memory. The shard must not be used afterwards.
-func (s *Shard) Release() { s.held.shard.Release() }
+// Release returns the shard's share of Config.Memory and Config.Reserve. The shard must not be used afterwards.
+func (s *Shard) Release() {
+	s.held.shard.Release()
+	s.held.reserve.Release()
+}
 
 func (g *classicGroup) bytes() int64  { return int64(groupSize + len(g.id)) }
 func (p *pendingMember) bytes() int64 { return int64(memberSize/2 + len(p.id)) }
@@ -62,9 +66,16 @@ func (s *Shard) assignmentFitsMemory(g *classicGroup, assignments []kmsg.SyncGro
 	return s.held.admit(g.id, s.held.owner(g.id), 2*int64(n)) // counted in the record and in the members
 }
 
-// offsetBytes includes the group id, which every record of the offset repeats.
+// usualNamesSize is the length of a group id and a topic name together that offsetBytes does not count.
+const usualNamesSize = 128
+
+// offsetTableBytes is what a group with offsets takes in addition to them.
+func offsetTableBytes(group string) int64 { return int64(offsetTableSize + len(group)) }
+
+// offsetBytes returns the size of one offset. Offsets share their names in memory, but every record repeats them. Long
+// names therefore count, or the tombstones of an expiry could take many times the memory limit.
 func offsetBytes(group, topic string, v *OffsetCommitValue) int64 {
-	return int64(offsetSize + len(group) + len(topic) + len(v.Metadata))
+	return int64(offsetSize + max(len(group)+len(topic)-usualNamesSize, 0) + len(v.Metadata))
 }
 
 func groupValueBytes(id string, v *GroupMetadataValue) int64 {

@@ -27,6 +27,9 @@ func (r *rig) checkHeld() {
 		want += groupValueBytes(id, v)
 	}
 	for id, t := range r.s.replicated.offsets {
+		if len(t.Newest()) > 0 {
+			want += offsetTableBytes(id)
+		}
 		for tp, e := range t.Newest() {
 			want += offsetBytes(id, tp.Topic, e.OffsetCommitValue)
 		}

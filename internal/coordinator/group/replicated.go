@@ -1,6 +1,8 @@
 package group
 
 import (
+	"unique"
+
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 )
@@ -18,7 +20,8 @@ type offsetKey struct {
 }
 
 type (
-	offsetTable  = timeline.Table[kafka.TopicPartition, offsetEntry]
+	// An offsetTable has pointers, because more than half of the slots of a map can be unused. Entries are immutable.
+	offsetTable  = timeline.Table[kafka.TopicPartition, *offsetEntry]
 	pendingTable = timeline.Table[offsetKey, offsetEntry]
 )
 
@@ -117,22 +120,46 @@ func (r *replicated) endTxn(offset, producerID int64, commit bool) {
 func (r *replicated) setOffset(offset int64, key offsetKey, entry offsetEntry) {
 	t := r.offsets[key.group]
 	if t == nil {
-		t = timeline.NewTable(timeline.Watch[kafka.TopicPartition, offsetEntry]{
-			Size: func(tp kafka.TopicPartition, e offsetEntry) int64 {
-				return offsetBytes(key.group, tp.Topic, e.OffsetCommitValue)
-			},
-			Held: r.held.of(key.group).Add,
-		})
+		t = r.newOffsetTable(key.group)
 		r.offsets[key.group] = t
 	}
-	old, _ := t.Get(key.TopicPartition)
+	key.Topic = unique.Make(key.Topic).Value() // a load decodes a copy of the name for each offset
+	old, _ := entryValue(t.Get(key.TopicPartition))
 	entry.history = old.historyAfter(entry.OffsetCommitValue, r.hasMembers(key.group))
 	if r.journal.Final(offset) { // the common case during a load
-		t.SetFinal(key.TopicPartition, entry)
+		t.SetFinal(key.TopicPartition, &entry)
 		return
 	}
-	t.Set(key.TopicPartition, entry)
+	t.Set(key.TopicPartition, &entry)
 	r.noteOffsets(offset, key.group, t)
+}
+
+// newOffsetTable returns an empty table that charges its memory to a group.
+func (r *replicated) newOffsetTable(group string) (table *offsetTable) {
+	table = timeline.NewTable(timeline.Watch[kafka.TopicPartition, *offsetEntry]{
+		Size: func(tp kafka.TopicPartition, e *offsetEntry) int64 {
+			return offsetBytes(group, tp.Topic, e.OffsetCommitValue)
+		},
+		Held: r.held.of(group).Add,
+		Changed: func(_ kafka.TopicPartition, was, is timeline.Value[*offsetEntry]) {
+			gainedFirst := !was.OK && is.OK && len(table.Newest()) == 1
+			lostLast := was.OK && len(table.Newest()) == 0
+			if gainedFirst {
+				r.held.add(group, offsetTableBytes(group))
+			} else if lostLast {
+				r.held.add(group, -offsetTableBytes(group))
+			}
+		},
+	})
+	return table
+}
+
+// entryValue converts the result of a lookup in an offsetTable. A missing entry gives the zero value.
+func entryValue(entry *offsetEntry, found bool) (offsetEntry, bool) {
+	if !found {
+		return offsetEntry{}, false
+	}
+	return *entry, true
 }
 
 func (r *replicated) noteOffsets(offset int64, group string, t *offsetTable) {
@@ -229,7 +256,7 @@ func (r *replicated) offset(group string, tp kafka.TopicPartition) (offsetEntry,
 	if t == nil {
 		return offsetEntry{}, false
 	}
-	return t.Get(tp)
+	return entryValue(t.Get(tp))
 }
 
 // committedOffset returns a partition's offset as of the high watermark.
@@ -238,7 +265,7 @@ func (r *replicated) committedOffset(group string, tp kafka.TopicPartition) (off
 	if t == nil {
 		return offsetEntry{}, false
 	}
-	return t.Committed(tp)
+	return entryValue(t.Committed(tp))
 }
 
 // isOpen reports whether an open transaction has a pending offset for the partition.

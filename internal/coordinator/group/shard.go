@@ -56,6 +56,8 @@ type Config struct {
 
 	// Memory limits the total state of the shards that share it. Nil means no limit.
 	Memory *timeline.Memory
+	// Reserve limits how far existing groups grow after their owner has used up its share of Memory. With nil they cannot.
+	Reserve *timeline.Memory
 
 	// NewUUID returns the random part of a member id, in the form 8-4-4-4-12.
 	NewUUID func() string
@@ -159,7 +161,7 @@ type finish func(id WriteID, now time.Time, err error, fx *Effects)
 
 // NewShard returns an empty shard, ready to replay its log.
 func NewShard(config Config) *Shard {
-	h := newAccounts(config.Memory)
+	h := newAccounts(config.Memory, config.Reserve)
 	return &Shard{
 		config:      config.withDefaults(),
 		held:        h,

@@ -62,15 +62,19 @@ func (m *Memory) Usage(name string) extension.LimitUsage {
 	return extension.SharedMemory(name, &m.shares, m.Max)
 }
 
-func (m *Memory) admits(owner fair.Owner, n int64) bool {
+func (m *Memory) fits(owner fair.Owner, n int64) bool {
 	m.mu.Lock()
-	allowed := m.shares.Allows(owner, n, m.Max) || m.fitsBesideLargest(owner, n)
+	defer m.mu.Unlock()
+	return m.shares.Allows(owner, n, m.Max) || m.fitsBesideLargest(owner, n)
+}
+
+func (m *Memory) reportRejection(owner fair.Owner) {
+	m.mu.Lock()
 	held, limit := m.shares.Held(owner), m.Max
 	m.mu.Unlock()
-	if !allowed && m.OnReject != nil {
+	if m.OnReject != nil {
 		m.OnReject(owner, held, limit)
 	}
-	return allowed
 }
 
 // fitsBesideLargest reports whether an owner could take n bytes if the largest one had no more than it can be admitted.
@@ -112,7 +116,16 @@ func (a *Account) Add(owner fair.Owner, n int64) {
 // Admits reports whether an owner may grow its state by n bytes. It reserves nothing, so shards that ask at the same
 // time can exceed the limit by one request each.
 func (a *Account) Admits(owner fair.Owner, n int64) bool {
-	return n <= 0 || a.Memory == nil || a.Memory.admits(owner, n)
+	fits := a.Fits(owner, n)
+	if !fits {
+		a.Memory.reportRejection(owner)
+	}
+	return fits
+}
+
+// Fits is Admits for a caller that has other memory to try. It does not call Memory.OnReject.
+func (a *Account) Fits(owner fair.Owner, n int64) bool {
+	return n <= 0 || a.Memory == nil || a.Memory.fits(owner, n)
 }
 
 // Release returns all of the account's bytes to its Memory.

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // newBoundedRig returns a rig whose memory for ids, and for open transactions, has 100,000 bytes.
@@ -155,9 +156,17 @@ func TestPurgeRemovesOnlyTheIdleIDsOfItsOwner(t *testing.T) {
 	r.initAs("User:a", "idle")
 	r.initAs("User:a", "taken-over")
 	r.initAs("User:b", "taken-over")
+	for _, selection := range []extension.PurgeSelection{{Match: "other-*"}, {IdleMs: 60_000}} {
+		got := reply[*PurgeReply](r, func(to timeline.ReplyTo) Effects {
+			return r.s.Purge(r.now, to, extension.Purge{Owner: "User:a", PurgeSelection: selection})
+		})
+		r.want(fmt.Sprint("removed by ", selection), fmt.Sprint(got.Removed), "0")
+	}
 	for _, dryRun := range []bool{true, false} {
-		got := reply[*PurgeReply](r, func(to timeline.ReplyTo) Effects { return r.s.Purge(to, "User:a", dryRun) })
-		r.want("reply", fmt.Sprint(*got), "{<nil> 1 1 false}")
+		got := reply[*PurgeReply](r, func(to timeline.ReplyTo) Effects {
+			return r.s.Purge(r.now, to, extension.Purge{Owner: "User:a", DryRun: dryRun})
+		})
+		r.want("reply", fmt.Sprint(got.Err, got.Removed, got.Open, got.More), "<nil> 1 1 false")
 	}
 	r.want("ids", fmt.Sprint(r.s.List(r.now, Filter{Duration: -1})), "[{open 4000 Ongoing} {taken-over 6000 Empty}]")
 }

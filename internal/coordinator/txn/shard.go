@@ -256,7 +256,7 @@ func (s *Shard) abortOverdue(now time.Time) Effects {
 // expire removes ids that have been unused for IDExpiration.
 func (s *Shard) expire(now time.Time) Effects {
 	deadline := now.Add(-s.config.IDExpiration).UnixMilli()
-	fx, more := s.removeSome(s.idleIDs(func(e *entry) bool { return e.lastUpdate <= deadline }))
+	fx, more := s.removeSome(s.idleIDs(func(_ string, e *entry) bool { return e.lastUpdate <= deadline }))
 	if more {
 		s.nextExpiry = now.Add(min(removalPause, s.config.ExpiryInterval))
 	}
@@ -264,9 +264,9 @@ func (s *Shard) expire(now time.Time) Effects {
 }
 
 // idleIDs returns the selected ids in order, except those with an open transaction or an uncommitted record.
-func (s *Shard) idleIDs(selected func(*entry) bool) (ids []string) {
+func (s *Shard) idleIDs(selected func(id string, e *entry) bool) (ids []string) {
 	for id, e := range s.ids.Newest() {
-		if selected(e) && e.state.idle() && !s.busy(id) {
+		if selected(id, e) && e.state.idle() && !s.busy(id) {
 			ids = append(ids, id)
 		}
 	}

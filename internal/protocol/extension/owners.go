@@ -1,6 +1,12 @@
 package extension
 
 import (
+	"maps"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
 	"github.com/stelelog/stele/internal/base/fair"
 )
 
@@ -29,6 +35,98 @@ type Purge struct {
 	Owner string `json:"owner"`
 	// DryRun only counts what would be removed.
 	DryRun bool `json:"dryRun,omitempty"`
+	// An earlier broker ignores the selection and removes everything. Check Purged.Selects in a dry run first.
+	PurgeSelection
+}
+
+// PurgeSelection narrows a Purge. The zero value selects everything. Any other selects no delegation token.
+type PurgeSelection struct {
+	// Match is a pattern for the whole group id or transactional id, in which * stands for any text.
+	Match string `json:"match,omitempty"`
+	// IdleMs selects only what is known to have been unused for this long. That excludes group settings.
+	IdleMs int64 `json:"idleMs,omitempty"`
+}
+
+// SelectsAll reports whether s is the zero value.
+func (s PurgeSelection) SelectsAll() bool { return s == PurgeSelection{} }
+
+// IsIdle reports whether IdleMs selects something that was last used at lastUse, in Unix ms.
+func (s PurgeSelection) IsIdle(now time.Time, lastUse int64) bool {
+	return s.IdleMs == 0 || now.UnixMilli()-lastUse >= s.IdleMs
+}
+
+// Matches reports whether Match selects a name. Unlike in path.Match, slashes and brackets are ordinary characters.
+func (s PurgeSelection) Matches(name string) bool {
+	prefix, pattern, hasStar := strings.Cut(s.Match, "*")
+	if !hasStar {
+		return s.Match == "" || s.Match == name
+	}
+	rest, matches := strings.CutPrefix(name, prefix)
+	for matches {
+		var literal string
+		literal, pattern, hasStar = strings.Cut(pattern, "*")
+		if !hasStar {
+			return strings.HasSuffix(rest, literal)
+		}
+		_, rest, matches = strings.Cut(rest, literal)
+	}
+	return false
+}
+
+// NamePatterns counts names by a pattern for PurgeSelection.Match. Thousands of generated names become one entry, such
+// as job-*, so that the few other names among them stand out.
+type NamePatterns map[string]int
+
+const (
+	// OtherNames is the key of the names for whose patterns there was no room.
+	OtherNames = ""
+
+	maxNamePatterns  = 200
+	maxPatternLength = 100
+)
+
+// AddName counts a name. Each word of it that looks generated becomes a *.
+func (p NamePatterns) AddName(name string) {
+	isSeparator := func(r rune) bool { return !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	var pattern strings.Builder
+	rest := name[:min(len(name), maxPatternLength)]
+	for word := range strings.FieldsFuncSeq(rest, isSeparator) {
+		var separators string
+		separators, rest, _ = strings.Cut(rest, word)
+		pattern.WriteString(separators)
+		pattern.WriteString(wordPattern(word))
+	}
+	pattern.WriteString(rest)
+	if wasCut := len(name) > maxPatternLength; wasCut && !strings.HasSuffix(pattern.String(), "*") {
+		pattern.WriteString("*")
+	}
+	p.add(pattern.String(), 1)
+}
+
+// wordPattern returns * for a part of a UUID, job* for job17, and a word without digits as it is.
+func wordPattern(word string) string {
+	isHexadecimal := len(word) >= 4 && strings.Trim(word, "0123456789abcdefABCDEF") == ""
+	if isHexadecimal {
+		return "*"
+	}
+	if digit := strings.IndexFunc(word, unicode.IsDigit); digit >= 0 {
+		return word[:digit] + "*"
+	}
+	return word
+}
+
+// Merge adds the counts of other.
+func (p NamePatterns) Merge(other NamePatterns) {
+	for _, pattern := range slices.Sorted(maps.Keys(other)) {
+		p.add(pattern, other[pattern])
+	}
+}
+
+func (p NamePatterns) add(pattern string, count int) {
+	if p[pattern] == 0 && len(p) >= maxNamePatterns {
+		pattern = OtherNames
+	}
+	p[pattern] += count
 }
 
 // Purged is a broker's result of a Purge.
@@ -49,4 +147,11 @@ type Purged struct {
 	Tokens           int `json:"tokens"`
 	// ConfiguredGroupIDs names the first of ConfiguredGroups. They are bytes, because an id need not be valid UTF-8.
 	ConfiguredGroupIDs [][]byte `json:"configuredGroupIds,omitempty"`
+
+	// Selects is set by a broker that applies the PurgeSelection.
+	Selects bool `json:"selects,omitempty"`
+	// In a dry run, these have the names of TransactionalIDs, Groups and ConfiguredGroups.
+	TransactionalIDNames NamePatterns `json:"transactionalIdNames,omitempty"`
+	GroupNames           NamePatterns `json:"groupNames,omitempty"`
+	ConfiguredGroupNames NamePatterns `json:"configuredGroupNames,omitempty"`
 }

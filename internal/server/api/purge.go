@@ -27,7 +27,7 @@ const (
 
 // purge serves the tagged field extension.TagPurge. It requires ALTER on the cluster.
 func (a *brokerAPI) purge(r *network.Request, field []byte) []byte {
-	var result extension.Purged
+	result := extension.Purged{Selects: true}
 	var req extension.Purge
 	switch {
 	case !authorizeCluster(r, security.Alter):
@@ -36,7 +36,7 @@ func (a *brokerAPI) purge(r *network.Request, field []byte) []byte {
 		result.ErrorCode = kerr.InvalidRequest.Code
 	default:
 		result.ErrorCode = errorCode(coordinatorError(a.purgeCoordinators(r, req, &result)))
-		listOwnedMetadata(a.image(), fair.Owner(req.Owner), &result)
+		listOwnedMetadata(a.image(), req, &result)
 	}
 	if !req.DryRun && result.TransactionalIDs+result.Groups > 0 {
 		recordEvent(r, events.Entry{Reason: events.OwnerPurged, Info: events.AdminInfo{
@@ -49,18 +49,20 @@ func (a *brokerAPI) purge(r *network.Request, field []byte) []byte {
 
 // purgeCoordinators removes an owner's transactional ids and groups, and counts them in result.
 func (a *brokerAPI) purgeCoordinators(r *network.Request, req extension.Purge, result *extension.Purged) error {
-	ids := a.Txns.Purge(r.Context(), fair.Owner(req.Owner), req.DryRun)
+	ids := a.Txns.Purge(r.Context(), req)
+	result.TransactionalIDNames = namePatterns(ids.IDs)
 	result.TransactionalIDs, result.OpenTransactions, result.More = ids.Removed, ids.Open, ids.More
 	if ids.Err != nil || ids.More {
 		return ids.Err
 	}
-	owned, err := a.Groups.GroupsOf(r.Context(), fair.Owner(req.Owner))
+	owned, err := a.Groups.GroupsOf(r.Context(), req)
 	if err != nil {
 		return err
 	}
 	result.GroupsWithMembers = owned.WithMembers
 	if req.DryRun {
 		result.Groups = len(owned.Empty)
+		result.GroupNames = namePatterns(owned.Empty)
 		return nil
 	}
 	for _, id := range owned.Empty {
@@ -81,21 +83,37 @@ func (a *brokerAPI) purgeCoordinators(r *network.Request, req extension.Purge, r
 	return nil
 }
 
-// listOwnedMetadata adds an owner's group settings and delegation tokens to result.
-func listOwnedMetadata(image *metadata.Image, owner fair.Owner, result *extension.Purged) {
+func namePatterns(names []string) extension.NamePatterns {
+	patterns := extension.NamePatterns{}
+	for _, name := range names {
+		patterns.AddName(name)
+	}
+	return patterns
+}
+
+// listOwnedMetadata adds an owner's selected group settings and delegation tokens to result.
+func listOwnedMetadata(image *metadata.Image, req extension.Purge, result *extension.Purged) {
+	if req.IdleMs != 0 {
+		return // nothing records when a setting or a token was last used
+	}
+	owner := fair.Owner(req.Owner)
+	result.ConfiguredGroupNames = extension.NamePatterns{}
 	bytes := 0
 	for resource, values := range image.ConfigResources().All() {
-		if resource.Type != metadata.ResourceGroup || image.ConfigOwner(resource) != owner {
+		if resource.Type != metadata.ResourceGroup || image.ConfigOwner(resource) != owner || !req.Matches(resource.Name) {
 			continue
 		}
 		result.ConfiguredGroups++
+		if req.DryRun {
+			result.ConfiguredGroupNames.AddName(resource.Name)
+		}
 		if bytes < maxPurgeBytes {
 			bytes += values.Len() * (configRecordBytes + len(resource.Name))
 			result.ConfiguredGroupIDs = append(result.ConfiguredGroupIDs, []byte(resource.Name))
 		}
 	}
 	for _, token := range image.DelegationTokens().All() {
-		if fair.Owner(token.Owner) == owner {
+		if fair.Owner(token.Owner) == owner && req.SelectsAll() {
 			result.Tokens++
 		}
 	}

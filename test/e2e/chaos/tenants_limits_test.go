@@ -39,6 +39,7 @@ var unattackedLimits = map[string]string{
 	"group.consumer.max.size": "it applies to one group, which ACLs protect",
 	"group.share.max.size":    "it applies to one group, which ACLs protect",
 	"group.streams.max.size":  "it applies to one group, which ACLs protect",
+	"existing-group-memory":   "TestExistingGroupsKeepWorkingAboveTheLimit fills it, in package group",
 	"log.max.open.files":      "TestManyPartitionsFewHandles",
 	"http-connections":        "they need no principal; test/e2e/node fills them together with the client port",
 }
@@ -177,7 +178,7 @@ func (c *tenantCluster) repeatEach(t *testing.T, times int64, next func() kmsg.R
 
 // purgeLater removes the hostile user's state at the end of the test, as an operator would.
 func (c *tenantCluster) purgeLater(t *testing.T) {
-	t.Cleanup(func() { c.mustRunStele(t, "clients", "purge", "--user", hostile) })
+	t.Cleanup(func() { c.mustRunStele(t, "clients", "purge", "--user", hostile, "--all", "--yes") })
 }
 
 // leaveBehind returns the attack that repeats a request which creates state, until the limit rejects it.
