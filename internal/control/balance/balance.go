@@ -5,8 +5,8 @@
 // at a time. Each change lowers one of these terms and raises none that is listed before it, so planning terminates:
 //
 //  1. replicas on brokers that are draining or gone, and replicas that a topic lacks
-//  2. bytes above the limit of a log directory
-//  3. pairs of a partition's replicas that share a rack
+//  2. pairs of a partition's replicas that share a rack
+//  3. bytes above the limit of a log directory
 //  4. unevenness of each topic's replicas, and then of all replicas
 //  5. unevenness of bytes, and then of the write traffic
 //  6. unevenness of each topic's preferred leaders, then of all of them, and then of their traffic
@@ -63,7 +63,11 @@ type Directory struct {
 	// Capacity is the size of the volume. It must be positive.
 	Capacity int64
 	// Used is what the volume will hold when the running reassignments have ended, including other programs' files.
+	// It excludes Discarded.
 	Used int64
+	// Discarded is the size of the records that are kept for the grace period, such as those of deleted topics. It
+	// counts as free, because the broker deletes those records when the volume runs short of space.
+	Discarded int64
 	// Releasing is the part of Used that may belong to replicas that were removed, and whose files await deletion.
 	Releasing int64
 	// Closed directories get no new replicas.
@@ -135,7 +139,7 @@ func (m *Move) Added() []int32 {
 type Result struct {
 	// Moves has at most one move for each partition, the most urgent first.
 	Moves []Move
-	// Blocked has the moves of terms 1 and 2 that are needed and impossible.
+	// Blocked has the moves of terms 1 and 3 that are needed and impossible.
 	Blocked []extension.BlockedMoves
 }
 

@@ -266,10 +266,10 @@ func TestADrainIsImpossibleWithAsManyReplicasAsBrokers(t *testing.T) {
 func TestBlockedMovesNameTheirObstacle(t *testing.T) {
 	t.Parallel()
 	for obstacle, prepare := range map[string]func(*Cluster){
-		obstacleNoBroker: func(c *Cluster) { c.Brokers[2].State = Unavailable },
-		obstacleNoSpace:  func(c *Cluster) { c.addDisk(3, 90) },
-		ObstacleNoLeader: func(c *Cluster) { c.Topics[0].Partitions[0].Leaderless = true },
-		obstacleExcluded: func(c *Cluster) { c.Topics[0].Excluded = true },
+		obstacleNoBroker:      func(c *Cluster) { c.Brokers[2].State = Unavailable },
+		obstacleNoEmptierDisk: func(c *Cluster) { c.addDisk(3, 90) },
+		ObstacleNoLeader:      func(c *Cluster) { c.Topics[0].Partitions[0].Leaderless = true },
+		obstacleExcluded:      func(c *Cluster) { c.Topics[0].Excluded = true },
 	} {
 		c := plainCluster(3)
 		c.Brokers[1].State = Gone
@@ -285,15 +285,16 @@ func TestBlockedMovesNameTheirObstacle(t *testing.T) {
 }
 
 // Redpanda issue 15270.
-func TestRackRepairDoesNotUndoTheReliefOfADisk(t *testing.T) {
+func TestRackRepairAndTheReliefOfADiskDoNotUndoEachOther(t *testing.T) {
 	t.Parallel()
-	c := clusterOf("a", "a", "b", "c")
-	for id, used := range []int64{10, 0, 10, 85} {
-		c.addDisk(int32(id+1), used)
+	for _, replicas := range [][]int32{{1, 3, 4}, {1, 3, 2}} {
+		c := clusterOf("a", "a", "b", "c")
+		for id, used := range []int64{10, 10, 10, 85} {
+			c.addDisk(int32(id+1), used)
+		}
+		c.addTopic("t", 10*gib, replicas)
+		expectMoves(t, c, everything, "")
 	}
-	c.addTopic("t", 10*gib, []int32{1, 3, 4})
-	c.carryOut(expectMoves(t, c, everything, "t-0 [1 3 2] disk-filling").Moves)
-	expectMoves(t, c, everything, "")
 }
 
 // Cruise Control issue 1590.
@@ -389,7 +390,8 @@ func (c *Cluster) checkMove(t *rapid.T, m Move) {
 		}
 	}
 	isForced := m.Reason.Rank() <= extension.MoveForDisk.Rank()
-	if !isForced && (p.Pinned || c.racksOf(m.To) < c.racksOf(m.From)) {
+	losesBroker := m.Reason.Rank() <= extension.MoveForDeadBroker.Rank()
+	if (p.Pinned && !isForced) || (c.racksOf(m.To) < c.racksOf(m.From) && !losesBroker) {
 		t.Fatalf("%+v changes a pinned partition or lowers rack diversity, and nothing forces it to", m)
 	}
 }

@@ -14,12 +14,19 @@ const (
 	obstacleNoBroker = "Every broker that can take replicas has one already: add a broker, bring back one that is " +
 		"down, demoted, cordoned or in maintenance (see `stele broker list`), or lower the replication factor."
 	obstacleNoSpace = "No other broker has a log directory with enough free space: add a broker or disk space, " +
-		"or lower the retention."
+		"or lower the retention." + DiscardedAreFree
 	obstacleNoEmptierDisk = "No broker that lacks these partitions has a log directory that would stay below 75% " +
-		"full: add a broker or disk space, or lower the retention."
+		"full: add a broker or disk space, or lower the retention." + DiscardedAreFree
+	obstacleNoSpaceInRack = "The brokers with enough free space are in racks that have a replica already: add a broker " +
+		"or disk space in the other racks, or lower the retention." + DiscardedAreFree
+	obstacleStopsWrites = "The topics have fewer replicas than min.insync.replicas, so a move would stop their writes " +
+		"until it ends: add disk space, lower that setting, or move them with `stele partition reassign`."
 	obstacleExcluded = "The topics have balancer.enable=false: remove that setting, or reassign them with " +
 		"`stele partition reassign`."
 )
+
+// DiscardedAreFree ends each obstacle about space, so that nobody gives up a deleted topic in vain.
+const DiscardedAreFree = " Discarded records, such as those of deleted topics, count as free space already."
 
 // ObstacleNoLeader is the obstacle of moves whose partitions have no leader.
 const ObstacleNoLeader = "The partitions have no leader to copy from: start a broker that has their records, " +
@@ -73,6 +80,35 @@ func CheckDrain(c *Cluster, leaving ...int32) error {
 	m.partitions = slices.DeleteFunc(m.partitions, func(p *partition) bool { return !slices.ContainsFunc(p.Replicas, isLeaving) })
 	m.evacuate()
 	return DrainError(m.blocked, leaving)
+}
+
+// Unrestorable returns, for each available broker, the replicas for which the other brokers would lack the space if
+// that broker alone were gone. It omits those that no amount of space would restore, as with three replicas on three
+// brokers. It does not modify c.
+func Unrestorable(c *Cluster) []extension.BlockedMoves {
+	m := newModel(c)
+	held := map[*broker][]*partition{}
+	for _, p := range m.partitions {
+		if len(p.replicas) == 1 {
+			continue // no replica would be left to copy from
+		}
+		for _, r := range p.replicas {
+			held[r.broker] = append(held[r.broker], p)
+		}
+	}
+	for _, lost := range m.available {
+		lost.State = Gone
+		for _, p := range held[lost] {
+			m.evacuateReplica(p, lost)
+		}
+		lost.State = Available
+		for _, p := range held[lost] {
+			p.revert()
+		}
+	}
+	return slices.DeleteFunc(m.blocked, func(b extension.BlockedMoves) bool {
+		return b.Obstacle != obstacleNoEmptierDisk && b.Obstacle != obstacleNoSpaceInRack
+	})
 }
 
 // DrainError returns the error that says why the leaving brokers cannot be drained, or nil if none of the blocked moves is

@@ -175,15 +175,16 @@ func (p *partition) free(r role) bool {
 	if p.Pinned || p.topic.Excluded || p.Reassigning || p.Leaderless {
 		return false
 	}
-	// Brokers cap min.insync.replicas at the number of replicas. A replica that is being added raises that cap, so
-	// writes with acks=all would be rejected until it has caught up.
-	copyStopsWrites := p.topic.MinISR > len(p.original)
-	if r == asReplica && copyStopsWrites {
+	if r == asReplica && p.copyStopsWrites() {
 		return false
 	}
 	// A partition with a lagging replica has trouble enough, and its leader should not have to feed another.
 	return !slices.ContainsFunc(p.replicas, func(r replica) bool { return r.lagging })
 }
+
+// copyStopsWrites reports whether p would reject writes with acks=all until a new replica has caught up. Brokers cap
+// min.insync.replicas at the number of replicas, and a replica that is being added raises that cap.
+func (p *partition) copyStopsWrites() bool { return p.topic.MinISR > len(p.original) }
 
 // change prepares p for a change.
 func (m *model) change(p *partition, reason extension.MoveReason) {
@@ -201,6 +202,17 @@ func (m *model) replace(p *partition, from *broker, next replica, reason extensi
 	p.account(p.replicas[at], -1)
 	p.replicas[at] = next
 	p.account(next, +1)
+}
+
+// revert undoes the changes of p's replicas.
+func (p *partition) revert() {
+	for _, r := range p.replicas {
+		p.account(r, -1)
+	}
+	for _, r := range p.original {
+		p.account(r, +1)
+	}
+	p.replicas, p.reason = p.original, ""
 }
 
 // prefer makes the replica on b the preferred leader.

@@ -13,10 +13,15 @@ const noBroker = -1
 // evacuate replaces the replicas on brokers that are draining or gone.
 func (m *model) evacuate() {
 	mustLeave := func(r replica) bool { return r.broker.State == Draining || r.broker.State == Gone }
+	var affected []*partition
 	for _, p := range m.partitions {
-		if !slices.ContainsFunc(p.replicas, mustLeave) {
-			continue
+		if slices.ContainsFunc(p.replicas, mustLeave) {
+			affected = append(affected, p)
 		}
+	}
+	// If the space does not suffice for all, it goes to the partitions that have the fewest copies left.
+	slices.SortStableFunc(affected, func(p, q *partition) int { return cmp.Compare(len(p.ISR), len(q.ISR)) })
+	for _, p := range affected {
 		leaving := slices.DeleteFunc(slices.Clone(p.replicas), func(r replica) bool { return !mustLeave(r) })
 		// If too few brokers can take a replica, they go to the replicas that are out of sync, which restores redundancy.
 		slices.SortStableFunc(leaving, func(a, b replica) int {
@@ -43,7 +48,7 @@ func (m *model) evacuateReplica(p *partition, from *broker) {
 	case p.hasSurplus():
 		m.remove(p, from, reason)
 	default:
-		next, obstacle := m.bestNewReplica(p, from, HardLimit)
+		next, obstacle := m.bestNewReplica(p, from, reason)
 		if obstacle != "" {
 			m.block(p, reason, from.ID, obstacle)
 			return
@@ -86,33 +91,76 @@ func (p *partition) compareHosts(a, b, leaving *broker) int {
 	)
 }
 
-// bestNewReplica returns the best place for another replica of p, in a directory that stays within limit, or else the
-// obstacle. The replica on leaving, which may be nil, does not count.
-func (m *model) bestNewReplica(p *partition, leaving *broker, limit float64) (best replica, obstacle string) {
-	obstacle = obstacleNoBroker
+// mostRackMates returns with how many other replicas of p a new one may share its rack. That does not depend on space: a
+// full disk is temporary, but a partition that has lost a rack may stop when the next one fails (P18).
+func (m *model) mostRackMates(p *partition, leaving *broker, reason extension.MoveReason) int {
+	present := 0
+	if leaving != nil {
+		present = p.rackMates(leaving, nil)
+	}
+	if reason == extension.MoveForDisk {
+		return present // the replica can stay where it is
+	}
+	// The leaving broker may be the last of its rack. A second replica in another rack is then better than none.
+	fewest := len(p.replicas)
+	for _, b := range m.available {
+		if !p.isOn(b) {
+			fewest = min(fewest, p.rackMates(b, leaving))
+		}
+	}
+	return max(present, fewest)
+}
+
+// bestNewReplica returns the best place for another replica of p, or else the obstacle. The replica on leaving, which
+// may be nil, does not count.
+func (m *model) bestNewReplica(
+	p *partition, leaving *broker, reason extension.MoveReason,
+) (best replica, obstacle string) {
+	mostMates := m.mostRackMates(p, leaving, reason)
+	// A replica that is out of sync does not stand in for the leaving one in its rack, so rackMates says too little.
+	staysInRack := reason == extension.MoveForDisk && p.hasLaggingRackMate(leaving)
+	hasBroker, hasRoomInWrongRack := false, false
 	for _, b := range m.available {
 		if p.isOn(b) {
 			continue
 		}
-		obstacle = obstacleNoSpace
-		next, fits := p.newReplica(b)
-		if !fits || !p.staysWithin(next, limit) {
+		hasBroker = true
+		next, isOpen := p.newReplica(b)
+		if !isOpen || !p.hasRoom(next, reason) {
+			continue
+		}
+		if p.rackMates(b, leaving) > mostMates || (staysInRack && b.Rack != leaving.Rack) {
+			hasRoomInWrongRack = true
 			continue
 		}
 		if best.broker == nil {
 			best = next
 			continue
 		}
-		// Space comes before racks, or relieveDisks would move the replica again.
+		// Among the brokers that cost no rack, space comes first, or relieveDisks would move the replica again.
 		bySpace := trueFirst(p.staysWithin(next, DiskLimit), p.staysWithin(best, DiskLimit))
 		if cmp.Or(trueFirst(!b.Spared, !best.broker.Spared), bySpace, p.compareHosts(b, best.broker, leaving)) < 0 {
 			best = next
 		}
 	}
-	if best.broker == nil {
-		return best, obstacle
+	switch {
+	case best.broker != nil:
+		return best, ""
+	case hasRoomInWrongRack:
+		return best, obstacleNoSpaceInRack
+	case !hasBroker && reason != extension.MoveForDisk:
+		return best, obstacleNoBroker
+	case reason == extension.MoveForDrain:
+		return best, obstacleNoSpace
 	}
-	return best, ""
+	return best, obstacleNoEmptierDisk
+}
+
+// hasLaggingRackMate reports whether another replica of p in the rack of b is out of sync.
+func (p *partition) hasLaggingRackMate(b *broker) bool {
+	return b.Rack != "" && slices.ContainsFunc(p.replicas, func(r replica) bool {
+		return r.lagging && r.broker != b && r.broker.Rack == b.Rack
+	})
 }
 
 // applyFactors adds and removes replicas until the partitions have the replication factor of their topic.
@@ -144,7 +192,7 @@ func (m *model) shrink(p *partition) {
 
 func (m *model) grow(p *partition) {
 	for len(p.replicas) < p.topic.Factor {
-		next, obstacle := m.bestNewReplica(p, nil, HardLimit)
+		next, obstacle := m.bestNewReplica(p, nil, extension.MoveForReplication)
 		if p.Leaderless {
 			obstacle = ObstacleNoLeader
 		}
@@ -197,21 +245,27 @@ func (m *model) relieve(b *broker, d *directory, contents []*partition) {
 	slices.SortStableFunc(contents, func(p, q *partition) int {
 		return cmp.Or(trueFirst(!p.Pinned, !q.Pinned), cmp.Compare(q.Size, p.Size))
 	})
-	var stuck []*partition
+	obstacles := map[*partition]string{}
 	for _, p := range contents {
 		if !d.needsRelief() {
 			return
 		}
-		next, obstacle := m.bestNewReplica(p, b, fillLimit)
+		next, obstacle := m.bestNewReplica(p, b, extension.MoveForDisk)
+		if obstacle == "" && p.copyStopsWrites() {
+			obstacle = obstacleStopsWrites
+		}
 		if obstacle != "" {
-			stuck = append(stuck, p)
+			obstacles[p] = obstacle
 			continue
 		}
 		m.replace(p, b, next, extension.MoveForDisk)
 	}
-	if d.needsRelief() {
-		for _, p := range stuck {
-			m.block(p, extension.MoveForDisk, b.ID, obstacleNoEmptierDisk)
+	if !d.needsRelief() {
+		return
+	}
+	for _, p := range contents {
+		if obstacle := obstacles[p]; obstacle != "" {
+			m.block(p, extension.MoveForDisk, b.ID, obstacle)
 		}
 	}
 }

@@ -6,20 +6,29 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Limits on the used fraction of a log directory's volume.
 const (
-	// fillLimit is how far balancing fills a directory. The distance to DiskLimit keeps ordinary growth from sending a
-	// new replica away again.
+	// fillLimit is how far the moves that nobody has asked for fill a directory (P18). Its contents can then grow by a
+	// third before writes stop. The distance to DiskLimit keeps ordinary growth from sending a new replica away again.
 	fillLimit = 0.75
 	// DiskLimit is the fraction above which replicas are moved out of a directory.
 	DiskLimit = 0.80
-	// HardLimit is the fraction that no move exceeds, not even for a broker that is draining or gone.
-	HardLimit = 0.95
+	// hardLimit is how far the drain of a broker, which an operator has asked for, fills a directory.
+	hardLimit = 0.95
 	// negligible is a fraction that is too small to act on.
 	negligible = 0.01
 )
+
+// NewDirectory returns the directory that a broker has reported.
+func NewDirectory(d extension.DirectoryLoad) Directory {
+	return Directory{
+		ID: d.ID, Capacity: d.Capacity, Used: d.Capacity - d.Free - d.Discarded, Discarded: d.Discarded,
+		Releasing: d.Releasing, Closed: d.Full,
+	}
+}
 
 type directory struct {
 	Directory
@@ -41,46 +50,62 @@ func (d *Directory) fractionWith(bytes int64) float64 {
 	return float64(d.Used+bytes) / float64(d.Capacity)
 }
 
-// excessWith returns the bytes above DiskLimit if the volume held that many bytes more. Files that await deletion do not
-// count, or the planner would go on to empty a broker whose first replicas have just left.
-func (d *Directory) excessWith(bytes int64) int64 {
-	return max(0, d.Used-d.Releasing+bytes-int64(DiskLimit*float64(d.Capacity)))
-}
-
-// Overfull reports whether the directory is above DiskLimit.
-func (d *Directory) Overfull() bool { return d.excessWith(0) > 0 }
+// Overfull reports whether the directory is above DiskLimit. Files that await deletion do not count, or the planner
+// would go on to empty a broker whose first replicas have just left.
+func (d *Directory) Overfull() bool { return d.fractionWith(-d.Releasing) > DiskLimit }
 
 // HasRoom reports whether the directory is open, and so far below DiskLimit that balancing would fill it.
 func (d *Directory) HasRoom() bool { return !d.Closed && d.fractionWith(0) <= fillLimit }
 
-// Takes reports whether the directory stays within HardLimit if it gets that many bytes more.
-func (d *Directory) Takes(bytes int64) bool { return d.fractionWith(bytes) <= HardLimit }
+// IsNegligible reports whether replicas of that total size take less than 1% of the volume, and could grow tenfold in
+// its free space. No limit applies to such replicas: on a laptop whose disk is 97% full of other files, a cluster with
+// a few records behaves like any other.
+func (d *Directory) IsNegligible(replicaBytes int64) bool {
+	const growth = 10
+	isSmall := float64(replicaBytes) < negligible*float64(d.Capacity)
+	return isSmall && d.Used+replicaBytes+growth*replicaBytes <= d.Capacity
+}
+
+// Takes reports whether a planned move of that many bytes may still start. Partitions grow while a plan is carried out,
+// so a move that was planned up to 75% may go up to DiskLimit.
+func (d *Directory) Takes(bytes int64, reason extension.MoveReason) bool {
+	return d.fractionWith(bytes) <= max(limitFor(reason), DiskLimit)
+}
+
+// limitFor returns how far a plan fills a directory with moves for that reason.
+func limitFor(reason extension.MoveReason) float64 {
+	if reason == extension.MoveForDrain {
+		return hardLimit
+	}
+	return fillLimit
+}
 
 // TooFullToFill returns a sentence that says why balancing moves nothing from one broker's directories to those of another,
-// or "" if space is not the reason.
-func TooFullToFill(from, to []Directory) string {
+// or "" if space is not the reason. replicaBytes is the size of the first broker's replicas.
+func TooFullToFill(from, to []Directory, replicaBytes int64) string {
 	emptiest := math.Inf(1)
 	for _, d := range to {
 		if !d.Closed {
 			emptiest = min(emptiest, d.fractionWith(0))
 		}
 	}
-	// As in hasRoomToEven, brokers that share a volume or are about as full are still balanced.
-	isNoEmptier := func(d Directory) bool { return emptiest <= d.fractionWith(0)+negligible }
+	// As in hasRoomToEven, brokers with a few records on a shared volume are still balanced.
+	isNoEmptier := func(d Directory) bool {
+		return d.IsNegligible(replicaBytes) && emptiest <= d.fractionWith(0)+negligible
+	}
 	if emptiest <= fillLimit || math.IsInf(emptiest, 1) || slices.ContainsFunc(from, isNoEmptier) {
 		return ""
 	}
-	return fmt.Sprintf("Its volume is %.0f%% full, counting the files of other programs, and balancing fills none beyond "+
-		"%.0f%%: free space there, or enlarge it.", 100*emptiest, 100*fillLimit)
+	return fmt.Sprintf("Its volume is %.0f%% full, counting the files of other programs but no discarded records, "+
+		"and balancing fills none beyond %.0f%%: free space there, or enlarge it.", 100*emptiest, 100*fillLimit)
 }
 
-// newReplica returns the replica that p would get on b, in the emptiest of its open directories. ok is false if that has
-// no room within HardLimit.
+// newReplica returns the replica that p would get on b, in the emptiest of its open directories. ok is false if none is
+// open.
 func (p *partition) newReplica(b *broker) (next replica, ok bool) {
 	if at := indexOn(p.original, b); at >= 0 {
 		// The model has removed this replica, and now keeps it after all. It stays in its directory.
-		next = p.original[at]
-		return next, next.directory == nil || next.directory.Takes(p.Size)
+		return p.original[at], true
 	}
 	next = replica{broker: b}
 	if len(b.directories) == 0 {
@@ -92,7 +117,7 @@ func (p *partition) newReplica(b *broker) (next replica, ok bool) {
 			next.directory = d
 		}
 	}
-	return next, next.directory != nil && next.directory.Takes(p.Size)
+	return next, next.directory != nil
 }
 
 // staysWithin reports whether the directory of a new replica of p stays within a limit.
@@ -100,18 +125,22 @@ func (p *partition) staysWithin(next replica, limit float64) bool {
 	return next.directory == nil || next.directory.fractionWith(p.Size) <= limit
 }
 
+// hasRoom reports whether the space allows a new replica of p for that reason.
+func (p *partition) hasRoom(next replica, reason extension.MoveReason) bool {
+	if p.staysWithin(next, limitFor(reason)) {
+		return true
+	}
+	// A move from one full volume to another would relieve nothing.
+	return reason != extension.MoveForDisk && next.directory.IsNegligible(next.directory.replicaBytes+p.Size)
+}
+
 // hasRoomToEven reports whether the space allows a move from old to next that nothing forces.
 func (p *partition) hasRoomToEven(old, next replica) bool {
 	if p.staysWithin(next, fillLimit) {
 		return true
 	}
-	if old.directory == nil {
-		return false
-	}
-	// The disks are all rather full, or the brokers share one. They can still be balanced, as long as the target does not
-	// become fuller than the source was, and the move creates no work for relieveDisks.
-	from, to := old.directory, next.directory
-	excessBefore := from.excessWith(0) + to.excessWith(0)
-	excessAfter := from.excessWith(-p.Size) + to.excessWith(p.Size)
-	return to.fractionWith(p.Size) <= from.fractionWith(0)+negligible && excessAfter <= excessBefore
+	// Other programs may have filled a volume that the brokers share. If only the target is that full, a replica would
+	// have to leave again as soon as it grows.
+	isAsFull := old.directory != nil && p.staysWithin(next, old.directory.fractionWith(0)+negligible)
+	return isAsFull && p.hasRoom(next, extension.MoveForReplicas)
 }

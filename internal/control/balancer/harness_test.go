@@ -36,6 +36,7 @@ type cluster struct {
 
 	sizes      map[string]int64 // of each partition of a topic
 	otherFiles map[int32]int64
+	discarded  int64          // on each broker
 	silent     map[int32]bool // these brokers send no reports
 	holdCopies bool           // new replicas do not catch up
 	started    int            // moves that the balancer has started
@@ -181,6 +182,8 @@ func (k *cluster) report() {
 			continue
 		}
 		dir := extension.DirectoryLoad{ID: dirOf(id), Capacity: 100 * gib, Free: 100*gib - k.otherFiles[id]}
+		dir.Discarded = k.discarded
+		dir.Free -= k.discarded
 		for _, load := range loads[id] {
 			dir.Free -= load.Size
 		}

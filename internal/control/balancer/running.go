@@ -171,6 +171,12 @@ func (s *steps) cannotFinish(v *view, p placed, id int32) bool {
 	if s.uptime.downFor(id, v.now, min(restartTime, v.settings.GoneAfter)) {
 		return true
 	}
+	if target := directoryOf(p, id, v.directories(b)); target != nil && p.BalancerMove() != extension.MoveForDrain {
+		// The data has grown since the move began. Going on could stop the writes of all replicas on that disk (P18).
+		if target.Overfull() && !target.IsNegligible(v.samples[id].bytes+v.bytesLeft(id, p)) {
+			return true
+		}
+	}
 	dir, _ := p.Directory(id)
 	isFull := func(d extension.DirectoryLoad) bool { return d.ID == dir && d.Full }
 	sample := v.samples[id]

@@ -22,6 +22,7 @@ type sample struct {
 	internalTopics []extension.InternalTopicGoal
 	replicas       map[kafka.TopicIDPartition]extension.ReplicaLoad
 	bytes          int64 // of all replicas
+	topicBytes     map[kafka.UUID]int64
 }
 
 // samples assembles the brokers' reports. The zero value is empty, and is safe for concurrent use.
@@ -56,7 +57,7 @@ func (s *samples) add(broker int32, epoch int64, report *extension.LoadReport, n
 		r.nextPart = 0
 		r.partial = &sample{
 			directories: report.Directories, internalTopics: report.InternalTopics,
-			replicas: map[kafka.TopicIDPartition]extension.ReplicaLoad{},
+			replicas: map[kafka.TopicIDPartition]extension.ReplicaLoad{}, topicBytes: map[kafka.UUID]int64{},
 		}
 	}
 	if r.partial == nil || report.Part != r.nextPart || len(r.partial.replicas) > maxSampleReplicas {
@@ -67,6 +68,7 @@ func (s *samples) add(broker int32, epoch int64, report *extension.LoadReport, n
 	for _, load := range report.Replicas {
 		r.partial.replicas[kafka.TopicIDPartition{TopicID: load.TopicID, Partition: load.Partition}] = load
 		r.partial.bytes += load.Size
+		r.partial.topicBytes[load.TopicID] += load.Size
 	}
 	r.heard = now
 	r.nextPart++

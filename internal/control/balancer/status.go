@@ -144,7 +144,8 @@ func (v *view) brokerStatuses() []extension.BalancedBroker {
 		}
 		for _, d := range v.directories(b) {
 			status.Capacity = max(0, status.Capacity) + d.Capacity
-			status.Free = max(0, status.Free) + d.Capacity - d.Used
+			status.Free = max(0, status.Free) + d.Capacity - d.Used - d.Discarded
+			status.Discarded += d.Discarded
 		}
 		all = append(all, status)
 	}
@@ -167,7 +168,7 @@ func (v *view) explainShortfalls(brokers []extension.BalancedBroker, spared []in
 			brokers[i].Shortfall = "An operator or a tool has moved replicas off it: retire it with `stele broker remove`, " +
 				"or have it filled again with `stele balancer adopt`."
 		default:
-			brokers[i].Shortfall = balance.TooFullToFill(v.directories(withMost), v.directories(b))
+			brokers[i].Shortfall = balance.TooFullToFill(v.directories(withMost), v.directories(b), most.Bytes)
 		}
 	}
 }

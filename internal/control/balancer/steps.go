@@ -271,7 +271,7 @@ func stillApplies(v *view, m queuedMove, p placed) bool {
 	// min.insync.replicas may have been raised since the plan was made. Brokers cap it at the number of replicas, so the new
 	// replica would make them reject writes with acks=all until it has caught up.
 	copyStopsWrites := len(m.added) > 0 && v.topicSettings(m.Topic).Int(config.TopicMinInsyncReplicas) > len(p.Replicas)
-	if isOptional && copyStopsWrites {
+	if (isOptional || m.Reason == extension.MoveForDisk) && copyStopsWrites {
 		return false
 	}
 	return isUrgent(m.Reason) || !p.Placement.Pinned()
@@ -293,8 +293,10 @@ func reserveSpace(v *view, m queuedMove, p placed, space map[int32][]balance.Dir
 		if dir == nil {
 			continue // the broker does not know its free space
 		}
-		if dir.Closed || !dir.Takes(size) {
-			return "The log directory that should take them has too little free space: add disk space or a broker."
+		hasRoom := dir.Takes(size, m.Reason) || dir.IsNegligible(v.samples[id].bytes+size)
+		if dir.Closed || !hasRoom {
+			return "The log directory that should take them has too little free space: add disk space or a broker." +
+				balance.DiscardedAreFree
 		}
 		targets = append(targets, dir)
 	}

@@ -132,13 +132,25 @@ func (v *view) directories(b *metadata.BrokerRegistration) (all []balance.Direct
 	}
 	for _, d := range s.directories {
 		if d.Capacity > 0 && b.DirectoryOnline(d.ID) {
-			all = append(all, balance.Directory{
-				ID: d.ID, Capacity: d.Capacity, Used: d.Capacity - d.Free, Releasing: d.Releasing,
-				Closed: d.Full || slices.Contains(b.CordonedDirectories, d.ID),
-			})
+			// A sample does not say which directory has a replica, so with several only the next one shows a deletion.
+			if len(s.directories) == 1 {
+				d.Discarded += v.deletedSince(s)
+			}
+			dir := balance.NewDirectory(d)
+			dir.Closed = dir.Closed || slices.Contains(b.CordonedDirectories, d.ID)
+			all = append(all, dir)
 		}
 	}
 	return all
+}
+
+// deletedSince returns the size of a sample's replicas whose topics have been deleted since. An operator who deletes a
+// topic to make room may ask for a removal before the next sample arrives.
+func (v *view) deletedSince(s *sample) (bytes int64) {
+	for id := range v.img.DeletedTopics().All() {
+		bytes += s.topicBytes[id]
+	}
+	return bytes
 }
 
 // directoryOf returns the directory of the replica of p on a broker, among that broker's directories, or nil.

@@ -46,7 +46,7 @@ func (c *Controller) ReportDiskUsage(id int32, epoch int64, dirs []extension.Dir
 		if d.Capacity <= 0 || slices.Contains(b.CordonedDirectories, d.ID) {
 			continue
 		}
-		dir := balance.Directory{Capacity: d.Capacity, Used: d.Capacity - d.Free, Releasing: d.Releasing, Closed: d.Full}
+		dir := balance.NewDirectory(d)
 		usable++
 		if dir.Overfull() {
 			overfull++

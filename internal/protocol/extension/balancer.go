@@ -91,6 +91,8 @@ type BalancedBroker struct {
 	Capacity int64      `json:"capacity"`
 	Free     int64      `json:"free"`
 	Demotion Demotion   `json:"demotion,omitzero"`
+	// Discarded is the size of the records that are kept for the grace period. The balancer adds it to Free.
+	Discarded int64 `json:"discarded,omitempty"`
 	// Shortfall is a sentence that says why the broker has clearly fewer replicas than the others, and will get no more.
 	// It is empty for any other broker.
 	Shortfall string `json:"shortfall,omitempty"`

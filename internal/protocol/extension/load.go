@@ -35,6 +35,9 @@ type DirectoryLoad struct {
 	Releasing int64
 	// Full is set if the directory is down to the disk reserve.
 	Full bool
+	// Discarded is the size of the records that are kept for the grace period, and are deleted if space runs short. It
+	// is part of neither Free nor Releasing.
+	Discarded int64 `kafka:"tag=0"`
 }
 
 // InternalTopicGoal is what a broker's settings say about an internal topic. A dedicated controller need not have them.
