@@ -161,3 +161,29 @@ func (r *Monitor) Refresh(now time.Time) Level {
 	r.ensureBallast()
 	return r.policy.level
 }
+
+// RoomToCompact reads the volume's free space, and returns how many bytes compaction may write before it has freed any.
+// It returns math.MaxInt64 if the limits are off or the free space is unknown.
+func (r *Monitor) RoomToCompact() int64 {
+	if r == nil {
+		return math.MaxInt64
+	}
+	r.mu.Lock()
+	limits, level := r.limits, r.policy.level
+	r.mu.Unlock()
+	if limits == (Limits{}) {
+		return math.MaxInt64
+	}
+	total, free, err := r.fs.Usage(r.path)
+	if err != nil || total <= 0 {
+		return math.MaxInt64
+	}
+	limits = limits.resolve(total)
+	if free <= limits.Reserve || level == Reserve {
+		// Producers are rejected already, and only compaction may be able to end that. Half stays for internal writes.
+		return free / 2
+	}
+	// Half of what lies between the soft limit and the reserve stays for the producers that write during the pass.
+	forProducers := max(0, min(free, limits.Soft)-limits.Reserve) / 2
+	return free - limits.Reserve - forProducers
+}

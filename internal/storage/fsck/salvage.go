@@ -94,6 +94,13 @@ func (s *salvage) fillHoles(now time.Time) (losses []Loss, err error) {
 
 // continueAtRecoveryPoint adds an empty segment at the recovery point.
 func (s *salvage) continueAtRecoveryPoint() error {
+	if len(s.bases) == 0 {
+		// Only the .log files may be gone. Open would take their indexes for the traces of missing segments before the
+		// new one, and report the same offsets as damaged again.
+		if err := s.removeIndexes(); err != nil {
+			return err
+		}
+	}
 	if err := vfs.WriteFileAtomic(s.fs, s.path(segment.LogName(s.flushed)), nil); err != nil {
 		return err
 	}
@@ -119,6 +126,25 @@ func (s *salvage) continueAtRecoveryPoint() error {
 	tp, _ := log.ParsePartitionDir(filepath.Base(s.dir))
 	delete(starts, tp)
 	return vfs.WriteFileAtomic(s.fs, path, log.FormatLogStarts(starts))
+}
+
+// removeIndexes durably removes all indexes.
+func (s *salvage) removeIndexes() error {
+	names, err := segment.ListFiles(s.fs, s.dir)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		base, ok := segment.FileOffset(name)
+		indexes := segment.IndexNames(base)
+		if !ok || !slices.Contains(indexes[:], name) {
+			continue
+		}
+		if err := s.fs.Remove(s.path(name)); err != nil {
+			return err
+		}
+	}
+	return s.fs.SyncDir(s.dir)
 }
 
 // salvage is the state of one Salvage call.
@@ -640,9 +666,15 @@ func (s *salvage) rewrite(base int64, holes []*hole, original string) error {
 		_ = s.fs.Remove(path + segment.TmpSuffix)
 		return err
 	}
+	modified := info.ModTime()
+	if info.Size() == 0 {
+		// The file was created in place of a missing one. With its own time, it would keep all later segments on the
+		// disk for another retention.ms.
+		modified = s.earliestWriteAfter(base, modified)
+	}
 	// The positions in the indexes do not apply to the new file, so they must be durably gone before it has its name.
 	for _, step := range []func() error{
-		func() error { return s.fs.SetModTime(path+segment.TmpSuffix, info.ModTime()) }, // retention may depend on it
+		func() error { return s.fs.SetModTime(path+segment.TmpSuffix, modified) }, // retention may depend on it
 		func() error { return segment.RemoveIfExists(s.fs, s.path(segment.IndexName(base))) },
 		func() error { return segment.RemoveIfExists(s.fs, s.path(segment.TimeIndexName(base))) },
 		func() error { return s.fs.SyncDir(s.dir) },
@@ -655,6 +687,16 @@ func (s *salvage) rewrite(base int64, holes []*hole, original string) error {
 		}
 	}
 	return s.fs.SyncDir(s.dir)
+}
+
+// earliestWriteAfter returns the earliest modification time of the segments after base, or limit if that is earlier.
+func (s *salvage) earliestWriteAfter(base int64, limit time.Time) time.Time {
+	for _, later := range s.bases[slices.Index(s.bases, base)+1:] {
+		if info, err := s.fs.Stat(s.path(segment.LogName(later))); err == nil && info.ModTime().Before(limit) {
+			limit = info.ModTime()
+		}
+	}
+	return limit
 }
 
 // writeFilled durably writes segment f, with its holes filled, to a new file at path.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -231,5 +232,20 @@ func TestSalvageOfAMissingSegmentDoesNotCommitAnAbortedTransaction(t *testing.T)
 		if got := x.committed(); len(got) > 0 || !strings.Contains(fmt.Sprint(losses), "may have been committed") {
 			t.Errorf("cut %d: read_committed delivers %v after salvaging %v", cut, got, losses)
 		}
+	}
+}
+
+func TestASalvagedFileExpiresWithTheNextSegment(t *testing.T) {
+	x := randomTransactions(t, rand.New(rand.NewPCG(1, 1)), false)
+	end := x.leo()
+	x.close()
+	written := x.now.Add(-time.Hour)
+	for _, name := range must(segment.ListFiles(x.fs, x.dir)) {
+		x.fs.SetModTime(x.dir+"/"+name, written)
+	}
+	x.remove(segment.LogName(0))
+	x.salvage(end, true)
+	if got := must(x.fs.Stat(x.dir + "/" + segment.LogName(0))).ModTime(); !got.Equal(written) {
+		t.Errorf("retention counts from %v, want %v like for the later segments", got, written)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"math"
 	"os"
 	"path/filepath"
@@ -65,7 +64,7 @@ type cleaning struct {
 }
 
 // clean removes superseded records below d.Uncleanable, concurrently with reads and appends. It returns
-// errCleanAborted, *uncleanableError or *StorageError.
+// errCleanAborted, *uncleanableError, *noRoomError or *StorageError.
 func (l *Log) clean(d Dirtiness, o cleanOptions) (CleanResult, error) {
 	if !l.compaction.rewriting.TryLock() {
 		// Segments are being repaired, or a transaction index is being rebuilt from them.
@@ -78,16 +77,15 @@ func (l *Log) clean(d Dirtiness, o cleanOptions) (CleanResult, error) {
 	l.mu.Lock()
 	truncations, dir := l.truncations, l.o.Dir
 	l.mu.Unlock()
-	v := l.View()
-	defer v.Release()
-	if v.closed {
+	c := &cleaning{l: l, o: o, dir: dir, view: l.View(), truncations: truncations, dirt: d}
+	defer func() { c.view.Release() }() // freeReplaced takes a new one
+	if c.view.closed {
 		return CleanResult{}, errCleanAborted
 	}
 	if truncations != d.truncations {
 		// Even if the log has grown again, the range of d may no longer consist of sealed, committed records.
 		return CleanResult{}, errCleanAborted
 	}
-	c := &cleaning{l: l, o: o, dir: dir, view: v, truncations: truncations, dirt: d}
 	return c.run()
 }
 
@@ -111,8 +109,8 @@ func (c *cleaning) run() (CleanResult, error) {
 		keys: keys, txns: transactionsOf(c.view, 0), producers: producers, nowMs: c.o.now.UnixMilli(),
 		retentionMs: conf.DeleteRetentionMs, uncleanable: c.dirt.Uncleanable,
 	}
-	for group := range c.groups(end, conf) {
-		if err := c.cleanGroup(group); err != nil {
+	for _, offsets := range c.groups(end, conf) {
+		if err := c.cleanIfRoom(offsets); err != nil {
 			l.dropCleaned()
 			return c.result, err
 		}
@@ -299,22 +297,22 @@ func (c *cleaning) ioError(op string, err error) error {
 // segmentRange is the segments of a view with the indexes [from, to).
 type segmentRange struct{ from, to int }
 
-// groups yields the segments below the offset end, in ranges that each fit in one new segment.
-func (c *cleaning) groups(end int64, conf *Config) iter.Seq[segmentRange] {
+// groupOffsets identifies a segmentRange in any view, by the base offsets of its first segment and of the one after it.
+type groupOffsets struct{ from, to int64 }
+
+// groups returns the segments below the offset end, in ranges that each fit in one new segment.
+func (c *cleaning) groups(end int64, conf *Config) (all []groupOffsets) {
 	segs := c.view.list.segs
 	count := 0
 	for count < len(segs)-1 && segs[count].base < end { // the active segment is never cleaned
 		count++
 	}
-	return func(yield func(segmentRange) bool) {
-		for from := 0; from < count; {
-			to := c.groupEnd(from, count, conf)
-			if !yield(segmentRange{from, to}) {
-				return
-			}
-			from = to
-		}
+	for from := 0; from < count; {
+		to := c.groupEnd(from, count, conf)
+		all = append(all, groupOffsets{segs[from].base, segs[to].base})
+		from = to
 	}
+	return all
 }
 
 // groupEnd returns the end of the group that starts with segment from, which is at most count. It goes by the sizes
@@ -346,7 +344,7 @@ func (c *cleaning) groupEnd(from, count int, conf *Config) int {
 }
 
 // cleanGroup compacts a group of segments into new ones and swaps them in.
-func (c *cleaning) cleanGroup(group segmentRange) error {
+func (c *cleaning) cleanGroup(group segmentRange, room *roomCheck) error {
 	old := c.view.list.segs[group.from:group.to]
 	c.filter.removable = c.l.removableBelow()
 	c.filter.removed = 0
@@ -364,6 +362,9 @@ func (c *cleaning) cleanGroup(group segmentRange) error {
 				return err
 			}
 			c.result.RecordsAfter += int64(out.Count())
+			if err := room.take(len(out)); err != nil {
+				return err
+			}
 			if err := w.add(out, entry, indexed); err != nil {
 				return c.writeError(err)
 			}

@@ -3,6 +3,7 @@ package log
 import (
 	"cmp"
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/saturate"
@@ -35,6 +36,15 @@ func transactionsOf(v *View, from int64) *transactions {
 	}
 	slices.SortFunc(t.aborted, func(a, b index.TxnEntry) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
 	return t
+}
+
+// clone returns a tracker that can be advanced without affecting t.
+func (t *transactions) clone() *transactions {
+	open := make(map[int64]*abortedTxn, len(t.open))
+	for id, txn := range t.open {
+		open[id] = new(*txn)
+	}
+	return &transactions{aborted: t.aborted, open: open, committed: maps.Clone(t.committed)}
 }
 
 // reach opens the aborted transactions that start at or below offset.

@@ -51,11 +51,14 @@ type CleanerStats struct {
 	LastTime                time.Time // end of the last pass; zero if none
 }
 
-// Uncleanable describes why compaction of a log has stopped. It is retried after a repair or a restart.
+// Uncleanable describes why compaction of a log has stopped. It is retried after a repair or a restart, or
+// once there is the space that it lacked.
 type Uncleanable struct {
 	Dir    string
 	Offset int64
 	Cause  string
+	// NeededBytes is the disk space that the pass lacked room for, or 0 if it met corrupt data.
+	NeededBytes int64
 }
 
 // Cleaner compacts logs with cleanup.policy=compact, dirtiest first. It is safe for concurrent use.
@@ -68,6 +71,7 @@ type Cleaner struct {
 	o           CleanerOptions
 	busy        map[*Log]bool
 	uncleanable map[*Log]Uncleanable
+	measured    map[*Log]time.Time // when the NeededBytes of an uncleanable log were determined
 	stats       CleanerStats
 	allowance   quota.Bucket  // limits bytes read and written
 	changed     chan struct{} // signals an options change
@@ -77,7 +81,7 @@ type Cleaner struct {
 func NewCleaner(dirs *Dirs, o CleanerOptions) *Cleaner {
 	return &Cleaner{
 		dirs: dirs, now: dirs.o.Now, sleep: sleepFor, o: o, busy: map[*Log]bool{}, uncleanable: map[*Log]Uncleanable{},
-		changed: make(chan struct{}, 1),
+		measured: map[*Log]time.Time{}, changed: make(chan struct{}, 1),
 	}
 }
 
@@ -205,10 +209,14 @@ func (c *Cleaner) pass(ctx context.Context, l *Log, d Dirtiness, now time.Time) 
 		// The log would stay the dirtiest one and be chosen again and again, at the expense of all others.
 		c.markUncleanable(l, corrupt)
 	}
+	if shortage, ok := errors.AsType[*noRoomError](err); ok {
+		c.awaitRoom(l, shortage)
+	}
 	if err != nil {
 		return false, err
 	}
 	c.mu.Lock()
+	c.stopAwaitingRoom(l)
 	c.stats.Passes++
 	c.stats.BytesRead += result.BytesBefore
 	c.stats.BytesWritten += result.BytesAfter
@@ -240,9 +248,12 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 			delete(c.uncleanable, l)
 		}
 		conf := l.config.Load()
-		_, uncleanable := c.uncleanable[l]
-		available := !uncleanable && !c.busy[l] && l.broken.Load() == nil
-		if !available || !conf.Cleanup.Compacts() {
+		if !conf.Cleanup.Compacts() {
+			c.stopAwaitingRoom(l)
+			continue
+		}
+		available := !c.isStopped(l, now) && !c.busy[l] && l.broken.Load() == nil
+		if !available {
 			continue
 		}
 		d, reset, err := l.Dirtiness(now)
@@ -258,8 +269,11 @@ func (c *Cleaner) choose(now time.Time) (best *Log, dirt Dirtiness) {
 			l.compaction.cleanedTo.Store(-1)
 		}
 		c.stats.MaxDirtyRatio = max(c.stats.MaxDirtyRatio, d.Ratio())
-		dirtiest := best == nil || d.Ratio() > dirt.Ratio()
-		if dirtiest && d.Cleanable(conf.MinCleanableRatio) {
+		if !d.Cleanable(conf.MinCleanableRatio) {
+			c.stopAwaitingRoom(l) // retention may have deleted the dirty segments
+			continue
+		}
+		if best == nil || d.Ratio() > dirt.Ratio() {
 			best, dirt = l, d
 		}
 	}
@@ -279,6 +293,7 @@ func (c *Cleaner) forget(logs []*Log) {
 		open[l] = true
 	}
 	maps.DeleteFunc(c.uncleanable, func(l *Log, _ Uncleanable) bool { return !open[l] })
+	maps.DeleteFunc(c.measured, func(l *Log, _ time.Time) bool { return !open[l] })
 }
 
 func (c *Cleaner) markUncleanable(l *Log, why *uncleanableError) {

@@ -91,10 +91,13 @@ func (d *Dirs) reportDiskSpace(ld *logDir, before, level diskspace.Level) {
 		diskspace.Plenty: events.DiskRecovered, diskspace.Filling: events.DiskFilling,
 		diskspace.SoftLimit: events.DiskNearlyFull, diskspace.Reserve: events.DiskFull,
 	}
+	cause := fmt.Sprintf("%d of %d MiB are free on its volume, and log.dir.reserve.bytes keeps %d MiB",
+		r.Usable>>20, r.Total>>20, r.Limits.Reserve>>20)
+	if mib := d.Reclaimable(ld.path) >> 20; mib > 0 {
+		cause += fmt.Sprintf("; discarded records take %d MiB, and are deleted at the soft limit", mib)
+	}
 	d.o.Ledger.Record(d.o.Logger, events.Entry{
-		Reason: reasons[level], Info: events.DiskInfo{Dir: r.Path, Space: space},
-		Cause: fmt.Sprintf("%d of %d MiB are free on its volume, and log.dir.reserve.bytes keeps %d MiB",
-			r.Usable>>20, r.Total>>20, r.Limits.Reserve>>20),
+		Reason: reasons[level], Info: events.DiskInfo{Dir: r.Path, Space: space}, Cause: cause,
 	})
 }
 

@@ -280,6 +280,22 @@ func (d *Dirs) Discarded() []Discarded {
 	return slices.DeleteFunc(d.notes(), isEmptyLog)
 }
 
+// Reclaimable returns the bytes of discarded records that the directory at path deletes if it runs short of space.
+func (d *Dirs) Reclaimable(path string) (bytes int64) {
+	ld, ok := d.dir(path)
+	if !ok {
+		return 0
+	}
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	for _, note := range ld.discarded {
+		if !note.protected {
+			bytes += note.Bytes
+		}
+	}
+	return bytes
+}
+
 // notes returns the notes of the online directories, newest first.
 func (d *Dirs) notes() (all []Discarded) {
 	for _, ld := range d.dirs {

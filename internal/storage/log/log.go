@@ -188,7 +188,8 @@ type openedState struct {
 // retentionState is what one retention pass leaves for the next.
 type retentionState struct {
 	pendingDeletes []pendingDelete
-	blockedSegment int64 // segment base of the last EventHeldByFuture, or -1
+	blockedSegment int64        // segment base of the last EventHeldByFuture, or -1
+	heldUntil      atomic.Int64 // see Log.HeldByFuture
 }
 
 // loadedState lets Close detect that a log is unchanged since it was opened.

@@ -110,7 +110,7 @@ func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64
 	due := func(i int) bool {
 		size -= l.stateOf(i).size
 		tooLarge := retentionBytes >= 0 && size >= retentionBytes
-		tooOld := retentionMs >= 0 && now.UnixMilli()-l.retentionTimestamp(i) > retentionMs
+		tooOld := retentionMs >= 0 && l.localAge(i, now.UnixMilli()) > retentionMs
 		return tooLarge || tooOld
 	}
 	n, last := 0, len(l.list.segs)-1
@@ -128,6 +128,17 @@ func (l *Log) LocalRetentionEnd(now time.Time, retentionMs, retentionBytes int64
 		end = l.list.last().base
 	}
 	return end, nil
+}
+
+// localAge returns the age of segment i for local retention, in milliseconds. The caller holds mu.
+func (l *Log) localAge(i int, nowMs int64) int64 {
+	timestamp := l.retentionTimestamp(i)
+	if timestamp > nowMs {
+		// One record from a wrong clock would keep this segment and all later ones on the disk, although the remote
+		// tier has them (KAFKA-20609).
+		timestamp = l.modifiedAt(i)
+	}
+	return nowMs - timestamp
 }
 
 // SegmentEnd returns the offset after the local segment that contains offset.

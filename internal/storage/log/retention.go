@@ -66,6 +66,7 @@ func (l *Log) Retain(now time.Time) (int, error) {
 		return 0, err
 	}
 	c := l.config.Load()
+	l.retention.heldUntil.Store(l.findFutureHold(c, now.UnixMilli()))
 	// Segments below the log start offset are deleted whatever the cleanup policy is.
 	deleted, err := l.retainWhile("log start", func(i int) bool {
 		return i+1 < len(l.list.segs) && l.list.segs[i+1].base <= l.logStart
@@ -128,11 +129,43 @@ func (l *Log) retentionTimestamp(i int) int64 {
 	if largest := l.stateOf(i).maxTimestamp.timestamp; largest >= 0 {
 		return largest
 	}
+	return l.modifiedAt(i)
+}
+
+// modifiedAt returns when segment i was last written, in Unix ms.
+func (l *Log) modifiedAt(i int) int64 {
 	info, err := l.o.FS.Stat(l.path(segment.LogName(l.list.segs[i].base)))
 	if err != nil {
 		return l.now().UnixMilli() // treat as new, so that it is not deleted
 	}
 	return info.ModTime().UnixMilli()
+}
+
+// HeldByFuture returns a timestamp in the future (Unix ms) without which a segment would have been deleted or compacted
+// by the latest Retain, or 0. That segment holds up all later ones. It does not lock the log.
+func (l *Log) HeldByFuture() int64 { return l.retention.heldUntil.Load() }
+
+// findFutureHold computes the result of HeldByFuture. The caller holds mu.
+func (l *Log) findFutureHold(c *Config, nowMs int64) int64 {
+	// Producers may be this far ahead by default (message.timestamp.after.max.ms), and such a delay ends by itself.
+	const toleratedMs = 60 * 60 * 1000
+	// With retention.bytes or local retention, the log cannot outgrow its disk.
+	expiresOnlyByAge := c.Cleanup.Deletes() && c.RetentionMs >= 0 && c.RetentionBytes < 0 && !c.Tiered
+	compactsByAge := c.Cleanup.Compacts() && c.MinCompactionLagMs > 0
+	for i, seg := range l.list.segs {
+		timestamp := l.stateOf(i).maxTimestamp.timestamp
+		if timestamp <= nowMs+toleratedMs {
+			continue
+		}
+		age := nowMs - l.modifiedAt(i)
+		isDirty := seg.base >= l.compaction.cleanedTo.Load()
+		holdsRetention := expiresOnlyByAge && age > c.RetentionMs
+		holdsCompaction := compactsByAge && isDirty && age > c.MinCompactionLagMs
+		if holdsRetention || holdsCompaction {
+			return timestamp
+		}
+	}
+	return 0
 }
 
 // heldByFuture emits EventHeldByFuture once for a segment, although every retention pass meets it.

@@ -284,9 +284,10 @@ func (w *worker) uploadDue() (bool, error) {
 func (c TopicConfig) pastCopyLag(ageMs, laterBytes int64) bool {
 	// Without either limit, the segment would never be uploaded.
 	noLimit := c.CopyLagMs < 0 && c.CopyLagBytes < 0
-	// A lag of 0 also covers timestamps in the future, whose age is negative.
 	noDelay := c.CopyLagMs == 0
-	oldEnough := c.CopyLagMs > 0 && ageMs >= c.CopyLagMs
+	// A timestamp in the future would keep this segment and all later ones on the disk until that time.
+	isFromFuture := ageMs < 0
+	oldEnough := c.CopyLagMs > 0 && (ageMs >= c.CopyLagMs || isFromFuture)
 	farEnoughBehind := c.CopyLagBytes >= 0 && laterBytes >= c.CopyLagBytes
 	return noLimit || noDelay || oldEnough || farEnoughBehind
 }

@@ -1,0 +1,112 @@
+package log
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/storage/segment"
+)
+
+// Rewrite closes the log of tp if it is open, calls change with its directory, and opens it again as the last copy, also
+// if change has failed. While change runs, the checkpoints describe the files as on a stopped node. change may modify
+// LogStartCheckpoint only if the directory has no segment. The caller must keep others from creating or deleting the log.
+func (d *Dirs) Rewrite(
+	tp kafka.TopicPartition, topicID [16]byte, c Config, change func(fsys vfs.FS, dir string) error,
+) error {
+	path, found := d.DirOf(tp)
+	if !found {
+		path, found = d.Holds(tp)
+	}
+	if !found {
+		return fmt.Errorf("no online log directory has %s", tp)
+	}
+	ld, _ := d.dir(path)
+	dir := filepath.Join(ld.path, tp.String())
+	changeErr := d.closeForRewrite(ld, tp)
+	if changeErr == nil {
+		changeErr = d.changeFiles(ld, dir, change)
+	}
+	if failure := ld.failure(); failure != nil {
+		return ld.failedTo("rewrite "+tp.String(), failure)
+	}
+	o := d.options(ld, tp, dir, topicID, c)
+	o.LastCopy = true
+	o.Clean = false // the node's last shutdown says nothing about these files any more
+	l, _, err := d.open(ld, o)
+	if err != nil {
+		return errors.Join(changeErr, d.reportOpen(ld, err))
+	}
+	if _, added := d.add(ld, l); added {
+		ld.count.Add(1)
+	}
+	return changeErr
+}
+
+// closeForRewrite turns the open log of tp, if there is one, into an unopened one, even if it returns an error.
+func (d *Dirs) closeForRewrite(ld *logDir, tp kafka.TopicPartition) error {
+	l, isOpen := d.Log(tp.Topic, tp.Partition)
+	if !isOpen {
+		return nil
+	}
+	ld.markUnopened(tp)
+	replaceErr := l.replaceRemovedFiles()
+	closeErr := l.Close()
+	// A compaction or a repair ends when it notices the closed log. Until then it may write files.
+	l.compaction.rewriting.Lock()
+	defer l.compaction.rewriting.Unlock()
+	saveErr := d.savePositions(ld)
+	d.unregister(l)
+	ld.count.Add(-1)
+	return errors.Join(replaceErr, closeErr, saveErr)
+}
+
+// replaceRemovedFiles creates an empty file for each segment whose file was removed while the log was open, as Open does
+// for those that were removed before.
+func (l *Log) replaceRemovedFiles() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usable(); err != nil {
+		return err
+	}
+	for _, seg := range l.list.segs {
+		path := l.path(segment.LogName(seg.base))
+		_, err := l.o.FS.Stat(path)
+		if isNotExist(err) {
+			err = vfs.WriteFileAtomic(l.o.FS, path, nil)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// changeFiles calls the function of Rewrite.
+func (d *Dirs) changeFiles(ld *logDir, dir string, change func(vfs.FS, string) error) error {
+	names, err := segment.ListFiles(d.o.FS, dir)
+	if err != nil {
+		return err
+	}
+	if hasSegment(names) {
+		// This can take minutes, for which the checkpoints of the other logs must not wait.
+		return change(d.o.FS, dir)
+	}
+	ld.writeMu.Lock()
+	defer ld.writeMu.Unlock()
+	if err := change(d.o.FS, dir); err != nil {
+		return err
+	}
+	starts, err := readCheckpoint(d.o.FS, filepath.Join(ld.path, LogStartCheckpoint), d.o.Now(), func(err error) {
+		d.reportCorruptCheckpoint(ld, LogStartCheckpoint, err)
+	})
+	if err != nil {
+		return err
+	}
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	ld.logStarts = starts
+	return nil
+}
