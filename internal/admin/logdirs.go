@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -24,9 +25,31 @@ type LogDir struct {
 	Total  int64  `json:"totalBytes"`
 	Usable int64  `json:"usableBytes"`
 	Size   int64  `json:"sizeBytes"`
-	// DiskSpace is set if the volume is filling or nearly full.
+	// DiskSpace is set if the volume is filling or nearly full, or has discarded records.
 	DiskSpace *extension.DiskSpace `json:"diskSpace,omitempty"`
 	Replicas  []Replica            `json:"replicas"`
+}
+
+// Discarded returns the bytes of discarded records, which the broker deletes if the volume runs short of space. They
+// are part of neither Size nor Usable.
+func (d LogDir) Discarded() int64 {
+	if d.DiskSpace == nil {
+		return 0
+	}
+	return d.DiskSpace.Discarded
+}
+
+// DescribeDiscarded returns a clause about the discarded records in the directories, or "" if they have none.
+func DescribeDiscarded(dirs ...LogDir) string {
+	var bytes int64
+	for _, dir := range dirs {
+		bytes += dir.Discarded()
+	}
+	if bytes == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s of discarded records, such as those of deleted topics, are freed when a disk runs short; "+
+		"`stele discarded list` shows them", humanize.Bytes(bytes))
 }
 
 // foreignForecast is how long the writes of other processes must have been observed before they are extrapolated.

@@ -101,7 +101,8 @@ func (e *env) showBalancer(status admin.Balancer) error {
 	brokers := table{header: []string{"BROKER", "RACK", "STATE", "LEADS", "REPLICAS", "SIZE", "FREE"}}
 	for _, b := range status.Brokers {
 		state := admin.Broker{Fenced: b.Fenced, Mode: b.Mode, Demotion: b.Demotion}.State()
-		brokers.add(b.ID, humanize.Text(b.Rack), state, b.Leaders, b.Replicas, humanize.Bytes(b.Bytes), humanize.Bytes(b.Free))
+		brokers.add(b.ID, humanize.Text(b.Rack), state, b.Leaders, b.Replicas, humanize.Bytes(b.Bytes),
+			freeSpace(b.Free, b.Discarded))
 	}
 	e.printLine("")
 	return e.show(nil, brokers)

@@ -210,6 +210,7 @@ func (s *session) recordTopicsAndGroups() {
 	s.record("consume orders --partition 0 --from earliest --stop-at-end", "secret")
 	s.record("topic describe orders", "retention.ms")
 	s.record("partition elect orders-0")
+	s.record("partition salvage orders-0")
 	s.record("partition reassign list")
 	s.record("partition throttle")
 	s.record("group reset-offsets billing --topic orders --topic payments --to earliest --execute")

@@ -107,7 +107,8 @@ kept as *.log.corrupt-*.
 
 This is the last resort: brokers repair damage from other replicas by themselves. Stop the node
 first. Without --execute the command only prints the offsets that would be lost, and the
-transactions that may be affected.`,
+transactions that may be affected. For a partition with one replica, "stele partition salvage"
+does the same on the running node.`,
 		Example: `  stele log salvage stele-data/orders-0
   stele log salvage stele-data/__consumer_offsets-7 --execute`,
 		Args: cobra.MinimumNArgs(1),

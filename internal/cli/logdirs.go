@@ -70,9 +70,17 @@ func diskTable(views []admin.LogDir) table {
 				growing = "until it was full: " + growing // the rates are means of the last minutes
 			}
 		}
-		t.add(v.Broker, v.Dir, v.State, humanize.Bytes(v.Usable), humanize.Bytes(v.Total), level, left, growing)
+		t.add(v.Broker, v.Dir, v.State, freeSpace(v.Usable, v.Discarded()), humanize.Bytes(v.Total), level, left, growing)
 	}
 	return t
+}
+
+// freeSpace formats the free bytes of a volume, and those that deleting its discarded records would add.
+func freeSpace(free, discarded int64) string {
+	if discarded == 0 {
+		return humanize.Bytes(free)
+	}
+	return fmt.Sprintf("%s (+%s discarded)", humanize.Bytes(free), humanize.Bytes(discarded))
 }
 
 // diskProblems has a clause each for the log directories that are offline, short of space, and filling up.
@@ -117,5 +125,8 @@ func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
 	brokers := groupBy(views, func(v admin.LogDir) int32 { return v.Broker })
 	holds := fmt.Sprintf("The logs on %s take %s", humanize.Plural(len(brokers), "broker"), humanize.Bytes(size))
 	e.printLine("%s.", strings.Join(append([]string{holds}, diskProblems(views)...), "; "))
+	if discarded := admin.DescribeDiscarded(views...); discarded != "" {
+		e.printLine("Another %s.", discarded)
+	}
 	return e.show(views, t)
 }

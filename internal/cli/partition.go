@@ -21,7 +21,8 @@ func newPartition(e *env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newPartitionElect(e), newPartitionHistory(e), newPartitionReassign(e), newPartitionThrottle(e))
+	cmd.AddCommand(newPartitionElect(e), newPartitionHistory(e), newPartitionReassign(e), newPartitionSalvage(e),
+		newPartitionThrottle(e))
 	return cmd
 }
 

@@ -96,7 +96,7 @@ var layers = []layer{
 
 	{"replication/partitionstate", "leaderepoch", pureLayer},
 	{"replication/replica", "events log index producer diskspace leaderepoch record metadata partitionstate " +
-		"tier metrics", 0},
+		"tier metrics fsck vfs", 0},
 	{"replication/mirror", "events log record metadata partitionstate replica metrics", 0},
 
 	{"coordinator/timeline", "events", pureLayer},
@@ -125,7 +125,7 @@ var layers = []layer{
 	{"admin/explain", "admin grouphealth events", 0},
 	{"admin/reassign", "admin metadata", 0},
 	{"admin/restore", "admin metadata tier security acl", 0},
-	{"admin/doctor", "admin grouphealth events wire security acl", 0},
+	{"admin/doctor", "admin grouphealth events wire security acl balance", 0},
 	{"admin/migrate", "admin reassign doctor events metadata controller txn", 0},
 	{"admin/console/payload", "", 0},
 	{"admin/console", "admin grouphealth explain reassign payload doctor events record security localhttp wire", 0},

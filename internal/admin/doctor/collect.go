@@ -390,6 +390,7 @@ func (c *collector) readConfigs(ctx context.Context) {
 	var err error
 	names := distinct(topicSettingNames(), []string{
 		"min.insync.replicas", "cleanup.policy", "retention.ms", "retention.bytes", leaderThrottledReplicas, followerThrottledReplicas,
+		"balancer.enable",
 	})
 	c.configs, err = c.direct.TopicConfigs(ctx, slices.Collect(maps.Keys(topics)), names...)
 	c.skip("topic settings", err)

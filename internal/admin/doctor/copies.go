@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -29,7 +30,7 @@ func (f *Finding) concerns(broker int32, p Partition) {
 }
 
 // checkDamagedSegments reports one broker's damaged segments. They are critical once no other copy could be found.
-func checkDamagedSegments(id int32, status *extension.NodeStatus) Finding {
+func (s *snapshot) checkDamagedSegments(id int32, status *extension.NodeStatus) Finding {
 	f := Finding{
 		Check: SegmentDamaged, Severity: Warning, Nodes: []int32{id},
 		Summary: fmt.Sprintf("broker %d has %s", id, humanize.Plural(status.DamagedSegments, "damaged segment")),
@@ -46,7 +47,43 @@ func checkDamagedSegments(id int32, status *extension.NodeStatus) Finding {
 		f.concerns(id, Partition{d.Topic, d.Partition})
 		f.Evidence = append(f.Evidence, offsetsOf(d.Topic, d.Partition, d.From, d.To)+" "+state)
 	}
+	if lost := s.salvageable(f.Partitions); len(lost) > 0 {
+		f.adviseSalvage(lost)
+	}
 	return f
+}
+
+// salvageable returns those of the partitions whose only replica has damage that cannot be repaired.
+func (s *snapshot) salvageable(partitions []Partition) (lost []Partition) {
+	unrepaired := map[Partition]bool{}
+	for _, b := range s.brokers {
+		if b.Status == nil {
+			continue
+		}
+		for _, d := range b.Status.Damaged {
+			if d.Unrepaired {
+				unrepaired[Partition{d.Topic, d.Partition}] = true
+			}
+		}
+	}
+	for _, p := range s.partitions {
+		hasOneReplica := len(p.replicas)-len(s.adding[kafka.TopicPartition(p.id)]) == 1
+		if unrepaired[p.id] && hasOneReplica && slices.Contains(partitions, p.id) {
+			lost = append(lost, p.id)
+		}
+	}
+	return lost
+}
+
+// adviseSalvage sets the advice and the fix for the result of salvageable, which must not be empty.
+func (f *Finding) adviseSalvage(lost []Partition) {
+	f.Advice = "if you have a copy of the files, stop the broker and put them back; otherwise this command gives up the " +
+		"damaged or missing records for good, and keeps all others; without --execute it only shows their offsets"
+	// The partitions are sorted, so any whose name starts with a dash come first.
+	f.Fix = "stele partition salvage --execute " + operand(lost[0].String())
+	for _, p := range lost[1:] {
+		f.Fix += " " + humanize.ShellQuote(p.String())
+	}
 }
 
 // checkSecondWriter reports another cluster that uses the remote store.

@@ -104,6 +104,7 @@ const (
 	MaintenanceForgotten = "maintenance-forgotten"
 	RemovalUnfinished    = "removal-unfinished"
 	MovesBlocked         = "moves-blocked"
+	NoSpareSpace         = "no-spare-space"
 )
 
 // Values of Finding.Check for the backup.
@@ -138,7 +139,7 @@ func Checks() []string {
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 		MinISRTooHigh, SingleRack, TopicLeaderSkew,
-		MaintenanceForgotten, RemovalUnfinished, MovesBlocked,
+		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace,
 	}
 }
 
@@ -321,7 +322,7 @@ func (s *snapshot) diagnose() Report {
 		found = slices.Concat(found, s.checkInterruptions(), s.checkPauses(), s.checkLinks(), s.checkThrottles(),
 			s.checkNetworks(), s.checkSlowFollowers(), s.checkSlowRequests(), s.checkDemotions())
 		if len(found) == 0 && !s.isRearranging() { // an outage skews the load, and changes what a repair should do
-			found = slices.Concat(s.withBalancerAdvice(s.checkLayout()), s.checkStateMinISR())
+			found = slices.Concat(s.withBalancerAdvice(s.checkLayout()), s.checkStateMinISR(), s.checkSpareSpace())
 		}
 		found = slices.Concat(found, s.checkDisks(), s.checkCertificates(), s.checkTransactions(), s.checkUploads(),
 			s.checkGroups(), s.checkStreams(), s.checkSecondWriter(), s.checkRemoteLogs(), s.checkDiscarded(),
@@ -329,6 +330,7 @@ func (s *snapshot) diagnose() Report {
 			s.checkJournals(), s.checkLogStarts(), s.checkMovedLogs())
 		found = slices.Concat(found, s.checkUncleanElections(), s.checkCompaction(), s.checkCleaners(), s.checkClients(),
 			s.checkStranded(), s.checkLoopbackListeners(), s.checkLimits(), s.checkService(), s.checkBlockedMoves())
+		found = slices.Concat(found, s.checkRoomToCompact(), s.checkFutureHolds())
 		found = slices.Concat(found, s.checkBackup(), s.checkStoreSettings(), s.checkRestore(), s.checkMirrors())
 	}
 	order := Checks()

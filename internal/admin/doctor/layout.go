@@ -159,7 +159,8 @@ func (s *snapshot) minISRFinding(r replication, topics []topicLayout) Finding {
 	return f
 }
 
-// checkRacks reports replicated partitions that the failure of one rack would make unavailable.
+// checkRacks reports replicated partitions that are in fewer racks than they could be. With two of three replicas in
+// one rack, its failure stops the writes that need two.
 func (s *snapshot) checkRacks(topics []topicLayout) []Finding {
 	rackOf, racks := map[int32]string{}, map[string]bool{}
 	for _, b := range s.brokers {
@@ -170,19 +171,26 @@ func (s *snapshot) checkRacks(topics []topicLayout) []Finding {
 	if len(racks) < 2 {
 		return nil
 	}
-	inOneRack := func(p partition) bool {
-		if len(p.replicas) < 2 {
+	mostUsed := 0 // racks of a reported partition
+	inTooFewRacks := func(p partition) bool {
+		var used []string
+		for _, id := range p.replicas {
+			if !slices.Contains(used, rackOf[id]) {
+				used = append(used, rackOf[id])
+			}
+		}
+		if slices.Contains(used, "") || len(used) >= min(len(p.replicas), len(racks)) {
 			return false
 		}
-		rack := rackOf[p.replicas[0]]
-		return rack != "" && !slices.ContainsFunc(p.replicas, func(id int32) bool { return rackOf[id] != rack })
+		mostUsed = max(mostUsed, len(used))
+		return true
 	}
 	f := Finding{Check: SingleRack, Severity: Warning, Advice: "move a replica of each to another rack"}
 	var names []string
 	for _, t := range topics {
 		before := len(f.Partitions)
 		for _, p := range t.partitions {
-			if inOneRack(p) {
+			if inTooFewRacks(p) {
 				f.Partitions = append(f.Partitions, p.id)
 			}
 		}
@@ -193,8 +201,12 @@ func (s *snapshot) checkRacks(topics []topicLayout) []Finding {
 	if names == nil {
 		return nil
 	}
-	f.Summary = fmt.Sprintf("%s all replicas in one rack, although the cluster has %d racks",
-		count(len(f.Partitions), "partition", "has", "have"), len(racks))
+	howMany := "all"
+	if mostUsed > 1 {
+		howMany = "several"
+	}
+	f.Summary = fmt.Sprintf("%s %s replicas in one rack, although the cluster has %d racks",
+		count(len(f.Partitions), "partition", "has", "have"), howMany, len(racks))
 	f.Evidence = byTopic(f.Partitions)
 	f.repairEach(names, func(topic string) string { return reassignment(topic, "--balance") })
 	return []Finding{f}

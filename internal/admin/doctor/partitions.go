@@ -132,6 +132,9 @@ func (s *snapshot) checkPartitions() (found []Finding) {
 		if failed && kind.check == Leaderless {
 			f.Advice += "; if the last copy is damaged, the broker's log says so and names `stele log salvage`"
 		}
+		if kind.check == Leaderless && len(s.salvageable(f.Partitions)) == len(f.Partitions) {
+			f.adviseSalvage(f.Partitions) // no election can succeed
+		}
 		found = append(found, f)
 	}
 	return found

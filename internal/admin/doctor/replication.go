@@ -263,6 +263,9 @@ func (s *snapshot) checkCompaction() []Finding {
 			continue
 		}
 		for _, u := range b.Status.Uncleanable {
+			if u.NeededBytes > 0 {
+				continue // see checkRoomToCompact
+			}
 			at := Partition{u.Topic, u.Partition}
 			f.concerns(b.Broker.Broker, at)
 			f.Evidence = append(f.Evidence, fmt.Sprintf("%s on broker %d, at offset %d: %s", at, b.Broker.Broker, u.Offset, u.Cause))

@@ -35,7 +35,7 @@ func (s *snapshot) checkDisks() (found []Finding) {
 			}
 		}
 		if b.Status != nil && b.Status.DamagedSegments > 0 {
-			found = append(found, checkDamagedSegments(id, b.Status))
+			found = append(found, s.checkDamagedSegments(id, b.Status))
 		}
 	}
 	return found
@@ -53,7 +53,7 @@ func (s *snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 	if len(s.brokers) == 1 {
 		f.Advice = "enlarge the volume, or shorten the retention of the largest topics; this command lists their sizes"
 	}
-	used := dir.Total - dir.Usable
+	used := dir.Total - dir.Usable - dir.Discarded()
 	isMostlyLogs := dir.Total > 0 && dir.Usable >= 0 && 2*dir.Size >= used
 	// A new broker fills quickly, but only until it has its share. The balancer has checked that this fits.
 	isForecastOfMoves := s.hasMovedLately() && float64(used) < nearlyFull*float64(dir.Total)
@@ -86,6 +86,10 @@ func (s *snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 	f.Evidence = []string{fmt.Sprintf("%s of %s are free; the logs in this directory take %s",
 		humanize.Bytes(dir.Usable),
 		humanize.Bytes(dir.Total), humanize.Bytes(dir.Size))}
+	if discarded := admin.DescribeDiscarded(dir); discarded != "" {
+		f.Evidence = append(f.Evidence, discarded)
+		f.Advice = "if the space of the discarded records will not suffice, " + f.Advice
+	}
 	foreign := 10*dir.Size < used
 	if space != nil {
 		f.Evidence = append(f.Evidence, fmt.Sprintf("log.dir.soft.limit.bytes is %s, and log.dir.reserve.bytes is %s",
@@ -140,7 +144,7 @@ const (
 // uploadsAreBehind is false for a partition that is only backed up, whose segments may wait for a whole interval.
 func (s *snapshot) uploadsAreBehind(p extension.TierPartition) bool {
 	return p.Tiered && p.LagSegments > uploadSegments && p.OldestPending >= 0 &&
-		s.now.Sub(time.UnixMilli(p.OldestPending)) > uploadDelay
+		s.now.Sub(time.UnixMilli(p.OldestPending)).Abs() > uploadDelay
 }
 
 func (s *snapshot) uploadAdvice() string {

@@ -29,7 +29,7 @@ type Layout struct {
 
 type brokerLayout struct {
 	rack   string
-	free   int64 // usable bytes in online log directories; -1 if unknown
+	free   int64 // usable and discarded bytes in online log directories; -1 if unknown
 	closed bool  // it must get no new replicas; see readSizes and readModes
 }
 
@@ -125,7 +125,7 @@ func (l *Layout) readSizes(ctx context.Context, client *kgo.Client) {
 		for _, dir := range resp.Dirs {
 			view := admin.NewLogDir(id, &dir)
 			if view.State == "online" {
-				broker.closed, broker.free = false, max(0, broker.free)+view.Usable
+				broker.closed, broker.free = false, max(0, broker.free)+view.Usable+view.Discarded()
 			}
 			for _, r := range view.Replicas {
 				if p, ok := l.partitions[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}]; ok {

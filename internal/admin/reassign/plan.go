@@ -236,8 +236,8 @@ func (l *Layout) Status(plan Plan) PlanStatus {
 				fmt.Sprintf("broker %d is not running: moves to it do not finish until it is", id))
 		case gains[id] && broker.free >= 0 && b.Receives > broker.free:
 			v.Warnings = append(v.Warnings,
-				fmt.Sprintf("broker %d is to receive %s and has %s free", id, humanize.Bytes(b.Receives),
-					humanize.Bytes(broker.free)))
+				fmt.Sprintf("broker %d is to receive %s and has %s free, counting any discarded records as free", id,
+					humanize.Bytes(b.Receives), humanize.Bytes(broker.free)))
 		}
 	}
 	return v

@@ -127,6 +127,12 @@ func Explain(partition string, logs []Log) Status {
 	if len(s.WaitingFor) > 0 {
 		s.Advice = fmt.Sprintf("Start %s with the original log directories.", brokers(s.WaitingFor))
 	}
+	if len(damaged) > 0 && len(logs) == 1 {
+		// No election can succeed, because the only log stays closed.
+		s.Advice = fmt.Sprintf("Stop %s and restore the damaged segments, or give up their records with "+
+			"`stele partition salvage %s`.", brokers(damaged), partition)
+		return s
+	}
 	if len(damaged) > 0 {
 		s.Advice = fmt.Sprintf("Stop %s, restore the damaged segment or run `stele log salvage`, and start it again.",
 			brokers(damaged))

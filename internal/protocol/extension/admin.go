@@ -13,6 +13,8 @@ type DiskSpace struct {
 	ObservedSeconds int64 `json:"observedSeconds,omitempty"`
 	// OtherBytesPerSec is the part of the fill rate that the directory's logs do not explain, if it is at least half.
 	OtherBytesPerSec int64 `json:"otherBytesPerSecond,omitempty"`
+	// Discarded is the size of the records that are kept for the grace period, and are deleted at the soft limit.
+	Discarded int64 `json:"discardedBytes,omitempty"`
 	// Growing lists the fastest-growing topics that contribute to the fill rate, fastest first.
 	Growing []TopicGrowth `json:"growing,omitempty"`
 }

@@ -128,6 +128,8 @@ var (
 			"have changed the cluster or removed records.")
 	TagDisconnect = declare(32026, "DescribeCluster", ExtensibleLogReports,
 		"In a request, a JSON Disconnect, which closes the connections of clients. In the response, a JSON Disconnected.")
+	TagSalvage = declare(32027, "DescribeCluster", ExtensibleLogReports,
+		"In a request, a JSON Salvage, which gives up the damaged records of a replica. In the response, a JSON Salvaged.")
 	TagRestore = declare(32003, "CreateTopics", Initial,
 		"In a request, a JSON Restore. In the response, a JSON Restored.")
 	TagDeletedTopics = declare(32100, "DescribeCluster", ExtensibleLogReports,

@@ -130,7 +130,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 
 	for _, value := range []any{
 		new(NodeStatus), new(TierStatus), new(Restore), new(Restored), new(DiskSpace), new(InFlight),
-		new(Disconnect), new(Disconnected),
+		new(Disconnect), new(Disconnected), new(Salvage), new(Salvaged),
 		new(activity.Query), new(activity.Report), new(LagHistory),
 		new(GroupProgress), new(BacklogPosition), new(Backlog),
 		new(Purge), new(Purged),

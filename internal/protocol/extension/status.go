@@ -64,6 +64,8 @@ type NodeStatus struct {
 	FollowerThrottle *int64 `json:"followerThrottle,omitempty"`
 	// Uncleanable has the first MaxListed replicas whose compaction has stopped.
 	Uncleanable []Uncleanable `json:"uncleanable,omitempty"`
+	// HeldByFuture has the first MaxListed replicas whose retention or compaction waits for a timestamp in the future.
+	HeldByFuture []HeldByFuture `json:"heldByFuture,omitempty"`
 	// CleanerDisabled is set if the broker compacts nothing, as with log.cleaner.enable=false.
 	CleanerDisabled bool `json:"cleanerDisabled,omitempty"`
 	// UnreachableControllers describes the configured controllers that accept no connection from this broker. They are tried
@@ -113,12 +115,21 @@ type Link struct {
 	PartitionError    string `json:"partitionError,omitempty"`
 }
 
-// Uncleanable is a replica whose compaction has stopped at an offset that cannot be read.
+// Uncleanable is a replica whose compaction has stopped at an offset that cannot be read, or for lack of space.
 type Uncleanable struct {
 	Topic     string `json:"topic"`
 	Partition int32  `json:"partition"`
 	Offset    int64  `json:"offset"`
 	Cause     string `json:"cause"`
+	// NeededBytes is the disk space that the cleaner waits for, or 0 if the cause is another.
+	NeededBytes int64 `json:"neededBytes,omitempty"`
+}
+
+// HeldByFuture is a replica with a segment that would be deleted or compacted, but for a Timestamp (Unix ms).
+type HeldByFuture struct {
+	Topic     string `json:"topic"`
+	Partition int32  `json:"partition"`
+	Timestamp int64  `json:"timestamp"`
 }
 
 // MaxListed bounds the lists of a NodeStatus that grow with the number of partitions.

@@ -313,7 +313,7 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 	var all []placed
 	kept := sync.OnceValue(m.o.Dirs.Restorables)
 	for _, a := range changed {
-		if !m.isReplica(a.state) || m.hosted(a) != nil || m.awaitsLeader(a) {
+		if !m.isReplica(a.state) || m.hosted(a) != nil || m.awaitsLeader(a) || a.name() == m.salvaging {
 			continue
 		}
 		if err := m.checkTier(img, a.topic.Name); err != nil {
@@ -448,11 +448,16 @@ func (m *Manager) retryUnopened() {
 	}
 	m.applying.Lock()
 	defer m.applying.Unlock()
-	img := m.applied
-	if m.isClosing() || img == nil {
+	if m.isClosing() || m.applied == nil {
 		// The logs are being closed, or the failures are from Load and the first Apply has not run yet.
 		return
 	}
+	m.openAgain(due)
+}
+
+// openAgain opens replicas that are assigned to this broker, and gives them their roles. The caller holds applying.
+func (m *Manager) openAgain(due []kafka.TopicPartition) {
+	img := m.applied
 	var again []assignment
 	for _, tp := range due {
 		if a, ok := assignmentOf(img, tp); ok {

@@ -25,6 +25,8 @@ type LogDirDescription struct {
 	Growing   []log.TopicGrowth
 	// OtherGrowth is the fill rate in bytes per second that other files cause; see log.AttributeGrowth.
 	OtherGrowth float64
+	// Discarded is the result of log.Dirs.Reclaimable.
+	Discarded int64
 	// Cordoned reports whether the directory is closed to new replicas (KIP-1066).
 	Cordoned bool
 	Replicas []ReplicaDescription
@@ -41,6 +43,16 @@ type ReplicaDescription struct {
 	IsFuture  bool
 }
 
+// HeldByFuture returns the replicas for which log.Log.HeldByFuture has a timestamp.
+func (m *Manager) HeldByFuture() (held []extension.HeldByFuture) {
+	for _, p := range m.partitions() {
+		if timestamp := p.log().HeldByFuture(); timestamp > 0 {
+			held = append(held, extension.HeldByFuture{Topic: p.topic, Partition: p.id, Timestamp: timestamp})
+		}
+	}
+	return held
+}
+
 // LogDirs returns the paths of all log directories, in the form that MoveReplica accepts.
 func (m *Manager) LogDirs() []string { return append(m.o.Dirs.Online(), m.o.Dirs.Offline()...) }
 
@@ -50,6 +62,7 @@ func (m *Manager) DescribeLogDirs() []LogDirDescription {
 	cordoned, statuses := m.o.Dirs.Cordoned(), m.o.Dirs.DiskSpace()
 	for _, path := range m.o.Dirs.Online() {
 		d := LogDirDescription{Path: path, Total: -1, Usable: -1, Cordoned: slices.Contains(cordoned, path)}
+		d.Discarded = m.o.Dirs.Reclaimable(path)
 		if m.o.Usage != nil {
 			if total, usable, err := m.o.Usage(path); err == nil {
 				d.Total, d.Usable = total, usable

@@ -3,6 +3,7 @@ package replica
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"time"
 
@@ -346,6 +347,9 @@ func (m *Manager) readPartition(
 		*out = in.emptyResult()
 		out.traffic = p.traffic
 		out.Err = p.failedIO(err)
+		if req.ReplicaID < 0 && p.hasLost(err) {
+			out.Err = fmt.Errorf("%w: %w", ErrRecordsLost, err)
+		}
 		m.logEpochError("Fetch", req.ReplicaID, err)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -35,6 +36,7 @@ type sampledReplica struct {
 type removedReplica struct {
 	sampledReplica
 	until time.Time
+	name  kafka.TopicPartition
 }
 
 // NewLoadSampler returns a sampler of m.
@@ -70,7 +72,7 @@ func (s *LoadSampler) Sample() (directories []extension.DirectoryLoad, replicas 
 	for p, was := range s.previous {
 		if _, stays := current[p]; !stays {
 			delay := saturate.Millis(p.log().Config().FileDeleteDelayMs)
-			s.removed = append(s.removed, removedReplica{was, now.Add(delay).Add(deletionMargin)})
+			s.removed = append(s.removed, removedReplica{was, now.Add(delay).Add(deletionMargin), p.name()})
 		}
 	}
 	s.removed = slices.DeleteFunc(s.removed, func(r removedReplica) bool { return now.After(r.until) })
@@ -80,15 +82,25 @@ func (s *LoadSampler) Sample() (directories []extension.DirectoryLoad, replicas 
 
 func (s *LoadSampler) directories() (all []extension.DirectoryLoad) {
 	full := s.m.o.Dirs.Full()
+	// The files of a deleted topic's replica must not count both as releasing and as discarded.
+	isDiscarded := map[kafka.TopicPartition]bool{}
+	if len(s.removed) > 0 {
+		for _, note := range s.m.Discarded() {
+			if note.Requested {
+				isDiscarded[kafka.TopicPartition{Topic: note.Topic, Partition: note.Partition}] = true
+			}
+		}
+	}
 	for _, space := range s.m.o.Dirs.DiskSpace() {
 		d := extension.DirectoryLoad{Capacity: space.Total, Free: space.Usable, Full: slices.Contains(full, space.Path)}
+		d.Discarded = s.m.o.Dirs.Reclaimable(space.Path)
 		for id, path := range s.m.o.Directories {
 			if path == space.Path {
 				d.ID = id
 			}
 		}
 		for _, r := range s.removed {
-			if r.directory == space.Path {
+			if r.directory == space.Path && !isDiscarded[r.name] {
 				d.Releasing += r.size
 			}
 		}

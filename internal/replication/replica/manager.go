@@ -143,6 +143,8 @@ type Manager struct {
 	image    atomic.Pointer[metadata.Image]
 	applying sync.Mutex      // held by Apply and by Close
 	applied  *metadata.Image // last applied image, or nil; guarded by applying
+	// salvaging is the replica whose files Salvage is rewriting, or zero. It is guarded by applying.
+	salvaging kafka.TopicPartition
 	// cleaner is nil when there is none. It is read without applying, which a stalled disk can hold for long: the
 	// node's status must be available just then.
 	cleaner     atomic.Pointer[log.Cleaner]

@@ -106,7 +106,7 @@ var (
 		"Highest dirty ratio of any compacted log at the cleaner's last check.",
 		"kafka.log:type=LogCleanerManager,name=max-dirty-percent")
 	metricUncleanable = catalog.Gauge("stele_log_uncleanable",
-		"1 for a partition whose compaction stopped at an unreadable offset; it is retried after a repair or restart.",
+		"1 for a partition whose compaction stopped at an unreadable offset, or waits for disk space.",
 		"kafka.log:type=LogCleanerManager,name=uncleanable-partitions-count")
 	metricUncleanBytes = catalog.Gauge("stele_log_uncleanable_bytes",
 		"Bytes of partitions whose compaction has stopped.", "kafka.log:type=LogCleanerManager,name=uncleanable-bytes")

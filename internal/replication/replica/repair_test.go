@@ -245,3 +245,15 @@ func TestDamageIsListedInOrder(t *testing.T) {
 		}
 	})
 }
+
+func TestSalvageRejectsAPartitionWhoseStoppedReplicasMayHaveTheRecords(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var peers repairPeers
+		n, _, _ := suspectedLog(t, peers.serve)
+		settle(time.Minute)
+		_, err := n.m.Salvage(t.Context(), n.partition("t").name(), true)
+		if !strings.Contains(fmt.Sprint(err), "has other replicas") {
+			t.Errorf("got %v, want a rejection that names the other replicas", err)
+		}
+	})
+}

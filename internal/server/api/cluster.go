@@ -25,6 +25,7 @@ const (
 // extension.TagLeaderless, its clients in extension.TagActivity, a group's past lag in extension.TagLagHistory, and
 // the node's health in extension.TagNodeStatus. With extension.TagDisconnect, it closes the connections of clients.
 // extension.TagMirrorStatus returns the state of mirroring, and extension.TagMirrorProbe contacts the source of a link.
+// extension.TagSalvage gives up the damaged records of a replica.
 func (a *brokerAPI) describeCluster(
 	r *network.Request, req *kmsg.DescribeClusterRequest,
 ) *kmsg.DescribeClusterResponse {
@@ -134,6 +135,14 @@ func (a *brokerAPI) describeCluster(
 			return resp
 		}
 		extension.TagDisconnect.Set(&resp.UnknownTags, result)
+	}
+	if requested := extension.TagSalvage.Get(&req.UnknownTags); requested != nil {
+		result, err := a.salvage(r, requested)
+		resp.ErrorCode = errorCode(err)
+		if err != nil {
+			return resp
+		}
+		extension.TagSalvage.Set(&resp.UnknownTags, result)
 	}
 	if extension.TagNodeStatus.Get(&req.UnknownTags) != nil {
 		extension.TagNodeStatus.Set(&resp.UnknownTags, a.nodeStatus(r))

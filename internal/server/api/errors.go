@@ -42,6 +42,7 @@ var sentinels = []struct {
 	{partitionstate.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
 	{partitionstate.ErrDuplicatePartition, kerr.InvalidRequest},
 	{partitionstate.ErrOffsetMovedToTieredStorage, kerr.OffsetMovedToTieredStorage},
+	{replica.ErrRecordsLost, kerr.CorruptMessage}, // consumers would retry KAFKA_STORAGE_ERROR for ever, in silence
 	{tier.ErrUnavailable, kerr.KafkaStorageError},
 	{partitionstate.ErrPolicyViolation, kerr.PolicyViolation},
 	{partitionstate.ErrReadOnlyMirror, kerr.PolicyViolation},

@@ -100,16 +100,17 @@ func (a *brokerAPI) alterReplicaLogDirs(
 	return resp
 }
 
-// diskSpaceOf returns the disk space report of a directory, or nil if it is not filling up.
+// diskSpaceOf returns the disk space report of a directory, or nil if it is not filling up and has no discarded
+// records.
 func diskSpaceOf(dir replica.LogDirDescription) *extension.DiskSpace {
 	r := dir.DiskSpace
-	if r == nil || (r.Level == diskspace.Plenty && !r.HasTimeLeft) {
+	if r == nil || (r.Level == diskspace.Plenty && !r.HasTimeLeft && dir.Discarded == 0) {
 		return nil
 	}
 	out := &extension.DiskSpace{
 		Level: r.Level.String(), SoftLimit: r.Limits.Soft, Reserve: r.Limits.Reserve,
 		BytesPerSec: int64(r.BytesPerSecond), ObservedSeconds: int64(r.Observed.Seconds()),
-		OtherBytesPerSec: int64(dir.OtherGrowth),
+		OtherBytesPerSec: int64(dir.OtherGrowth), Discarded: dir.Discarded,
 	}
 	if r.HasTimeLeft {
 		out.SecondsLeft = new(int64(r.TimeLeft.Seconds()))

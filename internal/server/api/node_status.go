@@ -73,7 +73,13 @@ func (a *brokerAPI) addReplication(r *network.Request, status *extension.NodeSta
 		if len(status.Uncleanable) < extension.MaxListed && permitsTopic(r, security.Describe, tp.Topic) {
 			status.Uncleanable = append(status.Uncleanable, extension.Uncleanable{
 				Topic: tp.Topic, Partition: tp.Partition, Offset: why.Offset, Cause: why.Cause,
+				NeededBytes: why.NeededBytes,
 			})
+		}
+	}
+	for _, held := range a.Replicas.HeldByFuture() {
+		if len(status.HeldByFuture) < extension.MaxListed && permitsTopic(r, security.Describe, held.Topic) {
+			status.HeldByFuture = append(status.HeldByFuture, held)
 		}
 	}
 	status.Acknowledged = lifecycle.Settings(a.image(), a.Config, a.ID).List(config.DoctorAcknowledgedFindings)

@@ -284,6 +284,9 @@ type AdminInfo struct {
 	Forced     bool    `detail:"forced,omit"`     // MaintenanceStarted: although stopping the broker is unsafe
 	Partitions int32   `detail:"partitions,omit"` // PartitionsAdded: the new total; PartitionsAdopted: their number
 
+	// PartitionSalvaged: the offsets that were given up, such as "0 to 99".
+	LostOffsets []string `detail:"lostOffsets,omit"`
+
 	// ClientsDisconnected: the clients that were selected, and the number of their connections.
 	Principal   string `detail:"principal,omit"`
 	Host        string `detail:"host,omit"`

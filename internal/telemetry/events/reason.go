@@ -75,6 +75,7 @@ const (
 
 // Reasons of Admin and ConfigChange.
 const (
+	PartitionSalvaged        Reason = "partition-salvaged"
 	ClientsDisconnected      Reason = "clients-disconnected"
 	TopicCreated             Reason = "topic-created"
 	TopicDeleted             Reason = "topic-deleted"
@@ -252,6 +253,7 @@ var descriptions = map[Reason]string{
 	ReassignmentRequested:    "reassignment requested",
 	ReassignmentCancelled:    "reassignment cancelled",
 	ReplicaMoveRequested:     "move to another log directory requested",
+	PartitionSalvaged:        "partition salvaged",
 	ClientsDisconnected:      "clients disconnected",
 	GroupRemoved:             "group deleted",
 	FeatureUpdated:           "feature level changed",

@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -143,7 +144,11 @@ func (c *comparison) values(path, field string, kafka, stele reflect.Value) {
 				continue
 			case "UnknownTags":
 				k, s := kafka.Field(i).Interface().(kmsg.Tags), stele.Field(i).Interface().(kmsg.Tags)
-				if k.Len() != s.Len() {
+				own := 0
+				if extension.TagDiskSpace.Get(&s) != nil {
+					own++ // Stele adds it after a topic was deleted, and while the host's disk is filling
+				}
+				if k.Len() != s.Len()-own {
 					c.report(join(path, name), fmt.Sprint(k.Len()), fmt.Sprint(s.Len()))
 				}
 				continue

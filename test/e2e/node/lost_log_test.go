@@ -46,7 +46,8 @@ func TestABadBatchBelowTheRecoveryPointFailsOnlyItsReads(t *testing.T) {
 		if end := c.end(tp); end != 4 {
 			t.Errorf("unclean %v: the log ends at %d, want 4: nothing below the recovery point is cut", unclean, end)
 		}
-		if p := c.fetch(11, at(tp, 1)); p.ErrorCode != 56 || len(p.RecordBatches) != 0 {
+		// The error becomes CORRUPT_MESSAGE once the repair has given up, a few seconds after the damage was noticed.
+		if p := c.fetch(11, at(tp, 1)); (p.ErrorCode != 56 && p.ErrorCode != 2) || len(p.RecordBatches) != 0 {
 			t.Errorf("unclean %v: reading the damage: error %d, %d bytes", unclean, p.ErrorCode, len(p.RecordBatches))
 		}
 		harness.Eventually(t, testTimeout, 20*time.Millisecond, func() error {

@@ -1,0 +1,96 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+func newPartitionSalvage(e *env) *cobra.Command {
+	var execute bool
+	cmd := &cobra.Command{
+		Use:   "salvage TOPIC-PARTITION...",
+		Short: "Give up the damaged or missing records of a partition with one replica",
+		Long: `Accept that records are lost, after their files were removed or damaged and "stele doctor" has
+reported it. Consumers then skip those offsets. All other records keep theirs. In a compacted topic,
+a key whose latest value is lost gets its previous one back.
+
+The node keeps running. The partition is offline while the broker reads its whole log, and any other
+damage that it finds there is given up too. Without --execute the command only shows the known
+damage. It needs ALTER on the cluster and DELETE on the topic.`,
+		Example: `  stele partition salvage orders-0
+  stele partition salvage --execute orders-0 orders-3`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			topics, err := partitionsByTopic(args)
+			if err != nil {
+				return err
+			}
+			client, d, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(admin.SalvageTimeout))
+			if err != nil {
+				return err
+			}
+			defer client.Close()
+			if err := e.salvagePartitions(cmd.Context(), client, topics, execute); err != nil {
+				return d.Explain(err)
+			}
+			return nil
+		},
+	}
+	cmd.Flags().BoolVar(&execute, "execute", false, "give up the records")
+	return cmd
+}
+
+// salvagePartitions salvages one partition after the other, until one fails.
+func (e *env) salvagePartitions(ctx context.Context, client *kgo.Client, topics map[string][]int32, execute bool) error {
+	losses := map[string][]extension.LostOffsets{}
+	finish := func(failure error) error {
+		if e.output == "json" {
+			return errors.Join(failure, e.json(map[string]any{"executed": execute, "losses": losses}))
+		}
+		if !execute && len(losses) > 0 {
+			e.printLine("Nothing was changed. Add --execute to give up these records.")
+		}
+		return failure
+	}
+	for _, topic := range slices.Sorted(maps.Keys(topics)) {
+		for _, partition := range topics[topic] {
+			name := fmt.Sprintf("%s-%d", topic, partition)
+			lost, err := admin.Salvage(ctx, client, extension.Salvage{Topic: topic, Partition: partition, Execute: execute})
+			if len(lost) > 0 {
+				losses[name] = lost
+				e.showLostOffsets(name, lost, execute)
+			}
+			switch {
+			case err != nil:
+				return finish(admin.WrapError("salvage "+name, err))
+			case len(lost) == 0:
+				e.printLine("%s has no known damage.", name)
+			case execute:
+				e.printLine("%s is available again.", name)
+			}
+		}
+	}
+	return finish(nil)
+}
+
+func (e *env) showLostOffsets(partition string, lost []extension.LostOffsets, executed bool) {
+	verb := "would lose"
+	if executed {
+		verb = "has lost"
+	}
+	for _, offsets := range lost {
+		e.printLine("%s %s offsets %d to %d.", partition, verb, offsets.From, offsets.To-1)
+		for _, note := range offsets.Notes {
+			e.printLine("  %s", note)
+		}
+	}
+}
