@@ -30,17 +30,10 @@ func (p *classic) runSession(g *group) error {
 	if !g.cooperative() && !g.revoke(g.c.Assignment()) {
 		return nil
 	}
-	joined, err := p.join(g)
+	assigned, err := p.enterGeneration(g)
 	if err != nil {
 		return err
 	}
-	assigned, err := p.sync(g, joined)
-	if err != nil {
-		return err
-	}
-	g.c.mu.Lock()
-	g.c.member = &membership{id: g.id, generation: p.generation, instance: g.instance}
-	g.c.mu.Unlock()
 	g.gone, g.outage = false, outage{}
 	g.last = assigned
 	partitions := flatten(assigned)
@@ -52,6 +45,26 @@ func (p *classic) runSession(g *group) error {
 		return errRejoin // a second rebalance assigns the revoked partitions
 	}
 	return p.heartbeatLoop(g)
+}
+
+// enterGeneration joins the group's next generation, and returns the member's partitions in it.
+func (p *classic) enterGeneration(g *group) (map[string][]int32, error) {
+	g.c.mu.Lock()
+	g.joining = true // it stays set after a failure, which another attempt follows
+	g.c.mu.Unlock()
+	joined, err := p.join(g)
+	if err != nil {
+		return nil, err
+	}
+	assigned, err := p.sync(g, joined)
+	if err != nil {
+		return nil, err
+	}
+	g.c.mu.Lock()
+	defer g.c.mu.Unlock()
+	g.joining = false
+	g.c.member = &membership{id: g.id, generation: p.generation, instance: g.instance}
+	return assigned, nil
 }
 
 // join sends JoinGroup requests until the member is part of a generation or an error occurs.

@@ -85,7 +85,18 @@ func fatalRemedy(err error) string {
 // causedByRebalance reports whether a commit failed because the group has moved on to another generation.
 func causedByRebalance(err error) bool {
 	return errors.Is(err, CodeRebalanceInProgress) || errors.Is(err, CodeIllegalGeneration) ||
-		errors.Is(err, CodeUnknownMemberID) || errors.As(err, new(*NotAssignedError))
+		errors.Is(err, CodeUnknownMemberID) || errors.Is(err, CodeGroupIDNotFound) ||
+		errors.As(err, new(*NotAssignedError))
+}
+
+// outdatedMembership reports whether OffsetFetch has failed only because the member is about to get a new epoch, or to
+// join again.
+func outdatedMembership(code int16) bool {
+	switch code {
+	case codeUnknownMemberID, codeIllegalGeneration, codeStaleMemberEpoch, codeFencedMemberEpoch, codeGroupIDNotFound:
+		return true
+	}
+	return false
 }
 
 // Kafka error codes that the consumer handles explicitly.
@@ -102,6 +113,7 @@ const (
 	codeUnknownMemberID         int16 = 25
 	codeIllegalGeneration       int16 = 22
 	codeRebalanceInProgress     int16 = 27
+	codeGroupIDNotFound         int16 = 69
 	codeMemberIDRequired        int16 = 79
 	codeFencedMemberEpoch       int16 = 110
 	codeStaleMemberEpoch        int16 = 113

@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"log/slog"
 	"maps"
+	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -70,8 +72,8 @@ func (t topicKey) in(version int16, partition int32) partitionKey {
 
 // Commit commits the positions of all assigned partitions, which covers every record taken from a Fetch. It omits only
 // partitions that have no position yet. Unchanged positions are committed again, because the coordinator lets an offset
-// expire offsets.retention.minutes after its last commit. A position has no epoch if it comes from a Seek or from
-// another client's commit without one; it is committed as if WithoutEpoch were given.
+// expire offsets.retention.minutes after its last commit. A position has no epoch if it comes from a Seek beyond the
+// log or from another client's commit without one; it is committed as if WithoutEpoch were given.
 //
 // Connection failures and retriable errors are retried until ctx ends or Options.APITimeout has passed. Rejections by
 // the coordinator are returned as a [CommitError], and other failures as a [GroupError].
@@ -136,6 +138,7 @@ func (c *Consumer) commit(
 	for _, opt := range opts {
 		opt(&o)
 	}
+	c.awaitEpochSearches(ctx)
 	c.mu.Lock()
 	c.advancePositions()
 	positions := map[TopicPartition]boundPosition{}
@@ -146,6 +149,29 @@ func (c *Consumer) commit(
 		return err
 	}
 	return c.send(ctx, entries)
+}
+
+// epochSearchTimeout is how long a commit waits for the epoch of a position. A partition without a leader must not use
+// up the time for committing the others.
+const epochSearchTimeout = 2 * time.Second
+
+// awaitEpochSearches lets a commit that directly follows a Seek to a bare offset carry the epoch of that offset.
+func (c *Consumer) awaitEpochSearches(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, min(epochSearchTimeout, c.o.RequestTimeout/2))
+	defer cancel()
+	for ctx.Err() == nil {
+		c.mu.Lock()
+		searching := slices.ContainsFunc(c.order, func(tp TopicPartition) bool { return c.parts[tp].m.searchesEpoch() })
+		changed := c.changes
+		c.mu.Unlock()
+		if !searching {
+			return
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
 }
 
 // prepare validates positions and completes them with epoch, topic ID and metadata.
@@ -164,22 +190,21 @@ func (c *Consumer) prepare(
 			foreign = append(foreign, tp)
 			continue
 		}
-		consumed := false
-		switch at := p.m.history.epochBefore(to.Offset); {
-		case p.m.has && to.Offset == p.m.pos.Offset && (!to.Epoch.known || to.Epoch == p.m.pos.Epoch) &&
-			p.m.pos.Epoch.known:
-			to.Epoch, consumed = p.m.pos.Epoch, p.m.known
-		case !at.known || to.Offset > p.m.pos.Offset:
-		case !to.Epoch.known, to.Epoch == at:
-			to.Epoch, consumed = at, true
-		}
-		// Batches written before leader epochs existed have none, so their offsets may be committed without one.
-		if !to.Epoch.known && !(p.m.known && p.m.has && to.Offset <= p.m.pos.Offset && !p.m.pos.Epoch.known) {
+		// The committed epoch must be that of the record before the committed offset, however old it is (KAFKA-19902).
+		// Suppose that the program commits offset 100, read in epoch 3, while the position and the leader are in epoch 5.
+		// 100@5 would pass the next owner's validation even in a log where epoch 4 has replaced the offsets from 90 on.
+		// So the epoch is looked up by offset, and an epoch that the caller has given is never replaced.
+		ownEpoch, fromRecord := p.m.epochAt(to.Offset)
+		fill(&to.Epoch, ownEpoch)
+		consumed := fromRecord && to.Epoch == ownEpoch
+		if !to.Epoch.known && !p.m.consumedWithoutEpoch(to.Offset) {
 			epochless = append(epochless, tp)
 		}
 		e := commitEntry{boundPosition: to, p: p, sequence: c.commits}
 		fill(&e.id, p.m.id)
-		e.stale = c.cluster.rewritten[tp.Topic] && (!p.m.committable() || to.Offset > p.m.pos.Offset)
+		// An offset that this consumer has not reached in a recreated or restored topic may stem from the old log.
+		reached := p.m.committable() && to.Offset <= p.m.pos.Offset
+		e.stale = c.cluster.rewritten[tp.Topic] && !reached
 		if text, ok := o.metadata.Get(); ok {
 			e.metadata = text
 		} else if consumed {
@@ -216,12 +241,33 @@ func (c *Consumer) prepareConsumed() map[TopicPartition]commitEntry {
 	return entries
 }
 
-// commitConsumed commits the consumed positions and waits for the result.
-func (c *Consumer) commitConsumed(ctx context.Context) error {
-	c.mu.Lock()
-	entries := c.prepareConsumed()
-	c.mu.Unlock()
-	return ignoreStale(c.send(ctx, entries))
+func (c *Consumer) commitsAutomatically() bool { return c.o.GroupID != "" && !c.o.DisableAutoCommit }
+
+// commitFinally makes the automatic commit at the end of Process or in Close, and waits for the result.
+//
+// A cooperative member keeps its partitions during a rebalance, but the coordinator rejects its commits between JoinGroup
+// and SyncGroup. No later commit makes up for this one, so it is repeated in the new generation.
+func (c *Consumer) commitFinally(ctx context.Context) (err error) {
+	if !c.commitsAutomatically() {
+		return nil
+	}
+	c.awaitEpochSearches(ctx)
+	for {
+		c.mu.Lock()
+		entries := c.prepareConsumed()
+		member := c.member
+		c.mu.Unlock()
+		if len(entries) == 0 {
+			return err // if the partitions were lost after a failed attempt, that failure stands
+		}
+		err = ignoreStale(c.send(ctx, entries))
+		c.mu.Lock()
+		generationChanges := c.group != nil && (c.group.joining || c.member != member)
+		c.mu.Unlock()
+		if !causedByRebalance(err) || !generationChanges || !sleep(ctx, c.o.RetryBackoff) {
+			return err
+		}
+	}
 }
 
 // ignoreStale removes ErrStalePosition from the result of an automatic commit: a deleted topic needs no commit.
@@ -235,8 +281,9 @@ func ignoreStale(err error) error {
 	return err
 }
 
-// autoCommit sends an automatic commit. Poll runs it in the background.
+// autoCommit sends an automatic commit and schedules the next. Poll runs it in the background.
 func (c *Consumer) autoCommit(entries map[TopicPartition]commitEntry) {
+	next := time.Now().Add(c.o.AutoCommitInterval)
 	if err := ignoreStale(c.send(c.ctx, entries)); err != nil && c.ctx.Err() == nil {
 		level := slog.LevelError
 		if causedByRebalance(err) {
@@ -244,10 +291,7 @@ func (c *Consumer) autoCommit(entries map[TopicPartition]commitEntry) {
 		}
 		c.log.Log(c.ctx, level, "automatic commit failed", "group", c.o.GroupID, "error", err)
 	}
-	c.mu.Lock()
-	c.committing = false
-	c.mu.Unlock()
-	signal(c.ready) // a waiting Poll schedules the next commit
+	c.commitTimer.Reset(time.Until(next))
 }
 
 // send commits entries. It retries those that fail for a retriable reason.
@@ -500,8 +544,7 @@ func (c *Consumer) requestCommitted(
 		c.mu.Unlock()
 	}
 	for tp, a := range responses {
-		if a.code == codeUnknownMemberID || a.code == codeIllegalGeneration || a.code == codeStaleMemberEpoch ||
-			a.code == codeFencedMemberEpoch {
+		if outdatedMembership(a.code) {
 			a.err = ErrorCode(a.code) // retry until the rebalance in progress completes
 			responses[tp] = a
 		}

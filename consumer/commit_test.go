@@ -210,7 +210,7 @@ func TestAutomaticCommits(t *testing.T) {
 		v.scriptedCluster.commits[1] = scriptedCommit{10, -1, ""} // as Kafka's tools reset an offset
 		v.assign(func(o *Options) { o.DisableAutoCommit, o.Reset = false, ResetLatest }, tp0, tp1)
 		v.wantRecords(6*time.Second, 0)
-		v.wantHistory("commit -1 [0:10@5 1:10@-1]")
+		v.wantHistory("commit -1 [0:10@5 1:10@-1]; commit -1 [0:10@5 1:10@-1]") // the first follows the reset
 	})
 	virtually(t, "one at a time", func(t *testing.T, v *virtualCluster) {
 		v.assign(automatic, tp0)

@@ -20,8 +20,8 @@ import (
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
-// Consumer reads records from a set of partitions. Only one goroutine at a time may call Poll or Records; all other
-// methods are safe for concurrent use.
+// Consumer reads records from a set of partitions. Only one goroutine at a time may call Poll, Records or Process;
+// all other methods are safe for concurrent use.
 type Consumer struct {
 	o      Options
 	t      machineConfig
@@ -37,6 +37,9 @@ type Consumer struct {
 	wake    chan struct{} // wakes requestLoop
 	ready   chan struct{} // wakes Poll
 	jobs    chan job      // rebalance steps to run inside Poll
+	// jobWaiting and commitDue mean that Poll has work besides returning records. They are read between two records.
+	jobWaiting, commitDue atomic.Bool
+	commitTimer           *time.Timer // sets commitDue; nil without automatic commits
 	// committer is a semaphore that serializes commits, so that an older one cannot overwrite a newer one. It is
 	// acquired before mu.
 	committer chan struct{}
@@ -52,21 +55,19 @@ type Consumer struct {
 	subscription subscription
 	member       *membership
 	group        *group
-	out          *Fetch                           // returned by the last Poll
-	changes      chan struct{}                    // closed when a position may have changed
-	released     map[TopicPartition]boundPosition // last positions of partitions that are no longer assigned
+	out          *Fetch                          // returned by the last Poll
+	changes      chan struct{}                   // closed when a position may have changed
+	expectations map[TopicPartition]*expectation // of every partition that has ever been assigned
 	events       []ResetEvent
 	raised       []error
 	fatal        *FatalError          // why the consumer has stopped, or nil
 	rejected     *AuthenticationError // the latest TLS or SASL failure
 	stats        Stats
 	warned       map[TopicPartition]bool // a commit without an epoch was logged
-	idleSince    time.Time               // when the last Poll returned; zero during Poll
-	lastCommit   time.Time
-	committing   bool
-	commits      uint64 // sequence number of the last prepared commit
-	commitsByID  bool   // the coordinator is known to support topic IDs in OffsetCommit
-	failedLast   bool   // no Fetch was returned since the last partition failure
+	idleSince    time.Time               // when the program last returned from Poll or took a record; zero during Poll
+	commits      uint64                  // sequence number of the last prepared commit
+	commitsByID  bool                    // the coordinator is known to support topic IDs in OffsetCommit
+	failedLast   bool                    // no Fetch was returned since the last partition failure
 }
 
 // Stats holds a consumer's cumulative counters.
@@ -101,9 +102,9 @@ func New(o Options) (*Consumer, error) {
 		polled: make(chan struct{}, 1), committer: make(chan struct{}, 1),
 		parts: map[TopicPartition]*partition{}, cluster: newCluster(), fetchers: map[int32]*fetcher{},
 		versions: map[int32]int16{},
-		warned:   map[TopicPartition]bool{}, idleSince: time.Now(), lastCommit: time.Now(),
+		warned:   map[TopicPartition]bool{}, idleSince: time.Now(),
 		changes: make(chan struct{}), stats: Stats{Resets: map[Cause]int64{}},
-		released: map[TopicPartition]boundPosition{},
+		expectations: map[TopicPartition]*expectation{},
 	}
 	c.t = machineConfig{
 		policy: o.Reset, group: o.GroupID, commits: o.GroupID != "",
@@ -129,6 +130,12 @@ func New(o Options) (*Consumer, error) {
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	if len(o.Topics) > 0 || o.TopicPattern != nil {
 		c.subscription, c.group = newSubscription(o.Topics, o.TopicPattern), newGroup(c)
+	}
+	if c.commitsAutomatically() {
+		c.commitTimer = time.AfterFunc(o.AutoCommitInterval, func() {
+			c.commitDue.Store(true)
+			signal(c.ready)
+		})
 	}
 	c.wg.Go(c.requestLoop)
 	return c, nil
@@ -230,9 +237,11 @@ func (c *Consumer) setAssignment(partitions []TopicPartition, ids map[string][16
 		if c.parts[tp] != nil {
 			continue
 		}
-		p := &partition{tp: tp, m: newMachine(tp, &c.t), assignedID: ids[tp.Topic]}
-		p.m.previous = c.released[tp]
-		delete(c.released, tp)
+		if c.expectations[tp] == nil {
+			c.expectations[tp] = &expectation{}
+		}
+		p := &partition{tp: tp, m: newMachine(tp, &c.t), assignedID: ids[tp.Topic], expected: c.expectations[tp]}
+		p.m.previous = p.expected.next.value
 		c.parts[tp] = p
 		c.order = append(c.order, tp)
 		c.applyMetadata(p)
@@ -284,13 +293,14 @@ func (c *Consumer) Paused() []TopicPartition {
 }
 
 // Seek sets the position of a partition and discards its buffered records. The offset must not be negative. A position
-// with an epoch is validated against the leader's log before the next fetch (KIP-320). Seek and its variants return a
+// with an epoch is validated against the leader's log before the next fetch (KIP-320). For an offset within the log that
+// has no epoch, the epoch is looked up, so that a later truncation is detected. Seek and its variants return a
 // [NotAssignedError] for a partition that is not assigned.
 func (c *Consumer) Seek(tp TopicPartition, to Position) error {
 	if to.Offset < 0 {
 		return errors.New("consumer: Seek to a negative offset")
 	}
-	return c.seek(tp, func(m *machine, now time.Time) effects { return m.seek(to, now) })
+	return c.seek(tp, func(m *machine, now time.Time) effects { return m.seekWithEpoch(to, now) })
 }
 
 // SeekToBeginning moves the given partitions to their log start offsets, which are looked up in the background.
@@ -361,6 +371,9 @@ func (c *Consumer) Close(ctx context.Context) error {
 	err := c.leave(ctx)
 	c.cancel()
 	c.wg.Wait()
+	if c.commitTimer != nil {
+		c.commitTimer.Stop()
+	}
 	c.client.Close()
 	if !c.polling.Load() {
 		c.deliverEvents() // the final commit may include resets that no Poll has reported
@@ -373,9 +386,7 @@ func (c *Consumer) leave(ctx context.Context) (err error) {
 	if c.group != nil {
 		return c.group.leave(ctx)
 	}
-	if c.o.GroupID != "" && !c.o.DisableAutoCommit {
-		err = c.commitConsumed(ctx)
-	}
+	err = c.commitFinally(ctx)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.setAssignment(nil, nil)
@@ -387,6 +398,10 @@ func (c *Consumer) wakeAll() {
 	close(c.changes)
 	c.changes = make(chan struct{})
 	signal(c.wake)
+	c.wakeFetchers()
+}
+
+func (c *Consumer) wakeFetchers() {
 	for _, f := range c.fetchers {
 		signal(f.wake)
 	}
@@ -424,49 +439,14 @@ func (c *Consumer) applyEffects(p *partition, eff effects) {
 		c.raise(eff.raise)
 	}
 	for _, ev := range eff.events {
-		c.stats.Resets[ev.Cause]++
-		c.report(ev)
-		if c.o.OnReset != nil {
-			c.events = append(c.events, ev)
+		c.announce(p, ev)
+		startsAtEnd := ev.Cause == CauseNoCommit && ev.Policy == ResetLatest
+		if startsAtEnd && c.commitsAutomatically() {
+			// After a crash before the first commit, the next owner would start at a later end and skip records.
+			c.commitDue.Store(true)
 		}
 	}
-	if len(eff.events) > 0 || p.m.err != nil {
+	if p.m.err != nil {
 		signal(c.ready)
 	}
-}
-
-// report logs a reset event. Seeks and the initial position of a consumer without a group are logged at INFO, all
-// others at WARN.
-func (c *Consumer) report(ev ResetEvent) {
-	level := slog.LevelWarn
-	if ev.Cause == CauseSeek || (ev.Cause == CauseNoCommit && ev.Group == "") {
-		level = slog.LevelInfo
-	}
-	args := []any{"topic", ev.Topic, "partition", ev.Partition, "from", ev.From.String(), "to", ev.To.String(), "cause",
-		string(ev.Cause), "policy", ev.Policy.String(),
-		"logStart", ev.LogStart.String(), "logEnd", ev.LogEnd.String(), "leader", ev.Leader, "leaderEpoch",
-		ev.LeaderEpoch.String()}
-	if ev.Group != "" {
-		args = append(args, "group", ev.Group)
-	}
-	if ev.Divergent.known {
-		args = append(args, "divergent", ev.Divergent.String(), "atMost", ev.AtMost)
-	}
-	if r, ok := ev.Unmirrored.Get(); ok {
-		args = append(args, "unmirroredFrom", r.From, "unmirroredTo", r.To.String())
-	}
-	if ev.Skipped > 0 {
-		args = append(args, "skipped", ev.Skipped)
-	}
-	if ev.Repeated > 0 {
-		args = append(args, "repeated", ev.Repeated)
-	}
-	text := "position reset"
-	switch {
-	case ev.Cause == CauseSeek:
-		text = "position set"
-	case !ev.Moved():
-		text = "position kept"
-	}
-	c.log.Log(c.ctx, level, text, args...)
 }

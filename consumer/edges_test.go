@@ -181,7 +181,7 @@ func TestSeekPastAnUndecodableRecordRaisesNoError(t *testing.T) {
 				v.ok(v.Seek(tp0, Position{Offset: 10}))
 			}
 		}
-		v.want("position", v.position(tp0), "10")
+		v.want("position", v.position(tp0), "10@5")
 	})
 }
 

@@ -10,7 +10,7 @@ import (
 // ErrClosed is returned by calls on a closed Consumer.
 var ErrClosed = errors.New("consumer: closed")
 
-// ErrConcurrentPoll is returned by Poll if another Poll is in progress.
+// ErrConcurrentPoll is returned by Poll and Process if another call of either is in progress.
 var ErrConcurrentPoll = errors.New("consumer: Poll is called by two goroutines at once")
 
 // ErrStalePosition is the cause, in a CommitError, for a record or position of a log that no longer exists. Committing

@@ -18,8 +18,12 @@ type partition struct {
 	// assignedID is the topic ID of a KIP-848 assignment, otherwise zero. A recreated topic is assigned separately,
 	// possibly to another member, so such a partition never follows its topic name to a new ID.
 	assignedID [16]byte
-	lastCommit uint64 // sequence number of the newest successful commit
-	reported   error  // the last failure of m that Poll returned
+	lastCommit uint64       // sequence number of the newest successful commit
+	reported   error        // the last failure of m that Poll returned
+	expected   *expectation // shared with the partition's earlier and later assignments
+
+	handlingSince time.Time          // when the running handler of Process started, or zero
+	cancelHandler context.CancelFunc // nil until Process has had records of the partition
 
 	queue      []chunk // contiguous chunks not yet returned by Poll
 	bytes      int64   // size of queue
@@ -49,7 +53,14 @@ func (c *Consumer) discard(p *partition) {
 
 // drop releases a partition that is no longer assigned and stops the iterators over its batches.
 func (c *Consumer) drop(p *partition) {
-	c.released[p.tp] = p.m.lastPosition()
+	if !p.expected.next.known && p.m.lastPosition() != (boundPosition{}) {
+		// Nothing was delivered, but the next assignment needs the topic ID to recognize a recreated topic.
+		p.expected.next = Known(p.m.lastPosition())
+	}
+	fill(&p.expected.interruption, CauseReassigned)
+	if p.cancelHandler != nil {
+		p.cancelHandler()
+	}
 	c.discard(p)
 	p.invalidFlag().Store(true)
 	p.m.generation++

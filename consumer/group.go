@@ -55,11 +55,12 @@ type membership struct {
 	instance   *string
 }
 
-// group maintains the consumer's group membership. c.mu guards started and watched; the other fields belong to run's
-// goroutine.
+// group maintains the consumer's group membership. c.mu guards started, joining and watched; the other fields belong
+// to run's goroutine.
 type group struct {
 	c       *Consumer
 	started bool
+	joining bool          // classic protocol: between JoinGroup and a successful SyncGroup
 	watched []string      // classic protocol: topics whose partition counts the assignment depends on
 	wake    chan struct{} // the subscription or the metadata changed
 	ctx     context.Context
@@ -138,7 +139,7 @@ func (g *group) run() {
 // stop ends the membership for good. OnLost runs before Poll returns the error.
 func (g *group) stop(fatal *FatalError) {
 	g.c.log.Error("consumer stopped", "group", g.c.o.GroupID, "error", fatal)
-	if lost := g.lose(); len(lost) > 0 {
+	if lost := g.lose(CauseSessionLost); len(lost) > 0 {
 		g.notifyLost(lost)
 	}
 	g.c.mu.Lock()
@@ -195,11 +196,24 @@ func (g *group) owned() map[string][]int32 {
 	return byTopic
 }
 
-// pollExpired reports whether max.poll.interval.ms has passed since the last Poll.
+// pollExpired reports whether the program is stuck: for max.poll.interval.ms it has neither polled nor taken a record,
+// or a handler of Process has been running.
 func (g *group) pollExpired() bool {
-	g.c.mu.Lock()
-	defer g.c.mu.Unlock()
-	return !g.c.idleSince.IsZero() && time.Since(g.c.idleSince) >= g.c.o.MaxPollInterval
+	c := g.c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.advancePositions()
+	since := c.idleSince
+	for _, p := range c.parts {
+		since = earlier(since, p.handlingSince)
+	}
+	return !since.IsZero() && time.Since(since) >= c.o.MaxPollInterval
+}
+
+// requestPoll makes loops over records return to Poll, and returns the channel on which Poll accepts a job.
+func (g *group) requestPoll() chan<- job {
+	g.c.jobWaiting.Store(true)
+	return g.c.jobs
 }
 
 // inPoll runs do inside Poll until it returns true, and sends heartbeats meanwhile. It returns false if the partitions
@@ -208,7 +222,7 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 	j := job{do, make(chan bool, 1)}
 	beat := time.NewTicker(g.c.o.HeartbeatInterval)
 	defer beat.Stop()
-	jobs := g.c.jobs
+	jobs := g.requestPoll()
 	for {
 		select {
 		case jobs <- j:
@@ -217,7 +231,7 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 			if finished {
 				return true
 			}
-			jobs = g.c.jobs
+			jobs = g.requestPoll()
 		case <-beat.C:
 			if jobs != nil && g.pollExpired() {
 				g.abandon()
@@ -234,9 +248,9 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 
 // abandon leaves the group after max.poll.interval.ms has expired, and calls OnLost in the next Poll.
 func (g *group) abandon() {
-	g.c.log.Warn("max.poll.interval.ms exceeded; leaving the group. Poll more often, raise max.poll.interval.ms or lower max.poll.records",
+	g.c.log.Warn("max.poll.interval.ms exceeded; leaving the group. Process records faster, or raise the setting",
 		"group", g.c.o.GroupID, "maxPollInterval", g.c.o.MaxPollInterval)
-	lost := g.lose()
+	lost := g.lose(CausePollIntervalExceeded)
 	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
 	_ = g.protocol.leave(ctx, g, "the program did not poll within max.poll.interval.ms")
 	cancel()
@@ -244,11 +258,14 @@ func (g *group) abandon() {
 }
 
 // lose clears the assignment without committing and returns the lost partitions. Later commits for them fail.
-func (g *group) lose() []TopicPartition {
+func (g *group) lose(cause Cause) []TopicPartition {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
 	lost := sortedKeys(g.c.parts)
 	g.c.setAssignment(nil, nil)
+	for _, tp := range lost {
+		g.c.expectations[tp].interruption = cause
+	}
 	g.c.member = nil
 	g.gone = true
 	return lost
@@ -263,7 +280,7 @@ func (g *group) notifyLost(lost []TopicPartition) {
 		return true
 	}, make(chan bool, 1)}
 	select {
-	case g.c.jobs <- j:
+	case g.requestPoll() <- j:
 		<-j.done
 	case <-g.ctx.Done():
 		g.unreported = append(g.unreported, lost...)
@@ -275,7 +292,7 @@ func (g *group) onFenced(cause error) {
 	g.c.log.Warn("member removed from the group; assigned partitions lost", "group", g.c.o.GroupID, "member", g.id,
 		"cause", cause)
 	g.id = ""
-	if lost := g.lose(); len(lost) > 0 {
+	if lost := g.lose(CauseSessionLost); len(lost) > 0 {
 		g.notifyLost(lost)
 	}
 }
@@ -359,17 +376,15 @@ func (g *group) leave(ctx context.Context) error {
 	if !started {
 		return nil
 	}
+	// The membership continues during the commit, which needs the current generation or member epoch.
+	err := g.c.commitFinally(ctx)
 	g.cancel()
 	<-g.done
 	if g.c.o.OnLost != nil && len(g.unreported) > 0 {
 		g.c.o.OnLost(ctx, g.unreported)
 	}
-	var err error
 	owned := g.c.Assignment()
 	if len(owned) > 0 {
-		if !g.c.o.DisableAutoCommit {
-			err = g.c.commitConsumed(ctx)
-		}
 		g.c.deliverEvents()
 		if g.c.o.OnRevoked != nil {
 			g.c.o.OnRevoked(ctx, owned)

@@ -10,10 +10,11 @@ const (
 	stepEnd
 	stepCheck // validate the position's epoch
 	stepTime
+	stepSearch // narrow down the epoch of a bare offset
 )
 
-// lookup resolves an offset reset, or the cause of an OFFSET_OUT_OF_RANGE error. It requests the log start and end
-// offsets from the same leader, then an epoch's end offset or an offset by timestamp if needed.
+// lookup resolves an offset reset, the cause of an OFFSET_OUT_OF_RANGE error, or the epoch of a bare offset. It requests
+// the log start and end offsets from the same leader, then end offsets of epochs or an offset by timestamp if needed.
 type lookup struct {
 	cause  Cause // empty while an out-of-range error is being diagnosed
 	policy ResetPolicy
@@ -24,6 +25,8 @@ type lookup struct {
 	unchecked            bool      // the broker lacks OffsetForLeaderEpoch
 	waited               bool      // CauseNoRecordYet was reported
 	since                time.Time // target of a by-duration reset; fixed, so that no record ages out between retries
+
+	search *epochSearch // set if the lookup only completes the position with its epoch
 }
 
 // next returns the request for the current step. requestedEpoch is used by stepCheck.
@@ -33,6 +36,8 @@ func (l *lookup) next(now time.Time, requestedEpoch int32) (kind requestKind, ti
 		return kindLogStart, -2, 0
 	case stepEnd:
 		return kindLogEnd, -1, 0
+	case stepSearch:
+		return kindEpochEnd, 0, l.search.middle()
 	case stepTime:
 		if l.since.IsZero() {
 			l.since = now.Add(-l.policy.back)
@@ -83,6 +88,8 @@ func (m *machine) decide(now time.Time, eff *effects) {
 		m.backoff(now)
 	case l.step == stepTime:
 		// Handled by onTimestampOffset.
+	case l.search != nil:
+		m.onSearchBounds()
 	case l.cause != "":
 		m.applyPolicy(l.cause, now, eff)
 	case m.pos.Offset < start:
@@ -171,7 +178,7 @@ func (m *machine) onTimestampOffset(a offsetResponse, now time.Time, eff *effect
 func (m *machine) reset(to Position, now time.Time, eff *effects) {
 	ev := m.event(m.lookup.cause, now)
 	ev.To = Known(to)
-	m.span(&ev)
+	ev.measure()
 	m.history.clear()
 	m.setPosition(to, false)
 	eff.discard = true

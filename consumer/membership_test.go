@@ -125,6 +125,7 @@ func TestGroupErrorCodes(t *testing.T) {
 		{kmsg.ConsumerGroupHeartbeat, codeTimedOut, "epoch 1 subscribes [t] owns [0 1]", false},
 		{kmsg.ConsumerGroupHeartbeat, codeUnknownMemberID, lost + newHeartbeat, false},
 		{kmsg.ConsumerGroupHeartbeat, codeFencedMemberEpoch, lost + newHeartbeat, false},
+		{kmsg.ConsumerGroupHeartbeat, int16(CodeGroupIDNotFound), lost + newHeartbeat, false},
 		{kmsg.ConsumerGroupHeartbeat, codeGroupDenied, lost + newHeartbeat, true},
 	} {
 		virtually(t, fmt.Sprint(c.api.Name(), " ", c.code), func(t *testing.T, v *virtualCluster) {
@@ -171,7 +172,7 @@ func TestAFatalErrorStopsTheConsumer(t *testing.T) {
 		kmsg.JoinGroup: {CodeFencedInstanceID, CodeInconsistentGroupProtocol, CodeInvalidGroupID, CodeInvalidSessionTimeout},
 		kmsg.ConsumerGroupHeartbeat: {
 			CodeFencedInstanceID, CodeUnreleasedInstanceID, CodeUnsupportedAssignor, CodeUnsupportedVersion,
-			CodeGroupIDNotFound, CodeInvalidRequest,
+			CodeInvalidRequest,
 		},
 	} {
 		for _, code := range codes {

@@ -19,9 +19,10 @@ func sortedSet(names []string) []string { return slices.Compact(slices.Sorted(sl
 
 // topicInfo is the cached metadata of a topic.
 type topicInfo struct {
-	id         [16]byte
-	internal   bool
-	partitions map[int32]leaderAndEpoch
+	id                [16]byte
+	internal          bool
+	partitions        map[int32]leaderAndEpoch
+	initialPartitions int32 // how many partitions the topic had when the consumer first saw it
 	// disputes counts the consecutive responses that described an older state of the topic, or no such topic.
 	disputes      int
 	disputedSince time.Time
@@ -201,7 +202,7 @@ func (c *cluster) merge(t *kmsg.MetadataResponseTopic) *topicInfo {
 	}
 	known := c.topics[name]
 	if known == nil {
-		known = &topicInfo{partitions: map[int32]leaderAndEpoch{}}
+		known = &topicInfo{partitions: map[int32]leaderAndEpoch{}, initialPartitions: int32(len(t.Partitions))}
 		c.topics[name] = known
 	}
 	known.internal = t.IsInternal
@@ -424,6 +425,7 @@ func (c *Consumer) applyMetadata(p *partition) {
 		return
 	}
 	c.advancePositions()
+	p.m.added = p.tp.Partition >= t.initialPartitions
 	c.applyEffects(p, p.m.onMetadata(leader, t.id))
 	if leader.node < 0 || p.m.outdated() {
 		c.refreshing.wanted = true

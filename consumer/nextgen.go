@@ -68,7 +68,7 @@ func (p *nextGen) runSession(g *group) error {
 	}
 }
 
-// errFenced stands for UNKNOWN_MEMBER_ID or FENCED_MEMBER_EPOCH in a heartbeat response.
+// errFenced means that the coordinator does not know the member in its epoch, so that it must join again.
 var errFenced = errors.New("member fenced by the group coordinator")
 
 // endSession ends the membership after a failed heartbeat. The member rejoins at epoch 0, where it must own no
@@ -144,6 +144,10 @@ func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 	switch code := resp.ErrorCode; {
 	case code == codeNone:
 	case code == codeUnknownMemberID || code == codeFencedMemberEpoch:
+		return false, errFenced
+	case code == codeGroupIDNotFound && p.epoch > 0:
+		// The group was deleted, or this is another cluster that has only its offsets, as after a failover. Joining
+		// creates the group. Only in response to a join does the code mean that the ID belongs to another type of group.
 		return false, errFenced
 	case retriable(code):
 		return true, ErrorCode(code)

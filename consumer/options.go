@@ -111,8 +111,8 @@ type Options struct {
 	// SkipCRCs disables CRC verification of fetched batches (check.crcs=false).
 	SkipCRCs bool
 
-	// MaxPollInterval is the longest time allowed between Polls before the consumer gives up its partitions
-	// (max.poll.interval.ms). Default: 5 min.
+	// MaxPollInterval is how long the program may go without polling or taking a record, and how long a handler of
+	// Process may run, before the consumer gives up its partitions (max.poll.interval.ms). Default: 5 min.
 	MaxPollInterval time.Duration
 	// SessionTimeout is how long the coordinator waits for a heartbeat before it removes a ClassicProtocol member
 	// (session.timeout.ms). Default: 45 s.
@@ -136,10 +136,10 @@ type Options struct {
 	// Default: false, unlike Kafka's Java consumer.
 	AllowAutoCreateTopics bool
 
-	// OnReset is called for each ResetEvent, in order. It runs inside Poll, before any record from the new position is
-	// returned, or inside Close.
+	// OnReset is called for each ResetEvent, in order. It runs inside Poll or Process, before any record from the new
+	// position is delivered, or inside Close.
 	OnReset func(ResetEvent)
-	// OnAssigned, OnRevoked and OnLost are the rebalance callbacks. They run inside Poll or Close.
+	// OnAssigned, OnRevoked and OnLost are the rebalance callbacks. They run inside Poll, Process or Close.
 	//
 	// OnAssigned receives the added partitions and may call Seek to set their positions. OnRevoked runs while the
 	// consumer still owns the partitions, so it may commit. OnLost runs when another member may already own them, and

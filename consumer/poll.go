@@ -22,49 +22,51 @@ type job struct {
 // may poll again. A LogTruncationError, OffsetOutOfRangeError or NoOffsetError is repeated until the partition is sought
 // or paused; records of other partitions are returned in between.
 func (c *Consumer) Poll(ctx context.Context) (*Fetch, error) {
-	if !c.polling.CompareAndSwap(false, true) {
-		return nil, ErrConcurrentPoll
-	}
-	defer func() {
-		c.polling.Store(false)
-		signal(c.polled)
-	}()
-	if err := c.enter(ctx); err != nil {
+	if err := c.beginPoll(ctx); err != nil {
 		return nil, err
 	}
-	defer c.exit()
+	defer c.endPoll()
 	for {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
 		c.deliverEvents()
-		commitAt := c.maintain()
+		c.maintain()
 		select {
 		case j := <-c.jobs:
-			j.done <- j.do(ctx)
+			c.runJob(ctx, j)
 			continue
 		default:
 		}
 		if f, err := c.collect(); f != nil || err != nil {
 			return f, err
 		}
-		var commitDue <-chan time.Time
-		if !commitAt.IsZero() {
-			commitDue = time.After(time.Until(commitAt))
-		}
 		select {
-		case <-commitDue:
 		case <-ctx.Done():
 		case <-c.ready:
 		case j := <-c.jobs:
-			j.done <- j.do(ctx)
+			c.runJob(ctx, j)
 		}
 	}
 }
 
-// Records polls and yields records as they arrive. Errors of Poll are yielded with a nil record, and the loop may
-// continue after them; a repeated error is followed by a wait of retry.backoff.ms. The iteration ends when ctx ends, when
-// the consumer is closed, and after it has yielded a [FatalError].
+func (c *Consumer) runJob(ctx context.Context, j job) {
+	c.jobWaiting.Store(false)
+	j.done <- j.do(ctx)
+}
+
+// pollDue reports whether a rebalance or an automatic commit waits for the next Poll.
+func (c *Consumer) pollDue() bool { return c.jobWaiting.Load() || c.commitDue.Load() }
+
+// Records polls and yields records as they arrive. Automatic commits and rebalances happen between two records, so only
+// the time for a single record must stay below max.poll.interval.ms.
+//
+// A record counts as consumed once the loop has received it, unless the loop's body panics. To leave it uncommitted, for
+// example because ctx ended while it was being processed, [Consumer.Seek] to its [Record.Position].
+//
+// Errors of Poll are yielded with a nil record, and the loop may continue after them; a repeated error is followed by a
+// wait of retry.backoff.ms. The iteration ends before the next record when ctx ends or the consumer is closed, and after
+// it has yielded a [FatalError].
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		var last error
@@ -72,25 +74,42 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 			f, err := c.Poll(ctx)
 			repeated := errors.Is(err, last)
 			last = err
-			switch {
-			case err != nil && (ctx.Err() != nil || errors.Is(err, ErrClosed)):
+			if ctx.Err() != nil || errors.Is(err, ErrClosed) {
 				return
-			case err != nil:
-				if !yield(nil, err) || IsFatal(err) {
+			}
+			if err == nil {
+				if !c.yieldRecords(ctx, f, yield) {
 					return
-				}
-				if repeated {
-					sleep(ctx, c.o.RetryBackoff)
 				}
 				continue
 			}
-			for r := range f.Records() {
-				if !yield(r, nil) {
-					return
-				}
+			if !yield(nil, err) || IsFatal(err) {
+				return
+			}
+			if repeated {
+				sleep(ctx, c.o.RetryBackoff)
 			}
 		}
 	}
+}
+
+// yieldRecords passes the records of f to the loop over Records, and reports whether that loop continues.
+func (c *Consumer) yieldRecords(ctx context.Context, f *Fetch, yield func(*Record, error) bool) (continues bool) {
+	var unfinished *Record
+	defer func() {
+		// The loop's body has panicked. A deferred Close would commit the record, and the restarted program skip it.
+		if unfinished != nil {
+			_ = c.Seek(unfinished.TopicPartition(), unfinished.Position()) // a lost partition is not committed anyway
+		}
+	}()
+	continues = true
+	f.each(func(r *Record) bool {
+		unfinished = r
+		continues = yield(r, nil) && ctx.Err() == nil
+		unfinished = nil
+		return continues && !c.pollDue()
+	})
+	return continues
 }
 
 // sleep waits for d and reports whether it elapsed before ctx ended.
@@ -103,63 +122,49 @@ func sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-// deliverEvents passes the pending reset events to OnReset.
-func (c *Consumer) deliverEvents() {
-	c.mu.Lock()
-	events := c.events
-	c.events = nil
-	c.mu.Unlock()
-	for _, ev := range events {
-		c.o.OnReset(ev)
-	}
-}
-
-// enter begins a Poll and ends the previous Fetch.
-func (c *Consumer) enter(ctx context.Context) error {
+// beginPoll begins a call of Poll or Process, and ends the previous Fetch. Unless it fails, endPoll must follow.
+func (c *Consumer) beginPoll(ctx context.Context) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.closed {
+	switch {
+	case c.polling.Load():
+		return ErrConcurrentPoll
+	case c.closed:
 		return ErrClosed
+	case ctx.Err() != nil:
+		return ctx.Err()
 	}
-	if err := ctx.Err(); err != nil {
-		return err
-	}
+	c.polling.Store(true)
 	c.advancePositions()
 	c.requeue()
 	c.idleSince = time.Time{}
 	return nil
 }
 
-// maintain starts the group membership and the automatic commit when they are due. It returns the time of the next
-// automatic commit, or zero if none is scheduled.
-func (c *Consumer) maintain() time.Time {
+func (c *Consumer) endPoll() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.idleSince = time.Now()
+	c.polling.Store(false)
+	signal(c.polled)
+}
+
+// maintain starts the group membership and the automatic commit when they are due.
+func (c *Consumer) maintain() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
-		return time.Time{}
+		return
 	}
 	if c.group != nil && !c.group.started {
 		c.group.started = true
 		c.wg.Go(c.group.run)
 		c.wakeAll()
 	}
-	if c.o.GroupID == "" || c.o.DisableAutoCommit || c.committing {
-		return time.Time{}
+	if c.commitDue.Swap(false) {
+		entries := c.prepareConsumed()
+		c.wg.Go(func() { c.autoCommit(entries) })
 	}
-	if now := time.Now(); now.Sub(c.lastCommit) >= c.o.AutoCommitInterval {
-		c.lastCommit = now
-		if commit := c.prepareConsumed(); len(commit) > 0 {
-			c.committing = true
-			c.wg.Go(func() { c.autoCommit(commit) })
-		}
-	}
-	return c.lastCommit.Add(c.o.AutoCommitInterval)
-}
-
-func (c *Consumer) exit() {
-	c.mu.Lock()
-	c.idleSince = time.Now()
-	c.mu.Unlock()
 }
 
 // collect returns the next error or Fetch for Poll. It returns neither while reset events are pending.
@@ -210,7 +215,7 @@ func (c *Consumer) gather() *Fetch {
 	served := 0
 	for i, tp := range c.order {
 		p := c.parts[tp]
-		if p.paused || p.held || p.m.state != fetching || len(p.queue) == 0 {
+		if !c.deliverable(p) || len(p.queue) == 0 {
 			continue
 		}
 		left = c.takeFrom(p, f, left)
@@ -224,9 +229,7 @@ func (c *Consumer) gather() *Fetch {
 	}
 	c.order = append(c.order[served:len(c.order):len(c.order)], c.order[:served]...)
 	c.out = f
-	for _, other := range c.fetchers {
-		signal(other.wake)
-	}
+	c.wakeFetchers()
 	if left == c.o.MaxPollRecords {
 		c.advancePositions() // advance past the control, aborted and empty batches
 		c.out = nil
@@ -239,15 +242,9 @@ func (c *Consumer) gather() *Fetch {
 
 // takeFrom moves up to left records from a partition's buffer into f and returns the remaining allowance.
 func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
-	invalid := p.invalidFlag()
 	var prev *Batch
-	for len(p.queue) > 0 && left > 0 {
+	for left > 0 && c.trimQueue(p) {
 		ch := p.queue[0]
-		if ch.to <= p.m.pos.Offset {
-			c.unqueue(p)
-			continue
-		}
-		ch.from = max(ch.from, p.m.pos.Offset)
 		n := ch.count()
 		if n > left {
 			var rest chunk
@@ -258,14 +255,33 @@ func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
 			c.unqueue(p)
 		}
 		left -= max(n, 0)
-		b := &Batch{c: c, p: p, invalid: invalid, prev: prev, topicID: p.m.id, chunk: ch, settled: ch.from}
+		b := c.newBatch(p, ch)
+		b.prev = prev
 		if !b.skip {
 			prev = b
 		}
-		b.taken.Store(ch.from)
 		f.parts = append(f.parts, b)
 	}
 	return left
+}
+
+// trimQueue removes the offsets below the position from a partition's buffer, and reports whether any are left.
+func (c *Consumer) trimQueue(p *partition) bool {
+	for len(p.queue) > 0 && p.queue[0].to <= p.m.pos.Offset {
+		c.unqueue(p)
+		c.wakeFetchers()
+	}
+	if len(p.queue) == 0 {
+		return false
+	}
+	p.queue[0].from = max(p.queue[0].from, p.m.pos.Offset)
+	return true
+}
+
+func (c *Consumer) newBatch(p *partition, ch chunk) *Batch {
+	b := &Batch{c: c, p: p, invalid: p.invalidFlag(), topicID: p.m.id, chunk: ch, settled: ch.from}
+	b.taken.Store(ch.from)
+	return b
 }
 
 func (c *Consumer) unqueue(p *partition) {
@@ -280,26 +296,46 @@ func (c *Consumer) advancePositions() {
 	if c.out == nil {
 		return
 	}
+	progressed := false
 	for _, b := range c.out.parts {
-		taken := b.taken.Load()
-		if b.skip {
-			taken = b.to
-		}
-		m := b.p.m
-		if !m.deliver(b.generation, b.epoch, b.settled, taken) {
-			continue
-		}
-		b.settled = taken
-		switch {
-		case b.version != b.p.version:
-			// The batch came from a previous leader. A validation since then covered only a lower position.
-			m.check()
-			c.discard(b.p)
-			c.wakeAll()
-		case m.stalled && m.ahead.Offset == taken:
-			c.wakeAll() // the buffer is drained, so fetching resumes
+		if c.advanceOver(b) {
+			progressed = true
 		}
 	}
+	// A program that takes records is not stuck, however long the whole Fetch takes.
+	if progressed && !c.idleSince.IsZero() {
+		c.idleSince = time.Now()
+	}
+}
+
+// advanceOver advances the position over the records that were taken from b, and reports whether it has moved.
+func (c *Consumer) advanceOver(b *Batch) bool {
+	p, m := b.p, b.p.m
+	taken := b.taken.Load()
+	if b.skip {
+		taken = b.to
+	}
+	if !m.deliver(b.generation, b.epoch, b.settled, taken) {
+		// A record that was on its way to the program when the partition was lost cannot be committed any more. The
+		// program has it all the same, and must be told if it comes again.
+		next := &p.expected.next.value
+		if p.expected.interruption != "" && next.Offset == b.settled && taken > b.settled {
+			next.Position = Position{taken, b.LeaderEpoch()}
+		}
+		return false
+	}
+	b.settled = taken
+	p.expected.continueAt(m.pos, m.id)
+	switch {
+	case b.version != p.version:
+		// The batch came from a previous leader. A validation since then covered only a lower position.
+		m.check()
+		c.discard(p)
+		c.wakeAll()
+	case m.stalled && m.ahead.Offset == taken:
+		c.wakeAll() // the buffer is drained, so fetching resumes
+	}
+	return true
 }
 
 // requeue invalidates the last Fetch and returns its unconsumed records to the front of the buffers.

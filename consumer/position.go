@@ -56,6 +56,7 @@ type machine struct {
 	id     [16]byte // topic id, zero when unknown
 	// confirmed counts the metadata responses that repeated a leader epoch older than the position's.
 	confirmed int
+	added     bool // the partition was added to its topic while the consumer was running
 	described bool // metadata for the partition has been received
 	// rollback is the leader epoch that the cluster fell back to, until the position has been validated again. Epochs
 	// from it on may have been assigned twice, so they do not identify records.
@@ -154,7 +155,7 @@ func (m *machine) nextRequest(now time.Time) (q offsetRequest, ok bool, until ti
 		return offsetRequest{}, false, time.Time{}
 	}
 	if m.state == initializing && !m.t.commits {
-		m.begin(CauseNoCommit, m.t.policy)
+		m.begin(CauseNoCommit, m.initialPolicy())
 	}
 	if m.state == fetching {
 		if now.Before(m.retryAt) {
@@ -182,6 +183,16 @@ func (m *machine) nextRequest(now time.Time) (q offsetRequest, ok bool, until ti
 	m.requests++
 	m.flight, q.number = m.requests, m.requests
 	return q, true, time.Time{}
+}
+
+// initialPolicy returns the policy for a partition without a committed offset. ResetLatest asks for the records from the
+// consumer's start on. In a partition that was added since, these are all records: producers may find the partition
+// minutes before the consumer does (KAFKA-12478).
+func (m *machine) initialPolicy() ResetPolicy {
+	if m.t.policy == ResetLatest && m.added {
+		return ResetEarliest
+	}
+	return m.t.policy
 }
 
 // fetchTag records the parameters of a partition's fetch, so that a stale response can be recognized.
@@ -255,6 +266,25 @@ func (m *machine) usable() bool { return m.has && m.state == fetching }
 // commit carries its epoch, so the next owner detects a truncation.
 func (m *machine) committable() bool {
 	return !m.rollback.known && (m.known || m.state == fetching || m.state == awaitValidation)
+}
+
+// epochAt returns the epoch that belongs to a position at offset, if the machine knows it. fromRecord reports whether it
+// is the epoch of a consumed record, rather than one from a lookup, a seek or another client's commit.
+func (m *machine) epochAt(offset int64) (epoch Epoch, fromRecord bool) {
+	switch {
+	case !m.has || offset > m.pos.Offset:
+		return Epoch{}, false // a new epoch may begin anywhere in the records that have not been read
+	case offset == m.pos.Offset && m.pos.Epoch.known:
+		return m.pos.Epoch, m.known
+	}
+	epoch = m.history.epochBefore(offset)
+	return epoch, epoch.known
+}
+
+// consumedWithoutEpoch reports whether the records before offset were written before leader epochs existed.
+func (m *machine) consumedWithoutEpoch(offset int64) bool {
+	lastRecordHadNoEpoch := m.known && !m.pos.Epoch.known
+	return lastRecordHadNoEpoch && offset <= m.pos.Offset
 }
 
 // lastPosition returns the last valid position with the ID of its topic, or the zero value.
@@ -374,7 +404,7 @@ func (m *machine) setPosition(to Position, known bool) {
 func (m *machine) seek(to Position, now time.Time) (eff effects) {
 	ev := m.event(CauseSeek, now)
 	ev.To = Known(to)
-	m.span(&ev)
+	ev.measure()
 	if first, ok := m.history.first(); ok && to.Offset >= first.start && to.Offset <= m.pos.Offset {
 		m.history.truncate(to.Offset)
 	} else {
@@ -544,6 +574,9 @@ func (m *machine) onResponse(a offsetResponse, now time.Time) (eff effects) {
 	case a.code != codeNone:
 		m.backoff(now)
 		eff.raise = &PartitionError{TopicPartition: m.tp, Offset: m.offset(), Err: ErrorCode(a.code)}
+	case m.lookup != nil && m.lookup.step == stepSearch:
+		m.resetBackoff()
+		m.onSearchedEpochEnd(a.offset)
 	case m.lookup != nil && m.lookup.step == stepTime:
 		m.resetBackoff()
 		m.onTimestampOffset(a, now, &eff)
@@ -579,7 +612,7 @@ func (m *machine) onCommitted(a offsetResponse, now time.Time, eff *effects) {
 		m.begin(CauseTopicRecreated, m.t.policy)
 	case a.offset < 0:
 		m.resetBackoff()
-		m.begin(CauseNoCommit, m.t.policy)
+		m.begin(CauseNoCommit, m.initialPolicy())
 		if m.t.policy.kind == resetNone {
 			m.fail(&NoOffsetError{m.tp})
 		}
@@ -637,7 +670,7 @@ func (m *machine) onDivergence(at Position, atMost bool, unmirrored Optional[Unm
 	}
 	ev.To, ev.Divergent, ev.AtMost = Known(at), Known(at.Offset), atMost
 	ev.Unmirrored = unmirrored
-	m.span(&ev)
+	ev.measure()
 	m.history.truncate(at.Offset)
 	m.setPosition(at, m.history.epochBefore(at.Offset) == at.Epoch)
 	eff.events = append(eff.events, ev)
@@ -663,16 +696,4 @@ func (m *machine) event(cause Cause, now time.Time) ResetEvent {
 		ev.LogStart, ev.LogEnd, ev.Policy = m.lookup.start, m.lookup.end, m.lookup.policy
 	}
 	return ev
-}
-
-// span sets ev.Skipped and ev.Repeated.
-func (m *machine) span(ev *ResetEvent) {
-	to, _ := ev.To.Get()
-	from, ok := ev.From.Get()
-	switch start, known := ev.LogStart.Get(); {
-	case known && (!ok || ev.Cause == CauseTopicRecreated):
-		ev.Skipped = max(0, to.Offset-start)
-	case ok:
-		ev.Skipped, ev.Repeated = max(0, to.Offset-from.Offset), max(0, from.Offset-to.Offset)
-	}
 }

@@ -3,6 +3,7 @@ package consumer
 import (
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -12,6 +13,31 @@ import (
 type TimedPosition struct {
 	Position
 	Timestamp time.Time // timestamp of the record at Position
+}
+
+// Partitions returns the current partitions of the topics, sorted. Topics that do not exist are omitted. A program that
+// uses Assign calls it from time to time to find added partitions. It retries like [Consumer.BeginningOffsets].
+func (c *Consumer) Partitions(ctx context.Context, topics ...string) ([]TopicPartition, error) {
+	err := c.retry(ctx, func(ctx context.Context) error {
+		resp, err := c.loadMetadata(ctx, topics, false)
+		if err != nil {
+			return fmt.Errorf("consumer: list the partitions of %v: %w", topics, ownError(err))
+		}
+		return rejectedTopic(resp)
+	})
+	if err != nil {
+		return nil, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	counts := c.cluster.partitionCounts(topics)
+	var partitions []TopicPartition
+	for _, topic := range sortedSet(topics) {
+		for number := range counts[topic] {
+			partitions = append(partitions, TopicPartition{topic, number})
+		}
+	}
+	return partitions, nil
 }
 
 // BeginningOffsets returns the log start offsets of the partitions, which need not be assigned. Connection failures

@@ -33,6 +33,10 @@ type Record struct {
 // TopicPartition returns the record's partition.
 func (r *Record) TopicPartition() TopicPartition { return TopicPartition{r.Topic, r.Partition} }
 
+// Position returns the position at which the record is the next one. After a [Consumer.Seek] to it, commits do not
+// include the record, and it is delivered again.
+func (r *Record) Position() Position { return Position{r.Offset, r.LeaderEpoch} }
+
 // Next returns the position after the record, which is the one to commit once the record is processed.
 func (r *Record) Next() Position { return Position{r.Offset + 1, r.LeaderEpoch} }
 
@@ -109,19 +113,26 @@ type Fetch struct {
 }
 
 // Records iterates over the records not yet taken, partition by partition. The records of a partition end early when
-// its position is moved or the partition is lost.
+// its position is moved or the partition is lost. The whole iteration ends early, after at least one record, when a
+// rebalance or an automatic commit waits for the next Poll, which then returns the remaining records.
 func (f *Fetch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
-		var r Record
-		for _, b := range f.parts {
-			if !b.each(&r, yield) {
-				return
-			}
+		f.each(func(r *Record) bool { return yield(r) && !f.c.pollDue() })
+	}
+}
+
+// each yields the records not yet taken, until yield returns false.
+func (f *Fetch) each(yield func(*Record) bool) {
+	var decoded Record
+	for _, b := range f.parts {
+		if !b.each(&decoded, yield) {
+			return
 		}
 	}
 }
 
-// Batches iterates over the batches. Batches of different partitions may be read concurrently.
+// Batches iterates over the batches. Batches of different partitions may be read concurrently. Unlike
+// [Fetch.Records], it does not end early for a rebalance or an automatic commit.
 func (f *Fetch) Batches() iter.Seq[*Batch] {
 	return func(yield func(*Batch) bool) {
 		for _, b := range f.parts {

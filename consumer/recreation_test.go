@@ -80,7 +80,7 @@ func TestCommitByTopicIDNeedsNoMetadata(t *testing.T) {
 		v.locked(func() { v.topic = "u" })
 		other := TopicPartition{"u", 0}
 		v.Consumer.mu.Lock()
-		v.parts[other] = &partition{tp: other, m: newMachine(other, &v.Consumer.t)} // no metadata has arrived yet
+		v.parts[other] = &partition{expected: &expectation{}, tp: other, m: newMachine(other, &v.Consumer.t)} // no metadata has arrived yet
 		v.Consumer.mu.Unlock()
 		v.locked(func() { v.id = secondID })
 		v.ok(v.CommitPositions(v.within(time.Second), map[TopicPartition]Position{other: {1, epoch(5)}}))
@@ -133,7 +133,6 @@ func TestRecreationWhileUnassignedIsReported(t *testing.T) {
 		v.wantRecords(time.Second, 3)
 		events := v.happened()
 		v.want("event", events[len(events)-1], "t-0: moved from 4@5 to 0@5: topic-recreated, log [0, 3)")
-		v.want("released", sortedKeys(v.released), "[t-1]")
 	})
 }
 

@@ -48,11 +48,6 @@ var errEpochNotReported = errors.New("no broker reports the position's leader ep
 func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	at := func(t time.Time) {
-		if !t.IsZero() && (next.IsZero() || t.Before(next)) {
-			next = t
-		}
-	}
 	batches := map[requestKey][]pendingRequest{}
 	for _, tp := range c.order {
 		p := c.parts[tp]
@@ -65,7 +60,7 @@ func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 			c.applyEffects(p, effects{raise: p.m.unavailable(errEpochNotReported, now)})
 		}
 		q, ok, until := p.m.nextRequest(now)
-		at(until)
+		next = earlier(next, until)
 		if !ok {
 			continue
 		}
@@ -83,11 +78,19 @@ func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 			c.refreshing.inFlight, c.refreshing.wanted = true, false
 			c.wg.Go(func() { c.refresh(c.ctx, sortedSet(topics), all) })
 		} else {
-			at(due)
+			next = earlier(next, due)
 		}
 	}
 	c.dispatch(now)
 	return next
+}
+
+// earlier returns the earlier of two times, of which a zero one does not count.
+func earlier(a, b time.Time) time.Time {
+	if a.IsZero() || (!b.IsZero() && b.Before(a)) {
+		return b
+	}
+	return a
 }
 
 // wantedTopics returns the topics whose metadata is needed. all is set for a pattern subscription.
@@ -134,9 +137,11 @@ func (c *Consumer) run(e requestKey, requests []pendingRequest) {
 			continue
 		}
 		reply.number = a.q.number
-		looked := a.p.m.lookup
-		eff := a.p.m.onResponse(reply, now)
-		if looked != nil && a.p.m.lookup == nil && len(eff.events) == 0 && a.p.m.state == fetching {
+		m := a.p.m
+		wasInDoubt := m.lookup != nil && !m.searchesEpoch()
+		eff := m.onResponse(reply, now)
+		positionKept := m.state == fetching && len(eff.events) == 0
+		if wasInDoubt && positionKept {
 			c.stats.Transient++
 		}
 		c.applyEffects(a.p, eff)

@@ -27,7 +27,8 @@ const (
 )
 
 var (
-	// ResetLatest resets to the high watermark, or to the last stable offset with ReadCommitted.
+	// ResetLatest resets to the high watermark, or to the last stable offset with ReadCommitted. A partition that is
+	// added to a topic while the consumer is running is read from its start.
 	ResetLatest = ResetPolicy{kind: resetLatest}
 	// ResetEarliest resets to the log start offset.
 	ResetEarliest = ResetPolicy{kind: resetEarliest}
@@ -144,6 +145,16 @@ const (
 	CauseNoRecordYet Cause = "no-record-yet"
 	// CauseSeek means that the application called a Seek method.
 	CauseSeek Cause = "seek"
+	// CauseSessionLost means that the group had removed the member, for example because it was frozen or cut off for
+	// longer than its session timeout, or after a failover. The partition continues at the group's committed offset.
+	CauseSessionLost Cause = "session-lost"
+	// CausePollIntervalExceeded means that the member had left the group, because the program made no progress for
+	// max.poll.interval.ms. The partition continues at the group's committed offset.
+	CausePollIntervalExceeded Cause = "poll-interval-exceeded"
+	// CauseReassigned means that the partition was given up and assigned again, and that the group's committed offset is
+	// not where this consumer had stopped. Usually another member has consumed the records in between. A move back means
+	// that records were not committed, or that somebody has reset the group's offsets.
+	CauseReassigned Cause = "reassigned"
 )
 
 // ResetEvent describes a position change other than by consuming records, or a reset that left the position unchanged.
@@ -174,6 +185,21 @@ type ResetEvent struct {
 	Skipped, Repeated int64
 }
 
+// measure sets Skipped and Repeated.
+func (e *ResetEvent) measure() {
+	to, hasTarget := e.To.Get()
+	from, hadPosition := e.From.Get()
+	newToThisLog := !hadPosition || e.Cause == CauseTopicRecreated
+	switch {
+	case !hasTarget:
+	case newToThisLog && e.LogStart.known:
+		e.Skipped = max(0, to.Offset-e.LogStart.value)
+	case hadPosition:
+		e.Skipped = max(0, to.Offset-from.Offset)
+		e.Repeated = max(0, from.Offset-to.Offset)
+	}
+}
+
 // Moved reports whether the position changed.
 func (e ResetEvent) Moved() bool {
 	return e.To.known && (e.To != e.From || e.Cause == CauseTopicRecreated)
@@ -200,7 +226,10 @@ func (e ResetEvent) String() string {
 	if e.LogStart.known || e.LogEnd.known {
 		text += fmt.Sprintf(", log [%v, %v)", e.LogStart, e.LogEnd)
 	}
-	if e.Skipped > 0 {
+	followsCommit := e.Cause == CauseReassigned || e.Cause == CauseSessionLost || e.Cause == CausePollIntervalExceeded
+	if e.Skipped > 0 && followsCommit {
+		text += fmt.Sprintf(", %d committed by others", e.Skipped) // "skipped" would suggest that nobody got them
+	} else if e.Skipped > 0 {
 		text += fmt.Sprintf(", %d skipped", e.Skipped)
 	}
 	if e.Repeated > 0 {

@@ -197,8 +197,8 @@ func TestResetsAreLogged(t *testing.T) {
 	virtually(t, "alone", func(t *testing.T, v *virtualCluster) {
 		v.assign(func(o *Options) { o.GroupID, o.Reset, o.OnReset = "", ResetLatest, nil }, tp0)
 		v.want("no commit", last(v), `level=INFO msg="position reset" skipped=10`)
-		v.ok(v.Seek(tp0, Position{Offset: 10}))
-		v.want("seek", last(v), `level=INFO msg="position set"`)
+		v.ok(v.Seek(tp0, Position{Offset: 9}))
+		v.want("seek", last(v), `level=INFO msg="position set" repeated=1`)
 	})
 	virtually(t, "when only the history differs", func(t *testing.T, v *virtualCluster) {
 		v.logs[0].entries = []epochEntry{{3, 0}, {5, 10}}

@@ -381,6 +381,9 @@ func (a *application) joinOurs(config map[string]string) (leave func()) {
 	o.OnReset = func(e consumer.ResetEvent) {
 		a.mu.Lock()
 		defer a.mu.Unlock()
+		if to, _ := e.To.Get(); e.Cause == consumer.CauseReassigned && to.Offset == a.next[e.Partition] {
+			return // the member continues where another has stopped, so the application as a whole does not move
+		}
 		a.resets = append(a.resets, e)
 		if to, ok := e.To.Get(); ok {
 			a.next[e.Partition] = to.Offset

@@ -77,19 +77,21 @@ func (l *load) startWriter(prefix string) {
 }
 
 func (l *load) startReader(group string) {
-	seen, next, rebalanced := map[int64]string{}, int64(0), false
+	seen, next, movedByGroup := map[int64]string{}, int64(0), false
 	l.seen = append(l.seen, seen)
 	o := consumer.Options{BootstrapServers: l.seeds, Reset: consumer.ResetEarliest, CheckOnFetch: true,
 		Logger: slog.New(slog.DiscardHandler),
 		OnReset: func(e consumer.ResetEvent) {
-			if e.Cause != consumer.CauseNoCommit {
+			switch e.Cause {
+			case consumer.CauseNoCommit, consumer.CauseSessionLost, consumer.CauseReassigned:
+				movedByGroup = true
+			default:
 				l.t.Errorf("reader %q: %v", group, e)
 			}
 		}}
 	if group != "" {
 		o.GroupID, o.Topics, o.AutoCommitInterval, o.SessionTimeout =
 			group, []string{"t"}, 100*time.Millisecond, 10*time.Second
-		o.OnAssigned = func(context.Context, []consumer.TopicPartition) { rebalanced = true }
 	}
 	reader, err := consumer.New(o)
 	if err == nil && group == "" {
@@ -111,10 +113,10 @@ func (l *load) startReader(group string) {
 				}
 				return
 			}
-			if r.Offset > next || (r.Offset < next && !rebalanced) {
+			if r.Offset > next || (r.Offset < next && !movedByGroup) {
 				l.t.Errorf("reader %q: offset %d where %d is next", group, r.Offset, next)
 			}
-			next, rebalanced = r.Offset+1, false
+			next, movedByGroup = r.Offset+1, false
 			l.note(seen, r.Offset, r.Value)
 		}
 	})

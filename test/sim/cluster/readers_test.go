@@ -55,24 +55,21 @@ func (w *world) startReaders() *readers {
 // runMember runs one consumer until its lifetime ends during the faults, or until ctx is done.
 func (r *readers) runMember(ctx context.Context, c *client, slot int) {
 	w, link := r.w, r.w.net.Attach(clientHost)
-	next := map[stele.TopicPartition]int64{} // the lowest offset that may follow in this assignment
+	next := map[stele.TopicPartition]int64{} // the lowest offset that may follow without an event
 	o := stele.Options{
 		BootstrapServers: []string{"n1:9092", "n2:9092", "n3:9092"}, Dialer: link.Dial, ClientID: c.name,
 		GroupID: "readers", Topics: r.topics, Protocol: stele.ConsumerProtocol, Reset: stele.ResetEarliest,
 		Isolation: stele.ReadCommitted, CheckOnFetch: c.rng.IntN(2) == 0, FetchMaxWait: 2 * time.Second,
 		RequestTimeout: 6 * time.Second, MaxPollInterval: 20 * time.Second, MetadataMaxAge: 30 * time.Second,
-		Logger: slog.New(&lineHandler{l: w.lines, who: c.name}),
-		OnAssigned: func(_ context.Context, added []stele.TopicPartition) {
-			w.coverage.hit("Go consumer: assignments")
-			for _, tp := range added {
-				delete(next, tp)
-			}
-		},
+		Logger:     slog.New(&lineHandler{l: w.lines, who: c.name}),
+		OnAssigned: func(context.Context, []stele.TopicPartition) { w.coverage.hit("Go consumer: assignments") },
 		OnReset: func(e stele.ResetEvent) {
 			delete(next, e.TopicPartition)
 			// A replica that was copied after compaction had removed all records of an epoch does not know that epoch.
 			expected := e.Cause == stele.CauseNoCommit || (e.Cause == stele.CauseHistoryDiffers && e.Topic == balances.name)
-			if w.coverage.hit("Go consumer: resets, " + string(e.Cause)); w.lossless && !expected {
+			movedByGroup := e.Cause == stele.CauseReassigned || e.Cause == stele.CauseSessionLost ||
+				e.Cause == stele.CausePollIntervalExceeded
+			if w.coverage.hit("Go consumer: resets, " + string(e.Cause)); w.lossless && !expected && !movedByGroup {
 				w.fail(fmt.Errorf("P10: %s was reset although nothing was lost: %v", c.name, e))
 			}
 		},
