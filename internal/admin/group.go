@@ -313,6 +313,12 @@ func ResetOffsets(
 	if err != nil {
 		return nil, false, err
 	}
+	share := target.Share || membership.Protocol == ShareProtocol
+	if !share { // a share group's start offset has no epoch
+		if err := findLeaderEpochs(ctx, adm, wanted, starts, ends); err != nil {
+			return nil, false, WrapError(what, err)
+		}
+	}
 	rows = []OffsetChange{}
 	commit := kadm.Offsets{}
 	for _, end := range ends.Offsets().Sorted() {
@@ -328,7 +334,7 @@ func ResetOffsets(
 		commit.Add(kadm.Offset{Topic: end.Topic, Partition: end.Partition, At: at.Offset, LeaderEpoch: at.LeaderEpoch})
 	}
 	if target.Execute {
-		if err := setOffsets(ctx, adm, group, target.Share || membership.Protocol == ShareProtocol, commit); err != nil {
+		if err := setOffsets(ctx, adm, group, share, commit); err != nil {
 			return nil, false, WrapError(what, err)
 		}
 	}
