@@ -45,8 +45,10 @@ func newConsume(e *env) *cobra.Command {
 %o offset, %e leader epoch, %T timestamp, %% percent, \n and \t. --format json and
 --output json print one JSON object per record.
 
-If retention, an unclean election or a recreated topic resets the position, the old
-offset, the new offset and the cause are printed to standard error.
+If retention, an unclean election, a recreated topic or the group moves the position, the
+old offset, the new offset and the cause are printed to standard error. A partition that
+is added while the command runs is read from its start. --stop-at-end notes what it leaves
+unread: the partitions of other members, and records behind an open transaction.
 
 With --group, the position after the printed records is committed every second and at
 the end, also in partitions from which nothing was printed. The command outlasts broker
@@ -135,6 +137,20 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 	return shared, nil
 }
 
+// selects reports whether --partition includes a partition.
+func (o *consumeOptions) selects(partition int32) bool {
+	return len(o.partitions) == 0 || slices.Contains(o.partitions, partition)
+}
+
+// outputBufferSize returns how many bytes are written at once. A group member must show progress between its writes, and
+// a slow reader can need more than max.poll.interval.ms for 64 KiB. A full pipe accepts more after each 4 KiB.
+func (o *consumeOptions) outputBufferSize() int {
+	if o.group != "" {
+		return 4 << 10
+	}
+	return 64 << 10
+}
+
 func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	if e.output == "json" {
 		o.format = "json"
@@ -165,7 +181,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	if err != nil {
 		return ignoreInterrupt(ctx, err)
 	}
-	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.out, 64<<10)}
+	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.out, o.outputBufferSize())}
 	loop.checkTopics = func(ctx context.Context) error { return e.checkTopicsRemain(ctx, cmd, ids) }
 	err = loop.consume(ctx, settings, partitions)
 	switch {
@@ -234,7 +250,7 @@ func (e *env) findPartitions(
 			}
 			ids[topic.Topic] = topic.ID
 			for _, p := range topic.Partitions.Sorted() {
-				if len(o.partitions) > 0 && !slices.Contains(o.partitions, p.Partition) {
+				if !o.selects(p.Partition) {
 					continue
 				}
 				tp := consumer.TopicPartition{Topic: topic.Topic, Partition: p.Partition}
@@ -243,6 +259,9 @@ func (e *env) findPartitions(
 					fmt.Fprintf(notes, "note: %s has no leader; it is read when it has one again\n", tp)
 				}
 			}
+		}
+		if o.stopAtEnd && o.isolation == "read_committed" {
+			noteOpenTransactions(ctx, kadm.NewClient(client), o.topics, partitions, notes)
 		}
 		return nil
 	})
@@ -256,6 +275,26 @@ func (e *env) findPartitions(
 		}
 	}
 	return partitions, ids, nil
+}
+
+// noteOpenTransactions names the partitions in which read_committed ends before the log does. It ignores partitions that
+// are unavailable, which the command reports later.
+func noteOpenTransactions(
+	ctx context.Context, adm *kadm.Client, topics []string, partitions []consumer.TopicPartition, notes io.Writer,
+) {
+	ctx, cancel := context.WithTimeout(ctx, endLookupTimeout)
+	defer cancel()
+	// In this order, a record that is written between the two requests cannot look like an open transaction.
+	ends, _ := adm.ListEndOffsets(ctx, topics...)
+	stableEnds, _ := adm.ListCommittedOffsets(ctx, topics...)
+	for _, tp := range partitions {
+		end, _ := ends.Lookup(tp.Topic, tp.Partition)
+		stable, found := stableEnds.Lookup(tp.Topic, tp.Partition)
+		if found && stable.Err == nil && stable.Offset < end.Offset {
+			fmt.Fprintf(notes, "note: %s: an open transaction hides offsets %d to %d; "+
+				"--isolation read_uncommitted shows them\n", tp, stable.Offset, end.Offset-1)
+		}
+	}
 }
 
 // checkTopicsRemain returns an errIncomplete if one of the topics has been deleted, whether or not it was created again.

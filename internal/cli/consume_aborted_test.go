@@ -2,6 +2,7 @@ package cli
 
 import (
 	"net"
+	"strings"
 	"testing"
 	"time"
 
@@ -84,6 +85,10 @@ func TestConsumeStopsBehindAbortedRecords(t *testing.T) {
 		case r := <-got:
 			if r.status != 0 || r.out != row.want {
 				t.Errorf("%v: %+v, want %q", args, r, row.want)
+			}
+			noted := strings.Contains(r.err, "ends-0: an open transaction hides offsets 2 to 4")
+			if noted != (row.isolation == "read_committed") {
+				t.Errorf("%v: expected a note exactly if the open transaction hides records, got %q", args, r.err)
 			}
 		case <-time.After(20 * time.Second):
 			t.Fatalf("%v does not end", args)

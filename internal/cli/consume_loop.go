@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,7 +20,7 @@ import (
 // pollTimeout bounds each poll, so that the stop condition is rechecked.
 const pollTimeout = 100 * time.Millisecond
 
-// topicCheckInterval is how often --stop-at-end, while no records arrive, asks whether the topics still exist.
+// topicCheckInterval is how often the command looks for added partitions or, with --stop-at-end, for deleted topics.
 const topicCheckInterval = 2 * time.Second
 
 // errOutput marks a failure to print.
@@ -40,6 +41,10 @@ type consumeLoop struct {
 	progress *progress
 	printed  int64
 	lookups  sync.WaitGroup // offset lookups, which must not hold up the partitions that have a leader
+
+	initial      []consumer.TopicPartition        // the partitions that existed when the command started
+	resumes      bool                             // the group had committed offsets then; known only with --from latest
+	seeksToStart map[consumer.TopicPartition]bool // the partition's next seek is that to --from
 }
 
 // consume prints the records of the partitions, or of those that the group assigns. An interrupt is no error.
@@ -51,18 +56,19 @@ func (r *consumeLoop) consume(
 		return err
 	}
 	r.progress = newProgress(r.o.stopAtEnd)
-	settings.OnAssigned, settings.OnRevoked, settings.OnLost = r.progress.gain, r.progress.lose, r.progress.lose
-	settings.OnReset = func(ev consumer.ResetEvent) {
-		if ev.Cause != consumer.CauseSeek && ev.Cause != consumer.CauseNoCommit {
-			fmt.Fprintf(r.notes, "note: %s\n", ev)
-		}
-	}
+	r.initial, r.seeksToStart = partitions, map[consumer.TopicPartition]bool{}
+	settings.OnAssigned, settings.OnRevoked = r.progress.gain, r.progress.lose
+	settings.OnLost, settings.OnReset = r.onLost, r.onReset
 	settings.Logger = slog.New(slog.NewTextHandler(r.notes, &slog.HandlerOptions{Level: slog.LevelError}))
 	r.c, err = consumer.New(settings)
 	if err != nil {
 		return err
 	}
-	err = ignoreInterrupt(ctx, r.run(ctx, partitions))
+	err = r.run(ctx, partitions)
+	if err != nil && ctx.Err() != nil && r.o.stopAtEnd {
+		fmt.Fprintln(r.notes, "note: interrupted before the end; the output is incomplete")
+	}
+	err = ignoreInterrupt(ctx, err)
 	if err == nil && r.o.group != "" && ctx.Err() == nil {
 		// This waits longer for an unavailable coordinator than Close, which commits again and reports any failure.
 		_ = r.c.Commit(ctx)
@@ -71,6 +77,85 @@ func (r *consumeLoop) consume(
 		return fmt.Errorf("the group will receive some printed records again: %w", closing)
 	}
 	return err
+}
+
+func (r *consumeLoop) onLost(ctx context.Context, partitions []consumer.TopicPartition) {
+	r.progress.lose(ctx, partitions)
+	fmt.Fprintf(r.notes, "note: the group has taken %s away, because this command was blocked or cut off; "+
+		"records since the last commit may be delivered again\n", namePartitions(partitions))
+}
+
+// onReset notes every move of a position that the user has not asked for.
+func (r *consumeLoop) onReset(ev consumer.ResetEvent) {
+	tp := ev.TopicPartition
+	if ev.Cause == consumer.CauseSeek && r.seeksToStart[tp] {
+		ev.Cause = consumer.CauseNoCommit
+	}
+	delete(r.seeksToStart, tp)
+	afterPrinted, hadPosition := ev.From.Get()
+	noCommit := ev.Cause == consumer.CauseNoCommit
+	blockedBeforeCommit := ev.Cause == consumer.CausePollIntervalExceeded && ev.Repeated > 0
+	// --from latest asks to skip the old records of a topic, but not the first ones of a partition that is new.
+	skipsNewRecords := ev.Skipped > 0 && (r.resumes || !slices.Contains(r.initial, tp))
+	switch {
+	case ev.Cause == consumer.CauseSeek: // back to a record that was not printed
+	case hadPosition && (noCommit || blockedBeforeCommit):
+		// The group does not know what has been printed. Going back would show a pager the same records for ever.
+		r.seek(tp, afterPrinted)
+	case noCommit && !skipsNewRecords:
+	default:
+		fmt.Fprintf(r.notes, "note: %s\n", ev)
+	}
+}
+
+// watchPartitions makes the consumer read the partitions that are added to the topics, until ctx is done.
+func (r *consumeLoop) watchPartitions(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(topicCheckInterval):
+		}
+		// In a group, the fresh metadata starts a rebalance. Poll reports an outage.
+		current, err := r.c.Partitions(ctx, r.o.topics...)
+		if err != nil || r.o.group != "" {
+			continue
+		}
+		current = slices.DeleteFunc(current, func(tp consumer.TopicPartition) bool { return !r.o.selects(tp.Partition) })
+		// The partitions of a deleted topic stay assigned, in case it is created again.
+		_ = r.c.Assign(append(current, r.c.Assignment()...)...) // fails only in a group or after Close
+	}
+}
+
+// finish ends --stop-at-end once the assigned partitions are read, and accounts for the others.
+func (r *consumeLoop) finish(ctx context.Context) error {
+	others := slices.DeleteFunc(slices.Clone(r.initial), func(tp consumer.TopicPartition) bool {
+		return r.progress.assigned[tp]
+	})
+	// A group revokes the partitions of a deleted topic, which leaves nothing to read, just as at the end.
+	if r.progress.lostSome || len(others) > 0 {
+		if err := r.checkTopics(ctx); err != nil {
+			return err
+		}
+	}
+	if len(others) > 0 {
+		fmt.Fprintf(r.notes, "note: other members of group %s read %s; omit --group to see all records\n", r.o.group,
+			namePartitions(others))
+	}
+	return nil
+}
+
+// namePartitions lists the first few partitions, and counts the rest.
+func namePartitions(partitions []consumer.TopicPartition) string {
+	const most = 5
+	text := partitions[0].String()
+	for i, tp := range partitions[1:] {
+		if i+1 == most {
+			return fmt.Sprintf("%s and %d more", text, len(partitions)-most)
+		}
+		text += ", " + tp.String()
+	}
+	return text
 }
 
 // run prints records until the count or the end offsets are reached, or ctx is done.
@@ -86,15 +171,22 @@ func (r *consumeLoop) run(ctx context.Context, partitions []consumer.TopicPartit
 			return err
 		}
 		r.progress.gain(ctx, partitions)
+	} else if r.start.Kind == admin.FromLatest {
+		brief, release := context.WithTimeout(ctx, endLookupTimeout)
+		committed, err := r.c.Committed(brief, partitions...)
+		release()
+		r.resumes = len(committed) > 0 || err != nil // in doubt, skipped records are noted
+	}
+	if !r.o.stopAtEnd {
+		r.lookups.Go(func() { r.watchPartitions(ctx) })
 	}
 	nextTopicCheck := time.Now().Add(topicCheckInterval)
 	for !r.countReached() {
 		if done, err := r.progress.done(r.c); done {
-			// A group revokes the partitions of a deleted topic, which leaves nothing to read, just as at the end.
-			if err == nil && r.progress.lostSome {
-				return r.checkTopics(ctx)
+			if err != nil {
+				return err
 			}
-			return err
+			return r.finish(ctx)
 		}
 		slice, release := context.WithTimeout(ctx, pollTimeout)
 		fetch, err := r.c.Poll(slice)
@@ -112,7 +204,7 @@ func (r *consumeLoop) run(ctx context.Context, partitions []consumer.TopicPartit
 		case err != nil:
 			err = r.recoverFrom(ctx, err)
 		default:
-			err = r.printFetch(fetch)
+			err = r.printFetch(ctx, fetch)
 		}
 		if err != nil {
 			return err
@@ -145,23 +237,23 @@ func (r *consumeLoop) findEnds(ctx context.Context, partitions []consumer.TopicP
 
 // printFetch prints the records of one poll. Taking a record advances the position, so it moves the position back to
 // any record that it takes but does not print.
-func (r *consumeLoop) printFetch(fetch *consumer.Fetch) (err error) {
-	firstOffsets := map[consumer.TopicPartition]int64{}
+func (r *consumeLoop) printFetch(ctx context.Context, fetch *consumer.Fetch) (err error) {
+	firstPositions := map[consumer.TopicPartition]consumer.Position{}
 	var shown kgo.Record
 	for record := range fetch.Records() {
 		tp := record.TopicPartition()
-		if _, seen := firstOffsets[tp]; !seen {
-			firstOffsets[tp] = record.Offset
+		if _, seen := firstPositions[tp]; !seen {
+			firstPositions[tp] = record.Position()
 		}
 		if !r.progress.wants(record) {
 			r.c.Pause(tp)
-			r.seek(tp, consumer.Position{Offset: record.Offset})
+			r.seek(tp, record.Position())
 			continue
 		}
 		show(&shown, record)
 		err = r.print(r.out, &shown)
 		r.printed++
-		if err != nil || r.countReached() {
+		if err != nil || r.countReached() || ctx.Err() != nil {
 			break
 		}
 	}
@@ -169,8 +261,8 @@ func (r *consumeLoop) printFetch(fetch *consumer.Fetch) (err error) {
 		err = r.out.Flush()
 	}
 	if err != nil {
-		for tp, offset := range firstOffsets { // it is unknown how much of the buffered output was written
-			r.seek(tp, consumer.Position{Offset: offset})
+		for tp, first := range firstPositions { // it is unknown how much of the buffered output was written
+			r.seek(tp, first)
 		}
 		return fmt.Errorf("%w: %w", errOutput, err)
 	}
@@ -200,6 +292,7 @@ func (r *consumeLoop) recoverFrom(ctx context.Context, err error) error {
 
 // seekToStart moves a partition that has no committed offset to the offset or the time in --from.
 func (r *consumeLoop) seekToStart(ctx context.Context, tp consumer.TopicPartition) {
+	r.seeksToStart[tp] = true
 	if r.start.Kind == admin.FromOffset {
 		offset := r.start.Value
 		if end, known := r.progress.end(tp); known {

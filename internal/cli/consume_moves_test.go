@@ -1,0 +1,160 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/test/harness"
+)
+
+// delayedOutput calls before with the size of each write.
+type delayedOutput struct {
+	text   strings.Builder
+	before func(size int)
+}
+
+func (d *delayedOutput) Write(p []byte) (int, error) {
+	d.before(len(p))
+	return d.text.Write(p)
+}
+
+// consumeImpatiently prints count records in a group named after the topic, with a max.poll.interval.ms of one second.
+func consumeImpatiently(t *testing.T, topic, from string, count int64, out io.Writer) (notes string) {
+	t.Helper()
+	o := consumeOptions{topics: []string{topic}, group: topic, from: from, count: count, isolation: "read_committed"}
+	settings, err := o.settings(consumer.Options{
+		BootstrapServers: []string{sharedNode(t)}, MaxPollInterval: time.Second, HeartbeatInterval: 50 * time.Millisecond,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var written strings.Builder
+	loop := &consumeLoop{o: &o, notes: &lockedWriter{w: &written}, out: bufio.NewWriterSize(out, o.outputBufferSize())}
+	loop.print, _ = recordPrinter("%v")
+	if err := loop.consume(t.Context(), settings, []consumer.TopicPartition{{Topic: topic}}); err != nil {
+		t.Fatal(err)
+	}
+	return written.String()
+}
+
+func TestConsumeIntoASlowReaderRepeatsNothing(t *testing.T) {
+	t.Parallel()
+	fresh(t, "t-slow-reader")
+	var records strings.Builder
+	for i := range 1500 {
+		fmt.Fprintf(&records, "%099d\n", i)
+	}
+	ok(t, records.String(), "produce", "t-slow-reader")
+	out := &delayedOutput{before: func(size int) { <-time.After(time.Duration(size) * 20 * time.Microsecond) }}
+	notes := consumeImpatiently(t, "t-slow-reader", "", 1500, out)
+	if out.text.String() != records.String() {
+		t.Errorf("expected every record once, in order; notes: %s", notes)
+	}
+}
+
+func TestConsumeIntoAPagerContinuesAfterTheGroupHasRemovedIt(t *testing.T) {
+	t.Parallel()
+	for topic, c := range map[string]struct{ from, commit string }{
+		"t-pager": {}, "t-pager-from": {from: "0"}, "t-pager-committed": {commit: "0"},
+	} {
+		t.Run(topic, func(t *testing.T) {
+			fresh(t, topic)
+			ok(t, lines(6000), "produce", topic)
+			if c.commit != "" {
+				ok(t, "", "group", "reset-offsets", topic, "-t", topic, "--to", c.commit, "--execute")
+			}
+			blockOnce := sync.OnceFunc(func() {
+				harness.Until(t, "the blocked member has left", func() bool {
+					return len(asJSON[[]admin.Group](t, "group", "describe", topic)[0].Members) == 0
+				})
+			})
+			out := &delayedOutput{before: func(int) { blockOnce() }}
+			notes := consumeImpatiently(t, topic, c.from, 6000, out)
+			if out.text.String() != lines(6000) || !strings.Contains(notes, "the group has taken "+topic+"-0 away") {
+				t.Errorf("expected every record once, and a note on the loss; notes: %s", notes)
+			}
+		})
+	}
+}
+
+// consumeInBackground runs stele consume until the test ends. printed reports whether its output has a text so far.
+func consumeInBackground(t *testing.T, args ...string) (printed func(text string) bool) {
+	var output strings.Builder
+	out := &lockedWriter{w: &output}
+	args = append([]string{"consume", "-b", sharedNode(t)}, args...)
+	var command sync.WaitGroup
+	command.Go(func() { execute(t.Context(), args, strings.NewReader(""), out, out) })
+	t.Cleanup(command.Wait)
+	return func(text string) bool {
+		out.mu.Lock()
+		defer out.mu.Unlock()
+		return strings.Contains(output.String(), text)
+	}
+}
+
+// addSecondPartition adds partition 1 to a topic, and writes the record "first" to it.
+func addSecondPartition(t *testing.T, topic string) {
+	t.Helper()
+	ok(t, "", "topic", "alter", topic, "--partitions", "2")
+	harness.Until(t, "the new partition accepts a record", func() bool {
+		return run(t, "first\n", "produce", topic, "--partition", "1").status == 0
+	})
+}
+
+func TestConsumeReadsAnAddedPartitionFromItsStart(t *testing.T) {
+	t.Parallel()
+	for topic, flags := range map[string][]string{
+		"t-added": nil, "t-added-group": {"-g", "t-added-group", "--from", "latest"}, "t-added-offset": {"--from", "1"},
+	} {
+		t.Run(topic, func(t *testing.T) {
+			t.Parallel()
+			fresh(t, topic)
+			ok(t, "old\n", "produce", topic)
+			printed := consumeInBackground(t, append(flags, topic)...)
+			harness.Until(t, "the command has started", func() bool {
+				ok(t, "started\n", "produce", topic)
+				return printed("started")
+			})
+			addSecondPartition(t, topic)
+			harness.Until(t, "the first record of the new partition is printed", func() bool { return printed("first") })
+		})
+	}
+}
+
+func TestConsumeNotesTheRecordsThatItLeavesUnread(t *testing.T) {
+	t.Parallel()
+	const topic = "t-unread"
+	fresh(t, topic)
+	ok(t, lines(6000), "produce", topic)
+	expectNote := func(r result, note string) {
+		t.Helper()
+		if r.status != 0 || !strings.Contains(r.err, note) {
+			t.Errorf("expected status 0 and the note %q, got %d and %q", note, r.status, r.err)
+		}
+	}
+
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	var notes strings.Builder
+	status := execute(ctx, []string{"consume", topic, "-e", "-b", sharedNode(t)}, strings.NewReader(""),
+		&delayedOutput{before: func(int) { interrupt() }}, &notes)
+	expectNote(result{status: status, err: notes.String()}, "interrupted before the end")
+
+	ok(t, "", "consume", topic, "-e", "-g", topic)
+	addSecondPartition(t, topic)
+	expectNote(run(t, "", "consume", topic, "-e", "-g", topic, "--from", "latest"),
+		"t-unread-1: moved from no position to 1@0: no-committed-offset, log [0, 1), 1 skipped")
+
+	ok(t, "later\n", "produce", topic)
+	printed := consumeInBackground(t, topic, "-g", topic)
+	harness.Until(t, "the other member has joined", func() bool { return printed("later") })
+	expectNote(run(t, "", "consume", topic, "-e", "-g", topic), "other members of group t-unread read t-unread-")
+}
