@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	stele "github.com/stelelog/stele/consumer"
+	steleadmin "github.com/stelelog/stele/internal/admin"
 )
 
 var firstPartition = stele.TopicPartition{Topic: "t"}
@@ -115,8 +116,13 @@ func TestConsumerDetectsTruncationDuringOnePoll(t *testing.T) {
 func TestConsumerDiscardsBufferOfOldLeaderAtPositionWithoutEpoch(t *testing.T) {
 	withFixture(t, 1, func(f *fixture) {
 		elect := f.divergeAt5()
-		c := f.openAssigned(stele.Options{})
-		f.must(c.Seek(firstPartition, stele.Position{Offset: 5}))
+		c := f.open(stele.Options{GroupID: "g", DisableAutoCommit: true})
+		f.must(c.Assign(firstPartition))
+		// Only a commit gives a position without an epoch: Seek would look the epoch up.
+		bare := map[stele.TopicPartition]stele.Position{firstPartition: {Offset: 5}}
+		f.must(c.CommitPositions(f.t.Context(), bare, stele.WithoutEpoch()))
+		f.must(c.Assign())
+		f.must(c.Assign(firstPartition))
 		f.poll(c)
 		elect()
 		for r := range f.poll(c).Records() {
@@ -472,5 +478,49 @@ func TestConsumerLeavesAnIsolatedLeaderAndIgnoresItsMetadata(t *testing.T) {
 		}
 		f.write("t", 0, 5)
 		f.expect(c, 10, 15)
+	})
+}
+
+// resetOffsets does what stele group reset-offsets does for group g and topic t, and returns the committed epoch.
+func (f *fixture) resetOffsets(to string) (epoch int32) {
+	client := f.adminClient()
+	defer client.Close()
+	position, err := steleadmin.ParsePosition(to, time.Now())
+	f.must(err)
+	target := steleadmin.ResetTarget{To: position, Topics: []string{"t"}, Execute: true}
+	changes, _, err := steleadmin.ResetOffsets(f.t.Context(), client, "g", target)
+	f.must(err)
+	return changes[0].Epoch
+}
+
+func TestConsumerDetectsATruncationBelowOffsetsThatWereReset(t *testing.T) {
+	inBothProtocols(t, func(f *fixture, o stele.Options) {
+		elect := f.divergeAt5()
+		f.resetOffsets("8")
+		elect()
+		f.expect(f.open(o), 5, 13)
+	})
+}
+
+func TestResetOffsetsCommitsTheEpochOfThePrecedingRecord(t *testing.T) {
+	withFixture(t, 1, func(f *fixture) {
+		f.create("t", 1)
+		for _, leader := range []int{2, 3, 2, 3} { // the last epoch has no record
+			f.write("t", 0, 2)
+			f.stop(leader)
+			f.start(leader)
+			f.awaitISR()
+		}
+		for r, err := range f.openAssigned(stele.Options{}).Records(f.t.Context()) {
+			f.must(err)
+			for _, to := range []string{fmt.Sprint(r.Offset + 1), "+0"} {
+				if got := f.resetOffsets(to); stele.Known(got) != r.LeaderEpoch {
+					f.t.Errorf("--to %s committed epoch %d, want the position %v", to, got, r.Next())
+				}
+			}
+			if r.Offset == 7 {
+				break
+			}
+		}
 	})
 }

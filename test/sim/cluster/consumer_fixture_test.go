@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	stele "github.com/stelelog/stele/consumer"
@@ -357,6 +358,13 @@ func (f *fixture) deleteRecords(topic string, partition int, before int64) {
 		}
 		return kerr.ErrorForCode(resp.Topics[0].Partitions[0].ErrorCode)
 	})
+}
+
+// adminClient returns a client, which the caller closes.
+func (f *fixture) adminClient() *kgo.Client {
+	client, err := kgo.NewClient(kgo.SeedBrokers("n1:9092"), kgo.Dialer(f.client.net.Dial), kgo.DisableClientMetrics())
+	f.must(err)
+	return client
 }
 
 // open creates a consumer that is closed with the test.

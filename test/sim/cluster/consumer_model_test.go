@@ -8,9 +8,14 @@ import (
 	"iter"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	stele "github.com/stelelog/stele/consumer"
 )
@@ -18,11 +23,15 @@ import (
 // TestConsumerModel runs a group of real consumers with different subscriptions against real nodes. The members inject
 // cluster events between the records of a Poll. Some records are transactional, topic b is compacted, and committed
 // offsets expire after a minute. Every third seed has one consumer with a manual assignment instead of the group, which
-// is restarted after idle periods longer than that.
+// is restarted after idle periods longer than that. Members read with Poll, Records or Process, are slow at times, and
+// cancel their contexts. A group is once cut off until its sessions expire; in half of the seeds it then finds only its
+// offsets, as after a failover.
 //
 // Safety: each delivered record is the successor of the one that the group received before it, unless a reset event, a
 // lost partition or a commit error announced otherwise. Only markers, aborted records and superseded keys may lie in
 // between, and read_committed delivers no aborted record. An offset that a consumer has kept committing does not expire.
+// For a single member only an event counts: whatever has happened, its next record of a partition is the successor of its
+// last one, or the one that its last event led to.
 //
 // Liveness: after each round, all readable records of subscribed
 // topics are delivered within deliveryBound. SEED is the first seed and SEEDS their number. A seed fixes the
@@ -66,20 +75,33 @@ type delivery struct {
 	record *stele.Record
 	at     time.Time
 	owner  *ownership
+	before memberView
+}
+
+// memberView is what one member has been told about a partition.
+type memberView struct {
+	record *stele.Record    // its last record, or nil
+	event  stele.ResetEvent // its last event since that record, or the zero value
 }
 
 // ownership is one assignment of a partition to a member.
 type ownership struct {
 	uncommitted bool // OnLost or a commit error announced that its records may be delivered again
+	began       time.Time
 }
 
 type modelMember struct {
 	*stele.Consumer
-	name   string
-	topics []string
-	cancel context.CancelFunc
-	closed chan struct{}
-	rng    *rand.Rand
+	name      string
+	topics    []string
+	cancel    context.CancelFunc
+	closed    chan struct{}
+	host      int
+	wasCutOff atomic.Bool
+	// consumerModel.mu guards rng and views, because the handlers of Process run concurrently.
+	rng         *rand.Rand
+	views       map[stele.TopicPartition]memberView
+	slowRecords atomic.Int32 // how many more records take a quarter of the poll interval each
 	// owned and revoked hold the current and the previous ownership of each partition.
 	owned, revoked map[stele.TopicPartition]*ownership
 }
@@ -117,6 +139,62 @@ func runConsumerModel(f *fixture) {
 		if round == 2 {
 			m.idle()
 		}
+		if round == 3 && !m.manual {
+			m.exclusively(m.expireSessions)
+		}
+	}
+}
+
+// expireSessions cuts off one member for longer than its session or, for a failover, all members.
+func (m *consumerModel) expireSessions() {
+	m.writeAll()
+	time.Sleep(500 * time.Millisecond) // some of these records are now delivered, but not committed
+	failover := m.w.seed%4 < 2
+	members := m.members
+	if !failover {
+		members = members[:1]
+	}
+	for _, member := range members {
+		m.w.lines.logf("%s is cut off", member.name)
+		member.wasCutOff.Store(true)
+		for node := 1; node <= 3; node++ {
+			defer m.w.net.Reset(member.host, node)
+			heal := m.w.net.Block(member.host, node)
+			defer heal()
+		}
+	}
+	m.writeAll()
+	time.Sleep(50 * time.Second)
+	if failover {
+		m.keepOnlyTheOffsets()
+	}
+}
+
+// keepOnlyTheOffsets replaces the group with what a mirror has of it.
+func (m *consumerModel) keepOnlyTheOffsets() {
+	ctx, client := m.t.Context(), m.adminClient()
+	defer client.Close()
+	adm := kadm.NewClient(client)
+	var offsets kadm.OffsetResponses
+	m.retry("delete the group", func() (err error) {
+		if offsets, err = adm.FetchOffsets(ctx, "g"); err != nil {
+			return err
+		}
+		deleted, err := adm.DeleteGroup(ctx, "g")
+		if errors.Is(deleted.Err, kerr.GroupIDNotFound) {
+			return nil // it had no offsets, and has expired
+		}
+		return errors.Join(err, deleted.Err)
+	})
+	m.retry("copy the offsets", func() error { return adm.CommitAllOffsets(ctx, "g", offsets.Offsets()) })
+}
+
+// resetConnections breaks the connections of all clients to one node.
+func (m *consumerModel) resetConnections() {
+	node := 1 + m.rng.IntN(3)
+	m.w.net.Reset(clientHost, node)
+	for _, member := range m.members {
+		m.w.net.Reset(member.host, node)
 	}
 }
 
@@ -192,7 +270,7 @@ func (m *consumerModel) clusterEvent() {
 		m.create(topic, 1+m.rng.IntN(3))
 		m.writeAll()
 	case m.manual: // its partitions are fixed, and it has no group
-		m.w.net.Reset(clientHost, 1+m.rng.IntN(3))
+		m.resetConnections()
 	case n == 7 && m.options.MetadataMaxAge != 0: // only the periodic refresh finds added partitions
 		m.addPartition(topic)
 	case n == 8 && len(m.members) < 4:
@@ -206,7 +284,7 @@ func (m *consumerModel) clusterEvent() {
 		m.w.lines.logf("%s subscribes to %v", member.name, member.topics)
 		m.must(member.Subscribe(member.topics...))
 	default:
-		m.w.net.Reset(clientHost, 1+m.rng.IntN(3))
+		m.resetConnections()
 	}
 }
 
@@ -248,8 +326,10 @@ func (m *consumerModel) join() {
 		name: fmt.Sprint("m", m.joined), topics: m.randomTopics(), cancel: cancel, closed: make(chan struct{}),
 		rng:   rand.New(rand.NewPCG(m.w.seed, uint64(m.joined))),
 		owned: map[stele.TopicPartition]*ownership{}, revoked: map[stele.TopicPartition]*ownership{},
+		host: 100 + m.joined, views: map[stele.TopicPartition]memberView{},
 	}
 	o := m.options
+	o.Dialer = m.w.net.Attach(member.host).Dial
 	o.ClientID, o.Topics, o.CheckOnFetch = member.name, member.topics, m.rng.IntN(3) == 0
 	o.Reset = pick(m.rng, stele.ResetEarliest, stele.ResetNone)
 	o.MaxPollRecords, o.MaxPartitionFetchBytes = pick(m.rng, 3, 500, 500), pick[int32](m.rng, 0, 200)
@@ -259,6 +339,7 @@ func (m *consumerModel) join() {
 		defer m.mu.Unlock()
 		ev.Time = time.Now()
 		m.resets = append(m.resets, ev)
+		member.views[ev.TopicPartition] = memberView{member.views[ev.TopicPartition].record, ev}
 	}
 	callback := func(name string, apply func(stele.TopicPartition)) func(context.Context, []stele.TopicPartition) {
 		return func(_ context.Context, partitions []stele.TopicPartition) {
@@ -269,7 +350,7 @@ func (m *consumerModel) join() {
 		}
 	}
 	release := func(tp stele.TopicPartition) { member.revoked[tp], member.owned[tp] = member.owned[tp], nil }
-	o.OnAssigned = callback("assigned", func(tp stele.TopicPartition) { member.owned[tp] = &ownership{} })
+	o.OnAssigned = callback("assigned", func(tp stele.TopicPartition) { member.owned[tp] = &ownership{began: time.Now()} })
 	o.OnRevoked = callback("revoked", release)
 	o.OnLost = callback("lost", func(tp stele.TopicPartition) { member.owned[tp].uncommitted = true; release(tp) })
 	m.w.lines.logf("%s joins with %v, reset %v, CheckOnFetch %v", member.name, o.Topics, o.Reset, o.CheckOnFetch)
@@ -296,21 +377,25 @@ func (m *consumerModel) assignAll(member *modelMember) {
 	m.must(member.Assign(all...))
 }
 
+// roll returns the member's next random number below n.
+func (m *consumerModel) roll(member *modelMember, n int) int {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return member.rng.IntN(n)
+}
+
 func (m *consumerModel) consume(ctx context.Context, member *modelMember) {
 	defer close(member.closed)
 	for ctx.Err() == nil && !m.t.Failed() {
-		limited, cancel := context.WithTimeout(ctx, pick(member.rng, time.Microsecond, time.Second, time.Hour))
-		fetch, err := member.Poll(limited)
-		switch {
-		case err != nil && err == limited.Err():
-		case err != nil:
-			m.handleError(member, err)
-		case member.rng.IntN(3) == 0:
-			for batch := range fetch.Batches() {
-				m.process(member, batch.Records())
-			}
+		timeout := []time.Duration{time.Microsecond, time.Second, time.Hour}[m.roll(member, 3)]
+		limited, cancel := context.WithTimeout(ctx, timeout)
+		switch m.roll(member, 10) {
+		case 0:
+			m.readWithRecords(limited, member)
+		case 1:
+			m.readWithProcess(limited, member)
 		default:
-			m.process(member, fetch.Records())
+			m.readWithPoll(limited, member)
 		}
 		cancel()
 	}
@@ -319,40 +404,118 @@ func (m *consumerModel) consume(ctx context.Context, member *modelMember) {
 	}
 }
 
+func (m *consumerModel) readWithPoll(ctx context.Context, member *modelMember) {
+	read := func(records iter.Seq[*stele.Record]) {
+		for r := range records {
+			if !m.handle(member, r) {
+				return
+			}
+		}
+	}
+	fetch, err := member.Poll(ctx)
+	switch {
+	case err != nil && err == ctx.Err():
+	case err != nil:
+		m.handleError(member, err)
+	case m.roll(member, 3) == 0:
+		for batch := range fetch.Batches() {
+			read(batch.Records())
+		}
+	default:
+		read(fetch.Records())
+	}
+}
+
+func (m *consumerModel) readWithRecords(ctx context.Context, member *modelMember) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	canceled := false
+	for r, err := range member.Records(ctx) {
+		switch {
+		case canceled:
+			m.t.Errorf("%s: Records continues after its context was canceled", member.name)
+			return
+		case err != nil:
+			m.handleError(member, err)
+		case !m.handle(member, r):
+			canceled = true
+			cancel()
+		}
+	}
+}
+
+var errModelHandler = errors.New("the handler fails")
+
+// readWithProcess fails for some records. They do not count as delivered, so a commit of one would leave a gap.
+func (m *consumerModel) readWithProcess(ctx context.Context, member *modelMember) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	err := member.Process(ctx, func(_ context.Context, r *stele.Record) error {
+		if m.roll(member, 20) == 0 {
+			return errModelHandler
+		}
+		if !m.handle(member, r) {
+			cancel()
+		}
+		return nil
+	}, stele.ProcessOptions{
+		Concurrency: m.roll(member, 3),
+		OnError:     func(err error) { m.handleError(member, err) },
+		OnFailure: func(context.Context, *stele.HandlerError) stele.Decision {
+			return []stele.Decision{stele.Stop, stele.Retry, stele.Retry}[m.roll(member, 3)]
+		},
+	})
+	if err != nil && !errors.Is(err, errModelHandler) {
+		m.handleError(member, err)
+	}
+}
+
 func (m *consumerModel) handleError(member *modelMember, err error) {
 	m.w.lines.logf("%s: %v", member.name, err)
+	commitFailed := func(tp stele.TopicPartition) {
+		for _, owner := range []*ownership{member.owned[tp], member.revoked[tp]} {
+			if owner != nil {
+				owner.uncommitted = true
+			}
+		}
+	}
+	groupError, _ := errors.AsType[*stele.GroupError](err)
+	commitUnanswered := groupError != nil && strings.Contains(groupError.Op, "commit")
 	if e, ok := errors.AsType[*stele.OffsetOutOfRangeError](err); ok {
 		_ = member.SeekToNearest(e.TopicPartition) // fails if the partition was lost meanwhile
 	} else if e, ok := errors.AsType[*stele.NoOffsetError](err); ok {
 		_ = member.SeekToNearest(e.TopicPartition)
 	} else if e, ok := errors.AsType[*stele.CommitError](err); ok {
 		for tp := range e.Failed {
-			for _, owner := range []*ownership{member.owned[tp], member.revoked[tp]} {
-				if owner != nil {
-					owner.uncommitted = true
-				}
-			}
+			commitFailed(tp)
+		}
+	} else if commitUnanswered && member.wasCutOff.Load() {
+		for tp := range member.owned {
+			commitFailed(tp)
 		}
 	} else if !errors.Is(err, stele.ErrUnavailable) {
 		m.t.Errorf("%s: %v", member.name, err)
 	}
 }
 
-func (m *consumerModel) process(member *modelMember, records iter.Seq[*stele.Record]) {
-	for r := range records {
-		tp := r.TopicPartition()
-		m.w.lines.logf("%s: %v %d@%v", member.name, tp, r.Offset, r.LeaderEpoch)
-		m.mu.Lock()
-		m.deliveries = append(m.deliveries, delivery{r, time.Now(), member.owned[tp]})
-		m.mu.Unlock()
-		time.Sleep(10 * time.Millisecond)
-		switch n := member.rng.IntN(100); {
-		case n < 15:
-			m.inject(member, r)
-		case n < 18:
-			return
-		}
+// handle processes a record, and reports whether the member wants the next one.
+func (m *consumerModel) handle(member *modelMember, r *stele.Record) bool {
+	tp := r.TopicPartition()
+	m.w.lines.logf("%s: %v %d@%v", member.name, tp, r.Offset, r.LeaderEpoch)
+	m.mu.Lock()
+	m.deliveries = append(m.deliveries, delivery{r, time.Now(), member.owned[tp], member.views[tp]})
+	member.views[tp] = memberView{record: r}
+	m.mu.Unlock()
+	time.Sleep(10 * time.Millisecond)
+	if member.slowRecords.Add(-1) >= 0 {
+		time.Sleep(maxPollInterval / 4)
+		return true
 	}
+	n := m.roll(member, 100)
+	if n < 15 {
+		m.inject(member, r)
+	}
+	return n < 97
 }
 
 // inject runs one event after a record, unless another is running or the round's budget is spent.
@@ -376,6 +539,8 @@ func (m *consumerModel) inject(member *modelMember, r *stele.Record) {
 		m.wg.Go(func() { time.Sleep(10 * time.Second); member.Resume(tp) })
 	case 3:
 		_ = member.SeekToBeginning(tp) // fails if the partition was lost meanwhile
+	case 6:
+		member.slowRecords.Store(5)
 	case 4, 5:
 		m.clusterEvent()
 		m.w.lines.logf("%s commits %v %v: %v", member.name, tp, r.Next(), member.CommitRecords(m.t.Context(), r))
@@ -450,6 +615,25 @@ func (m *consumerModel) announced(
 	})
 }
 
+// checkAnnounced fails unless the member that received d could expect that record.
+func (m *consumerModel) checkAnnounced(d delivery) {
+	r, last := m.written(d), d.before.record
+	candidates, lowest := m.predecessors(r, d.at)
+	leadsHere := func(position int64) bool { return lowest <= position && position <= r.offset }
+	expected := true // a member's first record may be anywhere
+	if to, announced := d.before.event.To.Get(); announced {
+		expected = leadsHere(to.Offset)
+	} else if last != nil {
+		previous := m.written(delivery{record: last})
+		evidenceDeleted := previous.log == r.log && leadsHere(last.Offset+1) && last.Offset < r.log.start
+		expected = slices.Contains(candidates, previous) || evidenceDeleted
+	}
+	if !expected {
+		m.t.Fatalf("%v at %.4f: a member got offset %d, which follows neither its last record %+v nor its last event %q",
+			d.record.TopicPartition(), d.at.Sub(m.w.lines.began).Seconds(), r.offset, last, d.before.event)
+	}
+}
+
 func (m *consumerModel) checkSafety() {
 	previous := map[*modelLog]delivery{}
 	compactedAway := 0
@@ -461,7 +645,11 @@ func (m *consumerModel) checkSafety() {
 		if m.hidden(r) {
 			m.t.Fatalf("%v: offset %d of an aborted transaction was delivered with read_committed", tp, r.offset)
 		}
+		m.checkAnnounced(d)
 		prev, ok := previous[r.log]
+		if ok && d.owner.uncommitted && d.owner.began.Before(prev.owner.began) {
+			continue // a member that was removed reads beside its successor until its next heartbeat
+		}
 		previous[r.log] = d
 		since, next := r.log.created, int64(0)
 		if ok {
