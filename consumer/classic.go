@@ -22,11 +22,13 @@ type classic struct {
 
 // cooperative reports whether all configured assignors support cooperative rebalancing (KIP-429).
 func (g *group) cooperative() bool {
-	return !slices.ContainsFunc(g.c.o.Assignors, func(a Assignor) bool { return !balancers[a].IsCooperative() })
+	return !slices.ContainsFunc(g.c.options.Assignors, func(a Assignor) bool { return !balancers[a].IsCooperative() })
 }
 
 // runSession joins the group, applies the assignment and sends heartbeats until the next rebalance.
 func (p *classic) runSession(g *group) error {
+	// An eager member gives up everything before it joins. Whenever a step loses the partitions, the session starts
+	// again.
 	if !g.cooperative() && !g.revoke(g.c.Assignment()) {
 		return nil
 	}
@@ -35,13 +37,16 @@ func (p *classic) runSession(g *group) error {
 		return err
 	}
 	g.gone, g.outage = false, outage{}
-	g.last = assigned
+	g.lastAssignment = assigned
 	partitions := flatten(assigned)
-	given := without(g.c.Assignment(), partitions)
-	if !g.revoke(given) || g.gone || !g.assign(partitions, nil) || g.gone {
+	revoked := without(g.c.Assignment(), partitions)
+	if !g.revoke(revoked) || g.gone {
 		return nil
 	}
-	if len(given) > 0 {
+	if !g.assign(partitions, nil) || g.gone {
+		return nil
+	}
+	if len(revoked) > 0 {
 		return errRejoin // a second rebalance assigns the revoked partitions
 	}
 	return p.heartbeatLoop(g)
@@ -73,15 +78,15 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 	p.watch(g, p.topics)
 	for {
 		req := kmsg.NewPtrJoinGroupRequest()
-		req.Group, req.MemberID, req.InstanceID, req.ProtocolType = g.c.o.GroupID, g.id, g.instance, "consumer"
-		req.SessionTimeoutMillis = int32(g.c.o.SessionTimeout.Milliseconds())
-		req.RebalanceTimeoutMillis = int32(g.c.o.MaxPollInterval.Milliseconds())
-		for _, a := range g.c.o.Assignors {
+		req.Group, req.MemberID, req.InstanceID, req.ProtocolType = g.c.options.GroupID, g.id, g.instance, "consumer"
+		req.SessionTimeoutMillis = int32(g.c.options.SessionTimeout.Milliseconds())
+		req.RebalanceTimeoutMillis = int32(g.c.options.MaxPollInterval.Milliseconds())
+		for _, a := range g.c.options.Assignors {
 			// A cooperative assignor withholds a claimed partition until its owner has revoked it and rejoined. An eager
 			// member has nothing left to revoke, so it must not claim its previous partitions.
 			current := g.owned()
 			if !g.cooperative() && !balancers[a].IsCooperative() {
-				current = g.last
+				current = g.lastAssignment
 			}
 			proto := kmsg.NewJoinGroupRequestProtocol()
 			proto.Name = string(a)
@@ -104,7 +109,7 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 			if retriable(resp.ErrorCode) || resp.ErrorCode == codeRebalanceInProgress {
 				return nil, ErrorCode(resp.ErrorCode)
 			}
-			return nil, &GroupError{g.c.o.GroupID, "join", ErrorCode(resp.ErrorCode)}
+			return nil, &GroupError{g.c.options.GroupID, "join", ErrorCode(resp.ErrorCode)}
 		}
 		if g.ctx.Err() != nil {
 			return nil, g.ctx.Err()
@@ -118,7 +123,8 @@ func (p *classic) join(g *group) (*kmsg.JoinGroupResponse, error) {
 func (p *classic) onStaleMember(g *group, code int16) {
 	id := g.id
 	p.generation = -1
-	if g.onFenced(ErrorCode(code)); code == codeIllegalGeneration {
+	g.onFenced(ErrorCode(code))
+	if code == codeIllegalGeneration {
 		g.id, g.gone = id, false
 	}
 }
@@ -134,7 +140,7 @@ func cloneOwned(byTopic map[string][]int32) map[string][]int32 {
 // sync sends SyncGroup, with the group's assignment if this member is the leader, and returns this member's partitions.
 func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]int32, error) {
 	req := kmsg.NewPtrSyncGroupRequest()
-	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.o.GroupID, p.generation, g.id, g.instance
+	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.options.GroupID, p.generation, g.id, g.instance
 	req.ProtocolType, req.Protocol = kmsg.StringPtr("consumer"), joined.Protocol
 	name := Assignor("")
 	if joined.Protocol != nil {
@@ -143,7 +149,8 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	balancer := balancers[name]
 	if balancer == nil {
 		return nil, &GroupError{
-			g.c.o.GroupID, "join", fmt.Errorf("the group selected assignor %q, which this member did not offer", name),
+			g.c.options.GroupID, "join",
+			fmt.Errorf("the group selected assignor %q, which this member did not offer", name),
 		}
 	}
 	if joined.LeaderID == joined.MemberID {
@@ -169,7 +176,7 @@ func (p *classic) sync(g *group, joined *kmsg.JoinGroupResponse) (map[string][]i
 	if retriable(resp.ErrorCode) {
 		return nil, ErrorCode(resp.ErrorCode)
 	}
-	return nil, &GroupError{g.c.o.GroupID, "sync", ErrorCode(resp.ErrorCode)}
+	return nil, &GroupError{g.c.options.GroupID, "sync", ErrorCode(resp.ErrorCode)}
 }
 
 // computeAssignment runs the assignor on the group leader, which from then on watches the topics of all members.
@@ -190,7 +197,7 @@ func (p *classic) computeAssignment(
 	})
 	shares, topics, err := balancer.MemberBalancer(members)
 	if err != nil {
-		return nil, &GroupError{g.c.o.GroupID, "compute the assignment", err}
+		return nil, &GroupError{g.c.options.GroupID, "compute the assignment", err}
 	}
 	p.watch(g, slices.Collect(maps.Keys(topics)))
 	if joined.SkipAssignment {
@@ -200,7 +207,7 @@ func (p *classic) computeAssignment(
 	var plan kgo.IntoSyncAssignment
 	if b, ok := shares.(kgo.GroupMemberBalancerOrError); ok {
 		if plan, err = b.BalanceOrError(counts); err != nil {
-			return nil, &GroupError{g.c.o.GroupID, "compute the assignment", err}
+			return nil, &GroupError{g.c.options.GroupID, "compute the assignment", err}
 		}
 	} else {
 		plan = shares.Balance(counts)
@@ -212,7 +219,7 @@ func (p *classic) computeAssignment(
 // p.counts with the counts in that assignment, so that partitions added during the restart trigger a rebalance.
 func (p *classic) resume(g *group) error {
 	req := kmsg.NewPtrDescribeGroupsRequest()
-	req.Groups = []string{g.c.o.GroupID}
+	req.Groups = []string{g.c.options.GroupID}
 	resp, err := req.RequestWith(g.ctx, g.c.client)
 	if err != nil {
 		return err
@@ -235,7 +242,7 @@ func (p *classic) resume(g *group) error {
 // arrive promptly the cached counts are used, and a later refresh that differs triggers another rebalance.
 func (p *classic) watch(g *group, topics []string) {
 	c := g.c
-	ctx, cancel := context.WithTimeout(g.ctx, c.o.SessionTimeout/3)
+	ctx, cancel := context.WithTimeout(g.ctx, c.options.SessionTimeout/3)
 	defer cancel()
 	_, err := c.loadMetadata(ctx, topics, false)
 	c.mu.Lock()
@@ -257,7 +264,7 @@ func (p *classic) outdated(g *group) bool {
 
 // heartbeatLoop sends heartbeats until the member must rejoin.
 func (p *classic) heartbeatLoop(g *group) error {
-	beat := time.NewTicker(g.c.o.HeartbeatInterval)
+	beat := time.NewTicker(g.c.options.HeartbeatInterval)
 	defer beat.Stop()
 	for !p.outdated(g) {
 		select {
@@ -279,8 +286,8 @@ func (p *classic) heartbeatLoop(g *group) error {
 
 func (p *classic) heartbeat(g *group) error {
 	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.o.GroupID, p.generation, g.id, g.instance
-	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.SessionTimeout)
+	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.options.GroupID, p.generation, g.id, g.instance
+	ctx, cancel := context.WithTimeout(g.ctx, g.c.options.SessionTimeout)
 	defer cancel()
 	resp, err := req.RequestWith(ctx, g.c.client)
 	if err == nil && retriable(resp.ErrorCode) {
@@ -300,17 +307,17 @@ func (p *classic) heartbeat(g *group) error {
 		p.onStaleMember(g, resp.ErrorCode)
 		return errRejoin
 	}
-	return &GroupError{g.c.o.GroupID, "heartbeat", ErrorCode(resp.ErrorCode)}
+	return &GroupError{g.c.options.GroupID, "heartbeat", ErrorCode(resp.ErrorCode)}
 }
 
 // keepAlive sends a heartbeat and ignores the response, since a rebalance is already in progress.
 func (p *classic) keepAlive(g *group) {
 	req := kmsg.NewPtrHeartbeatRequest()
-	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.o.GroupID, p.generation, g.id, g.instance
+	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.options.GroupID, p.generation, g.id, g.instance
 	if g.id == "" {
 		return
 	}
-	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.SessionTimeout)
+	ctx, cancel := context.WithTimeout(g.ctx, g.c.options.SessionTimeout)
 	defer cancel()
 	_, _ = req.RequestWith(ctx, g.c.client)
 }
@@ -321,7 +328,7 @@ func (p *classic) leave(ctx context.Context, g *group, reason string) error {
 		return nil
 	}
 	req := kmsg.NewPtrLeaveGroupRequest()
-	req.Group, req.MemberID = g.c.o.GroupID, g.id
+	req.Group, req.MemberID = g.c.options.GroupID, g.id
 	m := kmsg.NewLeaveGroupRequestMember()
 	m.MemberID, m.Reason = g.id, &reason
 	req.Members = append(req.Members, m)

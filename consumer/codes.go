@@ -124,7 +124,15 @@ const (
 // retriable reports whether a request that failed with code may succeed later, possibly after a metadata refresh.
 func retriable(code int16) bool {
 	switch code {
-	case 3, 5, 6, 7, 9, 13, 14, 15, 16, 56, 74, 75, 78, 88, 100, 103:
+	case kerr.UnknownTopicOrPartition.Code, kerr.UnknownTopicID.Code, kerr.InconsistentTopicID.Code:
+		return true // the broker's or the consumer's metadata lags
+	case kerr.LeaderNotAvailable.Code, kerr.NotLeaderForPartition.Code, kerr.ReplicaNotAvailable.Code,
+		kerr.FencedLeaderEpoch.Code, kerr.UnknownLeaderEpoch.Code, kerr.OffsetNotAvailable.Code,
+		kerr.KafkaStorageError.Code:
+		return true // the leader changes
+	case kerr.CoordinatorLoadInProgress.Code, kerr.CoordinatorNotAvailable.Code, kerr.NotCoordinator.Code:
+		return true // the coordinator changes
+	case kerr.RequestTimedOut.Code, codeNetworkException, codeUnstableOffsetCommit:
 		return true
 	}
 	return false

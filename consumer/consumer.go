@@ -23,10 +23,10 @@ import (
 // Consumer reads records from a set of partitions. Only one goroutine at a time may call Poll, Records or Process;
 // all other methods are safe for concurrent use.
 type Consumer struct {
-	o      Options
-	t      machineConfig
-	log    *slog.Logger
-	client *kgo.Client
+	options       Options
+	machineConfig machineConfig
+	log           *slog.Logger
+	client        *kgo.Client
 
 	ctx    context.Context // ends the background goroutines
 	cancel context.CancelFunc
@@ -44,30 +44,30 @@ type Consumer struct {
 	// acquired before mu.
 	committer chan struct{}
 
-	mu           sync.Mutex // guards the fields below; never held during I/O or a callback
-	closed       bool
-	parts        map[TopicPartition]*partition
-	order        []TopicPartition // round-robin order in which Poll serves partitions
-	cluster      cluster
-	refreshing   refresher
-	fetchers     map[int32]*fetcher
-	versions     map[int32]int16 // highest OffsetForLeaderEpoch version, by broker
-	subscription subscription
-	member       *membership
-	group        *group
-	out          *Fetch                          // returned by the last Poll
-	changes      chan struct{}                   // closed when a position may have changed
-	expectations map[TopicPartition]*expectation // of every partition that has ever been assigned
-	events       []ResetEvent
-	raised       []error
-	fatal        *FatalError          // why the consumer has stopped, or nil
-	rejected     *AuthenticationError // the latest TLS or SASL failure
-	stats        Stats
-	warned       map[TopicPartition]bool // a commit without an epoch was logged
-	idleSince    time.Time               // when the program last returned from Poll or took a record; zero during Poll
-	commits      uint64                  // sequence number of the last prepared commit
-	commitsByID  bool                    // the coordinator is known to support topic IDs in OffsetCommit
-	failedLast   bool                    // no Fetch was returned since the last partition failure
+	mu             sync.Mutex // guards the fields below; never held during I/O or a callback
+	closed         bool
+	partitions     map[TopicPartition]*partition
+	order          []TopicPartition // round-robin order in which Poll serves partitions
+	cluster        cluster
+	refreshing     refresher
+	fetchers       map[int32]*fetcher
+	versions       map[int32]int16 // highest OffsetForLeaderEpoch version, by broker
+	subscription   subscription
+	member         *membership
+	group          *group
+	lastFetch      *Fetch                          // returned by the last Poll
+	changes        chan struct{}                   // closed when a position may have changed
+	expectations   map[TopicPartition]*expectation // of every partition that has ever been assigned
+	events         []ResetEvent                    // not yet passed to OnReset
+	raised         []error                         // not yet returned by Poll
+	fatal          *FatalError                     // why the consumer has stopped, or nil
+	rejected       *AuthenticationError            // the latest TLS or SASL failure
+	stats          Stats
+	warned         map[TopicPartition]bool // a commit without an epoch was logged
+	idleSince      time.Time               // when the program last left Poll or took a record; zero during Poll
+	commitSequence uint64                  // sequence number of the last prepared commit
+	commitsByID    bool                    // the coordinator is known to support topic IDs in OffsetCommit
+	failedLast     bool                    // no Fetch was returned since the last partition failure
 }
 
 // Stats holds a consumer's cumulative counters.
@@ -97,19 +97,19 @@ func New(o Options) (*Consumer, error) {
 		return nil, err
 	}
 	c := &Consumer{
-		o: o, log: o.Logger,
+		options: o, log: o.Logger,
 		wake: make(chan struct{}, 1), ready: make(chan struct{}, 1), jobs: make(chan job),
 		polled: make(chan struct{}, 1), committer: make(chan struct{}, 1),
-		parts: map[TopicPartition]*partition{}, cluster: newCluster(), fetchers: map[int32]*fetcher{},
+		partitions: map[TopicPartition]*partition{}, cluster: newCluster(), fetchers: map[int32]*fetcher{},
 		versions: map[int32]int16{},
 		warned:   map[TopicPartition]bool{}, idleSince: time.Now(),
 		changes: make(chan struct{}), stats: Stats{Resets: map[Cause]int64{}},
 		expectations: map[TopicPartition]*expectation{},
 	}
-	c.t = machineConfig{
-		policy: o.Reset, group: o.GroupID, commits: o.GroupID != "",
+	c.machineConfig = machineConfig{
+		policy: o.Reset, group: o.GroupID, hasGroup: o.GroupID != "",
 		retryBackoff: o.RetryBackoff, retryBackoffMax: o.RetryBackoffMax, requestTimeout: o.RequestTimeout,
-		metadataMaxAge: o.MetadataMaxAge, transientLimit: 30 * time.Second, lastEpoch: o.CheckOnFetch,
+		metadataMaxAge: o.MetadataMaxAge, transientLimit: 30 * time.Second, checkOnFetch: o.CheckOnFetch,
 	}
 	versions := kversion.Tip() // lacks the versions that commit by topic ID
 	versions.SetMaxKeyVersion(kmsg.OffsetCommit.Int16(), topicIDVersion)
@@ -145,7 +145,7 @@ func New(o Options) (*Consumer, error) {
 func (c *Consumer) connector() *dialcheck.Connector {
 	const dialTimeout = 10 * time.Second
 	connector := &dialcheck.Connector{
-		Transport: c.o.Dialer, TLS: c.o.TLSHandshake, SASL: clientMechanisms(c.o.SASL),
+		Transport: c.options.Dialer, TLS: c.options.TLSHandshake, SASL: clientMechanisms(c.options.SASL),
 		OnFailure: func(err *dialcheck.Error, _ bool) {
 			c.mu.Lock()
 			defer c.mu.Unlock()
@@ -157,8 +157,8 @@ func (c *Consumer) connector() *dialcheck.Connector {
 	if connector.Transport == nil {
 		connector.Transport = (&net.Dialer{Timeout: dialTimeout}).DialContext
 	}
-	if connector.TLS == nil && c.o.TLS != nil {
-		connector.TLS = dialcheck.HandshakeWith(c.o.TLS)
+	if connector.TLS == nil && c.options.TLS != nil {
+		connector.TLS = dialcheck.HandshakeWith(c.options.TLS)
 	}
 	return connector
 }
@@ -170,8 +170,6 @@ func (c *Consumer) lastRejection() *AuthenticationError {
 	defer c.mu.Unlock()
 	return c.rejected
 }
-
-const keyOffsetEpoch = 23
 
 // Subscribe replaces the subscription with the given topics, which need not exist yet. The assignment changes in the
 // rebalance that follows. Without topics the consumer stays in the group and gives up all partitions. Subscribe fails
@@ -195,9 +193,9 @@ func (c *Consumer) subscribe(s subscription) error {
 		return ErrClosed
 	case c.fatal != nil:
 		return c.fatal
-	case c.o.GroupID == "":
+	case c.options.GroupID == "":
 		return errors.New("consumer: a subscription needs a group.id; without a group use Assign")
-	case c.group == nil && len(c.parts) > 0:
+	case c.group == nil && len(c.partitions) > 0:
 		return errAssignAndSubscribe
 	case c.group == nil:
 		c.group = newGroup(c)
@@ -234,25 +232,27 @@ func (c *Consumer) setAssignment(partitions []TopicPartition, ids map[string][16
 	keep := map[TopicPartition]bool{}
 	for _, tp := range partitions {
 		keep[tp] = true
-		if c.parts[tp] != nil {
+		if c.partitions[tp] != nil {
 			continue
 		}
 		if c.expectations[tp] == nil {
 			c.expectations[tp] = &expectation{}
 		}
-		p := &partition{tp: tp, m: newMachine(tp, &c.t), assignedID: ids[tp.Topic], expected: c.expectations[tp]}
-		p.m.previous = p.expected.next.value
-		c.parts[tp] = p
+		p := &partition{
+			tp: tp, machine: newMachine(tp, &c.machineConfig), assignedID: ids[tp.Topic], expected: c.expectations[tp],
+		}
+		p.machine.previous = p.expected.next.value
+		c.partitions[tp] = p
 		c.order = append(c.order, tp)
 		c.applyMetadata(p)
-		if !p.m.described {
+		if !p.machine.hasMetadata {
 			c.refreshing.wanted = true
 		}
 	}
-	for tp, p := range c.parts {
+	for tp, p := range c.partitions {
 		if !keep[tp] {
 			c.drop(p)
-			delete(c.parts, tp)
+			delete(c.partitions, tp)
 		}
 	}
 	c.order = slices.DeleteFunc(c.order, func(tp TopicPartition) bool { return !keep[tp] })
@@ -263,7 +263,7 @@ func (c *Consumer) setAssignment(partitions []TopicPartition, ids map[string][16
 func (c *Consumer) Assignment() []TopicPartition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return sortedKeys(c.parts)
+	return sortedKeys(c.partitions)
 }
 
 // Pause excludes partitions from later Polls; buffered records are kept, and a Fetch that was already returned is not
@@ -277,8 +277,8 @@ func (c *Consumer) pause(paused bool, partitions []TopicPartition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, tp := range partitions {
-		if p := c.parts[tp]; p != nil {
-			p.paused, p.m.outage = paused, outage{}
+		if p := c.partitions[tp]; p != nil {
+			p.paused, p.machine.outage = paused, outage{}
 		}
 	}
 	c.wakeAll()
@@ -289,12 +289,12 @@ func (c *Consumer) pause(paused bool, partitions []TopicPartition) {
 func (c *Consumer) Paused() []TopicPartition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return slices.DeleteFunc(sortedKeys(c.parts), func(tp TopicPartition) bool { return !c.parts[tp].paused })
+	return slices.DeleteFunc(sortedKeys(c.partitions), func(tp TopicPartition) bool { return !c.partitions[tp].paused })
 }
 
 // Seek sets the position of a partition and discards its buffered records. The offset must not be negative. A position
-// with an epoch is validated against the leader's log before the next fetch (KIP-320). For an offset within the log that
-// has no epoch, the epoch is looked up, so that a later truncation is detected. Seek and its variants return a
+// with an epoch is validated against the leader's log before the next fetch (KIP-320). For an offset within the log
+// that has no epoch, the epoch is looked up, so that a later truncation is detected. Seek and its variants return a
 // [NotAssignedError] for a partition that is not assigned.
 func (c *Consumer) Seek(tp TopicPartition, to Position) error {
 	if to.Offset < 0 {
@@ -333,13 +333,13 @@ func (c *Consumer) seekAll(policy ResetPolicy, partitions []TopicPartition) erro
 func (c *Consumer) seek(tp TopicPartition, to func(*machine, time.Time) effects) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p := c.parts[tp]
+	p := c.partitions[tp]
 	if p == nil {
 		return &NotAssignedError{[]TopicPartition{tp}}
 	}
 	c.advancePositions()
-	c.applyEffects(p, to(p.m, time.Now()))
-	if p.m.outdated() {
+	c.applyEffects(p, to(p.machine, time.Now()))
+	if p.machine.newerThanLeader() {
 		c.refreshing.wanted = true
 	}
 	c.wakeAll()
@@ -360,7 +360,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 	c.closed = true
 	c.mu.Unlock()
 	signal(c.ready)
-	ctx, cancel := context.WithTimeout(ctx, c.o.RequestTimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.options.RequestTimeout)
 	defer cancel()
 	for c.polling.Load() && ctx.Err() == nil { // callbacks run on one goroutine at a time
 		select {
@@ -418,7 +418,8 @@ func signal(ch chan struct{}) {
 // raise queues an error for Poll, unless an equal one is queued already.
 func (c *Consumer) raise(err error) {
 	text := err.Error()
-	if len(c.raised) < maxRaised && !slices.ContainsFunc(c.raised, func(e error) bool { return e.Error() == text }) {
+	queued := slices.ContainsFunc(c.raised, func(e error) bool { return e.Error() == text })
+	if !queued && len(c.raised) < maxRaised {
 		c.raised = append(c.raised, err)
 	}
 	signal(c.ready)
@@ -432,7 +433,9 @@ func (c *Consumer) applyEffects(p *partition, eff effects) {
 	if eff.discard {
 		c.discard(p)
 	}
-	if eff.refresh || (eff.idle && time.Since(c.refreshing.last) >= idleCheckInterval/2) {
+	// Partitions become idle at different times, and one refresh serves them all.
+	idleCheckDue := eff.idle && time.Since(c.refreshing.last) >= idleCheckInterval/2
+	if eff.refresh || idleCheckDue {
 		c.refreshing.wanted = true
 	}
 	if eff.raise != nil {
@@ -446,7 +449,7 @@ func (c *Consumer) applyEffects(p *partition, eff effects) {
 			c.commitDue.Store(true)
 		}
 	}
-	if p.m.err != nil {
+	if p.machine.err != nil {
 		signal(c.ready)
 	}
 }

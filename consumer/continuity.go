@@ -38,10 +38,10 @@ func (e *expectation) metBy(position Position, topicID [16]byte) bool {
 // deliverable reports whether the program may receive the record at the partition's position now. Both Poll and Process
 // ask it before they take records from the buffer. The caller holds c.mu.
 func (c *Consumer) deliverable(p *partition) bool {
-	if p.paused || p.held || p.m.state != fetching {
+	if p.paused || p.revoking || p.machine.state != fetching {
 		return false
 	}
-	c.announceIfUnexpected(p, p.m.pos, p.m.id)
+	c.announceIfUnexpected(p, p.machine.pos, p.machine.topicID)
 	return len(c.events) == 0
 }
 
@@ -49,7 +49,7 @@ func (c *Consumer) deliverable(p *partition) bool {
 func (c *Consumer) announceIfUnexpected(p *partition, position Position, topicID [16]byte) {
 	if !p.expected.metBy(position, topicID) {
 		last := p.expected.next.value
-		ev := p.m.event(p.expected.interruption, time.Now())
+		ev := p.machine.event(p.expected.interruption, time.Now())
 		ev.From, ev.To = Known(last.Position), Known(position)
 		if differentTopics(last.id, topicID) {
 			ev.Cause = CauseTopicRecreated // the offsets of two topics have no distance
@@ -69,22 +69,22 @@ func (c *Consumer) announce(p *partition, ev ResetEvent) {
 			// The program was at 100, the new assignment began at the commit 10, and retention now moves it to 50.
 			// Without the step from 100 to 10, it would be told that it has missed 40 records.
 			c.announceIfUnexpected(p, from, last.id)
-		} else if !differentTopics(last.id, p.m.id) {
+		} else if !differentTopics(last.id, p.machine.topicID) {
 			ev.From = Known(last.Position)
 			ev.measure()
 		}
 	}
 	c.emit(ev)
 	if to, known := ev.To.Get(); known {
-		p.expected.continueAt(to, p.m.id)
+		p.expected.continueAt(to, p.machine.topicID)
 	}
 }
 
 // emit counts and logs an event, and queues it for OnReset.
 func (c *Consumer) emit(ev ResetEvent) {
 	c.stats.Resets[ev.Cause]++
-	c.report(ev)
-	if c.o.OnReset != nil {
+	c.logEvent(ev)
+	if c.options.OnReset != nil {
 		c.events = append(c.events, ev)
 	}
 	signal(c.ready)
@@ -97,12 +97,12 @@ func (c *Consumer) deliverEvents() {
 	c.events = nil
 	c.mu.Unlock()
 	for _, ev := range events {
-		c.o.OnReset(ev)
+		c.options.OnReset(ev)
 	}
 }
 
-// report logs a reset event: at INFO if it is part of normal operation, and otherwise at WARN.
-func (c *Consumer) report(ev ResetEvent) {
+// logEvent logs a reset event: at INFO if it is part of normal operation, and otherwise at WARN.
+func (c *Consumer) logEvent(ev ResetEvent) {
 	level := slog.LevelWarn
 	startsWithoutGroup := ev.Cause == CauseNoCommit && ev.Group == ""
 	groupHasAdvanced := ev.Cause == CauseReassigned && ev.Skipped > 0

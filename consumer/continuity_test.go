@@ -12,7 +12,8 @@ import (
 
 // inEveryProtocol runs a test once for each way in which a member rebalances.
 func inEveryProtocol(t *testing.T, test func(t *testing.T, v *virtualCluster, protocol func(*Options))) {
-	for name, protocol := range map[string]func(*Options){"eager": eager, "cooperative": cooperative, "KIP-848": serverSide} {
+	protocols := map[string]func(*Options){"eager": eager, "cooperative": cooperative, "KIP-848": serverSide}
+	for name, protocol := range protocols {
 		virtually(t, name, func(t *testing.T, v *virtualCluster) { test(t, v, protocol) })
 	}
 }
@@ -114,7 +115,8 @@ func TestMovesByTheGroupAreAnnouncedBeforeTheNextRecord(t *testing.T) {
 			"[0:15]", "moved from 10@5 to 15@5: reassigned, 5 committed by others",
 		},
 		"offsets were reset": {
-			awayWhile(func(v *virtualCluster) { v.store(0, 1, -1) }), "[0:1]", "moved from 10@5 to 1: reassigned, 9 repeated",
+			awayWhile(func(v *virtualCluster) { v.store(0, 1, -1) }),
+			"[0:1]", "moved from 10@5 to 1: reassigned, 9 repeated",
 		},
 		"same offset in another history": {
 			awayWhile(func(v *virtualCluster) {

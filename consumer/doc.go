@@ -1,6 +1,7 @@
 // Package consumer reads records from Apache Kafka or Stele, standalone or as a member of a consumer group. It tracks
-// the leader epoch of every position to detect log truncation (KIP-320), and reports every offset reset. Start with
-// [New], [Options] and [Consumer.Records]:
+// the leader epoch of every position to detect log truncation (KIP-320), and never moves silently: if the next record
+// of a partition does not follow the last one, a [ResetEvent] comes first. Start with [New], [Options] and either
+// [Consumer.Process], which runs a handler for all partitions concurrently, or the loop [Consumer.Records]:
 //
 //	c, err := consumer.New(consumer.Options{
 //		BootstrapServers: []string{"127.0.0.1:9092"},
@@ -23,7 +24,9 @@
 // # Positions
 //
 // A partition's [Position] is the offset of the next record and the leader epoch of the previous one. It advances as
-// iterators yield records; the next Poll returns again any records of a [Fetch] that were not yielded.
+// iterators yield records; the next Poll returns again any records of a [Fetch] that were not yielded. With Process, it
+// advances when a handler succeeds.
+//
 // [Consumer.Commit] commits the positions. By default they are also committed periodically during Poll, before
 // partitions are revoked, and on Close. A commit carries the epoch of the last consumed record, not that of the
 // current leader, so that the partition's next owner can validate it.
@@ -41,8 +44,8 @@
 //
 // # Groups
 //
-// A consumer with a subscription joins its group using the classic or the KIP-848 protocol. As in Kafka, it loses its
-// partitions if Poll is not called for max.poll.interval.ms.
+// A consumer with a subscription joins its group using the classic or the KIP-848 protocol. It loses its partitions
+// if the program neither polls nor takes a record for max.poll.interval.ms.
 //
 // # Errors
 //
@@ -54,6 +57,16 @@
 //
 // Only one goroutine at a time may poll; the other methods of [Consumer] are safe for concurrent use. Fetches,
 // heartbeats and metadata refreshes run in the background until Close. The rebalance callbacks and OnReset run inside
-// Poll or Close, on the calling goroutine and with no lock held. An application that finishes processing its records
-// before it polls again can therefore commit safely in OnRevoked.
+// Poll, Process or Close, on the calling goroutine and with no lock held. An application that finishes processing its
+// records before it polls again can therefore commit safely in OnRevoked.
+//
+// # Reading the source
+//
+// Start with machine.go: each assigned partition has a pure state machine that decides its position. requests.go and
+// fetch.go send what the machines ask for, and buffer the records. poll.go and process.go deliver them, after the check
+// in continuity.go. commit.go decides what is committed. group.go runs the membership, with classic.go or nextgen.go.
+//
+// A partition's buffer has no gaps and ends at the fetch position. Whatever moves a position increments the machine's
+// generation, which invalidates buffered records and fetches in flight. Consumer.mu guards all shared state, and is
+// never held during I/O or a callback; a commit takes Consumer.committer before it.
 package consumer

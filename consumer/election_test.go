@@ -133,7 +133,7 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Commit as some other clients do: without an epoch, or with the current leader's.
-	if err := c.admin.CommitAllOffsets(ctx, blind.o.GroupID, kadm.Offsets{
+	if err := c.admin.CommitAllOffsets(ctx, blind.options.GroupID, kadm.Offsets{
 		c.topic: {0: {Topic: c.topic, At: 120, LeaderEpoch: -1}},
 	}); err != nil {
 		t.Fatal(err)
@@ -173,7 +173,7 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 	case <-ctx.Done():
 		t.Fatal("no record after the election")
 	}
-	back := open(member.o.GroupID)
+	back := open(member.options.GroupID)
 	if err := back.Assign(tp); err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +186,7 @@ func TestConsumerResumesAtTheEndOfAnUncleanlyElectedLeader(t *testing.T) {
 	}
 	events = nil
 	mu.Unlock()
-	back = open(blind.o.GroupID)
+	back = open(blind.options.GroupID)
 	if err := back.Assign(tp); err != nil {
 		t.Fatal(err)
 	}

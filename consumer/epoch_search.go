@@ -5,8 +5,8 @@ import "time"
 // epochSearch finds the leader epoch of a bare offset: the first epoch that ends at or after the offset. If epochs 3, 5
 // and 8 end at 100, 200 and 300, that is 5 for the offsets 101 to 200.
 //
-// No API returns this epoch, so the search bisects the epochs of the log with OffsetForLeaderEpoch. The leader's current
-// epoch would not do: 140@8 also passes validation in a log where epoch 6 has replaced the offsets from 100 on.
+// No API returns this epoch, so the search bisects the epochs of the log with OffsetForLeaderEpoch. The leader's
+// current epoch would not do: 140@8 also passes validation in a log where epoch 6 has replaced the offsets from 100 on.
 type epochSearch struct{ lowest, highest int32 }
 
 func (s *epochSearch) middle() int32 { return s.lowest + (s.highest-s.lowest)/2 }
@@ -23,7 +23,7 @@ func (m *machine) seekWithEpoch(to Position, now time.Time) effects {
 	}
 	eff := m.seek(to, now)
 	if !to.Epoch.known {
-		m.begin("", m.t.policy)
+		m.beginLookup(causeUndecided, m.config.policy)
 		m.lookup.search = &epochSearch{}
 	}
 	return eff
@@ -35,7 +35,7 @@ func (m *machine) searchesEpoch() bool { return m.lookup != nil && m.lookup.sear
 func (m *machine) onSearchBounds() {
 	l := m.lookup
 	withinLog := l.start.value <= m.pos.Offset && m.pos.Offset <= l.end.value
-	brokerHasEpochs := l.endEpoch.known && !l.unchecked
+	brokerHasEpochs := l.endEpoch.known && !l.cannotValidate
 	if !withinLog || !brokerHasEpochs {
 		m.endEpochSearch(Epoch{}) // the fetch shows whether the offset is out of range
 		return

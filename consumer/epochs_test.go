@@ -314,7 +314,7 @@ func TestAReplicaThatLagsMovesNothing(t *testing.T) {
 				eventually(t, "the choice of the replica to end", func() bool {
 					r.Consumer.mu.Lock()
 					defer r.Consumer.mu.Unlock()
-					return time.Now().After(r.parts[tp0].m.replicaUntil)
+					return time.Now().After(r.partitions[tp0].machine.replicaUntil)
 				})
 			}
 			s.set(func() { s.logs[0].replica = -1 })

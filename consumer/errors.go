@@ -181,7 +181,7 @@ func (c *Consumer) groupError(op string, err error) error {
 	if errors.Is(err, ErrClosed) {
 		return ErrClosed
 	}
-	return &GroupError{c.o.GroupID, op, ownError(err)}
+	return &GroupError{c.options.GroupID, op, ownError(err)}
 }
 
 // FatalError reports that the consumer has stopped, because another instance has replaced it or the group can never

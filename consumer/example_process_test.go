@@ -12,7 +12,8 @@ import (
 	"github.com/stelelog/stele/consumer"
 )
 
-// This example tries a failing record three times, and then skips it. Without OnFailure, Process would return the error.
+// This example tries a failing record three times, and then skips it. Without OnFailure, Process would return the
+// error.
 func ExampleConsumer_Process() {
 	broker := written("payments", "12", "oops", "30")
 	ctx, stop := context.WithTimeout(context.Background(), time.Minute) // a service uses signal.NotifyContext
@@ -135,7 +136,8 @@ func ExampleConsumer_Process_positionsInADatabase() {
 			},
 			OnReset: func(e consumer.ResetEvent) {
 				if offset, truncated := e.Divergent.Get(); truncated {
-					log.Printf("the shipments of %s from offset %d on are no longer in the log", e.TopicPartition, offset)
+					log.Printf("the shipments of %s from offset %d on are no longer in the log",
+						e.TopicPartition, offset)
 				}
 			},
 		})

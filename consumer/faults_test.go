@@ -114,7 +114,7 @@ func TestQueuedErrorsAreBounded(t *testing.T) {
 // Broker 0, leader epoch 0 and offset 0 are as valid as any other; only -1 means unknown.
 func TestZeroIsNotUnknown(t *testing.T) {
 	now := time.Unix(1, 0)
-	config := &machineConfig{retryBackoff: ms, retryBackoffMax: ms, metadataMaxAge: time.Second, lastEpoch: true}
+	config := &machineConfig{retryBackoff: ms, retryBackoffMax: ms, metadataMaxAge: time.Second, checkOnFetch: true}
 	start := func(leader int32) *machine {
 		m := newMachine(tp0, config)
 		m.onMetadata(leaderAndEpoch{leader, epoch(0)}, [16]byte{1})
@@ -171,7 +171,7 @@ func TestRollbackDistrustsReusedEpochs(t *testing.T) {
 		m.deliver(m.generation, 5, 5, 8)
 		m.onMetadata(leaderAndEpoch{1, epoch(c.restored)}, [16]byte{1})
 		m.seekNearest(time.Time{})
-		if got := fmt.Sprint(m.requestedEpoch, m.limit); got != c.want || m.committable() || m.lookup != nil {
+		if got := fmt.Sprint(m.requestedEpoch, m.divergenceLimit); got != c.want || m.committable() || m.lookup != nil {
 			t.Errorf("%+v: validates %s, committable %t", c, got, m.committable())
 		}
 	}

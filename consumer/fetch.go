@@ -1,6 +1,7 @@
 package consumer
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync/atomic"
@@ -11,51 +12,51 @@ import (
 
 // partition holds the state and the fetch buffer of an assigned partition. It is guarded by Consumer.mu.
 type partition struct {
-	tp     TopicPartition
-	m      *machine
-	paused bool
-	held   bool // being revoked, so Poll returns none of its records
+	tp       TopicPartition
+	machine  *machine
+	paused   bool
+	revoking bool // being revoked, so Poll returns none of its records
 	// assignedID is the topic ID of a KIP-848 assignment, otherwise zero. A recreated topic is assigned separately,
 	// possibly to another member, so such a partition never follows its topic name to a new ID.
 	assignedID [16]byte
 	lastCommit uint64       // sequence number of the newest successful commit
-	reported   error        // the last failure of m that Poll returned
+	reported   error        // the last failure of the machine that Poll returned
 	expected   *expectation // shared with the partition's earlier and later assignments
 
 	handlingSince time.Time          // when the running handler of Process started, or zero
 	cancelHandler context.CancelFunc // nil until Process has had records of the partition
 
-	queue      []chunk // contiguous chunks not yet returned by Poll
-	bytes      int64   // size of queue
-	version    uint64  // incremented when queue is discarded
-	invalid    *atomic.Bool
-	generation uint64 // the value of m.generation when invalid was created
+	queue       []chunk // contiguous chunks not yet returned by Poll
+	queuedBytes int64   // size of queue
+	version     uint64  // incremented when queue is discarded
+	invalid     *atomic.Bool
+	generation  uint64 // the value of machine.generation when invalid was created
 }
 
 // invalidFlag returns the flag that stops iterators over the partition's batches once the position is moved or the
 // partition is unassigned. If the position has moved, it sets the previous flag and creates a new one.
 func (p *partition) invalidFlag() *atomic.Bool {
-	if p.invalid == nil || p.generation != p.m.generation {
+	if p.invalid == nil || p.generation != p.machine.generation {
 		if p.invalid != nil {
 			p.invalid.Store(true)
 		}
-		p.invalid, p.generation = new(atomic.Bool), p.m.generation
+		p.invalid, p.generation = new(atomic.Bool), p.machine.generation
 	}
 	return p.invalid
 }
 
 // discard drops a partition's buffered records.
 func (c *Consumer) discard(p *partition) {
-	p.queue, p.bytes = nil, 0
+	p.queue, p.queuedBytes = nil, 0
 	p.version++
 	p.invalidFlag()
 }
 
 // drop releases a partition that is no longer assigned and stops the iterators over its batches.
 func (c *Consumer) drop(p *partition) {
-	if !p.expected.next.known && p.m.lastPosition() != (boundPosition{}) {
+	if !p.expected.next.known && p.machine.lastPosition() != (boundPosition{}) {
 		// Nothing was delivered, but the next assignment needs the topic ID to recognize a recreated topic.
-		p.expected.next = Known(p.m.lastPosition())
+		p.expected.next = Known(p.machine.lastPosition())
 	}
 	fill(&p.expected.interruption, CauseReassigned)
 	if p.cancelHandler != nil {
@@ -63,7 +64,7 @@ func (c *Consumer) drop(p *partition) {
 	}
 	c.discard(p)
 	p.invalidFlag().Store(true)
-	p.m.generation++
+	p.machine.generation++
 }
 
 // fetcher fetches from one broker, with one request in flight.
@@ -98,7 +99,7 @@ func (c *Consumer) dispatch(now time.Time) {
 		return
 	}
 	for _, tp := range c.order {
-		tag, ok := c.parts[tp].m.fetchable(now)
+		tag, ok := c.partitions[tp].machine.fetchable(now)
 		if !ok {
 			continue
 		}
@@ -150,11 +151,11 @@ func (c *Consumer) nextFetch(
 		return nil, nil, 0
 	}
 	if !behind {
-		return c.fetchRequest(f, tags, c.o.FetchMaxWait), tags, 0
+		return c.fetchRequest(f, tags, c.options.FetchMaxWait), tags, 0
 	}
 	// A fetch that omits the full partition could wait at the broker long after that partition's buffer has drained.
 	// Wait on the client instead, where Poll can interrupt the wait.
-	if pause = f.lastResponse.Add(c.o.FetchMaxWait).Sub(now); pause > 0 {
+	if pause = f.lastResponse.Add(c.options.FetchMaxWait).Sub(now); pause > 0 {
 		return nil, nil, pause
 	}
 	return c.fetchRequest(f, tags, 0), tags, 0
@@ -166,18 +167,18 @@ func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition
 	var buffered int64
 	tags = map[TopicPartition]fetchTag{}
 	for _, tp := range c.order {
-		p := c.parts[tp]
-		if p.paused || p.held {
+		p := c.partitions[tp]
+		if p.paused || p.revoking {
 			continue // Poll does not drain these buffers, so they must not count against the limit
 		}
-		if buffered += p.bytes; buffered >= int64(c.o.FetchMaxBytes) {
+		if buffered += p.queuedBytes; buffered >= int64(c.options.FetchMaxBytes) {
 			return nil, true
 		}
-		tag, ok := p.m.fetchable(now)
+		tag, ok := p.machine.fetchable(now)
 		if !ok || tag.node != node {
 			continue
 		}
-		if p.bytes >= int64(c.o.MaxPartitionFetchBytes) {
+		if p.queuedBytes >= int64(c.options.MaxPartitionFetchBytes) {
 			behind = true
 			continue
 		}
@@ -190,11 +191,11 @@ func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition
 func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wait time.Duration) *kmsg.FetchRequest {
 	ids := true
 	for tp := range tags {
-		ids = ids && c.parts[tp].m.id != [16]byte{}
+		ids = ids && c.partitions[tp].machine.topicID != [16]byte{}
 	}
 	s := &f.session
 	for tp, in := range s.parts {
-		if p := c.parts[tp]; p != nil && p.m.id != in.id {
+		if p := c.partitions[tp]; p != nil && p.machine.topicID != in.id {
 			s.reset() // the topic was recreated
 			break
 		}
@@ -209,9 +210,9 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 	req := kmsg.NewPtrFetchRequest()
 	req.ReplicaID = -1
 	req.MaxWaitMillis = int32(wait.Milliseconds())
-	req.MinBytes, req.MaxBytes = c.o.FetchMinBytes, c.o.FetchMaxBytes
-	req.IsolationLevel = int8(c.o.Isolation)
-	req.Rack = c.o.ClientRack
+	req.MinBytes, req.MaxBytes = c.options.FetchMinBytes, c.options.FetchMaxBytes
+	req.IsolationLevel = int8(c.options.Isolation)
+	req.Rack = c.options.ClientRack
 	req.SessionID, req.SessionEpoch = s.id, s.epoch
 	// A topic that was recreated with fewer partitions has two IDs here, because the assigned partitions that it lacks
 	// keep the old one. Its other partitions would fail for good if they were requested under that.
@@ -221,7 +222,9 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 		if !ok {
 			continue
 		}
-		in := sessionPartition{id: c.parts[tp].m.id, offset: tag.offset, current: tag.current, last: tag.last}
+		in := sessionPartition{
+			id: c.partitions[tp].machine.topicID, offset: tag.offset, current: tag.current, last: tag.last,
+		}
 		if known, ok := s.parts[tp]; ok && known == in {
 			continue
 		}
@@ -236,7 +239,7 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewFetchRequestTopicPartition()
-		p.Partition, p.FetchOffset, p.PartitionMaxBytes = tp.Partition, tag.offset, c.o.MaxPartitionFetchBytes
+		p.Partition, p.FetchOffset, p.PartitionMaxBytes = tp.Partition, tag.offset, c.options.MaxPartitionFetchBytes
 		p.CurrentLeaderEpoch, p.LastFetchedEpoch, p.LogStartOffset = toWire(tag.current), toWire(tag.last), -1
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
@@ -264,10 +267,10 @@ func (c *Consumer) fetchRequest(f *fetcher, tags map[TopicPartition]fetchTag, wa
 type fetchByName struct{ *kmsg.FetchRequest }
 
 // MaxVersion returns the last Fetch version without topic IDs.
-func (fetchByName) MaxVersion() int16 { return 12 }
+func (fetchByName) MaxVersion() int16 { return fetchTopicIDVersion - 1 }
 
 func (c *Consumer) fetch(f *fetcher, req *kmsg.FetchRequest) (*kmsg.FetchResponse, error) {
-	ctx, cancel := context.WithTimeout(c.ctx, c.o.RequestTimeout+c.o.FetchMaxWait)
+	ctx, cancel := context.WithTimeout(c.ctx, c.options.RequestTimeout+c.options.FetchMaxWait)
 	defer cancel()
 	var sent kmsg.Request = req
 	if !f.session.ids {
@@ -280,14 +283,14 @@ func (c *Consumer) fetch(f *fetcher, req *kmsg.FetchRequest) (*kmsg.FetchRespons
 	return resp.(*kmsg.FetchResponse), nil
 }
 
-// parsedPartition is the decoded part of a Fetch response for one partition.
+// parsed is the decoded part of a Fetch response for one partition.
 type parsedPartition struct {
-	tp     TopicPartition
-	resp   *kmsg.FetchResponseTopicPartition
-	chunks []chunk
-	result fetchResult
-	at     int64 // offset of the corrupt batch, if err is set
-	err    error
+	tp        TopicPartition
+	resp      *kmsg.FetchResponseTopicPartition
+	chunks    []chunk
+	result    fetchResult
+	corruptAt int64 // offset of the corrupt batch, if err is set
+	err       error
 }
 
 // handleFetch applies a Fetch response, or the request's failure, to the session and the partitions.
@@ -309,8 +312,8 @@ func (c *Consumer) handleFetch(f *fetcher, tags map[TopicPartition]fetchTag, res
 		delete(c.versions, f.node)
 		now := time.Now()
 		for tp, tag := range tags {
-			if p := c.parts[tp]; p != nil {
-				_, eff := p.m.onFetch(tag, fetchResult{code: code, err: err, preferred: -1}, now)
+			if p := c.partitions[tp]; p != nil {
+				_, eff := p.machine.onFetch(tag, fetchResult{code: code, err: err, preferred: -1}, now)
 				c.applyEffects(p, eff)
 			}
 		}
@@ -332,17 +335,17 @@ func (c *Consumer) handleFetch(f *fetcher, tags map[TopicPartition]fetchTag, res
 	c.advancePositions()
 	now := time.Now()
 	arrived := false
-	for _, parsedPartition := range pieces {
-		p := c.parts[parsedPartition.tp]
+	for _, parsed := range pieces {
+		p := c.partitions[parsed.tp]
 		if p == nil {
 			continue
 		}
-		arrived = c.accept(p, tags[parsedPartition.tp], parsedPartition, now) || arrived
-		delete(tags, parsedPartition.tp)
+		arrived = c.accept(p, tags[parsed.tp], parsed, now) || arrived
+		delete(tags, parsed.tp)
 	}
 	for tp, tag := range tags { // an incremental response omits partitions without records or errors
-		if p := c.parts[tp]; p != nil {
-			_, eff := p.m.onFetch(tag, fetchResult{preferred: -1}, now)
+		if p := c.partitions[tp]; p != nil {
+			_, eff := p.machine.onFetch(tag, fetchResult{preferred: -1}, now)
 			c.applyEffects(p, eff)
 		}
 	}
@@ -362,7 +365,7 @@ func (c *Consumer) parseFetch(tags map[TopicPartition]fetchTag, resp *kmsg.Fetch
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		topic := t.Topic
-		if resp.Version >= 13 {
+		if resp.Version >= fetchTopicIDVersion {
 			topic = names[t.TopicID]
 		}
 		for j := range t.Partitions {
@@ -371,54 +374,73 @@ func (c *Consumer) parseFetch(tags map[TopicPartition]fetchTag, resp *kmsg.Fetch
 			if !ok {
 				continue
 			}
-			x := parsedPartition{tp: TopicPartition{topic, p.Partition}, resp: p}
-			x.result = fetchResult{code: p.ErrorCode, preferred: p.PreferredReadReplica}
-			if resp.Version < 11 {
-				x.result.preferred = -1
-			}
-			if d := p.DivergingEpoch; p.ErrorCode == codeNone && d.Epoch >= 0 {
-				x.result.diverging = Known(Position{d.EndOffset, Known(d.Epoch)})
-				x.result.unmirrored = unmirroredIn(&p.UnknownTags)
-			} else if p.ErrorCode == codeNone {
-				aborted := make([]abortedTransaction, len(p.AbortedTransactions))
-				for i, a := range p.AbortedTransactions {
-					aborted[i] = abortedTransaction{a.ProducerID, a.FirstOffset}
-				}
-				slices.SortFunc(aborted, func(a, b abortedTransaction) int {
-					return int(max(-1, min(1, a.first-b.first)))
-				})
-				var next int64
-				var epoch int32
-				x.chunks, next, epoch, x.at, x.err = read(p.RecordBatches, tag.offset, aborted,
-					c.o.Isolation == ReadCommitted, !c.o.SkipCRCs)
-				x.result.records, x.result.next = len(x.chunks) > 0, Position{next, fromWire(epoch)}
-				x.result.beyondEnd = p.HighWatermark >= 0 && p.HighWatermark < tag.offset
-			}
-			pieces = append(pieces, x)
+			pieces = append(pieces, c.parsePartition(TopicPartition{topic, p.Partition}, tag, p, resp.Version))
 		}
 	}
 	return pieces
 }
 
+// The first versions of Fetch with a preferred read replica (KIP-392), and with topic IDs instead of names (KIP-516).
+const (
+	fetchReadReplicaVersion = 11
+	fetchTopicIDVersion     = 13
+)
+
+func (c *Consumer) parsePartition(
+	tp TopicPartition, tag fetchTag, resp *kmsg.FetchResponseTopicPartition, version int16,
+) parsedPartition {
+	parsed := parsedPartition{tp: tp, resp: resp, result: fetchResult{code: resp.ErrorCode, preferred: -1}}
+	if version >= fetchReadReplicaVersion {
+		parsed.result.preferred = resp.PreferredReadReplica
+	}
+	if resp.ErrorCode != codeNone {
+		return parsed
+	}
+	if diverging := resp.DivergingEpoch; diverging.Epoch >= 0 {
+		parsed.result.diverging = Known(Position{diverging.EndOffset, Known(diverging.Epoch)})
+		parsed.result.unmirrored = unmirroredIn(&resp.UnknownTags)
+		return parsed
+	}
+	aborted := make([]abortedTransaction, len(resp.AbortedTransactions))
+	for i, a := range resp.AbortedTransactions {
+		aborted[i] = abortedTransaction{a.ProducerID, a.FirstOffset}
+	}
+	slices.SortFunc(aborted, func(a, b abortedTransaction) int { return cmp.Compare(a.first, b.first) })
+	readCommitted, checkCRCs := c.options.Isolation == ReadCommitted, !c.options.SkipCRCs
+	chunks, next, epoch, corruptAt, err := splitBatches(resp.RecordBatches, tag.offset, aborted, readCommitted,
+		checkCRCs)
+	parsed.chunks, parsed.corruptAt, parsed.err = chunks, corruptAt, err
+	parsed.result.records = len(chunks) > 0
+	parsed.result.next = Position{next, fromWire(epoch)}
+	parsed.result.beyondEnd = resp.HighWatermark >= 0 && resp.HighWatermark < tag.offset
+	return parsed
+}
+
 // accept applies a partition's fetch result and reports whether it buffered records.
-func (c *Consumer) accept(p *partition, tag fetchTag, x parsedPartition, now time.Time) bool {
-	use, eff := p.m.onFetch(tag, x.result, now)
+func (c *Consumer) accept(p *partition, tag fetchTag, parsed parsedPartition, now time.Time) bool {
+	use, eff := p.machine.onFetch(tag, parsed.result, now)
 	c.applyEffects(p, eff)
 	if use {
-		for _, ch := range x.chunks {
-			ch.generation, ch.version = p.m.generation, p.version
+		for _, ch := range parsed.chunks {
+			ch.generation, ch.version = p.machine.generation, p.version
 			p.queue = append(p.queue, ch)
-			p.bytes += int64(len(ch.batch))
-		}
-	} else if x.err != nil && tag.generation == p.m.generation && tag.offset == p.m.ahead.Offset {
-		p.m.stalled = tag.offset != p.m.pos.Offset
-		if !p.m.stalled {
-			c.applyEffects(p, p.m.onCorruption(x.at, x.err, now))
+			p.queuedBytes += int64(len(ch.batch))
 		}
 	}
-	if l := x.resp.CurrentLeader; x.resp.ErrorCode != codeNone && l.LeaderEpoch >= 0 {
-		if !c.cluster.replaced(p.tp.Topic, tag.id) &&
-			c.cluster.hint(p.tp, leaderAndEpoch{l.LeaderID, fromWire(l.LeaderEpoch)}) {
+	positionUnchanged := tag.generation == p.machine.generation && tag.offset == p.machine.fetchPosition.Offset
+	if !use && parsed.err != nil && positionUnchanged {
+		// The error must come after the intact records in the buffer, or a Seek past it would skip them.
+		p.machine.awaitsEmptyBuffer = tag.offset != p.machine.pos.Offset
+		if !p.machine.awaitsEmptyBuffer {
+			c.applyEffects(p, p.machine.onCorruption(parsed.corruptAt, parsed.err, now))
+		}
+	}
+	// An error may name the new leader (KIP-951). The epoch of a deleted topic's leader would outrank those of the new
+	// topic.
+	leader := parsed.resp.CurrentLeader
+	namesLeader := parsed.resp.ErrorCode != codeNone && leader.LeaderEpoch >= 0
+	if namesLeader && !c.cluster.replaced(p.tp.Topic, tag.id) {
+		if c.cluster.hint(p.tp, leaderAndEpoch{leader.LeaderID, fromWire(leader.LeaderEpoch)}) {
 			c.applyMetadata(p)
 		}
 	}
@@ -430,13 +452,13 @@ func (c *Consumer) onCorruption(b *Batch, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.advancePositions()
-	if c.parts[b.p.tp] != b.p || b.invalid.Load() {
+	if c.partitions[b.p.tp] != b.p || b.invalid.Load() {
 		return
 	}
 	c.discard(b.p)
-	b.p.m.rewind()
-	b.p.m.generation++
+	b.p.machine.rewind()
+	b.p.machine.generation++
 	b.p.invalidFlag()
-	c.applyEffects(b.p, b.p.m.onCorruption(b.p.m.pos.Offset, err, time.Now()))
+	c.applyEffects(b.p, b.p.machine.onCorruption(b.p.machine.pos.Offset, err, time.Now()))
 	c.wakeAll()
 }

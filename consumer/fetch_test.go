@@ -45,8 +45,8 @@ func (v *virtualCluster) startAt(change func(*Options), first, second int64) {
 	v.Consumer.mu.Lock()
 	defer v.Consumer.mu.Unlock()
 	v.setAssignment([]TopicPartition{tp0, tp1}, nil)
-	v.parts[tp0].m.seek(Position{Offset: first}, time.Now())
-	v.parts[tp1].m.seek(Position{Offset: second}, time.Now())
+	v.partitions[tp0].machine.seek(Position{Offset: first}, time.Now())
+	v.partitions[tp1].machine.seek(Position{Offset: second}, time.Now())
 }
 
 func TestFetchRequestCarriesTheOptions(t *testing.T) {
@@ -424,10 +424,10 @@ func TestPollAndClose(t *testing.T) {
 func TestFetchNamesEachPartitionByItsOwnTopicID(t *testing.T) {
 	gone, current := TopicPartition{"t", 2}, TopicPartition{"t", 0}
 	ids := map[int32][16]byte{gone.Partition: {1}, current.Partition: {2}}
-	c := &Consumer{order: []TopicPartition{gone, current}, parts: map[TopicPartition]*partition{}}
+	c := &Consumer{order: []TopicPartition{gone, current}, partitions: map[TopicPartition]*partition{}}
 	tags := map[TopicPartition]fetchTag{}
 	for _, tp := range c.order {
-		c.parts[tp], tags[tp] = &partition{tp: tp, m: &machine{id: ids[tp.Partition]}}, fetchTag{}
+		c.partitions[tp], tags[tp] = &partition{tp: tp, machine: &machine{topicID: ids[tp.Partition]}}, fetchTag{}
 	}
 	for _, topic := range c.fetchRequest(&fetcher{}, tags, 0).Topics {
 		for _, p := range topic.Partitions {

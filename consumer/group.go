@@ -67,13 +67,13 @@ type group struct {
 	cancel  context.CancelFunc
 	done    chan struct{} // closed when run has ended
 
-	id         string
-	instance   *string
-	outage     outage
-	unreported []TopicPartition // lost after the last Poll; Close calls OnLost for them
-	last       map[string][]int32
-	gone       bool // the member has left or was fenced
-	protocol   groupProtocol
+	id             string
+	instance       *string
+	outage         outage
+	unreported     []TopicPartition   // lost after the last Poll; Close calls OnLost for them
+	lastAssignment map[string][]int32 // classic protocol: what an eager member tells the sticky assignor
+	gone           bool               // the member has left or was fenced
+	protocol       groupProtocol
 }
 
 // groupProtocol is the classic or the KIP-848 membership protocol.
@@ -89,10 +89,10 @@ type groupProtocol interface {
 func newGroup(c *Consumer) *group {
 	g := &group{c: c, wake: make(chan struct{}, 1), done: make(chan struct{}), protocol: &classic{generation: -1}}
 	g.ctx, g.cancel = context.WithCancel(c.ctx)
-	if c.o.GroupInstanceID != "" {
-		g.instance = kmsg.StringPtr(c.o.GroupInstanceID)
+	if c.options.GroupInstanceID != "" {
+		g.instance = kmsg.StringPtr(c.options.GroupInstanceID)
 	}
-	if c.o.Protocol == ConsumerProtocol {
+	if c.options.Protocol == ConsumerProtocol {
 		g.protocol = &nextGen{}
 	}
 	return g
@@ -105,7 +105,7 @@ var errRejoin = errors.New("a rebalance has begun")
 // non-retriable ones to Poll.
 func (g *group) run() {
 	defer close(g.done)
-	for wait := g.c.o.RetryBackoff; g.ctx.Err() == nil; {
+	for wait := g.c.options.RetryBackoff; g.ctx.Err() == nil; {
 		if !g.awaitTopics() {
 			return
 		}
@@ -114,7 +114,7 @@ func (g *group) run() {
 		case g.ctx.Err() != nil:
 			return
 		case err == nil, errors.Is(err, errRejoin):
-			wait = g.c.o.RetryBackoff
+			wait = g.c.options.RetryBackoff
 			continue
 		}
 		if remedy := fatalRemedy(err); remedy != "" {
@@ -125,20 +125,20 @@ func (g *group) run() {
 			g.c.mu.Lock()
 			g.c.raise(err)
 			g.c.mu.Unlock()
-			wait = g.c.o.RetryBackoffMax
+			wait = g.c.options.RetryBackoffMax
 		} else {
 			g.retrying(err)
 		}
 		if !sleep(g.ctx, wait/2+rand.N(wait/2+1)) {
 			return
 		}
-		wait = backoff.Next(wait, 0, g.c.o.RetryBackoffMax)
+		wait = backoff.Next(wait, 0, g.c.options.RetryBackoffMax)
 	}
 }
 
 // stop ends the membership for good. OnLost runs before Poll returns the error.
 func (g *group) stop(fatal *FatalError) {
-	g.c.log.Error("consumer stopped", "group", g.c.o.GroupID, "error", fatal)
+	g.c.log.Error("consumer stopped", "group", g.c.options.GroupID, "error", fatal)
 	if lost := g.lose(CauseSessionLost); len(lost) > 0 {
 		g.notifyLost(lost)
 	}
@@ -168,10 +168,10 @@ func (g *group) awaitTopics() bool {
 
 // retrying records a retriable failure of a group request, and reports it to Poll if such failures persist.
 func (g *group) retrying(cause error) {
-	g.c.log.Debug("group request failed; retrying", "group", g.c.o.GroupID, "error", cause)
+	g.c.log.Debug("group request failed; retrying", "group", g.c.options.GroupID, "error", cause)
 	err := ownError(cause)
 	if !groupDenied(cause) {
-		err = g.outage.fail(cause, time.Now(), g.c.o.RequestTimeout)
+		err = g.outage.fail(cause, time.Now(), g.c.options.RequestTimeout)
 	}
 	if err != nil {
 		g.c.mu.Lock()
@@ -204,10 +204,10 @@ func (g *group) pollExpired() bool {
 	defer c.mu.Unlock()
 	c.advancePositions()
 	since := c.idleSince
-	for _, p := range c.parts {
+	for _, p := range c.partitions {
 		since = earlier(since, p.handlingSince)
 	}
-	return !since.IsZero() && time.Since(since) >= c.o.MaxPollInterval
+	return !since.IsZero() && time.Since(since) >= c.options.MaxPollInterval
 }
 
 // requestPoll makes loops over records return to Poll, and returns the channel on which Poll accepts a job.
@@ -220,7 +220,7 @@ func (g *group) requestPoll() chan<- job {
 // were lost because max.poll.interval.ms passed without a Poll, or if g.ctx ended.
 func (g *group) inPoll(do func(context.Context) bool) bool {
 	j := job{do, make(chan bool, 1)}
-	beat := time.NewTicker(g.c.o.HeartbeatInterval)
+	beat := time.NewTicker(g.c.options.HeartbeatInterval)
 	defer beat.Stop()
 	jobs := g.requestPoll()
 	for {
@@ -249,9 +249,9 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 // abandon leaves the group after max.poll.interval.ms has expired, and calls OnLost in the next Poll.
 func (g *group) abandon() {
 	g.c.log.Warn("max.poll.interval.ms exceeded; leaving the group. Process records faster, or raise the setting",
-		"group", g.c.o.GroupID, "maxPollInterval", g.c.o.MaxPollInterval)
+		"group", g.c.options.GroupID, "maxPollInterval", g.c.options.MaxPollInterval)
 	lost := g.lose(CausePollIntervalExceeded)
-	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
+	ctx, cancel := context.WithTimeout(g.ctx, g.c.options.RequestTimeout)
 	_ = g.protocol.leave(ctx, g, "the program did not poll within max.poll.interval.ms")
 	cancel()
 	g.notifyLost(lost)
@@ -261,7 +261,7 @@ func (g *group) abandon() {
 func (g *group) lose(cause Cause) []TopicPartition {
 	g.c.mu.Lock()
 	defer g.c.mu.Unlock()
-	lost := sortedKeys(g.c.parts)
+	lost := sortedKeys(g.c.partitions)
 	g.c.setAssignment(nil, nil)
 	for _, tp := range lost {
 		g.c.expectations[tp].interruption = cause
@@ -274,8 +274,8 @@ func (g *group) lose(cause Cause) []TopicPartition {
 // notifyLost waits for the next Poll and calls OnLost in it.
 func (g *group) notifyLost(lost []TopicPartition) {
 	j := job{func(ctx context.Context) bool {
-		if g.c.o.OnLost != nil && len(lost) > 0 {
-			g.c.o.OnLost(ctx, lost)
+		if g.c.options.OnLost != nil && len(lost) > 0 {
+			g.c.options.OnLost(ctx, lost)
 		}
 		return true
 	}, make(chan bool, 1)}
@@ -289,8 +289,8 @@ func (g *group) notifyLost(lost []TopicPartition) {
 
 // onFenced drops the member ID and the assignment after the coordinator has removed the member.
 func (g *group) onFenced(cause error) {
-	g.c.log.Warn("member removed from the group; assigned partitions lost", "group", g.c.o.GroupID, "member", g.id,
-		"cause", cause)
+	g.c.log.Warn("member removed from the group; assigned partitions lost",
+		"group", g.c.options.GroupID, "member", g.id, "cause", cause)
 	g.id = ""
 	if lost := g.lose(CauseSessionLost); len(lost) > 0 {
 		g.notifyLost(lost)
@@ -315,12 +315,12 @@ func (g *group) revoke(partitions []TopicPartition) bool {
 			return false
 		}
 		c.deliverEvents()
-		if c.o.OnRevoked != nil {
-			c.o.OnRevoked(ctx, slices.Clone(partitions))
+		if c.options.OnRevoked != nil {
+			c.options.OnRevoked(ctx, slices.Clone(partitions))
 		}
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		c.setAssignment(without(sortedKeys(c.parts), partitions), nil)
+		c.setAssignment(without(sortedKeys(c.partitions), partitions), nil)
 		return true
 	})
 }
@@ -332,21 +332,21 @@ func (g *group) holdAndCommit(partitions []TopicPartition) <-chan struct{} {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, tp := range partitions {
-		if p := c.parts[tp]; p != nil {
-			p.held = true
+		if p := c.partitions[tp]; p != nil {
+			p.revoking = true
 		}
 	}
 	var entries map[TopicPartition]commitEntry
-	if !c.o.DisableAutoCommit {
+	if !c.options.DisableAutoCommit {
 		entries = c.prepareConsumed()
 	}
 	done := make(chan struct{})
 	c.wg.Go(func() {
 		defer close(done)
-		if err := ignoreStale(c.send(g.ctx, entries)); err != nil && g.ctx.Err() == nil {
+		if err := ignoreStale(c.sendCommit(g.ctx, entries)); err != nil && g.ctx.Err() == nil {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.raise(&GroupError{c.o.GroupID, "commit revoked partitions (records may be delivered again)", err})
+			c.raise(&GroupError{c.options.GroupID, "commit revoked partitions (records may be delivered again)", err})
 		}
 	})
 	return done
@@ -357,12 +357,14 @@ func (g *group) assign(partitions []TopicPartition, ids map[string][16]byte) boo
 	c := g.c
 	return g.inPoll(func(ctx context.Context) bool {
 		c.mu.Lock()
-		added := slices.DeleteFunc(slices.Clone(partitions), func(tp TopicPartition) bool { return c.parts[tp] != nil })
+		added := slices.DeleteFunc(slices.Clone(partitions), func(tp TopicPartition) bool {
+			return c.partitions[tp] != nil
+		})
 		c.stats.Rebalances++
 		c.setAssignment(partitions, ids)
 		c.mu.Unlock()
-		if c.o.OnAssigned != nil {
-			c.o.OnAssigned(ctx, added)
+		if c.options.OnAssigned != nil {
+			c.options.OnAssigned(ctx, added)
 		}
 		return true
 	})
@@ -380,19 +382,19 @@ func (g *group) leave(ctx context.Context) error {
 	err := g.c.commitFinally(ctx)
 	g.cancel()
 	<-g.done
-	if g.c.o.OnLost != nil && len(g.unreported) > 0 {
-		g.c.o.OnLost(ctx, g.unreported)
+	if g.c.options.OnLost != nil && len(g.unreported) > 0 {
+		g.c.options.OnLost(ctx, g.unreported)
 	}
 	owned := g.c.Assignment()
 	if len(owned) > 0 {
 		g.c.deliverEvents()
-		if g.c.o.OnRevoked != nil {
-			g.c.o.OnRevoked(ctx, owned)
+		if g.c.options.OnRevoked != nil {
+			g.c.options.OnRevoked(ctx, owned)
 		}
 	}
 	if !g.gone {
 		if e := g.protocol.leave(ctx, g, "the consumer is closed"); e != nil && err == nil {
-			g.c.log.Debug("failed to leave the group", "group", g.c.o.GroupID, "error", e)
+			g.c.log.Debug("failed to leave the group", "group", g.c.options.GroupID, "error", e)
 		}
 	}
 	g.c.mu.Lock()

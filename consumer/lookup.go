@@ -13,16 +13,20 @@ const (
 	stepSearch // narrow down the epoch of a bare offset
 )
 
-// lookup resolves an offset reset, the cause of an OFFSET_OUT_OF_RANGE error, or the epoch of a bare offset. It requests
-// the log start and end offsets from the same leader, then end offsets of epochs or an offset by timestamp if needed.
+// causeUndecided is the cause of a lookup that may leave the position where it is.
+const causeUndecided Cause = ""
+
+// lookup resolves an offset reset, the cause of an OFFSET_OUT_OF_RANGE error, or the epoch of a bare offset. It
+// requests the log start and end offsets from the same leader, then end offsets of epochs or an offset by timestamp if
+// needed.
 type lookup struct {
-	cause  Cause // empty while an out-of-range error is being diagnosed
+	cause  Cause // causeUndecided while an out-of-range error is being diagnosed
 	policy ResetPolicy
 	step   lookupStep
 
 	start, end           Offset
 	startEpoch, endEpoch Epoch
-	unchecked            bool      // the broker lacks OffsetForLeaderEpoch
+	cannotValidate       bool      // the broker lacks OffsetForLeaderEpoch
 	waited               bool      // CauseNoRecordYet was reported
 	since                time.Time // target of a by-duration reset; fixed, so that no record ages out between retries
 
@@ -49,24 +53,23 @@ func (l *lookup) next(now time.Time, requestedEpoch int32) (kind requestKind, ti
 
 // restart discards the results so far, because offsets from different leaders must not be combined.
 func (l *lookup) restart() {
-	l.step, l.start, l.end, l.unchecked = stepStart, Offset{}, Offset{}, false
+	l.step, l.start, l.end, l.cannotValidate = stepStart, Offset{}, Offset{}, false
 }
 
-func (l *lookup) take(a offsetResponse) {
+func (l *lookup) take(response offsetResponse) {
 	switch l.step {
 	case stepStart:
-		l.start, l.startEpoch = fromWire(a.offset), fromWire(a.epoch)
+		l.start, l.startEpoch = fromWire(response.offset), fromWire(response.epoch)
 	case stepEnd:
-		l.end, l.endEpoch = fromWire(a.offset), fromWire(a.epoch)
-	case stepTime:
+		l.end, l.endEpoch = fromWire(response.offset), fromWire(response.epoch)
 	}
 }
 
-// begin starts a lookup. With an empty cause, the position remains committable until the cause is known.
-func (m *machine) begin(cause Cause, policy ResetPolicy) {
+// beginLookup starts a lookup. With causeUndecided, the position remains committable until the cause is known.
+func (m *machine) beginLookup(cause Cause, policy ResetPolicy) {
 	m.lookup = &lookup{cause: cause, policy: policy}
 	m.state = awaitValidation
-	if cause != "" {
+	if cause != causeUndecided {
 		m.state = awaitReset
 		m.generation++
 	}
@@ -75,8 +78,8 @@ func (m *machine) begin(cause Cause, policy ResetPolicy) {
 	m.cancelRequest()
 }
 
-// decide advances the lookup after a response.
-func (m *machine) decide(now time.Time, eff *effects) {
+// continueLookup advances the lookup after a response.
+func (m *machine) continueLookup(now time.Time, eff *effects) {
 	l := m.lookup
 	start, startKnown := l.start.Get()
 	end, endKnown := l.end.Get()
@@ -84,37 +87,38 @@ func (m *machine) decide(now time.Time, eff *effects) {
 	case l.step == stepStart && startKnown:
 		l.step = stepEnd
 	case l.step <= stepEnd && !(startKnown && endKnown):
+		// The leader has returned -1 without an error. A reset needs both bounds.
 		l.restart()
 		m.backoff(now)
 	case l.step == stepTime:
 		// Handled by onTimestampOffset.
 	case l.search != nil:
 		m.onSearchBounds()
-	case l.cause != "":
+	case l.cause != causeUndecided:
 		m.applyPolicy(l.cause, now, eff)
 	case m.pos.Offset < start:
 		m.applyPolicy(CauseBelowLogStart, now, eff)
-	case m.pos.Epoch.known && !l.unchecked:
+	case m.pos.Epoch.known && !l.cannotValidate:
 		// Validate even a position within the log, which may have been truncated and have grown again since the fetch.
 		l.step = stepCheck
-		m.requestedEpoch, m.limit = toWire(m.pos.Epoch), m.pos.Offset
+		m.requestedEpoch, m.divergenceLimit = toWire(m.pos.Epoch), m.pos.Offset
 	case m.pos.Offset > end:
 		m.applyPolicy(CauseAboveLogEnd, now, eff)
 	default:
-		m.transient(now, eff)
+		m.keepValidPosition(now, eff)
 	}
 }
 
-// transient keeps a position that the leader rejected although it is valid, as happens while the high watermark lags.
-// It raises an error if the rejections last for transientLimit.
-func (m *machine) transient(now time.Time, eff *effects) {
+// keepValidPosition keeps a position that the leader rejected although it is valid, as happens while the high watermark
+// lags. It raises an error if the rejections last for transientLimit.
+func (m *machine) keepValidPosition(now time.Time, eff *effects) {
 	l := m.lookup
 	m.lookup = nil
 	m.state = fetching
 	m.backoff(now)
 	if m.rejectedSince.IsZero() {
 		m.rejectedSince = now
-	} else if now.Sub(m.rejectedSince) >= m.t.transientLimit {
+	} else if now.Sub(m.rejectedSince) >= m.config.transientLimit {
 		m.rejectedSince = time.Time{}
 		eff.raise = &OffsetOutOfRangeError{TopicPartition: m.tp, Position: m.pos, LogStart: l.start, LogEnd: l.end}
 	}
@@ -161,13 +165,13 @@ func (m *machine) applyPolicy(cause Cause, now time.Time, eff *effects) {
 
 // onTimestampOffset applies the result of a lookup by timestamp. If no record matches, it retries later: moving to the
 // log end could skip records appended between the two requests.
-func (m *machine) onTimestampOffset(a offsetResponse, now time.Time, eff *effects) {
+func (m *machine) onTimestampOffset(response offsetResponse, now time.Time, eff *effects) {
 	l := m.lookup
-	if a.offset >= 0 {
-		m.reset(Position{a.offset, fromWire(a.epoch)}, now, eff)
+	if response.offset >= 0 {
+		m.reset(Position{response.offset, fromWire(response.epoch)}, now, eff)
 		return
 	}
-	m.retryAt = now.Add(m.t.retryBackoffMax)
+	m.retryAt = now.Add(m.config.retryBackoffMax)
 	if !l.waited {
 		l.waited = true
 		eff.events = append(eff.events, m.event(CauseNoRecordYet, now))

@@ -21,7 +21,7 @@ var firstID, secondID = [16]byte{1}, [16]byte{2}
 // newDriver returns a machine without a position, whose partition is led by broker 1 in epoch 5.
 func newDriver(t *testing.T, policy ResetPolicy) *machineDriver {
 	m := newMachine(tp0, &machineConfig{
-		policy: policy, commits: true, retryBackoff: 100 * ms, retryBackoffMax: time.Second,
+		policy: policy, hasGroup: true, retryBackoff: 100 * ms, retryBackoffMax: time.Second,
 		requestTimeout: time.Minute, metadataMaxAge: time.Minute, transientLimit: 30 * time.Second,
 	})
 	m.onMetadata(leaderAndEpoch{1, epoch(5)}, firstID)
@@ -218,7 +218,7 @@ func TestOutdatedFetchResultsAreIgnored(t *testing.T) {
 		d := driverAt8(t, ResetEarliest)
 		tag, _ := d.fetchable(d.now)
 		change(d, &tag)
-		if use, _ := d.onFetch(tag, recordsUpTo(12), d.now); use || d.ahead.Offset != 8 {
+		if use, _ := d.onFetch(tag, recordsUpTo(12), d.now); use || d.fetchPosition.Offset != 8 {
 			t.Errorf("records were accepted with another %s", name)
 		}
 	}
@@ -258,8 +258,8 @@ func TestLeaderChanges(t *testing.T) {
 	d.want(d.offsets(8), "at 8@5; fetch 8 from 2")
 	d.want(d.elected(1, -1), "discard; at 8@5; fetch 8 from 1") // nothing to validate against
 	d.want(d.elected(-1, -1), "discard; at 8@5; wait")
-	if d.id != firstID {
-		t.Errorf("metadata without a topic ID changed it to %v", d.id)
+	if d.topicID != firstID {
+		t.Errorf("metadata without a topic ID changed it to %v", d.topicID)
 	}
 }
 
@@ -305,12 +305,12 @@ func TestValidationAfterARollback(t *testing.T) {
 // Fetches that carried an epoch unknown to the leader would be reported as diverging for ever.
 func TestKeptPositionAdoptsTheLeadersEpoch(t *testing.T) {
 	d := newDriver(t, ResetEarliest)
-	d.t.lastEpoch = true
+	d.config.checkOnFetch = true
 	d.want(d.respond(offsetResponse{offset: 8, epoch: 4, consumed: true}),
 		"invalidate; at 8@4; request end of epoch 4 from 1")
 	d.want(d.respond(offsetResponse{offset: 9, epoch: 2}),
 		"staying at 8@4: history-differs (the log may differ further down); at 8@2; fetch 8@2 from 1")
-	if d.known {
+	if d.epochFromRecord {
 		t.Error("the adopted epoch counts as consumed")
 	}
 }
@@ -321,13 +321,13 @@ func TestTruncationIsFoundEpochByEpoch(t *testing.T) {
 	d.want(d.respond(offsetResponse{offset: 7, epoch: 4}), "at 8@5; request end of epoch 3 from 2")
 	d.want(d.respond(offsetResponse{offset: 6, epoch: 3}),
 		"discard; invalidate; moved from 8@5 to 5@3: truncated, 3 repeated; at 5@3; fetch 5 from 2")
-	if got := fmt.Sprint(d.history.entries, d.known); got != "[{3 2}] true" {
+	if got := fmt.Sprint(d.history.entries, d.epochFromRecord); got != "[{3 2}] true" {
 		t.Errorf("history and consumed epoch: %s", got)
 	}
 	d.elected(1, 7)
 	d.want(d.respond(offsetResponse{offset: 4, epoch: 1}), "discard; invalidate; moved from 5@3 to 2@1: truncated "+
 		"(the log may differ further down), 3 repeated; at 2@1; fetch 2 from 1")
-	if d.known {
+	if d.epochFromRecord {
 		t.Error("an epoch that was never consumed counts as consumed")
 	}
 }
@@ -401,7 +401,7 @@ func TestRecreationIsDetectedAcrossAssignments(t *testing.T) {
 	}
 	d := newDriver(t, ResetLatest)
 	d.previous = old.lastPosition()
-	d.id, d.leader = secondID, leaderAndEpoch{2, epoch(0)}
+	d.topicID, d.leader = secondID, leaderAndEpoch{2, epoch(0)}
 	d.want(d.offsets(-1), "invalidate; request log start")
 	d.want(d.offsets(1, 4),
 		"discard; invalidate; moved from 8@5 to 4@5: topic-recreated, log [1, 4), 3 skipped; at 4@5; fetch 4 from 2")

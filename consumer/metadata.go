@@ -141,7 +141,9 @@ func (c *cluster) update(resp *kmsg.MetadataResponse, all, confirmed bool, now t
 		} else if known != nil {
 			known.disputes = 0
 		}
-		if t.ErrorCode == codeNone && (!c.retired[t.TopicID] || c.topics[*t.Topic] == nil) {
+		// A lagging broker still describes the topic's predecessor, which must not replace it again.
+		isPredecessor := c.retired[t.TopicID] && c.topics[*t.Topic] != nil
+		if t.ErrorCode == codeNone && !isPredecessor {
 			if known := c.merge(t); known.disputes == 0 {
 				known.witnesses = witnesses
 			}
@@ -255,7 +257,8 @@ func (t *topicInfo) setLeader(partition int32, l leaderAndEpoch) bool {
 func (c *cluster) hint(tp TopicPartition, l leaderAndEpoch) bool {
 	t := c.topics[tp.Topic]
 	epoch, ok := l.epoch.Get()
-	if t == nil || !ok || l.node < 0 || !c.nodes[l.node] {
+	brokerKnown := l.node >= 0 && c.nodes[l.node]
+	if t == nil || !ok || !brokerKnown {
 		return false
 	}
 	old, known := t.partitions[tp.Partition].epoch.Get()
@@ -299,8 +302,8 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 			req.Topics = append(req.Topics, t)
 		}
 	}
-	req.AllowAutoTopicCreation = c.o.AllowAutoCreateTopics
-	ctx, cancel := context.WithTimeout(ctx, c.o.RequestTimeout)
+	req.AllowAutoTopicCreation = c.options.AllowAutoCreateTopics
+	ctx, cancel := context.WithTimeout(ctx, c.options.RequestTimeout)
 	defer cancel()
 	before := c.lastRejection()
 	resp, err := req.RequestWith(ctx, c.client)
@@ -323,12 +326,12 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	if c.cluster.update(resp, all, confirmed, time.Now()) {
 		c.refreshing.wanted = true
 	}
-	for _, tp := range sortedKeys(c.parts) {
-		c.applyMetadata(c.parts[tp])
+	for _, tp := range sortedKeys(c.partitions) {
+		c.applyMetadata(c.partitions[tp])
 	}
 	if confirmed {
 		for _, p := range ahead {
-			p.m.onAllBrokersAsked()
+			p.machine.onAllBrokersAsked()
 		}
 	}
 	c.subscription.update(&c.cluster)
@@ -349,7 +352,7 @@ func (c *Consumer) positionsToConfirm(req *kmsg.MetadataRequest, resp *kmsg.Meta
 		return nil
 	}
 	for _, tp := range c.order {
-		if p := c.parts[tp]; p.m.awaitsAllBrokers() && requestsTopic(req, tp.Topic) {
+		if p := c.partitions[tp]; p.machine.awaitsAllBrokers() && requestsTopic(req, tp.Topic) {
 			ahead = append(ahead, p)
 		}
 	}
@@ -366,7 +369,8 @@ func (c *Consumer) askAllBrokers(
 	for _, b := range resp.Brokers {
 		brief, cancel := context.WithTimeout(ctx, rollbackDelay) // other topics are waiting for their metadata
 		next, err := req.RequestWith(brief, c.client.Broker(int(b.NodeID)))
-		if cancel(); err != nil {
+		cancel()
+		if err != nil {
 			return last, false
 		}
 		c.mu.Lock()
@@ -399,12 +403,13 @@ func (c *Consumer) refresh(ctx context.Context, topics []string, all bool) {
 		needed[name] = true
 	}
 	complete := len(c.cluster.partitionCounts(topics)) == len(topics)
-	for tp, p := range c.parts {
+	for tp, p := range c.partitions {
 		needed[tp.Topic] = true
-		complete = complete && p.m.described
+		complete = complete && p.machine.hasMetadata
 	}
 	for _, t := range resp.Topics {
-		if t.Topic != nil && needed[*t.Topic] && t.ErrorCode != codeNone && !retriable(t.ErrorCode) {
+		rejectedForGood := t.ErrorCode != codeNone && !retriable(t.ErrorCode)
+		if rejectedForGood && t.Topic != nil && needed[*t.Topic] {
 			c.raise(&PartitionError{TopicPartition: TopicPartition{*t.Topic, -1}, Err: ErrorCode(t.ErrorCode)})
 		}
 	}
@@ -425,9 +430,9 @@ func (c *Consumer) applyMetadata(p *partition) {
 		return
 	}
 	c.advancePositions()
-	p.m.added = p.tp.Partition >= t.initialPartitions
-	c.applyEffects(p, p.m.onMetadata(leader, t.id))
-	if leader.node < 0 || p.m.outdated() {
+	p.machine.added = p.tp.Partition >= t.initialPartitions
+	c.applyEffects(p, p.machine.onMetadata(leader, t.id))
+	if leader.node < 0 || p.machine.newerThanLeader() {
 		c.refreshing.wanted = true
 	}
 }
@@ -437,7 +442,7 @@ func (c *Consumer) noLeaderCause(p *partition) error {
 	switch {
 	case c.refreshing.err != nil:
 		return c.refreshing.err
-	case p.m.described:
+	case p.machine.hasMetadata:
 		return ErrorCode(codeLeaderNotAvailable)
 	}
 	return ErrorCode(codeUnknownTopicOrPartition)

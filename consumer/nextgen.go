@@ -33,8 +33,7 @@ func (p *nextGen) runSession(g *group) error {
 		_, _ = rand.Read(id[:])
 		g.id = base64.RawURLEncoding.EncodeToString(id[:])
 	}
-	p.epoch, p.coordinator, p.interval, p.topics, p.owned, p.ownedSent, p.target, p.reconciling =
-		0, -1, g.c.o.HeartbeatInterval, nil, nil, false, nil, false
+	*p = nextGen{coordinator: -1, interval: g.c.options.HeartbeatInterval}
 	for {
 		if err := p.heartbeat(g); err != nil {
 			return p.endSession(g, err)
@@ -48,22 +47,31 @@ func (p *nextGen) runSession(g *group) error {
 				continue
 			}
 		}
-		timer := time.NewTimer(p.interval)
-		for waiting := true; waiting; {
-			select {
-			case <-g.ctx.Done():
-				timer.Stop()
-				return g.ctx.Err()
-			case <-timer.C:
-				waiting = false
-			case <-g.wake:
-				waiting = slices.Equal(g.topics(), p.topics) && !p.reconciling
-			}
+		if err := p.awaitNextHeartbeat(g); err != nil {
+			return err
 		}
-		timer.Stop()
 		if g.pollExpired() {
 			g.abandon()
 			return nil
+		}
+	}
+}
+
+// awaitNextHeartbeat waits for the heartbeat interval, or until there is something to tell the coordinator.
+func (p *nextGen) awaitNextHeartbeat(g *group) error {
+	due := time.After(p.interval)
+	for {
+		select {
+		case <-g.ctx.Done():
+			return g.ctx.Err()
+		case <-due:
+			return nil
+		case <-g.wake:
+			// An unfinished reconciliation waits for the name of a topic, which new metadata may have brought.
+			subscriptionChanged := !slices.Equal(g.topics(), p.topics)
+			if subscriptionChanged || p.reconciling {
+				return nil
+			}
 		}
 	}
 }
@@ -87,7 +95,7 @@ func (p *nextGen) endSession(g *group, err error) error {
 
 // heartbeat sends a heartbeat, retrying retriable failures with backoff.
 func (p *nextGen) heartbeat(g *group) error {
-	for wait := g.c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, g.c.o.RetryBackoffMax) {
+	for wait := g.c.options.RetryBackoff; ; wait = backoff.Next(wait, 0, g.c.options.RetryBackoffMax) {
 		retry, err := p.heartbeatOnce(g)
 		if !retry {
 			return err
@@ -108,7 +116,7 @@ func (p *nextGen) retrying(g *group, cause error) {
 // heartbeatOnce sends one heartbeat with the fields that changed and applies the response. retry reports whether err is
 // retriable.
 func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
-	ctx, cancel := context.WithTimeout(g.ctx, g.c.o.RequestTimeout)
+	ctx, cancel := context.WithTimeout(g.ctx, g.c.options.RequestTimeout)
 	defer cancel()
 	if p.coordinator < 0 {
 		p.coordinator, err = g.findCoordinator(ctx)
@@ -117,25 +125,7 @@ func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 		}
 	}
 	topics := g.topics()
-	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
-	req.Group, req.MemberID, req.MemberEpoch, req.RebalanceTimeoutMillis = g.c.o.GroupID, g.id, p.epoch, -1
-	if p.epoch == 0 || p.topics == nil || !slices.Equal(topics, p.topics) {
-		req.SubscribedTopicNames = append([]string{}, topics...)
-		req.RebalanceTimeoutMillis = int32(g.c.o.MaxPollInterval.Milliseconds())
-		req.InstanceID = g.instance
-		if g.c.o.ClientRack != "" {
-			req.RackID = kmsg.StringPtr(g.c.o.ClientRack)
-		}
-		if g.c.o.RemoteAssignor != "" {
-			req.ServerAssignor = kmsg.StringPtr(g.c.o.RemoteAssignor)
-		}
-	}
-	if p.epoch == 0 || !p.ownedSent {
-		req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
-		for id, owned := range p.owned {
-			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: id, Partitions: owned})
-		}
-	}
+	req := p.heartbeatRequest(g, topics)
 	got, err := g.c.client.Broker(int(p.coordinator)).Request(ctx, req)
 	if err != nil {
 		return g.ctx.Err() == nil, err
@@ -147,12 +137,13 @@ func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 		return false, errFenced
 	case code == codeGroupIDNotFound && p.epoch > 0:
 		// The group was deleted, or this is another cluster that has only its offsets, as after a failover. Joining
-		// creates the group. Only in response to a join does the code mean that the ID belongs to another type of group.
+		// creates the group. Only in response to a join does the code mean that the ID belongs to another type of
+		// group.
 		return false, errFenced
 	case retriable(code):
 		return true, ErrorCode(code)
 	default:
-		return false, &GroupError{g.c.o.GroupID, "heartbeat", ErrorCode(code)}
+		return false, &GroupError{g.c.options.GroupID, "heartbeat", ErrorCode(code)}
 	}
 	p.topics, p.ownedSent = append([]string{}, topics...), true
 	p.epoch = resp.MemberEpoch
@@ -175,13 +166,39 @@ func (p *nextGen) heartbeatOnce(g *group) (retry bool, err error) {
 	return false, nil
 }
 
+// heartbeatRequest returns a heartbeat without the fields that the coordinator already has.
+func (p *nextGen) heartbeatRequest(g *group, topics []string) *kmsg.ConsumerGroupHeartbeatRequest {
+	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
+	req.Group, req.MemberID, req.MemberEpoch, req.RebalanceTimeoutMillis = g.c.options.GroupID, g.id, p.epoch, -1
+	joins := p.epoch == 0
+	subscriptionSent := p.topics != nil && slices.Equal(topics, p.topics)
+	if joins || !subscriptionSent {
+		req.SubscribedTopicNames = append([]string{}, topics...)
+		req.RebalanceTimeoutMillis = int32(g.c.options.MaxPollInterval.Milliseconds())
+		req.InstanceID = g.instance
+		if g.c.options.ClientRack != "" {
+			req.RackID = kmsg.StringPtr(g.c.options.ClientRack)
+		}
+		if g.c.options.RemoteAssignor != "" {
+			req.ServerAssignor = kmsg.StringPtr(g.c.options.RemoteAssignor)
+		}
+	}
+	if joins || !p.ownedSent {
+		req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+		for id, owned := range p.owned {
+			req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: id, Partitions: owned})
+		}
+	}
+	return req
+}
+
 // acknowledge makes the next heartbeat report the current assignment.
 func (p *nextGen) acknowledge(c *Consumer) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	p.owned, p.ownedSent = map[[16]byte][]int32{}, false
-	for _, tp := range sortedKeys(c.parts) {
-		id := c.parts[tp].assignedID
+	for _, tp := range sortedKeys(c.partitions) {
+		id := c.partitions[tp].assignedID
 		p.owned[id] = append(p.owned[id], tp.Partition)
 	}
 }
@@ -191,8 +208,8 @@ func (p *nextGen) acknowledge(c *Consumer) {
 func (p *nextGen) diff(c *Consumer) (revoked, added []TopicPartition, ids map[string][16]byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, tp := range sortedKeys(c.parts) {
-		if !slices.Contains(p.target[c.parts[tp].assignedID], tp.Partition) {
+	for _, tp := range sortedKeys(c.partitions) {
+		if !slices.Contains(p.target[c.partitions[tp].assignedID], tp.Partition) {
 			revoked = append(revoked, tp)
 		}
 	}
@@ -206,7 +223,7 @@ func (p *nextGen) diff(c *Consumer) (revoked, added []TopicPartition, ids map[st
 		}
 		ids[name] = id
 		for _, n := range partitions {
-			if tp := (TopicPartition{name, n}); c.parts[tp] == nil {
+			if tp := (TopicPartition{name, n}); c.partitions[tp] == nil {
 				added = append(added, tp)
 			}
 		}
@@ -220,11 +237,12 @@ func (p *nextGen) reconcile(g *group) bool {
 	revoked, added, ids := p.diff(g.c)
 	owned, complete := g.c.Assignment(), len(ids) == len(p.target)
 	p.reconciling = len(revoked) > 0 || !complete // a heartbeat during the callbacks may set it again
+	getsNothing := len(owned) == 0 && complete    // OnAssigned still tells the program that it has joined
 	ok := complete
 	switch {
 	case len(revoked) > 0:
 		ok = g.revoke(revoked)
-	case len(added) > 0 || (len(owned) == 0 && complete):
+	case len(added) > 0 || getsNothing:
 		ok = g.assign(append(owned, added...), ids)
 	}
 	if ok {
@@ -252,7 +270,7 @@ func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 	}
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.InstanceID, req.MemberEpoch, req.RebalanceTimeoutMillis =
-		g.c.o.GroupID, g.id, g.instance, -1, -1
+		g.c.options.GroupID, g.id, g.instance, -1, -1
 	if g.instance != nil {
 		req.MemberEpoch = -2
 	}
@@ -264,7 +282,7 @@ func (p *nextGen) leave(ctx context.Context, g *group, _ string) error {
 // findCoordinator returns the broker ID of the group coordinator.
 func (g *group) findCoordinator(ctx context.Context) (int32, error) {
 	req := kmsg.NewPtrFindCoordinatorRequest()
-	req.CoordinatorKey, req.CoordinatorKeys = g.c.o.GroupID, []string{g.c.o.GroupID}
+	req.CoordinatorKey, req.CoordinatorKeys = g.c.options.GroupID, []string{g.c.options.GroupID}
 	resp, err := req.RequestWith(ctx, g.c.client)
 	if err != nil {
 		return -1, err
@@ -279,5 +297,5 @@ func (g *group) findCoordinator(ctx context.Context) (int32, error) {
 	case retriable(code):
 		return -1, ErrorCode(code)
 	}
-	return -1, &GroupError{g.c.o.GroupID, "find the coordinator", ErrorCode(code)}
+	return -1, &GroupError{g.c.options.GroupID, "find the coordinator", ErrorCode(code)}
 }

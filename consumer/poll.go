@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"time"
 )
 
@@ -61,12 +62,12 @@ func (c *Consumer) pollDue() bool { return c.jobWaiting.Load() || c.commitDue.Lo
 // Records polls and yields records as they arrive. Automatic commits and rebalances happen between two records, so only
 // the time for a single record must stay below max.poll.interval.ms.
 //
-// A record counts as consumed once the loop has received it, unless the loop's body panics. To leave it uncommitted, for
-// example because ctx ended while it was being processed, [Consumer.Seek] to its [Record.Position].
+// A record counts as consumed once the loop has received it, unless the loop's body panics. To leave it uncommitted,
+// for example because ctx ended while it was being processed, [Consumer.Seek] to its [Record.Position].
 //
 // Errors of Poll are yielded with a nil record, and the loop may continue after them; a repeated error is followed by a
-// wait of retry.backoff.ms. The iteration ends before the next record when ctx ends or the consumer is closed, and after
-// it has yielded a [FatalError].
+// wait of retry.backoff.ms. The iteration ends before the next record when ctx ends or the consumer is closed, and
+// after it has yielded a [FatalError].
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		var last error
@@ -87,7 +88,7 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 				return
 			}
 			if repeated {
-				sleep(ctx, c.o.RetryBackoff)
+				sleep(ctx, c.options.RetryBackoff)
 			}
 		}
 	}
@@ -189,17 +190,17 @@ func (c *Consumer) collect() (*Fetch, error) {
 	// A new failure comes before records. A reported one alternates with them, so that neither starves.
 	var repeated error
 	for _, tp := range c.order {
-		switch p := c.parts[tp]; {
-		case p.m.err == nil || p.held:
-		case p.m.err != p.reported:
-			p.reported, c.failedLast = p.m.err, true
-			return nil, p.m.err
+		switch p := c.partitions[tp]; {
+		case p.machine.err == nil || p.revoking:
+		case p.machine.err != p.reported:
+			p.reported, c.failedLast = p.machine.err, true
+			return nil, p.machine.err
 		case !p.paused:
-			repeated = p.m.err
+			repeated = p.machine.err
 		}
 	}
 	if repeated == nil || c.failedLast {
-		if f := c.gather(); f != nil {
+		if f := c.buildFetch(); f != nil {
 			c.failedLast = false
 			return f, nil
 		}
@@ -208,13 +209,13 @@ func (c *Consumer) collect() (*Fetch, error) {
 	return nil, repeated
 }
 
-// gather builds a Fetch from the buffered records. It returns nil if there are none to deliver.
-func (c *Consumer) gather() *Fetch {
+// buildFetch builds a Fetch from the buffered records. It returns nil if there are none to deliver.
+func (c *Consumer) buildFetch() *Fetch {
 	f := &Fetch{c: c}
-	left := c.o.MaxPollRecords
+	left := c.options.MaxPollRecords
 	served := 0
 	for i, tp := range c.order {
-		p := c.parts[tp]
+		p := c.partitions[tp]
 		if !c.deliverable(p) || len(p.queue) == 0 {
 			continue
 		}
@@ -224,19 +225,20 @@ func (c *Consumer) gather() *Fetch {
 			break
 		}
 	}
-	if len(f.parts) == 0 {
+	if len(f.batches) == 0 {
 		return nil
 	}
-	c.order = append(c.order[served:len(c.order):len(c.order)], c.order[:served]...)
-	c.out = f
+	// The next Poll begins after the last partition served, so that a backlog in one does not starve the others.
+	c.order = slices.Concat(c.order[served:], c.order[:served])
+	c.lastFetch = f
 	c.wakeFetchers()
-	if left == c.o.MaxPollRecords {
+	if left == c.options.MaxPollRecords {
 		c.advancePositions() // advance past the control, aborted and empty batches
-		c.out = nil
+		c.lastFetch = nil
 		signal(c.ready)
 		return nil
 	}
-	c.stats.Records += int64(c.o.MaxPollRecords - left)
+	c.stats.Records += int64(c.options.MaxPollRecords - left)
 	return f
 }
 
@@ -260,26 +262,26 @@ func (c *Consumer) takeFrom(p *partition, f *Fetch, left int) int {
 		if !b.skip {
 			prev = b
 		}
-		f.parts = append(f.parts, b)
+		f.batches = append(f.batches, b)
 	}
 	return left
 }
 
 // trimQueue removes the offsets below the position from a partition's buffer, and reports whether any are left.
 func (c *Consumer) trimQueue(p *partition) bool {
-	for len(p.queue) > 0 && p.queue[0].to <= p.m.pos.Offset {
+	for len(p.queue) > 0 && p.queue[0].to <= p.machine.pos.Offset {
 		c.unqueue(p)
 		c.wakeFetchers()
 	}
 	if len(p.queue) == 0 {
 		return false
 	}
-	p.queue[0].from = max(p.queue[0].from, p.m.pos.Offset)
+	p.queue[0].from = max(p.queue[0].from, p.machine.pos.Offset)
 	return true
 }
 
 func (c *Consumer) newBatch(p *partition, ch chunk) *Batch {
-	b := &Batch{c: c, p: p, invalid: p.invalidFlag(), topicID: p.m.id, chunk: ch, settled: ch.from}
+	b := &Batch{c: c, p: p, invalid: p.invalidFlag(), topicID: p.machine.topicID, chunk: ch, settled: ch.from}
 	b.taken.Store(ch.from)
 	return b
 }
@@ -288,16 +290,16 @@ func (c *Consumer) unqueue(p *partition) {
 	n := int64(len(p.queue[0].batch))
 	p.queue[0] = chunk{}
 	p.queue = p.queue[1:]
-	p.bytes -= n
+	p.queuedBytes -= n
 }
 
 // advancePositions advances the positions over the records that the program has taken from the last Fetch.
 func (c *Consumer) advancePositions() {
-	if c.out == nil {
+	if c.lastFetch == nil {
 		return
 	}
 	progressed := false
-	for _, b := range c.out.parts {
+	for _, b := range c.lastFetch.batches {
 		if c.advanceOver(b) {
 			progressed = true
 		}
@@ -310,7 +312,7 @@ func (c *Consumer) advancePositions() {
 
 // advanceOver advances the position over the records that were taken from b, and reports whether it has moved.
 func (c *Consumer) advanceOver(b *Batch) bool {
-	p, m := b.p, b.p.m
+	p, m := b.p, b.p.machine
 	taken := b.taken.Load()
 	if b.skip {
 		taken = b.to
@@ -325,14 +327,14 @@ func (c *Consumer) advanceOver(b *Batch) bool {
 		return false
 	}
 	b.settled = taken
-	p.expected.continueAt(m.pos, m.id)
+	p.expected.continueAt(m.pos, m.topicID)
 	switch {
 	case b.version != p.version:
 		// The batch came from a previous leader. A validation since then covered only a lower position.
-		m.check()
+		m.beginValidation()
 		c.discard(p)
 		c.wakeAll()
-	case m.stalled && m.ahead.Offset == taken:
+	case m.awaitsEmptyBuffer && m.fetchPosition.Offset == taken:
 		c.wakeAll() // the buffer is drained, so fetching resumes
 	}
 	return true
@@ -340,21 +342,24 @@ func (c *Consumer) advanceOver(b *Batch) bool {
 
 // requeue invalidates the last Fetch and returns its unconsumed records to the front of the buffers.
 func (c *Consumer) requeue() {
-	if c.out == nil {
+	if c.lastFetch == nil {
 		return
 	}
-	parts := c.out.parts
-	c.out = nil
+	parts := c.lastFetch.batches
+	c.lastFetch = nil
 	for i := len(parts) - 1; i >= 0; i-- {
 		b := parts[i]
 		p := b.p
-		if b.invalid.Load() || c.parts[p.tp] != p || b.settled >= b.to || b.version != p.version {
+		// After a seek, a revocation or a leader change, the records are fetched again if they are needed.
+		obsolete := b.invalid.Load() || c.partitions[p.tp] != p || b.version != p.version
+		consumed := b.settled >= b.to
+		if obsolete || consumed {
 			continue
 		}
 		rest := b.chunk
 		rest.from = b.settled
 		p.queue = append([]chunk{rest}, p.queue...)
-		p.bytes += int64(len(rest.batch))
+		p.queuedBytes += int64(len(rest.batch))
 	}
 	// Stop any iterator over the old Fetch, which would otherwise deliver records twice.
 	for _, b := range parts {

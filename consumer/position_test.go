@@ -97,8 +97,8 @@ func TestValidationWaitsForCurrentMetadata(t *testing.T) {
 	t.Parallel()
 	now := time.Now()
 	m := machineAt(&machineConfig{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(7)})
-	m.check()
-	if _, ok, _ := m.nextRequest(now); ok || !m.outdated() {
+	m.beginValidation()
+	if _, ok, _ := m.nextRequest(now); ok || !m.newerThanLeader() {
 		t.Fatal("the old leader is asked")
 	}
 	for range confirmations {
@@ -129,7 +129,7 @@ func TestNewPositionDoesNotInheritTheConfirmationsOfTheOldOne(t *testing.T) {
 func TestSeekByPolicyDoesNotWaitForTheEpochOfTheOldPosition(t *testing.T) {
 	t.Parallel()
 	m := machineAt(&machineConfig{}, leaderAndEpoch{1, epoch(5)}, Position{1000, epoch(7)})
-	m.check()
+	m.beginValidation()
 	m.seekByPolicy(ResetEarliest)
 	if q, ok, _ := m.nextRequest(time.Now()); !ok || q.kind != kindLogStart {
 		t.Errorf("the next request is %+v (due: %t), want one for the log start offset", q, ok)
@@ -207,7 +207,7 @@ func TestADivergingFetchIsATruncation(t *testing.T) {
 	// consumed.
 	t.Parallel()
 	now := time.Now()
-	m := machineAt(&machineConfig{lastEpoch: true}, leaderAndEpoch{1, epoch(6)}, Position{1000, epoch(5)})
+	m := machineAt(&machineConfig{checkOnFetch: true}, leaderAndEpoch{1, epoch(6)}, Position{1000, epoch(5)})
 	tag, _ := m.fetchable(now)
 	if tag.last != epoch(5) {
 		t.Fatalf("tag %+v", tag)

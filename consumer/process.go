@@ -13,11 +13,11 @@ import (
 type ProcessOptions struct {
 	// Concurrency limits how many handlers run at once. Default: one for each assigned partition.
 	Concurrency int
-	// OnFailure decides what happens to a record whose handler has returned an error. It runs on the handler's goroutine
-	// and with its context, so it may be called for several partitions at once. Default: Stop.
+	// OnFailure decides what happens to a record whose handler has returned an error. It runs on the handler's
+	// goroutine and with its context, so it may be called for several partitions at once. Default: Stop.
 	OnFailure func(context.Context, *HandlerError) Decision
-	// OnError receives the errors after which the consumer keeps retrying, such as an outage or a missing ACL. It runs on
-	// the goroutine of Process, possibly while handlers run. Default: they are logged.
+	// OnError receives the errors after which the consumer keeps retrying, such as an outage or a missing ACL. It runs
+	// on the goroutine of Process, possibly while handlers run. Default: they are logged.
 	OnError func(error)
 	// ShutdownTimeout is how long running handlers may continue once Process has to return. Their contexts are then
 	// canceled. Default: 20 s, which leaves time for the commit within the 30 s that Kubernetes grants.
@@ -58,15 +58,16 @@ func (e *HandlerError) Unwrap() error { return e.Err }
 //
 // A position passes a record only when its handler has returned nil, so no commit includes an unprocessed record. The
 // rebalance callbacks and OnReset wait for the running handlers, and no handler starts until they have returned. Before
-// Process returns, it also waits for the running handlers, and then commits unless DisableAutoCommit is set. Records are
-// repeated only after a crash, a failed commit or the loss of a partition.
+// Process returns, it also waits for the running handlers, and then commits unless DisableAutoCommit is set. Records
+// are repeated only after a crash, a failed commit or the loss of a partition.
 //
 // The handler's context has the values of ctx, but does not end with it. It is canceled after ShutdownTimeout, and when
 // the partition is lost, as happens if a handler runs for longer than Options.MaxPollInterval.
 //
-// Process returns nil if ctx has ended and the commit has succeeded. Otherwise it returns a [HandlerError], the error of
-// that commit, a [FatalError], [ErrClosed], [ErrConcurrentPoll] or, with [ResetNone], the error that has stopped a
-// partition. The program then calls Close, or corrects the cause and calls Process again. A handler must not call Close.
+// Process returns nil if ctx has ended and the commit has succeeded. Otherwise it returns a [HandlerError], the error
+// of that commit, a [FatalError], [ErrClosed], [ErrConcurrentPoll] or, with [ResetNone], the error that has stopped a
+// partition. The program then calls Close, or corrects the cause and calls Process again. A handler must not call
+// Close.
 func (c *Consumer) Process(ctx context.Context, handle func(context.Context, *Record) error, o ProcessOptions) error {
 	if handle == nil {
 		return errors.New("consumer: Process needs a handler")
@@ -95,7 +96,7 @@ func (c *Consumer) Process(ctx context.Context, handle func(context.Context, *Re
 
 	pr.dispatch()
 	pr.awaitWorkers()
-	committing, cancel := context.WithTimeout(uncanceled, c.o.RequestTimeout)
+	committing, cancel := context.WithTimeout(uncanceled, c.options.RequestTimeout)
 	defer cancel()
 	if err := c.commitFinally(committing); err != nil {
 		return errors.Join(pr.failure, err)
@@ -103,7 +104,8 @@ func (c *Consumer) Process(ctx context.Context, handle func(context.Context, *Re
 	return pr.failure
 }
 
-// processor is one call of Process. The calling goroutine starts the workers, and runs the callbacks while none is active.
+// processor is one call of Process. The calling goroutine starts the workers, and runs the callbacks while none is
+// active.
 type processor struct {
 	c       *Consumer
 	options ProcessOptions
@@ -185,8 +187,8 @@ func (pr *processor) reasonToStop() error {
 		return c.fatal
 	}
 	for _, tp := range c.order {
-		if p := c.parts[tp]; p.m.err != nil && !p.paused && !p.held {
-			return p.m.err
+		if p := c.partitions[tp]; p.machine.err != nil && !p.paused && !p.revoking {
+			return p.machine.err
 		}
 	}
 	return nil
@@ -201,7 +203,7 @@ func (pr *processor) startWorkers() (retryDue <-chan time.Time) {
 		if pr.workers[tp] == nil {
 			pr.workers[tp] = &worker{}
 		}
-		p, w := pr.c.parts[tp], pr.workers[tp]
+		p, w := pr.c.partitions[tp], pr.workers[tp]
 		switch {
 		case w.active:
 		case now.Before(w.retryAt):
@@ -224,7 +226,7 @@ func (pr *processor) startWorkers() (retryDue <-chan time.Time) {
 func (pr *processor) mayHandle(p *partition) bool {
 	c := pr.c
 	stopping := pr.accepting.Err() != nil || c.closed
-	assigned := c.parts[p.tp] == p
+	assigned := c.partitions[p.tp] == p
 	return !stopping && assigned && !c.jobWaiting.Load() && c.deliverable(p)
 }
 
@@ -279,7 +281,7 @@ func (pr *processor) processRecord(ctx context.Context, b *Batch, w *worker, r *
 	}
 	c, p := pr.c, b.p
 	c.mu.Lock()
-	discarded := b.version != p.version || b.generation != p.m.generation
+	discarded := b.version != p.version || b.generation != p.machine.generation
 	if discarded || !pr.mayHandle(p) {
 		c.mu.Unlock()
 		return false
@@ -321,13 +323,13 @@ func (pr *processor) onFailure(ctx context.Context, p *partition, w *worker, fai
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
-	case c.parts[p.tp] != p:
+	case c.partitions[p.tp] != p:
 		c.log.Warn("the handler failed after its partition was lost; the next owner gets the record", "error", failure)
 	case decision == Skip:
 		c.log.Warn("record skipped", "error", failure)
 		return true
 	case decision == Retry:
-		w.retryAt = time.Now().Add(backoff.After(w.attempts-1, c.o.RetryBackoff, c.o.RetryBackoffMax))
+		w.retryAt = time.Now().Add(backoff.After(w.attempts-1, c.options.RetryBackoff, c.options.RetryBackoffMax))
 	default:
 		pr.stop(failure)
 	}

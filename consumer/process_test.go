@@ -55,7 +55,8 @@ func TestProcessRunsPartitionsConcurrentlyAndFinishesTheRecordsInHand(t *testing
 		virtually(t, fmt.Sprint("concurrency ", concurrency), func(t *testing.T, v *virtualCluster) {
 			v.subscribe()
 			var h handled
-			v.ok(v.Process(v.within(35*time.Second), h.taking(10*time.Second, nil), ProcessOptions{Concurrency: concurrency}))
+			v.ok(v.Process(v.within(35*time.Second), h.taking(10*time.Second, nil),
+				ProcessOptions{Concurrency: concurrency}))
 			v.want("handled", h.offsets, want.handled)
 			v.wantCommits(want.commits)
 		})
@@ -161,7 +162,9 @@ func TestTruncationOfTheRecordInHandIsAnnounced(t *testing.T) {
 	virtually(t, "", func(t *testing.T, v *virtualCluster) {
 		v.store(0, 0, 5)
 		v.assign(nil, tp0)
-		time.AfterFunc(25*time.Second, func() { v.set(func() { v.logs[0].elect(2, 6, []epochEntry{{5, 0}, {6, 2}}, 4) }) })
+		time.AfterFunc(25*time.Second, func() {
+			v.set(func() { v.logs[0].elect(2, 6, []epochEntry{{5, 0}, {6, 2}}, 4) })
+		})
 		var h handled
 		v.ok(v.Process(v.within(time.Minute), h.taking(10*time.Second, nil), ProcessOptions{}))
 		v.want("handled", h.offsets[0], "[0 1 2 2 3]")

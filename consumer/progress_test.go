@@ -72,7 +72,8 @@ func TestOnlyAnAbortMarkerEndsAnAbortedTransaction(t *testing.T) {
 	unreadable := record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 7}, 0)
 	unreadable[len(unreadable)-1] = 0x7e // the header count
 	for _, control := range []record.Batch{unreadable, record.NewEndTxnBatch(record.EndTxnMarker{Commit: true}, 0)} {
-		chunks, _, _, _, err := read(slices.Concat(control, b.Bytes()), 0, []abortedTransaction{{0, 0}}, true, false)
+		chunks, _, _, _, err := splitBatches(slices.Concat(control, b.Bytes()), 0, []abortedTransaction{{0, 0}}, true,
+			false)
 		if err != nil || len(chunks) != 2 || !chunks[1].skip {
 			t.Errorf("the aborted batch of producer 0 is delivered: %+v, %v", chunks, err)
 		}
@@ -161,7 +162,7 @@ func TestOlderCommitDoesNotOverwriteANewerOne(t *testing.T) {
 		v.Consumer.mu.Unlock()
 		v.take(2)
 		v.ok(v.Commit(v.within(time.Second)))
-		v.ok(v.send(v.within(time.Second), older))
+		v.ok(v.sendCommit(v.within(time.Second), older))
 		v.wantHistory("commit -1 [0:5@5]")
 	})
 }
@@ -208,7 +209,7 @@ func TestEpochVersionIsCachedUntilAFetchFails(t *testing.T) {
 		}
 		got := []int{validations()}
 		for _, version := range []int16{epochsVersion - 1, epochsVersion} {
-			v.locked(func() { v.max[keyOffsetEpoch] = version })
+			v.locked(func() { v.max[kmsg.OffsetForLeaderEpoch.Int16()] = version })
 			got = append(got, validations())
 			v.setDown(false)
 			v.idle(time.Second)

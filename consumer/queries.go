@@ -65,8 +65,8 @@ func (c *Consumer) ends(
 	}
 	responses, err := c.query(ctx, requests)
 	ends := map[TopicPartition]Position{}
-	for tp, a := range responses {
-		ends[tp] = Position{a.offset, fromWire(a.epoch)}
+	for tp, response := range responses {
+		ends[tp] = Position{response.offset, fromWire(response.epoch)}
 	}
 	return ends, err
 }
@@ -83,9 +83,10 @@ func (c *Consumer) OffsetsForTimes(
 	}
 	responses, err := c.query(ctx, requests)
 	found := map[TopicPartition]TimedPosition{}
-	for tp, a := range responses {
-		if a.offset >= 0 {
-			found[tp] = TimedPosition{Position{a.offset, fromWire(a.epoch)}, time.UnixMilli(a.timestamp)}
+	for tp, response := range responses {
+		if response.offset >= 0 {
+			position := Position{response.offset, fromWire(response.epoch)}
+			found[tp] = TimedPosition{position, time.UnixMilli(response.timestamp)}
 		}
 	}
 	return found, err
@@ -137,12 +138,12 @@ func (c *Consumer) queryOnce(
 		if r.err != nil {
 			fail(r.batch[0].p.tp, r.err)
 		}
-		for tp, a := range r.responses {
-			if a.code != codeNone {
-				fail(tp, ErrorCode(a.code))
+		for tp, response := range r.responses {
+			if response.code != codeNone {
+				fail(tp, ErrorCode(response.code))
 				continue
 			}
-			done[tp] = a
+			done[tp] = response
 			delete(requests, tp)
 		}
 	}
@@ -196,14 +197,14 @@ func (c *Consumer) leaders(
 	byNode := map[int32][]pendingRequest{}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for tp, q := range requests {
+	for tp, request := range requests {
 		t := c.cluster.topics[tp.Topic]
 		if t == nil {
 			continue
 		}
 		if l, ok := t.partitions[tp.Partition]; ok && l.node >= 0 {
-			q.current = l.epoch
-			byNode[l.node] = append(byNode[l.node], pendingRequest{&partition{tp: tp}, q})
+			request.current = l.epoch
+			byNode[l.node] = append(byNode[l.node], pendingRequest{&partition{tp: tp}, request})
 		}
 	}
 	return byNode, nil
@@ -217,14 +218,14 @@ func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, e
 	for {
 		c.mu.Lock()
 		c.advancePositions()
-		p := c.parts[tp]
+		p := c.partitions[tp]
 		var pos Position
 		var err error
 		usable := false
 		if p == nil {
 			err = &NotAssignedError{[]TopicPartition{tp}}
 		} else {
-			pos, usable, err = p.m.pos, p.m.usable(), p.m.err
+			pos, usable, err = p.machine.pos, p.machine.usable(), p.machine.err
 		}
 		if err == nil && !usable && c.rejected != before {
 			err = c.rejected
@@ -247,7 +248,7 @@ func (c *Consumer) Position(ctx context.Context, tp TopicPartition) (Position, e
 // Committed returns the group's committed positions, omitting partitions that have none. It retries like
 // [Consumer.Commit], and fails with a [GroupError], which may wrap a [PartitionError].
 func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) (map[TopicPartition]Position, error) {
-	if c.o.GroupID == "" {
+	if c.options.GroupID == "" {
 		return nil, errNoGroup
 	}
 	committed := map[TopicPartition]Position{}
@@ -260,11 +261,11 @@ func (c *Consumer) Committed(ctx context.Context, partitions ...TopicPartition) 
 			return err
 		}
 		for _, tp := range sortedKeys(responses) {
-			switch a := responses[tp]; {
-			case a.code != codeNone:
-				return &PartitionError{TopicPartition: tp, Err: ErrorCode(a.code)}
-			case a.offset >= 0:
-				committed[tp] = Position{a.offset, fromWire(a.epoch)}
+			switch response := responses[tp]; {
+			case response.code != codeNone:
+				return &PartitionError{TopicPartition: tp, Err: ErrorCode(response.code)}
+			case response.offset >= 0:
+				committed[tp] = Position{response.offset, fromWire(response.epoch)}
 			}
 		}
 		return nil

@@ -108,8 +108,8 @@ func carve[T any](free *[]T, n, block int) []T {
 // Fetch holds the records returned by one Poll and is valid until the next. Positions advance as its iterators yield
 // records; the next Poll returns again any that were not yielded.
 type Fetch struct {
-	c     *Consumer
-	parts []*Batch
+	c       *Consumer
+	batches []*Batch
 }
 
 // Records iterates over the records not yet taken, partition by partition. The records of a partition end early when
@@ -124,7 +124,7 @@ func (f *Fetch) Records() iter.Seq[*Record] {
 // each yields the records not yet taken, until yield returns false.
 func (f *Fetch) each(yield func(*Record) bool) {
 	var decoded Record
-	for _, b := range f.parts {
+	for _, b := range f.batches {
 		if !b.each(&decoded, yield) {
 			return
 		}
@@ -135,7 +135,7 @@ func (f *Fetch) each(yield func(*Record) bool) {
 // [Fetch.Records], it does not end early for a rebalance or an automatic commit.
 func (f *Fetch) Batches() iter.Seq[*Batch] {
 	return func(yield func(*Batch) bool) {
-		for _, b := range f.parts {
+		for _, b := range f.batches {
 			if !b.skip && !yield(b) {
 				return
 			}
@@ -159,10 +159,10 @@ type Batch struct {
 type chunk struct {
 	batch      record.Batch
 	epoch      int32
-	from, to   int64 // offsets [from, to), including those removed by compaction
-	skip       bool  // control, aborted or empty batch
-	generation uint64
-	version    uint64
+	from, to   int64  // offsets [from, to), including those removed by compaction
+	skip       bool   // control, aborted or empty batch
+	generation uint64 // of the machine, when the chunk was buffered
+	version    uint64 // of the partition's queue, at that time
 }
 
 // count returns an upper bound on the number of records to deliver from the chunk.
@@ -201,7 +201,8 @@ func (b *Batch) Records() iter.Seq[*Record] {
 
 // each yields the records not yet taken, decoding them into r. It returns false if yield did.
 func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
-	if b.skip || b.invalid.Load() || (b.prev != nil && b.prev.taken.Load() < b.prev.to) {
+	earlierRecordsLeft := b.prev != nil && b.prev.taken.Load() < b.prev.to
+	if b.skip || b.invalid.Load() || earlierRecordsLeft {
 		return true
 	}
 	from := b.taken.Load()
@@ -236,7 +237,7 @@ func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
 			r.Headers = append(r.Headers, Header(h))
 		}
 		out := r
-		if !b.c.o.ReuseRecords {
+		if !b.c.options.ReuseRecords {
 			out = arena.clone(r, int(b.to-offset))
 		}
 		b.taken.Store(offset + 1)
@@ -255,13 +256,13 @@ func (b *Batch) each(r *Record, yield func(*Record) bool) bool {
 	return true
 }
 
-// read splits fetched bytes into chunks, starting at offset from. At a corrupt batch it returns the valid chunks before
-// it, the error, and its offset in at.
-func read(
+// splitBatches splits fetched bytes into chunks, starting at offset from. At a corrupt batch it returns the valid
+// chunks before it, the error, and its offset in at.
+func splitBatches(
 	records []byte, from int64, aborted []abortedTransaction, committed, checkCRCs bool,
 ) (chunks []chunk, next int64, epoch int32, at int64, err error) {
 	next, epoch = from, -1
-	gone := map[int64]bool{}
+	aborting := map[int64]bool{} // the producers whose current transaction ends with an abort marker
 	for b, err := range record.Batches(records) {
 		if err == nil && checkCRCs {
 			err = b.VerifyCRC()
@@ -273,7 +274,7 @@ func read(
 			continue
 		}
 		for committed && len(aborted) > 0 && aborted[0].first <= b.LastOffset() {
-			gone[aborted[0].producer] = true
+			aborting[aborted[0].producer] = true
 			aborted = aborted[1:]
 		}
 		ch := chunk{batch: b, epoch: b.PartitionLeaderEpoch(), from: next, to: b.NextOffset()}
@@ -283,10 +284,10 @@ func read(
 		case b.IsControl():
 			ch.skip = true
 			if m, ok, err := record.ParseEndTxnMarker(b); err == nil && ok && !m.Commit {
-				delete(gone, m.ProducerID)
+				delete(aborting, m.ProducerID)
 			}
 		case b.IsTransactional():
-			ch.skip = gone[b.ProducerID()]
+			ch.skip = aborting[b.ProducerID()]
 		}
 		chunks = append(chunks, ch)
 		next, epoch = ch.to, ch.epoch

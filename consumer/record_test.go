@@ -33,15 +33,15 @@ func batchesOf(n, records int, codec record.Codec) (all []byte) {
 // fetchOf wraps encoded batches in a Fetch, as Poll does.
 func fetchOf(b []byte) *Fetch {
 	c := &Consumer{}
-	p := &partition{tp: tp0, m: newMachine(tp0, &machineConfig{})}
+	p := &partition{tp: tp0, machine: newMachine(tp0, &machineConfig{})}
 	f := &Fetch{c: c}
 	invalid := new(atomic.Bool)
-	chunks, _, _, _, err := read(b, 0, nil, false, true)
+	chunks, _, _, _, err := splitBatches(b, 0, nil, false, true)
 	if err != nil {
 		panic(err)
 	}
 	for _, ch := range chunks {
-		f.parts = append(f.parts, &Batch{c: c, p: p, invalid: invalid, chunk: ch})
+		f.batches = append(f.batches, &Batch{c: c, p: p, invalid: invalid, chunk: ch})
 	}
 	return f
 }
@@ -54,7 +54,7 @@ func TestReusedRecordsCostNoAllocation(t *testing.T) {
 			return testing.AllocsPerRun(20, func() {
 				n := 0
 				f := fetchOf(b)
-				f.c.o.ReuseRecords = true
+				f.c.options.ReuseRecords = true
 				for r := range f.Records() {
 					n += len(r.Value) + len(r.Headers)
 				}
@@ -129,7 +129,7 @@ func TestPollRecordsAreBounded(t *testing.T) {
 		}
 	}
 	b.SetLastOffsetDelta(50)
-	chunks, next, _, _, err := read(b.Bytes(), 90, nil, false, true)
+	chunks, next, _, _, err := splitBatches(b.Bytes(), 90, nil, false, true)
 	if err != nil || next != 151 || len(chunks) != 1 {
 		t.Fatalf("%v, next %d, %d chunks", err, next, len(chunks))
 	}
@@ -262,7 +262,7 @@ func TestControlAbortedAndEmptyBatchesAreSkipped(t *testing.T) {
 			bytes = append(bytes, b...)
 		}
 		got := ""
-		chunks, next, _, _, err := read(bytes, 5, c.aborted, true, true)
+		chunks, next, _, _, err := splitBatches(bytes, 5, c.aborted, true, true)
 		for _, ch := range chunks {
 			if ch.skip {
 				got += "p"
@@ -296,8 +296,8 @@ func backlogged(t *testing.T) (*scriptedCluster, *reader, TopicPartition) {
 	eventually(t, "a full buffer", func() bool {
 		r.Consumer.mu.Lock()
 		defer r.Consumer.mu.Unlock()
-		_, ready := r.parts[idle].m.fetchable(time.Now())
-		return ready && r.parts[tp0].bytes > 0
+		_, ready := r.partitions[idle].machine.fetchable(time.Now())
+		return ready && r.partitions[tp0].queuedBytes > 0
 	})
 	return s, r, idle
 }
@@ -307,7 +307,7 @@ func TestAnIdlePartitionDoesNotHoldUpABusyOne(t *testing.T) {
 	// Pausing the full partition restores normal fetching.
 	t.Parallel()
 	s, r, idle := backlogged(t)
-	now, wait := time.Now(), r.o.FetchMaxWait
+	now, wait := time.Now(), r.options.FetchMaxWait
 	f := &fetcher{node: 1, lastResponse: now}
 	r.Consumer.mu.Lock()
 	if req, _, pause := r.nextFetch(f, now); req != nil || pause != wait {
@@ -331,6 +331,6 @@ func TestABackloggedPartitionDoesNotHoldUpAQuietOne(t *testing.T) {
 	eventually(t, "the quiet partition's record", func() bool {
 		r.Consumer.mu.Lock()
 		defer r.Consumer.mu.Unlock()
-		return r.parts[quiet].bytes > 0
+		return r.partitions[quiet].queuedBytes > 0
 	})
 }

@@ -80,7 +80,8 @@ func TestCommitByTopicIDNeedsNoMetadata(t *testing.T) {
 		v.locked(func() { v.topic = "u" })
 		other := TopicPartition{"u", 0}
 		v.Consumer.mu.Lock()
-		v.parts[other] = &partition{expected: &expectation{}, tp: other, m: newMachine(other, &v.Consumer.t)} // no metadata has arrived yet
+		withoutMetadata := newMachine(other, &v.machineConfig)
+		v.partitions[other] = &partition{tp: other, machine: withoutMetadata, expected: &expectation{}}
 		v.Consumer.mu.Unlock()
 		v.locked(func() { v.id = secondID })
 		v.ok(v.CommitPositions(v.within(time.Second), map[TopicPartition]Position{other: {1, epoch(5)}}))

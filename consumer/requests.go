@@ -17,8 +17,8 @@ type requestKey struct {
 
 // pendingRequest pairs an offset request with its partition.
 type pendingRequest struct {
-	p *partition
-	q offsetRequest
+	p       *partition
+	request offsetRequest
 }
 
 // requestLoop sends the partitions' offset requests and refreshes metadata until the consumer is closed.
@@ -50,31 +50,31 @@ func (c *Consumer) sendDue(now time.Time) (next time.Time) {
 	defer c.mu.Unlock()
 	batches := map[requestKey][]pendingRequest{}
 	for _, tp := range c.order {
-		p := c.parts[tp]
-		if p.m.outdated() {
+		p := c.partitions[tp]
+		if p.machine.newerThanLeader() {
 			c.refreshing.wanted = true
 		}
-		if p.m.leader.node < 0 && !p.paused {
-			c.applyEffects(p, effects{raise: p.m.unavailable(c.noLeaderCause(p), now)})
-		} else if p.m.outdated() && !p.paused {
-			c.applyEffects(p, effects{raise: p.m.unavailable(errEpochNotReported, now)})
+		if p.machine.leader.node < 0 && !p.paused {
+			c.applyEffects(p, effects{raise: p.machine.unavailable(c.noLeaderCause(p), now)})
+		} else if p.machine.newerThanLeader() && !p.paused {
+			c.applyEffects(p, effects{raise: p.machine.unavailable(errEpochNotReported, now)})
 		}
-		q, ok, until := p.m.nextRequest(now)
+		request, ok, until := p.machine.nextRequest(now)
 		next = earlier(next, until)
 		if !ok {
 			continue
 		}
-		e := requestKey{q.kind, q.node}
-		if q.kind == kindCommitted {
-			e.node = -1
+		key := requestKey{request.kind, request.node}
+		if request.kind == kindCommitted {
+			key.node = -1
 		}
-		batches[e] = append(batches[e], pendingRequest{p, q})
+		batches[key] = append(batches[key], pendingRequest{p, request})
 	}
-	for e, requests := range batches {
-		c.wg.Go(func() { c.run(e, requests) })
+	for key, requests := range batches {
+		c.wg.Go(func() { c.sendOffsetRequests(key, requests) })
 	}
 	if topics, all, wanted := c.wantedTopics(); wanted {
-		if due := c.refreshing.due(&c.o); !due.IsZero() && !due.After(now) {
+		if due := c.refreshing.due(&c.options); !due.IsZero() && !due.After(now) {
 			c.refreshing.inFlight, c.refreshing.wanted = true, false
 			c.wg.Go(func() { c.refresh(c.ctx, sortedSet(topics), all) })
 		} else {
@@ -98,25 +98,25 @@ func (c *Consumer) wantedTopics() (topics []string, all, wanted bool) {
 	if c.group != nil && c.group.started {
 		topics, all = slices.Concat(c.subscription.topics, c.group.watched), c.subscription.pattern != nil
 	}
-	for tp := range c.parts {
+	for tp := range c.partitions {
 		topics = append(topics, tp.Topic)
 	}
 	return topics, all, all || len(topics) > 0
 }
 
-// run sends one batch of offset requests and applies the responses to the partitions.
-func (c *Consumer) run(e requestKey, requests []pendingRequest) {
-	ctx, cancel := context.WithTimeout(c.ctx, c.o.RequestTimeout)
+// sendOffsetRequests sends one batch of offset requests and applies the responses to the partitions.
+func (c *Consumer) sendOffsetRequests(key requestKey, requests []pendingRequest) {
+	ctx, cancel := context.WithTimeout(c.ctx, c.options.RequestTimeout)
 	defer cancel()
 	var responses map[TopicPartition]offsetResponse
 	var err error
-	switch e.kind {
+	switch key.kind {
 	case kindCommitted:
 		responses, err = c.requestCommitted(ctx, requests)
 	case kindEpochEnd:
-		responses, err = c.requestEpochEnds(ctx, e.node, requests)
+		responses, err = c.requestEpochEnds(ctx, key.node, requests)
 	default:
-		responses, err = c.listOffsets(ctx, e.node, requests)
+		responses, err = c.listOffsets(ctx, key.node, requests)
 	}
 	if c.ctx.Err() != nil {
 		return
@@ -125,26 +125,26 @@ func (c *Consumer) run(e requestKey, requests []pendingRequest) {
 	defer c.mu.Unlock()
 	c.advancePositions()
 	now := time.Now()
-	for _, a := range requests {
-		reply, ok := responses[a.p.tp]
+	for _, pending := range requests {
+		reply, ok := responses[pending.p.tp]
 		if !ok && err == nil {
 			err = errMissingPartition
 		}
 		if !ok {
 			reply.err = err
 		}
-		if c.parts[a.p.tp] != a.p {
+		if c.partitions[pending.p.tp] != pending.p {
 			continue
 		}
-		reply.number = a.q.number
-		m := a.p.m
+		reply.number = pending.request.number
+		m := pending.p.machine
 		wasInDoubt := m.lookup != nil && !m.searchesEpoch()
 		eff := m.onResponse(reply, now)
 		positionKept := m.state == fetching && len(eff.events) == 0
 		if wasInDoubt && positionKept {
 			c.stats.Transient++
 		}
-		c.applyEffects(a.p, eff)
+		c.applyEffects(pending.p, eff)
 	}
 	c.wakeAll()
 }
@@ -155,20 +155,21 @@ func (c *Consumer) listOffsets(
 ) (map[TopicPartition]offsetResponse, error) {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.ReplicaID = -1
-	req.IsolationLevel = int8(c.o.Isolation)
-	req.TimeoutMillis = int32(c.o.RequestTimeout.Milliseconds())
+	req.IsolationLevel = int8(c.options.Isolation)
+	req.TimeoutMillis = int32(c.options.RequestTimeout.Milliseconds())
 	topics := map[string]int{}
-	for _, a := range requests {
-		i, ok := topics[a.p.tp.Topic]
+	for _, pending := range requests {
+		i, ok := topics[pending.p.tp.Topic]
 		if !ok {
 			i = len(req.Topics)
-			topics[a.p.tp.Topic] = i
+			topics[pending.p.tp.Topic] = i
 			t := kmsg.NewListOffsetsRequestTopic()
-			t.Topic = a.p.tp.Topic
+			t.Topic = pending.p.tp.Topic
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewListOffsetsRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.Timestamp = a.p.tp.Partition, toWire(a.q.current), a.q.timestamp
+		p.Partition = pending.p.tp.Partition
+		p.CurrentLeaderEpoch, p.Timestamp = toWire(pending.request.current), pending.request.timestamp
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	got, err := c.client.Broker(int(node)).Request(ctx, req)
@@ -199,25 +200,26 @@ func (c *Consumer) requestEpochEnds(
 		return nil, err
 	}
 	if version < epochsVersion {
-		for _, a := range requests {
-			responses[a.p.tp] = offsetResponse{unsupported: true}
+		for _, pending := range requests {
+			responses[pending.p.tp] = offsetResponse{unsupported: true}
 		}
 		return responses, nil
 	}
 	req := kmsg.NewPtrOffsetForLeaderEpochRequest()
 	req.ReplicaID = -1
 	topics := map[string]int{}
-	for _, a := range requests {
-		i, ok := topics[a.p.tp.Topic]
+	for _, pending := range requests {
+		i, ok := topics[pending.p.tp.Topic]
 		if !ok {
 			i = len(req.Topics)
-			topics[a.p.tp.Topic] = i
+			topics[pending.p.tp.Topic] = i
 			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-			t.Topic = a.p.tp.Topic
+			t.Topic = pending.p.tp.Topic
 			req.Topics = append(req.Topics, t)
 		}
 		p := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
-		p.Partition, p.CurrentLeaderEpoch, p.LeaderEpoch = a.p.tp.Partition, toWire(a.q.current), a.q.epoch
+		p.Partition = pending.p.tp.Partition
+		p.CurrentLeaderEpoch, p.LeaderEpoch = toWire(pending.request.current), pending.request.epoch
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, p)
 	}
 	got, err := c.client.Broker(int(node)).Request(ctx, req)
@@ -251,7 +253,7 @@ func (c *Consumer) epochVersionOf(ctx context.Context, node int32) (int16, error
 	}
 	version = -1
 	for _, k := range got.(*kmsg.ApiVersionsResponse).ApiKeys {
-		if k.ApiKey == keyOffsetEpoch {
+		if k.ApiKey == kmsg.OffsetForLeaderEpoch.Int16() {
 			version = k.MaxVersion
 		}
 	}

@@ -117,8 +117,9 @@ func parseISODuration(text string) (time.Duration, error) {
 		}
 		return true
 	}
-	if rest == "" || (timed && clock == "") || !read(days, "D", 24*time.Hour) ||
-		!read(clock, "HMS", time.Hour, time.Minute, time.Second) || total > math.MaxInt64 {
+	empty := rest == "" || (timed && clock == "")
+	wellFormed := read(days, "D", 24*time.Hour) && read(clock, "HMS", time.Hour, time.Minute, time.Second)
+	if empty || !wellFormed || total > math.MaxInt64 {
 		return 0, bad
 	}
 	return time.Duration(total), nil
@@ -151,9 +152,9 @@ const (
 	// CausePollIntervalExceeded means that the member had left the group, because the program made no progress for
 	// max.poll.interval.ms. The partition continues at the group's committed offset.
 	CausePollIntervalExceeded Cause = "poll-interval-exceeded"
-	// CauseReassigned means that the partition was given up and assigned again, and that the group's committed offset is
-	// not where this consumer had stopped. Usually another member has consumed the records in between. A move back means
-	// that records were not committed, or that somebody has reset the group's offsets.
+	// CauseReassigned means that the partition was given up and assigned again, and that the group's committed offset
+	// is not where this consumer had stopped. Usually another member has consumed the records in between. A move back
+	// means that records were not committed, or that somebody has reset the group's offsets.
 	CauseReassigned Cause = "reassigned"
 )
 

@@ -14,11 +14,11 @@ import (
 //
 // If ctx ends or APITimeout passes first, the error wraps both that of the context and the last failure.
 func (c *Consumer) retry(ctx context.Context, attempt func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, c.o.APITimeout)
+	ctx, cancel := context.WithTimeout(ctx, c.options.APITimeout)
 	defer cancel()
 	before := c.lastRejection()
 	var last error
-	for wait := c.o.RetryBackoff; ; wait = backoff.Next(wait, 0, c.o.RetryBackoffMax) {
+	for wait := c.options.RetryBackoff; ; wait = backoff.Next(wait, 0, c.options.RetryBackoffMax) {
 		err := attempt(ctx)
 		if err == nil {
 			return nil

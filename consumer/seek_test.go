@@ -168,7 +168,7 @@ func TestTransientOutOfRangeKeepsThePosition(t *testing.T) {
 	for _, start := range []Position{{Offset: 0}, {Offset: 10}, {10, epoch(5)}} {
 		for _, version := range []int16{2, 3} {
 			virtually(t, fmt.Sprint(start, " v", version), func(t *testing.T, v *virtualCluster) {
-				v.max[keyOffsetEpoch] = version
+				v.max[kmsg.OffsetForLeaderEpoch.Int16()] = version
 				v.fail(kmsg.Fetch, codeOffsetOutOfRange)
 				v.scriptedCluster.commits[0] = scriptedCommit{start.Offset, toWire(start.Epoch), ""}
 				v.assign(nil, tp0)

@@ -64,17 +64,18 @@ const (
 
 // validatePosition compares the leader's response (epoch, end) for requestedEpoch with the consumed history, as a
 // follower does with its own log. limit is the upper bound on the divergence offset from earlier responses, initially
-// the position. known is set if the position's epoch came from a consumed batch.
+// the position. fromRecord is set if the position's epoch came from a consumed batch.
 //
 // For logDiverged, at is the divergence point, and atMost is set if it is only an upper bound. For needOlderEpoch, at
 // holds the new limit and the epoch to request.
 func validatePosition(
-	pos Position, known bool, h *history, requestedEpoch int32, limit, end int64, epoch int32,
+	pos Position, fromRecord bool, h *history, requestedEpoch int32, limit, end int64, epoch int32,
 ) (r validation, at Position, atMost bool) {
 	if epoch < 0 || end < 0 {
 		return epochUnknown, Position{}, false
 	}
 	if epoch >= requestedEpoch {
+		// The leader has the epoch. If it ends at 90, a position of 100 has lost ten records.
 		if offset := min(limit, end); offset < pos.Offset {
 			return logDiverged, Position{offset, Known(requestedEpoch)}, false
 		}
@@ -82,9 +83,12 @@ func validatePosition(
 	}
 	first, ok := h.first()
 	if ok && epoch >= first.epoch {
+		// The leader has only an older epoch, within the consumed range. The logs agree until the earlier of its two
+		// ends.
 		own, ownEnd := h.endOffsetFor(epoch, limit)
 		offset := min(ownEnd, limit)
 		if own < epoch {
+			// The consumer has read epochs 3 and 5, and the leader names 4. Epoch 3 is the next that both may share.
 			return needOlderEpoch, Position{offset, Known(own)}, false
 		}
 		if offset = min(offset, end); offset < pos.Offset {
@@ -92,6 +96,7 @@ func validatePosition(
 		}
 		return positionValid, pos, false
 	}
+	// The leader's epoch precedes all that was consumed, so it is unknown where that epoch ended in the old log.
 	offset := min(limit, end)
 	if ok {
 		offset = min(offset, first.start)
@@ -99,7 +104,9 @@ func validatePosition(
 	switch {
 	case offset < pos.Offset:
 		return logDiverged, Position{offset, Known(epoch)}, true
-	case known:
+	case fromRecord:
+		// The consumer has read a record of an epoch that this leader never had. An epoch from a lookup proves no such
+		// thing, because it may have had no records.
 		return historyDiffers, pos, true
 	}
 	return positionValid, pos, false
