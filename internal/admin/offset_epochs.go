@@ -17,10 +17,11 @@ func (r epochRange) middle() int32 { return r.lowest + (r.highest-r.lowest)/2 }
 // findLeaderEpochs gives each target the leader epoch of the record before it, which a consumer at that offset would
 // commit. Without it, the group would not notice a later truncation below the offset (KIP-320).
 //
-// That epoch is the first that ends at or after the offset. No API returns it, so the epochs between the log's start and
-// end are bisected with OffsetForLeaderEpoch, for all partitions at once. This needs no permission to read records.
+// That epoch is the first that ends at or after the offset. No API returns it, so the epochs between the log's start
+// and end are bisected with OffsetForLeaderEpoch, for all partitions at once. This needs no permission to read records.
 func findLeaderEpochs(
-	ctx context.Context, adm *kadm.Client, targets map[kafka.TopicPartition]offsetTarget, starts, ends kadm.ListedOffsets,
+	ctx context.Context, adm *kadm.Client, targets map[kafka.TopicPartition]offsetTarget,
+	starts, ends kadm.ListedOffsets,
 ) error {
 	candidates := map[kafka.TopicPartition]epochRange{}
 	for tp, target := range targets {

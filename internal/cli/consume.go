@@ -142,8 +142,8 @@ func (o *consumeOptions) selects(partition int32) bool {
 	return len(o.partitions) == 0 || slices.Contains(o.partitions, partition)
 }
 
-// outputBufferSize returns how many bytes are written at once. A group member must show progress between its writes, and
-// a slow reader can need more than max.poll.interval.ms for 64 KiB. A full pipe accepts more after each 4 KiB.
+// outputBufferSize returns how many bytes are written at once. A group member must show progress between its writes,
+// and a slow reader can need more than max.poll.interval.ms for 64 KiB. A full pipe accepts more after each 4 KiB.
 func (o *consumeOptions) outputBufferSize() int {
 	if o.group != "" {
 		return 4 << 10
@@ -277,8 +277,8 @@ func (e *env) findPartitions(
 	return partitions, ids, nil
 }
 
-// noteOpenTransactions names the partitions in which read_committed ends before the log does. It ignores partitions that
-// are unavailable, which the command reports later.
+// noteOpenTransactions names the partitions in which read_committed ends before the log does. It ignores partitions
+// that are unavailable, which the command reports later.
 func noteOpenTransactions(
 	ctx context.Context, adm *kadm.Client, topics []string, partitions []consumer.TopicPartition, notes io.Writer,
 ) {

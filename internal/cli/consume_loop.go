@@ -121,7 +121,9 @@ func (r *consumeLoop) watchPartitions(ctx context.Context) {
 		if err != nil || r.o.group != "" {
 			continue
 		}
-		current = slices.DeleteFunc(current, func(tp consumer.TopicPartition) bool { return !r.o.selects(tp.Partition) })
+		current = slices.DeleteFunc(current, func(tp consumer.TopicPartition) bool {
+			return !r.o.selects(tp.Partition)
+		})
 		// The partitions of a deleted topic stay assigned, in case it is created again.
 		_ = r.c.Assign(append(current, r.c.Assignment()...)...) // fails only in a group or after Close
 	}

@@ -31,7 +31,8 @@ func consumeImpatiently(t *testing.T, topic, from string, count int64, out io.Wr
 	t.Helper()
 	o := consumeOptions{topics: []string{topic}, group: topic, from: from, count: count, isolation: "read_committed"}
 	settings, err := o.settings(consumer.Options{
-		BootstrapServers: []string{sharedNode(t)}, MaxPollInterval: time.Second, HeartbeatInterval: 50 * time.Millisecond,
+		BootstrapServers: []string{sharedNode(t)}, MaxPollInterval: time.Second,
+		HeartbeatInterval: 50 * time.Millisecond,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +125,9 @@ func TestConsumeReadsAnAddedPartitionFromItsStart(t *testing.T) {
 				return printed("started")
 			})
 			addSecondPartition(t, topic)
-			harness.Until(t, "the first record of the new partition is printed", func() bool { return printed("first") })
+			harness.Until(t, "the first record of the new partition is printed", func() bool {
+				return printed("first")
+			})
 		})
 	}
 }

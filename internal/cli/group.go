@@ -170,8 +170,8 @@ func newGroupReset(e *env) *cobra.Command {
 		Short: "Reset the committed offsets of a group that has no members",
 		Long: `Reset the committed offsets of a group that has no members.
 
-Without --execute the new offsets are only printed. Offsets are committed with a leader
-epoch if the broker reports one, so that consumers can detect later truncation.
+Without --execute the new offsets are only printed. Offsets are committed with the leader
+epoch of the preceding record, so that consumers can detect later truncation.
 
 --to accepts earliest, latest, an offset, a time (2026-01-31T10:00:00Z), a duration
 before now (-1h), or +n / -n relative to the committed offset. The result is clamped
