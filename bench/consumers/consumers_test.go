@@ -52,7 +52,7 @@ func prepare(b *testing.B) (broker, topic string) {
 			prepared.broker, prepared.stop, prepared.err = startNode()
 		}
 		if prepared.err == nil {
-			prepared.topic, prepared.err = fill(prepared.broker)
+			prepared.topic, prepared.err = fill(prepared.broker, partitions, records)
 		}
 	})
 	if prepared.err != nil {
@@ -78,7 +78,7 @@ func startNode() (broker string, stop func(), err error) {
 	return server.Addr, stop, nil
 }
 
-func fill(broker string) (topic string, err error) {
+func fill(broker string, partitions, records int) (topic string, err error) {
 	client, err := kgo.NewClient(kgo.SeedBrokers(broker), kgo.ProducerBatchCompression(kgo.NoCompression()),
 		kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerLinger(5*time.Millisecond),
 		kgo.ProducerBatchMaxBytes(64<<10))
@@ -88,7 +88,7 @@ func fill(broker string) (topic string, err error) {
 	defer client.Close()
 	topic = fmt.Sprintf("bench-consumers-%d", time.Now().UnixNano())
 	ctx := context.Background()
-	if _, err := kadm.NewClient(client).CreateTopic(ctx, partitions, 1, nil, topic); err != nil {
+	if _, err := kadm.NewClient(client).CreateTopic(ctx, int32(partitions), 1, nil, topic); err != nil {
 		return "", err
 	}
 	value := make([]byte, recordSize)
@@ -158,7 +158,7 @@ func BenchmarkStelePoll(b *testing.B) {
 
 func BenchmarkSteleRecords(b *testing.B) {
 	ours(b, func(c *consumer.Consumer) (n int) {
-		for _, err := range c.Records(context.Background()) {
+		for _, err := range c.Records(b.Context()) {
 			if err != nil {
 				b.Fatal(err)
 			}

@@ -139,6 +139,18 @@ var forks = []fork{
 		s.commit(a.at.Topic, a.at.Topic, 1000, -1)
 		s.expectResume(s.assign(a.at.Topic, consumer.ResetEarliest), 0, consumer.CauseAboveLogEnd)
 	}},
+	{"a_bare_offset_gets_the_epoch_of_the_record_before", 90, 0, 0, consumer.ResetLatest, func(s *stage, a *assigned) {
+		for _, offset := range []int64{89, 90} { // the last record of one epoch, and the first of another
+			s.must(a.Seek(a.at, consumer.Position{Offset: offset}))
+			r, _ := s.readTo(a, offset)
+			other := s.assign(a.at.Topic, consumer.ResetNone)
+			s.must(other.Seek(a.at, consumer.Position{Offset: offset + 1}))
+			sought, err := other.Position(s.timeoutContext(), a.at)
+			s.must(errors.Join(err, unless(sought == r.Next(), sought)))
+			s.awaitOutput(fmt.Sprintf("group reset-offsets %s -t %[1]s --to %d --output json", a.at.Topic, offset+1),
+				fmt.Sprint(`"leaderEpoch": `, r.LeaderEpoch))
+		}
+	}},
 	{"E103_one_event_and_then_the_new_epoch", 90, 0, 30, consumer.ResetEarliest, func(s *stage, a *assigned) {
 		r, resets := s.expectResume(a, 90, consumer.CauseTruncated)
 		from, _ := resets[0].From.Get()

@@ -30,8 +30,8 @@ import (
 // Safety: each delivered record is the successor of the one that the group received before it, unless a reset event, a
 // lost partition or a commit error announced otherwise. Only markers, aborted records and superseded keys may lie in
 // between, and read_committed delivers no aborted record. An offset that a consumer has kept committing does not expire.
-// For a single member only an event counts: whatever has happened, its next record of a partition is the successor of its
-// last one, or the one that its last event led to.
+// For a single member only an event counts: whatever has happened, its next record of a partition is the successor of
+// its last one, or the one that its last event led to.
 //
 // Liveness: after each round, all readable records of subscribed
 // topics are delivered within deliveryBound. SEED is the first seed and SEEDS their number. A seed fixes the
@@ -350,7 +350,9 @@ func (m *consumerModel) join() {
 		}
 	}
 	release := func(tp stele.TopicPartition) { member.revoked[tp], member.owned[tp] = member.owned[tp], nil }
-	o.OnAssigned = callback("assigned", func(tp stele.TopicPartition) { member.owned[tp] = &ownership{began: time.Now()} })
+	o.OnAssigned = callback("assigned", func(tp stele.TopicPartition) {
+		member.owned[tp] = &ownership{began: time.Now()}
+	})
 	o.OnRevoked = callback("revoked", release)
 	o.OnLost = callback("lost", func(tp stele.TopicPartition) { member.owned[tp].uncommitted = true; release(tp) })
 	m.w.lines.logf("%s joins with %v, reset %v, CheckOnFetch %v", member.name, o.Topics, o.Reset, o.CheckOnFetch)
@@ -629,7 +631,7 @@ func (m *consumerModel) checkAnnounced(d delivery) {
 		expected = slices.Contains(candidates, previous) || evidenceDeleted
 	}
 	if !expected {
-		m.t.Fatalf("%v at %.4f: a member got offset %d, which follows neither its last record %+v nor its last event %q",
+		m.t.Fatalf("%v at %.4f: a member got offset %d, which follows neither its record %+v nor its event %q",
 			d.record.TopicPartition(), d.at.Sub(m.w.lines.began).Seconds(), r.offset, last, d.before.event)
 	}
 }
