@@ -233,6 +233,10 @@ func (m *consumerModel) round() {
 	}
 	m.exclusively(func() {
 		m.budget = 0
+		for _, member := range m.members { // deliveryBound does not cover the time of slow handlers
+			time.Sleep(time.Duration(member.slowRecords.Load()) * maxPollInterval / 4)
+			member.slowRecords.Store(0)
+		}
 		if err := within(deliveryBound, m.undelivered); err != nil {
 			m.w.lines.logf("FAILED: %v", err)
 			m.t.Fatal(err)
