@@ -98,7 +98,8 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 	cmd.Flags().StringVar(&user, "user", "", "the state of this user, such as ann or User:ann")
 	cmd.Flags().StringVar(&host, "host", "", "the state of the clients at this IP address that have not authenticated")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "list what would be removed without removing it")
-	cmd.Flags().StringVar(&match, "match", "", "only the groups and transactional ids with this name; * stands for any text")
+	cmd.Flags().StringVar(&match, "match", "",
+		"only the groups and transactional ids with this name; * stands for any text")
 	cmd.Flags().DurationVar(&idle, "idle", 0, "only the groups and transactional ids that have not been used for this long")
 	cmd.Flags().BoolVar(&all, "all", false, "everything of the user or host, also the offsets of stopped applications")
 	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "remove without a preview and a question")

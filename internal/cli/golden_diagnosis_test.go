@@ -76,7 +76,8 @@ func recordDiagnosis(t *testing.T, all transcripts) {
 	if err := e.showPurged(purged); err != nil {
 		t.Fatal(err)
 	}
-	all.add(t, "clients purge --user ann --all --yes", "a user who has leaked ids, and still has transactions", out.String())
+	all.add(t, "clients purge --user ann --all --yes", "a user who has leaked ids, and still has transactions",
+		out.String())
 
 	report := doctor.Report{
 		Findings: []doctor.Finding{

@@ -81,9 +81,9 @@ func (l *Ledger) All() iter.Seq2[Owner, int64] { return maps.All(l.held) }
 // as max.connections. Such a setting must admit all that it admits in Kafka, so no part of it is kept free, and the
 // ceiling is usually the limit itself.
 //
-// The exception keeps one tenant from locking out the others. While a principal holds more than half of the limit, other
-// principals may exceed it by an eighth. Clients that have not authenticated never may. The empty owner stands for a
-// client that may yet turn out to be another principal.
+// The exception keeps one tenant from locking out the others. While a principal holds more than half of the limit,
+// other principals may exceed it by an eighth. Clients that have not authenticated never may. The empty owner stands
+// for a client that may yet turn out to be another principal.
 func (l *Ledger) Ceiling(owner Owner, limit int64) int64 {
 	if l.used <= limit/2 || owner.IsHost() {
 		return limit

@@ -11,8 +11,8 @@ import (
 // This file lets an election by logs proceed without a required replica, if another one provably has every committed
 // record. docs/design/durability.md has the proof. All evidence here is soft state: without it, the election waits.
 
-// syncedWitnesses is how many synced replicas must report. A disk that was put back from a snapshot of the running broker
-// looks exactly like one that has lost power. Only a second replica can show that it lacks records.
+// syncedWitnesses is how many synced replicas must report. A disk that was put back from a snapshot of the running
+// broker looks exactly like one that has lost power. Only a second replica can show that it lacks records.
 const syncedWitnesses = 2
 
 // previousIncarnation is what the controller knew about a broker's process when the next one registered.
@@ -23,9 +23,9 @@ type previousIncarnation struct {
 	complete map[kafka.TopicIDPartition]bool
 }
 
-// completeAtCrash returns the partitions in which a registration has moved the broker from the ISR or the ELR straight to
-// the last known ELR. before is the image before that. Other members of the last known ELR may be there only because of
-// the timing of their heartbeats, which is no proof; see stoppedWith.
+// completeAtCrash returns the partitions in which a registration has moved the broker from the ISR or the ELR
+// straight to the last known ELR. before is the image before that. Other members of the last known ELR may be there
+// only because of the timing of their heartbeats, which is no proof; see stoppedWith.
 func (o *op) completeAtCrash(before *metadata.Image, broker int32) map[kafka.TopicIDPartition]bool {
 	complete := map[kafka.TopicIDPartition]bool{}
 	o.eachPartition(func(topic *metadata.Topic, p *metadata.Partition) {
@@ -74,9 +74,9 @@ func (b *partitionChange) provenBySyncs(best election.Log, logs []election.Log) 
 // keepSilentEligible moves the rest of the ISR to the ELR when a second member leaves it, if this controller has heard
 // from none of them. That happens when a whole cluster starts after a power failure.
 //
-// With min.insync.replicas=1, the broker that does not return would otherwise become the leader and the only ISR member.
-// Nothing could then prove that it has not committed records alone. An eligible replica commits nothing, and still leads
-// as soon as it sends a heartbeat.
+// With min.insync.replicas=1, the broker that does not return would otherwise become the leader and the only ISR
+// member. Nothing could then prove that it has not committed records alone. An eligible replica commits nothing, and
+// still leads as soon as it sends a heartbeat.
 func (b *partitionChange) keepSilentEligible() {
 	c := b.o.c
 	hasSentHeartbeat := func(id int32) bool { return c.contacts[id] != nil && c.contacts[id].offset >= 0 }

@@ -129,7 +129,8 @@ func TestControllerWithoutAVoteIsAnObserverAndDescribesTheCluster(t *testing.T) 
 	defer dedicated.Stop()
 	for _, n := range []harness.Listeners{dedicated, tr.nodes[2], tr.nodes[1]} {
 		harness.Eventually(t, 20*time.Second, 50*time.Millisecond, func() error {
-			got := harness.Request[*kmsg.DescribeClusterResponse](t, n, "CONTROLLER", &kmsg.DescribeClusterRequest{EndpointType: 2})
+			got := harness.Request[*kmsg.DescribeClusterResponse](t, n, "CONTROLLER",
+				&kmsg.DescribeClusterRequest{EndpointType: 2})
 			return harness.Expect(got.ErrorCode == 0 && got.ControllerID == 1 && len(got.Brokers) == 3,
 				"got %+v, want three controllers, of which 1 is active", got)
 		})
