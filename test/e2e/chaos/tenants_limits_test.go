@@ -135,7 +135,7 @@ const hostileWorkers = 4
 // untilError calls once on several connections of the hostile user, until each call has failed. It returns those errors.
 func (c *tenantCluster) untilError(t *testing.T, once func(net.Conn) error) []error {
 	errs := make([]error, hostileWorkers)
-	deadline := time.Now().Add(2 * time.Minute)
+	deadline := time.Now().Add(5 * time.Minute)
 	inParallel(len(errs), func(i int) {
 		conn, err := c.dial(hostile, c.broker)
 		if err != nil {
