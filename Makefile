@@ -201,6 +201,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(MAKE) race NO_RACE=/test/lint RACE_SEEDS=
 	$(MAKE) sim SEEDS=3000
 	ROUNDS=20 $(TEST) -timeout 1h ./test/e2e/replication
+	FAULTS=100 $(TEST) -timeout 1h -parallel 3 ./test/e2e/handlers
 	MONTH=full $(TEST) -timeout 1h ./internal/coordinator/txn -run ForAMonth
 	SWEEP=all $(TEST) -timeout 1h ./test/e2e/doctor -run AnyOneFile
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/balancer

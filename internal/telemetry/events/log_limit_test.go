@@ -17,7 +17,7 @@ func TestAFloodOfOneMessageIsCountedAndHidesNoOtherLine(t *testing.T) {
 			Log(logger, Entry{Reason: TopicCreated, Topic: "audited", Info: AdminInfo{}})
 		}
 		logger.Info("another message")
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // lint:allow sleep: the time is virtual
 		logger.Warn("flood")
 		for text, want := range map[string]int{
 			"msg=flood": 1001, "msg=flood omitted=2000": 1, "another message": 1, "topic=audited": 3000,
