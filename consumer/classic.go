@@ -40,10 +40,10 @@ func (p *classic) runSession(g *group) error {
 	g.lastAssignment = assigned
 	partitions := flatten(assigned)
 	revoked := without(g.c.Assignment(), partitions)
-	if !g.revoke(revoked) || g.gone {
+	if !g.revoke(revoked) {
 		return nil
 	}
-	if !g.assign(partitions, nil) || g.gone {
+	if !g.assign(partitions, nil) {
 		return nil
 	}
 	if len(revoked) > 0 {
@@ -310,7 +310,8 @@ func (p *classic) heartbeat(g *group) error {
 	return &GroupError{g.c.options.GroupID, "heartbeat", ErrorCode(resp.ErrorCode)}
 }
 
-// keepAlive sends a heartbeat and ignores the response, since a rebalance is already in progress.
+// keepAlive sends a heartbeat during a rebalance. Only fencing matters in the response; the join that follows
+// finds out whether the member needs a new ID or has to stop.
 func (p *classic) keepAlive(g *group) {
 	req := kmsg.NewPtrHeartbeatRequest()
 	req.Group, req.Generation, req.MemberID, req.InstanceID = g.c.options.GroupID, p.generation, g.id, g.instance
@@ -319,7 +320,14 @@ func (p *classic) keepAlive(g *group) {
 	}
 	ctx, cancel := context.WithTimeout(g.ctx, g.c.options.SessionTimeout)
 	defer cancel()
-	_, _ = req.RequestWith(ctx, g.c.client)
+	resp, err := req.RequestWith(ctx, g.c.client)
+	if err != nil {
+		return
+	}
+	switch resp.ErrorCode {
+	case codeUnknownMemberID, codeIllegalGeneration, int16(CodeFencedInstanceID):
+		g.gone, p.generation = true, -1
+	}
 }
 
 // leave sends LeaveGroup. A static member sends none, so that it keeps its partitions across a restart (KIP-345).

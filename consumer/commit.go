@@ -206,7 +206,7 @@ func (c *Consumer) newCommitEntry(p *partition, to boundPosition, o commitOption
 	e := commitEntry{boundPosition: to, p: p, sequence: c.commitSequence}
 	fill(&e.id, p.machine.topicID)
 	// An offset that this consumer has not reached in a recreated or restored topic may stem from the old log.
-	reached := p.machine.committable() && to.Offset <= p.machine.pos.Offset
+	reached := p.machine.committable() && to.Offset <= p.receivedUpTo()
 	e.stale = c.cluster.rewritten[p.tp.Topic] && !reached
 	if text, ok := o.metadata.Get(); ok {
 		e.metadata = text
@@ -216,11 +216,27 @@ func (c *Consumer) newCommitEntry(p *partition, to boundPosition, o commitOption
 	return e
 }
 
-// prepareConsumed returns the entries of an automatic commit, which are those of Commit.
+// receivedUpTo returns the offset after the last record that the program has received. That is the position, except
+// while a handler of Process runs: the position passes its record only afterwards.
+func (p *partition) receivedUpTo() int64 {
+	if b := p.handling; b != nil && b.generation == p.machine.generation {
+		return b.taken.Load()
+	}
+	return p.machine.pos.Offset
+}
+
+// prepareConsumed returns the entries of an automatic commit. They are those of Commit, without the partitions whose
+// move still waits for OnReset: after a crash, the next owner would start after the move and never report it.
 func (c *Consumer) prepareConsumed() map[TopicPartition]commitEntry {
 	c.advancePositions()
 	positions := map[TopicPartition]boundPosition{}
 	c.addPositions(positions)
+	for _, ev := range c.events {
+		// The program knows of its own seeks, and a first position must be committed at once; see applyEffects.
+		if ev.Cause != CauseSeek && ev.From.known {
+			delete(positions, ev.TopicPartition)
+		}
+	}
 	entries, _ := c.prepareCommit(positions, commitOptions{withoutEpoch: true}) // accepts the consumer's own positions
 	return entries
 }
@@ -239,6 +255,9 @@ func (c *Consumer) commitFinally(ctx context.Context) (err error) {
 	}
 	c.awaitEpochSearches(ctx)
 	for {
+		if ctx.Err() == nil { // otherwise Close may have given up waiting for a callback that is still running
+			c.deliverEvents()
+		}
 		c.mu.Lock()
 		entries := c.prepareConsumed()
 		member := c.member

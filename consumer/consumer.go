@@ -65,6 +65,7 @@ type Consumer struct {
 	stats          Stats
 	warned         map[TopicPartition]bool // a commit without an epoch was logged
 	idleSince      time.Time               // when the program last left Poll or took a record; zero during Poll
+	callbackSince  time.Time               // when the running OnReset or OnError started, or zero
 	commitSequence uint64                  // sequence number of the last prepared commit
 	commitsByID    bool                    // the coordinator is known to support topic IDs in OffsetCommit
 	failedLast     bool                    // no Fetch was returned since the last partition failure
@@ -376,7 +377,7 @@ func (c *Consumer) Close(ctx context.Context) error {
 	}
 	c.client.Close()
 	if !c.polling.Load() {
-		c.deliverEvents() // the final commit may include resets that no Poll has reported
+		c.deliverEvents() // no later Poll can report them
 	}
 	return err
 }

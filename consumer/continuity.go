@@ -97,7 +97,7 @@ func (c *Consumer) deliverEvents() {
 	c.events = nil
 	c.mu.Unlock()
 	for _, ev := range events {
-		c.options.OnReset(ev)
+		c.runCallback(func() { c.options.OnReset(ev) })
 	}
 }
 

@@ -24,6 +24,8 @@ type partition struct {
 	expected   *expectation // shared with the partition's earlier and later assignments
 
 	handlingSince time.Time          // when the running handler of Process started, or zero
+	handling      *Batch             // the batch whose last taken record that handler has, or nil
+	retrying      bool               // the record at the position has failed, and the decision was Retry
 	cancelHandler context.CancelFunc // nil until Process has had records of the partition
 
 	queue       []chunk // contiguous chunks not yet returned by Poll
@@ -168,8 +170,9 @@ func (c *Consumer) fetchable(node int32, now time.Time) (tags map[TopicPartition
 	tags = map[TopicPartition]fetchTag{}
 	for _, tp := range c.order {
 		p := c.partitions[tp]
-		if p.paused || p.revoking {
-			continue // Poll does not drain these buffers, so they must not count against the limit
+		blockedByRetry := p.retrying && len(p.queue) > 0
+		if p.paused || p.revoking || blockedByRetry {
+			continue // nothing drains these buffers, so they must not count against the limit
 		}
 		if buffered += p.queuedBytes; buffered >= int64(c.options.FetchMaxBytes) {
 			return nil, true

@@ -80,7 +80,8 @@ type group struct {
 type groupProtocol interface {
 	// runSession joins the group and maintains membership until the member must rejoin, a request fails or g.ctx ends.
 	runSession(g *group) error
-	// keepAlive sends a heartbeat while a rebalance step waits for Poll or runs a callback.
+	// keepAlive sends a heartbeat while a rebalance step waits for Poll or runs a callback. It sets g.gone if the
+	// coordinator has removed the member.
 	keepAlive(g *group)
 	// leave leaves the group, sending reason if the protocol supports it (KIP-800).
 	leave(ctx context.Context, g *group, reason string) error
@@ -197,13 +198,13 @@ func (g *group) owned() map[string][]int32 {
 }
 
 // pollExpired reports whether the program is stuck: for max.poll.interval.ms it has neither polled nor taken a record,
-// or a handler of Process has been running.
+// or a handler of Process, OnError or OnReset has been running.
 func (g *group) pollExpired() bool {
 	c := g.c
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.advancePositions()
-	since := c.idleSince
+	since := earlier(c.idleSince, c.callbackSince)
 	for _, p := range c.partitions {
 		since = earlier(since, p.handlingSince)
 	}
@@ -217,7 +218,7 @@ func (g *group) requestPoll() chan<- job {
 }
 
 // inPoll runs do inside Poll until it returns true, and sends heartbeats meanwhile. It returns false if the partitions
-// were lost because max.poll.interval.ms passed without a Poll, or if g.ctx ended.
+// were lost because max.poll.interval.ms passed without a Poll or the member was fenced, or if g.ctx ended.
 func (g *group) inPoll(do func(context.Context) bool) bool {
 	j := job{do, make(chan bool, 1)}
 	beat := time.NewTicker(g.c.options.HeartbeatInterval)
@@ -228,7 +229,7 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 		case jobs <- j:
 			jobs = nil
 		case finished := <-j.done:
-			if finished {
+			if finished && !g.gone {
 				return true
 			}
 			jobs = g.requestPoll()
@@ -242,6 +243,11 @@ func (g *group) inPoll(do func(context.Context) bool) bool {
 			}
 		case <-g.ctx.Done():
 			return jobs == nil && <-j.done // wait for a running callback
+		}
+		if stepRuns := jobs == nil; g.gone && !stepRuns {
+			// Other members have the partitions by now, so the handlers that the step waits for must be canceled.
+			g.notifyLost(g.lose(CauseSessionLost))
+			return false
 		}
 	}
 }
@@ -307,6 +313,7 @@ func (g *group) revoke(partitions []TopicPartition) bool {
 	var committed <-chan struct{}
 	return g.inPoll(func(ctx context.Context) bool {
 		if committed == nil {
+			c.deliverEvents() // the commit omits the partitions with a pending event
 			committed = g.holdAndCommit(partitions)
 		}
 		select {

@@ -416,7 +416,7 @@ func TestFencingDuringARevocationLosesThePartitions(t *testing.T) {
 		v.wantHistory("epoch 2 subscribes [t] owns [0 1]")
 		v.want("heartbeats", timesOf[*kmsg.ConsumerGroupHeartbeatRequest](v), "[0s 0s 2.9s 5.9s 8.9s]")
 		v.consume(time.Second)
-		v.wantHistory("revoked [t-1]; lost [t-0]; epoch 0 subscribes [t] owns []; assigned [t-0]; epoch 3 owns [0]")
+		v.wantHistory("lost [t-0 t-1]; epoch 0 subscribes [t] owns []; assigned [t-0]; epoch 3 owns [0]")
 	})
 }
 

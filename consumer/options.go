@@ -112,7 +112,8 @@ type Options struct {
 	SkipCRCs bool
 
 	// MaxPollInterval is how long the program may go without polling or taking a record, and how long a handler of
-	// Process may run, before the consumer gives up its partitions (max.poll.interval.ms). Default: 5 min.
+	// Process, OnError or OnReset may run, before the consumer gives up its partitions (max.poll.interval.ms).
+	// Default: 5 min.
 	MaxPollInterval time.Duration
 	// SessionTimeout is how long the coordinator waits for a heartbeat before it removes a ClassicProtocol member
 	// (session.timeout.ms). Default: 45 s.

@@ -53,7 +53,23 @@ func (c *Consumer) Poll(ctx context.Context) (*Fetch, error) {
 
 func (c *Consumer) runJob(ctx context.Context, j job) {
 	c.jobWaiting.Store(false)
-	j.done <- j.do(ctx)
+	finished := false
+	// If a callback panics, the group's goroutine still needs a result, or a deferred Close would wait for ever.
+	defer func() { j.done <- finished }()
+	finished = j.do(ctx)
+}
+
+// runCallback runs OnReset or OnError, and counts its time against max.poll.interval.ms.
+func (c *Consumer) runCallback(callback func()) {
+	c.mu.Lock()
+	c.callbackSince = time.Now()
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.callbackSince = time.Time{}
+	}()
+	callback()
 }
 
 // pollDue reports whether a rebalance or an automatic commit waits for the next Poll.
@@ -327,6 +343,10 @@ func (c *Consumer) advanceOver(b *Batch) bool {
 		return false
 	}
 	b.settled = taken
+	if p.retrying {
+		p.retrying = false
+		c.wakeFetchers()
+	}
 	p.expected.continueAt(m.pos, m.topicID)
 	switch {
 	case b.version != p.version:

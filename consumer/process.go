@@ -19,8 +19,9 @@ type ProcessOptions struct {
 	// OnError receives the errors after which the consumer keeps retrying, such as an outage or a missing ACL. It runs
 	// on the goroutine of Process, possibly while handlers run. Default: they are logged.
 	OnError func(error)
-	// ShutdownTimeout is how long running handlers may continue once Process has to return. Their contexts are then
-	// canceled. Default: 20 s, which leaves time for the commit within the 30 s that Kubernetes grants.
+	// ShutdownTimeout is how long running handlers and rebalance callbacks may continue once Process has to return.
+	// Their contexts are then canceled. Default: 20 s, which leaves time for the commit within the 30 s that Kubernetes
+	// grants.
 	ShutdownTimeout time.Duration
 }
 
@@ -31,7 +32,8 @@ const (
 	// Stop makes Process return the HandlerError. The record is not committed, so it is the partition's next record.
 	Stop Decision = iota
 	// Retry passes the record to the handler again, after a delay that doubles from Options.RetryBackoff to
-	// Options.RetryBackoffMax. Its partition waits; other partitions and rebalances do not.
+	// Options.RetryBackoffMax. Its partition waits; other partitions and rebalances do not. Like a paused partition, it
+	// keeps its buffer, which does not count against Options.FetchMaxBytes.
 	Retry
 	// Skip logs the failure, and commits the record as if its handler had succeeded.
 	Skip
@@ -62,7 +64,8 @@ func (e *HandlerError) Unwrap() error { return e.Err }
 // are repeated only after a crash, a failed commit or the loss of a partition.
 //
 // The handler's context has the values of ctx, but does not end with it. It is canceled after ShutdownTimeout, and when
-// the partition is lost, as happens if a handler runs for longer than Options.MaxPollInterval.
+// the partition is lost, as happens if a handler runs for longer than Options.MaxPollInterval. A member that cannot
+// reach the coordinator does not learn of a loss, so its handlers may run at the same time as those of the next owner.
 //
 // Process returns nil if ctx has ended and the commit has succeeded. Otherwise it returns a [HandlerError], the error
 // of that commit, a [FatalError], [ErrClosed], [ErrConcurrentPoll] or, with [ResetNone], the error that has stopped a
@@ -93,9 +96,14 @@ func (c *Consumer) Process(ctx context.Context, handle func(context.Context, *Re
 	defer pr.stopAccepting()
 	pr.handlerContext, pr.cancelHandlers = context.WithCancel(uncanceled)
 	defer pr.cancelHandlers()
+	context.AfterFunc(pr.accepting, func() {
+		sleep(pr.handlerContext, o.ShutdownTimeout) // ends at the latest when Process returns
+		pr.cancelHandlers()
+	})
 
 	pr.dispatch()
 	pr.awaitWorkers()
+	c.deliverEvents()
 	committing, cancel := context.WithTimeout(uncanceled, c.options.RequestTimeout)
 	defer cancel()
 	if err := c.commitFinally(committing); err != nil {
@@ -157,7 +165,7 @@ func (pr *processor) dispatch() {
 		c.mu.Unlock()
 
 		for _, err := range raised {
-			pr.options.OnError(err)
+			c.runCallback(func() { pr.options.OnError(err) })
 		}
 		if idle && hasEvents {
 			c.deliverEvents()
@@ -169,7 +177,7 @@ func (pr *processor) dispatch() {
 		}
 		select {
 		case j := <-jobs:
-			c.runJob(pr.accepting, j)
+			c.runJob(pr.handlerContext, j)
 		case <-c.ready:
 		case <-retryDue:
 		case <-pr.accepting.Done():
@@ -233,8 +241,6 @@ func (pr *processor) mayHandle(p *partition) bool {
 // awaitWorkers waits until no worker is active.
 func (pr *processor) awaitWorkers() {
 	c := pr.c
-	timeout := time.AfterFunc(pr.options.ShutdownTimeout, pr.cancelHandlers)
-	defer timeout.Stop()
 	for {
 		c.mu.Lock()
 		idle := pr.active == 0
@@ -286,7 +292,7 @@ func (pr *processor) processRecord(ctx context.Context, b *Batch, w *worker, r *
 		c.mu.Unlock()
 		return false
 	}
-	p.handlingSince = time.Now()
+	p.handling, p.handlingSince = b, time.Now()
 	c.mu.Unlock()
 
 	done := true
@@ -296,7 +302,7 @@ func (pr *processor) processRecord(ctx context.Context, b *Batch, w *worker, r *
 
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	p.handlingSince = time.Time{}
+	p.handling, p.handlingSince = nil, time.Time{}
 	if done {
 		c.advanceOver(b)
 	}
@@ -330,6 +336,8 @@ func (pr *processor) onFailure(ctx context.Context, p *partition, w *worker, fai
 		return true
 	case decision == Retry:
 		w.retryAt = time.Now().Add(backoff.After(w.attempts-1, c.options.RetryBackoff, c.options.RetryBackoffMax))
+		p.retrying = true
+		c.wakeFetchers()
 	default:
 		pr.stop(failure)
 	}

@@ -214,3 +214,83 @@ func TestProcessReturnsOnlyErrorsThatRetriesCannotEnd(t *testing.T) {
 		v.want("error", v.Process(t.Context(), nil, ProcessOptions{}), "consumer: Process needs a handler")
 	})
 }
+
+func TestHandlerCommitsItsRecordInARecreatedTopic(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		v.assign(nil, tp0)
+		v.wantRecords(time.Second, 10)
+		v.set(func() { v.id = [16]byte{2} })
+		v.ok(v.Process(v.within(time.Minute), func(ctx context.Context, r *Record) error {
+			beyond := map[TopicPartition]Position{tp0: {r.Offset + 2, r.LeaderEpoch}}
+			wantIs(t, v.CommitPositions(ctx, beyond), ErrStalePosition)
+			return v.CommitRecords(ctx, r)
+		}, ProcessOptions{}))
+		v.wantCommits("[10 0]")
+	})
+}
+
+func TestShutdownGivesOnRevokedTheShutdownTimeout(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		ctx, shutDown := context.WithCancel(t.Context())
+		defer shutDown()
+		v.subscribe(func(o *Options) {
+			o.DisableAutoCommit = true
+			o.OnRevoked = func(ctx context.Context, _ []TopicPartition) {
+				shutDown() // at the first heartbeat, after 3 s
+				<-time.After(time.Second)
+				wantIs(t, v.Commit(ctx), nil)
+				<-ctx.Done()
+			}
+		})
+		time.AfterFunc(time.Second, func() { v.reassign() })
+		v.ok(v.Process(ctx, new(handled).taking(0, nil), ProcessOptions{}))
+		v.wantCommits("[10 10]")
+		v.want("returned after", time.Since(v.began), "23s")
+	})
+}
+
+func TestMoveIsCommittedOnlyAfterOnReset(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		v.store(0, 10, 5)
+		v.store(1, 0, 5)
+		var committed []int64
+		v.subscribe(func(o *Options) {
+			o.AutoCommitInterval = time.Second
+			o.OnReset = func(ResetEvent) { committed = append(committed, v.stored(0).offset) }
+		})
+		time.AfterFunc(1500*ms, func() {
+			v.set(func() { v.logs[0].start, v.logs[0].hw, v.logs[0].end = 12, 15, 15 })
+		})
+		v.ok(v.Process(v.within(5*time.Second), new(handled).taking(10*time.Second, nil), ProcessOptions{}))
+		v.want("committed when OnReset ran", committed, "[10]")
+		v.wantCommits("[12 1]")
+	})
+}
+
+func TestFencingCancelsTheHandlerThatARevocationWaitsFor(t *testing.T) {
+	inEveryProtocol(t, func(t *testing.T, v *virtualCluster, protocol func(*Options)) {
+		v.assigned = []int32{0}
+		v.subscribe(protocol)
+		time.AfterFunc(time.Second, func() { v.reassign() })
+		time.AfterFunc(7*time.Second, v.removeMember)
+		var canceledAfter time.Duration
+		v.ok(v.Process(v.within(time.Minute), func(ctx context.Context, _ *Record) error {
+			<-ctx.Done()
+			canceledAfter = time.Since(v.began)
+			return ctx.Err()
+		}, ProcessOptions{}))
+		v.want("canceled after", canceledAfter.Round(time.Second), "9s")
+	})
+}
+
+func TestRetriedPartitionDoesNotUseUpTheFetchLimit(t *testing.T) {
+	virtually(t, "", func(t *testing.T, v *virtualCluster) {
+		v.grow(0, 2000)
+		v.grow(1, 2000)
+		v.subscribe(func(o *Options) { o.FetchMaxBytes, o.MaxPartitionFetchBytes = 1000, 1000 })
+		v.ok(v.Process(v.within(5*time.Second), new(handled).taking(0, thirdRecordOfPartition0), always(Retry)))
+		v.wantCommits("[2 2000]")
+		v.ok(v.Process(v.within(5*time.Second), new(handled).taking(0, nil), always(Retry)))
+		v.wantCommits("[2000 2000]")
+	})
+}
