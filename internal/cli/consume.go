@@ -179,7 +179,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	notes := &lockedWriter{w: e.err}
 	partitions, ids, err := e.findPartitions(cmd, &o, notes)
 	if err != nil {
-		return ignoreInterrupt(ctx, err)
+		return o.noteInterrupt(ctx, notes, err)
 	}
 	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.out, o.outputBufferSize())}
 	loop.checkTopics = func(ctx context.Context) error { return e.checkTopicsRemain(ctx, cmd, ids) }
@@ -228,6 +228,15 @@ func ignoreInterrupt(ctx context.Context, err error) error {
 		return nil
 	}
 	return err
+}
+
+// noteInterrupt is like ignoreInterrupt, but writes a note if the command had an end that it has not reached.
+func (o *consumeOptions) noteInterrupt(ctx context.Context, notes io.Writer, err error) error {
+	hasEnd := o.stopAtEnd || o.count > 0
+	if hasEnd && err != nil && ctx.Err() != nil {
+		fmt.Fprintln(notes, "note: interrupted before the end; the output is incomplete")
+	}
+	return ignoreInterrupt(ctx, err)
 }
 
 // findPartitions returns the partitions to read and the IDs of their topics, and notes partitions without a leader. It

@@ -65,10 +65,7 @@ func (r *consumeLoop) consume(
 		return err
 	}
 	err = r.run(ctx, partitions)
-	if err != nil && ctx.Err() != nil && r.o.stopAtEnd {
-		fmt.Fprintln(r.notes, "note: interrupted before the end; the output is incomplete")
-	}
-	err = ignoreInterrupt(ctx, err)
+	err = r.o.noteInterrupt(ctx, r.notes, err)
 	if err == nil && r.o.group != "" && ctx.Err() == nil {
 		// This waits longer for an unavailable coordinator than Close, which commits again and reports any failure.
 		_ = r.c.Commit(ctx)
@@ -246,6 +243,9 @@ func (r *consumeLoop) printFetch(ctx context.Context, fetch *consumer.Fetch) (er
 		tp := record.TopicPartition()
 		if _, seen := firstPositions[tp]; !seen {
 			firstPositions[tp] = record.Position()
+			// If the partition came back with another member's commit, the seek to --from has never happened. onReset
+			// would mistake a seek back to an unprinted record for it, and undo that seek.
+			delete(r.seeksToStart, tp)
 		}
 		if !r.progress.wants(record) {
 			r.c.Pause(tp)
@@ -298,7 +298,7 @@ func (r *consumeLoop) seekToStart(ctx context.Context, tp consumer.TopicPartitio
 	if r.start.Kind == admin.FromOffset {
 		offset := r.start.Value
 		if end, known := r.progress.end(tp); known {
-			offset = min(offset, end)
+			offset = min(offset, end) // 0 for a partition that was added since the start
 		}
 		r.seek(tp, consumer.Position{Offset: offset})
 		return

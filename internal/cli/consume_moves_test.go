@@ -132,6 +132,41 @@ func TestConsumeReadsAnAddedPartitionFromItsStart(t *testing.T) {
 	}
 }
 
+// The seek to --from is dropped if the partition comes back with another member's commit during the lookup.
+func TestConsumeStaysBeforeAnUnprintedRecordAfterADroppedSeekToItsStart(t *testing.T) {
+	t.Parallel()
+	tp := consumer.TopicPartition{Topic: "t-dropped-seek"}
+	fresh(t, tp.Topic)
+	ok(t, "beyond the end\n", "produce", tp.Topic)
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	loop := &consumeLoop{
+		o: &consumeOptions{}, notes: io.Discard, out: bufio.NewWriter(io.Discard), progress: newProgress(true),
+	}
+	c, err := consumer.New(consumer.Options{
+		BootstrapServers: []string{sharedNode(t)}, Reset: consumer.ResetEarliest, OnReset: loop.onReset,
+	})
+	must(err)
+	defer func() { must(c.Close(t.Context())) }()
+	loop.c = c
+	must(c.Assign(tp))
+	fetch, err := c.Poll(t.Context())
+	must(err)
+
+	loop.seeksToStart = map[consumer.TopicPartition]bool{tp: true}
+	must(loop.printFetch(t.Context(), fetch))
+	brief, cancel := context.WithTimeout(t.Context(), pollTimeout)
+	defer cancel()
+	_, _ = c.Poll(brief) // calls onReset, and times out because the partition is paused
+	if at, err := c.Position(t.Context(), tp); err != nil || at.Offset != 0 {
+		t.Errorf("expected the position of the unprinted record 0, got %v and %v", at, err)
+	}
+}
+
 func TestConsumeNotesTheRecordsThatItLeavesUnread(t *testing.T) {
 	t.Parallel()
 	const topic = "t-unread"
@@ -144,12 +179,14 @@ func TestConsumeNotesTheRecordsThatItLeavesUnread(t *testing.T) {
 		}
 	}
 
-	ctx, interrupt := context.WithCancel(t.Context())
-	defer interrupt()
-	var notes strings.Builder
-	status := execute(ctx, []string{"consume", topic, "-e", "-b", sharedNode(t)}, strings.NewReader(""),
-		&delayedOutput{before: func(int) { interrupt() }}, &notes)
-	expectNote(result{status: status, err: notes.String()}, "interrupted before the end")
+	for _, end := range []string{"--stop-at-end", "--count=7000"} {
+		ctx, interrupt := context.WithCancel(t.Context())
+		var notes strings.Builder
+		args := []string{"consume", topic, end, "--from", "earliest", "-b", sharedNode(t)}
+		status := execute(ctx, args, strings.NewReader(""), &delayedOutput{before: func(int) { interrupt() }}, &notes)
+		interrupt()
+		expectNote(result{status: status, err: notes.String()}, "interrupted before the end")
+	}
 
 	ok(t, "", "consume", topic, "-e", "-g", topic)
 	addSecondPartition(t, topic)

@@ -53,7 +53,7 @@ func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.W
 		return nil
 	})
 	if err != nil {
-		return ignoreInterrupt(ctx, err)
+		return o.noteInterrupt(ctx, e.err, err)
 	}
 	// A record that is fetched and not printed loses a delivery attempt, so fetches get smaller towards the end. A
 	// client's fetch size is fixed; the steep reduction limits the number of clients to four.
@@ -97,7 +97,7 @@ func (e *env) shareMember(
 			return 0, err
 		}
 		if err := fetches.Err(); err != nil {
-			return 0, ignoreInterrupt(cmd.Context(), d.Explain(admin.WrapError(consuming(o), err)))
+			return 0, o.noteInterrupt(cmd.Context(), e.err, d.Explain(admin.WrapError(consuming(o), err)))
 		}
 		select {
 		case err := <-failures:
