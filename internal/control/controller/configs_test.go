@@ -342,7 +342,7 @@ func TestClientQuotasWriteOneRecordPerChange(t *testing.T) {
 		alter(entity("user", "a", "user", "b"), op("producer_byte_rate", 1)),
 		alter(entity("ip", "1.2.3.4", "user", "b"), op("connection_creation_rate", 1)),
 		alter(entity("ip", "1.2.3.4"), op("connection_creation_rate", 1<<31)),
-		alter(entity("user", "a"), op("producer_byte_rate", 1<<63)),
+		alter(entity("user", "a"), op("producer_byte_rate", 1e19)),
 		alter(entity("user", "a"), op("request_percentage", math.NaN())),
 		alter(entity("user", "a"), op("connection_creation_rate", 1)),
 		alter(entity("ip", "1.2.3.4"), op("producer_byte_rate", 1)),
@@ -524,5 +524,11 @@ func TestIncarnationCannotBeLowered(t *testing.T) {
 	}
 	if err := outcomeOf(t, k.c.AlterConfigs(k.at(), replace)); !errors.Is(err, ErrInvalidConfig) {
 		t.Errorf("replacing all settings: %v", err)
+	}
+}
+
+func TestAQuotaOfJavasLargestLongIsAccepted(t *testing.T) {
+	if err := checkQuota(map[string]quotaKind{"rate": wholeLong}, "rate", 1<<63); err != nil {
+		t.Errorf("want Long.MAX_VALUE to be accepted, as by Kafka, got: %v", err)
 	}
 }

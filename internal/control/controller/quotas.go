@@ -127,7 +127,7 @@ func (o *op) alterQuotas(entity []metadata.QuotaEntity, ops []kmsg.AlterClientQu
 func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 	kind, known := keys[key]
 	whole := func(limit float64, name string) *Error {
-		if value >= limit {
+		if value > limit {
 			return errorf(ErrInvalidRequest, "Proposed value for %s is too large for %s.", key, name)
 		}
 		// Tolerate floating-point error in client-computed values.
@@ -144,9 +144,10 @@ func checkQuota(keys map[string]quotaKind, key string, value float64) *Error {
 	case value <= 0:
 		return errorf(ErrInvalidRequest, "Quota %s must be greater than 0", key)
 	case kind == wholeLong:
-		return whole(1<<63, "a LONG")
+		// As a float this is 2^63, which is what a Java client sends for Long.MAX_VALUE to lift a default quota.
+		return whole(math.MaxInt64, "a LONG")
 	case kind == wholeInt:
-		return whole(1<<31, "an INT")
+		return whole(math.MaxInt32, "an INT")
 	}
 	return nil
 }

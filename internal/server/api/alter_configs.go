@@ -352,7 +352,7 @@ func (v configView) checkCordoned(broker, name, value string) error {
 		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool {
 			return SameDirectory(dir, path)
 		}) {
-			return describe(kerr.InvalidConfig, "cordoned.log.dirs contains %s, which is not in log.dirs: %s", dir,
+			return describe(kerr.InvalidRequest, "cordoned.log.dirs contains %s, which is not in log.dirs: %s", dir,
 				strings.Join(v.static.LogDirs(), ", "))
 		}
 	}

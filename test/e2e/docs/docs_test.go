@@ -90,6 +90,9 @@ func runConsoleStep(t *testing.T, dir, step string, status int) error {
 	return nil
 }
 
+// withoutApostrophes removes what the anchor of a heading leaves out.
+func withoutApostrophes(text string) string { return strings.ReplaceAll(text, "'", "") }
+
 func TestRelativeLinksResolve(t *testing.T) {
 	link := regexp.MustCompile(`\]\(([\w./-]*)(?:#([\w-]+))?\)`)
 	for _, glob := range []string{"*.md", "docs/*.md", "docs/*/*.md"} {
@@ -101,7 +104,7 @@ func TestRelativeLinksResolve(t *testing.T) {
 					target = filepath.Join(filepath.Dir(page), m[1])
 				}
 				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", `\.?[ -]`) + `$`)
-				if _, err := os.Stat(target); err != nil || (m[2] != "" && !heading.MatchString(read(t, target))) {
+				if _, err := os.Stat(target); err != nil || (m[2] != "" && !heading.MatchString(withoutApostrophes(read(t, target)))) {
 					t.Errorf("%s: broken link %s", page, m[0])
 				}
 			}
