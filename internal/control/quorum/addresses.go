@@ -2,6 +2,8 @@ package quorum
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -22,7 +24,8 @@ import (
 //   - The voter set has it. The leader goes on sending to the old address until that change is committed, so it takes a
 //     majority without the moved voter.
 //   - The moved voter is the leader, so a majority has accepted it.
-//   - There is no leader to commit the change, and every voter responds, so none is behind a partition.
+//   - There is no leader to commit the change, and every other voter states the new address in its responses. A voter
+//     that states it exchanges no raft messages with the old address, so the original is in no majority by then.
 //
 // In the last two cases the address is provisional: it is only in memory, until a leader commits it.
 
@@ -40,6 +43,15 @@ type move struct {
 	from string // the address in the voter set
 	to   Voter
 }
+
+// pendingMove is a move that this node has verified without a leader, and that the other voters have yet to confirm.
+// Meanwhile this node sends no raft messages to the voter, and accepts them only from the new address.
+type pendingMove struct {
+	move
+	stated bool // false while this node tries to withdraw it
+}
+
+var errMovePending = errors.New("the voter has a new address, which not all other voters have confirmed yet")
 
 // noteAnnouncement keeps the address that the sender of a request advertises, if that is a voter with another address.
 func (m *PeerTransport) noteAnnouncement(from Identity, req *extension.QuorumPeerRequest, messages []*pb.Message) {
@@ -79,6 +91,22 @@ func (m *PeerTransport) withProvisionalAddress(v Voter) Voter {
 	return v
 }
 
+// withStatedAddress returns v with the endpoints that this node states to others. The caller holds mu.
+func (m *PeerTransport) withStatedAddress(v Voter) Voter {
+	if pending := m.pending[raftIDOf(v)]; pending.stated {
+		return pending.to
+	}
+	return m.withProvisionalAddress(v)
+}
+
+// pendingAddress returns the new address of v, if v has a pendingMove.
+func (m *PeerTransport) pendingAddress(v Voter) (addr string, ok bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	pending, ok := m.pending[raftIDOf(v)]
+	return m.listenerAddress(pending.to), ok
+}
+
 func (m *PeerTransport) currentAddress(v Voter) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -98,6 +126,7 @@ func (m *PeerTransport) followAddresses(host *Host) {
 		status := host.Status()
 		m.commitProvisionalAddresses(host, status)
 		m.acceptMoves(host, m.otherVoters(status))
+		m.settlePendingMoves(host.Status())
 		if status.Voting && status.LeaderID < 0 {
 			// If the other voters have moved too, only the settings tell where to announce this node's address.
 			m.identifyAll(m.ctx, m.o.BootstrapServers)
@@ -154,8 +183,83 @@ func (m *PeerTransport) acceptMoves(host *Host, others []Voter) {
 		return
 	}
 	for _, moved := range withoutLeader {
-		m.useProvisionally(moved)
+		// Another voter may rely on an earlier move of the same voter, so that must be settled first.
+		if _, exists := m.pendingAddress(moved.to); !exists {
+			m.setPending(pendingMove{move: moved, stated: true})
+		}
 	}
+}
+
+func (m *PeerTransport) setPending(pending pendingMove) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.pending[raftIDOf(pending.to)] = pending
+}
+
+func (m *PeerTransport) settlePendingMoves(s *Status) {
+	m.mu.Lock()
+	all := maps.Clone(m.pending)
+	m.mu.Unlock()
+	for id, pending := range all {
+		if m.settleMove(s, pending.move) {
+			m.mu.Lock()
+			delete(m.pending, id)
+			m.mu.Unlock()
+		}
+	}
+}
+
+// settleMove uses or withdraws a pending move if that is safe, and reports whether the move is no longer pending.
+func (m *PeerTransport) settleMove(s *Status, moved move) bool {
+	known, _ := s.voter(moved.to.VoterID)
+	voterSetChanged := !s.votes(moved.to) || m.listenerAddress(known) != moved.from
+	if voterSetChanged || m.currentAddress(known) == m.listenerAddress(moved.to) {
+		return true // a leader has decided
+	}
+	if all, _ := m.othersState(s, moved); all {
+		m.useProvisionally(moved)
+		return true
+	}
+	if m.hasMoved(known, moved.to) {
+		return false
+	}
+	// The original is back, or the new process is gone. A voter that relies on this node's statement has stated the move
+	// itself before it asked. So if none states it after this node has stopped, none uses it, and none can begin to.
+	m.setPending(pendingMove{move: moved})
+	if _, none := m.othersState(s, moved); none {
+		return true
+	}
+	m.setPending(pendingMove{move: moved, stated: true})
+	return false
+}
+
+// othersState reports whether all or none of the voters, apart from this node and the moved one, state the new address.
+// Both are false if one does not respond.
+func (m *PeerTransport) othersState(s *Status, moved move) (all, none bool) {
+	hasNewAddress := func(v Voter) bool {
+		return raftIDOf(v) == raftIDOf(moved.to) && m.listenerAddress(v) == m.listenerAddress(moved.to)
+	}
+	all, none = true, true
+	for _, other := range m.otherVoters(s) {
+		if other.VoterID == moved.to.VoterID {
+			continue
+		}
+		addr, hasMovedToo := m.pendingAddress(other)
+		if !hasMovedToo {
+			addr = m.currentAddress(other)
+		}
+		resp, err := m.identify(m.ctx, addr)
+		if err != nil || m.check(other, resp) != nil {
+			return false, false
+		}
+		stated, _ := decodeVoters(resp.Voters) // a peer that is still starting has none
+		if slices.ContainsFunc(stated, hasNewAddress) {
+			none = false
+		} else {
+			all = false
+		}
+	}
+	return all, none
 }
 
 // hasMoved reports whether a voter responds at its announced address, and not at the known one. Otherwise it drops the

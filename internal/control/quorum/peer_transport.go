@@ -83,8 +83,9 @@ type PeerTransport struct {
 	downloads map[uint64]*Download
 	formation *Formation    // nil unless a quorum is being formed
 	observed  chan struct{} // signaled when formation receives a statement
-	// announced and provisional have the new addresses of voters, by raft ID; see addresses.go.
+	// announced, pending and provisional have the new addresses of voters, by raft ID; see addresses.go.
 	announced   map[uint64]announcement
+	pending     map[uint64]pendingMove
 	provisional map[uint64]move
 }
 
@@ -92,7 +93,7 @@ type PeerTransport struct {
 func NewPeerTransport(o PeerTransportOptions) *PeerTransport {
 	m := &PeerTransport{
 		o: o, peers: map[uint64]*peer{}, downloads: map[uint64]*Download{}, observed: make(chan struct{}, 1),
-		announced: map[uint64]announcement{}, provisional: map[uint64]move{},
+		announced: map[uint64]announcement{}, pending: map[uint64]pendingMove{}, provisional: map[uint64]move{},
 	}
 	m.self = Voter{
 		VoterID: o.Identity.NodeID, VoterDirectoryID: o.Identity.DirectoryID,
@@ -327,11 +328,11 @@ func (m *PeerTransport) statement() Statement {
 	switch {
 	case m.host != nil:
 		statement := m.host.core.Statement(m.self)
-		if len(m.provisional) > 0 {
-			// This tells a leader that has moved that its new address is reachable.
+		if len(m.provisional)+len(m.pending) > 0 {
+			// This tells a leader that has moved that its new address is reachable, and confirms pending moves.
 			voters := slices.Clone(m.host.Status().Voters)
 			for i, v := range voters {
-				voters[i] = m.withProvisionalAddress(v)
+				voters[i] = m.withStatedAddress(v)
 			}
 			statement.Voters = encodeVoters(voters)
 		}
@@ -428,8 +429,11 @@ func (m *PeerTransport) receive(ctx context.Context, req *extension.QuorumPeerRe
 		return err
 	}
 	m.noteAnnouncement(from, req, messages)
-	// The sender may be a leader that this node's log does not list yet. Raft's responses need its address.
 	if sender, ok := (Statement{Self: req.Self}).Sender(from); ok {
+		if addr, pending := m.pendingAddress(sender); pending && addr != m.listenerAddress(sender) {
+			return fmt.Errorf("%w: %w", ErrBrokerNotAvailable, errMovePending)
+		}
+		// The sender may be a leader that this node's log does not list yet. Raft's responses need its address.
 		if err := host.addPeer(ctx, sender); err != nil {
 			return err
 		}
@@ -605,6 +609,9 @@ func (l *sendQueue) deliver(batch [][]byte) error {
 	voter, addr := l.peer.target()
 	if addr == "" {
 		return errors.New("its address is not known")
+	}
+	if _, pending := m.pendingAddress(voter); pending {
+		return errMovePending
 	}
 	ctx := m.ctx
 	if !l.snapshot {
