@@ -64,6 +64,8 @@ func Salvage(fsys vfs.FS, dir string, execute bool, now time.Time) ([]Loss, erro
 		return losses, nil
 	}
 	// No segment is left that can hold the last flushed offsets. They must not be assigned again.
+	// Neither must the committed offsets above them, which consumers may have read.
+	s.flushed = max(s.flushed, s.highWatermark)
 	if execute {
 		if err := s.continueAtRecoveryPoint(); err != nil {
 			return losses, err
@@ -157,6 +159,7 @@ type salvage struct {
 	bases, snapshots  []int64 // offsets in the file names
 	logStart, flushed int64   // the checkpointed log start offset and recovery point, or 0
 	cleanedTo         int64
+	highWatermark     int64   // as checkpointed
 	compacted         bool    // see segment.EverCompacted
 	missing           []int64 // see segment.MissingFiles; they are among bases
 	epochs            leaderepoch.Cache
@@ -241,7 +244,7 @@ func (s *salvage) readCheckpoints() error {
 	}
 	for name, offset := range map[string]*int64{
 		log.LogStartCheckpoint: &s.logStart, log.RecoveryPointCheckpoint: &s.flushed,
-		log.CleanerCheckpoint: &s.cleanedTo,
+		log.CleanerCheckpoint: &s.cleanedTo, log.HighWatermarkCheckpoint: &s.highWatermark,
 	} {
 		path := filepath.Join(filepath.Dir(s.dir), name)
 		data, err := vfs.ReadFile(s.fs, path)
@@ -253,7 +256,8 @@ func (s *salvage) readCheckpoints() error {
 			return err
 		}
 		offsets, err := log.ParseCheckpoint(data)
-		if err != nil {
+		// The high watermark is only a lower bound, so damage to its file must not prevent a salvage.
+		if err != nil && name != log.HighWatermarkCheckpoint {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 		*offset = offsets[tp]

@@ -195,9 +195,15 @@ func (d *Dirs) recreateDir(ld *logDir, tp kafka.TopicPartition, replica checkpoi
 	return nil
 }
 
-// canBridge reports whether the log that failed to open with damage has lost all its segments, and whether a gap in
-// their place would be recognized as damage at every later start; see segment.SealedExtent.LacksBatches.
+// canBridge reports whether the log that failed to open with damage has lost all its segments, whether its end is
+// known, and whether a gap in their place would be recognized as damage at every later start; see
+// segment.SealedExtent.LacksBatches.
 func (d *Dirs) canBridge(o Options, damage *DamagedFlushedError) bool {
+	if !o.Clean || damage.EndOffset < o.HighWatermark {
+		// After a crash, acknowledged records may lie above both checkpoints. Their offsets would be assigned again, and
+		// the files could no longer be put back.
+		return false
+	}
 	names, err := segment.ListFiles(d.o.FS, o.Dir)
 	if err != nil || hasSegment(names) || o.Config.Tiered {
 		return false

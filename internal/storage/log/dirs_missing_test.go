@@ -214,3 +214,37 @@ func TestACorruptLogStartCheckpointIsReportedUntilItsCopyIsDeleted(t *testing.T)
 		t.Errorf("after the deletion the corrupt files are %v, want none", paths)
 	}
 }
+
+func TestOnlyReplicaWithoutSegmentsOpensOnlyIfItsEndIsKnown(t *testing.T) {
+	alone := Verdict{Required: true, Assigned: "/d1", OnlyReplica: true}
+	for _, name := range []string{"stopped, segment", "killed, segment", "killed, directory"} {
+		t.Run(name, func(t *testing.T) {
+			b := withOrders(t)
+			b.check(b.stop().load(topicID, alone)) // the recovery point is 5
+			b.produce("orders", 0, 4)
+			b.check(b.dirs.CheckpointHighWatermarks())
+			removed := "/d1/orders-0"
+			if strings.HasSuffix(name, "segment") {
+				removed += "/" + segment.LogName(0)
+			}
+			if strings.HasPrefix(name, "stopped") {
+				b.check(b.stop().fs.RemoveAll(removed))
+			} else {
+				b.check(b.kill(vfs.LoseNothing).fs.RemoveAll(removed))
+				for start := range 2 {
+					err := b.load(topicID, alone)
+					b.stop()
+					if damage, ok := errors.AsType[*DamagedFlushedError](err); !ok || damage.To != 9 {
+						t.Fatalf("start %d gave %v with %+v, want offsets 0 to 8 as damaged", start, err, damage)
+					}
+				}
+				must(Salvage(b.fs, "/d1/orders-0", true, b.now))
+			}
+			b.check(b.load(topicID, alone))
+			defer b.stop()
+			if _, end := b.offsetsOf(orders); end != 9 {
+				t.Errorf("the log continues at %d, want 9", end)
+			}
+		})
+	}
+}

@@ -121,6 +121,10 @@ func (d *loader) protectFlushed(i int, invalid int64) error {
 		damage.LastEpoch = max(damage.LastEpoch, e)
 	}
 	damage.To = damage.EndOffset
+	if len(d.segs) == 0 {
+		// The committed records above the recovery point are gone with the files too.
+		damage.To = max(damage.To, l.o.HighWatermark)
+	}
 	if intact.first > damage.From {
 		// The damage ends before the end of the log.
 		damage.To = intact.first
