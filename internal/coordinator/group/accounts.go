@@ -15,8 +15,8 @@ import (
 // group cannot, so after a load such a group has an owner only if it has offsets, or once a member joins.
 //
 // An owner that has used up its share gets no new groups, but its existing groups must keep working. Their growth from
-// then on is limited by the reserve. The reserve does not count what they had before, so it is free however far a
-// failover or a lower setting has put the owner above its share.
+// then on is limited by the reserve. The reserve does not count what they had before, so it is free even if a
+// failover or a lower setting has put the owner above its share, up to the bound of exceedsBound.
 //
 // Invariant: groups has exactly the groups that take memory. shard has all their bytes, and reserve the part that
 // groupUse.reserved returns.
@@ -36,6 +36,8 @@ type groupUse struct {
 	bytes int64
 	// reserveFrom is the value of bytes when the group began to need the reserve, or 0 if it does not.
 	reserveFrom int64
+	// memberLeftAt is when a member last left a consumer or streams group, in Unix ms, or 0 if none has since the load.
+	memberLeftAt int64
 }
 
 // reserved returns the group's bytes that count towards the reserve.
@@ -119,11 +121,27 @@ func (a *accounts) findMemory(use *groupUse, owner fair.Owner, n int64) bool {
 		a.reserve.Add(use.owner, -use.reserved())
 		use.reserveFrom = 0
 		return true
+	case a.exceedsBound(owner, n):
+		return a.shard.Admits(owner, n) // reports the rejection
 	case a.reserve.Admits(owner, n):
 		use.reserveFrom = cmp.Or(use.reserveFrom, use.bytes)
 		return true
 	}
 	return false
+}
+
+// exceedsBound reports whether n more bytes would give an owner more than twice the limit and the reserve together.
+// Every load empties the reserve, so without this bound an owner could grow by one reserve per load, for ever. Twice
+// leaves room for all groups of a coordinator that has failed.
+func (a *accounts) exceedsBound(owner fair.Owner, n int64) bool {
+	return (a.shard.Memory.Held(owner)+n)/2 > a.shard.Memory.Limit()+a.reserve.Memory.Limit()
+}
+
+// memberLeft records that a group was in use until now.
+func (a *accounts) memberLeft(now time.Time, group string) {
+	if use := a.groups[group]; use != nil {
+		use.memberLeftAt = now.UnixMilli()
+	}
 }
 
 // An account is the part of accounts for one group. The zero value counts nothing.
@@ -200,6 +218,10 @@ func (s *Shard) lastUse(now time.Time, group string) int64 {
 	var last int64
 	if classic := s.soft.groups[group]; classic != nil {
 		last = classic.stateSince
+	}
+	if s.replicated.consumers[group].exists() || s.replicated.streams[group].exists() {
+		// Their records do not say when the last member left, so that may have been just before the load.
+		last = max(s.held.groups[group].memberLeftAt, s.soft.loadedAt.UnixMilli())
 	}
 	if offsets := s.replicated.offsets[group]; offsets != nil {
 		for _, entry := range offsets.Newest() {

@@ -141,6 +141,49 @@ func TestGroupsAreSelectedByNameAndIdleTime(t *testing.T) {
 	}
 }
 
+func TestAConsumerGroupIsIdleOnlySinceItsLastMemberLeft(t *testing.T) {
+	t.Parallel()
+	r := newRig(Config{})
+	r.onResponse = func(string, Response) {}
+	client := RequestContext{Owner: "User:a"}
+	expectIdle := func(when string, want int) {
+		if got := r.s.GroupsOf(r.now, client.Owner, extension.PurgeSelection{IdleMs: 600_000}); len(got.Empty) != want ||
+			got.WithMembers > 0 {
+			t.Errorf("%s: got %+v, want %d idle groups and no members", when, got, want)
+		}
+	}
+	r.advance(r.now.Add(time.Hour))
+	r.apply(groupCreations["commit"].create(r, client, "quiet"))
+	r.advance(r.now.Add(time.Hour))
+	r.apply(groupCreations["consumer member"].create(r, client, "quiet"))
+	r.advance(r.now.Add(time.Minute))
+	expectIdle("after the session has expired", 0)
+	r.load()
+	expectIdle("after a load", 0)
+	r.advance(r.now.Add(time.Hour))
+	expectIdle("an hour later", 1)
+}
+
+func TestLoadsDoNotLetExistingGroupsGrowForEver(t *testing.T) {
+	t.Parallel()
+	memory, reserve := &timeline.Memory{Max: 8000}, &timeline.Memory{Max: 1000}
+	var stored int64
+	for range 50 {
+		loaded := newAccounts(memory, reserve)
+		loaded.add("g", stored)
+		loaded.setOwner("g", "User:a")
+		for loaded.admit("g", "User:a", 100) {
+			loaded.add("g", 100)
+			stored += 100
+		}
+		loaded.shard.Release()
+		loaded.reserve.Release()
+	}
+	if stored != 18_000 {
+		t.Errorf("the group has grown to %d bytes, want twice the limit and the reserve", stored)
+	}
+}
+
 // It is not parallel, because it measures the heap.
 func TestOffsetsTakeAboutTheMemoryThatIsCounted(t *testing.T) {
 	heap := func() int64 {

@@ -250,6 +250,7 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 	}
 	// The hash covers the subscribed topics. If it stayed, the next heartbeat could raise the epoch a second time.
 	r.next.MetadataHash = s.topicsHash(g.topics(gone, nil))
+	s.held.memberLeft(now, g.id)
 	g.writeRemoval(fx, r)
 }
 

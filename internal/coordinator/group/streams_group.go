@@ -352,7 +352,7 @@ func (sg StreamsGroups) expireRevocation(now time.Time, id, member string, fx *E
 	}
 }
 
-func (sg StreamsGroups) removeMember(_ time.Time, id, member string, why departure, fx *Effects) {
+func (sg StreamsGroups) removeMember(now time.Time, id, member string, why departure, fx *Effects) {
 	g := sg.s.replicated.streams[id]
 	actor, ok := g.noteDeparture(fx, member, why)
 	if !ok {
@@ -360,6 +360,7 @@ func (sg StreamsGroups) removeMember(_ time.Time, id, member string, why departu
 	}
 	next := g.groupValue()
 	next.Epoch++
+	sg.s.held.memberLeft(now, id)
 	g.writeRemoval(fx, removal[StreamsGroupValue]{members: []string{member}, actor: actor, next: next})
 }
 

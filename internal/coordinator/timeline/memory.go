@@ -28,6 +28,13 @@ func (m *Memory) SetMax(limit int64) {
 	m.Max = limit
 }
 
+// Limit returns Max.
+func (m *Memory) Limit() int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.Max
+}
+
 // Bytes returns the current use.
 func (m *Memory) Bytes() int64 {
 	m.mu.Lock()
