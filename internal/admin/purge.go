@@ -42,6 +42,21 @@ type Purged struct {
 // Removed returns the number of all things that were removed.
 func (p Purged) Removed() int { return p.TransactionalIDs + p.Groups + p.GroupSettings + p.Tokens }
 
+// Exceeds reports whether the dry run p has more tokens, or more names of any pattern, than an earlier dry run.
+func (p Purged) Exceeds(earlier Purged) bool {
+	hasMore := func(now, before extension.NamePatterns) bool {
+		for pattern, count := range now {
+			if count > before[pattern] {
+				return true
+			}
+		}
+		return false
+	}
+	return p.Removed() > earlier.Removed() || p.Tokens > earlier.Tokens || hasMore(p.GroupNames, earlier.GroupNames) ||
+		hasMore(p.TransactionalIDNames, earlier.TransactionalIDNames) ||
+		hasMore(p.GroupSettingNames, earlier.GroupSettingNames)
+}
+
 // Purge removes the idle transactional ids, the empty groups with their offsets, the group settings and the delegation
 // tokens of an owner, as far as req selects them. It requires ALTER on the cluster, and the usual
 // permissions for settings and tokens. After an error, the result counts what was removed; repeating it is safe.

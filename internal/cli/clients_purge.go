@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"errors"
 	"maps"
 	"net"
 	"slices"
@@ -14,6 +15,9 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
+
+var errSelectionGrew = errors.New("nothing was removed, because more is selected now than was listed; " +
+	"run the command again")
 
 func newClientsPurge(e *env) *cobra.Command {
 	var user, host, match string
@@ -79,6 +83,14 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 				}
 				if err := e.ask(cmd.Context(), "Remove these, with the groups' offsets? This cannot be undone."); err != nil {
 					return err
+				}
+				// An application may have stopped while the question was open. The brokers would select its group too.
+				current, err := admin.Purge(cmd.Context(), client, req)
+				if err != nil {
+					return d.Explain(err)
+				}
+				if current.Exceeds(preview) {
+					return errSelectionGrew
 				}
 				req.DryRun = false
 			}
