@@ -325,6 +325,7 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 			m.recordOpenFailure(a, err)
 			continue
 		}
+		m.o.Dirs.PrepareConfig(a.topic.ID, m.o.TopicConfig(img, a.topic.Name).Log) // not safe for concurrent use
 		all = append(all, placed{a, place})
 	}
 	// All logs are written before any is synced, so that the syncs share the file system's metadata writes.
@@ -344,7 +345,7 @@ func (m *Manager) isNew(state *metadata.Partition) bool {
 	return directoryOf(state, m.o.BrokerID) == kafka.DirUnassigned || state.PartitionEpoch == 0
 }
 
-// create opens or creates the log of a newly assigned partition.
+// create opens or creates the log of a newly assigned partition. The caller has called Dirs.PrepareConfig.
 func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata.Partition, place *log.Place) error {
 	c := m.o.TopicConfig(img, t.Name)
 	tp := kafka.TopicPartition{Topic: t.Name, Partition: state.ID}
@@ -352,7 +353,6 @@ func (m *Manager) create(img *metadata.Image, t *metadata.Topic, state *metadata
 	// Recovery may cut a damaged log short only while another broker is known to lead with the lost records.
 	replaceable := failed == errReplaceable && m.ledElsewhere(state)
 	place.LastCopy = !replaceable
-	m.o.Dirs.PrepareConfig(t.ID, c.Log)
 	l, err := place.Create(tp, t.ID, c.Log, m.isNew(state))
 	if err != nil {
 		return err
