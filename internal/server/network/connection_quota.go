@@ -44,12 +44,17 @@ func (c *connectionCount) add(ip string, change int) {
 
 // isFull reports whether a limit rejects a new connection, whoever its owner turns out to be.
 func (c *connectionCount) isFull(limit int) bool {
-	return int64(c.total) >= c.byOwner.Ceiling("", int64(limit))
+	return c.reachesCeiling(int64(c.total), "", int64(limit))
 }
 
 // isFullFor reports whether a limit rejects another connection of an owner.
 func (c *connectionCount) isFullFor(owner fair.Owner, limit int) bool {
-	return c.byOwner.Used() >= c.byOwner.Ceiling(owner, int64(limit))
+	return c.reachesCeiling(c.byOwner.Used(), owner, int64(limit))
+}
+
+func (c *connectionCount) reachesCeiling(open int64, owner fair.Owner, limit int64) bool {
+	// The ceiling is never below the limit, and computing it scans all owners.
+	return open >= limit && open >= c.byOwner.Ceiling(owner, limit)
 }
 
 // exceededLimit is the setting that rejects a connection, and its value.
