@@ -98,7 +98,7 @@ test: ## the unit, golden and property tests of the broker and the command line;
 	$(CACHED_TEST) $(call packages_except,$(E2E))
 
 e2e: ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
-	$(TEST) -timeout 20m $(call packages,$(E2E))
+	$(TEST) -timeout 20m -p 4 $(call packages,$(E2E))
 
 check: ## what CI runs, the same for every commit; needs root, and .ci/run installs the rest
 	test/check.sh test e2e race-ci browser interop-ci applications-ci chaos-ci --meanwhile lint sim-ci
