@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -210,6 +211,10 @@ func TestGroupsJoinDuringARollingRestart(t *testing.T) {
 			if joined.ErrorCode == 79 {
 				member = joined.MemberID
 				continue
+			}
+			if joined.ErrorCode == kerr.UnknownMemberID.Code {
+				// The coordinator has moved between the two joins, and does not store the ids that it has handed out.
+				member = ""
 			}
 			if joined.ErrorCode != 0 {
 				last = fmt.Sprintf("join: error %d of node %d", joined.ErrorCode, found.Coordinators[0].NodeID)
