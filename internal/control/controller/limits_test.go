@@ -256,7 +256,7 @@ func TestInvalidRequestsWriteNothing(t *testing.T) {
 			k.setQuota("user", quotaOp("request_percentage", 0)),
 			k.setQuota("user", quotaOp("request_percentage", math.NaN())),
 			k.setQuota("user", quotaOp("request_percentage", math.Inf(1))), k.setQuota("user", quotaOp(rate.Key, 1.5)),
-			k.setQuota("user", quotaOp(rate.Key, 1<<63)),
+			k.setQuota("user", quotaOp(rate.Key, 1e19)),
 		},
 		"INVALID_REPLICA_ASSIGNMENT": {
 			assigned(-1, -1, -1, 1), assigned(-1, -1, 1, 1), assigned(-1, -1, 0), assigned(-1, -1, 0, 1, 1),
