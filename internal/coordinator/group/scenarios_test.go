@@ -32,7 +32,9 @@ func TestStaticMemberThatRestartsWithOtherTopicsCausesARebalance(t *testing.T) {
 }
 
 // After a failover or a restore, the coordinator has a group's offsets but not its members.
-func TestRunningMemberOfAnUnknownGroupJoinsAgain(t *testing.T) { runScript(t, "member_of_an_unknown_group") }
+func TestRunningMemberOfAnUnknownGroupJoinsAgain(t *testing.T) {
+	runScript(t, "member_of_an_unknown_group")
+}
 
 // A classic member of a consumer group keeps its own session and rebalance timeouts.
 func TestClassicMemberTimers(t *testing.T) { runScript(t, "classic_member_timers") }

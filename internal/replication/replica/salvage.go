@@ -151,7 +151,7 @@ func (m *Manager) dropIfOffline(a assignment) bool {
 	if state == nil || state.Leader != metadata.NoLeader || directoryOf(state, m.o.BrokerID) != kafka.DirLost {
 		return false
 	}
-	m.replicas.setOpenError(a.name(), errSalvaging)
+	_ = m.replicas.setOpenError(a.name(), errSalvaging) // the result is the previous error
 	if p := m.hosted(a); p != nil {
 		changes := m.newRoleChangeLogger(nil, nil)
 		m.drop(p, errSalvaging, "the log is being salvaged", changes)
