@@ -12,6 +12,10 @@ from confluent_kafka import Consumer, KafkaException, Producer
 
 NAME, BOOTSTRAP = sys.argv[1:]
 
+# By default librdkafka waits up to 10 s before it connects to a broker that has come back. The suite judges only the pauses
+# that a broker causes, so this is the default of the Java clients instead.
+CONNECTION = {"bootstrap.servers": BOOTSTRAP, "reconnect.backoff.max.ms": 1000}
+
 
 def now_in_ms():
     return time.time_ns() // 1_000_000
@@ -29,7 +33,7 @@ def check_delivery(error, _message):
 
 def batches(topics, settings):
     """Yields the records that the group NAME consumes from topics."""
-    consumer = Consumer({"bootstrap.servers": BOOTSTRAP, "group.id": NAME, "auto.offset.reset": "earliest", **settings})
+    consumer = Consumer({**CONNECTION, "group.id": NAME, "auto.offset.reset": "earliest", **settings})
     consumer.subscribe(topics)
     while True:
         records = []
@@ -46,7 +50,7 @@ def batches(topics, settings):
 
 def sensor():
     """Writes one reading every three seconds, so its metadata and its connections are often out of date."""
-    producer = Producer({"bootstrap.servers": BOOTSTRAP})
+    producer = Producer(CONNECTION)
     for number in itertools.count(now_in_ms()):
         report("begin", "readings", number)
         producer.produce("readings", str(number), on_delivery=check_delivery)
@@ -57,7 +61,7 @@ def sensor():
 
 def pipeline():
     """Copies each order to shipments at least once: an offset is stored only after its copy is acknowledged."""
-    producer = Producer({"bootstrap.servers": BOOTSTRAP})
+    producer = Producer(CONNECTION)
     for consumer, orders in batches(["orders"], {"enable.auto.offset.store": False}):
         for order in orders:
             producer.produce("shipments", order.value(), order.key(), on_delivery=check_delivery)

@@ -29,7 +29,9 @@ func TestApplicationsWhileANodeIsDown(t *testing.T) {
 	h := defaultCluster(t)
 	h.start(1, 2, 3)
 	h.sh(awaitSync)
-	// The cluster's first topic, group, share group and transaction are created without node 3.
+	// Only a node that leads a partition goes through a controlled shutdown.
+	h.sh("stele topic create earlier --partitions 3")
+	// The applications' topics, and the cluster's first group, share group and transaction, are created without node 3.
 	h.sh("ssh node3 sudo systemctl stop stele")
 	suite := applications.Start(t, h.brokers)
 	suite.During("the return of a stopped node", func() {
