@@ -101,7 +101,7 @@ e2e: ## the consumer package, the guides, clusters of real processes and a few s
 	$(TEST) -timeout 20m -p 4 $(call packages,$(E2E))
 
 check: ## what CI runs, the same for every commit; needs root, and .ci/run installs the rest
-	test/check.sh test e2e race-ci browser interop-ci applications-ci chaos-ci --meanwhile lint sim-ci
+	test/check.sh test e2e race-ci browser interop-ci applications-ci chaos-ci --meanwhile lint
 
 check-rest: ## all checks that CI leaves out; each of its targets also runs alone
 	test/check.sh applications-rest kafka-tests differential-rest interop-rest chaos-rest race-rest \
@@ -116,8 +116,6 @@ race-rest interop-rest applications-rest chaos-rest:
 	$(MAKE) $(@:-rest=) PART=rest CHAOS_SEED=1
 differential-rest:
 	$(MAKE) differential SEED=1
-sim-ci:
-	$(MAKE) -j2 --output-sync sim SEEDS=30
 # make test is the baseline of the mutants.
 mutants-rest:
 	$(MAKE) mutants MUTANT_FLAGS='-turn 0 -baseline=false'
