@@ -35,7 +35,7 @@ const (
 	internals  = "needs Kafka's internals"
 	wording    = "compares wording"
 	difference = "documented difference"
-	timing     = "depends on timing" // such a test may also pass
+	chance     = "depends on chance" // such a test may also pass
 )
 
 // An expectedFailure excuses the runs of one test whose failure contains symptom.
@@ -62,7 +62,7 @@ func TestEveryExpectedFailureHasAReasonAndBelongsToAClassThatRuns(t *testing.T) 
 		if !runs[class] {
 			t.Errorf("%s is an expected failure, but classes.txt lacks its class", f.test)
 		}
-		if !slices.Contains([]string{internals, wording, difference, timing}, f.section) {
+		if !slices.Contains([]string{internals, wording, difference, chance}, f.section) {
 			t.Errorf("%s is in the unknown section %q", f.test, f.section)
 		}
 	}

@@ -24,7 +24,7 @@ var (
 	classPattern  = flag.String("classes", "", "regular expression that selects classes")
 	methodPattern = flag.String("methods", "", "regular expression that must match the whole name of a method")
 	onKafka       = flag.Bool("on-kafka", false, "run the tests unchanged on Apache Kafka, and expect no failure")
-	jvms          = flag.Int("jvms", 4, "number of classes that run at once; the tests mostly wait")
+	jvms          = flag.Int("jvms", 6, "number of classes that run at once; the tests mostly wait")
 	logDir        = flag.String("logs", os.TempDir(), "directory for the stack traces and node logs of failed runs")
 )
 
@@ -106,6 +106,10 @@ func jvm(t *testing.T, classPath, logPath string) *exec.Cmd {
 	for range portsPerJVM {
 		ports = append(ports, fmt.Sprint(harness.FreePort(t)))
 	}
+	logSettings, err := filepath.Abs("../../harness/reference/log4j2.properties")
+	if err != nil {
+		t.Fatal(err)
+	}
 	log, err := os.Create(logPath)
 	if err != nil {
 		t.Fatal(err)
@@ -115,9 +119,10 @@ func jvm(t *testing.T, classPath, logPath string) *exec.Cmd {
 		"--add-opens=java.security.jgss/sun.security.krb5=ALL-UNNAMED", // for the tests' KDC
 		"-Dkeystore.pkcs12.certPbeIterationCount=1", "-Dkeystore.pkcs12.keyPbeIterationCount=1",
 		"-Dkeystore.pkcs12.macIterationCount=1", // each TLS test writes several key stores
-		"-Dlog4j2.configurationFile=../../harness/reference/log4j2.properties", "-Dstele.reference.level=off",
+		"-Dlog4j2.configurationFile="+logSettings, "-Dstele.reference.level=off",
 		"-Dstele.binary="+harness.MustBinary(t), "-Dstele.ports="+strings.Join(ports, ","),
 		"-cp", classPath, "adapter.Runner", cmp.Or(*methodPattern, ".*"))
+	cmd.Dir = t.TempDir() // some tests use relative log directories
 	cmd.Stderr = log
 	return cmd
 }
@@ -171,7 +176,7 @@ func judge(t *testing.T, runs []run, expected []expectedFailure) {
 		}
 	}
 	for _, f := range expected {
-		mustOccur := hasRun[f.test] && f.section != timing
+		mustOccur := hasRun[f.test] && f.section != chance
 		if mustOccur && !slices.ContainsFunc(runs, f.explains) {
 			t.Errorf("%s no longer fails with %q; remove it from expected-failures.txt", f.test, f.symptom)
 		}
@@ -182,11 +187,11 @@ func judge(t *testing.T, runs []run, expected []expectedFailure) {
 }
 
 // outcomeOf returns the column of the summary in which a run counts, or "" for an unexplained failure. A test that depends
-// on timing never counts as passed, so that the summary is the same in every run.
+// on chance never counts as passed, so that the summary is the same in every run.
 func outcomeOf(r run, expected []expectedFailure) string {
 	for _, f := range expected {
-		dependsOnTiming := f.test == r.test && f.section == timing
-		if dependsOnTiming || f.explains(r) {
+		dependsOnChance := f.test == r.test && f.section == chance
+		if dependsOnChance || f.explains(r) {
 			return f.section
 		}
 	}
@@ -210,7 +215,7 @@ func summarize(runs []run, expected []expectedFailure) string {
 		}
 	}
 	slices.Sort(subjects)
-	columns := []string{"runs", "passed", internals, wording, timing, difference}
+	columns := []string{"runs", "passed", internals, wording, chance, difference}
 	var table strings.Builder
 	fmt.Fprintf(&table, "| subject | %s |\n|%s\n", strings.Join(columns, " | "), strings.Repeat(" --- |", 1+len(columns)))
 	for _, subject := range append(slices.Compact(subjects), total) {

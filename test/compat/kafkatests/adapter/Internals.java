@@ -99,6 +99,9 @@ record Internals(Node node, Object server) {
     }
 
     MetadataLoader loader() {
+        if (!node.isRunning()) {
+            return null; // the tests then do not wait for this node
+        }
         return StandIn.of(MetadataLoader.class, new Object() {
             long lastAppliedOffset() {
                 return node.metadata.refresh().offset();

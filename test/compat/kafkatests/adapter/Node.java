@@ -169,6 +169,12 @@ final class Node {
         settings.remove("unstable.api.versions.enable");
         settings.remove("unstable.feature.versions.enable");
         settings.remove("server.max.startup.time.ms");
+        if (settings.remove("group.share.persister.class.name") != null) {
+            // Tests of share groups use a plug-in that stores nothing, and so have too few brokers for the state topic.
+            settings.putIfAbsent("share.coordinator.state.topic.replication.factor", "1");
+            settings.putIfAbsent("share.coordinator.state.topic.min.isr", "1");
+            settings.putIfAbsent("share.coordinator.state.topic.num.partitions", "1");
+        }
         // Tests expect that nothing moves their replicas, and that a deleted topic's files go away, as in Kafka.
         settings.put("balancer.mode", "off");
         settings.put("log.discarded.retention.ms", "0");

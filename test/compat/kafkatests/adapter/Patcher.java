@@ -34,6 +34,15 @@ public final class Patcher {
             "$2 = adapter.Hooks.withReservedPort($2);");
         insert("org.apache.kafka.test.TestSslUtils", "generateKeyPair", "if ($1.equals(\"RSA\")) return adapter.Hooks.rsaKey();");
 
+        // Tests from a ClusterTemplate run only with isolated controllers. With combined nodes, a test can stop a broker and
+        // keep its controller, which no real process can.
+        String isolated = "org.apache.kafka.common.test.api.Type.KRAFT";
+        insert("org.apache.kafka.common.test.api.ClusterConfig", "clusterTypes",
+            "if (types.contains(" + isolated + ")) return java.util.Collections.singleton(" + isolated + ");");
+
+        // The nodes run without unstable API versions, so the tests must not send or expect any.
+        insert("org.apache.kafka.common.message.ApiMessageType", "highestSupportedVersion", "$1 = false;");
+
         // This looks for threads that a broker has leaked in this JVM. It would find the adapter's threads.
         replace("org.apache.kafka.common.test.junit.ClusterTestExtensions", "afterEach", "");
 

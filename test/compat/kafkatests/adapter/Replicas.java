@@ -1,13 +1,19 @@
 package adapter;
 
 import java.io.File;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalLong;
 import kafka.cluster.Partition;
 import kafka.server.ReplicaManager;
+import org.apache.kafka.clients.admin.Admin;
+import org.apache.kafka.clients.admin.CreateTopicsOptions;
+import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.errors.KafkaStorageException;
 import org.apache.kafka.storage.internals.log.LogConfig;
 import org.apache.kafka.storage.internals.log.LogManager;
 import org.apache.kafka.storage.internals.log.UnifiedLog;
@@ -62,11 +68,20 @@ record Replicas(Node node) {
     }
 
     private boolean isOnline(String dir) {
-        return node.log().lines().noneMatch(line -> line.contains("reason=directory-offline") && line.contains(dir));
+        String name = new File(dir).getName(); // the test and the log may disagree on whether the path is absolute
+        return node.log().lines().noneMatch(line -> line.contains("reason=directory-offline") && line.contains(name));
     }
 
-    /** A test that has destroyed a directory makes Kafka write to it. Stele notices the damage by itself. */
+    /** A test that has destroyed a directory makes Kafka write to it. New partitions make Stele write to every directory. */
     private void awaitFailedDirectories() throws InterruptedException {
+        Map<Integer, List<Integer>> replicas = new HashMap<>();
+        for (int partition = 0; partition < 2 * node.config().logDirs().size(); partition++) {
+            replicas.put(partition, List.of(node.shared.nodeId()));
+        }
+        String address = "localhost:" + node.ports.get("PLAINTEXT");
+        try (Admin admin = Admin.create(Map.of("bootstrap.servers", address))) {
+            admin.createTopics(List.of(new NewTopic("disk-probe", replicas)), new CreateTopicsOptions().timeoutMs(5000));
+        }
         for (String dir : node.config().logDirs()) {
             TestUtils.waitForCondition(() -> new File(dir).isDirectory() || !isOnline(dir), dir + " is still online");
         }
@@ -102,8 +117,15 @@ record Replicas(Node node) {
         });
     }
 
+    private Optional<File> findDir(TopicPartition partition) {
+        var places = node.config().logDirs().stream().map(dir -> new File(dir, partition.toString()).getAbsoluteFile());
+        return places.filter(File::exists).findFirst();
+    }
+
     private Optional<UnifiedLog> log(TopicPartition partition) {
-        if (metric(partition, "log_end_offset").isEmpty()) {
+        // Tests ask a stopped broker for a log in order to change its files.
+        boolean exists = node.isRunning() ? metric(partition, "log_end_offset").isPresent() : findDir(partition).isPresent();
+        if (!exists) {
             return Optional.empty();
         }
         return Optional.of(StandIn.of(UnifiedLog.class, new Object() {
@@ -124,8 +146,12 @@ record Replicas(Node node) {
             }
 
             File dir() {
-                var places = node.config().logDirs().stream().map(dir -> new File(dir, partition.toString()));
-                return places.filter(File::exists).findFirst().orElse(new File("being-moved", partition.toString()));
+                return findDir(partition).orElse(new File("being-moved", partition.toString()));
+            }
+
+            void roll() throws InterruptedException {
+                awaitFailedDirectories();
+                throw new KafkaStorageException("the tests roll a log only after they have destroyed its directory");
             }
 
             String parentDir() {

@@ -19,6 +19,9 @@ import org.junit.platform.launcher.core.LauncherFactory;
  * standard error. The argument is a regular expression that selects methods.
  */
 public final class Runner implements TestExecutionListener {
+    /** This test of the admin client connects to an address in a private network. */
+    private static final String LEAVES_THE_MACHINE = "testAdminClientHandlingBadIPWithoutTimeout";
+
     private final PrintStream results = System.out;
     private final PrintStream details = System.err;
     private long startedAt;
@@ -28,7 +31,8 @@ public final class Runner implements TestExecutionListener {
         System.setOut(System.err);
         Runtime.getRuntime().addShutdownHook(new Thread(Node::endTest));
         PostDiscoveryFilter selected = test -> FilterResult.includedIf(
-            test.getSource().orElse(null) instanceof MethodSource method && method.getMethodName().matches(args[0]));
+            test.getSource().orElse(null) instanceof MethodSource method && method.getMethodName().matches(args[0])
+                && !method.getMethodName().equals(LEAVES_THE_MACHINE));
         var classes = new BufferedReader(new InputStreamReader(System.in));
         for (String name = classes.readLine(); name != null; name = classes.readLine()) {
             LauncherFactory.create().execute(LauncherDiscoveryRequestBuilder.request()
