@@ -52,6 +52,14 @@ func TestApplicationsWhileANodeIsDown(t *testing.T) {
 		h.start(1)
 		h.sh(awaitSync)
 	})
+	suite.CheckResults()
+}
+
+func TestApplicationsWhileEachNodeIsKilled(t *testing.T) {
+	h := defaultCluster(t)
+	h.start(1, 2, 3)
+	h.sh(awaitSync)
+	suite := applications.Start(t, h.brokers)
 	// Each node takes a turn, so that the active controller and every coordinator are killed at least once.
 	for _, n := range []int{3, 2, 1} {
 		suite.During(fmt.Sprint("kill -9 of node ", n), func() {
