@@ -7,6 +7,7 @@ import (
 	"math"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -131,6 +132,9 @@ func (d *Dirs) identify(
 	agreesWithCheckpoint := err == nil && ld.topicIDs[tp] == hashTopicID(id)
 	ld.mu.Unlock()
 	if agreesWithCheckpoint {
+		if replica, lost := d.lostUnflushedSegments(ld, tp, judge); lost {
+			return id, d.recreateDir(ld, tp, replica)
+		}
 		return id, nil
 	}
 	// The ID is unreadable, or is not the checkpointed one. That is suspicious only if the checkpointed replica
@@ -154,6 +158,27 @@ func (d *Dirs) identify(
 		return id, err
 	}
 	return replica.topicID, d.recreateDir(ld, tp, replica)
+}
+
+// lostUnflushedSegments reports whether all segment files of a partition's only replica were removed after a crash. A
+// log that has never rolled has the recovery point 0, so Open would accept it as empty and assign its offsets again.
+func (d *Dirs) lostUnflushedSegments(ld *logDir, tp kafka.TopicPartition, judge judgeFunc) (checkpointedReplica, bool) {
+	ld.mu.Lock()
+	hadUnflushed := ld.highWatermarks[tp] > ld.recoveryPoints[tp]
+	ld.mu.Unlock()
+	if !hadUnflushed {
+		return checkpointedReplica{}, false
+	}
+	replica, ok := ld.findCheckpointed(tp, judge)
+	// A follower or a tiered log deletes all its segments to start at a later offset, and can crash in between.
+	alwaysHasSegment := replica.verdict.OnlyReplica && !replica.verdict.Config.Tiered
+	if !ok || !alwaysHasSegment || !replica.mustHaveRecordsIn(ld) {
+		return replica, false
+	}
+	names, err := segment.ListFiles(d.o.FS, filepath.Join(ld.path, tp.String()))
+	// A renamed file, such as *.log.swap, belongs to an operation that Open completes.
+	hasLogFile := slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, ".log") })
+	return replica, err == nil && !hasLogFile
 }
 
 // recreateDir gives a replica that has lost all its files a directory with only its topic ID. Open then finds a log

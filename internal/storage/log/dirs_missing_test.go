@@ -217,10 +217,14 @@ func TestACorruptLogStartCheckpointIsReportedUntilItsCopyIsDeleted(t *testing.T)
 
 func TestOnlyReplicaWithoutSegmentsOpensOnlyIfItsEndIsKnown(t *testing.T) {
 	alone := Verdict{Required: true, Assigned: "/d1", OnlyReplica: true}
-	for _, name := range []string{"stopped, segment", "killed, segment", "killed, directory"} {
+	for _, name := range []string{
+		"stopped, segment", "killed, segment", "killed, directory", "killed, never flushed segment",
+	} {
 		t.Run(name, func(t *testing.T) {
 			b := withOrders(t)
-			b.check(b.stop().load(topicID, alone)) // the recovery point is 5
+			if !strings.Contains(name, "never flushed") {
+				b.check(b.stop().load(topicID, alone)) // the recovery point is 5
+			}
 			b.produce("orders", 0, 4)
 			b.check(b.dirs.CheckpointHighWatermarks())
 			removed := "/d1/orders-0"
