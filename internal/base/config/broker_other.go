@@ -25,7 +25,7 @@ var otherDefs = []Def{
 	{Name: "group.streams.initial.rebalance.delay.ms", Type: Int, Default: new("3000"), Check: atLeast(0), Doc: "Default of the group setting streams.initial.rebalance.delay.ms."},
 	{Name: "group.streams.max.assignment.interval.ms", Type: Int, Default: new("15000"), Check: atLeast(0), Doc: "Maximum value of the group setting streams.assignment.interval.ms."},
 	{Name: "group.streams.min.assignment.interval.ms", Type: Int, Default: new("0"), Check: atLeast(0), Doc: "Minimum value of the group setting streams.assignment.interval.ms."},
-	{Name: "group.streams.rack.aware.assignment.tags", Type: List, Default: new(""), Doc: "Default of the group setting streams.rack.aware.assignment.tags."},
+	{Name: "group.streams.rack.aware.assignment.tags", Type: List, Default: new(""), Check: noEmptyEntry, Doc: "Default of the group setting streams.rack.aware.assignment.tags."},
 	{Name: "group.streams.topology.description.plugin.class", Type: Class, Support: javaPlugin, Doc: "Store for topology descriptions (KIP-1331)."},
 	{Name: "max.decompressed.message.bytes", Type: Int, Default: new("2147483639"), Scope: ClusterWide, Check: atLeast(1), Doc: "Default of the topic setting max.decompressed.message.bytes."},
 	{Name: "max.incremental.fetch.session.cache.bytes", Type: Int, Default: new("50331648"), Check: atLeast(0), Scope: ClusterWide, Doc: "Stele only: memory limit for fetch sessions; beyond it, fetches are served without a session. Unless set, at most 1/32 of the process's memory limit."},

@@ -171,6 +171,8 @@ var directories = Check{"a list of directories", func(v any) bool {
 	return len(v.([]string)) > 0 && !slices.Contains(v.([]string), "")
 }}
 
+var noEmptyEntry = Check{"a list without empty entries", func(v any) bool { return !slices.Contains(v.([]string), "") }}
+
 var loadFactor = Check{"[0.01,...,1]", func(v any) bool { f := v.(float64); return f >= 0.01 && f <= 1 }}
 
 // RackAwareReplicaSelector is the only supported value of replica.selector.class (KIP-392).

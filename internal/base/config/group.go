@@ -39,7 +39,7 @@ var groupDefs = []Def{
 	{Name: "streams.assignment.interval.ms", Type: Int, Default: new("1000"), Check: atLeast(0), Alternates: synonym("group.streams.assignment.interval.ms"), Doc: "Minimum interval between assignments of a streams group."},
 	{Name: "streams.assignor.name", Type: String, Default: new("sticky"), Alternates: synonym("group.streams.assignors"), Support: javaPlugin, Doc: "Assignor of a streams group."},
 	{Name: "streams.initial.rebalance.delay.ms", Type: Int, Default: new("3000"), Check: atLeast(0), Alternates: synonym("group.streams.initial.rebalance.delay.ms"), Doc: "Time a new streams group waits for more members."},
-	{Name: "streams.rack.aware.assignment.tags", Type: List, Default: new(""), Alternates: synonym("group.streams.rack.aware.assignment.tags"), Doc: "Client tags used to spread standby replicas."},
+	{Name: "streams.rack.aware.assignment.tags", Type: List, Default: new(""), Check: noEmptyEntry, Alternates: synonym("group.streams.rack.aware.assignment.tags"), Doc: "Client tags used to spread standby replicas."},
 }
 
 // resetStrategy permits latest, earliest, and by_duration:PnDTnHnMn.nS.

@@ -268,7 +268,7 @@ func (s *Shard) joinConsumers(now time.Time, g *consumerGroup, j *join, fx *Effe
 	var own Effects
 	reply, err := s.joinConsumer(now, g, j, &own)
 	if err != nil {
-		id := j.req.MemberID
+		id := "" // as in Kafka, only MEMBER_ID_REQUIRED names a member
 		if reply != nil {
 			id = reply.MemberID
 		}

@@ -313,7 +313,7 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, 
 			if err := def.CheckChange(value); err != nil {
 				return describe(kerr.InvalidConfig, "%v", err)
 			}
-			if err := v.checkCordoned(broker, op.name, value); err != nil {
+			if err := v.checkCordoned(broker, op.name, value, stored[op.name]); err != nil {
 				return err
 			}
 		}
@@ -344,11 +344,19 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, 
 }
 
 // checkCordoned rejects a cordoned.log.dirs entry that is not in log.dirs, which would silently have no effect.
-func (v configView) checkCordoned(broker, name, value string) error {
-	if name != "cordoned.log.dirs" || broker != strconv.Itoa(int(v.loggers.id)) {
+func (v configView) checkCordoned(broker, name, value, storedValue string) error {
+	if name != "cordoned.log.dirs" {
 		return nil
 	}
 	for _, dir := range config.SplitList(value) {
+		if slices.Contains(config.SplitList(storedValue), dir) {
+			// Entries can be removed through a controller, for example while the broker is down.
+			continue
+		}
+		if broker != strconv.Itoa(int(v.loggers.id)) {
+			return describe(kerr.InvalidConfig, "a controller cannot check that %s is a log directory of broker %s; "+
+				"send the change of cordoned.log.dirs to that broker", dir, broker)
+		}
 		if dir != "*" && !slices.ContainsFunc(v.static.LogDirs(), func(path string) bool {
 			return SameDirectory(dir, path)
 		}) {

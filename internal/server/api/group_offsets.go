@@ -149,8 +149,8 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 	fetched := a.fetchGroup(r, req, req.Group, nil, req.Topics == nil && req.Version >= 2, requested)
 	resp.ErrorCode = fetched.code
 	topics := fetched.topics
-	if fetched.code != 0 && (req.Version < 2 || fetched.code != kerr.GroupAuthorizationFailed.Code) {
-		// Old clients ignore the group-level error, so repeat it for each partition.
+	if fetched.code != 0 && req.Version < 2 {
+		// These versions have no group-level error.
 		topics = failedOffsets(requested, fetched.code)
 	}
 	resp.Topics = make([]kmsg.OffsetFetchResponseTopic, 0, len(topics))

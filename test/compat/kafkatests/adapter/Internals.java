@@ -33,6 +33,7 @@ import org.apache.kafka.server.authorizer.AclCreateResult;
 import org.apache.kafka.server.authorizer.AclDeleteResult;
 import org.apache.kafka.server.authorizer.Authorizer;
 import org.apache.kafka.server.common.KRaftVersion;
+import org.apache.kafka.storage.internals.log.LogDirFailureChannel;
 import org.apache.kafka.storage.internals.log.LogManager;
 import org.apache.kafka.test.TestUtils;
 import scala.Option;
@@ -72,6 +73,14 @@ record Internals(Node node, Object server) {
 
     SocketServer socketServer() {
         return StandIn.of(SocketServer.class, this);
+    }
+
+    LogDirFailureChannel logDirFailureChannel() {
+        return StandIn.of(LogDirFailureChannel.class, new Object() {
+            boolean hasOfflineLogDir(String dir) {
+                return !new Replicas(node).isOnline(dir);
+            }
+        });
     }
 
     Object config() {

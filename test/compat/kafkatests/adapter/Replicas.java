@@ -45,6 +45,14 @@ record Replicas(Node node) {
                 return onlinePartition(partition).get();
             }
 
+            Object metadataCache() {
+                return new Internals(node, null).metadataCache();
+            }
+
+            LogManager logManager() {
+                return Replicas.this.logManager();
+            }
+
             void checkpointHighWatermarks() throws InterruptedException {
                 awaitFailedDirectories();
             }
@@ -67,7 +75,7 @@ record Replicas(Node node) {
         });
     }
 
-    private boolean isOnline(String dir) {
+    boolean isOnline(String dir) {
         String name = new File(dir).getName(); // the test and the log may disagree on whether the path is absolute
         return node.log().lines().noneMatch(line -> line.contains("reason=directory-offline") && line.contains(name));
     }
