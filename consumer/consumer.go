@@ -59,6 +59,7 @@ type Consumer struct {
 	changes        chan struct{}                   // closed when a position may have changed
 	expectations   map[TopicPartition]*expectation // of every partition that has ever been assigned
 	events         []ResetEvent                    // not yet passed to OnReset
+	resetPanicked  bool                            // OnReset has panicked since Poll or Process was last called
 	raised         []error                         // not yet returned by Poll
 	fatal          *FatalError                     // why the consumer has stopped, or nil
 	rejected       *AuthenticationError            // the latest TLS or SASL failure
@@ -296,12 +297,43 @@ func (c *Consumer) Paused() []TopicPartition {
 // Seek sets the position of a partition and discards its buffered records. The offset must not be negative. A position
 // with an epoch is validated against the leader's log before the next fetch (KIP-320). For an offset within the log
 // that has no epoch, the epoch is looked up, so that a later truncation is detected. Seek and its variants return a
-// [NotAssignedError] for a partition that is not assigned.
+// [NotAssignedError] for a partition that is not assigned. Seek returns [ErrStalePosition] if the topic was recreated
+// after the records that the program has in hand were fetched.
 func (c *Consumer) Seek(tp TopicPartition, to Position) error {
 	if to.Offset < 0 {
 		return errors.New("consumer: Seek to a negative offset")
 	}
-	return c.seek(tp, func(m *machine, now time.Time) effects { return m.seekWithEpoch(to, now) })
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.seekToLocked(tp, to)
+}
+
+func (c *Consumer) seekToLocked(tp TopicPartition, to Position) error {
+	if p := c.partitions[tp]; p != nil && c.holdsRecordsOfDeletedTopic(p) {
+		// A seek back to record 5 of the deleted topic would skip the records 0 to 4 of the new topic.
+		return fmt.Errorf("consumer: cannot seek %s to %v: %w", tp, to, ErrStalePosition)
+	}
+	return c.seekLocked(tp, func(m *machine, now time.Time) effects { return m.seekWithEpoch(to, now) })
+}
+
+// holdsRecordsOfDeletedTopic reports whether the current Fetch or handler has records from before p's topic was recreated.
+func (c *Consumer) holdsRecordsOfDeletedTopic(p *partition) bool {
+	isStale := func(b *Batch) bool { return b.p == p && differentTopics(b.topicID, p.machine.topicID) }
+	if p.handling != nil {
+		return isStale(p.handling)
+	}
+	return c.lastFetch != nil && slices.ContainsFunc(c.lastFetch.batches, isStale)
+}
+
+// giveBackLastRecord moves the position back to the last record that was taken from b, because the program has not
+// finished that record. The caller holds c.mu.
+func (c *Consumer) giveBackLastRecord(b *Batch) {
+	c.advancePositions()
+	// After a seek or a reset, the position no longer follows that record.
+	followsRecord := b.settled > b.from && b.generation == b.p.machine.generation && c.partitions[b.p.tp] == b.p
+	if followsRecord {
+		_ = c.seekToLocked(b.p.tp, Position{b.settled - 1, b.LeaderEpoch()}) // followsRecord rules out the errors
+	}
 }
 
 // SeekToBeginning moves the given partitions to their log start offsets, which are looked up in the background.
@@ -334,6 +366,10 @@ func (c *Consumer) seekAll(policy ResetPolicy, partitions []TopicPartition) erro
 func (c *Consumer) seek(tp TopicPartition, to func(*machine, time.Time) effects) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	return c.seekLocked(tp, to)
+}
+
+func (c *Consumer) seekLocked(tp TopicPartition, to func(*machine, time.Time) effects) error {
 	p := c.partitions[tp]
 	if p == nil {
 		return &NotAssignedError{[]TopicPartition{tp}}
@@ -349,7 +385,8 @@ func (c *Consumer) seek(tp TopicPartition, to func(*machine, time.Time) effects)
 
 // Close commits the consumed positions unless DisableAutoCommit is set, calls OnRevoked, leaves the group and stops all
 // background work. It returns the error of the commit. ctx and RequestTimeout bound the requests. A concurrent Poll
-// returns [ErrClosed], and later calls to Close do nothing. Close must not be called from a callback.
+// returns [ErrClosed], and a record that a loop is still working on is not committed. Later calls to Close do nothing.
+// Close must not be called from a callback.
 func (c *Consumer) Close(ctx context.Context) error {
 	c.mu.Lock()
 	if c.closed {
@@ -357,6 +394,14 @@ func (c *Consumer) Close(ctx context.Context) error {
 		return nil
 	}
 	c.advancePositions()
+	if c.lastFetch != nil {
+		for _, b := range c.lastFetch.batches {
+			if b.iterating.Load() {
+				// A loop is still working on a record, and may yet fail.
+				c.giveBackLastRecord(b)
+			}
+		}
+	}
 	c.requeue()
 	c.closed = true
 	c.mu.Unlock()

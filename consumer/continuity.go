@@ -93,11 +93,27 @@ func (c *Consumer) emit(ev ResetEvent) {
 // deliverEvents passes the pending reset events to OnReset.
 func (c *Consumer) deliverEvents() {
 	c.mu.Lock()
-	events := c.events
+	if c.resetPanicked {
+		// A deferred Close is running. Another panic would keep it from committing and leaving the group.
+		c.mu.Unlock()
+		return
+	}
+	undelivered := c.events
 	c.events = nil
 	c.mu.Unlock()
-	for _, ev := range events {
-		c.runCallback(func() { c.options.OnReset(ev) })
+	defer func() {
+		if len(undelivered) == 0 {
+			return
+		}
+		// OnReset has panicked. As pending events, these moves are not committed, so the next start reports them again.
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.events = append(undelivered, c.events...)
+		c.resetPanicked = true
+	}()
+	for len(undelivered) > 0 {
+		c.runCallback(func() { c.options.OnReset(undelivered[0]) })
+		undelivered = undelivered[1:]
 	}
 }
 

@@ -13,8 +13,8 @@ var ErrClosed = errors.New("consumer: closed")
 // ErrConcurrentPoll is returned by Poll and Process if another call of either is in progress.
 var ErrConcurrentPoll = errors.New("consumer: Poll is called by two goroutines at once")
 
-// ErrStalePosition is the cause, in a CommitError, for a record or position of a log that no longer exists. Committing
-// it would make the group skip records of the log that replaced it.
+// ErrStalePosition is the cause, in a CommitError or an error of Seek, for a record or position of a log that no longer
+// exists. Using that position would skip records of the new log.
 var ErrStalePosition = errors.New("the topic was deleted, recreated or restored since the position was read")
 
 // ErrUnavailable is wrapped, with the last failure, in the PartitionError or GroupError that Poll returns when retries

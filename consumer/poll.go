@@ -112,18 +112,9 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 
 // yieldRecords passes the records of f to the loop over Records, and reports whether that loop continues.
 func (c *Consumer) yieldRecords(ctx context.Context, f *Fetch, yield func(*Record, error) bool) (continues bool) {
-	var unfinished *Record
-	defer func() {
-		// The loop's body has panicked. A deferred Close would commit the record, and the restarted program skip it.
-		if unfinished != nil {
-			_ = c.Seek(unfinished.TopicPartition(), unfinished.Position()) // a lost partition is not committed anyway
-		}
-	}()
 	continues = true
 	f.each(func(r *Record) bool {
-		unfinished = r
 		continues = yield(r, nil) && ctx.Err() == nil
-		unfinished = nil
 		return continues && !c.pollDue()
 	})
 	return continues
@@ -152,6 +143,7 @@ func (c *Consumer) beginPoll(ctx context.Context) error {
 		return ctx.Err()
 	}
 	c.polling.Store(true)
+	c.resetPanicked = false
 	c.advancePositions()
 	c.requeue()
 	c.idleSince = time.Time{}

@@ -260,6 +260,7 @@ func (pr *processor) awaitWorkers() {
 // be put back, and counts against the fetch limits.
 func (pr *processor) work(ctx context.Context, p *partition, w *worker) {
 	c := pr.c
+	defer pr.endWork(p, w)
 	var decoded Record
 	c.mu.Lock()
 	for pr.mayHandle(p) && c.trimQueue(p) {
@@ -272,10 +273,22 @@ func (pr *processor) work(ctx context.Context, p *partition, w *worker) {
 		}
 		c.advanceOver(b) // passes markers, aborted records and a compacted end of the batch
 	}
+	c.mu.Unlock()
+}
+
+func (pr *processor) endWork(p *partition, w *worker) {
+	c := pr.c
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if b := p.handling; b != nil {
+		// The handler has called runtime.Goexit, as t.Fatal does. Process would otherwise wait for it for ever.
+		pr.stop(fmt.Errorf("consumer: the handler for offset %d of %s has ended its goroutine; return an error instead",
+			b.taken.Load()-1, p.tp))
+		p.handling, p.handlingSince = nil, time.Time{}
+	}
 	p.cancelHandler()
 	w.active = false
 	pr.active--
-	c.mu.Unlock()
 	signal(c.ready)
 }
 

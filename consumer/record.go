@@ -125,7 +125,7 @@ func (f *Fetch) Records() iter.Seq[*Record] {
 func (f *Fetch) each(yield func(*Record) bool) {
 	var decoded Record
 	for _, b := range f.batches {
-		if !b.each(&decoded, yield) {
+		if !b.iterate(&decoded, yield) {
 			return
 		}
 	}
@@ -151,8 +151,9 @@ type Batch struct {
 	prev    *Batch       // the preceding batch of the partition in the Fetch that has records, or nil
 	topicID [16]byte
 	chunk
-	taken   atomic.Int64 // offset after the last record yielded
-	settled int64        // offset up to which the position has advanced
+	taken     atomic.Int64 // offset after the last record yielded
+	iterating atomic.Bool  // a loop of the program is running over the batch
+	settled   int64        // offset up to which the position has advanced
 }
 
 // chunk is an offset range of a fetched batch. Consecutive chunks of a partition are contiguous.
@@ -195,8 +196,26 @@ func (b *Batch) Next() Position { return Position{b.to, fromWire(b.epoch)} }
 func (b *Batch) Records() iter.Seq[*Record] {
 	return func(yield func(*Record) bool) {
 		var r Record
-		b.each(&r, yield)
+		b.iterate(&r, yield)
 	}
+}
+
+// iterate is each for a loop of the program, in which a record counts as consumed as soon as it is taken.
+func (b *Batch) iterate(r *Record, yield func(*Record) bool) bool {
+	isNested := b.iterating.Swap(true)
+	returned := false
+	defer func() {
+		if !returned {
+			// The loop's body has panicked. A deferred Close would commit the record, and the restarted program skip it.
+			b.c.mu.Lock()
+			b.c.giveBackLastRecord(b)
+			b.c.mu.Unlock()
+		}
+		b.iterating.Store(isNested)
+	}()
+	continues := b.each(r, yield)
+	returned = true
+	return continues
 }
 
 // each yields the records not yet taken, decoding them into r. It returns false if yield did.
