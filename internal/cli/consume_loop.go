@@ -91,7 +91,10 @@ func (r *consumeLoop) onReset(ev consumer.ResetEvent) {
 	delete(r.seeksToStart, tp)
 	afterPrinted, hadPosition := ev.From.Get()
 	noCommit := ev.Cause == consumer.CauseNoCommit
-	blockedBeforeCommit := ev.Cause == consumer.CausePollIntervalExceeded && ev.Repeated > 0
+	target, _ := ev.To.Get()
+	// An operator may have reset the group to an offset before the records that this command has printed.
+	repeatsOnlyPrinted := ev.Repeated > 0 && target.Offset >= r.progress.printedFrom[tp]
+	blockedBeforeCommit := ev.Cause == consumer.CausePollIntervalExceeded && repeatsOnlyPrinted
 	// --from latest asks to skip the old records of a topic, but not the first ones of a partition that is new.
 	skipsNewRecords := ev.Skipped > 0 && (r.resumes || !slices.Contains(r.initial, tp))
 	switch {
@@ -99,8 +102,13 @@ func (r *consumeLoop) onReset(ev consumer.ResetEvent) {
 	case hadPosition && (noCommit || blockedBeforeCommit):
 		// The group does not know what has been printed. Going back would show a pager the same records for ever.
 		r.seek(tp, afterPrinted)
+		if blockedBeforeCommit {
+			fmt.Fprintf(r.notes, "note: %s continues at offset %d and not at the group's offset %d, because the records "+
+				"in between were printed\n", tp, afterPrinted.Offset, target.Offset)
+		}
 	case noCommit && !skipsNewRecords:
 	default:
+		r.progress.printedFrom[tp] = target.Offset
 		fmt.Fprintf(r.notes, "note: %s\n", ev)
 	}
 }
@@ -197,6 +205,7 @@ func (r *consumeLoop) run(ctx context.Context, partitions []consumer.TopicPartit
 		case idle && r.o.stopAtEnd && time.Now().After(nextTopicCheck):
 			// The consumer waits for a deleted topic to come back, so its end would never be reached.
 			err = r.checkTopics(ctx)
+			r.progress.lowerTruncatedEnds(ctx, r.c)
 			nextTopicCheck = time.Now().Add(topicCheckInterval)
 		case idle:
 			continue
@@ -246,6 +255,9 @@ func (r *consumeLoop) printFetch(ctx context.Context, fetch *consumer.Fetch) (er
 			// If the partition came back with another member's commit, the seek to --from has never happened. onReset
 			// would mistake a seek back to an unprinted record for it, and undo that seek.
 			delete(r.seeksToStart, tp)
+			if _, started := r.progress.printedFrom[tp]; !started {
+				r.progress.printedFrom[tp] = record.Offset
+			}
 		}
 		if !r.progress.wants(record) {
 			r.c.Pause(tp)

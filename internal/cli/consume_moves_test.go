@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -197,4 +198,43 @@ func TestConsumeNotesTheRecordsThatItLeavesUnread(t *testing.T) {
 	printed := consumeInBackground(t, topic, "-g", topic)
 	harness.Until(t, "the other member has joined", func() bool { return printed("later") })
 	expectNote(run(t, "", "consume", topic, "-e", "-g", topic), "other members of group t-unread read t-unread-")
+}
+
+func TestBlockedConsumeFollowsAResetToRecordsThatItHasNotPrinted(t *testing.T) {
+	t.Parallel()
+	const topic = "t-pager-reset"
+	fresh(t, topic)
+	ok(t, "first\n"+lines(6000), "produce", topic)
+	ok(t, "", "group", "reset-offsets", topic, "-t", topic, "--to", "1", "--execute")
+	resetOnce := sync.OnceFunc(func() {
+		harness.Until(t, "the blocked member has left, so that the reset succeeds", func() bool {
+			return run(t, "", "group", "reset-offsets", topic, "-t", topic, "--to", "0", "--execute").status == 0
+		})
+	})
+	out := &delayedOutput{before: func(int) { resetOnce() }}
+	notes := consumeImpatiently(t, topic, "", 6000, out)
+	if !strings.Contains(out.text.String(), "first") {
+		t.Errorf("expected the record at offset 0; notes: %s", notes)
+	}
+}
+
+func TestStopAtEndFailsIfTheLogNoLongerReachesItsEnd(t *testing.T) {
+	t.Parallel()
+	tp := consumer.TopicPartition{Topic: "t-shortened"}
+	fresh(t, tp.Topic)
+	ok(t, "kept\n", "produce", tp.Topic)
+	o := consumeOptions{topics: []string{tp.Topic}, stopAtEnd: true, isolation: "read_committed"}
+	settings, err := o.settings(consumer.Options{BootstrapServers: []string{sharedNode(t)}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	loop := &consumeLoop{o: &o, notes: io.Discard, checkTopics: func(context.Context) error { return nil }}
+	loop.print, _ = recordPrinter("%v")
+	pretendLogWasLonger := func(int) { loop.progress.ends[tp] = 5 }
+	loop.out = bufio.NewWriter(&delayedOutput{before: pretendLogWasLonger})
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if err := loop.consume(ctx, settings, []consumer.TopicPartition{tp}); !errors.Is(err, errIncomplete) {
+		t.Errorf("got %v, want the output to be incomplete", err)
+	}
 }

@@ -21,7 +21,7 @@ const (
 	leaderTimeout = 12 * time.Second
 )
 
-// errIncomplete means that --stop-at-end has left out partitions.
+// errIncomplete means that --stop-at-end has left out partitions or records.
 var errIncomplete = errors.New("the output is incomplete")
 
 // progress knows where --stop-at-end stops in each partition, and whether the consumer has got there.
@@ -34,6 +34,10 @@ type progress struct {
 	assigned map[consumer.TopicPartition]bool
 	settled  bool // an assignment has been received, and nothing was revoked or lost since
 	lostSome bool // a partition has been revoked or lost at some time
+	// printedFrom has the offset from which each partition was printed without a move.
+	printedFrom map[consumer.TopicPartition]int64
+	// truncated has the partitions whose end has gone back since the command started.
+	truncated []consumer.TopicPartition
 
 	mu          sync.Mutex
 	ends        map[consumer.TopicPartition]int64
@@ -43,7 +47,8 @@ type progress struct {
 func newProgress(bounded bool) *progress {
 	return &progress{
 		bounded: bounded, began: time.Now(), assigned: map[consumer.TopicPartition]bool{},
-		ends: map[consumer.TopicPartition]int64{}, unavailable: map[consumer.TopicPartition]bool{},
+		printedFrom: map[consumer.TopicPartition]int64{},
+		ends:        map[consumer.TopicPartition]int64{}, unavailable: map[consumer.TopicPartition]bool{},
 	}
 }
 
@@ -97,6 +102,21 @@ func (p *progress) awaitEnds(ctx context.Context, c *consumer.Consumer, missing 
 	}
 }
 
+// lowerTruncatedEnds looks up the end offsets again. After an unclean election, a log may never reach its former end.
+func (p *progress) lowerTruncatedEnds(ctx context.Context, c *consumer.Consumer) {
+	ctx, cancel := context.WithTimeout(ctx, endLookupTimeout)
+	defer cancel()
+	found, _ := c.EndOffsets(ctx, c.Assignment()...) // Poll reports the partitions that are unavailable
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for tp, end := range found {
+		if end.Offset < p.ends[tp] {
+			p.ends[tp] = end.Offset
+			p.truncated = append(p.truncated, tp)
+		}
+	}
+}
+
 // end returns where a partition ended when the command started, or when it became available. For a partition that was
 // added since, that is 0.
 func (p *progress) end(tp consumer.TopicPartition) (offset int64, known bool) {
@@ -134,6 +154,10 @@ func (p *progress) done(c *consumer.Consumer) (bool, error) {
 		} else if at, err := currentPosition(c, tp); err != nil || at.Offset < end {
 			return false, nil
 		}
+	}
+	if len(unread) == 0 && len(p.truncated) > 0 {
+		return true, fmt.Errorf("%w: the last records of %s were lost while it was read; `stele events` tells why",
+			errIncomplete, namePartitions(p.truncated))
 	}
 	if len(unread) == 0 {
 		return true, nil
