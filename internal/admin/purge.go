@@ -45,8 +45,8 @@ func (p Purged) Removed() int { return p.TransactionalIDs + p.Groups + p.GroupSe
 // Exceeds reports whether the dry run p has more tokens, or more names of any pattern, than an earlier dry run.
 func (p Purged) Exceeds(earlier Purged) bool {
 	hasMore := func(now, before extension.NamePatterns) bool {
-		for pattern, count := range now {
-			if count > before[pattern] {
+		for pattern, names := range now {
+			if names.Count > before[pattern].Count {
 				return true
 			}
 		}

@@ -162,13 +162,25 @@ func (e *env) showPurged(p admin.Purged) error {
 }
 
 // printNamePatterns prints a line for each pattern, the most frequent first. kind is what the names belong to.
-func (e *env) printNamePatterns(kind string, counts extension.NamePatterns) {
-	byCount := func(a, b string) int { return cmp.Or(cmp.Compare(counts[b], counts[a]), cmp.Compare(a, b)) }
-	for _, pattern := range slices.SortedFunc(maps.Keys(counts), byCount) {
-		names := "named " + humanize.Text(pattern)
-		if pattern == extension.OtherNames {
-			names = "with other names"
+func (e *env) printNamePatterns(kind string, patterns extension.NamePatterns) {
+	byCount := func(a, b string) int {
+		return cmp.Or(cmp.Compare(patterns[b].Count, patterns[a].Count), cmp.Compare(a, b))
+	}
+	for _, pattern := range slices.SortedFunc(maps.Keys(patterns), byCount) {
+		names := patterns[pattern]
+		counted := humanize.Plural(names.Count, kind)
+		var printable []string
+		for _, name := range names.Examples {
+			printable = append(printable, humanize.Text(name))
 		}
-		e.printLine("  %s %s", humanize.Plural(counts[pattern], kind), names)
+		examples := strings.Join(printable, ", ")
+		switch {
+		case names.Count == len(names.Examples):
+			e.printLine("  %s named %s", counted, examples)
+		case pattern == extension.OtherNames, pattern == "*": // as a value of --match, * would select every name
+			e.printLine("  %s with various names, such as %s", counted, examples)
+		default:
+			e.printLine("  %s named %s, such as %s", counted, humanize.Text(pattern), examples)
+		}
 	}
 }

@@ -51,7 +51,7 @@ func TestPurgeRemovesWhatOneUserHasLeftBehind(t *testing.T) {
 func TestPurgeRemovesOnlyWhatWasSelectedAndConfirmed(t *testing.T) {
 	t.Parallel()
 	s := startSecured(t, 0)
-	for _, group := range []string{"billing", "job-1", "job-2"} {
+	for _, group := range []string{"billing", "job-1", "job-2", "job-3", "job-4", "feed", "2fa", "k8s-audit"} {
 		s.ok("", "", "group", "reset-offsets", group, "--topic", "ann", "--to", "earliest", "--execute")
 	}
 	s.ok("", "", "config", "set", "--group", "billing", "consumer.session.timeout.ms=50000")
@@ -64,9 +64,9 @@ func TestPurgeRemovesOnlyWhatWasSelectedAndConfirmed(t *testing.T) {
 		{"--yes", 2, "select what to remove"},
 		{"--all", 2, "pass --yes"},
 		{"--idle 1h --yes", 0, "0 empty groups, the settings of 0 groups"},
-		{"--dry-run", 0, "2 empty groups named job-*\n  1 empty group named billing"},
-		{"--match job-* --yes", 0, "Removed 0 transactional ids, 2 empty groups, the settings of 0 groups"},
-		{"--dry-run", 0, "1 empty group named billing\n  1 configured group named billing"},
+		{"--dry-run", 0, "4 empty groups named job-*, such as job-1, job-2, job-3\n  2 empty groups named 2fa, feed\n"},
+		{"--match job-* --yes", 0, "Removed 0 transactional ids, 4 empty groups, the settings of 0 groups"},
+		{"--dry-run", 0, "1 empty group named billing\n  1 empty group named k8s-audit\n  1 configured group named billing"},
 	} {
 		r := s.run("", "", strings.Fields("clients purge --host 127.0.0.1 "+step.flags)...)
 		if r.status != step.status || !strings.Contains(r.out+r.err, step.want) {

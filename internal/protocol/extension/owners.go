@@ -75,7 +75,14 @@ func (s PurgeSelection) Matches(name string) bool {
 
 // NamePatterns counts names by a pattern for PurgeSelection.Match. Thousands of generated names become one entry, such
 // as job-*, so that the few other names among them stand out.
-type NamePatterns map[string]int
+type NamePatterns map[string]MatchingNames
+
+// MatchingNames describes the names that have one pattern.
+type MatchingNames struct {
+	Count int `json:"count"`
+	// Examples has the first three names in sorted order. A name of more than 100 bytes is cut, and ends in "...".
+	Examples []string `json:"examples"`
+}
 
 const (
 	// OtherNames is the key of the names for whose patterns there was no room.
@@ -83,6 +90,7 @@ const (
 
 	maxNamePatterns  = 200
 	maxPatternLength = 100
+	maxExamples      = 3
 )
 
 // AddName counts a name. Each word of it that looks generated becomes a *.
@@ -97,10 +105,14 @@ func (p NamePatterns) AddName(name string) {
 		pattern.WriteString(wordPattern(word))
 	}
 	pattern.WriteString(rest)
-	if wasCut := len(name) > maxPatternLength; wasCut && !strings.HasSuffix(pattern.String(), "*") {
-		pattern.WriteString("*")
+	example := name
+	if len(name) > maxPatternLength {
+		example = name[:maxPatternLength] + "..."
+		if !strings.HasSuffix(pattern.String(), "*") {
+			pattern.WriteString("*")
+		}
 	}
-	p.add(pattern.String(), 1)
+	p.add(pattern.String(), MatchingNames{Count: 1, Examples: []string{example}})
 }
 
 // wordPattern returns * for a part of a UUID, job* for job17, and a word without digits as it is.
@@ -115,18 +127,21 @@ func wordPattern(word string) string {
 	return word
 }
 
-// Merge adds the counts of other.
+// Merge adds the counts and examples of other.
 func (p NamePatterns) Merge(other NamePatterns) {
 	for _, pattern := range slices.Sorted(maps.Keys(other)) {
 		p.add(pattern, other[pattern])
 	}
 }
 
-func (p NamePatterns) add(pattern string, count int) {
-	if p[pattern] == 0 && len(p) >= maxNamePatterns {
+func (p NamePatterns) add(pattern string, names MatchingNames) {
+	if p[pattern].Count == 0 && len(p) >= maxNamePatterns {
 		pattern = OtherNames
 	}
-	p[pattern] += count
+	examples := slices.Concat(p[pattern].Examples, names.Examples)
+	slices.Sort(examples)
+	examples = examples[:min(len(examples), maxExamples)]
+	p[pattern] = MatchingNames{Count: p[pattern].Count + names.Count, Examples: examples}
 }
 
 // Purged is a broker's result of a Purge.

@@ -15,7 +15,7 @@ func TestPatternOfANameSelectsItAndNotOthers(t *testing.T) {
 	} {
 		patterns := NamePatterns{}
 		patterns.AddName(c.name)
-		if patterns[c.pattern] != 1 {
+		if patterns[c.pattern].Count != 1 {
 			t.Errorf("%s is counted as %v, want %s", c.name, patterns, c.pattern)
 		}
 		if selection := (PurgeSelection{Match: c.pattern}); !selection.Matches(c.name) || selection.Matches(c.other) {
