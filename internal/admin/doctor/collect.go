@@ -50,6 +50,8 @@ type snapshot struct {
 	groups  []admin.GroupLag
 	// expiringBelow has, for partitions where a lag in time is not exact, the first offset that retention.ms spares.
 	expiringBelow map[kafka.TopicPartition]int64
+	// firstRecord has the offset of the first record of those partitions, or -1 if they have none.
+	firstRecord map[kafka.TopicPartition]int64
 	// examinedGroups has the groups that show a sign of trouble. groupHistory is set if there are any.
 	examinedGroups []*grouphealth.Group
 	groupHistory   *grouphealth.History
@@ -413,4 +415,10 @@ func (c *collector) readExpiry(ctx context.Context) {
 	if failed := len(timestamps) - len(c.expiringBelow); failed > 0 {
 		c.skip("retention", fmt.Errorf("the lookup by time failed in %s", humanize.Plural(failed, "partition")))
 	}
+	// Time 0 finds the first record. The log start offset can be lower, after compaction or a loss of segments.
+	anyTime := map[kafka.TopicPartition]int64{}
+	for tp := range c.expiringBelow {
+		anyTime[tp] = 0
+	}
+	c.firstRecord = c.direct.ListOffsets(ctx, anyTime)
 }

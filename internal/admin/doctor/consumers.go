@@ -51,12 +51,8 @@ func (s *snapshot) riskAge(topic string) (age time.Duration, ok bool) {
 // risk returns the setting that will soon delete unconsumed records of a partition, or "". size is that of its log.
 func (s *snapshot) risk(p *admin.PartitionLag, size int64) string {
 	if age, ok := s.riskAge(p.Topic); ok {
-		spared, listed := s.expiringBelow[p.TopicPartition()]
-		if spared < 0 {
-			spared = p.HighWatermark
-		}
-		// Without the time of the next record, a single offset may be a transaction marker.
-		if (p.LagTime != nil && time.Duration(*p.LagTime) > age) || (listed && p.HighWatermark-p.Lag+1 < spared) {
+		nextIsOld := p.LagTime != nil && time.Duration(*p.LagTime) > age
+		if nextIsOld || (!p.Exact && s.hasExpiringOffsets(p)) {
 			return "retention.ms"
 		}
 	}
@@ -65,6 +61,23 @@ func (s *snapshot) risk(p *admin.PartitionLag, size int64) string {
 		return "retention.bytes"
 	}
 	return ""
+}
+
+// hasExpiringOffsets reports whether the lookup by time shows unconsumed records that are close to retention.ms.
+func (s *snapshot) hasExpiringOffsets(p *admin.PartitionLag) bool {
+	spared, listed := s.expiringBelow[p.TopicPartition()]
+	if !listed {
+		return false
+	}
+	if first, known := s.firstRecord[p.TopicPartition()]; known && first == spared {
+		return false // the offsets below are a gap, which has no records to lose
+	}
+	if spared < 0 {
+		spared = p.HighWatermark
+	}
+	// Without the time of the next record, a single offset may be a transaction marker.
+	next := p.HighWatermark - p.Lag
+	return next+1 < spared
 }
 
 // logSizes returns the size of each partition's largest replica, or of its remote log if that is larger.

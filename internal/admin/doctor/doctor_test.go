@@ -122,6 +122,15 @@ func TestRules(t *testing.T) {
 		},
 		"remote records expire":             {lagging(1, admin.PartitionLag{Lag: 9}, 0), RetentionRisk, "retention.ms="},
 		"one offset may be a commit marker": {lagging(1, admin.PartitionLag{Lag: 1}, 0), "", ""},
+		"only a gap precedes the records that retention spares": {func(s *snapshot) {
+			lagging(1, admin.PartitionLag{Lag: 90}, 0)(s)
+			s.expiringBelow = map[kafka.TopicPartition]int64{{Topic: "t"}: 50}
+			s.firstRecord = s.expiringBelow
+		}, "", ""},
+		"the next record after a gap is known to be new": {func(s *snapshot) {
+			lagging(1, admin.PartitionLag{Lag: 90, Exact: true, LagTime: new(admin.Seconds(0))}, 0)(s)
+			s.expiringBelow = map[kafka.TopicPartition]int64{{Topic: "t"}: 50} // looked up for another group
+		}, "", ""},
 		"records have expired": {
 			lagging(1, admin.PartitionLag{LogStart: 5, Lag: 95}, 0), RecordsExpired, "group explain -- -g0",
 		},

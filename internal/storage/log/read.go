@@ -72,6 +72,7 @@ type located struct {
 	maxTimestamp int64
 	epoch        int32
 	control      bool
+	empty        bool // the batch takes up offsets, but has no records
 	producerID   int64
 }
 
@@ -157,7 +158,7 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 			return located{
 				pos: pos, size: b.Length(), base: b.BaseOffset(), last: b.LastOffset(),
 				maxTimestamp: b.MaxTimestamp(), epoch: b.PartitionLeaderEpoch(), control: b.IsControl(),
-				producerID: b.ProducerID(),
+				empty: b.Count() == 0, producerID: b.ProducerID(),
 			}, true, nil
 		}
 		pos += int64(b.Length())
@@ -252,14 +253,15 @@ type Found struct {
 	Epoch             int32 // leader epoch of the batch, or -1
 }
 
-// maxMarkersSkipped bounds the work of NextTimestamp and NextRecord.
-const maxMarkersSkipped = 32
+// maxBatchesSkipped bounds the work of NextTimestamp and NextRecord.
+const maxBatchesSkipped = 32
 
 // NextTimestamp returns the largest timestamp (Unix ms) of the first local data batch with records in [offset, bound),
-// or -1 if that cannot be determined. found is false if the range has only transaction markers, or nothing.
+// or -1 if that cannot be determined. found is false if the range has only transaction markers, empty batches
+// or nothing.
 func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) {
 	offset = max(offset, v.LocalLogStartOffset)
-	for range maxMarkersSkipped {
+	for range maxBatchesSkipped {
 		if offset >= bound {
 			return -1, false
 		}
@@ -267,6 +269,12 @@ func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) 
 			break
 		}
 		i := v.list.find(offset)
+		_, damaged := v.list.segs[i].unreadableAround(offset)
+		if isLost := damaged != nil && damaged.from <= offset; isLost && damaged.to < bound {
+			// The time of these records is unknown. The first record that a consumer can still get follows them.
+			offset = damaged.to
+			continue
+		}
 		b, ok, err := v.locate(i, offset)
 		isLastSegment := i+1 == len(v.list.segs)
 		switch {
@@ -275,8 +283,8 @@ func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) 
 			return -1, true
 		case !ok: // compaction removed the rest of the segment
 			offset = v.list.segs[i+1].base
-		case b.control:
-			// A marker is not a record that a consumer waits for.
+		case b.control || b.empty:
+			// A consumer waits neither for a marker nor for records that compaction or a salvage has removed.
 			offset = b.last + 1
 		default:
 			return max(b.maxTimestamp, -1), b.base < bound
@@ -293,7 +301,7 @@ func (v *View) NextRecord(offset int64) int64 {
 	if offset < v.LocalLogStartOffset {
 		return offset // in the remote tier, which is not worth a request: a consumer that far behind has records left
 	}
-	for range maxMarkersSkipped {
+	for range maxBatchesSkipped {
 		if offset >= v.HighWatermark || v.usable() != nil {
 			return -1
 		}
@@ -305,7 +313,7 @@ func (v *View) NextRecord(offset int64) int64 {
 			return -1
 		case !ok: // compaction removed the rest of the segment
 			offset = v.list.segs[i+1].base
-		case b.control || v.isAborted(b):
+		case b.control || b.empty || v.isAborted(b):
 			offset = b.last + 1
 		default:
 			return max(offset, b.base)

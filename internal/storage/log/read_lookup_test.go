@@ -158,7 +158,7 @@ func TestTheNextTimestampIsThatOfTheFirstDataBatchInRange(t *testing.T) {
 	const far = 2 * beyondIndexRange
 	x := newTester(t, DefaultConfig()).open()
 	x.replicate(recordsAt(0, 1, 5, far))
-	for i := range int64(maxMarkersSkipped) {
+	for i := range int64(maxBatchesSkipped) {
 		x.replicate(placedAt(marker(1, 0, true, 0), far+1+i, 0))
 	}
 	x.log.SetHighWatermark(2)
@@ -363,4 +363,22 @@ func TestTheNextRecordIsNeitherAMarkerNorAborted(t *testing.T) {
 		expect(t, fmt.Sprintf("the next record in [%d, %d)", c.offset, c.highWatermark),
 			x.viewUntilEnd(t).NextRecord(c.offset), c.want)
 	}
+}
+
+func TestEmptyBatchesAreNotTheNextRecord(t *testing.T) {
+	x := newTester(t, DefaultConfig()).open()
+	x.replicate(record.EmptyBatch(recordsAt(0)), record.NewEmptyBatch(1, 4, 0), recordsAt(5))
+	x.log.SetHighWatermark(6)
+	v := x.viewUntilEnd(t)
+	expect(t, "the next timestamp", fmt.Sprint(v.NextTimestamp(0, 6)), fmt.Sprint(ts0+5, true))
+	expect(t, "the next timestamp among empty batches", fmt.Sprint(v.NextTimestamp(0, 5)), "-1 false")
+	expect(t, "the next record", v.NextRecord(0), 5)
+}
+
+func TestTheNextTimestampInKnownDamageIsThatOfTheNextIntactBatch(t *testing.T) {
+	x := newReplica(t, 2)
+	want := x.viewUntilEnd(t).TimestampAt(9)
+	x.flip(0, 2*replicaBatch+record.HeaderSize, 1) // offsets 6 to 8
+	x.scrub()
+	expect(t, "the next timestamp", fmt.Sprint(x.viewUntilEnd(t).NextTimestamp(6, 24)), fmt.Sprint(want, true))
 }
