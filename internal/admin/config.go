@@ -57,7 +57,9 @@ func (t *ConfigTarget) wrapError(what string, err error) error {
 	what += " the configuration of " + t.String()
 	var protocol *kerr.Error
 	if t.Topic == "" && !t.AllBrokers && !errors.As(err, &protocol) && strings.Contains(err.Error(), "unknown broker") {
-		return fmt.Errorf("%s: there is no such broker; `stele cluster describe` lists them", what)
+		// The Metadata response omits a broker that is down, so the client cannot tell it from one that never existed.
+		return fmt.Errorf("%s: the broker is down or does not exist, and it must be running for this command; "+
+			"`stele cluster describe` lists the brokers and their states", what)
 	}
 	return WrapError(what, err)
 }

@@ -118,7 +118,7 @@ func TestNamesThatDoNotExist(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-names")
 	ok(t, "1\n2\n", "produce", "t-names")
-	fails(t, 1, []string{"config", "get", "--broker", "77"}, "broker 77: there is no such broker",
+	fails(t, 1, []string{"config", "get", "--broker", "77"}, "broker 77: the broker is down or does not exist",
 		"stele cluster describe")
 	fails(t, 1, []string{
 		"config", "set", "--topic", "t-names", "--delete", "retention",

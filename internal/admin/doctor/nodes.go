@@ -228,8 +228,7 @@ func (s *snapshot) checkBrokers() (found []Finding) {
 			f.Advice = advice[s.rejection(id)]
 		case b.Fenced || (errors.Is(b.Err, syscall.ECONNREFUSED) && (s.quorum != nil || s.quorumErr != nil)):
 			f.Check, f.Summary = BrokerDown, fmt.Sprintf("broker %d is down", id)
-			f.Advice = fmt.Sprintf("start or restart it on %s; if it will not return, run `stele broker remove %d`",
-				b.Host, id)
+			f.Advice = fmt.Sprintf("start or restart it on %s; if it will not return, %s", b.Host, s.adviceForLostBroker(id))
 			if mayBeCutOff(&b) { // only a refused connection shows that the process has ended
 				f.Summary += ", hung or cut off from the network"
 				f.Advice = "check its machine and its network; if the process has ended or hangs, " + f.Advice

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -109,6 +110,26 @@ func (s *snapshot) replicasOn(id int32) (count int) {
 	return count
 }
 
+// adviceForLostBroker says what to do about a broker that will not return. The controller rejects a removal that leaves
+// fewer brokers than a partition has replicas.
+func (s *snapshot) adviceForLostBroker(id int32) string {
+	remaining := 0
+	for _, b := range s.brokers {
+		if b.Broker.Broker != id && b.Mode != extension.Draining {
+			remaining++
+		}
+	}
+	for _, p := range s.partitions {
+		adding := s.adding[kafka.TopicPartition{Topic: p.id.Topic, Partition: p.id.Partition}]
+		replicationFactor := len(p.replicas) - len(adding)
+		if slices.Contains(p.replicas, id) && replicationFactor > remaining {
+			return fmt.Sprintf("replace it with a new node that has node.id=%d and the same address, because too few "+
+				"brokers would remain without it", id)
+		}
+	}
+	return fmt.Sprintf("run `stele broker remove %d`", id)
+}
+
 // checkService reports a maintenance or a removal that nobody seems to look after.
 func (s *snapshot) checkService() (found []Finding) {
 	for _, b := range s.brokers {
@@ -119,7 +140,7 @@ func (s *snapshot) checkService() (found []Finding) {
 			f.Check, f.Fix = MaintenanceForgotten, fmt.Sprint("stele broker resume ", id)
 			f.Summary = fmt.Sprintf("broker %d has been in maintenance for %s", id, humanize.Duration(lasted))
 			f.Evidence = []string{"the other brokers do its work, and the balancer does not restore its replicas if it is down"}
-			f.Advice = fmt.Sprintf("end the maintenance; if the node will not return, run `stele broker remove %d`", id)
+			f.Advice = "end the maintenance; if the node will not return, " + s.adviceForLostBroker(id)
 		case b.Mode != extension.Draining:
 			continue
 		case s.balancer != nil && s.balancer.Paused && s.replicasOn(id) > 0:

@@ -49,7 +49,12 @@ func TestBrokersOutOfServiceAreNotesUntilTheyNeedAnOperator(t *testing.T) {
 			setMode(s, 3, extension.Maintenance, time.Minute)
 			stop(s, 3)
 			stop(s, 2)
-		}, "broker-down broker-down under-min-isr", "stele broker remove 2"},
+		}, "broker-down broker-down under-min-isr", "replace it with a new node that has node.id=2"},
+		"in maintenance for a day, and enough brokers would remain": {func(s *snapshot) {
+			addEmptyBroker(s)
+			s.balancer = balancer(extension.BalancerStatus{Mode: extension.BalancerOn, Running: 1})
+			setMode(s, 3, extension.Maintenance, 24*time.Hour)
+		}, MaintenanceForgotten, "stele broker remove 3"},
 		"in maintenance for a day": {
 			func(s *snapshot) { setMode(s, 3, extension.Maintenance, 24*time.Hour) }, MaintenanceForgotten, "stele broker resume 3",
 		},
