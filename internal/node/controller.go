@@ -204,7 +204,8 @@ func (c *controllerPart) followMembership(ctx context.Context) {
 			retry, accepted = nil, false
 		default:
 			c.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
-				"must be running, and `stele cluster voters list` must show this node's directory; if it shows "+
+				"must be running, and every voter must start after all or most of their addresses have changed; "+
+				"`stele cluster voters list` must show this node's directory; if it shows "+
 				"another, empty this node's metadata directory and restart it")
 			if !accepted {
 				err = c.registerWithLeader(ctx)

@@ -153,3 +153,27 @@ func TestControllerWithoutAVoteIsAnObserverAndDescribesTheCluster(t *testing.T) 
 	})
 	tr.ok("cluster", "voters", "remove", "3") // or the others could not shut down cleanly after it
 }
+
+func TestReadyzSaysThatEveryVoterMustStartAfterAllAddressesChanged(t *testing.T) {
+	t.Parallel()
+	tr := grownCluster(t, 2, 3)
+	for i, n := range tr.nodes {
+		n.Kill()
+		delete(tr.nodes, i)
+		tr.ports[i] = harness.FreePort(t)
+	}
+	n, err := inprocess.Launch(t.Context(), inprocess.Options{Dir: tr.dataDir(1), Settings: append(tr.dynamic(),
+		"listeners=PLAINTEXT://127.0.0.1:0,CONTROLLER://"+tr.controllerAddr(1), "node.id=1", "cluster.id=trio",
+	)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Kill()
+	harness.Eventually(t, 30*time.Second, 20*time.Millisecond, func() error {
+		const want = "every voter must start"
+		if missing := strings.Join(n.NotReady(), "; "); !strings.Contains(missing, want) {
+			return fmt.Errorf("/readyz says %q, want %q", missing, want)
+		}
+		return nil
+	})
+}
