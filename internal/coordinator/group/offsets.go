@@ -328,6 +328,7 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 	}
 	reply := &OffsetDeleteReply{Topics: make([]CommittedTopic, len(req.Topics))}
 	for i, t := range req.Topics {
+		changed := false
 		results := make([]PartitionResult, len(t.Partitions))
 		for k, p := range t.Partitions {
 			results[k].Partition = p.Partition
@@ -339,7 +340,11 @@ func (s *Shard) OffsetDelete(now time.Time, to ReplyTo, req *kmsg.OffsetDeleteRe
 			_, stored := s.replicated.offset(req.Group, tp)
 			if stored || s.replicated.isOpen(req.Group, tp) {
 				s.removeOffset(&fx, req.Group, tp, events.OffsetDeleted, "")
+				changed = true
 			}
+		}
+		if changed {
+			reply.ChangedTopics = append(reply.ChangedTopics, t.Topic)
 		}
 		reply.Topics[i] = CommittedTopic{Topic: t.Topic, Partitions: results}
 	}

@@ -141,6 +141,8 @@ func (r *FetchReply) Failed(err error) Response { return &FetchReply{Group: r.Gr
 type OffsetDeleteReply struct {
 	Err    error
 	Topics []CommittedTopic
+	// ChangedTopics has the topics of which an offset was removed. Deleting an offset that does not exist succeeds too.
+	ChangedTopics []string
 }
 
 // Failed returns err as the top-level error.

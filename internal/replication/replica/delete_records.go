@@ -24,6 +24,8 @@ type DeletedRecords struct {
 	Partition    int32
 	LowWatermark int64
 	Err          error
+	// Advanced is set if the leader's log start offset has advanced, which is possible even with Err.
+	Advanced bool
 }
 
 // DeleteRecords durably advances log start offsets and waits up to timeout for the live followers to do the same
@@ -38,7 +40,9 @@ func (m *Manager) DeleteRecords(
 		out[i] = DeletedRecords{Topic: in.Topic, Partition: in.Partition, LowWatermark: partitionstate.NoOffset}
 		p, err := m.Partition(in.Topic, in.Partition)
 		if err == nil {
+			startBefore := p.Positions().LogStart
 			targets[i], err = p.deleteRecords(in.Offset)
+			out[i].Advanced = p.Positions().LogStart > startBefore
 		}
 		out[i].Err = err
 		if err == nil {

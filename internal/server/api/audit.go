@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security/acl"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -152,13 +153,25 @@ func recordClusterChanges(r *network.Request, resp kmsg.Response) {
 
 // recordDeletedOffsets records an event for each topic of which a request has deleted committed offsets. The
 // coordinator's own events lack the client, and are summarized above a rate.
-func recordDeletedOffsets(r *network.Request, group string, resp *kmsg.OffsetDeleteResponse) {
-	succeeded := func(p kmsg.OffsetDeleteResponseTopicPartition) bool { return p.ErrorCode == 0 }
-	for _, t := range resp.Topics {
-		if slices.ContainsFunc(t.Partitions, succeeded) {
-			recordEvent(r, events.Entry{
-				Group: group, Topic: t.Topic, Reason: events.GroupOffsetsDeleted, Info: events.AdminInfo{},
-			})
-		}
+func recordDeletedOffsets(r *network.Request, group string, topics []string) {
+	for _, topic := range topics {
+		recordEvent(r, events.Entry{
+			Group: group, Topic: topic, Reason: events.GroupOffsetsDeleted, Info: events.AdminInfo{},
+		})
 	}
+}
+
+// recordDeletedRecords records an event if a request has deleted records of a partition. It may have done so despite an
+// error, for example if only the wait for the followers failed.
+func recordDeletedRecords(r *network.Request, result replica.DeletedRecords) {
+	if !result.Advanced {
+		return
+	}
+	var info events.AdminInfo
+	if result.Err == nil {
+		info.Below = &result.LowWatermark
+	}
+	recordEvent(r, events.Entry{
+		Topic: result.Topic, Partition: &result.Partition, Reason: events.RecordsDeleted, Info: info,
+	})
 }

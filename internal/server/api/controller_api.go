@@ -107,7 +107,7 @@ func (a *ControllerAPI) respond(r *network.Request, handle controllerHandler) ne
 	if err != nil {
 		resp = failedResponse(r.Msg, err)
 	}
-	recordChanges(r, before, resp)
+	recordChanges(r, before, a.host.Committed().Offset(), resp)
 	response := network.Reply(resp)
 	if throttled, ok := resp.(kmsg.ThrottleResponse); ok {
 		wait, _ := throttled.Throttle()

@@ -109,21 +109,25 @@ func (a *brokerAPI) recordReset(r *network.Request, tp kafka.TopicPartition, off
 // recordEvent records an event with the request as its cause and the client as its actor.
 func recordEvent(r *network.Request, entry events.Entry) {
 	entry.Cause = fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
-	entry.Actor, entry.Owner = eventActor(r), r.Owner()
+	entry.Actor = eventActor(r)
 	r.RecordEvent(entry)
 }
 
 // recordForwardedChanges decodes the controller's response and records its changes and failures.
-func recordForwardedChanges(r *network.Request, before *metadata.Image, response []byte) {
+func recordForwardedChanges(r *network.Request, before *metadata.Image, offsetAfter int64, response []byte) {
 	if resp, err := decodeForwarded(r, response); err == nil {
 		noteFailures(r, resp, nil)
-		recordChanges(r, before, resp)
+		recordChanges(r, before, offsetAfter, resp)
 	}
 }
 
 // recordChanges records an event for each successful change in an administrative response. The node that the client
 // connected to does this, because the metadata log does not identify the client.
-func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Response) {
+//
+// offsetAfter is an offset of the metadata log that includes the request's changes, or -1 if it is unknown.
+func recordChanges(r *network.Request, before *metadata.Image, offsetAfter int64, resp kmsg.Response) {
+	// Comparing values would not do: before can be stale, and a request that undoes a recent change would go unrecorded.
+	mayHaveChanged := offsetAfter < 0 || offsetAfter != before.Offset()
 	done := func(code int16, reason events.Reason, topic string, partition *int32, info events.AdminInfo) {
 		if code == 0 {
 			recordEvent(r, events.Entry{Topic: topic, Partition: partition, Reason: reason, Info: info})
@@ -166,16 +170,6 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 				done(t.ErrorCode, reason, *t.Topic, nil, events.AdminInfo{})
 			}
 		}
-	case *kmsg.DeleteRecordsResponse:
-		for _, t := range resp.Topics {
-			for _, p := range t.Partitions {
-				if p.ErrorCode == kerr.RequestTimedOut.Code { // only the wait for the followers failed
-					done(0, events.RecordsDeleted, t.Topic, &p.Partition, events.AdminInfo{})
-				}
-				done(p.ErrorCode, events.RecordsDeleted, t.Topic, &p.Partition,
-					events.AdminInfo{Below: &p.LowWatermark})
-			}
-		}
 	case *kmsg.ElectLeadersResponse:
 		reason := events.ElectionRequested
 		if r.Msg.(*kmsg.ElectLeadersRequest).ElectionType == 1 {
@@ -206,9 +200,17 @@ func recordChanges(r *network.Request, before *metadata.Image, resp kmsg.Respons
 			}
 		}
 	case *kmsg.IncrementalAlterConfigsResponse:
-		recordIncrementalAlter(r, before, resp)
+		// A controller's log level changes without a record in the metadata log.
+		setsLogLevel := slices.ContainsFunc(resp.Resources, func(c kmsg.IncrementalAlterConfigsResponseResource) bool {
+			return c.ResourceType == kmsg.ConfigResourceTypeBrokerLogger
+		})
+		if mayHaveChanged || setsLogLevel {
+			recordIncrementalAlter(r, before, resp)
+		}
 	case *kmsg.AlterConfigsResponse:
-		recordAlterConfigs(r, before, resp)
+		if mayHaveChanged {
+			recordAlterConfigs(r, before, resp)
+		}
 	default:
 		recordAccessChanges(r, resp)
 		recordClusterChanges(r, resp)

@@ -87,7 +87,7 @@ func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, erro
 	if err != nil {
 		return nil, err
 	}
-	recordForwardedChanges(r, before, response.Frame)
+	recordForwardedChanges(r, before, response.MetadataOffset, response.Frame)
 	if changesMetadata(r.Key) {
 		a.awaitApplied(r, response.MetadataOffset)
 	}

@@ -318,6 +318,6 @@ func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteReque
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
-	recordDeletedOffsets(r, req.Group, resp)
+	recordDeletedOffsets(r, req.Group, reply.ChangedTopics)
 	return resp
 }

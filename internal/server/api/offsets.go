@@ -165,6 +165,7 @@ func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsReq
 				p.ErrorCode = errorCode(err)
 			} else {
 				p.LowWatermark, p.ErrorCode = deleted[0].LowWatermark, errorCode(deleted[0].Err)
+				recordDeletedRecords(r, deleted[0])
 				deleted = deleted[1:]
 			}
 			rejections = rejections[1:]
@@ -172,6 +173,5 @@ func (a *brokerAPI) deleteRecords(r *network.Request, req *kmsg.DeleteRecordsReq
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
-	recordChanges(r, image, resp)
 	return resp
 }

@@ -128,8 +128,11 @@ func (r *Request) OnDisconnect(f func()) (stop func() bool) { return context.Aft
 // Logger returns the server's logger.
 func (r *Request) Logger() *slog.Logger { return r.conn.srv.log }
 
-// RecordEvent records an event in the server's ledger, and logs it.
-func (r *Request) RecordEvent(entry events.Entry) { r.conn.srv.opts.Ledger.Record(r.Logger(), entry) }
+// RecordEvent records an event in the server's ledger, with the client as its owner, and logs it.
+func (r *Request) RecordEvent(entry events.Entry) {
+	entry.Owner = r.Owner()
+	r.conn.srv.opts.Ledger.Record(r.Logger(), entry)
+}
 
 // Frame returns the encoded header and body. It must not be called after HoldFetch or ReleaseRequest.
 func (r *Request) Frame() []byte { return r.body.B }

@@ -13,8 +13,8 @@ const (
 	eventOverhead = 600
 )
 
-// audited reports whether events of this kind record the successful changes of clients. They are never summarized, or a
-// client could hide a change behind a burst of others.
+// audited reports whether events of this kind record the successful changes of clients. The ledger never summarizes
+// them, or a client could hide a change behind a burst of others.
 func (k Kind) audited() bool { return k == ConfigChange || k == Admin || k == Access || k == Token }
 
 // auditTrail holds the audited events. When it is full, the owner that uses the most of it loses its oldest event, so one

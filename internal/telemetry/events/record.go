@@ -20,7 +20,8 @@ type Entry struct {
 	Cause  string // the reason in words, with specifics; optional if the reason has a description
 	Actor  string // a Client or "controller"; empty for this node
 	Info   Payload
-	// Owner is whose share of the memory an audited event uses: the client's principal, or its address if it has none.
+	// Owner is whose share of the memory and of the log an audited event uses: the client's principal, or its
+	// address if it has none.
 	Owner fair.Owner
 
 	// Warning marks an event as a loss although its reason is usually routine. It does not change the log level.
@@ -95,6 +96,9 @@ func (entry Entry) log(logger *slog.Logger, e Event, details []slog.Attr) {
 	add("cost", e.Cost.String())
 	add("reason", string(e.Reason))
 	ctx := context.Background()
+	if e.Kind.audited() {
+		ctx = context.WithValue(ctx, auditedOwner{}, entry.Owner)
+	}
 	if entry.isAlwaysLogged(e.Kind) {
 		ctx = context.WithValue(ctx, alwaysLogged{}, true)
 	}

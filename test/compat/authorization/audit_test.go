@@ -32,14 +32,16 @@ func TestATenantsChangesCannotHideThoseOfAnAdministrator(t *testing.T) {
 	change("111111111")
 	// Together these are more than a node keeps in memory.
 	const requests, groups = 6, 2000
+	var strategy string
 	flood := &kmsg.IncrementalAlterConfigsRequest{}
 	for i := range groups {
 		flood.Resources = append(flood.Resources, kmsg.IncrementalAlterConfigsRequestResource{
 			ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: "g" + strconv.Itoa(i),
-			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: new("latest")}},
+			Configs: []kmsg.IncrementalAlterConfigsRequestResourceConfig{{Name: "share.auto.offset.reset", Value: &strategy}},
 		})
 	}
 	for i := range requests {
+		strategy = []string{"latest", "earliest"}[i%2] // the same value again would be no change
 		c.expect("alice", fmt.Sprint(strings.Repeat("c", 200), i), flood, nil)
 	}
 	change("222222222")
@@ -117,5 +119,35 @@ func TestDeletingCommittedOffsetsIsAudited(t *testing.T) {
 	ofGroup := slices.DeleteFunc(c.recorded(events.Admin), func(e *events.Event) bool { return e.Group != "g" })
 	if len(ofGroup) != 1 || ofGroup[0].Topic != "open" || !strings.Contains(ofGroup[0].Cause, "User:admin") {
 		t.Errorf("the events are %+v, want one for the topic open that names the principal", ofGroup)
+	}
+}
+
+func TestRequestsThatChangeNothingAreNotAudited(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	admin[kmsg.Response](c.server, &kmsg.FindCoordinatorRequest{CoordinatorKeys: []string{"g"}})
+	for _, topic := range []string{"open", "secret"} { // the second offset keeps the group in existence
+		admin[kmsg.Response](c.server, commit(9, "g", topic, [16]byte{}))
+	}
+	const repeats = 40
+	for range repeats {
+		c.expect("admin", "", &kmsg.OffsetDeleteRequest{Group: "g", Topics: []kmsg.OffsetDeleteRequestTopic{
+			{Topic: "open", Partitions: []kmsg.OffsetDeleteRequestTopicPartition{{Partition: 0}}},
+		}}, nil)
+		c.expect("admin", "", &kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{
+			{Topic: "open", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 1}}},
+		}}, nil)
+		c.expect("admin", "", setConfigRequest(kmsg.ConfigResourceTypeTopic, "open", "retention.ms", "123456789"), nil)
+	}
+	counts := map[events.Reason]int{}
+	for _, e := range c.recorded(events.Admin) {
+		counts[e.Reason]++
+	}
+	if counts[events.GroupOffsetsDeleted] != 1 || counts[events.RecordsDeleted] != 1 {
+		t.Errorf("the events are %v, want one deletion of offsets and one of records", counts)
+	}
+	// A repetition is recorded if the metadata log happens to grow meanwhile for another reason.
+	if got := len(c.recorded(events.ConfigChange)); got == 0 || got > repeats/2 {
+		t.Errorf("%d of %d equal settings are recorded, want the first and hardly any other", got, repeats)
 	}
 }
