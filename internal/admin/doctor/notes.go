@@ -128,14 +128,13 @@ func (s *snapshot) changeNotes() (notes []string) {
 	slices.SortStableFunc(changes, func(a, b []*events.Event) int { return cmp.Compare(isRoutine(a), isRoutine(b)) })
 	for _, same := range changes {
 		var names, topics []string
-		var records int64
 		for _, e := range same {
 			topics = append(topics, e.Topic)
 			if name := strings.TrimSpace(prefixed("group ", e.Group) + " " + prefixed("topic ", e.Topic)); name != "" {
 				names = distinct(names, []string{name})
 			}
-			records += e.Cost.Records
 		}
+		records := countRecords(same)
 		line := fmt.Sprintf("%s ago: %s", age(s.now.Sub(same[0].Time).Milliseconds()), s.describeChange(same[0]))
 		if len(names) > 0 {
 			line = strings.Replace(line, " ago: ", " ago, "+listOf(names)+": ", 1)
@@ -276,4 +275,25 @@ func (s *snapshot) checkUncleanElections() []Finding {
 	}
 	f.Summary = fmt.Sprintf("an unclean leader election %s records in %s", verb, humanize.Plural(len(f.Partitions), "partition"))
 	return []Finding{f}
+}
+
+// countRecords sums the records that events have cost. A broker reports offsets that recovery did not find, and reports them
+// again when it becomes the leader without them. They count once.
+func countRecords(all []*events.Event) (records int64) {
+	type loss struct {
+		at       Partition
+		from, to string
+	}
+	counted := map[loss]bool{}
+	for _, e := range all {
+		if e.Reason == events.LogRecovered {
+			lost := loss{Partition{e.Topic, e.Partition}, e.Details["from"], e.Details["to"]}
+			if counted[lost] {
+				continue
+			}
+			counted[lost] = true
+		}
+		records += e.Cost.Records
+	}
+	return records
 }

@@ -212,3 +212,13 @@ func TestTruncationNamesTheProducerThatDoesNotWaitForFollowers(t *testing.T) {
 		t.Errorf("want a note that names the producer, got %s", notes)
 	}
 }
+
+func TestLossThatIsReportedTwiceCountsOnce(t *testing.T) {
+	t.Parallel()
+	lossIn := func(partition int32) *events.Event {
+		return &events.Event{Reason: events.LogRecovered, Topic: "t", Partition: partition, Cost: events.Cost{Records: 50}}
+	}
+	if got := countRecords([]*events.Event{lossIn(0), lossIn(0), lossIn(1)}); got != 100 {
+		t.Errorf("got %d records, want 50 for each of the two partitions", got)
+	}
+}

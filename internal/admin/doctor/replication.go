@@ -256,7 +256,7 @@ func (s *snapshot) checkCompaction() []Finding {
 	f := Finding{
 		Check: CompactionStopped, Severity: Warning, Fix: "stele events --kind disk",
 		Advice: "these logs grow until the damaged segment is repaired from another replica, or given up with " +
-			"`stele log salvage`",
+			"`stele partition salvage` (one replica) or `stele log salvage` (several)",
 	}
 	for _, b := range s.brokers {
 		if b.Status == nil {

@@ -150,8 +150,11 @@ func (c *Cleaner) thread(ctx context.Context) {
 // Stats returns a snapshot of the statistics.
 func (c *Cleaner) Stats() CleanerStats {
 	threads := c.options().Threads
+	logs := c.dirs.Logs()
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	// A salvaged or deleted log would otherwise be reported until a cleaner thread next looks for work.
+	c.forget(logs)
 	s := c.stats
 	s.Threads = threads
 	s.Uncleanable = map[kafka.TopicPartition]Uncleanable{}
