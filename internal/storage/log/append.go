@@ -386,6 +386,12 @@ func (l *Log) store(data []byte, batches []batchInfo, o storeOptions) (err error
 			err = l.corrupt(l.leo, fmt.Errorf("%w: %v", errPanic, r))
 		}
 	}()
+	if l.files.due {
+		// The active segment's file may have been removed, and the batches would then be lost at the next restart.
+		if err := l.replaceRemovedLocked(); err != nil {
+			return err
+		}
+	}
 	// Offsets may be reused from here on, so whatever removed their earlier records must be durable first.
 	if err := l.savePositionsDue(); err != nil {
 		return err
@@ -504,7 +510,7 @@ func (l *Log) assignEpochs(batches []batchInfo) error {
 }
 
 // diskError classifies an I/O error that left the log unchanged. Running out of disk space or file descriptors is
-// retriable; any other error takes the log directory offline.
+// retriable, and so is a removed file; any other error takes the log directory offline.
 func (l *Log) diskError(op string, err error) error {
 	var se *StorageError
 	if errors.As(err, &se) {
@@ -516,7 +522,7 @@ func (l *Log) diskError(op string, err error) error {
 	if isShortage(err) {
 		return l.retriableError(op, err)
 	}
-	return l.offline(op, err)
+	return l.offlineUnlessRemoved(op, err)
 }
 
 // isShortage reports whether err is a lack of disk space or file descriptors. It passes, and says nothing about the disk.
@@ -575,7 +581,7 @@ func (l *Log) roll(base int64) error {
 			return l.offline("roll", err)
 		}
 		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
-			return l.offline("roll", err)
+			return l.offlineUnlessRemoved("roll", err)
 		}
 	}
 	next, err := l.createSegment(base)
@@ -684,7 +690,7 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 // offsets that have been reused.
 func (l *Log) rollBack(seg *logSegment, pos int64, cause error) error {
 	if err := seg.file.Truncate(pos); err != nil {
-		return l.offline("roll back append", errors.Join(err, cause))
+		return l.offlineUnlessRemoved("roll back append", errors.Join(err, cause))
 	}
 	if err := seg.file.Sync(); err != nil {
 		return l.offline("roll back append", errors.Join(err, cause))

@@ -78,6 +78,8 @@ type Dirs struct {
 	handles                  *Handles
 	grace                    atomic.Pointer[Grace]
 
+	fileChecks atomic.Uint64 // the number of logs that checkFiles has visited
+
 	choosing sync.Mutex // held while a directory is chosen for a new log
 
 	growth struct {

@@ -418,6 +418,11 @@ func (d *Dirs) remove(tp kafka.TopicPartition, writeNote func(ld *logDir, l *Log
 	// The note is written before the rename. Without it, the next start would delete the renamed directory. It is also
 	// written while the checkpoints still have the log, so that no crash loses its log start offset.
 	note, err := writeNote(ld, l, to)
+	if isNotExist(err) {
+		// Someone has removed the partition directory, and housekeeping has not noticed that yet.
+		_ = l.replaceRemoved() // if the directory is still missing, the second attempt reports that
+		note, err = writeNote(ld, l, to)
+	}
 	if isShortage(err) {
 		// This must not prevent the deletion, which may be meant to free space. Whether the records must go for that is left to
 		// purgeDiscarded, because the shortage may be brief.
@@ -440,6 +445,9 @@ func (d *Dirs) remove(tp kafka.TopicPartition, writeNote func(ld *logDir, l *Log
 		err = l.closeInPlace()
 	} else {
 		err = l.renameAway(to)
+	}
+	if isNotExist(err) && l.logDirExists() {
+		return nil // someone has removed the partition directory, so nothing is left to delete
 	}
 	if err != nil {
 		d.MarkOffline(ld.path, err)
@@ -486,8 +494,9 @@ func (l *Log) closeBeforeRename() {
 }
 
 // Housekeep enforces flush.ms and removes files whose deletion delay has passed. It skips the delay when disk space is
-// low.
+// low. It also notices files that someone else has removed.
 func (d *Dirs) Housekeep(now time.Time) {
+	d.checkFiles()
 	for _, l := range d.everyLog() {
 		if d.dirOf(l).lowSpace.Load() {
 			l.DeleteDue(now.Add(farAhead))

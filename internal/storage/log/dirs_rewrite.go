@@ -52,7 +52,7 @@ func (d *Dirs) closeForRewrite(ld *logDir, tp kafka.TopicPartition) error {
 		return nil
 	}
 	ld.markUnopened(tp)
-	replaceErr := l.replaceRemovedFiles()
+	replaceErr := l.replaceRemoved()
 	closeErr := l.Close()
 	// A compaction or a repair ends when it notices the closed log. Until then it may write files.
 	l.compaction.rewriting.Lock()
@@ -61,27 +61,6 @@ func (d *Dirs) closeForRewrite(ld *logDir, tp kafka.TopicPartition) error {
 	d.unregister(l)
 	ld.count.Add(-1)
 	return errors.Join(replaceErr, closeErr, saveErr)
-}
-
-// replaceRemovedFiles creates an empty file for each segment whose file was removed while the log was open, as Open does
-// for those that were removed before.
-func (l *Log) replaceRemovedFiles() error {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if err := l.usable(); err != nil {
-		return err
-	}
-	for _, seg := range l.list.segs {
-		path := l.path(segment.LogName(seg.base))
-		_, err := l.o.FS.Stat(path)
-		if isNotExist(err) {
-			err = vfs.WriteFileAtomic(l.o.FS, path, nil)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // changeFiles calls the function of Rewrite.

@@ -51,6 +51,11 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 			// A concurrent truncation, deletion or rename took the files away. The disk is fine.
 			return nil
 		}
+		if l.noticeRemoved(err) {
+			// The replacement ends with a flush of the whole log, which is needed even if the files exist again by now.
+			l.files.unfinished = true
+			return l.replaceRemovedLocked()
+		}
 		return l.offline("flush", err)
 	}
 	l.durable.flushed(plan, l.now())
@@ -146,10 +151,10 @@ func (l *Log) syncInheritedTail() error {
 		return nil
 	}
 	if err := l.list.last().file.Sync(); err != nil {
-		return l.offline("sync", err)
+		return l.offlineUnlessRemoved("sync", err)
 	}
 	if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
-		return l.offline("sync", err)
+		return l.offlineUnlessRemoved("sync", err)
 	}
 	l.durable.dirWasSynced()
 	l.durable.inheritedTailUnsynced = false

@@ -39,6 +39,8 @@ func (l *Log) flushThroughJournal() error {
 	case errors.Is(err, errNotJournaled), errors.Is(err, ErrClosed), isShortage(err):
 		// A sync of the segment needs neither the journal, nor space, nor another file descriptor.
 		return errNotJournaled
+	case l.noticeRemoved(err):
+		return errNotJournaled // Flush replaces the removed segment
 	case err != nil:
 		return l.offline("flush", err)
 	}

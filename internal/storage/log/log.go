@@ -12,6 +12,7 @@
 //   - leaderEpochs (epochs.go) is the leader epoch cache and the state of its checkpoint.
 //   - producerTracker (producers.go) has the sequence numbers and open transactions; replay.go rebuilds it.
 //   - damageSummary (damage.go) leads to what scrub.go and missing.go have found, which repair.go replaces.
+//   - fileCheck (missing_running.go) notices files that are removed while the log is open.
 //   - compactionState (removal.go) knows what compaction has removed.
 //
 // [Open] has three phases: recovery_load.go takes flushed segments from their indexes, recovery_scan.go validates the
@@ -170,6 +171,7 @@ type Log struct {
 	retention  retentionState
 	remote     remoteUse
 	opened     openedState
+	files      fileCheck
 
 	batches       []batchInfo // reused by every append, to avoid an allocation
 	rollbackLines quota.LogLimiter
@@ -416,8 +418,13 @@ func (l *Log) fail(err error) {
 	l.broken.Store(&err)
 }
 
-// offline fails the log after an I/O error and calls OnOffline. The caller holds mu.
+// offline fails the log after an I/O error and calls OnOffline, unless only files of this log were removed. The
+// caller holds mu.
 func (l *Log) offline(op string, err error) error {
+	if l.noticeRemoved(err) {
+		// The operation may be half done, so this log cannot continue. The other logs on the disk can.
+		return l.corrupt(l.leo, err)
+	}
 	se := &StorageError{Dir: filepath.Dir(l.o.Dir), Op: op, Err: err, Offline: true}
 	l.o.journal.freeze(se)
 	// Several operations may run into the same disk failure. Only the first reports it.

@@ -76,7 +76,8 @@ type located struct {
 	producerID   int64
 }
 
-// readFailed wraps a read error and takes the directory offline, unless the process ran out of file descriptors.
+// readFailed wraps a read error and takes the directory offline, unless the process ran out of file descriptors or
+// the file was removed.
 func (v *View) readFailed(err error) error {
 	se := &StorageError{Dir: filepath.Dir(v.dir), Op: "read", Err: err, Offline: !outOfHandles(err)}
 	v.log.readFailed(se)
@@ -86,6 +87,10 @@ func (v *View) readFailed(err error) error {
 func (l *Log) readFailed(se *StorageError) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if l.noticeRemoved(se.Err) {
+		se.Offline = false
+		return
+	}
 	// A lack of file descriptors passes, and a view that outlives its log says nothing about the disk.
 	diskFailed := !outOfHandles(se.Err) && !errors.Is(se.Err, ErrClosed)
 	if l.usable() == nil && diskFailed {

@@ -150,10 +150,8 @@ func (l *Log) TakeSuspects() (bases []int64) {
 func (l *Log) Scrub(offset int64, throttle func(bytes int) error) (next int64, err error) {
 	s, err := l.startScrub(offset, throttle)
 	if s.seg != nil && isNotExist(err) {
-		// The file was removed while the log was open. Readers may still have it open, but it would not survive a
-		// restart.
-		gone := damagedRange{from: s.seg.base, to: s.limit, end: s.size, cause: "was removed"}
-		return s.limit, ignoreChanged(s.record([]damagedRange{gone}))
+		// The file was removed, and housekeeping has not noticed that yet.
+		return s.limit, l.replaceRemoved()
 	}
 	if err != nil || s.file == nil {
 		return s.limit, err

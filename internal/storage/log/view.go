@@ -185,6 +185,8 @@ type logSegment struct {
 	// damage is the result of the last Scrub, or nil if it found none. suspected is set if one is requested.
 	damage    atomic.Pointer[[]damagedRange]
 	suspected atomic.Bool
+	// unlinked is set if file was removed, even if its name exists again. Log.mu guards it.
+	unlinked bool
 }
 
 // lentFile wraps a segment file used by the network layer, so that read errors take the directory offline.
