@@ -131,13 +131,15 @@ func TestRecordsWithoutTopicID(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+			n.must(n.m.Close(t.Context(), 7)) // a running broker would write the files again
 			if err := n.fs.Remove("/data/empty-0/" + log.PartitionMetadataName); err != nil {
 				t.Fatal(err)
 			}
 			if err := damage(n); err != nil {
 				t.Fatal(err)
 			}
-			n.restart()
+			n.start()
+			n.m.Apply(n.img, nil)
 			var corrupt *log.CorruptError
 			if _, err := n.m.Partition("t", 0); !errors.As(err, &corrupt) ||
 				!strings.Contains(err.Error(), fmt.Sprintf("%q", good)) {
