@@ -58,7 +58,7 @@ func (b *bench) backupLatency(_ []server, _ *row) ([]figure, error) {
 	}, err
 }
 
-// backupRestore times `stele tier restore --as`, which includes writing and syncing the records.
+// backupRestore times `stele backup restore --as`, which includes writing and syncing the records.
 func (b *bench) backupRestore(_ []server, r *row) ([]figure, error) {
 	var samples []sample
 	err := b.onS3(func(s *stele, store *s3server.Server) error {

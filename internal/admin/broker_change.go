@@ -81,7 +81,7 @@ func requestReassignmentField(
 // wrapControllerError is WrapError for a request that is forwarded to the active controller.
 func wrapControllerError(what string, err error) error {
 	if errors.Is(err, context.DeadlineExceeded) {
-		return fmt.Errorf("%s: no active controller has responded within %v; `stele cluster quorum` shows the voters",
+		return fmt.Errorf("%s: no active controller has responded within %v; `stele quorum status` shows the voters",
 			what, controllerTimeout)
 	}
 	return WrapError(what, err)

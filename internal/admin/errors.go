@@ -10,7 +10,7 @@ import (
 
 // advice maps protocol errors to a suggested action.
 var advice = map[*kerr.Error]string{
-	kerr.DuplicateVoter:                   "if its directory is a new one, first remove the old voter with `stele cluster voters remove`",
+	kerr.DuplicateVoter:                   "if its directory is a new one, first remove the old voter with `stele quorum remove`",
 	kerr.TopicAlreadyExists:               "choose another name, or `stele topic alter` to change it",
 	kerr.UnknownTopicOrPartition:          "no such topic; `stele topic list` shows those that exist",
 	kerr.InvalidTopicException:            "use letters, digits, dot, dash and underscore, at most 249 of them",

@@ -218,32 +218,50 @@ func (a Transactions) owners(ctx context.Context, rows []OpenTransaction, atLeas
 	return nil
 }
 
-// Abort writes an abort marker for a producer's open transaction in one partition. Unless force is set, the
+// describeAbort names an abort in its errors.
+func describeAbort(tp kafka.TopicPartition, producer int64) string {
+	return fmt.Sprintf("abort transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
+}
+
+// Abortable returns a producer's open transaction in one partition, and changes nothing. Unless force is set, the
 // transaction must be hanging and at least DefaultMaxTransactionTimeout old.
-func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, producer int64, force bool) error {
-	what := fmt.Sprintf("abort transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
+func (a Transactions) Abortable(
+	ctx context.Context, tp kafka.TopicPartition, producer int64, force bool,
+) (OpenTransaction, error) {
+	what := describeAbort(tp, producer)
 	rows, err := a.ListOpen(ctx, []string{tp.Topic}, 0)
 	if err != nil && !(force && errors.Is(err, errOwnerUnknown)) {
-		return err
+		return OpenTransaction{}, err
 	}
 	at := slices.IndexFunc(rows, func(r OpenTransaction) bool {
 		return r.Partition == tp.Partition && r.ProducerID == producer
 	})
 	if at < 0 {
-		return fmt.Errorf("%s: it has no open transaction there; `stele txn find-hanging --all` lists the open ones",
-			what)
+		return OpenTransaction{}, fmt.Errorf(
+			"%s: it has no open transaction there; `stele txn find-hanging --all` lists the open ones", what)
 	}
 	row := rows[at]
 	switch {
 	case force:
 	case !row.Hanging:
-		return fmt.Errorf(
+		return OpenTransaction{}, fmt.Errorf(
 			"%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force",
 			what, row.ID, row.State, humanize.Text(row.ClientID), humanize.Text(row.ClientHost))
 	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // a coordinator that is moving lists nothing
-		return fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may still end by itself: wait until it is %s old, or add --force",
+		return OpenTransaction{}, fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may "+
+			"still end by itself: wait until it is %s old, or add --force",
 			what, humanize.Millis(row.AgeMs), humanize.Millis(DefaultMaxTransactionTimeout.Milliseconds()))
 	}
+	return row, nil
+}
+
+// Abort writes an abort marker for the transaction that Abortable returns.
+func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, producer int64, force bool) error {
+	row, err := a.Abortable(ctx, tp, producer, force)
+	if err != nil {
+		return err
+	}
+	what := describeAbort(tp, producer)
 	marker := kadm.TxnMarkers{
 		ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0),
 	}

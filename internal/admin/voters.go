@@ -159,13 +159,9 @@ func AddVoter(
 	return voter, nil
 }
 
-// RemoveVoter removes a voter from the quorum (KIP-853) and returns it. A non-empty directory must match its directory
-// ID. Unless force is set, it fails if the remaining live voters would not be a majority.
-func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory string, force bool) (Voter, error) {
-	voters, clusterID, err := ListVoters(ctx, client)
-	if err != nil {
-		return Voter{}, err
-	}
+// RemovableVoter returns the voter that RemoveVoter would remove, and changes nothing. A non-empty directory must match
+// its directory ID. Unless force is set, it fails if the remaining live voters would not be a majority.
+func RemovableVoter(voters []Voter, id int32, directory string, force bool) (Voter, error) {
 	for _, v := range voters {
 		if v.Node != id || (directory != "" && directory != v.Directory) {
 			continue
@@ -173,28 +169,41 @@ func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory st
 		if err := checkMajorityWithout(voters, v.Node); err != nil && !force {
 			return Voter{}, err
 		}
-		req := kmsg.NewPtrRemoveRaftVoterRequest()
-		req.ClusterID, req.VoterID = &clusterID, v.Node
-		req.VoterDirectoryID, err = kafka.ParseUUID(v.Directory)
-		if err != nil {
-			return Voter{}, err
-		}
-		resp, err := req.RequestWith(ctx, client)
-		text := ""
-		if err == nil {
-			err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
-		}
-		if err != nil {
-			return Voter{}, WrapError(fmt.Sprintf("remove voter %d, directory %s", v.Node, v.Directory), err, text)
-		}
 		return v, nil
 	}
-	return Voter{}, fmt.Errorf("node %d is not a voter; see `stele cluster voters list`", id)
+	return Voter{}, fmt.Errorf("node %d is not a voter; see `stele quorum list`", id)
 }
 
-// UnregisterBroker removes the registration of a broker. It fails unless the broker is fenced and, without
-// force, if it has replicas.
-func UnregisterBroker(ctx context.Context, client *kgo.Client, id int32, force bool) error {
+// RemoveVoter removes a voter from the quorum (KIP-853) and returns it. It fails if RemovableVoter does.
+func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory string, force bool) (Voter, error) {
+	voters, clusterID, err := ListVoters(ctx, client)
+	if err != nil {
+		return Voter{}, err
+	}
+	v, err := RemovableVoter(voters, id, directory, force)
+	if err != nil {
+		return Voter{}, err
+	}
+	req := kmsg.NewPtrRemoveRaftVoterRequest()
+	req.ClusterID, req.VoterID = &clusterID, v.Node
+	req.VoterDirectoryID, err = kafka.ParseUUID(v.Directory)
+	if err != nil {
+		return Voter{}, err
+	}
+	resp, err := req.RequestWith(ctx, client)
+	text := ""
+	if err == nil {
+		err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
+	}
+	if err != nil {
+		return Voter{}, WrapError(fmt.Sprintf("remove voter %d, directory %s", v.Node, v.Directory), err, text)
+	}
+	return v, nil
+}
+
+// CheckUnregister returns why a broker must not be unregistered, and changes nothing. The broker must be fenced and,
+// without force, must have no replicas.
+func CheckUnregister(ctx context.Context, client *kgo.Client, id int32, force bool) error {
 	// The controller would unregister a running broker, leaving it unusable until it restarts.
 	running, err := isUnfenced(ctx, client, id)
 	if err != nil {
@@ -203,10 +212,16 @@ func UnregisterBroker(ctx context.Context, client *kgo.Client, id int32, force b
 	if running {
 		return fmt.Errorf("unregister broker %d: it is running, or its session has not expired; stop it, and try again once `stele cluster describe` shows it as fenced", id)
 	}
-	if !force {
-		if err := checkHoldsNothing(ctx, client, id); err != nil {
-			return err
-		}
+	if force {
+		return nil
+	}
+	return checkHoldsNothing(ctx, client, id)
+}
+
+// UnregisterBroker removes the registration of a broker. It fails if CheckUnregister does.
+func UnregisterBroker(ctx context.Context, client *kgo.Client, id int32, force bool) error {
+	if err := CheckUnregister(ctx, client, id, force); err != nil {
+		return err
 	}
 	req := kmsg.NewPtrUnregisterBrokerRequest()
 	req.BrokerID = id

@@ -137,7 +137,8 @@ host, resource and operation. Without a host, it applies to all hosts. A DENY wi
 
 func newACLRemove(e *env) *cobra.Command {
 	var o aclOptions
-	var dryRun, force bool
+	var force bool
+	confirm := &confirmation{question: "Remove these ACLs?"}
 	cmd := &cobra.Command{
 		Use:   "remove",
 		Short: "Remove the ACLs that match the flags",
@@ -154,12 +155,12 @@ requires --force. It is an error if no ACL matches.`,
 			if err != nil {
 				return err
 			}
-			if !force && !dryRun && (len(o.resources()) == 0 || len(o.allow)+len(o.deny) == 0) {
+			if !force && !confirm.dryRun && (len(o.resources()) == 0 || len(o.allow)+len(o.deny) == 0) {
 				return usagef("acl remove: without a principal or a resource, this removes the ACLs of all of them; " +
 					"list them with --dry-run, and confirm with --force")
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				return e.removeACLs(ctx, client, filters, dryRun)
+				return e.removeACLs(ctx, client, filters, confirm.previewing)
 			})
 		},
 	}
@@ -167,9 +168,8 @@ requires --force. It is an error if no ACL matches.`,
 	o.addOperationFlags(cmd)
 	o.addPrincipalFlags(cmd)
 	cmd.Flags().StringVar(&o.pattern, "resource-pattern-type", "literal", "literal, prefixed, any or match")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the matching ACLs without removing them")
 	cmd.Flags().BoolVar(&force, "force", false, "confirm a removal for all principals or all resources")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 func (e *env) removeACLs(ctx context.Context, client *kgo.Client, filters []admin.ACLFilter, dryRun bool) error {
@@ -178,7 +178,7 @@ func (e *env) removeACLs(ctx context.Context, client *kgo.Client, filters []admi
 		if err != nil {
 			return err
 		}
-		return e.showACLs(found, "would be removed; nothing was changed (--dry-run)")
+		return e.showACLs(found, "would be removed; nothing was changed")
 	}
 	removed, err := admin.DeleteACLs(ctx, client, filters)
 	if len(removed) > 0 {

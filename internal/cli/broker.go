@@ -211,6 +211,8 @@ func (e *env) showAdded(result admin.Resized) error {
 
 func newBrokerRemove(e *env) *cobra.Command {
 	var o admin.RemovalOptions
+	var unregisterOnly, force bool
+	confirm := &confirmation{question: "Remove these brokers?"}
 	cmd := e.brokerCommand(&cobra.Command{
 		Use:   "remove ID...",
 		Short: "Move the replicas and the vote off a broker, and unregister it",
@@ -223,19 +225,62 @@ The request is rejected at once if the other brokers cannot take the replicas, o
 voters would have no majority. If the command is interrupted, the replicas keep moving; run it
 again to finish, or stele broker resume to cancel.
 
-A removed node cannot register again with the same disks, until stele broker add allows it.`,
+A removed node cannot register again with the same disks, until stele broker add allows it.
+
+--unregister-only is for a cluster whose controllers run Apache Kafka, and for a broker whose disks
+held the only replicas. It moves neither replicas nor the vote. The broker must be stopped; it leaves
+every ISR, no longer limits feature upgrades, and registers again if it is restarted. This is
+rejected while the broker has replicas, which would stay assigned to it, unless --force is given.`,
 		Example: "  stele broker remove 4 --dry-run\n  stele broker remove 4 5",
 	}, func(ctx context.Context, client *kgo.Client, ids []int32) error {
+		if unregisterOnly {
+			return e.unregisterBrokers(ctx, client, ids, force, confirm.previewing)
+		}
+		o.DryRun = confirm.previewing
 		result, err := e.resizer(client).Remove(ctx, ids, o)
 		if err != nil {
 			return err
 		}
 		return e.showRemoval(result, o)
 	})
-	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "only check whether the removal is possible")
+	cmd.PreRunE = func(*cobra.Command, []string) error {
+		switch {
+		case force && !unregisterOnly:
+			return usagef("broker remove: --force needs --unregister-only; a removal that moves replicas cannot be forced")
+		case unregisterOnly && (o.NoWait || o.IfExists):
+			return usagef("broker remove: --unregister-only cannot be combined with --no-wait or --if-exists")
+		}
+		return nil
+	}
+	cmd.Flags().BoolVar(&unregisterOnly, "unregister-only", false, "unregister a stopped broker, and move nothing")
+	cmd.Flags().BoolVar(&force, "force", false, "with --unregister-only: unregister the broker although it has replicas")
 	cmd.Flags().BoolVar(&o.NoWait, "no-wait", false, "return once the replicas start to move; run it again to finish")
 	cmd.Flags().BoolVar(&o.IfExists, "if-exists", false, "skip a broker that is not registered")
-	return cmd
+	return e.destructive(cmd, confirm)
+}
+
+// unregisterBrokers is `stele broker remove --unregister-only`. It stops at the first broker that fails.
+func (e *env) unregisterBrokers(ctx context.Context, client *kgo.Client, ids []int32, force, dryRun bool) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(ids))*admin.RequestTimeout)
+	defer cancel()
+	if dryRun {
+		for _, id := range ids {
+			if err := admin.CheckUnregister(ctx, client, id, force); err != nil {
+				return err
+			}
+		}
+		return e.showPreview("unregister " + admin.NameBrokers(ids) + ", without moving any replica or vote")
+	}
+	for _, id := range ids {
+		if err := admin.UnregisterBroker(ctx, client, id, force); err != nil {
+			return err
+		}
+		e.printLine("Broker %d is unregistered.", id)
+	}
+	if e.output == "json" {
+		return e.json(map[string]any{"unregistered": ids})
+	}
+	return nil
 }
 
 func (e *env) showRemoval(result admin.Resized, o admin.RemovalOptions) error {

@@ -22,7 +22,12 @@ var errSelectionGrew = errors.New("nothing was removed, because more is selected
 func newClientsPurge(e *env) *cobra.Command {
 	var user, host, match string
 	var idle time.Duration
-	var all, dryRun, yes bool
+	var all bool
+	var previewed *admin.Purged
+	confirm := &confirmation{
+		question: "Remove these, with the groups' offsets? This cannot be undone.",
+		inScript: previewAndFail,
+	}
 	cmd := &cobra.Command{
 		Use:   "purge",
 		Short: "Remove the transactional ids, empty groups, group settings and tokens of a user",
@@ -32,8 +37,7 @@ undone. Topics, open transactions and groups with members are kept.
 
 A group whose consumers are only stopped has no members either, and would lose its position. So list
 the names with --dry-run, and select with --match, --idle or both. Only --all removes tokens, and
---idle keeps group settings and share groups, whose last use is not recorded. The command shows what
-it would remove, and asks. A script must pass --yes.
+--idle keeps group settings and share groups, whose last use is not recorded.
 
 An id or a group belongs to the user that used it last. Clients that have not authenticated are
 identified by their address: use --host for them. Those that only Apache Kafka or an earlier version
@@ -60,7 +64,7 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 				return usagef("--idle %v: write a positive time, such as 24h", idle)
 			case all && !selection.SelectsAll():
 				return usagef("--all cannot be combined with --match or --idle")
-			case !all && !dryRun && selection.SelectsAll():
+			case !all && !confirm.dryRun && selection.SelectsAll():
 				return usagef("select what to remove with --match PATTERN, --idle TIME or --all; --dry-run lists the names")
 			}
 			client, d, err := e.connect(cmd.Flags())
@@ -68,32 +72,27 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 				return err
 			}
 			defer client.Close()
-			req := extension.Purge{Owner: owner, PurgeSelection: selection}
-			if dryRun || !yes {
-				req.DryRun = true
+			req := extension.Purge{Owner: owner, PurgeSelection: selection, DryRun: true}
+			if confirm.previewing {
 				preview, err := admin.Purge(cmd.Context(), client, req)
 				if err != nil {
 					return d.Explain(err)
 				}
-				if err := e.showPurged(preview); err != nil || dryRun || preview.Removed() == 0 {
-					return err
-				}
-				if !e.canAsk() {
-					return usagef("nothing was removed, because there is no terminal to ask in; pass --yes to confirm")
-				}
-				if err := e.ask(cmd.Context(), "Remove these, with the groups' offsets? This cannot be undone."); err != nil {
-					return err
-				}
+				previewed = &preview
+				confirm.nothingToDo = preview.Removed() == 0
+				return e.showPurged(preview)
+			}
+			if previewed != nil {
 				// An application may have stopped while the question was open. The brokers would select its group too.
 				current, err := admin.Purge(cmd.Context(), client, req)
 				if err != nil {
 					return d.Explain(err)
 				}
-				if current.Exceeds(preview) {
+				if current.Exceeds(*previewed) {
 					return errSelectionGrew
 				}
-				req.DryRun = false
 			}
+			req.DryRun = false
 			purged, err := admin.Purge(cmd.Context(), client, req)
 			if err == nil {
 				return e.showPurged(purged)
@@ -109,13 +108,11 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 	}
 	cmd.Flags().StringVar(&user, "user", "", "the state of this user, such as ann or User:ann")
 	cmd.Flags().StringVar(&host, "host", "", "the state of the clients at this IP address that have not authenticated")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "list what would be removed without removing it")
 	cmd.Flags().StringVar(&match, "match", "",
 		"only the groups and transactional ids with this name; * stands for any text")
 	cmd.Flags().DurationVar(&idle, "idle", 0, "only the groups and transactional ids that have not been used for this long")
 	cmd.Flags().BoolVar(&all, "all", false, "everything of the user or host, also the offsets of stopped applications")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, "remove without a preview and a question")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 // ownerFromFlags returns the name under which the brokers record the state of a user or a host.

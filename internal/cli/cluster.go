@@ -17,13 +17,12 @@ import (
 func newCluster(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "cluster",
-		Short:   "Inspect brokers, controllers and log directories; manage voters and features",
+		Short:   "Inspect brokers, controllers and log directories; manage features",
 		Example: `  stele cluster describe`,
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newClusterDescribe(e), newClusterQuorum(e), newClusterFeatures(e),
-		newClusterLogDirs(e), newClusterVoters(e), newClusterUnregister(e), newClusterResumeRetention(e))
+	cmd.AddCommand(newClusterDescribe(e), newClusterFeatures(e), newClusterLogDirs(e), newClusterResumeRetention(e))
 	return cmd
 }
 

@@ -65,7 +65,7 @@ func featureTable(features []admin.Feature) table {
 }
 
 func newFeaturesChange(e *env, word string, kind int8) *cobra.Command {
-	var dryRun bool
+	confirm := &confirmation{question: "Change these feature levels? A new metadata format cannot be reverted."}
 	cmd := &cobra.Command{
 		Use: word + " NAME=LEVEL...",
 		Short: map[int8]string{
@@ -84,7 +84,7 @@ does not support is rejected. An upgrade that changes the metadata format cannot
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			req := kmsg.NewPtrUpdateFeaturesRequest()
-			req.ValidateOnly = dryRun
+			req.ValidateOnly = confirm.previewing
 			for _, arg := range args {
 				name, level, ok := strings.Cut(arg, "=")
 				n, err := strconv.ParseInt(level, 10, 16)
@@ -100,7 +100,7 @@ does not support is rejected. An upgrade that changes the metadata format cannot
 				if err := admin.UpdateFeatures(ctx, client, req); err != nil {
 					return fmt.Errorf("%s: %w", strings.Join(args, " "), err)
 				}
-				if dryRun {
+				if confirm.previewing {
 					e.printLine("the change is valid; nothing was changed")
 					return nil
 				}
@@ -108,6 +108,5 @@ does not support is rejected. An upgrade that changes the metadata format cannot
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "validate the change without applying it")
-	return cmd
+	return e.destructive(cmd, confirm)
 }

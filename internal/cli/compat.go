@@ -44,7 +44,7 @@ var compatReplacements = map[string]string{
 	"kafka-features":            "stele cluster features",
 	"kafka-get-offsets":         "stele topic describe",
 	"kafka-leader-election":     "stele partition elect",
-	"kafka-metadata-quorum":     "stele cluster voters",
+	"kafka-metadata-quorum":     "stele quorum",
 	"kafka-reassign-partitions": "stele partition reassign",
 	"kafka-transactions":        "stele txn",
 }

@@ -37,7 +37,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 	none := cobra.FixedCompletions(nil, cobra.ShellCompDirectiveNoFileComp)
 	for _, path := range []string{
 		"serve", "topic list", "topic create", "group list", "config get", "config set", "cluster describe",
-		"cluster log-dirs", "cluster unregister", "cluster voters list", "cluster voters add", "cluster voters remove",
+		"cluster log-dirs", "quorum status", "quorum list", "quorum add", "quorum remove",
 		"quota list", "quota set", "user list", "user create", "user set-password", "user delete", "token create",
 		"token list", "token renew", "token expire", "profile create", "profile list",
 	} {

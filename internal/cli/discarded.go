@@ -57,13 +57,17 @@ bucket, download the partition's objects first.`,
 
 func newDiscardedPurge(e *env) *cobra.Command {
 	var olderThan time.Duration
-	var execute bool
+	var previewed []admin.DiscardedItem
+	confirm := &confirmation{
+		question: "Delete these records? This cannot be undone.",
+		inScript: previewOnly,
+	}
 	cmd := &cobra.Command{
 		Use:   "purge",
 		Short: "Delete discarded records before their grace period ends",
 		Long: `Delete the discarded records of all topics, on all brokers and in the remote store. A broker that is
 down deletes its own when it returns. Topics that were deleted until then cannot be undeleted afterwards.
-Without --execute the command only shows what would be deleted. It needs ALTER_CONFIGS on the cluster.`,
+It needs ALTER_CONFIGS on the cluster.`,
 		Example: "  stele discarded purge\n  stele discarded purge --older-than 1h --execute",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -80,8 +84,14 @@ Without --execute the command only shows what would be deleted. It needs ALTER_C
 				list.Items = selectDiscarded(list.Items, func(d admin.DiscardedItem) bool {
 					return olderThan == 0 || d.Time < limit
 				})
-				if !execute || len(list.Items) == 0 {
-					return e.showDiscarded(list, "kept, and --execute would delete them", discardedByTopic(list.Items))
+				if confirm.previewing || len(list.Items) == 0 {
+					previewed = list.Items
+					confirm.nothingToDo = len(list.Items) == 0
+					return e.showDiscarded(list, "kept, and a purge would delete them", discardedByTopic(list.Items))
+				}
+				// A topic may have been deleted while the question was open. The operator has not agreed to purge it.
+				if len(previewed) > 0 {
+					list.Items = previewed
 				}
 				// The times come from the brokers, so that a wrong clock here cannot purge what is discarded later.
 				newest := int64(0)
@@ -96,8 +106,7 @@ Without --execute the command only shows what would be deleted. It needs ALTER_C
 		},
 	}
 	cmd.Flags().DurationVar(&olderThan, "older-than", 0, "only records that were discarded at least this long ago")
-	cmd.Flags().BoolVar(&execute, "execute", false, "delete the records")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 func selectDiscarded(items []admin.DiscardedItem, wanted func(admin.DiscardedItem) bool) []admin.DiscardedItem {

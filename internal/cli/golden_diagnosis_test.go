@@ -87,7 +87,7 @@ func recordDiagnosis(t *testing.T, all transcripts) {
 			{ID: "c", CausedBy: "b", Check: doctor.RequestsFailing, Severity: doctor.Critical,
 				Summary: "Produce requests of client checkout (at 10.0.1.7) for topic a fail with NOT_ENOUGH_REPLICAS"},
 			{ID: "d", Check: doctor.UploadLag, Severity: doctor.Warning, Summary: "uploads to the remote store are behind",
-				Advice: "check the remote store", Fix: "stele tier status"},
+				Advice: "check the remote store", Fix: "stele backup status"},
 			{ID: "a", Check: doctor.BrokerDown, Severity: doctor.Warning, Summary: "broker 3 is down",
 				Evidence: []string{"the controller has fenced it"}, Advice: "start it"},
 		},

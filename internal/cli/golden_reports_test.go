@@ -229,7 +229,7 @@ func clusterCases() []reportCase {
 		{"cluster describe", faults, func(e *env) error { return e.showCluster(degraded) }},
 		{"cluster describe", "two of three controllers are stopped", func(e *env) error { return e.showCluster(headless) }},
 		{"broker list", faults, func(e *env) error { return e.showBrokers(loads) }},
-		{"cluster quorum", faults, func(e *env) error { return e.showQuorum(degraded) }},
+		{"quorum status", faults, func(e *env) error { return e.showQuorum(degraded) }},
 		{"cluster log-dirs", faults, func(e *env) error { return e.showLogDirs(degraded.LogDirs, false) }},
 		{"cluster log-dirs --replicas", faults, func(e *env) error { return e.showLogDirs(degraded.LogDirs, true) }},
 	}
@@ -363,12 +363,12 @@ func tierCases() []reportCase {
 	})}
 	const damage = "200 partitions; an object is missing"
 	return []reportCase{
-		{"tier status", "two partitions", func(e *env) error { return e.showTierStatus(small) }},
-		{"tier status", damage, func(e *env) error { return e.showTierStatus(status) }},
-		{"tier status", "backed up", func(e *env) error { return e.showTierStatus(backedUpStatus(time.Minute)) }},
-		{"tier status", "the backup is overdue", func(e *env) error { return e.showTierStatus(backedUpStatus(time.Hour)) }},
-		{"tier verify", damage, func(e *env) error { return e.showVerified(verified) }},
-		{"tier restore --all --dry-run", damage, func(e *env) error { return e.showRestore(restored, restore.Options{}, true) }},
+		{"backup status", "two partitions", func(e *env) error { return e.showTierStatus(small) }},
+		{"backup status", damage, func(e *env) error { return e.showTierStatus(status) }},
+		{"backup status", "backed up", func(e *env) error { return e.showTierStatus(backedUpStatus(time.Minute)) }},
+		{"backup status", "the backup is overdue", func(e *env) error { return e.showTierStatus(backedUpStatus(time.Hour)) }},
+		{"backup verify", damage, func(e *env) error { return e.showVerified(verified) }},
+		{"backup restore --all --dry-run", damage, func(e *env) error { return e.showRestore(restored, restore.Options{}, true) }},
 		{"tier repair big --dry-run", damage, func(e *env) error { return e.showRepaired("big", repaired, true) }},
 		{"tier resolve", "200 partitions were rolled back", func(e *env) error { return e.showResolution(conflict, "") }},
 	}

@@ -30,24 +30,23 @@ const goldenDir = "testdata/output"
 
 // withoutGoldenFile gives the reason for each command, or group of commands, that has no golden file.
 var withoutGoldenFile = map[string]string{
-	"doctor acknowledge":    "prints one sentence and the findings, and needs a cluster that has some",
-	"group explain":         "has its own golden files",
-	"serve":                 "prints a log",
-	"dev":                   "is interactive, and runs processes; test/e2e/node checks its output",
-	"temp":                  "prints only JSON",
-	"quorum report":         "prints only JSON",
-	"compat":                "prints what Kafka's scripts print",
-	"completion":            "prints shell scripts",
-	"ready":                 "prints one word",
-	"cluster unregister":    "prints one sentence, and needs a second broker",
-	"cluster voters add":    "prints one sentence, and needs a second controller",
-	"cluster voters remove": "prints one sentence, and needs a second controller",
-	"mirror create":         "prints one sentence, and needs a second cluster; see TestALinkFromItsCreationToAFailback",
-	"mirror update":         "prints one sentence, and needs a second cluster",
-	"mirror pause":          "prints one sentence, and needs a second cluster",
-	"mirror resume":         "prints one sentence, and needs a second cluster",
-	"mirror delete":         "prints one sentence, and needs a second cluster",
-	"txn abort":             "prints one sentence, and needs a hanging transaction",
+	"doctor acknowledge": "prints one sentence and the findings, and needs a cluster that has some",
+	"group explain":      "has its own golden files",
+	"serve":              "prints a log",
+	"dev":                "is interactive, and runs processes; test/e2e/node checks its output",
+	"temp":               "prints only JSON",
+	"quorum report":      "prints only JSON",
+	"compat":             "prints what Kafka's scripts print",
+	"completion":         "prints shell scripts",
+	"ready":              "prints one word",
+	"quorum add":         "prints one sentence, and needs a second controller",
+	"quorum remove":      "prints one sentence, and needs a second controller",
+	"mirror create":      "prints one sentence, and needs a second cluster; see TestALinkFromItsCreationToAFailback",
+	"mirror update":      "prints one sentence, and needs a second cluster",
+	"mirror pause":       "prints one sentence, and needs a second cluster",
+	"mirror resume":      "prints one sentence, and needs a second cluster",
+	"mirror delete":      "prints one sentence, and needs a second cluster",
+	"txn abort":          "prints one sentence, and needs a hanging transaction",
 }
 
 func goldenPath(command string) string {
@@ -272,7 +271,7 @@ func (s *session) recordStoppedNode() {
 		out := s.run(line, words...)
 		s.all.add(s.t, line, "a single node", s.normalize(metadataOffset.ReplaceAllString(out, "${1}N${2}")))
 	}
-	recordWithoutOffset("cluster voters list", "127.0.0.1")
+	recordWithoutOffset("quorum list", "127.0.0.1")
 	n.Stop()
 
 	s.flags = nil
@@ -280,7 +279,7 @@ func (s *session) recordStoppedNode() {
 	s.record("log verify DIR/data/orders-0")
 	s.record("log salvage DIR/data/orders-0")
 	s.record("quorum reset --data-dir DIR/data --force --dry-run")
-	recordWithoutOffset("migrate backup --data-dir DIR/data DIR/metadata.tar")
+	recordWithoutOffset("migrate archive-metadata --data-dir DIR/data DIR/metadata.tar")
 }
 
 func TestTablesRejectCellsThatWouldBePrintedInGoNotation(t *testing.T) {

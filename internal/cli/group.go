@@ -99,14 +99,18 @@ func newGroupDescribe(e *env) *cobra.Command {
 }
 
 func newGroupDelete(e *env) *cobra.Command {
-	return &cobra.Command{
+	confirm := &confirmation{question: "Delete these groups? This cannot be undone."}
+	cmd := &cobra.Command{
 		Use:     "delete GROUP...",
 		Short:   "Delete groups that have no members, with their offsets",
 		Example: "  stele group delete billing",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, groups []string) error {
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				results, err := adm.DeleteGroups(ctx, groups...)
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if confirm.previewing {
+					return e.previewGroupDeletions(ctx, client, groups)
+				}
+				results, err := kadm.NewClient(client).DeleteGroups(ctx, groups...)
 				if err != nil && len(results) == 0 {
 					return admin.WrapError("delete groups", err)
 				}
@@ -126,6 +130,38 @@ func newGroupDelete(e *env) *cobra.Command {
 			})
 		},
 	}
+	return e.destructive(cmd, confirm)
+}
+
+func (e *env) previewGroupDeletions(ctx context.Context, client *kgo.Client, groups []string) error {
+	var changes []string
+	for _, group := range groups {
+		view, err := admin.DescribeGroup(ctx, client, group)
+		if err != nil {
+			return err
+		}
+		if len(view.Members) > 0 {
+			return fmt.Errorf("delete group %s: it has %s; stop its consumers first", group,
+				humanize.Plural(len(view.Members), "member"))
+		}
+		partitions := humanize.Plural(len(view.Offsets), "partition")
+		changes = append(changes, fmt.Sprintf("delete group %s, with its offsets in %s", group, partitions))
+	}
+	return e.showPreview(changes...)
+}
+
+func (e *env) previewOffsetDeletions(ctx context.Context, client *kgo.Client, group string, topics []string) error {
+	view, err := admin.DescribeGroup(ctx, client, group)
+	if err != nil {
+		return err
+	}
+	var changes []string
+	for _, topic := range topics {
+		partitions := count(view.Offsets, func(o admin.GroupOffset) bool { return o.Topic == topic })
+		changes = append(changes, fmt.Sprintf("delete the offsets of group %s in %s of topic %s", group,
+			humanize.Plural(partitions, "partition"), topic))
+	}
+	return e.showPreview(changes...)
 }
 
 func offsetHeader(protocol string) string {
@@ -137,6 +173,7 @@ func offsetHeader(protocol string) string {
 
 func newGroupDeleteOffsets(e *env) *cobra.Command {
 	var topics []string
+	confirm := &confirmation{question: "Delete these offsets? This cannot be undone."}
 	cmd := &cobra.Command{
 		Use:     "delete-offsets GROUP",
 		Short:   "Delete a group's offsets in topics that it no longer consumes",
@@ -146,8 +183,11 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 			if len(topics) == 0 {
 				return usagef("group delete-offsets %s: required flag: --topic TOPIC", args[0])
 			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				if err := admin.DeleteOffsets(ctx, adm, args[0], topics); err != nil {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if confirm.previewing {
+					return e.previewOffsetDeletions(ctx, client, args[0], topics)
+				}
+				if err := admin.DeleteOffsets(ctx, kadm.NewClient(client), args[0], topics); err != nil {
 					return err
 				}
 				if e.output == "json" {
@@ -159,19 +199,23 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "topic whose offsets are deleted; may be repeated")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 func newGroupReset(e *env) *cobra.Command {
 	var target admin.ResetTarget
 	var to string
+	confirm := &confirmation{
+		question: "Reset these offsets?",
+		inScript: previewOnly,
+	}
 	cmd := &cobra.Command{
 		Use:   "reset-offsets GROUP",
 		Short: "Reset the committed offsets of a group that has no members",
 		Long: `Reset the committed offsets of a group that has no members.
 
-Without --execute the new offsets are only printed. Offsets are committed with the leader
-epoch of the preceding record, so that consumers can detect later truncation.
+Offsets are committed with the leader epoch of the preceding record, so that consumers can
+detect later truncation.
 
 --to accepts earliest, latest, an offset, a time (2026-01-31T10:00:00Z), a duration
 before now (-1h), or +n / -n relative to the committed offset. The result is clamped
@@ -179,7 +223,7 @@ to the start and end of the log.`,
 		Example: `  stele group reset-offsets billing --topic orders --to earliest
   stele group reset-offsets billing --topic orders --to 2026-01-31T10:00:00Z --execute`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(_ *cobra.Command, args []string) error {
 			if to == "" || len(target.Topics) == 0 {
 				return usagef(
 					"group reset-offsets %s: required flags: --topic TOPIC --to earliest|latest|OFFSET|TIME|+n|-n",
@@ -187,9 +231,10 @@ to the start and end of the log.`,
 			}
 			var err error
 			target.To, err = parsePosition(to, time.Now())
-			if err != nil {
-				return err
-			}
+			return err
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			target.Execute = !confirm.previewing
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				return e.resetOffsets(ctx, client, args[0], target)
 			})
@@ -198,8 +243,7 @@ to the start and end of the log.`,
 	cmd.Flags().StringArrayVarP(&target.Topics, "topic", "t", nil, "topic whose offsets are reset; may be repeated")
 	cmd.Flags().StringVar(&to, "to", "", "earliest, latest, an offset, a time, a duration such as -1h, or +n / -n")
 	cmd.Flags().BoolVar(&target.Share, "share", false, "create the group as a share group if it does not exist")
-	cmd.Flags().BoolVar(&target.Execute, "execute", false, "apply the change instead of previewing it")
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 func (e *env) resetOffsets(ctx context.Context, client *kgo.Client, group string, target admin.ResetTarget) error {
@@ -211,14 +255,14 @@ func (e *env) resetOffsets(ctx context.Context, client *kgo.Client, group string
 		return err
 	}
 	if isNew {
-		text := "note: there is no group %s yet; --execute creates it\n"
+		text := "note: there is no group %s yet; the reset creates it\n"
 		if target.Execute {
 			text = "note: there was no group %s; it was created\n"
 		}
 		fmt.Fprintf(e.err, text, group)
 	}
 	if !target.Execute {
-		e.printLine("nothing was changed; add --execute to apply")
+		e.printLine("nothing was changed")
 	}
 	return nil
 }

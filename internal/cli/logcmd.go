@@ -96,7 +96,10 @@ func (e *env) verify(ctx context.Context, dirs []string) error {
 }
 
 func newLogSalvage(e *env) *cobra.Command {
-	var execute bool
+	confirm := &confirmation{
+		question: "Give up these batches? Their records are lost.",
+		inScript: previewOnly,
+	}
 	cmd := &cobra.Command{
 		Use:   "salvage PARTITION_DIR...",
 		Short: "Give up damaged batches that no replica or backup can restore",
@@ -106,19 +109,18 @@ records keep their offsets, and no offset is assigned again. A copy of each dama
 kept as *.log.corrupt-*.
 
 This is the last resort: brokers repair damage from other replicas by themselves. Stop the node
-first. Without --execute the command only prints the offsets that would be lost, and the
-transactions that may be affected. For a partition with one replica, "stele partition salvage"
-does the same on the running node.`,
+first. The preview has the offsets that would be lost, and the transactions that may be affected.
+For a partition with one replica, "stele partition salvage" does the same on the running node.`,
 		Example: `  stele log salvage stele-data/orders-0
   stele log salvage stele-data/__consumer_offsets-7 --execute`,
 		Args: cobra.MinimumNArgs(1),
-		RunE: func(_ *cobra.Command, dirs []string) error { return e.salvage(dirs, execute) },
+		RunE: func(_ *cobra.Command, dirs []string) error { return e.salvage(dirs, confirm) },
 	}
-	cmd.Flags().BoolVar(&execute, "execute", false, "rewrite the damaged segments")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
-func (e *env) salvage(dirs []string, execute bool) error {
+func (e *env) salvage(dirs []string, confirm *confirmation) error {
+	execute := !confirm.previewing
 	verb := "would lose"
 	if execute {
 		verb = "lost"
@@ -146,13 +148,14 @@ func (e *env) salvage(dirs []string, execute bool) error {
 		}
 		all = append(all, losses...)
 	}
+	confirm.nothingToDo = len(all) == 0
 	switch {
 	case e.output == "json":
 		return e.json(map[string]any{"executed": execute, "losses": all})
 	case len(all) == 0:
 		e.printLine("no flushed batch is damaged")
 	case !execute:
-		e.printLine("nothing was changed; add --execute to give up these batches")
+		e.printLine("nothing was changed")
 	}
 	return nil
 }

@@ -31,7 +31,7 @@ all topics.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newMigrateCheck(e), newMigrateStatus(e), newMigrateBackup(e))
+	cmd.AddCommand(newMigrateCheck(e), newMigrateStatus(e), newMigrateArchiveMetadata(e))
 	return cmd
 }
 
@@ -109,18 +109,18 @@ back at any point, change --to. Name several bootstrap servers, so that one resp
 	return cmd
 }
 
-func newMigrateBackup(e *env) *cobra.Command {
+func newMigrateArchiveMetadata(e *env) *cobra.Command {
 	var o serveOptions
 	cmd := &cobra.Command{
-		Use:   "backup [FILE]",
+		Use:   "archive-metadata [FILE]",
 		Short: "Archive this controller's metadata log",
 		Long: `Write this controller's meta.properties and metadata log to a new tar file. Run it on the node,
 while Kafka or Stele is running or not. The file includes credentials, so keep it private.
 
 FILE defaults to metadata-backup-NODE-TIME.tar in the current directory. An existing file is
 never overwritten. The command fails if the log is empty, as on a controller without a vote.`,
-		Example: `  stele migrate backup --config server.properties
-  stele migrate backup --config server.properties /mnt/backups/metadata.tar`,
+		Example: `  stele migrate archive-metadata --config server.properties
+  stele migrate archive-metadata --config server.properties /mnt/backups/metadata.tar`,
 		Args: cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.dirGiven = cmd.Flags().Changed("data-dir")
@@ -174,7 +174,9 @@ func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 	report.Safe = report.Safe && len(report.Blockers) == 0
 	for _, step := range report.Steps {
 		for i, t := range step.Tasks {
-			if strings.HasPrefix(t.Command, "stele cluster ") {
+			contactsCluster := strings.HasPrefix(t.Command, "stele cluster ") ||
+				strings.HasPrefix(t.Command, "stele quorum ")
+			if contactsCluster {
 				step.Tasks[i].Command = e.withConnectionFlags(cmd, t.Command)
 			}
 		}

@@ -42,7 +42,7 @@ func TestMigrateWaitsForARemovedControllerUnlessItIsDecommissioned(t *testing.T)
 		}
 		return r.out
 	}
-	succeeds("cluster", "voters", "add", second.Addr("CONTROLLER").String())
+	succeeds("quorum", "add", second.Addr("CONTROLLER").String())
 	harness.Eventually(t, time.Minute, 10*time.Millisecond, func() error {
 		registered, err := admin.ControllerAccess{}.Registered(t.Context(), first.Addr("CONTROLLER").String())
 		if err == nil && len(registered) < 2 {
@@ -53,7 +53,7 @@ func TestMigrateWaitsForARemovedControllerUnlessItIsDecommissioned(t *testing.T)
 	if r := stele("migrate", "check", "--to", "kafka"); r.status != 1 || !strings.Contains(r.out, "[stele-quorum]") {
 		t.Errorf("moving a quorum that Stele formed to Kafka: %+v", r)
 	}
-	succeeds("cluster", "voters", "remove", "2")
+	succeeds("quorum", "remove", "2")
 	second.Kill()
 
 	if r := stele("migrate", "status"); r.status != 1 || !strings.Contains(r.out, "node 2 does not respond") {

@@ -236,7 +236,11 @@ read-only. Records that the source's retention removes meanwhile are reported as
 
 func newMirrorResume(e *env) *cobra.Command {
 	var topics []string
-	var truncate, yes bool
+	var truncate bool
+	confirm := &confirmation{
+		question: "Discard these records?",
+		needed:   func() bool { return truncate },
+	}
 	cmd := &cobra.Command{
 		Use:   "resume NAME",
 		Short: "Continue after a pause or a failure",
@@ -245,15 +249,16 @@ again if the cause remains.
 
 If the source was truncated or restored, --truncate makes the failed topics follow its new history. The
 mirrored records that the source no longer has are removed from the topics, and kept for the grace period
-of stele discarded. In a terminal, the command asks first.`,
+of stele discarded.`,
 		Example: "  stele mirror resume east\n  stele mirror resume east --topic orders --truncate",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if truncate && !yes {
-				const question = "Discard the mirrored records that the source no longer has?"
-				if err := e.confirm(cmd.Context(), question); err != nil {
-					return err
+			if confirm.previewing {
+				change := "resume the topics that are paused or have failed"
+				if truncate {
+					change += ", and discard the mirrored records that the source no longer has"
 				}
+				return e.previewMirrorChange(cmd, args[0], topics, change)
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				resumed, err := admin.ResumeMirror(ctx, client, args[0], topics, truncate)
@@ -269,13 +274,15 @@ of stele discarded. In a terminal, the command asks first.`,
 	cmd.Flags().StringSliceVar(&topics, "topic", nil, mirrorTopicUsage)
 	cmd.Flags().BoolVar(&truncate, "truncate", false,
 		"let failed topics discard the records that the source no longer has")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 func newMirrorPromote(e *env) *cobra.Command {
 	var o admin.PromoteOptions
-	var yes bool
+	confirm := &confirmation{
+		question: "Promote these topics? This cannot be undone.",
+		needed:   func() bool { return o.Force },
+	}
 	cmd := &cobra.Command{
 		Use:   "promote NAME",
 		Short: "Stop mirroring for good, and make the topics writable",
@@ -285,7 +292,7 @@ this cluster has all records and group offsets. If that does not happen in time,
 exits with status 0 only if nothing was lost.
 
 If the source is gone, --force promotes at once. It aborts open transactions, records where each partition
-ends, and lowers committed offsets that lie beyond. In a terminal, it asks first.
+ends, and lowers committed offsets that lie beyond.
 
 Keep the link afterwards: it reports the records that the source has beyond the mirrored ones.`,
 		Example: `  stele mirror promote east
@@ -296,11 +303,12 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 			if o.Timeout <= 0 {
 				return usagef("--wait %v: expected a positive duration", o.Timeout)
 			}
-			if o.Force && !yes {
-				const question = "Promote without the records that are not mirrored yet?"
-				if err := e.confirm(cmd.Context(), question); err != nil {
-					return err
+			if confirm.previewing {
+				change := "wait until the mirror has caught up, and make the topics writable"
+				if o.Force {
+					change = "make the topics writable at once, without the records that are not mirrored yet"
 				}
+				return e.previewMirrorChange(cmd, args[0], o.Topics, change)
 			}
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				promoted, err := admin.PromoteMirror(ctx, client, args[0], o)
@@ -316,14 +324,13 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 		"promote at once, without the source; records that are not mirrored are lost")
 	cmd.Flags().DurationVar(&o.Timeout, "wait", admin.DefaultPromoteTimeout,
 		"how long to wait for the source to stand still and the mirror to catch up")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 const reversalTimeout = 2 * time.Minute
 
-// reversalQuestion asks whether to reverse the topics, and says how much that would discard.
-func reversalQuestion(topics []admin.ReversedTopic) string {
+// describeReversal returns the preview of a reversal, which says how much it would discard.
+func describeReversal(topics []admin.ReversedTopic) string {
 	offsets, partitions := 0, 0
 	for _, t := range topics {
 		for _, r := range t.Discarded {
@@ -331,18 +338,19 @@ func reversalQuestion(topics []admin.ReversedTopic) string {
 			partitions++
 		}
 	}
-	question := fmt.Sprintf("Make %s here read-only, and discard the records that the other cluster never got?",
+	change := fmt.Sprintf("make %s here read-only, and discard the records that the other cluster never got",
 		humanize.Plural(len(topics), "topic"))
 	if offsets == 0 {
-		return question + " The end offsets show none so far."
+		return change + "; the end offsets show none so far"
 	}
-	return question + fmt.Sprintf(" The end offsets show %s in %s so far.", humanize.Plural(offsets, "offset"),
+	return change + fmt.Sprintf("; the end offsets show %s in %s so far", humanize.Plural(offsets, "offset"),
 		humanize.Plural(partitions, "partition"))
 }
 
 func newMirrorReverse(e *env) *cobra.Command {
 	var f linkFlags
-	var yes bool
+	var spec admin.MirrorSpec
+	confirm := &confirmation{question: "Reverse these topics?"}
 	cmd := &cobra.Command{
 		Use:   "reverse NAME",
 		Short: "Make the old source follow the cluster that was promoted",
@@ -352,36 +360,34 @@ this cluster has and the other never got are removed from the topics, and kept f
 stele discarded. The link also mirrors the other cluster's further topics, unless --topics leaves them out.
 
 To fail back, promote this link once it has caught up. If a link with this name exists here from an
-earlier failover, no flags are needed. In a terminal, the command says how much it would discard, and
-asks first.`,
+earlier failover, no flags are needed.`,
 		Example: `  stele mirror reverse west --source stele.west.example.com:9092
   stele mirror promote west`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(cmd *cobra.Command, args []string) error {
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				previewCtx, cancelPreview := context.WithTimeout(ctx, reversalTimeout)
-				defer cancelPreview()
-				mirrors, err := admin.DescribeMirrors(previewCtx, client, extension.MirrorQuery{Link: args[0]})
+				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
+				defer cancel()
+				mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{Link: args[0]})
 				if err != nil {
 					return err
 				}
 				existing, _ := mirrors.Link(args[0]) // without one, the flags define it
-				spec, err := e.linkSpec(cmd, &f, args[0], existing.MirrorSettings)
-				if err != nil {
-					return err
-				}
-				if !yes && e.canAsk() {
-					preview, err := admin.PreviewReversal(previewCtx, client, spec)
+				spec, err = e.linkSpec(cmd, &f, args[0], existing.MirrorSettings)
+				return err
+			})
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
+				defer cancel()
+				if confirm.previewing {
+					preview, err := admin.PreviewReversal(ctx, client, spec)
 					if err != nil {
 						return err
 					}
-					if err := e.ask(ctx, reversalQuestion(preview)); err != nil {
-						return err
-					}
+					return e.showPreview(describeReversal(preview))
 				}
-				// This time limit starts after the answer, however long the operator has needed for it.
-				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
-				defer cancel()
 				reversed, err := admin.ReverseMirror(ctx, client, spec)
 				if err != nil {
 					return err
@@ -391,12 +397,12 @@ asks first.`,
 		},
 	}
 	f.register(cmd)
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 func newMirrorDelete(e *env) *cobra.Command {
-	return &cobra.Command{
+	confirm := &confirmation{question: "Delete this link?"}
+	cmd := &cobra.Command{
 		Use:   "delete NAME",
 		Short: "Delete a link whose topics are all promoted or deleted",
 		Long: `Delete a link and its credentials. Its promoted topics stay, with the record of their promotion, but
@@ -404,6 +410,10 @@ later writes at the source are no longer reported.`,
 		Example: "  stele mirror delete east",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if confirm.previewing {
+				return e.previewMirrorChange(cmd, args[0], nil,
+					"delete the link and its credentials, provided that all its topics are promoted")
+			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				if err := admin.DeleteMirror(ctx, client, args[0]); err != nil {
 					return err
@@ -412,4 +422,23 @@ later writes at the source are no longer reported.`,
 			})
 		},
 	}
+	return e.destructive(cmd, confirm)
+}
+
+// previewMirrorChange prints the state and the lag of the named topics, or of all topics of the link, and then
+// the change.
+func (e *env) previewMirrorChange(cmd *cobra.Command, link string, topics []string, change string) error {
+	return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+		mirrors, err := e.findMirrors(ctx, client, extension.MirrorQuery{Link: link, Topics: topics})
+		if err != nil {
+			return err
+		}
+		// With --output json, the status would be a second document.
+		if e.output != "json" {
+			if err := e.showMirrors(mirrors); err != nil {
+				return err
+			}
+		}
+		return e.showPreview(change)
+	})
 }

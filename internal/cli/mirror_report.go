@@ -33,26 +33,35 @@ cannot be reached. --verbose adds a row for each partition.`,
 				query.Link = args[0]
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				mirrors, err := admin.DescribeMirrors(ctx, client, query)
+				mirrors, err := e.findMirrors(ctx, client, query)
 				if err != nil {
 					return err
 				}
-				for _, name := range query.Topics {
-					hasName := func(t admin.MirroredTopic) bool { return t.Topic == name }
-					if !slices.ContainsFunc(mirrors.Topics, hasName) {
-						return fmt.Errorf("topic %s is not mirrored; `stele mirror status` lists those that are", name)
-					}
-				}
-				if _, err := mirrors.Link(query.Link); err != nil && query.Link != "" && len(mirrors.Topics) == 0 {
-					return err
-				}
-				e.incomplete(mirrors.Missing...)
 				return e.showMirrors(mirrors)
 			})
 		},
 	}
 	cmd.Flags().StringSliceVar(&query.Topics, "topic", nil, "only this topic; may be repeated")
 	return e.verboseFlag(cmd)
+}
+
+// findMirrors describes links and their topics. It fails if the query names a link or a topic that is not mirrored.
+func (e *env) findMirrors(ctx context.Context, client *kgo.Client, query extension.MirrorQuery) (admin.Mirrors, error) {
+	mirrors, err := admin.DescribeMirrors(ctx, client, query)
+	if err != nil {
+		return mirrors, err
+	}
+	for _, name := range query.Topics {
+		hasName := func(t admin.MirroredTopic) bool { return t.Topic == name }
+		if !slices.ContainsFunc(mirrors.Topics, hasName) {
+			return mirrors, fmt.Errorf("topic %s is not mirrored; `stele mirror status` lists those that are", name)
+		}
+	}
+	if _, err := mirrors.Link(query.Link); err != nil && query.Link != "" && len(mirrors.Topics) == 0 {
+		return mirrors, err
+	}
+	e.incomplete(mirrors.Missing...)
+	return mirrors, nil
 }
 
 func (e *env) showMirrors(mirrors admin.Mirrors) error {

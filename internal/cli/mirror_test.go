@@ -95,12 +95,12 @@ func mirrorCases() []reportCase {
 
 func TestReverseSaysHowMuchItWouldDiscardBeforeItAsks(t *testing.T) {
 	t.Parallel()
-	got := reversalQuestion([]admin.ReversedTopic{{Topic: "intact"}, {Topic: "orders", Discarded: []admin.UnmirroredRange{
+	got := describeReversal([]admin.ReversedTopic{{Topic: "intact"}, {Topic: "orders", Discarded: []admin.UnmirroredRange{
 		{Topic: "orders", From: 60, To: 100}, {Topic: "orders", Partition: 1, From: 0, To: 2},
 	}}})
 	for _, want := range []string{"2 topics", "42 offsets in 2 partitions"} {
 		if !strings.Contains(got, want) {
-			t.Errorf("the question is %q, want %q in it", got, want)
+			t.Errorf("the preview is %q, want %q in it", got, want)
 		}
 	}
 }

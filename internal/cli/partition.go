@@ -27,7 +27,12 @@ func newPartition(e *env) *cobra.Command {
 }
 
 func newPartitionElect(e *env) *cobra.Command {
-	var all, unclean, dryRun, force bool
+	var all, unclean, force bool
+	var topics map[string][]int32
+	confirm := &confirmation{
+		question: "Elect these leaders, and give up the records that they lack?",
+		needed:   func() bool { return unclean },
+	}
 	cmd := &cobra.Command{
 		Use:   "elect [TOPIC-PARTITION...]",
 		Short: "Run a preferred or unclean leader election",
@@ -42,35 +47,42 @@ only if the others will not return. --dry-run shows what each election would ris
   stele partition elect --unclean orders-3
   stele partition elect --unclean --all --dry-run
   stele partition elect --unclean --all --force`,
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(_ *cobra.Command, args []string) (err error) {
 			switch {
 			case all == (len(args) > 0):
 				return usagef("partition elect: name partitions, such as orders-3, or give --all for all of them")
-			case (dryRun || force) && !unclean:
+			case (confirm.dryRun || force) && !unclean:
 				return usagef("partition elect: --dry-run and --force need --unclean; a preferred election loses nothing")
-			case all && unclean && !dryRun && !force:
+			case all && unclean && !confirm.dryRun && !force:
 				return usagef("partition elect --unclean --all may lose records of every partition without a leader: " +
 					"review the risk with --dry-run, and confirm with --force")
 			}
-			topics, err := partitionsByTopic(args)
-			if err != nil {
-				return err
-			}
+			topics, err = partitionsByTopic(args)
+			return err
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				if unclean && (all || dryRun) {
-					return e.electLeaderless(ctx, client, topics, dryRun)
+				showsRisk := unclean && (all || confirm.previewing)
+				if !showsRisk {
+					return e.elect(ctx, client, topics, unclean)
 				}
-				return e.elect(ctx, client, topics, unclean)
+				leaderless, err := admin.Leaderless(ctx, client, topics)
+				if err != nil {
+					return err
+				}
+				confirm.nothingToDo = len(leaderless) == 0
+				// Another partition may lose its leader while the question is open. Its risk was not shown.
+				topics = leaderlessByTopic(leaderless)
+				return e.electLeaderless(ctx, client, leaderless, confirm.previewing)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&all, "all", false,
 		"all partitions that are not led by their preferred replica; with --unclean, all without a leader")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "with --unclean, show what each election would risk, and change nothing")
 	cmd.Flags().BoolVar(&force, "force", false, "confirm --unclean --all")
 	cmd.Flags().BoolVar(&unclean, "unclean", false,
 		"allow an out-of-sync leader for leaderless partitions; records may be lost")
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 // partitionsByTopic parses names such as orders-3.

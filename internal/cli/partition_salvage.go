@@ -15,7 +15,10 @@ import (
 )
 
 func newPartitionSalvage(e *env) *cobra.Command {
-	var execute bool
+	confirm := &confirmation{
+		question: "Give up these records?",
+		inScript: previewOnly,
+	}
 	cmd := &cobra.Command{
 		Use:   "salvage TOPIC-PARTITION...",
 		Short: "Give up the damaged or missing records of a partition with one replica",
@@ -24,8 +27,8 @@ reported it. Consumers then skip those offsets. All other records keep theirs. I
 a key whose latest value is lost gets its previous one back.
 
 The node keeps running. The partition is offline while the broker reads its whole log, and any other
-damage that it finds there is given up too. Without --execute the command only shows the known
-damage. It needs ALTER on the cluster and DELETE on the topic.`,
+damage that it finds there is given up too. The preview shows only the known damage.
+The command needs ALTER on the cluster and DELETE on the topic.`,
 		Example: `  stele partition salvage orders-0
   stele partition salvage --execute orders-0 orders-3`,
 		Args: cobra.MinimumNArgs(1),
@@ -39,25 +42,28 @@ damage. It needs ALTER on the cluster and DELETE on the topic.`,
 				return err
 			}
 			defer client.Close()
-			if err := e.salvagePartitions(cmd.Context(), client, topics, execute); err != nil {
+			if err := e.salvagePartitions(cmd.Context(), client, topics, confirm); err != nil {
 				return d.Explain(err)
 			}
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&execute, "execute", false, "give up the records")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 // salvagePartitions salvages one partition after the other, until one fails.
-func (e *env) salvagePartitions(ctx context.Context, client *kgo.Client, topics map[string][]int32, execute bool) error {
+func (e *env) salvagePartitions(
+	ctx context.Context, client *kgo.Client, topics map[string][]int32, confirm *confirmation,
+) error {
+	execute := !confirm.previewing
 	losses := map[string][]extension.LostOffsets{}
 	finish := func(failure error) error {
+		confirm.nothingToDo = len(losses) == 0
 		if e.output == "json" {
 			return errors.Join(failure, e.json(map[string]any{"executed": execute, "losses": losses}))
 		}
 		if !execute && len(losses) > 0 {
-			e.printLine("Nothing was changed. Add --execute to give up these records.")
+			e.printLine("Nothing was changed.")
 		}
 		return failure
 	}

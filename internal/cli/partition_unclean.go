@@ -32,21 +32,23 @@ var risks = []struct {
 	{election.RiskInSync, "the new leader was in sync; it lacks records only if its machine lost power"},
 }
 
-// electLeaderless shows the risk of an unclean election for the leaderless partitions among topics, or for all if
-// topics is empty. Unless dryRun is set, it runs exactly the elections that it shows.
-func (e *env) electLeaderless(ctx context.Context, client *kgo.Client, topics map[string][]int32, dryRun bool) error {
-	leaderless, err := admin.Leaderless(ctx, client, topics)
-	if err != nil {
-		return err
-	}
-	selected := map[string][]int32{}
+func leaderlessByTopic(leaderless []admin.LeaderlessPartition) map[string][]int32 {
+	topics := map[string][]int32{}
 	for _, p := range leaderless {
-		selected[p.Topic] = append(selected[p.Topic], p.Partition)
+		topics[p.Topic] = append(topics[p.Topic], p.Partition)
 	}
+	return topics
+}
+
+// electLeaderless shows the risk of an unclean election for each partition. Unless dryRun is set, it runs exactly the
+// elections that it shows.
+func (e *env) electLeaderless(
+	ctx context.Context, client *kgo.Client, leaderless []admin.LeaderlessPartition, dryRun bool,
+) (err error) {
 	var results []admin.ElectionResult
 	if !dryRun && len(leaderless) > 0 {
 		// The failures of single partitions are in the results.
-		if results, err = admin.ElectLeaders(ctx, client, selected, true); results == nil {
+		if results, err = admin.ElectLeaders(ctx, client, leaderlessByTopic(leaderless), true); results == nil {
 			return err
 		}
 	}
@@ -89,7 +91,7 @@ func (e *env) showUncleanElections(elections []uncleanElection, dryRun bool) err
 		}
 	}
 	if dryRun {
-		e.printLine("An unclean election may lose records of %s. Nothing was changed (--dry-run).",
+		e.printLine("An unclean election may lose records of %s. Nothing was changed.",
 			humanize.Plural(len(elections), "partition"))
 	} else {
 		e.printLine("A leader was elected for %d of %s.", elected, humanize.Plural(len(elections), "partition"))
@@ -103,8 +105,8 @@ func (e *env) showUncleanElections(elections []uncleanElection, dryRun bool) err
 		return err
 	}
 	if dryRun {
-		e.printLine("Starting the awaited brokers loses nothing. To give up their records instead, repeat the command " +
-			"with --force in place of --dry-run. --output json lists each partition.")
+		e.printLine("Starting the awaited brokers loses nothing. An unclean election gives up their records. " +
+			"--output json lists each partition.")
 	}
 	return nil
 }

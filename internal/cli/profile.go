@@ -288,7 +288,8 @@ func newProfileShow(e *env) *cobra.Command {
 }
 
 func newProfileDelete(e *env) *cobra.Command {
-	return &cobra.Command{
+	confirm := &confirmation{question: "Delete this profile?"}
+	cmd := &cobra.Command{
 		Use:               "delete NAME",
 		Short:             "Delete a profile",
 		Example:           "  stele profile delete staging",
@@ -298,6 +299,9 @@ func newProfileDelete(e *env) *cobra.Command {
 			name := args[0]
 			if _, err := s.read(name); err != nil {
 				return err
+			}
+			if confirm.previewing {
+				return e.showPreview("delete profile " + name + ", which is the file " + s.path(name))
 			}
 			if s.current() == name {
 				if err := s.setCurrent(""); err != nil {
@@ -310,4 +314,5 @@ func newProfileDelete(e *env) *cobra.Command {
 			return e.done("deleted", name)
 		}),
 	}
+	return e.destructive(cmd, confirm)
 }

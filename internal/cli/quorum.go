@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/quorumrecovery"
@@ -19,30 +20,43 @@ import (
 func newQuorum(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "quorum",
-		Short: "Rebuild the controller quorum after a majority of its disks is lost",
-		Long: `Rebuild the controller quorum after a majority of the voters has lost its disks, or on older
-copies of the disks. These commands work on the directories of a stopped node; run them as the
-user that owns those. For a running quorum, see stele cluster quorum and stele cluster voters.
+		Short: "Show the controller quorum, add and remove voters, or rebuild it",
+		Long: `The quorum is the set of controllers that vote on changes to the cluster's metadata. status, list, add
+and remove work on a running cluster.
 
-Stop every node. Create a report on each, and pass all reports to recover on one controller.
-Reset the other controllers that still have a disk. Start all nodes, and add the voters again.`,
-		Example: `  stele quorum report --config server.properties > node1.json
+report, recover and reset rebuild the quorum after a majority of the voters has lost its disks, or
+on older copies of the disks. They work on the directories of a stopped node; run them as the user
+that owns those. Stop every node. Create a report on each, and pass all reports to recover on one
+controller. Reset the other controllers that still have a disk. Start all nodes, and add the voters
+again.`,
+		Example: `  stele quorum status
+  stele quorum add 10.0.0.3:9093
+  stele quorum report --config server.properties > node1.json
   stele quorum recover --config server.properties --lost 2,3 --dry-run node*.json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newQuorumReport(e), newQuorumRecover(e), newQuorumReset(e))
+	cmd.AddCommand(newQuorumStatus(e), newQuorumList(e), newQuorumAdd(e), newQuorumRemove(e),
+		newQuorumReport(e), newQuorumRecover(e), newQuorumReset(e))
 	return cmd
 }
 
+// stoppedNode is the node on whose directories a command works.
+type stoppedNode struct {
+	serveOptions
+	parsed *config.Broker // kept from the preview, because --config may be a pipe that can be read only once
+}
+
 // withStopped runs f with the locked directories of the node that the flags configure.
-func (o *serveOptions) withStopped(cmd *cobra.Command, f func(*datadir.Stopped) error) error {
-	o.dirGiven = cmd.Flags().Changed("data-dir")
-	c, _, err := o.parse()
-	if err != nil {
-		return err
+func (o *stoppedNode) withStopped(cmd *cobra.Command, f func(*datadir.Stopped) error) (err error) {
+	if o.parsed == nil {
+		o.dirGiven = cmd.Flags().Changed("data-dir")
+		o.parsed, _, err = o.parse()
+		if err != nil {
+			return err
+		}
 	}
-	stopped, err := datadir.OpenStopped(vfs.OS(), c)
+	stopped, err := datadir.OpenStopped(vfs.OS(), o.parsed)
 	if err != nil {
 		return err
 	}
@@ -54,7 +68,7 @@ func (o *serveOptions) withStopped(cmd *cobra.Command, f func(*datadir.Stopped) 
 const reportProgressInterval = 2 * time.Second
 
 func newQuorumReport(e *env) *cobra.Command {
-	var o serveOptions
+	var o stoppedNode
 	cmd := &cobra.Command{
 		Use:   "report",
 		Short: "Describe a stopped node's metadata and replicas, as input for recover",
@@ -87,8 +101,9 @@ and sensitive settings, so keep it private. It is valid until the node starts ag
 }
 
 func newQuorumRecover(e *env) *cobra.Command {
-	var o serveOptions
+	var o stoppedNode
 	var options datadir.RecoverOptions
+	confirm := &confirmation{question: "Rebuild the quorum with this node as its only voter?"}
 	cmd := &cobra.Command{
 		Use:   "recover REPORT...",
 		Short: "Make this stopped controller the only voter of a new quorum",
@@ -106,7 +121,7 @@ again with the same reports.`,
 		Example: `  stele quorum recover --config server.properties --lost 2,3 --dry-run node*.json
   cat node*.json | stele quorum recover --config server.properties --lost 2,3 --output json -`,
 		Args: cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
+		PreRunE: func(_ *cobra.Command, args []string) error {
 			for _, name := range args {
 				reports, err := readReports(name, e.in)
 				if err != nil {
@@ -114,6 +129,10 @@ again with the same reports.`,
 				}
 				options.Reports = append(options.Reports, reports...)
 			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			options.DryRun = confirm.previewing
 			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
 				plan, backup, err := stopped.Recover(options)
 				if err != nil {
@@ -128,8 +147,7 @@ again with the same reports.`,
 		"the `nodes` whose disks are gone, comma separated; records that only they have are given up")
 	cmd.Flags().Int32Var(&options.AfterEpoch, "after-epoch", 0,
 		"the quorum `epoch` of the latest recovery, if all reports are of backups from before it")
-	cmd.Flags().BoolVar(&options.DryRun, "dry-run", false, "show the plan and change nothing")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 // readReports decodes the concatenated reports in a file, or in stdin if name is "-".
@@ -193,29 +211,31 @@ func (e *env) showRecovery(plan *quorumrecovery.Plan, backup string) error {
 		e.printLine("warning: %s", warning)
 	}
 	if backup == "" {
-		e.printLine("nothing was changed; to recover, repeat the command without --dry-run")
+		e.printLine("nothing was changed")
 		return nil
 	}
 	e.printLine("this node is now the only voter; the replaced files are in %s", backup)
 	if len(plan.Reset) > 0 {
 		e.printLine("next: run `stele quorum reset` on node %s", humanize.IDs(plan.Reset))
 	}
-	e.printLine("next: start all nodes, then add the other controllers with `stele cluster voters add`")
+	e.printLine("next: start all nodes, then add the other controllers with `stele quorum add`")
 	return nil
 }
 
 func newQuorumReset(e *env) *cobra.Command {
-	var o serveOptions
+	var o stoppedNode
 	var options datadir.ResetOptions
+	confirm := &confirmation{question: "Discard this controller's metadata log and vote?"}
 	cmd := &cobra.Command{
 		Use:   "reset",
 		Short: "Discard a stopped controller's metadata log and vote, and keep its replicas",
 		Long: `Discard a stopped controller's metadata log and vote, so that it can join a recovered quorum.
 Its replicas are kept. It gets a new directory ID and starts without a vote; add it with
-stele cluster voters add. The replaced files are archived in the metadata directory.`,
+stele quorum add. The replaced files are archived in the metadata directory.`,
 		Example: "  stele quorum reset --config server.properties",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			options.DryRun = confirm.previewing
 			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
 				backup, err := stopped.Reset(options)
 				switch {
@@ -234,6 +254,5 @@ stele cluster voters add. The replaced files are archived in the metadata direct
 	}
 	o.nodeFlags(cmd)
 	cmd.Flags().BoolVar(&options.Force, "force", false, "confirm the reset of a quorum's only voter")
-	cmd.Flags().BoolVar(&options.DryRun, "dry-run", false, "check the node and change nothing")
-	return cmd
+	return e.destructive(cmd, confirm)
 }

@@ -10,14 +10,17 @@ import (
 )
 
 func newPartitionThrottle(e *env) *cobra.Command {
-	var confirm bool
+	confirm := &confirmation{
+		question: "Change the throttle?",
+		inScript: previewOnly,
+	}
 	cmd := &cobra.Command{
 		Use:   "throttle [RATE]",
 		Short: "Show or change the throttle of reassignments in progress",
 		Long: `Show or change the throttle of reassignments in progress.
 
-Without RATE, show each broker's rates. With RATE (bytes per second per broker), show the remaining
-bytes and estimated time; --execute applies the rate and ends any pause. "off" removes the rates
+Without RATE, show each broker's rates. With RATE (bytes per second per broker), apply the rate and
+end any pause; the preview has the remaining bytes and the estimated time. "off" removes the rates
 from all brokers. In-sync replicas are never throttled, but their traffic counts toward the rate.`,
 		Example: `  stele partition throttle
   stele partition throttle 200MB
@@ -27,8 +30,8 @@ from all brokers. In-sync replicas are never throttled, but their traffic counts
 		ValidArgsFunction: cobra.FixedCompletions([]string{"off"}, cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			var rate reassign.Rate
-			if len(args) == 0 && confirm {
-				return usagef("partition throttle --execute: give the rate, such as 50MB, or off")
+			if len(args) == 0 && confirm.yes {
+				return usagef("partition throttle: give the rate, such as 50MB, or off")
 			}
 			if len(args) == 1 {
 				if err := rate.Set(args[0]); err != nil {
@@ -41,24 +44,24 @@ from all brokers. In-sync replicas are never throttled, but their traffic counts
 				case err != nil:
 					return err
 				case len(args) == 0:
+					confirm.nothingToDo = true
 					return e.showRates(ctx, r, l)
 				}
-				status, err := r.ChangeRate(ctx, l, rate, confirm)
+				status, err := r.ChangeRate(ctx, l, rate, !confirm.previewing)
 				if err != nil {
 					return err
 				}
 				err = e.showPlan(*status)
-				if confirm {
-					e.printLine("the throttle is changed")
+				if confirm.previewing {
+					e.printLine("nothing was changed")
 				} else {
-					e.printLine("nothing was changed; add --execute to apply")
+					e.printLine("the throttle is changed")
 				}
 				return err
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&confirm, "execute", false, "apply the change instead of previewing it")
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 func (e *env) showRates(ctx context.Context, r *reassign.Reassigner, l *reassign.Layout) error {

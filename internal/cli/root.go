@@ -4,7 +4,7 @@
 // The exit status is 0 on success, 1 on failure or an incomplete result, and 2 on a usage error. An error is one line
 // on standard error. Each call of Execute has its own state, so commands can run concurrently; no locks are nested.
 //
-// Start reading at newRoot, which lists the commands.
+// Start reading at addCommands, which lists the commands.
 package cli
 
 import (
@@ -158,13 +158,7 @@ Start a node, then use any Kafka client, or the commands below:
 	}
 	_ = root.RegisterFlagCompletionFunc("output",
 		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
-	root.AddCommand(
-		newServe(e), newReady(e), newDev(e), newTopic(e), newPartition(e), newProduce(e), newConsume(e),
-		newGroup(e), newTxn(e), newDoctor(e), newEvents(e), newConfig(e), newQuota(e), newCluster(e), newLog(e),
-		newStorage(e), newQuorum(e), newUser(e), newACL(e), newToken(e), newProfile(e), newTier(e), newMigrate(e),
-		newDiscarded(e), newClients(e), newBroker(e), newBalancer(e), newMirror(e),
-		newTemp(e), newCompat(e),
-	)
+	e.addCommands(root)
 	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)
 	root.InitDefaultCompletionCmd()
@@ -187,9 +181,36 @@ Start a node, then use any Kafka client, or the commands below:
 	return root
 }
 
+// addCommands adds the top-level commands under the headings of the help, the everyday ones first.
+func (e *env) addCommands(root *cobra.Command) {
+	addGroup := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+			root.AddCommand(cmd)
+		}
+	}
+	addGroup("Work with topics and records", newTopic(e), newProduce(e), newConsume(e), newGroup(e))
+	addGroup("Run a node", newServe(e), newDev(e), newTemp(e), newReady(e), newStorage(e), newCompat(e))
+	addGroup("Find out what is wrong", newDoctor(e), newEvents(e), newClients(e), newTxn(e))
+	addGroup("Manage the cluster", newCluster(e), newConfig(e), newBroker(e), newBalancer(e), newPartition(e),
+		newQuorum(e))
+	addGroup("Control access", newUser(e), newACL(e), newToken(e), newQuota(e))
+	addGroup("Back up, mirror and migrate", newBackup(e), newMirror(e), newMigrate(e))
+	addGroup("Inspect and repair stored records", newLog(e), newTier(e), newDiscarded(e))
+	const setup = "Set up this tool"
+	addGroup(setup, newProfile(e))
+	root.SetHelpCommandGroupID(setup)
+	root.SetCompletionCommandGroupID(setup)
+}
+
 // markUsage recursively converts cobra's flag and argument errors into usage errors.
 func markUsage(cmd *cobra.Command) {
 	cmd.SetFlagErrorFunc(func(c *cobra.Command, err error) error {
+		// In `topic craete --partitions 3`, the flag is unknown only because the subcommand is.
+		if words := c.Flags().Args(); c.HasSubCommands() && len(words) > 0 {
+			return usagef("%s (see `%s --help`)", wrongArguments(c, words), c.CommandPath())
+		}
 		return usagef("%s (see `%s --help`)", parserName.ReplaceAllString(err.Error(), ""), c.CommandPath())
 	})
 	if check := cmd.Args; check != nil {
@@ -214,6 +235,19 @@ func shortPath(cmd *cobra.Command) string { return strings.TrimPrefix(cmd.Comman
 // parserName matches the prefix of strconv errors, which is noise to users.
 var parserName = regexp.MustCompile(`strconv\.\w+: parsing ".*": `)
 
+// likelyGuesses maps commands that a person may look for in the wrong group to the commands that exist.
+var likelyGuesses = map[string]string{
+	"backup repair":      "stele tier repair",
+	"backup resolve":     "stele tier resolve",
+	"cluster quorum":     "stele quorum status",
+	"cluster unregister": "stele broker remove",
+	"cluster voters":     "stele quorum",
+	"migrate backup":     "stele migrate archive-metadata",
+	"tier restore":       "stele backup restore",
+	"tier status":        "stele backup status",
+	"tier verify":        "stele backup verify",
+}
+
 // wrongArguments describes missing or extra arguments in terms of the command's usage line.
 func wrongArguments(cmd *cobra.Command, args []string) string {
 	_, takes, _ := strings.Cut(cmd.Use, " ")
@@ -224,7 +258,9 @@ func wrongArguments(cmd *cobra.Command, args []string) string {
 			text = fmt.Sprintf("there is no command %q", args[0])
 		}
 		cmd.SuggestionsMinimumDistance = 2
-		if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
+		if meant, isKnown := likelyGuesses[cmd.Name()+" "+args[0]]; isKnown {
+			text += fmt.Sprintf("; did you mean `%s`?", meant)
+		} else if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 			text += fmt.Sprintf("; did you mean `%s %s`?", cmd.CommandPath(), near[0])
 		}
 		return text

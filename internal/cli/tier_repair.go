@@ -16,6 +16,20 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
+func newTier(e *env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "tier",
+		Short: "Repair the remote store, or resolve a conflict with it",
+		Long: `Repair the remote store, which holds the backup and the tiered topics, or resolve a conflict with it.
+To show its state, verify it or restore from it, see stele backup.`,
+		Example: "  stele tier repair orders --dry-run\n  stele tier resolve",
+		Args:    cobra.NoArgs,
+		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
+	}
+	cmd.AddCommand(newTierRepair(e), newTierResolve(e))
+	return cmd
+}
+
 type repairedPartition struct {
 	Partition int32 `json:"partition"`
 	tier.Repaired
@@ -26,6 +40,7 @@ func newTierRepair(e *env) *cobra.Command {
 	var partition int32
 	var topicID string
 	var o tier.RepairOptions
+	confirm := &confirmation{question: "Repair the remote log? Consumers skip the offsets that are given up."}
 	cmd := &cobra.Command{
 		Use:   "repair TOPIC",
 		Short: "Rebuild a damaged remote log from its objects, and give up what is missing",
@@ -62,8 +77,9 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
 				first, end = partition, partition+1
 			}
 			if first < 0 || first >= topic.Partitions {
-				return fmt.Errorf("the store has no partition %s-%d; `stele tier verify` lists them", args[0], first)
+				return fmt.Errorf("the store has no partition %s-%d; `stele backup verify` lists them", args[0], first)
 			}
+			o.DryRun = confirm.previewing
 			repaired, err := e.repairPartitions(cmd.Context(), bucket, topic.ID, first, end, o)
 			if err != nil {
 				return err
@@ -77,8 +93,7 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
 	cmd.Flags().Int64Var(&o.EndOffset, "end-offset", 0,
 		"also give up the offsets from the last object up to this one, as stele doctor names it; needs --partition")
 	cmd.Flags().BoolVar(&o.Data, "data", false, "download all records, to find corrupt ones that no broker has read")
-	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show what would be rebuilt and given up, and change nothing")
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 // repairPartitions repairs the partitions [first, end), and returns those that needed it.
@@ -163,7 +178,7 @@ func topicToRepair(definitions []tier.TopicDefinition, name, id string) (topic t
 		err = usagef("the store has several topics named %s (%s): pass --topic-id with the id in the key of the "+
 			"damaged object", name, strings.Join(ids, ", "))
 	case len(ids) == 0 && id != "":
-		err = fmt.Errorf("the store has no topic %s with the id %s; `stele tier verify --output json` lists them",
+		err = fmt.Errorf("the store has no topic %s with the id %s; `stele backup verify --output json` lists them",
 			name, id)
 	}
 	return topic, err

@@ -12,6 +12,10 @@ import (
 func newTierResolve(e *env) *cobra.Command {
 	var store storeFlags
 	var keep string
+	confirm := &confirmation{
+		question: "Keep the records that --keep names, and fence every other cluster from the store?",
+		needed:   func() bool { return keep != "" },
+	}
 	cmd := &cobra.Command{
 		Use:   "resolve [TOPIC...]",
 		Short: "Decide a conflict between the cluster and its remote store",
@@ -26,7 +30,7 @@ deleting. Stop any other copy, and run this command on the cluster that should g
                   has accepted other records stays in conflict.
 
 A topic that is only backed up never continues at the remote end. Save the store's records with
-"stele tier restore TOPIC --as NEW-TOPIC", and then pass --keep local.
+"stele backup restore TOPIC --as NEW-TOPIC", and then pass --keep local.
 
 Either choice fences every other cluster from the store for good. It needs ALTER_CONFIGS on the
 cluster.
@@ -57,6 +61,10 @@ cluster.
 			if err != nil {
 				return d.Explain(err)
 			}
+			confirm.nothingToDo = !resolution.Needed()
+			if confirm.previewing {
+				return e.showResolution(resolution, "")
+			}
 			if keep != "" && resolution.Needed() {
 				if err := resolution.Run(cmd.Context()); err != nil {
 					return fmt.Errorf("the conflict is not resolved yet; run the command again: %w", d.Explain(err))
@@ -67,7 +75,7 @@ cluster.
 	}
 	store.register(cmd)
 	cmd.Flags().StringVar(&keep, "keep", "", "whose records stay: local or remote (default: only show the conflict)")
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 func (e *env) showResolution(r *restore.Resolution, keep string) error {
@@ -117,7 +125,7 @@ func (e *env) showResolution(r *restore.Resolution, keep string) error {
 	}
 	switch {
 	case keep == "":
-		e.printLine("Add --keep local or --keep remote to decide; --help explains them.")
+		e.printLine("--keep local or --keep remote decides the conflict; --help explains them.")
 	case r.Fenced:
 		e.printLine("Retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`.")
 	default:

@@ -144,24 +144,24 @@ func lostCluster(t *testing.T) (store string, old *tieredNode) {
 	_, err = adm.AlterBrokerConfigs(t.Context(), []kadm.AlterConfig{{Name: "log.retention.ms", Value: new("99999999")}})
 	old.must(err)
 	old.expect("topic create last", 0)
-	old.await("tier verify", 0, "orders 0 0-3 4", "3 topics, 4 ACLs, 3 committed offsets")
+	old.await("backup verify", 0, "orders 0 0-3 4", "3 topics, 4 ACLs, 3 committed offsets")
 	return store, old
 }
 
 func TestTierStatusVerifyAndDescribe(t *testing.T) {
 	t.Parallel()
 	store, n := lostCluster(t)
-	n.await("tier status", 0, "file://"+store, "orders 0 0-3 4-4", "ago ok")
-	n.expect("tier status plain", 1, "plain is not tiered")
+	n.await("backup status", 0, "file://"+store, "orders 0 0-3 4-4", "ago ok")
+	n.expect("backup status plain", 1, "plain is not tiered")
 	n.expect("group explain behind", 0, "the records below 4 are read from the remote tier")
 	eve := n.as("eve")
 	eve.expect("topic describe orders", 0, "RECOVERY POINT", "0-3 4-4")
-	eve.expect("tier status", 1, "CLUSTER_AUTHORIZATION_FAILED")
-	if out := eve.expect("tier status orders -o json", 0, "remoteEndOffset"); strings.Contains(out, store) {
+	eve.expect("backup status", 1, "CLUSTER_AUTHORIZATION_FAILED")
+	if out := eve.expect("backup status orders -o json", 0, "remoteEndOffset"); strings.Contains(out, store) {
 		t.Errorf("a client without DESCRIBE on the cluster sees the store's URL:\n%s", out)
 	}
 
-	offline := "tier verify --url file://" + store
+	offline := "backup verify --url file://" + store
 	n.expect(offline, 2, "--cluster-id", "[tiered]")
 	n.expect(offline+" --cluster-id other", 1, "it has objects of cluster tiered")
 	segments, _ := filepath.Glob(filepath.Join(store, "tiered", "*", "0", "*.segment"))
@@ -169,8 +169,8 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 	n.must(err)
 	_, err = file.WriteAt([]byte("damage"), 100)
 	n.must(errors.Join(err, file.Close()))
-	n.expect("tier verify orders", 0)
-	n.expect("tier verify orders --data", 1, "offsets 1 to 1", "checksum")
+	n.expect("backup verify orders", 0)
+	n.expect("backup verify orders --data", 1, "offsets 1 to 1", "checksum")
 	n.must(errors.Join(os.Remove(segments[2]), os.Truncate(segments[3], 10)))
 	n.expect(offline+" --cluster-id tiered", 1, "offsets 2 to 2", filepath.Base(segments[2]), "has 10 bytes",
 		"2 problems")
@@ -179,26 +179,26 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 func TestSecuredClusterIsRestored(t *testing.T) {
 	t.Parallel()
 	store, old := lostCluster(t)
-	old.expect("tier restore --all", 1, "has not lost its metadata")
-	startTiered(t, store, "cluster.id=other").expect("tier restore --all", 1, "needs the same cluster.id")
-	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("tier restore --all", 1, "--without-acls")
+	old.expect("backup restore --all", 1, "has not lost its metadata")
+	startTiered(t, store, "cluster.id=other").expect("backup restore --all", 1, "needs the same cluster.id")
+	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("backup restore --all", 1, "--without-acls")
 
 	// Clients reach the new cluster too early. The store refuses it, and the old cluster is not disturbed.
 	n := startTiered(t, store)
 	n.expect(createOrders, 0)
 	early := n.send(n.client(), "early")
 	n.commit("early", "orders", 1)
-	n.await("tier status", 1, "fenced", "which this cluster does not know")
-	n.expect("tier restore --all", 1, "another topic named orders exists")
+	n.await("backup status", 1, "fenced", "which this cluster does not know")
+	n.expect("backup restore --all", 1, "another topic named orders exists")
 	n.expect("topic delete orders", 0)
-	n.as("eve").expect("tier restore --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
-	n.expect("tier restore --all -r 2", 1, "--replication-factor")
-	n.await("tier restore --all --dry-run", 0, "orders 0 0-3", "group ahead had committed 5", "nothing was changed",
+	n.as("eve").expect("backup restore --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
+	n.expect("backup restore --all -r 2", 1, "--replication-factor")
+	n.await("backup restore --all --dry-run", 0, "orders 0 0-3", "group ahead had committed 5", "nothing was changed",
 		"producers have already connected")
 	n.expect("topic describe orders", 1)
-	old.expect("tier status", 0)
+	old.expect("backup status", 0)
 
-	n.expect("tier restore --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "incarnation 1")
+	n.expect("backup restore --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "incarnation 1")
 	n.expect("topic describe plain", 0, "cleanup.policy=compact")
 	n.expect("config get --topic last retention.ms", 0, "99999999")
 	n.expect("quota list", 0, "alice")
@@ -219,17 +219,17 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	}
 
 	old.send(old.client(), "zombie", "zombie")
-	old.await("tier status", 1, "taken over by a cluster of incarnation 1")
+	old.await("backup status", 1, "taken over by a cluster of incarnation 1")
 	old.expect("topic delete orders", 0)
 	old.Stop()
-	n.await("tier verify orders --data", 0, "orders 0 0-4")
+	n.await("backup verify orders --data", 0, "orders 0 0-4")
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b c d f g")
 
 	// A repeated restore keeps newer commits, and still knows where the restored records end.
 	n.commit("behind", "orders", 6)
 	n.expect("group delete ahead", 0)
 	var again restore.Restore
-	n.must(json.Unmarshal([]byte(n.expect("tier restore --all -o json", 0, "keeps its offset 6")), &again))
+	n.must(json.Unmarshal([]byte(n.expect("backup restore --all -o json", 0, "keeps its offset 6")), &again))
 	if again.Incarnation != 1 || len(again.Lowered) != 1 || again.Lowered[0].To != 4 {
 		t.Errorf("the second restore: %+v", again)
 	}
@@ -249,19 +249,19 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 	old.must(committing.ProduceSync(t.Context(), &kgo.Record{Key: []byte("lost"), Value: make([]byte, 500)}).FirstErr())
 	old.must(errors.Join(committing.EndTransaction(t.Context(), kgo.TryCommit),
 		aborting.EndTransaction(t.Context(), kgo.TryAbort)))
-	old.await("tier verify", 0, "orders 0 0-1", "other 0")
+	old.await("backup verify", 0, "orders 0 0-1", "other 0")
 	old.Stop()
 
 	n := startTiered(t, store)
-	n.expect("tier restore", 2, "--all")
-	n.expect("tier restore missing", 1, "no records of a topic missing")
-	n.expect("tier restore orders", 0, "may lack its records from offset 2 on")
+	n.expect("backup restore", 2, "--all")
+	n.expect("backup restore missing", 1, "no records of a topic missing")
+	n.expect("backup restore orders", 0, "may lack its records from offset 2 on")
 	n.expect("topic describe other", 1)
 	out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0)
 	if out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
 	}
-	n.expect("tier restore other", 0, "incarnation 1")
+	n.expect("backup restore other", 0, "incarnation 1")
 }
 
 // A topic that inherited its retention keeps it in a cluster with other defaults, which would delete its records.
@@ -273,13 +273,13 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	lastYear := &kgo.Record{Key: []byte("a"), Value: make([]byte, 900), Timestamp: time.Now().AddDate(-1, 0, 0)}
 	old.must(old.client().ProduceSync(t.Context(), lastYear).FirstErr())
 	old.send(old.client(), "b", "c")
-	old.await("tier verify", 0, "orders 0 0-1")
+	old.await("backup verify", 0, "orders 0 0-1")
 	old.Stop()
 
 	n := startTiered(t, store)
-	out := n.expect("tier restore orders", 0)
+	out := n.expect("backup restore orders", 0)
 	n.send(n.client(), "d", "e")
-	n.await("tier verify", 0, "-2 ") // retention precedes this upload
+	n.await("backup verify", 0, "-2 ") // retention precedes this upload
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b d e")
 	if !strings.Contains(out, "retention.ms=-1") || strings.Contains(out, "retention.bytes") {
 		t.Errorf("the restore printed:\n%s", out)
@@ -299,20 +299,20 @@ func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
 	old.forgetWriters(store)
 	n := startTiered(t, store)
 	n.expect("topic create early -c remote.storage.enable=true", 0)
-	n.await("tier verify", 0, "1 topic, 0 ACLs")
-	n.expect("tier restore orders", 0)
-	n.expect("tier restore --all --dry-run", 0, "4 ACLs, 1 quota")
+	n.await("backup verify", 0, "1 topic, 0 ACLs")
+	n.expect("backup restore orders", 0)
+	n.expect("backup restore --all --dry-run", 0, "4 ACLs, 1 quota")
 
 	// The partly restored cluster is discarded. Its snapshot is the newest, but has no ACLs.
-	n.await("tier verify", 0, "2 topics, 0 ACLs")
+	n.await("backup verify", 0, "2 topics, 0 ACLs")
 	n.Stop()
 	n = startTiered(t, store)
-	plan := n.expect("tier restore --all --dry-run -o json", 0, `"acls": 0`, "ACLs: 4)")
+	plan := n.expect("backup restore --all --dry-run -o json", 0, `"acls": 0`, "ACLs: 4)")
 	original := regexp.MustCompile(`(\S+) \(topics: 3, ACLs: 4\)`).FindStringSubmatch(plan)[1]
-	n.expect("tier restore --all --snapshot missing", 1, "no snapshot missing", original)
-	n.expect("tier restore --all --without-acls --snapshot "+original, 0, "0 ACLs, 1 quota")
+	n.expect("backup restore --all --snapshot missing", 1, "no snapshot missing", original)
+	n.expect("backup restore --all --without-acls --snapshot "+original, 0, "0 ACLs, 1 quota")
 	n.as("eve").expect("topic describe orders", 1)
-	n.expect("tier restore --all --snapshot "+original, 0, "4 ACLs, 0 quotas")
+	n.expect("backup restore --all --snapshot "+original, 0, "4 ACLs, 0 quotas")
 	n.as("eve").await("topic describe orders", 0)
 }
 
@@ -321,7 +321,7 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 	store, old := lostCluster(t)
 	old.Stop()
 	n := startTiered(t, store)
-	n.expect("tier restore --all", 0, "4 ACLs, 1 quota, 1 credential")
+	n.expect("backup restore --all", 0, "4 ACLs, 1 quota, 1 credential")
 	adm := kadm.NewClient(n.client())
 	_, err := adm.DeleteACLs(t.Context(), kadm.NewACLs().Allow("User:eve").AllowHosts().Topics("orders").
 		ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpAny))
@@ -329,7 +329,7 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 	n.expect("user delete alice", 0)
 	n.as("eve").await("topic describe orders", 1)
 
-	n.expect("tier restore --all", 0, "0 settings, 0 ACLs, 0 quotas, 0 credentials", "already restored")
+	n.expect("backup restore --all", 0, "0 settings, 0 ACLs, 0 quotas, 0 credentials", "already restored")
 	n.as("eve").expect("topic describe orders", 1)
 	if users := n.expect("user list", 0); strings.Contains(users, "alice") {
 		t.Errorf("the deleted user is back:\n%s", users)
@@ -348,22 +348,22 @@ func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
 			old := startTiered(t, store)
 			old.expect(createOrders, 0)
 			old.send(old.client(), "a", "b", "c")
-			old.await("tier verify", 0, "orders 0 0-1")
+			old.await("backup verify", 0, "orders 0 0-1")
 			objects, err := filepath.Glob(filepath.Join(store, "tiered", "*", "0", c.object))
 			old.must(err)
 			old.expect("topic create other -c remote.storage.enable=true", 0)
-			old.await("tier verify", 0, "other 0")
+			old.await("backup verify", 0, "other 0")
 			old.Stop()
 			old.must(os.Remove(objects[0]))
 
 			n := startTiered(t, store)
-			n.expect("tier restore --all --dry-run", 1, "orders-0 cannot be restored")
-			n.expect("tier restore --all", 1, "stele tier repair orders --partition 0")
+			n.expect("backup restore --all --dry-run", 1, "orders-0 cannot be restored")
+			n.expect("backup restore --all", 1, "stele tier repair orders --partition 0")
 			n.expect("topic describe other", 0)
 			n.expect("tier repair orders --partition 1", 1, "no partition orders-1")
 			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
 			n.expect("tier repair orders --partition 0", 0, c.lost)
-			n.expect("tier restore --all", 0)
+			n.expect("backup restore --all", 0)
 			if r := n.send(n.client(), "d"); r.Offset != 2 {
 				t.Errorf("the next record got offset %d", r.Offset)
 			}
@@ -392,7 +392,7 @@ func TestRepairRejectsANameThatSeveralTopicsHave(t *testing.T) {
 			return nil
 		})
 		if i == 0 {
-			n.await("tier verify", 0, "orders 0 0-1")
+			n.await("backup verify", 0, "orders 0 0-1")
 			n.Stop()
 			n.forgetWriters(store)
 			first = filepath.Base(filepath.Dir(filepath.Dir(manifests[0])))

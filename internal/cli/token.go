@@ -140,16 +140,12 @@ func (e *env) changeToken(
 ) error {
 	return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
 		what := cmd.Name() + " token " + id
-		tokens, err := adm.DescribeDelegationTokens(ctx)
+		token, err := findToken(ctx, adm, what, id)
 		if err != nil {
-			return admin.WrapError(what, err)
+			return err
 		}
-		at := slices.IndexFunc(tokens, func(t kadm.DelegationToken) bool { return t.TokenID == id })
-		if at < 0 {
-			return fmt.Errorf("%s: no such token; `stele token list` shows those that you may see", what)
-		}
-		view := viewToken(tokens[at])
-		view.Expires, err = change(adm, ctx, tokens[at].HMAC, period)
+		view := viewToken(token)
+		view.Expires, err = change(adm, ctx, token.HMAC, period)
 		if err != nil {
 			return admin.WrapError(what, err)
 		}
@@ -159,6 +155,20 @@ func (e *env) changeToken(
 		e.printLine("the expiry of token %s is now %s", id, humanize.Time(&view.Expires))
 		return nil
 	})
+}
+
+// findToken returns the token with this ID. what names the operation in errors.
+func findToken(ctx context.Context, adm *kadm.Client, what, id string) (kadm.DelegationToken, error) {
+	tokens, err := adm.DescribeDelegationTokens(ctx)
+	if err != nil {
+		return kadm.DelegationToken{}, admin.WrapError(what, err)
+	}
+	at := slices.IndexFunc(tokens, func(t kadm.DelegationToken) bool { return t.TokenID == id })
+	if at < 0 {
+		return kadm.DelegationToken{}, fmt.Errorf("%s: no such token; `stele token list` shows those that you may see",
+			what)
+	}
+	return tokens[at], nil
 }
 
 // serverDefault is the period -1 of the token APIs: the default renewal, or immediate expiry.
@@ -185,7 +195,8 @@ func newTokenRenew(e *env) *cobra.Command {
 }
 
 func newTokenExpire(e *env) *cobra.Command {
-	return &cobra.Command{
+	confirm := &confirmation{question: "Revoke this token?"}
+	cmd := &cobra.Command{
 		Use:   "expire TOKEN",
 		Short: "Revoke a token now",
 		Long: `Revoke a token now, and close its connections. You must be its owner or a renewer, or an
@@ -193,7 +204,18 @@ administrator: a super user, or a user with ALTER on the cluster who may see the
 		Example: "  stele token expire 4ZpVZ0nDQ1y2mXq3hPq1Aw",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.changeToken(cmd, args[0], serverDefault, (*kadm.Client).ExpireDelegationToken)
+			if !confirm.previewing {
+				return e.changeToken(cmd, args[0], serverDefault, (*kadm.Client).ExpireDelegationToken)
+			}
+			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				token, err := findToken(ctx, adm, "expire token "+args[0], args[0])
+				if err != nil {
+					return err
+				}
+				return e.showPreview(fmt.Sprintf("revoke token %s of user %s, and close its connections", token.TokenID,
+					token.Owner.Name))
+			})
 		},
 	}
+	return e.destructive(cmd, confirm)
 }

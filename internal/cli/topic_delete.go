@@ -1,11 +1,9 @@
 package cli
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -13,59 +11,21 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"golang.org/x/term"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-const yesUsage = "do not ask for confirmation in a terminal"
-
-// confirm asks a question if the command runs in a terminal, and returns an error unless the answer is yes. A script has
-// no terminal, and is not asked.
-func (e *env) confirm(ctx context.Context, question string) error {
-	if !e.canAsk() {
-		return nil
-	}
-	return e.ask(ctx, question)
-}
-
-// canAsk reports whether the command runs in a terminal.
-func (e *env) canAsk() bool {
-	in, isFile := e.in.(*os.File)
-	return isFile && term.IsTerminal(int(in.Fd())) && e.writesToTerminal()
-}
-
-// ask prints a question, and returns an error unless the next line of the input is yes.
-func (e *env) ask(ctx context.Context, question string) error {
-	fmt.Fprint(e.err, humanize.OneLine(question), " [y/N] ")
-	answer := make(chan string, 1)
-	// A read cannot be interrupted. After Ctrl-C, this goroutine ends with the process.
-	go func() {
-		line, _ := bufio.NewReader(e.in).ReadString('\n')
-		answer <- strings.ToLower(strings.TrimSpace(line))
-	}()
-	select {
-	case line := <-answer:
-		if line == "y" || line == "yes" {
-			return nil
-		}
-	case <-ctx.Done():
-	}
-	return errors.New("cancelled; nothing was changed")
-}
-
 func newTopicDelete(e *env) *cobra.Command {
-	var ifThere, force, yes bool
+	var ifThere, force bool
+	confirm := &confirmation{question: "Delete these topics?"}
 	cmd := &cobra.Command{
 		Use:   "delete TOPIC...",
 		Short: "Delete topics and their records",
 		Long: `Delete topics. Their names are free at once. Their records stay on the disks for
 log.discarded.retention.ms, one day by default; until then, stele topic undelete brings a topic back,
-and stele topic purge frees its space. A topic with deletion.protection.enable=true cannot be deleted.
-
-In a terminal, the command asks first.`,
+and stele topic purge frees its space. A topic with deletion.protection.enable=true cannot be deleted.`,
 		Example: "  stele topic delete orders\n  stele topic delete orders --if-exists --yes",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topics []string) error {
@@ -75,21 +35,42 @@ In a terminal, the command asks first.`,
 						content)
 				}
 			}
-			if !yes {
-				question := fmt.Sprintf("Delete %s (%s)?", humanize.Plural(len(topics), "topic"), strings.Join(topics, ", "))
-				if err := e.confirm(cmd.Context(), question); err != nil {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if !confirm.previewing {
+					return e.deleteTopics(ctx, client, topics, ifThere)
+				}
+				changes, err := describeTopicDeletions(ctx, client, topics, ifThere)
+				if err != nil {
 					return err
 				}
-			}
-			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				return e.deleteTopics(ctx, client, topics, ifThere)
+				confirm.nothingToDo = len(changes) == 0
+				return e.showPreview(changes...)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&ifThere, "if-exists", false, "succeed if the topic does not exist")
 	cmd.Flags().BoolVar(&force, "force", false, "confirm the deletion of an internal topic such as __consumer_offsets")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	return cmd
+	return e.destructive(cmd, confirm)
+}
+
+// describeTopicDeletions returns the preview of `stele topic delete`.
+func describeTopicDeletions(ctx context.Context, client *kgo.Client, topics []string, ifThere bool) ([]string, error) {
+	details, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, topics...)
+	if err != nil {
+		return nil, admin.WrapError("delete topics", err)
+	}
+	var changes []string
+	for _, topic := range details.Sorted() {
+		if ifThere && admin.IsUnknownTopic(topic.Err) {
+			continue
+		}
+		if topic.Err != nil {
+			return nil, admin.WrapError("delete topic "+topic.Topic, topic.Err)
+		}
+		partitions := humanize.Plural(len(topic.Partitions), "partition")
+		changes = append(changes, fmt.Sprintf("delete topic %s, with the records of %s", topic.Topic, partitions))
+	}
+	return changes, nil
 }
 
 func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []string, ifThere bool) error {
@@ -316,38 +297,37 @@ func (e *env) showUndeleted(t admin.DeletedTopic, unrestored []admin.UnrestoredP
 
 func newTopicPurge(e *env) *cobra.Command {
 	var id string
-	var yes bool
+	confirm := &confirmation{question: "Purge the topic? It cannot be undeleted afterwards."}
 	cmd := &cobra.Command{
 		Use:   "purge TOPIC",
 		Short: "Free the space of a deleted topic now, so that it cannot be undeleted",
 		Long: `End the grace period of the deleted topics with this name. The brokers delete their records from the
 disks and the remote store in the background; one that is down does so when it returns. A topic that
-has the name now is not affected. It needs DELETE on the topic.
-
-In a terminal, the command asks first.`,
+has the name now is not affected. It needs DELETE on the topic.`,
 		Example: "  stele topic purge orders\n  stele topic purge orders --id q1Sh-9_ISia_zwGINzRvyQ --yes",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if !yes {
-				question := fmt.Sprintf("Purge the deleted topic %s? It cannot be undeleted afterwards.", args[0])
-				if err := e.confirm(cmd.Context(), question); err != nil {
-					return err
-				}
-			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				return e.purgeDeleted(ctx, client, args[0], id)
+				return e.purgeDeleted(ctx, client, args[0], id, confirm.previewing)
 			})
 		},
 	}
 	cmd.Flags().StringVar(&id, "id", "", "only the deleted topic with this id")
-	cmd.Flags().BoolVarP(&yes, "yes", "y", false, yesUsage)
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
-func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name, id string) error {
+func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name, id string, dryRun bool) error {
 	list, err := findDeleted(ctx, client, name, id)
 	if err != nil {
 		return err
+	}
+	if dryRun {
+		var changes []string
+		for _, t := range list.Topics {
+			changes = append(changes, fmt.Sprintf("purge %s of the topic %s with the id %s, which was deleted %s",
+				humanize.Bytes(t.Bytes), name, t.TopicID, age(t.DeletedAt)))
+		}
+		return e.showPreview(changes...)
 	}
 	for _, t := range list.Topics {
 		if err := admin.PurgeDeletedTopic(ctx, client, name, t.TopicID); err != nil {

@@ -36,7 +36,7 @@ func TestUndeletedTieredTopicContinuesItsRemoteLogUntilItIsPurged(t *testing.T) 
 	n.expect("topic undelete orders", 0, "is back")
 	harness.Until(t, "no deletion marker", func() bool { return files(markers) == 0 })
 	n.send(n.client(), "d", "e")
-	n.await("tier verify orders --data", 0, "orders 0 0-3")
+	n.await("backup verify orders --data", 0, "orders 0 0-3")
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b c d e")
 
 	n.expect("topic delete orders", 0)

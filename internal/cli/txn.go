@@ -232,6 +232,7 @@ with its producer and, if known, its client and host.`,
 func newTxnAbort(e *env) *cobra.Command {
 	var producer int64
 	var force bool
+	confirm := &confirmation{question: "Abort this transaction? Its records in the partition are never committed."}
 	cmd := &cobra.Command{
 		Use:   "abort TOPIC PARTITION",
 		Short: "Abort a transaction that hangs in a partition",
@@ -251,19 +252,26 @@ it is less than 15 minutes old: a coordinator that is moving lists no transactio
 				return usagef(
 					"txn abort: --producer-id N is required; `stele txn find-hanging --all` lists the producers")
 			}
+			tp := kafka.TopicPartition{Topic: args[0], Partition: partition}
+			name := fmt.Sprintf("transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
 			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
-				if err := a.Abort(ctx, kafka.TopicPartition{Topic: args[0], Partition: partition}, producer,
-					force); err != nil {
+				if confirm.previewing {
+					open, err := a.Abortable(ctx, tp, producer, force)
+					if err != nil {
+						return err
+					}
+					return e.showPreview(fmt.Sprintf("abort the %s, which is %s old", name, humanize.Millis(open.AgeMs)))
+				}
+				if err := a.Abort(ctx, tp, producer, force); err != nil {
 					return err
 				}
-				return e.done("aborted", fmt.Sprintf("transaction of producer %d in %s-%d", producer, args[0],
-					partition))
+				return e.done("aborted", name)
 			})
 		},
 	}
 	cmd.Flags().Int64Var(&producer, "producer-id", -1, "the producer whose transaction hangs")
 	cmd.Flags().BoolVar(&force, "force", false, "abort even if the coordinator tracks the transaction or it is recent")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
 func parsePartition(text string) (int32, error) {

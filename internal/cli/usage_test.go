@@ -186,9 +186,11 @@ func TestTopicDescribeIsPlain(t *testing.T) {
 // Unregistering a running or unknown broker fails, as does removing the only voter.
 func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	t.Parallel()
-	fails(t, 1, []string{"cluster", "unregister", "1"}, "it is running", "stele cluster describe")
-	fails(t, 1, []string{"cluster", "unregister", "77"}, "BROKER_ID_NOT_REGISTERED", "stele cluster describe")
-	fails(t, 1, []string{"cluster", "voters", "remove", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
+	fails(t, 1, []string{"broker", "remove", "1", "--unregister-only"},
+		"it is running", "stele cluster describe")
+	fails(t, 1, []string{"broker", "remove", "77", "--unregister-only"},
+		"BROKER_ID_NOT_REGISTERED", "stele cluster describe")
+	fails(t, 1, []string{"quorum", "remove", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
 	if view := asJSON[admin.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
 		t.Errorf("%+v", view.Brokers)
 	}
@@ -231,6 +233,29 @@ func TestDestructiveChangesOfInternalTopicsNeedConfirmation(t *testing.T) {
 		code := execute(t.Context(), strings.Fields(command+" -b 127.0.0.1:1"), nil, io.Discard, &errs)
 		if code != exitUsage || !strings.Contains(errs.String(), "--force") {
 			t.Errorf("%s: status %d, standard error %q", command, code, errs.String())
+		}
+	}
+}
+
+func TestTheHelpGroupsEveryCommandByTask(t *testing.T) {
+	t.Parallel()
+	for _, cmd := range Commands().Commands() {
+		if cmd.GroupID == "" {
+			t.Errorf("want %s under a heading of the help; add it in addCommands", cmd.CommandPath())
+		}
+	}
+	const want = "stele [command]\n\nWork with topics and records:\n"
+	if r := runAt("127.0.0.1:1", ""); !strings.Contains(r.out, want) {
+		t.Errorf("want the everyday commands first, got %+v", r)
+	}
+}
+
+func TestACommandInTheWrongGroupNamesTheRightOne(t *testing.T) {
+	t.Parallel()
+	for guess, meant := range likelyGuesses {
+		for _, line := range []string{guess, guess + " --all"} {
+			args := strings.Fields(line)
+			check(t, runAt("127.0.0.1:1", "", args...), exitUsage, args, "did you mean `"+meant+"`?")
 		}
 	}
 }

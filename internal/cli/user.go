@@ -168,7 +168,8 @@ must authenticate again; see connections.max.reauth.ms.`,
 }
 
 func newUserDelete(e *env) *cobra.Command {
-	return &cobra.Command{
+	confirm := &confirmation{question: "Delete this user?"}
+	cmd := &cobra.Command{
 		Use:   "delete NAME",
 		Short: "Delete a user's passwords",
 		Long: `Delete a user's passwords. This also revokes the delegation tokens that it owns or has requested,
@@ -181,6 +182,9 @@ and closes its connections and those of the tokens. Its ACLs and quotas remain.`
 				if err != nil {
 					return err
 				}
+				if confirm.previewing {
+					return e.showPreview("delete user " + args[0] + ", revoke its tokens and close its connections")
+				}
 				if err := admin.DeleteCredentials(ctx, adm, args[0], have); err != nil {
 					return err
 				}
@@ -188,4 +192,5 @@ and closes its connections and those of the tokens. Its ACLs and quotas remain.`
 			})
 		},
 	}
+	return e.destructive(cmd, confirm)
 }

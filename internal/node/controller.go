@@ -68,7 +68,7 @@ func (c *controllerPart) connectControllers() error {
 // voteAdvice explains to an operator how a controller without a vote gets one.
 func (c *controllerPart) voteAdvice() string {
 	advice := fmt.Sprintf("this controller has no vote: if voter %d lost its directory at this address, a healthy "+
-		"majority replaces it within seconds; otherwise run `stele cluster voters add %s`", c.id,
+		"majority replaces it within seconds; otherwise run `stele quorum add %s`", c.id,
 		c.addresses.Controller())
 	if c.data.JoinsDynamicQuorum() {
 		advice += "; the first controller of a cluster is formatted with `stele storage format --standalone`, or all " +
@@ -205,7 +205,7 @@ func (c *controllerPart) followMembership(ctx context.Context) {
 		default:
 			c.readiness.NotMet(readyVoter, "has not caught up with an active controller: a majority of the voters "+
 				"must be running, and every voter must start after all or most of their addresses have changed; "+
-				"`stele cluster voters list` must show this node's directory; if it shows "+
+				"`stele quorum list` must show this node's directory; if it shows "+
 				"another, empty this node's metadata directory and restart it")
 			if !accepted {
 				err = c.registerWithLeader(ctx)

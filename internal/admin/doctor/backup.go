@@ -42,11 +42,11 @@ type backupDelay struct{ cause, advice, fix string }
 var (
 	delayedByConflict = &backupDelay{
 		"the store has another writer, other records or damaged objects",
-		"nothing is uploaded until that is settled; this command names the partitions", "stele tier status",
+		"nothing is uploaded until that is settled; this command names the partitions", "stele backup status",
 	}
 	delayedByErrors = &backupDelay{
 		"uploads fail", "this command shows the error; the backup catches up by itself once that is fixed",
-		"stele tier status",
+		"stele backup status",
 	}
 	delayedByTransaction = &backupDelay{
 		"a transaction is still open",
@@ -62,16 +62,16 @@ var (
 	delayedByRateLimit = &backupDelay{
 		"remote.log.manager.copy.max.bytes.per.second limits the uploads",
 		"raise that limit above the rate at which producers write to one broker, or lengthen the interval",
-		"stele tier status",
+		"stele backup status",
 	}
 	delayedByFirstBackup = &backupDelay{
 		"the first backup is still in progress",
-		"it uploads all existing records; this command shows how much is left", "stele tier status",
+		"it uploads all existing records; this command shows how much is left", "stele backup status",
 	}
 	delayedBySlowUploads = &backupDelay{
 		"uploads are too slow",
 		"check the store's latency and the bandwidth to it, or lengthen remote.log.backup.interval.ms",
-		"stele tier status",
+		"stele backup status",
 	}
 )
 
@@ -214,7 +214,7 @@ func describeStore(b *extension.TierBroker) string {
 
 // checkRestore reports topics whose restore from a backup is running, stuck, or was never finished.
 func (s *snapshot) checkRestore() []Finding {
-	f := Finding{Check: RestoreUnfinished, Severity: Warning, Fix: "stele tier status"}
+	f := Finding{Check: RestoreUnfinished, Severity: Warning, Fix: "stele backup status"}
 	var downloading, stuck []Partition
 	var firstError string
 	for _, id := range slices.Sorted(maps.Keys(s.tier)) {
@@ -238,16 +238,16 @@ func (s *snapshot) checkRestore() []Finding {
 	case len(stuck) > 0:
 		f.Severity, f.Evidence, listed = Critical, []string{firstError}, stuck
 		f.Summary = "a restore is stuck: " + humanize.Plural(len(stuck), "partition") + " cannot be downloaded from the backup"
-		f.Advice = "the brokers keep trying; remove the cause, then run the same `stele tier restore` command again"
+		f.Advice = "the brokers keep trying; remove the cause, then run the same `stele backup restore` command again"
 	case len(downloading) > 0:
 		listed = downloading
 		f.Summary = "a restore is in progress: " + count(len(downloading), "partition", "rejects", "reject") +
 			" requests until the backup is downloaded"
-		f.Advice = "wait for `stele tier restore`, or run it again if it has ended; " +
+		f.Advice = "wait for `stele backup restore`, or run it again if it has ended; " +
 			"remote.log.manager.fetch.max.bytes.per.second limits the downloads"
 	case len(listed) > 0:
 		f.Summary = "the restore of " + humanize.Plural(len(listed), "partition") + " is downloaded, but not finished"
-		f.Advice = "unless `stele tier restore` is still running, run the same command again; until then committed " +
+		f.Advice = "unless `stele backup restore` is still running, run the same command again; until then committed " +
 			"offsets may be missing, and a new leader may need the store"
 	default:
 		return nil
@@ -297,7 +297,7 @@ func (s *snapshot) conflictAdvice(selected func(topic string) bool) (advice stri
 	}
 	if onlyBackedUp {
 		advice += "for a topic that is only backed up, first save the store's records with " +
-			"`stele tier restore TOPIC --as NEW-TOPIC`; "
+			"`stele backup restore TOPIC --as NEW-TOPIC`; "
 	}
 	return advice + "this command shows the choice"
 }

@@ -111,7 +111,7 @@ func (s *snapshot) checkSecondWriter() []Finding {
 		return nil
 	}
 	if f.Severity == Critical {
-		f.Advice = "if this is a new cluster that replaces a lost one, run `stele tier restore --all`; otherwise stop the " +
+		f.Advice = "if this is a new cluster that replaces a lost one, run `stele backup restore --all`; otherwise stop the " +
 			"cluster that should not go on; " + s.conflictAdvice(anyTopic)
 	}
 	return []Finding{f}
@@ -122,7 +122,7 @@ func (s *snapshot) checkRemoteLogs() (found []Finding) {
 	conflict := Finding{Check: RemoteConflict, Severity: Critical, Fix: "stele tier resolve"}
 	conflicting := map[string]bool{}
 	damage := Finding{
-		Check: RemoteDamaged, Severity: Critical, Fix: "stele tier verify",
+		Check: RemoteDamaged, Severity: Critical, Fix: "stele backup verify",
 		Advice: "put the objects back from a copy or an earlier version; if a broker still has the records, make it " +
 			"the leader; otherwise give them up with `stele tier repair`",
 	}

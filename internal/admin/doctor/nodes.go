@@ -63,7 +63,7 @@ func (s *snapshot) checkController() []Finding {
 	f := Finding{
 		Check: NoController, Severity: Critical,
 		Summary: "no active controller responds: leaders cannot be elected, and partition states may be out of date",
-		Fix:     "stele cluster quorum",
+		Fix:     "stele quorum status",
 	}
 	for _, b := range s.brokers {
 		if b.Err != nil {
@@ -305,11 +305,11 @@ func (s *snapshot) checkVoters() (found []Finding) {
 		f := Finding{
 			Check: NoVote, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
 			Summary: fmt.Sprintf("the controller of node %d is running, but has no vote", id),
-			Advice:  "add it to the voters", Fix: "stele cluster voters add " + humanize.ShellQuote(b.Status.WithoutVote),
+			Advice:  "add it to the voters", Fix: "stele quorum add " + humanize.ShellQuote(b.Status.WithoutVote),
 		}
 		if s.isVoter(id) {
 			f.Evidence = append(f.Evidence, "the voter with its node id has another metadata directory")
-			f.Advice, f.Fix = "replace that voter", fmt.Sprintf("stele cluster voters remove %d && %s", id, f.Fix)
+			f.Advice, f.Fix = "replace that voter", fmt.Sprintf("stele quorum remove %d && %s", id, f.Fix)
 		}
 		found, withoutVote[id] = append(found, f), true
 	}
@@ -321,7 +321,7 @@ func (s *snapshot) checkVoters() (found []Finding) {
 			Check: VoterDown, Severity: Warning, Nodes: []int32{id}, Evidence: []string{s.quorumMargin()},
 			Summary: fmt.Sprintf("voter %d is down or behind", id),
 			Advice: fmt.Sprintf("start it; if it is running, its /readyz says why it does not vote; if it will not "+
-				"return, run `stele cluster voters remove %d`", id),
+				"return, run `stele quorum remove %d`", id),
 		})
 	}
 	return found

@@ -192,7 +192,7 @@ func (s *snapshot) checkStop(node int32) (found []Finding) {
 				evidence = append(evidence, fmt.Sprintf("voter %d is down or behind", id))
 			}
 			unsafe(fmt.Sprintf("without node %d the quorum would have no majority", node),
-				"first start the other voters, or add some with `stele cluster voters add`", evidence, nil)
+				"first start the other voters, or add some with `stele quorum add`", evidence, nil)
 		}
 	}
 	var last, needed []Partition

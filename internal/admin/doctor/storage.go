@@ -159,7 +159,7 @@ func (s *snapshot) uploadAdvice() string {
 }
 
 func (s *snapshot) checkUploads() []Finding {
-	f := Finding{Check: UploadLag, Severity: Warning, Fix: "stele tier status", Advice: s.uploadAdvice()}
+	f := Finding{Check: UploadLag, Severity: Warning, Fix: "stele backup status", Advice: s.uploadAdvice()}
 	var pending int64
 	failing := false
 	for _, id := range slices.Sorted(maps.Keys(s.tier)) {

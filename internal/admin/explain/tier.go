@@ -34,7 +34,7 @@ func (p *PartitionExplanation) diagnoseTier() {
 	p.Verdict += fmt.Sprintf("; the records below %d are read from the remote tier", p.Tier.LocalStart)
 	if p.Tier.Error != "" {
 		p.Verdict += ", to which uploads are failing: " + p.Tier.Error
-		p.Advice = "if reads fail too, consumers wait until the store is back; stele tier status shows each broker's connection"
+		p.Advice = "if reads fail too, consumers wait until the store is back; stele backup status shows each broker's connection"
 	}
 }
 
@@ -50,7 +50,7 @@ func (x *Explanation) remarkOnTier(p *PartitionExplanation) {
 	}
 	for _, reason := range [...]events.Reason{events.RemoteObjectDamaged, events.RemoteRecordsLost} {
 		if e := last(reason); e != nil {
-			x.addRemark(e, "stele tier verify "+p.Topic+" lists the affected offsets", "%s-%d: %s (%s)", p.Topic,
+			x.addRemark(e, "stele backup verify "+p.Topic+" lists the affected offsets", "%s-%d: %s (%s)", p.Topic,
 				p.Partition, e.Message, e.Cause)
 		}
 	}

@@ -59,7 +59,7 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 		}
 		remove := Task{
 			Action: RemoveVoter, Node: n.ID, Summary: fmt.Sprintf("remove node %d from the voters", n.ID),
-			Command: fmt.Sprint("stele cluster voters remove ", n.ID),
+			Command: fmt.Sprint("stele quorum remove ", n.ID),
 		}
 		switch voters--; voters {
 		case 1:
@@ -80,7 +80,7 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 		if stays := n.Leader || (n.Voter && !handover && n.Software == to); n.Controller != "" && !stays {
 			add("", Task{
 				Action: AddVoter, Node: n.ID, Summary: fmt.Sprintf("add node %d to the voters", n.ID),
-				Command: "stele cluster voters add " + humanize.ShellQuote(n.Controller),
+				Command: "stele quorum add " + humanize.ShellQuote(n.Controller),
 			})
 		}
 	}
@@ -90,7 +90,7 @@ func (s *snapshot) steps(to Software) (steps []Step) {
 func backUpTask(node int32) Task {
 	return Task{
 		Action: BackUp, Node: node, Summary: fmt.Sprintf("on node %d, back up the metadata", node),
-		Command: "stele migrate backup --config server.properties",
+		Command: "stele migrate archive-metadata --config server.properties",
 	}
 }
 

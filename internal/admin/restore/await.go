@@ -107,7 +107,7 @@ func (r *Restore) stalled(ctx context.Context, waiting map[kafka.TopicPartition]
 			example = fmt.Sprintf("%s (%s)", id, p.Error)
 		}
 	}
-	return fmt.Errorf("%d partitions, such as %s, have made no progress for %v: see `stele tier status`, then run the "+
+	return fmt.Errorf("%d partitions, such as %s, have made no progress for %v: see `stele backup status`, then run the "+
 		"restore again", len(waiting), example, leaderWait)
 }
 

@@ -29,7 +29,7 @@ func (r *Restore) omitMissingTopics(ctx context.Context, definitions []tier.Topi
 			kept = append(kept, t)
 		case wasDeleted[t.ID]:
 			r.Warnings = append(r.Warnings, fmt.Sprintf("topic %s is left out, because it was deleted after the snapshot; "+
-				"`stele tier restore %s --as NAME` reads it during the grace period", t.Name, t.Name))
+				"`stele backup restore %s --as NAME` reads it during the grace period", t.Name, t.Name))
 		case r.points.HadRecords(t):
 			r.Failed = append(r.Failed, errTopicMissing(t))
 		default:

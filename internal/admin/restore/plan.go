@@ -307,7 +307,7 @@ func olderFirst(a, b tier.TopicDefinition) int {
 }
 
 func errNoRecords(topic string) error {
-	return fmt.Errorf("the store has no records of a topic %s; `stele tier verify` lists the topics that it has", topic)
+	return fmt.Errorf("the store has no records of a topic %s; `stele backup verify` lists the topics that it has", topic)
 }
 
 // StoredTopics returns the definitions of the topics that are tiered or backed up, oldest first. It fails if there are

@@ -127,7 +127,7 @@ func (o *op) notRegistered(ids []int32) (obstacles []string) {
 		if o.img.BrokerRemoved(id) {
 			obstacle = fmt.Sprintf("broker %d has been removed; `stele broker add %[1]d` lets it return", id)
 		} else if _, isController := o.img.Controller(id); isController {
-			obstacle = fmt.Sprintf("node %d is only a controller; `stele cluster voters` adds and removes those", id)
+			obstacle = fmt.Sprintf("node %d is only a controller; `stele quorum` adds and removes those", id)
 		}
 		obstacles = append(obstacles, obstacle)
 	}

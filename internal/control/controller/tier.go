@@ -46,9 +46,9 @@ func (o *op) checkTiering(topic string, before, after map[string]string) error {
 	case restoring && !set:
 		// A non-incremental AlterConfigs omits the setting, and a leader would then begin with a part of the records.
 		return fmt.Errorf("topic %s is being restored; change its settings with IncrementalAlterConfigs, or run "+
-			"`stele tier restore` again to finish the restore", topic)
+			"`stele backup restore` again to finish the restore", topic)
 	case set && (!restoring || requested != source):
-		return fmt.Errorf("%s can only be set by `stele tier restore`", metadata.RestoreSetting)
+		return fmt.Errorf("%s can only be set by `stele backup restore`", metadata.RestoreSetting)
 	}
 	return layers.ValidateTiering(before, after)
 }

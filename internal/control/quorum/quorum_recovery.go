@@ -175,7 +175,7 @@ type SupersededError struct {
 
 func (e *SupersededError) Error() string {
 	return fmt.Sprintf("this controller's quorum was replaced by `stele quorum recover` (the controller at %s is in "+
-		"epoch %d): run `stele quorum reset` on this node, start it, and add it with `stele cluster voters add`",
+		"epoch %d): run `stele quorum reset` on this node, start it, and add it with `stele quorum add`",
 		e.Address, e.Epoch)
 }
 

@@ -56,7 +56,7 @@ func TestAFormerKafkaVoterRejoinsOnlyIfRemovedAndWithoutStaticVoters(t *testing.
 	}{
 		{2, dynamic, ""},
 		{2, static, "replace it with controller.quorum.bootstrap.servers"},
-		{1, dynamic, "run `stele cluster voters remove 1`, start Stele here, and add this voter again"},
+		{1, dynamic, "run `stele quorum remove 1`, start Stele here, and add this voter again"},
 	} {
 		found := &quorum.KafkaLog{KRaftVersion: 1, Voters: []int32{1, 2}}
 		rejoin, problems, err := datadir.CheckVoters(t.Context(), memberConfig(t, c.id, c.quorum), found, send)

@@ -77,7 +77,7 @@ func (d *Directories) confirmNotVoter(
 			err = fmt.Errorf("%s leads epoch %d, but this node has seen epoch %d", addr, q.LeaderEpoch, local.Epoch)
 		case slices.ContainsFunc(q.CurrentVoters, func(v replicaState) bool { return v.ReplicaID == d.id }):
 			return 0, fmt.Errorf("%w of the quorum that node %d leads: %s", errStillVoter, q.LeaderID, advice+
-				fmt.Sprintf("; if that node runs Stele already, run `stele cluster voters remove %d`, start Stele "+
+				fmt.Sprintf("; if that node runs Stele already, run `stele quorum remove %d`, start Stele "+
 					"here, and add this voter again", d.id))
 		default:
 			if first == nil || first.LeaderEpoch != q.LeaderEpoch {

@@ -319,7 +319,7 @@ func (p *Partition) Batches(ctx context.Context, offset int64) ([]byte, error) {
 		}
 		if m.Compacted {
 			// A repair would have to know which tombstones each part of it lacks.
-			return nil, errors.New("it is the backup of a compacted log; `stele tier restore --as` reads it")
+			return nil, errors.New("it is the backup of a compacted log; `stele backup restore --as` reads it")
 		}
 		absent := fmt.Errorf("it does not have offset %d", offset)
 		if offset < m.LogStart || offset >= m.End() {

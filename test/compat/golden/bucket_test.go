@@ -47,7 +47,7 @@ func restoreCopy(t *testing.T, bucket string) *node {
 		t.Fatal(err)
 	}
 	n := startOnBucket(t, filepath.Join(t.TempDir(), "data"), copied)
-	for _, args := range [][]string{{"tier", "verify", "--data"}, {"tier", "restore", "--all"}} {
+	for _, args := range [][]string{{"backup", "verify", "--data"}, {"backup", "restore", "--all"}} {
 		if err := n.command(t, args...); err != nil {
 			t.Fatal(err)
 		}
@@ -137,7 +137,7 @@ func TestWriteBucket(t *testing.T) {
 		if time.Since(committedAt) <= interval {
 			return fmt.Errorf("the recovery point may be older than %v", committedAt)
 		}
-		return n.command(t, "tier", "status")
+		return n.command(t, "backup", "status")
 	})
 	n.Shutdown(t)
 

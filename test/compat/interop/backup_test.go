@@ -89,7 +89,7 @@ func TestApplicationsResumeAfterTheLossOfEveryDisk(t *testing.T) {
 
 	d.start(2)
 	var restored struct{ RecoveryPoint int64 }
-	d.must(json.Unmarshal(d.stele("tier restore --all --replication-factor 2 --output json"), &restored))
+	d.must(json.Unmarshal(d.stele("backup restore --all --replication-factor 2 --output json"), &restored))
 	if restored.RecoveryPoint < idle.UnixMilli() {
 		t.Fatalf("the restore reports the recovery point %d, want at least %d", restored.RecoveryPoint, idle.UnixMilli())
 	}
@@ -278,7 +278,7 @@ func (d *disaster) writeAuditUntilBackedUp() {
 		d.await(func() error {
 			write()
 			// The exit status is 1 if a loaded machine has delayed an upload.
-			out, _ := run(must(steleCLI{d.addr}.command(d.ctx, "tier", "status", "--output", "json")))
+			out, _ := run(must(steleCLI{d.addr}.command(d.ctx, "backup", "status", "--output", "json")))
 			var status struct{ Backup struct{ RecoveryPoint int64 } }
 			return errors.Join(json.Unmarshal(out, &status), unless(status.Backup.RecoveryPoint > since.UnixMilli(), string(out)))
 		})

@@ -194,13 +194,13 @@ func servesATieredTopic(t *testing.T, server *emulator.Server) {
 	if out, err := stele("consume t --from earliest --stop-at-end"); err != nil || !strings.Contains(out, want.String()) {
 		t.Errorf("consumed %d bytes (%v), want the three records", len(out), err)
 	}
-	if out, _ := stele("tier verify --data"); !strings.Contains(out, "pass --endpoint "+server.Endpoint) {
-		t.Errorf("tier verify printed %q, want it to send no credentials to an endpoint that only a broker has named", out)
+	if out, _ := stele("backup verify --data"); !strings.Contains(out, "pass --endpoint "+server.Endpoint) {
+		t.Errorf("backup verify printed %q, want it to send no credentials to an endpoint that only a broker has named", out)
 	}
 	harness.Eventually(t, time.Minute, 200*time.Millisecond, func() error { // it fails until there is a cluster snapshot
-		out, err := stele("tier verify --data --endpoint " + server.Endpoint)
+		out, err := stele("backup verify --data --endpoint " + server.Endpoint)
 		if err == nil && !strings.Contains(out, "No damage was found in 1 partition") {
-			return fmt.Errorf("tier verify printed %q, want one intact partition", out)
+			return fmt.Errorf("backup verify printed %q, want one intact partition", out)
 		}
 		return err
 	})

@@ -48,7 +48,7 @@ func TestDirectoriesThatKafkaFormattedWithInitialControllersFormAQuorum(t *testi
 		if err != nil {
 			t.Fatal(err)
 		}
-		out, err := exec.Command(harness.MustBinary(t), "cluster", "voters", "list", "-b", addr).CombinedOutput()
+		out, err := exec.Command(harness.MustBinary(t), "quorum", "list", "-b", addr).CombinedOutput()
 		for _, id := range ids {
 			if !strings.Contains(string(out), id) {
 				t.Errorf("expected node %d to list a voter with the directory ID %s, got %v:\n%s", i, id, err, out)

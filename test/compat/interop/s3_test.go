@@ -177,7 +177,7 @@ func TestS3MisconfigurationIsExplainedAndBlocksNothing(t *testing.T) {
 			eventually("topic create t --if-not-exists -c remote.storage.enable=true", "")
 			eventually("produce t", "")
 			eventually("consume t --from earliest --stop-at-end", "hello")
-			eventually("tier status", c.want)
+			eventually("backup status", c.want)
 			eventually("events --kind tier", c.want)
 			if out, _ := exec.Command("grep", "-e", "-secret", dir+"/log").Output(); len(out) > 0 {
 				t.Errorf("the log has a secret: %s", out)

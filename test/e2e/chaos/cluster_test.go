@@ -213,7 +213,7 @@ func (c *cluster) finish() {
 func (c *cluster) active() int {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, stele, c.arguments("cluster", "voters", "list")...).Output()
+	out, err := exec.CommandContext(ctx, stele, c.arguments("quorum", "list")...).Output()
 	if m := regexp.MustCompile(`(?m)^([123])\s.*\sleader\s`).FindSubmatch(out); err == nil && m != nil {
 		return int(m[1][0] - '1')
 	}

@@ -54,7 +54,7 @@ func runbook(t *testing.T, heading string, words map[string]string) (commands []
 func (c *cluster) voters() map[string]string {
 	c.t.Helper()
 	voters := map[string]string{}
-	for _, line := range strings.Split(c.command([]string{"cluster", "voters", "list"}), "\n")[1:] {
+	for _, line := range strings.Split(c.command([]string{"quorum", "list"}), "\n")[1:] {
 		if f := strings.Fields(line); len(f) > 1 {
 			voters[f[0]] = f[1]
 		}

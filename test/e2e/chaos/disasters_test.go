@@ -79,7 +79,7 @@ func TestSecuredClusterSurvivesDisasters(t *testing.T) {
 	}
 	c.settled("with one voter")
 	for _, n := range c.nodes[1:] {
-		c.command([]string{"cluster", "voters", "add", n.host + ":9093"})
+		c.command([]string{"quorum", "add", n.host + ":9093"})
 	}
 	check("after the quorum recovery")
 	if acls := c.command([]string{"acl", "list"}); !strings.Contains(acls, "User:app") || len(c.voters()) != 3 {

@@ -23,7 +23,7 @@ func (c *cluster) members() (brokers, voters []int32) {
 	var loads []admin.BrokerLoad
 	var listed []admin.Voter
 	must(c.t, json.Unmarshal([]byte(c.command([]string{"broker", "list", "--output=json"})), &loads))
-	must(c.t, json.Unmarshal([]byte(c.command([]string{"cluster", "voters", "list", "--output=json"})), &listed))
+	must(c.t, json.Unmarshal([]byte(c.command([]string{"quorum", "list", "--output=json"})), &listed))
 	for _, b := range loads {
 		if b.Replicas > 0 {
 			brokers = append(brokers, b.Broker.Broker)
@@ -116,7 +116,7 @@ func TestOneNodeGrowsToFiveAndShrinksToThreeWithoutLosingARecord(t *testing.T) {
 	c.interruptRemoval("1", "2")
 	c.run("balancer resume")
 	var quorum []admin.QuorumMember
-	must(t, json.Unmarshal([]byte(c.command([]string{"cluster", "quorum", "--output=json"})), &quorum))
+	must(t, json.Unmarshal([]byte(c.command([]string{"quorum", "status", "--output=json"})), &quorum))
 	leader := quorum[slices.IndexFunc(quorum, func(m admin.QuorumMember) bool { return m.Role == "leader" })].Node
 	if leader <= 2 {
 		t.Errorf("node %d is draining, and still leads the quorum", leader)

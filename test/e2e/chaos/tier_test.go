@@ -100,13 +100,13 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 		}
 	}
 	c.start()
-	out, status := c.once("", "tier restore --all")
+	out, status := c.once("", "backup restore --all")
 	if t.Log(out); status != 0 {
 		t.Fatalf("the restore failed\n%s", c.logs())
 	}
 	c.settled("after the restore", topics...)
 	c.checkRestored(checker.logs, uploaded)
-	if out, status := c.once("", "tier verify --data"); status != 0 {
+	if out, status := c.once("", "backup verify --data"); status != 0 {
 		t.Errorf("verify:\n%s", out)
 	}
 	c.finish()
@@ -119,17 +119,17 @@ func (c *cluster) awaitUploads(offsets int) (ends [tieredPartitions]int64) {
 		var status struct {
 			Partitions []struct{ Partition, RemoteEndOffset, LocalLogStartOffset, UploadLagSegments int64 }
 		}
-		out, _ := c.once("", "tier status -o json")
+		out, _ := c.once("", "backup status -o json")
 		if err := json.Unmarshal([]byte(out), &status); err != nil || len(status.Partitions) != tieredPartitions {
-			return fmt.Errorf("tier status: %s", out)
+			return fmt.Errorf("backup status: %s", out)
 		}
 		for _, p := range status.Partitions {
 			if ends[p.Partition] = p.RemoteEndOffset; p.UploadLagSegments > 0 || p.LocalLogStartOffset == 0 {
-				return fmt.Errorf("tier status: %s", out)
+				return fmt.Errorf("backup status: %s", out)
 			}
 		}
-		if out, _ = c.once("", "tier verify"); !strings.Contains(out, fmt.Sprint(offsets, " committed offsets")) {
-			return fmt.Errorf("tier verify: %s", out)
+		if out, _ = c.once("", "backup verify"); !strings.Contains(out, fmt.Sprint(offsets, " committed offsets")) {
+			return fmt.Errorf("backup verify: %s", out)
 		}
 		return nil
 	})

@@ -30,7 +30,7 @@ func grownCluster(t *testing.T, others ...int) *cluster {
 	tr.startWith([]string{"controller.quorum.voters="}, 1)
 	for _, i := range others {
 		tr.startWith(tr.dynamic(), i)
-		tr.ok("cluster", "voters", "add", tr.controllerAddr(i))
+		tr.ok("quorum", "add", tr.controllerAddr(i))
 	}
 	tr.awaitCurrentAddresses()
 	return tr
@@ -92,7 +92,7 @@ func TestOnlyVoterCanMoveBeforeTheClusterGrows(t *testing.T) {
 	tr := grownCluster(t)
 	tr.move(1)
 	tr.startWith(tr.dynamic(), 2)
-	tr.ok("cluster", "voters", "add", tr.controllerAddr(2))
+	tr.ok("quorum", "add", tr.controllerAddr(2))
 	tr.awaitCurrentAddresses()
 }
 
@@ -146,12 +146,12 @@ func TestControllerWithoutAVoteIsAnObserverAndDescribesTheCluster(t *testing.T) 
 	}) {
 		t.Errorf("the observers are %+v, want node 3 with its directory", observers)
 	}
-	tr.ok("cluster", "voters", "add", tr.controllerAddr(3))
+	tr.ok("quorum", "add", tr.controllerAddr(3))
 	harness.Until(t, "node 3 has registered as a voter", func() bool {
 		registration, ok := dedicated.Quorum().Committed().Controller(3)
 		return ok && registration.IncarnationID == dedicated.Incarnation()
 	})
-	tr.ok("cluster", "voters", "remove", "3") // or the others could not shut down cleanly after it
+	tr.ok("quorum", "remove", "3") // or the others could not shut down cleanly after it
 }
 
 func TestReadyzSaysThatEveryVoterMustStartAfterAllAddressesChanged(t *testing.T) {

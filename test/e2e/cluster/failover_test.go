@@ -299,12 +299,12 @@ func TestDescribeToleratesHungBroker(t *testing.T) {
 	tr.stop(2)
 	// If controller 3 is the leader, it describes the quorum as before until its fetch timeout makes it resign.
 	harness.Until(t, "the quorum has no leader", func() bool {
-		r = runAt(addr, "", "cluster", "quorum")
+		r = runAt(addr, "", "quorum", "status")
 		return r.status != 0
 	})
 	if r.status != 1 || !strings.Contains(r.err, "describe the quorum: ") ||
 		strings.Count(r.out, "missing") != 2 || strings.Count(r.out, " reachable") != 1 {
-		t.Errorf("cluster quorum without a majority: status %d\n%s\n%s", r.status, r.out, r.err)
+		t.Errorf("quorum status without a majority: status %d\n%s\n%s", r.status, r.out, r.err)
 	}
 }
 

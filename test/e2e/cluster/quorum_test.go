@@ -125,7 +125,7 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 	voters := func() map[string]string {
 		t.Helper()
 		found := map[string]string{}
-		for _, line := range strings.Split(tr.ok("cluster", "voters", "list"), "\n")[1:] {
+		for _, line := range strings.Split(tr.ok("quorum", "list"), "\n")[1:] {
 			if words := strings.Fields(line); len(words) > 1 {
 				found[words[0]] = words[1]
 			}
@@ -142,14 +142,14 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 			t.Errorf("stele %s: status %d, %s", strings.Join(args, " "), r.status, r.err)
 		}
 	}
-	fails("DUPLICATE_VOTER", "cluster", "voters", "add", controller)
-	fails("is not a voter", "cluster", "voters", "remove", "7")
-	fails("is not a voter", "cluster", "voters", "remove", "3", "--directory", "AAAAAAAAAAAAAAAAAAAAAA")
-	tr.ok("cluster", "voters", "remove", "3")
+	fails("DUPLICATE_VOTER", "quorum", "add", controller)
+	fails("is not a voter", "quorum", "remove", "7")
+	fails("is not a voter", "quorum", "remove", "3", "--directory", "AAAAAAAAAAAAAAAAAAAAAA")
+	tr.ok("quorum", "remove", "3")
 	if now := voters(); len(now) != 2 {
 		t.Fatalf("after the removal: %v", now)
 	}
-	tr.ok("cluster", "voters", "add", controller)
+	tr.ok("quorum", "add", controller)
 	now := voters()
 	if len(now) != 3 || now["3"] == old {
 		t.Fatalf("after it was added: %v, before %s", now, old)
@@ -191,9 +191,9 @@ func TestDynamicQuorum(t *testing.T) {
 		if voters := tr.nodes[i].Quorum().Status().Voters; len(voters) > 0 {
 			t.Fatalf("node %d has a quorum of its own: %v", i, voters)
 		}
-		tr.ok("cluster", "voters", "add", addr(i))
+		tr.ok("quorum", "add", addr(i))
 	}
-	if logged := tr.ok("cluster", "quorum"); strings.Contains(logged, "observer") {
+	if logged := tr.ok("quorum", "status"); strings.Contains(logged, "observer") {
 		t.Errorf("voters are listed as observers too:\n%s", logged)
 	}
 	tr.ok("topic", "create", "kept", "--replication-factor", "3", "--config", "min.insync.replicas=3")
@@ -229,7 +229,7 @@ func TestVoterOfAnotherQuorumIsRejected(t *testing.T) {
 		tr.startWith(dynamic(i), i)
 	}
 	first := tr.nodes[1]
-	r := runAt(first.Addr("PLAINTEXT").String(), "", "cluster", "voters", "add", addr(2))
+	r := runAt(first.Addr("PLAINTEXT").String(), "", "quorum", "add", addr(2))
 	if r.status != 1 || !strings.Contains(r.err, "INVALID_REQUEST") ||
 		!strings.Contains(r.err, "empty metadata directory") {
 		t.Fatalf("status %d: %s%s", r.status, r.out, r.err)
@@ -239,7 +239,7 @@ func TestVoterOfAnotherQuorumIsRejected(t *testing.T) {
 		t.Fatal(err)
 	}
 	tr.startWith(dynamic(1), 2)
-	tr.ok("cluster", "voters", "add", addr(2))
+	tr.ok("quorum", "add", addr(2))
 }
 
 // A controller on the copy of a running voter's disk does not start.
@@ -318,7 +318,7 @@ func TestReadyzOfAControllerWithoutAVote(t *testing.T) {
 		}
 		if missing := strings.Join(n.NotReady(),
 			"\n"); !strings.Contains(missing, "voter: this controller has no vote") ||
-			!strings.Contains(missing, fmt.Sprintf("stele cluster voters add 127.0.0.1:%d", tr.ports[3])) {
+			!strings.Contains(missing, fmt.Sprintf("stele quorum add 127.0.0.1:%d", tr.ports[3])) {
 			t.Errorf("%s: /readyz says %q", when, missing)
 		}
 		n.Stop()

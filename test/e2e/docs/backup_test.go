@@ -63,8 +63,8 @@ func backupAndRestore(t *testing.T) {
 	h.sh("stele topic create scratch")
 	g.follow(h, "Leave a topic out")
 	g.follow(h, "Turn it on")
-	h.awaitOutput("stele tier status", "recovery point is")
-	h.awaitOutput("stele tier verify", "3 committed offsets")
+	h.awaitOutput("stele backup status", "recovery point is")
+	h.awaitOutput("stele backup verify", "3 committed offsets")
 	g.follow(h, "Watch it")
 
 	rehearsal := newHosts(t, 1, 1)
@@ -76,7 +76,7 @@ func backupAndRestore(t *testing.T) {
 
 	g.follow(h, "Restore one topic up to a time")
 	expectRecords(t, h.sh("stele consume orders-before --from earliest --stop-at-end"), len(r.acknowledged))
-	h.awaitOutput("stele tier status orders-before", "recovery point is")
+	h.awaitOutput("stele backup status orders-before", "recovery point is")
 
 	h.destroy(1, 2, 3)
 	g.follow(h, "Restore the cluster")
@@ -93,7 +93,7 @@ func backupConflict(t *testing.T) {
 	h.sh("stele doctor --in-sync --wait 2m && stele topic create orders")
 	r := newRecords(h)
 	awaitBackup := func(records int) {
-		h.awaitOutput("stele tier verify orders -o json", fmt.Sprintf(`"endOffset": %d,`, records))
+		h.awaitOutput("stele backup verify orders -o json", fmt.Sprintf(`"endOffset": %d,`, records))
 	}
 	r.write("orders")
 	awaitBackup(30)
@@ -105,11 +105,11 @@ ssh node1 sudo systemctl start stele`)
 	h.destroy(1)
 	h.sh("ssh node1 tar -C /var/lib/stele -xf - < node1.tar")
 	h.start(1)
-	h.awaitOutput("stele doctor", "stele tier restore TOPIC --as NEW-TOPIC")
+	h.awaitOutput("stele doctor", "stele backup restore TOPIC --as NEW-TOPIC")
 
 	g.follow(h, "Resolve a conflict")
 	expectRecords(t, h.sh("stele consume orders-saved --from earliest --stop-at-end"), 60)
 	expectRecords(t, h.sh("stele consume orders --from earliest --stop-at-end"), 30)
 	awaitBackup(30)
-	h.awaitOutput("stele tier status && echo succeeded", "succeeded")
+	h.awaitOutput("stele backup status && echo succeeded", "succeeded")
 }

@@ -58,8 +58,8 @@ func quorumLossWithStaleSurvivor(t *testing.T) {
 	}
 	h.sh("ssh node1 stele storage format --standalone" + withConfig)
 	h.start(1, 2, 3, 4, 5, 6)
-	const addVoters = `until stele cluster voters add 10.0.0.2:9093; do sleep 0.1; done
-until stele cluster voters add 10.0.0.3:9093; do sleep 0.1; done
+	const addVoters = `until stele quorum add 10.0.0.2:9093; do sleep 0.1; done
+until stele quorum add 10.0.0.3:9093; do sleep 0.1; done
 stele doctor --in-sync --wait 2m`
 	h.sh(`stele doctor --in-sync --wait 2m --brokers 3
 stele topic create orders --partitions 3

@@ -150,10 +150,10 @@ func additionAndRemoval(t *testing.T) {
 	h.sh("stele topic create solo --partitions 3 --replication-factor 1")
 	checkSurvives(h, r, 1)
 	h.mustFail("stele broker remove 1", "solo")
-	h.mustFail("stele cluster unregister 1", "no other replica is in sync (solo-")
+	h.mustFail("stele broker remove 1 --unregister-only", "no other replica is in sync (solo-")
 	h.sh("stele topic delete solo")
-	h.mustFail("stele cluster unregister 1", "pass --force")
-	h.sh("stele cluster unregister 1 --force")
+	h.mustFail("stele broker remove 1 --unregister-only", "pass --force")
+	h.sh("stele broker remove 1 --unregister-only --force")
 	checkGroup(h, r)
 }
 

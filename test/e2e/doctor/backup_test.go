@@ -22,7 +22,7 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 	c.must(producer.BeginTransaction())
 	c.must(producer.ProduceSync(t.Context(), kgo.StringRecord("open")).FirstErr())
 	c.finds("backup-overdue", "a transaction is still open", "orders: partition 0")
-	c.prints("stele tier status || echo status $?", "Overdue: the backup's recovery point is", "status 1")
+	c.prints("stele backup status || echo status $?", "Overdue: the backup's recovery point is", "status 1")
 	c.prints("stele events --kind tier", "a restore would lose at least")
 	c.must(producer.EndTransaction(t.Context(), kgo.TryCommit))
 	c.prints("stele events --kind tier", "no longer overdue")
@@ -42,10 +42,10 @@ func TestUnfinishedRestoreIsNotBlamedOnSomethingElse(t *testing.T) {
 	c.sh("stele topic create orders --config remote.log.backup.enable=false" + smallSegments)
 	c.write("orders", "first", 50)
 	c.sh("stele config set --topic orders remote.log.backup.enable=true")
-	c.prints("stele tier verify orders", "0-49")
+	c.prints("stele backup verify orders", "0-49")
 	c.sh("stele config set --all-brokers remote.log.manager.fetch.max.bytes.per.second=1")
-	c.sh(`stele tier restore orders --as copy & restore=$!
-until stele tier status | grep -q downloading; do sleep 0.1; done
+	c.sh(`stele backup restore orders --as copy & restore=$!
+until stele backup status | grep -q downloading; do sleep 0.1; done
 kill $restore`)
 	c.finds("restore-unfinished", "a restore is in progress", "copy: partition 0")
 	c.prints("stele topic describe copy", "unavailable until its backup is downloaded")
@@ -53,7 +53,7 @@ kill $restore`)
 
 	c.sh("stele config set --all-brokers --delete remote.log.manager.fetch.max.bytes.per.second")
 	c.finds("restore-unfinished", "downloaded, but not finished")
-	c.sh("stele tier restore orders --as copy")
+	c.sh("stele backup restore orders --as copy")
 	c.healthy()
 	c.reads("copy", values("first", 50))
 }

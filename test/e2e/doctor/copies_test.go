@@ -74,7 +74,7 @@ func (c *cluster) reads(topic string, parts ...[]string) {
 // offloads waits until the leader of partition 0 has deleted its local records below an offset.
 func (c *cluster) offloads(topic string, offset int) {
 	c.t.Helper()
-	c.prints("stele tier status "+topic+" -o json", fmt.Sprintf(`"localLogStartOffset": %d,`, offset))
+	c.prints("stele backup status "+topic+" -o json", fmt.Sprintf(`"localLogStartOffset": %d,`, offset))
 }
 
 func (c *cluster) restart(id int) {
@@ -129,7 +129,7 @@ func TestRollbackOfTheWholeNodeKeepsBothHistories(t *testing.T) {
 	c.prints("stele log dump --records "+c.glob(store, "doctor/*/0/*.replaced")[0], `"old-0-`, `"old-99-`)
 	c.sh("stele discarded purge --execute; stele cluster resume-retention")
 	c.healthy()
-	c.retry("stele tier verify --data")
+	c.retry("stele backup verify --data")
 }
 
 func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
@@ -145,7 +145,7 @@ func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
 			n := clone.nodes[0]
 			if originalRestarted {
 				n.Dir = c.copyDisk()
-				c.prints("stele tier status -o json", `"remoteEndOffset": 30`)
+				c.prints("stele backup status -o json", `"remoteEndOffset": 30`)
 			} else {
 				n.Dir = t.TempDir()
 				c.nodes[0].Pause() // like a snapshot of the volume; otherwise a file can vanish during the copy
@@ -165,7 +165,7 @@ func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
 			c.offloads("orders", 50)
 			c.reads("orders", values("base", 30), values("real", 20))
 			c.reads("events", values("base", 30))
-			c.retry("stele tier verify orders events --data")
+			c.retry("stele backup verify orders events --data")
 		})
 	}
 }

@@ -86,7 +86,7 @@ func TestLayout(t *testing.T) {
 	c.assign("__consumer_offsets", 2, "1")
 	c.repairs(c.finds("weak-internal-topic", "__consumer_offsets has only 1 replica on 3 brokers"))
 
-	c.retry("stele cluster voters remove 3")
+	c.retry("stele quorum remove 3")
 	c.repairs(c.finds("no-vote", "the controller of node 3 is running, but has no vote"))
 }
 

@@ -66,7 +66,7 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 func (c *cluster) quorumEpoch() (epoch int) {
 	c.t.Helper()
 	c.eventually(func() error {
-		out, err := c.try("stele cluster quorum")
+		out, err := c.try("stele quorum status")
 		_, details, _ := strings.Cut(out, "\n") // the first line is the verdict
 		_, unparsed := fmt.Sscanf(details, "quorum epoch %d", &epoch)
 		return errors.Join(err, unparsed)

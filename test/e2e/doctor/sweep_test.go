@@ -81,7 +81,7 @@ func newSweep(t *testing.T, size int, killed bool) *sweep {
 	c.offloads("cold", 30)
 	c.sh("stele topic alter cold --config local.retention.ms=-1")
 	c.write("cold", "warm", 30)
-	c.retry("stele tier verify")
+	c.retry("stele backup verify")
 	c.sh("stele doctor --in-sync --wait 1m")
 	c.prints("cat "+c.nodes[0].Dir+"/replication-offset-checkpoint", "plain 0 30\n", "cold 0 60\n")
 	if killed {

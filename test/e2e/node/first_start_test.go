@@ -60,7 +60,7 @@ func TestInitialControllersFormAQuorumOnRealProcesses(t *testing.T) {
 			for _, waitReady := range waits {
 				waitReady()
 			}
-			out, _ := runStele(t, "cluster", "voters", "list", "--bootstrap-server", broker, "--output", "json")
+			out, _ := runStele(t, "quorum", "list", "--bootstrap-server", broker, "--output", "json")
 			for _, id := range ids {
 				if !strings.Contains(out, id) {
 					t.Errorf("expected a voter with the directory ID %s in:\n%s", id, out)

@@ -175,7 +175,7 @@ func (d *disaster) runClone() error {
 	return clone.failure()
 }
 
-// restore empties every disk, and restores a cluster without backup from the store as `stele tier restore --all` does.
+// restore empties every disk, and restores a cluster without backup from the store as `stele backup restore --all` does.
 func (d *disaster) restore() error {
 	d.promise(d.write(d.world))
 	time.Sleep(uploadTime)

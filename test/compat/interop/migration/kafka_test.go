@@ -241,11 +241,11 @@ func (c *cluster) tryWrongOrder(r migrate.Report, task migrate.Task, superuser *
 		}
 	case task.Action == migrate.Switch && task.Node == leader.ID:
 		other := r.Nodes[slices.IndexFunc(r.Nodes, func(n migrate.Node) bool { return n.Controller != "" && !n.Voter })]
-		_, err := c.admin("cluster", "voters", "add", other.Controller)
+		_, err := c.admin("quorum", "add", other.Controller)
 		if err == nil || !strings.Contains(err.Error(), "cannot vote together") {
 			c.Fatalf("adding a voter of the other software: %v", err)
 		}
-		if _, err := c.admin("cluster", "voters", "remove", fmt.Sprint(leader.ID)); err == nil {
+		if _, err := c.admin("quorum", "remove", fmt.Sprint(leader.ID)); err == nil {
 			c.Fatal("the last voter was removed")
 		}
 		// kafka-metadata-quorum.sh has no check of its own.

@@ -26,21 +26,25 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-func newTier(e *env) *cobra.Command {
+func newBackup(e *env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use:   "tier",
-		Short: "Show the state of the backup and tiered storage, verify or repair the store, resolve conflicts, restore from it",
-		Example: `  stele tier status
-  stele tier verify orders
-  stele tier restore --all --dry-run`,
+		Use:   "backup",
+		Short: "Show the state of the backup, verify it, and restore from it",
+		Long: `Show the state of the backup, verify it, and restore from it. The brokers write the backup continuously
+to a remote store. Tiered topics are in the same store, so these commands cover them too.
+
+If the store is damaged or in conflict with the cluster, see stele tier.`,
+		Example: `  stele backup status
+  stele backup verify orders
+  stele backup restore --all --dry-run`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
-	cmd.AddCommand(newTierStatus(e), newTierVerify(e), newTierRestore(e), newTierRepair(e), newTierResolve(e))
+	cmd.AddCommand(newBackupStatus(e), newBackupVerify(e), newBackupRestore(e))
 	return cmd
 }
 
-func newTierStatus(e *env) *cobra.Command {
+func newBackupStatus(e *env) *cobra.Command {
 	return e.verboseFlag(&cobra.Command{
 		Use:   "status [TOPIC...]",
 		Short: "Show the backup's recovery point, the connections to the store and the upload lag",
@@ -51,7 +55,7 @@ UPLOAD LAG is the size of the closed segments that are not uploaded yet. A resto
 writes since the RECOVERY POINT; without backup, that is the time of the oldest such record. The
 exit status is 1 if the recovery point is older than remote.log.backup.interval.ms, or if a broker
 or partition reports an error.`,
-		Example: "  stele tier status\n  stele tier status orders --output json",
+		Example: "  stele backup status\n  stele backup status orders --output json",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
@@ -348,7 +352,7 @@ type verifiedStore struct {
 	Snapshots  []verifiedSnapshot  `json:"snapshots"`
 }
 
-func newTierVerify(e *env) *cobra.Command {
+func newBackupVerify(e *env) *cobra.Command {
 	var store storeFlags
 	var data bool
 	cmd := &cobra.Command{
@@ -359,9 +363,9 @@ cluster snapshots. With --data, also download all records and check their checks
 read-only and safe while the cluster runs. The exit status is 1 if anything is missing or corrupt.
 
 ` + storeHelp,
-		Example: `  stele tier verify
-  stele tier verify orders --data
-  stele tier verify --url s3://archive/kafka --cluster-id production`,
+		Example: `  stele backup verify
+  stele backup verify orders --data
+  stele backup verify --url s3://archive/kafka --cluster-id production`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			bucket, err := e.openBucket(cmd, store)

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"net"
 	"strconv"
 	"strings"
@@ -13,25 +14,11 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
-func newClusterVoters(e *env) *cobra.Command {
-	cmd := &cobra.Command{
-		Use:   "voters",
-		Short: "List, add and remove quorum voters",
-		Example: `  stele cluster voters list
-  stele cluster voters remove 3
-  stele cluster voters add 10.0.0.3:9093`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
-	}
-	cmd.AddCommand(newVotersList(e), newVotersAdd(e), newVotersRemove(e))
-	return cmd
-}
-
-func newVotersList(e *env) *cobra.Command {
+func newQuorumList(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:     "list",
 		Short:   "List the voters with the ids of their directories",
-		Example: "  stele cluster voters list",
+		Example: "  stele quorum list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
@@ -49,20 +36,20 @@ func newVotersList(e *env) *cobra.Command {
 	}
 }
 
-func newVotersAdd(e *env) *cobra.Command {
+func newQuorumAdd(e *env) *cobra.Command {
 	return &cobra.Command{
 		Use:   "add HOST:PORT",
 		Short: "Add a running controller as a voter",
 		Long: `Add the running controller at HOST:PORT as a voter. Its node and directory IDs are read
 from it. If the node is still a voter under an old directory ID, remove that voter first.`,
-		Example: `  stele cluster voters remove 3
-  stele cluster voters add 10.0.0.3:9093`,
+		Example: `  stele quorum remove 3
+  stele quorum add 10.0.0.3:9093`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			host, port, err := net.SplitHostPort(args[0])
 			number, bad := strconv.ParseUint(port, 10, 16)
 			if err != nil || bad != nil || host == "" {
-				return usagef("cluster voters add %s: write host:port of its controller listener", args[0])
+				return usagef("quorum add %s: write host:port of its controller listener", args[0])
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				voter, err := admin.AddVoter(ctx, client, e.controllerAccess(), host, uint16(number))
@@ -76,23 +63,29 @@ from it. If the node is still a voter under an old directory ID, remove that vot
 	}
 }
 
-func newVotersRemove(e *env) *cobra.Command {
+func newQuorumRemove(e *env) *cobra.Command {
 	var directory string
 	var force bool
+	confirm := &confirmation{question: "Remove this voter?"}
 	cmd := &cobra.Command{
 		Use:   "remove NODE",
 		Short: "Remove a voter from the quorum",
 		Long: `Remove a running or stopped voter from the quorum. The removal is rejected if the remaining
-live voters would not be a majority; remove the stopped voters first.`,
-		Example: `  stele cluster voters remove 3
-  stele cluster voters remove 3 --directory ICEiIyQlJicoKSorLC0uLw`,
+live voters would not be a majority; remove the stopped voters first.
+
+This takes only the vote. To take a broker out of the cluster, use stele broker remove.`,
+		Example: `  stele quorum remove 3
+  stele quorum remove 3 --directory ICEiIyQlJicoKSorLC0uLw`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			id, err := strconv.ParseInt(args[0], 10, 32)
 			if err != nil {
-				return usagef("cluster voters remove %s: the id of a node is a number", args[0])
+				return usagef("quorum remove %s: the id of a node is a number", args[0])
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				if confirm.previewing {
+					return e.previewVoterRemoval(ctx, client, int32(id), directory, force)
+				}
 				v, err := admin.RemoveVoter(ctx, client, int32(id), directory, force)
 				if err != nil {
 					return err
@@ -104,36 +97,21 @@ live voters would not be a majority; remove the stopped voters first.`,
 	}
 	cmd.Flags().BoolVar(&force, "force", false, "remove even if the remaining live voters would not be a majority")
 	cmd.Flags().StringVar(&directory, "directory", "", "only if its directory has this id")
-	return cmd
+	return e.destructive(cmd, confirm)
 }
 
-func newClusterUnregister(e *env) *cobra.Command {
-	var force bool
-	cmd := &cobra.Command{
-		Use:   "unregister BROKER",
-		Short: "Unregister a stopped broker, without moving its replicas",
-		Long: `Unregister a broker that is stopped and fenced. It leaves every ISR and no longer limits feature
-upgrades. It registers again if it is restarted. This is rejected while it has replicas, which would
-stay assigned to it.
-
-Prefer stele broker remove, which moves the replicas and the vote first. This command is for a
-cluster whose controllers run Apache Kafka, and for a broker whose disks held the only replicas.`,
-		Example: "  stele cluster unregister 4",
-		Args:    cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			id, err := strconv.ParseInt(args[0], 10, 32)
-			if err != nil {
-				return usagef("cluster unregister %s: the id of a broker is a number", args[0])
-			}
-			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				if err := admin.UnregisterBroker(ctx, client, int32(id), force); err != nil {
-					return err
-				}
-				e.printLine("broker %d is unregistered", id)
-				return nil
-			})
-		},
+func (e *env) previewVoterRemoval(ctx context.Context, client *kgo.Client, id int32, directory string, force bool) error {
+	voters, _, err := admin.ListVoters(ctx, client)
+	if err != nil {
+		return err
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "unregister it although it has replicas")
-	return cmd
+	v, err := admin.RemovableVoter(voters, id, directory, force)
+	if err != nil {
+		return err
+	}
+	if len(voters) == 1 {
+		return fmt.Errorf("remove voter %d: it is the only voter; first add another with `stele quorum add`", id)
+	}
+	return e.showPreview(fmt.Sprintf("remove node %d, directory %s, from the quorum, which leaves %s", v.Node,
+		v.Directory, humanize.Plural(len(voters)-1, "voter")))
 }

@@ -13,11 +13,15 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-func newTierRestore(e *env) *cobra.Command {
+func newBackupRestore(e *env) *cobra.Command {
 	var store storeFlags
 	var o restore.Options
-	var all, dryRun bool
+	var all bool
 	var until, topicID string
+	confirm := &confirmation{
+		question: "Restore, and fence the old cluster from the store? This cannot be undone.",
+		needed:   func() bool { return o.As == "" && !o.Rehearse },
+	}
 	cmd := &cobra.Command{
 		Use:   "restore [TOPIC...]",
 		Short: "Restore topics or a whole cluster from the store",
@@ -37,23 +41,23 @@ source may be a topic that was deleted within the grace period. With --until, ea
 before its first batch with a later timestamp, and the transactions that were open are aborted.
 
 ` + storeHelp,
-		Example: `  stele tier restore --all --dry-run
-  stele tier restore --all
-  stele tier restore orders payments --replication-factor 1
-  stele tier restore --all --rehearse
-  stele tier restore orders --as orders-before --until 2026-03-01T09:30:00Z`,
+		Example: `  stele backup restore --all --dry-run
+  stele backup restore --all
+  stele backup restore orders payments --replication-factor 1
+  stele backup restore --all --rehearse
+  stele backup restore orders --as orders-before --until 2026-03-01T09:30:00Z`,
 		Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, topics []string) error {
+		PreRunE: func(cmd *cobra.Command, topics []string) error {
 			o.Topics = topics
 			if all == (len(topics) > 0) {
-				return usagef("tier restore: name the topics, or pass --all")
+				return usagef("backup restore: name the topics, or pass --all")
 			}
 			if cmd.Flags().Changed("replication-factor") && o.ReplicationFactor < 1 {
 				return usagef("--replication-factor %d: expected at least 1", o.ReplicationFactor)
 			}
-			if err := parseCopyFlags(&o, until, topicID); err != nil {
-				return err
-			}
+			return parseCopyFlags(&o, until, topicID)
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
 			bucket, err := e.openBucket(cmd, store)
 			if err != nil {
 				return err
@@ -69,27 +73,26 @@ before its first batch with a later timestamp, and the transactions that were op
 			if err != nil {
 				return d.Explain(err)
 			}
-			if !dryRun {
+			if !confirm.previewing {
 				if err := restore.Run(cmd.Context()); err != nil {
 					return fmt.Errorf("the restore is incomplete and can be run again: %w", d.Explain(err))
 				}
 			}
 			e.incomplete(append(restore.Damaged(), restore.Failed...)...)
-			return e.showRestore(restore, o, dryRun)
+			return e.showRestore(restore, o, confirm.previewing)
 		},
 	}
 	store.register(cmd)
 	flags := cmd.Flags()
 	flags.BoolVar(&all, "all", false, "restore the whole cluster")
-	flags.BoolVar(&dryRun, "dry-run", false, "check and show what would be restored, and change nothing")
-	flags.StringVar(&o.Snapshot, "snapshot", "", "cluster snapshot, as tier verify names it (default: the newest)")
+	flags.StringVar(&o.Snapshot, "snapshot", "", "cluster snapshot, as backup verify names it (default: the newest)")
 	flags.Int16VarP(&o.ReplicationFactor, "replication-factor", "r", 0, "replicas per partition (default: as before)")
 	flags.BoolVar(&o.WithoutACLs, "without-acls", false, "do not restore the ACLs")
 	flags.BoolVar(&o.Rehearse, "rehearse", false, "restore into a cluster that only reads the store")
 	flags.StringVar(&o.As, "as", "", "restore the topic under this name, and fence nothing")
 	flags.StringVar(&until, "until", "", "with --as: the last time to restore, as RFC 3339 or an age such as 2h")
 	flags.StringVar(&topicID, "topic-id", "", "with --as: the ID of the topic, if the store has several of that name")
-	return e.verboseFlag(cmd)
+	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 // parseCopyFlags checks the flags of a restore under another name, and completes o.

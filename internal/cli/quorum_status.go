@@ -9,13 +9,13 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-func newClusterQuorum(e *env) *cobra.Command {
+func newQuorumStatus(e *env) *cobra.Command {
 	return &cobra.Command{
-		Use:   "quorum",
+		Use:   "status",
 		Short: "Show the quorum's leader, voters, observers and replication lag",
 		Long: `Show the quorum's leader, voters, observers and replication lag. If no controller is active,
 each configured controller address is probed and the unreachable ones are reported.`,
-		Example: "  stele cluster quorum\n  stele cluster quorum --output json",
+		Example: "  stele quorum status\n  stele quorum status --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {

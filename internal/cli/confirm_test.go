@@ -1,0 +1,119 @@
+package cli
+
+import (
+	"io"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+// destructiveCommands lists the commands that preview and confirm, by what they do in a script without flags.
+var destructiveCommands = map[scriptDefault][]string{
+	proceed: {
+		"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
+		"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
+		"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
+		"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "user delete",
+	},
+	previewOnly:    {"discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle"},
+	previewAndFail: {"clients purge"},
+}
+
+// harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
+var harmlessNames = strings.Fields(`acknowledge add adopt alter archive-metadata bash cancel check compat consume create
+	describe dev disable disconnect dump enable events execute explain find-hanging fish format get history info list
+	log-dirs maintenance pause plan powershell produce producers ready renew report resume resume-retention serve set
+	set-password show status temp undelete undo update use verify zsh`)
+
+func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
+	t.Parallel()
+	unseen := map[string]scriptDefault{}
+	for inScript, names := range destructiveCommands {
+		for _, name := range names {
+			unseen[name] = inScript
+		}
+	}
+	var visit func(cmd *cobra.Command)
+	visit = func(cmd *cobra.Command) {
+		name := shortPath(cmd)
+		inScript, isDestructive := unseen[name]
+		delete(unseen, name)
+		switch {
+		case isDestructive:
+			if want := confirmationHelp + "\n" + scriptDefaultHelp[inScript]; !strings.HasSuffix(cmd.Long, want) {
+				t.Errorf("want %s to use env.destructive, so that its help ends with %q", name, want)
+			}
+		case cmd.Flags().Lookup("yes") != nil, cmd.Flags().Lookup("execute") != nil:
+			t.Errorf("%s has a flag that confirms: want it in destructiveCommands", name)
+		case !cmd.HasSubCommands() && !slices.Contains(harmlessNames, cmd.Name()):
+			t.Errorf("want %s in destructiveCommands, or its name in harmlessNames", name)
+		}
+		for _, child := range cmd.Commands() {
+			visit(child)
+		}
+	}
+	visit(Commands())
+	for name := range unseen {
+		t.Errorf("want only commands that exist in destructiveCommands, got %s", name)
+	}
+}
+
+func TestAChangeIsMadeOnlyOnceItIsConfirmed(t *testing.T) {
+	t.Parallel()
+	never := func() bool { return false }
+	for name, c := range map[string]struct {
+		confirm confirmation
+		answer  string // empty for a script
+		want    string
+	}{
+		"answered with yes":         {confirmation{}, "y", "preview change"},
+		"answered with no":          {confirmation{}, "n", "preview error"},
+		"--yes in a terminal":       {confirmation{yes: true}, "n", "change"},
+		"--dry-run with --yes":      {confirmation{dryRun: true, yes: true}, "y", "preview"},
+		"nothing to do":             {confirmation{nothingToDo: true}, "y", "preview"},
+		"harmless":                  {confirmation{needed: never}, "n", "change"},
+		"harmless with --dry-run":   {confirmation{needed: never, dryRun: true}, "", "preview"},
+		"a script that proceeds":    {confirmation{}, "", "change"},
+		"a script that previews":    {confirmation{inScript: previewOnly}, "", "preview"},
+		"a script that needs --yes": {confirmation{inScript: previewAndFail}, "", "preview error"},
+		"a script with --yes":       {confirmation{inScript: previewOnly, yes: true}, "", "change"},
+	} {
+		e := &env{in: strings.NewReader(c.answer), out: io.Discard, err: io.Discard}
+		var steps []string
+		err := e.runConfirmed(t.Context(), &c.confirm, c.answer != "", func() error {
+			if c.confirm.previewing {
+				steps = append(steps, "preview")
+			} else {
+				steps = append(steps, "change")
+			}
+			return nil
+		})
+		if err != nil {
+			steps = append(steps, "error")
+		}
+		if got := strings.Join(steps, " "); got != c.want {
+			t.Errorf("%s: got the steps %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+// Each change would fail if its dry run had already made it.
+func TestADryRunNamesTheChangeAndLeavesItUndone(t *testing.T) {
+	t.Parallel()
+	n := startTiered(t, t.TempDir())
+	n.expect("topic create orders payments --partitions 2", 0)
+	n.await("group reset-offsets billing --topic orders --topic payments --to earliest --yes", 0)
+	n.expect("topic delete missing --dry-run", 1, "UNKNOWN_TOPIC_OR_PARTITION")
+	n.expect("topic delete missing --if-exists --dry-run", 0, "Nothing was changed")
+	for _, step := range []struct{ line, preview string }{
+		{"group delete-offsets billing --topic payments", "in 2 partitions of topic payments"},
+		{"group delete billing", "Would delete group billing, with its offsets in 2 partitions"},
+		{"topic delete payments", "Would delete topic payments, with the records of 2 partitions"},
+		{"topic purge payments", "Would purge"},
+	} {
+		n.await(step.line+" --dry-run", 0, step.preview, "Nothing was changed")
+		n.expect(step.line+" --yes", 0)
+	}
+}
