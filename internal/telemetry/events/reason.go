@@ -4,6 +4,8 @@ import "log/slog"
 
 // Reason is a stable code for why an event happened. Tools branch on it and never on Event.Cause or Event.Message,
 // which are prose and can contain text chosen by clients. Codes may be added, never renamed.
+//
+// docs/reference/events.md explains each reason by the comment at the end of its line, or else by its description.
 type Reason string
 
 // Reasons of Election, UncleanElection, Recovery and ISRChange.
@@ -12,10 +14,10 @@ const (
 	PartitionCreated  Reason = "partition-created"
 	ReplicasChanged   Reason = "replicas-changed"
 	LeaderRestored    Reason = "leader-restored"
-	LeaderUnavailable Reason = "leader-unavailable"
+	LeaderUnavailable Reason = "leader-unavailable" // the previous leader can no longer lead
 	PreferredElection Reason = "preferred-election"
 	NoReplicaInSync   Reason = "no-replica-in-sync"
-	MostCompleteLog   Reason = "most-complete-log"
+	MostCompleteLog   Reason = "most-complete-log" // all in-sync replicas crashed; the most complete log leads
 	ReplicaAwaited    Reason = "replica-awaited"
 	ISRExpanded       Reason = "isr-expanded"
 	ISRShrunk         Reason = "isr-shrunk"
@@ -28,11 +30,11 @@ const (
 	LogReset      Reason = "log-reset"
 	LogRecovered  Reason = "log-recovered"
 	LogStartMoved Reason = "log-start-moved"
-	BelowLogStart Reason = "below-log-start"
-	BeyondLogEnd  Reason = "beyond-log-end"
-	UnknownEpoch  Reason = "unknown-epoch"
+	BelowLogStart Reason = "below-log-start" // a consumer fetched an offset below the log start offset
+	BeyondLogEnd  Reason = "beyond-log-end"  // a consumer fetched an offset beyond the log end offset
+	UnknownEpoch  Reason = "unknown-epoch"   // a consumer named a leader epoch that the log does not have
 
-	ResetAfterOutOfRange Reason = "reset-after-out-of-range"
+	ResetAfterOutOfRange Reason = "reset-after-out-of-range" // a consumer moved after a fetch was out of range
 )
 
 // Reasons of MemberJoined, MemberLeft and Rebalance.
@@ -43,12 +45,12 @@ const (
 	LeaveRequested      Reason = "leave-requested"
 	RemovedByAdmin      Reason = "removed-by-admin"
 	GroupFull           Reason = "group-full"
-	SessionTimeout      Reason = "session-timeout"
-	PollTimeout         Reason = "poll-timeout" // max.poll.interval.ms expired, at the client or the coordinator
+	SessionTimeout      Reason = "session-timeout" // a member sent no heartbeat within its session timeout
+	PollTimeout         Reason = "poll-timeout"    // max.poll.interval.ms expired, at the client or the coordinator
 	MemberRemoved       Reason = "member-removed"
 	SubscriptionChanged Reason = "subscription-changed"
 	MetadataChanged     Reason = "metadata-changed"
-	CoordinatorDecision Reason = "coordinator-decision"
+	CoordinatorDecision Reason = "coordinator-decision" // the coordinator started the rebalance
 )
 
 // Reasons of EpochlessCommit, CommitMovedBack and OffsetRemoved. TopicDeleted also removes offsets.
@@ -56,21 +58,22 @@ const (
 	CommitWithoutEpoch Reason = "commit-without-epoch"
 	LowerCommit        Reason = "lower-commit"
 	OffsetRestored     Reason = "offset-restored"
-	OffsetExpired      Reason = "offset-expired"
-	OffsetDeleted      Reason = "offset-deleted"
+	OffsetExpired      Reason = "offset-expired" // a committed offset reached the end of its retention
+	OffsetDeleted      Reason = "offset-deleted" // a client deleted a committed offset (OffsetDelete)
 	GroupDeleted       Reason = "group-deleted"
 )
 
-// Reasons of Undelivered, and of other events of share groups.
+// Reasons of Undelivered, and of other events of groups: ShareStateTruncated is a reason of CommitMovedBack,
+// ShareStateLost of OffsetRemoved, and the last four of Admin.
 const (
 	DeliveryLimitReached Reason = "delivery-limit-reached"
 	DeadLetterFailed     Reason = "dead-letter-failed"
-	ShareStateTruncated  Reason = "share-state-truncated" // of CommitMovedBack
-	ShareStateLost       Reason = "share-state-lost"      // of OffsetRemoved
-	OffsetMovedForward   Reason = "offset-moved-forward"  // of Admin
-	ShareOffsetsReset    Reason = "share-offsets-reset"   // of Admin
-	GroupOffsetsDeleted  Reason = "group-offsets-deleted" // of Admin
-	ShareOffsetsDeleted  Reason = "share-offsets-deleted" // of Admin
+	ShareStateTruncated  Reason = "share-state-truncated" // a share group moved back, because the log was truncated
+	ShareStateLost       Reason = "share-state-lost"
+	OffsetMovedForward   Reason = "offset-moved-forward" // a committed offset was moved forward, past unread records
+	ShareOffsetsReset    Reason = "share-offsets-reset"
+	GroupOffsetsDeleted  Reason = "group-offsets-deleted"
+	ShareOffsetsDeleted  Reason = "share-offsets-deleted"
 )
 
 // Reasons of Admin and ConfigChange.
@@ -162,8 +165,8 @@ const (
 
 // Reasons of Denied.
 const (
-	NoAllowACL    Reason = "no-allow-acl"
-	DenyACL       Reason = "deny-acl"
+	NoAllowACL    Reason = "no-allow-acl" // no ACL allows the request
+	DenyACL       Reason = "deny-acl"     // an ACL denies the request
 	ACLsNotLoaded Reason = "acls-not-loaded"
 
 	AuthenticationFailed Reason = "authentication-failed"
@@ -181,16 +184,16 @@ const (
 
 // Reasons of Transaction.
 const (
-	TransactionTimedOut       Reason = "transaction-timed-out"
-	TransactionOfDeletedTopic Reason = "transaction-of-deleted-topic"
-	TransactionOfMirrorSource Reason = "transaction-of-mirror-source"
+	TransactionTimedOut       Reason = "transaction-timed-out"        // aborted after its transaction.timeout.ms
+	TransactionOfDeletedTopic Reason = "transaction-of-deleted-topic" // aborted, because its topic was deleted
+	TransactionOfMirrorSource Reason = "transaction-of-mirror-source" // aborted, because the mirror was promoted
 )
 
 // QuotaExceeded is the reason of Throttle.
-const QuotaExceeded Reason = "quota-exceeded"
+const QuotaExceeded Reason = "quota-exceeded" // a client was throttled, because it exceeded a quota
 
 // RequestsRejected is the reason of Rejected.
-const RequestsRejected Reason = "requests-rejected"
+const RequestsRejected Reason = "requests-rejected" // a client's requests fail for good, or keep failing
 
 // descriptions has the text of each reason that needs one. It is the message of an event whose type has no message of
 // its own, and otherwise the default cause.
