@@ -2,16 +2,15 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -20,20 +19,7 @@ type Balancer struct{ extension.BalancerStatus }
 
 // DescribeBalancer returns the status of the balancer. The error wraps ErrNotSupported if the controller has none.
 func DescribeBalancer(ctx context.Context, to kmsg.Requestor) (status Balancer, err error) {
-	const what = "describe the balancer"
-	ctx, cancel := context.WithTimeout(ctx, controllerTimeout)
-	defer cancel()
-	req := kmsg.NewPtrListPartitionReassignmentsRequest()
-	req.Topics = []kmsg.ListPartitionReassignmentsRequestTopic{} // nil would list every reassignment too
-	extension.TagBalancerStatus.Set(&req.UnknownTags, []byte{1})
-	resp, err := req.RequestWith(ctx, to)
-	if err != nil {
-		return status, wrapControllerError(what, err)
-	}
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		return status, WrapError(what, err)
-	}
-	err = decodeField(what, extension.TagBalancerStatus, &resp.UnknownTags, &status.BalancerStatus)
+	status.BalancerStatus, err = callController(ctx, to, "describe the balancer", call.BalancerStatus, call.None{})
 	return status, err
 }
 
@@ -166,11 +152,7 @@ func AwaitBalancer(
 // AdoptPartitions lets the balancer move the partitions of the topics, or of all topics if there are none, although an
 // operator or a tool has assigned them.
 func AdoptPartitions(ctx context.Context, to kmsg.Requestor, topics []string) (adopted extension.Adopted, err error) {
-	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	encoded, _ := json.Marshal(extension.Adopt{Topics: topics}) // cannot fail
-	extension.TagAdopt.Set(&req.UnknownTags, encoded)
-	err = requestReassignmentField(ctx, to, "hand partitions to the balancer", req, extension.TagAdopt, &adopted)
-	return adopted, err
+	return callController(ctx, to, "hand partitions to the balancer", call.Adopt, extension.Adopt{Topics: topics})
 }
 
 // Balancer returns the status of the balancer.

@@ -2,24 +2,22 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// ErrNotSupported is wrapped by the error of an operation whose tagged field the active controller has ignored.
-var ErrNotSupported = errors.New("the active controller is Apache Kafka or an earlier release of Stele, and does not " +
-	"support this")
+// ErrNotSupported is wrapped by the error of an operation that Apache Kafka lacks.
+var ErrNotSupported = call.ErrNeedsStele
 
 // RejectedError means that the controller has rejected a change of brokers, and has changed nothing.
 type RejectedError struct {
@@ -44,10 +42,8 @@ func NameBrokers(ids []int32) string {
 func ChangeBrokers(
 	ctx context.Context, to kmsg.Requestor, what string, change extension.BrokerChange,
 ) (changed extension.BrokerChanged, err error) {
-	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	encoded, _ := json.Marshal(change) // cannot fail
-	extension.TagBrokerChange.Set(&req.UnknownTags, encoded)
-	if err := requestReassignmentField(ctx, to, what, req, extension.TagBrokerChange, &changed); err != nil {
+	changed, err = callController(ctx, to, what, call.ChangeBrokers, change)
+	if err != nil {
 		return changed, err
 	}
 	if changed.Rejected {
@@ -59,23 +55,17 @@ func ChangeBrokers(
 // controllerTimeout bounds one request to the active controller. It allows for an election.
 const controllerTimeout = 10 * time.Second
 
-// requestReassignmentField sends an AlterPartitionReassignments request without topics, which by itself changes nothing,
-// and decodes the JSON in a tagged field of the response into result.
-func requestReassignmentField(
-	ctx context.Context, to kmsg.Requestor, what string, req *kmsg.AlterPartitionAssignmentsRequest,
-	field *extension.Field, result any,
-) error {
+// callController makes a call to the active controller within controllerTimeout. what names the call in an error.
+func callController[Req, Resp any](
+	ctx context.Context, to kmsg.Requestor, what string, c call.Call[Req, Resp], request Req,
+) (Resp, error) {
 	ctx, cancel := context.WithTimeout(ctx, controllerTimeout)
 	defer cancel()
-	req.TimeoutMillis = int32(controllerTimeout.Milliseconds())
-	resp, err := req.RequestWith(ctx, to)
+	result, err := c.Send(ctx, to, request)
 	if err != nil {
-		return wrapControllerError(what, err)
+		return result, wrapControllerError(what, err)
 	}
-	if err := kerr.ErrorForCode(resp.ErrorCode); err != nil {
-		return WrapError(what, err, StringOrEmpty(resp.ErrorMessage))
-	}
-	return decodeField(what, field, &resp.UnknownTags, result)
+	return result, nil
 }
 
 // wrapControllerError is WrapError for a request that is forwarded to the active controller.
@@ -85,18 +75,6 @@ func wrapControllerError(what string, err error) error {
 			what, controllerTimeout)
 	}
 	return WrapError(what, err)
-}
-
-// decodeField decodes the JSON in a tagged field of the active controller's response.
-func decodeField(what string, field *extension.Field, tags *kmsg.Tags, result any) error {
-	value, present := field.Lookup(tags)
-	if !present {
-		return fmt.Errorf("%s: %w", what, ErrNotSupported)
-	}
-	if err := json.Unmarshal(value, result); err != nil {
-		return fmt.Errorf("%s: decode the response: %w", what, err)
-	}
-	return nil
 }
 
 // Progress receives a line that says what an operation is waiting for, or has just done.

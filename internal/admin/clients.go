@@ -3,8 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -12,13 +10,10 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
-
-var errNoActivity = errors.New("the broker does not record its clients (Apache Kafka and older versions of Stele do not)")
 
 // Activity is what the brokers have recorded of their clients.
 type Activity struct {
@@ -31,9 +26,7 @@ type Activity struct {
 // DescribeActivity asks every unfenced broker for the rows that q selects. It fails only if no broker responds. A
 // client without DESCRIBE on the cluster gets only the clients of its own principal; see OwnOnly.
 func DescribeActivity(ctx context.Context, client *kgo.Client, q activity.Query) (Activity, error) {
-	cluster, reports, errs, err := askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (activity.Report, error) {
-		return requestActivity(ctx, b, q)
-	})
+	cluster, reports, errs, err := callBrokers(ctx, client, call.Activity, q)
 	if err != nil {
 		return Activity{}, err
 	}
@@ -51,23 +44,9 @@ func DescribeActivity(ctx context.Context, client *kgo.Client, q activity.Query)
 	return a, nil
 }
 
-func requestActivity(ctx context.Context, broker *kgo.Broker, q activity.Query) (report activity.Report, err error) {
-	field, _ := json.Marshal(q) // cannot fail
-	resp, err := requestCluster(ctx, broker, func(req *kmsg.DescribeClusterRequest) {
-		extension.TagActivity.Set(&req.UnknownTags, field)
-	})
-	if err != nil {
-		return report, err
-	}
-	if field = extension.TagActivity.Get(&resp.UnknownTags); field == nil {
-		return report, errNoActivity
-	}
-	return report, json.Unmarshal(field, &report)
-}
-
 // Activity returns each broker's answer to a query. missing names the brokers that failed.
 func (d *Direct) Activity(ctx context.Context, q activity.Query) (reports map[int32]activity.Report, missing error) {
-	return fanOut(d, func(_ int32, conn *kgo.Broker) (activity.Report, error) { return requestActivity(ctx, conn, q) })
+	return fanOut(d, func(_ int32, conn *kgo.Broker) (activity.Report, error) { return call.Activity.Send(ctx, conn, q) })
 }
 
 // Settings describes, in one sentence each, the settings of a topic's clients that weaken its guarantees. It returns nothing

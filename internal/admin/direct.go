@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -16,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
@@ -108,14 +108,8 @@ func (d *Direct) Links(ctx context.Context, id int32) []extension.Link {
 	if conn == nil {
 		return nil
 	}
-	cluster, err := requestCluster(ctx, conn, withFenced, func(req *kmsg.DescribeClusterRequest) {
-		extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
-	})
+	status, err := call.NodeStatus.Send(ctx, conn, call.None{})
 	if err != nil {
-		return nil
-	}
-	var status extension.NodeStatus
-	if json.Unmarshal(extension.TagNodeStatus.Get(&cluster.UnknownTags), &status) != nil {
 		return nil
 	}
 	return status.Links
@@ -129,15 +123,17 @@ func (d *Direct) greet(ctx context.Context, addr string) (g greeting) {
 	if g.err != nil {
 		return g
 	}
-	g.cluster, g.err = requestCluster(ctx, g.conn, withFenced, func(req *kmsg.DescribeClusterRequest) {
-		extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
-	})
+	req := call.NodeStatus.Request(call.None{})
+	withFenced(req)
+	g.cluster, g.err = req.RequestWith(ctx, g.conn)
 	if g.err != nil {
 		return g
 	}
-	// Apache Kafka ignores the tag.
-	if field := extension.TagNodeStatus.Get(&g.cluster.UnknownTags); field != nil {
-		g.err = json.Unmarshal(field, &g.status)
+	status, err := call.NodeStatus.Result(g.cluster)
+	if err == nil {
+		g.status = &status
+	} else if !errors.Is(err, ErrNotSupported) { // Apache Kafka has still described the cluster
+		g.err = err
 	}
 	return g
 }
@@ -314,7 +310,9 @@ func (d *Direct) LogDirs(ctx context.Context) (dirs map[int32][]LogDir, missing 
 
 // Tier returns each broker's view of tiered storage. missing names the brokers that failed.
 func (d *Direct) Tier(ctx context.Context) (status map[int32]extension.TierStatus, missing error) {
-	return fanOut(d, func(_ int32, conn *kgo.Broker) (extension.TierStatus, error) { return requestTier(ctx, conn, nil) })
+	return fanOut(d, func(_ int32, conn *kgo.Broker) (extension.TierStatus, error) {
+		return call.TierStatus.Send(ctx, conn, nil)
+	})
 }
 
 // TopicConfigs returns the effective values of the named settings, by topic. It omits topics that no longer exist.

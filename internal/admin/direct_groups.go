@@ -2,14 +2,14 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
+	"errors"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -30,27 +30,24 @@ func (d *Direct) Leader(at kafka.TopicPartition) int32 {
 }
 
 // GroupEvents returns the events in the brokers' memory about members, rebalances and offset resets, oldest first.
-// Brokers that lack extension.TagGroupEvents add none. missing names the brokers that failed.
+// Brokers of Apache Kafka add none. missing names the brokers that failed.
 func (d *Direct) GroupEvents(ctx context.Context) (recorded []*events.Event, missing error) {
-	return d.events(ctx, extension.TagGroupEvents)
+	return d.events(ctx, call.GroupEvents)
 }
 
 // RecentEvents returns the events that have changed the cluster or removed records in the last hour, as far as the brokers
 // have them in memory, oldest first. missing names the brokers that failed.
 func (d *Direct) RecentEvents(ctx context.Context) (recorded []*events.Event, missing error) {
-	return d.events(ctx, extension.TagRecentEvents)
+	return d.events(ctx, call.RecentEvents)
 }
 
-func (d *Direct) events(ctx context.Context, tag *extension.Field) (recorded []*events.Event, missing error) {
+func (d *Direct) events(
+	ctx context.Context, query call.Call[call.None, []*events.Event],
+) (recorded []*events.Event, missing error) {
 	byBroker, missing := fanOut(d, func(_ int32, conn *kgo.Broker) (own []*events.Event, err error) {
-		resp, err := requestCluster(ctx, conn, func(req *kmsg.DescribeClusterRequest) {
-			tag.Set(&req.UnknownTags, []byte{1})
-		})
-		if err != nil {
-			return nil, err
-		}
-		if field := tag.Get(&resp.UnknownTags); field != nil {
-			err = json.Unmarshal(field, &own)
+		own, err = query.Send(ctx, conn, call.None{})
+		if errors.Is(err, ErrNotSupported) {
+			return nil, nil
 		}
 		return own, err
 	})

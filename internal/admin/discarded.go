@@ -3,8 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -12,9 +10,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -69,17 +67,8 @@ func ListDiscarded(ctx context.Context, client *kgo.Client) (DiscardedRecords, e
 }
 
 func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status extension.NodeStatus, err error) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
-	resp, err := req.RequestWith(ctx, broker)
-	if err != nil {
-		return status, err
-	}
-	field := extension.TagNodeStatus.Get(&resp.UnknownTags)
-	if field == nil {
-		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errors.New("only Stele's brokers keep them"))
-	}
-	if err := json.Unmarshal(field, &status); err != nil || !status.Denied {
+	status, err = call.NodeStatus.Send(ctx, broker, call.None{})
+	if err != nil || !status.Denied {
 		return status, err
 	}
 	return status, kerr.ClusterAuthorizationFailed

@@ -6,6 +6,8 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/stelelog/stele/internal/protocol/call"
 )
 
 // advice maps protocol errors to a suggested action.
@@ -35,6 +37,9 @@ var advice = map[*kerr.Error]string{
 // errors, a suggested action.
 func WrapError(what string, err error, message ...string) error {
 	detail := ""
+	if rejected, ok := errors.AsType[*call.Error](err); ok {
+		message = append(message, rejected.Message)
+	}
 	for _, m := range message {
 		if m != "" {
 			detail = " (" + m + ")"

@@ -15,15 +15,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // eventReadTimeout bounds how long an unresponsive broker delays the events of the others.
 const eventReadTimeout = 5 * time.Second
-
-var errNoLedger = errors.New("the broker keeps no events (Apache Kafka does not); check its log")
 
 // EventReader merges events from the brokers' in-memory buffers and from the event topic, which also has those of
 // earlier processes. Either source is sufficient. It is not safe for concurrent use.
@@ -106,7 +104,7 @@ func (r *EventReader) Next(ctx context.Context) (recorded []*events.Event, gaps 
 
 // unavailable records that an event source failed. A broker without events and a denied request are not failures.
 func (r *EventReader) unavailable(source string, err error) {
-	if !IsDenied(err) && !errors.Is(err, errNoLedger) {
+	if !IsDenied(err) && !errors.Is(err, ErrNotSupported) {
 		r.Missing = errors.Join(r.Missing, fmt.Errorf("the events of %s could not be read", source))
 	}
 }
@@ -142,19 +140,8 @@ func (r *EventReader) merge(recorded []*events.Event) []*events.Event {
 func readRing(ctx context.Context, broker *kgo.Broker, last events.ID) (events.Page, error) {
 	read := events.Page{Last: last, More: true}
 	for read.More {
-		after, _ := json.Marshal(read.Last) // cannot fail
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.TagEvents.Set(&req.UnknownTags, after)
-		resp, err := req.RequestWith(ctx, broker)
+		page, err := call.Events.Send(ctx, broker, read.Last)
 		if err != nil {
-			return read, err
-		}
-		field := extension.TagEvents.Get(&resp.UnknownTags)
-		if field == nil {
-			return read, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errNoLedger)
-		}
-		var page events.Page
-		if err := json.Unmarshal(field, &page); err != nil {
 			return read, err
 		}
 		page.Events = append(read.Events, page.Events...)
@@ -206,7 +193,7 @@ func (r *EventReader) readTopic(
 func (r *EventReader) NextAvailable(ctx context.Context) (events []*events.Event, gaps []string) {
 	events, gaps, err := r.Next(ctx)
 	switch {
-	case errors.Is(err, errNoLedger):
+	case errors.Is(err, ErrNotSupported):
 		gaps = []string{"these brokers keep no events; the result is based on Kafka's APIs only"}
 	case err != nil:
 		gaps = []string{err.Error()}

@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -11,11 +10,11 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -71,7 +70,7 @@ const (
 func DescribeMirrors(ctx context.Context, client *kgo.Client, query extension.MirrorQuery) (Mirrors, error) {
 	cluster, views, errs, err := askBrokers(ctx, client,
 		func(ctx context.Context, b *kgo.Broker) (extension.MirrorStatus, error) {
-			return requestClusterField[extension.MirrorStatus](ctx, b, extension.TagMirrorStatus, query)
+			return callReconnecting(ctx, b, call.MirrorStatus, query)
 		})
 	if err != nil {
 		return Mirrors{}, err
@@ -97,26 +96,16 @@ func DescribeMirrors(ctx context.Context, client *kgo.Client, query extension.Mi
 	return mirrors, nil
 }
 
-// requestClusterField sends value in a field of DescribeCluster that concerns mirroring, and returns that of the
-// response.
-func requestClusterField[T any](
-	ctx context.Context, to kmsg.Requestor, field *extension.Field, value any,
-) (result T, err error) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	encoded, _ := json.Marshal(value) // cannot fail
-	field.Set(&req.UnknownTags, encoded)
-	resp, err := req.RequestWith(ctx, to)
+// callReconnecting makes a call that changes nothing, and repeats the call once if the connection was closed.
+func callReconnecting[Req, Resp any](
+	ctx context.Context, to kmsg.Requestor, c call.Call[Req, Resp], request Req,
+) (Resp, error) {
+	result, err := c.Send(ctx, to, request)
 	// The client notices only with a request that a broker has restarted since the previous one.
 	if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
-		resp, err = req.RequestWith(ctx, to)
+		return c.Send(ctx, to, request)
 	}
-	if err != nil {
-		return result, err
-	}
-	if encoded = field.Get(&resp.UnknownTags); encoded == nil {
-		return result, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), extension.ErrNoMirroring)
-	}
-	return result, json.Unmarshal(encoded, &result)
+	return result, err
 }
 
 // MergeMirrors combines the views of some brokers. Where they disagree, the one with the latest metadata counts.
@@ -216,8 +205,8 @@ func (m Mirrors) selectTopics(
 // checkAllBrokersMirror returns an error if a running broker does not know mirrors. It would accept writes to them.
 func (m Mirrors) checkAllBrokersMirror() error {
 	for _, err := range m.Missing {
-		if errors.Is(err, extension.ErrNoMirroring) {
-			return fmt.Errorf("%w; upgrade all nodes first", err)
+		if errors.Is(err, ErrNotSupported) {
+			return fmt.Errorf("%w; migrate all nodes to Stele first", err)
 		}
 	}
 	return nil
@@ -226,23 +215,7 @@ func (m Mirrors) checkAllBrokersMirror() error {
 // changeMirror sends one request to the controller.
 func changeMirror(ctx context.Context, client *kgo.Client, change extension.MirrorChange) error {
 	what := fmt.Sprintf("%s the link %s", change.Action, change.Link)
-	req := extension.NewMirrorRequest(extension.TagMirrorChange, change)
-	req.TimeoutMillis = int32(RequestTimeout.Milliseconds())
-	resp, err := req.RequestWith(ctx, client)
-	if err != nil {
-		return WrapError(what, err)
-	}
-	for _, t := range resp.Topics {
-		// Only a controller that has ignored the field looks at the request's topic.
-		ignored := t.ErrorCode == kerr.InvalidPartitions.Code || t.ErrorCode == kerr.TopicAuthorizationFailed.Code
-		if ignored {
-			return fmt.Errorf("%s: the active controller has ignored the request: %w", what, extension.ErrNoMirroring)
-		}
-		if t.ErrorCode != 0 {
-			return WrapError(what, kerr.ErrorForCode(t.ErrorCode), StringOrEmpty(t.ErrorMessage))
-		}
-	}
-	if _, err := extension.MirrorChangedIn(resp); err != nil {
+	if _, err := call.ChangeMirror.Send(ctx, client, change); err != nil {
 		return WrapError(what, err)
 	}
 	return nil
@@ -284,7 +257,7 @@ func probeSource(
 	ctx context.Context, broker kmsg.Requestor, probe extension.MirrorProbe,
 ) (extension.MirrorSource, error) {
 	what := "contact the source of the link " + probe.Link
-	source, err := requestClusterField[extension.MirrorSource](ctx, broker, extension.TagMirrorProbe, probe)
+	source, err := callReconnecting(ctx, broker, call.ProbeMirror, probe)
 	if err != nil {
 		return source, WrapError(what, err)
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -32,7 +33,7 @@ func MirroredTopics(ctx context.Context, client *kgo.Client, topics ...string) m
 // Mirrors returns the state of mirroring, as far as the responsive brokers report it.
 func (d *Direct) Mirrors(ctx context.Context) (mirrors Mirrors, missing error) {
 	byBroker, missing := fanOut(d, func(_ int32, conn *kgo.Broker) (extension.MirrorStatus, error) {
-		return requestClusterField[extension.MirrorStatus](ctx, conn, extension.TagMirrorStatus, extension.MirrorQuery{})
+		return callReconnecting(ctx, conn, call.MirrorStatus, extension.MirrorQuery{})
 	})
 	var views []extension.MirrorStatus
 	for _, b := range d.Brokers {

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
@@ -17,7 +18,7 @@ import (
 func DescribeBrokerActivity(ctx context.Context, client *kgo.Client, broker int32, q activity.Query) (Activity, error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
-	report, err := requestActivity(ctx, client.Broker(int(broker)), q)
+	report, err := call.Activity.Send(ctx, client.Broker(int(broker)), q)
 	if err != nil {
 		return Activity{}, describeTimeout(WrapError(fmt.Sprint("list the clients of broker ", broker), err))
 	}

@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -13,12 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
-
-var errNoPurge = errors.New("the broker does not record owners (Apache Kafka and older versions of Stele do not)")
-
-var errNoSelection = errors.New("the broker is too old to select by name or idle time; upgrade it first")
 
 // Purged counts what Purge has removed, or would remove, and what it has kept.
 type Purged struct {
@@ -107,14 +103,8 @@ func (p *purge) run(ctx context.Context) error {
 
 // purgeBroker repeats the request until the broker has nothing left to remove, and returns its last response.
 func (p *purge) purgeBroker(ctx context.Context, broker *kgo.Broker) (extension.Purged, error) {
-	if !p.result.DryRun && !p.selection.SelectsAll() {
-		// An earlier broker would ignore the selection and remove everything. A dry run finds that out without harm.
-		if _, err := p.request(ctx, broker, true); err != nil {
-			return extension.Purged{}, err
-		}
-	}
 	for {
-		done, err := p.request(ctx, broker, p.result.DryRun)
+		done, err := p.request(ctx, broker)
 		p.result.TransactionalIDNames.Merge(done.TransactionalIDNames)
 		p.result.GroupNames.Merge(done.GroupNames)
 		p.result.TransactionalIDs += done.TransactionalIDs
@@ -136,26 +126,13 @@ func (p *purge) purgeBroker(ctx context.Context, broker *kgo.Broker) (extension.
 	}
 }
 
-func (p *purge) request(ctx context.Context, broker *kgo.Broker, dryRun bool) (extension.Purged, error) {
+func (p *purge) request(ctx context.Context, broker *kgo.Broker) (extension.Purged, error) {
 	ctx, cancel := context.WithTimeout(ctx, RequestTimeout)
 	defer cancel()
-	req := kmsg.NewPtrDeleteGroupsRequest()
-	wanted := extension.Purge{Owner: p.result.Owner, DryRun: dryRun, PurgeSelection: p.selection}
-	field, _ := json.Marshal(wanted) // cannot fail
-	extension.TagPurge.Set(&req.UnknownTags, field)
-	var done extension.Purged
-	resp, err := req.RequestWith(ctx, broker)
+	wanted := extension.Purge{Owner: p.result.Owner, DryRun: p.result.DryRun, PurgeSelection: p.selection}
+	done, err := call.PurgeOwner.Send(ctx, broker, wanted)
 	if err != nil {
 		return done, err
-	}
-	if field = extension.TagPurge.Get(&resp.UnknownTags); field == nil {
-		return done, errNoPurge
-	}
-	if err := json.Unmarshal(field, &done); err != nil {
-		return done, err
-	}
-	if !done.Selects && !p.selection.SelectsAll() {
-		return extension.Purged{}, errNoSelection
 	}
 	return done, kerr.ErrorForCode(done.ErrorCode)
 }

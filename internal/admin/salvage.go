@@ -2,14 +2,13 @@ package admin
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -23,18 +22,8 @@ func Salvage(ctx context.Context, client *kgo.Client, asked extension.Salvage) (
 	if err != nil {
 		return nil, err
 	}
-	field, _ := json.Marshal(asked) // cannot fail
-	resp, err := requestCluster(ctx, client.Broker(int(broker)), func(req *kmsg.DescribeClusterRequest) {
-		extension.TagSalvage.Set(&req.UnknownTags, field)
-	})
+	result, err := call.Salvage.Send(ctx, client.Broker(int(broker)), asked)
 	if err != nil {
-		return nil, err
-	}
-	if field = extension.TagSalvage.Get(&resp.UnknownTags); field == nil {
-		return nil, errors.New("the broker cannot do that while it runs; stop it, and run `stele log salvage`")
-	}
-	var result extension.Salvaged
-	if err := json.Unmarshal(field, &result); err != nil {
 		return nil, err
 	}
 	if result.Error != "" {

@@ -3,8 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -19,10 +17,9 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
-
-var errNoTierStatus = errors.New("the broker does not report on tiered storage (Apache Kafka does not)")
 
 // TierStatus is the state of tiered storage in a cluster.
 type TierStatus struct {
@@ -47,9 +44,7 @@ type TierBroker struct {
 // of the given topics or of all. It fails only if no broker responds.
 func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (TierStatus, error) {
 	status := TierStatus{Brokers: []TierBroker{}, Partitions: []extension.TierPartition{}}
-	cluster, views, errs, err := askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (extension.TierStatus, error) {
-		return requestTier(ctx, b, topics)
-	})
+	cluster, views, errs, err := callBrokers(ctx, client, call.TierStatus, topics)
 	if err != nil {
 		return status, err
 	}
@@ -74,6 +69,13 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 	return status, nil
 }
 
+// callBrokers makes a call to every unfenced broker; see askBrokers.
+func callBrokers[Req, Resp any](
+	ctx context.Context, client *kgo.Client, c call.Call[Req, Resp], request Req,
+) (cluster *kmsg.DescribeClusterResponse, results []Resp, errs []error, err error) {
+	return askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (Resp, error) { return c.Send(ctx, b, request) })
+}
+
 // askBrokers calls ask for every unfenced broker concurrently. The results and errors are in the order of
 // cluster.Brokers.
 func askBrokers[T any](
@@ -94,34 +96,6 @@ func askBrokers[T any](
 	}
 	all.Wait()
 	return cluster, results, errs, nil
-}
-
-func requestTier(ctx context.Context, broker *kgo.Broker, topics []string) (status extension.TierStatus, err error) {
-	field, _ := json.Marshal(topics) // cannot fail
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagTier.Set(&req.UnknownTags, field)
-	resp, err := req.RequestWith(ctx, broker)
-	if err != nil {
-		return status, err
-	}
-	if field = extension.TagTier.Get(&resp.UnknownTags); field == nil {
-		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errNoTierStatus)
-	}
-	return decodeTierStatus(field)
-}
-
-// decodeTierStatus decodes the response field extension.TagTier.
-func decodeTierStatus(field []byte) (status extension.TierStatus, err error) {
-	if err := json.Unmarshal(field, &status); err != nil {
-		return status, err
-	}
-	for i, p := range status.Partitions {
-		// A release without backup reports only tiered partitions, and does not say that they are.
-		if !p.BackedUp && p.RestoredFrom == kafka.ZeroUUID {
-			status.Partitions[i].Tiered = true
-		}
-	}
-	return status, nil
 }
 
 // CheckComplete adds to Missing if a broker is fenced, a named topic is unknown or not in the store, or one of its

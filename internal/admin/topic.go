@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -186,10 +187,8 @@ func recoveryStatus(ctx context.Context, client *kgo.Client, topic kadm.TopicDet
 	var all sync.WaitGroup
 	for i, broker := range brokers {
 		all.Go(func() {
-			req := kmsg.NewPtrDescribeClusterRequest()
-			extension.TagLeaderless.Set(&req.UnknownTags, []byte(topic.Topic))
-			if resp, err := req.RequestWith(ctx, broker); err == nil {
-				_ = json.Unmarshal(extension.TagLeaderless.Get(&resp.UnknownTags), &views[i])
+			if view, err := call.Leaderless.Send(ctx, broker, topic.Topic); err == nil {
+				_ = json.Unmarshal(view, &views[i])
 			}
 		})
 	}

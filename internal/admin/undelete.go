@@ -3,8 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -16,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -46,9 +45,6 @@ type DeletedTopic struct {
 	highWatermarks map[int32]int64
 }
 
-// ErrNoUndelete is the error of a broker that does not know deleted topics.
-var ErrNoUndelete = errors.New("it is Apache Kafka or an earlier release of Stele, which cannot undelete topics")
-
 // Waits for the brokers to apply a change.
 const (
 	agreementTimeout = 5 * time.Second
@@ -58,11 +54,8 @@ const (
 // ListDeletedTopics asks every running broker for the deleted topics with this name, or with any if it is empty. It lists
 // only the names on which the client has DESCRIBE.
 func ListDeletedTopics(ctx context.Context, client *kgo.Client, name string) (DeletedTopics, error) {
-	ask := func(ctx context.Context, broker *kgo.Broker) ([]extension.DeletedTopic, error) {
-		return requestDeletedTopics(ctx, broker, name)
-	}
 	for deadline := time.Now().Add(agreementTimeout); ; {
-		cluster, views, errs, err := askBrokers(ctx, client, ask)
+		cluster, views, errs, err := callBrokers(ctx, client, call.DeletedTopics, extension.DeletedTopicsQuery{Name: name})
 		if err != nil {
 			return DeletedTopics{}, err
 		}
@@ -94,20 +87,6 @@ func pause(ctx context.Context, d time.Duration) bool {
 	case <-time.After(d):
 		return true
 	}
-}
-
-func requestDeletedTopics(ctx context.Context, to kmsg.Requestor, name string) (topics []extension.DeletedTopic, err error) {
-	field, _ := json.Marshal(extension.DeletedTopicsQuery{Name: name}) // cannot fail
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagDeletedTopics.Set(&req.UnknownTags, field)
-	resp, err := req.RequestWith(ctx, to)
-	if err != nil {
-		return nil, err
-	}
-	if field = extension.TagDeletedTopics.Get(&resp.UnknownTags); field == nil {
-		return nil, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), ErrNoUndelete)
-	}
-	return topics, json.Unmarshal(field, &topics)
 }
 
 // mergeDeletedTopics combines the views of the brokers.
@@ -154,7 +133,7 @@ func mergeDeletedTopics(views [][]extension.DeletedTopic) []DeletedTopic {
 // RestorableUntil returns the ends of the grace periods of all deleted topics in Unix ms, as the bootstrap server knows
 // them. Unlike ListDeletedTopics it does not wait for other brokers.
 func RestorableUntil(ctx context.Context, client *kgo.Client) (map[kafka.UUID]int64, error) {
-	topics, err := requestDeletedTopics(ctx, bootstrapServers{client}, "")
+	topics, err := call.DeletedTopics.Send(ctx, bootstrapServers{client}, extension.DeletedTopicsQuery{})
 	until := map[kafka.UUID]int64{}
 	for _, t := range topics {
 		until[t.ID] = t.Until
@@ -166,25 +145,12 @@ func RestorableUntil(ctx context.Context, client *kgo.Client) (map[kafka.UUID]in
 // the topic, and ALTER on the cluster unless the client has created or deleted the topic.
 func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic) error {
 	what := "undelete topic " + t.Topic
-	req := kmsg.NewPtrCreateTopicsRequest()
-	req.TimeoutMillis = int32(RequestTimeout.Milliseconds())
-	req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: t.Topic}}
-	extension.TagUndeleteTopic.Set(&req.UnknownTags, t.TopicID[:])
-	resp, err := req.RequestWith(ctx, client)
-	if err != nil {
-		return WrapError(what, err)
-	}
-	if len(resp.Topics) != 1 {
-		return WrapError(what, errors.New("the response omits the topic"))
-	}
-	err = kerr.ErrorForCode(resp.Topics[0].ErrorCode)
-	switch {
-	case err == nil:
+	_, err := call.UndeleteTopic.Send(ctx, client, extension.NamedTopic{Name: t.Topic, ID: t.TopicID})
+	if err == nil {
 		return nil
-	case errors.Is(err, kerr.InvalidPartitions):
-		return fmt.Errorf("%s: the active controller has ignored the request: %w", what, ErrNoUndelete)
-	case !IsTopicExists(err):
-		return WrapError(what, err, *cmp.Or(resp.Topics[0].ErrorMessage, new("")))
+	}
+	if !IsTopicExists(err) {
+		return WrapError(what, err)
 	}
 	// The client repeats a request whose response was lost.
 	if _, undeleted := currentLeaders(ctx, client, t); undeleted {
@@ -248,20 +214,8 @@ func currentLeaders(ctx context.Context, client *kgo.Client, t DeletedTopic) (de
 // PurgeDeletedTopic ends the grace period of a deleted topic. The brokers delete its records in the background. It needs
 // DELETE on the topic's name.
 func PurgeDeletedTopic(ctx context.Context, client *kgo.Client, name string, id kafka.UUID) error {
-	what := "purge topic " + name
-	req := kmsg.NewPtrDeleteTopicsRequest()
-	req.TimeoutMillis = int32(RequestTimeout.Milliseconds())
-	req.Topics = []kmsg.DeleteTopicsRequestTopic{{Topic: &name, TopicID: id}}
-	extension.TagPurgeTopic.Set(&req.UnknownTags, []byte{})
-	resp, err := req.RequestWith(ctx, client)
-	if err != nil {
-		return WrapError(what, err)
-	}
-	if len(resp.Topics) != 1 {
-		return WrapError(what, errors.New("the response omits the topic"))
-	}
-	if err := kerr.ErrorForCode(resp.Topics[0].ErrorCode); err != nil {
-		return WrapError(what, err, *cmp.Or(resp.Topics[0].ErrorMessage, new("")))
+	if _, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id}); err != nil {
+		return WrapError("purge topic "+name, err)
 	}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/explain"
 	"github.com/stelelog/stele/internal/admin/grouphealth"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -95,9 +96,8 @@ func TestGroupProblemsOnARealNode(t *testing.T) {
 	if p.Progress != nil {
 		t.Errorf("ann sees %+v, want nothing about a topic that she may not describe", p.Progress)
 	}
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagGroupEvents.Set(&req.UnknownTags, []byte{1})
-	if resp, err := req.RequestWith(ctx, ann); err != nil || extension.TagGroupEvents.Get(&resp.UnknownTags) != nil {
+	req := call.GroupEvents.Request(call.None{})
+	if resp, err := req.RequestWith(ctx, ann); err != nil || extension.TagCall.Get(&resp.UnknownTags) != nil {
 		t.Errorf("got %+v and %v, want no events without DESCRIBE on the cluster", resp, err)
 	}
 

@@ -262,7 +262,7 @@ func (e *env) checkUndelete(list admin.DeletedTopics, o undeleteOptions) error {
 	}
 	for _, err := range list.Missing {
 		// Such a broker would report an empty log, which could then be elected.
-		if errors.Is(err, admin.ErrNoUndelete) {
+		if errors.Is(err, admin.ErrNotSupported) {
 			return err
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/security"
@@ -135,10 +136,9 @@ func TestInvalidEventRequestsAreRejected(t *testing.T) {
 	rights := &denyOne{}
 	broker, _ := authorizedNode(t, rights)
 	rejected := func(field string, want *kerr.Error) {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.TagEvents.Set(&req.UnknownTags, []byte(field))
+		req := call.Events.RawRequest(field)
 		resp, err := req.RequestWith(t.Context(), broker)
-		if err != nil || resp.ErrorCode != want.Code || extension.TagEvents.Get(&resp.UnknownTags) != nil {
+		if err != nil || resp.ErrorCode != want.Code || extension.TagCall.Get(&resp.UnknownTags) != nil {
 			t.Errorf("%q: %+v, %v", field, resp, err)
 		}
 	}

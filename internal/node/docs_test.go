@@ -69,7 +69,7 @@ The number of series does not grow with partitions: per-partition metrics are se
 			fmt.Fprintf(&b, "| %s | %s | %s | %s |\n", code(m.Name), m.Kind, cell(m.Help), code(m.Kafka))
 		}
 	}
-	table("Clients and requests", slices.Concat(network.Metrics(), api.SessionMetrics()))
+	table("Clients and requests", slices.Concat(network.Metrics(), api.Metrics()))
 	table("Node, partitions, topics, groups and disks", componentMetrics())
 	table("One topic: `/metrics/partitions?topic=NAME`", replica.PartitionMetrics())
 	return b.String()

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -16,13 +16,8 @@ func TestOnlyABrokerMayReportTheFailureOfABroker(t *testing.T) {
 	authorizer := &denyOne{}
 	broker, _ := authorizedNode(t, authorizer)
 	report := func() error {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.BrokerFailure{Broker: 2, Cause: "its disk failed"}.AddTo(req)
-		resp, err := req.RequestWith(t.Context(), broker)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return kerr.ErrorForCode(resp.ErrorCode)
+		_, err := call.ReportFailure.Send(t.Context(), broker, extension.BrokerFailure{Broker: 2, Cause: "its disk failed"})
+		return err
 	}
 	if err := report(); err != nil {
 		t.Errorf("with CLUSTER_ACTION: got %v, want no error", err)

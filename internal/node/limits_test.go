@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
@@ -111,9 +112,8 @@ func TestLimitsNameOnlyTheTopicsAndGroupsThatTheClientMayDescribe(t *testing.T) 
 		Topics: []kmsg.ConsumerGroupHeartbeatRequestTopic{},
 	})
 	status := func() string {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
-		return string(extension.TagNodeStatus.Get(&request(req).(*kmsg.DescribeClusterResponse).UnknownTags))
+		req := call.NodeStatus.Request(call.None{})
+		return string(extension.TagCall.Get(&request(req).(*kmsg.DescribeClusterResponse).UnknownTags))
 	}
 	for text, needed := range map[string]security.Resource{
 		`"largestUser":"t"`: onTopic, `"largestUser":"g"`: {Type: security.Group, Name: "g"},

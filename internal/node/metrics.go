@@ -37,7 +37,7 @@ var (
 
 // Metrics describes every Stele metric that a node exports, including the per-partition ones.
 func Metrics() []metrics.Metric {
-	return slices.Concat(network.Metrics(), api.SessionMetrics(), componentMetrics(), replica.PartitionMetrics())
+	return slices.Concat(network.Metrics(), api.Metrics(), componentMetrics(), replica.PartitionMetrics())
 }
 
 // componentMetrics describes the metrics at /metrics that are not about connections and requests.

@@ -1,13 +1,13 @@
 package node
 
 import (
-	"encoding/json"
 	"fmt"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -15,30 +15,29 @@ import (
 func TestInvalidRestoreRequestsAreRejected(t *testing.T) {
 	t.Parallel()
 	broker, _ := authorizedNode(t, &denyOne{})
-	send := func(name, field string) int16 {
-		req := kmsg.NewPtrCreateTopicsRequest()
-		req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: name, NumPartitions: 1, ReplicationFactor: 1}}
-		extension.TagRestore.Set(&req.UnknownTags, []byte(field))
+	send := func(req kmsg.Request) int16 {
 		resp, err := broker.Request(t.Context(), req)
 		if err != nil {
 			t.Fatal(err)
 		}
-		return resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode
+		return resp.(*kmsg.DescribeClusterResponse).ErrorCode
 	}
-	identity := func(name string, id byte, epoch int32) string {
-		field, _ := json.Marshal(extension.Restore{Topics: map[string]extension.RestoredTopic{name: {ID: [16]byte{id},
-			LeaderEpoch: epoch}}})
-		return string(field)
+	topic := func(name string, id byte, epoch int32) kmsg.Request {
+		return call.RestoreTopic.Request(extension.RestoreTopic{
+			Name: name, Partitions: 1, ReplicationFactor: 1,
+			Identity: &extension.RestoredTopic{ID: [16]byte{id}, LeaderEpoch: epoch},
+		})
 	}
-	if code := send("first", identity("first", 7, 1)); code != 0 {
+	if code := send(topic("first", 7, 1)); code != 0 {
 		t.Fatalf("a valid request: code %d", code)
 	}
-	for _, field := range []string{
-		"[", identity("t", 7, 1), identity("t", 0, 1), identity("t", 8, 0), identity("t", 8, 1<<31-1),
-		`{"credentials":[{"user":"u","mechanism":1,"iterations":4096}]}`, fmt.Sprintf("{%*s}", 2<<20, ""),
+	for i, req := range []kmsg.Request{
+		call.RestoreTopic.RawRequest("["), topic("t", 7, 1), topic("t", 0, 1), topic("t", 8, 0), topic("t", 8, 1<<31-1),
+		call.Restore.RawRequest(`{"credentials":[{"user":"u","mechanism":1,"iterations":4096}]}`),
+		call.Restore.RawRequest(fmt.Sprintf("{%*s}", 2<<20, "")),
 	} {
-		if code := send("t", field); code != kerr.InvalidRequest.Code {
-			t.Errorf("%.80s: code %d", field, code)
+		if code := send(req); code != kerr.InvalidRequest.Code {
+			t.Errorf("request %d: got the code %d, want INVALID_REQUEST", i, code)
 		}
 	}
 }

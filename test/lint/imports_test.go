@@ -61,6 +61,7 @@ var layers = []layer{
 	{"protocol/record", "", pureLayer},
 	{"protocol/schema", "", pureLayer},
 	{"protocol/extension", "schema", basic | pureLayer},
+	{"protocol/call", "events", offline},
 	{"protocol/wire", "", 0},
 	{"protocol/rpc", "wire", 0},
 
@@ -120,11 +121,11 @@ var layers = []layer{
 	{"clientconfig", "authn consumer", 0},
 
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
-	{"admin", "record wire rpc events metadata tier consumer security acl dialcheck", 0},
+	{"admin", "record call wire rpc events metadata tier consumer security acl dialcheck", 0},
 	{"admin/grouphealth", "admin events", 0},
 	{"admin/explain", "admin grouphealth events", 0},
 	{"admin/reassign", "admin metadata", 0},
-	{"admin/restore", "admin metadata tier security acl", 0},
+	{"admin/restore", "admin call metadata tier security acl", 0},
 	{"admin/doctor", "admin grouphealth events wire security acl balance", 0},
 	{"admin/migrate", "admin reassign doctor events metadata controller txn", 0},
 	{"admin/console/payload", "", 0},

@@ -146,7 +146,7 @@ func (s *snapshot) readMirrors(ctx context.Context, client *kgo.Client) {
 	}
 	mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{})
 	s.mirrors = mirrors
-	if !errors.Is(err, extension.ErrNoMirroring) {
+	if !errors.Is(err, admin.ErrNotSupported) {
 		s.note("cannot list the mirror links", err)
 	}
 }

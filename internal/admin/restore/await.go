@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -187,7 +188,7 @@ func (r *Restore) finishDownloads(ctx context.Context) error {
 		}
 	}
 	for batch := range slices.Chunk(finished, restoreBatch) {
-		if _, err := r.request(ctx, nil, extension.Restore{Finished: batch}, false); err != nil {
+		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Finished: batch}); err != nil {
 			return fmt.Errorf("finish the downloads: %w", err)
 		}
 	}

@@ -3,7 +3,6 @@ package restore
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -136,52 +136,6 @@ func (r *Restore) restoreConfigs(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// request sends a CreateTopics request with the tagged field extension.TagRestore, and at most one topic.
-func (r *Restore) request(
-	ctx context.Context, topic *kmsg.CreateTopicsRequestTopic, restore extension.Restore, validateOnly bool,
-) (result extension.Restored, err error) {
-	field, _ := json.Marshal(restore) // cannot fail
-	req := kmsg.NewPtrCreateTopicsRequest()
-	req.ValidateOnly = validateOnly
-	extension.TagRestore.Set(&req.UnknownTags, field)
-	if topic != nil {
-		req.Topics = append(req.Topics, *topic)
-	}
-	resp, err := req.RequestWith(ctx, r.client)
-	if err != nil {
-		return result, err
-	}
-	field = extension.TagRestore.Get(&resp.UnknownTags)
-	if field != nil {
-		if err := json.Unmarshal(field, &result); err != nil {
-			return result, err
-		}
-	}
-	for _, t := range resp.Topics {
-		if result.Code == 0 {
-			result.Code, result.Message = t.ErrorCode, admin.StringOrEmpty(t.ErrorMessage)
-		}
-	}
-	switch err := kerr.TypedErrorForCode(result.Code); {
-	case err == kerr.ClusterAuthorizationFailed:
-		return result, fmt.Errorf("%w: a restore requires ALTER on the cluster; use a super user", admin.ErrorName{Err: err})
-	case err != nil:
-		return result, &restoreError{err, result.Message}
-	case field == nil:
-		return result, errors.New("no controller responded, or it cannot restore topics (Apache Kafka cannot)")
-	}
-	return result, nil
-}
-
-// restoreError is a protocol error with the controller's message.
-type restoreError struct {
-	code    *kerr.Error
-	message string
-}
-
-func (e *restoreError) Error() string        { return e.code.Message + " (" + e.message + ")" }
-func (e *restoreError) Is(target error) bool { return target == e.code }
-
 // createTopic creates the partitions of t that do not exist yet.
 func (r *Restore) createTopic(ctx context.Context, t *RestoredTopic, validateOnly bool) error {
 	for first := t.created; first < len(t.Partitions); first += partitionBatch {
@@ -199,20 +153,18 @@ func (r *Restore) createPartitions(ctx context.Context, t *RestoredTopic, first,
 		grown, err := kadm.NewClient(r.client).UpdatePartitions(ctx, first+count, t.Topic)
 		return cmp.Or(err, grown.Error())
 	}
-	topic := kmsg.NewCreateTopicsRequestTopic()
-	topic.Topic, topic.NumPartitions, topic.ReplicationFactor = t.Topic, int32(count), t.ReplicationFactor
-	for name, value := range t.configs {
-		topic.Configs = append(topic.Configs, kmsg.CreateTopicsRequestTopicConfig{Name: name, Value: &value})
+	topic := extension.RestoreTopic{
+		Name: t.Topic, Partitions: int32(count), ReplicationFactor: t.ReplicationFactor, Configs: t.configs,
+		ValidateOnly: validateOnly,
 	}
-	var restore extension.Restore
 	if t.HasRecords() { // with a new ID, clients notice that the other topics have lost their records
 		identity := extension.RestoredTopic{ID: t.ID, LeaderEpoch: t.leaderEpoch, FirstPartition: int32(first)}
 		if t.Downloaded {
 			identity.Source, identity.UntilMs = t.source, r.o.UntilMs
 		}
-		restore.Topics = map[string]extension.RestoredTopic{t.Topic: identity}
+		topic.Identity = &identity
 	}
-	_, err := r.request(ctx, &topic, restore, validateOnly)
+	_, err := call.RestoreTopic.Send(ctx, r.client, topic)
 	return err
 }
 
@@ -279,7 +231,7 @@ func (r *Restore) commitOffsets(ctx context.Context) error {
 		return !ok
 	})
 	for batch := range slices.Chunk(r.Lowered, restoreBatch) {
-		if _, err := r.request(ctx, nil, extension.Restore{Lowered: batch}, false); err != nil {
+		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Lowered: batch}); err != nil {
 			r.Failed = append(r.Failed, fmt.Errorf("record the lowered offsets as events: %w", err))
 			break
 		}
@@ -359,7 +311,7 @@ func (r *Restore) restoreCredentials(ctx context.Context) error {
 				ServerKey: c.ServerKey,
 			})
 		}
-		if _, err := r.request(ctx, nil, restore, false); err != nil {
+		if _, err := call.Restore.Send(ctx, r.client, restore); err != nil {
 			return fmt.Errorf("restore the SCRAM credentials: %w", err)
 		}
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -344,9 +345,6 @@ func (r *Restore) checkBrokers(ctx context.Context) (admin.TierStatus, error) {
 		switch {
 		case !b.Enabled:
 			return status, fmt.Errorf("broker %d needs remote.log.storage.system.enable=true", b.Broker)
-		case !b.Downloads:
-			// It would ignore the source of a topic, and lead it as an empty one.
-			return status, fmt.Errorf("broker %d runs an earlier release than this command; upgrade it first", b.Broker)
 		case r.o.Rehearse && !b.ReadOnly:
 			return status, fmt.Errorf("broker %d could write to the store; a rehearsal needs "+
 				"remote.log.storage.read.only=true on every broker", b.Broker)
@@ -631,12 +629,12 @@ func (r *Restore) restoredOffsets() (offsets []tier.CommittedOffset, lowered []e
 
 // validate checks permissions, the number of brokers and the authorizer, before Run fences the old cluster.
 func (r *Restore) validate(ctx context.Context) error {
-	result, err := r.request(ctx, nil, extension.Restore{}, true)
+	result, err := call.Restore.Send(ctx, r.client, extension.Restore{}) // changes nothing
+	if errors.Is(err, kerr.ClusterAuthorizationFailed) {
+		return admin.WrapError("restore", err, "a restore requires ALTER on the cluster; use a super user")
+	}
 	if err != nil {
 		return admin.WrapError("restore", err)
-	}
-	if !result.Downloads {
-		return errors.New("the active controller runs an earlier release than this command; upgrade it first")
 	}
 	if result.ProducerIDsIssued && !r.owner && r.o.As == "" {
 		r.Warnings = append(r.Warnings, "producers have already connected to this cluster, and their IDs may collide "+

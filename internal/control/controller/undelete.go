@@ -152,14 +152,11 @@ func (c *Controller) PurgeTopic(at At, name string, id kafka.UUID) Result {
 
 // UndeleteTopic brings a deleted topic back with its ID, settings and replicas. Its partitions are in a higher leader epoch,
 // and have no leader yet. The reply is a CreateTopicsReply with one topic. The caller must have authorized the request.
-func (c *Controller) UndeleteTopic(at At, name string, id kafka.UUID, validateOnly bool) Result {
+func (c *Controller) UndeleteTopic(at At, name string, id kafka.UUID) Result {
 	o := c.begin(at)
 	out, err := o.undelete(name, id)
 	if err != nil {
 		out = CreatedTopic{Name: name, NumPartitions: -1, ReplicationFactor: -1, Err: err}
-	}
-	if validateOnly {
-		o.recs = nil
 	}
 	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{out}})
 }

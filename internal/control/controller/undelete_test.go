@@ -24,7 +24,7 @@ func (k *cluster) deleteAs(owner fair.Owner, name string) DeletedTopic {
 // undelete checks that the request fails with want, which may be nil.
 func (k *cluster) undelete(name string, id kafka.UUID, want error) {
 	k.t.Helper()
-	got := k.must(k.c.UndeleteTopic(k.at(), name, id, false)).Reply.(CreateTopicsReply).Topics[0].Err
+	got := k.must(k.c.UndeleteTopic(k.at(), name, id)).Reply.(CreateTopicsReply).Topics[0].Err
 	if (got == nil) != (want == nil) || (got != nil && !errors.Is(got, want)) {
 		k.t.Fatalf("undeleting %s: got %v, want %v", name, got, want)
 	}

@@ -2,7 +2,6 @@ package extension
 
 import (
 	"encoding/binary"
-	"encoding/json"
 	"math"
 	"time"
 
@@ -126,10 +125,4 @@ func FullDirectories(req *kmsg.BrokerHeartbeatRequest) (dirs [][16]byte) {
 type BrokerFailure struct {
 	Broker int32  `json:"broker"`
 	Cause  string `json:"cause"`
-}
-
-// AddTo adds the failure to a request, as TagBrokerFailure.
-func (f BrokerFailure) AddTo(req *kmsg.DescribeClusterRequest) {
-	value, _ := json.Marshal(f) // cannot fail
-	TagBrokerFailure.Set(&req.UnknownTags, value)
 }

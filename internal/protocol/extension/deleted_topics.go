@@ -8,6 +8,12 @@ type DeletedTopicsQuery struct {
 	Name string `json:"name,omitempty"`
 }
 
+// NamedTopic identifies a deleted topic. ACLs need the name, and several deleted topics can have the same name.
+type NamedTopic struct {
+	Name string     `json:"name"`
+	ID   kafka.UUID `json:"id"`
+}
+
 // DeletedTopic is one broker's view of a topic that can be undeleted.
 type DeletedTopic struct {
 	Name       string     `json:"name"`

@@ -90,10 +90,6 @@ var (
 	TagOffsetTimes = declare(32021, "ListOffsets, partition", Initial,
 		"In a request, offsets (int64). In the response, the log start offset, the local log start offset"+
 			" and a timestamp for each (int64).")
-	TagBrokerFailure = declare(32025, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON BrokerFailure from a broker that is about to exit. It needs CLUSTER_ACTION.")
-	TagMirrorReport = declare(32111, "CreateTopics request", ExtensibleLogReports,
-		"A JSON MirrorReport from a broker, in a request like that of tag 32110. It needs CLUSTER_ACTION.")
 	TagMirroredOffsets = declare(32110, "OffsetCommit request", ExtensibleLogReports,
 		"The name of the link that has read these offsets at its source. It needs CLUSTER_ACTION, and no other permission.")
 	TagScramUser = declare(21335, "Envelope request", ExtensibleLogReports,
@@ -109,45 +105,8 @@ var (
 
 // Fields for the command line and the console.
 var (
-	TagEvents = declare(32000, "DescribeCluster", Initial,
-		"In a request, the JSON ID of an event. In the response, a JSON page of the events after it.")
-	TagTier = declare(32002, "DescribeCluster", Initial,
-		"In a request, a JSON list of topic names; an empty list selects all. In the response, a JSON "+
-			"TierStatus.")
-	TagLeaderless = declare(32011, "DescribeCluster", Initial,
-		"In a request, a topic name. In the response, a JSON object that says for each of the topic's "+
-			"leaderless partitions what the election waits for.")
-	TagNodeStatus = declare(32020, "DescribeCluster", Initial,
-		"In a request, any value that is not empty. In the response, a JSON NodeStatus.")
-	TagActivity = declare(32022, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON Query. In the response, a JSON Report of what the broker's clients have done.")
-	TagLagHistory = declare(32023, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a group ID. In the response, a JSON LagHistory of that group.")
-	TagRecentEvents = declare(32024, "DescribeCluster", ExtensibleLogReports,
-		"In a request, any value that is not empty. In the response, a JSON list of the last hour's events that "+
-			"have changed the cluster or removed records.")
-	TagDisconnect = declare(32026, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON Disconnect, which closes the connections of clients. In the response, a JSON Disconnected.")
-	TagSalvage = declare(32027, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON Salvage, which gives up the damaged records of a replica. In the response, a JSON Salvaged.")
-	TagRestore = declare(32003, "CreateTopics", Initial,
-		"In a request, a JSON Restore. In the response, a JSON Restored.")
-	TagDeletedTopics = declare(32100, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON DeletedTopicsQuery. In the response, a JSON list of DeletedTopic.")
-	TagUndeleteTopic = declare(32100, "CreateTopics request", ExtensibleLogReports,
-		"The ID (16 bytes) of the deleted topic to bring back. The request has its name and 0 partitions, so that a "+
-			"controller that ignores the field creates nothing.")
-	TagPurgeTopic = declare(32100, "DeleteTopics request", ExtensibleLogReports,
-		"Empty. It ends the grace period of a deleted topic. The request has both its name and its ID, so that a "+
-			"controller that ignores the field deletes nothing.")
-	TagMirrorStatus = declare(32110, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON MirrorQuery. In the response, a JSON MirrorStatus.")
-	TagMirrorProbe = declare(32111, "DescribeCluster", ExtensibleLogReports,
-		"In a request, a JSON MirrorProbe, which makes the broker contact the source of a link. In the response, a JSON "+
-			"MirrorSource.")
-	TagMirrorChange = declare(32110, "CreateTopics", ExtensibleLogReports,
-		"In a request, a JSON MirrorChange. In the response to it or to a MirrorReport, a JSON MirrorChanged. The "+
-			"request has one topic with 0 partitions, so that a controller that ignores the field creates nothing.")
+	TagCall = declare(32001, "DescribeCluster", ExtensibleLogReports,
+		"A [private call](#private-calls), or its result.")
 	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory", Initial,
 		"A JSON DiskSpace.")
 	TagTransactionClientID = declare(10000, "DescribeTransactions response, transaction", Initial,
@@ -158,18 +117,6 @@ var (
 		"In a request, any value that is not empty. In the response, a JSON GroupProgress.")
 	TagBacklog = declare(32040, "ListOffsets, partition", Initial,
 		"In a request, a JSON list of BacklogPosition. In the response, a JSON Backlog.")
-	TagGroupEvents = declare(32040, "DescribeCluster", Initial,
-		"In a request, any value that is not empty. In the response, a JSON list of the events in the "+
-			"broker's memory about members, rebalances and offset resets, and about what caused those resets.")
-	TagPurge = declare(32061, "DeleteGroups", ExtensibleLogReports,
-		"In a request, a JSON Purge, which removes what an owner has left behind. In the response, a JSON Purged.")
-	TagBalancerStatus = declare(32080, "ListPartitionReassignments", ExtensibleLogReports,
-		"In a request, any value that is not empty. In the response, a JSON BalancerStatus.")
-	TagBrokerChange = declare(32090, "AlterPartitionReassignments", ExtensibleLogReports,
-		"In a request without topics, a JSON BrokerChange, which starts or ends a maintenance or a removal. In the "+
-			"response, a JSON BrokerChanged.")
-	TagAdopt = declare(32091, "AlterPartitionReassignments", ExtensibleLogReports,
-		"In a request without topics, a JSON Adopt, which hands partitions to the balancer. In the response, a JSON Adopted.")
 	TagOutOfService = declare(32090, "DescribeCluster response, broker", ExtensibleLogReports,
 		"A JSON OutOfService, if the broker is in maintenance or is being removed.")
 	TagDemotedBroker = declare(32071, "DescribeCluster response, broker", ExtensibleLogReports,

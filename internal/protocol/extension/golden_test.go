@@ -138,6 +138,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(BalancerStatus),
 		new(MirrorQuery), new(MirrorStatus), new(MirrorChange), new(MirrorReport), new(MirrorChanged),
 		new(MirrorProbe), new(MirrorSource),
+		new(RestoreTopic), new(NamedTopic),
 	} {
 		populate(reflect.ValueOf(value).Elem())
 		encoded, err := json.Marshal(value)
@@ -202,5 +203,12 @@ func TestReferencePageListsEveryFieldAndFile(t *testing.T) {
 	for _, f := range Files() {
 		fmt.Fprintf(&page, "| `%s` | %s | %d | %s |\n", f.Name, f.Place, f.Since, f.Content)
 	}
-	wantFile(t, "../../../docs/reference/extensions.md", page.String(), "Run")
+	// Package call imports this package, so its own test generates the last section.
+	const path, callsHeading = "../../../docs/reference/extensions.md", "\n## Private calls\n"
+	current, err := os.ReadFile(path)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, calls, _ := strings.Cut(string(current), callsHeading)
+	wantFile(t, path, page.String()+callsHeading+calls, "Run")
 }

@@ -1,13 +1,6 @@
 package extension
 
-import (
-	"encoding/json"
-	"errors"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/stelelog/stele/internal/base/kafka"
-)
+import "github.com/stelelog/stele/internal/base/kafka"
 
 // This file has the requests that change links and mirrored topics, and the one that makes a broker contact a source.
 
@@ -132,28 +125,6 @@ type MirrorNote struct {
 	// From and To are the offsets of records that were not mirrored.
 	From int64 `json:"from,omitempty"`
 	To   int64 `json:"to,omitempty"`
-}
-
-// NewMirrorRequest returns the request that carries a MirrorChange or a MirrorReport in field. Its only topic has 0
-// partitions, so that a controller that ignores the field creates nothing. That topic gets the error of the request.
-func NewMirrorRequest(field *Field, value any) *kmsg.CreateTopicsRequest {
-	req := kmsg.NewPtrCreateTopicsRequest()
-	req.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: "__mirror", ReplicationFactor: -1}}
-	encoded, _ := json.Marshal(value) // cannot fail
-	field.Set(&req.UnknownTags, encoded)
-	return req
-}
-
-// ErrNoMirroring is the error of a node that has ignored a request about mirroring.
-var ErrNoMirroring = errors.New("it is Apache Kafka or an earlier release of Stele, which cannot mirror")
-
-// MirrorChangedIn returns the result in a response to NewMirrorRequest that has no error code.
-func MirrorChangedIn(resp *kmsg.CreateTopicsResponse) (changed MirrorChanged, err error) {
-	field := TagMirrorChange.Get(&resp.UnknownTags)
-	if field == nil {
-		return changed, ErrNoMirroring
-	}
-	return changed, json.Unmarshal(field, &changed)
 }
 
 // MirrorProbe asks a broker to contact a source now. It requires ALTER on the cluster.

@@ -35,7 +35,6 @@ type Purge struct {
 	Owner string `json:"owner"`
 	// DryRun only counts what would be removed.
 	DryRun bool `json:"dryRun,omitempty"`
-	// An earlier broker ignores the selection and removes everything. Check Purged.Selects in a dry run first.
 	PurgeSelection
 }
 
@@ -163,8 +162,6 @@ type Purged struct {
 	// ConfiguredGroupIDs names the first of ConfiguredGroups. They are bytes, because an id need not be valid UTF-8.
 	ConfiguredGroupIDs [][]byte `json:"configuredGroupIds,omitempty"`
 
-	// Selects is set by a broker that applies the PurgeSelection.
-	Selects bool `json:"selects,omitempty"`
 	// In a dry run, these have the names of TransactionalIDs, Groups and ConfiguredGroups.
 	TransactionalIDNames NamePatterns `json:"transactionalIdNames,omitempty"`
 	GroupNames           NamePatterns `json:"groupNames,omitempty"`

@@ -84,7 +84,7 @@ type StuckMove struct {
 	Cause  string `json:"cause"`
 }
 
-// RecentEventTime is how far back the events of TagRecentEvents reach.
+// RecentEventTime is how far back the events of call.RecentEvents reach.
 const RecentEventTime = time.Hour
 
 // StaleMetadata is the metadata lag above which a broker counts as cut off from the controller.

@@ -40,8 +40,6 @@ type TierBroker struct {
 	// changes nothing in the store because of it.
 	SecondWriter string `json:"secondWriter,omitempty"`
 	Fenced       bool   `json:"fenced,omitempty"`
-	// Downloads is set by every release whose leaders can download a backup.
-	Downloads bool `json:"downloads,omitempty"`
 	// ReadOnly is remote.log.storage.read.only.
 	ReadOnly bool `json:"readOnly,omitempty"`
 	// BackupIntervalMs is 0 if backup is off. SnapshotOverdue is set if Snapshot is older than that.
@@ -86,14 +84,23 @@ type TierPartition struct {
 // Restore has the parts of a restore from the remote tier that Kafka's protocol cannot express. It requires ALTER on
 // the cluster.
 type Restore struct {
-	// Topics has the identity of topics in the request, by name.
-	Topics map[string]RestoredTopic `json:"topics,omitempty"`
 	// Credentials are created unless the user already has one for the mechanism.
 	Credentials []StoredCredential `json:"credentials,omitempty"`
 	// Lowered is recorded as events.
 	Lowered []LoweredOffset `json:"lowered,omitempty"`
 	// Finished has the IDs of topics whose replicas have all records of their backup.
 	Finished []kafka.UUID `json:"finished,omitempty"`
+}
+
+// RestoreTopic creates one topic of a backup. The fields other than Identity are as in CreateTopics.
+type RestoreTopic struct {
+	Name              string            `json:"name"`
+	Partitions        int32             `json:"partitions"`
+	ReplicationFactor int16             `json:"replicationFactor"`
+	Configs           map[string]string `json:"configs,omitempty"`
+	// Identity is nil for a topic that starts empty, with a new ID.
+	Identity     *RestoredTopic `json:"identity,omitempty"`
+	ValidateOnly bool           `json:"validateOnly,omitempty"`
 }
 
 // RestoredTopic is the ID of a topic and the first leader epoch of its partitions, which must be positive.
@@ -129,13 +136,8 @@ type LoweredOffset struct {
 
 // Restored is the response to a Restore.
 type Restored struct {
-	// Code and Message are the error of the whole request, if any.
-	Code    int16  `json:"code,omitempty"`
-	Message string `json:"message,omitempty"`
 	// Users has the user of each credential that was created.
 	Users []string `json:"users,omitempty"`
-	// Downloads is set by every release that knows RestoredTopic.Source.
-	Downloads bool `json:"downloads,omitempty"`
 	// ProducerIDsIssued is set if the cluster has allocated producer IDs.
 	ProducerIDsIssued bool `json:"producerIdsIssued,omitempty"`
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"net"
 	"reflect"
 	"slices"
@@ -17,22 +16,18 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
-// describeActivity serves the tagged field extension.TagActivity. Without DESCRIBE on the cluster, the client sees only
-// the clients of its own principal. It never sees the name of a topic that it may not describe.
-func (a *brokerAPI) describeActivity(r *network.Request, requested []byte) ([]byte, error) {
-	var q activity.Query
-	if json.Unmarshal(requested, &q) != nil {
-		return nil, kerr.InvalidRequest
-	}
+// describeActivity serves call.Activity. Without DESCRIBE on the cluster, the client sees only the clients of its own
+// principal. It never sees the name of a topic that it may not describe.
+func (a *brokerAPI) describeActivity(r *network.Request, q activity.Query) (activity.Report, error) {
 	if q.Topic != "" && !authorizeTopic(r, security.Describe, q.Topic) {
-		return nil, kerr.TopicAuthorizationFailed
+		return activity.Report{}, kerr.TopicAuthorizationFailed
 	}
 	ownOnly := !permitsCluster(r, security.Describe)
 	if ownOnly {
 		own := activity.Clip(r.Principal.String())
 		if q.Principal != "" && q.Principal != own {
 			authorizeCluster(r, security.Describe) // audits the denial
-			return nil, kerr.ClusterAuthorizationFailed
+			return activity.Report{}, kerr.ClusterAuthorizationFailed
 		}
 		q.Principal = own
 	}
@@ -41,7 +36,7 @@ func (a *brokerAPI) describeActivity(r *network.Request, requested []byte) ([]by
 		report.OwnOnly, report.Series = true, nil // the totals would reveal the traffic of the others
 	}
 	report.Rows = slices.DeleteFunc(report.Rows, func(row activity.Row) bool { return hidesTopic(r, row.Topic) })
-	return json.Marshal(report)
+	return report, nil
 }
 
 func hidesTopic(r *network.Request, topic string) bool {

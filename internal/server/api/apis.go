@@ -98,12 +98,10 @@ func apiTable() []api {
 			flags:         largeResponse,
 		},
 		{
-			key:    kmsg.DescribeCluster,
-			broker: typed((*brokerAPI).describeCluster),
-			controllerRaw: func(a *ControllerAPI, r *network.Request) network.Response {
-				return network.Reply(a.describeCluster(r))
-			},
-			flags: largeResponse,
+			key:           kmsg.DescribeCluster,
+			broker:        (*brokerAPI).handleDescribeCluster,
+			controllerRaw: (*ControllerAPI).handleDescribeCluster,
+			flags:         largeResponse,
 		},
 		{key: kmsg.DescribeLogDirs, broker: typed((*brokerAPI).describeLogDirs), flags: largeResponse},
 		{key: kmsg.AlterReplicaLogDirs, broker: typed((*brokerAPI).alterReplicaLogDirs)},
@@ -267,7 +265,7 @@ func (a *ControllerAPI) Handlers() []network.Handler {
 
 // forwardableHandlers returns the handlers of the APIs that an Envelope may contain, by API key.
 func forwardableHandlers() map[int16]controllerHandler {
-	handlers := map[int16]controllerHandler{}
+	handlers := map[int16]controllerHandler{kmsg.DescribeCluster.Int16(): (*ControllerAPI).serveCall}
 	for _, row := range apiTable() {
 		if row.flags&forwardable != 0 {
 			handlers[int16(row.key)] = row.controller

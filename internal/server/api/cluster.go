@@ -20,12 +20,7 @@ const (
 	controllerEndpoints int8 = 2
 )
 
-// describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers. Stele also returns events in the
-// tagged field extension.TagEvents, the state of tiered storage in extension.TagTier, why partitions have no leader in
-// extension.TagLeaderless, its clients in extension.TagActivity, a group's past lag in extension.TagLagHistory, and
-// the node's health in extension.TagNodeStatus. With extension.TagDisconnect, it closes the connections of clients.
-// extension.TagMirrorStatus returns the state of mirroring, and extension.TagMirrorProbe contacts the source of a link.
-// extension.TagSalvage gives up the damaged records of a replica.
+// describeCluster lists brokers. v1 adds the endpoint type and v2 fenced brokers.
 func (a *brokerAPI) describeCluster(
 	r *network.Request, req *kmsg.DescribeClusterRequest,
 ) *kmsg.DescribeClusterResponse {
@@ -39,113 +34,6 @@ func (a *brokerAPI) describeCluster(
 		}
 		resp.ErrorCode, resp.ErrorMessage = err.Code, &err.Description
 		return resp
-	}
-	if reported := extension.TagBrokerFailure.Get(&req.UnknownTags); reported != nil {
-		resp.ErrorCode = errorCode(a.recordBrokerFailure(r, reported))
-		return resp
-	}
-	if requested := extension.TagEvents.Get(&req.UnknownTags); requested != nil {
-		page, err := a.readLedger(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagEvents.Set(&resp.UnknownTags, page)
-	}
-	if extension.TagGroupEvents.Get(&req.UnknownTags) != nil {
-		recorded, err := a.groupEvents(r)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagGroupEvents.Set(&resp.UnknownTags, recorded)
-	}
-	if extension.TagRecentEvents.Get(&req.UnknownTags) != nil {
-		recorded, err := a.recentEvents(r)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagRecentEvents.Set(&resp.UnknownTags, recorded)
-	}
-	if requested := extension.TagDeletedTopics.Get(&req.UnknownTags); requested != nil {
-		topics, err := a.describeDeletedTopics(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagDeletedTopics.Set(&resp.UnknownTags, topics)
-	}
-	if requested := extension.TagTier.Get(&req.UnknownTags); requested != nil {
-		status, err := a.describeTier(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagTier.Set(&resp.UnknownTags, status)
-	}
-	if requested := extension.TagMirrorStatus.Get(&req.UnknownTags); requested != nil {
-		status, err := a.describeMirrors(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagMirrorStatus.Set(&resp.UnknownTags, status)
-	}
-	if requested := extension.TagMirrorProbe.Get(&req.UnknownTags); requested != nil {
-		source, err := a.probeMirrorSource(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagMirrorProbe.Set(&resp.UnknownTags, source)
-	}
-	if topic := string(extension.TagLeaderless.Get(&req.UnknownTags)); topic != "" {
-		if kafka.ValidTopicName(topic) != "" {
-			resp.ErrorCode = kerr.InvalidRequest.Code
-			return resp
-		}
-		if !authorizeTopic(r, security.Describe, topic) {
-			resp.ErrorCode = kerr.TopicAuthorizationFailed.Code
-			return resp
-		}
-		status, _ := json.Marshal(a.Replicas.RecoveryStatus(topic)) // cannot fail
-		extension.TagLeaderless.Set(&resp.UnknownTags, status)
-	}
-	if requested := extension.TagActivity.Get(&req.UnknownTags); requested != nil {
-		report, err := a.describeActivity(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagActivity.Set(&resp.UnknownTags, report)
-	}
-	if group, requested := extension.TagLagHistory.Lookup(&req.UnknownTags); requested {
-		history, err := a.describeLagHistory(r, string(group))
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagLagHistory.Set(&resp.UnknownTags, history)
-	}
-	if requested := extension.TagDisconnect.Get(&req.UnknownTags); requested != nil {
-		result, err := disconnectClients(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagDisconnect.Set(&resp.UnknownTags, result)
-	}
-	if requested := extension.TagSalvage.Get(&req.UnknownTags); requested != nil {
-		result, err := a.salvage(r, requested)
-		resp.ErrorCode = errorCode(err)
-		if err != nil {
-			return resp
-		}
-		extension.TagSalvage.Set(&resp.UnknownTags, result)
-	}
-	if extension.TagNodeStatus.Get(&req.UnknownTags) != nil {
-		extension.TagNodeStatus.Set(&resp.UnknownTags, a.nodeStatus(r))
 	}
 	image := a.image()
 	resp.ClusterID = a.ClusterID
@@ -180,4 +68,15 @@ func (a *brokerAPI) describeCluster(
 		resp.ControllerID = alive[rand.IntN(len(alive))]
 	}
 	return resp
+}
+
+// describeLeaderless serves call.Leaderless. It encodes the result itself, because package call is below package election.
+func (a *brokerAPI) describeLeaderless(r *network.Request, topic string) (json.RawMessage, error) {
+	if kafka.ValidTopicName(topic) != "" {
+		return nil, kerr.InvalidRequest
+	}
+	if !authorizeTopic(r, security.Describe, topic) {
+		return nil, kerr.TopicAuthorizationFailed
+	}
+	return json.Marshal(a.Replicas.RecoveryStatus(topic))
 }

@@ -187,8 +187,8 @@ func withRequestTimeout(r *network.Request) (context.Context, context.CancelFunc
 		return context.WithCancel(r.Context())
 	}
 	wait := forwardTimeout
-	if named, ok := r.Msg.(interface{ Timeout() int32 }); ok && named.Timeout() > 0 {
-		wait = min(wait, max(time.Second, time.Duration(named.Timeout())*time.Millisecond))
+	if timeout := timeoutOf(r); timeout > 0 {
+		wait = min(wait, max(time.Second, timeout))
 	}
 	return context.WithTimeout(r.DetachedContext(), wait)
 }

@@ -1,23 +1,29 @@
 package api
 
 import (
-	"encoding/json"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/server/network"
 )
 
-// addBalancerStatus serves extension.TagBalancerStatus. The caller has checked DESCRIBE on the cluster, and that this is
-// the active controller.
-func (a *ControllerAPI) addBalancerStatus(
-	req *kmsg.ListPartitionReassignmentsRequest, resp *kmsg.ListPartitionReassignmentsResponse,
-) {
-	if len(extension.TagBalancerStatus.Get(&req.UnknownTags)) == 0 || a.node.Balancer == nil {
-		return
+// balancerStatus serves call.BalancerStatus.
+func (a *ControllerAPI) balancerStatus(r *network.Request, _ call.None) (extension.BalancerStatus, error) {
+	// The empty operation fails on a standby controller, whose balancer knows nothing.
+	_, err := a.run(r.Context(), r, func(*controller.Controller, time.Time, int64) (controller.Result, error) {
+		return controller.Result{}, nil
+	})
+	if err != nil {
+		return extension.BalancerStatus{}, err
 	}
-	encoded, _ := json.Marshal(a.node.Balancer.Status(a.host.Committed())) // cannot fail
-	extension.TagBalancerStatus.Set(&resp.UnknownTags, encoded)
+	if a.node.Balancer == nil {
+		return extension.BalancerStatus{}, errUnknownCall
+	}
+	return a.node.Balancer.Status(a.host.Committed()), nil
 }
 
 // loadReportOf returns the load report of a heartbeat, or nil. A malformed one is dropped: the heartbeat keeps the broker

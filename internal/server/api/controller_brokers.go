@@ -1,12 +1,8 @@
 package api
 
 import (
-	"encoding/json"
 	"fmt"
 	"slices"
-
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/controller"
@@ -16,19 +12,15 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// changeBrokers serves extension.TagBrokerChange. The caller has checked ALTER on the cluster.
-func (a *ControllerAPI) changeBrokers(r *network.Request, requested []byte) (kmsg.Response, error) {
-	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
-	var change extension.BrokerChange
-	// The response has no results for topics, so the client would take their reassignments for accepted.
-	if json.Unmarshal(requested, &change) != nil || len(req.Topics) > 0 {
-		return nil, kerr.InvalidRequest
-	}
+// changeBrokers serves call.ChangeBrokers.
+func (a *ControllerAPI) changeBrokers(
+	r *network.Request, change extension.BrokerChange,
+) (extension.BrokerChanged, error) {
 	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
 	voters, err := a.host.Voters(ctx)
 	if err != nil {
-		return nil, err
+		return extension.BrokerChanged{}, err
 	}
 	// The controller knows no sizes. If the balancer objects, it only adds its own obstacles and the brokers' state.
 	obstacle := a.balancerObstacle(change)
@@ -38,30 +30,22 @@ func (a *ControllerAPI) changeBrokers(r *network.Request, requested []byte) (kms
 		return c.ChangeBrokers(at, change, voters, index)
 	})
 	if err != nil {
-		return nil, err
+		return extension.BrokerChanged{}, err
 	}
 	if obstacle != "" && !reply.Rejected {
 		reply.Rejected, reply.Obstacles = true, []string{obstacle}
 	}
-	resp := req.ResponseKind().(*kmsg.AlterPartitionAssignmentsResponse)
-	encoded, _ := json.Marshal(reply) // cannot fail
-	extension.TagBrokerChange.Set(&resp.UnknownTags, encoded)
-	return resp, nil
+	return reply, nil
 }
 
-// adoptPartitions serves extension.TagAdopt. The caller has checked ALTER on the cluster.
-func (a *ControllerAPI) adoptPartitions(r *network.Request, requested []byte) (kmsg.Response, error) {
-	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
-	var adopt extension.Adopt
-	if json.Unmarshal(requested, &adopt) != nil || len(req.Topics) > 0 {
-		return nil, kerr.InvalidRequest
-	}
+// adoptPartitions serves call.Adopt.
+func (a *ControllerAPI) adoptPartitions(r *network.Request, adopt extension.Adopt) (extension.Adopted, error) {
 	if !a.host.Status().Active {
-		return nil, controller.ErrNotController // its metadata may be too old to say that nothing is pinned
+		return extension.Adopted{}, controller.ErrNotController // its metadata may be too old to say that nothing is pinned
 	}
 	pinned, err := pinnedPartitions(a.host.Committed(), adopt.Topics)
 	if err != nil {
-		return nil, err
+		return extension.Adopted{}, err
 	}
 	var adopted extension.Adopted
 	for batch := range slices.Chunk(pinned, controller.MaxRecordsPerRequest) {
@@ -69,14 +53,11 @@ func (a *ControllerAPI) adoptPartitions(r *network.Request, requested []byte) (k
 			return c.Adopt(at, batch)
 		})
 		if err != nil {
-			return nil, err
+			return extension.Adopted{}, err
 		}
 		adopted.Partitions += count
 	}
-	resp := req.ResponseKind().(*kmsg.AlterPartitionAssignmentsResponse)
-	encoded, _ := json.Marshal(adopted) // cannot fail
-	extension.TagAdopt.Set(&resp.UnknownTags, encoded)
-	return resp, nil
+	return adopted, nil
 }
 
 // pinnedPartitions returns the partitions of the topics, or of all if none is named, that were assigned by hand.
@@ -101,10 +82,9 @@ func pinnedPartitions(image *metadata.Image, topics []string) (pinned []kafka.To
 	return pinned, nil
 }
 
-// recordAdoption records an event if a request with extension.TagAdopt has handed partitions to the balancer.
-func recordAdoption(r *network.Request, resp *kmsg.AlterPartitionAssignmentsResponse) {
-	var adopted extension.Adopted
-	if json.Unmarshal(extension.TagAdopt.Get(&resp.UnknownTags), &adopted) == nil && adopted.Partitions > 0 {
+// recordAdoption records an event if call.Adopt has handed partitions to the balancer.
+func recordAdoption(r *network.Request, _ extension.Adopt, adopted extension.Adopted) {
+	if adopted.Partitions > 0 {
 		recordEvent(r, events.Entry{
 			Reason: events.PartitionsAdopted, Info: events.AdminInfo{Partitions: int32(adopted.Partitions)},
 		})
@@ -120,15 +100,8 @@ var brokerChangeReasons = map[extension.BrokerAction]events.Reason{
 	extension.Readmit:          events.BrokerReadmitted,
 }
 
-// recordBrokerChanges records an event for each broker that a request with extension.TagBrokerChange has changed.
-func recordBrokerChanges(r *network.Request, resp *kmsg.AlterPartitionAssignmentsResponse) {
-	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
-	var change extension.BrokerChange
-	var changed extension.BrokerChanged
-	if json.Unmarshal(extension.TagBrokerChange.Get(&req.UnknownTags), &change) != nil ||
-		json.Unmarshal(extension.TagBrokerChange.Get(&resp.UnknownTags), &changed) != nil {
-		return // an ordinary reassignment, or a controller that has ignored the field
-	}
+// recordBrokerChanges records an event for each broker that call.ChangeBrokers has changed.
+func recordBrokerChanges(r *network.Request, change extension.BrokerChange, changed extension.BrokerChanged) {
 	for _, b := range changed.Brokers {
 		if b.Changed {
 			recordEvent(r, events.Entry{

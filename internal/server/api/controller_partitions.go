@@ -9,7 +9,6 @@ import (
 
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/control/quorum"
-	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -45,12 +44,6 @@ func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, e
 	req := r.Msg.(*kmsg.AlterPartitionAssignmentsRequest)
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
-	}
-	if change, requested := extension.TagBrokerChange.Lookup(&req.UnknownTags); requested {
-		return a.changeBrokers(r, change)
-	}
-	if adopt, requested := extension.TagAdopt.Lookup(&req.UnknownTags); requested {
-		return a.adoptPartitions(r, adopt)
 	}
 	reply, err := do[controller.AlterReassignmentsReply](a, r,
 		func(c *controller.Controller, at controller.At) controller.Result {
@@ -89,7 +82,6 @@ func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, er
 		return nil, err
 	}
 	resp := req.ResponseKind().(*kmsg.ListPartitionReassignmentsResponse)
-	a.addBalancerStatus(req, resp)
 	for _, one := range reply.([]controller.Reassignment) {
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != one.Topic {
 			t := kmsg.NewListPartitionReassignmentsResponseTopic()

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/control/controller"
-	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -17,18 +16,6 @@ import (
 // the response.
 func (a *ControllerAPI) createTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	if field := extension.TagRestore.Get(&req.UnknownTags); field != nil {
-		return a.restoreTopics(r, field)
-	}
-	if id, present := extension.TagUndeleteTopic.Lookup(&req.UnknownTags); present {
-		return a.undeleteTopic(r, id)
-	}
-	if change, present := extension.TagMirrorChange.Lookup(&req.UnknownTags); present {
-		return a.changeMirror(r, change)
-	}
-	if report, present := extension.TagMirrorReport.Lookup(&req.UnknownTags); present {
-		return a.reportMirror(r, report)
-	}
 	allowed := *req
 	var denied []kmsg.CreateTopicsRequestTopic
 	allowed.Topics, denied = partition(req.Topics, func(t kmsg.CreateTopicsRequestTopic) bool {
@@ -97,9 +84,6 @@ func createdTopic(r *network.Request, created *controller.CreatedTopic) kmsg.Cre
 // DESCRIBE permission, the response reveals neither a topic's name nor whether it exists.
 func (a *ControllerAPI) deleteTopics(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.DeleteTopicsRequest)
-	if _, present := extension.TagPurgeTopic.Lookup(&req.UnknownTags); present {
-		return a.purgeTopic(r)
-	}
 	image := a.host.Committed()
 	wanted := slices.Clone(req.Topics)
 	for _, name := range req.TopicNames {

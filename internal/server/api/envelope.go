@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
@@ -45,6 +46,9 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 		return nil, kerr.MessageTooLarge
 	} else if err != nil {
 		return nil, kerr.UnsupportedVersion
+	}
+	if _, isCall := call.In(inner.Msg); inner.Key == kmsg.DescribeCluster.Int16() && !isCall {
+		return nil, kerr.InvalidRequest // as in Kafka, an ordinary DescribeCluster cannot be forwarded
 	}
 	inner.Superseded = a.fence(req, r.ConnID)
 	if inner.Superseded() {

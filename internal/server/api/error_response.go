@@ -7,20 +7,13 @@ import (
 
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/protocol/call"
 )
 
 // failedResponse builds the response to a controller request that failed as a whole. As in Kafka, it sets the
 // top-level error, the error of every item, or both.
 func failedResponse(req kmsg.Request, err error) kmsg.Response {
-	code, message := errorCode(err), (*string)(nil)
-	var fault *controller.Error
-	if errors.As(err, &fault) {
-		message = textOrNil(fault.Message)
-	}
-	var full *quorum.DiskFullError
-	if errors.As(err, &full) {
-		message = textOrNil(full.Error())
-	}
+	code, message := errorCode(err), errorMessage(err)
 	switch req := req.(type) {
 	case *kmsg.CreateTopicsRequest:
 		resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
@@ -157,6 +150,8 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 	}
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
+	case *kmsg.DescribeClusterResponse:
+		resp.ErrorCode, resp.ErrorMessage = code, message
 	case *kmsg.DescribeQuorumResponse:
 		resp.ErrorCode, resp.ErrorMessage = code, message
 	case *kmsg.UpdateFeaturesResponse:
@@ -194,6 +189,20 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 		resp.ErrorCode = code
 	}
 	return resp
+}
+
+// errorMessage returns the part of err that is meant for the client, or nil.
+func errorMessage(err error) *string {
+	if full, ok := errors.AsType[*quorum.DiskFullError](err); ok {
+		return textOrNil(full.Error())
+	}
+	if fault, ok := errors.AsType[*controller.Error](err); ok {
+		return textOrNil(fault.Message)
+	}
+	if rejected, ok := errors.AsType[*call.Error](err); ok {
+		return textOrNil(rejected.Message)
+	}
+	return nil
 }
 
 // orText returns message, or err's text if message is nil.

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
@@ -24,15 +23,11 @@ import (
 // ledgerPage is the maximum number of events in one response.
 const ledgerPage = 1000
 
-// readLedger serves the tagged field extension.TagEvents. It requires READ on the events topic. Without DESCRIBE on the
-// cluster, the client gets only the events of topics and groups that it may describe.
-func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, error) {
+// readLedger serves call.Events. It requires READ on the events topic. Without DESCRIBE on the cluster, the client gets
+// only the events of topics and groups that it may describe.
+func (a *brokerAPI) readLedger(r *network.Request, after events.ID) (events.Page, error) {
 	if !authorizeTopic(r, security.Read, events.Topic) {
-		return nil, kerr.TopicAuthorizationFailed
-	}
-	var after events.ID
-	if json.Unmarshal(requested, &after) != nil {
-		return nil, kerr.InvalidRequest
+		return events.Page{}, kerr.TopicAuthorizationFailed
 	}
 	if after == (events.ID{}) {
 		a.createLedgerTopic() // created on first use, like other internal topics
@@ -41,7 +36,7 @@ func (a *brokerAPI) readLedger(r *network.Request, requested []byte) ([]byte, er
 	if !permitsCluster(r, security.Describe) {
 		page.Events = slices.DeleteFunc(page.Events, func(e *events.Event) bool { return !permitsEvent(r, e) })
 	}
-	return json.Marshal(page)
+	return page, nil
 }
 
 // permitsEvent reports whether a client without DESCRIBE on the cluster may see an event.
@@ -108,9 +103,17 @@ func (a *brokerAPI) recordReset(r *network.Request, tp kafka.TopicPartition, off
 
 // recordEvent records an event with the request as its cause and the client as its actor.
 func recordEvent(r *network.Request, entry events.Entry) {
-	entry.Cause = fmt.Sprintf("%s request of %s:%s", kmsg.NameForKey(r.Key), r.Principal.Type, r.Principal.Name)
+	entry.Cause = fmt.Sprintf("%s request of %s:%s", operationName(r), r.Principal.Type, r.Principal.Name)
 	entry.Actor = eventActor(r)
 	r.RecordEvent(entry)
+}
+
+// operationName returns the name of the request's private call, or else the name of its API.
+func operationName(r *network.Request) string {
+	if spec, _ := call.In(r.Msg); spec != nil {
+		return spec.Name
+	}
+	return kmsg.NameForKey(r.Key)
 }
 
 // recordForwardedChanges decodes the controller's response and records its changes and failures.
@@ -134,22 +137,18 @@ func recordChanges(r *network.Request, before *metadata.Image, offsetAfter int64
 		}
 	}
 	switch resp := resp.(type) {
+	case *kmsg.DescribeClusterResponse:
+		spec, _ := call.In(r.Msg)
+		if audit := controllerCalls[spec].audit; audit != nil {
+			audit(r, resp)
+		}
 	case *kmsg.CreateTopicsResponse:
-		if changed, err := extension.MirrorChangedIn(resp); err == nil {
-			recordMirrorChange(r, changed)
-			return
-		}
-		reason := events.TopicCreated
-		if _, present := extension.TagUndeleteTopic.Lookup(&r.Msg.(*kmsg.CreateTopicsRequest).UnknownTags); present {
-			reason = events.TopicUndeleted
-		}
 		for _, t := range resp.Topics {
 			routine := internalTopics[t.Topic] && permitsCluster(r, security.ClusterAction) // by a broker, on first use
 			if !r.Msg.(*kmsg.CreateTopicsRequest).ValidateOnly && !routine {
-				done(t.ErrorCode, reason, t.Topic, nil, events.AdminInfo{})
+				done(t.ErrorCode, events.TopicCreated, t.Topic, nil, events.AdminInfo{})
 			}
 		}
-		recordRestore(r, resp)
 	case *kmsg.CreatePartitionsResponse:
 		req, totals := r.Msg.(*kmsg.CreatePartitionsRequest), map[string]int32{}
 		for _, t := range req.Topics {
@@ -161,13 +160,9 @@ func recordChanges(r *network.Request, before *metadata.Image, offsetAfter int64
 			}
 		}
 	case *kmsg.DeleteTopicsResponse:
-		reason := events.TopicDeleted
-		if _, present := extension.TagPurgeTopic.Lookup(&r.Msg.(*kmsg.DeleteTopicsRequest).UnknownTags); present {
-			reason = events.TopicPurged
-		}
 		for _, t := range resp.Topics {
 			if t.Topic != nil {
-				done(t.ErrorCode, reason, *t.Topic, nil, events.AdminInfo{})
+				done(t.ErrorCode, events.TopicDeleted, *t.Topic, nil, events.AdminInfo{})
 			}
 		}
 	case *kmsg.ElectLeadersResponse:
@@ -181,8 +176,6 @@ func recordChanges(r *network.Request, before *metadata.Image, offsetAfter int64
 			}
 		}
 	case *kmsg.AlterPartitionAssignmentsResponse:
-		recordBrokerChanges(r, resp)
-		recordAdoption(r, resp)
 		wanted := map[kafka.TopicPartition][]int32{}
 		for _, t := range r.Msg.(*kmsg.AlterPartitionAssignmentsRequest).Topics {
 			for _, p := range t.Partitions {

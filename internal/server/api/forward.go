@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
@@ -58,7 +59,7 @@ func decodeForwarded(r *network.Request, response []byte) (kmsg.Response, error)
 // is the first field in all of them.
 func mutationThrottle(r *network.Request, response []byte) time.Duration {
 	switch kmsg.Key(r.Key) {
-	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions:
+	case kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.DescribeCluster: // the last for call.Charged
 		_, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible())
 		if err != nil || len(body) < 4 {
 			return 0
@@ -88,16 +89,30 @@ func (a *brokerAPI) forwardFrame(r *network.Request, frame []byte) ([]byte, erro
 		return nil, err
 	}
 	recordForwardedChanges(r, before, response.MetadataOffset, response.Frame)
-	if changesMetadata(r.Key) {
+	if changesMetadata(r) {
 		a.awaitApplied(r, response.MetadataOffset)
 	}
 	return response.Frame, nil
 }
 
-// changesMetadata reports whether a forwarded API can change the cluster. The others must not wait for a lagging
+// changesMetadata reports whether a forwarded request can change the cluster. The others must not wait for a lagging
 // broker, because operators use them to find out why it lags.
-func changesMetadata(key int16) bool {
-	return key != kmsg.DescribeQuorum.Int16() && key != kmsg.ListPartitionReassignments.Int16()
+func changesMetadata(r *network.Request) bool {
+	if spec, _ := call.In(r.Msg); spec != nil {
+		return spec.Changes
+	}
+	return r.Key != kmsg.DescribeQuorum.Int16() && r.Key != kmsg.ListPartitionReassignments.Int16()
+}
+
+// timeoutOf returns how long the client lets the controller take. It is not positive if the request does not say.
+func timeoutOf(r *network.Request) time.Duration {
+	if spec, _ := call.In(r.Msg); spec != nil {
+		return spec.Timeout
+	}
+	if timed, ok := r.Msg.(kmsg.TimeoutRequest); ok {
+		return time.Duration(timed.Timeout()) * time.Millisecond
+	}
+	return 0
 }
 
 // awaitApplied waits until this broker has applied the metadata log up to offset, so that the client's next request
@@ -107,15 +122,15 @@ func changesMetadata(key int16) bool {
 // time out and take the change for failed.
 func (a *brokerAPI) awaitApplied(r *network.Request, offset int64) {
 	wait := applyTimeout
-	if timed, ok := r.Msg.(interface{ Timeout() int32 }); ok && timed.Timeout() > 0 {
-		left := time.Duration(timed.Timeout())*time.Millisecond - time.Since(r.Received)
+	if timeout := timeoutOf(r); timeout > 0 {
+		left := timeout - time.Since(r.Received)
 		wait = min(wait, left/2)
 	}
 	ctx, cancel := context.WithTimeout(r.Context(), wait)
 	defer cancel()
 	if err := a.Broker.AwaitApplied(ctx, offset); errors.Is(err, context.DeadlineExceeded) {
 		r.Logger().Warn("a change is committed, but this broker has not applied it yet; its clients may still see the old state",
-			"api", kmsg.NameForKey(r.Key), "committedOffset", offset, "appliedOffset", a.image().Offset())
+			"api", operationName(r), "committedOffset", offset, "appliedOffset", a.image().Offset())
 	}
 }
 
@@ -123,6 +138,11 @@ func (a *brokerAPI) awaitApplied(r *network.Request, offset int64) {
 func notForwarded(r *network.Request, err error) network.Response {
 	if errors.Is(err, lifecycle.ErrVersionUnknownToController) {
 		return network.CloseConnection(err) // makes the client renegotiate API versions
+	}
+	if _, isCall := call.In(r.Msg); isCall && errors.Is(err, kerr.InvalidRequest) {
+		// During a migration the controller can be Apache Kafka, which rejects an Envelope with DescribeCluster. The client
+		// takes a response without the tagged field for call.ErrNeedsStele.
+		return network.Reply(r.Msg.ResponseKind())
 	}
 	if errors.Is(err, lifecycle.ErrNoController) || errors.Is(err, context.DeadlineExceeded) {
 		err = kerr.RequestTimedOut

@@ -112,6 +112,8 @@ func firstCode(resp kmsg.Response) int16 {
 		return resp.ErrorCode
 	case *kmsg.RemoveRaftVoterResponse:
 		return resp.ErrorCode
+	case *kmsg.DescribeClusterResponse:
+		return resp.ErrorCode
 	case *kmsg.DescribeQuorumResponse:
 		return resp.ErrorCode
 	case *kmsg.UpdateFeaturesResponse:

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
@@ -74,12 +75,9 @@ func (a *brokerAPI) addBacklog(
 	return len(positions)
 }
 
-// groupEvents serves extension.TagGroupEvents. Unlike readLedger it needs no READ on the events topic, and does not
-// create that topic, so that `stele doctor` changes nothing and needs only DESCRIBE.
-func (a *brokerAPI) groupEvents(r *network.Request) ([]byte, error) {
-	if !permitsCluster(r, security.Describe) {
-		return nil, kerr.ClusterAuthorizationFailed
-	}
+// groupEvents serves call.GroupEvents. Unlike readLedger it needs no READ on the events topic, and does not create that
+// topic, so that `stele doctor` changes nothing and needs only DESCRIBE.
+func (a *brokerAPI) groupEvents(r *network.Request, _ call.None) ([]*events.Event, error) {
 	recorded := a.Ledger.OfKinds(events.MemberJoined, events.MemberLeft, events.Rebalance, events.OutOfRange,
 		events.OffsetReset, events.OffsetRemoved, events.LogStart, events.Admin, events.UncleanElection, events.Disk)
 	resetTopics := map[string]bool{}
@@ -88,7 +86,7 @@ func (a *brokerAPI) groupEvents(r *network.Request) ([]byte, error) {
 			resetTopics[e.Topic] = true
 		}
 	}
-	return json.Marshal(slices.DeleteFunc(recorded, func(e *events.Event) bool {
+	return slices.DeleteFunc(recorded, func(e *events.Event) bool {
 		// Retention fills the buffer with deletions, which matter only as the cause of a reset.
 		isDeletion := e.Kind == events.LogStart || e.Reason == events.RecordsDeleted
 		explainsReset := isDeletion || e.Kind == events.UncleanElection || e.Reason == events.SegmentDamaged
@@ -99,5 +97,5 @@ func (a *brokerAPI) groupEvents(r *network.Request) ([]byte, error) {
 			return !permitsTopic(r, security.Describe, e.Topic)
 		}
 		return !isRelevant || !permitsEvent(r, e)
-	}))
+	}), nil
 }

@@ -11,7 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -278,9 +277,6 @@ func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) 
 // deleteGroups deletes empty groups and their offsets.
 func (a *brokerAPI) deleteGroups(r *network.Request, req *kmsg.DeleteGroupsRequest) *kmsg.DeleteGroupsResponse {
 	resp := req.ResponseKind().(*kmsg.DeleteGroupsResponse)
-	if requested := extension.TagPurge.Get(&req.UnknownTags); requested != nil {
-		extension.TagPurge.Set(&resp.UnknownTags, a.purge(r, requested))
-	}
 	seen := map[string]bool{}
 	for _, id := range req.Groups {
 		if seen[id] {

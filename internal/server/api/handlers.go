@@ -4,6 +4,7 @@ import (
 	"crypto/subtle"
 	"log/slog"
 	"net"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/clientmetrics"
@@ -94,6 +96,10 @@ func (b *BrokerAPI) Open(node Node) {
 		sessions:       b.sessions,
 		brokerSessions: b.brokerSessions,
 		creating:       newTopicCreation(node.Broker, node.Config, node.Logger, node.Ledger),
+		callCounts:     map[*call.Spec]*atomic.Int64{},
+	}
+	for _, spec := range call.All() {
+		b.node.callCounts[spec] = new(atomic.Int64)
 	}
 	close(b.opened)
 }
@@ -125,6 +131,7 @@ type brokerAPI struct {
 	brokerSessions *fetchsession.Cache // separate, so that clients cannot evict followers
 	creating       *topicCreation
 	resets         pendingResets
+	callCounts     map[*call.Spec]*atomic.Int64 // the keys never change
 }
 
 // image returns the latest metadata image that this broker has applied.

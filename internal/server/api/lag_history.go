@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -11,15 +10,15 @@ import (
 	"github.com/stelelog/stele/internal/server/network"
 )
 
-// describeLagHistory serves the tagged field extension.TagLagHistory. It requires DESCRIBE on the group and its topics.
-func (a *brokerAPI) describeLagHistory(r *network.Request, group string) ([]byte, error) {
+// describeLagHistory serves call.LagHistory. It requires DESCRIBE on the group and its topics.
+func (a *brokerAPI) describeLagHistory(r *network.Request, group string) (extension.LagHistory, error) {
 	if !authorizeGroup(r, security.Describe, group) {
-		return nil, kerr.GroupAuthorizationFailed
+		return extension.LagHistory{}, kerr.GroupAuthorizationFailed
 	}
 	points, topics := a.Lag.History(group)
 	// The client has not asked for these topics, so this is no denial to audit: OffsetFetch omits them silently too.
 	if slices.ContainsFunc(topics, func(topic string) bool { return !permitsTopic(r, security.Describe, topic) }) {
-		return json.Marshal(extension.LagHistory{Denied: true})
+		return extension.LagHistory{Denied: true}, nil
 	}
-	return json.Marshal(extension.LagHistory{Points: points})
+	return extension.LagHistory{Points: points}, nil
 }

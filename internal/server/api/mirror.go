@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,22 +16,14 @@ import (
 	"github.com/stelelog/stele/internal/server/network"
 )
 
-// maxMirrorField bounds the JSON in an operator's request, whose decoded form is outside the request memory budget.
-const maxMirrorField = 4 * sourcedial.MaxBytes
-
-// changeMirror serves a CreateTopics request with the tagged field extension.TagMirrorChange. It requires ALTER on the
-// cluster, which lets a client grant itself any permission: a link creates topics, commits offsets and adds ACLs.
-func (a *ControllerAPI) changeMirror(r *network.Request, field []byte) (kmsg.Response, error) {
-	if !authorizeCluster(r, security.Alter) {
-		return nil, kerr.ClusterAuthorizationFailed
-	}
-	var change extension.MirrorChange
-	if len(field) > maxMirrorField || json.Unmarshal(field, &change) != nil {
-		return nil, kerr.InvalidRequest
-	}
+// changeMirror serves call.ChangeMirror. It requires ALTER on the cluster, which lets a client grant itself any
+// permission: a link creates topics, commits offsets and adds ACLs.
+func (a *ControllerAPI) changeMirror(
+	r *network.Request, change extension.MirrorChange,
+) (extension.MirrorChanged, error) {
 	if change.Definition != nil {
 		if err := sourcedial.Check(change.Definition.Properties); err != nil {
-			return nil, &controller.Error{Err: controller.ErrInvalidRequest, Message: err.Error()}
+			return extension.MirrorChanged{}, &controller.Error{Err: controller.ErrInvalidRequest, Message: err.Error()}
 		}
 	}
 	return a.doMirror(r, func(c *controller.Controller, at controller.At) controller.Result {
@@ -40,47 +31,26 @@ func (a *ControllerAPI) changeMirror(r *network.Request, field []byte) (kmsg.Res
 	})
 }
 
-// reportMirror serves a CreateTopics request with the tagged field extension.TagMirrorReport. It requires
-// CLUSTER_ACTION.
-func (a *ControllerAPI) reportMirror(r *network.Request, field []byte) (kmsg.Response, error) {
-	if !authorizeNode(r) {
-		return nil, kerr.ClusterAuthorizationFailed
-	}
-	var report extension.MirrorReport
-	if len(field) > mirrorlink.MaxReportBytes || json.Unmarshal(field, &report) != nil {
-		return nil, kerr.InvalidRequest
-	}
+// reportMirror serves call.ReportMirror.
+func (a *ControllerAPI) reportMirror(
+	r *network.Request, report extension.MirrorReport,
+) (extension.MirrorChanged, error) {
+	r.ExemptFromQuotas()
 	return a.doMirror(r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.ReportMirror(at, report)
 	})
 }
 
-// doMirror runs a request of extension.NewMirrorRequest on the controller, and returns its response.
+// doMirror runs a change or a report on the controller.
 func (a *ControllerAPI) doMirror(
 	r *network.Request, request func(*controller.Controller, controller.At) controller.Result,
-) (kmsg.Response, error) {
-	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	// The response would show further topics as created.
-	if len(req.Topics) != 1 {
-		return nil, kerr.InvalidRequest
-	}
+) (extension.MirrorChanged, error) {
 	changed, err := do[extension.MirrorChanged](a, r, request)
-	if err != nil {
-		return nil, err
-	}
 	changed.MetadataOffset = a.host.Committed().Offset()
-	resp := failedResponse(req, nil).(*kmsg.CreateTopicsResponse)
-	encoded, _ := json.Marshal(changed) // cannot fail
-	extension.TagMirrorChange.Set(&resp.UnknownTags, encoded)
-	return resp, nil
+	return changed, err
 }
 
-// recordMirrorChange records the events of an operator's request. Those of a broker's report are recorded by that
-// broker, because clients cannot read the events of a dedicated controller.
-func recordMirrorChange(r *network.Request, changed extension.MirrorChanged) {
-	if _, isChange := extension.TagMirrorChange.Lookup(&r.Msg.(*kmsg.CreateTopicsRequest).UnknownTags); !isChange {
-		return
-	}
+func recordMirrorChange(r *network.Request, _ extension.MirrorChange, changed extension.MirrorChanged) {
 	for _, note := range changed.Notes {
 		entry := mirrorlink.Event(note)
 		requester := fmt.Sprintf("request of %s:%s", r.Principal.Type, r.Principal.Name)
@@ -92,21 +62,17 @@ func recordMirrorChange(r *network.Request, changed extension.MirrorChanged) {
 	}
 }
 
-// describeMirrors serves the tagged field extension.TagMirrorStatus. Links require DESCRIBE on the cluster, as do the
-// errors of partitions, which name the source's addresses. It omits the topics on which the client lacks DESCRIBE.
-func (a *brokerAPI) describeMirrors(r *network.Request, requested []byte) ([]byte, error) {
-	var query extension.MirrorQuery
-	if len(requested) > maxMirrorField || json.Unmarshal(requested, &query) != nil {
-		return nil, kerr.InvalidRequest
-	}
+// describeMirrors serves call.MirrorStatus. Links require DESCRIBE on the cluster, as do the errors of partitions,
+// which name the source's addresses. It omits the topics on which the client lacks DESCRIBE.
+func (a *brokerAPI) describeMirrors(r *network.Request, query extension.MirrorQuery) (extension.MirrorStatus, error) {
 	// Without this error, a client would take the links that it may not see for missing.
 	if query.Link != "" && !authorizeCluster(r, security.Describe) {
-		return nil, kerr.ClusterAuthorizationFailed
+		return extension.MirrorStatus{}, kerr.ClusterAuthorizationFailed
 	}
 	named := map[string]bool{}
 	for _, name := range query.Topics {
 		if !authorizeTopic(r, security.Describe, name) {
-			return nil, kerr.TopicAuthorizationFailed
+			return extension.MirrorStatus{}, kerr.TopicAuthorizationFailed
 		}
 		named[name] = true
 	}
@@ -137,7 +103,7 @@ func (a *brokerAPI) describeMirrors(r *network.Request, requested []byte) ([]byt
 			status.Partitions = append(status.Partitions, p)
 		}
 	}
-	return json.Marshal(status)
+	return status, nil
 }
 
 func (a *brokerAPI) linkStatus(image *metadata.Image, link *metadata.MirrorLink) extension.MirrorLinkStatus {
@@ -147,23 +113,18 @@ func (a *brokerAPI) linkStatus(image *metadata.Image, link *metadata.MirrorLink)
 	}
 }
 
-// probeMirrorSource serves the tagged field extension.TagMirrorProbe. It requires ALTER on the cluster, because it
-// makes the broker connect to any address, and send the link's credentials there.
-func (a *brokerAPI) probeMirrorSource(r *network.Request, requested []byte) ([]byte, error) {
-	if !authorizeCluster(r, security.Alter) {
-		return nil, kerr.ClusterAuthorizationFailed
-	}
-	var probe extension.MirrorProbe
-	if len(requested) > maxMirrorField || json.Unmarshal(requested, &probe) != nil {
-		return nil, kerr.InvalidRequest
-	}
+// probeMirrorSource serves call.ProbeMirror. It requires ALTER on the cluster, because it makes the broker connect to
+// any address, and send the link's credentials there.
+func (a *brokerAPI) probeMirrorSource(
+	r *network.Request, probe extension.MirrorProbe,
+) (extension.MirrorSource, error) {
 	if probe.Definition != nil {
 		if err := controller.CheckMirrorSettings(probe.Definition.MirrorSettings); err != nil {
-			return json.Marshal(extension.MirrorSource{Error: err.Message})
+			return extension.MirrorSource{Error: err.Message}, nil
 		}
 	}
 	r.LeaveBuilders() // it waits for the source
-	return json.Marshal(a.Links.Probe(r.Context(), probe))
+	return a.Links.Probe(r.Context(), probe), nil
 }
 
 // commitMirroredOffsets serves an OffsetCommit request with the tagged field extension.TagMirroredOffsets. It requires

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"slices"
 	"time"
 
@@ -9,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
@@ -17,8 +17,8 @@ import (
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
-// nodeStatus serves the tagged field extension.TagNodeStatus. Its details require DESCRIBE on the cluster.
-func (a *brokerAPI) nodeStatus(r *network.Request) []byte {
+// nodeStatus serves call.NodeStatus. Its details require DESCRIBE on the cluster.
+func (a *brokerAPI) nodeStatus(r *network.Request, _ call.None) (extension.NodeStatus, error) {
 	status := extension.NodeStatus{Node: a.ID, MetadataLagMs: a.Broker.MetadataLag().Milliseconds(), TimeMs: a.Now().UnixMilli()}
 	status.Denied = !permitsCluster(r, security.Describe)
 	if !status.Denied {
@@ -40,8 +40,7 @@ func (a *brokerAPI) nodeStatus(r *network.Request) []byte {
 		}
 		hideLargestUsers(r, status.Limits)
 	}
-	encoded, _ := json.Marshal(status) // cannot fail
-	return encoded
+	return status, nil
 }
 
 // addReplication adds what delays or stops the work on this broker's replicas, and the settings that doctor needs.

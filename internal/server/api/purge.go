@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"errors"
 	"time"
 
@@ -11,8 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -25,26 +24,20 @@ const (
 	configRecordBytes = 128 // without the group id
 )
 
-// purge serves the tagged field extension.TagPurge. It requires ALTER on the cluster.
-func (a *brokerAPI) purge(r *network.Request, field []byte) []byte {
-	result := extension.Purged{Selects: true}
-	var req extension.Purge
-	switch {
-	case !authorizeCluster(r, security.Alter):
-		result.ErrorCode = kerr.ClusterAuthorizationFailed.Code
-	case json.Unmarshal(field, &req) != nil, req.Owner == "": // the empty owner has all state that Kafka has written
-		result.ErrorCode = kerr.InvalidRequest.Code
-	default:
-		result.ErrorCode = errorCode(coordinatorError(a.purgeCoordinators(r, req, &result)))
-		listOwnedMetadata(a.image(), req, &result)
+// purge serves call.PurgeOwner.
+func (a *brokerAPI) purge(r *network.Request, req extension.Purge) (result extension.Purged, err error) {
+	if req.Owner == "" { // the empty owner has all state that Kafka has written
+		return result, kerr.InvalidRequest
 	}
+	r.Enter(activity.Replication)
+	result.ErrorCode = errorCode(coordinatorError(a.purgeCoordinators(r, req, &result)))
+	listOwnedMetadata(a.image(), req, &result)
 	if !req.DryRun && result.TransactionalIDs+result.Groups > 0 {
 		recordEvent(r, events.Entry{Reason: events.OwnerPurged, Info: events.AdminInfo{
 			Owner: req.Owner, TransactionalIDs: result.TransactionalIDs, Groups: result.Groups,
 		}})
 	}
-	encoded, _ := json.Marshal(result) // cannot fail
-	return encoded
+	return result, nil
 }
 
 // purgeCoordinators removes an owner's transactional ids and groups, and counts them in result.

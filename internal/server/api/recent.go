@@ -1,13 +1,11 @@
 package api
 
 import (
-	"encoding/json"
 	"slices"
 	"strings"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/lifecycle"
@@ -15,15 +13,12 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// maxRecentOfKind bounds the events of one kind in the response to extension.TagRecentEvents.
+// maxRecentOfKind bounds the events of one kind in the response to call.RecentEvents.
 const maxRecentOfKind = 250
 
-// recentEvents serves extension.TagRecentEvents: what has changed the cluster or removed records. Like groupEvents it does
-// not create the events topic.
-func (a *brokerAPI) recentEvents(r *network.Request) ([]byte, error) {
-	if !permitsCluster(r, security.Describe) {
-		return nil, kerr.ClusterAuthorizationFailed
-	}
+// recentEvents serves call.RecentEvents: what has changed the cluster or removed records. Like groupEvents it does not
+// create the events topic.
+func (a *brokerAPI) recentEvents(r *network.Request, _ call.None) ([]*events.Event, error) {
 	mayReadAll := permitsTopic(r, security.Read, events.Topic)
 	purged := lifecycle.Settings(a.image(), a.Config, a.ID).Long(config.LogDiscardedPurgeBeforeMs)
 	isOmitted := func(e *events.Event) bool {
@@ -46,20 +41,13 @@ func (a *brokerAPI) recentEvents(r *network.Request) ([]byte, error) {
 		slices.SortFunc(ofKind, func(a, b *events.Event) int { return b.Time.Compare(a.Time) })
 		recent = append(recent, ofKind[:min(len(ofKind), maxRecentOfKind)]...)
 	}
-	return json.Marshal(recent)
+	return recent, nil
 }
 
-// recordBrokerFailure serves extension.TagBrokerFailure.
-func (a *brokerAPI) recordBrokerFailure(r *network.Request, reported []byte) error {
-	if !permitsCluster(r, security.ClusterAction) {
-		return kerr.ClusterAuthorizationFailed
-	}
-	var failure extension.BrokerFailure
-	if json.Unmarshal(reported, &failure) != nil {
-		return kerr.InvalidRequest
-	}
+// recordBrokerFailure serves call.ReportFailure.
+func (a *brokerAPI) recordBrokerFailure(_ *network.Request, failure extension.BrokerFailure) (call.None, error) {
 	a.Ledger.Record(a.Logger, events.Entry{
 		Reason: events.BrokerFailed, Cause: failure.Cause, Info: events.BrokerInfo{Broker: failure.Broker},
 	})
-	return nil
+	return call.None{}, nil
 }

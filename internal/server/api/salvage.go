@@ -1,7 +1,6 @@
 package api
 
 import (
-	"encoding/json"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,17 +12,13 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// salvage serves the tagged field extension.TagSalvage.
-func (a *brokerAPI) salvage(r *network.Request, requested []byte) ([]byte, error) {
-	if !authorizeCluster(r, security.Alter) {
-		return nil, kerr.ClusterAuthorizationFailed
-	}
-	var asked extension.Salvage
-	if json.Unmarshal(requested, &asked) != nil || kafka.ValidTopicName(asked.Topic) != "" {
-		return nil, kerr.InvalidRequest
+// salvage serves call.Salvage.
+func (a *brokerAPI) salvage(r *network.Request, asked extension.Salvage) (extension.Salvaged, error) {
+	if kafka.ValidTopicName(asked.Topic) != "" {
+		return extension.Salvaged{}, kerr.InvalidRequest
 	}
 	if !authorizeTopic(r, security.Delete, asked.Topic) {
-		return nil, kerr.TopicAuthorizationFailed
+		return extension.Salvaged{}, kerr.TopicAuthorizationFailed
 	}
 	tp := kafka.TopicPartition{Topic: asked.Topic, Partition: asked.Partition}
 	lost, err := a.Replicas.Salvage(r.Context(), tp, asked.Execute)
@@ -40,5 +35,5 @@ func (a *brokerAPI) salvage(r *network.Request, requested []byte) ([]byte, error
 			Reason: events.PartitionSalvaged, Topic: tp.Topic, Partition: &tp.Partition, Info: info,
 		})
 	}
-	return json.Marshal(result)
+	return result, nil
 }

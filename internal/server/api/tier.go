@@ -1,8 +1,9 @@
 package api
 
 import (
-	"encoding/json"
 	"fmt"
+	"maps"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -11,26 +12,23 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// describeTier serves the tagged field extension.TagTier. A request for all topics requires DESCRIBE on the cluster, and a
-// partition requires DESCRIBE on its topic. The store's address and errors also require DESCRIBE on the cluster.
-func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, error) {
-	var names []string
-	if len(requested) > maxTierField || json.Unmarshal(requested, &names) != nil {
-		return nil, kerr.InvalidRequest
-	}
+// describeTier serves call.TierStatus. A request for all topics requires DESCRIBE on the cluster, and a partition
+// requires DESCRIBE on its topic. The store's address and errors also require DESCRIBE on the cluster.
+func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.TierStatus, error) {
 	if len(names) == 0 && !authorizeCluster(r, security.Describe) {
-		return nil, kerr.ClusterAuthorizationFailed
+		return extension.TierStatus{}, kerr.ClusterAuthorizationFailed
 	}
 	wanted := map[string]bool{}
 	for _, name := range names {
 		if wanted[name] = true; !authorizeTopic(r, security.Describe, name) {
-			return nil, kerr.TopicAuthorizationFailed
+			return extension.TierStatus{}, kerr.TopicAuthorizationFailed
 		}
 	}
 	var status extension.TierStatus
@@ -38,13 +36,12 @@ func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, 
 		status.Broker = &extension.TierBroker{Snapshot: -1}
 	}
 	if a.Tier == nil {
-		return json.Marshal(status)
+		return status, nil
 	}
 	if b := status.Broker; b != nil {
 		b.Enabled, b.URL, b.Incarnation = true, a.Config.String(config.RemoteLogStorageURL), a.Tier.Settings().Incarnation
 		b.Snapshot, b.Error = a.Tier.Health()
 		b.SecondWriter, b.Fenced = a.Tier.SecondWriter()
-		b.Downloads = true
 		b.ReadOnly = a.Config.Bool(config.RemoteLogStorageReadOnly)
 		b.BackupIntervalMs, b.SnapshotOverdue = a.Tier.Settings().BackupInterval.Milliseconds(), a.Tier.SnapshotOverdue()
 	}
@@ -63,79 +60,65 @@ func (a *brokerAPI) describeTier(r *network.Request, requested []byte) ([]byte, 
 		}
 		status.Partitions = append(status.Partitions, extension.TierPartition(p))
 	}
-	return json.Marshal(status)
+	return status, nil
 }
 
-// maxTierField bounds the JSON in a request, whose decoded form is outside the request memory budget.
-const maxTierField = 1 << 20
-
-// restoreTopics serves a CreateTopics request with the tagged field extension.TagRestore. It requires ALTER on the cluster,
-// which lets a client grant itself any permission: a chosen topic ID gives access to that topic's remote records. The
-// mutation quota does not apply.
-func (a *ControllerAPI) restoreTopics(r *network.Request, field []byte) (kmsg.Response, error) {
-	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	reply, err := a.restore(r, req, field)
-	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
-	result := extension.Restored{Users: reply.Users, ProducerIDsIssued: reply.ProducerIDsIssued, Downloads: true}
-	if err != nil {
-		if protocolError(err) == kerr.NotController {
-			return nil, err
-		}
-		resp = failedResponse(req, err).(*kmsg.CreateTopicsResponse)
-		result.Code, result.Message = errorCode(err), err.Error()
+// restoreTopic serves call.RestoreTopic. It requires ALTER on the cluster, which lets a client grant itself any
+// permission: a chosen topic ID gives access to that topic's remote records. The mutation quota does not apply.
+func (a *ControllerAPI) restoreTopic(r *network.Request, requested extension.RestoreTopic) (call.None, error) {
+	if problem := kafka.ValidTopicName(requested.Name); problem != "" {
+		return call.None{}, &call.Error{Code: kerr.InvalidTopicException, Message: problem}
 	}
-	for i := range reply.Topics {
-		resp.Topics = append(resp.Topics, createdTopic(r, &reply.Topics[i]))
+	if !authorizeCreate(r, requested.Name) {
+		return call.None{}, kerr.TopicAuthorizationFailed
 	}
-	encoded, _ := json.Marshal(result) // cannot fail
-	extension.TagRestore.Set(&resp.UnknownTags, encoded)
-	return resp, nil
+	topic := kmsg.CreateTopicsRequestTopic{
+		Topic: requested.Name, NumPartitions: requested.Partitions, ReplicationFactor: requested.ReplicationFactor,
+	}
+	for _, name := range slices.Sorted(maps.Keys(requested.Configs)) {
+		setting := kmsg.CreateTopicsRequestTopicConfig{Name: name, Value: new(requested.Configs[name])}
+		topic.Configs = append(topic.Configs, setting)
+	}
+	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}, ValidateOnly: requested.ValidateOnly}
+	var restore controller.Restore
+	if requested.Identity != nil {
+		restore.Topics = map[string]controller.TopicIdentity{requested.Name: controller.TopicIdentity(*requested.Identity)}
+	}
+	reply, err := do[controller.CreateTopicsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
+		return c.RestoreTopics(at, req, restore)
+	})
+	if err == nil && reply.Topics[0].Err != nil {
+		err = reply.Topics[0].Err
+	}
+	return call.None{}, err
 }
 
-func (a *ControllerAPI) restore(
-	r *network.Request, req *kmsg.CreateTopicsRequest, field []byte,
-) (none controller.CreateTopicsReply, err error) {
-	if !authorizeCluster(r, security.Alter) {
-		return none, kerr.ClusterAuthorizationFailed
+func recordRestoredTopic(r *network.Request, requested extension.RestoreTopic, _ call.None) {
+	if requested.ValidateOnly {
+		return
 	}
-	var requested extension.Restore
-	if len(field) > maxTierField || json.Unmarshal(field, &requested) != nil {
-		return none, kerr.InvalidRequest
+	recordEvent(r, events.Entry{Topic: requested.Name, Reason: events.TopicCreated, Info: events.AdminInfo{}})
+	if requested.Identity != nil {
+		recordEvent(r, events.Entry{Topic: requested.Name, Reason: events.TopicRestored, Info: events.TierInfo{}})
 	}
-	for _, t := range req.Topics {
-		if !authorizeCreate(r, t.Topic) {
-			return none, kerr.TopicAuthorizationFailed
-		}
-	}
-	restore := controller.Restore{Topics: map[string]controller.TopicIdentity{}, Finished: requested.Finished}
-	for name, identity := range requested.Topics {
-		restore.Topics[name] = controller.TopicIdentity(identity)
-	}
+}
+
+// restore serves call.Restore.
+func (a *ControllerAPI) restore(r *network.Request, requested extension.Restore) (extension.Restored, error) {
+	restore := controller.Restore{Finished: requested.Finished}
 	for _, c := range requested.Credentials {
 		restore.Credentials = append(restore.Credentials, &metadata.UserScramCredentialRecord{
 			Name: c.User, Mechanism: c.Mechanism, Iterations: c.Iterations, Salt: c.Salt, StoredKey: c.StoredKey,
 			ServerKey: c.ServerKey,
 		})
 	}
-	return do[controller.CreateTopicsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.RestoreTopics(at, req, restore)
+	reply, err := do[controller.CreateTopicsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
+		return c.RestoreTopics(at, &kmsg.CreateTopicsRequest{}, restore)
 	})
+	return extension.Restored{Users: reply.Users, ProducerIDsIssued: reply.ProducerIDsIssued}, err
 }
 
-// recordRestore records the events of a successful request with extension.TagRestore.
-func recordRestore(r *network.Request, resp *kmsg.CreateTopicsResponse) {
-	req := r.Msg.(*kmsg.CreateTopicsRequest)
-	var requested extension.Restore
-	var result extension.Restored
-	if req.ValidateOnly || json.Unmarshal(extension.TagRestore.Get(&resp.UnknownTags), &result) != nil || result.Code != 0 ||
-		json.Unmarshal(extension.TagRestore.Get(&req.UnknownTags), &requested) != nil {
-		return
-	}
-	for _, t := range resp.Topics {
-		if _, ok := requested.Topics[t.Topic]; ok && t.ErrorCode == 0 {
-			recordEvent(r, events.Entry{Topic: t.Topic, Reason: events.TopicRestored, Info: events.TierInfo{}})
-		}
-	}
+func recordRestore(r *network.Request, requested extension.Restore, result extension.Restored) {
 	for _, user := range result.Users {
 		recordEvent(r, events.Entry{Reason: events.CredentialSet, Info: events.AccessInfo{User: user}})
 	}

@@ -164,6 +164,8 @@ func topLevelError(resp kmsg.Response) int16 {
 		return resp.ErrorCode
 	case *kmsg.AssignReplicasToDirsResponse:
 		return resp.ErrorCode
+	case *kmsg.DescribeClusterResponse:
+		return resp.ErrorCode
 	case *kmsg.EnvelopeResponse:
 		return resp.ErrorCode
 	case *kmsg.CreateTopicsResponse:

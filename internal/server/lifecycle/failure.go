@@ -5,8 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -33,8 +32,7 @@ func (b *Broker) ReportFailure(cause error) {
 		}
 		witnesses++
 		sending.Go(func() {
-			req := kmsg.NewPtrDescribeClusterRequest()
-			extension.BrokerFailure{Broker: b.opts.NodeID, Cause: cause.Error()}.AddTo(req)
+			req := call.ReportFailure.Request(extension.BrokerFailure{Broker: b.opts.NodeID, Cause: cause.Error()})
 			if _, err := peers.Do(ctx, id, req, 0); err != nil {
 				b.opts.Logger.Warn("cannot tell a broker why this node exits", "broker", id, "cause", err)
 			}

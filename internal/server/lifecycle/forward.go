@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -92,20 +93,11 @@ func (b *Broker) CreateInternalTopic(
 
 // ReportMirror sends a report to the active controller. It retries like Forward.
 func (b *Broker) ReportMirror(ctx context.Context, report extension.MirrorReport) (extension.MirrorChanged, error) {
-	resp, err := b.forwarding.Do(ctx, extension.NewMirrorRequest(extension.TagMirrorReport, report))
+	resp, err := b.forwarding.Do(ctx, call.ReportMirror.Request(report))
 	if err != nil {
 		return extension.MirrorChanged{}, err
 	}
-	response := resp.(*kmsg.CreateTopicsResponse)
-	for _, t := range response.Topics {
-		if t.ErrorCode != 0 && t.ErrorMessage != nil {
-			return extension.MirrorChanged{}, errors.New(*t.ErrorMessage)
-		}
-		if t.ErrorCode != 0 {
-			return extension.MirrorChanged{}, kerr.ErrorForCode(t.ErrorCode)
-		}
-	}
-	return extension.MirrorChangedIn(response)
+	return call.ReportMirror.Result(resp)
 }
 
 // encodePrincipal writes the DefaultPrincipalData message, version 0: int16

@@ -18,8 +18,8 @@ const (
 
 // Bounds on one report. Whatever they leave out is in the next one.
 const (
-	// MaxReportBytes is the most that the controller accepts. The other bounds keep a report well below it.
-	MaxReportBytes = 16 << 20
+	// These bounds keep a report well below the size limit of call.ReportMirror.
+	//
 	// maxReportItems counts partitions, topics, settings and ACLs, and is below the controller's limit on records.
 	maxReportItems = 4000
 )

@@ -2,7 +2,6 @@ package mirrorlink
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -14,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -150,16 +150,14 @@ func (r *Runner) finalRound(ctx context.Context, name string) (*round, error) {
 // mirrors returns the topics that the source itself mirrors or has promoted, by name, as its broker at address
 // knows them.
 func (s *source) mirrors(ctx context.Context, address string) (map[string]*extension.MirrorTopic, error) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	query, _ := json.Marshal(extension.MirrorQuery{}) // cannot fail
-	extension.TagMirrorStatus.Set(&req.UnknownTags, query)
+	req := call.MirrorStatus.Request(extension.MirrorQuery{})
 	resp, err := request[*kmsg.DescribeClusterResponse](ctx, s, address, req)
 	if err != nil {
 		return nil, err
 	}
-	var status extension.MirrorStatus
-	if json.Unmarshal(extension.TagMirrorStatus.Get(&resp.UnknownTags), &status) != nil {
-		return nil, fmt.Errorf("the source at %s has promoted no topics: %w", address, extension.ErrNoMirroring)
+	status, err := call.MirrorStatus.Result(resp)
+	if err != nil {
+		return nil, fmt.Errorf("the source at %s has promoted no topics: %w", address, err)
 	}
 	mirrors := map[string]*extension.MirrorTopic{}
 	for i, t := range status.Topics {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -51,7 +52,7 @@ func (r *round) loops(ctx context.Context, topics []*sourceTopic) (news []extens
 			m := view[t.name]
 			if m != nil && m.Promotion == nil && m.SourceClusterID == ownID {
 				follows++
-			} else if errs[i] == nil || errors.Is(errs[i], extension.ErrNoMirroring) {
+			} else if errs[i] == nil || errors.Is(errs[i], call.ErrNeedsStele) {
 				denies = true
 			}
 		}

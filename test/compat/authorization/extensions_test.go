@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -63,16 +64,14 @@ func (c tenants) expect(user, clientID string, req kmsg.Request, want error) kms
 }
 
 func eventsRequest() kmsg.Request {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagEvents.Set(&req.UnknownTags, []byte("{}"))
-	return req
+	return call.Events.RawRequest("{}")
 }
 
 // events returns the JSON text of the events that a user may see.
 func (c tenants) events(user string) string {
 	c.t.Helper()
 	resp := c.expect(user, "", eventsRequest(), nil).(*kmsg.DescribeClusterResponse)
-	return string(extension.TagEvents.Get(&resp.UnknownTags))
+	return string(extension.TagCall.Get(&resp.UnknownTags))
 }
 
 // storedEvents returns the content of the events topic once it contains text.

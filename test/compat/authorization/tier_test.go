@@ -1,7 +1,6 @@
 package authorization
 
 import (
-	"encoding/json"
 	"fmt"
 	"log/slog"
 	"strings"
@@ -12,18 +11,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
-	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness"
 )
 
-// A chosen topic ID gives access to that topic's remote records, and the request can also create credentials.
+func restoreRequest(topic string, identity *extension.RestoredTopic) kmsg.Request {
+	return call.RestoreTopic.Request(extension.RestoreTopic{
+		Name: topic, Partitions: 1, ReplicationFactor: 1, Identity: identity,
+	})
+}
+
+// A chosen topic ID gives access to that topic's remote records.
 func TestRestoreNeedsAlterOnTheCluster(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
-	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{newTopic("restored")}}
-	extension.TagRestore.Set(&req.UnknownTags, []byte("{}"))
+	req := restoreRequest("restored", nil)
 	create := grant{op: kmsg.ACLOperationCreate, kind: kmsg.ACLResourceTypeTopic}
 	c.allow("alice", create, "*")
 	c.expect("alice", "", req, kerr.ClusterAuthorizationFailed)
@@ -53,36 +57,17 @@ func TestEachStepOfADownloadNeedsAlterOnTheCluster(t *testing.T) {
 		return "absent"
 	}
 	for _, step := range []struct {
-		restore extension.Restore
-		after   string
+		req   kmsg.Request
+		after string
 	}{
-		{extension.Restore{Topics: map[string]extension.RestoredTopic{"copy": first}}, "1 true"},
-		{extension.Restore{Topics: map[string]extension.RestoredTopic{"copy": second}}, "2 true"},
-		{extension.Restore{Finished: []kafka.UUID{first.ID}}, "2 false"},
+		{restoreRequest("copy", &first), "1 true"},
+		{restoreRequest("copy", &second), "2 true"},
+		{call.Restore.Request(extension.Restore{Finished: []kafka.UUID{first.ID}}), "2 false"},
 	} {
-		req := &kmsg.CreateTopicsRequest{}
-		if step.restore.Topics != nil {
-			req.Topics = append(req.Topics, newTopic("copy"))
-		}
-		field, _ := json.Marshal(step.restore) // cannot fail
-		extension.TagRestore.Set(&req.UnknownTags, field)
-		for _, client := range []struct {
-			user string
-			want int16
-		}{{"alice", kerr.ClusterAuthorizationFailed.Code}, {"bob", 0}} {
-			resp, err := c.send(wire.ScopeBroker, client.user, "", req)
-			if err != nil {
-				t.Fatal(err)
-			}
-			// A request without topics has its error only in the tagged field.
-			var result extension.Restored
-			err = json.Unmarshal(extension.TagRestore.Get(&resp.(*kmsg.CreateTopicsResponse).UnknownTags), &result)
-			if err != nil || result.Code != client.want {
-				t.Fatalf("%s sent %s: got %+v (%v), want the code %d", client.user, field, result, err, client.want)
-			}
-		}
+		c.expect("alice", "", step.req, kerr.ClusterAuthorizationFailed)
+		c.expect("bob", "", step.req, nil)
 		harness.Eventually(t, time.Minute, 10*time.Millisecond, func() error {
-			return harness.Expect(state() == step.after, "after %s the topic is %q, want %q", field, state(), step.after)
+			return harness.Expect(state() == step.after, "the topic is %q, want %q", state(), step.after)
 		})
 	}
 }
@@ -94,8 +79,7 @@ func TestRecoveryStatusNeedsDescribe(t *testing.T) {
 	for topic, want := range map[string]error{
 		"open": nil, "secret": kerr.TopicAuthorizationFailed, "not a name": kerr.InvalidRequest,
 	} {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.TagLeaderless.Set(&req.UnknownTags, []byte(topic))
+		req := call.Leaderless.Request(topic)
 		c.expect("alice", "", req, want)
 	}
 }
@@ -104,9 +88,7 @@ func TestTierStatusNeedsDescribe(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
 	status := func(topics string) kmsg.Request {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.TagTier.Set(&req.UnknownTags, []byte(topics))
-		return req
+		return call.TierStatus.RawRequest(topics)
 	}
 	c.allow("alice", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeTopic}, "open")
 	c.expect("alice", "", status(`["open"]`), nil)

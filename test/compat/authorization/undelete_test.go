@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -17,9 +18,7 @@ func (c tenants) deleteAs(user, topic string) [16]byte {
 }
 
 func undeleteRequest(topic string, id [16]byte) kmsg.Request {
-	req := &kmsg.CreateTopicsRequest{Version: 7, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: topic}}}
-	extension.TagUndeleteTopic.Set(&req.UnknownTags, id[:])
-	return req
+	return call.UndeleteTopic.Request(extension.NamedTopic{Name: topic, ID: id})
 }
 
 // Whoever is given a topic's name later must not get the records of its previous user.
@@ -45,13 +44,11 @@ func TestDeletedTopicsAreListedWithDescribeAndPurgedWithDelete(t *testing.T) {
 	c := newTenants(t)
 	open, secret := c.deleteAs("admin", "open"), c.deleteAs("admin", "secret")
 	list := func(query string, want error) string {
-		req := kmsg.NewPtrDescribeClusterRequest()
-		extension.TagDeletedTopics.Set(&req.UnknownTags, []byte(query))
-		return string(extension.TagDeletedTopics.Get(&c.expect("alice", "", req, want).(*kmsg.DescribeClusterResponse).UnknownTags))
+		req := call.DeletedTopics.RawRequest(query)
+		return string(extension.TagCall.Get(&c.expect("alice", "", req, want).(*kmsg.DescribeClusterResponse).UnknownTags))
 	}
 	purge := func(topic string, id [16]byte, want error) {
-		req := &kmsg.DeleteTopicsRequest{Version: 6, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: &topic, TopicID: id}}}
-		extension.TagPurgeTopic.Set(&req.UnknownTags, []byte{})
+		req := call.PurgeTopic.Request(extension.NamedTopic{Name: topic, ID: id})
 		c.expect("alice", "", req, want)
 	}
 	c.allow("alice", onTopic(kmsg.ACLOperationDescribe), "open")

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/pki"
@@ -171,11 +172,10 @@ func (c *tenantCluster) mustRunStele(t *testing.T, args ...string) {
 // limitNames returns the limits that any node reports.
 func (c *tenantCluster) limitNames(t *testing.T) (names []string) {
 	for _, n := range c.nodes {
-		req := c.request(kmsg.DescribeCluster, fields{}).(*kmsg.DescribeClusterRequest)
-		extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
+		req := call.NodeStatus.Request(call.None{})
 		resp := c.retryUntilOK(t, n.addr(), req).(*kmsg.DescribeClusterResponse)
 		var status extension.NodeStatus
-		must(t, json.Unmarshal(extension.TagNodeStatus.Get(&resp.UnknownTags), &status))
+		must(t, json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
 		for _, l := range status.Limits {
 			names = append(names, l.Name)
 		}

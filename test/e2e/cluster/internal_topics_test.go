@@ -13,7 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node"
-	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -155,7 +155,6 @@ func TestPartialResultsExitWithStatus1(t *testing.T) {
 
 // createEventTopic reads the broker's events, which starts the creation of their topic.
 func createEventTopic(t *testing.T, n *node.Node) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagEvents.Set(&req.UnknownTags, []byte("{}"))
+	req := call.Events.RawRequest("{}")
 	harness.Request[*kmsg.DescribeClusterResponse](t, n, "PLAINTEXT", req)
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	private "github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -48,18 +49,15 @@ func fillsANewBroker(c *cluster) bool {
 }
 
 func (c *cluster) drainSecondBroker() {
-	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	encoded, _ := json.Marshal(extension.BrokerChange{Action: extension.StartRemoval, Brokers: []int32{2}})
-	extension.TagBrokerChange.Set(&req.UnknownTags, encoded)
+	req := private.ChangeBrokers.Request(extension.BrokerChange{Action: extension.StartRemoval, Brokers: []int32{2}})
 	c.must(c.do(req))
 }
 
 func (c *cluster) balancerStatus() (status extension.BalancerStatus) {
-	req := kmsg.NewPtrListPartitionReassignmentsRequest()
-	extension.TagBalancerStatus.Set(&req.UnknownTags, []byte{1})
-	resp, err := call[*kmsg.ListPartitionReassignmentsResponse](c, req)
+	req := private.BalancerStatus.Request(private.None{})
+	resp, err := call[*kmsg.DescribeClusterResponse](c, req)
 	c.must(err)
-	c.must(json.Unmarshal(extension.TagBalancerStatus.Get(&resp.UnknownTags), &status))
+	c.must(json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
 	return status
 }
 

@@ -9,15 +9,15 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	private "github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func (c *cluster) lagHistory(group string) (history extension.LagHistory, err error) {
-	req := &kmsg.DescribeClusterRequest{}
-	extension.TagLagHistory.Set(&req.UnknownTags, []byte(group))
+	req := private.LagHistory.Request(group)
 	resp, err := call[*kmsg.DescribeClusterResponse](c, req)
 	if err == nil {
-		err = json.Unmarshal(extension.TagLagHistory.Get(&resp.UnknownTags), &history)
+		err = json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &history)
 	}
 	return history, err
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	private "github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
@@ -37,12 +38,11 @@ func (c *cluster) useOnce(name string) {
 // footprint returns the memory of node 1's coordinators, and the files and bytes in the workload's partitions.
 func (c *cluster) footprint() map[string]int64 {
 	use := map[string]int64{}
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
+	req := private.NodeStatus.Request(private.None{})
 	resp, err := call[*kmsg.DescribeClusterResponse](c, req)
 	c.must(err)
 	var status extension.NodeStatus
-	c.must(json.Unmarshal(extension.TagNodeStatus.Get(&resp.UnknownTags), &status))
+	c.must(json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
 	for _, l := range status.Limits {
 		if strings.HasSuffix(l.Name, ".coordinator.max.bytes") || l.Name == "producer.id.max.count" {
 			use[l.Name] = l.Used

@@ -2,16 +2,13 @@ package cluster
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/metadata"
+	private "github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -43,44 +40,29 @@ func (a *admin) handOverToBalancer(ctx context.Context) error {
 	if err := a.changeBroker(ctx, extension.ResumeService, 1, 2, 3, 4); err != nil {
 		return err
 	}
-	return a.sendField(ctx, extension.TagAdopt, extension.Adopt{}, new(extension.Adopted))
+	_, err := sendCall(ctx, a, private.Adopt, extension.Adopt{})
+	return err
 }
 
 func (a *admin) changeBroker(ctx context.Context, action extension.BrokerAction, ids ...int32) error {
-	var changed extension.BrokerChanged
-	err := a.sendField(ctx, extension.TagBrokerChange, extension.BrokerChange{Action: action, Brokers: ids}, &changed)
+	changed, err := sendCall(ctx, a, private.ChangeBrokers, extension.BrokerChange{Action: action, Brokers: ids})
 	if err == nil && changed.Rejected {
 		return fmt.Errorf("rejected: %q", changed.Obstacles)
 	}
 	return err
 }
 
-// sendField sends a JSON field of AlterPartitionReassignments, and decodes the one in the response.
-func (a *admin) sendField(ctx context.Context, field *extension.Field, value, result any) error {
-	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
-	req.TimeoutMillis = 3000
-	encoded, _ := json.Marshal(value) // cannot fail
-	field.Set(&req.UnknownTags, encoded)
-	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
+// sendCall makes a private call through any node.
+func sendCall[Req, Resp any](ctx context.Context, a *admin, c private.Call[Req, Resp], request Req) (none Resp, err error) {
+	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, c.Request(request))
 	if err != nil {
-		return err
+		return none, err
 	}
-	r := resp.(*kmsg.AlterPartitionAssignmentsResponse)
-	if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
-		return err
-	}
-	return json.Unmarshal(field.Get(&r.UnknownTags), result)
+	return c.Result(resp)
 }
 
-func (a *admin) balancerStatus(ctx context.Context) (status extension.BalancerStatus, err error) {
-	req := kmsg.NewPtrListPartitionReassignmentsRequest()
-	extension.TagBalancerStatus.Set(&req.UnknownTags, []byte{1})
-	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
-	if err != nil {
-		return status, err
-	}
-	tags := &resp.(*kmsg.ListPartitionReassignmentsResponse).UnknownTags
-	return status, json.Unmarshal(extension.TagBalancerStatus.Get(tags), &status)
+func (a *admin) balancerStatus(ctx context.Context) (extension.BalancerStatus, error) {
+	return sendCall(ctx, a, private.BalancerStatus, private.None{})
 }
 
 // restTime is how long no replica may move. The balancer plans several times in it.

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	private "github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -40,17 +42,11 @@ func (a *admin) deleteAndUndelete(ctx context.Context) {
 
 // undelete reports whether the controller has answered the request.
 func (a *admin) undelete(ctx context.Context, k *topicKind, id kafka.UUID) (answered bool) {
-	req := kmsg.NewPtrCreateTopicsRequest()
-	req.TimeoutMillis, req.Topics = 3000, []kmsg.CreateTopicsRequestTopic{{Topic: k.name}}
-	extension.TagUndeleteTopic.Set(&req.UnknownTags, id[:])
-	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, req)
-	if err != nil {
-		return false
-	}
-	switch err := kerr.ErrorForCode(resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode); err {
-	case nil, kerr.TopicAlreadyExists:
+	_, err := sendCall(ctx, a, private.UndeleteTopic, extension.NamedTopic{Name: k.name, ID: id})
+	switch {
+	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
 		return true
-	case kerr.UnknownTopicID:
+	case errors.Is(err, kerr.UnknownTopicID):
 		a.w.fail(fmt.Errorf("expected that %s with the id %s can be undeleted, but the controller does not know it", k.name, id))
 	}
 	return false

@@ -6,23 +6,25 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
 
-var sessionCatalog metrics.Catalog
+var catalog metrics.Catalog
 
 var (
-	metricSessions = sessionCatalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.",
+	metricSessions = catalog.Gauge("stele_fetch_sessions", "Incremental fetch sessions.",
 		"kafka.server:type=FetchSessionCache,name=NumIncrementalFetchSessions")
-	metricSessionSlots = sessionCatalog.Gauge("stele_fetch_session_partitions",
+	metricSessionSlots = catalog.Gauge("stele_fetch_session_partitions",
 		"Partitions cached in incremental fetch sessions.",
 		"kafka.server:type=FetchSessionCache,name=NumIncrementalFetchPartitionsCached")
-	metricEvicted = sessionCatalog.Counter("stele_fetch_sessions_evicted_total",
+	metricEvicted = catalog.Counter("stele_fetch_sessions_evicted_total",
 		"Fetch sessions evicted from the cache.",
 		"kafka.server:type=FetchSessionCache,name=IncrementalFetchSessionEvictionsPerSec")
+	metricCalls = catalog.Counter("stele_private_calls_total",
+		"Private calls that this broker has received, by call.", "")
 )
 
-// SessionMetrics returns the metrics that BrokerAPI.Collect may emit.
-func SessionMetrics() []metrics.Metric { return sessionCatalog.Metrics() }
+// Metrics returns the metrics that BrokerAPI.Collect may emit.
+func Metrics() []metrics.Metric { return catalog.Metrics() }
 
-// Collect writes the fetch session metrics to sink. It writes nothing before Open.
+// Collect writes the metrics of fetch sessions and private calls to sink. It writes nothing before Open.
 func (b *BrokerAPI) Collect(sink metrics.Sink) {
 	select {
 	case <-b.opened:
@@ -39,6 +41,9 @@ func (b *BrokerAPI) Collect(sink metrics.Sink) {
 	sink.Value(metricSessions, float64(sessions))
 	sink.Value(metricSessionSlots, float64(partitions))
 	sink.Value(metricEvicted, float64(evicted))
+	for spec, count := range b.node.callCounts {
+		sink.Value(metricCalls, float64(count.Load()), "call", spec.Name)
+	}
 }
 
 // Limits returns the usage of the cache of the clients' fetch sessions, or nothing before Open.

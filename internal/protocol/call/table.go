@@ -1,0 +1,150 @@
+package call
+
+import (
+	"encoding/json"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/telemetry/activity"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+const (
+	describe      = kmsg.ACLOperationDescribe
+	alter         = kmsg.ACLOperationAlter
+	clusterAction = kmsg.ACLOperationClusterAction
+)
+
+// The size limits, in bytes.
+const (
+	small        = 4 << 10 // numbers, and at most a topic's name
+	large        = 1 << 20 // lists, or names that clients choose freely
+	mirrorLink   = 2 << 20 // client properties of up to 512 KiB, which JSON makes longer
+	mirrorReport = 16 << 20
+)
+
+// Calls that a broker serves itself.
+var (
+	NodeStatus = declare[None, extension.NodeStatus](Spec{
+		Name: "NodeStatus", To: Broker, MaxBytes: small,
+		Doc:         "Returns the broker's health.",
+		OnResources: "The details need DESCRIBE on the cluster, and each name needs DESCRIBE on its resource.",
+	})
+	Events = declare[events.ID, events.Page](Spec{
+		Name: "Events", To: Broker, MaxBytes: small,
+		Doc: "Returns a page of the events after an ID.",
+		OnResources: "READ on the events topic. Without DESCRIBE on the cluster, an event needs DESCRIBE on its " +
+			"topic and group.",
+	})
+	GroupEvents = declare[None, []*events.Event](Spec{
+		Name: "GroupEvents", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc:         "Returns the events in memory about members, rebalances, offset resets and their causes.",
+		OnResources: "An event needs DESCRIBE on its topic and group.",
+	})
+	RecentEvents = declare[None, []*events.Event](Spec{
+		Name: "RecentEvents", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc: "Returns the last hour's events that have changed the cluster or removed records.",
+		OnResources: "An event needs DESCRIBE on its topic and group, or READ on the events topic if it has " +
+			"neither.",
+	})
+	Activity = declare[activity.Query, activity.Report](Spec{
+		Name: "Activity", To: Broker, MaxBytes: large,
+		Doc:         "Returns what the broker's clients have done.",
+		OnResources: "Other principals need DESCRIBE on the cluster, and each topic needs DESCRIBE.",
+	})
+	LagHistory = declare[string, extension.LagHistory](Spec{
+		Name: "LagHistory", To: Broker, MaxBytes: large,
+		Doc:         "Returns the past lag of a group.",
+		OnResources: "DESCRIBE on the group and on its topics.",
+	})
+	Leaderless = declare[string, json.RawMessage](Spec{
+		Name: "Leaderless", To: Broker, MaxBytes: small,
+		Doc:         "Returns an election.Status for each partition of a topic that has no leader, by partition.",
+		OnResources: "DESCRIBE on the topic.",
+	})
+	TierStatus = declare[[]string, extension.TierStatus](Spec{
+		Name: "TierStatus", To: Broker, MaxBytes: large,
+		Doc:         "Returns the state of tiering and backup of some topics. An empty list selects all.",
+		OnResources: "DESCRIBE on each topic. An empty list and the store's details need DESCRIBE on the cluster.",
+	})
+	DeletedTopics = declare[extension.DeletedTopicsQuery, []extension.DeletedTopic](Spec{
+		Name: "DeletedTopics", To: Broker, MaxBytes: small,
+		Doc:         "Lists the topics that can be undeleted.",
+		OnResources: "Each topic needs DESCRIBE on its name.",
+	})
+	MirrorStatus = declare[extension.MirrorQuery, extension.MirrorStatus](Spec{
+		Name: "MirrorStatus", To: Broker, MaxBytes: mirrorLink,
+		Doc:         "Returns the state of links and mirrored topics.",
+		OnResources: "Links need DESCRIBE on the cluster, and each topic needs DESCRIBE.",
+	})
+	ProbeMirror = declare[extension.MirrorProbe, extension.MirrorSource](Spec{
+		Name: "ProbeMirror", To: Broker, OnCluster: alter, MaxBytes: mirrorLink,
+		Doc: "Makes the broker contact the source of a link.",
+	})
+	Disconnect = declare[extension.Disconnect, extension.Disconnected](Spec{
+		Name: "Disconnect", To: Broker, Changes: true, OnCluster: alter, MaxBytes: large,
+		Doc: "Closes the connections of clients.",
+	})
+	Salvage = declare[extension.Salvage, extension.Salvaged](Spec{
+		Name: "Salvage", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,
+		Doc:         "Gives up the damaged records of a replica.",
+		OnResources: "DELETE on the topic.",
+	})
+	PurgeOwner = declare[extension.Purge, extension.Purged](Spec{
+		Name: "PurgeOwner", To: Broker, Changes: true, OnCluster: alter, MaxBytes: large,
+		Doc: "Removes the groups and transactional IDs that an owner has left behind.",
+	})
+	ReportFailure = declare[extension.BrokerFailure, None](Spec{
+		Name: "ReportFailure", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: large,
+		Doc: "Records why another broker is about to exit.",
+	})
+)
+
+// Calls that the active controller serves.
+var (
+	BalancerStatus = declare[None, extension.BalancerStatus](Spec{
+		Name: "BalancerStatus", To: Controller, OnCluster: describe, MaxBytes: small, Timeout: 10 * time.Second,
+		Doc: "Returns what the balancer is doing.",
+	})
+	Adopt = declare[extension.Adopt, extension.Adopted](Spec{
+		Name: "Adopt", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: 10 * time.Second,
+		Doc: "Hands partitions to the balancer.",
+	})
+	ChangeBrokers = declare[extension.BrokerChange, extension.BrokerChanged](Spec{
+		Name: "ChangeBrokers", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large,
+		Timeout: 10 * time.Second,
+		Doc:     "Starts or ends a maintenance or a removal.",
+	})
+	UndeleteTopic = declare[extension.NamedTopic, Charged](Spec{
+		Name: "UndeleteTopic", To: Controller, Changes: true, MaxBytes: small, Timeout: 15 * time.Second,
+		Doc: "Brings a deleted topic back.",
+		OnResources: "CREATE on the cluster or the topic. A topic that others have created and deleted also needs " +
+			"ALTER on the cluster.",
+	})
+	PurgeTopic = declare[extension.NamedTopic, None](Spec{
+		Name: "PurgeTopic", To: Controller, Changes: true, MaxBytes: small, Timeout: 15 * time.Second,
+		Doc:         "Ends the grace period of a deleted topic.",
+		OnResources: "DELETE on the cluster or the topic.",
+	})
+	RestoreTopic = declare[extension.RestoreTopic, None](Spec{
+		Name: "RestoreTopic", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
+		Doc:         "Creates a topic of a backup, with a chosen ID and leader epoch.",
+		OnResources: "CREATE on the cluster or the topic.",
+	})
+	Restore = declare[extension.Restore, extension.Restored](Spec{
+		Name: "Restore", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
+		Doc: "Restores credentials, finishes downloads, and records lowered offsets.",
+	})
+	ChangeMirror = declare[extension.MirrorChange, extension.MirrorChanged](Spec{
+		Name: "ChangeMirror", To: Controller, Changes: true, OnCluster: alter, MaxBytes: mirrorLink,
+		Timeout: 15 * time.Second,
+		Doc:     "Changes a link, or the state of mirrored topics.",
+	})
+	ReportMirror = declare[extension.MirrorReport, extension.MirrorChanged](Spec{
+		Name: "ReportMirror", To: Controller, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,
+		Timeout: time.Minute,
+		Doc:     "Applies what a broker has found at a source or in its partitions.",
+	})
+)
