@@ -5,13 +5,11 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -77,18 +75,27 @@ func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status extensio
 // PurgeDiscarded lets the brokers delete the records that were discarded before a time in Unix ms. They do so in the
 // background. It needs ALTER_CONFIGS on the cluster.
 func PurgeDiscarded(ctx context.Context, client *kgo.Client, before int64) error {
-	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "",
-		map[string]string{"log.discarded.purge.before.ms": strconv.FormatInt(before, 10)})
+	return ChangeState(ctx, client, "purge the discarded records", extension.StateChange{PurgeBefore: &before})
 }
 
-// SetAcknowledgements replaces the setting doctor.acknowledged.findings. It needs ALTER_CONFIGS on the cluster.
+// SetAcknowledgements replaces the acknowledged findings. It needs ALTER_CONFIGS on the cluster.
 func SetAcknowledgements(ctx context.Context, client *kgo.Client, entries []string) error {
-	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "",
-		map[string]string{"doctor.acknowledged.findings": strings.Join(entries, ",")})
+	if entries == nil {
+		entries = []string{} // nil would keep the current ones
+	}
+	return ChangeState(ctx, client, "acknowledge the findings", extension.StateChange{Acknowledged: entries})
 }
 
 // ResumeRetention ends the pause of retention and compaction that follows a restore or a quorum recovery. It needs
 // ALTER_CONFIGS on the cluster.
 func ResumeRetention(ctx context.Context, client *kgo.Client) error {
-	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "", map[string]string{metadata.RetentionPauseSetting: "0"})
+	return ChangeState(ctx, client, "resume retention", extension.StateChange{RetentionPausedUntil: new(int64(0))})
+}
+
+// ChangeState changes the state of the cluster. what names the change in an error. It needs ALTER_CONFIGS on the cluster.
+func ChangeState(ctx context.Context, client *kgo.Client, what string, change extension.StateChange) error {
+	if _, err := call.ChangeState.Send(ctx, client, change); err != nil {
+		return WrapError(what, err)
+	}
+	return nil
 }

@@ -273,7 +273,7 @@ func TestRestoreOnTooFewBrokersForTheOffsetsFencesNothing(t *testing.T) {
 	n.expect("topic describe plain", 1)
 }
 
-// The setting would let the owner of any topic read the backup of any other.
+// Such a setting would let the owner of any topic read the backup of any other.
 func TestOnlyARestoreChoosesTheSourceOfATopic(t *testing.T) {
 	t.Parallel()
 	n := startBackedUp(t, t.TempDir())

@@ -41,6 +41,8 @@ type DeletedTopic struct {
 	// Partitions is sorted by partition, and Settings by name.
 	Partitions []PartitionRecord
 	Settings   []TopicSetting
+	// Restore is active if the topic was still being restored. After an undelete, its leaders continue the download.
+	Restore RestoreSource
 }
 
 // TopicSetting is a dynamic setting of a deleted topic.
@@ -137,7 +139,7 @@ func (d *Delta) keepDeleted(t *Topic, r *RemoveTopicRecord) string {
 	if deletion == nil {
 		return "" // there is no grace period, or the controller is Apache Kafka's
 	}
-	deleted := &DeletedTopic{ID: t.ID, Name: t.Name, Owner: t.Owner, Deletion: *deletion}
+	deleted := &DeletedTopic{ID: t.ID, Name: t.Name, Owner: t.Owner, Deletion: *deletion, Restore: d.next.RestoreSource(t.Name)}
 	for _, p := range t.partitions.All() {
 		deleted.Partitions = append(deleted.Partitions, *p.Record(t.ID))
 	}

@@ -201,6 +201,9 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		if err := d.replayMirrors(r); err != nil {
 			return fail("%v", err)
 		}
+		if err := d.replayState(r); err != nil {
+			return fail("%v", err)
+		}
 	case *ZkMigrationStateRecord:
 	default:
 		return fail("unhandled record type")

@@ -35,6 +35,10 @@ type Image struct {
 	scram          Map[ScramKey, *UserScramCredentialRecord]
 	tokens         Map[string, *DelegationTokenRecord]
 	mirrors        mirrors
+	// clusterState is nil until a record sets it. restores has only keys of topics.
+	clusterState   *ClusterState
+	restores       Map[string, RestoreSource]
+	removedBrokers Map[int32, []kafka.UUID]
 	// marksPlacements is set by a tagged field of a FeatureLevelRecord; see MarksPlacements.
 	marksPlacements bool
 	// before is the image at BeginTransaction while a metadata transaction is open, nil otherwise.
@@ -61,6 +65,8 @@ func EmptyImage() *Image {
 		scram:          newMap[ScramKey, *UserScramCredentialRecord](ScramKey.compare),
 		tokens:         newOrderedMap[string, *DelegationTokenRecord](),
 		mirrors:        newMirrors(),
+		restores:       newOrderedMap[string, RestoreSource](),
+		removedBrokers: newOrderedMap[int32, []kafka.UUID](),
 	}
 }
 
@@ -115,7 +121,7 @@ func (i *Image) Records() iter.Seq[Record] {
 	parts := []func(func(Record) bool) bool{
 		i.featureRecords, i.brokerRecords, i.controllerRecords, i.topicRecords, i.configRecords,
 		i.quotaRecords, i.producerIDRecords, i.aclRecords, i.scramRecords, i.tokenRecords, i.deletedTopicRecords,
-		i.mirrorRecords,
+		i.mirrorRecords, i.stateRecords,
 	}
 	return func(yield func(Record) bool) {
 		for _, part := range parts {

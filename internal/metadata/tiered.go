@@ -1,8 +1,6 @@
 package metadata
 
 import (
-	"fmt"
-	"strconv"
 	"strings"
 	"time"
 
@@ -26,11 +24,8 @@ func (i *Image) BackupAllowed(topic string) bool {
 	return !kafka.OwnedByCluster(topic) && !uploadsStopped && !i.topicSettingIs(topic, "remote.log.backup.enable", "false")
 }
 
-// RestoreSetting is the topic setting that holds a RestoreSource. Only a restore can set or remove it, because it gives
-// access to the records of any topic in the store.
-const RestoreSetting = "remote.log.restore.source"
-
-// RestoreSource says which backup the leaders of a topic download before they accept requests.
+// RestoreSource says which backup the leaders of a topic download before they accept requests. Only a restore
+// can set or remove it, because it gives access to the records of any topic in the store.
 type RestoreSource struct {
 	// Topic is the ID under which the store has the records. It is zero if no restore is in progress.
 	Topic kafka.UUID
@@ -43,36 +38,12 @@ type RestoreSource struct {
 // Active reports whether a restore is in progress.
 func (s RestoreSource) Active() bool { return s.Topic != kafka.ZeroUUID }
 
-// String returns the value of RestoreSetting.
-func (s RestoreSource) String() string {
-	return fmt.Sprintf("%s %d %d", s.Topic, s.LeaderEpoch, s.UntilMs)
-}
-
-// RestoreSource returns the backup from which a topic is being restored, or the zero value.
-func (i *Image) RestoreSource(topic string) (s RestoreSource) {
-	value, set := i.ConfigValue(ConfigResource{Type: ResourceTopic, Name: topic}, RestoreSetting)
-	if !set {
-		return s
-	}
-	var id string
-	_, _ = fmt.Sscanf(value, "%s %d %d", &id, &s.LeaderEpoch, &s.UntilMs) // only the controller writes it, with String
-	s.Topic, _ = kafka.ParseUUID(id)
-	return s
-}
-
-// IncarnationSetting is the cluster-wide setting that counts the restores from the remote tier.
-const IncarnationSetting = "remote.log.storage.incarnation"
-
-// RetentionPauseSetting is the cluster-wide setting that suspends retention and compaction until a time in Unix ms.
-const RetentionPauseSetting = "log.retention.paused.until.ms"
-
-// RetentionPause is how long they are suspended after a restore or a quorum recovery, unless an operator ends it.
+// RetentionPause is how long retention and compaction are suspended after a restore or a quorum recovery, unless an
+// operator ends the pause.
 const RetentionPause = 24 * time.Hour
 
 // FirstProducerID returns the lowest producer ID that the cluster may allocate. Each incarnation has its own range of
 // 2^40 IDs, so a restored cluster repeats none, even if it was issued just before the loss and is recorded nowhere.
 func (i *Image) FirstProducerID() int64 {
-	value, _ := i.ConfigValue(ConfigResource{Type: ResourceBroker}, IncarnationSetting)
-	incarnation, _ := strconv.ParseInt(strings.TrimSpace(value), 10, 64)
-	return min(max(incarnation, 0), 1<<22) << 40
+	return min(i.ClusterState().Incarnation, 1<<22) << 40
 }

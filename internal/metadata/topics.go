@@ -226,6 +226,9 @@ func (d *Delta) replayTopics(rec Record) string {
 		name := t.Name
 		i.topics = i.topics.Delete(name)
 		i.topicNames = i.topicNames.Delete(r.TopicID)
+		if i.RestoreSource(name).Active() {
+			d.setTopicRestore(&topicRestore{Name: name})
+		}
 		resource := ConfigResource{ResourceTopic, name}
 		if _, ok := i.configs.Get(resource); ok {
 			i.deleteConfigs(resource)

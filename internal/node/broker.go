@@ -318,9 +318,7 @@ func (b *brokerPart) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 		}
 	}
 	warn(now.Cluster, before.Cluster)
-	if !image.BrokerRemoved(b.id) { // the mark of a removal is stored like a setting, but no operator has set it
-		warn(now.Broker, before.Broker)
-	}
+	warn(now.Broker, before.Broker)
 	for resource := range image.ConfigResources().All() {
 		if resource.Type == metadata.ResourceClientMetrics && (delta == nil || delta.Configs[resource]) &&
 			!b.receivesClientMetrics() {

@@ -51,7 +51,7 @@ func (s *snapshot) acknowledgements() map[string]time.Time {
 	ends := map[string]time.Time{}
 	for _, entry := range s.acknowledged {
 		id, millis, _ := strings.Cut(entry, ":")
-		// An entry that was mistyped with `stele config set` acknowledges nothing.
+		// The controller does not parse the entries. A malformed entry acknowledges nothing.
 		if until, err := strconv.ParseInt(millis, 10, 64); err == nil && time.UnixMilli(until).After(s.now) {
 			ends[id] = time.UnixMilli(until).UTC()
 		}

@@ -71,7 +71,7 @@ type snapshot struct {
 	// hasAllRecentEvents is set if every responsive broker has sent its events, so that a missing one means something.
 	hasAllRecentEvents bool
 
-	// acknowledged is the setting doctor.acknowledged.findings, if the brokers keep and reveal it.
+	// acknowledged is extension.NodeStatus.Acknowledged, if the brokers keep and reveal it.
 	acknowledged          []string
 	keepsAcknowledgements bool
 

@@ -41,6 +41,10 @@ func (s *snapshot) checkForKafka(block, warn reporter) {
 		}
 	}
 	s.checkMirrors(block)
+	if s.retentionPaused {
+		warn("retention-paused", "Kafka ignores the retention pause, and would delete records at once",
+			"check the topics' settings, then run `stele cluster resume-retention`")
+	}
 	if slices.ContainsFunc(s.topics, func(t topic) bool { return t.name == events.Topic }) {
 		warn("events-topic", "Kafka treats "+events.Topic+" as an ordinary topic, which subscriptions can match",
 			"delete it after the migration")

@@ -36,6 +36,8 @@ type snapshot struct {
 	size              stateSize
 	// mirrors is collected only for the way back.
 	mirrors admin.Mirrors
+	// retentionPaused is set during the pause that follows a restore or a quorum recovery.
+	retentionPaused bool
 	// missing lists what could not be collected.
 	missing        []string
 	decommissioned []int32 // see Options
@@ -92,6 +94,7 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 		n.Broker = true
 		if p.Status != nil {
 			n.Software = Stele
+			s.retentionPaused = s.retentionPaused || p.Status.RetentionPausedUntil > 0
 		} else if p.Err == nil {
 			n.Software = Kafka
 		}

@@ -180,8 +180,10 @@ func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
 		nodes, settings  string // the settings are those of node 1
 		static           bool
 		topic            topic
+		paused           bool
 		blocker, warning string // part of the only one
 	}{
+		{nodes: "sbL kb", paused: true, warning: "retention pause"},
 		{nodes: "sbL sbV kbc", settings: "cluster.id=a num.partitions=3"},
 		{nodes: "sbL sbV sbV", warning: fmt.Sprint("supports metadata.version=", int(metadata.LevelLatest))},
 		{nodes: "sbL sbV kbc", static: true, blocker: "stele-quorum"},
@@ -201,6 +203,7 @@ func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
 		{nodes: "sbL kb", topic: topic{name: "t", replicas: 2, tiered: true}, blocker: "remote.log.delete.on.disable=true"},
 	} {
 		s := clusterOf(c.nodes)
+		s.retentionPaused = c.paused
 		s.dynamic, s.topics, s.settings[1] = !c.static, []topic{c.topic}, nil
 		for setting := range strings.FieldsSeq(c.settings) {
 			name, value, _ := strings.Cut(setting, "=")

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
@@ -106,7 +105,7 @@ func (r *Restore) omitRestored(ctx context.Context) error {
 func (r *Restore) fence(ctx context.Context) (err error) {
 	if r.o.Rehearse {
 		// With a later incarnation, this cluster would take over the store if it were ever allowed to write.
-		return admin.SetResourceConfig(ctx, r.client, metadata.ResourceBroker, "", retentionPause())
+		return admin.ChangeState(ctx, r.client, "pause retention", extension.StateChange{RetentionPausedUntil: endOfPause()})
 	}
 	if r.owner || r.o.As != "" {
 		return nil
@@ -391,15 +390,12 @@ func (r *Restore) restoreQuotas(ctx context.Context) error {
 // assignStore tells a cluster that it owns the store in an incarnation. If its settings may be older than the records
 // there, it pauses retention in the same step.
 func assignStore(ctx context.Context, client *kgo.Client, incarnation int64, pauseRetention bool) error {
-	values := map[string]string{metadata.IncarnationSetting: strconv.FormatInt(incarnation, 10)}
+	change := extension.StateChange{Incarnation: &incarnation}
 	if pauseRetention {
-		maps.Copy(values, retentionPause())
+		change.RetentionPausedUntil = endOfPause()
 	}
-	return admin.SetResourceConfig(ctx, client, metadata.ResourceBroker, "", values)
+	return admin.ChangeState(ctx, client, "assign the store to the cluster", change)
 }
 
-// retentionPause returns the setting that pauses retention and compaction from now on.
-func retentionPause() map[string]string {
-	until := time.Now().Add(metadata.RetentionPause).UnixMilli()
-	return map[string]string{metadata.RetentionPauseSetting: strconv.FormatInt(until, 10)}
-}
+// endOfPause returns when a retention pause that starts now ends, in Unix ms.
+func endOfPause() *int64 { return new(time.Now().Add(metadata.RetentionPause).UnixMilli()) }

@@ -20,7 +20,6 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -134,7 +133,6 @@ func (r *Restore) newTopic(d tier.TopicDefinition) *RestoredTopic {
 		ReplicationFactor: cmp.Or(max(r.o.ReplicationFactor, 0), d.ReplicationFactor),
 	}
 	maps.Copy(t.configs, d.Configs)
-	delete(t.configs, metadata.RestoreSetting) // the old cluster was itself being restored
 	for p := range d.Partitions {
 		t.Partitions = append(t.Partitions, RestoredPartition{Partition: p, RecoveryPoint: -1, lastEpoch: -1})
 	}
@@ -250,7 +248,7 @@ func (r *Restore) chooseIncarnation(ctx context.Context, current int64) error {
 		return nil
 	}
 	if current > stored {
-		return fmt.Errorf("the cluster has remote.log.storage.incarnation=%d, but the store only %d: check the "+
+		return fmt.Errorf("the cluster has incarnation %d, but the store only %d: check the "+
 			"store's URL", current, stored)
 	}
 	steps, err := r.bucket.RestoredSteps(ctx)

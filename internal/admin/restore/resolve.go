@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
@@ -130,8 +131,8 @@ func (r *Resolution) eachPartition(ctx context.Context, f func(context.Context, 
 // Run gives the store to this cluster in a new incarnation, which fences every other writer for good. The brokers then
 // apply the decision in the background. If Run is interrupted, the cluster stays fenced, and it can be planned again.
 func (r *Resolution) Run(ctx context.Context) (err error) {
-	// A client that may not finish the resolution must not start it.
-	if err := mayAlterCluster(ctx, r.client); err != nil {
+	// A client that may not finish the resolution must not start it. An empty change only checks the permission.
+	if err := admin.ChangeState(ctx, r.client, "assign the store to the cluster", extension.StateChange{}); err != nil {
 		return err
 	}
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
@@ -151,17 +152,4 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	}
 	// A fenced cluster may be one that was rolled back, with its settings.
 	return assignStore(ctx, r.client, r.Incarnation, r.Fenced)
-}
-
-// mayAlterCluster validates a change of the cluster-wide settings that has no effect.
-func mayAlterCluster(ctx context.Context, client *kgo.Client) error {
-	change := []kadm.AlterConfig{{Op: kadm.DeleteConfig, Name: "log.discarded.purge.before.ms"}}
-	results, err := kadm.NewClient(client).ValidateAlterBrokerConfigs(ctx, change)
-	for _, result := range results {
-		err = cmp.Or(err, result.Err)
-	}
-	if err != nil {
-		return admin.WrapError("change the cluster's settings", err)
-	}
-	return nil
 }

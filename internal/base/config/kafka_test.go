@@ -81,7 +81,7 @@ func TestEveryKafkaSettingIsKnown(t *testing.T) {
 		{
 			"DescribeConfigs-broker-v4.json", layers.DescribeBroker(),
 			[]string{
-				"remote.log.storage.url", "remote.log.storage.incarnation",
+				"remote.log.storage.url",
 				"remote.log.manager.orphan.check.interval.ms",
 				"remote.log.storage.s3.endpoint", "remote.log.storage.s3.region", "remote.log.storage.s3.sse",
 				"remote.log.storage.s3.sse.kms.key.id", "remote.log.storage.snapshot.interval.ms",
@@ -96,9 +96,8 @@ func TestEveryKafkaSettingIsKnown(t *testing.T) {
 				"log.dir.reserve.bytes", "log.max.open.files", "log.dir.soft.limit.bytes", "log.flush.journal.bytes",
 				"log.scrub.bytes.per.second", "log.scrub.interval.ms", "log.dir.stall.timeout.ms", "log.max.small.segments",
 				"balancer.mode", "balancer.paused", "balancer.move.rate", "balancer.broker.gone.ms", "balancer.settle.ms",
-				"log.discarded.retention.ms", "log.discarded.max.bytes", "log.discarded.purge.before.ms",
-				"log.retention.paused.until.ms",
-				"remote.log.leader.wait.ms", "doctor.acknowledged.findings",
+				"log.discarded.retention.ms", "log.discarded.max.bytes",
+				"remote.log.leader.wait.ms",
 				"remote.log.backup.interval.ms", "remote.log.storage.read.only",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
 				"transaction.coordinator.max.bytes", "controller.settings.max.bytes", "controller.tokens.max.bytes",

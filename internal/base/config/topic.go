@@ -89,8 +89,6 @@ var topicDefs = []Def{
 		Doc: "Stop uploading segments to remote storage. Uploaded data stays readable."},
 	{Name: "remote.log.delete.on.disable", Type: Boolean, Default: new("false"),
 		Doc: "Allow remote.storage.enable to be switched off, which deletes the remote data."},
-	{Name: "remote.log.restore.source", Type: String, Default: null, Internal: true,
-		Doc: "The backup from which the topic is being restored. Only a restore sets it."},
 	{Name: "remote.storage.enable", Type: Boolean, Default: new("false"),
 		Doc: "Keep older segments of the topic in remote storage."},
 	{Name: "retention.bytes", Type: Long, Default: new("-1"), Alternates: synonym("log.retention.bytes"),

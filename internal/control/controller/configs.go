@@ -364,13 +364,7 @@ func (o *op) checkConfigs(resource metadata.ConfigResource, after map[string]str
 					metadata.LevelCordonedDirs)
 			}
 		}
-		if resource.Name == "" {
-			// Only the cluster-wide settings hold the incarnation.
-			err = o.checkStoreIncarnation(after)
-		}
-		if err == nil {
-			err = o.checkBackupInterval(resource, changes)
-		}
+		err = o.checkBackupInterval(resource, changes)
 	}
 	if err == nil {
 		err = checkSupported(resource.Type, o.img.Config(resource), after)

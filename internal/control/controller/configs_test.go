@@ -506,27 +506,6 @@ func TestMinISRChangeKeepsEligibleLeadersOfLeaderlessPartitions(t *testing.T) {
 	}
 }
 
-// A restored cluster that lost its incarnation would be fenced from its own store.
-func TestIncarnationCannotBeLowered(t *testing.T) {
-	t.Parallel()
-	k := newCluster(t)
-	k.start(1)
-	set := func(value string) *kmsg.IncrementalAlterConfigsRequest {
-		return incremental(4, "", configOp{kmsg.IncrementalAlterConfigOpSet, metadata.IncarnationSetting, &value})
-	}
-	if err := outcomeOf(t, k.must(k.c.IncrementalAlterConfigs(k.at(), set("2")))); err != nil {
-		t.Fatal(err)
-	}
-	replace := kmsg.NewPtrAlterConfigsRequest()
-	replace.Resources = []kmsg.AlterConfigsRequestResource{{ResourceType: 4}}
-	if err := outcomeOf(t, k.c.IncrementalAlterConfigs(k.at(), set("1"))); !errors.Is(err, ErrInvalidConfig) {
-		t.Errorf("lowering it: %v", err)
-	}
-	if err := outcomeOf(t, k.c.AlterConfigs(k.at(), replace)); !errors.Is(err, ErrInvalidConfig) {
-		t.Errorf("replacing all settings: %v", err)
-	}
-}
-
 func TestAQuotaOfJavasLargestLongIsAccepted(t *testing.T) {
 	if err := checkQuota(map[string]quotaKind{"rate": wholeLong}, "rate", 1<<63); err != nil {
 		t.Errorf("want Long.MAX_VALUE to be accepted, as by Kafka, got: %v", err)

@@ -54,9 +54,7 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 	}
 	for _, id := range restore.Finished {
 		if topic, ok := o.img.TopicByID(id); ok && o.img.RestoreSource(topic.Name).Active() {
-			o.add(&metadata.ConfigRecord{
-				ResourceType: metadata.ResourceTopic, ResourceName: topic.Name, Name: metadata.RestoreSetting,
-			})
+			o.add(metadata.RestoreSource{}.Record(topic.Name))
 		}
 	}
 	return o.createTopics(req, restore.Topics, reply)
@@ -68,9 +66,7 @@ func restoreSourceRecords(topic string, identity TopicIdentity) []metadata.Recor
 	if !source.Active() {
 		return nil
 	}
-	return []metadata.Record{&metadata.ConfigRecord{
-		ResourceType: metadata.ResourceTopic, ResourceName: topic, Name: metadata.RestoreSetting, Value: new(source.String()),
-	}}
+	return []metadata.Record{source.Record(topic)}
 }
 
 // continueTopic adds further partitions to a restored topic. Unlike those of CreatePartitions, they begin in the leader

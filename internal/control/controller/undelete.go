@@ -48,13 +48,13 @@ func (o *op) deletionRecord(topic *metadata.Topic) *metadata.RemoveTopicRecord {
 	return deletion.Record(topic.ID)
 }
 
-// grace holds log.discarded.retention.ms and log.discarded.purge.before.ms.
+// grace holds log.discarded.retention.ms and metadata.ClusterState.PurgeBefore.
 type grace struct{ ms, purgeBefore int64 }
 
 func (o *op) grace() grace {
 	if o.gracePeriod == nil {
 		settings := o.c.layers(o.img).EffectiveBroker()
-		o.gracePeriod = &grace{settings.Long(config.LogDiscardedRetentionMs), settings.Long(config.LogDiscardedPurgeBeforeMs)}
+		o.gracePeriod = &grace{settings.Long(config.LogDiscardedRetentionMs), o.img.ClusterState().PurgeBefore}
 	}
 	return *o.gracePeriod
 }
@@ -184,6 +184,9 @@ func (o *op) undelete(name string, id kafka.UUID) (CreatedTopic, *Error) {
 			ResourceType: metadata.ResourceTopic, ResourceName: name, Name: setting.Name, Value: new(setting.Value),
 			Unknown: metadata.OwnerTags(o.owner),
 		})
+	}
+	if t.Restore.Active() {
+		recs = append(recs, t.Restore.Record(name))
 	}
 	for _, was := range t.Partitions {
 		recs = append(recs, o.undeletedPartition(was, t.Deletion))

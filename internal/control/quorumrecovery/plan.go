@@ -7,7 +7,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -134,10 +133,9 @@ func New(o Options) (*Plan, error) {
 // that was raised after this copy of the metadata would otherwise apply again as soon as the brokers start.
 func (p *planner) pauseRetention() {
 	latest := slices.MaxFunc(p.Reports, func(a, b Report) int { return a.Time.Compare(b.Time) })
-	until := strconv.FormatInt(latest.Time.Add(metadata.RetentionPause).UnixMilli(), 10)
-	p.add(&metadata.ConfigRecord{
-		ResourceType: metadata.ResourceBroker, Name: metadata.RetentionPauseSetting, Value: &until,
-	})
+	state := p.old.ClusterState()
+	state.RetentionPausedUntil = latest.Time.Add(metadata.RetentionPause).UnixMilli()
+	p.add(state.Record())
 }
 
 func (p *planner) add(rec metadata.Record) {

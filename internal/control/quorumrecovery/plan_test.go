@@ -245,9 +245,7 @@ func TestCountersSkipAheadOfEveryEarlierGeneration(t *testing.T) {
 }
 
 func TestProducerIDsSkipAheadWithinTheTierIncarnation(t *testing.T) {
-	source := surviving(t, &metadata.ConfigRecord{
-		ResourceType: metadata.ResourceBroker, Name: metadata.IncarnationSetting, Value: new("1"),
-	})
+	source := surviving(t, metadata.ClusterState{Incarnation: 1}.Record())
 	if _, img := recovered(t, options(source, map[int32][]Replica{1: {}})); img.NextProducerID() != 1<<40+1e9 {
 		t.Errorf("the next producer id is %d", img.NextProducerID())
 	}

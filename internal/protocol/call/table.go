@@ -14,6 +14,7 @@ import (
 const (
 	describe      = kmsg.ACLOperationDescribe
 	alter         = kmsg.ACLOperationAlter
+	alterConfigs  = kmsg.ACLOperationAlterConfigs
 	clusterAction = kmsg.ACLOperationClusterAction
 )
 
@@ -136,6 +137,12 @@ var (
 	Restore = declare[extension.Restore, extension.Restored](Spec{
 		Name: "Restore", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
 		Doc: "Restores credentials, finishes downloads, and records lowered offsets.",
+	})
+	ChangeState = declare[extension.StateChange, bool](Spec{
+		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,
+		Timeout: 15 * time.Second,
+		Doc: "Sets the store's incarnation, the retention pause, the purge of discarded records or the " +
+			"acknowledged findings. Returns whether anything has changed.",
 	})
 	ChangeMirror = declare[extension.MirrorChange, extension.MirrorChanged](Spec{
 		Name: "ChangeMirror", To: Controller, Changes: true, OnCluster: alter, MaxBytes: mirrorLink,

@@ -178,6 +178,12 @@ var (
 		"A version (int16), and the ID of a deleted topic whose MirroredTopic is removed, in the flexible encoding.")
 	TagProducerIDMove = declare(32114, "NoOpRecord", ExtensibleLogReports,
 		"A version (int16), and a ProducerIDMove in the flexible encoding.")
+	TagClusterState = declare(32120, "NoOpRecord", ExtensibleLogReports,
+		"A version (int16), and a ClusterState in the flexible encoding.")
+	TagTopicRestore = declare(32121, "NoOpRecord", ExtensibleLogReports,
+		"A version (int16), and a topic's name with its RestoreSource, in the flexible encoding.")
+	TagRemovedBroker = declare(32122, "NoOpRecord", ExtensibleLogReports,
+		"A version (int16), and the ID and log directories of a removed broker, in the flexible encoding.")
 	TagUndelete = declare(32100, "PartitionRecord", ExtensibleLogReports,
 		"A version (int16), and an Undelete in the flexible encoding. It shows that the partition's topic was undeleted.")
 	TagRaftPayload = declare(1000, "Control records of the metadata log", Initial,

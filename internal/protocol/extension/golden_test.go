@@ -138,7 +138,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(BalancerStatus),
 		new(MirrorQuery), new(MirrorStatus), new(MirrorChange), new(MirrorReport), new(MirrorChanged),
 		new(MirrorProbe), new(MirrorSource),
-		new(RestoreTopic), new(NamedTopic),
+		new(RestoreTopic), new(NamedTopic), new(StateChange),
 	} {
 		populate(reflect.ValueOf(value).Elem())
 		encoded, err := json.Marshal(value)

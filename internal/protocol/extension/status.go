@@ -47,7 +47,7 @@ type NodeStatus struct {
 	CorruptLogStarts []string `json:"corruptLogStarts,omitempty"`
 	// DamagedJournals is the same for the journal files that could not be replayed completely.
 	DamagedJournals []string `json:"damagedJournals,omitempty"`
-	// RetentionPausedUntil is log.retention.paused.until.ms if that time has not come yet, and otherwise 0.
+	// RetentionPausedUntil is the end of the retention pause (Unix ms) if that time has not come yet, and otherwise 0.
 	RetentionPausedUntil int64 `json:"retentionPausedUntil,omitempty"`
 	// Limits has the usage of the node's limits.
 	Limits []LimitUsage `json:"limits,omitempty"`
@@ -71,7 +71,7 @@ type NodeStatus struct {
 	// UnreachableControllers describes the configured controllers that accept no connection from this broker. They are tried
 	// only while its metadata is stale.
 	UnreachableControllers []string `json:"unreachableControllers,omitempty"`
-	// Acknowledged is the setting doctor.acknowledged.findings.
+	// Acknowledged has the findings that do not fail `stele doctor`; see StateChange.
 	Acknowledged []string `json:"acknowledged,omitempty"`
 }
 

@@ -38,6 +38,7 @@ var controllerCalls = bySpec(
 	handleAndAudit(call.PurgeTopic, (*ControllerAPI).purgeTopic, recordTopicPurge),
 	handleAndAudit(call.RestoreTopic, (*ControllerAPI).restoreTopic, recordRestoredTopic),
 	handleAndAudit(call.Restore, (*ControllerAPI).restore, recordRestore),
+	handleAndAudit(call.ChangeState, (*ControllerAPI).changeState, recordStateChange),
 	handleAndAudit(call.ChangeMirror, (*ControllerAPI).changeMirror, recordMirrorChange),
 	// The reporting broker records the events, because clients cannot read those of a dedicated controller.
 	handleCall(call.ReportMirror, (*ControllerAPI).reportMirror),

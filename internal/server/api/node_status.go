@@ -81,7 +81,7 @@ func (a *brokerAPI) addReplication(r *network.Request, status *extension.NodeSta
 			status.HeldByFuture = append(status.HeldByFuture, held)
 		}
 	}
-	status.Acknowledged = lifecycle.Settings(a.image(), a.Config, a.ID).List(config.DoctorAcknowledgedFindings)
+	status.Acknowledged = a.image().ClusterState().Acknowledged
 }
 
 // hideLargestUsers removes the names of the topics and groups that the client may not describe.
@@ -110,7 +110,7 @@ func (a *brokerAPI) addDamageAndDiscarded(r *network.Request, status *extension.
 	}
 	status.CorruptLogStarts = a.Replicas.CorruptLogStarts()
 	status.DamagedJournals = a.Replicas.DamagedJournals()
-	paused := lifecycle.Settings(a.image(), a.Config, a.ID).Long(config.LogRetentionPausedUntilMs)
+	paused := a.image().ClusterState().RetentionPausedUntil
 	if paused > time.Now().UnixMilli() {
 		status.RetentionPausedUntil = paused
 	}

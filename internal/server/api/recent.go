@@ -4,11 +4,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
-	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -20,7 +18,7 @@ const maxRecentOfKind = 250
 // create the events topic.
 func (a *brokerAPI) recentEvents(r *network.Request, _ call.None) ([]*events.Event, error) {
 	mayReadAll := permitsTopic(r, security.Read, events.Topic)
-	purged := lifecycle.Settings(a.image(), a.Config, a.ID).Long(config.LogDiscardedPurgeBeforeMs)
+	purged := a.image().ClusterState().PurgeBefore
 	isOmitted := func(e *events.Event) bool {
 		isLoss := e.Kind == events.UncleanElection || e.Kind == events.Truncation
 		// The coordinators trim their own topics all the time.

@@ -42,7 +42,7 @@ func tierConfig(values config.TopicValues, c *log.Config) tier.TopicConfig {
 func TierSettings(image *metadata.Image, static *config.Broker, nodeID int32) tier.Settings {
 	own, topic := Settings(image, static, nodeID), Layers(image, static, nodeID).Topic(nil)
 	return tier.Settings{
-		Incarnation:    own.Long(config.RemoteLogStorageIncarnation),
+		Incarnation:    image.ClusterState().Incarnation,
 		CopyRate:       own.Long(config.RemoteLogManagerCopyMaxBytesPerSecond),
 		FetchRate:      own.Long(config.RemoteLogManagerFetchMaxBytesPerSecond),
 		CacheBytes:     own.Long(config.RemoteLogIndexFileCacheTotalSizeBytes),

@@ -18,7 +18,7 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	values := layers.Topic(image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}))
 	own := layers.EffectiveBroker()
 	c := log.NewConfig(values, own)
-	c.PausedUntil = retentionPause(own, topic)
+	c.PausedUntil = retentionPause(image, topic)
 	tiering := tierConfig(values, &c)
 	tiering.Restore = image.RestoreSource(topic)
 	if interval := config.BackupInterval(own); image.BackupAllowed(topic) {
@@ -33,18 +33,18 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 
 // retentionPause returns log.Config.PausedUntil. The coordinators' topics are not paused: their settings are not what a
 // restore gets wrong, and without compaction they would take ever longer to load.
-func retentionPause(own config.BrokerValues, topic string) int64 {
+func retentionPause(image *metadata.Image, topic string) int64 {
 	if topic == kafka.GroupTopic || topic == kafka.TransactionTopic || topic == kafka.ShareTopic {
 		return 0
 	}
-	return own.Long(config.LogRetentionPausedUntilMs)
+	return image.ClusterState().RetentionPausedUntil
 }
 
 // Grace returns how long this broker keeps discarded records.
 func Grace(image *metadata.Image, static *config.Broker, nodeID int32) log.Grace {
 	own := Settings(image, static, nodeID)
 	return log.Grace{
-		Ms: own.Long(config.LogDiscardedRetentionMs), PurgeBefore: own.Long(config.LogDiscardedPurgeBeforeMs),
+		Ms: own.Long(config.LogDiscardedRetentionMs), PurgeBefore: image.ClusterState().PurgeBefore,
 		MaxBytes: own.Long(config.LogDiscardedMaxBytes),
 	}
 }

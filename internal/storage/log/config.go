@@ -57,7 +57,7 @@ type Config struct {
 	RetentionMs           int64 // -1: unlimited
 	RetentionBytes        int64 // -1: unlimited
 	Tiered                bool  // package tier applies retention, because it spans both tiers
-	PausedUntil           int64 // log.retention.paused.until.ms: neither retention nor compaction runs before this time
+	PausedUntil           int64 // neither retention nor compaction runs before this time
 	FileDeleteDelayMs     int64
 	MaxCompactionLagMs    int64
 	MinCompactionLagMs    int64

@@ -29,7 +29,7 @@ const discardedNote = extension.FileDiscardedNote
 type Grace struct {
 	// Ms is log.discarded.retention.ms.
 	Ms int64
-	// PurgeBefore is log.discarded.purge.before.ms. What was discarded before this time (Unix ms) is not kept.
+	// PurgeBefore is set by `stele discarded purge`. What was discarded before this time (Unix ms) is not kept.
 	PurgeBefore int64
 	// MaxBytes is log.discarded.max.bytes, the limit for one log directory. Below 1, it stands for half of the volume.
 	MaxBytes int64

@@ -25,7 +25,7 @@ const (
 
 // Settings are a broker's dynamic settings.
 type Settings struct {
-	// Incarnation is remote.log.storage.incarnation.
+	// Incarnation is metadata.ClusterState.Incarnation.
 	Incarnation int64
 	// CopyRate and FetchRate are bytes per second to and from the store. math.MaxInt64 is unlimited.
 	CopyRate, FetchRate int64

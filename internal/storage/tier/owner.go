@@ -99,7 +99,7 @@ func (o *clusterOwner) admit(id Identity, incarnation int64, signed *Writer) (ch
 	if o.Incarnation > incarnation {
 		// A restore or `stele tier resolve` has given the store to another cluster.
 		return false, secondWriter("the store was taken over by a cluster of incarnation %d, and this one has "+
-			"remote.log.storage.incarnation=%d; stop this cluster", o.Incarnation, incarnation)
+			"incarnation %d; stop this cluster", o.Incarnation, incarnation)
 	}
 	if o.Incarnation < incarnation {
 		// The document was lost, or is an old copy. What it says about an earlier incarnation no longer applies.
@@ -200,7 +200,7 @@ func (b Bucket) MarkRestored(ctx context.Context, incarnation int64, step string
 
 // RaiseIncarnation starts a new incarnation and returns it. Brokers of earlier ones stop writing within
 // remote.log.manager.task.interval.ms, and at once to a partition that a new leader has claimed. The cluster that takes
-// over needs the result as the setting remote.log.storage.incarnation.
+// over needs the result as its metadata.ClusterState.Incarnation.
 func (b Bucket) RaiseIncarnation(ctx context.Context) (incarnation int64, err error) {
 	err = b.changeOwner(ctx, func(owner *clusterOwner) error {
 		incarnation = owner.Incarnation + 1

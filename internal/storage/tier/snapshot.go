@@ -380,9 +380,6 @@ func restorableConfigs(img *metadata.Image, o SnapshotOptions) (configs []Resour
 
 // savesBrokerSetting reports whether a cluster-wide broker setting belongs in a snapshot.
 func (o SnapshotOptions) savesBrokerSetting(name string) bool {
-	if name == metadata.IncarnationSetting || name == metadata.RetentionPauseSetting {
-		return false // a restore sets both itself, and the old values would undo that
-	}
 	definition, known := config.LookupBroker(name)
 	mayBeSecret := !known || definition.Sensitive()
 	return o.Credentials || !mayBeSecret

@@ -30,7 +30,7 @@ func startSnapshots(t *testing.T, c *tiertest.Cluster, o tier.SnapshotOptions) *
 		&metadata.ConfigRecord{
 			ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "remote.storage.enable", Value: new("true"),
 		},
-		brokerSetting("log.roll.ms"), brokerSetting("plugin.password"), brokerSetting(metadata.IncarnationSetting),
+		brokerSetting("log.roll.ms"), brokerSetting("plugin.password"), metadata.ClusterState{Incarnation: 1}.Record(),
 	)
 	o.BrokerID = 1
 	o.Interval = time.Minute
@@ -46,7 +46,7 @@ func startSnapshots(t *testing.T, c *tiertest.Cluster, o tier.SnapshotOptions) *
 	return snapshots[0]
 }
 
-func TestSnapshotHasSecretsOnlyOnRequestAndNeverTheIncarnationSetting(t *testing.T) {
+func TestSnapshotHasSecretsOnlyOnRequestAndNeverTheClusterState(t *testing.T) {
 	for credentials, want := range map[bool]string{false: "[log.roll.ms]", true: "[log.roll.ms plugin.password]"} {
 		t.Run(fmt.Sprint("credentials=", credentials), func(t *testing.T) {
 			tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {

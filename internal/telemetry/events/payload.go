@@ -284,6 +284,10 @@ type AdminInfo struct {
 	Forced     bool    `detail:"forced,omit"`     // MaintenanceStarted: although stopping the broker is unsafe
 	Partitions int32   `detail:"partitions,omit"` // PartitionsAdded: the new total; PartitionsAdopted: their number
 
+	Incarnation *int64 `detail:"storeIncarnation,omit"` // StoreAssigned
+	UntilMs     *int64 `detail:"untilMs,omit"`          // RetentionPaused and DiscardedPurged, in Unix ms
+	Findings    string `detail:"findings,omit"`         // FindingsAcknowledged: all that are acknowledged now
+
 	// PartitionSalvaged: the offsets that were given up, such as "0 to 99".
 	LostOffsets []string `detail:"lostOffsets,omit"`
 

@@ -97,6 +97,11 @@ const (
 	BrokerRemoved            Reason = "broker-removed"
 	BrokerReadmitted         Reason = "broker-readmitted"
 	PartitionsAdopted        Reason = "partitions-adopted"
+	StoreAssigned            Reason = "store-assigned"
+	RetentionPaused          Reason = "retention-paused"
+	RetentionResumed         Reason = "retention-resumed"
+	DiscardedPurged          Reason = "discarded-purged"
+	FindingsAcknowledged     Reason = "findings-acknowledged"
 	VoterAdded               Reason = "voter-added"
 	VoterRemoved             Reason = "voter-removed"
 	NodeUnregistered         Reason = "node-unregistered"
@@ -264,6 +269,11 @@ var descriptions = map[Reason]string{
 	BrokerRemoved:            "broker removed",
 	BrokerReadmitted:         "removed broker allowed to return",
 	PartitionsAdopted:        "partitions handed to the balancer",
+	StoreAssigned:            "remote store assigned to this cluster",
+	RetentionPaused:          "retention paused",
+	RetentionResumed:         "retention resumed",
+	DiscardedPurged:          "discarded records purged",
+	FindingsAcknowledged:     "acknowledged findings changed",
 	VoterAdded:               "voter added",
 	VoterRemoved:             "voter removed",
 	NodeUnregistered:         "node unregistered",

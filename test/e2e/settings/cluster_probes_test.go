@@ -16,8 +16,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/base/config"
-	private "github.com/stelelog/stele/internal/protocol/call"
-	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 const (
@@ -48,11 +46,6 @@ var nodeProbes = []probe{
 	{"cluster.id=anotheranotheranother1", "", 1, func(c *cluster) bool {
 		resp, err := c.metadata("t")
 		return err == nil && strings.HasPrefix(*resp.ClusterID, "another")
-	}},
-	{"doctor.acknowledged.findings=skew-1:2", "", 1, func(c *cluster) bool {
-		req := private.NodeStatus.Request(private.None{})
-		resp, err := call[*kmsg.DescribeClusterResponse](c, req)
-		return err == nil && strings.Contains(string(extension.TagCall.Get(&resp.UnknownTags)), "skew-1:2")
 	}},
 	{"broker.rack=east", "", 1, func(c *cluster) bool { return c.brokers()[0].Rack != nil }},
 	{"advertised.listeners=PLAINTEXT://n9:9092", "", 1, func(c *cluster) bool { return c.brokers()[0].Host == "n9" }},

@@ -15,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
-	"github.com/stelelog/stele/internal/metadata"
 )
 
 // A probe shows that a setting changes behaviour: observe must return false without the setting and true with it.
@@ -159,9 +158,6 @@ func TestEveryEffectiveSettingHasAProbe(t *testing.T) {
 	for _, p := range storeProbes {
 		probed[probe{setting: p.setting}.changes()[0].def] = true
 	}
-	// No client can set this one; see TestBackupSettingThatCannotApplyIsRejected. The tests of a restore show its effect.
-	source, _ := config.TopicDef(metadata.RestoreSetting)
-	probed[source] = true
 	for _, d := range slices.Concat(config.BrokerDefs(), config.TopicDefs(), config.GroupDefs()) {
 		if d.Support.Level == config.Effective && !probed[d] {
 			t.Errorf("%s has no probe: add one, or set its Support in the configuration table", d.Name)
@@ -250,7 +246,6 @@ func TestBackupSettingThatCannotApplyIsRejected(t *testing.T) {
 	}{
 		{"", kmsg.ConfigResourceTypeBroker, "", interval},
 		{tiering, kmsg.ConfigResourceTypeBroker, "1", interval},
-		{tiering, kmsg.ConfigResourceTypeTopic, "t", metadata.RestoreSetting + "=AAAAAAAAAAAAAAAAAAAAAg 100000 0"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, splitGiven(rejected.given)...)

@@ -120,7 +120,6 @@ var storageProbes = []probe{
 	{"replica.high.watermark.checkpoint.interval.ms=100", "", 1, checkpoints("replication-offset-checkpoint")},
 	{"log.initial.task.delay.ms=60000", "log.retention.hours=1", 1, not(expires)},
 	{"log.retention.check.interval.ms=60000", "log.retention.hours=1", 1, not(expires)},
-	{"log.retention.paused.until.ms=9000000000000", "log.retention.hours=1", 1, not(expires)},
 	{"log.scrub.bytes.per.second=0", "log.scrub.interval.ms=0", 1, not(scrubsRepeatedly)},
 	{"log.scrub.interval.ms=0", "", 1, scrubsRepeatedly},
 	{"log.max.open.files=16", "", 1, func(c *cluster) bool {

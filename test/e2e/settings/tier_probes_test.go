@@ -40,7 +40,6 @@ var tierProbes = []probe{
 	{"remote.log.copy.disable=true", quickTier, 1, not(uploads)},
 	{"remote.log.delete.on.disable=true", quickDeletion + "log.discarded.retention.ms=0", 1, deletesOnDisable},
 	{"log.discarded.retention.ms=0", quickDeletion, 1, deletesDiscarded},
-	{"log.discarded.purge.before.ms=9000000000000", quickDeletion, 1, deletesDiscarded},
 	{"remote.log.leader.wait.ms=-1", quickTier, 1, func(c *cluster) bool {
 		uploads(c)
 		_, err := c.bucket().RaiseIncarnation(c.t.Context()) // the store no longer admits the node
@@ -79,11 +78,6 @@ var tierProbes = []probe{
 			advance(3)
 			return c.remoteSegments() == 2
 		}},
-	{"remote.log.storage.incarnation=3", quickTier, 1, func(c *cluster) bool {
-		uploads(c)
-		m, _, err := c.bucket().Manifest(c.t.Context(), c.partition())
-		return err == nil && m.Owner.Incarnation == 3
-	}},
 	{"follower.fetch.last.tiered.offset.enable=true", quickTier + sharedStore, 1, func(c *cluster) bool {
 		c.must(c.start(2))
 		c.must(c.create("u", []int32{2}))

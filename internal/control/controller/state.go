@@ -1,0 +1,42 @@
+package controller
+
+import (
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// ChangeState changes the cluster's state, and writes no record if the state stays the same. The reply is a bool that
+// says whether the state has changed. The caller must have authorized the request.
+func (c *Controller) ChangeState(at At, change extension.StateChange) Result {
+	o := c.begin(at)
+	before := o.img.ClusterState()
+	after := before
+	if change.Incarnation != nil {
+		after.Incarnation = *change.Incarnation
+	}
+	if change.RetentionPausedUntil != nil {
+		after.RetentionPausedUntil = *change.RetentionPausedUntil
+	}
+	if change.PurgeBefore != nil {
+		after.PurgeBefore = *change.PurgeBefore
+	}
+	if change.Acknowledged != nil && !slices.Equal(change.Acknowledged, before.Acknowledged) {
+		after.Acknowledged = change.Acknowledged
+	}
+	switch {
+	case after.Incarnation < before.Incarnation: // the store would fence the cluster
+		return failed(errorf(ErrInvalidRequest, "the cluster has the incarnation %d, which cannot be lowered", before.Incarnation))
+	case after.RetentionPausedUntil < 0 || after.PurgeBefore < 0:
+		return failed(errorf(ErrInvalidRequest, "a time cannot be negative"))
+	case len(strings.Join(after.Acknowledged, ",")) > maxConfigLength:
+		return failed(errorf(ErrInvalidRequest, "the acknowledgements exceed %d bytes; end some of them", maxConfigLength))
+	}
+	changed := !reflect.DeepEqual(before, after)
+	if changed {
+		o.add(after.Record())
+	}
+	return o.atomicResult(changed)
+}

@@ -1,0 +1,125 @@
+package metadata
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// This file has the state that Stele's own operations leave in the metadata. None of it is a setting, because a
+// non-incremental AlterConfigs removes every setting that it does not list.
+
+// ClusterState is the state of the whole cluster. It is immutable, and each record replaces all of it.
+type ClusterState struct {
+	// Incarnation rises whenever a cluster takes over the remote store, as in a restore. The store fences every cluster
+	// with a lower incarnation.
+	Incarnation int64
+	// RetentionPausedUntil suspends retention and compaction until this time (Unix ms).
+	RetentionPausedUntil int64
+	// PurgeBefore ends the grace period of the records that were discarded before this time (Unix ms).
+	PurgeBefore int64
+	// Acknowledged has the findings that do not fail `stele doctor`; see extension.StateChange.
+	Acknowledged []string
+}
+
+// Record returns the record that sets the state.
+func (s ClusterState) Record() *NoOpRecord {
+	return &NoOpRecord{Unknown: encodeTag(extension.TagClusterState, &s)}
+}
+
+// topicRestore is the record that sets or removes the RestoreSource of a topic.
+type topicRestore struct {
+	Name   string
+	Source RestoreSource
+}
+
+// Record returns the record that makes s the source of a topic. The zero value ends the topic's restore.
+func (s RestoreSource) Record(topic string) *NoOpRecord {
+	return &NoOpRecord{Unknown: encodeTag(extension.TagTopicRestore, &topicRestore{topic, s})}
+}
+
+// removedBroker is the record of a broker's removal. The mark exists only while the ID is not registered.
+type removedBroker struct {
+	ID          int32
+	Directories []kafka.UUID
+}
+
+// RemovedBrokerRecord returns the record that marks a broker ID as removed together with these log directories. With no
+// directories, the record deletes the mark.
+func RemovedBrokerRecord(id int32, dirs []kafka.UUID) *NoOpRecord {
+	return &NoOpRecord{Unknown: encodeTag(extension.TagRemovedBroker, &removedBroker{id, dirs})}
+}
+
+// ClusterState returns the state of the cluster, which is the zero value until a record sets it.
+func (i *Image) ClusterState() ClusterState {
+	if i.clusterState == nil {
+		return ClusterState{}
+	}
+	return *i.clusterState
+}
+
+// RestoreSource returns the backup from which a topic is being restored, or the zero value.
+func (i *Image) RestoreSource(topic string) RestoreSource {
+	source, _ := i.restores.Get(topic)
+	return source
+}
+
+// BrokerRemoved reports whether `stele broker remove` has removed the broker with this ID.
+func (i *Image) BrokerRemoved(id int32) bool {
+	_, removed := i.removedBrokers.Get(id)
+	return removed
+}
+
+// RemovedWithAny reports whether the broker with this ID was removed, and had one of the log directories then.
+func (i *Image) RemovedWithAny(id int32, dirs [][16]byte) bool {
+	removed, _ := i.removedBrokers.Get(id)
+	return slices.ContainsFunc(removed, func(dir kafka.UUID) bool { return slices.Contains(dirs, [16]byte(dir)) })
+}
+
+// replayState applies the tagged fields of a NoOpRecord that this file declares.
+func (d *Delta) replayState(r *NoOpRecord) error {
+	return errors.Join(
+		applyTag(extension.TagClusterState, r, d.setClusterState),
+		applyTag(extension.TagTopicRestore, r, d.setTopicRestore),
+		applyTag(extension.TagRemovedBroker, r, d.setRemovedBroker),
+	)
+}
+
+func (d *Delta) setClusterState(s *ClusterState) {
+	d.next.clusterState = s
+	// Brokers configure their logs and the remote tier from the settings and this state together.
+	d.Configs[ConfigResource{Type: ResourceBroker}] = true
+}
+
+func (d *Delta) setTopicRestore(r *topicRestore) {
+	if r.Source.Active() {
+		d.next.restores = d.next.restores.Set(r.Name, r.Source)
+	} else {
+		d.next.restores = d.next.restores.Delete(r.Name)
+	}
+	d.Configs[ConfigResource{ResourceTopic, r.Name}] = true // as in setClusterState
+}
+
+func (d *Delta) setRemovedBroker(b *removedBroker) {
+	if len(b.Directories) > 0 {
+		d.next.removedBrokers = d.next.removedBrokers.Set(b.ID, b.Directories)
+	} else {
+		d.next.removedBrokers = d.next.removedBrokers.Delete(b.ID)
+	}
+}
+
+func (i *Image) stateRecords(yield func(Record) bool) bool {
+	for topic, source := range i.restores.All() {
+		if !yield(source.Record(topic)) {
+			return false
+		}
+	}
+	for id, dirs := range i.removedBrokers.All() {
+		if !yield(RemovedBrokerRecord(id, dirs)) {
+			return false
+		}
+	}
+	return i.clusterState == nil || yield(i.clusterState.Record())
+}

@@ -1,0 +1,14 @@
+package extension
+
+// StateChange changes the parts of metadata.ClusterState that are not nil, all in one record. No number may be negative.
+type StateChange struct {
+	// Incarnation is the one in which the cluster owns the remote store. It cannot be lowered.
+	Incarnation *int64 `json:"incarnation,omitempty"`
+	// RetentionPausedUntil is in Unix ms. 0 ends the pause.
+	RetentionPausedUntil *int64 `json:"retentionPausedUntil,omitempty"`
+	// PurgeBefore is in Unix ms. Records that were discarded earlier are deleted without waiting for the grace period.
+	PurgeBefore *int64 `json:"purgeBefore,omitempty"`
+	// Acknowledged replaces the findings that do not fail `stele doctor`. An entry is the finding's ID, a colon and the time
+	// (Unix ms) at which the acknowledgement ends. An empty list that is not nil ends all acknowledgements.
+	Acknowledged []string `json:"acknowledged,omitzero"`
+}

@@ -1,0 +1,40 @@
+package api
+
+import (
+	"strings"
+
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// changeState serves call.ChangeState.
+func (a *ControllerAPI) changeState(r *network.Request, change extension.StateChange) (changed bool, err error) {
+	return do[bool](a, r, func(c *controller.Controller, at controller.At) controller.Result {
+		return c.ChangeState(at, change)
+	})
+}
+
+func recordStateChange(r *network.Request, change extension.StateChange, changed bool) {
+	if !changed {
+		return
+	}
+	record := func(reason events.Reason, info events.AdminInfo) {
+		recordEvent(r, events.Entry{Reason: reason, Info: info})
+	}
+	if change.Incarnation != nil {
+		record(events.StoreAssigned, events.AdminInfo{Incarnation: change.Incarnation})
+	}
+	if until := change.RetentionPausedUntil; until != nil && *until == 0 {
+		record(events.RetentionResumed, events.AdminInfo{})
+	} else if until != nil {
+		record(events.RetentionPaused, events.AdminInfo{UntilMs: until})
+	}
+	if change.PurgeBefore != nil {
+		record(events.DiscardedPurged, events.AdminInfo{UntilMs: change.PurgeBefore})
+	}
+	if change.Acknowledged != nil {
+		record(events.FindingsAcknowledged, events.AdminInfo{Findings: strings.Join(change.Acknowledged, ",")})
+	}
+}
