@@ -5,6 +5,7 @@ import (
 	"maps"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Delta replays records on top of an Image to produce the next one. It is not safe for concurrent use.
@@ -157,6 +158,11 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 	case *FeatureLevelRecord:
 		if r.Name == FeatureMetadataVersion && !Level(r.FeatureLevel).Supported() {
 			return fail("level %d of %s is not supported, only %d to %d", r.FeatureLevel, r.Name, LevelMin, LevelLatest)
+		}
+		if r.Name == extension.FormatLevelName {
+			if err := extension.FormatLevel(r.FeatureLevel).Check(); err != nil {
+				return fail("%v", err)
+			}
 		}
 		d.Features = true
 		i.marksPlacements = i.marksPlacements || hasMarksPlacements(r.Unknown)

@@ -1,9 +1,6 @@
 package metadata
 
-import (
-	"fmt"
-	"slices"
-)
+import "slices"
 
 // Names of features.
 const (
@@ -144,26 +141,4 @@ func SupportedFeature(name string) (Feature, bool) {
 		}
 	}
 	return Feature{Name: name}, false
-}
-
-// UnsupportedFeatureError reports a finalized feature level that this release does not support.
-type UnsupportedFeatureError struct {
-	Name     string
-	Level    int16
-	Min, Max int16
-}
-
-func (e *UnsupportedFeatureError) Error() string {
-	return fmt.Sprintf("%s is finalized at level %d, this release supports %d to %d", e.Name, e.Level, e.Min, e.Max)
-}
-
-// CheckFeatures returns an *UnsupportedFeatureError if a finalized feature level is unsupported. A controller must not
-// run on such an image.
-func (i *Image) CheckFeatures() error {
-	for name, level := range i.features.All() {
-		if f, _ := SupportedFeature(name); level < f.Min || level > f.Max {
-			return &UnsupportedFeatureError{name, level, f.Min, f.Max}
-		}
-	}
-	return nil
 }

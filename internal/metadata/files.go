@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // MetaProperties is the content of a directory's meta.properties file. Absent keys have zero values.
@@ -30,14 +31,24 @@ func (e *MetaPropertiesError) Error() string {
 	return fmt.Sprintf("meta.properties: %s=%q: %s", e.Key, e.Value, e.Reason)
 }
 
-// ParseMetaProperties decodes meta.properties of version 0 or 1. Invalid values, including a reserved directory.id,
-// return *MetaPropertiesError.
+// ParseMetaProperties decodes meta.properties of version 0 or 1. Invalid values, including a reserved directory.id
+// and the format level of a later release, return *MetaPropertiesError.
 func ParseMetaProperties(text []byte) (MetaProperties, error) {
 	values := map[string]string{}
 	for _, p := range config.ParseProperties(string(text)) {
 		values[p.Key] = p.Value
 	}
 	var m MetaProperties
+	// The level comes first, because a later level may have changed the other keys.
+	if text, ok := values[extension.FormatLevelName]; ok {
+		level, err := strconv.Atoi(text)
+		if err != nil || level < 1 {
+			return m, &MetaPropertiesError{extension.FormatLevelName, text, "must be a number of 1 or more"}
+		}
+		if err := extension.FormatLevel(level).Check(); err != nil {
+			return m, &MetaPropertiesError{extension.FormatLevelName, text, err.Error()}
+		}
+	}
 	switch v := values["version"]; v {
 	case "", "0":
 	case "1":

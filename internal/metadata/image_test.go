@@ -230,6 +230,7 @@ func TestReplayErrors(t *testing.T) {
 		&ProducerIDsRecord{NextProducerID: 1000},
 		&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 6},
 		&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 34},
+		&FeatureLevelRecord{Name: "stele.format.level", FeatureLevel: 2},
 		&EndTransactionRecord{}, &AbortTransactionRecord{},
 	} {
 		img := replayAll(t, EmptyImage(), 0, sampleLog())
@@ -422,20 +423,6 @@ func TestRecordVersionsFollowTheMetadataVersion(t *testing.T) {
 		if int(l.level) != i+1 {
 			t.Error("table of levels is out of order at", l.level)
 		}
-	}
-}
-
-// An unsupported finalized feature is reported with its name and supported range.
-func TestUnsupportedFeatures(t *testing.T) {
-	t.Parallel()
-	img := replayAll(t, EmptyImage(), 0, []Record{&FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: 33}})
-	if err := img.CheckFeatures(); err != nil {
-		t.Error(err)
-	}
-	var ue *UnsupportedFeatureError
-	img = replayAll(t, img, 1, []Record{&FeatureLevelRecord{Name: "of.another.release", FeatureLevel: 1}})
-	if err := img.CheckFeatures(); !errors.As(err, &ue) || ue.Name != "of.another.release" || ue.Level != 1 {
-		t.Error(err)
 	}
 }
 

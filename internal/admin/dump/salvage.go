@@ -1,6 +1,7 @@
 package dump
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -10,6 +11,8 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/storage/fsck"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -49,6 +52,9 @@ func Salvage(dir string, execute bool) ([]Loss, error) {
 	if live {
 		return nil, fmt.Errorf("%s is in use by a running node; stop it first", filepath.Dir(dir))
 	}
+	if err := checkFormat(filepath.Dir(dir)); err != nil {
+		return nil, fmt.Errorf("data directory %s cannot be used (nothing was changed): %w", filepath.Dir(dir), err)
+	}
 	if err := replayBeforeSalvage(filepath.Dir(dir), execute); err != nil {
 		return nil, err
 	}
@@ -61,6 +67,21 @@ func Salvage(dir string, execute bool) ([]Loss, error) {
 		}
 	}
 	return losses, err
+}
+
+// checkFormat rejects the data directory of a later release, whose intact files could look damaged to this release.
+func checkFormat(dataDir string) error {
+	text, err := os.ReadFile(filepath.Join(dataDir, "meta.properties"))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // the partition was copied out of its data directory
+	}
+	if err != nil {
+		return err
+	}
+	if _, err := metadata.ParseMetaProperties(text); err != nil {
+		return err
+	}
+	return quorum.CheckFormat(vfs.OS(), dataDir)
 }
 
 // replayBeforeSalvage handles the journal that a crash has left in a log directory. It may have the batches that seem torn,

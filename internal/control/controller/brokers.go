@@ -288,11 +288,8 @@ func (o *op) checkFeatures(req *kmsg.BrokerRegistrationRequest) *Error {
 			metadata.FeatureMetadataVersion)
 	}
 	for name, level := range o.img.Features().All() {
-		// Ignore features that this controller does not support either: they were finalized, but unused, before a
-		// takeover from Apache Kafka.
-		_, served := o.c.opt.Supported(name)
 		// A broker that does not list a feature supports only level 0.
-		if level > 0 && !named[name] && served {
+		if level > 0 && !named[name] {
 			return errorf(ErrUnsupportedVersion, "%s is at level %d, the broker does not support it", name, level)
 		}
 	}

@@ -63,13 +63,6 @@ func TestRegistrationReturnsTheFirstFailedCheck(t *testing.T) {
 		}
 	}
 	k.replay([]metadata.Record{&metadata.FeatureLevelRecord{Name: "future.version", FeatureLevel: 1}})
-	// An unsupported feature finalized before a takeover does not block registration.
-	if r := k.c.RegisterBroker(k.at(), registration(1, 1)); r.Err != nil {
-		t.Errorf("a finalized feature that nobody serves: %v", r.Err)
-	}
-	k.c.opt.Supported = func(name string) (metadata.Feature, bool) {
-		return metadata.Feature{Name: name, Max: 1}, true
-	}
 	if r := k.c.RegisterBroker(k.at(), registration(1, 1)); !errors.Is(r.Err, ErrUnsupportedVersion) {
 		t.Errorf("a finalized feature that is not listed: %v", r.Err)
 	}

@@ -37,8 +37,6 @@ type Options struct {
 	Rand *rand.Rand
 	// KRaftVersion is the level of kraft.version in the control records of a log that was taken over from Kafka.
 	KRaftVersion int16
-	// Supported returns a feature's supported range. The default is metadata.SupportedFeature.
-	Supported func(name string) (metadata.Feature, bool)
 }
 
 // Controller is the cluster's state machine. See the package comment.
@@ -97,9 +95,6 @@ const MaxRecordsPerRequest = kafka.MaxRecordsPerRequest
 func New(opt Options) *Controller {
 	if opt.Static == nil {
 		opt.Static = config.Defaults()
-	}
-	if opt.Supported == nil {
-		opt.Supported = metadata.SupportedFeature
 	}
 	img := metadata.EmptyImage()
 	return &Controller{

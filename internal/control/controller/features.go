@@ -78,7 +78,7 @@ func (o *op) checkFeatureUpdate(name string, level int16, kind int8, proposed ma
 	if level < 0 {
 		return fail("A feature version cannot be less than 0.")
 	}
-	supported, known := o.c.opt.Supported(name)
+	supported, known := metadata.SupportedFeature(name)
 	if !known {
 		return fail("Local controller %d does not support this feature.", o.c.opt.NodeID)
 	}

@@ -64,6 +64,24 @@ func Inspect(o Options) (*Directories, error) {
 	return d, nil
 }
 
+// readPlan sets Plan, and rejects the directories of a later release. It changes nothing.
+func (d *Directories) readPlan() (err error) {
+	c := d.config
+	d.Plan, err = newPlan(d.fs, c.LogDirs(), c.MetadataDir(), d.id, c.String(config.ClusterID))
+	if err != nil {
+		return err
+	}
+	if !c.HasRole("controller") {
+		// A broker never updates a metadata log that Kafka has left, so a feature there may have been downgraded since.
+		// Its format level is in meta.properties, and the controller checks its features when it registers.
+		return nil
+	}
+	if err := quorum.CheckFormat(d.fs, d.MetadataDir); err != nil {
+		return &DirectoryError{Dir: d.MetadataDir, Reason: "cannot be used (nothing was changed)", Err: err}
+	}
+	return nil
+}
+
 // Identity returns the cluster, node and metadata directory IDs that identify this node in the quorum.
 func (d *Directories) Identity() quorum.Identity {
 	return quorum.Identity{ClusterID: d.ClusterID, NodeID: d.id, DirectoryID: d.IDs[d.MetadataDir]}

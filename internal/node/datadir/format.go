@@ -159,10 +159,9 @@ func (o FormatOptions) checkQuorum(c *config.Broker) ([]config.InitialController
 }
 
 // planDirectories inspects the data directories, and rejects a format that would give the node the wrong cluster.
-func (d *Directories) planDirectories() (err error) {
+func (d *Directories) planDirectories() error {
 	c := d.config
-	d.Plan, err = newPlan(d.fs, c.LogDirs(), c.MetadataDir(), d.id, c.String(config.ClusterID))
-	if err != nil || !d.formatsQuorum() {
+	if err := d.readPlan(); err != nil || !d.formatsQuorum() {
 		return err
 	}
 	if !c.HasRole("controller") {

@@ -30,12 +30,10 @@ type Stopped struct {
 }
 
 // OpenStopped locks the directories of the node that c configures. It fails if the node is running, if its metadata
-// directory is not formatted, or if a log directory is unreadable.
+// directory is not formatted, or if a directory is unreadable or is from a later release.
 func OpenStopped(fsys vfs.FS, c *config.Broker) (*Stopped, error) {
 	d := &Directories{config: c, fs: fsys, id: int32(c.Int(config.NodeID)), addresses: advertise.Addresses{Config: c}}
-	var err error
-	d.Plan, err = newPlan(fsys, c.LogDirs(), c.MetadataDir(), d.id, c.String(config.ClusterID))
-	if err != nil {
+	if err := d.readPlan(); err != nil {
 		return nil, err
 	}
 	if err := errors.Join(slices.Collect(maps.Values(d.Failed))...); err != nil {

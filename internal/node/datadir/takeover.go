@@ -38,9 +38,9 @@ type Takeover struct {
 	// rejoin is set if the log belongs to a quorum of other nodes, whose leader is in leaderEpoch.
 	rejoin      bool
 	leaderEpoch int32
-	// problems block the takeover. kept lists data that is preserved but not supported.
-	problems, kept []string
-	unlock         func()
+	// problems block the takeover.
+	problems []string
+	unlock   func()
 }
 
 // TakeoverError lists why Apache Kafka's directories cannot be taken over. They were not modified.
@@ -150,10 +150,6 @@ func (d *Directories) checkBrokerTakeover(ctx context.Context, send SendFunc) er
 		slices.Sort(t.problems)
 		return &TakeoverError{Dir: d.MetadataDir, Problems: slices.Compact(t.problems)}
 	}
-	t.noteUnsupportedMetadata(found.Image)
-	for _, what := range t.kept {
-		d.logger.Warn("preserving Kafka data that this version does not support", "data", what)
-	}
 	return vfs.WriteFileAtomic(d.fs, marker, []byte(checked))
 }
 
@@ -181,10 +177,6 @@ func (t *Takeover) problem(format string, args ...any) {
 	t.problems = append(t.problems, fmt.Sprintf(format, args...))
 }
 
-func (t *Takeover) keep(format string, args ...any) {
-	t.kept = append(t.kept, fmt.Sprintf(format, args...))
-}
-
 func (t *Takeover) check(ctx context.Context) error {
 	t.clean = true
 	for _, dir := range t.logDirs {
@@ -196,7 +188,6 @@ func (t *Takeover) check(ctx context.Context) error {
 	if err := t.checkMetadataNotLost(); err != nil {
 		return err
 	}
-	t.noteUnsupportedMetadata(img)
 	for _, topic := range img.Topics().All() {
 		t.checkNotTiered(img, topic.Name)
 		for _, p := range topic.Partitions().All() {
@@ -230,19 +221,6 @@ func (t *Takeover) checkMetadataNotLost() error {
 		}
 	}
 	return nil
-}
-
-// noteUnsupportedMetadata records the metadata that is preserved but not supported.
-func (t *Takeover) noteUnsupportedMetadata(img *metadata.Image) {
-	var features []string
-	for name, level := range img.Features().All() {
-		if f, _ := metadata.SupportedFeature(name); level > f.Max {
-			features = append(features, fmt.Sprintf("%s=%d", name, level))
-		}
-	}
-	if len(features) > 0 {
-		t.keep("finalized features that this version does not serve: %s", strings.Join(features, " "))
-	}
 }
 
 // partition checks that a partition's replica is present, if it has one on this node.
@@ -361,9 +339,6 @@ func (d *Directories) TakeOver(t *Takeover) error {
 	backup, err := d.archiveKafkaLog(t.log)
 	if err != nil {
 		return err
-	}
-	for _, what := range t.kept {
-		d.logger.Warn("preserving Kafka data that this version does not support", "data", what)
 	}
 	if t.rejoin {
 		return d.rejoin(t, backup)

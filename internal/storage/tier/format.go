@@ -7,10 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-)
 
-// formatVersion is the version of all documents in the store. A reader rejects any other.
-const formatVersion = 1
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -18,9 +17,9 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 var ErrCorrupt = errors.New("corrupt object")
 
 type envelope struct {
-	Version int             `json:"version"`
-	CRC32C  uint32          `json:"crc32c"`
-	Body    json.RawMessage `json:"body"`
+	Version extension.FormatLevel `json:"version"`
+	CRC32C  uint32                `json:"crc32c"`
+	Body    json.RawMessage       `json:"body"`
 }
 
 // Encode returns v as a document: JSON with a format version and a checksum. It panics if v has no JSON encoding.
@@ -30,7 +29,7 @@ func Encode(v any) []byte {
 		panic(err)
 	}
 	sum := crc32.Checksum(body, castagnoli)
-	return fmt.Appendf(nil, `{"version":%d,"crc32c":%d,"body":%s}`, formatVersion, sum, body)
+	return fmt.Appendf(nil, `{"version":%d,"crc32c":%d,"body":%s}`, extension.FirstFormatLevel, sum, body)
 }
 
 // Decode parses a document written by Encode into v. A damaged document yields ErrCorrupt.
@@ -39,12 +38,12 @@ func Decode(data []byte, v any) error {
 	if err := json.Unmarshal(data, &e); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	if e.Version < formatVersion {
+	if e.Version < extension.FirstFormatLevel {
 		return fmt.Errorf("%w: it has no format version", ErrCorrupt)
 	}
-	if e.Version > formatVersion {
+	if err := e.Version.Check(); err != nil {
 		// This is not ErrCorrupt, or a leader would replace the intact manifest of a later release.
-		return fmt.Errorf("format version %d is not supported; upgrade Stele", e.Version)
+		return err
 	}
 	if sum := crc32.Checksum(e.Body, castagnoli); sum != e.CRC32C {
 		return fmt.Errorf("%w: checksum is %08x, want %08x", ErrCorrupt, sum, e.CRC32C)

@@ -150,8 +150,7 @@ func TestSecuredKafkaIsTakenOver(t *testing.T) {
 	log, err := os.ReadFile(node.server.LogFile)
 	n.must(err)
 	for line := range strings.Lines(string(log)) {
-		if (strings.Contains(line, "does not support") && !strings.Contains(line, "finalized features")) ||
-			strings.Contains(line, "-secret") {
+		if strings.Contains(line, "does not support") || strings.Contains(line, "-secret") {
 			t.Errorf("the log has a secret, or reports lost functionality: %s", line)
 		}
 	}
