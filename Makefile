@@ -146,7 +146,7 @@ kafka-tests: ## Apache Kafka's own integration tests against Stele; CLASSES=rege
 migration: ## Kafka to Stele and back, a move by mirroring, and an upgrade from an old build, under load; needs the full git history
 	$(TEST) -tags interop,invariants -timeout 45m -v ./test/compat/interop/migration
 
-upgrade: ## only the rolling upgrade from an old build; needs Go and the full git history
+upgrade: ## only the rolling upgrade from the previous release, or from STELE_PREVIOUS_COMMIT or STELE_PREVIOUS_BINARY
 	$(TEST) -tags interop,invariants -v -run '^TestRollingUpgrade$$' ./test/compat/interop/migration
 
 registry: ## the schema registry Karapace on a node; clones it from GitHub, and needs Python 3.8 to 3.11

@@ -107,8 +107,7 @@ func Leaderless(ctx context.Context, client *kgo.Client, topics map[string][]int
 				continue
 			}
 			one := LeaderlessPartition{topic.Topic, p.Partition, election.Unpredictable, []int32{}}
-			// A broker of an earlier release sends a status without a prediction.
-			if status := statuses[i][p.Partition]; status != nil && status.Forced.Risk != "" {
+			if status := statuses[i][p.Partition]; status != nil {
 				one.Forced, one.WaitingFor = status.Forced, status.WaitingFor
 			}
 			found = append(found, one)

@@ -286,7 +286,7 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	}
 }
 
-// forgetWriters makes the store look like that of an earlier release, which admits a cluster that has lost its disks.
+// forgetWriters removes the owner document, so that the store admits a cluster that has lost its disks.
 func (n *tieredNode) forgetWriters(store string) {
 	n.must(os.Remove(filepath.Join(store, "tiered", "cluster", "owner")))
 }

@@ -174,7 +174,7 @@ func (d *Delta) setDeleted(t *DeletedTopic) {
 	d.DeletedTopics = true
 }
 
-// forgetDeleted accepts an unknown ID, because a snapshot of an earlier release has no deleted topics.
+// forgetDeleted accepts an unknown ID, because a snapshot of Apache Kafka has no deleted topics.
 func (d *Delta) forgetDeleted(id kafka.UUID) {
 	if _, ok := d.next.deletedTopics.Get(id); ok {
 		d.next.deletedTopics = d.next.deletedTopics.Delete(id)

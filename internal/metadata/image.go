@@ -8,7 +8,6 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
-	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
 // Image is the immutable cluster metadata at one offset of the metadata log. It is built from persistent maps, so a
@@ -163,13 +162,11 @@ func (i *Image) Encoded() ([][]byte, error) {
 	level := i.Stable().MetadataVersion()
 	var out [][]byte
 	for rec := range i.Records() {
-		version := level.RecordVersion(rec)
-		header, err := appendFrameHeader(nil, rec, version)
+		value, err := AppendRecord(nil, rec, level.RecordVersion(rec))
 		if err != nil {
 			return nil, &SnapshotError{RecordName(rec), err}
 		}
-		// An earlier build may have committed a string that is too long. Rejecting it here would prevent all snapshots.
-		out = append(out, schema.Append(header, rec, version))
+		out = append(out, value)
 	}
 	return slices.Clip(out), nil
 }

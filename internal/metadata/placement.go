@@ -105,7 +105,7 @@ func (p *Partition) BalancerMove() extension.MoveReason {
 }
 
 // MarksPlacements reports whether the cluster has marked every partition that was assigned by hand. That is not so in one
-// that Apache Kafka or a release without the balancer has created.
+// that Apache Kafka has created.
 func (i *Image) MarksPlacements() bool { return i.marksPlacements }
 
 // MarksPlacementsTags returns the tagged fields with which the first FeatureLevelRecord of a new cluster makes

@@ -391,21 +391,14 @@ func (e *TrailingBytesError) Error() string {
 // AppendRecord appends the framed encoding of rec, omitting fields that version lacks; see Level.RecordVersion. An
 // unsupported version returns *RecordVersionError, and a record that Kafka could not read schema.ErrStringTooLong.
 func AppendRecord(dst []byte, rec Record, version int16) ([]byte, error) {
-	dst, err := appendFrameHeader(dst, rec, version)
-	if err != nil {
-		return dst, err
-	}
-	return schema.AppendRecord(dst, rec, version)
-}
-
-func appendFrameHeader(dst []byte, rec Record, version int16) ([]byte, error) {
 	s := schemas[rec.RecordKey()]
 	if version < 0 || version > s.maxVersion {
 		return dst, &RecordVersionError{s.name, uint32(version), s.maxVersion}
 	}
 	dst = binary.AppendUvarint(dst, frameVersion)
 	dst = binary.AppendUvarint(dst, uint64(rec.RecordKey()))
-	return binary.AppendUvarint(dst, uint64(version)), nil
+	dst = binary.AppendUvarint(dst, uint64(version))
+	return schema.AppendRecord(dst, rec, version)
 }
 
 // DecodeRecord decodes a framed record. The result does not alias b. It returns *FrameVersionError,

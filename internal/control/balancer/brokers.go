@@ -124,8 +124,8 @@ func (u *uptime) assess(v *view) assessment {
 			"being removed; start them, or remove those that will not return with `stele broker remove`"
 	case len(t.silent) > 0:
 		a.goals.RelieveDisks = true
-		a.waiting = "no sizes arrive from " + name(t.silent) + ", as with Apache Kafka, an older release or a disk that " +
-			"hangs, " + onlyUrgent
+		a.waiting = "no sizes arrive from " + name(t.silent) + ", as with Apache Kafka or a disk that hangs, " +
+			onlyUrgent
 	case len(t.away) > 0:
 		// Evening out the others would be undone when they return.
 		a.goals.RelieveDisks = true

@@ -7,19 +7,18 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// SetReports adds reports, which may be empty, to the tags of a BrokerHeartbeat request or response. receiver is the
-// version that the other node has announced.
-func SetReports(tags *kmsg.Tags, reports []Report, receiver extension.Version) {
+// SetReports adds reports, which may be empty, to the tags of a BrokerHeartbeat request or response.
+func SetReports(tags *kmsg.Tags, reports []Report) {
 	encoded := make([]extension.LogReport, len(reports))
 	for i, r := range reports {
 		encoded[i] = extension.LogReport{
 			TopicID: r.Partition.TopicID, Partition: r.Partition.Partition, LeaderEpoch: r.LeaderEpoch,
 			Broker: r.Broker, State: int8(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
-			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, Earlier: extension.WithoutPadding(r.Earlier[:]),
+			EndOffset: r.EndOffset, HighWatermark: r.HighWatermark, Earlier: r.Earlier[:],
 			SyncedBy: r.SyncedBy,
 		}
 	}
-	extension.SetLogReports(tags, encoded, receiver)
+	extension.SetLogReports(tags, encoded)
 }
 
 // Reports returns what SetReports added; present is false if the sender cannot report. It fails if the field is malformed

@@ -80,7 +80,8 @@ func (n *node) compareWithLeader(m *pb.Message) error {
 	}
 	var theirs []entryChecksum
 	var preceding entryChecksum
-	if _, err := binary.Decode(m.GetContext(), binary.BigEndian, &preceding); err == nil { // earlier releases send none
+	// The request has no checksum if the leader has no recent entry with records in its log.
+	if _, err := binary.Decode(m.GetContext(), binary.BigEndian, &preceding); err == nil {
 		theirs = append(theirs, preceding)
 	}
 	for _, e := range m.GetEntries() {

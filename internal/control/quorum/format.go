@@ -102,7 +102,7 @@ func WriteBootstrap(o FormatOptions, head ...metadata.ControlRecord) error {
 }
 
 // DenyOthers makes the metadata log in a metadata directory inaccessible to users other than its owner and group. Kafka
-// and earlier builds have left it open to everyone. The log need not exist.
+// leaves it open to everyone. The log need not exist.
 func DenyOthers(fsys vfs.FS, metadataDir string) error {
 	var failures error
 	for _, name := range []string{partitionDir(metadataDir), filepath.Join(metadataDir, bootstrapName)} {

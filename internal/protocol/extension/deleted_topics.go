@@ -32,6 +32,6 @@ type KeptCopy struct {
 }
 
 // RecordTypeKeptOffset is the type of the records of __consumer_offsets that keep the committed offsets of a deleted topic.
-// The key has the group, the topic ID and the partition, and the value is that of an offset commit. Apache Kafka and earlier
-// releases skip a record of unknown type.
+// The key has the group, the topic ID and the partition, and the value is that of an offset commit. Apache Kafka
+// skips a record of unknown type.
 const RecordTypeKeptOffset = 32100

@@ -14,7 +14,6 @@ type Field struct {
 	Number uint32
 	// Message is the API or record, and the part of it that has the field.
 	Message string
-	Since   Version
 	// Content describes the value. All numbers in it are big-endian.
 	Content string
 }
@@ -44,195 +43,186 @@ func Fields() []*Field { return slices.Clone(fields) }
 
 var fields []*Field
 
-func declare(number uint32, message string, since Version, content string) *Field {
-	f := &Field{number, message, since, content}
+func declare(number uint32, message, content string) *Field {
+	f := &Field{number, message, content}
 	fields = append(fields, f)
 	return f
 }
 
 // Fields between nodes.
 var (
-	TagBrokerIdentity = declare(32001, "ApiVersions", Initial,
+	TagBrokerIdentity = declare(32001, "ApiVersions",
 		"In a request, the ID (int32) and the incarnation ID (16 bytes) of the broker that opens the "+
 			"connection. Empty in the response.")
-	TagFullDirectories = declare(32001, "BrokerHeartbeat", Initial,
+	TagFullDirectories = declare(32001, "BrokerHeartbeat",
 		"The IDs (16 bytes each) of the log directories that are down to the disk reserve.")
-	TagSilentBrokers = declare(32002, "BrokerHeartbeat", Initial,
+	TagSilentBrokers = declare(32002, "BrokerHeartbeat",
 		"For each neighbor that does not respond: its ID (int32), its broker epoch (int64) and the "+
 			"duration in milliseconds (int64).")
-	TagFixedLogReports = declare(32010, "BrokerHeartbeat", Initial,
-		"Log reports of 50 bytes each, for a node before version 3. A request always has the field, if "+
-			"only empty, to show that the broker can report.")
-	TagFixedEarlierEpochs = declare(32012, "BrokerHeartbeat", ContentIdentity,
-		"For each report in tag 32010, four earlier leader epochs (int32) with their end offsets (int64).")
-	TagLogReports = declare(32013, "BrokerHeartbeat", ExtensibleLogReports,
+	TagLogReports = declare(32013, "BrokerHeartbeat",
 		"A list of LogReport in the flexible encoding. A request has the broker's own logs of partitions "+
 			"without a leader, and the response all replicas of those that still have none.")
-	TagVersion = declare(32030, "BrokerHeartbeat", ExtensibleLogReports,
-		"The sender's latest version (int16).")
-	TagStalledDisk = declare(32072, "BrokerHeartbeat", ExtensibleLogReports,
+	TagStalledDisk = declare(32072, "BrokerHeartbeat",
 		"Empty. A log directory of the broker has stalled or is very slow.")
-	TagFollowersSilent = declare(32073, "AlterPartition request, partition", ExtensibleLogReports,
+	TagFollowersSilent = declare(32073, "AlterPartition request, partition",
 		"Empty. No follower in the ISR fetches from the leader any more, so the controller may elect one of them "+
 			"instead of shrinking the ISR.")
-	TagLoadReport = declare(32083, "BrokerHeartbeat", ExtensibleLogReports,
+	TagLoadReport = declare(32083, "BrokerHeartbeat",
 		"A LoadReport in the flexible encoding: free space, and the sizes and rates of some replicas.")
-	TagLastBatch = declare(32002, "Fetch request, partition", ContentIdentity,
+	TagLastBatch = declare(32002, "Fetch request, partition",
 		"An offset (int64) in the last batch of the follower's log, and the CRC (uint32) of that batch.")
-	TagRemoval = declare(32002, "Fetch response, partition", Initial,
+	TagRemoval = declare(32002, "Fetch response, partition",
 		"For followers: the offset (int64) below which compaction has removed tombstones and markers, and"+
 			" the ID (int64) of that removal.")
-	TagReliedTo = declare(32003, "Fetch response, partition", ExtensibleLogReports,
+	TagReliedTo = declare(32003, "Fetch response, partition",
 		"For followers: an offset (int64) above every record in whose favour compaction has removed another.")
-	TagUnmirrored = declare(32110, "Fetch or OffsetForLeaderEpoch response, partition", ExtensibleLogReports,
+	TagUnmirrored = declare(32110, "Fetch or OffsetForLeaderEpoch response, partition",
 		"If the reported leader epoch ends where a promoted mirror does: that offset (int64), and the source's end offset "+
 			"(int64) or -1.")
-	TagOffsetTimes = declare(32021, "ListOffsets, partition", Initial,
+	TagOffsetTimes = declare(32021, "ListOffsets, partition",
 		"In a request, offsets (int64). In the response, the log start offset, the local log start offset"+
 			" and a timestamp for each (int64).")
-	TagBrokerFailure = declare(32025, "DescribeCluster", ExtensibleLogReports,
+	TagBrokerFailure = declare(32025, "DescribeCluster",
 		"In a request, a JSON BrokerFailure from a broker that is about to exit. It needs CLUSTER_ACTION.")
-	TagMirrorReport = declare(32111, "CreateTopics request", ExtensibleLogReports,
+	TagMirrorReport = declare(32111, "CreateTopics request",
 		"A JSON MirrorReport from a broker, in a request like that of tag 32110. It needs CLUSTER_ACTION.")
-	TagMirroredOffsets = declare(32110, "OffsetCommit request", ExtensibleLogReports,
+	TagMirroredOffsets = declare(32110, "OffsetCommit request",
 		"The name of the link that has read these offsets at its source. It needs CLUSTER_ACTION, and no other permission.")
-	TagScramUser = declare(21335, "Envelope request", ExtensibleLogReports,
+	TagScramUser = declare(21335, "Envelope request",
 		"Empty. The client has logged in with a SCRAM credential of the metadata log, so it gets no delegation "+
 			"token once its user is deleted.")
-	TagForwarder = declare(21336, "Envelope request", ExtensibleLogReports,
+	TagForwarder = declare(21336, "Envelope request",
 		"The ID of the broker (int32), and the quorum epoch (int32) that it knew when it sent the request.")
-	TagDenials = declare(21333, "Envelope response", Initial,
+	TagDenials = declare(21333, "Envelope response",
 		"A JSON list of the operations that the forwarded request was denied.")
-	TagMetadataOffset = declare(21334, "Envelope response", ContentIdentity,
+	TagMetadataOffset = declare(21334, "Envelope response",
 		"The offset (int64) of the last metadata record that was committed when the controller responded.")
 )
 
 // Fields for the command line and the console.
 var (
-	TagEvents = declare(32000, "DescribeCluster", Initial,
+	TagEvents = declare(32000, "DescribeCluster",
 		"In a request, the JSON ID of an event. In the response, a JSON page of the events after it.")
-	TagTier = declare(32002, "DescribeCluster", Initial,
+	TagTier = declare(32002, "DescribeCluster",
 		"In a request, a JSON list of topic names; an empty list selects all. In the response, a JSON "+
 			"TierStatus.")
-	TagLeaderless = declare(32011, "DescribeCluster", Initial,
+	TagLeaderless = declare(32011, "DescribeCluster",
 		"In a request, a topic name. In the response, a JSON object that says for each of the topic's "+
 			"leaderless partitions what the election waits for.")
-	TagNodeStatus = declare(32020, "DescribeCluster", Initial,
+	TagNodeStatus = declare(32020, "DescribeCluster",
 		"In a request, any value that is not empty. In the response, a JSON NodeStatus.")
-	TagActivity = declare(32022, "DescribeCluster", ExtensibleLogReports,
+	TagActivity = declare(32022, "DescribeCluster",
 		"In a request, a JSON Query. In the response, a JSON Report of what the broker's clients have done.")
-	TagLagHistory = declare(32023, "DescribeCluster", ExtensibleLogReports,
+	TagLagHistory = declare(32023, "DescribeCluster",
 		"In a request, a group ID. In the response, a JSON LagHistory of that group.")
-	TagRecentEvents = declare(32024, "DescribeCluster", ExtensibleLogReports,
+	TagRecentEvents = declare(32024, "DescribeCluster",
 		"In a request, any value that is not empty. In the response, a JSON list of the last hour's events that "+
 			"have changed the cluster or removed records.")
-	TagDisconnect = declare(32026, "DescribeCluster", ExtensibleLogReports,
+	TagDisconnect = declare(32026, "DescribeCluster",
 		"In a request, a JSON Disconnect, which closes the connections of clients. In the response, a JSON Disconnected.")
-	TagSalvage = declare(32027, "DescribeCluster", ExtensibleLogReports,
+	TagSalvage = declare(32027, "DescribeCluster",
 		"In a request, a JSON Salvage, which gives up the damaged records of a replica. In the response, a JSON Salvaged.")
-	TagRestore = declare(32003, "CreateTopics", Initial,
+	TagRestore = declare(32003, "CreateTopics",
 		"In a request, a JSON Restore. In the response, a JSON Restored.")
-	TagDeletedTopics = declare(32100, "DescribeCluster", ExtensibleLogReports,
+	TagDeletedTopics = declare(32100, "DescribeCluster",
 		"In a request, a JSON DeletedTopicsQuery. In the response, a JSON list of DeletedTopic.")
-	TagUndeleteTopic = declare(32100, "CreateTopics request", ExtensibleLogReports,
+	TagUndeleteTopic = declare(32100, "CreateTopics request",
 		"The ID (16 bytes) of the deleted topic to bring back. The request has its name and 0 partitions, so that a "+
 			"controller that ignores the field creates nothing.")
-	TagPurgeTopic = declare(32100, "DeleteTopics request", ExtensibleLogReports,
+	TagPurgeTopic = declare(32100, "DeleteTopics request",
 		"Empty. It ends the grace period of a deleted topic. The request has both its name and its ID, so that a "+
 			"controller that ignores the field deletes nothing.")
-	TagMirrorStatus = declare(32110, "DescribeCluster", ExtensibleLogReports,
+	TagMirrorStatus = declare(32110, "DescribeCluster",
 		"In a request, a JSON MirrorQuery. In the response, a JSON MirrorStatus.")
-	TagMirrorProbe = declare(32111, "DescribeCluster", ExtensibleLogReports,
+	TagMirrorProbe = declare(32111, "DescribeCluster",
 		"In a request, a JSON MirrorProbe, which makes the broker contact the source of a link. In the response, a JSON "+
 			"MirrorSource.")
-	TagMirrorChange = declare(32110, "CreateTopics", ExtensibleLogReports,
+	TagMirrorChange = declare(32110, "CreateTopics",
 		"In a request, a JSON MirrorChange. In the response to it or to a MirrorReport, a JSON MirrorChanged. The "+
 			"request has one topic with 0 partitions, so that a controller that ignores the field creates nothing.")
-	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory", Initial,
+	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory",
 		"A JSON DiskSpace.")
-	TagTransactionClientID = declare(10000, "DescribeTransactions response, transaction", Initial,
+	TagTransactionClientID = declare(10000, "DescribeTransactions response, transaction",
 		"The client ID that last used the transactional ID.")
-	TagTransactionClientHost = declare(10001, "DescribeTransactions response, transaction", Initial,
+	TagTransactionClientHost = declare(10001, "DescribeTransactions response, transaction",
 		"The host that last used the transactional ID.")
-	TagGroupProgress = declare(32040, "OffsetFetch, group", Initial,
+	TagGroupProgress = declare(32040, "OffsetFetch, group",
 		"In a request, any value that is not empty. In the response, a JSON GroupProgress.")
-	TagBacklog = declare(32040, "ListOffsets, partition", Initial,
+	TagBacklog = declare(32040, "ListOffsets, partition",
 		"In a request, a JSON list of BacklogPosition. In the response, a JSON Backlog.")
-	TagGroupEvents = declare(32040, "DescribeCluster", Initial,
+	TagGroupEvents = declare(32040, "DescribeCluster",
 		"In a request, any value that is not empty. In the response, a JSON list of the events in the "+
 			"broker's memory about members, rebalances and offset resets, and about what caused those resets.")
-	TagPurge = declare(32061, "DeleteGroups", ExtensibleLogReports,
+	TagPurge = declare(32061, "DeleteGroups",
 		"In a request, a JSON Purge, which removes what an owner has left behind. In the response, a JSON Purged.")
-	TagBalancerStatus = declare(32080, "ListPartitionReassignments", ExtensibleLogReports,
+	TagBalancerStatus = declare(32080, "ListPartitionReassignments",
 		"In a request, any value that is not empty. In the response, a JSON BalancerStatus.")
-	TagBrokerChange = declare(32090, "AlterPartitionReassignments", ExtensibleLogReports,
+	TagBrokerChange = declare(32090, "AlterPartitionReassignments",
 		"In a request without topics, a JSON BrokerChange, which starts or ends a maintenance or a removal. In the "+
 			"response, a JSON BrokerChanged.")
-	TagAdopt = declare(32091, "AlterPartitionReassignments", ExtensibleLogReports,
+	TagAdopt = declare(32091, "AlterPartitionReassignments",
 		"In a request without topics, a JSON Adopt, which hands partitions to the balancer. In the response, a JSON Adopted.")
-	TagOutOfService = declare(32090, "DescribeCluster response, broker", ExtensibleLogReports,
+	TagOutOfService = declare(32090, "DescribeCluster response, broker",
 		"A JSON OutOfService, if the broker is in maintenance or is being removed.")
-	TagDemotedBroker = declare(32071, "DescribeCluster response, broker", ExtensibleLogReports,
+	TagDemotedBroker = declare(32071, "DescribeCluster response, broker",
 		"The demotion of a broker that has one, as in its RegisterBrokerRecord.")
-	TagInFlight = declare(21340, "DescribeShareGroupOffsets", Initial,
+	TagInFlight = declare(21340, "DescribeShareGroupOffsets",
 		"In a request's group, any value that is not empty. In each partition of the response that the "+
 			"broker leads, a JSON list of InFlight.")
 )
 
 // Fields of the share coordinator's requests.
 var (
-	TagShareOwner = declare(32060, "InitializeShareGroupState request, partition", ExtensibleLogReports,
-		"The principal or host that is charged for the state. Earlier builds send a hash of the client in tag 32010, "+
-			"which is ignored.")
-	TagShareLogEpochs = declare(32010, "ReadShareGroupState request, partition", Initial,
+	TagShareOwner = declare(32060, "InitializeShareGroupState request, partition",
+		"The principal or host that is charged for the state.")
+	TagShareLogEpochs = declare(32010, "ReadShareGroupState request, partition",
 		"The leader epochs of the partition's log, as a list of epoch (int32) and start offset (int64) in"+
 			" the flexible encoding.")
-	TagShareStateEpoch = declare(32010, "DeleteShareGroupState request, partition", Initial,
+	TagShareStateEpoch = declare(32010, "DeleteShareGroupState request, partition",
 		"The state epoch (int32) of the deletion, so that newer state fences it.")
 )
 
 // Fields of stored records.
 var (
-	TagShareSnapshotEpochs = declare(32010, "Records of __share_group_state", Initial,
+	TagShareSnapshotEpochs = declare(32010, "Records of __share_group_state",
 		"The latest leader epochs of the partition's log, as in ReadShareGroupState.")
-	TagFencedTransaction = declare(32000, "Records of __transaction_state", Initial,
+	TagFencedTransaction = declare(32000, "Records of __transaction_state",
 		"Empty. It marks an abort by the coordinator, which the next coordinator could otherwise not tell"+
 			" from a retried EndTxn (KIP-915).")
-	TagFollowsCrash = declare(32000, "RegisterBrokerRecord", ExtensibleLogReports,
+	TagFollowsCrash = declare(32000, "RegisterBrokerRecord",
 		"Empty. It shows that the broker's previous process ended without a clean shutdown.")
-	TagBrokerMode = declare(32070, "RegisterBrokerRecord and BrokerRegistrationChangeRecord", ExtensibleLogReports,
+	TagBrokerMode = declare(32070, "RegisterBrokerRecord and BrokerRegistrationChangeRecord",
 		"The broker's mode as text: maintenance, draining, or empty for a broker that is in service.")
-	TagBrokerModeSince = declare(32090, "RegisterBrokerRecord and BrokerRegistrationChangeRecord", ExtensibleLogReports,
+	TagBrokerModeSince = declare(32090, "RegisterBrokerRecord and BrokerRegistrationChangeRecord",
 		"When the broker's mode was set, in Unix milliseconds (int64).")
-	TagDemotion = declare(32071, "RegisterBrokerRecord and BrokerRegistrationChangeRecord", ExtensibleLogReports,
+	TagDemotion = declare(32071, "RegisterBrokerRecord and BrokerRegistrationChangeRecord",
 		"The healthy period in milliseconds (int32) and the cause as text, or empty for a broker that is not demoted.")
 	TagOwner = declare(32060, "Records of the coordinators' topics, TopicRecord, PartitionRecord and ConfigRecord",
-		ExtensibleLogReports,
 		"The principal or host whose share of the memory the state uses, as a compact string. A PartitionRecord has "+
 			"it only if the owner differs from that of the previous partition.")
-	TagPlacement = declare(32081, "PartitionRecord and PartitionChangeRecord", ExtensibleLogReports,
+	TagPlacement = declare(32081, "PartitionRecord and PartitionChangeRecord",
 		"One byte. Bit 0 is set if the partition was assigned by hand. Bit 1 is set if the balancer made the latest "+
 			"change of its replicas, and the higher bits then have the reason.")
-	TagMarksPlacements = declare(32082, "FeatureLevelRecord", ExtensibleLogReports,
+	TagMarksPlacements = declare(32082, "FeatureLevelRecord",
 		"Empty. It shows that the cluster has written tag 32081 since it was created.")
-	TagDeletion = declare(32100, "RemoveTopicRecord", ExtensibleLogReports,
+	TagDeletion = declare(32100, "RemoveTopicRecord",
 		"A version (int16), and a Deletion in the flexible encoding. It shows that the topic can be undeleted.")
-	TagDeletedTopic = declare(32100, "NoOpRecord", ExtensibleLogReports,
+	TagDeletedTopic = declare(32100, "NoOpRecord",
 		"A version (int16), and a DeletedTopic in the flexible encoding. Snapshots and purges have it.")
-	TagForgottenTopic = declare(32101, "NoOpRecord", ExtensibleLogReports,
+	TagForgottenTopic = declare(32101, "NoOpRecord",
 		"A version (int16), and the ID of a topic that can no longer be undeleted, in the flexible encoding.")
-	TagMirrorLink = declare(32110, "NoOpRecord", ExtensibleLogReports,
+	TagMirrorLink = declare(32110, "NoOpRecord",
 		"A version (int16), and a MirrorLink in the flexible encoding. It has the credentials for the source.")
-	TagRemovedMirrorLink = declare(32111, "NoOpRecord", ExtensibleLogReports,
+	TagRemovedMirrorLink = declare(32111, "NoOpRecord",
 		"A version (int16), and the name of a link that was deleted, in the flexible encoding.")
-	TagMirroredTopic = declare(32112, "NoOpRecord", ExtensibleLogReports,
+	TagMirroredTopic = declare(32112, "NoOpRecord",
 		"A version (int16), and a MirroredTopic in the flexible encoding.")
-	TagForgottenMirror = declare(32113, "NoOpRecord", ExtensibleLogReports,
+	TagForgottenMirror = declare(32113, "NoOpRecord",
 		"A version (int16), and the ID of a deleted topic whose MirroredTopic is removed, in the flexible encoding.")
-	TagProducerIDMove = declare(32114, "NoOpRecord", ExtensibleLogReports,
+	TagProducerIDMove = declare(32114, "NoOpRecord",
 		"A version (int16), and a ProducerIDMove in the flexible encoding.")
-	TagUndelete = declare(32100, "PartitionRecord", ExtensibleLogReports,
+	TagUndelete = declare(32100, "PartitionRecord",
 		"A version (int16), and an Undelete in the flexible encoding. It shows that the partition's topic was undeleted.")
-	TagRaftPayload = declare(1000, "Control records of the metadata log", Initial,
+	TagRaftPayload = declare(1000, "Control records of the metadata log",
 		"The type (one byte) and the data of the raft entry.")
 )

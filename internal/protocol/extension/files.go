@@ -25,50 +25,49 @@ type File struct {
 	Name string
 	// Place is the kind of directory that has it.
 	Place   string
-	Since   Version
 	Content string
 }
 
-// Files returns all files. The objects of the remote tier carry their own format version; see package tier.
+// Files returns all files. The objects of the remote tier are described in package tier.
 func Files() []File {
 	return []File{
-		{FileRaftState, "metadata log", Initial,
+		{FileRaftState, "metadata log",
 			"Raft's hard state, the voters, and the index of the first retained batch."},
-		{FileQuorumForming, "metadata log", Initial,
+		{FileQuorumForming, "metadata log",
 			"Marks a voter that has not yet formed its quorum. A directory with neither this nor raft-" +
 				"state must not vote."},
-		{FileTakeoverChecked, "metadata log", Initial,
+		{FileTakeoverChecked, "metadata log",
 			"In a Kafka broker's copy of the metadata log, the end offset at which the takeover checks " +
 				"passed."},
-		{FileMinQuorumEpoch, "metadata directory", Initial,
+		{FileMinQuorumEpoch, "metadata directory",
 			"The first epoch of the latest recovered quorum that the broker has followed."},
-		{FileMetadataCopy, "metadata directory", Initial,
+		{FileMetadataCopy, "metadata directory",
 			"A broker's metadata at its last shutdown. Only quorum recovery reads it."},
-		{FileProbe, "log or metadata directory", ExtensibleLogReports,
+		{FileProbe, "log or metadata directory",
 			"One byte, which is written and synced to notice a stalled disk. It is deleted as soon as it is open."},
-		{FileReserve, "log directory", Initial,
+		{FileReserve, "log directory",
 			"Preallocates part of the disk reserve, so that a node can start on a full disk."},
-		{FileJournalPrefix, "log directory", ExtensibleLogReports,
+		{FileJournalPrefix, "log directory",
 			"Before 0 or 1, the recent batches of topics with flush.messages. A clean shutdown removes it; after a " +
-				"crash, only a build that knows it may start."},
-		{FileSyncedTopics, "log directory", ExtensibleLogReports,
+				"crash, start Stele once before Kafka takes the directory."},
+		{FileSyncedTopics, "log directory",
 			"A broker epoch, and the topics of which that process has synced every record that it acknowledged."},
-		{FileScrubCheckpoint, "log directory", Initial,
+		{FileScrubCheckpoint, "log directory",
 			"The progress of the scrub, and the damage that it has found."},
-		{FileTopicIDCheckpoint, "log directory", ContentIdentity,
+		{FileTopicIDCheckpoint, "log directory",
 			"A hash of the topic ID of each log, which shows that a partition directory was removed or " +
 				"changed."},
-		{FileDeletedTopicSuffix, "cache of the remote tier", Initial,
+		{FileDeletedTopicSuffix, "cache of the remote tier",
 			"After a topic ID, remembers that the objects of the topic are yet to be deleted."},
-		{FileFutureMarker, "partition directory", Initial,
+		{FileFutureMarker, "partition directory",
 			"Empty. Marks a log that is being moved to another log directory, until the move is " +
 				"committed."},
-		{FileRemoteMarker, "partition directory", Initial,
+		{FileRemoteMarker, "partition directory",
 			"Empty. Shows that the log may start below its first local segment."},
-		{FileRemoval, "partition directory", Initial,
+		{FileRemoval, "partition directory",
 			"The offset below which compaction has removed tombstones and markers, the ID of that " +
 				"removal, and the offset up to which compaction has relied on records."},
-		{FileDiscardedNote, "directory of discarded records", ContentIdentity,
+		{FileDiscardedNote, "directory of discarded records",
 			"Says which committed records the directory keeps for the grace period, and why. For a topic that can " +
 				"be undeleted, it also has the log's checkpointed offsets."},
 	}

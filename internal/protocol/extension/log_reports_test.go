@@ -14,27 +14,14 @@ func TestMalformedLogReportsAreRejected(t *testing.T) {
 	if _, present, err := LogReports(&none, 2); present || err != nil {
 		t.Errorf("without the field: present %v, error %v; want neither", present, err)
 	}
-	for version, field := range map[Version]*Field{Initial: TagFixedLogReports, Latest: TagLogReports} {
-		var tags kmsg.Tags
-		SetLogReports(&tags, make([]LogReport, 3), version)
-		if _, _, err := LogReports(&tags, 2); err == nil {
-			t.Errorf("version %d: three reports were accepted, want an error at the limit of two", version)
-		}
-		field.Set(&tags, field.Get(&tags)[:7])
-		if _, _, err := LogReports(&tags, 3); err == nil {
-			t.Errorf("version %d: a partial report was accepted, want an error", version)
-		}
-	}
-}
-
-func TestLogReportsOfAnEarlierReleaseAreAccepted(t *testing.T) {
 	var tags kmsg.Tags
-	value := make([]byte, 50)
-	value[41] = 7 // the end offset
-	TagFixedLogReports.Set(&tags, value)
-	want := []LogReport{{EndOffset: 7}}
-	if got, _, err := LogReports(&tags, 2); err != nil || !reflect.DeepEqual(got, want) {
-		t.Errorf("got %v, %v; want %v", got, err, want)
+	SetLogReports(&tags, make([]LogReport, 3))
+	if _, _, err := LogReports(&tags, 2); err == nil {
+		t.Errorf("three reports were accepted, want an error at the limit of two")
+	}
+	TagLogReports.Set(&tags, TagLogReports.Get(&tags)[:7])
+	if _, _, err := LogReports(&tags, 3); err == nil {
+		t.Errorf("a partial report was accepted, want an error")
 	}
 }
 
@@ -50,35 +37,13 @@ func TestLogReportsOfALaterReleaseAreAccepted(t *testing.T) {
 	}
 }
 
-func TestOlderControllerStillSeesThatTheBrokerCanReport(t *testing.T) {
-	var tags kmsg.Tags
-	SetLogReports(&tags, make([]LogReport, 1), Latest)
-	if reports, present, err := fixedLogReports(&tags, 2); !present || len(reports) > 0 || err != nil {
-		t.Errorf("it reads %v, present %v, error %v; want an empty field", reports, present, err)
-	}
-}
-
-func TestSharedVersionIsTheLowerOne(t *testing.T) {
-	for announced, want := range map[string]Version{
-		"": Initial, "\x00": Initial, "\xff\xff": Initial, "\x00\x03": ExtensibleLogReports, "\x7f\x00": Latest,
-	} {
-		var tags kmsg.Tags
-		TagVersion.Set(&tags, []byte(announced))
-		if got := SharedVersion(&tags); got != want {
-			t.Errorf("the announcement %x gives version %d, want %d", announced, got, want)
-		}
-	}
-}
-
 func FuzzLogReports(f *testing.F) {
 	f.Add(schema.Append(nil, &logReportList{make([]LogReport, 2)}, 0))
 	f.Fuzz(func(t *testing.T, value []byte) {
-		for _, field := range []*Field{TagFixedLogReports, TagLogReports} {
-			var tags kmsg.Tags
-			field.Set(&tags, value)
-			if reports, _, _ := LogReports(&tags, 3); len(reports) > 3 {
-				t.Errorf("tag %d gave %d reports, want at most the limit of 3", field.Number, len(reports))
-			}
+		var tags kmsg.Tags
+		TagLogReports.Set(&tags, value)
+		if reports, _, _ := LogReports(&tags, 3); len(reports) > 3 {
+			t.Errorf("tag %d gave %d reports, want at most the limit of 3", TagLogReports.Number, len(reports))
 		}
 	})
 }

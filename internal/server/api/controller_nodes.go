@@ -63,9 +63,8 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 		a.node.Balancer.Report(req.BrokerID, req.BrokerEpoch, load)
 	}
 	resp.IsCaughtUp, resp.IsFenced, resp.ShouldShutdown = reply.IsCaughtUp, reply.IsFenced, reply.ShouldShutDown
-	extension.Announce(&resp.UnknownTags)
 	if len(reply.Candidates) > 0 {
-		election.SetReports(&resp.UnknownTags, reply.Candidates, extension.SharedVersion(&req.UnknownTags))
+		election.SetReports(&resp.UnknownTags, reply.Candidates)
 	}
 	return resp, nil
 }

@@ -84,9 +84,7 @@ type lifecycle struct {
 	rejected     atomic.Pointer[string] // why the controller rejects this broker, or nil
 	problem      string                 // last value passed to OnHealthChange; owned by run
 	unsentLogs   []election.Report      // the rest of the current round of log reports; owned by run
-	// controllerVersion is what the latest heartbeat response announced, or 0 before the first; owned by run.
-	controllerVersion extension.Version
-	logsChanged       atomic.Bool // a partition has lost its leader since that round began
+	logsChanged  atomic.Bool            // a partition has lost its leader since that round began
 }
 
 func newLifecycle(opts *Options) *lifecycle {
@@ -276,8 +274,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	extension.SetSilentBrokers(req, l.silent())
 	l.addLoadReport(req)
 	logs := l.nextLogReports()
-	extension.Announce(&req.UnknownTags)
-	election.SetReports(&req.UnknownTags, logs, l.controllerVersion)
+	election.SetReports(&req.UnknownTags, logs)
 	attempt, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	resp, err := l.do(attempt, req)
@@ -286,7 +283,6 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.lastResponse.Store(time.Now().UnixNano())
 	response := resp.(*kmsg.BrokerHeartbeatResponse)
-	l.controllerVersion = extension.SharedVersion(&response.UnknownTags)
 	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		if req.WantShutdown && l.wasRemoved() {
 			// It has nothing to hand over, and the controller would reject its requests until the shutdown times out.

@@ -48,30 +48,3 @@ func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
 		}
 	}
 }
-
-func TestLogReportsUseTheEncodingThatTheControllerLastAnnounced(t *testing.T) {
-	l := newLifecycle(&Options{
-		HeartbeatInterval: time.Hour, Logger: slog.New(slog.DiscardHandler),
-		LeaderlessLogs: func() []election.Report { return make([]election.Report, 1) },
-	})
-	l.applied, l.silent = func() int64 { return 0 }, func() []extension.SilentBroker { return nil }
-	for i, step := range []struct{ controllerAnnounces, wantExtensible bool }{
-		{controllerAnnounces: true, wantExtensible: false}, // nothing is known before the first response
-		{controllerAnnounces: true, wantExtensible: true},
-		{controllerAnnounces: false, wantExtensible: true}, // an older controller has become active
-		{controllerAnnounces: false, wantExtensible: false},
-	} {
-		l.do = func(_ context.Context, req kmsg.Request) (kmsg.Response, error) {
-			_, extensible := extension.TagLogReports.Lookup(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags)
-			if extensible != step.wantExtensible {
-				t.Errorf("heartbeat %d: the extensible encoding is used: %v, want %v", i, extensible, step.wantExtensible)
-			}
-			resp := &kmsg.BrokerHeartbeatResponse{IsCaughtUp: true}
-			if step.controllerAnnounces {
-				extension.Announce(&resp.UnknownTags)
-			}
-			return resp, nil
-		}
-		l.heartbeat(t.Context())
-	}
-}

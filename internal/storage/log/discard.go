@@ -20,7 +20,7 @@ import (
 // Committed records that leave a log for any reason other than retention, compaction, DeleteRecords or a completed
 // move are discarded rather than deleted: their segment files stay on the disk for a grace period, in case the decision
 // was wrong. They are kept in a directory with the suffix -delete, which has a note that describes them. Apache Kafka
-// and earlier releases do not know the note, and remove the directory like any other with that suffix.
+// does not know the note, and removes the directory like any other with that suffix.
 
 // discardedNote names the file that holds a Discarded as JSON.
 const discardedNote = extension.FileDiscardedNote

@@ -219,7 +219,7 @@ func (ld *logDir) useNote(r *Restorable, o *Options) {
 	tp := kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
-	// An entry in a checkpoint wins. Apache Kafka or an earlier release may have used the log without removing the note.
+	// An entry in a checkpoint wins. Apache Kafka may have used the log without removing the note.
 	useUnlessIn := func(checkpoint map[kafka.TopicPartition]int64, position *int64, noted int64) {
 		if _, listed := checkpoint[tp]; !listed {
 			*position = noted

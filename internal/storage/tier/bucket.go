@@ -227,8 +227,7 @@ type Retention struct {
 // deletionMarker is the document that commits the deletion of a topic's objects.
 type deletionMarker struct {
 	Incarnation int64 `json:"incarnation"`
-	// MetadataOffset is that of an image without the topic. Time is when the grace period began, in Unix ms. Earlier
-	// releases wrote neither, nor the name.
+	// MetadataOffset is that of an image without the topic. Time is when the grace period began, in Unix ms.
 	MetadataOffset int64  `json:"metadataOffset,omitempty"`
 	Time           int64  `json:"time,omitempty"`
 	Name           string `json:"name,omitempty"`

@@ -7,7 +7,7 @@ import (
 )
 
 // assertCommit checks a manifest that is about to replace stored, which is nil if the store has no readable one. A
-// damaged bucket or an earlier release may have left anything in stored, so only what the commit changes is asserted.
+// damaged bucket may have left anything in stored, so only what the commit changes is asserted.
 // Pages are not read, so an object that both a page and an entry name would be a false alarm; no broker writes that.
 func assertCommit(stored, next *Manifest) {
 	err := next.check()

@@ -51,8 +51,7 @@ type Snapshot struct {
 	ACLs        []*metadata.AccessControlEntryRecord  `json:"acls"`
 	Quotas      []*metadata.ClientQuotaRecord         `json:"quotas"`
 	Credentials []*metadata.UserScramCredentialRecord `json:"credentials"`
-	// OffsetParts is the number of offsets documents. It is 0 in the snapshots of earlier releases, which omit empty
-	// ones.
+	// OffsetParts is the number of offsets documents.
 	OffsetParts int `json:"offsetParts,omitempty"`
 	// ShareParts is the number of documents with the start offsets of share groups.
 	ShareParts int `json:"shareParts,omitempty"`

@@ -256,7 +256,7 @@ func (m *Manager) dropForeignMarker(
 	ctx context.Context, key string, marker *deletionMarker, img *metadata.Image,
 ) error {
 	ofEarlierIncarnation := marker.Incarnation < m.Settings().Incarnation
-	caughtUp := marker.MetadataOffset > 0 && marker.MetadataOffset <= img.Offset()
+	caughtUp := marker.MetadataOffset <= img.Offset()
 	if !ofEarlierIncarnation && !caughtUp {
 		return nil
 	}

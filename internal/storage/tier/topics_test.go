@@ -13,10 +13,9 @@ func TestMarkerOfAnExistingTopicDeletesNothing(t *testing.T) {
 		incarnation, metadataOffset int64
 		stays                       bool
 	}{
-		"a copy of the cluster wrote it":    {0, 1, false},
-		"an earlier incarnation wrote it":   {-1, 1000, false},
-		"this broker's metadata may lag":    {0, 1000, true},
-		"an earlier release gave no offset": {0, 0, true},
+		"a copy of the cluster wrote it":  {0, 1, false},
+		"an earlier incarnation wrote it": {-1, 1000, false},
+		"this broker's metadata may lag":  {0, 1000, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {

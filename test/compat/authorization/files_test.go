@@ -43,7 +43,7 @@ func TestOtherUsersCannotReadFilesWithCredentials(t *testing.T) {
 		t.Errorf("%d files have the credential, want at least the log and both bootstrap checkpoints", found)
 	}
 
-	// Kafka and earlier builds leave these open to everyone.
+	// Kafka leaves these open to everyone.
 	inherited := []string{filepath.Join(dir, kafka.MetadataTopic+"-0"), filepath.Join(dir, "bootstrap.checkpoint")}
 	for _, path := range inherited {
 		if err := os.Chmod(path, 0o755); err != nil {

@@ -3,10 +3,12 @@
 package migration
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -14,11 +16,25 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
-// oldCommit is the oldest build from which a rolling upgrade must work.
-const oldCommit = "d5179e1"
+// previousCommit returns the hash of the commit that STELE_PREVIOUS_COMMIT names. The default is the latest release
+// before HEAD, or the parent of HEAD if there is no release.
+func previousCommit(t *testing.T) string {
+	// describe fails, and prints nothing, if there is no release.
+	release, _ := exec.Command("git", "describe", "--tags", "--abbrev=0", "--match", "v*", "HEAD^").Output()
+	name := cmp.Or(os.Getenv("STELE_PREVIOUS_COMMIT"), strings.TrimSpace(string(release)), "HEAD^")
+	hash, err := exec.Command("git", "rev-parse", "--verify", name+"^{commit}").Output()
+	if err != nil {
+		t.Fatalf("finding commit %s, which needs a clone with the full history: %v", name, err)
+	}
+	return strings.TrimSpace(string(hash))
+}
 
-// oldBinary builds oldCommit from the git history, once per user.
+// oldBinary returns the absolute path in STELE_PREVIOUS_BINARY, or else builds previousCommit, once per user.
 func oldBinary(t *testing.T) string {
+	if path := os.Getenv("STELE_PREVIOUS_BINARY"); path != "" {
+		return path
+	}
+	oldCommit := previousCommit(t)
 	cache, err := os.UserCacheDir()
 	must(t, err)
 	path := filepath.Join(cache, "stele-interop", "stele-"+oldCommit)
@@ -30,7 +46,7 @@ func oldBinary(t *testing.T) string {
 	build := exec.Command("bash", "-o", "pipefail", "-c", `git -C ../../../.. archive "$1" | tar -x -C "$2" && cd "$2" &&
 		CGO_ENABLED=0 go build -trimpath -buildvcs=false -o "$3" ./cmd/stele`, "bash", oldCommit, t.TempDir(), path)
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("building commit %s, which needs a clone with the full history: %v\n%s", oldCommit, err, out)
+		t.Fatalf("building commit %s: %v\n%s", oldCommit, err, out)
 	}
 	return path
 }
