@@ -44,8 +44,7 @@ func brokersOf(cluster *kmsg.DescribeClusterResponse) []Broker {
 		state := extension.OutOfServiceOf(&b)
 		brokers = append(brokers, Broker{
 			Broker: b.NodeID, Host: b.Host, Port: b.Port, Rack: StringOrEmpty(b.Rack), Fenced: b.IsFenced,
-			Mode: state.Mode, ModeSince: state.Since,
-			Demotion: extension.DecodeDemotion(extension.TagDemotedBroker.Get(&b.UnknownTags)),
+			Mode: state.Mode, ModeSince: state.Since, Demotion: state.Demotion,
 		})
 	}
 	return brokers

@@ -30,7 +30,7 @@ func (d Deletion) Record(topic kafka.UUID) *RemoveTopicRecord {
 	return &RemoveTopicRecord{TopicID: topic, Unknown: encodeTag(extension.TagDeletion, &d)}
 }
 
-// DeletedTopic is a topic as it was when it was deleted. It is immutable, and is stored in extension.TagDeletedTopic.
+// DeletedTopic is a topic as it was when it was deleted. It is immutable, and is a private record.
 type DeletedTopic struct {
 	ID       kafka.UUID
 	Name     string
@@ -48,7 +48,7 @@ type TopicSetting struct{ Name, Value string }
 
 // record returns the record that adds or replaces the deleted topic.
 func (t *DeletedTopic) record() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagDeletedTopic, t)}
+	return privateRecord(t)
 }
 
 // PurgeRecord returns the record after which the topic cannot be undeleted, and the brokers delete its records. The topic
@@ -60,10 +60,10 @@ func (t *DeletedTopic) PurgeRecord() *NoOpRecord {
 
 // ForgetRecord returns the record that removes the deleted topic from the image.
 func (t *DeletedTopic) ForgetRecord() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagForgottenTopic, &forgottenTopic{t.ID})}
+	return privateRecord(&forgottenTopic{t.ID})
 }
 
-// forgottenTopic is stored in extension.TagForgottenTopic.
+// forgottenTopic is the private record that removes a DeletedTopic.
 type forgottenTopic struct{ ID kafka.UUID }
 
 // DeletedTopics returns the topics that were deleted within the grace period, by ID. It includes purged ones.
@@ -150,25 +150,6 @@ func (d *Delta) keepDeleted(t *Topic, r *RemoveTopicRecord) string {
 	return ""
 }
 
-// replayNoOp applies the tagged fields of a NoOpRecord. It returns the reason for a failure, or "".
-func (d *Delta) replayNoOp(r *NoOpRecord) string {
-	deleted, err := decodeTag[DeletedTopic](extension.TagDeletedTopic, r.Unknown)
-	if err != nil {
-		return err.Error()
-	}
-	if deleted != nil {
-		d.setDeleted(deleted)
-	}
-	forgotten, err := decodeTag[forgottenTopic](extension.TagForgottenTopic, r.Unknown)
-	if err != nil {
-		return err.Error()
-	}
-	if forgotten != nil {
-		d.forgetDeleted(forgotten.ID)
-	}
-	return ""
-}
-
 func (d *Delta) setDeleted(t *DeletedTopic) {
 	d.next.deletedTopics = d.next.deletedTopics.Set(t.ID, t)
 	d.DeletedTopics = true
@@ -191,7 +172,7 @@ func (i *Image) deletedTopicRecords(yield func(Record) bool) bool {
 	return true
 }
 
-// tagVersion is the version at which encodeTag encodes the records inside a value: that of PartitionRecord with the ELR.
+// tagVersion is the version of the records inside a tagged field: that of PartitionRecord with the ELR.
 const tagVersion = 2
 
 // encodeTag returns a tagged field with the version (int16), and value in the flexible encoding.

@@ -201,11 +201,12 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		}
 		d.next, d.Changes = *i.before, d.atBegin
 	case *NoOpRecord:
-		if err := d.replayNoOp(r); err != "" {
-			return fail("%s", err)
-		}
-		if err := d.replayMirrors(r); err != nil {
+		row, value, err := r.private()
+		if err != nil {
 			return fail("%v", err)
+		}
+		if value != nil {
+			row.replay(d, value)
 		}
 	case *ZkMigrationStateRecord:
 	default:

@@ -1,6 +1,7 @@
 package metadata
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,17 +12,23 @@ import (
 // FormatCheck finds out whether this release can run on a metadata log. Unlike a Delta, it passes over records that
 // this release cannot decode, which the log of a later release may have. The zero value is ready to use.
 type FormatCheck struct {
-	features map[string]int16
+	features           map[string]int16
+	ofDevelopmentBuild bool
 }
 
 // Add takes the next encoded record of a snapshot or of the log.
 func (c *FormatCheck) Add(value []byte) {
 	// The check runs at every start, so the many other records are not even decoded.
-	if !isEncoded[*FeatureLevelRecord](value) {
+	if !isEncoded[*FeatureLevelRecord](value) && !isEncoded[*NoOpRecord](value) {
 		return
 	}
 	rec, _, _ := DecodeRecord(value) // the replay reports a malformed record
-	if r, ok := rec.(*FeatureLevelRecord); ok {
+	switch r := rec.(type) {
+	case *NoOpRecord:
+		if _, _, err := r.private(); errors.Is(err, errDevelopmentBuild) {
+			c.ofDevelopmentBuild = true
+		}
+	case *FeatureLevelRecord:
 		if c.features == nil {
 			c.features = map[string]int16{}
 		}
@@ -35,8 +42,11 @@ func isEncoded[R Record](value []byte) bool {
 	return len(value) >= 2 && value[0] == frameVersion && int16(value[1]) == rec.RecordKey()
 }
 
-// Err returns an error that names a finalized level which this release does not support, or nil.
+// Err returns an error that names the format or the finalized level which this release does not support, or nil.
 func (c *FormatCheck) Err() error {
+	if c.ofDevelopmentBuild {
+		return errDevelopmentBuild
+	}
 	if err := extension.FormatLevel(c.features[extension.FormatLevelName]).Check(); err != nil {
 		return err
 	}

@@ -14,8 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
-// The state of mirroring is in tagged fields of NoOpRecords, so that Apache Kafka can still replay the log and the
-// snapshots. See docs/design/mirroring.md.
+// The state of mirroring is in private records; see privateTypes and docs/design/mirroring.md.
 
 const (
 	// MirrorEpochGap is how far the controller puts the leader epoch of a mirrored partition above the source's.
@@ -24,7 +23,7 @@ const (
 	MirrorEpochMargin = MirrorEpochGap / 2
 )
 
-// MirrorLink says which cluster to mirror, and what of it. It is immutable, and is stored in extension.TagMirrorLink.
+// MirrorLink says which cluster to mirror, and what of it. It is immutable, and is a private record.
 type MirrorLink struct {
 	Name string
 	// State is following, paused or promoted. Only a following link looks for new topics. What happens to a topic that
@@ -93,7 +92,7 @@ func (l *MirrorLink) PropertiesFor(bootstrap []string) (MirrorProperties, error)
 
 // Record returns the record that adds or replaces the link.
 func (l *MirrorLink) Record() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagMirrorLink, l)}
+	return privateRecord(l)
 }
 
 // MirrorLinkIn returns the link that a record adds or replaces, or nil if it is another record or is malformed.
@@ -102,20 +101,20 @@ func MirrorLinkIn(rec Record) *MirrorLink {
 	if !isNoOp {
 		return nil
 	}
-	link, _ := decodeTag[MirrorLink](extension.TagMirrorLink, noOp.Unknown)
+	_, value, _ := noOp.private()
+	link, _ := value.(*MirrorLink)
 	return link
 }
 
 // RemoveRecord returns the record that removes the link.
 func (l *MirrorLink) RemoveRecord() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagRemovedMirrorLink, &removedMirrorLink{l.Name})}
+	return privateRecord(&removedMirrorLink{l.Name})
 }
 
-// removedMirrorLink is stored in extension.TagRemovedMirrorLink.
+// removedMirrorLink is the private record that removes a MirrorLink.
 type removedMirrorLink struct{ Name string }
 
-// MirroredTopic is the state of a topic that is or was mirrored. It is immutable, and is stored in
-// extension.TagMirroredTopic.
+// MirroredTopic is the state of a topic that is or was mirrored. It is immutable, and is a private record.
 //
 // It outlives its link, so that a promotion stays known. It also outlives the topic while the link exists or the topic
 // can be undeleted: the link must not create the topic again, and an undeleted mirror must not accept writes.
@@ -153,13 +152,16 @@ func (t *MirroredTopic) Copying() bool {
 
 // Record returns the record that adds or replaces the state.
 func (t *MirroredTopic) Record() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagMirroredTopic, t)}
+	return privateRecord(t)
 }
 
 // ForgetRecord returns the record that removes the state.
 func (t *MirroredTopic) ForgetRecord() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagForgottenMirror, &forgottenTopic{t.ID})}
+	return privateRecord(&forgottenMirror{t.ID})
 }
+
+// forgottenMirror is the private record that removes a MirroredTopic.
+type forgottenMirror struct{ ID kafka.UUID }
 
 // Entering returns a copy that has entered the state next, without what belongs to the previous one.
 func (t *MirroredTopic) Entering(next extension.MirrorState) *MirroredTopic {
@@ -255,7 +257,7 @@ func (l *MirrorLink) aclID(acl AccessControlEntryRecord) kafka.UUID {
 }
 
 // ProducerIDMove records that the cluster has moved its allocation of producer IDs away from those of other clusters.
-// It is stored in extension.TagProducerIDMove.
+// It is a private record.
 type ProducerIDMove struct {
 	// From is the first ID that was not allocated before the move, and To the first one after it. To is 0 without a
 	// move.
@@ -264,7 +266,7 @@ type ProducerIDMove struct {
 
 // Record returns the record of the move.
 func (m ProducerIDMove) Record() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagProducerIDMove, &m)}
+	return privateRecord(&m)
 }
 
 // mirrors is the part of an Image that concerns mirroring.
@@ -344,31 +346,23 @@ func (i *Image) IssuedProducerID(id int64) bool {
 	return id >= 0 && id < i.NextProducerID() && !skipped
 }
 
-// replayMirrors applies the tagged fields of a NoOpRecord that concern mirroring.
-func (d *Delta) replayMirrors(r *NoOpRecord) error {
-	m := &d.next.mirrors
-	for _, err := range []error{
-		applyTag(extension.TagMirrorLink, r, func(l *MirrorLink) { m.links = m.links.Set(l.Name, l) }),
-		applyTag(extension.TagRemovedMirrorLink, r, func(l *removedMirrorLink) { m.links = m.links.Delete(l.Name) }),
-		applyTag(extension.TagMirroredTopic, r, func(t *MirroredTopic) { m.topics = m.topics.Set(t.ID, t) }),
-		applyTag(extension.TagForgottenMirror, r, func(t *forgottenTopic) { m.topics = m.topics.Delete(t.ID) }),
-		applyTag(extension.TagProducerIDMove, r, func(move *ProducerIDMove) { m.move = *move }),
-	} {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+func (d *Delta) setMirrorLink(l *MirrorLink) {
+	d.next.mirrors.links = d.next.mirrors.links.Set(l.Name, l)
 }
 
-// applyTag calls apply with the value of a field of mirroring, if the record has the field.
-func applyTag[T any](field *extension.Field, r *NoOpRecord, apply func(*T)) error {
-	value, err := decodeTag[T](field, r.Unknown)
-	if value != nil {
-		apply(value)
-	}
-	return err
+func (d *Delta) removeMirrorLink(l *removedMirrorLink) {
+	d.next.mirrors.links = d.next.mirrors.links.Delete(l.Name)
 }
+
+func (d *Delta) setMirroredTopic(t *MirroredTopic) {
+	d.next.mirrors.topics = d.next.mirrors.topics.Set(t.ID, t)
+}
+
+func (d *Delta) forgetMirror(t *forgottenMirror) {
+	d.next.mirrors.topics = d.next.mirrors.topics.Delete(t.ID)
+}
+
+func (d *Delta) setProducerIDMove(move *ProducerIDMove) { d.next.mirrors.move = *move }
 
 func (i *Image) mirrorRecords(yield func(Record) bool) bool {
 	for _, link := range i.mirrors.links.All() {

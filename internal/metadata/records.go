@@ -231,7 +231,7 @@ type RemoveAccessControlEntryRecord struct {
 	Unknown schema.Tags
 }
 
-// NoOpRecord advances the offset (KIP-835). Its tagged fields can change Image.DeletedTopics and the state of mirroring.
+// NoOpRecord advances the offset (KIP-835). It can also carry a private record; see privateTypes.
 type NoOpRecord struct{ Unknown schema.Tags }
 
 // ZkMigrationStateRecord is left by a ZooKeeper migration and is ignored.

@@ -59,7 +59,7 @@ type Report struct {
 }
 
 // MaxReports is the limit of reports in one heartbeat. A broker with more sends several heartbeats.
-const MaxReports = 1000
+const MaxReports = extension.MaxLogReports
 
 // Unknown reports whether the replica may have records that no report shows.
 func (l Log) Unknown() bool { return l.State != HasLog && l.State != NoLog }

@@ -1,14 +1,12 @@
 package election
 
 import (
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// SetReports adds reports, which may be empty, to the tags of a BrokerHeartbeat request or response.
-func SetReports(tags *kmsg.Tags, reports []Report) {
+// ToHeartbeat converts reports for a BrokerHeartbeat request or response.
+func ToHeartbeat(reports []Report) []extension.LogReport {
 	encoded := make([]extension.LogReport, len(reports))
 	for i, r := range reports {
 		encoded[i] = extension.LogReport{
@@ -18,13 +16,11 @@ func SetReports(tags *kmsg.Tags, reports []Report) {
 			SyncedBy: r.SyncedBy,
 		}
 	}
-	extension.SetLogReports(tags, encoded)
+	return encoded
 }
 
-// Reports returns what SetReports added; present is false if the sender cannot report. It fails if the field is malformed
-// or has more than limit reports.
-func Reports(tags *kmsg.Tags, limit int) (reports []Report, present bool, err error) {
-	decoded, present, err := extension.LogReports(tags, limit)
+// FromHeartbeat is the inverse of ToHeartbeat.
+func FromHeartbeat(decoded []extension.LogReport) (reports []Report) {
 	for _, r := range decoded {
 		log := Log{
 			Broker: r.Broker, State: State(r.State), Required: r.Required, LastEpoch: r.LastEpoch,
@@ -35,5 +31,5 @@ func Reports(tags *kmsg.Tags, limit int) (reports []Report, present bool, err er
 		partition := kafka.TopicIDPartition{TopicID: r.TopicID, Partition: r.Partition}
 		reports = append(reports, Report{Partition: partition, LeaderEpoch: r.LeaderEpoch, Log: log})
 	}
-	return reports, present, err
+	return reports
 }

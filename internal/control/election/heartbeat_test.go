@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func TestReportsSurviveTheEncoding(t *testing.T) {
@@ -17,11 +18,12 @@ func TestReportsSurviveTheEncoding(t *testing.T) {
 	report.Earlier[1] = EpochEnd{Epoch: 5, EndOffset: 6}
 	for _, sent := range [][]Report{nil, {report, report}} {
 		req, received := kmsg.NewPtrBrokerHeartbeatRequest(), kmsg.NewPtrBrokerHeartbeatRequest()
-		SetReports(&req.UnknownTags, sent)
+		extension.TagHeartbeat.SetStruct(&req.UnknownTags, &extension.HeartbeatReport{Logs: ToHeartbeat(sent)})
 		if err := received.ReadFrom(req.AppendTo(nil)); err != nil {
 			t.Fatal(err)
 		}
-		got, present, err := Reports(&received.UnknownTags, 2)
+		heartbeat, present, err := extension.HeartbeatReportOf(received)
+		got := FromHeartbeat(heartbeat.Logs)
 		if !present || err != nil || !slices.Equal(got, sent) {
 			t.Errorf("got %v, present %v, error %v; want %v", got, present, err, sent)
 		}

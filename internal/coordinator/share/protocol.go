@@ -8,7 +8,6 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
-	"github.com/stelelog/stele/internal/protocol/schema"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
@@ -304,19 +303,15 @@ type epochList struct{ Entries []leaderepoch.Entry }
 
 func epochsTag(entries []leaderepoch.Entry) (tags kmsg.Tags) {
 	if len(entries) > 0 {
-		extension.TagShareLogEpochs.Set(&tags, schema.Append(nil, &epochList{entries}, 0))
+		extension.TagShareLogEpochs.SetStruct(&tags, &epochList{entries})
 	}
 	return tags
 }
 
 // epochsOf returns what epochsTag has put into tags, or nil if the sender is Apache Kafka.
 func epochsOf(tags *kmsg.Tags) []leaderepoch.Entry {
-	value, present := extension.TagShareLogEpochs.Lookup(tags)
-	if !present {
-		return nil
-	}
 	var list epochList
-	if _, err := schema.Decode(value, &list, 0); err != nil {
+	if !extension.TagShareLogEpochs.ReadStruct(tags, &list) {
 		return nil
 	}
 	return list.Entries

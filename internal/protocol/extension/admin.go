@@ -25,10 +25,18 @@ type TopicGrowth struct {
 	BytesPerSec int64  `json:"bytesPerSecond"`
 }
 
-// TransactionClient returns the client that last used a transactional ID. Both values are empty if the coordinator does
-// not know the client or is an Apache Kafka broker.
+type transactionClient struct{ ID, Host string }
+
+// SetTransactionClient adds the client ID and the host that last used a transactional ID to s.
+func SetTransactionClient(s *kmsg.DescribeTransactionsResponseTransactionState, id, host string) {
+	TagTransactionClient.SetStruct(&s.UnknownTags, &transactionClient{id, host})
+}
+
+// TransactionClient returns what SetTransactionClient added, or empty strings.
 func TransactionClient(s *kmsg.DescribeTransactionsResponseTransactionState) (id, host string) {
-	id = string(TagTransactionClientID.Get(&s.UnknownTags))
-	host = string(TagTransactionClientHost.Get(&s.UnknownTags))
-	return id, host
+	var client transactionClient
+	if !TagTransactionClient.ReadStruct(&s.UnknownTags, &client) {
+		return "", ""
+	}
+	return client.ID, client.Host
 }

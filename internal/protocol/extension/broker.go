@@ -3,8 +3,6 @@ package extension
 import (
 	"encoding/binary"
 	"encoding/json"
-	"math"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -48,78 +46,28 @@ func AcknowledgesBroker(resp *kmsg.ApiVersionsResponse) bool {
 type Forwarder struct {
 	Broker      int32
 	QuorumEpoch int32
+	// ScramUser is set if the client has logged in with a SCRAM credential of the metadata log. The client then gets no
+	// delegation token once its user is deleted.
+	ScramUser bool
 }
 
 // AddTo adds f to req.
-func (f Forwarder) AddTo(req *kmsg.EnvelopeRequest) {
-	value := binary.BigEndian.AppendUint32(nil, uint32(f.Broker))
-	TagForwarder.Set(&req.UnknownTags, binary.BigEndian.AppendUint32(value, uint32(f.QuorumEpoch)))
-}
+func (f Forwarder) AddTo(req *kmsg.EnvelopeRequest) { TagForwarding.SetStruct(&req.UnknownTags, &f) }
 
 // ForwarderOf returns the Forwarder in req. ok is false if there is none, as in a request of Apache Kafka.
 func ForwarderOf(req *kmsg.EnvelopeRequest) (f Forwarder, ok bool) {
-	value := TagForwarder.Get(&req.UnknownTags)
-	if len(value) != 4+4 {
+	if !TagForwarding.ReadStruct(&req.UnknownTags, &f) {
 		return Forwarder{}, false
 	}
-	return Forwarder{int32(binary.BigEndian.Uint32(value)), int32(binary.BigEndian.Uint32(value[4:]))}, true
+	return f, true
 }
 
-const (
-	silentBrokerBytes = 4 + 8 + 8
-	maxSilentBrokers  = 2
-)
-
-// SilentBroker is a broker incarnation that has not responded to pings for some time.
-type SilentBroker struct {
-	ID    int32
-	Epoch int64
-	For   time.Duration
-}
-
-// SetSilentBrokers adds silent brokers to a heartbeat.
-func SetSilentBrokers(req *kmsg.BrokerHeartbeatRequest, all []SilentBroker) {
-	var field []byte
-	for _, s := range all {
-		field = binary.BigEndian.AppendUint32(field, uint32(s.ID))
-		field = binary.BigEndian.AppendUint64(field, uint64(s.Epoch))
-		field = binary.BigEndian.AppendUint64(field, uint64(s.For.Milliseconds()))
-	}
-	if field != nil {
-		TagSilentBrokers.Set(&req.UnknownTags, field)
-	}
-}
-
-// SilentBrokers returns the first two entries that SetSilentBrokers added, because a broker has no more neighbors.
-func SilentBrokers(req *kmsg.BrokerHeartbeatRequest) (all []SilentBroker) {
-	field := TagSilentBrokers.Get(&req.UnknownTags)
-	for ; len(field) >= silentBrokerBytes && len(all) < maxSilentBrokers; field = field[silentBrokerBytes:] {
-		ms := min(binary.BigEndian.Uint64(field[12:]), math.MaxInt32) // more could overflow
-		all = append(all, SilentBroker{
-			ID: int32(binary.BigEndian.Uint32(field)), Epoch: int64(binary.BigEndian.Uint64(field[4:])),
-			For: time.Duration(ms) * time.Millisecond,
-		})
-	}
-	return all
-}
-
-// SetFullDirectories adds the ids of full log directories to a heartbeat.
-func SetFullDirectories(req *kmsg.BrokerHeartbeatRequest, dirs [][16]byte) {
-	var field []byte
-	for _, dir := range dirs {
-		field = append(field, dir[:]...)
-	}
-	if field != nil {
-		TagFullDirectories.Set(&req.UnknownTags, field)
-	}
-}
-
-// FullDirectories returns the ids that SetFullDirectories added. A partial id at the end is ignored.
-func FullDirectories(req *kmsg.BrokerHeartbeatRequest) (dirs [][16]byte) {
-	for field := TagFullDirectories.Get(&req.UnknownTags); len(field) >= 16; field = field[16:] {
-		dirs = append(dirs, [16]byte(field))
-	}
-	return dirs
+// ForwardOutcome is what the controller adds to an Envelope response, in TagForwarding.
+type ForwardOutcome struct {
+	// MetadataOffset is the offset of the last metadata record that was committed when the controller responded.
+	MetadataOffset int64
+	// Denials is a JSON list of the operations that the forwarded request was denied, or is empty.
+	Denials []byte
 }
 
 // BrokerFailure is the error with which a broker's process ends.

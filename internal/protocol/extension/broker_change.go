@@ -70,21 +70,22 @@ type BrokerProgress struct {
 	MovableController bool `json:"movableController"`
 }
 
-// OutOfService describes a broker whose mode is not InService.
+// OutOfService describes a broker whose mode is not InService, or that is demoted.
 type OutOfService struct {
 	Mode BrokerMode `json:"mode"`
 	// Since is when the mode was set, by the clock of the controller.
-	Since time.Time `json:"since"`
+	Since    time.Time `json:"since"`
+	Demotion Demotion  `json:"demotion,omitzero"`
 }
 
-// SetOutOfService adds the mode to a broker of a DescribeCluster response.
+// SetOutOfService adds the state to a broker of a DescribeCluster response.
 func SetOutOfService(b *kmsg.DescribeClusterResponseBroker, state OutOfService) {
 	encoded, _ := json.Marshal(state) // cannot fail
 	TagOutOfService.Set(&b.UnknownTags, encoded)
 }
 
-// OutOfServiceOf returns the mode of a broker of a DescribeCluster response. It is the zero value for a broker in service,
-// and in the response of Apache Kafka.
+// OutOfServiceOf returns the state of a broker of a DescribeCluster response. It is the zero value for a broker that
+// may lead, and in the response of Apache Kafka.
 func OutOfServiceOf(b *kmsg.DescribeClusterResponseBroker) (state OutOfService) {
 	if json.Unmarshal(TagOutOfService.Get(&b.UnknownTags), &state) != nil {
 		return OutOfService{}

@@ -4,6 +4,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
 // Field is a tagged field (KIP-482) that Stele adds to a message or record of Apache Kafka. Kafka and its clients skip
@@ -38,6 +40,16 @@ func (f *Field) Get(tags *kmsg.Tags) []byte {
 	return value
 }
 
+// SetStruct sets the field to the flexible encoding of the struct that value points to; see package schema.
+func (f *Field) SetStruct(tags *kmsg.Tags, value any) { f.Set(tags, schema.Append(nil, value, 0)) }
+
+// ReadStruct is the inverse of SetStruct. It returns false if the field is malformed, or is absent as in a message of
+// Apache Kafka. The struct must not be used then.
+func (f *Field) ReadStruct(tags *kmsg.Tags, value any) bool {
+	_, err := schema.Decode(f.Get(tags), value, 0)
+	return err == nil
+}
+
 // Fields returns all fields, in the order of their declaration.
 func Fields() []*Field { return slices.Clone(fields) }
 
@@ -54,21 +66,12 @@ var (
 	TagBrokerIdentity = declare(32001, "ApiVersions",
 		"In a request, the ID (int32) and the incarnation ID (16 bytes) of the broker that opens the "+
 			"connection. Empty in the response.")
-	TagFullDirectories = declare(32001, "BrokerHeartbeat",
-		"The IDs (16 bytes each) of the log directories that are down to the disk reserve.")
-	TagSilentBrokers = declare(32002, "BrokerHeartbeat",
-		"For each neighbor that does not respond: its ID (int32), its broker epoch (int64) and the "+
-			"duration in milliseconds (int64).")
-	TagLogReports = declare(32013, "BrokerHeartbeat",
-		"A list of LogReport in the flexible encoding. A request has the broker's own logs of partitions "+
-			"without a leader, and the response all replicas of those that still have none.")
-	TagStalledDisk = declare(32072, "BrokerHeartbeat",
-		"Empty. A log directory of the broker has stalled or is very slow.")
+	TagHeartbeat = declare(32000, "BrokerHeartbeat",
+		"In a request, a HeartbeatReport: full and stalled disks, silent neighbors, the logs of partitions without a "+
+			"leader, and load. In the response, a HeartbeatReply. Both are in the flexible encoding.")
 	TagFollowersSilent = declare(32073, "AlterPartition request, partition",
 		"Empty. No follower in the ISR fetches from the leader any more, so the controller may elect one of them "+
 			"instead of shrinking the ISR.")
-	TagLoadReport = declare(32083, "BrokerHeartbeat",
-		"A LoadReport in the flexible encoding: free space, and the sizes and rates of some replicas.")
 	TagLastBatch = declare(32002, "Fetch request, partition",
 		"An offset (int64) in the last batch of the follower's log, and the CRC (uint32) of that batch.")
 	TagRemoval = declare(32002, "Fetch response, partition",
@@ -88,15 +91,9 @@ var (
 		"A JSON MirrorReport from a broker, in a request like that of tag 32110. It needs CLUSTER_ACTION.")
 	TagMirroredOffsets = declare(32110, "OffsetCommit request",
 		"The name of the link that has read these offsets at its source. It needs CLUSTER_ACTION, and no other permission.")
-	TagScramUser = declare(21335, "Envelope request",
-		"Empty. The client has logged in with a SCRAM credential of the metadata log, so it gets no delegation "+
-			"token once its user is deleted.")
-	TagForwarder = declare(21336, "Envelope request",
-		"The ID of the broker (int32), and the quorum epoch (int32) that it knew when it sent the request.")
-	TagDenials = declare(21333, "Envelope response",
-		"A JSON list of the operations that the forwarded request was denied.")
-	TagMetadataOffset = declare(21334, "Envelope response",
-		"The offset (int64) of the last metadata record that was committed when the controller responded.")
+	TagForwarding = declare(32000, "Envelope",
+		"In a request, a Forwarder: the broker, its quorum epoch, and how the client has logged in. In the response, a "+
+			"ForwardOutcome: the metadata offset and the denied operations. Both are in the flexible encoding.")
 )
 
 // Fields for the command line and the console.
@@ -142,10 +139,8 @@ var (
 			"request has one topic with 0 partitions, so that a controller that ignores the field creates nothing.")
 	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory",
 		"A JSON DiskSpace.")
-	TagTransactionClientID = declare(10000, "DescribeTransactions response, transaction",
-		"The client ID that last used the transactional ID.")
-	TagTransactionClientHost = declare(10001, "DescribeTransactions response, transaction",
-		"The host that last used the transactional ID.")
+	TagTransactionClient = declare(32000, "DescribeTransactions response, transaction",
+		"The client ID and the host that last used the transactional ID, in the flexible encoding.")
 	TagGroupProgress = declare(32040, "OffsetFetch, group",
 		"In a request, any value that is not empty. In the response, a JSON GroupProgress.")
 	TagBacklog = declare(32040, "ListOffsets, partition",
@@ -163,9 +158,7 @@ var (
 	TagAdopt = declare(32091, "AlterPartitionReassignments",
 		"In a request without topics, a JSON Adopt, which hands partitions to the balancer. In the response, a JSON Adopted.")
 	TagOutOfService = declare(32090, "DescribeCluster response, broker",
-		"A JSON OutOfService, if the broker is in maintenance or is being removed.")
-	TagDemotedBroker = declare(32071, "DescribeCluster response, broker",
-		"The demotion of a broker that has one, as in its RegisterBrokerRecord.")
+		"A JSON OutOfService, if the broker is in maintenance, is being removed or is demoted.")
 	TagInFlight = declare(21340, "DescribeShareGroupOffsets",
 		"In a request's group, any value that is not empty. In each partition of the response that the "+
 			"broker leads, a JSON list of InFlight.")
@@ -207,20 +200,9 @@ var (
 		"Empty. It shows that the cluster has written tag 32081 since it was created.")
 	TagDeletion = declare(32100, "RemoveTopicRecord",
 		"A version (int16), and a Deletion in the flexible encoding. It shows that the topic can be undeleted.")
-	TagDeletedTopic = declare(32100, "NoOpRecord",
-		"A version (int16), and a DeletedTopic in the flexible encoding. Snapshots and purges have it.")
-	TagForgottenTopic = declare(32101, "NoOpRecord",
-		"A version (int16), and the ID of a topic that can no longer be undeleted, in the flexible encoding.")
-	TagMirrorLink = declare(32110, "NoOpRecord",
-		"A version (int16), and a MirrorLink in the flexible encoding. It has the credentials for the source.")
-	TagRemovedMirrorLink = declare(32111, "NoOpRecord",
-		"A version (int16), and the name of a link that was deleted, in the flexible encoding.")
-	TagMirroredTopic = declare(32112, "NoOpRecord",
-		"A version (int16), and a MirroredTopic in the flexible encoding.")
-	TagForgottenMirror = declare(32113, "NoOpRecord",
-		"A version (int16), and the ID of a deleted topic whose MirroredTopic is removed, in the flexible encoding.")
-	TagProducerIDMove = declare(32114, "NoOpRecord",
-		"A version (int16), and a ProducerIDMove in the flexible encoding.")
+	TagPrivateRecord = declare(32000, "NoOpRecord",
+		"A type (int16), and a metadata record that Kafka does not have in the flexible encoding, such as a deleted "+
+			"topic or a mirror link with its credentials. The table privateTypes of package metadata lists the types.")
 	TagUndelete = declare(32100, "PartitionRecord",
 		"A version (int16), and an Undelete in the flexible encoding. It shows that the partition's topic was undeleted.")
 	TagRaftPayload = declare(1000, "Control records of the metadata log",

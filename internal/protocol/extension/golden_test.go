@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/schema"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
@@ -80,21 +81,24 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	(&BrokerIdentity{ID: 1, Incarnation: [16]byte{2}}).AddTo(&versions)
 	add("broker identity", &versions.UnknownTags)
 
+	for _, value := range []any{
+		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient),
+	} {
+		populate(reflect.ValueOf(value).Elem())
+		fmt.Fprintf(&golden, "%T: %x\n", value, schema.Append(nil, value, 0))
+	}
+
+	// Distinct values, so that the bytes also show the order of the fields.
+	var reply kmsg.Tags
+	TagHeartbeat.SetStruct(&reply, &HeartbeatReply{Candidates: []LogReport{{
+		TopicID: kafka.UUID{1}, Partition: 2, LeaderEpoch: 3, Broker: 4, State: 1, Required: true, LastEpoch: 5,
+		EndOffset: 6, HighWatermark: 7, Earlier: []EpochEnd{{Epoch: 4, EndOffset: 3}},
+	}}})
+	add("log reports", &reply)
+
 	var envelope kmsg.EnvelopeRequest
 	Forwarder{Broker: 1, QuorumEpoch: 2}.AddTo(&envelope)
 	add("forwarder", &envelope.UnknownTags)
-
-	var heartbeat kmsg.BrokerHeartbeatRequest
-	SetFullDirectories(&heartbeat, [][16]byte{{1}, {2}})
-	SetSilentBrokers(&heartbeat, []SilentBroker{{ID: 1, Epoch: 2, For: 3 * time.Millisecond}})
-	add("full directories and silent brokers", &heartbeat.UnknownTags)
-
-	var tags kmsg.Tags
-	SetLogReports(&tags, []LogReport{{
-		TopicID: kafka.UUID{1}, Partition: 2, LeaderEpoch: 3, Broker: 4, State: 1, Required: true, LastEpoch: 5,
-		EndOffset: 6, HighWatermark: 7, Earlier: []EpochEnd{{Epoch: 4, EndOffset: 3}},
-	}})
-	add("log reports", &tags)
 
 	var fetch kmsg.FetchRequestTopicPartition
 	SetLastBatch(&fetch, 1, 2)
@@ -111,12 +115,6 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	var list kmsg.ListOffsetsRequestTopicPartition
 	SetLagOffsets(&list, []int64{1, 2})
 	add("lag offsets", &list.UnknownTags)
-
-	var load LoadReport
-	populate(reflect.ValueOf(&load).Elem())
-	loaded := kmsg.NewPtrBrokerHeartbeatRequest()
-	SetLoadReport(loaded, &load)
-	add("load report", &loaded.UnknownTags)
 
 	var listed kmsg.ListOffsetsResponseTopicPartition
 	SetOffsetTimes(&listed, OffsetTimes{LogStart: 1, LocalStart: 2, Timestamps: []int64{3, TimeNoRecord}})

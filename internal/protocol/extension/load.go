@@ -1,19 +1,9 @@
 package extension
 
-import (
-	"fmt"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/schema"
-)
+import "github.com/stelelog/stele/internal/base/kafka"
 
 // MaxReplicaLoads is the most replicas in one LoadReport.
 const MaxReplicaLoads = 2000
-
-// maxLoadReportBytes bounds a LoadReport before it is decoded. A replica takes 46 bytes.
-const maxLoadReportBytes = 256 << 10
 
 // LoadReport is one part of a broker's sample of its disks and replicas, for the balancer. A heartbeat carries at most one.
 // It is a schema of package schema, so a new field must be a tagged one.
@@ -56,25 +46,4 @@ type ReplicaLoad struct {
 	// WriteRate and ReadRate are the bytes per second of producers and consumers at this broker, averaged over minutes.
 	WriteRate, ReadRate int64
 	InSync              bool
-}
-
-// SetLoadReport adds a report to a heartbeat.
-func SetLoadReport(req *kmsg.BrokerHeartbeatRequest, report *LoadReport) {
-	TagLoadReport.Set(&req.UnknownTags, schema.Append(nil, report, 0))
-}
-
-// LoadReportOf returns what SetLoadReport added, or nil. It fails if the field is malformed or too large.
-func LoadReportOf(req *kmsg.BrokerHeartbeatRequest) (*LoadReport, error) {
-	value, present := TagLoadReport.Lookup(&req.UnknownTags)
-	if !present {
-		return nil, nil
-	}
-	if len(value) > maxLoadReportBytes {
-		return nil, fmt.Errorf("a load report of %d bytes is larger than the limit of %d", len(value), maxLoadReportBytes)
-	}
-	report := new(LoadReport)
-	if _, err := schema.Decode(value, report, 0); err != nil {
-		return nil, fmt.Errorf("load report: %w", err)
-	}
-	return report, nil
 }

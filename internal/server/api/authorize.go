@@ -69,7 +69,7 @@ func checkInternalProduce(r *network.Request) error {
 	return nil
 }
 
-// auditForwardedDenials records the denials that a controller reported in extension.TagDenials, by repeating the checks.
+// auditForwardedDenials records the denials of an extension.ForwardOutcome, by repeating the checks.
 func auditForwardedDenials(r *network.Request, field []byte) {
 	var denials []network.Denial
 	if json.Unmarshal(field, &denials) == nil {

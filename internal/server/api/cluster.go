@@ -164,12 +164,12 @@ func (a *brokerAPI) describeCluster(
 		b := kmsg.NewDescribeClusterResponseBroker()
 		b.NodeID, b.Host, b.Port, b.Rack, b.IsFenced =
 			id, endpoint.Host, int32(endpoint.Port), registration.Rack, registration.Fenced
+		state := extension.OutOfService{Mode: registration.Mode, Demotion: registration.Demotion}
 		if registration.Mode != extension.InService {
-			since := time.UnixMilli(registration.ModeSinceMs).UTC()
-			extension.SetOutOfService(&b, extension.OutOfService{Mode: registration.Mode, Since: since})
+			state.Since = time.UnixMilli(registration.ModeSinceMs).UTC()
 		}
-		if registration.Demotion.InForce() {
-			extension.TagDemotedBroker.Set(&b.UnknownTags, registration.Demotion.Encode())
+		if !registration.ShouldLead() {
+			extension.SetOutOfService(&b, state)
 		}
 		resp.Brokers = append(resp.Brokers, b)
 		if !registration.Fenced {

@@ -20,16 +20,6 @@ func (a *ControllerAPI) addBalancerStatus(
 	extension.TagBalancerStatus.Set(&resp.UnknownTags, encoded)
 }
 
-// loadReportOf returns the load report of a heartbeat, or nil. A malformed one is dropped: the heartbeat keeps the broker
-// alive, which matters more, and the balancer's status names a broker that does not report.
-func loadReportOf(req *kmsg.BrokerHeartbeatRequest) *extension.LoadReport {
-	report, err := extension.LoadReportOf(req)
-	if err != nil {
-		return nil
-	}
-	return report
-}
-
 // balancerObstacle returns why the other brokers' disks cannot take the replicas of a removal that is about to start, or "".
 // For a dry run, it also returns what blocks a removal that has started. A real request continues that one, and waits.
 func (a *ControllerAPI) balancerObstacle(change extension.BrokerChange) string {

@@ -36,21 +36,21 @@ func (a *ControllerAPI) registerBroker(r *network.Request) (kmsg.Response, error
 func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.BrokerHeartbeatRequest)
 	resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)
-	logs, reportsLogs, err := election.Reports(&req.UnknownTags, election.MaxReports)
+	report, hasReport, err := extension.HeartbeatReportOf(req)
 	if err != nil {
 		return nil, kerr.InvalidRequest
 	}
-	load := loadReportOf(req)
+	logs := election.FromHeartbeat(report.Logs)
+	load := report.Load
 	reply, err := do[controller.HeartbeatReply](a, r,
 		func(c *controller.Controller, at controller.At) controller.Result {
-			c.ReportSilence(at.Now, req.BrokerID, req.BrokerEpoch, a.watch.silences(extension.SilentBrokers(req), at.Now))
-			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, extension.FullDirectories(req))
+			c.ReportSilence(at.Now, req.BrokerID, req.BrokerEpoch, a.watch.silences(report.Silent, at.Now))
+			c.ReportFullDirectories(req.BrokerID, req.BrokerEpoch, report.FullDirectories)
 			if load != nil && load.Part == 0 {
 				c.ReportDiskUsage(req.BrokerID, req.BrokerEpoch, load.Directories)
 			}
-			_, stalled := extension.TagStalledDisk.Lookup(&req.UnknownTags)
-			c.ReportStalledDisk(at.Now, req.BrokerID, req.BrokerEpoch, stalled)
-			if reportsLogs {
+			c.ReportStalledDisk(at.Now, req.BrokerID, req.BrokerEpoch, report.StalledDisk)
+			if hasReport {
 				c.ReportLogs(req.BrokerID, req.BrokerEpoch, logs)
 			}
 			return c.Heartbeat(at, req)
@@ -64,7 +64,8 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 	}
 	resp.IsCaughtUp, resp.IsFenced, resp.ShouldShutdown = reply.IsCaughtUp, reply.IsFenced, reply.ShouldShutDown
 	if len(reply.Candidates) > 0 {
-		election.SetReports(&resp.UnknownTags, reply.Candidates)
+		candidates := election.ToHeartbeat(reply.Candidates)
+		extension.TagHeartbeat.SetStruct(&resp.UnknownTags, &extension.HeartbeatReply{Candidates: candidates})
 	}
 	return resp, nil
 }

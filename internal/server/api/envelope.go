@@ -51,7 +51,8 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 		return nil, kerr.NotController // a broker that still waits for this attempt reconnects and tries again
 	}
 	inner.DelegationToken = token
-	_, inner.ScramUser = extension.TagScramUser.Lookup(&req.UnknownTags)
+	forwarder, _ := extension.ForwarderOf(req)
+	inner.ScramUser = forwarder.ScramUser
 	response, err := a.forwardable[inner.Key](a, inner)
 	if errors.Is(err, errUnknownElement) {
 		return nil, kerr.UnsupportedVersion // makes the broker close the client's connection
@@ -62,12 +63,12 @@ func (a *ControllerAPI) openEnvelope(r *network.Request, req *kmsg.EnvelopeReque
 		}
 		response = failedResponse(inner.Msg, err)
 	}
+	outcome := extension.ForwardOutcome{MetadataOffset: a.host.Committed().Offset()}
 	// Clients read events only from brokers, so a controller-only node also lets the broker record its denials.
 	if len(inner.Denials()) > 0 && a.node.OwnBroker < 0 {
-		denials, _ := json.Marshal(inner.Denials()) // cannot fail
-		extension.TagDenials.Set(tags, denials)
+		outcome.Denials, _ = json.Marshal(inner.Denials()) // cannot fail
 	}
-	extension.TagMetadataOffset.Set(tags, kbin.AppendInt64(nil, a.host.Committed().Offset()))
+	extension.TagForwarding.SetStruct(tags, &outcome)
 	response.SetVersion(inner.Version)
 	data := wire.AppendResponseHeader(nil, inner.Key, inner.CorrelationID, response.IsFlexible())
 	return wire.AppendResponseBody(data, response), nil

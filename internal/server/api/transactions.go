@@ -436,8 +436,7 @@ func (a *brokerAPI) describeTransaction(
 		out.Topics[n-1].Partitions = append(out.Topics[n-1].Partitions, tp.Partition)
 	}
 	if found.Client.Host != "" {
-		extension.TagTransactionClientID.Set(&out.UnknownTags, []byte(found.Client.ID))
-		extension.TagTransactionClientHost.Set(&out.UnknownTags, []byte(found.Client.Host))
+		extension.SetTransactionClient(out, found.Client.ID, found.Client.Host)
 	}
 }
 

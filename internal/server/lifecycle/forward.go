@@ -2,7 +2,6 @@ package lifecycle
 
 import (
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -26,7 +25,7 @@ type Forwarded struct {
 	ScramUser bool
 	// Disconnected, unless nil, is closed when the client is gone. That ends the retries, but not an attempt in progress.
 	Disconnected <-chan struct{}
-	// OnDenials, unless nil, receives the tagged field extension.TagDenials if the response has it.
+	// OnDenials, unless nil, receives extension.ForwardOutcome.Denials if the response has any.
 	OnDenials func(field []byte)
 }
 
@@ -49,12 +48,9 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) (ForwardedResponse, e
 	req.RequestData = f.Request
 	req.RequestPrincipal = encodePrincipal(f.PrincipalType, f.PrincipalName, f.DelegationToken)
 	req.ClientHostAddress = rawAddress(f.ClientAddress)
-	if f.ScramUser {
-		extension.TagScramUser.Set(&req.UnknownTags, nil)
-	}
 	resp, err := b.forwarding.doUntil(ctx, f.Disconnected, func() kmsg.Request {
 		_, epoch := b.QuorumLeader()
-		extension.Forwarder{Broker: b.opts.NodeID, QuorumEpoch: epoch}.AddTo(req)
+		extension.Forwarder{Broker: b.opts.NodeID, QuorumEpoch: epoch, ScramUser: f.ScramUser}.AddTo(req)
 		return req
 	})
 	if err != nil {
@@ -62,11 +58,12 @@ func (b *Broker) Forward(ctx context.Context, f Forwarded) (ForwardedResponse, e
 	}
 	envelope := resp.(*kmsg.EnvelopeResponse)
 	response := ForwardedResponse{Frame: envelope.ResponseData, MetadataOffset: -1}
-	if denials, present := extension.TagDenials.Lookup(&envelope.UnknownTags); present && f.OnDenials != nil {
-		f.OnDenials(denials)
-	}
-	if offset := extension.TagMetadataOffset.Get(&envelope.UnknownTags); len(offset) == 8 {
-		response.MetadataOffset = int64(binary.BigEndian.Uint64(offset))
+	var outcome extension.ForwardOutcome
+	if extension.TagForwarding.ReadStruct(&envelope.UnknownTags, &outcome) {
+		response.MetadataOffset = outcome.MetadataOffset
+		if len(outcome.Denials) > 0 && f.OnDenials != nil {
+			f.OnDenials(outcome.Denials)
+		}
 	}
 	switch envelope.ErrorCode {
 	case 0:

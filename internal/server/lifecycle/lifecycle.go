@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -266,15 +265,15 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if l.opts.FullDirectories != nil {
 		full = l.opts.FullDirectories()
 	}
-	extension.SetFullDirectories(req, full)
 	stalled := l.diskStalled.Load()
-	if stalled {
-		extension.TagStalledDisk.Set(&req.UnknownTags, []byte{})
-	}
-	extension.SetSilentBrokers(req, l.silent())
-	l.addLoadReport(req)
 	logs := l.nextLogReports()
-	election.SetReports(&req.UnknownTags, logs)
+	extension.TagHeartbeat.SetStruct(&req.UnknownTags, &extension.HeartbeatReport{
+		FullDirectories: full,
+		StalledDisk:     stalled,
+		Silent:          l.silent(),
+		Logs:            election.ToHeartbeat(logs),
+		Load:            l.nextLoadReport(),
+	})
 	attempt, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	resp, err := l.do(attempt, req)
@@ -305,8 +304,9 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.rejected.Store(nil)
 	l.unsentLogs = l.unsentLogs[len(logs):]
-	if candidates, _, err := election.Reports(&response.UnknownTags, math.MaxInt); err == nil && len(candidates) > 0 {
-		l.opts.OnCandidates(candidates)
+	var reply extension.HeartbeatReply
+	if extension.TagHeartbeat.ReadStruct(&response.UnknownTags, &reply) && len(reply.Candidates) > 0 {
+		l.opts.OnCandidates(election.FromHeartbeat(reply.Candidates))
 	}
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
 		l.logger.Info("broker fencing state changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,

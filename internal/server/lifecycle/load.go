@@ -4,8 +4,6 @@ import (
 	"context"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -53,12 +51,13 @@ func splitLoad(sample extension.LoadReport) (parts []*extension.LoadReport) {
 	return parts
 }
 
-// addLoadReport adds the next part of a sample to a heartbeat, if one is waiting.
-func (l *lifecycle) addLoadReport(req *kmsg.BrokerHeartbeatRequest) {
+// nextLoadReport returns the next part of a sample, or nil if none is waiting.
+func (l *lifecycle) nextLoadReport() *extension.LoadReport {
 	select {
 	case report := <-l.load:
-		extension.SetLoadReport(req, report)
+		return report
 	default:
+		return nil
 	}
 }
 

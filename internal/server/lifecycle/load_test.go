@@ -14,8 +14,9 @@ func TestALoadSampleIsSentInBoundedParts(t *testing.T) {
 		received := 0
 		for i, part := range splitLoad(extension.LoadReport{Replicas: make([]extension.ReplicaLoad, replicas)}) {
 			req := kmsg.NewPtrBrokerHeartbeatRequest()
-			extension.SetLoadReport(req, part)
-			got, err := extension.LoadReportOf(req)
+			extension.TagHeartbeat.SetStruct(&req.UnknownTags, &extension.HeartbeatReport{Load: part})
+			report, _, err := extension.HeartbeatReportOf(req)
+			got := report.Load
 			if err != nil || got.Part != int32(i) || got.Parts != wantParts {
 				t.Fatalf("%d replicas: error %v, or not part %d of %d", replicas, err, i, wantParts)
 			}

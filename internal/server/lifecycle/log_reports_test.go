@@ -31,11 +31,11 @@ func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
 		if requests++; requests%4 == 0 {
 			return nil, errors.New("connection reset")
 		}
-		reports, _, err := election.Reports(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags, election.MaxReports)
+		report, _, err := extension.HeartbeatReportOf(req.(*kmsg.BrokerHeartbeatRequest))
 		if err != nil {
 			t.Fatal(err)
 		}
-		received = append(received, reports...)
+		received = append(received, election.FromHeartbeat(report.Logs)...)
 		return &kmsg.BrokerHeartbeatResponse{IsCaughtUp: true}, nil
 	}
 	for round := range 2 {

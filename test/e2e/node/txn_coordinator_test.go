@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -501,8 +502,8 @@ func TestTransactionsAreDescribedAndListed(t *testing.T) {
 		len(d.Topics) != 1 || d.Topics[0].Topic != tp.name || fmt.Sprint(d.Topics[0].Partitions) != "[0 1]" {
 		t.Errorf("%+v", d)
 	}
-	if d.UnknownTags.Len() != 2 {
-		t.Errorf("%d tags, want the client and its host", d.UnknownTags.Len())
+	if id, host := extension.TransactionClient(&d); host == "" {
+		t.Errorf("the last client is %q at %q, want the client and its host", id, host)
 	}
 	list := func(fill func(*kmsg.ListTransactionsRequest)) *kmsg.ListTransactionsResponse {
 		req := kmsg.NewPtrListTransactionsRequest()
