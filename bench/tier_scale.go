@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	ids "github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -148,9 +149,9 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 // entry of each log has no object, so that a leader can continue it without reading one.
 func writeSynthetic(dir string, segments int) (err error) {
 	bucket, topic, now := tier.Bucket{ClusterID: "bench"}, ids.NewUUID(rand.Reader), time.Now().UnixMilli()
-	write := func(key string, document any) {
+	write := func(key string, value any) {
 		path := filepath.Join(dir, key)
-		err = cmp.Or(err, os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, tier.Encode(document), 0o644))
+		err = cmp.Or(err, os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, document.Encode(value), 0o644))
 	}
 	write(bucket.ClusterKey("topics/"+topic.String()), tier.TopicDefinition{
 		ID: topic, Name: "synthetic", Partitions: syntheticPartitions, ReplicationFactor: 1,

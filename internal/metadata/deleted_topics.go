@@ -155,7 +155,7 @@ func (d *Delta) setDeleted(t *DeletedTopic) {
 	d.DeletedTopics = true
 }
 
-// forgetDeleted accepts an unknown ID, because a snapshot of Apache Kafka has no deleted topics.
+// forgetDeleted accepts an unknown ID, because it is also called for every new topic.
 func (d *Delta) forgetDeleted(id kafka.UUID) {
 	if _, ok := d.next.deletedTopics.Get(id); ok {
 		d.next.deletedTopics = d.next.deletedTopics.Delete(id)

@@ -73,6 +73,7 @@ var layers = []layer{
 	{"security/localhttp", "", 0},
 	{"security/sourcedial", "rpc authn dialcheck", 0},
 
+	{"storage/document", "", basic | pureLayer},
 	{"storage/leaderepoch", "vfs", pureLayer},
 	{"storage/index", "record vfs", pureLayer},
 	{"storage/producer", "record vfs index", pureLayer},

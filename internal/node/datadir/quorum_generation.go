@@ -1,17 +1,15 @@
 package datadir
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path/filepath"
-	"strconv"
-	"strings"
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/document"
 )
 
 // ReadMinQuorumEpoch loads MinQuorumEpoch from its file, which does not exist before the first quorum recovery.
@@ -24,11 +22,10 @@ func (d *Directories) ReadMinQuorumEpoch() error {
 	if err != nil {
 		return err
 	}
-	epoch, err := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 32)
-	if err != nil || epoch < 0 {
-		return fmt.Errorf("%s is corrupt: make sure that no controller of a replaced quorum runs, and remove it", name)
+	if err := document.Decode(text, &d.minQuorumEpoch); err != nil {
+		return fmt.Errorf("%s cannot be read (%w): make sure that no controller of a replaced quorum runs, and remove it",
+			name, err)
 	}
-	d.minQuorumEpoch = int32(epoch)
 	return nil
 }
 
@@ -43,7 +40,7 @@ func (d *Directories) FollowGeneration(epoch int32) (isNew bool, err error) {
 		return false, nil
 	}
 	name := filepath.Join(d.MetadataDir, extension.FileMinQuorumEpoch)
-	if err := vfs.WriteFileAtomic(d.fs, name, fmt.Appendln(nil, start)); err != nil {
+	if err := vfs.WriteFileAtomic(d.fs, name, document.Encode(start)); err != nil {
 		return false, err
 	}
 	d.minQuorumEpoch = start
@@ -58,10 +55,7 @@ func (d *Directories) SaveMetadata(image *metadata.Image, kraftVersion int16) er
 		return err
 	}
 	saved.KRaftVersion = kraftVersion
-	data, err := json.Marshal(saved)
-	if err != nil {
-		return err
-	}
+	data := document.Encode(saved)
 	return vfs.WritePrivateFileAtomic(d.fs, filepath.Join(d.MetadataDir, extension.FileMetadataCopy), data)
 }
 
@@ -74,7 +68,7 @@ func (d *Directories) readSavedMetadata() (*metadata.Copy, error) {
 	}
 	c := new(metadata.Copy)
 	if err == nil {
-		err = json.Unmarshal(data, c)
+		err = document.Decode(data, c)
 	}
 	if err == nil {
 		_, err = c.Image()

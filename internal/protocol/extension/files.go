@@ -40,9 +40,9 @@ func Files() []File {
 			"In a Kafka broker's copy of the metadata log, the end offset at which the takeover checks " +
 				"passed."},
 		{FileMinQuorumEpoch, "metadata directory",
-			"The first epoch of the latest recovered quorum that the broker has followed."},
+			"A document with the first epoch of the latest recovered quorum that the broker has followed."},
 		{FileMetadataCopy, "metadata directory",
-			"A broker's metadata at its last shutdown. Only quorum recovery reads it."},
+			"A document with a broker's metadata at its last shutdown. Only quorum recovery reads it."},
 		{FileProbe, "log or metadata directory",
 			"One byte, which is written and synced to notice a stalled disk. It is deleted as soon as it is open."},
 		{FileReserve, "log directory",
@@ -51,7 +51,8 @@ func Files() []File {
 			"Before 0 or 1, the recent batches of topics with flush.messages. A clean shutdown removes it; after a " +
 				"crash, start Stele once before Kafka takes the directory."},
 		{FileSyncedTopics, "log directory",
-			"A broker epoch, and the topics of which that process has synced every record that it acknowledged."},
+			"A document with a broker epoch, and the topics of which that process has synced every " +
+				"record that it acknowledged."},
 		{FileScrubCheckpoint, "log directory",
 			"The progress of the scrub, and the damage that it has found."},
 		{FileTopicIDCheckpoint, "log directory",

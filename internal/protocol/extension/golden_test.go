@@ -193,7 +193,8 @@ func TestReferencePageListsEveryFieldAndFile(t *testing.T) {
 	for _, f := range Fields() {
 		fmt.Fprintf(&page, "| %s | %d | %s |\n", f.Message, f.Number, f.Content)
 	}
-	page.WriteString("\n## Files\n\nThe objects of the [remote tier](../design/tiered-storage.md) are described in its design.\n\n")
+	page.WriteString("\n## Files\n\nA document is JSON with a format level and a CRC-32C.\n")
+	page.WriteString("The objects of the [remote tier](../design/tiered-storage.md) are described in its design.\n\n")
 	page.WriteString("| file | place | content |\n| --- | --- | --- |\n")
 	for _, f := range Files() {
 		fmt.Fprintf(&page, "| `%s` | %s | %s |\n", f.Name, f.Place, f.Content)

@@ -1,7 +1,6 @@
 package log
 
 import (
-	"encoding/json"
 	"maps"
 	"path/filepath"
 	"slices"
@@ -9,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/document"
 )
 
 // After a power failure, the current flush.messages does not show that a log has kept its acknowledged records: the
@@ -55,7 +55,7 @@ func (d *Dirs) readSyncedTopics() {
 		ld.synced.outdated = !isNotExist(err)
 		var file syncedTopicsFile
 		// A damaged journal may have had the only synced copy of the last records.
-		if err != nil || json.Unmarshal(data, &file) != nil || len(d.DamagedJournals()) > 0 {
+		if err != nil || document.Decode(data, &file) != nil || len(d.DamagedJournals()) > 0 {
 			continue
 		}
 		ld.synced.previousEpoch = file.BrokerEpoch
@@ -138,8 +138,7 @@ func (d *Dirs) writeSyncedTopics(ld *logDir, brokerEpoch int64, topics map[kafka
 		file.TopicIDs = append(file.TopicIDs, id.String())
 	}
 	slices.Sort(file.TopicIDs)
-	data, _ := json.Marshal(file) // cannot fail
-	err := vfs.WriteFileAtomic(d.o.FS, ld.syncedTopicsPath(), data)
+	err := vfs.WriteFileAtomic(d.o.FS, ld.syncedTopicsPath(), document.Encode(file))
 	if err != nil {
 		maps.Copy(topics, ld.synced.listed) // either version may be on the disk
 	}

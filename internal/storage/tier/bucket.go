@@ -3,6 +3,8 @@ package tier
 import (
 	"bytes"
 	"context"
+	"crypto/rand"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -10,7 +12,11 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/document"
 )
+
+// ErrCorrupt matches the errors for an object that fails its checksum or is malformed.
+var ErrCorrupt = document.ErrCorrupt
 
 // Bucket reads and writes one cluster's objects in a Store:
 //
@@ -54,6 +60,13 @@ func objectName(start int64, leaderEpoch int32, suffix string) string {
 	return fmt.Sprintf("%020d-%d-%s%s", start, leaderEpoch, randomName(), suffix)
 }
 
+// randomName returns 64 random bits in hexadecimal.
+func randomName() string {
+	var b [8]byte
+	_, _ = rand.Read(b[:]) // never fails
+	return hex.EncodeToString(b[:])
+}
+
 // parseObjectName returns the arguments of objectName.
 func parseObjectName(name string) (start int64, leaderEpoch int32, ok bool) {
 	_, err := fmt.Sscanf(name, "%d-%d-", &start, &leaderEpoch)
@@ -65,7 +78,7 @@ func parseObjectName(name string) (start int64, leaderEpoch int32, ok bool) {
 func (b Bucket) Read(ctx context.Context, key string, v any) (Version, error) {
 	data, version, err := b.Store.Get(ctx, key)
 	if err == nil {
-		err = Decode(data, v)
+		err = document.Decode(data, v)
 	}
 	if err != nil {
 		return version, fmt.Errorf("read %s: %w", key, err)
@@ -75,7 +88,7 @@ func (b Bucket) Read(ctx context.Context, key string, v any) (Version, error) {
 
 // Write stores v as the document at key if its version is expected, and otherwise fails with ErrConflict.
 func (b Bucket) Write(ctx context.Context, key string, v any, expected Version) (Version, error) {
-	data := Encode(v)
+	data := document.Encode(v)
 	if len(data) > MaxDocumentBytes {
 		// Store.Get would refuse to read it back.
 		return Absent, fmt.Errorf("write %s: %d bytes exceed the limit of %d", key, len(data), MaxDocumentBytes)
@@ -138,7 +151,7 @@ func (b Bucket) Trailer(ctx context.Context, p kafka.TopicIDPartition, e Entry) 
 	var data bytes.Buffer
 	err := b.copyRange(ctx, &data, key, e.Size, e.TrailerSize)
 	if err == nil {
-		err = Decode(data.Bytes(), t)
+		err = document.Decode(data.Bytes(), t)
 	}
 	// The entry of an object that was found by listing has no offsets yet.
 	hasOffsets := e.End > 0

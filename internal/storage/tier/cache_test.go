@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
@@ -113,12 +114,12 @@ func TestTrailersAreChargedWithoutTheirProducerState(t *testing.T) {
 			trailer, err := c.Bucket.Trailer(t.Context(), tiertest.Partition, e)
 			c.Must(err)
 			trailer.Producers = make([]byte, 340<<10)
-			encoded := tier.Encode(trailer)
+			encoded := document.Encode(trailer)
 			m.Entries[i].TrailerSize = int64(len(encoded))
 			c.Must(c.Bucket.Store.Put(t.Context(), key, tier.BodyOf(append(data[:e.Size], encoded...))))
 		}
 		c.Must(c.Bucket.Store.Put(t.Context(), c.Bucket.Key(tiertest.Partition, "manifest"),
-			tier.BodyOf(tier.Encode(m))))
+			tier.BodyOf(document.Encode(m))))
 		c.Elect(1)
 		tiertest.Settle(time.Second)
 		c.ExpectRecords(1, 0, "0-399:e0")

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -298,7 +299,7 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 // discard keeps the objects that next has dropped from before for the grace period, by saving before as an object. It
 // returns the cause with the name of that object.
 func (w *worker) discard(next, before *Manifest, removed offsetRange, cause string) (string, error) {
-	name, err := w.put(removed.from, replacedSuffix, BodyOf(Encode(before)))
+	name, err := w.put(removed.from, replacedSuffix, BodyOf(document.Encode(before)))
 	if err != nil {
 		return "", err
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness/tiertest"
@@ -430,7 +431,7 @@ func TestObjectsOfAnEarlierReleaseAreComparedBatchByBatch(t *testing.T) {
 			trailer, err := c.Bucket.Trailer(t.Context(), tiertest.Partition, e)
 			c.Must(err)
 			trailer.Chunks[0].Digest = ""
-			key, encoded := c.Bucket.Key(tiertest.Partition, e.Object), tier.Encode(trailer)
+			key, encoded := c.Bucket.Key(tiertest.Partition, e.Object), document.Encode(trailer)
 			object, err := io.ReadAll(io.MultiReader(bytes.NewReader(c.ReadObject(key)[:e.Size]),
 				bytes.NewReader(encoded),
 				bytes.NewReader([]byte{0, 0, 0, 0, 0, 0, byte(len(encoded) >> 8), byte(len(encoded))})))
@@ -439,7 +440,7 @@ func TestObjectsOfAnEarlierReleaseAreComparedBatchByBatch(t *testing.T) {
 			m.Entries[i].TrailerSize = int64(len(encoded))
 		}
 		c.Must(c.Bucket.Store.Put(t.Context(), c.Bucket.Key(tiertest.Partition, "manifest"),
-			tier.BodyOf(tier.Encode(m))))
+			tier.BodyOf(document.Encode(m))))
 		c.Elect(1)
 		c.KeepLocal(0)
 		tiertest.Settle(time.Minute)

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
@@ -137,9 +138,9 @@ func TestOutdatedCopyOfTheStoreLosesNothing(t *testing.T) {
 			return previous
 		}
 		c.Write(1, 10)
-		expired := tier.Encode(c.Manifest())
+		expired := document.Encode(c.Manifest())
 		c.Write(1, 40)
-		short := tier.Encode(c.Manifest())
+		short := document.Encode(c.Manifest())
 		c.Write(1, 70)
 		c.DeleteRecords(1, 20)
 		for _, outdated := range [][]byte{short, expired} {

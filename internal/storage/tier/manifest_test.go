@@ -7,6 +7,7 @@ import (
 	"slices"
 	"testing"
 
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
@@ -91,7 +92,7 @@ func TestTransitionsMatchAList(t *testing.T) {
 		var want []Entry
 		var created []string
 		for step := range 300 {
-			before, encoded := m, Encode(m)
+			before, encoded := m, document.Encode(m)
 			m = m.next()
 			var err error
 			switch inside := m.LogStart + 1 + rng.Int64N(m.End()-m.LogStart+5); rng.IntN(20) {
@@ -119,7 +120,7 @@ func TestTransitionsMatchAList(t *testing.T) {
 				got, err = append(got, e), findErr
 			}
 			if errors.Join(err, m.check()) != nil || !slices.Equal(got, want) || m.Size() != 10*int64(len(want)) ||
-				!slices.Equal(encoded, Encode(before)) {
+				!slices.Equal(encoded, document.Encode(before)) {
 				t.Fatalf("seed %d, step %d: %v\ngot  %v\nwant %v", seed, step, errors.Join(err, m.check()), got, want)
 			}
 			for _, name := range created[max(0, len(created)-40):] {
@@ -141,18 +142,6 @@ func TestPendingDeletionsAreBounded(t *testing.T) {
 	}
 	if m.expire(m.End(), 0, nil); len(m.Pending) != maxPending || m.Collected != 0 {
 		t.Errorf("%d pending deletions, listed at %d", len(m.Pending), m.Collected)
-	}
-}
-
-func TestEveryDamagedByteOfADocumentIsDetected(t *testing.T) {
-	want := Manifest{LogStart: 5, Entries: []Entry{{Object: "a", Start: 5, End: 9}}}
-	data := Encode(want)
-	for i := range data {
-		damaged := slices.Clone(data)
-		damaged[i] ^= 1
-		if err := Decode(damaged, &Manifest{}); err == nil {
-			t.Errorf("accepted %s", damaged)
-		}
 	}
 }
 

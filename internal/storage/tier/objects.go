@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
 )
@@ -334,7 +335,7 @@ type putFunc func(start int64, suffix string, body Body) (name string, err error
 // paginate moves the oldest entries to new pages until at most maxEntries are left.
 func (m *Manifest) paginate(put putFunc) error {
 	for len(m.Entries) > maxEntries {
-		name, err := put(m.Entries[0].Start, pageSuffix, BodyOf(Encode(m.Entries[:pageEntries])))
+		name, err := put(m.Entries[0].Start, pageSuffix, BodyOf(document.Encode(m.Entries[:pageEntries])))
 		if err != nil {
 			return err
 		}

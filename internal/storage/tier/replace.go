@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
@@ -59,7 +60,7 @@ func (m *repairer) repair(damage []Damage) error {
 		}
 		// Pages are immutable, so the changed entries go to a new one.
 		replacement := summarize(entries)
-		replacement.Object, err = m.put(replacement.Start, pageSuffix, BodyOf(Encode(entries)))
+		replacement.Object, err = m.put(replacement.Start, pageSuffix, BodyOf(document.Encode(entries)))
 		if err != nil {
 			return err
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
@@ -57,7 +58,7 @@ func TestRefusedBrokerStaysFencedAtLaterChecks(t *testing.T) {
 		c.StoreDown()
 		c.Restart(1, nil)
 		unknown := map[string]any{"writers": map[int32]tier.Writer{1: {Broker: 1, BrokerEpoch: 1000}}}
-		c.Must(c.Bucket.Store.Put(t.Context(), c.Bucket.ClusterKey("owner"), tier.BodyOf(tier.Encode(unknown))))
+		c.Must(c.Bucket.Store.Put(t.Context(), c.Bucket.ClusterKey("owner"), tier.BodyOf(document.Encode(unknown))))
 		c.SetFault(nil)
 		c.Elect(1)
 		tiertest.Settle(time.Minute)

@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/producer"
 )
@@ -107,7 +108,7 @@ var preparations = map[string]func(step){
 	"copy":     func(s step) { s.putObject(s.word(1), s.readObject(s.word(0))) },
 	"put":      func(s step) { s.putObject(s.word(0), []byte("garbage")) },
 	"flip":     step.flipBit,
-	"document": func(s step) { s.putObject(s.word(0), Encode(json.RawMessage(s.json))) },
+	"document": func(s step) { s.putObject(s.word(0), document.Encode(json.RawMessage(s.json))) },
 	"manifest": func(s step) { s.editManifest(func(m *Manifest) { s.must(json.Unmarshal(s.json, m)) }) },
 	"paginate": step.paginate,
 	"trailer":  step.editTrailer,
@@ -355,14 +356,14 @@ func (s step) manifestOrSaved() *Manifest {
 		data = s.readObject(manifestName)
 	}
 	m := &Manifest{}
-	s.must(Decode(data, m))
+	s.must(document.Decode(data, m))
 	return m
 }
 
 func (s step) editManifest(change func(*Manifest)) {
 	m := s.manifestOrSaved()
 	change(m)
-	s.putObject(manifestName, Encode(m))
+	s.putObject(manifestName, document.Encode(m))
 }
 
 // paginate moves the first entries to a page, which a leader does only with many more.
@@ -370,7 +371,7 @@ func (s step) paginate() {
 	s.editManifest(func(m *Manifest) {
 		n := int(s.number(s.word(0)))
 		name := objectName(m.Entries[0].Start, m.Owner.LeaderEpoch, pageSuffix)
-		s.putObject(s.shorten(name), Encode(m.Entries[:n]))
+		s.putObject(s.shorten(name), document.Encode(m.Entries[:n]))
 		m.page(n, name)
 	})
 }
@@ -394,7 +395,7 @@ func (s step) editTrailer() {
 		if s.json != nil {
 			s.must(json.Unmarshal(s.json, t))
 		}
-		encoded := Encode(t)
+		encoded := document.Encode(t)
 		e.TrailerSize = int64(len(encoded))
 		s.putObject(s.word(0), binary.BigEndian.AppendUint64(append(batches, encoded...), uint64(len(encoded))))
 	})

@@ -8,6 +8,7 @@ import (
 	"sort"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -65,6 +66,8 @@ func (t *Trailer) chunksFrom(offset int64) []Chunk {
 	return t.Chunks[sort.Search(len(t.Chunks), func(i int) bool { return t.Chunks[i].End > offset }):]
 }
 
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
 func newChecksum() hash.Hash32 { return crc32.New(castagnoli) }
 
 // segmentObject is a segment that is ready for upload.
@@ -105,7 +108,7 @@ func buildSegment(s *log.Sealed, needsEnd int64) (*segmentObject, error) {
 	for i := range t.Chunks {
 		t.Chunks[i].Digest = digests[i].String()
 	}
-	tail := Encode(t)
+	tail := document.Encode(t)
 	entry.TrailerSize = int64(len(tail))
 	tail = binary.BigEndian.AppendUint64(tail, uint64(len(tail)))
 	body.ReaderAt = joined{s.Batches, tail}

@@ -1,8 +1,11 @@
-package tier
+// Package document is the frame of Stele's JSON objects in the bucket, and of private files in the data directories:
+//
+//	{"version":1,"crc32c":3808858755,"body":123456789}
+//
+// The version is the extension.FormatLevel that a reader needs. The checksum covers the bytes of the body.
+package document
 
 import (
-	"crypto/rand"
-	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,10 +16,10 @@ import (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// ErrCorrupt matches the errors for an object that fails its checksum or is malformed.
+// ErrCorrupt matches the errors for a document that fails its checksum or is malformed.
 var ErrCorrupt = errors.New("corrupt object")
 
-type envelope struct {
+type frame struct {
 	Version extension.FormatLevel `json:"version"`
 	CRC32C  uint32                `json:"crc32c"`
 	Body    json.RawMessage       `json:"body"`
@@ -32,9 +35,10 @@ func Encode(v any) []byte {
 	return fmt.Appendf(nil, `{"version":%d,"crc32c":%d,"body":%s}`, extension.FirstFormatLevel, sum, body)
 }
 
-// Decode parses a document written by Encode into v. A damaged document yields ErrCorrupt.
+// Decode parses a document written by Encode into v. A damaged document yields ErrCorrupt. A document of a
+// later release yields another error, which names its format level.
 func Decode(data []byte, v any) error {
-	var e envelope
+	var e frame
 	if err := json.Unmarshal(data, &e); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
@@ -52,11 +56,4 @@ func Decode(data []byte, v any) error {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
 	return nil
-}
-
-// randomName returns 64 random bits in hexadecimal.
-func randomName() string {
-	var b [8]byte
-	_, _ = rand.Read(b[:]) // never fails
-	return hex.EncodeToString(b[:])
 }
