@@ -5,6 +5,7 @@ import (
 	"maps"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Delta replays records on top of an Image to produce the next one. It is not safe for concurrent use.
@@ -158,6 +159,11 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		if r.Name == FeatureMetadataVersion && !Level(r.FeatureLevel).Supported() {
 			return fail("level %d of %s is not supported, only %d to %d", r.FeatureLevel, r.Name, LevelMin, LevelLatest)
 		}
+		if r.Name == extension.FormatLevelName {
+			if err := extension.FormatLevel(r.FeatureLevel).Check(); err != nil {
+				return fail("%v", err)
+			}
+		}
 		d.Features = true
 		i.marksPlacements = i.marksPlacements || hasMarksPlacements(r.Unknown)
 		if r.FeatureLevel == 0 {
@@ -195,14 +201,12 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		}
 		d.next, d.Changes = *i.before, d.atBegin
 	case *NoOpRecord:
-		if err := d.replayNoOp(r); err != "" {
-			return fail("%s", err)
-		}
-		if err := d.replayMirrors(r); err != nil {
+		row, value, err := r.private()
+		if err != nil {
 			return fail("%v", err)
 		}
-		if err := d.replayState(r); err != nil {
-			return fail("%v", err)
+		if value != nil {
+			row.replay(d, value)
 		}
 	case *ZkMigrationStateRecord:
 	default:

@@ -1,11 +1,9 @@
 package metadata
 
 import (
-	"errors"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // This file has the state that Stele's own operations leave in the metadata. None of it is a setting, because a
@@ -26,7 +24,7 @@ type ClusterState struct {
 
 // Record returns the record that sets the state.
 func (s ClusterState) Record() *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagClusterState, &s)}
+	return privateRecord(&s)
 }
 
 // topicRestore is the record that sets or removes the RestoreSource of a topic.
@@ -37,7 +35,7 @@ type topicRestore struct {
 
 // Record returns the record that makes s the source of a topic. The zero value ends the topic's restore.
 func (s RestoreSource) Record(topic string) *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagTopicRestore, &topicRestore{topic, s})}
+	return privateRecord(&topicRestore{topic, s})
 }
 
 // removedBroker is the record of a broker's removal. The mark exists only while the ID is not registered.
@@ -49,7 +47,7 @@ type removedBroker struct {
 // RemovedBrokerRecord returns the record that marks a broker ID as removed together with these log directories. With no
 // directories, the record deletes the mark.
 func RemovedBrokerRecord(id int32, dirs []kafka.UUID) *NoOpRecord {
-	return &NoOpRecord{Unknown: encodeTag(extension.TagRemovedBroker, &removedBroker{id, dirs})}
+	return privateRecord(&removedBroker{id, dirs})
 }
 
 // ClusterState returns the state of the cluster, which is the zero value until a record sets it.
@@ -76,15 +74,6 @@ func (i *Image) BrokerRemoved(id int32) bool {
 func (i *Image) RemovedWithAny(id int32, dirs [][16]byte) bool {
 	removed, _ := i.removedBrokers.Get(id)
 	return slices.ContainsFunc(removed, func(dir kafka.UUID) bool { return slices.Contains(dirs, [16]byte(dir)) })
-}
-
-// replayState applies the tagged fields of a NoOpRecord that this file declares.
-func (d *Delta) replayState(r *NoOpRecord) error {
-	return errors.Join(
-		applyTag(extension.TagClusterState, r, d.setClusterState),
-		applyTag(extension.TagTopicRestore, r, d.setTopicRestore),
-		applyTag(extension.TagRemovedBroker, r, d.setRemovedBroker),
-	)
 }
 
 func (d *Delta) setClusterState(s *ClusterState) {

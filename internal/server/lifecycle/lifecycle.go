@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -84,9 +83,7 @@ type lifecycle struct {
 	rejected     atomic.Pointer[string] // why the controller rejects this broker, or nil
 	problem      string                 // last value passed to OnHealthChange; owned by run
 	unsentLogs   []election.Report      // the rest of the current round of log reports; owned by run
-	// controllerVersion is what the latest heartbeat response announced, or 0 before the first; owned by run.
-	controllerVersion extension.Version
-	logsChanged       atomic.Bool // a partition has lost its leader since that round began
+	logsChanged  atomic.Bool            // a partition has lost its leader since that round began
 }
 
 func newLifecycle(opts *Options) *lifecycle {
@@ -268,16 +265,15 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if l.opts.FullDirectories != nil {
 		full = l.opts.FullDirectories()
 	}
-	extension.SetFullDirectories(req, full)
 	stalled := l.diskStalled.Load()
-	if stalled {
-		extension.TagStalledDisk.Set(&req.UnknownTags, []byte{})
-	}
-	extension.SetSilentBrokers(req, l.silent())
-	l.addLoadReport(req)
 	logs := l.nextLogReports()
-	extension.Announce(&req.UnknownTags)
-	election.SetReports(&req.UnknownTags, logs, l.controllerVersion)
+	extension.TagHeartbeat.SetStruct(&req.UnknownTags, &extension.HeartbeatReport{
+		FullDirectories: full,
+		StalledDisk:     stalled,
+		Silent:          l.silent(),
+		Logs:            election.ToHeartbeat(logs),
+		Load:            l.nextLoadReport(),
+	})
 	attempt, cancel := context.WithTimeout(ctx, interval)
 	defer cancel()
 	resp, err := l.do(attempt, req)
@@ -286,7 +282,6 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.lastResponse.Store(time.Now().UnixNano())
 	response := resp.(*kmsg.BrokerHeartbeatResponse)
-	l.controllerVersion = extension.SharedVersion(&response.UnknownTags)
 	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
 		if req.WantShutdown && l.wasRemoved() {
 			// It has nothing to hand over, and the controller would reject its requests until the shutdown times out.
@@ -309,8 +304,9 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	l.rejected.Store(nil)
 	l.unsentLogs = l.unsentLogs[len(logs):]
-	if candidates, _, err := election.Reports(&response.UnknownTags, math.MaxInt); err == nil && len(candidates) > 0 {
-		l.opts.OnCandidates(candidates)
+	var reply extension.HeartbeatReply
+	if extension.TagHeartbeat.ReadStruct(&response.UnknownTags, &reply) && len(reply.Candidates) > 0 {
+		l.opts.OnCandidates(election.FromHeartbeat(reply.Candidates))
 	}
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
 		l.logger.Info("broker fencing state changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,

@@ -31,11 +31,11 @@ func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
 		if requests++; requests%4 == 0 {
 			return nil, errors.New("connection reset")
 		}
-		reports, _, err := election.Reports(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags, election.MaxReports)
+		report, _, err := extension.HeartbeatReportOf(req.(*kmsg.BrokerHeartbeatRequest))
 		if err != nil {
 			t.Fatal(err)
 		}
-		received = append(received, reports...)
+		received = append(received, election.FromHeartbeat(report.Logs)...)
 		return &kmsg.BrokerHeartbeatResponse{IsCaughtUp: true}, nil
 	}
 	for round := range 2 {
@@ -46,32 +46,5 @@ func TestLogReportsAreSentInBoundedHeartbeats(t *testing.T) {
 		if !slices.Equal(received, all) {
 			t.Errorf("round %d: %d of %d reports", round, len(received), len(all))
 		}
-	}
-}
-
-func TestLogReportsUseTheEncodingThatTheControllerLastAnnounced(t *testing.T) {
-	l := newLifecycle(&Options{
-		HeartbeatInterval: time.Hour, Logger: slog.New(slog.DiscardHandler),
-		LeaderlessLogs: func() []election.Report { return make([]election.Report, 1) },
-	})
-	l.applied, l.silent = func() int64 { return 0 }, func() []extension.SilentBroker { return nil }
-	for i, step := range []struct{ controllerAnnounces, wantExtensible bool }{
-		{controllerAnnounces: true, wantExtensible: false}, // nothing is known before the first response
-		{controllerAnnounces: true, wantExtensible: true},
-		{controllerAnnounces: false, wantExtensible: true}, // an older controller has become active
-		{controllerAnnounces: false, wantExtensible: false},
-	} {
-		l.do = func(_ context.Context, req kmsg.Request) (kmsg.Response, error) {
-			_, extensible := extension.TagLogReports.Lookup(&req.(*kmsg.BrokerHeartbeatRequest).UnknownTags)
-			if extensible != step.wantExtensible {
-				t.Errorf("heartbeat %d: the extensible encoding is used: %v, want %v", i, extensible, step.wantExtensible)
-			}
-			resp := &kmsg.BrokerHeartbeatResponse{IsCaughtUp: true}
-			if step.controllerAnnounces {
-				extension.Announce(&resp.UnknownTags)
-			}
-			return resp, nil
-		}
-		l.heartbeat(t.Context())
 	}
 }
