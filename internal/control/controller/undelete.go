@@ -154,32 +154,27 @@ func (c *Controller) PurgeTopic(at At, name string, id kafka.UUID) Result {
 // and have no leader yet. The reply is a CreateTopicsReply with one topic. The caller must have authorized the request.
 func (c *Controller) UndeleteTopic(at At, name string, id kafka.UUID) Result {
 	o := c.begin(at)
-	out, err := o.undelete(name, id)
-	if err != nil {
-		out = CreatedTopic{Name: name, NumPartitions: -1, ReplicationFactor: -1, Err: err}
-	}
-	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{out}})
+	err := o.undelete(name, id)
+	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{{Name: name, TopicID: id, Err: err}}})
 }
 
 // undelete adds the records of an undeleted topic. After an error it has added none.
-func (o *op) undelete(name string, id kafka.UUID) (CreatedTopic, *Error) {
+func (o *op) undelete(name string, id kafka.UUID) *Error {
 	if existing, exists := o.img.Topic(name); exists {
-		return CreatedTopic{}, errorf(ErrTopicAlreadyExists, "topic %s exists, with the id %s", name, existing.ID)
+		return errorf(ErrTopicAlreadyExists, "topic %s exists, with the id %s", name, existing.ID)
 	}
 	t, err := o.findDeleted(name, id)
 	if err != nil {
-		return CreatedTopic{}, err
+		return err
 	}
 	if err := o.checkUndelete(t); err != nil {
-		return CreatedTopic{}, err
+		return err
 	}
 	if err := o.charge(len(t.Partitions)); err != nil {
-		return CreatedTopic{}, err
+		return err
 	}
 	recs := []metadata.Record{&metadata.TopicRecord{Name: name, TopicID: id, Unknown: metadata.OwnerTags(o.owner)}}
-	overrides := map[string]string{}
 	for _, setting := range t.Settings {
-		overrides[setting.Name] = setting.Value
 		recs = append(recs, &metadata.ConfigRecord{
 			ResourceType: metadata.ResourceTopic, ResourceName: name, Name: setting.Name, Value: new(setting.Value),
 			Unknown: metadata.OwnerTags(o.owner),
@@ -192,12 +187,7 @@ func (o *op) undelete(name string, id kafka.UUID) (CreatedTopic, *Error) {
 		recs = append(recs, o.undeletedPartition(was, t.Deletion))
 	}
 	o.add(recs...)
-	c, img := o.c, o.c.img // see createOne
-	return CreatedTopic{
-		Name: name, TopicID: id, NumPartitions: int32(len(t.Partitions)),
-		ReplicationFactor: int16(len(t.Partitions[0].Replicas) - len(t.Partitions[0].RemovingReplicas)),
-		Configs:           func() []config.Entry { return c.layers(img).DescribeTopic(overrides) },
-	}, nil
+	return nil
 }
 
 func (o *op) checkUndelete(t *metadata.DeletedTopic) *Error {
