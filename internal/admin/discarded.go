@@ -3,18 +3,14 @@ package admin
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -69,17 +65,8 @@ func ListDiscarded(ctx context.Context, client *kgo.Client) (DiscardedRecords, e
 }
 
 func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status extension.NodeStatus, err error) {
-	req := kmsg.NewPtrDescribeClusterRequest()
-	extension.TagNodeStatus.Set(&req.UnknownTags, []byte{1})
-	resp, err := req.RequestWith(ctx, broker)
-	if err != nil {
-		return status, err
-	}
-	field := extension.TagNodeStatus.Get(&resp.UnknownTags)
-	if field == nil {
-		return status, cmp.Or(kerr.ErrorForCode(resp.ErrorCode), errors.New("only Stele's brokers keep them"))
-	}
-	if err := json.Unmarshal(field, &status); err != nil || !status.Denied {
+	status, err = call.NodeStatus.Send(ctx, broker, call.None{})
+	if err != nil || !status.Denied {
 		return status, err
 	}
 	return status, kerr.ClusterAuthorizationFailed
@@ -88,18 +75,27 @@ func requestNodeStatus(ctx context.Context, broker *kgo.Broker) (status extensio
 // PurgeDiscarded lets the brokers delete the records that were discarded before a time in Unix ms. They do so in the
 // background. It needs ALTER_CONFIGS on the cluster.
 func PurgeDiscarded(ctx context.Context, client *kgo.Client, before int64) error {
-	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "",
-		map[string]string{"log.discarded.purge.before.ms": strconv.FormatInt(before, 10)})
+	return ChangeState(ctx, client, "purge the discarded records", extension.StateChange{PurgeBefore: &before})
 }
 
-// SetAcknowledgements replaces the setting doctor.acknowledged.findings. It needs ALTER_CONFIGS on the cluster.
+// SetAcknowledgements replaces the acknowledged findings. It needs ALTER_CONFIGS on the cluster.
 func SetAcknowledgements(ctx context.Context, client *kgo.Client, entries []string) error {
-	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "",
-		map[string]string{"doctor.acknowledged.findings": strings.Join(entries, ",")})
+	if entries == nil {
+		entries = []string{} // nil would keep the current ones
+	}
+	return ChangeState(ctx, client, "acknowledge the findings", extension.StateChange{Acknowledged: entries})
 }
 
 // ResumeRetention ends the pause of retention and compaction that follows a restore or a quorum recovery. It needs
 // ALTER_CONFIGS on the cluster.
 func ResumeRetention(ctx context.Context, client *kgo.Client) error {
-	return SetResourceConfig(ctx, client, metadata.ResourceBroker, "", map[string]string{metadata.RetentionPauseSetting: "0"})
+	return ChangeState(ctx, client, "resume retention", extension.StateChange{RetentionPausedUntil: new(int64(0))})
+}
+
+// ChangeState changes the state of the cluster. what names the change in an error. It needs ALTER_CONFIGS on the cluster.
+func ChangeState(ctx context.Context, client *kgo.Client, what string, change extension.StateChange) error {
+	if _, err := call.ChangeState.Send(ctx, client, change); err != nil {
+		return WrapError(what, err)
+	}
+	return nil
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
-	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
 // Image is the immutable cluster metadata at one offset of the metadata log. It is built from persistent maps, so a
@@ -35,6 +34,10 @@ type Image struct {
 	scram          Map[ScramKey, *UserScramCredentialRecord]
 	tokens         Map[string, *DelegationTokenRecord]
 	mirrors        mirrors
+	// clusterState is nil until a record sets it. restores has only keys of topics.
+	clusterState   *ClusterState
+	restores       Map[string, RestoreSource]
+	removedBrokers Map[int32, []kafka.UUID]
 	// marksPlacements is set by a tagged field of a FeatureLevelRecord; see MarksPlacements.
 	marksPlacements bool
 	// before is the image at BeginTransaction while a metadata transaction is open, nil otherwise.
@@ -61,6 +64,8 @@ func EmptyImage() *Image {
 		scram:          newMap[ScramKey, *UserScramCredentialRecord](ScramKey.compare),
 		tokens:         newOrderedMap[string, *DelegationTokenRecord](),
 		mirrors:        newMirrors(),
+		restores:       newOrderedMap[string, RestoreSource](),
+		removedBrokers: newOrderedMap[int32, []kafka.UUID](),
 	}
 }
 
@@ -115,7 +120,7 @@ func (i *Image) Records() iter.Seq[Record] {
 	parts := []func(func(Record) bool) bool{
 		i.featureRecords, i.brokerRecords, i.controllerRecords, i.topicRecords, i.configRecords,
 		i.quotaRecords, i.producerIDRecords, i.aclRecords, i.scramRecords, i.tokenRecords, i.deletedTopicRecords,
-		i.mirrorRecords,
+		i.mirrorRecords, i.stateRecords,
 	}
 	return func(yield func(Record) bool) {
 		for _, part := range parts {
@@ -163,13 +168,11 @@ func (i *Image) Encoded() ([][]byte, error) {
 	level := i.Stable().MetadataVersion()
 	var out [][]byte
 	for rec := range i.Records() {
-		version := level.RecordVersion(rec)
-		header, err := appendFrameHeader(nil, rec, version)
+		value, err := AppendRecord(nil, rec, level.RecordVersion(rec))
 		if err != nil {
 			return nil, &SnapshotError{RecordName(rec), err}
 		}
-		// An earlier build may have committed a string that is too long. Rejecting it here would prevent all snapshots.
-		out = append(out, schema.Append(header, rec, version))
+		out = append(out, value)
 	}
 	return slices.Clip(out), nil
 }

@@ -48,13 +48,13 @@ func (o *op) deletionRecord(topic *metadata.Topic) *metadata.RemoveTopicRecord {
 	return deletion.Record(topic.ID)
 }
 
-// grace holds log.discarded.retention.ms and log.discarded.purge.before.ms.
+// grace holds log.discarded.retention.ms and metadata.ClusterState.PurgeBefore.
 type grace struct{ ms, purgeBefore int64 }
 
 func (o *op) grace() grace {
 	if o.gracePeriod == nil {
 		settings := o.c.layers(o.img).EffectiveBroker()
-		o.gracePeriod = &grace{settings.Long(config.LogDiscardedRetentionMs), settings.Long(config.LogDiscardedPurgeBeforeMs)}
+		o.gracePeriod = &grace{settings.Long(config.LogDiscardedRetentionMs), o.img.ClusterState().PurgeBefore}
 	}
 	return *o.gracePeriod
 }
@@ -152,52 +152,42 @@ func (c *Controller) PurgeTopic(at At, name string, id kafka.UUID) Result {
 
 // UndeleteTopic brings a deleted topic back with its ID, settings and replicas. Its partitions are in a higher leader epoch,
 // and have no leader yet. The reply is a CreateTopicsReply with one topic. The caller must have authorized the request.
-func (c *Controller) UndeleteTopic(at At, name string, id kafka.UUID, validateOnly bool) Result {
+func (c *Controller) UndeleteTopic(at At, name string, id kafka.UUID) Result {
 	o := c.begin(at)
-	out, err := o.undelete(name, id)
-	if err != nil {
-		out = CreatedTopic{Name: name, NumPartitions: -1, ReplicationFactor: -1, Err: err}
-	}
-	if validateOnly {
-		o.recs = nil
-	}
-	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{out}})
+	err := o.undelete(name, id)
+	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{{Name: name, TopicID: id, Err: err}}})
 }
 
 // undelete adds the records of an undeleted topic. After an error it has added none.
-func (o *op) undelete(name string, id kafka.UUID) (CreatedTopic, *Error) {
+func (o *op) undelete(name string, id kafka.UUID) *Error {
 	if existing, exists := o.img.Topic(name); exists {
-		return CreatedTopic{}, errorf(ErrTopicAlreadyExists, "topic %s exists, with the id %s", name, existing.ID)
+		return errorf(ErrTopicAlreadyExists, "topic %s exists, with the id %s", name, existing.ID)
 	}
 	t, err := o.findDeleted(name, id)
 	if err != nil {
-		return CreatedTopic{}, err
+		return err
 	}
 	if err := o.checkUndelete(t); err != nil {
-		return CreatedTopic{}, err
+		return err
 	}
 	if err := o.charge(len(t.Partitions)); err != nil {
-		return CreatedTopic{}, err
+		return err
 	}
 	recs := []metadata.Record{&metadata.TopicRecord{Name: name, TopicID: id, Unknown: metadata.OwnerTags(o.owner)}}
-	overrides := map[string]string{}
 	for _, setting := range t.Settings {
-		overrides[setting.Name] = setting.Value
 		recs = append(recs, &metadata.ConfigRecord{
 			ResourceType: metadata.ResourceTopic, ResourceName: name, Name: setting.Name, Value: new(setting.Value),
 			Unknown: metadata.OwnerTags(o.owner),
 		})
 	}
+	if t.Restore.Active() {
+		recs = append(recs, t.Restore.Record(name))
+	}
 	for _, was := range t.Partitions {
 		recs = append(recs, o.undeletedPartition(was, t.Deletion))
 	}
 	o.add(recs...)
-	c, img := o.c, o.c.img // see createOne
-	return CreatedTopic{
-		Name: name, TopicID: id, NumPartitions: int32(len(t.Partitions)),
-		ReplicationFactor: int16(len(t.Partitions[0].Replicas) - len(t.Partitions[0].RemovingReplicas)),
-		Configs:           func() []config.Entry { return c.layers(img).DescribeTopic(overrides) },
-	}, nil
+	return nil
 }
 
 func (o *op) checkUndelete(t *metadata.DeletedTopic) *Error {

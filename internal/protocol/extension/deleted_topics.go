@@ -8,6 +8,12 @@ type DeletedTopicsQuery struct {
 	Name string `json:"name,omitempty"`
 }
 
+// NamedTopic identifies a deleted topic. ACLs need the name, and several deleted topics can have the same name.
+type NamedTopic struct {
+	Name string     `json:"name"`
+	ID   kafka.UUID `json:"id"`
+}
+
 // DeletedTopic is one broker's view of a topic that can be undeleted.
 type DeletedTopic struct {
 	Name       string     `json:"name"`
@@ -32,6 +38,6 @@ type KeptCopy struct {
 }
 
 // RecordTypeKeptOffset is the type of the records of __consumer_offsets that keep the committed offsets of a deleted topic.
-// The key has the group, the topic ID and the partition, and the value is that of an offset commit. Apache Kafka and earlier
-// releases skip a record of unknown type.
+// The key has the group, the topic ID and the partition, and the value is that of an offset commit. Apache Kafka
+// skips a record of unknown type.
 const RecordTypeKeptOffset = 32100

@@ -137,7 +137,7 @@ func (c comparison) entry(e Entry, r offsetRange) error {
 // chunk compares the offsets r within the span of one chunk.
 func (c comparison) chunk(e Entry, t *Trailer, chunk Chunk, span, r offsetRange, depth comparisonDepth) error {
 	spanIsLocal := c.local.LocalLogStartOffset <= span.from && span.to <= c.local.EndOffset
-	if chunk.Digest != "" && spanIsLocal {
+	if spanIsLocal {
 		digest, err := c.local.Digest(span.from, span.to)
 		if err == nil && digest == chunk.Digest {
 			if depth == trustTrailers {
@@ -147,8 +147,8 @@ func (c comparison) chunk(e Entry, t *Trailer, chunk Chunk, span, r offsetRange,
 			return c.bucket.Chunk(c.ctx, c.id, e, chunk, io.Discard)
 		}
 	}
-	// The digest is of no use if the replicas rolled or were compacted differently, or an earlier release wrote the
-	// object. One that differs does not show where, nor whether the local copy is merely damaged.
+	// The digest is of no use if the replicas rolled or were compacted differently. A digest that differs
+	// does not show where, nor whether the local copy is merely damaged.
 	var remote bytes.Buffer
 	if err := c.bucket.Chunk(c.ctx, c.id, e, chunk, &remote); err != nil {
 		return err
@@ -168,18 +168,13 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 		}
 		remote = append(remote, b)
 	}
-	// An object of an earlier release does not say whether its log was compacted, but the replicas share their
-	// settings.
-	writtenByEarlierRelease := len(t.Chunks) == 0 || t.Chunks[0].Digest == ""
-	presumedCompacted := writtenByEarlierRelease && c.local.MayBeCompacted()
-	remoteCompacted := t.Compacted || presumedCompacted
 	return c.local.Scan(r.from, r.to, func(local record.Batch) error {
 		// These are below r, or compaction has removed them from the local log.
 		for len(remote) > 0 && remote[0].LastOffset() < local.BaseOffset() {
 			remote = remote[1:]
 		}
 		absent := len(remote) == 0 || remote[0].BaseOffset() > local.LastOffset()
-		mayBeAbsent := remoteCompacted || local.Count() == 0
+		mayBeAbsent := t.Compacted || local.Count() == 0
 		switch {
 		case absent && mayBeAbsent:
 			// Compaction has removed the batch on the uploader, or it has no record to lose.
@@ -194,7 +189,7 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 		case local.CRC() == remote[0].CRC():
 			// This is the usual case, and needs no decompression.
 			return nil
-		case !remoteCompacted && remote[0].Count() < local.Count():
+		case !t.Compacted && remote[0].Count() < local.Count():
 			// `stele log salvage` on the uploader has replaced the batch with an empty one.
 			return fmt.Errorf("%w: the object lacks records at offset %d", ErrCorrupt, local.BaseOffset())
 		case !sameRecords(local, remote[0]):

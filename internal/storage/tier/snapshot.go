@@ -51,8 +51,7 @@ type Snapshot struct {
 	ACLs        []*metadata.AccessControlEntryRecord  `json:"acls"`
 	Quotas      []*metadata.ClientQuotaRecord         `json:"quotas"`
 	Credentials []*metadata.UserScramCredentialRecord `json:"credentials"`
-	// OffsetParts is the number of offsets documents. It is 0 in the snapshots of earlier releases, which omit empty
-	// ones.
+	// OffsetParts is the number of offsets documents.
 	OffsetParts int `json:"offsetParts,omitempty"`
 	// ShareParts is the number of documents with the start offsets of share groups.
 	ShareParts int `json:"shareParts,omitempty"`
@@ -380,9 +379,6 @@ func restorableConfigs(img *metadata.Image, o SnapshotOptions) (configs []Resour
 
 // savesBrokerSetting reports whether a cluster-wide broker setting belongs in a snapshot.
 func (o SnapshotOptions) savesBrokerSetting(name string) bool {
-	if name == metadata.IncarnationSetting || name == metadata.RetentionPauseSetting {
-		return false // a restore sets both itself, and the old values would undo that
-	}
 	definition, known := config.LookupBroker(name)
 	mayBeSecret := !known || definition.Sensitive()
 	return o.Credentials || !mayBeSecret
