@@ -16,11 +16,7 @@ import (
 // removalName names the file that holds a log's Removal, and the offset of View.ReliedTo.
 const removalName = extension.FileRemoval
 
-const (
-	removalFormat = "version: 0\nend: %d\nid: %d\n"
-	// reliedToFormat follows removalFormat. Earlier builds neither write nor read it.
-	reliedToFormat = "relied-to: %d\n"
-)
+const removalFormat = "version: 0\nend: %d\nid: %d\nrelied-to: %d\n"
 
 // Removal describes the tombstones and transaction markers that compaction has removed from a log, or from the log that
 // it was copied from. The zero value means none.
@@ -83,11 +79,7 @@ func (l *Log) readRemoval() error {
 
 // parseRemoval parses the file removalName.
 func parseRemoval(data []byte) (r Removal, reliedTo int64, valid bool) {
-	lines := bytes.NewReader(data)
-	_, err := fmt.Fscanf(lines, removalFormat, &r.End, &r.ID)
-	if err == nil && lines.Len() > 0 {
-		_, err = fmt.Fscanf(lines, reliedToFormat, &reliedTo)
-	}
+	_, err := fmt.Fscanf(bytes.NewReader(data), removalFormat, &r.End, &r.ID, &reliedTo)
 	return r, reliedTo, err == nil && r.End >= 0
 }
 
@@ -100,7 +92,7 @@ func (l *Log) saveCompaction(r Removal, reliedTo int64) error {
 	if l.compaction.removalSaved && r == l.compaction.removal && reliedTo == l.compaction.reliedTo {
 		return nil
 	}
-	data := fmt.Appendf(nil, removalFormat+reliedToFormat, r.End, r.ID, reliedTo)
+	data := fmt.Appendf(nil, removalFormat, r.End, r.ID, reliedTo)
 	if err := vfs.WriteFileAtomic(l.o.FS, l.path(removalName), data); err != nil {
 		l.compaction.removalSaved = false // the file may hold either value
 		return l.diskError("write "+removalName, err)
@@ -111,11 +103,13 @@ func (l *Log) saveCompaction(r Removal, reliedTo int64) error {
 	return nil
 }
 
-// ReliedTo returns an offset above every record in whose favour compaction has removed another, from this log or from one
-// that it was copied from. It is 0 if there is none. It is only an upper bound: a mirror estimates it, and no truncation
-// lowers it, so it may be above the log end offset.
+// ReliedTo returns the offset below which a truncation may lose keys, or 0 if there is no such offset. Suppose that a key
+// was written at the offsets 20 and 50, and that compaction has removed offset 20, here or in the log that this log was
+// copied from. A truncation to 40 would leave the key without any value, so the result is at least 51.
+//
+// The result is only an upper bound, and may be above the log end offset: a mirror estimates it, and no truncation lowers it.
 func (v *View) ReliedTo() int64 {
-	// Kafka and earlier builds store only the cleaner checkpoint and the Removal.
+	// A log that Kafka has compacted has only the cleaner checkpoint.
 	return max(v.reliedTo, v.log.compaction.cleanedTo.Load(), v.Removal.End)
 }
 

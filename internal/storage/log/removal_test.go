@@ -107,9 +107,7 @@ func TestWhatCompactionReliedOnIsKnownWithoutTheCleanerCheckpoint(t *testing.T) 
 		}
 		x.close()
 	}
-	check("written by this build", true)
-	x.put(removalName, []byte("version: 0\nend: 0\nid: 0\n"))
-	check("written by an earlier build", false)
+	check("after a restart", true)
 }
 
 func TestAnInheritedCompactionConcernsOnlyTruncationsOfCommittedRecords(t *testing.T) {
