@@ -43,6 +43,8 @@ type Resized struct {
 type RemovalOptions struct {
 	// DryRun only checks that the removal is possible.
 	DryRun bool
+	// CheckStarted makes a dry run also reject a removal that has started, and has met an obstacle since.
+	CheckStarted bool
 	// NoWait returns once the brokers are draining. The removal must then be run again to finish.
 	NoWait bool
 	// IfExists skips an ID that is not registered, instead of failing.
@@ -75,7 +77,7 @@ func (r Resizer) Remove(ctx context.Context, ids []int32, o RemovalOptions) (res
 		return result, err
 	}
 	// A removal that has started is not rejected any more. It shows an obstacle that has come up since, and waits.
-	if !hasStarted || o.DryRun {
+	if !hasStarted || o.CheckStarted {
 		_, err = ChangeBrokers(ctx, r.Client, "remove "+NameBrokers(leaving), extension.BrokerChange{
 			Action: extension.StartRemoval, Brokers: leaving, DryRun: o.DryRun, NewVoters: len(successors),
 		})

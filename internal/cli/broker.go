@@ -237,6 +237,7 @@ rejected while the broker has replicas, which would stay assigned to it, unless 
 			return e.unregisterBrokers(ctx, client, ids, force, confirm.previewing)
 		}
 		o.DryRun = confirm.previewing
+		o.CheckStarted = confirm.dryRun
 		result, err := e.resizer(client).Remove(ctx, ids, o)
 		if err != nil {
 			return err

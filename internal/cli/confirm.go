@@ -65,6 +65,10 @@ func (e *env) destructive(cmd *cobra.Command, c *confirmation) *cobra.Command {
 	cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + confirmationHelp + "\n" + scriptDefaultHelp[c.inScript]
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if (flags.Changed("yes") || flags.Changed("execute")) && !c.yes {
+			// A script that passes --execute=false must not get the default, which may be to make the change.
+			c.dryRun = true
+		}
 		return e.runConfirmed(cmd.Context(), c, e.canAsk(), func() error { return run(cmd, args) })
 	}
 	return cmd

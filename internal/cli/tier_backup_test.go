@@ -304,8 +304,8 @@ func TestDamagedBackupIsRestoredAfterItsRepair(t *testing.T) {
 	n.expect("backup restore --all", 1, "plain-0 cannot be restored", "stele tier repair plain --partition 0")
 	replace := []kadm.AlterConfig{{Name: "retention.ms", Value: new("1000000")}}
 	if altered, err := kadm.NewClient(n.client()).AlterTopicConfigsState(t.Context(), replace, "plain"); err != nil ||
-		!strings.Contains(altered[0].ErrMessage, "is being restored") {
-		t.Errorf("got %+v (%v), want AlterConfigs to be rejected, because it would end the restore", altered, err)
+		altered[0].Err != nil {
+		t.Errorf("got %+v (%v), want AlterConfigs to succeed, and the restore to continue", altered, err)
 	}
 	n.await("tier repair plain --partition 0", 0, "1-1")
 	n.expect("backup restore --all", 0)

@@ -297,6 +297,7 @@ func (e *env) showUndeleted(t admin.DeletedTopic, unrestored []admin.UnrestoredP
 
 func newTopicPurge(e *env) *cobra.Command {
 	var id string
+	var list admin.DeletedTopics
 	confirm := &confirmation{question: "Purge the topic? It cannot be undeleted afterwards."}
 	cmd := &cobra.Command{
 		Use:   "purge TOPIC",
@@ -308,7 +309,14 @@ has the name now is not affected. It needs DELETE on the topic.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				return e.purgeDeleted(ctx, client, args[0], id, confirm.previewing)
+				// After a preview, a topic that was deleted while the question was open must not be purged too.
+				if list.Topics == nil {
+					var err error
+					if list, err = findDeleted(ctx, client, args[0], id); err != nil {
+						return err
+					}
+				}
+				return e.purgeDeleted(ctx, client, args[0], list, confirm.previewing)
 			})
 		},
 	}
@@ -316,11 +324,7 @@ has the name now is not affected. It needs DELETE on the topic.`,
 	return e.destructive(cmd, confirm)
 }
 
-func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name, id string, dryRun bool) error {
-	list, err := findDeleted(ctx, client, name, id)
-	if err != nil {
-		return err
-	}
+func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name string, list admin.DeletedTopics, dryRun bool) error {
 	if dryRun {
 		var changes []string
 		for _, t := range list.Topics {
