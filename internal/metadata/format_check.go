@@ -16,16 +16,26 @@ type FormatCheck struct {
 	ofDevelopmentBuild bool
 }
 
+// formerStateSettings held state in development builds. A node that ignored them would end a retention pause or a restore.
+var formerStateSettings = []string{
+	"remote.log.restore.source", "remote.log.storage.incarnation", "log.retention.paused.until.ms",
+	"stele.removed.log.directories",
+}
+
 // Add takes the next encoded record of a snapshot or of the log.
 func (c *FormatCheck) Add(value []byte) {
 	// The check runs at every start, so the many other records are not even decoded.
-	if !isEncoded[*FeatureLevelRecord](value) && !isEncoded[*NoOpRecord](value) {
+	if !isEncoded[*FeatureLevelRecord](value) && !isEncoded[*NoOpRecord](value) && !isEncoded[*ConfigRecord](value) {
 		return
 	}
 	rec, _, _ := DecodeRecord(value) // the replay reports a malformed record
 	switch r := rec.(type) {
 	case *NoOpRecord:
 		if _, _, err := r.private(); errors.Is(err, errDevelopmentBuild) {
+			c.ofDevelopmentBuild = true
+		}
+	case *ConfigRecord:
+		if r.Value != nil && slices.Contains(formerStateSettings, r.Name) {
 			c.ofDevelopmentBuild = true
 		}
 	case *FeatureLevelRecord:

@@ -95,17 +95,6 @@ func (l *MirrorLink) Record() *NoOpRecord {
 	return privateRecord(l)
 }
 
-// MirrorLinkIn returns the link that a record adds or replaces, or nil if it is another record or is malformed.
-func MirrorLinkIn(rec Record) *MirrorLink {
-	noOp, isNoOp := rec.(*NoOpRecord)
-	if !isNoOp {
-		return nil
-	}
-	_, value, _ := noOp.private()
-	link, _ := value.(*MirrorLink)
-	return link
-}
-
 // RemoveRecord returns the record that removes the link.
 func (l *MirrorLink) RemoveRecord() *NoOpRecord {
 	return privateRecord(&removedMirrorLink{l.Name})

@@ -52,8 +52,18 @@ func privateRecord[T any](value *T) *NoOpRecord {
 	panic(fmt.Sprintf("metadata: %T is not a private record", value))
 }
 
-var errDevelopmentBuild = errors.New("the metadata has deleted topics or mirrors in the format of a development " +
+var errDevelopmentBuild = errors.New("the metadata has records in the format of a development " +
 	"build, from before format level 1; run that build, and mirror its topics to a new cluster")
+
+// Private returns the name and the decoded value of the private record in r. The value is nil if r has none. It is an error
+// if the private record is malformed or has another format.
+func (r *NoOpRecord) Private() (name string, value any, err error) {
+	t, value, err := r.private()
+	if value == nil {
+		return "", nil, err
+	}
+	return t.goType.Name(), value, nil
+}
 
 // private decodes the private record in r. The value is nil if r only advances the offset.
 func (r *NoOpRecord) private() (privateType, any, error) {

@@ -44,6 +44,10 @@ func TestFormatCheckRejectsThePrivateRecordsOfADevelopmentBuild(t *testing.T) {
 	if err := checkFormat(t, current, &NoOpRecord{}); err != nil {
 		t.Errorf("got %v for current records, want no error", err)
 	}
+	pause := &ConfigRecord{ResourceType: ResourceBroker, Name: "log.retention.paused.until.ms", Value: new("1")}
+	if err := checkFormat(t, pause); !errors.Is(err, errDevelopmentBuild) {
+		t.Errorf("got %v for state in a setting, want an error about a development build", err)
+	}
 	old := &NoOpRecord{Unknown: schema.Tags{{Number: 32110}}}
 	if err := checkFormat(t, old, current); !errors.Is(err, errDevelopmentBuild) {
 		t.Errorf("got %v, want an error about a development build", err)

@@ -84,9 +84,14 @@ func decodeMetadata(_ record.Batch, r *record.Record) (string, any) {
 	if err != nil {
 		return "unknown", undecoded{err.Error(), r.Key, r.Value}
 	}
-	if link := metadata.MirrorLinkIn(rec); link != nil {
-		// The bytes of the record have the credentials for another cluster. The decoded link hides them.
-		return metadata.RecordName(rec), object{{"version", version}, {"mirrorLink", link}}
+	if noOp, isNoOp := rec.(*metadata.NoOpRecord); isNoOp {
+		// The bytes of a private record can have the credentials for another cluster. The decoded value hides them.
+		switch name, value, err := noOp.Private(); {
+		case err != nil:
+			return metadata.RecordName(rec), object{{"version", version}, {"error", err.Error()}}
+		case value != nil:
+			return metadata.RecordName(rec), object{{"version", version}, {"private", name}, {"record", value}}
+		}
 	}
 	return metadata.RecordName(rec), struct {
 		Version int16           `json:"version"`

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -41,13 +42,38 @@ func (s *snapshot) checkForKafka(block, warn reporter) {
 		}
 	}
 	s.checkMirrors(block)
+	s.checkRestore(block, warn)
 	if s.retentionPaused {
-		warn("retention-paused", "Kafka ignores the retention pause, and would delete records at once",
+		block("retention-paused", "Kafka ignores the retention pause, and would delete records at once",
 			"check the topics' settings, then run `stele cluster resume-retention`")
 	}
 	if slices.ContainsFunc(s.topics, func(t topic) bool { return t.name == events.Topic }) {
 		warn("events-topic", "Kafka treats "+events.Topic+" as an ordinary topic, which subscriptions can match",
 			"delete it after the migration")
+	}
+}
+
+// checkRestore finds the state of a restore, which Kafka's controllers leave out of their snapshots.
+func (s *snapshot) checkRestore(block, warn reporter) {
+	unfinished := map[string]bool{}
+	wasRestored := false
+	for _, status := range s.tier {
+		if status.Broker != nil && status.Broker.Incarnation > 0 {
+			wasRestored = true
+		}
+		for _, p := range status.Partitions {
+			if p.RestoredFrom != kafka.ZeroUUID {
+				unfinished[p.Topic] = true
+			}
+		}
+	}
+	if names := s.topicsWhere(func(t topic) bool { return unfinished[t.name] }); names != "" {
+		block("unfinished-restore", "Kafka would serve only a part of the records of "+names,
+			"run `stele backup restore` again to finish the restore")
+	}
+	if wasRestored {
+		warn("restored-cluster", "Kafka's controllers forget that this cluster has taken over its remote store, so uploads stop",
+			"run `stele tier resolve` if the cluster returns to Stele")
 	}
 }
 

@@ -34,7 +34,8 @@ type snapshot struct {
 	settings          map[int32][]admin.Setting
 	topics            []topic
 	size              stateSize
-	// mirrors is collected only for the way back.
+	// tier and mirrors are collected only for the way back.
+	tier    map[int32]extension.TierStatus
 	mirrors admin.Mirrors
 	// retentionPaused is set during the pause that follows a restore or a quorum recovery.
 	retentionPaused bool
@@ -103,6 +104,9 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 	s.note("cannot read the brokers' settings", err)
 	s.readTopics(ctx, d)
 	s.readFeatures(ctx, d)
+	if o.To == Kafka {
+		s.tier, _ = d.Tier(brief()) // a Kafka broker has no status, and a broker that is down is reported as such
+	}
 	q, err := d.QuorumWithEndpoints(brief())
 	if s.note("no active controller responds", err); err != nil {
 		return s, nil

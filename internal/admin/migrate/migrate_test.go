@@ -183,7 +183,7 @@ func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
 		paused           bool
 		blocker, warning string // part of the only one
 	}{
-		{nodes: "sbL kb", paused: true, warning: "retention pause"},
+		{nodes: "sbL kb", paused: true, blocker: "retention pause"},
 		{nodes: "sbL sbV kbc", settings: "cluster.id=a num.partitions=3"},
 		{nodes: "sbL sbV sbV", warning: fmt.Sprint("supports metadata.version=", int(metadata.LevelLatest))},
 		{nodes: "sbL sbV kbc", static: true, blocker: "stele-quorum"},
@@ -272,5 +272,19 @@ func TestEveryRemovalThatLeavesNoFaultToleranceNamesItsRisk(t *testing.T) {
 	}
 	if want := []string{"", twoVotersRisk, fmt.Sprintf(singleVoterRisk, 1)}; !slices.Equal(risks, want) {
 		t.Errorf("%q", risks)
+	}
+}
+
+func TestAnUnfinishedRestoreBlocksTheWayBack(t *testing.T) {
+	t.Parallel()
+	s := clusterOf("sbL kb")
+	s.topics = []topic{{name: "orders", replicas: 2}}
+	s.tier = map[int32]extension.TierStatus{1: {
+		Broker:     &extension.TierBroker{Incarnation: 1},
+		Partitions: []extension.TierPartition{{Topic: "orders", RestoredFrom: [16]byte{1}}},
+	}}
+	r := s.report(Options{To: Kafka})
+	if !strings.Contains(fmt.Sprint(r.Blockers), "orders") || !strings.Contains(fmt.Sprint(r.Warnings), "tier resolve") {
+		t.Errorf("got the blockers %+v and the warnings %+v, want the topic and the remote store", r.Blockers, r.Warnings)
 	}
 }

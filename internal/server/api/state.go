@@ -16,10 +16,8 @@ func (a *ControllerAPI) changeState(r *network.Request, change extension.StateCh
 	})
 }
 
-func recordStateChange(r *network.Request, change extension.StateChange, changed bool) {
-	if !changed {
-		return
-	}
+// recordStateChange also records a call that has changed nothing, which may be the retry of a call whose response was lost.
+func recordStateChange(r *network.Request, change extension.StateChange, _ bool) {
 	record := func(reason events.Reason, info events.AdminInfo) {
 		recordEvent(r, events.Entry{Reason: reason, Info: info})
 	}

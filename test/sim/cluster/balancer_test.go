@@ -54,7 +54,7 @@ func (a *admin) changeBroker(ctx context.Context, action extension.BrokerAction,
 
 // sendCall makes a private call through any node.
 func sendCall[Req, Resp any](ctx context.Context, a *admin, c private.Call[Req, Resp], request Req) (none Resp, err error) {
-	resp, err := a.request(ctx, a.anyNode(), 4*time.Second, c.Request(request))
+	resp, err := a.request(ctx, a.anyNode(), max(4*time.Second, c.Timeout+time.Second), c.Request(request))
 	if err != nil {
 		return none, err
 	}

@@ -16,12 +16,15 @@ import (
 	"github.com/stelelog/stele/test/harness"
 )
 
+// firstOfFormatLevel1 is the oldest commit from which an upgrade is supported.
+const firstOfFormatLevel1 = "08c52af5"
+
 // previousCommit returns the hash of the commit that STELE_PREVIOUS_COMMIT names. The default is the latest release
-// before HEAD, or the parent of HEAD if there is no release.
+// before HEAD, or firstOfFormatLevel1 if there is no release.
 func previousCommit(t *testing.T) string {
 	// describe fails, and prints nothing, if there is no release.
 	release, _ := exec.Command("git", "describe", "--tags", "--abbrev=0", "--match", "v*", "HEAD^").Output()
-	name := cmp.Or(os.Getenv("STELE_PREVIOUS_COMMIT"), strings.TrimSpace(string(release)), "HEAD^")
+	name := cmp.Or(os.Getenv("STELE_PREVIOUS_COMMIT"), strings.TrimSpace(string(release)), firstOfFormatLevel1)
 	hash, err := exec.Command("git", "rev-parse", "--verify", name+"^{commit}").Output()
 	if err != nil {
 		t.Fatalf("finding commit %s, which needs a clone with the full history: %v", name, err)
