@@ -95,7 +95,7 @@ var rules = []rule{
 			isAdminClient := under(p, "internal/admin") &&
 				!under(p, "internal/admin/doctor", "internal/admin/migrate", "internal/admin/dump", "internal/admin/console")
 			speaksProtocol := isAdminClient || under(p, "internal/server/api", "internal/server/lifecycle",
-				"internal/server/interbroker", "internal/server/network", "internal/security/dialcheck",
+				"internal/server/interbroker", "internal/server/network", "internal/security/dialcheck", "internal/protocol/call",
 				"internal/replication/mirror", "internal/server/mirrorlink", "internal/node", "internal/cli")
 			return !isTest(p) && under(p, "internal") && !speaksProtocol
 		},
