@@ -189,6 +189,9 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 		return err
 	case consumer.IsFatal(err), errors.Is(err, errIncomplete):
 		return fmt.Errorf("%s: %w", consuming(o), err) // these explain themselves
+	case errors.Is(err, kerr.CorruptMessage):
+		// The consumer's error has the partition and the offset.
+		return fmt.Errorf("%s: %w; the records are damaged or lost, and `stele doctor` tells what to do", consuming(o), err)
 	}
 	return d.Explain(admin.WrapError(consuming(o), err))
 }

@@ -39,6 +39,8 @@ type FetchRequest struct {
 	RackID             string // of a consumer, "" unknown
 	Client             uint64 // identifies the connection; see tier.Query
 	Partitions         []FetchPartition
+	// SkipEmpty applies log.View.SkipEmpty to local reads.
+	SkipEmpty bool
 	// Idle, unless nil, belongs to the fetch session, and Partitions has only the active ones.
 	Idle *IdlePartitions
 	// Turn, unless nil, waits until the client may use the CPU, and returns the function that ends the turn. A waiting fetch
@@ -372,6 +374,7 @@ func (p *Partition) read(
 			MayReadFollower: req.Version >= followerFetchVersion,
 		},
 		brokerEpoch: req.ReplicaEpoch, role: role, offset: in.FetchOffset, maxBytes: maxBytes, minOne: minOne, now: now,
+		skipEmpty: req.SkipEmpty,
 	}
 	if err := role.CheckFetchRole(r.query); err != nil {
 		return err
@@ -433,6 +436,7 @@ func (f *FetchedPartition) releaseView() {
 // partitionRead is what the steps of reading one partition share. They take it by pointer: a fetch of many idle
 // partitions spends much of its time copying otherwise.
 type partitionRead struct {
+	skipEmpty   bool // see FetchRequest.SkipEmpty
 	query       partitionstate.FetchQuery
 	brokerEpoch int64 // of a fetching replica
 	role        *partitionstate.Role
@@ -474,6 +478,9 @@ func (p *Partition) readLocal(r *partitionRead, out *FetchedPartition) (err erro
 	out.held = hasRecords && q.FromFollower() && p.throttlesFollower(r.role, q.ReplicaID, now)
 	if hasRecords && !out.held {
 		records, err := v.Read(r.offset, r.decision.Bound, r.maxBytes, r.minOne)
+		if r.skipEmpty {
+			records = v.SkipEmpty(records, r.decision.Bound, r.maxBytes, r.minOne)
+		}
 		if err != nil {
 			if q.FromFollower() && r.offset >= v.HighWatermark && r.offset < p.log().UnreadableEnd() {
 				// The follower is stuck at damage but has all committed records, so it may join the ISR and take over.

@@ -99,7 +99,7 @@ func (a *brokerAPI) fetch(
 		MinBytes: int(req.MinBytes), MaxBytes: int(req.MaxBytes),
 		MaxWait:   time.Duration(req.MaxWaitMillis) * time.Millisecond,
 		Isolation: partitionstate.Isolation(req.IsolationLevel), RackID: req.Rack, Client: r.ConnID,
-		Idle: session.Idle(),
+		Idle: session.Idle(), SkipEmpty: req.ReplicaID < 0 && req.Version < emptyBatchFetch,
 	}
 	if !r.FromBroker() {
 		query.Turn = r.ReadTurn
@@ -180,6 +180,11 @@ func (a *brokerAPI) admitFetch(
 	}
 	return admitted, rejected
 }
+
+// emptyBatchFetch is the first Fetch version whose consumers get responses that start with the empty batches of a
+// salvage. KafkaJS repeats its fetch for ever if a response has nothing else. A mirror, which uses a later version, needs
+// every batch.
+const emptyBatchFetch = 12
 
 // zstdFetch is the first Fetch version that supports zstd (KIP-110).
 const zstdFetch = 10

@@ -23,6 +23,8 @@ type Data struct {
 	FirstBatchSize int
 
 	segment int
+	// emptyUntil is the offset after the first batch if that batch has neither records nor a producer, and otherwise 0.
+	emptyUntil int64
 }
 
 // ReadAll reads the range into buf, which grows if needed.
@@ -216,6 +218,22 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 	return Data{}, nil
 }
 
+// maxEmptySkipped bounds the work of SkipEmpty.
+const maxEmptySkipped = 1000
+
+// SkipEmpty continues the Read that has returned d, with the same arguments, past the empty batches that a salvage has
+// left. If no other batch can be read, it returns the last empty batch, so that the reader can still advance.
+func (v *View) SkipEmpty(d Data, bound int64, maxBytes int, minOneBatch bool) Data {
+	for skipped := 0; d.emptyUntil > 0 && skipped < maxEmptySkipped; skipped++ {
+		next, err := v.Read(d.emptyUntil, bound, maxBytes, minOneBatch)
+		if err != nil || next.Length == 0 {
+			break // the read that starts there reports the error
+		}
+		d = next
+	}
+	return d
+}
+
 // HasLaterSegment reports whether d, a result of Read, is not empty, and another segment after its own starts below the
 // offset bound.
 func (v *View) HasLaterSegment(d Data, bound int64) bool {
@@ -249,7 +267,12 @@ func (s *logSegment) data(i int, first located, end int64, maxBytes int, minOneB
 		}
 		length = first.size
 	}
-	return Data{File: s.lent, Position: first.pos, Length: length, FirstBatchSize: first.size, segment: i}
+	d := Data{File: s.lent, Position: first.pos, Length: length, FirstBatchSize: first.size, segment: i}
+	// A client can make compaction leave any number of empty batches with producers. Skipping those would be costly.
+	if first.empty && first.producerID < 0 {
+		d.emptyUntil = first.last + 1
+	}
+	return d
 }
 
 // Found is the result of a timestamp lookup.

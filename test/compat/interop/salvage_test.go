@@ -1,0 +1,58 @@
+//go:build interop
+
+package interop
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/test/harness"
+)
+
+// Salvage replaces each lost segment by a segment with one empty batch.
+func TestEveryClientReadsPastSalvagedSegments(t *testing.T) {
+	if onKafka() {
+		t.Skip("Kafka has no salvage")
+	}
+	const topic = "salvaged"
+	s := newSuite(t, newTarget(t))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(createTopic(ctx, s.target.Addr(), topic, 1, map[string]string{"internal.segment.bytes": "400"}))
+	var written []record
+	for offset := range 7 {
+		fillsASegment := record{Key: []byte("k"), Value: fmt.Appendf(nil, "%0200d", offset)}
+		must(franz{s.target.Addr()}.produce(ctx, batch{topic: topic, codec: "none", records: []record{fillsASegment}}))
+		written = append(written, fillsASegment)
+	}
+	for _, base := range []int{0, 1, 2, 4} {
+		must(os.Remove(filepath.Join(s.target.Data(), topic+"-0", fmt.Sprintf("%020d.log", base))))
+	}
+	want := []record{written[3], written[5], written[6]}
+	must(harness.PollWithPause(ctx, 200*time.Millisecond, func() error {
+		out, err := exec.CommandContext(ctx, harness.MustBinary(t), "partition", "salvage", topic+"-0", "--yes",
+			"-b", s.target.Addr()).CombinedOutput()
+		return harness.Expect(strings.Contains(string(out), "is available again"), "salvage: %v\n%s", err, out)
+	}))
+	s.each(t, "read", func(t *testing.T, c client) {
+		s.check(t, c, "read-salvaged", func(ctx context.Context) error {
+			got, err := c.consume(ctx, query{topic: topic, count: len(want)})
+			if err != nil {
+				return err
+			}
+			return differ(topic, compare(want, got, false))
+		})
+	})
+}
