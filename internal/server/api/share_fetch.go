@@ -134,14 +134,20 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 	r.StartClock()
 	r.MayWait(q.MaxWait)
 	result, err := a.Shares.Fetch(ctx, q)
-	if err == nil {
-		r.DiscountWait(result.Waited)
-	} else if errors.Is(err, sharepartition.ErrSessionLimitReached) { // clients retry at once
+	if errors.Is(err, sharepartition.ErrSessionLimitReached) { // clients retry at once
 		r.Enter(activity.Wait)
 		select {
 		case <-time.After(q.MaxWait):
 		case <-r.Context().Done():
+			return nil, err
 		}
+		// A consumer that restarts can arrive before the broker has noticed that its old connection is closed.
+		r.StartClock()
+		q.MaxWait = 0
+		result, err = a.Shares.Fetch(ctx, q)
+	}
+	if err == nil {
+		r.DiscountWait(result.Waited)
 	}
 	return result, err
 }
