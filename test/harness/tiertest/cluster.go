@@ -181,9 +181,12 @@ func (c *Cluster) Restart(id int32, damage func(disk *vfs.Mem)) {
 	}
 	b := &Broker{t: c.T, id: id, FS: disk, Logs: old.Logs, Image: old.Image, Offset: old.Offset, Counters: old.Counters}
 	b.Fenced.Store(true)
+	// Otherwise the broker could fetch from the old leader before the election, and truncate what the test has prepared.
+	b.Paused.Store(true)
 	c.Start(b)
 	c.T.Cleanup(func() { c.Stop(b) })
 	c.Elect(-1)
+	b.Paused.Store(false)
 	b.Fenced.Store(false)
 }
 
