@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 )
@@ -85,7 +86,7 @@ type Failure struct {
 // Fault wraps an FS and injects failures. Rules may be changed concurrently with operations.
 type Fault struct {
 	inner FS
-	watch func(Operation) *Failure
+	watch atomic.Pointer[func(Operation) *Failure]
 	mu    sync.Mutex
 	rules []*faultRule
 	trace []string
@@ -116,8 +117,8 @@ func (f *Fault) Add(r Rule) {
 }
 
 // Watch installs fn, which is called before the rules for every operation, including reads, on the operation's
-// goroutine. A non-nil result fails the operation. Call Watch before using the file system.
-func (f *Fault) Watch(fn func(Operation) *Failure) { f.watch = fn }
+// goroutine. A non-nil result fails the operation. The file system may be in use already.
+func (f *Fault) Watch(fn func(Operation) *Failure) { f.watch.Store(&fn) }
 
 // Clear drops all rules.
 func (f *Fault) Clear() {
@@ -156,12 +157,12 @@ func (f *Fault) check(kind OpKind, names ...string) (short int, err error) {
 }
 
 func (f *Fault) checkBytes(kind OpKind, bytes int, names ...string) (short int, err error) {
-	if f.watch != nil {
+	if watch := f.watch.Load(); watch != nil && *watch != nil {
 		op := Operation{Kind: kind, Name: names[0], Bytes: bytes}
 		if len(names) > 1 {
 			op.To = names[1]
 		}
-		if failure := f.watch(op); failure != nil {
+		if failure := (*watch)(op); failure != nil {
 			return failure.Short, &os.PathError{Op: kind.String(), Path: names[0], Err: failure.Err}
 		}
 	}
