@@ -76,14 +76,15 @@ var layers = []layer{
 
 	{"storage/document", "", basic | pureLayer},
 	{"storage/leaderepoch", "vfs", pureLayer},
+	{"storage/history", "record leaderepoch", pureLayer},
 	{"storage/index", "record vfs", pureLayer},
 	{"storage/producer", "record vfs index", pureLayer},
 	{"storage/diskspace", "vfs", offline},
 	{"storage/diskwatch", "vfs", offline},
-	{"storage/segment", "record leaderepoch vfs index", offline},
-	{"storage/log", "events record leaderepoch vfs index producer diskspace segment", offline},
+	{"storage/segment", "history record leaderepoch vfs index", offline},
+	{"storage/log", "history events record leaderepoch vfs index producer diskspace segment", offline},
 	{"storage/fsck", "record leaderepoch vfs index producer segment log", offline},
-	{"storage/tier", "events log producer leaderepoch record metadata vfs", offline},
+	{"storage/tier", "history events log producer leaderepoch record metadata vfs", offline},
 	{"storage/tier/s3", "tier", 0},
 	{"storage/tier/azure", "tier", 0},
 	{"storage/tier/gcs", "tier", 0},
@@ -96,10 +97,10 @@ var layers = []layer{
 	{"control/quorum", "schema events controller metadata log fsck record leaderepoch wire rpc vfs metrics", 0},
 	{"control/balancer", "events controller metadata quorum metrics", 0},
 
-	{"replication/partitionstate", "leaderepoch", pureLayer},
-	{"replication/replica", "events log index producer diskspace leaderepoch record metadata partitionstate " +
+	{"replication/partitionstate", "history leaderepoch", pureLayer},
+	{"replication/replica", "history events log index producer diskspace leaderepoch record metadata partitionstate " +
 		"tier metrics fsck vfs", 0},
-	{"replication/mirror", "events log record metadata partitionstate replica metrics", 0},
+	{"replication/mirror", "history events log record metadata partitionstate replica metrics", 0},
 
 	{"coordinator/timeline", "events", pureLayer},
 	{"coordinator/group", "schema events metadata timeline", pureLayer},

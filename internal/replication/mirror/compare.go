@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/history"
 )
 
 // This file decides whether a log is a prefix of its source's. It does no IO.
@@ -66,8 +67,9 @@ func truncatedAt(from, end int64) *divergence {
 	return &divergence{failure{cause: extension.MirrorSourceTruncated, detail: detail}, from}
 }
 
-// mayBeHiddenByCompaction reports whether d could also mean that the source's leader never saw the mirror's last epoch: it has
-// copied a compacted log in which no batch of that epoch was left. It then has no batch at all from d.from to the mirror's end.
+// mayBeHiddenByCompaction reports whether d could also mean that the source's leader never saw the mirror's last epoch. Unlike
+// Stele, Apache Kafka can remove every batch of an epoch, and a replica that copies such a log does not learn of that epoch. The
+// source then has no batch at all from d.from to the mirror's end.
 func mayBeHiddenByCompaction(d *divergence, local *replica.MirroredLog, source sourceLog) bool {
 	return local.MayBeCompacted && d.from < local.End && source.end.Offset >= local.End
 }
@@ -75,15 +77,10 @@ func mayBeHiddenByCompaction(d *divergence, local *replica.MirroredLog, source s
 // compareContent returns nil if theirs, the source's first batch that reaches the last offset of local, fits the last batch
 // of local. Leader epochs do not prove that, because a source that was put back from a snapshot issues them again (P13).
 func compareContent(local *replica.MirroredLog, theirs record.Batch) *divergence {
-	ours := local.LastBatch
 	if theirs.BaseOffset() >= local.End {
 		return nil // compaction has removed the batch, so there is nothing to compare
 	}
-	sameOffsets := ours.BaseOffset() == theirs.BaseOffset() && ours.LastOffset() == theirs.LastOffset()
-	sameWriter := ours.PartitionLeaderEpoch() == theirs.PartitionLeaderEpoch() && ours.ProducerID() == theirs.ProducerID()
-	// Each side compacts on its own, which changes the checksum.
-	bothAsProduced := isAsProduced(ours) && isAsProduced(theirs)
-	if sameOffsets && sameWriter && (!bothAsProduced || ours.CRC() == theirs.CRC()) {
+	if history.CompareBatches(local.LastBatch, theirs) != history.Diverges {
 		return nil
 	}
 	// Both histories may have begun the epoch after the snapshot, so none of its records is known to be shared.
@@ -94,11 +91,6 @@ func compareContent(local *replica.MirroredLog, theirs record.Batch) *divergence
 	detail := fmt.Sprintf("The source has other records than the mirrored ones at offset %d, although its leader epochs agree. "+
 		"It was probably restored from an older copy.", local.End-1)
 	return &divergence{failure{cause: extension.MirrorSourceRestored, detail: detail}, from}
-}
-
-// isAsProduced reports whether compaction has left a batch alone.
-func isAsProduced(b record.Batch) bool {
-	return b.Count() == b.LastOffsetDelta()+1 && !b.HasDeleteHorizon()
 }
 
 // maxOffset is the highest offset that a source may name. No real log comes near it, and above it the offsets of later records

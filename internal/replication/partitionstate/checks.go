@@ -3,6 +3,7 @@ package partitionstate
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
@@ -153,14 +154,14 @@ func (r *Role) checkPosition(q FetchQuery, pos Positions, epochs leaderepoch.Cac
 			// A guessed end of the epoch could make the fetcher truncate valid records, or keep diverged ones.
 			return FetchDecision{}, ErrEpochsLost
 		}
-		found, end := epochs.EndOffsetFor(q.LastFetchedEpoch, pos.End)
-		epochUnknown := found < 0 || end < 0 // newer than every local epoch, or the log has none
-		if epochUnknown || q.FetchOffset < pos.LogStart {
+		verdict := history.ComparePosition(history.Log{Epochs: epochs, End: pos.End}, q.LastFetchedEpoch, q.FetchOffset)
+		if verdict.Relation == history.Unknown || q.FetchOffset < pos.LogStart {
 			return FetchDecision{}, r.outOfRange(q, pos, epochs)
 		}
 		// The fetcher has records of an epoch that this log lacks, or more records of an epoch than this log has.
-		if found < q.LastFetchedEpoch || end < q.FetchOffset {
-			return FetchDecision{Diverging: true, DivergingEpoch: OffsetAndEpoch{Offset: end, Epoch: found}}, nil
+		if verdict.Relation == history.Diverges {
+			end := OffsetAndEpoch{Offset: verdict.SharedEnd, Epoch: verdict.Epoch}
+			return FetchDecision{Diverging: true, DivergingEpoch: end}, nil
 		}
 	}
 	if q.FetchOffset > pos.End || q.FetchOffset < pos.LogStart {

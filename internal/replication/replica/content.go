@@ -3,6 +3,7 @@ package replica
 import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
@@ -26,9 +27,7 @@ func checksumAt(v *log.View, offset int64) (sum BatchChecksum) {
 	}
 	// Damage is for the scrub to find and repair.
 	_ = v.Scan(offset, offset+1, func(b record.Batch) error {
-		// Compaction removes records from a batch, or marks it with a delete horizon. Either changes the checksum.
-		asProduced := b.Count() == b.LastOffsetDelta()+1 && !b.HasDeleteHorizon()
-		if asProduced {
+		if history.AsProduced(b) {
 			sum = BatchChecksum{Offset: offset, CRC: b.CRC()}
 		}
 		return nil

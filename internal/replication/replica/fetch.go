@@ -39,7 +39,7 @@ type FetchRequest struct {
 	RackID             string // of a consumer, "" unknown
 	Client             uint64 // identifies the connection; see tier.Query
 	Partitions         []FetchPartition
-	// SkipEmpty applies log.View.SkipEmpty to local reads.
+	// SkipEmpty is set for a client that may fail on batches without records; see log.View.ReadPastEmpty.
 	SkipEmpty bool
 	// Idle, unless nil, belongs to the fetch session, and Partitions has only the active ones.
 	Idle *IdlePartitions
@@ -477,10 +477,11 @@ func (p *Partition) readLocal(r *partitionRead, out *FetchedPartition) (err erro
 	hasRecords := !r.decision.AtEnd
 	out.held = hasRecords && q.FromFollower() && p.throttlesFollower(r.role, q.ReplicaID, now)
 	if hasRecords && !out.held {
-		records, err := v.Read(r.offset, r.decision.Bound, r.maxBytes, r.minOne)
+		read := (*log.View).Read
 		if r.skipEmpty {
-			records = v.SkipEmpty(records, r.decision.Bound, r.maxBytes, r.minOne)
+			read = (*log.View).ReadPastEmpty
 		}
+		records, err := read(v, r.offset, r.decision.Bound, r.maxBytes, r.minOne)
 		if err != nil {
 			if q.FromFollower() && r.offset >= v.HighWatermark && r.offset < p.log().UnreadableEnd() {
 				// The follower is stuck at damage but has all committed records, so it may join the ISR and take over.
@@ -490,6 +491,9 @@ func (p *Partition) readLocal(r *partitionRead, out *FetchedPartition) (err erro
 		}
 		// The fetcher would discard a partial batch at the end, so it is not sent.
 		out.Records = records.Trimmed()
+		if r.skipEmpty && v.MayBeCompacted() {
+			out.Records = out.Records.BeforeEmptyRun()
+		}
 		out.trimmed = records.Length - out.Records.Length
 		out.fromOlder = v.HasLaterSegment(records, r.decision.Bound)
 	}

@@ -207,7 +207,7 @@ func TestCleanerRunsWithTheCurrentSettingsAndHasMetrics(t *testing.T) {
 				wantSamples(t, scrape(t, collect), map[string]float64{"cleaner_passes_total": 0})
 				want := map[string]float64{
 					"cleaner_passes_total": 1, "cleaner_max_dirty_ratio": 0, "log_uncleanable_bytes": 0,
-					`cleaner_bytes_total{when="before"}`: 2 * size, `cleaner_bytes_total{when="after"}`: size,
+					`cleaner_bytes_total{when="before"}`: 2 * size, `cleaner_bytes_total{when="after"}`: size + record.HeaderSize,
 				}
 				if damaged {
 					n.damageLastBatch()

@@ -4,13 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -524,12 +524,13 @@ func divergesFrom(source *log.View, q FollowQuery) bool {
 		// There is no epoch to compare, or no offset that both logs have.
 		return false
 	}
-	epoch, end := source.Epochs.EndOffsetFor(q.LastFetchedEpoch, source.EndOffset)
-	if epoch != q.LastFetchedEpoch || end < q.FetchOffset {
+	current := history.Log{Epochs: source.Epochs, End: source.EndOffset}
+	verdict := history.ComparePosition(current, q.LastFetchedEpoch, q.FetchOffset)
+	if verdict.Relation == history.Unknown || verdict.Relation == history.Diverges {
 		return true
 	}
 	// If the source has lost that epoch, its end was only a guess.
-	return partitionstate.EpochLost(epoch, positionsOf(source), source.Epochs)
+	return partitionstate.EpochLost(q.LastFetchedEpoch, positionsOf(source), source.Epochs)
 }
 
 // copyRest appends the records of source that the future replica lacks. It gives up after lastBytes, because producers
@@ -568,26 +569,13 @@ func epochsMatch(future, log leaderepoch.Cache, start, end int64) bool {
 		// There are no records whose epochs could differ.
 		return true
 	}
-	entries := log.Entries()
-	for _, e := range future.Entries() {
-		if e.StartOffset >= end {
-			// The epoch has no records.
-			continue
-		}
-		actual, _ := log.ForOffset(start)
-		if _, missed := future.MayHaveMissed(actual, start); missed && e.StartOffset <= start {
-			// The log start offset has moved into a gap, past the last batch of this epoch. The future replica would
-			// never be promoted, because its fetches find no divergence either.
-			continue
-		}
-		at := slices.IndexFunc(entries, func(o leaderepoch.Entry) bool { return o.Epoch == e.Epoch })
-		// The epoch may start later in the future replica if compaction removed its first records.
-		if at < 0 || entries[at].StartOffset > e.StartOffset {
+	for _, e := range future.TruncateFromEnd(end).Entries() {
+		// An entry at the log start offset may have been moved there, and so need not have a batch.
+		if actual, _ := log.ForOffset(e.StartOffset); e.StartOffset > start && actual != e.Epoch {
 			return false
 		}
 	}
-	// Equal epochs at the last offset imply equal logs below it (P4).
-	futureEpoch, futureKnows := future.ForOffset(end - 1)
-	logEpoch, logKnows := log.ForOffset(end - 1)
-	return futureKnows == logKnows && futureEpoch == logEpoch
+	verdict := history.Compare(history.Log{Epochs: future, End: end}, history.Log{Epochs: log, End: end})
+	writtenWithoutEpochs := future.TruncateFromEnd(end).Len() == 0 && log.TruncateFromEnd(end).Len() == 0
+	return verdict.Relation == history.Same || writtenWithoutEpochs
 }

@@ -485,3 +485,10 @@ func TestLocalFetchReturnsTheErrorOfAnyRead(t *testing.T) {
 		})
 	}
 }
+
+func TestFutureReplicaIsPromotedIfTheLogStartsInAGapBeforeAnEpochsFirstBatch(t *testing.T) {
+	t.Parallel()
+	if !epochsMatch(epochsOf(t, 1, 11, 3, 12), epochsOf(t, 3, 11), 11, 20) {
+		t.Error("the epochs do not match, want the offset without a batch to be ignored")
+	}
+}

@@ -14,7 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
-	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
@@ -221,35 +220,21 @@ func (m *Manager) sharedEnd(ctx context.Context, moved *movedLog, leader Leader,
 	q := FollowQuery{Topic: moved.name.Topic, TopicID: moved.topicID, Partition: moved.name.Partition}
 	q.CurrentLeaderEpoch = state.LeaderEpoch
 	for end > start {
-		ours, known := epochs.ForOffset(end - 1)
+		ours, known := epochs.TruncateFromEnd(end).Latest()
 		if !known {
 			return end, nil // records without a leader epoch cannot be compared
 		}
-		theirs, err := leader.EndOffset(ctx, q, ours)
+		theirs, err := leader.EndOffset(ctx, q, ours.Epoch)
 		switch {
 		case err != nil:
 			return 0, err
-		case theirs.Epoch == ours:
+		case theirs.Epoch == ours.Epoch:
 			return max(start, min(end, theirs.Offset)), nil
 		}
-		q.FetchOffset = max(start, startOfEpoch(epochs, ours))
-		compactedAway, err := m.leaderCompactedAway(ctx, moved.log, state.Leader, q, end, theirs.Offset)
-		if wereDeleted := errors.Is(err, partitionstate.ErrOffsetOutOfRange); compactedAway || wereDeleted {
-			return end, nil
-		}
-		if err != nil {
-			return 0, err
-		}
 		// The leader has no record of that epoch, so the one before it is tried.
-		end = q.FetchOffset
+		end = ours.StartOffset
 	}
 	return start, nil
-}
-
-// startOfEpoch returns the first offset of an epoch that epochs contains.
-func startOfEpoch(epochs leaderepoch.Cache, epoch int32) int64 {
-	entries := epochs.Entries()
-	return entries[slices.IndexFunc(entries, func(e leaderepoch.Entry) bool { return e.Epoch == epoch })].StartOffset
 }
 
 // disposeOf deletes a moved log. Its committed records from sharedEnd on are reported, and kept for the grace period.

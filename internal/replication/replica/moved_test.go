@@ -20,11 +20,6 @@ type historyLeader struct {
 	fixedLeader
 	epochs leaderepoch.Cache
 	down   atomic.Bool
-	next   int64 // the offset of the first batch that Read finds
-}
-
-func (l *historyLeader) Read(context.Context, FollowQuery) (Followed, error) {
-	return Followed{Records: chain([2]int64{l.next, 0})}, nil
 }
 
 func (l *historyLeader) EndOffset(_ context.Context, _ FollowQuery, epoch int32) (partitionstate.OffsetAndEpoch, error) {
@@ -45,7 +40,6 @@ func movingNode(t *testing.T, epochs ...leaderepoch.Entry) (*node, *historyLeade
 	leader := &historyLeader{epochs: cache}
 	with := func(o *Options) {
 		o.Leader = func(int32) Leader { return leader }
-		o.Peer = func(int32) Peer { return leader }
 		o.Grace = func(*metadata.Image) log.Grace { return log.Grace{Ms: time.Hour.Milliseconds()} }
 	}
 	n := newNode(t, with)
@@ -184,24 +178,6 @@ func TestAMovedLogFollowsTheSettingsOfItsTopic(t *testing.T) {
 			t.Errorf("retention.ms is %d, want -1; the log would delete records if it were moved back", got)
 		}
 	})
-}
-
-func TestAnEpochThatCompactionHasRemovedFromTheLeaderIsNoLoss(t *testing.T) {
-	// The leader's next record after offset 2 is at 6 if compaction has removed ours, and at 3 if it has others there.
-	for next, wantLost := range map[int64]int64{6: -1, 3: 3} {
-		synctest.Test(t, func(t *testing.T) {
-			n, leader, _ := movingNode(t, leaderepoch.Entry{Epoch: 0}, leaderepoch.Entry{Epoch: 3, StartOffset: 6})
-			leader.next = next
-			c := n.partition("t").log().Config()
-			c.Cleanup = log.CleanupCompact
-			n.configureLog(c)
-			n.moveTo(2)
-			n.wantLogOnDisk(false)
-			if got := n.firstLostOffset(); got != wantLost {
-				t.Errorf("with the leader's next record at %d, the first lost offset is %d, want %d", next, got, wantLost)
-			}
-		})
-	}
 }
 
 func TestAMovedLogIsReportedOnlyWhileALeaderHasNotAnsweredForMinutes(t *testing.T) {

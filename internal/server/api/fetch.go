@@ -181,9 +181,8 @@ func (a *brokerAPI) admitFetch(
 	return admitted, rejected
 }
 
-// emptyBatchFetch is the first Fetch version whose consumers get responses that start with the empty batches of a
-// salvage. KafkaJS repeats its fetch for ever if a response has nothing else. A mirror, which uses a later version, needs
-// every batch.
+// emptyBatchFetch is the first Fetch version whose consumers get every batch without records. KafkaJS and kafka-go, which fail
+// on some such batches, use earlier versions. A mirror needs every batch, and uses a later version.
 const emptyBatchFetch = 12
 
 // zstdFetch is the first Fetch version that supports zstd (KIP-110).

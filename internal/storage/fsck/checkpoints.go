@@ -12,22 +12,16 @@ import (
 	"github.com/stelelog/stele/internal/storage/segment"
 )
 
-// closedLog is what the files next to a closed partition directory say about it. Unknown offsets are -1.
-type closedLog struct {
-	logStart, cleanedTo int64
-	clean               bool // the node was stopped cleanly
-}
-
 // readClosedLog ignores checkpoints that are missing or malformed.
-func readClosedLog(fsys vfs.FS, dir string) (closedLog, error) {
-	c := closedLog{logStart: -1, cleanedTo: -1}
+func readClosedLog(fsys vfs.FS, dir string) (segment.ClosedLog, error) {
+	c := segment.ClosedLog{LogStart: -1, CleanedTo: -1}
 	tp, ok := log.ParsePartitionDir(filepath.Base(dir))
 	if !ok {
 		// The directory was renamed, so the checkpoints next to it have no entry for it.
 		return c, nil
 	}
 	parent := filepath.Dir(dir)
-	wanted := map[string]*int64{log.LogStartCheckpoint: &c.logStart, log.CleanerCheckpoint: &c.cleanedTo}
+	wanted := map[string]*int64{log.LogStartCheckpoint: &c.LogStart, log.CleanerCheckpoint: &c.CleanedTo}
 	for name, offset := range wanted {
 		data, err := vfs.ReadFile(fsys, filepath.Join(parent, name))
 		if errors.Is(err, fs.ErrNotExist) {
@@ -42,11 +36,11 @@ func readClosedLog(fsys vfs.FS, dir string) (closedLog, error) {
 		}
 	}
 	_, err := fsys.Stat(filepath.Join(parent, log.CleanShutdownName))
-	c.clean = err == nil
+	c.Clean = err == nil
 	return c, nil
 }
 
 // missingFiles applies segment.MissingFiles to the directory's files.
-func (c closedLog) missingFiles(names []string) []int64 {
-	return segment.MissingFiles(names, c.logStart, c.clean && !slices.Contains(names, extension.FileRemoteMarker))
+func missingFiles(c segment.ClosedLog, names []string) []int64 {
+	return segment.MissingFiles(names, c.LogStart, c.Clean && !slices.Contains(names, extension.FileRemoteMarker))
 }

@@ -160,7 +160,7 @@ type salvage struct {
 	logStart, flushed int64   // the checkpointed log start offset and recovery point, or 0
 	cleanedTo         int64
 	highWatermark     int64   // as checkpointed
-	compacted         bool    // see segment.EverCompacted
+	contiguousFrom    int64   // see segment.ClosedLog.ContiguousFrom
 	missing           []int64 // see segment.MissingFiles; they are among bases
 	epochs            leaderepoch.Cache
 	// The transaction indexes and the newest flushed snapshot were written from intact batches.
@@ -212,7 +212,6 @@ func (s *salvage) readEvidence() error {
 	}
 	// Without the checkpoint, a hole continues the previous epoch.
 	s.epochs, _ = leaderepoch.Read(s.fs, s.path(leaderepoch.CheckpointName))
-	s.compacted = segment.EverCompacted(names, s.cleanedTo)
 	if names, err = s.addMissingFiles(names); err != nil {
 		return err
 	}
@@ -272,7 +271,8 @@ func (s *salvage) addMissingFiles(names []string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	s.missing = slices.DeleteFunc(closed.missingFiles(names), func(base int64) bool { return base >= s.flushed })
+	s.contiguousFrom = closed.ContiguousFrom(s.fs, s.dir, names)
+	s.missing = slices.DeleteFunc(missingFiles(closed, names), func(base int64) bool { return base >= s.flushed })
 	for _, base := range s.missing {
 		names = append(names, segment.LogName(base))
 		if s.dryRun {
@@ -402,7 +402,7 @@ func (s *salvage) endsEarly(i int, size int64) bool {
 		return true
 	}
 	extent := segment.SealedExtent{Base: s.bases[i], Size: size, End: s.next, Next: s.bases[i+1]}
-	return extent.LacksBatches(s.fs, s.dir, s.logStart, s.compacted)
+	return extent.LacksBatches(s.fs, s.dir, s.logStart, s.contiguousFrom)
 }
 
 // checkOrder returns segment.ErrTorn if the base offset or leader epoch of b, which its CRC does not cover, is damaged.

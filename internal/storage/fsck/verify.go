@@ -65,9 +65,9 @@ func VerifyPartition(fsys vfs.FS, dir string) (Report, error) {
 	if err != nil {
 		return Report{}, err
 	}
-	v.logStart = max(closed.logStart, 0)
-	v.compacted = segment.EverCompacted(names, closed.cleanedTo)
-	v.missing = closed.missingFiles(names)
+	v.logStart = max(closed.LogStart, 0)
+	v.contiguousFrom = closed.ContiguousFrom(fsys, dir, names)
+	v.missing = missingFiles(closed, names)
 	for _, base := range v.missing {
 		v.found(segment.LogName(base), base, "the segment file is missing")
 	}
@@ -108,12 +108,12 @@ type verifier struct {
 	seen       leaderepoch.Cache // derived from the batches
 	batches    int
 	// gaps is set if offsets are missing, as after compaction.
-	gaps      bool
-	compacted bool                 // see segment.EverCompacted
-	missing   []int64              // see segment.MissingFiles
-	previous  segment.SealedExtent // the last segment that was read to its end; its next is not known yet
-	producers producer.Table       // derived from the batches
-	snapshots []int64              // offsets of the snapshots still to check
+	gaps           bool
+	contiguousFrom int64                // see segment.ClosedLog.ContiguousFrom
+	missing        []int64              // see segment.MissingFiles
+	previous       segment.SealedExtent // the last segment that was read to its end; its next is not known yet
+	producers      producer.Table       // derived from the batches
+	snapshots      []int64              // offsets of the snapshots still to check
 }
 
 func (v *verifier) report() Report {
@@ -212,7 +212,7 @@ func (v *verifier) checkGap(next int64) {
 	gap := v.previous
 	gap.Next = next
 	reported := slices.Contains(v.missing, gap.End)
-	if v.segments > 1 && !reported && gap.LacksBatches(v.fs, v.dir, v.logStart, v.compacted) {
+	if v.segments > 1 && !reported && gap.LacksBatches(v.fs, v.dir, v.logStart, v.contiguousFrom) {
 		v.found(segment.LogName(gap.Base), gap.End, "%s", segment.DescribeGap(gap.End, next))
 	}
 }

@@ -148,40 +148,6 @@ func (c Cache) ForOffset(offset int64) (int32, bool) {
 	return c.entries[n-1].Epoch, true
 }
 
-// MayHaveMissed reports whether offset can belong to epoch, although ForOffset returns an earlier one. A replica learns
-// epochs from batches. If it has copied a compacted log, it takes the offsets between the last batch of one epoch and the
-// first batch of the next for the earlier epoch, although a later one may have begun there.
-//
-// next is the first offset of the following entry. The caller must check that the log has no batch in [offset, next):
-// where it has one, the cache is exact.
-func (c Cache) MayHaveMissed(epoch int32, offset int64) (next int64, ok bool) {
-	n := sort.Search(len(c.entries), func(i int) bool { return c.entries[i].StartOffset > offset })
-	if n == 0 || n == len(c.entries) {
-		return 0, false
-	}
-	isBetween := c.entries[n-1].Epoch < epoch && epoch <= c.entries[n].Epoch
-	return c.entries[n].StartOffset, isBetween
-}
-
-// CommonEnd returns the highest offset up to limit whose preceding record has the same epoch in both caches. Two logs
-// are identical below that offset (P4). ok is false if there is none.
-func (c Cache) CommonEnd(o Cache, limit int64) (end int64, ok bool) {
-	a, b := c.TruncateFromEnd(limit).entries, o.TruncateFromEnd(limit).entries
-	for end = limit; len(a) > 0 && len(b) > 0; {
-		x, y := a[len(a)-1], b[len(b)-1]
-		if x.Epoch == y.Epoch && max(x.StartOffset, y.StartOffset) < end {
-			return end, true
-		}
-		if end = min(end, max(x.StartOffset, y.StartOffset)); x.StartOffset >= end {
-			a = a[:len(a)-1]
-		}
-		if y.StartOffset >= end {
-			b = b[:len(b)-1]
-		}
-	}
-	return 0, false
-}
-
 // String shows the cache as {epoch:start, ...}.
 func (c Cache) String() string {
 	var b strings.Builder
@@ -198,13 +164,5 @@ func (c Cache) String() string {
 
 // Equal reports whether both caches have the same entries.
 func (c Cache) Equal(o Cache) bool {
-	if len(c.entries) != len(o.entries) {
-		return false
-	}
-	for i, e := range c.entries {
-		if e != o.entries[i] {
-			return false
-		}
-	}
-	return true
+	return slices.Equal(c.entries, o.entries)
 }

@@ -107,7 +107,8 @@ func (c *cleaning) run() (CleanResult, error) {
 	// The whole log up to end is rewritten, because a dirty record may supersede one that was cleaned before.
 	c.filter = filter{
 		keys: keys, txns: transactionsOf(c.view, 0), producers: producers, nowMs: c.o.now.UnixMilli(),
-		retentionMs: conf.DeleteRetentionMs, uncleanable: c.dirt.Uncleanable,
+		retentionMs: conf.DeleteRetentionMs, lastEpoch: record.NoLeaderEpoch, logStart: c.view.LogStartOffset,
+		uncleanable: c.dirt.Uncleanable,
 	}
 	for _, offsets := range c.groups(end, conf) {
 		if err := c.cleanIfRoom(offsets); err != nil {
@@ -348,6 +349,7 @@ func (c *cleaning) cleanGroup(group segmentRange, room *roomCheck) error {
 	old := c.view.list.segs[group.from:group.to]
 	c.filter.removable = c.l.removableBelow()
 	c.filter.removed = 0
+	c.filter.segmentEnd = c.view.list.segs[group.to].base
 	w := &cleanedWriter{l: c.l, dir: c.dir, limit: math.MaxInt32}
 	defer w.close()
 	if err := w.next(old[0].base); err != nil {
@@ -602,6 +604,9 @@ func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
 	if invariant.Enabled {
 		l.checkReplacement(old, cleaned)
 	}
+	if err := l.allowGapsBelow(l.lastGap(cleaned, l.list.segs[at+len(old)].base)); err != nil {
+		return err
+	}
 	vfs.Failpoint("cleaned-written")
 	if err := l.commitSwap(cleaned); err != nil {
 		return l.offline("swap", err)
@@ -625,6 +630,17 @@ func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
 		unpinFile(s.sealed.times.File)
 	}
 	return nil
+}
+
+// lastGap returns the end of the last gap after one of the new segments, or 0. The offset next follows the last segment.
+func (l *Log) lastGap(segs []*logSegment, next int64) int64 {
+	for _, seg := range slices.Backward(segs) {
+		if next > max(seg.sealed.end, l.logStart) {
+			return next
+		}
+		next = seg.base
+	}
+	return 0
 }
 
 // commitSwap renames the segments' files from .cleaned to .swap, newest segment first.

@@ -171,9 +171,14 @@ type filter struct {
 	producers   map[int64]lastOfProducer
 	nowMs       int64
 	retentionMs int64 // delete.retention.ms
+	logStart    int64
 	uncleanable int64 // first uncleanable offset
+	segmentEnd  int64 // base offset of the segment that will follow the new one
 	removable   int64 // tombstones and markers at or above this offset are kept, even if expired
 	removed     int64 // offset after the last batch that lost a tombstone or marker; 0 if none
+
+	lastEpoch   int32 // the leader epoch of the previous batch
+	startsEpoch bool  // the current batch is the first of its leader epoch
 
 	keep  []bool // scratch: whether to keep each record
 	built []byte // scratch buffer for rebuilt batches
@@ -182,6 +187,11 @@ type filter struct {
 // apply returns the replacement for b: b itself, a rebuilt batch that is valid until the next call, or nil to drop it.
 // If indexed is set, b is an abort marker and entry belongs in the transaction index.
 func (f *filter) apply(b record.Batch) (out record.Batch, entry index.TxnEntry, indexed bool, err error) {
+	// No replica copies the batches below the log start offset, so they do not count.
+	f.startsEpoch = b.PartitionLeaderEpoch() != f.lastEpoch && b.LastOffset() >= f.logStart
+	if f.startsEpoch {
+		f.lastEpoch = b.PartitionLeaderEpoch()
+	}
 	if !b.IsControl() {
 		out, err = f.applyToData(b)
 		return out, entry, false, err
@@ -252,14 +262,21 @@ func (f *filter) newHorizon() *int64 {
 	return new(f.nowMs + saturate.Millis(f.retentionMs).Milliseconds())
 }
 
-// emptied handles a batch with no surviving records. It returns an empty batch if the header is needed to preserve a
-// producer's last sequence or the last cleaned offset, and nil otherwise.
+// emptied handles a batch with no surviving records. It returns an empty batch if the header is needed, and nil otherwise.
+//
+// A replica that copies the log learns the leader epochs from the batches. Without the first header of epoch 2, that
+// replica would tell a consumer whose position is in epoch 2 that its records were replaced. Without the last header of a
+// segment, a removed segment file could not be told from compaction.
 func (f *filter) emptied(b record.Batch) record.Batch {
-	if b.NextOffset() == f.uncleanable || f.lastOfItsProducer(b) {
-		if b.Count() == 0 {
-			return b
-		}
+	endsSegment := b.NextOffset() == f.segmentEnd
+	switch {
+	case f.lastOfItsProducer(b), b.NextOffset() == f.uncleanable:
+		// Apache Kafka keeps these headers too, for the producer's last sequence and for the last cleaned offset.
 		return record.EmptyBatch(b)
+	case f.startsEpoch, endsSegment:
+		// With its producer, this header would keep the marker of its transaction in the log for ever, and a new replica would
+		// bring the expired producer back.
+		return record.NewEmptyBatch(b.BaseOffset(), b.LastOffset(), b.PartitionLeaderEpoch())
 	}
 	return nil
 }

@@ -260,10 +260,14 @@ func (m *cleanModel) check(when string) {
 	unended := map[int64]int64{} // each producer's first batch not followed by a marker
 	m.inLog(func(b record.Batch) {
 		was := m.batches[b.BaseOffset()]
-		if was == nil || was.LastOffset() != b.LastOffset() || was.PartitionLeaderEpoch() != b.PartitionLeaderEpoch() ||
-			was.ProducerID() != b.ProducerID() ||
-			was.BaseSequence() != b.BaseSequence() || was.IsTransactional() != b.IsTransactional() ||
-			was.IsControl() != b.IsControl() {
+		if was == nil || was.LastOffset() != b.LastOffset() || was.PartitionLeaderEpoch() != b.PartitionLeaderEpoch() {
+			m.t.Fatalf("%s: batch at %d has other offsets or another epoch than it had", when, b.BaseOffset())
+		}
+		if slices.Equal(b, record.NewEmptyBatch(b.BaseOffset(), b.LastOffset(), b.PartitionLeaderEpoch())) {
+			return // only the start of an epoch or the end of a segment is left
+		}
+		if was.ProducerID() != b.ProducerID() || was.BaseSequence() != b.BaseSequence() ||
+			was.IsTransactional() != b.IsTransactional() || was.IsControl() != b.IsControl() {
 			m.t.Fatalf("%s: batch at %d is no longer what it was", when, b.BaseOffset())
 		}
 		switch {

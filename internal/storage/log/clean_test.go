@@ -150,7 +150,8 @@ func TestCompactionReliedOnATransactionOnlyUpToItsMarker(t *testing.T) {
 	x.end(marker(1, 0, true, 0))
 	x.append(keyed(ts0, plain, kv{"b", "after the marker"}))
 	x.mustPass()
-	wantBatches(t, x, "after compaction", "1-1 1:k=new", "2-2 2:a=before the marker", "3-3 COMMIT", "4-4 4:b=after the marker")
+	wantBatches(t, x, "after compaction", "0-0 empty",
+		"1-1 1:k=new", "2-2 2:a=before the marker", "3-3 COMMIT", "4-4 4:b=after the marker")
 
 	// The old value is gone in favour of the transaction, so a truncation must keep the marker at offset 3.
 	for offset, want := range map[int64]bool{1: true, 2: true, 3: true, 4: false, 5: false} {
@@ -200,7 +201,8 @@ func TestSuccessivePassesRemoveRecordsTombstonesAndMarkers(t *testing.T) {
 
 	x.now = time.UnixMilli(10000)
 	x.mustPass()
-	wantBatches(t, x, "pass 1", "4-4 4:k2=- until 11000", "5-5 5:k1=e", "6-6 empty", "7-7 ABORT", "8-8 8:k3=g",
+	wantBatches(t, x, "pass 1", "0-0 empty",
+		"4-4 4:k2=- until 11000", "5-5 5:k1=e", "6-6 empty", "7-7 ABORT", "8-8 8:k3=g",
 		"9-9 9:k5=h",
 		"10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m")
 	v := x.log.View()
@@ -261,7 +263,8 @@ func TestSuccessivePassesRemoveRecordsTombstonesAndMarkers(t *testing.T) {
 	x.log.mu.Unlock()
 	x.now = time.UnixMilli(20000)
 	x.mustPass()
-	wantBatches(t, x, "pass 2", "7-7 ABORT", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
+	wantBatches(t, x, "pass 2", "0-0 empty",
+		"7-7 ABORT", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
 		"12-12 12:k1=m")
 	if got := x.log.compaction.cleanedTo.Load(); got != 13 {
 		t.Errorf("checkpoint %d", got)
@@ -276,7 +279,8 @@ func TestSuccessivePassesRemoveRecordsTombstonesAndMarkers(t *testing.T) {
 	roll()
 	x.now = time.UnixMilli(30000)
 	x.mustPass()
-	wantBatches(t, x, "pass 3", "7-7 ABORT until 31000", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
+	wantBatches(t, x, "pass 3", "0-0 empty",
+		"7-7 ABORT until 31000", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j",
 		"12-12 12:k1=m", "13-13 13:k7=n")
 	txns("pass 3")
 	m := x.batchAt(7)
@@ -295,7 +299,8 @@ func TestSuccessivePassesRemoveRecordsTombstonesAndMarkers(t *testing.T) {
 	roll()
 	x.now = time.UnixMilli(31000)
 	x.mustPass()
-	wantBatches(t, x, "pass 4", "8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m",
+	wantBatches(t, x, "pass 4", "0-0 empty",
+		"8-8 empty", "9-9 9:k5=h", "10-10 10:k6=i", "11-11 11:k3=j", "12-12 12:k1=m",
 		"13-13 13:k7=n", "14-14 14:k8=o")
 	// A retry of the emptied batch is still a duplicate, also after a restart that has no snapshot.
 	retry := func(when string) {
@@ -458,7 +463,9 @@ func TestFullOffsetMapStopsThePass(t *testing.T) {
 	if a, b := one.table(), many.table(); !maps.Equal(a, b) {
 		t.Errorf("one pass leaves %v, many leave %v", a, b)
 	}
-	if a, b := one.batches(), many.batches(); !slices.Equal(a, b) {
+	// Later passes merge segments, and so keep fewer of the empty batches that end a segment.
+	isEmpty := func(batch string) bool { return strings.HasSuffix(batch, " empty") }
+	if a, b := slices.DeleteFunc(one.batches(), isEmpty), slices.DeleteFunc(many.batches(), isEmpty); !slices.Equal(a, b) {
 		t.Errorf("one pass leaves\n%s\nmany leave\n%s", strings.Join(a, "\n"), strings.Join(b, "\n"))
 	}
 }

@@ -1,49 +1,20 @@
 package log
 
 import (
-	"crypto/sha256"
-	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"fmt"
-	"hash"
 	"io"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/segment"
 )
 
-// Digest identifies a run of batches by content (P13). Equal offsets and leader epochs do not, because a node that was
-// rolled back or cloned issues the same numbers again. It covers each batch's offsets, leader epoch and CRC, so it
-// needs only the headers. The zero value is the digest of no batches.
-type Digest struct{ sum hash.Hash }
-
-// Add extends the run by a batch, of which it reads the header.
-func (d *Digest) Add(b record.Batch) {
-	if d.sum == nil {
-		d.sum = sha256.New()
-	}
-	var fields [20]byte
-	binary.BigEndian.PutUint64(fields[0:], uint64(b.BaseOffset()))
-	binary.BigEndian.PutUint32(fields[8:], uint32(b.LastOffsetDelta()))
-	binary.BigEndian.PutUint32(fields[12:], uint32(b.PartitionLeaderEpoch()))
-	binary.BigEndian.PutUint32(fields[16:], b.CRC())
-	d.sum.Write(fields[:])
-}
-
-// String returns 64 bits of the digest in hexadecimal, or "" for no batches. Manifests store it, so it must not change.
-func (d *Digest) String() string {
-	if d.sum == nil {
-		return ""
-	}
-	return hex.EncodeToString(d.sum.Sum(nil)[:8])
-}
-
 // Digest returns the digest of the local batches that overlap [from, to). It returns *CorruptError if a header is
 // invalid or the range is known to be damaged.
 func (v *View) Digest(from, to int64) (string, error) {
-	var digest Digest
+	var digest history.Digest
 	err := v.eachExtent(from, to, func(x extent) error {
 		headers := segment.NewHeaderReader(x.seg.lent, x.end)
 		defer headers.Close()
@@ -71,8 +42,10 @@ func (v *View) Scan(from, to int64, visit func(record.Batch) error) error {
 }
 
 // MayBeCompacted reports whether compaction may have removed records from this log or the log that it was copied from.
-func (v *View) MayBeCompacted() bool {
-	return v.removalSaved || v.log.compaction.cleanedTo.Load() > 0 || v.log.config.Load().Cleanup.Compacts()
+func (v *View) MayBeCompacted() bool { return v.compaction().MayHaveGaps(0) }
+
+func (v *View) compaction() history.Compaction {
+	return history.Compaction{Enabled: v.log.config.Load().Cleanup.Compacts(), HasFile: v.removalSaved, To: v.ReliedTo()}
 }
 
 // extent is the part of one segment that has the batches overlapping the offsets [from, to).

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/history"
 )
 
 // viewUntilEnd returns a view that is released when the test ends.
@@ -18,7 +19,7 @@ func (x *tester) viewUntilEnd(t *testing.T) *View {
 // scanOffsets returns the base offsets of the batches that View.Scan visits, and their digest.
 func scanOffsets(v *View, from, to int64) (offsets, digest string, err error) {
 	var bases []int64
-	var d Digest
+	var d history.Digest
 	err = v.Scan(from, to, func(b record.Batch) error {
 		bases = append(bases, b.BaseOffset())
 		d.Add(b)
@@ -63,7 +64,7 @@ func TestADigestDependsOnOffsetsEpochAndRecords(t *testing.T) {
 	} {
 		b := batchA.Clone()
 		change(b)
-		var d Digest
+		var d history.Digest
 		d.Add(b)
 		if other, same := seen[d.String()]; same {
 			t.Errorf("changing %s gives the same digest as changing %s, want another", name, other)

@@ -541,6 +541,7 @@ func (d *Dirs) options(ld *logDir, tp kafka.TopicPartition, dir string, topicID 
 	o.HighWatermark = get(ld.highWatermarks)
 	o.CleanedTo = get(ld.cleanedTo)
 	o.Clean = ld.clean
+	o.takenOver = get(ld.topicIDs) < 0
 	return o
 }
 

@@ -233,7 +233,7 @@ func (d *Dirs) canBridge(o Options, damage *DamagedFlushedError) bool {
 	if err != nil || hasSegment(names) || o.Config.Tiered {
 		return false
 	}
-	mayHaveGaps := o.Config.Cleanup.Compacts() || segment.EverCompacted(names, o.CleanedTo)
+	mayHaveGaps := o.closedLog().MayBeCompacted(names)
 	return !mayHaveGaps && damage.To-damage.From <= math.MaxInt32
 }
 

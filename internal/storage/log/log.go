@@ -90,6 +90,8 @@ type Options struct {
 	RecoveryPoint, LogStart, HighWatermark int64
 	// CleanedTo is the cleaner checkpoint, the first dirty offset. It has no effect at or below the log start offset.
 	CleanedTo int64
+	// takenOver is set if the log directory has no trace that Stele has opened this log before.
+	takenOver bool
 	// identified is set if TopicID was read from partition.metadata.
 	identified bool
 	// stopAtNote makes Open fail with errHasNote; see Dirs.open.

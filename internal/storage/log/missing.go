@@ -53,8 +53,16 @@ func (d *loader) replaceMissingFiles() error {
 		l.opened.names = append(l.opened.names, segment.LogName(base))
 	}
 	slices.Sort(l.opened.names)
-	d.compacted = l.config.Load().Cleanup.Compacts() || segment.EverCompacted(l.opened.names, l.o.CleanedTo)
+	d.contiguousFrom = l.o.closedLog().ContiguousFrom(l.o.FS, l.o.Dir, l.opened.names)
 	return nil
+}
+
+// closedLog describes the log that o opens.
+func (o *Options) closedLog() segment.ClosedLog {
+	return segment.ClosedLog{
+		LogStart: o.LogStart, CleanedTo: o.CleanedTo, Clean: o.Clean, Compacts: o.Config.Cleanup.Compacts(),
+		TakenOver: o.takenOver,
+	}
 }
 
 // expectedStart returns the arguments logStart and exactStart of segment.MissingFiles. first is the lowest base offset.
@@ -138,6 +146,9 @@ func dropEpochsIfFull(fsys vfs.FS, path string, err error) error {
 // loaded, and next is the base offset of the following segment.
 func (d *loader) markIfMissing(i int, next int64) bool {
 	if !d.lacksBatches(i, next) {
+		if d.states[i].end < next && next <= d.contiguousFrom {
+			d.lastAcceptedGap = max(d.lastAcceptedGap, next)
+		}
 		return false
 	}
 	d.markMissing(i, next)
@@ -154,7 +165,7 @@ func (d *loader) lacksBatches(i int, next int64) bool {
 		return true // the whole file was gone
 	}
 	extent := segment.SealedExtent{Base: seg.base, Size: st.size, End: st.end, Next: next}
-	return extent.LacksBatches(l.o.FS, l.o.Dir, l.o.LogStart, d.compacted)
+	return extent.LacksBatches(l.o.FS, l.o.Dir, l.o.LogStart, d.contiguousFrom)
 }
 
 // markMissing records the offsets between the last batch of segment i and next as damage.

@@ -243,7 +243,7 @@ func (st *segmentState) hadBatches() bool { return st.size > 0 || st.hidesBatche
 // createEmptyFile creates the .log file of a removed segment, so that the next Open finds the gap too.
 func (l *Log) createEmptyFile(seg *logSegment, st *segmentState) error {
 	seg.unlinked = true
-	mayHaveGaps := l.config.Load().Cleanup.Compacts() || l.compaction.removalSaved || l.CompactedTo() > 0
+	mayHaveGaps := l.cur.Load().MayBeCompacted()
 	if mayHaveGaps && st.hadBatches() {
 		// Only a time index entry tells this file from one that compaction has emptied; see SealedExtent.LacksBatches.
 		entry := index.FormatTimeEntries([]index.TimeEntry{{Timestamp: max(st.maxTimestamp.timestamp, 1)}})

@@ -419,7 +419,7 @@ func TestBatchesWithoutSequences(t *testing.T) {
 		t.Fatal(err)
 	}
 	x.mustPass()
-	wantBatches(t, x, "compacted", "1-1 empty", "2-2 COMMIT", "3-3 3:g=2")
+	wantBatches(t, x, "compacted", "0-0 empty", "1-1 empty", "2-2 COMMIT", "3-3 3:g=2")
 }
 
 // After a kill, retries of all five in-flight batches are duplicates, even across a segment roll.

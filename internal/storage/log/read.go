@@ -22,9 +22,8 @@ type Data struct {
 	// FirstBatchSize is the size of the first batch in bytes.
 	FirstBatchSize int
 
-	segment int
-	// emptyUntil is the offset after the first batch if that batch has neither records nor a producer, and otherwise 0.
-	emptyUntil int64
+	segment     int
+	startsEmpty bool // the first batch has no records
 }
 
 // ReadAll reads the range into buf, which grows if needed.
@@ -218,22 +217,6 @@ func (v *View) Read(offset, bound int64, maxBytes int, minOneBatch bool) (Data, 
 	return Data{}, nil
 }
 
-// maxEmptySkipped bounds the work of SkipEmpty.
-const maxEmptySkipped = 1000
-
-// SkipEmpty continues the Read that has returned d, with the same arguments, past the empty batches that a salvage has
-// left. If no other batch can be read, it returns the last empty batch, so that the reader can still advance.
-func (v *View) SkipEmpty(d Data, bound int64, maxBytes int, minOneBatch bool) Data {
-	for skipped := 0; d.emptyUntil > 0 && skipped < maxEmptySkipped; skipped++ {
-		next, err := v.Read(d.emptyUntil, bound, maxBytes, minOneBatch)
-		if err != nil || next.Length == 0 {
-			break // the read that starts there reports the error
-		}
-		d = next
-	}
-	return d
-}
-
 // HasLaterSegment reports whether d, a result of Read, is not empty, and another segment after its own starts below the
 // offset bound.
 func (v *View) HasLaterSegment(d Data, bound int64) bool {
@@ -267,12 +250,9 @@ func (s *logSegment) data(i int, first located, end int64, maxBytes int, minOneB
 		}
 		length = first.size
 	}
-	d := Data{File: s.lent, Position: first.pos, Length: length, FirstBatchSize: first.size, segment: i}
-	// A client can make compaction leave any number of empty batches with producers. Skipping those would be costly.
-	if first.empty && first.producerID < 0 {
-		d.emptyUntil = first.last + 1
+	return Data{
+		File: s.lent, Position: first.pos, Length: length, FirstBatchSize: first.size, segment: i, startsEmpty: first.empty,
 	}
-	return d
 }
 
 // Found is the result of a timestamp lookup.
@@ -313,7 +293,7 @@ func (v *View) NextTimestamp(offset, bound int64) (timestamp int64, found bool) 
 			offset = v.list.segs[i+1].base
 		case b.control || b.empty:
 			// A consumer waits neither for a marker nor for records that compaction or a salvage has removed.
-			offset = b.last + 1
+			offset = v.after(b, bound)
 		default:
 			return max(b.maxTimestamp, -1), b.base < bound
 		}
@@ -342,7 +322,7 @@ func (v *View) NextRecord(offset int64) int64 {
 		case !ok: // compaction removed the rest of the segment
 			offset = v.list.segs[i+1].base
 		case b.control || b.empty || v.isAborted(b):
-			offset = b.last + 1
+			offset = v.after(b, v.HighWatermark)
 		default:
 			return max(offset, b.base)
 		}

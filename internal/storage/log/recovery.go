@@ -86,6 +86,11 @@ func open(o Options, scanFrom int64) (*Log, error) {
 		l.compaction.removal = newRemoval(l.leo)
 		l.publish()
 	}
+	// The next Open can no longer tell that Kafka has left these gaps.
+	if err := l.allowGapsBelow(ld.lastAcceptedGap); err != nil {
+		ld.closeFiles()
+		return nil, err
+	}
 	return l, nil
 }
 
@@ -106,8 +111,10 @@ type loader struct {
 	rebuildEpochs bool
 	checkpoint    leaderepoch.Cache // as it was read; the scan changes the log's copy
 	// replaced has the base offsets of the empty files that stand for missing ones.
-	replaced  []int64
-	compacted bool // the log may have gaps that the cleaner made
+	replaced       []int64
+	contiguousFrom int64 // see segment.ClosedLog.ContiguousFrom
+	// lastAcceptedGap is the end of the last gap between two segments that was attributed to compaction, or 0.
+	lastAcceptedGap int64
 
 	// What was done.
 

@@ -80,7 +80,7 @@ func (d *loader) headerDamaged(i int, b record.Batch, batches *segment.BatchScan
 		}
 		return segment.NextIsIntact(batches)
 	}
-	mayHaveGaps := afterGap || d.l.config.Load().Cleanup.Compacts()
+	mayHaveGaps := afterGap || d.l.o.closedLog().MayBeCompacted(d.l.opened.names)
 	if mayHaveGaps && segment.StopsShort(b, following, boundary) {
 		return true, nil // b may have been lowered into a gap
 	}

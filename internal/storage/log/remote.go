@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/index"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/producer"
@@ -43,10 +44,9 @@ const (
 
 func (r remoteUse) used() bool { return r != remoteUnused }
 
-// CommonEnd returns the offset up to which the remote records equal those of a log with the given epochs and log end
-// offset. ok is false if they have no known record in common.
-func (r Remote) CommonEnd(epochs leaderepoch.Cache, end int64) (common int64, ok bool) {
-	return epochs.CommonEnd(r.Epochs, min(r.End, end))
+// Compare compares the remote records with a log that has the given leader epochs and log end offset.
+func (r Remote) Compare(epochs leaderepoch.Cache, end int64) history.Verdict {
+	return history.Compare(history.Log{Epochs: r.Epochs, End: r.End}, history.Log{Epochs: epochs, End: end})
 }
 
 // localStart returns the first offset that can be read locally. The caller holds mu.
@@ -242,7 +242,8 @@ func (l *Log) adoptRemote(r Remote, logStart int64) error {
 	}
 	// A cache that was rebuilt from the local batches starts at the first of them.
 	lacksRemoteEpochs := l.remote.used() && first.StartOffset > max(l.logStart, r.Start)
-	common, sameHistory := r.CommonEnd(l.epochs.cache, l.leo)
+	common := r.Compare(l.epochs.cache, l.leo).SharedEnd
+	sameHistory := common > 0
 	if !sameHistory && lacksRemoteEpochs {
 		// No epoch is left to compare. The marker shows that this log deleted these records because r had them.
 		common = r.endBefore(first)

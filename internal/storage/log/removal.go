@@ -1,22 +1,19 @@
 package log
 
 import (
-	"bytes"
-	"fmt"
+	"errors"
 	"math"
 	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
 
-	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/segment"
 )
 
-// removalName names the file that holds a log's Removal, and the offset of View.ReliedTo.
+// removalName names the file that holds a log's segment.Compaction.
 const removalName = extension.FileRemoval
-
-const removalFormat = "version: 0\nend: %d\nid: %d\nrelied-to: %d\n"
 
 // Removal describes the tombstones and transaction markers that compaction has removed from a log, or from the log that
 // it was copied from. The zero value means none.
@@ -39,9 +36,10 @@ type compactionState struct {
 	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
 	rewriting       sync.Mutex                   // held by compaction and Repair, which both write .cleaned files
 
-	removal      Removal
-	reliedTo     int64 // see View.ReliedTo
-	removalSaved bool  // the file removalName holds removal and reliedTo
+	removal        Removal
+	reliedTo       int64 // see View.ReliedTo
+	contiguousFrom int64 // see segment.Compaction
+	removalSaved   bool  // the file removalName holds these three fields
 }
 
 func newRemoval(end int64) Removal {
@@ -60,27 +58,31 @@ func (l *Log) readRemoval() error {
 	if !slices.Contains(l.opened.names, removalName) {
 		return nil
 	}
-	data, err := vfs.ReadFile(l.o.FS, l.path(removalName))
+	stored, err := segment.ReadCompaction(l.o.FS, l.o.Dir)
+	if errors.Is(err, segment.ErrCompactionFile) {
+		// The file shows that the log was compacted, but no longer how far. Compaction stays below the high watermark.
+		l.compaction.removal = newRemoval(max(l.o.CleanedTo, l.o.HighWatermark))
+		l.event(Event{Kind: EventRebuilt, To: l.compaction.removal.End, Cause: err.Error()})
+		return nil
+	}
 	if err != nil {
 		return err
 	}
-	r, reliedTo, valid := parseRemoval(data)
-	if !valid {
-		// The file shows that the log was compacted, but no longer how far. Compaction stays below the high watermark.
-		l.compaction.removal = newRemoval(max(l.o.CleanedTo, l.o.HighWatermark))
-		l.event(Event{Kind: EventRebuilt, To: l.compaction.removal.End, Cause: removalName + ": corrupt"})
-		return nil
-	}
-	l.compaction.removal = r
-	l.compaction.reliedTo = reliedTo
-	l.compaction.removalSaved = true
+	l.compaction.setStored(stored)
 	return nil
 }
 
-// parseRemoval parses the file removalName.
-func parseRemoval(data []byte) (r Removal, reliedTo int64, valid bool) {
-	_, err := fmt.Fscanf(bytes.NewReader(data), removalFormat, &r.End, &r.ID, &reliedTo)
-	return r, reliedTo, err == nil && r.End >= 0
+func (c *compactionState) stored() segment.Compaction {
+	return segment.Compaction{
+		RemovalEnd: c.removal.End, RemovalID: c.removal.ID, ReliedTo: c.reliedTo, ContiguousFrom: c.contiguousFrom,
+	}
+}
+
+func (c *compactionState) setStored(stored segment.Compaction) {
+	c.removal = Removal{End: stored.RemovalEnd, ID: stored.RemovalID}
+	c.reliedTo = stored.ReliedTo
+	c.contiguousFrom = stored.ContiguousFrom
+	c.removalSaved = true
 }
 
 // saveRemoval durably replaces the log's Removal. The caller holds mu, and must then publish.
@@ -88,28 +90,41 @@ func (l *Log) saveRemoval(r Removal) error { return l.saveCompaction(r, 0) }
 
 // saveCompaction is saveRemoval, and also raises the offset of View.ReliedTo to at least reliedTo.
 func (l *Log) saveCompaction(r Removal, reliedTo int64) error {
-	reliedTo = max(reliedTo, l.compaction.reliedTo)
-	if l.compaction.removalSaved && r == l.compaction.removal && reliedTo == l.compaction.reliedTo {
+	next := l.compaction.stored()
+	next.RemovalEnd, next.RemovalID = r.End, r.ID
+	next.ReliedTo = max(next.ReliedTo, reliedTo)
+	return l.writeCompaction(next)
+}
+
+// allowGapsBelow durably records that gaps between segments below offset are no loss. The caller holds mu.
+func (l *Log) allowGapsBelow(offset int64) error {
+	if offset <= l.compaction.contiguousFrom {
 		return nil
 	}
-	data := fmt.Appendf(nil, removalFormat, r.End, r.ID, reliedTo)
-	if err := vfs.WriteFileAtomic(l.o.FS, l.path(removalName), data); err != nil {
+	next := l.compaction.stored()
+	next.ContiguousFrom = offset
+	return l.writeCompaction(next)
+}
+
+func (l *Log) writeCompaction(next segment.Compaction) error {
+	if l.compaction.removalSaved && next == l.compaction.stored() {
+		return nil
+	}
+	if err := next.Write(l.o.FS, l.o.Dir); err != nil {
 		l.compaction.removalSaved = false // the file may hold either value
 		return l.diskError("write "+removalName, err)
 	}
-	l.compaction.removal = r
-	l.compaction.reliedTo = reliedTo
-	l.compaction.removalSaved = true
+	l.compaction.setStored(next)
 	return nil
 }
 
 // ReliedTo returns the offset below which a truncation may lose keys, or 0 if there is no such offset. Suppose that a key
-// was written at the offsets 20 and 50, and that compaction has removed offset 20, here or in the log that this log was
-// copied from. A truncation to 40 would leave the key without any value, so the result is at least 51.
+// was written at the offsets 3 and 9, and that compaction has removed offset 3, here or in the log that this log was copied
+// from. A truncation to 7 would leave the key without any value, so the result is at least 10.
 //
 // The result is only an upper bound, and may be above the log end offset: a mirror estimates it, and no truncation lowers it.
 func (v *View) ReliedTo() int64 {
-	// A log that Kafka has compacted has only the cleaner checkpoint.
+	// Kafka stores only the cleaner checkpoint.
 	return max(v.reliedTo, v.log.compaction.cleanedTo.Load(), v.Removal.End)
 }
 

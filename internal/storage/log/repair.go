@@ -141,7 +141,7 @@ func (l *Log) startRepair(base int64) (*repairing, error) {
 	view := l.View()
 	return &repairing{
 		l: l, dir: l.o.Dir, view: view, truncations: l.truncations, at: at, ranges: ranges, epochs: view.Epochs,
-		compacted: l.config.Load().Cleanup.Compacts() || l.CompactedTo() > l.logStart,
+		compacted: view.compaction().MayHaveGaps(l.logStart),
 	}, nil
 }
 
@@ -265,8 +265,8 @@ func (r *repairing) read(peer Peer, offset int64) (batches []record.Batch, remov
 			err = fmt.Errorf("its base offset %d is out of order", b.BaseOffset())
 			break
 		}
-		if refusal := r.checkEpoch(peer, b); refusal != nil {
-			err = refusal
+		if want, differs := segment.EpochDiffers(r.epochs, r.view.LogStartOffset, b); differs {
+			err = fmt.Errorf("its leader epoch at offset %d is %d, not %d", b.BaseOffset(), b.PartitionLeaderEpoch(), want)
 			break
 		}
 		batches = append(batches, b)

@@ -1,82 +1,11 @@
 package log
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
-	"github.com/stelelog/stele/internal/storage/segment"
 )
-
-// checkEpoch returns an error unless b, a batch of peer, has the leader epoch that this log has at its offset.
-//
-// If this log was copied from a compacted one, it may have missed the start of that epoch; see Cache.MayHaveMissed. It
-// then learns the epochs of the gap from the peer, so that the scrub also accepts the batches that are copied there.
-func (r *repairing) checkEpoch(peer Peer, b record.Batch) error {
-	want, differs := segment.EpochDiffers(r.epochs, r.view.LogStartOffset, b)
-	if !differs {
-		return nil
-	}
-	mismatch := fmt.Errorf("its leader epoch at offset %d is %d, not %d", b.BaseOffset(), b.PartitionLeaderEpoch(), want)
-	next, mayBeMissed := r.epochs.MayHaveMissed(b.PartitionLeaderEpoch(), b.BaseOffset())
-	// The first offset of an entry had a batch, even if that is damaged now. Only the log start offset can be in a gap.
-	isEntry := slices.Contains(r.epochs.Entries(), leaderepoch.Entry{Epoch: want, StartOffset: b.BaseOffset()})
-	overlapsEntry := (isEntry && b.BaseOffset() > r.view.LogStartOffset) || b.NextOffset() > next
-	if !r.compacted || !mayBeMissed || overlapsEntry {
-		return mismatch
-	}
-	gap := damagedRange{from: b.BaseOffset(), to: next}
-	inGap, sameHistory := r.epochsAcross(gap, peer)
-	// The peer was read again, and may have compacted b in the meantime.
-	includesBatch := slices.Contains(inGap, leaderepoch.Entry{Epoch: b.PartitionLeaderEpoch(), StartOffset: gap.from})
-	if !sameHistory || !includesBatch {
-		return mismatch
-	}
-	for i, seg := range r.view.list.segs {
-		if seg.base >= gap.to || r.endOf(i) <= gap.from {
-			continue
-		}
-		contradicts, err := r.hasBatchIn(i, b, gap.to)
-		if err != nil {
-			return fmt.Errorf("%w; reading this replica's batches there: %w", mismatch, err)
-		}
-		if contradicts {
-			return mismatch
-		}
-	}
-	return r.replaceEpochs(gap, inGap, "epochs of compacted offsets")
-}
-
-// hasBatchIn reports whether segment i has a batch between the start of theirs, which is a peer's, and the offset end.
-// The offsets in a damaged header may be wrong, so it counts only if it is recognizably the header of theirs.
-func (r *repairing) hasBatchIn(i int, theirs record.Batch, end int64) (bool, error) {
-	seg, size := r.view.list.segs[i], r.view.state(i).size
-	ranges := seg.damagedRanges()
-	headers := segment.NewHeaderReader(seg.lent, size)
-	defer headers.Close()
-	for pos := int64(0); pos < size; {
-		ours, err := headers.Header(pos)
-		damage := slices.IndexFunc(ranges, func(d damagedRange) bool { return d.pos <= pos && pos < d.end })
-		isIntact := damage < 0
-		switch {
-		case isIntact && err != nil:
-			return false, err
-		case isIntact && ours.LastOffset() >= theirs.BaseOffset():
-			return ours.BaseOffset() < end, nil
-		case isIntact:
-			pos += int64(ours.Length())
-		case err != nil:
-			// The batch boundaries in the rest of the damage are unknown.
-			pos = ranges[damage].end
-		case ours.BaseOffset() == theirs.BaseOffset() && ours.CRC() == theirs.CRC():
-			return true, nil
-		default:
-			pos = min(pos+int64(ours.Length()), ranges[damage].end)
-		}
-	}
-	return false, nil
-}
 
 // repairMissingEpochs learns the leader epochs that began inside a missing segment from a peer.
 //
@@ -187,14 +116,10 @@ func (r *repairing) epochsAcross(d damagedRange, peer Peer) (inGap []leaderepoch
 				// The peer is damaged too, or has another history.
 				return nil, false
 			}
-			isAfterGap := b.BaseOffset() >= d.to
-			// A batch that may lie in another gap of this log decides nothing, but a later one does.
-			_, mayBeMissed := r.epochs.MayHaveMissed(e, b.BaseOffset())
-			isUndecided := r.compacted && mayBeMissed
-			if isAfterGap && !isUndecided {
+			if isAfterGap := b.BaseOffset() >= d.to; isAfterGap {
 				return inGap, r.confirms(b, d, inGap)
 			}
-			if e > latest && !isAfterGap {
+			if e > latest {
 				inGap = append(inGap, leaderepoch.Entry{Epoch: e, StartOffset: max(b.BaseOffset(), requested)})
 			}
 			latest = e

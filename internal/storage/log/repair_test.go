@@ -467,9 +467,9 @@ func TestACopyOfACompactedLogIsRepairedOnlyFromAPeerWhoseEpochsFitItsBatches(t *
 		// wantEpochs is the cache after the repair, or empty if the peer must be rejected.
 		wantEpochs string
 	}{
-		"an epoch starts earlier":          {batches{{0, 1}, {1, 1}, {4, 3}, {5, 3}, {10, 5}}, "{1:0, 3:4, 5:10}"},
-		"an epoch is absent":               {batches{{0, 1}, {1, 1}, {3, 2}, {5, 3}, {10, 5}}, "{1:0, 2:3, 3:5, 5:10}"},
-		"confirmed only after another gap": {batches{{0, 1}, {1, 1}, {3, 2}, {7, 4}, {10, 5}}, "{1:0, 2:3, 3:5, 4:7, 5:10}"},
+		"an epoch starts earlier":          {batches{{0, 1}, {1, 1}, {4, 3}, {5, 3}, {10, 5}}, ""},
+		"other batches of the same epochs": {batches{{0, 1}, {1, 1}, {5, 3}, {7, 3}, {10, 5}}, "{1:0, 3:5, 5:10}"},
+		"an epoch is absent":               {batches{{0, 1}, {1, 1}, {3, 2}, {5, 3}, {10, 5}}, ""},
 		"another history after the gap":    {batches{{0, 1}, {1, 1}, {3, 2}, {5, 2}, {10, 2}}, ""},
 		"nothing confirms the gap":         {batches{{0, 1}, {1, 1}, {3, 2}}, ""},
 		"later than the following epoch":   {batches{{0, 1}, {1, 1}, {3, 4}, {10, 5}}, ""},
@@ -497,15 +497,5 @@ func TestACopyOfACompactedLogIsRepairedOnlyFromAPeerWhoseEpochsFitItsBatches(t *
 					name, damaged, err, got, left, c.wantEpochs)
 			}
 		}
-	}
-}
-
-func TestARepairContinuesIfThePeersFirstBatchLiesInAGapAndHasALaterEpoch(t *testing.T) {
-	t.Parallel()
-	x := compactedReplica(t, [2]int64{0, 1}, [2]int64{5, 3}, [2]int64{10, 3})
-	peer := compactedReplica(t, [2]int64{4, 3}, [2]int64{5, 3}, [2]int64{10, 3})
-	x.flip(0, record.HeaderSize+2, 1)
-	if err := x.repairFrom(peer); err != nil || len(x.scrub()) > 0 {
-		t.Errorf("error %v and damage %v, want neither", err, x.log.Damaged())
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/vfs"
-	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/index"
 )
 
@@ -75,12 +74,6 @@ func WasDeleted(names []string, base int64) bool {
 	return has(LogName(base)+DeletedSuffix) && (!hasSuccessor || swapping)
 }
 
-// EverCompacted reports whether the cleaner has rewritten segments of a log, or of the log that it was copied from.
-// cleanedTo is the cleaner checkpoint.
-func EverCompacted(names []string, cleanedTo int64) bool {
-	return cleanedTo > 0 || slices.Contains(names, extension.FileRemoval)
-}
-
 // SealedExtent describes a sealed segment for LacksBatches.
 type SealedExtent struct {
 	Base, Size int64
@@ -89,18 +82,19 @@ type SealedExtent struct {
 }
 
 // LacksBatches reports whether the offsets between the segment's last batch and the next segment were lost. Appends
-// never leave such a gap, not even on a follower that copies a compacted log; see nextBase in package log.
-func (s SealedExtent) LacksBatches(fsys vfs.FS, dir string, logStart int64, compacted bool) bool {
+// never leave such a gap, not even on a follower that copies a compacted log; see nextBase in package log. Neither
+// does the cleaner. contiguousFrom is the result of ClosedLog.ContiguousFrom.
+func (s SealedExtent) LacksBatches(fsys vfs.FS, dir string, logStart, contiguousFrom int64) bool {
 	switch {
 	case s.Next <= max(s.End, logStart):
 		// There is no gap, or only among deleted records.
 		return false
 	case s.Next-s.Base > math.MaxInt32:
 		return false // the next batch was too far from the base offset to be appended to this segment
-	case !compacted:
+	case s.Next > contiguousFrom:
 		return true
 	}
-	// Compaction can remove any batches, but then it also replaces the indexes.
+	// Kafka's cleaner can remove any batches, but then it also replaces the indexes.
 	if s.Size > 0 {
 		return false
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
@@ -138,19 +139,18 @@ func (w *worker) claimBackup() error {
 		return err
 	}
 	unshared := rel.agreed.unshared(next)
-	if hidden, err := w.hiddenByCompaction(next, unshared); err != nil {
+	_, v, err := w.view()
+	if err != nil {
 		return err
-	} else if hidden {
-		return w.claimUncompared(next, unshared)
 	}
-	if unshared.empty() && !next.empty() {
-		// The log seems to continue the copy. If it is wrong about that, a restore would mix two histories.
-		last := offsetRange{next.End() - 1, next.End()}
-		if guessed, err := w.epochIsGuessed(last.from); err != nil {
-			return err
-		} else if guessed {
-			return w.claimUncompared(next, last)
-		}
+	compacted := v.MayBeCompacted()
+	v.Release()
+	// Suppose that a compacted log starts at offset 100, and that its first remaining batch is at 150. A replica that copies
+	// this log knows no leader epoch below 150, and cannot compare itself with a backup that ends at 120.
+	endsInFirstGap := compacted && rel.agreed.end >= next.End() &&
+		rel.agreed.compare(next).Relation == history.Unknown
+	if endsInFirstGap && !unshared.empty() {
+		return w.claimUncompared(next, unshared)
 	}
 	w.mu.Lock()
 	if w.electedUncleanly {

@@ -134,57 +134,6 @@ func (w *worker) extendDuringRewrite() error {
 	return w.copyUpTo(config, v, v.LastStableOffset)
 }
 
-// errHasBatch ends a scan at its first batch.
-var errHasBatch = errors.New("the range has a batch")
-
-// hiddenByCompaction reports whether the offsets unshared of m only seem to be of another history. A replica that has
-// copied a compacted log knows no leader epoch for the offsets at which it got no batch, or takes the previous one.
-func (w *worker) hiddenByCompaction(m *Manifest, unshared offsetRange) (bool, error) {
-	_, v, err := w.view()
-	if err != nil {
-		return false, err
-	}
-	defer v.Release()
-	if unshared.empty() || !v.MayBeCompacted() || v.EndOffset < unshared.to {
-		return false, nil
-	}
-	ours, known := v.Epochs.ForOffset(unshared.to - 1)
-	theirs, _ := m.remote().Epochs.ForOffset(unshared.to - 1)
-	if known && ours > theirs {
-		return false, nil // a later leader has written there, as one with an empty or old disk does
-	}
-	err = v.Scan(unshared.from, unshared.to, func(record.Batch) error { return errHasBatch })
-	if errors.Is(err, errHasBatch) {
-		return false, nil
-	}
-	return err == nil, w.localError(err)
-}
-
-// epochIsGuessed reports whether compaction has left no batch that shows the leader epoch of offset. A replica that has
-// copied such a log takes the previous epoch there, although the next one may have begun.
-func (w *worker) epochIsGuessed(offset int64) (bool, error) {
-	_, v, err := w.view()
-	if err != nil {
-		return false, err
-	}
-	defer v.Release()
-	if !v.MayBeCompacted() || offset < v.LocalLogStartOffset {
-		return false, nil
-	}
-	presumed, _ := v.Epochs.ForOffset(offset)
-	nextEpochStart, mayHaveMissed := v.Epochs.MayHaveMissed(presumed+1, offset)
-	if !mayHaveMissed {
-		return false, nil
-	}
-	err = v.Scan(offset, nextEpochStart, func(record.Batch) error { return errHasBatch })
-	// A batch that is damaged now has shown its epoch before, and must not prevent the claim.
-	_, isDamaged := errors.AsType[*log.CorruptError](err)
-	if errors.Is(err, errHasBatch) || isDamaged {
-		return false, nil
-	}
-	return err == nil, w.localError(err)
-}
-
 // claimUncompared claims a copy whose offsets unshared are hidden by compaction. It stays valid until its rewrite, and
 // is then kept for the grace period, because nothing has shown that it is of this log (P13).
 func (w *worker) claimUncompared(next *Manifest, unshared offsetRange) error {
@@ -266,7 +215,7 @@ func (w *worker) outdate(next *Manifest, damage []Damage) error {
 // endCompactedCopy discards the backup of a compacted topic that has become a tiered one. Consumers would otherwise read
 // the values that it has kept, perhaps without their tombstones.
 func (w *worker) endCompactedCopy() error {
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return err
 	}

@@ -437,7 +437,7 @@ func TestCompactedBackupThatIsCutInsideADamagedObjectIsUploadedAgain(t *testing.
 	})
 }
 
-func TestCompactedBackupIsRewrittenIfTheLeaderCannotTellWhetherItsEndIsOfAnotherHistory(t *testing.T) {
+func TestCompactionDoesNotHideThatTheBackupEndsInAnotherHistory(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)
 		c.SetGrace(time.Hour)
@@ -456,16 +456,11 @@ func TestCompactedBackupIsRewrittenIfTheLeaderCannotTellWhetherItsEndIsOfAnother
 		c.clean()
 		c.ExpectProblems(1, "conflict 1-2")
 
-		// Like a new replica, this one knows only the epochs of its batches, and takes offset 1 for one of the first epoch.
+		// Like a new replica, this one knows only the epochs of its batches.
 		c.Restart(1, func(disk *vfs.Mem) { c.Must(disk.Remove("/data/t-0/leader-epoch-checkpoint")) })
 		c.Elect(1)
 		tiertest.Settle(2 * backupInterval)
-		if keys := c.backedUpKeys(); keys["lost"] || !keys["kept"] || !keys["replaced"] {
-			t.Errorf("the backup has the keys %v, want only those of the leader's history", keys)
-		}
-		if discarded := c.Manifest().Discarded; len(discarded) != 1 {
-			t.Errorf("the discarded backups are %+v, want the earlier one to be kept", discarded)
-		}
+		c.ExpectProblems(1, "conflict 1-2")
 	})
 }
 

@@ -62,7 +62,7 @@ func (w *worker) fencedBy(m *Manifest) error {
 
 // rebuildManifest replaces a manifest that could not be read because of cause.
 func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (w *worker) rebuildRequest(logStart int64) func() (*Manifest, error) {
 // relation is how a leader's log relates to the remote log.
 type relation struct {
 	// agreed is the leader's log, cut at the first batch that has the epoch of the remote one but other records.
-	agreed history
+	agreed localLog
 	// behind is set if the log is a strict prefix of the remote log.
 	behind bool
 }
@@ -111,12 +111,12 @@ type relation struct {
 // relate compares the log with m. If the last batch with a common leader epoch is equal, so are those before it, as
 // good as certainly; offload checks them all before it deletes any.
 func (w *worker) relate(m *Manifest) (relation, error) {
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return relation{}, err
 	}
-	common, overlaps := m.remote().CommonEnd(local.epochs, local.end)
-	if !overlaps {
+	common := local.compare(m).SharedEnd
+	if common == 0 {
 		// No offset has the same leader epoch in both, so there is no content to compare.
 		return relation{agreed: local, behind: local.behind(m)}, nil
 	}
@@ -212,7 +212,7 @@ func (w *worker) adoptStartOfEmpty(m *Manifest) error {
 }
 
 // checkConflict fails if claiming m would remove uploaded records that nobody chose to give up.
-func (w *worker) checkConflict(m *Manifest, local history) error {
+func (w *worker) checkConflict(m *Manifest, local localLog) error {
 	removed := local.unshared(m)
 	if removed.empty() || m.KeepLocal || w.rewound() {
 		return nil
@@ -242,7 +242,7 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 	}
 	defer v.Release()
 	before := next.next()
-	local := historyOf(v)
+	local := localLogOf(v)
 	local.end = max(min(local.end, agreedEnd), local.logStart)
 	removed, gap, err := next.reconcile(local, w.deletionDue(c), w.readPage)
 	if err != nil {
@@ -383,7 +383,7 @@ func (w *worker) create() error {
 	if err := w.dropPresumed(0); err != nil {
 		return err
 	}
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return err
 	}

@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
@@ -183,16 +183,21 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 			// Nothing contradicts the local batch, so this is no conflict. An upload of the local copy repairs it.
 			return fmt.Errorf("%w: the object lacks offsets %d to %d",
 				ErrCorrupt, local.BaseOffset(), local.LastOffset())
-		case !sameOrigin(local, remote[0]):
+		}
+		relation := history.CompareBatches(local, remote[0])
+		// A salvage replaces any number of batches with one empty batch, which has no record to contradict.
+		bothHaveRecords := local.Count() > 0 && remote[0].Count() > 0
+		switch {
+		case relation == history.Diverges && bothHaveRecords:
 			// Two different appends were given these offsets.
 			return c.conflictAt(max(min(local.BaseOffset(), remote[0].BaseOffset()), r.from))
-		case local.CRC() == remote[0].CRC():
+		case relation == history.Same:
 			// This is the usual case, and needs no decompression.
 			return nil
 		case !t.Compacted && remote[0].Count() < local.Count():
 			// `stele log salvage` on the uploader has replaced the batch with an empty one.
 			return fmt.Errorf("%w: the object lacks records at offset %d", ErrCorrupt, local.BaseOffset())
-		case !sameRecords(local, remote[0]):
+		case !history.SameRecords(local, remote[0]):
 			// Compaction changes a batch's checksum, but not the records that it keeps.
 			return c.conflictAt(max(local.BaseOffset(), r.from))
 		}
@@ -202,48 +207,6 @@ func (c comparison) batches(t *Trailer, data []byte, r offsetRange) error {
 
 func (c comparison) conflictAt(offset int64) error {
 	return &ConflictError{From: offset, To: c.manifest.End(), cause: "it has other records at the same offsets"}
-}
-
-// sameOrigin reports whether two overlapping batches can stem from one append. Compaction changes none of these fields.
-// A batch without records has nothing to contradict.
-func sameOrigin(a, b record.Batch) bool {
-	if a.Count() == 0 || b.Count() == 0 {
-		return true
-	}
-	sameOffsets := a.BaseOffset() == b.BaseOffset() && a.LastOffset() == b.LastOffset()
-	return sameOffsets && a.PartitionLeaderEpoch() == b.PartitionLeaderEpoch() && a.ProducerID() == b.ProducerID()
-}
-
-// maxComparedBatch bounds the decompressed bytes of a batch whose records are compared.
-const maxComparedBatch = 256 << 20
-
-// sameRecords reports whether two batches agree at every offset that both have. Compaction may have removed other
-// records from either.
-func sameRecords(a, b record.Batch) bool {
-	limits := record.Limits{MaxDecompressed: maxComparedBatch}
-	theirs := map[int64]*record.Record{}
-	for r, err := range b.Records(limits) {
-		if err != nil {
-			return false // records that cannot be decoded are not known to be equal, so neither copy may be deleted
-		}
-		theirs[b.OffsetOf(r)] = r.Clone()
-	}
-	sameHeader := func(x, y record.Header) bool { return bytes.Equal(x.Key, y.Key) && bytes.Equal(x.Value, y.Value) }
-	for r, err := range a.Records(limits) {
-		if err != nil {
-			return false
-		}
-		other := theirs[a.OffsetOf(r)]
-		if other == nil {
-			continue
-		}
-		sameContent := bytes.Equal(r.Key, other.Key) && bytes.Equal(r.Value, other.Value) &&
-			slices.EqualFunc(r.Headers, other.Headers, sameHeader)
-		if !sameContent || a.TimestampOf(r) != b.TimestampOf(other) {
-			return false
-		}
-	}
-	return true
 }
 
 // compare runs a comparison of the offsets r with the replica's current log, as far as both have them.

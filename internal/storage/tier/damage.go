@@ -285,3 +285,6 @@ func (w *worker) recheckSuspects() error {
 	}
 	return nil
 }
+
+// errHasBatch ends a scan at its first batch.
+var errHasBatch = errors.New("the range has a batch")

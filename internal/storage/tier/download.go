@@ -59,7 +59,7 @@ func (w *worker) restore(source metadata.RestoreSource) error {
 }
 
 func (d *download) run() error {
-	local, err := d.history()
+	local, err := d.localLog()
 	if err != nil {
 		return err
 	}
@@ -88,7 +88,7 @@ func (d *download) run() error {
 	if err := d.appendAll(); err != nil && !errors.Is(err, errLaterRecord) {
 		return err
 	}
-	if local, err = d.history(); err != nil {
+	if local, err = d.localLog(); err != nil {
 		return err
 	}
 	return d.endTransactions(local)
@@ -158,11 +158,11 @@ func (d *download) withAdvice(err error) error {
 }
 
 // prepareLog makes the log a prefix of the source, and sets end.
-func (d *download) prepareLog(local history) error {
+func (d *download) prepareLog(local localLog) error {
 	m := d.manifest
 	// The source may be in use, and its retention may have passed the end of an earlier attempt.
 	nothingToKeep := local.empty() || local.end <= m.LogStart
-	if common, _ := m.remote().CommonEnd(local.epochs, local.end); !nothingToKeep && common != local.end {
+	if !nothingToKeep && local.compare(m).SharedEnd != local.end {
 		return fmt.Errorf("the backup has changed below offset %d during the restore; delete topic %s and restore it again",
 			local.end, d.topic)
 	}
@@ -341,7 +341,7 @@ func hideBelow(l *log.Log, start int64) error {
 
 // endTransactions appends a marker for each restored transaction that has none, because no coordinator will. It then
 // syncs the log: a replica that has led counts as complete.
-func (d *download) endTransactions(local history) error {
+func (d *download) endTransactions(local localLog) error {
 	restoredEnd := local.end
 	for _, e := range local.epochs.Entries() {
 		if e.Epoch >= d.source.LeaderEpoch {

@@ -20,7 +20,7 @@ const uncleanWait = 30 * time.Second
 // replica waits indefinitely, because its first append would conflict with the whole remote log. So does an incomplete
 // one, and any replica if Settings.LeaderWait says so.
 func (w *worker) prepareToLead() error {
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return err
 	}
@@ -89,7 +89,7 @@ func (w *worker) continueRemote() error {
 	if err := w.m.writable(w.ctx); err != nil {
 		return err
 	}
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return err
 	}
@@ -137,8 +137,8 @@ func (w *worker) continueRemote() error {
 		}
 		return w.completeTransactions(m)
 	}
-	common, overlaps := m.remote().CommonEnd(rel.agreed.epochs, rel.agreed.end)
-	remoteIsPrefix := overlaps && common >= m.End()
+	common := rel.agreed.compare(m).SharedEnd
+	remoteIsPrefix := common > 0 && common >= m.End()
 	if !remoteIsPrefix {
 		// The outcomes in the trailers may be those of another history. The claim decides which one stays.
 		return nil
@@ -152,7 +152,7 @@ func (w *worker) continueRemote() error {
 func (w *worker) truncateSuperseded(m *Manifest) error {
 	return w.replica.Update(w.role, func(l *log.Log) error {
 		v := l.View()
-		local := historyOf(v)
+		local := localLogOf(v)
 		highWatermark := v.HighWatermark
 		v.Release()
 		unshared := local.unshared(m)
@@ -203,7 +203,7 @@ func (w *worker) completeManifest(m *Manifest) error {
 }
 
 // startAfter replaces the local log with an empty one at the end of m.
-func (w *worker) startAfter(m *Manifest, local history) (err error) {
+func (w *worker) startAfter(m *Manifest, local localLog) (err error) {
 	remote := m.remote()
 	if last, ok := remote.Epochs.Latest(); ok && last.Epoch > w.role.LeaderEpoch {
 		// The cluster's metadata is older than the records. An append would make the leader epoch fall along the log

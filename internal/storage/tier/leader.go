@@ -85,7 +85,7 @@ func (w *worker) commit(next *Manifest) error {
 	if err := next.check(); err != nil {
 		return fmt.Errorf("refusing to write an invalid manifest: %w", err)
 	}
-	if _, err := w.history(); err != nil {
+	if _, err := w.localLog(); err != nil {
 		return err // next may be based on a log that was truncated since
 	}
 	if err := w.m.writable(w.ctx); err != nil {

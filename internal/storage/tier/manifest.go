@@ -399,11 +399,11 @@ func (r offsetRange) intersect(other offsetRange) offsetRange {
 // reconcile makes the manifest a prefix of a new leader's log. It returns the uploaded offsets that the leader does
 // not have, and a gap of offsets that the leader has deleted locally and the manifest lacks. The gap becomes the last
 // entry, as a Lost one.
-func (m *Manifest) reconcile(h history, due int64, read pageReader) (removed, gap offsetRange, err error) {
+func (m *Manifest) reconcile(h localLog, due int64, read pageReader) (removed, gap offsetRange, err error) {
 	removed = h.unshared(m)
-	common, ok := m.remote().CommonEnd(h.epochs, h.end)
+	common := h.compare(m).SharedEnd
 	switch {
-	case !ok || common <= h.logStart:
+	case common <= h.logStart:
 		// The two have no record in common that the leader still retains.
 		m.clear(h.logStart, due)
 	case m.KeepLocal && m.LogStart > h.logStart:

@@ -25,28 +25,28 @@ func epochs(t *testing.T, pairs ...int64) leaderepoch.Cache {
 
 func TestReconcileKeepsTheCommonHistory(t *testing.T) {
 	for name, c := range map[string]struct {
-		leader                   history
+		leader                   localLog
 		start, end               int64
 		removed, lost            offsetRange
 		released, partialEntries int
 	}{
 		"same history": {
-			history{0, 200, 250, epochs(t, 0, 0, 2, 100, 3, 220)}, 0, 200, offsetRange{}, offsetRange{}, 0, 0,
+			localLog{0, 200, 250, epochs(t, 0, 0, 2, 100, 3, 220)}, 0, 200, offsetRange{}, offsetRange{}, 0, 0,
 		},
 		"inside an object": {
-			history{0, 0, 250, epochs(t, 0, 0, 2, 100, 3, 180)}, 0, 180, offsetRange{180, 200}, offsetRange{}, 0, 1,
+			localLog{0, 0, 250, epochs(t, 0, 0, 2, 100, 3, 180)}, 0, 180, offsetRange{180, 200}, offsetRange{}, 0, 1,
 		},
 		"between objects": {
-			history{0, 0, 250, epochs(t, 0, 0, 1, 100)}, 0, 100, offsetRange{100, 200}, offsetRange{}, 2, 0,
+			localLog{0, 0, 250, epochs(t, 0, 0, 1, 100)}, 0, 100, offsetRange{100, 200}, offsetRange{}, 2, 0,
 		},
-		"longer epoch": {history{0, 0, 250, epochs(t, 0, 0)}, 0, 100, offsetRange{100, 200}, offsetRange{}, 2, 0},
+		"longer epoch": {localLog{0, 0, 250, epochs(t, 0, 0)}, 0, 100, offsetRange{100, 200}, offsetRange{}, 2, 0},
 		"deleted locally": {
-			history{0, 150, 250, epochs(t, 0, 0)}, 0, 150, offsetRange{100, 200}, offsetRange{100, 150}, 2, 1,
+			localLog{0, 150, 250, epochs(t, 0, 0)}, 0, 150, offsetRange{100, 200}, offsetRange{100, 150}, 2, 1,
 		},
 		"nothing in common": {
-			history{0, 30, 250, epochs(t, 1, 0)}, 0, 30, offsetRange{0, 200}, offsetRange{0, 30}, 4, 1,
+			localLog{0, 30, 250, epochs(t, 1, 0)}, 0, 30, offsetRange{0, 200}, offsetRange{0, 30}, 4, 1,
 		},
-		"all expired": {history{220, 220, 250, epochs(t, 2, 220)}, 220, 220, offsetRange{}, offsetRange{}, 4, 0},
+		"all expired": {localLog{220, 220, 250, epochs(t, 2, 220)}, 220, 220, offsetRange{}, offsetRange{}, 4, 0},
 	} {
 		m := &Manifest{}
 		for start := int64(0); start < 200; start += 50 {
@@ -68,15 +68,15 @@ func TestOnlyAPrefixOfTheRemoteLogContinuesAtItsEnd(t *testing.T) {
 	m := &Manifest{}
 	m.add(Entry{Object: "0", Start: 0, End: 200}, epochs(t, 0, 0, 2, 100))
 	for name, c := range map[string]struct {
-		leader history
+		leader localLog
 		behind bool
 	}{
-		"wiped disk":                {history{}, true},
-		"prefix":                    {history{0, 0, 150, epochs(t, 0, 0, 2, 100)}, true},
-		"emptied prefix":            {history{150, 150, 150, epochs(t, 2, 150)}, true},
-		"another history":           {history{0, 0, 150, epochs(t, 0, 0, 3, 100)}, false},
-		"emptied, another history":  {history{150, 150, 150, epochs(t, 3, 150)}, false},
-		"as long as the remote log": {history{0, 0, 200, epochs(t, 0, 0, 2, 100)}, false},
+		"wiped disk":                {localLog{}, true},
+		"prefix":                    {localLog{0, 0, 150, epochs(t, 0, 0, 2, 100)}, true},
+		"emptied prefix":            {localLog{150, 150, 150, epochs(t, 2, 150)}, true},
+		"another history":           {localLog{0, 0, 150, epochs(t, 0, 0, 3, 100)}, false},
+		"emptied, another history":  {localLog{150, 150, 150, epochs(t, 3, 150)}, false},
+		"as long as the remote log": {localLog{0, 0, 200, epochs(t, 0, 0, 2, 100)}, false},
 	} {
 		if got := c.leader.behind(m); got != c.behind {
 			t.Errorf("%s: behind is %v, want %v", name, got, c.behind)

@@ -1,6 +1,10 @@
 package tier
 
-import "context"
+import (
+	"context"
+
+	"github.com/stelelog/stele/internal/storage/history"
+)
 
 // The leader of a mirrored partition can truncate its own log, to follow the history of its source. The remote log must
 // then lose the same records, as after an unclean election. Role.Rewinds changes, which ends the claim, and the next claim
@@ -37,9 +41,9 @@ func (p *Partition) StateBelow(ctx context.Context, offset int64) (*State, error
 	defer v.Release()
 	r := &state.Remote
 	// The manifest may be from before an unclean election, and may still list records that the log has deleted.
-	common, sameHistory := r.CommonEnd(v.Epochs, r.End)
+	sameHistory := r.Compare(v.Epochs, r.End).Relation == history.Same
 	r.Start = max(r.Start, v.LogStartOffset)
-	if !sameHistory || common < r.End || r.Start >= r.End {
+	if !sameHistory || r.Start >= r.End {
 		return nil, nil
 	}
 	r.Epochs = r.Epochs.TruncateFromStart(r.Start)

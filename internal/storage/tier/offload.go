@@ -48,9 +48,9 @@ func (w *worker) offloadOldest(m *Manifest, limit int64) (deleted bool, err erro
 	defer v.Release()
 	segment := offsetRange{v.LocalLogStartOffset, v.SegmentEnd(v.LocalLogStartOffset)}
 	// Leader epochs that differ are normal until a new leader has claimed the manifest, and need no download to tell.
-	common, agrees := m.remote().CommonEnd(v.Epochs, v.HighWatermark)
+	common := m.remote().Compare(v.Epochs, v.HighWatermark).SharedEnd
 	// The backup of a log that was compacted before it was tiered is about to be discarded.
-	uploaded := agrees && m.LogStart <= v.LogStartOffset && segment.to <= common && !m.Compacted
+	uploaded := m.LogStart <= v.LogStartOffset && segment.to <= common && !m.Compacted
 	due := !segment.empty() && segment.to <= limit
 	if !due || !uploaded {
 		return false, nil
@@ -120,7 +120,7 @@ func (w *worker) offloadOrRepair() error {
 // follow deletes the local segments that are due and uploaded. It reads the manifest only if there are any, or if the
 // log has lost the epochs of its remote records.
 func (w *worker) follow() error {
-	local, err := w.history()
+	local, err := w.localLog()
 	if err != nil {
 		return err
 	}

@@ -197,7 +197,7 @@ func (p *Partition) covering(v *log.View, offset int64) (m *Manifest, end int64,
 	defer p.mu.Unlock()
 	m = p.manifest
 	if m != nil && offset >= m.LogStart {
-		if end, ok := m.remote().CommonEnd(v.Epochs, v.EndOffset); ok && offset < end {
+		if end := m.remote().Compare(v.Epochs, v.EndOffset).SharedEnd; offset < end {
 			return m, end, nil
 		}
 	}

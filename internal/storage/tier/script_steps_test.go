@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/document"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/producer"
 )
@@ -404,7 +405,7 @@ func (s step) editTrailer() {
 func chunkPerBatch(data []byte) (chunks []Chunk) {
 	position := int64(0)
 	for b := range record.Batches(data) {
-		var digest log.Digest
+		var digest history.Digest
 		digest.Add(b)
 		c := Chunk{Position: position, Start: b.BaseOffset(), Digest: digest.String()}
 		c.add(b)

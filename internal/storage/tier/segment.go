@@ -9,6 +9,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/document"
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -50,7 +51,7 @@ type Chunk struct {
 	MaxTimestamp int64 `json:"maxTimestamp"`
 	// CRC32C also covers the base offsets and leader epochs, which the batches' own checksums omit.
 	CRC32C uint32 `json:"crc32c"`
-	// Digest is the log.Digest of the batches.
+	// Digest is the history.Digest of the batches.
 	Digest string `json:"digest,omitempty"`
 }
 
@@ -83,7 +84,7 @@ func buildSegment(s *log.Sealed, needsEnd int64) (*segmentObject, error) {
 		Start: s.Start, End: s.End, Epochs: s.Epochs.Range(s.Start, s.End).Entries(), Producers: s.Producers,
 		Compacted: s.Compacted, NeedsEnd: needsEnd,
 	}
-	var digests []log.Digest // by chunk
+	var digests []history.Digest // by chunk
 	for _, a := range s.Aborted {
 		t.Aborted = append(t.Aborted, AbortedTxn{a.ProducerID, a.FirstOffset, a.LastOffset})
 	}
@@ -93,7 +94,7 @@ func buildSegment(s *log.Sealed, needsEnd int64) (*segmentObject, error) {
 		// A chunk ends only between batches, so that each can be served by itself.
 		if n := len(t.Chunks); n == 0 || t.Chunks[n-1].Size >= chunkSize {
 			t.Chunks = append(t.Chunks, Chunk{Position: entry.Size, Start: b.BaseOffset(), MaxTimestamp: -1})
-			digests = append(digests, log.Digest{})
+			digests = append(digests, history.Digest{})
 		}
 		digests[len(digests)-1].Add(b)
 		t.Chunks[len(t.Chunks)-1].add(b)

@@ -254,12 +254,12 @@ func (w *worker) view() (log.Config, *log.View, error) {
 	return c, v, nil
 }
 
-// history returns the log's offsets and epochs.
-func (w *worker) history() (history, error) {
+// localLog returns the log's offsets and epochs.
+func (w *worker) localLog() (localLog, error) {
 	_, v, err := w.view()
 	if err != nil {
-		return history{}, err
+		return localLog{}, err
 	}
 	defer v.Release()
-	return historyOf(v), nil
+	return localLogOf(v), nil
 }

@@ -96,9 +96,10 @@ func TestKafkaTakesOverFromStele(t *testing.T) {
 	if onKafka() {
 		t.Skip("Apache Kafka does not take over from itself here")
 	}
-	target := newTarget(t, "metadata.log.max.record.bytes.between.snapshots=4000")
+	target := newTarget(t, "metadata.log.max.record.bytes.between.snapshots=4000", "log.cleaner.backoff.ms=50")
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
 	defer cancel()
+	writeCompacted(ctx, t, target, "emptied")
 	if _, err := mixedWorkload(ctx, t, target); err != nil {
 		t.Fatal(err)
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -198,5 +199,68 @@ func TestACopyOfACompactedLogHasTheValuesThatAnUncleanElectionBringsBack(t *test
 	c.led("t", 2, 2)
 	if got, want := c.table(last), (map[string]string{"k": "old", "last": "common"}); !maps.Equal(got, want) {
 		t.Errorf("broker 2 serves %v, want %v", got, want)
+	}
+}
+
+// A consumer has stopped at offset 2, in the second leader epoch. Compaction removes all records of that epoch, and the partition
+// moves to broker 3. The consumer then validates its position (KIP-320).
+func TestAPositionInACompactedEpochIsStillValidAfterThePartitionHasMoved(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 3, "log.cleaner.backoff.ms=10")
+	c.create("t", []int32{1}, "cleanup.policy=compact", "segment.ms=1", "min.cleanable.dirty.ratio=0", "min.insync.replicas=1")
+	moveTo := func(broker int32) state {
+		if err := c.reassign("t", broker); err != nil {
+			t.Fatal(err)
+		}
+		return c.led("t", broker, broker)
+	}
+	producer := c.connect(1, kgo.DisableIdempotentWrite())
+	c.put(producer, "kept", []byte("first"))
+	lastRead := moveTo(2)
+	position := c.put(producer, "k", []byte("superseded")) + 1
+	moveTo(1)
+	c.until("the leader has removed the record", func() (bool, string) {
+		c.put(producer, "k", []byte("new"))
+		raw, _, err := c.read(1, "t", 0)
+		left := slices.Collect(maps.Values(values(t, raw)))
+		return err == nil && !slices.Contains(left, "superseded"), fmt.Sprint("values ", left, err)
+	})
+	moveTo(3)
+
+	request := kadm.OffsetForLeaderEpochRequest{"t": {0: lastRead.epoch}}
+	c.until(fmt.Sprintf("leader epoch %d ends at offset %d", lastRead.epoch, position), func() (bool, string) {
+		responses, err := kadm.NewClient(producer).OffsetForLeaderEpoch(t.Context(), request)
+		end := responses["t"][0]
+		return end.LeaderEpoch == lastRead.epoch && end.EndOffset == position, fmt.Sprint(end, err)
+	})
+}
+
+func TestACompactedSegmentThatIsRemovedWithItsIndexesIsRepaired(t *testing.T) {
+	t.Parallel()
+	c := newCluster(t, 2, "log.cleaner.backoff.ms=10", "log.initial.task.delay.ms=0")
+	c.create("t", []int32{1, 2}, "cleanup.policy=compact", "internal.segment.bytes=200", "min.cleanable.dirty.ratio=0",
+		"min.insync.replicas=1")
+	producer := c.connect(1, kgo.DisableIdempotentWrite(), kgo.ProducerBatchCompression(kgo.NoCompression()))
+	fillsASegment := make([]byte, 100)
+	for _, key := range "aabcde" {
+		c.put(producer, string(key), fillsASegment)
+	}
+	c.until("broker 2 has compacted its first segment", func() (bool, string) {
+		data, err := os.ReadFile(c.brokers[2].segment("t", 0))
+		return err == nil && len(data) < len(fillsASegment), fmt.Sprint(len(data), " bytes ", err)
+	})
+	c.brokers[2].stop()
+	for _, suffix := range []string{".log", ".index", ".timeindex"} {
+		if err := os.Remove(strings.TrimSuffix(c.brokers[2].segment("t", 3), ".log") + suffix); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.brokers[2].Run(t)
+	c.untilMetric(2, "stele_log_repaired_segments_total", "1")
+	c.led("t", 1, 1, 2)
+	c.brokers[1].stop()
+	c.led("t", 2, 2)
+	if keys := slices.Sorted(maps.Keys(c.table(5))); len(keys) != 5 {
+		t.Errorf("broker 2 serves the keys %v, want a to e", keys)
 	}
 }

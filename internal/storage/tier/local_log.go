@@ -3,29 +3,33 @@ package tier
 import (
 	"slices"
 
+	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
-// history is the part of a leader's log that a manifest must agree with.
-type history struct {
+// localLog is the part of a leader's log that a manifest must agree with.
+type localLog struct {
 	// The log has the offsets [logStart, end), and those from localStart on are on its disk.
 	logStart, localStart, end int64
 	epochs                    leaderepoch.Cache
 }
 
-func historyOf(v *log.View) history {
-	return history{v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs}
+func localLogOf(v *log.View) localLog {
+	return localLog{v.LogStartOffset, v.LocalLogStartOffset, v.EndOffset, v.Epochs}
 }
 
 // empty reports whether the log has no record in either tier.
-func (h history) empty() bool { return h.end == h.logStart }
+func (h localLog) empty() bool { return h.end == h.logStart }
 
 // hasRemoteRecords reports whether the log relies on the remote tier for some of its records.
-func (h history) hasRemoteRecords() bool { return h.logStart < h.localStart }
+func (h localLog) hasRemoteRecords() bool { return h.logStart < h.localStart }
+
+// compare compares the log with the remote log of m by their leader epochs.
+func (h localLog) compare(m *Manifest) history.Verdict { return m.remote().Compare(h.epochs, h.end) }
 
 // behind reports whether the log is a strict prefix of the remote log of m.
-func (h history) behind(m *Manifest) bool {
+func (h localLog) behind(m *Manifest) bool {
 	remote := m.remote()
 	if h.end >= remote.End {
 		return false
@@ -36,14 +40,12 @@ func (h history) behind(m *Manifest) bool {
 	if nothingInCommon && !h.newerThan(m) {
 		return true
 	}
-	common, overlaps := remote.CommonEnd(h.epochs, h.end)
-	agreesToItsEnd := overlaps && common == h.end
-	return agreesToItsEnd && h.end > h.logStart
+	return h.compare(m).Relation == history.Prefix && !h.empty()
 }
 
 // newerThan reports whether the log has, or had before it was emptied, a record of a later leader epoch than any in the
 // history of m. That is the only sign of a different history if the two have no offset in common.
-func (h history) newerThan(m *Manifest) bool {
+func (h localLog) newerThan(m *Manifest) bool {
 	var known []int32
 	if m.AgreedEpoch != nil {
 		known = append(known, *m.AgreedEpoch)
@@ -61,15 +63,14 @@ func (h history) newerThan(m *Manifest) bool {
 }
 
 // unshared returns the offsets of m, from the log start offset on, whose records the log does not have.
-func (h history) unshared(m *Manifest) offsetRange {
-	common, _ := m.remote().CommonEnd(h.epochs, h.end)
-	return offsetRange{max(common, m.LogStart, h.logStart), m.End()}
+func (h localLog) unshared(m *Manifest) offsetRange {
+	return offsetRange{max(h.compare(m).SharedEnd, m.LogStart, h.logStart), m.End()}
 }
 
 // restartedAfter reports whether a leader started this log at offset 0 after the last leader that wrote or continued m.
 // An empty leader does that only if it looked in another store. Once retention or DeleteRecords has removed the start
 // of that log, this no longer shows, nor matters: the remote records are older than the removed ones.
-func (h history) restartedAfter(m *Manifest) bool {
+func (h localLog) restartedAfter(m *Manifest) bool {
 	first, ok := h.epochs.Earliest()
 	last, _ := m.remote().Epochs.Latest()
 	lastKnownEpoch := last.Epoch

@@ -1,4 +1,4 @@
-package tier
+package history
 
 import (
 	"testing"
@@ -35,9 +35,35 @@ func TestBatchesAgreeOnlyIfEveryCommonRecordIsEqual(t *testing.T) {
 		"another header":       {build(first, content{2, "k", "v", "X"}), false},
 		"an undecodable batch": {original[:len(original)-3], false},
 	} {
-		forward, backward := sameRecords(original, c.other), sameRecords(c.other, original)
+		forward, backward := SameRecords(original, c.other), SameRecords(c.other, original)
 		if forward != c.want || backward != c.want {
 			t.Errorf("%s: got %t and, reversed, %t; want %t", name, forward, backward, c.want)
+		}
+	}
+}
+
+func TestHeadersDivergeUnlessCompactionExplainsTheirDifference(t *testing.T) {
+	build := func(value string, epoch int32) record.Batch {
+		builder := record.NewBuilder(record.BuilderOptions{})
+		if err := builder.Append(1, []byte("k"), []byte(value), nil); err != nil {
+			t.Fatal(err)
+		}
+		b := builder.Bytes()
+		b.SetPartitionLeaderEpoch(epoch)
+		return b
+	}
+	for name, c := range map[string]struct {
+		other record.Batch
+		want  Relation
+	}{
+		"the same batch":            {build("v", 1), Same},
+		"another value":             {build("w", 1), Diverges},
+		"another epoch":             {build("v", 2), Diverges},
+		"emptied":                   {record.EmptyBatch(build("v", 1)), Unknown},
+		"emptied, of another epoch": {record.EmptyBatch(build("v", 2)), Diverges},
+	} {
+		if got := CompareBatches(build("v", 1), c.other); got != c.want {
+			t.Errorf("%s: the relation is %d, want %d", name, got, c.want)
 		}
 	}
 }

@@ -1,0 +1,107 @@
+package log
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/storage/segment"
+)
+
+// withKeys returns a compacted log with one committed record for each key, and two records in each segment.
+func withKeys(t *testing.T, keys string, epochOf func(offset int) int32) *tester {
+	x := newTester(t, compact(Config{SegmentBytes: 200})).open()
+	for offset, key := range keys {
+		must(x.try(exactlyKeyed(100, ts0, string(key)), epochOf(offset), AppendOptions{}))
+	}
+	x.log.SetHighWatermark(x.leo())
+	return x
+}
+
+func inOneEpoch(int) int32 { return 0 }
+
+func TestCopyOfACompactedLogHasEveryLeaderEpoch(t *testing.T) {
+	t.Parallel()
+	x := withKeys(t, "aaaaaaaaaaaaa", func(offset int) int32 { return int32(offset / 3) })
+	x.mustPass()
+	copied := newTester(t, x.cfg).open()
+	for copied.leo() < x.leo() {
+		for _, b := range x.read(copied.leo(), x.leo(), 1<<20, true) {
+			copied.replicate(b)
+		}
+	}
+	expect(t, "epochs of the copy", copied.viewUntilEnd(t).Epochs.String(), "{0:0, 1:3, 2:6, 3:9, 4:12}")
+}
+
+func TestEmptyBatchesDoNotAccumulate(t *testing.T) {
+	t.Parallel()
+	x := withKeys(t, "a", inOneEpoch)
+	for range 50 {
+		for range 4 {
+			x.append(exactlyKeyed(100, ts0, "a"))
+		}
+		x.log.SetHighWatermark(x.leo())
+		x.mustPass()
+	}
+	if batches := x.batches(); len(batches) > 8 {
+		t.Errorf("after 50 passes over one key the batches are %v, want at most 8", batches)
+	}
+}
+
+// reopenWithout starts a closed log after the removal of some segments with their indexes, and returns the damaged offsets.
+func (x *tester) reopenWithout(logStart, cleanedTo int64, bases ...int64) string {
+	for _, base := range bases {
+		x.remove(segment.LogName(base))
+		x.remove(segment.IndexName(base))
+		x.remove(segment.TimeIndexName(base))
+	}
+	x.open(clean, func(o *Options) { o.LogStart, o.CleanedTo = logStart, cleanedTo })
+	defer x.close()
+	damaged := ""
+	for _, d := range x.log.Damaged() {
+		damaged += fmt.Sprintf("[%d, %d)", d.From, d.To)
+	}
+	return damaged
+}
+
+func TestCompactedSegmentThatIsRemovedWithItsIndexesIsDamage(t *testing.T) {
+	t.Parallel()
+	x := withKeys(t, "azbzczdze", inOneEpoch)
+	x.mustPass()
+	x.close()
+	expect(t, "damage of the whole log", x.reopenWithout(0, 8), "")
+	expect(t, "damage without a segment", x.reopenWithout(0, 8, 2), "[2, 4)")
+
+	neverCleaned := withKeys(t, "abcde", inOneEpoch).close()
+	expect(t, "damage before the first pass", neverCleaned.reopenWithout(0, -1, 2), "[2, 4)")
+}
+
+func TestGapsThatKafkaHasLeftAreNoDamageButLaterOnesAre(t *testing.T) {
+	t.Parallel()
+	x := withKeys(t, "azbzczdze", inOneEpoch)
+	x.mustPass()
+	x.close()
+	const kafkasLogStart = -1 // Kafka checkpoints none
+	expect(t, "damage after Kafka has stopped", x.reopenWithout(kafkasLogStart, 8, 2), "")
+	expect(t, "damage at the next start", x.reopenWithout(0, 8), "")
+	expect(t, "damage without a later segment", x.reopenWithout(0, 8, 6), "[6, 8)")
+}
+
+func TestReadersFindTheRecordsAfterManyEmptyBatches(t *testing.T) {
+	t.Parallel()
+	x := withKeys(t, "b"+strings.Repeat("a", 99)+"z", func(offset int) int32 { return int32(offset) })
+	x.mustPass()
+	v := x.viewUntilEnd(t)
+	expect(t, "the next record", v.NextRecord(1), 99)
+	timestamp, _ := v.NextTimestamp(1, v.HighWatermark)
+	expect(t, "the time of the next record", timestamp, ts0)
+	firstOffset := func(bound int64) int64 {
+		data := must(v.ReadPastEmpty(1, bound, 1<<20, true))
+		return record.Batch(must(data.ReadAll(nil))).BaseOffset()
+	}
+	expect(t, "the start of a read", firstOffset(v.HighWatermark), 99)
+	expect(t, "the start of a read that finds no record", firstOffset(50), 49)
+	run := must(v.Read(2, v.HighWatermark, 1<<20, true))
+	expect(t, "the bytes before the second empty batch", run.BeforeEmptyRun().Length, record.HeaderSize)
+}
