@@ -313,7 +313,7 @@ func (m *Manager) createMissing(img *metadata.Image, changed []assignment) {
 	var all []placed
 	kept := sync.OnceValue(m.o.Dirs.Restorables)
 	for _, a := range changed {
-		if !m.isReplica(a.state) || m.hosted(a) != nil || m.awaitsLeader(a) || a.name() == m.salvaging {
+		if !m.isReplica(a.state) || m.hosted(a) != nil || m.staysClosed(a) || a.name() == m.salvaging {
 			continue
 		}
 		if err := m.checkTier(img, a.topic.Name); err != nil {
@@ -435,6 +435,10 @@ func (m *Manager) recordOpenFailure(a assignment, err error) {
 	if errors.As(err, &storage) && storage.Offline {
 		// The controller hears of the whole directory, which covers this replica.
 		m.DirectoryOffline(storage.Dir, storage)
+		return
+	}
+	if m.awaitsSalvage(a.state, err) {
+		// No other replica can take over. Without a leader, no broker could tell consumers that records are lost.
 		return
 	}
 	m.reportLost(a.topic.ID, a.state.ID)

@@ -72,7 +72,8 @@ func TestFailureToOpenALogIsReportedAccordingToItsCause(t *testing.T) {
 			var reports directoryReports
 			n := moving(t, reports.collect)
 			a := assignment{
-				&metadata.Topic{Name: "t"}, &metadata.Partition{Replicas: []int32{1}, Directories: []kafka.UUID{c.dir}},
+				&metadata.Topic{Name: "t"},
+				&metadata.Partition{Replicas: []int32{1, 2}, Directories: []kafka.UUID{c.dir, kafka.DirUnassigned}},
 			}
 			n.m.replicas.setOpenError(a.name(), c.before)
 			n.m.recordOpenFailure(a, c.now)

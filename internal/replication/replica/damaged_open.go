@@ -57,9 +57,44 @@ func (m *Manager) leaderResponds(ctx context.Context, a assignment) bool {
 	return err == nil
 }
 
-// awaitsLeader reports whether a replica was reported as lost because of damage. Opening it would only scan it again.
-func (m *Manager) awaitsLeader(a assignment) bool {
-	return log.IsDamagedFlushed(m.replicas.openError(a.name())) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost
+// staysClosed reports whether a damaged replica waits for another leader or for a salvage. Opening it would only scan it
+// again.
+func (m *Manager) staysClosed(a assignment) bool {
+	err := m.replicas.openError(a.name())
+	isReportedLost := log.IsDamagedFlushed(err) && directoryOf(a.state, m.o.BrokerID) == kafka.DirLost
+	return isReportedLost || m.awaitsSalvage(a.state, err)
+}
+
+// awaitsSalvage reports whether openErr says that recovery has left a partition's only log closed because of damage.
+//
+// The metadata still names this broker as the leader, but the replica has no Partition. So no record is appended, and no
+// coordinator loads the log. Consumers retry the errors of ListOffsets and OffsetForLeaderEpoch in silence. These two
+// requests therefore succeed, and the Fetch that follows fails with ErrRecordsLost.
+func (m *Manager) awaitsSalvage(state *metadata.Partition, openErr error) bool {
+	return log.IsDamagedFlushed(openErr) && m.isOnlyReplica(state)
+}
+
+// listOffsetOfClosed answers ListOffsets for a log that awaits a salvage; see awaitsSalvage. It returns openErr for a lookup
+// that needs the records.
+func listOffsetOfClosed(openErr error, timestamp int64) (int64, error) {
+	damage, isDamaged := errors.AsType[*log.DamagedFlushedError](openErr)
+	switch {
+	case isDamaged && timestamp == partitionstate.EarliestTimestamp:
+		return damage.StartOffset, nil
+	case isDamaged && timestamp == partitionstate.LatestTimestamp:
+		return max(damage.EndOffset, damage.To), nil
+	}
+	return partitionstate.NoOffset, openErr
+}
+
+// closedOnlyLogError wraps the open error of a log that awaits a salvage; see awaitsSalvage.
+type closedOnlyLogError struct{ error }
+
+func (e closedOnlyLogError) Unwrap() error { return e.error }
+
+func isClosedOnlyLog(err error) bool {
+	_, ok := errors.AsType[closedOnlyLogError](err)
+	return ok
 }
 
 func (m *Manager) ledElsewhere(state *metadata.Partition) bool {

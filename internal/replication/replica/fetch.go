@@ -337,6 +337,9 @@ func (m *Manager) readPartition(
 	p, err := m.find(in.Topic, in.TopicID, in.Partition)
 	if err != nil {
 		out.Err = err
+		if req.ReplicaID < 0 && isClosedOnlyLog(err) {
+			out.Err = fmt.Errorf("%w: %w", ErrRecordsLost, err)
+		}
 		return
 	}
 	out.traffic, out.throttled = p.traffic, p.leaderThrottled.Load()

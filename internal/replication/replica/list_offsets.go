@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"math"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -72,6 +73,8 @@ func (m *Manager) ListOffsets(ctx context.Context, req ListOffsetsRequest) []Lis
 				m.logEpochError("ListOffsets", req.ReplicaID, out[i].Err)
 			}
 			switch {
+			case req.ReplicaID < 0 && isClosedOnlyLog(err):
+				out[i].Offset, out[i].Err = listOffsetOfClosed(err, in.Timestamp)
 			case err != nil:
 				out[i].Err = err
 			case p.searchesRemote(in.Timestamp):
@@ -154,6 +157,13 @@ func (m *Manager) OffsetForLeaderEpoch(queries []EpochQuery) []EpochEnd {
 			},
 		}
 		p, err := m.Partition(q.Topic, q.Partition)
+		validatesPosition := q.FromConsumer && q.LeaderEpoch < q.CurrentLeaderEpoch
+		if validatesPosition && isClosedOnlyLog(err) {
+			// The end of the epoch is unknown, and a guess below the consumer's position would move the consumer back.
+			// The salvage starts a new leader epoch, in which the consumer asks again.
+			out[i].OffsetAndEpoch = partitionstate.OffsetAndEpoch{Offset: math.MaxInt64, Epoch: q.LeaderEpoch}
+			continue
+		}
 		if err == nil {
 			out[i].OffsetAndEpoch, err = p.epochEnd(q)
 			m.logEpochError("OffsetForLeaderEpoch", partitionstate.ConsumerID, err)

@@ -346,6 +346,9 @@ func (m *Manager) notHosted(topic string, id kafka.UUID, partition int32) error 
 		return partitionstate.ErrUnknownTopicOrPartition
 	}
 	if why := m.replicas.openError(kafka.TopicPartition{Topic: t.Name, Partition: partition}); why != nil {
+		if m.awaitsSalvage(p, why) {
+			return closedOnlyLogError{why}
+		}
 		// The partition is assigned here, so NOT_LEADER_OR_FOLLOWER would hide the fault.
 		return why
 	}

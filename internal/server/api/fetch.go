@@ -213,6 +213,11 @@ func (a *brokerAPI) fetchResponse(
 		} else {
 			err = result.Partitions[next].Err
 			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
+			if errors.Is(err, replica.ErrRecordsLost) && r.SoftwareName == "kgo" {
+				// franz-go retries CORRUPT_MESSAGE in silence. No code suits all clients: after INVALID_RECORD, the Java
+				// consumer would drop the records of other partitions that the same poll has collected.
+				p.ErrorCode = kerr.InvalidRecord.Code
+			}
 			if p.DivergingEpoch.Epoch >= 0 && req.ReplicaID < 0 {
 				addUnmirrored(&p.UnknownTags, endpoints.image, cmp.Or(t.Topic, t.Name), t.Partition, p.DivergingEpoch.EndOffset)
 			}

@@ -366,6 +366,10 @@ func (s *salvage) scan(i int) (done bool, err error) {
 			s.intact(b)
 			continue
 		case err == io.EOF:
+			if endIsMissing := i+1 == len(s.bases) && max(s.next, s.logStart) < s.flushed; endIsMissing {
+				// The committed offsets above the recovery point are gone too, and must not be assigned again.
+				s.flushed = max(s.flushed, s.highWatermark)
+			}
 			// A file that was cut between two batches has no invalid bytes, but lacks flushed offsets.
 			to := min(limit, s.flushed)
 			if s.endsEarly(i, size) && max(s.next, s.logStart) < to {

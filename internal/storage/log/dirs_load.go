@@ -285,11 +285,6 @@ func (d *Dirs) loadCurrent(ld *logDir, tp kafka.TopicPartition, path string, jud
 	o.identified = unreadable == nil
 	o.LastCopy = verdict.LastCopy
 	l, hasNote, err := d.open(ld, o)
-	if damage, ok := errors.AsType[*DamagedFlushedError](err); ok && verdict.OnlyReplica && d.canBridge(o, damage) {
-		if err = d.bridge(ld, o, damage); err == nil {
-			l, hasNote, err = d.open(ld, o)
-		}
-	}
 	// After a disk failure, the next start may be able to open a moved log. As a stray it would never be compared with the
 	// leader's, and nobody would learn that it has committed records which the leader lacks.
 	failure, isStorageError := errors.AsType[*StorageError](err)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"hash/fnv"
 	"maps"
-	"math"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -216,36 +215,6 @@ func (d *Dirs) recreateDir(ld *logDir, tp kafka.TopicPartition, replica checkpoi
 	}
 	if err != nil {
 		return &StorageError{Dir: ld.path, Op: "recreate " + tp.String(), Err: err, Offline: true}
-	}
-	return nil
-}
-
-// canBridge reports whether the log that failed to open with damage has lost all its segments, whether its end is
-// known, and whether a gap in their place would be recognized as damage at every later start; see
-// segment.SealedExtent.LacksBatches.
-func (d *Dirs) canBridge(o Options, damage *DamagedFlushedError) bool {
-	if !o.Clean || damage.EndOffset < o.HighWatermark {
-		// After a crash, acknowledged records may lie above both checkpoints. Their offsets would be assigned again, and
-		// the files could no longer be put back.
-		return false
-	}
-	names, err := segment.ListFiles(d.o.FS, o.Dir)
-	if err != nil || hasSegment(names) || o.Config.Tiered {
-		return false
-	}
-	mayHaveGaps := o.Config.Cleanup.Compacts() || segment.EverCompacted(names, o.CleanedTo)
-	return !mayHaveGaps && damage.To-damage.From <= math.MaxInt32
-}
-
-// bridge creates empty segments at both ends of the lost offsets, so that the log opens like one whose oldest segments
-// are missing. No other replica can take over, and without a leader all clients would retry for ever. This way
-// producers continue after the lost offsets, and consumers of those get an error.
-func (d *Dirs) bridge(ld *logDir, o Options, damage *DamagedFlushedError) error {
-	// After a crash, the second file alone would look like the result of retention.
-	for _, base := range []int64{damage.From, damage.To} {
-		if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(o.Dir, segment.LogName(base)), nil); err != nil {
-			return ld.failedTo("recreate "+filepath.Base(o.Dir), err)
-		}
 	}
 	return nil
 }

@@ -215,7 +215,7 @@ func TestACorruptLogStartCheckpointIsReportedUntilItsCopyIsDeleted(t *testing.T)
 	}
 }
 
-func TestOnlyReplicaWithoutSegmentsOpensOnlyIfItsEndIsKnown(t *testing.T) {
+func TestOnlyReplicaWithoutSegmentsStaysClosedUntilItIsSalvaged(t *testing.T) {
 	alone := Verdict{Required: true, Assigned: "/d1", OnlyReplica: true}
 	for _, name := range []string{
 		"stopped, segment", "killed, segment", "killed, directory", "killed, never flushed segment",
@@ -235,15 +235,15 @@ func TestOnlyReplicaWithoutSegmentsOpensOnlyIfItsEndIsKnown(t *testing.T) {
 				b.check(b.stop().fs.RemoveAll(removed))
 			} else {
 				b.check(b.kill(vfs.LoseNothing).fs.RemoveAll(removed))
-				for start := range 2 {
-					err := b.load(topicID, alone)
-					b.stop()
-					if damage, ok := errors.AsType[*DamagedFlushedError](err); !ok || damage.To != 9 {
-						t.Fatalf("start %d gave %v with %+v, want offsets 0 to 8 as damaged", start, err, damage)
-					}
-				}
-				must(Salvage(b.fs, "/d1/orders-0", true, b.now))
 			}
+			for start := range 2 {
+				err := b.load(topicID, alone)
+				b.stop()
+				if damage, ok := errors.AsType[*DamagedFlushedError](err); !ok || damage.To != 9 {
+					t.Fatalf("start %d gave %v with %+v, want offsets 0 to 8 as damaged", start, err, damage)
+				}
+			}
+			must(Salvage(b.fs, "/d1/orders-0", true, b.now))
 			b.check(b.load(topicID, alone))
 			defer b.stop()
 			if _, end := b.offsetsOf(orders); end != 9 {

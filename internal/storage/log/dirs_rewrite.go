@@ -3,16 +3,19 @@ package log
 import (
 	"errors"
 	"fmt"
+	"math"
 	"path/filepath"
+	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/segment"
 )
 
 // Rewrite closes the log of tp if it is open, calls change with its directory, and opens it again as the last copy, also
-// if change has failed. While change runs, the checkpoints describe the files as on a stopped node. change may modify
-// LogStartCheckpoint only if the directory has no segment. The caller must keep others from creating or deleting the log.
+// if change has failed. While change runs, the checkpoints describe the files as on a stopped node. change must not
+// modify them. The caller must keep others from creating or deleting the log.
 func (d *Dirs) Rewrite(
 	tp kafka.TopicPartition, topicID [16]byte, c Config, change func(fsys vfs.FS, dir string) error,
 ) error {
@@ -27,7 +30,10 @@ func (d *Dirs) Rewrite(
 	dir := filepath.Join(ld.path, tp.String())
 	changeErr := d.closeForRewrite(ld, tp)
 	if changeErr == nil {
-		changeErr = d.changeFiles(ld, dir, change)
+		changeErr = d.ensureSegments(d.options(ld, tp, dir, topicID, c))
+	}
+	if changeErr == nil {
+		changeErr = change(d.o.FS, dir)
 	}
 	if failure := ld.failure(); failure != nil {
 		return ld.failedTo("rewrite "+tp.String(), failure)
@@ -63,29 +69,19 @@ func (d *Dirs) closeForRewrite(ld *logDir, tp kafka.TopicPartition) error {
 	return errors.Join(replaceErr, closeErr, saveErr)
 }
 
-// changeFiles calls the function of Rewrite.
-func (d *Dirs) changeFiles(ld *logDir, dir string, change func(vfs.FS, string) error) error {
-	names, err := segment.ListFiles(d.o.FS, dir)
-	if err != nil {
+// ensureSegments gives a log that has lost all its segments empty ones for its flushed offsets. A salvage would otherwise
+// raise the log start offset. Consumers below it would apply auto.offset.reset, and could skip new records.
+func (d *Dirs) ensureSegments(o Options) error {
+	names, err := segment.ListFiles(d.o.FS, o.Dir)
+	startsInRemoteTier := slices.Contains(names, extension.FileRemoteMarker)
+	if err != nil || hasSegment(names) || startsInRemoteTier {
 		return err
 	}
-	if hasSegment(names) {
-		// This can take minutes, for which the checkpoints of the other logs must not wait.
-		return change(d.o.FS, dir)
+	// The offsets within a segment are 32-bit differences from its base offset.
+	for base := max(o.LogStart, 0); base < o.RecoveryPoint; base += math.MaxInt32 {
+		if err := vfs.WriteFileAtomic(d.o.FS, filepath.Join(o.Dir, segment.LogName(base)), nil); err != nil {
+			return err
+		}
 	}
-	ld.writeMu.Lock()
-	defer ld.writeMu.Unlock()
-	if err := change(d.o.FS, dir); err != nil {
-		return err
-	}
-	starts, err := readCheckpoint(d.o.FS, filepath.Join(ld.path, LogStartCheckpoint), d.o.Now(), func(err error) {
-		d.reportCorruptCheckpoint(ld, LogStartCheckpoint, err)
-	})
-	if err != nil {
-		return err
-	}
-	ld.mu.Lock()
-	defer ld.mu.Unlock()
-	ld.logStarts = starts
 	return nil
 }

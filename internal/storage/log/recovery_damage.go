@@ -17,9 +17,9 @@ import (
 
 // DamagedFlushedError is the cause of the *CorruptError of a log that Options.LastCopy keeps from being truncated.
 type DamagedFlushedError struct {
-	// EndOffset and LastEpoch describe the log as it would be without the damage. LastEpoch is -1 if unknown.
-	EndOffset int64
-	LastEpoch int32
+	// These describe the log as it would be without the damage. LastEpoch is -1 if unknown.
+	StartOffset, EndOffset int64
+	LastEpoch              int32
 	// From and To are the offsets [From, To) of the first run of damaged or missing batches.
 	From, To int64
 }
@@ -97,11 +97,12 @@ func (d *loader) protectFlushed(i int, invalid int64) error {
 	if i < len(d.segs) {
 		base, valid = d.segs[i].base, d.states[i]
 	}
+	endIsMissing := invalid == 0 && i+1 >= len(d.segs)
 	switch {
 	case max(valid.end, l.o.LogStart) >= l.o.RecoveryPoint:
 		// Only unflushed or deleted records are lost, as after any crash.
 		return nil
-	case !l.o.LastCopy && invalid == 0 && i+1 >= len(d.segs):
+	case !l.o.LastCopy && endIsMissing:
 		// Flushed records are missing, but recovery removes no bytes, so there is nothing to copy.
 		return nil
 	case !l.o.LastCopy:
@@ -114,14 +115,15 @@ func (d *loader) protectFlushed(i int, invalid int64) error {
 		return err
 	}
 	damage := &DamagedFlushedError{
-		EndOffset: max(intact.end, l.o.RecoveryPoint), LastEpoch: intact.lastEpoch, From: max(valid.end, l.o.LogStart),
+		StartOffset: max(l.o.LogStart, 0), EndOffset: max(intact.end, l.o.RecoveryPoint),
+		LastEpoch: intact.lastEpoch, From: max(valid.end, l.o.LogStart),
 	}
 	if e, ok := l.epochs.cache.ForOffset(damage.EndOffset - 1); ok {
 		// The last flushed batches may be the damaged ones, so that only the checkpoint knows their epoch.
 		damage.LastEpoch = max(damage.LastEpoch, e)
 	}
 	damage.To = damage.EndOffset
-	if len(d.segs) == 0 {
+	if endIsMissing {
 		// The committed records above the recovery point are gone with the files too.
 		damage.To = max(damage.To, l.o.HighWatermark)
 	}

@@ -288,7 +288,8 @@ func (s step) start() (string, error) {
 // describeLoadFailure replaces the long advice of a *DamagedFlushedError with its fields.
 func describeLoadFailure(err error) error {
 	if damage, ok := errors.AsType[*DamagedFlushedError](err); ok {
-		return fmt.Errorf("the last copy is damaged: %+v", *damage)
+		return fmt.Errorf("the last copy is damaged: {EndOffset:%d LastEpoch:%d From:%d To:%d}",
+			damage.EndOffset, damage.LastEpoch, damage.From, damage.To)
 	}
 	return err
 }

@@ -69,11 +69,8 @@ func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 			fix := c.fixWith("partition salvage")
 			lost := fmt.Sprint("offsets 0 to ", test.lost-1)
 			c.must(contains(c.sh("stele partition salvage orders-0"), lost, "Nothing was changed"))
-			// After a crash, only the newest segment shows where the log ended. Without it the partition has no leader.
-			if hasLeader := !test.crashes || test.removed == oldest; hasLeader {
-				if _, err := c.read("orders"); !strings.Contains(fmt.Sprint(err), "CORRUPT_MESSAGE") {
-					t.Errorf("a consumer got %v, want CORRUPT_MESSAGE", err)
-				}
+			if _, err := c.read("orders"); !strings.Contains(fmt.Sprint(err), "CORRUPT_MESSAGE") {
+				t.Errorf("a consumer got %v, want CORRUPT_MESSAGE", err)
 			}
 			out, err := c.paste(fix)
 			c.must(err)

@@ -219,13 +219,11 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 		}
 		offline := slices.Contains(found.checks, doctor.Leaderless)
 		switch {
-		case offline && slices.Contains(found.checks, doctor.SegmentDamaged):
-			return nil
 		case offline && strings.HasSuffix(path, "/partition.metadata"):
 			outcome = "offline until the topic id is restored"
 			return contains(c.nodes[0].Log(), "cannot identify the topic of the existing records")
 		case offline:
-			return fmt.Errorf("%s has no leader, and doctor names no offsets: %s", topic, found.output)
+			return fmt.Errorf("%s has no leader, so its consumers get no error: %s", topic, found.output)
 		}
 		got, err := c.read(topic)
 		if slices.Equal(got, written) {
@@ -234,6 +232,10 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 		}
 		if len(got) > len(written) || !slices.Equal(got, written[:len(got)]) {
 			c.t.Fatalf("a consumer of %s got %d records that skip or differ from the written ones", topic, len(got))
+		}
+		staysClosed := len(c.nodes[0].Lines("failed to open replica", topic+"-0")) > 0
+		if staysClosed && slices.Contains(found.checks, doctor.SegmentDamaged) {
+			return contains(fmt.Sprint(err), "CORRUPT_MESSAGE")
 		}
 		if !found.named[len(got)] || found.named[len(got)-1] {
 			return fmt.Errorf("%s is readable only up to offset %d (%v), and doctor does not name that: %s",

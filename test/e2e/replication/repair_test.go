@@ -93,7 +93,7 @@ func TestTheScrubRepairsLeadersAndFollowersAndKeepsTheLastCopy(t *testing.T) {
 	c.led("alone", 3, 3)
 	c.until("the damaged batch is not served", func() (bool, string) {
 		_, _, err := c.read(3, "alone", 0)
-		return errors.Is(err, kerr.CorruptMessage), fmt.Sprint(err)
+		return errors.Is(err, kerr.InvalidRecord), fmt.Sprint(err) // the code for franz-go
 	})
 	if rest, _, err := c.read(3, "alone", 5); err != nil || !bytes.Equal(rest, alone[len(damaged):]) {
 		t.Errorf("%d bytes of intact records are served, want %d: %v", len(rest), len(alone)-len(damaged), err)
