@@ -1,6 +1,7 @@
 package authorization
 
 import (
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -49,4 +50,30 @@ func TestAnUnknownPrivateCallIsRejected(t *testing.T) {
 	t.Parallel()
 	unknown := &call.Spec{Name: "OfALaterRelease"}
 	newTenants(t).expect("admin", "", unknown.RawRequest("{}"), kerr.UnsupportedVersion)
+}
+
+func TestEveryPrivateCallRejectsMalformedAndOversizedBodies(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	for _, spec := range call.All() {
+		for name, body := range map[string]string{
+			"no body":           "",
+			"truncated JSON":    `{"topic":`,
+			"binary data":       "\x00\xff\xfe",
+			"two values":        "null null",
+			"the wrong type":    "[1e999]",
+			"deep nesting":      strings.Repeat("[", min(spec.MaxBytes, 100_000)),
+			"one byte too many": "null" + strings.Repeat(" ", spec.MaxBytes-len("null")+1),
+		} {
+			resp, err := c.send(wire.ScopeBroker, "admin", "", spec.RawRequest(body))
+			if exceedsRequestMemory := len(body) > 1<<20; exceedsRequestMemory && err != nil {
+				continue // the listener closes the connection before it decodes such a request
+			}
+			if err != nil {
+				t.Errorf("%s with %s: got %v, want a response", spec.Name, name, err)
+			} else if err := firstError(resp); !errors.Is(err, kerr.InvalidRequest) {
+				t.Errorf("%s with %s: got %v, want INVALID_REQUEST", spec.Name, name, err)
+			}
+		}
+	}
 }

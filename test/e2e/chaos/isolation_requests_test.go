@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -152,6 +153,23 @@ var hostileRequests = map[kmsg.Key][]fields{
 	kmsg.AssignReplicasToDirs:   {{}},
 	kmsg.FetchSnapshot:          {{"Topic": "__cluster_metadata"}},
 	kmsg.Envelope:               {{"RequestData": make([]byte, 800_000)}},
+}
+
+// hostileCalls returns frames of up to about size bytes for every private call. No body is valid, so none changes the cluster.
+func hostileCalls(size int) (frames [][]byte) {
+	for _, spec := range call.All() {
+		allowed := min(spec.MaxBytes, size)
+		tooDeep := strings.Repeat("[", allowed)
+		wrongTypes := "[" + strings.Repeat("0,", allowed/2-2) + "0]"
+		bodies := []string{`{"topic":`, tooDeep, wrongTypes}
+		if spec.MaxBytes < size {
+			bodies = append(bodies, strings.Repeat(" ", spec.MaxBytes)+"null")
+		}
+		for _, body := range bodies {
+			frames = append(frames, frameOf(spec.RawRequest(body)))
+		}
+	}
+	return frames
 }
 
 func newTopic(partitions int) fields {

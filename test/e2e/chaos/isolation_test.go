@@ -132,6 +132,9 @@ func (c *limitedCluster) amplify(t *testing.T, key kmsg.Key, scale int) {
 		repeat(reflect.ValueOf(&req.Topics[0].Partitions).Elem(), 5000, false)
 		frames = append(frames, frameOf(req))
 	}
+	if key == kmsg.DescribeCluster {
+		frames = append(frames, hostileCalls(800_000)...)
+	}
 	addrs := c.served[key]
 	inParallel(len(frames)*len(addrs)*scale, func(i int) {
 		conn, err := c.dial(hostile, addrs[i/len(frames)%len(addrs)])
