@@ -118,7 +118,8 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 		return 0, 0, err
 	}
 	defer stop()
-	if out, err := exec.Command(b.stele, "backup", "restore", "synthetic", "-b", s.addr()).CombinedOutput(); err != nil {
+	command := exec.Command(b.stele, "backup", "restore", "--yes", "synthetic", "-b", s.addr())
+	if out, err := command.CombinedOutput(); err != nil {
 		return 0, 0, fmt.Errorf("restore: %w: %s", err, out)
 	}
 	if took, err = b.killAndStart(s); err != nil {

@@ -58,11 +58,11 @@ func TestACLsCanBeAddedListedAndRemoved(t *testing.T) {
 	listed("--topic orders", "*:READ ord:READ ord:DESCRIBE orders:WRITE orders:CREATE orders:DESCRIBE")
 	listed("--principal User:CN=bob,O=x", "ord:READ ord:DESCRIBE g:READ")
 	listed("--cluster", "kafka-cluster:CLUSTER_ACTION")
-	harness.Contains(t, stele(0, "acl remove "+producer).out, "5 ACLs removed")
-	harness.Contains(t, stele(1, "acl remove "+producer).err, "no ACL")
-	harness.Contains(t, stele(2, "acl remove --resource-pattern-type any").err, "--force")
+	harness.Contains(t, stele(0, "acl remove --yes "+producer).out, "5 ACLs removed")
+	harness.Contains(t, stele(1, "acl remove --yes "+producer).err, "no ACL")
+	harness.Contains(t, stele(2, "acl remove --yes --resource-pattern-type any").err, "--force")
 	harness.Contains(t, stele(0, "acl remove --resource-pattern-type any --dry-run").out, "5 ACLs would be removed")
-	stele(0, "acl remove --resource-pattern-type prefixed --force")
+	stele(0, "acl remove --yes --resource-pattern-type prefixed --force")
 	listed("", "*:READ kafka-cluster:CLUSTER_ACTION")
 	harness.Contains(t, stele(0, "events --kind access").out, "ACL deleted", "ALLOW User:ann WRITE on TOPIC orders")
 }
@@ -86,6 +86,7 @@ func TestACLExplainPrintsCommandsThatGrantAccess(t *testing.T) {
 	}
 	for _, command := range commands {
 		harness.Contains(t, command, "--bootstrap-server")
+		command = strings.Replace(command, "acl remove", "acl remove --yes", 1) // an operator would answer the question
 		stele(0, strings.TrimPrefix(command, "stele "))
 	}
 	stele(0, "produce orders")

@@ -24,10 +24,7 @@ func newClientsPurge(e *env) *cobra.Command {
 	var idle time.Duration
 	var all bool
 	var previewed *admin.Purged
-	confirm := &confirmation{
-		question: "Remove these, with the groups' offsets? This cannot be undone.",
-		inScript: previewAndFail,
-	}
+	confirm := &confirmation{question: "Remove these, with the groups' offsets? This cannot be undone."}
 	cmd := &cobra.Command{
 		Use:   "purge",
 		Short: "Remove the transactional ids, empty groups, group settings and tokens of a user",

@@ -84,9 +84,9 @@ func TestTopics(t *testing.T) {
 	fails(t, 1, []string{"topic", "create", "t-wide", "-r", "3"}, "INVALID_REPLICATION_FACTOR",
 		"stele cluster describe")
 	fails(t, 1, []string{"topic", "describe", "t-nowhere"}, "UNKNOWN_TOPIC_OR_PARTITION", "stele topic list")
-	ok(t, "", "topic", "delete", "t-orders")
-	fails(t, 1, []string{"topic", "delete", "t-orders"}, "UNKNOWN_TOPIC_OR_PARTITION")
-	ok(t, "", "topic", "delete", "t-orders", "--if-exists")
+	ok(t, "", "topic", "delete", "--yes", "t-orders")
+	fails(t, 1, []string{"topic", "delete", "--yes", "t-orders"}, "UNKNOWN_TOPIC_OR_PARTITION")
+	ok(t, "", "topic", "delete", "--yes", "t-orders", "--if-exists")
 }
 
 // A usage error exits with status 2 and one line of advice.
@@ -237,17 +237,17 @@ func TestGroups(t *testing.T) {
 	if out := ok(t, "", "group", "list"); !strings.Contains(out, "g-groups") {
 		t.Errorf("%s", out)
 	}
-	if out := ok(t, "", "group", "reset-offsets", "g-groups", "-t", "t-groups", "--to", "-3"); !strings.Contains(out,
-		"nothing was changed") {
+	if out := ok(t, "", "group", "reset-offsets", "g-groups", "-t", "t-groups", "--to", "-3",
+		"--dry-run"); !strings.Contains(out, "nothing was changed") {
 		t.Errorf("%s", out)
 	}
 	ok(t, "", "group", "reset-offsets", "g-groups", "-t", "t-groups", "--to", "earliest", "--execute")
 	if out := ok(t, "", "consume", "t-groups", "-g", "g-groups", "-e"); out != lines(10) {
 		t.Errorf("after the reset came %q", out)
 	}
-	ok(t, "", "group", "delete", "g-groups")
+	ok(t, "", "group", "delete", "--yes", "g-groups")
 	fails(t, 1, []string{"group", "describe", "g-groups"}, "g-groups", "stele group list")
-	fails(t, 1, []string{"group", "delete", "g-groups"}, "GROUP_ID_NOT_FOUND")
+	fails(t, 1, []string{"group", "delete", "--yes", "g-groups"}, "GROUP_ID_NOT_FOUND")
 }
 
 // Settings are shown with their source, changed, checked and removed.

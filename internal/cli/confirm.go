@@ -15,31 +15,13 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
-// scriptDefault is what a destructive command does if it has no terminal to ask in, and neither --dry-run nor --yes.
-type scriptDefault int
-
-const (
-	// proceed makes the change. It is for a command line that says what is to be changed, such as `topic delete orders`.
-	proceed scriptDefault = iota
-	// previewOnly shows the preview and succeeds. It is for a command that is also run to find out what it would change.
-	previewOnly
-	// previewAndFail shows the preview and exits with a usage error.
-	previewAndFail
-)
-
 const confirmationHelp = `Before a destructive change, the command shows a preview and asks, if it runs in a terminal.
---dry-run only shows the preview, and --yes makes the change without asking.`
-
-var scriptDefaultHelp = map[scriptDefault]string{
-	proceed:        "A script that passes neither flag makes the change.",
-	previewOnly:    "A script that passes neither flag gets only the preview.",
-	previewAndFail: "A script that passes neither flag gets the preview and the exit status 2.",
-}
+--dry-run only shows the preview, and --yes makes the change without asking.
+Without a terminal and without either flag, it shows the preview and exits with status 2.`
 
 // confirmation is how every destructive command previews and confirms its change; see env.destructive.
 type confirmation struct {
 	question string
-	inScript scriptDefault
 	// needed reports whether this command line is destructive, as `mirror resume` is only with --truncate. Nil means
 	// that every command line is.
 	needed func() bool
@@ -62,13 +44,9 @@ func (e *env) destructive(cmd *cobra.Command, c *confirmation) *cobra.Command {
 	flags.BoolVar(&c.dryRun, "dry-run", false, "show what would change, and change nothing")
 	flags.BoolVarP(&c.yes, "yes", "y", false, "make the change without a preview and a question")
 	flags.BoolVar(&c.yes, "execute", false, "the same as --yes, under its name in Kafka's tools")
-	cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + confirmationHelp + "\n" + scriptDefaultHelp[c.inScript]
+	cmd.Long = cmp.Or(cmd.Long, cmd.Short+".") + "\n\n" + confirmationHelp
 	run := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if (flags.Changed("yes") || flags.Changed("execute")) && !c.yes {
-			// A script that passes --execute=false must not get the default, which may be to make the change.
-			c.dryRun = true
-		}
 		return e.runConfirmed(cmd.Context(), c, e.canAsk(), func() error { return run(cmd, args) })
 	}
 	return cmd
@@ -81,8 +59,7 @@ func (e *env) runConfirmed(ctx context.Context, c *confirmation, canAsk bool, ru
 		return run()
 	}
 	isHarmless := c.needed != nil && !c.needed()
-	scriptProceeds := !canAsk && c.inScript == proceed
-	if c.yes || isHarmless || scriptProceeds {
+	if c.yes || isHarmless {
 		return run()
 	}
 
@@ -92,9 +69,6 @@ func (e *env) runConfirmed(ctx context.Context, c *confirmation, canAsk bool, ru
 	}
 	switch {
 	case c.nothingToDo:
-		return nil
-	case !canAsk && c.inScript == previewOnly:
-		e.printLine("To make this change, add --yes or --execute.")
 		return nil
 	case !canAsk:
 		return usagef("nothing was changed, because there is no terminal to ask in; pass --yes to confirm")

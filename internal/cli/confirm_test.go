@@ -9,16 +9,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// destructiveCommands lists the commands that preview and confirm, by what they do in a script without flags.
-var destructiveCommands = map[scriptDefault][]string{
-	proceed: {
-		"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
-		"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
-		"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
-		"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "user delete",
-	},
-	previewOnly:    {"discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle"},
-	previewAndFail: {"clients purge"},
+// destructiveCommands lists the commands that preview and confirm.
+var destructiveCommands = []string{
+	"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
+	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
+	"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
+	"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "user delete",
+	"clients purge", "discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle",
 }
 
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
@@ -29,21 +26,19 @@ var harmlessNames = strings.Fields(`acknowledge add adopt alter archive-metadata
 
 func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
 	t.Parallel()
-	unseen := map[string]scriptDefault{}
-	for inScript, names := range destructiveCommands {
-		for _, name := range names {
-			unseen[name] = inScript
-		}
+	unseen := map[string]bool{}
+	for _, name := range destructiveCommands {
+		unseen[name] = true
 	}
 	var visit func(cmd *cobra.Command)
 	visit = func(cmd *cobra.Command) {
 		name := shortPath(cmd)
-		inScript, isDestructive := unseen[name]
+		isDestructive := unseen[name]
 		delete(unseen, name)
 		switch {
 		case isDestructive:
-			if want := confirmationHelp + "\n" + scriptDefaultHelp[inScript]; !strings.HasSuffix(cmd.Long, want) {
-				t.Errorf("want %s to use env.destructive, so that its help ends with %q", name, want)
+			if !strings.HasSuffix(cmd.Long, confirmationHelp) {
+				t.Errorf("want %s to use env.destructive, so that its help ends with %q", name, confirmationHelp)
 			}
 		case cmd.Flags().Lookup("yes") != nil, cmd.Flags().Lookup("execute") != nil:
 			t.Errorf("%s has a flag that confirms: want it in destructiveCommands", name)
@@ -68,17 +63,15 @@ func TestAChangeIsMadeOnlyOnceItIsConfirmed(t *testing.T) {
 		answer  string // empty for a script
 		want    string
 	}{
-		"answered with yes":         {confirmation{}, "y", "preview change"},
-		"answered with no":          {confirmation{}, "n", "preview error"},
-		"--yes in a terminal":       {confirmation{yes: true}, "n", "change"},
-		"--dry-run with --yes":      {confirmation{dryRun: true, yes: true}, "y", "preview"},
-		"nothing to do":             {confirmation{nothingToDo: true}, "y", "preview"},
-		"harmless":                  {confirmation{needed: never}, "n", "change"},
-		"harmless with --dry-run":   {confirmation{needed: never, dryRun: true}, "", "preview"},
-		"a script that proceeds":    {confirmation{}, "", "change"},
-		"a script that previews":    {confirmation{inScript: previewOnly}, "", "preview"},
-		"a script that needs --yes": {confirmation{inScript: previewAndFail}, "", "preview error"},
-		"a script with --yes":       {confirmation{inScript: previewOnly, yes: true}, "", "change"},
+		"answered with yes":       {confirmation{}, "y", "preview change"},
+		"answered with no":        {confirmation{}, "n", "preview error"},
+		"--yes in a terminal":     {confirmation{yes: true}, "n", "change"},
+		"--dry-run with --yes":    {confirmation{dryRun: true, yes: true}, "y", "preview"},
+		"nothing to do":           {confirmation{nothingToDo: true}, "y", "preview"},
+		"harmless":                {confirmation{needed: never}, "n", "change"},
+		"harmless with --dry-run": {confirmation{needed: never, dryRun: true}, "", "preview"},
+		"a script without flags":  {confirmation{}, "", "preview error"},
+		"a script with --yes":     {confirmation{yes: true}, "", "change"},
 	} {
 		e := &env{in: strings.NewReader(c.answer), out: io.Discard, err: io.Discard}
 		var steps []string
@@ -114,6 +107,7 @@ func TestADryRunNamesTheChangeAndLeavesItUndone(t *testing.T) {
 		{"topic purge payments", "Would purge"},
 	} {
 		n.await(step.line+" --dry-run", 0, step.preview, "Nothing was changed")
+		n.expect(step.line, 2, step.preview, "pass --yes")
 		n.expect(step.line+" --yes", 0)
 	}
 }

@@ -34,7 +34,7 @@ func TestConsumeFailsWhenItsTopicIsDeletedBeforeTheEnd(t *testing.T) {
 			if _, err := output.Read(make([]byte, 1)); err != nil {
 				t.Fatalf("expected a record: %v; standard error: %s", err, &notes)
 			}
-			ok(t, "", "topic", "delete", topic)
+			ok(t, "", "topic", "delete", "--yes", topic)
 			if _, err := io.Copy(io.Discard, output); err != nil {
 				t.Fatal(err)
 			}

@@ -58,10 +58,7 @@ bucket, download the partition's objects first.`,
 func newDiscardedPurge(e *env) *cobra.Command {
 	var olderThan time.Duration
 	var previewed []admin.DiscardedItem
-	confirm := &confirmation{
-		question: "Delete these records? This cannot be undone.",
-		inScript: previewOnly,
-	}
+	confirm := &confirmation{question: "Delete these records? This cannot be undone."}
 	cmd := &cobra.Command{
 		Use:   "purge",
 		Short: "Delete discarded records before their grace period ends",

@@ -197,7 +197,7 @@ func recordSession(t *testing.T, all transcripts) {
 	s.record("profile use prod")
 	s.record("profile list")
 	s.record("profile show prod")
-	s.record("profile delete prod")
+	s.record("profile delete --yes prod")
 	s.recordStoppedNode()
 }
 
@@ -213,18 +213,18 @@ func (s *session) recordTopicsAndGroups() {
 	s.record("partition reassign list")
 	s.record("partition throttle")
 	s.record("group reset-offsets billing --topic orders --topic payments --to earliest --execute")
-	s.record("group reset-offsets billing --topic orders --to latest")
+	s.record("group reset-offsets billing --topic orders --to latest --dry-run")
 	s.record("group describe billing")
 	s.record("group list", "billing")
-	s.record("group delete-offsets billing --topic payments")
-	s.record("group delete billing")
+	s.record("group delete-offsets --yes billing --topic payments")
+	s.record("group delete --yes billing")
 	s.record("txn list")
 	s.record("txn find-hanging --topic orders")
 	s.record("discarded list")
-	s.record("topic delete payments")
+	s.record("topic delete --yes payments")
 	s.record("topic undelete payments")
-	s.run("topic delete payments")
-	s.record("topic purge payments")
+	s.run("topic delete --yes payments")
+	s.record("topic purge --yes payments")
 	s.record("topic list --deleted")
 }
 
@@ -244,15 +244,15 @@ func (s *session) recordSecurity() {
 	s.record("user create ann")
 	s.record("user list", "SCRAM-SHA-256", "SCRAM-SHA-512")
 	s.record("user set-password ann")
-	s.record("user delete ann")
+	s.record("user delete --yes ann")
 	s.record("acl add --allow-principal User:ann --operation write --topic orders")
 	s.record("acl list", "User:ann")
 	s.record("acl explain --principal User:ann --operation write --topic orders")
-	s.record("acl remove --allow-principal User:ann --operation write --topic orders")
+	s.record("acl remove --yes --allow-principal User:ann --operation write --topic orders")
 	token := strings.Fields(s.record("token create"))[2]
 	s.record("token list", token)
 	s.record("token renew -- " + token) // an id can begin with a dash
-	s.record("token expire -- " + token)
+	s.record("token expire --yes -- " + token)
 }
 
 // recordStoppedNode records the commands that work on files.

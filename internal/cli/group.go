@@ -205,10 +205,7 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 func newGroupReset(e *env) *cobra.Command {
 	var target admin.ResetTarget
 	var to string
-	confirm := &confirmation{
-		question: "Reset these offsets?",
-		inScript: previewOnly,
-	}
+	confirm := &confirmation{question: "Reset these offsets?"}
 	cmd := &cobra.Command{
 		Use:   "reset-offsets GROUP",
 		Short: "Reset the committed offsets of a group that has no members",

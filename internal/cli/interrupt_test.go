@@ -56,7 +56,7 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 		len(view[0].Members[0].Assigned["t-interrupt"]) != 1 {
 		t.Errorf("while it runs: %+v", view)
 	}
-	fails(t, 1, []string{"group", "delete", "g-interrupt"}, "NON_EMPTY_GROUP", "stop its consumers")
+	fails(t, 1, []string{"group", "delete", "--yes", "g-interrupt"}, "NON_EMPTY_GROUP", "stop its consumers")
 	fails(t, 1, []string{
 		"group", "reset-offsets", "g-interrupt", "-t", "t-interrupt", "--to", "earliest",
 	}, "stop its consumers")

@@ -96,10 +96,7 @@ func (e *env) verify(ctx context.Context, dirs []string) error {
 }
 
 func newLogSalvage(e *env) *cobra.Command {
-	confirm := &confirmation{
-		question: "Give up these batches? Their records are lost.",
-		inScript: previewOnly,
-	}
+	confirm := &confirmation{question: "Give up these batches? Their records are lost."}
 	cmd := &cobra.Command{
 		Use:   "salvage PARTITION_DIR...",
 		Short: "Give up damaged batches that no replica or backup can restore",

@@ -156,7 +156,7 @@ func check(t *testing.T, r result, status int, args []string, words ...string) {
 func fresh(t *testing.T, names ...string) {
 	t.Helper()
 	for _, name := range names {
-		ok(t, "", "topic", "delete", "--if-exists", name)
-		run(t, "", "group", "delete", name)
+		ok(t, "", "topic", "delete", "--yes", "--if-exists", name)
+		run(t, "", "group", "delete", "--yes", name)
 	}
 }

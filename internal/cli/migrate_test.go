@@ -53,7 +53,7 @@ func TestMigrateWaitsForARemovedControllerUnlessItIsDecommissioned(t *testing.T)
 	if r := stele("migrate", "check", "--to", "kafka"); r.status != 1 || !strings.Contains(r.out, "[stele-quorum]") {
 		t.Errorf("moving a quorum that Stele formed to Kafka: %+v", r)
 	}
-	succeeds("quorum", "remove", "2")
+	succeeds("quorum", "remove", "--yes", "2")
 	second.Kill()
 
 	if r := stele("migrate", "status"); r.status != 1 || !strings.Contains(r.out, "node 2 does not respond") {

@@ -155,14 +155,14 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	west.expect(0, "mirror create east --topics orders --source "+east.addr+" --source-config "+secured.user,
 		"mirrors the cluster tiered")
 	west.awaitStatus("mirrors 1 topic, and has caught up")
-	for _, command := range []string{"update", "reverse"} {
+	for _, command := range []string{"update", "reverse --yes"} {
 		west.expect(1, "mirror "+command+" east --source 127.0.0.1:1", "are not sent to the new address")
 	}
 	west.expect(0, "mirror update east --throttle 5MB")
 	west.awaitStatus("topics orders; groups (all), at present none that it may describe; at most 5.0 MB/s")
-	west.expect(1, "mirror delete east", "promote or delete them first")
+	west.expect(1, "mirror delete --yes east", "promote or delete them first")
 	west.expect(1, "mirror pause east --topic other", "not mirrored by the link east")
-	east.expect(1, "mirror reverse west --source "+west.addr, "has promoted no mirror")
+	east.expect(1, "mirror reverse --yes west --source "+west.addr, "has promoted no mirror")
 
 	west.expect(0, "mirror pause east", "Paused 1 topic")
 	west.expect(1, "mirror promote east", "resume it first")
@@ -172,12 +172,12 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	west.awaitStatus("orders-0: the source has offset 1, which this cluster never got")
 	west.expect(1, "mirror promote east", "records that were not mirrored")
 
-	east.expect(0, "mirror reverse west --source "+west.addr, "Reversed 1 topic", "orders-0: offset 1")
+	east.expect(0, "mirror reverse --yes west --source "+west.addr, "Reversed 1 topic", "orders-0: offset 1")
 	east.expect(0, "mirror promote west", "Nothing was lost")
-	east.expect(1, "mirror reverse west", "run the command at the other cluster")
-	west.expect(0, "mirror reverse east", "Reversed 1 topic")
+	east.expect(1, "mirror reverse --yes west", "run the command at the other cluster")
+	west.expect(0, "mirror reverse --yes east", "Reversed 1 topic")
 	west.awaitStatus("has caught up")
-	east.expect(0, "mirror delete west")
+	east.expect(0, "mirror delete --yes west")
 	east.expect(0, "mirror status", "orders  promoted")
 
 	segment := filepath.Join(dir, "__cluster_metadata-0", "00000000000000000000.log")

@@ -15,10 +15,7 @@ import (
 )
 
 func newPartitionSalvage(e *env) *cobra.Command {
-	confirm := &confirmation{
-		question: "Give up these records?",
-		inScript: previewOnly,
-	}
+	confirm := &confirmation{question: "Give up these records?"}
 	cmd := &cobra.Command{
 		Use:   "salvage TOPIC-PARTITION...",
 		Short: "Give up the damaged or missing records of a partition with one replica",

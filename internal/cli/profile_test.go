@@ -70,7 +70,7 @@ func TestProfilesSelectAClusterAndHideSecrets(t *testing.T) {
 	} {
 		check(t, runBare("", strings.Fields(c.args)...), c.status, strings.Fields(c.args), c.want)
 	}
-	must("", "profile", "delete", "local")
+	must("", "profile", "delete", "--yes", "local")
 	check(t, runBare("", "profile", "show"), 2, nil, "no profile is in use")
 }
 

@@ -119,7 +119,7 @@ settings, ACLs and users that only the lost controllers had are lost.
 The replaced files are archived in the metadata directory. If the command is interrupted, run it
 again with the same reports.`,
 		Example: `  stele quorum recover --config server.properties --lost 2,3 --dry-run node*.json
-  cat node*.json | stele quorum recover --config server.properties --lost 2,3 --output json -`,
+  cat node*.json | stele quorum recover --config server.properties --lost 2,3 --yes --output json -`,
 		Args: cobra.MinimumNArgs(1),
 		PreRunE: func(_ *cobra.Command, args []string) error {
 			for _, name := range args {

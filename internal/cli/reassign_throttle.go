@@ -10,10 +10,7 @@ import (
 )
 
 func newPartitionThrottle(e *env) *cobra.Command {
-	confirm := &confirmation{
-		question: "Change the throttle?",
-		inScript: previewOnly,
-	}
+	confirm := &confirmation{question: "Change the throttle?"}
 	cmd := &cobra.Command{
 		Use:   "throttle [RATE]",
 		Short: "Show or change the throttle of reassignments in progress",

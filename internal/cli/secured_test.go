@@ -247,7 +247,7 @@ func TestUsersAndTokens(t *testing.T) {
 	check(t, s.run(ann, "x", "user", "create", "bob"), 1, nil, "CLUSTER_AUTHORIZATION_FAILED")
 	s.ok("", "", "user", "create", "bob", "--password-file", s.write("bob", "b"), "--mechanism", "scram-sha-512")
 	s.ok(s.client("SCRAM", "SASL_SSL", "server", login("bob", "b")), "", "topic", "list")
-	s.ok("", "", "user", "delete", "bob")
+	s.ok("", "", "user", "delete", "--yes", "bob")
 	if out := s.ok("", "", "user", "list"); strings.Count(out, "ann") != 2 || strings.Contains(out, "bob") {
 		t.Error(out)
 	}
@@ -272,7 +272,7 @@ func TestUsersAndTokens(t *testing.T) {
 		t.Error(out)
 	}
 	s.ok(ann, "", "token", "renew", token.ID, "--for", "1h")
-	s.ok(ann, "", "token", "expire", token.ID)
+	s.ok(ann, "", "token", "expire", "--yes", token.ID)
 	exits(1)
 }
 
@@ -362,7 +362,7 @@ func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
 	if _, err := s.poll(assigned); !errors.Is(err, kerr.GroupAuthorizationFailed) {
 		t.Errorf("the offsets of a forbidden group: %v", err)
 	}
-	s.ok("", "", "user", "delete", "ann")
+	s.ok("", "", "user", "delete", "--yes", "ann")
 	if _, err := s.poll(c); !errors.Is(err, kerr.SaslAuthenticationFailed) {
 		t.Errorf("after the user was deleted: %v", err)
 	}

@@ -61,12 +61,12 @@ func TestShareGroupCommands(t *testing.T) {
 	run(1, "group reset-offsets workers --topic jobs --to 0 --execute", "stop its consumers")
 	cl.Close()
 	harness.Eventually(t, time.Minute, 10*time.Millisecond, func() error {
-		if r := runAt(addr, "", "group", "delete-offsets", "workers", "--topic", "jobs"); r.status != 0 {
+		if r := runAt(addr, "", "group", "delete-offsets", "--yes", "workers", "--topic", "jobs"); r.status != 0 {
 			return errors.New(r.err)
 		}
 		return nil
 	})
-	run(0, "group delete workers")
+	run(0, "group delete --yes workers")
 	run(1, "group describe workers", "no such group")
 
 	run(0, "consume jobs --group readers --from earliest --stop-at-end")

@@ -198,13 +198,13 @@ func TestClusterFeatures(t *testing.T) {
 		{"upgrade metadata.version=29 eligible.leader.replicas.version=1", 0, "upgraded metadata.version=29"},
 	} {
 		if r := runAt(addr, "", append([]string{"cluster", "features"},
-			strings.Fields(c.args)...)...); r.status != c.status || !strings.Contains(r.out+r.err, c.words) {
+			strings.Fields(c.args+" --yes")...)...); r.status != c.status || !strings.Contains(r.out+r.err, c.words) {
 			t.Errorf("%s: %+v", c.args, r)
 		}
 	}
 	shows("metadata.version", "29")
 	shows("eligible.leader.replicas.version", "1")
-	if r := runAt(addr, "", "cluster", "features", "downgrade", "eligible.leader.replicas.version=0",
+	if r := runAt(addr, "", "cluster", "features", "downgrade", "--yes", "eligible.leader.replicas.version=0",
 		"metadata.version=25"); r.status != 0 {
 		t.Errorf("%+v", r)
 	}
@@ -220,7 +220,7 @@ func TestPartitionElect(t *testing.T) {
 	if out := ok(t, "", "partition", "elect", "t-elect-0", "t-elect-1"); strings.Count(out, "not needed") != 2 {
 		t.Errorf("%s", out)
 	}
-	if out := ok(t, "", "partition", "elect", "--unclean", "t-elect-0"); !strings.Contains(out, "not needed") {
+	if out := ok(t, "", "partition", "elect", "--yes", "--unclean", "t-elect-0"); !strings.Contains(out, "not needed") {
 		t.Errorf("%s", out)
 	}
 	ok(t, "", "partition", "elect", "--all", "-o", "json")

@@ -138,7 +138,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	old.Stop()
 
 	n := startTiered(t, store, "share.coordinator.state.topic.num.partitions=1")
-	n.expect("backup restore --all", 0, "The recovery point is", "payments-0: a committed transaction",
+	n.expect("backup restore --yes --all", 0, "The recovery point is", "payments-0: a committed transaction",
 		"scratch all - - no remote records", "this cluster is not backed up")
 	n.expectCommitted("orders", "a b")
 	n.expectCommitted("plain", "b c")
@@ -164,7 +164,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	n.await("backup status", 0)
 	n.Stop()
 	third := startTiered(t, store)
-	third.expect("backup restore --all", 0, "incarnation 2")
+	third.expect("backup restore --yes --all", 0, "incarnation 2")
 	third.expectCommitted("plain", "b c d")
 	third.expectCommitted("payments", "committed later")
 }
@@ -182,11 +182,11 @@ func TestRepeatedRestoreReportsTheRecoveryPointOfTheLostCluster(t *testing.T) {
 	lost := time.Now().UnixMilli()
 
 	n := startBackedUp(t, store)
-	n.expect("backup restore --all", 0)
+	n.expect("backup restore --yes --all", 0)
 	n.put(n.client(), "plain", "b=1")
 	n.await("backup verify", 0, "plain 0 0-1")
 	var restored restore.Restore
-	n.must(json.Unmarshal([]byte(n.expect("backup restore --all -o json", 0)), &restored))
+	n.must(json.Unmarshal([]byte(n.expect("backup restore --yes --all -o json", 0)), &restored))
 	if point := restored.Topics[0].Partitions[0].RecoveryPoint; point <= 0 || point > lost {
 		t.Errorf("got the recovery point %d, want one before the cluster was lost at %d", point, lost)
 	}
@@ -207,14 +207,14 @@ func TestRehearsalChangesNothingInTheStore(t *testing.T) {
 	before := storeFiles(t, store)
 
 	n := startBackedUp(t, store, "remote.log.storage.read.only=true")
-	n.expect("backup restore --all", 1, "pass --rehearse")
+	n.expect("backup restore --yes --all", 1, "pass --rehearse")
 	n.expect("backup restore --all --rehearse", 0, "1 committed offset", "the store is unchanged")
 	// Its first producer gets the ID and the sequence numbers of the old cluster's first.
 	n.send(n.client(), "d")
 	n.expectCommitted("orders", "a b c d")
 	n.expectCommitted("plain", "a")
 	n.expect("backup restore --all --rehearse", 0, "already exists")
-	n.expect("topic delete plain", 0)
+	n.expect("topic delete --yes plain", 0)
 	n.Stop()
 	if !maps.Equal(before, storeFiles(t, store)) {
 		t.Error("the rehearsal has changed the store, want it unchanged")
@@ -237,7 +237,7 @@ func TestOneTopicIsRestoredUnderAnotherNameUpToATime(t *testing.T) {
 	n.must(txn.EndTransaction(t.Context(), kgo.TryCommit))
 	n.awaitBackup()
 
-	n.expect("backup restore orders --until 1h", 2, "need --as")
+	n.expect("backup restore --yes orders --until 1h", 2, "need --as")
 	n.expect("backup restore orders --as orders", 1, "topic orders exists")
 	n.expect("backup restore orders --as before --until "+mistake.Format(time.RFC3339), 0, "as requested")
 	// The running producer starts at sequence number 0 in the new topic, as it did in the restored records.
@@ -245,7 +245,7 @@ func TestOneTopicIsRestoredUnderAnotherNameUpToATime(t *testing.T) {
 	n.expectCommitted("before", "good new")
 	n.expectCommitted("orders", "good committed-later bad")
 
-	n.expect("topic delete orders", 0)
+	n.expect("topic delete --yes orders", 0)
 	var restored restore.Restore
 	n.must(json.Unmarshal([]byte(n.expect("backup restore orders --as orders -o json", 0)), &restored))
 	n.expectCommitted("orders", "good committed-later bad")
@@ -269,7 +269,7 @@ func TestRestoreOnTooFewBrokersForTheOffsetsFencesNothing(t *testing.T) {
 	old.Stop()
 
 	n := startTiered(t, store, "offsets.topic.replication.factor=2")
-	n.expect("backup restore --all", 1, "offsets.topic.replication.factor=2 but only 1 broker")
+	n.expect("backup restore --yes --all", 1, "offsets.topic.replication.factor=2 but only 1 broker")
 	n.expect("topic describe plain", 1)
 }
 
@@ -301,14 +301,14 @@ func TestDamagedBackupIsRestoredAfterItsRepair(t *testing.T) {
 	old.must(errors.Join(err, os.Remove(objects[1])))
 
 	n := startBackedUp(t, store)
-	n.expect("backup restore --all", 1, "plain-0 cannot be restored", "stele tier repair plain --partition 0")
+	n.expect("backup restore --yes --all", 1, "plain-0 cannot be restored", "stele tier repair plain --partition 0")
 	replace := []kadm.AlterConfig{{Name: "retention.ms", Value: new("1000000")}}
 	if altered, err := kadm.NewClient(n.client()).AlterTopicConfigsState(t.Context(), replace, "plain"); err != nil ||
 		altered[0].Err != nil {
 		t.Errorf("got %+v (%v), want AlterConfigs to succeed, and the restore to continue", altered, err)
 	}
-	n.await("tier repair plain --partition 0", 0, "1-1")
-	n.expect("backup restore --all", 0)
+	n.await("tier repair --yes plain --partition 0", 0, "1-1")
+	n.expect("backup restore --yes --all", 0)
 	n.put(n.client(), "plain", "d=1")
 	n.expectCommitted("plain", "a c d")
 	n.awaitBackup()
@@ -352,7 +352,7 @@ func TestRestoreFromAnOutdatedManifestIncludesTheLaterObjects(t *testing.T) {
 	store, partition, firstManifest := lostWithTwoTopics(t)
 	n := startBackedUp(t, store)
 	n.must(os.WriteFile(filepath.Join(partition, "manifest"), firstManifest, 0o600))
-	n.expect("backup restore --all", 0)
+	n.expect("backup restore --yes --all", 0)
 	n.expectCommitted("bad", "a b c")
 	n.expectOffset("bad", 2)
 }
@@ -365,10 +365,11 @@ func TestCorruptRecordsDoNotHoldUpTheRestOfARestore(t *testing.T) {
 	file, err := os.OpenFile(objects[1], os.O_WRONLY, 0)
 	n.must(err)
 	n.must(errors.Join(second(file.WriteAt([]byte("damage"), 30)), file.Close()))
-	n.expect("backup restore --all", 1, "bad-0 cannot be restored: offsets 1 to 1", "stele tier repair bad --partition 0 --data")
+	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored: offsets 1 to 1",
+		"stele tier repair bad --partition 0 --data")
 	n.expectOffset("good", 1)
-	n.await("tier repair bad --partition 0 --data", 0, "1-1")
-	n.await("backup restore --all", 0)
+	n.await("tier repair --yes bad --partition 0 --data", 0, "1-1")
+	n.await("backup restore --yes --all", 0)
 	n.expectCommitted("bad", "a c")
 }
 
@@ -378,7 +379,7 @@ func TestTopicThatHasVanishedFromTheStoreIsNotRestoredEmpty(t *testing.T) {
 	n, topic := startBackedUp(t, store), filepath.Dir(partition)
 	n.must(errors.Join(os.RemoveAll(topic), os.Remove(filepath.Join(store, "tiered", "cluster", "topics", filepath.Base(topic)))))
 	n.expect("backup verify", 1, "topic bad cannot be restored")
-	n.expect("backup restore --all", 1, "topic bad cannot be restored")
+	n.expect("backup restore --yes --all", 1, "topic bad cannot be restored")
 	n.expect("topic describe bad", 1)
 	n.expectCommitted("good", "a")
 }
@@ -387,11 +388,11 @@ func TestOffsetsOutlastTheLossOfAPartlyRestoredCluster(t *testing.T) {
 	t.Parallel()
 	store, _, _ := lostWithTwoTopics(t)
 	partly := startBackedUp(t, store)
-	partly.expect("backup restore good", 0)
+	partly.expect("backup restore --yes good", 0)
 	partly.awaitBackup()
 	partly.Stop()
 	n := startBackedUp(t, store)
-	n.expect("backup restore --all", 0, "from the earlier snapshot")
+	n.expect("backup restore --yes --all", 0, "from the earlier snapshot")
 	n.expectOffset("bad", 2)
 	n.expectOffset("good", 1)
 }

@@ -179,9 +179,9 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 func TestSecuredClusterIsRestored(t *testing.T) {
 	t.Parallel()
 	store, old := lostCluster(t)
-	old.expect("backup restore --all", 1, "has not lost its metadata")
-	startTiered(t, store, "cluster.id=other").expect("backup restore --all", 1, "needs the same cluster.id")
-	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("backup restore --all", 1, "--without-acls")
+	old.expect("backup restore --yes --all", 1, "has not lost its metadata")
+	startTiered(t, store, "cluster.id=other").expect("backup restore --yes --all", 1, "needs the same cluster.id")
+	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("backup restore --yes --all", 1, "--without-acls")
 
 	// Clients reach the new cluster too early. The store refuses it, and the old cluster is not disturbed.
 	n := startTiered(t, store)
@@ -189,16 +189,16 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	early := n.send(n.client(), "early")
 	n.commit("early", "orders", 1)
 	n.await("backup status", 1, "fenced", "which this cluster does not know")
-	n.expect("backup restore --all", 1, "another topic named orders exists")
-	n.expect("topic delete orders", 0)
-	n.as("eve").expect("backup restore --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
-	n.expect("backup restore --all -r 2", 1, "--replication-factor")
+	n.expect("backup restore --yes --all", 1, "another topic named orders exists")
+	n.expect("topic delete --yes orders", 0)
+	n.as("eve").expect("backup restore --yes --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
+	n.expect("backup restore --yes --all -r 2", 1, "--replication-factor")
 	n.await("backup restore --all --dry-run", 0, "orders 0 0-3", "group ahead had committed 5", "nothing was changed",
 		"producers have already connected")
 	n.expect("topic describe orders", 1)
 	old.expect("backup status", 0)
 
-	n.expect("backup restore --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "incarnation 1")
+	n.expect("backup restore --yes --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "incarnation 1")
 	n.expect("topic describe plain", 0, "cleanup.policy=compact")
 	n.expect("config get --topic last retention.ms", 0, "99999999")
 	n.expect("quota list", 0, "alice")
@@ -220,16 +220,16 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 
 	old.send(old.client(), "zombie", "zombie")
 	old.await("backup status", 1, "taken over by a cluster of incarnation 1")
-	old.expect("topic delete orders", 0)
+	old.expect("topic delete --yes orders", 0)
 	old.Stop()
 	n.await("backup verify orders --data", 0, "orders 0 0-4")
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b c d f g")
 
 	// A repeated restore keeps newer commits, and still knows where the restored records end.
 	n.commit("behind", "orders", 6)
-	n.expect("group delete ahead", 0)
+	n.expect("group delete --yes ahead", 0)
 	var again restore.Restore
-	n.must(json.Unmarshal([]byte(n.expect("backup restore --all -o json", 0, "keeps its offset 6")), &again))
+	n.must(json.Unmarshal([]byte(n.expect("backup restore --yes --all -o json", 0, "keeps its offset 6")), &again))
 	if again.Incarnation != 1 || len(again.Lowered) != 1 || again.Lowered[0].To != 4 {
 		t.Errorf("the second restore: %+v", again)
 	}
@@ -253,15 +253,15 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 	old.Stop()
 
 	n := startTiered(t, store)
-	n.expect("backup restore", 2, "--all")
-	n.expect("backup restore missing", 1, "no records of a topic missing")
-	n.expect("backup restore orders", 0, "may lack its records from offset 2 on")
+	n.expect("backup restore --yes", 2, "--all")
+	n.expect("backup restore --yes missing", 1, "no records of a topic missing")
+	n.expect("backup restore --yes orders", 0, "may lack its records from offset 2 on")
 	n.expect("topic describe other", 1)
 	out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0)
 	if out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
 	}
-	n.expect("backup restore other", 0, "incarnation 1")
+	n.expect("backup restore --yes other", 0, "incarnation 1")
 }
 
 // A topic that inherited its retention keeps it in a cluster with other defaults, which would delete its records.
@@ -277,7 +277,7 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	old.Stop()
 
 	n := startTiered(t, store)
-	out := n.expect("backup restore orders", 0)
+	out := n.expect("backup restore --yes orders", 0)
 	n.send(n.client(), "d", "e")
 	n.await("backup verify", 0, "-2 ") // retention precedes this upload
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b d e")
@@ -300,7 +300,7 @@ func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
 	n := startTiered(t, store)
 	n.expect("topic create early -c remote.storage.enable=true", 0)
 	n.await("backup verify", 0, "1 topic, 0 ACLs")
-	n.expect("backup restore orders", 0)
+	n.expect("backup restore --yes orders", 0)
 	n.expect("backup restore --all --dry-run", 0, "4 ACLs, 1 quota")
 
 	// The partly restored cluster is discarded. Its snapshot is the newest, but has no ACLs.
@@ -309,10 +309,10 @@ func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
 	n = startTiered(t, store)
 	plan := n.expect("backup restore --all --dry-run -o json", 0, `"acls": 0`, "ACLs: 4)")
 	original := regexp.MustCompile(`(\S+) \(topics: 3, ACLs: 4\)`).FindStringSubmatch(plan)[1]
-	n.expect("backup restore --all --snapshot missing", 1, "no snapshot missing", original)
-	n.expect("backup restore --all --without-acls --snapshot "+original, 0, "0 ACLs, 1 quota")
+	n.expect("backup restore --yes --all --snapshot missing", 1, "no snapshot missing", original)
+	n.expect("backup restore --yes --all --without-acls --snapshot "+original, 0, "0 ACLs, 1 quota")
 	n.as("eve").expect("topic describe orders", 1)
-	n.expect("backup restore --all --snapshot "+original, 0, "4 ACLs, 0 quotas")
+	n.expect("backup restore --yes --all --snapshot "+original, 0, "4 ACLs, 0 quotas")
 	n.as("eve").await("topic describe orders", 0)
 }
 
@@ -321,15 +321,15 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 	store, old := lostCluster(t)
 	old.Stop()
 	n := startTiered(t, store)
-	n.expect("backup restore --all", 0, "4 ACLs, 1 quota, 1 credential")
+	n.expect("backup restore --yes --all", 0, "4 ACLs, 1 quota, 1 credential")
 	adm := kadm.NewClient(n.client())
 	_, err := adm.DeleteACLs(t.Context(), kadm.NewACLs().Allow("User:eve").AllowHosts().Topics("orders").
 		ResourcePatternType(kadm.ACLPatternLiteral).Operations(kadm.OpAny))
 	n.must(err)
-	n.expect("user delete alice", 0)
+	n.expect("user delete --yes alice", 0)
 	n.as("eve").await("topic describe orders", 1)
 
-	n.expect("backup restore --all", 0, "0 settings, 0 ACLs, 0 quotas, 0 credentials", "already restored")
+	n.expect("backup restore --yes --all", 0, "0 settings, 0 ACLs, 0 quotas, 0 credentials", "already restored")
 	n.as("eve").expect("topic describe orders", 1)
 	if users := n.expect("user list", 0); strings.Contains(users, "alice") {
 		t.Errorf("the deleted user is back:\n%s", users)
@@ -358,12 +358,12 @@ func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
 
 			n := startTiered(t, store)
 			n.expect("backup restore --all --dry-run", 1, "orders-0 cannot be restored")
-			n.expect("backup restore --all", 1, "stele tier repair orders --partition 0")
+			n.expect("backup restore --yes --all", 1, "stele tier repair orders --partition 0")
 			n.expect("topic describe other", 0)
-			n.expect("tier repair orders --partition 1", 1, "no partition orders-1")
+			n.expect("tier repair --yes orders --partition 1", 1, "no partition orders-1")
 			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
-			n.expect("tier repair orders --partition 0", 0, c.lost)
-			n.expect("backup restore --all", 0)
+			n.expect("tier repair --yes orders --partition 0", 0, c.lost)
+			n.expect("backup restore --yes --all", 0)
 			if r := n.send(n.client(), "d"); r.Offset != 2 {
 				t.Errorf("the next record got offset %d", r.Offset)
 			}
@@ -400,6 +400,6 @@ func TestRepairRejectsANameThatSeveralTopicsHave(t *testing.T) {
 		}
 	}
 	n.await("tier repair orders --partition 0 --dry-run", 2, "--topic-id", first)
-	n.expect("tier repair orders --partition 0 --topic-id unknown", 1, "no topic orders with the id unknown")
-	n.expect("tier repair orders --partition 0 --topic-id="+first, 0, "orders 0 rebuilt")
+	n.expect("tier repair --yes orders --partition 0 --topic-id unknown", 1, "no topic orders with the id unknown")
+	n.expect("tier repair --yes orders --partition 0 --topic-id="+first, 0, "orders 0 rebuilt")
 }

@@ -99,14 +99,14 @@ func TestTxn(t *testing.T) {
 		!strings.Contains(out, "biller") {
 		t.Error(out)
 	}
-	if out := run(1, "txn", "abort", "made", "0", "--producer-id",
+	if out := run(1, "txn", "abort", "--yes", "made", "0", "--producer-id",
 		fmt.Sprint(described[0].ProducerID)); !strings.Contains(out, "biller") || !strings.Contains(out, "--force") {
 		t.Error(out)
 	}
-	run(1, "txn", "abort", "made", "1", "--producer-id", "1")
-	run(2, "txn", "abort", "made", "1")
-	run(2, "txn", "abort", "made", "x", "--producer-id", "1")
-	run(0, "txn", "abort", "made", "1", "--producer-id", "987654")
+	run(1, "txn", "abort", "--yes", "made", "1", "--producer-id", "1")
+	run(2, "txn", "abort", "--yes", "made", "1")
+	run(2, "txn", "abort", "--yes", "made", "x", "--producer-id", "1")
+	run(0, "txn", "abort", "--yes", "made", "1", "--producer-id", "987654")
 	if show(&held, "txn", "find-hanging", "--all", "--topic", "made"); len(held) != 1 {
 		t.Errorf("after the abort: %+v", held)
 	}
@@ -114,11 +114,11 @@ func TestTxn(t *testing.T) {
 		t.Error(err)
 	}
 	hang(t, addr, "made", 1, 987655, time.Now())
-	if out := run(1, "txn", "abort", "made", "1", "--producer-id", "987655"); !strings.Contains(out, "15m") ||
+	if out := run(1, "txn", "abort", "--yes", "made", "1", "--producer-id", "987655"); !strings.Contains(out, "15m") ||
 		!strings.Contains(out, "--force") {
 		t.Error(out)
 	}
-	run(0, "txn", "abort", "made", "1", "--producer-id", "987655", "--force")
+	run(0, "txn", "abort", "--yes", "made", "1", "--producer-id", "987655", "--force")
 }
 
 // hang leaves a transaction in a partition that no coordinator knows of.

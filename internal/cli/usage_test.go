@@ -132,7 +132,7 @@ func TestNamesThatDoNotExist(t *testing.T) {
 		t.Errorf("%s", out)
 	}
 	reset := []string{"group", "reset-offsets", "t-names", "--topic", "t-names", "--to", "9"}
-	if r := run(t, "", reset...); r.status != 0 || !strings.Contains(r.err, "there is no group t-names yet") {
+	if r := run(t, "", reset...); r.status != 2 || !strings.Contains(r.err, "there is no group t-names yet") {
 		t.Errorf("%+v", r)
 	}
 	// An offset clamped to the log end gets that offset's epoch.
@@ -140,7 +140,7 @@ func TestNamesThatDoNotExist(t *testing.T) {
 		!strings.Contains(r.out, "-     2   0") {
 		t.Errorf("%+v", r)
 	}
-	if r := run(t, "", reset...); r.status != 0 || r.err != "" {
+	if r := run(t, "", append(reset, "--dry-run")...); r.status != 0 || r.err != "" {
 		t.Errorf("%+v", r)
 	}
 	if out := ok(t, "", "group", "list", "--state", "empty"); !strings.Contains(out, "t-names") {
@@ -186,11 +186,11 @@ func TestTopicDescribeIsPlain(t *testing.T) {
 // Unregistering a running or unknown broker fails, as does removing the only voter.
 func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	t.Parallel()
-	fails(t, 1, []string{"broker", "remove", "1", "--unregister-only"},
+	fails(t, 1, []string{"broker", "remove", "--yes", "1", "--unregister-only"},
 		"it is running", "stele cluster describe")
-	fails(t, 1, []string{"broker", "remove", "77", "--unregister-only"},
+	fails(t, 1, []string{"broker", "remove", "--yes", "77", "--unregister-only"},
 		"BROKER_ID_NOT_REGISTERED", "stele cluster describe")
-	fails(t, 1, []string{"quorum", "remove", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
+	fails(t, 1, []string{"quorum", "remove", "--yes", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
 	if view := asJSON[admin.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
 		t.Errorf("%+v", view.Brokers)
 	}
@@ -224,7 +224,7 @@ func TestAssignedWithoutCommit(t *testing.T) {
 func TestDestructiveChangesOfInternalTopicsNeedConfirmation(t *testing.T) {
 	t.Parallel()
 	for _, command := range []string{
-		"topic delete orders __consumer_offsets",
+		"topic delete --yes orders __consumer_offsets",
 		"topic alter __consumer_offsets --partitions 60",
 		"topic alter __transaction_state --delete-config cleanup.policy",
 		"config set --topic __consumer_offsets cleanup.policy=delete",

@@ -47,7 +47,7 @@ func restoreCopy(t *testing.T, bucket string) *node {
 		t.Fatal(err)
 	}
 	n := startOnBucket(t, filepath.Join(t.TempDir(), "data"), copied)
-	for _, args := range [][]string{{"backup", "verify", "--data"}, {"backup", "restore", "--all"}} {
+	for _, args := range [][]string{{"backup", "verify", "--data"}, {"backup", "restore", "--yes", "--all"}} {
 		if err := n.command(t, args...); err != nil {
 			t.Fatal(err)
 		}

@@ -89,7 +89,7 @@ func TestApplicationsResumeAfterTheLossOfEveryDisk(t *testing.T) {
 
 	d.start(2)
 	var restored struct{ RecoveryPoint int64 }
-	d.must(json.Unmarshal(d.stele("backup restore --all --replication-factor 2 --output json"), &restored))
+	d.must(json.Unmarshal(d.stele("backup restore --yes --all --replication-factor 2 --output json"), &restored))
 	if restored.RecoveryPoint < idle.UnixMilli() {
 		t.Fatalf("the restore reports the recovery point %d, want at least %d", restored.RecoveryPoint, idle.UnixMilli())
 	}

@@ -147,7 +147,7 @@ var forks = []fork{
 			s.must(other.Seek(a.at, consumer.Position{Offset: offset + 1}))
 			sought, err := other.Position(s.timeoutContext(), a.at)
 			s.must(errors.Join(err, unless(sought == r.Next(), sought)))
-			s.awaitOutput(fmt.Sprintf("group reset-offsets %s -t %[1]s --to %d --output json", a.at.Topic, offset+1),
+			s.awaitOutput(fmt.Sprintf("group reset-offsets %s -t %[1]s --to %d --dry-run --output json", a.at.Topic, offset+1),
 				fmt.Sprint(`"leaderEpoch": `, r.LeaderEpoch))
 		}
 	}},

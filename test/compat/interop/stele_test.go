@@ -266,9 +266,9 @@ func (c steleCLI) admin(ctx context.Context, r adminRequest) (a adminResponse, e
 		err = c.runJSON(ctx, nil, "group", "reset-offsets", r.Group, "--topic", r.Topic, "--to",
 			strconv.FormatInt(r.Offset, 10), "--execute")
 	case "delete-group":
-		err = c.runJSON(ctx, nil, "group", "delete", r.Group)
+		err = c.runJSON(ctx, nil, "group", "delete", "--yes", r.Group)
 	case "delete-topic":
-		err = c.runJSON(ctx, nil, "topic", "delete", r.Topic)
+		err = c.runJSON(ctx, nil, "topic", "delete", "--yes", r.Topic)
 	default: // alter-configs, delete-records, delete-group-offset
 		err = errCannot
 	}

@@ -70,7 +70,7 @@ func TestSecuredClusterSurvivesDisasters(t *testing.T) {
 		must(t, os.RemoveAll(n.data))
 	}
 	c.replace("report.json", c.nodes[0].offline("quorum", "report"))
-	c.nodes[0].offline("quorum", "recover", "--lost", "2,3", c.file("report.json"))
+	c.nodes[0].offline("quorum", "recover", "--yes", "--lost", "2,3", c.file("report.json"))
 	for _, n := range c.nodes[1:] {
 		n.format("--add-scram", "SCRAM-SHA-256=[name=node,password=node-secret]")
 	}

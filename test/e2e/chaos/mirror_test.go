@@ -45,7 +45,7 @@ func TestFailoverAndFailback(t *testing.T) {
 		}
 	}
 	atPrimary.awaitMore(100)
-	t.Log(standby.command([]string{"mirror", "promote", "site", "--force"}))
+	t.Log(standby.command([]string{"mirror", "promote", "--yes", "site", "--force"}))
 	atStandby := startNumberedWrites(standby, "standby")
 	atStandby.awaitMore(100)
 	acknowledged := atPrimary.stop()
@@ -74,7 +74,7 @@ func TestFailoverAndFailback(t *testing.T) {
 		t.Fatalf("%d records were lost, want at least the 100 that were written while the link was cut", len(lost))
 	}
 
-	t.Log(primary.command([]string{"mirror", "reverse", "site", "--source", strings.Join(standby.front.seeds, ",")}))
+	t.Log(primary.command([]string{"mirror", "reverse", "--yes", "site", "--source", strings.Join(standby.front.seeds, ",")}))
 	primary.awaitMirror("the old source follows", func(topic admin.MirroredTopic) bool {
 		return topic.State == extension.MirrorFollowing
 	})

@@ -59,7 +59,7 @@ func (c *cluster) run(line string) {
 // interruptRemoval starts to remove brokers, and presses Ctrl-C at the first line of progress.
 func (c *cluster) interruptRemoval(ids ...string) {
 	c.t.Helper()
-	cmd := exec.Command(stele, c.arguments(slices.Concat([]string{"broker", "remove"}, ids)...)...)
+	cmd := exec.Command(stele, c.arguments(slices.Concat([]string{"broker", "remove", "--yes"}, ids)...)...)
 	stderr, err := cmd.StderrPipe()
 	must(c.t, err)
 	must(c.t, cmd.Start())
@@ -124,7 +124,7 @@ func TestOneNodeGrowsToFiveAndShrinksToThreeWithoutLosingARecord(t *testing.T) {
 	c.nodes[leader-1].Kill()
 	c.nodes[leader-1].start()
 	c.awaitReady(c.nodes[leader-1])
-	c.run("broker remove 1 2")
+	c.run("broker remove --yes 1 2")
 	c.wantMembers(3, 4, 5)
 
 	c.nodes[0].Kill()
@@ -161,7 +161,7 @@ func TestDeadVoterIsRemovedAndASpareControllerTakesItsVote(t *testing.T) {
 	c.nodes[3].eventually(time.Minute, 100*time.Millisecond, func() error {
 		return exec.Command(stele, c.arguments("broker", "remove", "3", "--dry-run")...).Run()
 	})
-	c.run("broker remove 3")
+	c.run("broker remove --yes 3")
 	c.wantMembers(1, 2, 4)
 
 	// The machine is repaired. Its controller still takes itself for a voter.

@@ -100,7 +100,7 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 		}
 	}
 	c.start()
-	out, status := c.once("", "backup restore --all")
+	out, status := c.once("", "backup restore --yes --all")
 	if t.Log(out); status != 0 {
 		t.Fatalf("the restore failed\n%s", c.logs())
 	}

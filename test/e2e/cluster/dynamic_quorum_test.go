@@ -151,7 +151,7 @@ func TestControllerWithoutAVoteIsAnObserverAndDescribesTheCluster(t *testing.T) 
 		registration, ok := dedicated.Quorum().Committed().Controller(3)
 		return ok && registration.IncarnationID == dedicated.Incarnation()
 	})
-	tr.ok("quorum", "remove", "3") // or the others could not shut down cleanly after it
+	tr.ok("quorum", "remove", "--yes", "3") // or the others could not shut down cleanly after it
 }
 
 func TestReadyzSaysThatEveryVoterMustStartAfterAllAddressesChanged(t *testing.T) {

@@ -143,9 +143,9 @@ func TestEmptiedVoterIsReplaced(t *testing.T) {
 		}
 	}
 	fails("DUPLICATE_VOTER", "quorum", "add", controller)
-	fails("is not a voter", "quorum", "remove", "7")
-	fails("is not a voter", "quorum", "remove", "3", "--directory", "AAAAAAAAAAAAAAAAAAAAAA")
-	tr.ok("quorum", "remove", "3")
+	fails("is not a voter", "quorum", "remove", "--yes", "7")
+	fails("is not a voter", "quorum", "remove", "--yes", "3", "--directory", "AAAAAAAAAAAAAAAAAAAAAA")
+	tr.ok("quorum", "remove", "--yes", "3")
 	if now := voters(); len(now) != 2 {
 		t.Fatalf("after the removal: %v", now)
 	}

@@ -159,7 +159,7 @@ func TestReassignUnderLoad(t *testing.T) {
 		harness.Until(t, "the pause shows", func() bool {
 			return strings.Contains(m.ok("partition", "throttle"), "paused")
 		})
-		if fast := m.view("throttle", "1GB"); fast.Seconds != 1 ||
+		if fast := m.view("throttle", "1GB", "--dry-run"); fast.Seconds != 1 ||
 			!strings.Contains(m.ok("partition", "throttle"), "paused") {
 			t.Errorf("a throttle that is only planned: %+v", fast)
 		}

@@ -80,7 +80,7 @@ func TestApplicationsThroughRestartUpgradeAndNewHardware(t *testing.T) {
 	}
 	h.start(1, 2, 3)
 	h.sh(awaitSync)
-	h.sh("stele cluster features downgrade transaction.version=1 share.version=1")
+	h.sh("stele cluster features downgrade --yes transaction.version=1 share.version=1")
 	suite := applications.Start(t, h.brokers)
 	suite.During("the rolling restart of an upgrade", func() {
 		for _, node := range h.nodes {
@@ -89,7 +89,7 @@ func TestApplicationsThroughRestartUpgradeAndNewHardware(t *testing.T) {
 		h.follow("rolling-restart.md", "")
 	})
 	suite.During("the upgrade of the features", func() {
-		h.sh("stele cluster features upgrade transaction.version=2 share.version=2")
+		h.sh("stele cluster features upgrade --yes transaction.version=2 share.version=2")
 	})
 	suite.During("the replacement of a disk", func() {
 		h.follow("replace-disk.md", "Stop the node")

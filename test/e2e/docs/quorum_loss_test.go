@@ -29,7 +29,7 @@ func (h *hosts) report(nodes ...int) {
 
 // recoverCommand returns the command that recovers the quorum on node1 from all reports.
 func recoverCommand(flags string) string {
-	return "cat node*.json | ssh node1 stele quorum recover" + withConfig + " " + flags + " -"
+	return "cat node*.json | ssh node1 stele quorum recover --yes" + withConfig + " " + flags + " -"
 }
 
 // createOn creates a topic whose only replica is on the broker.
@@ -77,7 +77,7 @@ stele partition reassign plan --reassignment-json-file moves.json --save plan.js
 stele partition reassign execute plan.json
 stele topic create late --partitions 2
 stele topic create audit
-stele topic delete recreated
+stele topic delete --yes recreated
 stele topic create recreated
 stele consume orders --group billing --from earliest --stop-at-end > /dev/null`)
 	// One transaction is committed, and one is still open at the loss.
@@ -103,7 +103,7 @@ diff -r -x '*.tar' before node1/data`)
 	if out := h.sh(recoverCommand("--lost 2,3")); !strings.Contains(out, "topic late is on the disks but not in") {
 		t.Fatalf("the survivor was not behind:\n%s", out)
 	}
-	h.mustFail("ssh node1 stele quorum reset"+withConfig, "holds the recovered quorum")
+	h.mustFail("ssh node1 stele quorum reset --yes"+withConfig, "holds the recovered quorum")
 	h.start(1, 4)
 	_, err := h.nodes[4].WaitReady(waitTimeout) // alone, so that it would be elected if it were eligible
 	h.check(err)
@@ -126,7 +126,7 @@ diff -r -x '*.tar' before node1/data`)
 	h.awaitFailure(2, replaced)
 	h.awaitFailure(3, replaced)
 
-	h.sh("ssh node2 stele quorum reset" + withConfig + "; ssh node3 stele quorum reset" + withConfig)
+	h.sh("ssh node2 stele quorum reset --yes" + withConfig + "; ssh node3 stele quorum reset --yes" + withConfig)
 	h.start(2, 3)
 	h.sh("stele doctor --in-sync --wait 2m --brokers 3\n" + addVoters)
 	checkSurvives(h, r, 1)

@@ -131,7 +131,7 @@ func growth(t *testing.T) {
 
 func additionAndRemoval(t *testing.T) {
 	h, r := exampleCluster(t, "balancer.settle.ms=0")
-	h.mustFail("stele broker remove 3", "orders")
+	h.mustFail("stele broker remove --yes 3", "orders")
 	if list := h.sh("stele broker list"); strings.Contains(list, "draining") {
 		t.Fatalf("a rejected removal has changed a broker:\n%s", list)
 	}
@@ -149,11 +149,11 @@ func additionAndRemoval(t *testing.T) {
 	h.kill(4)
 	h.sh("stele topic create solo --partitions 3 --replication-factor 1")
 	checkSurvives(h, r, 1)
-	h.mustFail("stele broker remove 1", "solo")
-	h.mustFail("stele broker remove 1 --unregister-only", "no other replica is in sync (solo-")
-	h.sh("stele topic delete solo")
-	h.mustFail("stele broker remove 1 --unregister-only", "pass --force")
-	h.sh("stele broker remove 1 --unregister-only --force")
+	h.mustFail("stele broker remove --yes 1", "solo")
+	h.mustFail("stele broker remove --yes 1 --unregister-only", "no other replica is in sync (solo-")
+	h.sh("stele topic delete --yes solo")
+	h.mustFail("stele broker remove --yes 1 --unregister-only", "pass --force")
+	h.sh("stele broker remove --yes 1 --unregister-only --force")
 	checkGroup(h, r)
 }
 

@@ -121,7 +121,7 @@ func TestRollbackOfTheWholeNodeKeepsBothHistories(t *testing.T) {
 	c.reads("orders", values("base", 100), values("new", 150))
 
 	c.prints("stele tier resolve", "Nothing was changed")
-	c.sh("stele tier resolve --keep local")
+	c.sh("stele tier resolve --yes --keep local")
 	c.offloads("orders", 250)
 	c.reads("orders", values("base", 100), values("new", 150))
 	c.finds("records-discarded retention-paused", "orders-0 offsets 100 to 199 in the remote store")
@@ -155,13 +155,13 @@ func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
 			clone.start(1)
 			clone.retry("stele config set --all-brokers log.discarded.retention.ms=0")
 			clone.write("orders", "copy", 30)
-			clone.sh("stele topic delete events")
+			clone.sh("stele topic delete --yes events")
 
 			c.write("orders", "real", 20)
 			c.finds("second-writer", n.Addr)
 			clone.prints("stele doctor", "[second-writer]")
 			c.restart(1)
-			c.sh("stele tier resolve --keep local; stele cluster resume-retention")
+			c.sh("stele tier resolve --yes --keep local; stele cluster resume-retention")
 			c.offloads("orders", 50)
 			c.reads("orders", values("base", 30), values("real", 20))
 			c.reads("events", values("base", 30))
@@ -209,7 +209,7 @@ func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	n.Dir = saved
 	flags := strings.Join(harness.SetFlags(append(c.settings, "node.id=1",
 		"listeners=PLAINTEXT://"+n.Addr+",CONTROLLER://"+n.ControllerAddr)...), " ") + " --data-dir " + saved
-	_, err := c.paste("stele quorum report " + flags + " > 1.json; stele quorum recover " + flags + " 1.json")
+	_, err := c.paste("stele quorum report " + flags + " > 1.json; stele quorum recover --yes " + flags + " 1.json")
 	c.must(err)
 	c.start(1)
 	found := c.finds("retention-paused")
@@ -244,7 +244,7 @@ func TestRepairRebuildsARemovedManifestFromTheObjects(t *testing.T) {
 	c.offloads("orders", 60)
 	c.nodes[0].Shutdown(c.t)
 	c.must(os.Remove(c.glob(store, "doctor/*/0/manifest")[0]))
-	_, err := c.paste("stele tier repair orders --partition 0 --cluster-id doctor --url file://" + store)
+	_, err := c.paste("stele tier repair --yes orders --partition 0 --cluster-id doctor --url file://" + store)
 	c.must(err)
 	c.start(1)
 	c.reads("orders", values("base", 60))

@@ -86,7 +86,7 @@ func TestLayout(t *testing.T) {
 	c.assign("__consumer_offsets", 2, "1")
 	c.repairs(c.finds("weak-internal-topic", "__consumer_offsets has only 1 replica on 3 brokers"))
 
-	c.retry("stele quorum remove 3")
+	c.retry("stele quorum remove --yes 3")
 	c.repairs(c.finds("no-vote", "the controller of node 3 is running, but has no vote"))
 }
 
@@ -113,7 +113,9 @@ func TestConditionsOfOneNode(t *testing.T) {
 
 	c.sh("stele topic create payments")
 	c.hang("payments")
-	c.repairs(c.finds("hanging-transaction", "payments-0 at offset 0", "producer 987654"))
+	hanging := c.finds("hanging-transaction", "payments-0 at offset 0", "producer 987654")
+	hanging[0].Fix += " --yes" // an operator would answer the question
+	c.repairs(hanging)
 
 	// Only the abort marker follows offset 1.
 	c.sh("stele group reset-offsets done --topic payments --to 1 --execute")

@@ -28,7 +28,7 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 	startTwo := func() {
 		c.start(1)
 		c.start(2)
-		c.retry("stele partition elect --unclean orders-0 || true; " +
+		c.retry("stele partition elect --yes --unclean orders-0 || true; " +
 			"stele topic describe orders -o json | tr -d ' \\n' | grep -E '\"isr\":\\[[12],[12]\\]'")
 	}
 	startTwo()
@@ -51,7 +51,7 @@ func TestANodeThatWasNotPutBackWithTheOthersKeepsNoOtherHistory(t *testing.T) {
 		if !wasReset && contains(third.Log(), "other records at offset", "stele quorum reset") == nil {
 			wasReset = true
 			third.Kill()
-			_, err := c.paste("stele quorum reset --data-dir " + third.Dir + " --set node.id=3")
+			_, err := c.paste("stele quorum reset --yes --data-dir " + third.Dir + " --set node.id=3")
 			c.must(err)
 			c.start(3)
 		}

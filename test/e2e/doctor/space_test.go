@@ -68,7 +68,7 @@ func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 
 			fix := c.fixWith("partition salvage")
 			lost := fmt.Sprint("offsets 0 to ", test.lost-1)
-			c.must(contains(c.sh("stele partition salvage orders-0"), lost, "Nothing was changed"))
+			c.must(contains(c.sh("stele partition salvage orders-0 --dry-run"), lost, "Nothing was changed"))
 			if _, err := c.read("orders"); !strings.Contains(fmt.Sprint(err), "CORRUPT_MESSAGE") {
 				t.Errorf("a consumer got %v, want CORRUPT_MESSAGE", err)
 			}
@@ -137,6 +137,6 @@ func TestDoctorReportsALogThatAFutureTimestampKeepsGrowing(t *testing.T) {
 
 func TestLogDirsNamesTheRecordsOfADeletedTopic(t *testing.T) {
 	c := newCluster(t, 1)
-	c.sh("stele topic create orders; echo a | stele produce orders; stele topic delete orders")
+	c.sh("stele topic create orders; echo a | stele produce orders; stele topic delete --yes orders")
 	c.prints("stele cluster log-dirs", "stele discarded list")
 }

@@ -167,10 +167,10 @@ func TestAllLeaderlessPartitionsAreElectedAfterADryRun(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &plan); err != nil || fmt.Sprint(plan.Partitions) != want {
 		t.Errorf("the dry run printed %s, want the partitions %s", out, want)
 	}
-	if out, err := stele("partition elect --unclean --all"); err == nil || !strings.Contains(out, "--force") {
+	if out, err := stele("partition elect --yes --unclean --all"); err == nil || !strings.Contains(out, "--force") {
 		t.Errorf("without --force: got %v and %s, want a rejection", err, out)
 	}
-	if out, err := stele("partition elect --unclean --all --force"); err != nil ||
+	if out, err := stele("partition elect --yes --unclean --all --force"); err != nil ||
 		!strings.HasPrefix(out, "A leader was elected for 200 of 200 partitions.") {
 		t.Errorf("got %v and %s, want 200 elections", err, out)
 	}

@@ -156,7 +156,7 @@ func TestTheLastCopySurvivesACrashAndCanBeSalvaged(t *testing.T) {
 		t.Fatal("the partition accepted a record")
 	}
 	n.stop()
-	if out, err := salvage(); err != nil || !strings.Contains(out, "would lose offsets 5 to 9") {
+	if out, err := salvage("--dry-run"); err != nil || !strings.Contains(out, "would lose offsets 5 to 9") {
 		t.Fatalf("dry run: %v: %s", err, out)
 	}
 	if kept, err := os.ReadFile(n.segment("t", 0)); !bytes.Equal(kept, damaged) {

@@ -19,7 +19,7 @@ metadata:
 spec:
   # A removal that is impossible fails at once. A second attempt continues one that was interrupted.
   backoffLimit: 1
-  template: {{- include "stele.job" (list . (list "remove" "--if-exists") (untilStep $wanted $installed 1)) | nindent 4 }}
+  template: {{- include "stele.job" (list . (list "remove" "--yes" "--if-exists") (untilStep $wanted $installed 1)) | nindent 4 }}
 {{- else if and $installed (lt $installed $wanted) }}
 # This is no post-upgrade hook: `helm upgrade --wait` runs those when all pods are ready, and a controller without a vote is not.
 apiVersion: batch/v1

@@ -223,6 +223,9 @@ func (c *cluster) perform(task migrate.Task) {
 		if must(c.T, err); !strings.Contains(string(report), `"records"`) {
 			c.Fatalf("quorum recovery finds no metadata in the backup: %s", report)
 		}
+	case migrate.UpgradeQuorum, migrate.RemoveVoter:
+		_, err := c.stele(c.dir, append(words[1:], "--yes")...) // an operator would answer the question
+		must(c.T, err)
 	default:
 		_, err := c.stele(c.dir, words[1:]...)
 		must(c.T, err)
@@ -245,7 +248,7 @@ func (c *cluster) tryWrongOrder(r migrate.Report, task migrate.Task, superuser *
 		if err == nil || !strings.Contains(err.Error(), "cannot vote together") {
 			c.Fatalf("adding a voter of the other software: %v", err)
 		}
-		if _, err := c.admin("quorum", "remove", fmt.Sprint(leader.ID)); err == nil {
+		if _, err := c.admin("quorum", "remove", "--yes", fmt.Sprint(leader.ID)); err == nil {
 			c.Fatal("the last voter was removed")
 		}
 		// kafka-metadata-quorum.sh has no check of its own.

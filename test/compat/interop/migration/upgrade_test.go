@@ -80,7 +80,7 @@ func TestRollingUpgrade(t *testing.T) {
 		l.flows()
 	}
 	l.enter("upgrade the features")
-	_, err := c.admin("cluster", "features", "upgrade", "group.version=1", "transaction.version=2", "share.version=2")
+	_, err := c.admin("cluster", "features", "upgrade", "--yes", "group.version=1", "transaction.version=2", "share.version=2")
 	must(t, err)
 	inSync()
 	l.finish()
