@@ -68,12 +68,9 @@ func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 
 			fix := c.fixWith("partition salvage")
 			lost := fmt.Sprint("offsets 0 to ", test.lost-1)
-			c.must(contains(c.sh("stele partition salvage orders-0"), lost, "Nothing was changed"))
-			// After a crash, only the newest segment shows where the log ended. Without it the partition has no leader.
-			if hasLeader := !test.crashes || test.removed == oldest; hasLeader {
-				if _, err := c.read("orders"); !strings.Contains(fmt.Sprint(err), "CORRUPT_MESSAGE") {
-					t.Errorf("a consumer got %v, want CORRUPT_MESSAGE", err)
-				}
+			c.must(contains(c.sh("stele partition salvage orders-0 --dry-run"), lost, "Nothing was changed"))
+			if _, err := c.read("orders"); !strings.Contains(fmt.Sprint(err), "CORRUPT_MESSAGE") {
+				t.Errorf("a consumer got %v, want CORRUPT_MESSAGE", err)
 			}
 			out, err := c.paste(fix)
 			c.must(err)
@@ -140,6 +137,6 @@ func TestDoctorReportsALogThatAFutureTimestampKeepsGrowing(t *testing.T) {
 
 func TestLogDirsNamesTheRecordsOfADeletedTopic(t *testing.T) {
 	c := newCluster(t, 1)
-	c.sh("stele topic create orders; echo a | stele produce orders; stele topic delete orders")
+	c.sh("stele topic create orders; echo a | stele produce orders; stele topic delete --yes orders")
 	c.prints("stele cluster log-dirs", "stele discarded list")
 }
