@@ -4,10 +4,12 @@ package interop
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -53,6 +55,39 @@ func TestEveryClientReadsPastSalvagedSegments(t *testing.T) {
 				return err
 			}
 			return differ(topic, compare(want, got, false))
+		})
+	})
+}
+
+func TestConsumersGetAnErrorUntilARemovedDirectoryIsSalvaged(t *testing.T) {
+	if onKafka() {
+		t.Skip("Kafka creates an empty log")
+	}
+	const topic = "removed"
+	s := newSuite(t, newTarget(t))
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	err := errors.Join(
+		s.topic(ctx, topic, 1),
+		franz{s.target.Addr()}.produce(ctx, batch{topic: topic, codec: "none", records: plainRecords("none")}),
+		s.target.Stop(),
+		os.RemoveAll(filepath.Join(s.target.Data(), topic+"-0")),
+		s.target.Start(ctx))
+	if err != nil {
+		t.Fatal(err)
+	}
+	// The other libraries do not pass a fetch error to the application by default.
+	wantErrors := map[string]string{
+		"java": "corrupt message", "kcat": "Invalid message", "confluent-kafka": "INVALID_MSG",
+		"confluent-kafka-pypi": "INVALID_MSG", "kafka-python": "CorruptRecordError", "kafka-go": "Invalid Message",
+		"franz-go": "INVALID_RECORD", "stele": "CORRUPT_MESSAGE",
+	}
+	s.clients = slices.DeleteFunc(slices.Clone(s.clients), func(c client) bool { return wantErrors[c.name()] == "" })
+	s.each(t, "read", func(t *testing.T, c client) {
+		s.check(t, c, "read-lost", func(ctx context.Context) error {
+			_, err := c.consume(ctx, query{topic: topic, count: 1})
+			want := wantErrors[c.name()]
+			return harness.Expect(strings.Contains(fmt.Sprint(err), want), "got %v, want an error with %q", err, want)
 		})
 	})
 }
