@@ -263,8 +263,8 @@ func (r Resizer) giveVote(ctx context.Context, ids, voters []int32) (remaining s
 		}
 		// Only the node itself knows whether it has the controller role.
 		p := probes[at]
-		if p.Err != nil {
-			return fmt.Sprintf("broker %d does not respond at %s: %s", id, p.Address(), p.Problem()), nil
+		if p.Failure != nil {
+			return fmt.Sprintf("broker %d does not respond at %s: %s", id, p.Address(), p.Failure.Problem), nil
 		}
 		if p.Status != nil && p.Status.Controller != "" {
 			return changingVoters, r.addVoter(ctx, candidate{id, p.Status.Controller})
@@ -294,7 +294,7 @@ func (r Resizer) successors(ctx context.Context, voters, leaving []int32) (succe
 		size := staying + len(successors)
 		// Four voters tolerate no more failures than three, so the fifth is replaced too.
 		isNeeded := size < minVoters || size == maxVoters-1
-		isController := p.Err == nil && p.Status != nil && p.Status.Controller != ""
+		isController := p.Failure == nil && p.Status != nil && p.Status.Controller != ""
 		isAvailable := !p.Fenced && p.Mode == extension.InService && !slices.Contains(leaving, id)
 		if isNeeded && isController && isAvailable && !slices.Contains(voters, id) {
 			successors = append(successors, candidate{id, p.Status.Controller})

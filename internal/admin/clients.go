@@ -20,7 +20,7 @@ type Activity struct {
 	Query   activity.Query
 	Brokers map[int32]activity.Report
 	// Missing lists why the result is incomplete.
-	Missing []error
+	Missing []error `json:"-"`
 }
 
 // DescribeActivity asks every unfenced broker for the rows that q selects. It fails only if no broker responds. A

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -188,23 +189,53 @@ var ErrWrongBroker = errors.New("another broker responds there")
 // Probe is the result of contacting a broker at its advertised address.
 type Probe struct {
 	Broker
-	Err    error
-	Status *extension.NodeStatus // nil on an error, and for Apache Kafka
+	Failure *ContactFailure       // nil if the broker has responded
+	Status  *extension.NodeStatus // nil on a failure, and for Apache Kafka
 }
 
-// Problem describes Err in a few words.
-func (p Probe) Problem() string { return describeDialError(p.Err) }
+// FailedWith reports whether the probe has failed in the given way.
+func (p Probe) FailedWith(kind ContactKind) bool { return p.Failure != nil && p.Failure.Kind == kind }
 
-// HandshakeProblem says why the TLS handshake with the broker was rejected, and what to do. It is "" for any other result.
-func (p Probe) HandshakeProblem() string { return dialcheck.ExplainHandshake(p.Err) }
-
-// TimedOut reports whether the broker neither responded nor refused the connection in time.
-func (p Probe) TimedOut() bool {
-	return errors.Is(p.Err, context.DeadlineExceeded) || errors.Is(p.Err, os.ErrDeadlineExceeded)
+// ContactFailure says why a request to a node has failed. Unlike an error, it can be saved as JSON and read back.
+type ContactFailure struct {
+	Kind ContactKind `json:"kind,omitempty"` // empty if no kind fits
+	// Problem describes the failure in a few words. Advice is set only for HandshakeRejected.
+	Problem string `json:"problem"`
+	Advice  string `json:"advice,omitempty"`
 }
 
-// ClosedAtOnce reports whether the broker accepted the connection, and closed it without a response.
-func (p Probe) ClosedAtOnce() bool { return closedAtOnce(p.Err) }
+// ContactKind classifies a ContactFailure.
+type ContactKind string
+
+// The kinds of ContactFailure.
+const (
+	HandshakeRejected ContactKind = "handshake-rejected" // a TLS server responded, but one side did not accept the other
+	TimedOut          ContactKind = "timed-out"          // the node neither responded nor refused the connection
+	ConnectionRefused ContactKind = "connection-refused"
+	NoRoute           ContactKind = "no-route"
+	WrongBroker       ContactKind = "wrong-broker"   // see ErrWrongBroker
+	ClosedAtOnce      ContactKind = "closed-at-once" // the node accepted the connection, and closed it without a response
+)
+
+// NewContactFailure classifies err, which must not be nil.
+func NewContactFailure(err error) *ContactFailure {
+	f := &ContactFailure{Problem: describeDialError(err), Advice: dialcheck.ExplainHandshake(err)}
+	switch {
+	case f.Advice != "":
+		f.Kind = HandshakeRejected
+	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
+		f.Kind = TimedOut
+	case errors.Is(err, syscall.ECONNREFUSED):
+		f.Kind = ConnectionRefused
+	case errors.Is(err, syscall.EHOSTUNREACH), errors.Is(err, syscall.ENETUNREACH):
+		f.Kind = NoRoute
+	case errors.Is(err, ErrWrongBroker):
+		f.Kind = WrongBroker
+	case closedAtOnce(err):
+		f.Kind = ClosedAtOnce
+	}
+	return f
+}
 
 // Probe contacts every registered broker, and returns when all have responded or ctx ends. Later queries skip the
 // brokers that failed.
@@ -221,11 +252,11 @@ func (d *Direct) Probe(ctx context.Context) []Probe {
 		p := &probes[i]
 		switch p.Broker = d.Brokers[i]; {
 		case g.err != nil:
-			p.Err = g.err
+			p.Failure = NewContactFailure(g.err)
 		case g.cluster.ClusterID != d.ClusterID:
-			p.Err = fmt.Errorf("%w, of cluster %s", ErrWrongBroker, g.cluster.ClusterID)
+			p.Failure = NewContactFailure(fmt.Errorf("%w, of cluster %s", ErrWrongBroker, g.cluster.ClusterID))
 		case g.status != nil && g.status.Node != p.Broker.Broker:
-			p.Err = fmt.Errorf("%w, broker %d", ErrWrongBroker, g.status.Node)
+			p.Failure = NewContactFailure(fmt.Errorf("%w, broker %d", ErrWrongBroker, g.status.Node))
 		default:
 			p.Status = g.status
 			if !p.Fenced {

@@ -38,7 +38,7 @@ type GroupMember struct {
 	Assigned   map[string][]int32 `json:"assigned"`
 	Tasks      *StreamsTasks      `json:"tasks,omitempty"` // in a streams group
 	// Subscribed has the topics that a consumer subscribes to by name, sorted.
-	Subscribed []string `json:"-"`
+	Subscribed []string `json:"subscribed,omitempty"`
 }
 
 // Group is a consumer group with its members and offsets.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -24,7 +25,7 @@ type GroupLag struct {
 	Group       string `json:"group"`
 	State       string `json:"state"`
 	Coordinator int32  `json:"coordinator"`
-	Share       bool   `json:"-"` // the offsets are the start offsets of a share group
+	Share       bool   `json:"share,omitempty"` // the offsets are the start offsets of a share group
 	// Lag is the sum of the partitions' known lags, and LagTime their maximum; nil if none is known.
 	Lag        int64          `json:"lag"`
 	LagTime    *Seconds       `json:"lagSeconds"`
@@ -230,4 +231,11 @@ type Seconds time.Duration
 // MarshalJSON encodes s as whole seconds.
 func (s Seconds) MarshalJSON() ([]byte, error) {
 	return strconv.AppendInt(nil, int64(time.Duration(s)/time.Second), 10), nil
+}
+
+// UnmarshalJSON decodes whole seconds.
+func (s *Seconds) UnmarshalJSON(data []byte) error {
+	seconds, err := strconv.ParseFloat(string(data), 64)
+	*s = Seconds(saturate.Seconds(seconds))
+	return err
 }

@@ -11,7 +11,8 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 func newCluster(e *env) *cobra.Command {
@@ -52,11 +53,11 @@ func (e *env) showCluster(view admin.Cluster) error {
 	if e.output == "json" {
 		return e.json(view)
 	}
-	e.printLine("%s", clusterVerdict(view))
+	e.printLine("%s", report.ClusterVerdict(view))
 	e.printLine("cluster %s", view.ClusterID) // scripts read the id from this line
 	if view.Topics >= 0 {
 		e.printLine("topics %d, partitions %d, without leader %d, under-replicated %d%s", view.Topics, view.Partitions,
-			view.Leaderless, view.UnderISR, staleMark(view))
+			view.Leaderless, view.UnderISR, rules.StaleMark(view))
 	}
 	if len(view.LeaderlessNames) > 0 {
 		const maxNames = 6
@@ -71,7 +72,7 @@ func (e *env) showCluster(view admin.Cluster) error {
 	for _, b := range view.Brokers {
 		state := b.State()
 		if !b.Fenced {
-			state += staleMark(view)
+			state += rules.StaleMark(view)
 		}
 		brokers.add(b.Broker, b.Address(), humanize.Text(b.Rack), state)
 	}
@@ -89,56 +90,6 @@ func (e *env) showCluster(view admin.Cluster) error {
 	}
 	e.printLine("")
 	return e.show(nil, featureTable(view.Features))
-}
-
-// staleMark returns the suffix for a state that may be out of date, or "". Only an active controller fences brokers and
-// changes leaders and ISRs, so without one the metadata does not show what has failed since.
-func staleMark(view admin.Cluster) string {
-	if view.QuorumLeader < 0 {
-		return " (last known)"
-	}
-	return ""
-}
-
-// clusterVerdict names what is wrong in an overview. It does not call a cluster healthy: only doctor checks enough.
-func clusterVerdict(view admin.Cluster) string {
-	var problems []string
-	if view.QuorumLeader < 0 {
-		problems = append(problems, "no active controller was found")
-	}
-	var fenced []int32
-	for _, b := range view.Brokers {
-		if b.Fenced {
-			fenced = append(fenced, b.Broker)
-		}
-		if b.Demotion.InForce() && !b.Fenced {
-			problems = append(problems, fmt.Sprintf("broker %d is demoted (%s)", b.Broker, b.Demotion.Cause))
-		}
-		switch b.Mode {
-		case extension.Maintenance:
-			problems = append(problems, fmt.Sprintf("broker %d is in maintenance", b.Broker))
-		case extension.Draining:
-			problems = append(problems, fmt.Sprintf("broker %d is draining", b.Broker))
-		}
-	}
-	if len(fenced) > 0 {
-		problems = append(problems, idsAre("broker", fenced)+" fenced")
-	}
-	if n := view.Leaderless; n > 0 {
-		problems = append(problems, humanize.Plural(n, "partition")+agree(n, " has", " have")+" no leader"+staleMark(view))
-	}
-	if n := view.UnderISR; n > 0 {
-		problems = append(problems, humanize.Plural(n, "partition")+agree(n, " is", " are")+" under-replicated"+staleMark(view))
-	}
-	problems = append(problems, diskProblems(view.LogDirs)...)
-	switch {
-	case len(problems) > 0:
-		return fmt.Sprintf("Cluster %s needs attention: %s.", view.ClusterID, strings.Join(problems, ", "))
-	case len(view.Missing) > 0:
-		return fmt.Sprintf("Cluster %s could be described only in part.", view.ClusterID)
-	}
-	return fmt.Sprintf("Cluster %s has %s, and every replica is in sync.", view.ClusterID,
-		humanize.Plural(len(view.Brokers), "active broker"))
 }
 
 // quorumVerdict says who leads the quorum, and which voters have stopped following it.

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -11,15 +10,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/doctor"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/diagnosis/snapshot"
 )
 
 // doctorProgressInterval is the least time between two progress lines of doctor --wait.
 const doctorProgressInterval = 5 * time.Second
 
 func newDoctor(e *env) *cobra.Command {
-	var o doctor.Options
+	var o rules.Options
 	var wait time.Duration
 	var node int32
 	cmd := &cobra.Command{
@@ -62,7 +63,7 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 	flags.Int32Var(&node, "can-stop", 0, "check only that the quorum and all partitions can do without this `node`")
 	flags.IntVar(&o.Brokers, "brokers", 0, "also check that this many brokers are running")
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
-	flags.DurationVar(&o.Timeout, "timeout", doctor.DefaultTimeout,
+	flags.DurationVar(&o.Timeout, "timeout", snapshot.DefaultTimeout,
 		"time limit of one pass; a broker gets half of it. The default grows if all bootstrap servers are slow")
 	cmd.AddCommand(newDoctorAcknowledge(e))
 	return cmd
@@ -85,7 +86,7 @@ ALTER_CONFIGS on the cluster.`,
   stele doctor acknowledge skew --for 168h
   stele doctor acknowledge skew --undo`,
 		Args:              cobra.MinimumNArgs(1),
-		ValidArgsFunction: cobra.FixedCompletions(doctor.Checks(), cobra.ShellCompDirectiveNoFileComp),
+		ValidArgsFunction: cobra.FixedCompletions(rules.Checks(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(cmd *cobra.Command, names []string) error {
 			if period <= 0 {
 				return usagef("--for %s: write a period such as 24h", period)
@@ -95,7 +96,7 @@ ALTER_CONFIGS on the cluster.`,
 				until = time.Time{}
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				found, err := doctor.Acknowledge(ctx, client, doctor.Options{Timeout: admin.RequestTimeout / 2}, names, until)
+				found, err := report.Acknowledge(ctx, client, rules.Options{Timeout: admin.RequestTimeout / 2}, names, until)
 				if err != nil {
 					return err
 				}
@@ -119,70 +120,36 @@ ALTER_CONFIGS on the cluster.`,
 	return cmd
 }
 
-func (e *env) doctor(cmd *cobra.Command, o doctor.Options, wait time.Duration) error {
+func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
 	}
 	defer client.Close()
 	shown := time.Now()
-	report, err := doctor.Await(cmd.Context(), client, o, wait, func(r doctor.Report, err error) {
+	diagnosis, err := report.Await(cmd.Context(), client, o, wait, func(r rules.Report, err error) {
 		if time.Since(shown) < doctorProgressInterval {
 			return
 		}
 		if shown = time.Now(); err == nil {
-			err = firstProblem(r)
+			err = report.FirstProblem(r)
 		}
 		fmt.Fprintf(e.err, "waiting: %s\n", humanize.OneLine(err.Error()))
 	})
 	if err != nil {
 		return d.Explain(err)
 	}
-	for i := range report.Findings {
-		report.Findings[i].Fix = e.withConnectionFlags(cmd, report.Findings[i].Fix)
+	for i := range diagnosis.Findings {
+		diagnosis.Findings[i].Fix = e.withConnectionFlags(cmd, diagnosis.Findings[i].Fix)
 	}
-	verdict := verdictOf(report, o)
-	if err := e.showReport(verdict, report); err != nil {
+	verdict := report.Verdict(diagnosis, o)
+	if err := e.showReport(verdict, diagnosis); err != nil {
 		return err
 	}
-	if report.Healthy() {
+	if diagnosis.Healthy() {
 		return nil
 	}
-	return fmt.Errorf("%s: %w", verdict, firstProblem(report))
-}
-
-// verdictOf answers the question that the options ask.
-func verdictOf(r doctor.Report, o doctor.Options) string {
-	switch {
-	case o.CanStop != nil && r.Healthy():
-		return fmt.Sprintf("node %d can be stopped", *o.CanStop)
-	case o.CanStop != nil:
-		return fmt.Sprint("do not stop node ", *o.CanStop)
-	case o.InSync && r.Healthy():
-		return "all voters, brokers and replicas are in sync"
-	case r.Healthy():
-		return "no problems found"
-	case len(r.Findings) == 0:
-		return "the result is incomplete"
-	}
-	return "the cluster is not healthy"
-}
-
-// firstProblem summarizes a report that is not healthy.
-func firstProblem(r doctor.Report) error {
-	var problems []string
-	for _, p := range r.Problems() {
-		problems = append(problems, p.Summary)
-	}
-	for _, u := range r.Unchecked {
-		if len(r.Findings) == 0 && !u.Unsupported {
-			problems = append(problems, "could not check "+u.Subject)
-		}
-	}
-	if len(problems) > 1 {
-		problems[0] += fmt.Sprintf(" (and %d more)", len(problems)-1)
-	}
-	return errors.New(humanize.OneLine(problems[0]))
+	return fmt.Errorf("%s: %w", verdict, report.FirstProblem(diagnosis))
 }
 
 // withConnectionFlags adds the flags that selected this cluster to each command of a fix, so that it can be pasted.
@@ -211,11 +178,11 @@ func (e *env) withConnectionFlags(cmd *cobra.Command, fix string) string {
 // consequenceEvidence is the number of lines of evidence that a consequence gets. JSON output has all.
 const consequenceEvidence = 3
 
-func (e *env) showReport(verdict string, r doctor.Report) error {
+func (e *env) showReport(verdict string, r rules.Report) error {
 	if e.output == "json" {
 		return e.json(struct {
 			Healthy bool `json:"healthy"`
-			doctor.Report
+			rules.Report
 		}{r.Healthy(), r})
 	}
 	problems := r.Problems()
@@ -264,7 +231,7 @@ func (e *env) printSentence(clause string) {
 	e.printLine("%s%s.", strings.ToUpper(clause[:1]), clause[1:])
 }
 
-func (e *env) showConsequence(p doctor.Problem, f doctor.Finding) {
+func (e *env) showConsequence(p rules.Problem, f rules.Finding) {
 	relation := "as a result"
 	if !p.Causes(f) {
 		relation = "at the same time"
@@ -278,7 +245,7 @@ func (e *env) showConsequence(p doctor.Problem, f doctor.Finding) {
 		e.printLine("              %s", line)
 	}
 	// Removing the cause ends the consequence. Only if the replicas do not return does an operator have another choice.
-	if f.Check == doctor.Leaderless {
+	if f.Check == rules.Leaderless {
 		e.printLine("              -> %s", f.Advice)
 		e.printLine("              $ %s", f.Fix)
 	}

@@ -8,9 +8,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin/explain"
-	"github.com/stelelog/stele/internal/admin/grouphealth"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/diagnosis/snapshot"
 )
 
 func newGroupExplain(e *env) *cobra.Command {
@@ -62,15 +62,16 @@ func (e *env) explainGroup(
 	defer client.Close()
 	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
 	defer cancel()
-	explainer := explain.New(client, group, since)
+	collector := snapshot.NewGroupCollector(client, group, since)
 	for again := false; ; again = true {
-		now, err := explainer.Explain(ctx)
+		state, err := collector.Collect(ctx)
 		if cmd.Context().Err() != nil && again {
 			return nil
 		}
 		if err != nil {
 			return d.Explain(err)
 		}
+		now := state.Diagnose()
 		if err := e.showExplanation(now, again, verbose); err != nil {
 			return err
 		}
@@ -87,7 +88,7 @@ func (e *env) explainGroup(
 }
 
 // showExplanation prints one report. again separates it from the previous one.
-func (e *env) showExplanation(x explain.Explanation, again, verbose bool) error {
+func (e *env) showExplanation(x rules.Explanation, again, verbose bool) error {
 	if e.output == "json" {
 		return e.json(x)
 	}
@@ -100,16 +101,11 @@ func (e *env) showExplanation(x explain.Explanation, again, verbose bool) error 
 	if x.Summary != "" {
 		e.printLine("  %s", x.Summary)
 	}
-	for _, p := range x.Problems {
+	for _, p := range slices.Concat(x.Problems, x.Observations) {
 		e.showGroupProblem(p, x.Verdict, verbose)
 	}
-	for _, o := range x.Observations {
-		e.showGroupProblem(grouphealth.Problem{
-			Kind: grouphealth.Kind(o.Kind), Summary: o.Summary, Evidence: o.Evidence, Advice: o.Advice,
-		}, x.Verdict, verbose)
-	}
 	for _, note := range x.Notes {
-		e.printLine("  %s", note.Text)
+		e.printLine("  %s", note.Summary)
 		if note.Advice != "" {
 			e.printLine("    -> %s", note.Advice)
 		}
@@ -118,7 +114,7 @@ func (e *env) showExplanation(x explain.Explanation, again, verbose bool) error 
 		e.printLine("  what happened:")
 	}
 	for _, r := range x.Remarks {
-		e.printLine("    %s %s\n      -> %s", humanize.Time(&r.Time), r.What, r.Advice)
+		e.printLine("    %s %s\n      -> %s", humanize.Time(&r.Time), r.Summary, r.Advice)
 	}
 	if err := e.showExplainedPartitions(x, verbose); err != nil {
 		return err
@@ -137,11 +133,11 @@ const (
 	explainedRows     = 5
 )
 
-func (e *env) showGroupProblem(p grouphealth.Problem, verdict string, verbose bool) {
+func (e *env) showGroupProblem(p rules.Finding, verdict string, verbose bool) {
 	if strings.EqualFold(p.Summary+".", verdict) {
-		e.printLine("  %s:", string(p.Kind))
+		e.printLine("  %s:", p.Check)
 	} else {
-		e.printLine("  %s: %s", string(p.Kind), p.Summary)
+		e.printLine("  %s: %s", p.Check, p.Summary)
 	}
 	for i, line := range p.Evidence {
 		if i == explainedEvidence && !verbose {
@@ -158,14 +154,14 @@ func (e *env) showGroupProblem(p grouphealth.Problem, verdict string, verbose bo
 	}
 }
 
-func (e *env) showExplainedPartitions(x explain.Explanation, verbose bool) error {
+func (e *env) showExplainedPartitions(x rules.Explanation, verbose bool) error {
 	rows := x.Partitions
 	if !verbose && len(rows) > smallGroup {
-		rows = slices.DeleteFunc(slices.Clone(rows), func(p explain.PartitionExplanation) bool {
-			return explain.Healthy(p.Finding)
+		rows = slices.DeleteFunc(slices.Clone(rows), func(p rules.PartitionExplanation) bool {
+			return rules.Healthy(p.Finding)
 		})
-		slices.SortStableFunc(rows, func(a, b explain.PartitionExplanation) int {
-			return explain.Severity(a.Finding) - explain.Severity(b.Finding)
+		slices.SortStableFunc(rows, func(a, b rules.PartitionExplanation) int {
+			return rules.Rank(a.Finding) - rules.Rank(b.Finding)
 		})
 		rows = rows[:min(len(rows), explainedRows)]
 	}

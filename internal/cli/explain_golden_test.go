@@ -10,8 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/explain"
-	"github.com/stelelog/stele/internal/admin/grouphealth"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -19,14 +18,14 @@ import (
 // A groupScene is the group billing, whose one member is 3 records behind in each of 200 partitions. Times are seconds
 // before the report.
 type groupScene struct {
-	explain.Explanation
+	rules.Explanation
 	recorded []*events.Event
 	// complete adds what the coordinator and the leaders report about a partition, beyond regular commits.
-	complete func(*grouphealth.Position)
+	complete func(*rules.Position)
 }
 
 func newGroupScene() *groupScene {
-	s := &groupScene{complete: func(*grouphealth.Position) {}, Explanation: explain.Explanation{
+	s := &groupScene{complete: func(*rules.Position) {}, Explanation: rules.Explanation{
 		Group: "billing", At: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC), State: "Stable", Protocol: "range",
 		Coordinator: 1,
 		Members: []admin.GroupMember{
@@ -35,7 +34,7 @@ func newGroupScene() *groupScene {
 	}}
 	for id := range int32(200) {
 		s.Members[0].Assigned["orders"] = append(s.Members[0].Assigned["orders"], id)
-		s.Partitions = append(s.Partitions, explain.PartitionExplanation{
+		s.Partitions = append(s.Partitions, rules.PartitionExplanation{
 			Topic: "orders", Partition: id, Leader: 1, CommittedOffset: 997, MemberID: "billing-1-4f2a",
 			HighWatermark: 1000, LastStableOffset: 1000, EpochEnd: 1000, Lag: 3, StableLag: 3, OpenProducer: -1,
 		})
@@ -66,10 +65,10 @@ func (s *groupScene) overtaken(cause string, resumed int) {
 		at := func(kind events.Kind, reason events.Reason, actor, cause string) events.Event {
 			return events.Event{Kind: kind, Reason: reason, Topic: "orders", Partition: id, Actor: actor, Cause: cause}
 		}
-		s.record(900, at(events.LogStart, events.LogStartMoved, "node 1", cause), "from", 0, "to", 500)
+		s.record(900, at(events.LogStart, events.LogStartMoved, "node 1", cause), "from", 0, "to", 500, "deletedBy", cause)
 		if cause == "DeleteRecords" {
 			s.record(900, at(events.Admin, events.RecordsDeleted, events.Client("cleanup", "10.0.0.9"),
-				"DeleteRecords request of User:ops"), "below", 500)
+				"DeleteRecords request of User:ops"), "below", 500, "requester", "User:ops")
 		}
 		s.record(600, at(events.OutOfRange, events.BelowLogStart, member, ""), "offset", 100, "logStart", 500, "logEnd", 900)
 		s.record(599, at(events.OffsetReset, events.ResetAfterOutOfRange, member, ""), "from", 100, "to", resumed)
@@ -87,9 +86,9 @@ func (s *groupScene) report(t *testing.T) string {
 		s.complete(p)
 	}
 	slices.SortStableFunc(s.recorded, func(a, b *events.Event) int { return a.Time.Compare(b.Time) })
-	s.Diagnose(facts, s.recorded, s.At.Add(-24*time.Hour))
+	collected := rules.GroupSnapshot{State: s.Explanation, Progress: facts, Events: s.recorded, Since: s.At.Add(-24 * time.Hour)}
 	var out strings.Builder
-	if err := (&env{out: &out}).showExplanation(s.Explanation, false, false); err != nil {
+	if err := (&env{out: &out}).showExplanation(collected.Diagnose(), false, false); err != nil {
 		t.Fatal(err)
 	}
 	return out.String()
@@ -115,7 +114,7 @@ var groupScenes = map[string]func(*groupScene){
 	"stuck": func(s *groupScene) {
 		p := &s.Partitions[17]
 		p.CommittedOffset, p.Lag, p.StableLag = 5, 995, 995
-		s.complete = func(p *grouphealth.Position) {
+		s.complete = func(p *rules.Position) {
 			if p.Partition == 17 {
 				p.Progress.ChangedMs, p.Waiting.Offset = 410_000, 5
 				p.Ends = []extension.PastEnd{{AgoMs: 405_000, HighWatermark: 1000, LastStableOffset: 1000}}
@@ -132,14 +131,14 @@ var groupScenes = map[string]func(*groupScene){
 	},
 	"assign": func(s *groupScene) {
 		s.withoutMembers()
-		s.complete = func(p *grouphealth.Position) { p.Progress.CommitsWithoutMember = 100 }
+		s.complete = func(p *rules.Position) { p.Progress.CommitsWithoutMember = 100 }
 	},
 	"slower_than_the_writes": func(s *groupScene) {
 		for i := range s.Partitions {
 			p := &s.Partitions[i]
 			p.CommittedOffset, p.CommittedEpoch, p.Lag, p.StableLag = 700, -1, 300, 300
 		}
-		s.complete = func(p *grouphealth.Position) {
+		s.complete = func(p *rules.Position) {
 			p.Progress.Earlier = []extension.PastOffset{{AgoMs: 61_000, Offset: 400}}
 			for ago := int64(70); ago >= 0; ago -= 5 {
 				end := 1000 - 10*ago
@@ -160,7 +159,7 @@ var groupScenes = map[string]func(*groupScene){
 			p := &s.Partitions[i]
 			p.LastStableOffset, p.StableLag, p.OpenProducer, p.OpenTransactionalID = 997, 0, 7, "ledger"
 		}
-		s.complete = func(p *grouphealth.Position) {
+		s.complete = func(p *rules.Position) {
 			p.Progress.ChangedMs, p.Waiting.Offset = 70_000, 997
 			p.Ends = []extension.PastEnd{{AgoMs: 65_000, HighWatermark: 1000, LastStableOffset: 997}}
 		}

@@ -11,9 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin/explain"
-	"github.com/stelelog/stele/internal/admin/grouphealth"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/diagnosis/snapshot"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
@@ -25,10 +26,10 @@ func TestExplainCallsAConsumerWithAssignHealthy(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
 	i.commit(1, 0)
-	i.explained(explain.FindingUnassigned, "start its consumers")
+	i.explained(rules.FindingUnassigned, "start its consumers")
 	i.commit(2, 0)
 	i.commit(3, 0)
-	i.explained(explain.FindingBehind, "is running, 7 records behind", "use assign()")
+	i.explained(rules.FindingBehind, "is running, 7 records behind", "use assign()")
 }
 
 func (s *secured) open(options ...kgo.Opt) *kgo.Client {
@@ -74,16 +75,16 @@ func TestGroupProblemsOnARealNode(t *testing.T) {
 	// The leader and the coordinator describe a position that has not moved.
 	s.ok("", "waiting\n", "produce", "secret")
 	brokers := func(id int32) kmsg.Requestor { return ops.Broker(int(id)) }
-	x, err := explain.New(ops, "ann-jumps", time.Hour).Explain(ctx)
+	x, err := report.Explain(ctx, ops, "ann-jumps", time.Hour)
 	must(err)
 	g := x.Facts()
-	must(grouphealth.ReadProgress(ctx, brokers, []*grouphealth.Group{g}))
+	must(snapshot.ReadProgress(ctx, brokers, []*rules.Group{g}))
 	p := &g.Positions[0]
 	if p.TopicPartition != (kafka.TopicPartition{Topic: "secret"}) || p.Progress == nil || p.Progress.CommitsWithoutMember != 0 {
 		t.Fatalf("got %+v, want the history of a member's commit in secret-0", p)
 	}
 	p.Progress.ChangedMs = time.Hour.Milliseconds()
-	must(grouphealth.ReadBacklogs(ctx, brokers, []*grouphealth.Group{g}))
+	must(snapshot.ReadBacklogs(ctx, brokers, []*rules.Group{g}))
 	if len(p.Ends) == 0 || p.Ends[len(p.Ends)-1].HighWatermark != 12 || p.Waiting.Offset != 11 {
 		t.Errorf("got %+v, want the record at offset 11 to be waiting", p)
 	}
@@ -92,7 +93,7 @@ func TestGroupProblemsOnARealNode(t *testing.T) {
 	annFile := s.client("SCRAM", "SASL_SSL", "server")
 	ann := s.connect(annFile)
 	asAnn := func(id int32) kmsg.Requestor { return ann.Broker(int(id)) }
-	must(grouphealth.ReadProgress(ctx, asAnn, []*grouphealth.Group{g}))
+	must(snapshot.ReadProgress(ctx, asAnn, []*rules.Group{g}))
 	if p.Progress != nil {
 		t.Errorf("ann sees %+v, want nothing about a topic that she may not describe", p.Progress)
 	}

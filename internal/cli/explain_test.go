@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin/explain"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -44,9 +44,9 @@ func (i *incident) commit(offset int64, epoch int32) {
 }
 
 // explained returns the diagnosis of partition 0. It checks that the text contains words and arrives within 2 seconds.
-func (i *incident) explained(finding string, words ...string) explain.Explanation {
+func (i *incident) explained(finding string, words ...string) rules.Explanation {
 	i.t.Helper()
-	x := asJSON[explain.Explanation](i.t, "group", "explain", i.name)
+	x := asJSON[rules.Explanation](i.t, "group", "explain", i.name)
 	if len(x.Partitions) != 1 || x.Partitions[0].Finding != finding {
 		i.t.Fatalf("found %+v, want %s", x.Partitions, finding)
 	}
@@ -64,9 +64,9 @@ func TestExplainFine(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
 	ok(t, "", "consume", i.name, "-g", i.name, "-e")
-	i.explained(explain.FindingFine, "all is well", "[0, 10)", "it has no member")
+	i.explained(rules.FindingFine, "all is well", "[0, 10)", "it has no member")
 	ok(t, "more\n", "produce", i.name)
-	x := i.explained(explain.FindingUnassigned, "1 record behind", "start its consumers")
+	x := i.explained(rules.FindingUnassigned, "1 record behind", "start its consumers")
 	if p := x.Partitions[0]; p.Lag != 1 || p.LagTime == nil || p.UntilRetention == nil || p.NextTime == nil ||
 		p.CommittedEpoch < 0 || p.EpochEnd != 11 {
 		t.Errorf("%+v", p)
@@ -82,7 +82,7 @@ func TestExplainBelowLogStart(t *testing.T) {
 	if _, err := i.adm.DeleteRecords(t.Context(), kadm.Offsets{i.name: {0: {Topic: i.name, At: 8}}}); err != nil {
 		t.Fatal(err)
 	}
-	i.explained(explain.FindingBelowLogStart,
+	i.explained(rules.FindingBelowLogStart,
 		"5 records from 3 to 7 were deleted before they were consumed: the log starts at 8",
 		"earliest goes to 8, latest skips 2 records more")
 	if out := ok(t, "", "group", "explain", i.name); strings.Contains(out, "events:") ||
@@ -99,14 +99,14 @@ func TestExplainBeyond(t *testing.T) {
 	t.Parallel()
 	i := newIncident(t)
 	i.commit(50, -1)
-	i.explained(explain.FindingAboveLogEnd, "40 records beyond the end of the log at 10", "no epoch")
+	i.explained(rules.FindingAboveLogEnd, "40 records beyond the end of the log at 10", "no epoch")
 	i.commit(10, -1)
-	i.explained(explain.FindingUnchecked, "the commit has no epoch")
+	i.explained(rules.FindingUnchecked, "the commit has no epoch")
 	i.commit(5, 77)
-	i.explained(explain.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "recreated")
+	i.explained(rules.FindingEpochUnknown, "epoch 77 was committed, and the partition is only at 0", "recreated")
 	i.commit(50, 0)
 	// No election has happened, so nothing can have been truncated.
-	i.explained(explain.FindingAboveLogEnd, "40 records beyond the end of the log at 10", "set wrongly", "resume at 10")
+	i.explained(rules.FindingAboveLogEnd, "40 records beyond the end of the log at 10", "set wrongly", "resume at 10")
 }
 
 // --watch repeats until it is interrupted, and then exits successfully.

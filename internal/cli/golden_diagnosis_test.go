@@ -7,7 +7,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -79,27 +80,27 @@ func recordDiagnosis(t *testing.T, all transcripts) {
 	all.add(t, "clients purge --user ann --all --yes", "a user who has leaked ids, and still has transactions",
 		out.String())
 
-	report := doctor.Report{
-		Findings: []doctor.Finding{
-			{ID: "b", CausedBy: "a", Check: doctor.UnderMinISR, Severity: doctor.Critical,
+	diagnosis := rules.Report{
+		Findings: []rules.Finding{
+			{ID: "b", CausedBy: "a", Check: rules.UnderMinISR, Severity: rules.Critical,
 				Summary:  "200 partitions reject writes with acks=all because broker 3 is down",
 				Evidence: []string{"a: partition 0", "b: partition 0", "c: partition 0", "d: partition 0"}},
-			{ID: "c", CausedBy: "b", Check: doctor.RequestsFailing, Severity: doctor.Critical,
+			{ID: "c", CausedBy: "b", Check: rules.RequestsFailing, Severity: rules.Critical,
 				Summary: "Produce requests of client checkout (at 10.0.1.7) for topic a fail with NOT_ENOUGH_REPLICAS"},
-			{ID: "d", Check: doctor.UploadLag, Severity: doctor.Warning, Summary: "uploads to the remote store are behind",
+			{ID: "d", Check: rules.UploadLag, Severity: rules.Warning, Summary: "uploads to the remote store are behind",
 				Advice: "check the remote store", Fix: "stele backup status"},
-			{ID: "a", Check: doctor.BrokerDown, Severity: doctor.Warning, Summary: "broker 3 is down",
+			{ID: "a", Check: rules.BrokerDown, Severity: rules.Warning, Summary: "broker 3 is down",
 				Evidence: []string{"the controller has fenced it"}, Advice: "start it"},
 		},
-		Acknowledged: []doctor.Acknowledged{{
-			Finding: doctor.Finding{Check: doctor.Skew, Summary: "broker 1 has 90 replicas, and broker 2 has 30"},
+		Acknowledged: []rules.Acknowledged{{
+			Finding: rules.Finding{Check: rules.Skew, Summary: "broker 1 has 90 replicas, and broker 2 has 30"},
 			Until:   time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC),
 		}},
 		Notes:     []string{"2m ago, topic a: min.insync.replicas was changed from 2 to 3, by client stele at 10.0.9.1"},
-		Unchecked: []doctor.Unchecked{{Subject: "disks", Reason: "broker 2: no response"}},
+		Unchecked: []rules.Unchecked{{Subject: "disks", Reason: "broker 2: no response"}},
 	}
 	out.Reset()
-	if err := e.showReport(verdictOf(report, doctor.Options{}), report); err != nil {
+	if err := e.showReport(report.Verdict(diagnosis, rules.Options{}), diagnosis); err != nil {
 		t.Fatal(err)
 	}
 	all.add(t, "doctor", "a stopped broker with its consequences, and an unrelated problem", out.String())

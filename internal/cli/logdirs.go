@@ -10,6 +10,8 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 func newClusterLogDirs(e *env) *cobra.Command {
@@ -83,27 +85,8 @@ func freeSpace(free, discarded int64) string {
 	return fmt.Sprintf("%s (+%s discarded)", humanize.Bytes(free), humanize.Bytes(discarded))
 }
 
-// diskProblems has a clause each for the log directories that are offline, short of space, and filling up.
-func diskProblems(views []admin.LogDir) (clauses []string) {
-	add := func(n int, what string) {
-		if n > 0 {
-			clauses = append(clauses, fmt.Sprint(n, agree(n, " log directory is ", " log directories are "), what))
-		}
-	}
-	add(count(views, func(v admin.LogDir) bool { return v.State == "offline" }), "offline")
-	add(count(views, func(v admin.LogDir) bool {
-		return v.DiskSpace != nil && v.DiskSpace.Level != plentyOfSpace && v.DiskSpace.Level != fillingUp
-	}), "running out of space")
-	// This is a forecast, which an almost empty volume can have too.
-	add(count(views, admin.LogDir.IsExpectedToFill), "expected to fill up if the recent growth continues")
-	return clauses
-}
-
 // plentyOfSpace is the level of a volume that is above its soft limit.
 const plentyOfSpace = "plenty"
-
-// fillingUp is the level of a volume that is above its soft limit, and forecast to reach it.
-const fillingUp = "filling"
 
 func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
 	if replicas {
@@ -124,7 +107,7 @@ func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
 	}
 	brokers := groupBy(views, func(v admin.LogDir) int32 { return v.Broker })
 	holds := fmt.Sprintf("The logs on %s take %s", humanize.Plural(len(brokers), "broker"), humanize.Bytes(size))
-	e.printLine("%s.", strings.Join(append([]string{holds}, diskProblems(views)...), "; "))
+	e.printLine("%s.", strings.Join(append([]string{holds}, report.Summaries(rules.CountDiskProblems(views))...), "; "))
 	if discarded := admin.DescribeDiscarded(views...); discarded != "" {
 		e.printLine("Another %s.", discarded)
 	}

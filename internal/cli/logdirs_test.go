@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -19,9 +21,9 @@ func TestAVerdictNamesAFillingVolumeOnlyIfItsLogsGrowOrTheGrowthLasts(t *testing
 		"another process writes for ten minutes":   {3_500_000, 600, true},
 	} {
 		space := &extension.DiskSpace{
-			Level: fillingUp, BytesPerSec: 3_500_000, OtherBytesPerSec: c.otherBytesPerSec, ObservedSeconds: c.observedSeconds,
+			Level: "filling", BytesPerSec: 3_500_000, OtherBytesPerSec: c.otherBytesPerSec, ObservedSeconds: c.observedSeconds,
 		}
-		problems := diskProblems([]admin.LogDir{{State: "online", DiskSpace: space}})
+		problems := report.Summaries(rules.CountDiskProblems([]admin.LogDir{{State: "online", DiskSpace: space}}))
 		if isNamed := len(problems) > 0; isNamed != c.isNamed {
 			t.Errorf("%s: the verdict has the problems %q; expected a problem: %t", name, problems, c.isNamed)
 		}

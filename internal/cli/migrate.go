@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/migrate"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/node/datadir"
 )
 
@@ -164,7 +165,7 @@ func (e *env) migrate(cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 	}
 	defer client.Close()
 	report, err := e.awaitMigration(cmd.Context(), f.wait, func() (migrate.Report, error) {
-		return migrate.Assess(cmd.Context(), client, e.controllerAccess(), f.Options)
+		return migrate.Assess(cmd.Context(), client, e.controllerAccess(), report.Obstacles, f.Options)
 	})
 	if err != nil {
 		return d.Explain(err)

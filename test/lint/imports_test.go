@@ -37,7 +37,7 @@ const (
 // docs/design/architecture.md shows the same picture.
 var folders = []string{
 	"base", "telemetry", "protocol", "metadata", "security", "storage", "control", "replication", "coordinator",
-	"server", "admin", "node", "cli",
+	"server", "admin", "diagnosis", "console", "node", "cli",
 }
 
 // layers lists every production package, lowest first.
@@ -124,14 +124,16 @@ var layers = []layer{
 
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
 	{"admin", "record call wire rpc events metadata tier consumer security acl dialcheck", 0},
-	{"admin/grouphealth", "admin events", 0},
-	{"admin/explain", "admin grouphealth events", 0},
 	{"admin/reassign", "admin metadata", 0},
 	{"admin/restore", "admin call metadata tier security acl", 0},
-	{"admin/doctor", "admin grouphealth events wire security acl balance", 0},
-	{"admin/migrate", "admin reassign doctor events metadata controller txn", 0},
-	{"admin/console/payload", "", 0},
-	{"admin/console", "admin grouphealth explain reassign payload doctor events record security localhttp wire", 0},
+	{"admin/migrate", "admin reassign events metadata controller txn", 0},
+
+	{"diagnosis/rules", "admin events acl balance", noEffects},
+	{"diagnosis/snapshot", "admin rules events security acl", 0},
+	{"diagnosis/report", "admin rules snapshot", 0},
+
+	{"console/payload", "", 0},
+	{"console", "admin rules report reassign payload events record security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
@@ -272,7 +274,7 @@ func TestFoldersImportOnlyEarlierFolders(t *testing.T) {
 func TestEmbeddedLinksOnlyThePartsThatAProgramImports(t *testing.T) {
 	t.Parallel()
 	librariesOf := map[string][]string{
-		"console": {module + "/internal/admin/console"},
+		"console": {module + "/internal/console"},
 		"s3":      {module + "/internal/storage/tier/s3", "github.com/minio"},
 		"azure":   {module + "/internal/storage/tier/azure", "github.com/Azure", "github.com/AzureAD"},
 		"gcs":     {module + "/internal/storage/tier/gcs", "golang.org/x/oauth2/google", "cloud.google.com"},

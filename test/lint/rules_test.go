@@ -92,8 +92,8 @@ var rules = []rule{
 		name:    "protocol error codes outside server",
 		pattern: regexp.MustCompile(`"github.com/twmb/franz-go/pkg/kerr"`),
 		in: func(p string) bool {
-			isAdminClient := under(p, "internal/admin") &&
-				!under(p, "internal/admin/doctor", "internal/admin/migrate", "internal/admin/dump", "internal/admin/console")
+			isAdminClient := under(p, "internal/admin", "internal/diagnosis/snapshot") &&
+				!under(p, "internal/admin/migrate", "internal/admin/dump")
 			speaksProtocol := isAdminClient || under(p, "internal/server/api", "internal/server/lifecycle",
 				"internal/server/interbroker", "internal/server/network", "internal/security/dialcheck", "internal/protocol/call",
 				"internal/replication/mirror", "internal/server/mirrorlink", "internal/node", "internal/cli")

@@ -96,7 +96,7 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 		if p.Status != nil {
 			n.Software = Stele
 			s.retentionPaused = s.retentionPaused || p.Status.RetentionPausedUntil > 0
-		} else if p.Err == nil {
+		} else if p.Failure == nil {
 			n.Software = Kafka
 		}
 	}
@@ -134,7 +134,7 @@ func (s *snapshot) readSteleQuorumKind(probes []admin.Probe, to Software) {
 			s.dynamic = p.Status.KRaftVersion > 0
 			return
 		}
-		onlyKafka = onlyKafka && p.Status == nil && p.Err == nil
+		onlyKafka = onlyKafka && p.Status == nil && p.Failure == nil
 	}
 	if onlyKafka && s.features != nil { // a Kafka broker takes this level from the control records
 		s.dynamic = s.features[metadata.FeatureKRaftVersion] > 0

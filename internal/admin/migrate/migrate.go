@@ -16,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/doctor"
 )
 
 // Software is what a node runs.
@@ -117,9 +116,12 @@ type Options struct {
 	Timeout time.Duration
 }
 
+// A SyncCheck says what keeps a cluster from having all voters, brokers and replicas in sync, or returns nothing.
+type SyncCheck func(ctx context.Context, client *kgo.Client, timeout time.Duration) (obstacles []string, err error)
+
 // Assess describes the migration of the cluster to o.To. It fails only if no bootstrap server responds. It needs
 // DESCRIBE and DESCRIBE_CONFIGS on the cluster and all topics, and access to the controller listeners.
-func Assess(ctx context.Context, client *kgo.Client, access admin.ControllerAccess, o Options) (Report, error) {
+func Assess(ctx context.Context, client *kgo.Client, access admin.ControllerAccess, inSync SyncCheck, o Options) (Report, error) {
 	s, err := collect(ctx, client, access, o)
 	if err != nil {
 		return Report{}, err
@@ -129,18 +131,11 @@ func Assess(ctx context.Context, client *kgo.Client, access admin.ControllerAcce
 		return r, nil
 	}
 	// Once everything is in sync, the blockers cover what else a restart can make unavailable.
-	health, err := doctor.Await(ctx, client, doctor.Options{InSync: true, Timeout: o.Timeout}, 0, nil)
+	obstacles, err := inSync(ctx, client, o.Timeout)
 	if err != nil {
 		return Report{}, err
 	}
-	for _, f := range health.Findings {
-		r.Waiting = append(r.Waiting, f.Summary)
-	}
-	for _, u := range health.Unchecked {
-		if !u.Unsupported {
-			r.Waiting = append(r.Waiting, "could not check "+u.Subject+": "+u.Reason)
-		}
-	}
+	r.Waiting = append(r.Waiting, obstacles...)
 	r.Safe = r.Safe && len(r.Waiting) == 0
 	return r, nil
 }

@@ -1,7 +1,6 @@
 package migrate
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -240,7 +239,7 @@ func TestAMirrorBlocksTheWayBackUntilItIsPromotedAndItsLinkDeleted(t *testing.T)
 func TestTheWayBackIsSafeOnlyWithEvidenceOfADynamicQuorum(t *testing.T) {
 	t.Parallel()
 	stele := func(status extension.NodeStatus) admin.Probe { return admin.Probe{Status: &status} }
-	kafka, down, denied := admin.Probe{}, admin.Probe{Err: errors.New("refused")}, stele(extension.NodeStatus{Denied: true})
+	kafka, down, denied := admin.Probe{}, admin.Probe{Failure: &admin.ContactFailure{}}, stele(extension.NodeStatus{Denied: true})
 	for name, c := range map[string]struct {
 		probes        []admin.Probe
 		kraftVersion  int16 // in ApiVersions

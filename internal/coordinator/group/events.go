@@ -20,6 +20,8 @@ type departure struct {
 	// sinceCommit is the time since the last commit of a member that requested to leave, in ms; nil if there was none.
 	// Most clients give no reason when they leave after a slow poll, so this is the evidence for it.
 	sinceCommit *int64
+	// hasClientReason is set if a member that requested to leave said why.
+	hasClientReason bool
 }
 
 // lastCommit adds the time of the member's last commit, which is zero if there was none.
@@ -40,6 +42,7 @@ var pollTimeoutReasons = []string{
 // leaveRequested returns the departure of a member that requested to leave.
 func leaveRequested(clientReason *string) departure {
 	d := departure{reason: events.LeaveRequested, cause: withReason(events.LeaveRequested, clientReason)}
+	d.hasClientReason = deref(clientReason) != ""
 	if slices.Contains(pollTimeoutReasons, deref(clientReason)) {
 		d.reason = events.PollTimeout
 	}
@@ -84,7 +87,7 @@ func noteLeft(fx *Effects, group, member, actor string, pollInterval time.Durati
 		Group: group, Reason: why.reason, Cause: why.cause, Actor: actor,
 		Info: events.LeaveInfo{
 			Member: member, MaxPollIntervalMs: pollInterval.Milliseconds(), SinceCommitMs: why.sinceCommit,
-			Stalled: why.stalled,
+			HasClientReason: why.hasClientReason, Stalled: why.stalled,
 		},
 	})
 }

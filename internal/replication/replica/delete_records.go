@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // HighWatermarkOffset, as the offset of DeleteRecords, stands for the high watermark.
@@ -130,7 +131,7 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 		p.roleMu.RUnlock()
 		return 0, now.NotLeader() // the log may have been truncated and rewritten
 	}
-	err = p.log().AdvanceLogStart(offset, "DeleteRecords")
+	err = p.log().AdvanceLogStart(offset, events.ByDeleteRecords)
 	p.roleMu.RUnlock()
 	p.wakeWaiters() // the log start offset may have moved despite an error
 	if err != nil {

@@ -131,7 +131,7 @@ func (w *failureWalk) describe(code int16) network.Failed {
 	}
 	f.Detail = textField(w.path[len(w.path)-1], "ErrorMessage")
 	if commit, isCommit := w.r.Msg.(*kmsg.OffsetCommitRequest); isCommit && commit.MemberID == "" && code == kerr.UnknownMemberID.Code {
-		f.Detail = activity.CommitWithoutMember
+		f.Cause, f.Detail = activity.CommitWithoutMember, "it commits without being a member of the group"
 	}
 	return f
 }

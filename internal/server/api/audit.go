@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -31,11 +32,17 @@ func recordAccessChanges(r *network.Request, resp kmsg.Response) {
 	case *kmsg.CreateACLsResponse:
 		creations := r.Msg.(*kmsg.CreateACLsRequest).Creations
 		for i, c := range creations[:min(len(creations), len(resp.Results))] {
-			done(resp.Results[i].ErrorCode, events.ACLCreated, events.AccessInfo{ACL: acl.Format(&acl.Entry{
+			info := events.AccessInfo{ACL: acl.Format(&acl.Entry{
 				ResourceType: int8(c.ResourceType), ResourceName: c.ResourceName,
 				PatternType: int8(c.ResourcePatternType), Principal: c.Principal, Host: c.Host,
 				Operation: int8(c.Operation), PermissionType: int8(c.PermissionType),
-			})})
+			})}
+			if c.PermissionType == kmsg.ACLPermissionTypeAllow {
+				info.Grantee = c.Principal
+				info.ResourceType, info.Resource = security.ResourceType(c.ResourceType).String(), c.ResourceName
+				info.Prefixed = c.ResourcePatternType == kmsg.ACLResourcePatternTypePrefixed
+			}
+			done(resp.Results[i].ErrorCode, events.ACLCreated, info)
 		}
 	case *kmsg.DeleteACLsResponse:
 		for _, result := range resp.Results {
@@ -167,7 +174,7 @@ func recordDeletedRecords(r *network.Request, result replica.DeletedRecords) {
 	if !result.Advanced {
 		return
 	}
-	var info events.AdminInfo
+	info := events.AdminInfo{Requester: r.Principal.String()}
 	if result.Err == nil {
 		info.Below = &result.LowWatermark
 	}

@@ -102,7 +102,7 @@ func (t *topicCreation) asClient(r *network.Request, topics []kmsg.CreateTopicsR
 	clientID := r.ClientID
 	created := events.Entry{
 		Reason: events.TopicCreated, Cause: "automatic creation for " + r.Principal.String(), Actor: eventActor(r),
-		Info: events.AdminInfo{}, Owner: r.Owner(),
+		Info: events.AdminInfo{Automatic: true}, Owner: r.Owner(),
 	}
 	t.start(topics, func(ctx context.Context, req *kmsg.CreateTopicsRequest) (*kmsg.CreateTopicsResponse, error) {
 		resp, err := t.forward(ctx, req, client, clientID)

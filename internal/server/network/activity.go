@@ -87,6 +87,7 @@ type Failed struct {
 	Topic, Group, TransactionalID string
 	Partition                     int32 // -1 if the error concerns no single partition
 	Detail                        string
+	Cause                         activity.Cause
 }
 
 // maxFailures bounds the distinct failures of one request that are recorded.
@@ -106,7 +107,7 @@ func (r *Request) AddFailure(f Failed) {
 		at = len(o.failures)
 		o.failures = append(o.failures, activity.Failure{
 			Error: name, Topic: f.Topic, Group: f.Group, TransactionalID: f.TransactionalID, Detail: f.Detail,
-			Denial: r.denialBehind(name, f),
+			Cause: f.Cause, Denial: r.denialBehind(name, f),
 		})
 	}
 	if f.Partition >= 0 {
@@ -240,7 +241,7 @@ func (c *conn) recordClose(why error) {
 	// Only a producer or a consumer asks for metadata. A node of Apache Kafka sends other requests that are not served.
 	unsupported, isUnsupported := errors.AsType[*UnsupportedError](why)
 	if isUnsupported && unsupported.Key == int16(kmsg.Metadata) && c.ln.scope == wire.ScopeController {
-		c.srv.recordRefusal(c.ip, activity.RequestRejected,
+		c.srv.recordRefusal(c.ip, activity.RequestRejected, "",
 			fmt.Sprintf("%s is a controller listener; set bootstrap.servers to a listener for clients", c.ln.name))
 	}
 	if c.activity.meter == nil {
@@ -276,15 +277,15 @@ func closeFailure(why error) string {
 }
 
 // recordRefusal records a connection that was closed before its first request. Its principal is not known.
-func (s *Server) recordRefusal(ip net.IP, name, detail string) {
+func (s *Server) recordRefusal(ip net.IP, name string, cause activity.Cause, detail string) {
 	if s.opts.Activity != nil {
-		s.opts.Activity.Fail(time.Now(), activity.Client{Host: ip.String()}, activity.Failure{Error: name, Detail: detail})
+		s.opts.Activity.Fail(time.Now(), activity.Client{Host: ip.String()}, activity.Failure{Error: name, Cause: cause, Detail: detail})
 	}
 }
 
 // recordConnectionLimit records a connection that a limit has rejected.
-func (s *Server) recordConnectionLimit(ip net.IP, limit string, value any) {
-	s.recordRefusal(ip, activity.ConnectionLimit, fmt.Sprintf("%s is %v", limit, value))
+func (s *Server) recordConnectionLimit(ip net.IP, cause activity.Cause, limit string, value any) {
+	s.recordRefusal(ip, activity.ConnectionLimit, cause, fmt.Sprintf("%s is %v", limit, value))
 }
 
 // clientConns returns the open connections that are recorded.

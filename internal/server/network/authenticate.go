@@ -47,6 +47,8 @@ var (
 		"or SASL_SSL on the client")
 	errTLSClient = errors.New("the client started a TLS handshake on a listener without TLS; set security.protocol to " +
 		"PLAINTEXT or SASL_PLAINTEXT on the client")
+	errCertificateRejected = errors.New("the client ended the TLS handshake, probably because it does not accept this node's certificate")
+	errHandshakeFailed     = errors.New("TLS handshake")
 )
 
 // saslHandlers serve the SASL requests that arrive when no authentication is in progress.
@@ -169,12 +171,22 @@ func (c *conn) recordAuthentication(err error) {
 	}
 	c.srv.metrics.authentication(c.ln.name, c.mechanism, result)
 	if err != nil {
-		c.srv.recordRefusal(c.ip, activity.AuthenticationFailed, fmt.Sprintf("listener %s: %v", c.ln.name, err))
+		c.srv.recordRefusal(c.ip, activity.AuthenticationFailed, authenticationCause(err), fmt.Sprintf("listener %s: %v", c.ln.name, err))
 		c.srv.opts.Ledger.Record(c.srv.log, events.Entry{
 			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + c.ip.String(),
 			Info: events.AuthenticationInfo{Host: c.ip.String(), Listener: c.ln.name, Mechanism: c.mechanism},
 		})
 	}
+}
+
+func authenticationCause(err error) activity.Cause {
+	switch {
+	case errors.Is(err, errCertificateRejected):
+		return activity.CertificateRejected
+	case errors.Is(err, errHandshakeFailed):
+		return activity.HandshakeFailed
+	}
+	return ""
 }
 
 func (c *conn) startTLS(server *authn.Server) error {
@@ -185,11 +197,11 @@ func (c *conn) startTLS(server *authn.Server) error {
 		return errPlaintextClient
 	}
 	if isAlertOfClient(err) {
-		return fmt.Errorf("the client ended the TLS handshake, probably because it does not accept this node's certificate; %s: %w",
+		return fmt.Errorf("%w; %s: %w", errCertificateRejected,
 			c.faultOfCertificate(server.TLS, secured.ConnectionState().ServerName), err)
 	}
 	if err != nil {
-		return fmt.Errorf("TLS handshake: %w", err)
+		return fmt.Errorf("%w: %w", errHandshakeFailed, err)
 	}
 	c.tls = secured
 	c.r.Reset(secured)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/protocol/wire"
+	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -60,7 +61,7 @@ func (s *Server) addressWithinQuota(now time.Time, ln *listener, nc net.Conn) bo
 		return true
 	}
 	s.metrics.connectionRejected(q.Kind.String())
-	s.recordConnectionLimit(remote.IP, q.Kind.String(), q.Limit)
+	s.recordConnectionLimit(remote.IP, activity.ConnectionRate, q.Kind.String(), q.Limit)
 	s.logConnection(slog.LevelDebug, "connection rejected", "listener", ln.name, "client", remote, "limit", q.Kind,
 		"value", q.Limit)
 	s.recordThrottle(now, &q, "client at "+ip, events.ThrottleInfo{Host: ip})

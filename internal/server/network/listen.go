@@ -141,7 +141,7 @@ func (s *Server) recordRejection(c *conn, exceeded exceededLimit) {
 	if name == "max.connections" && exceeded.value == s.socketLimit(c.ln) {
 		name = activity.SocketLimit
 	}
-	s.recordConnectionLimit(c.ip, name, exceeded.value)
+	s.recordConnectionLimit(c.ip, "", name, exceeded.value)
 	s.logConnection(slog.LevelInfo, "connection rejected", "listener", c.ln.name, "client", c.remote,
 		"owner", c.owner, "limit", exceeded.name, "value", exceeded.value)
 }

@@ -62,8 +62,11 @@ var eventKinds = [EventKinds]struct {
 }
 
 func truncationPayload(c events.LogChange) events.Payload { return events.TruncationInfo(c) }
-func logStartPayload(c events.LogChange) events.Payload   { return events.LogStartInfo(c) }
 func diskPayload(c events.LogChange) events.Payload       { return events.DiskInfo{Log: &c} }
+
+func logStartPayload(c events.LogChange) events.Payload {
+	return events.LogStartInfo{From: c.From, To: c.To, LeaderEpoch: c.LeaderEpoch, Bytes: c.Bytes}
+}
 
 func (k EventKind) String() string { return eventKinds[k].name }
 
@@ -96,6 +99,13 @@ func (l *Log) report(e Event) {
 	}
 	change := events.LogChange{From: e.From, To: e.To, LeaderEpoch: e.LeaderEpoch, Bytes: e.Bytes}
 	payload := kind.payload(change)
+	if start, isLogStart := payload.(events.LogStartInfo); isLogStart {
+		switch e.Cause {
+		case events.ByDeleteRecords, events.ByRetentionTime, events.ByRetentionSize, events.ByRemoteRetention:
+			start.DeletedBy = e.Cause
+			payload = start
+		}
+	}
 	if e.Kind == EventAppendRolledBack {
 		// Producers retry for as long as the disk is full, and each attempt would be an event.
 		allowed, suppressed := l.rollbackLines.Allow(l.now(), 1)

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/segment"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // AdvanceLogStart durably raises the log start offset, for DeleteRecords or to follow the leader. A lower offset is
@@ -91,7 +92,7 @@ func (l *Log) retainBytes(c *Config) (deleted int, err error) {
 		return 0, nil
 	}
 	surplus := l.size() - c.RetentionBytes
-	return l.retainWhile("retention.bytes", func(i int) bool {
+	return l.retainWhile(events.ByRetentionSize, func(i int) bool {
 		// A segment is deleted only if the rest still reaches the limit.
 		surplus -= l.stateOf(i).size
 		return surplus >= 0
@@ -103,7 +104,7 @@ func (l *Log) retainAge(c *Config, nowMs int64) (deleted int, err error) {
 	if c.RetentionMs < 0 {
 		return 0, nil
 	}
-	return l.retainWhile("retention.ms", func(i int) bool {
+	return l.retainWhile(events.ByRetentionTime, func(i int) bool {
 		largest := l.retentionTimestamp(i)
 		if largest-nowMs > c.TimestampAfterMaxMs {
 			// A timestamp far in the future keeps this segment and all later ones, which can fill the disk.

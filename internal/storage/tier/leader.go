@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/base/invariant"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // lead claims the manifest if necessary, then uploads the segments that are due. Retention and deletions run before
@@ -165,7 +166,7 @@ func (w *worker) expire() error {
 		// Local segments can expire before they are committed, but the log start offset must not pass the high
 		// watermark.
 		if retained > start && retained <= highWatermark {
-			err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdvanceLogStart(retained, "retention") })
+			err := w.replica.Update(w.role, func(l *log.Log) error { return l.AdvanceLogStart(retained, events.ByRemoteRetention) })
 			if err != nil {
 				return err
 			}

@@ -229,8 +229,9 @@ type Failure struct {
 	Partitions      []int32 `json:"partitions,omitempty"`
 	Group           string  `json:"group,omitempty"`
 	TransactionalID string  `json:"transactionalId,omitempty"`
-	// Detail is the broker's explanation.
+	// Detail is the broker's explanation for people. A program reads Cause instead.
 	Detail string `json:"detail,omitempty"`
+	Cause  Cause  `json:"cause,omitempty"`
 	// Denial is the ACL check that caused the error.
 	Denial *Denial `json:"denial,omitempty"`
 }

@@ -30,8 +30,17 @@ const SocketLimit = "the number of connections that the broker's limit on open f
 // ThrottledForSpace is the detail of a Throttled that no quota has caused.
 const ThrottledForSpace = "a disk is nearly full"
 
-// CommitWithoutMember is the detail of an UNKNOWN_MEMBER_ID that is no sign of a lost membership.
-const CommitWithoutMember = "it commits without being a member of the group"
+// Cause tells apart failures that have the same error, but need different remedies. Most failures have no Cause.
+type Cause string
+
+// The values of Failure.Cause.
+const (
+	LowDiskSpace        Cause = "low-disk-space"        // Throttled, and not by a quota
+	CommitWithoutMember Cause = "commit-without-member" // UNKNOWN_MEMBER_ID for a commit that names no member
+	ConnectionRate      Cause = "connection-rate"       // ConnectionLimit by the quota connection_creation_rate
+	CertificateRejected Cause = "certificate-rejected"  // AuthenticationFailed: the client ended the TLS handshake
+	HandshakeFailed     Cause = "handshake-failed"      // AuthenticationFailed: any other failure of the TLS handshake
+)
 
 const produce = "Produce"
 

@@ -131,7 +131,11 @@ func (r *Recorder) noteThrottled(now time.Time, client Client, request *Request)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	t := r.symptoms.find(origin{client.Principal, client.Host}, subject{api: request.API, err: Throttled})
-	t.describe(now, client, &Failure{Detail: request.ThrottledBy})
+	failure := Failure{Detail: request.ThrottledBy}
+	if request.ThrottledBy == ThrottledForSpace {
+		failure.Cause = LowDiskSpace
+	}
+	t.describe(now, client, &failure)
 	t.throttledUntil = now.Add(min(request.Time[Throttle], Memory)) // a client that has exited must not stay for long
 }
 
@@ -176,7 +180,7 @@ func (t *tracked) describe(now time.Time, client Client, f *Failure) {
 	}
 	t.Count++
 	t.last = now
-	t.Detail = clipTo(f.Detail, maxDetail)
+	t.Detail, t.Cause = clipTo(f.Detail, maxDetail), f.Cause
 	if f.Denial != nil {
 		t.Denial = &Denial{f.Denial.Operation, f.Denial.ResourceType, Clip(f.Denial.Resource)}
 	}

@@ -144,3 +144,9 @@ func clipTo(text string, size int) string {
 	}
 	return strings.Clone(text)
 }
+
+// IsClient reports whether an actor has the form that Client returns, and so is neither a node nor the controller.
+func IsClient(actor string) bool { return strings.HasPrefix(actor, "client ") }
+
+// HasClientID reports whether an actor is a client with the given ID, on any host.
+func HasClientID(actor, id string) bool { return strings.HasPrefix(actor, Client(id, "")) }

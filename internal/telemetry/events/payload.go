@@ -90,7 +90,22 @@ func (p TruncationInfo) describe(Reason) (Kind, Cost, string) {
 }
 
 // LogStartInfo describes a move of the log start offset.
-type LogStartInfo LogChange
+type LogStartInfo struct {
+	From        int64 `detail:"from"`
+	To          int64 `detail:"to"`
+	LeaderEpoch int32 `detail:"leaderEpoch"` // -1 if the log has none
+	Bytes       int64 `detail:"bytes"`
+	// DeletedBy is empty if the log has only followed the start of another log, as a follower does.
+	DeletedBy string `detail:"deletedBy,omit"`
+}
+
+// The values of LogStartInfo.DeletedBy.
+const (
+	ByDeleteRecords   = "DeleteRecords"
+	ByRetentionTime   = "retention.ms"
+	ByRetentionSize   = "retention.bytes"
+	ByRemoteRetention = "retention" // either setting, in a tiered partition
+)
 
 func (p LogStartInfo) describe(Reason) (Kind, Cost, string) {
 	return LogStart, Cost{Records: p.To - p.From}, ""
@@ -107,7 +122,8 @@ func (JoinInfo) describe(Reason) (Kind, Cost, string) { return MemberJoined, Cos
 type LeaveInfo struct {
 	Member            string        `detail:"member"`
 	MaxPollIntervalMs int64         `detail:"maxPollIntervalMs"`
-	SinceCommitMs     *int64        `detail:"sinceCommitMs,omit"` // nil if this coordinator saw no commit of the member
+	SinceCommitMs     *int64        `detail:"sinceCommitMs,omit"`   // nil if this coordinator saw no commit of the member
+	HasClientReason   bool          `detail:"hasClientReason,omit"` // the client said why it leaves (KIP-800)
 	Stalled           time.Duration // longest time that the member may have held partitions without consuming
 }
 
@@ -276,9 +292,11 @@ type AdminInfo struct {
 	TransactionalIDs int    `detail:"transactionalIds,omit"`
 	Groups           int    `detail:"groups,omit"`
 
-	Below      *int64  `detail:"below,omit"`    // RecordsDeleted
-	Replicas   []int32 `detail:"replicas,omit"` // ReassignmentRequested
-	Feature    string  `detail:"feature,omit"`  // FeatureUpdated
+	Automatic  bool    `detail:"automatic,omit"` // TopicCreated: by auto.create.topics.enable
+	Requester  string  `detail:"requester,omit"` // RecordsDeleted: the principal
+	Below      *int64  `detail:"below,omit"`     // RecordsDeleted
+	Replicas   []int32 `detail:"replicas,omit"`  // ReassignmentRequested
+	Feature    string  `detail:"feature,omit"`   // FeatureUpdated
 	Level      *int16  `detail:"featureLevel,omit"`
 	Node       *int32  `detail:"nodeId,omit"`     // the changes of a voter or a broker
 	Forced     bool    `detail:"forced,omit"`     // MaintenanceStarted: although stopping the broker is unsafe
@@ -354,6 +372,12 @@ type AccessInfo struct {
 	Entity    string `detail:"entity,omit"`
 	Quota     string `detail:"quota,omit"`
 	Value     string `detail:"value,omit"` // empty if the quota was removed
+
+	// ACLCreated with ALLOW: who gets access, and to what.
+	Grantee      string `detail:"grantee,omit"`
+	ResourceType string `detail:"resourceType,omit"`
+	Resource     string `detail:"resource,omit"`
+	Prefixed     bool   `detail:"prefixed,omit"`
 }
 
 func (AccessInfo) describe(Reason) (Kind, Cost, string) { return Access, Cost{}, "" }
@@ -420,13 +444,15 @@ func details(payload reflect.Value) (attrs []slog.Attr) {
 	return attrs
 }
 
-// Decode returns the top-level integer and string fields of a stored event's payload. A missing integer is -1,
+// Decode returns the top-level integer, boolean and string fields of a stored event's payload. A missing integer is -1,
 // or nil for a pointer.
 func Decode[P Payload](e *Event) (payload P) {
 	for field, value := range reflect.ValueOf(&payload).Elem().Fields() {
 		text := e.Details[strings.TrimSuffix(field.Tag.Get("detail"), ",omit")]
 		if value.Kind() == reflect.String {
 			value.SetString(text)
+		} else if value.Kind() == reflect.Bool {
+			value.SetBool(text == "true")
 		} else if n, err := strconv.ParseInt(text, 10, 64); err == nil && value.Type() == reflect.TypeFor[*int64]() {
 			value.Set(reflect.ValueOf(&n))
 		} else if value.CanInt() {

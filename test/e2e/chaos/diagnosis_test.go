@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sys/unix"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -32,24 +32,24 @@ func TestDoctorNamesTheCauseWithinAMinute(t *testing.T) {
 		faulty []int32
 		check  string
 	}{
-		"a broker is paused for 0.9 s of each second": {func(c *cluster) { c.stutter(2) }, []int32{3}, doctor.BrokerSlow},
-		"a disk stalls": {func(c *cluster) { c.stallDisk(2) }, []int32{3}, doctor.DiskSlow},
+		"a broker is paused for 0.9 s of each second": {func(c *cluster) { c.stutter(2) }, []int32{3}, rules.BrokerSlow},
+		"a disk stalls": {func(c *cluster) { c.stallDisk(2) }, []int32{3}, rules.DiskSlow},
 		"a firewall blocks the replication of one broker from another": {func(c *cluster) {
 			c.network.filter(3, 2, "tcp dport 9092 drop")
-		}, []int32{2, 3}, doctor.LinkBroken},
+		}, []int32{2, 3}, rules.LinkBroken},
 		"a broker crashes five times": {func(c *cluster) {
 			for range 5 {
 				c.crash(2)
 				c.heal()
 				c.awaitReady(c.nodes[2])
 			}
-		}, []int32{3}, doctor.BrokerCrashing},
+		}, []int32{3}, rules.BrokerCrashing},
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			// The ISRs shrink before doctor has seen enough, so the faulty broker also has metadata that it cannot apply.
 			c := newHosts(t, 0, "min.insync.replicas=2", "replica.lag.time.max.ms=5000")
-			if in.check == doctor.DiskSlow {
+			if in.check == rules.DiskSlow {
 				c.useFreezableDisk(2)
 			}
 			c.start()
@@ -61,7 +61,7 @@ func TestDoctorNamesTheCauseWithinAMinute(t *testing.T) {
 			var printed string
 			err := harness.PollFor(time.Minute, 2*time.Second, func() error {
 				printed, _ = c.once("", "doctor --output json")
-				var report doctor.Report
+				var report rules.Report
 				if err := json.NewDecoder(strings.NewReader(printed)).Decode(&report); err != nil {
 					return err
 				}
@@ -78,12 +78,12 @@ func TestDoctorNamesTheCauseWithinAMinute(t *testing.T) {
 
 // namesOnly returns an error unless check is the only cause in the report. A cause that blames a healthy broker fails the
 // test at once.
-func namesOnly(t *testing.T, report doctor.Report, check string, faulty []int32) error {
+func namesOnly(t *testing.T, report rules.Report, check string, faulty []int32) error {
 	var causes []string
 	for _, p := range report.Problems() {
 		causes = append(causes, p.Check)
 		// These two name the brokers that were asked, and not one that is at fault.
-		blames := p.Check != doctor.RequestsSlow && p.Check != doctor.NoController
+		blames := p.Check != rules.RequestsSlow && p.Check != rules.NoController
 		if blames && slices.ContainsFunc(p.Nodes, func(id int32) bool { return !slices.Contains(faulty, id) }) {
 			t.Errorf("only the brokers %v are faulty, but doctor reports %+v", faulty, p.Finding)
 		}

@@ -19,7 +19,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
@@ -188,14 +188,14 @@ func (c *tenantCluster) limitNames(t *testing.T) (names []string) {
 func (c *tenantCluster) doctorNames(t *testing.T, limit, user string) {
 	harness.Eventually(t, 20*time.Second, 500*time.Millisecond, func() error {
 		out, _ := c.stele("doctor", "--output", "json") // it fails if it finds anything
-		var report doctor.Report
+		var report rules.Report
 		if err := json.Unmarshal(out, &report); err != nil {
 			return err
 		}
 		var summaries []string
 		for _, f := range report.Findings {
 			namesBoth := strings.Contains(f.Summary, "limit "+limit) && strings.Contains(f.Summary, user)
-			if f.Check == doctor.LimitReached && namesBoth {
+			if f.Check == rules.LimitReached && namesBoth {
 				return nil
 			}
 			summaries = append(summaries, f.Summary[:min(len(f.Summary), 200)])

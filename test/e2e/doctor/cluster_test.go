@@ -15,8 +15,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/recording"
 )
 
 const waitTimeout = time.Minute
@@ -153,11 +154,11 @@ func (c *cluster) serves(path string, words ...string) {
 
 // finds waits until doctor fails with exactly these checks, in this order, and the words in its findings. The
 // console's overview must show the same.
-func (c *cluster) finds(checks string, words ...string) (found []doctor.Finding) {
+func (c *cluster) finds(checks string, words ...string) (found []rules.Finding) {
 	c.t.Helper()
 	c.eventually(func() error {
 		out, failure := c.try("stele doctor --output json")
-		var report doctor.Report
+		var report rules.Report
 		if json.Unmarshal([]byte(out), &report) != nil || failure == nil {
 			return fmt.Errorf("no findings: %v %s", failure, out)
 		}
@@ -170,6 +171,7 @@ func (c *cluster) finds(checks string, words ...string) (found []doctor.Finding)
 		}
 		return contains(fmt.Sprint(found), words...)
 	})
+	c.record(checks)
 	for check := range strings.FieldsSeq(checks) {
 		words = append(words, `data-check="`+check+`"`)
 	}
@@ -178,7 +180,7 @@ func (c *cluster) finds(checks string, words ...string) (found []doctor.Finding)
 }
 
 // repairs runs the fix of the first finding as it is printed, and expects a healthy cluster.
-func (c *cluster) repairs(found []doctor.Finding) {
+func (c *cluster) repairs(found []rules.Finding) {
 	c.t.Helper()
 	_, err := c.paste(found[0].Fix)
 	c.must(err)
@@ -188,4 +190,11 @@ func (c *cluster) repairs(found []doctor.Finding) {
 func (c *cluster) healthy() {
 	c.t.Helper()
 	c.sh("stele doctor --wait 1m")
+}
+
+// record saves the present incident as test data for the rules, if a recording was asked for.
+func (c *cluster) record(name string, groups ...string) {
+	if recording.Dir() != "" {
+		recording.Save(c.t, c.connect(), name, groups...)
+	}
 }

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 // fixWith waits until a finding of doctor has a command with these words, and returns the command.
@@ -18,7 +18,7 @@ func (c *cluster) fixWith(words ...string) (fix string) {
 	c.t.Helper()
 	c.eventually(func() error {
 		out, _ := c.try("stele doctor --output json")
-		var report doctor.Report
+		var report rules.Report
 		json.Unmarshal([]byte(out), &report)
 		for _, f := range report.Findings {
 			if fix = f.Fix; contains(fix, words...) == nil {

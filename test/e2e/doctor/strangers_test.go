@@ -62,6 +62,7 @@ func TestDoctorNamesTheHostThatACertificateLacks(t *testing.T) {
 			t.Fatal("the client has accepted the certificate of another host, want it to end the handshake")
 		}
 	}, `connected to new.example.com, and the certificate is valid only for ["old.example.com"]`)
+	c.record("a client rejects the certificate")
 }
 
 func TestDoctorNamesANodeOfAnotherCluster(t *testing.T) {

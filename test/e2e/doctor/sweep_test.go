@@ -13,8 +13,9 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/quorum"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 // sweep is the files of a stopped cluster. Each case starts a copy of them in which one path is damaged.
@@ -188,13 +189,13 @@ type diagnosis struct {
 func (c *cluster) diagnose(topic string) (diagnosis, error) {
 	d := diagnosis{named: map[int]bool{}}
 	d.output, _ = c.try("stele doctor --output json")
-	var report doctor.Report
+	var report rules.Report
 	if err := json.Unmarshal([]byte(d.output), &report); err != nil {
 		return d, err
 	}
 	offsets := regexp.MustCompile(topic + `-0 offsets (\d+) to (\d+)`)
 	for _, f := range report.Findings {
-		if f.Severity != doctor.Critical || !slices.Contains(f.Partitions, doctor.Partition{Topic: topic}) {
+		if f.Severity != rules.Critical || !slices.Contains(f.Partitions, kafka.TopicPartition{Topic: topic}) {
 			continue
 		}
 		d.checks = append(d.checks, f.Check)
@@ -217,7 +218,7 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 		if found, err = c.diagnose(topic); err != nil {
 			return err
 		}
-		offline := slices.Contains(found.checks, doctor.Leaderless)
+		offline := slices.Contains(found.checks, rules.Leaderless)
 		switch {
 		case offline && strings.HasSuffix(path, "/partition.metadata"):
 			outcome = "offline until the topic id is restored"
@@ -234,7 +235,7 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 			c.t.Fatalf("a consumer of %s got %d records that skip or differ from the written ones", topic, len(got))
 		}
 		staysClosed := len(c.nodes[0].Lines("failed to open replica", topic+"-0")) > 0
-		if staysClosed && slices.Contains(found.checks, doctor.SegmentDamaged) {
+		if staysClosed && slices.Contains(found.checks, rules.SegmentDamaged) {
 			return contains(fmt.Sprint(err), "CORRUPT_MESSAGE")
 		}
 		if !found.named[len(got)] || found.named[len(got)-1] {
@@ -246,17 +247,17 @@ func (c *cluster) readableOrNamed(topic string, written []string, path string) (
 	if outcome != "" {
 		return outcome
 	}
-	if slices.Contains(found.checks, doctor.RecordsLost) {
+	if slices.Contains(found.checks, rules.RecordsLost) {
 		c.prints("stele events --kind truncation", fmt.Sprintf("to %d are gone", len(written)-1))
 	}
 	// Giving up the named records makes the others readable, which shows that doctor has named no more and no fewer.
-	if slices.Contains(found.checks, doctor.SegmentDamaged) {
+	if slices.Contains(found.checks, rules.SegmentDamaged) {
 		c.prints("stele events --kind disk", topic+"-0: segment is damaged")
 		c.nodes[0].Shutdown(c.t)
 		_, err := c.paste("stele log salvage --execute " + filepath.Join(c.nodes[0].Dir, topic+"-0"))
 		c.must(err)
 		c.start(1)
-	} else if slices.Contains(found.checks, doctor.RemoteDamaged) {
+	} else if slices.Contains(found.checks, rules.RemoteDamaged) {
 		return "named by " + strings.Join(found.checks, " and ")
 	}
 	var others []string

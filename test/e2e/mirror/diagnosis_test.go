@@ -14,9 +14,9 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/doctor"
-	"github.com/stelelog/stele/internal/admin/explain"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -24,14 +24,14 @@ func TestEveryToolNamesTheOffsetsThatAForcedPromotionHasLost(t *testing.T) {
 	source, destination := mirrored(t, 5, 1)
 	destination.pause()
 	source.write("unmirrored", 4)
-	explained := func() explain.Explanation {
-		x, err := explain.New(destination.client, "billing", time.Hour).Explain(destination.context())
+	explained := func() rules.Explanation {
+		x, err := report.Explain(destination.context(), destination.client, "billing", time.Hour)
 		must(t, err)
 		return x
 	}
 	destination.commit("billing", 7, 0)
 	destination.awaitStatus("a known lag while it is paused", func(topic admin.MirroredTopic) bool { return topic.LagRecords == 4 })
-	if p := explained().Partitions[0]; p.Finding != explain.FindingAheadOfMirror {
+	if p := explained().Partitions[0]; p.Finding != rules.FindingAheadOfMirror {
 		t.Errorf("before the promotion, the group is explained as %s: %s; want it to be ahead of the mirror", p.Finding, p.Verdict)
 	}
 
@@ -50,8 +50,8 @@ func TestEveryToolNamesTheOffsetsThatAForcedPromotionHasLost(t *testing.T) {
 	must(t, err)
 	expect("the partition's history", history.Epochs)
 	destination.eventually(func() error {
-		report, err := doctor.Check(destination.context(), destination.client, doctor.Options{})
-		text := fmt.Sprint(report.Findings, report.Unchecked, err)
+		diagnosis, err := report.Check(destination.context(), destination.client, rules.Options{})
+		text := fmt.Sprint(diagnosis.Findings, diagnosis.Unchecked, err)
 		return harness.Expect(strings.Contains(text, lost), "doctor says %s, want %q in it", text, lost)
 	})
 

@@ -18,8 +18,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 // P14: whenever clients that can reach a broker have failed or stalled for a minute, doctor is not green. It never blames a
@@ -47,7 +48,7 @@ func TestDoctorSimNamesACrashingBrokerAtEveryMomentOfItsRestart(t *testing.T) {
 		in.begin(s)
 		time.Sleep(63*time.Second - 200*time.Millisecond) // just before a crash
 		var checks sync.WaitGroup
-		reports := make([]doctor.Report, 60)
+		reports := make([]rules.Report, 60)
 		for i := range reports {
 			checks.Go(func() { reports[i] = s.check() })
 			time.Sleep(50 * time.Millisecond)
@@ -74,7 +75,7 @@ var incidents = []incident{
 	{name: "a rolling restart", begin: func(s *stage) {
 		for _, h := range s.w.hosts {
 			h.stop(2 * time.Second)
-			s.await(doctor.Options{InSync: true, Brokers: hostCount})
+			s.await(rules.Options{InSync: true, Brokers: hostCount})
 		}
 		time.Sleep(30 * time.Second) // until the preferred leaders are elected
 	}},
@@ -97,15 +98,15 @@ var incidents = []incident{
 
 	{"a broker stays down", func(s *stage) {
 		s.host().crash(s.host().now(), vfs.LoseNothing, false, time.Hour)
-	}, []string{doctor.BrokerDown}, []string{"broker VICTIM is down"}},
+	}, []string{rules.BrokerDown}, []string{"broker VICTIM is down"}},
 	{"a broker keeps crashing", func(s *stage) {
 		s.every(9*time.Second, func() { s.host().crash(s.host().now(), vfs.LoseNothing, false, time.Second) })
-	}, []string{doctor.BrokerCrashing}, []string{"broker VICTIM keeps crashing"}},
+	}, []string{rules.BrokerCrashing}, []string{"broker VICTIM keeps crashing"}},
 	{"two brokers cannot reach each other", func(s *stage) {
 		// Neither is the active controller, which would fence the other.
 		s.faulty = s.standbys()[:2]
 		s.w.net.Block(int(s.faulty[0]), int(s.faulty[1]))
-	}, []string{doctor.LinkBroken}, []string{"cannot reach"}},
+	}, []string{rules.LinkBroken}, []string{"cannot reach"}},
 	{"a broker is cut off from the other nodes", func(s *stage) {
 		for id := 1; id <= hostCount; id++ {
 			if id != s.victim {
@@ -113,41 +114,41 @@ var incidents = []incident{
 				s.w.net.Block(id, s.victim)
 			}
 		}
-	}, []string{doctor.BrokerIsolated}, []string{"broker VICTIM"}},
+	}, []string{rules.BrokerIsolated}, []string{"broker VICTIM"}},
 	{"the quorum loses its majority", func(s *stage) {
 		s.faulty = []int32{1, 2}
 		for _, h := range s.w.hosts[:2] {
 			h.crash(h.now(), vfs.LoseNothing, false, time.Hour)
 		}
-	}, []string{doctor.NoController}, nil},
+	}, []string{rules.NoController}, nil},
 	{"a follower is slow", func(s *stage) {
 		s.host().now().lagging.Store(int64(1500 * time.Millisecond))
-	}, []string{doctor.ReplicationSlow}, []string{"broker VICTIM"}},
+	}, []string{rules.ReplicationSlow}, []string{"broker VICTIM"}},
 	{"a log directory fails", func(s *stage) {
 		s.host().now().broken.Store(&brokenDisk{part: "/d1/", kind: vfs.OpAny, err: syscall.EIO})
-	}, []string{doctor.DiskOffline}, []string{"broker VICTIM"}},
+	}, []string{rules.DiskOffline}, []string{"broker VICTIM"}},
 	{"a disk stalls", func(s *stage) {
 		s.host().now().sicken("/d1", 0)
-	}, []string{doctor.DiskSlow}, []string{"a disk of broker VICTIM has stalled", "/d1", "broker VICTIM is demoted"}},
+	}, []string{rules.DiskSlow}, []string{"a disk of broker VICTIM has stalled", "/d1", "broker VICTIM is demoted"}},
 	{"a replication throttle is forgotten", func(s *stage) {
 		s.setTopic("orders", "leader.replication.throttled.replicas", "*")
 		s.setBrokers("leader.replication.throttled.rate", "1")
 		s.host().stop(20 * time.Second)
-	}, []string{doctor.ReplicationThrottled}, []string{"replicas on broker VICTIM", "leader.replication.throttled.rate"}},
+	}, []string{rules.ReplicationThrottled}, []string{"replicas on broker VICTIM", "leader.replication.throttled.rate"}},
 
 	{"writes are too large", func(s *stage) {
 		s.faulty = nil
 		s.setTopic("orders", "max.message.bytes", "100")
-	}, []string{doctor.RequestsFailing}, []string{"client orders-writer", "topic orders", "max.message.bytes 100"}},
+	}, []string{rules.RequestsFailing}, []string{"client orders-writer", "topic orders", "max.message.bytes 100"}},
 	{"a compacted topic gets records without a key", func(s *stage) {
 		s.faulty = nil
 		s.setTopic("orders", "cleanup.policy", "compact")
-	}, []string{doctor.RequestsFailing}, []string{"INVALID_RECORD", "topic orders"}},
+	}, []string{rules.RequestsFailing}, []string{"INVALID_RECORD", "topic orders"}},
 	{"a topic is deleted under its producer", func(s *stage) {
 		s.faulty = nil
 		_, err := s.admin.DeleteTopic(s.ctx, "single")
 		s.must(err)
-	}, []string{doctor.RequestsFailing}, []string{"client single-writer", "UNKNOWN_TOPIC"}},
+	}, []string{rules.RequestsFailing}, []string{"client single-writer", "UNKNOWN_TOPIC"}},
 	{"a quota is far too low", func(s *stage) {
 		s.faulty = nil
 		_, err := s.admin.AlterClientQuotas(s.ctx, []kadm.AlterClientQuotaEntry{{
@@ -155,19 +156,19 @@ var incidents = []incident{
 			Ops:    []kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 10}},
 		}})
 		s.must(err)
-	}, []string{doctor.ClientsThrottled}, []string{"client orders-writer", "producer_byte_rate=10"}},
+	}, []string{rules.ClientsThrottled}, []string{"client orders-writer", "producer_byte_rate=10"}},
 	{"a consumer has an invalid session timeout", func(s *stage) {
 		s.faulty = nil
 		s.consume("hasty", nil, kgo.SessionTimeout(500*time.Millisecond), kgo.HeartbeatInterval(100*time.Millisecond))
-	}, []string{doctor.RequestsFailing}, []string{"group hasty", "session.timeout.ms"}},
+	}, []string{rules.RequestsFailing}, []string{"group hasty", "session.timeout.ms"}},
 	{"a consumer stops reading, and stays in its group", func(s *stage) {
 		s.faulty = nil
 		s.reader.PauseFetchTopics("orders")
-	}, []string{doctor.GroupStalled}, []string{"billing", "billing-reader"}},
+	}, []string{rules.GroupStalled}, []string{"billing", "billing-reader"}},
 	{"two producers share a transactional id", func(s *stage) {
 		s.faulty = nil
 		s.transact()
-	}, []string{doctor.RequestsFailing}, []string{"transactional id payments"}},
+	}, []string{rules.RequestsFailing}, []string{"transactional id payments"}},
 }
 
 // stage is a cluster with clients that report their progress.
@@ -222,7 +223,7 @@ func newStage(t *testing.T, seed uint64, victim int) *stage {
 	s.reader = s.consume("billing", s.succeed)
 	s.transact()
 	time.Sleep(20 * time.Second)
-	s.await(doctor.Options{})
+	s.await(rules.Options{})
 	return s
 }
 
@@ -355,18 +356,18 @@ func (s *stage) commit(client *kgo.Client) error {
 	return client.EndTransaction(s.ctx, kgo.TryCommit)
 }
 
-func (s *stage) check() doctor.Report {
+func (s *stage) check() rules.Report {
 	s.t.Helper()
-	report, err := doctor.Check(s.ctx, s.client, doctor.Options{})
+	diagnosis, err := report.Check(s.ctx, s.client, rules.Options{})
 	s.must(err)
-	return report
+	return diagnosis
 }
 
-func (s *stage) await(o doctor.Options) {
+func (s *stage) await(o rules.Options) {
 	s.t.Helper()
-	report, err := doctor.Await(s.ctx, s.client, o, time.Minute, func(doctor.Report, error) {})
-	if err != nil || !report.Healthy() {
-		s.t.Fatalf("want a healthy cluster, got %v %+v", err, report)
+	diagnosis, err := report.Await(s.ctx, s.client, o, time.Minute, func(rules.Report, error) {})
+	if err != nil || !diagnosis.Healthy() {
+		s.t.Fatalf("want a healthy cluster, got %v %+v", err, diagnosis)
 	}
 }
 
@@ -378,7 +379,7 @@ func (s *stage) play(in incident) {
 		}
 		return
 	}
-	var report doctor.Report
+	var report rules.Report
 	for range 9 {
 		time.Sleep(10 * time.Second)
 		stalled := s.suffering()
@@ -392,10 +393,10 @@ func (s *stage) play(in incident) {
 }
 
 // checkBlame returns an error if a cause names a broker that the incident has not touched.
-func (s *stage) checkBlame(report doctor.Report) (err error) {
+func (s *stage) checkBlame(report rules.Report) (err error) {
 	for _, p := range report.Problems() {
 		// Slow requests name the broker at which they wait, and say that what they wait for is unknown.
-		blames := p.Check != doctor.RequestsSlow
+		blames := p.Check != rules.RequestsSlow
 		if blames && slices.ContainsFunc(p.Nodes, func(id int32) bool { return !slices.Contains(s.faulty, id) }) {
 			err = errors.Join(err, fmt.Errorf("only the brokers %v are faulty, but doctor reports %+v", s.faulty, p.Finding))
 		}
@@ -404,9 +405,9 @@ func (s *stage) checkBlame(report doctor.Report) (err error) {
 }
 
 // checkCause checks that the report names the incident, and has everything else as its consequence.
-func (s *stage) checkCause(in incident, report doctor.Report) {
+func (s *stage) checkCause(in incident, report rules.Report) {
 	problems := report.Problems()
-	if len(problems) == 0 || slices.ContainsFunc(problems, func(p doctor.Problem) bool { return !slices.Contains(in.want, p.Check) }) {
+	if len(problems) == 0 || slices.ContainsFunc(problems, func(p rules.Problem) bool { return !slices.Contains(in.want, p.Check) }) {
 		s.t.Fatalf("want only %q as a cause, got %s", in.want, summaries(problems))
 	}
 	for _, word := range in.words {
@@ -416,7 +417,7 @@ func (s *stage) checkCause(in incident, report doctor.Report) {
 	}
 }
 
-func summaries(problems []doctor.Problem) (text string) {
+func summaries(problems []rules.Problem) (text string) {
 	for _, p := range problems {
 		text += fmt.Sprintf("\n%s [%s] %q", p.Summary, p.Check, p.Evidence)
 		for _, f := range p.Consequences {

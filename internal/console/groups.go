@@ -1,0 +1,235 @@
+package console
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// groupRow is a group with its lag. Lag is -1 if the group has no commits, or if the lag of one is unknown.
+type groupRow struct {
+	admin.ListedGroup
+	Topics     []string
+	Partitions int
+	Lag        int64
+	LagTime    *admin.Seconds
+}
+
+// add includes a group's commits in one topic, or in all if topic is empty.
+func (row *groupRow) add(lag admin.GroupLag, topic string) {
+	row.Lag = 0
+	for _, p := range lag.Partitions {
+		if topic != "" && p.Topic != topic {
+			continue
+		}
+		row.Partitions, row.Lag, row.LagTime = row.Partitions+1, addKnown(row.Lag, p.Lag), longer(row.LagTime, p.LagTime)
+		if !slices.Contains(row.Topics, p.Topic) {
+			row.Topics = append(row.Topics, p.Topic)
+		}
+	}
+	if row.Partitions == 0 {
+		row.Lag = -1
+	}
+}
+
+// longer returns the longer duration. nil is unknown.
+func longer(a, b *admin.Seconds) *admin.Seconds {
+	if a == nil || (b != nil && *b > *a) {
+		return b
+	}
+	return a
+}
+
+func groupsPage(r *request) error {
+	ctx, cancel := r.limited()
+	defer cancel()
+	groups, missing, err := admin.ListGroups(ctx, r.client, nil)
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Search, State string
+		States        []string
+		Groups        []groupRow
+		Pager         pager
+	}{Search: r.param("q"), State: r.param("state")}
+	groups = slices.DeleteFunc(groups, func(g admin.ListedGroup) bool {
+		if !slices.Contains(view.States, g.State) {
+			view.States = append(view.States, g.State)
+		}
+		return !matches(view.Search, g.Group) || (view.State != "" && g.State != view.State)
+	})
+	slices.Sort(view.States)
+	groups, view.Pager = paginate(r, groups)
+	r.incomplete(missing)
+	var names []string
+	for _, g := range groups {
+		names, view.Groups = append(names, g.Group), append(view.Groups, groupRow{ListedGroup: g, Lag: -1})
+	}
+	if len(names) > 0 {
+		lags, missing, err := admin.GroupLags(r.ctx, r.client, names...)
+		r.incomplete(missing, err)
+		for _, lag := range lags {
+			view.Groups[slices.Index(names, lag.Group)].add(lag, "")
+		}
+	}
+	return r.render("groups", "Groups", view)
+}
+
+// groupHistory is how far back the group page lists events.
+const groupHistory = 24 * time.Hour
+
+type groupView struct {
+	rules.Explanation
+	Tone       string
+	Lag        int64
+	LagTime    *admin.Seconds
+	Rows       []rules.PartitionExplanation
+	Pager      pager
+	Rebalances []*events.Event
+	Others     []*events.Event
+}
+
+func groupPage(r *request) error {
+	const maxEvidence, maxEvents, maxMembers = 5, 20, 500
+	r.live = true
+	x, err := report.Explain(r.ctx, r.client, r.param("id"), groupHistory)
+	if err != nil {
+		return err
+	}
+	r.incomplete(x.Missing...)
+	view := groupView{Explanation: x, Tone: "good"}
+	rank := []string{"good", "info", "warning", "critical"}
+	for _, p := range x.Partitions {
+		view.Lag += max(0, p.Lag)
+		if p.Lag > 0 {
+			view.LagTime = longer(view.LagTime, p.LagTime)
+		} else if p.Lag == 0 {
+			view.LagTime = longer(view.LagTime, new(admin.Seconds))
+		}
+		severity := slices.Index(rank, tones[p.Finding])
+		if severity > slices.Index(rank, view.Tone) {
+			view.Tone = rank[severity]
+		}
+	}
+	for i, p := range view.Problems {
+		view.Problems[i].Evidence = head(p.Evidence, maxEvidence)
+		if view.Tone != "critical" && x.At.Sub(p.Time) < rules.RecentTime {
+			view.Tone = "warning"
+		}
+	}
+	for i, o := range view.Observations {
+		view.Observations[i].Evidence = head(o.Evidence, maxEvidence)
+	}
+	view.Notes = slices.DeleteFunc(view.Notes, func(n rules.Finding) bool { return rules.Healthy(n.Check) })
+	for _, e := range slices.Backward(x.Events) {
+		if e.Kind == events.Rebalance || e.Kind == events.MemberJoined || e.Kind == events.MemberLeft {
+			view.Rebalances = append(view.Rebalances, e)
+		} else {
+			view.Others = append(view.Others, e)
+		}
+	}
+	if len(x.Members) > maxMembers {
+		r.incomplete(fmt.Errorf("only %d of the %d members are listed", maxMembers, len(x.Members)))
+	}
+	view.Members = head(x.Members, maxMembers)
+	view.Rebalances, view.Others = head(view.Rebalances, maxEvents), head(view.Others, maxEvents)
+	slices.SortStableFunc(x.Partitions, func(a, b rules.PartitionExplanation) int {
+		// Healthy partitions keep their order, because they switch between findings with every refresh.
+		healthy := rules.Rank(rules.FindingBehind)
+		return min(rules.Rank(a.Finding), healthy) - min(rules.Rank(b.Finding), healthy)
+	})
+	view.Rows, view.Pager = paginate(r, x.Partitions)
+	return r.render("group", x.Group, view)
+}
+
+// head returns at most the first n elements.
+func head[T any](all []T, n int) []T { return all[:min(len(all), n)] }
+
+// resetPage shows the form and, once it is filled in, the preview.
+func resetPage(r *request) error {
+	view := struct {
+		Group     admin.Group
+		Topics    []string
+		Topic, To string
+		Changes   []admin.OffsetChange
+	}{Topic: r.param("topic"), To: r.param("to")}
+	var err error
+	view.Group, err = admin.DescribeGroup(r.ctx, r.client, r.param("id"))
+	if err != nil {
+		return err
+	}
+	for _, o := range view.Group.Offsets {
+		view.Topics = append(view.Topics, o.Topic)
+	}
+	view.Topics = slices.Compact(view.Topics)
+	if view.To != "" && r.failure == "" {
+		target := admin.ResetTarget{Topics: view.Topics}
+		if view.Topic != "" {
+			target.Topics = []string{view.Topic}
+		}
+		target.To, err = admin.ParsePosition(view.To, time.Now().UTC())
+		if len(target.Topics) == 0 {
+			err = invalid("the group has no committed offsets; `stele group reset-offsets` can set them for a new topic")
+		}
+		if err == nil {
+			view.Changes, _, err = admin.ResetOffsets(r.ctx, r.client, view.Group.Group, target)
+		}
+		if err != nil {
+			e := classify(err)
+			r.status, r.failure = e.status, e.text
+		}
+	}
+	return r.render("reset", "Reset offsets", view)
+}
+
+// resetOffsets commits exactly the offsets of the preview. The coordinator rejects them if the group has members.
+func resetOffsets(r *request) error {
+	group, offsets := r.param("id"), kadm.Offsets{}
+	for line := range strings.Lines(r.PostForm.Get("offsets")) {
+		var o kadm.Offset
+		if _, err := fmt.Sscan(line, &o.Topic, &o.Partition, &o.At, &o.LeaderEpoch); err != nil || o.At < 0 {
+			return invalid("%q is not a topic, partition, offset and leader epoch", line)
+		}
+		offsets.Add(o)
+	}
+	if len(offsets) == 0 {
+		return invalid("there are no offsets to commit")
+	}
+	if err := admin.SetOffsets(r.ctx, r.adm(), group, offsets); err != nil {
+		return r.again(resetPage, admin.WrapError("reset offsets of group "+group, err))
+	}
+	return r.redirect(groupURL(group) + "&done=reset")
+}
+
+func deleteGroup(r *request) error {
+	group := r.param("id")
+	if ok, err := r.confirmed(confirmation{
+		Title: "Delete group?", Button: "Delete group", Cancel: groupURL(group), Name: typeable(group),
+		Text: fmt.Sprintf("This deletes the committed offsets of `%s`. Its consumers will start where "+
+			"`auto.offset.reset` says, or `share.auto.offset.reset` for a share group.", group),
+	}); !ok {
+		return err
+	}
+	if deleted, err := r.adm().DeleteGroup(r.ctx, group); cmp.Or(err, deleted.Err) != nil {
+		return admin.WrapError("delete group "+group, cmp.Or(err, deleted.Err))
+	}
+	return r.redirect("/groups?done=group-deleted")
+}
+
+// typeable returns name if a user can type it to confirm, and otherwise "delete".
+func typeable(name string) string {
+	if name == "" || len(name) > 100 || strings.ContainsFunc(name, func(r rune) bool { return r <= ' ' || r > '~' }) {
+		return "delete"
+	}
+	return name
+}

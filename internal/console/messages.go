@@ -1,0 +1,439 @@
+package console
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"fmt"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/console/payload"
+	"github.com/stelelog/stele/internal/protocol/record"
+)
+
+// A search or a live tail is a series of short requests, each of which returns the URL of the next. The server keeps no
+// state for it, and it ends when the browser stops asking.
+const (
+	scanBudget = 500 * time.Millisecond
+	// maxSearched is the number of records after which a search waits for the user.
+	maxSearched = 1_000_000
+	// maxScanPartitions keeps the cursor within the limits for a URL.
+	maxScanPartitions = 400
+	previewBytes      = 64 << 10
+	maxDownloadBytes  = 32 << 20
+)
+
+// messageQuery is the form of the messages page.
+type messageQuery struct {
+	// Start is newest, oldest, offset, time or live; At is the offset or time.
+	Start, At         string
+	Partition, Search string
+}
+
+type messageRow struct {
+	*admin.ScannedRecord
+	URL                string
+	KeyView, ValueView payload.View
+}
+
+type messagesView struct {
+	Topic topicHeader
+	messageQuery
+	Incomplete bool     // a partition could not be read
+	postponed  []string // cursor entries of partitions that cannot be read in this step
+	Rows       []messageRow
+	// Next is the URL of the next step, or empty at the end. The browser requests it by itself if Automatic is set.
+	Next      string
+	Automatic bool
+	// Read and Found count the records of all steps so far.
+	Read, Found int64
+	// Skipped is set if a live tail has omitted records to keep up.
+	Skipped  bool
+	Problems []string
+}
+
+func messagesPage(r *request) error {
+	t, err := r.topic("messages")
+	if err != nil {
+		return err
+	}
+	view := messagesView{Topic: t, messageQuery: messageQuery{
+		cmp.Or(r.param("start"), "newest"), strings.TrimSpace(r.param("at")), r.param("partition"), r.param("q"),
+	}}
+	if err := view.scan(r); err != nil {
+		e := classify(err)
+		r.status, r.failure = e.status, e.text
+	}
+	view.Incomplete = len(r.problems) > 0
+	if r.fromScript() {
+		view.Problems = r.problems
+		if r.failure != "" {
+			view.Problems = []string{r.failure}
+		}
+		return r.fragment("messages-step", view)
+	}
+	return r.render("messages", t.Name, view)
+}
+
+// scan runs one step.
+func (v *messagesView) scan(r *request) error {
+	live := v.Start == "live"
+	s := admin.Scan{Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget}
+	var err error
+	s.Ranges, err = v.ranges(r)
+	if err != nil {
+		return err
+	}
+	release, err := r.h.scans.acquire(r.ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	decoder := &payload.Decoder{Registry: r.h.o.Registry}
+	if v.Search != "" {
+		s.Match = recordMatcher(r.ctx, decoder, v.Search)
+	}
+	before := slices.Clone(s.Ranges)
+	records, read, missing := admin.ScanRecords(r.ctx, r.client, s)
+	if admin.IsDenied(missing) {
+		return missing
+	}
+	r.incomplete(missing)
+	for _, found := range records {
+		v.Rows = append(v.Rows, messageRow{
+			found, recordURL(v.Topic.Name, found.Partition, found.Offset),
+			decoder.Decode(r.ctx, found.Key), decoder.Decode(r.ctx, found.Value),
+		})
+	}
+	earlier := func(name string) int64 { n, _ := strconv.ParseUint(r.param(name), 10, 60); return int64(n) }
+	v.Read, v.Found = earlier("read")+read, earlier("found")+int64(len(records))
+	cursor := v.postponed
+	for i, rest := range s.Ranges {
+		edge := rest.From
+		if live {
+			edge, v.Skipped = before[i].To, v.Skipped || rest.From < rest.To
+		} else if s.Backward {
+			edge = rest.To
+		}
+		if live || rest.From < rest.To {
+			cursor = append(cursor, fmt.Sprint(rest.Partition, "-", edge))
+		}
+	}
+	if len(cursor) > 0 || live {
+		v.Next = r.with("cursor", strings.Join(cursor, "."), "read", fmt.Sprint(v.Read), "found", fmt.Sprint(v.Found))
+		pageFull := v.Found/pageSize > earlier("found")/pageSize
+		v.Automatic = live || (len(r.problems) == 0 && !pageFull && v.Read/maxSearched == earlier("read")/maxSearched)
+	}
+	return nil
+}
+
+func recordURL(topic string, partition int32, offset int64) string {
+	return fmt.Sprint(partitionURL(topic, partition), "/", offset)
+}
+
+// ranges returns the offsets that remain to be scanned.
+func (v *messagesView) ranges(r *request) (ranges []admin.ScanRange, err error) {
+	partitions := v.Topic.Partitions
+	if v.Partition != "" {
+		p, err := v.Topic.partition(v.Partition)
+		if err != nil {
+			return nil, err
+		}
+		partitions = []admin.PartitionState{p}
+	} else if len(partitions) > maxScanPartitions {
+		partitions = partitions[:maxScanPartitions]
+		r.incomplete(fmt.Errorf("only the first %d partitions are read; enter a partition to read another",
+			maxScanPartitions))
+	}
+	cursor, continued := map[int32]int64{}, r.URL.Query().Has("cursor")
+	for part := range strings.SplitSeq(r.param("cursor"), ".") {
+		var partition int32
+		var offset int64
+		if _, err := fmt.Sscanf(part, "%d-%d", &partition, &offset); err == nil {
+			cursor[partition] = offset
+		}
+	}
+	from, err := v.startOffsets(r, partitions, continued)
+	if err != nil {
+		return nil, err
+	}
+	l := r.ranges(partitions, false)
+	for _, p := range partitions {
+		one := admin.ScanRange{PartitionState: p, From: l.starts.Of(p.TopicPartition), To: l.ends.Of(p.TopicPartition)}
+		edge, unfinished := cursor[p.Partition]
+		switch {
+		case one.From < 0 || one.To < 0:
+			if p.Leader < 0 {
+				r.incomplete(fmt.Errorf("partition %d has no leader and is not shown", p.Partition))
+			}
+			if v.Start != "live" && unfinished {
+				v.postponed = append(v.postponed, fmt.Sprint(p.Partition, "-", edge))
+			}
+			if v.Start != "live" || !unfinished {
+				continue
+			}
+			one.From, one.To = edge, edge // keeps its place through a leader change
+		case v.Start == "live" && !unfinished:
+			one.From = one.To
+		case continued && !unfinished:
+			continue
+		case continued && v.Start == "newest":
+			one.To = min(one.To, edge)
+		case continued:
+			one.From = max(one.From, edge)
+		case from != nil && from.Of(p.TopicPartition) < 0:
+			continue // all its records are older
+		case from != nil:
+			one.From = max(one.From, from.Of(p.TopicPartition))
+		}
+		ranges = append(ranges, one)
+	}
+	return ranges, nil
+}
+
+// startOffsets resolves an offset or a time for the first step. It returns nil for the other starts.
+func (v *messagesView) startOffsets(
+	r *request, partitions []admin.PartitionState, continued bool,
+) (from admin.PartitionNumbers, err error) {
+	switch {
+	case continued, v.Start == "newest", v.Start == "oldest", v.Start == "live":
+		return nil, nil
+	case v.Start == "offset":
+		offset, err := strconv.ParseUint(strings.ReplaceAll(v.At, ",", ""), 10, 63)
+		if err != nil {
+			return nil, invalid("enter an offset, such as 1200")
+		}
+		from = admin.PartitionNumbers{}
+		for _, p := range partitions {
+			from[p.TopicPartition] = int64(offset)
+		}
+		return from, nil
+	}
+	position, err := admin.ParsePosition(strings.Replace(v.At, " ", "T", 1), time.Now().UTC())
+	if err != nil || position.Kind != admin.FromTime {
+		return nil, invalid("enter a time in UTC, such as 2026-01-31 10:00, or a duration back from now, such as -15m")
+	}
+	from, err = admin.OffsetsAt(r.ctx, r.client, partitions, max(0, position.Value))
+	r.incomplete(err)
+	return from, nil
+}
+
+// recordMatcher selects the records whose key, value or headers contain text, ignoring case.
+func recordMatcher(ctx context.Context, decoder *payload.Decoder, text string) func(*admin.ScannedRecord) bool {
+	needle := bytes.ToLower([]byte(text))
+	contains := func(data []byte) bool { return bytes.Contains(bytes.ToLower(data), needle) }
+	decodedContains := func(data []byte) bool {
+		if decoder.Registry == nil || !payload.HasSchemaHeader(data) || ctx.Err() != nil {
+			return false
+		}
+		v := decoder.Decode(ctx, data)
+		return v.SchemaID != 0 && contains([]byte(v.Text))
+	}
+	return func(r *admin.ScannedRecord) bool {
+		return contains(r.Key) || contains(r.Value) || decodedContains(r.Key) || decodedContains(r.Value) ||
+			slices.ContainsFunc(r.Headers, func(h record.Header) bool { return contains(h.Key) || contains(h.Value) })
+	}
+}
+
+// recordPart is the key or the value on the page of a record.
+type recordPart struct {
+	Name string
+	payload.View
+	Size int64
+	URL  string
+}
+
+func recordPage(r *request) error {
+	t, err := r.topic("messages")
+	if err != nil {
+		return err
+	}
+	p, err := t.partition(r.PathValue("p"))
+	if err != nil {
+		return err
+	}
+	offset, err := strconv.ParseUint(r.PathValue("at"), 10, 62)
+	if err != nil {
+		return notFound("%s is not an offset", r.PathValue("at"))
+	}
+	release, err := r.h.scans.acquire(r.ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	s := admin.Scan{
+		Ranges: []admin.ScanRange{{PartitionState: p, From: int64(offset), To: int64(offset) + 1}},
+		Limit:  1, KeepBytes: payload.MaxDecoded,
+	}
+	download := r.param("download")
+	if download != "" {
+		s.KeepBytes = maxDownloadBytes
+	}
+	found, _, err := admin.ScanRecords(r.ctx, r.client, s)
+	if err != nil && !admin.IsOutOfRange(err) {
+		return err
+	}
+	if len(found) == 0 {
+		return notFound("%s-%d has no record at offset %d: it was deleted or compacted, is a transaction marker, or "+
+			"has not been written", t.Name, p.Partition, offset)
+	}
+	if download == "" {
+		return showRecord(r, t, found[0])
+	}
+	data, part := found[0].Value, "value"
+	if download == "key" {
+		data, part = found[0].Key, "key"
+	}
+	r.w.Header().Set("Content-Type", "application/octet-stream")
+	r.w.Header().Set("Content-Disposition",
+		fmt.Sprintf(`attachment; filename="%s-%d-%d.%s"`, t.Name, p.Partition, offset, part))
+	release()              // a slow download must not hold a slot
+	_, _ = r.w.Write(data) // fails only if the browser has left
+	return nil
+}
+
+func showRecord(r *request, t topicHeader, found *admin.ScannedRecord) error {
+	type header struct{ Key, Value string }
+	view := struct {
+		Topic topicHeader
+		*admin.ScannedRecord
+		URL, Format string
+		Parts       []recordPart
+		HeaderRows  []header
+	}{Topic: t, ScannedRecord: found, URL: recordURL(t.Name, found.Partition, found.Offset), Format: r.param("format")}
+	decoder := &payload.Decoder{Registry: r.h.o.Registry}
+	add := func(name string, data []byte, size int) {
+		part := recordPart{Name: name, Size: int64(size), URL: view.URL + "?download=" + name}
+		switch view.Format {
+		case "text":
+			part.View = payload.Text(data)
+		case "hex":
+			part.View = payload.Hex(data)
+		default:
+			part.View = decoder.Decode(r.ctx, data)
+		}
+		if len(data) < size {
+			part.Note = "only the start is shown; download it to see all"
+		}
+		view.Parts = append(view.Parts, part)
+	}
+	add("key", found.Key, found.KeySize)
+	add("value", found.Value, found.ValueSize)
+	for _, h := range found.Headers {
+		v := payload.Plain(h.Value)
+		if v.Format == "hex" {
+			v.Text = "0x" + hex.EncodeToString(h.Value)
+		} else if v.Format == "null" {
+			v.Text = "null"
+		}
+		view.HeaderRows = append(view.HeaderRows, header{payload.Printable(string(h.Key)), v.Text})
+	}
+	if r.fromScript() {
+		return r.fragment("record-body", view)
+	}
+	return r.render("record", fmt.Sprintf("%s-%d at %d", t.Name, found.Partition, found.Offset), view)
+}
+
+func producePage(r *request) error {
+	t, err := r.topic("produce")
+	if err != nil {
+		return err
+	}
+	view := struct {
+		Topic    topicHeader
+		Form     url.Values
+		Produced string // the URL of the previous record
+	}{Topic: t, Form: r.PostForm}
+	offset, badOffset := strconv.ParseInt(r.param("offset"), 10, 64)
+	if p, err := t.partition(r.param("partition")); err == nil && badOffset == nil {
+		view.Produced = recordURL(t.Name, p.Partition, offset)
+	}
+	return r.render("produce", t.Name, view)
+}
+
+// postedRecord returns the record of the produce form. Its partition is -1 unless the user chose one.
+func (r *request) postedRecord(t topicHeader) (rec *kgo.Record, err error) {
+	// Browsers submit line breaks as CRLF.
+	text := func(name string) string { return strings.ReplaceAll(r.PostForm.Get(name), "\r\n", "\n") }
+	data := func(name string) ([]byte, error) {
+		if r.field(name+"-format") != "hex" {
+			return []byte(text(name)), nil
+		}
+		decoded, err := hex.DecodeString(strings.Join(strings.Fields(text(name)), ""))
+		if err != nil {
+			return nil, invalid("the %s is not hexadecimal: %v", name, err)
+		}
+		return decoded, nil
+	}
+	rec = &kgo.Record{Topic: t.Name, Partition: -1}
+	if text("key") != "" {
+		rec.Key, err = data("key")
+		if err != nil {
+			return nil, err
+		}
+	}
+	if r.field("value-format") != "null" {
+		rec.Value, err = data("value")
+		if err != nil {
+			return nil, err
+		}
+	}
+	if r.field("value-format") == "json" && !json.Valid(rec.Value) {
+		return nil, invalid("the value is not valid JSON")
+	}
+	for line := range strings.SplitSeq(text("headers"), "\n") {
+		if key, value, ok := strings.Cut(line, "="); ok {
+			rec.Headers = append(rec.Headers, kgo.RecordHeader{Key: key, Value: []byte(value)})
+		} else if strings.TrimSpace(line) != "" {
+			return nil, invalid("write each header as NAME=VALUE")
+		}
+	}
+	if r.field("partition") != "" {
+		p, err := t.partition(r.field("partition"))
+		if err != nil {
+			return nil, invalid("%v", err)
+		}
+		rec.Partition = p.Partition
+	}
+	return rec, nil
+}
+
+func produce(r *request) error {
+	t, err := r.topic("produce")
+	if err != nil {
+		return err
+	}
+	rec, err := r.postedRecord(t)
+	if err != nil {
+		return r.again(producePage, err)
+	}
+	partitioner := kgo.StickyKeyPartitioner(nil) // as Java's producer
+	if rec.Partition >= 0 {
+		partitioner = kgo.ManualPartitioner()
+	}
+	// An idempotent producer cannot give up a request. Without retries, the record is still written at most once.
+	producer, err := r.h.newClient(r.cluster, r.session, kgo.RecordPartitioner(partitioner), kgo.ProducerLinger(0),
+		kgo.DisableIdempotentWrite(), kgo.RecordRetries(0), kgo.ProduceRequestTimeout(admin.QueryTimeout),
+		kgo.ProducerBatchMaxBytes(2*maxFormBytes))
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	ctx, cancel := r.limited()
+	defer cancel()
+	if err := producer.ProduceSync(ctx, rec).FirstErr(); err != nil {
+		return r.again(producePage, admin.WrapError("produce to "+t.Name, err))
+	}
+	// The user may lack READ, so the form shows the result, with a link to the record.
+	return r.redirect(fmt.Sprintf("%s/produce?done=produced&partition=%d&offset=%d", topicURL(t.Name), rec.Partition,
+		rec.Offset))
+}

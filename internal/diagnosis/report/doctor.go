@@ -1,0 +1,165 @@
+// Package report answers an operator's questions with findings: [Check] for `stele doctor`, [Explain] for
+// `stele group explain`, and [ClusterVerdict] for `stele cluster describe`. It prints nothing.
+package report
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/diagnosis/snapshot"
+)
+
+// Check diagnoses one snapshot of a cluster. It fails as snapshot.Collect does.
+func Check(ctx context.Context, client *kgo.Client, o rules.Options) (rules.Report, error) {
+	s, err := snapshot.Collect(ctx, client, o)
+	if err != nil {
+		return rules.Report{}, err
+	}
+	return s.Diagnose(), nil
+}
+
+const (
+	passInterval = 250 * time.Millisecond
+	// confirmTime is how long voters may take to fetch again. Apache Kafka's wait up to 500 ms in each fetch.
+	confirmTime = 1500 * time.Millisecond
+)
+
+// Await repeats Check until the report is healthy or wait has passed, and returns the last result. It passes the others
+// to progress.
+//
+// With InSync or CanStop it takes two healthy passes between which the voters have fetched, because one pass can
+// predate the detection of a failure.
+func Await(
+	ctx context.Context, client *kgo.Client, o rules.Options, wait time.Duration, progress func(rules.Report, error),
+) (rules.Report, error) {
+	deadline := time.Now().Add(wait)
+	var earlier *kmsg.DescribeQuorumResponseTopicPartition
+	var confirmBy time.Time
+	for {
+		var report rules.Report
+		s, err := snapshot.Collect(ctx, client, o)
+		if err == nil {
+			report = s.Diagnose()
+		}
+		confirming := false
+		switch {
+		case err != nil || !report.Healthy():
+			earlier = nil
+		case !o.IsGate():
+			return report, nil
+		case earlier == nil || earlier.LeaderEpoch != s.Quorum.LeaderEpoch:
+			earlier, confirmBy, confirming = s.Quorum, time.Now().Add(confirmTime), true
+		default:
+			s.EarlierQuorum = earlier
+			if report = s.Diagnose(); report.Healthy() {
+				return report, nil
+			}
+			confirming = time.Now().Before(confirmBy)
+		}
+		if !confirming && ctx.Err() == nil {
+			if !time.Now().Before(deadline) {
+				return report, err
+			}
+			progress(report, err)
+		}
+		select {
+		case <-ctx.Done():
+			return rules.Report{}, ctx.Err()
+		case <-time.After(passInterval):
+		}
+	}
+}
+
+// Acknowledge accepts the current findings that names selects, each by its ID or its check, until the given time. A time in
+// the past ends their acknowledgement. It returns those findings. It fails if a name selects none, and needs ALTER_CONFIGS
+// on the cluster.
+func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names []string, until time.Time) ([]rules.Finding, error) {
+	s, err := snapshot.Collect(ctx, client, o)
+	if err != nil {
+		return nil, err
+	}
+	if !s.KeepsAcknowledgements {
+		return nil, errors.New("findings cannot be acknowledged: this needs DESCRIBE on the cluster, and brokers of a " +
+			"version of Stele that keeps acknowledgements")
+	}
+	report, ends := s.Diagnose(), s.Acknowledgements()
+	current := report.Findings
+	for _, a := range report.Acknowledged {
+		current = append(current, a.Finding)
+	}
+	var selected []rules.Finding
+	for _, name := range names {
+		before := len(selected)
+		for _, f := range current {
+			if f.ID == name || f.Check == name {
+				selected, ends[f.ID] = append(selected, f), until
+			}
+		}
+		if len(selected) == before {
+			return nil, fmt.Errorf("there is no finding %q now; `stele doctor` shows the check of each in brackets", name)
+		}
+	}
+	var entries []string
+	for _, id := range slices.Sorted(maps.Keys(ends)) {
+		if ends[id].After(s.Now) {
+			entries = append(entries, fmt.Sprintf("%s:%d", id, ends[id].UnixMilli()))
+		}
+	}
+	return selected, admin.SetAcknowledgements(ctx, client, entries)
+}
+
+// Verdict answers the question that the options ask.
+func Verdict(r rules.Report, o rules.Options) string {
+	switch {
+	case o.CanStop != nil && r.Healthy():
+		return fmt.Sprintf("node %d can be stopped", *o.CanStop)
+	case o.CanStop != nil:
+		return fmt.Sprint("do not stop node ", *o.CanStop)
+	case o.InSync && r.Healthy():
+		return "all voters, brokers and replicas are in sync"
+	case r.Healthy():
+		return "no problems found"
+	case len(r.Findings) == 0:
+		return "the result is incomplete"
+	}
+	return "the cluster is not healthy"
+}
+
+// FirstProblem summarizes a report that is not healthy.
+func FirstProblem(r rules.Report) error {
+	var problems []string
+	for _, p := range r.Problems() {
+		problems = append(problems, p.Summary)
+	}
+	for _, u := range r.Unchecked {
+		if len(r.Findings) == 0 && !u.Unsupported {
+			problems = append(problems, "could not check "+u.Subject)
+		}
+	}
+	if len(problems) > 1 {
+		problems[0] += fmt.Sprintf(" (and %d more)", len(problems)-1)
+	}
+	return errors.New(humanize.OneLine(problems[0]))
+}
+
+// Obstacles says what keeps the cluster from having all voters, brokers and replicas in sync, or returns nothing.
+func Obstacles(ctx context.Context, client *kgo.Client, timeout time.Duration) (obstacles []string, err error) {
+	health, err := Await(ctx, client, rules.Options{InSync: true, Timeout: timeout}, 0, nil)
+	obstacles = Summaries(health.Findings)
+	for _, u := range health.Unchecked {
+		if !u.Unsupported {
+			obstacles = append(obstacles, "could not check "+u.Subject+": "+u.Reason)
+		}
+	}
+	return obstacles, err
+}

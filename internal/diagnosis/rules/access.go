@@ -1,0 +1,57 @@
+package rules
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/security/acl"
+)
+
+// DenialCause is what the ACLs say about the first denial of one principal.
+type DenialCause struct {
+	admin.AccessExplanation
+	Own []acl.Entry // the principal's ACLs on any resource of that type
+}
+
+// explainDenial adds to the finding about a principal why the ACLs deny its first request.
+func (s *Snapshot) explainDenial(f *Finding, principal string) {
+	cause, known := s.DenialCauses[principal]
+	if !known {
+		return
+	}
+	decision := cause.Decisions[0]
+	if decision.Allowed() {
+		return // the ACL has just been added
+	}
+	if decision.Entry != nil {
+		f.Summary += ", by the ACL " + decision.Reason()
+		f.Advice, f.Fix = "a DENY takes precedence over every ALLOW: remove or narrow it if this user should have access", ""
+		if len(cause.Commands) > 0 {
+			f.Fix = cause.Commands[0]
+		}
+		return
+	}
+	if cause.OpenWithoutACLs {
+		f.Evidence = append(f.Evidence, fmt.Sprintf("%s is no longer open to everyone, because it has an ACL: "+
+			"allow.everyone.if.no.acl.found applies only to a resource without any", decision.Resource.Name))
+	}
+	// A near miss is the usual cause: another host, another spelling of the principal, or a literal name that was meant as a prefix.
+	if len(cause.OnResources) > 0 {
+		f.Evidence = append(f.Evidence, "the ACLs on that resource do not match this user, host and operation: "+listACLs(cause.OnResources))
+	}
+	others := slices.DeleteFunc(slices.Clone(cause.Own), func(e acl.Entry) bool {
+		return slices.ContainsFunc(cause.OnResources, func(on acl.Entry) bool { return acl.Format(&on) == acl.Format(&e) })
+	})
+	if len(others) > 0 {
+		f.Evidence = append(f.Evidence, "this user's other ACLs do not match that name: "+listACLs(others))
+	}
+}
+
+func listACLs(entries []acl.Entry) string {
+	var texts []string
+	for i := range entries {
+		texts = append(texts, acl.Format(&entries[i]))
+	}
+	return listOf(texts)
+}

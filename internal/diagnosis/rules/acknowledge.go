@@ -1,0 +1,68 @@
+package rules
+
+import (
+	"fmt"
+	"hash/fnv"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// identify gives each finding its ID. That stays the same from run to run while the finding concerns the same objects,
+// and changes when it spreads to others or becomes critical, so that an acknowledgement never hides news.
+func identify(found []Finding) {
+	taken := map[string]bool{}
+	for i := range found {
+		f := &found[i]
+		subject := f.subject
+		if subject == "" {
+			var topics []string
+			for _, p := range f.Partitions {
+				topics = append(topics, p.Topic)
+			}
+			subject = fmt.Sprintln(f.Severity, distinct(f.Nodes), distinct(topics), distinct(f.Groups))
+		}
+		hash := fnv.New32a()
+		// Two findings of one check can concern the same objects, such as two directories of a broker.
+		for f.ID == "" || taken[f.ID] {
+			hash.Write([]byte(subject))
+			f.ID = fmt.Sprintf("%s-%08x", f.Check, hash.Sum32())
+		}
+		taken[f.ID] = true
+	}
+}
+
+// Acknowledged is a finding that an operator has accepted.
+type Acknowledged struct {
+	Finding
+	Until time.Time `json:"until"`
+}
+
+// Acknowledgements returns the end of each acknowledgement that is in force, by the ID of its finding.
+func (s *Snapshot) Acknowledgements() map[string]time.Time {
+	ends := map[string]time.Time{}
+	for _, entry := range s.Acknowledged {
+		id, millis, _ := strings.Cut(entry, ":")
+		// The controller does not parse the entries. A malformed entry acknowledges nothing.
+		if until, err := strconv.ParseInt(millis, 10, 64); err == nil && time.UnixMilli(until).After(s.Now) {
+			ends[id] = time.UnixMilli(until).UTC()
+		}
+	}
+	return ends
+}
+
+// setAside splits off the findings that are acknowledged.
+func (s *Snapshot) setAside(found []Finding) (open []Finding, accepted []Acknowledged) {
+	ends := s.Acknowledgements()
+	open, accepted = []Finding{}, []Acknowledged{}
+	for _, f := range found {
+		// An operator who is about to stop a node needs the whole truth.
+		if until, isAccepted := ends[f.ID]; isAccepted && !s.Options.IsGate() {
+			f.bound()
+			accepted = append(accepted, Acknowledged{f, until})
+		} else {
+			open = append(open, f)
+		}
+	}
+	return open, accepted
+}

@@ -1,0 +1,303 @@
+package rules
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// The rules in this file concern the backup, and restores from it.
+
+// backup returns the state of the backup, or nil if it is off or was not read.
+func (s *Snapshot) backup() *admin.Backup {
+	var status admin.TierStatus
+	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
+		if b := s.Tier[id].Broker; b != nil {
+			status.Brokers = append(status.Brokers, admin.TierBroker{Broker: id, TierBroker: *b})
+		}
+		status.Partitions = append(status.Partitions, s.Tier[id].Partitions...)
+	}
+	isUnreported := func(p PartitionState) bool {
+		_, responded := s.Tier[p.Leader]
+		return !responded
+	}
+	if slices.ContainsFunc(s.Partitions, isUnreported) {
+		status.Missing = []error{errors.New("a partition has no leader that responds")}
+	}
+	return status.Backup()
+}
+
+// backupDelay is a reason why a backup is overdue.
+type backupDelay struct{ cause, advice, fix string }
+
+var (
+	delayedByConflict = &backupDelay{
+		"the store has another writer, other records or damaged objects",
+		"nothing is uploaded until that is settled; this command names the partitions", "stele backup status",
+	}
+	delayedByErrors = &backupDelay{
+		"uploads fail", "this command shows the error; the backup catches up by itself once that is fixed",
+		"stele backup status",
+	}
+	delayedByTransaction = &backupDelay{
+		"a transaction is still open",
+		"records after the start of an open transaction are backed up only when it ends; end it, or keep the producer's " +
+			"transaction.timeout.ms well below the interval; this command lists the transactions",
+		"stele txn list",
+	}
+	delayedByReplicas = &backupDelay{
+		"the latest records are not replicated",
+		"only records below the high watermark are backed up; bring the missing replicas back",
+		"stele doctor --in-sync --wait 30m",
+	}
+	delayedByRateLimit = &backupDelay{
+		"remote.log.manager.copy.max.bytes.per.second limits the uploads",
+		"raise that limit above the rate at which producers write to one broker, or lengthen the interval",
+		"stele backup status",
+	}
+	delayedByFirstBackup = &backupDelay{
+		"the first backup is still in progress",
+		"it uploads all existing records; this command shows how much is left", "stele backup status",
+	}
+	delayedBySlowUploads = &backupDelay{
+		"uploads are too slow",
+		"check the store's latency and the bandwidth to it, or lengthen remote.log.backup.interval.ms",
+		"stele backup status",
+	}
+)
+
+// brokerDelay returns why all of a broker's uploads fail, or nil.
+func brokerDelay(b *extension.TierBroker) *backupDelay {
+	switch {
+	case b != nil && b.Fenced:
+		return delayedByConflict
+	case b != nil && b.Error != "":
+		return delayedByErrors
+	}
+	return nil
+}
+
+// partitionDelay returns why the backup of a partition in status is overdue.
+func partitionDelay(status extension.TierStatus, p extension.TierPartition) *backupDelay {
+	switch {
+	case explained(status, p):
+		return delayedByConflict
+	case p.Error != "":
+		return delayedByErrors
+	case p.WaitsForTransaction:
+		return delayedByTransaction
+	case p.WaitsForReplicas:
+		return delayedByReplicas
+	case brokerDelay(status.Broker) != nil:
+		// The partition's own request has not timed out yet, or waits behind those of others.
+		return brokerDelay(status.Broker)
+	case p.RateLimited:
+		return delayedByRateLimit
+	case p.RecoveryPoint < 0:
+		return delayedByFirstBackup
+	}
+	return delayedBySlowUploads
+}
+
+// checkBackup reports what is older in the store than the backup interval, with one finding for each cause.
+func (s *Snapshot) checkBackup() (found []Finding) {
+	snapshots := map[*backupDelay][]int32{}
+	findingFor := func(delay *backupDelay, broker int32) *Finding {
+		at := slices.IndexFunc(found, func(f Finding) bool { return f.backupDelay == delay })
+		if at < 0 {
+			at = len(found)
+			found = append(found,
+				Finding{Check: BackupOverdue, Severity: Warning, Advice: delay.advice, Fix: delay.fix, backupDelay: delay})
+		}
+		found[at].Nodes = distinct(found[at].Nodes, []int32{broker})
+		return &found[at]
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
+		status := s.Tier[id]
+		for _, p := range status.Partitions {
+			if p.Overdue {
+				f := findingFor(partitionDelay(status, p), id)
+				f.Partitions = append(f.Partitions, partitionID(p.Topic, p.Partition))
+			}
+		}
+		if status.Broker != nil && status.Broker.SnapshotOverdue {
+			delay := cmp.Or(brokerDelay(status.Broker), delayedBySlowUploads)
+			findingFor(delay, id)
+			snapshots[delay] = append(snapshots[delay], id)
+		}
+	}
+	for i := range found {
+		f := &found[i]
+		slices.SortFunc(f.Partitions, kafka.TopicPartition.Compare)
+		var parts []string
+		if len(f.Partitions) > 0 {
+			parts = append(parts, humanize.Plural(len(f.Partitions), "partition"))
+		}
+		if brokers := snapshots[f.backupDelay]; len(brokers) > 0 {
+			parts = append(parts, "the offsets and settings on "+brokerList(brokers))
+		}
+		f.Summary = fmt.Sprintf("the backup of %s is overdue, because %s", strings.Join(parts, " and of "), f.backupDelay.cause)
+		f.Evidence = append([]string{s.backup().Describe(s.Now)}, byTopic(f.Partitions)...)
+	}
+	return found
+}
+
+// delaysBackup returns a rule that holds if a backup is overdue for the given reason, and the cause is connected to it.
+func delaysBackup(delay *backupDelay, connected func(cause, effect *Finding) bool) func(cause, effect *Finding) bool {
+	return func(cause, effect *Finding) bool { return effect.backupDelay == delay && connected(cause, effect) }
+}
+
+// stopsUploads holds for trouble in the store on a broker of the effect. A second writer that was kept out is none.
+func stopsUploads(cause, effect *Finding) bool {
+	return cause.Severity == Critical && sharesNode(cause, effect)
+}
+
+// checkStoreSettings reports brokers that use different stores, or do not all have the same backup interval.
+func (s *Snapshot) checkStoreSettings() []Finding {
+	stores, intervals := map[string]bool{}, map[int64]bool{}
+	f := Finding{
+		Check: StoreMismatch, Severity: Warning,
+		Advice: "give all brokers the same remote.log.storage.* settings, and set the interval for all of them with " +
+			"`stele config set --all-brokers remote.log.backup.interval.ms=MS`; until then a restore may lack the " +
+			"partitions that some of them lead",
+	}
+	brokersWith := map[string][]int32{}
+	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
+		b := s.Tier[id].Broker
+		if b == nil {
+			continue
+		}
+		if b.Enabled {
+			stores[strings.TrimRight(b.URL, "/")] = true
+		}
+		intervals[b.BackupIntervalMs] = true
+		brokersWith[describeStore(b)] = append(brokersWith[describeStore(b)], id)
+		f.Nodes = append(f.Nodes, id)
+	}
+	switch {
+	case len(stores) > 1:
+		f.Summary = "the brokers use different remote stores"
+	case len(intervals) > 1 && intervals[0]:
+		f.Summary = "backup is off on some brokers"
+	case len(intervals) > 1:
+		f.Summary = "the brokers have different backup intervals"
+	default:
+		return nil
+	}
+	for settings, brokers := range brokersWith {
+		f.Evidence = append(f.Evidence, brokerList(brokers)+": "+settings)
+	}
+	slices.Sort(f.Evidence)
+	return []Finding{f}
+}
+
+func describeStore(b *extension.TierBroker) string {
+	switch {
+	case !b.Enabled:
+		return "no store"
+	case b.ReadOnly:
+		return b.URL + ", with remote.log.storage.read.only=true"
+	case b.BackupIntervalMs == 0:
+		return b.URL + ", without backup"
+	}
+	return b.URL + ", with a backup interval of " + humanize.Duration(time.Duration(b.BackupIntervalMs)*time.Millisecond)
+}
+
+// checkRestore reports topics whose restore from a backup is running, stuck, or was never finished.
+func (s *Snapshot) checkRestore() []Finding {
+	f := Finding{Check: RestoreUnfinished, Severity: Warning, Fix: "stele backup status"}
+	var downloading, stuck []kafka.TopicPartition
+	var firstError string
+	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
+		for _, p := range s.Tier[id].Partitions {
+			if p.RestoredFrom == kafka.ZeroUUID {
+				continue
+			}
+			at := partitionID(p.Topic, p.Partition)
+			f.concerns(id, at)
+			if p.Downloading {
+				downloading = append(downloading, at)
+			}
+			if p.Downloading && p.Error != "" {
+				stuck = append(stuck, at)
+				firstError = cmp.Or(firstError, fmt.Sprintf("%s on broker %d: %s", at, id, p.Error))
+			}
+		}
+	}
+	listed := f.Partitions
+	switch {
+	case len(stuck) > 0:
+		f.Severity, f.Evidence, listed = Critical, []string{firstError}, stuck
+		f.Summary = "a restore is stuck: " + humanize.Plural(len(stuck), "partition") + " cannot be downloaded from the backup"
+		f.Advice = "the brokers keep trying; remove the cause, then run the same `stele backup restore` command again"
+	case len(downloading) > 0:
+		listed = downloading
+		f.Summary = "a restore is in progress: " + count(len(downloading), "partition", "rejects", "reject") +
+			" requests until the backup is downloaded"
+		f.Advice = "wait for `stele backup restore`, or run it again if it has ended; " +
+			"remote.log.manager.fetch.max.bytes.per.second limits the downloads"
+	case len(listed) > 0:
+		f.Summary = "the restore of " + humanize.Plural(len(listed), "partition") + " is downloaded, but not finished"
+		f.Advice = "unless `stele backup restore` is still running, run the same command again; until then committed " +
+			"offsets may be missing, and a new leader may need the store"
+	default:
+		return nil
+	}
+	slices.SortFunc(listed, kafka.TopicPartition.Compare)
+	f.Evidence = append(f.Evidence, byTopic(listed)...)
+	return []Finding{f}
+}
+
+// waitsForDownload holds for requests that fail because their topic is being restored.
+func waitsForDownload(cause, effect *Finding) bool {
+	return allSymptoms(effect, func(y *Symptom) bool {
+		return isUnavailable(y) && slices.ContainsFunc(cause.Partitions, func(p kafka.TopicPartition) bool { return p.Topic == y.Topic })
+	})
+}
+
+// coversPartitions holds if all partitions of the effect are among those of the cause, which are sorted.
+func coversPartitions(cause, effect *Finding) bool {
+	return len(effect.Partitions) > 0 && !slices.ContainsFunc(effect.Partitions, func(p kafka.TopicPartition) bool {
+		_, covered := slices.BinarySearchFunc(cause.Partitions, p, kafka.TopicPartition.Compare)
+		return !covered
+	})
+}
+
+// storedTopics reports whether any of the partitions that the brokers have reported and selected accepts is tiered, and
+// whether any is only backed up.
+func (s *Snapshot) storedTopics(selected func(topic string) bool) (tiered, onlyBackedUp bool) {
+	for _, status := range s.Tier {
+		for _, p := range status.Partitions {
+			if selected(p.Topic) {
+				tiered = tiered || p.Tiered
+				onlyBackedUp = onlyBackedUp || (p.BackedUp && !p.Tiered)
+			}
+		}
+	}
+	return tiered, onlyBackedUp
+}
+
+func anyTopic(string) bool { return true }
+
+// conflictAdvice says what a conflict in the selected topics costs, and how to end it.
+func (s *Snapshot) conflictAdvice(selected func(topic string) bool) (advice string) {
+	tiered, onlyBackedUp := s.storedTopics(selected)
+	advice = "both histories are kept, and nothing is uploaded, until you decide which stays; "
+	if tiered {
+		advice = "both histories are kept, and the disks fill, until you decide which stays; "
+	}
+	if onlyBackedUp {
+		advice += "for a topic that is only backed up, first save the store's records with " +
+			"`stele backup restore TOPIC --as NEW-TOPIC`; "
+	}
+	return advice + "this command shows the choice"
+}

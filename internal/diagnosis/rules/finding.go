@@ -1,0 +1,256 @@
+package rules
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// Severity ranks findings.
+type Severity string
+
+// The severities.
+const (
+	Critical Severity = "critical" // requests fail now, or records are lost
+	Warning  Severity = "warning"  // redundancy is reduced, or something will fail
+	Info     Severity = "info"     // a fact that may explain a complaint, and need not be a fault
+)
+
+// Compare orders severities from the worst to the mildest.
+func (s Severity) Compare(other Severity) int {
+	order := []Severity{Critical, Warning, Info}
+	return slices.Index(order, s) - slices.Index(order, other)
+}
+
+// Values of Finding.Check. Scripts rely on them, so they are never renamed.
+const (
+	NoController        = "no-controller"
+	DiskOffline         = "disk-offline"
+	DiskFull            = "disk-full"
+	BrokerDown          = "broker-down"
+	BrokerUnresponsive  = "broker-unresponsive"
+	BrokerIsolated      = "broker-isolated"
+	AddressUnreachable  = "address-unreachable"
+	LoopbackAdvertised  = "loopback-advertised"
+	TooFewBrokers       = "too-few-brokers"
+	NoVote              = "no-vote"
+	VoterDown           = "voter-down"
+	CertificateExpiring = "certificate-expiring"
+	Leaderless          = "leaderless"
+	UnderMinISR         = "under-min-isr"
+	UnderReplicated     = "under-replicated"
+	UnsafeToStop        = "unsafe-to-stop"
+	SegmentDamaged      = "segment-damaged"
+	SecondWriter        = "second-writer"
+	RemoteConflict      = "remote-conflict"
+	RemoteDamaged       = "remote-damaged"
+	RecordsLost         = "records-lost"
+	RecordsDiscarded    = "records-discarded"
+	RetentionPaused     = "retention-paused"
+	LogStartLost        = "log-start-lost"
+	JournalDamaged      = "journal-damaged"
+	MovedLogKept        = "moved-log-kept"
+	HangingTransaction  = "hanging-transaction"
+	DiskFilling         = "disk-filling"
+	UploadLag           = "upload-lag"
+	RecordsExpired      = "records-expired"
+	RetentionRisk       = "retention-risk"
+	GroupRebalancing    = "group-rebalancing"
+	GroupBlocked        = "group-blocked"
+	GroupStalled        = "group-stalled"
+	GroupFallingBehind  = "group-falling-behind"
+	RecordsSkipped      = "records-skipped"
+	OffsetsReset        = "offsets-reset"
+	StreamsNotReady     = "streams-not-ready"
+	WeakInternalTopic   = "weak-internal-topic"
+	Skew                = "skew"
+	LimitReached        = "limit-reached"
+	MinISRTooHigh       = "min-isr-too-high"
+	SingleRack          = "single-rack"
+	TopicLeaderSkew     = "topic-leader-skew"
+)
+
+// Values of Finding.Check for what the brokers have observed in the last minutes.
+const (
+	BrokerCrashing       = "broker-crashing"
+	BrokerSlow           = "broker-slow"
+	BrokerUnstable       = "broker-unstable"
+	BrokerDemoted        = "broker-demoted"
+	DiskSlow             = "disk-slow"
+	LinkBroken           = "link-broken"
+	ReplicationThrottled = "replication-throttled"
+	ReplicationSlow      = "replication-slow"
+	CompactionStopped    = "compaction-stopped"
+	UncleanElection      = "unclean-election"
+	NetworkSlow          = "network-slow"
+	BadTimestamps        = "bad-timestamps"
+	AccessDenied         = "access-denied"
+	ConnectionsFailing   = "connections-failing"
+	ClientsStranded      = "clients-stranded"
+	RequestsFailing      = "requests-failing"
+	RequestsSlow         = "requests-slow"
+	ClientsThrottled     = "clients-throttled"
+)
+
+// Values of Finding.Check for brokers that are out of service, and for the balancer.
+const (
+	MaintenanceForgotten = "maintenance-forgotten"
+	RemovalUnfinished    = "removal-unfinished"
+	MovesBlocked         = "moves-blocked"
+	NoSpareSpace         = "no-spare-space"
+)
+
+// Values of Finding.Check for the backup.
+const (
+	BackupOverdue     = "backup-overdue"
+	StoreMismatch     = "store-mismatch"
+	RestoreUnfinished = "restore-unfinished"
+)
+
+// Values of Finding.Check for the links to other clusters.
+const (
+	MirrorFailed         = "mirror-failed"
+	MirrorStalled        = "mirror-stalled"
+	MirrorLagging        = "mirror-lagging"
+	MirrorIncomplete     = "mirror-incomplete"
+	MirrorRecordsMissing = "mirror-records-missing"
+)
+
+// Values of Finding.Check that doctor does not report. docs/reference/consumer.md lists those of observations.
+const (
+	GroupDenied  = "denied"
+	Remark       = "remark" // a past incident that a group's current offsets do not show
+	OutOfService = "out-of-service"
+)
+
+// Checks lists all checks of doctor, causes before their effects.
+func Checks() []string {
+	return []string{
+		LimitReached, RestoreUnfinished,
+		NoController, BrokerCrashing, BrokerSlow, BrokerUnstable, DiskOffline, DiskFull, DiskSlow, BrokerDown,
+		BrokerUnresponsive, BrokerIsolated, AddressUnreachable, LinkBroken, NetworkSlow, ReplicationThrottled, ReplicationSlow,
+		LoopbackAdvertised, BrokerDemoted,
+		TooFewBrokers, NoVote, VoterDown, CertificateExpiring, Leaderless, UnderMinISR, UnderReplicated, UnsafeToStop,
+		SegmentDamaged, SecondWriter, RemoteConflict, RemoteDamaged, RecordsLost, RecordsDiscarded, RetentionPaused,
+		JournalDamaged, LogStartLost, MovedLogKept, UncleanElection, CompactionStopped, BadTimestamps,
+		AccessDenied, ConnectionsFailing, ClientsStranded, RequestsFailing, RequestsSlow, ClientsThrottled,
+		HangingTransaction, DiskFilling, StoreMismatch, UploadLag, BackupOverdue,
+		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
+		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
+		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
+		MinISRTooHigh, SingleRack, TopicLeaderSkew,
+		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace,
+	}
+}
+
+// Finding is the result of every rule. Its texts can contain names chosen by clients.
+type Finding struct {
+	// ID starts with Check, and is the same in every run while the finding concerns the same objects. Only the
+	// findings of a Report have an ID.
+	ID string `json:"id,omitempty"`
+	// CausedBy is the ID of the finding from which this one follows, or "".
+	CausedBy string `json:"causedBy,omitempty"`
+
+	Check    string   `json:"check"`
+	Severity Severity `json:"severity"`
+	// Summary is a sentence without a capital or a full stop.
+	Summary  string   `json:"summary"`
+	Evidence []string `json:"evidence,omitzero"`
+	// Advice says what to do. Fix is the shell command for it, or "" if there is none.
+	Advice string `json:"advice"`
+	Fix    string `json:"fix,omitempty"`
+	// Nodes, Partitions and Groups identify the cause or the affected objects. A Report has at most maxListed of each.
+	Nodes      []int32       `json:"nodes,omitempty"`
+	Partitions PartitionList `json:"partitions,omitempty"`
+	Groups     []string      `json:"groups,omitempty"`
+
+	// Time is when an incident of a group last happened, or the time of the diagnosis if it continues.
+	Time time.Time `json:"time,omitzero"`
+	// Rivals lists other groups to which this may have happened instead.
+	Rivals []string `json:"rivals,omitempty"`
+	// Doubtful is set if this group may have had no harm.
+	Doubtful bool `json:"doubtful,omitempty"`
+	// MayBeReading is set for a stall in which the consumer may well process its records, and only not commit them.
+	MayBeReading bool `json:"mayBeReading,omitempty"`
+
+	// The remaining fields are the details from which other rules conclude. No rule searches the texts above.
+
+	// subject, unless empty, determines the ID instead of the severity and the objects. It is equal for remarks that say
+	// the same about different partitions.
+	subject string
+	// symptoms has those of clients that the finding reports, and leaders the brokers whose writes it delays. Both serve
+	// to find causes.
+	symptoms []*Symptom
+	leaders  []int32
+	// limit is the name of the limit that the finding reports as full, which also serves to find causes.
+	limit string
+	// waitsForSpace has the nodes whose full disks stop the quorum, in a NoController finding.
+	waitsForSpace []int32
+	// isRejected is set in a BrokerDown finding if the node runs, but the cluster rejects its requests.
+	isRejected bool
+	// coordinator is the broker that coordinates the group of a finding about one group.
+	coordinator *int32
+	// members has the clients of that group's members, as events.Client formats them.
+	members []string
+	// followsDamage is set if a damaged segment explains the reset of a group.
+	followsDamage bool
+	// offsetsIn is the partition that stores the offsets of that group, or nil if it is unknown.
+	offsetsIn *kafka.TopicPartition
+	// states has those of the partitions in which a group is stuck, or in which requests fail.
+	states []PartitionState
+	// backupDelay is the reason in a BackupOverdue finding.
+	backupDelay *backupDelay
+	// culprits has the clients that a GroupRebalancing finding blames, as events.Client formats them.
+	culprits []string
+	// leads is set if an observation becomes the verdict on its group, unless something worse was found.
+	leads bool
+	// isThrottle is set if a quota holds the consumers back now. That is the cause of any stall or lag.
+	isThrottle bool
+	// keepsOut is set if a consumer is running, but its requests keep failing. That is why a group without members has none.
+	keepsOut bool
+}
+
+// ifAnyNode returns the finding of a rule that collects the affected nodes, or nothing if the rule has found no node.
+func (f *Finding) ifAnyNode() []Finding {
+	if f.Nodes == nil {
+		return nil
+	}
+	return []Finding{*f}
+}
+
+// PartitionList is a list of partitions whose JSON keys are in lower case, like all keys of a command's output.
+type PartitionList []kafka.TopicPartition
+
+// MarshalJSON implements json.Marshaler.
+func (l PartitionList) MarshalJSON() ([]byte, error) {
+	listed := make([]struct {
+		Topic     string `json:"topic"`
+		Partition int32  `json:"partition"`
+	}, len(l))
+	for i, at := range l {
+		listed[i].Topic, listed[i].Partition = at.Topic, at.Partition
+	}
+	return json.Marshal(listed)
+}
+
+// Report lists the findings, critical ones first and causes before their effects.
+type Report struct {
+	ClusterID string      `json:"clusterId"`
+	Findings  []Finding   `json:"findings"`
+	Unchecked []Unchecked `json:"unchecked"`
+	// Acknowledged has the findings that an operator has accepted. They are not in Findings.
+	Acknowledged []Acknowledged `json:"acknowledged"`
+	// Notes has facts that are no faults, but often explain an incident: wasteful clients, poor networks,
+	// shifts in traffic, risky settings and recent changes.
+	Notes []string `json:"notes"`
+	// Backup is nil if backup is off, or was not checked.
+	Backup *admin.Backup `json:"backup,omitempty"`
+}
+
+// Healthy reports whether nothing was found, and everything that the brokers support was checked.
+func (r Report) Healthy() bool {
+	return len(r.Findings) == 0 && !slices.ContainsFunc(r.Unchecked, func(u Unchecked) bool { return !u.Unsupported })
+}

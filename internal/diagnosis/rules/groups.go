@@ -1,0 +1,222 @@
+package rules
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/javahash"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+// GroupHistory indexes GroupEvents.
+func (s *Snapshot) GroupHistory() *History {
+	return NewHistory(s.GroupEvents, s.GroupsReadAt, s.Now.Add(-RecentTime))
+}
+
+// groupProblems returns the problems that doctor reports, by group.
+func (s *Snapshot) groupProblems() map[string][]Finding {
+	if len(s.ExaminedGroups) == 0 {
+		return nil
+	}
+	byName := map[string]*admin.GroupLag{}
+	for i, g := range s.Groups {
+		byName[g.Group] = &s.Groups[i]
+	}
+	history := s.GroupHistory()
+	history.Reads = func(group string, at kafka.TopicPartition) bool {
+		return byName[group] != nil && slices.ContainsFunc(byName[group].Partitions, func(p admin.PartitionLag) bool {
+			return p.TopicPartition() == at
+		})
+	}
+	problems := map[string][]Finding{}
+	for _, g := range s.ExaminedGroups {
+		problems[g.Name] = slices.DeleteFunc(history.Diagnose(g), func(p Finding) bool {
+			// What one of several groups has done is reported once, for the first of them.
+			isRepeated := len(p.Rivals) > 0 && p.Rivals[0] < g.Name
+			// checkRetention reports expired records, also for Apache Kafka and for groups that were not examined.
+			return p.Doubtful || isRepeated || p.Check == RecordsExpired
+		})
+	}
+	return problems
+}
+
+// checkGroups reports groups that rebalance all the time, are stuck or falling behind, or have skipped or repeated
+// records. It also reports records that retention has deleted or will delete before a group has read them.
+func (s *Snapshot) checkGroups() (found []Finding) {
+	skipped := map[groupPartition]bool{}
+	problems, offsetsPartitions := s.groupProblems(), s.PartitionCounts()[kafka.GroupTopic]
+	for _, g := range s.ExaminedGroups {
+		group := g.Name
+		for _, f := range problems[group] {
+			f.coordinator, f.offsetsIn = &g.Coordinator, offsetsPartition(group, offsetsPartitions)
+			for _, m := range g.Members {
+				f.members = append(f.members, events.Client(m.ClientID, m.Host))
+			}
+			if f.Fix == "" {
+				f.Fix = "stele group explain -- " + humanize.ShellQuote(group)
+			}
+			for _, at := range f.Partitions {
+				if f.Check == RecordsSkipped {
+					skipped[groupPartition{group, at}] = true
+				}
+			}
+			found = append(found, f)
+		}
+	}
+	return append(fewestOfEachCheck(found), s.checkRetention(skipped)...)
+}
+
+// offsetsPartition returns the partition that stores a group's offsets, given how many their topic has. It returns nil
+// for 0, as when the caller may not see that topic.
+func offsetsPartition(group string, partitions int32) *kafka.TopicPartition {
+	if partitions == 0 {
+		return nil
+	}
+	return new(partitionID(kafka.GroupTopic, javahash.Abs(group)%partitions))
+}
+
+// PartitionCounts returns the number of partitions of each topic.
+func (s *Snapshot) PartitionCounts() map[string]int32 {
+	counts := map[string]int32{}
+	for _, p := range s.Partitions {
+		counts[p.ID.Topic]++
+	}
+	return counts
+}
+
+// unassignedNotes describes the groups whose members have not noticed that partitions were added to their topic.
+func (s *Snapshot) unassignedNotes() (notes []string) {
+	const noticeTime = 30 * time.Second
+	addedAt := map[string]time.Time{}
+	for _, e := range s.Recent {
+		if e.Reason == events.PartitionsAdded {
+			addedAt[e.Topic] = e.Time
+		}
+	}
+	counts := s.PartitionCounts()
+	for _, g := range s.ExaminedGroups {
+		assigned := map[string]int32{}
+		for _, m := range g.Members {
+			for topic, partitions := range m.Assigned {
+				assigned[topic] += int32(len(partitions))
+			}
+		}
+		for _, topic := range slices.Sorted(maps.Keys(addedAt)) {
+			waited := s.Now.Sub(addedAt[topic])
+			if !g.Share && assigned[topic] > 0 && assigned[topic] < counts[topic] && waited >= noticeTime {
+				notes = append(notes, fmt.Sprintf("group %s has assigned only %d of the %d partitions of %s, to which some were "+
+					"added %s ago; consumers notice that only when they refresh their metadata (metadata.max.age.ms)", g.Name,
+					assigned[topic], counts[topic], topic, humanize.Duration(waited)))
+			}
+		}
+	}
+	return notes
+}
+
+// slowGroupNotes describes the groups that are slower than the writes, but not yet for long enough to be a finding.
+func (s *Snapshot) slowGroupNotes() (notes []string) {
+	problems := s.groupProblems()
+	for _, g := range s.ExaminedGroups {
+		if len(problems[g.Name]) > 0 {
+			continue
+		}
+		var slow []kafka.TopicPartition
+		var total Pace
+		consumed, written := g.Consumed(), map[kafka.TopicPartition]float64{}
+		for _, p := range g.Positions {
+			pace, ok := p.Pace()
+			if ok {
+				written[p.TopicPartition] = pace.Written
+			}
+			if ok && pace.isSlower() && consumed[p.TopicPartition] {
+				slow = append(slow, p.TopicPartition)
+				total.Add(pace)
+			}
+		}
+		if len(slow) > 0 {
+			notes = append(notes, fmt.Sprintf("group %s has been consuming more slowly than records are written in %s: %.1f "+
+				"records per second were written there and %.1f committed over the last %s%s; see `stele group explain %s`", g.Name,
+				namePartitions(slow), total.Written, total.Committed, humanize.Duration(total.Span),
+				prefixed("; ", describeSkew(slow, written)), operand(g.Name)))
+		}
+	}
+	return notes
+}
+
+// describeSkew names the busiest of the slow partitions if it gets far more records than the others of its topic, and
+// otherwise returns "". written has records per second, for the partitions whose rate is known. slow is not empty.
+func describeSkew(slow []kafka.TopicPartition, written map[kafka.TopicPartition]float64) string {
+	const factor = 5
+	busiest := slices.MaxFunc(slow, func(a, b kafka.TopicPartition) int { return cmp.Compare(written[a], written[b]) })
+	elsewhere, others := 0.0, 0
+	for tp, rate := range written {
+		if tp.Topic == busiest.Topic && tp != busiest {
+			elsewhere += rate
+			others++
+		}
+	}
+	if others == 0 || written[busiest] < factor*elsewhere/float64(others) {
+		return ""
+	}
+	return fmt.Sprintf("%s alone gets %.1f, and %s of the topic %.1f on average, so look at the producers' keys or partitioner",
+		busiest, written[busiest], humanize.Plural(others, "other partition"), elsewhere/float64(others))
+}
+
+type groupPartition struct {
+	group string
+	kafka.TopicPartition
+}
+
+// The following functions tell whether a finding about a group follows from another; see causations.
+
+func sharesGroup(cause, effect *Finding) bool { return overlap(cause.Groups, effect.Groups) }
+
+// hasCoordinator holds if the faulty broker is the one that receives the group's heartbeats and commits.
+func hasCoordinator(cause, effect *Finding) bool {
+	return effect.coordinator != nil && slices.Contains(cause.Nodes, *effect.coordinator)
+}
+
+// rejectsCommits holds if the group's coordinator cannot write its offsets and assignments.
+func rejectsCommits(cause, effect *Finding) bool {
+	if effect.offsetsIn != nil {
+		return slices.Contains(cause.Partitions, *effect.offsetsIn)
+	}
+	return slices.ContainsFunc(cause.Partitions, func(p kafka.TopicPartition) bool { return p.Topic == kafka.GroupTopic })
+}
+
+// sendsConsumerBack holds if a consumer has reset in a partition with a damaged segment.
+func sendsConsumerBack(cause, effect *Finding) bool {
+	return effect.followsDamage && sharesPartition(cause, effect)
+}
+
+// holdsBackFetches holds if the fetches of a member are throttled, or fail in every partition in which the group lags.
+func holdsBackFetches(cause, effect *Finding) bool {
+	var failing []kafka.TopicPartition
+	for _, y := range cause.symptoms {
+		isMember := func(id string) bool { return slices.Contains(effect.members, events.Client(id, y.Host)) }
+		if y.API != "Fetch" || !y.Ongoing || !slices.ContainsFunc(y.ClientIDs, isMember) {
+			continue
+		}
+		if cause.Check == ClientsThrottled {
+			return true
+		}
+		for _, partition := range y.Partitions {
+			failing = append(failing, partitionID(y.Topic, partition))
+		}
+	}
+	isUnaffected := func(at kafka.TopicPartition) bool { return !slices.Contains(failing, at) }
+	return len(effect.Partitions) > 0 && !slices.ContainsFunc(effect.Partitions, isUnaffected)
+}
+
+// failsForGroup holds if requests of the group itself fail. A failing fetch names no group, and may be another's.
+func failsForGroup(cause, effect *Finding) bool {
+	return slices.ContainsFunc(cause.symptoms, func(y *Symptom) bool {
+		return y.Group != "" && slices.Contains(effect.Groups, y.Group)
+	})
+}

@@ -1,0 +1,194 @@
+package rules
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// The rules in this file concern the links to other clusters. Each makes at most one finding for a link.
+
+const (
+	// mirrorSilence is how long a partition may be out of contact with its source. A leader change on either side takes less.
+	mirrorSilence = 10 * time.Second
+	// mirrorLag is the lag above which a failover would lose more than an operator expects.
+	mirrorLag = time.Minute
+)
+
+// mirrorLink is a link with its topics.
+type mirrorLink struct {
+	extension.MirrorLinkStatus
+	topics []admin.MirroredTopic
+}
+
+func (s *Snapshot) mirrorLinks() (links []mirrorLink) {
+	for _, status := range s.Mirrors.Links {
+		link := mirrorLink{MirrorLinkStatus: status}
+		for _, t := range s.Mirrors.Topics {
+			if t.Link == status.Name && t.SourceClusterID == status.SourceClusterID {
+				link.topics = append(link.topics, t)
+			}
+		}
+		links = append(links, link)
+	}
+	return links
+}
+
+// isMirror reports whether a topic is mirrored and not promoted.
+func (s *Snapshot) isMirror(topic string) bool {
+	return slices.ContainsFunc(s.Mirrors.Topics, func(t admin.MirroredTopic) bool {
+		return t.Topic == topic && t.Promotion == nil
+	})
+}
+
+func (s *Snapshot) checkMirrors() (found []Finding) {
+	for _, link := range s.mirrorLinks() {
+		for _, f := range []Finding{link.failed(), link.stalled(s.Now), link.lagging(), link.skipping(), link.missing()} {
+			if len(f.Evidence) > 0 {
+				f.Fix, f.subject = "stele mirror status "+operand(link.Name), link.Name
+				found = append(found, f)
+			}
+		}
+	}
+	return found
+}
+
+func (l mirrorLink) failed() Finding {
+	f := Finding{
+		Check: MirrorFailed, Severity: Critical,
+		Advice: "the mirrored records are kept, and nothing more is copied; promote the topic to keep them, or resume it with " +
+			"--truncate to follow the source",
+	}
+	for _, t := range l.topics {
+		if t.Failure != nil {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("%s (%s): %s", t.Topic, t.Failure.Cause, t.Failure.Detail))
+		}
+	}
+	f.Summary = fmt.Sprintf("the link %s has stopped mirroring %s", l.Name, humanize.Plural(len(f.Evidence), "topic"))
+	return f
+}
+
+func (l mirrorLink) stalled(now time.Time) Finding {
+	f := Finding{
+		Check: MirrorStalled, Severity: Warning,
+		Summary: fmt.Sprintf("the link %s cannot copy from its source, so its lag is unknown", l.Name),
+		Advice:  "fix the cause, after which the link continues by itself; if the source is lost, promote the link with --force",
+	}
+	isSilent := func(contactMs int64) bool { return contactMs < 0 || now.Sub(time.UnixMilli(contactMs)) > mirrorSilence }
+	// The source of a promoted link may be gone for good.
+	if sync := l.Sync; sync != nil && sync.Error != "" && isSilent(sync.LastContact) && l.State == extension.MirrorFollowing {
+		f.Evidence = append(f.Evidence, sync.Error)
+	}
+	for _, t := range l.topics {
+		// A paused topic counts too: without a lag, nothing else would say that it falls behind.
+		needsSource := t.Failure == nil && t.Promotion == nil
+		for _, p := range t.Leaders {
+			// A partition whose leader does not respond has a finding of its own.
+			leaderResponded := p.StateEpoch >= 0
+			if !needsSource || !leaderResponded || p.Error == "" || !isSilent(p.SourceSeen) {
+				continue
+			}
+			f.Partitions = append(f.Partitions, partitionID(t.Topic, p.Partition))
+			if !slices.Contains(f.Evidence, p.Error) {
+				f.Evidence = append(f.Evidence, p.Error)
+			}
+		}
+	}
+	return f
+}
+
+func (l mirrorLink) lagging() Finding {
+	f := Finding{
+		Check: MirrorLagging, Severity: Warning,
+		Advice: "check the bandwidth to the source, and its quota for the link; a first copy needs no action",
+	}
+	if l.BytesPerSecond > 0 {
+		f.Advice = fmt.Sprintf("the link is throttled to %s/s; raise that with stele mirror update if the source gets more",
+			humanize.Bytes(l.BytesPerSecond))
+	}
+	var records, longestMs int64
+	for _, t := range l.topics {
+		if t.LagMs <= mirrorLag.Milliseconds() {
+			continue
+		}
+		records, longestMs = records+t.LagRecords, max(longestMs, t.LagMs)
+		f.Evidence = append(f.Evidence,
+			fmt.Sprintf("%s is %s and %s behind", t.Topic, t.State, describeLag(t.LagRecords, t.LagMs)))
+		if t.State == extension.MirrorPaused {
+			f.Advice = "resume the paused topics before the source's retention deletes records that they lack"
+		}
+	}
+	f.Summary = fmt.Sprintf("the link %s is %s behind its source, which a failover would lose",
+		l.Name, describeLag(records, longestMs))
+	return f
+}
+
+func describeLag(records, ms int64) string {
+	return fmt.Sprintf("%s (%s)", humanize.Plural(int(records), "record"), humanize.Millis(ms))
+}
+
+func (l mirrorLink) skipping() Finding {
+	f := Finding{
+		Check: MirrorIncomplete, Severity: Warning,
+		Summary: fmt.Sprintf("the link %s does not copy everything that it selects", l.Name),
+		Advice:  "remove the cause, or change the link's patterns with stele mirror update",
+	}
+	if l.Sync != nil {
+		for _, problem := range l.Sync.Problems {
+			f.Evidence = append(f.Evidence, strings.TrimSpace(problem.Kind+" "+problem.Name)+": "+problem.Detail)
+		}
+	}
+	return f
+}
+
+func (l mirrorLink) missing() Finding {
+	f := Finding{
+		Check: MirrorRecordsMissing, Severity: Warning,
+		Summary: fmt.Sprintf("records of the source of the link %s were not mirrored", l.Name),
+		Advice: "read what the source still has, and produce it again if it is needed; this ends when the link is deleted, or " +
+			"when you acknowledge it",
+	}
+	for _, t := range l.topics {
+		for _, r := range t.Missed {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("%s-%d: the source deleted offsets %d to %d before they were copied",
+				t.Topic, r.Partition, r.From, r.To-1))
+		}
+		if t.Promotion == nil {
+			continue
+		}
+		for _, p := range t.Promotion.Partitions {
+			// Until the source returns, nothing is known to be missing.
+			if lost := t.Partition(p.Partition).Unmirrored(); lost != "" && p.SourceEnd >= 0 {
+				f.Evidence = append(f.Evidence, fmt.Sprintf("%s-%d is promoted, and %s", t.Topic, p.Partition, lost))
+			}
+		}
+	}
+	return f
+}
+
+// mirrorNotes gives the lag of each link that still mirrors a topic.
+func (s *Snapshot) mirrorNotes() (notes []string) {
+	for _, link := range s.mirrorLinks() {
+		mirrored := slices.DeleteFunc(link.topics, func(t admin.MirroredTopic) bool { return t.Promotion != nil })
+		isUnknown := func(t admin.MirroredTopic) bool { return t.LagRecords < 0 }
+		if len(mirrored) == 0 {
+			continue
+		}
+		if slices.ContainsFunc(mirrored, isUnknown) {
+			notes = append(notes, fmt.Sprintf("the lag of the link %s is unknown at present", link.Name))
+			continue
+		}
+		var records, longestMs int64
+		for _, t := range mirrored {
+			records, longestMs = records+t.LagRecords, max(longestMs, t.LagMs)
+		}
+		notes = append(notes, fmt.Sprintf("the link %s mirrors %s, and is %s behind its source", link.Name,
+			humanize.Plural(len(mirrored), "topic"), describeLag(records, longestMs)))
+	}
+	return notes
+}

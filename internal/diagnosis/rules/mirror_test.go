@@ -1,0 +1,95 @@
+package rules
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
+	t.Parallel()
+	type (
+		link  = extension.MirrorLinkStatus
+		topic = admin.MirroredTopic
+	)
+	failsFor := func(d time.Duration) func(*link, *topic) {
+		return func(_ *link, t *topic) {
+			t.LagRecords, t.Leaders[0].Error = -1, "connection refused"
+			t.Leaders[0].SourceSeen -= d.Milliseconds()
+		}
+	}
+	promoted := func(sourceEnd int64) func(*link, *topic) {
+		return func(l *link, t *topic) {
+			l.State, t.State = extension.MirrorPromoted, extension.MirrorPromoted
+			l.Sync.Error, l.Sync.LastContact = "connection refused", -1
+			t.Promotion = &extension.MirrorPromotion{Forced: true, Partitions: []extension.PromotedPartition{{End: 5, SourceEnd: sourceEnd}}}
+		}
+	}
+	for name, c := range map[string]struct {
+		change        func(*link, *topic)
+		checks, words string
+	}{
+		"a small lag":     {func(_ *link, t *topic) { t.LagRecords, t.LagMs = 3, 2000 }, "", "mirrors 1 topic, and is 3 records (2s) behind"},
+		"a leader change": {failsFor(time.Second), "", "the lag of the link dr is unknown"},
+		"a lost source":   {failsFor(time.Minute), MirrorStalled, "connection refused"},
+		"wrong credentials": {
+			func(l *link, _ *topic) { l.Sync.Error, l.Sync.LastContact = "wrong password", -1 }, MirrorStalled, "wrong password",
+		},
+		"a throttle": {
+			func(l *link, t *topic) { l.BytesPerSecond, t.LagRecords, t.LagMs = 1024, 9, 61_000 }, MirrorLagging, "throttled",
+		},
+		"a long pause": {
+			func(_ *link, t *topic) { t.State, t.LagRecords, t.LagMs = extension.MirrorPaused, 9, 61_000 }, MirrorLagging, "resume",
+		},
+		"a pause, and a lost source": {func(l *link, t *topic) {
+			l.State, t.State = extension.MirrorPaused, extension.MirrorPaused
+			failsFor(time.Minute)(l, t)
+		}, MirrorStalled, "connection refused"},
+		"a truncation": {func(_ *link, t *topic) {
+			t.State, t.Failure = extension.MirrorFailed, &extension.MirrorFailure{Cause: extension.MirrorSourceTruncated}
+		}, MirrorFailed, "t (source-truncated)"},
+		"a name that exists": {func(l *link, _ *topic) {
+			l.Sync.Problems = []extension.MirrorProblem{{Kind: "topic", Name: "u", Detail: "it exists"}}
+		}, MirrorIncomplete, "topic u: it exists"},
+		"a missed range": {
+			func(_ *link, t *topic) { t.Missed = []extension.MissedRange{{From: 3, To: 7}} }, MirrorRecordsMissing, "offsets 3 to 6",
+		},
+		"a promotion whose source is gone": {promoted(-1), "", ""},
+		"a promotion that lost nothing":    {promoted(5), "", ""},
+		"a promotion that lost records":    {promoted(9), MirrorRecordsMissing, "offsets 5 to 8"},
+	} {
+		s := healthySnapshot()
+		l := link{Name: "dr", State: extension.MirrorFollowing, Sync: &extension.MirrorSync{LastContact: s.Now.UnixMilli()}}
+		mirrored := topic{
+			MirrorTopic: extension.MirrorTopic{Topic: "t", Link: "dr", State: extension.MirrorFollowing},
+			Leaders:     []extension.MirrorPartition{{SourceSeen: s.Now.UnixMilli()}},
+		}
+		c.change(&l, &mirrored)
+		s.Mirrors = admin.Mirrors{Links: []link{l}, Topics: []topic{mirrored}}
+		report := s.Diagnose()
+		var checks []string
+		for _, f := range report.Findings {
+			checks = append(checks, f.Check)
+		}
+		text := fmt.Sprint(report.Findings, report.Notes)
+		if strings.Join(checks, " ") != c.checks || !strings.Contains(text, c.words) {
+			t.Errorf("%s: want %q with %q, got %q: %s", name, c.checks, c.words, checks, text)
+		}
+	}
+}
+
+func TestTheRecordsThatAFailbackRemovesAreNotCalledUnacknowledged(t *testing.T) {
+	t.Parallel()
+	s := ordinarySnapshot()
+	s.Mirrors.Topics = []admin.MirroredTopic{{MirrorTopic: extension.MirrorTopic{Topic: "t"}}}
+	s.happened(time.Minute, events.Event{Kind: events.Truncation, Reason: events.LogDiverged, Topic: "t"})
+	notes := fmt.Sprint(s.Diagnose().Notes)
+	if !strings.Contains(notes, "records of a mirror") || strings.Contains(notes, "acknowledged") {
+		t.Errorf("want a note about the mirror that says nothing about acknowledgements, got %s", notes)
+	}
+}

@@ -1,0 +1,97 @@
+package rules
+
+import (
+	"cmp"
+	"slices"
+)
+
+// A scope says when a rule applies.
+type scope int
+
+const (
+	everyCheck scope = iota
+	canStop          // only with Options.CanStop
+	inSync           // with Options.InSync, and in a general check
+	general          // only in a general check
+	// layout is like general, but only if no earlier rule has a finding, and no replicas are being rearranged. An outage
+	// skews the load, and changes what a repair should do.
+	layout
+)
+
+// table has all rules on a cluster. causations says which of their findings explain each other.
+var table = []struct {
+	scope scope
+	find  func(*Snapshot) []Finding
+}{
+	{everyCheck, (*Snapshot).checkController},
+	{canStop, (*Snapshot).checkStop},
+	{inSync, (*Snapshot).checkBrokers},
+	{inSync, (*Snapshot).checkVoters},
+	{inSync, (*Snapshot).checkPartitions},
+	{everyCheck, (*Snapshot).checkBrokerCount},
+	{general, (*Snapshot).checkInterruptions},
+	{general, (*Snapshot).checkPauses},
+	{general, (*Snapshot).checkLinks},
+	{general, (*Snapshot).checkThrottles},
+	{general, (*Snapshot).checkNetworks},
+	{general, (*Snapshot).checkSlowFollowers},
+	{general, (*Snapshot).checkSlowRequests},
+	{general, (*Snapshot).checkDemotions},
+	{layout, (*Snapshot).checkPlacement},
+	{general, (*Snapshot).checkDisks},
+	{general, (*Snapshot).checkCertificates},
+	{general, (*Snapshot).checkTransactions},
+	{general, (*Snapshot).checkUploads},
+	{general, (*Snapshot).checkGroups},
+	{general, (*Snapshot).checkStreams},
+	{general, (*Snapshot).checkSecondWriter},
+	{general, (*Snapshot).checkRemoteLogs},
+	{general, (*Snapshot).checkDiscarded},
+	{general, (*Snapshot).checkLost},
+	{general, (*Snapshot).checkRetentionPause},
+	{general, (*Snapshot).checkInternalRetention},
+	{general, (*Snapshot).checkJournals},
+	{general, (*Snapshot).checkLogStarts},
+	{general, (*Snapshot).checkMovedLogs},
+	{general, (*Snapshot).checkUncleanElections},
+	{general, (*Snapshot).checkCompaction},
+	{general, (*Snapshot).checkCleaners},
+	{general, (*Snapshot).checkClients},
+	{general, (*Snapshot).checkStranded},
+	{general, (*Snapshot).checkLoopbackListeners},
+	{general, (*Snapshot).checkLimits},
+	{general, (*Snapshot).checkService},
+	{general, (*Snapshot).checkBlockedMoves},
+	{general, (*Snapshot).checkRoomToCompact},
+	{general, (*Snapshot).checkFutureHolds},
+	{general, (*Snapshot).checkBackup},
+	{general, (*Snapshot).checkStoreSettings},
+	{general, (*Snapshot).checkRestore},
+	{general, (*Snapshot).checkMirrors},
+}
+
+// Diagnose applies the rules. It does not change the snapshot.
+func (s *Snapshot) Diagnose() Report {
+	var found []Finding
+	applies := map[scope]bool{
+		everyCheck: true, canStop: s.Options.CanStop != nil, inSync: s.Options.CanStop == nil, general: !s.Options.IsGate(),
+	}
+	for _, rule := range table {
+		applies[layout] = applies[general] && len(found) == 0 && !s.isRearranging()
+		if applies[rule.scope] {
+			found = append(found, rule.find(s)...)
+		}
+	}
+	order := Checks()
+	slices.SortStableFunc(found, func(a, b Finding) int {
+		return cmp.Or(a.Severity.Compare(b.Severity), cmp.Compare(slices.Index(order, a.Check), slices.Index(order, b.Check)))
+	})
+	identify(found)
+	found, accepted := s.setAside(found)
+	s.findCauses(found)
+	for i := range found {
+		found[i].bound()
+	}
+	notes := append(s.notes(), s.mirrorNotes()...)
+	return Report{s.ClusterID, found, append([]Unchecked{}, s.Unchecked...), accepted, notes, s.backup()}
+}

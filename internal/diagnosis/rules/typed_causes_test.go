@@ -1,0 +1,46 @@
+package rules
+
+import (
+	"testing"
+
+	"github.com/stelelog/stele/internal/telemetry/activity"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+func TestConsequencesAreFoundWithoutAnyMessage(t *testing.T) {
+	t.Parallel()
+	rebalancing := Finding{Check: GroupRebalancing, Groups: []string{"g"}, culprits: []string{events.Client("app", "10.0.0.9")}}
+	full := Finding{Check: DiskFull, Nodes: []int32{1}}
+	expired := Finding{Check: CertificateExpiring, Severity: Critical, Nodes: []int32{1}}
+	expelled := activity.Failure{Error: "UNKNOWN_MEMBER_ID", Group: "g"}
+	for name, c := range map[string]struct {
+		cause          Finding
+		effect, client string
+		failure        activity.Failure
+		follows        bool
+	}{
+		"throttled for space":    {full, ClientsThrottled, "app", activity.Failure{Cause: activity.LowDiskSpace}, true},
+		"throttled by a quota":   {full, ClientsThrottled, "app", activity.Failure{}, false},
+		"certificate rejected":   {expired, ConnectionsFailing, "", activity.Failure{Cause: activity.CertificateRejected}, true},
+		"handshake failed":       {expired, ConnectionsFailing, "", activity.Failure{Cause: activity.HandshakeFailed}, true},
+		"wrong password":         {expired, ConnectionsFailing, "", activity.Failure{}, false},
+		"the client that leaves": {rebalancing, RequestsFailing, "app", expelled, true},
+		"another client":         {rebalancing, RequestsFailing, "ap", expelled, false},
+	} {
+		y := &Symptom{activity.Symptom{ClientIDs: []string{c.client}, Failure: c.failure}, []int32{1}}
+		effect := Finding{Check: c.effect, symptoms: []*Symptom{y}}
+		if follows := causeOf(&effect, []Finding{c.cause}) != nil; follows != c.follows {
+			t.Errorf("%s: follows from %s: %t, want %t", name, c.cause.Check, follows, c.follows)
+		}
+	}
+}
+
+func TestAMemberThatSaysWhyItLeavesIsNotSuspectedOfSlowPolls(t *testing.T) {
+	t.Parallel()
+	for _, hasReason := range []bool{false, true} {
+		left := eventAt(300, events.MemberLeft, "g", "maxPollIntervalMs", 300_000, "hasClientReason", hasReason)
+		if suspected := (membership{eventEpoch, left}).likelySlowPoll(); suspected == hasReason {
+			t.Errorf("gave a reason: %t, suspected: %t; want a suspicion only without a reason", hasReason, suspected)
+		}
+	}
+}

@@ -1,0 +1,306 @@
+package snapshot
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// Brokers returns the connection to a broker, or nil if that broker is known to be unavailable.
+type Brokers func(id int32) kmsg.Requestor
+
+// askEach sends the work of each available broker to it, concurrently.
+func askEach[T any](brokers Brokers, work map[int32]T, ask func(kmsg.Requestor, T) error) error {
+	var all sync.WaitGroup
+	failures := make(chan error, len(work))
+	for id, part := range work {
+		if conn := brokers(id); conn != nil {
+			all.Go(func() {
+				if err := ask(conn, part); err != nil {
+					failures <- admin.WrapError(fmt.Sprint("broker ", id), err)
+				}
+			})
+		}
+	}
+	all.Wait()
+	close(failures)
+	var errs []error
+	for err := range failures {
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// groupsPerRequest keeps a response small, since each group adds all its offsets.
+const groupsPerRequest = 100
+
+// ReadProgress adds what the coordinators know to the groups. Brokers that lack the tagged field add nothing.
+func ReadProgress(ctx context.Context, brokers Brokers, groups []*rules.Group) error {
+	byCoordinator := map[int32][]*rules.Group{}
+	for _, g := range groups {
+		if !g.Share {
+			byCoordinator[g.Coordinator] = append(byCoordinator[g.Coordinator], g)
+		}
+	}
+	return askEach(brokers, byCoordinator, func(conn kmsg.Requestor, groups []*rules.Group) error {
+		for chunk := range slices.Chunk(groups, groupsPerRequest) {
+			if err := requestProgress(ctx, conn, chunk); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+func requestProgress(ctx context.Context, conn kmsg.Requestor, groups []*rules.Group) error {
+	req, byName := kmsg.NewPtrOffsetFetchRequest(), map[string]*rules.Group{}
+	for _, g := range groups {
+		requested := kmsg.NewOffsetFetchRequestGroup()
+		requested.Group = g.Name
+		requested.Topics = []kmsg.OffsetFetchRequestGroupTopic{} // nil would return all offsets a second time
+		extension.TagGroupProgress.Set(&requested.UnknownTags, []byte{1})
+		req.Groups = append(req.Groups, requested)
+		byName[g.Name] = g
+	}
+	resp, err := req.RequestWith(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for _, result := range resp.Groups {
+		field, g := extension.TagGroupProgress.Get(&result.UnknownTags), byName[result.Group]
+		if err := kerr.ErrorForCode(result.ErrorCode); err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
+			return err
+		}
+		if field == nil || g == nil {
+			continue
+		}
+		var progress extension.GroupProgress
+		if err := json.Unmarshal(field, &progress); err != nil {
+			return err
+		}
+		setProgress(g, progress)
+	}
+	return nil
+}
+
+// setProgress stores the response of the group's coordinator.
+func setProgress(g *rules.Group, progress extension.GroupProgress) {
+	g.Awaited, g.Silent, g.CoordinatorAge = progress.Awaited, progress.Silent, saturate.Millis(progress.LoadedMs)
+	byPartition := map[kafka.TopicPartition]*extension.OffsetProgress{}
+	for i, o := range progress.Offsets {
+		if len(o.CommitsMs) > 0 {
+			byPartition[kafka.TopicPartition{Topic: o.Topic, Partition: o.Partition}] = &progress.Offsets[i]
+		}
+	}
+	for i := range g.Positions {
+		g.Positions[i].Progress = byPartition[g.Positions[i].TopicPartition]
+	}
+}
+
+type backlogQuery struct {
+	positions []*rules.Position
+	requested []extension.BacklogPosition
+}
+
+// ReadBacklogs adds what the leaders know to the groups that may be stuck or falling behind. It must follow
+// ReadProgress. Brokers that lack the tagged field add nothing.
+func ReadBacklogs(ctx context.Context, brokers Brokers, groups []*rules.Group) error {
+	byLeader := map[int32]map[kafka.TopicPartition]*backlogQuery{}
+	for _, g := range groups {
+		for _, p := range g.SelectBacklogs() {
+			if byLeader[p.Leader] == nil {
+				byLeader[p.Leader] = map[kafka.TopicPartition]*backlogQuery{}
+			}
+			q := byLeader[p.Leader][p.TopicPartition]
+			if q == nil {
+				q = &backlogQuery{}
+				byLeader[p.Leader][p.TopicPartition] = q
+			}
+			requested := extension.BacklogPosition{Offset: max(p.Offset, 0)}
+			if g.Share {
+				requested.ShareGroup = g.Name
+			}
+			q.positions, q.requested = append(q.positions, p), append(q.requested, requested)
+		}
+	}
+	return askEach(brokers, byLeader, func(conn kmsg.Requestor, queries map[kafka.TopicPartition]*backlogQuery) error {
+		return requestBacklogs(ctx, conn, queries)
+	})
+}
+
+func requestBacklogs(ctx context.Context, conn kmsg.Requestor, queries map[kafka.TopicPartition]*backlogQuery) error {
+	byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
+	for at, q := range queries {
+		requested := kmsg.NewListOffsetsRequestTopicPartition()
+		requested.Partition, requested.Timestamp = at.Partition, -1 // latest
+		field, _ := json.Marshal(q.requested)                       // cannot fail
+		extension.TagBacklog.Set(&requested.UnknownTags, field)
+		byTopic[at.Topic] = append(byTopic[at.Topic], requested)
+	}
+	req := kmsg.NewPtrListOffsetsRequest()
+	for topic, partitions := range byTopic {
+		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: topic, Partitions: partitions})
+	}
+	resp, err := req.RequestWith(ctx, conn)
+	if err != nil {
+		return err
+	}
+	for _, t := range resp.Topics {
+		for _, result := range t.Partitions {
+			q := queries[kafka.TopicPartition{Topic: t.Topic, Partition: result.Partition}]
+			field := extension.TagBacklog.Get(&result.UnknownTags)
+			if q == nil || field == nil {
+				continue
+			}
+			var backlog extension.Backlog
+			if err := json.Unmarshal(field, &backlog); err != nil {
+				return err
+			}
+			for i, waiting := range backlog.Waiting[:min(len(backlog.Waiting), len(q.positions))] {
+				q.positions[i].Ends, q.positions[i].Waiting = backlog.Ends, waiting
+			}
+		}
+	}
+	return nil
+}
+
+const groupHealthSubject = "stuck, rebalancing and skipping groups"
+
+// maxExamined limits the groups whose members one pass describes. Each takes up to five requests.
+const maxExamined = 500
+
+const (
+	// oldLag is the age of a running group's next record from which its rates are compared.
+	oldLag = 20 * time.Second
+	// maxThorough limits the groups for which the leaders are asked about every partition.
+	maxThorough = 10
+)
+
+// readGroupHealth collects what the rules on groups need. Healthy groups cost one request per broker for the events,
+// and one for the history of their offsets. Only groups with a sign of trouble are examined further.
+func (c *collector) readGroupHealth(ctx context.Context) {
+	// noteLimits has reported what Apache Kafka lacks, and what the caller may not see.
+	if status := c.direct.Bootstrap; status == nil || status.Denied || len(c.Groups) == 0 {
+		return
+	}
+	recorded, eventsErr := c.direct.GroupEvents(ctx)
+	c.GroupEvents, c.GroupsReadAt = recorded, c.Now
+	history := c.GroupHistory()
+	var active []*rules.Group
+	thorough, incomplete, counts := 0, map[string]bool{}, c.PartitionCounts()
+	for _, lag := range c.Groups {
+		g := c.groupFacts(lag)
+		isSettled := lag.State == "Stable" || lag.State == "Empty"
+		// The leaders' history shows whether such a group is slow, or has had records waiting while its members came and went.
+		hasOldLag := lag.State == "Stable" && lag.LagTime != nil && time.Duration(*lag.LagTime) >= oldLag
+		if thorough < maxThorough && lag.Lag > 0 && !lag.Share && (hasOldLag || history.Mentions(g)) {
+			g.Thorough = true
+			thorough++
+		}
+		if len(incomplete) < maxThorough && lag.State == "Stable" && !lag.Share && lacksCommits(lag, counts) {
+			incomplete[g.Name] = true
+		}
+		if lag.Lag > 0 || incomplete[g.Name] || !isSettled || history.Mentions(g) {
+			active = append(active, g)
+		}
+	}
+	progressErr := ReadProgress(ctx, c.direct.Responsive, active)
+	c.GroupsReadAt = time.Now()
+	history = c.GroupHistory()
+	suspects := slices.DeleteFunc(active, func(g *rules.Group) bool {
+		return !g.Thorough && !incomplete[g.Name] && !g.HasSuspects() && !g.IsRebalancing() && !history.Mentions(g)
+	})
+	examined, membersErr := c.readMembers(ctx, suspects)
+	backlogErr := ReadBacklogs(ctx, c.direct.Responsive, examined)
+	c.nameTransactions(ctx, examined)
+	c.ExaminedGroups = examined
+	c.skip(groupHealthSubject, errors.Join(eventsErr, progressErr, membersErr, backlogErr))
+}
+
+func (c *collector) groupFacts(lag admin.GroupLag) *rules.Group {
+	g := &rules.Group{Name: lag.Group, Coordinator: lag.Coordinator, Share: lag.Share}
+	for _, p := range lag.Partitions {
+		at := p.TopicPartition()
+		g.Positions = append(g.Positions, rules.Position{
+			TopicPartition: at, Leader: c.direct.Leader(at), Offset: p.CommittedOffset, LogStart: p.LogStart, Lag: p.Lag,
+		})
+	}
+	return g
+}
+
+// readMembers sets the members of groups, and returns the groups for which they are known.
+func (c *collector) readMembers(ctx context.Context, groups []*rules.Group) ([]*rules.Group, error) {
+	isEmpty := map[string]bool{}
+	for _, g := range c.Groups {
+		isEmpty[g.Group] = g.State == "Empty"
+	}
+	var all errgroup.Group
+	all.SetLimit(16)
+	known, described := make([]*rules.Group, len(groups)), 0
+	for i, g := range groups {
+		if isEmpty[g.Name] {
+			known[i] = g
+		} else if described++; described <= maxExamined {
+			all.Go(func() error {
+				membership, err := admin.DescribeMembership(ctx, c.client, "describe group "+g.Name, g.Name)
+				if err == nil {
+					g.Members, known[i] = membership.Members, g
+				}
+				return err
+			})
+		}
+	}
+	err := all.Wait()
+	if described > maxExamined {
+		err = errors.Join(err, fmt.Errorf("only %d of %d suspect groups were examined", maxExamined, described))
+	}
+	return slices.DeleteFunc(known, func(g *rules.Group) bool { return g == nil }), err
+}
+
+// nameTransactions finds the producers of the transactions at which groups are waiting. If that fails, the finding says
+// that the producer is unknown.
+func (c *collector) nameTransactions(ctx context.Context, groups []*rules.Group) {
+	waiting, topics := map[kafka.TopicPartition][]*rules.Position{}, map[string]bool{}
+	for _, g := range groups {
+		for i := range g.Positions {
+			if p := &g.Positions[i]; p.InTransaction() {
+				waiting[p.TopicPartition], topics[p.Topic] = append(waiting[p.TopicPartition], p), true
+			}
+		}
+	}
+	if len(topics) == 0 {
+		return
+	}
+	open, _ := admin.NewTransactions(c.client).ListOpen(ctx, slices.Collect(maps.Keys(topics)), 0)
+	for _, t := range open {
+		for _, p := range waiting[kafka.TopicPartition{Topic: t.Topic, Partition: t.Partition}] {
+			if t.StartOffset == p.Ends[len(p.Ends)-1].LastStableOffset {
+				p.Transaction = rules.Producer(t.ProducerID, t.ID)
+			}
+		}
+	}
+}
+
+// lacksCommits reports whether a group has offsets in only some partitions of a topic.
+func lacksCommits(lag admin.GroupLag, partitionCounts map[string]int32) bool {
+	committed := map[string]int32{}
+	for _, p := range lag.Partitions {
+		committed[p.Topic]++
+	}
+	return slices.ContainsFunc(lag.Partitions, func(p admin.PartitionLag) bool { return committed[p.Topic] < partitionCounts[p.Topic] })
+}
