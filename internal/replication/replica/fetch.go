@@ -83,7 +83,7 @@ type FetchedPartition struct {
 
 	view        *log.View
 	remote      *tier.Records // holds Records if they are remote
-	trimmed     int           // bytes of a partial batch that were removed from Records; they count towards the limits
+	trimmed     int           // bytes that were removed from the end of Records; they count towards the limits
 	fromOlder   bool          // Records are from an older segment than the last that the fetcher may read
 	pending     bool          // the remote records are not available yet
 	throttled   bool          // the leader replication quota applies

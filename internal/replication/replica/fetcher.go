@@ -411,6 +411,10 @@ func (f *fetcher) processResponse(ctx context.Context, leader Leader, responses 
 		seen[k] = true
 		plan.touched = append(plan.touched, k)
 		t := fetchResult{fetchTarget: plan.targets[k], query: plan.queries[k], response: response}
+		// A batch of the follower's own last epoch would prove that the leader has the same records before it (P4).
+		if response.Err == nil && t.startsEpoch() {
+			t.p.refetchUnconfirmed(t.query, response)
+		}
 		// An empty follower drops the records, and starts after the uploaded ones instead (KIP-1023).
 		skips := len(response.Records) > 0 && !t.state.triedSkip && t.p.maySkipUploaded()
 		if !skips && t.mayDefer() {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -87,4 +88,30 @@ func (p *Partition) slowestFollower() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.state.SlowestFollower(p.m.broker)
+}
+
+// refetchUnconfirmed turns a, the response to a follower's fetch q, into a diverging response if the follower's uncommitted
+// records end where the leader's log is compacted. The follower then fetches those offsets again.
+//
+// Suppose that the follower has the uncommitted offsets 100 to 179 of epoch 1, and that epoch 2 began at 100. Compaction keeps
+// the header at 100, but retention can delete that header, and so can Kafka's cleaner. If the next batch is at 190, a leader
+// that has copied the log believes that epoch 1 ends at 190. The follower alone would keep records that were never committed.
+func (p *Partition) refetchUnconfirmed(q FollowQuery, a *Followed) {
+	// A Kafka leader does not send ReliedTo, so only a gap shows its compaction.
+	isCompacted := a.ReliedTo > 0 || record.Batch(a.Records).BaseOffset() > q.FetchOffset
+	l := p.log()
+	// Nothing is compacted beyond the end of an electable replica.
+	if !isCompacted || p.electable(l) {
+		return
+	}
+	pos := positionsOfLog(l)
+	// The checkpointed high watermark can be old, but only committed records are ever compacted.
+	committed := max(pos.HighWatermark, l.CompactedTo())
+	hasUncommittedTail := q.FetchOffset == pos.End && pos.End > committed
+	// Deleted offsets do not matter. Offsets that the leader has not committed would be fetched again and again.
+	leaderHasCommitted := a.LogStart < pos.End && pos.End <= a.HighWatermark
+	if hasUncommittedTail && leaderHasCommitted {
+		a.Records, a.Diverging = nil, true
+		a.DivergingEpoch = partitionstate.OffsetAndEpoch{Epoch: q.LastFetchedEpoch, Offset: committed}
+	}
 }

@@ -74,7 +74,7 @@ func (m *Manager) Salvage(ctx context.Context, tp kafka.TopicPartition, execute 
 		return lost, err
 	}
 	if len(lost) == 0 {
-		// In a compacted log, an empty file in place of a missing one is a valid gap, so nothing had to be rewritten.
+		// Where Kafka has compacted the log, an empty file in place of a missing one is a valid gap, and is not rewritten.
 		lost = known
 	}
 	isServing := func() bool {

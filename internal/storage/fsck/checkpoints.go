@@ -37,6 +37,11 @@ func readClosedLog(fsys vfs.FS, dir string) (segment.ClosedLog, error) {
 	}
 	_, err := fsys.Stat(filepath.Join(parent, log.CleanShutdownName))
 	c.Clean = err == nil
+	_, err = fsys.Stat(filepath.Join(parent, log.TopicIDCheckpoint))
+	c.TakenOver = errors.Is(err, fs.ErrNotExist)
+	if err != nil && !c.TakenOver {
+		return c, err
+	}
 	return c, nil
 }
 

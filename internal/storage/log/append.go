@@ -653,8 +653,8 @@ func (l *Log) writeRun(data []byte, batches []batchInfo) (err error) {
 	st, meta := l.active, l.activeMeta
 	interval := int64(l.config.Load().IndexIntervalBytes)
 	for i := range batches {
-		if st.size == 0 {
-			// segment.ms is measured from the segment's first batch.
+		if st.maxTimestamp.timestamp == record.NoTimestamp {
+			// segment.ms is measured from the segment's first timestamp. A copy of a compacted log can start without one.
 			meta.firstTimestamp = batches[i].maxTimestamp
 		}
 		st.add(seg.base, &batches[i], &meta.sinceIndexEntry, interval)

@@ -105,3 +105,19 @@ func TestReadersFindTheRecordsAfterManyEmptyBatches(t *testing.T) {
 	run := must(v.Read(2, v.HighWatermark, 1<<20, true))
 	expect(t, "the bytes before the second empty batch", run.BeforeEmptyRun().Length, record.HeaderSize)
 }
+
+func TestACopyThatStartsWithAnEmptyBatchRollsByTheTimeOfItsRecords(t *testing.T) {
+	t.Parallel()
+	for _, restart := range []bool{false, true} {
+		c := DefaultConfig()
+		c.Cleanup, c.SegmentMs = CleanupCompact, 1000
+		x := newTester(t, c).open()
+		x.replicate(record.NewEmptyBatch(0, 0, 0))
+		x.append(exactlyKeyed(100, ts0, "a"))
+		if restart {
+			x.close().open(clean)
+		}
+		x.append(exactlyKeyed(100, ts0+2000, "a"))
+		expect(t, "the number of segments", len(x.viewUntilEnd(t).Segments()), 2)
+	}
+}

@@ -75,6 +75,7 @@ func (c *cleaning) freeReplaced() {
 func (c *cleaning) measure(group segmentRange) (bytes int64, err error) {
 	trial := c.filter
 	trial.txns = c.filter.txns.clone()
+	trial.segmentEnd = c.view.list.segs[group.to].base
 	trial.removable = c.l.removableBelow()
 	for i := group.from; i < group.to && err == nil; i++ {
 		err = c.scan(i, 0, func(b record.Batch) error {

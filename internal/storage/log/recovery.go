@@ -87,7 +87,10 @@ func open(o Options, scanFrom int64) (*Log, error) {
 		l.publish()
 	}
 	// The next Open can no longer tell that Kafka has left these gaps.
-	if err := l.allowGapsBelow(ld.lastAcceptedGap); err != nil {
+	if err := l.allowGapsBelow(ld.lastAcceptedGap); IsFull(err) {
+		// A node must start on a full disk. Until the next pass writes the file, Kafka's cleaner checkpoint explains the gaps.
+		l.compaction.contiguousFrom = ld.lastAcceptedGap
+	} else if err != nil {
 		ld.closeFiles()
 		return nil, err
 	}

@@ -160,7 +160,7 @@ func (d *loader) recoverSegment(i int, order *scanOrder) (invalid int64, err err
 		if b == nil {
 			break
 		}
-		if st.size == 0 {
+		if st.maxTimestamp.timestamp == record.NoTimestamp {
 			d.lastMeta.firstTimestamp = b.MaxTimestamp()
 		}
 		if err := l.assignScanned(b); err != nil {

@@ -333,18 +333,21 @@ func searchContiguous(seg *logSegment, st *segmentState, offset, pos, end int64)
 	}
 }
 
-// firstTimestamp returns the max timestamp of the first batch, or -1 for an empty segment.
+// firstTimestamp returns the max timestamp of the first batch that has records or a timestamp, or -1 if there is none.
 func firstTimestamp(f vfs.File, size int64) (int64, error) {
 	r := segment.NewHeaderReader(f, size)
 	defer r.Close()
-	b, err := r.Header(0)
-	if err == io.EOF {
-		return record.NoTimestamp, nil
+	for pos := int64(0); pos < size; {
+		b, err := r.Header(pos)
+		if err != nil {
+			return 0, err
+		}
+		if b.Count() > 0 || b.MaxTimestamp() != record.NoTimestamp {
+			return b.MaxTimestamp(), nil
+		}
+		pos += int64(b.Length())
 	}
-	if err != nil {
-		return 0, err
-	}
-	return b.MaxTimestamp(), nil
+	return record.NoTimestamp, nil
 }
 
 // hasReaders reports whether a view other than the log's own references seg.

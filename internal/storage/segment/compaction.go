@@ -72,13 +72,16 @@ func (l ClosedLog) ContiguousFrom(fsys vfs.FS, dir string, names []string) int64
 		return 0
 	}
 	stored, err := ReadCompaction(fsys, dir)
-	// Kafka ignores the file, which is therefore out of date after a migration to Kafka and back. Stele raises ReliedTo
-	// before the cleaner checkpoint, and checkpoints every log start offset when it stops.
-	cleanedByKafka := l.CleanedTo > stored.ReliedTo
+	// Kafka ignores the file, which is therefore out of date after a migration to Kafka and back. Unlike Kafka, Stele
+	// checkpoints every log start offset when it stops.
 	closedByKafka := l.Clean && l.LogStart < 0
 	isUnreadable := err != nil && !errors.Is(err, fs.ErrNotExist)
-	if l.TakenOver || cleanedByKafka || closedByKafka || isUnreadable {
+	if l.TakenOver || closedByKafka || isUnreadable {
 		return math.MaxInt64
+	}
+	// Stele raises ReliedTo before the cleaner checkpoint.
+	if cleanedByKafka := l.CleanedTo > stored.ReliedTo; cleanedByKafka {
+		return max(stored.ContiguousFrom, l.CleanedTo)
 	}
 	return stored.ContiguousFrom
 }
