@@ -160,10 +160,8 @@ func awaitACLs(ctx context.Context, client *kgo.Client, changed []acl.Entry, exi
 			if err != nil || len(found) > 0 == exist {
 				break
 			}
-			select {
-			case <-ctx.Done():
+			if !Pause(ctx, 10*time.Millisecond) {
 				return
-			case <-time.After(10 * time.Millisecond):
 			}
 		}
 	}
@@ -176,17 +174,35 @@ func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, know
 	if err != nil || len(cluster.Brokers) == 0 {
 		return policy, false
 	}
-	resp, err := (&kmsg.DescribeConfigsRequest{Resources: []kmsg.DescribeConfigsRequestResource{{
-		ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: fmt.Sprint(cluster.Brokers[0].NodeID),
-		ConfigNames: []string{"super.users", "allow.everyone.if.no.acl.found"},
-	}}}).RequestWith(ctx, client)
-	if err != nil || len(resp.Resources) != 1 || resp.Resources[0].ErrorCode != 0 {
+	resource, err := requestConfigs(ctx, client, kmsg.ConfigResourceTypeBroker, fmt.Sprint(cluster.Brokers[0].NodeID),
+		"super.users", "allow.everyone.if.no.acl.found")
+	if err != nil {
 		return policy, false
 	}
 	values, known := map[string]string{}, true
-	for _, c := range resp.Resources[0].Configs {
-		values[c.Name], known = StringOrEmpty(c.Value), known && c.Value != nil
+	for _, c := range resource.Configs {
+		values[c.Key], known = StringOrEmpty(c.Value), known && c.Value != nil
 	}
 	allowIfNoACL := strings.EqualFold(strings.TrimSpace(values["allow.everyone.if.no.acl.found"]), "true")
 	return acl.NewPolicy(config.SplitPrincipals(values["super.users"]), allowIfNoACL), known
+}
+
+// ACLView is an ACL with Kafka's names instead of its codes.
+type ACLView struct {
+	Permission   string `json:"permission"`
+	Principal    string `json:"principal"`
+	Host         string `json:"host"`
+	Operation    string `json:"operation"`
+	ResourceType string `json:"resourceType"`
+	ResourceName string `json:"resourceName"`
+	PatternType  string `json:"patternType"`
+}
+
+// ViewOfACL converts an ACL for display.
+func ViewOfACL(entry acl.Entry) ACLView {
+	f := ExactACL(entry)
+	return ACLView{
+		f.PermissionType.String(), entry.Principal, entry.Host, security.Operation(entry.Operation).String(),
+		security.ResourceType(entry.ResourceType).String(), entry.ResourceName, f.ResourcePatternType.String(),
+	}
 }

@@ -31,10 +31,7 @@ func (e *RejectedError) Error() string {
 
 // NameBrokers returns "broker 1" or "brokers 1,2".
 func NameBrokers(ids []int32) string {
-	if len(ids) == 1 {
-		return "broker " + humanize.IDs(ids)
-	}
-	return "brokers " + humanize.IDs(ids)
+	return humanize.Agree(len(ids), "broker ", "brokers ") + humanize.IDs(ids)
 }
 
 // ChangeBrokers sends a change to the active controller. what names it in an error. If the controller rejects it, the error
@@ -129,10 +126,8 @@ func await(
 			progress(waitingFor)
 			reported, lastReport = waitingFor, time.Now()
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, interval) {
 			return ctx.Err()
-		case <-time.After(interval):
 		}
 	}
 }

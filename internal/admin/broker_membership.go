@@ -387,7 +387,8 @@ func checkHoldsNothing(ctx context.Context, client *kgo.Client, id int32) error 
 	case len(onlyCopies) > 0:
 		return fmt.Errorf("unregister broker %d: it has %s, and the records of %s may be lost because no other replica is "+
 			"in sync (%s); start it and run `stele broker remove %[1]d`, or pass --force if its disks are gone", id,
-			humanize.Plural(replicas, "replica"), humanize.Plural(len(onlyCopies), "partition"), firstNames(onlyCopies))
+			humanize.Plural(replicas, "replica"), humanize.Plural(len(onlyCopies), "partition"),
+			humanize.FirstNames(onlyCopies, ", ", 10))
 	case replicas > 0:
 		return fmt.Errorf("unregister broker %d: it has %s, which would stay assigned to it; run `stele broker remove "+
 			"%[1]d`, which first restores them on other brokers, or pass --force", id, humanize.Plural(replicas, "replica"))
@@ -396,13 +397,4 @@ func checkHoldsNothing(ctx context.Context, client *kgo.Client, id int32) error 
 			"remove %[1]d`, or pass --force", id, humanize.Plural(d.Bootstrap.HiddenTopics, "topic"))
 	}
 	return nil
-}
-
-// firstNames joins the first names, and counts the others.
-func firstNames(names []string) string {
-	const shown = 10
-	if len(names) <= shown {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
 }

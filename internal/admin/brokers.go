@@ -4,7 +4,6 @@ import (
 	"context"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // BrokerLoad is a broker with its leader and replica counts.
@@ -27,9 +26,7 @@ func BrokerLoads(ctx context.Context, client *kgo.Client) ([]*BrokerLoad, error)
 		brokers = append(brokers, load)
 		byID[b.Broker] = load
 	}
-	metadata := kmsg.NewPtrMetadataRequest()
-	metadata.Topics = nil // all topics
-	response, err := metadata.RequestWith(ctx, bootstrapServers{client})
+	response, err := RequestMetadata(ctx, bootstrapServers{client})
 	if err != nil {
 		return nil, WrapError("list topics", err)
 	}

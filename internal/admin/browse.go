@@ -48,11 +48,7 @@ func (p PartitionState) atLeader() PartitionLeader {
 // ListTopicStates returns the named topics, or all that the client may describe, sorted by name. It fails if a named
 // topic is unknown or denied.
 func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) ([]TopicState, error) {
-	req := kmsg.NewPtrMetadataRequest()
-	for _, name := range names {
-		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
-	}
-	resp, err := req.RequestWith(ctx, bootstrapServers{client})
+	resp, err := RequestMetadata(ctx, bootstrapServers{client}, names...)
 	if err != nil {
 		return nil, WrapError("list topics", err)
 	}
@@ -203,17 +199,17 @@ func ReplicaEnds(ctx context.Context, client *kgo.Client, p PartitionState) []in
 func LeaderSizes(ctx context.Context, client *kgo.Client, partitions []PartitionState) PartitionNumbers {
 	sizes, _ := queryEachLeader(ctx, "describe log directories", partitions,
 		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
-			req := kmsg.NewPtrDescribeLogDirsRequest()
+			var wanted []kmsg.DescribeLogDirsRequestTopic
 			for topic, ids := range topics {
-				req.Topics = append(req.Topics, kmsg.DescribeLogDirsRequestTopic{Topic: topic, Partitions: ids})
+				wanted = append(wanted, kmsg.DescribeLogDirsRequestTopic{Topic: topic, Partitions: ids})
 			}
-			resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(leader))})
+			dirs, err := requestLogDirs(ctx, reconnecting{client.Broker(int(leader))}, leader, wanted)
 			if err != nil {
 				return nil, err
 			}
 			found := PartitionNumbers{}
-			for _, dir := range resp.Dirs {
-				for _, r := range NewLogDir(leader, &dir).Replicas {
+			for _, dir := range dirs {
+				for _, r := range dir.Replicas {
 					at := kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 					found[at] = max(found[at], r.Size) // a future replica is listed separately
 				}

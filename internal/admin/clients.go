@@ -26,20 +26,13 @@ type Activity struct {
 // DescribeActivity asks every unfenced broker for the rows that q selects. It fails only if no broker responds. A
 // client without DESCRIBE on the cluster gets only the clients of its own principal; see OwnOnly.
 func DescribeActivity(ctx context.Context, client *kgo.Client, q activity.Query) (Activity, error) {
-	cluster, reports, errs, err := callBrokers(ctx, client, call.Activity, q)
-	if err != nil {
+	reports, err := callBrokers(ctx, client, "list the clients of", call.Activity, q)
+	if err = cmp.Or(err, reports.allFailed()); err != nil {
 		return Activity{}, err
 	}
-	a := Activity{Query: q, Brokers: map[int32]activity.Report{}}
-	for i, b := range cluster.Brokers {
-		if errs[i] != nil {
-			a.Missing = append(a.Missing, describeTimeout(WrapError(fmt.Sprint("list the clients of broker ", b.NodeID), errs[i])))
-			continue
-		}
-		a.Brokers[b.NodeID] = reports[i]
-	}
-	if len(a.Brokers) == 0 && len(a.Missing) > 0 {
-		return Activity{}, a.Missing[0]
+	a := Activity{Query: q, Brokers: map[int32]activity.Report{}, Missing: reports.missing}
+	for i, broker := range reports.brokers {
+		a.Brokers[broker] = reports.values[i]
 	}
 	return a, nil
 }

@@ -16,7 +16,6 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -119,28 +118,25 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client, access 
 			limited, cancel := context.WithTimeout(ctx, QueryTimeout)
 			defer cancel()
 			for _, err := range describe(limited) {
+				if err == nil {
+					continue
+				}
 				mu.Lock()
 				v.Missing = append(v.Missing, describeTimeout(err).Error())
 				mu.Unlock()
 			}
 		})
 	}
-	one := func(err error) []error {
-		if err != nil {
-			return []error{err}
-		}
-		return nil
-	}
 	v.Missing, v.Features = []string{}, []Feature{}
-	part(func(ctx context.Context) []error { return one(readFeatures(ctx, client, v)) })
-	part(func(ctx context.Context) []error { return one(countTopics(ctx, client, v)) })
+	part(func(ctx context.Context) []error { return []error{readFeatures(ctx, client, v)} })
+	part(func(ctx context.Context) []error { return []error{countTopics(ctx, client, v)} })
 	parts.Wait() // otherwise they could queue behind a DescribeQuorum that hangs
 	part(func(limited context.Context) []error {
 		err := readQuorum(limited, client, v)
 		if err != nil {
 			v.Quorum = probeControllers(ctx, client, access, v.ClusterID)
 		}
-		return one(err)
+		return []error{err}
 	})
 	part(func(ctx context.Context) (errs []error) {
 		v.LogDirs, errs = volumesOfEach(ctx, client, v.Brokers)
@@ -151,9 +147,7 @@ func (v *Cluster) describeParts(ctx context.Context, client *kgo.Client, access 
 }
 
 func countTopics(ctx context.Context, client *kgo.Client, view *Cluster) error {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = nil // all topics
-	response, err := req.RequestWith(ctx, bootstrapServers{client})
+	response, err := RequestMetadata(ctx, bootstrapServers{client})
 	if err != nil {
 		view.Topics, view.Partitions, view.Leaderless, view.UnderISR = -1, -1, -1, -1
 		return WrapError("list topics", err)
@@ -203,31 +197,16 @@ func balancerAddsReplicas(ctx context.Context, client *kgo.Client) bool {
 }
 
 func readQuorum(ctx context.Context, client *kgo.Client, view *Cluster) error {
-	req := kmsg.NewPtrDescribeQuorumRequest()
-	topic := kmsg.NewDescribeQuorumRequestTopic()
-	topic.Topic = kafka.MetadataTopic
-	topic.Partitions = append(topic.Partitions, kmsg.NewDescribeQuorumRequestTopicPartition())
-	req.Topics = append(req.Topics, topic)
-	response, err := req.RequestWith(ctx, bootstrapServers{client})
+	quorum, err := RequestQuorum(ctx, bootstrapServers{client})
 	if err != nil {
-		return WrapError("describe the quorum", err)
+		return err
 	}
-	if err := kerr.ErrorForCode(response.ErrorCode); err != nil {
-		return WrapError("describe the quorum", err)
+	view.QuorumLeader, view.QuorumEpoch, view.HighWatermark = quorum.LeaderID, quorum.LeaderEpoch, quorum.HighWatermark
+	for _, voter := range quorum.CurrentVoters {
+		view.addQuorum("voter", voter)
 	}
-	for _, t := range response.Topics {
-		for _, p := range t.Partitions {
-			if err := quorumError(p.ErrorCode); err != nil {
-				return err
-			}
-			view.QuorumLeader, view.QuorumEpoch, view.HighWatermark = p.LeaderID, p.LeaderEpoch, p.HighWatermark
-			for _, voter := range p.CurrentVoters {
-				view.addQuorum("voter", voter)
-			}
-			for _, observer := range p.Observers {
-				view.addQuorum("observer", observer)
-			}
-		}
+	for _, observer := range quorum.Observers {
+		view.addQuorum("observer", observer)
 	}
 	return nil
 }
@@ -288,12 +267,8 @@ func DescribeFeatures(ctx context.Context, client *kgo.Client) ([]Feature, error
 // UpdateFeatures applies all feature updates of req, or none (KIP-584).
 func UpdateFeatures(ctx context.Context, client *kgo.Client, req *kmsg.UpdateFeaturesRequest) error {
 	resp, err := req.RequestWith(ctx, client)
-	text := ""
-	if err == nil {
-		err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
-	}
 	if err != nil {
-		return WrapError("update features", err, text)
+		return WrapError("update features", err)
 	}
-	return nil
+	return wrapFailure("update features", kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage))
 }

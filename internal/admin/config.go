@@ -53,7 +53,7 @@ func (t *ConfigTarget) Command() string {
 }
 
 // wrapError is WrapError with a clearer message for an unknown broker ID.
-func (t *ConfigTarget) wrapError(what string, err error) error {
+func (t *ConfigTarget) wrapError(what string, err error, message ...string) error {
 	what += " the configuration of " + t.String()
 	var protocol *kerr.Error
 	if t.Topic == "" && !t.AllBrokers && !errors.As(err, &protocol) && strings.Contains(err.Error(), "unknown broker") {
@@ -61,7 +61,7 @@ func (t *ConfigTarget) wrapError(what string, err error) error {
 		return fmt.Errorf("%s: the broker is down or does not exist, and it must be running for this command; "+
 			"`stele cluster describe` lists the brokers and their states", what)
 	}
-	return WrapError(what, err)
+	return WrapError(what, err, message...)
 }
 
 func (t *ConfigTarget) brokers() []int32 {
@@ -73,28 +73,26 @@ func (t *ConfigTarget) brokers() []int32 {
 
 // DescribeConfigs returns the target's settings, sorted by name.
 func DescribeConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget) ([]kadm.Config, error) {
-	var resources kadm.ResourceConfigs
+	var resource kadm.ResourceConfig
 	var err error
+	// The bootstrap server is the same broker each time, so a change that awaitConfigs has seen stays visible.
 	switch {
 	case target.Topic != "":
-		resources, err = describeOnBootstrap(ctx, client, kmsg.ConfigResourceTypeTopic, target.Topic)
+		resource, err = requestConfigs(ctx, bootstrapServers{client}, kmsg.ConfigResourceTypeTopic, target.Topic)
 	case target.Group != "":
-		resources, err = describeOnBootstrap(ctx, client, kmsg.ConfigResourceTypeGroupConfig, target.Group)
+		resource, err = requestConfigs(ctx, bootstrapServers{client}, kmsg.ConfigResourceTypeGroupConfig, target.Group)
 	default:
+		var resources kadm.ResourceConfigs
 		resources, err = kadm.NewClient(client).DescribeBrokerConfigs(ctx, target.brokers()...)
+		if err == nil && len(resources) > 0 {
+			resource, err = resources[0], resources[0].Err
+		}
 	}
 	if err != nil {
-		return nil, target.wrapError("show", err)
+		return nil, target.wrapError("show", err, resource.ErrMessage)
 	}
-	var entries []kadm.Config
-	for _, resource := range resources {
-		if resource.Err != nil {
-			return nil, WrapError("show the configuration of "+target.String(), resource.Err, resource.ErrMessage)
-		}
-		entries = append(entries, resource.Configs...)
-	}
-	slices.SortFunc(entries, func(a, b kadm.Config) int { return strings.Compare(a.Key, b.Key) })
-	return entries, nil
+	slices.SortFunc(resource.Configs, func(a, b kadm.Config) int { return strings.Compare(a.Key, b.Key) })
+	return resource.Configs, nil
 }
 
 // CheckRemovals returns an error if a name is not a setting of the target, because brokers silently accept such a
@@ -138,10 +136,8 @@ func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, 
 		if err == nil && !pending {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 10*time.Millisecond) {
 			return
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
@@ -155,7 +151,8 @@ func AlterConfigs(
 	var err error
 	switch adm := kadm.NewClient(client); {
 	case target.Group != "":
-		results, err = alterGroupConfigs(ctx, client, target.Group, changes, dryRun)
+		results, err = alterResource(ctx, bootstrapServers{client}, kmsg.ConfigResourceTypeGroupConfig,
+			target.Group, changes, dryRun)
 	case target.Topic != "" && dryRun:
 		results, err = adm.ValidateAlterTopicConfigs(ctx, changes, target.Topic)
 	case target.Topic != "":
@@ -165,14 +162,8 @@ func AlterConfigs(
 	default:
 		results, err = adm.AlterBrokerConfigs(ctx, changes, target.brokers()...)
 	}
-	what := "change the configuration of " + target.String()
-	if err != nil {
-		return target.wrapError("change", err)
-	}
-	for _, result := range results {
-		if result.Err != nil {
-			return WrapError(what, result.Err, result.ErrMessage)
-		}
+	if message, err := firstAlterFailure(results, err); err != nil {
+		return target.wrapError("change", err, message)
 	}
 	if !dryRun {
 		awaitConfigs(ctx, client, target, changes)
@@ -180,74 +171,71 @@ func AlterConfigs(
 	return nil
 }
 
-// describeOnBootstrap queries the same broker each time, so that a change that awaitConfigs has seen stays visible.
-func describeOnBootstrap(
-	ctx context.Context, client *kgo.Client, kind kmsg.ConfigResourceType, name string,
-) (kadm.ResourceConfigs, error) {
-	resp, err := bootstrapServers{client}.Request(ctx, &kmsg.DescribeConfigsRequest{
-		Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name}},
-	})
+// requestConfigs returns the settings of one resource, or only those in keys. If the node rejects the request, the
+// result has the node's message in ErrMessage.
+func requestConfigs(
+	ctx context.Context, to kmsg.Requestor, kind kmsg.ConfigResourceType, name string, keys ...string,
+) (resource kadm.ResourceConfig, err error) {
+	req := kmsg.NewPtrDescribeConfigsRequest()
+	req.Resources = []kmsg.DescribeConfigsRequestResource{{ResourceType: kind, ResourceName: name, ConfigNames: keys}}
+	resp, err := req.RequestWith(ctx, to)
 	if err != nil {
-		return nil, err
+		return resource, err
 	}
-	var resources kadm.ResourceConfigs
-	for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
-		resource := kadm.ResourceConfig{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: StringOrEmpty(r.ErrorMessage)}
-		for _, c := range r.Configs {
-			resource.Configs = append(resource.Configs,
-				kadm.Config{Key: c.Name, Value: c.Value, Sensitive: c.IsSensitive, Source: c.Source})
-		}
-		resources = append(resources, resource)
+	if len(resp.Resources) != 1 {
+		return resource, fmt.Errorf("the response has %d resources instead of one", len(resp.Resources))
 	}
-	return resources, nil
+	described := resp.Resources[0]
+	resource.ErrMessage = StringOrEmpty(described.ErrorMessage)
+	for _, c := range described.Configs {
+		resource.Configs = append(resource.Configs,
+			kadm.Config{Key: c.Name, Value: c.Value, Sensitive: c.IsSensitive, Source: c.Source})
+	}
+	return resource, kerr.ErrorForCode(described.ErrorCode)
 }
 
-// alterGroupConfigs is the counterpart of kadm's methods for topics.
-func alterGroupConfigs(
-	ctx context.Context, client *kgo.Client, group string, changes []kadm.AlterConfig, dryRun bool,
-) (results kadm.AlterConfigsResponses, err error) {
-	resource := kmsg.IncrementalAlterConfigsRequestResource{
-		ResourceType: kmsg.ConfigResourceTypeGroupConfig, ResourceName: group,
+// SetResourceConfig sets dynamic settings of a resource. The name of the cluster-wide broker settings is "".
+func SetResourceConfig(ctx context.Context, client *kgo.Client, kind int8, name string, values map[string]string) error {
+	var changes []kadm.AlterConfig
+	for key, value := range values {
+		changes = append(changes, kadm.AlterConfig{Op: kadm.SetConfig, Name: key, Value: &value})
 	}
+	results, err := alterResource(ctx, client, kmsg.ConfigResourceType(kind), name, changes, false)
+	message, err := firstAlterFailure(results, err)
+	what := fmt.Sprintf("set %v on %s", slices.Sorted(maps.Keys(values)), cmp.Or(name, "the cluster"))
+	return wrapFailure(what, err, message)
+}
+
+// alterResource changes the settings of a resource of any type. kadm can change only those of topics and brokers.
+func alterResource(
+	ctx context.Context, to kmsg.Requestor, kind kmsg.ConfigResourceType, name string, changes []kadm.AlterConfig,
+	dryRun bool,
+) (results kadm.AlterConfigsResponses, err error) {
+	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kind, ResourceName: name}
 	for _, c := range changes {
 		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
 			Name: c.Name, Op: kmsg.IncrementalAlterConfigOp(c.Op), Value: c.Value,
 		})
 	}
-	resp, err := bootstrapServers{client}.Request(ctx, &kmsg.IncrementalAlterConfigsRequest{
-		Resources: []kmsg.IncrementalAlterConfigsRequestResource{resource}, ValidateOnly: dryRun,
-	})
+	req := &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: dryRun}
+	req.Resources = append(req.Resources, resource)
+	resp, err := req.RequestWith(ctx, to)
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range resp.(*kmsg.IncrementalAlterConfigsResponse).Resources {
+	for _, r := range resp.Resources {
 		results = append(results,
 			kadm.AlterConfigsResponse{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: StringOrEmpty(r.ErrorMessage)})
 	}
 	return results, nil
 }
 
-// SetResourceConfig sets dynamic settings of a resource. The name of the cluster-wide broker settings is "".
-func SetResourceConfig(ctx context.Context, client *kgo.Client, kind int8, name string, values map[string]string) error {
-	resource := kmsg.NewIncrementalAlterConfigsRequestResource()
-	resource.ResourceType, resource.ResourceName = kmsg.ConfigResourceType(kind), name
-	for key, value := range values {
-		resource.Configs = append(resource.Configs,
-			kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: &value})
+// firstAlterFailure returns the error of a request that changes one resource, with the broker's message if it has one.
+func firstAlterFailure(results kadm.AlterConfigsResponses, requestErr error) (message string, err error) {
+	if requestErr != nil || len(results) == 0 {
+		return "", requestErr
 	}
-	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
-	req.Resources = append(req.Resources, resource)
-	what := fmt.Sprintf("set %v on %s", slices.Sorted(maps.Keys(values)), cmp.Or(name, "the cluster"))
-	resp, err := req.RequestWith(ctx, client)
-	if err != nil {
-		return WrapError(what, err)
-	}
-	for _, result := range resp.Resources {
-		if err := kerr.ErrorForCode(result.ErrorCode); err != nil {
-			return WrapError(what, err, StringOrEmpty(result.ErrorMessage))
-		}
-	}
-	return nil
+	return results[0].ErrMessage, results[0].Err
 }
 
 // ParseOr returns the number in the value of a setting, or otherwise if it has none.

@@ -138,22 +138,13 @@ type Setting struct {
 
 // RequestSettings returns the explicit settings of the broker or controller with that node ID.
 func RequestSettings(ctx context.Context, node kmsg.Requestor, id int32) (settings []Setting, err error) {
-	req := kmsg.NewPtrDescribeConfigsRequest()
-	req.Resources = []kmsg.DescribeConfigsRequestResource{
-		{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: strconv.Itoa(int(id))},
-	}
-	resp, err := req.RequestWith(ctx, node)
+	resource, err := requestConfigs(ctx, node, kmsg.ConfigResourceTypeBroker, fmt.Sprint(id))
 	if err != nil {
 		return nil, err
 	}
-	for _, r := range resp.Resources {
-		if err := kerr.ErrorForCode(r.ErrorCode); err != nil {
-			return nil, err
-		}
-		for _, c := range r.Configs {
-			if c.Source != kmsg.ConfigSourceDefaultConfig {
-				settings = append(settings, Setting{c.Name, c.Value, c.Source != kmsg.ConfigSourceStaticBrokerConfig})
-			}
+	for _, c := range resource.Configs {
+		if c.Source != kmsg.ConfigSourceDefaultConfig {
+			settings = append(settings, Setting{c.Key, c.Value, c.Source != kmsg.ConfigSourceStaticBrokerConfig})
 		}
 	}
 	slices.SortFunc(settings, func(a, b Setting) int { return cmp.Compare(a.Name, b.Name) })

@@ -147,7 +147,11 @@ func (d *Dialer) closedLocked() error {
 }
 
 // Explain replaces the non-nil err with a diagnosis and advice if it was caused by a connection problem.
+// It returns nil for nil.
 func (d *Dialer) Explain(err error) error {
+	if err == nil {
+		return nil
+	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.rejected != nil {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"sync"
@@ -57,7 +58,7 @@ func Connect(ctx context.Context, client *kgo.Client, timeout time.Duration) (*D
 		d.Close()
 		return nil, WrapError("describe the cluster", err)
 	}
-	resp, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, d.seed)
+	resp, err := RequestMetadata(ctx, d.seed)
 	if err != nil {
 		d.Close()
 		return nil, WrapError("list topics", err)
@@ -292,26 +293,14 @@ func fanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error))
 }
 
 // Quorum returns the state of the metadata quorum.
-func (d *Direct) Quorum(ctx context.Context) (*kmsg.DescribeQuorumResponseTopicPartition, error) {
-	q, err := d.QuorumWithEndpoints(ctx)
-	if err != nil {
-		return nil, err
-	}
-	return &q.DescribeQuorumResponseTopicPartition, nil
-}
-
-// QuorumWithEndpoints is like Quorum, and includes the voters' endpoints.
-func (d *Direct) QuorumWithEndpoints(ctx context.Context) (*Quorum, error) {
+func (d *Direct) Quorum(ctx context.Context) (*Quorum, error) {
 	return RequestQuorum(ctx, d.controller)
 }
 
 // Features returns the supported and finalized features of the broker that supplied the metadata.
 func (d *Direct) Features(ctx context.Context) (*kmsg.ApiVersionsResponse, error) {
 	resp, err := requestVersions(ctx, d.seed)
-	if err != nil {
-		return nil, WrapError("describe the features", err)
-	}
-	return resp, nil
+	return resp, wrapFailure("describe the features", err)
 }
 
 // BrokerSettings returns the settings that differ from the defaults, by broker; see RequestSettings. missing names the
@@ -327,16 +316,7 @@ func (d *Direct) Reassigning(ctx context.Context) (map[kafka.TopicPartition][]in
 
 // LogDirs returns the log directories with their replicas, by broker. missing names the brokers that failed.
 func (d *Direct) LogDirs(ctx context.Context) (dirs map[int32][]LogDir, missing error) {
-	return fanOut(d, func(id int32, conn *kgo.Broker) (dirs []LogDir, err error) {
-		resp, err := kmsg.NewPtrDescribeLogDirsRequest().RequestWith(ctx, conn)
-		if err != nil {
-			return nil, err
-		}
-		for i := range resp.Dirs {
-			dirs = append(dirs, NewLogDir(id, &resp.Dirs[i]))
-		}
-		return dirs, kerr.ErrorForCode(resp.ErrorCode)
-	})
+	return fanOut(d, func(id int32, conn *kgo.Broker) ([]LogDir, error) { return requestLogDirs(ctx, conn, id, nil) })
 }
 
 // Tier returns each broker's view of tiered storage. missing names the brokers that failed.
@@ -387,37 +367,17 @@ const batchSize = 1000
 func (d *Direct) ListOffsets(
 	ctx context.Context, timestamps map[kafka.TopicPartition]int64,
 ) map[kafka.TopicPartition]int64 {
-	responses, _ := fanOut(d, func(id int32, conn *kgo.Broker) ([]kmsg.ListOffsetsResponseTopic, error) {
-		byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
-		for tp, timestamp := range timestamps {
-			if d.leaders[tp] == id {
-				p := kmsg.NewListOffsetsRequestTopicPartition()
-				p.Partition, p.Timestamp = tp.Partition, timestamp
-				byTopic[tp.Topic] = append(byTopic[tp.Topic], p)
-			}
+	responses, _ := fanOut(d, func(id int32, conn *kgo.Broker) (*kmsg.ListOffsetsResponse, error) {
+		led := maps.Clone(timestamps)
+		maps.DeleteFunc(led, func(tp kafka.TopicPartition, _ int64) bool { return d.leaders[tp] != id })
+		if len(led) == 0 {
+			return &kmsg.ListOffsetsResponse{}, nil
 		}
-		if len(byTopic) == 0 {
-			return nil, nil
-		}
-		req := kmsg.NewPtrListOffsetsRequest()
-		for topic, partitions := range byTopic {
-			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: topic, Partitions: partitions})
-		}
-		resp, err := req.RequestWith(ctx, conn)
-		if err != nil {
-			return nil, err
-		}
-		return resp.Topics, nil
+		return NewListOffsets(led).RequestWith(ctx, conn)
 	})
-	offsets := map[kafka.TopicPartition]int64{}
-	for _, topics := range responses {
-		for _, t := range topics {
-			for _, p := range t.Partitions {
-				if p.ErrorCode == 0 {
-					offsets[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
-				}
-			}
-		}
+	offsets := PartitionNumbers{}
+	for _, resp := range responses {
+		offsets.AddOffsets(resp)
 	}
 	return offsets
 }

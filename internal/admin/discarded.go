@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -34,25 +33,19 @@ type DiscardedItem struct {
 // the cluster, and lists only the topics that the client may describe.
 func ListDiscarded(ctx context.Context, client *kgo.Client) (DiscardedRecords, error) {
 	list := DiscardedRecords{Items: []DiscardedItem{}}
-	cluster, statuses, errs, err := askBrokers(ctx, client, requestNodeStatus)
-	if err != nil {
+	statuses, err := askBrokers(ctx, client, "list the discarded records of", requestNodeStatus)
+	list.Missing = statuses.missing
+	if err = cmp.Or(err, statuses.allFailed()); err != nil {
 		return list, err
 	}
 	remote := map[string]bool{} // every broker reports a deleted topic's objects
-	for i, b := range cluster.Brokers {
-		if errs[i] != nil {
-			what := fmt.Sprint("list the discarded records of broker ", b.NodeID)
-			list.Missing = append(list.Missing, describeTimeout(WrapError(what, errs[i])))
-		}
-		list.More += statuses[i].MoreDiscarded
-		for _, d := range statuses[i].Discarded {
+	for i, status := range statuses.values {
+		list.More += status.MoreDiscarded
+		for _, d := range status.Discarded {
 			if !d.Remote || !remote[d.Location] {
-				list.Items, remote[d.Location] = append(list.Items, DiscardedItem{b.NodeID, d}), d.Remote
+				list.Items, remote[d.Location] = append(list.Items, DiscardedItem{statuses.brokers[i], d}), d.Remote
 			}
 		}
-	}
-	if len(errs) > 0 && !slices.Contains(errs, nil) {
-		return list, list.Missing[0]
 	}
 	if err := checkNoneFenced(ctx, client); err != nil {
 		list.Missing = append(list.Missing, err)
@@ -94,8 +87,6 @@ func ResumeRetention(ctx context.Context, client *kgo.Client) error {
 
 // ChangeState changes the state of the cluster. what names the change in an error. It needs ALTER_CONFIGS on the cluster.
 func ChangeState(ctx context.Context, client *kgo.Client, what string, change extension.StateChange) error {
-	if _, err := call.ChangeState.Send(ctx, client, change); err != nil {
-		return WrapError(what, err)
-	}
-	return nil
+	_, err := call.ChangeState.Send(ctx, client, change)
+	return wrapFailure(what, err)
 }

@@ -82,3 +82,11 @@ type ErrorName struct{ Err *kerr.Error }
 
 func (e ErrorName) Error() string { return e.Err.Message }
 func (e ErrorName) Unwrap() error { return e.Err }
+
+// wrapFailure is like WrapError, but returns nil for nil.
+func wrapFailure(what string, err error, message ...string) error {
+	if err == nil {
+		return nil
+	}
+	return WrapError(what, err, message...)
+}

@@ -45,9 +45,7 @@ func NewEventReader(client *kgo.Client) *EventReader {
 // Next returns the events not returned before, oldest first, and descriptions of possible gaps. It fails only if no
 // source can be read.
 func (r *EventReader) Next(ctx context.Context) (recorded []*events.Event, gaps []string, err error) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(events.Topic)}}
-	cluster, err := req.RequestWith(ctx, r.client)
+	cluster, err := RequestMetadata(ctx, r.client, events.Topic)
 	r.Missing = err
 	if err != nil {
 		return nil, nil, WrapError("read events", err)

@@ -4,13 +4,8 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/security"
 )
-
-// resourceFlags has the flag of `stele acl add` for each type of resource that has a name.
-var resourceFlags = map[string]string{
-	"TOPIC": "--topic", "GROUP": "--group", "TRANSACTIONAL_ID": "--transactional-id",
-	"DELEGATION_TOKEN": "--delegation-token", "USER": "--user-principal",
-}
 
 // GrantCommand returns the shell command that allows principal, such as "User:ann", one operation on one resource.
 // operation and resourceType are Kafka's upper-case names, such as "DESCRIBE_CONFIGS" and "TOPIC". resourceName is
@@ -20,13 +15,13 @@ var resourceFlags = map[string]string{
 func GrantCommand(principal, operation, resourceType, resourceName string) string {
 	resource := "--cluster"
 	if resourceType != "CLUSTER" {
-		flag, known := resourceFlags[resourceType]
+		flag, known := ACLResourceFlags[security.ParseResourceType(resourceType)]
 		// A client chooses the name. In an ACL, "*" matches every resource, so a client that asked for a group of
 		// that name would have the operator grant it all groups.
 		if !known || resourceName == "*" {
 			return ""
 		}
-		resource = flag + " " + humanize.ShellQuote(resourceName)
+		resource = "--" + flag + " " + humanize.ShellQuote(resourceName)
 	}
 	operationFlag := strings.ReplaceAll(strings.ToLower(operation), "_", "-")
 	return "stele acl add --allow-principal " + humanize.ShellQuote(principal) +

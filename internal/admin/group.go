@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -85,10 +86,9 @@ func DescribeGroup(ctx context.Context, client *kgo.Client, group string) (Group
 	})
 	var topics []string
 	for _, offset := range offsets {
-		if !slices.Contains(topics, offset.Topic) {
-			topics = append(topics, offset.Topic)
-		}
+		topics = append(topics, offset.Topic)
 	}
+	topics = slices.Compact(topics) // the offsets are sorted by topic
 	var ends kadm.ListedOffsets
 	if len(topics) > 0 {
 		var some *kadm.ShardErrors
@@ -126,9 +126,7 @@ func classicMembers(g kadm.DescribedGroup) []GroupMember {
 		member := GroupMember{
 			MemberID: m.MemberID, ClientID: m.ClientID, Host: m.ClientHost, Assigned: map[string][]int32{},
 		}
-		if m.InstanceID != nil {
-			member.InstanceID = *m.InstanceID
-		}
+		member.InstanceID = StringOrEmpty(m.InstanceID)
 		if joined, ok := m.Join.AsConsumer(); ok {
 			member.Subscribed = slices.Sorted(slices.Values(joined.Topics))
 		}
@@ -247,17 +245,15 @@ func ListGroups(ctx context.Context, client *kgo.Client, states []string) (liste
 	if err != nil {
 		return nil, nil, err
 	}
-	groups := kadm.ListedGroups{}
+	groups := map[string]ListedGroup{} // two brokers can list a group while its coordinator moves
 	for _, shard := range shards {
 		for _, g := range shard.Resp.(*kmsg.ListGroupsResponse).Groups {
-			groups[g.Group] = kadm.ListedGroup{
-				Group: g.Group, State: g.GroupState, ProtocolType: g.ProtocolType, Coordinator: shard.Meta.NodeID,
-			}
+			groups[g.Group] = ListedGroup{g.Group, g.GroupState, g.ProtocolType, shard.Meta.NodeID}
 		}
 	}
 	listed = []ListedGroup{}
-	for _, g := range groups.Sorted() {
-		listed = append(listed, ListedGroup{g.Group, g.State, g.ProtocolType, g.Coordinator})
+	for _, name := range slices.Sorted(maps.Keys(groups)) {
+		listed = append(listed, groups[name])
 	}
 	return listed, missing, nil
 }
@@ -281,10 +277,7 @@ func ResetOffsets(
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
 	deadline := time.Now().Add(RequestTimeout)
 	for errors.Is(err, kerr.CoordinatorNotAvailable) && time.Now().Before(deadline) && ctx.Err() == nil {
-		select {
-		case <-ctx.Done():
-		case <-time.After(100 * time.Millisecond):
-		}
+		Pause(ctx, 100*time.Millisecond)
 		membership, err = DescribeMembership(ctx, client, what, group)
 	}
 	if err != nil {

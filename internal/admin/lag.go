@@ -219,9 +219,7 @@ func (d *Direct) commits(topics []kmsg.OffsetFetchResponseGroupTopic, names map[
 			}
 		}
 	}
-	slices.SortFunc(commits, func(a, b PartitionLag) int {
-		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-	})
+	slices.SortFunc(commits, func(a, b PartitionLag) int { return a.TopicPartition().Compare(b.TopicPartition()) })
 	return commits
 }
 

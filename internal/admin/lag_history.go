@@ -3,7 +3,6 @@ package admin
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -15,16 +14,16 @@ import (
 // DescribeLagHistory returns the lag that the brokers have sampled of a group. It asks all of them, because each has the
 // time in which it was the coordinator. missing is why the samples of a broker are absent.
 func DescribeLagHistory(ctx context.Context, client *kgo.Client, group string) (all extension.LagHistory, missing error) {
-	cluster, histories, errs, err := callBrokers(ctx, client, call.LagHistory, group)
+	histories, err := callBrokers(ctx, client, "read the lag history of", call.LagHistory, group)
 	if err != nil {
 		return all, err
 	}
-	for i, b := range cluster.Brokers {
-		if errs[i] != nil {
-			missing = describeTimeout(WrapError(fmt.Sprint("read the lag history of broker ", b.NodeID), errs[i]))
-		}
-		all.Points = append(all.Points, histories[i].Points...)
-		all.Denied = all.Denied || histories[i].Denied
+	if failed := len(histories.missing); failed > 0 {
+		missing = histories.missing[failed-1]
+	}
+	for _, part := range histories.values {
+		all.Points = append(all.Points, part.Points...)
+		all.Denied = all.Denied || part.Denied
 	}
 	slices.SortFunc(all.Points, func(a, b extension.LagPoint) int { return cmp.Compare(a.Time, b.Time) })
 	return all, missing

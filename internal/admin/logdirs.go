@@ -75,13 +75,8 @@ type Replica struct {
 	Size      int64  `json:"sizeBytes"`
 }
 
-// volumes returns the brokers' log directories without replicas. The result is empty if the caller is not authorized.
-func volumes(ctx context.Context, client *kgo.Client, brokers []Broker) ([]LogDir, error) {
-	views, errs := volumesOfEach(ctx, client, brokers)
-	return views, errors.Join(errs...)
-}
-
-// volumesOfEach queries the brokers concurrently, and returns one error for each broker that fails.
+// volumesOfEach returns the brokers' log directories without replicas, or none if the caller is not authorized.
+// It queries the brokers concurrently, and returns one error for each broker that fails.
 func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []Broker) ([]LogDir, []error) {
 	found, failure := make([][]LogDir, len(brokers)), make([]error, len(brokers))
 	var requested sync.WaitGroup
@@ -90,22 +85,12 @@ func volumesOfEach(ctx context.Context, client *kgo.Client, brokers []Broker) ([
 			continue
 		}
 		requested.Go(func() {
-			req := kmsg.NewPtrDescribeLogDirsRequest()
-			req.Topics = []kmsg.DescribeLogDirsRequestTopic{}
-			response, err := client.Broker(int(b.Broker)).Request(ctx, req)
-			resp, ok := response.(*kmsg.DescribeLogDirsResponse)
-			if err == nil && ok {
-				err = kerr.ErrorForCode(resp.ErrorCode)
-			}
-			switch {
-			case errors.Is(err, kerr.ClusterAuthorizationFailed):
-				return
-			case err != nil:
+			noReplicas := []kmsg.DescribeLogDirsRequestTopic{}
+			dirs, err := requestLogDirs(ctx, client.Broker(int(b.Broker)), b.Broker, noReplicas)
+			if err == nil {
+				found[i] = dirs
+			} else if !errors.Is(err, kerr.ClusterAuthorizationFailed) {
 				failure[i] = WrapError(fmt.Sprintf("show the log directories of broker %d", b.Broker), err)
-				return
-			}
-			for _, dir := range resp.Dirs {
-				found[i] = append(found[i], NewLogDir(b.Broker, &dir))
 			}
 		})
 	}
@@ -166,4 +151,19 @@ func NewLogDir(broker int32, dir *kmsg.DescribeLogDirsResponseDir) LogDir {
 		}
 	}
 	return view
+}
+
+// requestLogDirs returns a broker's log directories with the replicas of topics: all for nil, and none for an empty list.
+func requestLogDirs(
+	ctx context.Context, to kmsg.Requestor, broker int32, topics []kmsg.DescribeLogDirsRequestTopic,
+) (dirs []LogDir, err error) {
+	req := &kmsg.DescribeLogDirsRequest{Topics: topics}
+	resp, err := req.RequestWith(ctx, to)
+	if err != nil {
+		return nil, err
+	}
+	for i := range resp.Dirs {
+		dirs = append(dirs, NewLogDir(broker, &resp.Dirs[i]))
+	}
+	return dirs, kerr.ErrorForCode(resp.ErrorCode)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -68,44 +67,19 @@ const (
 // DescribeMirrors asks every running broker for its view of mirroring. It lists only the topics on which the client has
 // DESCRIBE, and links only with DESCRIBE on the cluster. It fails if no broker responds.
 func DescribeMirrors(ctx context.Context, client *kgo.Client, query extension.MirrorQuery) (Mirrors, error) {
-	cluster, views, errs, err := askBrokers(ctx, client,
+	views, err := askBrokers(ctx, client, "describe the mirrors of",
 		func(ctx context.Context, b *kgo.Broker) (extension.MirrorStatus, error) {
-			return callReconnecting(ctx, b, call.MirrorStatus, query)
+			return call.MirrorStatus.Send(ctx, retryOnClose{b}, query)
 		})
-	if err != nil {
+	if err = cmp.Or(err, views.allFailed()); err != nil {
 		return Mirrors{}, err
 	}
-	var responded []extension.MirrorStatus
-	var missing []error
-	for i, b := range cluster.Brokers {
-		if errs[i] == nil {
-			responded = append(responded, views[i])
-		} else {
-			what := fmt.Sprint("describe the mirrors of broker ", b.NodeID)
-			missing = append(missing, describeTimeout(WrapError(what, errs[i])))
-		}
-	}
-	if len(cluster.Brokers) == 0 {
+	if len(views.values) == 0 {
 		return Mirrors{}, errors.New("describe the mirrors: no broker is active")
 	}
-	if len(responded) == 0 {
-		return Mirrors{}, missing[0]
-	}
-	mirrors := MergeMirrors(responded)
-	mirrors.Missing, mirrors.clusterID = missing, cluster.ClusterID
+	mirrors := MergeMirrors(views.values)
+	mirrors.Missing, mirrors.clusterID = views.missing, views.clusterID
 	return mirrors, nil
-}
-
-// callReconnecting makes a call that changes nothing, and repeats the call once if the connection was closed.
-func callReconnecting[Req, Resp any](
-	ctx context.Context, to kmsg.Requestor, c call.Call[Req, Resp], request Req,
-) (Resp, error) {
-	result, err := c.Send(ctx, to, request)
-	// The client notices only with a request that a broker has restarted since the previous one.
-	if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
-		return c.Send(ctx, to, request)
-	}
-	return result, err
 }
 
 // MergeMirrors combines the views of some brokers. Where they disagree, the one with the latest metadata counts.
@@ -215,10 +189,8 @@ func (m Mirrors) checkAllBrokersMirror() error {
 // changeMirror sends one request to the controller.
 func changeMirror(ctx context.Context, client *kgo.Client, change extension.MirrorChange) error {
 	what := fmt.Sprintf("%s the link %s", change.Action, change.Link)
-	if _, err := call.ChangeMirror.Send(ctx, client, change); err != nil {
-		return WrapError(what, err)
-	}
-	return nil
+	_, err := call.ChangeMirror.Send(ctx, client, change)
+	return wrapFailure(what, err)
 }
 
 // A mirrorTarget is a topic to change, with its size.
@@ -257,7 +229,7 @@ func probeSource(
 	ctx context.Context, broker kmsg.Requestor, probe extension.MirrorProbe,
 ) (extension.MirrorSource, error) {
 	what := "contact the source of the link " + probe.Link
-	source, err := callReconnecting(ctx, broker, call.ProbeMirror, probe)
+	source, err := call.ProbeMirror.Send(ctx, retryOnClose{broker}, probe)
 	if err != nil {
 		return source, WrapError(what, err)
 	}
@@ -273,7 +245,7 @@ func awaitMirrors(
 ) (Mirrors, error) {
 	for deadline := time.Now().Add(timeout); ; {
 		mirrors, err := DescribeMirrors(ctx, client, extension.MirrorQuery{Link: link})
-		if (err == nil && done(mirrors)) || time.Now().After(deadline) || !pause(ctx, mirrorPoll) {
+		if (err == nil && done(mirrors)) || time.Now().After(deadline) || !Pause(ctx, mirrorPoll) {
 			return mirrors, err
 		}
 	}

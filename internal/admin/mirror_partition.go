@@ -33,7 +33,7 @@ func MirroredTopics(ctx context.Context, client *kgo.Client, topics ...string) m
 // Mirrors returns the state of mirroring, as far as the responsive brokers report it.
 func (d *Direct) Mirrors(ctx context.Context) (mirrors Mirrors, missing error) {
 	byBroker, missing := fanOut(d, func(_ int32, conn *kgo.Broker) (extension.MirrorStatus, error) {
-		return callReconnecting(ctx, conn, call.MirrorStatus, extension.MirrorQuery{})
+		return call.MirrorStatus.Send(ctx, retryOnClose{conn}, extension.MirrorQuery{})
 	})
 	var views []extension.MirrorStatus
 	for _, b := range d.Brokers {

@@ -192,7 +192,7 @@ func (p *promotion) awaitReady(ctx context.Context, mirrors Mirrors) ([]Mirrored
 		if final && !wasFinal {
 			continue
 		}
-		if time.Now().After(deadline) || !pause(ctx, sourcePoll) {
+		if time.Now().After(deadline) || !Pause(ctx, sourcePoll) {
 			return nil, errors.New(cmp.Or(obstacle, source.OffsetsPending))
 		}
 	}

@@ -9,7 +9,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -108,7 +107,7 @@ func planReversal(ctx context.Context, client *kgo.Client, spec MirrorSpec) (*re
 func findReversals(
 	ctx context.Context, client *kgo.Client, mirrors Mirrors, source extension.MirrorSource,
 ) ([]reversal, error) {
-	metadata, err := kmsg.NewPtrMetadataRequest().RequestWith(ctx, bootstrapServers{client})
+	metadata, err := RequestMetadata(ctx, bootstrapServers{client})
 	if err != nil {
 		return nil, WrapError("list the topics", err)
 	}
@@ -175,7 +174,7 @@ func findTails(
 	}
 	for deadline := time.Now().Add(lossTimeout); ; {
 		reversed, recorded := compareEnds(names, ends, promotions)
-		if recorded || time.Now().After(deadline) || !pause(ctx, sourcePoll) {
+		if recorded || time.Now().After(deadline) || !Pause(ctx, sourcePoll) {
 			return reversed, promotions, nil
 		}
 		source, _ := probeSource(ctx, bootstrapServers{client}, probe) // after a failure, the next pass tries again

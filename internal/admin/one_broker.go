@@ -4,9 +4,7 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -29,15 +27,6 @@ func DescribeBrokerActivity(ctx context.Context, client *kgo.Client, broker int3
 func DescribeBrokerLogDirs(ctx context.Context, client *kgo.Client, broker int32) (dirs []LogDir, err error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
-	resp, err := kmsg.NewPtrDescribeLogDirsRequest().RequestWith(ctx, client.Broker(int(broker)))
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
-	if err != nil {
-		return nil, describeTimeout(WrapError(fmt.Sprint("show the log directories of broker ", broker), err))
-	}
-	for i := range resp.Dirs {
-		dirs = append(dirs, NewLogDir(broker, &resp.Dirs[i]))
-	}
-	return dirs, nil
+	dirs, err = requestLogDirs(ctx, client.Broker(int(broker)), broker, nil)
+	return dirs, describeTimeout(wrapFailure(fmt.Sprint("show the log directories of broker ", broker), err))
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -77,18 +78,12 @@ func (at PartitionLeader) TimeOf(ctx context.Context, client *kgo.Client, offset
 }
 
 func (at PartitionLeader) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
-	p := kmsg.NewListOffsetsRequestTopicPartition()
-	p.Partition, p.Timestamp = at.partition, -2 // earliest
-	req := kmsg.NewPtrListOffsetsRequest()
-	req.Topics = []kmsg.ListOffsetsRequestTopic{
-		{Topic: at.topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{p}},
-	}
-	resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(at.leader))})
-	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
+	partition := map[string][]int32{at.topic: {at.partition}}
+	offsets, err := listOffsetsOn(ctx, client.Broker(int(at.leader)), partition, AtLogStart, -1)
+	if len(offsets) == 0 {
 		return -1, cmp.Or(err, errPartitionOmitted)
 	}
-	response := &resp.Topics[0].Partitions[0]
-	return response.Offset, kerr.ErrorForCode(response.ErrorCode)
+	return offsets.Of(kafka.TopicPartition{Topic: at.topic, Partition: at.partition}), nil
 }
 
 // EndOfEpoch returns the largest epoch that does not exceed the requested one, and its end offset. Both are -1 if there

@@ -34,8 +34,8 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 	for _, b := range metadata.Brokers {
 		brokers = append(brokers, Broker{Broker: b.NodeID})
 	}
-	dirs, err := volumes(ctx, client, brokers)
-	if err != nil {
+	dirs, errs := volumesOfEach(ctx, client, brokers)
+	if len(errs) > 0 {
 		return ""
 	}
 	for _, d := range dirs {

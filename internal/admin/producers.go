@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -33,10 +34,7 @@ func DescribeProducers(
 ) (TopicProducers, error) {
 	what := "describe producers of " + topic
 	details, err := adm.ListTopicsWithInternal(ctx, topic)
-	if err != nil {
-		return TopicProducers{}, WrapError(what, err)
-	}
-	if err := details[topic].Err; err != nil {
+	if err = cmp.Or(err, details[topic].Err); err != nil {
 		return TopicProducers{}, WrapError(what, err)
 	}
 	for _, p := range partitions {

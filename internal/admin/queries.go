@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -74,4 +75,40 @@ func RequestReassignments(
 		return nil, WrapError("list reassignments", err)
 	}
 	return resp.Topics, nil
+}
+
+// RequestMetadata describes the named topics, or all topics if none is named. It creates no topic.
+func RequestMetadata(ctx context.Context, to kmsg.Requestor, topics ...string) (*kmsg.MetadataResponse, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	for _, topic := range topics {
+		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
+	}
+	return req.RequestWith(ctx, to)
+}
+
+// NewListOffsets returns a request for the offset at a timestamp in each partition. A timestamp is in Unix
+// milliseconds, or is AtLogStart or AtHighWatermark.
+func NewListOffsets(timestamps PartitionNumbers) *kmsg.ListOffsetsRequest {
+	byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
+	for at, timestamp := range timestamps {
+		p := kmsg.NewListOffsetsRequestTopicPartition()
+		p.Partition, p.Timestamp = at.Partition, timestamp
+		byTopic[at.Topic] = append(byTopic[at.Topic], p)
+	}
+	req := kmsg.NewPtrListOffsetsRequest()
+	for topic, partitions := range byTopic {
+		req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: topic, Partitions: partitions})
+	}
+	return req
+}
+
+// AddOffsets adds the offset of each partition for which a response has no error.
+func (n PartitionNumbers) AddOffsets(resp *kmsg.ListOffsetsResponse) {
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if p.ErrorCode == 0 {
+				n[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+			}
+		}
+	}
 }

@@ -3,7 +3,7 @@ package admin
 import (
 	"context"
 	"errors"
-	"slices"
+	"fmt"
 	"strconv"
 	"strings"
 	"sync"
@@ -24,9 +24,8 @@ const (
 func probeControllers(
 	ctx context.Context, client *kgo.Client, access ControllerAccess, clusterID string,
 ) []QuorumMember {
-	members := []QuorumMember{}
 	voters := configuredVoters(ctx, client)
-	members = slices.Grow(members, len(voters))[:len(voters)]
+	members := make([]QuorumMember, len(voters))
 	var calls sync.WaitGroup
 	for i, v := range voters {
 		calls.Go(func() {
@@ -60,21 +59,14 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 		return nil
 	}
 	for _, b := range brokers.Brokers {
-		req := kmsg.NewPtrDescribeConfigsRequest()
-		resource := kmsg.NewDescribeConfigsRequestResource()
-		resource.ResourceType, resource.ResourceName, resource.ConfigNames =
-			kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(b.NodeID)), []string{
-				"controller.quorum.voters", "controller.quorum.bootstrap.servers",
-			}
-		req.Resources = append(req.Resources, resource)
 		attempt, cancel := context.WithTimeout(limited, time.Second)
-		response, err := client.Broker(int(b.NodeID)).Request(attempt, req)
+		resource, err := requestConfigs(attempt, client.Broker(int(b.NodeID)), kmsg.ConfigResourceTypeBroker,
+			fmt.Sprint(b.NodeID), "controller.quorum.voters", "controller.quorum.bootstrap.servers")
 		cancel()
-		resp, ok := response.(*kmsg.DescribeConfigsResponse)
-		if err != nil || !ok || len(resp.Resources) == 0 || len(resp.Resources[0].Configs) == 0 {
+		if err != nil || len(resource.Configs) == 0 {
 			continue
 		}
-		for _, setting := range resp.Resources[0].Configs {
+		for _, setting := range resource.Configs {
 			for _, one := range strings.Fields(strings.ReplaceAll(StringOrEmpty(setting.Value), ",", " ")) {
 				v := configuredVoter{-1, one}
 				if id, addr, ok := strings.Cut(one, "@"); ok {

@@ -81,10 +81,8 @@ func awaitQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []ka
 		if err == nil && !pending {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 10*time.Millisecond) {
 			return
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

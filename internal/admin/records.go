@@ -316,7 +316,7 @@ func (p *partitionScan) fetch(
 	defer cancel()
 	const readUncommitted, readCommitted = 0, 1
 	// A response is also empty while a read from the remote tier is pending, which must not pass for the end of the log.
-	for retry := time.NewTicker(50 * time.Millisecond); ; {
+	for {
 		for _, isolation := range []int8{readCommitted, readUncommitted} {
 			if response, err = p.atLeader().fetchIsolated(ctx, p.client, offset, maxBytes, isolation); err != nil {
 				return nil, false, err
@@ -327,9 +327,7 @@ func (p *partitionScan) fetch(
 				return response, isolation == readCommitted, nil
 			}
 		}
-		select {
-		case <-retry.C:
-		case <-ctx.Done():
+		if !Pause(ctx, 50*time.Millisecond) {
 			return nil, false, fmt.Errorf("read offset %d: %w", offset, ctx.Err())
 		}
 	}

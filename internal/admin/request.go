@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,12 +9,15 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/call"
 )
 
 // electionTimeout is how long a leader that was just elected may take to know its high watermark.
@@ -34,10 +38,8 @@ func ListOffsets(
 		if !settling || time.Now().After(deadline) {
 			return listed, err
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 50*time.Millisecond) {
 			return listed, ctx.Err()
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
@@ -53,17 +55,11 @@ type bootstrapServers struct{ client *kgo.Client }
 func (b bootstrapServers) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	var first error
 	for _, seed := range b.client.SeedBrokers() {
-		resp, err := seed.Request(ctx, req)
-		// An earlier request that timed out closes the shared connection, possibly after this one was queued on it.
-		if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
-			resp, err = seed.Request(ctx, req)
-		}
+		resp, err := retryOnClose{seed}.Request(ctx, req)
 		if err == nil {
 			return resp, nil
 		}
-		if first == nil {
-			first = err
-		}
+		first = cmp.Or(first, err)
 	}
 	return nil, first
 }
@@ -132,9 +128,7 @@ func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 
 // checkLeaders returns an error unless each partition of an internal topic is led by one of the brokers.
 func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers []int32) error {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &topic}}
-	resp, err := req.RequestWith(ctx, bootstrapServers{client})
+	resp, err := RequestMetadata(ctx, bootstrapServers{client}, topic)
 	if err != nil {
 		return WrapError("describe topic "+topic, err)
 	}
@@ -170,4 +164,82 @@ func orEmpty(ids []int32) []int32 {
 		return []int32{}
 	}
 	return ids
+}
+
+// Pause waits for d, and returns false if ctx ends first.
+func Pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}
+
+// brokerResponses is the result of sending one request to every unfenced broker.
+type brokerResponses[T any] struct {
+	clusterID string
+	brokers   []int32 // the brokers that responded
+	values    []T     // their responses, in the same order
+	missing   []error // an error for each of the other brokers
+}
+
+// allFailed returns the first error if no broker has responded.
+func (r brokerResponses[T]) allFailed() error {
+	if len(r.values) > 0 {
+		return nil
+	}
+	return cmp.Or(r.missing...)
+}
+
+// callBrokers makes a call to every unfenced broker; see askBrokers.
+func callBrokers[Req, Resp any](
+	ctx context.Context, client *kgo.Client, what string, c call.Call[Req, Resp], request Req,
+) (brokerResponses[Resp], error) {
+	send := func(ctx context.Context, b *kgo.Broker) (Resp, error) { return c.Send(ctx, b, request) }
+	return askBrokers(ctx, client, what, send)
+}
+
+// askBrokers calls ask for every unfenced broker concurrently. It fails only if it cannot list the brokers. The error of
+// a broker starts with what, such as "list the clients of", followed by "broker 2".
+func askBrokers[T any](
+	ctx context.Context, client *kgo.Client, what string, ask func(context.Context, *kgo.Broker) (T, error),
+) (responses brokerResponses[T], err error) {
+	started := time.Now()
+	cluster, err := requestCluster(ctx, bootstrapServers{client})
+	if err != nil {
+		return responses, WrapError("describe the cluster", err)
+	}
+	// On a saturated network every broker is slow, and that is when an operator most needs their answers.
+	ctx, cancel := context.WithTimeout(ctx, max(QueryTimeout, 3*time.Since(started)))
+	defer cancel()
+	results, errs := make([]T, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
+	var all sync.WaitGroup
+	for i, b := range cluster.Brokers {
+		all.Go(func() { results[i], errs[i] = ask(ctx, client.Broker(int(b.NodeID))) })
+	}
+	all.Wait()
+	responses.clusterID = cluster.ClusterID
+	for i, b := range cluster.Brokers {
+		if errs[i] != nil {
+			failure := WrapError(fmt.Sprint(what, " broker ", b.NodeID), errs[i])
+			responses.missing = append(responses.missing, describeTimeout(failure))
+			continue
+		}
+		responses.brokers = append(responses.brokers, b.NodeID)
+		responses.values = append(responses.values, results[i])
+	}
+	return responses, nil
+}
+
+// retryOnClose repeats a request once if the connection was closed. The request must be safe to repeat.
+type retryOnClose struct{ to kmsg.Requestor }
+
+func (r retryOnClose) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
+	resp, err := r.to.Request(ctx, req)
+	// An earlier request that timed out closes the shared connection, possibly after this one was queued on it.
+	if kgo.IsRetryableBrokerErr(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
+		resp, err = r.to.Request(ctx, req)
+	}
+	return resp, err
 }

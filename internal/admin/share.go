@@ -147,11 +147,3 @@ func (d *Direct) shareLags(
 	}
 	return lags, err
 }
-
-// wrapFailure is like WrapError, but returns nil for nil.
-func wrapFailure(what string, err error) error {
-	if err == nil {
-		return nil
-	}
-	return WrapError(what, err)
-}

@@ -82,9 +82,7 @@ func streamsMember(
 			Process: m.ProcessID, Active: ids(m.Assignment.ActiveTasks), Standby: ids(m.Assignment.StandbyTasks),
 		},
 	}
-	if m.InstanceID != nil {
-		member.InstanceID = *m.InstanceID
-	}
+	member.InstanceID = StringOrEmpty(m.InstanceID)
 	if e := m.UserEndpoint; e != nil {
 		member.Tasks.Endpoint = fmt.Sprintf("%s:%d", e.Host, e.Port)
 	}

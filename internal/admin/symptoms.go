@@ -11,8 +11,8 @@ import (
 // ListSymptoms returns what fails or delays the clients of all brokers. It leaves out brokers that do not respond, do not
 // record symptoms, or deny the caller DESCRIBE on the cluster.
 func ListSymptoms(ctx context.Context, client *kgo.Client) (all []activity.Symptom) {
-	_, statuses, _, _ := askBrokers(ctx, client, requestNodeStatus)
-	for _, status := range statuses {
+	statuses, _ := askBrokers(ctx, client, "list the symptoms on", requestNodeStatus)
+	for _, status := range statuses.values {
 		if status.Clients != nil {
 			all = append(all, status.Clients.Symptoms...)
 		}

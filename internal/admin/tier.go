@@ -7,13 +7,11 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -44,58 +42,23 @@ type TierBroker struct {
 // of the given topics or of all. It fails only if no broker responds.
 func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (TierStatus, error) {
 	status := TierStatus{Brokers: []TierBroker{}, Partitions: []extension.TierPartition{}}
-	cluster, views, errs, err := callBrokers(ctx, client, call.TierStatus, topics)
-	if err != nil {
+	views, err := callBrokers(ctx, client, "describe tiered storage on", call.TierStatus, topics)
+	status.ClusterID, status.Missing = views.clusterID, views.missing
+	if err = cmp.Or(err, views.allFailed()); err != nil {
 		return status, err
 	}
-	status.ClusterID = cluster.ClusterID
-	for i, b := range cluster.Brokers {
-		if errs[i] != nil {
-			what := fmt.Sprint("describe tiered storage on broker ", b.NodeID)
-			status.Missing = append(status.Missing, describeTimeout(WrapError(what, errs[i])))
-		} else if views[i].Broker != nil {
-			status.Brokers = append(status.Brokers, TierBroker{b.NodeID, *views[i].Broker})
+	for i, view := range views.values {
+		if view.Broker != nil {
+			status.Brokers = append(status.Brokers, TierBroker{views.brokers[i], *view.Broker})
 		}
-		status.Partitions = append(status.Partitions, views[i].Partitions...)
-		status.Problems = append(status.Problems, views[i].Problems...)
-	}
-	if len(errs) > 0 && !slices.Contains(errs, nil) {
-		return status, status.Missing[0]
+		status.Partitions = append(status.Partitions, view.Partitions...)
+		status.Problems = append(status.Problems, view.Problems...)
 	}
 	slices.SortFunc(status.Brokers, func(a, b TierBroker) int { return cmp.Compare(a.Broker, b.Broker) })
 	slices.SortFunc(status.Partitions, func(a, b extension.TierPartition) int {
 		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})
 	return status, nil
-}
-
-// callBrokers makes a call to every unfenced broker; see askBrokers.
-func callBrokers[Req, Resp any](
-	ctx context.Context, client *kgo.Client, c call.Call[Req, Resp], request Req,
-) (cluster *kmsg.DescribeClusterResponse, results []Resp, errs []error, err error) {
-	return askBrokers(ctx, client, func(ctx context.Context, b *kgo.Broker) (Resp, error) { return c.Send(ctx, b, request) })
-}
-
-// askBrokers calls ask for every unfenced broker concurrently. The results and errors are in the order of
-// cluster.Brokers.
-func askBrokers[T any](
-	ctx context.Context, client *kgo.Client, ask func(context.Context, *kgo.Broker) (T, error),
-) (cluster *kmsg.DescribeClusterResponse, results []T, errs []error, err error) {
-	started := time.Now()
-	cluster, err = requestCluster(ctx, bootstrapServers{client})
-	if err != nil {
-		return nil, nil, nil, WrapError("describe the cluster", err)
-	}
-	// On a saturated network every broker is slow, and that is when an operator most needs their answers.
-	ctx, cancel := context.WithTimeout(ctx, max(QueryTimeout, 3*time.Since(started)))
-	defer cancel()
-	results, errs = make([]T, len(cluster.Brokers)), make([]error, len(cluster.Brokers))
-	var all sync.WaitGroup
-	for i, b := range cluster.Brokers {
-		all.Go(func() { results[i], errs[i] = ask(ctx, client.Broker(int(b.NodeID))) })
-	}
-	all.Wait()
-	return cluster, results, errs, nil
 }
 
 // CheckComplete adds to Missing if a broker is fenced, a named topic is unknown or not in the store, or one of its

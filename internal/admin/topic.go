@@ -37,10 +37,8 @@ func AwaitPartitions(ctx context.Context, adm *kadm.Client, wanted map[string]in
 				}
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 10*time.Millisecond) {
 			return
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
@@ -90,16 +88,13 @@ type Topic struct {
 func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic, error) {
 	what, adm := "describe topic "+topic, kadm.NewClient(client)
 	details, err := adm.ListTopicsWithInternal(ctx, topic)
-	if err != nil {
-		return Topic{}, WrapError(what, err)
-	}
 	detail := details[topic]
-	if detail.Err != nil {
-		return Topic{}, WrapError(what, detail.Err)
-	}
-	configs, err := describeOnBootstrap(ctx, client, kmsg.ConfigResourceTypeTopic, topic)
-	if err != nil {
+	if err = cmp.Or(err, detail.Err); err != nil {
 		return Topic{}, WrapError(what, err)
+	}
+	resource, err := requestConfigs(ctx, bootstrapServers{client}, kmsg.ConfigResourceTypeTopic, topic)
+	if err != nil {
+		return Topic{}, WrapError(what, err, resource.ErrMessage)
 	}
 	starts, ends := offsetsOf(ctx, client, detail)
 	if err := ctx.Err(); err != nil {
@@ -107,15 +102,10 @@ func DescribeTopic(ctx context.Context, client *kgo.Client, topic string) (Topic
 	}
 	view := Topic{Topic: topic, TopicID: TopicIDText(detail.ID), Internal: detail.IsInternal, Configs: []Config{}}
 	effective := map[string]string{}
-	for _, resource := range configs {
-		if resource.Err != nil {
-			return Topic{}, WrapError(what, resource.Err, resource.ErrMessage)
-		}
-		for _, entry := range resource.Configs {
-			effective[entry.Key] = entry.MaybeValue()
-			if entry.Source == kmsg.ConfigSourceDynamicTopicConfig {
-				view.Configs = append(view.Configs, Config{entry.Key, entry.MaybeValue(), entry.Source.String()})
-			}
+	for _, entry := range resource.Configs {
+		effective[entry.Key] = entry.MaybeValue()
+		if entry.Source == kmsg.ConfigSourceDynamicTopicConfig {
+			view.Configs = append(view.Configs, Config{entry.Key, entry.MaybeValue(), entry.Source.String()})
 		}
 	}
 	var tiered map[kafka.TopicPartition]*extension.TierPartition
@@ -256,10 +246,8 @@ func settledOffsetsOn(
 		if !kerr.IsRetriable(err) {
 			return offsets
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 50*time.Millisecond) {
 			return offsets
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }
@@ -292,10 +280,8 @@ func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 		if err == nil && !slices.ContainsFunc(topics, known.Has) {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 10*time.Millisecond) {
 			return
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }
@@ -303,13 +289,8 @@ func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 // AlterTopicConfigs applies incremental changes to a topic and waits briefly until they are visible.
 func AlterTopicConfigs(ctx context.Context, client *kgo.Client, topic string, changes []kadm.AlterConfig) error {
 	results, err := kadm.NewClient(client).AlterTopicConfigs(ctx, changes, topic)
-	if err != nil {
-		return WrapError("alter topic "+topic, err)
-	}
-	for _, result := range results {
-		if result.Err != nil {
-			return WrapError("alter topic "+topic, result.Err, result.ErrMessage)
-		}
+	if message, err := firstAlterFailure(results, err); err != nil {
+		return WrapError("alter topic "+topic, err, message)
 	}
 	awaitConfigs(ctx, client, ConfigTarget{Topic: topic}, changes)
 	return nil

@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -55,37 +54,18 @@ const (
 // only the names on which the client has DESCRIBE.
 func ListDeletedTopics(ctx context.Context, client *kgo.Client, name string) (DeletedTopics, error) {
 	for deadline := time.Now().Add(agreementTimeout); ; {
-		cluster, views, errs, err := callBrokers(ctx, client, call.DeletedTopics, extension.DeletedTopicsQuery{Name: name})
-		if err != nil {
-			return DeletedTopics{}, err
+		query := extension.DeletedTopicsQuery{Name: name}
+		views, err := callBrokers(ctx, client, "list the deleted topics of", call.DeletedTopics, query)
+		if err = cmp.Or(err, views.allFailed()); err != nil {
+			return DeletedTopics{Missing: views.missing}, err
 		}
-		list := DeletedTopics{Topics: mergeDeletedTopics(views)}
-		agree := true
-		for i, b := range cluster.Brokers {
-			if errs[i] != nil {
-				what := fmt.Sprint("list the deleted topics of broker ", b.NodeID)
-				list.Missing = append(list.Missing, describeTimeout(WrapError(what, errs[i])))
-			} else if len(views[i]) != len(list.Topics) {
-				// The broker has yet to apply a deletion, so its copies would be reported as missing.
-				agree = false
-			}
-		}
-		if len(errs) > 0 && !slices.Contains(errs, nil) {
-			return list, list.Missing[0]
-		}
-		if agree || time.Now().After(deadline) || !pause(ctx, undeletePoll) {
+		list := DeletedTopics{Topics: mergeDeletedTopics(views.values), Missing: views.missing}
+		// Such a broker has yet to apply a deletion, so its copies would be reported as missing.
+		lacksTopics := func(view []extension.DeletedTopic) bool { return len(view) != len(list.Topics) }
+		agree := !slices.ContainsFunc(views.values, lacksTopics)
+		if agree || time.Now().After(deadline) || !Pause(ctx, undeletePoll) {
 			return list, nil
 		}
-	}
-}
-
-// pause waits for d, and returns false if ctx ends first.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
 	}
 }
 
@@ -188,7 +168,7 @@ func AwaitUndeleted(ctx context.Context, client *kgo.Client, t DeletedTopic, tim
 			}
 			unrestored = slices.DeleteFunc(unrestored, func(p UnrestoredPartition) bool { return p.HighWatermark >= p.WasAtLeast })
 		}
-		if !slices.ContainsFunc(unrestored, hadCopy) || !pause(ctx, undeletePoll) {
+		if !slices.ContainsFunc(unrestored, hadCopy) || !Pause(ctx, undeletePoll) {
 			return unrestored
 		}
 	}
@@ -196,9 +176,7 @@ func AwaitUndeleted(ctx context.Context, client *kgo.Client, t DeletedTopic, tim
 
 // currentLeaders returns the leaders of an undeleted topic. ok is false if the bootstrap server does not have the topic.
 func currentLeaders(ctx context.Context, client *kgo.Client, t DeletedTopic) (detail kadm.TopicDetail, ok bool) {
-	req := kmsg.NewPtrMetadataRequest()
-	req.Topics = []kmsg.MetadataRequestTopic{{Topic: &t.Topic}}
-	resp, err := req.RequestWith(ctx, bootstrapServers{client})
+	resp, err := RequestMetadata(ctx, bootstrapServers{client}, t.Topic)
 	if err != nil || len(resp.Topics) != 1 || resp.Topics[0].TopicID != t.TopicID {
 		return detail, false
 	}
@@ -214,8 +192,6 @@ func currentLeaders(ctx context.Context, client *kgo.Client, t DeletedTopic) (de
 // PurgeDeletedTopic ends the grace period of a deleted topic. The brokers delete its records in the background. It needs
 // DELETE on the topic's name.
 func PurgeDeletedTopic(ctx context.Context, client *kgo.Client, name string, id kafka.UUID) error {
-	if _, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id}); err != nil {
-		return WrapError("purge topic "+name, err)
-	}
-	return nil
+	_, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id})
+	return wrapFailure("purge topic "+name, err)
 }

@@ -63,10 +63,8 @@ func awaitCredentials(ctx context.Context, adm *kadm.Client, user string, applie
 		if have, err := Credentials(ctx, adm, user); err != nil || applied(have) {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !Pause(ctx, 10*time.Millisecond) {
 			return
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

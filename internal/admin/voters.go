@@ -105,17 +105,6 @@ func identifyController(
 	return self.Voters[0], nil
 }
 
-// isUnfenced reports whether a broker is registered and not fenced.
-func isUnfenced(ctx context.Context, client *kgo.Client, id int32) (bool, error) {
-	response, err := requestCluster(ctx, client, withFenced)
-	if err != nil {
-		return false, err
-	}
-	return slices.ContainsFunc(response.Brokers, func(b kmsg.DescribeClusterResponseBroker) bool {
-		return b.NodeID == id && !b.IsFenced
-	}), nil
-}
-
 // AddVoter adds the running controller whose controller listener is at host and port to the quorum (KIP-853), and
 // returns its identity.
 func AddVoter(
@@ -148,15 +137,11 @@ func AddVoter(
 	listener.Name, listener.Host, listener.Port = voter.Endpoints[0].Name, host, port
 	req.Listeners = append(req.Listeners, listener)
 	resp, err := req.RequestWith(ctx, client)
-	text := ""
-	if err == nil {
-		err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
-	}
+	what := fmt.Sprintf("add node %d, directory %s, as a voter", voter.VoterID, voter.VoterDirectoryID)
 	if err != nil {
-		return voter, WrapError(fmt.Sprintf("add node %d, directory %s, as a voter", voter.VoterID,
-			voter.VoterDirectoryID), err, text)
+		return voter, WrapError(what, err)
 	}
-	return voter, nil
+	return voter, wrapFailure(what, kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage))
 }
 
 // RemovableVoter returns the voter that RemoveVoter would remove, and changes nothing. A non-empty directory must match
@@ -191,25 +176,23 @@ func RemoveVoter(ctx context.Context, client *kgo.Client, id int32, directory st
 		return Voter{}, err
 	}
 	resp, err := req.RequestWith(ctx, client)
-	text := ""
-	if err == nil {
-		err, text = kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage)
-	}
+	what := fmt.Sprintf("remove voter %d, directory %s", v.Node, v.Directory)
 	if err != nil {
-		return Voter{}, WrapError(fmt.Sprintf("remove voter %d, directory %s", v.Node, v.Directory), err, text)
+		return Voter{}, WrapError(what, err)
 	}
-	return v, nil
+	return v, wrapFailure(what, kerr.ErrorForCode(resp.ErrorCode), StringOrEmpty(resp.ErrorMessage))
 }
 
 // CheckUnregister returns why a broker must not be unregistered, and changes nothing. The broker must be fenced and,
 // without force, must have no replicas.
 func CheckUnregister(ctx context.Context, client *kgo.Client, id int32, force bool) error {
 	// The controller would unregister a running broker, leaving it unusable until it restarts.
-	running, err := isUnfenced(ctx, client, id)
+	cluster, err := requestCluster(ctx, client, withFenced)
 	if err != nil {
 		return WrapError("describe the cluster", err)
 	}
-	if running {
+	isRunning := func(b Broker) bool { return b.Broker == id && !b.Fenced }
+	if slices.ContainsFunc(brokersOf(cluster), isRunning) {
 		return fmt.Errorf("unregister broker %d: it is running, or its session has not expired; stop it, and try again once `stele cluster describe` shows it as fenced", id)
 	}
 	if force {
@@ -229,8 +212,5 @@ func UnregisterBroker(ctx context.Context, client *kgo.Client, id int32, force b
 	if err == nil {
 		err = kerr.ErrorForCode(resp.ErrorCode)
 	}
-	if err != nil {
-		return WrapError(fmt.Sprintf("unregister broker %d", id), err)
-	}
-	return nil
+	return wrapFailure(fmt.Sprintf("unregister broker %d", id), err)
 }

@@ -11,7 +11,6 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
 
@@ -24,37 +23,17 @@ func newACL(e *env) *cobra.Command {
 Listing requires DESCRIBE on the cluster, and changes require ALTER.`,
 		Example: `  stele acl add --allow-principal User:ann --producer --topic orders
   stele acl explain --principal User:ann --operation read --topic orders`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newACLList(e), newACLAdd(e), newACLRemove(e), newACLExplain(e))
 	return cmd
 }
 
-type aclView struct {
-	Permission   string `json:"permission"`
-	Principal    string `json:"principal"`
-	Host         string `json:"host"`
-	Operation    string `json:"operation"`
-	ResourceType string `json:"resourceType"`
-	ResourceName string `json:"resourceName"`
-	PatternType  string `json:"patternType"`
-}
-
-func viewOfACL(entry acl.Entry) aclView {
-	f := admin.ExactACL(entry)
-	return aclView{
-		f.PermissionType.String(), entry.Principal, entry.Host, security.Operation(entry.Operation).String(),
-		security.ResourceType(entry.ResourceType).String(), entry.ResourceName, f.ResourcePatternType.String(),
-	}
-}
-
 // showACLs prints entries, and then their number followed by outcome, unless that is empty.
 func (e *env) showACLs(entries []acl.Entry, outcome string) error {
-	views := []aclView{}
+	views := []admin.ACLView{}
 	t := table{header: []string{"RESOURCE", "NAME", "PATTERN", "PRINCIPAL", "HOST", "OPERATION", "PERMISSION"}}
 	for _, entry := range entries {
-		v := viewOfACL(entry)
+		v := admin.ViewOfACL(entry)
 		views = append(views, v)
 		t.add(v.ResourceType, v.ResourceName, v.PatternType, v.Principal, v.Host, v.Operation, v.Permission)
 	}

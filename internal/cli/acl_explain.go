@@ -56,12 +56,12 @@ Here, --producer and --consumer check only what a client needs for existing topi
 			}
 			for _, a := range accesses {
 				switch implicit := len(o.operations) == 0; {
-				case a.op == security.All:
-					for _, op := range a.resource.Type.Operations() {
-						q.Accesses = append(q.Accesses, admin.Access{Operation: op, Resource: a.resource})
+				case a.Operation == security.All:
+					for _, op := range a.Resource.Type.Operations() {
+						q.Accesses = append(q.Accesses, admin.Access{Operation: op, Resource: a.Resource})
 					}
-				case !implicit || a.op != security.Create:
-					q.Accesses = append(q.Accesses, admin.Access{Operation: a.op, Resource: a.resource})
+				case !implicit || a.Operation != security.Create:
+					q.Accesses = append(q.Accesses, a)
 				}
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
@@ -85,12 +85,12 @@ type accessView struct {
 }
 
 type decisionView struct {
-	Operation    string    `json:"operation"`
-	ResourceType string    `json:"resourceType"`
-	ResourceName string    `json:"resourceName"`
-	Allowed      bool      `json:"allowed"`
-	Basis        acl.Basis `json:"basis"`
-	ACL          *aclView  `json:"acl,omitempty"`
+	Operation    string         `json:"operation"`
+	ResourceType string         `json:"resourceType"`
+	ResourceName string         `json:"resourceName"`
+	Allowed      bool           `json:"allowed"`
+	Basis        acl.Basis      `json:"basis"`
+	ACL          *admin.ACLView `json:"acl,omitempty"`
 }
 
 func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q admin.AccessQuery) error {
@@ -104,7 +104,7 @@ func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q admin.Acc
 		one := decisionView{d.Operation.String(), d.Resource.Type.String(), d.Resource.Name, d.Allowed(), d.Basis, nil}
 		result := "allowed"
 		if d.Entry != nil {
-			one.ACL = new(viewOfACL(*d.Entry))
+			one.ACL = new(admin.ViewOfACL(*d.Entry))
 		}
 		if !d.Allowed() {
 			result, view.Allowed = "denied", false

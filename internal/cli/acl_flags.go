@@ -44,8 +44,7 @@ func (o *aclOptions) addOperationFlags(cmd *cobra.Command) {
 	flags.BoolVar(&o.producer, "producer", false,
 		"write, describe and create on --topic; write and describe on --transactional-id")
 	flags.BoolVar(&o.consumer, "consumer", false, "read and describe on --topic; read on --group")
-	_ = cmd.RegisterFlagCompletionFunc("operation",
-		cobra.FixedCompletions(operationNames(), cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "operation", operationNames()...)
 }
 
 func (o *aclOptions) addPrincipalFlags(cmd *cobra.Command) {
@@ -87,14 +86,8 @@ func (o *aclOptions) resources() (resources []security.Resource) {
 	return resources
 }
 
-// An access is one operation on one resource.
-type access struct {
-	op       security.Operation
-	resource security.Resource
-}
-
 // accesses applies each --operation to the resources whose type has it, and expands --producer and --consumer.
-func (o *aclOptions) accesses() (all []access, err error) {
+func (o *aclOptions) accesses() (all []admin.Access, err error) {
 	has := func(kind security.ResourceType) bool { return len(*o.names[kind]) > 0 }
 	switch {
 	case len(o.resources()) == 0:
@@ -136,7 +129,7 @@ func (o *aclOptions) accesses() (all []access, err error) {
 				admin.ACLResourceFlags[r.Type], r.Name)
 		}
 		for _, op := range slices.Compact(slices.Sorted(slices.Values(wanted[r.Type]))) {
-			all = append(all, access{op, r})
+			all = append(all, admin.Access{Operation: op, Resource: r})
 		}
 	}
 	return all, nil
@@ -204,10 +197,10 @@ func (o *aclOptions) entries() ([]acl.Entry, error) {
 		}
 		for _, a := range accesses {
 			e := acl.Entry{
-				ResourceType: int8(a.resource.Type), ResourceName: a.resource.Name, PatternType: int8(pattern),
-				Principal: s.principal, Host: s.host, Operation: int8(a.op), PermissionType: s.permission,
+				ResourceType: int8(a.Resource.Type), ResourceName: a.Resource.Name, PatternType: int8(pattern),
+				Principal: s.principal, Host: s.host, Operation: int8(a.Operation), PermissionType: s.permission,
 			}
-			if a.resource == security.TheCluster {
+			if a.Resource == security.TheCluster {
 				e.PatternType = metadata.ACLLiteral
 			}
 			wildcard := e.ResourceName == "*" && e.PatternType == metadata.ACLLiteral
@@ -235,24 +228,24 @@ func (o *aclOptions) filters() ([]admin.ACLFilter, error) {
 	if len(subjects) == 0 {
 		subjects = []subject{{permission: anything}}
 	}
-	var accesses []access
+	var accesses []admin.Access
 	if len(o.operations) > 0 || o.producer || o.consumer {
 		if accesses, err = o.accesses(); err != nil {
 			return nil, err
 		}
 	} else if len(o.resources()) == 0 {
-		accesses = []access{{anything, security.Resource{Type: anything}}}
+		accesses = []admin.Access{{Operation: anything, Resource: security.Resource{Type: anything}}}
 	} else {
 		for _, r := range o.resources() {
-			accesses = append(accesses, access{anything, r})
+			accesses = append(accesses, admin.Access{Operation: anything, Resource: r})
 		}
 	}
 	var filters []admin.ACLFilter
 	for _, s := range subjects {
 		for _, a := range accesses {
 			f := admin.ACLFilter{
-				ResourceType: kmsg.ACLResourceType(a.resource.Type), ResourceName: &a.resource.Name,
-				ResourcePatternType: pattern, Operation: kmsg.ACLOperation(a.op),
+				ResourceType: kmsg.ACLResourceType(a.Resource.Type), ResourceName: &a.Resource.Name,
+				ResourcePatternType: pattern, Operation: kmsg.ACLOperation(a.Operation),
 				PermissionType: kmsg.ACLPermissionType(s.permission),
 			}
 			if s.principal != "" {
@@ -262,9 +255,9 @@ func (o *aclOptions) filters() ([]admin.ACLFilter, error) {
 				f.Host = &s.host
 			}
 			switch {
-			case a.resource.Type == anything:
+			case a.Resource.Type == anything:
 				f.ResourceName = nil
-			case a.resource == security.TheCluster && pattern == kmsg.ACLResourcePatternTypePrefixed:
+			case a.Resource == security.TheCluster && pattern == kmsg.ACLResourcePatternTypePrefixed:
 				f.ResourcePatternType = kmsg.ACLResourcePatternTypeLiteral // as in entries
 			}
 			filters = append(filters, f)

@@ -37,8 +37,6 @@ If the store is damaged or in conflict with the cluster, see stele tier.`,
 		Example: `  stele backup status
   stele backup verify orders
   stele backup restore --all --dry-run`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newBackupStatus(e), newBackupVerify(e), newBackupRestore(e))
 	return cmd
@@ -195,7 +193,7 @@ func (e *env) showTierTables(status admin.TierStatus, brokers, partitions table,
 	}
 	e.printFindings(findings)
 	t := table{header: []string{"TOPIC", "PARTITIONS", "REMOTE SIZE", "UPLOAD LAG", "RECOVERY POINT"}}
-	for _, topic := range groupBy(status.Partitions, func(p extension.TierPartition) string { return p.Topic }) {
+	for _, topic := range humanize.GroupBy(status.Partitions, func(p extension.TierPartition) string { return p.Topic }) {
 		var remote, lag int64
 		for _, p := range topic {
 			remote += max(p.RemoteBytes, 0)
@@ -487,7 +485,7 @@ func (e *env) verifiedTable(partitions []verifiedPartition) table {
 	}
 	t := table{header: []string{"TOPIC", "PARTITIONS", "OBJECTS", "SIZE", "UNREFERENCED", "PROBLEMS"}}
 	// The store can have several topics with one name.
-	for _, topic := range groupBy(partitions, func(p verifiedPartition) kafka.UUID { return p.TopicID }) {
+	for _, topic := range humanize.GroupBy(partitions, func(p verifiedPartition) kafka.UUID { return p.TopicID }) {
 		var objects, unreferenced, problems int
 		var size int64
 		for _, p := range topic {

@@ -127,20 +127,20 @@ func parseCopyFlags(o *restore.Options, until, topicID string) (err error) {
 
 // printRecoveryPoint says what the restore lacks.
 func (e *env) printRecoveryPoint(r *restore.Restore, o restore.Options) {
-	format := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339) }
 	switch {
 	case r.Oldest == "":
 		// Only tiered topics are restored, which end at their last closed segments.
 	case r.RecoveryPoint < 0 && r.OthersRecoveryPoint >= 0:
 		e.printLine("The recovery point is %s (%s), except for %s, such as %s, whose first backup was not complete.",
-			format(r.OthersRecoveryPoint), age(r.OthersRecoveryPoint), humanize.Plural(r.Unknown, "part"), r.Oldest)
+			humanize.Timestamp(r.OthersRecoveryPoint), age(r.OthersRecoveryPoint), humanize.Plural(r.Unknown, "part"),
+			r.Oldest)
 	case r.RecoveryPoint < 0:
 		e.printLine("The recovery point is unknown, because the first backup of %s was not complete.", r.Oldest)
 	case o.UntilMs > 0 && o.UntilMs <= r.RecoveryPoint:
-		e.printLine("The topic ends at %s, as requested.", format(o.UntilMs))
+		e.printLine("The topic ends at %s, as requested.", humanize.Timestamp(o.UntilMs))
 	default:
 		e.printLine("The recovery point is %s (%s), which is that of %s; later writes may be missing.",
-			format(r.RecoveryPoint), age(r.RecoveryPoint), r.Oldest)
+			humanize.Timestamp(r.RecoveryPoint), age(r.RecoveryPoint), r.Oldest)
 	}
 }
 

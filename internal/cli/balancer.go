@@ -22,8 +22,6 @@ func newBalancer(e *env) *cobra.Command {
 removed or have been down for long, relieves disks that are filling, repairs rack placement, and
 spreads the replicas and leaders of each topic.`,
 		Example: "  stele balancer status\n  stele balancer pause",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newBalancerStatus(e), newBalancerEnable(e), newBalancerAdopt(e),
 		newBalancerSwitch(e, "pause", "Start no more moves, not even for a removal; running moves finish",
@@ -188,7 +186,8 @@ func (e *env) showBalancerSwitch(status admin.Balancer) error {
 		e.printLine("The balancer is on.")
 	}
 	if status.Running > 0 {
-		e.printLine("%s running, and will finish.", humanize.Plural(status.Running, "move")+agree(status.Running, " is", " are"))
+		e.printLine("%s running, and will finish.",
+			humanize.Plural(status.Running, "move")+humanize.Agree(status.Running, " is", " are"))
 	}
 	return nil
 }

@@ -25,8 +25,6 @@ func newBroker(e *env) *cobra.Command {
   stele broker maintenance 2
   stele broker resume 2
   stele broker remove 4`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newBrokerList(e), newBrokerMaintenance(e), newBrokerResume(e), newBrokerAdd(e), newBrokerRemove(e))
 	return cmd

@@ -226,38 +226,31 @@ func (e *env) withClient(
 	defer cancel()
 	ctx, stop := context.WithTimeout(ctx, 2*admin.RequestTimeout)
 	defer stop()
-	if err := work(ctx, client); err != nil {
-		return d.Explain(err)
-	}
-	return nil
+	err = work(ctx, client)
+	return d.Explain(err)
 }
 
 // withRequestTimeout runs f with a client for at most admin.RequestTimeout.
 func (e *env) withRequestTimeout(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
-	client, d, err := e.connect(cmd.Flags())
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(cmd.Context(), admin.RequestTimeout)
-	defer cancel()
-	if err := f(ctx, client); err != nil {
-		return d.Explain(err)
-	}
-	return nil
+	return e.withTimeLimit(cmd, admin.RequestTimeout, f)
 }
 
 // withFailFastClient runs f with a client whose short request timeout lets it skip an unresponsive broker.
 func (e *env) withFailFastClient(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
-	client, d, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(admin.QueryTimeout/2))
+	return e.withTimeLimit(cmd, 2*admin.RequestTimeout, f, kgo.RequestTimeoutOverhead(admin.QueryTimeout/2))
+}
+
+// withTimeLimit runs f with a client for at most limit, and adds connection advice to its error.
+func (e *env) withTimeLimit(
+	cmd *cobra.Command, limit time.Duration, f func(context.Context, *kgo.Client) error, options ...kgo.Opt,
+) error {
+	client, d, err := e.connect(cmd.Flags(), options...)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(cmd.Context(), 2*admin.RequestTimeout)
+	ctx, cancel := context.WithTimeout(cmd.Context(), limit)
 	defer cancel()
-	if err := f(ctx, client); err != nil {
-		return d.Explain(err)
-	}
-	return nil
+	err = f(ctx, client)
+	return d.Explain(err)
 }

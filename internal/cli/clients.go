@@ -97,8 +97,8 @@ the clients of other users needs DESCRIBE on the cluster, and seeing a topic DES
 	flags.IntVarP(&o.limit, "limit", "n", 25, "show at most this many lines; 0 for all; JSON always has all")
 	flags.BoolVar(&o.phases, "phases", false, "show the mean time of a request in each phase")
 	flags.BoolVarP(&o.live, "watch", "w", false, "show the last 10 seconds, again every 2 seconds")
-	_ = cmd.RegisterFlagCompletionFunc("by", cobra.FixedCompletions(groupings, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("sort", cobra.FixedCompletions(orders, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "by", groupings...)
+	completeFlag(cmd, "sort", orders...)
 	cmd.AddCommand(newClientsDisconnect(e))
 	return cmd
 }
@@ -152,9 +152,7 @@ func (e *env) watchClients(
 		for _, missing := range recorded.Missing {
 			fmt.Fprintln(e.err, "stele: note:", missing)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(watchInterval):
+		if admin.Pause(ctx, watchInterval) {
 			recorded, err = describe()
 		}
 	}
@@ -243,7 +241,7 @@ func clientsVerdict(recorded admin.Activity) string {
 		errors = fmt.Sprintf("%d had errors.", failing)
 	}
 	if throttled > 0 {
-		errors += fmt.Sprintf(" %d %s throttled.", throttled, agree(throttled, "was", "were"))
+		errors += fmt.Sprintf(" %d %s throttled.", throttled, humanize.Agree(throttled, "was", "were"))
 	}
 	return fmt.Sprintf("In %s, %s%s used %s, writing %s/s and reading %s/s. %s", period, atLeast,
 		humanize.Plural(named, "client"), subject, humanize.Bytes(int64(in)), humanize.Bytes(int64(out)), errors)

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -37,24 +38,16 @@ With ACLs, this needs ALTER on the cluster.`,
 			case selected.Principal != "" && !strings.Contains(selected.Principal, ":"):
 				selected.Principal = "User:" + selected.Principal
 			}
-			client, d, err := e.connect(cmd.Flags())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			ctx, cancel := context.WithTimeout(cmd.Context(), admin.RequestTimeout)
-			defer cancel()
-			closed, err := admin.DisconnectClients(ctx, client, selected)
-			// If only some brokers have failed, the operator must still learn what the others did.
-			if len(closed) > 0 {
-				if err := e.showDisconnected(selected, closed); err != nil {
-					return err
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				closed, err := admin.DisconnectClients(ctx, client, selected)
+				// If only some brokers have failed, the operator must still learn what the others did.
+				if len(closed) > 0 {
+					if err := e.showDisconnected(selected, closed); err != nil {
+						return err
+					}
 				}
-			}
-			if err != nil {
-				return d.Explain(err)
-			}
-			return nil
+				return err
+			})
 		},
 	}
 	cmd.Flags().StringVar(&selected.Principal, "user", "", "the connections of this user, such as ann or User:ann")

@@ -20,8 +20,6 @@ func newCluster(e *env) *cobra.Command {
 		Use:     "cluster",
 		Short:   "Inspect brokers, controllers and log directories; manage features",
 		Example: `  stele cluster describe`,
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newClusterDescribe(e), newClusterFeatures(e), newClusterLogDirs(e), newClusterResumeRetention(e))
 	return cmd

@@ -20,8 +20,6 @@ func newClusterFeatures(e *env) *cobra.Command {
 		Example: `  stele cluster features describe
   stele cluster features upgrade metadata.version=33 --dry-run
   stele cluster features downgrade eligible.leader.replicas.version=0`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newFeaturesDescribe(e), newFeaturesChange(e, "upgrade", upgradeFeatures),
 		newFeaturesChange(e, "downgrade", downgradeFeatures))

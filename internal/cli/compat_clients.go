@@ -149,10 +149,7 @@ func awaitListener(ctx context.Context, addresses []string) {
 		return err == nil
 	}
 	for ctx.Err() == nil && !slices.ContainsFunc(addresses, isListening) {
-		select {
-		case <-ctx.Done():
-		case <-time.After(brokerRetry):
-		}
+		admin.Pause(ctx, brokerRetry)
 	}
 }
 

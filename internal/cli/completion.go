@@ -83,3 +83,8 @@ func (e *env) complete(list func(context.Context, *kadm.Client) ([]string, error
 		return found, cobra.ShellCompDirectiveNoFileComp
 	}
 }
+
+// completeFlag makes the shell offer a fixed list of values for a flag.
+func completeFlag(cmd *cobra.Command, flag string, values ...string) {
+	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+}

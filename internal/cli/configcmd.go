@@ -40,8 +40,6 @@ func newConfig(e *env) *cobra.Command {
 		Short: "Show and change the configuration of topics, groups and brokers",
 		Example: `  stele config get --topic orders
   stele config set --topic orders retention.ms=3600000`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newConfigGet(e), newConfigSet(e))
 	return cmd
@@ -153,12 +151,5 @@ func (e *env) setConfigs(
 			fmt.Fprintf(e.err, "warning: Stele brokers ignore %s: %s\n", change.Name, d.Support.Reason)
 		}
 	}
-	if dryRun {
-		if e.output == "json" {
-			return e.done("checked", target.String())
-		}
-		e.printLine("the change of %s is valid; nothing was changed (--dry-run)", target.String())
-		return nil
-	}
-	return e.done("changed", target.String())
+	return e.showChanged(target.String(), dryRun)
 }

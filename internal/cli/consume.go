@@ -82,10 +82,8 @@ the group.`,
 	flags.Int64VarP(&o.count, "count", "n", 0, "stop after this many records (0: no limit)")
 	flags.StringVar(&o.format, "format", "%v", "output format of a record")
 	flags.StringVar(&o.isolation, "isolation", "read_committed", "read_committed or read_uncommitted")
-	_ = cmd.RegisterFlagCompletionFunc("isolation",
-		cobra.FixedCompletions([]string{"read_committed", "read_uncommitted"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("from",
-		cobra.FixedCompletions([]string{"earliest", "latest"}, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "isolation", "read_committed", "read_uncommitted")
+	completeFlag(cmd, "from", "earliest", "latest")
 	return cmd
 }
 

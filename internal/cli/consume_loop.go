@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // pollTimeout bounds each poll, so that the stop condition is rechecked.
@@ -115,12 +116,7 @@ func (r *consumeLoop) onReset(ev consumer.ResetEvent) {
 
 // watchPartitions makes the consumer read the partitions that are added to the topics, until ctx is done.
 func (r *consumeLoop) watchPartitions(ctx context.Context) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(topicCheckInterval):
-		}
+	for admin.Pause(ctx, topicCheckInterval) {
 		// In a group, the fresh metadata starts a rebalance. Poll reports an outage.
 		current, err := r.c.Partitions(ctx, r.o.topics...)
 		if err != nil || r.o.group != "" {
@@ -155,14 +151,11 @@ func (r *consumeLoop) finish(ctx context.Context) error {
 // namePartitions lists the first few partitions, and counts the rest.
 func namePartitions(partitions []consumer.TopicPartition) string {
 	const most = 5
-	text := partitions[0].String()
-	for i, tp := range partitions[1:] {
-		if i+1 == most {
-			return fmt.Sprintf("%s and %d more", text, len(partitions)-most)
-		}
-		text += ", " + tp.String()
+	var names []string
+	for _, tp := range partitions {
+		names = append(names, tp.String())
 	}
-	return text
+	return humanize.FirstNames(names, ", ", most)
 }
 
 // run prints records until the count or the end offsets are reached, or ctx is done.
@@ -344,8 +337,5 @@ func (r *consumeLoop) lookupFailed(ctx context.Context, err error) {
 	if ctx.Err() == nil {
 		fmt.Fprintf(r.notes, "note: %v; retrying\n", err)
 	}
-	select {
-	case <-ctx.Done():
-	case <-time.After(endLookupTimeout):
-	}
+	admin.Pause(ctx, endLookupTimeout)
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/consumer"
+	"github.com/stelelog/stele/internal/admin"
 )
 
 const (
@@ -93,12 +94,10 @@ func (p *progress) lookUpEnds(
 // awaitEnds repeats lookUpEnds until it has found all ends or ctx is done. Poll reports the causes of failures.
 func (p *progress) awaitEnds(ctx context.Context, c *consumer.Consumer, missing []consumer.TopicPartition) {
 	for len(missing) > 0 {
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, pollTimeout) {
 			return
-		case <-time.After(pollTimeout):
-			missing, _ = p.lookUpEnds(ctx, c, missing)
 		}
+		missing, _ = p.lookUpEnds(ctx, c, missing)
 	}
 }
 

@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -22,8 +23,6 @@ replacement of a remote log, or the deletion of a topic. A disk that is short of
 earlier. stele log dump --records prints them.`,
 		Example: `  stele discarded list
   stele discarded purge --execute`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newDiscardedList(e), newDiscardedPurge(e))
 	return cmd
@@ -48,7 +47,7 @@ bucket, download the partition's objects first.`,
 				if len(topic) == 0 {
 					return e.showDiscarded(list, "kept", discardedByTopic(list.Items))
 				}
-				list.Items = selectDiscarded(list.Items, func(d admin.DiscardedItem) bool { return d.Topic == topic[0] })
+				list.Items = slices.DeleteFunc(list.Items, func(d admin.DiscardedItem) bool { return d.Topic != topic[0] })
 				return e.showDiscarded(list, "kept", discardedInDetail(list.Items))
 			})
 		},
@@ -78,8 +77,8 @@ It needs ALTER_CONFIGS on the cluster.`,
 				}
 				e.incomplete(list.Missing...)
 				limit := time.Now().Add(-olderThan).UnixMilli()
-				list.Items = selectDiscarded(list.Items, func(d admin.DiscardedItem) bool {
-					return olderThan == 0 || d.Time < limit
+				list.Items = slices.DeleteFunc(list.Items, func(d admin.DiscardedItem) bool {
+					return olderThan > 0 && d.Time >= limit
 				})
 				if confirm.previewing || len(list.Items) == 0 {
 					previewed = list.Items
@@ -106,16 +105,6 @@ It needs ALTER_CONFIGS on the cluster.`,
 	return e.destructive(cmd, confirm)
 }
 
-func selectDiscarded(items []admin.DiscardedItem, wanted func(admin.DiscardedItem) bool) []admin.DiscardedItem {
-	selected := []admin.DiscardedItem{}
-	for _, d := range items {
-		if wanted(d) {
-			selected = append(selected, d)
-		}
-	}
-	return selected
-}
-
 // showDiscarded prints the verdict, in which state says what becomes of the records, and then the table.
 func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) error {
 	if e.output == "json" {
@@ -125,10 +114,7 @@ func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) 
 		e.printLine("No discarded records were found.")
 		return nil
 	}
-	topics := map[string]bool{}
-	for _, d := range list.Items {
-		topics[d.Topic] = true
-	}
+	topics := humanize.GroupBy(list.Items, func(d admin.DiscardedItem) string { return d.Topic })
 	e.printLine("Discarded records of %s are %s.", humanize.Plural(len(topics), "topic"), state)
 	if err := e.show(nil, t); err != nil {
 		return err
@@ -145,31 +131,26 @@ func discardedByTopic(items []admin.DiscardedItem) table {
 		topic, cause string
 		remote       bool
 	}
-	type total struct {
-		partitions   map[int32]bool
-		bytes, until int64
-	}
-	var order []key
-	totals := map[key]*total{}
-	for _, d := range items {
-		k := key{d.Topic, d.Cause, d.Remote}
-		if totals[k] == nil {
-			order, totals[k] = append(order, k), &total{partitions: map[int32]bool{}, until: d.Until}
-		}
-		sum := totals[k]
-		sum.partitions[d.Partition], sum.bytes, sum.until = true, sum.bytes+d.Bytes, min(sum.until, d.Until)
-	}
+	keyOf := func(d admin.DiscardedItem) key { return key{d.Topic, d.Cause, d.Remote} }
 	t := table{header: []string{"TOPIC", "PARTITIONS", "PLACE", "SIZE", "DELETED IN", "CAUSE"}}
-	for _, k := range order {
-		sum, place := totals[k], "disks"
+	for _, group := range humanize.GroupBy(items, keyOf) {
+		k := keyOf(group[0])
+		ids := map[int32]bool{}
+		bytes, until := int64(0), group[0].Until
+		for _, d := range group {
+			ids[d.Partition] = true
+			bytes += d.Bytes
+			until = min(until, d.Until)
+		}
+		place := "disks"
 		if k.remote {
 			place = "store"
 		}
-		partitions := fmt.Sprint(len(sum.partitions))
-		if sum.partitions[-1] {
+		partitions := fmt.Sprint(len(ids))
+		if ids[-1] {
 			partitions = "all"
 		}
-		t.add(k.topic, partitions, place, discardedSize(sum.bytes), timeLeft(sum.until), k.cause)
+		t.add(k.topic, partitions, place, discardedSize(bytes), timeLeft(until), k.cause)
 	}
 	return t
 }
@@ -216,11 +197,7 @@ these settings of every topic, then run this command. It needs ALTER_CONFIGS on 
 				if err := admin.ResumeRetention(ctx, client); err != nil {
 					return err
 				}
-				if e.output == "json" {
-					return e.json(map[string]bool{"retentionPaused": false})
-				}
-				e.printLine("Retention and compaction are running.")
-				return nil
+				return e.showLine(map[string]bool{"retentionPaused": false}, "Retention and compaction are running.")
 			})
 		},
 	}

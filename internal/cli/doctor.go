@@ -212,7 +212,7 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 		e.printLine("Also worth knowing:")
 	}
 	for _, note := range r.Notes {
-		e.printLine("  %s", note)
+		e.printLine("  %s", note.Summary)
 	}
 	if len(problems)+len(r.Notes) > 0 && len(r.Acknowledged)+len(r.Unchecked) > 0 {
 		e.printLine("")

@@ -31,10 +31,7 @@ type eventsOptions struct {
 
 func newEvents(e *env) *cobra.Command {
 	var o eventsOptions
-	var kinds []string
-	for _, kind := range events.Kinds() {
-		kinds = append(kinds, string(kind))
-	}
+	kinds := namesOf(events.Kinds())
 	cmd := &cobra.Command{
 		Use:   "events",
 		Short: "Show cluster events with their cause, actor and impact",
@@ -68,10 +65,8 @@ created on first use. They remain readable with a full disk and without a contro
 				return err
 			}
 			defer client.Close()
-			if err := e.events(cmd.Context(), admin.NewEventReader(client), o); err != nil {
-				return d.Explain(err)
-			}
-			return nil
+			err = e.events(cmd.Context(), admin.NewEventReader(client), o)
+			return d.Explain(err)
 		},
 	}
 	flags := cmd.Flags()
@@ -85,7 +80,7 @@ created on first use. They remain readable with a full disk and without a contro
 	flags.BoolVar(&o.warnings, "warnings", false, "only warnings: lost leaders, lost records and imminent loss")
 	flags.BoolVar(&o.internal, "internal", false, "include routine events of topics whose names begin with __")
 	flags.BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
-	_ = cmd.RegisterFlagCompletionFunc("kind", cobra.FixedCompletions(kinds, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "kind", kinds...)
 	return e.verboseFlag(cmd)
 }
 
@@ -133,9 +128,7 @@ func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOpt
 			e.incomplete(reader.Missing)
 			return nil
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(followInterval):
+		if admin.Pause(ctx, followInterval) {
 			events, gaps = reader.NextAvailable(ctx) // tolerate broker restarts
 			events = slices.DeleteFunc(events, o.excludes)
 		}
@@ -170,7 +163,7 @@ func mergePartitionEvents(all []*events.Event) []*events.Event {
 	}
 	replacements := map[*events.Event]*events.Event{} // nil for an event that is dropped
 	for _, burst := range bursts {
-		partitions := groupBy(burst, func(e *events.Event) kafka.TopicPartition {
+		partitions := humanize.GroupBy(burst, func(e *events.Event) kafka.TopicPartition {
 			return kafka.TopicPartition{Topic: e.Topic, Partition: e.Partition}
 		})
 		if len(partitions) <= screenful {

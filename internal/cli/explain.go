@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -79,10 +80,8 @@ func (e *env) explainGroup(
 			e.incomplete(now.Missing...)
 			return nil
 		}
-		select {
-		case <-cmd.Context().Done():
+		if !admin.Pause(cmd.Context(), interval) {
 			return nil
-		case <-time.After(interval):
 		}
 	}
 }

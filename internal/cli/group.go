@@ -23,8 +23,6 @@ func newGroup(e *env) *cobra.Command {
 		Short: "List, describe, diagnose and delete groups, and reset their offsets",
 		Example: `  stele group list
   stele group describe billing`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newGroupList(e), newGroupDescribe(e), newGroupExplain(e), newGroupDelete(e), newGroupReset(e),
 		newGroupDeleteOffsets(e))
@@ -39,7 +37,7 @@ func newGroupList(e *env) *cobra.Command {
 		Example: "  stele group list\n  stele group list --state Stable --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			wanted, err := parseGroupStates(states)
+			wanted, err := parseStates(states, groupStates)
 			if err != nil {
 				return err
 			}
@@ -58,7 +56,7 @@ func newGroupList(e *env) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringSliceVar(&states, "state", nil, "only groups in these states: "+strings.Join(groupStates, ", "))
-	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(groupStates, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "state", groupStates...)
 	return cmd
 }
 
@@ -67,15 +65,15 @@ var groupStates = []string{
 	"Empty", "PreparingRebalance", "CompletingRebalance", "Stable", "Dead", "Assigning", "Reconciling", "NotReady",
 }
 
-// parseGroupStates validates state names, ignoring case. A broker would return an empty list for an unknown state.
-func parseGroupStates(texts []string) ([]string, error) {
+// parseStates validates state names, ignoring case. A broker would return an empty list for an unknown state.
+func parseStates(texts, known []string) ([]string, error) {
 	var states []string
 	for _, text := range texts {
-		at := slices.IndexFunc(groupStates, func(state string) bool { return strings.EqualFold(state, text) })
+		at := slices.IndexFunc(known, func(state string) bool { return strings.EqualFold(state, text) })
 		if at < 0 {
-			return nil, usagef("--state %s: use %s", text, strings.Join(groupStates, ", "))
+			return nil, usagef("--state %s: use %s", text, strings.Join(known, ", "))
 		}
-		states = append(states, groupStates[at])
+		states = append(states, known[at])
 	}
 	return states, nil
 }

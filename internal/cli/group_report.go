@@ -103,7 +103,7 @@ func offsetTable(protocol string, offsets []admin.GroupOffset) table {
 
 // summarizeOffsets prints the lag of each topic, the partitions that are furthest behind, and why lags are unknown.
 func (e *env) summarizeOffsets(view admin.Group) error {
-	topics := groupBy(view.Offsets, func(o admin.GroupOffset) string { return o.Topic })
+	topics := humanize.GroupBy(view.Offsets, func(o admin.GroupOffset) string { return o.Topic })
 	slices.SortStableFunc(topics, func(a, b []admin.GroupOffset) int { return cmp.Compare(totalLag(b), totalLag(a)) })
 	byTopic := table{header: []string{"  TOPIC", "PARTITIONS", "BEHIND", "LAG"}}
 	for _, offsets := range topics {
@@ -178,7 +178,7 @@ func (e *env) showReset(group string, changes []admin.OffsetChange, executed boo
 		return e.show(nil, t)
 	}
 	t := table{header: []string{"TOPIC", "PARTITIONS", "UNCHANGED", "READ AGAIN", "SKIPPED"}}
-	for _, topic := range groupBy(changes, func(c admin.OffsetChange) string { return c.Topic }) {
+	for _, topic := range humanize.GroupBy(changes, func(c admin.OffsetChange) string { return c.Topic }) {
 		effect := effectOf(topic)
 		t.add(topic[0].Topic, len(topic), effect.unchanged, effect.reread, effect.skipped)
 	}

@@ -17,8 +17,6 @@ func newLog(e *env) *cobra.Command {
 		Short: "Dump, verify and salvage the files of a data directory",
 		Example: `  stele log dump --records stele-data/orders-0
   stele log verify stele-data`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newLogDump(e), newLogVerify(e), newLogSalvage(e))
 	return cmd

@@ -6,11 +6,11 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
-	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
@@ -24,19 +24,14 @@ func newClusterLogDirs(e *env) *cobra.Command {
   stele cluster log-dirs --output json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, d, err := e.connect(cmd.Flags())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			ctx, cancel := context.WithTimeout(cmd.Context(), admin.RequestTimeout)
-			defer cancel()
-			views, missing, err := admin.DescribeLogDirs(ctx, client)
-			if err != nil {
-				return d.Explain(err)
-			}
-			e.incomplete(missing)
-			return e.showLogDirs(views, replicas)
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				views, missing, err := admin.DescribeLogDirs(ctx, client)
+				if err != nil {
+					return err
+				}
+				e.incomplete(missing)
+				return e.showLogDirs(views, replicas)
+			})
 		},
 	}
 	cmd.Flags().BoolVar(&replicas, "replicas", false, "show every replica with its size")
@@ -105,9 +100,9 @@ func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
 		t.add(v.Broker, v.Dir, v.State, len(v.Replicas), humanize.Bytes(v.Size), humanize.Bytes(v.Usable),
 			humanize.Bytes(v.Total))
 	}
-	brokers := groupBy(views, func(v admin.LogDir) int32 { return v.Broker })
+	brokers := humanize.GroupBy(views, func(v admin.LogDir) int32 { return v.Broker })
 	holds := fmt.Sprintf("The logs on %s take %s", humanize.Plural(len(brokers), "broker"), humanize.Bytes(size))
-	e.printLine("%s.", strings.Join(append([]string{holds}, report.Summaries(rules.CountDiskProblems(views))...), "; "))
+	e.printLine("%s.", strings.Join(append([]string{holds}, rules.Summaries(rules.CountDiskProblems(views))...), "; "))
 	if discarded := admin.DescribeDiscarded(views...); discarded != "" {
 		e.printLine("Another %s.", discarded)
 	}

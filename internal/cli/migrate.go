@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/migrate"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -29,8 +30,6 @@ controller listeners. With ACLs they need DESCRIBE and DESCRIBE_CONFIGS on the c
 all topics.`,
 		Example: `  stele migrate check --bootstrap-server kafka-1:9092
   stele migrate status --bootstrap-server kafka-1:9092,kafka-2:9092 --wait 10m`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newMigrateCheck(e), newMigrateStatus(e), newMigrateArchiveMetadata(e))
 	return cmd
@@ -50,8 +49,7 @@ func (f *migrateFlags) register(cmd *cobra.Command) {
 	flags.BoolVar(&f.AllowUnavailable, "allow-unavailable", false,
 		"accept that topics with too few replicas are unavailable while a broker restarts")
 	flags.DurationVar(&f.Timeout, "timeout", 10*time.Second, "time limit of one pass over the cluster")
-	_ = cmd.RegisterFlagCompletionFunc("to",
-		cobra.FixedCompletions([]string{"stele", "kafka"}, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "to", "stele", "kafka")
 }
 
 func newMigrateCheck(e *env) *cobra.Command {
@@ -137,12 +135,9 @@ never overwritten. The command fails if the log is empty, as on a controller wit
 			if err != nil {
 				return err
 			}
-			if e.output == "json" {
-				return e.json(backup)
-			}
-			e.printLine("the metadata log up to offset %d is in %s; copy it to another host", backup.EndOffset,
+			return e.showLine(backup,
+				"the metadata log up to offset %d is in %s; copy it to another host", backup.EndOffset,
 				backup.File)
-			return nil
 		},
 	}
 	o.nodeFlags(cmd)
@@ -223,10 +218,8 @@ func (e *env) awaitMigration(
 			shown = time.Now()
 			fmt.Fprintf(e.err, "waiting: %s\n", humanize.OneLine(pending.Error()))
 		}
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, migratePassInterval) {
 			return report, ctx.Err()
-		case <-time.After(migratePassInterval):
 		}
 	}
 }

@@ -33,8 +33,6 @@ DESCRIBE on the cluster, and DESCRIBE on the topics.`,
 		Example: `  stele mirror create east --source kafka.east.example.com:9092
   stele mirror status east
   stele mirror promote east`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newMirrorCreate(e), newMirrorStatus(e), newMirrorUpdate(e), newMirrorPause(e), newMirrorResume(e),
 		newMirrorPromote(e), newMirrorReverse(e), newMirrorDelete(e))
@@ -185,7 +183,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if err := admin.UpdateMirror(ctx, client, spec); err != nil {
 					return err
 				}
-				return e.showMirrorChange(map[string]any{"link": spec.Name, "settings": spec.MirrorSettings},
+				return e.showLine(map[string]any{"link": spec.Name, "settings": spec.MirrorSettings},
 					"The link %s is changed.", spec.Name)
 			})
 		},
@@ -197,15 +195,6 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 func (*linkFlags) anyGiven(cmd *cobra.Command) bool {
 	return slices.ContainsFunc([]string{"source", "source-config", "topics", "groups", "acls", "throttle"},
 		cmd.Flags().Changed)
-}
-
-// showMirrorChange prints value as JSON or one line of text, depending on --output.
-func (e *env) showMirrorChange(value any, format string, args ...any) error {
-	if e.output == "json" {
-		return e.json(value)
-	}
-	e.printLine(format, args...)
-	return nil
 }
 
 const mirrorTopicUsage = "only this topic of the link; may be repeated"
@@ -225,7 +214,7 @@ read-only. Records that the source's retention removes meanwhile are reported as
 				if err != nil {
 					return err
 				}
-				return e.showMirrorChange(map[string]any{"link": args[0], "paused": paused},
+				return e.showLine(map[string]any{"link": args[0], "paused": paused},
 					"Paused %s of the link %s.", humanize.Plural(len(paused), "topic"), args[0])
 			})
 		},
@@ -265,7 +254,7 @@ of stele discarded.`,
 				if err != nil {
 					return err
 				}
-				return e.showMirrorChange(map[string]any{"link": args[0], "resumed": resumed},
+				return e.showLine(map[string]any{"link": args[0], "resumed": resumed},
 					"Resumed %s of the link %s. `stele mirror status %[2]s` shows the progress.",
 					humanize.Plural(len(resumed), "topic"), args[0])
 			})
@@ -418,7 +407,7 @@ later writes at the source are no longer reported.`,
 				if err := admin.DeleteMirror(ctx, client, args[0]); err != nil {
 					return err
 				}
-				return e.showMirrorChange(map[string]any{"deleted": args[0]}, "The link %s is deleted.", args[0])
+				return e.showLine(map[string]any{"deleted": args[0]}, "The link %s is deleted.", args[0])
 			})
 		},
 	}

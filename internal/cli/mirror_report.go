@@ -284,7 +284,7 @@ func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
 	}
 	for _, missed := range t.Missed {
 		notes = append(notes, fmt.Sprintf("%s: the source removed %s before they were mirrored.",
-			partitionName(t.Topic, missed.Partition), offsetSpan(missed.From, missed.To)))
+			partitionName(t.Topic, missed.Partition), humanize.Offsets(missed.From, missed.To-1)))
 	}
 	if t.Promotion == nil {
 		return notes
@@ -313,7 +313,7 @@ func unmirroredRanges(t extension.MirrorTopic) (ranges []admin.UnmirroredRange) 
 func unmirroredNotes(ranges []admin.UnmirroredRange) (notes []string) {
 	for _, r := range ranges {
 		notes = append(notes, fmt.Sprintf("%s: the source has %s, which this cluster never got.",
-			partitionName(r.Topic, r.Partition), offsetSpan(r.From, r.To)))
+			partitionName(r.Topic, r.Partition), humanize.Offsets(r.From, r.To-1)))
 	}
 	return notes
 }
@@ -331,14 +331,6 @@ func abortedNotes(t extension.MirrorTopic) (notes []string) {
 
 func partitionName(topic string, partition int32) string {
 	return kafka.TopicPartition{Topic: topic, Partition: partition}.String()
-}
-
-// offsetSpan names the offsets [from, to) inclusively, as people read a range.
-func offsetSpan(from, to int64) string {
-	if to-from == 1 {
-		return fmt.Sprint("offset ", from)
-	}
-	return fmt.Sprintf("offsets %d to %d", from, to-1)
 }
 
 func (e *env) printMirrorProblems(problems []extension.MirrorProblem) {
@@ -441,7 +433,8 @@ func (e *env) showReversed(link string, reversed []admin.ReversedTopic) error {
 	var lines []string
 	for _, t := range reversed {
 		for _, r := range t.Discarded {
-			lines = append(lines, fmt.Sprintf("  %s: %s", partitionName(r.Topic, r.Partition), offsetSpan(r.From, r.To)))
+			lines = append(lines, fmt.Sprintf("  %s: %s", partitionName(r.Topic, r.Partition),
+				humanize.Offsets(r.From, r.To-1)))
 		}
 	}
 	if len(lines) > 0 {

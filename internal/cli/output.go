@@ -113,3 +113,24 @@ func (e *env) incomplete(reasons ...error) {
 		}
 	}
 }
+
+// showLine prints value as JSON or one line of text, depending on --output.
+func (e *env) showLine(value any, format string, args ...any) error {
+	if e.output == "json" {
+		return e.json(value)
+	}
+	e.printLine(format, args...)
+	return nil
+}
+
+// showChanged reports a change of settings or quotas, which a dry run has only validated.
+func (e *env) showChanged(target string, dryRun bool) error {
+	switch {
+	case !dryRun:
+		return e.done("changed", target)
+	case e.output == "json":
+		return e.done("checked", target)
+	}
+	e.printLine("the change of %s is valid; nothing was changed (--dry-run)", target)
+	return nil
+}

@@ -18,8 +18,6 @@ func newPartition(e *env) *cobra.Command {
 		Use:     "partition",
 		Short:   "Elect leaders of partitions, move their replicas, and show their history",
 		Example: `  stele partition elect --all`,
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newPartitionElect(e), newPartitionHistory(e), newPartitionReassign(e), newPartitionSalvage(e),
 		newPartitionThrottle(e))
@@ -90,11 +88,8 @@ func partitionsByTopic(names []string) (map[string][]int32, error) {
 	topics := map[string][]int32{}
 	for _, name := range names {
 		at := strings.LastIndexByte(name, '-')
-		if at <= 0 {
-			return nil, usagef("%s is not a partition: write TOPIC-PARTITION, such as orders-3", name)
-		}
 		id, err := strconv.ParseInt(name[at+1:], 10, 32)
-		if err != nil || id < 0 {
+		if at <= 0 || err != nil || id < 0 {
 			return nil, usagef("%s is not a partition: write TOPIC-PARTITION, such as orders-3", name)
 		}
 		topics[name[:at]] = append(topics[name[:at]], int32(id))

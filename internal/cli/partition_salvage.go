@@ -39,10 +39,8 @@ The command needs ALTER on the cluster and DELETE on the topic.`,
 				return err
 			}
 			defer client.Close()
-			if err := e.salvagePartitions(cmd.Context(), client, topics, confirm); err != nil {
-				return d.Explain(err)
-			}
-			return nil
+			err = e.salvagePartitions(cmd.Context(), client, topics, confirm)
+			return d.Explain(err)
 		},
 	}
 	return e.destructive(cmd, confirm)

@@ -117,23 +117,16 @@ func uncleanTable(elections []uncleanElection, dryRun bool) table {
 		topic, awaited, outcome string
 		risk                    election.Risk
 	}
-	var order []key
-	groups := map[key][]uncleanElection{}
-	for _, u := range elections {
-		k := key{u.Topic, humanize.IDs(u.WaitingFor), u.Outcome, u.Risk}
-		if groups[k] == nil {
-			order = append(order, k)
-		}
-		groups[k] = append(groups[k], u)
-	}
+	keyOf := func(u uncleanElection) key { return key{u.Topic, humanize.IDs(u.WaitingFor), u.Outcome, u.Risk} }
 	t := table{header: []string{"TOPIC", "RISK", "AWAITED", "NEW LEADER", "LOST FROM OFFSET", "PARTITIONS"}}
 	if !dryRun {
 		t.header = slices.Insert(t.header, 1, "OUTCOME")
 	}
-	for _, k := range order {
+	for _, group := range humanize.GroupBy(elections, keyOf) {
+		k := keyOf(group[0])
 		var partitions, leaders []int32
 		var offsets []int64
-		for _, u := range groups[k] {
+		for _, u := range group {
 			partitions, offsets = append(partitions, u.Partition), append(offsets, u.LostFrom)
 			if u.Leader >= 0 && !slices.Contains(leaders, u.Leader) {
 				leaders = append(leaders, u.Leader)

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -18,6 +19,7 @@ import (
 	"github.com/vbauerster/mpb/v8/decor"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 type produceOptions struct {
@@ -69,10 +71,8 @@ func newProduce(e *env) *cobra.Command {
 		"longest line accepted; the topic's max.message.bytes must allow it too")
 	flags.StringVar(&o.file, "file", "", "read lines from this file instead of standard input")
 	flags.BoolVarP(&o.verbose, "verbose", "v", false, "print partition and offset of each record written")
-	_ = cmd.RegisterFlagCompletionFunc("compression",
-		cobra.FixedCompletions([]string{"none", "gzip", "snappy", "lz4", "zstd"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("acks",
-		cobra.FixedCompletions([]string{"all", "1", "0"}, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "compression", "none", "gzip", "snappy", "lz4", "zstd")
+	completeFlag(cmd, "acks", "all", "1", "0")
 	return cmd
 }
 
@@ -147,9 +147,7 @@ func (o *outcome) add(err error) {
 		return
 	}
 	o.lost++
-	if o.first == nil {
-		o.first = err
-	}
+	o.first = cmp.Or(o.first, err)
 }
 
 func (o *outcome) get() (written, lost int64, first error) {
@@ -253,11 +251,7 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 	if e.output == "json" {
 		return e.json(map[string]any{"topic": o.topic, "records": written})
 	}
-	noun := "records"
-	if written == 1 {
-		noun = "record"
-	}
-	fmt.Fprintf(e.err, "%d %s written to %s\n", written, noun, o.topic)
+	fmt.Fprintf(e.err, "%s written to %s\n", humanize.Plural(int(written), "record"), o.topic)
 	return nil
 }
 
@@ -333,12 +327,7 @@ func (e *env) reportStalls(ctx context.Context, client *kgo.Client, topic string
 	go func() {
 		defer close(done)
 		last, since, reported := progress(), time.Now(), time.Time{}
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(stuckAfter / 6):
-			}
+		for admin.Pause(ctx, stuckAfter/6) {
 			if n := progress(); n != last || client.BufferedProduceRecords() == 0 {
 				last, since = n, time.Now()
 				continue

@@ -31,8 +31,6 @@ stele/profiles in your configuration directory, or in $STELE_CONFIG_DIR/profiles
 		Example: `  stele profile create prod --from client.properties
   stele profile use prod
   stele topic list --profile staging`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newProfileCreate(e), newProfileUse(e), newProfileList(e), newProfileShow(e), newProfileDelete(e))
 	return cmd

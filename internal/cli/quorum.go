@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -33,8 +32,6 @@ again.`,
   stele quorum add 10.0.0.3:9093
   stele quorum report --config server.properties > node1.json
   stele quorum recover --config server.properties --lost 2,3 --dry-run node*.json`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newQuorumStatus(e), newQuorumList(e), newQuorumAdd(e), newQuorumRemove(e),
 		newQuorumReport(e), newQuorumRecover(e), newQuorumReset(e))
@@ -64,9 +61,6 @@ func (o *stoppedNode) withStopped(cmd *cobra.Command, f func(*datadir.Stopped) e
 	return f(stopped)
 }
 
-// reportProgressInterval is the time between two progress lines of quorum report.
-const reportProgressInterval = 2 * time.Second
-
 func newQuorumReport(e *env) *cobra.Command {
 	var o stoppedNode
 	cmd := &cobra.Command{
@@ -79,12 +73,9 @@ and sensitive settings, so keep it private. It is valid until the node starts ag
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return o.withStopped(cmd, func(stopped *datadir.Stopped) error {
-				shown := time.Now()
+				progress := e.throttledProgress()
 				report, err := stopped.Report(cmd.Context(), func(replicas int) {
-					if time.Since(shown) >= reportProgressInterval {
-						shown = time.Now()
-						fmt.Fprintf(e.err, "%s read\n", humanize.Plural(replicas, "replica"))
-					}
+					progress("%s read", humanize.Plural(replicas, "replica"))
 				})
 				if err != nil {
 					return err

@@ -40,8 +40,6 @@ func newQuota(e *env) *cobra.Command {
 Each broker enforces a quota on its own. "stele events --kind throttle" shows who was throttled.`,
 		Example: `  stele quota set --user ann producer_byte_rate=1048576
   stele quota list`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newQuotaList(e), newQuotaSet(e))
 	return cmd
@@ -87,10 +85,7 @@ func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 	for _, quota := range found {
 		view := quotaView{Entity: map[string]string{}, Quotas: map[string]float64{}}
 		for _, part := range quota.Entity {
-			view.Entity[part.Type] = ""
-			if part.Name != nil {
-				view.Entity[part.Type] = *part.Name
-			}
+			view.Entity[part.Type] = admin.StringOrEmpty(part.Name)
 		}
 		slices.SortFunc(quota.Values, func(a, b kadm.ClientQuotaValue) int { return strings.Compare(a.Key, b.Key) })
 		for _, value := range quota.Values {
@@ -165,12 +160,5 @@ func (e *env) setQuotas(
 		return err
 	}
 	text := admin.EntityText(of.Entity())
-	if dryRun {
-		if e.output == "json" {
-			return e.done("checked", text)
-		}
-		e.printLine("the change of %s is valid; nothing was changed (--dry-run)", text)
-		return nil
-	}
-	return e.done("changed", text)
+	return e.showChanged(text, dryRun)
 }

@@ -47,11 +47,7 @@ check. To check the whole cluster, use stele doctor.`,
 			if err := probe(cmd, url); err != nil {
 				return fmt.Errorf("the node is not ready: %w", err)
 			}
-			if e.output == "json" {
-				return e.json(map[string]bool{"ready": true})
-			}
-			e.printLine("ready")
-			return nil
+			return e.showLine(map[string]bool{"ready": true}, "ready")
 		},
 	}
 	o.nodeFlags(cmd)

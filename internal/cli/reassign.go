@@ -26,8 +26,6 @@ other commands. The reassignment runs in the cluster and continues if a command 
 Every command can be repeated safely.`,
 		Example: `  stele partition reassign plan --drain 3 --throttle 50MB --save drain.json
   stele partition reassign execute drain.json`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newReassignPlanCommand(e), newReassignList(e),
 		newReassignRun(e, "execute", "Start or resume a plan, show its progress, and remove its throttle at the end",
@@ -260,7 +258,7 @@ func (e *env) showProgress(v reassign.PlanStatus) error {
 		return nil
 	}
 	e.printLine("%d of %s finished, with %s left to copy.", v.Done,
-		humanize.Plural(len(v.Partitions), "move")+agree(v.Done, " has", " have"), humanize.Bytes(v.ToCopy))
+		humanize.Plural(len(v.Partitions), "move")+humanize.Agree(v.Done, " has", " have"), humanize.Bytes(v.ToCopy))
 	return e.showMoves(v)
 }
 

@@ -139,8 +139,6 @@ Start a node, then use any Kafka client, or the commands below:
 		Version:       version(),
 		SilenceUsage:  true,
 		SilenceErrors: true,
-		Args:          cobra.NoArgs,
-		RunE:          func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	flags := root.PersistentFlags()
 	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"},
@@ -156,14 +154,12 @@ Start a node, then use any Kafka client, or the commands below:
 		}
 		return nil
 	}
-	_ = root.RegisterFlagCompletionFunc("output",
-		cobra.FixedCompletions([]string{"table", "json"}, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(root, "output", "table", "json")
 	e.addCommands(root)
 	// Create the completion command early, so that an unknown shell is a usage error.
 	root.SetOut(e.out)
 	root.InitDefaultCompletionCmd()
 	if completion, _, err := root.Find([]string{"completion"}); err == nil {
-		completion.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
 		completion.Example = "  source <(stele completion bash)"
 		for _, shell := range completion.Commands() {
 			shell.Example = map[string]string{
@@ -174,6 +170,7 @@ Start a node, then use any Kafka client, or the commands below:
 		}
 	}
 	e.addCompletions(root)
+	showHelpByDefault(root)
 	markUsage(root)
 	// Omit the usage line of commands that only group subcommands.
 	root.SetUsageTemplate(strings.Replace(root.UsageTemplate(), "{{if .Runnable}}",
@@ -202,6 +199,17 @@ func (e *env) addCommands(root *cobra.Command) {
 	addGroup(setup, newProfile(e))
 	root.SetHelpCommandGroupID(setup)
 	root.SetCompletionCommandGroupID(setup)
+}
+
+// showHelpByDefault makes each command that only groups subcommands print its help, and reject an unknown subcommand.
+func showHelpByDefault(cmd *cobra.Command) {
+	if !cmd.Runnable() {
+		cmd.Args = cobra.NoArgs
+		cmd.RunE = func(cmd *cobra.Command, _ []string) error { return cmd.Help() }
+	}
+	for _, child := range cmd.Commands() {
+		showHelpByDefault(child)
+	}
 }
 
 // markUsage recursively converts cobra's flag and argument errors into usage errors.

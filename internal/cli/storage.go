@@ -21,8 +21,6 @@ func newStorage(e *env) *cobra.Command {
 		Short: "Inspect or format a node's data directories",
 		Example: `  stele storage info --config server.properties
   stele storage format --config server.properties --metadata-version 30`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newStorageInfo(e), newStorageFormat(e))
 	return cmd

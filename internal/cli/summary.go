@@ -56,20 +56,6 @@ func (e *env) printFirstLines(lines []string) {
 
 func (e *env) printOmitted(count int) { e.printLine("  ... and %d more; --verbose lists all", count) }
 
-// groupBy splits items into those with the same key. Groups and their items keep the order of items.
-func groupBy[T any, K comparable](items []T, key func(T) K) (groups [][]T) {
-	index := map[K]int{}
-	for _, item := range items {
-		k := key(item)
-		if _, known := index[k]; !known {
-			index[k] = len(groups)
-			groups = append(groups, nil)
-		}
-		groups[index[k]] = append(groups[index[k]], item)
-	}
-	return groups
-}
-
 // finding is what a report says about one partition. The text must not name the partition, or it cannot be grouped.
 type finding struct {
 	topic     string
@@ -81,7 +67,7 @@ type finding struct {
 // the one partition that differs is not lost among those that share a cause.
 func (e *env) printFindings(findings []finding) {
 	const maxGroups = screenful / 2 // each takes two lines
-	groups := groupBy(findings, func(f finding) string { return f.text })
+	groups := humanize.GroupBy(findings, func(f finding) string { return f.text })
 	slices.SortStableFunc(groups, func(a, b []finding) int { return len(a) - len(b) })
 	for i, group := range groups {
 		// The last group is the largest, and is always shown.
@@ -99,7 +85,7 @@ func (e *env) printFindings(findings []finding) {
 // partitionNames names the partitions of the first few topics, as in "orders 0-3,7; payments 2; and 5 more topics".
 func partitionNames(findings []finding) string {
 	const maxTopics = 4
-	topics := groupBy(findings, func(f finding) string { return f.topic })
+	topics := humanize.GroupBy(findings, func(f finding) string { return f.topic })
 	var names []string
 	for _, topic := range topics[:min(len(topics), maxTopics)] {
 		var ids []int32
@@ -155,17 +141,10 @@ func count[T any](items []T, matches func(T) bool) (n int) {
 	return n
 }
 
-// agree returns the form of a verb that agrees with a subject of n things.
-func agree(n int, singular, plural string) string {
-	if n == 1 {
-		return singular
-	}
-	return plural
-}
-
 // idsAre begins a clause about nodes, as in "broker 3 is" or "brokers 2,3 are".
 func idsAre(noun string, ids []int32) string {
-	return fmt.Sprintf("%s %s %s", agree(len(ids), noun, noun+"s"), humanize.IDs(ids), agree(len(ids), "is", "are"))
+	return fmt.Sprintf("%s %s %s", humanize.Agree(len(ids), noun, noun+"s"), humanize.IDs(ids),
+		humanize.Agree(len(ids), "is", "are"))
 }
 
 // firstReasons joins the first few reasons for an error, which is one line, and counts the others.

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/embedded/azure"
 	"github.com/stelelog/stele/embedded/gcs"
 	"github.com/stelelog/stele/embedded/s3"
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/node"
 )
 
@@ -103,13 +104,8 @@ func (e *env) temp(ctx context.Context, o embedded.Options) error {
 	}
 	// If the parent ended before its ID was read, its end of the pipe is closed and this fails.
 	err = json.NewEncoder(e.out).Encode(tempAddress{cluster.BootstrapServers(), os.Getpid()})
-	ticker := time.NewTicker(parentCheckInterval)
-	defer ticker.Stop()
 	for err == nil && ctx.Err() == nil && os.Getppid() == parent {
-		select {
-		case <-ctx.Done():
-		case <-ticker.C:
-		}
+		admin.Pause(ctx, parentCheckInterval)
 	}
 	return errors.Join(err, cluster.Close())
 }

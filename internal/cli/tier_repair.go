@@ -23,8 +23,6 @@ func newTier(e *env) *cobra.Command {
 		Long: `Repair the remote store, which holds the backup and the tiered topics, or resolve a conflict with it.
 To show its state, verify it or restore from it, see stele backup.`,
 		Example: "  stele tier repair orders --dry-run\n  stele tier resolve",
-		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newTierRepair(e), newTierResolve(e))
 	return cmd

@@ -24,8 +24,6 @@ func newToken(e *env) *cobra.Command {
 Every node needs the same delegation.token.secret.key.`,
 		Example: `  stele token create --max-lifetime 12h
   stele token list`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newTokenCreate(e), newTokenList(e), newTokenRenew(e), newTokenExpire(e))
 	return cmd
@@ -149,11 +147,7 @@ func (e *env) changeToken(
 		if err != nil {
 			return admin.WrapError(what, err)
 		}
-		if e.output == "json" {
-			return e.json(view)
-		}
-		e.printLine("the expiry of token %s is now %s", id, humanize.Time(&view.Expires))
-		return nil
+		return e.showLine(view, "the expiry of token %s is now %s", id, humanize.Time(&view.Expires))
 	})
 }
 

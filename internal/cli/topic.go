@@ -22,8 +22,6 @@ func newTopic(e *env) *cobra.Command {
 		Example: `  stele topic create orders --partitions 3
   stele topic list
   stele topic describe orders`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newTopicCreate(e), newTopicList(e), newTopicDescribe(e), newTopicAlter(e), newTopicDelete(e),
 		newTopicUndelete(e), newTopicPurge(e), newTopicProducers(e))

@@ -149,10 +149,7 @@ func (e *env) listDeletedTopics(ctx context.Context, client *kgo.Client) error {
 
 // namePartitions returns, for example, "partition 3" or "partitions 1,2".
 func (e *env) namePartitions(ids []int32) string {
-	if len(ids) == 1 {
-		return fmt.Sprint("partition ", ids[0])
-	}
-	return "partitions " + e.partitionList(ids)
+	return humanize.Agree(len(ids), "partition ", "partitions ") + e.partitionList(ids)
 }
 
 // findDeleted lists the deleted topics with a name, and with the ID unless that is empty. It fails if there is none.

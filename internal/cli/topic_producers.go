@@ -42,7 +42,7 @@ past the lowest one in a partition.`,
 func hasOpenTransaction(p admin.Producer) bool { return p.TxnStartOffset >= 0 }
 
 func (e *env) showProducers(view admin.TopicProducers) error {
-	producers := groupBy(view.Producers, func(p admin.Producer) int64 { return p.ProducerID })
+	producers := humanize.GroupBy(view.Producers, func(p admin.Producer) int64 { return p.ProducerID })
 	open := count(producers, func(states []admin.Producer) bool { return slices.ContainsFunc(states, hasOpenTransaction) })
 	e.printLine("Found %s of topic %s, %d with an open transaction.", humanize.Plural(len(producers), "producer"),
 		view.Topic, open)

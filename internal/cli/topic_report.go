@@ -58,7 +58,7 @@ func topicVerdict(views []admin.Topic, partitions []admin.Partition, filtered bo
 	var clauses []string
 	add := func(n int, singular, plural string) {
 		if n > 0 {
-			clauses = append(clauses, fmt.Sprint(n, " ", agree(n, singular, plural)))
+			clauses = append(clauses, fmt.Sprint(n, " ", humanize.Agree(n, singular, plural)))
 		}
 	}
 	add(leaderless, "has no leader", "have no leader")
@@ -197,7 +197,7 @@ func (e *env) showPartitions(topic string, partitions []admin.Partition) error {
 func (e *env) printRecovery(topic string, partitions []admin.Partition) {
 	waiting := slices.DeleteFunc(slices.Clone(partitions), func(p admin.Partition) bool { return p.Recovery == nil })
 	sameStatus := func(p admin.Partition) string { return p.Recovery.Summary() + p.Recovery.Advice }
-	for _, group := range groupBy(waiting, sameStatus) {
+	for _, group := range humanize.GroupBy(waiting, sameStatus) {
 		first := group[0]
 		subject := fmt.Sprintf("%s-%d is", topic, first.Partition)
 		if len(group) > 1 {

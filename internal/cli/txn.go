@@ -27,8 +27,6 @@ read_committed consumers cannot read past the last stable offset, which is the f
 offset of a partition's oldest open transaction.`,
 		Example: `  stele txn list --state Ongoing
   stele txn find-hanging --all`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newTxnList(e), newTxnDescribe(e), newTxnFindHanging(e), newTxnAbort(e))
 	return cmd
@@ -54,15 +52,13 @@ func newTxnList(e *env) *cobra.Command {
 		Example: "  stele txn list\n  stele txn list --state Ongoing --longer-than 1m --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			wanted, err := parseStates(states, txnStates)
+			if err != nil {
+				return err
+			}
 			req := kmsg.NewPtrListTransactionsRequest()
 			req.ProducerIDFilters = producers
-			for _, text := range states {
-				at := slices.IndexFunc(txnStates, func(state string) bool { return strings.EqualFold(state, text) })
-				if at < 0 {
-					return usagef("--state %s: use %s", text, strings.Join(txnStates, ", "))
-				}
-				req.StateFilters = append(req.StateFilters, txnStates[at])
-			}
+			req.StateFilters = wanted
 			if longer > 0 {
 				req.DurationFilterMillis = longer.Milliseconds()
 			}
@@ -87,7 +83,7 @@ func newTxnList(e *env) *cobra.Command {
 	cmd.Flags().Int64SliceVar(&producers, "producer-id", nil, "only ids of these producers")
 	cmd.Flags().DurationVar(&longer, "longer-than", 0, "only transactions open for longer than this, such as 1m")
 	cmd.Flags().StringVar(&pattern, "pattern", "", "only ids that match this regular expression as a whole")
-	_ = cmd.RegisterFlagCompletionFunc("state", cobra.FixedCompletions(txnStates, cobra.ShellCompDirectiveNoFileComp))
+	completeFlag(cmd, "state", txnStates...)
 	return cmd
 }
 
@@ -150,7 +146,7 @@ func (e *env) showOpenTransactions(rows []admin.OpenTransaction, all bool) error
 	if len(hanging) == 0 {
 		e.printLine("No transaction hangs.")
 	} else {
-		blocked := groupBy(hanging, func(r admin.OpenTransaction) kafka.TopicPartition {
+		blocked := humanize.GroupBy(hanging, func(r admin.OpenTransaction) kafka.TopicPartition {
 			return kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		})
 		e.printLine("Hanging transactions block read_committed consumers in %s; see `stele txn abort --help`.",
@@ -182,7 +178,7 @@ func transactionOverview(rows []admin.OpenTransaction) table {
 		hanging  bool
 	}
 	t := table{header: []string{"TOPIC", "PARTITIONS", "PRODUCER", "AGE", "TRANSACTIONAL ID", "CLIENT", "HOST", "HANGING"}}
-	for _, group := range groupBy(rows, func(r admin.OpenTransaction) key { return key{r.Topic, r.ProducerID, r.Hanging} }) {
+	for _, group := range humanize.GroupBy(rows, func(r admin.OpenTransaction) key { return key{r.Topic, r.ProducerID, r.Hanging} }) {
 		var partitions []int32
 		oldest := int64(-1)
 		for _, r := range group {

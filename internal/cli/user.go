@@ -20,8 +20,6 @@ func newUser(e *env) *cobra.Command {
 of standard input, or from --password-file. Only a salted hash is sent to the cluster.`,
 		Example: `  stele user create ann
   stele user list`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return cmd.Help() },
 	}
 	cmd.AddCommand(newUserList(e), newUserCreate(e), newUserSetPassword(e), newUserDelete(e))
 	return cmd

@@ -14,11 +14,6 @@ import (
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
-type brokerRow struct {
-	admin.Broker
-	Leads, Replicas, OutOfSync int
-}
-
 type diskRow struct {
 	admin.LogDir
 	Percent int64
@@ -72,7 +67,7 @@ func overviewPage(r *request) (err error) {
 		Checked bool
 		Cluster admin.Cluster
 		Running int
-		Brokers []brokerRow
+		Brokers []*admin.BrokerLoad
 		Disks   []diskRow
 	}{}
 	var checking sync.WaitGroup
@@ -88,13 +83,13 @@ func overviewPage(r *request) (err error) {
 	}
 	view.Checked = unchecked == nil
 	r.incomplete(unchecked, cmp.Or(unlisted, err))
+	view.Brokers = loads
 	for _, b := range loads {
-		view.Brokers = append(view.Brokers, brokerRow{b.Broker, b.Leads, b.Replicas, b.OutOfSync})
 		if !b.Fenced {
 			view.Running++
 		}
 	}
-	slices.SortFunc(view.Brokers, func(a, b brokerRow) int { return cmp.Compare(a.Broker.Broker, b.Broker.Broker) })
+	slices.SortFunc(view.Brokers, func(a, b *admin.BrokerLoad) int { return cmp.Compare(a.Broker.Broker, b.Broker.Broker) })
 	for _, dir := range view.Cluster.LogDirs {
 		view.Disks = append(view.Disks, newDiskRow(dir))
 	}

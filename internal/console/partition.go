@@ -91,12 +91,8 @@ func (r *request) partitionFacts(t topicHeader, p admin.PartitionState) (partiti
 	}
 	// The ends are read last, so that no commit appears to be beyond them.
 	queries.Go(func() {
-		status, _ := admin.DescribeTier(r.ctx, second, p.Topic) // an unresponsive leader is reported below
-		for _, tiered := range status.Partitions {
-			if tiered.Partition == p.Partition {
-				f.Tier = &tiered
-			}
-		}
+		// An unresponsive leader is reported below.
+		f.Tier = admin.TieredPartitions(r.ctx, second, p.Topic)[p.TopicPartition]
 	})
 	queries.Go(func() { f.ReplicaEnds = admin.ReplicaEnds(r.ctx, r.client, p) })
 	l := r.ranges([]admin.PartitionState{p}, false)

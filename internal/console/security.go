@@ -31,8 +31,6 @@ func usersPage(r *request) error {
 	return r.render("users", "Users", view)
 }
 
-type aclRow struct{ Permission, Principal, Host, Operation, Type, Name, Pattern string }
-
 var resourceTypes = []security.ResourceType{
 	security.Topic, security.Group, security.Cluster, security.TransactionalID, security.DelegationToken, security.User,
 }
@@ -42,7 +40,7 @@ func aclsPage(r *request) error {
 		Query       url.Values
 		Disabled    bool
 		Types       []security.ResourceType
-		ACLs        []aclRow
+		ACLs        []admin.ACLView
 		Pager       pager
 		Explanation admin.AccessExplanation
 	}{Query: r.URL.Query(), Types: resourceTypes}
@@ -53,11 +51,8 @@ func aclsPage(r *request) error {
 	}
 	search := r.param("q")
 	for _, e := range entries {
-		if f := admin.ExactACL(e); matches(search, e.Principal, e.ResourceName) {
-			view.ACLs = append(view.ACLs, aclRow{
-				f.PermissionType.String(), e.Principal, e.Host, security.Operation(e.Operation).String(),
-				security.ResourceType(e.ResourceType).String(), e.ResourceName, f.ResourcePatternType.String(),
-			})
+		if matches(search, e.Principal, e.ResourceName) {
+			view.ACLs = append(view.ACLs, admin.ViewOfACL(e))
 		}
 	}
 	view.ACLs, view.Pager = paginate(r, view.ACLs)

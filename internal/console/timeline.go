@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/console/payload"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -283,11 +282,8 @@ func (t *timeline) drawCuts() {
 	for i := range t.Cuts {
 		c := &t.Cuts[i]
 		slices.Sort(c.brokers)
-		who := "broker "
-		if len(c.brokers) > 1 {
-			who = "brokers "
-		}
-		c.Label = cmp.Or(c.Label, fmt.Sprintf("%s%s truncated %s (%s to %s)", who, humanize.IDs(c.brokers), records(c.from-c.to),
+		c.Label = cmp.Or(c.Label, fmt.Sprintf("%s truncated %s (%s to %s)", admin.NameBrokers(c.brokers),
+			records(c.from-c.to),
 			number(c.to), number(c.from-1)))
 		c.X, c.Y = t.x(c.to), 22+cutHeight*i
 		c.Stem, c.Width = t.BandTop-c.Y+4, max(6, t.x(c.from)-c.X-10)

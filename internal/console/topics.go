@@ -335,10 +335,8 @@ func (r *request) awaitPartitions(name string, count int) {
 			admin.AwaitPartitions(r.ctx, r.adm(), map[string]int{name: count})
 			return
 		}
-		select {
-		case <-r.ctx.Done():
+		if !admin.Pause(r.ctx, 10*time.Millisecond) {
 			return
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 }

@@ -180,8 +180,5 @@ func (s *snapshot) topicsWhere(match func(topic) bool) string {
 			names = append(names, t.name)
 		}
 	}
-	if len(names) > maxNamed {
-		return fmt.Sprintf("%s and %d more", strings.Join(names[:maxNamed], ", "), len(names)-maxNamed)
-	}
-	return strings.Join(names, ", ")
+	return humanize.FirstNames(names, ", ", maxNamed)
 }

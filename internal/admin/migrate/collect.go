@@ -107,7 +107,7 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 	if o.To == Kafka {
 		s.tier, _ = d.Tier(brief()) // a Kafka broker has no status, and a broker that is down is reported as such
 	}
-	q, err := d.QuorumWithEndpoints(brief())
+	q, err := d.Quorum(brief())
 	if s.note("no active controller responds", err); err != nil {
 		return s, nil
 	}

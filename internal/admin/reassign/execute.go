@@ -123,11 +123,9 @@ func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 		if time.Since(moved) > stallTimeout {
 			return l, err
 		}
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, pause) {
 			return nil,
 				errors.New("interrupted; the reassignment continues: run this again to follow it, or `stele partition reassign pause` or `cancel`")
-		case <-time.After(pause):
 		}
 	}
 }
@@ -169,10 +167,8 @@ func (r *Reassigner) Verify(ctx context.Context, l *Layout, plan Plan) (*PlanSta
 		return &v, fmt.Errorf("the plan is not done: %s; `stele partition reassign execute` starts it or waits for it",
 			v.summary())
 	}
-	if err := errors.Join(r.unthrottle(ctx, l, plan), r.electPreferred(ctx, l.only(plan, moveDone))); err != nil {
-		return &v, err
-	}
-	return &v, nil
+	err := errors.Join(r.unthrottle(ctx, l, plan), r.electPreferred(ctx, l.only(plan, moveDone)))
+	return &v, err
 }
 
 // electPreferred elects the preferred leaders that the plan changed, if they are in sync.

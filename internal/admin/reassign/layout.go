@@ -49,11 +49,7 @@ func (r *Reassigner) Layout(ctx context.Context, topics []string) (*Layout, erro
 	if err != nil {
 		return nil, err
 	}
-	req := kmsg.NewPtrMetadataRequest()
-	for _, topic := range topics {
-		req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &topic})
-	}
-	resp, err := req.RequestWith(ctx, client)
+	resp, err := admin.RequestMetadata(ctx, client, topics...)
 	if err != nil {
 		return nil, admin.WrapError("describe topics", err)
 	}

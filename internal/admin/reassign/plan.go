@@ -45,9 +45,7 @@ func (m Move) Added() []int32 { return except(m.Replicas, m.Before...) }
 
 func (m Move) brokers() []int32 { return slices.Concat(m.Before, m.Added()) }
 
-func compareMoves(a, b Move) int {
-	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
-}
+func compareMoves(a, b Move) int { return a.id().Compare(b.id()) }
 
 // NewPlan returns a plan with the moves sorted and no-ops removed.
 func NewPlan(moves []Move, throttle Rate) Plan {

@@ -59,10 +59,8 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 		if time.Since(progressed) > leaderWait {
 			return r.stalled(ctx, waiting)
 		}
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, 100*time.Millisecond) {
 			return ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }
@@ -145,38 +143,23 @@ func (r *Restore) copiedBytes(ctx context.Context) (bytes int64) {
 
 // endOffsets returns the end offsets of the partitions whose leaders respond.
 func (r *Restore) endOffsets(ctx context.Context, partitions []kafka.TopicPartition) map[kafka.TopicPartition]int64 {
-	ends := map[kafka.TopicPartition]int64{}
+	ends := admin.PartitionNumbers{}
 	for batch := range slices.Chunk(partitions, partitionBatch) {
-		byTopic := map[string][]kmsg.ListOffsetsRequestTopicPartition{}
+		timestamps := admin.PartitionNumbers{}
 		for _, p := range batch {
-			byTopic[p.Topic] = append(byTopic[p.Topic], kmsg.ListOffsetsRequestTopicPartition{
-				Partition: p.Partition, CurrentLeaderEpoch: -1, Timestamp: -1,
-			})
+			timestamps[p] = admin.AtHighWatermark
 		}
-		req := kmsg.NewPtrListOffsetsRequest()
-		for topic, partitions := range byTopic {
-			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: topic, Partitions: partitions})
-		}
+		req := admin.NewListOffsets(timestamps)
 		limited, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
 		shards := r.client.RequestSharded(limited, req)
 		cancel()
 		for _, shard := range shards {
 			if shard.Err == nil {
-				collectEnds(shard.Resp.(*kmsg.ListOffsetsResponse), ends)
+				ends.AddOffsets(shard.Resp.(*kmsg.ListOffsetsResponse))
 			}
 		}
 	}
 	return ends
-}
-
-func collectEnds(resp *kmsg.ListOffsetsResponse, ends map[kafka.TopicPartition]int64) {
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			if p.ErrorCode == 0 {
-				ends[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
-			}
-		}
-	}
 }
 
 // finishDownloads tells the cluster which topics are complete, so that their later leaders do not depend on the store.

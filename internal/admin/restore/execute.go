@@ -293,10 +293,8 @@ func retryCoordinator(ctx context.Context, request func() (kadm.OffsetResponses,
 		} else if !kerr.IsRetriable(err) || time.Now().After(deadline) {
 			return nil, err
 		}
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, 100*time.Millisecond) {
 			return nil, ctx.Err()
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

@@ -155,3 +155,42 @@ func JSONText(data []byte) (*string, string) {
 	text := string(data)
 	return &text, ""
 }
+
+// FirstNames joins at most limit names with a separator, and counts the others, as in "a, b and 3 more".
+func FirstNames(names []string, separator string, limit int) string {
+	if len(names) <= limit {
+		return strings.Join(names, separator)
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:limit], separator), len(names)-limit)
+}
+
+// Agree returns the form of a word that goes with n things.
+func Agree(n int, singular, plural string) string {
+	if n == 1 {
+		return singular
+	}
+	return plural
+}
+
+// GroupBy splits items into those with the same key, for a report with one line per group.
+// Groups and their items keep the order of items.
+func GroupBy[T any, K comparable](items []T, key func(T) K) (groups [][]T) {
+	index := map[K]int{}
+	for _, item := range items {
+		k := key(item)
+		if _, known := index[k]; !known {
+			index[k] = len(groups)
+			groups = append(groups, nil)
+		}
+		groups[index[k]] = append(groups[index[k]], item)
+	}
+	return groups
+}
+
+// Offsets names the offsets from first to last, inclusive.
+func Offsets(first, last int64) string {
+	if first == last {
+		return fmt.Sprint("offset ", first)
+	}
+	return fmt.Sprintf("offsets %d to %d", first, last)
+}

@@ -72,10 +72,8 @@ func Await(
 			}
 			progress(report, err)
 		}
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, passInterval) {
 			return rules.Report{}, ctx.Err()
-		case <-time.After(passInterval):
 		}
 	}
 }
@@ -155,7 +153,7 @@ func FirstProblem(r rules.Report) error {
 // Obstacles says what keeps the cluster from having all voters, brokers and replicas in sync, or returns nothing.
 func Obstacles(ctx context.Context, client *kgo.Client, timeout time.Duration) (obstacles []string, err error) {
 	health, err := Await(ctx, client, rules.Options{InSync: true, Timeout: timeout}, 0, nil)
-	obstacles = Summaries(health.Findings)
+	obstacles = rules.Summaries(health.Findings)
 	for _, u := range health.Unchecked {
 		if !u.Unsupported {
 			obstacles = append(obstacles, "could not check "+u.Subject+": "+u.Reason)

@@ -28,18 +28,10 @@ func Explain(ctx context.Context, client *kgo.Client, group string, since time.D
 func ClusterVerdict(view admin.Cluster) string {
 	switch found := rules.CheckOverview(view); {
 	case len(found) > 0:
-		return fmt.Sprintf("Cluster %s needs attention: %s.", view.ClusterID, strings.Join(Summaries(found), ", "))
+		return fmt.Sprintf("Cluster %s needs attention: %s.", view.ClusterID, strings.Join(rules.Summaries(found), ", "))
 	case len(view.Missing) > 0:
 		return fmt.Sprintf("Cluster %s could be described only in part.", view.ClusterID)
 	}
 	return fmt.Sprintf("Cluster %s has %s, and every replica is in sync.", view.ClusterID,
 		humanize.Plural(len(view.Brokers), "active broker"))
-}
-
-// Summaries returns the summary of each finding.
-func Summaries(found []rules.Finding) (summaries []string) {
-	for _, f := range found {
-		summaries = append(summaries, f.Summary)
-	}
-	return summaries
 }

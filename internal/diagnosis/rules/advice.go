@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -111,7 +112,7 @@ func (s *Snapshot) adviceFor(y *Symptom) (text, fix string) {
 	case advice[y.Error] != "":
 		return advice[y.Error], ""
 	}
-	return "the cause is unknown; see the reason above if there is one, the log of " + brokerList(y.brokers) +
+	return "the cause is unknown; see the reason above if there is one, the log of " + admin.NameBrokers(y.brokers) +
 		", and the recent warnings, which this command lists", "stele events --warnings --since 15m"
 }
 

@@ -143,7 +143,7 @@ func (s *Snapshot) checkBackup() (found []Finding) {
 			parts = append(parts, humanize.Plural(len(f.Partitions), "partition"))
 		}
 		if brokers := snapshots[f.backupDelay]; len(brokers) > 0 {
-			parts = append(parts, "the offsets and settings on "+brokerList(brokers))
+			parts = append(parts, "the offsets and settings on "+admin.NameBrokers(brokers))
 		}
 		f.Summary = fmt.Sprintf("the backup of %s is overdue, because %s", strings.Join(parts, " and of "), f.backupDelay.cause)
 		f.Evidence = append([]string{s.backup().Describe(s.Now)}, byTopic(f.Partitions)...)
@@ -194,7 +194,7 @@ func (s *Snapshot) checkStoreSettings() []Finding {
 		return nil
 	}
 	for settings, brokers := range brokersWith {
-		f.Evidence = append(f.Evidence, brokerList(brokers)+": "+settings)
+		f.Evidence = append(f.Evidence, admin.NameBrokers(brokers)+": "+settings)
 	}
 	slices.Sort(f.Evidence)
 	return []Finding{f}

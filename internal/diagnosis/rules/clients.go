@@ -106,16 +106,7 @@ func age(ms int64) string {
 
 // listOf joins the first three names, and counts the rest.
 func listOf(names []string) string {
-	const shown = 3
-	if len(names) <= shown {
-		return strings.Join(names, ", ")
-	}
-	return fmt.Sprintf("%s and %d more", strings.Join(names[:shown], ", "), len(names)-shown)
-}
-
-// brokerList returns "broker 1" or "brokers 1,2".
-func brokerList(ids []int32) string {
-	return agree(len(ids), "broker ", "brokers ") + humanize.IDs(ids)
+	return humanize.FirstNames(names, ", ", 3)
 }
 
 // sufferers names the clients of several symptoms in a summary.
@@ -150,20 +141,6 @@ func resources(all []*Symptom) string {
 	return " for " + strings.Join(names, " and ")
 }
 
-// groupBy splits a list by a key, and returns the groups in the order of their first members.
-func groupBy[T any](all []T, keyOf func(T) string) (groups [][]T) {
-	index := map[string]int{}
-	for _, y := range all {
-		at, known := index[keyOf(y)]
-		if !known {
-			at, index[keyOf(y)] = len(groups), len(groups)
-			groups = append(groups, nil)
-		}
-		groups[at] = append(groups[at], y)
-	}
-	return groups
-}
-
 // findingOf returns a finding with the severity, the affected objects and the identity of some symptoms. It leaves Nodes
 // empty: the broker that returns an error need not be its cause.
 func findingOf(check string, all []*Symptom) Finding {
@@ -193,7 +170,7 @@ func (s *Snapshot) checkClients() (found []Finding) {
 	failures := s.Symptoms(func(_ int32, y *activity.Symptom) bool {
 		return y.Error != activity.Slow && y.Error != activity.Throttled
 	})
-	for _, all := range groupBy(failures, func(y *Symptom) string {
+	for _, all := range humanize.GroupBy(failures, func(y *Symptom) string {
 		if y.Denial != nil {
 			return "denial of " + y.Principal // what one user lacks belongs together, whatever the resource
 		}
@@ -220,7 +197,7 @@ func (s *Snapshot) checkClients() (found []Finding) {
 func failureLine(y *Symptom) string {
 	if y.Error == activity.PacketsMissing { // its count is of seconds
 		return fmt.Sprintf("%s: %s has the end of a request, but has been missing packets before it, %s", y.who(),
-			brokerList(y.brokers), y.when())
+			admin.NameBrokers(y.brokers), y.when())
 	}
 	noun, what := y.API+" request", y.what()
 	if y.API == activity.Connection {
@@ -230,14 +207,14 @@ func failureLine(y *Symptom) string {
 		what = " for " + what
 	}
 	if len(y.Partitions) > 0 && y.Topic != "" && y.Group == "" && y.TransactionalID == "" {
-		noun := agree(len(y.Partitions), ", partition ", ", partitions ")
+		noun := humanize.Agree(len(y.Partitions), ", partition ", ", partitions ")
 		what += noun + humanize.IDs(y.Partitions[:min(len(y.Partitions), 8)])
 		if len(y.Partitions) > 8 {
 			what += " and more"
 		}
 	}
 	line := fmt.Sprintf("%s: %s%s failed on %s, %s", y.who(), humanize.Plural(int(y.Count), noun), what,
-		brokerList(y.brokers), y.when())
+		admin.NameBrokers(y.brokers), y.when())
 	if y.Detail != "" {
 		line += ": " + y.Detail
 	}
@@ -354,9 +331,9 @@ func denied(all []*Symptom) Finding {
 // checkThrottling reports clients that a quota holds back most of the time.
 func (s *Snapshot) checkThrottling() (found []Finding) {
 	throttled := s.Symptoms(func(_ int32, y *activity.Symptom) bool { return y.Error == activity.Throttled })
-	for _, all := range groupBy(throttled, func(y *Symptom) string { return y.Detail }) {
+	for _, all := range humanize.GroupBy(throttled, func(y *Symptom) string { return y.Detail }) {
 		f := findingOf(ClientsThrottled, all)
-		f.Severity, f.subject = Warning, all[0].Detail
+		f.Severity, f.subject = Warning, throttleSubject(all)
 		f.Summary = fmt.Sprintf("requests of %s are throttled most of the time: %s", sufferers(all), all[0].Detail)
 		f.Advice = "raise or remove the quota, or acknowledge this finding if the quota is meant to slow these clients"
 		f.Fix = "stele quota list"
@@ -365,9 +342,24 @@ func (s *Snapshot) checkThrottling() (found []Finding) {
 		}
 		for _, y := range all {
 			f.Evidence = append(f.Evidence,
-				fmt.Sprintf("%s: %s requests on %s, %s", y.who(), y.API, brokerList(y.brokers), y.when()))
+				fmt.Sprintf("%s: %s requests on %s, %s", y.who(), y.API, admin.NameBrokers(y.brokers), y.when()))
 		}
 		found = append(found, f)
 	}
 	return fewest(found)
+}
+
+// throttleSubject identifies a throttle by its cause, its users and their APIs. The description of the quota is no part
+// of the subject, because a new wording would end an acknowledgement.
+func throttleSubject(all []*Symptom) string {
+	var subjects []string
+	for _, y := range all {
+		users := []string{y.Principal}
+		if y.Principal == "" || y.Principal == "User:ANONYMOUS" {
+			// These clients share one principal, so an acknowledgement would hide the throttles of all applications.
+			users = append(users, y.ClientIDs...)
+		}
+		subjects = append(subjects, fmt.Sprintln(y.Cause, y.API, users))
+	}
+	return strings.Join(distinct(subjects), "")
 }

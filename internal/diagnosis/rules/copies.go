@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -225,7 +226,7 @@ func (s *Snapshot) checkJournals() []Finding {
 	}
 	s.addCorruptFiles(&f, func(status *extension.NodeStatus) []string { return status.DamagedJournals })
 	f.Summary = fmt.Sprintf("acknowledged records may be missing, because %s could not replay a journal after a crash",
-		brokerList(f.Nodes))
+		admin.NameBrokers(f.Nodes))
 	return f.ifAnyNode()
 }
 
@@ -238,7 +239,7 @@ func (s *Snapshot) checkLogStarts() []Finding {
 	}
 	s.addCorruptFiles(&f, func(status *extension.NodeStatus) []string { return status.CorruptLogStarts })
 	f.Summary = fmt.Sprintf("deleted records may be readable again, because %s started with a corrupt checkpoint of "+
-		"log start offsets", brokerList(f.Nodes))
+		"log start offsets", admin.NameBrokers(f.Nodes))
 	return f.ifAnyNode()
 }
 

@@ -11,13 +11,6 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-func offsetsText(first, last int64) string {
-	if first == last {
-		return fmt.Sprint("offset ", first)
-	}
-	return fmt.Sprintf("offsets %d to %d", first, last)
-}
-
 // holder describes who holds records, and for how long.
 func (x *Explanation) holder(r extension.InFlight) string {
 	switch r.State {
@@ -47,11 +40,11 @@ func (x *Explanation) diagnoseShare(p *PartitionExplanation) {
 	case p.CommittedOffset < 0:
 		p.setFinding(FindingNoCommit, "the group has no start offset yet: it starts according to share.auto.offset.reset", "")
 	case p.CommittedOffset < p.LogStart:
-		p.setFinding(FindingBelowLogStart, offsetsText(p.CommittedOffset, p.LogStart-1)+
+		p.setFinding(FindingBelowLogStart, humanize.Offsets(p.CommittedOffset, p.LogStart-1)+
 			" were deleted before their delivery was complete", "the group continues at the log start")
 	case worst.DeliveryCount > 1:
 		p.setFinding(FindingRedelivered,
-			fmt.Sprintf("%s: delivered %d times, now %s", offsetsText(worst.FirstOffset, worst.LastOffset),
+			fmt.Sprintf("%s: delivered %d times, now %s", humanize.Offsets(worst.FirstOffset, worst.LastOffset),
 				worst.DeliveryCount, x.holder(worst)),
 			fmt.Sprintf("members may release it, stop while they hold it, or exceed share.record.lock.duration.ms; to see it: "+
 				"stele consume %s --partition %d --from %d --count 1", p.Topic, p.Partition, worst.FirstOffset))
@@ -69,11 +62,11 @@ func (x *Explanation) remarkOnShare(p *PartitionExplanation) {
 	if e := p.last(events.Undelivered); e != nil {
 		info := events.Decode[events.UndeliveredInfo](e)
 		x.addRemark(e, "stele events --kind undelivered lists all such records; errors.deadletterqueue.topic.name keeps them",
-			"%s-%d: gave up on %s: %s", p.Topic, p.Partition, offsetsText(info.FirstOffset, info.LastOffset), e.Cause)
+			"%s-%d: gave up on %s: %s", p.Topic, p.Partition, humanize.Offsets(info.FirstOffset, info.LastOffset), e.Cause)
 	}
 	if e := p.last(events.CommitMovedBack); e != nil && e.Reason == events.ShareStateTruncated {
 		moved := events.Decode[events.CommitMovedBackInfo](e)
 		x.addRemark(e, "the records that the group had received at these offsets are no longer in the log",
-			"%s-%d: %s: %s", p.Topic, p.Partition, offsetsText(moved.To, moved.From-1), e.Cause)
+			"%s-%d: %s: %s", p.Topic, p.Partition, humanize.Offsets(moved.To, moved.From-1), e.Cause)
 	}
 }

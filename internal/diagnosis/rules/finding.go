@@ -126,6 +126,18 @@ const (
 	OutOfService = "out-of-service"
 )
 
+// Values of Finding.Check in Report.Notes.
+const (
+	WastefulClient = "wasteful-client"
+	RiskyClient    = "risky-client"
+	PoorNetwork    = "poor-network"
+	UnusualTraffic = "unusual-traffic"
+	ClusterState   = "cluster-state"
+	UnusualSetting = "unusual-setting"
+	RecentChange   = "recent-change"
+	MirrorState    = "mirror-state"
+)
+
 // Checks lists all checks of doctor, causes before their effects.
 func Checks() []string {
 	return []string{
@@ -149,7 +161,7 @@ func Checks() []string {
 // Finding is the result of every rule. Its texts can contain names chosen by clients.
 type Finding struct {
 	// ID starts with Check, and is the same in every run while the finding concerns the same objects. Only the
-	// findings of a Report have an ID.
+	// findings of a Report have an ID, and not its notes.
 	ID string `json:"id,omitempty"`
 	// CausedBy is the ID of the finding from which this one follows, or "".
 	CausedBy string `json:"causedBy,omitempty"`
@@ -244,8 +256,8 @@ type Report struct {
 	// Acknowledged has the findings that an operator has accepted. They are not in Findings.
 	Acknowledged []Acknowledged `json:"acknowledged"`
 	// Notes has facts that are no faults, but often explain an incident: wasteful clients, poor networks,
-	// shifts in traffic, risky settings and recent changes.
-	Notes []string `json:"notes"`
+	// shifts in traffic, risky settings and recent changes. Their severity is Info, and they have no ID.
+	Notes []Finding `json:"notes"`
 	// Backup is nil if backup is off, or was not checked.
 	Backup *admin.Backup `json:"backup,omitempty"`
 }
@@ -253,4 +265,12 @@ type Report struct {
 // Healthy reports whether nothing was found, and everything that the brokers support was checked.
 func (r Report) Healthy() bool {
 	return len(r.Findings) == 0 && !slices.ContainsFunc(r.Unchecked, func(u Unchecked) bool { return !u.Unsupported })
+}
+
+// Summaries returns the summary of each finding.
+func Summaries(found []Finding) (summaries []string) {
+	for _, f := range found {
+		summaries = append(summaries, f.Summary)
+	}
+	return summaries
 }

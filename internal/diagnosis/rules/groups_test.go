@@ -76,7 +76,7 @@ func TestNotesNameGroupsThatAreSlowOrMissAddedPartitions(t *testing.T) {
 	}}
 	s.GroupEvents, s.GroupsReadAt = nil, s.Now
 	s.happened(time.Minute, events.Event{Reason: events.PartitionsAdded, Topic: "t"})
-	notes := strings.Join(s.Diagnose().Notes, "\n")
+	notes := strings.Join(Summaries(s.Diagnose().Notes), "\n")
 	for _, want := range []string{"20.0 records per second were written there and 5.0 committed", "only 1 of the 60 partitions"} {
 		if !strings.Contains(notes, want) {
 			t.Errorf("want a note with %q, got %q", want, notes)

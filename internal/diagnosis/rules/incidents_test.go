@@ -68,7 +68,7 @@ func (in *incident) diagnosis() string {
 	for _, f := range report.Findings {
 		write(fmt.Sprintf("%s %s nodes=%v partitions=%v groups=%v cause=%s", f.Severity, f.ID, f.Nodes, f.Partitions, f.Groups, f.CausedBy), f)
 	}
-	write("notes", Finding{Evidence: report.Notes})
+	write("notes", Finding{Evidence: Summaries(report.Notes)})
 	for _, g := range in.Groups {
 		x := g.Diagnose()
 		write("group "+x.Group, Finding{Evidence: []string{x.Verdict, x.Summary}})

@@ -32,14 +32,8 @@ type topicLayout struct {
 
 // topics returns the topics, sorted by name.
 func (s *Snapshot) topics() (topics []topicLayout) {
-	for rest := s.Partitions; len(rest) > 0; {
-		name := rest[0].ID.Topic
-		n := slices.IndexFunc(rest, func(p PartitionState) bool { return p.ID.Topic != name })
-		if n < 0 {
-			n = len(rest)
-		}
-		topics = append(topics, topicLayout{name, rest[:n]})
-		rest = rest[n:]
+	for _, partitions := range humanize.GroupBy(s.Partitions, func(p PartitionState) string { return p.ID.Topic }) {
+		topics = append(topics, topicLayout{partitions[0].ID.Topic, partitions})
 	}
 	return topics
 }

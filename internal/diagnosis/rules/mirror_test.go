@@ -76,7 +76,7 @@ func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
 		for _, f := range report.Findings {
 			checks = append(checks, f.Check)
 		}
-		text := fmt.Sprint(report.Findings, report.Notes)
+		text := fmt.Sprint(report.Findings, Summaries(report.Notes))
 		if strings.Join(checks, " ") != c.checks || !strings.Contains(text, c.words) {
 			t.Errorf("%s: want %q with %q, got %q: %s", name, c.checks, c.words, checks, text)
 		}
@@ -88,7 +88,7 @@ func TestTheRecordsThatAFailbackRemovesAreNotCalledUnacknowledged(t *testing.T) 
 	s := ordinarySnapshot()
 	s.Mirrors.Topics = []admin.MirroredTopic{{MirrorTopic: extension.MirrorTopic{Topic: "t"}}}
 	s.happened(time.Minute, events.Event{Kind: events.Truncation, Reason: events.LogDiverged, Topic: "t"})
-	notes := fmt.Sprint(s.Diagnose().Notes)
+	notes := fmt.Sprint(Summaries(s.Diagnose().Notes))
 	if !strings.Contains(notes, "records of a mirror") || strings.Contains(notes, "acknowledged") {
 		t.Errorf("want a note about the mirror that says nothing about acknowledgements, got %s", notes)
 	}

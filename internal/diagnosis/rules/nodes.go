@@ -105,10 +105,10 @@ func (s *Snapshot) adviseOnController(f *Finding) {
 	case 2*len(waiting) > len(s.Brokers): // the voters are unknown now, and a minority would not stop the quorum
 		f.waitsForSpace = waiting
 		f.Evidence = append(f.Evidence,
-			"a disk of "+brokerList(waiting)+" has no byte free, and a controller waits while it cannot write its metadata log")
-		f.Advice, f.Fix = "free disk space on "+brokerList(waiting)+"; if this finding stays, the controllers' logs say why", ""
+			"a disk of "+admin.NameBrokers(waiting)+" has no byte free, and a controller waits while it cannot write its metadata log")
+		f.Advice, f.Fix = "free disk space on "+admin.NameBrokers(waiting)+"; if this finding stays, the controllers' logs say why", ""
 	case len(full) > 0:
-		f.Advice = "free disk space on " + brokerList(full) + " first: a controller cannot work while the disk of its " +
+		f.Advice = "free disk space on " + admin.NameBrokers(full) + " first: a controller cannot work while the disk of its " +
 			"metadata log is full; if this finding stays, the controllers' /readyz and logs say why"
 	default:
 		f.Advice = "every broker responds, so controllers on other nodes may be stopped, the voters may be unable to " +

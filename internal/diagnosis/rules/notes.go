@@ -25,8 +25,8 @@ const (
 	maxNotes = 8
 )
 
-func (s *Snapshot) notes() []string {
-	notes := []string{}
+func (s *Snapshot) notes() []Finding {
+	notes := []Finding{}
 	if s.Options.IsGate() {
 		return notes
 	}
@@ -34,13 +34,25 @@ func (s *Snapshot) notes() []string {
 	for _, b := range s.brokersWithClients() {
 		habits = append(habits, b.Status.Clients.Habits...)
 	}
-	for _, kind := range [][]string{
-		admin.DescribeHabits(habits), s.clientNotes(), s.networkNotes(), s.trafficNotes(), s.stateNotes(), s.settingNotes(), s.changeNotes(),
-	} {
-		notes = append(notes, kind[:min(len(kind), maxNotes)]...)
-		if more := len(kind) - maxNotes; more > 0 {
-			notes = append(notes, fmt.Sprintf("and %d more of this kind", more))
+	add := func(check string, summaries []string) {
+		if more := len(summaries) - maxNotes; more > 0 {
+			summaries = append(summaries[:maxNotes], fmt.Sprintf("and %d more of this kind", more))
 		}
+		notes = append(notes, asNotes(check, summaries)...)
+	}
+	add(WastefulClient, admin.DescribeHabits(habits))
+	add(RiskyClient, s.clientNotes())
+	add(PoorNetwork, s.networkNotes())
+	add(UnusualTraffic, s.trafficNotes())
+	add(ClusterState, s.stateNotes())
+	add(UnusualSetting, s.settingNotes())
+	add(RecentChange, s.changeNotes())
+	return notes
+}
+
+func asNotes(check string, summaries []string) (notes []Finding) {
+	for _, summary := range summaries {
+		notes = append(notes, Finding{Check: check, Severity: Info, Summary: summary})
 	}
 	return notes
 }
@@ -106,7 +118,7 @@ func (s *Snapshot) changeNotes() (notes []string) {
 		}
 		news = append(news, e)
 	}
-	changes := groupBy(news, s.describeChange)
+	changes := humanize.GroupBy(news, s.describeChange)
 	isRoutine := func(same []*events.Event) int {
 		e := same[0]
 		if e.Kind == events.LogStart || (e.Reason == events.TopicCreated && !isAutoCreation(e)) {

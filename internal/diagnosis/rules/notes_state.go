@@ -65,9 +65,10 @@ func (s *Snapshot) reassignmentNotes() []string {
 	moving := fmt.Sprintf("%s of %s", humanize.Plural(len(s.Adding), "partition"), listOf(topics))
 	if down := slices.DeleteFunc(slices.Clone(targets), func(id int32) bool { return s.broker(id) != nil && !s.broker(id).Fenced }); len(down) > 0 {
 		return []string{fmt.Sprintf("the reassignment of %s cannot finish while its target, %s, is down; "+
-			"`stele partition reassign cancel` ends it", moving, brokerList(down))}
+			"`stele partition reassign cancel` ends it", moving, admin.NameBrokers(down))}
 	}
-	notes := []string{fmt.Sprintf("a reassignment is copying %s to %s, which takes disk and network bandwidth", moving, brokerList(targets))}
+	notes := []string{fmt.Sprintf("a reassignment is copying %s to %s, which takes disk and network bandwidth", moving,
+		admin.NameBrokers(targets))}
 	_, moved, _ := s.throttledReplicas()
 	for t, partitions := range moved {
 		if left := s.bytesToCopy(partitions); left > 0 && t.rate > 0 {
@@ -206,14 +207,14 @@ func (s *Snapshot) settingNotes() (notes []string) {
 	for _, risky := range riskyBrokerSettings {
 		if brokers := s.brokersWhere(risky.name, risky.applies); brokers != nil {
 			notes = append(notes, fmt.Sprintf("%s is %s on %s: %s", risky.name, s.brokerSetting(brokers[0], risky.name),
-				brokerList(brokers), risky.effect))
+				admin.NameBrokers(brokers), risky.effect))
 		}
 	}
 	return slices.Concat(s.differingSettings(), notes, s.longSegments())
 }
 
 func topicList(topics []string) string {
-	return agree(len(topics), "topic ", "topics ") + listOf(topics)
+	return humanize.Agree(len(topics), "topic ", "topics ") + listOf(topics)
 }
 
 // longSegments describes the topics that keep records far longer than retention.ms, because only whole segments are deleted.
@@ -273,7 +274,7 @@ func (s *Snapshot) differingSettings() (notes []string) {
 		}
 		var parts []string
 		for _, value := range slices.Sorted(maps.Keys(byValue)) {
-			parts = append(parts, fmt.Sprintf("%s on %s", value, brokerList(byValue[value])))
+			parts = append(parts, fmt.Sprintf("%s on %s", value, admin.NameBrokers(byValue[value])))
 		}
 		if len(parts) > 1 {
 			notes = append(notes, fmt.Sprintf("the brokers disagree on %s: it is %s", name, strings.Join(parts, ", and ")))

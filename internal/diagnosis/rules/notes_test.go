@@ -46,8 +46,8 @@ func TestNotesStateFactsAndAreNoFindings(t *testing.T) {
 		"the network between broker 1 and broker 2 has lost packets in 20 of the last 30 seconds",
 		"1m ago, topic t, topic u: retention.ms was changed from its default to 1000, by client ops at 10.0.0.9",
 	}
-	if len(report.Findings) != 0 || !slices.Equal(report.Notes, want) {
-		t.Errorf("want no finding and the notes %q, got %+v and %q", want, report.Findings, report.Notes)
+	if len(report.Findings) != 0 || !slices.Equal(Summaries(report.Notes), want) {
+		t.Errorf("want no finding and the notes %q, got %+v and %q", want, report.Findings, Summaries(report.Notes))
 	}
 }
 
@@ -57,7 +57,7 @@ func TestManyChangesAreCountedAndNotListed(t *testing.T) {
 	for i := range 100 {
 		s.happened(time.Minute, events.Event{Kind: events.Admin, Message: fmt.Sprint("change ", i)})
 	}
-	if notes := s.Diagnose().Notes; len(notes) != maxNotes+1 || notes[maxNotes] != "and 92 more of this kind" {
+	if notes := Summaries(s.Diagnose().Notes); len(notes) != maxNotes+1 || notes[maxNotes] != "and 92 more of this kind" {
 		t.Errorf("want %d notes and a count of the other 92, got %q", maxNotes, notes)
 	}
 }
@@ -195,7 +195,7 @@ func TestNotesNameWhatIsUnusual(t *testing.T) {
 		s := ordinarySnapshot()
 		c.change(s)
 		report := s.Diagnose()
-		hasNote := len(report.Notes) == 1 && strings.Contains(report.Notes[0], c.words)
+		hasNote := len(report.Notes) == 1 && strings.Contains(Summaries(report.Notes)[0], c.words)
 		if len(report.Findings) != 0 || (c.words == "" && len(report.Notes) != 0) || (c.words != "" && !hasNote) {
 			t.Errorf("%s: want no finding, and a note with %q unless that is empty; got %+v", name, c.words, report)
 		}
@@ -208,7 +208,7 @@ func TestTruncationNamesTheProducerThatDoesNotWaitForFollowers(t *testing.T) {
 	s.carries(2, "t", false, 1000, 1000)
 	s.health(2).Flows[0].Clients[0].Recent.UnreplicatedBatches = 1
 	s.happened(time.Minute, events.Event{Kind: events.Truncation, Reason: events.LogDiverged, Topic: "t"})
-	if notes := fmt.Sprint(s.Diagnose().Notes); !strings.Contains(notes, "client app at 10.0.0.7 writes to t with acks=0 or acks=1") {
+	if notes := fmt.Sprint(Summaries(s.Diagnose().Notes)); !strings.Contains(notes, "client app at 10.0.0.7 writes to t with acks=0 or acks=1") {
 		t.Errorf("want a note that names the producer, got %s", notes)
 	}
 }

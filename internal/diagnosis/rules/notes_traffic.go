@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -248,7 +249,8 @@ func (s *Snapshot) checkNetworks() []Finding {
 			}
 		}
 	}
-	f.Summary = fmt.Sprintf("the network delays requests between %s and %s by %s or more", brokerList(f.Nodes), listOf(peers),
+	f.Summary = fmt.Sprintf("the network delays requests between %s and %s by %s or more", admin.NameBrokers(f.Nodes),
+		listOf(peers),
 		humanize.Latency(slowNetwork))
 	f.Evidence = slices.Concat(dominantFlow(s.flows()), f.Evidence)
 	return f.ifAnyNode()

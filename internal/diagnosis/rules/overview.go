@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -41,7 +42,7 @@ func CheckOverview(view admin.Cluster) (found []Finding) {
 		}
 	}
 	if len(fenced) > 0 {
-		add(BrokerDown, Warning, brokerList(fenced)+agree(len(fenced), " is", " are")+" fenced", fenced...)
+		add(BrokerDown, Warning, admin.NameBrokers(fenced)+humanize.Agree(len(fenced), " is", " are")+" fenced", fenced...)
 	}
 	if n := view.Leaderless; n > 0 {
 		add(Leaderless, Critical, count(n, "partition", "has", "have")+" no leader"+StaleMark(view))
@@ -57,7 +58,7 @@ func CountDiskProblems(dirs []admin.LogDir) (found []Finding) {
 	add := func(check string, severity Severity, state string, applies func(admin.LogDir) bool) {
 		others := slices.DeleteFunc(slices.Clone(dirs), applies)
 		if n := len(dirs) - len(others); n > 0 {
-			summary := fmt.Sprint(n, agree(n, " log directory is ", " log directories are "), state)
+			summary := fmt.Sprint(n, humanize.Agree(n, " log directory is ", " log directories are "), state)
 			found = append(found, Finding{Check: check, Severity: severity, Summary: summary})
 		}
 	}

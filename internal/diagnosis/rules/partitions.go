@@ -161,7 +161,7 @@ func (s *Snapshot) missingMargin(check string) (lines []string) {
 		}
 	}
 	for _, why := range slices.Sorted(maps.Keys(topics)) {
-		verb := agree(len(topics[why]), "has", "have")
+		verb := humanize.Agree(len(topics[why]), "has", "have")
 		lines = append(lines, fmt.Sprintf("%s %s %s", listOf(topics[why]), verb, why))
 	}
 	return lines

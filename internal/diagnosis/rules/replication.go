@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -67,7 +68,7 @@ func (s *Snapshot) checkLinks() []Finding {
 	}
 	f.Nodes, f.Summary = distinct(followers, f.leaders), listOf(pairs)
 	if len(followers) == 1 || len(f.leaders) == 1 {
-		f.Summary = fmt.Sprintf("%s cannot reach %s", brokerList(followers), brokerList(f.leaders))
+		f.Summary = fmt.Sprintf("%s cannot reach %s", admin.NameBrokers(followers), admin.NameBrokers(f.leaders))
 	}
 	f.Summary = "replication between running brokers is interrupted: " + f.Summary
 	return []Finding{f}
@@ -180,7 +181,7 @@ func (s *Snapshot) checkThrottles() []Finding {
 		affected = append(affected, partitions...)
 		f.Evidence = append(f.Evidence, t.String())
 	}
-	f.Summary = fmt.Sprintf("a replication throttle keeps replicas on %s from catching up", brokerList(f.Nodes))
+	f.Summary = fmt.Sprintf("a replication throttle keeps replicas on %s from catching up", admin.NameBrokers(f.Nodes))
 	if len(held) == 0 {
 		f.Summary = "a replication throttle keeps a reassignment from finishing"
 	}
@@ -293,7 +294,8 @@ func (s *Snapshot) checkCleaners() []Finding {
 	if topics == nil {
 		return nil
 	}
-	f.Summary = fmt.Sprintf("the log cleaner is disabled on %s, so compacted topics grow without bound", brokerList(f.Nodes))
+	f.Summary = fmt.Sprintf("the log cleaner is disabled on %s, so compacted topics grow without bound",
+		admin.NameBrokers(f.Nodes))
 	f.Evidence = []string{"compacted: " + listOf(topics)}
 	return []Finding{f}
 }

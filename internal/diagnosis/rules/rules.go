@@ -92,6 +92,6 @@ func (s *Snapshot) Diagnose() Report {
 	for i := range found {
 		found[i].bound()
 	}
-	notes := append(s.notes(), s.mirrorNotes()...)
+	notes := append(s.notes(), asNotes(MirrorState, s.mirrorNotes())...)
 	return Report{s.ClusterID, found, append([]Unchecked{}, s.Unchecked...), accepted, notes, s.backup()}
 }

@@ -226,7 +226,7 @@ func (s *Snapshot) checkSlowFollowers() []Finding {
 	if pairs == 0 {
 		return nil
 	}
-	f.Summary = fmt.Sprintf("replication from %s to %s is slow", brokerList(leaders), brokerList(f.Nodes))
+	f.Summary = fmt.Sprintf("replication from %s to %s is slow", admin.NameBrokers(leaders), admin.NameBrokers(f.Nodes))
 	f.Advice = "check the network between these brokers, and the disks and CPUs of the followers"
 	// A leader with a slow network finds all its followers slow. The broker that is in every pair is the cause.
 	// With only two brokers involved, both are, and neither can be singled out.

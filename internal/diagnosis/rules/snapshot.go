@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"maps"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -84,11 +83,7 @@ type PartitionState struct {
 
 // setting returns a numeric topic setting, or -1 if it is unknown.
 func (s *Snapshot) setting(topic, name string) int64 {
-	value, err := strconv.ParseInt(s.Configs[topic][name], 10, 64)
-	if err != nil {
-		return -1
-	}
-	return value
+	return admin.ParseOr(s.Configs[topic][name], -1)
 }
 
 // LastFetch returns when a node last fetched from the quorum's leader, in Unix ms on the leader's clock, or -1.

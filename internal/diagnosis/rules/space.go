@@ -35,7 +35,7 @@ func (s *Snapshot) checkSpareSpace() []Finding {
 		f.Evidence = append(f.Evidence,
 			fmt.Sprintf("broker %d: no room for %d of its %d replicas", id, unrestorable[id], s.replicasOn(id)))
 	}
-	who := brokerList(f.Nodes)
+	who := admin.NameBrokers(f.Nodes)
 	if len(f.Nodes) > 1 {
 		who = "one of " + who
 	}

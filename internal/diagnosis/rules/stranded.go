@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -39,12 +40,8 @@ func (s *Snapshot) isApplication(c activity.Stranded) bool {
 // advertisedAddresses describes what the brokers tell their clients, with all listeners if the caller may see them.
 func (s *Snapshot) advertisedAddresses() (lines []string) {
 	for _, b := range s.Brokers {
-		id, addresses := b.Broker.Broker, b.Address()
-		for _, setting := range s.BrokerSettings[id] {
-			if setting.Name == "advertised.listeners" && setting.Value != nil {
-				addresses = *setting.Value
-			}
-		}
+		id := b.Broker.Broker
+		addresses := cmp.Or(s.brokerSetting(id, "advertised.listeners"), b.Address())
 		lines = append(lines, fmt.Sprintf("broker %d advertises %s", id, addresses))
 	}
 	return lines
@@ -79,7 +76,7 @@ func (s *Snapshot) checkLoopbackListeners() (found []Finding) {
 		found = append(found, Finding{
 			Check: LoopbackAdvertised, Severity: Warning, Nodes: local[name], Evidence: evidence[name],
 			Summary: fmt.Sprintf("listener %s of %s is advertised with a loopback address, unlike that of other brokers: "+
-				"it leads clients on other hosts to themselves", name, brokerList(local[name])),
+				"it leads clients on other hosts to themselves", name, admin.NameBrokers(local[name])),
 			Advice: "set advertised.listeners there to an address that the clients of this listener can reach, and restart",
 		})
 	}
@@ -168,7 +165,7 @@ func (s *Snapshot) checkStranded() []Finding {
 	f.Summary = fmt.Sprintf("clients at %s reach a bootstrap server, but not the advertised address of a broker that they need",
 		listOf(hosts))
 	if unheard := s.unheardBy(hosts[0]); len(hosts) == 1 && len(unheard) > 0 {
-		f.Summary += fmt.Sprintf(": no request from there arrives at %s", brokerList(unheard))
+		f.Summary += fmt.Sprintf(": no request from there arrives at %s", admin.NameBrokers(unheard))
 	}
 	f.Evidence, f.subject = append(s.advertisedAddresses(), f.Evidence...), fmt.Sprint(hosts)
 	return []Finding{f}

@@ -36,15 +36,13 @@ func fewest(found []Finding) []Finding {
 			len(rest)),
 		Advice: "fix the ones above and check again",
 	}
-	for _, f := range rest {
-		more.Evidence = append(more.Evidence, f.Summary)
-	}
+	more.Evidence = Summaries(rest)
 	return append(found[:MaxPerCheck], more)
 }
 
 // fewestOfEachCheck applies fewest to findings of several checks.
 func fewestOfEachCheck(found []Finding) (kept []Finding) {
-	for _, same := range groupBy(found, func(f Finding) string { return f.Check }) {
+	for _, same := range humanize.GroupBy(found, func(f Finding) string { return f.Check }) {
 		kept = append(kept, fewest(same)...)
 	}
 	return kept
@@ -52,15 +50,7 @@ func fewestOfEachCheck(found []Finding) (kept []Finding) {
 
 // count returns a subject and its verb, such as "1 partition has" or "2 partitions have".
 func count(n int, noun, singular, plural string) string {
-	return humanize.Plural(n, noun) + " " + agree(n, singular, plural)
-}
-
-// agree returns the form of a word that goes with n things.
-func agree(n int, singular, plural string) string {
-	if n == 1 {
-		return singular
-	}
-	return plural
+	return humanize.Plural(n, noun) + " " + humanize.Agree(n, singular, plural)
 }
 
 // byTopic returns one line per topic for partitions that are sorted by topic.

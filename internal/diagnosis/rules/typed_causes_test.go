@@ -44,3 +44,17 @@ func TestAMemberThatSaysWhyItLeavesIsNotSuspectedOfSlowPolls(t *testing.T) {
 		}
 	}
 }
+
+func TestThrottleIsIdentifiedByItsClientsAndNotByItsDescription(t *testing.T) {
+	subject := func(clientID, description string) string {
+		y := &Symptom{}
+		y.Principal, y.API, y.ClientIDs, y.Detail = "User:ANONYMOUS", "Produce", []string{clientID}, description
+		return throttleSubject([]*Symptom{y})
+	}
+	if subject("app", "one wording") != subject("app", "another wording") {
+		t.Error("want the same subject after the description of the quota is reworded")
+	}
+	if subject("app", "one wording") == subject("other", "one wording") {
+		t.Error("want different subjects for two anonymous applications")
+	}
+}

@@ -187,11 +187,12 @@ const fetchInterval = 800 * time.Millisecond
 // readQuorum makes the requests that go to the controller. probed is closed when c.Brokers is set.
 func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
 	quorum, err := c.direct.Quorum(ctx)
-	c.Quorum = quorum
 	again := time.After(fetchInterval)
-	if admin.IsDenied(err) {
+	if err == nil {
+		c.Quorum = &quorum.DescribeQuorumResponseTopicPartition
+	} else if admin.IsDenied(err) {
 		c.skip("the quorum", err)
-	} else if err != nil {
+	} else {
 		c.QuorumFailure = admin.NewContactFailure(err)
 	}
 	shrunk := func(p rules.PartitionState) bool { return len(p.ISR) < len(p.Replicas) }
@@ -221,7 +222,8 @@ func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
 	if later, err := c.direct.Quorum(ctx); err == nil {
 		for _, b := range c.Brokers {
 			id := b.Broker.Broker
-			c.Running[id] = c.Running[id] || rules.LastFetch(later, id) > rules.LastFetch(c.Quorum, id)
+			lastFetch := rules.LastFetch(&later.DescribeQuorumResponseTopicPartition, id)
+			c.Running[id] = c.Running[id] || lastFetch > rules.LastFetch(c.Quorum, id)
 		}
 	}
 }
@@ -410,10 +412,8 @@ func (c *collector) readSlowWrites(ctx context.Context) {
 		if len(c.SlowWrites) == len(suspects) {
 			return
 		}
-		select {
-		case <-ctx.Done():
+		if !admin.Pause(ctx, writeSampleInterval) {
 			return
-		case <-time.After(writeSampleInterval):
 		}
 	}
 }

@@ -54,9 +54,7 @@ func (c *GroupCollector) Collect(ctx context.Context) (*rules.GroupSnapshot, err
 	if errors.Is(err, kerr.CoordinatorNotAvailable) {
 		// In a cluster whose consumers have never got that far, the first attempt has only started the creation of the
 		// offsets topic.
-		select {
-		case <-ctx.Done():
-		case <-time.After(coordinatorStart):
+		if admin.Pause(ctx, coordinatorStart) {
 			x, err = c.collectOnce(ctx)
 		}
 	}
@@ -201,22 +199,21 @@ func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation,
 			}
 		}
 		// Errors leave values unknown, which is reported per partition.
-		var all errgroup.Group
-		all.Go(func() error { starts, _ = admin.ListOffsets(ctx, adm.ListStartOffsets, topics...); return nil })
-		all.Go(func() error { ends, _ = admin.ListOffsets(ctx, adm.ListEndOffsets, topics...); return nil })
-		all.Go(func() error { stable, _ = admin.ListOffsets(ctx, adm.ListCommittedOffsets, topics...); return nil })
-		all.Go(func() error { newest, _ = adm.ListMaxTimestampOffsets(ctx, topics...); return nil })
-		all.Go(func() error {
+		var all sync.WaitGroup
+		all.Go(func() { starts, _ = admin.ListOffsets(ctx, adm.ListStartOffsets, topics...) })
+		all.Go(func() { ends, _ = admin.ListOffsets(ctx, adm.ListEndOffsets, topics...) })
+		all.Go(func() { stable, _ = admin.ListOffsets(ctx, adm.ListCommittedOffsets, topics...) })
+		all.Go(func() { newest, _ = adm.ListMaxTimestampOffsets(ctx, topics...) })
+		all.Go(func() {
 			recent, _ = adm.ListOffsetsAfterMilli(ctx, now.Add(-rules.TrafficWindow).UnixMilli(), topics...)
-			return nil
 		})
-		all.Go(func() error { configs, _ = adm.DescribeTopicConfigs(ctx, topics...); return nil })
-		all.Go(func() error { dirs, _ = adm.DescribeAllLogDirs(ctx, set); return nil })
-		all.Go(func() error { producers, _ = adm.DescribeProducers(ctx, set); return nil })
+		all.Go(func() { configs, _ = adm.DescribeTopicConfigs(ctx, topics...) })
+		all.Go(func() { dirs, _ = adm.DescribeAllLogDirs(ctx, set) })
+		all.Go(func() { producers, _ = adm.DescribeProducers(ctx, set) })
 		if len(requested) > 0 {
-			all.Go(func() error { epochs, _ = adm.OffsetForLeaderEpoch(ctx, requested); return nil })
+			all.Go(func() { epochs, _ = adm.OffsetForLeaderEpoch(ctx, requested) })
 		}
-		_ = all.Wait()
+		all.Wait()
 	}
 	var tiered map[kafka.TopicPartition]*extension.TierPartition
 	if slices.ContainsFunc(topics, func(name string) bool { return retentionFrom(configs, name).Tiered }) {
