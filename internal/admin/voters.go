@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // Voter is a voting member of the metadata quorum. Controllers holds its listener addresses.
@@ -94,7 +95,7 @@ func identifyController(
 		return metadata.VotersEntry{}, fmt.Errorf("it belongs to cluster %s, expected %s", response.ClusterID,
 			clusterID)
 	}
-	rec, err := metadata.DecodeControl(metadata.ControlVoters, response.Self)
+	rec, err := metadata.DecodeControl(record.KRaftVoters, response.Self)
 	if err != nil {
 		return metadata.VotersEntry{}, err
 	}

@@ -2,7 +2,9 @@ package coordinator
 
 import (
 	"context"
+	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -213,11 +215,7 @@ func (h *host[S, R]) all() []*runner[S, R] {
 func (h *host[S, R]) loaded() []int32 {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	partitions := make([]int32, 0, len(h.shards))
-	for partition := range h.shards {
-		partitions = append(partitions, partition)
-	}
-	return partitions
+	return slices.Collect(maps.Keys(h.shards))
 }
 
 func (h *host[S, R]) isClosed() bool {
@@ -336,6 +334,33 @@ func read[T any, S machine[R], R any](
 	case <-one.done:
 		return none, timeline.ErrNotCoordinator
 	}
+}
+
+// readShardOf is read on the shard that owns a group or transactional ID.
+func readShardOf[T any, S machine[R], R any](
+	ctx context.Context, h *host[S, R], id string, look func(s S, now time.Time) T,
+) (none T, err error) {
+	one, err := h.shardOf(id)
+	if err != nil {
+		return none, err
+	}
+	return read(ctx, one, look)
+}
+
+// listAll concatenates what list returns for each shard. It skips a shard that this broker no longer coordinates.
+func listAll[T any, S machine[R], R any](ctx context.Context, h *host[S, R], list func(S, time.Time) []T) ([]T, error) {
+	if h.isClosed() {
+		return nil, timeline.ErrCoordinatorNotAvailable
+	}
+	var listed []T
+	for _, one := range h.all() {
+		part, err := read(ctx, one, list)
+		if err != nil && !errors.Is(err, timeline.ErrNotCoordinator) {
+			return nil, err
+		}
+		listed = append(listed, part...)
+	}
+	return listed, nil
 }
 
 // apply loads and unloads shards to match img, and returns the previous image. See Runtime.Apply.

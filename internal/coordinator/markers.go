@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/txn"
 	"github.com/stelelog/stele/internal/metadata"
@@ -120,7 +121,7 @@ func (m *markerSender) send(owner *txnRunner, markers []txn.Marker) {
 		})
 	}
 	m.mu.Unlock()
-	m.signal()
+	chans.Notify(m.wake)
 }
 
 // poke retries waiting markers immediately, after a metadata change.
@@ -128,14 +129,7 @@ func (m *markerSender) poke() {
 	m.mu.Lock()
 	m.retryNow = true
 	m.mu.Unlock()
-	m.signal()
-}
-
-func (m *markerSender) signal() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
+	chans.Notify(m.wake)
 }
 
 func (m *markerSender) run(ctx context.Context) {
@@ -346,12 +340,7 @@ func (m *markerSender) settle(ctx context.Context, r markerResult) {
 
 // ended reports whether the marker's shard has been unloaded or reloaded.
 func (t *markerTask) ended() bool {
-	select {
-	case <-t.owner.done:
-		return true
-	default:
-		return t.owner.loads.Load() != t.load
-	}
+	return chans.IsClosed(t.owner.done) || t.owner.loads.Load() != t.load
 }
 
 func (t *markerTask) written(ctx context.Context, partitions []kafka.TopicPartition) {

@@ -206,11 +206,7 @@ func (r *Runtime) ConsumerGroupHeartbeat(
 
 // DescribeConsumerGroup describes one KIP-848 group.
 func (r *Runtime) DescribeConsumerGroup(ctx context.Context, groupID string) (group.DescribedConsumerGroup, error) {
-	one, err := r.shardOf(groupID)
-	if err != nil {
-		return group.DescribedConsumerGroup{}, err
-	}
-	return read(ctx, one, func(s *group.Shard, _ time.Time) group.DescribedConsumerGroup {
+	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, _ time.Time) group.DescribedConsumerGroup {
 		return s.DescribeConsumerGroup(groupID)
 	})
 }
@@ -234,11 +230,7 @@ func (r *Runtime) OffsetFetch(ctx context.Context, req group.FetchRequest, stabl
 				return s.FetchStable(to, req)
 			})
 	}
-	one, err := r.shardOf(req.Group)
-	if err != nil {
-		return nil, err
-	}
-	return read(ctx, one, func(s *group.Shard, _ time.Time) *group.FetchReply { return s.FetchCommitted(req) })
+	return readShardOf(ctx, r.host, req.Group, func(s *group.Shard, _ time.Time) *group.FetchReply { return s.FetchCommitted(req) })
 }
 
 // AllOffsets returns the committed offsets of all groups in one partition of __consumer_offsets, sorted. It reads one
@@ -271,22 +263,14 @@ func (r *Runtime) OffsetDelete(ctx context.Context, req *kmsg.OffsetDeleteReques
 
 // DescribeGroup describes one classic group.
 func (r *Runtime) DescribeGroup(ctx context.Context, groupID string) (group.DescribedGroup, error) {
-	one, err := r.shardOf(groupID)
-	if err != nil {
-		return group.DescribedGroup{}, err
-	}
-	return read(ctx, one, func(s *group.Shard, now time.Time) group.DescribedGroup {
+	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, now time.Time) group.DescribedGroup {
 		return s.DescribeGroup(now, groupID)
 	})
 }
 
 // Progress returns the history of a group's offsets, and the members for which its rebalance is waiting.
 func (r *Runtime) Progress(ctx context.Context, groupID string) (extension.GroupProgress, error) {
-	one, err := r.shardOf(groupID)
-	if err != nil {
-		return extension.GroupProgress{}, err
-	}
-	return read(ctx, one, func(s *group.Shard, now time.Time) extension.GroupProgress {
+	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, now time.Time) extension.GroupProgress {
 		return s.Progress(now, groupID)
 	})
 }
@@ -294,23 +278,9 @@ func (r *Runtime) Progress(ctx context.Context, groupID string) (extension.Group
 // ListGroups lists the groups of all shards. It skips unloading shards, and returns ErrLoading rather than an
 // incomplete list.
 func (r *Runtime) ListGroups(ctx context.Context, states, types []string) ([]group.ListedGroup, error) {
-	if r.isClosed() {
-		return nil, group.ErrCoordinatorNotAvailable
-	}
-	var listed []group.ListedGroup
-	for _, one := range r.all() {
-		part, err := read(ctx, one, func(s *group.Shard, now time.Time) []group.ListedGroup {
-			return s.ListGroups(now, states, types)
-		})
-		switch {
-		case err == nil:
-			listed = append(listed, part...)
-		case errors.Is(err, group.ErrNotCoordinator):
-		default:
-			return nil, err
-		}
-	}
-	return listed, nil
+	return listAll(ctx, r.host, func(s *group.Shard, now time.Time) []group.ListedGroup {
+		return s.ListGroups(now, states, types)
+	})
 }
 
 // Stats returns the summed statistics of the active shards, and their number.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -159,10 +160,7 @@ func (r *runner[S, R]) run(ctx context.Context) {
 		r.jobs.Wait()
 	}()
 	unwatch := r.partition.Watch(func() {
-		select {
-		case r.wake <- struct{}{}:
-		default:
-		}
+		chans.Notify(r.wake)
 	})
 	defer unwatch()
 	defer r.setStatus(stopped)
@@ -207,10 +205,8 @@ func (r *runner[S, R]) loadWithRetries(ctx context.Context) (loaded func(S) time
 		pause := backoff.After(tries, loadPause, maxLoadPause)
 		r.logger.Warn("coordinator partition failed to load; retrying", "leaderEpoch", r.epoch, "retryIn", pause,
 			"cause", err)
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, pause) {
 			return nil, ctx.Err()
-		case <-time.After(pause):
 		}
 	}
 }

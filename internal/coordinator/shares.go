@@ -118,11 +118,7 @@ func CallShareGroups[T timeline.Response](
 
 // DescribeShareGroup describes one share group.
 func (r *Runtime) DescribeShareGroup(ctx context.Context, groupID string) (group.DescribedConsumerGroup, error) {
-	one, err := r.shardOf(groupID)
-	if err != nil {
-		return group.DescribedConsumerGroup{}, err
-	}
-	return read(ctx, one, func(s *group.Shard, _ time.Time) group.DescribedConsumerGroup {
+	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, _ time.Time) group.DescribedConsumerGroup {
 		return s.ShareGroups().Describe(groupID)
 	})
 }

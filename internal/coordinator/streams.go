@@ -25,11 +25,7 @@ func (r *Runtime) StreamsGroupHeartbeat(
 
 // DescribeStreamsGroup describes one streams group.
 func (r *Runtime) DescribeStreamsGroup(ctx context.Context, groupID string) (group.DescribedStreamsGroup, error) {
-	one, err := r.shardOf(groupID)
-	if err != nil {
-		return group.DescribedStreamsGroup{}, err
-	}
-	return read(ctx, one, func(s *group.Shard, _ time.Time) group.DescribedStreamsGroup {
+	return readShardOf(ctx, r.host, groupID, func(s *group.Shard, _ time.Time) group.DescribedStreamsGroup {
 		return s.StreamsGroups().Describe(groupID)
 	})
 }

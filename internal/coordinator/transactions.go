@@ -137,31 +137,13 @@ func (t *Transactions) Describe(ctx context.Context, id string) (txn.Description
 	if id == "" && !t.isClosed() { // COORDINATOR_NOT_AVAILABLE takes precedence
 		return txn.Description{Err: txn.ErrInvalidRequest}, nil
 	}
-	one, err := t.shardOf(id)
-	if err != nil {
-		return txn.Description{}, err
-	}
-	return read(ctx, one, func(s *txn.Shard, _ time.Time) txn.Description { return s.Describe(id) })
+	return readShardOf(ctx, t.host, id, func(s *txn.Shard, _ time.Time) txn.Description { return s.Describe(id) })
 }
 
 // List lists the transactional ids of all shards. It skips unloading shards, and returns ErrLoading rather than an
 // incomplete list.
 func (t *Transactions) List(ctx context.Context, f txn.Filter) ([]txn.Listed, error) {
-	if t.isClosed() {
-		return nil, timeline.ErrCoordinatorNotAvailable
-	}
-	var listed []txn.Listed
-	for _, one := range t.all() {
-		part, err := read(ctx, one, func(s *txn.Shard, now time.Time) []txn.Listed { return s.List(now, f) })
-		switch {
-		case err == nil:
-			listed = append(listed, part...)
-		case errors.Is(err, timeline.ErrNotCoordinator):
-		default:
-			return nil, err
-		}
-	}
-	return listed, nil
+	return listAll(ctx, t.host, func(s *txn.Shard, now time.Time) []txn.Listed { return s.List(now, f) })
 }
 
 // Stats returns the summed statistics of the active shards, and their number.

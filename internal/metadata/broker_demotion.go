@@ -22,10 +22,8 @@ func DemotionTags(d extension.Demotion) schema.Tags {
 
 // demotionIn returns the demotion that the tagged fields of a record set, or otherwise if they set none.
 func demotionIn(tags schema.Tags, otherwise extension.Demotion) extension.Demotion {
-	for _, tag := range tags {
-		if tag.Number == extension.TagDemotion.Number {
-			return extension.DecodeDemotion(tag.Value)
-		}
+	if field, present := tags.Lookup(extension.TagDemotion.Number); present {
+		return extension.DecodeDemotion(field)
 	}
 	return otherwise
 }

@@ -15,10 +15,8 @@ func ModeTag(mode extension.BrokerMode) schema.Tag {
 
 // modeIn returns the mode that the tagged fields of a record set, or otherwise if they set none.
 func modeIn(tags schema.Tags, otherwise extension.BrokerMode) extension.BrokerMode {
-	for _, tag := range tags {
-		if tag.Number == extension.TagBrokerMode.Number {
-			return extension.BrokerMode(tag.Value)
-		}
+	if field, present := tags.Lookup(extension.TagBrokerMode.Number); present {
+		return extension.BrokerMode(field)
 	}
 	return otherwise
 }
@@ -30,10 +28,8 @@ func ModeSinceTag(ms int64) schema.Tag {
 
 // modeSinceIn returns the time that the tagged fields of a record set, or otherwise if they set none.
 func modeSinceIn(tags schema.Tags, otherwise int64) int64 {
-	for _, tag := range tags {
-		if tag.Number == extension.TagBrokerModeSince.Number && len(tag.Value) == 8 {
-			return int64(binary.BigEndian.Uint64(tag.Value))
-		}
+	if field, present := tags.Lookup(extension.TagBrokerModeSince.Number); present && len(field) == 8 {
+		return int64(binary.BigEndian.Uint64(field))
 	}
 	return otherwise
 }

@@ -202,26 +202,20 @@ func (i *Image) Controllers() Map[int32, *ControllerRegistration] { return i.con
 // Controller returns a registered controller.
 func (i *Image) Controller(id int32) (*ControllerRegistration, bool) { return i.controllers.Get(id) }
 
-func (i *Image) brokerRecords(yield func(Record) bool) bool {
+func (i *Image) brokerRecords(add func(Record)) {
 	for _, b := range i.brokers.All() {
-		if !yield(b.Record()) {
-			return false
-		}
+		add(b.Record())
 	}
-	return true
 }
 
-func (i *Image) controllerRecords(yield func(Record) bool) bool {
+func (i *Image) controllerRecords(add func(Record)) {
 	if i.MetadataVersion() < LevelControllerRecords {
-		return true
+		return
 	}
 	for _, c := range i.controllers.All() {
-		if !yield(&RegisterControllerRecord{
+		add(&RegisterControllerRecord{
 			ControllerID: c.ID, IncarnationID: c.IncarnationID, ZkMigrationReady: c.zkMigrationReady,
 			EndPoints: c.Endpoints, Features: c.Features,
-		}) {
-			return false
-		}
+		})
 	}
-	return true
 }

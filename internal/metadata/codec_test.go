@@ -13,6 +13,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/schema"
 )
 
@@ -277,7 +278,7 @@ func TestDecodingErrorsHaveDistinctTypes(t *testing.T) {
 		t.Error(err)
 	}
 	body := AppendControl(nil, &LeaderChange{LeaderID: -1, Unknown: schema.Tags{{Number: 9, Value: []byte("raft")}}})
-	control, err := DecodeControl(ControlLeaderChange, body)
+	control, err := DecodeControl(record.LeaderChange, body)
 	if err != nil || !bytes.Equal(AppendControl(nil, control), body) {
 		t.Errorf("a foreign tag did not survive: %+v %v", control, err)
 	}
@@ -335,7 +336,7 @@ func FuzzDecodeRecord(f *testing.F) {
 				t.Fatalf("%+v\n%x\n%x\n%v", rec, once, twice, err)
 			}
 		}
-		for typ := ControlLeaderChange; typ <= ControlVoters; typ++ {
+		for typ := record.LeaderChange; typ <= record.KRaftVoters; typ++ {
 			rec, err := DecodeControl(typ, b)
 			if err != nil {
 				continue

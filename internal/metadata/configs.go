@@ -85,16 +85,13 @@ func (i *Image) deleteConfigs(resource ConfigResource) {
 	i.configOwners = i.configOwners.Delete(resource)
 }
 
-func (i *Image) configRecords(yield func(Record) bool) bool {
+func (i *Image) configRecords(add func(Record)) {
 	for resource, values := range i.configs.All() {
 		for name, value := range values.All() {
-			if !yield(&ConfigRecord{
+			add(&ConfigRecord{
 				ResourceType: resource.Type, ResourceName: resource.Name, Name: name, Value: new(value),
 				Unknown: OwnerTags(i.ConfigOwner(resource)),
-			}) {
-				return false
-			}
+			})
 		}
 	}
-	return true
 }

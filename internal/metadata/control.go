@@ -6,25 +6,14 @@ import (
 	"reflect"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/schema"
-)
-
-// ControlType is the type in the key of a control record.
-type ControlType int16
-
-// Control record types of the metadata log. Types 0 and 1 are transaction markers.
-const (
-	ControlLeaderChange   ControlType = 2
-	ControlSnapshotHeader ControlType = 3
-	ControlSnapshotFooter ControlType = 4
-	ControlKRaftVersion   ControlType = 5
-	ControlVoters         ControlType = 6
 )
 
 // ControlRecord is a pointer to one of the control record structs below. Their Unknown field preserves tagged fields
 // that Kafka does not define.
 type ControlRecord interface {
-	ControlType() ControlType
+	ControlType() record.ControlType
 }
 
 // Voter names a voter in a LeaderChange.
@@ -96,14 +85,14 @@ type Voters struct {
 }
 
 // ControlType implements ControlRecord.
-func (*LeaderChange) ControlType() ControlType   { return ControlLeaderChange }
-func (*SnapshotHeader) ControlType() ControlType { return ControlSnapshotHeader }
-func (*SnapshotFooter) ControlType() ControlType { return ControlSnapshotFooter }
-func (*KRaftVersion) ControlType() ControlType   { return ControlKRaftVersion }
-func (*Voters) ControlType() ControlType         { return ControlVoters }
+func (*LeaderChange) ControlType() record.ControlType   { return record.LeaderChange }
+func (*SnapshotHeader) ControlType() record.ControlType { return record.SnapshotHeader }
+func (*SnapshotFooter) ControlType() record.ControlType { return record.SnapshotFooter }
+func (*KRaftVersion) ControlType() record.ControlType   { return record.KRaftVersion }
+func (*Voters) ControlType() record.ControlType         { return record.KRaftVoters }
 
-var controlSchemas = func() map[ControlType]*recordLayout {
-	out := map[ControlType]*recordLayout{}
+var controlSchemas = func() map[record.ControlType]*recordLayout {
+	out := map[record.ControlType]*recordLayout{}
 	for _, s := range []struct {
 		rec ControlRecord
 		max int16
@@ -115,23 +104,10 @@ var controlSchemas = func() map[ControlType]*recordLayout {
 }()
 
 // UnknownControlTypeError reports an unknown control record type. Observers skip such records.
-type UnknownControlTypeError struct{ Type ControlType }
+type UnknownControlTypeError struct{ Type record.ControlType }
 
 func (e *UnknownControlTypeError) Error() string {
 	return fmt.Sprintf("control record of unknown type %d", e.Type)
-}
-
-// ControlKey returns the encoded key of a control record.
-func ControlKey(t ControlType) []byte {
-	return binary.BigEndian.AppendUint16([]byte{0, 0}, uint16(t))
-}
-
-// ParseControlKey reads the key of a control record. Versions above 0 may be longer.
-func ParseControlKey(key []byte) (ControlType, error) {
-	if len(key) < 4 || int16(binary.BigEndian.Uint16(key)) < 0 {
-		return 0, &schema.MalformedError{What: "control record key", Offset: len(key)}
-	}
-	return ControlType(binary.BigEndian.Uint16(key[2:])), nil
 }
 
 // AppendControl appends the encoded value of rec, at the version in its Version field.
@@ -141,7 +117,7 @@ func AppendControl(dst []byte, rec ControlRecord) []byte {
 }
 
 // DecodeControl decodes a control record value of type t. The result does not alias value.
-func DecodeControl(t ControlType, value []byte) (ControlRecord, error) {
+func DecodeControl(t record.ControlType, value []byte) (ControlRecord, error) {
 	s, ok := controlSchemas[t]
 	if !ok {
 		return nil, &UnknownControlTypeError{t}

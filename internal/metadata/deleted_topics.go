@@ -165,13 +165,10 @@ func (d *Delta) forgetDeleted(id kafka.UUID) {
 	}
 }
 
-func (i *Image) deletedTopicRecords(yield func(Record) bool) bool {
+func (i *Image) deletedTopicRecords(add func(Record)) {
 	for _, t := range i.deletedTopics.All() {
-		if !yield(t.record()) {
-			return false
-		}
+		add(t.record())
 	}
-	return true
 }
 
 // tagVersion is the version of the records inside a tagged field: that of PartitionRecord with the ELR.

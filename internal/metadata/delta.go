@@ -28,12 +28,8 @@ type Changes struct {
 	Brokers     map[int32]bool
 	Controllers map[int32]bool
 	Configs     map[ConfigResource]bool
-	Features    bool
 	Quotas      map[string]bool
-	ProducerIDs bool
-	ACLs        bool
 	Scram       bool
-	Tokens      bool
 	// DeletedTopics is set if Image.DeletedTopics has changed.
 	DeletedTopics bool
 }
@@ -41,9 +37,9 @@ type Changes struct {
 // TopicChange describes a Delta's changes to one topic.
 type TopicChange struct {
 	Name string
-	// Created and Removed are set if the delta created or deleted the topic. A topic that was deleted and then undeleted
-	// counts as created, and not as removed.
-	Created, Removed bool
+	// Removed is set if the delta deleted the topic. A topic that was deleted and then undeleted does not count as
+	// removed.
+	Removed bool
 	// Partitions lists the created or changed partitions.
 	Partitions map[int32]bool
 }
@@ -164,8 +160,8 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 				return fail("%v", err)
 			}
 		}
-		d.Features = true
-		i.marksPlacements = i.marksPlacements || hasMarksPlacements(r.Unknown)
+		_, isMarked := r.Unknown.Lookup(extension.TagMarksPlacements.Number)
+		i.marksPlacements = i.marksPlacements || isMarked
 		if r.FeatureLevel == 0 {
 			i.features = i.features.Delete(r.Name)
 		} else {
@@ -177,7 +173,6 @@ func (d *Delta) Replay(rec Record, offset int64) error {
 		if r.NextProducerID <= i.nextProducerID {
 			return fail("next producer id %d is not above %d", r.NextProducerID, i.nextProducerID)
 		}
-		d.ProducerIDs = true
 		i.nextProducerID = r.NextProducerID
 	case *AccessControlEntryRecord, *RemoveAccessControlEntryRecord, *UserScramCredentialRecord,
 		*RemoveUserScramCredentialRecord, *DelegationTokenRecord, *RemoveDelegationTokenRecord:

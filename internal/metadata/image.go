@@ -117,41 +117,43 @@ func (i *Image) NextProducerID() int64 { return max(i.nextProducerID, 0) }
 // MetadataVersion().RecordVersion.
 func (i *Image) Records() iter.Seq[Record] {
 	i = i.Stable()
-	parts := []func(func(Record) bool) bool{
+	parts := []func(add func(Record)){
 		i.featureRecords, i.brokerRecords, i.controllerRecords, i.topicRecords, i.configRecords,
-		i.quotaRecords, i.producerIDRecords, i.aclRecords, i.scramRecords, i.tokenRecords, i.deletedTopicRecords,
+		i.quotaRecords, i.producerIDRecords, i.securityRecords, i.deletedTopicRecords,
 		i.mirrorRecords, i.stateRecords,
 	}
 	return func(yield func(Record) bool) {
-		for _, part := range parts {
-			if !part(yield) {
-				return
+		wantsMore := true
+		add := func(rec Record) {
+			if wantsMore {
+				wantsMore = yield(rec)
 			}
+		}
+		for _, part := range parts {
+			part(add)
 		}
 	}
 }
 
-func (i *Image) featureRecords(yield func(Record) bool) bool {
+func (i *Image) featureRecords(add func(Record)) {
 	if l, ok := i.features.Get(FeatureMetadataVersion); ok {
 		rec := &FeatureLevelRecord{Name: FeatureMetadataVersion, FeatureLevel: l}
 		if i.marksPlacements {
 			rec.Unknown = MarksPlacementsTags()
 		}
-		if !yield(rec) {
-			return false
-		}
+		add(rec)
 	}
 	for name, level := range i.features.All() {
-		if name != FeatureMetadataVersion && !yield(&FeatureLevelRecord{Name: name, FeatureLevel: level}) {
-			return false
+		if name != FeatureMetadataVersion {
+			add(&FeatureLevelRecord{Name: name, FeatureLevel: level})
 		}
 	}
-	return true
 }
 
-func (i *Image) producerIDRecords(yield func(Record) bool) bool {
-	return i.nextProducerID < 0 ||
-		yield(&ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: i.nextProducerID})
+func (i *Image) producerIDRecords(add func(Record)) {
+	if i.nextProducerID >= 0 {
+		add(&ProducerIDsRecord{BrokerID: -1, BrokerEpoch: -1, NextProducerID: i.nextProducerID})
+	}
 }
 
 // SnapshotError reports a record that could not be encoded for a snapshot.

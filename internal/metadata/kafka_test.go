@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 const kafkaDir = "../../test/harness/reference/testdata/kafka-4.4.0/datadir"
@@ -73,7 +74,7 @@ func replayFile(t *testing.T, path string) *Image {
 	for _, l := range readBatches(t, path) {
 		last = l.offset
 		if l.control {
-			typ, err := ParseControlKey(l.key)
+			typ, err := record.ParseControlKey(l.key)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -81,7 +82,7 @@ func replayFile(t *testing.T, path string) *Image {
 			if err != nil {
 				t.Fatalf("offset %d: %v", l.offset, err)
 			}
-			if again := AppendControl(nil, rec); !bytes.Equal(again, l.value) || !bytes.Equal(ControlKey(typ), l.key) {
+			if again := AppendControl(nil, rec); !bytes.Equal(again, l.value) || !bytes.Equal(record.ControlKey(typ), l.key) {
 				t.Errorf("offset %d: control record %x encodes to %x", l.offset, l.value, again)
 			}
 			continue

@@ -353,16 +353,14 @@ func (d *Delta) forgetMirror(t *forgottenMirror) {
 
 func (d *Delta) setProducerIDMove(move *ProducerIDMove) { d.next.mirrors.move = *move }
 
-func (i *Image) mirrorRecords(yield func(Record) bool) bool {
+func (i *Image) mirrorRecords(add func(Record)) {
 	for _, link := range i.mirrors.links.All() {
-		if !yield(link.Record()) {
-			return false
-		}
+		add(link.Record())
 	}
 	for _, t := range i.mirrors.topics.All() {
-		if !yield(t.Record()) {
-			return false
-		}
+		add(t.Record())
 	}
-	return i.mirrors.move.To == 0 || yield(i.mirrors.move.Record())
+	if i.mirrors.move.To != 0 {
+		add(i.mirrors.move.Record())
+	}
 }

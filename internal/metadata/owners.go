@@ -19,11 +19,9 @@ func OwnerTags(owner fair.Owner) schema.Tags {
 
 // ownerIn is the inverse of OwnerTags.
 func ownerIn(tags schema.Tags) fair.Owner {
-	for _, tag := range tags {
-		if tag.Number == extension.TagOwner.Number {
-			value := kbin.Reader{Src: tag.Value}
-			return fair.Owner(value.CompactString())
-		}
+	if field, present := tags.Lookup(extension.TagOwner.Number); present {
+		value := kbin.Reader{Src: field}
+		return fair.Owner(value.CompactString())
 	}
 	return ""
 }

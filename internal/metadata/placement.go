@@ -74,10 +74,8 @@ func (p Placement) Tags() schema.Tags {
 
 // placementIn returns the placement that the tagged fields of a record set, or otherwise if they set none.
 func placementIn(tags schema.Tags, otherwise Placement) Placement {
-	for _, tag := range tags {
-		if tag.Number == extension.TagPlacement.Number && len(tag.Value) > 0 {
-			return Placement(tag.Value[0])
-		}
+	if field, present := tags.Lookup(extension.TagPlacement.Number); present && len(field) > 0 {
+		return Placement(field[0])
 	}
 	return otherwise
 }
@@ -112,15 +110,6 @@ func (i *Image) MarksPlacements() bool { return i.marksPlacements }
 // MarksPlacements true.
 func MarksPlacementsTags() schema.Tags {
 	return schema.Tags{{Number: extension.TagMarksPlacements.Number, Value: []byte{}}}
-}
-
-func hasMarksPlacements(tags schema.Tags) bool {
-	for _, tag := range tags {
-		if tag.Number == extension.TagMarksPlacements.Number {
-			return true
-		}
-	}
-	return false
 }
 
 // TakesMoves reports whether the balancer may move replicas to the broker.

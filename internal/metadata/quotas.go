@@ -125,13 +125,10 @@ func compareQuotaEntities(a, b quota.Entity) int {
 		strings.Compare(a.IP.Name, b.IP.Name))
 }
 
-func (i *Image) quotaRecords(yield func(Record) bool) bool {
+func (i *Image) quotaRecords(add func(Record)) {
 	for _, q := range i.quotas.All() {
 		for key, value := range q.values.All() {
-			if !yield(&ClientQuotaRecord{Entity: q.Entity, Key: key, Value: value}) {
-				return false
-			}
+			add(&ClientQuotaRecord{Entity: q.Entity, Key: key, Value: value})
 		}
 	}
-	return true
 }

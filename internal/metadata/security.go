@@ -47,7 +47,6 @@ func (d *Delta) replaySecurity(rec Record) string {
 	i := &d.next
 	switch r := rec.(type) {
 	case *AccessControlEntryRecord:
-		d.ACLs = true
 		if old, ok := i.acls.Get(r.ID); ok {
 			i.aclIndex = i.aclIndex.without(old)
 		}
@@ -57,7 +56,6 @@ func (d *Delta) replaySecurity(rec Record) string {
 		if !ok {
 			return fmt.Sprintf("no ACL has id %s", r.ID)
 		}
-		d.ACLs = true
 		i.acls, i.aclIndex = i.acls.Delete(r.ID), i.aclIndex.without(old)
 	case *UserScramCredentialRecord:
 		d.Scram = true
@@ -70,38 +68,21 @@ func (d *Delta) replaySecurity(rec Record) string {
 		d.Scram = true
 		i.scram = i.scram.Delete(key)
 	case *DelegationTokenRecord:
-		d.Tokens = true
 		i.tokens = i.tokens.Set(r.TokenID, r)
 	case *RemoveDelegationTokenRecord:
-		d.Tokens = true
 		i.tokens = i.tokens.Delete(r.TokenID)
 	}
 	return ""
 }
 
-func (i *Image) aclRecords(yield func(Record) bool) bool {
+func (i *Image) securityRecords(add func(Record)) {
 	for _, r := range i.acls.All() {
-		if !yield(r) {
-			return false
-		}
+		add(r)
 	}
-	return true
-}
-
-func (i *Image) scramRecords(yield func(Record) bool) bool {
 	for _, r := range i.scram.All() {
-		if !yield(r) {
-			return false
-		}
+		add(r)
 	}
-	return true
-}
-
-func (i *Image) tokenRecords(yield func(Record) bool) bool {
 	for _, r := range i.tokens.All() {
-		if !yield(r) {
-			return false
-		}
+		add(r)
 	}
-	return true
 }

@@ -99,16 +99,14 @@ func (d *Delta) setRemovedBroker(b *removedBroker) {
 	}
 }
 
-func (i *Image) stateRecords(yield func(Record) bool) bool {
+func (i *Image) stateRecords(add func(Record)) {
 	for topic, source := range i.restores.All() {
-		if !yield(source.Record(topic)) {
-			return false
-		}
+		add(source.Record(topic))
 	}
 	for id, dirs := range i.removedBrokers.All() {
-		if !yield(RemovedBrokerRecord(id, dirs)) {
-			return false
-		}
+		add(RemovedBrokerRecord(id, dirs))
 	}
-	return i.clusterState == nil || yield(i.clusterState.Record())
+	if i.clusterState != nil {
+		add(i.clusterState.Record())
+	}
 }

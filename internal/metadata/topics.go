@@ -177,18 +177,13 @@ func NewPartitionChange(topic kafka.UUID, partition int32) *PartitionChangeRecor
 	}
 }
 
-func (i *Image) topicRecords(yield func(Record) bool) bool {
+func (i *Image) topicRecords(add func(Record)) {
 	for _, t := range i.topics.All() {
-		if !yield(&TopicRecord{Name: t.Name, TopicID: t.ID, Unknown: OwnerTags(t.Owner)}) {
-			return false
-		}
+		add(&TopicRecord{Name: t.Name, TopicID: t.ID, Unknown: OwnerTags(t.Owner)})
 		for _, p := range t.partitions.All() {
-			if !yield(t.partitionRecord(p)) {
-				return false
-			}
+			add(t.partitionRecord(p))
 		}
 	}
-	return true
 }
 
 // replayTopics applies a topic or partition record. It returns the reason for a failure, or "".
@@ -208,7 +203,7 @@ func (d *Delta) replayTopics(rec Record) string {
 		i.topicNames = i.topicNames.Set(r.TopicID, r.Name)
 		d.forgetDeleted(r.TopicID)
 		change := d.topic(r.TopicID, r.Name)
-		change.Created, change.Removed = true, false
+		change.Removed = false
 	case *PartitionRecord:
 		failure := d.setPartition(r.TopicID, r.PartitionID, func(*Partition) *Partition { return newPartition(r) }, false)
 		d.noteOwner(r)

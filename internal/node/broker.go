@@ -3,7 +3,6 @@ package node
 import (
 	"context"
 	"maps"
-	"sync"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
@@ -110,7 +109,7 @@ func (b *brokerPart) start() error {
 		NodeID: b.id, ClusterID: b.data.ClusterID, IncarnationID: b.incarnation,
 		Rack:       b.config.String(config.BrokerRack),
 		Advertised: b.advertised(),
-		Features:   brokerFeatures(), LogDirIDs: ids, MetadataDirID: b.data.IDs[b.data.MetadataDir],
+		Features:   metadata.SupportedFeatures(), LogDirIDs: ids, MetadataDirID: b.data.IDs[b.data.MetadataDir],
 		PreviousBrokerEpoch: previous, MinQuorumEpoch: b.data.MinQuorumEpoch(),
 		Controllers: controllers, ControllerDialer: b.security.dialers.controller,
 		BrokerDialer:         b.security.dialers.interBroker,
@@ -328,37 +327,11 @@ func (b *brokerPart) reconfigure(image *metadata.Image, delta *metadata.Delta) {
 	}
 }
 
-func brokerFeatures() []lifecycle.FeatureRange {
-	var ranges []lifecycle.FeatureRange
-	for _, f := range metadata.SupportedFeatures() {
-		ranges = append(ranges, lifecycle.FeatureRange{Name: f.Name, Min: f.Min, Max: f.Max})
-	}
-	return ranges
-}
-
 // startLedgerWriter starts copying the node's events to the event topic.
 func (b *brokerPart) startLedgerWriter() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var writer sync.WaitGroup
-	writer.Go(func() {
+	b.stopLedgerWriter = b.runUntilStop(func(ctx context.Context) {
 		interbroker.RetainLedger(ctx, b.lifecycle, b.ledger, b.config.InterBrokerListener(),
 			b.api.CreateLedgerTopic)
-	})
-	b.stopLedgerWriter = func() {
-		cancel()
-		writer.Wait()
-	}
-	b.onStop(b.stopLedgerWriter)
-}
-
-// startLagHistory starts sampling the lag of the groups that this broker coordinates.
-func (b *brokerPart) startLagHistory() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var sampler sync.WaitGroup
-	sampler.Go(func() { b.lag.KeepHistory(ctx) })
-	b.onStop(func() {
-		cancel()
-		sampler.Wait()
 	})
 }
 
@@ -379,7 +352,7 @@ func (b *brokerPart) serveClients() {
 	b.watchActivity()
 	// An operator who has turned off the lag metrics wants to save the cost of measuring.
 	if b.config.Int(config.MetricsMaxLagSeries) > 0 {
-		b.startLagHistory()
+		b.runUntilStop(b.lag.KeepHistory)
 	}
 	if b.config.Bool(config.LedgerTopicEnable) {
 		b.startLedgerWriter()

@@ -11,7 +11,7 @@ func (b *brokerPart) startMirrorLinks() {
 	b.links = mirrorlink.New(mirrorlink.Options{
 		ClusterID: b.data.ClusterID, Broker: b.lifecycle, Config: b.config,
 		Source:     sourcedial.Options{Dial: b.opts.Dial, AWS: b.opts.AWSIdentity},
-		Partitions: b.mirrors.Status, CreateGroupTopic: b.api.CreateGroupTopic, Logger: b.logger, Ledger: b.ledger,
+		Partitions: b.mirrors.Status, CreateTopic: b.api.CreateInternalTopic, Logger: b.logger, Ledger: b.ledger,
 	})
 	b.onStop(b.links.Close)
 }

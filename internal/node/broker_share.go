@@ -35,7 +35,7 @@ func (b *brokerPart) startShareGroups() {
 	b.onStop(b.shareCoordinator.Close)
 	b.shareChannel = interbroker.NewShareChannel(b.lifecycle, interbroker.ShareChannelOptions{
 		Config: b.config, Replicas: b.replicas, Coordinator: b.shareCoordinator,
-		CreateTopic: func() { b.api.CreateShareTopic() },
+		CreateTopic: func() { b.api.CreateInternalTopic(kafka.ShareTopic) },
 	})
 	b.onStop(b.shareChannel.Close)
 	b.shares = sharepartition.New(sharepartition.Options{

@@ -156,27 +156,14 @@ func (c *controllerPart) start(ctx context.Context) error {
 		c.readiness.Met(readyVoter)
 	}
 	// Register in the background: voters that start later need this node to be running.
-	joining, cancel := context.WithCancel(context.Background())
-	var done sync.WaitGroup
-	done.Go(func() { c.followMembership(joining) })
-	done.Go(func() { c.observeWithoutVote(joining) })
-	c.onStop(func() {
-		cancel()
-		done.Wait()
-	})
+	c.runUntilStop(c.followMembership, c.observeWithoutVote)
 	return nil
 }
 
 // startBalancer starts the balancer, which acts whenever this controller is the active one.
 func (c *controllerPart) startBalancer() {
 	c.balancer = balancer.New(balancer.Options{NodeID: c.id, Static: c.config, Logger: c.logger, Ledger: c.ledger})
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() { c.balancer.Run(ctx, c.host) })
-	c.onStop(func() {
-		cancel()
-		running.Wait()
-	})
+	c.runUntilStop(func(ctx context.Context) { c.balancer.Run(ctx, c.host) })
 }
 
 // followMembership registers this controller once it votes, and keeps the readiness condition for its vote up to date.

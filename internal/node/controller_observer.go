@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/quorum"
@@ -114,10 +115,8 @@ func (c *controllerPart) registerAsObserver(ctx context.Context) {
 			}
 			pause = backoff.Next(pause, registerInterval, time.Minute)
 		}
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, pause) {
 			return
-		case <-time.After(pause):
 		}
 	}
 }

@@ -6,9 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/diskwatch"
@@ -34,18 +34,9 @@ func (n *shared) watchdogTick() time.Duration {
 
 // watchDisks runs the watchdog until the node stops. All parts must have started.
 func (n *Node) watchDisks() {
-	ctx, cancel := context.WithCancel(context.Background())
-	var running sync.WaitGroup
-	running.Go(func() {
+	n.runUntilStop(func(ctx context.Context) {
 		defer n.watchdog.Close()
-		ticker := time.NewTicker(n.watchdogTick()) // drops the ticks that a paused process misses
-		defer ticker.Stop()
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-ticker.C:
-			}
+		for range chans.Ticks(ctx, n.watchdogTick()) { // drops the ticks that a paused process misses
 			changed := n.watchdog.Tick()
 			// This runs in every tick, because a sick directory may also go offline.
 			if n.broker.lifecycle != nil {
@@ -55,10 +46,6 @@ func (n *Node) watchDisks() {
 				n.reportDiskHealth(changed)
 			}
 		}
-	})
-	n.onStop(func() {
-		cancel()
-		running.Wait()
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
@@ -62,9 +63,7 @@ func (h *httpPart) consoleCluster() (ConsoleCluster, error) {
 			"the console on the http.listen address of any broker. /readyz on this address reports the controller's " +
 			"state")
 	}
-	select {
-	case <-h.broker.serving:
-	default:
+	if !chans.IsClosed(h.broker.serving) {
 		return ConsoleCluster{}, fmt.Errorf("this broker does not serve clients yet (%s); try another broker's "+
 			"console, or run `stele doctor`", strings.Join(h.readiness.Missing(), "; "))
 	}

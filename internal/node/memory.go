@@ -1,7 +1,7 @@
 package node
 
 import (
-	"sync"
+	"context"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/server/fetchsession"
@@ -41,21 +41,15 @@ func sessionLimits(settings config.BrokerValues, limit int64) fetchsession.Limit
 
 // watchMemory tells the server about each shortage of memory, until the node stops.
 func (n *Node) watchMemory() {
-	stopped := make(chan struct{})
-	var running sync.WaitGroup
-	running.Go(func() {
+	n.runUntilStop(func(ctx context.Context) {
 		for {
 			select {
-			case <-stopped:
+			case <-ctx.Done():
 				return
 			case <-n.opts.MemoryShortages:
 				n.server.MemoryIsShort()
 			}
 		}
-	})
-	n.onStop(func() {
-		close(stopped)
-		running.Wait()
 	})
 }
 

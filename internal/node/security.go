@@ -130,17 +130,13 @@ func (s *securityPart) load() error {
 	}
 	s.dialers = dialers{controller: s.dialer(controller), interBroker: s.dialer(s.config.InterBrokerListener())}
 	s.warnOfUnusedSecurity(uses)
-	ctx, cancel := context.WithCancel(context.Background())
-	var watching sync.WaitGroup
+	var watchers []func(context.Context)
 	for _, l := range s.listeners {
-		watching.Go(func() { every(ctx, func() { s.reloadListener(l) }) })
+		watchers = append(watchers, func(ctx context.Context) { every(ctx, func() { s.reloadListener(l) }) })
 		// Separately, so that a slow OAuth server does not delay a new certificate.
-		watching.Go(func() { every(ctx, func() { s.refreshSigningKeys(ctx, l) }) })
+		watchers = append(watchers, func(ctx context.Context) { every(ctx, func() { s.refreshSigningKeys(ctx, l) }) })
 	}
-	s.onStop(func() {
-		cancel()
-		watching.Wait()
-	})
+	s.runUntilStop(watchers...)
 	return nil
 }
 

@@ -1,8 +1,10 @@
 package node
 
 import (
+	"context"
 	"log/slog"
 	"net"
+	"sync"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/base/config"
@@ -11,7 +13,6 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node/advertise"
 	"github.com/stelelog/stele/internal/node/datadir"
-	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/storage/diskwatch"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -67,14 +68,30 @@ func (n *shared) boundAddr(listener string) net.Addr {
 }
 
 // advertised returns the endpoints that the broker registers.
-func (n *shared) advertised() []lifecycle.Endpoint {
-	var endpoints []lifecycle.Endpoint
+func (n *shared) advertised() []metadata.Endpoint {
+	var endpoints []metadata.Endpoint
 	for _, l := range n.config.AdvertisedListeners() {
 		l = n.addresses.Listener(l)
 		protocol, _ := n.config.SecurityProtocol(l.Name)
-		endpoints = append(endpoints, lifecycle.Endpoint{
+		endpoints = append(endpoints, metadata.Endpoint{
 			Name: l.Name, Host: l.Host, Port: l.Port, SecurityProtocol: int16(protocol),
 		})
 	}
 	return endpoints
+}
+
+// runUntilStop runs each task in a goroutine. When the node stops, it cancels their context and waits for them. The
+// returned function does the same earlier.
+func (n *shared) runUntilStop(tasks ...func(context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var running sync.WaitGroup
+	for _, task := range tasks {
+		running.Go(func() { task(ctx) })
+	}
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	n.onStop(stop)
+	return stop
 }

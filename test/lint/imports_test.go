@@ -50,6 +50,7 @@ var layers = []layer{
 	{"base/humanize", "", basic | pureLayer},
 	{"base/javahash", "", basic | pureLayer},
 	{"base/invariant", "", basic | offline},
+	{"base/chans", "", offline},
 	{"base/vfs", "", offline},
 	{"base/config", "", basic | pureLayer},
 
@@ -63,9 +64,9 @@ var layers = []layer{
 	{"protocol/extension", "schema", basic | pureLayer},
 	{"protocol/call", "events", offline},
 	{"protocol/wire", "", 0},
-	{"protocol/rpc", "wire", 0},
+	{"protocol/rpc", "chans wire", 0},
 
-	{"metadata", "schema", pureLayer},
+	{"metadata", "record schema", pureLayer},
 
 	{"security", "metadata", 0},
 	{"security/acl", "metadata security", 0},
@@ -94,29 +95,29 @@ var layers = []layer{
 	{"control/balance", "", basic | pureLayer},
 	{"control/controller", "events metadata", pureLayer},
 	{"control/quorumrecovery", "leaderepoch metadata", pureLayer},
-	{"control/quorum", "schema events controller metadata log fsck record leaderepoch wire rpc vfs metrics", 0},
-	{"control/balancer", "events controller metadata quorum metrics", 0},
+	{"control/quorum", "chans schema events controller metadata log fsck record leaderepoch wire rpc vfs metrics", 0},
+	{"control/balancer", "chans events controller metadata quorum metrics", 0},
 
 	{"replication/partitionstate", "history leaderepoch", pureLayer},
 	{"replication/replica", "history events log index producer diskspace leaderepoch record metadata partitionstate " +
 		"tier metrics fsck vfs", 0},
-	{"replication/mirror", "history events log record metadata partitionstate replica metrics", 0},
+	{"replication/mirror", "chans history events log record metadata partitionstate replica metrics", 0},
 
 	{"coordinator/timeline", "events", pureLayer},
 	{"coordinator/group", "schema events metadata timeline", pureLayer},
 	{"coordinator/txn", "events schema metadata timeline", pureLayer},
 	{"coordinator/share", "schema leaderepoch events metadata timeline", pureLayer},
-	{"coordinator", "events timeline group txn share replica partitionstate metadata record metrics", 0},
+	{"coordinator", "chans events timeline group txn share replica partitionstate metadata record metrics", 0},
 
-	{"server/sharepartition", "events log metadata record replica partitionstate timeline share tier " +
+	{"server/sharepartition", "chans events log metadata record replica partitionstate timeline share tier " +
 		"wire metrics", 0},
-	{"server/clientmetrics", "metadata record metrics", 0},
+	{"server/clientmetrics", "chans metadata record metrics", 0},
 	{"server/fetchsession", "replica security", 0},
 	{"server/lifecycle", "*", 0},
 	{"server/interbroker", "*", 0},
 	{"server/mirrorlink", "*", 0},
 	{"server/network/budget", "", offline},
-	{"server/network", "budget wire events security authn metrics", 0},
+	{"server/network", "chans budget wire events security authn metrics", 0},
 	{"server/api", "*", 0},
 
 	{"consumer", "record dialcheck", 0},
@@ -136,7 +137,7 @@ var layers = []layer{
 	{"console", "admin rules report reassign payload events record security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},
-	{"node/datadir", "vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
+	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
 		"api admin advertise", 0},
 	{"node", "*", 0},
 	{"node/s3store", "tier s3 authn", 0},

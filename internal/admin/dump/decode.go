@@ -111,7 +111,7 @@ func decodeControl(b record.Batch, r *record.Record) (string, any) {
 		}
 		return kind.String(), marker
 	}
-	rec, err := metadata.DecodeControl(metadata.ControlType(kind), r.Value)
+	rec, err := metadata.DecodeControl(kind, r.Value)
 	if err != nil {
 		return kind.String(), undecoded{err.Error(), r.Key, r.Value}
 	}

@@ -17,6 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/control/balance"
 	"github.com/stelelog/stele/internal/control/controller"
@@ -64,10 +65,8 @@ func (b *Balancer) Run(ctx context.Context, host *quorum.Host) {
 	wasActive := false
 	var epoch int32
 	for {
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, stepInterval) {
 			return
-		case <-time.After(stepInterval):
 		}
 		status := host.Status()
 		if wasActive && (!status.Active || status.LeaderEpoch != epoch) {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // want compares the default format of a value.
@@ -424,13 +425,13 @@ func TestRestoreTopicsAndCredentials(t *testing.T) {
 		}
 		return rec
 	}
-	restore := func(identity TopicIdentity, credentials ...*stored) Result {
+	restore := func(identity extension.RestoredTopic, credentials ...*stored) Result {
 		req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{createRequest("t", 1, 1)}}
-		return k.c.RestoreTopics(k.at(), req, Restore{Topics: map[string]TopicIdentity{"t": identity}, Credentials: credentials})
+		return k.c.RestoreTopics(k.at(), req, Restore{Topics: map[string]extension.RestoredTopic{"t": identity}, Credentials: credentials})
 	}
 	id := kafka.UUID{7}
-	valid := TopicIdentity{ID: id, LeaderEpoch: math.MaxInt32 / 2}
-	for _, identity := range []TopicIdentity{
+	valid := extension.RestoredTopic{ID: id, LeaderEpoch: math.MaxInt32 / 2}
+	for _, identity := range []extension.RestoredTopic{
 		{ID: existing.ID, LeaderEpoch: 1}, {ID: kafka.ZeroUUID, LeaderEpoch: 1}, {ID: id},
 		{ID: id, LeaderEpoch: valid.LeaderEpoch + 1}, {ID: id, LeaderEpoch: 1, FirstPartition: 1},
 	} {

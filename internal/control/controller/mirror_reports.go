@@ -105,8 +105,8 @@ func (o *mirrorOp) createMirror(link *metadata.MirrorLink, news extension.Mirror
 			Name: name, Value: news.Settings[name],
 		})
 	}
-	identity := TopicIdentity{ID: news.ID, LeaderEpoch: leaderEpoch}
-	if _, err := o.createOne(&request, map[string]TopicIdentity{news.Topic: identity}); err != nil {
+	identity := extension.RestoredTopic{ID: news.ID, LeaderEpoch: leaderEpoch}
+	if _, err := o.createOne(&request, map[string]extension.RestoredTopic{news.Topic: identity}); err != nil {
 		return err
 	}
 	state := &metadata.MirroredTopic{

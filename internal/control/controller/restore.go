@@ -10,28 +10,17 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Restore has the state from the remote tier that ordinary requests cannot set.
 type Restore struct {
 	// Topics has the identities of topics in the CreateTopics request, by name.
-	Topics map[string]TopicIdentity
+	Topics map[string]extension.RestoredTopic
 	// Credentials never replace existing ones.
 	Credentials []*metadata.UserScramCredentialRecord
 	// Finished has the topics whose replicas have all records of their backup.
 	Finished []kafka.UUID
-}
-
-// TopicIdentity is the ID of a restored topic and the first leader epoch of its partitions.
-type TopicIdentity struct {
-	ID          kafka.UUID
-	LeaderEpoch int32
-	// Source, unless it is zero, is the topic whose backup the leaders download, up to UntilMs if that is positive.
-	Source  kafka.UUID
-	UntilMs int64
-	// FirstPartition, if it is positive, is the number of partitions that earlier requests have created. One request
-	// cannot hold more than MaxRecordsPerRequest.
-	FirstPartition int32
 }
 
 // RestoreTopics is CreateTopics for a restore. The reply also lists the users whose credentials were created.
@@ -61,7 +50,7 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 }
 
 // restoreSourceRecords returns the record that makes the leaders of a new topic download its backup, if they should.
-func restoreSourceRecords(topic string, identity TopicIdentity) []metadata.Record {
+func restoreSourceRecords(topic string, identity extension.RestoredTopic) []metadata.Record {
 	source := metadata.RestoreSource{Topic: identity.Source, LeaderEpoch: identity.LeaderEpoch, UntilMs: identity.UntilMs}
 	if !source.Active() {
 		return nil
@@ -71,9 +60,9 @@ func restoreSourceRecords(topic string, identity TopicIdentity) []metadata.Recor
 
 // continueTopic adds further partitions to a restored topic. Unlike those of CreatePartitions, they begin in the leader
 // epoch of the restore.
-func (o *op) continueTopic(t *kmsg.CreateTopicsRequestTopic, identity TopicIdentity) (CreatedTopic, *Error) {
+func (o *op) continueTopic(t *kmsg.CreateTopicsRequestTopic, identity extension.RestoredTopic) (CreatedTopic, *Error) {
 	topic, ok := o.img.Topic(t.Topic)
-	if !ok || topic.ID != identity.ID || topic.NumPartitions() != int(identity.FirstPartition) || !identity.validEpoch() {
+	if !ok || topic.ID != identity.ID || topic.NumPartitions() != int(identity.FirstPartition) || !validEpoch(identity) {
 		return CreatedTopic{}, errorf(ErrInvalidRequest, "topic %s cannot be continued at partition %d with id %s",
 			t.Topic, identity.FirstPartition, identity.ID)
 	}
@@ -95,7 +84,7 @@ func (o *op) continueTopic(t *kmsg.CreateTopicsRequestTopic, identity TopicIdent
 }
 
 // validEpoch reports whether the leader epoch is positive, and leaves room for later elections. It must never wrap around.
-func (i TopicIdentity) validEpoch() bool {
+func validEpoch(i extension.RestoredTopic) bool {
 	return i.LeaderEpoch > 0 && i.LeaderEpoch <= math.MaxInt32/2
 }
 
@@ -118,11 +107,11 @@ func (o *op) checkStoredCredential(rec *metadata.UserScramCredentialRecord) *Err
 
 // checkIdentity validates the identity of a restored topic. A leader reads the remote log before its first append only
 // if its epoch is positive.
-func (o *op) checkIdentity(identity TopicIdentity) *Error {
+func (o *op) checkIdentity(identity extension.RestoredTopic) *Error {
 	if other, taken := o.img.TopicByID(identity.ID); taken {
 		return errorf(ErrInvalidRequest, "topic %s already has the id %s", other.Name, identity.ID)
 	}
-	if identity.ID.Reserved() || !identity.validEpoch() {
+	if identity.ID.Reserved() || !validEpoch(identity) {
 		return errorf(ErrInvalidRequest, "a topic cannot be restored with id %s and leader epoch %d", identity.ID,
 			identity.LeaderEpoch)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // errTooManyRecords aborts an oversized request early, so that it cannot stall the controller.
@@ -44,7 +45,7 @@ func (c *Controller) CreateTopics(at At, req *kmsg.CreateTopicsRequest) Result {
 
 // createTopics adds the results to reply. restored has the identities of the topics that do not get new ones.
 func (o *op) createTopics(
-	req *kmsg.CreateTopicsRequest, restored map[string]TopicIdentity, reply CreateTopicsReply,
+	req *kmsg.CreateTopicsRequest, restored map[string]extension.RestoredTopic, reply CreateTopicsReply,
 ) Result {
 	// Rejected names are reported after all others; see CreateTopicsReply.
 	var rejected []CreatedTopic
@@ -104,7 +105,7 @@ func (o *op) createTopics(
 }
 
 // createOne validates one topic and adds its records. After an error it has added none.
-func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]TopicIdentity) (CreatedTopic, *Error) {
+func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]extension.RestoredTopic) (CreatedTopic, *Error) {
 	if identity := restored[t.Topic]; identity.FirstPartition > 0 {
 		return o.continueTopic(t, identity)
 	}

@@ -10,6 +10,7 @@ import (
 
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -115,14 +116,7 @@ func (m *PeerTransport) currentAddress(v Voter) string {
 
 // followAddresses acts on announcements until the transport is closed.
 func (m *PeerTransport) followAddresses(host *Host) {
-	ticker := time.NewTicker(addressCheckInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-m.ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for range chans.Ticks(m.ctx, addressCheckInterval) {
 		status := host.Status()
 		m.commitProvisionalAddresses(host, status)
 		m.acceptMoves(host, m.otherVoters(status))

@@ -2,7 +2,6 @@ package quorum
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -15,7 +14,7 @@ const maxControlBytes = 8 << 20
 
 // controlRecord is rec with its type, for record.NewControlBatch.
 func controlRecord(rec metadata.ControlRecord) record.ControlRecord {
-	return record.ControlRecord{Type: record.ControlType(rec.ControlType()), Value: metadata.AppendControl(nil, rec)}
+	return record.ControlRecord{Type: rec.ControlType(), Value: metadata.AppendControl(nil, rec)}
 }
 
 // controlBatch returns a batch of one control record at the given offset and epoch.
@@ -37,7 +36,7 @@ func onlyControl(b record.Batch) (metadata.ControlRecord, error) {
 	if !it.Next() {
 		return nil, it.Err()
 	}
-	kind, err := metadata.ParseControlKey(it.Record().Key)
+	kind, err := record.ParseControlKey(it.Record().Key)
 	if err != nil {
 		return nil, err
 	}
@@ -63,11 +62,7 @@ func raftTag(payload []byte) schema.Tags {
 
 // raftPayload returns the raft payload in a control record's tagged fields, if any.
 func raftPayload(tags schema.Tags) (payload []byte, ok bool) {
-	i := slices.IndexFunc(tags, func(t schema.Tag) bool { return t.Number == extension.TagRaftPayload.Number })
-	if i < 0 {
-		return nil, false
-	}
-	return tags[i].Value, true
+	return tags.Lookup(extension.TagRaftPayload.Number)
 }
 
 // encodeVoters returns the body of a Voters control record, also used as the context of a raft configuration change.
@@ -77,7 +72,7 @@ func encodeVoters(voters []Voter) []byte {
 
 // decodeVoters is the inverse of encodeVoters.
 func decodeVoters(body []byte) ([]Voter, error) {
-	rec, err := metadata.DecodeControl(metadata.ControlVoters, body)
+	rec, err := metadata.DecodeControl(record.KRaftVoters, body)
 	if err != nil {
 		return nil, err
 	}

@@ -71,14 +71,14 @@ func TestVoterChangesOfEachFormReadBackUnchanged(t *testing.T) {
 	for name, c := range map[string]struct {
 		kind pb.EntryType
 		data []byte
-		want metadata.ControlType
+		want record.ControlType
 	}{
-		"older form":   {pb.EntryConfChange, marshal(t, &pb.ConfChange{Context: voters}), metadata.ControlVoters},
-		"newer form":   {pb.EntryConfChangeV2, marshal(t, &pb.ConfChangeV2{Context: voters}), metadata.ControlVoters},
-		"without data": {pb.EntryConfChangeV2, nil, metadata.ControlLeaderChange},
+		"older form":   {pb.EntryConfChange, marshal(t, &pb.ConfChange{Context: voters}), record.KRaftVoters},
+		"newer form":   {pb.EntryConfChangeV2, marshal(t, &pb.ConfChangeV2{Context: voters}), record.KRaftVoters},
+		"without data": {pb.EntryConfChangeV2, nil, record.LeaderChange},
 		"without voters": {
 			pb.EntryConfChangeV2, marshal(t, &pb.ConfChangeV2{Context: encodeVoters(nil)}),
-			metadata.ControlLeaderChange,
+			record.LeaderChange,
 		},
 	} {
 		e := &pb.Entry{Index: new(uint64(5)), Term: new(uint64(1)), Type: &c.kind, Data: c.data}

@@ -163,7 +163,7 @@ func newCore(o Options, store *storage, dir string) (*Core, error) {
 		snapshots:    c.snapshotter.list,
 	})
 	c.observers = &observers{
-		clusterID: o.Identity.ClusterID, nodeID: o.Identity.NodeID, fs: o.FS, dir: dir, log: store.log,
+		clusterID: o.Identity.ClusterID, fs: o.FS, dir: dir, log: store.log,
 		status: c.trustedStatus, now: o.Now, code: o.ErrorCode, seen: map[observerKey]observer{},
 	}
 	return c, nil

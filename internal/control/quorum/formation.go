@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -366,8 +367,5 @@ func (m *PeerTransport) observe(from Identity, st Statement) {
 		return
 	}
 	m.formation.Observe(from, st)
-	select {
-	case m.observed <- struct{}{}:
-	default: // Form has a signal waiting already
-	}
+	chans.Notify(m.observed)
 }

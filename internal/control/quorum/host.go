@@ -21,6 +21,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/control/controller"
@@ -169,12 +170,10 @@ func (h *Host) Done() <-chan struct{} { return h.done }
 
 // Err returns the error that stopped the host, or nil.
 func (h *Host) Err() error {
-	select {
-	case <-h.done:
-		return h.failed
-	default:
+	if !chans.IsClosed(h.done) {
 		return nil
 	}
+	return h.failed
 }
 
 // Status returns the current quorum status.

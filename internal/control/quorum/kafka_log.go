@@ -355,7 +355,7 @@ func recordsOf(b record.Batch) (controls []metadata.ControlRecord, records []met
 	it := record.NewRecordIterator(b, record.Limits{MaxDecompressed: maxControlBytes})
 	defer it.Close()
 	for it.Next() {
-		kind, err := metadata.ParseControlKey(it.Record().Key)
+		kind, err := record.ParseControlKey(it.Record().Key)
 		if err != nil {
 			return nil, nil, err
 		}

@@ -148,7 +148,7 @@ func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err 
 		return nil, nil // as above
 	}
 	for _, rec := range controls {
-		if t := rec.ControlType(); t == metadata.ControlKRaftVersion || t == metadata.ControlVoters {
+		if t := rec.ControlType(); t == record.KRaftVersion || t == record.KRaftVoters {
 			head = append(head, rec)
 		}
 	}
@@ -159,7 +159,7 @@ func snapshotHead(fsys vfs.FS, name string) (head []metadata.ControlRecord, err 
 func (k *snapshotter) headFor(voters []Voter) []metadata.ControlRecord {
 	head := slices.Clone(k.head)
 	for i, rec := range head {
-		if rec.ControlType() == metadata.ControlVoters {
+		if rec.ControlType() == record.KRaftVoters {
 			head[i] = &metadata.Voters{Voters: voters}
 		}
 	}

@@ -164,7 +164,7 @@ func decodeBatch(b record.Batch, index uint64) (*pb.Entry, error) {
 	}
 	payload, ok := raftPayload(tags)
 	if !ok {
-		if c.ControlType() == metadata.ControlVoters {
+		if c.ControlType() == record.KRaftVoters {
 			// Apache Kafka wrote it. A takeover starts the raft log after all such batches.
 			return nil, errors.New("a Voters record without a raft payload was not written by this quorum")
 		}

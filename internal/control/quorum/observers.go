@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,7 +33,6 @@ const maxFetchBytes = 8 << 20
 // observers never need to truncate them. It is safe for concurrent use.
 type observers struct {
 	clusterID string
-	nodeID    int32
 	fs        vfs.FS
 	dir       string
 	log       *log.Log
@@ -317,11 +317,7 @@ func (o *observers) list() []kmsg.DescribeQuorumResponseTopicPartitionReplicaSta
 
 // expire drops the observers that have been silent. mu is held.
 func (o *observers) expire(now time.Time) {
-	for key, seen := range o.seen {
-		if now.Sub(seen.lastFetch) > observerExpiry {
-			delete(o.seen, key)
-		}
-	}
+	maps.DeleteFunc(o.seen, func(_ observerKey, seen observer) bool { return now.Sub(seen.lastFetch) > observerExpiry })
 }
 
 // forget clears the observer list. It is called when leadership changes.

@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
@@ -593,11 +594,7 @@ func (l *sendQueue) probe() {
 			}
 			return
 		}
-		timer := time.NewTimer(pause)
-		select {
-		case <-timer.C:
-		case <-m.ctx.Done():
-			timer.Stop()
+		if !chans.Sleep(m.ctx, pause) {
 			return
 		}
 	}
@@ -700,12 +697,7 @@ func (l *sendQueue) failed(err error) {
 	l.drop()
 	l.report()
 	l.pause = backoff.Next(l.pause, peerBackoff, peerBackoffMax)
-	timer := time.NewTimer(l.pause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-m.ctx.Done():
-	}
+	chans.Sleep(m.ctx, l.pause)
 	l.drop()
 }
 

@@ -307,7 +307,7 @@ func walkSnapshotBatch(
 		if kind == record.SnapshotFooter {
 			footer = true
 		}
-		rec, err := metadata.DecodeControl(metadata.ControlType(kind), it.Record().Value)
+		rec, err := metadata.DecodeControl(kind, it.Record().Value)
 		var unknown *metadata.UnknownControlTypeError
 		if errors.As(err, &unknown) {
 			continue // a later release may have written it, and it holds no metadata

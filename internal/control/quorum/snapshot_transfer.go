@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	pb "go.etcd.io/raft/v3/raftpb"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 )
@@ -135,9 +136,7 @@ func (m *PeerTransport) fetchChunks(ctx context.Context, addr string, epoch int3
 			return err
 		}
 		// Sleep as long as the chunk took, so that the transfer uses at most half of the leader's bandwidth.
-		select {
-		case <-time.After(time.Since(began)):
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, time.Since(began)) {
 			return ctx.Err()
 		}
 	}

@@ -2,7 +2,6 @@ package group
 
 import (
 	"slices"
-	"strings"
 	"time"
 	"unique"
 
@@ -279,7 +278,7 @@ func (s *Shard) fetch(req FetchRequest, keys func(*offsetTable, func(kafka.Topic
 
 // byTopic sorts partitions and groups them by topic.
 func byTopic(partitions []kafka.TopicPartition) []FetchTopic {
-	sortPartitions(partitions)
+	slices.SortFunc(partitions, kafka.TopicPartition.Compare)
 	var topics []FetchTopic
 	for _, tp := range partitions {
 		if n := len(topics); n == 0 || topics[n-1].Topic != tp.Topic {
@@ -289,15 +288,6 @@ func byTopic(partitions []kafka.TopicPartition) []FetchTopic {
 		last.Partitions = append(last.Partitions, tp.Partition)
 	}
 	return topics
-}
-
-func sortPartitions(partitions []kafka.TopicPartition) {
-	slices.SortFunc(partitions, func(a, b kafka.TopicPartition) int {
-		if c := strings.Compare(a.Topic, b.Topic); c != 0 {
-			return c
-		}
-		return int(a.Partition) - int(b.Partition)
-	})
 }
 
 // OffsetDelete removes offsets of a group, but not of topics to which it is subscribed.
@@ -369,7 +359,7 @@ func (s *Shard) partitionsOf(group string) []kafka.TopicPartition {
 			partitions = append(partitions, tp)
 		}
 	}
-	sortPartitions(partitions)
+	slices.SortFunc(partitions, kafka.TopicPartition.Compare)
 	return partitions
 }
 

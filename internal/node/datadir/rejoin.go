@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/control/quorum"
 )
@@ -88,10 +89,8 @@ func (d *Directories) confirmNotVoter(
 			}
 			err = errors.New("a majority of the voters is behind the leader")
 		}
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, confirmInterval) {
 			addresses = nil
-		case <-time.After(confirmInterval):
 		}
 	}
 	return 0, fmt.Errorf("the metadata log has the voters %v, and no active controller confirms that this node was "+

@@ -111,7 +111,8 @@ type RestoredTopic struct {
 	// ends each partition before its first batch with a later timestamp (Unix ms).
 	Source  kafka.UUID `json:"source,omitzero"`
 	UntilMs int64      `json:"untilMs,omitempty"`
-	// FirstPartition, if it is positive, adds the request's partitions to the topic, which has that many.
+	// FirstPartition, if it is positive, adds the request's partitions to the topic, which has that many. A large
+	// topic needs several requests, because the controller limits the records of each.
 	FirstPartition int32 `json:"firstPartition,omitempty"`
 }
 

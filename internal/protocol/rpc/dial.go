@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/sasl"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 )
@@ -180,20 +181,12 @@ func (c *Conn) PeerVersions(key int16) (minVersion, maxVersion int16, ok bool) {
 // APIVersions returns the peer's ApiVersions response. The caller must not modify it.
 func (c *Conn) APIVersions() *kmsg.ApiVersionsResponse { return c.features }
 
-// RemoteAddr returns the peer's address.
-func (c *Conn) RemoteAddr() net.Addr { return c.conn.RemoteAddr() }
-
 // Done returns a channel that is closed when the connection fails or is closed.
 func (c *Conn) Done() <-chan struct{} { return c.dead }
 
 // Failed reports whether the connection has failed or been closed.
 func (c *Conn) Failed() bool {
-	select {
-	case <-c.dead:
-		return true
-	default:
-		return false
-	}
+	return chans.IsClosed(c.dead)
 }
 
 // Request sends req at the highest common version and waits for the response. If ctx is done first, it returns

@@ -1,6 +1,10 @@
 package rpc
 
-import "sync"
+import (
+	"sync"
+
+	"github.com/stelelog/stele/internal/base/chans"
+)
 
 // A Backlog holds the items that wait for one destination, and decides which of them share a request. Its Queue or
 // Batcher calls it under a lock, so it needs no lock of its own and must not block.
@@ -35,10 +39,7 @@ func (q *Queue[Item, Batch]) Add(items ...Item) {
 	for _, item := range items {
 		q.backlog.Add(item)
 	}
-	select {
-	case q.added <- struct{}{}:
-	default: // the sender has not yet consumed the last signal, and will then find these items too
-	}
+	chans.Notify(q.added)
 }
 
 // Take returns the content of the next request without blocking. ok is false if there is nothing to send.

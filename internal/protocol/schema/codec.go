@@ -74,6 +74,16 @@ type Tag struct {
 // Tags holds a struct's unknown tagged fields, in ascending order.
 type Tags []Tag
 
+// Lookup returns the value of the field with the given number. A field that is present can be empty.
+func (t Tags) Lookup(number uint32) (value []byte, present bool) {
+	for _, tag := range t {
+		if tag.Number == number {
+			return tag.Value, true
+		}
+	}
+	return nil, false
+}
+
 type kind uint8
 
 const (

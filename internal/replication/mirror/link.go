@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -74,14 +75,7 @@ func (l *link) setPartitions(partitions []*partition, fraction float64) {
 	l.mu.Lock()
 	l.partitions = partitions
 	l.mu.Unlock()
-	signal(l.woken)
-}
-
-func signal(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	chans.Notify(l.woken)
 }
 
 // sleep waits for d, or until ctx is done or woken is signalled. woken may be nil.
@@ -222,7 +216,7 @@ func (l *link) assign(ctx context.Context, address string, t *task) {
 		l.running.Go(func() { f.run(ctx) })
 	}
 	f.incoming = append(f.incoming, t)
-	signal(f.woken)
+	chans.Notify(f.woken)
 }
 
 // takeIncoming returns the tasks that were assigned to f since the last call. If there are none and f is idle, or if f has

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -79,7 +80,7 @@ func (t *task) abandon(cause error) {
 	if t.p.release(t, cause, time.Now()) {
 		l.reportSome(t.p, events.MirrorInterrupted, cause.Error())
 	}
-	signal(l.woken)
+	chans.Notify(l.woken)
 }
 
 func (t *task) isGettingReady() bool { return t.phase < comparing }

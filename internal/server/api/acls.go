@@ -82,8 +82,7 @@ func (a *ControllerAPI) createACLs(r *network.Request) (kmsg.Response, error) {
 	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
-	reply, err := do[controller.CreateACLsReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result { return c.CreateACLs(at, req) })
+	reply, err := submit[controller.CreateACLsReply](a, r, (*controller.Controller).CreateACLs, req)
 	if err != nil {
 		return nil, err
 	}
@@ -124,8 +123,7 @@ func (a *ControllerAPI) deleteACLs(r *network.Request) (kmsg.Response, error) {
 	if err := checkAlterACLs(r); err != nil {
 		return nil, err
 	}
-	reply, err := do[controller.DeleteACLsReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result { return c.DeleteACLs(at, req) })
+	reply, err := submit[controller.DeleteACLsReply](a, r, (*controller.Controller).DeleteACLs, req)
 	if err != nil {
 		return nil, err
 	}

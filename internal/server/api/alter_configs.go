@@ -15,6 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 )
 
@@ -31,95 +32,103 @@ type configOp struct {
 	value *string
 }
 
-func incrementalOps(configs []kmsg.IncrementalAlterConfigsRequestResourceConfig) (ops []configOp) {
-	for _, c := range configs {
-		ops = append(ops, configOp{c.Name, c.Op, c.Value})
+// configChanges returns the resources of an AlterConfigs or IncrementalAlterConfigs request, and the changes of each.
+func configChanges(req kmsg.Request) (resources []configResource, ops [][]configOp, validateOnly bool) {
+	switch req := req.(type) {
+	case *kmsg.IncrementalAlterConfigsRequest:
+		validateOnly = req.ValidateOnly
+		ops = make([][]configOp, len(req.Resources))
+		for i, resource := range req.Resources {
+			resources = append(resources, configResource{resource.ResourceType, resource.ResourceName})
+			for _, c := range resource.Configs {
+				ops[i] = append(ops[i], configOp{c.Name, c.Op, c.Value})
+			}
+		}
+	case *kmsg.AlterConfigsRequest:
+		validateOnly = req.ValidateOnly
+		ops = make([][]configOp, len(req.Resources))
+		for i, resource := range req.Resources {
+			resources = append(resources, configResource{resource.ResourceType, resource.ResourceName})
+			for _, c := range resource.Configs {
+				ops[i] = append(ops[i], configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
+			}
+		}
 	}
-	return ops
+	return resources, ops, validateOnly
 }
 
-func replacingOps(configs []kmsg.AlterConfigsRequestResourceConfig) (ops []configOp) {
-	for _, c := range configs {
-		ops = append(ops, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
+// withResources returns a copy of an AlterConfigs or IncrementalAlterConfigs request that has only the resources at
+// the given indexes.
+func withResources(req kmsg.Request, indexes []int) kmsg.Request {
+	if incremental, ok := req.(*kmsg.IncrementalAlterConfigsRequest); ok {
+		rest := *incremental
+		rest.Resources = elementsAt(rest.Resources, indexes)
+		return &rest
 	}
-	return ops
+	rest := *req.(*kmsg.AlterConfigsRequest)
+	rest.Resources = elementsAt(rest.Resources, indexes)
+	return &rest
+}
+
+func elementsAt[T any](list []T, indexes []int) (selected []T) {
+	for _, i := range indexes {
+		selected = append(selected, list[i])
+	}
+	return selected
+}
+
+// alterConfigsResponse returns the response to an AlterConfigs or IncrementalAlterConfigs request.
+func alterConfigsResponse(req kmsg.Request, results []alteredConfig, throttleMs int32) kmsg.Response {
+	if req.Key() == kmsg.IncrementalAlterConfigs.Int16() {
+		return &kmsg.IncrementalAlterConfigsResponse{Version: req.GetVersion(), ThrottleMillis: throttleMs, Resources: results}
+	}
+	resp := &kmsg.AlterConfigsResponse{Version: req.GetVersion(), ThrottleMillis: throttleMs}
+	for _, result := range results {
+		resp.Resources = append(resp.Resources, kmsg.AlterConfigsResponseResource(result))
+	}
+	return resp
+}
+
+// alteredConfigs is the inverse of alterConfigsResponse.
+func alteredConfigs(resp kmsg.Response) (results []alteredConfig, throttleMs int32) {
+	if incremental, ok := resp.(*kmsg.IncrementalAlterConfigsResponse); ok {
+		return incremental.Resources, incremental.ThrottleMillis
+	}
+	replacing := resp.(*kmsg.AlterConfigsResponse)
+	for _, result := range replacing.Resources {
+		results = append(results, alteredConfig(result))
+	}
+	return results, replacing.ThrottleMillis
 }
 
 // localResults holds the broker's result for each resource of a configuration request: a validation error, errAltered
 // if the broker applied the change itself, or nil if the resource must be forwarded.
 type localResults []error
 
-func (s localResults) anyHandled() bool {
-	return slices.ContainsFunc(s, func(err error) bool { return err != nil })
-}
-
-// incrementalAlterConfigs validates broker settings and applies logger changes locally, and forwards the remaining
-// resources to the controller (KIP-339).
-func (a *brokerAPI) incrementalAlterConfigs(r *network.Request) network.Response {
-	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
-	resources := make([]configResource, len(req.Resources))
-	ops := make([][]configOp, len(req.Resources))
-	for i, resource := range req.Resources {
-		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
-		ops[i] = incrementalOps(resource.Configs)
-	}
-	found := a.preprocess(r, resources, ops, req.ValidateOnly)
-	if !found.anyHandled() {
-		return a.forward(r)
-	}
-	rest := *req
-	rest.Resources = toForward(req.Resources, found)
-	completed := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-	if len(rest.Resources) > 0 {
-		if failed, ok := a.forwardRest(r, &rest, completed); !ok {
-			return failed
-		}
-	}
-	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-	resp.ThrottleMillis = completed.ThrottleMillis
-	resp.Resources = found.merge(resources, completed.Resources)
-	return network.Reply(resp)
-}
-
-// alterConfigs is the non-incremental form of incrementalAlterConfigs.
+// alterConfigs serves AlterConfigs and IncrementalAlterConfigs (KIP-339). It validates broker settings and applies
+// logger changes locally, and forwards the remaining resources to the controller.
 func (a *brokerAPI) alterConfigs(r *network.Request) network.Response {
-	req := r.Msg.(*kmsg.AlterConfigsRequest)
-	resources := make([]configResource, len(req.Resources))
-	ops := make([][]configOp, len(req.Resources))
-	for i, resource := range req.Resources {
-		resources[i] = configResource{resource.ResourceType, resource.ResourceName}
-		ops[i] = replacingOps(resource.Configs)
-	}
-	found := a.preprocess(r, resources, ops, req.ValidateOnly)
-	if !found.anyHandled() {
-		return a.forward(r)
-	}
-	rest := *req
-	rest.Resources = toForward(req.Resources, found)
-	completed := req.ResponseKind().(*kmsg.AlterConfigsResponse)
-	if len(rest.Resources) > 0 {
-		if failed, ok := a.forwardRest(r, &rest, completed); !ok {
-			return failed
+	resources, ops, validateOnly := configChanges(r.Msg)
+	found := a.preprocess(r, resources, ops, validateOnly)
+	var remaining []int
+	for i, result := range found {
+		if result == nil {
+			remaining = append(remaining, i)
 		}
+	}
+	if len(remaining) == len(resources) {
+		return a.forward(r)
 	}
 	var forwarded []alteredConfig
-	for _, response := range completed.Resources {
-		forwarded = append(forwarded, alteredConfig(response))
-	}
-	resp := alterConfigsResponse(req, found.merge(resources, forwarded))
-	resp.ThrottleMillis = completed.ThrottleMillis
-	return network.Reply(resp)
-}
-
-// toForward returns the resources that have no local result.
-func toForward[T any](resources []T, found localResults) []T {
-	var out []T
-	for i, resource := range resources {
-		if found[i] == nil {
-			out = append(out, resource)
+	var throttleMs int32
+	if len(remaining) > 0 {
+		resp, err := a.forwardRest(r, withResources(r.Msg, remaining))
+		if err != nil {
+			return notForwarded(r, err)
 		}
+		forwarded, throttleMs = alteredConfigs(resp)
 	}
-	return out
+	return network.Reply(alterConfigsResponse(r.Msg, found.merge(resources, forwarded), throttleMs))
 }
 
 // merge combines the local results with the controller's, in request order.
@@ -155,26 +164,14 @@ func codeAndMessage(err error) (int16, *string) {
 	return protocolError(err).Code, &message
 }
 
-// forwardRest forwards rest to the controller and decodes the response into resp. On failure it returns false and an
-// error response for the whole request.
-func (a *brokerAPI) forwardRest(
-	r *network.Request, rest kmsg.Request, resp kmsg.Response,
-) (failed network.Response, ok bool) {
-	rest.SetVersion(r.Version)
-	resp.SetVersion(r.Version)
+// forwardRest forwards a part of the request r to the controller, and returns the controller's response.
+func (a *brokerAPI) forwardRest(r *network.Request, rest kmsg.Request) (kmsg.Response, error) {
 	frame := wire.AppendRequestHeader(nil, r.Key, r.Version, r.CorrelationID, &r.ClientID, rest.IsFlexible())
 	response, err := a.forwardFrame(r, rest.AppendTo(frame))
 	if err != nil {
-		return notForwarded(r, err), false
+		return nil, err
 	}
-	_, body, err := wire.DecodeResponseHeader(response, r.Key, resp.IsFlexible())
-	if err == nil {
-		err = resp.ReadFrom(body)
-	}
-	if err != nil {
-		return notForwarded(r, err), false
-	}
-	return network.Response{}, true
+	return decodeForwarded(r.Msg, response)
 }
 
 // preprocess validates the resources as far as possible without the controller.
@@ -318,7 +315,7 @@ func (v configView) checkBrokerChange(broker string, ops []configOp, key int16, 
 			}
 		}
 	}
-	proposed := layers(v.image, v.static, v.loggers.id)
+	proposed := lifecycle.Layers(v.image, v.static, v.loggers.id)
 	proposed.Broker = after
 	if broker == "" {
 		proposed.Broker, proposed.Cluster = nil, after

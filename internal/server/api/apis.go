@@ -141,8 +141,8 @@ func apiTable() []api {
 		},
 		{
 			key:        kmsg.IncrementalAlterConfigs,
-			broker:     (*brokerAPI).incrementalAlterConfigs,
-			controller: (*ControllerAPI).incrementalAlterConfigs,
+			broker:     (*brokerAPI).alterConfigs,
+			controller: (*ControllerAPI).alterConfigs,
 			flags:      forwardable,
 		},
 		{key: kmsg.DescribeQuorum, controller: (*ControllerAPI).describeQuorum, flags: forwardable},

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -81,9 +82,7 @@ func (a *ControllerAPI) probe(ctx context.Context, id int32, epoch int64, addr s
 		if !current || len(p.reached) > 0 {
 			return
 		}
-		select {
-		case <-time.After(probeInterval):
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, probeInterval) {
 			return
 		}
 	}
@@ -221,11 +220,7 @@ func (a *ControllerAPI) examine(ctx context.Context, id int32, epoch int64) {
 	if err := report(func(c *controller.Controller, now time.Time) { c.BrokerConnectionLost(now, id) }); err != nil {
 		return // this node is not the active controller
 	}
-	delay := time.NewTimer(controller.LostConnectionDelay)
-	defer delay.Stop()
-	select {
-	case <-delay.C:
-	case <-ctx.Done():
+	if !chans.Sleep(ctx, controller.LostConnectionDelay) {
 		return
 	}
 	registration, ok := a.host.Committed().Broker(id)

@@ -14,17 +14,9 @@ import (
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 )
-
-// layers returns the per-broker, cluster-wide and static settings that apply on broker id.
-func layers(image *metadata.Image, static *config.Broker, id int32) config.Layers {
-	return config.Layers{
-		Broker:  image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker, Name: strconv.Itoa(int(id))}),
-		Cluster: image.Config(metadata.ConfigResource{Type: metadata.ResourceBroker}),
-		Static:  static,
-	}
-}
 
 // describeConfigs returns the settings of topics, groups, client metrics subscriptions and this broker. v1 adds sources
 // and synonyms; v3 adds types and documentation.
@@ -101,7 +93,7 @@ func (v configView) entries(
 		if _, ok := v.image.Topic(requested.ResourceName); !ok {
 			return nil, kerr.UnknownTopicOrPartition
 		}
-		return layers(v.image, v.static, v.loggers.id).DescribeTopic(stored(metadata.ResourceTopic)), nil
+		return lifecycle.Layers(v.image, v.static, v.loggers.id).DescribeTopic(stored(metadata.ResourceTopic)), nil
 	case kmsg.ConfigResourceTypeGroupConfig:
 		if !authorizeGroup(r, security.DescribeConfigs, requested.ResourceName) {
 			return nil, kerr.GroupAuthorizationFailed
@@ -109,7 +101,7 @@ func (v configView) entries(
 		if requested.ResourceName == "" {
 			return nil, describe(kerr.InvalidRequest, "Group name must not be empty")
 		}
-		return layers(v.image, v.static, v.loggers.id).DescribeGroup(stored(metadata.ResourceGroup)), nil
+		return lifecycle.Layers(v.image, v.static, v.loggers.id).DescribeGroup(stored(metadata.ResourceGroup)), nil
 	}
 	if !authorizeCluster(r, security.DescribeConfigs) {
 		return nil, kerr.ClusterAuthorizationFailed
@@ -143,7 +135,7 @@ func (v configView) entries(
 
 // brokerEntries returns the settings of this node.
 func (v configView) brokerEntries() []config.Entry {
-	settings := layers(v.image, v.static, v.loggers.id)
+	settings := lifecycle.Layers(v.image, v.static, v.loggers.id)
 	entries := settings.DescribeBroker()
 	for i := range entries {
 		entry := &entries[i]

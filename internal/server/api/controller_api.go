@@ -136,9 +136,10 @@ func do[T any](
 		case <-ctx.Done(): // Do reports it, and does not run the request
 		}
 	}
-	reply, err := a.run(ctx, r, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
+	reply, err := a.run(ctx, r, func(c *controller.Controller, at controller.At) controller.Result {
 		defer release()
-		return request(c, controller.At{Now: now, Next: next, Owner: r.Owner()}), nil
+		at.Owner = r.Owner()
+		return request(c, at)
 	})
 	if err != nil {
 		return none, err
@@ -146,16 +147,23 @@ func do[T any](
 	return reply.(T), nil
 }
 
+// submit is do for a method of the controller that takes nothing but the request.
+func submit[Reply, Req any](
+	a *ControllerAPI, r *network.Request, method func(*controller.Controller, controller.At, Req) controller.Result, req Req,
+) (Reply, error) {
+	return do[Reply](a, r, func(c *controller.Controller, at controller.At) controller.Result { return method(c, at, req) })
+}
+
 // run is [quorum.Host.Do] for a request that can be forwarded.
 func (a *ControllerAPI) run(
-	ctx context.Context, r *network.Request, fn func(*controller.Controller, time.Time, int64) (controller.Result, error),
+	ctx context.Context, r *network.Request, fn func(*controller.Controller, controller.At) controller.Result,
 ) (any, error) {
 	return a.host.Do(ctx, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
 		// The broker may have repeated the request while this attempt waited for its turn.
 		if r.Superseded != nil && r.Superseded() {
 			return controller.Result{}, quorum.ErrNotController
 		}
-		return fn(c, now, next)
+		return fn(c, controller.At{Now: now, Next: next}), nil
 	})
 }
 
@@ -252,8 +260,8 @@ func (a *ControllerAPI) updateFeatures(r *network.Request) (kmsg.Response, error
 	}
 	ctx, cancel := withRequestTimeout(r)
 	defer cancel()
-	_, err := a.run(ctx, r, func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-		return c.UpdateFeatures(controller.At{Now: now, Next: next}, req), nil
+	_, err := a.run(ctx, r, func(c *controller.Controller, at controller.At) controller.Result {
+		return c.UpdateFeatures(at, req)
 	})
 	if err != nil {
 		return nil, err

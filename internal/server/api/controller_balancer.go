@@ -1,8 +1,6 @@
 package api
 
 import (
-	"time"
-
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -12,8 +10,8 @@ import (
 // balancerStatus serves call.BalancerStatus.
 func (a *ControllerAPI) balancerStatus(r *network.Request, _ call.None) (extension.BalancerStatus, error) {
 	// The empty operation fails on a standby controller, whose balancer knows nothing.
-	_, err := a.run(r.Context(), r, func(*controller.Controller, time.Time, int64) (controller.Result, error) {
-		return controller.Result{}, nil
+	_, err := a.run(r.Context(), r, func(*controller.Controller, controller.At) controller.Result {
+		return controller.Result{}
 	})
 	if err != nil {
 		return extension.BalancerStatus{}, err

@@ -49,9 +49,7 @@ func (a *ControllerAPI) adoptPartitions(r *network.Request, adopt extension.Adop
 	}
 	var adopted extension.Adopted
 	for batch := range slices.Chunk(pinned, controller.MaxRecordsPerRequest) {
-		count, err := do[int](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-			return c.Adopt(at, batch)
-		})
+		count, err := submit[int](a, r, (*controller.Controller).Adopt, batch)
 		if err != nil {
 			return extension.Adopted{}, err
 		}

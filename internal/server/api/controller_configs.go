@@ -15,34 +15,6 @@ import (
 // alteredConfig is the per-resource result, which is identical in AlterConfigs and IncrementalAlterConfigs.
 type alteredConfig = kmsg.IncrementalAlterConfigsResponseResource
 
-// incrementalAlterConfigs changes individual settings (KIP-339).
-func (a *ControllerAPI) incrementalAlterConfigs(r *network.Request) (kmsg.Response, error) {
-	req := r.Msg.(*kmsg.IncrementalAlterConfigsRequest)
-	resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-	allowed := *req
-	allowed.Resources = nil
-	var indexes []int // request indexes of the allowed resources
-	for i, resource := range req.Resources {
-		ops := incrementalOps(resource.Configs)
-		response := authorizeAlterConfigs(r, resource.ResourceType, resource.ResourceName, ops)
-		a.checkDirectChange(r, &response, ops)
-		switch {
-		case response.ErrorCode != 0:
-		case resource.ResourceType == kmsg.ConfigResourceTypeBrokerLogger:
-			response.ErrorCode, response.ErrorMessage = codeAndMessage(a.alterLoggers(&resource, req.ValidateOnly))
-		default:
-			allowed.Resources, indexes = append(allowed.Resources, resource), append(indexes, i)
-		}
-		resp.Resources = append(resp.Resources, response)
-	}
-	reply, err := do[controller.AlterConfigsReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.IncrementalAlterConfigs(at, &allowed)
-		})
-	applyOutcomes(resp.Resources, indexes, reply.Resources)
-	return resp, err
-}
-
 // checkDirectChange validates broker settings that a client sent straight to the controller (KIP-919), and records a
 // rejection in result.
 func (a *ControllerAPI) checkDirectChange(r *network.Request, result *alteredConfig, ops []configOp) {
@@ -59,36 +31,44 @@ func (a *ControllerAPI) checkDirectChange(r *network.Request, result *alteredCon
 	}
 }
 
-func (a *ControllerAPI) alterLoggers(resource *kmsg.IncrementalAlterConfigsRequestResource, validateOnly bool) error {
-	ops := incrementalOps(resource.Configs)
+func (a *ControllerAPI) alterLoggers(name string, ops []configOp, validateOnly bool) error {
 	if err := checkOps(ops); err != nil {
 		return err
 	}
-	return nodeLoggers{a.node.ID, a.node.LogLevel}.alter(resource.ResourceName, ops, validateOnly)
+	return nodeLoggers{a.node.ID, a.node.LogLevel}.alter(name, ops, validateOnly)
 }
 
-// alterConfigs replaces all dynamic settings of each resource.
+// alterConfigs serves AlterConfigs, which replaces all settings of a resource, and IncrementalAlterConfigs (KIP-339).
+// alterConfigs serves AlterConfigs, which replaces all settings of a resource, and IncrementalAlterConfigs (KIP-339).
 func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) {
-	req := r.Msg.(*kmsg.AlterConfigsRequest)
-	allowed := *req
-	allowed.Resources = nil
+	resources, ops, validateOnly := configChanges(r.Msg)
+	isIncremental := r.Msg.Key() == kmsg.IncrementalAlterConfigs.Int16()
 	var results []alteredConfig
 	var indexes []int // request indexes of the allowed resources
-	for i, resource := range req.Resources {
-		ops := replacingOps(resource.Configs)
-		response := authorizeAlterConfigs(r, resource.ResourceType, resource.ResourceName, ops)
-		a.checkDirectChange(r, &response, ops)
-		if response.ErrorCode == 0 {
-			allowed.Resources, indexes = append(allowed.Resources, resource), append(indexes, i)
+	for i, resource := range resources {
+		result := authorizeAlterConfigs(r, resource.kind, resource.name, ops[i])
+		a.checkDirectChange(r, &result, ops[i])
+		switch {
+		case result.ErrorCode != 0:
+		case isIncremental && resource.kind == kmsg.ConfigResourceTypeBrokerLogger:
+			result.ErrorCode, result.ErrorMessage = codeAndMessage(a.alterLoggers(resource.name, ops[i], validateOnly))
+		default:
+			indexes = append(indexes, i)
 		}
-		results = append(results, response)
+		results = append(results, result)
 	}
-	reply, err := do[controller.AlterConfigsReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.AlterConfigs(at, &allowed)
-		})
-	applyOutcomes(results, indexes, reply.Resources)
-	return alterConfigsResponse(req, results), err
+	allowed := withResources(r.Msg, indexes)
+	reply, err := do[controller.AlterConfigsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
+		if isIncremental {
+			return c.IncrementalAlterConfigs(at, allowed.(*kmsg.IncrementalAlterConfigsRequest))
+		}
+		return c.AlterConfigs(at, allowed.(*kmsg.AlterConfigsRequest))
+	})
+	for i, outcome := range reply.Resources {
+		result := &results[indexes[i]]
+		result.ErrorCode, result.ErrorMessage = faultCode(outcome.Err), faultMessage(outcome.Err)
+	}
+	return alterConfigsResponse(r.Msg, results, 0), err
 }
 
 // authorizeAlterConfigs returns the initial result for a resource, with an error code if access is denied.
@@ -132,20 +112,4 @@ func authorizeDeadLetterTopic(r *network.Request, ops []configOp) error {
 		}
 	}
 	return nil
-}
-
-// applyOutcomes copies each of the controller's outcomes to the result at the corresponding index.
-func applyOutcomes(results []alteredConfig, indexes []int, outcomes []controller.AlteredResource) {
-	for i, outcome := range outcomes {
-		response := &results[indexes[i]]
-		response.ErrorCode, response.ErrorMessage = faultCode(outcome.Err), faultMessage(outcome.Err)
-	}
-}
-
-func alterConfigsResponse(req *kmsg.AlterConfigsRequest, results []alteredConfig) *kmsg.AlterConfigsResponse {
-	resp := req.ResponseKind().(*kmsg.AlterConfigsResponse)
-	for _, response := range results {
-		resp.Resources = append(resp.Resources, kmsg.AlterConfigsResponseResource(response))
-	}
-	return resp
 }

@@ -73,8 +73,7 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 func (a *ControllerAPI) alterPartition(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AlterPartitionRequest)
 	resp := req.ResponseKind().(*kmsg.AlterPartitionResponse)
-	reply, err := do[controller.AlterPartitionReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result { return c.AlterPartition(at, req) })
+	reply, err := submit[controller.AlterPartitionReply](a, r, (*controller.Controller).AlterPartition, req)
 	if err != nil {
 		return nil, err
 	}
@@ -100,10 +99,7 @@ func (a *ControllerAPI) alterPartition(r *network.Request) (kmsg.Response, error
 func (a *ControllerAPI) allocateProducerIDs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AllocateProducerIDsRequest)
 	resp := req.ResponseKind().(*kmsg.AllocateProducerIDsResponse)
-	reply, err := do[controller.AllocateProducerIDsReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.AllocateProducerIDs(at, req)
-		})
+	reply, err := submit[controller.AllocateProducerIDsReply](a, r, (*controller.Controller).AllocateProducerIDs, req)
 	resp.ProducerIDStart, resp.ProducerIDLen = reply.Start, reply.Length
 	return resp, err
 }
@@ -111,10 +107,7 @@ func (a *ControllerAPI) allocateProducerIDs(r *network.Request) (kmsg.Response, 
 func (a *ControllerAPI) assignReplicasToDirs(r *network.Request) (kmsg.Response, error) {
 	req := r.Msg.(*kmsg.AssignReplicasToDirsRequest)
 	resp := req.ResponseKind().(*kmsg.AssignReplicasToDirsResponse)
-	reply, err := do[controller.AssignReplicasReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.AssignReplicasToDirs(at, req)
-		})
+	reply, err := submit[controller.AssignReplicasReply](a, r, (*controller.Controller).AssignReplicasToDirs, req)
 	if err != nil {
 		return nil, err
 	}

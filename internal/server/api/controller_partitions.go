@@ -2,7 +2,6 @@ package api
 
 import (
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -19,8 +18,7 @@ func (a *ControllerAPI) electLeaders(r *network.Request) (kmsg.Response, error) 
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := do[controller.ElectLeadersReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result { return c.ElectLeaders(at, req) })
+	reply, err := submit[controller.ElectLeadersReply](a, r, (*controller.Controller).ElectLeaders, req)
 	if err != nil {
 		return nil, err
 	}
@@ -45,10 +43,7 @@ func (a *ControllerAPI) alterReassignments(r *network.Request) (kmsg.Response, e
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := do[controller.AlterReassignmentsReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.AlterPartitionAssignments(at, req)
-		})
+	reply, err := submit[controller.AlterReassignmentsReply](a, r, (*controller.Controller).AlterPartitionAssignments, req)
 	if err != nil {
 		return nil, err
 	}
@@ -74,10 +69,9 @@ func (a *ControllerAPI) listReassignments(r *network.Request) (kmsg.Response, er
 	if !authorizeCluster(r, security.Describe) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := a.run(r.Context(), r,
-		func(c *controller.Controller, _ time.Time, _ int64) (controller.Result, error) {
-			return controller.Result{Reply: c.ListPartitionReassignments(req)}, nil
-		})
+	reply, err := a.run(r.Context(), r, func(c *controller.Controller, _ controller.At) controller.Result {
+		return controller.Result{Reply: c.ListPartitionReassignments(req)}
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -103,10 +97,9 @@ func (a *ControllerAPI) unregisterBroker(r *network.Request) (kmsg.Response, err
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	_, err := a.run(r.Context(), r,
-		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-			return c.UnregisterBroker(controller.At{Now: now, Next: next}, req.BrokerID), nil
-		})
+	_, err := a.run(r.Context(), r, func(c *controller.Controller, at controller.At) controller.Result {
+		return c.UnregisterBroker(at, req.BrokerID)
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -122,10 +115,9 @@ func (a *ControllerAPI) unregisterController(r *network.Request) (kmsg.Response,
 	votes := slices.ContainsFunc(a.host.Status().Voters, func(v quorum.Voter) bool {
 		return v.VoterID == req.ControllerID
 	})
-	_, err := a.run(r.Context(), r,
-		func(c *controller.Controller, now time.Time, next int64) (controller.Result, error) {
-			return c.UnregisterController(controller.At{Now: now, Next: next}, req.ControllerID, votes), nil
-		})
+	_, err := a.run(r.Context(), r, func(c *controller.Controller, at controller.At) controller.Result {
+		return c.UnregisterController(at, req.ControllerID, votes)
+	})
 	if err != nil {
 		return nil, err
 	}

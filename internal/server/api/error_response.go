@@ -45,24 +45,15 @@ func failedResponse(req kmsg.Request, err error) kmsg.Response {
 			resp.Topics = append(resp.Topics, t)
 		}
 		return resp
-	case *kmsg.AlterConfigsRequest:
-		resp := req.ResponseKind().(*kmsg.AlterConfigsResponse)
-		for _, resource := range req.Resources {
-			t := kmsg.NewAlterConfigsResponseResource()
-			t.ResourceType, t.ResourceName, t.ErrorCode, t.ErrorMessage =
-				resource.ResourceType, resource.ResourceName, code, message
-			resp.Resources = append(resp.Resources, t)
+	case *kmsg.AlterConfigsRequest, *kmsg.IncrementalAlterConfigsRequest:
+		resources, _, _ := configChanges(req)
+		var results []alteredConfig
+		for _, resource := range resources {
+			results = append(results, alteredConfig{
+				ResourceType: resource.kind, ResourceName: resource.name, ErrorCode: code, ErrorMessage: message,
+			})
 		}
-		return resp
-	case *kmsg.IncrementalAlterConfigsRequest:
-		resp := req.ResponseKind().(*kmsg.IncrementalAlterConfigsResponse)
-		for _, resource := range req.Resources {
-			t := kmsg.NewIncrementalAlterConfigsResponseResource()
-			t.ResourceType, t.ResourceName, t.ErrorCode, t.ErrorMessage =
-				resource.ResourceType, resource.ResourceName, code, message
-			resp.Resources = append(resp.Resources, t)
-		}
-		return resp
+		return alterConfigsResponse(req, results, 0)
 	case *kmsg.AlterClientQuotasRequest:
 		resp := req.ResponseKind().(*kmsg.AlterClientQuotasResponse)
 		for _, entry := range req.Entries {

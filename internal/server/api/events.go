@@ -118,7 +118,7 @@ func operationName(r *network.Request) string {
 
 // recordForwardedChanges decodes the controller's response and records its changes and failures.
 func recordForwardedChanges(r *network.Request, before *metadata.Image, offsetAfter int64, response []byte) {
-	if resp, err := decodeForwarded(r, response); err == nil {
+	if resp, err := decodeForwarded(r.Msg, response); err == nil {
 		noteFailures(r, resp, nil)
 		recordChanges(r, before, offsetAfter, resp)
 	}
@@ -198,7 +198,7 @@ func recordChanges(r *network.Request, before *metadata.Image, offsetAfter int64
 			return c.ResourceType == kmsg.ConfigResourceTypeBrokerLogger
 		})
 		if mayHaveChanged || setsLogLevel {
-			recordIncrementalAlter(r, before, resp)
+			recordAlterConfigs(r, before, resp)
 		}
 	case *kmsg.AlterConfigsResponse:
 		if mayHaveChanged {
@@ -210,44 +210,28 @@ func recordChanges(r *network.Request, before *metadata.Image, offsetAfter int64
 	}
 }
 
-func recordIncrementalAlter(r *network.Request, before *metadata.Image, resp *kmsg.IncrementalAlterConfigsResponse) {
-	req, accepted := r.Msg.(*kmsg.IncrementalAlterConfigsRequest), map[configResource]bool{}
-	for _, response := range resp.Resources {
-		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 &&
-			!req.ValidateOnly
+func recordAlterConfigs(r *network.Request, before *metadata.Image, resp kmsg.Response) {
+	resources, ops, validateOnly := configChanges(r.Msg)
+	results, _ := alteredConfigs(resp)
+	accepted := map[configResource]bool{}
+	for _, result := range results {
+		accepted[configResource{result.ResourceType, result.ResourceName}] = result.ErrorCode == 0 && !validateOnly
 	}
-	for _, requested := range req.Resources {
-		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
-			old := of.storedIn(before)
-			for _, c := range requested.Configs {
-				recordConfigChange(r, of, old, configOp{c.Name, c.Op, c.Value})
+	for i, resource := range resources {
+		if !accepted[resource] {
+			continue
+		}
+		old := before.Config(metadata.ConfigResource{Type: int8(resource.kind), Name: resource.name})
+		for _, op := range ops[i] {
+			recordConfigChange(r, resource, old, op)
+			delete(old, op.name)
+		}
+		if resp.Key() == kmsg.AlterConfigs.Int16() { // AlterConfigs removes unlisted settings
+			for _, name := range slices.Sorted(maps.Keys(old)) {
+				recordConfigChange(r, resource, old, configOp{name: name, op: kmsg.IncrementalAlterConfigOpDelete})
 			}
 		}
 	}
-}
-
-func recordAlterConfigs(r *network.Request, before *metadata.Image, resp *kmsg.AlterConfigsResponse) {
-	req, accepted := r.Msg.(*kmsg.AlterConfigsRequest), map[configResource]bool{}
-	for _, response := range resp.Resources {
-		accepted[configResource{response.ResourceType, response.ResourceName}] = response.ErrorCode == 0 &&
-			!req.ValidateOnly
-	}
-	for _, requested := range req.Resources {
-		if of := (configResource{requested.ResourceType, requested.ResourceName}); accepted[of] {
-			old := of.storedIn(before)
-			for _, c := range requested.Configs {
-				recordConfigChange(r, of, old, configOp{c.Name, kmsg.IncrementalAlterConfigOpSet, c.Value})
-				delete(old, c.Name)
-			}
-			for _, name := range slices.Sorted(maps.Keys(old)) { // AlterConfigs removes unlisted settings
-				recordConfigChange(r, of, old, configOp{name: name, op: kmsg.IncrementalAlterConfigOpDelete})
-			}
-		}
-	}
-}
-
-func (c configResource) storedIn(image *metadata.Image) map[string]string {
-	return image.Config(metadata.ConfigResource{Type: int8(c.kind), Name: c.name})
 }
 
 // recordConfigChange records the change of one setting, without the values of sensitive settings.

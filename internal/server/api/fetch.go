@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/fetchsession"
+	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -192,7 +193,7 @@ const zstdFetch = 10
 // topics are not detected.
 func (a *brokerAPI) usesZstd(image *metadata.Image, topic string) bool {
 	stored := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
-	return layers(image, a.Config, a.ID).Topic(stored).String(config.TopicCompressionType) == "zstd"
+	return lifecycle.Layers(image, a.Config, a.ID).Topic(stored).String(config.TopicCompressionType) == "zstd"
 }
 
 // fetchResponse builds the response, grouping consecutive partitions of the same topic.

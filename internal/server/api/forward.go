@@ -31,7 +31,7 @@ func (a *brokerAPI) forward(r *network.Request) network.Response {
 		return notForwarded(r, err)
 	}
 	if r.Charge() > 0 { // the response must be encoded again, with this broker's throttle time
-		if resp, err := decodeForwarded(r, response); err == nil {
+		if resp, err := decodeForwarded(r.Msg, response); err == nil {
 			return network.Reply(resp).Muting(mutationThrottle(r, response))
 		}
 	}
@@ -46,12 +46,12 @@ func (a *brokerAPI) forward(r *network.Request) network.Response {
 }
 
 // decodeForwarded decodes the controller's response to r.
-func decodeForwarded(r *network.Request, response []byte) (kmsg.Response, error) {
-	_, body, err := wire.DecodeResponseHeader(response, r.Key, r.Msg.IsFlexible())
+func decodeForwarded(req kmsg.Request, response []byte) (kmsg.Response, error) {
+	_, body, err := wire.DecodeResponseHeader(response, req.Key(), req.IsFlexible())
 	if err != nil {
 		return nil, err
 	}
-	resp := r.Msg.ResponseKind()
+	resp := req.ResponseKind()
 	return resp, resp.ReadFrom(body)
 }
 

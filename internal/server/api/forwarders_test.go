@@ -69,9 +69,9 @@ func TestForwardedRequestThatIsRepeatedWhileItWaitsForItsTurnIsNotRun(t *testing
 			}
 			result := &attempt{}
 			go func() {
-				_, result.err = a.run(t.Context(), r, func(*controller.Controller, time.Time, int64) (controller.Result, error) {
+				_, result.err = a.run(t.Context(), r, func(*controller.Controller, controller.At) controller.Result {
 					result.ran = true
-					return controller.Result{}, nil
+					return controller.Result{}
 				})
 			}()
 			synctest.Wait()

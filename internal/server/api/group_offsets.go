@@ -25,12 +25,11 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 	}
 	image := a.image()
 	groupAllowed := authorizeGroup(r, security.Read, req.Group)
-	rejected := make([][]error, len(req.Topics))
+	var results partitionResults
 	admitted := *req
 	admitted.Topics = nil
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		rejected[i] = make([]error, len(topic.Partitions))
 		known, found := topicByIDOrName(image, req.Version >= offsetsByID, topic.TopicID, topic.Topic)
 		kept := kmsg.NewOffsetCommitRequestTopic()
 		if found {
@@ -42,7 +41,8 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 				err = a.admitOffset(r, req.Version >= offsetsByID, topic.Topic, known, found,
 					topic.Partitions[k].Partition)
 			}
-			if rejected[i][k] = err; err == nil {
+			results = append(results, err)
+			if err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
 			}
 		}
@@ -50,10 +50,14 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 			admitted.Topics = append(admitted.Topics, kept)
 		}
 	}
-	var results []error
 	if len(admitted.Topics) > 0 {
-		results = a.commitAdmitted(r, &admitted)
+		reply, err := a.Groups.OffsetCommit(r.Context(), r.Owner(), &admitted)
+		results.complete(reply, err)
 	}
+	return offsetCommitResponse(req, results)
+}
+
+func offsetCommitResponse(req *kmsg.OffsetCommitRequest, results partitionResults) *kmsg.OffsetCommitResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
 	resp.Topics = make([]kmsg.OffsetCommitResponseTopic, 0, len(req.Topics))
 	for i := range req.Topics {
@@ -62,12 +66,7 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 		for k := range req.Topics[i].Partitions {
 			p := kmsg.NewOffsetCommitResponseTopicPartition()
 			p.Partition = req.Topics[i].Partitions[k].Partition
-			if err := rejected[i][k]; err != nil {
-				p.ErrorCode = errorCode(err)
-			} else {
-				p.ErrorCode = errorCode(results[0])
-				results = results[1:]
-			}
+			p.ErrorCode = errorCode(results.next())
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)
@@ -98,20 +97,35 @@ func (a *brokerAPI) admitOffset(
 	return nil
 }
 
-// commitAdmitted commits validated offsets and returns one result per partition, in request order.
-func (a *brokerAPI) commitAdmitted(r *network.Request, req *kmsg.OffsetCommitRequest) []error {
-	var results []error
-	reply, err := a.Groups.OffsetCommit(r.Context(), r.Owner(), req)
-	for i := range req.Topics {
-		for k := range req.Topics[i].Partitions {
-			if err != nil {
-				results = append(results, err)
-			} else {
-				results = append(results, reply.Topics[i].Partitions[k].Err)
-			}
+// partitionResults has one entry for each partition of a request, in request order. At first, an entry is the reason
+// why this broker rejects the partition, or nil if the partition goes on to the coordinator.
+type partitionResults []error
+
+// complete gives each admitted partition its result in the coordinator's reply, or err if the call has failed.
+func (p partitionResults) complete(reply *group.CommitReply, err error) {
+	var replied []group.PartitionResult
+	if err == nil {
+		for _, topic := range reply.Topics {
+			replied = append(replied, topic.Partitions...)
 		}
 	}
-	return results
+	for i := range p {
+		switch {
+		case p[i] != nil:
+		case err != nil:
+			p[i] = err
+		default:
+			p[i] = replied[0].Err
+			replied = replied[1:]
+		}
+	}
+}
+
+// next removes and returns the first entry.
+func (p *partitionResults) next() error {
+	first := (*p)[0]
+	*p = (*p)[1:]
+	return first
 }
 
 // offsetFetch returns committed offsets. A loading or wrong coordinator returns an error in every version, never "no
@@ -158,10 +172,7 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 		out := kmsg.NewOffsetFetchResponseTopic()
 		out.Topic = topic.Topic
 		for _, p := range topic.Partitions {
-			partition := kmsg.NewOffsetFetchResponseTopicPartition()
-			partition.Partition, partition.Offset, partition.LeaderEpoch, partition.Metadata, partition.ErrorCode =
-				p.Partition, p.Offset, p.LeaderEpoch, p.Metadata, p.ErrorCode
-			out.Partitions = append(out.Partitions, partition)
+			out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(p))
 		}
 		resp.Topics = append(resp.Topics, out)
 	}
@@ -276,11 +287,14 @@ func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteReque
 	}
 	admitted := *req
 	admitted.Topics = nil
+	var results partitionResults
 	for i := range req.Topics {
 		kept := kmsg.NewOffsetDeleteRequestTopic()
 		kept.Topic = req.Topics[i].Topic
 		for _, p := range req.Topics[i].Partitions {
-			if rejected(kept.Topic, p.Partition) == nil {
+			err := rejected(kept.Topic, p.Partition)
+			results = append(results, err)
+			if err == nil {
 				kept.Partitions = append(kept.Partitions, p)
 			}
 		}
@@ -296,24 +310,14 @@ func (a *brokerAPI) offsetDelete(r *network.Request, req *kmsg.OffsetDeleteReque
 		resp.ErrorCode = errorCode(err)
 		return resp
 	}
-	var results []error
-	for _, topic := range reply.Topics {
-		for _, p := range topic.Partitions {
-			results = append(results, p.Err)
-		}
-	}
+	results.complete(&group.CommitReply{Topics: reply.Topics}, nil)
 	for i := range req.Topics {
 		out := kmsg.NewOffsetDeleteResponseTopic()
 		out.Topic = req.Topics[i].Topic
 		for _, requested := range req.Topics[i].Partitions {
 			p := kmsg.NewOffsetDeleteResponseTopicPartition()
 			p.Partition = requested.Partition
-			if err := rejected(out.Topic, requested.Partition); err != nil {
-				p.ErrorCode = errorCode(err)
-			} else {
-				p.ErrorCode = errorCode(results[0])
-				results = results[1:]
-			}
+			p.ErrorCode = errorCode(results.next())
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)

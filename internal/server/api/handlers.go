@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
@@ -106,22 +107,18 @@ func (b *BrokerAPI) Open(node Node) {
 
 // Close stops background topic creation and waits for it.
 func (b *BrokerAPI) Close() {
-	select {
-	case <-b.opened:
+	if chans.IsClosed(b.opened) {
 		b.node.creating.stop()
-	default:
 	}
 }
 
 // IsBroker reports whether claimed matches a broker's current registration. It is false until the API is open.
 func (b *BrokerAPI) IsBroker(claimed extension.BrokerIdentity) bool {
-	select {
-	case <-b.opened:
-		registered, ok := b.node.image().Broker(claimed.ID)
-		return ok && subtle.ConstantTimeCompare(registered.IncarnationID[:], claimed.Incarnation[:]) == 1
-	default:
+	if !chans.IsClosed(b.opened) {
 		return false
 	}
+	registered, ok := b.node.image().Broker(claimed.ID)
+	return ok && subtle.ConstantTimeCompare(registered.IncarnationID[:], claimed.Incarnation[:]) == 1
 }
 
 // brokerAPI holds the handlers of client listeners.
@@ -168,11 +165,9 @@ func (l *leaderEndpoints) add(id int32) {
 		return
 	}
 	node := kmsg.NewFetchResponseBroker()
-	node.NodeID, node.Host, node.Port, node.Rack = id, endpoint.Host, int32(endpoint.Port), rackOf(registration)
+	node.NodeID, node.Host, node.Port, node.Rack = id, endpoint.Host, int32(endpoint.Port), registration.Rack
 	l.found = append(l.found, node)
 }
-
-func rackOf(b *metadata.BrokerRegistration) *string { return b.Rack }
 
 // hostText formats an address as Java does: /10.0.0.1.
 func hostText(addr net.IP) string { return "/" + addr.String() }

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/security"
@@ -27,14 +28,10 @@ func (a *brokerAPI) describeLogDirs(
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code
 		return resp
 	}
-	type replicaName struct {
-		topic     string
-		partition int32
-	}
-	wanted := map[replicaName]bool{}
+	wanted := map[kafka.TopicPartition]bool{}
 	for _, topic := range req.Topics {
 		for _, p := range topic.Partitions {
-			wanted[replicaName{topic.Topic, p}] = true
+			wanted[kafka.TopicPartition{Topic: topic.Topic, Partition: p}] = true
 		}
 	}
 	for _, dir := range a.Replicas.DescribeLogDirs() {
@@ -48,7 +45,7 @@ func (a *brokerAPI) describeLogDirs(
 			}
 		}
 		for _, found := range dir.Replicas {
-			if req.Topics == nil || wanted[replicaName{found.Topic, found.Partition}] {
+			if req.Topics == nil || wanted[kafka.TopicPartition{Topic: found.Topic, Partition: found.Partition}] {
 				addReplica(&out, found)
 			}
 		}

@@ -176,7 +176,7 @@ func metadataBrokers(image *metadata.Image, listener string) ([]kmsg.MetadataRes
 			continue
 		}
 		b := kmsg.NewMetadataResponseBroker()
-		b.NodeID, b.Host, b.Port, b.Rack = id, endpoint.Host, int32(endpoint.Port), rackOf(registration)
+		b.NodeID, b.Host, b.Port, b.Rack = id, endpoint.Host, int32(endpoint.Port), registration.Rack
 		brokers = append(brokers, b)
 	}
 	if len(brokers) == 0 {

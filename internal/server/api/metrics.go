@@ -1,6 +1,7 @@
 package api
 
 import (
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/server/fetchsession"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
@@ -26,9 +27,7 @@ func Metrics() []metrics.Metric { return catalog.Metrics() }
 
 // Collect writes the metrics of fetch sessions and private calls to sink. It writes nothing before Open.
 func (b *BrokerAPI) Collect(sink metrics.Sink) {
-	select {
-	case <-b.opened:
-	default:
+	if !chans.IsClosed(b.opened) {
 		return
 	}
 	var sessions, partitions, evicted int
@@ -48,10 +47,8 @@ func (b *BrokerAPI) Collect(sink metrics.Sink) {
 
 // Limits returns the usage of the cache of the clients' fetch sessions, or nothing before Open.
 func (b *BrokerAPI) Limits() []extension.LimitUsage {
-	select {
-	case <-b.opened:
-		return b.node.sessions.Limits()
-	default:
+	if !chans.IsClosed(b.opened) {
 		return nil
 	}
+	return b.node.sessions.Limits()
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
@@ -26,9 +27,9 @@ func (a *ControllerAPI) changeMirror(
 			return extension.MirrorChanged{}, &controller.Error{Err: controller.ErrInvalidRequest, Message: err.Error()}
 		}
 	}
-	return a.doMirror(r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.ChangeMirror(at, change)
-	})
+	changed, err := submit[extension.MirrorChanged](a, r, (*controller.Controller).ChangeMirror, change)
+	changed.MetadataOffset = a.host.Committed().Offset()
+	return changed, err
 }
 
 // reportMirror serves call.ReportMirror.
@@ -36,16 +37,7 @@ func (a *ControllerAPI) reportMirror(
 	r *network.Request, report extension.MirrorReport,
 ) (extension.MirrorChanged, error) {
 	r.ExemptFromQuotas()
-	return a.doMirror(r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.ReportMirror(at, report)
-	})
-}
-
-// doMirror runs a change or a report on the controller.
-func (a *ControllerAPI) doMirror(
-	r *network.Request, request func(*controller.Controller, controller.At) controller.Result,
-) (extension.MirrorChanged, error) {
-	changed, err := do[extension.MirrorChanged](a, r, request)
+	changed, err := submit[extension.MirrorChanged](a, r, (*controller.Controller).ReportMirror, report)
 	changed.MetadataOffset = a.host.Committed().Offset()
 	return changed, err
 }
@@ -137,6 +129,7 @@ func (a *brokerAPI) commitMirroredOffsets(
 		err = kerr.ClusterAuthorizationFailed
 	}
 	image := a.image()
+	var results partitionResults
 	resolved := *req
 	resolved.Topics = make([]kmsg.OffsetCommitRequestTopic, len(req.Topics))
 	for i, t := range req.Topics {
@@ -147,32 +140,12 @@ func (a *brokerAPI) commitMirroredOffsets(
 			t.TopicID = kafka.ZeroUUID
 		}
 		resolved.Topics[i] = t
+		results = append(results, make([]error, len(t.Partitions))...)
 	}
-	resultOf := func(_, _ int) error { return err }
+	var reply *group.CommitReply
 	if err == nil {
-		reply, callErr := a.Groups.MirrorOffsets(r.Context(), link, &resolved)
-		if err = callErr; err == nil {
-			resultOf = func(topic, partition int) error { return reply.Topics[topic].Partitions[partition].Err }
-		}
+		reply, err = a.Groups.MirrorOffsets(r.Context(), link, &resolved)
 	}
-	resp := req.ResponseKind().(*kmsg.OffsetCommitResponse)
-	for i, t := range req.Topics {
-		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
-		for k, p := range t.Partitions {
-			out.Partitions = append(out.Partitions,
-				kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: errorCode(resultOf(i, k))})
-		}
-		resp.Topics = append(resp.Topics, out)
-	}
-	return resp
-}
-
-// CreateGroupTopic starts creating __consumer_offsets if it is missing, without waiting. It does nothing until the API
-// is open.
-func (b *BrokerAPI) CreateGroupTopic() {
-	select {
-	case <-b.opened:
-		b.node.creating.internal(kafka.GroupTopic)
-	default:
-	}
+	results.complete(reply, err)
+	return offsetCommitResponse(req, results)
 }

@@ -149,9 +149,7 @@ func (a *brokerAPI) transactionUnauthorized(r *network.Request, req *kmsg.Produc
 			batch, err := record.SplitProduce(req.Topics[i].Partitions[k].Records)
 			if err == nil && batch.IsTransactional() && !batch.IsControl() {
 				return req.TransactionID == nil ||
-					!r.Authorize(security.Write, security.Resource{
-						Type: security.TransactionalID, Name: *req.TransactionID,
-					})
+					!authorizeTransactionalID(r, security.Write, *req.TransactionID)
 			}
 		}
 	}
@@ -240,9 +238,7 @@ func (a *brokerAPI) produceResponse(
 	}
 	if req.Version >= 10 {
 		for _, node := range endpoints.found {
-			b := kmsg.NewProduceResponseBroker()
-			b.NodeID, b.Host, b.Port, b.Rack = node.NodeID, node.Host, node.Port, node.Rack
-			resp.Brokers = append(resp.Brokers, b)
+			resp.Brokers = append(resp.Brokers, kmsg.ProduceResponseBroker(node))
 		}
 	}
 	return resp

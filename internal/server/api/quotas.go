@@ -77,10 +77,7 @@ func (a *ControllerAPI) alterClientQuotas(r *network.Request) (kmsg.Response, er
 		}
 		resp.Entries = append(resp.Entries, response)
 	}
-	reply, err := do[controller.AlterClientQuotasReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.AlterClientQuotas(at, &known)
-		})
+	reply, err := submit[controller.AlterClientQuotasReply](a, r, (*controller.Controller).AlterClientQuotas, &known)
 	if err != nil {
 		return nil, err
 	}

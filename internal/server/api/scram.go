@@ -59,10 +59,7 @@ func (a *ControllerAPI) alterScram(r *network.Request) (kmsg.Response, error) {
 	if !authorizeCluster(r, security.Alter) {
 		return nil, kerr.ClusterAuthorizationFailed
 	}
-	reply, err := do[controller.AlterScramReply](a, r,
-		func(c *controller.Controller, at controller.At) controller.Result {
-			return c.AlterUserScramCredentials(at, req)
-		})
+	reply, err := submit[controller.AlterScramReply](a, r, (*controller.Controller).AlterUserScramCredentials, req)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
@@ -136,9 +137,7 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 	result, err := a.Shares.Fetch(ctx, q)
 	if errors.Is(err, sharepartition.ErrSessionLimitReached) { // clients retry at once
 		r.Enter(activity.Wait)
-		select {
-		case <-time.After(q.MaxWait):
-		case <-r.Context().Done():
+		if !chans.Sleep(r.Context(), q.MaxWait) {
 			return nil, err
 		}
 		// A consumer that restarts can arrive before the broker has noticed that its old connection is closed.

@@ -25,15 +25,6 @@ const heartbeatStateTimeout = 2 * time.Second
 
 func (a *brokerAPI) servesShareGroups() bool { return a.image().Feature(metadata.FeatureShare) >= 1 }
 
-// CreateShareTopic starts creating __share_group_state, without waiting. It does nothing until the API is open.
-func (b *BrokerAPI) CreateShareTopic() {
-	select {
-	case <-b.opened:
-		b.node.creating.internal(kafka.ShareTopic)
-	default:
-	}
-}
-
 func clientOf(r *network.Request) group.RequestContext {
 	return group.RequestContext{ClientID: r.ClientID, ClientHost: hostText(r.ClientAddr), Owner: r.Owner()}
 }

@@ -11,9 +11,7 @@ import (
 
 // changeState serves call.ChangeState.
 func (a *ControllerAPI) changeState(r *network.Request, change extension.StateChange) (changed bool, err error) {
-	return do[bool](a, r, func(c *controller.Controller, at controller.At) controller.Result {
-		return c.ChangeState(at, change)
-	})
+	return submit[bool](a, r, (*controller.Controller).ChangeState, change)
 }
 
 // recordStateChange also records a call that has changed nothing, which may be the retry of a call whose response was lost.

@@ -82,7 +82,7 @@ func (a *ControllerAPI) restoreTopic(r *network.Request, requested extension.Res
 	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}, ValidateOnly: requested.ValidateOnly}
 	var restore controller.Restore
 	if requested.Identity != nil {
-		restore.Topics = map[string]controller.TopicIdentity{requested.Name: controller.TopicIdentity(*requested.Identity)}
+		restore.Topics = map[string]extension.RestoredTopic{requested.Name: *requested.Identity}
 	}
 	reply, err := do[controller.CreateTopicsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.RestoreTopics(at, req, restore)

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
@@ -166,12 +167,11 @@ func (t *topicCreation) forward(
 	if err != nil {
 		return nil, err
 	}
-	_, body, err := wire.DecodeResponseHeader(response.Frame, req.Key(), req.IsFlexible())
+	resp, err := decodeForwarded(req, response.Frame)
 	if err != nil {
 		return nil, err
 	}
-	resp := req.ResponseKind().(*kmsg.CreateTopicsResponse)
-	return resp, resp.ReadFrom(body)
+	return resp.(*kmsg.CreateTopicsResponse), nil
 }
 
 // internal creates an internal topic.
@@ -304,4 +304,11 @@ func (t *topicCreation) create(topics []kmsg.CreateTopicsRequestTopic, send crea
 		}
 	}
 	return failed, first
+}
+
+// CreateInternalTopic starts creating a coordinator's topic, without waiting. It does nothing until the API is open.
+func (b *BrokerAPI) CreateInternalTopic(name string) {
+	if chans.IsClosed(b.opened) {
+		b.node.creating.internal(name)
+	}
 }

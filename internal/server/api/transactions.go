@@ -128,9 +128,7 @@ func (a *brokerAPI) addPartitionsToTxn(
 					t := kmsg.NewAddPartitionsToTxnResponseTransactionTopic()
 					t.Topic = topic.Topic
 					for _, p := range topic.Partitions {
-						one := kmsg.NewAddPartitionsToTxnResponseTransactionTopicPartition()
-						one.Partition, one.ErrorCode = p.Partition, p.ErrorCode
-						t.Partitions = append(t.Partitions, one)
+						t.Partitions = append(t.Partitions, kmsg.AddPartitionsToTxnResponseTransactionTopicPartition(p))
 					}
 					out.Topics = append(out.Topics, t)
 				}
@@ -298,12 +296,11 @@ func (a *brokerAPI) txnOffsetCommit(
 	case !authorizeGroup(r, security.Read, req.Group):
 		whole = kerr.GroupAuthorizationFailed
 	}
-	rejected := make([][]error, len(req.Topics))
+	var results partitionResults
 	admitted := *req
 	admitted.Topics = nil
 	for i := range req.Topics {
 		topic := &req.Topics[i]
-		rejected[i] = make([]error, len(topic.Partitions))
 		known, found := topicByIDOrName(image, req.Version >= txnOffsetsByID, topic.TopicID, topic.Topic)
 		kept := kmsg.NewTxnOffsetCommitRequestTopic()
 		if found {
@@ -315,7 +312,8 @@ func (a *brokerAPI) txnOffsetCommit(
 				err = a.admitOffset(r, req.Version >= txnOffsetsByID, topic.Topic, known, found,
 					topic.Partitions[k].Partition)
 			}
-			if rejected[i][k] = err; err == nil {
+			results = append(results, err)
+			if err == nil {
 				kept.Partitions = append(kept.Partitions, topic.Partitions[k])
 			}
 		}
@@ -323,9 +321,9 @@ func (a *brokerAPI) txnOffsetCommit(
 			admitted.Topics = append(admitted.Topics, kept)
 		}
 	}
-	var results []error
 	if len(admitted.Topics) > 0 {
-		results = a.commitInTransaction(r, &admitted)
+		reply, err := a.commitInTransaction(r, &admitted)
+		results.complete(reply, coordinatorError(err))
 	}
 	resp := req.ResponseKind().(*kmsg.TxnOffsetCommitResponse)
 	for i := range req.Topics {
@@ -334,12 +332,7 @@ func (a *brokerAPI) txnOffsetCommit(
 		for k := range req.Topics[i].Partitions {
 			p := kmsg.NewTxnOffsetCommitResponseTopicPartition()
 			p.Partition = req.Topics[i].Partitions[k].Partition
-			if err := rejected[i][k]; err != nil {
-				p.ErrorCode = errorCode(err)
-			} else {
-				p.ErrorCode = txnOffsetCode(req.Version, results[0])
-				results = results[1:]
-			}
+			p.ErrorCode = txnOffsetCode(req.Version, results.next())
 			out.Partitions = append(out.Partitions, p)
 		}
 		resp.Topics = append(resp.Topics, out)
@@ -347,8 +340,8 @@ func (a *brokerAPI) txnOffsetCommit(
 	return resp
 }
 
-// commitInTransaction commits validated offsets and returns one result per partition, in request order.
-func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetCommitRequest) []error {
+// commitInTransaction commits validated offsets, after verifying the transaction with its coordinator.
+func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetCommitRequest) (*group.CommitReply, error) {
 	ctx, cancel := context.WithTimeout(r.Context(), a.Config.Duration(config.RequestTimeoutMs))
 	defer cancel()
 	verify := func(ctx context.Context, partition int32, add bool) error {
@@ -358,18 +351,7 @@ func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetC
 			Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}},
 		})[0]
 	}
-	reply, err := a.Groups.TxnOffsetCommit(ctx, r.Owner(), req, verify)
-	var results []error
-	for i := range req.Topics {
-		for k := range req.Topics[i].Partitions {
-			if err != nil {
-				results = append(results, coordinatorError(err))
-			} else {
-				results = append(results, reply.Topics[i].Partitions[k].Err)
-			}
-		}
-	}
-	return results
+	return a.Groups.TxnOffsetCommit(ctx, r.Owner(), req, verify)
 }
 
 // txnOffsetCode returns the TxnOffsetCommit error code for one partition.

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/quota"
 )
 
@@ -169,10 +170,8 @@ func (e *Exporter) export(ctx context.Context, q queued) error {
 	delay := e.rate.Delay()
 	e.mu.Unlock()
 	for attempt := 1; ; attempt++ {
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, delay) {
 			return ctx.Err()
-		case <-time.After(delay):
 		}
 		if retriable, err := e.post(ctx, q.body); !retriable || attempt == attempts {
 			return err

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -25,14 +26,7 @@ const (
 // KeepHistory samples the lag for History until ctx ends. While the broker coordinates no committed offsets, it sends no
 // request and keeps nothing.
 func (m *LagMonitor) KeepHistory(ctx context.Context) {
-	ticker := time.NewTicker(sampleInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for range chans.Ticks(ctx, sampleInterval) {
 		lags := m.Lags(ctx)
 		m.history.add(time.Now(), lags)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
@@ -107,40 +108,23 @@ func (c *TxnChannel) Verify(ctx context.Context, v replica.TxnVerification) []er
 	deadline := c.o.Now().Add(c.o.RetryMax)
 	for pause := time.Millisecond; ; pause = backoff.Next(pause, 0, max(c.o.RetryBackoff, time.Millisecond)) {
 		results := c.verifyOnce(ctx, v)
-		if !v.Add || !anyConcurrent(results) || c.o.Now().Add(pause).After(deadline) {
+		isConcurrent := func(err error) bool { return errors.Is(err, txn.ErrConcurrentTransactions) }
+		if !v.Add || !slices.ContainsFunc(results, isConcurrent) || c.o.Now().Add(pause).After(deadline) {
 			return results
 		}
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, pause) {
 			return results
-		case <-time.After(pause):
 		}
 	}
-}
-
-func anyConcurrent(results []error) bool {
-	for _, err := range results {
-		if errors.Is(err, txn.ErrConcurrentTransactions) {
-			return true
-		}
-	}
-	return false
 }
 
 func (c *TxnChannel) verifyOnce(ctx context.Context, v replica.TxnVerification) []error {
 	req := txn.AddRequest{
 		ID: v.TransactionalID, ProducerID: v.ProducerID, ProducerEpoch: v.ProducerEpoch, Version: txn.Version2,
-		VerifyOnly: !v.Add,
-	}
-	for _, p := range v.Partitions {
-		req.Partitions = append(req.Partitions, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition})
+		VerifyOnly: !v.Add, Partitions: slices.Clone(v.Partitions),
 	}
 	all := func(err error) []error {
-		results := make([]error, len(req.Partitions))
-		for i := range results {
-			results[i] = verifyError(err)
-		}
-		return results
+		return slices.Repeat([]error{verifyError(err)}, len(req.Partitions))
 	}
 	leader, err := c.coordinatorOf(req.ID)
 	if err != nil {
@@ -212,11 +196,7 @@ func (c *TxnChannel) addRemotely(ctx context.Context, id int32, req txn.AddReque
 }
 
 func (c *addCall) failed(err error) []error {
-	results := make([]error, len(c.req.Partitions))
-	for i := range results {
-		results[i] = err
-	}
-	return results
+	return slices.Repeat([]error{err}, len(c.req.Partitions))
 }
 
 // addBacklog is the rpc.Backlog of the calls for one coordinator.

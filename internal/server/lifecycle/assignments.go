@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 )
@@ -94,12 +95,10 @@ func (a *assignments) run(ctx context.Context) {
 			delay = assignmentBackoff
 			continue
 		}
-		select {
-		case <-time.After(delay):
-			delay = backoff.Next(delay, 0, assignmentBackoffMax)
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, delay) {
 			return
 		}
+		delay = backoff.Next(delay, 0, assignmentBackoffMax)
 	}
 }
 

@@ -9,8 +9,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
@@ -18,28 +16,14 @@ import (
 	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
-// Endpoint is an advertised listener, as it goes into the registration.
-type Endpoint struct {
-	Name             string
-	Host             string
-	Port             uint16
-	SecurityProtocol int16
-}
-
-// FeatureRange is the range of a feature's levels that this broker supports.
-type FeatureRange struct {
-	Name     string
-	Min, Max int16
-}
-
 // Options configures a Broker.
 type Options struct {
 	NodeID        int32
 	ClusterID     string
 	IncarnationID [16]byte // random, one per process
 	Rack          string   // "" none
-	Advertised    []Endpoint
-	Features      []FeatureRange
+	Advertised    []metadata.Endpoint
+	Features      []metadata.Feature
 	LogDirIDs     [][16]byte // ids of the online log directories
 	MetadataDirID [16]byte   // directory ID sent in metadata fetches
 	// PreviousBrokerEpoch is the epoch in the clean shutdown files, or -1 (KIP-966).
@@ -203,35 +187,33 @@ func (b *Broker) Ready(ctx context.Context) error {
 			b.opts.NodeID, b.opts.RegistrationTimeout, reason)
 	}
 	b.life.setState(StateRecovery)
-	select {
-	case <-b.published:
-	case err := <-b.failed:
-		b.fail(err)
+	if err := b.await(ctx, b.published); err != nil {
 		return err
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 	b.life.setReady()
-	select {
-	case <-b.life.unfenced:
-	case err := <-b.failed:
-		b.fail(err)
+	if err := b.await(ctx, b.life.unfenced); err != nil {
 		return err
-	case <-ctx.Done():
-		return ctx.Err()
 	}
 	// The heartbeat response may arrive before the unfencing records. Wait for them, or clients would see stale leader
 	// epochs.
+	if err := b.await(ctx, b.shown); err != nil {
+		return err
+	}
+	b.life.setState(StateRunning)
+	return nil
+}
+
+// await waits until reached is closed. It returns an error if the broker fails or ctx ends first.
+func (b *Broker) await(ctx context.Context, reached <-chan struct{}) error {
 	select {
-	case <-b.shown:
+	case <-reached:
+		return nil
 	case err := <-b.failed:
-		b.fail(err)
+		b.fail(err) // Failed must still deliver the error
 		return err
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	b.life.setState(StateRunning)
-	return nil
 }
 
 // known returns the latest published image or, before the first publication, the metadata read so far.
@@ -272,11 +254,7 @@ func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 	}
 	b.image.Store(image)
 	close(*b.replaced.Swap(new(make(chan struct{}))))
-	select {
-	case <-b.published:
-	default:
-		close(b.published)
-	}
+	closeOnce(b.published)
 	if self, ok := image.Broker(b.opts.NodeID); ok && !self.Fenced && self.IncarnationID == b.opts.IncarnationID {
 		closeOnce(b.shown)
 	}
@@ -336,11 +314,6 @@ func (b *Broker) TryProducerID() (int64, bool) { return b.producers.Try() }
 
 // WaitProducerID waits for a block allocation if no producer IDs are available.
 func (b *Broker) WaitProducerID(ctx context.Context) error { return b.producers.Wait(ctx) }
-
-// Controller sends a request of this broker to the active controller.
-func (b *Broker) Controller(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
-	return b.channel.Do(ctx, req)
-}
 
 // ReportDirectory queues a replica's directory assignment for the controller, without blocking. kafka.DirLost marks its
 // log as unusable.

@@ -105,7 +105,7 @@ func (b *imageBuilder) readKRaftVersion(batch record.Batch) {
 		if kind, err := record.ParseControlKey(rec.Key); err != nil || kind != record.KRaftVersion {
 			continue
 		}
-		if decoded, err := metadata.DecodeControl(metadata.ControlKRaftVersion, rec.Value); err == nil {
+		if decoded, err := metadata.DecodeControl(record.KRaftVersion, rec.Value); err == nil {
 			b.kraftVersion.Store(int32(decoded.(*metadata.KRaftVersion).KRaftVersion))
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -106,10 +107,7 @@ func (l *lifecycle) setState(s State) {
 }
 
 func (l *lifecycle) nudge() {
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	chans.Notify(l.wake)
 }
 
 // setReady requests unfencing, once the metadata is applied and the logs are recovered.
@@ -200,10 +198,8 @@ func (l *lifecycle) register(ctx context.Context) bool {
 			l.rejected.Store(&reason)
 			l.logger.Warn("broker registration rejected; retrying", "broker", l.opts.NodeID, "cause", reason)
 		}
-		select {
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, registerInterval) {
 			return false
-		case <-time.After(registerInterval):
 		}
 	}
 }
@@ -222,7 +218,7 @@ func (l *lifecycle) removalAdvice() string {
 func (l *lifecycle) unsupportedFeatures() []string {
 	var all []string
 	for name, level := range l.image().Features().All() {
-		i := slices.IndexFunc(l.opts.Features, func(f FeatureRange) bool {
+		i := slices.IndexFunc(l.opts.Features, func(f metadata.Feature) bool {
 			return f.Name == name && f.Min <= level && level <= f.Max
 		})
 		if i < 0 {
@@ -361,9 +357,7 @@ func (l *lifecycle) setHealth(problem string) {
 
 // closeOnce closes c if it is open. Only one goroutine may call it for a given channel.
 func closeOnce(c chan struct{}) {
-	select {
-	case <-c:
-	default:
+	if !chans.IsClosed(c) {
 		close(c)
 	}
 }

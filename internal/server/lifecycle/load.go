@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -28,9 +29,7 @@ func (b *Broker) reportLoad(ctx context.Context) {
 				return
 			}
 		}
-		select {
-		case <-time.After(loadInterval):
-		case <-ctx.Done():
+		if !chans.Sleep(ctx, loadInterval) {
 			return
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
@@ -59,14 +60,7 @@ func newNeighbors(b *Broker) *neighbors {
 // run pings until ctx ends. While a neighbor is silent, and once after that, each tick triggers a heartbeat.
 func (w *neighbors) run(ctx context.Context) {
 	defer w.pinging.Wait()
-	ticker := time.NewTicker(pingInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
+	for range chans.Ticks(ctx, pingInterval) {
 		changed := false
 		for _, n := range *w.watched.Load() {
 			if !n.reached.Load() {
@@ -79,10 +73,7 @@ func (w *neighbors) run(ctx context.Context) {
 			}
 			changed = changed || n.reported || missed >= reportAfter
 			n.reported = missed >= reportAfter
-			select {
-			case n.due <- struct{}{}:
-			default:
-			}
+			chans.Notify(n.due)
 		}
 		w.update(ctx, w.broker.Image())
 		if changed {

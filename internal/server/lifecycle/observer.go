@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/rpc"
@@ -112,10 +113,7 @@ func (o *observer) run(ctx context.Context) error {
 			last = reason
 			o.logger.Debug("metadata fetch failed; retrying", "cause", reason)
 		}
-		select {
-		case <-ctx.Done():
-		case <-time.After(observerBackoff):
-		}
+		chans.Sleep(ctx, observerBackoff)
 	}
 	return nil
 }

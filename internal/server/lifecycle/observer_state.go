@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
 
@@ -119,13 +120,9 @@ func (s *observerState) advance(highWatermark int64) []record.Batch {
 // records cannot be rolled back.
 func (s *observerState) truncate(divergingEpoch int32, divergingEnd int64) error {
 	target := min(divergingEnd, s.end.endOffset)
-	if divergingEpoch > 0 {
-		foundEpoch, foundEnd := s.epochs.EndOffsetFor(divergingEpoch, s.end.endOffset)
-		if foundEpoch == divergingEpoch {
-			target = min(foundEnd, divergingEnd)
-		} else if foundEnd >= 0 {
-			target = foundEnd
-		}
+	if divergingEpoch > 0 && divergingEnd >= 0 {
+		leaderEnd := partitionstate.OffsetAndEpoch{Offset: divergingEnd, Epoch: divergingEpoch}
+		target = partitionstate.TruncationFor(leaderEnd, s.epochs, s.highWatermark, s.end.endOffset).To
 	}
 	if target < max(s.highWatermark, s.applied) {
 		return fatalf("leader's log ends at %d in epoch %d, below the high watermark %d of this observer", divergingEnd,

@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // producerIDs hands out producer ids from blocks that the controller allocates
@@ -40,10 +42,7 @@ func (p *producerIDs) Next(ctx context.Context) (int64, error) {
 func (p *producerIDs) Try() (int64, bool) {
 	id, ok := p.take()
 	if !ok {
-		select {
-		case p.wanted <- struct{}{}:
-		default:
-		}
+		chans.Notify(p.wanted)
 	}
 	return id, ok
 }

@@ -240,7 +240,7 @@ func (r *round) hashOf(req *kmsg.OffsetCommitRequest) uint64 {
 func (r *round) commit(ctx context.Context, req *kmsg.OffsetCommitRequest, unreachable map[int32]bool) bool {
 	topic, exists := r.image.Topic(kafka.GroupTopic)
 	if !exists {
-		r.runner.opts.CreateGroupTopic()
+		r.runner.opts.CreateTopic(kafka.GroupTopic)
 		r.pending("this cluster has yet to create %s", kafka.GroupTopic)
 		return false
 	}

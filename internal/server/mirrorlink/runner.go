@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -36,10 +37,10 @@ type Options struct {
 	Source sourcedial.Options
 	// Partitions returns the state of the mirrored and promoted partitions that this broker leads.
 	Partitions func() []extension.MirrorPartition
-	// CreateGroupTopic starts creating __consumer_offsets, and must not block.
-	CreateGroupTopic func()
-	Logger           *slog.Logger
-	Ledger           *events.Ledger
+	// CreateTopic starts creating an internal topic, and must not block.
+	CreateTopic func(name string)
+	Logger      *slog.Logger
+	Ledger      *events.Ledger
 }
 
 // Runner runs a broker's share of the links. It is safe for concurrent use.
@@ -87,10 +88,7 @@ func (r *Runner) Apply(image *metadata.Image) {
 	if previous == nil {
 		r.running.Go(r.reportLeaders)
 	}
-	select {
-	case r.changed <- struct{}{}:
-	default:
-	}
+	chans.Notify(r.changed)
 	runsLinks := image.MirrorBroker() == r.opts.Broker.NodeID()
 	for name, running := range r.links {
 		current, exists := image.MirrorLink(name)

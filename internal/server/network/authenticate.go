@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security/authn"
 	"github.com/stelelog/stele/internal/server/network/budget"
@@ -301,10 +302,7 @@ func (c *conn) reply(r *Request, msg kmsg.Response) error {
 
 // reject sends the last response of a failed authentication, and returns cause. The delay slows password guessing.
 func (c *conn) reject(ctx context.Context, r *Request, msg kmsg.Response, cause error) error {
-	select {
-	case <-time.After(c.srv.opts.FailedAuthenticationDelay):
-	case <-ctx.Done():
-	}
+	chans.Sleep(ctx, c.srv.opts.FailedAuthenticationDelay)
 	if r != nil {
 		_ = c.reply(r, msg) // the connection closes in any case
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/protocol/wire"
@@ -122,9 +123,7 @@ func (c *conn) awaitQuota(key int16, size int) error {
 		if now.Sub(began) >= c.srv.opts.MaxIdle {
 			return errIdle
 		}
-		select {
-		case <-time.After(min(wait, peerCheck)):
-		case <-c.handling.Done():
+		if !chans.Sleep(c.handling, min(wait, peerCheck)) {
 			return context.Cause(c.handling)
 		}
 		if err := c.checkPeer(); err != nil {

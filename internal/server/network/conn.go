@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
@@ -430,10 +431,7 @@ func (c *conn) bodyReleased(n int) {
 }
 
 func (c *conn) wake() {
-	select {
-	case c.progress <- struct{}{}:
-	default:
-	}
+	chans.Notify(c.progress)
 }
 
 // enqueue passes the ownership of r to the responder, and starts one if there is none.

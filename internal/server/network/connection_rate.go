@@ -6,6 +6,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -41,10 +42,7 @@ func (s *Server) paceConnection(ln *listener, nc net.Conn) bool {
 	s.mu.Unlock()
 	if delay > 0 {
 		s.metrics.acceptDelayMillis.Add(uint64(ceilMillis(delay)))
-		select {
-		case <-time.After(delay):
-		case <-s.running.Done():
-		}
+		chans.Sleep(s.running, delay)
 	}
 	return true
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/quota"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security/authn"
@@ -77,9 +78,7 @@ func (s *Server) accept(ln *listener) {
 			// The usual cause is a lack of file descriptors, so an immediate retry would fail too.
 			pause = backoff.Next(pause, 5*time.Millisecond, time.Second)
 			s.log.Warn("accept failed; retrying", "listener", ln.name, "cause", err, "pause", pause)
-			select {
-			case <-time.After(pause):
-			case <-s.running.Done():
+			if !chans.Sleep(s.running, pause) {
 				return
 			}
 			continue

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 const (
@@ -191,10 +193,7 @@ func (e *pendingConn) release() bool {
 	e.element = nil
 	p.count--
 	p.shared -= max(0, e.bytes-pendingAllowance)
-	select {
-	case p.released <- struct{}{}:
-	default:
-	}
+	chans.Notify(p.released)
 	return true
 }
 

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // revocationInterval is how long a connection with a revoked credential stays open at most, if it is idle or waits for a
@@ -39,14 +41,7 @@ func (s *Server) watchRevocations() {
 	if !slices.ContainsFunc(s.listeners, func(ln *listener) bool { return ln.security != nil }) {
 		return
 	}
-	ticker := time.NewTicker(revocationInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ticker.C:
-			s.CloseRevoked()
-		case <-s.running.Done():
-			return
-		}
+	for range chans.Ticks(s.running, revocationInterval) {
+		s.CloseRevoked()
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
@@ -195,9 +196,7 @@ func (s *sourceReader) record(ctx context.Context, offset int64) (*record.Record
 		case !f.Pending() && offset < f.HighWatermark: // removed by compaction
 			return nil, nil
 		default: // in the remote tier, or above a new leader's high watermark
-			select {
-			case <-time.After(tier.PollInterval):
-			case <-ctx.Done():
+			if !chans.Sleep(ctx, tier.PollInterval) {
 				return nil, ctx.Err()
 			}
 		}

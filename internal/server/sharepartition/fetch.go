@@ -1,6 +1,7 @@
 package sharepartition
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -108,7 +109,7 @@ func (m *Manager) serve(ctx context.Context, req *Request, fetch bool) (*Result,
 		if len(in.Acknowledgements) > 0 || !fetch {
 			c, err := m.acknowledge(t.session, req, in)
 			out := res.entry(in.TopicIDPartition)
-			out.AcknowledgeErr, out.commits = firstError(out.AcknowledgeErr, err), append(out.commits, c)
+			out.AcknowledgeErr, out.commits = cmp.Or(out.AcknowledgeErr, err), append(out.commits, c)
 		}
 	}
 	for _, p := range t.unused {
@@ -124,7 +125,7 @@ func (m *Manager) serve(ctx context.Context, req *Request, fetch bool) (*Result,
 	for i := range res.Partitions {
 		out := &res.Partitions[i]
 		for _, c := range out.commits {
-			out.AcknowledgeErr = firstError(out.AcknowledgeErr, c.wait())
+			out.AcknowledgeErr = cmp.Or(out.AcknowledgeErr, c.wait())
 		}
 	}
 	f.confirm()
@@ -132,21 +133,14 @@ func (m *Manager) serve(ctx context.Context, req *Request, fetch bool) (*Result,
 	return res, nil
 }
 
-func firstError(a, b error) error {
-	if a != nil {
-		return a
-	}
-	return b
-}
-
 func (m *Manager) acknowledge(s *session, req *Request, in RequestPartition) (*commit, error) {
-	err := firstError(share.ValidateAcknowledgements(in.Acknowledgements, req.Renew), req.Check(in.TopicIDPartition))
+	err := cmp.Or(share.ValidateAcknowledgements(in.Acknowledgements, req.Renew), req.Check(in.TopicIDPartition))
 	if err != nil || len(in.Acknowledgements) == 0 {
 		return nil, err
 	}
 	p, err := m.partition(s, in.TopicIDPartition, false)
 	if p == nil {
-		return nil, firstError(err, errNothingAcquired)
+		return nil, cmp.Or(err, errNothingAcquired)
 	}
 	return p.acknowledge(s.member, in.Acknowledgements)
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
@@ -95,10 +96,7 @@ type waiter struct {
 }
 
 func (w *waiter) wake() {
-	select {
-	case w.woken <- struct{}{}:
-	default:
-	}
+	chans.Notify(w.woken)
 }
 
 func newPartition(m *Manager, g *group, hosted *replica.Partition, leaderEpoch int32) *partition {
@@ -158,14 +156,7 @@ func (p *partition) closeLocked(cause error) {
 
 // pause waits before the next attempt, and reports whether the partition is still open.
 func (p *partition) pause(tries int) bool {
-	timer := time.NewTimer(backoff.After(tries, firstPause, maxPause))
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-		return true
-	case <-p.life.Done():
-		return false
-	}
+	return chans.Sleep(p.life, backoff.After(tries, firstPause, maxPause))
 }
 
 func (p *partition) call(req share.Request) share.Reply {

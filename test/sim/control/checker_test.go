@@ -185,8 +185,8 @@ func (k *checker) control(b record.Batch) {
 	it := record.NewRecordIterator(b, record.Limits{})
 	defer it.Close()
 	for it.Next() {
-		kind, err := metadata.ParseControlKey(it.Record().Key)
-		if err != nil || kind != metadata.ControlVoters {
+		kind, err := record.ParseControlKey(it.Record().Key)
+		if err != nil || kind != record.KRaftVoters {
 			continue
 		}
 		rec, err := metadata.DecodeControl(kind, it.Record().Value)
