@@ -507,7 +507,10 @@ func (l *Log) restart(r Remote, producers producer.Table, reason string, disposa
 	if err != nil {
 		return l.offlineUnlessTyped("truncate", err)
 	}
-	l.event(Event{Kind: EventStartedAt, From: from, To: r.End, Bytes: bytes, Cause: keep.explain(reason)})
+	l.event(Event{
+		Kind: EventStartedAt, From: from, To: r.End, Bytes: bytes,
+		Cause: keep.explain(reason), Committed: disposal == Discard && bytes > 0,
+	})
 	return nil
 }
 

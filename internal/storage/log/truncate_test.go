@@ -340,3 +340,17 @@ func TestScanPastAnOlderHistoryAtTheLogStart(t *testing.T) {
 		v.Release()
 	}
 }
+
+func TestAFullTruncationIsAWarningOnlyIfItDiscardsCommittedRecords(t *testing.T) {
+	t.Parallel()
+	for startAt, wantWarning := range map[int64]bool{0: true, 10: false} {
+		x := fourSegments(t)
+		x.log.SetHighWatermark(4)
+		if err := x.log.TruncateFullyAndStartAt(startAt, "test"); err != nil {
+			t.Fatal(err)
+		}
+		if e := x.events[len(x.events)-1]; e.Kind != EventStartedAt || e.Committed != wantWarning {
+			t.Errorf("the event %q is a warning: %t, want %t", e, e.Committed, wantWarning)
+		}
+	}
+}
