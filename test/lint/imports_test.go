@@ -267,6 +267,17 @@ func TestFoldersImportOnlyEarlierFolders(t *testing.T) {
 	}
 }
 
+// A bug in code that the oracle shares with the broker could excuse the loss that it causes.
+func TestTheOracleSharesNoStorageCodeWithTheBroker(t *testing.T) {
+	t.Parallel()
+	for _, linked := range listPackages(t, "./test/sim/oracle")[0].Deps {
+		dir, ours := strings.CutPrefix(linked, module+"/")
+		if ours && !under(dir+"/", "internal/base") {
+			t.Errorf("test/sim/oracle links %s, want only packages of internal/base; decode the files in the oracle", dir)
+		}
+	}
+}
+
 // A program that imports package embedded gets the libraries of the console and of a store only if it asks for them.
 func TestEmbeddedLinksOnlyThePartsThatAProgramImports(t *testing.T) {
 	t.Parallel()

@@ -380,6 +380,7 @@ func (a *admin) deleteAndElect(ctx context.Context) {
 type deletion struct {
 	before       int64
 	epochs       leaderepoch.Cache
+	sent         time.Time
 	applied      time.Time // when the leader was seen to have applied it, or zero; the request may still have timed out
 	acknowledged bool
 }
@@ -412,7 +413,7 @@ func (a *admin) deleteFrom(ctx context.Context, k *topicKind, partition int) {
 	}
 	// One below the high watermark is often inside a batch.
 	p.Partition, p.Offset = int32(partition), max(0, one.Positions().HighWatermark-pick[int64](a.rng, 0, 0, 1))
-	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one)}
+	tp, d := topicPartition{k.name, p.Partition}, &deletion{before: p.Offset, epochs: epochsOf(one), sent: time.Now()}
 	a.w.mu.Lock()
 	a.w.deletions[tp] = append(a.w.deletions[tp], d)
 	a.w.mu.Unlock()

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // This file checks the continuous backup while the cluster runs. restore_test.go restores it.
@@ -131,18 +132,19 @@ func (r *remoteTier) checkRecoveryPoint(p *partitionState, by *process, point in
 		// even if it has come back with the successor.
 		start = max(start, l.expiredBelow)
 	}
+	losses := r.w.newJudge(p)
 	var excused []acknowledgement
 	for _, a := range l.acknowledged {
 		if !a.at.Before(reached) {
 			break
 		}
-		record := sought{offset: a.offset, id: a.id}
+		record := oracle.Sought{Offset: a.offset, ID: a.id}
 		// checkCompactedCopy judges what is missing below the end of a compacted copy.
 		maybeSuperseded := r.w.compacts(p) && a.offset < l.manifest.End()
-		if a.offset < start || maybeSuperseded || r.heldSince(p, record, time.Now()) {
+		if a.offset < start || maybeSuperseded || r.factsOf(p).HeldSince(record, time.Now()) {
 			continue
 		}
-		if err := r.w.judgeLoss(p, record, a.epoch); err != nil {
+		if err := losses.judgeLoss(record, a.epoch); err != nil {
 			return fmt.Errorf("the recovery point is %s, but the store, which ends at %d, lacks record %x of offset %d, "+
 				"acknowledged at %s: %w", reached.Sub(r.w.lines.began), l.manifest.End(), a.id, a.offset,
 				a.at.Sub(r.w.lines.began), err)
@@ -210,18 +212,18 @@ func (r *remoteTier) committedRecords(p *partitionState, entries []tier.Entry) (
 	id, l := kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}, r.log(p)
 	open := map[int64][]visible{} // by producer
 	for _, e := range slices.DeleteFunc(slices.Clone(entries), tier.Entry.Lost) {
-		err := readBatches(l.batches[e.Object], true, func(b *readBatch) error {
-			for _, one := range b.records {
-				record := visible{one.offset, one.id, string(one.key), one.value == nil}
+		err := oracle.ReadBatches(l.batches[e.Object], true, func(b *oracle.Batch) error {
+			for _, one := range b.Records {
+				record := visible{one.Offset, one.ID, string(one.Key), one.Value == nil}
 				switch {
-				case one.offset < e.Start || one.offset >= e.End:
-				case b.control && binary.BigEndian.Uint16(one.key[2:]) == 0:
-					delete(open, b.producer)
-				case b.control:
-					all = append(all, open[b.producer]...)
-					delete(open, b.producer)
-				case b.transactional:
-					open[b.producer] = append(open[b.producer], record)
+				case one.Offset < e.Start || one.Offset >= e.End:
+				case b.Control && binary.BigEndian.Uint16(one.Key[2:]) == 0:
+					delete(open, b.Producer)
+				case b.Control:
+					all = append(all, open[b.Producer]...)
+					delete(open, b.Producer)
+				case b.Transactional:
+					open[b.Producer] = append(open[b.Producer], record)
 				default:
 					all = append(all, record)
 				}

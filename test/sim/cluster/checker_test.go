@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // checker verifies the invariants on every replica of every partition.
@@ -71,7 +72,7 @@ type evidence struct {
 	judgedIn  int32 // the leader epoch in which a leader was found to have it
 }
 
-func (v *evidence) record() sought { return sought{offset: v.offset, id: v.id} }
+func (v *evidence) record() oracle.Sought { return oracle.Sought{Offset: v.offset, ID: v.id} }
 
 func newChecker(w *world) *checker {
 	return &checker{w: w, truth: map[recordKey]known{}, mirrors: map[mirrorKey]*mirror{}}
@@ -129,6 +130,7 @@ func (j *checker) check(whole bool) error {
 				if err != nil || one.Err() != nil {
 					continue
 				}
+				l.observe(one, false)
 				role := one.Role()
 				if role.Kind == partitionstate.RoleElected && !j.w.tiers(p) {
 					return fmt.Errorf("node %d waits for the store before it leads %s, which is not tiered", h.id, p)
@@ -254,7 +256,7 @@ func (j *checker) read(
 		if len(raw) == 0 {
 			return m, pos, nil
 		}
-		if err := readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
+		if err := oracle.ReadBatches(raw, p.topic.kind != nil, func(b *oracle.Batch) error {
 			m.noteAborts(p, b)
 			return j.take(m, p, b)
 		}); err != nil {
@@ -264,22 +266,22 @@ func (j *checker) read(
 }
 
 // noteAborts adds the records that b aborts to p.aborted.
-func (m *mirror) noteAborts(p *partitionState, b *readBatch) {
-	if !b.transactional || len(b.records) == 0 {
+func (m *mirror) noteAborts(p *partitionState, b *oracle.Batch) {
+	if !b.Transactional || len(b.Records) == 0 {
 		return
 	}
-	if !b.control {
-		for _, r := range b.records {
-			m.open[b.producer] = append(m.open[b.producer], entry{offset: r.offset, id: r.id})
+	if !b.Control {
+		for _, r := range b.Records {
+			m.open[b.Producer] = append(m.open[b.Producer], entry{offset: r.Offset, id: r.ID})
 		}
 		return
 	}
-	for _, e := range m.open[b.producer] {
-		if e.offset < b.base && binary.BigEndian.Uint16(b.records[0].key[2:]) == 0 { // higher ones are from an earlier read
+	for _, e := range m.open[b.Producer] {
+		if e.offset < b.Base && binary.BigEndian.Uint16(b.Records[0].Key[2:]) == 0 { // higher ones are from an earlier read
 			p.aborted = append(p.aborted, e.id)
 		}
 	}
-	delete(m.open, b.producer)
+	delete(m.open, b.Producer)
 }
 
 // readCompacted checks P1 and P4 on a log that has gaps and whose batches are rewritten.
@@ -290,21 +292,21 @@ func (j *checker) readCompacted(p *partitionState, one *replica.Partition) error
 		if err != nil || len(raw) == 0 {
 			return nil // an error means that the log was truncated, closed or moved meanwhile
 		}
-		err = readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
-			if b.base > next || b.last-b.base >= int64(len(b.records)) {
+		err = oracle.ReadBatches(raw, p.topic.kind != nil, func(b *oracle.Batch) error {
+			if b.Base > next || b.Last-b.Base >= int64(len(b.Records)) {
 				j.w.coverage.hit("compaction: gaps read")
 			}
-			next = b.last + 1
-			for _, r := range b.records {
-				at := recordKey{p, r.offset, b.epoch}
-				if r.offset <= last.offset || b.epoch < last.epoch {
-					return fmt.Errorf("P1: offset %d of epoch %d follows offset %d of epoch %d", r.offset, b.epoch,
+			next = b.Last + 1
+			for _, r := range b.Records {
+				at := recordKey{p, r.Offset, b.Epoch}
+				if r.Offset <= last.offset || b.Epoch < last.epoch {
+					return fmt.Errorf("P1: offset %d of epoch %d follows offset %d of epoch %d", r.Offset, b.Epoch,
 						last.offset, last.epoch)
 				}
-				if old, seen := j.truth[at]; seen && old.id != r.id {
-					return fmt.Errorf("P4: offset %d of epoch %d holds record %x, not %x", r.offset, b.epoch, r.id, old.id)
+				if old, seen := j.truth[at]; seen && old.id != r.ID {
+					return fmt.Errorf("P4: offset %d of epoch %d holds record %x, not %x", r.Offset, b.Epoch, r.ID, old.id)
 				}
-				j.truth[at], last = known{id: r.id}, entry{offset: r.offset, epoch: b.epoch}
+				j.truth[at], last = known{id: r.ID}, entry{offset: r.Offset, epoch: b.Epoch}
 			}
 			return nil
 		})
@@ -318,10 +320,10 @@ var errEnough = fmt.Errorf("enough")
 
 // same reports whether the record is still there.
 func same(raw []byte, e entry, ids bool) (is bool) {
-	_ = readBatches(raw, ids, func(b *readBatch) error {
-		for _, r := range b.records {
-			if r.offset == e.offset {
-				is = b.epoch == e.epoch && b.crc == e.crc && r.id == e.id
+	_ = oracle.ReadBatches(raw, ids, func(b *oracle.Batch) error {
+		for _, r := range b.Records {
+			if r.Offset == e.offset {
+				is = b.Epoch == e.epoch && b.CRC == e.crc && r.ID == e.id
 			}
 		}
 		return errEnough
@@ -337,16 +339,16 @@ func (j *checker) space() []byte {
 }
 
 // take adds a batch to a mirror (P1) and compares it with the other replicas (P4, P7).
-func (j *checker) take(m *mirror, p *partitionState, b *readBatch) error {
-	if len(b.records) == 0 {
+func (j *checker) take(m *mirror, p *partitionState, b *oracle.Batch) error {
+	if len(b.Records) == 0 {
 		return nil
 	}
 	p.noteSize(b)
-	for _, r := range b.records {
-		if r.offset < m.end() {
+	for _, r := range b.Records {
+		if r.Offset < m.end() {
 			continue // the batch began below the log start, or is known
 		}
-		e := entry{offset: r.offset, id: r.id, crc: b.crc, epoch: b.epoch, control: b.control}
+		e := entry{offset: r.Offset, id: r.ID, crc: b.CRC, epoch: b.Epoch, control: b.Control}
 		k := known{
 			id: e.id, crc: e.crc, before: -1, beforeIn: -1, broker: m.l.h.id, brokerRun: m.l.number,
 			begins: len(m.entries) == 0,
@@ -388,8 +390,9 @@ func (j *checker) leads(m *mirror, p *partitionState, role *partitionstate.Role,
 	} else if !ok {
 		return nil // the checker has not replayed this epoch yet
 	}
+	losses := j.w.newJudge(p)
 	for i := range p.evidence {
-		if err := j.has(m, p, &p.evidence[i], role.LeaderEpoch, hw); err != nil {
+		if err := m.checkHas(losses, &p.evidence[i], role.LeaderEpoch, hw); err != nil {
 			return err
 		}
 	}
@@ -426,8 +429,8 @@ func (j *checker) leads(m *mirror, p *partitionState, role *partitionstate.Role,
 	return nil
 }
 
-// has checks that a leader's log contains a committed record.
-func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw int64) error {
+// checkHas checks that a leader's log contains a committed record.
+func (m *mirror) checkHas(losses *judge, v *evidence, epoch int32, hw int64) error {
 	if v.judgedIn >= epoch || v.offset < m.start {
 		return nil
 	}
@@ -443,7 +446,7 @@ func (j *checker) has(m *mirror, p *partitionState, v *evidence, epoch int32, hw
 	if epoch <= v.high {
 		return nil // an older leader, whose log may still be truncated
 	}
-	objection := j.w.judgeLoss(p, v.record(), v.low)
+	objection := losses.judgeLoss(v.record(), v.low)
 	if objection == nil {
 		v.what = ""
 		return nil

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/sim/oracle"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 
@@ -407,30 +408,30 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		return
 	}
 	op.fetched(from.epoch, one.HighWatermark)
-	err = readBatches(one.RecordBatches, true, func(b *readBatch) error {
-		for _, rec := range b.records {
-			if rec.offset < at.offset {
+	err = oracle.ReadBatches(one.RecordBatches, true, func(b *oracle.Batch) error {
+		for _, rec := range b.Records {
+			if rec.Offset < at.offset {
 				continue
 			}
-			if rec.offset >= one.HighWatermark {
-				return fmt.Errorf("P6: offset %d was given at high watermark %d", rec.offset, one.HighWatermark)
+			if rec.Offset >= one.HighWatermark {
+				return fmt.Errorf("P6: offset %d was given at high watermark %d", rec.Offset, one.HighWatermark)
 			}
-			if rec.offset != at.offset && at.offset >= one.LogStartOffset &&
+			if rec.Offset != at.offset && at.offset >= one.LogStartOffset &&
 				!c.w.remote.skips(t.id, int32(partition), at.offset) {
-				return fmt.Errorf("offset %d was given, %d is due, log start %d", rec.offset, at.offset,
+				return fmt.Errorf("offset %d was given, %d is due, log start %d", rec.Offset, at.offset,
 					one.LogStartOffset)
 			}
-			if b.epoch > from.epoch {
+			if b.Epoch > from.epoch {
 				return fmt.Errorf("offset %d has epoch %d, and epoch %d was asked for: a fenced epoch was answered",
-					rec.offset, b.epoch, from.epoch)
+					rec.Offset, b.Epoch, from.epoch)
 			}
-			if b.epoch < at.epoch {
-				return fmt.Errorf("P1: offset %d has epoch %d, the one before %d", rec.offset, b.epoch, at.epoch)
+			if b.Epoch < at.epoch {
+				return fmt.Errorf("P1: offset %d has epoch %d, the one before %d", rec.Offset, b.Epoch, at.epoch)
 			}
-			at.offset, at.epoch = rec.offset+1, b.epoch
+			at.offset, at.epoch = rec.Offset+1, b.Epoch
 			c.w.coverage.hit("records: consumed")
 			c.w.promise(t.id, int32(partition), evidence{
-				offset: rec.offset, id: rec.id, low: from.epoch, high: from.epoch, what: "shown to a consumer",
+				offset: rec.Offset, id: rec.ID, low: from.epoch, high: from.epoch, what: "shown to a consumer",
 				judgedIn: -1,
 			})
 		}

@@ -14,6 +14,8 @@ import (
 	"testing/cryptotest"
 	"testing/synctest"
 	"time"
+
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // number returns an environment variable's value, or its default.
@@ -35,6 +37,7 @@ const (
 type result struct {
 	Failure string
 	Counts  map[string]int
+	Excuses map[oracle.Excuse]int
 }
 
 // P1 to P11 hold after every step under the faults of plan, and the healed cluster converges. SEED is the first seed and
@@ -65,8 +68,14 @@ func (s simulation) test(t *testing.T) {
 	}
 	test := t.Name()
 	seen, first, n := newCoverage(), number("SEED", 1), number("SEEDS", 2)
+	var excuses oracle.Tally
 	t.Cleanup(func() {
 		t.Logf("%d seeds from %d:\n%s", n, first, seen)
+		table, err := excuses.Report()
+		t.Logf("excuses:\n%s", table)
+		if err != nil {
+			t.Error(err)
+		}
 		// Counts vary more in short runs, so the minimum falls faster than the seeds: 20 at 400, 5 at 200, 1 at 90.
 		minimum := min(n*n/8000, 20)
 		if rare := seen.below(s.required, minimum); len(rare) > 0 && !t.Failed() {
@@ -86,6 +95,7 @@ func (s simulation) test(t *testing.T) {
 				t.Fatalf("%s\ntrace: %s\nreplay: SEED=%d SEEDS=1 go run ./test/sim/replay -run %s", r.Failure,
 					save(t, name, trace), first+i, test)
 			}
+			excuses.AddSeed(r.Excuses)
 			for row, count := range r.Counts {
 				seen.add(row, count)
 			}
@@ -141,7 +151,7 @@ func (s simulation) work(t *testing.T, seed uint64) {
 				r.Failure = err.Error()
 			}
 		}()
-		r.Counts = trace.coverage.counts
+		r.Counts, r.Excuses = trace.coverage.counts, trace.coverage.excuses
 		encoded, _ := json.Marshal(r) // cannot fail
 		fmt.Printf("%s%s\n", resultPrefix, encoded)
 	})

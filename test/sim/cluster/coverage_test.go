@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // required are the cases that a long run must cover, among them follower response handling (4.2), truncation (4.3), out-of-range offsets
@@ -55,7 +56,8 @@ var required = []string{
 	"backup: recovery points checked", "backup: compacted copies rewritten", "backup: offsets restored",
 	"backup: restores run again", "admin: topic undeleted",
 	"admin: topic setting changed", "share: records delivered again",
-	"records: lost, an unclean election was chosen", "records: lost, no reachable copy was left",
+	"records " + string(oracle.UncleanElectionChosen), "records " + string(oracle.NoReachableCopy),
+	"truncate: committed records, reported and kept",
 	"records: lost, and reported with their offsets", "faults: power cut after a clean shutdown",
 	"balancer: started for broker-draining", "balancer: started for broker-gone", "balancer: started for replica-balance",
 	"balancer: started for leader-balance", "balancer: completed", "balancer: cancelled", "balancer: at rest, and even",
@@ -65,11 +67,21 @@ var required = []string{
 
 // coverage counts what happened in one run or in many.
 type coverage struct {
-	mu     sync.Mutex
-	counts map[string]int
+	mu      sync.Mutex
+	counts  map[string]int
+	excuses map[oracle.Excuse]int // of one run
 }
 
-func newCoverage() *coverage { return &coverage{counts: map[string]int{}} }
+func newCoverage() *coverage {
+	return &coverage{counts: map[string]int{}, excuses: map[oracle.Excuse]int{}}
+}
+
+// excuse counts one use of an excuse.
+func (c *coverage) excuse(e oracle.Excuse) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.excuses[e]++
+}
 
 func (c *coverage) hit(row string) { c.add(row, 1) }
 

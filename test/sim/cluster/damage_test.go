@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // This file has the faults that change stored data behind a node's back.
@@ -127,8 +128,8 @@ func (h *host) metadataEnd() (end int64) {
 		}
 		raw, _ := vfs.ReadFile(h.disks, name) // a segment that was deleted meanwhile is not the last one
 		// A torn batch ends the log.
-		_ = readBatches(raw, false, func(b *readBatch) error {
-			end = max(end, b.last+1)
+		_ = oracle.ReadBatches(raw, false, func(b *oracle.Batch) error {
+			end = max(end, b.Last+1)
 			return nil
 		})
 	}
@@ -239,7 +240,7 @@ func checksummedByte(segment []byte, rng *rand.Rand) int {
 
 // flipped reports whether err is a wrong checksum that damageFile explains.
 func (w *world) flipped(partition string, err error) bool {
-	if !errors.Is(err, errChecksum) || !w.lossless {
+	if !errors.Is(err, oracle.ErrChecksum) || !w.lossless {
 		return false
 	}
 	h := w.hosts[w.fragile-1]
@@ -258,7 +259,7 @@ func (w *world) flipped(partition string, err error) bool {
 func (h *host) unidentifiedDirs(partition string) (dirs []string) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	for _, logDir := range logDirs {
+	for _, logDir := range oracle.LogDirs {
 		dir := path.Join(logDir, partition)
 		id, err := log.ReadPartitionMetadata(h.disks, dir)
 		identified := err == nil && h.w.decided.topics[id] != nil
@@ -354,7 +355,7 @@ func (h *host) replaceDamagedDisks() {
 	if damaged {
 		h.w.lines.logf("the operator replaces the log directories of node %d", h.id)
 		h.w.coverage.hit("damaged files: the operator replaced the disks")
-		h.wipe(logDirs...)
+		h.wipe(oracle.LogDirs...)
 	}
 }
 
@@ -397,9 +398,9 @@ func (r *remoteTier) idsIn(key string) (ids []uint64) {
 	defer r.w.mu.Unlock()
 	raw, _, _ := r.bucket.Store.Get(context.Background(), key) // a deleted object has none
 	// The first thing that is not a batch ends the records.
-	_ = readBatches(raw, true, func(b *readBatch) error {
-		for _, one := range b.records {
-			ids = append(ids, one.id)
+	_ = oracle.ReadBatches(raw, true, func(b *oracle.Batch) error {
+		for _, one := range b.Records {
+			ids = append(ids, one.ID)
 		}
 		return nil
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // decisions is the cluster state replayed from the committed metadata log.
@@ -76,7 +77,7 @@ type partitionState struct {
 	evidence  []evidence
 	frontier  *evidence    // highest record acknowledged or consumed
 	dirs      []kafka.UUID // of the replicas
-	elections []election
+	elections []oracle.Election
 
 	// These are for checkRetention: the highest log start offset and end offset seen, and the bytes at each offset.
 	retainedFrom, seenEnd int64
@@ -146,25 +147,25 @@ func (d *decisions) read(disks *vfs.Mem, from place, end int64) error {
 	if n, _ := f.ReadAt(raw, at); n < len(raw) {
 		raw = raw[:n]
 	}
-	err = readBatches(raw, false, func(b *readBatch) error {
-		if b.last >= end || b.base > d.next { // a log that starts at a snapshot may not reach back far enough
+	err = oracle.ReadBatches(raw, false, func(b *oracle.Batch) error {
+		if b.Last >= end || b.Base > d.next { // a log that starts at a snapshot may not reach back far enough
 			return errEnough
 		}
-		d.places[from] += int64(b.size)
-		if b.base < d.next {
+		d.places[from] += int64(b.Size)
+		if b.Base < d.next {
 			return nil
 		}
-		d.next, d.written = b.last+1, time.UnixMilli(b.maxTimestamp)
-		if b.control {
+		d.next, d.written = b.Last+1, time.UnixMilli(b.MaxTimestamp)
+		if b.Control {
 			return nil
 		}
-		for _, r := range b.records {
-			rec, _, err := metadata.DecodeRecord(r.value)
+		for _, r := range b.Records {
+			rec, _, err := metadata.DecodeRecord(r.Value)
 			if err != nil {
-				return fmt.Errorf("metadata record at offset %d: %w", r.offset, err)
+				return fmt.Errorf("metadata record at offset %d: %w", r.Offset, err)
 			}
-			if err := d.take(r.offset, rec); err != nil {
-				return fmt.Errorf("metadata record at offset %d: %w", r.offset, err)
+			if err := d.take(r.Offset, rec); err != nil {
+				return fmt.Errorf("metadata record at offset %d: %w", r.Offset, err)
 			}
 		}
 		return nil

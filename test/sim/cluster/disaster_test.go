@@ -23,6 +23,7 @@ import (
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/control/quorumrecovery"
 	"github.com/stelelog/stele/internal/node/datadir"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // A disaster rewinds, copies or replaces the metadata log, so the checker cannot follow the cluster through it. It
@@ -248,12 +249,13 @@ func (d *disaster) recoverQuorum() error {
 	// Only records that the plan has warned of, and that no survivor has, are given up.
 	for partition, from := range lostFrom {
 		name := fmt.Sprint(disasterTopic, "-", partition)
-		copies := slices.Concat(readCopy(survivors[0].disks, name), readCopy(survivors[1].disks, name))
+		var reader oracle.Reader
+		copies := slices.Concat(reader.Copy(survivors[0].disks, name), reader.Copy(survivors[1].disks, name))
 		uploaded := d.inStore()
 		maps.DeleteFunc(d.promised, func(at recordPlace, id uint64) bool {
 			warned := at.partition == partition && at.offset >= from
 			inRemoteTier := d.tiering && uploaded[id] // no leader reads a mere backup
-			return warned && !inRemoteTier && !copies.has(sought{offset: at.offset, id: id})
+			return warned && !inRemoteTier && !copies.Has(oracle.Sought{Offset: at.offset, ID: id})
 		})
 	}
 	d.resume()
@@ -526,11 +528,11 @@ func (d *disaster) read() (records, error) {
 				if end = one.HighWatermark; len(one.RecordBatches) == 0 && next < end {
 					return errors.New("the response is empty")
 				}
-				return readBatches(one.RecordBatches, true, func(b *readBatch) error {
-					for _, r := range b.records {
-						found[recordPlace{partition, r.offset}] = r.id
+				return oracle.ReadBatches(one.RecordBatches, true, func(b *oracle.Batch) error {
+					for _, r := range b.Records {
+						found[recordPlace{partition, r.Offset}] = r.ID
 					}
-					next = b.last + 1
+					next = b.Last + 1
 					return nil
 				})
 			})

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // history is what the writers sent and were told. In a lossless scenario it decides what read_committed must return.
@@ -109,18 +110,18 @@ func readCommitted(h *host, p *partitionState) (all []visible, err error) {
 		} else if err != nil {
 			time.Sleep(time.Second) // a request to the remote store may have hung since before the faults ended
 		}
-		err = readBatches(raw, p.topic.kind != nil, func(b *readBatch) error {
-			for len(pending) > 0 && pending[0].FirstOffset <= b.last {
+		err = oracle.ReadBatches(raw, p.topic.kind != nil, func(b *oracle.Batch) error {
+			for len(pending) > 0 && pending[0].FirstOffset <= b.Last {
 				aborting[pending[0].ProducerID], pending = true, pending[1:]
 			}
-			for _, r := range b.records {
-				if b.control && binary.BigEndian.Uint16(r.key[2:]) == 0 {
-					delete(aborting, b.producer)
-				} else if !b.control && r.offset >= offset && !(b.transactional && aborting[b.producer]) {
-					all = append(all, visible{r.offset, r.id, string(r.key), r.value == nil})
+			for _, r := range b.Records {
+				if b.Control && binary.BigEndian.Uint16(r.Key[2:]) == 0 {
+					delete(aborting, b.Producer)
+				} else if !b.Control && r.Offset >= offset && !(b.Transactional && aborting[b.Producer]) {
+					all = append(all, visible{r.Offset, r.ID, string(r.Key), r.Value == nil})
 				}
 			}
-			offset, idle = b.last+1, 0
+			offset, idle = b.Last+1, 0
 			return nil
 		})
 		if err != nil {

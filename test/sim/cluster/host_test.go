@@ -15,11 +15,13 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/test/sim/oracle"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 
@@ -42,7 +44,10 @@ type host struct {
 	wiped   time.Time // when a disk was replaced last
 	damaged []string  // the files that faults have damaged
 	// past has the earlier contents of the disks, by partition.
-	past map[string][]pastCopy
+	past   map[string][]oracle.PastCopy
+	reader oracle.Reader
+	// truncations has the truncations of committed records by all processes of the host.
+	truncations []truncation
 }
 
 // process is one incarnation of a node.
@@ -62,6 +67,12 @@ type process struct {
 
 	circling sync.Mutex
 	circles  map[*replica.Partition]int // consecutive divergences
+
+	// h.mu guards these.
+	observed   map[kafka.TopicIDPartition]observation
+	diskErrors []diskError
+	// noteRejected has the time, by the process's clock, since which a full disk has rejected the note in a directory.
+	noteRejected sync.Map
 
 	broken   atomic.Pointer[brokenDisk]
 	sick     atomic.Pointer[sickDisk]
@@ -134,7 +145,7 @@ func (h *host) start() {
 	h.lives++
 	l := &process{
 		h: h, number: h.lives, net: h.w.net.Attach(h.w.machine(h.id)), fault: vfs.NewFault(h.disks), began: time.Now(),
-		ended: make(chan struct{}),
+		ended: make(chan struct{}), observed: map[kafka.TopicIDPartition]observation{},
 	}
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.fault.Watch(l.operation)
@@ -142,10 +153,26 @@ func (h *host) start() {
 	h.w.running.Go(func() { l.run(h.w.nodeConfig(h.id)) })
 }
 
-// operation returns the failure to inject into op, if any.
+// clock returns the time that the process sees.
+func (l *process) clock() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) }
+
+// operation precedes every file operation of the process. It returns the failure to inject, if any.
 func (l *process) operation(op vfs.Operation) *vfs.Failure {
 	l.awaitDisk(op)
 	l.saveBefore(op)
+	l.observeBefore(op)
+	failure := l.failureOf(op)
+	if failure != nil {
+		l.h.mu.Lock()
+		l.diskErrors = append(l.diskErrors, diskError{time.Now(), op.Name, failure.Err})
+		l.h.mu.Unlock()
+	}
+	l.noteDeletionOnFullDisk(op, failure)
+	return failure
+}
+
+// failureOf returns how a broken disk makes op fail, or nil.
+func (l *process) failureOf(op vfs.Operation) *vfs.Failure {
 	b := l.broken.Load()
 	if b == nil || !strings.Contains(op.Name, b.part) {
 		return nil
@@ -171,7 +198,7 @@ func (l *process) run(c *config.Broker) {
 	logger := slog.New(&lineHandler{l: h.w.lines, who: name})
 	n, err := node.Start(l.ctx, c, logger, node.Options{
 		FS: l.fault, Listen: l.net.Listen, Dial: l.net.Dial, Leader: l.leader, Follow: l.followed, Store: l.store(),
-		Now: func() time.Time { return time.Now().Add(time.Duration(l.skew.Load())) },
+		Now: l.clock,
 	})
 	if err == nil {
 		l.node.Store(n)
@@ -322,6 +349,7 @@ func (l *process) hasOfflineDirectory() bool {
 // followed counts follower events and checks that no leader sends records below the follower's log end offset or epoch.
 func (l *process) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
+	l.observe(e.Partition, e.Truncation != nil)
 	l.circling.Lock()
 	if e.Truncation == nil && !e.Response.Diverging && e.Step == partitionstate.FollowAppend {
 		delete(l.circles, e.Partition)

@@ -73,7 +73,7 @@ func (c call) after(rule string, epoch int32, offset int64) {
 	if epoch > c.p.leaderEpoch || c.p.chosenBetween(epoch, c.p.leaderEpoch) {
 		return
 	}
-	objection := w.judgeLoss(c.p, v.record(), v.low)
+	objection := w.newJudge(c.p).judgeLoss(v.record(), v.low)
 	if objection == nil {
 		return
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -25,9 +24,8 @@ type lines struct {
 	putBack          atomic.Bool
 	withoutDirectory sync.Map
 	// notKept has the key of replicaOf for each replica whose records a full disk did not let its node keep at the deletion of
-	// the topic. If the topic is undeleted, that replica is really missing too. notKeptByID has the topic ID and the
-	// partition of each, separated by a space.
-	notKept, notKeptByID sync.Map
+	// the topic. If the topic is undeleted, that replica is really missing too.
+	notKept sync.Map
 
 	mu    sync.Mutex
 	began time.Time
@@ -81,10 +79,6 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 		h.l.swapped.Store(true)
 		h.l.coverage.hit("admin: directory move completed")
 	}
-	if r.Message == "deleting discarded records early, because the disk stayed full" {
-		h.l.notKept.Store(h.replicaOf(r), true)
-		h.l.notKeptByID.Store(attribute(r, "topicId")+" "+attribute(r, "partition"), true)
-	}
 	if r.Message == "partition directory was removed or emptied" {
 		_, wasNotKept := h.l.notKept.Load(h.replicaOf(r))
 		if wasNotKept || h.l.putBack.Load() {
@@ -107,17 +101,6 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 	})
 	h.l.add(line{who: h.who, record: r, attrs: h.attrs})
 	return nil
-}
-
-// attribute returns the value of an attribute of a log line, or nothing.
-func attribute(r slog.Record, key string) (value string) {
-	r.Attrs(func(a slog.Attr) bool {
-		if a.Key == key {
-			value = a.Value.String()
-		}
-		return true
-	})
-	return value
 }
 
 // hasMissingDirectory reports whether a node has rightly found a partition directory missing.
@@ -174,16 +157,6 @@ type offsetRange struct{ from, to int64 }
 // warnings returns the attributes of each warning or error that a node, but not a clone, has logged since a time.
 func (l *lines) warnings(since time.Time) []map[string]string {
 	return l.attributesOf(func(one line) bool { return one.record.Level >= slog.LevelWarn && !one.at.Before(since) })
-}
-
-// deletedBefore reports whether a leader has applied a DeleteRecords request to an offset before a time. The client of
-// that request may learn of it much later.
-func (l *lines) deletedBefore(p *partitionState, offset int64, at time.Time) bool {
-	isEarlierMove := func(one line) bool { return one.record.Message == "log start offset moved" && one.at.Before(at) }
-	return slices.ContainsFunc(l.attributesOf(isEarlierMove), func(attrs map[string]string) bool {
-		to, _ := strconv.ParseInt(attrs["to"], 10, 64)
-		return attrs["topic"]+"-"+attrs["partition"] == p.String() && attrs["cause"] == "DeleteRecords" && offset < to
-	})
 }
 
 // attributesOf returns the attributes of each selected line that a node, but not a clone, has logged. It adds the attribute

@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // This file has the checks of TestMirrorSim that compare the two clusters.
@@ -59,14 +60,14 @@ func (w *world) readLeader(p *partitionState) (logContent, error) {
 		if err != nil || len(raw) == 0 {
 			return content, err
 		}
-		err = readBatches(raw, true, func(b *readBatch) error {
-			for _, r := range b.records {
-				if r.offset >= content.start {
-					e := entry{offset: r.offset, id: r.id, crc: b.crc, epoch: b.epoch, control: b.control}
-					content.records = append(content.records, logged{e, b.producer})
+		err = oracle.ReadBatches(raw, true, func(b *oracle.Batch) error {
+			for _, r := range b.Records {
+				if r.Offset >= content.start {
+					e := entry{offset: r.Offset, id: r.ID, crc: b.CRC, epoch: b.Epoch, control: b.Control}
+					content.records = append(content.records, logged{e, b.Producer})
 				}
 			}
-			next = b.last + 1
+			next = b.Last + 1
 			return nil
 		})
 		if err != nil {
@@ -151,26 +152,23 @@ func (w *world) forgetPromisesFrom(p *partitionState, offset int64) {
 
 // discardedRecords returns the IDs of a partition's records in the directories that are kept for inspection.
 func (w *world) discardedRecords(p *partitionState) map[uint64]bool {
+	var reader oracle.Reader
 	ids := map[uint64]bool{}
 	for _, h := range w.hosts {
 		h.mu.Lock()
 		disks := h.disks
 		h.mu.Unlock()
-		for _, dir := range logDirs {
+		for _, dir := range oracle.LogDirs {
 			entries, _ := disks.ReadDir(dir) // an empty disk has none
 			for _, e := range entries {
 				if !strings.HasPrefix(e.Name(), p.String()+".") || !strings.HasSuffix(e.Name(), "-delete") {
 					continue
 				}
-				discarded, _ := readLog(disks, path.Join(dir, e.Name()))
-				for _, segment := range discarded.segments {
-					_ = readBatches(segment, true, func(b *readBatch) error { // a crash may have torn one host's copy
-						for _, r := range b.records {
-							ids[r.id] = true
-						}
-						return nil
-					})
-				}
+				reader.Directory(disks, path.Join(dir, e.Name())).EachBatch(func(b *oracle.Batch) {
+					for _, r := range b.Records {
+						ids[r.ID] = true
+					}
+				})
 			}
 		}
 	}

@@ -7,31 +7,12 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
-// This file decides whether a committed record may be lost:
-//
-//	A record may be lost only if no reachable copy was left, or the topic's settings or an operator chose the loss.
-//	Every loss of which evidence survives must be reported, with its offsets.
-//
-// It relies on what the disks and the store held (copies_test.go), and not on what the controller calls unclean.
-// world.mu guards everything here.
-
-// election is a change of leader in the metadata log.
-type election struct {
-	epoch, leader int32
-	// The controller decided between from and to, which are two reads of the metadata log.
-	from, to time.Time
-	// unclean is set if the controller has reported that records may be lost.
-	unclean bool
-	// chosen is set for an unclean election that the topic's settings allowed or an operator requested.
-	chosen   bool
-	replicas []int32
-	// inSync are the replicas for which a clean election must wait, however long they are away.
-	inSync []int32
-	// reachable are the replicas that were readable, on brokers that the controller was in contact with.
-	reachable []int32
-}
+// This file gives package oracle the facts from which it judges a loss, and checks that every loss of which evidence survives
+// was reported with its offsets. world.mu guards everything here.
 
 // requestLifetime bounds how long the network can delay an operator's request for an unclean election.
 const requestLifetime = time.Minute
@@ -44,13 +25,13 @@ func (w *world) uncleanRequested(p *partitionState) bool {
 // noteElection records that p, whose state was was, gets a leader.
 func (d *decisions) noteElection(was, p *partitionState, leader int32, unclean bool) {
 	requested := d.w.uncleanRequested(p)
-	e := election{
-		epoch: was.leaderEpoch + 1, leader: leader, from: d.caughtUp, to: time.Now(), replicas: p.replicas, unclean: unclean,
-		chosen: unclean && (p.topic.unclean || requested), inSync: slices.Concat(was.isr, was.elr, was.lastKnown),
+	e := oracle.Election{
+		Epoch: was.leaderEpoch + 1, Leader: leader, From: d.caughtUp, To: time.Now(), Replicas: p.replicas, Unclean: unclean,
+		Chosen: unclean && (p.topic.unclean || requested), InSync: slices.Concat(was.isr, was.elr, was.lastKnown),
 	}
 	for _, id := range p.replicas {
 		if d.reachable(p, id) {
-			e.reachable = append(e.reachable, id)
+			e.Reachable = append(e.Reachable, id)
 		}
 	}
 	p.elections = append(p.elections, e)
@@ -76,130 +57,66 @@ func (d *decisions) reachable(p *partitionState, id int32) bool {
 
 // chosenBetween reports whether an epoch in (from, to] began with an unclean election that somebody chose.
 func (p *partitionState) chosenBetween(from, to int32) bool {
-	return slices.ContainsFunc(p.elections, func(e election) bool { return e.chosen && e.epoch > from && e.epoch <= to })
+	return slices.ContainsFunc(p.elections, func(e oracle.Election) bool {
+		return e.Chosen && e.Epoch > from && e.Epoch <= to
+	})
 }
 
 // loss is a record whose loss the oracle has accepted.
 type loss struct {
-	p      *partitionState
-	record sought
-	since  time.Time
+	oracle.Loss
+	p *partitionState
 }
+
+// factsOf returns what the oracle needs to know about a partition.
+func (w *world) factsOf(p *partitionState) *oracle.Partition {
+	facts := &oracle.Partition{Elections: p.elections, Tiered: w.tiers(p), Eligible: w.eligible}
+	for _, h := range w.hosts {
+		facts.Hosts = append(facts.Hosts, h.historyOf(p))
+	}
+	for _, d := range w.deletions[p.key()] {
+		facts.Deletions = append(facts.Deletions, oracle.Deletion{Before: d.before, Sent: d.sent, Applied: !d.applied.IsZero()})
+	}
+	if w.remote != nil {
+		facts.Store = w.remote.factsOf(p)
+	}
+	return facts
+}
+
+func (r *remoteTier) factsOf(p *partitionState) oracle.Store {
+	return oracle.Store{Records: r.log(p).records, Outages: r.outages}
+}
+
+// judge judges the records that one check finds missing from a partition. One election can lose a thousand records, so
+// a judge reads the disks only once. It is valid until world.mu is released.
+type judge struct {
+	w     *world
+	p     *partitionState
+	facts *oracle.Partition // nil until a record is missing
+}
+
+func (w *world) newJudge(p *partitionState) *judge { return &judge{w: w, p: p} }
 
 // judgeLoss returns nil if a record that was committed in a leader epoch may be lost, and otherwise says why not.
-func (w *world) judgeLoss(p *partitionState, s sought, committedIn int32) error {
-	if w.mustLoseNothing(p) {
+func (j *judge) judgeLoss(s oracle.Sought, committedIn int32) error {
+	w := j.w
+	if w.mustLoseNothing(j.p) {
 		return errors.New("the faults of this seed allow no loss")
 	}
-	var destroyed time.Time
-	for _, h := range w.hosts {
-		if at := h.setBackAt(p, s); at.After(destroyed) {
-			destroyed = at
-		}
+	if j.facts == nil {
+		j.facts = w.factsOf(j.p)
 	}
-	accept := func(why string, since time.Time) error {
-		w.coverage.hit("records: lost, " + why)
-		w.losses = append(w.losses, loss{p, s, since})
-		return nil
+	accepted, err := j.facts.JudgeLoss(s, committedIn)
+	if err != nil {
+		return err
 	}
-	objection := errors.New("every leader since had it when it was elected")
-	for _, e := range p.elections {
-		lacked := func(c diskCopy) bool { return c.lacks(s) || w.inOtherHistory(p, s, c) }
-		copies := w.hosts[e.leader-1].copiesDuring(p, e.from, e.to)
-		if e.chosen || w.isEarlierAttempt(p, s, e.epoch, copies[0]) {
-			// The winner may have had an uncommitted attempt to write the same record at the same offset, and have truncated
-			// it as a follower just before the election.
-			copies = append(copies, w.hosts[e.leader-1].copiesDuring(p, e.to, e.to)...)
-		}
-		if e.epoch <= committedIn || !slices.ContainsFunc(copies, lacked) {
-			continue
-		}
-		if e.chosen {
-			return accept("an unclean election was chosen", e.from)
-		}
-		// Without eligible leader replicas, the operator has chosen that the last ISR member is elected as it is.
-		// In a tiered partition that does not explain a record which the leader could have found in the store.
-		lostAt := w.hosts[e.leader-1].setBackAt(p, s)
-		if w.tiers(p) && w.remote.reachableFor(e) {
-			lostAt = w.hosts[e.leader-1].destroyedAt(p, s)
-		}
-		lostOwnCopy := slices.Contains(e.inSync, e.leader) && !lostAt.IsZero()
-		if !w.eligible && lostOwnCopy {
-			return accept("replicas are not compared", e.from)
-		}
-		why := w.availableCopy(p, s, e)
-		if why == "" && !destroyed.IsZero() {
-			return accept("no reachable copy was left", e.from)
-		}
-		if why == "" {
-			why = "no fault had destroyed a copy"
-		}
-		objection = fmt.Errorf("broker %d was elected without it in epoch %d, although %s", e.leader, e.epoch, why)
+	if w.lossless {
+		w.coverage.excuse(oracle.DeletedOnFullDisk) // see mustLoseNothing
 	}
-	holds := func(h *host) bool { return h.heldDuring(p, s, destroyed.Add(1), destroyed.Add(1)) }
-	// No leader reads the backup of a partition that is not tiered. checkReports covers what it then gives up.
-	inRemoteTier := w.tiers(p) && w.remote.heldSince(p, s, destroyed)
-	if !destroyed.IsZero() && !slices.ContainsFunc(w.hosts, holds) && !inRemoteTier {
-		return accept("every copy was destroyed", destroyed)
-	}
-	return objection
-}
-
-// inOtherHistory reports whether a replica has moved the record's offset to the remote tier, but with another record.
-func (w *world) inOtherHistory(p *partitionState, s sought, c diskCopy) bool {
-	return w.tiers(p) && slices.ContainsFunc(c, func(l diskLog) bool {
-		epoch := l.epochAt(s.offset)
-		sameEpoch := func(one *storedRecord) bool { return one.epoch == epoch }
-		return l.start > s.offset && epoch >= 0 && !w.remote.stored(p, s, sameEpoch)
-	})
-}
-
-// availableCopy names a copy of the record that an election could have used, or returns "".
-func (w *world) availableCopy(p *partitionState, s sought, e election) string {
-	for _, id := range e.replicas {
-		if id == e.leader || !w.hosts[id-1].heldDuring(p, s, e.from, e.to) {
-			continue
-		}
-		atElection := w.hosts[id-1].copiesDuring(p, e.from, e.from)[0]
-		// A replica that has deleted the record would not have served it as the leader either.
-		if w.isEarlierAttempt(p, s, e.epoch, atElection) || atElection.hasDeleted(s) {
-			continue
-		}
-		if slices.Contains(e.reachable, id) {
-			return fmt.Sprintf("broker %d had it and was reachable", id)
-		}
-		// Two snapshots can overlap. The first takes the record away, the broker reports that log and stops, and the second
-		// brings the record back. No controller could know, and the election is reported as unclean.
-		lostAt := w.hosts[id-1].setBackAt(p, s)
-		cameBackUnnoticed := e.unclean && !lostAt.IsZero() && w.hosts[id-1].restoredAt(p, s, e.from).After(lostAt)
-		if slices.Contains(e.inSync, id) && !cameBackUnnoticed {
-			return fmt.Sprintf("broker %d had it and was in sync", id)
-		}
-	}
-	if w.tiers(p) && w.remote.heldAt(p, s, e.from) && w.remote.reachableFor(e) {
-		return "the store had it and was reachable"
-	}
-	return ""
-}
-
-// isEarlierAttempt reports whether c has the record only from an attempt that was given up before an epoch: a later
-// leader gave the producer's retry the same offset. No election can prefer such a log, since it has diverged.
-func (w *world) isEarlierAttempt(p *partitionState, s sought, before int32, c diskCopy) bool {
-	writtenIn := func(c diskCopy) int32 {
-		if i := slices.IndexFunc(c, func(l diskLog) bool { return l.has(s) }); i >= 0 {
-			return c[i].epochAt(s.offset)
-		}
-		return -1
-	}
-	attempt := writtenIn(c)
-	hasRetry := func(other pastCopy) bool {
-		epoch := writtenIn(other.before)
-		return attempt < epoch && epoch < before
-	}
-	return attempt >= 0 && slices.ContainsFunc(w.hosts, func(h *host) bool {
-		past, _ := h.pastOf(p)
-		return slices.ContainsFunc(past, hasRetry)
-	})
+	w.coverage.excuse(accepted.Excuse)
+	w.coverage.hit("records " + string(accepted.Excuse))
+	w.losses = append(w.losses, loss{accepted, j.p})
+	return nil
 }
 
 // checkReports checks that each accepted loss was reported with its offsets, if the store or a checkpoint showed that
@@ -208,18 +125,23 @@ func (w *world) checkReports() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	reported := w.lines.reportedRanges()
+	facts := map[*partitionState]*oracle.Partition{}
 	for _, l := range w.losses {
-		if l.p.topic.deleted || l.record.offset < 0 {
+		if l.p.topic.deleted || l.Record.Offset < 0 {
 			continue
 		}
-		witness := w.witnessOf(l)
+		if facts[l.p] == nil {
+			facts[l.p] = w.factsOf(l.p)
+		}
+		witness := facts[l.p].WitnessOf(l.Loss)
 		if witness == "" {
+			w.coverage.excuse(oracle.NoWitness)
 			continue
 		}
-		covers := func(r offsetRange) bool { return r.from <= l.record.offset && l.record.offset < r.to }
+		covers := func(r offsetRange) bool { return r.from <= l.Record.Offset && l.Record.Offset < r.to }
 		if !slices.ContainsFunc(reported[l.p.String()], covers) {
 			return fmt.Errorf("%s: record %x at offset %d is lost, and no warning names its offset, although %s", l.p,
-				l.record.id, l.record.offset, witness)
+				l.Record.ID, l.Record.Offset, witness)
 		}
 		w.coverage.hit("records: lost, and reported with their offsets")
 	}
@@ -256,96 +178,11 @@ func (w *world) checkNoLogWasEmptied() error {
 	return nil
 }
 
-// witnessOf describes how a node replaced the lost record with another history while it knew it to be committed, or
-// returns "". A fault may destroy that evidence first, and a deletion may have removed the offset anyway.
-func (w *world) witnessOf(l loss) string {
-	s := l.record
-	if w.remote.removedByTruncation(l.p, s, l.since) {
-		return "it was removed from the remote log"
-	}
-	for _, h := range w.hosts {
-		past, present := h.pastOf(l.p)
-		for i, c := range past {
-			next := present
-			if i+1 < len(past) {
-				next = past[i+1].before
-			}
-			truncated := !c.byFault && len(next) > 0 && next.lacks(s)
-			if !truncated || c.until.Before(l.since) || !c.before.knownCommitted(s) {
-				continue
-			}
-			// A replica that was away has not learned of a deletion, which its new leader applies.
-			deleted := w.lines.deletedBefore(l.p, s.offset, c.until)
-			if !deleted && !w.leaderHeld(l.p, s, c.until) {
-				return fmt.Sprintf("node %d truncated it below its checkpointed high watermark at %s", h.id,
-					c.until.Sub(w.lines.began))
-			}
-		}
-	}
-	return ""
-}
-
-// leaderHeld reports whether the latest leader at a time had the record, on its disk or in its part of the remote log. A
-// second unclean election can bring a lost record back, and a replica that is then moved away does not lose it again.
-func (w *world) leaderHeld(p *partitionState, s sought, at time.Time) bool {
-	for _, e := range slices.Backward(p.elections) {
-		if !e.from.After(at) {
-			c := w.hosts[e.leader-1].copiesDuring(p, at.Add(1), at.Add(1))[0]
-			uploaded := w.tiers(p) && !c.lacks(s) && !w.inOtherHistory(p, s, c) && w.remote.heldAt(p, s, at)
-			return c.has(s) || uploaded
-		}
-	}
-	return false
-}
-
-// storedRecord is the time for which the remote log has had a record.
-type storedRecord struct {
-	id        uint64
-	epoch     int32
-	from      time.Time
-	until     time.Time // zero while it is there
-	truncated bool      // it was removed from the end, and not by retention or a fault
-}
-
-// storeOutage is a time in which requests of a host to the store may fail.
-type storeOutage struct {
-	host     int
-	from, to time.Time
-}
-
-func (r *remoteTier) stored(p *partitionState, s sought, when func(*storedRecord) bool) bool {
-	return r != nil && slices.ContainsFunc(r.log(p).records[s.offset], func(one *storedRecord) bool {
-		return one.id == s.id && when(one)
-	})
-}
-
-// heldSince reports whether the remote log had the record at t or later.
-func (r *remoteTier) heldSince(p *partitionState, s sought, t time.Time) bool {
-	return r.stored(p, s, func(one *storedRecord) bool { return one.until.IsZero() || one.until.After(t) })
-}
-
-func (r *remoteTier) heldAt(p *partitionState, s sought, t time.Time) bool {
-	return r.heldSince(p, s, t) && r.stored(p, s, func(one *storedRecord) bool { return one.from.Before(t) })
-}
-
-func (r *remoteTier) removedByTruncation(p *partitionState, s sought, since time.Time) bool {
-	return r.stored(p, s, func(one *storedRecord) bool { return one.truncated && !one.until.Before(since) })
-}
-
-// reachableFor reports whether a new leader could read the store. A request from before the election can still hang, and
-// the leader may learn of its election late.
-func (r *remoteTier) reachableFor(e election) bool {
-	const margin = time.Minute
-	return !slices.ContainsFunc(r.outages, func(o storeOutage) bool {
-		return o.host == int(e.leader) && o.to.After(e.from.Add(-margin)) && o.from.Before(e.to.Add(margin/2))
-	})
-}
-
 // forgetRecords notes that the remote log no longer has the records at offsets for which gone is true.
 func (l *remoteLog) forgetRecords(truncated bool, gone func(offset int64) bool) {
 	for offset, versions := range l.records {
-		if last := versions[len(versions)-1]; last.until.IsZero() && gone(offset) {
-			last.until, last.truncated = time.Now(), truncated
+		if last := versions[len(versions)-1]; last.Until.IsZero() && gone(offset) {
+			last.Until, last.Truncated = time.Now(), truncated
 		}
 	}
 }
@@ -377,9 +214,9 @@ func (p *partitionState) checkRetention() error {
 }
 
 // noteSize counts a batch's size at its last offset.
-func (p *partitionState) noteSize(b *readBatch) {
-	for offset := b.base; offset < b.last; offset++ {
+func (p *partitionState) noteSize(b *oracle.Batch) {
+	for offset := b.Base; offset < b.Last; offset++ {
 		p.sizes[offset] = max(p.sizes[offset], 0) // marks the offset as seen
 	}
-	p.sizes[b.last], p.seenEnd = max(p.sizes[b.last], b.size), max(p.seenEnd, b.last+1)
+	p.sizes[b.Last], p.seenEnd = max(p.sizes[b.Last], b.Size), max(p.seenEnd, b.Last+1)
 }

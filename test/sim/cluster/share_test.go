@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 const (
@@ -250,10 +251,10 @@ func (q *queue) delivered(
 		epoch int32
 	}
 	records := map[int64]fetched{}
-	err := readBatches(p.Records, true, func(b *readBatch) error {
-		for _, r := range b.records {
-			if !b.control {
-				records[r.offset] = fetched{r.id, string(r.key), b.epoch}
+	err := oracle.ReadBatches(p.Records, true, func(b *oracle.Batch) error {
+		for _, r := range b.Records {
+			if !b.Control {
+				records[r.Offset] = fetched{r.ID, string(r.Key), b.Epoch}
 			}
 		}
 		return nil

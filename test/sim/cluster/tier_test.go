@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // remoteTier is a store that fails, hangs, loses responses and applies writes late. Its checks hold after every write. world.mu guards it.
@@ -29,7 +30,7 @@ type remoteTier struct {
 	faults map[int]*storeFault // by host
 	logs   map[*partitionState]*remoteLog
 	// outages has every fault so far.
-	outages []storeOutage
+	outages []oracle.StoreOutage
 }
 
 // remoteLog is the committed manifest of one partition.
@@ -43,7 +44,7 @@ type remoteLog struct {
 	// replaced has the objects of replaced histories, which stay for log.discarded.retention.ms.
 	replaced map[string]bool
 	// records has what each offset has held, oldest first.
-	records map[int64][]*storedRecord
+	records map[int64][]*oracle.StoredRecord
 
 	// acknowledged has the records that a backup must have, in the order of their acknowledgement.
 	acknowledged []acknowledgement
@@ -89,7 +90,7 @@ func (r *remoteTier) setFault(host int, f *storeFault, d time.Duration) {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
 	r.faults[host] = f
-	r.outages = append(r.outages, storeOutage{host, time.Now(), time.Now().Add(d)})
+	r.outages = append(r.outages, oracle.StoreOutage{Host: host, From: time.Now(), To: time.Now().Add(d)})
 	r.w.after(d, func() {
 		r.w.mu.Lock()
 		defer r.w.mu.Unlock()
@@ -339,7 +340,7 @@ func (r *remoteTier) anyPartitionOf(key string) *partitionState {
 func (r *remoteTier) log(p *partitionState) *remoteLog {
 	if r.logs[p] == nil {
 		r.logs[p] = &remoteLog{
-			manifest: &tier.Manifest{}, replaced: map[string]bool{}, records: map[int64][]*storedRecord{},
+			manifest: &tier.Manifest{}, replaced: map[string]bool{}, records: map[int64][]*oracle.StoredRecord{},
 			points: map[int64]time.Time{}, batches: map[string][]byte{},
 		}
 	}
@@ -415,26 +416,31 @@ func (r *remoteTier) giveUp(p *partitionState, from, to int64) error {
 	if r.w.lossless {
 		return fmt.Errorf("offsets %d to %d are given up, although the faults of this seed allow no loss", from, to)
 	}
+	losses := r.w.newJudge(p)
+	var leaderCopy oracle.Copy
+	if leader := p.leaders[l.manifest.Owner.LeaderEpoch]; leader > 0 {
+		leaderCopy = r.w.hosts[leader-1].historyOf(p).Present
+	}
 	for offset := max(from, l.manifest.LogStart); offset < to; offset++ {
 		versions := l.records[offset]
-		if len(versions) == 0 || !versions[len(versions)-1].until.IsZero() {
+		if len(versions) == 0 || !versions[len(versions)-1].Until.IsZero() {
 			continue
 		}
 		last := versions[len(versions)-1]
-		record := sought{offset: offset, id: last.id}
+		record := oracle.Sought{Offset: offset, ID: last.ID}
 		// The backup of a compacted log also has replaced values, markers and tombstones. Replicas remove those without a fault.
-		isCurrentValue := func(v visible) bool { return v.id == last.id && !v.tombstone }
+		isCurrentValue := func(v visible) bool { return v.id == last.ID && !v.tombstone }
 		if r.w.compacts(p) && !slices.ContainsFunc(l.latest, isCurrentValue) {
+			r.w.coverage.excuse(oracle.Superseded)
 			continue
 		}
 		// A producer's retry may have written the same record at the same offset in another leader epoch.
-		if leader := p.leaders[l.manifest.Owner.LeaderEpoch]; leader > 0 {
-			if _, present := r.w.hosts[leader-1].pastOf(p); present.has(record) {
-				continue
-			}
+		if leaderCopy.Has(record) {
+			r.w.coverage.excuse(oracle.WrittenAgain)
+			continue
 		}
-		if err := r.w.judgeLoss(p, record, last.epoch); err != nil {
-			return fmt.Errorf("uploaded record %x at offset %d is given up: %w", last.id, offset, err)
+		if err := losses.judgeLoss(record, last.Epoch); err != nil {
+			return fmt.Errorf("uploaded record %x at offset %d is given up: %w", last.ID, offset, err)
 		}
 	}
 	l.forgetRecords(true, func(offset int64) bool { return from <= offset && offset < to })
@@ -469,22 +475,23 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 	}
 	l.forgetRecords(false, func(offset int64) bool { return e.Start <= offset && offset < e.End })
 	for _, one := range found {
-		l.records[one.offset] = append(l.records[one.offset], &storedRecord{id: one.id, epoch: one.epoch, from: time.Now()})
+		stored := &oracle.StoredRecord{ID: one.id, Epoch: one.epoch, From: time.Now()}
+		l.records[one.offset] = append(l.records[one.offset], stored)
 	}
 	return err
 }
 
 // records returns the records of raw from an offset on, after comparing them with those of the replicas (P4).
 func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found []entry, err error) {
-	err = readBatches(raw, true, func(b *readBatch) error {
+	err = oracle.ReadBatches(raw, true, func(b *oracle.Batch) error {
 		p.noteSize(b)
-		for _, rec := range b.records {
-			if old, seen := r.w.checker.truth[recordKey{p, rec.offset, b.epoch}]; seen && old.id != rec.id {
-				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.offset, b.epoch,
-					rec.id, old.id)
+		for _, rec := range b.Records {
+			if old, seen := r.w.checker.truth[recordKey{p, rec.Offset, b.Epoch}]; seen && old.id != rec.ID {
+				return fmt.Errorf("P4: remote offset %d of epoch %d holds record %x, not %x", rec.Offset, b.Epoch,
+					rec.ID, old.id)
 			}
-			if rec.offset >= from {
-				found = append(found, entry{offset: rec.offset, id: rec.id, crc: b.crc, epoch: b.epoch, control: b.control})
+			if rec.Offset >= from {
+				found = append(found, entry{offset: rec.Offset, id: rec.ID, crc: b.CRC, epoch: b.Epoch, control: b.Control})
 			}
 		}
 		return nil

@@ -1,14 +1,13 @@
 package cluster
 
 import (
-	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"path"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 	private "github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // An undeleted topic keeps its topicState, so every check treats the deletion like an outage: all that was committed before
@@ -62,9 +62,9 @@ func (a *admin) giveUpLostTopic(ctx context.Context) {
 		for _, p := range t.partitions {
 			// A broker that has lost its copy without any fault keeps the cluster from converging, which fails the run.
 			mustHaveLog := func(id int32) bool {
-				past, present := a.w.hosts[id-1].pastOf(p)
-				hadLog := slices.ContainsFunc(past, func(c pastCopy) bool { return len(c.before) > 0 })
-				return len(present) > 0 || (hadLog && a.w.hosts[id-1].lost(true).IsZero())
+				copies := a.w.hosts[id-1].historyOf(p)
+				hadLog := slices.ContainsFunc(copies.Past, func(c oracle.PastCopy) bool { return len(c.Before) > 0 })
+				return len(copies.Present) > 0 || (hadLog && a.w.hosts[id-1].lost(true).IsZero())
 			}
 			if p.leader < 0 && len(p.elr) == 0 && !slices.ContainsFunc(p.lastKnown, mustHaveLog) {
 				req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: t.name, Partitions: []int32{p.id}})
@@ -79,10 +79,10 @@ func (a *admin) giveUpLostTopic(ctx context.Context) {
 }
 
 // mustLoseNothing reports whether the scenario allows no loss in p. Even a lossless one does if p's topic was deleted, and a
-// broker has reported that it removed its replica to free a disk that stayed full: the fragile host may then have the only
+// broker has removed its replica to free a disk that stayed full: the fragile host may then have the only
 // copy. The caller holds world.mu.
 func (w *world) mustLoseNothing(p *partitionState) bool {
-	_, removedForSpace := w.lines.notKeptByID.Load(fmt.Sprint(p.topic.id, " ", p.id))
+	_, removedForSpace := w.deletedOnFullDisk.Load(kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id})
 	return w.lossless && !removedForSpace
 }
 
@@ -108,29 +108,38 @@ func (w *world) mayHideOffsets(id kafka.UUID) bool {
 	return t == nil || t.deleted || time.Since(t.undeleted) < undeleteLag
 }
 
-// keptLog is a directory in which a host keeps a replica of a deleted topic.
-type keptLog struct {
-	partition, dir          string
-	highWatermark, logStart int64
-}
+// fullDiskPatience is how long a broker must try to write the note that keeps a deleted topic's replica. The broker waits for
+// 3 seconds, but a slow disk can delay the first attempt.
+const fullDiskPatience = 2 * time.Second
 
-// keptLogs returns the directories of a log directory that an undelete can bring back.
-func keptLogs(disks *vfs.Mem, logDir string) (kept []keptLog) {
-	entries, _ := disks.ReadDir(logDir) // a missing directory has none
-	for _, e := range entries {
-		if !strings.HasSuffix(e.Name(), "-delete") {
-			continue
-		}
-		l := keptLog{dir: path.Join(logDir, e.Name())}
-		l.partition, _, _ = strings.Cut(e.Name(), ".")
-		text, _ := vfs.ReadFile(disks, path.Join(l.dir, "discarded")) // the directories of moved replicas have none
-		var note struct {
-			Restorable struct{ HighWatermark, LogStart int64 }
-		}
-		if bytes.Contains(text, []byte("restorable")) && json.Unmarshal(text, &note) == nil {
-			l.highWatermark, l.logStart = note.Restorable.HighWatermark, note.Restorable.LogStart
-			kept = append(kept, l)
+// noteDeletionOnFullDisk notices that a process gives up the replica of a deleted topic, because the simulator has kept
+// the disk too full for the note. failure is what the simulator injects into op, or nil.
+func (l *process) noteDeletionOnFullDisk(op vfs.Operation, failure *vfs.Failure) {
+	if op.Kind != vfs.OpWrite && op.Kind != vfs.OpRename {
+		return
+	}
+	partition, file := partitionOfPath(op.Name)
+	writesNote := op.Kind == vfs.OpWrite && strings.HasPrefix(file, oracle.DiscardedNote)
+	switch {
+	case writesNote && failure == nil:
+		l.noteRejected.Delete(path.Dir(op.Name))
+	case writesNote && errors.Is(failure.Err, syscall.ENOSPC):
+		l.noteRejected.LoadOrStore(path.Dir(op.Name), l.clock())
+	case strings.HasSuffix(op.To, "-delete"):
+		since, wasRejected := l.noteRejected.LoadAndDelete(op.Name)
+		if wasRejected && l.clock().Sub(since.(time.Time)) >= fullDiskPatience {
+			l.h.noteNotKept(op.Name, parsePartition(partition))
 		}
 	}
-	return kept
+}
+
+// noteNotKept records that the replica in a directory will be missing if its topic is undeleted.
+func (h *host) noteNotKept(dir string, tp topicPartition) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.w.coverage.hit("undelete: a full disk did not keep a replica")
+	h.w.lines.notKept.Store(fmt.Sprintf("%s%d %s %d", h.w.nodePrefix, h.w.machine(h.id), tp.topic, tp.partition), true)
+	for _, removed := range h.reader.Directory(h.disks, dir) {
+		h.w.deletedOnFullDisk.Store(kafka.TopicIDPartition{TopicID: removed.Topic, Partition: tp.partition}, true)
+	}
 }

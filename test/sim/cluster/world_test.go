@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -20,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/test/sim/oracle"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 
@@ -47,6 +49,8 @@ type world struct {
 	nodePrefix  string      // of the nodes' names in the trace
 	load        context.Context
 	endLoad     context.CancelFunc
+	// deletedOnFullDisk has the kafka.TopicIDPartition of each replica that noteDeletionOnFullDisk has seen removed.
+	deletedOnFullDisk sync.Map
 
 	mu        sync.Mutex // guards what follows, and the decisions with the evidence of partitions
 	err       error
@@ -75,7 +79,7 @@ func newWorld(s scenario) *world {
 	w.faulty, w.endFaults = context.WithCancel(context.Background())
 	w.load, w.endLoad = context.WithCancel(context.Background())
 	for id := 1; id <= hostCount; id++ {
-		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem(), past: map[string][]pastCopy{}})
+		w.hosts = append(w.hosts, &host{w: w, id: id, disks: vfs.NewMem(), past: map[string][]oracle.PastCopy{}})
 	}
 	if s.voterChanges {
 		w.controllers = hostCount
@@ -219,11 +223,11 @@ func (w *world) written(node int, topic kafka.UUID, partition int32, base int64,
 		return nil
 	}
 	role := one.Role()
-	_ = readBatches(raw, true, func(b *readBatch) error {
-		for _, r := range b.records {
-			if r.offset >= base && r.offset < base+int64(len(ids)) && r.id == ids[r.offset-base] {
+	_ = oracle.ReadBatches(raw, true, func(b *oracle.Batch) error {
+		for _, r := range b.Records {
+			if r.Offset >= base && r.Offset < base+int64(len(ids)) && r.ID == ids[r.Offset-base] {
 				found = append(found, evidence{
-					offset: r.offset, id: r.id, low: b.epoch, high: role.LeaderEpoch,
+					offset: r.Offset, id: r.ID, low: b.Epoch, high: role.LeaderEpoch,
 					what: "acknowledged by all in sync", judgedIn: -1,
 				})
 			}
@@ -301,7 +305,7 @@ func (w *world) judgeLostCommit(c *committed) error {
 	p := w.offsets()
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return w.judgeLoss(p, sought{offset: -1, text: c.last.text}, c.epoch)
+	return w.newJudge(p).judgeLoss(oracle.Sought{Offset: -1, Text: c.last.text}, c.epoch)
 }
 
 const (
@@ -374,8 +378,14 @@ func (w *world) run() {
 		}
 	}
 	w.checkFinal()
-	if err := w.checkReports(); err != nil {
+	if err := errors.Join(w.checkEpochTables(), w.checkReports(), w.checkTruncations()); err != nil {
 		w.fail(err)
+	}
+	// doctor's client holds mutexes while it waits for the network, which stops virtual time under the normal runtime.
+	if waitsWithLocks && w.failure() == nil {
+		if err := w.checkVerdict(); err != nil {
+			w.fail(err)
+		}
 	}
 	if w.disaster != "" && w.failure() == nil {
 		if err := w.runDisaster(); err != nil {
@@ -744,10 +754,52 @@ func (w *world) checkFinal() {
 	}
 }
 
+// checkEpochTables checks that the replicas of each partition have the same leader epochs, from their common log start offset.
+// Otherwise the next leader could tell a consumer of a truncation that never happened.
+func (w *world) checkEpochTables() error {
+	for _, t := range w.decided.topics {
+		for _, p := range t.partitions {
+			// A replica that was copied after compaction had removed all records of an epoch does not know that epoch.
+			if t.deleted || w.compacts(p) {
+				continue
+			}
+			if err := w.compareEpochTables(p); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (w *world) compareEpochTables(p *partitionState) error {
+	start, end := w.remote.lostUpTo(p), int64(math.MaxInt64)
+	tables := make([][]oracle.EpochStart, len(p.replicas))
+	for i, id := range p.replicas {
+		one := w.replicaAt(int(id), p.topic.id, p.id)
+		if one == nil {
+			return fmt.Errorf("final check: broker %d has no replica of %s", id, p)
+		}
+		pos := one.Positions()
+		start, end = max(start, pos.LogStart), min(end, pos.End)
+		for _, e := range one.LeaderEpochs() {
+			tables[i] = append(tables[i], oracle.EpochStart{Epoch: e.Epoch, Offset: e.StartOffset})
+		}
+	}
+	first := oracle.EpochsBetween(tables[0], start, end)
+	for i, table := range tables {
+		if other := oracle.EpochsBetween(table, start, end); !slices.Equal(first, other) {
+			return fmt.Errorf("final check: want equal leader epochs for the offsets [%d, %d) of %s, but broker %d has %v "+
+				"and broker %d has %v", start, end, p, p.replicas[0], first, p.replicas[i], other)
+		}
+	}
+	return nil
+}
+
 // checkEvidence checks that the final log has every committed record whose loss the oracle does not accept.
 func (w *world) checkEvidence(p *partitionState, m *mirror) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	losses := w.newJudge(p)
 	for _, v := range p.evidence {
 		e, ok := m.at(v.offset)
 		if v.offset < m.start || (ok && e.id == v.id) {
@@ -758,9 +810,10 @@ func (w *world) checkEvidence(p *partitionState, m *mirror) error {
 			return !d.applied.IsZero() && d.covers(v.offset, epochsOf(m.p))
 		})
 		if !ok && deleted {
+			w.coverage.excuse(oracle.DeletedByRequest)
 			continue
 		}
-		if err := w.judgeLoss(p, v.record(), v.low); err != nil {
+		if err := losses.judgeLoss(v.record(), v.low); err != nil {
 			return fmt.Errorf("final check: %s: offset %d, %s in epoch %d, is not there: %w", p, v.offset, v.what, v.low,
 				err)
 		}
