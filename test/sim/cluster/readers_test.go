@@ -65,8 +65,7 @@ func (r *readers) runMember(ctx context.Context, c *client, slot int) {
 		OnAssigned: func(context.Context, []stele.TopicPartition) { w.coverage.hit("Go consumer: assignments") },
 		OnReset: func(e stele.ResetEvent) {
 			delete(next, e.TopicPartition)
-			// A replica that was copied after compaction had removed all records of an epoch does not know that epoch.
-			expected := e.Cause == stele.CauseNoCommit || (e.Cause == stele.CauseHistoryDiffers && e.Topic == balances.name)
+			expected := e.Cause == stele.CauseNoCommit
 			movedByGroup := e.Cause == stele.CauseReassigned || e.Cause == stele.CauseSessionLost ||
 				e.Cause == stele.CausePollIntervalExceeded
 			if w.coverage.hit("Go consumer: resets, " + string(e.Cause)); w.lossless && !expected && !movedByGroup {

@@ -759,8 +759,7 @@ func (w *world) checkFinal() {
 func (w *world) checkEpochTables() error {
 	for _, t := range w.decided.topics {
 		for _, p := range t.partitions {
-			// A replica that was copied after compaction had removed all records of an epoch does not know that epoch.
-			if t.deleted || w.compacts(p) {
+			if t.deleted {
 				continue
 			}
 			if err := w.compareEpochTables(p); err != nil {
