@@ -63,8 +63,9 @@ build: ## build the static binary into bin/stele
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/stele ./cmd/stele
 
 cross: ## compile all packages for Linux and macOS, amd64 and arm64
+	@# The result is discarded, and optimizing it would take most of the time.
 	for platform in linux/amd64 linux/arm64 darwin/amd64 darwin/arm64; do \
-		GOOS=$${platform%/*} GOARCH=$${platform#*/} $(GO) build ./... || exit 1; \
+		GOOS=$${platform%/*} GOARCH=$${platform#*/} $(GO) build -gcflags='-N -l' ./... || exit 1; \
 	done
 
 release: ## archives, deb and rpm packages and their checksums in bin/release; needs goreleaser

@@ -245,6 +245,9 @@ func readDiscarded(fsys vfs.FS, dir string) (note Discarded, ok bool) {
 			Topic: tp.Topic, Partition: tp.Partition, Time: info.ModTime().UnixMilli(),
 			Cause: "unknown, because the file " + discardedNote + " is damaged",
 		}
+		// Only noteDeletion keeps a whole partition directory. Doctor would otherwise report a deleted topic as a loss.
+		_, err := fsys.Stat(filepath.Join(dir, PartitionMetadataName))
+		note.Requested = err == nil
 	}
 	note.Dir = dir
 	return note, true

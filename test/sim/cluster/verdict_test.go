@@ -6,7 +6,8 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/stelelog/stele/internal/admin/doctor"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/sim/oracle"
 )
@@ -26,14 +27,14 @@ func (w *world) runDoctor() (findings []finding, err error) {
 		return nil, err
 	}
 	defer client.Close()
-	report, err := doctor.Check(context.Background(), client, doctor.Options{})
+	verdict, err := report.Check(context.Background(), client, rules.Options{})
 	if err != nil {
 		return nil, err
 	}
-	if len(report.Unchecked) > 0 {
-		return nil, fmt.Errorf("not checked: %+v", report.Unchecked)
+	if len(verdict.Unchecked) > 0 {
+		return nil, fmt.Errorf("not checked: %+v", verdict.Unchecked)
 	}
-	for _, f := range report.Findings {
+	for _, f := range verdict.Findings {
 		one := finding{check: f.Check, nodes: f.Nodes, text: fmt.Sprintf("%s %q", f.Summary, f.Evidence)}
 		for _, p := range f.Partitions {
 			one.partitions = append(one.partitions, topicPartition{p.Topic, p.Partition})
