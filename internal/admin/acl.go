@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -160,7 +161,7 @@ func awaitACLs(ctx context.Context, client *kgo.Client, changed []acl.Entry, exi
 			if err != nil || len(found) > 0 == exist {
 				break
 			}
-			if !Pause(ctx, 10*time.Millisecond) {
+			if !chans.Sleep(ctx, 10*time.Millisecond) {
 				return
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -126,7 +127,7 @@ func await(
 			progress(waitingFor)
 			reported, lastReport = waitingFor, time.Now()
 		}
-		if !Pause(ctx, interval) {
+		if !chans.Sleep(ctx, interval) {
 			return ctx.Err()
 		}
 	}

@@ -15,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // ConfigTarget selects a config resource: Topic or Group if one is set, else the cluster-wide default if AllBrokers is
@@ -136,7 +138,7 @@ func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, 
 		if err == nil && !pending {
 			return
 		}
-		if !Pause(ctx, 10*time.Millisecond) {
+		if !chans.Sleep(ctx, 10*time.Millisecond) {
 			return
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
@@ -277,7 +278,7 @@ func ResetOffsets(
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
 	deadline := time.Now().Add(RequestTimeout)
 	for errors.Is(err, kerr.CoordinatorNotAvailable) && time.Now().Before(deadline) && ctx.Err() == nil {
-		Pause(ctx, 100*time.Millisecond)
+		chans.Sleep(ctx, 100*time.Millisecond)
 		membership, err = DescribeMembership(ctx, client, what, group)
 	}
 	if err != nil {

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -245,7 +246,7 @@ func awaitMirrors(
 ) (Mirrors, error) {
 	for deadline := time.Now().Add(timeout); ; {
 		mirrors, err := DescribeMirrors(ctx, client, extension.MirrorQuery{Link: link})
-		if (err == nil && done(mirrors)) || time.Now().After(deadline) || !Pause(ctx, mirrorPoll) {
+		if (err == nil && done(mirrors)) || time.Now().After(deadline) || !chans.Sleep(ctx, mirrorPoll) {
 			return mirrors, err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -192,7 +193,7 @@ func (p *promotion) awaitReady(ctx context.Context, mirrors Mirrors) ([]Mirrored
 		if final && !wasFinal {
 			continue
 		}
-		if time.Now().After(deadline) || !Pause(ctx, sourcePoll) {
+		if time.Now().After(deadline) || !chans.Sleep(ctx, sourcePoll) {
 			return nil, errors.New(cmp.Or(obstacle, source.OffsetsPending))
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -174,7 +175,7 @@ func findTails(
 	}
 	for deadline := time.Now().Add(lossTimeout); ; {
 		reversed, recorded := compareEnds(names, ends, promotions)
-		if recorded || time.Now().After(deadline) || !Pause(ctx, sourcePoll) {
+		if recorded || time.Now().After(deadline) || !chans.Sleep(ctx, sourcePoll) {
 			return reversed, promotions, nil
 		}
 		source, _ := probeSource(ctx, bootstrapServers{client}, probe) // after a failure, the next pass tries again

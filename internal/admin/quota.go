@@ -8,6 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // QuotaEntity selects a client quota entity. Only the components listed in Types apply; an empty name means that type's
@@ -81,7 +83,7 @@ func awaitQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []ka
 		if err == nil && !pending {
 			return
 		}
-		if !Pause(ctx, 10*time.Millisecond) {
+		if !chans.Sleep(ctx, 10*time.Millisecond) {
 			return
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -327,7 +328,7 @@ func (p *partitionScan) fetch(
 				return response, isolation == readCommitted, nil
 			}
 		}
-		if !Pause(ctx, 50*time.Millisecond) {
+		if !chans.Sleep(ctx, 50*time.Millisecond) {
 			return nil, false, fmt.Errorf("read offset %d: %w", offset, ctx.Err())
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/call"
 )
 
@@ -38,7 +39,7 @@ func ListOffsets(
 		if !settling || time.Now().After(deadline) {
 			return listed, err
 		}
-		if !Pause(ctx, 50*time.Millisecond) {
+		if !chans.Sleep(ctx, 50*time.Millisecond) {
 			return listed, ctx.Err()
 		}
 	}
@@ -164,16 +165,6 @@ func orEmpty(ids []int32) []int32 {
 		return []int32{}
 	}
 	return ids
-}
-
-// Pause waits for d, and returns false if ctx ends first.
-func Pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }
 
 // brokerResponses is the result of sending one request to every unfenced broker.

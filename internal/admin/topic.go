@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -37,7 +38,7 @@ func AwaitPartitions(ctx context.Context, adm *kadm.Client, wanted map[string]in
 				}
 			}
 		}
-		if !Pause(ctx, 10*time.Millisecond) {
+		if !chans.Sleep(ctx, 10*time.Millisecond) {
 			return
 		}
 	}
@@ -246,7 +247,7 @@ func settledOffsetsOn(
 		if !kerr.IsRetriable(err) {
 			return offsets
 		}
-		if !Pause(ctx, 50*time.Millisecond) {
+		if !chans.Sleep(ctx, 50*time.Millisecond) {
 			return offsets
 		}
 	}
@@ -280,7 +281,7 @@ func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 		if err == nil && !slices.ContainsFunc(topics, known.Has) {
 			return
 		}
-		if !Pause(ctx, 10*time.Millisecond) {
+		if !chans.Sleep(ctx, 10*time.Millisecond) {
 			return
 		}
 	}

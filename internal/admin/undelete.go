@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -63,7 +64,7 @@ func ListDeletedTopics(ctx context.Context, client *kgo.Client, name string) (De
 		// Such a broker has yet to apply a deletion, so its copies would be reported as missing.
 		lacksTopics := func(view []extension.DeletedTopic) bool { return len(view) != len(list.Topics) }
 		agree := !slices.ContainsFunc(views.values, lacksTopics)
-		if agree || time.Now().After(deadline) || !Pause(ctx, undeletePoll) {
+		if agree || time.Now().After(deadline) || !chans.Sleep(ctx, undeletePoll) {
 			return list, nil
 		}
 	}
@@ -168,7 +169,7 @@ func AwaitUndeleted(ctx context.Context, client *kgo.Client, t DeletedTopic, tim
 			}
 			unrestored = slices.DeleteFunc(unrestored, func(p UnrestoredPartition) bool { return p.HighWatermark >= p.WasAtLeast })
 		}
-		if !slices.ContainsFunc(unrestored, hadCopy) || !Pause(ctx, undeletePoll) {
+		if !slices.ContainsFunc(unrestored, hadCopy) || !chans.Sleep(ctx, undeletePoll) {
 			return unrestored
 		}
 	}

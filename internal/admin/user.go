@@ -9,6 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // Credentials returns the mechanisms for which a user has a SCRAM password. It is empty for an unknown user.
@@ -63,7 +65,7 @@ func awaitCredentials(ctx context.Context, adm *kadm.Client, user string, applie
 		if have, err := Credentials(ctx, adm, user); err != nil || applied(have) {
 			return
 		}
-		if !Pause(ctx, 10*time.Millisecond) {
+		if !chans.Sleep(ctx, 10*time.Millisecond) {
 			return
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -152,7 +153,7 @@ func (e *env) watchClients(
 		for _, missing := range recorded.Missing {
 			fmt.Fprintln(e.err, "stele: note:", missing)
 		}
-		if admin.Pause(ctx, watchInterval) {
+		if chans.Sleep(ctx, watchInterval) {
 			recorded, err = describe()
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
@@ -149,7 +150,7 @@ func awaitListener(ctx context.Context, addresses []string) {
 		return err == nil
 	}
 	for ctx.Err() == nil && !slices.ContainsFunc(addresses, isListening) {
-		admin.Pause(ctx, brokerRetry)
+		chans.Sleep(ctx, brokerRetry)
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -116,7 +117,7 @@ func (r *consumeLoop) onReset(ev consumer.ResetEvent) {
 
 // watchPartitions makes the consumer read the partitions that are added to the topics, until ctx is done.
 func (r *consumeLoop) watchPartitions(ctx context.Context) {
-	for admin.Pause(ctx, topicCheckInterval) {
+	for chans.Sleep(ctx, topicCheckInterval) {
 		// In a group, the fresh metadata starts a rebalance. Poll reports an outage.
 		current, err := r.c.Partitions(ctx, r.o.topics...)
 		if err != nil || r.o.group != "" {
@@ -337,5 +338,5 @@ func (r *consumeLoop) lookupFailed(ctx context.Context, err error) {
 	if ctx.Err() == nil {
 		fmt.Fprintf(r.notes, "note: %v; retrying\n", err)
 	}
-	admin.Pause(ctx, endLookupTimeout)
+	chans.Sleep(ctx, endLookupTimeout)
 }

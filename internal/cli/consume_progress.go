@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/consumer"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 const (
@@ -94,7 +94,7 @@ func (p *progress) lookUpEnds(
 // awaitEnds repeats lookUpEnds until it has found all ends or ctx is done. Poll reports the causes of failures.
 func (p *progress) awaitEnds(ctx context.Context, c *consumer.Consumer, missing []consumer.TopicPartition) {
 	for len(missing) > 0 {
-		if !admin.Pause(ctx, pollTimeout) {
+		if !chans.Sleep(ctx, pollTimeout) {
 			return
 		}
 		missing, _ = p.lookUpEnds(ctx, c, missing)

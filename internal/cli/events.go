@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -128,7 +129,7 @@ func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOpt
 			e.incomplete(reader.Missing)
 			return nil
 		}
-		if admin.Pause(ctx, followInterval) {
+		if chans.Sleep(ctx, followInterval) {
 			events, gaps = reader.NextAvailable(ctx) // tolerate broker restarts
 			events = slices.DeleteFunc(events, o.excludes)
 		}

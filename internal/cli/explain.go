@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -80,7 +80,7 @@ func (e *env) explainGroup(
 			e.incomplete(now.Missing...)
 			return nil
 		}
-		if !admin.Pause(cmd.Context(), interval) {
+		if !chans.Sleep(cmd.Context(), interval) {
 			return nil
 		}
 	}

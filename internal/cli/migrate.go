@@ -10,8 +10,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/migrate"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/diagnosis/report"
@@ -218,7 +218,7 @@ func (e *env) awaitMigration(
 			shown = time.Now()
 			fmt.Fprintf(e.err, "waiting: %s\n", humanize.OneLine(pending.Error()))
 		}
-		if !admin.Pause(ctx, migratePassInterval) {
+		if !chans.Sleep(ctx, migratePassInterval) {
 			return report, ctx.Err()
 		}
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/vbauerster/mpb/v8/decor"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -327,7 +328,7 @@ func (e *env) reportStalls(ctx context.Context, client *kgo.Client, topic string
 	go func() {
 		defer close(done)
 		last, since, reported := progress(), time.Now(), time.Time{}
-		for admin.Pause(ctx, stuckAfter/6) {
+		for chans.Sleep(ctx, stuckAfter/6) {
 			if n := progress(); n != last || client.BufferedProduceRecords() == 0 {
 				last, since = n, time.Now()
 				continue

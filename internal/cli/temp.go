@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/embedded/azure"
 	"github.com/stelelog/stele/embedded/gcs"
 	"github.com/stelelog/stele/embedded/s3"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/node"
 )
 
@@ -105,7 +105,7 @@ func (e *env) temp(ctx context.Context, o embedded.Options) error {
 	// If the parent ended before its ID was read, its end of the pipe is closed and this fails.
 	err = json.NewEncoder(e.out).Encode(tempAddress{cluster.BootstrapServers(), os.Getpid()})
 	for err == nil && ctx.Err() == nil && os.Getppid() == parent {
-		admin.Pause(ctx, parentCheckInterval)
+		chans.Sleep(ctx, parentCheckInterval)
 	}
 	return errors.Join(err, cluster.Close())
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -335,7 +336,7 @@ func (r *request) awaitPartitions(name string, count int) {
 			admin.AwaitPartitions(r.ctx, r.adm(), map[string]int{name: count})
 			return
 		}
-		if !admin.Pause(r.ctx, 10*time.Millisecond) {
+		if !chans.Sleep(r.ctx, 10*time.Millisecond) {
 			return
 		}
 	}

@@ -124,17 +124,17 @@ var layers = []layer{
 	{"clientconfig", "authn consumer", 0},
 
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
-	{"admin", "record call wire rpc events metadata tier consumer security acl dialcheck", 0},
-	{"admin/reassign", "admin metadata", 0},
-	{"admin/restore", "admin call metadata tier security acl", 0},
+	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
+	{"admin/reassign", "chans admin metadata", 0},
+	{"admin/restore", "chans admin call metadata tier security acl", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
 
 	{"diagnosis/rules", "admin events acl balance", noEffects},
-	{"diagnosis/snapshot", "admin rules events security acl", 0},
-	{"diagnosis/report", "admin rules snapshot", 0},
+	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
+	{"diagnosis/report", "chans admin rules snapshot", 0},
 
 	{"console/payload", "", 0},
-	{"console", "admin rules report reassign payload events record security localhttp wire", 0},
+	{"console", "chans admin rules report reassign payload events record security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +

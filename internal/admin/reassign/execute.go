@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
 )
@@ -123,7 +124,7 @@ func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 		if time.Since(moved) > stallTimeout {
 			return l, err
 		}
-		if !admin.Pause(ctx, pause) {
+		if !chans.Sleep(ctx, pause) {
 			return nil,
 				errors.New("interrupted; the reassignment continues: run this again to follow it, or `stele partition reassign pause` or `cancel`")
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -59,7 +60,7 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 		if time.Since(progressed) > leaderWait {
 			return r.stalled(ctx, waiting)
 		}
-		if !admin.Pause(ctx, 100*time.Millisecond) {
+		if !chans.Sleep(ctx, 100*time.Millisecond) {
 			return ctx.Err()
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -293,7 +294,7 @@ func retryCoordinator(ctx context.Context, request func() (kadm.OffsetResponses,
 		} else if !kerr.IsRetriable(err) || time.Now().After(deadline) {
 			return nil, err
 		}
-		if !admin.Pause(ctx, 100*time.Millisecond) {
+		if !chans.Sleep(ctx, 100*time.Millisecond) {
 			return nil, ctx.Err()
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -72,7 +73,7 @@ func Await(
 			}
 			progress(report, err)
 		}
-		if !admin.Pause(ctx, passInterval) {
+		if !chans.Sleep(ctx, passInterval) {
 			return rules.Report{}, ctx.Err()
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -412,7 +413,7 @@ func (c *collector) readSlowWrites(ctx context.Context) {
 		if len(c.SlowWrites) == len(suspects) {
 			return
 		}
-		if !admin.Pause(ctx, writeSampleInterval) {
+		if !chans.Sleep(ctx, writeSampleInterval) {
 			return
 		}
 	}

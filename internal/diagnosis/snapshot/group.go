@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/javahash"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -54,7 +55,7 @@ func (c *GroupCollector) Collect(ctx context.Context) (*rules.GroupSnapshot, err
 	if errors.Is(err, kerr.CoordinatorNotAvailable) {
 		// In a cluster whose consumers have never got that far, the first attempt has only started the creation of the
 		// offsets topic.
-		if admin.Pause(ctx, coordinatorStart) {
+		if chans.Sleep(ctx, coordinatorStart) {
 			x, err = c.collectOnce(ctx)
 		}
 	}

@@ -39,7 +39,6 @@ func (a *ControllerAPI) alterLoggers(name string, ops []configOp, validateOnly b
 }
 
 // alterConfigs serves AlterConfigs, which replaces all settings of a resource, and IncrementalAlterConfigs (KIP-339).
-// alterConfigs serves AlterConfigs, which replaces all settings of a resource, and IncrementalAlterConfigs (KIP-339).
 func (a *ControllerAPI) alterConfigs(r *network.Request) (kmsg.Response, error) {
 	resources, ops, validateOnly := configChanges(r.Msg)
 	isIncremental := r.Msg.Key() == kmsg.IncrementalAlterConfigs.Int16()

@@ -10,7 +10,8 @@ func logOf(t *testing.T, epochs string) Log {
 			continue
 		}
 		var err error
-		if l.Epochs, _, err = l.Epochs.Assign(epoch-'0', int64(offset)); err != nil {
+		l.Epochs, _, err = l.Epochs.Assign(epoch-'0', int64(offset))
+		if err != nil {
 			t.Fatal(err)
 		}
 	}

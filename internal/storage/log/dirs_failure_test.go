@@ -236,6 +236,7 @@ func TestADeletedTopicIsKeptForExactlyTheGracePeriod(t *testing.T) {
 			b.mem.SetClock(func() time.Time { return b.now })
 			b.check(vfs.ReplaceFile(b.fs, b.dirs.Discarded()[0].Dir+"/"+discardedNote, nil))
 			b.stop().start().dirs.SetGrace(Grace{Ms: hour})
+			expect(t, "whether the deletion counts as requested", b.dirs.Discarded()[0].Requested, true)
 		}, 30 * time.Minute, 1},
 	} {
 		b := newBroker(t, "/d1").start()

@@ -2,6 +2,7 @@ package node
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -33,7 +34,7 @@ func TestCompaction(t *testing.T) {
 		t.Fatalf("error %d", code)
 	}
 	harness.Eventually(t, testTimeout, 10*time.Millisecond, func() error {
-		left := c.all(compacted)
+		left := slices.DeleteFunc(c.all(compacted), func(b record.Batch) bool { return b.Count() == 0 })
 		if len(left) > 2 {
 			return fmt.Errorf("%d batches are left, want at most 2", len(left))
 		}

@@ -266,8 +266,11 @@ func TestMarkersAndEmptyBatchesAreReturned(t *testing.T) {
 	c = n.dial(t)
 	c.led(tp, 1)
 	for _, offset := range []int64{2, 3} {
-		if got := c.stored(tp, offset); !bytes.Equal(got, append(bytes.Clone(emptied), marker...)) {
+		if got := c.fetch(12, at(tp, offset)).RecordBatches; !bytes.Equal(got, append(bytes.Clone(emptied), marker...)) {
 			t.Errorf("at %d: %x", offset, got)
+		}
+		if got := c.fetch(11, at(tp, offset)).RecordBatches; !bytes.Equal(got, marker) {
+			t.Errorf("Fetch v11 at %d: %x, want it to start after the empty batch", offset, got)
 		}
 	}
 	if got := c.stored(tp, 4); !bytes.Equal(got, marker) {
