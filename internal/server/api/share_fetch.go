@@ -116,6 +116,8 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 	q.MaxWait, q.MinBytes = time.Duration(req.MaxWaitMillis)*time.Millisecond, int(req.MinBytes)
 	q.MaxRecords, q.BatchSize = int(req.MaxRecords), int(req.BatchSize)
 	q.Owner, q.Connection, q.OnDisconnect = r.Owner(), r.ConnID, r.OnDisconnect
+	// Doctor would otherwise blame this broker's disk for a slow share coordinator.
+	q.BeforeCommit = func() { r.WaitsFor(activity.Replication) }
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
 			q.Partitions = append(q.Partitions, sharePartition(t.TopicID, p.Partition, p.AcknowledgementBatches))

@@ -34,6 +34,13 @@ func (r *Request) enterAt(phase activity.Phase, elapsed time.Duration) {
 // actual time with DiscountWait.
 func (r *Request) MayWait(d time.Duration) { r.show(max(d, 0)) }
 
+// WaitsFor attributes a delay from now on to phase. Unlike Enter, it leaves the accounting to DiscountWait.
+func (r *Request) WaitsFor(phase activity.Phase) {
+	if shown := r.timing.shown; shown != nil {
+		shown.set(r.Key, phase, time.Since(r.conn.srv.created))
+	}
+}
+
 // show publishes the request's phase, which counts as a delay once grace has passed.
 func (r *Request) show(grace time.Duration) {
 	if t := &r.timing; t.shown != nil {

@@ -34,6 +34,8 @@ type Request struct {
 	Connection         uint64
 	// OnDisconnect arranges for f to run on its own goroutine when the connection closes, unless stop is called first.
 	OnDisconnect func(f func()) (stop func() bool)
+	// BeforeCommit is called when the records have been read, before the request waits for the share coordinator.
+	BeforeCommit func()
 }
 
 // wantsRecords reports whether a fetch may acquire records. A client sets a limit to 0 to only acknowledge.
@@ -120,6 +122,9 @@ func (m *Manager) serve(ctx context.Context, req *Request, fetch bool) (*Result,
 		m.end(t.session)
 	} else if fetch {
 		f.run(ctx)
+	}
+	if fetch {
+		req.BeforeCommit()
 	}
 	began := m.o.Now()
 	for i := range res.Partitions {

@@ -111,7 +111,7 @@ func TestAPartitionIsUnloadedWhenNoSessionOrLockNeedsIt(t *testing.T) {
 		g = opened.group
 	}
 	forget := func(member string) {
-		req := &Request{Group: "g", Member: member, Epoch: 2, Forgotten: []kafka.TopicIDPartition{{}}}
+		req := &Request{Group: "g", Member: member, Epoch: 2, Forgotten: []kafka.TopicIDPartition{{}}, BeforeCommit: func() {}}
 		if _, err := m.Fetch(t.Context(), req); err != nil {
 			t.Fatal(err)
 		}
