@@ -349,7 +349,8 @@ func (l *process) hasOfflineDirectory() bool {
 // followed counts follower events and checks that no leader sends records below the follower's log end offset or epoch.
 func (l *process) followed(e replica.FollowEvent) {
 	l.h.w.coverage.followed(e)
-	l.observe(e.Partition, e.Truncation != nil)
+	// A former leader whose own epoch has no records is also told of a divergence, but truncates nothing.
+	l.observe(e.Partition, e.Truncation != nil && e.Truncation.To < e.Partition.Positions().End)
 	l.circling.Lock()
 	if e.Truncation == nil && !e.Response.Diverging && e.Step == partitionstate.FollowAppend {
 		delete(l.circles, e.Partition)

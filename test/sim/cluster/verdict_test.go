@@ -16,6 +16,7 @@ import (
 type finding struct {
 	check      string // as in docs/reference/doctor.md
 	nodes      []int32
+	groups     []string
 	partitions []topicPartition
 	text       string // for the trace only
 }
@@ -35,7 +36,7 @@ func (w *world) runDoctor() (findings []finding, err error) {
 		return nil, fmt.Errorf("not checked: %+v", verdict.Unchecked)
 	}
 	for _, f := range verdict.Findings {
-		one := finding{check: f.Check, nodes: f.Nodes, text: fmt.Sprintf("%s %q", f.Summary, f.Evidence)}
+		one := finding{check: f.Check, nodes: f.Nodes, groups: f.Groups, text: fmt.Sprintf("%s %q", f.Summary, f.Evidence)}
 		for _, p := range f.Partitions {
 			one.partitions = append(one.partitions, topicPartition{p.Topic, p.Partition})
 		}
@@ -92,6 +93,16 @@ func (w *world) explains(f finding) bool {
 		return !w.compaction
 	case "hanging-transaction":
 		return !w.lossless && w.transactions // a lost marker or coordinator record leaves a transaction open
+	case "backup-overdue":
+		return !w.lossless && len(f.partitions) > 0 && everyPartition(w.hasOpenTransaction)
+	case "replication-slow":
+		// With this setting, a follower's fetch waits for more records than the clients write.
+		return slices.Contains(w.settings, "replica.fetch.min.bytes=100000")
+	case "min-isr-too-high":
+		return everyPartition(func(p *partitionState) bool { return p.topic.minISR >= len(p.replicas) })
+	case "group-stalled":
+		// The members of the share group were stopped without leaving it, and queue.drain skips such a scenario.
+		return w.tiering && !w.lossless && slices.Equal(f.groups, []string{shareGroup})
 	case "skew", "topic-leader-skew":
 		return true // the admin places replicas at random
 	case "broker-unstable", "broker-demoted", "broker-slow", "requests-failing", "requests-slow", "group-rebalancing",
@@ -99,6 +110,15 @@ func (w *world) explains(f finding) bool {
 		return true // these describe the last minutes, in which every seed has had faults; TestDoctorSim judges them
 	}
 	return false
+}
+
+// hasOpenTransaction reports whether a transaction holds back the last stable offset of a partition's leader.
+func (w *world) hasOpenTransaction(p *partitionState) bool {
+	if p.topic.deleted {
+		return false
+	}
+	positions := w.replicaAt(int(p.leader), p.topic.id, p.id).Positions()
+	return positions.LastStable < positions.HighWatermark
 }
 
 // partitionsNamed returns the partitions that have had a name, including those of deleted topics. The caller holds w.mu.

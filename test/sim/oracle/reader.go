@@ -211,8 +211,9 @@ func discardedDirs(disks *vfs.Mem, logDir, prefix string) (all []discardedDir) {
 			continue // the broker is about to remove the directory
 		}
 		if json.Unmarshal(note, &kept) != nil {
-			// A fault has damaged the note. The records are still kept, but nobody knows why.
-			kept.Requested, kept.Restorable = false, nil
+			// A fault has damaged the note. A truncation keeps only segments, and a deletion keeps the whole directory.
+			_, err := disks.Stat(path.Join(kept.dir, "partition.metadata"))
+			kept.Requested, kept.Restorable = err == nil, nil
 		}
 		all = append(all, kept)
 	}
