@@ -67,7 +67,8 @@ func Files() []File {
 			"Empty. Shows that the log may start below its first local segment."},
 		{FileRemoval, "partition directory",
 			"The offset below which compaction has removed tombstones and markers, the ID of that " +
-				"removal, and the offset up to which compaction has relied on records."},
+				"removal, the offset up to which compaction has relied on records, and the offset from which segments have " +
+				"no gaps between them."},
 		{FileDiscardedNote, "directory of discarded records",
 			"Says which committed records the directory keeps for the grace period, and why. For a topic that can " +
 				"be undeleted, it also has the log's checkpointed offsets."},

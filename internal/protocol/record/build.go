@@ -208,11 +208,30 @@ func EmptyBatch(b Batch) Batch {
 // NewEmptyBatch returns a batch without records or a producer that takes up the offsets from base to last, which are
 // less than 2^31 apart.
 func NewEmptyBatch(base, last int64, leaderEpoch int32) Batch {
-	h := header{
+	h := emptyHeader(base, last, leaderEpoch)
+	return finishBatch(make([]byte, HeaderSize), &h)
+}
+
+// salvagedTimestamp is the base timestamp that marks the batches of NewSalvagedBatch. Without records, no reader uses it.
+const salvagedTimestamp = 0
+
+// NewSalvagedBatch is NewEmptyBatch for offsets whose records an operator has given up.
+func NewSalvagedBatch(base, last int64, leaderEpoch int32) Batch {
+	h := emptyHeader(base, last, leaderEpoch)
+	h.baseTimestamp = salvagedTimestamp
+	return finishBatch(make([]byte, HeaderSize), &h)
+}
+
+// IsSalvaged reports whether b stands for lost records, and not for records that compaction has removed.
+func (b Batch) IsSalvaged() bool {
+	return b.Count() == 0 && b.BaseTimestamp() == salvagedTimestamp && b.MaxTimestamp() == NoTimestamp
+}
+
+func emptyHeader(base, last int64, leaderEpoch int32) header {
+	return header{
 		baseOffset: base, leaderEpoch: leaderEpoch, lastOffsetDelta: int32(last - base), baseTimestamp: NoTimestamp,
 		maxTimestamp: NoTimestamp, producerID: NoProducerID, producerEpoch: NoProducerEpoch, baseSequence: NoSequence,
 	}
-	return finishBatch(make([]byte, HeaderSize), &h)
 }
 
 // bodySize returns the record's encoded size, excluding the length prefix.

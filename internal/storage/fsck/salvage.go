@@ -635,9 +635,7 @@ func (s *salvage) fill(h *hole) (batches []byte) {
 		if m, ok := h.markers[from]; ok {
 			b = record.NewEndTxnBatch(m, h.timestamp)
 		} else {
-			empty := record.NewBuilder(record.BuilderOptions{})
-			empty.SetLastOffsetDelta(int32(end - from - 1))
-			b = empty.Bytes()
+			b = record.NewSalvagedBatch(from, end-1, record.NoLeaderEpoch)
 		}
 		e, known := s.epochs.ForOffset(from)
 		if !known {

@@ -121,3 +121,37 @@ func TestACopyThatStartsWithAnEmptyBatchRollsByTheTimeOfItsRecords(t *testing.T)
 		expect(t, "the number of segments", len(x.viewUntilEnd(t).Segments()), 2)
 	}
 }
+
+// compactedWithout returns a compacted replica that has lost the segment at base.
+func compactedWithout(t *testing.T, base int64) *tester {
+	x := withKeys(t, "azbzczdze", inOneEpoch)
+	x.mustPass()
+	x.close().remove(segment.LogName(base))
+	return x.open(clean, func(o *Options) { o.LogStart, o.CleanedTo = 0, 8 }).commit()
+}
+
+func TestCompactedReplicasThatLackDifferentSegmentsRepairEachOther(t *testing.T) {
+	t.Parallel()
+	first, second := compactedWithout(t, 0), compactedWithout(t, 4)
+	succeed(t, first.repairFrom(second))
+	succeed(t, second.repairFrom(first))
+	expect(t, "the keys of the first replica", len(first.table()), 6)
+	expect(t, "the keys of the second replica", len(second.table()), 6)
+}
+
+func TestARepairCopiesASalvageOnlyOverRecordsThatAreLostHereToo(t *testing.T) {
+	t.Parallel()
+	salvaged := newTester(t, compact(Config{SegmentBytes: 200})).open()
+	salvaged.replicate(record.NewSalvagedBatch(0, 1, 0))
+	for _, key := range "bzczdze" {
+		salvaged.append(exactlyKeyed(100, ts0, string(key)))
+	}
+	salvaged.commit().mustPass()
+	succeed(t, compactedWithout(t, 0).repairFrom(salvaged))
+
+	hasTheRecords := compactedWithout(t, 4)
+	if err := hasTheRecords.repairFrom(salvaged); !strings.Contains(fmt.Sprint(err), "has given up offsets 0 to 1") {
+		t.Errorf("the repair returned %v, want it to reject the salvaged replica", err)
+	}
+	expect(t, "the first record", hasTheRecords.viewUntilEnd(t).NextRecord(0), 0)
+}

@@ -270,6 +270,9 @@ func (f *filter) newHorizon() *int64 {
 func (f *filter) emptied(b record.Batch) record.Batch {
 	endsSegment := b.NextOffset() == f.segmentEnd
 	switch {
+	case b.IsSalvaged():
+		// A replica that still has these records must not take their absence for compaction; see repairing.copyPrefix.
+		return b
 	case f.lastOfItsProducer(b), b.NextOffset() == f.uncleanable:
 		// Apache Kafka keeps these headers too, for the producer's last sequence and for the last cleaned offset.
 		return record.EmptyBatch(b)

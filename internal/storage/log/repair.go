@@ -57,7 +57,11 @@ func (l *Log) Repair(base int64, peers []Peer) error {
 		// No peer has exactly the damaged batches any more. The fallback replaces everything that may have been
 		// compacted.
 		for _, peer := range peers {
-			failed := r.copyPrefix(peer)
+			failed := r.copyPrefix(peer, l.CompactedTo())
+			if removalEnd := r.view.Removal.End; failed != nil && r.segmentsBelow(removalEnd) < r.segmentsBelow(l.CompactedTo()) {
+				// The peer may be damaged at a later offset, and may be waiting for this replica in turn.
+				failed = r.copyPrefix(peer, removalEnd)
+			}
 			if failed == nil {
 				return nil
 			}
@@ -373,14 +377,38 @@ func (r *repairing) accept(f *filling, d damagedRange, b record.Batch) error {
 	return nil
 }
 
-// copyPrefix replaces the damaged segment, all before it and the whole compacted section with one peer's records.
-// Replacing less could leave a value from one replica without the tombstone that the other has removed.
-func (r *repairing) copyPrefix(peer Peer) error {
-	v, segs := r.view, r.view.list.segs
-	to := r.at + 1
-	for compactedTo := r.l.CompactedTo(); to < len(segs) && segs[to].base < compactedTo; {
-		to++
+// segmentsBelow counts the segments that start below offset, or else those up to and including the damaged segment.
+func (r *repairing) segmentsBelow(offset int64) int {
+	return max(r.at, r.view.list.find(offset-1)) + 1
+}
+
+// hasIntactRecords reports whether this replica can still read a record of the offsets [from, to).
+func (r *repairing) hasIntactRecords(from, to int64) bool {
+	for offset := max(from, r.view.LogStartOffset); offset < to; {
+		i := r.view.list.find(offset)
+		_, damaged := r.view.list.segs[i].unreadableAround(offset)
+		b, found, err := r.view.locate(i, offset)
+		switch {
+		case damaged != nil && damaged.from <= offset:
+			offset = damaged.to
+		case err != nil:
+			return true // the repair is tried again when the scrub has found the extent of this damage
+		case !found:
+			offset = r.endOf(i)
+		case b.empty || b.control:
+			offset = b.last + 1
+		default:
+			return b.base < to
+		}
 	}
+	return false
+}
+
+// copyPrefix replaces the damaged segment, all before it and those that start below the offset until with one peer's records.
+// until is at least the end of this log's Removal. Replacing less could bring back a value whose tombstone is gone.
+func (r *repairing) copyPrefix(peer Peer, until int64) error {
+	v, segs := r.view, r.view.list.segs
+	to := r.segmentsBelow(until)
 	if to == len(segs) || segs[to].base > v.HighWatermark {
 		// Peers serve only committed records, and the active segment cannot be replaced.
 		return errors.New("this replica has not caught up")
@@ -404,6 +432,9 @@ func (r *repairing) copyPrefix(peer Peer) error {
 			if b.BaseOffset() < segs[i].base || b.LastOffset() >= segs[i+1].base {
 				// The replicas rolled their segments at different offsets, and a batch cannot be split.
 				return fmt.Errorf("its batch at offset %d spans two segments", b.BaseOffset())
+			}
+			if b.IsSalvaged() && r.hasIntactRecords(b.BaseOffset(), b.NextOffset()) {
+				return fmt.Errorf("it has given up offsets %d to %d, where this replica has records", b.BaseOffset(), b.LastOffset())
 			}
 			entry, aborted := producers.Appended(b, 0)
 			producers.Replicated(b.NextOffset())

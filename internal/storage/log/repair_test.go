@@ -483,7 +483,7 @@ func TestACopyOfACompactedLogIsRepairedOnlyFromAPeerWhoseEpochsFitItsBatches(t *
 			x.flip(0, damaged*size+record.HeaderSize+2, 1)
 			x.scrub()
 			r := must(x.log.startRepair(0))
-			err := r.copyPrefix(Peer{Name: "peer", Read: peer.fetch})
+			err := r.copyPrefix(Peer{Name: "peer", Read: peer.fetch}, 0)
 			r.view.Release()
 			if c.wantEpochs == "" {
 				if got := x.log.epochs.cache.String(); err == nil || got != "{1:0, 3:5, 5:10}" {
