@@ -184,7 +184,8 @@ func timeLeft(timestamp int64) string {
 }
 
 func newClusterResumeRetention(e *env) *cobra.Command {
-	return &cobra.Command{
+	confirm := &confirmation{question: "Resume retention and compaction?"}
+	cmd := &cobra.Command{
 		Use:   "resume-retention",
 		Short: "End the pause of retention and compaction after a restore",
 		Long: `A restore or a quorum recovery can bring back retention.ms, retention.bytes and cleanup.policy as
@@ -194,6 +195,9 @@ these settings of every topic, then run this command. It needs ALTER_CONFIGS on 
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				if confirm.previewing {
+					return e.showPreview("let retention and compaction delete records again, by the present settings of each topic")
+				}
 				if err := admin.ResumeRetention(ctx, client); err != nil {
 					return err
 				}
@@ -201,4 +205,5 @@ these settings of every topic, then run this command. It needs ALTER_CONFIGS on 
 			})
 		},
 	}
+	return e.destructive(cmd, confirm)
 }

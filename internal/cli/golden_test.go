@@ -236,7 +236,7 @@ func (s *session) recordSettings() {
 	s.record("cluster features describe")
 	s.record("cluster features downgrade eligible.leader.replicas.version=0 --dry-run")
 	s.record("cluster features upgrade group.version=1 --dry-run")
-	s.record("cluster resume-retention")
+	s.record("cluster resume-retention --yes")
 	s.record("tier resolve")
 }
 

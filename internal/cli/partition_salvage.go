@@ -27,7 +27,7 @@ The node keeps running. The partition is offline while the broker reads its whol
 damage that it finds there is given up too. The preview shows only the known damage.
 The command needs ALTER on the cluster and DELETE on the topic.`,
 		Example: `  stele partition salvage orders-0
-  stele partition salvage --execute orders-0 orders-3`,
+  stele partition salvage --yes orders-0 orders-3`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			topics, err := partitionsByTopic(args)

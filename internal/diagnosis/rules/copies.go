@@ -39,7 +39,7 @@ func (s *Snapshot) checkDamagedSegments(id int32, status *extension.NodeStatus) 
 	for _, d := range status.Damaged {
 		state := "are being repaired, if another replica has them"
 		if d.Unrepaired {
-			state, f.Severity = "were found on no other replica", Critical
+			state, f.Severity = "could not be copied from another replica", Critical
 			f.Advice = "start any other replica that is stopped, or put back a copy of the files; otherwise give the " +
 				"records up with `stele log salvage`; this command names the files"
 		}
@@ -73,10 +73,11 @@ func (s *Snapshot) salvageable(partitions []kafka.TopicPartition) (lost []kafka.
 
 // adviseSalvage sets the advice and the fix for the result of salvageable, which must not be empty.
 func (f *Finding) adviseSalvage(lost []kafka.TopicPartition) {
-	f.Advice = "if you have a copy of the files, stop the broker and put them back; otherwise this command gives up the " +
-		"damaged or missing records for good, and keeps all others; without --execute it only shows their offsets"
+	f.Advice = "if you have a copy of the files, stop the broker and put them back; if the topic has a backup, " +
+		"first save its records with `stele backup restore TOPIC --as NAME`; otherwise this command gives up the damaged or " +
+		"missing records for good, and keeps all others; without --yes it shows their offsets and asks"
 	// The partitions are sorted, so any whose name starts with a dash come first.
-	f.Fix = "stele partition salvage --execute " + operand(lost[0].String())
+	f.Fix = "stele partition salvage --yes " + operand(lost[0].String())
 	for _, p := range lost[1:] {
 		f.Fix += " " + humanize.ShellQuote(p.String())
 	}

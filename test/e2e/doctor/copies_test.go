@@ -127,7 +127,7 @@ func TestRollbackOfTheWholeNodeKeepsBothHistories(t *testing.T) {
 	c.finds("records-discarded retention-paused", "orders-0 offsets 100 to 199 in the remote store")
 	c.prints("stele discarded list orders", "100-199", ".replaced")
 	c.prints("stele log dump --records "+c.glob(store, "doctor/*/0/*.replaced")[0], `"old-0-`, `"old-99-`)
-	c.sh("stele discarded purge --execute; stele cluster resume-retention")
+	c.sh("stele discarded purge --execute; stele cluster resume-retention --yes")
 	c.healthy()
 	c.retry("stele backup verify --data")
 }
@@ -161,7 +161,7 @@ func TestCopyOfTheNodeCannotHarmTheOriginal(t *testing.T) {
 			c.finds("second-writer", n.Addr)
 			clone.prints("stele doctor", "[second-writer]")
 			c.restart(1)
-			c.sh("stele tier resolve --yes --keep local; stele cluster resume-retention")
+			c.sh("stele tier resolve --yes --keep local; stele cluster resume-retention --yes")
 			c.offloads("orders", 50)
 			c.reads("orders", values("base", 30), values("real", 20))
 			c.reads("events", values("base", 30))
@@ -213,6 +213,7 @@ func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	c.must(err)
 	c.start(1)
 	found := c.finds("retention-paused")
+	found[0].Fix += " --yes" // an operator would answer the question
 	c.offloads("orders", 50)
 	c.reads("orders", values("kept", 50))
 	c.repairs(found)

@@ -101,8 +101,9 @@ func (w *world) explains(f finding) bool {
 	case "min-isr-too-high":
 		return everyPartition(func(p *partitionState) bool { return p.topic.minISR >= len(p.replicas) })
 	case "group-stalled":
-		// The members of the share group were stopped without leaving it, and queue.drain skips such a scenario.
-		return w.tiering && !w.lossless && slices.Equal(f.groups, []string{shareGroup})
+		// The members of the share group were stopped without leaving it. After a loss, queue.drain can leave records: it
+		// skips a tiered scenario, and does not wait for settled records that lost share state has made available again.
+		return !w.lossless && slices.Equal(f.groups, []string{shareGroup})
 	case "skew", "topic-leader-skew":
 		return true // the admin places replicas at random
 	case "broker-unstable", "broker-demoted", "broker-slow", "requests-failing", "requests-slow", "group-rebalancing",
