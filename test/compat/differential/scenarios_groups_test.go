@@ -199,10 +199,10 @@ func rebalancePlay(l *lane) {
 		req = joinRequest(a.group, member(b.symbol), v)
 	}
 	waiting := l.send("second", v, req)
-	// Send heartbeats until the second join has started a rebalance.
+	// Send heartbeats until the second join has started a rebalance on both servers.
 	l.until(func() bool {
 		got := l.attempt(mainConn, l.version(12), heartbeat(a.group, member(a.symbol), 1, nil))
-		return got.ok()
+		return successful(got.outcomes[0]) || successful(got.outcomes[1])
 	})
 	l.do(l.version(12), heartbeat(a.group, member(a.symbol), 1, nil))
 	l.do(l.version(14), syncRequest(a, false))
