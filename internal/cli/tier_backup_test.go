@@ -144,7 +144,8 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	n.expectCommitted("plain", "b c")
 	n.expectCommitted("payments", "committed")
 	n.expectCommitted("scratch", "")
-	if out := n.expect("consume table --from earliest --stop-at-end --format %k", 0); strings.Contains(out, "gone") ||
+	// If the cleaner was slow, the backup has the tombstone after the value, and so has the key twice.
+	if out := n.expect("consume table --from earliest --stop-at-end --format %k", 0); strings.Count(out, "gone") == 1 ||
 		!strings.Contains(out, "kept") {
 		t.Errorf("want the key kept and not the deleted one, got %s", out)
 	}
