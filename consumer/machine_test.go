@@ -392,6 +392,12 @@ func TestSeekToNearestResumesAStoppedPartition(t *testing.T) {
 		"discard; invalidate; moved from no position to 1@5: no-committed-offset, log [1, 6); at 1@5; fetch 1 from 1")
 }
 
+func TestALeaderChangeDoesNotDelayTheResetOfARecreatedTopic(t *testing.T) {
+	d := driverAt8(t, ResetLatest)
+	d.want(d.onMetadata(leaderAndEpoch{1, epoch(0)}, secondID), "discard; invalidate; request log start")
+	d.want(d.onMetadata(leaderAndEpoch{2, epoch(1)}, secondID), "discard; request log start")
+}
+
 // A consumer that reads a topic again must not treat the recreated topic as one that it has never read.
 func TestRecreationIsDetectedAcrossAssignments(t *testing.T) {
 	old := driverAt8(t, ResetLatest)

@@ -8,7 +8,9 @@ func (m *machine) newerThanLeader() bool {
 	positionIsNewer := m.hasPosition && m.leader.olderThan(leaderAndEpoch{epoch: m.pos.Epoch})
 	leaderIsTrusted := m.confirmed >= confirmations
 	// A seek to the start, the end or a time replaces the position, so it need not wait for that position's epoch.
-	return positionIsNewer && !leaderIsTrusted && !m.seeksByPolicy()
+	// Nor does the reset of a recreated topic: no broker will ever report an epoch of the deleted topic.
+	isReplaced := m.seeksByPolicy() || (m.lookup != nil && m.lookup.cause == CauseTopicRecreated)
+	return positionIsNewer && !leaderIsTrusted && !isReplaced
 }
 
 // confirmations is the number of Metadata responses needed to trust a leader epoch older than the position's.
