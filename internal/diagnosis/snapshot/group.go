@@ -80,10 +80,10 @@ func (c *GroupCollector) collectOnce(ctx context.Context) (*rules.GroupSnapshot,
 	if err != nil && !slices.ContainsFunc(around.Symptoms, namesGroup) {
 		return nil, rules.WithEarlyFailures(err, around.Symptoms)
 	}
+	progress := queryFacts(ctx, c.client, &x)
 	if c.previous != nil {
 		setRates(&x, c.previous)
 	}
-	progress := queryFacts(ctx, c.client, &x)
 	x.Gaps, c.previous = gaps, &x
 	if c.reader.Missing != nil {
 		x.Missing = append(x.Missing, c.reader.Missing)
@@ -414,6 +414,9 @@ func queryFacts(ctx context.Context, client *kgo.Client, x *rules.Explanation) *
 	groups := []*rules.Group{x.Facts()}
 	brokers := func(id int32) kmsg.Requestor { return client.Broker(int(id)) }
 	err := ReadProgress(ctx, brokers, groups)
+	// The coordinator gives the age of each commit. Counted back from an earlier time, a commit that followed a reset would
+	// seem to precede that reset, and the skipped records would not be reported.
+	x.At = time.Now()
 	if err == nil {
 		err = ReadBacklogs(ctx, brokers, groups)
 	}
