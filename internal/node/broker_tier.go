@@ -79,6 +79,7 @@ func (b *brokerPart) tierIdentity(started time.Time) tier.Identity {
 		Broker: b.id, Process: b.lifecycle.IncarnationID(), BrokerEpoch: b.lifecycle.Epoch(), Host: host,
 		Started: started.UnixMilli(),
 	}}
+	id.FirstReplayedOffset = b.lifecycle.FirstReplayedOffset()
 	if r := b.lifecycle.PreviousRegistration(); r != nil {
 		id.Previous = &tier.Writer{Broker: r.BrokerID, Process: r.IncarnationID, BrokerEpoch: r.BrokerEpoch}
 	}

@@ -32,6 +32,8 @@ type imageBuilder struct {
 	followed atomic.Pointer[metadata.Image]
 	// kraftVersion is the level in the latest KRaftVersion control record, which is not part of the image.
 	kraftVersion atomic.Int32
+	// snapshotEnd is the end offset of the latest snapshot that was loaded before the first publication, or 0.
+	snapshotEnd atomic.Int64
 	// observe, if not nil, is called with each record that is replayed before the first publication. A nil record means
 	// that a snapshot follows, which may skip records.
 	observe func(metadata.Record)
@@ -153,6 +155,9 @@ func (b *Broker) notePrevious(rec metadata.Record) {
 // the metadata log was compacted into a snapshot in between.
 func (b *Broker) PreviousRegistration() *metadata.RegisterBrokerRecord { return b.previous.Load() }
 
+// FirstReplayedOffset returns the offset from which this process has read every metadata record up to its registration.
+func (b *Broker) FirstReplayedOffset() int64 { return b.builder.snapshotEnd.Load() }
+
 // IncarnationID returns the random ID with which this process registers.
 func (b *Broker) IncarnationID() kafka.UUID { return b.opts.IncarnationID }
 
@@ -199,6 +204,7 @@ func (b *imageBuilder) restore(snapshot []byte, endOffset int64, epoch int32) er
 	}
 	b.open, b.image = nil, delta.Apply(endOffset-1, epoch)
 	if !b.begun {
+		b.snapshotEnd.Store(endOffset)
 		return nil
 	}
 	return b.publish(b.image, nil)

@@ -38,6 +38,8 @@ type Identity struct {
 	Writer
 	// Previous is the registration that this one replaced, or nil if the metadata does not have it any more.
 	Previous *Writer
+	// FirstReplayedOffset is where the search for Previous began in the metadata log. A snapshot has replaced the rest.
+	FirstReplayedOffset int64
 }
 
 // succeeds reports whether earlier can be a past process of the broker with the given identity, in its cluster.
@@ -54,9 +56,10 @@ func (o *clusterOwner) succeeds(id Identity, earlier Writer) bool {
 		// The processes in between did not reach the store. Any later registration would be in the metadata.
 		return earlier.BrokerEpoch < id.Previous.BrokerEpoch
 	}
-	// The metadata has no earlier registration, as after a quorum recovery. A cluster that lost its disks has none
-	// either, but its broker epochs start again at the bottom.
-	return earlier.BrokerEpoch < id.BrokerEpoch
+	// The metadata has no earlier registration. A snapshot can hide that registration, as after a quorum recovery, but the
+	// replayed records cannot. Otherwise a cluster that lost its disks would pass whenever its broker registers at offset
+	// 9, and the lost broker had registered at offset 7.
+	return earlier.BrokerEpoch < min(id.BrokerEpoch, id.FirstReplayedOffset)
 }
 
 // maxRefused bounds clusterOwner.Refused, which grows with each restart of a refused broker.

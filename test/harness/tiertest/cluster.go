@@ -132,6 +132,7 @@ func (c *Cluster) Start(b *Broker) {
 		Broker: b.id, Process: TopicID(fmt.Sprint("p", c.registrations)), BrokerEpoch: c.registrations, Host: "test",
 	}}
 	identity.Previous = c.PreviousProcess
+	identity.FirstReplayedOffset = c.registrations // as if a snapshot had replaced all earlier registrations
 	b.open(func(o *replica.Options) {
 		b.Tier = tier.New(tier.Options{
 			Bucket: tier.Bucket{Store: faultyStore{c, b.id}, ClusterID: "c"}, FS: b.FS, Dir: "/cache",
