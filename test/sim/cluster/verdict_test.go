@@ -81,7 +81,10 @@ func (w *world) explains(f finding) bool {
 		return everyPartition(func(p *partitionState) bool { return !w.mustLoseNothing(p) })
 	case "unclean-election":
 		return everyPartition(func(p *partitionState) bool { return len(p.uncleanIn) > 0 })
-	case "records-expired", "retention-risk":
+	case "retention-risk":
+		// The warning comes before retention has deleted anything. Only these topics have retention.bytes.
+		return everyPartition(func(p *partitionState) bool { return w.tiers(p) && p.topic.kind.flush })
+	case "records-expired":
 		return everyPartition(func(p *partitionState) bool { return len(w.deletions[p.key()]) > 0 || p.retainedFrom > 0 })
 	case "journal-damaged", "log-start-lost":
 		return everyNode(func(h *host) bool { return len(h.damagedFiles()) > 0 })
