@@ -31,6 +31,10 @@ var (
 // portsPerJVM is several times what the largest cluster of any test needs.
 const portsPerJVM = 100
 
+// needsFreeCore is a class that runs before the others. It sends one record at a time, spins until the response arrives,
+// and expects to exceed 8,000 bytes per second. Beside five busy JVMs it stays below that quota, and is rightly not throttled.
+const needsFreeCore = "kafka.api.ClientIdQuotaTest"
+
 // A run is one execution of a test method. Many methods run several times, such as once for each group protocol.
 type run struct {
 	subject string
@@ -41,29 +45,19 @@ type run struct {
 func TestKafkasOwnTests(t *testing.T) {
 	classes := readEntries(t, "classes.txt")
 	selected := regexp.MustCompile(*classPattern)
-	queue := make(chan entry, len(classes))
+	var alone, together []entry
 	for _, class := range classes {
-		if selected.MatchString(class.text) {
-			queue <- class
+		switch {
+		case !selected.MatchString(class.text):
+		case class.text == needsFreeCore:
+			alone = append(alone, class)
+		default:
+			together = append(together, class)
 		}
 	}
-	close(queue)
-
 	classPath := build(t)
-	runsByJVM := make([][]run, min(*jvms, len(queue)))
-	var running sync.WaitGroup
-	for i := range runsByJVM {
-		cmd := jvm(t, classPath, filepath.Join(*logDir, fmt.Sprintf("stele-kafka-tests-%d.log", i)))
-		running.Go(func() {
-			var err error
-			if runsByJVM[i], err = runClasses(t, cmd, queue); err != nil {
-				t.Errorf("JVM %d: %v", i, err)
-			}
-		})
-	}
-	running.Wait()
-
-	runs := slices.Concat(runsByJVM...)
+	runs := runInJVMs(t, classPath, "alone", alone)
+	runs = append(runs, runInJVMs(t, classPath, "together", together)...)
 	if len(runs) == 0 {
 		t.Fatal("no test has run; check -classes and -methods")
 	}
@@ -80,6 +74,29 @@ func TestKafkasOwnTests(t *testing.T) {
 			t.Errorf("want the table above in results.md, from which compatibility.md is generated (error: %v)", err)
 		}
 	}
+}
+
+// runInJVMs runs the classes in as many JVMs as -jvms allows. name tells the log files of two calls apart.
+func runInJVMs(t *testing.T, classPath, name string, classes []entry) []run {
+	queue := make(chan entry, len(classes))
+	for _, class := range classes {
+		queue <- class
+	}
+	close(queue)
+
+	runsByJVM := make([][]run, min(*jvms, len(classes)))
+	var running sync.WaitGroup
+	for i := range runsByJVM {
+		cmd := jvm(t, classPath, filepath.Join(*logDir, fmt.Sprintf("stele-kafka-tests-%s-%d.log", name, i)))
+		running.Go(func() {
+			var err error
+			if runsByJVM[i], err = runClasses(t, cmd, queue); err != nil {
+				t.Errorf("JVM %d: %v", i, err)
+			}
+		})
+	}
+	running.Wait()
+	return slices.Concat(runsByJVM...)
 }
 
 // build compiles the adapter, and returns the class path.
