@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/console/payload"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 

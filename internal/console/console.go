@@ -19,7 +19,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/console/payload"
+	"github.com/stelelog/stele/internal/admin/payload"
 )
 
 // Cluster describes the client listener through which the console reaches the brokers.

@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/console/payload"
+	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 

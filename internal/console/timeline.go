@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/console/payload"
+	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 

@@ -133,7 +133,7 @@ var layers = []layer{
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
 	{"diagnosis/report", "chans admin rules snapshot", 0},
 
-	{"console/payload", "", 0},
+	{"admin/payload", "", 0},
 	{"console", "chans admin rules report reassign payload events record security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},

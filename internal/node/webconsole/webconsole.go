@@ -5,9 +5,9 @@ package webconsole
 import (
 	"fmt"
 
+	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/console"
-	"github.com/stelelog/stele/internal/console/payload"
 	"github.com/stelelog/stele/internal/node"
 )
 
