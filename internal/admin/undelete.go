@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,6 +25,17 @@ type DeletedTopics struct {
 	Topics []DeletedTopic
 	// Missing lists the running brokers that did not say what they keep.
 	Missing []error
+}
+
+// UnsupportedBroker returns the error of a broker that cannot undelete topics, or nil. After an undelete such a broker would
+// report an empty log, which could then be elected.
+func (d DeletedTopics) UnsupportedBroker() error {
+	for _, err := range d.Missing {
+		if errors.Is(err, ErrNotSupported) {
+			return err
+		}
+	}
+	return nil
 }
 
 // DeletedTopic is a topic within its grace period, and what the running brokers keep of it.

@@ -26,6 +26,47 @@ func Credentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.Cre
 	return found.CredInfos, nil
 }
 
+// ExistingCredentials returns the credentials of a user, or an error if there are none.
+func ExistingCredentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.CredInfo, error) {
+	have, err := Credentials(ctx, adm, user)
+	if err == nil && len(have) == 0 {
+		err = fmt.Errorf("there is no user %s; `stele user list` shows those that exist", user)
+	}
+	return have, err
+}
+
+// The range of SCRAM iterations that Kafka accepts.
+const MinIterations, MaxIterations = 4096, 16384
+
+// CreateUser gives a user a password for each mechanism. It fails if that would replace a password.
+func CreateUser(
+	ctx context.Context, adm *kadm.Client, user, password string, mechanisms []kadm.ScramMechanism, iterations int32,
+) error {
+	have, err := Credentials(ctx, adm, user)
+	if err != nil {
+		return err
+	}
+	for _, c := range have {
+		if slices.Contains(mechanisms, c.Mechanism) {
+			return fmt.Errorf("user %s already has a %v password: change it with `stele user set-password`", user, c.Mechanism)
+		}
+	}
+	var credentials []kadm.CredInfo
+	for _, mechanism := range mechanisms {
+		credentials = append(credentials, kadm.CredInfo{Mechanism: mechanism, Iterations: iterations})
+	}
+	return SetPassword(ctx, adm, user, password, credentials)
+}
+
+// ChangePassword replaces the password of an existing user, for all of its mechanisms.
+func ChangePassword(ctx context.Context, adm *kadm.Client, user, password string) error {
+	have, err := ExistingCredentials(ctx, adm, user)
+	if err != nil {
+		return err
+	}
+	return SetPassword(ctx, adm, user, password, have)
+}
+
 // SetPassword stores a user's password for each credential. Only salted hashes are sent (KIP-554).
 func SetPassword(ctx context.Context, adm *kadm.Client, user, password string, credentials []kadm.CredInfo) error {
 	for _, c := range credentials { // a request may name a user only once

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -100,13 +99,16 @@ func (o *aclOptions) accesses() (all []admin.Access, err error) {
 		return nil, usagef("--consumer requires --topic and --group")
 	}
 	wanted := map[security.ResourceType][]security.Operation{}
+	addRole := func(role admin.Role) {
+		for kind, operations := range role {
+			wanted[kind] = append(wanted[kind], operations...)
+		}
+	}
 	if o.producer {
-		wanted[security.Topic] = []security.Operation{security.Write, security.Describe, security.Create}
-		wanted[security.TransactionalID] = []security.Operation{security.Write, security.Describe}
+		addRole(admin.ProducerRole)
 	}
 	if o.consumer {
-		wanted[security.Topic] = append(wanted[security.Topic], security.Read, security.Describe)
-		wanted[security.Group] = []security.Operation{security.Read}
+		addRole(admin.ConsumerRole)
 	}
 	for _, text := range o.operations {
 		op, err := parseOperation(text)
@@ -145,8 +147,8 @@ func (o *aclOptions) patternType(allowed ...string) (kmsg.ACLResourcePatternType
 
 func checkPrincipals(principals ...string) error {
 	for _, p := range principals {
-		if kind, name, ok := strings.Cut(p, ":"); !ok || kind == "" || name == "" {
-			return usagef("principal %q: write it as User:%s", p, cmp.Or(name, kind, "NAME"))
+		if err := admin.CheckPrincipal(p); err != nil {
+			return usagef("%v", err)
 		}
 	}
 	return nil
@@ -191,25 +193,12 @@ func (o *aclOptions) entries() ([]acl.Entry, error) {
 	}
 	var entries []acl.Entry
 	for _, s := range subjects {
-		_, notAddress := netip.ParseAddr(s.host)
-		if _, notRange := netip.ParsePrefix(s.host); notAddress != nil && notRange != nil && s.host != "*" {
-			return nil, usagef("host %q would never match: give an IP address or a range such as 10.0.0.0/8", s.host)
+		common := acl.Entry{Principal: s.principal, Host: s.host, PermissionType: s.permission, PatternType: int8(pattern)}
+		ofSubject, err := admin.NewACLs(common, accesses)
+		if err != nil {
+			return nil, usagef("%v", err)
 		}
-		for _, a := range accesses {
-			e := acl.Entry{
-				ResourceType: int8(a.Resource.Type), ResourceName: a.Resource.Name, PatternType: int8(pattern),
-				Principal: s.principal, Host: s.host, Operation: int8(a.Operation), PermissionType: s.permission,
-			}
-			if a.Resource == security.TheCluster {
-				e.PatternType = metadata.ACLLiteral
-			}
-			wildcard := e.ResourceName == "*" && e.PatternType == metadata.ACLLiteral
-			if strings.HasSuffix(e.ResourceName, "*") && !wildcard {
-				return nil, usagef("%q: '*' is a wildcard only as a whole literal name; for a prefix, omit it and "+
-					"add --resource-pattern-type prefixed", e.ResourceName)
-			}
-			entries = append(entries, e)
-		}
+		entries = append(entries, ofSubject...)
 	}
 	return admin.SortACLs(entries), nil
 }

@@ -238,11 +238,8 @@ func (e *env) checkUndelete(list admin.DeletedTopics, o undeleteOptions) error {
 		}
 		return fmt.Errorf("%d deleted topics had this name; pass %s", len(choices), strings.Join(choices, " or "))
 	}
-	for _, err := range list.Missing {
-		// Such a broker would report an empty log, which could then be elected.
-		if errors.Is(err, admin.ErrNotSupported) {
-			return err
-		}
+	if err := list.UnsupportedBroker(); err != nil {
+		return err
 	}
 	if missing := list.Topics[0].WithoutCopy; len(missing) > 0 && !o.partial {
 		return errors.Join(fmt.Errorf("no running broker has all records of %s; start the brokers that are down, or pass "+

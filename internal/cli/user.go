@@ -2,8 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -57,9 +55,6 @@ func newUserList(e *env) *cobra.Command {
 	}
 }
 
-// The range of SCRAM iterations that Kafka accepts.
-const minIterations, maxIterations = 4096, 16384
-
 func parseMechanisms(names []string) (mechanisms []kadm.ScramMechanism, err error) {
 	known := map[string]kadm.ScramMechanism{"SCRAM-SHA-256": kadm.ScramSha256, "SCRAM-SHA-512": kadm.ScramSha512}
 	for _, name := range names {
@@ -88,30 +83,16 @@ func newUserCreate(e *env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if iterations < minIterations || iterations > maxIterations || len(mechanisms) == 0 {
-				return usagef("user create: give a --mechanism, and --iterations from %d to %d", minIterations,
-					maxIterations)
+			if iterations < admin.MinIterations || iterations > admin.MaxIterations || len(mechanisms) == 0 {
+				return usagef("user create: give a --mechanism, and --iterations from %d to %d", admin.MinIterations,
+					admin.MaxIterations)
 			}
 			password, err := e.readPassword(cmd.Context(), user, file, true)
 			if err != nil {
 				return err
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				have, err := admin.Credentials(ctx, adm, user)
-				if err != nil {
-					return err
-				}
-				for _, c := range have {
-					if slices.Contains(mechanisms, c.Mechanism) {
-						return fmt.Errorf("user %s already has a %v password: change it with `stele user set-password`",
-							user, c.Mechanism)
-					}
-				}
-				var credentials []kadm.CredInfo
-				for _, mechanism := range mechanisms {
-					credentials = append(credentials, kadm.CredInfo{Mechanism: mechanism, Iterations: iterations})
-				}
-				if err := admin.SetPassword(ctx, adm, user, password, credentials); err != nil {
+				if err := admin.CreateUser(ctx, adm, user, password, mechanisms, iterations); err != nil {
 					return err
 				}
 				return e.done("created", user)
@@ -121,17 +102,8 @@ func newUserCreate(e *env) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&names, "mechanism", []string{"SCRAM-SHA-256", "SCRAM-SHA-512"}, "mechanisms of the password")
 	flags.StringVar(&file, "password-file", "", "file whose first line is the password")
-	flags.Int32Var(&iterations, "iterations", minIterations, "hash iterations, 4096 to 16384")
+	flags.Int32Var(&iterations, "iterations", admin.MinIterations, "hash iterations, 4096 to 16384")
 	return cmd
-}
-
-// existingCredentials returns the credentials of a user, or an error if there are none.
-func existingCredentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.CredInfo, error) {
-	have, err := admin.Credentials(ctx, adm, user)
-	if err == nil && len(have) == 0 {
-		err = fmt.Errorf("there is no user %s; `stele user list` shows those that exist", user)
-	}
-	return have, err
 }
 
 func newUserSetPassword(e *env) *cobra.Command {
@@ -150,11 +122,7 @@ must authenticate again; see connections.max.reauth.ms.`,
 				return err
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				have, err := existingCredentials(ctx, adm, args[0])
-				if err != nil {
-					return err
-				}
-				if err := admin.SetPassword(ctx, adm, args[0], password, have); err != nil {
+				if err := admin.ChangePassword(ctx, adm, args[0], password); err != nil {
 					return err
 				}
 				return e.done("changed", args[0])
@@ -176,7 +144,7 @@ and closes its connections and those of the tokens. Its ACLs and quotas remain.`
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				have, err := existingCredentials(ctx, adm, args[0])
+				have, err := admin.ExistingCredentials(ctx, adm, args[0])
 				if err != nil {
 					return err
 				}

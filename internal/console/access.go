@@ -52,3 +52,9 @@ func (r *request) checkAccess() (err error) {
 	}
 	return nil
 }
+
+// rejectChange replaces every action of a read-only console.
+func rejectChange(*request) error {
+	return &pageError{http.StatusForbidden, "This console is read-only",
+		"nothing was changed, because this node has `console.read.only=true`; use the command line"}
+}

@@ -66,7 +66,7 @@ var activityCharts = map[string]func(*rates) []float64{
 	},
 }
 
-// activityChart responds with the data of one of activityCharts, for one broker or all.
+// activityChart responds with the data of one of activityCharts, for one broker, one topic or the cluster.
 func activityChart(r *request) error {
 	values := activityCharts[r.PathValue("chart")]
 	if values == nil {
@@ -76,7 +76,7 @@ func activityChart(r *request) error {
 	if err != nil {
 		return err
 	}
-	query := activity.Query{WindowMs: window.Milliseconds(), Series: true}
+	query := activity.Query{WindowMs: window.Milliseconds(), Series: true, Topic: r.param("topic")}
 	var recorded admin.Activity
 	if r.param("broker") == "" {
 		recorded, err = admin.DescribeActivity(r.ctx, r.client, query)

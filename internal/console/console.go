@@ -1,7 +1,7 @@
 // Package console is the web console: server-rendered pages over package admin, with embedded assets.
 //
 // It reaches the cluster only as a Kafka client with the credentials of the logged-in user, so the brokers enforce
-// ACLs and quotas. It has no credentials of its own, and keeps no cluster state: charts are computed from the logs or
+// ACLs and quotas. It has no credentials of its own, and keeps no cluster state: charts are computed
 // from what the brokers have recorded. Templates, clients and the one background goroutine are created on first use.
 //
 // Everything that comes from the cluster is hostile. It reaches the browser only through html/template, and the
@@ -16,6 +16,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"strings"
 	"sync"
 	"time"
 
@@ -47,7 +48,12 @@ type Options struct {
 	RemoteAnonymous bool
 	// RemotePlaintext accepts logins that are neither local nor over TLS.
 	RemotePlaintext bool
-	Logger          *slog.Logger
+	// ReadOnly rejects every action, whatever the user's ACLs allow.
+	ReadOnly bool
+	// PathPrefix is where a proxy serves the console, such as "/stele", or empty. It must need no escaping in a URL or in
+	// HTML, and must not end with a slash.
+	PathPrefix string
+	Logger     *slog.Logger
 }
 
 const (
@@ -67,6 +73,8 @@ type Handler struct {
 	logins   loginLimiter
 	hung     hungBrokers
 
+	prefixAdder *strings.Replacer
+
 	requests, scans, authentications semaphore
 
 	stopping context.Context
@@ -82,6 +90,7 @@ func New(o Options) *Handler {
 		o: o, requests: make(semaphore, maxRequests), scans: make(semaphore, maxScans),
 		authentications: make(semaphore, maxAuthentications),
 	}
+	h.prefixAdder = newPrefixAdder(o.PathPrefix)
 	h.mux = sync.OnceValue(h.routes)
 	h.stopping, h.stop = context.WithCancel(context.Background())
 	return h
@@ -101,11 +110,10 @@ func (h *Handler) routes() *http.ServeMux {
 	mux.HandleFunc("GET /static/{file...}", serveStatic)
 	mux.Handle("GET /login", h.public(loginPage))
 	mux.Handle("POST /login", h.public(login))
+	mux.Handle("POST /logout", h.public(authenticated(logout)))
 	for pattern, serve := range map[string]func(*request) error{
 		"/":                              func(*request) error { return notFound("there is no such page") },
-		"POST /logout":                   logout,
 		"GET /{$}":                       overviewPage,
-		"GET /rates":                     writeRates,
 		"GET /activity/{chart}":          activityChart,
 		"GET /brokers/{id}":              brokerPage,
 		"GET /clients":                   clientsPage,
@@ -139,7 +147,21 @@ func (h *Handler) routes() *http.ServeMux {
 		"GET /users":         usersPage,
 		"GET /acls":          aclsPage,
 		"GET /quotas":        quotasPage,
+
+		"GET /deleted-topics":  deletedTopicsPage,
+		"POST /deleted-topics": undeleteTopic,
+		"GET /create-user":     createUserPage,
+		"POST /create-user":    createUser,
+		"GET /user":            userPage,
+		"POST /user":           changePassword,
+		"POST /user/delete":    deleteUser,
+		"GET /add-acls":        addACLsPage,
+		"POST /add-acls":       addACLs,
+		"POST /acls/remove":    removeACL,
 	} {
+		if h.o.ReadOnly && strings.HasPrefix(pattern, http.MethodPost) {
+			serve = rejectChange
+		}
 		mux.Handle(pattern, h.public(authenticated(serve)))
 	}
 	return mux
@@ -168,7 +190,7 @@ func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		_ = control.SetReadDeadline(time.Now().Add(requestTimeout))
 	}
 	setSecurityHeaders(w.Header())
-	h.mux().ServeHTTP(w, r.WithContext(ctx))
+	h.route(w, r.WithContext(ctx))
 }
 
 // public serves a page that needs no session, if the request passes the access checks.

@@ -149,8 +149,8 @@ func TestEveryPageRendersAndEscapesNames(t *testing.T) {
 		"/topics/orders/messages": hostile, "/topics/orders/p/0": "lag 7", "/topics/orders/p/0/10": hostile,
 		"/topics/orders/p/0/0?format=hex": "72 65 63", "/groups": hostile, "/group" + id: "orders-0",
 		"/group/lag" + id + "&window=15m": ",7,", "/clients": "Bytes in", "/brokers/1": "Log directories",
-		"/group/reset" + id + "&to=earliest": "reads 4 again", "/rates?window=15m": "points",
-		"/events": "orders", "/transactions": "No transactions", "/reassignments": "No partition is being",
+		"/group/reset" + id + "&to=earliest": "reads 4 again",
+		"/events":                            "orders", "/transactions": "No transactions", "/reassignments": "No partition is being",
 		"/users": "No users", "/acls": "not enforced", "/quotas": "No quotas", "/create-topic": "Replication factor",
 	} {
 		if body := s.expect(200, path, nil, text); strings.Contains(body, "<script>alert") {
@@ -330,7 +330,7 @@ func BenchmarkPages(b *testing.B) {
 		s.commit(client, fmt.Sprint("group-", i), []string{"orders", fmt.Sprint("topic-", i%99)}[min(1, i%100)], 0)
 	}
 	for _, path := range []string{
-		"/", "/rates?window=15m", "/topics", "/topics/topic-1", "/topics/orders/consumers", "/topics/orders/messages",
+		"/", "/activity/bytes?window=15m", "/topics", "/topics/topic-1", "/topics/orders/consumers", "/topics/orders/messages",
 		"/topics/orders/p/0", "/groups", "/group?id=group-0", "/events", "/transactions", "/reassignments",
 		"/clients", "/brokers/1",
 	} {

@@ -116,7 +116,7 @@ func (r *request) cookieName() string { return fmt.Sprint("stele_session_", r.h.
 // setCookie sets the session cookie, or deletes it if token is empty.
 func (r *request) setCookie(token string) {
 	cookie := &http.Cookie{
-		Name: r.cookieName(), Value: token, Path: "/", HttpOnly: true, SameSite: http.SameSiteLaxMode,
+		Name: r.cookieName(), Value: token, Path: r.h.o.PathPrefix + "/", HttpOnly: true, SameSite: http.SameSiteLaxMode,
 		Secure: r.TLS != nil || strings.HasPrefix(r.Header.Get("Origin"), "https://"),
 	}
 	if token == "" {

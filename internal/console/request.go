@@ -176,13 +176,15 @@ func (r *request) redirect(path string) error {
 		r.w.WriteHeader(http.StatusNoContent)
 		return nil
 	}
-	r.w.Header().Set("Location", path)
+	r.w.Header().Set("Location", r.h.o.PathPrefix+path)
 	r.w.WriteHeader(http.StatusSeeOther)
 	return nil
 }
 
 // notices are the confirmations that the parameter done selects. They are fixed, so that a link cannot forge one.
 var notices = map[string]string{
+	"user-created": "The user was created.", "password-changed": "The password was changed.",
+	"user-deleted": "The user was deleted.", "acls-added": "The ACLs were added.", "acl-removed": "The ACL was removed.",
 	"created": "The topic was created.", "configured": "The configuration was changed.",
 	"grown": "The partitions were added.", "topic-deleted": "The topic was deleted.",
 	"produced": "The record was produced.", "reset": "The offsets were reset.",
@@ -190,7 +192,10 @@ var notices = map[string]string{
 }
 
 // parentSections has the item of the navigation for the pages that have none of their own. "" is the overview.
-var parentSections = map[string]string{"group": "groups", "create-topic": "topics", "client": "clients", "brokers": ""}
+var parentSections = map[string]string{
+	"group": "groups", "create-topic": "topics", "deleted-topics": "topics", "client": "clients", "brokers": "",
+	"user": "users", "create-user": "users", "add-acls": "acls",
+}
 
 // render responds with a template inside the layout.
 func (r *request) render(name, title string, view any) error {
@@ -209,11 +214,11 @@ func (r *request) render(name, title string, view any) error {
 	layout := struct {
 		Title, Section, User, Notice, Failure, Live string
 		Node                                        int32
-		Navigation, IsError                         bool
+		Navigation, IsError, ReadOnly               bool
 		Problems                                    []string
 		Body                                        template.HTML
 	}{
-		Title: title, Section: section,
+		Title: title, Section: section, ReadOnly: r.h.o.ReadOnly,
 		Failure: r.failure, Node: r.h.o.Node, Navigation: r.session != nil, IsError: name == "error",
 		Problems: r.problems, Body: template.HTML(body.String()), // escaped by the template above
 	}
@@ -231,13 +236,13 @@ func (r *request) render(name, title string, view any) error {
 
 // fragment responds with a template alone.
 func (r *request) fragment(name string, view any) error {
-	var page bytes.Buffer
+	var page strings.Builder
 	if err := templates().ExecuteTemplate(&page, name, view); err != nil {
 		return err
 	}
 	r.w.Header().Set("Content-Type", "text/html; charset=utf-8")
 	r.w.WriteHeader(r.status)
-	_, _ = r.w.Write(page.Bytes()) // fails only if the browser has left
+	_, _ = r.h.prefixAdder.WriteString(r.w, page.String()) // fails only if the browser has left
 	return nil
 }
 
@@ -250,6 +255,8 @@ func (r *request) json(value any) error {
 // confirmation is the question before a destructive action.
 type confirmation struct {
 	Title, Text, Button, Cancel string
+	// Items are listed below the text.
+	Items []string
 	// Name must be typed to confirm, unless it is empty.
 	Name string
 

@@ -40,7 +40,7 @@ func aclsPage(r *request) error {
 		Query       url.Values
 		Disabled    bool
 		Types       []security.ResourceType
-		ACLs        []admin.ACLView
+		ACLs        []aclRow
 		Pager       pager
 		Explanation admin.AccessExplanation
 	}{Query: r.URL.Query(), Types: resourceTypes}
@@ -52,7 +52,7 @@ func aclsPage(r *request) error {
 	search := r.param("q")
 	for _, e := range entries {
 		if matches(search, e.Principal, e.ResourceName) {
-			view.ACLs = append(view.ACLs, admin.ViewOfACL(e))
+			view.ACLs = append(view.ACLs, newACLRow(e))
 		}
 	}
 	view.ACLs, view.Pager = paginate(r, view.ACLs)
@@ -71,11 +71,7 @@ func aclsPage(r *request) error {
 
 // accessQuery reads the explain form, which asks for all operations on one resource.
 func (r *request) accessQuery() (q admin.AccessQuery, err error) {
-	principal := strings.TrimSpace(r.param("principal"))
-	if !strings.Contains(principal, ":") {
-		principal = "User:" + principal
-	}
-	q.Principal = security.ParsePrincipal(principal)
+	q.Principal = security.ParsePrincipal(principalOf(strings.TrimSpace(r.param("principal"))))
 	q.Host, err = netip.ParseAddr(r.param("host"))
 	if err != nil && r.param("host") != "" {
 		return q, invalid("the host must be an IP address")

@@ -179,34 +179,6 @@ func topicPage(r *request) error {
 	return r.render("topic", t.Name, view)
 }
 
-// writeRates responds with the data of a throughput chart, for one topic or all that are not internal.
-func writeRates(r *request) error {
-	window, err := r.window()
-	if err != nil {
-		return err
-	}
-	names := r.URL.Query()["topic"]
-	topics, err := admin.ListTopicStates(r.ctx, r.client, names...)
-	if err != nil {
-		return err
-	}
-	var partitions []admin.PartitionState
-	for _, t := range topics {
-		if !t.Internal || len(names) > 0 {
-			partitions = append(partitions, t.Partitions...)
-		}
-	}
-	points, missing := admin.WriteRates(r.ctx, r.client, partitions, time.Now(), window)
-	var data chartData
-	if missing != nil {
-		data.Note = partitionsUncounted
-	}
-	for _, p := range points {
-		data.Points = append(data.Points, []float64{float64(p.Time.Unix()), p.PerSecond})
-	}
-	return r.json(data)
-}
-
 func consumersPage(r *request) error {
 	t, err := r.topic("consumers")
 	if err != nil {
@@ -376,7 +348,7 @@ func deleteTopic(r *request) error {
 	if ok, err := r.confirmed(confirmation{
 		Title: "Delete topic?", Button: "Delete topic", Cancel: topicURL(name) + "/config", Name: name,
 		Text: fmt.Sprintf("This deletes all records of `%s` and the offsets that groups have committed in it. "+
-			"`stele topic undelete` can bring it back only within the grace period.", name),
+			"The page Deleted topics can bring it back, but only within the grace period.", name),
 	}); !ok {
 		return err
 	}

@@ -134,7 +134,7 @@ var layers = []layer{
 	{"diagnosis/report", "chans admin rules snapshot", 0},
 
 	{"admin/payload", "", 0},
-	{"console", "chans admin rules report reassign payload events record security localhttp wire", 0},
+	{"console", "chans admin rules report reassign payload events record security localhttp wire metadata acl", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +

@@ -33,6 +33,8 @@ var (
 	ConsoleEnable                                        = boolKey[OfBroker]("console.enable")
 	ConsoleHosts                                         = listKey[OfBroker]("console.hosts")
 	ConsoleListenerName                                  = textKey[OfBroker]("console.listener.name")
+	ConsolePathPrefix                                    = textKey[OfBroker]("console.path.prefix")
+	ConsoleReadOnly                                      = boolKey[OfBroker]("console.read.only")
 	ConsoleRemoteAnonymousEnable                         = boolKey[OfBroker]("console.remote.anonymous.enable")
 	ConsoleRemotePlaintextEnable                         = boolKey[OfBroker]("console.remote.plaintext.enable")
 	ConsoleSchemaRegistryURL                             = listKey[OfBroker]("console.schema.registry.url")

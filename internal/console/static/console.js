@@ -143,6 +143,8 @@ function adaptForms() {
     $("#user span").textContent = token ? "Token ID" : "User";
     $("#secret span").textContent = bearer ? "Access token" : token ? "Token HMAC" : "Password";
   }
+  $$("[data-roles]").forEach((field) => field.hidden = !field.dataset.roles.split(" ").includes($("[name=role]").value));
+  $$(".read-only form[method=post] input").forEach((input) => input.readOnly = true);
 }
 
 function switchTheme() {

@@ -4,6 +4,8 @@ package webconsole
 
 import (
 	"fmt"
+	"regexp"
+	"strings"
 
 	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/base/config"
@@ -11,13 +13,17 @@ import (
 	"github.com/stelelog/stele/internal/node"
 )
 
-// New returns the console that the node's console.* settings describe. It fails if a schema registry URL is invalid.
+// New returns the console that the node's console.* settings describe. It fails if one of them is invalid.
 func New(o node.ConsoleOptions) (node.Console, error) {
 	c := o.Config
 	registry, err := payload.NewRegistry(c.List(config.ConsoleSchemaRegistryURL),
 		c.String(config.ConsoleSchemaRegistryUserInfo), o.Dial)
 	if err != nil {
 		return nil, fmt.Errorf("console.schema.registry.url: %w", err)
+	}
+	prefix := strings.TrimSuffix(c.String(config.ConsolePathPrefix), "/")
+	if !regexp.MustCompile(`^(/\w[\w.-]*)*$`).MatchString(prefix) {
+		return nil, fmt.Errorf("console.path.prefix: %q is not a path of letters, digits, '.', '_' and '-', such as /stele", prefix)
 	}
 	return console.New(console.Options{
 		Node: int32(c.Int(config.NodeID)),
@@ -28,5 +34,7 @@ func New(o node.ConsoleOptions) (node.Console, error) {
 		Registry: registry, Hosts: c.List(config.ConsoleHosts), Logger: o.Logger,
 		RemoteAnonymous: c.Bool(config.ConsoleRemoteAnonymousEnable),
 		RemotePlaintext: c.Bool(config.ConsoleRemotePlaintextEnable),
+		ReadOnly:        c.Bool(config.ConsoleReadOnly),
+		PathPrefix:      prefix,
 	}), nil
 }

@@ -125,7 +125,7 @@ type Report struct {
 	Rows     []Row `json:"rows"`
 	// Connections has the clients that are connected now, whatever their topics.
 	Connections []Connections `json:"connections"`
-	// Series has the totals of the window, oldest first. No filter of the query applies to it.
+	// Series has the totals of the window, oldest first. Of the filters only Topic applies; a topic has only bytes.
 	Series []Point `json:"series,omitempty"`
 	// OwnOnly is set if the caller may see only the clients of its own principal, and no Series.
 	OwnOnly bool `json:"ownOnly,omitempty"`
@@ -157,10 +157,8 @@ func (r *Recorder) Report(now time.Time, q Query) Report {
 			}
 		}
 	}
-	for _, p := range r.series[:len(r.series)-1] {
-		if q.Series && !p.Time.Before(from) {
-			report.Series = append(report.Series, p)
-		}
+	if q.Series {
+		report.Series = r.seriesOf(q.Topic, from)
 	}
 	r.mu.Unlock()
 
@@ -171,6 +169,15 @@ func (r *Recorder) Report(now time.Time, q Query) Report {
 	}
 	slices.SortFunc(report.Rows, func(a, b Row) int { return compareKeys(a.Key, b.Key) })
 	return report
+}
+
+// seriesOf returns Report.Series for a topic, or for the whole broker if topic is empty. The caller holds r.mu.
+func (r *Recorder) seriesOf(topic string, from time.Time) []Point {
+	if topic != "" {
+		return r.history.topicSeries(topic, from)
+	}
+	ended := slices.Clone(r.series[:len(r.series)-1])
+	return slices.DeleteFunc(ended, func(p Point) bool { return p.Time.Before(from) })
 }
 
 // HealthSeconds is the span of time over which Health counts pauses and slow followers.

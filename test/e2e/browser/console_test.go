@@ -163,7 +163,8 @@ func TestConsole(t *testing.T) {
 	b.login("admin")
 	b.await("document.cookie == '' && location.pathname == '/topics'")
 	for _, step := range []func(*cluster, *tab){
-		manageTopics, loseRecords, browseMessages, inspectGroups, inspectCluster, denyGuest, surviveHungBroker,
+		manageTopics, undeleteTopic, manageAccess,
+		loseRecords, browseMessages, inspectGroups, inspectCluster, denyGuest, surviveHungBroker,
 	} {
 		step(c, b)
 	}

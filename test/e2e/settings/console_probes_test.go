@@ -17,6 +17,8 @@ var consoleProbes = []probe{
 	{"console.remote.anonymous.enable=true", withConsole, 1, consoleShows("Search topics")},
 	{"console.remote.plaintext.enable=true", withPlain + withConsole, 1, consoleShows("Log in to Stele")},
 	{"console.listener.name=PLAINTEXT", withPlain + withRemoteConsole, 1, consoleShows("Search topics")},
+	{"console.path.prefix=/stele", withRemoteConsole, 1, consoleShows(`href="/stele/groups"`)},
+	{"console.read.only=true", withRemoteConsole, 1, consoleShows("This console is read-only")},
 	{"console.hosts=proxy", withRemoteConsole, 1, func(c *cluster) bool {
 		client := http.Client{Transport: &http.Transport{DialContext: c.network.Attach(0).Dial, DisableKeepAlives: true}}
 		req, err := http.NewRequest(http.MethodGet, "http://n1:9644/topics", nil)

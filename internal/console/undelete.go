@@ -1,0 +1,52 @@
+package console
+
+import (
+	"slices"
+
+	"github.com/stelelog/stele/internal/admin"
+)
+
+func deletedTopicsPage(r *request) error {
+	list, err := admin.ListDeletedTopics(r.ctx, r.client, "")
+	if err != nil {
+		return err
+	}
+	r.incomplete(list.Missing...)
+	view := struct {
+		Search string
+		Topics []admin.DeletedTopic
+		Pager  pager
+	}{Search: r.param("q")}
+	matching := slices.DeleteFunc(list.Topics, func(t admin.DeletedTopic) bool { return !matches(view.Search, t.Topic) })
+	view.Topics, view.Pager = paginate(r, matching)
+	return r.render("deleted-topics", "Deleted topics", view)
+}
+
+func undeleteTopic(r *request) error {
+	name := r.field("topic")
+	list, err := admin.ListDeletedTopics(r.ctx, r.client, name)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(list.Topics, func(t admin.DeletedTopic) bool { return t.TopicID.String() == r.field("id") })
+	if at < 0 {
+		return r.again(deletedTopicsPage, notFound("topic %s was undeleted or purged in the meantime", name))
+	}
+	if err := list.UnsupportedBroker(); err != nil {
+		return r.again(deletedTopicsPage, err)
+	}
+	topic := list.Topics[at]
+	if len(topic.WithoutCopy) > 0 {
+		return r.again(deletedTopicsPage, invalid("topic %s was not undeleted: no running broker has all records of %d of "+
+			"its partitions; start the brokers that are down, or run `stele topic undelete %[1]s --id=%[3]s --partial`",
+			topic.Topic, len(topic.WithoutCopy), topic.TopicID))
+	}
+	if err := admin.Undelete(r.ctx, r.client, topic); err != nil {
+		return r.again(deletedTopicsPage, err)
+	}
+	unrestored := admin.AwaitUndeleted(r.ctx, r.client, topic, 2*admin.QueryTimeout)
+	return r.render("undeleted", topic.Topic, struct {
+		admin.DeletedTopic
+		Unrestored []admin.UnrestoredPartition
+	}{topic, unrestored})
+}
