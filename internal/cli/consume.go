@@ -30,6 +30,7 @@ type consumeOptions struct {
 	count      int64
 	format     string
 	isolation  string
+	schemas    *schemaFlags
 
 	shareGroup, acknowledge string
 }
@@ -82,6 +83,7 @@ the group.`,
 	flags.Int64VarP(&o.count, "count", "n", 0, "stop after this many records (0: no limit)")
 	flags.StringVar(&o.format, "format", "%v", "output format of a record")
 	flags.StringVar(&o.isolation, "isolation", "read_committed", "read_committed or read_uncommitted")
+	o.schemas = addSchemaFlags(cmd)
 	completeFlag(cmd, "isolation", "read_committed", "read_uncommitted")
 	completeFlag(cmd, "from", "earliest", "latest")
 	return cmd
@@ -150,10 +152,12 @@ func (o *consumeOptions) outputBufferSize() int {
 }
 
 func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
-	if e.output == "json" {
-		o.format = "json"
+	decoder, err := e.newDecoder(cmd, o.schemas)
+	if err != nil {
+		return err
 	}
-	print, err := recordPrinter(o.format)
+	notes := &lockedWriter{w: e.err}
+	print, err := e.recordPrinter(cmd.Context(), o.format, decoder, notes)
 	if err != nil {
 		return err
 	}
@@ -174,7 +178,6 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 		return usagef("--count %d: expected a number of records, or 0 for no limit", o.count)
 	}
 	ctx := cmd.Context()
-	notes := &lockedWriter{w: e.err}
 	partitions, ids, err := e.findPartitions(cmd, &o, notes)
 	if err != nil {
 		return o.noteInterrupt(ctx, notes, err)

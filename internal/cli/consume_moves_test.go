@@ -40,7 +40,7 @@ func consumeImpatiently(t *testing.T, topic, from string, count int64, out io.Wr
 	}
 	var written strings.Builder
 	loop := &consumeLoop{o: &o, notes: &lockedWriter{w: &written}, out: bufio.NewWriterSize(out, o.outputBufferSize())}
-	loop.print, _ = recordPrinter("%v")
+	loop.print, _ = (&env{}).recordPrinter(t.Context(), "%v", nil, io.Discard)
 	if err := loop.consume(t.Context(), settings, []consumer.TopicPartition{{Topic: topic}}); err != nil {
 		t.Fatal(err)
 	}
@@ -229,7 +229,7 @@ func TestStopAtEndFailsIfTheLogNoLongerReachesItsEnd(t *testing.T) {
 		t.Fatal(err)
 	}
 	loop := &consumeLoop{o: &o, notes: io.Discard, checkTopics: func(context.Context) error { return nil }}
-	loop.print, _ = recordPrinter("%v")
+	loop.print, _ = (&env{}).recordPrinter(t.Context(), "%v", nil, io.Discard)
 	pretendLogWasLonger := func(int) { loop.progress.ends[tp] = 5 }
 	loop.out = bufio.NewWriter(&delayedOutput{before: pretendLogWasLonger})
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"io"
@@ -9,12 +10,15 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // recordPrinter compiles --format into a function that prints one record.
-func recordPrinter(format string) (func(io.Writer, *kgo.Record) error, error) {
-	if format == "json" {
+func (e *env) recordPrinter(
+	_ context.Context, format string, _ *payload.Decoder, _ io.Writer,
+) (func(io.Writer, *kgo.Record) error, error) {
+	if format == "json" || e.output == "json" {
 		return printJSON, nil
 	}
 	type piece func(*strings.Builder, *kgo.Record)

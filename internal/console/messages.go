@@ -5,15 +5,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
-	"net/url"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/payload"
@@ -341,99 +337,4 @@ func showRecord(r *request, t topicHeader, found *admin.ScannedRecord) error {
 		return r.fragment("record-body", view)
 	}
 	return r.render("record", fmt.Sprintf("%s-%d at %d", t.Name, found.Partition, found.Offset), view)
-}
-
-func producePage(r *request) error {
-	t, err := r.topic("produce")
-	if err != nil {
-		return err
-	}
-	view := struct {
-		Topic    topicHeader
-		Form     url.Values
-		Produced string // the URL of the previous record
-	}{Topic: t, Form: r.PostForm}
-	offset, badOffset := strconv.ParseInt(r.param("offset"), 10, 64)
-	if p, err := t.partition(r.param("partition")); err == nil && badOffset == nil {
-		view.Produced = recordURL(t.Name, p.Partition, offset)
-	}
-	return r.render("produce", t.Name, view)
-}
-
-// postedRecord returns the record of the produce form. Its partition is -1 unless the user chose one.
-func (r *request) postedRecord(t topicHeader) (rec *kgo.Record, err error) {
-	// Browsers submit line breaks as CRLF.
-	text := func(name string) string { return strings.ReplaceAll(r.PostForm.Get(name), "\r\n", "\n") }
-	data := func(name string) ([]byte, error) {
-		if r.field(name+"-format") != "hex" {
-			return []byte(text(name)), nil
-		}
-		decoded, err := hex.DecodeString(strings.Join(strings.Fields(text(name)), ""))
-		if err != nil {
-			return nil, invalid("the %s is not hexadecimal: %v", name, err)
-		}
-		return decoded, nil
-	}
-	rec = &kgo.Record{Topic: t.Name, Partition: -1}
-	if text("key") != "" {
-		rec.Key, err = data("key")
-		if err != nil {
-			return nil, err
-		}
-	}
-	if r.field("value-format") != "null" {
-		rec.Value, err = data("value")
-		if err != nil {
-			return nil, err
-		}
-	}
-	if r.field("value-format") == "json" && !json.Valid(rec.Value) {
-		return nil, invalid("the value is not valid JSON")
-	}
-	for line := range strings.SplitSeq(text("headers"), "\n") {
-		if key, value, ok := strings.Cut(line, "="); ok {
-			rec.Headers = append(rec.Headers, kgo.RecordHeader{Key: key, Value: []byte(value)})
-		} else if strings.TrimSpace(line) != "" {
-			return nil, invalid("write each header as NAME=VALUE")
-		}
-	}
-	if r.field("partition") != "" {
-		p, err := t.partition(r.field("partition"))
-		if err != nil {
-			return nil, invalid("%v", err)
-		}
-		rec.Partition = p.Partition
-	}
-	return rec, nil
-}
-
-func produce(r *request) error {
-	t, err := r.topic("produce")
-	if err != nil {
-		return err
-	}
-	rec, err := r.postedRecord(t)
-	if err != nil {
-		return r.again(producePage, err)
-	}
-	partitioner := kgo.StickyKeyPartitioner(nil) // as Java's producer
-	if rec.Partition >= 0 {
-		partitioner = kgo.ManualPartitioner()
-	}
-	// An idempotent producer cannot give up a request. Without retries, the record is still written at most once.
-	producer, err := r.h.newClient(r.cluster, r.session, kgo.RecordPartitioner(partitioner), kgo.ProducerLinger(0),
-		kgo.DisableIdempotentWrite(), kgo.RecordRetries(0), kgo.ProduceRequestTimeout(admin.QueryTimeout),
-		kgo.ProducerBatchMaxBytes(2*maxFormBytes))
-	if err != nil {
-		return err
-	}
-	defer producer.Close()
-	ctx, cancel := r.limited()
-	defer cancel()
-	if err := producer.ProduceSync(ctx, rec).FirstErr(); err != nil {
-		return r.again(producePage, admin.WrapError("produce to "+t.Name, err))
-	}
-	// The user may lack READ, so the form shows the result, with a link to the record.
-	return r.redirect(fmt.Sprintf("%s/produce?done=produced&partition=%d&offset=%d", topicURL(t.Name), rec.Partition,
-		rec.Offset))
 }

@@ -106,10 +106,29 @@ func HasSchemaHeader(data []byte) bool {
 	return len(data) >= 5 && data[0] == 0 && data[1] == 0 && binary.BigEndian.Uint32(data[1:]) > 0
 }
 
-// Decode returns data as decoded by its schema, or else Plain(data) with the reason.
-func (d *Decoder) Decode(ctx context.Context, data []byte) View {
-	if d.Registry == nil || !HasSchemaHeader(data) {
-		return Plain(data)
+// Part is the key or the value of a record.
+type Part string
+
+// The parts of a record that can have a schema.
+const (
+	Key   Part = "key"
+	Value Part = "value"
+)
+
+// ErrNoSchema means that no schema applies to the data, which is then plain text, JSON or bytes.
+var ErrNoSchema = errors.New("the data has no schema")
+
+// Decoded is a key or value that has been decoded with a schema.
+type Decoded struct {
+	JSON     []byte
+	Format   string
+	SchemaID int
+}
+
+// JSON decodes a key or value with its schema. The error is ErrNoSchema, or says why the schema did not decode the data.
+func (d *Decoder) JSON(ctx context.Context, _ Part, data []byte) (Decoded, error) {
+	if d == nil || d.Registry == nil || !HasSchemaHeader(data) {
+		return Decoded{}, ErrNoSchema
 	}
 	id := int(binary.BigEndian.Uint32(data[1:]))
 	s := d.schema(ctx, id)
@@ -127,12 +146,23 @@ func (d *Decoder) Decode(ctx context.Context, data []byte) View {
 		err = errors.New("the result is too large, or not valid JSON")
 	}
 	if err != nil {
+		return Decoded{}, fmt.Errorf("not decoded with schema %d: %w", id, err)
+	}
+	return Decoded{JSON: text, Format: s.format, SchemaID: id}, nil
+}
+
+// Decode returns data as decoded by its schema, or else Plain(data) with the reason.
+func (d *Decoder) Decode(ctx context.Context, data []byte) View {
+	decoded, err := d.JSON(ctx, Value, data)
+	if err != nil {
 		v := Plain(data)
-		v.Note = Printable(fmt.Sprintf("not decoded with schema %d: %.300s", id, err))
+		if !errors.Is(err, ErrNoSchema) {
+			v.Note = Printable(fmt.Sprintf("%.300s", err))
+		}
 		return v
 	}
-	v := jsonView(s.format, text)
-	v.SchemaID = id
+	v := jsonView(decoded.Format, decoded.JSON)
+	v.SchemaID = decoded.SchemaID
 	return v
 }
 
