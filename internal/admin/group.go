@@ -7,14 +7,11 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
@@ -141,76 +138,6 @@ func classicMembers(g kadm.DescribedGroup) []GroupMember {
 	return members
 }
 
-// ResetTarget specifies an offset reset for all partitions of Topics.
-type ResetTarget struct {
-	To      Position
-	Topics  []string
-	Execute bool
-	Share   bool // a group that does not exist is created as a share group
-}
-
-type offsetTarget struct {
-	Offset      int64
-	LeaderEpoch int32
-}
-
-// targetOffsets resolves the target to an offset per partition, clamped to the log's range.
-func targetOffsets(
-	ctx context.Context, adm *kadm.Client, target ResetTarget, committed kadm.OffsetResponses,
-	starts, ends kadm.ListedOffsets,
-) (map[kafka.TopicPartition]offsetTarget, error) {
-	listed, shift, fixed := ends, int64(0), int64(-1)
-	relative := false
-	var err error
-	switch position := target.To; position.Kind {
-	case FromEarliest:
-		listed = starts
-	case FromLatest:
-	case FromOffset:
-		fixed = position.Value
-	case FromTime:
-		if listed, err = adm.ListOffsetsAfterMilli(ctx, position.Value, target.Topics...); err != nil {
-			return nil, WrapError("list offsets by timestamp", err)
-		}
-	case FromShift:
-		relative, shift = true, position.Value
-	}
-	wanted := map[kafka.TopicPartition]offsetTarget{}
-	var problem error
-	ends.Each(func(end kadm.ListedOffset) {
-		start, _ := starts.Lookup(end.Topic, end.Partition)
-		found, ok := listed.Lookup(end.Topic, end.Partition)
-		if err := cmp.Or(end.Err, start.Err, found.Err); err != nil {
-			problem = WrapError("look up offsets of topic "+end.Topic, err)
-			return
-		}
-		key := kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}
-		at := offsetTarget{Offset: end.Offset, LeaderEpoch: -1}
-		switch {
-		case relative:
-			old, ok := committed.Lookup(end.Topic, end.Partition)
-			if !ok || old.At < 0 {
-				return
-			}
-			at.Offset = old.At + shift
-		case fixed >= 0:
-			at.Offset = fixed
-		default:
-			if ok && found.Offset >= 0 {
-				at = offsetTarget{Offset: found.Offset, LeaderEpoch: found.LeaderEpoch}
-			}
-		}
-		switch {
-		case at.Offset <= start.Offset:
-			at = offsetTarget{Offset: start.Offset, LeaderEpoch: start.LeaderEpoch}
-		case at.Offset >= end.Offset:
-			at = offsetTarget{Offset: end.Offset, LeaderEpoch: end.LeaderEpoch}
-		}
-		wanted[key] = at
-	})
-	return wanted, problem
-}
-
 // Position is an absolute, relative or time-based position in a log.
 type Position struct {
 	Kind  PositionKind
@@ -257,80 +184,4 @@ func ListGroups(ctx context.Context, client *kgo.Client, states []string) (liste
 		listed = append(listed, groups[name])
 	}
 	return listed, missing, nil
-}
-
-// OffsetChange is the reset of one committed offset. From and Epoch are -1 if unknown.
-type OffsetChange struct {
-	Topic     string `json:"topic"`
-	Partition int32  `json:"partition"`
-	From      int64  `json:"from"`
-	To        int64  `json:"to"`
-	Epoch     int32  `json:"leaderEpoch"`
-}
-
-// ResetOffsets computes new offsets for a group without members, and commits them if target.Execute is set. isNew
-// reports that the group did not exist before.
-func ResetOffsets(
-	ctx context.Context, client *kgo.Client, group string, target ResetTarget,
-) (rows []OffsetChange, isNew bool, err error) {
-	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
-	membership, err := DescribeMembership(ctx, client, what, group)
-	// In a new cluster, the first request only starts the creation of __consumer_offsets.
-	deadline := time.Now().Add(RequestTimeout)
-	for errors.Is(err, kerr.CoordinatorNotAvailable) && time.Now().Before(deadline) && ctx.Err() == nil {
-		chans.Sleep(ctx, 100*time.Millisecond)
-		membership, err = DescribeMembership(ctx, client, what, group)
-	}
-	if err != nil {
-		return nil, false, err
-	}
-	if len(membership.Members) > 0 {
-		return nil, false, fmt.Errorf("%s: the group is %s with %d members; stop its consumers first", what, membership.State,
-			len(membership.Members))
-	}
-	if target.Share && membership.Protocol != ShareProtocol && membership.State != "Dead" && membership.State != "" {
-		return nil, false, fmt.Errorf("%s: it is not a share group", what)
-	}
-	committed, _, err := membership.Offsets(ctx, adm)
-	if err != nil {
-		return nil, false, WrapError(what, err)
-	}
-	starts, err := ListOffsets(ctx, adm.ListStartOffsets, target.Topics...)
-	if err != nil {
-		return nil, false, WrapError(what, err)
-	}
-	ends, err := ListOffsets(ctx, adm.ListEndOffsets, target.Topics...)
-	if err != nil {
-		return nil, false, WrapError(what, err)
-	}
-	wanted, err := targetOffsets(ctx, adm, target, committed, starts, ends)
-	if err != nil {
-		return nil, false, err
-	}
-	share := target.Share || membership.Protocol == ShareProtocol
-	if !share { // a share group's start offset has no epoch
-		if err := findLeaderEpochs(ctx, adm, wanted, starts, ends); err != nil {
-			return nil, false, WrapError(what, err)
-		}
-	}
-	rows = []OffsetChange{}
-	commit := kadm.Offsets{}
-	for _, end := range ends.Offsets().Sorted() {
-		at, ok := wanted[kafka.TopicPartition{Topic: end.Topic, Partition: end.Partition}]
-		if !ok {
-			continue
-		}
-		from := int64(-1)
-		if old, ok := committed.Lookup(end.Topic, end.Partition); ok {
-			from = old.At
-		}
-		rows = append(rows, OffsetChange{end.Topic, end.Partition, from, at.Offset, at.LeaderEpoch})
-		commit.Add(kadm.Offset{Topic: end.Topic, Partition: end.Partition, At: at.Offset, LeaderEpoch: at.LeaderEpoch})
-	}
-	if target.Execute {
-		if err := setOffsets(ctx, adm, group, share, commit); err != nil {
-			return nil, false, WrapError(what, err)
-		}
-	}
-	return rows, len(committed) == 0 && membership.State == "Dead", nil
 }

@@ -62,12 +62,6 @@ func (m *Membership) Offsets(
 	return offsets, lags, cmp.Or(err, described[m.Group].Err)
 }
 
-// SetOffsets commits offsets for a group without members or, if it is a share group, sets its start offsets.
-func SetOffsets(ctx context.Context, adm *kadm.Client, group string, offsets kadm.Offsets) error {
-	m := Membership{Group: group}
-	return setOffsets(ctx, adm, group, m.describeShare(ctx, adm), offsets)
-}
-
 // SetOffsets commits offsets for the group or, if its Protocol is ShareProtocol, sets its start offsets. The group must
 // have no members, and is created if it does not exist.
 func (m *Membership) SetOffsets(ctx context.Context, adm *kadm.Client, offsets kadm.Offsets) error {

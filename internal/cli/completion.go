@@ -26,7 +26,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 	})
 	for path, complete := range map[string]completer{
 		"produce": topics, "consume": topics, "topic describe": topics, "topic alter": topics, "topic delete": topics,
-		"topic producers":   topics,
+		"topic producers": topics, "topic trim": topics, "group skip": groups,
 		"partition history": topics, "group explain": groups, "group describe": groups, "group delete": groups,
 		"group reset-offsets": groups, "partition reassign plan": topics,
 	} {
@@ -48,6 +48,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 	for path, flags := range map[string]map[string]completer{
 		"events": {"group": groups, "topic": topics}, "consume": {"group": groups},
 		"group reset-offsets": {"topic": topics}, "config get": {"topic": topics}, "config set": {"topic": topics},
+		"group skip": {"topic": topics, "copy-to": topics},
 	} {
 		cmd, _, err := root.Find(strings.Fields(path))
 		if err != nil {

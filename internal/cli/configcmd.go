@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
@@ -103,10 +104,15 @@ func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, name
 func newConfigSet(e *env) *cobra.Command {
 	var target admin.ConfigTarget
 	var removals []string
-	var dryRun, force bool
+	var force bool
+	confirm := &confirmation{question: "Change the settings?"}
 	cmd := &cobra.Command{
 		Use:   "set NAME=VALUE...",
 		Short: "Change settings, or reset them to their defaults",
+		Long: `Change settings, or reset them to their defaults.
+
+A change counts as destructive if it would delete existing records, as a lower retention can.
+That includes a default of the brokers which topics inherit.`,
 		Example: `  stele config set --topic orders retention.ms=3600000 flush.messages=1
   stele config set --topic orders --delete retention.ms
   stele config set --group workers share.auto.offset.reset=earliest
@@ -122,27 +128,85 @@ func newConfigSet(e *env) *cobra.Command {
 			if len(changes) == 0 {
 				return usagef("config set: nothing to change: give NAME=VALUE or --delete NAME")
 			}
-			if err := confirmInternalChange(target.Topic, false, changes, force || dryRun); err != nil {
+			if err := confirmInternalChange(target.Topic, false, changes, force || confirm.dryRun); err != nil {
 				return err
 			}
+			if confirm.previewing {
+				// withClient would give up at a broker that is down, whose partitions a preview reports as uncounted.
+				return e.withTimeLimit(cmd, 2*admin.RequestTimeout, func(ctx context.Context, client *kgo.Client) error {
+					return e.previewConfigs(ctx, client, target, changes, confirm)
+				})
+			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				if err := admin.CheckRemovals(ctx, client, target, removals); err != nil {
+				if err := e.setConfigs(ctx, client, target, changes, false); err != nil {
 					return err
 				}
-				return e.setConfigs(ctx, client, target, changes, dryRun)
+				return e.done("changed", target.String())
 			})
 		},
 	}
 	configTargetFlags(&target, cmd)
 	cmd.Flags().StringArrayVar(&removals, "delete", nil, "setting to remove, by name; may be repeated")
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "validate the change without applying it")
 	cmd.Flags().BoolVar(&force, "force", false, forceInternalUsage)
-	return cmd
+	return e.destructive(e.verboseFlag(cmd), confirm)
+}
+
+// settingsPreview is the JSON form of the previews of config set and topic alter.
+type settingsPreview struct {
+	Checked  []string               `json:"checked"`
+	Losses   []admin.ConfigLoss     `json:"losses,omitempty"`
+	Replicas *reassign.FactorChange `json:"replicas,omitempty"`
+}
+
+func (e *env) previewConfigs(
+	ctx context.Context, client *kgo.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, confirm *confirmation,
+) error {
+	losses, err := admin.ConfigLosses(ctx, client, target, changes)
+	if err != nil {
+		return err
+	}
+	if confirm.proceedsIfHarmless(len(losses) == 0) {
+		return nil
+	}
+	if err := e.setConfigs(ctx, client, target, changes, true); err != nil {
+		return err
+	}
+	if e.output == "json" {
+		return e.json(settingsPreview{Checked: []string{target.String()}, Losses: losses})
+	}
+	e.printLosses(losses)
+	e.printValid(target)
+	return nil
+}
+
+func (e *env) printLosses(losses []admin.ConfigLoss) {
+	if len(losses) == 0 {
+		return
+	}
+	var lines []string
+	for _, loss := range losses {
+		lines = append(lines, loss.String())
+	}
+	e.printFirstLines(lines)
+	e.printLine("%s", admin.ConfigLossIsFinal)
+}
+
+func (e *env) printValid(target admin.ConfigTarget) {
+	e.printLine("the change of %s is valid; nothing was changed", target.String())
 }
 
 func (e *env) setConfigs(
 	ctx context.Context, client *kgo.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
 ) error {
+	var removals []string
+	for _, change := range changes {
+		if change.Op == kadm.DeleteConfig {
+			removals = append(removals, change.Name)
+		}
+	}
+	if err := admin.CheckRemovals(ctx, client, target, removals); err != nil {
+		return err
+	}
 	if err := admin.AlterConfigs(ctx, client, target, changes, dryRun); err != nil {
 		return err
 	}
@@ -151,5 +215,5 @@ func (e *env) setConfigs(
 			fmt.Fprintf(e.err, "warning: Stele brokers ignore %s: %s\n", change.Name, d.Support.Reason)
 		}
 	}
-	return e.showChanged(target.String(), dryRun)
+	return nil
 }

@@ -32,6 +32,15 @@ type confirmation struct {
 	previewing bool
 	// nothingToDo is set by a preview that has found nothing to change. No question follows.
 	nothingToDo bool
+	// foundHarmless is set by proceedsIfHarmless.
+	foundHarmless bool
+}
+
+// proceedsIfHarmless is for a preview that must ask the cluster whether the change destroys anything, as that of a lower
+// retention does. If it returns true, the preview ends without output, and the change is made without a question.
+func (c *confirmation) proceedsIfHarmless(isHarmless bool) bool {
+	c.foundHarmless = isHarmless && !c.dryRun
+	return c.foundHarmless
 }
 
 // destructive adds --dry-run, --yes and their help to a command, and makes the command ask in a terminal.
@@ -70,6 +79,9 @@ func (e *env) runConfirmed(ctx context.Context, c *confirmation, canAsk bool, ru
 	switch {
 	case c.nothingToDo:
 		return nil
+	case c.foundHarmless:
+		c.previewing = false
+		return run()
 	case !canAsk:
 		return usagef("nothing was changed, because there is no terminal to ask in; pass --yes to confirm")
 	}

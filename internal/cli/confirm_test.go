@@ -15,12 +15,12 @@ var destructiveCommands = []string{
 	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
 	"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
 	"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "user delete",
-	"cluster resume-retention",
+	"cluster resume-retention", "config set", "group skip", "topic alter", "topic trim",
 	"clients purge", "discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle",
 }
 
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
-var harmlessNames = strings.Fields(`acknowledge add adopt alter archive-metadata bash cancel check compat consume create
+var harmlessNames = strings.Fields(`acknowledge add adopt archive-metadata bash cancel check compat consume create
 	describe dev disable disconnect dump enable events execute explain find-hanging fish format get history info list
 	log-dirs maintenance pause plan powershell produce producers ready renew report resume serve set
 	set-password show status temp undelete undo update use verify zsh`)
@@ -71,6 +71,7 @@ func TestAChangeIsMadeOnlyOnceItIsConfirmed(t *testing.T) {
 		"nothing to do":           {confirmation{nothingToDo: true}, "y", "preview"},
 		"harmless":                {confirmation{needed: never}, "n", "change"},
 		"harmless with --dry-run": {confirmation{needed: never, dryRun: true}, "", "preview"},
+		"found to be harmless":    {confirmation{foundHarmless: true}, "", "preview change"},
 		"a script without flags":  {confirmation{}, "", "preview error"},
 		"a script with --yes":     {confirmation{yes: true}, "", "change"},
 	} {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -20,12 +21,12 @@ import (
 func newGroup(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "group",
-		Short: "List, describe, diagnose and delete groups, and reset their offsets",
+		Short: "List, describe, diagnose and delete groups, reset their offsets, skip a record",
 		Example: `  stele group list
   stele group describe billing`,
 	}
 	cmd.AddCommand(newGroupList(e), newGroupDescribe(e), newGroupExplain(e), newGroupDelete(e), newGroupReset(e),
-		newGroupDeleteOffsets(e))
+		newGroupSkip(e), newGroupDeleteOffsets(e))
 	return cmd
 }
 
@@ -203,11 +204,15 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 func newGroupReset(e *env) *cobra.Command {
 	var target admin.ResetTarget
 	var to string
+	var topics, offsets []string
 	confirm := &confirmation{question: "Reset these offsets?"}
 	cmd := &cobra.Command{
 		Use:   "reset-offsets GROUP",
 		Short: "Reset the committed offsets of a group that has no members",
 		Long: `Reset the committed offsets of a group that has no members.
+
+--topic orders resets every partition of the topic, and --topic orders:0,2 only those two.
+A reset prints the command that undoes it. To pass one bad record, use stele group skip.
 
 Offsets are committed with the leader epoch of the preceding record, so that consumers can
 detect later truncation.
@@ -216,32 +221,54 @@ detect later truncation.
 before now (-1h), or +n / -n relative to the committed offset. The result is clamped
 to the start and end of the log.`,
 		Example: `  stele group reset-offsets billing --topic orders --to earliest
+  stele group reset-offsets billing --topic orders:1 --to 1200
+  stele group reset-offsets billing --offsets orders:0=950,1=1200
   stele group reset-offsets billing --topic orders --to 2026-01-31T10:00:00Z --execute`,
 		Args: cobra.ExactArgs(1),
-		PreRunE: func(_ *cobra.Command, args []string) error {
-			if to == "" || len(target.Topics) == 0 {
+		PreRunE: func(_ *cobra.Command, args []string) (err error) {
+			if len(offsets) > 0 {
+				if to != "" || len(topics) > 0 {
+					return usagef("group reset-offsets %s: --offsets cannot be combined with --topic or --to", args[0])
+				}
+				target.Offsets, err = admin.ParseOffsets(offsets)
+				if err != nil {
+					return usagef("--offsets: %w", err)
+				}
+				return nil
+			}
+			if to == "" || len(topics) == 0 {
 				return usagef(
 					"group reset-offsets %s: required flags: --topic TOPIC --to earliest|latest|OFFSET|TIME|+n|-n",
 					args[0])
 			}
-			var err error
+			for _, topic := range topics {
+				selection, err := admin.ParseSelection(topic)
+				if err != nil {
+					return usagef("--topic: %w", err)
+				}
+				target.Topics = append(target.Topics, selection)
+			}
 			target.To, err = parsePosition(to, time.Now())
 			return err
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			target.Execute = !confirm.previewing
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				return e.resetOffsets(ctx, client, args[0], target)
+				return e.resetOffsets(ctx, client, args[0], target, e.connectionFlags(cmd))
 			})
 		},
 	}
-	cmd.Flags().StringArrayVarP(&target.Topics, "topic", "t", nil, "topic whose offsets are reset; may be repeated")
+	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "topic to reset, or some of its partitions as orders:0,2; may be repeated")
+	cmd.Flags().StringArrayVar(&offsets, "offsets", nil,
+		"an offset for each partition, as orders:0=950,1=none, where none removes the offset; may be repeated")
 	cmd.Flags().StringVar(&to, "to", "", "earliest, latest, an offset, a time, a duration such as -1h, or +n / -n")
 	cmd.Flags().BoolVar(&target.Share, "share", false, "create the group as a share group if it does not exist")
 	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
-func (e *env) resetOffsets(ctx context.Context, client *kgo.Client, group string, target admin.ResetTarget) error {
+func (e *env) resetOffsets(
+	ctx context.Context, client *kgo.Client, group string, target admin.ResetTarget, connection []string,
+) error {
 	rows, isNew, err := admin.ResetOffsets(ctx, client, group, target)
 	if err != nil {
 		return err
@@ -256,10 +283,40 @@ func (e *env) resetOffsets(ctx context.Context, client *kgo.Client, group string
 		}
 		fmt.Fprintf(e.err, text, group)
 	}
-	if !target.Execute {
+	if target.Execute {
+		e.printUndo(admin.UndoCommand(group, rows, connection...))
+	} else {
 		e.printLine("nothing was changed")
 	}
 	return nil
+}
+
+// printUndo prints the command that moves a group back, unless it is "". JSON output leaves it to standard error.
+func (e *env) printUndo(command string) {
+	if command == "" {
+		return
+	}
+	out := e.out
+	if e.output == "json" {
+		out = e.err
+	}
+	fmt.Fprintf(out, "To undo this, run the following while the group's consumers are stopped:\n  %s\n",
+		humanize.OneLine(command))
+}
+
+// connectionFlags returns the flags with which cmd has chosen its cluster. A printed command without them would change a
+// group of the same name in the default cluster.
+func (e *env) connectionFlags(cmd *cobra.Command) (flags []string) {
+	if cmd.Flags().Changed("bootstrap-server") {
+		flags = append(flags, "--bootstrap-server", strings.Join(e.bootstrap, ","))
+	}
+	if e.commandConfig != "" {
+		return append(flags, "--command-config", e.commandConfig)
+	}
+	if profile := cmp.Or(e.profile, os.Getenv("STELE_PROFILE")); profile != "" {
+		flags = append(flags, "--profile", profile)
+	}
+	return flags
 }
 
 // parsePosition is admin.ParsePosition with a usage error.

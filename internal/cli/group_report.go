@@ -142,23 +142,25 @@ func (e *env) summarizeOffsets(view admin.Group) error {
 
 // resetEffect is what a reset does to some partitions. Distances are in offsets.
 type resetEffect struct {
-	back, forward, first, unchanged int // partitions; first counts those without an earlier commit
-	reread, skipped                 int64
+	back, forward, first, removed, unchanged int // partitions; first counts those without an earlier commit
+	reread, skipped                          int64
 }
 
 func effectOf(changes []admin.OffsetChange) (effect resetEffect) {
 	for _, c := range changes {
 		switch {
+		case c.To == c.From:
+			effect.unchanged++
+		case c.To < 0:
+			effect.removed++
 		case c.From < 0:
 			effect.first++
 		case c.To < c.From:
 			effect.back++
 			effect.reread += c.From - c.To
-		case c.To > c.From:
+		default:
 			effect.forward++
 			effect.skipped += c.To - c.From
-		default:
-			effect.unchanged++
 		}
 	}
 	return effect
@@ -173,7 +175,7 @@ func (e *env) showReset(group string, changes []admin.OffsetChange, executed boo
 	if e.listsAll(len(changes)) {
 		t := table{header: []string{"TOPIC", "PARTITION", "FROM", "TO", "EPOCH"}}
 		for _, c := range changes {
-			t.add(c.Topic, c.Partition, humanize.Number(c.From), c.To, humanize.Number(int64(c.Epoch)))
+			t.add(c.Topic, c.Partition, humanize.Number(c.From), humanize.Number(c.To), humanize.Number(int64(c.Epoch)))
 		}
 		return e.show(nil, t)
 	}
@@ -196,6 +198,7 @@ func resetVerdict(group string, effect resetEffect, executed bool) string {
 	add(effect.back, "read "+humanize.Plural(int(effect.reread), "offset")+" again")
 	add(effect.forward, "skip "+humanize.Plural(int(effect.skipped), "offset"))
 	add(effect.first, "have an offset for the first time")
+	add(effect.removed, "no longer have an offset")
 	add(effect.unchanged, "stay where it is")
 	if len(clauses) == 0 {
 		return fmt.Sprintf("Group %s has no partition to reset.", group)

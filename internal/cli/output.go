@@ -123,7 +123,7 @@ func (e *env) showLine(value any, format string, args ...any) error {
 	return nil
 }
 
-// showChanged reports a change of settings or quotas, which a dry run has only validated.
+// showChanged reports a change of quotas, which a dry run has only validated.
 func (e *env) showChanged(target string, dryRun bool) error {
 	switch {
 	case !dryRun:

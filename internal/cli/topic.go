@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"errors"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -12,19 +13,20 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 func newTopic(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "topic",
-		Short: "Create, list, describe, alter, delete and undelete topics, show their producers",
+		Short: "Create, list, describe, alter, trim, delete and undelete topics, show their producers",
 		Example: `  stele topic create orders --partitions 3
   stele topic list
   stele topic describe orders`,
 	}
 	cmd.AddCommand(newTopicCreate(e), newTopicList(e), newTopicDescribe(e), newTopicAlter(e), newTopicDelete(e),
-		newTopicUndelete(e), newTopicPurge(e), newTopicProducers(e))
+		newTopicTrim(e), newTopicUndelete(e), newTopicPurge(e), newTopicProducers(e))
 	return cmd
 }
 
@@ -114,43 +116,64 @@ func (e *env) created(results kadm.CreateTopicResponses, topics []string, ifAbse
 func newTopicList(e *env) *cobra.Command {
 	var internal, deleted bool
 	cmd := &cobra.Command{
-		Use:     "list",
-		Short:   "List topics",
+		Use:   "list",
+		Short: "List topics with their size and last write",
+		Long: `List topics with their size and last write.
+
+SIZE counts one replica of each partition, without the remote tier, and needs DESCRIBE on the
+cluster. LAST WRITE is the newest timestamp of a record, which producers normally set. A topic
+with an unavailable partition is listed without these two.`,
 		Example: "  stele topic list\n  stele topic list --internal --output json\n  stele topic list --deleted",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if deleted {
 				return e.withFailFastClient(cmd, e.listDeletedTopics)
 			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				topics, err := adm.ListTopicsWithInternal(ctx)
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx)
 				if err != nil {
 					return admin.WrapError("list topics", err)
 				}
-				type row struct {
-					Topic             string `json:"topic"`
-					Partitions        int    `json:"partitions"`
-					ReplicationFactor int    `json:"replicationFactor"`
-					Internal          bool   `json:"internal"`
+				if !internal {
+					topics.FilterInternal()
 				}
-				rows := []row{}
-				t := table{header: []string{"TOPIC", "PARTITIONS", "REPLICATION"}}
-				for _, topic := range topics.Sorted() {
-					if topic.IsInternal && !internal {
-						continue
-					}
-					rows = append(rows, row{
-						topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas(), topic.IsInternal,
-					})
-					t.add(topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas())
-				}
-				return e.show(rows, t)
+				// ctx ends when one broker is unreachable, which must not cost the sizes that the others report.
+				return e.listTopics(cmd.Context(), client, topics)
 			})
 		},
 	}
 	cmd.Flags().BoolVar(&internal, "internal", false, "show internal topics too")
 	cmd.Flags().BoolVar(&deleted, "deleted", false, "show the deleted topics that can be undeleted instead")
 	return cmd
+}
+
+func (e *env) listTopics(ctx context.Context, client *kgo.Client, topics kadm.TopicDetails) error {
+	var partitions []admin.PartitionState
+	topics.EachPartition(func(p kadm.PartitionDetail) {
+		at := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+		partitions = append(partitions, admin.PartitionState{TopicPartition: at, Leader: p.Leader})
+	})
+	usages := admin.TopicUsages(ctx, client, partitions)
+	type row struct {
+		Topic             string `json:"topic"`
+		Partitions        int    `json:"partitions"`
+		ReplicationFactor int    `json:"replicationFactor"`
+		Internal          bool   `json:"internal"`
+		admin.TopicUsage
+	}
+	rows := []row{}
+	t := table{header: []string{"TOPIC", "PARTITIONS", "REPLICATION", "SIZE", "LAST WRITE"}}
+	for _, topic := range topics.Sorted() {
+		r := row{topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas(), topic.IsInternal, usages[topic.Topic]}
+		rows = append(rows, r)
+		t.add(r.Topic, r.Partitions, r.ReplicationFactor, humanize.Bytes(r.Size), r.LastWriteText())
+	}
+	// The list of topics is complete, and scripts rely on it while a broker is down. So this is no failure.
+	if n := count(rows, func(r row) bool { return r.Unavailable }); n > 0 {
+		fmt.Fprintf(e.err, "note: partitions of %s did not respond; `stele topic describe` shows their state\n",
+			humanize.Plural(n, "topic"))
+	}
+	return e.show(rows, t)
 }
 
 func newTopicDescribe(e *env) *cobra.Command {
@@ -204,51 +227,6 @@ counted. --verbose and --output json list all.`,
 	flags.BoolVar(&overridesOnly, "topics-with-overrides", false, "only topics with settings of their own")
 	flags.BoolVar(&excludeInternal, "exclude-internal", false, "omit internal topics")
 	return e.verboseFlag(cmd)
-}
-
-func newTopicAlter(e *env) *cobra.Command {
-	var partitions int
-	var settings, removals []string
-	var force bool
-	cmd := &cobra.Command{
-		Use:   "alter TOPIC",
-		Short: "Add partitions, set or remove configuration",
-		Example: `  stele topic alter orders --partitions 24
-  stele topic alter orders --config retention.ms=3600000 --delete-config flush.messages`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			topic := args[0]
-			changes, err := parseChanges(settings, removals)
-			if err != nil {
-				return err
-			}
-			if partitions == 0 && len(changes) == 0 {
-				return usagef("topic alter %s: nothing to change: give --partitions, --config or --delete-config",
-					topic)
-			}
-			if err := confirmInternalChange(topic, partitions > 0, changes, force); err != nil {
-				return err
-			}
-			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				if len(changes) > 0 {
-					if err := admin.AlterTopicConfigs(ctx, client, topic, changes); err != nil {
-						return err
-					}
-				}
-				if partitions > 0 {
-					if err := addPartitions(ctx, kadm.NewClient(client), []string{topic}, partitions); err != nil {
-						return err
-					}
-				}
-				return e.done("altered", topic)
-			})
-		},
-	}
-	cmd.Flags().IntVarP(&partitions, "partitions", "p", 0, "new total number of partitions; it can only grow")
-	cmd.Flags().StringArrayVarP(&settings, "config", "c", nil, "configuration to set, name=value; may be repeated")
-	cmd.Flags().StringArrayVar(&removals, "delete-config", nil, "configuration to remove, by name; may be repeated")
-	cmd.Flags().BoolVar(&force, "force", false, forceInternalUsage)
-	return cmd
 }
 
 // addPartitions grows topics to a total number of partitions, and waits until those are known.

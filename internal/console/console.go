@@ -119,20 +119,25 @@ func (h *Handler) routes() *http.ServeMux {
 		"GET /topics/{topic}/config":     configPage,
 		"POST /topics/{topic}/config":    alterConfig,
 		"POST /topics/{topic}/grow":      addPartitions,
+		"POST /topics/{topic}/replicas":  changeReplicas,
+		"GET /topics/{topic}/trim":       trimPage,
+		"POST /topics/{topic}/trim":      trimTopic,
 		"POST /topics/{topic}/delete":    deleteTopic,
 		"GET /topics/{topic}/messages":   messagesPage,
 		"GET /topics/{topic}/produce":    producePage,
 		"POST /topics/{topic}/produce":   produce,
-		"GET /topics/{topic}/p/{p}":      readingEvents(partitionPage),
+		"GET /topics/{topic}/p/{p}":      readingRecords(partitionPage),
 		"GET /topics/{topic}/p/{p}/{at}": recordPage,
 		// Group IDs are arbitrary strings, such as "..", so they cannot be path segments.
 		"GET /groups":        groupsPage,
-		"GET /group":         readingEvents(groupPage),
+		"GET /group":         readingRecords(groupPage),
 		"GET /group/lag":     groupLag,
 		"GET /group/reset":   resetPage,
 		"POST /group/reset":  resetOffsets,
+		"GET /group/skip":    readingRecords(skipPage),
+		"POST /group/skip":   readingRecords(skipRecord),
 		"POST /group/delete": deleteGroup,
-		"GET /events":        readingEvents(eventsPage),
+		"GET /events":        readingRecords(eventsPage),
 		"GET /transactions":  transactionsPage,
 		"GET /reassignments": reassignmentsPage,
 		"GET /balancer":      balancerPage,
@@ -185,8 +190,8 @@ func (h *Handler) public(serve func(*request) error) http.Handler {
 	})
 }
 
-// readingEvents limits the pages that hold the whole event topic in memory, like scans.
-func readingEvents(page func(*request) error) func(*request) error {
+// readingRecords limits the pages that hold records in memory, such as the whole event topic, like scans.
+func readingRecords(page func(*request) error) func(*request) error {
 	return func(r *request) error {
 		release, err := r.h.scans.acquire(r.ctx)
 		if err != nil {

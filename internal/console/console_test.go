@@ -221,7 +221,8 @@ func TestDestructiveActionsNeedConfirmation(t *testing.T) {
 	s.expect(422, "/topics/orders/config", form("name=retention.ms&value=soon&confirm="), "INVALID_CONFIG")
 	s.expect(200, "/topics/orders/grow", form("partitions=4&confirm="), "Partition 3")
 	s.expect(200, "/elect", form("topic=orders&confirm="), "No election was needed")
-	s.expect(200, "/group/reset?id=billing", form("offsets=orders+0+1+0"), "The offsets were reset")
+	s.expect(200, "/group/reset?id=billing", form("offsets=orders:0=1"), "The offsets were reset",
+		"stele group reset-offsets billing --offsets orders:0=3")
 	s.expect(200, "/topics/orders/p/0", nil, "lag 2")
 	s.expect(400, "/group/delete?id=billing", form("confirm="), "nothing was changed")
 	s.expect(200, "/group/delete?id=billing", form("confirm=billing"), "No groups")

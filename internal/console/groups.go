@@ -7,8 +7,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
-
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -158,11 +156,11 @@ func head[T any](all []T, n int) []T { return all[:min(len(all), n)] }
 // resetPage shows the form and, once it is filled in, the preview.
 func resetPage(r *request) error {
 	view := struct {
-		Group     admin.Group
-		Topics    []string
-		Topic, To string
-		Changes   []admin.OffsetChange
-	}{Topic: r.param("topic"), To: r.param("to")}
+		Group                 admin.Group
+		Topics                []string
+		Topic, Partitions, To string
+		Changes               []admin.OffsetChange
+	}{Topic: r.param("topic"), Partitions: r.param("partitions"), To: r.param("to")}
 	var err error
 	view.Group, err = admin.DescribeGroup(r.ctx, r.client, r.param("id"))
 	if err != nil {
@@ -173,42 +171,64 @@ func resetPage(r *request) error {
 	}
 	view.Topics = slices.Compact(view.Topics)
 	if view.To != "" && r.failure == "" {
-		target := admin.ResetTarget{Topics: view.Topics}
-		if view.Topic != "" {
-			target.Topics = []string{view.Topic}
-		}
-		target.To, err = admin.ParsePosition(view.To, time.Now().UTC())
-		if len(target.Topics) == 0 {
-			err = invalid("the group has no committed offsets; `stele group reset-offsets` can set them for a new topic")
-		}
-		if err == nil {
-			view.Changes, _, err = admin.ResetOffsets(r.ctx, r.client, view.Group.Group, target)
-		}
+		view.Changes, err = r.planReset(view.Topics)
 		if err != nil {
-			e := classify(err)
-			r.status, r.failure = e.status, e.text
+			r.reject(err)
 		}
 	}
 	return r.render("reset", "Reset offsets", view)
 }
 
-// resetOffsets commits exactly the offsets of the preview. The coordinator rejects them if the group has members.
-func resetOffsets(r *request) error {
-	group, offsets := r.param("id"), kadm.Offsets{}
-	for line := range strings.Lines(r.PostForm.Get("offsets")) {
-		var o kadm.Offset
-		if _, err := fmt.Sscan(line, &o.Topic, &o.Partition, &o.At, &o.LeaderEpoch); err != nil || o.At < 0 {
-			return invalid("%q is not a topic, partition, offset and leader epoch", line)
+// planReset resolves the reset form. topics are those of the group.
+func (r *request) planReset(topics []string) (changes []admin.OffsetChange, err error) {
+	if topic := r.param("topic"); topic != "" {
+		topics = []string{topic}
+	}
+	if len(topics) == 0 {
+		return nil, invalid("the group has no committed offsets; `stele group reset-offsets` can set them for a new topic")
+	}
+	if len(topics) > 1 && r.param("partitions") != "" {
+		return nil, invalid("choose the topic to which the partitions belong")
+	}
+	var target admin.ResetTarget
+	for _, topic := range topics {
+		selection, err := r.selection(topic)
+		if err != nil {
+			return nil, err
 		}
-		offsets.Add(o)
+		target.Topics = append(target.Topics, selection)
+	}
+	target.To, err = admin.ParsePosition(r.param("to"), time.Now().UTC())
+	if err != nil {
+		return nil, err
+	}
+	changes, _, err = admin.ResetOffsets(r.ctx, r.client, r.param("id"), target)
+	return changes, err
+}
+
+// movedView is the result of a reset or a skip.
+type movedView struct {
+	Title, Group string
+	Report       []string // sentences; the first is the verdict
+	Undo         string   // a shell command, or "" if no offset has changed
+}
+
+// resetOffsets commits the offsets of the preview, and shows how to undo that.
+func resetOffsets(r *request) error {
+	group := r.param("id")
+	offsets, err := admin.ParseOffsets(strings.Fields(r.field("offsets")))
+	if err != nil {
+		return invalid("%v", err)
 	}
 	if len(offsets) == 0 {
 		return invalid("there are no offsets to commit")
 	}
-	if err := admin.SetOffsets(r.ctx, r.adm(), group, offsets); err != nil {
-		return r.again(resetPage, admin.WrapError("reset offsets of group "+group, err))
+	changes, _, err := admin.ResetOffsets(r.ctx, r.client, group, admin.ResetTarget{Offsets: offsets, Execute: true})
+	if err != nil {
+		return r.again(resetPage, err)
 	}
-	return r.redirect(groupURL(group) + "&done=reset")
+	view := movedView{"Reset offsets", group, []string{"The offsets were reset."}, admin.UndoCommand(group, changes)}
+	return r.render("moved", view.Title, view)
 }
 
 func deleteGroup(r *request) error {

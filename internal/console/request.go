@@ -90,9 +90,14 @@ func (r *request) fail(err error) {
 
 // again shows a form again, with the reason why it was rejected.
 func (r *request) again(page func(*request) error, err error) error {
+	r.reject(err)
+	return page(r)
+}
+
+// reject makes the page say why the request has failed.
+func (r *request) reject(err error) {
 	e := classify(err)
 	r.status, r.failure = e.status, e.text
-	return page(r)
 }
 
 // incomplete notes why a part of the page is missing. It ignores nil errors.
@@ -185,7 +190,8 @@ func (r *request) redirect(path string) error {
 var notices = map[string]string{
 	"created": "The topic was created.", "configured": "The configuration was changed.",
 	"grown": "The partitions were added.", "topic-deleted": "The topic was deleted.",
-	"produced": "The record was produced.", "reset": "The offsets were reset.",
+	"produced": "The record was produced.", "trimmed": "The records were deleted.",
+	"replicas":      "The replication factor was set. Partitions are listed here until their new replicas are in sync.",
 	"group-deleted": "The group was deleted.",
 }
 

@@ -24,7 +24,8 @@ func TestAShareGroupIsShownResetAndDeleted(t *testing.T) {
 	s.expect(200, "/groups", nil, "workers", "<td>share</td>", `<td class="n">7</td>`)
 	s.expect(200, "/group?id=workers", nil, "Start offset", "orders-0", "<dd>7 <small>records")
 	s.expect(200, "/group/reset?id=workers&to=8", nil, "Start offset", "skips 5")
-	s.expect(200, "/group/reset?id=workers", form("offsets=orders+0+8+-1"), "<dd>2 <small>records")
+	s.expect(200, "/group/reset?id=workers", form("offsets=orders:0=8"), "--offsets orders:0=3")
+	s.expect(200, "/group?id=workers", nil, "<dd>2 <small>records")
 	s.expect(200, "/group/delete?id=workers", form(""), "share.auto.offset.reset")
 	s.expect(200, "/group/delete?id=workers", form("confirm=workers"), "No groups")
 }

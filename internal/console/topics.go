@@ -57,6 +57,7 @@ type topicSummary struct {
 	admin.TopicState
 	Replicas, Leaderless, UnderReplicated int
 	Records, Size                         int64
+	Usage                                 admin.TopicUsage // only in the list of topics
 }
 
 func summarize(t admin.TopicState) topicSummary {
@@ -102,9 +103,14 @@ func topicsPage(r *request) error {
 	for _, t := range view.Topics {
 		partitions = append(partitions, t.Partitions...)
 	}
-	l := r.ranges(partitions, true)
-	for i := range view.Topics {
+	var usages map[string]admin.TopicUsage
+	var query sync.WaitGroup
+	query.Go(func() { usages = admin.TopicUsages(r.ctx, r.client, partitions) })
+	l := r.ranges(partitions, false)
+	query.Wait()
+	for i, t := range view.Topics {
 		view.Topics[i].add(l)
+		view.Topics[i].Usage = usages[t.Name]
 	}
 	return r.render("topics", "Topics", view)
 }
@@ -277,10 +283,20 @@ func alterConfig(r *request) error {
 	}
 	if strings.Contains(name, "retention") || strings.Contains(name, "compaction.lag") ||
 		strings.HasPrefix(name, "remote.") || name == "cleanup.policy" || name == "unclean.leader.election.enable" {
+		losses, err := admin.ConfigLosses(r.ctx, r.client, target, changes)
+		if err != nil {
+			return r.again(configPage, err)
+		}
+		text := fmt.Sprintf("This sets `%s` of topic `%s` %s. ", name, topic, effect)
+		for _, loss := range losses {
+			text += loss.String() + " "
+		}
+		if len(losses) == 0 {
+			text += "The setting can delete records in the future. "
+		}
 		if ok, err := r.confirmed(confirmation{
 			Title: "Change " + name + "?", Button: "Change setting", Cancel: topicURL(topic) + "/config",
-			Text: fmt.Sprintf("This sets `%s` of topic `%s` %s. The change can delete records, and changing it back "+
-				"does not restore them.", name, topic, effect),
+			Text: text + admin.ConfigLossIsFinal,
 		}); !ok {
 			return err
 		}

@@ -126,6 +126,7 @@ var layers = []layer{
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
 	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
 	{"admin/reassign", "chans admin metadata", 0},
+	{"admin/skip", "chans admin", 0},
 	{"admin/restore", "chans admin call metadata tier security acl", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
 
@@ -134,7 +135,7 @@ var layers = []layer{
 	{"diagnosis/report", "chans admin rules snapshot", 0},
 
 	{"admin/payload", "", 0},
-	{"console", "chans admin rules report reassign payload events record security localhttp wire", 0},
+	{"console", "chans admin rules report reassign skip payload events record security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +

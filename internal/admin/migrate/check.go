@@ -46,7 +46,7 @@ func (s *snapshot) check(o Options, r *Report) {
 	if o.AllowUnavailable {
 		unavailable = warn
 	}
-	const moreReplicas = "add replicas with `stele partition reassign plan TOPIC --replication-factor N`, or accept " +
+	const moreReplicas = "add replicas with `stele topic alter TOPIC --replication-factor N`, or accept " +
 		"it with --allow-unavailable"
 	if names := s.topicsWhere(func(t topic) bool { return t.replicas == 1 }); names != "" {
 		unavailable("single-replica", "a restart interrupts reads and writes of "+names+" (one replica)", moreReplicas)

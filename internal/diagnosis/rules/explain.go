@@ -114,6 +114,7 @@ type PartitionExplanation struct {
 	Verdict string `json:"verdict"`
 	Advice  string `json:"advice,omitempty"`
 
+	group   string
 	events  []*events.Event // about this partition, excluding other groups
 	removed *events.Event   // the last removal of the committed offset, or nil
 	// lagsByMarkers is set if the leader has found no record between the committed offset and the end.

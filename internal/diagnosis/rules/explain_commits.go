@@ -95,7 +95,7 @@ func (o *observer) observeCommits() {
 				Summary: fmt.Sprintf("group %s has committed past about %s of %s that it never fetched", o.Group,
 					humanize.Plural(int(float64(start.committed)*unfetched/start.committedBytes), "record"), topic),
 				Advice: "look for a reset-offsets command, a seek in the application, or another client that commits " +
-					"with this group.id; stele group reset-offsets can move the group back",
+					"with this group.id; stele group reset-offsets --topic TOPIC:PARTITION moves the group back in one partition",
 			})
 		case hasSkipped:
 			o.add(Finding{

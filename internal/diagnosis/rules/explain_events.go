@@ -100,7 +100,8 @@ func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 	}
 	if e := p.lastWith(events.OffsetMovedForward); e != nil {
 		moved := events.Decode[events.OffsetMovedInfo](e)
-		x.addRemark(e, "unless this was meant, stop the consumers and move the group back with stele group reset-offsets",
+		undo := resetCommand(x.Group, p.TopicPartition(), moved.From)
+		x.addRemark(e, "unless this was meant, stop the consumers and move the group back with "+undo,
 			"%s: %s moved the committed offset forward from %d to %d, as a reset of offsets does, which skips up to %s", name,
 			e.Actor, moved.From, moved.To, humanize.Plural(int(moved.To-moved.From), "record"))
 	}
@@ -219,10 +220,11 @@ func (p *PartitionExplanation) diagnoseFromEvents() bool {
 		p.setFinding(FindingRemoved, fmt.Sprintf("the committed offset %d was removed at %s: %s",
 			events.Decode[events.OffsetRemovedInfo](e).Offset, humanize.Time(&e.Time), e.Cause), "")
 		if !p.TopicGone {
-			p.Advice = "consumers will apply auto.offset.reset and may skip or repeat records; run stele group reset-offsets before they start"
+			p.Advice = "consumers will apply auto.offset.reset and may skip or repeat records; before they start, run " +
+				p.resetTo(anyOffset)
 			if p.MemberID != "" {
 				p.Advice = "its consumer is running, and applies auto.offset.reset whenever it starts without a commit, which " +
-					"may skip or repeat records; to choose the offset, stop the group and run stele group reset-offsets"
+					"may skip or repeat records; to choose the offset, stop the group and run " + p.resetTo(anyOffset)
 			}
 			if e.Reason == events.TopicDeleted {
 				p.Verdict += "; the topic of that name that exists now is a new one, with other records"
@@ -243,7 +245,7 @@ func (p *PartitionExplanation) diagnoseFromEvents() bool {
 	if last != p.CommittedOffset && p.CommittedOffset <= p.HighWatermark {
 		p.setFinding(FindingMaybeTruncated, "the commit has no leader epoch, and may have been made before or after a "+
 			"truncation"+p.truncationCause(p.CommittedOffset)+"; "+p.possiblySkipped(cut, end, last),
-			fmt.Sprintf("if so, go back to %d with stele group reset-offsets; commit records or positions, not bare offsets", end))
+			fmt.Sprintf("if so, go back to %d with %s; commit records or positions, not bare offsets", end, p.resetTo(end)))
 		return true
 	}
 	next := fmt.Sprintf("a consumer cannot detect this: it resumes at %d and never reads the new records %d to %d",
@@ -253,7 +255,7 @@ func (p *PartitionExplanation) diagnoseFromEvents() bool {
 	}
 	p.setFinding(FindingTruncated, "the commit has no leader epoch, and the log was truncated below it"+
 		p.truncationCause(p.CommittedOffset)+"; "+next,
-		fmt.Sprintf("go back to %d with stele group reset-offsets; commit records or positions, not bare offsets", end))
+		fmt.Sprintf("go back to %d with %s; commit records or positions, not bare offsets", end, p.resetTo(end)))
 	return true
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 )
 
@@ -112,6 +113,7 @@ func (p *PartitionExplanation) untilRetention(now time.Time) (left time.Duration
 func (x *Explanation) diagnose() {
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
+		p.group = x.Group
 		if x.Protocol == admin.ShareProtocol {
 			x.diagnoseShare(p)
 		} else {
@@ -147,6 +149,19 @@ func (p *PartitionExplanation) diagnose(members bool) {
 	p.diagnoseTier()
 }
 
+// anyOffset stands in a command for an offset that the user must choose.
+const anyOffset = "OFFSET"
+
+// resetCommand returns the command, in backticks, that moves a group in one partition. With only the topic's name, the
+// command would move the group in all partitions.
+func resetCommand(group string, at kafka.TopicPartition, to any) string {
+	return "`" + admin.GroupCommand("reset-offsets", group, "--topic", admin.SelectionOf(at), "--to", fmt.Sprint(to)) + "`"
+}
+
+func (p *PartitionExplanation) resetTo(offset any) string {
+	return resetCommand(p.group, p.TopicPartition(), offset)
+}
+
 // diagnosePosition sets a finding and returns true if the committed offset is missing, invalid or cannot be checked.
 func (p *PartitionExplanation) diagnosePosition() bool {
 	switch {
@@ -179,8 +194,8 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		p.setFinding(FindingAboveLogEnd,
 			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has the current epoch: the offset was set wrongly, "+
 				"or belongs to another log", humanize.Plural(int(p.CommittedOffset-p.EpochEnd), "record"), p.EpochEnd),
-			fmt.Sprintf("the stele and Java consumers resume at %d, and others may apply auto.offset.reset; choose the offset with "+
-				"stele group reset-offsets", p.EpochEnd))
+			fmt.Sprintf("the stele and Java consumers resume at %d, and others may apply auto.offset.reset; choose the offset with %s",
+				p.EpochEnd, p.resetTo(anyOffset)))
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.EpochEnd < p.CommittedOffset:
 		loss := "an unclean election truncated records below the commit"
 		if p.uncleanElectionBelow(p.CommittedOffset) == nil { // a power loss or a restore has the same effect
@@ -196,7 +211,7 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		p.setFinding(FindingEpochUnknown,
 			fmt.Sprintf("epoch %d was committed, and the partition is only at %d: the topic was recreated, or the commit comes from another cluster",
 				p.CommittedEpoch, p.LeaderEpoch),
-			"consumers reset by auto.offset.reset; choose the offset with stele group reset-offsets")
+			"consumers reset by auto.offset.reset; choose the offset with "+p.resetTo(anyOffset))
 	case p.CommittedOffset < p.LogStart:
 		p.setFinding(FindingBelowLogStart,
 			fmt.Sprintf("%s: the log starts at %d", deletedText(p.CommittedOffset, p.LogStart), p.LogStart),
@@ -210,13 +225,13 @@ func (p *PartitionExplanation) diagnosePosition() bool {
 		p.setFinding(FindingAboveLogEnd,
 			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and the leader cannot resolve its epoch %d",
 				humanize.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark, p.CommittedEpoch),
-			"consumers reset by auto.offset.reset; choose the offset with stele group reset-offsets")
+			"consumers reset by auto.offset.reset; choose the offset with "+p.resetTo(anyOffset))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedOffset > p.HighWatermark && p.CommittedEpoch < 0:
 		p.setFinding(FindingAboveLogEnd,
 			fmt.Sprintf("the commit is %s beyond the end of the log at %d, and has no epoch: the log was truncated or recreated, or the offset was set wrongly or belongs to another log",
 				humanize.Plural(int(p.CommittedOffset-p.HighWatermark), "record"), p.HighWatermark),
-			"consumers reset by auto.offset.reset; choose the offset with stele group reset-offsets, and commit with epochs")
+			"consumers reset by auto.offset.reset; commit with epochs, and choose the offset with "+p.resetTo(anyOffset))
 		p.Verdict += p.truncationCause(p.CommittedOffset)
 	case p.CommittedEpoch >= 0 && p.ResolvedEpoch >= 0 && p.ResolvedEpoch < p.CommittedEpoch:
 		p.setFinding(FindingHistory,

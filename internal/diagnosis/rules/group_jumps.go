@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -108,7 +109,16 @@ func (h *History) skipped(g *Group, resets []Reset) []Finding {
 	if passed > 0 {
 		lines = append(lines, fmt.Sprintf("the reset also passed over %s that had not been deleted, as "+
 			"auto.offset.reset=latest does", records(passed)))
-		advice += "; to read what is left, stop the consumers and use stele group reset-offsets"
+		var flags []string
+		for _, ofTopic := range humanize.GroupBy(j.partitions, func(at kafka.TopicPartition) string { return at.Topic }) {
+			var ids []int32
+			for _, at := range ofTopic {
+				ids = append(ids, at.Partition)
+			}
+			flags = append(flags, "--topic", ofTopic[0].Topic+":"+humanize.IDs(ids))
+		}
+		reset := admin.GroupCommand("reset-offsets", g.Name, append(flags, "--to", "earliest")...)
+		advice += "; to read what is left, stop the consumers and run `" + reset + "`"
 	}
 	if onlyMarkers {
 		problem.Doubtful = true

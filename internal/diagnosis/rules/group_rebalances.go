@@ -284,6 +284,7 @@ func (h *History) timingOut(g *Group, chain []membership) Finding {
 	if stuck := h.addStuck(&problem, g, chain); stuck != nil {
 		problem.Advice += fmt.Sprintf("; also check whether it fails or hangs on the record at offset %d or one of the next",
 			stuck.Progress.Offset)
+		problem.Advice += skipAdvice(g, stuck)
 	}
 	return problem
 }
@@ -293,12 +294,24 @@ func (h *History) joiningAndLeaving(g *Group, chain []membership) Finding {
 	problem.Advice = "read that client's log: it may be restarted again and again, or create a consumer for each task; " +
 		"stop it, keep one consumer open, or give it a group of its own"
 	if stuck := h.addStuck(&problem, g, chain); stuck != nil {
-		problem.Advice = fmt.Sprintf("it may crash on the record at offset %d or one of the next, each time it starts; "+
-			"read that record with stele consume, and fix the application or skip it with stele group reset-offsets; "+
-			"otherwise %s", stuck.Progress.Offset, problem.Advice)
+		problem.Advice = fmt.Sprintf("it may crash on the record at offset %d or one of the next, each time it starts%s; "+
+			"otherwise %s", stuck.Progress.Offset, skipAdvice(g, stuck), problem.Advice)
 	}
 	return problem
 }
+
+// skipAdvice returns a clause with the command that skips the record at which a group is stuck. It is empty for a share
+// group, which gives up such a record by itself.
+func skipAdvice(g *Group, stuck *Position) string {
+	if g.Share {
+		return ""
+	}
+	return "; fix the application, or see and skip the record with `" +
+		admin.SkipCommand(g.Name, stuck.TopicPartition, stuck.Progress.Offset) + "`, " + useOffsetOfError
+}
+
+// useOffsetOfError follows a command that skips the first uncommitted record, which need not be the one that fails.
+const useOffsetOfError = "but change --offset if the application's error names a later one"
 
 // addStuck adds to the problem of a chain the partition in which none of its members has made progress, and returns it. It
 // returns nil if there is none.

@@ -314,10 +314,11 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 	waited := "for at least " + humanize.Duration(first.waited)
 	problem.Summary = fmt.Sprintf("group %s has been stuck %s %s", g.Name, where, waited)
 	problem.Advice = "read that consumer's log: it may fail on this record again and again, wait for another system, " +
-		"or have paused the partition; this command shows the record"
-	problem.Fix = fmt.Sprintf("stele consume --partition %d --from %d --count 1 -- %s", first.Partition,
-		first.Waiting.Offset, humanize.ShellQuote(first.Topic))
+		"or have paused the partition; this command shows the record and offers to skip it, " + useOffsetOfError
+	problem.Fix = admin.SkipCommand(g.Name, first.TopicPartition, first.Waiting.Offset)
 	if g.Share {
+		problem.Fix = fmt.Sprintf("stele consume --partition %d --from %d --count 1 -- %s", first.Partition,
+			first.Waiting.Offset, humanize.ShellQuote(first.Topic))
 		problem.Advice = "read the members' logs: they are in the group, but do not poll, or do not acknowledge what " +
 			"they receive; this command shows the first waiting record"
 		return problem

@@ -291,7 +291,7 @@ func (s *Snapshot) checkInternalRetention() (found []Finding) {
 			found = append(found, Finding{
 				Check: WeakInternalTopic, Severity: Warning, subject: topic,
 				Summary: fmt.Sprintf("cleanup.policy of %s is %q instead of compact, so its coordinators can lose their state", topic, policy),
-				Advice:  "restore the policy", Fix: "stele config set --topic=" + topic + " cleanup.policy=compact",
+				Advice:  "restore the policy", Fix: "stele config set --topic=" + topic + " cleanup.policy=compact --force",
 			})
 		}
 	}

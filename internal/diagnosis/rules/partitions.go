@@ -211,7 +211,7 @@ func (s *Snapshot) checkStop() (found []Finding) {
 		}
 	}
 	const advice = "wait for the other replicas to catch up (--wait); if a topic has too few, add some with `stele " +
-		"partition reassign plan TOPIC --replication-factor N`"
+		"topic alter TOPIC --replication-factor N`"
 	if last != nil {
 		unsafe(fmt.Sprintf("without node %d, %s would have no leader", node, humanize.Plural(len(last), "partition")),
 			advice, byTopic(last), last)

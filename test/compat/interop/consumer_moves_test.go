@@ -194,7 +194,7 @@ func (m *moveCase) bareOffsets() {
 	m.close(c)
 	m.expectCommit(70)
 	_, _, err := admin.ResetOffsets(m.ctx, m.client, m.name, admin.ResetTarget{
-		To: admin.Position{Kind: admin.FromOffset, Value: 30}, Topics: []string{m.name}, Execute: true,
+		To: admin.Position{Kind: admin.FromOffset, Value: 30}, Topics: []admin.Selection{{Topic: m.name}}, Execute: true,
 	})
 	m.must(err)
 	m.expectCommit(30)

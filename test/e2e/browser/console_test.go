@@ -163,7 +163,8 @@ func TestConsole(t *testing.T) {
 	b.login("admin")
 	b.await("document.cookie == '' && location.pathname == '/topics'")
 	for _, step := range []func(*cluster, *tab){
-		manageTopics, loseRecords, browseMessages, inspectGroups, inspectCluster, denyGuest, surviveHungBroker,
+		manageTopics, skipAndTrim,
+		loseRecords, browseMessages, inspectGroups, inspectCluster, denyGuest, surviveHungBroker,
 	} {
 		step(c, b)
 	}
@@ -281,7 +282,8 @@ func inspectGroups(c *cluster, b *tab) {
 	b.fill("[name=to]", "-100")
 	b.click(".toolbar button", "reads 100 again")
 	b.screenshot("reset")
-	b.click("#preview button", "The offsets were reset", "6,500")
+	b.click("#preview button", "The offsets were reset", "--offsets orders:0=6600")
+	b.click("#moved .primary", "6,500")
 	b.click("[action^='/group/delete'] button", "Delete group?")
 	b.confirm("billing", "The group was deleted")
 }

@@ -176,7 +176,7 @@ func TestHostsRollingWipe(t *testing.T) {
 			if len(after) != 3 || after["1"] == before["1"] || after["2"] == before["2"] || after["3"] == before["3"] {
 				t.Errorf("the voters were %v and are %v", before, after)
 			}
-			c.command([]string{"config", "set", "--topic", "kept", "retention.ms=1000"})
+			c.command([]string{"config", "set", "--topic", "kept", "retention.ms=1000", "--yes"})
 			c.finish()
 		})
 	}

@@ -53,7 +53,7 @@ func (c *cluster) underFire(length time.Duration, afterRound func()) {
 	// A replica cannot deduplicate a batch that was compacted before it fetched it, so the compaction lag exceeds every
 	// fault.
 	lag := min(max(length/2, 50*time.Second), 90*time.Second)
-	c.command([]string{"config", "set", "--topic", compactedTopic, "cleanup.policy=compact",
+	c.command([]string{"config", "set", "--yes", "--topic", compactedTopic, "cleanup.policy=compact",
 		fmt.Sprint("min.compaction.lag.ms=", lag.Milliseconds())})
 	c.settled("at the start", topics...)
 

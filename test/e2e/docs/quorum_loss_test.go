@@ -144,7 +144,7 @@ func quorumLossWithoutController(t *testing.T) {
 	h.sh("stele doctor --in-sync --wait 2m --brokers 2")
 	r := newRecords(h)
 	r.createOn(2, "orders")
-	h.sh("stele config set --topic orders retention.ms=123456789012")
+	h.sh("stele config set --yes --topic orders retention.ms=123456789012")
 	r.write("orders")
 	r.verify()
 	h.sh("ssh node2 sudo systemctl stop stele")

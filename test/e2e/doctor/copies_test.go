@@ -198,7 +198,7 @@ func TestMissingSegmentFileOfTheLeaderIsRepairedFromAFollower(t *testing.T) {
 
 func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	c, _ := newTieredCluster(t, 1)
-	c.sh("stele topic create orders" + offloaded + "; stele topic alter orders --config retention.ms=500")
+	c.sh("stele topic create orders" + offloaded + "; stele topic alter orders --config retention.ms=500 --yes")
 	saved := c.copyDisk()
 	c.sh("stele topic alter orders --config retention.ms=-1")
 	c.write("orders", "kept", 50)

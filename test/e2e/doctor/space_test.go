@@ -131,7 +131,7 @@ func TestDoctorReportsALogThatAFutureTimestampKeepsGrowing(t *testing.T) {
 	c.writeNextYear("orders", smallSegments+" --config retention.ms=500")
 	c.restart(1) // the broker forgets the producer's requests
 	c.finds("bad-timestamps", "orders-0")
-	c.sh("stele topic alter orders --config retention.bytes=1")
+	c.sh("stele topic alter orders --config retention.bytes=1 --yes")
 	c.healthy()
 }
 

@@ -487,7 +487,7 @@ func (f *fixture) resetOffsets(to string) (epoch int32) {
 	defer client.Close()
 	position, err := steleadmin.ParsePosition(to, time.Now())
 	f.must(err)
-	target := steleadmin.ResetTarget{To: position, Topics: []string{"t"}, Execute: true}
+	target := steleadmin.ResetTarget{To: position, Topics: []steleadmin.Selection{{Topic: "t"}}, Execute: true}
 	changes, _, err := steleadmin.ResetOffsets(f.t.Context(), client, "g", target)
 	f.must(err)
 	return changes[0].Epoch

@@ -1,0 +1,336 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
+)
+
+// ConfigLossIsFinal tells a user what becomes of the records that a setting deletes.
+const ConfigLossIsFinal = "Changing the setting back does not restore deleted records."
+
+// ConfigLoss estimates how many of a topic's present records a new setting lets the brokers delete. The counts are of
+// offsets. Brokers delete whole segments, so some of these records can stay for a while.
+type ConfigLoss struct {
+	Topic   string `json:"topic"`
+	Records int64  `json:"records"`
+	Total   int64  `json:"totalRecords"`
+	// Cause names the setting, and says which records it deletes.
+	Cause string `json:"cause"`
+	// UncountedPartitions are unavailable, and part of neither Records nor Total.
+	UncountedPartitions int `json:"uncountedPartitions"`
+}
+
+// String describes the loss in full sentences.
+func (l ConfigLoss) String() string {
+	text := fmt.Sprintf("Topic %s would lose up to %d of its %s: %s.", l.Topic, l.Records,
+		humanize.Plural(int(l.Total), "record"), l.Cause)
+	if l.UncountedPartitions > 0 {
+		text += fmt.Sprintf(" It may lose more in %s.", humanize.Plural(l.UncountedPartitions, "unavailable partition"))
+	}
+	return text
+}
+
+// deletingSettings maps the topic settings that can delete records to the broker settings that give their defaults.
+var deletingSettings = map[string]string{
+	"cleanup.policy":        "log.cleanup.policy",
+	"min.compaction.lag.ms": "log.cleaner.min.compaction.lag.ms",
+	"remote.storage.enable": "",
+	"retention.bytes":       "log.retention.bytes",
+	"retention.ms":          "log.retention.ms",
+}
+
+// ConfigLosses returns the losses that changes would cause, sorted by topic, and changes nothing. For a broker or all
+// brokers, it covers the topics that inherit the changed default, as far as the caller may describe them. It sends no
+// request unless one of the settings can delete records.
+func ConfigLosses(
+	ctx context.Context, client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig,
+) (losses []ConfigLoss, err error) {
+	change := newSettingsChange(client, target, changes)
+	if len(change.byTopicSetting) == 0 {
+		return nil, nil
+	}
+	var names []string
+	if target.Topic != "" {
+		names = []string{target.Topic}
+	}
+	topics, err := ListTopicStates(ctx, client, names...)
+	if err != nil {
+		return nil, err
+	}
+	// Topics with the same settings are counted together, so the number of requests does not grow with the topics.
+	affected := map[deletionRule][]PartitionState{}
+	for chunk := range slices.Chunk(topics, batchSize) {
+		described, err := change.describe(ctx, chunk)
+		if err != nil {
+			return nil, target.wrapError("change", err)
+		}
+		for _, topic := range chunk {
+			before, after := change.apply(ctx, described[topic.Name])
+			for _, rule := range newDeletionRules(before, after) {
+				affected[rule] = append(affected[rule], topic.Partitions...)
+			}
+		}
+	}
+	for rule, partitions := range affected {
+		losses = append(losses, rule.count(ctx, client, partitions)...)
+	}
+	slices.SortFunc(losses, func(a, b ConfigLoss) int { return strings.Compare(a.Topic+" "+a.Cause, b.Topic+" "+b.Cause) })
+	return losses, ctx.Err()
+}
+
+// settingsChange works out the effective settings of topics after a change at one level: topic, broker or cluster.
+type settingsChange struct {
+	client *kgo.Client
+	broker kmsg.Requestor // describes the topics, with its own defaults
+	// level is where the change is made. A source with a lower number takes precedence over one with a higher number.
+	level          kmsg.ConfigSource
+	byTopicSetting map[string]kadm.AlterConfig
+	// staticRetentionMs caches the result of staticRetention.
+	staticRetentionMs string
+}
+
+func newSettingsChange(client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig) *settingsChange {
+	c := &settingsChange{client: client, broker: bootstrapServers{client}, byTopicSetting: map[string]kadm.AlterConfig{}}
+	switch {
+	case target.Group != "":
+		return c
+	case target.Topic != "":
+		c.level = kmsg.ConfigSourceDynamicTopicConfig
+	case target.AllBrokers:
+		c.level = kmsg.ConfigSourceDynamicDefaultBrokerConfig
+	default:
+		c.level = kmsg.ConfigSourceDynamicBrokerConfig
+		c.broker = client.Broker(int(target.Broker))
+	}
+	for topicSetting, name := range deletingSettings {
+		if target.Topic != "" {
+			name = topicSetting
+		}
+		for _, change := range changes {
+			if change.Name == name {
+				c.byTopicSetting[topicSetting] = change
+			}
+		}
+	}
+	return c
+}
+
+type describedSetting = kmsg.DescribeConfigsResponseResourceConfig
+
+// describe returns the deletingSettings of each topic, with the values that they override (KIP-226).
+func (c *settingsChange) describe(ctx context.Context, topics []TopicState) (map[string][]describedSetting, error) {
+	request := &kmsg.DescribeConfigsRequest{IncludeSynonyms: true}
+	for _, topic := range topics {
+		resource := kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic.Name}
+		for name := range deletingSettings {
+			resource.ConfigNames = append(resource.ConfigNames, name)
+		}
+		request.Resources = append(request.Resources, resource)
+	}
+	response, err := request.RequestWith(ctx, c.broker)
+	if err != nil {
+		return nil, err
+	}
+	described := map[string][]describedSetting{}
+	for _, resource := range response.Resources {
+		err := kerr.ErrorForCode(resource.ErrorCode)
+		// An administrator of the brokers need not have access to every topic, and a topic may just have been deleted.
+		if err != nil && !IsDenied(err) && !IsUnknownTopic(err) {
+			return nil, err
+		}
+		described[resource.ResourceName] = resource.Configs
+	}
+	return described, nil
+}
+
+// apply returns the effective values of one topic's settings before and after the change.
+func (c *settingsChange) apply(ctx context.Context, settings []describedSetting) (before, after map[string]string) {
+	before, after = map[string]string{}, map[string]string{}
+	for _, setting := range settings {
+		value := StringOrEmpty(setting.Value)
+		before[setting.Name] = value
+		change, isChanged := c.byTopicSetting[setting.Name]
+		isOverridden := setting.Source < c.level
+		switch {
+		case !isChanged || isOverridden:
+		case change.Op == kadm.SetConfig:
+			value = strings.TrimSpace(StringOrEmpty(change.Value))
+		case setting.Source == c.level:
+			value = c.inherited(ctx, setting)
+		}
+		after[setting.Name] = value
+	}
+	return before, after
+}
+
+// retentionUnits has the broker settings that give retention.ms in another unit, in the order of their precedence.
+var retentionUnits = []struct {
+	name string
+	unit time.Duration
+}{{"log.retention.minutes", time.Minute}, {"log.retention.hours", time.Hour}}
+
+// inTopicUnit converts the value of a broker setting to the unit of its topic setting.
+func inTopicUnit(name, value string) string {
+	for _, setting := range retentionUnits {
+		if setting.name == name {
+			return strconv.FormatInt(ParseOr(value, -1)*setting.unit.Milliseconds(), 10)
+		}
+	}
+	return value
+}
+
+// inherited returns the value that a setting gets once it is removed at the level of the change.
+func (c *settingsChange) inherited(ctx context.Context, setting describedSetting) string {
+	for _, synonym := range setting.ConfigSynonyms {
+		if synonym.Source > c.level && synonym.Value != nil {
+			return inTopicUnit(synonym.Name, *synonym.Value)
+		}
+	}
+	definition, _ := config.TopicDef(setting.Name)
+	builtIn := StringOrEmpty(definition.Default)
+	if setting.Name != "retention.ms" {
+		return builtIn
+	}
+	// Apache Kafka leaves log.retention.hours out of the synonyms, unless log.retention.ms is set as well.
+	if c.staticRetentionMs == "" {
+		c.staticRetentionMs = c.staticRetention(ctx, builtIn)
+	}
+	return c.staticRetentionMs
+}
+
+// staticRetention returns the retention in ms that a broker has in minutes or hours, or otherwise if none says.
+func (c *settingsChange) staticRetention(ctx context.Context, otherwise string) string {
+	cluster, err := requestCluster(ctx, c.broker)
+	if err != nil || len(cluster.Brokers) == 0 {
+		return otherwise
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	// This fails for a user without DESCRIBE_CONFIGS on the cluster.
+	settings, _ := DescribeConfigs(ctx, c.client, ConfigTarget{Broker: cluster.Brokers[0].NodeID})
+	for _, candidate := range retentionUnits {
+		for _, setting := range settings {
+			if setting.Key == candidate.name && setting.Value != nil {
+				return inTopicUnit(setting.Key, *setting.Value)
+			}
+		}
+	}
+	return otherwise
+}
+
+func hasPolicy(cleanupPolicy, policy string) bool {
+	return slices.Contains(config.SplitList(cleanupPolicy), policy)
+}
+
+// A deletionRule is one way in which new settings delete records that the old settings kept.
+type deletionRule struct {
+	kind deletionKind
+	// limit is an age in ms or, for bySize, the bytes that a partition keeps.
+	limit int64
+	cause string
+}
+
+type deletionKind int
+
+const (
+	byAge deletionKind = iota
+	bySize
+	ofRemoteTier
+	ofAnyRecord // which records are deleted cannot be found out
+)
+
+// noLimit is the limit of a setting that deletes nothing.
+const noLimit = math.MaxInt64
+
+// limitOf returns the value of a setting that applies only under a cleanup policy, or noLimit.
+func limitOf(settings map[string]string, policy, name string) int64 {
+	limit := ParseOr(settings[name], -1)
+	if limit < 0 || !hasPolicy(settings["cleanup.policy"], policy) {
+		return noLimit
+	}
+	return limit
+}
+
+func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
+	lowered := func(policy, name string) (limit int64, isLower bool) {
+		limit = limitOf(after, policy, name)
+		return limit, limit < limitOf(before, policy, name)
+	}
+	wasTiered := strings.EqualFold(before["remote.storage.enable"], "true")
+	if age, isLower := lowered("delete", "retention.ms"); isLower {
+		cause := fmt.Sprintf("retention.ms=%d deletes records that are older than %s", age, humanize.Millis(age))
+		rules = append(rules, deletionRule{byAge, age, cause})
+	}
+	if size, isLower := lowered("delete", "retention.bytes"); isLower {
+		cause := fmt.Sprintf("retention.bytes=%d keeps about the newest %s of each partition", size, humanize.Bytes(size))
+		rule := deletionRule{bySize, size, cause}
+		if wasTiered { // the limit includes the remote tier, whose size no standard request reports
+			rule.kind = ofAnyRecord
+		}
+		rules = append(rules, rule)
+	}
+	if age, isLower := lowered("compact", "min.compaction.lag.ms"); isLower {
+		rules = append(rules, deletionRule{byAge, age, "compaction keeps only the newest record of each key"})
+	}
+	if wasTiered && !strings.EqualFold(after["remote.storage.enable"], "true") {
+		const cause = "remote.storage.enable=false deletes the records that are only in the remote store"
+		rules = append(rules, deletionRule{kind: ofRemoteTier, cause: cause})
+	}
+	return rules
+}
+
+// count returns a loss for each topic in which the rule deletes records, or may do so.
+func (r deletionRule) count(ctx context.Context, client *kgo.Client, partitions []PartitionState) (losses []ConfigLoss) {
+	const atLocalLogStart = -4 // KIP-405
+	// A failed query leaves its partitions out. They are then reported as uncounted, or as losing all their records.
+	var starts, ends, firstKept, sizes PartitionNumbers
+	var queries sync.WaitGroup
+	queries.Go(func() { starts, _ = OffsetsAt(ctx, client, partitions, AtLogStart) })
+	queries.Go(func() { ends, _ = OffsetsAt(ctx, client, partitions, AtHighWatermark) })
+	queries.Wait()
+	switch r.kind {
+	case byAge:
+		firstKept, _ = OffsetsAt(ctx, client, partitions, max(0, time.Now().UnixMilli()-r.limit))
+	case ofRemoteTier:
+		firstKept, _ = OffsetsAt(ctx, client, partitions, atLocalLogStart)
+	case bySize:
+		sizes = LeaderSizes(ctx, client, partitions)
+	}
+	for _, ofTopic := range humanize.GroupBy(partitions, func(p PartitionState) string { return p.Topic }) {
+		loss := ConfigLoss{Topic: ofTopic[0].Topic, Cause: r.cause}
+		for _, p := range ofTopic {
+			start, end := starts.Of(p.TopicPartition), ends.Of(p.TopicPartition)
+			if start < 0 || end < 0 {
+				loss.UncountedPartitions++
+				continue
+			}
+			records, kept := max(0, end-start), int64(0)
+			if offset, found := firstKept[p.TopicPartition]; found {
+				kept = max(0, end-offset)
+			} else if size := sizes.Of(p.TopicPartition); size > 0 {
+				// This assumes that all records are equally large.
+				kept = int64(float64(records) * min(1, float64(r.limit)/float64(size)))
+			}
+			loss.Total += records
+			loss.Records += max(0, records-kept)
+		}
+		if loss.Records > 0 || loss.UncountedPartitions > 0 {
+			losses = append(losses, loss)
+		}
+	}
+	return losses
+}

@@ -1,0 +1,177 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// TrimIsFinal tells a user what becomes of trimmed records.
+const TrimIsFinal = "This cannot be undone: trimmed records have no grace period, and also leave the backup."
+
+// Trim is the deletion of the oldest records of a topic (KIP-107). Its counts are of offsets, which exceed the records
+// if the topic has transaction markers or has been compacted.
+type Trim struct {
+	Topic      string          `json:"topic"`
+	TopicID    string          `json:"topicId"`
+	Records    int64           `json:"records"`
+	Partitions []PartitionTrim `json:"partitions"` // only those that lose records
+	// Groups has the groups with offsets in the topic that have not consumed all of these records, the worst first.
+	Groups []GroupLoss `json:"groups"`
+	// Missing is why Groups may be incomplete.
+	Missing error `json:"-"`
+}
+
+// PartitionTrim deletes the offsets from LogStart up to, and not including, Before.
+type PartitionTrim struct {
+	Partition     int32 `json:"partition"`
+	LogStart      int64 `json:"logStartOffset"`
+	Before        int64 `json:"before"`
+	HighWatermark int64 `json:"highWatermark"`
+}
+
+// GroupLoss is the number of offsets that a trim deletes before a group has consumed them.
+type GroupLoss struct {
+	Group   string `json:"group"`
+	Type    string `json:"type"` // "consumer" or "share"
+	Records int64  `json:"records"`
+}
+
+// PlanTrim works out which records lie before a position, and changes nothing. The position is an offset, a time, or
+// FromLatest for all records. It fails if a selected partition is unavailable.
+func PlanTrim(ctx context.Context, client *kgo.Client, selection Selection, before Position) (*Trim, error) {
+	what := "trim topic " + selection.Topic
+	topic, err := DescribeTopicState(ctx, client, selection.Topic)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkTrim(ctx, client, topic, selection, before); err != nil {
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	partitions, err := selection.Among(len(topic.Partitions))
+	if err != nil {
+		return nil, err
+	}
+	bounds, err := lookUpBounds(ctx, client, partitions, before)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", what, err)
+	}
+	trim := &Trim{Topic: topic.Name, TopicID: TopicIDText(topic.ID), Partitions: []PartitionTrim{}, Groups: []GroupLoss{}}
+	for _, at := range partitions {
+		p := PartitionTrim{at.Partition, bounds.start(at), bounds.resolve(at, before), bounds.end(at)}
+		// A mistyped offset must not delete everything.
+		if p.Before > p.HighWatermark {
+			return nil, fmt.Errorf("%s: offset %d is beyond the end of %s, which is %d", what, p.Before, at, p.HighWatermark)
+		}
+		if p.Before > p.LogStart {
+			trim.Partitions = append(trim.Partitions, p)
+			trim.Records += p.Before - p.LogStart
+		}
+	}
+	if trim.Records > 0 {
+		trim.findGroups(ctx, client)
+	}
+	return trim, nil
+}
+
+func checkTrim(ctx context.Context, client *kgo.Client, topic TopicState, selection Selection, before Position) error {
+	switch {
+	case topic.Internal:
+		return errors.New("it is an internal topic, which holds the state of the cluster")
+	case before.Kind == FromShift:
+		return errors.New("a relative offset is not supported; give an offset, a time, or a duration such as -24h")
+	case before.Kind == FromOffset && len(selection.Partitions) == 0 && len(topic.Partitions) > 1:
+		return fmt.Errorf("each of its %d partitions has offsets of its own; name the partition, as in %s:0",
+			len(topic.Partitions), topic.Name)
+	}
+	// A user without DESCRIBE_CONFIGS may still trim. The broker then makes this check.
+	settings, _ := DescribeConfigs(ctx, client, ConfigTarget{Topic: topic.Name})
+	for _, setting := range settings {
+		if setting.Key == "cleanup.policy" && hasPolicy(setting.MaybeValue(), "compact") &&
+			!hasPolicy(setting.MaybeValue(), "delete") {
+			return errors.New("its cleanup.policy is compact, and brokers trim only topics whose policy includes delete")
+		}
+	}
+	return nil
+}
+
+func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
+	groups, missing, err := GroupLags(ctx, client)
+	if cause := cmp.Or(err, missing); cause != nil {
+		t.Missing = fmt.Errorf("more groups may lose records: %w", cause)
+	}
+	for _, group := range groups {
+		committed := map[int32]int64{}
+		for _, p := range group.Partitions {
+			if p.Topic == t.Topic {
+				committed[p.Partition] = p.CommittedOffset
+			}
+		}
+		if len(committed) == 0 {
+			continue
+		}
+		loss := GroupLoss{Group: group.Group, Type: "consumer"}
+		if group.Share {
+			loss.Type = ShareProtocol
+		}
+		for _, p := range t.Partitions {
+			// A partition without a commit counts as unread.
+			loss.Records += max(0, p.Before-max(p.LogStart, committed[p.Partition]))
+		}
+		if loss.Records > 0 {
+			t.Groups = append(t.Groups, loss)
+		}
+	}
+	slices.SortStableFunc(t.Groups, func(a, b GroupLoss) int { return cmp.Compare(b.Records, a.Records) })
+}
+
+// ResetWarning says that the consumer groups of Groups can lose more than the trimmed records, or is "" if there is none.
+func (t *Trim) ResetWarning() string {
+	if !slices.ContainsFunc(t.Groups, func(g GroupLoss) bool { return g.Type != ShareProtocol }) {
+		return ""
+	}
+	return "A consumer whose next record is deleted applies auto.offset.reset. Its default, latest, skips the remaining records too."
+}
+
+// Execute deletes the records before the planned offsets, and so none that was written after the plan. It uses only
+// Topic, TopicID, and the Partition and Before of each partition. It needs DELETE on the topic, and can be repeated.
+func (t *Trim) Execute(ctx context.Context, client *kgo.Client) error {
+	what := "trim topic " + t.Topic
+	topic, err := DescribeTopicState(ctx, client, t.Topic)
+	if err != nil {
+		return err
+	}
+	if TopicIDText(topic.ID) != t.TopicID {
+		return fmt.Errorf("%s: the topic was created again since the preview; nothing was changed", what)
+	}
+	offsets := kadm.Offsets{}
+	for _, p := range t.Partitions {
+		offsets.AddOffset(t.Topic, p.Partition, p.Before, -1)
+	}
+	results, requestErr := kadm.NewClient(client).DeleteRecords(ctx, offsets)
+	var failed []string
+	var cause error
+	for _, p := range t.Partitions {
+		if result, found := results.Lookup(t.Topic, p.Partition); !found || result.Err != nil {
+			failed = append(failed, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}.String())
+			cause = cmp.Or(cause, result.Err, requestErr, errPartitionOmitted)
+		}
+	}
+	switch {
+	case cause == nil:
+		return nil
+	case IsDenied(cause):
+		return WrapError(what, cause, "this needs DELETE on the topic")
+	}
+	// After a timeout, the leader has deleted the records and is waiting for a follower.
+	return fmt.Errorf("%w; %d of %s were trimmed, and the deletion is not confirmed in %s", WrapError(what, cause),
+		len(t.Partitions)-len(failed), humanize.Plural(len(t.Partitions), "partition"), humanize.FirstNames(failed, ", ", 5))
+}
