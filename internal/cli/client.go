@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -176,7 +177,9 @@ func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
 			}
 			s.timeout = min(max(saturate.Millis(int64(ms)), minRequestTimeout), maxRequestTimeout)
 		default:
-			unused = append(unused, config.PrintableName(name))
+			if !isRegistryProperty(name, value) {
+				unused = append(unused, config.PrintableName(name))
+			}
 		}
 	}
 	if len(s.bootstrap) == 0 {
@@ -228,6 +231,29 @@ func (e *env) withClient(
 	defer stop()
 	err = work(ctx, client)
 	return d.Explain(err)
+}
+
+// cancelWhenAllUnreachable returns a context for long work, which is cancelled if no broker responds at its advertised
+// address. One unreachable broker is no reason to stop: a killed broker stays in the metadata until it is fenced.
+func cancelWhenAllUnreachable(ctx context.Context, client *kgo.Client, d *admin.Dialer) (context.Context, func()) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	oneUnreachable, release := d.CancelWhenUnreachable(ctx)
+	var check sync.WaitGroup
+	check.Go(func() {
+		defer release()
+		<-oneUnreachable.Done()
+		if ctx.Err() != nil {
+			return
+		}
+		brokers, err := kadm.NewClient(client).ListBrokers(ctx)
+		if err == nil {
+			err = reachAnyBroker(ctx, client, brokers.NodeIDs())
+		}
+		if err != nil {
+			cancel(err)
+		}
+	})
+	return ctx, func() { cancel(nil); check.Wait() }
 }
 
 // withRequestTimeout runs f with a client for at most admin.RequestTimeout.

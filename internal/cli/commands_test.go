@@ -119,6 +119,9 @@ func TestUsageErrors(t *testing.T) {
 		{[]string{"topic", "list", "--output", "xml"}, "table or json"},
 		{[]string{"topic", "alter", "x"}, "nothing to change"},
 		{[]string{"topic", "create", "x", "-c", "retention"}, "name=value"},
+		{[]string{"produce", "x", "--format", "%v"}, "use text or json"},
+		{[]string{"produce", "x", "--keep-partition"}, "needs --format json"},
+		{[]string{"produce", "x", "--value-schema", "latest"}, "needs a registry"},
 		{[]string{"produce", "x", "--acks", "2"}, "all, 1 or 0"},
 		{[]string{"produce", "x", "--compression", "rar"}, "zstd"},
 		{[]string{"produce", "x", "--header", "h"}, "name=value"},
@@ -141,6 +144,14 @@ func TestUsageErrors(t *testing.T) {
 	}
 	check(t, runAt("nowhere", "", "topic", "list"), 2, []string{"topic", "list"}, "host:port")
 	check(t, runAt("", "", "topic", "list"), 2, []string{"topic", "list"}, "--bootstrap-server is empty")
+}
+
+// jsonRecord is a line of --format json whose key and value are text or null.
+type jsonRecord struct {
+	Offset      int64
+	LeaderEpoch int32
+	Key, Value  *string
+	Headers     []struct{ Key, Value string }
 }
 
 // Keys, values, headers, null tokens, partitions and acks round-trip, in text and in JSON with offset and leader epoch.
@@ -180,7 +191,7 @@ func TestProduceAndConsume(t *testing.T) {
 	fails(t, 1, []string{"consume", "t-kv", "-e", "-p", "7"}, "no partition 7", "stele topic describe")
 	fails(t, 1, []string{"consume", "t-absent", "-e"}, "UNKNOWN_TOPIC_OR_PARTITION")
 	check(t, run(t, "no separator\n", "produce", "t-kv", "-k", ":"), 1, []string{"produce"},
-		"line 1 has no key separator")
+		"line 1: it has no key separator")
 	check(t, run(t, strings.Repeat("x", 100), "produce", "t-kv", "--max-line-bytes", "10"), 1, []string{"produce"},
 		"--max-line-bytes")
 	check(t, run(t, strings.Repeat("x", 1<<20+1), "produce", "t-kv"), 1, []string{"produce"}, "--max-line-bytes",
@@ -358,6 +369,8 @@ func TestUnreachableAddresses(t *testing.T) {
 	for _, args := range [][]string{{"topic", "create", "x"}, {"group", "list"}} {
 		check(t, runAt(addr, "", args...), 1, args, "the broker at "+addr, "connect to "+closed, "advertised.listeners")
 	}
+	// Produce may first report that it is waiting.
+	harness.Contains(t, runAt(addr, "x\n", "produce", "x").err, "advertised.listeners", "nothing was written")
 }
 
 // Metrics and health are on the HTTP listener.

@@ -44,7 +44,12 @@ func newConsume(e *env) *cobra.Command {
 
 --format accepts these fields: %k key, %v value, %h headers, %t topic, %p partition,
 %o offset, %e leader epoch, %T timestamp, %% percent, \n and \t. --format json and
---output json print one JSON object per record.
+--output json print one JSON object per record, from which "produce --format json" restores
+the record exactly.
+
+Avro, Protobuf and JSON Schema records are printed as JSON if the profile or --schema-registry
+names a registry, or --value-schema a file. A record that cannot be decoded is printed as
+bytes, with the reason.
 
 If retention, an unclean election, a recreated topic or the group moves the position, the
 old offset, the new offset and the cause are printed to standard error. A partition that
@@ -62,6 +67,7 @@ records of a group, use --count: with "| head", the records left in the pipe are
 the group.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
+  stele consume orders --stop-at-end --value-schema order.proto
   stele consume jobs --share-group workers --count 10
   stele consume orders --from -1h --format '%p/%o@%e %k = %v'
   stele consume orders --partition 0 --from 1000 --count 10 --output json`,
@@ -160,6 +166,10 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	print, err := e.recordPrinter(cmd.Context(), o.format, decoder, notes)
 	if err != nil {
 		return err
+	}
+	defaultFormat := !cmd.Flags().Changed("format") && e.output != "json"
+	if defaultFormat && e.outputIsRedirected() {
+		print = warnOfLoss(print, notes)
 	}
 	if o.shareGroup != "" {
 		return e.consumeShare(cmd, o, print)

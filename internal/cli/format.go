@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"time"
 
@@ -14,21 +16,23 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
-// recordPrinter compiles --format into a function that prints one record.
+// recordPrinter compiles --format into a function that prints one record, for one goroutine at a time. It
+// decodes keys and values that have a schema. If that fails, text output has the bytes, and notes gets the reason.
 func (e *env) recordPrinter(
-	_ context.Context, format string, _ *payload.Decoder, _ io.Writer,
+	ctx context.Context, format string, decoder *payload.Decoder, notes io.Writer,
 ) (func(io.Writer, *kgo.Record) error, error) {
 	if format == "json" || e.output == "json" {
-		return printJSON, nil
+		return func(w io.Writer, r *kgo.Record) error { return decoder.WriteRecord(ctx, w, r) }, nil
 	}
+	parts := &partDecoder{decoder: decoder, notes: notes}
 	type piece func(*strings.Builder, *kgo.Record)
 	var pieces []piece
 	literal := func(text string) {
 		pieces = append(pieces, func(b *strings.Builder, _ *kgo.Record) { b.WriteString(text) })
 	}
 	fields := map[byte]piece{
-		'k': func(b *strings.Builder, r *kgo.Record) { writeBytes(b, r.Key) },
-		'v': func(b *strings.Builder, r *kgo.Record) { writeBytes(b, r.Value) },
+		'k': func(b *strings.Builder, r *kgo.Record) { writeBytes(b, parts.text(ctx, r, payload.Key, r.Key)) },
+		'v': func(b *strings.Builder, r *kgo.Record) { writeBytes(b, parts.text(ctx, r, payload.Value, r.Value)) },
 		't': func(b *strings.Builder, r *kgo.Record) { b.WriteString(r.Topic) },
 		'p': func(b *strings.Builder, r *kgo.Record) { fmt.Fprint(b, r.Partition) },
 		'o': func(b *strings.Builder, r *kgo.Record) { fmt.Fprint(b, r.Offset) },
@@ -83,31 +87,80 @@ func writeBytes(b *strings.Builder, data []byte) {
 	b.Write(data)
 }
 
-// jsonRecord is the JSON form of a record. Data that is not UTF-8 goes into the Base64 fields.
-type jsonRecord struct {
-	Topic       string                `json:"topic"`
-	Partition   int32                 `json:"partition"`
-	Offset      int64                 `json:"offset"`
-	LeaderEpoch int32                 `json:"leaderEpoch"`
-	Timestamp   int64                 `json:"timestamp"`
-	Key         *string               `json:"key"`
-	KeyBase64   string                `json:"keyBase64,omitempty"`
-	Value       *string               `json:"value"`
-	ValueBase64 string                `json:"valueBase64,omitempty"`
-	Headers     []humanize.JSONHeader `json:"headers,omitempty"`
+// maxDecodeNotes limits the notes about records that cannot be decoded: while the registry is down, that is all of them.
+const maxDecodeNotes = 10
+
+// partDecoder decodes keys and values for text output.
+type partDecoder struct {
+	decoder  *payload.Decoder
+	notes    io.Writer
+	failures int
 }
 
-func printJSON(w io.Writer, r *kgo.Record) error {
-	record := jsonRecord{
-		Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
-		Timestamp: r.Timestamp.UnixMilli(),
+// text returns the key or value of r as JSON if its schema decodes it, and otherwise unchanged.
+func (p *partDecoder) text(ctx context.Context, r *kgo.Record, part payload.Part, data []byte) []byte {
+	decoded, err := p.decoder.JSON(ctx, part, data)
+	if err == nil {
+		return decoded.JSON
 	}
-	record.Key, record.KeyBase64 = humanize.JSONText(r.Key)
-	record.Value, record.ValueBase64 = humanize.JSONText(r.Value)
-	for _, h := range r.Headers {
-		header := humanize.JSONHeader{Key: h.Key}
-		header.Value, header.ValueBase64 = humanize.JSONText(h.Value)
-		record.Headers = append(record.Headers, header)
+	if errors.Is(err, payload.ErrNoSchema) {
+		return data
 	}
-	return json.NewEncoder(w).Encode(record)
+	p.failures++
+	if p.failures <= maxDecodeNotes {
+		fmt.Fprintf(p.notes, "note: the %s of %s-%d at offset %d is printed as bytes: %s\n", part, r.Topic, r.Partition,
+			r.Offset, payload.Printable(err.Error()))
+	} else if p.failures == maxDecodeNotes+1 {
+		fmt.Fprintln(p.notes, "note: more records are printed as bytes; --format json gives the reason for each")
+	}
+	return data
+}
+
+// warnOfLoss wraps a printer of values. It warns at the first record that produce could not restore from that output.
+func warnOfLoss(print func(io.Writer, *kgo.Record) error, notes io.Writer) func(io.Writer, *kgo.Record) error {
+	warned := false
+	return func(w io.Writer, r *kgo.Record) error {
+		if warned {
+			return print(w, r)
+		}
+		if lost := lostInText(r); lost != "" {
+			warned = true
+			fmt.Fprintf(notes, "warning: %s-%d at offset %d has %s, which this output does not preserve; to copy "+
+				"records, give --format json to both consume and produce; --format %%v turns this warning off\n",
+				r.Topic, r.Partition, r.Offset, lost)
+		}
+		return print(w, r)
+	}
+}
+
+// lostInText names something in r that a line with only its value cannot represent, or returns "".
+func lostInText(r *kgo.Record) string {
+	switch {
+	case r.Value == nil:
+		return "a null value"
+	case !payload.IsText(r.Value):
+		return "a binary value"
+	case bytes.ContainsRune(r.Value, '\n') || bytes.HasSuffix(r.Value, []byte("\r")):
+		return "a line break in its value"
+	case len(r.Headers) > 0:
+		return "headers"
+	case r.Key != nil:
+		return "a key"
+	}
+	return ""
+}
+
+// outputIsRedirected reports whether standard output goes elsewhere than standard error, as into a pipe or a file. If
+// both go to one terminal or log, a person reads the output, and it is not being copied.
+func (e *env) outputIsRedirected() bool {
+	describe := func(w io.Writer) (info os.FileInfo) {
+		if pipe, ok := w.(*pipeWriter); ok {
+			w = pipe.Writer
+		}
+		if file, ok := w.(*os.File); ok {
+			info, _ = file.Stat() // nil is the same as no other file
+		}
+		return info
+	}
+	return !os.SameFile(describe(e.out), describe(e.err))
 }

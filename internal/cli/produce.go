@@ -1,24 +1,21 @@
 package cli
 
 import (
-	"bufio"
-	"cmp"
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/vbauerster/mpb/v8"
 	"github.com/vbauerster/mpb/v8/decor"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/linewriter"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
@@ -34,6 +31,10 @@ type produceOptions struct {
 	maxLine      int
 	verbose      bool
 	file         string
+
+	format        string
+	keepPartition bool
+	schemas       *schemaFlags
 }
 
 // Line size limits, in bytes. The default fits the default max.message.bytes; the maximum fits the default
@@ -45,18 +46,45 @@ const (
 	maxLineLimit   = 96 << 20
 )
 
+const (
+	// deliveryTimeout is how long a record is retried. It outlasts the election after a broker has been killed.
+	deliveryTimeout = 30 * time.Second
+	// deliveryGrace is how long the records in flight may take after a failure or an interrupt.
+	deliveryGrace = 5 * time.Second
+	// bufferBytes is little enough to be written within deliveryGrace.
+	bufferBytes = 32 << 20
+)
+
 func newProduce(e *env) *cobra.Command {
 	o := produceOptions{}
 	cmd := &cobra.Command{
 		Use:   "produce TOPIC",
 		Short: "Write each line of standard input, or of a file, as a record",
+		Long: `Write each line of standard input, or of a file, as a record.
+
+--format json reads what "consume --format json" prints, and keeps the key, value, headers
+and timestamp exactly. A decoded key or value that you have edited is encoded again with
+its schema. The key chooses the partition, unless you add --keep-partition or --partition.
+
+--value-schema and --key-schema encode JSON as Avro, Protobuf or validated JSON. They take:
+  latest                  the newest schema of the registry's subject TOPIC-value or TOPIC-key
+  subject:NAME[@VERSION]  a schema of another subject
+  id:ID                   a schema by its ID
+  FILE                    a .avsc, .proto or .json file; the records then carry no schema ID
+
+A record is retried for 30 seconds, for example while a broker fails over. After a failure
+or an interrupt, the error lists the lines that were written, those that were not, and
+those for which that is unknown.`,
 		Example: `  echo hello | stele produce greetings
   stele produce orders --key-separator : < orders.txt
   stele produce orders --header source=import --compression zstd --acks 1 --file big.txt
-  printf 'k1:NULL\n' | stele produce orders --key-separator : --null NULL   # a tombstone`,
+  printf 'k1:NULL\n' | stele produce orders --key-separator : --null NULL   # a tombstone
+  stele consume dead --stop-at-end --format json | stele produce orders --format json
+  echo '{"id":7,"total":12.34}' | stele produce orders --value-schema latest`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.topic = args[0]
+			o.schemas.topic = o.topic
 			return e.produce(cmd, o)
 		},
 	}
@@ -69,12 +97,33 @@ func newProduce(e *env) *cobra.Command {
 	flags.StringVarP(&o.compression, "compression", "z", "none", "none, gzip, snappy, lz4 or zstd")
 	flags.StringVarP(&o.acks, "acks", "a", "all", "required acknowledgements: all, 1 or 0")
 	flags.IntVar(&o.maxLine, "max-line-bytes", defaultMaxLine,
-		"longest line accepted; the topic's max.message.bytes must allow it too")
+		"longest line, or with --format json largest record; the topic's max.message.bytes must allow it too")
 	flags.StringVar(&o.file, "file", "", "read lines from this file instead of standard input")
 	flags.BoolVarP(&o.verbose, "verbose", "v", false, "print partition and offset of each record written")
+	flags.StringVar(&o.format, "format", "text", "form of a line: text, or json as consume prints it")
+	flags.BoolVar(&o.keepPartition, "keep-partition", false, "with --format json: write to the partition in each line")
+	o.schemas = newSchemaFlags(cmd, "encode %ss with this schema: latest, subject:NAME, id:ID or a file")
+	completeFlag(cmd, "format", "text", "json")
 	completeFlag(cmd, "compression", "none", "gzip", "snappy", "lz4", "zstd")
 	completeFlag(cmd, "acks", "all", "1", "0")
 	return cmd
+}
+
+// checkFormat rejects the flags that would have no effect with the chosen --format.
+func (o *produceOptions) checkFormat(hasKeySchema bool) error {
+	switch {
+	case o.format != "text" && o.format != "json":
+		return usagef("--format %s: use text or json", o.format)
+	case o.format == "json" && (o.keySeparator != "" || o.nullToken != ""):
+		return usagef("--key-separator and --null cannot be combined with --format json, whose lines have fields for that")
+	case o.format == "text" && o.keepPartition:
+		return usagef("--keep-partition needs --format json")
+	case o.format == "text" && hasKeySchema && o.keySeparator == "":
+		return usagef("--key-schema needs --key-separator or --format json")
+	case o.keepPartition && o.partition >= 0:
+		return usagef("--keep-partition and --partition cannot be combined")
+	}
+	return nil
 }
 
 func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, error) {
@@ -91,8 +140,7 @@ func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, e
 	options := []kgo.Opt{
 		kgo.DefaultProduceTopic(o.topic), kgo.AllowAutoTopicCreation(),
 		kgo.ProducerBatchMaxBytes(int32(max(batchBytes, min(largest, 100<<20)))),
-		kgo.MaxBufferedRecords(100_000), kgo.MaxBufferedBytes(256 << 20), kgo.ProducerLinger(0),
-		kgo.MetadataMinAge(50 * time.Millisecond), kgo.RecordDeliveryTimeout(30 * time.Second),
+		kgo.MaxBufferedBytes(max(bufferBytes, largest)), kgo.ProducerLinger(0), kgo.MetadataMinAge(50 * time.Millisecond),
 		kgo.UnknownTopicRetries(-1),
 	}
 	codecs := map[string]kgo.CompressionCodec{
@@ -114,7 +162,7 @@ func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, e
 	default:
 		return nil, usagef("--acks %s: use all, 1 or 0", o.acks)
 	}
-	if o.partition >= 0 {
+	if o.partition >= 0 || o.keepPartition {
 		options = append(options, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	}
 	return options, nil
@@ -132,32 +180,10 @@ func (o *produceOptions) parseHeaders() ([]kgo.RecordHeader, error) {
 	return headers, nil
 }
 
-// outcome accumulates the results of produce callbacks.
-type outcome struct {
-	mu      sync.Mutex
-	written int64
-	lost    int64
-	first   error
-}
-
-func (o *outcome) add(err error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if err == nil {
-		o.written++
-		return
-	}
-	o.lost++
-	o.first = cmp.Or(o.first, err)
-}
-
-func (o *outcome) get() (written, lost int64, first error) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.written, o.lost, o.first
-}
-
 func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
+	if err := o.checkFormat(cmd.Flags().Changed("key-schema")); err != nil {
+		return err
+	}
 	headers, err := o.parseHeaders()
 	if err != nil {
 		return err
@@ -166,85 +192,23 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 	if err != nil {
 		return err
 	}
-	in, source := e.in, "standard input"
+	in := e.in
 	if o.file != "" {
 		file, err := os.Open(o.file)
 		if err != nil {
 			return usagef("--file: %w", err)
 		}
 		defer file.Close()
-		in, source = file, o.file
+		in = file
 	}
-	client, d, err := e.connect(cmd.Flags(), options...)
+	decoder, err := e.newDecoder(cmd, o.schemas)
 	if err != nil {
 		return err
 	}
-	defer client.Close()
-	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
-	defer cancel()
-
-	var result outcome
-	bar, finish := e.progress("produced")
-	stopReporting := e.reportStalls(ctx, client, o.topic, func() int64 {
-		written, _, _ := result.get()
-		return written
-	})
-	scanner := bufio.NewScanner(in)
-	scanner.Buffer(make([]byte, 0, min(64<<10, o.maxLine+1)), o.maxLine+1) // +1 for the newline
-	// first invalid line; earlier lines are still written
-	var bad error
-	for line := int64(1); scanner.Scan(); line++ {
-		record := &kgo.Record{Headers: headers, Partition: o.partition}
-		if bad = o.fill(record, scanner.Text(), line); bad != nil {
-			break
-		}
-		client.Produce(ctx, record, func(r *kgo.Record, err error) {
-			result.add(err)
-			bar()
-			if err == nil && o.verbose {
-				e.printProduced(r, o.acks != "0")
-			}
-			if err != nil {
-				cancel() // stop at the first failure
-			}
-		})
-		if ctx.Err() != nil {
-			break
-		}
-	}
-	flushErr := client.Flush(ctx)
-	stopReporting()
-	finish()
-	written, lost, first := result.get()
-	if first != nil {
-		var protocol *kerr.Error
-		if o.partition >= 0 && !errors.As(first, &protocol) && strings.Contains(first.Error(), "partitioning choice") {
-			first = fmt.Errorf("there is no partition %d; `stele topic describe %s` lists them", o.partition, o.topic)
-		}
-		if errors.Is(first, kgo.ErrRecordTimeout) {
-			first = fmt.Errorf(
-				"%w; `stele topic describe %s` shows partitions without a leader or with too few in sync", first,
-				o.topic)
-		}
-		detail := ""
-		if errors.Is(first, kerr.PolicyViolation) {
-			// The client library drops the broker's message, and the code alone does not say what to do.
-			detail = "a mirrored topic is read-only until it is promoted; `stele mirror status` lists those topics"
-		}
-		return d.Explain(admin.WrapError(fmt.Sprintf("produce to topic %s: %d records written, %d not", o.topic,
-			written, lost), first, detail))
-	}
-	if err := scanner.Err(); errors.Is(err, bufio.ErrTooLong) {
-		bad = fmt.Errorf("a line is longer than %d bytes: raise --max-line-bytes (and the topic's max.message.bytes)",
-			o.maxLine)
-	} else if err != nil {
-		bad = fmt.Errorf("reading %s: %w", source, err)
-	}
-	if bad != nil {
-		return fmt.Errorf("produce to topic %s: %d records written, then: %w", o.topic, written, bad)
-	}
-	if flushErr != nil {
-		return d.Explain(fmt.Errorf("produce to topic %s: interrupted after %d records", o.topic, written))
+	reader := &recordReader{o: &o, lines: o.scanLines(in), decoder: decoder, headers: headers}
+	written, err := e.writeLines(cmd, reader, options)
+	if err != nil {
+		return err
 	}
 	if e.output == "json" && o.verbose {
 		return nil // already printed per record
@@ -254,6 +218,36 @@ func (e *env) produce(cmd *cobra.Command, o produceOptions) error {
 	}
 	fmt.Fprintf(e.err, "%s written to %s\n", humanize.Plural(int(written), "record"), o.topic)
 	return nil
+}
+
+// writeLines writes the whole input and returns the number of records, or an error that accounts for each line.
+func (e *env) writeLines(cmd *cobra.Command, reader *recordReader, options []kgo.Opt) (int64, error) {
+	o := reader.o
+	writer := &linewriter.Writer{Timeout: deliveryTimeout, Grace: deliveryGrace}
+	client, d, err := e.connect(cmd.Flags(), append(options, writer.ClientOptions()...)...)
+	if err != nil {
+		return 0, err
+	}
+	ctx, cancel := cancelWhenAllUnreachable(cmd.Context(), client, d)
+	defer cancel()
+
+	var written atomic.Int64
+	step, finish := e.progress("produced")
+	writer.OnWritten = func(r *kgo.Record) {
+		written.Add(1)
+		step()
+		if o.verbose {
+			e.printProduced(r, o.acks != "0")
+		}
+	}
+	stopReporting := e.reportStalls(ctx, client, o.topic, written.Load)
+	report, err := writer.Run(ctx, client, func() (*kgo.Record, error) { return reader.next(ctx) })
+	stopReporting()
+	finish()
+	if err != nil {
+		return 0, e.reportIncomplete(o.topic, report, o.explainFailure(cmd.Context(), d, err))
+	}
+	return written.Load(), nil
 }
 
 // printProduced prints a record's partition and, unless acks=0, its offset.
@@ -275,24 +269,6 @@ func (e *env) printProduced(r *kgo.Record, responded bool) {
 		return
 	}
 	e.printLine("%s-%d offset %d", r.Topic, r.Partition, *offset)
-}
-
-// fill turns a line into key and value.
-func (o *produceOptions) fill(record *kgo.Record, line string, number int64) error {
-	value := line
-	if o.keySeparator != "" {
-		key, rest, ok := strings.Cut(line, o.keySeparator)
-		if !ok {
-			return fmt.Errorf("line %d has no key separator %q", number, o.keySeparator)
-		}
-		if value = rest; o.nullToken == "" || key != o.nullToken {
-			record.Key = []byte(key)
-		}
-	}
-	if o.nullToken == "" || value != o.nullToken {
-		record.Value = []byte(value)
-	}
-	return nil
 }
 
 // progress displays a counter if standard error is a terminal. step increments it and finish clears it.

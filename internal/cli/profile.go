@@ -57,6 +57,7 @@ func completeProfiles(*cobra.Command, []string, string) (names []string, _ cobra
 // profileOptions are the flags of profile create.
 type profileOptions struct {
 	from, ca, user, mechanism, passwordFile string
+	registry                                string
 	set                                     []string
 	tls, replace                            bool
 }
@@ -68,10 +69,15 @@ func newProfileCreate(e *env) *cobra.Command {
 		Short: "Create a profile from a client properties file or from flags",
 		Long: `Create a profile from a Kafka client properties file, from flags, or both. Key and trust
 stores are not copied; the profile keeps their absolute paths. With --user, the password
-comes from a prompt, standard input or --password-file.`,
+comes from a prompt, standard input or --password-file.
+
+With a schema registry, commands decode Avro, Protobuf and JSON Schema records. Its
+credentials are the settings basic.auth.user.info or bearer.auth.token, and its TLS
+settings start with schema.registry.ssl.`,
 		Example: `  stele profile create prod --from client.properties
   stele profile create prod -b kafka.example.com:9093 --ca ca.pem --user ann
-  stele profile create local -b 127.0.0.1:9092 --set client.id=ann`,
+  stele profile create local -b 127.0.0.1:9092 --set client.id=ann
+  stele profile create local --schema-registry http://127.0.0.1:8081 --replace`,
 		Args: cobra.ExactArgs(1),
 	}
 	cmd.RunE = withProfiles(func(s profileStore, args []string) error {
@@ -91,6 +97,9 @@ comes from a prompt, standard input or --password-file.`,
 			return usagef("profile %s: %w", name, err)
 		}
 		checked.Close()
+		if _, err := newRegistry(checked.Properties, ""); err != nil {
+			return err
+		}
 		if err := properties.WritePrivate(s.path(name), properties.Format(settings)); err != nil {
 			return err
 		}
@@ -107,6 +116,7 @@ comes from a prompt, standard input or --password-file.`,
 	flags.StringVarP(&o.user, "user", "u", "", "authenticate with this user name and a password")
 	flags.StringVar(&o.mechanism, "mechanism", "SCRAM-SHA-512", "for --user: SCRAM-SHA-512, SCRAM-SHA-256 or PLAIN")
 	flags.StringVar(&o.passwordFile, "password-file", "", "file whose first line is the password")
+	flags.StringVar(&o.registry, "schema-registry", "", "URL of the cluster's schema registry")
 	flags.StringArrayVarP(&o.set, "set", "s", nil, "client setting name=value; may be repeated")
 	flags.BoolVar(&o.replace, "replace", false, "replace the profile if it exists")
 	return cmd
@@ -122,6 +132,9 @@ func (e *env) profileSettings(ctx context.Context, o profileOptions, bootstrapGi
 	}
 	if bootstrapGiven || settings["bootstrap.servers"] == "" {
 		settings["bootstrap.servers"] = strings.Join(e.bootstrap, ",")
+	}
+	if o.registry != "" {
+		settings[registryURL] = o.registry
 	}
 	if o.ca != "" {
 		settings["ssl.truststore.type"], settings["ssl.truststore.location"] = "PEM", o.ca
@@ -223,8 +236,9 @@ func (e *env) viewProfile(s profileStore, name string) (profileView, error) {
 	if match := jaasUser.FindStringSubmatch(settings["sasl.jaas.config"]); match != nil {
 		view.User = match[1]
 	}
-	for setting := range settings {
-		if !publicSetting.MatchString(setting) {
+	for setting, value := range settings {
+		urlWithoutPassword := setting == registryURL && !strings.Contains(value, "@")
+		if !publicSetting.MatchString(setting) && !urlWithoutPassword {
 			settings[setting] = "(hidden)"
 		}
 	}

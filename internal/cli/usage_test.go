@@ -79,9 +79,9 @@ func TestWrittenBeforeABadLine(t *testing.T) {
 	t.Parallel()
 	fresh(t, "t-bad")
 	check(t, run(t, "a:1\nb:2\nc\nd:4\n", "produce", "t-bad", "-k", ":"), 1, []string{"produce"},
-		"2 records written, then: line 3 has no key separator")
+		"line 3: it has no key separator", "; written: lines 1-2; not written: everything from line 3 on")
 	check(t, run(t, "c\n"+strings.Repeat("x", 100), "produce", "t-bad", "--max-line-bytes", "10"), 1,
-		[]string{"produce"}, "1 records written, then: a line is longer than 10 bytes")
+		[]string{"produce"}, "line 2: the line is longer than 10 bytes", "; written: line 1;")
 	if out := ok(t, "", "consume", "t-bad", "-e"); out != "1\n2\nc\n" {
 		t.Errorf("%q", out)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/payload"
 )
 
 func producePage(r *request) error {
@@ -19,10 +20,11 @@ func producePage(r *request) error {
 		return err
 	}
 	view := struct {
-		Topic    topicHeader
-		Form     url.Values
-		Produced string // the URL of the previous record
-	}{Topic: t, Form: r.PostForm}
+		Topic       topicHeader
+		Form        url.Values
+		Produced    string // the URL of the previous record
+		HasRegistry bool
+	}{Topic: t, Form: r.PostForm, HasRegistry: r.h.o.Registry != nil}
 	offset, badOffset := strconv.ParseInt(r.param("offset"), 10, 64)
 	if p, err := t.partition(r.param("partition")); err == nil && badOffset == nil {
 		view.Produced = recordURL(t.Name, p.Partition, offset)
@@ -35,6 +37,9 @@ func (r *request) postedRecord(t topicHeader) (rec *kgo.Record, err error) {
 	// Browsers submit line breaks as CRLF.
 	text := func(name string) string { return strings.ReplaceAll(r.PostForm.Get(name), "\r\n", "\n") }
 	data := func(name string) ([]byte, error) {
+		if r.field(name+"-format") == "schema" {
+			return r.encodeWithSchema(t.Name, payload.Part(name), text(name))
+		}
 		if r.field(name+"-format") != "hex" {
 			return []byte(text(name)), nil
 		}
@@ -75,6 +80,23 @@ func (r *request) postedRecord(t topicHeader) (rec *kgo.Record, err error) {
 		rec.Partition = p.Partition
 	}
 	return rec, nil
+}
+
+// encodeWithSchema encodes JSON with the newest schema that is registered for the keys or values of a topic.
+func (r *request) encodeWithSchema(topic string, part payload.Part, text string) ([]byte, error) {
+	registry := r.h.o.Registry
+	if registry == nil {
+		return nil, invalid("this node has no schema registry; set console.schema.registry.url")
+	}
+	schema, err := registry.BySubject(r.ctx, payload.Subject(topic, part), payload.Latest, r.field(string(part)+"-message"))
+	if err != nil {
+		return nil, invalid("the %s was not encoded: %.1000v", part, err)
+	}
+	data, err := schema.Encode(r.ctx, []byte(text))
+	if err != nil {
+		return nil, invalid("the %s was %.1000v", part, err)
+	}
+	return data, nil
 }
 
 func produce(r *request) error {

@@ -123,8 +123,10 @@ var layers = []layer{
 	{"consumer", "record dialcheck", 0},
 	{"clientconfig", "authn consumer", 0},
 
+	{"admin/linewriter", "", 0},
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
 	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
+	{"admin/payload", "", 0},
 	{"admin/reassign", "chans admin metadata", 0},
 	{"admin/restore", "chans admin call metadata tier security acl", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
@@ -133,7 +135,6 @@ var layers = []layer{
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
 	{"diagnosis/report", "chans admin rules snapshot", 0},
 
-	{"admin/payload", "", 0},
 	{"console", "chans admin rules report reassign payload events record security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},

@@ -1,109 +1,128 @@
 package payload
 
 import (
-	"errors"
+	"fmt"
 	"strings"
+	"sync"
 
 	"github.com/twmb/avro"
 )
 
-const (
-	// maxAvroExpansion limits the worst-case size of a decoded record, in bytes.
-	maxAvroExpansion = 32 << 20
-	// avroValueCost is the assumed size of one decoded value, and avroRecordCost that of the map for a record.
-	avroValueCost  = 16
-	avroRecordCost = 256
-	// avroEmptyItems is the library's limit on the items of an array that take no input.
-	avroEmptyItems = 4096
-)
+// avroCodec converts directly between Avro's binary encoding and JSON. The library only parses the schema: Avro's own
+// JSON encoding ignores logical types, and the size of the library's decoded values cannot be limited.
+type avroCodec struct {
+	root   *avroType
+	limits *limits
+}
 
-func compileAvro(sources []source) (toJSON func([]byte) ([]byte, error), err error) {
+// avroType is a node of a schema in which names have been resolved. A recursive type contains itself.
+type avroType struct {
+	*avro.SchemaNode
+	name     string       // the full name of a record, enum or fixed, and otherwise Type
+	logical  string       // empty if the logical type is unknown or invalid, which Avro says to ignore
+	element  *avroType    // of an array or a map
+	branches []*avroType  // of a union
+	fields   []*avroField // of a record
+}
+
+type avroField struct {
+	name string
+	typ  *avroType
+	// encodedDefault is nil if the field has no default.
+	encodedDefault func() ([]byte, error)
+}
+
+// namesBranches reports whether a union's values are written as {"TYPE": value}. A union of null and one other type
+// needs no names. In ["int", "long"], the JSON value 1 alone would not say which type it has.
+func (t *avroType) namesBranches() bool {
+	if len(t.branches) == 2 {
+		return t.branches[0].Type != "null" && t.branches[1].Type != "null"
+	}
+	return len(t.branches) > 2
+}
+
+// compileAvro compiles the last source, which may use the named types of those before it.
+func compileAvro(sources []source, l *limits) (_ codec, err error) {
 	var cache avro.SchemaCache
-	var compiled *avro.Schema
+	var parsed *avro.Schema
 	for _, s := range sources {
-		if compiled, err = cache.Parse(s.text); err != nil {
+		if parsed, err = cache.Parse(s.text); err != nil {
 			return nil, err
 		}
 	}
-	e := avroExpansion{named: map[string]avroCost{}}
-	e.cost(compiled.Root(), "")
-	return func(data []byte) ([]byte, error) {
-		// Data may end before the input that a value's size presumes, so the largest value is counted once in full.
-		if e.largest+e.perByte*float64(len(data)+1) > maxAvroExpansion {
-			return nil, errors.New("with this schema, the record could expand beyond the console's memory limit")
-		}
-		var value any
-		if rest, err := compiled.Decode(data, &value, avro.TaggedUnions()); err != nil {
-			return nil, err
-		} else if len(rest) > 0 {
-			return nil, errors.New("bytes remain after the record")
-		}
-		return compiled.EncodeJSON(value)
-	}, nil
+	root, err := avroNames{}.resolve(parsed.Root(), "")
+	return avroCodec{root, l}, err
 }
 
-// avroExpansion finds the most output that one byte of input can cause. Nulls and records take no input, so a small
-// schema can describe a huge value.
-type avroExpansion struct {
-	named   map[string]avroCost // by full name
-	perByte float64
-	largest float64 // output
+// avroNames has the types that a schema has defined so far, by full name.
+type avroNames map[string]*avroType
+
+func avroFullName(namespace, name string) string {
+	if namespace == "" || strings.Contains(name, ".") {
+		return strings.TrimPrefix(name, ".")
+	}
+	return namespace + "." + name
 }
 
-// avroCost is the output and the least input of a value, without the contents of its arrays, maps and unions.
-type avroCost struct{ output, input float64 }
-
-func (e *avroExpansion) cost(n *avro.SchemaNode, namespace string) avroCost {
-	c := avroCost{avroValueCost, 1}
-	qualified := func(name string) string {
-		if strings.Contains(name, ".") || namespace == "" {
-			return name
-		}
-		return namespace + "." + name
+func (names avroNames) resolve(n *avro.SchemaNode, namespace string) (t *avroType, err error) {
+	t = &avroType{SchemaNode: n, name: n.Type}
+	if n.LogicalType != "" && n.OkLogicalType() {
+		t.logical = n.LogicalType
 	}
-	named := n.Type == "record" || n.Type == "error" || n.Type == "enum" || n.Type == "fixed"
-	if dot := strings.LastIndexByte(n.Name, '.'); named && dot >= 0 {
-		namespace = n.Name[:dot]
-	} else if named {
-		namespace = n.Namespace
-	}
-	switch {
-	case n.Type == "null":
-		c.input = 0
-	case n.Type == "fixed":
-		c.input = min(1, float64(n.Size)) // a large one must not excuse the fields that are decoded before it
-	case n.Type == "enum":
-		for _, symbol := range n.Symbols {
-			c.output = max(c.output, float64(len(symbol)))
-		}
-	case named:
-		c = avroCost{avroRecordCost, 0}
-		for i := range n.Fields {
-			field := e.cost(&n.Fields[i].Type, namespace)
-			c.output, c.input = c.output+field.output+float64(len(n.Fields[i].Name)), c.input+field.input
-		}
-	case n.Type == "array" && n.Items != nil:
-		if item := e.cost(n.Items, namespace); item.input == 0 {
-			e.perByte = max(e.perByte, item.output*avroEmptyItems)
-		}
-	case n.Type == "map" && n.Values != nil:
-		e.cost(n.Values, namespace)
-	case len(n.Branches) > 0:
+	switch n.Type {
+	case "null", "boolean", "int", "long", "float", "double", "bytes", "string":
+	case "enum", "fixed":
+		names.define(t)
+	case "record", "error":
+		names.define(t)
+		err = names.resolveFields(t)
+	case "array":
+		t.element, err = names.resolve(n.Items, namespace)
+	case "map":
+		t.element, err = names.resolve(n.Values, namespace)
+	case "union":
 		for i := range n.Branches {
-			e.cost(&n.Branches[i], namespace)
+			branch, err := names.resolve(&n.Branches[i], namespace)
+			if err != nil {
+				return nil, err
+			}
+			t.branches = append(t.branches, branch)
 		}
-	default: // a primitive, or a reference; one to an enclosing record counts as a primitive
-		if known, ok := e.named[qualified(n.Type)]; ok {
-			c = known
-		} else if known, ok := e.named[strings.TrimPrefix(n.Type, ".")]; ok {
-			c = known
+	default:
+		for _, name := range []string{avroFullName(namespace, n.Type), n.Type} {
+			if defined := names[name]; defined != nil {
+				return defined, nil
+			}
 		}
+		return nil, fmt.Errorf("the type %s is used before it is defined", n.Type)
 	}
-	// Saturating keeps both finite, and the ratio too large to be accepted.
-	c.output, c.input = min(c.output, 1e30), min(c.input, 1e9)
-	if named {
-		e.named[qualified(n.Name)] = c
+	return t, err
+}
+
+func (names avroNames) define(t *avroType) {
+	t.name = avroFullName(t.Namespace, t.Name)
+	names[t.name] = t
+}
+
+func (names avroNames) resolveFields(record *avroType) error {
+	namespace := record.name[:max(0, strings.LastIndexByte(record.name, '.'))]
+	for i := range record.Fields {
+		declared := &record.Fields[i]
+		typ, err := names.resolve(&declared.Type, namespace)
+		if err != nil {
+			return err
+		}
+		field := &avroField{name: declared.Name, typ: typ}
+		if declared.HasDefault {
+			field.encodedDefault = sync.OnceValues(func() ([]byte, error) {
+				schema, err := declared.Type.Schema()
+				if err != nil {
+					return nil, err
+				}
+				return schema.Encode(declared.Default)
+			})
+		}
+		record.fields = append(record.fields, field)
 	}
-	e.perByte, e.largest = max(e.perByte, c.output/max(1, c.input)), max(e.largest, c.output)
-	return c
+	return nil
 }

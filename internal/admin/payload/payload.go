@@ -1,8 +1,11 @@
-// Package payload turns the keys and values of records into text for the console: JSON, UTF-8 text, hex, and Avro or
-// Protobuf in the wire format of Confluent's schema registry.
+// Package payload converts the keys and values of records to and from what people read and write: text, hex, and JSON
+// that stands for Avro, Protobuf or JSON Schema data. Schemas come from local files, or from a registry with
+// Confluent's API and wire format.
 //
-// Records and schemas are hostile input. Every function bounds the size and depth of its input before it decodes, and
-// falls back to text or hex. The package starts no goroutines. Registry.fetching is taken before Registry.mu.
+// Start reading at Decoder.JSON and Schema.Encode. record.go has the lossless JSON form of a whole record.
+//
+// Records and schemas are hostile input, and the console handles them inside a broker. The type limits bounds the size,
+// depth and time of every conversion. Registry.fetching is taken before Registry.mu.
 package payload
 
 import (
@@ -45,7 +48,7 @@ func Plain(data []byte) View {
 		return View{Format: "null"}
 	case len(trimmed) > 0 && (trimmed[0] == '{' || trimmed[0] == '[') && utf8.Valid(data) && json.Valid(data):
 		return jsonView("JSON", data)
-	case isText(data):
+	case IsText(data):
 		return Text(data)
 	}
 	return Hex(data)
@@ -57,8 +60,9 @@ func jsonView(format string, valid []byte) View {
 	return View{Format: format, Text: Printable(compact.String())}
 }
 
-// isText tolerates a final character that truncation has split.
-func isText(data []byte) bool {
+// IsText reports whether data is UTF-8 without control characters other than line breaks and tabs.
+// It tolerates a final character that truncation has split.
+func IsText(data []byte) bool {
 	for total := len(data); len(data) > 0; {
 		r, size := utf8.DecodeRune(data)
 		if r == utf8.RuneError && size == 1 {

@@ -44,7 +44,7 @@ func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 		json.NewEncoder(w).Encode(responses[r.URL.Path])
 	}))
 	defer server.Close()
-	registry, err := NewRegistry([]string{server.URL}, "ann:secret", nil)
+	registry, err := NewRegistry(RegistryOptions{URLs: []string{server.URL}, UserInfo: "ann:secret", InBroker: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -59,8 +59,8 @@ func TestDecodesSchemasAndRejectsHostileOnes(t *testing.T) {
 		header + "\x02\x00\x12\x05\x0a\x03a/B":       `Protobuf {"any":{"@type":"a/B"`,
 		header + "\x02\x00" + deep:                   "recursion depth",
 		header + "\x02\x02\x7e":                      "index is not in the schema",
-		header + "\x03":                              "could expand",
-		header + "\x05":                              "could expand",
+		header + "\x03":                              "the result has more than",
+		header + "\x05":                              "the result has more than",
 		header + "\x04{ }":                           "JSON {}",
 		header + "\x09":                              "not decoded with schema 9",
 		"a\u202eb":                                   `text a\u202eb`,

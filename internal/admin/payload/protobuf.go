@@ -5,7 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
 	"strings"
+	"sync"
 	"unicode"
 
 	"github.com/bufbuild/protocompile"
@@ -17,54 +21,115 @@ import (
 	"google.golang.org/protobuf/types/known/emptypb"
 )
 
-// maxProtobufName limits identifiers, which the output repeats for each value.
-const maxProtobufName = 128
+// protobufCodec converts between a message type of a file and Protobuf's standard JSON mapping.
+type protobufCodec struct {
+	file    protoreflect.FileDescriptor
+	types   *dynamicpb.Types               // of the file and its imports
+	message protoreflect.MessageDescriptor // nil until named or indexed has selected it
+	limits  *limits
+}
 
-// compileProtobuf compiles the last source, which may import the others and the well-known types.
-func compileProtobuf(ctx context.Context, sources []source) (toJSON func([]byte) ([]byte, error), err error) {
-	files := map[string]string{}
-	for _, s := range sources {
-		files[s.name] = s.text
-		for word := range strings.FieldsFuncSeq(s.text,
-			func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) }) {
-			if len(word) > maxProtobufName {
-				return nil, fmt.Errorf("the schema has a name of more than %d characters", maxProtobufName)
-			}
+// ErrWhichMessage means that a Protobuf schema has several message types, and none of them was named.
+var ErrWhichMessage = errors.New("name one of its message types")
+
+// mapEntryOption is how Confluent's Java serializer registers a map: as a repeated message with this option, which the
+// compiler rejects in source text. Without the option, the same bytes are a list of keys and values.
+var mapEntryOption = sync.OnceValue(func() *regexp.Regexp {
+	return regexp.MustCompile(`\boption\s+map_entry\s*=\s*true\s*;`)
+})
+
+func compileProtobuf(ctx context.Context, root source, open opener, l *limits) (codec, error) {
+	find := func(name string) (_ protocompile.SearchResult, err error) {
+		text := root.text
+		if name != root.name {
+			text, err = open(name)
 		}
+		if err != nil {
+			if builtIn, found := builtInImport(name); found {
+				return builtIn, nil
+			}
+			return protocompile.SearchResult{}, err
+		}
+		text = mapEntryOption().ReplaceAllString(text, "")
+		return protocompile.SearchResult{Source: strings.NewReader(text)}, checkNames(text, l.protobufName)
 	}
-	compiler := protocompile.Compiler{MaxParallelism: 1, Resolver: protocompile.WithStandardImports(
-		&protocompile.SourceResolver{Accessor: protocompile.SourceAccessorFromMap(files)})}
-	compiled, err := compiler.Compile(ctx, sources[len(sources)-1].name)
+	compiler := protocompile.Compiler{
+		MaxParallelism: 1, Resolver: protocompile.WithStandardImports(protocompile.ResolverFunc(find)),
+	}
+	compiled, err := compiler.Compile(ctx, root.name)
 	if err != nil {
 		return nil, err
 	}
-	return func(data []byte) ([]byte, error) {
-		descriptor, data, err := indexedMessage(compiled[0], data)
-		if err != nil {
-			return nil, err
-		}
-		message := dynamicpb.NewMessage(descriptor)
-		options := proto.UnmarshalOptions{RecursionLimit: maxDepth, AllowPartial: true, Resolver: anyResolver{}}
-		if err := options.Unmarshal(data, message); err != nil {
-			return nil, err
-		}
-		return protojson.MarshalOptions{UseProtoNames: true, AllowPartial: true, Resolver: anyResolver{}}.Marshal(message)
-	}, nil
+	files := new(protoregistry.Files)
+	if err := registerWithImports(files, compiled[0]); err != nil {
+		return nil, err
+	}
+	return protobufCodec{file: compiled[0], types: dynamicpb.NewTypes(files), limits: l}, nil
 }
 
-// anyResolver resolves the content of google.protobuf.Any to a message without fields, so that only its type is shown.
-// The content would be decoded without a depth limit.
-type anyResolver struct{ *protoregistry.Types }
-
-func (anyResolver) FindMessageByURL(string) (protoreflect.MessageType, error) {
-	return (*emptypb.Empty)(nil).ProtoReflect().Type(), nil
+func checkNames(text string, limit int) error {
+	separates := func(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) }
+	for word := range strings.FieldsFuncSeq(text, separates) {
+		if len(word) > limit {
+			return fmt.Errorf("the schema has a name of more than %d characters", limit)
+		}
+	}
+	return nil
 }
 
-// indexedMessage reads the path to the record's message type: a count and that many indexes, as zigzag varints. A count
-// of 0 stands for the first message.
-func indexedMessage(
-	file protoreflect.FileDescriptor, data []byte,
-) (message protoreflect.MessageDescriptor, rest []byte, err error) {
+func registerWithImports(files *protoregistry.Files, file protoreflect.FileDescriptor) error {
+	if _, err := files.FindFileByPath(file.Path()); err == nil {
+		return nil
+	}
+	for i := range file.Imports().Len() {
+		if err := registerWithImports(files, file.Imports().Get(i).FileDescriptor); err != nil {
+			return err
+		}
+	}
+	return files.RegisterFile(file)
+}
+
+// named selects a message type by its name, with or without the package. "" selects the only top-level type.
+func (c protobufCodec) named(name string) (protobufCodec, error) {
+	if name == "" && c.file.Messages().Len() == 1 {
+		c.message = c.file.Messages().Get(0)
+		return c, nil
+	}
+	var names []string
+	for _, message := range allMessages(c.file.Messages()) {
+		fullName := string(message.FullName())
+		if fullName == name || fullName == string(c.file.Package())+"."+name {
+			c.message = message
+			return c, nil
+		}
+		names = append(names, fullName)
+	}
+	return c, fmt.Errorf("%w: %s", ErrWhichMessage, strings.Join(names[:min(len(names), 50)], ", "))
+}
+
+// allMessages includes nested types.
+func allMessages(messages protoreflect.MessageDescriptors) (all []protoreflect.MessageDescriptor) {
+	for _, message := range declaredMessages(messages) {
+		all = append(all, message)
+		all = append(all, allMessages(message.Messages())...)
+	}
+	return all
+}
+
+// declaredMessages omits the types that the compiler generates for maps. The message indexes of Confluent's Java
+// serializer count only the types in the schema's text.
+func declaredMessages(messages protoreflect.MessageDescriptors) (declared []protoreflect.MessageDescriptor) {
+	for i := range messages.Len() {
+		if !messages.Get(i).IsMapEntry() {
+			declared = append(declared, messages.Get(i))
+		}
+	}
+	return declared
+}
+
+// indexed selects the message type whose path starts data: a count and that many indexes, as zigzag varints. A count of
+// 0 stands for the first message.
+func (c protobufCodec) indexed(data []byte) (_ protobufCodec, rest []byte, err error) {
 	next := func() int64 {
 		value, size := binary.Varint(data)
 		if size <= 0 {
@@ -73,17 +138,109 @@ func indexedMessage(
 		data = data[size:]
 		return value
 	}
-	count, messages := next(), file.Messages()
-	for i := range max(1, count) {
+	count, messages := next(), declaredMessages(c.file.Messages())
+	for range max(1, count) {
 		index := count
 		if count > 0 {
 			index = next()
 		}
-		if index < 0 || index >= int64(messages.Len()) || i > maxDepth {
-			return nil, nil, errors.New("the record's message index is not in the schema")
+		if index < 0 || index >= int64(len(messages)) {
+			return c, nil, errors.New("the record's message index is not in the schema")
 		}
-		message = messages.Get(int(index))
-		messages = message.Messages()
+		c.message = messages[index]
+		messages = declaredMessages(c.message.Messages())
 	}
-	return message, data, nil
+	return c, data, nil
+}
+
+// index returns the path that indexed reads.
+func (c protobufCodec) index() []byte {
+	var path []int64
+	for d := protoreflect.Descriptor(c.message); d.Parent() != nil; d = d.Parent() {
+		index := d.Index()
+		if parent, nested := d.Parent().(protoreflect.MessageDescriptor); nested {
+			index = slices.IndexFunc(declaredMessages(parent.Messages()),
+				func(sibling protoreflect.MessageDescriptor) bool { return sibling.Name() == d.Name() })
+		}
+		path = append(path, int64(index))
+	}
+	if len(path) == 1 && path[0] == 0 {
+		return []byte{0}
+	}
+	data := binary.AppendVarint(nil, int64(len(path)))
+	for _, index := range slices.Backward(path) {
+		data = binary.AppendVarint(data, index)
+	}
+	return data
+}
+
+func (c protobufCodec) unmarshal(data []byte) (proto.Message, error) {
+	message := dynamicpb.NewMessage(c.message)
+	options := proto.UnmarshalOptions{RecursionLimit: c.limits.depth, AllowPartial: true, Resolver: &anyResolver{}}
+	return message, options.Unmarshal(data, message)
+}
+
+func (c protobufCodec) toJSON(data []byte) ([]byte, error) {
+	message, err := c.unmarshal(data)
+	if err != nil {
+		return nil, err
+	}
+	resolver := &anyResolver{known: c.types, remaining: c.limits.anyBytes / max(1, len(data))}
+	text, err := protojson.MarshalOptions{UseProtoNames: true, AllowPartial: true, Resolver: resolver}.Marshal(message)
+	if err != nil {
+		return nil, err
+	}
+	return compactJSON(text) // the library adds spaces at random
+}
+
+// anyResolver resolves the content of google.protobuf.Any, and no extensions. Each content is parsed again with a fresh
+// depth limit, so only a number of them are resolved. Of the others, and of unknown types, only the type is shown.
+type anyResolver struct {
+	*protoregistry.Types
+	known     *dynamicpb.Types
+	remaining int
+}
+
+func (r *anyResolver) FindMessageByURL(url string) (protoreflect.MessageType, error) {
+	if found, err := r.known.FindMessageByURL(url); err == nil && r.remaining > 0 {
+		r.remaining--
+		return found, nil
+	}
+	return (*emptypb.Empty)(nil).ProtoReflect().Type(), nil
+}
+
+// protojsonPosition matches the column in an error of package protojson, which counts characters from 1.
+var protojsonPosition = sync.OnceValue(func() *regexp.Regexp { return regexp.MustCompile(`\(line 1:(\d+)\): (.*)`) })
+
+func (c protobufCodec) fromJSON(_ context.Context, text []byte) ([]byte, error) {
+	message := dynamicpb.NewMessage(c.message)
+	err := protojson.UnmarshalOptions{RecursionLimit: c.limits.depth, Resolver: c.types}.Unmarshal(text, message)
+	if err == nil {
+		// The bytes of a key choose its partition, so equal keys must have equal bytes.
+		return proto.MarshalOptions{Deterministic: true}.Marshal(message)
+	}
+	match := protojsonPosition().FindStringSubmatch(err.Error())
+	if match == nil {
+		return nil, err
+	}
+	// "line 1" would contradict the line of the input that the caller names, and the library often omits the field.
+	column, _ := strconv.Atoi(match[1]) // only digits
+	before := string([]rune(string(text))[:column-1])
+	err = fmt.Errorf("%.200s", match[2])
+	if path := pathAt(text, len(before)); path != "" {
+		err = inPath(path, err)
+	}
+	return nil, err
+}
+
+// showsAll reports whether text, the JSON form of data, has everything that data has. It lacks the fields that the
+// schema does not declare, and the content of an Any whose type is unknown.
+func (c protobufCodec) showsAll(data, text []byte) bool {
+	original, err := c.unmarshal(data)
+	if err != nil {
+		return false
+	}
+	shown := dynamicpb.NewMessage(c.message)
+	err = protojson.UnmarshalOptions{AllowPartial: true, Resolver: c.types}.Unmarshal(text, shown)
+	return err == nil && proto.Equal(original, shown)
 }

@@ -2,11 +2,8 @@ package payload
 
 import (
 	"context"
-	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"net/http"
 	"net/url"
@@ -18,257 +15,260 @@ import (
 	"github.com/twmb/franz-go/pkg/sr"
 )
 
-const (
-	// maxSchemaBytes limits one response of the registry, and a schema together with its references.
-	maxSchemaBytes = 256 << 10
-	maxReferences  = 32
-	// maxCachedSchemas and maxCachedBytes limit the cache; the bytes are those of the sources.
-	maxCachedSchemas = 256
-	maxCachedBytes   = 2 << 20
-	// maxLookups limits the schemas that one Decoder requests, because any record can start with five such bytes.
-	maxLookups      = 16
-	lookupTimeout   = 2 * time.Second
-	failureLifetime = 30 * time.Second
-)
+// failureLifetime is how long a failed lookup is not repeated.
+const failureLifetime = 30 * time.Second
 
-// Registry is a caching client of a schema registry. It is safe for concurrent use.
+// Latest stands for the newest version of a subject.
+const Latest = -1
+
+// RegistryOptions say how to reach a schema registry.
+type RegistryOptions struct {
+	// URLs start with http:// or https://, and are tried in order.
+	URLs []string
+	// UserInfo is USER:PASSWORD, and Token is a bearer token. Both may be empty.
+	UserInfo, Token string
+	// Dial and DialTLS open the connections, as in http.Transport. Both may be nil.
+	Dial, DialTLS func(ctx context.Context, network, address string) (net.Conn, error)
+	// InBroker selects the small limits of the console, under which one record is converted at a time.
+	InBroker bool
+}
+
+// Registry is a caching client of a schema registry, which it only reads. It is safe for concurrent use.
 type Registry struct {
-	client *sr.Client
+	client      *sr.Client
+	limits      *limits
+	credentials string // the settings to check if the registry denies access
 
 	fetching sync.Mutex // held during a lookup, so that each schema is compiled once
-	decoding sync.Mutex // held while a record is decoded, which bounds the memory; a leaf
+	outage   lookup     // the last lookup that got no response; guarded by fetching
 
-	mu      sync.Mutex
-	schemas map[int]*schema
+	mu      sync.RWMutex
+	lookups map[int]lookup // by schema ID
 	bytes   int
 }
 
-// schema is a compiled schema, or the reason why there is none.
-type schema struct {
-	format string
-	toJSON func(data []byte) ([]byte, error)
-	size   int
+// lookup is a compiled schema, or the reason why there is none.
+type lookup struct {
+	schema *Schema
 	err    error
+	size   int
 	at     time.Time
 }
 
-// NewRegistry returns a client of the registry at the http or https URLs, or nil if there are none. userInfo is
-// USER:PASSWORD or empty. It contacts no server.
-func NewRegistry(
-	urls []string, userInfo string, dial func(ctx context.Context, network, address string) (net.Conn, error),
-) (*Registry, error) {
-	if len(urls) == 0 {
+func (l lookup) valid() bool { return l.schema != nil || time.Since(l.at) < failureLifetime }
+
+// NewRegistry returns a client of a registry, or nil if there are no URLs. It contacts no server.
+func NewRegistry(o RegistryOptions) (*Registry, error) {
+	if len(o.URLs) == 0 {
 		return nil, nil
 	}
-	for _, text := range urls {
-		if u, err := url.Parse(text); err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
+	r := &Registry{
+		limits: commandLimits(), lookups: map[int]lookup{},
+		credentials: "basic.auth.user.info or bearer.auth.token in the profile",
+	}
+	if o.InBroker {
+		r.limits, r.credentials = brokerLimits(), "console.schema.registry.user.info"
+	}
+	for _, text := range o.URLs {
+		u, err := url.Parse(text)
+		if err != nil || (u.Scheme != "http" && u.Scheme != "https") || u.Host == "" {
 			return nil, errors.New("each URL must start with http:// or https://")
-		} else if u.User != nil {
-			return nil, errors.New("a URL must not contain credentials; set console.schema.registry.user.info")
+		}
+		// DescribeConfigs shows a broker's URL to its clients.
+		if u.User != nil && o.InBroker {
+			return nil, errors.New("a URL must not contain credentials; set " + r.credentials)
 		}
 	}
-	options := []sr.ClientOpt{sr.URLs(urls...), sr.UserAgent("stele-console"), sr.HTTPClient(&http.Client{
-		Transport:     limitedTransport{&http.Transport{DialContext: dial, DisableKeepAlives: true}},
+	transport := &http.Transport{DialContext: o.Dial, DialTLSContext: o.DialTLS, DisableKeepAlives: true}
+	options := []sr.ClientOpt{sr.URLs(o.URLs...), sr.UserAgent("stele"), sr.HTTPClient(&http.Client{
+		Transport:     limitedTransport{transport, int64(r.limits.schemaBytes)},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	})}
-	if userInfo != "" {
-		user, password, _ := strings.Cut(userInfo, ":")
+	if o.Token != "" {
+		options = append(options, sr.BearerToken(o.Token))
+	} else if o.UserInfo != "" {
+		user, password, _ := strings.Cut(o.UserInfo, ":")
 		options = append(options, sr.BasicAuth(user, password))
 	}
-	client, err := sr.NewClient(options...)
-	return &Registry{client: client, schemas: map[int]*schema{}}, err
+	var err error
+	r.client, err = sr.NewClient(options...)
+	return r, err
 }
 
-// limitedTransport truncates responses at maxSchemaBytes, which makes them invalid.
-type limitedTransport struct{ http.RoundTripper }
+// limitedTransport fails the reading of a response that has more than limit bytes.
+type limitedTransport struct {
+	http.RoundTripper
+	limit int64
+}
 
 func (t limitedTransport) RoundTrip(r *http.Request) (*http.Response, error) {
 	resp, err := t.RoundTripper.RoundTrip(r)
 	if err == nil {
-		resp.Body = struct {
-			io.Reader
-			io.Closer
-		}{io.LimitReader(resp.Body, maxSchemaBytes), resp.Body}
+		resp.Body = http.MaxBytesReader(nil, resp.Body, t.limit)
 	}
 	return resp, err
 }
 
-// Decoder decodes the records of one page. It is safe for concurrent use.
-type Decoder struct {
-	// Registry may be nil.
-	Registry *Registry
-	lookups  atomic.Int32
-}
+// Subject returns the subject under which Confluent's serializers register the schema of a topic's keys or values.
+func Subject(topic string, part Part) string { return topic + "-" + string(part) }
 
-// HasSchemaHeader reports whether data starts like the registry's wire format: a zero byte and a positive schema ID.
-// IDs above 2^24 are not accepted, and neither is 0, because small binary integers would match.
-func HasSchemaHeader(data []byte) bool {
-	return len(data) >= 5 && data[0] == 0 && data[1] == 0 && binary.BigEndian.Uint32(data[1:]) > 0
-}
-
-// Part is the key or the value of a record.
-type Part string
-
-// The parts of a record that can have a schema.
-const (
-	Key   Part = "key"
-	Value Part = "value"
-)
-
-// ErrNoSchema means that no schema applies to the data, which is then plain text, JSON or bytes.
-var ErrNoSchema = errors.New("the data has no schema")
-
-// Decoded is a key or value that has been decoded with a schema.
-type Decoded struct {
-	JSON     []byte
-	Format   string
-	SchemaID int
-}
-
-// JSON decodes a key or value with its schema. The error is ErrNoSchema, or says why the schema did not decode the data.
-func (d *Decoder) JSON(ctx context.Context, _ Part, data []byte) (Decoded, error) {
-	if d == nil || d.Registry == nil || !HasSchemaHeader(data) {
-		return Decoded{}, ErrNoSchema
-	}
-	id := int(binary.BigEndian.Uint32(data[1:]))
-	s := d.schema(ctx, id)
-	var text []byte
-	err := s.err
-	if err == nil && len(data) > MaxDecoded {
-		err = fmt.Errorf("it has more than %d bytes", MaxDecoded)
-	}
-	if err == nil {
-		d.Registry.decoding.Lock()
-		err = recovering(func() (err error) { text, err = s.toJSON(data[5:]); return err })
-		d.Registry.decoding.Unlock()
-	}
-	if err == nil && (len(text) > 4*MaxDecoded || !json.Valid(text)) {
-		err = errors.New("the result is too large, or not valid JSON")
-	}
+// BySubject returns a version of a subject, or its Latest version. message is as for ByID.
+func (r *Registry) BySubject(ctx context.Context, subject string, version int, message string) (*Schema, error) {
+	limited, cancel := context.WithTimeout(ctx, r.limits.timeout)
+	defer cancel()
+	found, err := r.client.SchemaByVersion(limited, subject, version)
 	if err != nil {
-		return Decoded{}, fmt.Errorf("not decoded with schema %d: %w", id, err)
+		return nil, fmt.Errorf("subject %s: %w", subject, r.explain(err))
 	}
-	return Decoded{JSON: text, Format: s.format, SchemaID: id}, nil
+	return r.ByID(ctx, found.ID, message)
 }
 
-// Decode returns data as decoded by its schema, or else Plain(data) with the reason.
-func (d *Decoder) Decode(ctx context.Context, data []byte) View {
-	decoded, err := d.JSON(ctx, Value, data)
+// ByID returns a schema for encoding. message names a Protobuf message type, and may be empty if there is only one.
+func (r *Registry) ByID(ctx context.Context, id int, message string) (*Schema, error) {
+	s, err := r.schema(ctx, id, new(atomic.Int32))
 	if err != nil {
-		v := Plain(data)
-		if !errors.Is(err, ErrNoSchema) {
-			v.Note = Printable(fmt.Sprintf("%.300s", err))
-		}
-		return v
+		return nil, fmt.Errorf("schema %d: %w", id, err)
 	}
-	v := jsonView(decoded.Format, decoded.JSON)
-	v.SchemaID = decoded.SchemaID
-	return v
+	return s.forMessage(message)
 }
 
-// recovering turns a panic of a library into an error: it would otherwise stop the broker.
-func recovering(f func() error) (err error) {
-	defer func() {
-		if cause := recover(); cause != nil {
-			err = fmt.Errorf("decoder failed: %v", cause)
-		}
-	}()
-	return f()
+// explain rewords an error of the registry's client.
+func (r *Registry) explain(err error) error {
+	if _, tooLarge := errors.AsType[*http.MaxBytesError](err); tooLarge {
+		return fmt.Errorf("the schema registry's response has more than %d bytes", r.limits.schemaBytes)
+	}
+	response, responded := errors.AsType[*sr.ResponseError](err)
+	if !responded {
+		return fmt.Errorf("schema registry: %w", err)
+	}
+	switch response.StatusCode {
+	case http.StatusUnauthorized, http.StatusForbidden:
+		return fmt.Errorf("the schema registry denied access (HTTP %d); check %s", response.StatusCode, r.credentials)
+	case http.StatusNotFound:
+		return errors.New("it is not in the schema registry")
+	}
+	return fmt.Errorf("the schema registry responded with HTTP %d: %.200s", response.StatusCode, response.Message)
 }
 
-func (d *Decoder) schema(ctx context.Context, id int) *schema {
-	r := d.Registry
-	if s := r.cached(id); s != nil {
-		return s
+// schema returns a schema from the cache or the registry. requested counts the caller's requests to the registry.
+func (r *Registry) schema(ctx context.Context, id int, requested *atomic.Int32) (*Schema, error) {
+	if l := r.cached(id); l.valid() {
+		return l.schema, l.err
 	}
 	r.fetching.Lock()
 	defer r.fetching.Unlock()
-	if s := r.cached(id); s != nil {
-		return s
+	if l := r.cached(id); l.valid() {
+		return l.schema, l.err
 	}
-	if d.lookups.Add(1) > maxLookups || ctx.Err() != nil {
-		return &schema{err: errors.New("too many lookups for one page, or the registry is slow; open the record")}
+	// Without this, each further ID would wait for the timeout again.
+	if r.outage.valid() {
+		return nil, r.outage.err
 	}
-	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
+	if r.limits.lookups > 0 && requested.Add(1) > r.limits.lookups {
+		return nil, errors.New("too many lookups for one page, or the registry is slow; open the record")
+	}
+	limited, cancel := context.WithTimeout(ctx, r.limits.timeout)
 	defer cancel()
-	s := &schema{at: time.Now()}
-	s.err = recovering(func() error { return r.load(limited, id, s) })
+	loader := schemaLoader{registry: r, seen: map[string]bool{}}
+	s, err := recovering(func() (*Schema, error) { return loader.load(limited, id) })
+	if ctx.Err() != nil {
+		return s, err // a failure is the caller's own, and must not be cached for others
+	}
+	l := lookup{schema: s, err: err, size: loader.size, at: time.Now()}
+	r.remember(id, l)
 	if limited.Err() != nil {
-		d.lookups.Store(maxLookups)
+		requested.Store(r.limits.lookups)
+		if _, unanswered := errors.AsType[*url.Error](err); unanswered {
+			r.outage = l
+		}
 	}
-	if ctx.Err() == nil {
-		r.remember(id, s)
-	}
-	return s
+	return s, err
 }
 
-func (r *Registry) cached(id int) *schema {
+func (r *Registry) cached(id int) lookup {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	return r.lookups[id]
+}
+
+func (r *Registry) remember(id int, l lookup) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if s := r.schemas[id]; s != nil && (s.err == nil || time.Since(s.at) < failureLifetime) {
-		return s
+	r.bytes += l.size
+	if len(r.lookups) >= r.limits.cachedSchemas || r.bytes > r.limits.cachedBytes {
+		clear(r.lookups)
+		r.bytes = l.size
 	}
+	r.lookups[id] = l
+}
+
+// schemaLoader fetches one schema with its references, and compiles it.
+type schemaLoader struct {
+	registry *Registry
+	sources  []source // each after its references
+	seen     map[string]bool
+	size     int
+}
+
+func (l *schemaLoader) load(ctx context.Context, id int) (*Schema, error) {
+	registered, err := l.registry.client.SchemaByID(ctx, id)
+	if err != nil {
+		return nil, l.registry.explain(err)
+	}
+	root := source{fmt.Sprint("schema-", id), registered.Schema}
+	if err := l.add(ctx, root, registered.References); err != nil {
+		return nil, err
+	}
+	s := &Schema{name: fmt.Sprint("schema ", id), id: id, limits: l.registry.limits}
+	switch registered.Type {
+	case sr.TypeJSON:
+		s.format = formatJSON
+		s.codec = newJSONCodec(root, l.open, s.limits)
+	case sr.TypeProtobuf:
+		s.format = formatProtobuf
+		s.codec, err = compileProtobuf(ctx, root, l.open, s.limits)
+	default:
+		s.format = formatAvro
+		s.codec, err = compileAvro(l.sources, s.limits)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+func (l *schemaLoader) add(ctx context.Context, s source, references []sr.SchemaReference) error {
+	limits := l.registry.limits
+	l.size += len(s.text)
+	if l.size > limits.schemaBytes {
+		return fmt.Errorf("the schema and its references have more than %d bytes", limits.schemaBytes)
+	}
+	for _, ref := range references {
+		if l.seen[ref.Name] {
+			continue
+		}
+		l.seen[ref.Name] = true
+		if len(l.seen) > limits.references {
+			return fmt.Errorf("the schema has more than %d references", limits.references)
+		}
+		referenced, err := l.registry.client.SchemaByVersion(ctx, ref.Subject, ref.Version)
+		if err != nil {
+			return fmt.Errorf("reference %s: %w", ref.Name, l.registry.explain(err))
+		}
+		if err := l.add(ctx, source{ref.Name, referenced.Schema.Schema}, referenced.References); err != nil {
+			return err
+		}
+	}
+	l.sources = append(l.sources, s)
 	return nil
 }
 
-func (r *Registry) remember(id int, s *schema) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.bytes += s.size
-	if len(r.schemas) >= maxCachedSchemas || r.bytes > maxCachedBytes {
-		clear(r.schemas)
-		r.bytes = s.size
-	}
-	r.schemas[id] = s
-}
-
-// source is the text of a schema, with the name under which others refer to it.
-type source struct{ name, text string }
-
-func (r *Registry) load(ctx context.Context, id int, s *schema) error {
-	root, err := r.client.SchemaByID(ctx, id)
-	if err != nil {
-		return fmt.Errorf("schema registry: %w", err)
-	}
-	if root.Type == sr.TypeJSON {
-		s.format, s.toJSON = "JSON", func(data []byte) ([]byte, error) { return data, nil }
-		return nil
-	}
-	var sources []source // each after its references
-	seen := map[string]bool{}
-	var add func(name string, of sr.Schema) error
-	add = func(name string, of sr.Schema) error {
-		for _, ref := range of.References {
-			if seen[ref.Name] {
-				continue
-			}
-			if seen[ref.Name] = true; len(seen) > maxReferences {
-				return fmt.Errorf("the schema has more than %d references", maxReferences)
-			}
-			referenced, err := r.client.SchemaByVersion(ctx, ref.Subject, ref.Version)
-			if err != nil {
-				return fmt.Errorf("schema registry: reference %s: %w", ref.Name, err)
-			}
-			if err := add(ref.Name, referenced.Schema); err != nil {
-				return err
-			}
+// open finds only registered references: a schema must not make a broker read a file or another URL.
+func (l *schemaLoader) open(name string) (string, error) {
+	for _, s := range l.sources {
+		if s.name == name {
+			return s.text, nil
 		}
-		s.size += len(of.Schema)
-		if s.size > maxSchemaBytes {
-			return fmt.Errorf("the schema and its references have more than %d bytes", maxSchemaBytes)
-		}
-		sources = append(sources, source{name, of.Schema})
-		return nil
 	}
-	if err := add(fmt.Sprintf("schema-%d.proto", id), root); err != nil {
-		return err
-	}
-	if root.Type == sr.TypeProtobuf {
-		s.format = "Protobuf"
-		s.toJSON, err = compileProtobuf(ctx, sources)
-	} else {
-		s.format = "Avro"
-		s.toJSON, err = compileAvro(sources)
-	}
-	return err
+	return "", fmt.Errorf("the schema was registered without a reference named %s", name)
 }

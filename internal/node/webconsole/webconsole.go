@@ -14,8 +14,10 @@ import (
 // New returns the console that the node's console.* settings describe. It fails if a schema registry URL is invalid.
 func New(o node.ConsoleOptions) (node.Console, error) {
 	c := o.Config
-	registry, err := payload.NewRegistry(c.List(config.ConsoleSchemaRegistryURL),
-		c.String(config.ConsoleSchemaRegistryUserInfo), o.Dial)
+	registry, err := payload.NewRegistry(payload.RegistryOptions{
+		URLs: c.List(config.ConsoleSchemaRegistryURL), UserInfo: c.String(config.ConsoleSchemaRegistryUserInfo),
+		Dial: o.Dial, InBroker: true,
+	})
 	if err != nil {
 		return nil, fmt.Errorf("console.schema.registry.url: %w", err)
 	}
