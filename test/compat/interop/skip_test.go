@@ -192,7 +192,11 @@ func TestResetTrimAndAlterOnKafka(t *testing.T) {
 	s.writeValues("orders", "a", "b", "c")
 	s.awaitOutput("topic list --output json", `"lastWrite": "2`)
 	for _, group := range []string{"billing", "workers --share"} {
-		s.awaitOutput("group reset-offsets --topic orders:0 --to 1 --yes " + group)
+		// The first share group has to wait until its coordinator's topic is created.
+		s.until("group "+group, func(ctx context.Context) error {
+			create := strings.Fields("group reset-offsets --topic orders:0 --to 1 --yes " + group)
+			return steleCLI{s.bootstrap}.runJSON(ctx, nil, create...)
+		})
 		reset := "group reset-offsets --topic orders --to latest --yes " + group
 		_, undo, _ := strings.Cut(s.expectCommand(reset, "orders:0=1,1=none"), "\n  stele ")
 		s.expectCommand(undo + " --yes")
