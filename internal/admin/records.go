@@ -19,7 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
-// ScannedRecord is a record that ScanRecords has read.
+// ScannedRecord is a record that ScanRecords or StreamRecords has read.
 type ScannedRecord struct {
 	Partition   int32
 	Offset      int64
@@ -29,8 +29,11 @@ type ScannedRecord struct {
 	Headers     []record.Header
 	// KeySize, ValueSize and HeaderCount are those of the complete record.
 	KeySize, ValueSize, HeaderCount int
-	Codec                           record.Codec
-	ProducerID                      int64 // -1 if none
+	// Size estimates the bytes that the complete record takes in memory.
+	Size          int
+	Codec         record.Codec
+	ProducerID    int64 // -1 if none
+	ProducerEpoch int16
 	// Transaction is "committed", "aborted", "unstable" (at or above the last stable offset), or "" for none.
 	Transaction string
 
@@ -44,6 +47,8 @@ func IsOutOfRange(err error) bool { return errors.Is(err, kerr.OffsetOutOfRange)
 type ScanRange struct {
 	PartitionState
 	From, To int64
+	// Err is set by a scan that could not read the rest of the range.
+	Err error
 }
 
 // Scan specifies one step of a search through the partitions of a topic.
@@ -58,12 +63,16 @@ type Scan struct {
 	KeepBytes int
 	// Match selects records, unless it is nil. It is called concurrently, and must not retain the record.
 	Match func(*ScannedRecord) bool
-	// Budget is the time after which no further read is started, once one has completed.
+	// Budget is the time after which no further read is started, once one has completed. 0 is no limit.
 	Budget time.Duration
+	// Retrier follows leader changes. If it is nil, a partition fails at its first error.
+	Retrier *Retrier
 }
 
 const (
 	scanConcurrency = 4
+	// Fetches start small, because many scans need only a few records.
+	firstFetchBytes, maxFetchBytes int32 = 64 << 10, 1 << 20
 	// maxScanBatch limits the decompressed size of one batch.
 	maxScanBatch = 32 << 20
 	// maxScanWindow limits the bytes that a backward scan reads before it can keep a result.
@@ -76,7 +85,7 @@ const (
 // includes the records of aborted and open transactions, and joins no group. missing lists the partitions that could
 // not be read.
 func ScanRecords(ctx context.Context, client *kgo.Client, s Scan) (found []*ScannedRecord, read int64, missing error) {
-	deadline := time.Now().Add(s.Budget)
+	started := time.Now()
 	ranges := map[int32]*ScanRange{}
 	for i := range s.Ranges {
 		ranges[s.Ranges[i].Partition] = &s.Ranges[i]
@@ -84,12 +93,15 @@ func ScanRecords(ctx context.Context, client *kgo.Client, s Scan) (found []*Scan
 	var mu sync.Mutex // guards the results, and the ranges of the partitions that have been scanned
 	var scans errgroup.Group
 	scans.SetLimit(scanConcurrency)
-	progressed, failed := false, map[int32]bool{}
+	progressed, failed := false, map[int32]error{}
 	for i := range s.Ranges {
 		scans.Go(func() error {
-			p := partitionScan{Scan: &s, ScanRange: s.Ranges[i], client: client, deadline: deadline}
+			p := partitionScan{Scan: &s, ScanRange: s.Ranges[i], client: client, started: started}
 			mu.Lock()
-			skip := p.From >= p.To || failed[p.Leader] || (progressed && time.Now().After(deadline))
+			if p.From < p.To {
+				s.Ranges[i].Err = failed[p.Leader]
+			}
+			skip := p.From >= p.To || failed[p.Leader] != nil || (progressed && p.outOfTime())
 			mu.Unlock()
 			if skip {
 				return nil
@@ -99,11 +111,13 @@ func ScanRecords(ctx context.Context, client *kgo.Client, s Scan) (found []*Scan
 			defer mu.Unlock()
 			if err != nil {
 				_, ofPartition := errors.AsType[*kerr.Error](err)
-				if !failed[p.Leader] {
-					what := fmt.Sprintf("read %s-%d", p.Topic, p.Partition)
-					missing = errors.Join(missing, describeTimeout(WrapError(what, err)))
+				p.Err = p.describe(err)
+				if failed[p.Leader] == nil {
+					missing = errors.Join(missing, p.Err)
 				}
-				failed[p.Leader] = failed[p.Leader] || !ofPartition || IsDenied(err)
+				if !ofPartition || IsDenied(err) {
+					failed[p.Leader] = p.Err
+				}
 			}
 			s.Ranges[i], read, progressed = p.ScanRange, read+p.read, progressed || err == nil
 			missing = errors.Join(missing, p.skipped)
@@ -139,21 +153,35 @@ func (s *Scan) keepFirst(records []*ScannedRecord, ranges map[int32]*ScanRange) 
 type partitionScan struct {
 	*Scan
 	ScanRange
-	client   *kgo.Client
-	deadline time.Time
+	client  *kgo.Client
+	started time.Time
 
 	found   []*ScannedRecord // in the order of the scan
 	read    int64
 	skipped error // the last batch that could not be decoded
 }
 
+func (p *partitionScan) outOfTime() bool { return p.Budget > 0 && time.Since(p.started) > p.Budget }
+
+// describe adds the partition and advice to the error of a fetch.
+func (p *partitionScan) describe(err error) error {
+	described := WrapError(fmt.Sprintf("read %s-%d", p.Topic, p.Partition), err)
+	if IsDenied(err) {
+		return fmt.Errorf("%w (this needs READ on topic %s)", described, p.Topic)
+	}
+	if p.Retrier != nil {
+		return described // it has waited for longer than describeTimeout would say
+	}
+	return describeTimeout(described)
+}
+
 func (p *partitionScan) run(ctx context.Context) (err error) {
 	if p.Backward {
 		err = p.backward(ctx)
 	} else {
-		p.From, err = p.visit(ctx, p.From, p.To, func(int) bool { return time.Now().Before(p.deadline) },
+		p.From, err = p.visit(ctx, p.From, p.To, func(int) bool { return !p.outOfTime() },
 			func(r *ScannedRecord) bool {
-				p.found = append(p.found, r)
+				p.found = append(p.found, r.truncated(p.KeepBytes))
 				return len(p.found) < p.Limit
 			})
 	}
@@ -171,19 +199,19 @@ func (p *partitionScan) run(ctx context.Context) (err error) {
 }
 
 // backward reads windows of offsets forward, from the end of the range down. A window grows while it is cheap, which
-// crosses the gaps of a compacted log, and is retried smaller if it has too many bytes.
+// crosses the gaps of a compacted log, and is retried smaller if it has too many bytes for the time budget.
 func (p *partitionScan) backward(ctx context.Context) error {
 	for width, first := int64(p.Limit), true; p.From < p.To && len(p.found) < p.Limit; {
-		if !first && time.Now().After(p.deadline) {
+		if !first && p.outOfTime() {
 			return nil
 		}
 		width = min(width, p.To-p.From)
 		from, size, wanted := p.To-width, 0, p.Limit-len(p.found)
 		var window []*ScannedRecord
 		next, err := p.visit(ctx, from, p.To,
-			func(bytes int) bool { size = bytes; return bytes < maxScanWindow || width == 1 },
+			func(bytes int) bool { size = bytes; return bytes < maxScanWindow || width == 1 || p.Budget == 0 },
 			func(r *ScannedRecord) bool {
-				if window = append(window, r); len(window) > wanted {
+				if window = append(window, r.truncated(p.KeepBytes)); len(window) > wanted {
 					from = window[0].Offset + 1
 					window = slices.Delete(window, 0, 1)
 				}
@@ -211,30 +239,71 @@ func (p *partitionScan) visit(
 	ctx context.Context, from, to int64, more func(bytes int) bool, match func(*ScannedRecord) bool,
 ) (int64, error) {
 	total := 0
-	for size := int32(64 << 10); from < to; size = min(4*size, 1<<20) {
-		response, stable, err := p.fetch(ctx, from, size)
+	for size := firstFetchBytes; from < to; size = min(4*size, maxFetchBytes) {
+		batches, err := p.fetchBatches(ctx, from, to, size)
 		if err != nil {
 			return from, err
 		}
-		before, aborting := from, map[int64]bool{}
+		if len(batches) == 0 {
+			return to, nil // the log was truncated
+		}
+		for _, b := range batches {
+			if next, stopped := p.visitBatch(ctx, b, from, to, match); stopped {
+				return next, ctx.Err()
+			}
+			from = b.NextOffset()
+			total += len(b.Batch)
+		}
+		if !more(total) {
+			break
+		}
+	}
+	return min(from, to), nil
+}
+
+// fetchedBatch is a batch with the ScannedRecord.Transaction of its records.
+type fetchedBatch struct {
+	record.Batch
+	transaction string
+}
+
+var errLogEndsEarly = errors.New("the log now ends before this offset")
+
+// fetchBatches returns the first batches that overlap [from, to). With a Retrier it returns at least one, or an error.
+func (p *partitionScan) fetchBatches(ctx context.Context, from, to int64, maxBytes int32) ([]fetchedBatch, error) {
+	var batches []fetchedBatch
+	fetchWithin := func(timeout time.Duration) error {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		response, stable, err := p.fetch(ctx, from, maxBytes)
+		if err != nil {
+			return err
+		}
+		aborting := map[int64]bool{}
 		for b, err := range record.Batches(response.RecordBatches) {
 			if err != nil || from >= to {
 				break // a response may end with a partial batch
 			}
 			state := transactionState(b, stable, &response.AbortedTransactions, aborting)
-			if next, stopped := p.visitBatch(b, state, from, to, match); stopped {
-				return next, nil
+			if b.NextOffset() > from {
+				batches = append(batches, fetchedBatch{b, state})
+				from = b.NextOffset()
 			}
-			from = max(from, b.NextOffset())
 		}
-		if from == before {
-			return to, nil // the log was truncated
-		}
-		if total += len(response.RecordBatches); !more(total) {
-			break
-		}
+		return nil
 	}
-	return min(from, to), nil
+	if p.Retrier == nil {
+		err := fetchWithin(QueryTimeout)
+		return batches, err
+	}
+	err := p.Retrier.AtLeader(ctx, &p.PartitionState, func() error {
+		err := fetchWithin(RequestTimeout)
+		if err == nil && len(batches) == 0 {
+			return errLogEndsEarly // the high watermark of a new leader may still catch up
+		}
+		return err
+	})
+	return batches, err
 }
 
 // transactionState returns the ScannedRecord.Transaction of a batch. It moves the aborted transactions that have begun
@@ -262,17 +331,27 @@ func transactionState(b record.Batch, stable bool,
 	return "committed"
 }
 
+// visitBatch passes the matching records in [from, to) to match, which must not retain them. It stops if match returns
+// false or ctx ends, and then returns the offset at which to continue.
 func (p *partitionScan) visitBatch(
-	b record.Batch, transaction string, from, to int64, match func(*ScannedRecord) bool,
+	ctx context.Context, b fetchedBatch, from, to int64, match func(*ScannedRecord) bool,
 ) (next int64, stopped bool) {
 	if b.IsControl() {
+		return 0, false
+	}
+	skip := func(cause error) {
+		p.skipped = fmt.Errorf("offsets %d to %d of %s-%d were skipped: %w", b.BaseOffset(), b.LastOffset(), p.Topic,
+			p.Partition, cause)
+	}
+	// A copy of a damaged record would get a valid checksum.
+	if err := b.VerifyCRC(); err != nil {
+		skip(err)
 		return 0, false
 	}
 	var scanned ScannedRecord
 	for r, err := range b.Records(record.Limits{MaxDecompressed: maxScanBatch}) {
 		if err != nil {
-			p.skipped = fmt.Errorf("offsets %d to %d of %s-%d were skipped: %w", b.BaseOffset(), b.LastOffset(), p.Topic,
-				p.Partition, err)
+			skip(err)
 			break
 		}
 		offset := b.OffsetOf(r)
@@ -283,13 +362,34 @@ func (p *partitionScan) visitBatch(
 		scanned = ScannedRecord{
 			Partition: p.Partition, Offset: offset, LeaderEpoch: b.PartitionLeaderEpoch(), Timestamp: b.TimestampOf(r),
 			Key: r.Key, Value: r.Value, Headers: r.Headers, KeySize: len(r.Key), ValueSize: len(r.Value),
-			HeaderCount: len(r.Headers), Codec: b.Codec(), ProducerID: b.ProducerID(), Transaction: transaction,
+			HeaderCount: len(r.Headers), Codec: b.Codec(), ProducerID: b.ProducerID(), ProducerEpoch: b.ProducerEpoch(),
+			Transaction: b.transaction, Size: sizeInMemory(r),
 		}
-		if (p.Match == nil || p.Match(&scanned)) && !match(scanned.truncated(p.KeepBytes)) {
+		matches := p.Match == nil || p.Match(&scanned)
+		if ctx.Err() != nil {
+			return offset, true // Match may have been interrupted, so its result means nothing
+		}
+		if matches && !match(&scanned) {
 			return offset + 1, true
 		}
 	}
 	return 0, false
+}
+
+func sizeInMemory(r *record.Record) int {
+	const perRecord, perHeader = 200, 48
+	size := perRecord + len(r.Key) + len(r.Value)
+	for _, h := range r.Headers {
+		size += perHeader + len(h.Key) + len(h.Value)
+	}
+	return size
+}
+
+// clone returns a complete copy that shares no memory with the batch.
+func (r ScannedRecord) clone() *ScannedRecord {
+	content := (&record.Record{Key: r.Key, Value: r.Value, Headers: r.Headers}).Clone()
+	r.Key, r.Value, r.Headers = content.Key, content.Value, content.Headers
+	return &r
 }
 
 // truncated returns a copy that shares no memory with the batch.
@@ -313,8 +413,6 @@ func (p *partitionScan) fetch(
 	if p.Leader < 0 {
 		return nil, false, kerr.LeaderNotAvailable
 	}
-	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
-	defer cancel()
 	const readUncommitted, readCommitted = 0, 1
 	// A response is also empty while a read from the remote tier is pending, which must not pass for the end of the log.
 	for {

@@ -28,7 +28,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 		"produce": topics, "consume": topics, "topic describe": topics, "topic alter": topics, "topic delete": topics,
 		"topic producers":   topics,
 		"partition history": topics, "group explain": groups, "group describe": groups, "group delete": groups,
-		"group reset-offsets": groups, "partition reassign plan": topics,
+		"group reset-offsets": groups, "partition reassign plan": topics, "find": topics, "redrive": topics,
 	} {
 		if cmd, _, err := root.Find(strings.Fields(path)); err == nil {
 			cmd.ValidArgsFunction = complete
@@ -46,7 +46,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 		}
 	}
 	for path, flags := range map[string]map[string]completer{
-		"events": {"group": groups, "topic": topics}, "consume": {"group": groups},
+		"events": {"group": groups, "topic": topics}, "consume": {"group": groups}, "redrive": {"to": topics},
 		"group reset-offsets": {"topic": topics}, "config get": {"topic": topics}, "config set": {"topic": topics},
 	} {
 		cmd, _, err := root.Find(strings.Fields(path))

@@ -11,6 +11,7 @@ import (
 
 // destructiveCommands lists the commands that preview and confirm.
 var destructiveCommands = []string{
+	"redrive",
 	"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
 	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
 	"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
@@ -21,7 +22,7 @@ var destructiveCommands = []string{
 
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.
 var harmlessNames = strings.Fields(`acknowledge add adopt alter archive-metadata bash cancel check compat consume create
-	describe dev disable disconnect dump enable events execute explain find-hanging fish format get history info list
+	describe dev disable disconnect dump enable events execute explain find find-hanging fish format get history info list
 	log-dirs maintenance pause plan powershell produce producers ready renew report resume serve set
 	set-password show status temp undelete undo update use verify zsh`)
 

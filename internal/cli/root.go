@@ -187,7 +187,8 @@ func (e *env) addCommands(root *cobra.Command) {
 			root.AddCommand(cmd)
 		}
 	}
-	addGroup("Work with topics and records", newTopic(e), newProduce(e), newConsume(e), newGroup(e))
+	addGroup("Work with topics and records", newTopic(e), newProduce(e), newConsume(e), newFind(e), newRedrive(e),
+		newGroup(e))
 	addGroup("Run a node", newServe(e), newDev(e), newTemp(e), newReady(e), newStorage(e), newCompat(e))
 	addGroup("Find out what is wrong", newDoctor(e), newEvents(e), newClients(e), newTxn(e))
 	addGroup("Manage the cluster", newCluster(e), newConfig(e), newBroker(e), newBalancer(e), newPartition(e),

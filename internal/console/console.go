@@ -121,6 +121,8 @@ func (h *Handler) routes() *http.ServeMux {
 		"POST /topics/{topic}/grow":      addPartitions,
 		"POST /topics/{topic}/delete":    deleteTopic,
 		"GET /topics/{topic}/messages":   messagesPage,
+		"GET /topics/{topic}/redrive":    redrivePage,
+		"POST /topics/{topic}/redrive":   sendRedriveStep,
 		"GET /topics/{topic}/produce":    producePage,
 		"POST /topics/{topic}/produce":   produce,
 		"GET /topics/{topic}/p/{p}":      readingEvents(partitionPage),

@@ -1,11 +1,10 @@
 package console
 
 import (
-	"bytes"
 	"cmp"
-	"context"
 	"encoding/hex"
 	"fmt"
+	"net/url"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,7 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/payload"
-	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/internal/admin/search"
 )
 
 // A search or a live tail is a series of short requests, each of which returns the URL of the next. The server keeps no
@@ -44,6 +43,14 @@ type messageRow struct {
 type messagesView struct {
 	Topic topicHeader
 	messageQuery
+	// Query has the conditions of the form, and Filtered is set if there is one.
+	Query    url.Values
+	Filtered bool
+	// Unchecked counts the records of all steps so far that could not be decoded or evaluated, and WhyUnchecked has
+	// examples from this step.
+	Unchecked    int64
+	WhyUnchecked []string
+
 	Incomplete bool     // a partition could not be read
 	postponed  []string // cursor entries of partitions that cannot be read in this step
 	Rows       []messageRow
@@ -62,14 +69,14 @@ func messagesPage(r *request) error {
 	if err != nil {
 		return err
 	}
-	view := messagesView{Topic: t, messageQuery: messageQuery{
+	view := messagesView{Topic: t, Query: r.URL.Query(), messageQuery: messageQuery{
 		cmp.Or(r.param("start"), "newest"), strings.TrimSpace(r.param("at")), r.param("partition"), r.param("q"),
 	}}
 	if err := view.scan(r); err != nil {
 		e := classify(err)
 		r.status, r.failure = e.status, e.text
 	}
-	view.Incomplete = len(r.problems) > 0
+	view.Incomplete = len(r.problems) > 0 || r.failure != ""
 	if r.fromScript() {
 		view.Problems = r.problems
 		if r.failure != "" {
@@ -80,11 +87,33 @@ func messagesPage(r *request) error {
 	return r.render("messages", t.Name, view)
 }
 
+// selection returns the conditions that the messages page and the redrive page have in common.
+func (r *request) selection() search.Selection {
+	s := search.Selection{
+		Until: strings.TrimSpace(r.param("until")), Key: r.param("key"), Text: r.param("q"),
+		Where: strings.TrimSpace(r.param("where")),
+	}
+	if header := r.param("header"); header != "" {
+		s.Headers = []string{header}
+	}
+	return s
+}
+
+func (r *request) searchOptions() search.Options {
+	return search.Options{Decoder: &payload.Decoder{Registry: r.h.o.Registry}, Now: time.Now().UTC(), InBroker: true}
+}
+
 // scan runs one step.
 func (v *messagesView) scan(r *request) error {
 	live := v.Start == "live"
 	s := admin.Scan{Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget}
-	var err error
+	selection, options := r.selection(), r.searchOptions()
+	selection.Uncommitted = true // the rows mark such records
+	v.Filtered = cmp.Or(selection.Until, selection.Key, selection.Text, selection.Where) != "" || selection.Headers != nil
+	selected, err := search.New(selection, options)
+	if err != nil {
+		return invalid("%v", err)
+	}
 	s.Ranges, err = v.ranges(r)
 	if err != nil {
 		return err
@@ -94,10 +123,8 @@ func (v *messagesView) scan(r *request) error {
 		return err
 	}
 	defer release()
-	decoder := &payload.Decoder{Registry: r.h.o.Registry}
-	if v.Search != "" {
-		s.Match = recordMatcher(r.ctx, decoder, v.Search)
-	}
+	decoder := options.Decoder
+	s.Match = selected.Matcher(r.ctx)
 	before := slices.Clone(s.Ranges)
 	records, read, missing := admin.ScanRecords(r.ctx, r.client, s)
 	if admin.IsDenied(missing) {
@@ -112,6 +139,9 @@ func (v *messagesView) scan(r *request) error {
 	}
 	earlier := func(name string) int64 { n, _ := strconv.ParseUint(r.param(name), 10, 60); return int64(n) }
 	v.Read, v.Found = earlier("read")+read, earlier("found")+int64(len(records))
+	report := selected.Report()
+	v.Unchecked = earlier("unchecked") + int64(report.Undecoded.Count+report.Unevaluated.Count)
+	v.WhyUnchecked = report.Problems()
 	cursor := v.postponed
 	for i, rest := range s.Ranges {
 		edge := rest.From
@@ -125,7 +155,8 @@ func (v *messagesView) scan(r *request) error {
 		}
 	}
 	if len(cursor) > 0 || live {
-		v.Next = r.with("cursor", strings.Join(cursor, "."), "read", fmt.Sprint(v.Read), "found", fmt.Sprint(v.Found))
+		v.Next = r.with("cursor", strings.Join(cursor, "."), "read", fmt.Sprint(v.Read), "found", fmt.Sprint(v.Found),
+			"unchecked", fmt.Sprint(v.Unchecked))
 		pageFull := v.Found/pageSize > earlier("found")/pageSize
 		v.Automatic = live || (len(r.problems) == 0 && !pageFull && v.Read/maxSearched == earlier("read")/maxSearched)
 	}
@@ -221,23 +252,6 @@ func (v *messagesView) startOffsets(
 	from, err = admin.OffsetsAt(r.ctx, r.client, partitions, max(0, position.Value))
 	r.incomplete(err)
 	return from, nil
-}
-
-// recordMatcher selects the records whose key, value or headers contain text, ignoring case.
-func recordMatcher(ctx context.Context, decoder *payload.Decoder, text string) func(*admin.ScannedRecord) bool {
-	needle := bytes.ToLower([]byte(text))
-	contains := func(data []byte) bool { return bytes.Contains(bytes.ToLower(data), needle) }
-	decodedContains := func(data []byte) bool {
-		if decoder.Registry == nil || !payload.HasSchemaHeader(data) || ctx.Err() != nil {
-			return false
-		}
-		v := decoder.Decode(ctx, data)
-		return v.SchemaID != 0 && contains([]byte(v.Text))
-	}
-	return func(r *admin.ScannedRecord) bool {
-		return contains(r.Key) || contains(r.Value) || decodedContains(r.Key) || decodedContains(r.Value) ||
-			slices.ContainsFunc(r.Headers, func(h record.Header) bool { return contains(h.Key) || contains(h.Value) })
-	}
 }
 
 // recordPart is the key or the value on the page of a record.

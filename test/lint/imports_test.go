@@ -125,6 +125,9 @@ var layers = []layer{
 
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
 	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
+	{"admin/payload", "", 0},
+	{"admin/search", "admin payload record", 0},
+	{"admin/redrive", "chans admin search record", 0},
 	{"admin/reassign", "chans admin metadata", 0},
 	{"admin/restore", "chans admin call metadata tier security acl", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
@@ -133,8 +136,7 @@ var layers = []layer{
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
 	{"diagnosis/report", "chans admin rules snapshot", 0},
 
-	{"admin/payload", "", 0},
-	{"console", "chans admin rules report reassign payload events record security localhttp wire", 0},
+	{"console", "chans admin rules report reassign payload search redrive events security localhttp wire", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +

@@ -51,7 +51,9 @@ func installClient(t *testing.T, dir, addr string) {
 
 // Each "$ " line of a console block must succeed and print the lines below it. "..." matches any output.
 func TestDocumentedCommandsPrintTheDocumentedOutput(t *testing.T) {
-	for _, page := range []string{"README.md", "docs/tutorial/getting-started.md"} {
+	for _, page := range []string{
+		"README.md", "docs/tutorial/getting-started.md", "docs/how-to/find.md", "docs/how-to/redrive.md",
+	} {
 		t.Run(page, func(t *testing.T) {
 			dir := startNode(t)
 			for _, step := range consoleSteps(t, read(t, filepath.Join(root, page))) {

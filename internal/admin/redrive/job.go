@@ -1,0 +1,244 @@
+// Package redrive sends records again: dead letters to the topics that their headers name, or any records to one topic.
+//
+// It sends each record once, also for consumers that read uncommitted records, and however a run ends. Before it writes
+// batches, it describes them in a journal topic. The next run looks for those batches in their logs, and writes the
+// missing ones with the same producer ID, epoch and sequence. docs/design/redrive.md has the reasoning.
+//
+// The package has no locks: all state changes in the calls of search.Emit, which do not overlap. Start reading at Plan
+// and Redrive.Run.
+package redrive
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/search"
+)
+
+// Request is what the user has asked for.
+type Request struct {
+	Topic string `json:"topic"`
+	// To is the topic that gets all records. If it is empty, each record returns to its original topic.
+	To        string           `json:"to,omitempty"`
+	Selection search.Selection `json:"selection"`
+	// Again includes the records that earlier jobs have sent.
+	Again bool `json:"again,omitempty"`
+}
+
+// Job is a Request with the offsets that the topic had when it began. A job takes several runs if it is interrupted.
+type Job struct {
+	Request
+	TopicID string `json:"topicId"`
+	// Began (Unix ms) is the time from which a selection such as "-1h" counts back.
+	Began  int64   `json:"began"`
+	Ranges []Range `json:"ranges"`
+}
+
+// Range is the offsets [From, To) of a partition.
+type Range struct {
+	Partition int32 `json:"partition"`
+	From      int64 `json:"from"`
+	To        int64 `json:"to"`
+}
+
+// sameInJournal reports whether two values are equal once they have been written to the journal and read back.
+func sameInJournal[T Request | *Job](a, b T) bool {
+	// These types have nothing that JSON cannot encode.
+	first, _ := json.Marshal(a)
+	second, _ := json.Marshal(b)
+	return string(first) == string(second)
+}
+
+// Options configures a Redrive.
+type Options struct {
+	Search search.Options
+	// Rate limits the records per second. 0 is no limit.
+	Rate int
+	// Progress, unless it is nil, is called with the number of records that the run has sent so far.
+	Progress func(sent int)
+}
+
+// Redrive is a job that is ready for one call of Preview or Run.
+type Redrive struct {
+	Job Job
+
+	o       Options
+	retrier *admin.Retrier
+	source  admin.TopicState
+	router  *router
+	journal *journal
+	// destination is the ID of the topic Job.To, or empty. A record is sent once to each destination.
+	destination string
+	// completed has the records of an interrupted round that this run has sent.
+	completed offsetSet
+	report    Report
+}
+
+// Plan returns the unfinished job of the same request if there is one, and otherwise a new job that ends at the
+// current high watermarks. It changes nothing, and fails if a selected partition cannot be read.
+func Plan(ctx context.Context, client *kgo.Client, request Request, o Options) (*Redrive, error) {
+	selected, err := search.New(request.Selection, o.Search)
+	if err != nil {
+		return nil, err
+	}
+	r, err := load(ctx, client, request, o)
+	if err != nil {
+		return nil, err
+	}
+	if unfinished := r.journal.job; unfinished != nil && sameInJournal(unfinished.Request, request) {
+		r.Job = *unfinished
+		return r, nil
+	}
+	ranges, err := selected.Ranges(ctx, r.retrier, r.source)
+	if err != nil {
+		return nil, err
+	}
+	if unread := selected.Report().Unread; len(unread) > 0 {
+		return nil, fmt.Errorf("nothing was sent, because a part of %s cannot be read: %s; try again later, or select "+
+			"other partitions", request.Topic, unread[0])
+	}
+	r.Job = Job{Request: request, TopicID: r.source.ID.String(), Began: o.Search.Now.UnixMilli()}
+	for _, one := range ranges {
+		if one.From < one.To {
+			r.Job.Ranges = append(r.Job.Ranges, Range{one.Partition, one.From, one.To})
+		}
+	}
+	return r, nil
+}
+
+// Open prepares a job that Plan has returned, so that a run sends no more than its preview has shown.
+func Open(ctx context.Context, client *kgo.Client, job Job, o Options) (*Redrive, error) {
+	r, err := load(ctx, client, job.Request, o)
+	if err != nil {
+		return nil, err
+	}
+	if r.source.ID.String() != job.TopicID {
+		return nil, fmt.Errorf("nothing was sent, because topic %s was deleted and created again since the preview", job.Topic)
+	}
+	r.Job = job
+	return r, nil
+}
+
+func load(ctx context.Context, client *kgo.Client, request Request, o Options) (*Redrive, error) {
+	retrier := &admin.Retrier{Client: client, Timeout: admin.FailoverTimeout}
+	source, err := search.DescribeTopic(ctx, retrier, request.Topic)
+	if err != nil {
+		return nil, err
+	}
+	r := &Redrive{o: o, retrier: retrier, source: source, completed: offsetSet{}}
+	r.router = &router{retrier: retrier, source: source.Name, targets: map[string]*target{}}
+	if request.To != "" {
+		to, err := r.router.target(ctx, request.To)
+		if err != nil {
+			return nil, err
+		}
+		r.destination = to.ID.String()
+	}
+	r.journal, err = readJournal(ctx, retrier, source, o.Search.InBroker)
+	return r, err
+}
+
+// isCurrent reports whether the journal has r.Job as its unfinished job.
+func (r *Redrive) isCurrent() bool { return sameInJournal(r.journal.job, &r.Job) }
+
+// wasSent reports whether a selected record must be left out, because the journal has it.
+func (r *Redrive) wasSent(letter *admin.ScannedRecord) bool {
+	sent := r.journal.sent
+	if r.Job.Again {
+		if !r.report.Resumed {
+			return false
+		}
+		sent = r.journal.sentByJob
+	}
+	return sent.contains(r.destination, letter.Partition, letter.Offset)
+}
+
+// scan emits the selected records of the job, and reports whether it has reached the end of each range.
+func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, err error) {
+	options := r.o.Search
+	options.Now = time.UnixMilli(r.Job.Began).In(options.Now.Location())
+	selected, err := search.New(r.Job.Selection, options)
+	if err != nil {
+		return false, err
+	}
+	var ranges []admin.ScanRange
+	for _, one := range r.Job.Ranges {
+		p, err := partitionOf(r.source, one.Partition)
+		if err != nil {
+			return false, err
+		}
+		ranges = append(ranges, admin.ScanRange{PartitionState: p, From: one.From, To: one.To})
+	}
+	err = selected.Stream(ctx, r.retrier, ranges, emit)
+	r.report.Search = selected.Report()
+	finished = err == nil
+	for _, rest := range ranges {
+		finished = finished && rest.From >= rest.To
+	}
+	return finished, err
+}
+
+// partitionOf returns a partition whose number comes from a journal, a header or a form.
+func partitionOf(topic admin.TopicState, id int32) (admin.PartitionState, error) {
+	if id < 0 || int(id) >= len(topic.Partitions) {
+		return admin.PartitionState{}, fmt.Errorf("topic %s has no partition %d", topic.Name, id)
+	}
+	return topic.Partitions[id], nil
+}
+
+// prepare returns what to write for a selected record. If there is nothing, it counts the reason and returns nil.
+func (r *Redrive) prepare(ctx context.Context, letter *admin.ScannedRecord) (*delivery, error) {
+	if r.completed.contains(r.destination, letter.Partition, letter.Offset) {
+		return nil, nil // the report already counts it as sent
+	}
+	if r.wasSent(letter) {
+		r.report.AlreadySent++
+		return nil, nil
+	}
+	d, err := r.router.route(ctx, letter, r.Job.To)
+	if isUnsendable(err) {
+		r.report.Unsendable.Add(letter, err)
+		return nil, nil
+	}
+	return d, err
+}
+
+func (r *Redrive) startReport(isPreview bool) {
+	r.report = Report{
+		Topic: r.source.Name, Journal: r.journal.name, DryRun: isPreview, Resumed: r.isCurrent(), Targets: map[string]int{},
+	}
+}
+
+// Preview counts what Run would send. It changes nothing.
+func (r *Redrive) Preview(ctx context.Context) (Report, error) {
+	r.startReport(true)
+	unconfirmed := offsetSet{}
+	if pending := r.journal.pending; pending != nil {
+		for _, b := range pending.Batches {
+			unconfirmed.add(pending.Destination, pending.Partition, b.Offsets)
+			r.report.Unconfirmed += len(b.Offsets)
+			r.report.count(b.Topic, len(b.Offsets))
+		}
+	}
+	_, err := r.scan(ctx, func(letters []*admin.ScannedRecord) error {
+		for _, letter := range letters {
+			if unconfirmed.contains(r.destination, letter.Partition, letter.Offset) {
+				continue
+			}
+			d, err := r.prepare(ctx, letter)
+			if err != nil {
+				return err
+			}
+			if d != nil {
+				r.report.countDelivery(d)
+			}
+		}
+		return nil
+	})
+	return r.report, err
+}

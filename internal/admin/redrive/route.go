@@ -1,0 +1,270 @@
+package redrive
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/search"
+	"github.com/stelelog/stele/internal/protocol/record"
+)
+
+const (
+	// maxTargets limits the topics that the headers of one job can make it describe.
+	maxTargets = 1000
+	// maxBatchBytes is the size up to which a batch gets more records.
+	maxBatchBytes = 512 << 10
+	maxTopicName  = 249
+	// maxClockSkew is how much newer than its dead letter a record can seem, because another host has set its timestamp.
+	maxClockSkew = 5 * time.Second
+)
+
+// convention is the way in which a framework names the origin of a dead letter: in the headers prefix+"topic",
+// prefix+"partition" and prefix+"offset".
+type convention struct {
+	prefix string
+	// binary is set if the partition is a big-endian int32 instead of text.
+	binary bool
+	// firstCounts is set if repeated headers name retry topics. Otherwise the last ones are from the latest failure.
+	firstCounts bool
+	// partial is set if the dead letter has at most the key and the value of the original record.
+	partial bool
+}
+
+var conventions = []convention{
+	{prefix: "kafka_dlt-original-", binary: true},                // Spring's DeadLetterPublishingRecoverer
+	{prefix: "kafka_original-", binary: true, firstCounts: true}, // Spring's retry topics
+	{prefix: "__connect.errors."},                                // Kafka Connect (KIP-298)
+	{prefix: "__dlq.errors.", partial: true},                     // share groups (KIP-1191)
+}
+
+// origin is where a dead letter comes from. Unknown numbers are -1.
+type origin struct {
+	topic     string
+	partition int32
+	offset    int64 // known only if partial is set
+	partial   bool
+}
+
+// originOf reads the headers of a dead letter. A record that was sent again and has failed in another framework has
+// the headers of both. Frameworks append their headers, so the last framework counts.
+func originOf(headers []record.Header) (o origin, found bool) {
+	for _, h := range slices.Backward(headers) {
+		for _, c := range conventions {
+			if string(h.Key) == c.prefix+"topic" {
+				return c.read(headers), true
+			}
+		}
+	}
+	return origin{}, false
+}
+
+func (c convention) read(headers []record.Header) origin {
+	header := func(name string) (value []byte) {
+		for _, h := range headers {
+			if string(h.Key) == c.prefix+name && (value == nil || !c.firstCounts) {
+				value = h.Value
+			}
+		}
+		return value
+	}
+	o := origin{topic: string(header("topic")), partition: -1, offset: -1, partial: c.partial}
+	partition := header("partition")
+	if c.binary && len(partition) == 4 {
+		o.partition = int32(binary.BigEndian.Uint32(partition))
+	} else if number, err := strconv.ParseInt(string(partition), 10, 32); err == nil {
+		o.partition = int32(number)
+	}
+	if c.partial {
+		o.offset = admin.ParseOr(string(header("offset")), -1)
+	}
+	return o
+}
+
+// unsendableError concerns one record. The other records are still sent.
+type unsendableError struct{ error }
+
+func unsendable(format string, args ...any) error {
+	return unsendableError{fmt.Errorf(format, args...)}
+}
+
+func isUnsendable(err error) bool {
+	_, is := errors.AsType[unsendableError](err)
+	return is
+}
+
+// target is a topic that gets records.
+type target struct {
+	admin.TopicState
+	batchBytes int
+	// ends caches high watermarks. They were listed after the job began, so they cover the originals of its records.
+	ends map[int32]int64
+}
+
+// delivery is a record to write, and where.
+type delivery struct {
+	content      *admin.ScannedRecord
+	target       *target
+	partition    int32
+	lacksHeaders bool // see Report.WithoutHeaders
+}
+
+// router decides what to write for a record, and where.
+type router struct {
+	retrier *admin.Retrier
+	source  string
+	targets map[string]*target // nil for a topic that does not exist
+}
+
+// target describes a topic. It never creates one.
+func (r *router) target(ctx context.Context, name string) (*target, error) {
+	t, isKnown := r.targets[name]
+	if !isKnown && name != "" && len(name) <= maxTopicName {
+		if len(r.targets) >= maxTargets {
+			return nil, fmt.Errorf("the records name more than %d topics; select fewer records", maxTargets)
+		}
+		state, err := search.DescribeTopic(ctx, r.retrier, name)
+		if err == nil {
+			t = &target{state, r.batchLimit(ctx, name), map[int32]int64{}}
+		} else if !admin.IsUnknownTopic(err) && !errors.Is(err, kerr.InvalidTopicException) {
+			return nil, needs(err, "WRITE and READ", name)
+		}
+		r.targets[name] = t
+	}
+	switch {
+	case t == nil:
+		return nil, unsendable("topic %.249q does not exist; `stele topic create` creates it", name)
+	case t.Internal:
+		return nil, unsendable("%s is an internal topic", name)
+	}
+	return t, nil
+}
+
+// batchLimit returns the uncompressed size up to which a topic accepts batches.
+func (r *router) batchLimit(ctx context.Context, topic string) int {
+	// Without DESCRIBE_CONFIGS the default limit is assumed. If it is too high, the broker's rejection says so.
+	configs, _ := admin.DescribeConfigs(ctx, r.retrier.Client, admin.ConfigTarget{Topic: topic})
+	for _, c := range configs {
+		if c.Key == "max.message.bytes" {
+			// Half of it leaves room for compression that makes a batch larger.
+			return int(min(admin.ParseOr(c.MaybeValue(), maxBatchBytes)/2, maxBatchBytes))
+		}
+	}
+	return maxBatchBytes
+}
+
+// needs adds the necessary ACLs to an authorization error.
+func needs(err error, operations, topic string) error {
+	if admin.IsDenied(err) {
+		return fmt.Errorf("%w (a redrive needs %s on topic %s)", err, operations, topic)
+	}
+	return err
+}
+
+// route returns the delivery of a record to the topic to, or to its original topic if to is empty.
+func (r *router) route(ctx context.Context, letter *admin.ScannedRecord, to string) (*delivery, error) {
+	from := origin{topic: to, partition: -1}
+	if to == "" {
+		var found bool
+		from, found = originOf(letter.Headers)
+		if !found {
+			return nil, unsendable("no header names its original topic; choose a target topic (--to)")
+		}
+		// Records keep their headers when they return, so the original topic can be mistaken for a dead letter topic.
+		if from.topic == r.source {
+			return nil, unsendable("it is already in its original topic")
+		}
+	}
+	t, err := r.target(ctx, from.topic)
+	if err != nil {
+		return nil, err
+	}
+	d := &delivery{content: letter, target: t, partition: from.partition}
+	if from.partial {
+		if err := r.useOriginal(ctx, d, from); err != nil {
+			return nil, err
+		}
+	}
+	if count := len(t.Partitions); d.partition < 0 || int(d.partition) >= count {
+		d.partition = defaultPartition(letter, count)
+	}
+	return d, nil
+}
+
+// defaultPartition hashes a key as Java's producer does. Records without a key stay together, and so keep their order.
+func defaultPartition(r *admin.ScannedRecord, partitions int) int32 {
+	if r.Key == nil {
+		return r.Partition % int32(partitions)
+	}
+	return int32(keyPartitioner().Partition(&kgo.Record{Key: r.Key}, partitions))
+}
+
+// keyPartitioner has state only for records without a key, so it can be shared.
+var keyPartitioner = sync.OnceValue(func() kgo.TopicPartitioner { return kgo.StickyKeyPartitioner(nil).ForTopic("") })
+
+// useOriginal replaces a share group's dead letter in d with the record that it stands for. Sent as it is, a dead
+// letter without a copy would arrive as an empty record.
+func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) error {
+	original, err := r.readOriginal(ctx, d.target, from)
+	if err != nil {
+		return err
+	}
+	letter := d.content
+	hasCopy := letter.Key != nil || letter.Value != nil
+	// If the topic was created again or truncated, the offset now has another, newer record.
+	isSame := false
+	if original != nil && hasCopy {
+		isSame = bytes.Equal(original.Key, letter.Key) && bytes.Equal(original.Value, letter.Value)
+	} else if original != nil {
+		isSame = original.Timestamp <= letter.Timestamp+maxClockSkew.Milliseconds()
+	}
+	switch {
+	case isSame:
+		d.content = original
+	case hasCopy:
+		d.lacksHeaders = true
+	default:
+		return unsendable("it has no copy of the record, and offset %d of %s-%d is gone or has a newer record; set "+
+			"errors.deadletterqueue.copy.record.enable=true for the group", from.offset, from.topic, from.partition)
+	}
+	return nil
+}
+
+// readOriginal returns the record at an origin, or nil if there is none.
+func (r *router) readOriginal(ctx context.Context, t *target, from origin) (original *admin.ScannedRecord, err error) {
+	if from.partition < 0 || int(from.partition) >= len(t.Partitions) || from.offset < 0 {
+		return nil, nil
+	}
+	p := &t.Partitions[from.partition]
+	if _, isKnown := t.ends[p.Partition]; !isKnown {
+		end, err := r.retrier.OffsetAt(ctx, p, admin.AtHighWatermark)
+		if err != nil {
+			return nil, err
+		}
+		t.ends[p.Partition] = end
+	}
+	if from.offset >= t.ends[p.Partition] {
+		return nil, nil
+	}
+	keep := func(found *admin.ScannedRecord) error {
+		original = found
+		return nil
+	}
+	ranges := []admin.ScanRange{{PartitionState: *p, From: from.offset, To: from.offset + 1}}
+	err = admin.ReadRanges(ctx, r.retrier, keep, ranges...)
+	p.Leader = ranges[0].Leader // spares the next record a request to a former leader
+	if errors.Is(err, admin.ErrRecordsDeleted) {
+		return nil, nil
+	}
+	return original, err
+}

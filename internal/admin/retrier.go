@@ -1,0 +1,132 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// FailoverTimeout is long enough for a cluster with default settings to replace a leader that has crashed.
+const FailoverTimeout = 20 * time.Second
+
+// Retrier repeats the requests of one operation through leader changes. It is safe for concurrent use.
+type Retrier struct {
+	Client *kgo.Client
+	// Timeout is how long a request is repeated after its first failure.
+	Timeout time.Duration
+
+	// timedOut has the IDs of the leaders for which Timeout has passed, with their errors. The ID -1 stands for no
+	// leader. Without it, an operation would wait again for each of the many partitions of a broker that is down.
+	timedOut sync.Map
+}
+
+// AtLeader calls request until it succeeds, fails with an error that is not retriable, or the timeout passes. Between
+// the calls it updates p.Leader, to which request must send.
+func (r *Retrier) AtLeader(ctx context.Context, p *PartitionState, request func() error) error {
+	firstLeader := p.Leader
+	if _, isDown := r.timedOut.Load(p.Leader); isDown {
+		if err := r.findLeader(ctx, p); err != nil {
+			return err
+		}
+		if cause, isDown := r.timedOut.Load(p.Leader); isDown {
+			return cause.(error)
+		}
+	}
+	var firstFailure time.Time
+	for retries := 0; ; retries++ {
+		var err error = kerr.LeaderNotAvailable
+		if p.Leader >= 0 {
+			err = request()
+		}
+		if err == nil || IsRejection(err) {
+			return err
+		}
+		if retries == 0 {
+			firstFailure = time.Now()
+		} else if time.Since(firstFailure) > r.Timeout {
+			_, isResponse := errors.AsType[*kerr.Error](err)
+			leaderResponds := p.Leader >= 0 && (isResponse || errors.Is(err, errLogEndsEarly))
+			if !leaderResponds {
+				r.timedOut.Store(firstLeader, err)
+				r.timedOut.Store(p.Leader, err)
+			}
+			return err
+		}
+		if !chans.Sleep(ctx, backoff.After(retries, 20*time.Millisecond, time.Second)) {
+			return ctx.Err()
+		}
+		if err := r.findLeader(ctx, p); err != nil {
+			return err
+		}
+	}
+}
+
+// IsRejection reports whether err is a broker's response that a retry would not change.
+func IsRejection(err error) bool {
+	response, isResponse := errors.AsType[*kerr.Error](err)
+	// CORRUPT_MESSAGE counts as retriable, but a damaged segment stays damaged.
+	return isResponse && (!response.Retriable || response == kerr.CorruptMessage)
+}
+
+// findLeader updates p.Leader if a broker responds. It fails only if another topic now has the name.
+func (r *Retrier) findLeader(ctx context.Context, p *PartitionState) error {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	// Any broker is asked, because the bootstrap server may be the leader that has failed.
+	resp, err := RequestMetadata(ctx, r.Client, p.Topic)
+	if err != nil || len(resp.Topics) != 1 {
+		return nil
+	}
+	topic := resp.Topics[0]
+	if topic.ErrorCode == 0 && topic.TopicID != p.TopicID {
+		return fmt.Errorf("topic %s was deleted and created again", p.Topic)
+	}
+	p.Leader = -1 // stays if this broker does not know the topic, which may be new or deleted
+	for _, current := range topic.Partitions {
+		if current.Partition == p.Partition {
+			p.Leader = current.Leader
+		}
+	}
+	return nil
+}
+
+// OffsetsAt is like the function OffsetsAt, but retries, and has an error for each partition that has failed.
+func (r *Retrier) OffsetsAt(
+	ctx context.Context, partitions []PartitionState, timestamp int64,
+) (offsets PartitionNumbers, failed map[kafka.TopicPartition]error) {
+	offsets, missing := OffsetsAt(ctx, r.Client, partitions, timestamp)
+	failed = map[kafka.TopicPartition]error{}
+	for _, p := range partitions {
+		answered := offsets.Of(p.TopicPartition) >= 0 || (missing == nil && p.Leader >= 0)
+		if answered {
+			continue
+		}
+		offset, err := r.OffsetAt(ctx, &p, timestamp)
+		if err != nil {
+			failed[p.TopicPartition] = err
+		} else if offset >= 0 {
+			offsets[p.TopicPartition] = offset
+		}
+	}
+	return offsets, failed
+}
+
+// OffsetAt returns the first offset at or after a timestamp (Unix ms, AtHighWatermark or AtLogStart), or -1.
+func (r *Retrier) OffsetAt(ctx context.Context, p *PartitionState, timestamp int64) (int64, error) {
+	var found PartitionNumbers
+	err := r.AtLeader(ctx, p, func() (err error) {
+		partition := map[string][]int32{p.Topic: {p.Partition}}
+		found, err = listOffsetsOn(ctx, r.Client.Broker(int(p.Leader)), partition, timestamp, -1)
+		return err
+	})
+	return found.Of(p.TopicPartition), wrapFailure(fmt.Sprintf("list the offsets of %s-%d", p.Topic, p.Partition), err)
+}

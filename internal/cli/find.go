@@ -1,0 +1,255 @@
+package cli
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/search"
+	"github.com/stelelog/stele/internal/base/humanize"
+)
+
+const selectionHelp = `A record must meet all conditions. --from and --until take an offset, a time such as
+2026-01-31T10:00, or a duration back such as -1h. --where takes a jq expression on the value,
+which must be JSON or have a schema. A record matches if a result is neither false nor null.`
+
+// addSelectionFlags adds the flags with which find and redrive select records.
+func addSelectionFlags(cmd *cobra.Command, s *search.Selection) {
+	flags := cmd.Flags()
+	flags.Int32SliceVarP(&s.Partitions, "partition", "p", nil, "only these partitions")
+	flags.StringVarP(&s.From, "from", "f", "", "only records at or after this offset or time")
+	flags.StringVar(&s.Until, "until", "", "only records before this offset or time")
+	flags.IntVar(&s.Last, "last", 0, "only this many of the newest matches, of all partitions together")
+	flags.StringVarP(&s.Key, "key", "k", "", "only records with exactly this key")
+	flags.StringArrayVarP(&s.Headers, "header", "H", nil, "only records with this header, as NAME or NAME=VALUE (repeatable)")
+	flags.StringVar(&s.Text, "text", "", "only records with this text in the key, the value or a header, ignoring case")
+	flags.StringVarP(&s.Where, "where", "w", "", "only records whose value meets this jq expression")
+}
+
+// newSearch returns the search for the selection flags, or a usage error.
+func newSearch(cmd *cobra.Command, selection search.Selection, o search.Options) (*search.Search, error) {
+	// With an unset shell variable, --key "$ID" would otherwise select every record.
+	for _, name := range []string{"from", "until", "last", "key", "text", "where", "to"} {
+		if flag := cmd.Flags().Lookup(name); flag != nil && flag.Changed && flag.Value.String() == flag.DefValue {
+			return nil, usagef("--%s %q has no effect; give it a value, or leave it out", name, flag.DefValue)
+		}
+	}
+	s, err := search.New(selection, o)
+	if err != nil {
+		return nil, usageError{err}
+	}
+	return s, nil
+}
+
+type findOptions struct {
+	selection         search.Selection
+	count             int
+	format, isolation string
+}
+
+func newFind(e *env) *cobra.Command {
+	var o findOptions
+	cmd := &cobra.Command{
+		Use:   "find TOPIC",
+		Short: "Search a topic by time, key, header, text or a jq expression",
+		Long: `Search the records that a topic has now, and print the matches. No group is joined.
+
+` + selectionHelp + `
+
+The records of a partition are printed in order. With --last, all are sorted by time.
+--format has the same fields as in stele consume.
+
+The verdict goes to standard error. The exit status is 1 if matches may be missing, because
+a partition could not be read, or a record could not be decoded or evaluated.`,
+		Example: `  stele find orders --last 10
+  stele find orders --key customer-17 --from -24h
+  stele find orders --header trace-id=4bf92f --output json
+  stele find orders --where '.status == "failed" and .total > 100'`,
+		Args: cobra.ExactArgs(1),
+	}
+	addSelectionFlags(cmd, &o.selection)
+	schemas := addSchemaFlags(cmd)
+	flags := cmd.Flags()
+	flags.IntVarP(&o.count, "count", "n", 0, "stop after this many matches (0: no limit)")
+	flags.StringVar(&o.format, "format", "%T %p/%o %k %v", "output format of a record")
+	flags.StringVar(&o.isolation, "isolation", "read_committed",
+		"read_committed, or read_uncommitted to include aborted and open transactions")
+	completeFlag(cmd, "isolation", "read_committed", "read_uncommitted")
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return e.find(cmd, args[0], o, schemas) }
+	return cmd
+}
+
+// errEnoughMatches ends a search at --count.
+var errEnoughMatches = errors.New("enough matches")
+
+func (e *env) find(cmd *cobra.Command, name string, o findOptions, schemas *schemaFlags) error {
+	ctx := cmd.Context()
+	o.selection.Uncommitted = o.isolation == "read_uncommitted"
+	if !o.selection.Uncommitted && o.isolation != "read_committed" {
+		return usagef("--isolation %s: use read_committed or read_uncommitted", o.isolation)
+	}
+	if o.count < 0 {
+		return usagef("--count %d: expected a number of records, or 0 for no limit", o.count)
+	}
+	decoder, err := e.newDecoder(cmd, schemas)
+	if err != nil {
+		return err
+	}
+	print, err := e.recordPrinter(ctx, o.format, decoder, e.err)
+	if err != nil {
+		return err
+	}
+	status := newStatusLine(e.err)
+	s, err := newSearch(cmd, o.selection, search.Options{Decoder: decoder, Now: time.Now(), Progress: status.showRead})
+	if err != nil {
+		return err
+	}
+	client, dialer, err := e.connect(cmd.Flags())
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	retrier := &admin.Retrier{Client: client, Timeout: admin.FailoverTimeout}
+	topic, err := search.DescribeTopic(ctx, retrier, name)
+	if err != nil {
+		return dialer.Explain(err)
+	}
+	found, out := 0, bufio.NewWriterSize(e.out, 64<<10)
+	err = s.Find(ctx, retrier, topic, func(records []*admin.ScannedRecord) error {
+		release := status.hide()
+		defer release()
+		if o.count > 0 {
+			records = records[:min(len(records), o.count-found)]
+		}
+		for _, r := range records {
+			if err := print(out, printableRecord(name, r)); err != nil {
+				return err
+			}
+		}
+		found += len(records)
+		if err := out.Flush(); err != nil || o.count == 0 || found < o.count {
+			return err
+		}
+		return errEnoughMatches
+	})
+	status.clear()
+	return e.showFindVerdict(ctx, name, found, s.Report(), err)
+}
+
+// showFindVerdict says what a search that has ended with err has covered.
+func (e *env) showFindVerdict(ctx context.Context, topic string, found int, report search.Report, err error) error {
+	notes := report.Notes()
+	switch {
+	case errors.Is(err, errEnoughMatches):
+		notes = append(notes, "The search stopped at --count, so there may be more.")
+	case err != nil && ctx.Err() != nil:
+		e.incomplete(errors.New("the search was interrupted"))
+	case err != nil:
+		return err
+	}
+	fmt.Fprintf(e.err, "Found %s in %s, of %d searched.\n", humanize.Plural(found, "record"), topic, report.Read)
+	for _, note := range notes {
+		fmt.Fprintln(e.err, note)
+	}
+	for _, problem := range report.Problems() {
+		e.incomplete(errors.New(problem))
+	}
+	return nil
+}
+
+// printableRecord converts a record for recordPrinter.
+func printableRecord(topic string, r *admin.ScannedRecord) *kgo.Record {
+	converted := &kgo.Record{
+		Topic: topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
+		Timestamp: time.UnixMilli(r.Timestamp), Key: r.Key, Value: r.Value,
+	}
+	for _, h := range r.Headers {
+		converted.Headers = append(converted.Headers, kgo.RecordHeader{Key: string(h.Key), Value: h.Value})
+	}
+	return converted
+}
+
+// statusLine shows the progress of a scan. In a terminal it redraws one line, which unlike env.progress makes way for
+// records that are printed meanwhile. Elsewhere it writes a line now and then. It is safe for concurrent use.
+type statusLine struct {
+	w          io.Writer
+	inTerminal bool
+
+	mu          sync.Mutex
+	read, total int64
+	sent        int
+	shownAt     time.Time
+	visible     bool
+}
+
+func newStatusLine(w io.Writer) *statusLine {
+	file, isFile := w.(*os.File)
+	return &statusLine{w: w, inTerminal: isFile && isTerminal(file), shownAt: time.Now()}
+}
+
+func (s *statusLine) showRead(read, total int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.read, s.total = read, total
+	s.drawLocked()
+}
+
+func (s *statusLine) showSent(sent int) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.sent = sent
+	s.drawLocked()
+}
+
+// eraseLine moves the cursor of a terminal to the start of its line, and erases the line.
+const eraseLine = "\r\x1b[K"
+
+func (s *statusLine) drawLocked() {
+	interval := 30 * time.Second
+	if s.inTerminal {
+		interval = 200 * time.Millisecond
+	}
+	if time.Since(s.shownAt) < interval {
+		return
+	}
+	s.shownAt = time.Now()
+	var parts []string
+	if s.sent > 0 {
+		parts = append(parts, "sent "+humanize.Plural(s.sent, "record"))
+	}
+	if s.read > 0 {
+		parts = append(parts, fmt.Sprintf("searched %d of at most %d records", s.read, s.total))
+	}
+	if s.inTerminal {
+		fmt.Fprint(s.w, eraseLine, strings.Join(parts, ", "))
+		s.visible = true
+	} else {
+		fmt.Fprintln(s.w, "note:", strings.Join(parts, ", "))
+	}
+}
+
+// hide removes the line, and keeps it away until release is called.
+func (s *statusLine) hide() (release func()) {
+	s.mu.Lock()
+	if s.visible {
+		fmt.Fprint(s.w, eraseLine)
+		s.visible = false
+	}
+	return s.mu.Unlock
+}
+
+// clear removes the line at the end of the scan.
+func (s *statusLine) clear() {
+	release := s.hide()
+	release()
+}

@@ -1,0 +1,133 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/admin/redrive"
+	"github.com/stelelog/stele/internal/admin/search"
+)
+
+// redriveCommand has the flags of `stele redrive`, and what its preview passes on to its run.
+type redriveCommand struct {
+	request   redrive.Request
+	rate      int
+	schemas   *schemaFlags
+	confirm   confirmation
+	previewed *redrive.Job
+}
+
+func newRedrive(e *env) *cobra.Command {
+	c := &redriveCommand{confirm: confirmation{question: "Send these records?"}}
+	cmd := &cobra.Command{
+		Use:   "redrive TOPIC",
+		Short: "Return dead letters to their topics, or copy records to another topic",
+		Long: `Send the dead letters in TOPIC back to the topics and partitions that their headers name.
+The headers of Spring Kafka, Kafka Connect and share groups are known. With --to, send any
+records to one topic. Keys, values and headers stay as they are, and timestamps are new.
+Nothing is deleted from TOPIC.
+
+The command ends at the offsets at which it began, and sends no record twice. If it is
+interrupted or killed, run it again. A later redrive leaves out what was sent before. For
+that, it keeps a journal in the topic stele-redrive-TOPIC-journal.
+
+` + selectionHelp + `
+stele find, with the same conditions, shows the records.`,
+		Example: `  stele redrive orders-dlt --dry-run
+  stele redrive orders-dlt --key customer-17
+  stele redrive orders-dlt --from -2h --rate 100 --yes
+  stele redrive orders --where '.total > 1000' --to large-orders`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			c.request.Topic = args[0]
+			return e.redrive(cmd, c)
+		},
+	}
+	addSelectionFlags(cmd, &c.request.Selection)
+	c.schemas = addSchemaFlags(cmd)
+	flags := cmd.Flags()
+	flags.StringVar(&c.request.To, "to", "", "send all records to this topic, partitioned by key")
+	flags.BoolVar(&c.request.Again, "again", false, "include the records that an earlier redrive has sent")
+	flags.IntVar(&c.rate, "rate", 0, "send at most this many records per second (0: no limit)")
+	return e.destructive(cmd, &c.confirm)
+}
+
+func (e *env) redrive(cmd *cobra.Command, c *redriveCommand) error {
+	ctx := cmd.Context()
+	if c.rate < 0 {
+		return usagef("--rate %d: expected records per second, or 0 for no limit", c.rate)
+	}
+	decoder, err := e.newDecoder(cmd, c.schemas)
+	if err != nil {
+		return err
+	}
+	status := newStatusLine(e.err)
+	defer status.clear()
+	options := redrive.Options{
+		Search: search.Options{Decoder: decoder, Now: time.Now(), Progress: status.showRead},
+		Rate:   c.rate, Progress: status.showSent,
+	}
+	if _, err := newSearch(cmd, c.request.Selection, options.Search); err != nil {
+		return err
+	}
+	client, dialer, err := e.connect(cmd.Flags())
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	var r *redrive.Redrive
+	if c.previewed != nil {
+		r, err = redrive.Open(ctx, client, *c.previewed, options)
+	} else {
+		r, err = redrive.Plan(ctx, client, c.request, options)
+	}
+	var preview redrive.Report
+	if err == nil && c.confirm.previewing {
+		preview, err = r.Preview(ctx)
+	}
+	status.clear()
+	switch {
+	case ctx.Err() != nil:
+		return errors.New("interrupted; nothing was sent")
+	case err != nil:
+		return dialer.Explain(err)
+	case c.confirm.previewing:
+		c.previewed, c.confirm.nothingToDo = &r.Job, preview.NothingToDo()
+		return e.showRedrive(preview)
+	}
+
+	report, err := r.Run(ctx)
+	status.clear()
+	if showErr := e.showRedrive(report); showErr != nil || report.Finished {
+		return showErr
+	}
+	switch {
+	case errors.Is(err, redrive.ErrTakenOver):
+		return err
+	case ctx.Err() != nil:
+		err = errors.New("interrupted")
+	case err == nil:
+		err = errors.New(e.firstReasons(report.Problems()))
+	}
+	return fmt.Errorf("the redrive is not finished: %w; the same command continues it, and sends nothing twice", err)
+}
+
+func (e *env) showRedrive(report redrive.Report) error {
+	for _, problem := range report.Problems() {
+		e.incomplete(errors.New(problem))
+	}
+	if e.output == "json" {
+		return e.json(report)
+	}
+	e.printLine("%s", report.Verdict())
+	for _, note := range report.Notes() {
+		e.printLine("%s", note)
+	}
+	if report.DryRun {
+		e.printLine("Nothing was changed.")
+	}
+	return nil
+}

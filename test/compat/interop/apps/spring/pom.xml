@@ -1,0 +1,35 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<!-- Spring for Apache Kafka, for the application beside this file. test/harness/reference/kafka.sh resolves it as it does its own
+     pom.xml, when STELE_REFERENCE_POM says so. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>stele.test</groupId>
+  <artifactId>spring</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <properties>
+    <spring.kafka.version>4.2.0</spring.kafka.version>
+    <log4j.version>2.25.5</log4j.version>
+  </properties>
+  <dependencies>
+    <dependency>
+      <groupId>org.springframework.kafka</groupId>
+      <artifactId>spring-kafka</artifactId>
+      <version>${spring.kafka.version}</version>
+    </dependency>
+    <dependency>
+      <groupId>org.apache.logging.log4j</groupId>
+      <artifactId>log4j-slf4j-impl</artifactId>
+      <version>${log4j.version}</version>
+    </dependency>
+  </dependencies>
+  <build>
+    <plugins>
+      <plugin>
+        <groupId>org.apache.maven.plugins</groupId>
+        <artifactId>maven-dependency-plugin</artifactId>
+        <version>3.6.1</version>
+      </plugin>
+    </plugins>
+  </build>
+</project>
