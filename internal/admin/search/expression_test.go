@@ -1,7 +1,6 @@
 package search
 
 import (
-	"fmt"
 	"reflect"
 	"strings"
 	"testing"
@@ -28,6 +27,7 @@ func drawDocument(t *rapid.T) string {
 	}
 	forms := []string{
 		`{"a":#,"b":#}`, `{"c":#,"b":#,"a":#}`, ` { "a" : # , "a" : # } `, `{"\u0061":#,"b\\":#,"":#}`, `[#,#]`, "{\"b\":#\n}",
+		`[ # , [ ] , { } ]`, `{"a":[[{"\ud800\u0061":#}]]}`,
 	}
 	document := sentence(t, leaves, forms, 3)
 	if rapid.IntRange(0, 5).Draw(t, "damage") == 5 {
@@ -50,8 +50,8 @@ func drawExpression(t *rapid.T) string {
 }
 
 // results returns what an expression yields for a document, up to its first error.
-func results(e *expression, document string) (all []any) {
-	value, err := e.reads.parse(document)
+func results(e *expression, document string, parse func(string) (any, error)) (all []any) {
+	value, err := parse(document)
 	if err != nil {
 		return []any{err.Error()}
 	}
@@ -67,6 +67,14 @@ func results(e *expression, document string) (all []any) {
 	}
 }
 
+func emptyObjects(values []any) {
+	for _, value := range values {
+		if object, isObject := value.(map[string]any); isObject {
+			clear(object)
+		}
+	}
+}
+
 func TestParsingOnlyTheFieldsThatAnExpressionReadsChangesNoResult(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
@@ -76,12 +84,11 @@ func TestParsingOnlyTheFieldsThatAnExpressionReadsChangesNoResult(t *testing.T) 
 			if err != nil {
 				t.Fatalf("want %s to compile, got %v", text, err)
 			}
-			plain := &expression{fast.code, &fields{whole: true}}
-			got := []any{fmt.Sprint(fast.matches(t.Context(), []byte(document)))}
-			want := []any{fmt.Sprint(plain.matches(t.Context(), []byte(document)))}
-			// The result of select is its input, of which only the truth must be the same.
-			if !strings.HasPrefix(text, "select") {
-				got, want = append(got, results(fast, document)), append(want, results(plain, document))
+			got, want := results(fast, document, fast.reads.parse), results(fast, document, parseWhole)
+			// The result of select is its input, and an object matches whichever fields it has.
+			if strings.HasPrefix(text, "select") && !fast.reads.whole {
+				emptyObjects(got)
+				emptyObjects(want)
 			}
 			if !reflect.DeepEqual(got, want) {
 				t.Fatalf("%s on %q: got %#v, want %#v", text, document, got, want)

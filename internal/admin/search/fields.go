@@ -101,40 +101,62 @@ const maxJSONDepth = 10_000
 func (f *fields) parse(document string) (any, error) {
 	mayBeTooDeep := len(document) > maxJSONDepth && strings.Count(document, "[")+strings.Count(document, "{") > maxJSONDepth
 	// gjson does not limit the depth, and does not say what is wrong with a document.
-	if f.whole || mayBeTooDeep || !gjson.Valid(document) {
+	if mayBeTooDeep || !gjson.Valid(document) {
 		return parseWhole(document)
 	}
-	return f.extract(gjson.Parse(document))
+	return f.extract(gjson.Parse(document), 0)
 }
 
-func (f *fields) extract(value gjson.Result) (any, error) {
+// maxExtractDepth is the nesting from which encoding/json takes over. gjson scans the text again at each level.
+const maxExtractDepth = 4
+
+func (f *fields) extract(value gjson.Result, depth int) (any, error) {
 	switch {
 	case value.Type == gjson.Number:
 		return json.Number(value.Raw), nil
 	case value.Type == gjson.String:
-		return unquote(value)
+		return unquote(value), nil
 	case value.Type != gjson.JSON:
 		return value.Value(), nil // true, false or null
-	case f.whole || !value.IsObject():
+	case depth == maxExtractDepth:
 		return parseWhole(value.Raw)
+	case value.IsArray():
+		return extractArray(value, depth)
 	}
-	object := make(map[string]any, len(f.named))
+	object := map[string]any{}
 	var err error
 	// All fields are visited, because the last one counts if a name is repeated.
 	value.ForEach(func(key, member gjson.Result) bool {
-		// The names in f are identifiers, so it does not matter how gjson decodes invalid characters in other names.
-		if wanted := f.named[key.Str]; wanted != nil {
-			object[key.Str], err = wanted.extract(member)
+		wanted := f
+		if !f.whole {
+			wanted = f.named[key.Str] // these names are identifiers, which both libraries decode in the same way
+		}
+		if wanted != nil {
+			object[unquote(key)], err = wanted.extract(member, depth+1)
 		}
 		return err == nil
 	})
 	return object, err
 }
 
+func extractArray(array gjson.Result, depth int) (elements []any, err error) {
+	elements = []any{}
+	all := fields{whole: true}
+	array.ForEach(func(_, text gjson.Result) bool {
+		var element any
+		element, err = all.extract(text, depth+1)
+		elements = append(elements, element)
+		return err == nil
+	})
+	return elements, err
+}
+
 // unquote leaves escapes and invalid UTF-8 to encoding/json, because the two libraries repair them differently.
-func unquote(value gjson.Result) (any, error) {
-	if strings.Contains(value.Raw, `\`) || !utf8.ValidString(value.Raw) {
-		return parseWhole(value.Raw)
+func unquote(value gjson.Result) string {
+	if !strings.Contains(value.Raw, `\`) && utf8.ValidString(value.Raw) {
+		return value.Str
 	}
-	return value.Str, nil
+	var text string
+	_ = json.Unmarshal([]byte(value.Raw), &text) // the document has been validated
+	return text
 }

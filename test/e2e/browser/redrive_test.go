@@ -24,30 +24,33 @@ func TestDeadLettersAreFoundAndRedriven(t *testing.T) {
 	c.client = c.newClient(kgo.UnknownTopicRetries(-1))
 	_, err := kadm.NewClient(c.client).CreateTopics(t.Context(), 1, 1, nil, "orders", "orders-dlt")
 	must(t, err)
-	for i := range 20 {
+	for i := range 24 {
 		must(t, c.client.ProduceSync(t.Context(), &kgo.Record{
 			Topic: "orders-dlt", Value: fmt.Appendf(nil, `{"order":%d}`, i),
 			Headers: []kgo.RecordHeader{{Key: "kafka_dlt-original-topic", Value: []byte("orders")}},
 		}).FirstErr())
 	}
 
-	b.open("/topics/orders-dlt/messages", "20 records")
+	b.open("/topics/orders-dlt/messages", "24 records")
 	b.fill("[name=where]", ".order >= 8")
-	b.click("#seek button", "12 found in 20 records")
+	b.click("#seek button", "16 found in 24 records")
 	b.screenshot("find")
 
 	// At this rate the job takes more than one step, so the page must continue by itself.
 	b.open("/topics/orders-dlt/redrive", "Send records again")
 	b.fill("[name=where]", ".order >= 8", "[name=rate]", "1")
-	b.click("#redrive button", "Would send 12 records from orders-dlt to orders.")
+	b.click("#redrive button", "Would send 16 records from orders-dlt to orders.")
 	b.screenshot("redrive")
 	b.click("#next")
-	b.click("#stop")
-	b.await("!document.querySelector('#next').hidden")
-	b.click("#next", "of 12 records")
+	harness.Until(t, "the first records", func() bool {
+		ends, err := kadm.NewClient(c.client).ListEndOffsets(t.Context(), "orders")
+		return err == nil && ends["orders"][0].Offset > 1
+	})
+	b.click("#stop", "continues an unfinished redrive", "that an earlier run has sent")
+	b.click("#next", "Sent at least")
 	b.shows("The redrive is finished")
 	b.resize(390, 800)
 	b.fitsWindow()
-	b.open("/topics/orders/messages", "12 records")
+	b.open("/topics/orders/messages", "16 records")
 	b.fitsWindow()
 }

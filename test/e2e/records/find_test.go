@@ -2,7 +2,9 @@ package records
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -127,6 +129,21 @@ func TestFindSelectsByEachCondition(t *testing.T) {
 	s.write(newRecord("orders", 0, "not JSON"), newRecord("orders", 0, `{"n":"text"}`))
 	s.stele(1, "find orders --where .n+1==3", "Found 1 record in orders, of 10 searched",
 		"1 record could not be decoded, such as offset 4 of partition 0", "the expression failed on 1 record")
+}
+
+func TestConditionsApplyToDecodedRecordsAndARegistryThatIsDownIsReported(t *testing.T) {
+	s := start(t, 1)
+	s.stele(0, "topic create orders copy registered")
+	schema := filepath.Join(t.TempDir(), "order.avsc")
+	s.must(os.WriteFile(schema, []byte(`{"type":"record","name":"Order","fields":[{"name":"id","type":"int"}]}`), 0o644))
+	s.write(newRecord("orders", 0, "\x02"), newRecord("orders", 0, "\x54")) // the IDs 1 and 42
+	s.stele(0, "find orders --where .id==42 --value-schema "+schema, `{"id":42}`, "Found 1 record")
+	s.stele(0, "redrive orders --to copy --yes --text 42 --value-schema "+schema, "Sent 1 record")
+	s.expectValues("copy", "\x54")
+
+	s.write(newRecord("registered", 0, "\x00\x00\x00\x00\x01\x54"))
+	s.stele(1, "find registered --where .id==42", "no schema registry is in use")
+	s.stele(1, "find registered --text 42 --schema-registry http://"+harness.FreeAddr(t), "1 record could not be decoded")
 }
 
 func TestAbortedAndOpenTransactionsAreLeftOutAndCounted(t *testing.T) {
