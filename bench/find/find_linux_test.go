@@ -83,8 +83,10 @@ func BenchmarkFind(b *testing.B) {
 		b.Run(c.name, func(b *testing.B) {
 			var ours, theirs cost
 			for b.Loop() {
-				got := ours.run(b, harness.MustBinary(b), "find", "orders", "-b", node.Addr, "--format", "%v", "--where", c.where)
-				want := theirs.run(b, "sh", "-c", `kcat -C -q -e -b "$0" -t orders | jq -c "select($1)"`, node.Addr, c.where)
+				got := ours.run(b, harness.MustBinary(b), "find", "orders", "-b", node.Addr, "--format", "%v",
+					"--where", c.where)
+				want := theirs.run(b, "sh", "-c", `kcat -C -q -e -b "$0" -t orders | jq -c "select($1)"`,
+					node.Addr, c.where)
 				if len(got) == 0 || !bytes.Equal(got, want) {
 					b.Fatalf("got %d bytes of matches, want the same %d bytes as jq", len(got), len(want))
 				}

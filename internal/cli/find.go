@@ -31,7 +31,8 @@ func addSelectionFlags(cmd *cobra.Command, s *search.Selection) {
 	flags.StringVar(&s.Until, "until", "", "only records before this offset or time")
 	flags.IntVar(&s.Last, "last", 0, "only this many of the newest matches, of all partitions together")
 	flags.StringVarP(&s.Key, "key", "k", "", "only records with exactly this key")
-	flags.StringArrayVarP(&s.Headers, "header", "H", nil, "only records with this header, as NAME or NAME=VALUE (repeatable)")
+	flags.StringArrayVarP(&s.Headers, "header", "H", nil,
+		"only records with this header, as NAME or NAME=VALUE (repeatable)")
 	flags.StringVar(&s.Text, "text", "", "only records with this text in the key, the value or a header, ignoring case")
 	flags.StringVarP(&s.Where, "where", "w", "", "only records whose value meets this jq expression")
 }

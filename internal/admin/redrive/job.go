@@ -118,7 +118,8 @@ func Open(ctx context.Context, client *kgo.Client, job Job, o Options) (*Redrive
 		return nil, err
 	}
 	if r.source.ID.String() != job.TopicID {
-		return nil, fmt.Errorf("nothing was sent, because topic %s was deleted and created again since the preview", job.Topic)
+		return nil, fmt.Errorf("nothing was sent, because topic %s was deleted and created again since the preview",
+			job.Topic)
 	}
 	r.Job = job
 	return r, nil

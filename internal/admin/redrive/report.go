@@ -83,7 +83,8 @@ func (r Report) Notes() (notes []string) {
 	}
 	note(r.Unconfirmed, "This includes %s that an interrupted run was writing; only what has not arrived is sent.")
 	note(r.AlreadySent, "Left out %s that an earlier run has sent.")
-	note(r.WithoutHeaders, "The original of %s is gone. The dead letter's copy is sent, which may lack the original headers.")
+	note(r.WithoutHeaders,
+		"The original of %s is gone. The dead letter's copy is sent, which may lack the original headers.")
 	if r.DryRun && r.Records > 0 {
 		notes = append(notes, "Every group that reads a target topic gets the records, not only the group that failed.")
 	}
@@ -93,7 +94,8 @@ func (r Report) Notes() (notes []string) {
 // Problems returns the reasons why selected records may not have been sent exactly once.
 func (r Report) Problems() (problems []string) {
 	if f := r.Unsendable; f.Count > 0 {
-		problems = append(problems, fmt.Sprintf("%s cannot be sent, such as %s", humanize.Plural(f.Count, "record"), f.Example))
+		problems = append(problems,
+			fmt.Sprintf("%s cannot be sent, such as %s", humanize.Plural(f.Count, "record"), f.Example))
 	}
 	return slices.Concat(problems, r.Doubts, r.Search.Problems())
 }

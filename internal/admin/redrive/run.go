@@ -221,7 +221,9 @@ func (r *run) planRound(ctx context.Context, f *draft) (*round, error) {
 		targets = append(targets, *b.to)
 	}
 	ends, failed := r.retrier.OffsetsAt(ctx, targets, admin.AtHighWatermark)
-	planned := &round{Partition: f.partition, Destination: r.destination, ProducerID: r.producer.ID, Epoch: r.producer.Epoch}
+	planned := &round{
+		Partition: f.partition, Destination: r.destination, ProducerID: r.producer.ID, Epoch: r.producer.Epoch,
+	}
 	for _, b := range f.batches {
 		if err := failed[b.to.TopicPartition]; err != nil {
 			return nil, err

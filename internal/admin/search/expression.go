@@ -27,7 +27,8 @@ func compile(text string, onlySimple bool) (*expression, error) {
 		return nil, fmt.Errorf("the console accepts expressions of up to %d bytes; use `stele find`", maxSimpleLength)
 	}
 	invalid := func(cause error) error {
-		return fmt.Errorf("the expression is not valid jq: %w; an example is `.status == \"failed\" and .total > 100`", cause)
+		return fmt.Errorf("the expression is not valid jq: %w; an example is `.status == \"failed\" and .total > 100`",
+			cause)
 	}
 	query, err := gojq.Parse(text)
 	if err != nil {

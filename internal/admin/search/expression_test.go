@@ -118,7 +118,8 @@ func TestEverydayExpressionsRunInTheConsoleAndParseOnlyTheirFields(t *testing.T)
 			t.Fatalf("want the console to accept %s, got %v", text, err)
 		}
 		if got, err := e.matches(t.Context(), []byte(order)); got != want || err != nil || e.reads.whole {
-			t.Errorf("%s: got %t and %v (whole value: %t), want %t from its fields alone", text, got, err, e.reads.whole, want)
+			t.Errorf("%s: got %t and %v (whole value: %t), want %t from its fields alone",
+				text, got, err, e.reads.whole, want)
 		}
 	}
 }

@@ -90,7 +90,8 @@ func New(selection Selection, o Options) (*Search, error) {
 	all := interval{math.MinInt64, math.MaxInt64}
 	s := &Search{selection: selection, o: o, offsets: all, times: all, lowerText: bytes.ToLower([]byte(selection.Text))}
 	if selection.Last < 0 || selection.Last > MaxLast {
-		return nil, fmt.Errorf("cannot select the last %d records: choose 1 to %d, or a time range", selection.Last, MaxLast)
+		return nil, fmt.Errorf("cannot select the last %d records: choose 1 to %d, or a time range",
+			selection.Last, MaxLast)
 	}
 	if err := parseBound(selection.From, "earliest", o.Now, &s.offsets.first, &s.times.first); err != nil {
 		return nil, err

@@ -90,7 +90,8 @@ func redriveToSpring(s *stage) {
 	}
 	shop.mu.Lock()
 	defer shop.mu.Unlock()
-	got := slices.DeleteFunc(slices.Clone(shop.lines), func(line string) bool { return !strings.HasPrefix(line, "handled ") })
+	got := slices.DeleteFunc(slices.Clone(shop.lines),
+		func(line string) bool { return !strings.HasPrefix(line, "handled ") })
 	slices.Sort(got)
 	slices.Sort(want)
 	if !slices.Equal(got, want) {

@@ -91,7 +91,8 @@ func (s *site) fill(topic string, partitions, count int) {
 }
 
 func (s *site) deleteBelow(topic string, offset int64) {
-	deleted, err := kadm.NewClient(s.client).DeleteRecords(s.Context(), kadm.Offsets{topic: {0: {Topic: topic, At: offset}}})
+	deleted, err := kadm.NewClient(s.client).DeleteRecords(s.Context(),
+		kadm.Offsets{topic: {0: {Topic: topic, At: offset}}})
 	s.must(err)
 	s.must(deleted.Error())
 }
@@ -201,7 +202,8 @@ func TestFindOutlastsALeaderAndNamesWhatItCouldNotRead(t *testing.T) {
 	}
 
 	found, report = s.findAll("single", time.Second, func() {})
-	if len(found) != 40 || len(report.Unread) != 1 || !strings.Contains(report.Unread[0], "nothing was read of partitions") {
+	if len(found) != 40 || len(report.Unread) != 1 ||
+		!strings.Contains(report.Unread[0], "nothing was read of partitions") {
 		t.Errorf("got records of %d partitions and %q, want 40, and one line for the others", len(found), report.Unread)
 	}
 

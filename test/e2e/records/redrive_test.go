@@ -52,7 +52,8 @@ func (s *site) expectValues(topic, want string) {
 
 // deadLetter returns a record as Kafka Connect writes it to partition 0 of the topic origin+"-dlt".
 func deadLetter(origin string, partition int, value string) *kgo.Record {
-	return newRecord(origin+"-dlt", 0, value, "__connect.errors.topic", origin, "__connect.errors.partition", fmt.Sprint(partition))
+	return newRecord(origin+"-dlt", 0, value,
+		"__connect.errors.topic", origin, "__connect.errors.partition", fmt.Sprint(partition))
 }
 
 func TestDeadLettersReturnIntactToThePartitionThatTheirHeadersName(t *testing.T) {
@@ -60,9 +61,11 @@ func TestDeadLettersReturnIntactToThePartitionThatTheirHeadersName(t *testing.T)
 	s.stele(0, "topic create orders orders-dlt --partitions 4")
 	letters := []*kgo.Record{ // by original partition
 		deadLetter("orders", 0, "\x00\xff"),
-		newRecord("orders-dlt", 0, "", "kafka_dlt-original-topic", "upstream", "kafka_dlt-original-partition", "\x00\x00\x00\x00",
+		newRecord("orders-dlt", 0, "",
+			"kafka_dlt-original-topic", "upstream", "kafka_dlt-original-partition", "\x00\x00\x00\x00",
 			"kafka_dlt-original-topic", "orders", "kafka_dlt-original-partition", "\x00\x00\x00\x01"),
-		newRecord("orders-dlt", 1, "retried", "kafka_original-topic", "orders", "kafka_original-partition", "\x00\x00\x00\x02",
+		newRecord("orders-dlt", 1, "retried",
+			"kafka_original-topic", "orders", "kafka_original-partition", "\x00\x00\x00\x02",
 			"kafka_original-topic", "orders-retry", "kafka_original-partition", "\x00\x00\x00\x00"),
 		newRecord("orders-dlt", 2, "", "kafka_dlt-original-topic", "upstream", "__connect.errors.topic", "orders",
 			"__connect.errors.partition", "3"),
@@ -77,7 +80,8 @@ func TestDeadLettersReturnIntactToThePartitionThatTheirHeadersName(t *testing.T)
 	returned := s.read("orders")
 	for _, r := range returned {
 		want := letters[r.Partition]
-		if len(returned) != 4 || !reflect.DeepEqual([]any{r.Key, r.Value, r.Headers}, []any{want.Key, want.Value, want.Headers}) {
+		if len(returned) != 4 ||
+			!reflect.DeepEqual([]any{r.Key, r.Value, r.Headers}, []any{want.Key, want.Value, want.Headers}) {
 			t.Errorf("got %d records with %+v, want 4 with %+v", len(returned), r, want)
 		}
 	}
@@ -140,7 +144,9 @@ func TestARejectedRecordIsSentOnceItsTopicAcceptsIt(t *testing.T) {
 	s.expectValues("orders", "a b "+large)
 }
 
-func runRedrive(ctx context.Context, client *kgo.Client, request redrive.Request, o redrive.Options) (redrive.Report, error) {
+func runRedrive(
+	ctx context.Context, client *kgo.Client, request redrive.Request, o redrive.Options,
+) (redrive.Report, error) {
 	planned, err := redrive.Plan(ctx, client, request, o)
 	if err != nil {
 		return redrive.Report{}, err
