@@ -123,6 +123,7 @@ var layers = []layer{
 	{"consumer", "record dialcheck", 0},
 	{"clientconfig", "authn consumer", 0},
 
+	{"admin/linewriter", "", 0},
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
 	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
 	{"admin/payload", "", 0},

@@ -53,6 +53,7 @@ func installClient(t *testing.T, dir, addr string) {
 func TestDocumentedCommandsPrintTheDocumentedOutput(t *testing.T) {
 	for _, page := range []string{
 		"README.md", "docs/tutorial/getting-started.md", "docs/how-to/find.md", "docs/how-to/redrive.md",
+		"docs/how-to/record-formats.md",
 	} {
 		t.Run(page, func(t *testing.T) {
 			dir := startNode(t)
