@@ -124,6 +124,8 @@ func (h *Handler) routes() *http.ServeMux {
 		"POST /topics/{topic}/trim":      trimTopic,
 		"POST /topics/{topic}/delete":    deleteTopic,
 		"GET /topics/{topic}/messages":   messagesPage,
+		"GET /topics/{topic}/redrive":    redrivePage,
+		"POST /topics/{topic}/redrive":   sendRedriveStep,
 		"GET /topics/{topic}/produce":    producePage,
 		"POST /topics/{topic}/produce":   produce,
 		"GET /topics/{topic}/p/{p}":      readingRecords(partitionPage),

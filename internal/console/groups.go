@@ -192,7 +192,7 @@ func (r *request) planReset(topics []string) (changes []admin.OffsetChange, err 
 	}
 	var target admin.ResetTarget
 	for _, topic := range topics {
-		selection, err := r.selection(topic)
+		selection, err := r.chosenPartitions(topic)
 		if err != nil {
 			return nil, err
 		}

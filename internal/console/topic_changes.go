@@ -34,7 +34,7 @@ func trimPage(r *request) error {
 }
 
 func (r *request) planTrim(topic string) (*admin.Trim, error) {
-	selection, err := r.selection(topic)
+	selection, err := r.chosenPartitions(topic)
 	if err != nil {
 		return nil, err
 	}
@@ -45,8 +45,8 @@ func (r *request) planTrim(topic string) (*admin.Trim, error) {
 	return admin.PlanTrim(r.ctx, r.client, selection, before)
 }
 
-// selection returns the partitions of a topic that the parameter partitions lists, or all if it is empty.
-func (r *request) selection(topic string) (admin.Selection, error) {
+// chosenPartitions returns the partitions of a topic that the parameter partitions lists, or all if it is empty.
+func (r *request) chosenPartitions(topic string) (admin.Selection, error) {
 	list := strings.TrimSpace(r.param("partitions"))
 	if list == "" {
 		return admin.Selection{Topic: topic}, nil
