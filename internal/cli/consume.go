@@ -30,6 +30,7 @@ type consumeOptions struct {
 	count      int64
 	format     string
 	isolation  string
+	schemas    *schemaFlags
 
 	shareGroup, acknowledge string
 }
@@ -43,7 +44,12 @@ func newConsume(e *env) *cobra.Command {
 
 --format accepts these fields: %k key, %v value, %h headers, %t topic, %p partition,
 %o offset, %e leader epoch, %T timestamp, %% percent, \n and \t. --format json and
---output json print one JSON object per record.
+--output json print one JSON object per record, from which "produce --format json" restores
+the record exactly.
+
+Avro, Protobuf and JSON Schema records are printed as JSON if the profile or --schema-registry
+names a registry, or --value-schema a file. A record that cannot be decoded is printed as
+bytes, with the reason.
 
 If retention, an unclean election, a recreated topic or the group moves the position, the
 old offset, the new offset and the cause are printed to standard error. A partition that
@@ -61,6 +67,7 @@ records of a group, use --count: with "| head", the records left in the pipe are
 the group.`,
 		Example: `  stele consume greetings --from earliest --stop-at-end
   stele consume orders --group billing
+  stele consume orders --stop-at-end --value-schema order.proto
   stele consume jobs --share-group workers --count 10
   stele consume orders --from -1h --format '%p/%o@%e %k = %v'
   stele consume orders --partition 0 --from 1000 --count 10 --output json`,
@@ -82,6 +89,7 @@ the group.`,
 	flags.Int64VarP(&o.count, "count", "n", 0, "stop after this many records (0: no limit)")
 	flags.StringVar(&o.format, "format", "%v", "output format of a record")
 	flags.StringVar(&o.isolation, "isolation", "read_committed", "read_committed or read_uncommitted")
+	o.schemas = addSchemaFlags(cmd)
 	completeFlag(cmd, "isolation", "read_committed", "read_uncommitted")
 	completeFlag(cmd, "from", "earliest", "latest")
 	return cmd
@@ -150,12 +158,18 @@ func (o *consumeOptions) outputBufferSize() int {
 }
 
 func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
-	if e.output == "json" {
-		o.format = "json"
-	}
-	print, err := recordPrinter(o.format)
+	decoder, err := e.newDecoder(cmd, o.schemas)
 	if err != nil {
 		return err
+	}
+	notes := &lockedWriter{w: e.err}
+	print, err := e.recordPrinter(cmd.Context(), o.format, decoder, notes)
+	if err != nil {
+		return err
+	}
+	defaultFormat := !cmd.Flags().Changed("format") && e.output != "json"
+	if defaultFormat && e.outputIsRedirected() {
+		print = warnOfLoss(print, notes)
 	}
 	if o.shareGroup != "" {
 		return e.consumeShare(cmd, o, print)
@@ -174,7 +188,6 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 		return usagef("--count %d: expected a number of records, or 0 for no limit", o.count)
 	}
 	ctx := cmd.Context()
-	notes := &lockedWriter{w: e.err}
 	partitions, ids, err := e.findPartitions(cmd, &o, notes)
 	if err != nil {
 		return o.noteInterrupt(ctx, notes, err)
