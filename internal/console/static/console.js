@@ -128,6 +128,22 @@ function stopScan() {
   $("#next").focus();
 }
 
+// Leaving the page stops a redrive. A browser that keeps the page for its Back button would let the step run on.
+
+let redriveStep;
+
+function cancelRedriveStep() {
+  if (!redriveStep) return;
+  redriveStep.onabort = null; // htmx would report the cancellation as an error
+  redriveStep.abort();
+}
+
+document.addEventListener("htmx:beforeSend", ({ target, detail }) => {
+  if (target.matches("#next[hx-post]")) redriveStep = detail.xhr;
+});
+addEventListener("beforeunload", cancelRedriveStep);
+addEventListener("pagehide", cancelRedriveStep); // mobile browsers have no beforeunload
+
 // Forms whose fields depend on a choice
 
 function adaptForms() {

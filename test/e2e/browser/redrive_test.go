@@ -47,6 +47,7 @@ func TestDeadLettersAreFoundAndRedriven(t *testing.T) {
 		return err == nil && ends["orders"][0].Offset > 1
 	})
 	b.click("#stop", "continues an unfinished redrive", "that an earlier run has sent")
+	// If the stopped step had run on, the rest would fit into one step, and no count would be shown.
 	b.click("#next", "Sent at least")
 	b.shows("The redrive is finished")
 	b.resize(390, 800)
