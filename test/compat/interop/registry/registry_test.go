@@ -55,7 +55,7 @@ func await(t *testing.T, status int, url, schema string) (body string) {
 }
 
 // TestKarapaceKeepsItsSchemasInStele registers schemas, restarts both servers, and reads the schemas back. The web
-// console then decodes a record with one of them.
+// console then decodes a record with one of them, and the guide's commands encode and decode another.
 func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	install := exec.Command("./karapace.sh")
 	install.Stderr = os.Stderr
@@ -65,15 +65,19 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	broker, console, port := harness.FreeAddr(t), harness.FreeAddr(t), harness.FreePort(t)
 	registry := fmt.Sprint("http://127.0.0.1:", port)
 
-	var settings map[string]any
-	must(t, json.Unmarshal([]byte(harness.CodeBlocks(t, "../../../../docs/how-to/schema-registry.md", "")[0].Text),
-		&settings))
-	settings["bootstrap_uri"], settings["replication_factor"] = broker, 1
-	settings["host"], settings["advertised_hostname"], settings["port"] = "127.0.0.1", "127.0.0.1", port
-	text, err := json.Marshal(settings)
-	must(t, err)
-	config, log := filepath.Join(dir, "karapace.json"), filepath.Join(dir, "karapace.log")
-	must(t, os.WriteFile(config, text, 0o600))
+	blocks := harness.CodeBlocks(t, "../../../../docs/how-to/schema-registry.md", "")
+	local := strings.NewReplacer("10.0.0.1:9092", broker, "10.0.0.5", "127.0.0.1", "8081", fmt.Sprint(port),
+		"FACTOR=3", "FACTOR=1", "python3 -m", "exec python3 -m")
+	must(t, os.Symlink(harness.MustBinary(t), filepath.Join(dir, "stele")))
+	// shell runs a code block of the guide.
+	shell := func(block int) *exec.Cmd {
+		cmd := exec.Command("sh", "-ec", local.Replace(blocks[block].Text))
+		cmd.Dir = dir
+		cmd.Env = append(os.Environ(), "PYTHONPATH="+home, "STELE_CONFIG_DIR="+dir, "STELE_PROFILE=",
+			"PATH="+dir+":"+filepath.Join(home, "env/bin")+":"+os.Getenv("PATH"))
+		return cmd
+	}
+	log := filepath.Join(dir, "karapace.log")
 
 	var node harness.Node
 	var karapace *harness.Process
@@ -83,9 +87,7 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 			"console.schema.registry.url="+registry))
 		_, err := node.WaitReady(timeout)
 		must(t, err)
-		cmd := exec.Command(filepath.Join(home, "env/bin/python"), "-m", "karapace.karapace_all", config)
-		cmd.Dir = home
-		karapace, err = harness.StartProcess(cmd, log)
+		karapace, err = harness.StartProcess(shell(0), log)
 		must(t, err)
 	}
 	t.Cleanup(func() {
@@ -129,5 +131,10 @@ func TestKarapaceKeepsItsSchemasInStele(t *testing.T) {
 	page := await(t, http.StatusOK, "http://"+console+"/topics/orders/p/0/0", "")
 	if !strings.Contains(page, "teapot") || !strings.Contains(page, "&#34;item&#34;") {
 		t.Errorf("the console does not show the decoded record:\n%s", page)
+	}
+
+	out, err = shell(1).CombinedOutput()
+	if want := strings.TrimSpace(blocks[2].Text); err != nil || !strings.Contains(string(out), want) {
+		t.Errorf("the guide's commands ended with %v, and printed:\n%s\nwant %s", err, out, want)
 	}
 }
