@@ -215,8 +215,8 @@ func (e *env) withAdmin(
 	})
 }
 
-// withClient runs work with a client and a timeout, and adds connection advice to its error. It stops early if an
-// advertised address is unreachable.
+// withClient runs work with a client and a timeout, and adds connection advice to its error. It stops early if no
+// advertised address is reachable.
 func (e *env) withClient(
 	ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kgo.Client) error,
 ) error {
@@ -225,7 +225,7 @@ func (e *env) withClient(
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := d.CancelWhenUnreachable(ctx)
+	ctx, cancel := cancelWhenAllUnreachable(ctx, client, d)
 	defer cancel()
 	ctx, stop := context.WithTimeout(ctx, 2*admin.RequestTimeout)
 	defer stop()
@@ -233,7 +233,7 @@ func (e *env) withClient(
 	return d.Explain(err)
 }
 
-// cancelWhenAllUnreachable returns a context for long work, which is cancelled if no broker responds at its advertised
+// cancelWhenAllUnreachable returns a context that is cancelled if no broker responds at its advertised
 // address. One unreachable broker is no reason to stop: a killed broker stays in the metadata until it is fenced.
 func cancelWhenAllUnreachable(ctx context.Context, client *kgo.Client, d *admin.Dialer) (context.Context, func()) {
 	ctx, cancel := context.WithCancelCause(ctx)

@@ -87,7 +87,7 @@ func (e *env) shareMember(
 		return 0, err
 	}
 	defer client.Close() // leaves the group
-	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
+	ctx, cancel := cancelWhenAllUnreachable(cmd.Context(), client, d)
 	defer cancel()
 	out := bufio.NewWriterSize(e.out, 64<<10)
 	for remaining >= 2*size-1 {

@@ -61,7 +61,7 @@ func (e *env) explainGroup(
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := d.CancelWhenUnreachable(cmd.Context())
+	ctx, cancel := cancelWhenAllUnreachable(cmd.Context(), client, d)
 	defer cancel()
 	collector := snapshot.NewGroupCollector(client, group, since)
 	for again := false; ; again = true {
