@@ -136,7 +136,9 @@ func checkHeader(b Batch, opts *ValidateOptions) error {
 	if client && b.BaseOffset() != 0 {
 		return invalidBatch("base offset of a produced batch must be 0, not %d", b.BaseOffset())
 	}
-	if opts.MaxMessageBytes >= 0 && len(b) > opts.MaxMessageBytes {
+	// A marker has 78 bytes. If a lower limit rejected the marker, its transaction would stay open for ever.
+	isMarker := !client && b.IsControl()
+	if opts.MaxMessageBytes >= 0 && len(b) > opts.MaxMessageBytes && !isMarker {
 		return &TooLargeError{Size: len(b), Max: opts.MaxMessageBytes}
 	}
 	if err := b.VerifyCRC(); err != nil {

@@ -78,6 +78,15 @@ func TestOnlyEndMarkersAreCheckedAgainstTheProducerEpoch(t *testing.T) {
 	expectPrinted(t, "the error for a control record without a type", err, want.Error())
 }
 
+func TestATransactionEndsWhateverTheLimitOnMessages(t *testing.T) {
+	c := DefaultConfig()
+	c.MaxMessageBytes = 70
+	options := validateOptions(&c, &AppendOptions{Origin: OriginCoordinator})
+	options.Now = ts0
+	_, err := record.ValidateForAppend(record.NewEndTxnBatch(record.EndTxnMarker{ProducerID: 1}, ts0), options)
+	expectCause(t, "the error for a marker of 78 bytes", err, nil)
+}
+
 func TestAFollowerAppendDescribesWhatItStored(t *testing.T) {
 	x := newTester(t, DefaultConfig()).open(startAt(10))
 	info := x.replicate(placedAt(exactly(100, ts0+9), 12, 0), placedAt(exactly(120, ts0), 13, 0))
