@@ -209,6 +209,8 @@ func (s *session) recordTopicsAndGroups() {
 	s.record("topic list", "orders    3")
 	s.record("produce orders --partition 0")
 	s.record("consume orders --partition 0 --from earliest --stop-at-end", "secret")
+	s.record("find orders --text secret", "secret")
+	s.record("redrive orders --to payments --dry-run")
 	s.record("topic describe orders", "retention.ms")
 	s.record("partition elect orders-0")
 	s.record("partition salvage orders-0")
