@@ -73,6 +73,30 @@ func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) (
 	return topics, nil
 }
 
+// DescribeTopicState is ListTopicStates for one topic. The result has at least one partition.
+func DescribeTopicState(ctx context.Context, client *kgo.Client, name string) (TopicState, error) {
+	topics, err := ListTopicStates(ctx, client, name)
+	if err != nil {
+		return TopicState{}, err
+	}
+	if len(topics) != 1 || len(topics[0].Partitions) == 0 {
+		return TopicState{}, fmt.Errorf("describe topic %s: the response has no partitions; try again", name)
+	}
+	return topics[0], nil
+}
+
+// PartitionByID returns the partition with a number that a user or a record has given. It fails if there is none.
+func (t TopicState) PartitionByID(id int32) (PartitionState, error) {
+	if id < 0 || int(id) >= len(t.Partitions) {
+		return PartitionState{}, noSuchPartition(t.Name, id, len(t.Partitions))
+	}
+	return t.Partitions[id], nil
+}
+
+func noSuchPartition(topic string, id int32, count int) error {
+	return fmt.Errorf("topic %s has no partition %d, only 0 to %d", topic, id, count-1)
+}
+
 // reconnecting sends a read-only request to one broker, and repeats it once if it fails quickly: a client does
 // not notice that a broker has restarted until it uses the old connection.
 type reconnecting struct{ *kgo.Broker }
@@ -147,20 +171,22 @@ func OffsetsAt(
 		})
 }
 
+// newListOffsetsAt is NewListOffsets with the same timestamp for the listed partitions of each topic.
+func newListOffsetsAt(topics map[string][]int32, timestamp int64) *kmsg.ListOffsetsRequest {
+	timestamps := PartitionNumbers{}
+	for topic, ids := range topics {
+		for _, id := range ids {
+			timestamps[kafka.TopicPartition{Topic: topic, Partition: id}] = timestamp
+		}
+	}
+	return NewListOffsets(timestamps)
+}
+
 func listOffsetsOn(
 	ctx context.Context, broker *kgo.Broker, topics map[string][]int32, timestamp int64, replicaID int32,
 ) (PartitionNumbers, error) {
-	req := kmsg.NewPtrListOffsetsRequest()
+	req := newListOffsetsAt(topics, timestamp)
 	req.ReplicaID, req.TimeoutMillis = replicaID, int32(QueryTimeout.Milliseconds())
-	for topic, partitions := range topics {
-		t := kmsg.ListOffsetsRequestTopic{Topic: topic}
-		for _, id := range partitions {
-			p := kmsg.NewListOffsetsRequestTopicPartition()
-			p.Partition, p.Timestamp = id, timestamp
-			t.Partitions = append(t.Partitions, p)
-		}
-		req.Topics = append(req.Topics, t)
-	}
 	resp, err := req.RequestWith(ctx, reconnecting{broker})
 	if err != nil {
 		return nil, err

@@ -44,13 +44,16 @@ func (l ConfigLoss) String() string {
 	return text
 }
 
-// deletingSettings maps the topic settings that can delete records to the broker settings that give their defaults.
-var deletingSettings = map[string]string{
-	"cleanup.policy":        "log.cleanup.policy",
-	"min.compaction.lag.ms": "log.cleaner.min.compaction.lag.ms",
-	"remote.storage.enable": "",
-	"retention.bytes":       "log.retention.bytes",
-	"retention.ms":          "log.retention.ms",
+// deletingSettings are the topic settings that can delete records.
+var deletingSettings = []string{
+	"cleanup.policy", "min.compaction.lag.ms", "remote.storage.enable", "retention.bytes", "retention.ms",
+}
+
+// brokerDefaultsOf returns the broker settings that give a topic setting its default, in the order of their precedence.
+// Only the first can be changed while the brokers run, and it has the unit of the topic setting.
+func brokerDefaultsOf(topicSetting string) []config.Alternate {
+	definition, _ := config.TopicDef(topicSetting)
+	return definition.Alternates
 }
 
 // ConfigLosses returns the losses that changes would cause, sorted by topic, and changes nothing. For a broker or all
@@ -116,9 +119,14 @@ func newSettingsChange(client *kgo.Client, target ConfigTarget, changes []kadm.A
 		c.level = kmsg.ConfigSourceDynamicBrokerConfig
 		c.broker = client.Broker(int(target.Broker))
 	}
-	for topicSetting, name := range deletingSettings {
-		if target.Topic != "" {
-			name = topicSetting
+	for _, topicSetting := range deletingSettings {
+		name := topicSetting
+		if target.Topic == "" {
+			defaults := brokerDefaultsOf(topicSetting)
+			if len(defaults) == 0 {
+				continue
+			}
+			name = defaults[0].Name
 		}
 		for _, change := range changes {
 			if change.Name == name {
@@ -136,9 +144,7 @@ func (c *settingsChange) describe(ctx context.Context, topics []TopicState) (map
 	request := &kmsg.DescribeConfigsRequest{IncludeSynonyms: true}
 	for _, topic := range topics {
 		resource := kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic.Name}
-		for name := range deletingSettings {
-			resource.ConfigNames = append(resource.ConfigNames, name)
-		}
+		resource.ConfigNames = deletingSettings
 		request.Resources = append(request.Resources, resource)
 	}
 	response, err := request.RequestWith(ctx, c.broker)
@@ -177,17 +183,14 @@ func (c *settingsChange) apply(ctx context.Context, settings []describedSetting)
 	return before, after
 }
 
-// retentionUnits has the broker settings that give retention.ms in another unit, in the order of their precedence.
-var retentionUnits = []struct {
-	name string
-	unit time.Duration
-}{{"log.retention.minutes", time.Minute}, {"log.retention.hours", time.Hour}}
+// retentionUnits returns the broker settings that give retention.ms in minutes and in hours.
+func retentionUnits() []config.Alternate { return brokerDefaultsOf("retention.ms")[1:] }
 
 // inTopicUnit converts the value of a broker setting to the unit of its topic setting.
 func inTopicUnit(name, value string) string {
-	for _, setting := range retentionUnits {
-		if setting.name == name {
-			return strconv.FormatInt(ParseOr(value, -1)*setting.unit.Milliseconds(), 10)
+	for _, setting := range retentionUnits() {
+		if setting.Name == name {
+			return strconv.FormatInt(ParseOr(value, -1)*setting.Factor, 10)
 		}
 	}
 	return value
@@ -222,9 +225,9 @@ func (c *settingsChange) staticRetention(ctx context.Context, otherwise string) 
 	defer cancel()
 	// This fails for a user without DESCRIBE_CONFIGS on the cluster.
 	settings, _ := DescribeConfigs(ctx, c.client, ConfigTarget{Broker: cluster.Brokers[0].NodeID})
-	for _, candidate := range retentionUnits {
+	for _, candidate := range retentionUnits() {
 		for _, setting := range settings {
-			if setting.Key == candidate.name && setting.Value != nil {
+			if setting.Key == candidate.Name && setting.Value != nil {
 				return inTopicUnit(setting.Key, *setting.Value)
 			}
 		}

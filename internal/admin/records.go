@@ -34,10 +34,34 @@ type ScannedRecord struct {
 	Codec         record.Codec
 	ProducerID    int64 // -1 if none
 	ProducerEpoch int16
-	// Transaction is "committed", "aborted", "unstable" (at or above the last stable offset), or "" for none.
+	// Transaction is TransactionCommitted, TransactionAborted, TransactionUnstable, or "" for none.
 	Transaction string
 
 	order int64 // monotonic within a partition, so that the records of a page are contiguous in each
+}
+
+// The values of ScannedRecord.Transaction.
+const (
+	TransactionCommitted = "committed"
+	TransactionAborted   = "aborted"
+	TransactionUnstable  = "unstable" // at or above the last stable offset
+)
+
+// IsUncommitted reports whether the record belongs to a transaction that was aborted, or that may still be.
+func (r *ScannedRecord) IsUncommitted() bool {
+	return r.Transaction == TransactionAborted || r.Transaction == TransactionUnstable
+}
+
+// ClientRecord returns the record as a consumer of topic would receive it. The result shares no memory with r.
+func (r *ScannedRecord) ClientRecord(topic string) *kgo.Record {
+	converted := &kgo.Record{
+		Topic: topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
+		Timestamp: time.UnixMilli(r.Timestamp), Key: bytes.Clone(r.Key), Value: bytes.Clone(r.Value),
+	}
+	for _, h := range r.Headers {
+		converted.Headers = append(converted.Headers, kgo.RecordHeader{Key: string(h.Key), Value: bytes.Clone(h.Value)})
+	}
+	return converted
 }
 
 // IsOutOfRange reports whether err is OFFSET_OUT_OF_RANGE.
@@ -324,11 +348,11 @@ func transactionState(b record.Batch, stable bool,
 		delete(aborting, b.ProducerID())
 		return ""
 	case !stable:
-		return "unstable"
+		return TransactionUnstable
 	case aborting[b.ProducerID()]:
-		return "aborted"
+		return TransactionAborted
 	}
-	return "committed"
+	return TransactionCommitted
 }
 
 // visitBatch passes the matching records in [from, to) to match, which must not retain them. It stops if match returns

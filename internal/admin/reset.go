@@ -3,18 +3,14 @@ package admin
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -46,13 +42,12 @@ func ResetOffsets(
 	ctx context.Context, client *kgo.Client, group string, target ResetTarget,
 ) (rows []OffsetChange, isNew bool, err error) {
 	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
-	membership, err := DescribeMembership(ctx, client, what, group)
+	var membership Membership
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
-	deadline := time.Now().Add(RequestTimeout)
-	for errors.Is(err, kerr.CoordinatorNotAvailable) && time.Now().Before(deadline) && ctx.Err() == nil {
-		chans.Sleep(ctx, 100*time.Millisecond)
+	err = RetryAtCoordinator(ctx, RequestTimeout, func() (err error) {
 		membership, err = DescribeMembership(ctx, client, what, group)
-	}
+		return err
+	})
 	if err != nil {
 		return nil, false, err
 	}
@@ -151,15 +146,15 @@ type logBounds struct{ starts, ends, atTime kadm.ListedOffsets }
 func lookUpBounds(
 	ctx context.Context, client *kgo.Client, partitions []kafka.TopicPartition, position Position,
 ) (bounds logBounds, err error) {
-	bounds.starts, err = RequireOffsets(ctx, client, partitions, AtLogStart)
+	bounds.starts, err = requireOffsets(ctx, client, partitions, AtLogStart)
 	if err != nil {
 		return bounds, err
 	}
 	// The end stands in for a time that no record has reached. If it were read last, it could lie behind newer records.
-	bounds.ends, err = RequireOffsets(ctx, client, partitions, AtHighWatermark)
+	bounds.ends, err = requireOffsets(ctx, client, partitions, AtHighWatermark)
 	if err == nil && position.Kind == FromTime {
 		// A time before 1970 is negative, which ListOffsets would take for a special value such as AtHighWatermark.
-		bounds.atTime, err = RequireOffsets(ctx, client, partitions, max(0, position.Value))
+		bounds.atTime, err = requireOffsets(ctx, client, partitions, max(0, position.Value))
 	}
 	return bounds, err
 }

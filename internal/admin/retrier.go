@@ -29,6 +29,11 @@ type Retrier struct {
 	timedOut sync.Map
 }
 
+// NewRetrier returns a Retrier whose Timeout is FailoverTimeout.
+func NewRetrier(client *kgo.Client) *Retrier {
+	return &Retrier{Client: client, Timeout: FailoverTimeout}
+}
+
 // AtLeader calls request until it succeeds, fails with an error that is not retriable, or the timeout passes. Between
 // the calls it updates p.Leader, to which request must send.
 func (r *Retrier) AtLeader(ctx context.Context, p *PartitionState, request func() error) error {
@@ -129,4 +134,20 @@ func (r *Retrier) OffsetAt(ctx context.Context, p *PartitionState, timestamp int
 		return err
 	})
 	return found.Of(p.TopicPartition), wrapFailure(fmt.Sprintf("list the offsets of %s-%d", p.Topic, p.Partition), err)
+}
+
+// RetryAtCoordinator repeats a request for up to timeout while its coordinator is moving, loading or finishing a
+// transaction. It returns the last error of the request, or the error of ctx.
+func RetryAtCoordinator(ctx context.Context, timeout time.Duration, request func() error) error {
+	deadline := time.Now().Add(timeout)
+	for {
+		err := request()
+		isTemporary := kerr.IsRetriable(err) || errors.Is(err, kerr.ConcurrentTransactions)
+		if !isTemporary || time.Now().After(deadline) {
+			return err
+		}
+		if !chans.Sleep(ctx, 100*time.Millisecond) {
+			return ctx.Err()
+		}
+	}
 }

@@ -41,12 +41,12 @@ func ParseSelection(text string) (Selection, error) {
 	return selection, nil
 }
 
-// Among returns the selected partitions of a topic that has count partitions, sorted and without duplicates. It fails
+// among returns the selected partitions of a topic that has count partitions, sorted and without duplicates. It fails
 // if a named partition does not exist.
-func (s Selection) Among(count int) (selected []kafka.TopicPartition, err error) {
+func (s Selection) among(count int) (selected []kafka.TopicPartition, err error) {
 	for _, partition := range s.Partitions {
 		if int(partition) >= count {
-			return nil, fmt.Errorf("topic %s has no partition %d; its partitions are 0 to %d", s.Topic, partition, count-1)
+			return nil, noSuchPartition(s.Topic, partition, count)
 		}
 	}
 	for partition := range int32(count) {
@@ -79,7 +79,7 @@ func selectPartitions(
 		counts[name] = len(topic.Partitions)
 	}
 	for _, selection := range selections {
-		partitions, err := selection.Among(counts[selection.Topic])
+		partitions, err := selection.among(counts[selection.Topic])
 		if err != nil {
 			return nil, err
 		}
@@ -89,10 +89,10 @@ func selectPartitions(
 	return slices.Compact(selected), nil
 }
 
-// RequireOffsets returns the first offset at or after a timestamp (Unix ms, AtLogStart or AtHighWatermark) in each
+// requireOffsets returns the first offset at or after a timestamp (Unix ms, AtLogStart or AtHighWatermark) in each
 // partition, with its leader epoch. The offset is -1 where no record is that new. Unlike OffsetsAt, it follows leader
 // changes, and fails unless every partition has a result. Other partitions of the same topics may be offline.
-func RequireOffsets(
+func requireOffsets(
 	ctx context.Context, client *kgo.Client, partitions []kafka.TopicPartition, timestamp int64,
 ) (kadm.ListedOffsets, error) {
 	timestamps := PartitionNumbers{}

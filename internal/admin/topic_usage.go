@@ -2,7 +2,6 @@ package admin
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
@@ -11,18 +10,6 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
-
-// DescribeTopicState is ListTopicStates for one topic.
-func DescribeTopicState(ctx context.Context, client *kgo.Client, name string) (TopicState, error) {
-	topics, err := ListTopicStates(ctx, client, name)
-	if err != nil {
-		return TopicState{}, err
-	}
-	if len(topics) != 1 {
-		return TopicState{}, fmt.Errorf("describe topic %s: the response has %d topics instead of one", name, len(topics))
-	}
-	return topics[0], nil
-}
 
 // TopicUsage says how large a topic is, and whether it is still written to.
 type TopicUsage struct {
@@ -86,13 +73,7 @@ func maxTimestamps(ctx context.Context, client *kgo.Client, partitions []Partiti
 	const atMaxTimestamp = -3
 	timestamps, _ := queryEachLeader(ctx, "list offsets", partitions,
 		func(ctx context.Context, leader int32, topics map[string][]int32) (PartitionNumbers, error) {
-			wanted := PartitionNumbers{}
-			for topic, ids := range topics {
-				for _, id := range ids {
-					wanted[kafka.TopicPartition{Topic: topic, Partition: id}] = atMaxTimestamp
-				}
-			}
-			request := NewListOffsets(wanted)
+			request := newListOffsetsAt(topics, atMaxTimestamp)
 			// A slow remote store must fail only its own partitions, before the whole request times out.
 			request.TimeoutMillis = int32(QueryTimeout.Milliseconds() / 3)
 			response, err := request.RequestWith(ctx, reconnecting{client.Broker(int(leader))})

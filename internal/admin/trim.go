@@ -56,7 +56,7 @@ func PlanTrim(ctx context.Context, client *kgo.Client, selection Selection, befo
 	if err := checkTrim(ctx, client, topic, selection, before); err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
-	partitions, err := selection.Among(len(topic.Partitions))
+	partitions, err := selection.among(len(topic.Partitions))
 	if err != nil {
 		return nil, err
 	}

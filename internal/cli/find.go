@@ -5,14 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"os"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/search"
@@ -120,8 +115,11 @@ func (e *env) find(cmd *cobra.Command, name string, o findOptions, schemas *sche
 		return err
 	}
 	defer client.Close()
-	retrier := &admin.Retrier{Client: client, Timeout: admin.FailoverTimeout}
-	topic, err := search.DescribeTopic(ctx, retrier, name)
+	retrier := admin.NewRetrier(client)
+	topic, err := admin.DescribeTopicState(ctx, client, name)
+	if admin.IsDenied(err) {
+		return fmt.Errorf("%w (this needs READ on topic %s)", err, name)
+	}
 	if err != nil {
 		return dialer.Explain(err)
 	}
@@ -133,7 +131,7 @@ func (e *env) find(cmd *cobra.Command, name string, o findOptions, schemas *sche
 			records = records[:min(len(records), o.count-found)]
 		}
 		for _, r := range records {
-			if err := print(out, printableRecord(name, r)); err != nil {
+			if err := print(out, r.ClientRecord(name)); err != nil {
 				return err
 			}
 		}
@@ -166,91 +164,4 @@ func (e *env) showFindVerdict(ctx context.Context, topic string, found int, repo
 		e.incomplete(errors.New(problem))
 	}
 	return nil
-}
-
-// printableRecord converts a record for recordPrinter.
-func printableRecord(topic string, r *admin.ScannedRecord) *kgo.Record {
-	converted := &kgo.Record{
-		Topic: topic, Partition: r.Partition, Offset: r.Offset, LeaderEpoch: r.LeaderEpoch,
-		Timestamp: time.UnixMilli(r.Timestamp), Key: r.Key, Value: r.Value,
-	}
-	for _, h := range r.Headers {
-		converted.Headers = append(converted.Headers, kgo.RecordHeader{Key: string(h.Key), Value: h.Value})
-	}
-	return converted
-}
-
-// statusLine shows the progress of a scan. In a terminal it redraws one line, which unlike env.progress makes way for
-// records that are printed meanwhile. Elsewhere it writes a line now and then. It is safe for concurrent use.
-type statusLine struct {
-	w          io.Writer
-	inTerminal bool
-
-	mu          sync.Mutex
-	read, total int64
-	sent        int
-	shownAt     time.Time
-	visible     bool
-}
-
-func newStatusLine(w io.Writer) *statusLine {
-	file, isFile := w.(*os.File)
-	return &statusLine{w: w, inTerminal: isFile && isTerminal(file), shownAt: time.Now()}
-}
-
-func (s *statusLine) showRead(read, total int64) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.read, s.total = read, total
-	s.drawLocked()
-}
-
-func (s *statusLine) showSent(sent int) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.sent = sent
-	s.drawLocked()
-}
-
-// eraseLine moves the cursor of a terminal to the start of its line, and erases the line.
-const eraseLine = "\r\x1b[K"
-
-func (s *statusLine) drawLocked() {
-	interval := 30 * time.Second
-	if s.inTerminal {
-		interval = 200 * time.Millisecond
-	}
-	if time.Since(s.shownAt) < interval {
-		return
-	}
-	s.shownAt = time.Now()
-	var parts []string
-	if s.sent > 0 {
-		parts = append(parts, "sent "+humanize.Plural(s.sent, "record"))
-	}
-	if s.read > 0 {
-		parts = append(parts, fmt.Sprintf("searched %d of at most %d records", s.read, s.total))
-	}
-	if s.inTerminal {
-		fmt.Fprint(s.w, eraseLine, strings.Join(parts, ", "))
-		s.visible = true
-	} else {
-		fmt.Fprintln(s.w, "note:", strings.Join(parts, ", "))
-	}
-}
-
-// hide removes the line, and keeps it away until release is called.
-func (s *statusLine) hide() (release func()) {
-	s.mu.Lock()
-	if s.visible {
-		fmt.Fprint(s.w, eraseLine)
-		s.visible = false
-	}
-	return s.mu.Unlock
-}
-
-// clear removes the line at the end of the scan.
-func (s *statusLine) clear() {
-	release := s.hide()
-	release()
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"sync/atomic"
@@ -11,8 +12,6 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/vbauerster/mpb/v8"
-	"github.com/vbauerster/mpb/v8/decor"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/linewriter"
@@ -232,18 +231,23 @@ func (e *env) writeLines(cmd *cobra.Command, reader *recordReader, options []kgo
 	defer cancel()
 
 	var written atomic.Int64
-	step, finish := e.progress("produced")
+	status := newStatusLine(e.err)
 	writer.OnWritten = func(r *kgo.Record) {
-		written.Add(1)
-		step()
+		sent := written.Add(1)
 		if o.verbose {
+			release := status.hide()
 			e.printProduced(r, o.acks != "0")
+			release()
+		}
+		// The input may never end, and its progress would fill a log.
+		if status.inTerminal {
+			status.showSent(int(sent))
 		}
 	}
-	stopReporting := e.reportStalls(ctx, client, o.topic, written.Load)
+	stopReporting := reportStalls(ctx, status, client, o.topic, written.Load)
 	report, err := writer.Run(ctx, client, func() (*kgo.Record, error) { return reader.next(ctx) })
 	stopReporting()
-	finish()
+	status.clear()
 	if err != nil {
 		return 0, e.reportIncomplete(o.topic, report, o.explainFailure(cmd.Context(), d, err))
 	}
@@ -271,24 +275,6 @@ func (e *env) printProduced(r *kgo.Record, responded bool) {
 	e.printLine("%s-%d offset %d", r.Topic, r.Partition, *offset)
 }
 
-// progress displays a counter if standard error is a terminal. step increments it and finish clears it.
-func (e *env) progress(what string) (step, finish func()) {
-	file, ok := e.err.(*os.File)
-	if !ok || !isTerminal(file) {
-		return func() {}, func() {}
-	}
-	container := mpb.New(mpb.WithOutput(file), mpb.WithAutoRefresh(), mpb.WithWidth(40))
-	bar := container.New(0, mpb.NopStyle(), mpb.BarRemoveOnComplete(),
-		mpb.PrependDecorators(decor.CurrentNoUnit(what+" %d records")),
-		mpb.AppendDecorators(decor.AverageSpeed(0, "%.0f/s"), decor.Elapsed(decor.ET_STYLE_GO)))
-	return bar.Increment, func() { bar.SetTotal(-1, true); container.Wait() }
-}
-
-func isTerminal(file *os.File) bool {
-	info, err := file.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
-}
-
 const (
 	// stuckAfter is the time without progress before a stall is reported. stuckAgain is the minimum time between
 	// reports.
@@ -296,9 +282,11 @@ const (
 	stuckAgain = 30 * time.Second
 )
 
-// reportStalls prints the cause of produce stalls to standard error until stop is called. progress returns the number
+// reportStalls prints the cause of produce stalls to notes until stop is called. progress returns the number
 // of records written.
-func (e *env) reportStalls(ctx context.Context, client *kgo.Client, topic string, progress func() int64) (stop func()) {
+func reportStalls(
+	ctx context.Context, notes io.Writer, client *kgo.Client, topic string, progress func() int64,
+) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
 	go func() {
@@ -314,7 +302,7 @@ func (e *env) reportStalls(ctx context.Context, client *kgo.Client, topic string
 			}
 			reported = time.Now()
 			if why := admin.DiagnoseProduceStall(ctx, client, topic); why != "" && ctx.Err() == nil {
-				fmt.Fprintf(e.err, "waiting: %s\n", why)
+				fmt.Fprintf(notes, "waiting: %s\n", why)
 			}
 		}
 	}()

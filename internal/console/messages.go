@@ -73,8 +73,7 @@ func messagesPage(r *request) error {
 		cmp.Or(r.param("start"), "newest"), strings.TrimSpace(r.param("at")), r.param("partition"), r.param("q"),
 	}}
 	if err := view.scan(r); err != nil {
-		e := classify(err)
-		r.status, r.failure = e.status, e.text
+		r.reject(err)
 	}
 	view.Incomplete = len(r.problems) > 0 || r.failure != ""
 	if r.fromScript() {

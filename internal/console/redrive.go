@@ -69,8 +69,7 @@ func redrivePage(r *request) error {
 	view := redriveView{Topic: t, Query: r.URL.Query()}
 	if view.Query.Has("preview") {
 		if err := view.preview(r); err != nil {
-			e := classify(err)
-			r.status, r.failure = e.status, e.text
+			r.reject(err)
 		}
 	}
 	return r.render("redrive", t.Name, view)

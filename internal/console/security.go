@@ -62,8 +62,7 @@ func aclsPage(r *request) error {
 			view.Explanation, err = admin.ExplainAccess(r.ctx, r.client, query)
 		}
 		if err != nil {
-			e := classify(err)
-			r.status, r.failure = e.status, e.text
+			r.reject(err)
 		}
 	}
 	return r.render("acls", "ACLs", view)

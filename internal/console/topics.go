@@ -123,14 +123,11 @@ type topicHeader struct {
 
 // topic returns the topic that the URL names.
 func (r *request) topic(tab string) (topicHeader, error) {
-	topics, err := admin.ListTopicStates(r.ctx, r.client, r.PathValue("topic"))
+	topic, err := admin.DescribeTopicState(r.ctx, r.client, r.PathValue("topic"))
 	if err != nil {
 		return topicHeader{}, err
 	}
-	if len(topics) != 1 || len(topics[0].Partitions) == 0 {
-		return topicHeader{}, notFound("there is no topic %s", r.PathValue("topic"))
-	}
-	return topicHeader{summarize(topics[0]), tab}, nil
+	return topicHeader{summarize(topic), tab}, nil
 }
 
 // partition returns the partition of a topic that text names.

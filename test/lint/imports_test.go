@@ -130,7 +130,7 @@ var layers = []layer{
 	{"admin/search", "admin payload record", 0},
 	{"admin/redrive", "chans admin search record", 0},
 	{"admin/reassign", "chans admin metadata", 0},
-	{"admin/skip", "chans admin", 0},
+	{"admin/skip", "chans admin record", 0},
 	{"admin/restore", "chans admin call metadata tier security acl", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
 

@@ -126,10 +126,10 @@ func Open(ctx context.Context, client *kgo.Client, job Job, o Options) (*Redrive
 }
 
 func load(ctx context.Context, client *kgo.Client, request Request, o Options) (*Redrive, error) {
-	retrier := &admin.Retrier{Client: client, Timeout: admin.FailoverTimeout}
-	source, err := search.DescribeTopic(ctx, retrier, request.Topic)
+	retrier := admin.NewRetrier(client)
+	source, err := admin.DescribeTopicState(ctx, client, request.Topic)
 	if err != nil {
-		return nil, err
+		return nil, needs(err, "READ", request.Topic)
 	}
 	r := &Redrive{o: o, retrier: retrier, source: source, completed: offsetSet{}}
 	r.router = &router{retrier: retrier, source: source.Name, targets: map[string]*target{}}
@@ -169,7 +169,7 @@ func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, er
 	}
 	var ranges []admin.ScanRange
 	for _, one := range r.Job.Ranges {
-		p, err := partitionOf(r.source, one.Partition)
+		p, err := r.source.PartitionByID(one.Partition)
 		if err != nil {
 			return false, err
 		}
@@ -182,14 +182,6 @@ func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, er
 		finished = finished && rest.From >= rest.To
 	}
 	return finished, err
-}
-
-// partitionOf returns a partition whose number comes from a journal, a header or a form.
-func partitionOf(topic admin.TopicState, id int32) (admin.PartitionState, error) {
-	if id < 0 || int(id) >= len(topic.Partitions) {
-		return admin.PartitionState{}, fmt.Errorf("topic %s has no partition %d", topic.Name, id)
-	}
-	return topic.Partitions[id], nil
 }
 
 // prepare returns what to write for a selected record. If there is nothing, it counts the reason and returns nil.

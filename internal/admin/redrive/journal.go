@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/search"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
@@ -114,7 +113,7 @@ func readJournal(ctx context.Context, retrier *admin.Retrier, source admin.Topic
 		name: journalName(source.Name), retrier: retrier, source: source, inBroker: inBroker, owner: -1,
 		sent: offsetSet{}, sentByJob: offsetSet{},
 	}
-	topic, err := search.DescribeTopic(ctx, retrier, j.name)
+	topic, err := admin.DescribeTopicState(ctx, retrier.Client, j.name)
 	if admin.IsUnknownTopic(err) {
 		return j, nil
 	}
@@ -225,7 +224,7 @@ func (j *journal) create(ctx context.Context) error {
 		return admin.WrapError("create topic "+j.name, err, created.ErrMessage)
 	}
 	for {
-		topic, err := search.DescribeTopic(ctx, j.retrier, j.name)
+		topic, err := admin.DescribeTopicState(ctx, j.retrier.Client, j.name)
 		if err == nil {
 			j.partition = &topic.Partitions[0]
 			return nil

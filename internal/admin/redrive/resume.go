@@ -40,7 +40,7 @@ func (r *run) completeBatch(ctx context.Context, of *round, b plannedBatch) erro
 	if err != nil {
 		return err
 	}
-	p, err := partitionOf(t.TopicState, b.Partition)
+	p, err := t.PartitionByID(b.Partition)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (r *run) isInLog(ctx context.Context, of *round, p admin.PartitionState, fr
 
 // rebuild returns those records of a batch to t that still exist.
 func (r *run) rebuild(ctx context.Context, of *round, b plannedBatch, t *target) (deliveries []*delivery, err error) {
-	source, err := partitionOf(r.source, of.Partition)
+	source, err := r.source.PartitionByID(of.Partition)
 	if err != nil {
 		return nil, err
 	}

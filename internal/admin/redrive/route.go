@@ -15,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/search"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -133,7 +132,7 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 		if len(r.targets) >= maxTargets {
 			return nil, fmt.Errorf("the records name more than %d topics; select fewer records", maxTargets)
 		}
-		state, err := search.DescribeTopic(ctx, r.retrier, name)
+		state, err := admin.DescribeTopicState(ctx, r.retrier.Client, name)
 		if err == nil {
 			t = &target{state, r.batchLimit(ctx, name), map[int32]int64{}}
 		} else if !admin.IsUnknownTopic(err) && !errors.Is(err, kerr.InvalidTopicException) {

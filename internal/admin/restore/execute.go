@@ -16,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -287,17 +286,15 @@ func (r *Restore) commitGroup(
 // retryCoordinator repeats a request after retriable errors, for up to leaderWait. In a new cluster the first request
 // creates __consumer_offsets, and a coordinator may not know a restored topic yet.
 func retryCoordinator(ctx context.Context, request func() (kadm.OffsetResponses, error)) (kadm.OffsetResponses, error) {
-	for deadline := time.Now().Add(leaderWait); ; {
-		results, err := request()
-		if err = cmp.Or(err, results.Error()); err == nil {
-			return results, nil
-		} else if !kerr.IsRetriable(err) || time.Now().After(deadline) {
-			return nil, err
-		}
-		if !chans.Sleep(ctx, 100*time.Millisecond) {
-			return nil, ctx.Err()
-		}
+	var results kadm.OffsetResponses
+	err := admin.RetryAtCoordinator(ctx, leaderWait, func() (err error) {
+		results, err = request()
+		return cmp.Or(err, results.Error())
+	})
+	if err != nil {
+		return nil, err
 	}
+	return results, nil
 }
 
 func (r *Restore) restoreCredentials(ctx context.Context) error {

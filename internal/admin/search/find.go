@@ -3,7 +3,6 @@ package search
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"runtime"
 	"slices"
 	"strings"
@@ -23,21 +22,6 @@ const (
 
 // Emit gets some of the matches, and may retain them. The calls do not overlap. An error ends the search.
 type Emit = func([]*admin.ScannedRecord) error
-
-// DescribeTopic returns the partitions of a topic and their leaders.
-func DescribeTopic(ctx context.Context, retrier *admin.Retrier, name string) (admin.TopicState, error) {
-	topics, err := admin.ListTopicStates(ctx, retrier.Client, name)
-	if admin.IsDenied(err) {
-		return admin.TopicState{}, fmt.Errorf("%w (this needs READ on topic %s)", err, name)
-	}
-	if err != nil {
-		return admin.TopicState{}, err
-	}
-	if len(topics) != 1 || len(topics[0].Partitions) == 0 {
-		return admin.TopicState{}, fmt.Errorf("describe topic %s: the response has no partitions; try again", name)
-	}
-	return topics[0], nil
-}
 
 // Find emits the selected records that the topic has now. Those of a partition are in the order of their offsets. With
 // Selection.Last, the partitions are also merged by time. A partition that cannot be read is in the Report, and is no
@@ -91,8 +75,8 @@ func (s *Search) Ranges(ctx context.Context, retrier *admin.Retrier, topic admin
 func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin.TopicState) ([]admin.ScanRange, error) {
 	wanted := s.selection.Partitions
 	for _, id := range wanted {
-		if id < 0 || int(id) >= len(topic.Partitions) {
-			return nil, fmt.Errorf("topic %s has no partition %d, only 0 to %d", topic.Name, id, len(topic.Partitions)-1)
+		if _, err := topic.PartitionByID(id); err != nil {
+			return nil, err
 		}
 	}
 	partitions := slices.DeleteFunc(slices.Clone(topic.Partitions), func(p admin.PartitionState) bool {

@@ -145,7 +145,7 @@ func (s *Search) Matcher(ctx context.Context) func(*admin.ScannedRecord) bool {
 		if (!matches && err == nil) || ctx.Err() != nil {
 			return false
 		}
-		isHidden := !s.selection.Uncommitted && (r.Transaction == "aborted" || r.Transaction == "unstable")
+		isHidden := !s.selection.Uncommitted && r.IsUncommitted()
 		if matches && !isHidden {
 			return true
 		}
@@ -162,7 +162,7 @@ func (s *Search) countOmitted(r *admin.ScannedRecord, isHidden bool, err error) 
 	switch {
 	case isHidden && err != nil:
 		// The record would be omitted whether or not it matches.
-	case isHidden && r.Transaction == "aborted":
+	case isHidden && r.Transaction == admin.TransactionAborted:
 		s.report.Aborted++
 	case isHidden:
 		s.report.Unstable++

@@ -118,7 +118,7 @@ func (x *execution) checkRecord(ctx context.Context) error {
 	}
 	x.partition = topic.Partitions[x.Partition]
 	isUnchanged := false
-	err = x.read(ctx, x.client, x.Offset+1, func(r *kgo.Record, _ string) bool {
+	err = x.read(ctx, x.client, x.Offset+1, func(r *admin.ScannedRecord) bool {
 		isUnchanged = r.Offset == x.Offset && r.LeaderEpoch == x.Record.LeaderEpoch
 		return true
 	})
@@ -207,7 +207,7 @@ func (x *execution) committedOffset(ctx context.Context, pending stability) (off
 		{Topic: x.Topic, TopicID: x.partition.TopicID, Partitions: []int32{x.Partition}},
 	}
 	request := &kmsg.OffsetFetchRequest{RequireStable: bool(pending), Groups: []kmsg.OffsetFetchRequestGroup{group}}
-	err = retry(ctx, func() error {
+	err = admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
 		response, err := request.RequestWith(ctx, x.client)
 		if err != nil {
 			return err
@@ -284,7 +284,7 @@ func (x *execution) watch(ctx context.Context, duration time.Duration) (hasHeld 
 		if x.result.Resumed || !time.Now().Before(deadline) {
 			return true, nil
 		}
-		if !chans.Sleep(ctx, pollInterval) {
+		if !chans.Sleep(ctx, 100*time.Millisecond) {
 			return false, ctx.Err()
 		}
 	}
@@ -294,13 +294,13 @@ func (x *execution) watch(ctx context.Context, duration time.Duration) (hasHeld 
 func (x *execution) copyRecords(ctx context.Context, producer *kgo.Client) (copied int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	err = x.read(ctx, x.client, x.Offset+1, func(r *kgo.Record, transaction string) bool {
+	err = x.read(ctx, x.client, x.Offset+1, func(r *admin.ScannedRecord) bool {
 		// A copy of an aborted record would be a committed one, which a redrive would deliver.
-		if transaction == aborted {
+		if r.Transaction == admin.TransactionAborted {
 			return true
 		}
 		copied++
-		producer.Produce(ctx, x.deadLetter(r), func(_ *kgo.Record, err error) {
+		producer.Produce(ctx, x.deadLetter(r.ClientRecord(x.Topic)), func(_ *kgo.Record, err error) {
 			if err != nil {
 				cancel(err)
 			}

@@ -1,11 +1,9 @@
 package skip
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -13,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/record"
 )
 
 // maxEarlierRecords limits the records between the committed offset and the skipped record. Their copies must fit into
@@ -143,12 +142,9 @@ func (p *Plan) choosePartition(ctx context.Context, client *kgo.Client, where ad
 	if err != nil {
 		return err
 	}
-	if _, err := where.Among(len(topic.Partitions)); err != nil {
-		return err
-	}
 	p.Topic, p.Partition = where.Topic, where.Partitions[0]
-	p.partition = topic.Partitions[p.Partition]
-	return nil
+	p.partition, err = topic.PartitionByID(p.Partition)
+	return err
 }
 
 // onlyLaggingPartition returns the partition in which a group is behind: of one topic, or of any if topic is "".
@@ -198,18 +194,14 @@ func (p *Plan) TopicPartition() kafka.TopicPartition { return p.partition.TopicP
 // first returns the offset at which a consumer of the group starts, at the earliest.
 func (p *Plan) first() int64 { return max(p.Committed, p.logStart) }
 
-func (p *Plan) offsetAt(ctx context.Context, client *kgo.Client, timestamp int64) (int64, error) {
-	listed, err := admin.RequireOffsets(ctx, client, []kafka.TopicPartition{p.TopicPartition()}, timestamp)
-	return listed[p.Topic][p.Partition].Offset, err
-}
-
 // findRecord sets Record, Offset and Earlier.
 func (p *Plan) findRecord(ctx context.Context, client *kgo.Client) (err error) {
-	p.logStart, err = p.offsetAt(ctx, client, admin.AtLogStart)
+	retrier := admin.NewRetrier(client)
+	p.logStart, err = retrier.OffsetAt(ctx, &p.partition, admin.AtLogStart)
 	if err != nil {
 		return err
 	}
-	end, err := p.offsetAt(ctx, client, admin.AtHighWatermark)
+	end, err := retrier.OffsetAt(ctx, &p.partition, admin.AtHighWatermark)
 	if err != nil {
 		return err
 	}
@@ -218,16 +210,17 @@ func (p *Plan) findRecord(ctx context.Context, client *kgo.Client) (err error) {
 		return fmt.Errorf("%s has no offset %d: its log starts at %d and ends before %d", at, named, p.logStart, end)
 	}
 	isUndecided := false
-	err = p.read(ctx, client, end, func(r *kgo.Record, transaction string) bool {
+	err = p.read(ctx, client, end, func(r *admin.ScannedRecord) bool {
 		// A consumer with read_uncommitted does receive an aborted record. If the user names one, taking the next
 		// record instead would skip a good one.
-		if transaction == aborted && r.Offset != named {
+		if r.Transaction == admin.TransactionAborted && r.Offset != named {
 			return true
 		}
-		isUndecided = transaction == undecided
-		p.largest = max(p.largest, maxEncodedSize(r))
+		isUndecided = r.Transaction == admin.TransactionUnstable
+		p.largest = max(p.largest, record.MaxRecordSize(r.Key, r.Value, r.Headers))
 		if r.Offset >= named {
-			p.Record, p.isAborted = r, transaction == aborted
+			p.Record = r.ClientRecord(p.Topic)
+			p.isAborted = r.Transaction == admin.TransactionAborted
 			return false
 		}
 		p.Earlier++
@@ -328,43 +321,15 @@ func (p *Plan) UndoCommand(flags ...string) string {
 	return admin.UndoCommand(p.Group, []admin.OffsetChange{change}, flags...)
 }
 
-// The states of a record's transaction that a skip treats specially.
-const aborted, undecided = "aborted", "unstable"
-
-// read passes the records from the group's position up to end to visit, until it returns false. visit may keep them.
-func (p *Plan) read(
-	ctx context.Context, client *kgo.Client, end int64, visit func(r *kgo.Record, transaction string) bool,
-) error {
-	scan := admin.Scan{
+// read passes the records from the group's position up to end to visit, until it returns false. visit must not retain
+// them. read fails if a record on the way cannot be read, because the group would pass over it uncounted and uncopied.
+func (p *Plan) read(ctx context.Context, client *kgo.Client, end int64, visit func(*admin.ScannedRecord) bool) error {
+	_, _, err := admin.ScanRecords(ctx, client, admin.Scan{
 		Ranges: []admin.ScanRange{{PartitionState: p.partition, From: p.first(), To: end}},
 		Limit:  1, // the first match ends the scan
-		Match: func(scanned *admin.ScannedRecord) bool {
-			r := &kgo.Record{
-				Topic: p.Topic, Partition: p.Partition, Offset: scanned.Offset, LeaderEpoch: scanned.LeaderEpoch,
-				Timestamp: time.UnixMilli(scanned.Timestamp), Key: bytes.Clone(scanned.Key), Value: bytes.Clone(scanned.Value),
-			}
-			for _, header := range scanned.Headers {
-				r.Headers = append(r.Headers, kgo.RecordHeader{Key: string(header.Key), Value: bytes.Clone(header.Value)})
-			}
-			return !visit(r, scanned.Transaction)
-		},
-		Budget: time.Second,
-	}
-	for scan.Ranges[0].From < end {
-		matches, _, err := admin.ScanRecords(ctx, client, scan)
-		if err != nil || len(matches) > 0 {
-			return err
-		}
-	}
-	return nil
-}
-
-// maxEncodedSize returns an upper bound on the bytes of a record's key, value and headers in a batch.
-func maxEncodedSize(r *kgo.Record) int {
-	const twoLengths = 10
-	size := twoLengths + len(r.Key) + len(r.Value)
-	for _, header := range r.Headers {
-		size += twoLengths + len(header.Key) + len(header.Value)
-	}
-	return size
+		Match:  func(r *admin.ScannedRecord) bool { return !visit(r) },
+		// Without a Retrier, a new leader whose high watermark is still behind would end the scan early and without an error.
+		Retrier: admin.NewRetrier(client),
+	})
+	return err
 }

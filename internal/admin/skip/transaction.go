@@ -3,7 +3,6 @@ package skip
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 )
 
 const (
@@ -22,7 +20,6 @@ const (
 	idPrefix = "stele-skip-"
 	// transactionTimeout is also how long a killed command can keep a starting consumer waiting for the partition.
 	transactionTimeout = 30 * time.Second
-	pollInterval       = 100 * time.Millisecond
 )
 
 // A transaction writes records through its client, and offsets with requests of its own. franz-go adds offsets to a
@@ -58,7 +55,7 @@ func begin(ctx context.Context, base *kgo.Client, p *Plan) (*transaction, error)
 	ctx, cancel := context.WithTimeout(ctx, transactionTimeout)
 	defer cancel()
 	// The first transaction of a cluster has to wait until __transaction_state is created.
-	err = retry(ctx, func() (err error) {
+	err = admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() (err error) {
 		t.producerID, t.epoch, err = t.client.ProducerID(ctx)
 		return err
 	})
@@ -86,7 +83,7 @@ func (t *transaction) addOffset(
 			{Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{offset}},
 		},
 	}
-	return retry(ctx, func() error {
+	return admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
 		added, err := add.RequestWith(ctx, t.client)
 		if err != nil {
 			return err
@@ -111,7 +108,7 @@ func (t *transaction) end(ctx context.Context, outcome kgo.TransactionEndTry) er
 	request := &kmsg.EndTxnRequest{
 		TransactionalID: t.id, ProducerID: t.producerID, ProducerEpoch: t.epoch, Commit: bool(outcome),
 	}
-	err := retry(ctx, func() error {
+	err := admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
 		response, err := request.RequestWith(ctx, t.client)
 		if err != nil {
 			return err
@@ -134,16 +131,4 @@ func (t *transaction) close(ctx context.Context) {
 	// at the timeout.
 	_ = t.client.AbortBufferedRecords(ctx)
 	_ = t.end(ctx, kgo.TryAbort)
-}
-
-// retry repeats a step for up to admin.RequestTimeout while a coordinator is moving, loading or finishing a transaction.
-func retry(ctx context.Context, step func() error) error {
-	deadline := time.Now().Add(admin.RequestTimeout)
-	for {
-		err := step()
-		isTemporary := kerr.IsRetriable(err) || errors.Is(err, kerr.ConcurrentTransactions)
-		if !isTemporary || time.Now().After(deadline) || !chans.Sleep(ctx, pollInterval) {
-			return err
-		}
-	}
 }

@@ -170,7 +170,7 @@ func TestAbortedAndOpenTransactionsAreLeftOutAndCounted(t *testing.T) {
 // findAll searches a topic, calls disturb at the first match, and returns the offsets that were found.
 func (s *site) findAll(name string, timeout time.Duration, disturb func()) (map[int32][]int64, search.Report) {
 	retrier := &admin.Retrier{Client: s.connect(), Timeout: timeout}
-	topic, err := search.DescribeTopic(s.Context(), retrier, name)
+	topic, err := admin.DescribeTopicState(s.Context(), retrier.Client, name)
 	s.must(err)
 	all, err := search.New(search.Selection{}, search.Options{})
 	s.must(err)
