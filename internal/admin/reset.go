@@ -38,6 +38,9 @@ type OffsetChange struct {
 
 // ResetOffsets computes new offsets for a group without members, and commits them if target.Execute is set. Offsets are
 // clamped to the range of their log. isNew reports that the group did not exist before.
+//
+// A coordinator accepts or rejects each partition by itself. If the commit fails, rows is therefore returned along with
+// the error: some of the changes may have been made, and nothing else has the former offsets.
 func ResetOffsets(
 	ctx context.Context, client *kgo.Client, group string, target ResetTarget,
 ) (rows []OffsetChange, isNew bool, err error) {
@@ -73,7 +76,7 @@ func ResetOffsets(
 	}
 	if target.Execute {
 		if err := applyChanges(ctx, adm, group, target.Share, rows); err != nil {
-			return nil, false, WrapError(what, err)
+			return rows, false, fmt.Errorf("%w; some of the offsets may have been reset", WrapError(what, err))
 		}
 	}
 	return rows, len(committed) == 0 && membership.State == "Dead", nil

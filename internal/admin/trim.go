@@ -82,10 +82,12 @@ func PlanTrim(ctx context.Context, client *kgo.Client, selection Selection, befo
 	return trim, nil
 }
 
+var errInternalTopic = errors.New("it is an internal topic, which holds the state of the cluster")
+
 func checkTrim(ctx context.Context, client *kgo.Client, topic TopicState, selection Selection, before Position) error {
 	switch {
 	case topic.Internal:
-		return errors.New("it is an internal topic, which holds the state of the cluster")
+		return errInternalTopic
 	case before.Kind == FromShift:
 		return errors.New("a relative offset is not supported; give an offset, a time, or a duration such as -24h")
 	case before.Kind == FromOffset && len(selection.Partitions) == 0 && len(topic.Partitions) > 1:
@@ -148,6 +150,10 @@ func (t *Trim) Execute(ctx context.Context, client *kgo.Client) error {
 	topic, err := DescribeTopicState(ctx, client, t.Topic)
 	if err != nil {
 		return err
+	}
+	// The console builds a Trim from a posted form, which need not come from a preview.
+	if topic.Internal {
+		return fmt.Errorf("%s: %w", what, errInternalTopic)
 	}
 	if TopicIDText(topic.ID) != t.TopicID {
 		return fmt.Errorf("%s: the topic was created again since the preview; nothing was changed", what)

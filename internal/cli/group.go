@@ -271,6 +271,7 @@ func (e *env) resetOffsets(
 ) error {
 	rows, isNew, err := admin.ResetOffsets(ctx, client, group, target)
 	if err != nil {
+		e.printUndo(admin.UndoCommand(group, rows, connection...))
 		return err
 	}
 	if err := e.showReset(group, rows, target.Execute); err != nil {

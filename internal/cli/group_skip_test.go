@@ -86,6 +86,18 @@ func TestAResetMovesOnlyTheNamedPartitionsAndCanBeUndone(t *testing.T) {
 	n.expect("group skip workers", 1, "share.delivery.count.limit")
 }
 
+func TestAResetThatFailsInOneTopicCanBeUndoneInTheOthers(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithOrders(t, 1)
+	n.commit("billing", "dead", 0)
+	n.expect("acl add --allow-principal User:eve --operation read --topic orders --group billing", 0)
+	n.expect("acl add --allow-principal User:eve --operation describe --topic dead", 0)
+	report := n.as("eve").expect("group reset-offsets billing -t orders -t dead --to latest --yes", 1, "may have been reset")
+	n.expectOffsets("billing", 0, 3)
+	n.undo(report)
+	n.expectOffsets("billing", 0, 0)
+}
+
 func TestAResetOfTwoHundredPartitionsCanBeUndone(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithOrders(t, 200)

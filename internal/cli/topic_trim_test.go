@@ -46,6 +46,12 @@ func TestATrimDeletesOnlyWhatItHasPreviewed(t *testing.T) {
 	if err := trim.Execute(t.Context(), client); err == nil || !strings.Contains(err.Error(), "created again") {
 		t.Errorf("got %v, want a refusal to trim another topic of the same name", err)
 	}
+	internal, err := admin.DescribeTopicState(t.Context(), client, "__consumer_offsets")
+	n.must(err)
+	trim.Topic, trim.TopicID = internal.Name, admin.TopicIDText(internal.ID)
+	if err := trim.Execute(t.Context(), client); err == nil || !strings.Contains(err.Error(), "holds the state") {
+		t.Errorf("got %v, want a refusal to trim an internal topic, for which there is no preview", err)
+	}
 }
 
 func TestASettingThatDeletesRecordsNeedsConfirmation(t *testing.T) {

@@ -224,10 +224,15 @@ func resetOffsets(r *request) error {
 		return invalid("there are no offsets to commit")
 	}
 	changes, _, err := admin.ResetOffsets(r.ctx, r.client, group, admin.ResetTarget{Offsets: offsets, Execute: true})
-	if err != nil {
+	view := movedView{Title: "Reset offsets", Group: group, Undo: admin.UndoCommand(group, changes)}
+	switch {
+	case err == nil:
+		view.Report = []string{"The offsets were reset."}
+	case view.Undo == "":
 		return r.again(resetPage, err)
+	default: // some partitions may have been reset
+		r.reject(err)
 	}
-	view := movedView{"Reset offsets", group, []string{"The offsets were reset."}, admin.UndoCommand(group, changes)}
 	return r.render("moved", view.Title, view)
 }
 
