@@ -109,16 +109,7 @@ func (h *History) skipped(g *Group, resets []Reset) []Finding {
 	if passed > 0 {
 		lines = append(lines, fmt.Sprintf("the reset also passed over %s that had not been deleted, as "+
 			"auto.offset.reset=latest does", records(passed)))
-		var flags []string
-		for _, ofTopic := range humanize.GroupBy(j.partitions, func(at kafka.TopicPartition) string { return at.Topic }) {
-			var ids []int32
-			for _, at := range ofTopic {
-				ids = append(ids, at.Partition)
-			}
-			flags = append(flags, "--topic", ofTopic[0].Topic+":"+humanize.IDs(ids))
-		}
-		reset := admin.GroupCommand("reset-offsets", g.Name, append(flags, "--to", "earliest")...)
-		advice += "; to read what is left, stop the consumers and run `" + reset + "`"
+		advice += "; to read what is left, stop the consumers and run " + rewindAdvice(g.Name, j.partitions)
 	}
 	if onlyMarkers {
 		problem.Doubtful = true
@@ -127,6 +118,27 @@ func (h *History) skipped(g *Group, resets []Reset) []Finding {
 	problem.Evidence = append(lines, problem.Evidence...)
 	problem.Advice = advice + "; " + failInsteadAdvice
 	return []Finding{problem}
+}
+
+// rewindAdvice names the command that moves a group to the start of some partitions. It never names a whole topic, in
+// whose other partitions the group would read everything again.
+func rewindAdvice(group string, partitions []kafka.TopicPartition) string {
+	const maxInCommand = 12
+	listed := partitions[:min(len(partitions), maxInCommand)]
+	var flags []string
+	for _, ofTopic := range humanize.GroupBy(listed, func(at kafka.TopicPartition) string { return at.Topic }) {
+		var ids []int32
+		for _, at := range ofTopic {
+			ids = append(ids, at.Partition)
+		}
+		flags = append(flags, "--topic", ofTopic[0].Topic+":"+humanize.IDs(ids))
+	}
+	advice := "`" + admin.GroupCommand("reset-offsets", group, append(flags, "--to", "earliest")...) + "`"
+	if others := len(partitions) - len(listed); others > 0 {
+		advice += fmt.Sprintf(", and the same for %s, which `%s` lists", humanize.Plural(others, "other partition"),
+			admin.GroupCommand("explain", group, "--output", "json"))
+	}
+	return advice
 }
 
 // expired reports records that were deleted before the group read them, in the partitions where no consumer has moved
