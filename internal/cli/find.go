@@ -3,6 +3,7 @@ package cli
 import (
 	"bufio"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"time"
@@ -145,23 +146,41 @@ func (e *env) find(cmd *cobra.Command, name string, o findOptions, schemas *sche
 	return e.showFindVerdict(ctx, name, found, s.Report(), err)
 }
 
-// showFindVerdict says what a search that has ended with err has covered.
+// findVerdict says what a search has covered.
+type findVerdict struct {
+	Topic string `json:"topic"`
+	Found int    `json:"found"`
+	// Complete is set if every selected record was checked, so that no match is missing.
+	Complete       bool `json:"complete"`
+	StoppedAtCount bool `json:"stoppedAtCount"`
+	Interrupted    bool `json:"interrupted"`
+	search.Report
+}
+
+// showFindVerdict prints the verdict of a search that has ended with err. Even as JSON it goes to standard error, so
+// that `produce --format json` can read the output.
 func (e *env) showFindVerdict(ctx context.Context, topic string, found int, report search.Report, err error) error {
-	notes := report.Notes()
+	notes, problems := report.Notes(), report.Problems()
+	verdict := findVerdict{Topic: topic, Found: found, Complete: err == nil && len(problems) == 0, Report: report}
 	switch {
 	case errors.Is(err, errEnoughMatches):
+		verdict.StoppedAtCount = true
 		notes = append(notes, "The search stopped at --count, so there may be more.")
 	case err != nil && ctx.Err() != nil:
+		verdict.Interrupted = true
 		e.incomplete(errors.New("the search was interrupted"))
 	case err != nil:
 		return err
 	}
+	for _, problem := range problems {
+		e.incomplete(errors.New(problem))
+	}
+	if e.output == "json" {
+		return json.NewEncoder(e.err).Encode(verdict)
+	}
 	fmt.Fprintf(e.err, "Found %s in %s, of %d searched.\n", humanize.Plural(found, "record"), topic, report.Read)
 	for _, note := range notes {
 		fmt.Fprintln(e.err, note)
-	}
-	for _, problem := range report.Problems() {
-		e.incomplete(errors.New(problem))
 	}
 	return nil
 }

@@ -35,6 +35,8 @@ func TestARedriveSendsWhatItsPreviewHasShownOnce(t *testing.T) {
 
 	hostile := strings.Replace(job, `"selection":{}`, `"selection":{"where":"repeat(1)"}`, 1)
 	s.expect(422, page, url.Values{"job": {hostile}}, "the console cannot run")
+	hostile = strings.Replace(job, `"selection":{}`, `"selection":{"headers":[`+strings.Repeat(`"a",`, 50_000)+`"a"]}`, 1)
+	s.expect(422, page, url.Values{"job": {hostile}}, "name at most 32")
 	for range 2 {
 		s.expect(200, page, url.Values{"job": {job}}, "The redrive is finished")
 		s.expect(200, "/topics/copy/messages", nil, ">9 records.")

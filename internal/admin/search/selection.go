@@ -28,6 +28,10 @@ import (
 // MaxLast is the largest Selection.Last.
 const MaxLast = 10_000
 
+// maxHeaderConditions limits Selection.Headers. Each condition is compared with up to a million headers of a record,
+// which cannot be interrupted, and a form posted to the console has room for 60,000 conditions.
+const maxHeaderConditions = 32
+
 // Selection describes records as the user has entered it. A record must meet all conditions that are set.
 type Selection struct {
 	Partitions []int32 `json:"partitions,omitempty"`
@@ -92,6 +96,9 @@ func New(selection Selection, o Options) (*Search, error) {
 	if selection.Last < 0 || selection.Last > MaxLast {
 		return nil, fmt.Errorf("cannot select the last %d records: choose 1 to %d, or a time range",
 			selection.Last, MaxLast)
+	}
+	if len(selection.Headers) > maxHeaderConditions {
+		return nil, fmt.Errorf("cannot select by %d headers: name at most %d", len(selection.Headers), maxHeaderConditions)
 	}
 	if err := parseBound(selection.From, "earliest", o.Now, &s.offsets.first, &s.times.first); err != nil {
 		return nil, err

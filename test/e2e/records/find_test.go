@@ -121,7 +121,8 @@ func TestFindSelectsByEachCondition(t *testing.T) {
 		}
 	}
 	s.stele(0, "find orders --format %k --last 3", "k5\nk6\nk7\n", "Found 3 records in orders")
-	s.stele(0, "find orders --key k3 --output json", `"offset":1`)
+	s.stele(0, "find orders --key k3 --output json", `"offset":1`, `"found":1,"complete":true`, `"read":8`)
+	s.stele(0, "find orders --count 1 --output json", `"complete":false,"stoppedAtCount":true`)
 	s.stele(1, "find orders --partition 2", "only 0 to 1")
 	s.stele(2, "find orders --key=", "has no effect")
 	s.stele(2, "find orders --where .n=5", "compare with ==")
@@ -130,6 +131,7 @@ func TestFindSelectsByEachCondition(t *testing.T) {
 	s.write(newRecord("orders", 0, "not JSON"), newRecord("orders", 0, `{"n":"text"}`))
 	s.stele(1, "find orders --where .n+1==3", "Found 1 record in orders, of 10 searched",
 		"1 record could not be decoded, such as offset 4 of partition 0", "the expression failed on 1 record")
+	s.stele(1, "find orders --where .n==2 --output json", `"complete":false`, `"undecoded":{"count":1`)
 }
 
 func TestConditionsApplyToDecodedRecordsAndARegistryThatIsDownIsReported(t *testing.T) {
