@@ -212,6 +212,9 @@ func (r *Redrive) Preview(ctx context.Context) (Report, error) {
 	r.startReport(true)
 	unconfirmed := offsetSet{}
 	if pending := r.journal.pending; pending != nil {
+		if err := r.checkTargets(ctx, pending); err != nil {
+			return r.report, err
+		}
 		for _, b := range pending.Batches {
 			unconfirmed.add(pending.Destination, pending.Partition, b.Offsets)
 			r.report.Unconfirmed += len(b.Offsets)

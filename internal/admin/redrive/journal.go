@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -104,9 +105,17 @@ type journal struct {
 	sentByJob offsetSet
 }
 
+const journalPrefix, journalSuffix = "stele-redrive-", "-journal"
+
 // journalName has a prefix for ACLs, and a suffix that keeps a subscription such as ".*-dlt" from matching. Topics whose
 // long names are cut to the same journal stay apart by their IDs.
-func journalName(topic string) string { return fmt.Sprintf("stele-redrive-%.220s-journal", topic) }
+func journalName(topic string) string {
+	return fmt.Sprintf("%s%.220s%s", journalPrefix, topic, journalSuffix)
+}
+
+func isJournalName(name string) bool {
+	return strings.HasPrefix(name, journalPrefix) && strings.HasSuffix(name, journalSuffix)
+}
 
 func readJournal(ctx context.Context, retrier *admin.Retrier, source admin.TopicState, inBroker bool) (*journal, error) {
 	j := &journal{

@@ -27,7 +27,7 @@ type Report struct {
 	WithoutHeaders int `json:"withoutOriginalHeaders"`
 	// AlreadySent counts the selected records that were left out, because the journal has them.
 	AlreadySent int `json:"alreadySent"`
-	// Unsendable has the selected records that have no target or no content.
+	// Unsendable has the selected records that have no target, no content, or an uncommitted original.
 	Unsendable search.Failures `json:"unsendable"`
 	// Doubts describes the batches of an interrupted run that could not be completed exactly.
 	Doubts []string      `json:"doubts,omitempty"`

@@ -12,9 +12,41 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
+// checkTargets fails if a pending round copies records to an existing topic that this job does not name. Otherwise,
+// whoever can write the journal could make this run copy any record of the source to a topic of their choice.
+func (r *Redrive) checkTargets(ctx context.Context, pending *round) error {
+	if pending.Destination == "" {
+		return nil // rebuild checks each record against its headers
+	}
+	for _, b := range pending.Batches {
+		t, err := r.plannedTarget(ctx, b)
+		if err != nil {
+			return err
+		}
+		if t != nil && t.Name != r.Job.To {
+			return fmt.Errorf("%[1]s says that another redrive was writing to topic %[2]s; if you expect that, "+
+				"first complete those writes with `stele redrive %[3]s --to %[2]s --until 0`", r.journal.name, t.Name, r.source.Name)
+		}
+	}
+	return nil
+}
+
+// plannedTarget returns the topic of a batch, or nil if that topic has been deleted.
+func (r *Redrive) plannedTarget(ctx context.Context, b plannedBatch) (*target, error) {
+	t, err := r.router.target(ctx, b.Topic)
+	wasCreatedAgain := err == nil && t.ID.String() != b.TopicID
+	if isUnsendable(err) || wasCreatedAgain {
+		return nil, nil
+	}
+	return t, err
+}
+
 // completeRound settles the round that an earlier run has left. A batch that the broker rejects does not end this run:
 // its records count as not sent, and this run may not even select them.
 func (r *run) completeRound(ctx context.Context, pending *round) error {
+	if err := r.checkTargets(ctx, pending); err != nil {
+		return err
+	}
 	outcomes := make([]error, len(pending.Batches))
 	for i, b := range pending.Batches {
 		outcomes[i] = r.completeBatch(ctx, pending, b)
@@ -33,12 +65,12 @@ func (r *run) completeRound(ctx context.Context, pending *round) error {
 // written with the same producer and sequence, of which the broker accepts only one. And the broker forgets a producer
 // after producer.id.expiration.ms, so a batch that is in the log must not be written at all.
 func (r *run) completeBatch(ctx context.Context, of *round, b plannedBatch) error {
-	t, err := r.router.target(ctx, b.Topic)
-	if isUnsendable(err) || (err == nil && t.ID.String() != b.TopicID) {
-		return unwrittenError{fmt.Errorf("topic %s was deleted", b.Topic)}
-	}
+	t, err := r.plannedTarget(ctx, b)
 	if err != nil {
 		return err
+	}
+	if t == nil {
+		return unwrittenError{fmt.Errorf("topic %s was deleted", b.Topic)}
 	}
 	p, err := t.PartitionByID(b.Partition)
 	if err != nil {

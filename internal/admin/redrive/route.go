@@ -36,7 +36,7 @@ type convention struct {
 	binary bool
 	// firstCounts is set if repeated headers name retry topics. Otherwise the last ones are from the latest failure.
 	firstCounts bool
-	// partial is set if the dead letter has at most the key and the value of the original record.
+	// partial is set if the dead letter may have only the key and the value of the original record.
 	partial bool
 }
 
@@ -44,7 +44,7 @@ var conventions = []convention{
 	{prefix: "kafka_dlt-original-", binary: true},                // Spring's DeadLetterPublishingRecoverer
 	{prefix: "kafka_original-", binary: true, firstCounts: true}, // Spring's retry topics
 	{prefix: "__connect.errors."},                                // Kafka Connect (KIP-298)
-	{prefix: "__dlq.errors.", partial: true},                     // share groups (KIP-1191)
+	{prefix: admin.DeadLetterPrefix, partial: true},              // share groups (KIP-1191), and skips
 }
 
 // origin is where a dead letter comes from. Unknown numbers are -1.
@@ -53,15 +53,21 @@ type origin struct {
 	partition int32
 	offset    int64 // known only if partial is set
 	partial   bool
+	// isSkipCopy is set if `stele group skip` has written the dead letter, which then has the whole record.
+	isSkipCopy bool
+	// ownHeaders has the headers before the last one that names the topic.
+	ownHeaders []record.Header
 }
 
 // originOf reads the headers of a dead letter. A record that was sent again and has failed in another framework has
 // the headers of both. Frameworks append their headers, so the last framework counts.
 func originOf(headers []record.Header) (o origin, found bool) {
-	for _, h := range slices.Backward(headers) {
+	for i, h := range slices.Backward(headers) {
 		for _, c := range conventions {
 			if string(h.Key) == c.prefix+"topic" {
-				return c.read(headers), true
+				o = c.read(headers)
+				o.ownHeaders = headers[:i]
+				return o, true
 			}
 		}
 	}
@@ -86,6 +92,8 @@ func (c convention) read(headers []record.Header) origin {
 	}
 	if c.partial {
 		o.offset = admin.ParseOr(string(header("offset")), -1)
+		message := string(header("message"))
+		o.isSkipCopy = message == admin.MessageSkipped || message == admin.MessagePassedOver
 	}
 	return o
 }
@@ -145,6 +153,9 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 		return nil, unsendable("topic %.249q does not exist; `stele topic create` creates it", name)
 	case t.Internal:
 		return nil, unsendable("%s is an internal topic", name)
+	case isJournalName(name):
+		// Otherwise, whoever can write a dead letter could have entries added to a journal.
+		return nil, unsendable("%s is the journal of a redrive", name)
 	}
 	return t, nil
 }
@@ -189,7 +200,11 @@ func (r *router) route(ctx context.Context, letter *admin.ScannedRecord, to stri
 		return nil, err
 	}
 	d := &delivery{content: letter, target: t, partition: from.partition}
-	if from.partial {
+	if from.isSkipCopy {
+		original := *letter
+		original.Headers = from.ownHeaders
+		d.content = &original
+	} else if from.partial {
 		if err := r.useOriginal(ctx, d, from); err != nil {
 			return nil, err
 		}
@@ -228,6 +243,10 @@ func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) erro
 		isSame = original.Timestamp <= letter.Timestamp+maxClockSkew.Milliseconds()
 	}
 	switch {
+	case isSame && original.IsUncommitted():
+		// Share groups read uncommitted records by default. Sent again, the record would reach read_committed consumers.
+		return unsendable("its original, offset %d of %s-%d, is in a transaction that was aborted or may still be",
+			from.offset, from.topic, from.partition)
 	case isSame:
 		d.content = original
 	case hasCopy:

@@ -36,12 +36,17 @@ type Result struct {
 
 // Report describes a result in sentences, of which the first is the verdict.
 func (p *Plan) Report(result Result) []string {
-	if !result.Skipped {
-		return []string{p.Verdict()}
+	verdict := p.Verdict()
+	if result.Skipped {
+		verdict = fmt.Sprintf("Group %s has skipped %s.", p.Group, p.subject())
 	}
-	lines := []string{fmt.Sprintf("Group %s has skipped %s.", p.Group, p.subject())}
+	lines := []string{verdict}
+	// A member can also have been removed just before the group turned out to have passed the record.
 	for _, member := range result.RemovedMembers {
 		lines = append(lines, "Member "+member+" was removed from the group, and joins again if it is running.")
+	}
+	if !result.Skipped {
+		return lines
 	}
 	if result.Resumed {
 		return append(lines, "The group has committed further records of the partition since.")
@@ -321,16 +326,16 @@ func (x *execution) copyRecords(ctx context.Context, producer *kgo.Client) (copi
 func (x *execution) deadLetter(r *kgo.Record) *kgo.Record {
 	letter := &kgo.Record{Topic: x.CopyTo, Key: r.Key, Value: r.Value, Headers: r.Headers}
 	add := func(name, value string) {
-		letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: "__dlq.errors." + name, Value: []byte(value)})
+		letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: admin.DeadLetterPrefix + name, Value: []byte(value)})
 	}
 	add("topic", x.Topic)
 	add("partition", strconv.Itoa(int(x.Partition)))
 	add("offset", strconv.FormatInt(r.Offset, 10))
 	add("group", x.Group)
 	if r.Offset == x.Offset {
-		add("message", "skipped")
+		add("message", admin.MessageSkipped)
 	} else {
-		add("message", "passed-over")
+		add("message", admin.MessagePassedOver)
 	}
 	return letter
 }

@@ -112,6 +112,40 @@ func TestTheDeadLetterOfAShareGroupIsReplacedByItsOriginal(t *testing.T) {
 	s.stele(0, "find jobs --from 5 --format %v:%h", "job1:__dlq", "job2:trace=7\njob3:trace=7\nFound 3")
 }
 
+func TestTheDeadLetterOfAnAbortedRecordIsNotSent(t *testing.T) {
+	s := start(t, 1)
+	s.stele(0, "topic create jobs dlq.jobs --partitions 1")
+	producer := s.connect(kgo.TransactionalID("shop"))
+	s.must(producer.BeginTransaction())
+	s.must(producer.ProduceSync(t.Context(), newRecord("jobs", 0, "withdrawn")).FirstErr())
+	s.must(producer.EndTransaction(t.Context(), kgo.TryAbort))
+	s.write(newRecord("dlq.jobs", 0, "withdrawn",
+		"__dlq.errors.topic", "jobs", "__dlq.errors.partition", "0", "__dlq.errors.offset", "0"))
+	s.stele(1, "redrive dlq.jobs --yes", "Sent no records", "a transaction that was aborted")
+}
+
+func TestAForgedJournalCannotCopyRecordsToATopicThatTheUserHasNotNamed(t *testing.T) {
+	s := start(t, 1)
+	const journal = "stele-redrive-orders-dlt-journal"
+	s.stele(0, "topic create orders orders-dlt leak "+journal+" --partitions 1")
+	s.write(deadLetter("orders", 0, "secret"), newRecord("orders-dlt", 0, "{}", "__connect.errors.topic", journal))
+	source, err := admin.DescribeTopicState(t.Context(), s.client, "orders-dlt")
+	s.must(err)
+	leak, err := admin.DescribeTopicState(t.Context(), s.client, "leak")
+	s.must(err)
+	claim := fmt.Sprintf(`{"kind":"claim","run":900,"topicId":%q}`, source.ID)
+	round := fmt.Sprintf(`{"kind":"round","run":900,"round":{"destination":%[1]q,"producerId":900,"epoch":1,`+
+		`"batches":[{"topic":"leak","topicId":%[1]q,"offsets":[0]}]}}`, leak.ID)
+	s.write(newRecord(journal, 0, claim), newRecord(journal, 0, round))
+
+	const complete = "redrive orders-dlt --to leak --until 0"
+	s.stele(1, "redrive orders-dlt --dry-run", complete)
+	s.stele(1, "redrive orders-dlt --yes", complete)
+	s.expectValues("leak", "")
+	s.stele(0, complete+" --yes", "Sent 1 record from orders-dlt to leak.")
+	s.stele(1, "redrive orders-dlt --yes", "Sent 1 record from orders-dlt to orders.", "is the journal of a redrive")
+}
+
 func TestALaterRedriveSendsOnlyWhatNoEarlierSelectionHasSent(t *testing.T) {
 	s := start(t, 1)
 	s.stele(0, "topic create orders orders-dlt copy --partitions 1")
