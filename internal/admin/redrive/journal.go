@@ -6,12 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/search"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
@@ -105,16 +105,24 @@ type journal struct {
 	sentByJob offsetSet
 }
 
+const journalPrefix, journalSuffix = "stele-redrive-", "-journal"
+
 // journalName has a prefix for ACLs, and a suffix that keeps a subscription such as ".*-dlt" from matching. Topics whose
 // long names are cut to the same journal stay apart by their IDs.
-func journalName(topic string) string { return fmt.Sprintf("stele-redrive-%.220s-journal", topic) }
+func journalName(topic string) string {
+	return fmt.Sprintf("%s%.220s%s", journalPrefix, topic, journalSuffix)
+}
+
+func isJournalName(name string) bool {
+	return strings.HasPrefix(name, journalPrefix) && strings.HasSuffix(name, journalSuffix)
+}
 
 func readJournal(ctx context.Context, retrier *admin.Retrier, source admin.TopicState, inBroker bool) (*journal, error) {
 	j := &journal{
 		name: journalName(source.Name), retrier: retrier, source: source, inBroker: inBroker, owner: -1,
 		sent: offsetSet{}, sentByJob: offsetSet{},
 	}
-	topic, err := search.DescribeTopic(ctx, retrier, j.name)
+	topic, err := admin.DescribeTopicState(ctx, retrier.Client, j.name)
 	if admin.IsUnknownTopic(err) {
 		return j, nil
 	}
@@ -225,7 +233,7 @@ func (j *journal) create(ctx context.Context) error {
 		return admin.WrapError("create topic "+j.name, err, created.ErrMessage)
 	}
 	for {
-		topic, err := search.DescribeTopic(ctx, j.retrier, j.name)
+		topic, err := admin.DescribeTopicState(ctx, j.retrier.Client, j.name)
 		if err == nil {
 			j.partition = &topic.Partitions[0]
 			return nil

@@ -28,6 +28,10 @@ import (
 // MaxLast is the largest Selection.Last.
 const MaxLast = 10_000
 
+// maxHeaderConditions limits Selection.Headers. Each condition is compared with up to a million headers of a record,
+// which cannot be interrupted, and a form posted to the console has room for 60,000 conditions.
+const maxHeaderConditions = 32
+
 // Selection describes records as the user has entered it. A record must meet all conditions that are set.
 type Selection struct {
 	Partitions []int32 `json:"partitions,omitempty"`
@@ -93,6 +97,9 @@ func New(selection Selection, o Options) (*Search, error) {
 		return nil, fmt.Errorf("cannot select the last %d records: choose 1 to %d, or a time range",
 			selection.Last, MaxLast)
 	}
+	if len(selection.Headers) > maxHeaderConditions {
+		return nil, fmt.Errorf("cannot select by %d headers: name at most %d", len(selection.Headers), maxHeaderConditions)
+	}
 	if err := parseBound(selection.From, "earliest", o.Now, &s.offsets.first, &s.times.first); err != nil {
 		return nil, err
 	}
@@ -145,7 +152,7 @@ func (s *Search) Matcher(ctx context.Context) func(*admin.ScannedRecord) bool {
 		if (!matches && err == nil) || ctx.Err() != nil {
 			return false
 		}
-		isHidden := !s.selection.Uncommitted && (r.Transaction == "aborted" || r.Transaction == "unstable")
+		isHidden := !s.selection.Uncommitted && r.IsUncommitted()
 		if matches && !isHidden {
 			return true
 		}
@@ -162,7 +169,7 @@ func (s *Search) countOmitted(r *admin.ScannedRecord, isHidden bool, err error) 
 	switch {
 	case isHidden && err != nil:
 		// The record would be omitted whether or not it matches.
-	case isHidden && r.Transaction == "aborted":
+	case isHidden && r.Transaction == admin.TransactionAborted:
 		s.report.Aborted++
 	case isHidden:
 		s.report.Unstable++

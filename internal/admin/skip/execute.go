@@ -36,12 +36,17 @@ type Result struct {
 
 // Report describes a result in sentences, of which the first is the verdict.
 func (p *Plan) Report(result Result) []string {
-	if !result.Skipped {
-		return []string{p.Verdict()}
+	verdict := p.Verdict()
+	if result.Skipped {
+		verdict = fmt.Sprintf("Group %s has skipped %s.", p.Group, p.subject())
 	}
-	lines := []string{fmt.Sprintf("Group %s has skipped %s.", p.Group, p.subject())}
+	lines := []string{verdict}
+	// A member can also have been removed just before the group turned out to have passed the record.
 	for _, member := range result.RemovedMembers {
 		lines = append(lines, "Member "+member+" was removed from the group, and joins again if it is running.")
+	}
+	if !result.Skipped {
+		return lines
 	}
 	if result.Resumed {
 		return append(lines, "The group has committed further records of the partition since.")
@@ -118,7 +123,7 @@ func (x *execution) checkRecord(ctx context.Context) error {
 	}
 	x.partition = topic.Partitions[x.Partition]
 	isUnchanged := false
-	err = x.read(ctx, x.client, x.Offset+1, func(r *kgo.Record, _ string) bool {
+	err = x.read(ctx, x.client, x.Offset+1, func(r *admin.ScannedRecord) bool {
 		isUnchanged = r.Offset == x.Offset && r.LeaderEpoch == x.Record.LeaderEpoch
 		return true
 	})
@@ -207,7 +212,7 @@ func (x *execution) committedOffset(ctx context.Context, pending stability) (off
 		{Topic: x.Topic, TopicID: x.partition.TopicID, Partitions: []int32{x.Partition}},
 	}
 	request := &kmsg.OffsetFetchRequest{RequireStable: bool(pending), Groups: []kmsg.OffsetFetchRequestGroup{group}}
-	err = retry(ctx, func() error {
+	err = admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
 		response, err := request.RequestWith(ctx, x.client)
 		if err != nil {
 			return err
@@ -284,7 +289,7 @@ func (x *execution) watch(ctx context.Context, duration time.Duration) (hasHeld 
 		if x.result.Resumed || !time.Now().Before(deadline) {
 			return true, nil
 		}
-		if !chans.Sleep(ctx, pollInterval) {
+		if !chans.Sleep(ctx, 100*time.Millisecond) {
 			return false, ctx.Err()
 		}
 	}
@@ -294,13 +299,13 @@ func (x *execution) watch(ctx context.Context, duration time.Duration) (hasHeld 
 func (x *execution) copyRecords(ctx context.Context, producer *kgo.Client) (copied int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	err = x.read(ctx, x.client, x.Offset+1, func(r *kgo.Record, transaction string) bool {
+	err = x.read(ctx, x.client, x.Offset+1, func(r *admin.ScannedRecord) bool {
 		// A copy of an aborted record would be a committed one, which a redrive would deliver.
-		if transaction == aborted {
+		if r.Transaction == admin.TransactionAborted {
 			return true
 		}
 		copied++
-		producer.Produce(ctx, x.deadLetter(r), func(_ *kgo.Record, err error) {
+		producer.Produce(ctx, x.deadLetter(r.ClientRecord(x.Topic)), func(_ *kgo.Record, err error) {
 			if err != nil {
 				cancel(err)
 			}
@@ -321,16 +326,16 @@ func (x *execution) copyRecords(ctx context.Context, producer *kgo.Client) (copi
 func (x *execution) deadLetter(r *kgo.Record) *kgo.Record {
 	letter := &kgo.Record{Topic: x.CopyTo, Key: r.Key, Value: r.Value, Headers: r.Headers}
 	add := func(name, value string) {
-		letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: "__dlq.errors." + name, Value: []byte(value)})
+		letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: admin.DeadLetterPrefix + name, Value: []byte(value)})
 	}
 	add("topic", x.Topic)
 	add("partition", strconv.Itoa(int(x.Partition)))
 	add("offset", strconv.FormatInt(r.Offset, 10))
 	add("group", x.Group)
 	if r.Offset == x.Offset {
-		add("message", "skipped")
+		add("message", admin.MessageSkipped)
 	} else {
-		add("message", "passed-over")
+		add("message", admin.MessagePassedOver)
 	}
 	return letter
 }
