@@ -86,6 +86,8 @@ type partitionState struct {
 
 func (p *partitionState) String() string { return fmt.Sprintf("%s-%d", p.topic.name, p.id) }
 
+func (p *partitionState) key() topicPartition { return topicPartition{p.topic.name, p.id} }
+
 func newDecisions(w *world) *decisions {
 	return &decisions{
 		w: w, places: map[place]int64{}, topics: map[kafka.UUID]*topicState{}, names: map[string]*topicState{},

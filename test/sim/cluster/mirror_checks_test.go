@@ -16,8 +16,6 @@ import (
 
 // This file has the checks of TestMirrorSim that compare the two clusters.
 
-func (p *partitionState) key() topicPartition { return topicPartition{p.topic.name, p.id} }
-
 // allPartitions returns the partitions of the topics that clients write, in a fixed order.
 func (w *world) allPartitions() (all []*partitionState) {
 	for _, k := range w.kinds {
