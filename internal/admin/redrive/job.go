@@ -72,10 +72,10 @@ type Redrive struct {
 	source  admin.TopicState
 	router  *router
 	journal *journal
-	// destination is the ID of the topic Job.To, or empty. A record is sent once to each destination.
-	destination string
-	// completed has the records of an interrupted round that this run has sent.
+	// completed has the records of an interrupted round that this run has sent, or that this preview has counted.
 	completed offsetSet
+	// originals has the original offsets of the records that the report counts.
+	originals originalSet
 	report    Report
 }
 
@@ -131,14 +131,12 @@ func load(ctx context.Context, client *kgo.Client, request Request, o Options) (
 	if err != nil {
 		return nil, needs(err, "READ", request.Topic)
 	}
-	r := &Redrive{o: o, retrier: retrier, source: source, completed: offsetSet{}}
+	r := &Redrive{o: o, retrier: retrier, source: source, completed: offsetSet{}, originals: newOriginalSet()}
 	r.router = &router{retrier: retrier, source: source.Name, targets: map[string]*target{}}
 	if request.To != "" {
-		to, err := r.router.target(ctx, request.To)
-		if err != nil {
+		if _, err := r.router.target(ctx, request.To); err != nil {
 			return nil, err
 		}
-		r.destination = to.ID.String()
 	}
 	r.journal, err = readJournal(ctx, retrier, source, o.Search.InBroker)
 	return r, err
@@ -147,16 +145,15 @@ func load(ctx context.Context, client *kgo.Client, request Request, o Options) (
 // isCurrent reports whether the journal has r.Job as its unfinished job.
 func (r *Redrive) isCurrent() bool { return sameInJournal(r.journal.job, &r.Job) }
 
-// wasSent reports whether a selected record must be left out, because the journal has it.
-func (r *Redrive) wasSent(letter *admin.ScannedRecord) bool {
-	sent := r.journal.sent
-	if r.Job.Again {
-		if !r.report.Resumed {
-			return false
-		}
-		sent = r.journal.sentByJob
+// sentBefore returns the records that the job must not send again.
+func (r *Redrive) sentBefore() history {
+	switch {
+	case !r.Job.Again:
+		return r.journal.sent
+	case r.report.Resumed:
+		return r.journal.sentByJob
 	}
-	return sent.contains(r.destination, letter.Partition, letter.Offset)
+	return history{}
 }
 
 // scan emits the selected records of the job, and reports whether it has reached the end of each range.
@@ -186,14 +183,7 @@ func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, er
 
 // prepare returns what to write for a selected record. If there is nothing, it counts the reason and returns nil.
 func (r *Redrive) prepare(ctx context.Context, letter *admin.ScannedRecord) (*delivery, error) {
-	if r.completed.contains(r.destination, letter.Partition, letter.Offset) {
-		return nil, nil // the report already counts it as sent
-	}
-	if r.wasSent(letter) {
-		r.report.AlreadySent++
-		return nil, nil
-	}
-	d, err := r.router.route(ctx, letter, r.Job.To)
+	d, err := r.deliveryOf(ctx, letter)
 	if isUnsendable(err) {
 		r.report.Unsendable.Add(letter, err)
 		return nil, nil
@@ -201,40 +191,117 @@ func (r *Redrive) prepare(ctx context.Context, letter *admin.ScannedRecord) (*de
 	return d, err
 }
 
+// deliveryOf returns nil without an error for a record that has been sent to its target.
+func (r *Redrive) deliveryOf(ctx context.Context, letter *admin.ScannedRecord) (*delivery, error) {
+	address, err := r.router.address(letter, r.Job.To)
+	if err != nil {
+		return nil, err
+	}
+	if r.completed.contains(address.topic, letter.Partition, letter.Offset) {
+		return nil, nil // the report already counts it as sent
+	}
+	if r.sentBefore().sources.contains(address.topic, letter.Partition, letter.Offset) {
+		r.report.AlreadySent++
+		return nil, nil
+	}
+	d, err := r.router.route(ctx, letter, r.Job.To)
+	if err != nil {
+		return nil, err
+	}
+	if d.content.Key == nil && d.target.isCompacted() {
+		return nil, unsendable("it has no key, which the compacted topic %s requires", d.target.Name)
+	}
+	return d, nil
+}
+
+// countDelivery adds a record to the report. It must be called before the record's round is settled, or the record
+// would pass for a repetition of itself.
+func (r *Redrive) countDelivery(d *delivery) {
+	r.report.count(d.target, 1)
+	r.report.countCaveat(d.caveat)
+	if d.originalOffset >= 0 {
+		r.countOriginal(d.target.ID.String(), d.partition, d.originalOffset)
+	}
+}
+
+// countOriginal counts a record as repeated if another dead letter of the same original is sent before it.
+func (r *Redrive) countOriginal(topicID string, partition int32, offset int64) {
+	earlier := r.sentBefore().originals
+	switch {
+	case earlier.contains(topicID, partition, offset), r.originals.contains(topicID, partition, offset):
+		r.report.Repeated++
+	case earlier.isFull(), r.originals.isFull():
+		r.report.MaybeRepeated++
+	}
+	r.originals.add(topicID, partition, offset)
+}
+
+// otherJob describes the unfinished job that r.Job replaces when it begins, or returns nil.
+func (r *Redrive) otherJob() *AbandonedJob {
+	other := r.journal.job
+	if other == nil || r.isCurrent() {
+		return nil
+	}
+	return &AbandonedJob{Request: other.Request, Began: other.Began, Sent: r.journal.sentByJob.records}
+}
+
 func (r *Redrive) startReport(isPreview bool) {
 	r.report = Report{
 		Topic: r.source.Name, Journal: r.journal.name, DryRun: isPreview, Resumed: r.isCurrent(), Targets: map[string]int{},
+	}
+	if r.report.Resumed {
+		r.report.SentEarlier = r.journal.sentByJob.records
 	}
 }
 
 // Preview counts what Run would send. It changes nothing.
 func (r *Redrive) Preview(ctx context.Context) (Report, error) {
 	r.startReport(true)
-	unconfirmed := offsetSet{}
 	if pending := r.journal.pending; pending != nil {
-		if err := r.checkTargets(ctx, pending); err != nil {
+		if err := r.previewRound(ctx, pending); err != nil {
 			return r.report, err
-		}
-		for _, b := range pending.Batches {
-			unconfirmed.add(pending.Destination, pending.Partition, b.Offsets)
-			r.report.Unconfirmed += len(b.Offsets)
-			r.report.count(b.Topic, len(b.Offsets))
 		}
 	}
 	_, err := r.scan(ctx, func(letters []*admin.ScannedRecord) error {
 		for _, letter := range letters {
-			if unconfirmed.contains(r.destination, letter.Partition, letter.Offset) {
-				continue
-			}
 			d, err := r.prepare(ctx, letter)
 			if err != nil {
 				return err
 			}
 			if d != nil {
-				r.report.countDelivery(d)
+				r.countDelivery(d)
 			}
 		}
 		return nil
 	})
+	// A run that has nothing to send begins no job, and so abandons none.
+	wouldBegin := r.report.Records > 0 || r.journal.pending != nil
+	if other := r.otherJob(); other != nil && wouldBegin {
+		other.Sent += r.report.Unconfirmed
+		r.report.Abandoned = other
+	}
 	return r.report, err
+}
+
+// previewRound counts the records of the round that an earlier run has left.
+func (r *Redrive) previewRound(ctx context.Context, pending *round) error {
+	if err := r.checkTargets(ctx, pending); err != nil {
+		return err
+	}
+	for _, b := range pending.Batches {
+		t, err := r.plannedTarget(ctx, b)
+		if err != nil {
+			return err
+		}
+		if t == nil {
+			continue // a run settles a batch for a deleted topic as not written
+		}
+		r.completed.add(b.Topic, pending.Partition, b.Offsets...)
+		r.report.Unconfirmed += len(b.Offsets)
+		r.report.count(t, len(b.Offsets))
+		for _, offset := range b.Originals {
+			r.countOriginal(b.TopicID, b.Partition, offset)
+		}
+	}
+	return nil
 }

@@ -50,11 +50,12 @@ type entry struct {
 // round describes records of one source partition that are written together, as one batch for each target partition.
 // Each round has a new producer epoch, so each batch starts at sequence 0.
 type round struct {
-	Partition   int32          `json:"partition"`
-	Destination string         `json:"destination,omitempty"` // see Redrive.destination
-	ProducerID  int64          `json:"producerId"`
-	Epoch       int16          `json:"epoch"`
-	Batches     []plannedBatch `json:"batches"`
+	Partition int32 `json:"partition"`
+	// HasNamedTarget is set if the target is the job's Request.To, and does not come from the headers.
+	HasNamedTarget bool           `json:"namedTarget,omitempty"`
+	ProducerID     int64          `json:"producerId"`
+	Epoch          int16          `json:"epoch"`
+	Batches        []plannedBatch `json:"batches"`
 }
 
 // plannedBatch has all that another run needs to find a batch, or to build it again.
@@ -66,26 +67,8 @@ type plannedBatch struct {
 	After int64 `json:"after"`
 	// Offsets are those of the records in the source partition, in ascending order.
 	Offsets []int64 `json:"offsets"`
-}
-
-// offsetSet has one bit for each source offset and destination.
-type offsetSet map[offsetBlock]uint64
-
-// offsetBlock stands for 64 consecutive offsets.
-type offsetBlock struct {
-	destination string
-	partition   int32
-	index       int64
-}
-
-func (s offsetSet) add(destination string, partition int32, offsets []int64) {
-	for _, offset := range offsets {
-		s[offsetBlock{destination, partition, offset >> 6}] |= 1 << (offset & 63)
-	}
-}
-
-func (s offsetSet) contains(destination string, partition int32, offset int64) bool {
-	return s[offsetBlock{destination, partition, offset >> 6}]&(1<<(offset&63)) != 0
+	// Originals has the offsets in the target partition that the records name as their origin, where they do.
+	Originals []int64 `json:"originals,omitempty"`
 }
 
 // journal is partition 0 of the journal topic of one source topic, and the state that its entries add up to.
@@ -101,8 +84,8 @@ type journal struct {
 	owner     int64  // the run whose entries count, or -1
 	job       *Job   // the unfinished job, or nil
 	pending   *round // the round that is not settled, or nil
-	sent      offsetSet
-	sentByJob offsetSet
+	sent      history
+	sentByJob history // since the latest begin entry
 }
 
 const journalPrefix, journalSuffix = "stele-redrive-", "-journal"
@@ -120,7 +103,7 @@ func isJournalName(name string) bool {
 func readJournal(ctx context.Context, retrier *admin.Retrier, source admin.TopicState, inBroker bool) (*journal, error) {
 	j := &journal{
 		name: journalName(source.Name), retrier: retrier, source: source, inBroker: inBroker, owner: -1,
-		sent: offsetSet{}, sentByJob: offsetSet{},
+		sent: newHistory(), sentByJob: newHistory(),
 	}
 	topic, err := admin.DescribeTopicState(ctx, retrier.Client, j.name)
 	if admin.IsUnknownTopic(err) {
@@ -154,7 +137,7 @@ func (j *journal) readUpTo(ctx context.Context, end int64) error {
 			return j.unusable(fmt.Errorf("offset %d of %s is not an entry that this version knows", r.Offset, j.name))
 		}
 		j.apply(e)
-		if j.inBroker && len(j.sent) > maxBlocksInBroker {
+		if j.inBroker && len(j.sent.sources) > maxBlocksInBroker {
 			return fmt.Errorf("%s is too large for the console; use `stele redrive`", j.name)
 		}
 		return nil
@@ -175,8 +158,8 @@ func (e entry) isValid() bool {
 		return e.Job != nil
 	case roundEntry:
 		isMalformed := func(b plannedBatch) bool { return len(b.Offsets) == 0 || !slices.IsSorted(b.Offsets) }
-		return e.Round != nil && len(e.Round.Destination) <= len(kadm.TopicID{}.String()) &&
-			len(e.Round.Batches) <= maxRoundBatches && !slices.ContainsFunc(e.Round.Batches, isMalformed)
+		return e.Round != nil && len(e.Round.Batches) <= maxRoundBatches &&
+			!slices.ContainsFunc(e.Round.Batches, isMalformed)
 	}
 	return false
 }
@@ -190,7 +173,7 @@ func (j *journal) apply(e entry) {
 	case e.Run != j.owner:
 		// The writer has been taken over. It finds that out from this very entry, and does not act on it.
 	case e.Kind == beginEntry:
-		j.job, j.sentByJob = e.Job, offsetSet{}
+		j.job, j.sentByJob = e.Job, newHistory()
 	case e.Kind == endEntry:
 		j.job = nil
 	case e.Kind == roundEntry:
@@ -198,8 +181,8 @@ func (j *journal) apply(e entry) {
 	case e.Kind == settleEntry && j.pending != nil:
 		for i, b := range j.pending.Batches {
 			if !slices.Contains(e.Unwritten, i) {
-				j.sent.add(j.pending.Destination, j.pending.Partition, b.Offsets)
-				j.sentByJob.add(j.pending.Destination, j.pending.Partition, b.Offsets)
+				j.sent.add(j.pending, b)
+				j.sentByJob.add(j.pending, b)
 			}
 		}
 		j.pending = nil

@@ -42,6 +42,13 @@ func isUnwritten(err error) bool {
 	return is
 }
 
+// isRejectedForContent reports whether a batch was not written because of its size or one of its records. The topic may
+// then accept the other records.
+func isRejectedForContent(err error) bool {
+	isTooLarge := errors.Is(err, kerr.MessageTooLarge) || errors.Is(err, kerr.RecordListTooLarge)
+	return isUnwritten(err) && (isTooLarge || errors.Is(err, kerr.InvalidRecord))
+}
+
 // produce writes an idempotent batch with acks=all, and returns its offset.
 func produce(
 	ctx context.Context, retrier *admin.Retrier, p *admin.PartitionState, batch record.Batch,
@@ -101,9 +108,5 @@ func (r *Redrive) write(ctx context.Context, of *round, planned plannedBatch, de
 	if err == nil {
 		_, err = produce(ctx, r.retrier, &deliveries[0].target.Partitions[planned.Partition], batch)
 	}
-	if err != nil {
-		return fmt.Errorf("send the batch from offset %d of %s-%d: %w", planned.Offsets[0], r.source.Name, of.Partition,
-			needs(err, "WRITE", planned.Topic))
-	}
-	return nil
+	return needs(err, "WRITE", planned.Topic)
 }

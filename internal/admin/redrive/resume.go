@@ -15,7 +15,7 @@ import (
 // checkTargets fails if a pending round copies records to an existing topic that this job does not name. Otherwise,
 // whoever can write the journal could make this run copy any record of the source to a topic of their choice.
 func (r *Redrive) checkTargets(ctx context.Context, pending *round) error {
-	if pending.Destination == "" {
+	if !pending.HasNamedTarget {
 		return nil // rebuild checks each record against its headers
 	}
 	for _, b := range pending.Batches {
@@ -102,7 +102,7 @@ func (r *run) completeBatch(ctx context.Context, of *round, b plannedBatch) erro
 	}
 	if err == nil {
 		r.countSent(deliveries)
-		r.completed.add(of.Destination, of.Partition, b.Offsets)
+		r.completed.add(b.Topic, of.Partition, b.Offsets...)
 	}
 	return err
 }
@@ -138,7 +138,7 @@ func (r *run) rebuild(ctx context.Context, of *round, b plannedBatch, t *target)
 		return nil, err
 	}
 	to := ""
-	if of.Destination != "" {
+	if of.HasNamedTarget {
 		to = b.Topic
 	}
 	size := 0

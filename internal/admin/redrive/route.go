@@ -2,12 +2,14 @@ package redrive
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -32,7 +34,7 @@ const (
 // prefix+"partition" and prefix+"offset".
 type convention struct {
 	prefix string
-	// binary is set if the partition is a big-endian int32 instead of text.
+	// binary is set if the partition and the offset are a big-endian int32 and int64 instead of text.
 	binary bool
 	// firstCounts is set if repeated headers name retry topics. Otherwise the last ones are from the latest failure.
 	firstCounts bool
@@ -51,8 +53,10 @@ var conventions = []convention{
 type origin struct {
 	topic     string
 	partition int32
-	offset    int64 // known only if partial is set
-	partial   bool
+	offset    int64
+	// topicID is empty, except in the dead letters without a copy that Stele's share groups write.
+	topicID string
+	partial bool
 	// isSkipCopy is set if `stele group skip` has written the dead letter, which then has the whole record.
 	isSkipCopy bool
 	// ownHeaders has the headers before the last one that names the topic.
@@ -83,15 +87,20 @@ func (c convention) read(headers []record.Header) origin {
 		}
 		return value
 	}
-	o := origin{topic: string(header("topic")), partition: -1, offset: -1, partial: c.partial}
+	o := origin{topic: string(header("topic")), partition: -1, partial: c.partial}
 	partition := header("partition")
 	if c.binary && len(partition) == 4 {
 		o.partition = int32(binary.BigEndian.Uint32(partition))
 	} else if number, err := strconv.ParseInt(string(partition), 10, 32); err == nil {
 		o.partition = int32(number)
 	}
+	if offset := header("offset"); c.binary && len(offset) == 8 {
+		o.offset = int64(binary.BigEndian.Uint64(offset))
+	} else {
+		o.offset = admin.ParseOr(string(offset), -1)
+	}
 	if c.partial {
-		o.offset = admin.ParseOr(string(header("offset")), -1)
+		o.topicID = string(header("topic.id"))
 		message := string(header("message"))
 		o.isSkipCopy = message == admin.MessageSkipped || message == admin.MessagePassedOver
 	}
@@ -113,17 +122,33 @@ func isUnsendable(err error) bool {
 // target is a topic that gets records.
 type target struct {
 	admin.TopicState
+	// batchBytes is the uncompressed size up to which the topic accepts batches.
 	batchBytes int
+	// cleanupPolicy is empty if the topic's settings cannot be read.
+	cleanupPolicy string
 	// ends caches high watermarks. They were listed after the job began, so they cover the originals of its records.
 	ends map[int32]int64
 }
 
+func (t *target) isCompacted() bool { return strings.Contains(t.cleanupPolicy, "compact") }
+
+// caveat is the reason why the content for a share group's dead letter may not be exactly the original record.
+type caveat int
+
+const (
+	originalGone       caveat = iota + 1 // see Report.WithoutHeaders
+	copyDiffers                          // see Report.Differing
+	originalUnverified                   // see Report.Unverified
+)
+
 // delivery is a record to write, and where.
 type delivery struct {
-	content      *admin.ScannedRecord
-	target       *target
-	partition    int32
-	lacksHeaders bool // see Report.WithoutHeaders
+	content   *admin.ScannedRecord
+	target    *target
+	partition int32
+	// originalOffset is where the record was in the same partition, or negative if that is unknown.
+	originalOffset int64
+	caveat         caveat // 0 for none
 }
 
 // router decides what to write for a record, and where.
@@ -142,7 +167,7 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 		}
 		state, err := admin.DescribeTopicState(ctx, r.retrier.Client, name)
 		if err == nil {
-			t = &target{state, r.batchLimit(ctx, name), map[int32]int64{}}
+			t = r.newTarget(ctx, state)
 		} else if !admin.IsUnknownTopic(err) && !errors.Is(err, kerr.InvalidTopicException) {
 			return nil, needs(err, "WRITE and READ", name)
 		}
@@ -160,17 +185,22 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 	return t, nil
 }
 
-// batchLimit returns the uncompressed size up to which a topic accepts batches.
-func (r *router) batchLimit(ctx context.Context, topic string) int {
-	// Without DESCRIBE_CONFIGS the default limit is assumed. If it is too high, the broker's rejection says so.
-	configs, _ := admin.DescribeConfigs(ctx, r.retrier.Client, admin.ConfigTarget{Topic: topic})
+// newTarget reads the settings of a topic.
+func (r *router) newTarget(ctx context.Context, state admin.TopicState) *target {
+	t := &target{TopicState: state, batchBytes: maxBatchBytes, ends: map[int32]int64{}}
+	// A redrive works without DESCRIBE_CONFIGS. The report then says so, and batches that the topic rejects are split.
+	configs, _ := admin.DescribeConfigs(ctx, r.retrier.Client, admin.ConfigTarget{Topic: state.Name})
 	for _, c := range configs {
-		if c.Key == "max.message.bytes" {
+		switch c.Key {
+		case "max.message.bytes":
 			// Half of it leaves room for compression that makes a batch larger.
-			return int(min(admin.ParseOr(c.MaybeValue(), maxBatchBytes)/2, maxBatchBytes))
+			t.batchBytes = int(min(admin.ParseOr(c.MaybeValue(), maxBatchBytes)/2, maxBatchBytes))
+		case "cleanup.policy":
+			// An empty policy is valid, and must not pass for an unknown policy.
+			t.cleanupPolicy = cmp.Or(c.MaybeValue(), "none")
 		}
 	}
-	return maxBatchBytes
+	return t
 }
 
 // needs adds the necessary ACLs to an authorization error.
@@ -181,25 +211,35 @@ func needs(err error, operations, topic string) error {
 	return err
 }
 
+// address returns where a record goes: to the topic to, or to its original topic if to is empty. It sends no request.
+func (r *router) address(letter *admin.ScannedRecord, to string) (origin, error) {
+	from, found := originOf(letter.Headers)
+	// Records keep their headers when they return, so the original topic can be mistaken for a dead letter topic.
+	isDeadLetter := found && from.topic != r.source
+	switch {
+	case isDeadLetter && (to == "" || to == from.topic):
+		// A record is sent once to each topic, so naming the original topic must not change what arrives there.
+		// Otherwise an empty dead letter of a share group would count as the return of its original.
+		return from, nil
+	case to != "":
+		return origin{topic: to, partition: -1, offset: -1}, nil
+	case found:
+		return origin{}, unsendable("it is already in its original topic")
+	}
+	return origin{}, unsendable("no header names its original topic; choose a target topic (--to)")
+}
+
 // route returns the delivery of a record to the topic to, or to its original topic if to is empty.
 func (r *router) route(ctx context.Context, letter *admin.ScannedRecord, to string) (*delivery, error) {
-	from := origin{topic: to, partition: -1}
-	if to == "" {
-		var found bool
-		from, found = originOf(letter.Headers)
-		if !found {
-			return nil, unsendable("no header names its original topic; choose a target topic (--to)")
-		}
-		// Records keep their headers when they return, so the original topic can be mistaken for a dead letter topic.
-		if from.topic == r.source {
-			return nil, unsendable("it is already in its original topic")
-		}
+	from, err := r.address(letter, to)
+	if err != nil {
+		return nil, err
 	}
 	t, err := r.target(ctx, from.topic)
 	if err != nil {
 		return nil, err
 	}
-	d := &delivery{content: letter, target: t, partition: from.partition}
+	d := &delivery{content: letter, target: t, partition: from.partition, originalOffset: from.offset}
 	if from.isSkipCopy {
 		original := *letter
 		original.Headers = from.ownHeaders
@@ -211,6 +251,7 @@ func (r *router) route(ctx context.Context, letter *admin.ScannedRecord, to stri
 	}
 	if count := len(t.Partitions); d.partition < 0 || int(d.partition) >= count {
 		d.partition = defaultPartition(letter, count)
+		d.originalOffset = -1
 	}
 	return d, nil
 }
@@ -229,13 +270,18 @@ var keyPartitioner = sync.OnceValue(func() kgo.TopicPartitioner { return kgo.Sti
 // useOriginal replaces a share group's dead letter in d with the record that it stands for. Sent as it is, a dead
 // letter without a copy would arrive as an empty record.
 func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) error {
+	letter := d.content
+	hasCopy := letter.Key != nil || letter.Value != nil
+	wasCreatedAgain := from.topicID != "" && from.topicID != admin.TopicIDText(d.target.ID)
+	if wasCreatedAgain && !hasCopy {
+		return unsendable("it has no copy of the record, and topic %s was deleted and created again since", from.topic)
+	}
 	original, err := r.readOriginal(ctx, d.target, from)
 	if err != nil {
 		return err
 	}
-	letter := d.content
-	hasCopy := letter.Key != nil || letter.Value != nil
-	// If the topic was created again or truncated, the offset now has another, newer record.
+	// If the log was truncated, or the topic was created again and the dead letter has no topic ID, the offset now has
+	// another record. A newer timestamp reveals that. An older timestamp proves nothing, because producers set it.
 	isSame := false
 	if original != nil && hasCopy {
 		isSame = bytes.Equal(original.Key, letter.Key) && bytes.Equal(original.Value, letter.Value)
@@ -249,8 +295,13 @@ func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) erro
 			from.offset, from.topic, from.partition)
 	case isSame:
 		d.content = original
+		if !hasCopy && from.topicID == "" {
+			d.caveat = originalUnverified
+		}
+	case hasCopy && original != nil:
+		d.caveat = copyDiffers
 	case hasCopy:
-		d.lacksHeaders = true
+		d.caveat = originalGone
 	default:
 		return unsendable("it has no copy of the record, and offset %d of %s-%d is gone or has a newer record; set "+
 			"errors.deadletterqueue.copy.record.enable=true for the group", from.offset, from.topic, from.partition)

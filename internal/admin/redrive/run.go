@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -70,8 +71,11 @@ func (r *run) start(ctx context.Context) error {
 	// A resumed job may have been finished by its earlier run just now. To begin it anew would forget what it has sent.
 	if r.report.Resumed || r.isCurrent() {
 		r.report.Resumed = true
+		r.report.SentEarlier = r.journal.sentByJob.records - r.report.Records
 		return nil
 	}
+	// This is reported even if the append fails, because the entry may have been written all the same.
+	r.report.Abandoned = r.otherJob()
 	return r.journal.append(ctx, entry{Kind: beginEntry, Job: &r.Job})
 }
 
@@ -97,7 +101,7 @@ func (r *run) send(ctx context.Context, letters []*admin.ScannedRecord) error {
 			return r.send(ctx, letters[i:]) // another run may have sent this record before the claim
 		}
 		if next.records == limit || !next.hasRoomFor(d) {
-			if err := r.sendRound(ctx, next); err != nil {
+			if err := r.sendDraft(ctx, next); err != nil {
 				return err
 			}
 			next = &draft{}
@@ -107,7 +111,7 @@ func (r *run) send(ctx context.Context, letters []*admin.ScannedRecord) error {
 	if next.records == 0 {
 		return nil
 	}
-	return r.sendRound(ctx, next)
+	return r.sendDraft(ctx, next)
 }
 
 // draft collects the records of a round.
@@ -119,9 +123,11 @@ type draft struct {
 
 type draftBatch struct {
 	to         *admin.PartitionState
-	offsets    []int64
+	letters    []*admin.ScannedRecord // the source record of each delivery
 	deliveries []*delivery
 	bytes      int
+	// rejection is set once the topic has rejected the batch for its content.
+	rejection error
 }
 
 // batchFor returns the batch for the target partition of d, or nil.
@@ -150,7 +156,7 @@ func (f *draft) add(letter *admin.ScannedRecord, d *delivery) {
 		b = &draftBatch{to: &d.target.Partitions[d.partition]}
 		f.batches = append(f.batches, b)
 	}
-	b.offsets = append(b.offsets, letter.Offset)
+	b.letters = append(b.letters, letter)
 	b.deliveries = append(b.deliveries, d)
 	b.bytes += d.content.Size
 	f.partition = letter.Partition
@@ -158,7 +164,46 @@ func (f *draft) add(letter *admin.ScannedRecord, d *delivery) {
 	f.bytes += d.content.Size
 }
 
-// sendRound describes the batches in the journal, writes them, and records their outcome.
+// sendDraft sends all records of a draft that their topics accept, and reports the others as unsendable.
+//
+// A broker rejects a whole batch for one bad record. So the halves of a rejected batch are sent in rounds of their own,
+// in order, until the bad record is alone.
+func (r *run) sendDraft(ctx context.Context, f *draft) error {
+	if err := r.sendRound(ctx, f); err != nil {
+		return err
+	}
+	for _, b := range f.batches {
+		if b.rejection == nil {
+			continue
+		}
+		if len(b.letters) == 1 {
+			r.report.Unsendable.Add(b.letters[0], b.rejection)
+			continue
+		}
+		for _, half := range b.halves() {
+			if err := r.sendDraft(ctx, half); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// halves splits a batch of at least two records.
+func (b *draftBatch) halves() []*draft {
+	first, second := &draft{}, &draft{}
+	for i, letter := range b.letters {
+		if i < len(b.letters)/2 {
+			first.add(letter, b.deliveries[i])
+		} else {
+			second.add(letter, b.deliveries[i])
+		}
+	}
+	return []*draft{first, second}
+}
+
+// sendRound describes the batches in the journal, writes them, and records their outcome. A batch that is rejected for
+// its content is no error: see draftBatch.rejection.
 func (r *run) sendRound(ctx context.Context, f *draft) error {
 	if r.o.Rate > 0 {
 		if !chans.Sleep(ctx, time.Until(r.nextRound)) {
@@ -189,17 +234,20 @@ func (r *run) sendRound(ctx context.Context, f *draft) error {
 	for i, b := range f.batches {
 		if outcomes[i] == nil {
 			r.countSent(b.deliveries)
+		} else if isRejectedForContent(outcomes[i]) {
+			b.rejection = outcomes[i]
 		}
 	}
 	if err := r.settle(ctx, outcomes); err != nil {
 		return err
 	}
-	return cmp.Or(outcomes...)
+	otherOutcomes := slices.DeleteFunc(outcomes, isRejectedForContent)
+	return cmp.Or(otherOutcomes...)
 }
 
 func (r *run) countSent(deliveries []*delivery) {
 	for _, d := range deliveries {
-		r.report.countDelivery(d)
+		r.countDelivery(d)
 	}
 	if r.o.Progress != nil {
 		r.o.Progress(r.report.Records)
@@ -222,16 +270,23 @@ func (r *run) planRound(ctx context.Context, f *draft) (*round, error) {
 	}
 	ends, failed := r.retrier.OffsetsAt(ctx, targets, admin.AtHighWatermark)
 	planned := &round{
-		Partition: f.partition, Destination: r.destination, ProducerID: r.producer.ID, Epoch: r.producer.Epoch,
+		Partition: f.partition, HasNamedTarget: r.Job.To != "", ProducerID: r.producer.ID, Epoch: r.producer.Epoch,
 	}
 	for _, b := range f.batches {
 		if err := failed[b.to.TopicPartition]; err != nil {
 			return nil, err
 		}
-		planned.Batches = append(planned.Batches, plannedBatch{
+		batch := plannedBatch{
 			Topic: b.to.Topic, TopicID: b.to.TopicID.String(), Partition: b.to.Partition,
-			After: ends.Of(b.to.TopicPartition), Offsets: b.offsets,
-		})
+			After: ends.Of(b.to.TopicPartition),
+		}
+		for i, d := range b.deliveries {
+			batch.Offsets = append(batch.Offsets, b.letters[i].Offset)
+			if d.originalOffset >= 0 {
+				batch.Originals = append(batch.Originals, d.originalOffset)
+			}
+		}
+		planned.Batches = append(planned.Batches, batch)
 	}
 	return planned, nil
 }

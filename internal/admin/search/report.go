@@ -15,6 +15,9 @@ type Report struct {
 	// above the last stable offset.
 	Aborted  int `json:"aborted"`
 	Unstable int `json:"unstable"`
+	// WithoutCopy counts the dead letters that failed a condition on the key or the value, and have neither. Their
+	// original records might have matched.
+	WithoutCopy int `json:"deadLettersWithoutCopy,omitempty"`
 	// Undecoded and Unevaluated are the records of which it is unknown whether they match.
 	Undecoded   Failures `json:"undecoded"`
 	Unevaluated Failures `json:"unevaluated"`
@@ -44,6 +47,7 @@ func (s *Search) Report() Report {
 	defer s.mu.Unlock()
 	report := s.report
 	report.Read = s.read.Load()
+	report.WithoutCopy = int(s.withoutCopy.Load())
 	return report
 }
 
@@ -66,7 +70,7 @@ func (r Report) Problems() (problems []string) {
 	return append(problems, r.Unread...)
 }
 
-// Notes returns sentences about the matches that were omitted on purpose.
+// Notes returns sentences about the records that were omitted on purpose.
 func (r Report) Notes() (notes []string) {
 	if r.Aborted > 0 {
 		notes = append(notes, fmt.Sprintf("Left out %s of aborted transactions.", humanize.Plural(r.Aborted, "record")))
@@ -74,6 +78,11 @@ func (r Report) Notes() (notes []string) {
 	if r.Unstable > 0 {
 		notes = append(notes, fmt.Sprintf("Left out %s in or behind a transaction that is still open.",
 			humanize.Plural(r.Unstable, "record")))
+	}
+	if r.WithoutCopy > 0 {
+		notes = append(notes, fmt.Sprintf("Left out %s without a copy of the key and the value to compare. "+
+			"Find the record in its original topic, and select by the headers %[2]spartition and %[2]soffset.",
+			humanize.Plural(r.WithoutCopy, "dead letter"), admin.DeadLetterPrefix))
 	}
 	return notes
 }

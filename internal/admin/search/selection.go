@@ -73,8 +73,9 @@ type Search struct {
 	lowerText      []byte
 	where          *expression // nil if there is none
 
-	read  atomic.Int64
-	total int64 // set before a scan starts
+	read        atomic.Int64
+	withoutCopy atomic.Int64 // see Report.WithoutCopy
+	total       int64        // set before a scan starts
 	// evaluating makes a search in a broker parse one value at a time, which limits its memory and CPU.
 	evaluating sync.Mutex
 
@@ -149,6 +150,9 @@ func (s *Search) Matcher(ctx context.Context) func(*admin.ScannedRecord) bool {
 			return false
 		}
 		matches, err := s.matchesContent(ctx, r)
+		if !matches && isDeadLetterWithoutCopy(r) {
+			s.withoutCopy.Add(1)
+		}
 		if (!matches && err == nil) || ctx.Err() != nil {
 			return false
 		}
@@ -159,6 +163,12 @@ func (s *Search) Matcher(ctx context.Context) func(*admin.ScannedRecord) bool {
 		s.countOmitted(r, isHidden, err)
 		return false
 	}
+}
+
+// isDeadLetterWithoutCopy reports whether r only names the record on which a share group has failed (KIP-1191).
+func isDeadLetterWithoutCopy(r *admin.ScannedRecord) bool {
+	namesTopic := func(h record.Header) bool { return string(h.Key) == admin.DeadLetterPrefix+"topic" }
+	return r.Key == nil && r.Value == nil && slices.ContainsFunc(r.Headers, namesTopic)
 }
 
 // countOmitted counts a match that its transaction hides, or a record that could not be checked because of err.

@@ -139,6 +139,11 @@ func (p *partition) buildDeadLetters(
 					key, value = r.Key, r.Value
 				}
 			}
+			// Without a copy, a reader must fetch the record by its offset. If the topic has been deleted and created
+			// again by then, only the topic ID shows that the offset has an unrelated record. Kafka has no such header.
+			if key == nil && value == nil {
+				headers = append(headers, deadLetterHeader("topic.id", p.id.TopicID.String()))
+			}
 			if batch.Count() > 0 && batch.Size()+record.MaxRecordSize(key, value, headers) > limit {
 				return last, nil
 			}
@@ -151,19 +156,23 @@ func (p *partition) buildDeadLetters(
 	return last, nil
 }
 
+func deadLetterHeader(name, value string) record.Header {
+	return record.Header{Key: []byte("__dlq.errors." + name), Value: []byte(value)}
+}
+
 func (p *partition) deadLetterHeaders(run share.Run, offset int64) []record.Header {
-	header := func(name, value string) record.Header {
-		return record.Header{Key: []byte("__dlq.errors." + name), Value: []byte(value)}
-	}
 	// Kafka's values, which applications match on.
 	message := "Offset delivery count exceeded the threshold."
 	if run.Rejected {
 		message = "Offset rejected by client."
 	}
 	return []record.Header{
-		header("topic", p.hosted.Topic()), header("partition", strconv.Itoa(int(p.id.Partition))),
-		header("offset", strconv.FormatInt(offset, 10)), header("group", p.group.id),
-		header("delivery.count", strconv.Itoa(int(run.Count))), header("message", message),
+		deadLetterHeader("topic", p.hosted.Topic()),
+		deadLetterHeader("partition", strconv.Itoa(int(p.id.Partition))),
+		deadLetterHeader("offset", strconv.FormatInt(offset, 10)),
+		deadLetterHeader("group", p.group.id),
+		deadLetterHeader("delivery.count", strconv.Itoa(int(run.Count))),
+		deadLetterHeader("message", message),
 	}
 }
 

@@ -134,8 +134,8 @@ func TestAForgedJournalCannotCopyRecordsToATopicThatTheUserHasNotNamed(t *testin
 	leak, err := admin.DescribeTopicState(t.Context(), s.client, "leak")
 	s.must(err)
 	claim := fmt.Sprintf(`{"kind":"claim","run":900,"topicId":%q}`, source.ID)
-	round := fmt.Sprintf(`{"kind":"round","run":900,"round":{"destination":%[1]q,"producerId":900,"epoch":1,`+
-		`"batches":[{"topic":"leak","topicId":%[1]q,"offsets":[0]}]}}`, leak.ID)
+	round := fmt.Sprintf(`{"kind":"round","run":900,"round":{"namedTarget":true,"producerId":900,"epoch":1,`+
+		`"batches":[{"topic":"leak","topicId":%q,"offsets":[0]}]}}`, leak.ID)
 	s.write(newRecord(journal, 0, claim), newRecord(journal, 0, round))
 
 	const complete = "redrive orders-dlt --to leak --until 0"
@@ -172,9 +172,10 @@ func TestARejectedRecordIsSentOnceItsTopicAcceptsIt(t *testing.T) {
 	s.stele(0, "topic create orders --partitions 2 --config max.message.bytes=1000")
 	large := strings.Repeat("x", 2000)
 	s.write(deadLetter("orders", 0, "a"), deadLetter("orders", 1, large), deadLetter("orders", 1, "b"))
-	s.stele(1, "redrive orders-dlt --yes", "Sent 1 record", "offset 1 of orders-dlt-0", "MESSAGE_TOO_LARGE")
+	s.stele(1, "redrive orders-dlt --yes", "Sent 2 records", "1 record cannot be sent, such as offset 1 of partition 0",
+		"MESSAGE_TOO_LARGE")
 	s.stele(0, "config set --topic orders max.message.bytes=9000")
-	s.stele(0, "redrive orders-dlt --yes", "Sent 2 records", "continues an unfinished redrive")
+	s.stele(0, "redrive orders-dlt --yes", "Sent 1 record", "Left out 2 records")
 	s.expectValues("orders", "a b "+large)
 }
 
