@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/config"
 )
 
 // ConfigTarget selects a config resource: Topic or Group if one is set, else the cluster-wide default if AllBrokers is
@@ -63,7 +64,7 @@ func (t *ConfigTarget) wrapError(what string, err error, message ...string) erro
 		return fmt.Errorf("%s: the broker is down or does not exist, and it must be running for this command; "+
 			"`stele cluster describe` lists the brokers and their states", what)
 	}
-	return WrapError(what, err, message...)
+	return WrapTopicError(what, t.Topic, err, message...)
 }
 
 func (t *ConfigTarget) brokers() []int32 {
@@ -95,6 +96,17 @@ func DescribeConfigs(ctx context.Context, client *kgo.Client, target ConfigTarge
 	}
 	slices.SortFunc(resource.Configs, func(a, b kadm.Config) int { return strings.Compare(a.Key, b.Key) })
 	return resource.Configs, nil
+}
+
+// CleanupPolicies returns the items of a topic's cleanup.policy, such as "compact". It needs DESCRIBE_CONFIGS on the topic.
+func CleanupPolicies(ctx context.Context, client *kgo.Client, topic string) ([]string, error) {
+	settings, err := DescribeConfigs(ctx, client, ConfigTarget{Topic: topic})
+	for _, setting := range settings {
+		if setting.Key == "cleanup.policy" {
+			return config.SplitList(setting.MaybeValue()), nil
+		}
+	}
+	return nil, err
 }
 
 // CheckRemovals returns an error if a name is not a setting of the target, because brokers silently accept such a

@@ -77,7 +77,7 @@ func ConfigLosses(
 	// Topics with the same settings are counted together, so the number of requests does not grow with the topics.
 	affected := map[deletionRule][]PartitionState{}
 	for chunk := range slices.Chunk(topics, batchSize) {
-		described, err := change.describe(ctx, chunk)
+		described, err := change.describe(ctx, chunk, deletingSettings)
 		if err != nil {
 			return nil, target.wrapError("change", err)
 		}
@@ -93,6 +93,27 @@ func ConfigLosses(
 	}
 	slices.SortFunc(losses, func(a, b ConfigLoss) int { return strings.Compare(a.Topic+" "+a.Cause, b.Topic+" "+b.Cause) })
 	return losses, ctx.Err()
+}
+
+// ConfigLossesMayOmitTopics reports whether changes are to a default of the brokers that can delete records. Such a default
+// also applies to the topics that ConfigLosses cannot see.
+func ConfigLossesMayOmitTopics(client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig) bool {
+	return target.Topic == "" && len(newSettingsChange(client, target, changes).byTopicSetting) > 0
+}
+
+// InheritedSetting returns the value that a setting of a topic has once the topic's own value is removed. It is "" if the
+// topic does not exist, or the caller may not describe its settings.
+func InheritedSetting(ctx context.Context, client *kgo.Client, topic, name string) (string, error) {
+	target := ConfigTarget{Topic: topic}
+	change := newSettingsChange(client, target, nil)
+	described, err := change.describe(ctx, []TopicState{{Name: topic}}, []string{name})
+	if err != nil {
+		return "", target.wrapError("show", err)
+	}
+	if len(described[topic]) == 0 {
+		return "", nil
+	}
+	return change.inherited(ctx, described[topic][0]), nil
 }
 
 // settingsChange works out the effective settings of topics after a change at one level: topic, broker or cluster.
@@ -139,12 +160,14 @@ func newSettingsChange(client *kgo.Client, target ConfigTarget, changes []kadm.A
 
 type describedSetting = kmsg.DescribeConfigsResponseResourceConfig
 
-// describe returns the deletingSettings of each topic, with the values that they override (KIP-226).
-func (c *settingsChange) describe(ctx context.Context, topics []TopicState) (map[string][]describedSetting, error) {
+// describe returns the named settings of each topic, with the values that they override (KIP-226).
+func (c *settingsChange) describe(
+	ctx context.Context, topics []TopicState, names []string,
+) (map[string][]describedSetting, error) {
 	request := &kmsg.DescribeConfigsRequest{IncludeSynonyms: true}
 	for _, topic := range topics {
 		resource := kmsg.DescribeConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic.Name}
-		resource.ConfigNames = deletingSettings
+		resource.ConfigNames = names
 		request.Resources = append(request.Resources, resource)
 	}
 	response, err := request.RequestWith(ctx, c.broker)
@@ -276,6 +299,9 @@ func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
 	wasTiered := strings.EqualFold(before["remote.storage.enable"], "true")
 	if age, isLower := lowered("delete", "retention.ms"); isLower {
 		cause := fmt.Sprintf("retention.ms=%d deletes records that are older than %s", age, humanize.Millis(age))
+		if age < time.Second.Milliseconds() {
+			cause = fmt.Sprintf("retention.ms=%d keeps records for less than a second", age)
+		}
 		rules = append(rules, deletionRule{byAge, age, cause})
 	}
 	if size, isLower := lowered("delete", "retention.bytes"); isLower {

@@ -36,6 +36,11 @@ var advice = map[*kerr.Error]string{
 // WrapError returns an error that names the operation, the cause, the broker's optional message and, for known protocol
 // errors, a suggested action.
 func WrapError(what string, err error, message ...string) error {
+	return WrapTopicError(what, "", err, message...)
+}
+
+// WrapTopicError is like WrapError, but a suggested command names the topic, unless that is "".
+func WrapTopicError(what, topic string, err error, message ...string) error {
 	detail := ""
 	if rejected, ok := errors.AsType[*call.Error](err); ok {
 		message = append(message, rejected.Message)
@@ -51,6 +56,9 @@ func WrapError(what string, err error, message ...string) error {
 			detail = "" // the broker only repeats the name of its error
 		}
 		if todo := advice[protocol]; todo != "" {
+			if topic != "" {
+				todo = strings.ReplaceAll(todo, "--topic TOPIC", "--topic "+topic)
+			}
 			return fmt.Errorf("%s: %w%s: %s", what, ErrorName{Err: protocol}, detail, todo)
 		}
 		if detail != "" {

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"encoding/base64"
 	"fmt"
 	"slices"
 	"strconv"
@@ -21,6 +22,10 @@ type ResetTarget struct {
 	To     Position
 	// Offsets gives each partition an offset of its own. -1 removes the group's offset in that partition.
 	Offsets PartitionNumbers
+	// Metadata has the text to commit along with some of Offsets. Any other offset that moves loses its metadata, as with
+	// kafka-consumer-groups.sh, because the metadata describes the old position: with its old stream time, Kafka Streams
+	// would treat replayed records as late.
+	Metadata map[kafka.TopicPartition]string
 
 	Execute bool
 	Share   bool // a group that does not exist is created as a share group
@@ -34,6 +39,9 @@ type OffsetChange struct {
 	From      int64  `json:"from"`
 	To        int64  `json:"to"`
 	Epoch     int32  `json:"leaderEpoch"`
+	// FromMetadata and ToMetadata are the application's texts in the old and the new commit.
+	FromMetadata string `json:"-"`
+	ToMetadata   string `json:"-"`
 }
 
 // ResetOffsets computes new offsets for a group without members, and commits them if target.Execute is set. Offsets are
@@ -47,7 +55,7 @@ func ResetOffsets(
 	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
 	var membership Membership
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
-	err = RetryAtCoordinator(ctx, RequestTimeout, func() (err error) {
+	err = RetryThroughFailover(ctx, client, func() (err error) {
 		membership, err = DescribeMembership(ctx, client, what, group)
 		return err
 	})
@@ -65,12 +73,22 @@ func ResetOffsets(
 	if target.Share && membership.Protocol != ShareProtocol && membership.State != "Dead" && membership.State != "" {
 		return nil, false, fmt.Errorf("%s: it is not a share group", what)
 	}
-	committed, _, err := membership.Offsets(ctx, adm)
+	var committed kadm.OffsetResponses
+	err = RetryThroughFailover(ctx, client, func() (err error) {
+		committed, _, err = membership.Offsets(ctx, adm)
+		return err
+	})
 	if err != nil {
 		return nil, false, WrapError(what, err)
 	}
 	target.Share = target.Share || membership.Protocol == ShareProtocol
-	rows, err = target.plan(ctx, client, committed)
+	if target.Share && len(target.Metadata) > 0 {
+		return nil, false, fmt.Errorf("%s: the offsets of a share group have no metadata", what)
+	}
+	err = RetryThroughFailover(ctx, client, func() (err error) {
+		rows, err = target.plan(ctx, client, committed)
+		return err
+	})
 	if err != nil {
 		return nil, false, fmt.Errorf("%s: %w", what, err)
 	}
@@ -136,9 +154,18 @@ func (t ResetTarget) plan(
 	}
 	changes := []OffsetChange{}
 	for _, at := range partitions {
-		if to, isWanted := wanted[at]; isWanted {
-			changes = append(changes, OffsetChange{at.Topic, at.Partition, current.Of(at), to.Offset, to.LeaderEpoch})
+		to, isWanted := wanted[at]
+		if !isWanted {
+			continue
 		}
+		change := OffsetChange{
+			Topic: at.Topic, Partition: at.Partition, From: current.Of(at), To: to.Offset, Epoch: to.LeaderEpoch,
+			FromMetadata: committed[at.Topic][at.Partition].Metadata, ToMetadata: t.Metadata[at],
+		}
+		if change.From == change.To { // the metadata still applies, and an undo leaves this partition out
+			change.ToMetadata = cmp.Or(change.ToMetadata, change.FromMetadata)
+		}
+		changes = append(changes, change)
 	}
 	return changes, nil
 }
@@ -200,7 +227,9 @@ func applyChanges(ctx context.Context, adm *kadm.Client, group string, share boo
 		switch {
 		// A share group's offsets can be deleted only for whole topics, but its start offset -1 also means none.
 		case c.To >= 0, share:
-			commits.AddOffset(c.Topic, c.Partition, c.To, c.Epoch)
+			commits.Add(kadm.Offset{
+				Topic: c.Topic, Partition: c.Partition, At: c.To, LeaderEpoch: c.Epoch, Metadata: c.ToMetadata,
+			})
 		case c.From >= 0:
 			removals.Add(c.Topic, c.Partition)
 		}
@@ -245,8 +274,28 @@ func ParseOffsets(lists []string) (PartitionNumbers, error) {
 	return offsets, nil
 }
 
-// UndoCommand returns the shell command that restores the offsets from before the changes, or "" if none has changed.
-// flags are added to the command, as for GroupCommand.
+// ParseMetadata reads items such as "orders:1=bm90ZQ==", whose text is in base64, into the form of ResetTarget.Metadata.
+// Each partition must have an offset in offsets.
+func ParseMetadata(items []string, offsets PartitionNumbers) (map[kafka.TopicPartition]string, error) {
+	metadata := map[kafka.TopicPartition]string{}
+	for _, item := range items {
+		partition, encoded, _ := strings.Cut(item, "=")
+		selection, selectionErr := ParseSelection(partition)
+		text, textErr := base64.StdEncoding.DecodeString(encoded)
+		if cmp.Or(selectionErr, textErr) != nil || len(selection.Partitions) != 1 || len(text) == 0 {
+			return nil, fmt.Errorf("%.80q is not a partition with a text in base64: write orders:1=bm90ZQ==", item)
+		}
+		at := kafka.TopicPartition{Topic: selection.Topic, Partition: selection.Partitions[0]}
+		if offsets.Of(at) < 0 {
+			return nil, fmt.Errorf("%s needs an offset in --offsets too", at)
+		}
+		metadata[at] = string(text)
+	}
+	return metadata, nil
+}
+
+// UndoCommand returns the shell command that restores the offsets from before the changes with their metadata, or "" if
+// no offset has changed. flags are added to the command, as for GroupCommand.
 func UndoCommand(group string, changes []OffsetChange, flags ...string) string {
 	const pairsPerArgument = 2000 // Linux limits one argument to 128 KiB
 	changes = slices.DeleteFunc(slices.Clone(changes), func(c OffsetChange) bool { return c.From == c.To })
@@ -265,6 +314,12 @@ func UndoCommand(group string, changes []OffsetChange, flags ...string) string {
 				pairs = append(pairs, fmt.Sprintf("%d=%s", c.Partition, offset))
 			}
 			arguments = append(arguments, "--offsets", chunk[0].Topic+":"+strings.Join(pairs, ","))
+		}
+	}
+	for _, c := range changes {
+		if c.From >= 0 && c.FromMetadata != "" {
+			encoded := base64.StdEncoding.EncodeToString([]byte(c.FromMetadata))
+			arguments = append(arguments, "--metadata", fmt.Sprintf("%s:%d=%s", c.Topic, c.Partition, encoded))
 		}
 	}
 	return GroupCommand("reset-offsets", group, append(arguments, flags...)...)
@@ -286,9 +341,12 @@ func GroupCommand(subcommand, group string, flags ...string) string {
 // SelectionOf returns the text that selects one partition, such as "orders:1".
 func SelectionOf(at kafka.TopicPartition) string { return fmt.Sprintf("%s:%d", at.Topic, at.Partition) }
 
-// SkipCommand returns the shell command that shows the record at an offset, and offers to move a group past it. flags
-// are added to the command, as for GroupCommand.
+// SkipCommand returns the shell command that shows the record at an offset, and offers to move a group past it. The
+// offset -1 leaves it to the command to find the first uncommitted record. flags are added to the command, as for GroupCommand.
 func SkipCommand(group string, at kafka.TopicPartition, offset int64, flags ...string) string {
-	record := []string{"--topic", SelectionOf(at), "--offset", strconv.FormatInt(offset, 10)}
+	record := []string{"--topic", SelectionOf(at)}
+	if offset >= 0 {
+		record = append(record, "--offset", strconv.FormatInt(offset, 10))
+	}
 	return GroupCommand("skip", group, append(record, flags...)...)
 }

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"strings"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/base/chans"
@@ -150,4 +153,35 @@ func RetryAtCoordinator(ctx context.Context, timeout time.Duration, request func
 			return ctx.Err()
 		}
 	}
+}
+
+// RetryThroughFailover repeats an operation for up to FailoverTimeout while a leader or a coordinator that it needs is
+// unavailable, and returns its last error. It is for requests that the client routes by itself: the client does not retry
+// a refused connection, although a killed broker stays in the metadata until it is fenced.
+func RetryThroughFailover(ctx context.Context, client *kgo.Client, operation func() error) error {
+	deadline := time.Now().Add(FailoverTimeout)
+	for retries := 0; ; retries++ {
+		err := operation()
+		if err == nil || !mayEndWithFailover(err) || time.Now().After(deadline) {
+			return err
+		}
+		if !chans.Sleep(ctx, backoff.After(retries, 50*time.Millisecond, time.Second)) {
+			return err
+		}
+		// The client keeps a group's coordinator until a Metadata response omits that broker.
+		onlyBrokers := &kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}
+		_, refreshErr := onlyBrokers.RequestWith(ctx, client)
+		if refreshErr != nil && len(client.DiscoveredBrokers()) == 0 {
+			return err // no broker has ever responded, so the bootstrap address is likely wrong
+		}
+	}
+}
+
+func mayEndWithFailover(err error) bool {
+	if _, isResponse := errors.AsType[*kerr.Error](err); isResponse {
+		return !IsRejection(err) && !IsUnknownTopic(err)
+	}
+	_, isNetwork := errors.AsType[*net.OpError](err)
+	// The client exports no error for a broker that has just left the metadata.
+	return isNetwork || kgo.IsRetryableBrokerErr(err) || strings.Contains(err.Error(), "unknown broker")
 }

@@ -291,7 +291,7 @@ func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
 func AlterTopicConfigs(ctx context.Context, client *kgo.Client, topic string, changes []kadm.AlterConfig) error {
 	results, err := kadm.NewClient(client).AlterTopicConfigs(ctx, changes, topic)
 	if message, err := firstAlterFailure(results, err); err != nil {
-		return WrapError("alter topic "+topic, err, message)
+		return WrapTopicError("alter topic "+topic, topic, err, message)
 	}
 	awaitConfigs(ctx, client, ConfigTarget{Topic: topic}, changes)
 	return nil

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -26,6 +27,8 @@ type Trim struct {
 	Partitions []PartitionTrim `json:"partitions"` // only those that lose records
 	// Groups has the groups with offsets in the topic that have not consumed all of these records, the worst first.
 	Groups []GroupLoss `json:"groups"`
+	// TimeWarning says that the chosen time is in the future, or is "".
+	TimeWarning string `json:"timeWarning,omitempty"`
 	// Missing is why Groups may be incomplete.
 	Missing error `json:"-"`
 }
@@ -46,7 +49,7 @@ type GroupLoss struct {
 }
 
 // PlanTrim works out which records lie before a position, and changes nothing. The position is an offset, a time, or
-// FromLatest for all records. It fails if a selected partition is unavailable.
+// FromLatest for all records. It fails if a selected partition stays unavailable for FailoverTimeout.
 func PlanTrim(ctx context.Context, client *kgo.Client, selection Selection, before Position) (*Trim, error) {
 	what := "trim topic " + selection.Topic
 	topic, err := DescribeTopicState(ctx, client, selection.Topic)
@@ -60,11 +63,19 @@ func PlanTrim(ctx context.Context, client *kgo.Client, selection Selection, befo
 	if err != nil {
 		return nil, err
 	}
-	bounds, err := lookUpBounds(ctx, client, partitions, before)
+	var bounds logBounds
+	err = RetryThroughFailover(ctx, client, func() (err error) {
+		bounds, err = lookUpBounds(ctx, client, partitions, before)
+		return err
+	})
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", what, err)
 	}
 	trim := &Trim{Topic: topic.Name, TopicID: TopicIDText(topic.ID), Partitions: []PartitionTrim{}, Groups: []GroupLoss{}}
+	if before.Kind == FromTime && before.Value > time.Now().UnixMilli() {
+		trim.TimeWarning = fmt.Sprintf("The time %s is in the future, so even a record that was written just now lies before it.",
+			humanize.Timestamp(before.Value))
+	}
 	for _, at := range partitions {
 		p := PartitionTrim{at.Partition, bounds.start(at), bounds.resolve(at, before), bounds.end(at)}
 		// A mistyped offset must not delete everything.
@@ -95,12 +106,9 @@ func checkTrim(ctx context.Context, client *kgo.Client, topic TopicState, select
 			len(topic.Partitions), topic.Name)
 	}
 	// A user without DESCRIBE_CONFIGS may still trim. The broker then makes this check.
-	settings, _ := DescribeConfigs(ctx, client, ConfigTarget{Topic: topic.Name})
-	for _, setting := range settings {
-		if setting.Key == "cleanup.policy" && hasPolicy(setting.MaybeValue(), "compact") &&
-			!hasPolicy(setting.MaybeValue(), "delete") {
-			return errors.New("its cleanup.policy is compact, and brokers trim only topics whose policy includes delete")
-		}
+	policies, _ := CleanupPolicies(ctx, client, topic.Name)
+	if slices.Contains(policies, "compact") && !slices.Contains(policies, "delete") {
+		return errors.New("its cleanup.policy is compact, and brokers trim only topics whose policy includes delete")
 	}
 	return nil
 }
@@ -146,6 +154,10 @@ func (t *Trim) ResetWarning() string {
 // Execute deletes the records before the planned offsets, and so none that was written after the plan. It uses only
 // Topic, TopicID, and the Partition and Before of each partition. It needs DELETE on the topic, and can be repeated.
 func (t *Trim) Execute(ctx context.Context, client *kgo.Client) error {
+	return RetryThroughFailover(ctx, client, func() error { return t.deleteRecords(ctx, client) })
+}
+
+func (t *Trim) deleteRecords(ctx context.Context, client *kgo.Client) error {
 	what := "trim topic " + t.Topic
 	topic, err := DescribeTopicState(ctx, client, t.Topic)
 	if err != nil {

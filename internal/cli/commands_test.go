@@ -277,7 +277,7 @@ func TestConfigs(t *testing.T) {
 	}
 	ok(t, "", "config", "set", "-t", "t-config", "--dry-run", "retention.ms=5")
 	fails(t, 1, []string{"config", "set", "-t", "t-config", "retention.ms=soon"}, "INVALID_CONFIG", "retention.ms",
-		"--topic TOPIC --all")
+		"--topic t-config --all")
 	readOnly := run(t, "", "config", "set", "--broker", "1", "num.partitions=4")
 	check(t, readOnly, 1, []string{"config", "set"}, "INVALID_REQUEST", "num.partitions is read-only")
 	if strings.Contains(readOnly.err, "malformed") {

@@ -165,6 +165,9 @@ func (e *env) previewConfigs(
 	if err != nil {
 		return err
 	}
+	if admin.ConfigLossesMayOmitTopics(client, target, changes) {
+		fmt.Fprintln(e.err, "note: only the topics that you may describe were checked for records that this deletes")
+	}
 	if confirm.proceedsIfHarmless(len(losses) == 0) {
 		return nil
 	}

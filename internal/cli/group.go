@@ -204,7 +204,7 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 func newGroupReset(e *env) *cobra.Command {
 	var target admin.ResetTarget
 	var to string
-	var topics, offsets []string
+	var topics, offsets, metadata []string
 	confirm := &confirmation{question: "Reset these offsets?"}
 	cmd := &cobra.Command{
 		Use:   "reset-offsets GROUP",
@@ -215,7 +215,8 @@ func newGroupReset(e *env) *cobra.Command {
 A reset prints the command that undoes it. To pass one bad record, use stele group skip.
 
 Offsets are committed with the leader epoch of the preceding record, so that consumers can
-detect later truncation.
+detect later truncation. An offset that moves loses the metadata of its commit, such as the
+stream time of Kafka Streams. The undo restores it.
 
 --to accepts earliest, latest, an offset, a time (2026-01-31T10:00:00Z), a duration
 before now (-1h), or +n / -n relative to the committed offset. The result is clamped
@@ -234,7 +235,14 @@ to the start and end of the log.`,
 				if err != nil {
 					return usagef("--offsets: %w", err)
 				}
+				target.Metadata, err = admin.ParseMetadata(metadata, target.Offsets)
+				if err != nil {
+					return usagef("--metadata: %w", err)
+				}
 				return nil
+			}
+			if len(metadata) > 0 {
+				return usagef("group reset-offsets %s: --metadata needs --offsets", args[0])
 			}
 			if to == "" || len(topics) == 0 {
 				return usagef(
@@ -261,6 +269,8 @@ to the start and end of the log.`,
 	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "topic to reset, or some of its partitions as orders:0,2; may be repeated")
 	cmd.Flags().StringArrayVar(&offsets, "offsets", nil,
 		"an offset for each partition, as orders:0=950,1=none, where none removes the offset; may be repeated")
+	cmd.Flags().StringArrayVar(&metadata, "metadata", nil,
+		"with --offsets: the metadata of one commit, as orders:0=BASE64; may be repeated")
 	cmd.Flags().StringVar(&to, "to", "", "earliest, latest, an offset, a time, a duration such as -1h, or +n / -n")
 	cmd.Flags().BoolVar(&target.Share, "share", false, "create the group as a share group if it does not exist")
 	return e.destructive(e.verboseFlag(cmd), confirm)

@@ -98,6 +98,34 @@ func TestAResetThatFailsInOneTopicCanBeUndoneInTheOthers(t *testing.T) {
 	n.expectOffsets("billing", 0, 0)
 }
 
+func TestAnUndoRestoresTheMetadataThatAResetClears(t *testing.T) {
+	t.Parallel()
+	n, client := startWithOrders(t, 1)
+	expectMetadata := func(after, want string) {
+		t.Helper()
+		commits, err := kadm.NewClient(client).FetchOffsets(t.Context(), "billing")
+		n.must(err)
+		if got := commits["orders"][0].Metadata; got != want {
+			t.Errorf("after %s: got the metadata %q, want %q", after, got, want)
+		}
+	}
+	n.commit("billing", "orders", 1)
+	n.expect("group reset-offsets billing -t orders --to 1 --yes", 0)
+	expectMetadata("a reset to the same offset", "note")
+	for command, want := range map[string]string{
+		"group reset-offsets billing -t orders --to 0 --yes":        "",
+		"group skip billing -t orders:0 --offset 1 --watch 0 --yes": "note",
+	} {
+		report := n.expect(command, 0)
+		expectMetadata(command, want)
+		n.undo(report)
+		expectMetadata("the undo of "+command, "note")
+	}
+	for _, item := range []string{"orders=YQ==", "orders:0=?", "orders:1=YQ=="} {
+		n.expect("group reset-offsets billing --yes --offsets orders:0=1 --metadata "+item, 2, "--metadata")
+	}
+}
+
 func TestAResetOfTwoHundredPartitionsCanBeUndone(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithOrders(t, 200)
@@ -136,7 +164,9 @@ func TestASkipPassesEarlierRecordsOnlyIfTheyAreCopiedOrGivenUp(t *testing.T) {
 	n.expect(command+"-t orders:0", 1, "2 earlier records", "--copy-to", "--skip-earlier")
 	n.expect(command+"-t orders:0 --copy-to missing", 1, "stele topic create missing")
 	n.expect("topic create tiny --config max.message.bytes=100", 0)
-	n.expect(command+"-t orders:0 --copy-to tiny", 1, "MESSAGE_TOO_LARGE")
+	n.expect(command+"-t orders:0 --copy-to tiny", 1, "MESSAGE_TOO_LARGE", "--topic tiny")
+	n.expect("topic create table --config cleanup.policy=compact,delete", 0)
+	n.expect(command+"-t orders:0 --copy-to table", 1, "topic table is compacted")
 	n.expectOffsets("billing", 0, 0)
 	n.expect(command+"-t orders:0 --copy-to dead --output json", 0, `"copiedRecords": 3`, `"undo"`, "p0-2")
 	n.expect(command+"-t orders:1 --skip-earlier", 0, "and 2 earlier records")
@@ -160,7 +190,9 @@ func TestASkipFindsTheRecordBehindMarkersAndAbortedRecords(t *testing.T) {
 	n.must(producer.EndTransaction(t.Context(), kgo.TryCommit))
 	n.await("group skip billing --dry-run", 0, "offset 5 of orders-0", `"bad\x1b"`)
 	n.expect("group skip billing -t orders:0 --offset 3 --dry-run", 0, "withdrawn", "was aborted")
-	n.expect("group skip billing -t orders:0 --offset 4 --copy-to dead --watch 0 --yes -o json", 0, `"copiedRecords": 1`)
+	n.expect("group skip billing -t orders:0 --offset 4 --yes", 1, "no record at offset 4", "next record is at offset 5")
+	n.expectOffsets("billing", 3)
+	n.expect("group skip billing -t orders:0 --offset 5 --copy-to dead --watch 0 --yes -o json", 0, `"copiedRecords": 1`)
 	n.expect("group describe billing -o json", 0, `"committedOffset": 6`, `"committedLeaderEpoch": 0`)
 	n.expect("group skip billing -t orders:0", 1, "no record is waiting")
 }
@@ -174,9 +206,10 @@ func TestASkipFindsTheRecordBehindAGapFromCompaction(t *testing.T) {
 	n.send(producer, "a", "a", "a")
 	harness.Eventually(t, time.Minute, 50*time.Millisecond, func() error {
 		n.send(producer, "rolls the segment")
-		_, err := n.try("group skip billing -t orders:0 --offset 0 --dry-run", 0, "offset 2 of orders-0", "compaction")
+		_, err := n.try("group skip billing -t orders:0 --dry-run", 0, "offset 2 of orders-0", "compaction")
 		return err
 	})
+	n.expect("group skip billing -t orders:0 --offset 0 --yes", 1, "no record at offset 0", "next record is at offset 2")
 }
 
 func TestASkipRespectsCommitsThatFollowItsPreview(t *testing.T) {

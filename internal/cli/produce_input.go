@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/admin/linewriter"
 	"github.com/stelelog/stele/internal/admin/payload"
 )
 
@@ -54,11 +55,7 @@ func (r *recordReader) next(ctx context.Context) (record *kgo.Record, err error)
 	if err != nil {
 		return nil, err
 	}
-	size := len(record.Key) + len(record.Value)
-	for _, h := range record.Headers {
-		size += len(h.Key) + len(h.Value)
-	}
-	if size > r.o.maxLine {
+	if linewriter.RecordSize(record) > r.o.maxLine {
 		return nil, r.tooLong("the record")
 	}
 	if !r.o.keepPartition {

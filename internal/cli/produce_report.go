@@ -30,6 +30,7 @@ func (o *produceOptions) explainFailure(ctx context.Context, d *admin.Dialer, er
 	what := "produce to topic " + o.topic
 	_, badInput := errors.AsType[linewriter.InputError](err)
 	_, rejected := errors.AsType[*kerr.Error](err)
+	failed, hasLine := errors.AsType[linewriter.RecordError](err)
 	switch {
 	case badInput:
 	case errors.Is(err, kerr.PolicyViolation):
@@ -38,13 +39,19 @@ func (o *produceOptions) explainFailure(ctx context.Context, d *admin.Dialer, er
 			"a mirrored topic is read-only until it is promoted; `stele mirror status` lists those topics")
 	case admin.IsDenied(err):
 		return admin.WrapError(what, err, "it needs WRITE on the topic")
+	case failed.IsTooLarge():
+		what += fmt.Sprintf(": line %d (%d bytes, the largest of the rejected records)", failed.Line, failed.Bytes)
+		return admin.WrapTopicError(what, o.topic, err)
+	case rejected && hasLine:
+		return admin.WrapTopicError(fmt.Sprintf("%s: the batch that starts at line %d", what, failed.Line), o.topic, err)
 	case rejected:
 		return admin.WrapError(what, err)
 	case ctx.Err() != nil:
 		err = errors.New("interrupted")
-	case linewriter.IsNoSuchPartition(err) && o.keepPartition:
-		err = errors.New("a line names a partition that the topic does not have; add partitions, or omit --keep-partition")
-	case linewriter.IsNoSuchPartition(err):
+	case linewriter.IsNoSuchPartition(err) && o.keepPartition && hasLine:
+		err = fmt.Errorf("line %d names a partition that the topic does not have; add partitions, or omit --keep-partition",
+			failed.Line)
+	case linewriter.IsNoSuchPartition(err) && !o.keepPartition:
 		err = fmt.Errorf("there is no partition %d; `stele topic describe %s` lists them", o.partition, o.topic)
 	case errors.Is(err, linewriter.ErrTimeout):
 		err = d.Explain(fmt.Errorf("%w; `stele topic describe %s` shows whether the topic exists, and partitions "+

@@ -41,6 +41,7 @@ func TestJSONFormatCopiesRecordsAndTextFormatWarns(t *testing.T) {
 	args = []string{"produce", "t-lossless", "--format", "json"}
 	ok(t, elsewhere, args...)
 	check(t, run(t, elsewhere, append(args, "--keep-partition")...), 1, args, "omit --keep-partition", "nothing was written")
+	check(t, run(t, records+elsewhere, append(args, "--keep-partition")...), 1, args, "line 5 names a partition")
 }
 
 func TestSchemasFromASecuredRegistry(t *testing.T) {
@@ -143,6 +144,7 @@ func TestTheLinesReportedAsWrittenAreThoseInTheTopic(t *testing.T) {
 	if err := json.Unmarshal([]byte(r.out), &report); err != nil || r.status != 1 || len(report.Unknown) > 0 {
 		t.Fatalf("got %+v, %v; want a failure without unknown lines", r, err)
 	}
+	harness.Contains(t, r.err, "line 1001 (120000 bytes", "--topic t-rejected max.message.bytes")
 	stored := "\n" + ok(t, "", "consume", "t-rejected", "-e")
 	for _, written := range report.Written {
 		for _, value := range values[written.First-1 : written.Last] {

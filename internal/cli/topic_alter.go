@@ -106,6 +106,7 @@ func (c *alterCommand) planReplicas(cmd *cobra.Command) (replicas *reassign.Fact
 	c.goal.Topic = c.topic
 	for _, change := range c.changes {
 		if change.Name == "min.insync.replicas" {
+			c.goal.InheritsMinISR = change.Op == kadm.DeleteConfig
 			c.goal.MinISR = int(admin.ParseOr(admin.StringOrEmpty(change.Value), 0))
 		}
 	}
@@ -136,7 +137,7 @@ func (c *alterCommand) preview(ctx context.Context, client *kgo.Client, replicas
 	if replicas != nil {
 		c.printLine("%s", replicas.Summary())
 		if len(replicas.Status.Partitions) > 0 {
-			if err := c.showMoves(replicas.Status); err != nil {
+			if err := c.showMoves(replicas.Preview()); err != nil {
 				return err
 			}
 		}

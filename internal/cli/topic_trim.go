@@ -85,6 +85,9 @@ func (e *env) showTrim(trim *admin.Trim, isPreview bool) error {
 	}
 	e.printLine("%s up to %s from %s of topic %s.", verb, humanize.Plural(int(trim.Records), "record"),
 		humanize.Plural(len(trim.Partitions), "partition"), trim.Topic)
+	if trim.TimeWarning != "" {
+		e.printLine("%s", trim.TimeWarning)
+	}
 	partitions := table{header: []string{"  PARTITION", "OLD START", "NEW START", "DELETED", "KEPT"}}
 	for _, p := range trim.Partitions {
 		partitions.add("  "+humanize.Number(int64(p.Partition)), p.LogStart, p.Before, p.Before-p.LogStart,
@@ -98,7 +101,7 @@ func (e *env) showTrim(trim *admin.Trim, isPreview bool) error {
 		groups.add("  "+group.Group, group.Type, group.Records)
 	}
 	if len(trim.Groups) > 0 {
-		e.printLine("These groups have not consumed all of them:")
+		e.printLine("Of the groups that you may describe, these have not consumed all of them:")
 	} else if trim.Missing == nil {
 		e.printLine("No group that you may describe is still waiting for these records.")
 	}

@@ -65,6 +65,16 @@ func TestUsersAndACLsAreEdited(t *testing.T) {
 	} {
 		s.expect(400, "/add-acls", form(fields+"&confirm="), reason)
 	}
+	for activity, wantsDescribe := range map[string]bool{
+		"role=producer&topic=orders&transactional-id=shop":     false,
+		"role=consumer&topic=orders&group=billing":             false,
+		"role=other&type=TOPIC&name=orders&operation=DESCRIBE": true,
+	} {
+		page := s.expect(200, "/add-acls", form("principal=ann&permission=DENY&"+activity))
+		if got := strings.Contains(page, "DESCRIBE"); got != wantsDescribe {
+			t.Errorf("%s: DESCRIBE is denied: %t, want %t", activity, got, wantsDescribe)
+		}
+	}
 	const consumer = "principal=ann&role=consumer&topic=ord&group=billing&pattern=PREFIXED"
 	s.expect(200, "/add-acls", form(consumer), "Add 3 ACLs?")
 	s.expect(200, "/acls", nil, "No matching ACLs")

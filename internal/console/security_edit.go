@@ -146,6 +146,10 @@ func (r *request) postedACLs() ([]acl.Entry, error) {
 	}
 	if r.field("permission") == "DENY" {
 		common.PermissionType = metadata.ACLDeny
+		// Every client needs DESCRIBE. Denying it along with producing would stop the user's consumers too, and the reverse.
+		if role := r.field("role"); role == "producer" || role == "consumer" {
+			accesses = slices.DeleteFunc(accesses, func(a admin.Access) bool { return a.Operation == security.Describe })
+		}
 	}
 	if r.field("pattern") == "PREFIXED" {
 		common.PatternType = metadata.ACLPrefixed

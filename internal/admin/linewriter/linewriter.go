@@ -34,6 +34,32 @@ type InputError struct{ error }
 
 func (e InputError) Unwrap() error { return e.error }
 
+// RecordError is the failure of a record that was handed to the client. A broker rejects whole batches, so several lines
+// can share an error. Line is the first of them or, if the batch was too large, the line with the largest record.
+type RecordError struct {
+	Line int64
+	// Bytes is the RecordSize of that line's record.
+	Bytes int
+	Err   error
+}
+
+func (e RecordError) Error() string { return e.Err.Error() }
+func (e RecordError) Unwrap() error { return e.Err }
+
+// IsTooLarge reports whether the batch was rejected for its size.
+func (e RecordError) IsTooLarge() bool {
+	return errors.Is(e.Err, kerr.MessageTooLarge) || errors.Is(e.Err, kerr.RecordListTooLarge)
+}
+
+// RecordSize returns the bytes of a record's key, value and headers.
+func RecordSize(record *kgo.Record) int {
+	size := len(record.Key) + len(record.Value)
+	for _, h := range record.Headers {
+		size += len(h.Key) + len(h.Value)
+	}
+	return size
+}
+
 // Range is the lines from First to Last, both included. The first line of an input is 1.
 type Range struct {
 	First int64 `json:"first"`
@@ -83,6 +109,7 @@ type Writer struct {
 
 	traffic traffic
 	pending chan *pendingLine
+	failure RecordError // the line to blame for ending the work; its Err is nil if there is none
 
 	sending  sync.Mutex // held while a line is handed to the client, and guards the fields below
 	ended    bool       // pending is closed
@@ -92,6 +119,7 @@ type Writer struct {
 type pendingLine struct {
 	done   chan struct{} // closed once the other fields are set
 	record *kgo.Record
+	bytes  int
 	err    error
 }
 
@@ -101,7 +129,7 @@ func (w *Writer) ClientOptions() []kgo.Opt {
 }
 
 // Run writes the records that next returns until io.EOF, and closes the client. The error is an InputError, ErrTimeout,
-// the error of the first record that failed, or the cause of ctx. A call of next that blocks can outlast Run.
+// a RecordError, or the cause of ctx. A call of next that blocks can outlast Run.
 func (w *Writer) Run(ctx context.Context, client *kgo.Client, next func() (*kgo.Record, error)) (Report, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	w.pending = make(chan *pendingLine, maxPending)
@@ -119,10 +147,13 @@ func (w *Writer) Run(ctx context.Context, client *kgo.Client, next func() (*kgo.
 		client.Close()
 		close(closed)
 	})
-	report, complete := w.collect(stop, closed)
+	report, complete := w.collect(ctx, stop, closed)
 	close(collected)
 	stop(nil)
 	<-closed
+	if w.failure.Err != nil {
+		return report, w.failure
+	}
 	if !complete {
 		return report, context.Cause(ctx)
 	}
@@ -154,7 +185,7 @@ func (w *Writer) send(stop context.CancelCauseFunc, client *kgo.Client, record *
 	if w.ended {
 		return
 	}
-	line := &pendingLine{done: make(chan struct{})}
+	line := &pendingLine{done: make(chan struct{}), bytes: RecordSize(record)}
 	w.pending <- line
 	// Cancelling the record would hide whether it was written. Closing the client ends it instead.
 	client.Produce(context.Background(), record, func(_ *kgo.Record, err error) {
@@ -178,12 +209,20 @@ func (w *Writer) endInput(cause error) {
 }
 
 // collect waits for the result of each line that was sent, and reports whether all of them were written.
-func (w *Writer) collect(stop context.CancelCauseFunc, closed <-chan struct{}) (report Report, complete bool) {
+func (w *Writer) collect(
+	ctx context.Context, stop context.CancelCauseFunc, closed <-chan struct{},
+) (report Report, complete bool) {
 	report = Report{Written: Lines{}, Unknown: Lines{}, NotWritten: Lines{}}
 	number := int64(0)
 	for line := range w.pending {
 		number++
-		switch err := w.await(line, stop, closed); {
+		err := w.await(line, stop, closed)
+		hasEndedWork := err != nil && errors.Is(err, context.Cause(ctx))
+		isLikelierCause := w.failure.Err == nil || (w.failure.IsTooLarge() && line.bytes > w.failure.Bytes)
+		if hasEndedWork && isLikelierCause {
+			w.failure = RecordError{Line: number, Bytes: line.bytes, Err: err}
+		}
+		switch {
 		case err == nil:
 			report.Written.add(number)
 			w.OnWritten(line.record)

@@ -20,6 +20,8 @@ type FactorGoal struct {
 	Throttle Rate
 	// MinISR is the min.insync.replicas that the caller sets along with the factor, or 0 for the topic's current value.
 	MinISR int
+	// InheritsMinISR is set if the caller removes the topic's min.insync.replicas, so that the brokers' default applies.
+	InheritsMinISR bool
 }
 
 // FactorChange is the plan for a FactorGoal.
@@ -49,6 +51,18 @@ func (c *FactorChange) Summary() string {
 		return fmt.Sprintf("%s, after copying %s (%s).", subject, humanize.Bytes(c.Status.ToCopy), c.Status.Estimate())
 	}
 	return subject + ", and nothing has to be copied."
+}
+
+// Preview returns Status for a reader who has not asked for anything to start, and would take "not started" for a fault.
+func (c *FactorChange) Preview() PlanStatus {
+	status := c.Status
+	status.Partitions = slices.Clone(status.Partitions)
+	for i, m := range status.Partitions {
+		if m.State == moveNotStarted {
+			status.Partitions[i].State = "would change"
+		}
+	}
+	return status
 }
 
 // PlanFactor places the replicas for a goal as PlaceTopics does, and changes nothing. An unfinished change to the same
@@ -112,6 +126,13 @@ func (r *Reassigner) planFactor(ctx context.Context, c *FactorChange) error {
 	throttled := settingOf(topic, followerReplicasSetting)
 	c.isThrottled = throttled != "" && throttled != "*" // no plan sets "*"
 	currentMinISR := int(admin.ParseOr(settingOf(topic, "min.insync.replicas"), 1))
+	if c.InheritsMinISR {
+		inherited, err := admin.InheritedSetting(ctx, r.client, c.Topic, "min.insync.replicas")
+		if err != nil {
+			return err
+		}
+		c.MinISR = int(admin.ParseOr(inherited, 0))
+	}
 	c.MinISR = cmp.Or(c.MinISR, currentMinISR)
 	c.RaisesMinISR = c.MinISR > currentMinISR
 	// A topic with one replica and a minimum of 2 accepts writes only because the minimum is capped at its replicas.

@@ -43,7 +43,7 @@ func compile(text string, onlySimple bool) (*expression, error) {
 		}
 	}
 	reads := fieldsOf(query)
-	code, err := gojq.Compile(query)
+	code, err := compileWithQuotedNumbers(query)
 	if err != nil {
 		return nil, invalid(err)
 	}

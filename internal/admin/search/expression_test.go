@@ -159,3 +159,36 @@ func TestAValueThatIsNestedTooDeeplyIsAnError(t *testing.T) {
 		}
 	}
 }
+
+func TestANumberInQuotesIsComparedByValueOrIsAnError(t *testing.T) {
+	t.Parallel()
+	evaluate := func(text string) (bool, error) {
+		e, err := compile(text, false)
+		if err != nil {
+			t.Fatalf("want %s to compile, got %v", text, err)
+		}
+		return e.matches(t.Context(), []byte(`{"units":"12","long":"9007199254740993","small":12,"ids":["9","10"],
+			"decimal":"-12345678901234567.89","version":"1.10","name":"Ann"}`))
+	}
+	for _, text := range []string{
+		`.units > 100 | not`, `.units < 100`, `.units < "100"`, `.units >= 12 and .units <= 1.2e1`, `.units == 12`,
+		`.units == "12"`, `.small == "12"`, `.units != 12 | not`, `.long > 9007199254740992`, `.ids == [9, 10]`,
+		`.decimal == -12345678901234567.89`, `.decimal < -12345678901234567.88`, `all(.ids[]; . < 11)`,
+		`def low: . < 100; if .units | low then true else false end`, `.units | IN(11, 12)`, `IN(.ids[]; 10)`,
+		`.version != "1.1"`, `.name != 1`, `.name + .units == "Ann12"`, `.missing < 1`, `.small * 1.5 / 2 + 1 == 10`,
+		`.ids | map(tonumber) | [min, max, add, sort[0]] == [9, 10, 19, 9]`, `.ids | max_by(tonumber) == "10"`,
+		`.ids | index("10") == 1`, `contains({units: "12"})`,
+	} {
+		if got, err := evaluate(text); !got || err != nil {
+			t.Errorf("%s: got %t and %v, want a match", text, got, err)
+		}
+	}
+	for _, text := range []string{
+		`.name > 1`, `.units * 2`, `.units + .long`, `.long / .units`, `.units - 1`, `.ids | max`, `.ids | add`,
+		`add(.ids[])`, `.ids | sort_by(.)`, `.ids | index(10)`, `.ids | contains([10])`, `contains({units: 12})`,
+	} {
+		if got, err := evaluate(text); err == nil {
+			t.Errorf("%s: got %t, want an error", text, got)
+		}
+	}
+}

@@ -72,7 +72,7 @@ func (r Report) Notes() (notes []string) {
 		notes = append(notes, fmt.Sprintf("Left out %s of aborted transactions.", humanize.Plural(r.Aborted, "record")))
 	}
 	if r.Unstable > 0 {
-		notes = append(notes, fmt.Sprintf("Left out %s in or behind a transaction that is still open.",
+		notes = append(notes, fmt.Sprintf("Left out %s of transactions that are still open, or that follow an open one.",
 			humanize.Plural(r.Unstable, "record")))
 	}
 	return notes

@@ -202,13 +202,18 @@ func (s *Search) matchesContent(ctx context.Context, r *admin.ScannedRecord) (bo
 	return s.meetsExpression(ctx, r.Value)
 }
 
+var errNoRegistry = errors.New("seems to have a schema, but no schema registry is in use")
+
 // decode returns data as JSON, or nil if it has no schema.
 func (s *Search) decode(ctx context.Context, part payload.Part, data []byte) ([]byte, error) {
 	decoded, err := s.o.Decoder.JSON(ctx, part, data)
-	if errors.Is(err, payload.ErrNoSchema) {
-		return nil, nil
+	if !errors.Is(err, payload.ErrNoSchema) {
+		return decoded.JSON, err
 	}
-	return decoded.JSON, err
+	if payload.HasSchemaHeader(data) {
+		return nil, fmt.Errorf("the %s %w", part, errNoRegistry)
+	}
+	return nil, nil
 }
 
 func (s *Search) hasKey(ctx context.Context, key []byte) (bool, error) {
@@ -237,6 +242,10 @@ func (s *Search) hasText(ctx context.Context, r *admin.ScannedRecord) (bool, err
 	if contains(key) || contains(value) {
 		return true, nil
 	}
+	// A key that is a 64-bit integer often starts like a schema ID. It would fail every search of a topic with plain values.
+	if errors.Is(keyErr, errNoRegistry) {
+		return false, valueErr
+	}
 	return false, cmp.Or(valueErr, keyErr)
 }
 
@@ -252,8 +261,6 @@ func (s *Search) meetsExpression(ctx context.Context, value []byte) (bool, error
 		value = decoded
 	case value == nil:
 		value = []byte("null")
-	case payload.HasSchemaHeader(value):
-		return false, errors.New("the value seems to have a schema, but no schema registry is in use")
 	}
 	if s.o.InBroker {
 		if len(value) > payload.MaxDecoded {

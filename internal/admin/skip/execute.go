@@ -147,7 +147,7 @@ func (x *execution) commit(ctx context.Context) error {
 		x.progress("copying to topic " + x.CopyTo)
 		copied, err = x.copyRecords(ctx, txn.client)
 		if err != nil {
-			return admin.WrapError("copy to topic "+x.CopyTo, err)
+			return admin.WrapTopicError("copy to topic "+x.CopyTo, x.CopyTo, err)
 		}
 	}
 	// An application's own open transaction may be about to commit a higher offset, which this one would overwrite.

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -26,7 +27,7 @@ type Request struct {
 	Where admin.Selection
 	// Offset is that of the record, or -1 for the first record at or after the committed offset.
 	Offset int64
-	// CopyTo is an existing topic that gets the record and the earlier ones as dead letters, or "".
+	// CopyTo is an existing topic without compaction that gets the record and the earlier ones as dead letters, or "".
 	CopyTo string
 	// SkipEarlier accepts that records between the committed offset and Offset are passed over without a copy.
 	SkipEarlier bool
@@ -74,7 +75,7 @@ func (p *Plan) wrapError(err error) error {
 	if admin.IsDenied(err) {
 		needed := "READ on the group and on its topic, and WRITE on the transactional ids that start with " + idPrefix
 		if p.CopyTo != "" {
-			needed += " and on topic " + p.CopyTo
+			needed += "; the copy needs WRITE and DESCRIBE_CONFIGS on topic " + p.CopyTo
 		}
 		err = fmt.Errorf("%w; a skip needs %s", err, needed)
 	}
@@ -86,7 +87,11 @@ var errShareGroup = errors.New("it is a share group, which gives up a failing re
 	"setting errors.deadletterqueue.topic.name keeps such records")
 
 func (p *Plan) prepare(ctx context.Context, client *kgo.Client, where admin.Selection) error {
-	membership, err := admin.DescribeMembership(ctx, client, "describe the group", p.Group)
+	var membership admin.Membership
+	err := admin.RetryThroughFailover(ctx, client, func() (err error) {
+		membership, err = admin.DescribeMembership(ctx, client, "describe the group", p.Group)
+		return err
+	})
 	if err != nil {
 		return err
 	}
@@ -185,7 +190,18 @@ func (p *Plan) checkCopyTopic(ctx context.Context, client *kgo.Client) error {
 		return fmt.Errorf("there is no topic %s for the copy; create it with `stele topic create %s`", p.CopyTo,
 			humanize.ShellQuote(p.CopyTo))
 	}
-	return err
+	if err != nil {
+		return err
+	}
+	policies, err := admin.CleanupPolicies(ctx, client, p.CopyTo)
+	if err != nil {
+		return fmt.Errorf("check that the topic for the copy is not compacted: %w", err)
+	}
+	if slices.Contains(policies, "compact") {
+		return fmt.Errorf("topic %s is compacted, so a copy would be deleted once another record has its key; choose a "+
+			"topic with cleanup.policy=delete", p.CopyTo)
+	}
+	return nil
 }
 
 // TopicPartition returns the partition of the record.
@@ -237,9 +253,10 @@ func (p *Plan) findRecord(ctx context.Context, client *kgo.Client) (err error) {
 			maxEarlierRecords, named, at, p.first())
 	case p.Record == nil:
 		return fmt.Errorf("no record is waiting in %s from offset %d on", at, max(named, p.first()))
-	case p.Record.Offset != named && p.Earlier > 0:
-		return fmt.Errorf("%s has no record at offset %d, which is a transaction marker or was compacted; check the offset",
-			at, named)
+	case named >= 0 && p.Record.Offset != named:
+		// The next record may be a good one, for example if compaction has removed the record that failed.
+		return fmt.Errorf("%s has no record at offset %d, which is a transaction marker or was compacted; the next record "+
+			"is at offset %d: name that offset if the application fails on it", at, named, p.Record.Offset)
 	}
 	p.Offset = p.Record.Offset
 	p.noteRecord(end)
@@ -317,7 +334,9 @@ func (p *Plan) subject() string {
 
 // UndoCommand returns the command that moves the group back to where it was. flags are as for admin.GroupCommand.
 func (p *Plan) UndoCommand(flags ...string) string {
-	change := admin.OffsetChange{Topic: p.Topic, Partition: p.Partition, From: p.Committed, To: p.Offset + 1}
+	change := admin.OffsetChange{
+		Topic: p.Topic, Partition: p.Partition, From: p.Committed, To: p.Offset + 1, FromMetadata: p.metadata,
+	}
 	return admin.UndoCommand(p.Group, []admin.OffsetChange{change}, flags...)
 }
 

@@ -176,7 +176,7 @@ func (h *History) beingReplaced(g *Group, joins []*events.Event) Finding {
 		clients = append(clients, e.Actor)
 	}
 	final := joins[len(joins)-1]
-	return Finding{
+	problem := Finding{
 		Check: GroupRebalancing, Time: final.Time, Fix: eventsCommand(g), culprits: clients,
 		Summary: fmt.Sprintf("group %s has had its static member %s replaced %d times in %s, by %s", g.Name,
 			instanceOf(final), len(joins), humanize.Duration(h.now.Sub(joins[0].Time)), someOf(clients)),
@@ -184,6 +184,13 @@ func (h *History) beingReplaced(g *Group, joins []*events.Event) Finding {
 		Advice: "give each process its own group.instance.id; if only one has this ID, read its log to see why it " +
 			"keeps restarting",
 	}
+	// A static member that crashes does not leave. Its membership ends with the join of its successor.
+	chain := []membership{{left: joins[0]}}
+	for i, successor := range joins[1:] {
+		chain = append(chain, membership{joined: joins[i].Time, left: successor})
+	}
+	h.addCrashAdvice(&problem, g, chain)
+	return problem
 }
 
 func eventsCommand(g *Group) string { return "stele events --group=" + humanize.ShellQuote(g.Name) }
@@ -283,7 +290,7 @@ func (h *History) timingOut(g *Group, chain []membership) Finding {
 	problem.Advice = advice
 	if stuck := h.addStuck(&problem, g, chain); stuck != nil {
 		problem.Advice += fmt.Sprintf("; also check whether it fails or hangs on the record at offset %d or one of the next",
-			stuck.Progress.Offset)
+			max(stuck.Progress.Offset, stuck.offsetToSkip()))
 		problem.Advice += skipAdvice(g, stuck)
 	}
 	return problem
@@ -293,11 +300,25 @@ func (h *History) joiningAndLeaving(g *Group, chain []membership) Finding {
 	problem := h.chainProblem(g, chain, "joining and leaving")
 	problem.Advice = "read that client's log: it may be restarted again and again, or create a consumer for each task; " +
 		"stop it, keep one consumer open, or give it a group of its own"
-	if stuck := h.addStuck(&problem, g, chain); stuck != nil {
-		problem.Advice = fmt.Sprintf("it may crash on the record at offset %d or one of the next, each time it starts%s; "+
-			"otherwise %s", stuck.Progress.Offset, skipAdvice(g, stuck), problem.Advice)
-	}
+	h.addCrashAdvice(&problem, g, chain)
 	return problem
+}
+
+// addCrashAdvice starts the advice with the record on which the members of a chain may crash, if there is such a record.
+func (h *History) addCrashAdvice(problem *Finding, g *Group, chain []membership) {
+	if stuck := h.addStuck(problem, g, chain); stuck != nil {
+		problem.Advice = fmt.Sprintf("it may crash on the record at offset %d or one of the next, each time it starts%s; "+
+			"otherwise %s", max(stuck.Progress.Offset, stuck.offsetToSkip()), skipAdvice(g, stuck), problem.Advice)
+	}
+}
+
+// offsetToSkip returns the offset of the first waiting record, or -1 if the leader has not named it. The committed offset
+// would not do: it is often that of a transaction marker, which `stele group skip` rejects.
+func (p *Position) offsetToSkip() int64 {
+	if len(p.Ends) == 0 || p.Waiting.MayBeGap {
+		return -1
+	}
+	return p.Waiting.Offset
 }
 
 // skipAdvice returns a clause with the command that skips the record at which a group is stuck. It is empty for a share
@@ -307,7 +328,7 @@ func skipAdvice(g *Group, stuck *Position) string {
 		return ""
 	}
 	return "; fix the application, or see and skip the record with `" +
-		admin.SkipCommand(g.Name, stuck.TopicPartition, stuck.Progress.Offset) + "`, " + useOffsetOfError
+		admin.SkipCommand(g.Name, stuck.TopicPartition, stuck.offsetToSkip()) + "`, " + useOffsetOfError
 }
 
 // useOffsetOfError follows a command that skips the first uncommitted record, which need not be the one that fails.

@@ -315,7 +315,7 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 	problem.Summary = fmt.Sprintf("group %s has been stuck %s %s", g.Name, where, waited)
 	problem.Advice = "read that consumer's log: it may fail on this record again and again, wait for another system, " +
 		"or have paused the partition; this command shows the record and offers to skip it, " + useOffsetOfError
-	problem.Fix = admin.SkipCommand(g.Name, first.TopicPartition, first.Waiting.Offset)
+	problem.Fix = admin.SkipCommand(g.Name, first.TopicPartition, first.offsetToSkip())
 	if g.Share {
 		problem.Fix = fmt.Sprintf("stele consume --partition %d --from %d --count 1 -- %s", first.Partition,
 			first.Waiting.Offset, humanize.ShellQuote(first.Topic))

@@ -245,7 +245,7 @@ func TestOnlyRepeatedOrEndlessRebalancesAreReportedWithTheirClient(t *testing.T)
 			s.Members = nil
 			s.visits(12, 3, 3, "app", events.LeaveRequested)
 			s.Positions[0].Lag, s.Positions[0].Progress.ChangedMs = 700, 59_500
-		}, GroupRebalancing, "crash on the record at offset 1000"},
+		}, GroupRebalancing, "crash on the record at offset 1000|--topic t:0`"},
 		"records have waited through a crash loop": {func(s *scene) {
 			s.Members = nil
 			s.visits(12, 3, 3, "app", events.LeaveRequested)
@@ -280,6 +280,16 @@ func TestOnlyRepeatedOrEndlessRebalancesAreReportedWithTheirClient(t *testing.T)
 		"two processes have one group.instance.id": {
 			restartsStatic(1), GroupRebalancing, "static member pod-0 replaced 20 times",
 		},
+		"a static member crashes on the record behind a transaction marker": {func(s *scene) {
+			restartsStatic(1)(s)
+			s.Members[0].MemberID = s.recorded[0].Details["member"] // the latest to join
+			s.stuck(0, 70, 70).Waiting.Offset = 6
+		}, GroupRebalancing, "stuck at offset 5 of t-0|stele group skip g --topic t:0 --offset 6"},
+		"a static member crashes in a partly compacted batch": {func(s *scene) {
+			restartsStatic(1)(s)
+			s.Members[0].MemberID = s.recorded[0].Details["member"] // the latest to join
+			s.stuck(0, 70, 70).Waiting.MayBeGap = true
+		}, GroupRebalancing, "`stele group skip g --topic t:0`"},
 		"20 static members are restarted": {restartsStatic(20), "", ""},
 		"Kafka Connect gets new connectors": {func(s *scene) {
 			resubscribes(s)

@@ -93,6 +93,8 @@ type WaitingRecord struct {
 	// Offset is that of the first record at or after the position that is neither a transaction marker nor aborted. It
 	// is -1 if there is none, or if that is unknown.
 	Offset int64 `json:"offset"`
+	// MayBeGap is set if the record may come after Offset, which is in a partly compacted batch or in the remote tier.
+	MayBeGap bool `json:"mayBeGap,omitempty"`
 	// AcknowledgedMs is the time since a member of the share group last acknowledged a record, or else since the first
 	// fetch. It is -1 if no member fetches from the partition, and for a committed offset.
 	AcknowledgedMs int64 `json:"acknowledgedMs"`

@@ -93,8 +93,9 @@ func (p *Partition) Backlog(positions []extension.BacklogPosition) extension.Bac
 	backlog.Ends = append(backlog.Ends,
 		extension.PastEnd{HighWatermark: v.HighWatermark, LastStableOffset: v.LastStableOffset})
 	for _, position := range positions {
+		next := v.NextRecord(position.Offset)
 		backlog.Waiting = append(backlog.Waiting,
-			extension.WaitingRecord{Offset: v.NextRecord(position.Offset), AcknowledgedMs: -1})
+			extension.WaitingRecord{Offset: next, MayBeGap: next >= 0 && v.MayBeGap(next), AcknowledgedMs: -1})
 	}
 	return backlog
 }

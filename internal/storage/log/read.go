@@ -74,6 +74,7 @@ type located struct {
 	epoch        int32
 	control      bool
 	empty        bool // the batch takes up offsets, but has no records
+	hasGaps      bool // the batch has fewer records than offsets, as after compaction
 	producerID   int64
 }
 
@@ -165,6 +166,7 @@ func (v *View) scan(i int, pos, offset int64) (located, bool, error) {
 				pos: pos, size: b.Length(), base: b.BaseOffset(), last: b.LastOffset(),
 				maxTimestamp: b.MaxTimestamp(), epoch: b.PartitionLeaderEpoch(), control: b.IsControl(),
 				empty: b.Count() == 0, producerID: b.ProducerID(),
+				hasGaps: int64(b.Count()) < b.NextOffset()-b.BaseOffset(),
 			}, true, nil
 		}
 		pos += int64(b.Length())
@@ -328,6 +330,16 @@ func (v *View) NextRecord(offset int64) int64 {
 		}
 	}
 	return -1
+}
+
+// MayBeGap reports whether a result of NextRecord may be an offset without a record. NextRecord reads only the headers of
+// local batches, which do not say which records of a batch compaction has removed.
+func (v *View) MayBeGap(offset int64) bool {
+	if v.usable() != nil || offset < v.LocalLogStartOffset {
+		return true
+	}
+	b, ok, err := v.locate(v.list.find(offset), offset)
+	return err != nil || !ok || b.hasGaps
 }
 
 func (v *View) isAborted(b located) bool {

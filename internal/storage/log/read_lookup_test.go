@@ -373,6 +373,8 @@ func TestEmptyBatchesAreNotTheNextRecord(t *testing.T) {
 	expect(t, "the next timestamp", fmt.Sprint(v.NextTimestamp(0, 6)), fmt.Sprint(ts0+5, true))
 	expect(t, "the next timestamp among empty batches", fmt.Sprint(v.NextTimestamp(0, 5)), "-1 false")
 	expect(t, "the next record", v.NextRecord(0), 5)
+	expect(t, "a possible gap in a complete batch", v.MayBeGap(5), false)
+	expect(t, "a possible gap in a batch that has lost records", v.MayBeGap(2), true)
 }
 
 func TestTheNextTimestampInKnownDamageIsThatOfTheNextIntactBatch(t *testing.T) {

@@ -39,6 +39,12 @@ func TestTopicAlterChangesTheReplicationFactor(t *testing.T) {
 
 	m.prints("topic alter moving -r 1 --dry-run", 1, "min.insync.replicas")
 	m.prints("topic alter moving -r 2", 2, "the other replicas would be deleted")
+	m.prints("topic alter moving -r 2 --dry-run", 0, "would change")
+	const inheriting = "topic alter moving -r 2 --delete-config min.insync.replicas --dry-run"
+	m.ok("config", "set", "--all-brokers", "min.insync.replicas=3")
+	m.prints(inheriting, 1, "promises 3 copies")
+	m.ok("config", "set", "--all-brokers", "min.insync.replicas=1")
+	m.prints("topic alter moving -r 1 --delete-config min.insync.replicas --dry-run", 0, "would have 1 replica")
 	alter("-r 1 --config min.insync.replicas=1 --yes")
 	m.prints("topic list", 0, "moving 3 1")
 }

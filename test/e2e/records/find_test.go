@@ -146,6 +146,7 @@ func TestConditionsApplyToDecodedRecordsAndARegistryThatIsDownIsReported(t *test
 
 	s.write(newRecord("registered", 0, "\x00\x00\x00\x00\x01\x54"))
 	s.stele(1, "find registered --where .id==42", "no schema registry is in use")
+	s.stele(1, "find registered --text 42", "1 record could not be decoded", "no schema registry is in use")
 	s.stele(1, "find registered --text 42 --schema-registry http://"+harness.FreeAddr(t), "1 record could not be decoded")
 }
 
@@ -160,7 +161,7 @@ func TestAbortedAndOpenTransactionsAreLeftOutAndCounted(t *testing.T) {
 			s.must(producer.EndTransaction(t.Context(), value == "committed"))
 		}
 	}
-	s.stele(0, "find orders", "committed\nFound 1 record", "1 record of aborted", "1 record in or behind")
+	s.stele(0, "find orders", "committed\nFound 1 record", "1 record of aborted", "1 record of transactions that are still open")
 	s.stele(0, "find orders --isolation read_uncommitted", "Found 3 records")
 	s.stele(0, "redrive orders --to copy --yes", "Sent 1 record", "still open")
 	s.must(producer.EndTransaction(t.Context(), kgo.TryCommit))
