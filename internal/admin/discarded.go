@@ -85,6 +85,12 @@ func ResumeRetention(ctx context.Context, client *kgo.Client) error {
 	return ChangeState(ctx, client, "resume retention", extension.StateChange{RetentionPausedUntil: new(int64(0))})
 }
 
+// AdmitApplications lets the brokers of a cluster that waits for a restore serve applications. It needs ALTER_CONFIGS on the
+// cluster.
+func AdmitApplications(ctx context.Context, client *kgo.Client) error {
+	return ChangeState(ctx, client, "admit applications", extension.StateChange{AdmitApplications: true})
+}
+
 // ChangeState changes the state of the cluster. what names the change in an error. It needs ALTER_CONFIGS on the cluster.
 func ChangeState(ctx context.Context, client *kgo.Client, what string, change extension.StateChange) error {
 	_, err := call.ChangeState.Send(ctx, client, change)

@@ -134,11 +134,12 @@ func RestorableUntil(ctx context.Context, client *kgo.Client) (map[kafka.UUID]in
 	return until, err
 }
 
-// Undelete brings a deleted topic back. Its partitions get their leaders afterwards; see AwaitUndeleted. It needs CREATE on
-// the topic, and ALTER on the cluster unless the client has created or deleted the topic.
-func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic) error {
+// Undelete brings a deleted topic back, under newName unless that is empty. Its partitions get their leaders afterwards; see
+// AwaitUndeleted. It needs CREATE on the topic, and ALTER on the cluster unless the client has created or deleted the topic.
+func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic, newName string) error {
 	what := "undelete topic " + t.Topic
-	_, err := call.UndeleteTopic.Send(ctx, client, extension.NamedTopic{Name: t.Topic, ID: t.TopicID})
+	_, err := call.UndeleteTopic.Send(ctx, client, extension.Undelete{Name: t.Topic, ID: t.TopicID, As: newName})
+	t.Topic = cmp.Or(newName, t.Topic)
 	if err == nil {
 		return nil
 	}
@@ -149,8 +150,8 @@ func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic) error {
 	if _, undeleted := currentLeaders(ctx, client, t); undeleted {
 		return nil
 	}
-	return fmt.Errorf("%s: %w: another topic has this name now; delete that one first, which can be undone too", what,
-		ErrorName{Err: kerr.TopicAlreadyExists})
+	return fmt.Errorf("%s: %w: another topic has the name %s; choose a free name with --as", what,
+		ErrorName{Err: kerr.TopicAlreadyExists}, t.Topic)
 }
 
 // UnrestoredPartition is a partition of an undeleted topic whose committed records cannot all be read.

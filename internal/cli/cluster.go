@@ -21,7 +21,8 @@ func newCluster(e *env) *cobra.Command {
 		Short:   "Inspect brokers, controllers and log directories; manage features",
 		Example: `  stele cluster describe`,
 	}
-	cmd.AddCommand(newClusterDescribe(e), newClusterFeatures(e), newClusterLogDirs(e), newClusterResumeRetention(e))
+	cmd.AddCommand(newClusterDescribe(e), newClusterFeatures(e), newClusterLogDirs(e), newClusterResumeRetention(e),
+		newClusterAdmitApplications(e))
 	return cmd
 }
 

@@ -207,3 +207,32 @@ these settings of every topic, then run this command. It needs ALTER_CONFIGS on 
 	}
 	return e.destructive(cmd, confirm)
 }
+
+func newClusterAdmitApplications(e *env) *cobra.Command {
+	confirm := &confirmation{question: "Serve applications without a complete restore?"}
+	cmd := &cobra.Command{
+		Use:   "admit-applications",
+		Short: "Let a cluster that waits for a restore serve applications",
+		Long: `An empty cluster that finds its own backup, or cannot read its store, disconnects all applications
+until "stele backup restore" has finished. Run this command to start without the backup, or to
+accept a restore that is incomplete. The backup stays in the bucket.
+
+Consumers without a committed offset then apply auto.offset.reset, and clients create the topics
+that are missing. A later restore cannot undo that. It needs ALTER_CONFIGS on the cluster.`,
+		Example: "  stele doctor\n  stele cluster admit-applications",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				if confirm.previewing {
+					return e.showPreview("serve applications with only the topics and committed offsets that the cluster has now")
+				}
+				if err := admin.AdmitApplications(ctx, client); err != nil {
+					return err
+				}
+				return e.showLine(map[string]bool{"admitted": true},
+					"Applications are admitted. `stele doctor` shows whether this cluster can write to its store.")
+			})
+		},
+	}
+	return e.destructive(cmd, confirm)
+}

@@ -247,6 +247,7 @@ func (s *session) recordSettings() {
 	s.record("cluster features downgrade eligible.leader.replicas.version=0 --dry-run")
 	s.record("cluster features upgrade group.version=1 --dry-run")
 	s.record("cluster resume-retention --yes")
+	s.record("cluster admit-applications --yes")
 	s.record("tier resolve")
 }
 

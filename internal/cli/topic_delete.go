@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -59,6 +60,7 @@ func describeTopicDeletions(ctx context.Context, client *kgo.Client, topics []st
 	if err != nil {
 		return nil, admin.WrapError("delete topics", err)
 	}
+	notKept, _ := admin.ForecastDeletion(ctx, client, topics) // Apache Kafka has no forecast, and promises nothing
 	var changes []string
 	for _, topic := range details.Sorted() {
 		if ifThere && admin.IsUnknownTopic(topic.Err) {
@@ -68,12 +70,26 @@ func describeTopicDeletions(ctx context.Context, client *kgo.Client, topics []st
 			return nil, admin.WrapError("delete topic "+topic.Topic, topic.Err)
 		}
 		partitions := humanize.Plural(len(topic.Partitions), "partition")
-		changes = append(changes, fmt.Sprintf("delete topic %s, with the records of %s", topic.Topic, partitions))
+		change := fmt.Sprintf("delete topic %s, with the records of %s", topic.Topic, partitions)
+		if reason := notKept[topic.Topic]; reason != "" {
+			change += ". " + notKeptWarning(topic.Topic, reason)
+		}
+		changes = append(changes, change)
 	}
 	return changes, nil
 }
 
+// notKeptWarning returns a sentence without its full stop.
+func notKeptWarning(topic, reason string) string {
+	return fmt.Sprintf("Without a backup, the records of %s may be gone for good within seconds: %s", topic, reason)
+}
+
 func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []string, ifThere bool) error {
+	notKept, _ := admin.ForecastDeletion(ctx, client, topics) // as in the preview
+	for _, topic := range slices.Sorted(maps.Keys(notKept)) {
+		fmt.Fprintf(e.err, "%s.\n", notKeptWarning(topic, notKept[topic]))
+	}
+	wasWarnedOf := func(topic string) bool { return notKept[topic] != "" }
 	adm := kadm.NewClient(client)
 	results, err := adm.DeleteTopics(ctx, topics...)
 	if err != nil {
@@ -97,14 +113,14 @@ func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []str
 	until := map[string]int64{}
 	for _, topic := range deleted {
 		e.printLine("deleted %s", topic)
-		if end, restorable := untilByID[kafka.UUID(results[topic].ID)]; restorable {
+		if end, restorable := untilByID[kafka.UUID(results[topic].ID)]; restorable && !wasWarnedOf(topic) {
 			until[topic] = end
 		}
 	}
 	if e.output == "json" {
 		errs = append(errs, e.json(map[string]any{"deleted": deleted, "restorableUntilTimestamp": until}))
 	} else if unknown == nil {
-		e.noteGracePeriods(deleted, until)
+		e.noteGracePeriods(slices.DeleteFunc(deleted, wasWarnedOf), until)
 	}
 	return errors.Join(errs...)
 }
@@ -174,9 +190,9 @@ func findDeleted(ctx context.Context, client *kgo.Client, name, id string) (admi
 
 // undeleteOptions holds the flags of `stele topic undelete`.
 type undeleteOptions struct {
-	id      string
-	partial bool
-	wait    time.Duration
+	id, newName string
+	partial     bool
+	wait        time.Duration
 }
 
 func newTopicUndelete(e *env) *cobra.Command {
@@ -184,8 +200,12 @@ func newTopicUndelete(e *env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "undelete TOPIC",
 		Short: "Bring a deleted topic back within its grace period",
-		Long: `Bring a deleted topic back with its id, records and settings, and the offsets of its groups. Its name
-must be free. Transactions that were open in it at the deletion are aborted in this topic.
+		Long: `Bring a deleted topic back with its id, records and settings, and the offsets of its groups.
+Transactions that were open in it at the deletion are aborted in this topic.
+
+If a client has created the topic again, the records that were written since then are kept in a topic
+named TOPIC-interim-XXXXXX. Applications can keep running; they wait for a few seconds. This also
+needs DELETE and READ on the topic, and CREATE on that name.
 
 The command changes nothing if no running broker has all records of some partition, unless --partial
 is given. Such a partition then has no leader until a broker with its records returns, or until
@@ -207,6 +227,7 @@ the topic.`,
 		},
 	}
 	cmd.Flags().StringVar(&o.id, "id", "", "the topic's id, if several deleted topics had this name")
+	cmd.Flags().StringVar(&o.newName, "as", "", "bring the topic back under this name, and leave the topic that has its name alone")
 	cmd.Flags().BoolVar(&o.partial, "partial", false, "undelete even if the records of some partitions are not found")
 	cmd.Flags().DurationVar(&o.wait, "wait", 30*time.Second, "how long to wait until the records can be read")
 	return e.verboseFlag(cmd)
@@ -223,10 +244,18 @@ func (e *env) undelete(ctx context.Context, client *kgo.Client, name string, o u
 		return fmt.Errorf("topic %s was not undeleted: %w", name, err)
 	}
 	t := list.Topics[0]
-	if err := admin.Undelete(requests, client, t); err != nil {
+	var interim *admin.InterimTopic
+	if o.newName == "" {
+		interim, err = admin.UndeleteInPlace(ctx, client, t)
+	} else {
+		err = admin.Undelete(requests, client, t, o.newName)
+		t.Topic = o.newName
+	}
+	if err != nil {
 		return err
 	}
-	return e.showUndeleted(t, admin.AwaitUndeleted(ctx, client, t, o.wait))
+	err = e.showUndeleted(t, interim, admin.AwaitUndeleted(ctx, client, t, o.wait))
+	return errors.Join(err, interim.Check())
 }
 
 // checkUndelete returns why the topic in list must not be undeleted, if there is a reason.
@@ -248,12 +277,13 @@ func (e *env) checkUndelete(list admin.DeletedTopics, o undeleteOptions) error {
 	return nil
 }
 
-func (e *env) showUndeleted(t admin.DeletedTopic, unrestored []admin.UnrestoredPartition) error {
+func (e *env) showUndeleted(t admin.DeletedTopic, interim *admin.InterimTopic, unrestored []admin.UnrestoredPartition) error {
 	if e.output == "json" {
 		result := struct {
 			admin.DeletedTopic
 			Unrestored []admin.UnrestoredPartition `json:"unrestoredPartitions"`
-		}{t, unrestored}
+			Interim    *admin.InterimTopic         `json:"interimTopic,omitempty"`
+		}{t, unrestored, interim}
 		if err := e.json(result); err != nil {
 			return err
 		}
@@ -264,6 +294,9 @@ func (e *env) showUndeleted(t admin.DeletedTopic, unrestored []admin.UnrestoredP
 	} else {
 		e.printLine("Topic %s exists again, but only %d of its %s can be read in full.", t.Topic,
 			int(t.Partitions)-len(unrestored), humanize.Plural(int(t.Partitions), "partition"))
+	}
+	if interim != nil {
+		e.showInterim(t.Topic, interim)
 	}
 	if open := t.WithOpenTransactions; len(open) > 0 {
 		e.printLine("Transactions that were open at the deletion are aborted in %s; `stele events --kind transaction` lists them.",
@@ -287,6 +320,17 @@ func (e *env) showUndeleted(t admin.DeletedTopic, unrestored []admin.UnrestoredP
 		return fmt.Errorf("topic %s is not fully restored; `stele topic describe %[1]s` says what each partition waits for", t.Topic)
 	}
 	return nil
+}
+
+func (e *env) showInterim(name string, interim *admin.InterimTopic) {
+	if interim.KeptAs == "" {
+		e.printLine("The topic that had taken its name had no records, and is deleted.")
+	} else {
+		e.printLine("The records that were written since the deletion are in the topic %s.", interim.KeptAs)
+		e.printLine("`stele redrive %s --to %s` appends them. Consumers that were running then get them a second time.",
+			interim.KeptAs, name)
+	}
+	e.printLine("Restart any consumer that reads the topic without a group, because it has kept its position in the other topic.")
 }
 
 func newTopicPurge(e *env) *cobra.Command {

@@ -3,6 +3,7 @@ package cli
 import (
 	"io"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -73,4 +74,44 @@ func TestShareGroupContinuesInAnUndeletedTopic(t *testing.T) {
 	n.expect("consume other --share-group workers --count 1", 0)
 	n.expect("topic undelete orders", 0)
 	n.expect("consume orders --share-group workers --count 1 --format %k", 0, "second")
+}
+
+func TestDeleteWarnsOfATopicThatIsTooLargeToKeep(t *testing.T) {
+	t.Parallel()
+	n := startTiered(t, t.TempDir(), "log.discarded.max.bytes=1")
+	n.expect("topic create orders", 0)
+	n.expect("produce orders", 0)
+	n.expect("topic delete orders --dry-run", 0, "gone for good", "log.discarded.max.bytes")
+	if out := n.expect("topic delete orders --yes", 0, "gone for good"); strings.Contains(out, "brings it back") {
+		t.Errorf("got %q, want no promise of a grace period", out)
+	}
+	n.await("events --topic orders", 0, "purged-early")
+}
+
+func TestUndeleteKeepsTheRecordsOfTheTopicThatHasTakenTheName(t *testing.T) {
+	t.Parallel()
+	// The limit has room for either topic, but not for both.
+	n := startTiered(t, t.TempDir(), "log.discarded.max.bytes=100")
+	n.expect("topic create orders", 0)
+	n.put(n.client(), "orders", "before=1")
+	n.expect("topic delete --yes orders", 0)
+	n.expect("topic create orders", 0)
+	n.put(n.client(), "orders", "meanwhile=1")
+
+	out := n.expect("topic undelete orders", 0, "is back", "stele redrive orders-interim-")
+	n.expectCommitted("orders", "before")
+	n.expectCommitted(regexp.MustCompile(`orders-interim-\w+`).FindString(out), "meanwhile")
+}
+
+func TestUndeleteLeavesAProtectedTopicWithTheSameNameAlone(t *testing.T) {
+	t.Parallel()
+	n := startTiered(t, t.TempDir())
+	n.expect("topic create orders", 0)
+	n.put(n.client(), "orders", "before=1")
+	n.expect("topic delete --yes orders", 0)
+	n.expect("topic create orders -c deletion.protection.enable=true", 0)
+
+	n.expect("topic undelete orders", 1, "was not undeleted", "protected against deletion")
+	n.expect("topic undelete orders --as old-orders", 0, "old-orders is back")
+	n.expectCommitted("old-orders", "before")
 }

@@ -41,7 +41,13 @@ func undeleteTopic(r *request) error {
 			"its partitions; start the brokers that are down, or run `stele topic undelete %[1]s --id=%[3]s --partial`",
 			topic.Topic, len(topic.WithoutCopy), topic.TopicID))
 	}
-	if err := admin.Undelete(r.ctx, r.client, topic); err != nil {
+	err = admin.Undelete(r.ctx, r.client, topic, "")
+	if admin.IsTopicExists(err) {
+		// Freeing the name waits for the consumers, which can take longer than a page may.
+		err = invalid("topic %s was not undeleted, because another topic has its name now; `stele topic undelete %[1]s "+
+			"--id=%s` keeps the records of both", topic.Topic, topic.TopicID)
+	}
+	if err != nil {
 		return r.again(deletedTopicsPage, err)
 	}
 	unrestored := admin.AwaitUndeleted(r.ctx, r.client, topic, 2*admin.QueryTimeout)

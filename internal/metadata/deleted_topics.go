@@ -43,6 +43,9 @@ type DeletedTopic struct {
 	Settings   []TopicSetting
 	// Restore is active if the topic was still being restored. After an undelete, its leaders continue the download.
 	Restore RestoreSource
+	// ReservedUntil is positive while the topic is about to be undeleted; see extension.Undelete. The controller resets it
+	// after this time (Unix ms).
+	ReservedUntil int64
 }
 
 // TopicSetting is a dynamic setting of a deleted topic.
@@ -58,6 +61,13 @@ func (t *DeletedTopic) record() *NoOpRecord {
 func (t *DeletedTopic) PurgeRecord() *NoOpRecord {
 	purged := DeletedTopic{ID: t.ID, Name: t.Name, Owner: t.Owner, Deletion: t.Deletion, Purged: true}
 	return purged.record()
+}
+
+// ReserveRecord returns the record that sets ReservedUntil.
+func (t *DeletedTopic) ReserveRecord(until int64) *NoOpRecord {
+	reserved := *t
+	reserved.ReservedUntil = until
+	return reserved.record()
 }
 
 // ForgetRecord returns the record that removes the deleted topic from the image.

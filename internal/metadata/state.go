@@ -20,6 +20,10 @@ type ClusterState struct {
 	PurgeBefore int64
 	// Acknowledged has the findings that do not fail `stele doctor`; see extension.StateChange.
 	Acknowledged []string
+	// Restoring is set while an empty cluster is being restored. The brokers serve no applications meanwhile.
+	Restoring bool
+	// ApplicationsAdmitted is set once a restore or an operator has ended the wait of an empty cluster.
+	ApplicationsAdmitted bool
 }
 
 // Record returns the record that sets the state.
@@ -56,6 +60,17 @@ func (i *Image) ClusterState() ClusterState {
 		return ClusterState{}
 	}
 	return *i.clusterState
+}
+
+// Unused reports whether the metadata has no trace of applications: no producer ID, and no topic other than the internal
+// topics, not even a deleted topic.
+func (i *Image) Unused() bool {
+	for name := range i.Topics().All() {
+		if !kafka.OwnedByCluster(name) {
+			return false
+		}
+	}
+	return i.NextProducerID() <= 0 && i.DeletedTopics().Len() == 0
 }
 
 // RestoreSource returns the backup from which a topic is being restored, or the zero value.

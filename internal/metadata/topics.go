@@ -204,6 +204,7 @@ func (d *Delta) replayTopics(rec Record) string {
 		d.forgetDeleted(r.TopicID)
 		change := d.topic(r.TopicID, r.Name)
 		change.Removed = false
+		change.Name = r.Name // the topic may have been undeleted under another name
 	case *PartitionRecord:
 		failure := d.setPartition(r.TopicID, r.PartitionID, func(*Partition) *Partition { return newPartition(r) }, false)
 		d.noteOwner(r)

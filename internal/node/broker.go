@@ -340,6 +340,9 @@ func (b *brokerPart) serveClients() {
 	for _, l := range b.security.listeners {
 		b.security.reloadListener(l) // dynamic settings must apply before the first request is served
 	}
+	if b.tier != nil {
+		b.tier.LookForBackup(b.lifecycle.Image())
+	}
 	close(b.serving)
 	b.api.Open(api.Node{
 		ID: b.id, ClusterID: b.data.ClusterID, Config: b.config, Broker: b.lifecycle, Replicas: b.replicas,

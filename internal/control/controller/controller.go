@@ -178,6 +178,8 @@ type op struct {
 	gracePeriod *grace // nil until needed
 	// metricNames maps the names of topics with . or _, all . replaced by _, to the names; nil until needed.
 	metricNames map[string]string
+	// reservedNames has the names of the topics that are about to be undeleted; nil until needed.
+	reservedNames map[string]bool
 	// client is charged for mutations; throttle is the resulting delay.
 	client   *Client
 	throttle time.Duration

@@ -26,6 +26,13 @@ func (c *Controller) ChangeState(at At, change extension.StateChange) Result {
 	if change.Acknowledged != nil && !slices.Equal(change.Acknowledged, before.Acknowledged) {
 		after.Acknowledged = change.Acknowledged
 	}
+	if change.BeginRestore && o.img.Unused() {
+		after.Restoring = true
+	}
+	if change.AdmitApplications {
+		after.Restoring = false
+		after.ApplicationsAdmitted = true
+	}
 	switch {
 	case after.Incarnation < before.Incarnation: // the store would fence the cluster
 		return failed(errorf(ErrInvalidRequest, "the cluster has the incarnation %d, which cannot be lowered", before.Incarnation))

@@ -112,6 +112,9 @@ func (o *op) createOne(t *kmsg.CreateTopicsRequestTopic, restored map[string]ext
 	if err := o.checkName(t.Topic); err != nil {
 		return CreatedTopic{}, err
 	}
+	if err := o.checkNotReserved(t.Topic); err != nil {
+		return CreatedTopic{}, err
+	}
 	overrides, recs, err := o.newTopicConfigs(t)
 	if err != nil {
 		return CreatedTopic{}, err

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // This file keeps deleted topics in the metadata for the grace period, and brings them back. The controller does not know
@@ -70,6 +71,10 @@ func (o *op) forgetDeletedTopics() {
 	}
 	var expired, kept []*metadata.DeletedTopic
 	for _, t := range o.img.DeletedTopics().All() {
+		if t.ReservedUntil > 0 && t.ReservedUntil <= o.now.UnixMilli() {
+			// The undelete was abandoned, and the brokers must again be able to give up the records for space.
+			o.add(t.ReserveRecord(0))
+		}
 		if o.grace().ended(t, o.now) {
 			expired = append(expired, t)
 		} else {
@@ -152,22 +157,69 @@ func (c *Controller) PurgeTopic(at At, name string, id kafka.UUID) Result {
 
 // UndeleteTopic brings a deleted topic back with its ID, settings and replicas. Its partitions are in a higher leader epoch,
 // and have no leader yet. The reply is a CreateTopicsReply with one topic. The caller must have authorized the request.
-func (c *Controller) UndeleteTopic(at At, name string, id kafka.UUID) Result {
+func (c *Controller) UndeleteTopic(at At, req extension.Undelete) Result {
 	o := c.begin(at)
-	err := o.undelete(name, id)
-	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{{Name: name, TopicID: id, Err: err}}})
+	var err *Error
+	if req.ReserveOnly {
+		err = o.reserveName(req)
+	} else {
+		err = o.undelete(req)
+	}
+	return o.boundedResult(CreateTopicsReply{Topics: []CreatedTopic{{Name: req.Name, TopicID: req.ID, Err: err}}})
 }
 
-// undelete adds the records of an undeleted topic. After an error it has added none.
-func (o *op) undelete(name string, id kafka.UUID) *Error {
-	if existing, exists := o.img.Topic(name); exists {
-		return errorf(ErrTopicAlreadyExists, "topic %s exists, with the id %s", name, existing.ID)
-	}
-	t, err := o.findDeleted(name, id)
+// reserveName fails if the undelete would, because the client is about to delete the topic that has the name.
+func (o *op) reserveName(req extension.Undelete) *Error {
+	t, err := o.findUndeletable(extension.Undelete{Name: req.Name, ID: req.ID})
 	if err != nil {
 		return err
 	}
-	if err := o.checkUndelete(t); err != nil {
+	if err := o.checkName(req.As); err != nil {
+		return err
+	}
+	if interim, exists := o.img.Topic(req.Name); exists {
+		if interim.NumPartitions() > MaxRecordsPerRequest || o.img.MirroredTopic(interim.ID) != nil {
+			return errorf(ErrInvalidRequest, "topic %s is a mirror or has too many partitions, so it cannot be renamed", req.Name)
+		}
+		if err := o.checkDeletable(interim); err != nil {
+			return err
+		}
+	}
+	if err := o.charge(len(t.Partitions)); err != nil {
+		return err
+	}
+	o.add(t.ReserveRecord(o.now.Add(extension.NameReservation).UnixMilli()))
+	return nil
+}
+
+// checkNotReserved rejects a new topic with the name of a topic that is about to be undeleted.
+func (o *op) checkNotReserved(name string) *Error {
+	if o.reservedNames == nil {
+		// Build the table once per request, which may create thousands of topics.
+		o.reservedNames = map[string]bool{}
+		for _, t := range o.img.DeletedTopics().All() {
+			if t.ReservedUntil > o.now.UnixMilli() {
+				o.reservedNames[t.Name] = true
+			}
+		}
+	}
+	if o.reservedNames[name] {
+		return errorf(ErrTopicAlreadyExists, "topic %s is being undeleted, which takes at most %v", name, extension.NameReservation)
+	}
+	return nil
+}
+
+// undelete adds the records of an undeleted topic. After an error it has added none.
+func (o *op) undelete(req extension.Undelete) *Error {
+	name, id := cmp.Or(req.As, req.Name), req.ID
+	if existing, exists := o.img.Topic(name); exists {
+		return errorf(ErrTopicAlreadyExists, "topic %s exists, with the id %s", name, existing.ID)
+	}
+	t, err := o.findUndeletable(req)
+	if err != nil {
+		return err
+	}
+	if err := o.checkName(name); err != nil {
 		return err
 	}
 	if err := o.charge(len(t.Partitions)); err != nil {
@@ -190,14 +242,23 @@ func (o *op) undelete(name string, id kafka.UUID) *Error {
 	return nil
 }
 
-func (o *op) checkUndelete(t *metadata.DeletedTopic) *Error {
+// findUndeletable is findDeleted for a topic that is to come back.
+func (o *op) findUndeletable(req extension.Undelete) (*metadata.DeletedTopic, *Error) {
+	t, err := o.findDeleted(req.Name, req.ID)
 	switch {
+	case err != nil:
+		return nil, err
 	case len(t.Partitions) == 0:
-		return errorf(ErrUnknownTopicID, "the deleted topic %s with the id %s has been purged", t.Name, t.ID)
+		return nil, errorf(ErrUnknownTopicID, "the deleted topic %s with the id %s has been purged", t.Name, t.ID)
 	case !o.img.ELREnabled():
-		return errorf(ErrInvalidRequest, "a topic can be undeleted only while the feature %s is enabled", metadata.FeatureELR)
+		return nil, errorf(ErrInvalidRequest, "a topic can be undeleted only while the feature %s is enabled", metadata.FeatureELR)
+	case kafka.OwnedByCluster(req.As), req.As == kafka.MetadataTopic:
+		// A coordinator would load the client's records as its state.
+		return nil, errorf(ErrInvalidTopic, "%s is the name of an internal topic; choose another name", req.As)
+	case req.As != "" && o.img.MirroredTopic(t.ID) != nil:
+		return nil, errorf(ErrInvalidRequest, "topic %s was mirrored, so it must keep the name that it has at its source", t.Name)
 	}
-	return o.checkName(t.Name)
+	return t, nil
 }
 
 // undeletedPartition returns the record of a partition that was in the state was when its topic was deleted.

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func (k *cluster) deleteAs(owner fair.Owner, name string) DeletedTopic {
@@ -24,7 +25,7 @@ func (k *cluster) deleteAs(owner fair.Owner, name string) DeletedTopic {
 // undelete checks that the request fails with want, which may be nil.
 func (k *cluster) undelete(name string, id kafka.UUID, want error) {
 	k.t.Helper()
-	got := k.must(k.c.UndeleteTopic(k.at(), name, id)).Reply.(CreateTopicsReply).Topics[0].Err
+	got := k.must(k.c.UndeleteTopic(k.at(), extension.Undelete{Name: name, ID: id})).Reply.(CreateTopicsReply).Topics[0].Err
 	if (got == nil) != (want == nil) || (got != nil && !errors.Is(got, want)) {
 		k.t.Fatalf("undeleting %s: got %v, want %v", name, got, want)
 	}

@@ -45,6 +45,8 @@ var causations = []causation{
 	// A stopped node is part of the loss of the quorum, not its effect; see Problem.Causes.
 	{[]string{NoController}, []string{BrokerDown, BrokerUnresponsive, BrokerIsolated}, always},
 	{brokerFaults, partitionFaults, hasAllNodes},
+	// The store still belongs to the lost cluster, and disconnected clients keep trying.
+	{[]string{ApplicationsWaiting}, []string{SecondWriter, BackupOverdue, ClientsStranded}, always},
 	// A leader rejects requests during its download, and its followers begin to copy the records only afterwards.
 	{[]string{RestoreUnfinished}, []string{RequestsFailing, RequestsSlow}, waitsForDownload},
 	{[]string{RestoreUnfinished}, []string{UnderMinISR, UnderReplicated, GroupStalled, GroupFallingBehind}, coversPartitions},

@@ -83,6 +83,30 @@ func (f *Finding) adviseSalvage(lost []kafka.TopicPartition) {
 	}
 }
 
+// checkApplicationsWaiting reports brokers that serve no applications until the cluster is restored.
+func (s *Snapshot) checkApplicationsWaiting() []Finding {
+	f := Finding{
+		Check: ApplicationsWaiting, Severity: Critical, Fix: "stele backup restore --all",
+		Advice: "restore the cluster, or repeat the restore command if it was interrupted; to go on without the backup, " +
+			"run `stele cluster admit-applications`",
+	}
+	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
+		status := s.Tier[id]
+		if status.ApplicationsWait == "" {
+			continue
+		}
+		f.Nodes = append(f.Nodes, id)
+		f.Summary = "applications cannot connect, because " + status.ApplicationsWait
+		if b := status.Broker; b != nil && b.Error != "" && !b.Fenced {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("broker %d: %s", id, b.Error))
+			f.Fix = "stele backup status"
+			f.Advice = "fix the brokers' access to the store; if this is a new cluster, `stele cluster admit-applications` " +
+				"ends the wait too"
+		}
+	}
+	return f.ifAnyNode()
+}
+
 // checkSecondWriter reports another cluster that uses the remote store.
 func (s *Snapshot) checkSecondWriter() []Finding {
 	f := Finding{

@@ -44,6 +44,7 @@ const (
 	UnderReplicated     = "under-replicated"
 	UnsafeToStop        = "unsafe-to-stop"
 	SegmentDamaged      = "segment-damaged"
+	ApplicationsWaiting = "applications-waiting"
 	SecondWriter        = "second-writer"
 	RemoteConflict      = "remote-conflict"
 	RemoteDamaged       = "remote-damaged"
@@ -141,7 +142,7 @@ const (
 // Checks lists all checks of doctor, causes before their effects.
 func Checks() []string {
 	return []string{
-		LimitReached, RestoreUnfinished,
+		LimitReached, ApplicationsWaiting, RestoreUnfinished,
 		NoController, BrokerCrashing, BrokerSlow, BrokerUnstable, DiskOffline, DiskFull, DiskSlow, BrokerDown,
 		BrokerUnresponsive, BrokerIsolated, AddressUnreachable, LinkBroken, NetworkSlow, ReplicationThrottled, ReplicationSlow,
 		LoopbackAdvertised, BrokerDemoted,

@@ -44,6 +44,7 @@ var table = []struct {
 	{general, (*Snapshot).checkUploads},
 	{general, (*Snapshot).checkGroups},
 	{general, (*Snapshot).checkStreams},
+	{general, (*Snapshot).checkApplicationsWaiting},
 	{general, (*Snapshot).checkSecondWriter},
 	{general, (*Snapshot).checkRemoteLogs},
 	{general, (*Snapshot).checkDiscarded},

@@ -54,7 +54,7 @@ func TestARequestAndItsResultArriveUnchanged(t *testing.T) {
 
 func TestARejectedCallKeepsItsThrottleTime(t *testing.T) {
 	resp := kmsg.NewPtrDescribeClusterResponse()
-	err := UndeleteTopic.Serve(UndeleteTopic.RawRequest("{}"), resp, func(extension.NamedTopic) (Charged, error) {
+	err := UndeleteTopic.Serve(UndeleteTopic.RawRequest("{}"), resp, func(extension.Undelete) (Charged, error) {
 		return Charged{ThrottleMs: 7}, kerr.ThrottlingQuotaExceeded
 	})
 	if !errors.Is(err, kerr.ThrottlingQuotaExceeded) || resp.ThrottleMillis != 7 {

@@ -75,6 +75,11 @@ var (
 		Doc:         "Lists the topics that can be undeleted.",
 		OnResources: "Each topic needs DESCRIBE on its name.",
 	})
+	ForecastDeletion = declare[[]string, map[string]string](Spec{
+		Name: "ForecastDeletion", To: Broker, MaxBytes: large,
+		Doc:         "Returns, by topic, why the broker would not keep its records if these topics were deleted now.",
+		OnResources: "Each topic needs DESCRIBE.",
+	})
 	MirrorStatus = declare[extension.MirrorQuery, extension.MirrorStatus](Spec{
 		Name: "MirrorStatus", To: Broker, MaxBytes: mirrorLink,
 		Doc:         "Returns the state of links and mirrored topics.",
@@ -118,11 +123,11 @@ var (
 		Timeout: 10 * time.Second,
 		Doc:     "Starts or ends a maintenance or a removal.",
 	})
-	UndeleteTopic = declare[extension.NamedTopic, Charged](Spec{
+	UndeleteTopic = declare[extension.Undelete, Charged](Spec{
 		Name: "UndeleteTopic", To: Controller, Changes: true, MaxBytes: small, Timeout: 15 * time.Second,
-		Doc: "Brings a deleted topic back.",
+		Doc: "Brings a deleted topic back, or reserves its name.",
 		OnResources: "CREATE on the cluster or the topic. A topic that others have created and deleted also needs " +
-			"ALTER on the cluster.",
+			"ALTER on the cluster. Another name needs CREATE on that name, and READ on the old name.",
 	})
 	PurgeTopic = declare[extension.NamedTopic, None](Spec{
 		Name: "PurgeTopic", To: Controller, Changes: true, MaxBytes: small, Timeout: 15 * time.Second,

@@ -1,6 +1,10 @@
 package extension
 
-import "github.com/stelelog/stele/internal/base/kafka"
+import (
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
 
 // DeletedTopicsQuery selects deleted topics.
 type DeletedTopicsQuery struct {
@@ -12,6 +16,21 @@ type DeletedTopicsQuery struct {
 type NamedTopic struct {
 	Name string     `json:"name"`
 	ID   kafka.UUID `json:"id"`
+}
+
+// NameReservation is how long Undelete.ReserveOnly lasts.
+const NameReservation = time.Minute
+
+// Undelete asks for a deleted topic. Name and ID are as in NamedTopic.
+type Undelete struct {
+	Name string     `json:"name"`
+	ID   kafka.UUID `json:"id"`
+	// As is another name under which the topic comes back, or is empty.
+	As string `json:"as,omitempty"`
+	// ReserveOnly does not bring the topic back yet. For NameReservation, no topic can be created with its name, and the
+	// brokers do not give up its records for space. As is then the name to which the client will move the topic that has
+	// taken the name, and is only checked.
+	ReserveOnly bool `json:"reserveOnly,omitempty"`
 }
 
 // DeletedTopic is one broker's view of a topic that can be undeleted.

@@ -11,4 +11,9 @@ type StateChange struct {
 	// Acknowledged replaces the findings that do not fail `stele doctor`. An entry is the finding's ID, a colon and the time
 	// (Unix ms) at which the acknowledgement ends. An empty list that is not nil ends all acknowledgements.
 	Acknowledged []string `json:"acknowledged,omitzero"`
+	// BeginRestore keeps the applications of an empty cluster waiting, although the restore creates topics. It has no effect
+	// on a cluster that is in use.
+	BeginRestore bool `json:"beginRestore,omitempty"`
+	// AdmitApplications ends the wait of an empty cluster that has found its backup, and the wait that BeginRestore began.
+	AdmitApplications bool `json:"admitApplications,omitempty"`
 }

@@ -11,6 +11,8 @@ type TierStatus struct {
 	Partitions []TierPartition `json:"partitions"`
 	// Problems has what the broker's replicas have found, leaders or not, in the topics that the client may describe.
 	Problems []TierProblem `json:"problems,omitempty"`
+	// ApplicationsWait says why the broker serves no applications before a restore, as a clause. It is empty otherwise.
+	ApplicationsWait string `json:"applicationsWait,omitempty"`
 }
 
 // TierProblem is a range of offsets [From, To) of a remote log that needs an operator.

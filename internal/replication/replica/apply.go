@@ -85,6 +85,7 @@ func (m *Manager) classifyLog(img *metadata.Image, tp kafka.TopicPartition, id [
 	case !ok || t.ID != id:
 		// The topic was deleted while this broker was down, and may have been created again under the same name.
 		_, listed := img.DeletedTopics().Get(id)
+		listed = listed || renamed(img, id, tp.Topic)
 		// After a restore or a quorum recovery, the metadata may be older than this log, which must then not expire.
 		settings := m.o.TopicConfig(img, tp.Topic).Log
 		return log.Verdict{Reason: "no such topic", Restorable: listed && !settings.Paused(m.now())}
@@ -200,9 +201,8 @@ func (m *Manager) changedBy(
 ) (changed []assignment) {
 	var deleted []*Partition
 	for id, c := range delta.Topics {
-		if c.Removed {
+		if c.Removed || renamed(delta.Base(), id, c.Name) {
 			deleted = append(deleted, m.hostedOf(delta.Base(), id)...)
-			continue
 		}
 		t, ok := img.TopicByID(id)
 		if !ok {
@@ -225,7 +225,7 @@ func (m *Manager) dropVanished(img *metadata.Image, changes *roleChangeLogger) {
 	var ofDeletedTopics, deleted []*Partition
 	for _, p := range m.partitions() {
 		t, ok := img.TopicByID(p.topicID)
-		if !ok {
+		if !ok || renamed(img, p.topicID, p.topic) {
 			ofDeletedTopics = append(ofDeletedTopics, p)
 		} else if _, ok := t.Partition(p.id); !ok {
 			deleted = append(deleted, p)

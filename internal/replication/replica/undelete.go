@@ -13,9 +13,21 @@ func (m *Manager) Restorables() map[kafka.TopicIDPartition]log.Discarded {
 	return m.o.Dirs.Restorables()
 }
 
+// ForecastDeletion is log.Dirs.ForecastDeletion.
+func (m *Manager) ForecastDeletion(topics map[string]bool) map[string]string {
+	return m.o.Dirs.ForecastDeletion(topics)
+}
+
+// renamed reports whether the topic with this ID has another name in img. It was then deleted and undeleted under that name,
+// and a broker that has missed the deletion must still treat its logs as those of a deleted topic.
+func renamed(img *metadata.Image, id kafka.UUID, name string) bool {
+	t, exists := img.TopicByID(id)
+	return exists && t.Name != name
+}
+
 // discardLog disposes of the log of a deleted topic. Its records are nowhere else, so it is kept for the grace period.
 func (m *Manager) discardLog(tp kafka.TopicPartition, topicID kafka.UUID) {
-	if m.image.Load().Restorable(topicID) {
+	if img := m.image.Load(); img.Restorable(topicID) || renamed(img, topicID, tp.Topic) {
 		m.checkDeletion(tp, m.o.Dirs.DeleteRestorable(tp))
 		return
 	}
@@ -32,7 +44,9 @@ func (m *Manager) discardLog(tp kafka.TopicPartition, topicID kafka.UUID) {
 func (m *Manager) reviewRestorables(img *metadata.Image) {
 	m.o.Dirs.ProtectRestorables(func(note log.Discarded) bool {
 		_, undeleted := img.TopicByID(note.Restorable.TopicID)
-		return undeleted
+		// The deletion of the topic that has taken a reserved name must not displace these records.
+		deleted, listed := img.DeletedTopics().Get(note.Restorable.TopicID)
+		return undeleted || (listed && deleted.ReservedUntil > 0)
 	})
 	m.o.Dirs.PurgeRestorables(func(note log.Discarded) bool {
 		id := note.Restorable.TopicID

@@ -235,6 +235,9 @@ func (b *BrokerAPI) Handlers(telemetry bool) []network.Handler {
 		}
 		if row.broker != nil && (telemetry || row.flags&clientMetrics == 0) {
 			handle := func(r *network.Request) network.Response {
+				if resp, rejected := b.node.rejectUntilRestored(r); rejected {
+					return resp
+				}
 				return withFailuresNoted(r, row.broker(b.node, r), b.node.image)
 			}
 			handlers = append(handlers, row.handler(wire.ScopeBroker, b.opened, handle))

@@ -22,6 +22,7 @@ var brokerCalls = bySpec(
 	handleCall(call.Leaderless, (*brokerAPI).describeLeaderless),
 	handleCall(call.TierStatus, (*brokerAPI).describeTier),
 	handleCall(call.DeletedTopics, (*brokerAPI).describeDeletedTopics),
+	handleCall(call.ForecastDeletion, (*brokerAPI).forecastDeletion),
 	handleCall(call.MirrorStatus, (*brokerAPI).describeMirrors),
 	handleCall(call.ProbeMirror, (*brokerAPI).probeMirrorSource),
 	handleCall(call.Disconnect, (*brokerAPI).disconnectClients),

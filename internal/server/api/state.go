@@ -27,6 +27,9 @@ func recordStateChange(r *network.Request, change extension.StateChange, _ bool)
 	} else if until != nil {
 		record(events.RetentionPaused, events.AdminInfo{UntilMs: until})
 	}
+	if change.AdmitApplications {
+		record(events.ApplicationsAdmitted, events.AdminInfo{})
+	}
 	if change.PurgeBefore != nil {
 		record(events.DiscardedPurged, events.AdminInfo{UntilMs: change.PurgeBefore})
 	}

@@ -31,7 +31,7 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 			return extension.TierStatus{}, kerr.TopicAuthorizationFailed
 		}
 	}
-	var status extension.TierStatus
+	status := extension.TierStatus{ApplicationsWait: a.whyApplicationsWait()}
 	if permitsCluster(r, security.Describe) {
 		status.Broker = &extension.TierBroker{Snapshot: -1}
 	}

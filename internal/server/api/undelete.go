@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -49,9 +50,16 @@ func (a *brokerAPI) describeDeletedTopics(
 }
 
 // undeleteTopic serves call.UndeleteTopic.
-func (a *ControllerAPI) undeleteTopic(r *network.Request, topic extension.NamedTopic) (call.Charged, error) {
+func (a *ControllerAPI) undeleteTopic(r *network.Request, topic extension.Undelete) (call.Charged, error) {
 	if !authorizeCreate(r, topic.Name) {
 		return call.Charged{}, kerr.TopicAuthorizationFailed
+	}
+	if topic.As != "" {
+		// Without READ, a client could move the records to a name that it may read.
+		mayRename := authorizeCreate(r, topic.As) && authorizeTopic(r, security.Read, topic.Name)
+		if !mayRename {
+			return call.Charged{}, kerr.TopicAuthorizationFailed
+		}
 	}
 	var denied bool
 	mayUndeleteAll := permitsCluster(r, security.Alter)
@@ -63,7 +71,7 @@ func (a *ControllerAPI) undeleteTopic(r *network.Request, topic extension.NamedT
 			if denied {
 				return controller.Result{Reply: controller.CreateTopicsReply{}}
 			}
-			return c.UndeleteTopic(at, topic.Name, topic.ID)
+			return c.UndeleteTopic(at, topic)
 		})
 	if err != nil {
 		return call.Charged{}, err
@@ -81,8 +89,27 @@ func (a *ControllerAPI) undeleteTopic(r *network.Request, topic extension.NamedT
 	return call.Charged{ThrottleMs: throttle}, err
 }
 
-func recordUndelete(r *network.Request, topic extension.NamedTopic, _ call.Charged) {
+func recordUndelete(r *network.Request, topic extension.Undelete, _ call.Charged) {
+	if topic.ReserveOnly {
+		return // the deletion and the undelete that follow are recorded
+	}
 	recordEvent(r, events.Entry{Topic: topic.Name, Reason: events.TopicUndeleted, Info: events.AdminInfo{}})
+	if topic.As != "" {
+		recordEvent(r, events.Entry{Topic: topic.As, Reason: events.TopicCreated, Info: events.AdminInfo{}})
+	}
+}
+
+// forecastDeletion serves call.ForecastDeletion. It ignores the topics on which the client lacks DESCRIBE.
+func (a *brokerAPI) forecastDeletion(r *network.Request, names []string) (map[string]string, error) {
+	topics := map[string]bool{}
+	for _, name := range names {
+		topics[name] = permitsTopic(r, security.Describe, name)
+	}
+	reasons := a.Replicas.ForecastDeletion(topics)
+	for topic, reason := range reasons {
+		reasons[topic] = fmt.Sprintf("on broker %d, %s", a.ID, reason)
+	}
+	return reasons, nil
 }
 
 // belongsTo reports whether the client of a request has created or deleted a topic. ACLs name topics only by name, so

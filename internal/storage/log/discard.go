@@ -10,11 +10,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/segment"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // Committed records that leave a log for any reason other than retention, compaction, DeleteRecords or a completed
@@ -353,11 +355,54 @@ func (d *Dirs) purgeDiscarded(ld *logDir, now time.Time, noSpaceForNotes bool) {
 }
 
 func (d *Dirs) warnOfEarlyDeletion(note Discarded, cause string) {
-	attrs := []any{"topic", note.Topic, "partition", note.Partition, "from", note.From, "to", note.To, "dir", note.Dir}
 	if note.Restorable != nil {
-		attrs = append(attrs, "topicId", note.Restorable.TopicID)
+		cause += "; the deleted topic had the id " + note.Restorable.TopicID.String()
 	}
-	d.o.Logger.Warn("deleting discarded records early, because "+cause, attrs...)
+	records := events.LogChange{From: note.From, To: note.To, LeaderEpoch: -1, Bytes: note.Bytes}
+	d.o.Ledger.Record(d.o.Logger, events.Entry{
+		Topic: note.Topic, Partition: &note.Partition, Reason: events.PurgedEarly, Cause: cause,
+		Info: events.DiskInfo{Dir: filepath.Dir(note.Dir), Log: &records},
+	})
+}
+
+// ForecastDeletion returns, by topic, why its records might not be kept for the grace period if all the given topics were
+// deleted now. Each reason is a clause.
+func (d *Dirs) ForecastDeletion(topics map[string]bool) map[string]string {
+	reasons := map[string]string{}
+	for _, ld := range d.dirs {
+		limit := ld.maxDiscardedBytes(d.Grace())
+		sizes, total := d.bytesAfterDeletion(ld, topics)
+		for topic, size := range sizes {
+			switch {
+			case ld.lowSpace.Load():
+				reasons[topic] = "a disk is nearly full"
+			case size > 0 && total > limit:
+				reasons[topic] = fmt.Sprintf("%s of deleted records would exceed log.discarded.max.bytes (%s)",
+					humanize.Bytes(total), humanize.Bytes(limit))
+			}
+		}
+	}
+	return reasons
+}
+
+// bytesAfterDeletion returns the sizes of the given topics in ld. total also counts the discarded records that
+// sortForDeletion would keep in preference to them.
+func (d *Dirs) bytesAfterDeletion(ld *logDir, topics map[string]bool) (sizes map[string]int64, total int64) {
+	sizes = map[string]int64{}
+	for _, l := range d.Logs() {
+		if topics[l.o.Topic] && l.logDir == ld.path {
+			sizes[l.o.Topic] += l.Size()
+			total += l.Size()
+		}
+	}
+	ld.mu.Lock()
+	defer ld.mu.Unlock()
+	for _, note := range ld.discarded {
+		if !note.Requested {
+			total += note.Bytes
+		}
+	}
+	return sizes, total
 }
 
 // maxDiscardedBytes resolves Grace.MaxBytes for the volume of ld.

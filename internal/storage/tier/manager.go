@@ -95,6 +95,8 @@ type Manager struct {
 	reconfigured chan struct{} // signals a new backup interval
 
 	admission admission
+	// emptyClusterWait is why applications wait for as long as the cluster is empty, or nil; see LookForBackup.
+	emptyClusterWait atomic.Pointer[string]
 
 	mu          sync.Mutex
 	partitions  map[*Partition]bool

@@ -103,6 +103,7 @@ const (
 	StoreAssigned            Reason = "store-assigned"
 	RetentionPaused          Reason = "retention-paused"
 	RetentionResumed         Reason = "retention-resumed"
+	ApplicationsAdmitted     Reason = "applications-admitted"
 	DiscardedPurged          Reason = "discarded-purged"
 	FindingsAcknowledged     Reason = "findings-acknowledged"
 	VoterAdded               Reason = "voter-added"
@@ -148,6 +149,7 @@ const (
 	AppendRolledBack Reason = "append-rolled-back"
 	LogLost          Reason = "log-lost"
 	LogUncleanable   Reason = "log-uncleanable"
+	PurgedEarly      Reason = "purged-early"
 	LogStartLost     Reason = "log-start-lost"
 	JournalDamaged   Reason = "journal-damaged"
 
@@ -275,6 +277,7 @@ var descriptions = map[Reason]string{
 	StoreAssigned:            "remote store assigned to this cluster",
 	RetentionPaused:          "retention paused",
 	RetentionResumed:         "retention resumed",
+	ApplicationsAdmitted:     "applications admitted",
 	DiscardedPurged:          "discarded records purged",
 	FindingsAcknowledged:     "acknowledged findings changed",
 	VoterAdded:               "voter added",
@@ -328,6 +331,7 @@ var descriptions = map[Reason]string{
 	AppendRolledBack: "failed append rolled back",
 	LogLost:          "log lost",
 	LogUncleanable:   "log not cleanable",
+	PurgedEarly:      "discarded records deleted before the end of their grace period",
 	LogStartLost:     "checkpoint of log start offsets is corrupt; records removed by DeleteRecords may be readable again",
 	JournalDamaged:   "part of the journal could not be replayed; records that were synced may be missing from this broker",
 
@@ -347,6 +351,7 @@ var descriptions = map[Reason]string{
 	RemoteObjectDamaged:  "remote object is missing or corrupt; put it back, or give it up with stele tier repair",
 	RemoteLogRepaired:    "remote log repaired",
 	RemoteLogConflict:    "the remote log and a replica have different records; both are kept until stele tier resolve",
+	ApplicationsWaiting:  "applications must wait for a restore",
 	SecondWriter:         "another cluster with this cluster ID uses the remote store",
 	NoAllowACL:           "no ACL allows it",
 	DenyACL:              "an ACL denies it",
@@ -382,6 +387,7 @@ var levels = map[Reason]slog.Level{
 	ListenerUnreachable: slog.LevelWarn, TooFewReplicas: slog.LevelWarn, VoterReplaced: slog.LevelWarn,
 	QuorumRecovered: slog.LevelWarn, VoterRolledBack: slog.LevelWarn, BrokerFailed: slog.LevelWarn,
 	DiskFilling: slog.LevelWarn, DiskNearlyFull: slog.LevelWarn, AppendRolledBack: slog.LevelWarn,
+	PurgedEarly: slog.LevelWarn, ApplicationsWaiting: slog.LevelError,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError, JournalDamaged: slog.LevelError,
 	DiskStalled: slog.LevelError, DiskVerySlow: slog.LevelWarn, BrokerDemoted: slog.LevelWarn,

@@ -10,6 +10,7 @@ const (
 	RemoteObjectDamaged  Reason = "remote-object-damaged"
 	RemoteLogRepaired    Reason = "remote-log-repaired"
 	RemoteLogConflict    Reason = "remote-log-conflict"
+	ApplicationsWaiting  Reason = "applications-waiting"
 	SecondWriter         Reason = "second-writer"
 	TopicRestored        Reason = "topic-restored"
 	BackupOverdue        Reason = "backup-overdue"

@@ -19,7 +19,9 @@ func TestEveryPrivateCallIsDeniedOrFilteredWithoutACLs(t *testing.T) {
 	c := newTenants(t)
 	c.deleteAs("admin", "secret")
 	// These calls respond with what the client may see.
-	filtered := []*call.Spec{call.NodeStatus.Spec, call.Activity.Spec, call.DeletedTopics.Spec, call.MirrorStatus.Spec}
+	filtered := []*call.Spec{
+		call.NodeStatus.Spec, call.Activity.Spec, call.DeletedTopics.Spec, call.ForecastDeletion.Spec, call.MirrorStatus.Spec,
+	}
 	denials := []error{kerr.ClusterAuthorizationFailed, kerr.TopicAuthorizationFailed, kerr.GroupAuthorizationFailed}
 	for _, spec := range call.All() {
 		body := "null"

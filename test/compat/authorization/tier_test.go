@@ -120,7 +120,7 @@ func TestEventsWithFilePathsNeedDescribeOnTheCluster(t *testing.T) {
 	c.allow("alice", onTopic(read), "*")
 	for _, reason := range []events.Reason{
 		events.SegmentDamaged, events.SegmentRepaired, events.SegmentUnrepaired, events.LogLost, events.LogUncleanable,
-		events.AppendRolledBack,
+		events.AppendRolledBack, events.PurgedEarly,
 	} {
 		c.node.Ledger().Record(slog.New(slog.DiscardHandler), events.Entry{
 			Topic: "open", Reason: reason, Cause: "/private-directory/open-0/0.log", Info: events.DiskInfo{},

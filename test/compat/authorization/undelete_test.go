@@ -18,7 +18,7 @@ func (c tenants) deleteAs(user, topic string) [16]byte {
 }
 
 func undeleteRequest(topic string, id [16]byte) kmsg.Request {
-	return call.UndeleteTopic.Request(extension.NamedTopic{Name: topic, ID: id})
+	return call.UndeleteTopic.Request(extension.Undelete{Name: topic, ID: id})
 }
 
 // Whoever is given a topic's name later must not get the records of its previous user.
@@ -64,4 +64,19 @@ func TestDeletedTopicsAreListedWithDescribeAndPurgedWithDelete(t *testing.T) {
 	if got := list("{}", nil); got != "[]" {
 		t.Errorf("got %s after the purge, want no topic", got)
 	}
+}
+
+func TestUndeleteUnderAnotherNameNeedsReadOnTheOldName(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	c.allow("alice", onTopic(kmsg.ACLOperationDelete), "secret")
+	c.allow("alice", onTopic(kmsg.ACLOperationCreate), "*")
+	id := c.deleteAs("alice", "secret")
+	rename := func(name string, want error) {
+		c.expect("alice", "", call.UndeleteTopic.Request(extension.Undelete{Name: "secret", ID: id, As: name}), want)
+	}
+	rename("mine", kerr.TopicAuthorizationFailed)
+	c.allow("alice", onTopic(read), "secret")
+	rename("__cluster_metadata", kerr.InvalidTopicException)
+	rename("mine", nil)
 }

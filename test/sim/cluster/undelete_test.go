@@ -42,7 +42,7 @@ func (a *admin) deleteAndUndelete(ctx context.Context) {
 
 // undelete reports whether the controller has answered the request.
 func (a *admin) undelete(ctx context.Context, k *topicKind, id kafka.UUID) (answered bool) {
-	_, err := sendCall(ctx, a, private.UndeleteTopic, extension.NamedTopic{Name: k.name, ID: id})
+	_, err := sendCall(ctx, a, private.UndeleteTopic, extension.Undelete{Name: k.name, ID: id})
 	switch {
 	case err == nil, errors.Is(err, kerr.TopicAlreadyExists):
 		return true

@@ -1,0 +1,209 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// A consumer with default settings creates a deleted topic again within a second. The topic that then has the name is
+// called the interim topic here. See "Undelete" in docs/design/storage.md.
+
+const (
+	// releaseTimeout is how long the groups get to notice that the interim topic is gone. It is well below
+	// extension.NameReservation, and below the minute for which a Java producer waits for a missing topic.
+	releaseTimeout = 25 * time.Second
+	releasePoll    = 250 * time.Millisecond
+	// maxInterimPrefix leaves room for the suffix of InterimTopic.KeptAs within the 249 bytes of a topic name.
+	maxInterimPrefix = 230
+)
+
+// InterimTopic says what has become of a topic that had taken the name of a deleted topic.
+type InterimTopic struct {
+	TopicID kafka.UUID `json:"topicId"`
+	// KeptAs is the new name of the topic. It is empty if the topic had no records, and was only deleted.
+	KeptAs string `json:"keptAs,omitempty"`
+	// Unrestored has the partitions that cannot be read in full under the new name.
+	Unrestored []UnrestoredPartition `json:"unrestoredPartitions,omitempty"`
+	// StaleGroups have members that did not give up the topic's partitions. Those members apply their positions in the
+	// interim topic to the undeleted topic, and so repeat or skip records.
+	StaleGroups []string `json:"staleGroups,omitempty"`
+}
+
+// Check returns an error if consumers may get wrong records, or if the kept records cannot be read. i may be nil.
+func (i *InterimTopic) Check() error {
+	switch {
+	case i == nil:
+		return nil
+	case len(i.StaleGroups) > 0:
+		return fmt.Errorf("the consumers of %s have not noticed the change within %v, and may repeat or skip records; restart "+
+			"them, and check their offsets with `stele group explain`", strings.Join(i.StaleGroups, ", "), releaseTimeout)
+	case len(i.Unrestored) > 0:
+		return fmt.Errorf("topic %s cannot be read in full yet; `stele topic describe %[1]s` says why", i.KeptAs)
+	}
+	return nil
+}
+
+// UndeleteInPlace is Undelete, also for a topic whose name has been taken. The topic that has the name is renamed, or
+// deleted if it has no records. That needs DELETE and READ on the name, and CREATE on the new name. The result is nil if the
+// name was free. No failure loses records: at worst, both topics are left deleted and can be undeleted.
+func UndeleteInPlace(ctx context.Context, client *kgo.Client, t DeletedTopic) (*InterimTopic, error) {
+	if err := Undelete(ctx, client, t, ""); !IsTopicExists(err) {
+		return nil, err
+	}
+	id, err := freeName(ctx, client, t)
+	if err != nil {
+		return nil, fmt.Errorf("topic %s was not undeleted, because another topic has its name: %w", t.Topic, err)
+	}
+	interim := &InterimTopic{TopicID: id, StaleGroups: awaitRelease(ctx, client, t.Topic)}
+	newName := interimName(t.Topic, id)
+	recovery := fmt.Sprintf("the topic that had its name is deleted, and `stele topic undelete %s --id=%s --as %s` brings "+
+		"those records back", t.Topic, id, newName)
+	if err := Undelete(ctx, client, t, ""); err != nil {
+		return nil, fmt.Errorf("%w; run the command again with --id=%s; %s", err, t.TopicID, recovery)
+	}
+	if err := interim.keep(ctx, client, t.Topic, newName); err != nil {
+		return nil, fmt.Errorf("topic %s is undeleted, but %s: %w", t.Topic, recovery, err)
+	}
+	return interim, nil
+}
+
+// interimName returns the new name of an interim topic, such as orders-interim-9f03c1.
+func interimName(name string, id kafka.UUID) string {
+	return fmt.Sprintf("%.*s-interim-%x", maxInterimPrefix, name, id[:3])
+}
+
+// freeName reserves the name of t, deletes the topic that has the name, and returns the ID of that topic.
+func freeName(ctx context.Context, client *kgo.Client, t DeletedTopic) (kafka.UUID, error) {
+	notKept, err := ForecastDeletion(ctx, client, []string{t.Topic})
+	if err != nil {
+		return kafka.ZeroUUID, err
+	}
+	if reason := notKept[t.Topic]; reason != "" {
+		return kafka.ZeroUUID, fmt.Errorf("renaming that topic would lose its records: %s; pass --as NEW-NAME", reason)
+	}
+	described, err := RequestMetadata(ctx, bootstrapServers{client}, t.Topic)
+	if err != nil {
+		return kafka.ZeroUUID, WrapError("describe that topic", err)
+	}
+	isInterim := len(described.Topics) == 1 && described.Topics[0].ErrorCode == 0 && described.Topics[0].TopicID != t.TopicID
+	if !isInterim {
+		return kafka.ZeroUUID, fmt.Errorf("someone else has just changed topic %s; run the command again", t.Topic)
+	}
+	id := described.Topics[0].TopicID
+	reservation := extension.Undelete{Name: t.Topic, ID: t.TopicID, As: interimName(t.Topic, id), ReserveOnly: true}
+	if _, err := call.UndeleteTopic.Send(ctx, client, reservation); err != nil {
+		return id, WrapError("rename that topic to "+reservation.As, err)
+	}
+	// A deletion by name could hit the undeleted topic, if two operators run the command at once.
+	req := kmsg.NewPtrDeleteTopicsRequest()
+	req.Topics = []kmsg.DeleteTopicsRequestTopic{{TopicID: id}}
+	resp, err := req.RequestWith(ctx, client)
+	if err != nil {
+		return id, WrapError("delete that topic", err)
+	}
+	for _, result := range resp.Topics {
+		// The ID is unknown if the client has repeated a request whose response was lost.
+		if result.ErrorCode != 0 && result.ErrorCode != kerr.UnknownTopicID.Code {
+			return id, WrapError("delete that topic", kerr.ErrorForCode(result.ErrorCode), StringOrEmpty(result.ErrorMessage))
+		}
+	}
+	return id, nil
+}
+
+// awaitRelease waits until no group has partitions of a deleted topic, and returns the groups that may still have some. A
+// consumer that has given up a partition reads the committed offset when it gets the partition again.
+func awaitRelease(ctx context.Context, client *kgo.Client, topic string) (groups []string) {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	listed, missing, err := ListGroups(ctx, client, nil)
+	for cmp.Or(err, missing) != nil && chans.Sleep(ctx, releasePoll) {
+		listed, missing, err = ListGroups(ctx, client, nil)
+	}
+	for _, g := range listed {
+		if g.State != "Empty" {
+			groups = append(groups, g.Group)
+		}
+	}
+	// If the groups could not be listed, they have had the whole timeout to notice the deletion.
+	if ctx.Err() != nil {
+		return nil
+	}
+	for {
+		groups = slices.DeleteFunc(groups, func(group string) bool {
+			m, err := DescribeMembership(ctx, client, "describe group "+group, group)
+			return err == nil && !m.mayHavePositionIn(topic)
+		})
+		if len(groups) == 0 || !chans.Sleep(ctx, releasePoll) {
+			return groups
+		}
+	}
+}
+
+// mayHavePositionIn reports whether a member may still hold a position in a deleted topic.
+func (m Membership) mayHavePositionIn(topic string) bool {
+	if m.Protocol == ShareProtocol {
+		return false // the brokers keep the positions of a share group, by topic ID
+	}
+	isSettled := m.State == "Stable"
+	return slices.ContainsFunc(m.Members, func(member GroupMember) bool {
+		// During a rebalance, the description of a classic group has neither assignments nor subscriptions.
+		maySubscribe := len(member.Subscribed) == 0 || slices.Contains(member.Subscribed, topic)
+		return len(member.Assigned[topic]) > 0 || (maySubscribe && !isSettled)
+	})
+}
+
+// keep undeletes the interim topic as newName, unless it has no records.
+func (i *InterimTopic) keep(ctx context.Context, client *kgo.Client, name, newName string) error {
+	list, err := ListDeletedTopics(ctx, client, name)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(list.Topics, func(t DeletedTopic) bool { return t.TopicID == i.TopicID })
+	if at < 0 {
+		return fmt.Errorf("no broker lists the deleted topic with the id %s", i.TopicID)
+	}
+	t := list.Topics[at]
+	mayHaveRecords := t.Bytes > 0 || len(t.WithoutCopy) > 0
+	for _, highWatermark := range t.highWatermarks {
+		mayHaveRecords = mayHaveRecords || highWatermark > 0 // all records of a tiered partition may be remote
+	}
+	if !mayHaveRecords {
+		return nil
+	}
+	if err := Undelete(ctx, client, t, newName); err != nil {
+		return err
+	}
+	i.KeptAs = newName
+	t.Topic = newName
+	i.Unrestored = AwaitUndeleted(ctx, client, t, RequestTimeout)
+	return nil
+}
+
+// ForecastDeletion returns, by topic, why a broker would not keep the topic's records for the grace period if these topics
+// were deleted now. Brokers that are down are left out. It needs DESCRIBE on the topics.
+func ForecastDeletion(ctx context.Context, client *kgo.Client, topics []string) (map[string]string, error) {
+	views, err := callBrokers(ctx, client, "check the space for deleted topics on", call.ForecastDeletion, topics)
+	if err = cmp.Or(err, views.allFailed()); err != nil {
+		return nil, err
+	}
+	reasons := map[string]string{}
+	for _, view := range views.values {
+		for topic, reason := range view {
+			reasons[topic] = cmp.Or(reasons[topic], reason)
+		}
+	}
+	return reasons, nil
+}
