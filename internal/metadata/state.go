@@ -79,6 +79,16 @@ func (i *Image) RestoreSource(topic string) RestoreSource {
 	return source
 }
 
+// IsRestoreSource reports whether any topic is being restored from the backup of the topic with this ID.
+func (i *Image) IsRestoreSource(topic kafka.UUID) bool {
+	for _, source := range i.restores.All() {
+		if source.Topic == topic {
+			return true
+		}
+	}
+	return false
+}
+
 // BrokerRemoved reports whether `stele broker remove` has removed the broker with this ID.
 func (i *Image) BrokerRemoved(id int32) bool {
 	_, removed := i.removedBrokers.Get(id)

@@ -41,9 +41,9 @@ func TestTheClusterStateAndRemovedBrokersSurviveASnapshot(t *testing.T) {
 }
 
 func TestARestoreSourceStaysWithItsTopicUntilTheRestoreEnds(t *testing.T) {
-	id, source := kafka.UUID{1}, RestoreSource{Topic: kafka.UUID{2}, LeaderEpoch: 3, UntilMs: 4}
+	id, source := kafka.UUID{1}, RestoreSource{Topic: kafka.UUID{2}, LeaderEpoch: 3, Point: "p", Committed: []int64{4}}
 	topic, begin := &TopicRecord{Name: "t", TopicID: id}, source.Record("t")
-	if got := throughSnapshot(t, topic, begin).RestoreSource("t"); got != source {
+	if got := throughSnapshot(t, topic, begin).RestoreSource("t"); !reflect.DeepEqual(got, source) {
 		t.Errorf("during the restore: got %+v, want %+v", got, source)
 	}
 	if got := throughSnapshot(t, topic, begin, RestoreSource{}.Record("t")).RestoreSource("t"); got.Active() {
@@ -53,7 +53,7 @@ func TestARestoreSourceStaysWithItsTopicUntilTheRestoreEnds(t *testing.T) {
 	if got := image.RestoreSource("t"); got.Active() {
 		t.Errorf("a new topic with the same name has %+v, want no source", got)
 	}
-	if deleted, _ := image.DeletedTopics().Get(id); deleted.Restore != source {
+	if deleted, _ := image.DeletedTopics().Get(id); !reflect.DeepEqual(deleted.Restore, source) {
 		t.Errorf("the deleted topic has %+v, want %+v for an undelete", deleted.Restore, source)
 	}
 }

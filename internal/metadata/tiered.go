@@ -21,7 +21,7 @@ func (i *Image) topicSettingIs(topic, name, want string) bool {
 // BackupAllowed reports whether a topic is backed up if the cluster is.
 func (i *Image) BackupAllowed(topic string) bool {
 	uploadsStopped := i.Tiered(topic) && i.topicSettingIs(topic, "remote.log.copy.disable", "true")
-	return !kafka.OwnedByCluster(topic) && !uploadsStopped && !i.topicSettingIs(topic, "remote.log.backup.enable", "false")
+	return topic != kafka.EventTopic && !uploadsStopped && !i.topicSettingIs(topic, "remote.log.backup.enable", "false")
 }
 
 // RestoreSource says which backup the leaders of a topic download before they accept requests. Only a restore
@@ -31,8 +31,11 @@ type RestoreSource struct {
 	Topic kafka.UUID
 	// LeaderEpoch is the first leader epoch of the restored topic. All downloaded batches have lower ones.
 	LeaderEpoch int32
-	// UntilMs, if it is positive, ends each partition before its first batch with a later timestamp (Unix ms).
-	UntilMs int64
+	// Point is the ID of the restore point at which the partitions end. If it is empty, or if the point lacks a partition,
+	// that partition gets all records that the store has.
+	Point string
+	// Committed has the IDs of the producers whose open transactions at the point are committed. All others are aborted.
+	Committed []int64
 }
 
 // Active reports whether a restore is in progress.

@@ -85,6 +85,8 @@ var topicDefs = []Def{
 		Doc: "Age of a segment before it is uploaded; -1 uses local.retention.ms. Reaching either lag is enough."},
 	{Name: "remote.log.backup.enable", Type: Boolean, Default: new("true"), OnlyIfSet: true,
 		Doc: "Stele only: include the topic's records in the backup that remote.log.backup.interval.ms turns on. false discards them from the store, unless the topic is tiered."},
+	{Name: "remote.log.backup.retention.ms", Type: Long, Default: new("604800000"), Check: atLeast(0), Alternates: synonym("remote.log.backup.retention.ms"), OnlyIfSet: true,
+		Doc: "Stele only: how far back a restore of this topic can go. Records that have left the brokers stay in the backup for this long. The latest restore point is kept even with 0."},
 	{Name: "remote.log.copy.disable", Type: Boolean, Default: new("false"),
 		Doc: "Stop uploading segments to remote storage. Uploaded data stays readable."},
 	{Name: "remote.log.delete.on.disable", Type: Boolean, Default: new("false"),

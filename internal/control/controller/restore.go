@@ -51,7 +51,9 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 
 // restoreSourceRecords returns the record that makes the leaders of a new topic download its backup, if they should.
 func restoreSourceRecords(topic string, identity extension.RestoredTopic) []metadata.Record {
-	source := metadata.RestoreSource{Topic: identity.Source, LeaderEpoch: identity.LeaderEpoch, UntilMs: identity.UntilMs}
+	source := metadata.RestoreSource{
+		Topic: identity.Source, LeaderEpoch: identity.LeaderEpoch, Point: identity.Point, Committed: identity.Committed,
+	}
 	if !source.Active() {
 		return nil
 	}

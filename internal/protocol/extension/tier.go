@@ -109,10 +109,12 @@ type RestoreTopic struct {
 type RestoredTopic struct {
 	ID          kafka.UUID `json:"id"`
 	LeaderEpoch int32      `json:"leaderEpoch"`
-	// Source, unless it is zero, is the ID of the topic whose backup the leaders download. UntilMs, if it is positive,
-	// ends each partition before its first batch with a later timestamp (Unix ms).
-	Source  kafka.UUID `json:"source,omitzero"`
-	UntilMs int64      `json:"untilMs,omitempty"`
+	// Source, unless it is zero, is the ID of the topic from whose backup the leaders restore the records.
+	Source kafka.UUID `json:"source,omitzero"`
+	// Point is the ID of the restore point at which the partitions end. Without it they get all records of the backup.
+	Point string `json:"point,omitempty"`
+	// Committed has the IDs of the producers whose open transactions at the point are committed. All others are aborted.
+	Committed []int64 `json:"committed,omitempty"`
 	// FirstPartition, if it is positive, adds the request's partitions to the topic, which has that many. A large
 	// topic needs several requests, because the controller limits the records of each.
 	FirstPartition int32 `json:"firstPartition,omitempty"`

@@ -341,7 +341,7 @@ func TestSettingsMatchThoseOfKafka(t *testing.T) {
 				"balancer.mode", "balancer.paused", "balancer.move.rate", "balancer.broker.gone.ms", "balancer.settle.ms",
 				"log.discarded.retention.ms",
 				"log.discarded.max.bytes", "remote.log.leader.wait.ms",
-				"remote.log.backup.interval.ms", "remote.log.storage.read.only",
+				"remote.log.backup.interval.ms", "remote.log.backup.retention.ms", "remote.log.storage.read.only",
 				"group.coordinator.max.bytes", "max.incremental.fetch.session.cache.bytes",
 				"transaction.coordinator.max.bytes", "controller.settings.max.bytes", "controller.tokens.max.bytes",
 				"controller.topics.max.bytes",
