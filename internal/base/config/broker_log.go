@@ -134,8 +134,8 @@ var tierDefs = []Def{
 	{Name: "remote.log.storage.s3.role.external.id", Type: String, Doc: "Stele only: external ID that the trust policy of remote.log.storage.s3.role.arn requires."},
 	{Name: "remote.log.storage.s3.sse", Type: String, Default: new("default"), Check: oneOf("default", "AES256", "aws:kms"), Doc: "Stele only: server-side encryption to request for each object. `default` leaves it to the bucket."},
 	{Name: "remote.log.storage.s3.sse.kms.key.id", Type: String, Doc: "Stele only: ID or ARN of the KMS key for remote.log.storage.s3.sse=aws:kms. Default: the key that AWS manages."},
-	{Name: "remote.log.storage.snapshot.credentials.enable", Type: Boolean, Default: new("false"), Doc: "Stele only: include SCRAM credentials and sensitive cluster-wide settings in cluster snapshots. Anyone who can read the store can then attack the passwords offline."},
-	{Name: "remote.log.storage.snapshot.interval.ms", Type: Long, Default: new("300000"), Check: atLeast(100), Doc: "Stele only: interval at which changed topics, settings, ACLs, quotas and committed offsets are saved to the store for a restore."},
+	{Name: "remote.log.storage.snapshot.credentials.enable", Type: Boolean, Default: new("false"), Doc: "Stele only: include SCRAM credentials and sensitive cluster-wide settings in restore points. Anyone who can read the store can then attack the passwords offline."},
+	{Name: "remote.log.storage.snapshot.interval.ms", Type: Long, Default: new("300000"), Check: atLeast(100), Doc: "Stele only: interval at which changed topics, settings, ACLs, quotas and committed offsets are saved to the store if topics are tiered and backup is off."},
 	{Name: "remote.log.storage.system.enable", Type: Boolean, Default: new("false"), Doc: "Allow topics to keep older segments in remote storage."},
 	{Name: "remote.log.storage.url", Type: String, Doc: "Stele only: the store for tiered topics: s3://bucket/prefix, azblob://container/prefix, gs://bucket/prefix, or file:///directory if all brokers share it."},
 }

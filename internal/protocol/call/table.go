@@ -101,6 +101,14 @@ var (
 		Name: "ReportFailure", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: large,
 		Doc: "Records why another broker is about to exit.",
 	})
+	CreatePoint = declare[extension.CreatePoint, extension.CreatedPoint](Spec{
+		Name: "CreatePoint", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,
+		Doc: "Takes a restore point with a name. Only the unfenced broker with the lowest ID accepts it.",
+	})
+	PointStep = declare[extension.PointStep, extension.PointStepResult](Spec{
+		Name: "PointStep", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: small,
+		Doc: "Performs the broker's part in one step of taking a restore point.",
+	})
 )
 
 // Calls that the active controller serves.
@@ -153,5 +161,9 @@ var (
 		Name: "ReportMirror", To: Controller, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,
 		Timeout: time.Minute,
 		Doc:     "Applies what a broker has found at a source or in its partitions.",
+	})
+	MetadataOffset = declare[None, int64](Spec{
+		Name: "MetadataOffset", To: Controller, OnCluster: clusterAction, MaxBytes: small, Timeout: 10 * time.Second,
+		Doc: "Returns the last committed offset of the metadata log, after a majority has confirmed the controller.",
 	})
 )

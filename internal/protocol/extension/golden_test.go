@@ -131,6 +131,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(MirrorQuery), new(MirrorStatus), new(MirrorChange), new(MirrorReport), new(MirrorChanged),
 		new(MirrorProbe), new(MirrorSource),
 		new(RestoreTopic), new(NamedTopic), new(StateChange),
+		new(PointStep), new(PointStepResult), new(CreatePoint), new(CreatedPoint),
 	} {
 		populate(reflect.ValueOf(value).Elem())
 		encoded, err := json.Marshal(value)

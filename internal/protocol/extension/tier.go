@@ -32,9 +32,12 @@ type TierBroker struct {
 	Enabled     bool   `json:"enabled"`
 	URL         string `json:"url,omitempty"`
 	Incarnation int64  `json:"incarnation"`
-	// Snapshot is when this broker last brought its part of the cluster snapshot up to date, in Unix ms, or -1.
-	Snapshot int64 `json:"snapshotTimestamp"`
-	// Error is why the store's probe or the last snapshot failed.
+	// RecoveryPoint is the latest time to which the whole cluster can be restored, in Unix ms, or -1 if this broker
+	// knows none. It comes from the latest complete restore point or, without backup, from the latest restore point.
+	RecoveryPoint int64 `json:"recoveryPoint"`
+	// Obstacle says why the last attempt at a restore point was not complete. Only the broker that takes the points sets it.
+	Obstacle string `json:"obstacle,omitempty"`
+	// Error is why the store's probe has failed, or the last attempt to read or write the restore points.
 	Error string `json:"error,omitempty"`
 	// SecondWriter describes another cluster with this cluster's ID that uses the store. Fenced is set if this broker
 	// changes nothing in the store because of it.
@@ -42,9 +45,9 @@ type TierBroker struct {
 	Fenced       bool   `json:"fenced,omitempty"`
 	// ReadOnly is remote.log.storage.read.only.
 	ReadOnly bool `json:"readOnly,omitempty"`
-	// BackupIntervalMs is 0 if backup is off. SnapshotOverdue is set if Snapshot is older than that.
+	// BackupIntervalMs is 0 if backup is off. Overdue is set if RecoveryPoint is older than that.
 	BackupIntervalMs int64 `json:"backupIntervalMs,omitempty"`
-	SnapshotOverdue  bool  `json:"snapshotOverdue,omitempty"`
+	Overdue          bool  `json:"overdue,omitempty"`
 }
 
 // TierPartition is a leader's view of a partition in the store. Unknown offsets and times are -1.
@@ -64,15 +67,12 @@ type TierPartition struct {
 	OldestPending int64 `json:"oldestPendingTimestamp"`
 	Tiered        bool  `json:"tiered"`
 	BackedUp      bool  `json:"backedUp"`
-	// RecoveryPoint is the time before which the backup has every record and deletion, in Unix ms by the leader's clock.
-	// Overdue is set if that is longer ago than remote.log.backup.interval.ms, although the leader has had that long.
+	// RecoveryPoint is the leader's TierBroker.RecoveryPoint if the partition is backed up. Overdue is set if the backup is
+	// overdue, and this partition is a cause: it has not been uploaded for any restore point within the interval.
 	RecoveryPoint int64 `json:"recoveryPoint"`
 	Overdue       bool  `json:"overdue,omitempty"`
-	// These say what an overdue backup waits for: the end of a transaction, records that are above the high watermark,
-	// or the broker's remote.log.manager.copy.max.bytes.per.second.
-	WaitsForTransaction bool `json:"waitsForTransaction,omitempty"`
-	WaitsForReplicas    bool `json:"waitsForReplicas,omitempty"`
-	RateLimited         bool `json:"rateLimited,omitempty"`
+	// RateLimited is set if uploads wait for the broker's remote.log.manager.copy.max.bytes.per.second.
+	RateLimited bool `json:"rateLimited,omitempty"`
 	// RestoredFrom is the ID of the topic whose backup is being restored, until the restore is finished. Downloading is
 	// set while the leader downloads it, and rejects requests.
 	RestoredFrom kafka.UUID `json:"restoredFrom,omitzero"`

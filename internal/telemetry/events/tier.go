@@ -14,6 +14,7 @@ const (
 	TopicRestored        Reason = "topic-restored"
 	BackupOverdue        Reason = "backup-overdue"
 	BackupCaughtUp       Reason = "backup-caught-up"
+	RestorePointCreated  Reason = "restore-point-created"
 )
 
 // TierInfo describes a change to the remote offsets [From, To) of a partition. Both are 0 in an event about the store.

@@ -1,0 +1,184 @@
+package tier
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// The restore points of a cluster are stored as:
+//
+//	<cluster id>/cluster/points/<incarnation>-<sequence>   a Point, which never changes
+//	<cluster id>/cluster/points/index                      the PointInfo of each point
+//
+// The index saves reading thousands of points to list them. If it is lost, only PointInfo.UnchangedUntil is lost.
+const (
+	pointsPrefix   = "points/"
+	pointIndexName = pointsPrefix + "index"
+)
+
+// PointInfo describes a restore point. Times are in Unix ms, by the clock of the broker that took the point.
+type PointInfo struct {
+	// ID is the incarnation and a sequence number, such as "0-1234".
+	ID string `json:"id"`
+	// Name is empty unless an operator has asked for the point. Token is then extension.CreatePoint.Token.
+	Name  string `json:"name,omitempty"`
+	Token string `json:"token,omitempty"`
+	Time  int64  `json:"time"`
+	// UnchangedUntil is the latest time at which the cluster was seen to be as it was at Time. It is at least Time.
+	UnchangedUntil int64 `json:"unchangedUntil"`
+	Incarnation    int64 `json:"incarnation,omitempty"`
+	// Complete is set if the point has the metadata and all backed-up partitions as they were at one instant (P17).
+	Complete bool `json:"complete,omitempty"`
+	// WithoutBackup is set if the cluster only had tiered topics. Such a point is never complete.
+	WithoutBackup bool `json:"withoutBackup,omitempty"`
+	// Topics counts the topics that are backed up or tiered, without the coordinators' topics.
+	Topics int `json:"topics"`
+	// TopicRetentionMs is the longest backup retention of a topic if that exceeds the brokers' default, and otherwise 0.
+	TopicRetentionMs int64 `json:"topicRetentionMs,omitempty"`
+}
+
+// Point is a restore point: the state of a cluster at one instant. See docs/design/backup.md.
+type Point struct {
+	PointInfo
+	Metadata Snapshot `json:"metadata"`
+	// Positions has the partitions whose records are in the store, by topic ID and partition.
+	Positions map[kafka.UUID]map[int32]Position `json:"positions"`
+	// Lacks has the partitions whose state at the instant is unknown, although backup applies to them. Such a partition
+	// has no position, or a position of a slightly different time. Without backup, the tiered partitions are here too.
+	Lacks []kafka.TopicIDPartition `json:"lacks,omitempty"`
+}
+
+// A name begins with a letter, so that it is never taken for a time or for an ID.
+var pointName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9._-]{0,63}$`)
+
+// CheckPointName returns an error unless a restore point can have the name.
+func CheckPointName(name string) error {
+	if !pointName.MatchString(name) {
+		return fmt.Errorf("%q cannot name a restore point: begin with a letter, and use at most 64 letters, digits, "+
+			"dots, hyphens and underscores", name)
+	}
+	return nil
+}
+
+func pointID(incarnation, sequence int64) string { return fmt.Sprintf("%d-%d", incarnation, sequence) }
+
+// parsePointID returns the arguments of pointID.
+func parsePointID(id string) (incarnation, sequence int64, ok bool) {
+	_, err := fmt.Sscanf(id, "%d-%d", &incarnation, &sequence)
+	return incarnation, sequence, err == nil && id == pointID(incarnation, sequence)
+}
+
+// comparePoints orders points as they were taken. Their times cannot do that, because clocks differ and can be set back.
+func comparePoints(a, b PointInfo) int {
+	_, first, _ := parsePointID(a.ID)
+	_, second, _ := parsePointID(b.ID)
+	return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(first, second))
+}
+
+// Points lists the restore points of all incarnations, oldest first. A point that is damaged is listed too, so that
+// nobody takes its predecessor for the latest point; Point then fails for it.
+func (b Bucket) Points(ctx context.Context) ([]PointInfo, error) {
+	indexed, _, err := b.pointIndex(ctx)
+	if err != nil {
+		return nil, err
+	}
+	stored, err := b.pointObjects(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return b.withUnindexedPoints(ctx, indexed, stored)
+}
+
+// Point reads the restore point with an ID. It returns ErrNotFound or ErrCorrupt if the point has expired or is damaged.
+func (b Bucket) Point(ctx context.Context, id string) (*Point, error) {
+	point, err := b.pointAsTaken(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	indexed, _, err := b.pointIndex(ctx)
+	if err != nil {
+		return nil, err
+	}
+	for _, info := range indexed {
+		if info.ID == id {
+			point.UnchangedUntil = max(point.UnchangedUntil, info.UnchangedUntil)
+		}
+	}
+	return point, nil
+}
+
+// pointAsTaken is Point with UnchangedUntil equal to Time.
+func (b Bucket) pointAsTaken(ctx context.Context, id string) (*Point, error) {
+	if _, _, ok := parsePointID(id); !ok {
+		return nil, fmt.Errorf("%q is not the ID of a restore point (%w)", id, ErrNotFound)
+	}
+	point, key := &Point{}, b.ClusterKey(pointsPrefix+id)
+	if _, err := b.Read(ctx, key, point); err != nil {
+		return nil, err
+	}
+	if point.ID != id {
+		return nil, fmt.Errorf("read %s: %w: it is a copy of restore point %s", key, ErrCorrupt, point.ID)
+	}
+	return point, nil
+}
+
+// pointIndex reads the index. One that is missing or corrupt counts as empty.
+func (b Bucket) pointIndex(ctx context.Context) (points []PointInfo, version Version, err error) {
+	version, err = b.Read(ctx, b.ClusterKey(pointIndexName), &points)
+	if damaged(err) {
+		return nil, version, nil
+	}
+	return points, version, err
+}
+
+// pointObjects lists the stored points by ID.
+func (b Bucket) pointObjects(ctx context.Context) (map[string]Object, error) {
+	prefix := b.ClusterKey(pointsPrefix)
+	stored := map[string]Object{}
+	err := b.Store.List(ctx, prefix, func(o Object) error {
+		id := strings.TrimPrefix(o.Key, prefix)
+		if _, _, isPoint := parsePointID(id); isPoint {
+			stored[id] = o
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, fmt.Errorf("list %s: %w", prefix, err)
+	}
+	return stored, nil
+}
+
+// withUnindexedPoints adds the stored points that the index lacks, and sorts the result. There are such points if the
+// index was lost, or a broker has stopped between writing a point and writing the index.
+func (b Bucket) withUnindexedPoints(ctx context.Context, points []PointInfo, stored map[string]Object) ([]PointInfo, error) {
+	indexed := map[string]bool{}
+	for _, info := range points {
+		indexed[info.ID] = true
+	}
+	for id, object := range stored {
+		if indexed[id] {
+			continue
+		}
+		point, err := b.pointAsTaken(ctx, id)
+		switch {
+		case err == nil:
+			points = append(points, point.PointInfo)
+		case errors.Is(err, ErrCorrupt):
+			// The entry keeps the ID from being used again, and lets the object expire.
+			incarnation, _, _ := parsePointID(id)
+			written := object.Modified.UnixMilli()
+			points = append(points, PointInfo{ID: id, Incarnation: incarnation, Time: written, UnchangedUntil: written})
+		case !errors.Is(err, ErrNotFound): // a point can expire after the listing
+			return nil, err
+		}
+	}
+	slices.SortFunc(points, comparePoints)
+	return points, nil
+}
