@@ -68,7 +68,7 @@ type TierPartition struct {
 	Tiered        bool  `json:"tiered"`
 	BackedUp      bool  `json:"backedUp"`
 	// RecoveryPoint is the leader's TierBroker.RecoveryPoint if the partition is backed up. Overdue is set if the backup is
-	// overdue, and this partition is a cause: it has not been uploaded for any restore point within the interval.
+	// overdue, and this partition is a cause: its uploads fail or take too long.
 	RecoveryPoint int64 `json:"recoveryPoint"`
 	Overdue       bool  `json:"overdue,omitempty"`
 	// RateLimited is set if uploads wait for the broker's remote.log.manager.copy.max.bytes.per.second.
