@@ -17,6 +17,8 @@ import (
 type Restore struct {
 	// Topics has the identities of topics in the CreateTopics request, by name.
 	Topics map[string]extension.RestoredTopic
+	// Replaces, unless it is zero, is the ID of a topic that gives its name to the only topic in the request.
+	Replaces kafka.UUID
 	// Credentials never replace existing ones.
 	Credentials []*metadata.UserScramCredentialRecord
 	// Finished has the topics whose replicas have all records of their backup.
@@ -46,7 +48,51 @@ func (c *Controller) RestoreTopics(at At, req *kmsg.CreateTopicsRequest, restore
 			o.add(metadata.RestoreSource{}.Record(topic.Name))
 		}
 	}
+	if len(req.Topics) == 0 {
+		reply.Unfinished = o.unfinishedTopics()
+	}
+	if restore.Replaces != kafka.ZeroUUID {
+		return o.replaceTopic(req, restore)
+	}
 	return o.createTopics(req, restore.Topics, reply)
+}
+
+// unfinishedTopics returns the topics that have a restore source, by name.
+func (o *op) unfinishedTopics() map[string]extension.UnfinishedTopic {
+	unfinished := map[string]extension.UnfinishedTopic{}
+	for name, topic := range o.img.Topics().All() {
+		if source := o.img.RestoreSource(name); source.Active() {
+			unfinished[name] = extension.UnfinishedTopic{
+				ID: topic.ID, LeaderEpoch: source.LeaderEpoch, Source: source.Topic, Point: source.Point,
+			}
+		}
+	}
+	return unfinished
+}
+
+// replaceTopic deletes a topic and creates the only topic of req under its name. It does both or neither.
+func (o *op) replaceTopic(req *kmsg.CreateTopicsRequest, restore Restore) Result {
+	name := req.Topics[0].Topic
+	present, exists := o.img.Topic(name)
+	switch {
+	case !exists || present.ID != restore.Replaces:
+		return failed(errorf(ErrUnknownTopicID, "topic %s no longer has the id %s", name, restore.Replaces))
+	case !o.c.opt.Static.Bool(config.DeleteTopicEnable):
+		return failed(errorf(ErrTopicDeletionDisabled, "topic %s cannot be replaced, because delete.topic.enable is false", name))
+	case kafka.OwnedByCluster(name):
+		return failed(errorf(ErrInvalidRequest, "the internal topic %s cannot be replaced", name))
+	case o.img.MirroredTopic(present.ID).ReadOnly():
+		return failed(errorf(ErrPolicyViolation, "topic %s is a mirror; promote it first, or restore it under another name", name))
+	}
+	if err := o.checkDeletable(present); err != nil {
+		return failed(err)
+	}
+	o.add(o.deletionRecord(present))
+	result := o.createTopics(req, restore.Topics, CreateTopicsReply{})
+	if reply, ok := result.Reply.(CreateTopicsReply); ok && reply.Topics[0].Err != nil {
+		return failed(reply.Topics[0].Err) // result has the deletion alone
+	}
+	return result
 }
 
 // restoreSourceRecords returns the record that makes the leaders of a new topic download its backup, if they should.

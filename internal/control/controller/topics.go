@@ -33,9 +33,10 @@ type CreatedTopic struct {
 // CreateTopicsReply holds the CreateTopics results, with duplicate and reserved names last.
 type CreateTopicsReply struct {
 	Topics []CreatedTopic
-	// Users and ProducerIDsIssued are set only by RestoreTopics.
+	// Users, ProducerIDsIssued and Unfinished are set only by RestoreTopics.
 	Users             []string
 	ProducerIDsIssued bool
+	Unfinished        map[string]extension.UnfinishedTopic
 }
 
 // CreateTopics creates the valid topics in one atomic batch. The caller must remove unauthorized topics first.

@@ -363,6 +363,20 @@ func (s *Shard) partitionsOf(group string) []kafka.TopicPartition {
 	return partitions
 }
 
+// StoredOffsets returns the newest offsets of all groups in no order, without those of open transactions. kept has the
+// copies of the offsets of deleted topics.
+func (s *Shard) StoredOffsets() (offsets []OffsetCommitRecord, kept []KeptOffsetRecord) {
+	for group, table := range s.replicated.offsets {
+		for tp, entry := range table.Newest() {
+			offsets = append(offsets, OffsetCommitRecord{group, tp.Topic, tp.Partition, entry.OffsetCommitValue})
+		}
+	}
+	for key, value := range s.replicated.kept.Newest() {
+		kept = append(kept, *key.record(value))
+	}
+	return offsets, kept
+}
+
 // GroupsWithOffsets lists the groups that have a stored or pending offset, in order.
 func (s *Shard) GroupsWithOffsets() []string {
 	groups := sortedKeys(s.replicated.offsets)

@@ -164,6 +164,15 @@ func (s *Shard) Replay(offset, _ int64, rec *Record) {
 	s.journal.Note(offset, s.states, nil)
 }
 
+// States returns the newest state of every share partition.
+func (s *Shard) States() map[Key]*State {
+	states := map[Key]*State{}
+	for key, state := range s.states.Newest() {
+		states[key] = state.State
+	}
+	return states
+}
+
 // ReplayEndTxn ignores a transaction marker; the topic has no transactions.
 func (s *Shard) ReplayEndTxn(offset, _ int64, _ bool) { s.journal.Advance(offset) }
 

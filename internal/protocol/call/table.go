@@ -145,11 +145,11 @@ var (
 	RestoreTopic = declare[extension.RestoreTopic, None](Spec{
 		Name: "RestoreTopic", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
 		Doc:         "Creates a topic of a backup, with a chosen ID and leader epoch.",
-		OnResources: "CREATE on the cluster or the topic.",
+		OnResources: "CREATE on the cluster or the topic, and also DELETE to replace a topic.",
 	})
 	Restore = declare[extension.Restore, extension.Restored](Spec{
 		Name: "Restore", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
-		Doc: "Restores credentials, finishes downloads, and records lowered offsets.",
+		Doc: "Restores credentials, finishes downloads, and records lowered offsets. Returns the unfinished topics.",
 	})
 	ChangeState = declare[extension.StateChange, bool](Spec{
 		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,

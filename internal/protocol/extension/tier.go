@@ -103,6 +103,9 @@ type RestoreTopic struct {
 	// Identity is nil for a topic that starts empty, with a new ID.
 	Identity     *RestoredTopic `json:"identity,omitempty"`
 	ValidateOnly bool           `json:"validateOnly,omitempty"`
+	// Replaces, unless it is zero, is the ID of the topic that has the name now. That topic is deleted in the same metadata
+	// batch, so that no client can create the name in between.
+	Replaces kafka.UUID `json:"replaces,omitzero"`
 }
 
 // RestoredTopic is the ID of a topic and the first leader epoch of its partitions, which must be positive.
@@ -143,4 +146,14 @@ type Restored struct {
 	Users []string `json:"users,omitempty"`
 	// ProducerIDsIssued is set if the cluster has allocated producer IDs.
 	ProducerIDsIssued bool `json:"producerIdsIssued,omitempty"`
+	// Unfinished has the topics that are still being restored, by name.
+	Unfinished map[string]UnfinishedTopic `json:"unfinished,omitempty"`
+}
+
+// UnfinishedTopic is a topic that a restore has created and not finished. The fields are as in RestoredTopic.
+type UnfinishedTopic struct {
+	ID          kafka.UUID `json:"id"`
+	LeaderEpoch int32      `json:"leaderEpoch"`
+	Source      kafka.UUID `json:"source"`
+	Point       string     `json:"point,omitempty"`
 }

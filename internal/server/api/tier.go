@@ -72,6 +72,12 @@ func (a *ControllerAPI) restoreTopic(r *network.Request, requested extension.Res
 	if !authorizeCreate(r, requested.Name) {
 		return call.None{}, kerr.TopicAuthorizationFailed
 	}
+	if requested.Replaces != kafka.ZeroUUID {
+		mayDelete := permitsCluster(r, security.Delete) || authorizeTopic(r, security.Delete, requested.Name)
+		if !mayDelete {
+			return call.None{}, kerr.TopicAuthorizationFailed
+		}
+	}
 	topic := kmsg.CreateTopicsRequestTopic{
 		Topic: requested.Name, NumPartitions: requested.Partitions, ReplicationFactor: requested.ReplicationFactor,
 	}
@@ -80,7 +86,7 @@ func (a *ControllerAPI) restoreTopic(r *network.Request, requested extension.Res
 		topic.Configs = append(topic.Configs, setting)
 	}
 	req := &kmsg.CreateTopicsRequest{Topics: []kmsg.CreateTopicsRequestTopic{topic}, ValidateOnly: requested.ValidateOnly}
-	var restore controller.Restore
+	restore := controller.Restore{Replaces: requested.Replaces}
 	if requested.Identity != nil {
 		restore.Topics = map[string]extension.RestoredTopic{requested.Name: *requested.Identity}
 	}
@@ -96,6 +102,11 @@ func (a *ControllerAPI) restoreTopic(r *network.Request, requested extension.Res
 func recordRestoredTopic(r *network.Request, requested extension.RestoreTopic, _ call.None) {
 	if requested.ValidateOnly {
 		return
+	}
+	if requested.Replaces != kafka.ZeroUUID {
+		recordEvent(r, events.Entry{
+			Topic: requested.Name, Reason: events.TopicDeleted, Cause: "a restore has replaced it", Info: events.AdminInfo{},
+		})
 	}
 	recordEvent(r, events.Entry{Topic: requested.Name, Reason: events.TopicCreated, Info: events.AdminInfo{}})
 	if requested.Identity != nil {
@@ -115,7 +126,7 @@ func (a *ControllerAPI) restore(r *network.Request, requested extension.Restore)
 	reply, err := do[controller.CreateTopicsReply](a, r, func(c *controller.Controller, at controller.At) controller.Result {
 		return c.RestoreTopics(at, &kmsg.CreateTopicsRequest{}, restore)
 	})
-	return extension.Restored{Users: reply.Users, ProducerIDsIssued: reply.ProducerIDsIssued}, err
+	return extension.Restored{Users: reply.Users, ProducerIDsIssued: reply.ProducerIDsIssued, Unfinished: reply.Unfinished}, err
 }
 
 func recordRestore(r *network.Request, requested extension.Restore, result extension.Restored) {
