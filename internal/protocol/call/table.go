@@ -106,6 +106,14 @@ var (
 		Name: "ReportFailure", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: large,
 		Doc: "Records why another broker is about to exit.",
 	})
+	CreatePoint = declare[extension.CreatePoint, extension.CreatedPoint](Spec{
+		Name: "CreatePoint", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,
+		Doc: "Takes a restore point with a name. Only the unfenced broker with the lowest ID accepts it.",
+	})
+	PointStep = declare[extension.PointStep, extension.PointStepResult](Spec{
+		Name: "PointStep", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: small,
+		Doc: "Performs the broker's part in one step of taking a restore point.",
+	})
 )
 
 // Calls that the active controller serves.
@@ -137,11 +145,11 @@ var (
 	RestoreTopic = declare[extension.RestoreTopic, None](Spec{
 		Name: "RestoreTopic", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
 		Doc:         "Creates a topic of a backup, with a chosen ID and leader epoch.",
-		OnResources: "CREATE on the cluster or the topic.",
+		OnResources: "CREATE on the cluster or the topic, and also DELETE to replace a topic.",
 	})
 	Restore = declare[extension.Restore, extension.Restored](Spec{
 		Name: "Restore", To: Controller, Changes: true, OnCluster: alter, MaxBytes: large, Timeout: time.Minute,
-		Doc: "Restores credentials, finishes downloads, and records lowered offsets.",
+		Doc: "Restores credentials, finishes downloads, and records lowered offsets. Returns the unfinished topics.",
 	})
 	ChangeState = declare[extension.StateChange, bool](Spec{
 		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,
@@ -158,5 +166,9 @@ var (
 		Name: "ReportMirror", To: Controller, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,
 		Timeout: time.Minute,
 		Doc:     "Applies what a broker has found at a source or in its partitions.",
+	})
+	MetadataOffset = declare[None, int64](Spec{
+		Name: "MetadataOffset", To: Controller, OnCluster: clusterAction, MaxBytes: small, Timeout: 10 * time.Second,
+		Doc: "Returns the last committed offset of the metadata log, after a majority has confirmed the controller.",
 	})
 )

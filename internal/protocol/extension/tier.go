@@ -34,9 +34,12 @@ type TierBroker struct {
 	Enabled     bool   `json:"enabled"`
 	URL         string `json:"url,omitempty"`
 	Incarnation int64  `json:"incarnation"`
-	// Snapshot is when this broker last brought its part of the cluster snapshot up to date, in Unix ms, or -1.
-	Snapshot int64 `json:"snapshotTimestamp"`
-	// Error is why the store's probe or the last snapshot failed.
+	// RecoveryPoint is the latest time to which the whole cluster can be restored, in Unix ms, or -1 if this broker
+	// knows none. It comes from the latest complete restore point or, without backup, from the latest restore point.
+	RecoveryPoint int64 `json:"recoveryPoint"`
+	// Obstacle says why the last attempt at a restore point was not complete. Only the broker that takes the points sets it.
+	Obstacle string `json:"obstacle,omitempty"`
+	// Error is why the store's probe has failed, or the last attempt to read or write the restore points.
 	Error string `json:"error,omitempty"`
 	// SecondWriter describes another cluster with this cluster's ID that uses the store. Fenced is set if this broker
 	// changes nothing in the store because of it.
@@ -44,9 +47,9 @@ type TierBroker struct {
 	Fenced       bool   `json:"fenced,omitempty"`
 	// ReadOnly is remote.log.storage.read.only.
 	ReadOnly bool `json:"readOnly,omitempty"`
-	// BackupIntervalMs is 0 if backup is off. SnapshotOverdue is set if Snapshot is older than that.
+	// BackupIntervalMs is 0 if backup is off. Overdue is set if RecoveryPoint is older than that.
 	BackupIntervalMs int64 `json:"backupIntervalMs,omitempty"`
-	SnapshotOverdue  bool  `json:"snapshotOverdue,omitempty"`
+	Overdue          bool  `json:"overdue,omitempty"`
 }
 
 // TierPartition is a leader's view of a partition in the store. Unknown offsets and times are -1.
@@ -66,15 +69,12 @@ type TierPartition struct {
 	OldestPending int64 `json:"oldestPendingTimestamp"`
 	Tiered        bool  `json:"tiered"`
 	BackedUp      bool  `json:"backedUp"`
-	// RecoveryPoint is the time before which the backup has every record and deletion, in Unix ms by the leader's clock.
-	// Overdue is set if that is longer ago than remote.log.backup.interval.ms, although the leader has had that long.
+	// RecoveryPoint is the leader's TierBroker.RecoveryPoint if the partition is backed up. Overdue is set if the backup is
+	// overdue, and this partition is a cause: its uploads fail or take too long.
 	RecoveryPoint int64 `json:"recoveryPoint"`
 	Overdue       bool  `json:"overdue,omitempty"`
-	// These say what an overdue backup waits for: the end of a transaction, records that are above the high watermark,
-	// or the broker's remote.log.manager.copy.max.bytes.per.second.
-	WaitsForTransaction bool `json:"waitsForTransaction,omitempty"`
-	WaitsForReplicas    bool `json:"waitsForReplicas,omitempty"`
-	RateLimited         bool `json:"rateLimited,omitempty"`
+	// RateLimited is set if uploads wait for the broker's remote.log.manager.copy.max.bytes.per.second.
+	RateLimited bool `json:"rateLimited,omitempty"`
 	// RestoredFrom is the ID of the topic whose backup is being restored, until the restore is finished. Downloading is
 	// set while the leader downloads it, and rejects requests.
 	RestoredFrom kafka.UUID `json:"restoredFrom,omitzero"`
@@ -103,6 +103,9 @@ type RestoreTopic struct {
 	// Identity is nil for a topic that starts empty, with a new ID.
 	Identity     *RestoredTopic `json:"identity,omitempty"`
 	ValidateOnly bool           `json:"validateOnly,omitempty"`
+	// Replaces, unless it is zero, is the ID of the topic that has the name now. That topic is deleted in the same metadata
+	// batch, so that no client can create the name in between.
+	Replaces kafka.UUID `json:"replaces,omitzero"`
 }
 
 // RestoredTopic is the ID of a topic and the first leader epoch of its partitions, which must be positive.
@@ -145,4 +148,14 @@ type Restored struct {
 	Users []string `json:"users,omitempty"`
 	// ProducerIDsIssued is set if the cluster has allocated producer IDs.
 	ProducerIDsIssued bool `json:"producerIdsIssued,omitempty"`
+	// Unfinished has the topics that are still being restored, by name.
+	Unfinished map[string]UnfinishedTopic `json:"unfinished,omitempty"`
+}
+
+// UnfinishedTopic is a topic that a restore has created and not finished. The fields are as in RestoredTopic.
+type UnfinishedTopic struct {
+	ID          kafka.UUID `json:"id"`
+	LeaderEpoch int32      `json:"leaderEpoch"`
+	Source      kafka.UUID `json:"source"`
+	Point       string     `json:"point,omitempty"`
 }
