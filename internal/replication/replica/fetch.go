@@ -407,6 +407,7 @@ func (p *Partition) read(
 	if r.decision.Remote {
 		remote := tier.Query{
 			Offset: r.offset, Bound: r.decision.Bound, MaxBytes: maxBytes, MinOneBatch: minOne, Client: req.Client,
+			ReadUncommitted: req.Isolation != partitionstate.ReadCommitted,
 		}
 		r.offset, err = p.readRemote(v, remote, out)
 		if err != nil {

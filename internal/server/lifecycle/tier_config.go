@@ -42,16 +42,17 @@ func tierConfig(values config.TopicValues, c *log.Config) tier.TopicConfig {
 func TierSettings(image *metadata.Image, static *config.Broker, nodeID int32) tier.Settings {
 	own, topic := Settings(image, static, nodeID), Layers(image, static, nodeID).Topic(nil)
 	return tier.Settings{
-		Incarnation:    image.ClusterState().Incarnation,
-		CopyRate:       own.Long(config.RemoteLogManagerCopyMaxBytesPerSecond),
-		FetchRate:      own.Long(config.RemoteLogManagerFetchMaxBytesPerSecond),
-		CacheBytes:     own.Long(config.RemoteLogIndexFileCacheTotalSizeBytes),
-		FetchWait:      own.Duration(config.RemoteFetchMaxWaitMs),
-		LookupTimeout:  own.Duration(config.RemoteListOffsetsRequestTimeoutMs),
-		SkipUploaded:   own.Bool(config.FollowerFetchLastTieredOffsetEnable),
-		LeaderWait:     own.Duration(config.RemoteLogLeaderWaitMs),
-		BackupInterval: config.BackupInterval(own),
-		Grace:          Grace(image, static, nodeID),
-		Retention:      tier.Retention{Ms: topic.Long(config.TopicRetentionMs), Bytes: topic.Long(config.TopicRetentionBytes)},
+		Incarnation:     image.ClusterState().Incarnation,
+		CopyRate:        own.Long(config.RemoteLogManagerCopyMaxBytesPerSecond),
+		FetchRate:       own.Long(config.RemoteLogManagerFetchMaxBytesPerSecond),
+		CacheBytes:      own.Long(config.RemoteLogIndexFileCacheTotalSizeBytes),
+		FetchWait:       own.Duration(config.RemoteFetchMaxWaitMs),
+		LookupTimeout:   own.Duration(config.RemoteListOffsetsRequestTimeoutMs),
+		SkipUploaded:    own.Bool(config.FollowerFetchLastTieredOffsetEnable),
+		LeaderWait:      own.Duration(config.RemoteLogLeaderWaitMs),
+		BackupInterval:  config.BackupInterval(own),
+		BackupRetention: own.Duration(config.RemoteLogBackupRetentionMs),
+		Grace:           Grace(image, static, nodeID),
+		Retention:       tier.Retention{Ms: topic.Long(config.TopicRetentionMs), Bytes: topic.Long(config.TopicRetentionBytes)},
 	}
 }

@@ -26,6 +26,12 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	} else {
 		tiering.BackupDeclined = interval > 0 && !kafka.OwnedByCluster(topic)
 	}
+	writesToStore := own.Bool(config.RemoteLogStorageSystemEnable) && !own.Bool(config.RemoteLogStorageReadOnly)
+	ofCoordinator := kafka.OwnedByCluster(topic) && image.BackupAllowed(topic)
+	tiering.OnlyForPoints = writesToStore && ofCoordinator && tiering.BackupInterval == 0
+	if writesToStore && !tiering.OnlyForPoints {
+		tiering.BackupRetention = values.Duration(config.TopicRemoteLogBackupRetentionMs)
+	}
 	return replica.TopicConfig{Log: c, MinISR: values.Int(config.TopicMinInsyncReplicas), Tier: tiering,
 		LeaderThrottled:   throttled(values.List(config.TopicLeaderReplicationThrottledReplicas), nodeID),
 		FollowerThrottled: throttled(values.List(config.TopicFollowerReplicationThrottledReplicas), nodeID)}

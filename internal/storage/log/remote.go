@@ -368,10 +368,15 @@ type Sealed struct {
 	Epochs  leaderepoch.Cache
 	// Aborted has the aborted transactions that overlap the range.
 	Aborted []index.TxnEntry
+	// Stable is set if the range is below the last stable offset. Otherwise a transaction that is open at End may still
+	// be aborted, although Aborted lacks it.
+	Stable bool
 	// Producers is the producer snapshot at End.
 	Producers []byte
 	// Compacted is View.MayBeCompacted.
 	Compacted bool
+	// ReliedTo is View.ReliedTo, but at most the high watermark.
+	ReliedTo int64
 
 	extent extent
 }
@@ -388,11 +393,15 @@ func (v *View) Sealed(offset int64, previous *Sealed) (*Sealed, error) {
 		// The active segment is still growing.
 		return nil, nil
 	}
+	if v.SegmentEnd(offset) > v.LastStableOffset {
+		// The segment may still be truncated, or has a transaction whose outcome is unknown.
+		return nil, nil
+	}
 	return v.SealedTo(offset, v.EndOffset, previous)
 }
 
 // SealedTo is like Sealed, but ends at the batch boundary to if the segment continues beyond it. That segment may be
-// the active one.
+// the active one, and the range only has to be below the high watermark.
 func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
 	if err := v.usable(); err != nil {
 		return nil, err
@@ -402,9 +411,13 @@ func (v *View) SealedTo(offset, to int64, previous *Sealed) (*Sealed, error) {
 	}
 	i := v.list.find(offset)
 	s := &Sealed{Start: offset, End: min(to, v.SegmentEnd(offset)), Epochs: v.Epochs, Compacted: v.MayBeCompacted()}
-	if s.End <= offset || s.End > v.LastStableOffset {
-		// The range is empty, or may still be truncated or have a transaction whose outcome is unknown.
+	if s.End <= offset || s.End > v.HighWatermark {
+		// The range is empty, or may still be truncated.
 		return nil, nil
+	}
+	s.Stable = s.End <= v.LastStableOffset
+	if s.Compacted {
+		s.ReliedTo = min(v.ReliedTo(), v.HighWatermark)
 	}
 	// A sole replica is elected cleanly after a power loss, and would then remove the uploaded records that it lost.
 	if v.log.RecoveryPoint() < s.End {
@@ -488,8 +501,12 @@ func (v *View) producerTableAt(offset int64, previous *Sealed) (*producer.Table,
 			base, data, err = previous.End, previous.Producers, nil
 		}
 		if isNotExist(err) {
-			if now := v.log.cur.Load(); now.closed || now.firstBase > base {
-				return nil, ErrClosed // the snapshot was deleted with its segment, or moved
+			// Retention may have deleted the snapshot since the view was taken. The view still has the batches to replay,
+			// unless the earlier ones are only in the remote tier.
+			now := v.log.cur.Load()
+			irreplaceable := now.firstBase > base && now.remote.used()
+			if now.closed || irreplaceable {
+				return nil, ErrClosed
 			}
 			continue
 		} else if err != nil {

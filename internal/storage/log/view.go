@@ -64,6 +64,9 @@ func (v *View) acquire() bool {
 	}
 }
 
+// Retain adds a reference to a view that the caller holds. It needs a Release of its own.
+func (v *View) Retain() { v.refs.Add(1) }
+
 // Release drops a reference to the view. It panics if called too often.
 func (v *View) Release() {
 	switch n := v.refs.Add(-1); {

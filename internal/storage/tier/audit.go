@@ -57,7 +57,8 @@ func (w *worker) auditDue() bool {
 		return false
 	}
 	intervalPassed := w.m.o.Now().UnixMilli()-w.owned.Collected >= w.m.o.OrphanInterval.Milliseconds()
-	return intervalPassed || w.backup.leftObjects || slices.ContainsFunc(w.owned.Discarded, w.graceEnded)
+	somethingExpired := w.historyExpiryDue() || slices.ContainsFunc(w.owned.Discarded, w.graceEnded)
+	return intervalPassed || w.backup.leftObjects || somethingExpired
 }
 
 // audit compares a listing of the partition's objects with the manifest. It repairs the objects that are missing, and
@@ -79,7 +80,11 @@ func (w *worker) audit() error {
 	if err != nil {
 		return err
 	}
-	if damage := referenced.listedDamage(w.m.bucket, w.id, listed); len(damage) > 0 {
+	givenUp, err := w.givenUpButLocal(referenced.entries)
+	if err != nil {
+		return err
+	}
+	if damage := append(referenced.listedDamage(w.m.bucket, w.id, listed), givenUp...); len(damage) > 0 {
 		// The repair comes first, because it may use objects that look like orphans.
 		if err := w.repair(next, damage); err != nil {
 			return err
@@ -88,24 +93,41 @@ func (w *worker) audit() error {
 		if referenced, err = w.m.bucket.contents(w.ctx, w.id, next); err != nil {
 			return err
 		}
+		if next.HistorySince > 0 {
+			// The repair has saved a manifest, whose objects would look like orphans in the first listing.
+			if listed, err = w.m.bucket.list(w.ctx, w.id); err != nil {
+				return err
+			}
+		}
 	}
-	if err := w.releaseOrphans(next, listed, referenced); err != nil {
+	history, err := w.m.bucket.readHistory(w.ctx, w.id, listed)
+	if err != nil {
+		return err
+	}
+	if err := w.releaseOrphans(next, listed, referenced, history); err != nil {
 		return err
 	}
 	w.backup.leftObjects = false
 	w.m.forgetDefinition(w.id.TopicID) // the next round checks that the store still has it
-	return w.commit(next)
+	if err := w.commit(next); err != nil {
+		return err
+	}
+	return w.storeIndex(history, listed)
 }
 
-// releaseOrphans releases the listed objects that next does not need. They need no minimum age. This leader has no
-// upload in progress, an earlier one can no longer commit, and a later one claims the manifest before it uploads, which
-// makes the commit of next fail.
-func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced contents) error {
+// releaseOrphans releases the listed objects that neither next nor the history needs. They need no minimum age. This
+// leader has no upload in progress, an earlier one can no longer commit, and a later one claims the manifest before
+// it uploads, which makes the commit of next fail.
+func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced contents, history partitionHistory) error {
 	config, v, err := w.view()
 	if err != nil {
 		return err
 	}
 	v.Release()
+	keepFrom, err := w.keepHistoryFrom(listed, history.saved)
+	if err != nil {
+		return err
+	}
 	// An object that is already pending must not be released a second time.
 	for _, d := range next.Pending {
 		referenced.objects[d.Object] = true
@@ -127,8 +149,10 @@ func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced conte
 	for _, name := range slices.Sorted(maps.Keys(listed)) {
 		// A discarded remote log may share objects with the current one, or with a later discarded one.
 		isNeeded := func(c contents) bool { return c.mayReference(name) }
-		collectable := expired[name] || next.mayCollect(name)
-		orphan := collectable && !slices.ContainsFunc(needed, isNeeded)
+		_, inHistory := history.index[name]
+		wasCommitted := expired[name] || (inHistory && !strings.HasSuffix(name, savedSuffix))
+		collectable := wasCommitted || next.mayCollect(name)
+		orphan := collectable && !slices.ContainsFunc(needed, isNeeded) && !history.needs(name, keepFrom)
 		// A writer to a directory leaves such a file if it crashes.
 		unfinishedWrite := strings.HasSuffix(name, tmpSuffix) && !referenced.objects[name]
 		if orphan || unfinishedWrite {
@@ -139,6 +163,10 @@ func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced conte
 		}
 	}
 	next.Discarded = slices.DeleteFunc(next.Discarded, w.graceEnded)
+	next.Abandoned = slices.DeleteFunc(next.Abandoned, func(name string) bool {
+		return !referenced.objects[name] && !history.needs(name, keepFrom)
+	})
+	w.releaseSaved(next, history, keepFrom, config)
 	return nil
 }
 

@@ -8,9 +8,10 @@ import (
 	"github.com/stelelog/stele/internal/storage/log"
 )
 
-// Backup keeps a copy of a partition in the store that is at most TopicConfig.BackupInterval behind. It has the same
-// objects and manifest as a remote tier, but it also uploads the stable part of the active segment, so no segment is
-// rolled for it. See docs/design/backup.md.
+// Backup keeps a copy of a partition in the store. It has the same objects and manifest as a remote tier, but it uploads
+// up to the high watermark, also from the active segment, so no segment is rolled for it. Restore points drive the
+// uploads; see capture.go. A leader uploads on its own only a backlog, or if no point has come for a whole
+// TopicConfig.BackupInterval. See docs/design/backup.md.
 //
 // For a topic that is not tiered, the local log is complete and the store has no say in it: a leader neither waits for
 // the store, nor deletes or truncates anything because of it.
@@ -18,30 +19,17 @@ import (
 const (
 	// roundsPerInterval is the number of times in a backup interval that a leader looks at its log.
 	roundsPerInterval = 20
-	// dueAfterRounds is the age of the recovery point at which an upload begins. The other rounds are the time that it
-	// may take.
-	dueAfterRounds = 16
 	// earlyBytes of closed segments are uploaded without waiting, because a busy partition could not upload a whole
 	// interval's records in the time that is left.
 	earlyBytes = 64 << 20
 )
 
-// logEnd is a log end offset, and a time at which the log did not end later.
-type logEnd struct {
-	offset int64
-	at     time.Time
-	// confirmed is the latest time, up to at, at which this replica is known to have led. After that it may have been
-	// deposed, and its successor may have acknowledged records that this log lacks.
-	confirmed time.Time
-}
-
 // backupState is what a leader remembers between the rounds of one leader epoch.
 type backupState struct {
-	// stable is the latest log end that the last stable offset has passed, and pending the next one. Only stable
-	// records are uploaded, so stable.confirmed is the best recovery point that an upload can reach.
-	stable, pending logEnd
-	// replicated is set once the high watermark has passed the first log end. An open transaction does not delay that.
-	replicated bool
+	// currentAt is when the store was last seen to have the whole log, or zero.
+	currentAt time.Time
+	// firstEnd is the log end offset that this leader saw first, or nil.
+	firstEnd *int64
 	// last is the latest upload, whose producer state saves the next one from replaying the whole active segment.
 	last *log.Sealed
 	// leftObjects is set from the start of a rewrite until the next audit. One that fails leaves a large part of the log
@@ -49,59 +37,9 @@ type backupState struct {
 	leftObjects bool
 }
 
-// observe notes the end of a view that was taken after now, in a role that was current at the time confirmed.
-func (b *backupState) observe(v *log.View, now, confirmed time.Time) {
-	current := logEnd{v.EndOffset, now, confirmed}
-	switch {
-	case current.offset <= v.LastStableOffset:
-		b.stable, b.pending = current, current
-	case b.pending.offset <= v.LastStableOffset:
-		// Under load the last records are always still being replicated, or belong to an open transaction.
-		b.stable, b.pending = b.pending, current
-	}
-	// Until a log end is stable, pending stays the first.
-	b.replicated = b.replicated || !b.stable.at.IsZero() || b.pending.offset <= v.HighWatermark
-}
-
-// observedView is view for a leader that backs up. It advances the recovery point if the store lacks nothing.
-func (w *worker) observedView() (log.Config, *log.View, error) {
-	now := w.m.o.Now()
-	confirmed := w.m.metadataTime()
-	active := w.m.o.Active()
-	config, v, err := w.view()
-	// A broker without contact to the controller may have been deposed, and cannot know what has been written since.
-	if err == nil && active {
-		w.backup.observe(v, now, confirmed)
-		w.noteRecoveryPoint(v)
-	}
-	return config, v, err
-}
-
-// metadataTime returns a time up to which this broker has applied all changes of the metadata, and so of its roles.
-func (m *Manager) metadataTime() time.Time { return m.o.Now().Add(-m.o.MetadataAge()) }
-
-// noteRecoveryPoint publishes the time before which the store has everything, given the latest view that was observed.
-func (w *worker) noteRecoveryPoint(v *log.View) {
-	if !w.hasClaim() {
-		return
-	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	switch {
-	case w.owned.covers(v) && !w.backup.stable.at.IsZero():
-		w.recovery.point = w.backup.stable.confirmed
-		w.recovery.observed = w.backup.stable.at
-		w.recovery.end = w.owned.End()
-	case w.recovery.point.IsZero() && w.owned.CompleteAt > 0:
-		w.recovery.point = time.UnixMilli(w.owned.CompleteAt) // an earlier leader has reached it
-		w.recovery.observed = w.recovery.point
-		w.recovery.end = w.owned.End()
-	}
-}
-
-// covers reports whether the remote log has all stable records of v, and none that v has deleted.
+// covers reports whether the remote log has all records of v below the high watermark, and none that v has deleted.
 func (m *Manifest) covers(v *log.View) bool {
-	return !m.Outdated && m.End() >= v.LastStableOffset && m.LogStart >= v.LogStartOffset
+	return !m.Outdated && m.End() >= v.HighWatermark && m.LogStart >= v.LogStartOffset
 }
 
 // backUp is the round of a leader whose topic is backed up, but not tiered.
@@ -112,12 +50,16 @@ func (w *worker) backUp() error {
 	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
 		return err
 	}
+	if err := w.noticeRepairs(); err != nil {
+		return err
+	}
 	if !w.hasClaim() {
 		if err := w.claimBackup(); err != nil {
 			return err
 		}
 	}
-	copyErr := w.copyIfDue()
+	copyErr := w.uploadCaptures()
+	w.runUnlessFailed(w.copyIfDue, &copyErr)
 	// Neither may be held up by a failure of the other, as on a full bucket or one that denies deletions.
 	var damageErr, garbageErr error
 	w.runUnlessFailed(w.recheckDamage, &damageErr)
@@ -167,34 +109,58 @@ func (w *worker) claimBackup() error {
 	return w.reconcile(next, rel.agreed.end)
 }
 
-// copyIfDue brings the remote log up to the last stable offset, if the recovery point requires it.
+// copyIfDue does the uploads that no restore point asks for. It takes a new view for each commit, because one view for a
+// whole backlog would keep the disk space of expired segments in use.
 func (w *worker) copyIfDue() error {
-	config, v, err := w.observedView()
-	if err != nil {
-		return err
+	for inBacklog := false; ; inBacklog = true {
+		more, err := w.copyOnce(inBacklog)
+		if err != nil || !more {
+			return err
+		}
 	}
-	due, err := w.copyDue(v)
-	// A tiered log is no longer compacted, and its remote records cannot be uploaded again.
-	if err == nil && w.tiering == backupOnly && (v.MayBeCompacted() || w.owned.Outdated) {
-		defer v.Release()
-		return w.copyCompacted(config, v, due)
-	}
-	v.Release()
-	for due && err == nil {
-		due, err = w.copyNextSegment()
-	}
-	return err
 }
 
-// copyDue reports whether the store lacks something that cannot wait for a later round.
+// copyOnce is one step of copyIfDue, and reports whether more records are left. inBacklog is set after the first step.
+func (w *worker) copyOnce(inBacklog bool) (more bool, err error) {
+	now := w.m.o.Now()
+	config, v, err := w.view()
+	if err != nil {
+		return false, err
+	}
+	defer v.Release()
+	if w.hasCaptures() {
+		return false, nil
+	}
+	due, err := w.copyDue(v)
+	if err != nil {
+		return false, err
+	}
+	if due || inBacklog {
+		if more, err := w.copyNext(config, v); err != nil || more {
+			return more, err
+		}
+	}
+	if w.owned.covers(v) {
+		w.backup.currentAt = now
+	}
+	if w.copiesCompacted(v) {
+		return false, w.rewriteIfDue(config, v)
+	}
+	return false, w.eraseDeletedStart(config, v)
+}
+
+// copyDue reports whether the store lacks something that cannot wait for the next restore point.
 func (w *worker) copyDue(v *log.View) (bool, error) {
 	if w.owned.covers(v) {
 		return false, nil // an idle partition costs no request
 	}
 	interval := w.topicConfig().BackupInterval
-	age := w.m.o.Now().Sub(w.recoveryPoint().observed)
+	if interval == 0 {
+		return false, nil // see TopicConfig.OnlyForPoints
+	}
+	age := w.m.o.Now().Sub(w.backup.currentAt)
 	// A negative age means that the clock was set back, and the true one is unknown.
-	if age < 0 || age >= interval/roundsPerInterval*dueAfterRounds {
+	if age < 0 || age >= interval || w.owned.Outdated {
 		return true, nil
 	}
 	segments, err := v.SegmentsFrom(max(w.owned.End(), v.LocalLogStartOffset))
@@ -208,23 +174,17 @@ func (w *worker) copyDue(v *log.View) (bool, error) {
 	return closedBytes >= earlyBytes, nil
 }
 
-// copyNextSegment uploads and commits the stable records of one segment, and reports whether more are left. It takes
-// a view of its own, because one for the whole backlog would keep the disk space of expired segments in use.
-func (w *worker) copyNextSegment() (more bool, err error) {
-	config, v, err := w.observedView()
-	if err != nil {
-		return false, err
+// copyNext brings the remote log closer to the high watermark of v, and reports whether more records are left. It commits
+// the records of one segment, or all records of a compacted log.
+func (w *worker) copyNext(config log.Config, v *log.View) (more bool, err error) {
+	if w.copiesCompacted(v) {
+		return false, w.copyCompacted(config, v)
 	}
-	defer v.Release()
-	if w.tiering == backupOnly && v.MayBeCompacted() {
-		return false, nil // cleanup.policy has just changed, and the next round copies the log as a compacted one
-	}
-	end := min(v.SegmentEnd(max(w.owned.End(), v.LogStartOffset)), v.LastStableOffset)
-	return end < v.LastStableOffset, w.copyUpTo(config, v, end)
+	end := min(v.SegmentEnd(max(w.owned.End(), v.LogStartOffset)), v.HighWatermark)
+	return end < v.HighWatermark, w.copyUpTo(config, v, end)
 }
 
-// copyUpTo extends the remote log to the offset end of v, and takes over its log start offset, in one commit. v is the
-// latest view that was observed.
+// copyUpTo extends the remote log to the offset end of v, and takes over its log start offset, in one commit.
 func (w *worker) copyUpTo(config log.Config, v *log.View, end int64) error {
 	next := w.owned.next()
 	next.expire(v.LogStartOffset, w.deletionDue(config), w.readPage)
@@ -234,27 +194,12 @@ func (w *worker) copyUpTo(config log.Config, v *log.View, end int64) error {
 		}
 	}
 	if next.End() == w.owned.End() && next.LogStart == w.owned.LogStart {
-		return nil // only records that are not stable are missing, and a write would change nothing
+		return nil // an idle partition costs no request
 	}
-	return w.commitCopy(next, v)
+	return w.commit(next)
 }
 
-// commitCopy commits a manifest that was extended from v, the latest view that was observed.
-func (w *worker) commitCopy(next *Manifest, v *log.View) error {
-	if next.covers(v) && !w.backup.stable.at.IsZero() {
-		next.CompleteAt = w.backup.stable.confirmed.UnixMilli()
-	}
-	if err := next.paginate(w.put); err != nil {
-		return err
-	}
-	if err := w.commit(next); err != nil {
-		return err
-	}
-	w.noteRecoveryPoint(v)
-	return nil
-}
-
-// addSegment uploads the records of v from the end of m to that of their segment, but not beyond the stable offset
+// addSegment uploads the records of v from the end of m to that of their segment, but not beyond the committed offset
 // limit, and adds them to m.
 func (w *worker) addSegment(m *Manifest, v *log.View, limit int64) error {
 	if err := w.m.uploads.acquire(w.ctx); err != nil {
@@ -268,7 +213,7 @@ func (w *worker) addSegment(m *Manifest, v *log.View, limit int64) error {
 	defer sealed.Release()
 	var needsEnd int64
 	if w.tiering == backupOnly && sealed.Compacted {
-		needsEnd = v.LastStableOffset // compaction has used no record from there on
+		needsEnd = v.HighWatermark // compaction has used no record or marker from there on
 	}
 	object, err := w.uploadSealed(sealed, needsEnd)
 	if err != nil {
@@ -280,66 +225,35 @@ func (w *worker) addSegment(m *Manifest, v *log.View, limit int64) error {
 	return nil
 }
 
-// recoveryState is the backup's progress in the current leadership. It is zero unless the replica leads and backs up.
-type recoveryState struct {
-	// point is a time before which the store has every record and deletion. It is zero if none is known.
-	point time.Time
-	// observed is when the leader looked at the log that the store now has. It is later than point by the age of the
-	// metadata, which no upload can shorten. So it decides when an upload is due, and when it is overdue.
-	observed time.Time
-	// end is the end of the remote log with which point was reached.
-	end int64
-	// since is when this replica began to lead and back up.
-	since time.Time
-}
-
-// overdue reports whether this leader has had an interval's time, and the recovery point is still older than that.
-func (r recoveryState) overdue(now time.Time, interval time.Duration) bool {
-	backsUp := interval > 0 && !r.since.IsZero()
-	return backsUp && now.Sub(r.since) > interval && now.Sub(r.observed) > interval
-}
-
-// age returns the age of the recovery point or, if there is none yet, for how long that has been so.
-func (r recoveryState) age(now time.Time) time.Duration {
-	switch {
-	case r.since.IsZero():
-		return 0
-	case r.point.IsZero():
-		return now.Sub(r.since)
+// eraseDeletedStart uploads the first object again if DeleteRecords has removed a part of it. In an idle partition, those
+// records would otherwise stay in the store without a time limit.
+func (w *worker) eraseDeletedStart(config log.Config, v *log.View) error {
+	m := w.owned
+	oldest := m.Pages
+	if len(oldest) == 0 {
+		oldest = m.Entries
 	}
-	return now.Sub(r.point)
-}
-
-// timestamp returns the recovery point in Unix ms, or -1.
-func (r recoveryState) timestamp() int64 {
-	if r.point.IsZero() {
-		return -1
+	hasDeletedRecords := len(oldest) > 0 && oldest[0].Start < m.LogStart
+	restIsLocal := v.LocalLogStartOffset <= m.LogStart && m.End() <= v.HighWatermark
+	if !hasDeletedRecords || !restIsLocal || !w.erasureStepPassed(m.RewrittenAt) {
+		return nil
 	}
-	return r.point.UnixMilli()
-}
-
-func (p *Partition) recoveryPoint() recoveryState {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.recovery
-}
-
-// trackRecoveryPoint begins the round of a partition. It restarts the backup's state if the role or the settings have
-// changed, and looks at the log even if the store turns out to be unreachable.
-func (w *worker) trackRecoveryPoint(changed bool) {
-	backsUp := w.role.Duty == Leading && w.tiering.uploads() && w.topicConfig().BackupInterval > 0
-	w.mu.Lock()
-	if changed || !backsUp {
-		w.backup, w.recovery = backupState{}, recoveryState{}
+	first, err := m.find(m.LogStart, w.readPage)
+	if err != nil {
+		return err
 	}
-	if backsUp && w.recovery.since.IsZero() {
-		w.recovery.since = w.m.o.Now()
+	if err := w.m.uploads.acquire(w.ctx); err != nil {
+		return err
 	}
-	w.mu.Unlock()
-	if !backsUp {
-		return
+	defer w.m.uploads.release()
+	next := m.next()
+	next.RewrittenAt = w.m.o.Now().UnixMilli()
+	replaced := Damage{From: first.Start, To: first.End, Object: first.Object}
+	if err := w.newRepairer(next, config, v).repair([]Damage{replaced}); err != nil {
+		return err
 	}
-	if _, v, err := w.observedView(); err == nil {
-		v.Release()
+	if err := w.finishEntries(next, v); err != nil {
+		return err
 	}
+	return w.commit(next)
 }

@@ -1,23 +1,22 @@
 package tier
 
 import (
-	"bytes"
+	"cmp"
 	"errors"
-	"fmt"
+	"math"
 	"slices"
 
-	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/producer"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // The backup of a compacted log is a replica that never compacts. It grows like any other, and is rewritten from the
-// leader's log when it has become too large, or has missed a tombstone.
+// leader's log when it has missed a tombstone, or has records that compaction has removed.
 //
 // Compaction removes a record because of a later one, or of a transaction's marker. A copy that ended between the two
-// would lose a key, or could not tell that a transaction was aborted. So every commit brings the copy up to the last
-// stable offset of the view from which it was taken.
+// would lose a key, or could not tell that a transaction was aborted. So every commit brings the copy up to the high
+// watermark of the view from which it was taken.
 
 const (
 	// rewriteFactor is the size of the copy, relative to the local log, at which it is rewritten. By default, compaction
@@ -29,14 +28,29 @@ const (
 	smallObjectBytes = 256 << 10
 )
 
-// copyCompacted is copyIfDue for a log that may be compacted. v is the latest view that was observed.
-func (w *worker) copyCompacted(config log.Config, v *log.View, due bool) error {
-	if !w.backup.replicated || v.LastStableOffset < w.owned.End() {
-		// The high watermark of a new leader may be within the compacted records, or below the end of the copy.
+// copiesCompacted reports whether the rules of this file apply. A tiered log is no longer compacted, and its remote records
+// cannot be uploaded again.
+func (w *worker) copiesCompacted(v *log.View) bool {
+	return w.tiering == backupOnly && (v.MayBeCompacted() || w.owned.Outdated)
+}
+
+// mayEndCopy reports whether a compacted copy may end at the high watermark of v. That of a new leader may be within the
+// compacted records, or below the end of the copy.
+func (w *worker) mayEndCopy(v *log.View) bool {
+	if w.backup.firstEnd == nil {
+		w.backup.firstEnd = new(v.EndOffset)
+	}
+	// The log of a mirror has the leader epochs of its source, which do not show where this leadership began.
+	mirrorIsBehind := w.role.Mirror && v.HighWatermark < *w.backup.firstEnd
+	return settled(v) && !mirrorIsBehind && v.HighWatermark >= w.owned.End()
+}
+
+// copyCompacted brings the copy of a log that may be compacted up to the high watermark of v.
+func (w *worker) copyCompacted(config log.Config, v *log.View) error {
+	if !w.mayEndCopy(v) {
 		return nil
 	}
-	// The rule of replicas applies (log.Removal): a copy that ends below a removed tombstone would restore its key.
-	missedRemoval := w.owned.End() < min(v.Removal.End, v.LastStableOffset)
+	missedRemoval := w.owned.missedRemoval(v)
 	if !w.owned.Compacted || (missedRemoval && !w.owned.Outdated) {
 		next := w.owned.next()
 		next.Compacted = true
@@ -49,15 +63,64 @@ func (w *worker) copyCompacted(config log.Config, v *log.View, due bool) error {
 	if w.owned.Outdated {
 		return w.rewrite(config, v)
 	}
-	oversized := w.owned.oversized(v)
-	if !due && !oversized {
+	return w.copyUpTo(config, v, v.HighWatermark)
+}
+
+// missedRemoval applies the rule of replicas (log.Removal): a copy that ends below a removed tombstone would restore its
+// key if it were continued.
+func (m *Manifest) missedRemoval(v *log.View) bool {
+	return m.End() < min(v.Removal.End, v.HighWatermark)
+}
+
+// rewriteIfDue replaces a copy that is too large, or has records that compaction has removed from the log.
+func (w *worker) rewriteIfDue(config log.Config, v *log.View) error {
+	if !w.mayEndCopy(v) {
 		return nil
 	}
-	// This also precedes a rewrite, whose objects must end where one of the manifest does.
-	if err := w.copyUpTo(config, v, v.LastStableOffset); err != nil || !oversized {
+	if !w.owned.Compacted {
+		// cleanup.policy has changed. Until the manifest says so, a repair would upload single objects of the compacted log.
+		return w.copyCompacted(config, v)
+	}
+	if due, err := w.rewriteDue(config, v); err != nil || !due {
+		return err
+	}
+	if w.owned.Outdated || w.owned.missedRemoval(v) {
+		return w.copyCompacted(config, v) // which rewrites such a copy
+	}
+	// The objects of the rewrite must end where one of the manifest does.
+	if err := w.copyUpTo(config, v, v.HighWatermark); err != nil {
 		return err
 	}
 	return w.rewrite(config, v)
+}
+
+func (w *worker) rewriteDue(config log.Config, v *log.View) (bool, error) {
+	m := w.owned
+	if m.oversized(v) {
+		return true, nil
+	}
+	// The history keeps each replaced copy, so a log that is compacted every minute must not be uploaded that often.
+	if m.empty() || m.LogStart < v.LogStartOffset || !w.erasureStepPassed(m.RewrittenAt) {
+		return false, nil
+	}
+	// Compaction can remove as many bytes as it adds for delete horizons (KIP-534), so a topic with a deadline for its
+	// deletions does not rely on the sizes. The ReliedTo of a mirror is an estimate, which rises without a compaction.
+	hasDeadline := config.MaxCompactionLagMs < math.MaxInt64
+	if hasDeadline && !w.role.Mirror && v.ReliedTo() > m.ReliedTo {
+		return true, nil
+	}
+	fromStart, startErr := bytesFrom(v, m.LogStart)
+	fromEnd, endErr := bytesFrom(v, m.End())
+	return m.Size() != fromStart-fromEnd, w.localError(cmp.Or(startErr, endErr))
+}
+
+// bytesFrom returns the size of the local batches from an offset on.
+func bytesFrom(v *log.View, offset int64) (size int64, err error) {
+	segments, err := v.SegmentsFrom(offset)
+	for _, s := range segments {
+		size += s.Size
+	}
+	return size, err
 }
 
 // oversized reports whether a new copy of v would be much smaller than m, or have far fewer objects.
@@ -67,7 +130,7 @@ func (m *Manifest) oversized(v *log.View) bool {
 	return fragmented || float64(m.Size()) > rewriteFactor*float64(v.Size)
 }
 
-// rewrite uploads the stable records of v, and replaces the earlier objects with them in one commit.
+// rewrite uploads the committed records of v, and replaces the earlier objects with them in one commit.
 func (w *worker) rewrite(config log.Config, v *log.View) error {
 	// The upload would stop at a damaged segment, and each attempt would leave the objects before it behind.
 	err := w.replica.Update(w.role, func(l *log.Log) error {
@@ -79,12 +142,12 @@ func (w *worker) rewrite(config log.Config, v *log.View) error {
 	if err != nil {
 		return err
 	}
-	stable := w.backup.stable
+	reliedTo := v.ReliedTo()
 	w.backup.last = nil // it may have an open transaction whose marker has been removed since
 	w.backup.leftObjects = true
 	fresh := &Manifest{LogStart: max(v.LogStartOffset, w.owned.LogStart), MaxProducerID: -1}
-	for fresh.End() < v.LastStableOffset {
-		if err := w.addSegment(fresh, v, v.LastStableOffset); err != nil {
+	for fresh.End() < v.HighWatermark {
+		if err := w.addSegment(fresh, v, v.HighWatermark); err != nil {
 			return err
 		}
 		if err := w.extendDuringRewrite(); err != nil {
@@ -101,7 +164,6 @@ func (w *worker) rewrite(config log.Config, v *log.View) error {
 		later = entriesFrom(all, fresh.End())
 	} else {
 		next.Epochs = fresh.Epochs
-		next.CompleteAt = max(next.CompleteAt, stable.confirmed.UnixMilli())
 	}
 	next.LogStart = max(next.LogStart, fresh.LogStart)
 	next.Pages = nil
@@ -109,29 +171,38 @@ func (w *worker) rewrite(config log.Config, v *log.View) error {
 	next.Producers, next.Damaged = nil, nil
 	next.trim()
 	next.Removal, next.Outdated = v.Removal, false
-	// The audit releases the replaced objects, except those that a discarded remote log still needs.
-	next.requestAudit()
-	if err := next.paginate(w.put); err != nil {
-		return err
-	}
+	next.RewrittenAt, next.ReliedTo = w.m.o.Now().UnixMilli(), reliedTo
 	return w.commit(next)
 }
 
-// extendDuringRewrite keeps the recovery point while a large log is uploaded again.
+// extendDuringRewrite keeps the earlier copy current while a large log is uploaded again.
 func (w *worker) extendDuringRewrite() error {
 	if w.owned.Outdated {
 		return nil // nothing may be appended to it
 	}
-	config, v, err := w.observedView()
+	// The captures are older than the view below, so the copy has missed a removal of theirs only if it has of that view.
+	captures := w.dueCaptures()
+	now := w.m.o.Now()
+	config, v, err := w.view()
 	if err != nil {
 		return err
 	}
 	defer v.Release()
-	due, err := w.copyDue(v)
-	if err != nil || !due || w.owned.End() < v.Removal.End {
-		return err // after a missed removal, the next round begins another rewrite
+	if w.owned.End() < v.Removal.End {
+		return nil // the next round begins another rewrite
 	}
-	return w.copyUpTo(config, v, v.LastStableOffset)
+	if w.hasCaptures() {
+		return w.uploadEach(captures)
+	}
+	due, err := w.copyDue(v)
+	if err != nil || !due {
+		return err
+	}
+	if err := w.copyUpTo(config, v, v.HighWatermark); err != nil {
+		return err
+	}
+	w.backup.currentAt = now
+	return nil
 }
 
 // claimUncompared claims a copy whose offsets unshared are hidden by compaction. It stays valid until its rewrite, and
@@ -153,48 +224,16 @@ func (w *worker) producersAtCut(m *Manifest, v *log.View) ([]byte, error) {
 	if m.Compacted {
 		// The leader may have compacted away an aborted transaction that the object still has. With the leader's state,
 		// a restore would not end that transaction.
-		state, err := w.replayLastObject(m)
+		state, err := w.m.bucket.producersAtEnd(w.ctx, w.id, m)
+		if err == nil {
+			return producer.FormatSnapshot(state), nil
+		}
 		// A damaged object cannot be restored anyway, and must not keep the copy from being rewritten.
 		if !damaged(err) {
-			return state, err
+			return nil, err
 		}
 	}
 	return v.ProducersAt(m.End(), nil)
-}
-
-// replayLastObject computes the producer snapshot at the end of m from the store alone.
-func (w *worker) replayLastObject(m *Manifest) ([]byte, error) {
-	last := m.Entries[len(m.Entries)-1]
-	var table producer.Table
-	if last.Start > m.LogStart {
-		before, err := w.m.bucket.stateFrom(w.ctx, w.id, m, last.Start)
-		if err != nil {
-			return nil, err
-		}
-		table, _ = producer.ParseSnapshot(before.Producers) // validated by stateFrom
-	}
-	trailer, err := w.m.bucket.Trailer(w.ctx, w.id, last)
-	if err != nil {
-		return nil, err
-	}
-	for _, chunk := range trailer.Chunks {
-		if chunk.Start >= last.End {
-			break
-		}
-		var data bytes.Buffer
-		if err := w.m.bucket.Chunk(w.ctx, w.id, last, chunk, &data); err != nil {
-			return nil, err
-		}
-		for b, err := range record.Batches(data.Bytes()) {
-			if err != nil {
-				return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
-			}
-			if b.NextOffset() <= last.End {
-				table.Appended(b, 0)
-			}
-		}
-	}
-	return producer.FormatSnapshot(&table), nil
 }
 
 // outdate has a copy with damaged objects rewritten.
@@ -203,6 +242,7 @@ func (w *worker) outdate(next *Manifest, damage []Damage) error {
 		return nil
 	}
 	next.Outdated = true
+	next.abandon(damage)
 	w.record(events.RemoteObjectDamaged, offsetRange{damage[0].From, damage[0].To},
 		damage[0].Cause+"; the backup is uploaded again")
 	if err := w.commit(next); err != nil {

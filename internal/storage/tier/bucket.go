@@ -22,6 +22,7 @@ var ErrCorrupt = document.ErrCorrupt
 //
 //	<cluster id>/<topic id>/<partition>/manifest
 //	<cluster id>/<topic id>/<partition>/<start offset>-<leader epoch>-<random>.segment or .page
+//	<cluster id>/<topic id>/<partition>/<start offset>-<leader epoch>-<random>-<time>.saved
 //	<cluster id>/cluster/owner
 //	<cluster id>/cluster/topics/<topic id>
 //	<cluster id>/cluster/deleted/<topic id>
@@ -102,7 +103,12 @@ func (b Bucket) Write(ctx context.Context, key string, v any, expected Version) 
 
 // Manifest reads a partition's manifest. The version is as in Read.
 func (b Bucket) Manifest(ctx context.Context, p kafka.TopicIDPartition) (*Manifest, Version, error) {
-	m, key := &Manifest{}, b.Key(p, manifestName)
+	return b.manifestNamed(ctx, p, manifestName)
+}
+
+// manifestNamed reads the live manifest or a saved one.
+func (b Bucket) manifestNamed(ctx context.Context, p kafka.TopicIDPartition, name string) (*Manifest, Version, error) {
+	m, key := &Manifest{}, b.Key(p, name)
 	version, err := b.Read(ctx, key, m)
 	if err != nil {
 		return nil, version, err
@@ -219,6 +225,8 @@ type TopicDefinition struct {
 	MetadataOffset int64 `json:"metadataOffset"`
 	// BackedUp is set if backup was on for the topic. It stays set if backup is turned off for the whole cluster.
 	BackedUp bool `json:"backedUp,omitempty"`
+	// BackupRetentionMs is the effective remote.log.backup.retention.ms. It is 0 in a cluster without backup.
+	BackupRetentionMs int64 `json:"backupRetentionMs,omitempty"`
 	// FromSnapshot is set by Bucket.Topics if the stored definition is missing or corrupt.
 	FromSnapshot bool `json:"-"`
 }

@@ -81,7 +81,7 @@ func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
 	}
 	w.record(events.RemoteLogRepaired, offsetRange{m.LogStart, m.End()},
 		"the manifest is rebuilt from the segment objects: "+cause.Error())
-	return m, m.paginate(w.put)
+	return m, nil
 }
 
 // rebuildRequest does not refer to the worker, because manifestRequest may abandon it.
@@ -248,10 +248,6 @@ func (w *worker) reconcile(next *Manifest, agreedEnd int64) error {
 	if err != nil {
 		return err
 	}
-	if !removed.empty() || next.End() < before.End() {
-		// The recovery point was reached with other records, or with a deletion that this leader has not heard of.
-		next.CompleteAt = 0
-	}
 	cause := "the new leader's history differs"
 	if next.KeepLocal {
 		cause = "an operator chose the leader's records"
@@ -362,7 +358,7 @@ func (w *worker) finishEntries(next *Manifest, v *log.View) (err error) {
 			return err
 		}
 	}
-	return next.paginate(w.put)
+	return nil
 }
 
 // dropPresumed starts the log at its first segment if it only presumed earlier remote records, and the remote log,

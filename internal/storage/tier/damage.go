@@ -43,6 +43,7 @@ func (w *worker) repair(next *Manifest, damage []Damage) error {
 	if err := outcome.repair(damage); err != nil {
 		return err
 	}
+	next.abandon(outcome.replaced)
 	before := w.owned.Damaged
 	// What was known about these objects is replaced by the result of this attempt.
 	next.Damaged = slices.DeleteFunc(next.Damaged, func(old Damage) bool {
@@ -111,7 +112,7 @@ func widenSplitGaps(entries []Entry, damage []Damage, v *log.View) ([]Entry, err
 		gap, following := entries[i], entries[i+1]
 		isGap := gap.Object == missingEntry(gap.offsets()).Object
 		isRepairedNow := slices.ContainsFunc(damage, func(d Damage) bool { return d.Object == gap.Object && gap.overlaps(d) })
-		if !isGap || !isRepairedNow || following.End > v.LastStableOffset {
+		if !isGap || !isRepairedNow || following.End > v.HighWatermark {
 			continue
 		}
 		split, err := splitsBatch(v, gap.End)
@@ -159,6 +160,33 @@ func (w *worker) recheckDamage() error {
 	next := w.owned.next()
 	next.Damaged = nil // repair lists again what is still damaged
 	return w.repair(next, damage)
+}
+
+// noticeRepairs gives up the claim if `stele tier repair` has changed the manifest. The command leaves it to the leader to
+// upload the records that are still on its disk, which an idle leader would otherwise do only at its next audit.
+func (w *worker) noticeRepairs() error {
+	repairs := w.m.admission.current().repairs
+	if repairs != w.repairs && w.hasClaim() {
+		if err := w.checkStillOwned(); err != nil && w.hasClaim() {
+			return err
+		}
+	}
+	w.repairs = repairs
+	return nil
+}
+
+// givenUpButLocal returns the offsets of a backup that were given up, although this leader has their records.
+func (w *worker) givenUpButLocal(entries []Entry) (damage []Damage, err error) {
+	if !w.InPoints() {
+		return nil, nil // the leader of a tiered topic uploads them before it deletes its own copy
+	}
+	local, err := w.localLog()
+	for _, e := range entries {
+		if e.Lost() && e.End > local.localStart {
+			damage = append(damage, e.damage(errGivenUp))
+		}
+	}
+	return damage, err
 }
 
 // checkStillOwned returns ErrConflict, and gives up the claim, if someone else has changed the manifest.

@@ -42,9 +42,6 @@ func (w *worker) clearRemote() error {
 	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
 		return err
 	}
-	if w.topicConfig().BackupDeclined {
-		return w.discardAll(next, "the topic has opted out of backup")
-	}
 	return w.discardAll(next, "remote storage was disabled")
 }
 
@@ -57,7 +54,8 @@ func (w *worker) discardAll(next *Manifest, cause string) error {
 	defer v.Release()
 	before := next.next()
 	next.clear(v.LogStartOffset, w.deletionDue(c))
-	if removed := (offsetRange{before.LogStart, before.End()}); !removed.empty() {
+	// The history of a backup keeps the objects for its retention, which takes the place of the grace period.
+	if removed := (offsetRange{before.LogStart, before.End()}); !removed.empty() && !w.savesHistory() {
 		if _, err := w.discard(next, before, removed, cause); err != nil {
 			return err
 		}
@@ -69,6 +67,6 @@ func (w *worker) discardAll(next *Manifest, cause string) error {
 		next.requestAudit()
 	}
 	next.KeepLocal = false
-	next.CompleteAt, next.Compacted, next.Removal, next.Outdated = 0, false, log.Removal{}, false
+	next.Compacted, next.Removal, next.Outdated = false, log.Removal{}, false
 	return w.commit(next)
 }

@@ -2,7 +2,6 @@ package tier
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,11 +14,15 @@ import (
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/producer"
 )
 
 // While a topic is restored from its backup, a new leader downloads the records before it leads. It appends them as a
 // follower would, and its own followers then copy them as usual. If it fails, the next leader goes on where its log
 // ends.
+//
+// A topic that keeps its ID also keeps its backup, so the first leader rewinds the manifest to the restore point. If the
+// topic is tiered, the leader then continues at the end of the manifest instead of downloading it.
 
 const (
 	// maxDownloads is the number of partitions that a broker restores at once.
@@ -32,16 +35,17 @@ const (
 	copiedProducerIDs = 1 << 56
 )
 
-// errLaterRecord ends a download at the first batch after metadata.RestoreSource.UntilMs.
-var errLaterRecord = errors.New("the batch is later than the time to restore")
-
 // download is one attempt of an Elected replica to restore its log.
 type download struct {
 	*worker
-	source   metadata.RestoreSource
-	from     kafka.TopicIDPartition
-	manifest *Manifest
-	epochs   leaderepoch.Cache // of manifest
+	source metadata.RestoreSource
+	from   kafka.TopicIDPartition
+	// position is the partition's content at the restore point of the time pointTime (Unix ms). It is nil if the partition
+	// gets all records of the live manifest.
+	position  *Position
+	pointTime int64
+	manifest  *Manifest
+	epochs    leaderepoch.Cache // of manifest
 	// end is the log end offset.
 	end int64
 }
@@ -51,7 +55,12 @@ func (w *worker) restore(source metadata.RestoreSource) error {
 	d := &download{
 		worker: w, source: source, from: kafka.TopicIDPartition{TopicID: source.Topic, Partition: w.id.Partition},
 	}
-	if err := d.run(); err != nil {
+	if addedLater := w.role.LeaderEpoch < source.LeaderEpoch; addedLater {
+		// The partition was added after the restore began, so it is led like any other.
+		if w.tiering == tieringOn {
+			return w.prepareToLead()
+		}
+	} else if err := d.run(); err != nil {
 		return fmt.Errorf("the partition is unavailable until its backup is downloaded: %w", d.withAdvice(err))
 	}
 	w.replica.Lead(w.role)
@@ -59,23 +68,67 @@ func (w *worker) restore(source metadata.RestoreSource) error {
 }
 
 func (d *download) run() error {
+	if err := d.readPosition(); err != nil {
+		return err
+	}
+	restoreRecords := d.downloadRecords
+	if d.tiering == tieringOn && !d.isCopy() {
+		restoreRecords = d.continueTiered
+	}
+	if err := restoreRecords(); err != nil {
+		return err
+	}
 	local, err := d.localLog()
 	if err != nil {
 		return err
 	}
-	if d.role.LeaderEpoch < d.source.LeaderEpoch {
-		return nil // the partition was added after the restore began
+	return d.endTransactions(local)
+}
+
+func (d *download) readPosition() error {
+	if d.source.Point == "" {
+		return nil
+	}
+	point, err := d.m.pointToRestore(d.ctx, d.source.Point)
+	if err != nil {
+		return err
+	}
+	if position, included := point.Positions[d.from.TopicID][d.from.Partition]; included {
+		d.position, d.pointTime = &position, point.Time
+	}
+	return nil
+}
+
+// continueTiered moves the log to the end of the restored manifest.
+func (d *download) continueTiered() error {
+	if d.position != nil {
+		if err := d.m.downloads.acquire(d.ctx); err != nil {
+			return err
+		}
+		defer d.m.downloads.release()
+		if err := d.readSource(); err != nil {
+			return err
+		}
+	}
+	return d.continueRemote()
+}
+
+// downloadRecords appends the records of the source that the log lacks.
+func (d *download) downloadRecords() error {
+	local, err := d.localLog()
+	if err != nil {
+		return err
 	}
 	latest, _ := local.epochs.Latest()
 	if latest.Epoch >= d.source.LeaderEpoch {
-		// An earlier leader had finished the download, but this replica may lack some of the markers that followed.
-		return d.endTransactions(local)
+		return nil // an earlier leader had finished the download, so this replica can only lack some of the markers
 	}
 	if err := d.m.downloads.acquire(d.ctx); err != nil {
 		return err
 	}
 	defer d.m.downloads.release()
-	if err := d.readSource(); errors.Is(err, ErrNotFound) && local.end == 0 {
+	mayBeUnused := local.end == 0 && d.position == nil
+	if err := d.readSource(); errors.Is(err, ErrNotFound) && mayBeUnused {
 		// The partition may never have been backed up, but it may also have lost only its manifest.
 		_, err := d.m.bucket.CheckUnused(d.ctx, d.from, 0)
 		return err
@@ -85,13 +138,7 @@ func (d *download) run() error {
 	if err := d.prepareLog(local); err != nil {
 		return err
 	}
-	if err := d.appendAll(); err != nil && !errors.Is(err, errLaterRecord) {
-		return err
-	}
-	if local, err = d.localLog(); err != nil {
-		return err
-	}
-	return d.endTransactions(local)
+	return d.appendAll()
 }
 
 // isCopy reports whether the source goes on without this log, which has another topic ID or is a rehearsal.
@@ -108,10 +155,13 @@ func (d *download) restoredID(producer int64) int64 {
 // readSource sets the manifest. If this partition continues the backup, it first fences the old cluster's leader, which
 // could otherwise upload beyond the restored end.
 func (d *download) readSource() (err error) {
-	if d.isCopy() {
-		d.manifest, _, err = d.m.readManifest(d.ctx, d.from)
-	} else {
+	switch {
+	case !d.isCopy():
 		d.manifest, err = d.claimSource()
+	case d.position != nil:
+		d.manifest, err = d.m.bucket.ManifestAt(d.ctx, d.from, *d.position, d.pointTime)
+	default:
+		d.manifest, _, err = d.m.readManifest(d.ctx, d.from)
 	}
 	if err == nil {
 		d.epochs = d.manifest.remote().Epochs
@@ -124,6 +174,11 @@ func (d *download) claimSource() (*Manifest, error) {
 		return nil, err
 	}
 	m, err := d.acquire()
+	needsNoRecords := d.position != nil && d.position.Start == d.position.End
+	if errors.Is(err, ErrNotFound) && needsNoRecords {
+		// The lost manifest does not matter for this point. Objects that are left may be the only copy of later records.
+		m, err = &Manifest{Owner: d.owner(), Sequence: 1, MaxProducerID: -1, KeepBelowEpoch: d.role.LeaderEpoch}, nil
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +191,48 @@ func (d *download) claimSource() (*Manifest, error) {
 		return nil, err
 	}
 	m.KeepLocal = false // the decision was about the logs of the old cluster
-	return m, d.commit(m)
+	if err := d.commit(m); err != nil {
+		return nil, err
+	}
+	// The topic may have been deleted after the point. Its old marker would shorten the history of a second deletion.
+	d.m.wakeDeletions()
+	// An earlier leader of the restored topic may have uploaded new records since its rewind, which must stay.
+	alreadyRewound := m.AgreedEpoch != nil && *m.AgreedEpoch >= d.source.LeaderEpoch
+	if d.position == nil || alreadyRewound {
+		return m, nil
+	}
+	return d.rewind()
+}
+
+// rewind replaces the content of the claimed manifest with that of the restore point. The commit saves the previous
+// manifest, so the later restore points stay restorable.
+func (d *download) rewind() (*Manifest, error) {
+	at, err := d.m.bucket.ManifestAt(d.ctx, d.id, *d.position, d.pointTime)
+	if err != nil {
+		return nil, err
+	}
+	producers, err := d.m.bucket.producersAtEnd(d.ctx, d.id, at)
+	if err != nil {
+		return nil, err
+	}
+	next := d.owned.next()
+	next.LogStart, next.Pages, next.Entries, next.Epochs = at.LogStart, nil, at.Entries, at.Epochs
+	next.Compacted, next.Removal, next.Outdated, next.ReliedTo = at.Compacted, at.Removal, at.Outdated, at.ReliedTo
+	next.Damaged = at.Damaged
+	next.Producers = nil
+	if next.endsPartially() {
+		next.Producers = producer.FormatSnapshot(producers)
+	}
+	// An earlier restore may have aborted a transaction that is open at this point, and this point may have its commit.
+	next.AbortedByRestore = slices.DeleteFunc(at.AbortedByRestore, func(t AbortedTxn) bool { return t.Last >= at.End() })
+	for _, open := range producers.Open {
+		if !slices.Contains(d.source.Committed, open.ProducerID) {
+			next.AbortedByRestore = append(next.AbortedByRestore, AbortedTxn{open.ProducerID, open.First, at.End()})
+		}
+	}
+	// This marks the rewind as done. It also keeps the objects beyond the new end from passing for later uploads.
+	next.AgreedEpoch = new(d.role.LeaderEpoch)
+	return next, d.commit(next)
 }
 
 // withAdvice says what to do about a missing or corrupt object.
@@ -150,7 +246,9 @@ func (d *download) withAdvice(err error) error {
 	}
 	advice := fmt.Sprintf("put the object back, or run `stele tier repair %s --partition %d --data`, which gives up only "+
 		"what no other object has", topic, d.id.Partition)
-	if damage, ok := errors.AsType[*Damage](err); ok {
+	// The leader of a source that is in use may have replaced the object, which the next attempt finds out.
+	mayPass := d.isCopy() && errors.Is(err, ErrNotFound)
+	if damage, ok := errors.AsType[*Damage](err); ok && !mayPass {
 		damage.Cause += "; " + advice
 		return damage
 	}
@@ -202,36 +300,44 @@ func (d *download) appendAll() error {
 	return d.append(d.emptyBatches(d.manifest.End()))
 }
 
-// asDamage is the function of that name, for an error that will not pass. The leader of a source that is in use may have
-// replaced a missing object, which the next attempt finds out.
-func (d *download) asDamage(err error, e Entry, r offsetRange) error {
-	if d.isCopy() && errors.Is(err, ErrNotFound) {
-		return err
-	}
-	return asDamage(err, e, r)
-}
-
 // entryChunk is a chunk of an entry.
 type entryChunk struct {
 	Chunk
 	entry Entry
 }
 
-func (d *download) appendEntries(entries []Entry) error {
+// unreadableError is a failure to read a part of an object. It matches both the *Damage, if any, and the store's error.
+type unreadableError struct {
+	error
+	cause error
+}
+
+func (e unreadableError) Unwrap() []error { return []error{e.error, e.cause} }
+
+// chunksOf returns the chunks of the entries that have offsets from the offset from on.
+func (b Bucket) chunksOf(ctx context.Context, id kafka.TopicIDPartition, entries []Entry, from int64) ([]entryChunk, error) {
 	var chunks []entryChunk
-	entries = slices.DeleteFunc(slices.Clone(entriesFrom(entries, d.end)), Entry.Lost)
+	entries = slices.DeleteFunc(slices.Clone(entriesFrom(entries, from)), Entry.Lost)
 	readTrailer := func(ctx context.Context, e Entry) (*Trailer, error) {
-		t, err := d.m.bucket.Trailer(ctx, d.from, e)
-		return t, d.asDamage(err, e, e.offsets())
+		t, err := b.Trailer(ctx, id, e)
+		if err != nil {
+			return nil, unreadableError{asDamage(err, e, e.offsets()), err}
+		}
+		return t, nil
 	}
-	err := inOrder(d.ctx, entries, trailersAhead, readTrailer, func(e Entry, t *Trailer) error {
-		for _, c := range t.chunksFrom(max(d.end, e.Start)) {
+	err := inOrder(ctx, entries, trailersAhead, readTrailer, func(e Entry, t *Trailer) error {
+		for _, c := range t.chunksFrom(max(from, e.Start)) {
 			if c.Start < e.End { // the object of a partial entry continues beyond it
 				chunks = append(chunks, entryChunk{c, e})
 			}
 		}
 		return nil
 	})
+	return chunks, err
+}
+
+func (d *download) appendEntries(entries []Entry) error {
+	chunks, err := d.m.bucket.chunksOf(d.ctx, d.from, entries, d.end)
 	if err != nil {
 		return err
 	}
@@ -250,11 +356,18 @@ func (d *download) readChunk(ctx context.Context, c entryChunk) (*bytes.Buffer, 
 			return nil, err
 		}
 	}
+	return d.m.bucket.readChunk(ctx, d.from, c)
+}
+
+// readChunk downloads a chunk into a buffer from chunkBuffers.
+func (b Bucket) readChunk(ctx context.Context, id kafka.TopicIDPartition, c entryChunk) (*bytes.Buffer, error) {
 	data := chunkBuffers.Get().(*bytes.Buffer)
 	data.Reset()
 	data.Grow(int(min(max(c.Size, 0), MaxDocumentBytes)))
-	err := d.m.bucket.Chunk(ctx, d.from, c.entry, c.Chunk, data)
-	return data, d.asDamage(err, c.entry, offsetRange{c.Start, c.End})
+	if err := b.Chunk(ctx, id, c.entry, c.Chunk, data); err != nil {
+		return nil, unreadableError{asDamage(err, c.entry, offsetRange{c.Start, c.End}), err}
+	}
+	return data, nil
 }
 
 // appendChunk appends the batches of a chunk that belong to the restored log.
@@ -272,9 +385,6 @@ func (d *download) appendChunk(c entryChunk, data []byte) error {
 		}
 		if b.BaseOffset() >= c.entry.End {
 			break
-		}
-		if d.source.UntilMs > 0 && b.MaxTimestamp() > d.source.UntilMs {
-			return cmp.Or(d.append(data[from:to]), errLaterRecord)
 		}
 		// A log that is not compacted has no gaps. Those of records that were given up would look like a lost segment.
 		hasGap := b.BaseOffset() > d.end && !d.manifest.Compacted
@@ -378,10 +488,13 @@ func (d *download) endTransactions(local localLog) error {
 }
 
 // committedAt returns the producers, by their IDs in this log, whose transaction is open at the offset end and is known
-// to have been committed later. Any other is aborted, so that no aborted record can become visible.
+// to commit. Any other is aborted, so that no aborted record can become visible.
 func (d *download) committedAt(end int64) (producers []int64, err error) {
-	if d.source.UntilMs > 0 {
-		return nil, nil // none of them was committed yet at that time
+	if d.position != nil {
+		for _, id := range d.source.Committed {
+			producers = append(producers, d.restoredID(id))
+		}
+		return producers, nil
 	}
 	m := d.manifest
 	if m == nil {

@@ -24,7 +24,7 @@ func (w *worker) prepareToLead() error {
 	if err != nil {
 		return err
 	}
-	// Only stable records are uploaded, so a transaction that began in the remote tier is complete.
+	// Only stable records are deleted locally, so a transaction that began in the remote tier is probably complete.
 	open, err := w.openBelow(local.localStart)
 	if err != nil {
 		return err
@@ -199,7 +199,7 @@ func (w *worker) completeManifest(m *Manifest) error {
 		return err
 	}
 	m.KeepBelowEpoch = max(m.KeepBelowEpoch, w.role.LeaderEpoch) // what was left out may still be an only copy
-	return m.paginate(w.put)
+	return nil
 }
 
 // startAfter replaces the local log with an empty one at the end of m.
@@ -233,6 +233,7 @@ func (w *worker) startAfter(m *Manifest, local localLog) (err error) {
 	if err != nil {
 		return err
 	}
+	w.wait.continued = true
 	w.record(events.RemoteLogContinued, offsetRange{local.end, remote.End}, "the new leader did not have these offsets")
 	return nil
 }
@@ -243,12 +244,20 @@ func (w *worker) completeTransactions(m *Manifest) error {
 		// The source has the markers, at their offsets. One that was appended here would take the offset of its next record.
 		return nil
 	}
+	lastEpoch, _ := m.remote().Epochs.Latest()
+	if source := w.topicConfig().Restore; source.Active() && lastEpoch.Epoch < source.LeaderEpoch {
+		// The restore point decides these transactions, and not what became of them later; see download.endTransactions.
+		return nil
+	}
 	open, err := w.openBelow(m.End())
 	if err != nil || len(open) == 0 || m.empty() {
 		return err
 	}
-	// Leading without the markers would hold the last stable offset back for ever.
-	w.wait.log = knownIncomplete
+	if !w.InPoints() {
+		// Without backup only stable records are uploaded, so the markers were lost. Leading without them would hold the
+		// last stable offset back for ever.
+		w.wait.log = knownIncomplete
+	}
 	state, err := w.m.bucket.stateFrom(w.ctx, w.id, m, m.End())
 	if err != nil {
 		return err
@@ -257,6 +266,11 @@ func (w *worker) completeTransactions(m *Manifest) error {
 		for _, marker := range state.markers() {
 			if !slices.Contains(open, marker.ProducerID) {
 				continue // the log already has this marker
+			}
+			if state.isUndecided(marker.ProducerID) && !w.wait.continued {
+				// After a plain restart the transaction is still in progress, and its coordinator will end it. Only a replica
+				// that lacked uploaded records has lost the rest of the transaction.
+				continue
 			}
 			batch := record.NewEndTxnBatch(marker, w.m.o.Now().UnixMilli())
 			_, err := l.AppendAsLeader(batch, w.role.LeaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator})

@@ -19,6 +19,9 @@ func (w *worker) lead() error {
 	if err := w.m.defineTopic(w.ctx, w.id.TopicID); err != nil {
 		return err
 	}
+	if err := w.noticeRepairs(); err != nil {
+		return err
+	}
 	if !w.hasClaim() {
 		if err := w.claim(); err != nil {
 			return err
@@ -31,9 +34,10 @@ func (w *worker) lead() error {
 	}
 	// None of these may stop uploads by failing, as it does if an object is damaged or the store denies deletions.
 	damageErr := w.recheckDamage()
-	var expireErr, offloadErr, garbageErr error
+	var captureErr, expireErr, offloadErr, garbageErr error
 	var uploaded *log.Sealed
 	for w.hasClaim() {
+		w.runUnlessFailed(w.uploadCaptures, &captureErr)
 		w.runUnlessFailed(w.expire, &expireErr)
 		w.runUnlessFailed(w.offloadOrRepair, &offloadErr)
 		w.runUnlessFailed(w.collectGarbage, &garbageErr)
@@ -46,10 +50,10 @@ func (w *worker) lead() error {
 			err = w.copyIfDue()
 		}
 		if err != nil || uploaded == nil {
-			return errors.Join(err, damageErr, expireErr, offloadErr, garbageErr, w.checkAfter(offloadErr))
+			return errors.Join(err, damageErr, captureErr, expireErr, offloadErr, garbageErr, w.checkAfter(offloadErr))
 		}
 	}
-	return errors.Join(damageErr, expireErr, offloadErr, garbageErr)
+	return errors.Join(damageErr, captureErr, expireErr, offloadErr, garbageErr)
 }
 
 // runUnlessFailed runs a step of lead and keeps its error in failure. A step that has failed is left out for the rest
@@ -77,6 +81,13 @@ func (w *worker) owner() Owner { return Owner{w.m.Settings().Incarnation, w.role
 // A caller reports lost or damaged records before the call. After a lost response or a crash, the next attempt finds
 // nothing left to change, and nobody would learn of them. The price is a report too many if the write fails.
 func (w *worker) commit(next *Manifest) error {
+	// A failure here leaves the claim intact, so that a full bucket does not keep the leader from deleting objects.
+	if err := w.keepHistory(next); err != nil {
+		return err
+	}
+	if err := next.paginate(w.put); err != nil {
+		return err
+	}
 	w.dropClaim() // until the write is known to have succeeded
 	next.MaxEnd = max(next.MaxEnd, next.End())
 	if w.role.Duty == Leading {
@@ -176,6 +187,9 @@ func (w *worker) expire() error {
 	if next.LogStart == w.owned.LogStart {
 		return pageErr // nothing has expired, and an idle partition must not cost a write per round
 	}
+	if w.hasCaptures() {
+		return pageErr // a restore point may still need a manifest with the previous log start offset
+	}
 	return errors.Join(pageErr, w.commit(next))
 }
 
@@ -191,6 +205,10 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 	_, v, err := w.view()
 	if err != nil {
 		return nil, err
+	}
+	if w.hasCaptures() {
+		v.Release()
+		return nil, nil // the restore point comes first, and its upload starts another round
 	}
 	if v.LogStartOffset > w.owned.LogStart {
 		// DeleteRecords has raised the offset since expire ran, perhaps beyond the remote end. An upload from there
@@ -212,9 +230,6 @@ func (w *worker) upload(previous *log.Sealed) (*log.Sealed, error) {
 	next := w.owned.next()
 	next.add(object.entry, sealed.Epochs)
 	next.MaxProducerID = max(next.MaxProducerID, object.maxProducerID)
-	if err := next.paginate(w.put); err != nil {
-		return nil, err
-	}
 	return sealed, w.commit(next)
 }
 

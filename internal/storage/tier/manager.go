@@ -44,6 +44,8 @@ type Settings struct {
 	Grace log.Grace
 	// BackupInterval is remote.log.backup.interval.ms, or 0 if backup is off.
 	BackupInterval time.Duration
+	// BackupRetention is the remote.log.backup.retention.ms of a topic without an override.
+	BackupRetention time.Duration
 }
 
 // Options configure a Manager. All fields but ReadOnly and Ledger are required.
@@ -94,7 +96,8 @@ type Manager struct {
 	deleted      chan struct{} // signals new entries in deletions, or a new grace period
 	reconfigured chan struct{} // signals a new backup interval
 
-	admission admission
+	admission   admission
+	knownPoints pointCache
 	// emptyClusterWait is why applications wait for as long as the cluster is empty, or nil; see LookForBackup.
 	emptyClusterWait atomic.Pointer[string]
 
@@ -120,6 +123,7 @@ func New(o Options) *Manager {
 		probeErr: errors.New("the store has not responded to the probe yet"),
 	}
 	m.admission.turn = make(slots, 1)
+	m.knownPoints.turn = make(slots, 1)
 	m.bucket = Bucket{m.meter, o.Bucket.ClusterID}
 	m.ctx, m.cancel = context.WithCancel(context.Background())
 	m.image.Store(metadata.EmptyImage())
@@ -178,6 +182,9 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		if now := m.Settings(); now.Grace != before.Grace || now.Incarnation != before.Incarnation {
 			// Either decides what is done with a deletion marker, and the next check may be OrphanInterval away.
 			defer m.wakeDeletions() // after the image is stored
+		}
+		if img.ClusterState().RetentionPausedUntil != previous.ClusterState().RetentionPausedUntil {
+			defer m.wakeDeletions() // the backups of deleted topics are kept during the pause
 		}
 		if m.Settings().BackupInterval != before.BackupInterval {
 			defer signal(m.reconfigured)

@@ -49,6 +49,9 @@ type Entry struct {
 	Partial bool `json:"partial,omitempty"`
 	// Version is the object's version after its upload to a VersionedStore, and otherwise Absent.
 	Version Version `json:"version,omitempty"`
+	// NeedsEnd is set if compaction may have removed records from the entry because of later ones below this offset. A
+	// restore that has the entry must not end earlier.
+	NeedsEnd int64 `json:"needsEnd,omitempty"`
 }
 
 // Lost reports whether the entry stands for records that an unclean election or an operator gave up. Consumers skip
@@ -135,9 +138,17 @@ type Manifest struct {
 	Discarded []Discarded `json:"discarded,omitempty"`
 	// KeepLocal is an operator's decision that the next claim may replace the records that the leader does not have.
 	KeepLocal bool `json:"keepLocal,omitempty"`
-	// CompleteAt is a time before which the remote log has every record and deletion (Unix ms), or 0. Only backup sets
-	// it. An idle partition is complete for longer; see Bucket.RecoveryPoints.
-	CompleteAt int64 `json:"completeAt,omitempty"`
+	// HistorySince is when the oldest saved manifest was replaced (Unix ms), or 0 if none is known; see history.go.
+	HistorySince int64 `json:"historySince,omitempty"`
+	// Abandoned has the damaged objects that a repair has replaced or given up, while saved manifests refer to them.
+	Abandoned []string `json:"abandoned,omitempty"`
+	// AbortedByRestore has the transactions that a restore has aborted, whatever the trailers say about them. Last is the
+	// offset at which the restored log ended.
+	AbortedByRestore []AbortedTxn `json:"abortedByRestore,omitempty"`
+	// RewrittenAt is when objects were last replaced to remove records that the log no longer has (Unix ms). ReliedTo is
+	// the log.View.ReliedTo of that time.
+	RewrittenAt int64 `json:"rewrittenAt,omitempty"`
+	ReliedTo    int64 `json:"reliedTo,omitempty"`
 	// Compacted is set for the backup of a compacted log. Removal is that of the log from which it was last rewritten.
 	Compacted bool        `json:"compacted,omitempty"`
 	Removal   log.Removal `json:"removal,omitzero"`
@@ -225,6 +236,7 @@ func summarize(entries []Entry) Entry {
 		s.Partial = s.Partial || e.Partial
 		s.MaxTimestamp = max(s.MaxTimestamp, e.MaxTimestamp)
 		s.Uploaded = max(s.Uploaded, e.Uploaded)
+		s.NeedsEnd = max(s.NeedsEnd, e.NeedsEnd)
 	}
 	return s
 }
@@ -251,6 +263,8 @@ func (m *Manifest) next() *Manifest {
 	n.Pending = slices.Clone(m.Pending)
 	n.Damaged = slices.Clone(m.Damaged)
 	n.Discarded = slices.Clone(m.Discarded)
+	n.Abandoned = slices.Clone(m.Abandoned)
+	n.AbortedByRestore = slices.Clone(m.AbortedByRestore)
 	return &n
 }
 
@@ -279,6 +293,20 @@ func (m *Manifest) release(due int64, entries ...Entry) {
 		}
 		if !e.Lost() {
 			m.Pending = append(m.Pending, Deletion{e.Object, due})
+		}
+	}
+}
+
+// hasReleased reports whether an object is scheduled for deletion.
+func (m *Manifest) hasReleased(object string) bool {
+	return slices.ContainsFunc(m.Pending, func(d Deletion) bool { return d.Object == object })
+}
+
+// abandon records that the objects of the damage are no longer expected to be readable.
+func (m *Manifest) abandon(damage []Damage) {
+	for _, d := range damage {
+		if d.Object != "" && !slices.Contains(m.Abandoned, d.Object) {
+			m.Abandoned = append(m.Abandoned, d.Object)
 		}
 	}
 }
@@ -334,6 +362,9 @@ func (m *Manifest) trim() {
 	r := m.remote()
 	m.Epochs = r.Epochs.Range(r.Start, r.End).Entries()
 	m.Damaged = slices.DeleteFunc(m.Damaged, func(d Damage) bool { return d.To <= r.Start || d.From >= r.End })
+	m.AbortedByRestore = slices.DeleteFunc(m.AbortedByRestore, func(t AbortedTxn) bool {
+		return t.Last <= r.Start || t.First >= r.End
+	})
 	if r.Start == r.End {
 		m.Producers = nil
 	}
@@ -383,6 +414,7 @@ func (m *Manifest) clear(start, due int64) {
 	m.Epochs = nil
 	m.Producers = nil
 	m.Damaged = nil
+	m.AbortedByRestore = nil
 }
 
 // offsetRange is the offsets [from, to).

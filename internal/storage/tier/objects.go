@@ -71,11 +71,10 @@ type foundObject struct {
 	uploader      int32
 	epochs        leaderepoch.Cache
 	maxProducerID int64
-	needsEnd      int64 // Trailer.NeedsEnd
 }
 
 // isOfCompactedBackup reports whether o was uploaded for the backup of a compacted log.
-func (o foundObject) isOfCompactedBackup() bool { return o.needsEnd > 0 }
+func (o foundObject) isOfCompactedBackup() bool { return o.NeedsEnd > 0 }
 
 // everySegment makes readObjects read all objects.
 func everySegment(segmentName) bool { return true }
@@ -120,7 +119,7 @@ func (b Bucket) readObject(
 		return found, fmt.Errorf("%s: %w: its trailer does not match its name", o.Key, ErrCorrupt)
 	}
 	found.Start, found.End = t.Start, t.End
-	found.needsEnd = t.NeedsEnd
+	found.NeedsEnd = t.NeedsEnd
 	found.Uploaded = o.Modified.UnixMilli()
 	for _, c := range t.Chunks {
 		found.MaxTimestamp = max(found.MaxTimestamp, c.MaxTimestamp)
@@ -254,7 +253,7 @@ func withoutInterruptedUploads(objects []foundObject) []foundObject {
 	kept := slices.Clone(objects)
 	for len(kept) > 0 {
 		end, before := lastOf(kept).End, len(kept)
-		kept = slices.DeleteFunc(kept, func(o foundObject) bool { return o.needsEnd > end })
+		kept = slices.DeleteFunc(kept, func(o foundObject) bool { return o.NeedsEnd > end })
 		if len(kept) == before {
 			break // otherwise the copy may have become shorter, and too short for further objects
 		}
@@ -294,6 +293,16 @@ func rebuiltManifest(listed listing, readable []foundObject, logStart int64) *Ma
 		m.Owner.LeaderEpoch = max(m.Owner.LeaderEpoch, s.uploader)
 		if i == 0 && logStart < 0 {
 			m.LogStart = s.start
+		}
+	}
+	if saved := listed.savedManifests(); len(saved) > 0 {
+		m.HistorySince = saved[0].replacedAt
+		last := slices.MaxFunc(saved, func(a, b savedManifest) int {
+			return cmp.Or(cmp.Compare(a.leaderEpoch, b.leaderEpoch), cmp.Compare(a.replacedAt, b.replacedAt))
+		})
+		if logStart < 0 {
+			// The oldest objects belong to the history. They would bring back days of deleted records.
+			m.LogStart = last.nextLogStart
 		}
 	}
 	// The choice among the objects is a guess, so those that it leaves out are not garbage.
@@ -356,9 +365,13 @@ type contents struct {
 
 // contents reads every page of m.
 func (b Bucket) contents(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) (contents, error) {
+	return m.contents(func(page Entry) ([]Entry, error) { return b.Page(ctx, p, page) })
+}
+
+func (m *Manifest) contents(read pageReader) (contents, error) {
 	c := contents{objects: map[string]bool{}}
 	for _, page := range m.Pages {
-		entries, err := b.Page(ctx, p, page)
+		entries, err := read(page)
 		if damaged(err) {
 			c.unreadable = append(c.unreadable, page.damage(err))
 		} else if err != nil {

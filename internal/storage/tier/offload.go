@@ -52,7 +52,9 @@ func (w *worker) offloadOldest(m *Manifest, limit int64) (deleted bool, err erro
 	// The backup of a log that was compacted before it was tiered is about to be discarded.
 	uploaded := m.LogStart <= v.LogStartOffset && segment.to <= common && !m.Compacted
 	due := !segment.empty() && segment.to <= limit
-	if !due || !uploaded {
+	// A backup also uploads the records of open transactions. Those stay on the disk until their outcome is known.
+	stable := segment.to <= v.LastStableOffset
+	if !due || !uploaded || !stable {
 		return false, nil
 	}
 	// Another cluster could delete the objects at any time.

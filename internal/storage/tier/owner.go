@@ -78,6 +78,8 @@ type clusterOwner struct {
 	// Rivals has two processes that ran with one broker ID at the same time. Neither can prove that it is the original,
 	// so nobody may write.
 	Rivals []Writer `json:"rivals,omitempty"`
+	// Repairs counts the manifests that `stele tier repair` has changed. It makes idle leaders read theirs again.
+	Repairs int64 `json:"repairs,omitempty"`
 }
 
 // resolveAdvice ends the message of every conflict that only an operator can decide.
@@ -239,6 +241,8 @@ type ownerCheck struct {
 	// losses counts the times that the document has lost this process's signature. The store was then emptied or put
 	// back, so anything else may be gone too.
 	losses int
+	// repairs is clusterOwner.Repairs.
+	repairs int64
 }
 
 func (a *admission) current() ownerCheck {
@@ -340,6 +344,7 @@ func (m *Manager) signOwner(check *ownerCheck) error {
 		}
 	}
 	check.verdict, check.refused = verdict, owner.Refused
+	check.repairs = owner.Repairs
 	if signedAgain := changed && verdict == nil && check.signed != nil; signedAgain {
 		check.losses++
 	}

@@ -3,7 +3,9 @@ package tier
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -22,8 +24,13 @@ type TopicConfig struct {
 	LocalRetentionMs, LocalRetentionBytes int64
 	// CopyLagMs and CopyLagBytes delay the upload of a segment until it reaches either limit (KIP-1241).
 	CopyLagMs, CopyLagBytes int64
-	// BackupInterval is the recovery point to keep, or 0 if the topic is not backed up.
+	// BackupInterval is the longest time between two uploads, or 0 if the topic is not backed up.
 	BackupInterval time.Duration
+	// BackupRetention is how long saved manifests are kept. It also applies after backup was turned off.
+	BackupRetention time.Duration
+	// OnlyForPoints is set for a coordinator's topic in a cluster without backup. The topic is uploaded only when it is
+	// captured, which happens if the cluster has tiered topics.
+	OnlyForPoints bool
 	// BackupDeclined is set if the cluster is backed up, and the topic has opted out.
 	BackupDeclined bool
 	// Restore is zero unless the topic is being restored from a backup.
@@ -33,11 +40,14 @@ type TopicConfig struct {
 // UsesStore reports whether a replica with these settings needs a Partition. Tiering or backup may have been disabled
 // while its broker was down, with remote records left to delete.
 func (c TopicConfig) UsesStore() bool {
-	return c.uploads() || c.DeleteOnDisable || c.BackupDeclined || c.Restore.Active()
+	return c.uploads() || c.OnlyForPoints || c.DeleteOnDisable || c.BackupDeclined || c.Restore.Active()
 }
 
 // uploads reports whether the topic is tiered or backed up.
 func (c TopicConfig) uploads() bool { return c.Enabled || c.BackupInterval > 0 }
+
+// inPoints reports whether restore points include the topic.
+func (c TopicConfig) inPoints() bool { return c.BackupInterval > 0 || c.OnlyForPoints }
 
 // reported reports whether operators are told about the partition's remote log.
 func (c TopicConfig) reported() bool { return c.uploads() || c.Restore.Active() }
@@ -90,6 +100,7 @@ type Partition struct {
 	replica Replica
 	cancel  context.CancelFunc
 	poked   chan struct{}
+	removed atomic.Bool
 
 	mu        sync.Mutex
 	config    TopicConfig
@@ -102,7 +113,9 @@ type Partition struct {
 	problem   *Problem // the conflict or damage that the rounds have met since the last successful one
 	suspects  []Damage // see suspect
 	chunkEnds recentEnds
-	recovery  recoveryState
+	// captures has those that have not ended, oldest first. wasCaptured is set from the first one on.
+	captures    []*Capture
+	wasCaptured bool
 	// electedUncleanly is set from NoteUncleanElection until the replica follows again.
 	electedUncleanly bool
 	storedRewinds    int // see StoredRewinds
@@ -119,8 +132,20 @@ func (m *Manager) Add(topic string, id kafka.TopicIDPartition, c TopicConfig, re
 	m.mu.Lock()
 	m.partitions[p] = true
 	m.mu.Unlock()
-	m.spawn(func() { p.run(ctx) })
+	m.spawn(func() {
+		p.run(ctx)
+		p.abandonCaptures()
+	})
 	return p
+}
+
+// abandonCaptures fails the current and all later captures, because no goroutine is left to upload them.
+func (p *Partition) abandonCaptures() {
+	p.removed.Store(true)
+	p.mu.Lock()
+	captures := slices.Clone(p.captures)
+	p.mu.Unlock()
+	endCaptures(captures, ErrRoleChanged)
 }
 
 // Remove stops the background work without waiting for it. It deletes nothing.

@@ -29,6 +29,8 @@ type Query struct {
 	MinOneBatch   bool
 	// Client identifies the connection. Clients take turns when downloads have to wait.
 	Client uint64
+	// ReadUncommitted is set if the reader does not need Records.Aborted.
+	ReadUncommitted bool
 }
 
 // Records is the result of a read. It must be released, which invalidates Data.
@@ -75,7 +77,16 @@ func (p *Partition) Read(v *log.View, q Query) (*Records, error) {
 			q.Offset = result.Offset
 			// Beyond either end, the object may have the records of another history.
 			q.Bound = min(q.Bound, agreedEnd, entry.End)
-			return result, p.readChunk(result, q, locatedChunk{chunks[0], m, entry, trailer}, remoteOnlyEnd)
+			at := locatedChunk{chunks[0], m, entry, trailer}
+			aborted, err := p.abortedIn(v, q, at)
+			if err != nil {
+				return nil, err
+			}
+			err = p.readChunk(result, q, at, remoteOnlyEnd)
+			if result.Data.Length > 0 {
+				result.Aborted = aborted
+			}
+			return result, err
 		}
 		// The rest of the entry was compacted before the topic was tiered, or is lost. Consumers skip such offsets.
 		result.Offset = min(entry.End, remoteOnlyEnd)
@@ -144,7 +155,6 @@ func (p *Partition) readChunk(result *Records, q Query, at locatedChunk, aheadTo
 	}
 	result.chunk = chunk
 	result.Data = log.Data{File: chunk.file, Position: position, Length: length, FirstBatchSize: firstSize}
-	result.Aborted = at.trailer.abortedIn(offsetRange{q.Offset, min(at.End, q.Bound)})
 	if position+int64(length) == end {
 		result.progress = doneWithItem
 		p.mu.Lock()
@@ -154,15 +164,59 @@ func (p *Partition) readChunk(result *Records, q Query, at locatedChunk, aheadTo
 	return nil
 }
 
-// abortedIn returns the aborted transactions that overlap r, sorted by first offset.
-func (t *Trailer) abortedIn(r offsetRange) (aborted []log.AbortedTxn) {
-	for _, txn := range t.Aborted {
-		if txn.Last >= r.from && txn.First < r.to {
+// abortedIn returns the aborted transactions that overlap the part of a chunk that q reads, sorted by first offset.
+func (p *Partition) abortedIn(v *log.View, q Query, at locatedChunk) (aborted []log.AbortedTxn, err error) {
+	if q.ReadUncommitted {
+		return nil, nil
+	}
+	end := min(at.End, q.Bound)
+	for _, known := range [...][]AbortedTxn{at.trailer.Aborted, at.manifest.AbortedByRestore} {
+		for _, txn := range known {
+			if txn.Last >= q.Offset && txn.First < end {
+				aborted = append(aborted, log.AbortedTxn{ProducerID: txn.ProducerID, FirstOffset: txn.First})
+			}
+		}
+	}
+	for _, txn := range at.trailer.Undecided {
+		if txn.First >= end {
+			continue
+		}
+		wasAborted, err := p.abortedLater(v, txn.ProducerID, at.entry.End, reader{client: q.Client})
+		if err != nil {
+			return nil, err
+		}
+		if wasAborted {
 			aborted = append(aborted, log.AbortedTxn{ProducerID: txn.ProducerID, FirstOffset: txn.First})
 		}
 	}
 	slices.SortStableFunc(aborted, func(a, b log.AbortedTxn) int { return cmp.Compare(a.FirstOffset, b.FirstOffset) })
-	return aborted
+	return slices.Compact(aborted), nil
+}
+
+// abortedLater reports whether the transaction that a producer has open at the offset openAt was aborted. It follows the
+// transaction through the later trailers and into the local log. If the transaction is still open there, the last stable
+// offset keeps read_committed consumers from its records.
+func (p *Partition) abortedLater(v *log.View, producerID, openAt int64, by reader) (bool, error) {
+	for offset := openAt; offset < v.LocalLogStartOffset; {
+		m, _, err := p.covering(v, offset)
+		if err != nil {
+			return false, err
+		}
+		entry, trailer, err := p.segmentAt(m, offset, by)
+		if err != nil {
+			return false, err
+		}
+		// The marker may be among lost records. Taking the transaction for committed could then expose aborted records.
+		if entry.Lost() || abortedAt(trailer.Aborted, producerID, openAt) {
+			return true, nil
+		}
+		if !undecidedAt(trailer.Undecided, producerID, openAt) {
+			return false, nil
+		}
+		offset = entry.End
+	}
+	spanning := v.AbortedTxns(openAt, openAt)
+	return slices.ContainsFunc(spanning, func(txn log.AbortedTxn) bool { return txn.ProducerID == producerID }), nil
 }
 
 // readAhead starts the downloads of the chunks in [from, to), as far as their trailers are cached.
@@ -268,7 +322,9 @@ func (p *Partition) trailer(e Entry, by reader) (*Trailer, error) {
 }
 
 // retainedSize returns about the memory of a cached trailer and its cache entry.
-func retainedSize(t *Trailer) int64 { return int64(512 + 80*cap(t.Chunks) + 24*cap(t.Aborted)) }
+func retainedSize(t *Trailer) int64 {
+	return int64(512 + 80*cap(t.Chunks) + 24*cap(t.Aborted) + 16*cap(t.Undecided))
+}
 
 // pageBytes is about the memory of a decoded page.
 const pageBytes = pageEntries * 160

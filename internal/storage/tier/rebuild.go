@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -21,6 +20,8 @@ type State struct {
 	Replaced log.Disposal
 	// aborted has the aborted transactions among those open at Remote.End. It is nil if their outcomes are lost.
 	aborted []AbortedTxn
+	// undecided has those whose outcome was not known at the upload.
+	undecided []UndecidedTxn
 }
 
 // StateFrom reads the manifest and returns the state at the first segment boundary at or above offset. The caller must
@@ -93,6 +94,8 @@ func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Mani
 			return nil, err
 		}
 		s.aborted = append([]AbortedTxn{}, t.Aborted...) // not nil, even if it is empty
+		s.aborted = append(s.aborted, m.AbortedByRestore...)
+		s.undecided = t.Undecided
 		// An entry of a rebuilt manifest is also partial if only the start of its object has been deleted.
 		if !e.Partial || t.End == e.End {
 			s.Producers = t.Producers
@@ -104,18 +107,20 @@ func (b Bucket) stateFrom(ctx context.Context, p kafka.TopicIDPartition, m *Mani
 	return s, nil
 }
 
-// markers returns the markers of the transactions that are open at Remote.End. They were all completed, because only
-// stable records are uploaded, so their coordinators will not send the markers again.
+// isUndecided reports whether the transaction that a producer has open at Remote.End may still be in progress.
+func (s *State) isUndecided(producerID int64) bool {
+	return undecidedAt(s.undecided, producerID, s.Remote.End) && !abortedAt(s.aborted, producerID, s.Remote.End)
+}
+
+// markers returns a marker for each transaction that is open at Remote.End. It is an abort marker unless the transaction
+// is known to have been committed.
 func (s *State) markers() (all []record.EndTxnMarker) {
 	table, _ := producer.ParseSnapshot(s.Producers) // validated by stateFrom
 	for _, open := range table.Open {
 		writer := table.ByID[open.ProducerID]
-		// Committing a transaction whose outcome is lost could expose records that were aborted.
-		outcomeLost := s.aborted == nil
-		aborted := outcomeLost || slices.ContainsFunc(s.aborted, func(t AbortedTxn) bool {
-			// Compaction can remove a transaction's first records, so the two first offsets may differ.
-			return t.ProducerID == open.ProducerID && t.First < s.Remote.End && s.Remote.End <= t.Last
-		})
+		// Committing a transaction whose outcome is unknown could expose records that were aborted.
+		outcomeUnknown := s.aborted == nil || s.isUndecided(open.ProducerID)
+		aborted := outcomeUnknown || abortedAt(s.aborted, open.ProducerID, s.Remote.End)
 		all = append(all, record.EndTxnMarker{
 			Commit: !aborted, ProducerID: writer.ID, ProducerEpoch: writer.Epoch,
 			CoordinatorEpoch: max(writer.CoordinatorEpoch, 0), // it is -1 until the producer's first marker

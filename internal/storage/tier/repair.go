@@ -57,6 +57,10 @@ type Repaired struct {
 	Recovered []Range `json:"recovered"`
 	// GivenUp has the offsets that no object has. Consumers skip them, and they are not reused.
 	GivenUp []Range `json:"givenUp"`
+	// LeftToBrokers has the damaged offsets that were not given up because of RepairOptions.OnBrokers.
+	LeftToBrokers []Range `json:"leftToBrokers,omitempty"`
+	// GivenUpInHistory has the damaged objects that only earlier restore points need. Those points have a hole.
+	GivenUpInHistory []string `json:"givenUpInHistory,omitempty"`
 }
 
 // RepairOptions configure Bucket.Repair.
@@ -66,6 +70,9 @@ type RepairOptions struct {
 	// EndOffset, if it is beyond the last object, gives up the offsets up to it. The store cannot show that they are
 	// missing; a leader that had uploaded them reports it.
 	EndOffset int64
+	// OnBrokers has the offsets that the partition's leader has on its disk. An object that ends among them is not given
+	// up. It is listed as damaged, which makes the leader upload it again.
+	OnBrokers Range
 	// DryRun writes nothing.
 	DryRun bool
 	// Progress is called with the size of each object that was checked. It must not be nil.
@@ -97,12 +104,16 @@ func (b Bucket) repairOnce(ctx context.Context, p kafka.TopicIDPartition, o Repa
 	if err != nil {
 		return result, err
 	}
-	damage, _, err := b.findDamage(ctx, p, m, listed, o.Data, o.Progress)
+	damage, referenced, err := b.findDamage(ctx, p, m, listed, o.Data, o.Progress)
+	if err != nil {
+		return result, err
+	}
+	older, err := b.damageInHistory(ctx, p, referenced, listed, o.Data, o.Progress)
 	if err != nil {
 		return result, err
 	}
 	missingEnd := offsetRange{max(m.MaxEnd, m.End()), o.EndOffset}
-	intact := len(damage) == 0 && len(m.Damaged) == 0 && !result.Manifest && missingEnd.empty()
+	intact := len(damage)+len(older)+len(m.Damaged) == 0 && !result.Manifest && missingEnd.empty()
 	if intact {
 		return result, nil // a write would only make the leader claim the manifest again
 	}
@@ -117,8 +128,15 @@ func (b Bucket) repairOnce(ctx context.Context, p kafka.TopicIDPartition, o Repa
 	repairer := &repairer{
 		ctx: ctx, bucket: b, id: p, next: m, epochs: m.remote().Epochs, put: put, withoutOtherCopy: giveUp,
 	}
+	leftToBrokers, damage := o.splitDamage(damage)
 	if err := repairer.repair(damage); err != nil {
 		return result, err
+	}
+	for _, d := range leftToBrokers {
+		result.LeftToBrokers = appendRange(result.LeftToBrokers, offsetRange{d.From, d.To})
+	}
+	for _, d := range older {
+		result.GivenUpInHistory = append(result.GivenUpInHistory, d.Object)
 	}
 	for _, r := range repairer.repaired {
 		result.Recovered = appendRange(result.Recovered, r)
@@ -134,20 +152,45 @@ func (b Bucket) repairOnce(ctx context.Context, p kafka.TopicIDPartition, o Repa
 	if o.DryRun {
 		return result, nil
 	}
+	m.abandon(slices.Concat(repairer.replaced, older))
+	m.Damaged = leftToBrokers[:min(len(leftToBrokers), maxDamage)]
+	return result, b.commitRepair(ctx, p, m, version, put)
+}
+
+// splitDamage separates the damage that the leader can repair from the rest.
+func (o RepairOptions) splitDamage(damage []Damage) (onBrokers, rest []Damage) {
+	for _, d := range damage {
+		if o.OnBrokers.From < d.To && d.To <= o.OnBrokers.To {
+			onBrokers = append(onBrokers, d)
+		} else {
+			rest = append(rest, d)
+		}
+	}
+	return onBrokers, rest
+}
+
+// commitRepair replaces the manifest that has the given version with m, and tells the leaders.
+func (b Bucket) commitRepair(ctx context.Context, p kafka.TopicIDPartition, m *Manifest, version Version, put putFunc) error {
 	if err := b.keepLastProducers(ctx, p, m); err != nil {
-		return result, err
+		return err
 	}
 	if err := m.paginate(put); err != nil {
-		return result, err
+		return err
 	}
-	m.Damaged = nil
 	// The objects that were given up may be partly readable, so the audit must leave them to the operator.
 	m.KeepBelowEpoch = max(m.KeepBelowEpoch, m.Owner.LeaderEpoch+1)
+	// A leader that could not be asked may have the records that were given up. Its audit uploads them again.
+	m.requestAudit()
 	if err := m.check(); err != nil {
-		return result, fmt.Errorf("refusing to write an invalid manifest: %w", err)
+		return fmt.Errorf("refusing to write an invalid manifest: %w", err)
 	}
-	_, err = b.Write(ctx, b.Key(p, manifestName), m, version)
-	return result, err
+	if _, err := b.Write(ctx, b.Key(p, manifestName), m, version); err != nil {
+		return err
+	}
+	return b.changeOwner(ctx, func(owner *clusterOwner) error {
+		owner.Repairs++
+		return nil
+	})
 }
 
 // manifestToRepair returns a copy of the manifest that covers all objects, and the version that it replaces.
@@ -207,7 +250,7 @@ func (b Bucket) keepLastProducers(ctx context.Context, p kafka.TopicIDPartition,
 	// If no object is complete, a leader continues without producer state. Without any snapshot it could not continue.
 	m.Producers = producer.FormatSnapshot(&producer.Table{})
 	for _, e := range slices.Backward(m.Entries) {
-		if e.Partial {
+		if e.Partial || slices.ContainsFunc(m.Damaged, e.overlaps) {
 			continue
 		}
 		t, err := b.Trailer(ctx, p, e)

@@ -33,6 +33,8 @@ type repairer struct {
 	// repaired and missing are the result: the offsets that are readable again, and those that have no copy.
 	repaired []offsetRange
 	missing  []Damage
+	// replaced has the damaged objects to which the manifest no longer refers.
+	replaced []Damage
 }
 
 // lossPolicy is the treatment of offsets of which no intact copy is found.
@@ -81,6 +83,7 @@ func (m *repairer) repairPage(page Entry, damage []Damage) (entries []Entry, cha
 	} else if !damaged(err) {
 		return nil, false, err
 	}
+	m.replaced = append(m.replaced, page.damage(err))
 	// The page's objects are probably intact. Nothing references them now, so they are found among the spare ones.
 	entries, err = m.replace(missingEntry(page.offsets()), "no object has them, and the page that named it is damaged")
 	return entries, true, err
@@ -108,6 +111,7 @@ func (m *repairer) repairEntries(entries []Entry, damage []Damage) (repaired []E
 		stillReferenced := slices.ContainsFunc(replacement, func(r Entry) bool { return r.Object == e.Object })
 		if !stillReferenced {
 			m.release(e)
+			m.replaced = append(m.replaced, damage[i])
 		}
 		repaired = append(repaired, replacement...)
 	}
@@ -136,7 +140,7 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 		return nil, err
 	}
 	var entries []Entry
-	for _, found := range chain(m.spare, r, m.epochs) {
+	for _, found := range chain(m.substitutesFor(e), r, m.epochs) {
 		if found.Lost() { // no spare object has these offsets
 			entries = append(entries, m.withoutCopy(e, found.offsets(), cause))
 			continue
@@ -148,6 +152,16 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 		entries = append(entries, found.Entry)
 	}
 	return append(entries, uploaded...), nil
+}
+
+// substitutesFor returns the spare objects that may take the place of e. The history of a compacted log has several
+// copies of the same offsets. An older one may have a value whose tombstone the other entries lack, and a newer one may
+// lack a value whose successor is beyond the end of the manifest.
+func (m *repairer) substitutesFor(e Entry) []foundObject {
+	return slices.DeleteFunc(slices.Clone(m.spare), func(o foundObject) bool {
+		ofOtherCopy := m.next.Compacted && !e.isPlaceholder() && o.NeedsEnd != e.NeedsEnd
+		return ofOtherCopy || o.NeedsEnd > m.next.End()
+	})
 }
 
 // withoutCopy returns the entry for the offsets r of e, of which no other copy exists.

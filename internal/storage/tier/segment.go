@@ -5,6 +5,7 @@ import (
 	"hash"
 	"hash/crc32"
 	"io"
+	"slices"
 	"sort"
 
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -12,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/storage/history"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/internal/storage/log"
+	"github.com/stelelog/stele/internal/storage/producer"
 )
 
 // A segment object is the segment's batches, unchanged, then the encoded Trailer, then the trailer's size in 8 bytes,
@@ -31,8 +33,11 @@ type Trailer struct {
 	Chunks []Chunk             `json:"chunks"`
 	Epochs []leaderepoch.Entry `json:"epochs"`
 	// Aborted has every aborted transaction that overlaps the object, even if its marker is in a later segment. Any
-	// other transaction in the object was committed.
+	// other transaction in the object was committed, unless it is Undecided.
 	Aborted []AbortedTxn `json:"aborted,omitempty"`
+	// Undecided has the transactions that are open at End, and whose outcome was not known at the upload. Only a backup
+	// uploads such records. A later trailer or the local log has the outcome.
+	Undecided []UndecidedTxn `json:"undecided,omitempty"`
 	// Producers is the producer snapshot at End, in Kafka's format.
 	Producers []byte `json:"producers"`
 	// Compacted is set if the log was compacted before it was tiered. Other replicas may then have more records.
@@ -62,6 +67,36 @@ type AbortedTxn struct {
 	Last       int64 `json:"last"`
 }
 
+// UndecidedTxn is a transaction without a marker, whose first record has the offset First.
+type UndecidedTxn struct {
+	ProducerID int64 `json:"producerId"`
+	First      int64 `json:"first"`
+}
+
+// abortedAt reports whether aborted has the transaction that a producer has open at an offset. Compaction can remove a
+// transaction's first records, so its first offset does not identify it.
+func abortedAt(aborted []AbortedTxn, producerID, offset int64) bool {
+	return slices.ContainsFunc(aborted, func(t AbortedTxn) bool {
+		return t.ProducerID == producerID && t.First < offset && offset <= t.Last
+	})
+}
+
+// undecidedAt is abortedAt for the undecided transactions of an object that ends at or above offset.
+func undecidedAt(undecided []UndecidedTxn, producerID, offset int64) bool {
+	return slices.ContainsFunc(undecided, func(t UndecidedTxn) bool { return t.ProducerID == producerID && t.First < offset })
+}
+
+// listUndecided sets Undecided for an object that ends above the last stable offset.
+func (t *Trailer) listUndecided() error {
+	table, err := producer.ParseSnapshot(t.Producers)
+	for _, open := range table.Open {
+		if !abortedAt(t.Aborted, open.ProducerID, t.End) {
+			t.Undecided = append(t.Undecided, UndecidedTxn{open.ProducerID, open.First})
+		}
+	}
+	return err
+}
+
 // chunksFrom returns the chunks that end above offset.
 func (t *Trailer) chunksFrom(offset int64) []Chunk {
 	return t.Chunks[sort.Search(len(t.Chunks), func(i int) bool { return t.Chunks[i].End > offset }):]
@@ -88,8 +123,18 @@ func buildSegment(s *log.Sealed, needsEnd int64) (*segmentObject, error) {
 	for _, a := range s.Aborted {
 		t.Aborted = append(t.Aborted, AbortedTxn{a.ProducerID, a.FirstOffset, a.LastOffset})
 	}
+	if !s.Stable {
+		if err := t.listUndecided(); err != nil {
+			return nil, err
+		}
+	}
 	object := &segmentObject{entry: Entry{Start: s.Start, End: s.End, MaxTimestamp: -1}, maxProducerID: -1}
 	entry, body := &object.entry, &object.body
+	entry.NeedsEnd = needsEnd
+	if s.Start < s.ReliedTo {
+		// This also covers a log that was compacted before it was tiered.
+		entry.NeedsEnd = max(needsEnd, s.ReliedTo)
+	}
 	err := s.Scan(func(b record.Batch) {
 		// A chunk ends only between batches, so that each can be served by itself.
 		if n := len(t.Chunks); n == 0 || t.Chunks[n-1].Size >= chunkSize {

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"maps"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
@@ -29,7 +30,8 @@ type storedDefinition struct {
 // sameAs ignores the metadata offset. The replication factor varies during a reassignment, so it is ignored too.
 func (t *TopicDefinition) sameAs(o *TopicDefinition) bool {
 	return t.Name == o.Name && t.Partitions == o.Partitions && t.Incarnation == o.Incarnation &&
-		t.Defaults == o.Defaults && t.BackedUp == o.BackedUp && maps.Equal(t.Configs, o.Configs)
+		t.Defaults == o.Defaults && t.BackedUp == o.BackedUp && t.BackupRetentionMs == o.BackupRetentionMs &&
+		maps.Equal(t.Configs, o.Configs)
 }
 
 // defineTopic stores the current definition of a topic, unless the store has the same or a newer one.
@@ -54,7 +56,8 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 		ID: id, Name: topic.Name, Partitions: int32(topic.NumPartitions()), Incarnation: m.Settings().Incarnation,
 		Configs:        img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name}),
 		MetadataOffset: img.Offset(), Defaults: m.Settings().Retention,
-		BackedUp: m.Settings().BackupInterval > 0 && img.BackupAllowed(topic.Name),
+		BackedUp:          m.Settings().BackupInterval > 0 && img.BackupAllowed(topic.Name),
+		BackupRetentionMs: m.Settings().BackupRetentionOf(img, topic.Name).Milliseconds(),
 	}
 	if stored.sameAs(&want) {
 		return nil // every round of every partition comes here, and must not cost a request
@@ -68,6 +71,19 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 	}
 	stored.TopicDefinition = want
 	return nil
+}
+
+// BackupRetentionOf returns the effective remote.log.backup.retention.ms of a topic in img, or 0 if backup is off.
+func (s Settings) BackupRetentionOf(img *metadata.Image, topic string) time.Duration {
+	if s.BackupInterval == 0 {
+		return 0
+	}
+	resource := metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic}
+	override, _ := img.ConfigValue(resource, "remote.log.backup.retention.ms")
+	if ms, err := strconv.ParseInt(strings.TrimSpace(override), 10, 64); err == nil {
+		return saturate.Millis(ms)
+	}
+	return s.BackupRetention
 }
 
 // storeDefinition writes want, unless the store has an intact definition that is the same or newer.
@@ -103,7 +119,7 @@ func (m *Manager) forgetDefinition(id kafka.UUID) {
 
 // A topic's objects are deleted only after a broker has seen the topic disappear from its metadata. Absence from the
 // metadata is not enough: a cluster that lost all its disks has no topics, and must leave the store intact. The broker
-// writes a marker, and the objects stay until the grace period that starts with it has ended.
+// writes a marker, and the objects stay for the backup's retention from then on, or without backup for the grace period.
 
 // topicDeleted queues the deletion of a topic's objects. Every broker does, so that any one can finish it.
 func (m *Manager) topicDeleted(id kafka.UUID) {
@@ -195,15 +211,19 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, 
 	wait = m.o.OrphanInterval
 	var kept []log.Discarded
 	for _, id := range marked {
-		waiting, failure := m.applyMarker(ctx, id)
+		waiting, due, failure := m.applyMarker(ctx, id)
 		err = errors.Join(err, failure) // one topic must not hold up the others
 		if waiting == nil {
 			continue
 		}
-		// The next call comes when the first grace period ends.
-		left := m.Settings().Grace.End(waiting.Time) - m.o.Now().UnixMilli()
-		if !m.image.Load().Restorable(id) { // otherwise it comes when the controller has forgotten the topic
-			wait = min(wait, saturate.Millis(max(left, 1)))
+		now := m.o.Now().UnixMilli()
+		restorable := m.image.Load().Restorable(id)
+		if !restorable { // otherwise the next call comes when the controller has forgotten the topic
+			wait = min(wait, saturate.Millis(max(due-now, 1)))
+		}
+		onlyInHistory := !restorable && failure == nil && now >= m.Settings().Grace.End(waiting.Time)
+		if onlyInHistory {
+			continue // `stele discarded purge` does not remove it, so it is not listed there
 		}
 		kept = append(kept, log.Discarded{
 			Topic: waiting.Name, Partition: -1, Bytes: -1, Time: waiting.Time, Cause: "the topic was deleted",
@@ -216,8 +236,9 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, 
 	return wait, err
 }
 
-// applyMarker removes the objects of a marked topic if that is due. Until they are gone, it returns the marker.
-func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (*deletionMarker, error) {
+// applyMarker removes the objects of a marked topic if that is due. Until they are gone, it returns the marker, and
+// when to call it again (Unix ms).
+func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (_ *deletionMarker, due int64, _ error) {
 	key, marker := m.bucket.ClusterKey(deletedPrefix+id.String()), &deletionMarker{}
 	version, err := m.bucket.Read(ctx, key, marker)
 	if errors.Is(err, ErrCorrupt) { // the time of the deletion is lost, so the grace period starts again
@@ -227,26 +248,67 @@ func (m *Manager) applyMarker(ctx context.Context, id kafka.UUID) (*deletionMark
 		}
 	}
 	if errors.Is(err, ErrNotFound) {
-		return nil, nil // another broker has finished
+		return nil, 0, nil // another broker has finished
 	} else if err != nil {
-		return nil, err
+		return nil, 0, err
 	}
 	img := m.image.Load()
 	if _, exists := img.TopicByID(id); exists {
-		return nil, m.dropForeignMarker(ctx, key, marker, img)
+		return nil, 0, m.dropForeignMarker(ctx, key, marker, img)
+	}
+	if !img.Purged(id) {
+		if due, err = m.purgeTime(ctx, id, marker); err != nil {
+			return marker, due, err
+		}
 	}
 	// Only the controller ends the time in which a topic can be undeleted, so that no undelete can race with the purge.
-	inGrace := img.Restorable(id) || m.o.Now().UnixMilli() < m.Settings().Grace.End(marker.Time)
-	if inGrace && !img.Purged(id) {
-		return marker, nil
+	isKept := img.Restorable(id) || m.o.Now().UnixMilli() < due
+	if isKept && !img.Purged(id) {
+		return marker, due, nil
 	}
 	if err = m.mayDelete(ctx); err == nil {
 		err = m.purge(ctx, id)
 	}
 	if err != nil {
-		return marker, err
+		return marker, due, err
 	}
-	return nil, nil
+	return nil, 0, nil
+}
+
+// purgeTime returns the earliest time at which the objects of a deleted topic may be removed, in Unix ms.
+func (m *Manager) purgeTime(ctx context.Context, id kafka.UUID, marker *deletionMarker) (int64, error) {
+	settings, now := m.Settings(), m.o.Now().UnixMilli()
+	var topic TopicDefinition
+	if _, err := m.bucket.Read(ctx, m.bucket.ClusterKey(topicsPrefix+id.String()), &topic); damaged(err) {
+		// The topic's own settings are lost, so those of the cluster apply.
+		topic = TopicDefinition{Name: marker.Name, BackedUp: settings.BackupInterval > 0}
+		topic.BackupRetentionMs = settings.BackupRetentionOf(metadata.EmptyImage(), marker.Name).Milliseconds()
+	} else if err != nil {
+		return 0, err
+	}
+	// A topic that has opted out of backup may still have a history from before.
+	due := saturate.Add(marker.Time, topic.BackupRetentionMs)
+	ofCoordinator := kafka.OwnedByCluster(topic.Name)
+	if !topic.BackedUp && !ofCoordinator && topic.BackupRetentionMs == 0 {
+		return settings.Grace.End(marker.Time), nil
+	}
+	if now < due {
+		return due, nil
+	}
+	nextCheck := now + cmp.Or(settings.BackupInterval, m.o.OrphanInterval).Milliseconds()
+	if m.historyFrozen(id) {
+		return nextCheck, nil
+	}
+	point, err := m.protectedPoint(ctx, topic.Name)
+	if err != nil || point == nil {
+		return due, err
+	}
+	_, inPoint := point.Positions[id]
+	mayBeInLaterPoint := ofCoordinator && point.Time < marker.Time
+	if inPoint || mayBeInLaterPoint {
+		return nextCheck, nil
+	}
+	return due, nil
 }
 
 // dropForeignMarker removes the marker of a topic that exists in img, unless img may only be lagging. A copy of this

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"strings"
 
@@ -18,7 +19,8 @@ type Verification struct {
 	End     int64 `json:"endOffset"`
 	Objects int   `json:"objects"`
 	Bytes   int64 `json:"bytes"`
-	// Unreferenced counts other objects: uploads in progress, and garbage that the leader deletes later.
+	// Unreferenced counts the objects that no earlier restore point needs either: uploads in progress, and garbage that
+	// the leader deletes later.
 	Unreferenced int `json:"unreferencedObjects"`
 	// Problems describes each missing or corrupt object, and each range of lost records.
 	Problems []string `json:"problems"`
@@ -54,19 +56,30 @@ func (b Bucket) Verify(
 	v.Start, v.End, v.Bytes = m.LogStart, m.End(), m.Size()
 	for _, e := range referenced.entries {
 		if e.Lost() {
-			v.Problems = append(v.Problems, fmt.Sprintf("offsets %d to %d: lost in an unclean election or repair",
-				e.Start, e.End-1))
+			v.Problems = append(v.Problems, new(e.damage(errGivenUp)).Error())
 		} else {
 			v.Objects++
 		}
 	}
+	history, err := b.readHistory(ctx, p, listed)
+	if err != nil {
+		return v, err
+	}
 	for name := range listed {
-		if name != manifestName && !referenced.objects[name] {
+		ofHistory := name == historyIndexName || history.needs(name, math.MinInt64)
+		if name != manifestName && !referenced.objects[name] && !ofHistory {
 			v.Unreferenced++
 		}
 	}
 	problems, err := b.problemsOf(ctx, p, m, listed, damage)
 	v.Problems = append(v.Problems, problems...)
+	if err != nil {
+		return v, err
+	}
+	older, err := b.damageInHistory(ctx, p, referenced, listed, data, progress)
+	for _, d := range older {
+		v.Problems = append(v.Problems, "earlier restore points need a damaged object: "+d.Cause)
+	}
 	return v, err
 }
 
@@ -144,9 +157,12 @@ func (b Bucket) problemsOf(
 // continuedBy reports whether an object may have been uploaded after m was written.
 func (m *Manifest) continuedBy(s segmentName) bool {
 	// The objects of a discarded remote log continue beyond the end too, and a released one may be deleted at any time.
-	released := slices.ContainsFunc(m.Pending, func(d Deletion) bool { return d.Object == s.name })
-	if released || len(m.Discarded) > 0 {
+	if m.hasReleased(s.name) || len(m.Discarded) > 0 {
 		return false
+	}
+	wasTruncated := m.End() < m.MaxEnd
+	if wasTruncated && m.HistorySince > 0 && s.start <= m.MaxEnd {
+		return false // the history keeps the truncated records, which must not come back
 	}
 	if m.Compacted {
 		return false // several objects are committed together, and some of them would be no valid log
@@ -178,26 +194,35 @@ func (b Bucket) findDamage(
 	if referenced, err = b.contents(ctx, p, m); err != nil {
 		return nil, referenced, err
 	}
-	damage = referenced.listedDamage(b, p, listed)
+	damage, err = b.damageOf(ctx, p, referenced, m.Damaged, listed, data, progress)
+	return damage, referenced, err
+}
+
+// damageOf checks the referenced objects. It downloads the records of the suspects, and with data all.
+func (b Bucket) damageOf(
+	ctx context.Context, p kafka.TopicIDPartition, referenced contents, suspects []Damage, listed listing, data bool,
+	progress func(bytes int64),
+) ([]Damage, error) {
+	damage := referenced.listedDamage(b, p, listed)
 	for _, e := range referenced.entries {
 		sameObject := func(d Damage) bool { return d.Object == e.Object }
 		if e.Lost() || slices.ContainsFunc(damage, sameObject) {
 			continue // there is no object to read, or the listing has already shown it to be damaged
 		}
 		var download offsetRange // if it stays empty, only the trailer is read
-		if data || slices.ContainsFunc(m.Damaged, sameObject) {
+		if data || slices.ContainsFunc(suspects, sameObject) {
 			download = e.offsets()
 		}
 		err := b.readEntry(ctx, p, e, download)
 		if found, ok := errors.AsType[*Damage](err); ok {
 			damage = append(damage, *found)
 		} else if err != nil {
-			return nil, referenced, err
+			return nil, err
 		}
 		progress(e.Size)
 	}
 	slices.SortFunc(damage, func(a, b Damage) int { return cmp.Compare(a.From, b.From) })
-	return damage, referenced, nil
+	return damage, nil
 }
 
 // OpenTransaction is a transaction that has records below an offset, and its marker at or above it.

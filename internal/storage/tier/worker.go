@@ -53,7 +53,7 @@ func (s tieringState) next(c TopicConfig, usesRemote bool) tieringState {
 	case usesRemote:
 		// The log must give up its remote records first, even if a backup follows.
 		return tieringOff
-	case c.BackupInterval > 0:
+	case c.inPoints():
 		return backupOnly
 	case c.Restore.Active():
 		// The next leader may still need the remote log.
@@ -82,6 +82,8 @@ type ownership struct {
 	fencedAt time.Time
 	// losses is the last ownerCheck.losses that this worker has acted on.
 	losses int
+	// repairs is the last clusterOwner.Repairs that this worker has acted on.
+	repairs int64
 }
 
 func (o *ownership) hasClaim() bool { return o.owned != nil }
@@ -104,6 +106,8 @@ type leaderWait struct {
 	since time.Time
 	// log only changes from presumedComplete to knownIncomplete during one wait.
 	log completeness
+	// continued is set once the replica has moved its log to the end of the remote log.
+	continued bool
 }
 
 // completeness is what an Elected replica knows about its log.
@@ -130,9 +134,15 @@ func (p *Partition) run(ctx context.Context) {
 		case <-p.poked:
 		case <-timer.C:
 		}
+		due := p.dueCaptures()
 		err := w.round(ctx)
 		p.noteOutcome(err)
 		pause := task.finished(err, p.event())
+		if w.role.Duty != Leading || !w.tiering.uploads() {
+			endCaptures(due, ErrRoleChanged)
+		} else if task.pause >= captureRetryLimit {
+			endCaptures(due, err)
+		}
 		switch {
 		case err == nil:
 			pause = w.roundInterval()
@@ -165,7 +175,9 @@ func (w *worker) round(ctx context.Context) error {
 		w.m.forgetDefinition(w.id.TopicID)
 	}
 	w.transition(role, tiering)
-	w.trackRecoveryPoint(changed)
+	if changed {
+		w.backup = backupState{}
+	}
 	switch source := w.topicConfig().Restore; {
 	case role.Duty == Elected && source.Active():
 		return w.restore(source)
@@ -196,6 +208,8 @@ func (w *worker) beginRound(interrupt context.CancelFunc) (Role, tieringState) {
 	p.role = Role{LeaderEpoch: -2}
 	p.interrupt = interrupt
 	config := p.config
+	// A cluster without tiered topics captures nothing, and must then write no manifests for its coordinators.
+	config.OnlyForPoints = config.OnlyForPoints && p.wasCaptured
 	p.mu.Unlock()
 
 	role, _, v := p.replica.State()
