@@ -1,24 +1,54 @@
 package restore
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/protocol/call"
-	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // sizeInterval is the time between requests for the size of the replicas, while a restore waits.
 const sizeInterval = 2 * time.Second
+
+// awaitMetadata waits until every broker has the restored topics. A coordinator that still had a replaced topic would
+// store an offset for that topic, and then delete the offset.
+func (r *Restore) awaitMetadata(ctx context.Context) error {
+	var names []string
+	for _, t := range r.Topics {
+		names = append(names, t.Topic)
+	}
+	defer r.client.PurgeTopicsFromClient(names...) // the client has cached the IDs of the replaced topics
+	restored := r.topicsByName()
+	for _, b := range r.status.Brokers {
+		err := admin.RetryAtCoordinator(ctx, leaderWait, func() error {
+			response, err := admin.RequestMetadata(ctx, r.client.Broker(int(b.Broker)), names...)
+			if err != nil {
+				return err
+			}
+			for _, topic := range response.Topics {
+				if t := restored[admin.StringOrEmpty(topic.Topic)]; t != nil && t.HasRecords() && topic.TopicID != t.ID {
+					return fmt.Errorf("%s: %w", t.Topic, kerr.UnknownTopicOrPartition)
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return admin.WrapError(fmt.Sprint("wait for the restored topics on broker ", b.Broker), err)
+		}
+	}
+	return nil
+}
 
 // awaitLeaders waits until every partition has a leader that responds. A restored leader does so only after it has
 // claimed its manifest or downloaded its records. It reports an end offset only once its in-sync followers have copied
@@ -27,7 +57,8 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 	waiting := map[kafka.TopicPartition]*RestoredPartition{}
 	for _, t := range r.Topics {
 		for i, p := range t.Partitions {
-			if t.awaited(p) {
+			// An existing topic without records in the store may have fewer partitions.
+			if t.HasRecords() || !t.Exists {
 				waiting[kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = &t.Partitions[i]
 			}
 		}
@@ -36,11 +67,7 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 	progressed, sized := time.Now(), time.Now()
 	for {
 		for id, end := range r.endOffsets(ctx, slices.Collect(maps.Keys(waiting))) {
-			p := waiting[id]
-			if p != nil && r.o.UntilMs > 0 {
-				p.End = end // only the leader can tell where that time is
-			}
-			if p != nil && end >= p.End {
+			if p := waiting[id]; p != nil && end >= p.End {
 				delete(waiting, id)
 				progressed = time.Now()
 			}
@@ -54,7 +81,9 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 				bytes, progressed = now, time.Now()
 				r.o.Progress("MiB on all replicas", int(bytes>>20), int(max(bytes, r.bytesToCopy())>>20))
 			}
-			total -= r.giveUpDamaged(ctx, waiting)
+			if err := r.checkDownloads(ctx, waiting); err != nil {
+				return err
+			}
 			sized = time.Now()
 		}
 		if time.Since(progressed) > leaderWait {
@@ -66,32 +95,56 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 	}
 }
 
-// awaited reports whether p is expected to get a leader. An existing topic without records in the store may have fewer
-// partitions.
-func (t *RestoredTopic) awaited(p RestoredPartition) bool {
-	// A download cannot pass a damaged object.
-	blocked := p.Damage != "" || (t.Downloaded && p.blocksDownload)
-	return (t.HasRecords() || !t.Exists) && !blocked
-}
-
-// giveUpDamaged stops waiting for the downloads that have met a damaged object, so that they do not hold up the rest of the
-// restore. It returns their number.
-func (r *Restore) giveUpDamaged(ctx context.Context, waiting map[kafka.TopicPartition]*RestoredPartition) (n int) {
+// checkDownloads fails if a download has met a damaged object. The plan checks the objects' sizes, but not their records.
+func (r *Restore) checkDownloads(ctx context.Context, waiting map[kafka.TopicPartition]*RestoredPartition) error {
 	status, _ := admin.DescribeTier(ctx, r.client) // the next call tries again
-	downloading := map[kafka.TopicPartition]bool{}
-	for _, p := range status.Partitions {
-		downloading[kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}] = p.Downloading
-	}
+	var errs []error
 	for _, problem := range status.Problems {
 		id := kafka.TopicPartition{Topic: problem.Topic, Partition: problem.Partition}
-		if p := waiting[id]; p != nil && downloading[id] && !problem.Conflict {
-			p.Unreadable = fmt.Sprintf("offsets %d to %d: %s", problem.From, problem.To-1, problem.Detail)
-			p.blocksDownload = true
-			delete(waiting, id)
-			n++
+		if waiting[id] != nil && !problem.Conflict {
+			errs = append(errs, fmt.Errorf("%s cannot be restored: offsets %d to %d: %s", id, problem.From, problem.To-1,
+				problem.Detail))
 		}
 	}
-	return n
+	return errors.Join(errs...)
+}
+
+// checkEnds checks that no partition has records from after the point. Its end offset cannot show that, because markers and
+// new records follow. But those have the leader epoch of the restore, so the epoch before must end at the point.
+func (r *Restore) checkEnds(ctx context.Context) error {
+	request := kadm.OffsetForLeaderEpochRequest{}
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			// A topic has no leaderEpoch if an earlier run has checked and finished it.
+			if p.Exact && t.leaderEpoch > 0 {
+				request.Add(t.Topic, p.Partition, t.leaderEpoch-1)
+			}
+		}
+	}
+	if len(request) == 0 {
+		return nil
+	}
+	restored := r.topicsByName()
+	err := admin.RetryAtCoordinator(ctx, leaderWait, func() error {
+		ends, err := kadm.NewClient(r.client).OffsetForLeaderEpoch(ctx, request)
+		for topic, partitions := range request {
+			for partition := range partitions {
+				end, want := ends[topic][partition], restored[topic].Partitions[partition].End
+				if err = cmp.Or(err, end.Err); err != nil {
+					return err
+				}
+				if end.EndOffset != want {
+					return fmt.Errorf("the restored records of %s-%d end at offset %d, but the restore point at %d", topic,
+						partition, end.EndOffset, want)
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return admin.WrapError("check the restored partitions", err)
+	}
+	return nil
 }
 
 // stalled returns the error for partitions that have made no progress, with a leader's reason if one has any.
@@ -142,7 +195,8 @@ func (r *Restore) copiedBytes(ctx context.Context) (bytes int64) {
 	return bytes
 }
 
-// endOffsets returns the end offsets of the partitions whose leaders respond.
+// endOffsets returns the last stable offsets of the partitions whose leaders respond. Those reach the restored end only
+// once every restored transaction has its marker.
 func (r *Restore) endOffsets(ctx context.Context, partitions []kafka.TopicPartition) map[kafka.TopicPartition]int64 {
 	ends := admin.PartitionNumbers{}
 	for batch := range slices.Chunk(partitions, partitionBatch) {
@@ -151,6 +205,7 @@ func (r *Restore) endOffsets(ctx context.Context, partitions []kafka.TopicPartit
 			timestamps[p] = admin.AtHighWatermark
 		}
 		req := admin.NewListOffsets(timestamps)
+		req.IsolationLevel = 1 // read_committed
 		limited, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
 		shards := r.client.RequestSharded(limited, req)
 		cancel()
@@ -161,20 +216,4 @@ func (r *Restore) endOffsets(ctx context.Context, partitions []kafka.TopicPartit
 		}
 	}
 	return ends
-}
-
-// finishDownloads tells the cluster which topics are complete, so that their later leaders do not depend on the store.
-func (r *Restore) finishDownloads(ctx context.Context) error {
-	var finished []kafka.UUID
-	for _, t := range r.Topics {
-		if t.Downloaded && !slices.ContainsFunc(t.Partitions, func(p RestoredPartition) bool { return !t.awaited(p) }) {
-			finished = append(finished, t.ID)
-		}
-	}
-	for batch := range slices.Chunk(finished, restoreBatch) {
-		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Finished: batch}); err != nil {
-			return fmt.Errorf("finish the downloads: %w", err)
-		}
-	}
-	return nil
 }

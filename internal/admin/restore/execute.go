@@ -7,108 +7,64 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
-	"github.com/stelelog/stele/internal/storage/tier"
 )
 
 const (
 	// restoreBatch is the number of ACLs, quotas, credentials or events in one request.
 	restoreBatch = 500
-	// partitionBatch is the number of partitions in one request, which the controller limits.
+	// partitionBatch is the number of partitions or topics in one request, which the controller limits.
 	partitionBatch = 5000
-	// offsetBatch is the number of offsets in one commit, which must fit a record batch even with 4 KiB of metadata each.
-	offsetBatch = 200
 	// leaderWait is how long a restore waits without any progress.
 	leaderWait = time.Minute
 )
 
-// Run performs the restore. No record passes through it: each new leader downloads its backup, or continues at the end
-// of its remote log. Every step is idempotent, so an interrupted restore can be planned and run again.
+// Run performs the restore, and returns nil only after it has checked the partitions' ends and the groups' offsets. No
+// record of a restored topic passes through it: each new leader downloads its backup, or continues its remote log.
 //
-// The ACLs precede the topics, so that no restored record is readable without them.
+// An interrupted restore can be planned and run again. Its only state is the restore source of each topic, which the last
+// step removes.
 func (r *Restore) Run(ctx context.Context) error {
-	for _, step := range [...]func(context.Context) error{
-		r.fence, r.once(partCredentials, r.Credentials, r.restoreCredentials), r.once(partACLs, r.ACLs, r.restoreACLs),
-		r.once(partConfigs, r.Configs, r.restoreConfigs), r.createTopics, r.awaitLeaders,
-		r.finishDownloads, r.readFinalManifests, r.commitOffsets, r.once(partQuotas, r.Quotas, r.restoreQuotas),
-	} {
-		if err := step(ctx); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// The parts of a snapshot that are restored only once. Repeating them would undo later changes, such as a revoked ACL.
-const (
-	partCredentials = "credentials"
-	partACLs        = "ACLs"
-	partConfigs     = "settings"
-	partQuotas      = "quotas"
-)
-
-// once returns a step that restores a part with that many items and, if none of them fails, records that in the store.
-func (r *Restore) once(part string, items int, restore func(context.Context) error) func(context.Context) error {
-	return func(ctx context.Context) error {
-		failed := len(r.Failed)
-		if err := restore(ctx); err != nil || items == 0 || len(r.Failed) > failed || r.o.Rehearse {
-			return err
-		}
-		return r.bucket.MarkRestored(ctx, r.Incarnation, r.Snapshot+"/"+part)
-	}
-}
-
-// omitRestored removes the parts of the snapshot that an earlier run has restored into this cluster.
-func (r *Restore) omitRestored(ctx context.Context) error {
-	if !r.owner || r.o.Rehearse {
-		return nil // a rehearsal records no steps, and those in the store are of another cluster
-	}
-	steps, err := r.bucket.RestoredSteps(ctx)
-	if err != nil {
+	if err := errors.Join(r.Damaged()...); err != nil {
 		return err
 	}
-	var omitted []string
-	for _, step := range steps {
-		part, ok := strings.CutPrefix(step, r.Snapshot+"/")
-		if !ok {
-			continue
-		}
-		switch omitted = append(omitted, part); part {
-		case partCredentials:
-			r.snapshot.Credentials = nil
-		case partACLs:
-			r.snapshot.ACLs = nil
-		case partConfigs:
-			r.snapshot.Configs = nil
-		case partQuotas:
-			r.snapshot.Quotas = nil
+	if !r.resumed {
+		// The ACLs precede the topics, so that no restored record is readable without them.
+		err := runSteps(ctx, r.fence, r.takeUndoPoint, r.restoreCredentials, r.restoreACLs, r.restoreConfigs, r.rewindGroups)
+		if err != nil {
+			return err
 		}
 	}
-	if len(omitted) > 0 && len(r.o.Topics) == 0 {
-		r.Warnings = append(r.Warnings, "already restored, and left as they are now: "+strings.Join(omitted, ", "))
-	}
-	return nil
+	return runSteps(ctx,
+		r.createTopics,
+		r.awaitMetadata,
+		r.commitOffsets,
+		r.awaitLeaders,
+		r.checkEnds,
+		r.restoreQuotas,
+		r.deleteLeftOut,
+		r.admitApplications,
+		r.finish,
+	)
 }
 
 // fence gives the cluster a new incarnation, first in the store and then in its metadata.
 func (r *Restore) fence(ctx context.Context) (err error) {
+	if r.o.Copies() {
+		return nil
+	}
 	if r.o.Rehearse {
 		// With a later incarnation, this cluster would take over the store if it were ever allowed to write.
 		return admin.ChangeState(ctx, r.client, "pause retention", extension.StateChange{RetentionPausedUntil: endOfPause()})
-	}
-	if r.owner || r.o.As != "" {
-		return nil
 	}
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 	if err != nil {
@@ -117,22 +73,33 @@ func (r *Restore) fence(ctx context.Context) (err error) {
 	return assignStore(ctx, r.client, r.Incarnation, true)
 }
 
-// restoreConfigs continues after a failure: a setting may refer to a file or listener that the new cluster lacks.
-func (r *Restore) restoreConfigs(ctx context.Context) error {
-	for _, c := range r.snapshot.Configs {
-		if admin.SetResourceConfig(ctx, r.client, c.Type, c.Name, c.Values) == nil {
-			continue
-		}
-		for _, name := range slices.Sorted(maps.Keys(c.Values)) {
-			if err := admin.SetResourceConfig(ctx, r.client, c.Type, c.Name, map[string]string{name: c.Values[name]}); err != nil {
-				if strings.HasPrefix(name, retentionDefaults) {
-					return err // the topics would be created with another retention
-				}
-				r.Failed = append(r.Failed, err)
+// takeUndoPoint saves the topics that the restore replaces, and the offsets of their groups.
+func (r *Restore) takeUndoPoint(ctx context.Context) (err error) {
+	if !slices.ContainsFunc(r.Topics, func(t *RestoredTopic) bool { return t.Replaces != kafka.ZeroUUID }) {
+		return nil
+	}
+	// The random ID of a copy keeps the names of several restores apart.
+	name := fmt.Sprintf("before-restore-%x", r.Topics[0].ID[:4])
+	r.UndoPoint, err = admin.CreateRestorePoint(ctx, r.client, name)
+	if err != nil {
+		return fmt.Errorf("nothing was changed, because the present topics could not be saved: %w; if that lasts, delete "+
+			"them, and run the command again", err)
+	}
+	// The upload may have taken long enough for a service manager to start an application again.
+	return r.checkStopped(ctx)
+}
+
+func (r *Restore) createTopics(ctx context.Context) error {
+	for i, t := range r.Topics {
+		// A client may have created a topic without records in the store, with fewer partitions.
+		if t.HasRecords() || !t.Exists {
+			if err := r.createTopic(ctx, t, false); err != nil {
+				return err
 			}
 		}
+		r.o.Progress("creating topics", i+1, len(r.Topics))
 	}
-	return ctx.Err()
+	return nil
 }
 
 // createTopic creates the partitions of t that do not exist yet.
@@ -157,227 +124,47 @@ func (r *Restore) createPartitions(ctx context.Context, t *RestoredTopic, first,
 		ValidateOnly: validateOnly,
 	}
 	if t.HasRecords() { // with a new ID, clients notice that the other topics have lost their records
-		identity := extension.RestoredTopic{ID: t.ID, LeaderEpoch: t.leaderEpoch, FirstPartition: int32(first)}
-		if t.Downloaded {
-			identity.Source, identity.UntilMs = t.source, r.o.UntilMs
+		topic.Identity = &extension.RestoredTopic{
+			ID: t.ID, LeaderEpoch: t.leaderEpoch, FirstPartition: int32(first), Source: t.definition.ID, Point: r.Point.ID,
+			Committed: slices.Sorted(maps.Keys(r.coordinators.committing[t.Source])),
 		}
-		topic.Identity = &identity
+	}
+	if first == 0 {
+		topic.Replaces = t.Replaces
 	}
 	_, err := call.RestoreTopic.Send(ctx, r.client, topic)
 	return err
 }
 
-func (r *Restore) createTopics(ctx context.Context) error {
-	for i, t := range r.Topics {
-		// A client may have created a topic without records in the store, with fewer partitions.
-		if t.HasRecords() || !t.Exists {
-			if err := r.createTopic(ctx, t, false); err != nil {
-				return err
-			}
+// deleteLeftOut starts the backup's retention period for the store's topics that the restored cluster does not have. No
+// broker would ever remove their objects otherwise.
+func (r *Restore) deleteLeftOut(ctx context.Context) error {
+	for _, d := range r.leftOut {
+		if err := r.bucket.MarkDeleted(ctx, d, r.Incarnation, time.Now()); err != nil {
+			return err
 		}
-		r.o.Progress("creating topics", i+1, len(r.Topics))
 	}
 	return nil
 }
 
-// readFinalManifests reads the manifests again, because the old cluster could upload until the new leaders claimed them.
-func (r *Restore) readFinalManifests(ctx context.Context) error {
-	if r.o.Rehearse || r.o.As != "" {
-		return nil // nobody has claimed them, so they go on beyond what was downloaded
+func (r *Restore) admitApplications(ctx context.Context) error {
+	if r.o.Copies() {
+		return nil
 	}
-	planned := map[*RestoredPartition]int64{}
+	return admin.ChangeState(ctx, r.client, "admit the applications", extension.StateChange{AdmitApplications: true})
+}
+
+// finish removes the topics' restore sources, so that their later leaders do not depend on the store.
+func (r *Restore) finish(ctx context.Context) error {
+	var finished []kafka.UUID
 	for _, t := range r.Topics {
-		for i := range t.Partitions {
-			planned[&t.Partitions[i]] = t.Partitions[i].RecoveryPoint
+		if t.HasRecords() {
+			finished = append(finished, t.ID)
 		}
 	}
-	err := r.readManifests(ctx)
-	// The new leaders have claimed the manifests, which therefore no longer tell the recovery points of the old ones.
-	for p, point := range planned {
-		p.RecoveryPoint = point
-	}
-	return err
-}
-
-// commitOffsets restores the committed offsets. It keeps those that a group has committed in the new cluster.
-func (r *Restore) commitOffsets(ctx context.Context) error {
-	offsets, lowered := r.restoredOffsets()
-	groups := map[string][]tier.CommittedOffset{}
-	for _, o := range offsets {
-		groups[o.Group] = append(groups[o.Group], o)
-	}
-	committed := map[string]kadm.OffsetResponses{}
-	for i, group := range slices.Sorted(maps.Keys(groups)) {
-		var err error
-		if committed[group], err = r.commitGroup(ctx, group, groups[group]); errors.Is(err, kerr.UnknownMemberID) ||
-			errors.Is(err, kerr.NonEmptyGroup) {
-			r.Failed = append(r.Failed, fmt.Errorf("group %s has members: stop them, and run the restore again", group))
-		} else if err != nil {
-			err = admin.WrapError("restore the offsets of group "+group, err)
-			if protocol, ok := errors.AsType[*kerr.Error](err); !ok || protocol.Retriable {
-				return err // the other groups would wait for the same timeout
-			}
-			r.Failed = append(r.Failed, err)
-		}
-		r.o.Progress("committing offsets", i+1, len(groups))
-	}
-	r.Offsets = 0
-	for _, responses := range committed {
-		responses.Each(func(kadm.OffsetResponse) { r.Offsets++ })
-	}
-	r.Lowered = slices.DeleteFunc(lowered, func(o extension.LoweredOffset) bool {
-		_, ok := committed[o.Group].Lookup(o.Topic, o.Partition)
-		return !ok
-	})
-	for batch := range slices.Chunk(r.Lowered, restoreBatch) {
-		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Lowered: batch}); err != nil {
-			r.Failed = append(r.Failed, fmt.Errorf("record the lowered offsets as events: %w", err))
-			break
-		}
-	}
-	return ctx.Err()
-}
-
-func (r *Restore) commitGroup(
-	ctx context.Context, group string, offsets []tier.CommittedOffset,
-) (kadm.OffsetResponses, error) {
-	adm, membership := kadm.NewClient(r.client), admin.Membership{Group: group}
-	if offsets[0].Share {
-		membership.Protocol = admin.ShareProtocol
-	}
-	current, err := retryCoordinator(ctx, func() (kadm.OffsetResponses, error) {
-		current, _, err := membership.Offsets(ctx, adm)
-		return current, err
-	})
-	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
-		return nil, err
-	}
-	missing := kadm.Offsets{}
-	for _, o := range offsets {
-		if have, ok := current.Lookup(o.Topic, o.Partition); !ok || have.At < 0 {
-			missing.Add(kadm.Offset{
-				Topic: o.Topic, Partition: o.Partition, At: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata,
-			})
-		} else if have.At != o.Offset {
-			r.Warnings = append(r.Warnings, fmt.Sprintf("group %s keeps its offset %d in %s-%d; the snapshot has %d",
-				group, have.At, o.Topic, o.Partition, o.Offset))
-		}
-	}
-	if len(missing) == 0 {
-		return nil, nil
-	}
-	committed := kadm.OffsetResponses{}
-	for batch := range slices.Chunk(missing.Sorted(), offsetBatch) {
-		some := kadm.Offsets{}
-		for _, o := range batch {
-			some.Add(o)
-		}
-		_, err := retryCoordinator(ctx, func() (kadm.OffsetResponses, error) { return nil, membership.SetOffsets(ctx, adm, some) })
-		if err != nil {
-			return committed, err
-		}
-		for _, o := range batch {
-			committed.Add(kadm.OffsetResponse{Offset: o})
-		}
-	}
-	return committed, nil
-}
-
-// retryCoordinator repeats a request after retriable errors, for up to leaderWait. In a new cluster the first request
-// creates __consumer_offsets, and a coordinator may not know a restored topic yet.
-func retryCoordinator(ctx context.Context, request func() (kadm.OffsetResponses, error)) (kadm.OffsetResponses, error) {
-	var results kadm.OffsetResponses
-	err := admin.RetryAtCoordinator(ctx, leaderWait, func() (err error) {
-		results, err = request()
-		return cmp.Or(err, results.Error())
-	})
-	if err != nil {
-		return nil, err
-	}
-	return results, nil
-}
-
-func (r *Restore) restoreCredentials(ctx context.Context) error {
-	for batch := range slices.Chunk(r.snapshot.Credentials, restoreBatch) {
-		var restore extension.Restore
-		for _, c := range batch {
-			restore.Credentials = append(restore.Credentials, extension.StoredCredential{
-				User: c.Name, Mechanism: c.Mechanism, Iterations: c.Iterations, Salt: c.Salt, StoredKey: c.StoredKey,
-				ServerKey: c.ServerKey,
-			})
-		}
-		if _, err := call.Restore.Send(ctx, r.client, restore); err != nil {
-			return fmt.Errorf("restore the SCRAM credentials: %w", err)
-		}
-	}
-	return nil
-}
-
-// checkAuthorizer rejects a restore of protected topics into a cluster that enforces no ACLs.
-func (r *Restore) checkAuthorizer(ctx context.Context) error {
-	req := kmsg.NewPtrDescribeACLsRequest()
-	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeCluster, kmsg.ACLResourcePatternTypeLiteral
-	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
-	resp, err := req.RequestWith(ctx, r.client)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
-	if errors.Is(err, kerr.SecurityDisabled) {
-		return errors.New("the snapshot has ACLs, but this cluster has no authorizer: set authorizer.class.name, or " +
-			"pass --without-acls")
-	} else if err != nil {
-		return admin.WrapError("describe ACLs", err)
-	}
-	return nil
-}
-
-func (r *Restore) restoreACLs(ctx context.Context) error {
-	for batch := range slices.Chunk(r.snapshot.ACLs, restoreBatch) {
-		req := kmsg.NewPtrCreateACLsRequest()
-		for _, a := range batch {
-			req.Creations = append(req.Creations, kmsg.CreateACLsRequestCreation{
-				ResourceType: kmsg.ACLResourceType(a.ResourceType), ResourceName: a.ResourceName,
-				ResourcePatternType: kmsg.ACLResourcePatternType(a.PatternType), Principal: a.Principal, Host: a.Host,
-				Operation: kmsg.ACLOperation(a.Operation), PermissionType: kmsg.ACLPermissionType(a.PermissionType),
-			})
-		}
-		resp, err := req.RequestWith(ctx, r.client)
-		if err != nil {
-			return admin.WrapError("restore the ACLs", err)
-		}
-		for _, result := range resp.Results {
-			if err := kerr.ErrorForCode(result.ErrorCode); err != nil {
-				return admin.WrapError("restore the ACLs", err, admin.StringOrEmpty(result.ErrorMessage))
-			}
-		}
-	}
-	return nil
-}
-
-// restoreQuotas runs last, so that the quotas do not throttle the restore.
-func (r *Restore) restoreQuotas(ctx context.Context) error {
-	var entries []kadm.AlterClientQuotaEntry
-	for i, q := range r.snapshot.Quotas {
-		if i == 0 || metadata.QuotaKey(q.Entity) != metadata.QuotaKey(r.snapshot.Quotas[i-1].Entity) {
-			var entity kadm.ClientQuotaEntity
-			for _, e := range q.Entity {
-				entity = append(entity, kadm.ClientQuotaEntityComponent{Type: e.EntityType, Name: e.EntityName})
-			}
-			entries = append(entries, kadm.AlterClientQuotaEntry{Entity: entity})
-		}
-		last := &entries[len(entries)-1]
-		last.Ops = append(last.Ops, kadm.AlterClientQuotaOp{Key: q.Key, Value: q.Value})
-	}
-	for batch := range slices.Chunk(entries, restoreBatch) {
-		results, err := kadm.NewClient(r.client).AlterClientQuotas(ctx, batch)
-		if err != nil {
-			return admin.WrapError("restore the quotas", err)
-		}
-		for _, result := range results {
-			if result.Err != nil {
-				r.Failed = append(r.Failed,
-					admin.WrapError(fmt.Sprint("restore the quota of ", result.Entity), result.Err, result.ErrMessage))
-			}
+	for batch := range slices.Chunk(finished, partitionBatch) {
+		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Finished: batch}); err != nil {
+			return fmt.Errorf("finish the restore: %w", err)
 		}
 	}
 	return nil

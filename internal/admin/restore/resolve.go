@@ -19,9 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-// stepResolved marks an incarnation that no restore has started, so that a later restore does not continue it.
-const stepResolved = "resolved"
-
 // ResolveOptions configure PlanResolution.
 type ResolveOptions struct {
 	// KeepLocal lets each leader replace the remote records that it does not have. Otherwise a leader whose log is a
@@ -138,9 +135,6 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 	if err != nil {
 		return fmt.Errorf("fence the other writers: %w", err)
-	}
-	if err := r.bucket.MarkRestored(ctx, r.Incarnation, stepResolved); err != nil {
-		return err
 	}
 	if r.o.KeepLocal {
 		err := r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {

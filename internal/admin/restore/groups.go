@@ -1,0 +1,254 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// This file decides which offsets a restore sets, and which groups may get a wrong result all the same.
+
+// planGroups sets offsets, Groups, Offsets, Lowered and Doubts.
+func (r *Restore) planGroups(ctx context.Context) error {
+	var present []admin.GroupLag
+	if r.o.Copies() && !r.o.Renames() {
+		var err error
+		if present, err = admin.CommittedOffsets(ctx, r.client); err != nil {
+			return fmt.Errorf("find the groups that read the topics: %w", err)
+		}
+	}
+	if err := r.chooseOffsets(present); err != nil {
+		return err
+	}
+	if !r.o.Copies() || r.resumed {
+		return nil
+	}
+	return r.checkStopped(ctx)
+}
+
+// chooseOffsets is planGroups, given the offsets that the groups have now.
+func (r *Restore) chooseOffsets(present []admin.GroupLag) error {
+	r.offsets = map[string][]offset{}
+	restored := r.topicsBySource()
+	atPoint := map[string]map[kafka.TopicPartition]int64{}
+	slices.SortFunc(r.coordinators.offsets, func(a, b offset) int {
+		return cmp.Or(strings.Compare(a.group, b.group), a.Compare(b.TopicPartition))
+	})
+	for _, o := range r.coordinators.offsets {
+		if atPoint[o.group] == nil {
+			atPoint[o.group] = map[kafka.TopicPartition]int64{}
+		}
+		atPoint[o.group][o.TopicPartition] = o.at
+		if t := restored[o.Topic]; t != nil {
+			r.restoreOffset(o, t)
+		} else if r.rewinds(o.group) {
+			r.rewindOffset(o)
+		}
+	}
+	for _, g := range present {
+		r.compareWithPoint(g, atPoint[g.Group], restored)
+	}
+	for _, group := range r.o.Groups {
+		if len(r.offsets[group]) == 0 && !r.resumed {
+			return fmt.Errorf("%s has no offset of a group %s that applies; check its name", r.sourceName(), group)
+		}
+	}
+	for _, group := range slices.Sorted(maps.Keys(r.offsets)) {
+		r.Groups = append(r.Groups, group)
+		r.Offsets += len(r.offsets[group])
+		r.checkOutputs(group, restored)
+	}
+	return nil
+}
+
+func (r *Restore) topicsBySource() map[string]*RestoredTopic {
+	topics := map[string]*RestoredTopic{}
+	for _, t := range r.Topics {
+		topics[t.Source] = t
+	}
+	return topics
+}
+
+// rewinds reports whether a group goes back to the point in the topics that are not restored too.
+func (r *Restore) rewinds(group string) bool {
+	isChosen := len(r.o.Topics) == 0 || slices.Contains(r.o.Groups, group)
+	return isChosen && r.o.Copies() && !r.o.Renames()
+}
+
+// doubt notes why a group's application may get a wrong result.
+func (r *Restore) doubt(group, format string, args ...any) {
+	if reason := fmt.Sprintf(format, args...); !slices.Contains(r.Doubts[group], reason) {
+		r.Doubts[group] = append(r.Doubts[group], reason)
+	}
+}
+
+func (r *Restore) addOffset(o offset) {
+	if !o.exact {
+		r.doubt(o.group, "its offsets were saved at another time than the records, so it may repeat or skip some")
+	}
+	r.offsets[o.group] = append(r.offsets[o.group], o)
+}
+
+// restoreOffset plans an offset in a restored topic.
+func (r *Restore) restoreOffset(o offset, t *RestoredTopic) {
+	isChosen := !r.o.Renames() || slices.Contains(r.o.Groups, o.group)
+	// Without backup, the restored topic may be one that has taken the name since the point.
+	isSameTopic := r.coordinators.topics[o.Topic].ID == t.definition.ID
+	if !isChosen || !isSameTopic {
+		return
+	}
+	p := t.Partitions[o.Partition]
+	if p.Damage != "" {
+		return // the restore does not run
+	}
+	o.Topic = t.Topic
+	if !p.Exact {
+		r.doubt(o.group, "it reads %s, which is not restored as it was at the restore point", t.Topic)
+	}
+	if o.at > p.End {
+		// The group would be out of range, or later skip the new records that reuse those offsets.
+		r.Lowered = append(r.Lowered,
+			extension.LoweredOffset{Group: o.group, Topic: o.Topic, Partition: o.Partition, From: o.at, To: p.End})
+		o.at, o.leaderEpoch = p.End, p.lastEpoch
+	} else if o.at == p.End {
+		o.leaderEpoch = min(o.leaderEpoch, p.lastEpoch) // a later epoch has no restored record
+	}
+	deliveries := o.deliveries
+	o.deliveries = nil
+	for _, d := range deliveries {
+		if d.First < p.End {
+			d.Last = min(d.Last, p.End-1)
+			o.deliveries = append(o.deliveries, d)
+		}
+	}
+	r.addOffset(o)
+}
+
+// rewindOffset plans an offset in a topic that stays as it is.
+func (r *Restore) rewindOffset(o offset) {
+	if kafka.UUID(r.existing[o.Topic].ID) != r.coordinators.topics[o.Topic].ID {
+		r.doubt(o.group, "it does not go back in %s, which was deleted or replaced after the restore point", o.Topic)
+		return
+	}
+	r.addOffset(o)
+}
+
+// compareWithPoint handles what a group of a running cluster has done since the point, where it had the offsets atPoint.
+func (r *Restore) compareWithPoint(g admin.GroupLag, atPoint map[kafka.TopicPartition]int64, restored map[string]*RestoredTopic) {
+	keepsProgress := false
+	for _, p := range g.Partitions {
+		earlier, hadOffset := atPoint[p.TopicPartition()]
+		isRestored := restored[p.Topic] != nil
+		hasMoved := p.CommittedOffset >= 0 && (!hadOffset || earlier != p.CommittedOffset)
+		switch {
+		case !hasMoved || kafka.OwnedByCluster(p.Topic):
+		case !isRestored && !r.rewinds(g.Group):
+			keepsProgress = true
+		case !hadOffset:
+			r.doubt(g.Group, "it had no offset in a partition of %s, so its auto.offset.reset decides where it starts", p.Topic)
+			if !isRestored { // the offsets in a replaced topic are deleted with it
+				r.addOffset(offset{
+					group: g.Group, TopicPartition: p.TopicPartition(), at: -1, leaderEpoch: -1, isShare: g.Share, exact: true,
+				})
+			}
+		case !isRestored && earlier < p.LogStart:
+			r.doubt(g.Group, "%s no longer has all records that it must read again", p.Topic)
+		}
+	}
+	if !keepsProgress {
+		return
+	}
+	outputs := slices.DeleteFunc(r.outputsOf(g.Group), func(topic string) bool { return restored[topic] == nil })
+	if len(outputs) > 0 {
+		r.doubt(g.Group, "it writes to %s, and will not write its results since the restore point again; pass it with --group",
+			someNames(outputs))
+		return
+	}
+	r.doubt(g.Group, "it keeps its progress in other topics; if it writes to a restored topic, pass it with --group")
+}
+
+// outputsOf returns the topics that a group is known to write to, sorted: those of its transactions, and the internal
+// topics of a Streams application. Brokers cannot tell what else an application writes.
+func (r *Restore) outputsOf(group string) []string {
+	outputs := set[string]{}
+	for producer := range r.coordinators.producers[group] {
+		maps.Copy(outputs, r.coordinators.outputs[producer])
+	}
+	for topic := range r.coordinators.topics {
+		isOfStreams := strings.HasSuffix(topic, "-changelog") || strings.HasSuffix(topic, "-repartition")
+		if isOfStreams && strings.HasPrefix(topic, group+"-") {
+			outputs[topic] = true
+		}
+	}
+	// A transaction may have written to a topic that was deleted long before the point.
+	maps.DeleteFunc(outputs, func(topic string, _ bool) bool { return r.coordinators.topics[topic].Partitions == 0 })
+	return slices.Sorted(maps.Keys(outputs))
+}
+
+// checkOutputs doubts a group that goes back to the point, if what it writes does not.
+func (r *Restore) checkOutputs(group string, restored map[string]*RestoredTopic) {
+	if r.coordinators.inexact[kafka.TransactionTopic] && len(r.coordinators.producers[group]) > 0 {
+		r.doubt(group, "the outcome of its last transaction is unknown, so a part of that transaction may be missing")
+	}
+	outputs := r.outputsOf(group)
+	for _, topic := range outputs {
+		switch t := restored[topic]; {
+		case t == nil:
+			r.doubt(group, "it writes to %s, which is not restored and keeps the results since the restore point", topic)
+		case !t.exact():
+			r.doubt(group, "it writes to %s, which is not restored as it was at the restore point", topic)
+		}
+	}
+	// An operator who names a group has chosen the topics for it. Any other group goes back only because it reads them.
+	goesBackUnasked := r.o.Copies() && len(r.o.Topics) > 0 && !slices.Contains(r.o.Groups, group)
+	if goesBackUnasked && len(outputs) == 0 {
+		r.doubt(group, "it goes back with the topics that it reads, but whatever it has done with their later records stays")
+	}
+}
+
+// checkStopped rejects a restore while a group that it affects has members. They would go on from the positions in their
+// memory, and commit those.
+func (r *Restore) checkStopped(ctx context.Context) error {
+	groups, missing, err := admin.ListGroups(ctx, r.client, nil)
+	if err = cmp.Or(err, missing); err != nil {
+		return err
+	}
+	replaced := set[string]{}
+	for _, t := range r.Topics {
+		replaced[t.Topic] = t.Replaces != kafka.ZeroUUID
+	}
+	var running []string
+	for _, g := range groups {
+		if g.State == "Empty" {
+			continue
+		}
+		membership, err := admin.DescribeMembership(ctx, r.client, "describe group "+g.Group, g.Group)
+		if err != nil {
+			return err
+		}
+		isAffected := len(r.offsets[g.Group]) > 0
+		for _, member := range membership.Members {
+			topics := slices.AppendSeq(slices.Clone(member.Subscribed), maps.Keys(member.Assigned))
+			isAffected = isAffected || slices.ContainsFunc(topics, func(topic string) bool { return replaced[topic] })
+		}
+		if isAffected && len(membership.Members) > 0 {
+			running = append(running, g.Group)
+		}
+	}
+	if len(running) > 0 {
+		return errMembers(running...)
+	}
+	return nil
+}
+
+func errMembers(groups ...string) error {
+	return fmt.Errorf("the restore changes the offsets of groups that have members: %s; stop their applications, wait until "+
+		"`stele group list` shows them as Empty, and run the command again", strings.Join(groups, ", "))
+}

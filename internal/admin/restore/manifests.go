@@ -1,0 +1,212 @@
+package restore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+const (
+	// epochStep is the least distance from the last recorded leader epoch to the first restored one. Clients ignore
+	// metadata with a lower epoch than they have seen, and the old cluster may have elected leaders after its last upload.
+	epochStep = 100_000
+	// storeRequests is the number of concurrent requests to the store.
+	storeRequests = 16
+)
+
+// RestoredPartition is the range of offsets [Start, End) that a restore gives a partition.
+type RestoredPartition struct {
+	Partition int32 `json:"partition"`
+	Start     int64 `json:"startOffset"`
+	End       int64 `json:"endOffset"`
+	Bytes     int64 `json:"bytes"`
+	// Exact is set if the partition has just the records that it had at the point.
+	Exact bool `json:"exact"`
+	// Holes has the offsets whose records were given up.
+	Holes []tier.Range `json:"holes,omitempty"`
+	// Damage says why the partition cannot be restored and what to do, or is empty.
+	Damage string `json:"damage,omitempty"`
+
+	ownerEpoch int32 // of the live manifest
+	lastEpoch  int32 // of the record before End, or -1
+	// expiresFrom is a time in Unix ms from which retention.ms can count for some of the records.
+	expiresFrom int64
+	// neverUploaded is set if the point lacks the partition, and the store has no trace of it.
+	neverUploaded bool
+}
+
+// readManifests sets the partitions' offsets, their damage and the topics' first leader epochs.
+func (r *Restore) readManifests(ctx context.Context) error {
+	readers, ctx := errgroup.WithContext(ctx)
+	readers.SetLimit(storeRequests)
+	stored := slices.DeleteFunc(slices.Clone(r.Topics), func(t *RestoredTopic) bool { return !t.HasRecords() })
+	var done atomic.Int64
+	total := 0
+	for _, t := range stored {
+		total += len(t.Partitions)
+	}
+	for _, t := range stored {
+		for i := range t.Partitions {
+			readers.Go(func() error {
+				defer func() { r.o.Progress("reading manifests", int(done.Add(1)), total) }()
+				p := &t.Partitions[i]
+				err := r.readPartition(ctx, t, p)
+				if isDamage(err) {
+					p.Damage, p.Exact = r.explainDamage(err, t, p.Partition), false
+					return nil
+				}
+				return err
+			})
+		}
+	}
+	if err := readers.Wait(); err != nil {
+		return err
+	}
+	for _, t := range stored {
+		r.noteLosses(t)
+		if !t.Exists {
+			t.leaderEpoch = r.firstLeaderEpoch(t)
+		}
+	}
+	return nil
+}
+
+func (r *Restore) explainDamage(err error, t *RestoredTopic, partition int32) string {
+	advice := tier.RepairAdvice(t.Source, partition)
+	if errors.Is(err, tier.ErrExpired) {
+		advice = "choose a later restore point"
+	}
+	if len(r.o.Topics) == 0 {
+		advice += "; to restore everything else, pass --without-records " + t.Source
+	}
+	return err.Error() + "; " + advice
+}
+
+// manifestOf returns a partition's remote log at the point. If the point lacks the partition, it returns the live
+// manifest, and exact is false.
+func (r *Restore) manifestOf(ctx context.Context, id kafka.TopicIDPartition) (m *tier.Manifest, exact bool, err error) {
+	if position, ok := r.point.Positions[id.TopicID][id.Partition]; ok {
+		m, err = r.bucket.ManifestAt(ctx, id, position, r.point.Time)
+		return m, true, err
+	}
+	m, _, err = r.bucket.Manifest(ctx, id)
+	return m, false, err
+}
+
+func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *RestoredPartition) error {
+	id := kafka.TopicIDPartition{TopicID: t.definition.ID, Partition: p.Partition}
+	p.expiresFrom = math.MaxInt64
+	m, exact, err := r.manifestOf(ctx, id)
+	if errors.Is(err, tier.ErrNotFound) && !exact {
+		// The old cluster may have been lost before it wrote the manifest. Any object shows that it was not.
+		p.ownerEpoch, err = r.bucket.CheckUnused(ctx, id, 0)
+		p.neverUploaded = err == nil
+		return err
+	}
+	if err != nil {
+		return err
+	}
+	p.Start, p.End, p.Bytes, p.ownerEpoch = m.LogStart, m.End(), m.Size(), m.Owner.LeaderEpoch
+	for _, e := range m.Epochs {
+		p.lastEpoch = e.Epoch
+	}
+	for _, e := range slices.Concat(m.Pages, m.Entries) {
+		p.expiresFrom = min(p.expiresFrom, e.MaxTimestamp)
+	}
+	if exact {
+		// Clients may have seen the leader epochs since the point.
+		live, _, err := r.bucket.Manifest(ctx, id)
+		if err == nil {
+			p.ownerEpoch = max(p.ownerEpoch, live.Owner.LeaderEpoch)
+		} else if !isDamage(err) {
+			return err
+		}
+	}
+	holes, err := r.bucket.Holes(ctx, id, m)
+	if err != nil {
+		return err
+	}
+	for _, hole := range holes {
+		if wasGivenUp := hole.Object == ""; !wasGivenUp {
+			return fmt.Errorf("%w: %s", tier.ErrCorrupt, hole.Error())
+		}
+		p.Holes = append(p.Holes, tier.Range{From: hole.From, To: hole.To})
+	}
+	p.Exact = exact && len(holes) == 0
+	return nil
+}
+
+// noteLosses reports how a topic with records differs from what its operator may expect.
+func (r *Restore) noteLosses(t *RestoredTopic) {
+	r.Exact = r.Exact && t.exact()
+	var kept, deleted int64
+	for _, p := range t.Partitions {
+		kept += p.End - p.Start
+		deleted += p.Start
+		for _, hole := range p.Holes {
+			r.Losses = append(r.Losses, fmt.Sprintf("%s-%d has a hole: the backup lacks %s", t.Source, p.Partition,
+				humanize.Offsets(hole.From, hole.To-1)))
+		}
+		if p.neverUploaded {
+			r.Losses = append(r.Losses, fmt.Sprintf("%s-%d has no manifest, so any records that it had are missing",
+				t.Source, p.Partition))
+		}
+	}
+	if kept == 0 && deleted > 0 && len(r.o.Topics) > 0 {
+		r.warn("topic %s is empty in %s, because its records had been deleted; pass an earlier time with --until", t.Source,
+			r.sourceName())
+	}
+}
+
+// firstLeaderEpoch returns a leader epoch above all that clients have seen under the topic's name.
+func (r *Restore) firstLeaderEpoch(t *RestoredTopic) int32 {
+	var highest int32
+	for _, p := range t.Partitions {
+		highest = max(highest, p.ownerEpoch)
+	}
+	for _, p := range r.existing[t.Topic].Partitions {
+		highest = max(highest, p.LeaderEpoch)
+	}
+	return (highest/epochStep + 2) * epochStep
+}
+
+// Latest describes what a restore of the latest restore point would bring back besides records.
+type Latest struct {
+	Point   tier.PointInfo `json:"point"`
+	Topics  int            `json:"topics"`
+	ACLs    int            `json:"acls"`
+	Offsets int            `json:"committedOffsets"`
+}
+
+// VerifyLatest reads the latest restore point as a restore would, without a cluster. problems has what would fail that
+// restore. The result is nil if the store has no point, and err means that the check could not be completed.
+func VerifyLatest(ctx context.Context, bucket tier.Bucket) (latest *Latest, problems []error, err error) {
+	r := &Restore{bucket: bucket, o: Options{Progress: func(string, int, int) {}}}
+	if err := r.listStore(ctx); err != nil || len(r.points) == 0 {
+		return nil, nil, err
+	}
+	r.o.Point = r.points[len(r.points)-1].ID
+	if err := r.choosePoint(ctx); err != nil {
+		return nil, nil, err
+	}
+	for _, d := range withoutInternal(r.point.Metadata.Topics) {
+		r.Topics = append(r.Topics, r.newTopic(d))
+	}
+	if err := runSteps(ctx, r.readManifests, r.replayCoordinators); err != nil {
+		return nil, nil, err
+	}
+	for _, damage := range r.Damaged() {
+		problems = append(problems, fmt.Errorf("`stele backup restore --all` would fail: %w", damage))
+	}
+	latest = &Latest{Point: r.Point, Topics: len(r.Topics), ACLs: len(r.point.Metadata.ACLs), Offsets: len(r.coordinators.offsets)}
+	return latest, problems, nil
+}

@@ -1,0 +1,274 @@
+package restore
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+const (
+	listAdvice = "`stele backup list` shows the restore points"
+	// namesShown is the number of topics or partitions that a message names as examples.
+	namesShown = 5
+)
+
+// listStore reads which points and topics the store has. It fails if the store has neither.
+func (r *Restore) listStore(ctx context.Context) (err error) {
+	if r.points, err = r.bucket.Points(ctx); err != nil {
+		return err
+	}
+	if r.stored, err = r.bucket.Topics(ctx); err != nil {
+		return err
+	}
+	if r.deleted, err = r.bucket.DeletedTopics(ctx); err != nil {
+		return err
+	}
+	r.stored = withRecords(r.stored)
+	r.deleted = withoutInternal(withRecords(r.deleted))
+	if len(r.points)+len(r.stored)+len(r.deleted) == 0 {
+		return errEmptyStore(ctx, r.bucket)
+	}
+	return nil
+}
+
+// StoredTopics returns the definitions of the topics that are tiered or backed up and not deleted, oldest first. It fails
+// if the store has neither such a topic nor a restore point.
+func StoredTopics(ctx context.Context, bucket tier.Bucket) ([]tier.TopicDefinition, error) {
+	all, err := bucket.Topics(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if all = withRecords(all); len(all) > 0 {
+		return all, nil
+	}
+	points, err := bucket.Points(ctx)
+	if err != nil || len(points) > 0 {
+		return nil, err
+	}
+	return nil, errEmptyStore(ctx, bucket)
+}
+
+// withRecords returns the topics that are tiered or backed up, oldest first.
+func withRecords(all []tier.TopicDefinition) []tier.TopicDefinition {
+	all = slices.DeleteFunc(all, func(t tier.TopicDefinition) bool { return !t.HasRecords() })
+	slices.SortFunc(all, func(a, b tier.TopicDefinition) int {
+		return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.MetadataOffset, b.MetadataOffset))
+	})
+	return all
+}
+
+func withoutInternal(all []tier.TopicDefinition) []tier.TopicDefinition {
+	return slices.DeleteFunc(slices.Clone(all), func(t tier.TopicDefinition) bool { return kafka.OwnedByCluster(t.Name) })
+}
+
+func errEmptyStore(ctx context.Context, bucket tier.Bucket) error {
+	hint := "check the store's URL"
+	ids, _ := tier.ClusterIDs(ctx, bucket.Store) // only to explain the error
+	if ids = slices.DeleteFunc(ids, func(id string) bool { return id == bucket.ClusterID }); len(ids) > 0 {
+		hint = "it has objects of cluster " + strings.Join(ids, ", ") + "; a restored cluster needs the same cluster.id"
+	}
+	return fmt.Errorf("the store has no backup and no tiered topic of cluster %s: %s", bucket.ClusterID, hint)
+}
+
+// choosePoint sets point and Point.
+func (r *Restore) choosePoint(ctx context.Context) error {
+	id, err := r.choosePointID(ctx)
+	if err != nil {
+		return err
+	}
+	r.point = &tier.Point{}
+	if id != "" {
+		if r.point, err = r.bucket.Point(ctx, id); err != nil {
+			return fmt.Errorf("%w; to restore another point, pass --until; %s", err, listAdvice)
+		}
+	}
+	r.Point = r.point.PointInfo
+	r.Exact = id != "" // until a part turns out not to be
+	return nil
+}
+
+// choosePointID returns the ID of the point to restore, or "" for the last uploads.
+func (r *Restore) choosePointID(ctx context.Context) (string, error) {
+	if r.o.Point != "" {
+		return pointNamed(r.points, r.o.Point)
+	}
+	if r.o.UntilMs > 0 {
+		return r.pointUntil(ctx, r.o.UntilMs)
+	}
+	// The latest point may have changed since the run that this run continues.
+	for _, name := range slices.Sorted(maps.Keys(r.unfinished)) {
+		getsThatName := func(topic string) bool { return r.o.restoredName(topic) == name }
+		if len(r.o.Topics) == 0 || slices.ContainsFunc(r.o.Topics, getsThatName) {
+			return r.unfinished[name].Point, nil
+		}
+	}
+	// Such a copy saves the records of a backup that is in conflict, even those after its last point.
+	copiesAllRecords := r.o.As != "" && len(r.o.Groups) == 0
+	if copiesAllRecords || len(r.points) == 0 {
+		return "", nil
+	}
+	if deleted, ok := r.firstDeletedOfChosen(); ok {
+		point, err := r.lastPointWith(ctx, deleted)
+		return point.ID, err
+	}
+	latest := r.points[len(r.points)-1]
+	if !slices.ContainsFunc(r.points, func(p tier.PointInfo) bool { return p.Complete }) {
+		return latest.ID, nil // as in a cluster with tiered topics and no backup
+	}
+	return r.pointUntil(ctx, latest.Time)
+}
+
+// pointNamed returns the ID of the latest point with this ID or name.
+func pointNamed(points []tier.PointInfo, name string) (string, error) {
+	for _, p := range slices.Backward(points) {
+		if p.ID == name || p.Name == name {
+			return p.ID, nil
+		}
+	}
+	return "", fmt.Errorf("%q is no restore point, no time such as 2026-03-01T09:30:00Z, and no age such as 2h; %s", name,
+		listAdvice)
+}
+
+// pointUntil returns the ID of the last complete point up to a time (Unix ms), if that point covers the time. With an
+// interval of five minutes, a point of 12:00 covers 12:00 to 12:05, and longer if the cluster was idle.
+func (r *Restore) pointUntil(ctx context.Context, until int64) (string, error) {
+	var before, incomplete, after tier.PointInfo
+	for _, p := range r.points {
+		switch {
+		case p.Time <= until && p.Complete:
+			before, incomplete = p, tier.PointInfo{}
+		case p.Time <= until:
+			incomplete = p
+		case p.Complete && after.ID == "":
+			after = p
+		}
+	}
+	if before.ID != "" {
+		point, err := r.bucket.Point(ctx, before.ID)
+		if err != nil {
+			return "", fmt.Errorf("%w; to restore another point, pass --until; %s", err, listAdvice)
+		}
+		if until <= max(before.Time, before.UnchangedUntil)+point.IntervalMs {
+			return before.ID, nil
+		}
+	}
+	var nearest []string
+	for _, p := range []tier.PointInfo{before, incomplete, after} {
+		if p.ID != "" {
+			nearest = append(nearest, offer(p))
+		}
+	}
+	advice := listAdvice
+	if len(nearest) > 0 {
+		advice = "pass " + strings.Join(nearest, ", or ")
+	}
+	return "", fmt.Errorf("no complete restore point covers %s; %s", Instant(until), advice)
+}
+
+// offer returns the flag that selects a point, and what the point is.
+func offer(p tier.PointInfo) string {
+	if !p.Complete {
+		return fmt.Sprintf("--until %s for the incomplete point of %s", p.ID, Instant(p.Time))
+	}
+	return fmt.Sprintf("--until %s for the point of %s", p.ID, Instant(p.Time))
+}
+
+// Instant formats a time in Unix ms. It keeps the milliseconds, so that the time of a point selects that point again.
+func Instant(ms int64) string { return time.UnixMilli(ms).UTC().Format("2006-01-02T15:04:05.000Z") }
+
+// firstDeletedOfChosen returns the topic that was deleted first among those that Options.Topics means.
+func (r *Restore) firstDeletedOfChosen() (first tier.TopicDefinition, found bool) {
+	latest := r.latestDefinitions()
+	for _, name := range r.o.Topics {
+		d, known := latest[name]
+		if !known || kafka.UUID(r.existing[name].ID) == d.ID || (d.DeletedAt == 0 && r.o.Rehearse) {
+			continue
+		}
+		// The brokers note a deletion in the store a little later.
+		d.DeletedAt = cmp.Or(d.DeletedAt, r.points[len(r.points)-1].Time)
+		if !found || d.DeletedAt < first.DeletedAt {
+			first, found = d, true
+		}
+	}
+	return first, found
+}
+
+// lastPointWith returns the last point that has a deleted topic, or the zero value.
+func (r *Restore) lastPointWith(ctx context.Context, deleted tier.TopicDefinition) (tier.PointInfo, error) {
+	for _, info := range slices.Backward(r.points) {
+		if info.Time > deleted.DeletedAt {
+			continue
+		}
+		point, err := r.bucket.Point(ctx, info.ID)
+		if isDamage(err) {
+			continue // an earlier point can stand in, and the output states its time
+		}
+		if err != nil {
+			return tier.PointInfo{}, err
+		}
+		if idsOf(point.Metadata.Topics)[deleted.ID] {
+			return info, nil
+		}
+	}
+	return tier.PointInfo{}, nil
+}
+
+// deletionGap is the longest pause between deletions that count as one accident.
+const deletionGap = 10 * time.Minute
+
+// offerDeletedTopics points out the topics that were deleted last before the latest point. A tool that destroys a cluster
+// often deletes its topics first. It fails if no topic is left to restore.
+func (r *Restore) offerDeletedTopics(ctx context.Context) error {
+	atPoint := idsOf(r.point.Metadata.Topics)
+	gone := slices.DeleteFunc(slices.Clone(r.deleted), func(d tier.TopicDefinition) bool { return atPoint[d.ID] })
+	slices.SortFunc(gone, func(a, b tier.TopicDefinition) int { return cmp.Compare(b.DeletedAt, a.DeletedAt) })
+	var names []string
+	for i, d := range gone {
+		if i > 0 && gone[i-1].DeletedAt-d.DeletedAt > deletionGap.Milliseconds() {
+			break
+		}
+		names = append(names, d.Name)
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	point, err := r.lastPointWith(ctx, gone[len(names)-1])
+	if err != nil {
+		return err
+	}
+	advice := listAdvice
+	if point.ID != "" {
+		advice = "to go back to before the deletion, pass " + offer(point)
+	}
+	slices.Sort(names)
+	text := fmt.Sprintf("the latest restore point is from after the deletion of %s; %s", someNames(names), advice)
+	if len(r.Topics) == 0 {
+		return errors.New(text)
+	}
+	r.warn("%s", text)
+	return nil
+}
+
+func someNames(names []string) string { return humanize.FirstNames(names, ", ", namesShown) }
+
+func idsOf(topics []tier.TopicDefinition) map[kafka.UUID]bool {
+	ids := map[kafka.UUID]bool{}
+	for _, t := range topics {
+		ids[t.ID] = true
+	}
+	return ids
+}
+
+// isDamage reports whether err is about what the store has, and not about a failed request.
+func isDamage(err error) bool {
+	return errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) || errors.Is(err, tier.ErrExpired)
+}
