@@ -118,7 +118,7 @@ func (b *bench) startWithSegments(segments int) (took time.Duration, rss int64, 
 		return 0, 0, err
 	}
 	defer stop()
-	command := exec.Command(b.stele, "backup", "restore", "--yes", "synthetic", "-b", s.addr())
+	command := exec.Command(b.stele, "backup", "restore", "--yes", "--all", "--accept-loss", "-b", s.addr())
 	if out, err := command.CombinedOutput(); err != nil {
 		return 0, 0, fmt.Errorf("restore: %w: %s", err, out)
 	}

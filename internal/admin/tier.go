@@ -26,6 +26,8 @@ type TierStatus struct {
 	Partitions []extension.TierPartition `json:"partitions"`
 	// Problems has the conflicts and the damage that any replica has found.
 	Problems []extension.TierProblem `json:"problems,omitempty"`
+	// ApplicationsWait is why a broker does not serve applications yet, as a clause, or empty.
+	ApplicationsWait string `json:"applicationsWait,omitempty"`
 	// Missing lists why the result is incomplete.
 	Missing []error `json:"-"`
 
@@ -52,6 +54,7 @@ func DescribeTier(ctx context.Context, client *kgo.Client, topics ...string) (Ti
 			status.Brokers = append(status.Brokers, TierBroker{views.brokers[i], *view.Broker})
 		}
 		status.Partitions = append(status.Partitions, view.Partitions...)
+		status.ApplicationsWait = cmp.Or(status.ApplicationsWait, view.ApplicationsWait)
 		status.Problems = append(status.Problems, view.Problems...)
 	}
 	slices.SortFunc(status.Brokers, func(a, b TierBroker) int { return cmp.Compare(a.Broker, b.Broker) })

@@ -336,18 +336,11 @@ type verifiedPartition struct {
 	tier.Verification
 }
 
-type verifiedSnapshot struct {
-	Name    string `json:"name"`
-	Time    int64  `json:"timestamp"`
-	Topics  int    `json:"topics"`
-	ACLs    int    `json:"acls"`
-	Offsets int    `json:"committedOffsets"`
-}
-
 type verifiedStore struct {
 	ClusterID  string              `json:"clusterId"`
 	Partitions []verifiedPartition `json:"partitions"`
-	Snapshots  []verifiedSnapshot  `json:"snapshots"`
+	// Latest is nil if the store has no restore point, or if only some topics were checked.
+	Latest *restore.Latest `json:"latestPoint,omitempty"`
 }
 
 func newBackupVerify(e *env) *cobra.Command {
@@ -357,7 +350,7 @@ func newBackupVerify(e *env) *cobra.Command {
 		Use:   "verify [TOPIC...]",
 		Short: "Check that the store has every object that a restore needs",
 		Long: `Check the manifests of the given topics or of all, the size and index of every object, and the
-cluster snapshots. With --data, also download all records and check their checksums. This is
+latest restore point. With --data, also download all records and check their checksums. This is
 read-only and safe while the cluster runs. The exit status is 1 if anything is missing or corrupt.
 
 ` + storeHelp,
@@ -370,26 +363,13 @@ read-only and safe while the cluster runs. The exit status is 1 if anything is m
 			if err != nil {
 				return err
 			}
-			result := verifiedStore{ClusterID: bucket.ClusterID, Snapshots: []verifiedSnapshot{}}
+			result := verifiedStore{ClusterID: bucket.ClusterID}
 			result.Partitions, err = e.verifyPartitions(cmd.Context(), bucket, topics, data)
 			if err != nil {
 				return err
 			}
-			snapshots, err := bucket.Snapshots(cmd.Context())
-			e.incomplete(err)
-			if err == nil && len(snapshots) == 0 {
-				e.incomplete(errors.New("the store has no cluster snapshot, so a restore would bring back no committed " +
-					"offsets, ACLs or settings; the brokers write one within seconds " +
-					"of the first topic that is backed up or tiered"))
-			}
-			if len(snapshots) > 0 && len(topics) == 0 {
-				e.incomplete(restore.MissingTopics(cmd.Context(), bucket, snapshots[0])...)
-			}
-			for _, s := range snapshots {
-				offsets, err := bucket.CommittedOffsets(cmd.Context(), s)
-				e.incomplete(err)
-				result.Snapshots = append(result.Snapshots,
-					verifiedSnapshot{s.Name, s.Time, len(s.Topics), len(s.ACLs), len(offsets)})
+			if len(topics) == 0 {
+				result.Latest = e.verifyLatestPoint(cmd.Context(), bucket)
 			}
 			return e.showVerified(result)
 		},
@@ -397,6 +377,16 @@ read-only and safe while the cluster runs. The exit status is 1 if anything is m
 	store.register(cmd)
 	cmd.Flags().BoolVar(&data, "data", false, "download all records and check their checksums")
 	return e.verboseFlag(cmd)
+}
+
+func (e *env) verifyLatestPoint(ctx context.Context, bucket tier.Bucket) *restore.Latest {
+	latest, problems, err := restore.VerifyLatest(ctx, bucket)
+	if latest == nil && err == nil {
+		err = errors.New("the store has no restore point, so a restore would bring back no committed offsets, ACLs or " +
+			"settings; `stele backup status` shows why")
+	}
+	e.incomplete(append(problems, err)...)
+	return latest
 }
 
 // verifyConcurrency is the number of partitions that are verified at a time.
@@ -459,9 +449,9 @@ func (e *env) showVerified(result verifiedStore) error {
 	if err := e.show(result, e.verifiedTable(result.Partitions)); err != nil {
 		return err
 	}
-	for _, s := range result.Snapshots {
-		e.printLine("snapshot %s: %s, %s, %s; metadata changed %s", s.Name, humanize.Plural(s.Topics, "topic"),
-			humanize.Plural(s.ACLs, "ACL"), humanize.Plural(s.Offsets, "committed offset"), age(s.Time))
+	if l := result.Latest; l != nil {
+		e.printLine("The latest restore point, %s of %s, has %s, %s, %s.", l.Point.ID, age(l.Point.Time),
+			humanize.Plural(l.Topics, "topic"), humanize.Plural(l.ACLs, "ACL"), humanize.Plural(l.Offsets, "committed offset"))
 	}
 	if !e.listsAll(len(result.Partitions)) {
 		e.printVerboseHint()

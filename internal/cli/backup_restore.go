@@ -1,279 +1,179 @@
 package cli
 
 import (
+	"errors"
 	"fmt"
-	"maps"
-	"slices"
+	"reflect"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin/restore"
-	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
+const restoreHelp = `Restore topics and their groups as they were at one instant, a restore point. --until takes a time,
+or a name or an ID from stele backup list. The default is the latest point. Every record keeps its
+offset. The output states the instant, and names the groups whose results may be wrong.
+
+--all restores a lost cluster on empty nodes with its cluster.id, with settings, ACLs, quotas and
+saved users. It fences the old cluster from the store. Applications wait until it has finished.
+--rehearse does that on brokers with remote.log.storage.read.only=true, and fences nothing.
+
+In a running cluster, name the topics. --as or --suffix gives them new names. With --replace they
+take the place of the present topics, and the groups that read them go back too; the command first
+takes a restore point, and prints how to return to it. --group also takes a group back in its other
+topics, so that its application writes the restored topics again. Stop those applications first.
+
+If a restore is interrupted, run it again. On a secured cluster, run it as a super user.
+
+`
+
+// restoreCommand is one use of `stele backup restore`.
+type restoreCommand struct {
+	*env
+	store          storeFlags
+	options        restore.Options
+	all            bool
+	until, topicID string
+	confirm        confirmation
+	// previewed is the plan that the operator has confirmed, or nil.
+	previewed *restore.Restore
+}
+
 func newBackupRestore(e *env) *cobra.Command {
-	var store storeFlags
-	var o restore.Options
-	var all bool
-	var until, topicID string
-	confirm := &confirmation{
-		question: "Restore, and fence the old cluster from the store? This cannot be undone.",
-		needed:   func() bool { return o.As == "" && !o.Rehearse },
-	}
+	c := &restoreCommand{env: e}
+	o := &c.options
+	c.confirm.needed = func() bool { return o.TakesOver() || o.Replace || len(o.Groups) > 0 }
 	cmd := &cobra.Command{
 		Use:   "restore [TOPIC...]",
-		Short: "Restore topics or a whole cluster from the store",
-		Long: `Restore topics and their committed offsets into a new cluster that has the cluster.id of the lost
-one. --all also restores settings, ACLs, quotas and any saved credentials, and creates the topics
-that were neither backed up nor tiered empty. Every record keeps its offset. The brokers download
-the topics that are not tiered.
-
-A restore fences the old cluster from the store, and cannot be undone. Keep clients away until it
-has finished. If it is interrupted, run it again. On a secured cluster, run it as a super user.
-
---rehearse does the same on brokers with remote.log.storage.read.only=true. It changes nothing in
-the store, so the old cluster can keep running. It downloads tiered topics too.
-
---as restores one topic under another name, also in the running cluster, and fences nothing. The
-source may be a topic that was deleted within the grace period. With --until, each partition ends
-before its first batch with a later timestamp, and the transactions that were open are aborted.
-
-` + storeHelp,
+		Short: "Restore topics or a whole cluster to a point in time",
+		Long:  restoreHelp + storeHelp,
 		Example: `  stele backup restore --all --dry-run
-  stele backup restore --all
-  stele backup restore orders payments --replication-factor 1
-  stele backup restore --all --rehearse
-  stele backup restore orders --as orders-before --until 2026-03-01T09:30:00Z`,
-		Args: cobra.ArbitraryArgs,
-		PreRunE: func(cmd *cobra.Command, topics []string) error {
-			o.Topics = topics
-			if all == (len(topics) > 0) {
-				return usagef("backup restore: name the topics, or pass --all")
-			}
-			if cmd.Flags().Changed("replication-factor") && o.ReplicationFactor < 1 {
-				return usagef("--replication-factor %d: expected at least 1", o.ReplicationFactor)
-			}
-			return parseCopyFlags(&o, until, topicID)
-		},
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			bucket, err := e.openBucket(cmd, store)
-			if err != nil {
-				return err
-			}
-			client, d, err := e.connect(cmd.Flags())
-			if err != nil {
-				return err
-			}
-			defer client.Close()
-			progress := e.throttledProgress()
-			o.Progress = func(step string, done, total int) { progress("%s: %d of %d", step, done, total) }
-			restore, err := restore.Plan(cmd.Context(), client, bucket, o)
-			if err != nil {
-				return d.Explain(err)
-			}
-			if !confirm.previewing {
-				if err := restore.Run(cmd.Context()); err != nil {
-					return fmt.Errorf("the restore is incomplete and can be run again: %w", d.Explain(err))
-				}
-			}
-			e.incomplete(append(restore.Damaged(), restore.Failed...)...)
-			return e.showRestore(restore, o, confirm.previewing)
-		},
+  stele backup restore --all --until 2026-03-01T09:30:00Z
+  stele backup restore --all --rehearse --replication-factor 1
+  stele backup restore orders --as orders-before --until 2h
+  stele backup restore ledger --group bank --replace --until before-deployment`,
+		Args:    cobra.ArbitraryArgs,
+		PreRunE: c.parse,
+		RunE:    c.run,
 	}
-	store.register(cmd)
+	c.store.register(cmd)
 	flags := cmd.Flags()
-	flags.BoolVar(&all, "all", false, "restore the whole cluster")
-	flags.StringVar(&o.Snapshot, "snapshot", "", "cluster snapshot, as backup verify names it (default: the newest)")
+	flags.BoolVar(&c.all, "all", false, "restore all topics and groups")
+	flags.StringVar(&c.until, "until", "", "a time in RFC 3339, an age such as 2h, or a restore point (default: the latest)")
+	flags.BoolVar(&o.Replace, "replace", false, "replace the running cluster's topics, which stay recoverable")
+	flags.StringArrayVar(&o.Groups, "group", nil, "a group to take back in all of its topics; may be repeated")
+	flags.StringVar(&o.As, "as", "", "restore the topic under this name; without --until, with all that the store has")
+	flags.StringVar(&o.Suffix, "suffix", "", "restore each topic under its name with this ending")
+	flags.StringVar(&c.topicID, "topic-id", "", "the ID of the topic, if the store has several of that name")
+	flags.BoolVar(&o.Rehearse, "rehearse", false, "restore into a cluster that only reads the store")
 	flags.Int16VarP(&o.ReplicationFactor, "replication-factor", "r", 0, "replicas per partition (default: as before)")
 	flags.BoolVar(&o.WithoutACLs, "without-acls", false, "do not restore the ACLs")
-	flags.BoolVar(&o.Rehearse, "rehearse", false, "restore into a cluster that only reads the store")
-	flags.StringVar(&o.As, "as", "", "restore the topic under this name, and fence nothing")
-	flags.StringVar(&until, "until", "", "with --as: the last time to restore, as RFC 3339 or an age such as 2h")
-	flags.StringVar(&topicID, "topic-id", "", "with --as: the ID of the topic, if the store has several of that name")
-	return e.destructive(e.verboseFlag(cmd), confirm)
+	flags.BoolVar(&o.WithoutUsers, "without-users", false, "do not restore the SCRAM credentials")
+	flags.StringSliceVar(&o.WithoutRecords, "without-records", nil, "with --all: topics to treat as not backed up")
+	flags.BoolVar(&o.AcceptLoss, "accept-loss", false, "restore although the backup lacks what the preview names")
+	return e.destructive(e.verboseFlag(cmd), &c.confirm)
 }
 
-// parseCopyFlags checks the flags of a restore under another name, and completes o.
-func parseCopyFlags(o *restore.Options, until, topicID string) (err error) {
-	switch {
-	case o.As == "" && (until != "" || topicID != ""):
-		return usagef("--until and --topic-id need --as NAME, because the result is another topic than the original")
-	case o.As != "" && len(o.Topics) != 1:
-		return usagef("--as needs exactly one topic")
-	case o.As != "" && (o.Snapshot != "" || o.Rehearse):
-		return usagef("--as restores only the records and settings of a topic, so --snapshot and --rehearse do not apply")
-	}
-	if topicID != "" {
-		o.TopicID, err = kafka.ParseUUID(topicID)
-		if err != nil {
-			return usagef("--topic-id %s: %v", topicID, err)
-		}
-	}
-	if until == "" {
-		return nil
-	}
-	at, err := time.Parse(time.RFC3339, until)
-	if ago, ageErr := time.ParseDuration(until); ageErr == nil && ago >= 0 {
-		at, err = time.Now().Add(-ago), nil
-	}
-	if err != nil || at.UnixMilli() <= 0 {
-		return usagef("--until %s: expected a time such as 2026-03-01T09:30:00Z, or an age such as 2h", until)
-	}
-	o.UntilMs = at.UnixMilli()
-	return nil
-}
-
-// printRecoveryPoint says what the restore lacks.
-func (e *env) printRecoveryPoint(r *restore.Restore, o restore.Options) {
-	switch {
-	case r.Oldest == "":
-		// Only tiered topics are restored, which end at their last closed segments.
-	case r.RecoveryPoint < 0 && r.OthersRecoveryPoint >= 0:
-		e.printLine("The recovery point is %s (%s), except for %s, such as %s, whose first backup was not complete.",
-			humanize.Timestamp(r.OthersRecoveryPoint), age(r.OthersRecoveryPoint), humanize.Plural(r.Unknown, "part"),
-			r.Oldest)
-	case r.RecoveryPoint < 0:
-		e.printLine("The recovery point is unknown, because the first backup of %s was not complete.", r.Oldest)
-	case o.UntilMs > 0 && o.UntilMs <= r.RecoveryPoint:
-		e.printLine("The topic ends at %s, as requested.", humanize.Timestamp(o.UntilMs))
-	default:
-		e.printLine("The recovery point is %s (%s), which is that of %s; later writes may be missing.",
-			humanize.Timestamp(r.RecoveryPoint), age(r.RecoveryPoint), r.Oldest)
-	}
-}
-
-func (e *env) showRestore(r *restore.Restore, o restore.Options, dryRun bool) error {
-	partitions := 0
-	var damaged []finding
-	for _, topic := range r.Topics {
-		for _, p := range topic.Partitions {
-			if topic.HasRecords() {
-				partitions++
-			}
-			if p.Damage != "" {
-				damaged = append(damaged, finding{topic.Topic, p.Partition, restoreFailed})
-			}
-		}
-	}
-	verb := "Restored"
-	if dryRun {
-		verb = "A restore would bring back"
-	}
-	e.printLine("%s %s, with the records of %d of %s.", verb, humanize.Plural(len(r.Topics), "topic"),
-		partitions-len(damaged), humanize.Plural(partitions, "partition"))
-	e.printRecoveryPoint(r, o)
-	t := restoredPartitions(r.Topics)
-	if !e.listsAll(partitions) {
-		e.printFindings(damaged)
-		t = restoredTopics(r.Topics)
-	}
-	if err := e.show(struct {
-		*restore.Restore
-		DryRun bool `json:"dryRun"`
-	}{r, dryRun}, t); err != nil {
+// parse checks the flags, and completes the options.
+func (c *restoreCommand) parse(cmd *cobra.Command, topics []string) (err error) {
+	o := &c.options
+	o.Topics = topics
+	if err := c.checkCombination(); err != nil {
 		return err
 	}
-	e.printRestoreNotes(r)
-	for _, warning := range r.Warnings {
-		fmt.Fprintln(e.err, "warning:", humanize.OneLine(warning))
+	if cmd.Flags().Changed("replication-factor") && o.ReplicationFactor < 1 {
+		return usagef("--replication-factor %d: expected at least 1", o.ReplicationFactor)
 	}
+	if c.topicID != "" {
+		if o.TopicID, err = kafka.ParseUUID(c.topicID); err != nil {
+			return usagef("--topic-id %s: %v", c.topicID, err)
+		}
+	}
+	c.confirm.question = "Restore these topics, and set the offsets of these groups?"
+	if o.TakesOver() {
+		c.confirm.question = "Restore, and fence the old cluster from the store? The fence cannot be undone."
+	}
+	if !cmd.Flags().Changed("until") {
+		return nil
+	}
+	return c.parseUntil()
+}
+
+func (c *restoreCommand) checkCombination() error {
+	o := c.options
 	switch {
-	case dryRun:
-		e.printLine("dry run: nothing was changed")
-	case o.As != "":
-		e.printLine("%s has no committed offsets or ACLs, and keeps its records until you set its retention or delete it", o.As)
-	case o.Rehearse:
-		e.printLine("this was a rehearsal: the store is unchanged, and this cluster is not backed up")
-	default:
-		e.printLine("restored cluster %s as incarnation %d; earlier incarnations are fenced", r.ClusterID,
-			r.Incarnation)
-		e.printLine("retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`")
+	case c.all == (len(o.Topics) > 0):
+		return usagef("backup restore: name the topics, or pass --all")
+	case (o.As != "" || c.topicID != "") && len(o.Topics) != 1:
+		return usagef("--as and --topic-id need exactly one topic; --suffix renames several")
+	case count([]bool{o.As != "", o.Suffix != "", o.Replace, o.Rehearse}, func(given bool) bool { return given }) > 1:
+		return usagef("pass only one of --as, --suffix, --replace and --rehearse")
+	case (c.all || o.Rehearse) && (o.Suffix != "" || len(o.Groups) > 0):
+		return usagef("--suffix and --group apply to named topics in a running cluster")
+	case !c.all && len(o.WithoutRecords) > 0:
+		return usagef("--without-records needs --all")
 	}
 	return nil
 }
 
-const restoreFailed = "failed: damaged in the store"
-
-func restoreNote(topic *restore.RestoredTopic) string {
+func (c *restoreCommand) parseUntil() error {
+	at, err := time.Parse(time.RFC3339, c.until)
+	if ago, ageErr := time.ParseDuration(c.until); ageErr == nil {
+		at, err = time.Now().Add(-ago), nil
+	}
 	switch {
-	case topic.Exists:
-		return "already exists"
-	case !topic.HasRecords():
-		return "no remote records; created empty"
+	case c.until == "": // as from an unset variable in a script, which must not select the latest point
+		return usagef("--until is empty: expected a time, an age or a restore point")
+	case err != nil:
+		c.options.Point = c.until
+	case at.UnixMilli() <= 0 || at.After(time.Now()):
+		return usagef("--until %s: expected a time between 1970 and now; check the time zone", c.until)
+	default:
+		c.options.UntilMs = at.UnixMilli()
 	}
-	return "-"
+	return nil
 }
 
-func restoredPartitions(topics []*restore.RestoredTopic) table {
-	t := table{header: []string{"TOPIC", "PARTITION", "OFFSETS", "SIZE", "NOTE"}}
-	for _, topic := range topics {
-		if !topic.HasRecords() {
-			t.add(topic.Topic, "all", "-", "-", restoreNote(topic))
-			continue
+func (c *restoreCommand) run(cmd *cobra.Command, _ []string) error {
+	bucket, err := c.openBucket(cmd, c.store)
+	if err != nil {
+		return err
+	}
+	client, dialer, err := c.connect(cmd.Flags())
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	o := c.options
+	progress := c.throttledProgress()
+	o.Progress = func(step string, done, total int) { progress("%s: %d of %d", step, done, total) }
+	if c.previewed != nil {
+		o.Point = c.previewed.Point.ID // a later point may have been taken while the question was open
+	}
+	plan, err := restore.Plan(cmd.Context(), client, bucket, o)
+	if err != nil {
+		return dialer.Explain(err)
+	}
+	if c.previewed != nil && !reflect.DeepEqual(plan.Access, c.previewed.Access) {
+		return errors.New("nothing was changed, because the users, ACLs or settings in the store differ from the preview; " +
+			"find out who writes to the store")
+	}
+	if damage := plan.Damaged(); c.confirm.previewing || len(damage) > 0 {
+		c.previewed = plan
+		c.confirm.nothingToDo = len(damage) > 0
+		c.incomplete(damage...)
+		return c.showRestore(plan, o, true)
+	}
+	if err := plan.Run(cmd.Context()); err != nil {
+		// The next run repeats neither the settings nor the point, so only this run can report them.
+		err = errors.Join(dialer.Explain(err), errors.Join(plan.Failed...))
+		if plan.UndoPoint != "" {
+			err = fmt.Errorf("%w; restore point %s has the state before this restore", err, plan.UndoPoint)
 		}
-		for _, p := range topic.Partitions {
-			if p.Damage != "" {
-				t.add(topic.Topic, p.Partition, "-", "-", restoreFailed)
-				continue
-			}
-			t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), humanize.Bytes(p.Bytes), restoreNote(topic))
-		}
+		return fmt.Errorf("the restore is incomplete and can be run again: %w", err)
 	}
-	return t
-}
-
-func restoredTopics(topics []*restore.RestoredTopic) table {
-	t := table{header: []string{"TOPIC", "PARTITIONS", "SIZE", "NOTE"}}
-	for _, topic := range topics {
-		var size int64
-		for _, p := range topic.Partitions {
-			if p.Damage == "" {
-				size += p.Bytes
-			}
-		}
-		t.add(topic.Topic, len(topic.Partitions), humanize.Bytes(size), restoreNote(topic))
-	}
-	return t
-}
-
-// printRestoreNotes prints how the restored cluster differs from the lost one, and what the snapshot has.
-func (e *env) printRestoreNotes(r *restore.Restore) {
-	var inherited, partial, lowered []string
-	for _, topic := range r.Topics {
-		for _, name := range slices.Sorted(maps.Keys(topic.Inherited)) {
-			inherited = append(inherited, fmt.Sprintf(
-				"%s: %s=%s becomes a topic setting, because this cluster's default would delete more records",
-				topic.Topic, name, topic.Inherited[name]))
-		}
-		for _, p := range topic.Partitions {
-			for _, txn := range p.Partial {
-				if txn.Committed {
-					partial = append(partial, fmt.Sprintf(
-						"%s-%d: a committed transaction of producer %d may lack its records from offset %d on",
-						topic.Topic, p.Partition, txn.ProducerID, p.End))
-				}
-			}
-		}
-	}
-	var findings []finding
-	for _, o := range r.Lowered {
-		findings = append(findings, finding{o.Topic, o.Partition,
-			"group " + o.Group + " had committed beyond the restored end, and resumes there"})
-		lowered = append(lowered, fmt.Sprintf("%s-%d: group %s had committed %d, beyond the restored end; it resumes at %d",
-			o.Topic, o.Partition, o.Group, o.From, o.To))
-	}
-	e.printFirstLines(inherited)
-	e.printFirstLines(partial)
-	if e.listsAll(len(lowered)) {
-		e.printFirstLines(lowered)
-	} else {
-		e.printFindings(findings)
-	}
-	if r.Snapshot != "" {
-		e.printLine("snapshot %s: %s, %s, %s, %s, %s", r.Snapshot, humanize.Plural(r.Offsets, "committed offset"),
-			humanize.Plural(r.Configs, "setting"), humanize.Plural(r.ACLs, "ACL"), humanize.Plural(r.Quotas, "quota"),
-			humanize.Plural(r.Credentials, "credential"))
-	}
+	c.incomplete(plan.Failed...)
+	return c.showRestore(plan, o, false)
 }

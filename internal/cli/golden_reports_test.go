@@ -341,19 +341,20 @@ func tierCases() []reportCase {
 	small.Partitions = status.Partitions[:2]
 	status.Problems = []extension.TierProblem{{Topic: "big", Partition: 17, From: 100, To: 200}}
 	verified := verifiedStore{
-		Snapshots: []verifiedSnapshot{{Name: "0-f4J1Rc7oRzKQhxJEkZj0Uw", Time: ago(time.Hour), Topics: 32, Offsets: 200}},
+		Latest: &restore.Latest{Point: tier.PointInfo{ID: "0-1234", Time: ago(time.Hour)}, Topics: 32, Offsets: 200},
 		Partitions: each(200, func(i int32) verifiedPartition {
 			return verifiedPartition{"big", kafka.UUID{1}, i, tier.Verification{End: 1000, Objects: 10, Bytes: 2e9}}
 		}),
 	}
 	verified.Partitions[17].Problems = []string{"the object with offsets 100 to 199 is missing"}
-	restored := &restore.Restore{Snapshot: verified.Snapshots[0].Name, Offsets: 200, Topics: []*restore.RestoredTopic{
+	restored := &restore.Restore{Point: verified.Latest.Point, Groups: []string{"billing"}, Offsets: 200, Topics: []*restore.RestoredTopic{
 		{Topic: "big", Tiered: true, Partitions: each(200, func(i int32) restore.RestoredPartition {
 			return restore.RestoredPartition{Partition: i, End: 1000, Bytes: 2e9}
 		})},
 		{Topic: "orders", Partitions: make([]restore.RestoredPartition, 3)},
 	}}
 	restored.Topics[0].Partitions[17].Damage = "an object is missing"
+	restored.Doubts = map[string][]string{"billing": {"it reads big, which is not restored as it was at the restore point"}}
 	restored.Lowered = each(200, func(i int32) extension.LoweredOffset {
 		return extension.LoweredOffset{Group: "billing", Topic: "big", Partition: i, From: 1500, To: 1000}
 	})

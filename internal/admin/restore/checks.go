@@ -40,8 +40,8 @@ func (r *Restore) describeCluster(ctx context.Context) error {
 	if r.status.ClusterID != r.ClusterID {
 		return fmt.Errorf("the cluster has the ID %s: format its nodes with cluster.id=%s", r.status.ClusterID, r.ClusterID)
 	}
-	if r.status.AwaitsRestore && r.o.Copies() {
-		return errors.New("this cluster is empty and waits for its restore; run `stele backup restore --all` without --replace")
+	if r.status.ApplicationsWait != "" && r.o.Copies() {
+		return fmt.Errorf("%s; first run `stele backup restore --all` without --replace", r.status.ApplicationsWait)
 	}
 	return r.checkBrokers()
 }
@@ -59,7 +59,7 @@ func (r *Restore) checkBrokers() error {
 		case b.ReadOnly && r.o.TakesOver():
 			return fmt.Errorf("broker %d has remote.log.storage.read.only=true; pass --rehearse, or remove "+
 				"the setting to take over from the old cluster", b.Broker)
-		case b.Error != "" && !r.status.AwaitsRestore: // the store refuses an empty cluster until it has taken over
+		case b.Error != "" && r.status.ApplicationsWait == "": // the store refuses an empty cluster until it has taken over
 			r.warn("broker %d: %s", b.Broker, b.Error)
 		}
 	}
@@ -93,8 +93,9 @@ func (r *Restore) checkLost(ctx context.Context) error {
 		return admin.WrapError("list the deleted topics", err)
 	}
 	topics := r.point.Metadata.Topics
-	if r.Point.ID == "" {
-		topics = r.stored
+	if r.status.ApplicationsWait == "" {
+		// A running cluster may have replaced every topic of the point.
+		topics = slices.Concat(topics, r.stored)
 	}
 	for _, d := range topics {
 		_, wasDeletedHere := deleted[d.ID]

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -26,6 +25,8 @@ const (
 	partitionBatch = 5000
 	// leaderWait is how long a restore waits without any progress.
 	leaderWait = time.Minute
+	// undoPointWait is how long it waits for a restore point of the present topics.
+	undoPointWait = 2 * time.Minute
 )
 
 // Run performs the restore, and returns nil only after it has checked the partitions' ends and the groups' offsets. No
@@ -57,20 +58,22 @@ func (r *Restore) Run(ctx context.Context) error {
 	)
 }
 
-// fence gives the cluster a new incarnation, first in the store and then in its metadata.
+// fence gives the cluster a new incarnation, first in the store and then in its metadata. It also keeps applications
+// waiting, and pauses retention, whose settings may be the reason for the restore.
 func (r *Restore) fence(ctx context.Context) (err error) {
 	if r.o.Copies() {
 		return nil
 	}
-	if r.o.Rehearse {
-		// With a later incarnation, this cluster would take over the store if it were ever allowed to write.
-		return admin.ChangeState(ctx, r.client, "pause retention", extension.StateChange{RetentionPausedUntil: endOfPause()})
+	change := extension.StateChange{BeginRestore: true, RetentionPausedUntil: endOfPause()}
+	// With a later incarnation, a rehearsal would take over the store if it were ever allowed to write.
+	if r.o.TakesOver() {
+		r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
+		if err != nil {
+			return fmt.Errorf("fence the old cluster: %w", err)
+		}
+		change.Incarnation = &r.Incarnation
 	}
-	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
-	if err != nil {
-		return fmt.Errorf("fence the old cluster: %w", err)
-	}
-	return assignStore(ctx, r.client, r.Incarnation, true)
+	return admin.ChangeState(ctx, r.client, "begin the restore", change)
 }
 
 // takeUndoPoint saves the topics that the restore replaces, and the offsets of their groups.
@@ -80,7 +83,9 @@ func (r *Restore) takeUndoPoint(ctx context.Context) (err error) {
 	}
 	// The random ID of a copy keeps the names of several restores apart.
 	name := fmt.Sprintf("before-restore-%x", r.Topics[0].ID[:4])
-	r.UndoPoint, err = admin.CreateRestorePoint(ctx, r.client, name)
+	limited, cancel := context.WithTimeout(ctx, undoPointWait)
+	defer cancel()
+	r.UndoPoint, err = admin.CreateRestorePoint(limited, r.client, name)
 	if err != nil {
 		return fmt.Errorf("nothing was changed, because the present topics could not be saved: %w; if that lasts, delete "+
 			"them, and run the command again", err)
@@ -151,7 +156,7 @@ func (r *Restore) admitApplications(ctx context.Context) error {
 	if r.o.Copies() {
 		return nil
 	}
-	return admin.ChangeState(ctx, r.client, "admit the applications", extension.StateChange{AdmitApplications: true})
+	return admin.AdmitApplications(ctx, r.client)
 }
 
 // finish removes the topics' restore sources, so that their later leaders do not depend on the store.
@@ -168,16 +173,6 @@ func (r *Restore) finish(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// assignStore tells a cluster that it owns the store in an incarnation. If its settings may be older than the records
-// there, it pauses retention in the same step.
-func assignStore(ctx context.Context, client *kgo.Client, incarnation int64, pauseRetention bool) error {
-	change := extension.StateChange{Incarnation: &incarnation}
-	if pauseRetention {
-		change.RetentionPausedUntil = endOfPause()
-	}
-	return admin.ChangeState(ctx, client, "assign the store to the cluster", change)
 }
 
 // endOfPause returns when a retention pause that starts now ends, in Unix ms.

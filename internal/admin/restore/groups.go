@@ -19,10 +19,15 @@ import (
 func (r *Restore) planGroups(ctx context.Context) error {
 	var present []admin.GroupLag
 	if r.o.Copies() && !r.o.Renames() {
-		var err error
-		if present, err = admin.CommittedOffsets(ctx, r.client); err != nil {
-			return fmt.Errorf("find the groups that read the topics: %w", err)
+		lags, missing, err := admin.GroupLags(ctx, r.client)
+		// A partition that an earlier run has created responds only after its download.
+		if err == nil && !r.resumed {
+			err = missing
 		}
+		if err != nil {
+			return fmt.Errorf("find the groups that the restore affects: %w; --as works without them", err)
+		}
+		present = lags
 	}
 	if err := r.chooseOffsets(present); err != nil {
 		return err

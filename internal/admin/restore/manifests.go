@@ -91,12 +91,12 @@ func (r *Restore) explainDamage(err error, t *RestoredTopic, partition int32) st
 	return err.Error() + "; " + advice
 }
 
-// manifestOf returns a partition's remote log at the point. If the point lacks the partition, it returns the live
-// manifest, and exact is false.
+// manifestOf returns a partition's remote log at the point. If the point lacks the partition, exact is false, and the
+// log ends at a position of another time, or else with its last upload.
 func (r *Restore) manifestOf(ctx context.Context, id kafka.TopicIDPartition) (m *tier.Manifest, exact bool, err error) {
 	if position, ok := r.point.Positions[id.TopicID][id.Partition]; ok {
 		m, err = r.bucket.ManifestAt(ctx, id, position, r.point.Time)
-		return m, true, err
+		return m, !r.lacks[id], err
 	}
 	m, _, err = r.bucket.Manifest(ctx, id)
 	return m, false, err
@@ -106,7 +106,8 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	id := kafka.TopicIDPartition{TopicID: t.definition.ID, Partition: p.Partition}
 	p.expiresFrom = math.MaxInt64
 	m, exact, err := r.manifestOf(ctx, id)
-	if errors.Is(err, tier.ErrNotFound) && !exact {
+	_, hasPosition := r.point.Positions[id.TopicID][id.Partition]
+	if errors.Is(err, tier.ErrNotFound) && !hasPosition {
 		// The old cluster may have been lost before it wrote the manifest. Any object shows that it was not.
 		p.ownerEpoch, err = r.bucket.CheckUnused(ctx, id, 0)
 		p.neverUploaded = err == nil
@@ -122,7 +123,7 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	for _, e := range slices.Concat(m.Pages, m.Entries) {
 		p.expiresFrom = min(p.expiresFrom, e.MaxTimestamp)
 	}
-	if exact {
+	if hasPosition {
 		// Clients may have seen the leader epochs since the point.
 		live, _, err := r.bucket.Manifest(ctx, id)
 		if err == nil {

@@ -106,9 +106,10 @@ type Restore struct {
 	producerIDsIssued bool
 
 	// The store:
-	points          []tier.PointInfo       // oldest first
-	stored, deleted []tier.TopicDefinition // the topics with records, oldest first
-	point           *tier.Point            // empty if the restore uses none
+	points          []tier.PointInfo            // oldest first
+	stored, deleted []tier.TopicDefinition      // the topics with records, oldest first
+	point           *tier.Point                 // empty if the restore uses none
+	lacks           set[kafka.TopicIDPartition] // point.Lacks
 	coordinators    *coordinators
 
 	// resumed is set if an earlier run has created a topic, and so has completed all steps before that.
@@ -174,7 +175,7 @@ func (r *Restore) Damaged() (errs []error) {
 		return errs
 	}
 	for _, loss := range r.Losses {
-		errs = append(errs, fmt.Errorf("%s; choose another restore point, or pass --accept-loss", loss))
+		errs = append(errs, fmt.Errorf("%s; --accept-loss restores the rest", loss))
 	}
 	return errs
 }

@@ -92,6 +92,10 @@ func (r *Restore) choosePoint(ctx context.Context) error {
 		}
 	}
 	r.Point = r.point.PointInfo
+	r.lacks = set[kafka.TopicIDPartition]{}
+	for _, partition := range r.point.Lacks {
+		r.lacks[partition] = true
+	}
 	r.Exact = id != "" // until a part turns out not to be
 	return nil
 }
@@ -102,7 +106,7 @@ func (r *Restore) choosePointID(ctx context.Context) (string, error) {
 		return pointNamed(r.points, r.o.Point)
 	}
 	if r.o.UntilMs > 0 {
-		return r.pointUntil(ctx, r.o.UntilMs)
+		return pointUntil(r.points, r.o.UntilMs)
 	}
 	// The latest point may have changed since the run that this run continues.
 	for _, name := range slices.Sorted(maps.Keys(r.unfinished)) {
@@ -121,10 +125,11 @@ func (r *Restore) choosePointID(ctx context.Context) (string, error) {
 		return point.ID, err
 	}
 	latest := r.points[len(r.points)-1]
-	if !slices.ContainsFunc(r.points, func(p tier.PointInfo) bool { return p.Complete }) {
-		return latest.ID, nil // as in a cluster with tiered topics and no backup
+	// A cluster with tiered topics and no backup has no complete point.
+	if latest.Complete || !slices.ContainsFunc(r.points, func(p tier.PointInfo) bool { return p.Complete }) {
+		return latest.ID, nil
 	}
-	return r.pointUntil(ctx, latest.Time)
+	return pointUntil(r.points, latest.Time)
 }
 
 // pointNamed returns the ID of the latest point with this ID or name.
@@ -140,9 +145,9 @@ func pointNamed(points []tier.PointInfo, name string) (string, error) {
 
 // pointUntil returns the ID of the last complete point up to a time (Unix ms), if that point covers the time. With an
 // interval of five minutes, a point of 12:00 covers 12:00 to 12:05, and longer if the cluster was idle.
-func (r *Restore) pointUntil(ctx context.Context, until int64) (string, error) {
+func pointUntil(points []tier.PointInfo, until int64) (string, error) {
 	var before, incomplete, after tier.PointInfo
-	for _, p := range r.points {
+	for _, p := range points {
 		switch {
 		case p.Time <= until && p.Complete:
 			before, incomplete = p, tier.PointInfo{}
@@ -152,14 +157,8 @@ func (r *Restore) pointUntil(ctx context.Context, until int64) (string, error) {
 			after = p
 		}
 	}
-	if before.ID != "" {
-		point, err := r.bucket.Point(ctx, before.ID)
-		if err != nil {
-			return "", fmt.Errorf("%w; to restore another point, pass --until; %s", err, listAdvice)
-		}
-		if until <= max(before.Time, before.UnchangedUntil)+point.IntervalMs {
-			return before.ID, nil
-		}
+	if before.ID != "" && until <= before.UnchangedUntil+before.IntervalMs {
+		return before.ID, nil
 	}
 	var nearest []string
 	for _, p := range []tier.PointInfo{before, incomplete, after} {
@@ -190,7 +189,7 @@ func (r *Restore) firstDeletedOfChosen() (first tier.TopicDefinition, found bool
 	latest := r.latestDefinitions()
 	for _, name := range r.o.Topics {
 		d, known := latest[name]
-		if !known || kafka.UUID(r.existing[name].ID) == d.ID || (d.DeletedAt == 0 && r.o.Rehearse) {
+		if !known || kafka.UUID(r.existing[name].ID) == d.ID {
 			continue
 		}
 		// The brokers note a deletion in the store a little later.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"math"
 	"sync"
 	"sync/atomic"
 
@@ -151,12 +150,20 @@ func (r *Restore) replayPartition(
 
 // eachRecord calls visit for each record of a log. An error of visit means that the record is corrupt.
 func eachRecord(log batches, visit func(record.Batch, *record.Record) error) error {
+	last := int64(-1)
 	for batch, err := range log {
 		if err != nil {
 			return err
 		}
 		records := record.NewRecordIterator(batch, record.InternalLimits)
 		for err == nil && records.Next() {
+			at := batch.OffsetOf(records.Record())
+			if at <= last {
+				// A coordinator's state machine would panic.
+				err = fmt.Errorf("offset %d follows offset %d", at, last)
+				break
+			}
+			last = at
 			err = visit(batch, records.Record())
 		}
 		err = errors.Join(err, records.Err())
@@ -217,8 +224,10 @@ func (c *coordinators) noteOutputs(transaction *txn.Metadata) {
 // replayGroups loads the log as a group coordinator does, and then completes the transactions that commit.
 func (c *coordinators) replayGroups(log batches, exact bool) error {
 	shard := group.NewShard(group.Config{})
-	shard.Committed(math.MaxInt64) // so that it keeps nothing to roll back
-	err := eachRecord(log, func(batch record.Batch, raw *record.Record) error { return c.replayGroupRecord(shard, batch, raw) })
+	err := eachRecord(log, func(batch record.Batch, raw *record.Record) error {
+		defer shard.Committed(batch.OffsetOf(raw) + 1) // or the shard would keep every change, to roll it back
+		return c.replayGroupRecord(shard, batch, raw)
+	})
 	if err != nil {
 		return err
 	}

@@ -144,6 +144,10 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	// A fenced cluster may be one that was rolled back, with its settings.
-	return assignStore(ctx, r.client, r.Incarnation, r.Fenced)
+	change := extension.StateChange{Incarnation: &r.Incarnation}
+	if r.Fenced {
+		// The cluster may have been rolled back, so that its settings are older than the records in the store.
+		change.RetentionPausedUntil = endOfPause()
+	}
+	return admin.ChangeState(ctx, r.client, "assign the store to the cluster", change)
 }

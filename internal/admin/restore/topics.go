@@ -80,7 +80,7 @@ func (r *Restore) restorableDefinitions() map[string]tier.TopicDefinition {
 	for _, d := range withoutInternal(r.point.Metadata.Topics) {
 		byName[d.Name] = d
 	}
-	if r.point.Complete || len(r.point.Positions) > 0 {
+	if r.Point.ID != "" && !r.Point.WithoutBackup {
 		return byName
 	}
 	// No partition ends at the point, so the topics, partitions and settings since then belong to the restore too.
@@ -205,6 +205,7 @@ func (r *Restore) claimName(t *RestoredTopic) error {
 	presentID := kafka.UUID(present.ID)
 	earlier, isUnfinished := r.unfinished[t.Topic]
 	isSameRestore := isUnfinished && earlier.Source == t.definition.ID && earlier.Point == r.Point.ID
+	usesLatestPoint := r.o.Point == "" && r.o.UntilMs == 0 && r.o.TopicID == kafka.ZeroUUID && len(r.unfinished) == 0
 	wasFinished := !isUnfinished && presentID == t.ID
 	switch {
 	case isUnfinished && !t.HasRecords():
@@ -216,8 +217,10 @@ func (r *Restore) claimName(t *RestoredTopic) error {
 	case !t.HasRecords():
 		t.Exists = true
 	case isUnfinished:
-		return fmt.Errorf("topic %s is being restored from another point; continue that restore with --until %s, or "+
-			"start again: delete the topic, or after --all empty the nodes' disks", t.Topic, cmp.Or(earlier.Point, "omitted"))
+		return fmt.Errorf("another restore of topic %s is unfinished; continue it by leaving out --until, or give it up: "+
+			"delete the topic, or for a whole cluster empty the nodes' disks", t.Topic)
+	case r.o.Replace && usesLatestPoint:
+		return fmt.Errorf("--replace needs --until, because the latest restore point may be from after the mistake; %s", listAdvice)
 	case r.o.Replace:
 		t.Replaces = presentID
 	case r.o.Renames():

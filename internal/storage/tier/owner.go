@@ -69,8 +69,6 @@ const maxRefused = 8
 type clusterOwner struct {
 	// Incarnation is raised by a restore or by Bucket.RaiseIncarnation, which fences all earlier writers.
 	Incarnation int64 `json:"incarnation"`
-	// Restored names the steps of the restore that are complete in this incarnation.
-	Restored []string `json:"restored,omitempty"`
 	// Writers has the latest process of each broker.
 	Writers map[int32]Writer `json:"writers,omitempty"`
 	// Refused has processes whose cluster did not know the writer before them. They changed nothing else.
@@ -182,23 +180,6 @@ func (b Bucket) changeOwner(ctx context.Context, change func(*clusterOwner) erro
 func (b Bucket) Incarnation(ctx context.Context) (int64, error) {
 	owner, _, err := b.owner(ctx)
 	return owner.Incarnation, err
-}
-
-// RestoredSteps returns the names that were passed to MarkRestored in the current incarnation.
-func (b Bucket) RestoredSteps(ctx context.Context) ([]string, error) {
-	owner, _, err := b.owner(ctx)
-	return owner.Restored, err
-}
-
-// MarkRestored records that a step of the restore is complete. It returns ErrFenced unless incarnation is current.
-func (b Bucket) MarkRestored(ctx context.Context, incarnation int64, step string) error {
-	return b.changeOwner(ctx, func(owner *clusterOwner) error {
-		if owner.Incarnation != incarnation {
-			return fmt.Errorf("%w: another restore has started incarnation %d", ErrFenced, owner.Incarnation)
-		}
-		owner.Restored = append(owner.Restored, step)
-		return nil
-	})
 }
 
 // RaiseIncarnation starts a new incarnation and returns it. Brokers of earlier ones stop writing within

@@ -1,0 +1,255 @@
+package cli
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// showRestore prints the result of a restore, or with dryRun its plan.
+func (e *env) showRestore(r *restore.Restore, o restore.Options, dryRun bool) error {
+	e.printRestoreVerdict(r, o, dryRun)
+	partitions := 0
+	var findings []finding
+	for _, topic := range r.Topics {
+		for i := 0; topic.HasRecords() && i < len(topic.Partitions); i++ {
+			partitions++
+			if flaw := restoreFlaw(topic.Partitions[i]); flaw != "" {
+				findings = append(findings, finding{topic.Topic, int32(i), flaw})
+			}
+		}
+	}
+	t := restoredPartitions(r.Topics)
+	if !e.listsAll(partitions) {
+		e.printFindings(findings)
+		t = restoredTopics(r.Topics)
+	}
+	if err := e.show(struct {
+		*restore.Restore
+		DryRun bool `json:"dryRun"`
+	}{r, dryRun}, t); err != nil {
+		return err
+	}
+	e.printRestoredGroups(r, o)
+	e.printRestoredRetention(r.Topics)
+	if !o.Copies() {
+		e.printRestoredAccess(r)
+	}
+	warnings := r.Warnings
+	if o.AcceptLoss {
+		warnings = slices.Concat(r.Losses, warnings)
+	}
+	for _, warning := range warnings {
+		fmt.Fprintln(e.err, "warning:", humanize.OneLine(warning))
+	}
+	if dryRun {
+		e.printLine("dry run: nothing was changed")
+	} else {
+		e.printStepsAfterRestore(r, o)
+	}
+	return nil
+}
+
+func (e *env) printRestoreVerdict(r *restore.Restore, o restore.Options, dryRun bool) {
+	verb := "Restored"
+	if len(r.Damaged()) > 0 {
+		verb = "The backup lacks what is needed to restore"
+	} else if dryRun {
+		verb = "This would restore"
+	}
+	what := humanize.Plural(len(r.Topics), "topic") + " and " + humanize.Plural(len(r.Groups), "group")
+	if r.Point.ID == "" || r.Point.WithoutBackup {
+		e.printLine("%s %s up to the last upload of each partition.", verb, what)
+	} else {
+		name := strings.TrimSpace(r.Point.ID + " " + r.Point.Name)
+		e.printLine("%s %s to %s (%s, restore point %s).", verb, what, restore.Instant(r.Point.Time), age(r.Point.Time), name)
+		if r.Point.UnchangedUntil > r.Point.Time {
+			e.printLine("Nothing had changed from then until %s.", restore.Instant(r.Point.UnchangedUntil))
+		}
+	}
+	if o.UntilMs > r.Point.UnchangedUntil {
+		e.printLine("That is the last point up to %s; any writes in between are not restored.", restore.Instant(o.UntilMs))
+	}
+	if !r.Exact {
+		e.printLine("The result is not the state of one instant: a transaction may be restored in part, and an " +
+			"application's output may not match its input.")
+	}
+}
+
+// restoreFlaw says how a partition differs from what it was at the restore point, or returns "".
+func restoreFlaw(p restore.RestoredPartition) string {
+	switch {
+	case p.Damage != "":
+		return "failed: damaged in the store"
+	case len(p.Holes) > 0:
+		return "has a hole"
+	case !p.Exact:
+		return "ends at a time of its own"
+	}
+	return ""
+}
+
+func restoreNote(topic *restore.RestoredTopic) string {
+	switch {
+	case topic.Exists:
+		return "already exists"
+	case !topic.HasRecords():
+		return "no remote records; created empty"
+	case topic.Replaces != kafka.ZeroUUID:
+		return "replaces the present topic and its later records"
+	}
+	return "-"
+}
+
+func restoredPartitions(topics []*restore.RestoredTopic) table {
+	t := table{header: []string{"TOPIC", "PARTITION", "OFFSETS", "SIZE", "NOTE"}}
+	for _, topic := range topics {
+		if !topic.HasRecords() {
+			t.add(topic.Topic, "all", "-", "-", restoreNote(topic))
+			continue
+		}
+		for _, p := range topic.Partitions {
+			switch flaw := restoreFlaw(p); {
+			case p.Damage != "":
+				t.add(topic.Topic, p.Partition, "-", "-", flaw)
+			case flaw != "":
+				t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), humanize.Bytes(p.Bytes), flaw)
+			default:
+				t.add(topic.Topic, p.Partition, offsetRange(p.Start, p.End), humanize.Bytes(p.Bytes), restoreNote(topic))
+			}
+		}
+	}
+	return t
+}
+
+func restoredTopics(topics []*restore.RestoredTopic) table {
+	t := table{header: []string{"TOPIC", "PARTITIONS", "SIZE", "NOTE"}}
+	for _, topic := range topics {
+		var size int64
+		for _, p := range topic.Partitions {
+			if p.Damage == "" {
+				size += p.Bytes
+			}
+		}
+		t.add(topic.Topic, len(topic.Partitions), humanize.Bytes(size), restoreNote(topic))
+	}
+	return t
+}
+
+func (e *env) printRestoredGroups(r *restore.Restore, o restore.Options) {
+	if o.Copies() && len(r.Groups) > 0 {
+		e.printLine("Groups that get their offsets of the restore point: %s", strings.Join(r.Groups, ", "))
+	}
+	var lowered []string
+	var findings []finding
+	for _, l := range r.Lowered {
+		findings = append(findings, finding{l.Topic, l.Partition,
+			"group " + l.Group + " had committed beyond the restored end, and resumes there"})
+		lowered = append(lowered, fmt.Sprintf("%s-%d: group %s had committed %d, beyond the restored end; it resumes at %d",
+			l.Topic, l.Partition, l.Group, l.From, l.To))
+	}
+	if e.listsAll(len(lowered)) {
+		e.printFirstLines(lowered)
+	} else {
+		e.printFindings(findings)
+	}
+	if slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return !t.HasRecords() }) {
+		e.printLine("An application that has written to a topic which is created empty does not write those records again.")
+	}
+	if len(r.Doubts) == 0 {
+		return
+	}
+	e.printLine("The results of %s may be wrong:", humanize.Plural(len(r.Doubts), "group"))
+	groupsByReason := map[string][]string{}
+	for _, group := range slices.Sorted(maps.Keys(r.Doubts)) {
+		for _, reason := range r.Doubts[group] {
+			groupsByReason[reason] = append(groupsByReason[reason], group)
+		}
+	}
+	for _, reason := range slices.Sorted(maps.Keys(groupsByReason)) {
+		e.printLine("  %s: %s", strings.Join(groupsByReason[reason], ", "), reason)
+	}
+}
+
+func (e *env) printRestoredRetention(topics []*restore.RestoredTopic) {
+	var inherited []string
+	for _, topic := range topics {
+		for _, name := range slices.Sorted(maps.Keys(topic.Inherited)) {
+			inherited = append(inherited, fmt.Sprintf(
+				"%s: %s=%s becomes a topic setting, because this cluster's default would delete more records",
+				topic.Topic, name, topic.Inherited[name]))
+		}
+		for _, name := range slices.Sorted(maps.Keys(topic.Lifted)) {
+			setting := name + "=" + topic.Lifted[name]
+			e.printLine("%s gets %s=-1, because %s would delete restored records within a day. If that limit is right, "+
+				"set it again: stele config set --topic %s %s", topic.Topic, name, setting, topic.Topic, setting)
+		}
+	}
+	e.printFirstLines(inherited)
+}
+
+// printRestoredAccess never shortens a list, because an attacker could then hide an entry among many.
+func (e *env) printRestoredAccess(r *restore.Restore) {
+	e.printLine("The restore includes %s, %s, %s, %s, %s.", humanize.Plural(r.Offsets, "committed offset"),
+		humanize.Plural(r.Configs, "setting"), humanize.Plural(r.ACLs, "ACL"), humanize.Plural(r.Quotas, "quota"),
+		humanize.Plural(r.Credentials, "credential"))
+	a := r.Access
+	if len(a.Users)+len(a.Principals)+len(a.Settings) == 0 {
+		return
+	}
+	e.printLine("Check that you know these, because whoever can write to the store can add to them:")
+	printNames := func(label string, names []string) {
+		if len(names) > 0 {
+			e.printLine("  %s: %s", label, strings.Join(names, ", "))
+		}
+	}
+	printNames("users", a.Users)
+	printNames("principals with ACLs", a.Principals)
+	for _, entry := range a.ClusterACLs {
+		e.printLine("  cluster-wide ACL: %s", entry)
+	}
+	printNames("cluster-wide settings", a.Settings)
+}
+
+func (e *env) printStepsAfterRestore(r *restore.Restore, o restore.Options) {
+	switch {
+	case o.Renames():
+		e.printLine("A copy does not get the ACLs of its source, and keeps its records until you set its retention or delete it.")
+		return
+	case o.Rehearse:
+		e.printLine("This was a rehearsal: the store is unchanged, and this cluster is not backed up.")
+	case o.TakesOver():
+		e.printLine("Cluster %s now serves applications as incarnation %d; earlier incarnations are fenced.", r.ClusterID,
+			r.Incarnation)
+		e.printLine("Retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`.")
+	}
+	if slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return strings.HasSuffix(t.Topic, "-changelog") }) {
+		e.printLine("Delete the state directory of each Kafka Streams application before you start it.")
+	}
+	if r.UndoPoint != "" {
+		e.printLine("The replaced topics are now deleted topics. To undo this restore, run:")
+		e.printLine("  %s", undoCommand(r, o))
+	}
+}
+
+// undoCommand returns the command that restores what r has replaced.
+func undoCommand(r *restore.Restore, o restore.Options) string {
+	words := []string{"stele backup restore"}
+	if len(o.Topics) == 0 {
+		words = append(words, "--all")
+	}
+	for _, topic := range r.Topics {
+		if len(o.Topics) > 0 && topic.Replaces != kafka.ZeroUUID {
+			words = append(words, topic.Topic)
+		}
+	}
+	for _, group := range o.Groups {
+		words = append(words, "--group", humanize.ShellQuote(group))
+	}
+	return strings.Join(append(words, "--replace --until", r.UndoPoint), " ")
+}
