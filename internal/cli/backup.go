@@ -457,8 +457,8 @@ func (e *env) showVerified(result verifiedStore) error {
 		e.printVerboseHint()
 	}
 	if len(problems) > 0 {
-		return fmt.Errorf("found %s in the store; recover the objects from a copy or an earlier version, or run "+
-			"`stele tier repair`", humanize.Plural(len(problems), "problem"))
+		return fmt.Errorf("found %s in the store; `stele tier repair TOPIC` has the brokers upload what they "+
+			"still have, and asks before it gives up the rest", humanize.Plural(len(problems), "problem"))
 	}
 	return nil
 }

@@ -7,9 +7,13 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -41,13 +45,14 @@ func newTierRepair(e *env) *cobra.Command {
 	confirm := &confirmation{question: "Repair the remote log? Consumers skip the offsets that are given up."}
 	cmd := &cobra.Command{
 		Use:   "repair TOPIC",
-		Short: "Rebuild a damaged remote log from its objects, and give up what is missing",
-		Long: `Rebuild a manifest that is missing, corrupt or outdated from the segment objects. Give up the records
-of each object that is missing or corrupt, unless another object has them: consumers then skip these
-offsets, which are not reused. No object is deleted.
+		Short: "Upload damaged objects again, and give up the records that no longer exist",
+		Long: `Rebuild a manifest that is missing, corrupt or outdated from the segment objects. If an object is
+missing or corrupt and the partition's leader has its records, the leader uploads them again, and the
+command waits for that. Records that neither the leader nor another object has are given up:
+consumers then skip these offsets, which are not reused. No object is deleted.
 
-A leader repairs by itself whatever it still has on its disk. Use this command for what remains in
-stele doctor, or for a restored partition without a leader, if you cannot put the objects back.
+Before you give up records, try to put the object back from a copy or an earlier version. With --url
+the brokers are not asked. The leader of a backed-up topic then uploads what it has afterwards.
 
 ` + storeHelp,
 		Example: `  stele tier repair orders --dry-run
@@ -78,7 +83,20 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
 				return fmt.Errorf("the store has no partition %s-%d; `stele backup verify` lists them", args[0], first)
 			}
 			o.DryRun = confirm.previewing
-			repaired, err := e.repairPartitions(cmd.Context(), bucket, topic.ID, first, end, o)
+			var onBrokers map[int32]tier.Range
+			if store.url == "" {
+				err := e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
+					onBrokers, err = offsetsOnLeaders(ctx, client, bucket.ClusterID, topic)
+					return err
+				})
+				if err != nil {
+					return fmt.Errorf("%w; to repair without asking the brokers for their records, pass --url", err)
+				}
+			}
+			repaired, err := e.repairPartitions(cmd.Context(), bucket, topic.ID, first, end, onBrokers, o)
+			if err == nil && !o.DryRun {
+				err = e.awaitLeaders(cmd.Context(), bucket, topic, repaired, onBrokers)
+			}
 			if err != nil {
 				return err
 			}
@@ -94,9 +112,65 @@ stele doctor, or for a restored partition without a leader, if you cannot put th
 	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
+// offsetsOnLeaders returns the offsets of a stored topic that its leaders can upload from their disks, by partition.
+func offsetsOnLeaders(
+	ctx context.Context, client *kgo.Client, clusterID string, topic tier.TopicDefinition,
+) (map[int32]tier.Range, error) {
+	onLeaders := map[int32]tier.Range{}
+	cluster, err := kadm.NewClient(client).Metadata(ctx)
+	if err != nil {
+		return nil, admin.WrapError("list topics", err)
+	}
+	sameTopic := cluster.Cluster == clusterID && kafka.UUID(cluster.Topics[topic.Name].ID) == topic.ID
+	if !sameTopic {
+		return onLeaders, nil // the topic was deleted or is not restored yet, and another topic may have its name
+	}
+	status, err := admin.DescribeTier(ctx, client, topic.Name)
+	if err = cmp.Or(err, errors.Join(status.Missing...)); err != nil {
+		return nil, err
+	}
+	for _, p := range status.Partitions {
+		if !p.Downloading {
+			onLeaders[p.Partition] = tier.Range{From: p.LocalStart, To: p.HighWatermark}
+		}
+	}
+	return onLeaders, nil
+}
+
+// uploadAgainTimeout bounds the wait of `stele tier repair` for the leaders.
+const uploadAgainTimeout = 10 * time.Minute
+
+// awaitLeaders waits until the leaders have uploaded the records that the repair has left to them.
+func (e *env) awaitLeaders(
+	ctx context.Context, bucket tier.Bucket, topic tier.TopicDefinition, repaired []repairedPartition,
+	onBrokers map[int32]tier.Range,
+) error {
+	ctx, cancel := context.WithTimeout(ctx, uploadAgainTimeout)
+	defer cancel()
+	for _, p := range repaired {
+		if len(p.LeftToBrokers) == 0 {
+			continue
+		}
+		name, offsets := kafka.TopicPartition{Topic: topic.Name, Partition: p.Partition}, offsetRanges(p.LeftToBrokers)
+		fmt.Fprintf(e.err, "waiting for the leader of %s to upload offsets %s again\n", name, offsets)
+		id := kafka.TopicIDPartition{TopicID: topic.ID, Partition: p.Partition}
+		left, err := bucket.AwaitUploadAgain(ctx, id, onBrokers[p.Partition])
+		if err != nil {
+			return fmt.Errorf("the leader of %s has not uploaded offsets %s yet: %w; it keeps trying, and `stele doctor` "+
+				"shows what prevents it", name, offsets, err)
+		}
+		for _, d := range left {
+			e.incomplete(fmt.Errorf("the leader of %s no longer has offsets %s; run the command again to give them up",
+				name, offsetRange(d.From, d.To)))
+		}
+	}
+	return nil
+}
+
 // repairPartitions repairs the partitions [first, end), and returns those that needed it.
 func (e *env) repairPartitions(
-	ctx context.Context, bucket tier.Bucket, topic kafka.UUID, first, end int32, o tier.RepairOptions,
+	ctx context.Context, bucket tier.Bucket, topic kafka.UUID, first, end int32, onBrokers map[int32]tier.Range,
+	o tier.RepairOptions,
 ) ([]repairedPartition, error) {
 	repaired := []repairedPartition{}
 	progress, checked := e.throttledProgress(), int64(0)
@@ -106,6 +180,7 @@ func (e *env) repairPartitions(
 			progress("checking partition %d, %s so far", partition, humanize.Bytes(checked))
 		}
 		id := kafka.TopicIDPartition{TopicID: topic, Partition: partition}
+		o.OnBrokers = onBrokers[partition]
 		result, err := bucket.Repair(ctx, id, o)
 		if errors.Is(err, tier.ErrConflict) {
 			return nil, fmt.Errorf("the leader of partition %d keeps changing its manifest; run the command again",
@@ -113,7 +188,8 @@ func (e *env) repairPartitions(
 		} else if err != nil {
 			return nil, err
 		}
-		if result.Manifest || len(result.Recovered) > 0 || len(result.GivenUp) > 0 {
+		damage := len(result.Recovered) + len(result.LeftToBrokers) + len(result.GivenUp) + len(result.GivenUpInHistory)
+		if result.Manifest || damage > 0 {
 			repaired = append(repaired, repairedPartition{partition, result})
 		}
 	}
@@ -129,7 +205,7 @@ func (e *env) showRepaired(topic string, repaired []repairedPartition, dryRun bo
 		return nil
 	}
 	t := table{header: []string{"TOPIC", "PARTITION", "MANIFEST", "RECOVERED", "GIVEN UP"}}
-	givenUp := int64(0)
+	givenUp, inHistory := int64(0), 0
 	// The partitions that lose records come first, since a long table is cut short.
 	slices.SortStableFunc(repaired, func(a, b repairedPartition) int { return len(b.GivenUp) - len(a.GivenUp) })
 	for _, p := range repaired {
@@ -140,7 +216,8 @@ func (e *env) showRepaired(topic string, repaired []repairedPartition, dryRun bo
 		for _, r := range p.GivenUp {
 			givenUp += r.To - r.From
 		}
-		t.add(topic, p.Partition, manifest, offsetRanges(p.Recovered), offsetRanges(p.GivenUp))
+		inHistory += len(p.GivenUpInHistory)
+		t.add(topic, p.Partition, manifest, offsetRanges(slices.Concat(p.Recovered, p.LeftToBrokers)), offsetRanges(p.GivenUp))
 	}
 	partitions, offsets := humanize.Plural(len(repaired), "partition"), humanize.Plural(int(givenUp), "offset")
 	if dryRun {
@@ -150,6 +227,10 @@ func (e *env) showRepaired(topic string, repaired []repairedPartition, dryRun bo
 	}
 	if slices.ContainsFunc(repaired, func(p repairedPartition) bool { return p.Manifest }) {
 		e.printLine("A rebuilt manifest starts with its oldest object, so records that DeleteRecords had removed can return.")
+	}
+	if inHistory > 0 {
+		e.printLine("The repair gives up %s of earlier restore points. A restore to such a point names what it lacks.",
+			humanize.Plural(inHistory, "damaged object"))
 	}
 	return e.showFirstRows(t)
 }

@@ -91,6 +91,27 @@ func (l *Log) cleanableBound(v *View, from int, nowMs, minLagMs int64) int64 {
 	return bound
 }
 
+// rollIfOverdue closes an active segment whose first record is older than max.compaction.lag.ms (KIP-354). An append does
+// that too, but the last tombstone of an idle topic would never be compacted, and its value never be removed.
+func (l *Log) rollIfOverdue(now time.Time) error {
+	c := l.config.Load()
+	hasDeadline := c.Cleanup.Compacts() && c.MaxCompactionLagMs < math.MaxInt64
+	if !hasDeadline || l.compaction.paused.Load() || c.Paused(now) {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	first := l.activeMeta.firstTimestamp
+	isOverdue := l.active.size > 0 && first > 0 && now.UnixMilli()-first > c.MaxCompactionLagMs
+	if l.usable() != nil || !isOverdue || !l.mayCloseSegment(l.active.size) {
+		return nil
+	}
+	if err := l.roll(l.leo); err != nil {
+		return l.diskError("roll", err)
+	}
+	return nil
+}
+
 // overdue reports whether a sealed segment at index from or later starts with a batch older than before (Unix ms).
 func overdue(v *View, from int, before int64) (bool, error) {
 	for i := from; i < len(v.list.segs)-1; i++ {

@@ -168,6 +168,12 @@ func (c *Cleaner) Stats() CleanerStats {
 // CleanOne compacts the dirtiest eligible log and reports whether a pass completed.
 func (c *Cleaner) CleanOne(ctx context.Context) (cleaned bool, err error) {
 	now := c.now()
+	for _, l := range c.dirs.Logs() {
+		if err := l.rollIfOverdue(now); err != nil {
+			c.dirs.o.Logger.Warn("failed to close a segment that is past max.compaction.lag.ms; this will be retried",
+				"topic", l.o.Topic, "partition", l.o.Partition, "error", err)
+		}
+	}
 	l, d := c.choose(now)
 	if l == nil {
 		return false, nil

@@ -34,15 +34,15 @@ func report(c *tiertest.Cluster, broker int32) tier.PartitionReport {
 	return c.Broker(broker).Tier.Report(func(string) bool { return true })[0]
 }
 
+// expectCurrent checks that the store has the whole log of a leader, so that a restore point needs no upload.
 func expectCurrent(t *testing.T, c *tiertest.Cluster, broker int32) {
 	t.Helper()
-	r := report(c, broker)
-	if age := time.Since(time.UnixMilli(r.RecoveryPoint)); age > backupInterval || r.Overdue {
-		t.Fatalf("the recovery point is %v old, want at most %v: %+v", age, backupInterval, r)
+	if r, m := report(c, broker), c.Manifest(); m.End() != r.HighWatermark || m.Outdated || r.Error != "" {
+		t.Fatalf("got the report %+v and the manifest %+v, want a valid copy up to the high watermark", r, m)
 	}
 }
 
-func TestBackupKeepsItsRecoveryPointWithoutRollingASegment(t *testing.T) {
+func TestLeaderWithoutRestorePointsUploadsOncePerIntervalAndRollsNoSegment(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, c *tiertest.Cluster) {
 		c.ResetCounts()
 		written := map[int64]time.Time{} // by the end offset after the write
@@ -51,9 +51,8 @@ func TestBackupKeepsItsRecoveryPointWithoutRollingASegment(t *testing.T) {
 			c.Must(err)
 			written[c.Positions(1).End] = time.Now()
 			tiertest.Settle(time.Second)
-			expectCurrent(t, c, 1)
-			if at, ok := written[c.Manifest().End()+10]; ok && at.UnixMilli() < report(c, 1).RecoveryPoint {
-				t.Fatalf("the store lacks a batch from %v, want all before the recovery point: %+v", at, report(c, 1))
+			if at, ok := written[c.Manifest().End()+10]; ok && time.Since(at) > backupInterval {
+				t.Fatalf("the store lacks a batch from %v ago, want all that are older than the interval", time.Since(at))
 			}
 		}
 		if uploads, segments := c.Count("put", ".segment"), c.Broker(1).Log().SegmentCount(); uploads > 7 || segments != 1 {
@@ -98,29 +97,13 @@ func TestOutageOfTheStoreIsReportedAndBlocksNoBackedUpLeader(t *testing.T) {
 		c.Elect(1)
 		c.Write(1, 20)
 		tiertest.Settle(backupInterval)
-		if r, stats := report(c, 1), c.Broker(1).Tier.Stats(); !r.Overdue || r.Error == "" || stats.Overdue != 1 {
-			t.Errorf("got %+v and %+v, want an overdue backup with the store's error", r, stats)
+		if r := report(c, 1); r.Error == "" {
+			t.Errorf("got %+v, want the store's error", r)
 		}
 		c.SetFault(nil)
 		tiertest.Settle(5 * time.Second)
 		c.ExpectRemote(0, 20)
 		expectCurrent(t, c, 1)
-	})
-}
-
-func TestOpenTransactionHoldsTheRecoveryPointBack(t *testing.T) {
-	runBackedUp(t, 1, func(t *testing.T, c *tiertest.Cluster) {
-		c.Write(1, 10)
-		began := time.Now()
-		_, err := c.Produce(1, record.BuilderOptions{Producer: &record.Producer{ID: 7}, Transactional: true})
-		c.Must(err)
-		tiertest.Settle(2 * backupInterval)
-		c.ResetCounts()
-		tiertest.Settle(backupInterval)
-		c.ExpectRemote(0, 10)
-		if r := report(c, 1); !r.Overdue || r.RecoveryPoint > began.UnixMilli() || c.Count("putIf", "manifest") > 0 {
-			t.Errorf("got %+v, want an overdue recovery point before the transaction, and no further write", r)
-		}
 	})
 }
 
@@ -357,7 +340,7 @@ func TestRebuiltManifestOfACompactedLogLeavesOutAnInterruptedUpload(t *testing.T
 	})
 }
 
-func TestNewLeaderBacksUpACompactedLogUpToItsOpenTransaction(t *testing.T) {
+func TestNewLeaderBacksUpACompactedLogWithItsOpenTransaction(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)
 		c.StoreDown()
@@ -366,7 +349,7 @@ func TestNewLeaderBacksUpACompactedLogUpToItsOpenTransaction(t *testing.T) {
 		c.Elect(1)
 		c.SetFault(nil)
 		tiertest.Settle(backupInterval)
-		c.ExpectRemote(0, 1)
+		c.ExpectRemote(0, 2)
 	})
 }
 

@@ -502,19 +502,13 @@ func (d *download) committedAt(end int64) (producers []int64, err error) {
 			return nil, err
 		}
 	}
-	if end <= m.LogStart || end > m.End() {
-		return nil, nil // a source that is in use has changed since the download
-	}
-	state, err := d.m.bucket.stateFrom(d.ctx, d.from, m, end)
-	if err != nil || state.Remote.End != end {
-		return nil, err
-	}
-	for _, marker := range state.markers() {
-		if marker.Commit {
-			producers = append(producers, d.restoredID(marker.ProducerID))
+	open, err := d.m.bucket.OpenTransactions(d.ctx, d.from, m, end)
+	for _, txn := range open {
+		if txn.Committed {
+			producers = append(producers, d.restoredID(txn.ProducerID))
 		}
 	}
-	return producers, nil
+	return producers, err
 }
 
 // inOrder loads up to ahead items concurrently, and passes each result to use in the order of the items. It returns

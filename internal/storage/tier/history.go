@@ -258,11 +258,13 @@ func (w *worker) keepHistoryFrom(listed listing, saved []savedManifest) (int64, 
 	if !included {
 		return min(from, point.Time), nil
 	}
-	if w.owned.LogStart <= position.Start && w.owned.serves(position) {
-		return from, nil
-	}
-	if position.Start == position.End {
+	// Any manifest serves an empty position, which says nothing about the later points unless the log has not grown.
+	grewFromEmpty := position.Start == position.End && w.owned.End() != position.End
+	if grewFromEmpty {
 		return min(from, point.Time), nil
+	}
+	if w.owned.serves(position) {
+		return from, nil
 	}
 	search := w.m.bucket.newManifestSearch(w.ctx, w.id, w.owned, listed)
 	_, replacedAt, err := search.find(position, point.Time)
@@ -345,7 +347,7 @@ func firstReadablePoint(ctx context.Context, b Bucket, points []PointInfo, cache
 		if cached != nil && cached.ID == info.ID {
 			return cached, nil
 		}
-		if point, err := b.Point(ctx, info.ID); !damaged(err) {
+		if point, err := b.pointAsTaken(ctx, info.ID); !damaged(err) {
 			return point, err
 		}
 	}

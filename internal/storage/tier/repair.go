@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"slices"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/storage/producer"
@@ -160,13 +161,32 @@ func (b Bucket) repairOnce(ctx context.Context, p kafka.TopicIDPartition, o Repa
 // splitDamage separates the damage that the leader can repair from the rest.
 func (o RepairOptions) splitDamage(damage []Damage) (onBrokers, rest []Damage) {
 	for _, d := range damage {
-		if o.OnBrokers.From < d.To && d.To <= o.OnBrokers.To {
+		if o.OnBrokers.hasEndOf(d) {
 			onBrokers = append(onBrokers, d)
 		} else {
 			rest = append(rest, d)
 		}
 	}
 	return onBrokers, rest
+}
+
+func (r Range) hasEndOf(d Damage) bool { return r.From < d.To && d.To <= r.To }
+
+// AwaitUploadAgain waits until the leader has uploaded what Repair has left to it, or until ctx is done. onBrokers is
+// RepairOptions.OnBrokers. It returns the damage that is left because the leader had only the end of an object.
+func (b Bucket) AwaitUploadAgain(ctx context.Context, p kafka.TopicIDPartition, onBrokers Range) ([]Damage, error) {
+	for {
+		m, _, err := b.Manifest(ctx, p)
+		if err != nil {
+			return nil, err
+		}
+		if !m.Outdated && !slices.ContainsFunc(m.Damaged, onBrokers.hasEndOf) {
+			return m.Damaged, nil
+		}
+		if err := sleep(ctx, time.Second/2); err != nil {
+			return nil, err
+		}
+	}
 }
 
 // commitRepair replaces the manifest that has the given version with m, and tells the leaders.

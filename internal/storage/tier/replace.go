@@ -158,10 +158,11 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 // copies of the same offsets. An older one may have a value whose tombstone the other entries lack, and a newer one may
 // lack a value whose successor is beyond the end of the manifest.
 func (m *repairer) substitutesFor(e Entry) []foundObject {
-	return slices.DeleteFunc(slices.Clone(m.spare), func(o foundObject) bool {
-		ofOtherCopy := m.next.Compacted && !e.isPlaceholder() && o.NeedsEnd != e.NeedsEnd
-		return ofOtherCopy || o.NeedsEnd > m.next.End()
-	})
+	standsForPage := e.isPlaceholder() && !e.Lost()
+	if m.next.Compacted && !standsForPage {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(m.spare), func(o foundObject) bool { return o.NeedsEnd > m.next.End() })
 }
 
 // withoutCopy returns the entry for the offsets r of e, of which no other copy exists.

@@ -155,7 +155,15 @@ var actions = map[string]func(step) (string, error){
 		return fmt.Sprintf("%+v, checked %d bytes", v, checked), err
 	},
 	"check-objects": func(s step) (string, error) {
-		return "", s.operator().CheckObjects(s.t.Context(), testPartition, s.manifestOrSaved())
+		// This is Verify for a manifest that may have been replaced since it was read.
+		ctx, m := s.t.Context(), s.manifestOrSaved()
+		holes, err := s.operator().Holes(ctx, testPartition, m)
+		if err != nil {
+			return "", err
+		}
+		listed, err := s.direct.list(ctx, testPartition)
+		s.must(err)
+		return printed(s.operator().problemsOf(ctx, testPartition, m, listed, holes))
 	},
 	"keep-local": func(s step) (string, error) {
 		return "", s.operator().KeepLocal(s.t.Context(), testPartition, s.option("incarnation", 0))

@@ -83,41 +83,6 @@ func (b Bucket) Verify(
 	return v, err
 }
 
-// ErrOutdated matches the error for a manifest whose own objects are intact, but which lacks later ones.
-var ErrOutdated = errors.New("the manifest is outdated")
-
-// outdatedError is an ErrCorrupt that also matches ErrOutdated.
-type outdatedError struct{ error }
-
-func (e outdatedError) Unwrap() []error { return []error{e.error, ErrOutdated} }
-
-// CheckObjects is the part of Verify that needs only a listing and the pages of m. It returns ErrCorrupt if objects are
-// missing or have the wrong size, or if m is an outdated copy. Only the latter also matches ErrOutdated.
-func (b Bucket) CheckObjects(ctx context.Context, p kafka.TopicIDPartition, m *Manifest) error {
-	listed, err := b.list(ctx, p)
-	if err != nil {
-		return err
-	}
-	referenced, err := b.contents(ctx, p, m)
-	if err != nil {
-		return err
-	}
-	damage, err := b.stillDamaged(ctx, p, m, m.Damaged)
-	if err != nil {
-		return err
-	}
-	damage = append(damage, referenced.listedDamage(b, p, listed)...)
-	problems, err := b.problemsOf(ctx, p, m, listed, damage)
-	if err != nil || len(problems) == 0 {
-		return err
-	}
-	err = fmt.Errorf("%w: %s", ErrCorrupt, problems[0])
-	if len(damage) == 0 {
-		return outdatedError{err}
-	}
-	return err
-}
-
 // problemsOf describes the damage of m, and its being outdated, unless a leader has explained them by changing the
 // manifest since it was read.
 func (b Bucket) problemsOf(
@@ -231,16 +196,16 @@ type OpenTransaction struct {
 	Committed  bool  `json:"committed"`
 }
 
-// OpenTransactions returns the transactions that are open at end, which is a segment boundary in m. A restore that
-// ends there has only a part of their records.
+// OpenTransactions returns the transactions that are open at end, or none unless an entry of m ends there. Such a
+// transaction counts as committed only if that was known at the upload.
 func (b Bucket) OpenTransactions(
 	ctx context.Context, p kafka.TopicIDPartition, m *Manifest, end int64,
 ) (open []OpenTransaction, err error) {
-	if end <= m.LogStart {
-		return nil, nil // no record is below end
+	if end <= m.LogStart || end > m.End() {
+		return nil, nil
 	}
 	s, err := b.stateFrom(ctx, p, m, end)
-	if err != nil {
+	if err != nil || s.Remote.End != end {
 		return nil, err
 	}
 	for _, marker := range s.markers() {

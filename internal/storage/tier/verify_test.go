@@ -1,7 +1,6 @@
 package tier_test
 
 import (
-	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -10,24 +9,23 @@ import (
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
 
-func TestCheckObjectsFindsAMissingObjectAndAnOutdatedManifest(t *testing.T) {
+func TestVerifyFindsAMissingObjectAndAnOutdatedManifest(t *testing.T) {
 	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
 		c.Write(1, 10)
 		c.Write(1, 20)
 		old := c.ReadObject(c.Bucket.Key(tiertest.Partition, "manifest"))
 		c.Write(1, 50)
 		c.StoreDown()
-		check := func() error { return c.Bucket.CheckObjects(t.Context(), tiertest.Partition, c.Manifest()) }
-		if err := check(); err != nil {
-			t.Errorf("an intact partition: %v, want no error", err)
+		if got := problemsInStore(c); got != "" {
+			t.Errorf("an intact partition has the problems %q, want none", got)
 		}
 		c.RemoveObject(c.Manifest().Entries[2].Object)
-		if err := check(); !errors.Is(err, tier.ErrCorrupt) || !strings.Contains(err.Error(), "offsets 20 to 29") {
-			t.Errorf("got %v, want ErrCorrupt for offsets 20 to 29", err)
+		if got := problemsInStore(c); !strings.Contains(got, "offsets 20 to 29") {
+			t.Errorf("got the problems %q, want offsets 20 to 29", got)
 		}
 		c.Must(c.Bucket.Store.Put(t.Context(), c.Bucket.Key(tiertest.Partition, "manifest"), tier.BodyOf(old)))
-		if err := check(); !errors.Is(err, tier.ErrCorrupt) || !strings.Contains(err.Error(), "outdated copy") {
-			t.Errorf("got %v, want ErrCorrupt for an outdated copy", err)
+		if got := problemsInStore(c); !strings.Contains(got, "outdated copy") {
+			t.Errorf("got the problems %q, want an outdated copy", got)
 		}
 	})
 }
@@ -45,4 +43,11 @@ func TestOpenTransactionsHaveTheirOutcomes(t *testing.T) {
 			t.Errorf("got %+v and %v, want %+v", open, err, want)
 		}
 	})
+}
+
+// problemsInStore returns what `stele backup verify --data` reports.
+func problemsInStore(c *tiertest.Cluster) string {
+	v, err := c.Bucket.Verify(c.T.Context(), tiertest.Partition, true, func(int64) {})
+	c.Must(err)
+	return strings.Join(v.Problems, "; ")
 }

@@ -36,6 +36,7 @@ var tierProbes = []probe{
 	}},
 	{"remote.log.backup.enable=false", quickTier + "remote.log.backup.interval.ms=1000", 1, not(backsUp)},
 	{"remote.log.backup.interval.ms=1000", quickTier, 1, backsUp},
+	{"remote.log.backup.retention.ms=0", quickDeletion + "remote.log.backup.interval.ms=1000", 1, erasesFromBackup},
 	{"remote.log.storage.read.only=true", quickTier + "remote.log.backup.interval.ms=1000", 1, not(backsUp)},
 	{"remote.log.copy.disable=true", quickTier, 1, not(uploads)},
 	{"remote.log.delete.on.disable=true", quickDeletion + "log.discarded.retention.ms=0", 1, deletesOnDisable},
@@ -165,6 +166,16 @@ func backsUp(c *cluster) bool {
 	c.write(1, sized(100))
 	advance(3)
 	return c.remoteSegments() > 0
+}
+
+// erasesFromBackup reports whether a deleted record leaves the backup within seconds.
+func erasesFromBackup(c *cluster) bool {
+	wasBackedUp := backsUp(c)
+	err := c.do(&kmsg.DeleteRecordsRequest{TimeoutMillis: 1000, Topics: []kmsg.DeleteRecordsRequestTopic{{
+		Topic: "t", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: -1}},
+	}}})
+	advance(8)
+	return wasBackedUp && err == nil && c.remoteSegments() == 0
 }
 
 // offloads reports whether the first segment is deleted locally and read from the store.
