@@ -206,6 +206,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/balancer
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/mirror
 	$(MAKE) browser interop applications kafka-tests differential migration
+	RESTORES=20 $(TEST) -tags interop,invariants -timeout 2h -run ApplicationsAreExactAfterRestores ./test/e2e/docs
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	SATURATE=1h test/e2e/chaos/run.sh -run TestSaturatedDisk
 	$(MAKE) mutants

@@ -1,13 +1,14 @@
 package cli
 
 import (
-	"encoding/json"
+	"context"
+	"crypto/rand"
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -17,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -43,27 +44,21 @@ func (n *tieredNode) put(c *kgo.Client, topic string, records ...string) {
 	}
 }
 
-// awaitBackup returns once a restore would have everything that was written so far.
-func (n *tieredNode) awaitBackup() {
+// awaitBackup takes a restore point with everything that was written so far, and returns its ID.
+func (n *tieredNode) awaitBackup() string {
 	n.t.Helper()
-	now, client := time.Now().UnixMilli(), n.client()
-	for _, offset := range []string{"the records", "the snapshot after them"} {
-		harness.Eventually(n.t, time.Minute, 20*time.Millisecond, func() error {
-			status, err := admin.DescribeTier(n.t.Context(), client)
-			if err != nil {
-				return err
-			}
-			oldest := status.Brokers[0].Snapshot
-			for _, p := range status.Partitions {
-				oldest = min(oldest, p.RecoveryPoint)
-			}
-			if oldest <= now {
-				return fmt.Errorf("want a recovery point after %d for %s, got %+v", now, offset, status)
-			}
-			return nil
-		})
-		now = time.Now().UnixMilli()
-	}
+	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
+	defer cancel()
+	id, err := admin.CreateRestorePoint(ctx, n.client(), "test-"+rand.Text())
+	n.must(err)
+	return id
+}
+
+// partitionDir returns the directory of a topic's partition 0 in a store.
+func (n *tieredNode) partitionDir(store, topic string) string {
+	topics, err := kadm.NewClient(n.client()).ListTopicsWithInternal(n.t.Context(), topic)
+	n.must(err)
+	return filepath.Join(store, "tiered", kafka.UUID(topics[topic].ID).String(), "0")
 }
 
 // expectCommitted checks the keys that a read_committed consumer gets.
@@ -125,7 +120,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 		return nil
 	})
 
-	// The last stable offset stays inside a committed and an aborted transaction, whose markers are not uploaded.
+	// The last stable offset stays inside a committed and an aborted transaction.
 	committing, aborting, open := old.client(kgo.TransactionalID("c")), old.client(kgo.TransactionalID("a")),
 		old.client(kgo.TransactionalID("o"))
 	old.must(errors.Join(committing.BeginTransaction(), aborting.BeginTransaction(), open.BeginTransaction()))
@@ -134,11 +129,11 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	old.put(aborting, "payments", "aborted=1")
 	old.put(open, "payments", "open=1")
 	old.must(errors.Join(committing.EndTransaction(t.Context(), kgo.TryCommit), aborting.EndTransaction(t.Context(), kgo.TryAbort)))
-	old.await("backup verify --data", 0, "payments 0 0-1")
+	old.awaitBackup()
 	old.Stop()
 
 	n := startTiered(t, store, "share.coordinator.state.topic.num.partitions=1")
-	n.expect("backup restore --yes --all", 0, "The recovery point is", "payments-0: a committed transaction",
+	n.expect("backup restore --yes --all", 0, "Restored 5 topics and 2 groups to",
 		"scratch all - - no remote records", "this cluster is not backed up")
 	n.expectCommitted("orders", "a b")
 	n.expectCommitted("plain", "b c")
@@ -160,7 +155,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	n.expect("config set --all-brokers remote.log.backup.interval.ms=1000", 0)
 	n.put(n.client(), "plain", "d=1")
 	n.put(n.client(), "payments", "later=1")
-	n.await("backup verify --data", 0, "plain 0 1-3", "payments 0 0-4")
+	n.await("backup verify --data", 0, "plain 0 1-3", "payments 0 0-6")
 	n.awaitBackup()
 	n.await("backup status", 0)
 	n.Stop()
@@ -171,27 +166,6 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 }
 
 func second[T any](_ T, err error) error { return err }
-
-func TestRepeatedRestoreReportsTheRecoveryPointOfTheLostCluster(t *testing.T) {
-	t.Parallel()
-	store := t.TempDir()
-	old := startBackedUp(t, store)
-	old.expect("topic create plain", 0)
-	old.put(old.client(), "plain", "a=1")
-	old.awaitBackup()
-	old.Stop()
-	lost := time.Now().UnixMilli()
-
-	n := startBackedUp(t, store)
-	n.expect("backup restore --yes --all", 0)
-	n.put(n.client(), "plain", "b=1")
-	n.await("backup verify", 0, "plain 0 0-1")
-	var restored restore.Restore
-	n.must(json.Unmarshal([]byte(n.expect("backup restore --yes --all -o json", 0)), &restored))
-	if point := restored.Topics[0].Partitions[0].RecoveryPoint; point <= 0 || point > lost {
-		t.Errorf("got the recovery point %d, want one before the cluster was lost at %d", point, lost)
-	}
-}
 
 func TestRehearsalChangesNothingInTheStore(t *testing.T) {
 	t.Parallel()
@@ -214,50 +188,12 @@ func TestRehearsalChangesNothingInTheStore(t *testing.T) {
 	n.send(n.client(), "d")
 	n.expectCommitted("orders", "a b c d")
 	n.expectCommitted("plain", "a")
-	n.expect("backup restore --all --rehearse", 0, "already exists")
+	n.expect("backup restore --all --rehearse", 1, "has been restored already")
 	n.expect("topic delete --yes plain", 0)
 	n.Stop()
 	if !maps.Equal(before, storeFiles(t, store)) {
 		t.Error("the rehearsal has changed the store, want it unchanged")
 	}
-}
-
-func TestOneTopicIsRestoredUnderAnotherNameUpToATime(t *testing.T) {
-	t.Parallel()
-	n := startBackedUp(t, t.TempDir())
-	n.expect("topic create orders", 0)
-	mistake := time.Now().Add(-time.Minute).Truncate(time.Second)
-	c, txn := n.client(), n.client(kgo.TransactionalID("t"))
-	write := func(c *kgo.Client, key string, at time.Time) {
-		n.must(c.ProduceSync(t.Context(), &kgo.Record{Key: []byte(key), Timestamp: at}).FirstErr())
-	}
-	write(c, "good", mistake)
-	n.must(txn.BeginTransaction())
-	write(txn, "committed-later", mistake)
-	write(c, "bad", mistake.Add(time.Millisecond))
-	n.must(txn.EndTransaction(t.Context(), kgo.TryCommit))
-	n.awaitBackup()
-
-	n.expect("backup restore --yes orders --until 1h", 2, "need --as")
-	n.expect("backup restore orders --as orders", 1, "topic orders exists")
-	n.expect("backup restore orders --as before --until "+mistake.Format(time.RFC3339), 0, "as requested")
-	// The running producer starts at sequence number 0 in the new topic, as it did in the restored records.
-	n.put(c, "before", "new=1")
-	n.expectCommitted("before", "good new")
-	n.expectCommitted("orders", "good committed-later bad")
-
-	n.expect("topic delete --yes orders", 0)
-	var restored restore.Restore
-	n.must(json.Unmarshal([]byte(n.expect("backup restore orders --as orders -o json", 0)), &restored))
-	n.expectCommitted("orders", "good committed-later bad")
-	if restored.Incarnation != 0 || restored.RecoveryPoint < mistake.UnixMilli() {
-		t.Errorf("got %+v, want no new incarnation, and a recent recovery point", restored)
-	}
-	if end := restored.Topics[0].Partitions[0].End; end != 4 {
-		t.Errorf("the restore reports the end offset %d, want 4", end)
-	}
-	n.awaitBackup()
-	n.await("backup status", 0)
 }
 
 func TestRestoreOnTooFewBrokersForTheOffsetsFencesNothing(t *testing.T) {
@@ -288,32 +224,7 @@ func TestOnlyARestoreChoosesTheSourceOfATopic(t *testing.T) {
 	}
 }
 
-func TestDamagedBackupIsRestoredAfterItsRepair(t *testing.T) {
-	t.Parallel()
-	store := t.TempDir()
-	old := startBackedUp(t, store)
-	old.expect("topic create plain", 0)
-	for _, record := range []string{"a=1", "b=1", "c=1"} {
-		old.put(old.client(), "plain", record)
-		old.awaitBackup()
-	}
-	old.Stop()
-	objects, err := filepath.Glob(filepath.Join(store, "tiered", "*", "0", "*.segment"))
-	old.must(errors.Join(err, os.Remove(objects[1])))
-
-	n := startBackedUp(t, store)
-	n.expect("backup restore --yes --all", 1, "plain-0 cannot be restored", "stele tier repair plain --partition 0")
-	replace := []kadm.AlterConfig{{Name: "retention.ms", Value: new("1000000")}}
-	if altered, err := kadm.NewClient(n.client()).AlterTopicConfigsState(t.Context(), replace, "plain"); err != nil ||
-		altered[0].Err != nil {
-		t.Errorf("got %+v (%v), want AlterConfigs to succeed, and the restore to continue", altered, err)
-	}
-	n.await("tier repair --yes plain --partition 0", 0, "1-1")
-	n.expect("backup restore --yes --all", 0)
-	n.put(n.client(), "plain", "d=1")
-	n.expectCommitted("plain", "a c d")
-	n.awaitBackup()
-}
+const eveReadsGood = "--allow-principal User:eve --operation read --topic good"
 
 // lostWithTwoTopics returns the store of a lost cluster with the topics bad and good, each with a committed offset. It
 // also returns the directory of the partition bad-0, which has one object for each of its records a, b and c, and that
@@ -324,15 +235,15 @@ func lostWithTwoTopics(t *testing.T) (store, partition string, firstManifest []b
 	old.expect("topic create bad", 0)
 	for _, record := range []string{"a=1", "b=1", "c=1"} {
 		old.put(old.client(), "bad", record)
-		old.await("backup verify", 0, fmt.Sprint("bad 0 0-", record[0]-'a'))
+		old.awaitBackup()
 		if firstManifest == nil {
-			manifests, _ := filepath.Glob(filepath.Join(store, "tiered", "*", "0", "manifest"))
-			partition = filepath.Dir(manifests[0])
-			firstManifest, _ = os.ReadFile(manifests[0])
+			partition = old.partitionDir(store, "bad")
+			firstManifest, _ = os.ReadFile(filepath.Join(partition, "manifest"))
 		}
 	}
 	old.expect("topic create good", 0)
 	old.put(old.client(), "good", "a=1")
+	old.expect("acl add "+eveReadsGood, 0)
 	old.commit("reader", "bad", 2)
 	old.commit("reader", "good", 1)
 	old.awaitBackup()
@@ -353,47 +264,95 @@ func TestRestoreFromAnOutdatedManifestIncludesTheLaterObjects(t *testing.T) {
 	store, partition, firstManifest := lostWithTwoTopics(t)
 	n := startBackedUp(t, store)
 	n.must(os.WriteFile(filepath.Join(partition, "manifest"), firstManifest, 0o600))
+	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored", "stele tier repair bad --partition 0")
+	n.expect("tier repair --yes bad --partition 0", 0)
 	n.expect("backup restore --yes --all", 0)
 	n.expectCommitted("bad", "a b c")
 	n.expectOffset("bad", 2)
 }
 
-func TestCorruptRecordsDoNotHoldUpTheRestOfARestore(t *testing.T) {
+func TestARestoreWithAHoleNamesItAndFails(t *testing.T) {
 	t.Parallel()
 	store, partition, _ := lostWithTwoTopics(t)
 	n := startBackedUp(t, store)
-	objects, _ := filepath.Glob(filepath.Join(partition, "*.segment"))
-	file, err := os.OpenFile(objects[1], os.O_WRONLY, 0)
-	n.must(err)
-	n.must(errors.Join(second(file.WriteAt([]byte("damage"), 30)), file.Close()))
-	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored: offsets 1 to 1",
-		"stele tier repair bad --partition 0 --data")
-	n.expectOffset("good", 1)
-	n.await("tier repair --yes bad --partition 0 --data", 0, "1-1")
-	n.await("backup restore --yes --all", 0)
-	n.expectCommitted("bad", "a c")
+	objects, err := filepath.Glob(filepath.Join(partition, "*.segment"))
+	n.must(errors.Join(err, os.Remove(objects[1])))
+	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored", "stele tier repair bad --partition 0")
+	n.expect("tier repair --yes bad --partition 0", 0, "1-1")
+	n.expect("backup restore --yes --all", 1, "bad-0 has a hole: the backup lacks offset 1", "nothing was changed")
+	n.expect("topic describe good", 1)
+
+	n.expect("backup restore --yes --all --accept-loss", 0, "lacks offset 1", "reader: it reads bad", "incarnation 1")
+	n.put(n.client(), "bad", "d=1")
+	n.expectCommitted("bad", "a c d")
+	n.awaitBackup()
 }
 
-func TestTopicThatHasVanishedFromTheStoreIsNotRestoredEmpty(t *testing.T) {
+// failedRestore returns a cluster whose restore has met a corrupt record of bad-0, and a function that puts the record back.
+func failedRestore(t *testing.T) (n *tieredNode, store string, putBack func()) {
+	store, partition, _ := lostWithTwoTopics(t)
+	n = startBackedUp(t, store)
+	objects, _ := filepath.Glob(filepath.Join(partition, "*.segment"))
+	intact, err := os.ReadFile(objects[1])
+	n.must(err)
+	corrupt := slices.Clone(intact)
+	copy(corrupt[30:], "damage")
+	n.must(os.WriteFile(objects[1], corrupt, 0o600))
+	n.expect("backup restore --yes --all", 1, "bad-0 cannot be restored: offsets 1 to 1",
+		"stele tier repair bad --partition 0 --data")
+	return n, store, func() { n.must(os.WriteFile(objects[1], intact, 0o600)) }
+}
+
+func TestApplicationsWaitUntilAFailedRestoreIsCompleted(t *testing.T) {
+	t.Parallel()
+	n, _, _ := failedRestore(t)
+	if status, err := admin.DescribeTier(t.Context(), n.client()); err != nil || status.ApplicationsWait == "" {
+		t.Errorf("got %+v (%v), want the applications to wait", status, err)
+	}
+	replace := []kadm.AlterConfig{{Name: "retention.ms", Value: new("1000000")}}
+	if altered, err := kadm.NewClient(n.client()).AlterTopicConfigsState(t.Context(), replace, "bad"); err != nil ||
+		altered[0].Err != nil {
+		t.Errorf("got %+v (%v), want AlterConfigs to succeed, and the restore to continue", altered, err)
+	}
+	n.await("tier repair --yes bad --partition 0 --data", 0, "1-1")
+	n.expect("backup restore --yes --all", 1, "bad-0 has a hole")
+	n.await("backup restore --yes --all --accept-loss", 0, "incarnation 1")
+	n.expectCommitted("bad", "a c")
+	n.expectOffset("good", 1)
+}
+
+func TestContinuedRestoreDoesNotUndoLaterChanges(t *testing.T) {
+	t.Parallel()
+	n, _, putBack := failedRestore(t)
+	n.expect("acl remove --yes "+eveReadsGood, 0)
+	n.commit("reader", "bad", 3)
+	putBack()
+	n.await("backup restore --yes --all", 0, "0 ACLs", "reader: it has committed in bad before the restore was finished")
+	n.as("eve").expect("topic describe good", 1)
+	n.expectOffset("bad", 3)
+}
+
+func TestOffsetsAndACLsOutlastTheLossOfAPartlyRestoredCluster(t *testing.T) {
+	t.Parallel()
+	partly, store, putBack := failedRestore(t)
+	partly.Stop()
+	putBack()
+	n := startBackedUp(t, store)
+	n.expect("backup restore --yes --all", 0, "restore point 0-", "1 ACL", "incarnation 2")
+	n.expectCommitted("bad", "a b c")
+	n.expectOffset("bad", 2)
+	n.expectOffset("good", 1)
+}
+
+func TestTopicThatHasVanishedFromTheStoreIsRestoredEmptyOnlyOnRequest(t *testing.T) {
 	t.Parallel()
 	store, partition, _ := lostWithTwoTopics(t)
 	n, topic := startBackedUp(t, store), filepath.Dir(partition)
 	n.must(errors.Join(os.RemoveAll(topic), os.Remove(filepath.Join(store, "tiered", "cluster", "topics", filepath.Base(topic)))))
-	n.expect("backup verify", 1, "topic bad cannot be restored")
-	n.expect("backup restore --yes --all", 1, "topic bad cannot be restored")
+	n.expect("backup verify", 1, "bad-0 cannot be restored")
+	n.expect("backup restore --yes --all --accept-loss", 1, "bad-0 cannot be restored", "--without-records bad")
 	n.expect("topic describe bad", 1)
+	n.expect("backup restore --yes --all --without-records bad", 0, "reader: it reads bad")
 	n.expectCommitted("good", "a")
-}
-
-func TestOffsetsOutlastTheLossOfAPartlyRestoredCluster(t *testing.T) {
-	t.Parallel()
-	store, _, _ := lostWithTwoTopics(t)
-	partly := startBackedUp(t, store)
-	partly.expect("backup restore --yes good", 0)
-	partly.awaitBackup()
-	partly.Stop()
-	n := startBackedUp(t, store)
-	n.expect("backup restore --yes --all", 0, "from the earlier snapshot")
-	n.expectOffset("bad", 2)
-	n.expectOffset("good", 1)
+	n.expectOffset("bad", 0)
 }

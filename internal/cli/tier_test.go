@@ -1,12 +1,10 @@
 package cli
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -15,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
@@ -164,7 +161,7 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 	offline := "backup verify --url file://" + store
 	n.expect(offline, 2, "--cluster-id", "[tiered]")
 	n.expect(offline+" --cluster-id other", 1, "it has objects of cluster tiered")
-	segments, _ := filepath.Glob(filepath.Join(store, "tiered", "*", "0", "*.segment"))
+	segments, _ := filepath.Glob(filepath.Join(n.partitionDir(store, "orders"), "*.segment"))
 	file, err := os.OpenFile(segments[1], os.O_WRONLY, 0)
 	n.must(err)
 	_, err = file.WriteAt([]byte("damage"), 100)
@@ -224,18 +221,9 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	old.Stop()
 	n.await("backup verify orders --data", 0, "orders 0 0-4")
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b c d f g")
-
-	// A repeated restore keeps newer commits, and still knows where the restored records end.
-	n.commit("behind", "orders", 6)
-	n.expect("group delete --yes ahead", 0)
-	var again restore.Restore
-	n.must(json.Unmarshal([]byte(n.expect("backup restore --yes --all -o json", 0, "keeps its offset 6")), &again))
-	if again.Incarnation != 1 || len(again.Lowered) != 1 || again.Lowered[0].To != 4 {
-		t.Errorf("the second restore: %+v", again)
-	}
 }
 
-func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
+func TestRestoreOfATieredTopicCompletesItsTransactions(t *testing.T) {
 	t.Parallel()
 	store := t.TempDir()
 	old := startTiered(t, store)
@@ -254,14 +242,13 @@ func TestRestoreOfOneTopicCompletesItsTransactions(t *testing.T) {
 
 	n := startTiered(t, store)
 	n.expect("backup restore --yes", 2, "--all")
-	n.expect("backup restore --yes missing", 1, "no records of a topic missing")
-	n.expect("backup restore --yes orders", 0, "may lack its records from offset 2 on")
-	n.expect("topic describe other", 1)
+	n.expect("backup restore --yes orders", 1, "first run `stele backup restore --all`")
+	n.expect("backup restore --yes --all", 0, "up to the last upload", "a transaction may be restored in part")
 	out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0)
 	if out != "c\n" {
 		t.Errorf("read_committed returned %q", out)
 	}
-	n.expect("backup restore --yes other", 0, "incarnation 1")
+	n.expect("backup restore --yes missing", 1, "no records of a topic missing")
 }
 
 // A topic that inherited its retention keeps it in a cluster with other defaults, which would delete its records.
@@ -277,7 +264,7 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 	old.Stop()
 
 	n := startTiered(t, store)
-	out := n.expect("backup restore --yes orders", 0)
+	out := n.expect("backup restore --yes --all", 0)
 	n.send(n.client(), "d", "e")
 	n.await("backup verify", 0, "-2 ") // retention precedes this upload
 	n.expect("consume orders --from earliest --stop-at-end --format %k", 0, "a b d e")
@@ -289,31 +276,6 @@ func TestRestoreKeepsInheritedRetention(t *testing.T) {
 // forgetWriters removes the owner document, so that the store admits a cluster that has lost its disks.
 func (n *tieredNode) forgetWriters(store string) {
 	n.must(os.Remove(filepath.Join(store, "tiered", "cluster", "owner")))
-}
-
-// A restore that continues an earlier one uses the lost cluster's snapshot, not one that the new cluster wrote.
-func TestRepeatedRestoreUsesTheLostClustersSnapshot(t *testing.T) {
-	t.Parallel()
-	store, old := lostCluster(t)
-	old.Stop()
-	old.forgetWriters(store)
-	n := startTiered(t, store)
-	n.expect("topic create early -c remote.storage.enable=true", 0)
-	n.await("backup verify", 0, "1 topic, 0 ACLs")
-	n.expect("backup restore --yes orders", 0)
-	n.expect("backup restore --all --dry-run", 0, "4 ACLs, 1 quota")
-
-	// The partly restored cluster is discarded. Its snapshot is the newest, but has no ACLs.
-	n.await("backup verify", 0, "2 topics, 0 ACLs")
-	n.Stop()
-	n = startTiered(t, store)
-	plan := n.expect("backup restore --all --dry-run -o json", 0, `"acls": 0`, "ACLs: 4)")
-	original := regexp.MustCompile(`(\S+) \(topics: 3, ACLs: 4\)`).FindStringSubmatch(plan)[1]
-	n.expect("backup restore --yes --all --snapshot missing", 1, "no snapshot missing", original)
-	n.expect("backup restore --yes --all --without-acls --snapshot "+original, 0, "0 ACLs, 1 quota")
-	n.as("eve").expect("topic describe orders", 1)
-	n.expect("backup restore --yes --all --snapshot "+original, 0, "4 ACLs, 0 quotas")
-	n.as("eve").await("topic describe orders", 0)
 }
 
 func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
@@ -329,14 +291,14 @@ func TestRepeatedRestoreDoesNotUndoLaterChanges(t *testing.T) {
 	n.expect("user delete --yes alice", 0)
 	n.as("eve").await("topic describe orders", 1)
 
-	n.expect("backup restore --yes --all", 0, "0 settings, 0 ACLs, 0 quotas, 0 credentials", "already restored")
+	n.expect("backup restore --yes --all", 1, "has been restored already")
 	n.as("eve").expect("topic describe orders", 1)
 	if users := n.expect("user list", 0); strings.Contains(users, "alice") {
 		t.Errorf("the deleted user is back:\n%s", users)
 	}
 }
 
-func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
+func TestRestoreReportsADamagedPartitionAndSucceedsAfterItsRepair(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string]struct{ object, lost, keys string }{
 		"missing manifest":    {"manifest", "orders 0 rebuilt - -", "a b d"},
@@ -359,11 +321,11 @@ func TestRestoreReportsADamagedPartitionAndRestoresTheRest(t *testing.T) {
 			n := startTiered(t, store)
 			n.expect("backup restore --all --dry-run", 1, "orders-0 cannot be restored")
 			n.expect("backup restore --yes --all", 1, "stele tier repair orders --partition 0")
-			n.expect("topic describe other", 0)
+			n.expect("topic describe other", 1)
 			n.expect("tier repair --yes orders --partition 1", 1, "no partition orders-1")
 			n.expect("tier repair orders --partition 0 --dry-run", 0, c.lost)
 			n.expect("tier repair --yes orders --partition 0", 0, c.lost)
-			n.expect("backup restore --yes --all", 0)
+			n.expect("backup restore --yes --all --accept-loss", 0)
 			if r := n.send(n.client(), "d"); r.Offset != 2 {
 				t.Errorf("the next record got offset %d", r.Offset)
 			}

@@ -124,8 +124,11 @@ func (s *Suite) output(app application) string {
 
 func (s *Suite) readHistory() *history {
 	h := newHistory()
-	for _, app := range all {
+	for _, app := range s.apps {
 		h.add(app, s.output(app))
+	}
+	for it := range s.lost {
+		delete(h.begun, it)
 	}
 	return h
 }

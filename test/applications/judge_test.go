@@ -18,6 +18,11 @@ func TestEachKindOfWrongResultIsFound(t *testing.T) {
 	if err := right.check(expected); err != nil {
 		t.Fatalf("want right results to pass, got: %v", err)
 	}
+	for _, it := range []item{{"transfers", 1}, {"orders", 2}} {
+		if right.checkLost(map[item]bool{it: true}) == nil {
+			t.Errorf("a result of the lost item %v was accepted, want an error", it)
+		}
+	}
 	for name, changed := range map[string]contents{
 		"a lost transfer":             {"transfers": nil},
 		"a transfer booked twice":     {"ledger": append(right["ledger"], right["ledger"]...)},

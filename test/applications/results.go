@@ -18,6 +18,7 @@ import (
 //   - the ledger has exactly one debit and one credit for each transfer;
 //   - every total that was ever committed is the number of its account's orders until then;
 //   - each order was shipped;
+//   - a transfer or an order that a restore has removed is neither booked nor counted;
 //   - no application has gone back to items that it had finished long before.
 func (s *Suite) CheckResults() {
 	s.t.Helper()
@@ -28,12 +29,15 @@ func (s *Suite) CheckResults() {
 	s.AwaitProgress()
 	// Streams reports an order before it commits the total. Waiting for that commit cannot hide a wrong result, which stays
 	// in its topic.
-	harness.Eventually(s.t, 30*time.Second, time.Second, func() error { return s.readTopics().check(expected) })
+	harness.Eventually(s.t, 30*time.Second, time.Second, func() error {
+		read := s.readTopics()
+		return errors.Join(read.check(expected), read.checkLost(s.lost))
+	})
 
 	h := s.readHistory()
-	for _, app := range all {
+	for _, app := range s.apps {
 		repeats, err := h.repeats(app)
-		if err != nil {
+		if err != nil && !s.wentBack[app.name] {
 			s.t.Error(err)
 		}
 		s.t.Logf("%s finished %d items, repeated %d, and recovered from these errors: %v", app.name, len(h.done[app.name]),

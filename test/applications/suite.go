@@ -27,6 +27,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -78,24 +79,50 @@ type Suite struct {
 	brokers []string
 	dir     string    // has the applications' logs and state
 	judged  time.Time // the items that began earlier are finished, and their pauses have been judged
+
+	apps     []application
+	commands map[language][]string
+	stop     map[string]func() // by name: kills a running application, and waits for its end
+	// restoring is set while a restore may fence transactional producers.
+	restoring atomic.Bool
+	// lost has the items that restores have rightly removed. wentBack has the applications that a restore has taken back.
+	lost     map[item]bool
+	wentBack map[string]bool
 }
 
 // Start creates the topics with the cluster's default replication factor, starts the applications, and waits until all
 // make progress. They run until the test ends. An application that exits fails the test.
-func Start(t *testing.T, brokers []string) *Suite {
+// except has the names of applications to leave out.
+func Start(t *testing.T, brokers []string, except ...string) *Suite {
 	t.Helper()
-	s := &Suite{t: t, brokers: brokers, dir: t.TempDir()}
-	s.prepareCluster()
-	commands := s.build()
-	var supervisors sync.WaitGroup
-	for _, app := range all {
-		line := slices.Concat(commands[app.language], []string{app.name, strings.Join(brokers, ",")})
-		supervisors.Go(func() { s.supervise(t.Context(), app, line) })
+	s := &Suite{
+		t: t, brokers: brokers, dir: t.TempDir(), stop: map[string]func(){}, lost: map[item]bool{}, wentBack: map[string]bool{},
 	}
-	t.Cleanup(supervisors.Wait)
+	s.apps = slices.DeleteFunc(slices.Clone(all), func(app application) bool { return slices.Contains(except, app.name) })
+	s.prepareCluster()
+	s.commands = s.build()
+	s.startStopped()
 	s.AwaitProgress()
 	s.judged = time.Now() // the earlier items have waited for a JVM to start
 	return s
+}
+
+// startStopped starts the applications that do not run.
+func (s *Suite) startStopped() {
+	for _, app := range s.apps {
+		if s.stop[app.name] != nil {
+			continue
+		}
+		line := slices.Concat(s.commands[app.language], []string{app.name, strings.Join(s.brokers, ",")})
+		ctx, cancel := context.WithCancel(s.t.Context())
+		var supervisor sync.WaitGroup
+		supervisor.Go(func() { s.supervise(ctx, app, line) })
+		s.stop[app.name] = func() {
+			cancel()
+			supervisor.Wait()
+		}
+		s.t.Cleanup(s.stop[app.name])
+	}
 }
 
 func (s *Suite) must(what string, err error) {
@@ -168,7 +195,9 @@ func (s *Suite) supervise(ctx context.Context, app application, line []string) {
 		if ctx.Err() != nil {
 			return
 		}
-		s.t.Errorf("the application %s ended (%v), want no fatal error:\n%s", app.name, cmd.ProcessState, s.clientLog(app))
+		if isFencedByRestore := app.name == "bank" && s.restoring.Load(); !isFencedByRestore {
+			s.t.Errorf("the application %s ended (%v), want no fatal error:\n%s", app.name, cmd.ProcessState, s.clientLog(app))
+		}
 		time.Sleep(restartDelay)
 	}
 }
@@ -180,7 +209,7 @@ func (s *Suite) AwaitProgress() {
 	now := time.Now()
 	harness.Eventually(s.t, waitTimeout, 250*time.Millisecond, func() error {
 		h := s.readHistory()
-		for _, app := range all {
+		for _, app := range s.apps {
 			if err := h.checkProgress(app, now); err != nil {
 				return fmt.Errorf("%w\n%s", err, s.clientLog(app))
 			}
@@ -198,7 +227,7 @@ func (s *Suite) During(operation string, operate func()) {
 	s.AwaitProgress()
 	h := s.readHistory()
 	var summary []string
-	for _, app := range all {
+	for _, app := range s.apps {
 		slowest, pause := h.longestPause(app, s.judged)
 		summary = append(summary, fmt.Sprintf("%s %.1f s", app.name, pause.Seconds()))
 		if pause > MaxPause {

@@ -40,12 +40,13 @@ func (r *Restore) Run(ctx context.Context) error {
 	}
 	if !r.resumed {
 		// The ACLs precede the topics, so that no restored record is readable without them.
-		err := runSteps(ctx, r.fence, r.takeUndoPoint, r.restoreCredentials, r.restoreACLs, r.restoreConfigs, r.rewindGroups)
+		err := runSteps(ctx, r.fence, r.takeUndoPoint, r.restoreCredentials, r.restoreACLs, r.restoreConfigs)
 		if err != nil {
 			return err
 		}
 	}
 	return runSteps(ctx,
+		r.rewindGroups,
 		r.createTopics,
 		r.awaitMetadata,
 		r.commitOffsets,

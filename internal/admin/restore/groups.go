@@ -32,7 +32,8 @@ func (r *Restore) planGroups(ctx context.Context) error {
 	if err := r.chooseOffsets(present); err != nil {
 		return err
 	}
-	if !r.o.Copies() || r.resumed {
+	createsTopics := slices.ContainsFunc(r.Topics, func(t *RestoredTopic) bool { return !t.Exists })
+	if !r.o.Copies() || !createsTopics {
 		return nil
 	}
 	return r.checkStopped(ctx)

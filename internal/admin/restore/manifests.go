@@ -123,15 +123,6 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	for _, e := range slices.Concat(m.Pages, m.Entries) {
 		p.expiresFrom = min(p.expiresFrom, e.MaxTimestamp)
 	}
-	if hasPosition {
-		// Clients may have seen the leader epochs since the point.
-		live, _, err := r.bucket.Manifest(ctx, id)
-		if err == nil {
-			p.ownerEpoch = max(p.ownerEpoch, live.Owner.LeaderEpoch)
-		} else if !isDamage(err) {
-			return err
-		}
-	}
 	holes, err := r.bucket.Holes(ctx, id, m)
 	if err != nil {
 		return err

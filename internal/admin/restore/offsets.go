@@ -85,14 +85,18 @@ func (r *Restore) setGroup(ctx context.Context, offsets []offset, restored map[s
 	var changed, expected []offset
 	for _, o := range offsets {
 		now := current.Of(o.TopicPartition)
-		setSinceEarlierRun := now >= 0 && restored[o.Topic] != nil && restored[o.Topic].Exists
-		if setSinceEarlierRun && now != o.at {
+		// An earlier run has rewound the groups before it created a topic, but may have ended before their other offsets.
+		wasSet := r.resumed
+		if t := restored[o.Topic]; t != nil {
+			wasSet = t.Exists && now >= 0
+		}
+		if wasSet && now != o.at {
 			// Its application has run, and would process those records twice.
 			r.doubt(o.group, "it has committed in %s before the restore was finished, and keeps those offsets", o.Topic)
 			continue
 		}
 		expected = append(expected, o)
-		if !setSinceEarlierRun {
+		if !wasSet {
 			changed = append(changed, o)
 		}
 	}

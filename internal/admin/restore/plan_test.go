@@ -7,50 +7,63 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/share"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-func TestTopicsAreChosenFromTheSnapshotAndTheStore(t *testing.T) {
+func TestTopicsAreChosenFromThePoint(t *testing.T) {
 	type definitions = []tier.TopicDefinition
 	orders := tier.TopicDefinition{Name: "orders", ID: kafka.UUID{1}, Partitions: 2, ReplicationFactor: 3, BackedUp: true}
 	grown, recreated, tiered := orders, orders, orders
 	grown.Partitions, grown.ReplicationFactor = 4, 1
 	recreated.ID = kafka.UUID{2}
-	ofLaterCluster := recreated
-	ofLaterCluster.Incarnation = 1
+	leftOut := orders
+	leftOut.BackedUp = false
 	tiered.Configs = map[string]string{"remote.storage.enable": "true"}
 
-	// The snapshot has orders. want is a part of the error, or has the ID, the partitions and the replicas.
+	named, replacing := Options{Topics: []string{"orders"}}, Options{Topics: []string{"orders"}, Replace: true}
+
+	// want is a part of the error, or has the ID in the backup, the partitions and the replicas.
 	for name, c := range map[string]struct {
-		stored   definitions
-		options  Options
-		existing byte // the ID of the cluster's topic orders, or 0
-		owner    bool
-		want     string
+		atPoint       tier.TopicDefinition
+		withoutBackup bool
+		stored        definitions
+		options       Options
+		existing      byte   // the ID of the cluster's topic orders, or 0
+		unfinished    string // the point from which that topic is being restored
+		want          string
 	}{
-		"a topic without records is empty":   {want: "1 2x3 empty"},
-		"a backup is downloaded":             {stored: definitions{orders}, want: "1 2x3 downloaded"},
-		"a remote log is continued":          {stored: definitions{tiered}, want: "1 2x3 tiered"},
-		"the snapshot decides the replicas":  {stored: definitions{grown}, want: "1 4x3"},
-		"the snapshot decides between IDs":   {stored: definitions{orders, recreated}, want: "1 2x3"},
-		"a later cluster replaces the topic": {stored: definitions{orders, ofLaterCluster}, want: "2 2x3"},
-		"the option decides the replicas":    {options: Options{ReplicationFactor: 2}, want: "1 2x2"},
-		"a named topic needs records":        {options: Options{Topics: []string{"orders"}}, want: "no records of a topic"},
-		"the original cluster is rejected":   {stored: definitions{orders}, existing: 1, want: "has not lost its metadata"},
-		"another topic has the name":         {stored: definitions{orders}, existing: 9, want: "delete it first"},
-		"a restore can be repeated":          {stored: definitions{orders}, existing: 1, owner: true, want: "exists=true"},
+		"a topic without records is empty": {atPoint: leftOut, want: "1 2x3 empty"},
+		"a backup is downloaded":           {atPoint: orders, want: "1 2x3 downloaded"},
+		"a remote log is continued":        {atPoint: tiered, want: "1 2x3 tiered"},
+		"later changes are left out":       {atPoint: orders, stored: definitions{grown, recreated}, want: "1 2x3"},
+		"without backup they count":        {atPoint: tiered, withoutBackup: true, stored: definitions{grown}, want: "1 4x3"},
+		"the option decides the replicas":  {atPoint: orders, options: Options{ReplicationFactor: 2}, want: "1 2x2"},
+		"a named topic needs records":      {atPoint: leftOut, options: named, want: "no records of a topic"},
+		"another topic has the name":       {atPoint: orders, existing: 9, want: "delete it first"},
+		"nothing is replaced unasked":      {atPoint: orders, options: named, existing: 1, want: "pass --replace"},
+		"a replacement stays tiered":       {atPoint: tiered, options: replacing, existing: 1, want: "downloaded map[remote"},
+		"a restore can be continued":       {atPoint: orders, existing: 1, unfinished: "0-7", want: "exists=true"},
+		"two points are never mixed":       {atPoint: orders, existing: 1, unfinished: "0-6", want: "is unfinished"},
 		"a rehearsal downloads a remote log": {
-			stored: definitions{tiered}, options: Options{Rehearse: true}, want: "downloaded map[cleanup.policy:delete]",
+			atPoint: tiered, options: Options{Rehearse: true}, want: "downloaded map[cleanup.policy:delete]",
 		},
 	} {
-		r := &Restore{o: c.options, owner: c.owner, snapshot: &tier.Snapshot{Topics: definitions{orders}}}
-		existing := kadm.TopicDetails{}
-		if c.existing != 0 {
-			existing["orders"] = kadm.TopicDetail{ID: kadm.TopicID{c.existing}}
+		r := &Restore{
+			o: c.options, stored: c.stored, Point: tier.PointInfo{ID: "0-7", WithoutBackup: c.withoutBackup},
+			point: &tier.Point{Metadata: tier.Snapshot{Topics: definitions{c.atPoint}}},
 		}
-		err := r.chooseTopics(c.stored, existing)
+		if c.existing != 0 {
+			r.existing = kadm.TopicDetails{"orders": {ID: kadm.TopicID{c.existing}}}
+		}
+		if c.unfinished != "" {
+			r.unfinished = map[string]extension.UnfinishedTopic{"orders": {Source: orders.ID, Point: c.unfinished}}
+		}
+		err := r.chooseTopics(t.Context())
 		got := fmt.Sprint(err)
 		if err == nil {
 			got = describeTopic(r.Topics[0])
@@ -68,73 +81,107 @@ func describeTopic(t *RestoredTopic) string {
 	} else if t.Downloaded {
 		records = "downloaded"
 	}
-	return fmt.Sprintf("%d %dx%d %s %v exists=%t", t.ID[0], len(t.Partitions), t.ReplicationFactor, records, t.configs, t.Exists)
+	return fmt.Sprintf("%d %dx%d %s %v exists=%t", t.definition.ID[0], len(t.Partitions), t.ReplicationFactor, records,
+		t.configs, t.Exists)
+}
+
+var bankTopics = []tier.TopicDefinition{
+	{Name: "transfers", ID: kafka.UUID{1}, Partitions: 1, BackedUp: true},
+	{Name: "ledger", ID: kafka.UUID{2}, Partitions: 1, BackedUp: true},
+}
+
+// bankRestore returns a restore of partitions that end at offset 100 in leader epoch 4. The group bank has the offset
+// committed in transfers, and writes to ledger in transactions.
+func bankRestore(o Options, committed offset) *Restore {
+	r := &Restore{o: o, coordinators: newCoordinators(bankTopics), Doubts: map[string][]string{}, existing: kadm.TopicDetails{}}
+	for _, d := range bankTopics {
+		r.existing[d.Name] = kadm.TopicDetail{ID: kadm.TopicID(d.ID)}
+		if o.selects(d.Name) {
+			topic := r.newTopic(d)
+			topic.Partitions[0] = RestoredPartition{End: 100, lastEpoch: 4, Exact: topic.HasRecords()}
+			r.Topics = append(r.Topics, topic)
+		}
+	}
+	committed.group, committed.Topic, committed.exact = "bank", "transfers", true
+	r.coordinators.addOffset(committed)
+	addTo(r.coordinators.producers, "bank", 7)
+	addTo(r.coordinators.outputs, 7, "ledger")
+	return r
 }
 
 func TestCommittedOffsetsStayWithinTheRestoredLog(t *testing.T) {
-	type commit = tier.CommittedOffset
-	topic := &RestoredTopic{
-		Topic: "t", ID: kafka.UUID{1}, Partitions: []RestoredPartition{{End: 100, lastEpoch: 4}, {Damage: "no manifest"}},
-	}
+	acknowledged := []share.Range{{First: 95, Last: 104, State: share.Acknowledged}, {First: 105, Last: 110}}
 	for name, c := range map[string]struct {
-		committed commit
+		committed offset
 		want      string // empty if the offset is left out
 	}{
-		"within the log":               {commit{Topic: "t", Offset: 99, LeaderEpoch: 3}, "99 in epoch 3"},
-		"at the end, in a lost epoch":  {commit{Topic: "t", Offset: 100, LeaderEpoch: 5}, "100 in epoch 4"},
-		"at the end, without an epoch": {commit{Topic: "t", Offset: 100, LeaderEpoch: -1}, "100 in epoch -1"},
-		"beyond the end":               {commit{Topic: "t", Offset: 101, LeaderEpoch: 5}, "100 in epoch 4, lowered from 101"},
-		"negative":                     {commit{Topic: "t", Offset: -1}, ""},
-		"of another topic":             {commit{Topic: "other"}, ""},
-		"of another topic ID":          {commit{Topic: "t", TopicID: kafka.UUID{2}}, ""},
-		"of a damaged partition":       {commit{Topic: "t", Partition: 1}, ""},
-		"of an unknown partition":      {commit{Topic: "t", Partition: 2}, ""},
+		"within the log":               {offset{at: 99, leaderEpoch: 3}, "99 in epoch 3"},
+		"at the end, in a lost epoch":  {offset{at: 100, leaderEpoch: 5}, "100 in epoch 4"},
+		"at the end, without an epoch": {offset{at: 100, leaderEpoch: -1}, "100 in epoch -1"},
+		"beyond the end":               {offset{at: 101, leaderEpoch: 5}, "100 in epoch 4, lowered from 101"},
+		"acknowledged beyond the end":  {offset{at: 90, deliveries: acknowledged}, "90 in epoch 0, 95-99"},
+		"negative":                     {offset{at: -1}, ""},
+		"of an unknown partition":      {offset{TopicPartition: kafka.TopicPartition{Partition: 2}}, ""},
 	} {
-		r := &Restore{Topics: []*RestoredTopic{topic}, offsets: []commit{c.committed}}
-		offsets, lowered := r.restoredOffsets()
+		r := bankRestore(Options{}, c.committed)
+		err := r.chooseOffsets(nil)
 		got := ""
-		if len(offsets) > 0 {
-			got = fmt.Sprintf("%d in epoch %d", offsets[0].Offset, offsets[0].LeaderEpoch)
+		for _, o := range r.offsets["bank"] {
+			got = fmt.Sprintf("%d in epoch %d", o.at, o.leaderEpoch)
+			for _, d := range o.deliveries {
+				got += fmt.Sprintf(", %d-%d", d.First, d.Last)
+			}
 		}
-		if len(lowered) > 0 {
-			got += fmt.Sprint(", lowered from ", lowered[0].From)
+		if len(r.Lowered) > 0 {
+			got += fmt.Sprint(", lowered from ", r.Lowered[0].From)
 		}
-		if got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		if got != c.want || err != nil {
+			t.Errorf("%s: got %q (%v), want %q", name, got, err, c.want)
 		}
 	}
 }
 
-func TestTheRecoveryPointIsThatOfTheOldestPart(t *testing.T) {
+func TestAGroupIsNamedUnlessItsInputAndOutputGoBackTogether(t *testing.T) {
+	ledgerAndBank := Options{Topics: []string{"ledger"}, Groups: []string{"bank"}}
 	for name, c := range map[string]struct {
-		manifest, snapshot int64
-		reported           tier.Reached
-		as                 string
-		want, wantOthers   int64
+		options           Options
+		atPoint, logStart int64
+		want              string
 	}{
-		"the partition is older":        {manifest: 10, snapshot: 50, want: 10, wantOthers: 10},
-		"the snapshot is older":         {manifest: 60, snapshot: 50, want: 50, wantOthers: 50},
-		"a copy needs no snapshot":      {manifest: 60, snapshot: 50, as: "copy", want: 60, wantOthers: 60},
-		"a first backup was incomplete": {manifest: -1, snapshot: 50, want: -1, wantOthers: 50},
-		"the snapshot was incomplete":   {manifest: 10, want: -1, wantOthers: 10},
-		"an idle partition was checked later": {
-			manifest: 10, snapshot: 50, reported: tier.Reached{At: 40, End: 100}, want: 40, wantOthers: 40,
-		},
-		"the manifest lacks reported records": {
-			manifest: 10, snapshot: 50, reported: tier.Reached{At: 40, End: 101}, want: 10, wantOthers: 10,
-		},
+		"the whole cluster":         {want: "[]"},
+		"both topics":               {options: Options{Topics: []string{"ledger", "transfers"}}, want: "[]"},
+		"the output and the group":  {options: ledgerAndBank, want: "[]"},
+		"only the output":           {options: Options{Topics: []string{"ledger"}}, want: "writes to ledger, and will not"},
+		"only the input":            {options: Options{Topics: []string{"transfers"}}, want: "ledger, which is not restored"},
+		"the input has expired":     {options: ledgerAndBank, logStart: 1, want: "transfers no longer has"},
+		"the group began later":     {options: ledgerAndBank, atPoint: -1, want: "auto.offset.reset"},
+		"the output has no records": {options: Options{WithoutRecords: []string{"ledger"}}, want: "it writes to ledger"},
+		"the input has no records":  {options: Options{WithoutRecords: []string{"transfers"}}, want: "it reads transfers"},
 	} {
-		r := &Restore{o: Options{As: c.as}, points: tier.RecoveryPoints{Snapshot: c.snapshot}, Topics: []*RestoredTopic{
-			{Topic: "orders", backedUp: true, Partitions: []RestoredPartition{{End: 100, RecoveryPoint: c.manifest}}},
-			{Topic: "not-backed-up", Partitions: []RestoredPartition{{RecoveryPoint: -1}}},
-		}}
-		if c.reported.At > 0 {
-			r.points.Partitions = map[kafka.TopicIDPartition]tier.Reached{{}: c.reported}
+		r := bankRestore(c.options, offset{at: c.atPoint})
+		now := []admin.PartitionLag{{Topic: "transfers", CommittedOffset: 500, LogStart: c.logStart}}
+		err := r.chooseOffsets([]admin.GroupLag{{Group: "bank", Partitions: now}})
+		if got := fmt.Sprint(r.Doubts["bank"]); err != nil || !strings.Contains(got, c.want) {
+			t.Errorf("%s: got the doubts %s (%v), want %q", name, got, err, c.want)
 		}
-		r.setRecoveryPoint()
-		if r.RecoveryPoint != c.want || r.OthersRecoveryPoint != c.wantOthers {
-			t.Errorf("%s: got %d, and %d for the complete parts, want %d and %d", name, r.RecoveryPoint,
-				r.OthersRecoveryPoint, c.want, c.wantOthers)
+	}
+}
+
+func TestATimeSelectsTheLastCompletePointThatCoversIt(t *testing.T) {
+	points := []tier.PointInfo{
+		{ID: "0-1", Time: 100, UnchangedUntil: 100, IntervalMs: 10, Complete: true},
+		{ID: "0-2", Time: 108, UnchangedUntil: 200, IntervalMs: 10, Complete: true},
+		{ID: "0-3", Time: 208, UnchangedUntil: 208, IntervalMs: 10},
+		{ID: "0-4", Time: 300, UnchangedUntil: 300, IntervalMs: 10, Complete: true},
+	}
+	for until, want := range map[int64]string{100: "0-1", 107: "0-1", 108: "0-2", 210: "0-2", 310: "0-4"} {
+		if got, err := pointUntil(points, until); got != want {
+			t.Errorf("time %d selects %q (%v), want %s", until, got, err, want)
+		}
+	}
+	for until, want := range map[int64]string{99: "--until 0-1", 211: "--until 0-3 for the incomplete", 311: "--until 0-4"} {
+		if got, err := pointUntil(points, until); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("time %d selects %q (%v), want an error that offers %s", until, got, err, want)
 		}
 	}
 }

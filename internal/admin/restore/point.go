@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -109,11 +108,12 @@ func (r *Restore) choosePointID(ctx context.Context) (string, error) {
 		return pointUntil(r.points, r.o.UntilMs)
 	}
 	// The latest point may have changed since the run that this run continues.
-	for _, name := range slices.Sorted(maps.Keys(r.unfinished)) {
-		getsThatName := func(topic string) bool { return r.o.restoredName(topic) == name }
-		if len(r.o.Topics) == 0 || slices.ContainsFunc(r.o.Topics, getsThatName) {
-			return r.unfinished[name].Point, nil
-		}
+	if id, ok := r.unfinishedPoint(); ok {
+		return id, nil
+	}
+	if r.o.Replace && r.o.TopicID == kafka.ZeroUUID {
+		return "", errors.New("--replace needs --until, because the latest restore point may be from after the mistake; " +
+			listAdvice)
 	}
 	// Such a copy saves the records of a backup that is in conflict, even those after its last point.
 	copiesAllRecords := r.o.As != "" && len(r.o.Groups) == 0
@@ -130,6 +130,17 @@ func (r *Restore) choosePointID(ctx context.Context) (string, error) {
 		return latest.ID, nil
 	}
 	return pointUntil(r.points, latest.Time)
+}
+
+// unfinishedPoint returns the point of an earlier run with the same topics and names, if that run has not finished.
+func (r *Restore) unfinishedPoint() (id string, found bool) {
+	for _, d := range slices.Concat(r.stored, r.deleted) {
+		earlier := r.unfinished[r.o.restoredName(d.Name)]
+		if r.o.selects(d.Name) && earlier.Source == d.ID {
+			return earlier.Point, true
+		}
+	}
+	return "", false
 }
 
 // pointNamed returns the ID of the latest point with this ID or name.

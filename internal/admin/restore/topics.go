@@ -51,6 +51,10 @@ func (t *RestoredTopic) exact() bool {
 	return !slices.ContainsFunc(t.Partitions, func(p RestoredPartition) bool { return !p.Exact })
 }
 
+func (o Options) selects(topic string) bool {
+	return len(o.Topics) == 0 || slices.Contains(o.Topics, topic)
+}
+
 func (o Options) restoredName(topic string) string { return cmp.Or(o.As, topic+o.Suffix) }
 
 // latestDefinitions returns the store's topics by name. Of several topics with one name, it prefers the topic with
@@ -102,7 +106,7 @@ func (r *Restore) chooseTopics(ctx context.Context) error {
 	}
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(definitions)) {
-		if len(r.o.Topics) > 0 && !slices.Contains(r.o.Topics, name) {
+		if !r.o.selects(name) {
 			continue
 		}
 		t := r.newTopic(definitions[name])
@@ -205,7 +209,6 @@ func (r *Restore) claimName(t *RestoredTopic) error {
 	presentID := kafka.UUID(present.ID)
 	earlier, isUnfinished := r.unfinished[t.Topic]
 	isSameRestore := isUnfinished && earlier.Source == t.definition.ID && earlier.Point == r.Point.ID
-	usesLatestPoint := r.o.Point == "" && r.o.UntilMs == 0 && r.o.TopicID == kafka.ZeroUUID && len(r.unfinished) == 0
 	wasFinished := !isUnfinished && presentID == t.ID
 	switch {
 	case isUnfinished && !t.HasRecords():
@@ -219,10 +222,11 @@ func (r *Restore) claimName(t *RestoredTopic) error {
 	case isUnfinished:
 		return fmt.Errorf("another restore of topic %s is unfinished; continue it by leaving out --until, or give it up: "+
 			"delete the topic, or for a whole cluster empty the nodes' disks", t.Topic)
-	case r.o.Replace && usesLatestPoint:
-		return fmt.Errorf("--replace needs --until, because the latest restore point may be from after the mistake; %s", listAdvice)
 	case r.o.Replace:
 		t.Replaces = presentID
+		if !slices.ContainsFunc(r.stored, func(d tier.TopicDefinition) bool { return d.ID == presentID && d.BackedUp }) {
+			r.warn("the present topic %s is not backed up, so only `stele topic undelete` can bring it back", t.Topic)
+		}
 	case r.o.Renames():
 		return fmt.Errorf("topic %s exists; choose another name", t.Topic)
 	case r.o.Copies():

@@ -131,14 +131,9 @@ func TestWriteBucket(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := encode(t, observe(t, n, topics...))
-	// The status fails unless the recovery point is at most one interval old, and so later than the commit.
-	committedAt := time.Now()
-	harness.Eventually(t, timeout, interval/4, func() error {
-		if time.Since(committedAt) <= interval {
-			return fmt.Errorf("the recovery point may be older than %v", committedAt)
-		}
-		return n.command(t, "backup", "status")
-	})
+	if err := n.command(t, "backup", "create", "golden"); err != nil {
+		t.Fatal(err)
+	}
 	n.Shutdown(t)
 
 	if got := encode(t, observe(t, restoreCopy(t, bucket), topics...)); got != want {

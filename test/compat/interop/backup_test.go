@@ -74,7 +74,7 @@ func TestApplicationsResumeAfterTheLossOfEveryDisk(t *testing.T) {
 	d.awaitConnectOffsets(file)
 	d.awaitCounts()
 
-	// A restore is not atomic across partitions, so exact results need applications that are idle at the recovery point.
+	// Connect's files do not go back with the cluster, so it must be idle at the restore point.
 	// The secured client writes up to the loss.
 	idle := time.Now()
 	d.writeAuditUntilBackedUp()
@@ -88,16 +88,16 @@ func TestApplicationsResumeAfterTheLossOfEveryDisk(t *testing.T) {
 	}
 
 	d.start(2)
-	var restored struct{ RecoveryPoint int64 }
+	var restored struct{ Point struct{ Time int64 } }
 	d.must(json.Unmarshal(d.stele("backup restore --yes --all --replication-factor 2 --output json"), &restored))
-	if restored.RecoveryPoint < idle.UnixMilli() {
-		t.Fatalf("the restore reports the recovery point %d, want at least %d", restored.RecoveryPoint, idle.UnixMilli())
+	if restored.Point.Time < idle.UnixMilli() {
+		t.Fatalf("the restore reports the recovery point %d, want at least %d", restored.Point.Time, idle.UnixMilli())
 	}
 
 	d.writeSentences(100)
 	file.write(t, 100)
 	startApps() // the connectors are not created again
-	d.expectAuditUpTo(time.UnixMilli(restored.RecoveryPoint))
+	d.expectAuditUpTo(time.UnixMilli(restored.Point.Time))
 	d.writeJobs(5)
 	d.expectJobs(10, 25)
 	d.must(file.arrived(ctx))
@@ -261,8 +261,7 @@ func (d *disaster) expectJobs(from, to int) {
 	}
 }
 
-// writeAuditUntilBackedUp lets the secured client write until the store knows of a recovery point after its first
-// record.
+// writeAuditUntilBackedUp lets the secured client write before and after a restore point.
 func (d *disaster) writeAuditUntilBackedUp() {
 	d.t.Helper()
 	client := d.securedClient()
@@ -272,17 +271,7 @@ func (d *disaster) writeAuditUntilBackedUp() {
 		d.acknowledged = append(d.acknowledged, time.Now())
 	}
 	write()
-	// The second round waits for the snapshots in which the brokers state the recovery points of idle partitions.
-	for range 2 {
-		since := time.Now()
-		d.await(func() error {
-			write()
-			// The exit status is 1 if a loaded machine has delayed an upload.
-			out, _ := run(must(steleCLI{d.addr}.command(d.ctx, "backup", "status", "--output", "json")))
-			var status struct{ Backup struct{ RecoveryPoint int64 } }
-			return errors.Join(json.Unmarshal(out, &status), unless(status.Backup.RecoveryPoint > since.UnixMilli(), string(out)))
-		})
-	}
+	d.stele("backup create before-the-loss")
 	write()
 }
 

@@ -5,6 +5,7 @@ package docs
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stelelog/stele/test/applications"
@@ -14,13 +15,13 @@ import (
 
 const awaitSync = "stele doctor --in-sync --wait 2m --brokers 3"
 
-// defaultCluster configures the three nodes of deploy.md, with no other setting, and starts nothing.
-func defaultCluster(t *testing.T) *hosts {
+// defaultCluster configures the three nodes of deploy.md, with no other settings than those given, and starts nothing.
+func defaultCluster(t *testing.T, settings ...string) *hosts {
 	h := newHosts(t, 4, 1, 2, 3) // node4 is for add-broker.md
 	h.shortcuts = nil
 	for n := 1; n <= 3; n++ {
 		h.configure(n, combined, "cluster.id=mine", "default.replication.factor=3", "min.insync.replicas=2",
-			"controller.quorum.voters=1@10.0.0.1:9093,2@10.0.0.2:9093,3@10.0.0.3:9093")
+			"controller.quorum.voters=1@10.0.0.1:9093,2@10.0.0.2:9093,3@10.0.0.3:9093", strings.Join(settings, "\n"))
 	}
 	return h
 }

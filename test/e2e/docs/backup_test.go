@@ -55,7 +55,6 @@ func expectRecords(t *testing.T, consumed string, want int) {
 	}
 }
 
-// All records are written first, because the first backup does not wait for the guide's interval of five minutes.
 func backupAndRestore(t *testing.T) {
 	g := newBackupGuide(t)
 	h, r := exampleCluster(t, g.settings())
@@ -63,8 +62,10 @@ func backupAndRestore(t *testing.T) {
 	h.sh("stele topic create scratch")
 	g.follow(h, "Leave a topic out")
 	g.follow(h, "Turn it on")
+	g.follow(h, "Choose how far back you can go")
+	h.sh("stele topic create invoices && echo right | stele produce invoices")
+	g.follow(h, "Before the deployment")
 	h.awaitOutput("stele backup status", "recovery point is")
-	h.awaitOutput("stele backup verify", "3 committed offsets")
 	g.follow(h, "Watch it")
 
 	rehearsal := newHosts(t, 1, 1)
@@ -76,9 +77,16 @@ func backupAndRestore(t *testing.T) {
 
 	g.follow(h, "Restore one topic up to a time")
 	expectRecords(t, h.sh("stele consume orders-before --from earliest --stop-at-end"), len(r.acknowledged))
-	h.awaitOutput("stele backup status orders-before", "recovery point is")
+
+	h.sh("echo wrong | stele produce invoices && stele consume orders --group billing --stop-at-end")
+	g.follow(h, "Go back")
+	if out := h.sh("stele consume invoices --from earliest --stop-at-end"); out != "right\n" {
+		t.Errorf("invoices has %q, want only the record from before the deployment", out)
+	}
+	h.sh("stele backup create before-the-loss")
 
 	h.destroy(1, 2, 3)
+	g.follow(h, "If the backup is damaged")
 	g.follow(h, "Restore the cluster")
 	r.verifyAfterRecovery("orders")
 	checkGroup(h, r)

@@ -1,0 +1,99 @@
+package applications
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+)
+
+// writers has the application that creates the items of each kind, in the topic of that name.
+var writers = map[string]string{"transfers": "shop", "orders": "shop", "jobs": "shop", "readings": "sensor"}
+
+// AcrossRestore calls restore, which loses the cluster, restores it, and returns the time of the restore point. It does for
+// the applications only what docs/how-to/backup.md says. The test fails if an item that was acknowledged before the point
+// is missing. The later items that are missing are no longer expected.
+//
+// Start the suite without the application deployment, which would wait for ever for a lost record of its own.
+func (s *Suite) AcrossRestore(restore func() time.Time) {
+	s.t.Helper()
+	s.stopStreams()
+	s.restoring.Store(true)
+	point := restore()
+	s.startStopped()
+
+	// An item that is not acknowledged yet is still being sent, and must arrive.
+	h := s.readHistory()
+	stored := s.readTopics().items()
+	lost := 0
+	for it := range h.begun {
+		acknowledged := h.done[writers[it.kind]][it]
+		if stored[it] || len(acknowledged) == 0 {
+			continue
+		}
+		if acknowledged[0].Before(point) {
+			s.t.Fatalf("%v is missing, want it restored: it was acknowledged at %v, before the point at %v", it, acknowledged[0], point)
+		}
+		s.lost[it] = true
+		lost++
+	}
+	s.t.Logf("the restore has removed %d items from after its point", lost)
+	for _, app := range s.apps {
+		s.wentBack[app.name] = true
+	}
+	s.AwaitProgress()
+	s.restoring.Store(false)
+}
+
+// AcrossUndo stops the applications bank and totals, calls undo, which takes their groups and their output back, and starts
+// them again.
+func (s *Suite) AcrossUndo(undo func()) {
+	s.t.Helper()
+	s.stopApplication("bank")
+	s.stopStreams()
+	undo()
+	s.wentBack["bank"], s.wentBack["totals"] = true, true
+	s.startStopped()
+	s.AwaitProgress()
+}
+
+func (s *Suite) stopApplication(name string) {
+	s.stop[name]()
+	delete(s.stop, name)
+}
+
+// stopStreams stops the Streams application, and deletes its local state.
+func (s *Suite) stopStreams() {
+	s.stopApplication("totals")
+	s.must("deleting the state of Streams", os.RemoveAll(filepath.Join(s.dir, "totals-state")))
+}
+
+// number returns the number of the item that a record is about, with which its value ends.
+func (r record) number() (number int64) {
+	fmt.Sscan(r.value[strings.LastIndex(r.value, " ")+1:], &number)
+	return number
+}
+
+// items returns the items that are stored in their topics.
+func (c contents) items() map[item]bool {
+	items := map[item]bool{}
+	for kind := range writers {
+		for _, r := range c[kind] {
+			items[item{kind, r.number()}] = true
+		}
+	}
+	return items
+}
+
+// checkLost returns an error if an exactly-once application has a result for an item that no longer exists.
+func (c contents) checkLost(lost map[item]bool) error {
+	for topic, kind := range map[string]string{"ledger": "transfers", "totals": "orders"} {
+		for _, r := range c[topic] {
+			if it := (item{kind, r.number()}); lost[it] {
+				return fmt.Errorf("the topic %s has %q, want no result for %v, which a restore has removed", topic, r.value, it)
+			}
+		}
+	}
+	return nil
+}
