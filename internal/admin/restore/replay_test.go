@@ -40,7 +40,7 @@ func pendingOffset(t *testing.T, at int64, topicID kafka.UUID) record.Batch {
 	key, value, err := group.EncodeRecord(&group.OffsetCommitRecord{
 		Group: "bank", Topic: "transfers", Value: &group.OffsetCommitValue{Offset: at, ExpireTimestamp: -1, TopicID: topicID},
 	})
-	builder := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: bankProducer, Transactional: true}})
+	builder := record.NewBuilder(record.BuilderOptions{Producer: &record.Producer{ID: bankProducer}, Transactional: true})
 	if err := errors.Join(err, builder.Append(0, key, value, nil)); err != nil {
 		t.Fatal(err)
 	}
