@@ -243,7 +243,7 @@ func TestRestoreOfATieredTopicCompletesItsTransactions(t *testing.T) {
 	n := startTiered(t, store)
 	n.expect("backup restore --yes", 2, "--all")
 	n.expect("backup restore --yes orders", 1, "first run `stele backup restore --all`")
-	n.expect("backup restore --yes --all", 0, "up to the last upload", "a transaction may be restored in part")
+	n.expect("backup restore --yes --all", 0, "up to the last upload", "may lack its records from offset 2 on")
 	out := n.expect("consume orders --from earliest --stop-at-end --isolation read_committed --format %k", 0)
 	if out != "c\n" {
 		t.Errorf("read_committed returned %q", out)

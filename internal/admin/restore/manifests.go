@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,8 @@ type RestoredPartition struct {
 	Exact bool `json:"exact"`
 	// Holes has the offsets whose records were given up.
 	Holes []tier.Range `json:"holes,omitempty"`
+	// Partial has the transactions that are open at End, if the partition ends with its last upload.
+	Partial []tier.OpenTransaction `json:"partialTransactions,omitempty"`
 	// Damage says why the partition cannot be restored and what to do, or is empty.
 	Damage string `json:"damage,omitempty"`
 
@@ -83,7 +86,7 @@ func (r *Restore) readManifests(ctx context.Context) error {
 func (r *Restore) explainDamage(err error, t *RestoredTopic, partition int32) string {
 	advice := tier.RepairAdvice(t.Source, partition)
 	if errors.Is(err, tier.ErrExpired) {
-		advice = "choose a later restore point"
+		advice = "choose another restore point"
 	}
 	if len(r.o.Topics) == 0 {
 		advice += "; to restore everything else, pass --without-records " + t.Source
@@ -107,6 +110,9 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	p.expiresFrom = math.MaxInt64
 	m, exact, err := r.manifestOf(ctx, id)
 	_, hasPosition := r.point.Positions[id.TopicID][id.Partition]
+	if errors.Is(err, tier.ErrExpired) {
+		return cmp.Or(r.checkNotOutdated(ctx, id), err)
+	}
 	if errors.Is(err, tier.ErrNotFound) && !hasPosition {
 		// The old cluster may have been lost before it wrote the manifest. Any object shows that it was not.
 		p.ownerEpoch, err = r.bucket.CheckUnused(ctx, id, 0)
@@ -134,7 +140,36 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 		p.Holes = append(p.Holes, tier.Range{From: hole.From, To: hole.To})
 	}
 	p.Exact = exact && len(holes) == 0
+	if !hasPosition {
+		return r.readLiveEnd(ctx, id, m, p)
+	}
+	if r.o.TakesOver() && p.Start < p.End {
+		// The history can serve the point without the live manifest, but the new leader must claim that.
+		_, _, err = r.bucket.Manifest(ctx, id)
+	}
+	return err
+}
+
+// checkNotOutdated returns an error if the live manifest is an old copy. The records that it lacks only seem to have
+// expired, and a repair finds them.
+func (r *Restore) checkNotOutdated(ctx context.Context, id kafka.TopicIDPartition) error {
+	live, _, err := r.bucket.Manifest(ctx, id)
+	if err != nil {
+		return err
+	}
+	if err := r.bucket.CheckObjects(ctx, id, live); errors.Is(err, tier.ErrOutdated) {
+		return err
+	}
 	return nil
+}
+
+// readLiveEnd checks the end of a live manifest, for which no point vouches, and sets p.Partial.
+func (r *Restore) readLiveEnd(ctx context.Context, id kafka.TopicIDPartition, m *tier.Manifest, p *RestoredPartition) (err error) {
+	if err := r.bucket.CheckObjects(ctx, id, m); err != nil {
+		return err
+	}
+	p.Partial, err = r.bucket.OpenTransactions(ctx, id, m, p.End)
+	return err
 }
 
 // noteLosses reports how a topic with records differs from what its operator may expect.
@@ -147,6 +182,9 @@ func (r *Restore) noteLosses(t *RestoredTopic) {
 		for _, hole := range p.Holes {
 			r.Losses = append(r.Losses, fmt.Sprintf("%s-%d has a hole: the backup lacks %s", t.Source, p.Partition,
 				humanize.Offsets(hole.From, hole.To-1)))
+		}
+		if slices.ContainsFunc(p.Partial, func(open tier.OpenTransaction) bool { return open.Committed }) {
+			r.warn("%s-%d: a committed transaction may lack its records from offset %d on", t.Topic, p.Partition, p.End)
 		}
 		if p.neverUploaded {
 			r.Losses = append(r.Losses, fmt.Sprintf("%s-%d has no manifest, so any records that it had are missing",

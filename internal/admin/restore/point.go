@@ -56,9 +56,9 @@ func StoredTopics(ctx context.Context, bucket tier.Bucket) ([]tier.TopicDefiniti
 	return nil, errEmptyStore(ctx, bucket)
 }
 
-// withRecords returns the topics that are tiered or backed up, oldest first.
+// withRecords returns the topics that are tiered or backed up, and those of the coordinators, oldest first.
 func withRecords(all []tier.TopicDefinition) []tier.TopicDefinition {
-	all = slices.DeleteFunc(all, func(t tier.TopicDefinition) bool { return !t.HasRecords() })
+	all = slices.DeleteFunc(all, func(t tier.TopicDefinition) bool { return !t.HasRecords() && !kafka.OwnedByCluster(t.Name) })
 	slices.SortFunc(all, func(a, b tier.TopicDefinition) int {
 		return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(a.MetadataOffset, b.MetadataOffset))
 	})
@@ -280,5 +280,6 @@ func idsOf(topics []tier.TopicDefinition) map[kafka.UUID]bool {
 
 // isDamage reports whether err is about what the store has, and not about a failed request.
 func isDamage(err error) bool {
-	return errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) || errors.Is(err, tier.ErrExpired)
+	_, isDamagedObject := errors.AsType[*tier.Damage](err)
+	return isDamagedObject || errors.Is(err, tier.ErrNotFound) || errors.Is(err, tier.ErrCorrupt) || errors.Is(err, tier.ErrExpired)
 }

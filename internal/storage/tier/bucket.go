@@ -229,6 +229,8 @@ type TopicDefinition struct {
 	BackupRetentionMs int64 `json:"backupRetentionMs,omitempty"`
 	// FromSnapshot is set by Bucket.Topics if the stored definition is missing or corrupt.
 	FromSnapshot bool `json:"-"`
+	// DeletedAt is set by Bucket.DeletedTopics: when the deletion was noted in the store (Unix ms), or 0 if that is lost.
+	DeletedAt int64 `json:"-"`
 }
 
 // Tiered reports whether the topic has remote.storage.enable=true.
@@ -297,11 +299,15 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 	return append(all, substitutes...), err
 }
 
-// DeletedTopics returns the readable definitions of the topics whose objects are kept for the grace period.
+// DeletedTopics returns the readable definitions of the deleted topics whose objects are still kept.
 func (b Bucket) DeletedTopics(ctx context.Context) (all []TopicDefinition, err error) {
 	ids, err := b.topicIDs(ctx, deletedPrefix)
 	for _, id := range ids {
-		var t TopicDefinition
+		var marker deletionMarker
+		if _, err := b.Read(ctx, b.ClusterKey(deletedPrefix+id.String()), &marker); err != nil && !damaged(err) {
+			return nil, err
+		}
+		t := TopicDefinition{DeletedAt: marker.Time}
 		if _, err := b.Read(ctx, b.ClusterKey(topicsPrefix+id.String()), &t); err == nil {
 			all = append(all, t)
 		} else if !damaged(err) {

@@ -96,6 +96,10 @@ func (d *download) readPosition() error {
 	if position, included := point.Positions[d.from.TopicID][d.from.Partition]; included {
 		d.position, d.pointTime = &position, point.Time
 	}
+	if slices.Contains(point.Lacks, d.from) {
+		// At a position of another time, the producer's open transaction may be another one, which was aborted.
+		d.source.Committed = nil
+	}
 	return nil
 }
 

@@ -356,7 +356,17 @@ func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
 	if err := m.writable(ctx); err != nil {
 		return err
 	}
-	_, err = m.bucket.Write(ctx, m.bucket.ClusterKey(deletedPrefix+id.String()), m.newMarker(definition.Name), Absent)
+	return m.bucket.createMarker(ctx, id, m.newMarker(definition.Name))
+}
+
+// MarkDeleted makes the brokers treat a topic as deleted at a time. It is for a topic that the cluster of the given
+// incarnation has never had, so that no broker sees it disappear.
+func (b Bucket) MarkDeleted(ctx context.Context, t TopicDefinition, incarnation int64, at time.Time) error {
+	return b.createMarker(ctx, t.ID, &deletionMarker{Incarnation: incarnation, Time: at.UnixMilli(), Name: t.Name})
+}
+
+func (b Bucket) createMarker(ctx context.Context, id kafka.UUID, marker *deletionMarker) error {
+	_, err := b.Write(ctx, b.ClusterKey(deletedPrefix+id.String()), marker, Absent)
 	if errors.Is(err, ErrConflict) {
 		return nil // another broker was first
 	}
