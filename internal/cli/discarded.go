@@ -63,6 +63,7 @@ func newDiscardedPurge(e *env) *cobra.Command {
 		Short: "Delete discarded records before their grace period ends",
 		Long: `Delete the discarded records of all topics, on all brokers and in the remote store. A broker that is
 down deletes its own when it returns. Topics that were deleted until then cannot be undeleted afterwards.
+The history of the backup stays, for remote.log.backup.retention.ms.
 It needs ALTER_CONFIGS on the cluster.`,
 		Example: "  stele discarded purge\n  stele discarded purge --older-than 1h --execute",
 		Args:    cobra.NoArgs,

@@ -57,7 +57,9 @@ func (a *archive) tier() {
 	tiertest.Settle(time.Second)
 }
 
-func (a *archive) tryCapture() (*tier.Capture, error) { return a.Broker(1).Tier.PARTS()[0].Capture() }
+func (a *archive) tryCapture() (*tier.Capture, error) {
+	return a.Broker(1).Tier.LedPartitions()[0].Capture()
+}
 
 func (a *archive) capture() *tier.Capture {
 	a.T.Helper()
@@ -113,11 +115,12 @@ func (a *archive) readAt(p takenPoint) (count int64, values map[string]int64) {
 		a.Must(err)
 		for r, err := range b.Records(record.Limits{}) {
 			a.Must(err)
-			if r.Offset < p.Start {
+			offset := b.BaseOffset() + int64(r.OffsetDelta)
+			if offset < p.Start {
 				continue
 			}
 			count++
-			values[string(r.Key)] = r.Offset
+			values[string(r.Key)] = offset
 			if r.Value == nil {
 				delete(values, string(r.Key))
 			}

@@ -27,6 +27,7 @@ func TestRunbooks(t *testing.T) {
 		"quorum loss":                                quorumLoss,
 		"backup and restore":                         backupAndRestore,
 		"a conflict with the backup":                 backupConflict,
+		"erasure":                                    erasure,
 		"copies of the disks":                        copiesOfTheDisks,
 		"quorum loss with a stale survivor":          quorumLossWithStaleSurvivor,
 		"leaving a managed Kafka":                    leaveManagedKafka,

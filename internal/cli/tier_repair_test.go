@@ -1,0 +1,32 @@
+package cli
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestRepairHasTheLeaderUploadALostObjectAgain(t *testing.T) {
+	t.Parallel()
+	for _, policy := range []string{"delete", "compact"} {
+		t.Run(policy, func(t *testing.T) {
+			store := t.TempDir()
+			n := startBackedUp(t, store)
+			n.expect("topic create plain -c cleanup.policy="+policy, 0)
+			n.put(n.client(), "plain", "a=1")
+			n.expect("backup create first", 0)
+			n.put(n.client(), "plain", "b=2")
+			n.expect("backup create second", 0)
+			topic, _ := n.Image().Topic("plain")
+			objects, err := filepath.Glob(filepath.Join(store, "tiered", topic.ID.String(), "0", "*.segment"))
+			n.must(err)
+			n.must(os.Remove(objects[0]))
+
+			n.expect("backup verify plain", 1, "stele tier repair")
+			n.expect("tier repair plain --yes", 0, "gave up 0 offsets")
+			n.expect("backup verify plain --data", 0)
+			n.expect("backup restore plain --as copy --until second --yes", 0)
+			n.expectCommitted("copy", "a b")
+		})
+	}
+}
