@@ -171,10 +171,10 @@ func (d *Dialer) Explain(err error) error {
 				strings.Join(d.Bootstrap, ","), describeDialError(cause))
 		case !slices.Contains(d.Bootstrap, addr) && errors.Is(cause, syscall.ECONNREFUSED):
 			// In a cluster, a stopped broker is more likely than a wrong advertised address.
-			return fmt.Errorf("the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach",
+			return withDiagnosis(err, "the broker at %s told clients to connect to %s, where nothing listens (%s): start that broker; if it runs, set advertised.listeners on it to an address that clients can reach",
 				strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
 		case !slices.Contains(d.Bootstrap, addr):
-			return fmt.Errorf("the broker at %s told clients to connect to %s, which cannot be reached from here (%s): set advertised.listeners on that broker to an address that clients can reach",
+			return withDiagnosis(err, "the broker at %s told clients to connect to %s, which cannot be reached from here (%s): set advertised.listeners on that broker to an address that clients can reach",
 				strings.Join(d.Bootstrap, ","), addr, describeDialError(cause))
 		}
 	}
@@ -188,6 +188,17 @@ func (d *Dialer) Explain(err error) error {
 			"%w: no controller is active; a majority of the voters must be running: check their /readyz and logs", err)
 	}
 	return withoutGuess(err)
+}
+
+// withDiagnosis returns the diagnosis of an unreachable broker, which replaces err if err is only its symptom.
+func withDiagnosis(err error, format string, args ...any) error {
+	diagnosis := fmt.Errorf(format, args...)
+	_, connectionFailed := errors.AsType[*net.OpError](err)
+	if connectionFailed || errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
+		return diagnosis
+	}
+	// Commands go on while one broker is down, and may then fail for another reason, such as a missing permission.
+	return fmt.Errorf("%w; also, %w", err, diagnosis)
 }
 
 // closedError replaces the text of a kgo.ErrFirstReadEOF, which blames TLS or SASL although a connection limit is as
