@@ -23,7 +23,7 @@ func TestRunbooks(t *testing.T) {
 		"disk replacement":                           diskReplacement,
 		"growth":                                     growth,
 		"a broker is added and removed":              additionAndRemoval,
-		"a stuck consumer, and topic changes":        stuckConsumerAndTopicChanges,
+		"a stuck consumer and topic changes":         stuckConsumerAndTopicChanges,
 		"quorum loss":                                quorumLoss,
 		"backup and restore":                         backupAndRestore,
 		"a conflict with the backup":                 backupConflict,
