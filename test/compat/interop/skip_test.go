@@ -15,7 +15,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/test/harness"
@@ -188,6 +190,13 @@ func (s *stage) skipBesideAHealthyMember(group string, consume func(topic string
 
 func TestResetTrimAndAlterOnKafka(t *testing.T) {
 	s := stageOfThree(t, true)
+	// These nodes are formatted without share groups.
+	upgrade := kmsg.NewPtrUpdateFeaturesRequest()
+	upgrade.FeatureUpdates = []kmsg.UpdateFeaturesRequestFeatureUpdate{{Feature: "share.version", MaxVersionLevel: 1, UpgradeType: 1}}
+	upgraded, err := upgrade.RequestWith(s.timeoutContext(), s.client)
+	s.must(err)
+	s.must(kerr.ErrorForCode(upgraded.ErrorCode))
+
 	s.expectCommand("topic create orders --partitions 2 --replication-factor 1 --config retention.ms=-1")
 	s.writeValues("orders", "a", "b", "c")
 	s.awaitOutput("topic list --output json", `"lastWrite": "2`)
