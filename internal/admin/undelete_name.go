@@ -181,7 +181,8 @@ func (i *InterimTopic) keep(ctx context.Context, client *kgo.Client, name, newNa
 		mayHaveRecords = mayHaveRecords || highWatermark > 0 // all records of a tiered partition may be remote
 	}
 	if !mayHaveRecords {
-		return nil
+		// A repeated command would otherwise put this empty topic in the place of the undeleted topic.
+		return PurgeDeletedTopic(ctx, client, name, t.TopicID)
 	}
 	if err := Undelete(ctx, client, t, newName); err != nil {
 		return err

@@ -89,6 +89,9 @@ func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []str
 	for _, topic := range slices.Sorted(maps.Keys(notKept)) {
 		fmt.Fprintf(e.err, "%s.\n", notKeptWarning(topic, notKept[topic]))
 	}
+	if len(notKept) > 0 {
+		e.backUpBeforeDeletion(ctx, client)
+	}
 	wasWarnedOf := func(topic string) bool { return notKept[topic] != "" }
 	adm := kadm.NewClient(client)
 	results, err := adm.DeleteTopics(ctx, topics...)
@@ -182,8 +185,8 @@ func findDeleted(ctx context.Context, client *kgo.Client, name, id string) (admi
 		name += " with the id " + id
 	}
 	if len(list.Topics) == 0 {
-		return list, fmt.Errorf("no deleted topic %s is within its grace period; "+
-			"`stele topic list --deleted` shows those that are", name)
+		return list, noLocalCopyError{fmt.Errorf("no deleted topic %s is within its grace period; "+
+			"`stele topic list --deleted` shows those that are", name)}
 	}
 	return list, nil
 }
@@ -207,9 +210,11 @@ If a client has created the topic again, the records that were written since the
 named TOPIC-interim-XXXXXX. Applications can keep running; they wait for a few seconds. This also
 needs DELETE and READ on the topic, and CREATE on that name.
 
-The command changes nothing if no running broker has all records of some partition, unless --partial
-is given. Such a partition then has no leader until a broker with its records returns, or until
-stele partition elect --unclean gives them up. The exit status is 0 only if all records can be read.
+If no running broker has all records of some partition, the command restores the topic from the
+backup, with a new id; that needs access to the bucket. Without a backup it changes nothing.
+--partial undeletes the other partitions instead. A partition without records then has no leader
+until a broker with them returns, or until stele partition elect --unclean gives them up.
+The exit status is 0 only if all records can be read.
 
 It needs CREATE and DESCRIBE on the topic, and also ALTER on the cluster unless you created or deleted
 the topic.`,
@@ -222,7 +227,11 @@ the topic.`,
 				return usagef("--wait %v: expected a positive duration", o.wait)
 			}
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				return e.undelete(ctx, client, args[0], o)
+				err := e.undelete(ctx, client, args[0], &o)
+				if _, lacksCopy := errors.AsType[noLocalCopyError](err); lacksCopy && hasBackup(ctx, client) {
+					return e.undeleteFromBackup(cmd, args[0], o, err)
+				}
+				return err
 			})
 		},
 	}
@@ -233,17 +242,19 @@ the topic.`,
 	return e.verboseFlag(cmd)
 }
 
-func (e *env) undelete(ctx context.Context, client *kgo.Client, name string, o undeleteOptions) error {
+// undelete brings a topic back from the disks of the brokers. It sets o.id once the topic is found.
+func (e *env) undelete(ctx context.Context, client *kgo.Client, name string, o *undeleteOptions) error {
 	requests, cancel := context.WithTimeout(ctx, 2*admin.RequestTimeout)
 	defer cancel()
 	list, err := findDeleted(requests, client, name, o.id)
 	if err != nil {
 		return err
 	}
-	if err := e.checkUndelete(list, o); err != nil {
+	t := list.Topics[0]
+	o.id = t.TopicID.String()
+	if err := e.checkUndelete(list, *o); err != nil {
 		return fmt.Errorf("topic %s was not undeleted: %w", name, err)
 	}
-	t := list.Topics[0]
 	var interim *admin.InterimTopic
 	if o.newName == "" {
 		interim, err = admin.UndeleteInPlace(ctx, client, t)
@@ -271,8 +282,8 @@ func (e *env) checkUndelete(list admin.DeletedTopics, o undeleteOptions) error {
 		return err
 	}
 	if missing := list.Topics[0].WithoutCopy; len(missing) > 0 && !o.partial {
-		return errors.Join(fmt.Errorf("no running broker has all records of %s; start the brokers that are down, or pass "+
-			"--partial to undelete the rest", e.namePartitions(missing)), errors.Join(list.Missing...))
+		return noLocalCopyError{errors.Join(fmt.Errorf("no running broker has all records of %s; start the brokers that are down, or pass "+
+			"--partial to undelete the rest", e.namePartitions(missing)), errors.Join(list.Missing...))}
 	}
 	return nil
 }

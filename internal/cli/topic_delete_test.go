@@ -115,3 +115,31 @@ func TestUndeleteLeavesAProtectedTopicWithTheSameNameAlone(t *testing.T) {
 	n.expect("topic undelete orders --as old-orders", 0, "old-orders is back")
 	n.expectCommitted("old-orders", "before")
 }
+
+func TestARepeatedUndeleteDoesNotBringTheEmptyInterimTopicBack(t *testing.T) {
+	t.Parallel()
+	n := startTiered(t, t.TempDir())
+	n.expect("topic create orders", 0)
+	n.put(n.client(), "orders", "before=1")
+	n.expect("topic delete --yes orders", 0)
+	n.expect("topic create orders", 0)
+	n.expect("topic undelete orders", 0, "had no records")
+	n.expect("topic undelete orders", 1, "no deleted topic orders")
+	n.expectCommitted("orders", "before")
+}
+
+func TestUndeleteFallsBackToTheBackup(t *testing.T) {
+	t.Parallel()
+	// No periodic point has the records, so they come back only if the deletion takes a point.
+	n := startBackedUp(t, t.TempDir(), "log.discarded.max.bytes=1", "remote.log.backup.interval.ms=3600000")
+	n.expect("topic create orders", 0)
+	n.expect("backup create empty", 0)
+	n.put(n.client(), "orders", "a=1", "b=1")
+	n.expect("group reset-offsets billing --topic orders --to 1 --yes", 0)
+	n.expect("topic delete --yes orders", 0, "Restore point before-deletion-")
+	n.await("topic list --deleted", 0, "no running broker has partition 0")
+
+	n.await("topic undelete orders", 0, "the backup is used")
+	n.expectCommitted("orders", "a b")
+	n.expectOffsets("billing", 1)
+}

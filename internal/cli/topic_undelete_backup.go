@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+// noLocalCopyError marks the errors of an undelete after which the backup is tried.
+type noLocalCopyError struct{ error }
+
+// hasBackup reports whether the cluster is backed up. It is false for a client without DESCRIBE on the cluster.
+func hasBackup(ctx context.Context, client *kgo.Client) bool {
+	status, err := admin.DescribeTier(ctx, client)
+	return err == nil && slices.ContainsFunc(status.Brokers, func(b admin.TierBroker) bool { return b.BackupIntervalMs > 0 })
+}
+
+// backUpBeforeDeletion takes a restore point, so that the backup has the latest records of topics that the brokers will not
+// keep. A failure only causes a warning, because the operator may be deleting the topics to free a full disk.
+func (e *env) backUpBeforeDeletion(ctx context.Context, client *kgo.Client) {
+	ctx, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
+	defer cancel()
+	if !hasBackup(ctx, client) {
+		return
+	}
+	name := fmt.Sprint("before-deletion-", time.Now().UnixMilli())
+	if _, err := admin.CreateRestorePoint(ctx, client, name); err != nil {
+		fmt.Fprintf(e.err, "warning: the backup may lack the latest records: %v\n", err)
+		return
+	}
+	fmt.Fprintf(e.err, "Restore point %s was taken, from which `stele topic undelete` restores a topic that is backed up.\n", name)
+}
+
+// undeleteFromBackup restores a deleted topic from the last restore point that has the topic. whyNotLocal says why the
+// brokers' disks cannot serve.
+func (e *env) undeleteFromBackup(cmd *cobra.Command, name string, o undeleteOptions, whyNotLocal error) error {
+	deleted, err := e.findDeletedInBackup(cmd, name, o.id)
+	if err != nil {
+		return fmt.Errorf("%w; the backup cannot stand in: %w", whyNotLocal, err)
+	}
+	fmt.Fprintf(e.err, "The running brokers do not have all records of %s, so the backup is used. Records that were written "+
+		"after its last restore point are missing.\n", name)
+	c := &restoreCommand{env: e, options: restore.Options{Topics: []string{name}, TopicID: deleted.ID, As: o.newName}}
+	if err := c.run(cmd, nil); err != nil {
+		return fmt.Errorf("`stele backup restore %s --topic-id=%s` has failed: %w", name, deleted.ID, err)
+	}
+	return nil
+}
+
+// findDeletedInBackup returns the topic with the ID or, if id is empty, the topic of that name that was deleted last.
+func (e *env) findDeletedInBackup(cmd *cobra.Command, name, id string) (found tier.TopicDefinition, err error) {
+	bucket, err := e.openBucket(cmd, storeFlags{})
+	if err != nil {
+		return found, err
+	}
+	deleted, err := bucket.DeletedTopics(cmd.Context())
+	if err != nil {
+		return found, err
+	}
+	for _, d := range deleted {
+		isCandidate := d.Name == name && d.BackedUp && (id == "" || id == d.ID.String())
+		if isCandidate && d.DeletedAt >= found.DeletedAt {
+			found = d
+		}
+	}
+	if found.Name == "" {
+		return found, errors.New("it has no such deleted topic")
+	}
+	return found, nil
+}
