@@ -129,6 +129,7 @@ type Manager struct {
 	failedDirs failedDirs
 	health     health
 	synced     syncedTopics
+	commits    commitGate
 
 	purgatory purgatory
 	fetchers  *fetchers

@@ -183,13 +183,15 @@ func (p *Partition) advanceLocked(now time.Time) (moved bool) {
 	hw, end := v.HighWatermark, v.AckEnd
 	v.Release()
 	next, ok := p.state.NextHighWatermark(hw, end, now, p.m.o.ReplicaLagMax, p.follower)
-	if ok {
+	moved = ok && p.m.commits.enter(p)
+	if moved {
 		p.log().SetHighWatermark(next)
+		p.m.commits.leave()
 	}
 	if invariant.Enabled {
 		p.checkPositions()
 	}
-	return ok
+	return moved
 }
 
 // follower is the BrokerLookup for decisions about a replica outside the ISR. One whose directory has just failed still looks
@@ -226,6 +228,11 @@ func (p *Partition) flushed(err error) {
 		p.wait.all()
 		return
 	}
+	p.advance()
+}
+
+// advance advances the high watermark if possible, and wakes the waiters.
+func (p *Partition) advance() {
 	// A stopped partition may be about to lose its log, so it commits nothing more.
 	p.mu.Lock()
 	if p.Err() == nil {
@@ -284,13 +291,17 @@ func (p *Partition) appendInRole(
 	if acks == acksAll {
 		err = p.state.CheckAppendAll()
 	}
-	o.Alone = p.state.Alone()
+	alone := p.state.Alone()
 	p.mu.Unlock()
 	if err != nil {
 		return info, err
 	}
 	o.Deferred = true // appends share one flush in the background, after which the log calls p.flushed
+	o.Alone = alone && p.m.commits.enter(p)
 	info, err = p.log().AppendAsLeader(records, role.LeaderEpoch, o)
+	if o.Alone {
+		p.m.commits.leave()
+	}
 	if err == nil && !info.Duplicate && !info.Replicated {
 		// If the leader is alone in the ISR, no follower's fetch will come to advance the high watermark.
 		p.mu.Lock()

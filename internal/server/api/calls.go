@@ -29,6 +29,8 @@ var brokerCalls = bySpec(
 	handleCall(call.Salvage, (*brokerAPI).salvage),
 	handleCall(call.PurgeOwner, (*brokerAPI).purge),
 	handleCall(call.ReportFailure, (*brokerAPI).recordBrokerFailure),
+	handleCall(call.CreatePoint, (*brokerAPI).createPoint),
+	handleCall(call.PointStep, (*brokerAPI).pointStep),
 )
 
 var controllerCalls = bySpec(
@@ -43,6 +45,7 @@ var controllerCalls = bySpec(
 	handleAndAudit(call.ChangeMirror, (*ControllerAPI).changeMirror, recordMirrorChange),
 	// The reporting broker records the events, because clients cannot read those of a dedicated controller.
 	handleCall(call.ReportMirror, (*ControllerAPI).reportMirror),
+	handleCall(call.MetadataOffset, (*ControllerAPI).metadataOffset),
 )
 
 // callHandler serves one call. API is *brokerAPI or *ControllerAPI.

@@ -35,7 +35,8 @@ type Node struct {
 	Config    *config.Broker
 	Broker    *lifecycle.Broker
 	Replicas  *replica.Manager
-	Tier      *tier.Manager // nil without tiered storage
+	Tier      *tier.Manager         // nil without tiered storage
+	Points    *restorepoint.Service // nil unless the broker may write to a store
 	Groups    *coordinator.Runtime
 	Lag       *interbroker.LagMonitor
 	Txns      *coordinator.Transactions

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -95,6 +96,26 @@ func (b *Broker) ReportMirror(ctx context.Context, report extension.MirrorReport
 		return extension.MirrorChanged{}, err
 	}
 	return call.ReportMirror.Result(resp)
+}
+
+// CurrentImage returns an image with every change that was committed before the call. It retries like Forward. It returns
+// call.ErrNeedsStele if the active controller is Apache Kafka.
+func (b *Broker) CurrentImage(ctx context.Context) (*metadata.Image, error) {
+	resp, err := b.forwarding.Do(ctx, call.MetadataOffset.Request(call.None{}))
+	if err != nil {
+		return nil, err
+	}
+	offset, err := call.MetadataOffset.Result(resp)
+	if errors.Is(err, kerr.MismatchedEndpointType) {
+		// Apache Kafka has skipped the call, and taken the request for a DescribeCluster that was meant for a broker.
+		return nil, call.ErrNeedsStele
+	} else if err != nil {
+		return nil, err
+	}
+	if err := b.AwaitApplied(ctx, offset); err != nil {
+		return nil, err
+	}
+	return b.Image(), nil
 }
 
 // encodePrincipal writes the DefaultPrincipalData message, version 0: int16

@@ -1,0 +1,263 @@
+package restorepoint
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+const (
+	// holdLimit is the longest delay that a point adds to a write. Each broker enforces it by itself.
+	holdLimit = 40 * time.Millisecond
+	// holdWait is how long the taker waits for all brokers to hold. It then releases the brokers that do hold, before
+	// their limit, so that a slow broker costs the point only its own partitions.
+	holdWait = 30 * time.Millisecond
+	// prepareTimeout includes connecting. A broker that exceeds it is left out before any other broker holds.
+	prepareTimeout = 2 * time.Second
+	stepTimeout    = 10 * time.Second
+)
+
+// attempt is one try of the taker to take a point. Its methods are called in the order capture, upload and finish.
+type attempt struct {
+	*Service
+	id      string
+	members []*member
+
+	// The following are set by capture. instant is when all members that have held were holding.
+	instant time.Time
+	// image is metadata from after the instant, and point describes it, without positions.
+	image *metadata.Image
+	point *tier.Point
+	// metadataDoubt says why the metadata may have been different at the instant, or is empty.
+	metadataDoubt string
+}
+
+// member is what the taker knows about one broker in an attempt.
+type member struct {
+	id int32
+	// failure is the error of a step. The broker gets no further steps.
+	failure error
+	// held is set if the broker was holding at the instant.
+	held bool
+	// captured has the positions that the broker has noted. uploaded is nil until the uploads begin, and then has those
+	// whose records are in the store.
+	captured, uploaded positions
+}
+
+type positions map[kafka.TopicIDPartition]extension.PointPartition
+
+func positionsIn(result extension.PointStepResult) positions {
+	all := make(positions, len(result.Partitions))
+	for _, p := range result.Partitions {
+		all[kafka.TopicIDPartition{TopicID: p.TopicID, Partition: p.Partition}] = p
+	}
+	return all
+}
+
+func (s *Service) newAttempt() *attempt {
+	a := &attempt{Service: s, id: rand.Text()}
+	for id, broker := range s.o.Image().Brokers().All() {
+		if !broker.Fenced {
+			a.members = append(a.members, &member{id: id})
+		}
+	}
+	return a
+}
+
+// send performs a step on one broker. The result is zero if this step or an earlier step has failed there.
+func (a *attempt) send(ctx context.Context, m *member, action extension.PointAction) (result extension.PointStepResult) {
+	if m.failure != nil {
+		return result
+	}
+	timeout := stepTimeout
+	if action == extension.PreparePoint {
+		timeout = prepareTimeout
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	step := extension.PointStep{Attempt: a.id, Action: action, RecoveryPoint: a.Status().RecoveryPoint}
+	if m.id == a.o.BrokerID {
+		result, m.failure = a.Step(ctx, step)
+	} else {
+		result, m.failure = a.o.Send(ctx, m.id, step)
+	}
+	return result
+}
+
+// eachMember calls f for all members concurrently, and waits for the calls.
+func (a *attempt) eachMember(f func(*member)) {
+	var calls sync.WaitGroup
+	for _, m := range a.members {
+		calls.Go(func() { f(m) })
+	}
+	calls.Wait()
+}
+
+var errRestoring = errors.New("the cluster awaits a restore, or its restore is not finished")
+
+// restoring reports whether the cluster lacks some of its own backup. Such a state must not become the latest point.
+func (s *Service) restoring(img *metadata.Image) bool {
+	for name, topic := range img.Topics().All() {
+		if img.RestoreSource(name).Topic == topic.ID {
+			return true
+		}
+	}
+	return s.o.AwaitsRestore()
+}
+
+// capture makes the brokers note their positions at one instant, and reads the metadata.
+func (a *attempt) capture(ctx context.Context) error {
+	a.eachMember(func(m *member) { a.send(ctx, m, extension.PreparePoint) })
+	var timestamp time.Time
+	var before *metadata.Image
+	a.holdAll(ctx, func() { a.instant, timestamp, before = time.Now(), a.o.Now(), a.o.Image() })
+
+	// A broker that has not heard of its successor reports a high watermark that the successor has long passed. The
+	// taker's own metadata may be just as old, so only the controller can tell.
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	after, err := a.o.CurrentImage(ctx)
+	if errors.Is(err, call.ErrNeedsStele) {
+		after = a.o.Image()
+		a.metadataDoubt = "the active controller is Apache Kafka, which cannot confirm the leaders"
+	} else if err != nil {
+		return fmt.Errorf("the controller has not confirmed the leaders: %w", err)
+	}
+	if a.restoring(after) {
+		return errRestoring
+	}
+	a.image = after
+	a.point = a.o.Tier.NewPoint(after, a.o.Credentials)
+	if before != after && !a.point.SameState(a.o.Tier.NewPoint(before, a.o.Credentials)) {
+		a.metadataDoubt = "topics, settings or ACLs keep changing"
+	}
+	a.point.Time = timestamp.UnixMilli()
+	a.point.IntervalMs = a.interval().Milliseconds()
+	return nil
+}
+
+// holdAll makes the members hold, calls atInstant, and releases them. A member has held if its response to the hold came
+// before atInstant, and its hold lasted until the release, which is sent after atInstant. No clocks are compared.
+func (a *attempt) holdAll(ctx context.Context, atInstant func()) {
+	responded := make(chan *member, len(a.members))
+	release := make(chan struct{})
+	inTime := map[*member]bool{} // it no longer changes once release is closed
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	for _, m := range a.members {
+		calls.Go(func() {
+			a.send(ctx, m, extension.HoldPoint)
+			responded <- m
+			<-release
+			result := a.send(ctx, m, extension.ReleasePoint)
+			m.held = inTime[m] && result.Held
+			m.captured = positionsIn(result)
+		})
+	}
+	deadline := time.After(holdWait)
+	for expired := false; !expired && len(inTime) < len(a.members); {
+		select {
+		case m := <-responded:
+			inTime[m] = true
+		case <-deadline:
+			expired = true
+		}
+	}
+	atInstant()
+	close(release)
+}
+
+// upload waits until the brokers have uploaded the records of their positions, for about limit at most.
+func (a *attempt) upload(ctx context.Context, limit time.Duration) {
+	deadline := time.Now().Add(limit)
+	a.eachMember(func(m *member) {
+		result := a.send(ctx, m, extension.UploadPoint)
+		for result.Uploading && time.Now().Before(deadline) {
+			result = a.send(ctx, m, extension.UploadPoint)
+		}
+		m.uploaded = positionsIn(result)
+	})
+}
+
+// finish lets the brokers release their views of the logs, and tells them the recovery point.
+func (a *attempt) finish(ctx context.Context) {
+	a.eachMember(func(m *member) { a.send(ctx, m, extension.FinishPoint) })
+}
+
+// result returns the point as far as the attempt has come. obstacle says what another attempt could do better, or is empty.
+func (a *attempt) result() (_ *tier.Point, obstacle string) {
+	point := *a.point
+	point.Positions = map[kafka.UUID]map[int32]tier.Position{}
+	affected := 0
+	for _, topic := range point.Metadata.Topics {
+		for partition := range topic.Partitions {
+			id := kafka.TopicIDPartition{TopicID: topic.ID, Partition: partition}
+			var problem string
+			if point.NeedsPosition(topic) {
+				problem = a.addPosition(&point, topic.Name, id)
+			}
+			if problem != "" {
+				obstacle = cmp.Or(obstacle, problem)
+				affected++
+			}
+			neverExact := point.WithoutBackup && (topic.Tiered() || point.NeedsPosition(topic))
+			if problem != "" || neverExact {
+				point.Lacks = append(point.Lacks, id)
+			}
+		}
+	}
+	if affected > 1 {
+		obstacle += fmt.Sprintf(" (%s are affected)", humanize.Plural(affected, "partition"))
+	}
+	point.Complete = !point.WithoutBackup && len(point.Lacks) == 0
+	return &point, obstacle
+}
+
+// addPosition adds a partition's position to the point, if its leader has supplied one. It returns why the position is
+// missing or may not be that of the instant, or "".
+func (a *attempt) addPosition(point *tier.Point, topic string, id kafka.TopicIDPartition) (problem string) {
+	name := kafka.TopicPartition{Topic: topic, Partition: id.Partition}
+	state, _ := a.image.Partition(topic, id.Partition)
+	at := slices.IndexFunc(a.members, func(m *member) bool { return m.id == state.Leader })
+	if at < 0 {
+		return fmt.Sprintf("%s has no leader", name)
+	}
+	leader := a.members[at]
+	position, captured := leader.captured[id]
+	_, uploaded := leader.uploaded[id]
+	switch {
+	case leader.failure != nil:
+		return fmt.Sprintf("broker %d does not take part: %v", leader.id, leader.failure)
+	case !captured:
+		return fmt.Sprintf("broker %d is not ready as the leader of %s", leader.id, name)
+	case position.LeaderEpoch != state.LeaderEpoch:
+		return fmt.Sprintf("the leader of %s has just changed", name)
+	case leader.uploaded != nil && !uploaded:
+		return fmt.Sprintf("broker %d has not uploaded %s", leader.id, name)
+	}
+	if point.Positions[id.TopicID] == nil {
+		point.Positions[id.TopicID] = map[int32]tier.Position{}
+	}
+	point.Positions[id.TopicID][id.Partition] = tier.Position{
+		Start: position.Start, End: position.End, LastEpoch: position.LastEpoch,
+	}
+	switch {
+	case point.WithoutBackup:
+		return "" // no broker has held, and no common instant is promised
+	case !leader.held:
+		return fmt.Sprintf("broker %d does not respond within %s", leader.id, holdWait)
+	}
+	return a.metadataDoubt
+}

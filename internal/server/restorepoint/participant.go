@@ -1,0 +1,263 @@
+package restorepoint
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+const (
+	// uploadWait is the longest wait for the response to extension.UploadPoint.
+	uploadWait = stepTimeout / 2
+	// abandonAfter is how long a broker keeps its views of the logs for a taker that has fallen silent. The taker may have
+	// to wait stepTimeout for another broker, and as long for the controller.
+	abandonAfter = 3 * stepTimeout
+)
+
+// participant serves the steps of one attempt at a time.
+type participant struct {
+	replicas *replica.Manager
+	tier     *tier.Manager
+	running  sync.WaitGroup // the uploads
+
+	mu      sync.Mutex // also guards the fields of each part
+	closed  bool
+	current *part // of the latest attempt, or nil
+	// awaited has the partitions whose latest upload for a point has not succeeded, and the start of the first such upload.
+	awaited map[kafka.TopicPartition]time.Time
+}
+
+// part is a broker's part in one attempt.
+type part struct {
+	attempt string
+	last    extension.PointAction
+	// ctx ends when the part is abandoned. silence does that if no further step comes.
+	ctx     context.Context
+	cancel  context.CancelFunc
+	silence *time.Timer
+
+	partitions []*tier.Partition
+	hold       *replica.Hold // nil without backup
+	// captures is emptied when the uploads begin, each of which then releases its own capture.
+	captures []capture
+	uploaded []extension.PointPartition
+	// uploadsEnded is nil until the uploads begin.
+	uploadsEnded chan struct{}
+}
+
+type capture struct {
+	*tier.Capture
+	partition *tier.Partition
+}
+
+func (c capture) describe() extension.PointPartition {
+	id, at := c.partition.ID(), c.Position()
+	return extension.PointPartition{
+		TopicID: id.TopicID, Partition: id.Partition, LeaderEpoch: c.LeaderEpoch(),
+		Start: at.Start, End: at.End, LastEpoch: at.LastEpoch,
+	}
+}
+
+var errAbandoned = errors.New("the broker has abandoned the attempt")
+
+func (p *participant) step(ctx context.Context, step extension.PointStep) (none extension.PointStepResult, _ error) {
+	own, err := p.accept(step)
+	if err != nil {
+		return none, err
+	}
+	switch step.Action {
+	case extension.HoldPoint:
+		p.hold(own)
+	case extension.ReleasePoint:
+		return p.release(own), nil
+	case extension.UploadPoint:
+		return p.upload(ctx, own)
+	case extension.FinishPoint:
+		p.abandon(own)
+	}
+	return none, nil
+}
+
+// accept returns the part to which a step belongs, after checking the order of the steps.
+func (p *participant) accept(step extension.PointStep) (*part, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.closed {
+		return nil, errors.New("the broker is stopping")
+	}
+	if step.Action == extension.PreparePoint {
+		p.prepareLocked(step.Attempt)
+		return p.current, nil
+	}
+	own := p.current
+	if own == nil || own.attempt != step.Attempt {
+		return nil, errAbandoned
+	}
+	if !mayFollow(own.last, step.Action) {
+		return nil, fmt.Errorf("the step %q cannot follow the step %q", step.Action, own.last)
+	}
+	own.last = step.Action
+	own.silence.Reset(abandonAfter)
+	return own, nil
+}
+
+func mayFollow(last, next extension.PointAction) bool {
+	switch next {
+	case extension.HoldPoint:
+		return last == extension.PreparePoint
+	case extension.ReleasePoint:
+		return last == extension.HoldPoint
+	case extension.UploadPoint:
+		return last == extension.ReleasePoint || last == extension.UploadPoint
+	}
+	return next == extension.FinishPoint
+}
+
+// prepareLocked begins a part, and does the work that would otherwise lengthen the hold.
+func (p *participant) prepareLocked(attempt string) {
+	if p.current != nil {
+		p.current.abandonLocked()
+	}
+	own := &part{attempt: attempt, last: extension.PreparePoint, partitions: p.tier.LedPartitions()}
+	own.captures = make([]capture, 0, len(own.partitions))
+	own.ctx, own.cancel = context.WithCancel(context.Background())
+	own.silence = time.AfterFunc(abandonAfter, func() { p.abandon(own) })
+	p.current = own
+}
+
+func (p *participant) hold(own *part) {
+	var hold *replica.Hold
+	// Without backup, the tiered topics are uploaded only by whole segments, so a hold would delay writes for nothing.
+	if p.tier.Settings().BackupInterval > 0 {
+		hold = p.replicas.Hold(holdLimit)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own.hold = hold
+	if own.ctx.Err() != nil {
+		// Another attempt has begun meanwhile, and nobody would release the captures.
+		own.abandonLocked()
+		return
+	}
+	for _, partition := range own.partitions {
+		// The taker knows which partitions to expect, and reports those that are missing.
+		if captured, err := partition.Capture(); err == nil {
+			own.captures = append(own.captures, capture{captured, partition})
+		}
+	}
+}
+
+func (p *participant) release(own *part) (result extension.PointStepResult) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	result.Held = own.hold != nil && own.hold.Release()
+	for _, c := range own.captures {
+		result.Partitions = append(result.Partitions, c.describe())
+	}
+	return result
+}
+
+// upload starts the uploads unless they have begun, and waits a while for them.
+func (p *participant) upload(ctx context.Context, own *part) (extension.PointStepResult, error) {
+	ended, err := p.startUploads(own)
+	if err != nil {
+		return extension.PointStepResult{}, err
+	}
+	select {
+	case <-ended:
+	case <-time.After(uploadWait):
+	case <-ctx.Done():
+		return extension.PointStepResult{}, ctx.Err()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return extension.PointStepResult{Partitions: own.uploaded, Uploading: !chans.IsClosed(ended)}, nil
+}
+
+// startUploads returns a channel that is closed when all uploads have succeeded or failed.
+func (p *participant) startUploads(own *part) (ended <-chan struct{}, err error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if own.ctx.Err() != nil {
+		return nil, errAbandoned
+	}
+	if own.uploadsEnded != nil {
+		return own.uploadsEnded, nil
+	}
+	captures, earlier, now := own.captures, p.awaited, time.Now()
+	own.captures, own.uploadsEnded = nil, make(chan struct{})
+	p.awaited = make(map[kafka.TopicPartition]time.Time, len(captures))
+	for _, c := range captures {
+		name := c.partition.Name()
+		p.awaited[name] = cmp.Or(earlier[name], now)
+	}
+	p.running.Go(func() {
+		defer close(own.uploadsEnded)
+		var uploads sync.WaitGroup
+		for _, c := range captures {
+			uploads.Go(func() { p.uploadOne(own, c) })
+		}
+		uploads.Wait()
+	})
+	return own.uploadsEnded, nil
+}
+
+func (p *participant) uploadOne(own *part, c capture) {
+	defer c.Release()
+	if c.Upload(own.ctx) != nil {
+		return // the partition reports its own failures
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own.uploaded = append(own.uploaded, c.describe())
+	delete(p.awaited, c.partition.Name())
+}
+
+// awaitedFor returns for how long the points have been waiting for the upload of a partition, or 0.
+func (p *participant) awaitedFor(partition kafka.TopicPartition) time.Duration {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if since, isAwaited := p.awaited[partition]; isAwaited {
+		return time.Since(since)
+	}
+	return 0
+}
+
+func (p *participant) abandon(own *part) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	own.abandonLocked()
+}
+
+// abandonLocked ends the hold and the uploads, and releases the views. It can be called more than once.
+func (own *part) abandonLocked() {
+	own.cancel()
+	own.silence.Stop()
+	if own.hold != nil {
+		own.hold.Release()
+	}
+	for _, c := range own.captures {
+		c.Release()
+	}
+	own.partitions, own.captures, own.uploaded = nil, nil, nil
+}
+
+// close abandons the current part, waits for its uploads, and rejects all further steps.
+func (p *participant) close() {
+	p.mu.Lock()
+	p.closed = true
+	if p.current != nil {
+		p.current.abandonLocked()
+	}
+	p.mu.Unlock()
+	p.running.Wait()
+}

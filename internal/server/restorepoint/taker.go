@@ -1,0 +1,205 @@
+package restorepoint
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/storage/tier"
+)
+
+const (
+	// A point is attempted at least minAttempts times, and for a tenth of the interval, before it is saved incomplete.
+	minAttempts = 3
+	// The pause between attempts doubles from firstPause to maxPause, so that failing holds delay few writes.
+	firstPause = 100 * time.Millisecond
+	maxPause   = 5 * time.Second
+	// maxErrorPause is the longest time until the store or the controller is tried again.
+	maxErrorPause = 10 * time.Second
+)
+
+// uploadTime returns the part of an interval that is set aside for uploads. With an interval of five minutes, the point
+// of 12:00 is followed by the point of 12:04, which should be in the store by 12:05.
+func uploadTime(interval time.Duration) time.Duration { return interval / 5 }
+
+// taker is the state of the broker that takes the points.
+type taker struct {
+	*Service
+	writer *tier.PointWriter
+	// due is when the next point is taken, unless the settings then differ from planned.
+	due     time.Time
+	planned schedule
+	// pause is the last wait after a point that has failed or was incomplete. It is 0 after a success.
+	pause time.Duration
+}
+
+// schedule has the settings whose change makes a point due at once.
+type schedule struct {
+	interval    time.Duration
+	backsUp     bool
+	incarnation int64
+}
+
+// takePoints takes points until ctx is done or another broker is the taker.
+func (s *Service) takePoints(ctx context.Context) {
+	t := &taker{Service: s, writer: s.o.Tier.NewPointWriter()}
+	defer t.writer.Close()
+	for ctx.Err() == nil && s.isTaker() {
+		t.takeIfDue(ctx, s.pendingRequest())
+		wait := min(checkInterval, s.interval())
+		if left := time.Until(t.due); left > 0 {
+			wait = min(wait, left)
+		}
+		select {
+		case <-ctx.Done():
+		case <-s.requested:
+		case <-time.After(wait):
+		}
+	}
+	s.setObstacle("")
+	s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
+}
+
+// takeIfDue takes a point if it is time for one, or if r is not nil. It answers r.
+func (t *taker) takeIfDue(ctx context.Context, r *request) {
+	current := schedule{t.interval(), t.backsUp(), t.o.Tier.Settings().Incarnation}
+	if r == nil && current == t.planned && time.Now().Before(t.due) {
+		return
+	}
+	t.planned, t.due = current, time.Time{}
+	switch img := t.o.Image(); {
+	case t.restoring(img):
+		t.setObstacle(errRestoring.Error())
+		t.answer(r, extension.CreatedPoint{}, errRestoring)
+		return
+	case !t.o.Tier.NeedsPoints(img):
+		t.setObstacle("")
+		t.answer(r, extension.CreatedPoint{}, errors.New("the cluster has no topic that is backed up"))
+		return
+	}
+	if err := t.takePoint(ctx, r); err != nil {
+		t.pause = backoff.Next(t.pause, firstPause, min(maxErrorPause, current.interval/2))
+		t.due = time.Now().Add(t.pause)
+		t.setObstacle(err.Error())
+		t.answer(r, extension.CreatedPoint{Obstacle: err.Error()}, nil)
+	}
+}
+
+// takePoint stores a point, complete or not, and plans the next point. It answers r unless it fails.
+func (t *taker) takePoint(ctx context.Context, r *request) error {
+	if err := t.writer.Begin(ctx); err != nil {
+		return err
+	}
+	t.noteStoredPoints()
+	if r != nil {
+		if id, err := findNamed(t.writer.Points(), r.CreatePoint); id != "" || err != nil {
+			t.answer(r, extension.CreatedPoint{ID: id}, err)
+			return nil
+		}
+	}
+	a, err := t.findInstant(ctx)
+	if err != nil {
+		return err
+	}
+	a.upload(ctx, max(t.planned.interval, time.Minute))
+	point, obstacle := a.result()
+	if r != nil && point.Complete {
+		point.Name, point.Token = r.Name, r.Token
+	}
+	err = t.writer.Add(ctx, point)
+	t.noteStoredPoints()
+	a.finish(ctx)
+	if err != nil {
+		return err
+	}
+	t.setObstacle(obstacle)
+	t.planNext(a.instant, obstacle == "")
+	if point.Complete {
+		t.answer(r, extension.CreatedPoint{ID: point.ID}, nil)
+	} else {
+		t.answer(r, extension.CreatedPoint{Obstacle: obstacle}, nil)
+	}
+	return nil
+}
+
+// findNamed returns the ID of the point that an earlier copy of the request has created, or "". It returns an error if
+// the request must be rejected.
+func findNamed(points []tier.PointInfo, asked extension.CreatePoint) (id string, err error) {
+	named := 0
+	for _, info := range points {
+		switch {
+		case info.Name == asked.Name && info.Token == asked.Token:
+			return info.ID, nil
+		case info.Name == asked.Name:
+			// A deployment script that runs again must not hide the point from before its first run.
+			return "", fmt.Errorf("the restore point of %s has that name; choose another name", humanize.Timestamp(info.Time))
+		case info.Name != "":
+			named++
+		}
+	}
+	if named >= tier.MaxNamedPoints {
+		return "", fmt.Errorf("the store has %d restore points with a name, which is the limit; they expire after "+
+			"remote.log.backup.retention.ms", named)
+	}
+	return "", nil
+}
+
+// findInstant makes attempts until one has every partition, or the time for that has run out. It returns the last
+// attempt, which the caller must finish.
+func (t *taker) findInstant(ctx context.Context) (*attempt, error) {
+	giveUpAt := time.Now().Add(min(t.planned.interval/10, time.Minute))
+	for attempts := 1; ; attempts++ {
+		a := t.newAttempt()
+		if err := a.capture(ctx); err != nil {
+			a.finish(ctx)
+			return nil, err
+		}
+		_, obstacle := a.result()
+		isLast := attempts >= minAttempts && time.Now().After(giveUpAt)
+		if obstacle == "" || isLast {
+			return a, nil
+		}
+		a.finish(ctx)
+		t.setObstacle(obstacle)
+		t.o.Logger.Debug("an attempt at a restore point has failed", "cause", obstacle)
+		if !chans.Sleep(ctx, backoff.After(attempts-1, firstPause, maxPause)) {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+// planNext sets the time of the next point, after the point of the given instant has been stored.
+func (t *taker) planNext(instant time.Time, succeeded bool) {
+	interval := t.planned.interval
+	// If this point's uploads were slow, the next point's uploads get more time, up to half of the interval.
+	setAside := min(max(uploadTime(interval), 2*time.Since(instant)), interval/2)
+	if succeeded {
+		t.pause = 0
+		t.due = instant.Add(interval - setAside)
+		return
+	}
+	// A leader change is soon over. But a partition may be offline for days, which must not multiply the uploads.
+	t.pause = backoff.Next(t.pause, interval/20, interval-setAside)
+	t.due = instant.Add(t.pause)
+}
+
+// noteStoredPoints takes the recovery point from the points in the store.
+func (t *taker) noteStoredPoints() {
+	recoveryPoint := int64(-1)
+	for _, info := range slices.Backward(t.writer.Points()) {
+		// The points of an earlier incarnation may have a history that a restore or `stele tier resolve` has replaced.
+		if info.Incarnation == t.planned.incarnation && (info.Complete || !t.planned.backsUp) {
+			recoveryPoint = info.UnchangedUntil
+			break
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.recoveryPoint = recoveryPoint
+}

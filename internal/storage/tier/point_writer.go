@@ -1,0 +1,251 @@
+package tier
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/storage/document"
+	"github.com/stelelog/stele/internal/telemetry/events"
+)
+
+const (
+	// maxPoints bounds the index. Seven days with an interval of five minutes have about 2,500 points.
+	maxPoints = 3000
+	// MaxNamedPoints bounds the restore points with a name, which are never thinned out.
+	MaxNamedPoints = 1000
+)
+
+// PointWriter adds restore points to the store, and removes those that have expired. For each point, call Begin, then
+// take the point, then call Add. Add fails if another broker has added a point since Begin, so the order of the points
+// in the store is that of their instants. A PointWriter is not safe for concurrent use.
+type PointWriter struct {
+	m    *Manager
+	task task
+	// points and version are the index as of Begin.
+	points  []PointInfo
+	version Version
+	// listedAt is when the index was last compared with the stored points. It is zero if they may differ.
+	listedAt time.Time
+}
+
+// NewPointWriter returns a PointWriter. The caller must Close it.
+func (m *Manager) NewPointWriter() *PointWriter { return &PointWriter{m: m, task: task{m: m}} }
+
+// Close withdraws the writer's last failure from the broker's status.
+func (w *PointWriter) Close() {
+	w.task.stop()
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	w.m.pointErr = nil
+}
+
+// Begin checks that this broker may write, and reads the index.
+func (w *PointWriter) Begin(ctx context.Context) error {
+	err := w.readIndex(ctx)
+	if err != nil { // only Add can show that a failure is over, because a full bucket still allows reads
+		w.noteOutcome(err)
+	}
+	return err
+}
+
+// Points returns the stored points as of the last Begin or Add that has succeeded, oldest first. Do not modify them.
+func (w *PointWriter) Points() []PointInfo { return w.points }
+
+func (w *PointWriter) readIndex(ctx context.Context) error {
+	if err := w.m.writable(ctx); err != nil {
+		return err
+	}
+	points, version, err := w.m.bucket.pointIndex(ctx)
+	if err != nil {
+		return err
+	}
+	changedByOthers := version != w.version || len(points) == 0
+	if changedByOthers || w.listedAt.IsZero() || time.Since(w.listedAt) >= w.m.o.OrphanInterval {
+		stored, err := w.m.bucket.pointObjects(ctx)
+		if err != nil {
+			return err
+		}
+		points, err = w.m.bucket.withUnindexedPoints(ctx, points, stored)
+		if err != nil {
+			return err
+		}
+		w.listedAt = time.Now()
+		w.points = points
+	}
+	w.version = version
+	return nil
+}
+
+// Add stores a point, and sets its ID. If the point has no name and the cluster has not changed since the latest point,
+// it only raises the UnchangedUntil of the latest point.
+func (w *PointWriter) Add(ctx context.Context, point *Point) error {
+	expired, err := w.add(ctx, point)
+	if err != nil {
+		w.noteOutcome(err)
+		return err
+	}
+	// The point is stored even if this fails. The next listing then finds the expired points again.
+	w.noteOutcome(w.m.bucket.deleteKeys(ctx, expired))
+	return nil
+}
+
+// add writes the point and the index, and returns the keys of the points that the index no longer has.
+func (w *PointWriter) add(ctx context.Context, point *Point) (expired []string, err error) {
+	if err := w.m.writable(ctx); err != nil {
+		return nil, err
+	}
+	points, err := w.withPoint(ctx, point)
+	if err != nil {
+		return nil, err
+	}
+	unwanted := unwantedPoints(points, w.m.pointRetention(), w.m.o.Now().UnixMilli())
+	if len(unwanted) > 0 && w.m.mayDelete(ctx) == nil { // otherwise they stay until the next point
+		points = slices.DeleteFunc(points, func(info PointInfo) bool { return unwanted[info.ID] })
+		for _, id := range slices.Sorted(maps.Keys(unwanted)) {
+			expired = append(expired, w.m.bucket.ClusterKey(pointsPrefix+id))
+		}
+	}
+	version, err := w.m.bucket.Write(ctx, w.m.bucket.ClusterKey(pointIndexName), points, w.version)
+	if err != nil {
+		return nil, err
+	}
+	w.points, w.version = points, version
+	return expired, nil
+}
+
+// withPoint writes the point unless it repeats the latest point, and returns the next index.
+func (w *PointWriter) withPoint(ctx context.Context, point *Point) ([]PointInfo, error) {
+	points := slices.Clone(w.points)
+	var sequence int64
+	if len(points) > 0 {
+		latest := &points[len(points)-1]
+		if latest.Incarnation > point.Incarnation {
+			return nil, fmt.Errorf("%w: restore point %s is of a later incarnation", ErrFenced, latest.ID)
+		}
+		// Reading the latest point each time lets an idle cluster replace it if it is damaged.
+		stored, err := w.m.bucket.pointAsTaken(ctx, latest.ID)
+		if err != nil && !damaged(err) {
+			return nil, err
+		}
+		if err == nil && point.Name == "" && point.SameState(stored) {
+			point.ID = latest.ID
+			latest.UnchangedUntil = max(latest.Time, point.Time)
+			return points, nil
+		}
+		_, sequence, _ = parsePointID(latest.ID)
+	}
+	point.ID = pointID(point.Incarnation, sequence+1)
+	point.UnchangedUntil = point.Time
+	_, err := w.m.bucket.Write(ctx, w.m.bucket.ClusterKey(pointsPrefix+point.ID), point, Absent)
+	return append(points, point.PointInfo), err
+}
+
+// SameState reports whether two points differ in nothing but their IDs, names and times.
+func (p *Point) SameState(other *Point) bool {
+	encode := func(p Point) []byte {
+		p.PointInfo = PointInfo{Incarnation: p.Incarnation, Complete: p.Complete, IntervalMs: p.IntervalMs}
+		return document.Encode(p)
+	}
+	return bytes.Equal(encode(*p), encode(*other))
+}
+
+func (w *PointWriter) noteOutcome(err error) {
+	if err != nil {
+		w.listedAt = time.Time{} // a write that has failed may still take effect
+	}
+	w.task.finished(err, events.Entry{})
+	if interrupted(err) {
+		return
+	}
+	w.m.mu.Lock()
+	defer w.m.mu.Unlock()
+	w.m.pointErr = err
+}
+
+// pointRetention says how long restore points are kept.
+type pointRetention struct {
+	// backupMs is the brokers' backup retention, and graceMs applies to the points of a cluster without backup.
+	backupMs, graceMs int64
+	// inUse has the IDs of the points that a restore is reading.
+	inUse map[string]bool
+}
+
+func (m *Manager) pointRetention() pointRetention {
+	settings := m.Settings()
+	return pointRetention{
+		backupMs: settings.BackupRetention.Milliseconds(), graceMs: settings.Grace.Period.Milliseconds(),
+		inUse: pointsInUse(m.image.Load()),
+	}
+}
+
+func pointsInUse(img *metadata.Image) map[string]bool {
+	inUse := map[string]bool{}
+	for name := range img.Topics().All() {
+		if source := img.RestoreSource(name); source.Active() {
+			inUse[source.Point] = true
+		}
+	}
+	return inUse
+}
+
+// unwantedPoints returns the IDs of the points that have expired at the time now (Unix ms), or that exceed maxPoints.
+// points is sorted and not empty.
+func unwantedPoints(points []PointInfo, retention pointRetention, now int64) map[string]bool {
+	latest := points[len(points)-1]
+	needed := map[string]bool{latest.ID: true}
+	maps.Copy(needed, retention.inUse)
+	for _, info := range slices.Backward(points) {
+		// Once backup has been turned off, no later complete point would ever replace this point.
+		if info.Complete && !latest.WithoutBackup {
+			needed[info.ID] = true
+			break
+		}
+	}
+	unwanted := map[string]bool{}
+	var kept []PointInfo
+	for _, info := range points {
+		// A topic's retention may have been raised since the point, or the topic may have been deleted.
+		keepMs := max(retention.backupMs, info.TopicRetentionMs, latest.TopicRetentionMs)
+		if info.WithoutBackup {
+			keepMs = retention.graceMs
+		}
+		if now-info.UnchangedUntil > keepMs && !needed[info.ID] {
+			unwanted[info.ID] = true
+		} else {
+			kept = append(kept, info)
+		}
+	}
+	for len(kept) > maxPoints {
+		at, found := leastUsefulPoint(kept, needed, now)
+		if !found {
+			break
+		}
+		unwanted[kept[at].ID] = true
+		kept = slices.Delete(kept, at, at+1)
+	}
+	return unwanted
+}
+
+// leastUsefulPoint returns the index of the point whose removal leaves the smallest gap in relation to its age. A gap of
+// ten seconds an hour ago counts as much as a gap of four minutes a day ago. The oldest point stays.
+func leastUsefulPoint(points []PointInfo, needed map[string]bool, now int64) (at int, found bool) {
+	smallest := math.Inf(1)
+	for i := 1; i < len(points)-1; i++ {
+		endsCompleteRun := points[i].Complete && !points[i+1].Complete
+		if points[i].Name != "" || needed[points[i].ID] || endsCompleteRun {
+			continue
+		}
+		gap := float64(points[i+1].Time - points[i-1].UnchangedUntil)
+		age := float64(max(1, now-points[i].Time))
+		if gap/age < smallest {
+			smallest, at, found = gap/age, i, true
+		}
+	}
+	return at, found
+}
