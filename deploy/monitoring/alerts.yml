@@ -102,7 +102,7 @@ groups:
         expr: stele_backup_overdue > 0
         for: 5m
         labels: {severity: warning}
-        annotations: {summary: 'The backup of {{ $labels.instance }} is older than its interval'}
+        annotations: {summary: '{{ $labels.instance }} has seen no complete restore point within the backup interval'}
       - alert: SteleBackupOld
         expr: stele_backup_recovery_point_age_seconds > 3600
         for: 5m

@@ -218,7 +218,7 @@ tests:
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, job: stele, instance: n1}
-            exp_annotations: {summary: 'The backup of n1 is older than its interval'}
+            exp_annotations: {summary: 'n1 has seen no complete restore point within the backup interval'}
   - interval: 1m
     input_series:
       - series: 'stele_backup_recovery_point_age_seconds{job="stele",instance="n1"}'

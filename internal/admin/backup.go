@@ -1,47 +1,47 @@
 package admin
 
 import (
+	"cmp"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // Backup sums up how current the backup of a cluster is.
 type Backup struct {
 	// IntervalMs is the longest remote.log.backup.interval.ms of the brokers. It is 0 without DESCRIBE on the cluster.
 	IntervalMs int64 `json:"intervalMs"`
-	// RecoveryPoint is the time before which the store has everything that is backed up, in Unix ms by the brokers'
-	// clocks. It is -1 if there is no such time yet. Oldest names the part of the cluster that determines it.
-	RecoveryPoint int64  `json:"recoveryPoint"`
-	Oldest        string `json:"oldest,omitempty"`
+	// RecoveryPoint is the latest time to which the whole cluster can be restored, in Unix ms by a broker's clock. It is -1
+	// if there is no complete restore point yet.
+	RecoveryPoint int64 `json:"recoveryPoint"`
+	// Obstacle says why the last attempt at a restore point was not complete. It needs DESCRIBE on the cluster.
+	Obstacle string `json:"obstacle,omitempty"`
 	// Partitions is the number of partitions that are backed up.
 	Partitions int `json:"partitions"`
-	// Overdue is set if the backup of a partition or a broker's snapshot is older than the interval.
+	// Overdue is set if the recovery point is older than the interval.
 	Overdue bool `json:"overdue"`
 	// OffOn has the brokers that back nothing up, although others do.
 	OffOn []int32 `json:"offOn,omitempty"`
-	// Incomplete is set if some partitions were not reported, whose recovery point may be earlier.
-	Incomplete bool `json:"incomplete,omitempty"`
 }
 
 // Backup returns the state of the backup of the reported brokers and partitions, or nil if backup is off.
 func (s TierStatus) Backup() *Backup {
-	b := &Backup{RecoveryPoint: math.MaxInt64, Incomplete: len(s.Missing) > 0}
-	include := func(point int64, overdue bool, part string) {
-		b.Overdue = b.Overdue || overdue
-		if point < b.RecoveryPoint {
-			b.RecoveryPoint, b.Oldest = point, part
+	b := &Backup{RecoveryPoint: -1}
+	include := func(point int64, overdue bool) {
+		// A broker that has just started, or has missed a point, knows an earlier recovery point than the others.
+		if point > b.RecoveryPoint {
+			b.RecoveryPoint, b.Overdue = point, overdue
+		} else if point == b.RecoveryPoint {
+			b.Overdue = b.Overdue || overdue
 		}
 	}
 	for _, p := range s.Partitions {
 		// A partition accepts no writes during its download, so it has nothing to lose.
 		if p.BackedUp && !p.Downloading {
 			b.Partitions++
-			include(p.RecoveryPoint, p.Overdue, kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}.String())
+			include(p.RecoveryPoint, p.Overdue)
 		}
 	}
 	for _, broker := range s.Brokers {
@@ -50,15 +50,16 @@ func (s TierStatus) Backup() *Backup {
 			b.OffOn = append(b.OffOn, broker.Broker)
 			continue
 		}
-		include(broker.Snapshot, broker.SnapshotOverdue, fmt.Sprint("the offsets and settings on broker ", broker.Broker))
+		include(broker.RecoveryPoint, broker.Overdue)
+		b.Obstacle = cmp.Or(b.Obstacle, broker.Obstacle)
 	}
 	if b.IntervalMs == 0 && b.Partitions == 0 {
 		return nil
 	}
 	if len(b.OffOn) > 0 {
-		// Such a broker does not report its partitions, so the others' recovery point would promise too much.
+		// No further point is complete while such a broker leads a partition.
 		slices.Sort(b.OffOn)
-		b.RecoveryPoint, b.Oldest = -1, ""
+		b.RecoveryPoint = -1
 	}
 	return b
 }
@@ -71,21 +72,18 @@ func (b *Backup) Describe(now time.Time) string {
 	switch {
 	case len(b.OffOn) > 0:
 		return "the backup has no recovery point, because it is off on broker " + humanize.IDs(b.OffOn)
-	case b.Partitions == 0 && !b.Overdue && !b.Incomplete:
+	case b.Partitions == 0 && b.RecoveryPoint < 0 && !b.Overdue:
 		return "backup is on, but no topic is backed up"
 	case b.RecoveryPoint < 0:
-		return "the backup has no recovery point yet, because the first backup of " + b.Oldest + " is not complete"
+		return "the backup has no recovery point yet, because its first restore point is not complete"
 	}
 	point := time.UnixMilli(b.RecoveryPoint)
 	text := fmt.Sprintf("the backup's recovery point is %s ago", humanize.Duration(RecoveryPointAge(b.RecoveryPoint, now)))
 	if b.Overdue {
-		text += fmt.Sprintf(" (%s, that of %s)", point.UTC().Format(time.RFC3339), b.Oldest)
+		text += " (" + point.UTC().Format(time.RFC3339) + ")"
 	}
 	if b.IntervalMs > 0 {
 		text += ", and its interval is " + humanize.Duration(time.Duration(b.IntervalMs)*time.Millisecond)
-	}
-	if b.Incomplete {
-		text += "; partitions without a responding leader are not counted"
 	}
 	return text
 }

@@ -35,10 +35,12 @@ to a remote store. Tiered topics are in the same store, so these commands cover 
 
 If the store is damaged or in conflict with the cluster, see stele tier.`,
 		Example: `  stele backup status
+  stele backup list
+  stele backup create before-release-42
   stele backup verify orders
   stele backup restore --all --dry-run`,
 	}
-	cmd.AddCommand(newBackupStatus(e), newBackupVerify(e), newBackupRestore(e))
+	cmd.AddCommand(newBackupStatus(e), newBackupList(e), newBackupCreate(e), newBackupVerify(e), newBackupRestore(e))
 	return cmd
 }
 
@@ -50,9 +52,9 @@ func newBackupStatus(e *env) *cobra.Command {
 given topics or of all that are backed up, tiered or being restored.
 
 UPLOAD LAG is the size of the closed segments that are not uploaded yet. A restore would lose the
-writes since the RECOVERY POINT; without backup, that is the time of the oldest such record. The
-exit status is 1 if the recovery point is older than remote.log.backup.interval.ms, or if a broker
-or partition reports an error.`,
+writes since the RECOVERY POINT, which the latest complete restore point sets; without backup, it is
+the time of the oldest such record. The exit status is 1 if the recovery point is older than
+remote.log.backup.interval.ms, or if a broker or partition reports an error.`,
 		Example: "  stele backup status\n  stele backup status orders --output json",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
@@ -100,6 +102,9 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 	} else if backup != nil {
 		e.printSentence(backup.Describe(time.Now()))
 	}
+	if backup != nil && backup.Obstacle != "" {
+		e.printLine("The last attempt at a restore point was not complete: %s.", backup.Obstacle)
+	}
 	e.printLine("%s", tierVerdict(status, len(failures)))
 	if err := e.showTierTables(status, brokers, partitions, findings); err != nil {
 		return err
@@ -117,7 +122,7 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 
 // tierBrokers returns a row for each broker, and the errors that they report.
 func tierBrokers(all []admin.TierBroker) (t table, failures []string) {
-	t.header = []string{"BROKER", "STORE", "INCARNATION", "LAST SNAPSHOT", "STATE"}
+	t.header = []string{"BROKER", "STORE", "INCARNATION", "LAST POINT", "STATE"}
 	for _, b := range all {
 		state := "ok"
 		switch {
@@ -129,12 +134,12 @@ func tierBrokers(all []admin.TierBroker) (t table, failures []string) {
 		case b.Error != "":
 			state = "failing"
 			failures = append(failures, fmt.Sprintf("broker %d: %s", b.Broker, b.Error))
-		case b.SnapshotOverdue:
+		case b.Overdue:
 			state = "overdue"
 		case b.ReadOnly:
 			state = "read-only"
 		}
-		t.add(b.Broker, humanize.Text(b.URL), b.Incarnation, age(b.Snapshot), state)
+		t.add(b.Broker, humanize.Text(b.URL), b.Incarnation, age(b.RecoveryPoint), state)
 	}
 	return t, failures
 }
@@ -148,8 +153,6 @@ func tierState(p extension.TierPartition, backupIsOn bool) string {
 		return "downloading"
 	case p.Error != "":
 		return "failing"
-	case p.WaitsForTransaction:
-		return "overdue: open transaction"
 	case p.Overdue:
 		return "overdue"
 	case p.RestoredFrom != kafka.ZeroUUID:

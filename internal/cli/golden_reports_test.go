@@ -304,22 +304,23 @@ func partitionCases() []reportCase {
 	}
 }
 
-// backedUpStatus has 200 partitions with an interval of five minutes. That of an open transaction is behind by lag.
+// backedUpStatus has 200 partitions with an interval of five minutes. The recovery point is lag old.
 func backedUpStatus(lag time.Duration) admin.TierStatus {
 	status := admin.TierStatus{
 		Brokers: []admin.TierBroker{{Broker: 1, TierBroker: extension.TierBroker{
-			Enabled: true, URL: "s3://archive/kafka", Snapshot: ago(20 * time.Second), BackupIntervalMs: 300_000,
+			Enabled: true, URL: "s3://archive/kafka", RecoveryPoint: ago(lag), BackupIntervalMs: 300_000,
 		}}},
 		Partitions: each(200, func(i int32) extension.TierPartition {
 			return extension.TierPartition{
 				Topic: "big", Partition: i, BackedUp: true, RemoteEnd: 1000, HighWatermark: 1500, RemoteBytes: 2_000_000,
-				RecoveryPoint: ago(30 * time.Second),
+				RecoveryPoint: ago(lag),
 			}
 		}),
 	}
-	late := &status.Partitions[17]
-	late.RecoveryPoint, late.Overdue = ago(lag), lag > 5*time.Minute
-	late.WaitsForTransaction = late.Overdue
+	if lag > 5*time.Minute {
+		status.Brokers[0].Overdue, status.Brokers[0].Obstacle = true, "broker 1 has not uploaded big-17"
+		status.Partitions[17].Overdue = true
+	}
 	return status
 }
 
@@ -327,7 +328,7 @@ func tierCases() []reportCase {
 	status := admin.TierStatus{
 		Brokers: each(3, func(i int32) admin.TierBroker {
 			return admin.TierBroker{Broker: i + 1, TierBroker: extension.TierBroker{
-				Enabled: true, URL: "s3://archive/kafka", Snapshot: ago(20 * time.Second),
+				Enabled: true, URL: "s3://archive/kafka", RecoveryPoint: ago(20 * time.Second),
 			}}
 		}),
 		Partitions: each(200, func(i int32) extension.TierPartition {

@@ -73,7 +73,6 @@ func TestRequestsWithoutTheShard(t *testing.T) {
 		check := func(want error) {
 			for i, err := range []error{
 				errorOf(r.DescribeGroup(ctx, "g")), errorOf(r.DescribeConsumerGroup(ctx, "g")),
-				errorOf(r.AllOffsets(ctx, 0)),
 				errorOf(r.DeleteGroup(ctx, "g")), errorOf(r.TxnOffsetCommit(ctx, "", txnOffsetOf("g", 1), nil)),
 				r.CompleteTransaction(ctx, 0, record.EndTxnMarker{}, true), errorOf(tx.Describe(ctx, "a")),
 				errorOf(tx.InitProducerID(ctx, txn.InitRequest{ID: "a", TimeoutMs: 1})),
@@ -109,7 +108,7 @@ func TestGroupQueriesSpanShards(t *testing.T) {
 		r.Elected(2, 0, broken)
 		<-time.After(time.Second)
 		expect(t, "{1 1 0 1 0s 0 0 0}", r.Activity())
-		expect(t, "true", errors.Is(errorOf(r.AllOffsets(ctx, 1)), ErrLoading))
+		expect(t, "true", errors.Is(errorOf(r.DescribeGroup(ctx, "a")), ErrLoading))
 		close(slow.slow)
 		synctest.Wait()
 		for i, id := range []string{"c", "f", "a"} { // in partitions 0, 0 and 1
@@ -126,8 +125,6 @@ func TestGroupQueriesSpanShards(t *testing.T) {
 		expect(t, "2 3 1 6", loaded, stats.Groups[group.Empty], stats.Members, stats.Offsets)
 		listed, err := r.ListGroups(ctx, []string{"empty"}, nil)
 		expect(t, "[{c  Empty classic} {f  Empty classic} {a  Empty classic}] <nil>", listed, err)
-		all, err := r.AllOffsets(ctx, 0)
-		expect(t, "2 f 1 <nil>", len(all), all[1].Group, all[1].Topics[0].Partitions[0].Offset, err)
 		before := r.Activity()
 		p.fail(errNotEnough)
 		_, _ = r.OffsetCommit(ctx, "", commitOf("c", 0, 1, 0))

@@ -233,26 +233,6 @@ func (r *Runtime) OffsetFetch(ctx context.Context, req group.FetchRequest, stabl
 	return readShardOf(ctx, r.host, req.Group, func(s *group.Shard, _ time.Time) *group.FetchReply { return s.FetchCommitted(req) })
 }
 
-// AllOffsets returns the committed offsets of all groups in one partition of __consumer_offsets, sorted. It reads one
-// group at a time, so that requests are served in between.
-func (r *Runtime) AllOffsets(ctx context.Context, partition int32) ([]*group.FetchReply, error) {
-	one, err := r.shardAt(partition)
-	if err != nil {
-		return nil, err
-	}
-	groups, err := read(ctx, one, func(s *group.Shard, _ time.Time) []string { return s.GroupsWithOffsets() })
-	all := make([]*group.FetchReply, len(groups))
-	for i := 0; err == nil && i < len(groups); i++ {
-		all[i], err = read(ctx, one, func(s *group.Shard, _ time.Time) *group.FetchReply {
-			return s.FetchCommitted(group.FetchRequest{Group: groups[i], All: true})
-		})
-	}
-	if err != nil {
-		return nil, err
-	}
-	return all, nil
-}
-
 // OffsetDelete handles an OffsetDelete request (KIP-496).
 func (r *Runtime) OffsetDelete(ctx context.Context, req *kmsg.OffsetDeleteRequest) (*group.OffsetDeleteReply, error) {
 	return call[*group.OffsetDeleteReply](ctx, r.host, req.Group,

@@ -95,16 +95,6 @@ func (c *Shares) Do(ctx context.Context, reqs []share.Request) []share.Reply {
 	return replies
 }
 
-// StartOffsets returns share.Shard.StartOffsets of a partition of __share_group_state. It fails unless this broker has
-// loaded the partition.
-func (c *Shares) StartOffsets(ctx context.Context, partition int32) ([]share.StartOffset, error) {
-	one, err := c.shardAt(partition)
-	if err != nil {
-		return nil, err
-	}
-	return read(ctx, one, func(s *share.Shard, _ time.Time) []share.StartOffset { return s.StartOffsets() })
-}
-
 // CallShareGroups runs a request on the share groups of the shard that has groupID. T is the type of the reply. It
 // blocks and fails like the methods of Runtime.
 func CallShareGroups[T timeline.Response](

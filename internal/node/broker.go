@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/mirrorlink"
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -43,10 +44,11 @@ type brokerPart struct {
 
 	replicas *replica.Manager
 	counters replica.Counters
-	applier  applier            // runs applyToLogs
-	tier     *tier.Manager      // nil without tiered storage
-	mirrors  *mirror.Manager    // copies the records of mirrored topics
-	links    *mirrorlink.Runner // copies everything else
+	applier  applier               // runs applyToLogs
+	tier     *tier.Manager         // nil without tiered storage
+	points   *restorepoint.Service // nil unless the broker may write to a store
+	mirrors  *mirror.Manager       // copies the records of mirrored topics
+	links    *mirrorlink.Runner    // copies everything else
 
 	state            coordinatorMemory
 	groups           *coordinator.Runtime
@@ -344,9 +346,10 @@ func (b *brokerPart) serveClients() {
 		b.tier.LookForBackup(b.lifecycle.Image())
 	}
 	close(b.serving)
+	b.startRestorePoints()
 	b.api.Open(api.Node{
 		ID: b.id, ClusterID: b.data.ClusterID, Config: b.config, Broker: b.lifecycle, Replicas: b.replicas,
-		Groups: b.groups, Lag: b.lag, Txns: b.txns, Txn: b.txnChannel, Tier: b.tier, Links: b.links,
+		Groups: b.groups, Lag: b.lag, Txns: b.txns, Txn: b.txnChannel, Tier: b.tier, Points: b.points, Links: b.links,
 		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel,
 		Ledger: b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,
 		CheckSecurity: b.security.checkSecurityChange, Status: b.addStatus, ClientMetrics: b.clientMetrics,
@@ -360,7 +363,6 @@ func (b *brokerPart) serveClients() {
 	if b.config.Bool(config.LedgerTopicEnable) {
 		b.startLedgerWriter()
 	}
-	b.startSnapshots()
 }
 
 // addStatus adds the certificates, the limits and the controller's vote to a broker's status.

@@ -10,7 +10,10 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -47,11 +50,7 @@ func (b *brokerPart) openTier() error {
 			return err
 		}
 	}
-	now := b.opts.Now
-	if now == nil {
-		now = time.Now
-	}
-	started := now()
+	started := b.tierTime()
 	cacheIn := append(b.dirs.Online(), b.config.LogDirs()...)[0]
 	b.tier = tier.New(tier.Options{
 		Bucket:   tier.Bucket{Store: store, ClusterID: b.data.ClusterID},
@@ -63,7 +62,7 @@ func (b *brokerPart) openTier() error {
 			return lifecycle.TierSettings(image, b.config, b.id)
 		},
 		Active: b.sessionCurrent, MetadataAge: b.appliedMetadataAge,
-		Now: now, Logger: b.logger, Ledger: b.ledger,
+		Now: b.tierTime, Logger: b.logger, Ledger: b.ledger,
 		Identity: func() tier.Identity { return b.tierIdentity(started) },
 	})
 	return nil
@@ -86,46 +85,36 @@ func (b *brokerPart) tierIdentity(started time.Time) tier.Identity {
 	return id
 }
 
-// startSnapshots starts the cluster snapshots if tiered storage is enabled.
-func (b *brokerPart) startSnapshots() {
-	if b.tier == nil {
+// startRestorePoints lets the broker take part in restore points, if it may write to a store.
+func (b *brokerPart) startRestorePoints() {
+	if b.tier == nil || b.config.Bool(config.RemoteLogStorageReadOnly) {
 		return
 	}
-	b.tier.StartSnapshots(tier.SnapshotOptions{
-		BrokerID: b.id, Interval: b.config.Duration(config.RemoteLogStorageSnapshotIntervalMs),
-		Credentials: b.config.Bool(config.RemoteLogStorageSnapshotCredentialsEnable),
-		Offsets: func(ctx context.Context, partition int32) (offsets []tier.CommittedOffset, err error) {
-			groups, err := b.groups.AllOffsets(ctx, partition)
-			for _, g := range groups {
-				for _, t := range g.Topics {
-					for _, p := range t.Partitions {
-						offsets = append(offsets, tier.CommittedOffset{
-							Group: g.Group, Topic: t.Topic, TopicID: t.TopicID, Partition: p.Partition,
-							Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
-						})
-					}
-				}
-			}
-			return offsets, err
-		},
-		ShareOffsets: b.shareStartOffsets,
+	peers := lifecycle.NewPeers(b.lifecycle, b.config.InterBrokerListener(), "restore-points")
+	b.onStop(peers.Close)
+	send := func(ctx context.Context, broker int32, step extension.PointStep) (extension.PointStepResult, error) {
+		resp, err := peers.Do(ctx, broker, call.PointStep.Request(step), 0)
+		if err != nil {
+			return extension.PointStepResult{}, err
+		}
+		return call.PointStep.Result(resp)
+	}
+	b.points = restorepoint.New(restorepoint.Options{
+		BrokerID: b.id, Replicas: b.replicas, Tier: b.tier,
+		Image: b.lifecycle.Image, CurrentImage: b.lifecycle.CurrentImage, Send: send,
+		IntervalWithoutBackup: b.config.Duration(config.RemoteLogStorageSnapshotIntervalMs),
+		Credentials:           b.config.Bool(config.RemoteLogStorageSnapshotCredentialsEnable),
+		Now:                   b.tierTime, Logger: b.logger, Ledger: b.ledger,
 	})
+	b.runUntilStop(b.points.Run)
 }
 
-// shareStartOffsets implements tier.OffsetReader for the share coordinator.
-func (b *brokerPart) shareStartOffsets(ctx context.Context, partition int32) (offsets []tier.CommittedOffset, err error) {
-	starts, err := b.shareCoordinator.StartOffsets(ctx, partition)
-	img := b.lifecycle.Image()
-	for _, s := range starts {
-		// The state of a deleted topic is removed only later.
-		if topic, ok := img.TopicByID(s.TopicID); ok {
-			offsets = append(offsets, tier.CommittedOffset{
-				Group: s.Group, Topic: topic.Name, TopicID: s.TopicID, Partition: s.Partition, Offset: s.Offset,
-				LeaderEpoch: -1, Share: true,
-			})
-		}
+// tierTime is the clock for the times in the store.
+func (b *brokerPart) tierTime() time.Time {
+	if b.opts.Now == nil {
+		return time.Now()
 	}
-	return offsets, err
+	return b.opts.Now()
 }
 
 // closeTier stops all remote work. It must run before the replicas close.

@@ -90,6 +90,9 @@ func (b *brokerPart) collect(s metrics.Sink) {
 	if b.tier != nil {
 		collectTier(s, b.tier.Stats())
 	}
+	if b.points != nil {
+		collectBackup(s, b.points.Status())
+	}
 	b.mirrors.Collect(s)
 	b.groups.Collect(s)
 	b.lag.Collect(s, b.config.Int(config.MetricsMaxLagSeries))

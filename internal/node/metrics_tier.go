@@ -1,6 +1,7 @@
 package node
 
 import (
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
 )
@@ -35,11 +36,9 @@ var (
 	metricTierDamaged = catalog.Gauge("stele_tier_damaged_ranges",
 		"Ranges of remote offsets that are missing or corrupt, and that this broker cannot repair.", "")
 	metricBackupAge = catalog.Gauge("stele_backup_recovery_point_age_seconds",
-		"How much time a restore would lose of the partitions, offsets and metadata that this broker backs up. 0 without "+
-			"backup.", "")
+		"How much time a restore to the latest complete restore point would lose. 0 without backup.", "")
 	metricBackupOverdue = catalog.Gauge("stele_backup_overdue",
-		"Partitions whose backup is older than remote.log.backup.interval.ms, plus one if this broker's part of the "+
-			"cluster snapshot is.", "")
+		"1 if the latest complete restore point that this broker knows is older than remote.log.backup.interval.ms.", "")
 )
 
 func collectTier(s metrics.Sink, st tier.Stats) {
@@ -56,6 +55,13 @@ func collectTier(s metrics.Sink, st tier.Stats) {
 	s.Value(metricTierFailing, float64(st.Failing))
 	s.Value(metricTierConflicts, float64(st.Conflicts))
 	s.Value(metricTierDamaged, float64(st.Damaged))
-	s.Value(metricBackupAge, st.RecoveryPointAge.Seconds())
-	s.Value(metricBackupOverdue, float64(st.Overdue))
+}
+
+func collectBackup(s metrics.Sink, status restorepoint.Status) {
+	overdue := 0.0
+	if status.Overdue {
+		overdue = 1
+	}
+	s.Value(metricBackupAge, status.Age.Seconds())
+	s.Value(metricBackupOverdue, overdue)
 }

@@ -100,7 +100,7 @@ var layers = []layer{
 
 	{"replication/partitionstate", "history leaderepoch", pureLayer},
 	{"replication/replica", "history events log index producer diskspace leaderepoch record metadata partitionstate " +
-		"tier metrics fsck vfs", 0},
+		"tier metrics fsck vfs chans", 0},
 	{"replication/mirror", "chans history events log record metadata partitionstate replica metrics", 0},
 
 	{"coordinator/timeline", "events", pureLayer},

@@ -116,25 +116,6 @@ func (s *Shard) count(key Key, was, is timeline.Value[stored]) {
 	}
 }
 
-// StartOffset is the offset below which a share group has no record left to process in a partition.
-type StartOffset struct {
-	Key
-	Offset int64
-}
-
-// StartOffsets returns the committed start offsets that are set, sorted by their keys.
-func (s *Shard) StartOffsets() (all []StartOffset) {
-	s.states.CommittedKeys(func(key Key) {
-		if state, ok := s.states.Committed(key); ok && state.StartOffset != Unset {
-			all = append(all, StartOffset{key, state.StartOffset})
-		}
-	})
-	slices.SortFunc(all, func(a, b StartOffset) int {
-		return cmp.Or(cmp.Compare(a.Group, b.Group), a.TopicID.Compare(b.TopicID), cmp.Compare(a.Partition, b.Partition))
-	})
-	return all
-}
-
 // SetImage sets the metadata in which topics are looked up.
 func (s *Shard) SetImage(image *metadata.Image) { s.image = image }
 

@@ -2,7 +2,6 @@ package rules
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -26,13 +25,6 @@ func (s *Snapshot) backup() *admin.Backup {
 		}
 		status.Partitions = append(status.Partitions, s.Tier[id].Partitions...)
 	}
-	isUnreported := func(p PartitionState) bool {
-		_, responded := s.Tier[p.Leader]
-		return !responded
-	}
-	if slices.ContainsFunc(s.Partitions, isUnreported) {
-		status.Missing = []error{errors.New("a partition has no leader that responds")}
-	}
 	return status.Backup()
 }
 
@@ -48,16 +40,11 @@ var (
 		"uploads fail", "this command shows the error; the backup catches up by itself once that is fixed",
 		"stele backup status",
 	}
-	delayedByTransaction = &backupDelay{
-		"a transaction is still open",
-		"records after the start of an open transaction are backed up only when it ends; end it, or keep the producer's " +
-			"transaction.timeout.ms well below the interval; this command lists the transactions",
-		"stele txn list",
-	}
-	delayedByReplicas = &backupDelay{
-		"the latest records are not replicated",
-		"only records below the high watermark are backed up; bring the missing replicas back",
-		"stele doctor --in-sync --wait 30m",
+	delayedByObstacle = &backupDelay{
+		"no complete restore point can be taken",
+		"a complete point needs the controller, a leader for every backed-up partition, and brokers that respond to " +
+			"each other quickly; this command shows the incomplete points, which protect the other partitions",
+		"stele backup list",
 	}
 	delayedByRateLimit = &backupDelay{
 		"remote.log.manager.copy.max.bytes.per.second limits the uploads",
@@ -93,10 +80,6 @@ func partitionDelay(status extension.TierStatus, p extension.TierPartition) *bac
 		return delayedByConflict
 	case p.Error != "":
 		return delayedByErrors
-	case p.WaitsForTransaction:
-		return delayedByTransaction
-	case p.WaitsForReplicas:
-		return delayedByReplicas
 	case brokerDelay(status.Broker) != nil:
 		// The partition's own request has not timed out yet, or waits behind those of others.
 		return brokerDelay(status.Broker)
@@ -108,9 +91,12 @@ func partitionDelay(status extension.TierStatus, p extension.TierPartition) *bac
 	return delayedBySlowUploads
 }
 
-// checkBackup reports what is older in the store than the backup interval, with one finding for each cause.
+// checkBackup reports a recovery point that is older than the backup interval, with one finding for each cause.
 func (s *Snapshot) checkBackup() (found []Finding) {
-	snapshots := map[*backupDelay][]int32{}
+	backup := s.backup()
+	if backup == nil || !backup.Overdue {
+		return nil
+	}
 	findingFor := func(delay *backupDelay, broker int32) *Finding {
 		at := slices.IndexFunc(found, func(f Finding) bool { return f.backupDelay == delay })
 		if at < 0 {
@@ -121,7 +107,8 @@ func (s *Snapshot) checkBackup() (found []Finding) {
 		found[at].Nodes = distinct(found[at].Nodes, []int32{broker})
 		return &found[at]
 	}
-	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
+	brokers := slices.Sorted(maps.Keys(s.Tier))
+	for _, id := range brokers {
 		status := s.Tier[id]
 		for _, p := range status.Partitions {
 			if p.Overdue {
@@ -129,24 +116,24 @@ func (s *Snapshot) checkBackup() (found []Finding) {
 				f.Partitions = append(f.Partitions, partitionID(p.Topic, p.Partition))
 			}
 		}
-		if status.Broker != nil && status.Broker.SnapshotOverdue {
-			delay := cmp.Or(brokerDelay(status.Broker), delayedBySlowUploads)
+		if delay := brokerDelay(status.Broker); delay != nil {
 			findingFor(delay, id)
-			snapshots[delay] = append(snapshots[delay], id)
 		}
+	}
+	// If no upload is to blame, the finding concerns the broker that takes the points.
+	if len(found) == 0 && backup.Obstacle != "" {
+		findingFor(delayedByObstacle, brokers[0])
+	} else if len(found) == 0 {
+		findingFor(delayedBySlowUploads, brokers[0])
 	}
 	for i := range found {
 		f := &found[i]
 		slices.SortFunc(f.Partitions, kafka.TopicPartition.Compare)
-		var parts []string
-		if len(f.Partitions) > 0 {
-			parts = append(parts, humanize.Plural(len(f.Partitions), "partition"))
+		f.Summary = "the backup is overdue, because " + f.backupDelay.cause
+		f.Evidence = append([]string{backup.Describe(s.Now)}, byTopic(f.Partitions)...)
+		if f.backupDelay == delayedByObstacle {
+			f.Evidence = append(f.Evidence, backup.Obstacle)
 		}
-		if brokers := snapshots[f.backupDelay]; len(brokers) > 0 {
-			parts = append(parts, "the offsets and settings on "+admin.NameBrokers(brokers))
-		}
-		f.Summary = fmt.Sprintf("the backup of %s is overdue, because %s", strings.Join(parts, " and of "), f.backupDelay.cause)
-		f.Evidence = append([]string{s.backup().Describe(s.Now)}, byTopic(f.Partitions)...)
 	}
 	return found
 }

@@ -17,7 +17,7 @@ func backedUpSnapshot() *Snapshot {
 	s.Tier = map[int32]extension.TierStatus{}
 	for _, p := range s.Partitions {
 		status := s.Tier[p.Leader]
-		status.Broker = &extension.TierBroker{Enabled: true, URL: "s3://a", Snapshot: point, BackupIntervalMs: 300_000}
+		status.Broker = &extension.TierBroker{Enabled: true, URL: "s3://a", RecoveryPoint: point, BackupIntervalMs: 300_000}
 		status.Partitions = append(status.Partitions,
 			extension.TierPartition{Topic: "t", Partition: p.ID.Partition, BackedUp: true, RecoveryPoint: point})
 		s.Tier[p.Leader] = status
@@ -31,9 +31,19 @@ func TestBackupFindingsNameTheirCause(t *testing.T) {
 		stored = extension.TierPartition
 		broker = extension.TierBroker
 	)
+	lastPoint := func(s *Snapshot, point int64) {
+		for _, status := range s.Tier {
+			status.Broker.Overdue, status.Broker.RecoveryPoint = true, point
+			for i := range status.Partitions {
+				status.Partitions[i].RecoveryPoint = point
+			}
+		}
+	}
+	anHourOld := func(s *Snapshot) { lastPoint(s, s.Now.Add(-time.Hour).UnixMilli()) }
 	overdue := func(change func(*stored)) func(*Snapshot, *broker, *stored) {
 		return func(s *Snapshot, _ *broker, p *stored) {
-			p.Overdue, p.RecoveryPoint = true, s.Now.Add(-time.Hour).UnixMilli()
+			anHourOld(s)
+			p.Overdue = true
 			change(p)
 		}
 	}
@@ -45,20 +55,29 @@ func TestBackupFindingsNameTheirCause(t *testing.T) {
 	}{
 		"all is well":                           {func(*Snapshot, *broker, *stored) {}, "", "recovery point is 1m ago, and its interval is 5m"},
 		"closed segments wait for the interval": {func(_ *Snapshot, _ *broker, p *stored) { p.LagSegments = 9 }, "", ""},
-		"a leader does not report":              {func(s *Snapshot, _ *broker, _ *stored) { delete(s.Tier, 2) }, "", "are not counted"},
+		"a leader does not report":              {func(s *Snapshot, _ *broker, _ *stored) { delete(s.Tier, 2) }, "", "recovery point is 1m ago"},
 		"the bucket is full": {
 			overdue(func(p *stored) { p.Error = "QuotaExceeded" }), "upload-lag>backup-overdue", "consumers are not affected",
 		},
-		"a transaction is open": {
-			overdue(func(p *stored) { p.WaitsForTransaction = true }), BackupOverdue, "a transaction is still open",
+		"one broker has missed the latest point": {
+			func(_ *Snapshot, b *broker, _ *stored) { b.Overdue, b.RecoveryPoint = true, 1 }, "", "recovery point is 1m ago",
 		},
-		"replicas are missing": {overdue(func(p *stored) { p.WaitsForReplicas = true }), BackupOverdue, "not replicated"},
-		"the rate is limited":  {overdue(func(p *stored) { p.RateLimited = true }), BackupOverdue, "copy.max.bytes"},
-		"the first backup":     {overdue(func(p *stored) { p.RecoveryPoint = -1 }), BackupOverdue, "still in progress"},
-		"the store is slow":    {overdue(func(*stored) {}), BackupOverdue, "recovery point is 1h0m ago"},
-		"a snapshot fails": {func(_ *Snapshot, b *broker, _ *stored) { b.SnapshotOverdue, b.Error = true, "AccessDenied" },
-			"upload-lag>backup-overdue", "the offsets and settings on broker 1 is overdue"},
+		"a broker is too slow for the hold": {func(s *Snapshot, b *broker, _ *stored) {
+			anHourOld(s)
+			b.Obstacle = "broker 2 does not respond within 30ms"
+		}, BackupOverdue, "broker 2 does not respond within 30ms"},
+		"the rate is limited": {overdue(func(p *stored) { p.RateLimited = true }), BackupOverdue, "copy.max.bytes"},
+		"the first backup": {func(s *Snapshot, _ *broker, p *stored) {
+			lastPoint(s, -1)
+			p.Overdue = true
+		}, BackupOverdue, "still in progress"},
+		"the store is slow": {overdue(func(*stored) {}), BackupOverdue, "recovery point is 1h0m ago"},
+		"a point cannot be written": {func(s *Snapshot, b *broker, _ *stored) {
+			anHourOld(s)
+			b.Error = "AccessDenied"
+		}, "upload-lag>backup-overdue", "the backup is overdue, because uploads fail"},
 		"the store has other records": {func(s *Snapshot, _ *broker, p *stored) {
+			anHourOld(s)
 			p.Overdue, p.Error = true, "conflict"
 			status := s.Tier[1]
 			status.Problems = []extension.TierProblem{{Topic: "t", Conflict: true, To: 1}}

@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/mirrorlink"
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/telemetry/activity"

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -33,17 +34,22 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 	}
 	status := extension.TierStatus{ApplicationsWait: a.whyApplicationsWait()}
 	if permitsCluster(r, security.Describe) {
-		status.Broker = &extension.TierBroker{Snapshot: -1}
+		status.Broker = &extension.TierBroker{RecoveryPoint: -1}
 	}
 	if a.Tier == nil {
 		return status, nil
 	}
+	points := restorepoint.Status{RecoveryPoint: -1}
+	if a.Points != nil {
+		points = a.Points.Status()
+	}
 	if b := status.Broker; b != nil {
 		b.Enabled, b.URL, b.Incarnation = true, a.Config.String(config.RemoteLogStorageURL), a.Tier.Settings().Incarnation
-		b.Snapshot, b.Error = a.Tier.Health()
+		b.RecoveryPoint, b.Obstacle, b.Overdue = points.RecoveryPoint, points.Obstacle, points.Overdue
+		b.Error = a.Tier.Failure()
 		b.SecondWriter, b.Fenced = a.Tier.SecondWriter()
 		b.ReadOnly = a.Config.Bool(config.RemoteLogStorageReadOnly)
-		b.BackupIntervalMs, b.SnapshotOverdue = a.Tier.Settings().BackupInterval.Milliseconds(), a.Tier.SnapshotOverdue()
+		b.BackupIntervalMs = a.Tier.Settings().BackupInterval.Milliseconds()
 	}
 	selected := func(topic string) bool {
 		return wanted[topic] || (len(names) == 0 && permitsTopic(r, security.Describe, topic))
@@ -58,7 +64,12 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 		if p.Error != "" && status.Broker == nil {
 			p.Error = "uploads fail; the details require DESCRIBE on the cluster"
 		}
-		status.Partitions = append(status.Partitions, extension.TierPartition(p))
+		if p.BackedUp {
+			name := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+			p.RecoveryPoint = points.RecoveryPoint
+			p.Overdue = points.Overdue && (p.Error != "" || a.Points.IsLate(name))
+		}
+		status.Partitions = append(status.Partitions, p)
 	}
 	return status, nil
 }

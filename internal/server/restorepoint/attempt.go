@@ -114,7 +114,7 @@ func (s *Service) restoring(img *metadata.Image) bool {
 			return true
 		}
 	}
-	return s.o.AwaitsRestore()
+	return s.o.Tier.WhyApplicationsWait(img) != ""
 }
 
 // capture makes the brokers note their positions at one instant, and reads the metadata.

@@ -28,8 +28,6 @@ type Options struct {
 	CurrentImage func(context.Context) (*metadata.Image, error)
 	// Send calls Service.Step on another broker.
 	Send func(ctx context.Context, broker int32, step extension.PointStep) (extension.PointStepResult, error)
-	// AwaitsRestore reports whether the cluster is empty, and has found its own backup.
-	AwaitsRestore func() bool
 	// IntervalWithoutBackup is remote.log.storage.snapshot.interval.ms.
 	IntervalWithoutBackup time.Duration
 	// Credentials includes SCRAM credentials and sensitive settings in the points.
@@ -72,6 +70,7 @@ func (s *Service) Run(ctx context.Context) {
 		if s.isTaker() {
 			s.takePoints(ctx)
 		}
+		s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
 	}
 }
 

@@ -56,7 +56,9 @@ func (s *Service) setObstacle(obstacle string) {
 func (s *Service) watch(ctx context.Context) {
 	var breach breachEvents
 	for range chans.Ticks(ctx, checkInterval) {
-		s.expectPoints(s.backsUp() && !s.o.AwaitsRestore() && s.o.Tier.NeedsPoints(s.o.Image()))
+		img := s.o.Image()
+		servesApplications := s.o.Tier.WhyApplicationsWait(img) == ""
+		s.expectPoints(s.backsUp() && servesApplications && s.o.Tier.NeedsPoints(img))
 		if event, due := breach.next(s.Status(), time.Now()); due {
 			s.o.Ledger.Record(s.o.Logger, event)
 		}

@@ -63,7 +63,6 @@ func (s *Service) takePoints(ctx context.Context) {
 		}
 	}
 	s.setObstacle("")
-	s.answer(s.pendingRequest(), extension.CreatedPoint{Obstacle: "another broker takes the restore points now"}, nil)
 }
 
 // takeIfDue takes a point if it is time for one, or if r is not nil. It answers r.

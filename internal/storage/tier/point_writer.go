@@ -179,7 +179,7 @@ type pointRetention struct {
 func (m *Manager) pointRetention() pointRetention {
 	settings := m.Settings()
 	return pointRetention{
-		backupMs: settings.BackupRetention.Milliseconds(), graceMs: settings.Grace.Period.Milliseconds(),
+		backupMs: settings.BackupRetention.Milliseconds(), graceMs: settings.Grace.Ms,
 		inUse: pointsInUse(m.image.Load()),
 	}
 }

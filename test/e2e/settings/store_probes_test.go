@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"slices"
 	"strings"
 	"testing"
 
@@ -21,7 +22,7 @@ var snapshotProbes = []probe{
 	{"remote.log.storage.snapshot.interval.ms=1000", quickTier, 1, func(c *cluster) bool {
 		uploads(c)
 		c.must(c.create("later", []int32{1}))
-		return len(c.snapshot().Topics) == 2
+		return slices.ContainsFunc(c.snapshot().Topics, func(t tier.TopicDefinition) bool { return t.Name == "later" })
 	}},
 	{"remote.log.storage.snapshot.credentials.enable=true", quickTier, 1, func(c *cluster) bool {
 		c.must(c.do(&kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{{
@@ -32,14 +33,18 @@ var snapshotProbes = []probe{
 	}},
 }
 
-// snapshot returns the cluster snapshot that is stored three seconds from now.
-func (c *cluster) snapshot() *tier.Snapshot {
+// snapshot returns the metadata of the latest restore point three seconds from now.
+func (c *cluster) snapshot() tier.Snapshot {
 	advance(3)
-	all, err := c.bucket().Snapshots(c.t.Context())
-	if err != nil || len(all) != 1 {
-		c.t.Fatalf("%d snapshots: %v", len(all), err)
+	all, err := c.bucket().Points(c.t.Context())
+	if err != nil || len(all) == 0 {
+		c.t.Fatalf("the store has no restore point (%v), want one", err)
 	}
-	return all[0]
+	point, err := c.bucket().Point(c.t.Context(), all[len(all)-1].ID)
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return point.Metadata
 }
 
 const (
