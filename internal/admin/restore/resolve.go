@@ -19,9 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
-// stepResolved marks an incarnation that no restore has started, so that a later restore does not continue it.
-const stepResolved = "resolved"
-
 // ResolveOptions configure PlanResolution.
 type ResolveOptions struct {
 	// KeepLocal lets each leader replace the remote records that it does not have. Otherwise a leader whose log is a
@@ -139,9 +136,6 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("fence the other writers: %w", err)
 	}
-	if err := r.bucket.MarkRestored(ctx, r.Incarnation, stepResolved); err != nil {
-		return err
-	}
 	if r.o.KeepLocal {
 		err := r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
 			return r.bucket.KeepLocal(ctx, p.id, r.Incarnation)
@@ -150,6 +144,10 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	// A fenced cluster may be one that was rolled back, with its settings.
-	return assignStore(ctx, r.client, r.Incarnation, r.Fenced)
+	change := extension.StateChange{Incarnation: &r.Incarnation}
+	if r.Fenced {
+		// The cluster may have been rolled back, so that its settings are older than the records in the store.
+		change.RetentionPausedUntil = endOfPause()
+	}
+	return admin.ChangeState(ctx, r.client, "assign the store to the cluster", change)
 }
