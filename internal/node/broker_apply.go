@@ -51,11 +51,6 @@ func (b *brokerPart) applyUnlessStalled(image *metadata.Image, delta *metadata.D
 	}
 }
 
-// appliedMetadataAge is lifecycle.Broker.MetadataAge for the components of applyToLogs.
-func (b *brokerPart) appliedMetadataAge() time.Duration {
-	return b.applier.age(b.lifecycle.MetadataAge())
-}
-
 // losesLeadership reports whether another broker leads a partition in after that the given broker leads in before.
 func losesLeadership(broker int32, before, after *metadata.Image) bool {
 	if before.SameTopology(after) {
@@ -87,8 +82,6 @@ type applier struct {
 	nextImage *metadata.Image // nil if none is waiting
 	nextDelta *metadata.Delta
 	caughtUp  chan struct{} // closed when the goroutine ends; nil if none runs
-	// completeAt is a time up to which apply has had every change, if it has fallen behind. Otherwise it is zero.
-	completeAt time.Time
 }
 
 // submit queues an image, and waits until it is applied or giveUp returns true. It reports whether it was applied.
@@ -120,25 +113,6 @@ func (a *applier) submit(image *metadata.Image, delta *metadata.Delta, giveUp fu
 	}
 }
 
-// noteBehind is called after submit has given up, with the age of the metadata before that image.
-func (a *applier) noteBehind(metadataAge time.Duration) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.caughtUp != nil && a.completeAt.IsZero() {
-		a.completeAt = time.Now().Add(-metadataAge)
-	}
-}
-
-// age returns the age of what apply has had, given that of the submitted metadata.
-func (a *applier) age(metadataAge time.Duration) time.Duration {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.completeAt.IsZero() {
-		return metadataAge
-	}
-	return time.Since(a.completeAt)
-}
-
 func (a *applier) run() {
 	for image, delta := a.take(); image != nil; image, delta = a.take() {
 		a.apply(image, delta)
@@ -153,7 +127,7 @@ func (a *applier) take() (*metadata.Image, *metadata.Delta) {
 	a.nextImage, a.nextDelta = nil, nil
 	if image == nil {
 		close(a.caughtUp)
-		a.caughtUp, a.completeAt = nil, time.Time{}
+		a.caughtUp = nil
 	}
 	return image, delta
 }

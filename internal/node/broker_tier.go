@@ -61,8 +61,8 @@ func (b *brokerPart) openTier() error {
 		Settings: func(image *metadata.Image) tier.Settings {
 			return lifecycle.TierSettings(image, b.config, b.id)
 		},
-		Active: b.sessionCurrent, MetadataAge: b.appliedMetadataAge,
-		Now: b.tierTime, Logger: b.logger, Ledger: b.ledger,
+		Active: b.sessionCurrent,
+		Now:    b.tierTime, Logger: b.logger, Ledger: b.ledger,
 		Identity: func() tier.Identity { return b.tierIdentity(started) },
 	})
 	return nil

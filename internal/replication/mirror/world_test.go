@@ -95,8 +95,7 @@ func (w *world) startBroker(id int32) {
 	b.tier = tier.New(tier.Options{
 		Bucket: tier.Bucket{Store: w.store, ClusterID: "c"}, FS: vfs.NewMem(), Dir: "/cache", Interval: time.Second,
 		OrphanInterval: time.Hour, Now: time.Now, Logger: logger, Ledger: w.ledger, Active: func() bool { return true },
-		Identity:    func() tier.Identity { return tier.Identity{Writer: writer} },
-		MetadataAge: func() time.Duration { return 0 },
+		Identity: func() tier.Identity { return tier.Identity{Writer: writer} },
 		Settings: func(*metadata.Image) tier.Settings {
 			return tier.Settings{
 				CopyRate: math.MaxInt64, FetchRate: math.MaxInt64, CacheBytes: 1 << 30, LookupTimeout: time.Minute, Grace: grace,

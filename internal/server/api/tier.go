@@ -69,7 +69,11 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 			p.RecoveryPoint = points.RecoveryPoint
 			p.Overdue = points.Overdue && (p.Error != "" || a.Points.IsLate(name))
 		}
-		status.Partitions = append(status.Partitions, p)
+		// A hundred healthy partitions of the coordinators would hide the few topics of a small cluster.
+		isNotable := wanted[p.Topic] || p.Overdue || p.Error != ""
+		if isNotable || !kafka.OwnedByCluster(p.Topic) {
+			status.Partitions = append(status.Partitions, p)
+		}
 	}
 	return status, nil
 }

@@ -234,10 +234,6 @@ func (b *Broker) registered(image *metadata.Image) bool {
 // if the controller is unreachable or applying is slow.
 func (b *Broker) MetadataLag() time.Duration { return time.Since(*b.observer.current.Load()) }
 
-// MetadataAge is like MetadataLag, but allows for a response that was delayed on its way: the image has every change
-// that was committed longer ago. It is normally at most 1 s.
-func (b *Broker) MetadataAge() time.Duration { return time.Since(*b.observer.asked.Load()) }
-
 // publish runs on the observer's goroutine.
 func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 	if image.FirstProducerID() != b.Image().FirstProducerID() { // restored partitions may know the earlier IDs

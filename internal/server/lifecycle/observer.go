@@ -42,9 +42,7 @@ type observer struct {
 	addrs map[int32]string            // last known address of each controller
 	leads atomic.Pointer[knownLeader] // read by the controller channels
 	// current is when the image was last known to be caught up; initially the creation time.
-	current atomic.Pointer[time.Time]
-	// asked is when the request was sent whose response has set current. The response may have been delayed.
-	asked        atomic.Pointer[time.Time]
+	current      atomic.Pointer[time.Time]
 	connAddr     string // address of the link's connection, or of the last attempt to connect
 	link         *rpc.Link
 	lastTried    int         // index of the configured controller that was tried last
@@ -81,7 +79,6 @@ func newObserver(
 	o.state.leader.epoch = opts.MinQuorumEpoch
 	o.lastTried = int(opts.NodeID) // brokers start at different controllers
 	o.current.Store(new(time.Now()))
-	o.asked.Store(o.current.Load())
 	o.leads.Store(&knownLeader{leader: leader{id: noLeader, epoch: -1}, superseded: make(chan struct{})})
 	return o
 }
@@ -170,7 +167,6 @@ func (o *observer) request(ctx context.Context, req kmsg.Request, wait time.Dura
 }
 
 func (o *observer) fetch(ctx context.Context) error {
-	asked := time.Now()
 	resp, err := o.request(ctx, o.fetchRequest(), observerMaxWait)
 	if err != nil {
 		return err
@@ -209,10 +205,10 @@ func (o *observer) fetch(ctx context.Context) error {
 	if err := o.state.append(partition.RecordBatches); err != nil {
 		return err
 	}
-	return o.advance(partition.HighWatermark, asked)
+	return o.advance(partition.HighWatermark)
 }
 
-func (o *observer) advance(highWatermark int64, asked time.Time) error {
+func (o *observer) advance(highWatermark int64) error {
 	if highWatermark < 0 {
 		return nil
 	}
@@ -222,7 +218,6 @@ func (o *observer) advance(highWatermark int64, asked time.Time) error {
 	}
 	if o.state.end.endOffset >= highWatermark {
 		o.current.Store(&lastResponse)
-		o.asked.Store(&asked)
 	}
 	return nil
 }

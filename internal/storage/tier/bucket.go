@@ -218,7 +218,7 @@ type TopicDefinition struct {
 	Partitions        int32             `json:"partitions"`
 	ReplicationFactor int16             `json:"replicationFactor"`
 	Configs           map[string]string `json:"configs"` // the topic's overrides
-	// Defaults is the retention that applied unless Configs overrides it. It is zero in a snapshot.
+	// Defaults is the retention that applied unless Configs overrides it.
 	Defaults Retention `json:"defaults,omitzero"`
 	// Incarnation and MetadataOffset order the versions of a definition.
 	Incarnation    int64 `json:"incarnation"`
@@ -255,8 +255,7 @@ type deletionMarker struct {
 }
 
 // Topics returns the stored definitions, without topics that are being deleted. Two may have the same name. If the
-// definition of a topic with a manifest is missing or corrupt, the newest cluster snapshot that has the topic stands
-// in.
+// definition of a topic with a manifest is missing or corrupt, the latest restore point stands in.
 func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 	ids, err := b.topicIDs(ctx, topicsPrefix)
 	if err != nil {
@@ -267,7 +266,7 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 		return nil, err
 	}
 	var all []TopicDefinition
-	known := map[kafka.UUID]bool{} // topics that are deleted or have a definition, and need no snapshot
+	known := map[kafka.UUID]bool{} // topics that are deleted or have a definition, and need no substitute
 	corrupt := map[kafka.UUID]error{}
 	for _, id := range deleted {
 		known[id] = true
@@ -282,12 +281,12 @@ func (b Bucket) Topics(ctx context.Context) ([]TopicDefinition, error) {
 			all = append(all, t)
 			known[id] = true
 		case errors.Is(err, ErrCorrupt):
-			corrupt[id] = err // an error only if no snapshot has the topic
+			corrupt[id] = err // an error only if the latest point lacks the topic too
 		case !errors.Is(err, ErrNotFound):
 			return nil, err
 		}
 	}
-	substitutes, err := b.topicsFromSnapshots(ctx, known)
+	substitutes, err := b.topicsFromLatestPoint(ctx, known)
 	for _, t := range substitutes {
 		delete(corrupt, t.ID)
 	}
@@ -311,36 +310,34 @@ func (b Bucket) DeletedTopics(ctx context.Context) (all []TopicDefinition, err e
 	return all, err
 }
 
-// topicsFromSnapshots returns the topics with records in the cluster snapshots that are not known, but have a manifest. The
-// others were deleted.
-func (b Bucket) topicsFromSnapshots(
-	ctx context.Context, known map[kafka.UUID]bool,
-) (found []TopicDefinition, err error) {
-	snapshots, err := b.Snapshots(ctx)
-	if err != nil && !damaged(err) {
+// topicsFromLatestPoint returns the topics with records in the latest restore point that are not known, but have a
+// manifest. The others were deleted.
+func (b Bucket) topicsFromLatestPoint(ctx context.Context, known map[kafka.UUID]bool) (found []TopicDefinition, err error) {
+	points, err := b.Points(ctx)
+	if err != nil || len(points) == 0 {
 		return nil, err
 	}
-	for _, s := range snapshots {
-		for _, t := range s.Topics {
-			if known[t.ID] || !t.HasRecords() {
-				continue
-			}
-			known[t.ID] = true // the snapshots are newest first, so no older one is used
-			_, _, err := b.Manifest(ctx, kafka.TopicIDPartition{TopicID: t.ID})
-			if errors.Is(err, ErrNotFound) {
-				// The snapshot may be older than the topic's deletion, so only a manifest shows that it has records.
-				continue
-			}
-			// A damaged manifest still shows that, and can be rebuilt.
-			if err != nil && !damaged(err) {
-				return nil, err
-			}
-			// The retention that the topic inherited is unknown, so none is assumed.
-			t.Defaults = Retention{Ms: -1, Bytes: -1}
-			t.FromSnapshot = true
-			t.Incarnation = s.Incarnation
-			found = append(found, t)
+	point, err := b.pointAsTaken(ctx, points[len(points)-1].ID)
+	if damaged(err) {
+		return nil, nil // the topics that have a definition can be restored without a point
+	} else if err != nil {
+		return nil, err
+	}
+	for _, t := range point.Metadata.Topics {
+		if known[t.ID] || !t.HasRecords() {
+			continue
 		}
+		_, _, err := b.Manifest(ctx, kafka.TopicIDPartition{TopicID: t.ID})
+		if errors.Is(err, ErrNotFound) {
+			// The point may be older than the topic's deletion, so only a manifest shows that it has records.
+			continue
+		}
+		// A damaged manifest still shows that, and can be rebuilt.
+		if err != nil && !damaged(err) {
+			return nil, err
+		}
+		t.FromSnapshot = true
+		found = append(found, t)
 	}
 	return found, nil
 }

@@ -63,8 +63,6 @@ type Options struct {
 	Settings func(*metadata.Image) Settings
 	// Active reports whether the broker is unfenced and its metadata is current. Otherwise it writes nothing remotely.
 	Active func() bool
-	// MetadataAge returns how long ago the replicas and coordinators were last known to have all changes of the metadata.
-	MetadataAge func() time.Duration
 	// Identity returns this process. It is called only while the broker is active.
 	Identity func() Identity
 	// Now is the clock for retention and for the times in manifests.
@@ -92,9 +90,8 @@ type Manager struct {
 	trailers                     *cache[*Trailer]
 	chunks                       *chunkCache
 
-	probed       chan struct{} // closed when the store has passed the probe
-	deleted      chan struct{} // signals new entries in deletions, or a new grace period
-	reconfigured chan struct{} // signals a new backup interval
+	probed  chan struct{} // closed when the store has passed the probe
+	deleted chan struct{} // signals new entries in deletions, or a new grace period
 
 	admission   admission
 	knownPoints pointCache
@@ -107,8 +104,7 @@ type Manager struct {
 	deletions   map[kafka.UUID]bool // deleted topics that have no marker in the store yet; true once recorded in Dir
 	kept        []log.Discarded     // deleted topics whose objects await the end of the grace period
 	probeErr    error
-	snapshotErr error
-	snapshots   recoveryState // of this broker's part of the cluster snapshot
+	pointErr    error // of the PointWriter
 	taskFailures
 }
 
@@ -117,8 +113,7 @@ func New(o Options) *Manager {
 	m := &Manager{
 		o: o, meter: &meter{store: o.Bucket.Store},
 		uploads: make(slots, maxUploads), requests: make(slots, maxRequests), downloads: make(slots, maxDownloads),
-		reconfigured: make(chan struct{}, 1),
-		probed:       make(chan struct{}), deleted: make(chan struct{}, 1), partitions: map[*Partition]bool{},
+		probed: make(chan struct{}), deleted: make(chan struct{}, 1), partitions: map[*Partition]bool{},
 		definitions: map[kafka.UUID]*storedDefinition{}, deletions: map[kafka.UUID]bool{},
 		probeErr: errors.New("the store has not responded to the probe yet"),
 	}
@@ -185,9 +180,6 @@ func (m *Manager) Apply(img *metadata.Image, delta *metadata.Delta) {
 		}
 		if img.ClusterState().RetentionPausedUntil != previous.ClusterState().RetentionPausedUntil {
 			defer m.wakeDeletions() // the backups of deleted topics are kept during the pause
-		}
-		if m.Settings().BackupInterval != before.BackupInterval {
-			defer signal(m.reconfigured)
 		}
 	}
 	if (everything || delta.DeletedTopics) && previous.DeletedTopics().Len() > 0 {
@@ -303,11 +295,6 @@ type Stats struct {
 	Failing int
 	// Conflicts and Damaged count the Problems of each kind. Conflicts also counts a second writer.
 	Conflicts, Damaged int
-	// RecoveryPointAge is the age of the oldest recovery point among the partitions that this broker backs up and its
-	// part of the snapshot. One that is not known yet counts from the start of the leadership. It is 0 without backup.
-	RecoveryPointAge time.Duration
-	// Overdue is the number of partitions whose backup is older than its interval, plus one if the snapshot is.
-	Overdue int
 }
 
 // Stats returns the current statistics.
@@ -320,8 +307,6 @@ func (m *Manager) Stats() Stats {
 		Requests: m.meter.counts(), UploadedBytes: m.meter.uploaded.Load(), DownloadedBytes: m.meter.downloaded.Load(),
 		CacheBytes: m.chunks.disk.size() + m.chunks.memory.size(), Failing: failing,
 	}
-	lag := m.backupLag()
-	s.RecoveryPointAge, s.Overdue = lag.age, lag.overdue
 	for _, p := range partitions {
 		status := p.Status()
 		s.RemoteBytes += status.RemoteBytes

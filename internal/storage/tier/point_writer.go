@@ -172,15 +172,17 @@ func (w *PointWriter) noteOutcome(err error) {
 type pointRetention struct {
 	// backupMs is the brokers' backup retention, and graceMs applies to the points of a cluster without backup.
 	backupMs, graceMs int64
+	// pausedUntil is the end of the retention pause after a restore, in Unix ms.
+	pausedUntil int64
 	// inUse has the IDs of the points that a restore is reading.
 	inUse map[string]bool
 }
 
 func (m *Manager) pointRetention() pointRetention {
-	settings := m.Settings()
+	settings, img := m.Settings(), m.image.Load()
 	return pointRetention{
 		backupMs: settings.BackupRetention.Milliseconds(), graceMs: settings.Grace.Ms,
-		inUse: pointsInUse(m.image.Load()),
+		pausedUntil: img.ClusterState().RetentionPausedUntil, inUse: pointsInUse(img),
 	}
 }
 
@@ -215,7 +217,8 @@ func unwantedPoints(points []PointInfo, retention pointRetention, now int64) map
 		if info.WithoutBackup {
 			keepMs = retention.graceMs
 		}
-		if now-info.UnchangedUntil > keepMs && !needed[info.ID] {
+		hasExpired := now-info.UnchangedUntil > keepMs && now >= retention.pausedUntil
+		if hasExpired && !needed[info.ID] {
 			unwanted[info.ID] = true
 		} else {
 			kept = append(kept, info)

@@ -1,36 +1,22 @@
 package tier
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/log"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
-// PartitionReport is a leader's view of a partition, for operators. See extension.TierPartition for the fields.
-type PartitionReport struct {
-	Topic                                          string
-	Partition                                      int32
-	LogStart, RemoteEnd, LocalStart, HighWatermark int64
-	RemoteBytes, LagBytes, LagSegments             int64
-	OldestPending                                  int64
-	Tiered, BackedUp                               bool
-	RecoveryPoint                                  int64
-	Overdue                                        bool
-	WaitsForTransaction, WaitsForReplicas          bool
-	RateLimited                                    bool
-	RestoredFrom                                   kafka.UUID
-	Downloading                                    bool
-	Error                                          string
-}
-
 // Report describes the partitions of the selected topics that this broker leads or is about to lead, in no order, if
-// they are tiered, backed up or being restored. It sends no request to the store.
-func (m *Manager) Report(selected func(topic string) bool) (all []PartitionReport) {
+// they are tiered, backed up or being restored. It leaves RecoveryPoint and Overdue to the caller, which knows the restore
+// points. It sends no request to the store.
+func (m *Manager) Report(selected func(topic string) bool) (all []extension.TierPartition) {
 	for _, p := range m.allPartitions() {
 		if !p.topicConfig().reported() || !selected(p.topic) {
 			continue
@@ -42,17 +28,17 @@ func (m *Manager) Report(selected func(topic string) bool) (all []PartitionRepor
 	return all
 }
 
-func (p *Partition) report() (r PartitionReport, leads bool) {
+func (p *Partition) report() (r extension.TierPartition, leads bool) {
 	status := p.Status()
 	role, _, v := p.replica.State()
 	defer v.Release()
 	if role.Duty == Following {
 		return r, false
 	}
-	config, recovery := p.topicConfig(), p.recoveryPoint()
-	r = PartitionReport{
-		Tiered: config.Enabled, BackedUp: config.BackupInterval > 0, RecoveryPoint: recovery.timestamp(),
-		Overdue: recovery.overdue(p.m.o.Now(), config.BackupInterval), RestoredFrom: config.Restore.Topic,
+	config := p.topicConfig()
+	r = extension.TierPartition{
+		Tiered: config.Enabled, BackedUp: config.BackupInterval > 0, RecoveryPoint: -1,
+		RateLimited: p.m.copyQuota.limiting(), RestoredFrom: config.Restore.Topic,
 		Downloading: role.Duty == Elected && config.Restore.Active(),
 		Topic:       p.topic, Partition: p.id.Partition, LogStart: v.LogStartOffset, RemoteEnd: -1,
 		LocalStart: v.LocalLogStartOffset, HighWatermark: v.HighWatermark, RemoteBytes: status.RemoteBytes,
@@ -62,12 +48,6 @@ func (p *Partition) report() (r PartitionReport, leads bool) {
 		// DeleteRecords can raise the log start offset beyond the remote end before the leader commits it.
 		r.RemoteEnd = max(m.End(), r.LogStart)
 		r.OldestPending = v.TimestampAt(max(r.RemoteEnd, r.LocalStart))
-	}
-	if r.Overdue {
-		hasAllStable := r.RemoteEnd >= v.LastStableOffset
-		r.WaitsForTransaction = hasAllStable && v.LastStableOffset < v.HighWatermark
-		r.WaitsForReplicas = hasAllStable && !r.WaitsForTransaction && v.HighWatermark < v.EndOffset
-		r.RateLimited = p.m.copyQuota.limiting()
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -197,30 +177,32 @@ func (m *Manager) allPartitions() []*Partition {
 	return slices.Collect(maps.Keys(m.partitions))
 }
 
-// SnapshotOverdue reports whether backup is on, and this broker's part of the cluster snapshot is older than its
-// interval.
-func (m *Manager) SnapshotOverdue() bool {
-	return m.snapshotState().overdue(m.o.Now(), m.Settings().BackupInterval)
+// LedPartitions returns the partitions that this broker leads and that restore points include, in no order.
+func (m *Manager) LedPartitions() []*Partition {
+	return slices.DeleteFunc(m.allPartitions(), func(p *Partition) bool {
+		role, _, v := p.replica.State()
+		v.Release()
+		return role.Duty != Leading || !p.InPoints()
+	})
 }
 
-func (m *Manager) snapshotState() recoveryState {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	return m.snapshots
+// ID returns the partition's topic ID and number.
+func (p *Partition) ID() kafka.TopicIDPartition { return p.id }
+
+// Name returns the partition's topic and number.
+func (p *Partition) Name() kafka.TopicPartition {
+	return kafka.TopicPartition{Topic: p.topic, Partition: p.id.Partition}
 }
 
-// Health returns when this broker last completed its part of the cluster snapshot (Unix ms, or -1), and why the probe
-// or the last snapshot failed, if one did.
-func (m *Manager) Health() (snapshot int64, failure string) {
+// Failure returns why the probe has failed, or the last attempt to read or write the restore points. It is empty if
+// neither has.
+func (m *Manager) Failure() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	snapshot = m.snapshots.timestamp()
-	for _, err := range [...]error{m.probeErr, m.snapshotErr} {
-		if err != nil {
-			return snapshot, err.Error()
-		}
+	if err := cmp.Or(m.probeErr, m.pointErr); err != nil {
+		return err.Error()
 	}
-	return snapshot, ""
+	return ""
 }
 
 // WithDeadlines returns a Store whose requests time out like those of a broker.

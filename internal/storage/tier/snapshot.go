@@ -26,30 +26,49 @@ type ResourceConfig struct {
 	Values map[string]string `json:"values"`
 }
 
+// NeedsPoints reports whether the cluster of img has anything that a restore point could bring back or must record.
+func (m *Manager) NeedsPoints(img *metadata.Image) bool {
+	backsUp := m.Settings().BackupInterval > 0
+	for name := range img.Topics().All() {
+		if img.Tiered(name) || (backsUp && img.BackupAllowed(name)) {
+			return true
+		}
+	}
+	// After the last topic is deleted, the latest point would otherwise keep its records in the store for ever.
+	return backsUp && (img.DeletedTopics().Len() > 0 || m.hasBackedUp.Load())
+}
+
+// NewPoint returns a restore point with the metadata of img, but without an ID, times and positions. With credentials, it
+// has the SCRAM credentials and the sensitive settings.
+func (m *Manager) NewPoint(img *metadata.Image, credentials bool) *Point {
+	settings := m.o.Settings(img)
+	point := &Point{Metadata: snapshotOf(img, settings, credentials)}
+	point.Incarnation = settings.Incarnation
+	point.WithoutBackup = settings.BackupInterval == 0
+	for _, topic := range point.Metadata.Topics {
+		if topic.HasRecords() && !kafka.OwnedByCluster(topic.Name) {
+			point.Topics++
+		}
+		if topic.BackedUp && topic.BackupRetentionMs > settings.BackupRetention.Milliseconds() {
+			point.TopicRetentionMs = max(point.TopicRetentionMs, topic.BackupRetentionMs)
+		}
+	}
+	return point
+}
+
+// NeedsPosition reports whether the point should have a position for each partition of one of its topics.
+func (p *Point) NeedsPosition(topic TopicDefinition) bool {
+	return topic.BackedUp || (p.WithoutBackup && kafka.OwnedByCluster(topic.Name))
+}
+
 // snapshotOf returns the part of img that a restore needs.
-func snapshotOf(img *metadata.Image, o SnapshotOptions, backup bool) *Snapshot {
-	s := &Snapshot{}
-	if offsets, ok := img.Topic(kafka.GroupTopic); ok {
-		s.OffsetParts = offsets.NumPartitions()
-	}
-	if shares, ok := img.Topic(kafka.ShareTopic); ok {
-		s.ShareParts = shares.NumPartitions()
-	}
+func snapshotOf(img *metadata.Image, settings Settings, credentials bool) (s Snapshot) {
 	for name, topic := range img.Topics().All() {
-		if kafka.OwnedByCluster(name) {
-			continue // the restored cluster creates its own
+		if name != kafka.EventTopic { // the restored cluster creates its own
+			s.Topics = append(s.Topics, settings.definitionOf(img, topic))
 		}
-		t := TopicDefinition{
-			ID: topic.ID, Name: name, Partitions: int32(topic.NumPartitions()), BackedUp: backup && img.BackupAllowed(name),
-			Configs: img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: name}),
-		}
-		if first, ok := topic.Partition(0); ok {
-			// During a reassignment, Replicas has both the old and the new ones.
-			t.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
-		}
-		s.Topics = append(s.Topics, t)
 	}
-	s.Configs = restorableConfigs(img, o)
+	s.Configs = restorableConfigs(img, credentials)
 	for _, acl := range img.ACLs().All() {
 		s.ACLs = append(s.ACLs, acl)
 	}
@@ -58,7 +77,7 @@ func snapshotOf(img *metadata.Image, o SnapshotOptions, backup bool) *Snapshot {
 			s.Quotas = append(s.Quotas, &metadata.ClientQuotaRecord{Entity: q.Entity, Key: key, Value: value})
 		}
 	}
-	if o.Credentials {
+	if credentials {
 		for _, credential := range img.ScramCredentials().All() {
 			s.Credentials = append(s.Credentials, credential)
 		}
@@ -68,15 +87,15 @@ func snapshotOf(img *metadata.Image, o SnapshotOptions, backup bool) *Snapshot {
 
 // restorableConfigs returns the cluster-wide broker settings and the group settings. A topic's are in its definition,
 // and those of a single broker do not apply to the brokers of another cluster.
-func restorableConfigs(img *metadata.Image, o SnapshotOptions) (configs []ResourceConfig) {
+func restorableConfigs(img *metadata.Image, credentials bool) (configs []ResourceConfig) {
 	for resource := range img.ConfigResources().All() {
 		clusterWide := resource == metadata.ConfigResource{Type: metadata.ResourceBroker}
 		if !clusterWide && resource.Type != metadata.ResourceGroup {
 			continue
 		}
 		values := img.Config(resource)
-		if clusterWide {
-			maps.DeleteFunc(values, func(name, _ string) bool { return !o.savesBrokerSetting(name) })
+		if clusterWide && !credentials {
+			maps.DeleteFunc(values, func(name, _ string) bool { return mayBeSecret(name) })
 		}
 		if len(values) > 0 {
 			configs = append(configs, ResourceConfig{resource.Type, resource.Name, values})
@@ -85,9 +104,7 @@ func restorableConfigs(img *metadata.Image, o SnapshotOptions) (configs []Resour
 	return configs
 }
 
-// savesBrokerSetting reports whether a cluster-wide broker setting belongs in a snapshot.
-func (o SnapshotOptions) savesBrokerSetting(name string) bool {
-	definition, known := config.LookupBroker(name)
-	mayBeSecret := !known || definition.Sensitive()
-	return o.Credentials || !mayBeSecret
+func mayBeSecret(brokerSetting string) bool {
+	definition, known := config.LookupBroker(brokerSetting)
+	return !known || definition.Sensitive()
 }

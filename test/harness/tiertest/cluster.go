@@ -138,7 +138,6 @@ func (c *Cluster) Start(b *Broker) {
 			Bucket: tier.Bucket{Store: faultyStore{c, b.id}, ClusterID: "c"}, FS: b.FS, Dir: "/cache",
 			Interval: time.Second, OrphanInterval: AuditInterval, Now: time.Now, Logger: o.Logger,
 			Active: func() bool { return !b.Fenced.Load() }, Identity: func() tier.Identity { return identity },
-			MetadataAge: func() time.Duration { return 0 },
 			Settings: func(*metadata.Image) tier.Settings {
 				c.mu.Lock()
 				defer c.mu.Unlock()
