@@ -8,6 +8,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -51,6 +52,9 @@ func (n *Node) HTTPAddr() net.Addr {
 
 // Tier returns the tier manager, or nil unless the node is a broker with tiered storage.
 func (n *Node) Tier() *tier.Manager { return n.broker.tier }
+
+// RestorePoints returns the service that takes restore points, or nil unless the node is a broker that may write to a store.
+func (n *Node) RestorePoints() *restorepoint.Service { return n.broker.points }
 
 // Ledger returns the node's in-memory event history.
 func (n *Node) Ledger() *events.Ledger { return n.ledger }

@@ -36,7 +36,6 @@ func (b *brokerPart) applyToLogs(image *metadata.Image, delta *metadata.Delta) {
 // without it.
 func (b *brokerPart) applyUnlessStalled(image *metadata.Image, delta *metadata.Delta) {
 	if applied := b.applier.submit(image, delta, b.replicas.DiskStalled); !applied {
-		b.applier.noteBehind(b.lifecycle.MetadataAge())
 		b.replicas.Supersede(image)
 		b.groups.Supersede(b.id, image)
 		b.txns.Supersede(b.id, image)

@@ -52,7 +52,7 @@ var causations = []causation{
 	{[]string{RestoreUnfinished}, []string{UnderMinISR, UnderReplicated, GroupStalled, GroupFallingBehind}, coversPartitions},
 	{[]string{UploadLag}, []string{BackupOverdue}, delaysBackup(delayedByErrors, sharesNode)},
 	{[]string{SecondWriter, RemoteConflict, RemoteDamaged}, []string{BackupOverdue}, delaysBackup(delayedByConflict, stopsUploads)},
-	{[]string{PartitionOffline, UnderMinISR, RestoreUnfinished}, []string{BackupOverdue}, delaysBackup(delayedByObstacle, always)},
+	{[]string{Leaderless, UnderMinISR, RestoreUnfinished}, []string{BackupOverdue}, delaysBackup(delayedByObstacle, always)},
 	{[]string{StoreMismatch}, []string{BackupOverdue}, always},
 	{brokerFaults, []string{ReplicationSlow}, delaysInSyncReplicas},
 	{[]string{LinkBroken, ReplicationSlow}, []string{RequestsSlow, RequestsFailing}, waitsForFollowers},

@@ -58,7 +58,7 @@ func (s *Service) watch(ctx context.Context) {
 	for range chans.Ticks(ctx, checkInterval) {
 		img := s.o.Image()
 		servesApplications := s.o.Tier.WhyApplicationsWait(img) == ""
-		s.expectPoints(s.backsUp() && servesApplications && s.o.Tier.NeedsPoints(img))
+		s.expectPoints(s.backsUp() && servesApplications && s.o.Tier.StoresAnyTopic(img))
 		if event, due := breach.next(s.Status(), time.Now()); due {
 			s.o.Ledger.Record(s.o.Logger, event)
 		}

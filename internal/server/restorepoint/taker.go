@@ -39,10 +39,11 @@ type taker struct {
 	pause time.Duration
 }
 
-// schedule has the settings whose change makes a point due at once.
+// schedule has the facts whose change makes a point due at once.
 type schedule struct {
 	interval    time.Duration
 	backsUp     bool
+	hasTopics   bool
 	incarnation int64
 }
 
@@ -67,17 +68,19 @@ func (s *Service) takePoints(ctx context.Context) {
 
 // takeIfDue takes a point if it is time for one, or if r is not nil. It answers r.
 func (t *taker) takeIfDue(ctx context.Context, r *request) {
-	current := schedule{t.interval(), t.backsUp(), t.o.Tier.Settings().Incarnation}
+	img := t.o.Image()
+	current := schedule{t.interval(), t.backsUp(), t.o.Tier.StoresAnyTopic(img), t.o.Tier.Settings().Incarnation}
 	if r == nil && current == t.planned && time.Now().Before(t.due) {
 		return
 	}
 	t.planned, t.due = current, time.Time{}
-	switch img := t.o.Image(); {
-	case t.restoring(img):
+	if t.restoring(img) {
 		t.setObstacle(errRestoring.Error())
 		t.answer(r, extension.CreatedPoint{}, errRestoring)
 		return
-	case !t.o.Tier.NeedsPoints(img):
+	}
+	if !t.needsPoints(ctx) {
+		t.due = time.Now().Add(current.interval)
 		t.setObstacle("")
 		t.answer(r, extension.CreatedPoint{}, errors.New("the cluster has no topic that is backed up"))
 		return
@@ -88,6 +91,17 @@ func (t *taker) takeIfDue(ctx context.Context, r *request) {
 		t.setObstacle(err.Error())
 		t.answer(r, extension.CreatedPoint{Obstacle: err.Error()}, nil)
 	}
+}
+
+// needsPoints reports whether the cluster has anything to record.
+func (t *taker) needsPoints(ctx context.Context) bool {
+	if t.planned.hasTopics || !t.planned.backsUp {
+		return t.planned.hasTopics
+	}
+	// After the last topic is deleted, the latest point would keep that topic's records in the store for ever. But a new
+	// cluster with the wrong store must not write a point there, which a restore would take for its backup.
+	hasPoints, err := t.writer.HasPoints(ctx)
+	return err == nil && hasPoints
 }
 
 // takePoint stores a point, complete or not, and plans the next point. It answers r unless it fails.

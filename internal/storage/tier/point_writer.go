@@ -45,6 +45,11 @@ func (w *PointWriter) Close() {
 	w.m.pointErr = nil
 }
 
+// HasPoints reports whether the store has a restore point. Unlike Begin, it leaves no trace of this broker there.
+func (w *PointWriter) HasPoints(ctx context.Context) (bool, error) {
+	return w.m.bucket.hasObjects(ctx, w.m.bucket.ClusterKey(pointsPrefix))
+}
+
 // Begin checks that this broker may write, and reads the index.
 func (w *PointWriter) Begin(ctx context.Context) error {
 	err := w.readIndex(ctx)

@@ -26,16 +26,15 @@ type ResourceConfig struct {
 	Values map[string]string `json:"values"`
 }
 
-// NeedsPoints reports whether the cluster of img has anything that a restore point could bring back or must record.
-func (m *Manager) NeedsPoints(img *metadata.Image) bool {
+// StoresAnyTopic reports whether a topic of img is backed up or tiered.
+func (m *Manager) StoresAnyTopic(img *metadata.Image) bool {
 	backsUp := m.Settings().BackupInterval > 0
 	for name := range img.Topics().All() {
 		if img.Tiered(name) || (backsUp && img.BackupAllowed(name)) {
 			return true
 		}
 	}
-	// After the last topic is deleted, the latest point would otherwise keep its records in the store for ever.
-	return backsUp && (img.DeletedTopics().Len() > 0 || m.hasBackedUp.Load())
+	return false
 }
 
 // NewPoint returns a restore point with the metadata of img, but without an ID, times and positions. With credentials, it

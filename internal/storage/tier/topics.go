@@ -52,25 +52,32 @@ func (m *Manager) defineTopic(ctx context.Context, id kafka.UUID) error {
 		return err
 	}
 	defer stored.lock.release()
-	want := TopicDefinition{
-		ID: id, Name: topic.Name, Partitions: int32(topic.NumPartitions()), Incarnation: m.Settings().Incarnation,
-		Configs:        img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name}),
-		MetadataOffset: img.Offset(), Defaults: m.Settings().Retention,
-		BackedUp:          m.Settings().BackupInterval > 0 && img.BackupAllowed(topic.Name),
-		BackupRetentionMs: m.Settings().BackupRetentionOf(img, topic.Name).Milliseconds(),
-	}
+	want := m.Settings().definitionOf(img, topic)
+	want.MetadataOffset = img.Offset()
 	if stored.sameAs(&want) {
 		return nil // every round of every partition comes here, and must not cost a request
-	}
-	if first, ok := topic.Partition(0); ok {
-		// During a reassignment, Replicas has both the old and the new ones.
-		want.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
 	}
 	if err := m.bucket.storeDefinition(ctx, want); err != nil {
 		return err
 	}
 	stored.TopicDefinition = want
 	return nil
+}
+
+// definitionOf returns the definition of a topic in img, without the metadata offset.
+func (s Settings) definitionOf(img *metadata.Image, topic *metadata.Topic) TopicDefinition {
+	t := TopicDefinition{
+		ID: topic.ID, Name: topic.Name, Partitions: int32(topic.NumPartitions()), Incarnation: s.Incarnation,
+		Configs:           img.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic.Name}),
+		Defaults:          s.Retention,
+		BackedUp:          s.BackupInterval > 0 && img.BackupAllowed(topic.Name),
+		BackupRetentionMs: s.BackupRetentionOf(img, topic.Name).Milliseconds(),
+	}
+	if first, ok := topic.Partition(0); ok {
+		// During a reassignment, Replicas has both the old and the new ones.
+		t.ReplicationFactor = int16(len(first.Replicas) - len(first.RemovingReplicas))
+	}
+	return t
 }
 
 // BackupRetentionOf returns the effective remote.log.backup.retention.ms of a topic in img, or 0 if backup is off.

@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"context"
 	"encoding/binary"
 	"fmt"
 	"maps"
@@ -11,11 +10,13 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/test/sim/oracle"
 )
 
-// This file checks the continuous backup while the cluster runs. restore_test.go restores it.
+// This file checks the continuous backup while the cluster runs. point_test.go checks its restore points, and
+// restore_test.go restores one.
 
 // chooseBackup turns backup on for about 45% of the seeds. It has random numbers of its own, so that the other choices
 // of a seed do not depend on it.
@@ -36,6 +37,10 @@ func (s *scenario) chooseBackup() {
 	case s.disaster == "":
 		s.disaster = pick(rng, allRolledBack, cloned)
 	}
+	s.shortHistory = rng.IntN(100) < 30
+	if s.shortHistory {
+		s.settings = append(s.settings, fmt.Sprint("remote.log.backup.retention.ms=", pick(rng, 0, 30_000)))
+	}
 }
 
 // maybeFailBackupStore adds the faults of the store to a scenario that uses it only for backup. It draws from rng, so
@@ -55,7 +60,7 @@ func (p *planner) maybeFailBackupStore(rng *rand.Rand) {
 	}
 }
 
-// backsUp reports whether a partition is backed up.
+// backsUp reports whether a partition of the clients is backed up.
 func (w *world) backsUp(p *partitionState) bool { return w.backup > 0 && p.topic.kind != nil }
 
 // acknowledgement is a record that a producer knows to be committed since a time.
@@ -80,84 +85,8 @@ func (w *world) expectInBackup(topic kafka.UUID, partition, since int32, base in
 	}
 }
 
-// skewPeriod is a time in which the clock of a process was ahead by a duration. until is zero while that lasts.
-type skewPeriod struct {
-	l           *process
-	from, until time.Time
-	by          time.Duration
-}
-
-// noteSkew records that the clock of a process has a new offset. The caller holds world.mu.
-func (w *world) noteSkew(l *process) {
-	for i, period := range w.skews {
-		if period.l == l && period.until.IsZero() {
-			w.skews[i].until = time.Now()
-		}
-	}
-	w.skews = append(w.skews, skewPeriod{l: l, from: time.Now(), by: time.Duration(l.skew.Load())})
-}
-
-// usualMetadataAge bounds the age of the metadata of a broker that is in contact with the controller.
-const usualMetadataAge = 15 * time.Second
-
-// trueTime returns the earliest time at which the clock of a process can have shown point (Unix ms). With nil, it
-// considers all processes. The caller holds world.mu.
-func (w *world) trueTime(l *process, point int64) time.Time {
-	shown := time.UnixMilli(point)
-	earliest := shown
-	for _, period := range w.skews {
-		at := shown.Add(-period.by)
-		// A broker subtracts the age of its metadata from its clock, which can lead to a time before the step.
-		inPeriod := at.After(period.from.Add(-usualMetadataAge)) && !at.After(cmp.Or(period.until, time.Now()))
-		if (l == nil || l == period.l) && inPeriod && at.Before(earliest) {
-			earliest = at
-		}
-	}
-	return earliest
-}
-
-// checkRecoveryPoint checks that the store has every record that was acknowledged before a recovery point, which the
-// process by has stated. The caller holds world.mu.
-func (r *remoteTier) checkRecoveryPoint(p *partitionState, by *process, point int64) error {
-	l := r.log(p)
-	reached, inherited := l.points[point] // a leader repeats what an earlier one has written, by that one's clock
-	if !inherited {
-		reached = r.w.trueTime(by, point)
-		l.points[point] = reached
-	}
-	r.w.coverage.hit("backup: recovery points checked")
-	start := l.manifest.LogStart
-	if owner := p.leaders[l.manifest.Owner.LeaderEpoch]; int(owner) != by.h.id {
-		// A leader that has not heard of its successor speaks of its own log. What it has deleted is not due in the store,
-		// even if it has come back with the successor.
-		start = max(start, l.expiredBelow)
-	}
-	losses := r.w.newJudge(p)
-	var excused []acknowledgement
-	for _, a := range l.acknowledged {
-		if !a.at.Before(reached) {
-			break
-		}
-		record := oracle.Sought{Offset: a.offset, ID: a.id}
-		// checkCompactedCopy judges what is missing below the end of a compacted copy.
-		maybeSuperseded := r.w.compacts(p) && a.offset < l.manifest.End()
-		if a.offset < start || maybeSuperseded || r.factsOf(p).HeldSince(record, time.Now()) {
-			continue
-		}
-		if err := losses.judgeLoss(record, a.epoch); err != nil {
-			return fmt.Errorf("the recovery point is %s, but the store, which ends at %d, lacks record %x of offset %d, "+
-				"acknowledged at %s: %w", reached.Sub(r.w.lines.began), l.manifest.End(), a.id, a.offset,
-				a.at.Sub(r.w.lines.began), err)
-		}
-		excused = append(excused, a)
-	}
-	l.acknowledged = slices.DeleteFunc(l.acknowledged, func(a acknowledgement) bool { return slices.Contains(excused, a) })
-	return nil
-}
-
-// checkBackup checks the manifest of a backed-up partition that the process by has just committed. The caller holds
-// world.mu.
-func (r *remoteTier) checkBackup(p *partitionState, by *process, entries []tier.Entry) error {
+// checkBackup checks the manifest of a backed-up partition that has just been committed. The caller holds world.mu.
+func (r *remoteTier) checkBackup(p *partitionState, entries []tier.Entry) error {
 	m := r.log(p).manifest
 	deletedBelow := r.w.deletedBelow(p)
 	if !r.w.tiers(p) && m.LogStart > deletedBelow {
@@ -168,10 +97,7 @@ func (r *remoteTier) checkBackup(p *partitionState, by *process, entries []tier.
 			return fmt.Errorf("the compacted copy up to offset %d: %w", m.End(), err)
 		}
 	}
-	if m.CompleteAt == 0 {
-		return nil
-	}
-	return r.checkRecoveryPoint(p, by, m.CompleteAt)
+	return nil
 }
 
 // deletedBelow returns the highest offset of any DeleteRecords request for a partition. The caller holds world.mu.
@@ -191,66 +117,92 @@ func (r *remoteTier) checkCompactedCopy(p *partitionState, entries []tier.Entry)
 	if len(l.entries) > 0 && len(entries) > 0 && entries[0].Object != l.entries[0].Object {
 		r.w.coverage.hit("backup: compacted copies rewritten")
 	}
-	records, err := r.committedRecords(p, entries)
+	latest, err := r.checkValues(p, entries, l.manifest.End())
+	l.entries, l.latest = entries, latest
+	return err
+}
+
+// checkValues checks the entries of the compacted topic up to an offset, and returns the latest record of each key.
+func (r *remoteTier) checkValues(p *partitionState, entries []tier.Entry, end int64) ([]visible, error) {
+	records, undecided, err := r.committedRecords(p, entries)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	l.entries, l.latest = entries, latestByKey(records)
+	latest := latestByKey(records)
 	if !r.w.lossless {
-		return nil // the history does not tell what the log has lost; see backupBehind
+		return latest, nil // the history does not tell what the log has lost; see backupBehind
 	}
 	for _, one := range records {
 		if err := r.w.history.checkVisible(one.id, one.offset); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	return r.w.history.checkKeysBelow(l.manifest.End(), l.latest)
+	// A restore may abort an open transaction, so the copy must still have the values that it replaces.
+	return latest, r.w.history.checkKeysBelow(end, latest, func(w *write) bool { return undecided[w.id] })
 }
 
-// committedRecords returns the records of the entries, without those of aborted transactions.
-func (r *remoteTier) committedRecords(p *partitionState, entries []tier.Entry) (all []visible, err error) {
-	id, l := kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}, r.log(p)
-	open := map[int64][]visible{} // by producer
-	for _, e := range slices.DeleteFunc(slices.Clone(entries), tier.Entry.Lost) {
-		err := oracle.ReadBatches(l.batches[e.Object], true, func(b *oracle.Batch) error {
+// eachRecord calls visit for the records of the entries.
+func (r *remoteTier) eachRecord(p *partitionState, entries []tier.Entry, visit func(*oracle.Batch, oracle.Record) error) error {
+	for _, e := range entries {
+		if e.Lost() {
+			continue
+		}
+		raw, known := r.log(p).batches[e.Object]
+		if !known {
+			return fmt.Errorf("no manifest has ever had %+v", e)
+		}
+		err := oracle.ReadBatches(raw, p.topic.kind != nil, func(b *oracle.Batch) error {
 			for _, one := range b.Records {
-				record := visible{one.Offset, one.ID, string(one.Key), one.Value == nil}
-				switch {
-				case one.Offset < e.Start || one.Offset >= e.End:
-				case b.Control && binary.BigEndian.Uint16(one.Key[2:]) == 0:
-					delete(open, b.Producer)
-				case b.Control:
-					all = append(all, open[b.Producer]...)
-					delete(open, b.Producer)
-				case b.Transactional:
-					open[b.Producer] = append(open[b.Producer], record)
-				default:
-					all = append(all, record)
+				if one.Offset < e.Start || one.Offset >= e.End {
+					continue
+				}
+				if err := visit(b, one); err != nil {
+					return err
 				}
 			}
 			return nil
 		})
 		if err != nil {
-			return nil, err
+			return err
 		}
 	}
-	outcomes, err := r.bucket.OpenTransactions(context.Background(), id, l.manifest, l.manifest.End())
-	for _, t := range outcomes {
-		if t.Committed {
-			all = append(all, open[t.ProducerID]...)
+	return nil
+}
+
+// committedRecords returns the records of the entries, without those of transactions that are aborted or have no marker.
+// undecided has the IDs of the records without a marker.
+func (r *remoteTier) committedRecords(
+	p *partitionState, entries []tier.Entry,
+) (all []visible, undecided map[uint64]bool, err error) {
+	open := map[int64][]visible{} // by producer
+	err = r.eachRecord(p, entries, func(b *oracle.Batch, one oracle.Record) error {
+		record := visible{one.Offset, one.ID, string(one.Key), one.Value == nil}
+		switch {
+		case b.Control && binary.BigEndian.Uint16(one.Key[2:]) == 0:
+			delete(open, b.Producer)
+		case b.Control:
+			all = append(all, open[b.Producer]...)
+			delete(open, b.Producer)
+		case b.Transactional:
+			open[b.Producer] = append(open[b.Producer], record)
+		default:
+			all = append(all, record)
 		}
-		delete(open, t.ProducerID)
-	}
-	if err == nil && len(open) > 0 {
-		err = fmt.Errorf("these transactions have neither a marker nor an outcome, by producer: %+v", open)
+		return nil
+	})
+	undecided = map[uint64]bool{}
+	for _, records := range open {
+		for _, one := range records {
+			undecided[one.id] = true
+		}
 	}
 	slices.SortFunc(all, func(a, b visible) int { return cmp.Compare(a.offset, b.offset) })
-	return all, err
+	return all, undecided, err
 }
 
 // checkKeysBelow is checkKeys for a copy of the compacted topic that ends at an offset, while the outcomes of some writes
-// are still unknown.
-func (h *history) checkKeysBelow(end int64, latest []visible) error {
+// are still unknown. mayBeOpen selects the transactional writes whose commit may have come after the copy.
+func (h *history) checkKeysBelow(end int64, latest []visible, mayBeOpen func(*write) bool) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	last, mayBeDeletedAt := map[string]*write{}, map[string]int64{}
@@ -264,7 +216,7 @@ func (h *history) checkKeysBelow(end int64, latest []visible) error {
 		} else if w.tombstone {
 			mayBeDeletedAt[w.key] = end
 		}
-		committed := acknowledged && (w.txn == nil || w.txn.committed)
+		committed := acknowledged && (w.txn == nil || (w.txn.committed && !mayBeOpen(w)))
 		if committed && (last[w.key] == nil || last[w.key].offset < w.offset) {
 			last[w.key] = w
 		}
@@ -285,51 +237,32 @@ func (h *history) checkKeysBelow(end int64, latest []visible) error {
 }
 
 // reports returns what the process says about the partitions that it leads.
-func (l *process) reports() []tier.PartitionReport {
+func (l *process) reports() []extension.TierPartition {
 	if l == nil || !l.ready.Load() {
 		return nil
 	}
 	return l.node.Load().Tier().Report(func(string) bool { return true })
 }
 
-// watchRecoveryPoints checks the recovery points that a host reports, until the load ends.
-func (r *remoteTier) watchRecoveryPoints(h *host) {
-	w := r.w
-	for sleep(w.load, time.Second) {
-		l := h.now()
-		for _, report := range l.reports() {
-			// A report has no topic ID, and the node may not have heard yet that the name belongs to a new topic.
-			topic, exists := l.node.Load().Image().Topic(report.Topic)
-			if !exists || report.RecoveryPoint < 0 {
-				continue
-			}
-			w.mu.Lock()
-			if p := w.partition(topic.ID, report.Partition); p != nil && !p.topic.deleted {
-				if err := r.checkRecoveryPoint(p, l, report.RecoveryPoint); err != nil {
-					w.failLocked(fmt.Errorf("report of node %d on %s: %w", h.id, p, err))
-				}
-			}
-			w.mu.Unlock()
-		}
-	}
-}
-
-// backupBehind describes how the backup of a cluster at rest falls short, or returns "".
-func (w *world) backupBehind() string {
+// backupBehind describes how the backup of a cluster at rest falls short, or returns "". committing is as in notConverged.
+func (w *world) backupBehind(committing bool) string {
 	for _, h := range w.hosts {
 		manager := h.node().Tier()
 		if problems := manager.Problems(func(string) bool { return true }); len(problems) > 0 {
 			return fmt.Sprintf("node %d has problems with the store: %+v", h.id, problems)
 		}
-		if manager.SnapshotOverdue() {
-			return fmt.Sprintf("the cluster snapshot of node %d is overdue", h.id)
+		if status := h.node().RestorePoints().Status(); status.Overdue || status.RecoveryPoint < 0 || status.Obstacle != "" {
+			return fmt.Sprintf("node %d knows no recent complete restore point: %+v", h.id, status)
 		}
 		for _, report := range h.now().reports() {
+			if committing && report.Topic == offsetsTopic {
+				continue
+			}
 			partitions := w.partitionsOf(report.Topic)
 			if int(report.Partition) >= len(partitions) {
 				return fmt.Sprintf("node %d reports an unknown partition: %+v", h.id, report)
 			}
-			if why := w.copyBehind(h, partitions[report.Partition], report); why != "" {
+			if why := w.copyBehind(h, partitions[report.Partition]); why != "" {
 				return fmt.Sprintf("the backup %s: %+v", why, report)
 			}
 		}
@@ -338,7 +271,7 @@ func (w *world) backupBehind() string {
 }
 
 // copyBehind is backupBehind for one partition and its leader.
-func (w *world) copyBehind(leader *host, p *partitionState, report tier.PartitionReport) string {
+func (w *world) copyBehind(leader *host, p *partitionState) string {
 	one := w.replicaAt(leader.id, p.topic.id, p.id)
 	if one == nil {
 		return "has no leader"
@@ -347,18 +280,12 @@ func (w *world) copyBehind(leader *host, p *partitionState, report tier.Partitio
 	w.mu.Lock()
 	m, latest := w.remote.log(p).manifest, w.remote.log(p).latest
 	w.mu.Unlock()
-	// A transaction whose marker was lost stays open, and no recovery point can pass it.
-	hanging := pos.LastStable < pos.End
-	// If the backup has records of that transaction, a rewrite would remove them, so it waits for an operator's abort.
-	rewriteWaits := hanging && pos.LastStable < m.End() && report.WaitsForTransaction
-	switch {
-	case m.End() < pos.LastStable || m.LogStart < pos.LogStart || (m.Outdated && !rewriteWaits):
+	if m.End() < pos.HighWatermark || m.LogStart < pos.LogStart || m.Outdated {
 		return fmt.Sprintf("has offsets %d to %d of %+v, and is outdated: %v", m.LogStart, m.End(), pos, m.Outdated)
-	case hanging:
-		return ""
-	case report.Overdue || report.RecoveryPoint < 0:
-		return "is overdue"
-	case !w.compacts(p):
+	}
+	// A transaction whose marker was lost stays open, and hides the leader's later records from read_committed.
+	hanging := pos.LastStable < pos.End
+	if hanging || !w.compacts(p) || !w.backsUp(p) {
 		return ""
 	}
 	if local := leader.sizeOf(p); m.Size() > 2*local {

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	steleadmin "github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -372,7 +373,7 @@ func (d *disaster) damageObject() error {
 
 // operatorClient returns a client like that of the command line.
 func (w *world) operatorClient() (*kgo.Client, error) {
-	return kgo.NewClient(kgo.SeedBrokers("n1:9092"), kgo.Dialer(w.net.Attach(clientHost).Dial))
+	return kgo.NewClient(kgo.SeedBrokers("n1:9092"), kgo.Dialer(w.net.Attach(clientHost).Dial), steleadmin.Software())
 }
 
 // resolveConflicts runs `stele tier resolve` for the local history if a node has reported a conflict. The oracle still

@@ -37,10 +37,13 @@ type write struct {
 
 type transaction struct {
 	writes []*write
+	began  time.Time
 	group  string
 	offset int64 // committed for group, or -1
 	// mayCommit is set before the commit is requested, and committed after its confirmation.
 	mayCommit, committed bool
+	// endRequested and endConfirmed are the times of those two events, or zero.
+	endRequested, endConfirmed time.Time
 }
 
 func (h *history) update(change func()) {

@@ -18,7 +18,8 @@ import (
 	"github.com/stelelog/stele/internal/base/vfs"
 )
 
-// recovery is the disaster in which a cluster with backup loses all disks under load, and is restored.
+// recovery is the disaster in which a cluster with backup loses all disks under load, and is restored to any of its
+// complete restore points.
 type recovery struct {
 	*disaster
 	operator *kgo.Client
@@ -28,16 +29,15 @@ type recovery struct {
 	logStarts map[*partitionState]int64
 	// positions has the offsets that the groups were seen to have, oldest first. None of them ever moves back.
 	positions []groupPosition
-	// points has the latest recovery points that any run of the restore has reported, in Unix ms.
-	points       map[topicPartition]int64
-	clusterPoint int64
+	// point is the restore point that the operator has chosen.
+	point *storedPoint
 }
 
-// groupPosition is a group's offsets, which were committed before a time.
+// groupPosition is a group's offsets, as they were at some time between asked and at.
 type groupPosition struct {
-	group   steleadmin.Membership
-	offsets kadm.OffsetResponses
-	at      time.Time
+	group     steleadmin.Membership
+	offsets   kadm.OffsetResponses
+	asked, at time.Time
 }
 
 // followerGroup commits the latest acknowledged offsets of orders, which are usually ahead of the backup.
@@ -47,7 +47,6 @@ const followerGroup = "follower"
 func (d *disaster) restoreBackup() (err error) {
 	r := &recovery{
 		disaster: d, converged: map[*partitionState][]visible{}, logStarts: map[*partitionState]int64{},
-		points: map[topicPartition]int64{},
 	}
 	for _, p := range r.partitions() {
 		r.converged[p], err = readCommitted(d.hosts[p.leader-1], p)
@@ -64,19 +63,8 @@ func (d *disaster) restoreBackup() (err error) {
 	if err := r.restoreUnderFaults(); err != nil {
 		return err
 	}
-	all := map[topicPartition]restoredPartition{}
-	for _, p := range r.partitions() {
-		found, err := r.readRestored(p.topic.name, p)
-		if err == nil {
-			err = r.checkPartition(p, found)
-		}
-		if err != nil {
-			return fmt.Errorf("%s after the restore: %w", p, err)
-		}
-		all[topicPartition{p.topic.name, p.id}] = found
-	}
-	if err := r.checkGroups(all); err != nil {
-		return err
+	if err := r.checkRestored(); err != nil {
+		return fmt.Errorf("P17: after the restore to point %s of %s: %w", r.point.ID, r.describe(r.point.at), err)
 	}
 	d.promised, err = d.read()
 	if err != nil {
@@ -86,6 +74,113 @@ func (d *disaster) restoreBackup() (err error) {
 		return err
 	}
 	return r.checkBackupContinues()
+}
+
+// checkRestored checks that the records, the transactions and the groups are as they were at the point.
+func (r *recovery) checkRestored() error {
+	r.coverage.add("backup: transactions open at a restored point", r.history.rewind(r.point))
+	all := map[topicPartition]restoredPartition{}
+	records := map[topicPartition][]visible{}
+	for _, p := range r.partitionsAtPoint() {
+		found, err := r.readRestored(p.topic.name, p)
+		if err != nil {
+			return fmt.Errorf("%s: %w", p, err)
+		}
+		all[p.key()], records[p.key()] = found, found.records
+	}
+	offsets, err := r.history.checkTransactions(records)
+	if err != nil {
+		return err
+	}
+	if err := r.history.checkOutcomes(all); err != nil {
+		return err
+	}
+	for _, p := range r.partitionsAtPoint() {
+		if err := r.checkPartition(p, all[p.key()]); err != nil {
+			return fmt.Errorf("%s: %w", p, err)
+		}
+	}
+	return errors.Join(r.checkOffsets(offsets), r.checkGroups(all))
+}
+
+// rewind makes the history forget the ends of transactions after a point. It returns how many were open at the point.
+func (h *history) rewind(point *storedPoint) (open int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, t := range h.transactions {
+		t.committed = t.committed && t.endedBefore(point.at.earliest)
+		t.mayCommit = t.mayCommit && !t.endRequested.After(point.at.latest)
+		if t.began.Before(point.at.earliest) && t.endConfirmed.After(point.at.earliest) {
+			open++
+		}
+	}
+	return open
+}
+
+func (t *transaction) endedBefore(at time.Time) bool {
+	return !t.endConfirmed.IsZero() && t.endConfirmed.Before(at)
+}
+
+// checkOutcomes extends checkTransactions, which has decided each outcome from payments, to all restored partitions.
+func (h *history) checkOutcomes(all map[topicPartition]restoredPartition) error {
+	for _, t := range h.transactions {
+		t.mayCommit = t.committed
+		for _, w := range t.writes {
+			found := all[w.topicPartition]
+			isCutOff := w.offset >= found.copiedEnd
+			isVisible := slices.ContainsFunc(found.records, func(r visible) bool { return r.id == w.id })
+			if (t.committed && isCutOff) || (!t.committed && isVisible) {
+				return fmt.Errorf("record %x at offset %d of %v is visible: %v, but its transaction is committed: %v", w.id,
+					w.offset, w.topicPartition, isVisible, t.committed)
+			}
+		}
+	}
+	return nil
+}
+
+// partitionsAtPoint returns the partitions of the clients' topics that the point has. A topic may have been deleted since.
+func (r *recovery) partitionsAtPoint() (all []*partitionState) {
+	for _, topic := range r.point.Metadata.Topics {
+		t := r.decided.topics[topic.ID]
+		if t == nil || t.kind == nil {
+			continue
+		}
+		for id := range topic.Partitions {
+			all = append(all, t.partitions[id])
+		}
+	}
+	return all
+}
+
+// choosePoint sets point, and returns the options that select it.
+func (r *recovery) choosePoint() (o restore.Options, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	listed, err := r.remote.bucket.Points(context.Background())
+	if err != nil {
+		return o, err
+	}
+	var candidates []*storedPoint
+	for _, info := range listed {
+		// The first points are from before the clients began.
+		if point := r.remote.points[info.ID]; point.Complete && point.at.earliest.After(r.loadBegan) {
+			candidates = append(candidates, point)
+		}
+	}
+	if len(candidates) == 0 {
+		return o, errors.New("the store has no complete restore point")
+	}
+	r.point = candidates[len(candidates)-1]
+	if !r.shortHistory && r.rng.IntN(2) == 0 {
+		r.point = pick(r.rng, candidates...)
+	}
+	if r.point.at.latest.Before(r.loadBegan.Add(faultTime)) {
+		r.coverage.hit("backup: restores to a point during the faults")
+	}
+	if r.point.ID != listed[len(listed)-1].ID {
+		o.Point = r.point.ID
+	}
+	return o, nil
 }
 
 // partitions returns the partitions of the topics, as they were before the disaster.
@@ -113,7 +208,7 @@ func (r *recovery) loseAllDisks() (err error) {
 		if err := r.restoreCopy(); err != nil {
 			return fmt.Errorf("a copy under another name: %w", err)
 		}
-		// Until the store has a recovery point of the new topic, a restore can report none for the whole cluster.
+		// This makes it likely that the latest point has the new topic.
 		time.Sleep(r.backup/2 + 2*time.Second)
 	}
 	if r.rng.IntN(2) == 0 {
@@ -186,8 +281,9 @@ func (r *recovery) watchGroups(ctx context.Context, groups []steleadmin.Membersh
 			_, _ = adm.CommitOffsets(ctx, followerGroup, ends.Offsets()) // only what is read back counts
 		}
 		for _, group := range groups {
+			asked := time.Now()
 			if offsets, _, err := group.Offsets(ctx, adm); err == nil && offsets.Error() == nil {
-				r.positions = append(r.positions, groupPosition{group, offsets, time.Now()})
+				r.positions = append(r.positions, groupPosition{group, offsets, asked, time.Now()})
 			}
 		}
 	}
@@ -223,13 +319,16 @@ func (r *recovery) runRestore(ctx context.Context, o restore.Options) (*restore.
 	}
 	err = plan.Run(ctx)
 	err = errors.Join(err, errors.Join(plan.Damaged()...), errors.Join(plan.Failed...))
-	r.lines.logf("the restore to recovery point %s (%s) has ended: %v; warnings %q",
-		time.UnixMilli(plan.RecoveryPoint).Sub(r.lines.began), plan.Oldest, err, plan.Warnings)
+	r.lines.logf("the restore to point %q has ended: %v; warnings %q, doubts %q", plan.Point.ID, err, plan.Warnings, plan.Doubts)
 	return plan, err
 }
 
 // restoreUnderFaults runs the restore until it succeeds. Brokers crash, the store fails and the operator interrupts it.
 func (r *recovery) restoreUnderFaults() error {
+	o, err := r.choosePoint()
+	if err != nil {
+		return err
+	}
 	created := make(chan struct{})
 	noteCreated := sync.OnceFunc(func() { close(created) })
 	var faults sync.WaitGroup
@@ -241,7 +340,7 @@ func (r *recovery) restoreUnderFaults() error {
 		<-created
 		r.disturbDownloads()
 	})
-	progress := func(step string, _, _ int) {
+	o.Progress = func(step string, _, _ int) {
 		if step == "creating topics" {
 			noteCreated()
 		}
@@ -250,9 +349,12 @@ func (r *recovery) restoreUnderFaults() error {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
 		limit = 2 * time.Minute
-		plan, err := r.runRestore(ctx, restore.Options{Progress: progress})
-		if plan != nil {
-			r.notePoints(plan)
+		plan, err := r.runRestore(ctx, o)
+		if errors.Is(err, restore.ErrNotLost) {
+			return nil // an earlier run has finished, which checkRestored will confirm
+		}
+		if plan != nil && (plan.Point.ID != r.point.ID || !plan.Exact) {
+			r.fail(fmt.Errorf("the restore uses point %q (exact: %v), want exactly point %s", plan.Point.ID, plan.Exact, r.point.ID))
 		}
 		if err == nil && repeat {
 			repeat, err = false, errors.New("the restore is to be repeated")
@@ -296,17 +398,6 @@ func (r *recovery) disturbDownloads() {
 func (r *recovery) setLag(by time.Duration) {
 	for _, h := range r.hosts {
 		running(h, func(l *process) { l.lagging.Store(int64(by)) })()
-	}
-}
-
-func (r *recovery) notePoints(plan *restore.Restore) {
-	r.clusterPoint = max(r.clusterPoint, plan.RecoveryPoint)
-	for _, t := range plan.Topics {
-		for _, p := range t.Partitions {
-			tp := topicPartition{t.Topic, p.Partition}
-			r.points[tp] = max(r.points[tp], p.RecoveryPoint, plan.RecoveryPoint)
-			r.coverage.add("backup: transactions cut by a restore", len(p.Partial))
-		}
 	}
 }
 
@@ -386,61 +477,78 @@ const firstRestoredEpoch = 100_000
 // checkPartition checks the records of a restored partition.
 func (r *recovery) checkPartition(p *partitionState, found restoredPartition) error {
 	// Retention may have run once more while the nodes were being killed.
-	if hasRetention := r.tiers(p) && p.topic.kind.flush; found.start > r.logStarts[p] && !hasRetention {
-		return fmt.Errorf("the log starts at %d, and started at %d before", found.start, r.logStarts[p])
-	}
-	point := r.points[topicPartition{p.topic.name, p.id}]
-	if point <= 0 {
-		return errors.New("the restore has reported no recovery point")
-	}
+	hasRetention := r.tiers(p) && p.topic.kind.flush
 	r.mu.Lock()
-	reached, acknowledged := r.trueTime(nil, point), r.remote.log(p).acknowledged
+	deletedBelow := r.deletedBelow(p)
 	r.mu.Unlock()
-	for _, a := range acknowledged {
-		if a.at.Before(reached) && a.offset >= found.copiedEnd {
-			return fmt.Errorf("it ends at %d, but offset %d was acknowledged at %s, before the recovery point %s",
-				found.copiedEnd, a.offset, a.at.Sub(r.lines.began), reached.Sub(r.lines.began))
-		}
+	highestStart, existedLast := r.logStarts[p]
+	if !existedLast {
+		highestStart = deletedBelow
 	}
-	if r.compacts(p) {
-		return r.history.checkKeysBelow(found.copiedEnd, found.records)
+	if found.start > highestStart && !hasRetention {
+		return fmt.Errorf("the log starts at %d, and started at %d before", found.start, highestStart)
 	}
-	return r.checkRecords(p, found, acknowledged)
+	if err := r.checkEnd(p, found, r.point); err != nil {
+		return err
+	}
+	return r.checkRecords(p, found, func(*write) bool { return false })
 }
 
-// checkRecords checks that a restored partition, which is not compacted, has what the converged one had, and every
-// committed record below its end.
-func (r *recovery) checkRecords(p *partitionState, found restoredPartition, acknowledged []acknowledgement) error {
+// checkEnd checks that a restored partition ends where it ended at a point.
+func (r *recovery) checkEnd(p *partitionState, found restoredPartition, point *storedPoint) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if want := point.Positions[p.topic.id][p.id]; found.start != want.Start || found.copiedEnd != want.End {
+		return fmt.Errorf("it has offsets [%d, %d), want %+v", found.start, found.copiedEnd, want)
+	}
+	for _, a := range r.remote.log(p).acknowledged {
+		if a.at.Before(point.at.earliest) && a.offset >= found.copiedEnd {
+			return fmt.Errorf("it ends at %d, but offset %d was acknowledged at %s, before the point of %s",
+				found.copiedEnd, a.offset, a.at.Sub(r.lines.began), r.describe(point.at))
+		}
+	}
+	if !r.mustLoseNothing(p) {
+		return nil
+	}
+	return r.remote.commits.checkEnd(p, found.copiedEnd, point.at)
+}
+
+// checkRecords checks that a restored partition has every committed record below its end, and none that the converged
+// cluster did not show. mayBeOpen is as in checkKeysBelow.
+func (r *recovery) checkRecords(p *partitionState, found restoredPartition, mayBeOpen func(*write) bool) error {
+	if r.compacts(p) {
+		return r.history.checkKeysBelow(found.copiedEnd, found.records, mayBeOpen)
+	}
+	converged := r.converged[p]
 	readable := map[int64]uint64{}
 	for _, one := range found.records {
 		readable[one.offset] = one.id
+		wasRead := len(converged) > 0 && converged[0].offset <= one.offset && one.offset <= converged[len(converged)-1].offset
+		if wasRead && !slices.Contains(converged, one) {
+			return fmt.Errorf("it has %+v, which the converged cluster did not show", one)
+		}
 	}
-	earlier := slices.DeleteFunc(slices.Clone(r.converged[p]), func(v visible) bool { return v.offset < found.start })
-	if len(found.records) < len(earlier) || !slices.Equal(found.records[:len(earlier)], earlier) {
-		return fmt.Errorf("it does not begin with the records of the converged cluster, and lacks %+v",
-			without(earlier, found.records))
+	expected := slices.Clone(converged)
+	r.mu.Lock()
+	for _, a := range r.remote.log(p).acknowledged {
+		expected = append(expected, visible{offset: a.offset, id: a.id})
 	}
+	r.mu.Unlock()
 	r.history.mu.Lock()
 	defer r.history.mu.Unlock()
-	for _, a := range acknowledged {
-		w := r.history.writes[a.id]
-		committed := w == nil || w.txn == nil || w.txn.committed
-		if committed && found.start <= a.offset && a.offset < found.copiedEnd && readable[a.offset] != a.id {
-			return fmt.Errorf("P5: offset %d shows record %x, but %x was committed there", a.offset, readable[a.offset], a.id)
+	for _, one := range expected {
+		w := r.history.writes[one.id]
+		committed := w == nil || w.txn == nil || (w.txn.committed && !mayBeOpen(w))
+		if committed && found.start <= one.offset && one.offset < found.copiedEnd && readable[one.offset] != one.id {
+			return fmt.Errorf("P5: offset %d shows record %x, but %x was committed there", one.offset, readable[one.offset], one.id)
 		}
 	}
 	return nil
 }
 
-// checkGroups checks that each restored offset is neither beyond the end of its partition nor older than the recovery
-// point.
+// checkGroups checks that each restored offset is neither beyond the end of its partition, nor older or newer than the point.
 func (r *recovery) checkGroups(all map[topicPartition]restoredPartition) error {
-	if r.clusterPoint <= 0 {
-		return errors.New("the restore has reported no recovery point")
-	}
-	r.mu.Lock()
-	reached := r.trueTime(nil, r.clusterPoint)
-	r.mu.Unlock()
+	reached := r.point.at.earliest
 	due := map[string]groupPosition{}
 	for _, position := range r.positions {
 		if position.at.Before(reached) {
@@ -463,13 +571,15 @@ func (r *recovery) checkGroups(all map[topicPartition]restoredPartition) error {
 			if end := all[topicPartition{o.Topic, o.Partition}].end; o.At > end {
 				return fmt.Errorf("group %s has offset %d in %s-%d, which ends at %d", name, o.At, o.Topic, o.Partition, end)
 			}
+			if err := r.checkNotNewer(name, o.Offset); err != nil {
+				return err
+			}
 		}
 		for _, o := range position.offsets.Sorted() {
 			got, exists := restored.Lookup(o.Topic, o.Partition)
-			want := min(o.At, all[topicPartition{o.Topic, o.Partition}].copiedEnd)
 			r.coverage.hit("backup: offsets restored")
-			if o.At >= 0 && (!exists || got.At < want) {
-				return fmt.Errorf("group %s has offset %d in %s-%d (exists: %v), but had %d at %s, before the recovery point %s",
+			if o.At >= 0 && (!exists || got.At < o.At) {
+				return fmt.Errorf("group %s has offset %d in %s-%d (exists: %v), but had %d at %s, before the point of %s",
 					name, got.At, o.Topic, o.Partition, exists, o.At, position.at.Sub(r.lines.began), reached.Sub(r.lines.began))
 			}
 		}
@@ -477,21 +587,41 @@ func (r *recovery) checkGroups(all map[topicPartition]restoredPartition) error {
 	return nil
 }
 
-// checkBackupContinues checks that the restored cluster reaches a new recovery point in every partition, and has had no
+// checkNotNewer checks that a group was not seen below a restored offset after the point.
+func (r *recovery) checkNotNewer(group string, restored kadm.Offset) error {
+	if r.point.at.earliest.Before(r.began) {
+		return nil // offsets can move back during the faults
+	}
+	for _, position := range r.positions {
+		seen, exists := position.offsets.Lookup(restored.Topic, restored.Partition)
+		if exists && position.group.Group == group && position.asked.After(r.point.at.latest) && seen.At < restored.At {
+			return fmt.Errorf("group %s has %+v, but was still at %d at %s", group, restored, seen.At, position.asked.Sub(r.lines.began))
+		}
+	}
+	return nil
+}
+
+// checkBackupContinues checks that the restored cluster takes a complete restore point, and has had no
 // conflict with the store.
 func (r *recovery) checkBackupContinues() error {
 	written := time.Now().UnixMilli()
 	err := within(time.Minute+r.backup, func() error {
+		if err := r.nodesReady(); err != nil {
+			return err
+		}
 		reported := 0
 		for _, h := range r.hosts {
+			if status := h.node().RestorePoints().Status(); status.RecoveryPoint < written {
+				return fmt.Errorf("node %d knows no new restore point: %+v", h.id, status)
+			}
 			for _, report := range h.now().reports() {
 				reported++
-				if report.RecoveryPoint < written || report.RemoteEnd != report.HighWatermark || report.Error != "" {
+				if report.RemoteEnd != report.HighWatermark || report.Error != "" {
 					return fmt.Errorf("the backup of the restored cluster is behind on node %d: %+v", h.id, report)
 				}
 			}
 		}
-		if reported < len(r.partitions()) {
+		if reported < len(r.partitionsAtPoint()) {
 			return fmt.Errorf("the restored cluster backs up only %d partitions", reported)
 		}
 		return nil
@@ -504,15 +634,21 @@ func (r *recovery) checkBackupContinues() error {
 	return err
 }
 
-// restoreCopy restores one topic of the running cluster under another name, in half of the cases up to a time.
+// restoreCopy restores one topic of the running cluster under another name, in half of the cases to a named point.
 func (r *recovery) restoreCopy() error {
 	kind := pick(r.rng, r.kinds[orders], r.kinds[len(r.kinds)-1], r.kinds[len(r.kinds)-1])
 	if kind.volatile {
 		kind = r.kinds[events]
 	}
 	o := restore.Options{Topics: []string{kind.name}, As: "copy"}
-	if r.rng.IntN(2) == 0 && !kind.compacted {
-		o.UntilMs = r.began.Add(r.upTo(time.Since(r.began))).UnixMilli()
+	var point *storedPoint
+	if r.rng.IntN(2) == 0 && !r.shortHistory {
+		o.Point = "before-the-copy"
+		var err error
+		if point, err = r.createPoint(o.Point); err != nil {
+			return err
+		}
+		time.Sleep(r.upTo(2 * r.backup))
 	}
 	var plan *restore.Restore
 	err := within(time.Minute, func() (err error) {
@@ -526,39 +662,46 @@ func (r *recovery) restoreCopy() error {
 	for _, p := range r.partitionsOf(kind.name) {
 		found, err := r.readRestored(o.As, p)
 		if err == nil {
-			err = r.checkCopy(p, found, plan.Topics[0].Partitions[p.id].End, o.UntilMs)
+			err = r.checkCopy(p, found, plan.Topics[0].Partitions[p.id].End, point)
 		}
 		if err != nil {
-			return fmt.Errorf("%s up to %d: %w", p, o.UntilMs, err)
+			return fmt.Errorf("%s up to point %q: %w", p, o.Point, err)
 		}
 	}
 	return nil
 }
 
-// checkCopy checks one partition of restoreCopy, for which the restore has reported an end offset.
-func (r *recovery) checkCopy(p *partitionState, found restoredPartition, reportedEnd, untilMs int64) error {
+// createPoint does what `stele backup create` does, and checks that the point is from the time of the command.
+func (r *recovery) createPoint(name string) (*storedPoint, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	asked := time.Now()
+	id, err := steleadmin.CreateRestorePoint(ctx, r.operator, name)
+	if err != nil {
+		return nil, err
+	}
 	r.mu.Lock()
-	acknowledged := slices.Clone(r.remote.log(p).acknowledged)
-	r.mu.Unlock()
-	if earlier := r.converged[p]; len(earlier) > 0 && reportedEnd <= earlier[len(earlier)-1].offset && untilMs == 0 {
+	defer r.mu.Unlock()
+	point := r.remote.points[id]
+	if point == nil || !point.Complete || point.Name != name || point.at.latest.Before(asked) {
+		return nil, fmt.Errorf("the store has %+v as point %s, want a new complete point with the name %s", point, id, name)
+	}
+	return point, nil
+}
+
+// checkCopy checks one partition of restoreCopy, for which the restore has reported an end offset. point is nil for a copy
+// of all uploaded records.
+func (r *recovery) checkCopy(p *partitionState, found restoredPartition, reportedEnd int64, point *storedPoint) error {
+	if earlier := r.converged[p]; len(earlier) > 0 && reportedEnd <= earlier[len(earlier)-1].offset {
 		return fmt.Errorf("the restore reports the end offset %d, but the backup had %+v", reportedEnd, earlier[len(earlier)-1])
 	}
-	if r.compacts(p) {
-		return r.history.checkKeysBelow(found.copiedEnd, latestByKey(found.records))
-	}
-	if untilMs == 0 {
-		return r.checkRecords(p, found, acknowledged)
-	}
-	// A transaction that was open at that time is aborted, even if the source has committed it later.
-	if p.topic.kind == payments {
-		acknowledged = nil
-	}
-	// A record is acknowledged a moment after it gets its timestamp, because the cluster has no faults.
-	latest := time.UnixMilli(untilMs).Add(10 * time.Second)
-	for _, a := range acknowledged {
-		if a.at.After(latest) && a.offset < found.copiedEnd {
-			return fmt.Errorf("it has offset %d, which was acknowledged at %s", a.offset, a.at.Sub(r.lines.began))
+	// The copy must have the transactions that were committed by this time.
+	decided := r.began
+	if point != nil {
+		decided = point.at.earliest
+		if err := r.checkEnd(p, found, point); err != nil {
+			return err
 		}
 	}
-	return r.checkRecords(p, found, acknowledged)
+	return r.checkRecords(p, found, func(w *write) bool { return w.txn.endConfirmed.After(decided) })
 }

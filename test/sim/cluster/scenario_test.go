@@ -27,6 +27,8 @@ type scenario struct {
 	mirroring bool
 	// backup is remote.log.backup.interval.ms, or 0 without backup.
 	backup time.Duration
+	// shortHistory lets restore points expire during the run.
+	shortHistory bool
 	// transactionVersion is the feature level. Below 2, all producers use the older protocol.
 	transactionVersion int16
 	// classicMembers is the percentage of Go consumers that use the classic protocol, or -1 without such consumers.

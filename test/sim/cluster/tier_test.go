@@ -31,6 +31,11 @@ type remoteTier struct {
 	logs   map[*partitionState]*remoteLog
 	// outages has every fault so far.
 	outages []oracle.StoreOutage
+
+	// points has every restore point so far by its ID, and recoveryPoints the times that the complete points have stated.
+	points         map[string]*storedPoint
+	recoveryPoints map[int64]bool
+	commits        commitTimes
 }
 
 // remoteLog is the committed manifest of one partition.
@@ -48,11 +53,12 @@ type remoteLog struct {
 
 	// acknowledged has the records that a backup must have, in the order of their acknowledgement.
 	acknowledged []acknowledgement
-	// points has the true time of each recovery point that was stated so far, by its value in Unix ms.
-	points map[int64]time.Time
-	// These are set for a compacted copy: its entries, the batches of each object, and what a reader would end up with.
-	entries []tier.Entry
+	// batches has the content of every object that a manifest has had.
 	batches map[string][]byte
+	// saved has, for each saved manifest, the objects that it refers to.
+	saved map[string][]string
+	// These are set for a compacted copy: its entries, and what a reader would end up with.
+	entries []tier.Entry
 	latest  []visible
 }
 
@@ -71,6 +77,9 @@ const (
 	storeFaultKinds
 )
 
+// historyIndex is a cache, and so the only object that may be replaced without a condition.
+const historyIndex = "history-index"
+
 var errStore = errors.New("503 from the simulated store")
 
 func newRemoteTier(w *world) *remoteTier {
@@ -81,7 +90,8 @@ func newRemoteTier(w *world) *remoteTier {
 	return &remoteTier{
 		w: w, disk: disk, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
 		rng: rand.New(rand.NewPCG(w.seed, 0x7132)), faults: map[int]*storeFault{},
-		logs: map[*partitionState]*remoteLog{},
+		logs: map[*partitionState]*remoteLog{}, points: map[string]*storedPoint{}, recoveryPoints: map[int64]bool{},
+		commits: commitTimes{seen: map[kafka.TopicIDPartition][]commit{}},
 	}
 }
 
@@ -226,7 +236,7 @@ func (c storeClient) Put(ctx context.Context, key string, body tier.Body) error 
 	}
 	body.ReaderAt = bytes.NewReader(data)
 	return c.request(ctx, true, func() error {
-		if _, _, err := c.bucket.Store.Get(context.Background(), key); err == nil {
+		if _, _, err := c.bucket.Store.Get(context.Background(), key); err == nil && filepath.Base(key) != historyIndex {
 			c.w.failLocked(fmt.Errorf("node %d overwrites %s", c.l.h.id, key))
 		}
 		return c.bucket.Store.Put(context.Background(), key, body)
@@ -238,15 +248,20 @@ func (c storeClient) PutIf(ctx context.Context, key string, data []byte, expecte
 	err := c.request(ctx, true, func() error {
 		version, err := c.bucket.Store.PutIf(context.Background(), key, data, expected)
 		written <- version
+		if isPointKey(key) && err == nil {
+			if err := c.pointWritten(key, data, c.l); err != nil {
+				c.w.failLocked(err)
+			}
+		}
 		if p := c.partitionOf(key); p != nil && errors.Is(err, tier.ErrConflict) {
 			c.w.coverage.hit("tier: fenced writes")
 		} else if p != nil && err == nil {
-			if err := c.committed(p, c.l); err != nil {
+			if err := c.committed(p); err != nil {
 				c.w.failLocked(fmt.Errorf("manifest of %s by node %d: %w", p, c.l.h.id, err))
 			}
 		} else if p := c.anyPartitionOf(key); p != nil && err == nil {
 			// The write was on its way when the topic was deleted. After an undelete, the next one is compared with it.
-			_ = c.committed(p, c.l)
+			_ = c.committed(p)
 		}
 		return err
 	})
@@ -341,14 +356,14 @@ func (r *remoteTier) log(p *partitionState) *remoteLog {
 	if r.logs[p] == nil {
 		r.logs[p] = &remoteLog{
 			manifest: &tier.Manifest{}, replaced: map[string]bool{}, records: map[int64][]*oracle.StoredRecord{},
-			points: map[int64]time.Time{}, batches: map[string][]byte{},
+			saved: map[string][]string{}, batches: map[string][]byte{},
 		}
 	}
 	return r.logs[p]
 }
 
 // committed checks a new manifest against its predecessor, and its new objects against the replicas.
-func (r *remoteTier) committed(p *partitionState, by *process) error {
+func (r *remoteTier) committed(p *partitionState) error {
 	ctx, id, l := context.Background(), kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}, r.log(p)
 	m, _, err := r.bucket.Manifest(ctx, id)
 	if err != nil {
@@ -405,7 +420,7 @@ func (r *remoteTier) committed(p *partitionState, by *process) error {
 		}
 	}
 	if r.w.backsUp(p) {
-		return r.checkBackup(p, by, entries)
+		return r.checkBackup(p, entries)
 	}
 	return nil
 }
@@ -461,9 +476,8 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 	}
 	found, err := r.records(p, raw.Bytes(), e.Start)
 	l := r.log(p)
-	if r.w.compacts(p) {
-		l.batches[e.Object] = raw.Bytes()
-	} else if err == nil {
+	l.batches[e.Object] = raw.Bytes()
+	if !r.w.compacts(p) && err == nil {
 		if e.Partial {
 			// An upload can reach the store after the next leader has uploaded some of its offsets again. A rebuilt
 			// manifest may then use only the beginning of that object, and readers stop at the entry's end.
@@ -483,7 +497,7 @@ func (r *remoteTier) checkObject(p *partitionState, id kafka.TopicIDPartition, e
 
 // records returns the records of raw from an offset on, after comparing them with those of the replicas (P4).
 func (r *remoteTier) records(p *partitionState, raw []byte, from int64) (found []entry, err error) {
-	err = oracle.ReadBatches(raw, true, func(b *oracle.Batch) error {
+	err = oracle.ReadBatches(raw, p.topic.kind != nil, func(b *oracle.Batch) error {
 		p.noteSize(b)
 		for _, rec := range b.Records {
 			if old, seen := r.w.checker.truth[recordKey{p, rec.Offset, b.Epoch}]; seen && old.id != rec.ID {
@@ -612,14 +626,48 @@ func (r *remoteTier) complete(p *partitionState, m *mirror) error {
 	return nil
 }
 
-// garbage returns an object that should have been deleted, or "".
-func (r *remoteTier) garbage() string {
+// history returns the keys of the saved manifests among the objects, and of the objects that they refer to.
+func (r *remoteTier) history(objects []tier.Object) map[string]bool {
+	keys := map[string]bool{}
+	for _, o := range objects {
+		if !strings.HasSuffix(o.Key, ".saved") {
+			continue
+		}
+		p := r.partitionOf(o.Key)
+		if p == nil {
+			continue
+		}
+		l := r.log(p)
+		if l.saved[o.Key] == nil {
+			ctx, id, m := context.Background(), kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}, &tier.Manifest{}
+			_, err := r.bucket.Read(ctx, o.Key, m)
+			must(err)
+			entries, _ := r.bucket.Entries(ctx, id, m) // the pages of an expired manifest may be gone already
+			l.saved[o.Key] = []string{o.Key, r.bucket.Key(id, historyIndex)}
+			for _, e := range slices.Concat(m.Pages, entries) {
+				l.saved[o.Key] = append(l.saved[o.Key], r.bucket.Key(id, e.Object))
+			}
+		}
+		for _, key := range l.saved[o.Key] {
+			keys[key] = true
+		}
+	}
+	return keys
+}
+
+// garbage returns an object that should have been deleted, or "". committing is as in notConverged.
+func (r *remoteTier) garbage(committing bool) string {
 	r.w.mu.Lock()
 	defer r.w.mu.Unlock()
-	for _, o := range r.list(clusterID + "/") {
+	objects := r.list(clusterID + "/")
+	inHistory := r.history(objects)
+	for _, o := range objects {
 		p, name := r.partitionOf(o.Key), filepath.Base(o.Key)
 		if p == nil || name == "manifest" || r.log(p).referenced[name] || r.log(p).replaced[name] ||
-			strings.HasSuffix(name, ".replaced") {
+			strings.HasSuffix(name, ".replaced") || inHistory[o.Key] {
+			continue
+		}
+		if committing && p.topic.name == offsetsTopic {
 			continue
 		}
 		var start, epoch int32

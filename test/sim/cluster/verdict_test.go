@@ -96,8 +96,6 @@ func (w *world) explains(f finding) bool {
 		return !w.compaction
 	case "hanging-transaction":
 		return !w.lossless && w.transactions // a lost marker or coordinator record leaves a transaction open
-	case "backup-overdue":
-		return !w.lossless && len(f.partitions) > 0 && everyPartition(w.hasOpenTransaction)
 	case "replication-slow":
 		// With this setting, a follower's fetch waits for more records than the clients write.
 		return slices.Contains(w.settings, "replica.fetch.min.bytes=100000")
@@ -114,15 +112,6 @@ func (w *world) explains(f finding) bool {
 		return true // these describe the last minutes, in which every seed has had faults; TestDoctorSim judges them
 	}
 	return false
-}
-
-// hasOpenTransaction reports whether a transaction holds back the last stable offset of a partition's leader.
-func (w *world) hasOpenTransaction(p *partitionState) bool {
-	if p.topic.deleted {
-		return false
-	}
-	positions := w.replicaAt(int(p.leader), p.topic.id, p.id).Positions()
-	return positions.LastStable < positions.HighWatermark
 }
 
 // partitionsNamed returns the partitions that have had a name, including those of deleted topics. The caller holds w.mu.

@@ -48,6 +48,7 @@ type world struct {
 	halted      atomic.Bool // no process is started until a disaster resumes
 	nodePrefix  string      // of the nodes' names in the trace
 	load        context.Context
+	loadBegan   time.Time
 	endLoad     context.CancelFunc
 	// deletedOnFullDisk has the kafka.TopicIDPartition of each replica that noteDeletionOnFullDisk has seen removed.
 	deletedOnFullDisk sync.Map
@@ -62,7 +63,7 @@ type world struct {
 	uncleanRequests map[topicPartition]time.Time
 	resolved        time.Time // when the operator last resolved the conflicts with the store
 	clockStepped    time.Time
-	skews           []skewPeriod
+	skews           map[*process][]skewPeriod
 	losses          []loss
 }
 
@@ -73,7 +74,7 @@ func newWorld(s scenario) *world {
 		scenario: s, controllers: 3, net: simnet.New(s.seed), kinds: s.topics(), coverage: newCoverage(),
 		history: &history{writes: map[uint64]*write{}}, nodePrefix: "n", ordered: map[uint64]bool{},
 		abandoned: map[uint64]bool{}, deletions: map[topicPartition][]*deletion{},
-		uncleanRequests: map[topicPartition]time.Time{},
+		uncleanRequests: map[topicPartition]time.Time{}, skews: map[*process][]skewPeriod{},
 	}
 	w.lines, w.decided, w.checker = newLines(w.coverage), newDecisions(w), newChecker(w)
 	w.faulty, w.endFaults = context.WithCancel(context.Background())
@@ -381,6 +382,11 @@ func (w *world) run() {
 	if err := errors.Join(w.checkEpochTables(), w.checkReports(), w.checkTruncations()); err != nil {
 		w.fail(err)
 	}
+	if w.backup > 0 {
+		if err := w.remote.checkOldPoints(true); err != nil {
+			w.fail(err)
+		}
+	}
 	// doctor's client holds mutexes while it waits for the network, which stops virtual time under the normal runtime.
 	if waitsWithLocks && w.failure() == nil {
 		if err := w.checkVerdict(); err != nil {
@@ -515,6 +521,7 @@ func (w *world) createTopic(c *client, k *topicKind) error {
 
 // startClients begins the load.
 func (w *world) startClients() {
+	w.loadBegan = time.Now()
 	number := uint64(0)
 	client := func(role string) *client {
 		number++
@@ -574,10 +581,8 @@ func (w *world) startClients() {
 			w.running.Go(w.remote.electStaleReplicas)
 		}
 	}
-	for _, h := range w.hosts {
-		if w.backup > 0 {
-			w.running.Go(func() { w.remote.watchRecoveryPoints(h) })
-		}
+	if w.backup > 0 {
+		w.running.Go(w.remote.watchPoints)
 	}
 	for i := 0; w.shareGroups && i < 3; i++ {
 		start(w.queue.member(client("share")).run)
@@ -693,7 +698,7 @@ func (w *world) notConverged(committing bool) string {
 		}
 	}
 	if w.remote != nil {
-		if key := w.remote.garbage(); key != "" {
+		if key := w.remote.garbage(committing); key != "" {
 			return "the store still has " + key
 		}
 		if p, before := w.undoneDeletion(); p != nil {
@@ -701,7 +706,7 @@ func (w *world) notConverged(committing bool) string {
 		}
 	}
 	if w.backup > 0 {
-		return w.backupBehind()
+		return w.backupBehind(committing)
 	}
 	return ""
 }

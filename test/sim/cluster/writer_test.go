@@ -113,7 +113,7 @@ func (p *writer) newWrite(k *topicKind, txn *transaction) *write {
 
 // transact runs one transaction. Its first record goes to payments, where it shows the outcome.
 func (p *writer) transact(ctx context.Context) error {
-	txn := &transaction{group: p.transactionalID, offset: -1}
+	txn := &transaction{began: time.Now(), group: p.transactionalID, offset: -1}
 	txn.writes = append(txn.writes, p.newWrite(payments, txn))
 	for range p.rng.IntN(3) {
 		if k := pick(p.rng, payments, balances); slices.Contains(p.w.kinds, k) {
@@ -279,7 +279,7 @@ func (p *writer) end(ctx context.Context, txn *transaction, commit bool) error {
 	req := &kmsg.EndTxnRequest{
 		TransactionalID: p.transactionalID, ProducerID: p.id, ProducerEpoch: p.epoch, Commit: commit,
 	}
-	p.w.history.update(func() { txn.mayCommit = commit })
+	p.w.history.update(func() { txn.mayCommit, txn.endRequested = commit, time.Now() })
 	var last *kmsg.EndTxnResponse
 	err := p.retry(ctx, p.coordinator(ctx, transactionKey), req, func(resp kmsg.Response) int16 {
 		last = resp.(*kmsg.EndTxnResponse)
@@ -288,7 +288,7 @@ func (p *writer) end(ctx context.Context, txn *transaction, commit bool) error {
 	if err != nil {
 		return err
 	}
-	p.w.history.update(func() { txn.committed = commit })
+	p.w.history.update(func() { txn.committed, txn.endConfirmed = commit, time.Now() })
 	outcome, version := "aborted", 1
 	if commit {
 		outcome = "committed"
