@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/server/mirrorlink"
+	"github.com/stelelog/stele/internal/server/restorepoint"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -35,7 +36,8 @@ type Node struct {
 	Config    *config.Broker
 	Broker    *lifecycle.Broker
 	Replicas  *replica.Manager
-	Tier      *tier.Manager // nil without tiered storage
+	Tier      *tier.Manager         // nil without tiered storage
+	Points    *restorepoint.Service // nil unless the broker may write to a store
 	Groups    *coordinator.Runtime
 	Lag       *interbroker.LagMonitor
 	Txns      *coordinator.Transactions
