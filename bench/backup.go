@@ -24,6 +24,9 @@ const sectionBackup = "Backup: broker, clients and S3 server (versitygw) share a
 var backupRows = []row{
 	{name: "backup: latency at 20 MB/s", section: sectionBackup, measure: (*bench).backupLatency},
 	{name: "backup: restore of 8 partitions from S3", section: sectionBackup, measure: (*bench).backupRestore},
+	{name: "backup: steady load of 8 partitions and 8 groups", section: sectionBackup, measure: (*bench).steadyBackup},
+	{name: "backup: restore point with 10,000 partitions", section: sectionBackup, measure: (*bench).pointWithManyPartitions},
+	{name: "backup: restore point with a hung broker", section: sectionBackup, measure: (*bench).pointWithHungBroker},
 }
 
 // backupLatency compares the end-to-end latency of a topic that is backed up with that of one that has opted out. The

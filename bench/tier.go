@@ -63,6 +63,12 @@ func (b *bench) newStele(settings ...[]string) *stele {
 
 // onS3 runs measure with a node that tiers to a new S3 server, without the proxy.
 func (b *bench) onS3(measure func(*stele, *s3server.Server) error, settings ...string) error {
+	return b.onS3With(measure, func(store *s3server.Server) []string {
+		return slices.Concat([]string{"remote.log.storage.s3.endpoint=" + store.Direct}, tierSoon, settings)
+	})
+}
+
+func (b *bench) onS3With(measure func(*stele, *s3server.Server) error, settings func(*s3server.Server) []string) error {
 	dir, err := os.MkdirTemp(b.scratch, "s3-")
 	if err != nil {
 		return err
@@ -73,8 +79,7 @@ func (b *bench) onS3(measure func(*stele, *s3server.Server) error, settings ...s
 		return err
 	}
 	defer store.Stop()
-	s := b.newStele(store.Settings("bench"), []string{"remote.log.storage.s3.endpoint=" + store.Direct}, tierSoon,
-		settings)
+	s := b.newStele(store.Settings("bench"), settings(store))
 	stop, err := b.launch(s)
 	if err != nil {
 		return err

@@ -324,6 +324,21 @@ func backedUpStatus(lag time.Duration) admin.TierStatus {
 	return status
 }
 
+// weekOfPoints has a point every four minutes. One has a name, and the last two are incomplete.
+func weekOfPoints() backupHistory {
+	const count, week = 2520, 604_800_000
+	points := each(count, func(i int32) tier.PointInfo {
+		at := ago(time.Duration(count-i) * 4 * time.Minute)
+		return tier.PointInfo{ID: fmt.Sprint("0-", i+1), Time: at, UnchangedUntil: at, Complete: i < count-2, Topics: 2}
+	})
+	points[2000].Name = "before-release-42"
+	points[count-1].UnchangedUntil = ago(time.Second)
+	return backupHistory{points, []topicUsage{
+		{Topic: "orders", RetentionMs: week, CurrentBytes: 4e9, HistoryBytes: 3e9, Objects: 15_000},
+		{Topic: "clicks", Deleted: true, RetentionMs: week / 7, HistoryBytes: 5e8, Objects: 400},
+	}}
+}
+
 func tierCases() []reportCase {
 	status := admin.TierStatus{
 		Brokers: each(3, func(i int32) admin.TierBroker {
@@ -369,6 +384,8 @@ func tierCases() []reportCase {
 		{"backup status", damage, func(e *env) error { return e.showTierStatus(status) }},
 		{"backup status", "backed up", func(e *env) error { return e.showTierStatus(backedUpStatus(time.Minute)) }},
 		{"backup status", "the backup is overdue", func(e *env) error { return e.showTierStatus(backedUpStatus(time.Hour)) }},
+		{"backup list", "a week", func(e *env) error { return e.showBackupHistory(weekOfPoints()) }},
+		{"backup list", "an empty store", func(e *env) error { return e.showBackupHistory(backupHistory{}) }},
 		{"backup verify", damage, func(e *env) error { return e.showVerified(verified) }},
 		{"backup restore --all --dry-run", damage, func(e *env) error { return e.showRestore(restored, restore.Options{}, true) }},
 		{"tier repair big --dry-run", damage, func(e *env) error { return e.showRepaired("big", repaired, true) }},

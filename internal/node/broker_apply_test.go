@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stelelog/stele/internal/metadata"
 )
@@ -37,26 +36,6 @@ func TestApplierThatFellBehindSkipsToTheLatestImageWithoutADelta(t *testing.T) {
 		a.running.Wait()
 		if got, want := fmt.Sprint(seen), "[0 true 2 false 3 true]"; got != want {
 			t.Errorf("the offsets, and whether they had a delta, are %s, want %s", got, want)
-		}
-	})
-}
-
-// A replica whose change of role waits for a stalled disk must not state a recovery point as if it still led.
-func TestMetadataOfAnApplierThatFellBehindKeepsAging(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		disk := make(chan struct{})
-		a := &applier{apply: func(*metadata.Image, *metadata.Delta) { <-disk }}
-		a.submit(metadata.EmptyImage(), nil, func() bool { return true })
-		a.noteBehind(time.Second)
-		<-time.After(time.Minute)
-		a.noteBehind(0)
-		if age := a.age(0); age != time.Minute+time.Second {
-			t.Errorf("got the age %v while the disk is stalled, want 1m1s", age)
-		}
-		close(disk)
-		a.running.Wait()
-		if age := a.age(time.Second); age != time.Second {
-			t.Errorf("got the age %v after catching up, want that of the metadata, 1s", age)
 		}
 	})
 }

@@ -10,8 +10,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -250,57 +248,5 @@ func TestReadAheadUsesAtMostHalfOfTheCache(t *testing.T) {
 		w.steps("wait 2s")
 		c.setLimit(0)
 		w.expect("the bytes ahead and in all after the eviction", []int64{c.ahead, c.size()}, "[0 0]")
-	})
-}
-
-func TestSnapshotIsWrittenOnlyWhereItHasChanged(t *testing.T) {
-	inWorld(t, func(w *world) {
-		groups := kafka.UUID{2}
-		partition := func(id, leader int32) metadata.Record {
-			return &metadata.PartitionRecord{
-				TopicID: groups, PartitionID: id, Leader: leader, Replicas: []int32{leader}, Directories: make([]kafka.UUID, 1),
-			}
-		}
-		committed, loading := int64(1), true
-		w.manager.StartSnapshots(SnapshotOptions{
-			BrokerID: 1, Interval: time.Minute,
-			Offsets: func(_ context.Context, partition int32) (offsets []CommittedOffset, err error) {
-				w.locked(func() {
-					offsets = []CommittedOffset{{Group: "g", Offset: committed * int64(partition)}}
-					if loading && partition == 0 {
-						err = errors.New("loading")
-					}
-				})
-				return offsets, err
-			},
-		})
-		const writes, prefix = "write snapshots", "write snapshots/0-AgAAAAAAAAAAAAAAAAAAAA/"
-		w.expectRequests("without a tiered topic", "", "")
-
-		w.steps("configure remote.storage.enable true")
-		w.apply(&metadata.RegisterBrokerRecord{BrokerID: 1, BrokerEpoch: 1},
-			&metadata.TopicRecord{Name: kafka.GroupTopic, TopicID: groups}, partition(0, 1), partition(1, 1), partition(2, 2))
-		w.steps("wait 10s")
-		w.expectRequests("while a partition is loading", writes, prefix+"offsets/1, "+prefix+"metadata")
-		w.expect("the health of an incomplete snapshot", fmt.Sprint(w.manager.Health()), "-1")
-
-		w.locked(func() { loading = false })
-		w.steps("wait 10s")
-		w.expectRequests("once it is loaded", writes, prefix+"offsets/0")
-		w.expect("the health", fmt.Sprint(w.manager.Health()), "1020000")
-
-		w.locked(func() { committed = 2 })
-		w.steps("wait 59s")
-		w.expectRequests("within the interval", "", "")
-		w.steps("wait 1s")
-		w.expectRequests("after a commit", writes, prefix+"offsets/1")
-
-		w.apply(&metadata.RegisterBrokerRecord{BrokerID: 0, BrokerEpoch: 2})
-		w.steps("configure retention.ms 5", "wait 1m")
-		w.expectRequests("while another broker has the lowest ID", "snapshots", "")
-
-		w.steps("store down", "wait 1m")
-		at, failure := w.manager.Health()
-		w.expect("the health during an outage", fmt.Sprint(at, " ", w.shorten(failure)), "1140000 read owner: the store is down")
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -30,7 +31,7 @@ func runBackedUp(t *testing.T, brokers int32, test func(*testing.T, *tiertest.Cl
 	})
 }
 
-func report(c *tiertest.Cluster, broker int32) tier.PartitionReport {
+func report(c *tiertest.Cluster, broker int32) extension.TierPartition {
 	return c.Broker(broker).Tier.Report(func(string) bool { return true })[0]
 }
 

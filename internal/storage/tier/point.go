@@ -34,7 +34,8 @@ type PointInfo struct {
 	// UnchangedUntil is the latest time at which the cluster was seen to be as it was at Time. It is at least Time.
 	UnchangedUntil int64 `json:"unchangedUntil"`
 	Incarnation    int64 `json:"incarnation,omitempty"`
-	// IntervalMs is the longest time that was meant to pass until the next point.
+	// IntervalMs is the longest time that was meant to pass from UnchangedUntil to the next point. In the index it grows
+	// when the next points are thinned out.
 	IntervalMs int64 `json:"intervalMs"`
 	// Complete is set if the point has the metadata and all backed-up partitions as they were at one instant (P17).
 	Complete bool `json:"complete,omitempty"`

@@ -111,7 +111,7 @@ func (w *PointWriter) add(ctx context.Context, point *Point) (expired []string, 
 	}
 	unwanted := unwantedPoints(points, w.m.pointRetention(), w.m.o.Now().UnixMilli())
 	if len(unwanted) > 0 && w.m.mayDelete(ctx) == nil { // otherwise they stay until the next point
-		points = slices.DeleteFunc(points, func(info PointInfo) bool { return unwanted[info.ID] })
+		points = withoutPoints(points, unwanted)
 		for _, id := range slices.Sorted(maps.Keys(unwanted)) {
 			expired = append(expired, w.m.bucket.ClusterKey(pointsPrefix+id))
 		}
@@ -238,6 +238,26 @@ func unwantedPoints(points []PointInfo, retention pointRetention, now int64) map
 		kept = slices.Delete(kept, at, at+1)
 	}
 	return unwanted
+}
+
+// withoutPoints returns the points that are not unwanted. A point takes over the time that its removed successor has covered,
+// because a restore would otherwise take that time for an outage of the backup.
+func withoutPoints(points []PointInfo, unwanted map[string]bool) (kept []PointInfo) {
+	for _, info := range points {
+		if !unwanted[info.ID] {
+			kept = append(kept, info)
+			continue
+		}
+		if len(kept) == 0 || len(points) <= maxPoints {
+			continue // the point has expired, and its time is no longer meant to be covered
+		}
+		previous := &kept[len(kept)-1]
+		followsWithoutGap := info.Time <= previous.UnchangedUntil+previous.IntervalMs
+		if info.Complete && followsWithoutGap {
+			previous.IntervalMs = info.UnchangedUntil + info.IntervalMs - previous.UnchangedUntil
+		}
+	}
+	return kept
 }
 
 // leastUsefulPoint returns the index of the point whose removal leaves the smallest gap in relation to its age. A gap of

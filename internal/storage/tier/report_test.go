@@ -1,8 +1,6 @@
 package tier_test
 
 import (
-	"errors"
-	"slices"
 	"testing"
 	"time"
 
@@ -34,20 +32,13 @@ func TestOnlyTheLeaderReportsItsProgressAndItsFailure(t *testing.T) {
 func TestLaterIncarnationFencesTheBroker(t *testing.T) {
 	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
 		c.Write(1, 30)
-		incarnation, err := c.Bucket.RaiseIncarnation(t.Context())
+		_, err := c.Bucket.RaiseIncarnation(t.Context())
 		c.Must(err)
 		tiertest.Settle(5 * time.Second)
 		c.Write(1, 50)
 		c.ExpectRemote(0, 30)
 		if description, fenced := c.Broker(1).Tier.SecondWriter(); description == "" || !fenced {
 			t.Errorf("got %q and fenced=%t, want a description and a fenced broker", description, fenced)
-		}
-		if err := c.Bucket.MarkRestored(t.Context(), incarnation-1, "stale"); !errors.Is(err, tier.ErrFenced) {
-			t.Errorf("a step of an earlier restore: %v, want ErrFenced", err)
-		}
-		c.Must(c.Bucket.MarkRestored(t.Context(), incarnation, "acls"))
-		if steps, err := c.Bucket.RestoredSteps(t.Context()); err != nil || !slices.Equal(steps, []string{"acls"}) {
-			t.Errorf("the steps are %v, %v; want only acls", steps, err)
 		}
 	})
 }

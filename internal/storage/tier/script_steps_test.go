@@ -178,8 +178,7 @@ var actions = map[string]func(step) (string, error){
 		end := s.number(s.word(0))
 		return printed(s.operator().OpenTransactions(s.t.Context(), testPartition, s.manifestOrSaved(), end))
 	},
-	"probe":     func(s step) (string, error) { return "", s.operator().Probe(s.t.Context()) },
-	"snapshots": step.snapshots,
+	"probe": func(s step) (string, error) { return "", s.operator().Probe(s.t.Context()) },
 }
 
 func printed[T any](value T, err error) (string, error) { return fmt.Sprint(value), err }
@@ -541,16 +540,4 @@ func (s step) repair() (string, error) {
 		Data: s.has("data"), DryRun: s.has("dry-run"), EndOffset: s.option("end", 0), Progress: func(int64) {},
 	})
 	return fmt.Sprintf("%+v", result), err
-}
-
-// snapshots returns the names, times and committed offsets of the stored snapshots.
-func (s step) snapshots() (string, error) {
-	all, err := s.operator().Snapshots(s.t.Context())
-	var described []string
-	for _, snapshot := range all {
-		offsets, offsetsErr := s.operator().CommittedOffsets(s.t.Context(), snapshot)
-		described = append(described, fmt.Sprintf("%s at %d with %d offsets", snapshot.Name, snapshot.Time, len(offsets)))
-		err = errors.Join(err, offsetsErr)
-	}
-	return strings.Join(described, ", "), err
 }

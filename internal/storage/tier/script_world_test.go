@@ -50,15 +50,14 @@ type world struct {
 	saved     map[string][]byte // copies of objects, by key
 	openFiles atomic.Int64
 
-	mu          sync.Mutex // guards the rest, which the Manager's goroutines use
-	role        Role
-	settings    Settings
-	identity    Identity
-	inactive    bool
-	metadataAge time.Duration
-	versioned   bool
-	storeIs     string            // "up", "down", "hanging" or "losing-responses"
-	labels      map[string]string // short names of the objects that have random ones
+	mu        sync.Mutex // guards the rest, which the Manager's goroutines use
+	role      Role
+	settings  Settings
+	identity  Identity
+	inactive  bool
+	versioned bool
+	storeIs   string            // "up", "down", "hanging" or "losing-responses"
+	labels    map[string]string // short names of the objects that have random ones
 	recording
 }
 
@@ -133,11 +132,10 @@ func (w *world) startManager() {
 	w.manager = New(Options{
 		Bucket: Bucket{w, "c"}, FS: closeCounter{w.disk, &w.openFiles}, Dir: "/cache", Now: w.now,
 		Interval: 10 * time.Second, OrphanInterval: time.Hour,
-		Logger:      slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{ReplaceAttr: withoutTimeAndLevel})),
-		Settings:    func(*metadata.Image) (s Settings) { w.locked(func() { s = w.settings }); return s },
-		Active:      func() (active bool) { w.locked(func() { active = !w.inactive }); return active },
-		MetadataAge: func() (age time.Duration) { w.locked(func() { age = w.metadataAge }); return age },
-		Identity:    func() (id Identity) { w.locked(func() { id = w.identity }); return id },
+		Logger:   slog.New(slog.NewTextHandler(w, &slog.HandlerOptions{ReplaceAttr: withoutTimeAndLevel})),
+		Settings: func(*metadata.Image) (s Settings) { w.locked(func() { s = w.settings }); return s },
+		Active:   func() (active bool) { w.locked(func() { active = !w.inactive }); return active },
+		Identity: func() (id Identity) { w.locked(func() { id = w.identity }); return id },
 	})
 	synctest.Wait()
 }

@@ -21,10 +21,16 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 	defer producer.Close()
 	c.must(producer.BeginTransaction())
 	c.must(producer.ProduceSync(t.Context(), kgo.StringRecord("open")).FirstErr())
-	c.finds("backup-overdue", "a transaction is still open", "orders: partition 0")
+	c.sh("stele backup create despite-the-transaction")
+	c.must(producer.EndTransaction(t.Context(), kgo.TryCommit))
+
+	c.sh("stele config set --all-brokers remote.log.manager.copy.max.bytes.per.second=1")
+	c.write("orders", "uses up the quota", 1)
+	c.prints("echo waits | stele produce orders; stele backup status", "Overdue")
+	c.finds("backup-overdue", "remote.log.manager.copy.max.bytes.per.second limits the uploads")
 	c.prints("stele backup status || echo status $?", "Overdue: the backup's recovery point is", "status 1")
 	c.prints("stele events --kind tier", "a restore would lose at least")
-	c.must(producer.EndTransaction(t.Context(), kgo.TryCommit))
+	c.sh("stele config set --all-brokers --delete remote.log.manager.copy.max.bytes.per.second")
 	c.prints("stele events --kind tier", "no longer overdue")
 
 	c.eventually(func() error { // the broker may be writing there
@@ -34,7 +40,23 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 		return os.WriteFile(store, nil, 0o600)
 	})
 	c.write("orders", "second", 1)
-	c.prints("stele doctor", "[upload-lag]", "as a result, the backup of 1 partition", "consumers are not affected")
+	c.prints("stele doctor", "[upload-lag]", "as a result, the backup is overdue", "consumers are not affected")
+}
+
+func TestOfflinePartitionMakesRestorePointsIncomplete(t *testing.T) {
+	c, _ := newTieredCluster(t, 3, "remote.log.backup.interval.ms=2000")
+	c.sh("stele topic create single --partitions 3 --replication-factor 1")
+	c.sh("stele backup create healthy")
+	c.prints("stele backup create healthy || echo status $?", "has that name", "status 1")
+	c.prints("stele events --kind tier", "healthy has the ID 0-")
+
+	c.nodes[0].Shutdown(c.t) // it has taken the points so far
+	c.prints("stele doctor", "[broker-down]", "the backup is overdue, because no complete restore point can be taken")
+	c.prints("stele backup create broken --wait 3s || echo status $?", "has no leader", "status 1")
+	c.prints("stele backup list", "healthy", "incomplete", "The history takes")
+
+	c.start(1)
+	c.sh("stele backup create repaired")
 }
 
 func TestUnfinishedRestoreIsNotBlamedOnSomethingElse(t *testing.T) {
