@@ -145,7 +145,7 @@ func (b *bench) pointWithHungBroker(_ []server, _ *row) ([]figure, error) {
 		}
 		hangs := append(slices.Repeat([]time.Duration{100 * time.Millisecond}, 100), 5*time.Second)
 		for range b.rounds {
-			latencies, err := b.timeWrites(s, "first", 1, func() error { return b.hang(second, hangs) })
+			latencies, err := b.timeWrites(s, "first", 1, func() error { return b.suspend(second, hangs) })
 			if err != nil {
 				return err
 			}
@@ -156,8 +156,8 @@ func (b *bench) pointWithHungBroker(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("slowest", "slowest write, ms", samples).steleAtMost(maxPointDelayMs)}, err
 }
 
-// hang stops a server's process for each of the durations, and lets it run for a moment in between.
-func (b *bench) hang(s server, durations []time.Duration) error {
+// suspend stops a server's process for each of the durations, and lets it run for a moment in between.
+func (b *bench) suspend(s server, durations []time.Duration) error {
 	for _, d := range durations {
 		if err := syscall.Kill(s.pid(), syscall.SIGSTOP); err != nil {
 			return err
