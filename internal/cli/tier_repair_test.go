@@ -30,3 +30,23 @@ func TestRepairHasTheLeaderUploadALostObjectAgain(t *testing.T) {
 		})
 	}
 }
+
+func TestPartitionThatARestoreHasRemovedCanBeAddedAgain(t *testing.T) {
+	t.Parallel()
+	store := t.TempDir()
+	addPartition := func(n *tieredNode) {
+		n.expect("topic alter plain --partitions 2 --yes", 0)
+		n.await("produce plain --partition 1", 0)
+	}
+	old := startBackedUp(t, store)
+	old.expect("topic create plain", 0)
+	old.expect("backup create before", 0)
+	addPartition(old)
+	old.expect("backup create after", 0)
+	old.Kill()
+
+	n := startBackedUp(t, store)
+	n.expect("backup restore --all --until before --yes", 0)
+	addPartition(n)
+	n.expect("backup create again", 0)
+}

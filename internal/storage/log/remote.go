@@ -501,11 +501,11 @@ func (v *View) producerTableAt(offset int64, previous *Sealed) (*producer.Table,
 			base, data, err = previous.End, previous.Producers, nil
 		}
 		if isNotExist(err) {
-			// Retention may have deleted the snapshot since the view was taken. The view still has the batches to replay,
-			// unless the earlier ones are only in the remote tier.
+			// The snapshot may have been deleted with its segment since the view was taken. After retention or DeleteRecords,
+			// a replay of the view misses only producers whose batches are all deleted. After Offload it would miss others.
 			now := v.log.cur.Load()
-			irreplaceable := now.firstBase > base && now.remote.used()
-			if now.closed || irreplaceable {
+			wasOffloaded := now.firstBase > base && now.LogStartOffset <= base
+			if now.closed || wasOffloaded {
 				return nil, ErrClosed
 			}
 			continue

@@ -480,6 +480,12 @@ func TestStoreHoldsAtMostThreeTimesACompactedLog(t *testing.T) {
 func TestDamagedBackupOfACompactedLogIsUploadedAgainAsAWhole(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)
+		// After this first rewrite, the long retention keeps the next compaction from causing another before the audit.
+		c.Configure(func(topic *replica.TopicConfig, _ *tier.Settings) { topic.Tier.BackupRetention = 100 * time.Hour })
+		c.put("filler", true)
+		tiertest.Settle(backupInterval)
+		c.clean()
+		tiertest.Settle(backupInterval)
 		for i := range 50 {
 			c.put(fmt.Sprint("key", i), true)
 		}

@@ -141,6 +141,7 @@ func (a *archive) expectRestorable(points ...takenPoint) {
 
 // beginRestore wipes the broker's disk, and lets it restore a point under the topic's own ID.
 func (a *archive) beginRestore(p takenPoint, committed ...int64) {
+	a.Elect(-1) // otherwise the broker would start as the leader of an empty log
 	a.Restart(1, tiertest.Wipe)
 	source := metadata.RestoreSource{
 		Topic: tiertest.Partition.TopicID, LeaderEpoch: a.Broker(1).Partition("t").Role().LeaderEpoch + 1,

@@ -40,12 +40,12 @@ type download struct {
 	*worker
 	source metadata.RestoreSource
 	from   kafka.TopicIDPartition
-	// position is the partition's content at the restore point of the time pointTime (Unix ms). It is nil if the partition
-	// gets all records of the live manifest.
-	position  *Position
-	pointTime int64
-	manifest  *Manifest
-	epochs    leaderepoch.Cache // of manifest
+	// position is the partition's content at the restore point. Both are nil if the partition gets all records of the live
+	// manifest.
+	point    *Point
+	position *Position
+	manifest *Manifest
+	epochs   leaderepoch.Cache // of manifest
 	// end is the log end offset.
 	end int64
 }
@@ -94,7 +94,7 @@ func (d *download) readPosition() error {
 		return err
 	}
 	if position, included := point.Positions[d.from.TopicID][d.from.Partition]; included {
-		d.position, d.pointTime = &position, point.Time
+		d.point, d.position = point, &position
 	}
 	if slices.Contains(point.Lacks, d.from) {
 		// At a position of another time, the producer's open transaction may be another one, which was aborted.
@@ -163,7 +163,7 @@ func (d *download) readSource() (err error) {
 	case !d.isCopy():
 		d.manifest, err = d.claimSource()
 	case d.position != nil:
-		d.manifest, err = d.m.bucket.ManifestAt(d.ctx, d.from, *d.position, d.pointTime)
+		d.manifest, err = d.m.bucket.ManifestAt(d.ctx, d.from, *d.position, d.point.Time)
 	default:
 		d.manifest, _, err = d.m.readManifest(d.ctx, d.from)
 	}
@@ -205,13 +205,39 @@ func (d *download) claimSource() (*Manifest, error) {
 	if d.position == nil || alreadyRewound {
 		return m, nil
 	}
+	if err := d.supersedeLaterPartitions(); err != nil {
+		return nil, err
+	}
 	return d.rewind()
+}
+
+// supersedeLaterPartitions handles the partitions that were added after the restore point, and so have no leader to rewind
+// them. If they are added again, their old manifests must neither bring the records back nor be a conflict. The leader of
+// partition 0 does this for the topic.
+func (d *download) supersedeLaterPartitions() error {
+	topics := d.point.Metadata.Topics
+	i := slices.IndexFunc(topics, func(t TopicDefinition) bool { return t.ID == d.id.TopicID })
+	if d.id.Partition != 0 || i < 0 {
+		return nil
+	}
+	var latest TopicDefinition
+	key := d.m.bucket.ClusterKey(topicsPrefix + d.id.TopicID.String())
+	if _, err := d.m.bucket.Read(d.ctx, key, &latest); err != nil && !damaged(err) {
+		return err
+	}
+	for partition := topics[i].Partitions; partition < latest.Partitions; partition++ {
+		id := kafka.TopicIDPartition{TopicID: d.id.TopicID, Partition: partition}
+		if err := d.m.bucket.KeepLocal(d.ctx, id, d.owner().Incarnation); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // rewind replaces the content of the claimed manifest with that of the restore point. The commit saves the previous
 // manifest, so the later restore points stay restorable.
 func (d *download) rewind() (*Manifest, error) {
-	at, err := d.m.bucket.ManifestAt(d.ctx, d.id, *d.position, d.pointTime)
+	at, err := d.m.bucket.ManifestAt(d.ctx, d.id, *d.position, d.point.Time)
 	if err != nil {
 		return nil, err
 	}

@@ -220,9 +220,9 @@ func (w *worker) storeIndex(h partitionHistory, listed listing) error {
 	return nil
 }
 
-// retentionStart returns the time, in Unix ms, from which the backup's retention keeps saved manifests.
+// retentionStart returns the earliest time, in Unix ms, that is less than the backup's retention ago.
 func (w *worker) retentionStart() int64 {
-	return w.m.o.Now().UnixMilli() - w.topicConfig().BackupRetention.Milliseconds()
+	return w.m.o.Now().UnixMilli() - w.topicConfig().BackupRetention.Milliseconds() + 1
 }
 
 // historyExpiryDue reports whether an audit should release the oldest saved manifests.

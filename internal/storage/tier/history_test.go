@@ -332,10 +332,11 @@ func TestLaterLeaderOfARestoredTopicDoesNotRewindItAgain(t *testing.T) {
 		a.beginRestore(points[0])
 		a.ExpectRemote(0, 10)
 		a.writePoints(1)
+		a.Elect(-1)
 		a.Restart(1, tiertest.Wipe)
 		a.Elect(1)
 		tiertest.Settle(5 * time.Second)
-		a.ExpectRecords(1, 0, "0-9:e0 10-19:e2")
+		a.ExpectRecords(1, 0, "0-9:e0 10-19:e3")
 		a.expectRestorable(points...)
 	})
 }
