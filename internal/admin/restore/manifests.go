@@ -111,7 +111,8 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	m, exact, err := r.manifestOf(ctx, id)
 	_, hasPosition := r.point.Positions[id.TopicID][id.Partition]
 	if errors.Is(err, tier.ErrExpired) {
-		return cmp.Or(r.checkNotOutdated(ctx, id), err)
+		// The records that an old copy of the manifest lacks only seem to have expired, and a repair finds them.
+		return cmp.Or(r.bucket.CheckUpToDate(ctx, id), err)
 	}
 	if errors.Is(err, tier.ErrNotFound) && !hasPosition {
 		// The old cluster may have been lost before it wrote the manifest. Any object shows that it was not.
@@ -150,22 +151,9 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	return err
 }
 
-// checkNotOutdated returns an error if the live manifest is an old copy. The records that it lacks only seem to have
-// expired, and a repair finds them.
-func (r *Restore) checkNotOutdated(ctx context.Context, id kafka.TopicIDPartition) error {
-	live, _, err := r.bucket.Manifest(ctx, id)
-	if err != nil {
-		return err
-	}
-	if err := r.bucket.CheckObjects(ctx, id, live); errors.Is(err, tier.ErrOutdated) {
-		return err
-	}
-	return nil
-}
-
 // readLiveEnd checks the end of a live manifest, for which no point vouches, and sets p.Partial.
 func (r *Restore) readLiveEnd(ctx context.Context, id kafka.TopicIDPartition, m *tier.Manifest, p *RestoredPartition) (err error) {
-	if err := r.bucket.CheckObjects(ctx, id, m); err != nil {
+	if err := r.bucket.CheckUpToDate(ctx, id); err != nil {
 		return err
 	}
 	p.Partial, err = r.bucket.OpenTransactions(ctx, id, m, p.End)

@@ -83,6 +83,23 @@ func (b Bucket) Verify(
 	return v, err
 }
 
+// CheckUpToDate returns ErrCorrupt if a partition's live manifest is an old copy, which lacks later objects.
+func (b Bucket) CheckUpToDate(ctx context.Context, p kafka.TopicIDPartition) error {
+	m, _, err := b.Manifest(ctx, p)
+	if err != nil {
+		return err
+	}
+	listed, err := b.list(ctx, p)
+	if err != nil {
+		return err
+	}
+	problems, err := b.problemsOf(ctx, p, m, listed, nil)
+	if err != nil || len(problems) == 0 {
+		return err
+	}
+	return fmt.Errorf("%w: %s", ErrCorrupt, problems[0])
+}
+
 // problemsOf describes the damage of m, and its being outdated, unless a leader has explained them by changing the
 // manifest since it was read.
 func (b Bucket) problemsOf(
