@@ -30,7 +30,8 @@ deleting. Stop any other copy, and run this command on the cluster that should g
                   has accepted other records stays in conflict.
 
 A topic that is only backed up never continues at the remote end. Save the store's records with
-"stele backup restore TOPIC --as NEW-TOPIC", and then pass --keep local.
+"stele backup restore TOPIC --as NEW-TOPIC", and then pass --keep local. The groups' offsets stay as
+they are with either choice; the earlier restore points still have the store's offsets.
 
 Either choice fences every other cluster from the store for good. It needs ALTER_CONFIGS on the
 cluster.

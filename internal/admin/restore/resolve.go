@@ -74,7 +74,7 @@ func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket,
 	for _, b := range status.Brokers {
 		r.SecondWriter, r.Fenced = cmp.Or(r.SecondWriter, b.SecondWriter), r.Fenced || b.Fenced
 	}
-	topics, err := kadm.NewClient(client).ListTopics(ctx, o.Topics...)
+	topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, o.Topics...)
 	if err = cmp.Or(err, topics.Error()); err != nil {
 		return nil, admin.WrapError("list topics", err)
 	}
@@ -136,13 +136,15 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	if err != nil {
 		return fmt.Errorf("fence the other writers: %w", err)
 	}
-	if r.o.KeepLocal {
-		err := r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
+	err = r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
+		// A coordinator cannot continue a remote log, so its conflict would never end, and no restore point would be complete.
+		if r.o.KeepLocal || kafka.OwnedByCluster(p.Topic) {
 			return r.bucket.KeepLocal(ctx, p.id, r.Incarnation)
-		})
-		if err != nil {
-			return err
 		}
+		return nil
+	})
+	if err != nil {
+		return err
 	}
 	change := extension.StateChange{Incarnation: &r.Incarnation}
 	if r.Fenced {

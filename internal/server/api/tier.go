@@ -60,6 +60,7 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 		}
 		status.Problems = append(status.Problems, extension.TierProblem(p))
 	}
+	_, fenced := a.Tier.SecondWriter()
 	for _, p := range a.Tier.Report(selected) {
 		if p.Error != "" && status.Broker == nil {
 			p.Error = "uploads fail; the details require DESCRIBE on the cluster"
@@ -70,7 +71,8 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 			p.Overdue = points.Overdue && (p.Error != "" || a.Points.IsLate(name))
 		}
 		// A hundred healthy partitions of the coordinators would hide the few topics of a small cluster.
-		isNotable := wanted[p.Topic] || p.Overdue || p.Error != ""
+		// After a second writer any of them may be in conflict, and `stele tier resolve` must find it.
+		isNotable := wanted[p.Topic] || fenced || p.Overdue || p.Error != ""
 		if isNotable || !kafka.OwnedByCluster(p.Topic) {
 			status.Partitions = append(status.Partitions, p)
 		}

@@ -50,7 +50,7 @@ func (c TopicConfig) uploads() bool { return c.Enabled || c.BackupInterval > 0 }
 func (c TopicConfig) inPoints() bool { return c.BackupInterval > 0 || c.OnlyForPoints }
 
 // reported reports whether operators are told about the partition's remote log.
-func (c TopicConfig) reported() bool { return c.uploads() || c.Restore.Active() }
+func (c TopicConfig) reported() bool { return c.uploads() || c.OnlyForPoints || c.Restore.Active() }
 
 // Duty is what a replica does for the remote tier.
 type Duty int8
