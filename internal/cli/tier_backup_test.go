@@ -139,9 +139,11 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	n.expectCommitted("plain", "b c")
 	n.expectCommitted("payments", "committed")
 	n.expectCommitted("scratch", "")
-	// If the cleaner was slow, the backup has the tombstone after the value, and so has the key twice.
-	if out := n.expect("consume table --from earliest --stop-at-end --format %k", 0); strings.Count(out, "gone") == 1 ||
-		!strings.Contains(out, "kept") {
+	// The backup may still have the tombstone, with or without the value. The value precedes the key kept, and the tombstone
+	// follows it.
+	out := n.expect("consume table --from earliest --stop-at-end --format %k", 0)
+	before, after, isKept := strings.Cut(out, "kept")
+	if isBack := strings.Contains(before, "gone") && !strings.Contains(after, "gone"); isBack || !isKept {
 		t.Errorf("want the key kept and not the deleted one, got %s", out)
 	}
 	adm := kadm.NewClient(n.client())
@@ -319,6 +321,15 @@ func TestApplicationsWaitUntilAFailedRestoreIsCompleted(t *testing.T) {
 	n.await("backup restore --yes --all --accept-loss", 0, "incarnation 1")
 	n.expectCommitted("bad", "a c")
 	n.expectOffset("good", 1)
+}
+
+func TestACorruptObjectThatWasGivenUpDoesNotFillItsOwnHole(t *testing.T) {
+	t.Parallel()
+	partly, store, _ := failedRestore(t)
+	partly.Stop()
+	n := startBackedUp(t, store)
+	n.expect("tier repair --yes bad --partition 0 --data", 0, "1-1")
+	n.expect("backup restore --all --dry-run", 1, "bad-0 has a hole")
 }
 
 func TestContinuedRestoreDoesNotUndoLaterChanges(t *testing.T) {

@@ -180,8 +180,9 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	startTiered(t, store, "cluster.id=other").expect("backup restore --yes --all", 1, "needs the same cluster.id")
 	startTiered(t, store, "authorizer.class.name=", "super.users=").expect("backup restore --yes --all", 1, "--without-acls")
 
-	// Clients reach the new cluster too early. The store refuses it, and the old cluster is not disturbed.
+	// Clients are admitted to the new cluster too early. The store refuses it, and the old cluster is not disturbed.
 	n := startTiered(t, store)
+	n.expect("cluster admit-applications --yes", 0)
 	n.expect(createOrders, 0)
 	early := n.send(n.client(), "early")
 	n.commit("early", "orders", 1)
@@ -344,6 +345,7 @@ func TestRepairRejectsANameThatSeveralTopicsHave(t *testing.T) {
 	var first string
 	for i := range 2 { // a cluster that lost its disks creates the topic again
 		n = startTiered(t, store)
+		n.expect("cluster admit-applications --yes", 0)
 		n.expect(createOrders, 0)
 		n.send(n.client(), "a", "b", "c")
 		var manifests []string

@@ -130,25 +130,40 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 	for _, e := range slices.Concat(m.Pages, m.Entries) {
 		p.expiresFrom = min(p.expiresFrom, e.MaxTimestamp)
 	}
+	if r.o.TakesOver() && hasPosition && p.Start < p.End {
+		// The history can serve the point without the live manifest, but the new leader must claim that.
+		live, _, err := r.bucket.Manifest(ctx, id)
+		if err != nil {
+			return err
+		}
+		// After an earlier run, the leader reads the manifest that it has rewound, even if an object has been put back.
+		if isRewound := t.Exists && live.AgreedEpoch != nil && *live.AgreedEpoch >= t.leaderEpoch; isRewound {
+			m = live
+		}
+	}
+	if p.Holes, err = r.givenUp(ctx, id, m); err != nil {
+		return err
+	}
+	p.Exact = exact && len(p.Holes) == 0
+	if hasPosition {
+		return nil
+	}
+	return r.readLiveEnd(ctx, id, m, p)
+}
+
+// givenUp returns the offsets of m that a download skips. It returns ErrCorrupt for an object at which it would stop.
+func (r *Restore) givenUp(ctx context.Context, id kafka.TopicIDPartition, m *tier.Manifest) (ranges []tier.Range, err error) {
 	holes, err := r.bucket.Holes(ctx, id, m)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, hole := range holes {
 		if wasGivenUp := hole.Object == ""; !wasGivenUp {
-			return fmt.Errorf("%w: %s", tier.ErrCorrupt, hole.Error())
+			return nil, fmt.Errorf("%w: %s", tier.ErrCorrupt, hole.Error())
 		}
-		p.Holes = append(p.Holes, tier.Range{From: hole.From, To: hole.To})
+		ranges = append(ranges, tier.Range{From: hole.From, To: hole.To})
 	}
-	p.Exact = exact && len(holes) == 0
-	if !hasPosition {
-		return r.readLiveEnd(ctx, id, m, p)
-	}
-	if r.o.TakesOver() && p.Start < p.End {
-		// The history can serve the point without the live manifest, but the new leader must claim that.
-		_, _, err = r.bucket.Manifest(ctx, id)
-	}
-	return err
+	return ranges, nil
 }
 
 // readLiveEnd checks the end of a live manifest, for which no point vouches, and sets p.Partial.

@@ -139,6 +139,12 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 	if err := m.listSpare(); err != nil {
 		return nil, err
 	}
+	if e.Lost() {
+		// These offsets may have been given up for a corrupt record. That object is spare now, and its trailer is intact.
+		if err := m.dropCorruptSpare(r); err != nil {
+			return nil, err
+		}
+	}
 	var entries []Entry
 	for _, found := range chain(m.substitutesFor(e), r, m.epochs) {
 		if found.Lost() { // no spare object has these offsets
@@ -152,6 +158,24 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 		entries = append(entries, found.Entry)
 	}
 	return append(entries, uploaded...), nil
+}
+
+// dropCorruptSpare reads the records that the spare objects have in r, and removes the objects for which that fails.
+func (m *repairer) dropCorruptSpare(r offsetRange) error {
+	var intact []foundObject
+	for _, o := range m.spare {
+		var err error
+		if o.Start < r.to && r.from < o.End {
+			err = m.bucket.readEntry(m.ctx, m.id, o.Entry, r)
+		}
+		if err == nil {
+			intact = append(intact, o)
+		} else if !damaged(err) {
+			return err
+		}
+	}
+	m.spare = intact
+	return nil
 }
 
 // substitutesFor returns the spare objects that may take the place of e. The history of a compacted log has several
