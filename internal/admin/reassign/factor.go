@@ -84,7 +84,15 @@ func (c *FactorChange) wrapError(err error) error {
 }
 
 func (r *Reassigner) planFactor(ctx context.Context, c *FactorChange) error {
-	l, err := r.Layout(ctx, []string{c.Topic})
+	// A broker that was just killed still looks in sync. A plan that kept its replica and dropped a live replica would not
+	// finish until the broker returns.
+	var l *Layout
+	err := admin.RetryThroughFailover(ctx, r.client, func() (err error) {
+		if l, err = r.Layout(ctx, []string{c.Topic}); err != nil {
+			return err
+		}
+		return l.checkResponded()
+	})
 	if err != nil {
 		return err
 	}

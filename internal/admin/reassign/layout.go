@@ -25,6 +25,8 @@ type Layout struct {
 	brokers    map[int32]brokerLayout // running brokers
 	partitions map[kafka.TopicPartition]partitionLayout
 	moving     map[kafka.TopicPartition]Move // the reassignments in progress, of all topics
+	// responded has the brokers that have responded when their sizes were read.
+	responded map[int32]bool
 }
 
 type brokerLayout struct {
@@ -75,6 +77,17 @@ func (r *Reassigner) Layout(ctx context.Context, topics []string) (*Layout, erro
 	return l, nil
 }
 
+// checkResponded returns a retriable error if a broker of the metadata has not responded.
+func (l *Layout) checkResponded() error {
+	for id := range l.brokers {
+		if !l.responded[id] {
+			return fmt.Errorf("broker %d does not respond (%w); start it, or run this again once it is listed as down", id,
+				admin.ErrorName{Err: kerr.BrokerNotAvailable})
+		}
+	}
+	return nil
+}
+
 // readModes closes the brokers that are in maintenance, draining or demoted, as the balancer does. A broker in maintenance
 // can be stopped at any moment. Apache Kafka has no such states, and fails the request.
 func (l *Layout) readModes(ctx context.Context, client *kgo.Client) {
@@ -110,9 +123,11 @@ func (l *Layout) readPauses(ctx context.Context, client *kgo.Client) {
 func (l *Layout) readSizes(ctx context.Context, client *kgo.Client) {
 	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
 	defer cancel()
+	l.responded = map[int32]bool{}
 	for _, shard := range client.RequestSharded(ctx, kmsg.NewPtrDescribeLogDirsRequest()) {
 		id := shard.Meta.NodeID
 		broker, running := l.brokers[id]
+		l.responded[id] = shard.Err == nil
 		resp, ok := shard.Resp.(*kmsg.DescribeLogDirsResponse)
 		if shard.Err != nil || !ok || !running || resp.ErrorCode != 0 {
 			continue

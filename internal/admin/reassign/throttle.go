@@ -153,10 +153,24 @@ func (r *Reassigner) setRates(
 			brokers = append(brokers, id)
 		}
 	}
-	if len(brokers) == 0 {
-		return nil // an empty list would change the cluster-wide default
-	}
-	return throttleChanged(r.adm.AlterBrokerConfigs(ctx, changes, brokers...))
+	return r.alterRunningBrokers(ctx, brokers, changes)
+}
+
+// alterRunningBrokers changes the settings of those brokers that are still running. A broker's settings can be changed only
+// through that broker, and a killed broker stays in the metadata until the controller fences it.
+func (r *Reassigner) alterRunningBrokers(ctx context.Context, brokers []int32, changes []kadm.AlterConfig) error {
+	return admin.RetryThroughFailover(ctx, r.client, func() error {
+		cluster, err := r.adm.BrokerMetadata(ctx)
+		if err != nil {
+			return admin.WrapError("change the throttle", err)
+		}
+		stopped := except(brokers, cluster.Brokers.NodeIDs()...)
+		running := except(brokers, stopped...)
+		if len(running) == 0 {
+			return nil // an empty list would change the cluster-wide default
+		}
+		return throttleChanged(r.adm.AlterBrokerConfigs(ctx, changes, running...))
+	})
 }
 
 // markReplicas updates the topics' throttled replica lists so that, of the plan's moves, exactly those in throttled are
@@ -230,8 +244,7 @@ func (r *Reassigner) ChangeRate(ctx context.Context, l *Layout, rate Rate, confi
 	}
 	if rate == 0 { // also remove rates left by earlier plans
 		none := []kadm.AlterConfig{settingTo(leaderRateSetting, ""), settingTo(followerRateSetting, "")}
-		if err := throttleChanged(r.adm.AlterBrokerConfigs(ctx, none,
-			slices.Collect(maps.Keys(l.brokers))...)); err != nil {
+		if err := r.alterRunningBrokers(ctx, slices.Collect(maps.Keys(l.brokers)), none); err != nil {
 			return nil, err
 		}
 	}
