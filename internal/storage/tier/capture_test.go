@@ -214,8 +214,8 @@ func TestPointsAloneDriveTheUploadsAndAnIdlePointCostsNoRequest(t *testing.T) {
 			a.takePoint()
 		}
 		a.takePoint()
-		if objects, manifests, reads := a.Count("put", ""), a.Count("putIf", "manifest"), a.Count("get", "manifest"); objects != 5 ||
-			manifests != 5 || reads != 0 {
+		objects, manifests, reads := a.Count("put", ""), a.Count("putIf", "manifest"), a.Count("get", "manifest")
+		if objects != 5 || manifests != 5 || reads != 0 {
 			t.Errorf("got %d objects, %d manifest writes and %d reads, want 5, 5 and 0", objects, manifests, reads)
 		}
 	})

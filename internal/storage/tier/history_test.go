@@ -193,6 +193,11 @@ func TestDamagedObjectIsUploadedAgainForAllPoints(t *testing.T) {
 				if got := problemsInStore(a.Cluster); got != "" {
 					t.Errorf("got the problems %q, want none", got)
 				}
+
+				// The history still has the corrupt object, which must not pass for a copy of its replacement.
+				a.StoreDown() // for the broker
+				a.RemoveObject(a.Manifest().Entries[0].Object)
+				a.ExpectRepair(tier.Range{From: 10, To: 20})
 			})
 		})
 	}

@@ -169,9 +169,10 @@ func (s manifestSearch) isSuspect(m *Manifest, e Entry) bool {
 // replaceDamaged replaces the damaged entries of m with other objects that have their records. A saved manifest still
 // names a lost object after the leader has uploaded those records again.
 func (s manifestSearch) replaceDamaged(m *Manifest) error {
-	withPending := m.next()
-	withPending.Pending = slices.Clone(s.live.Pending)
-	search := &repairer{ctx: s.ctx, bucket: s.bucket, id: s.id, next: withPending, epochs: m.remote().Epochs}
+	current := m.next()
+	current.Pending = slices.Clone(s.live.Pending)
+	current.Abandoned = s.live.Abandoned
+	search := &repairer{ctx: s.ctx, bucket: s.bucket, id: s.id, next: current, epochs: m.remote().Epochs}
 	var entries []Entry
 	for _, e := range m.Entries {
 		var err error

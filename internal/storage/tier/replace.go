@@ -139,8 +139,9 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 	if err := m.listSpare(); err != nil {
 		return nil, err
 	}
-	if e.Lost() {
-		// These offsets may have been given up for a corrupt record. That object is spare now, and its trailer is intact.
+	if e.Lost() || len(m.next.Abandoned) > 0 {
+		// An object with these offsets may have been given up or replaced because of a corrupt record. That object is spare
+		// now, and its trailer is intact.
 		if err := m.dropCorruptSpare(r); err != nil {
 			return nil, err
 		}
