@@ -118,10 +118,14 @@ func tierRole(role *partitionstate.Role) tier.Role {
 	case partitionstate.RoleElected:
 		duty = tier.Elected
 	}
-	return tier.Role{
+	view := tier.Role{
 		Duty: duty, LeaderEpoch: role.LeaderEpoch, Unclean: role.Unclean,
 		Mirror: role.Mirror != partitionstate.Writable, Rewinds: role.Rewinds,
 	}
+	if view.Mirror && duty == tier.Leading {
+		view.MirrorStart = role.EpochStart
+	}
+	return view
 }
 
 // tierReplica implements tier.Replica.

@@ -28,8 +28,6 @@ const (
 type backupState struct {
 	// currentAt is when the store was last seen to have the whole log, or zero.
 	currentAt time.Time
-	// firstEnd is the log end offset that this leader saw first, or nil.
-	firstEnd *int64
 	// last is the latest upload, whose producer state saves the next one from replaying the whole active segment.
 	last *log.Sealed
 	// leftObjects is set from the start of a rewrite until the next audit. One that fails leaves a large part of the log

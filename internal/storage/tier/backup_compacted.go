@@ -37,12 +37,7 @@ func (w *worker) copiesCompacted(v *log.View) bool {
 // mayEndCopy reports whether a compacted copy may end at the high watermark of v. That of a new leader may be within the
 // compacted records, or below the end of the copy.
 func (w *worker) mayEndCopy(v *log.View) bool {
-	if w.backup.firstEnd == nil {
-		w.backup.firstEnd = new(v.EndOffset)
-	}
-	// The log of a mirror has the leader epochs of its source, which do not show where this leadership began.
-	mirrorIsBehind := w.role.Mirror && v.HighWatermark < *w.backup.firstEnd
-	return settled(v) && !mirrorIsBehind && v.HighWatermark >= w.owned.End()
+	return settled(w.role, v) && v.HighWatermark >= w.owned.End()
 }
 
 // copyCompacted brings the copy of a log that may be compacted up to the high watermark of v.

@@ -90,7 +90,7 @@ func (c *Capture) takeView() error {
 		return errNotBackedUp
 	case c.role.Duty != Leading || p.removed.Load():
 		return ErrRoleChanged
-	case !settled(c.view):
+	case !settled(c.role, c.view):
 		return ErrUnsettled
 	}
 	start, end := c.view.LogStartOffset, c.view.HighWatermark
@@ -108,7 +108,10 @@ func (c *Capture) takeView() error {
 }
 
 // settled reports whether the high watermark of a leader covers all records of the earlier leaders (KIP-207).
-func settled(v *log.View) bool {
+func settled(role Role, v *log.View) bool {
+	if role.Mirror {
+		return v.HighWatermark >= role.MirrorStart
+	}
 	latest, known := v.Epochs.Latest()
 	return !known || v.HighWatermark >= latest.StartOffset
 }

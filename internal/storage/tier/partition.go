@@ -71,6 +71,9 @@ type Role struct {
 	Unclean bool
 	// Mirror is set if all records, and so all transaction markers, come from another cluster.
 	Mirror bool
+	// MirrorStart is the log end offset at which the leader of a mirror took over. Its log cannot tell, because it has only
+	// the leader epochs of the source.
+	MirrorStart int64
 	// Rewinds counts how often the replica has truncated its own log as the leader of a mirror.
 	Rewinds int
 }

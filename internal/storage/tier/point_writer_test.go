@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 	"testing"
+
+	"github.com/stelelog/stele/internal/storage/log"
 )
 
 func TestPointExpiresUnlessSomethingNeedsIt(t *testing.T) {
@@ -52,5 +54,12 @@ func TestThinningKeepsRecentAndNamedPointsAndLeavesNoTimeUncovered(t *testing.T)
 		if gap := next.Time - kept[i].Time; gap > 8 || gap != kept[i].IntervalMs {
 			t.Fatalf("%+v is followed by a gap of %d, want a small gap that its interval covers", kept[i], gap)
 		}
+	}
+}
+
+func TestNewLeaderOfAMirrorIsCapturedOnlyOnceItsRecordsAreCommitted(t *testing.T) {
+	role := Role{Duty: Leading, Mirror: true, MirrorStart: 10}
+	if settled(role, &log.View{HighWatermark: 9}) || !settled(role, &log.View{HighWatermark: 10}) {
+		t.Error("want a leader that took over at offset 10 to be settled from the high watermark 10 on")
 	}
 }
