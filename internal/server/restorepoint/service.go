@@ -48,6 +48,8 @@ type Service struct {
 	request       *request // nil unless a request awaits its answer
 	recoveryPoint int64    // as in Status
 	obstacle      string   // as in Status
+	// recoveryPointAt is the time of the recovery point, and heldAt that of the latest hold, by this broker's monotonic clock.
+	recoveryPointAt, heldAt time.Time
 	// expectedSince is when this broker began to expect complete points. It is zero while nothing is backed up.
 	expectedSince time.Time
 }
@@ -101,9 +103,7 @@ func (s *Service) interval() time.Duration {
 func (s *Service) Step(ctx context.Context, step extension.PointStep) (extension.PointStepResult, error) {
 	result, err := s.participant.step(ctx, step)
 	if err == nil && !s.isTaker() {
-		s.mu.Lock()
-		s.recoveryPoint = step.RecoveryPoint
-		s.mu.Unlock()
+		s.noteStep(step)
 	}
 	return result, err
 }

@@ -24,7 +24,8 @@ import (
 
 const interval = 20 * time.Second
 
-// cluster has two brokers. Broker 1 takes the points and leads t. Broker 2 has the only replica of u.
+// cluster has two brokers. Broker 1 takes the points and leads t. Broker 2 has the only replica of u, and its clock is
+// a minute ahead.
 type cluster struct {
 	*tiertest.Cluster
 	services [3]*Service // by broker ID
@@ -52,7 +53,8 @@ func run(t *testing.T, test func(*testing.T, *cluster)) {
 		for id := int32(1); id <= 2; id++ {
 			c.services[id] = New(Options{
 				BrokerID: id, Replicas: c.Broker(id).Replicas, Tier: c.Broker(id).Tier, Image: c.image.Load,
-				CurrentImage: c.currentImage, Send: c.send, IntervalWithoutBackup: interval, Now: time.Now,
+				CurrentImage: c.currentImage, Send: c.send, IntervalWithoutBackup: interval,
+				Now:    func() time.Time { return time.Now().Add(time.Duration(id-1) * time.Minute) },
 				Logger: slog.New(slog.NewTextHandler(c.Broker(id).Logs, nil)),
 			})
 		}

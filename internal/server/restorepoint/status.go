@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -33,7 +34,7 @@ func (s *Service) Status() Status {
 	expectedFor := time.Since(s.expectedSince)
 	status.Age = expectedFor
 	if s.recoveryPoint >= 0 {
-		status.Age = max(0, s.o.Now().Sub(time.UnixMilli(s.recoveryPoint)))
+		status.Age = time.Since(s.recoveryPointAt)
 	}
 	// A cluster that was stopped for a day has an old recovery point, but has had no time for a new point.
 	status.Overdue = min(status.Age, expectedFor) > s.interval()
@@ -43,6 +44,30 @@ func (s *Service) Status() Status {
 // IsLate reports whether the points have been waiting for the upload of a partition for longer than they allow for.
 func (s *Service) IsLate(partition kafka.TopicPartition) bool {
 	return s.participant.awaitedFor(partition) > uploadTime(s.interval())
+}
+
+// noteStep takes over the recovery point that the taker has sent.
+func (s *Service) noteStep(step extension.PointStep) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if step.Action == extension.HoldPoint {
+		s.heldAt = time.Now()
+	}
+	changed := s.setRecoveryPointLocked(step.RecoveryPoint)
+	if changed && step.Action == extension.FinishPoint {
+		// The new point is from this attempt. Judged by its timestamp, it would always be overdue on a broker whose clock is
+		// ahead of the taker's clock.
+		s.recoveryPointAt = s.heldAt
+	}
+}
+
+func (s *Service) setRecoveryPointLocked(recoveryPoint int64) (changed bool) {
+	if recoveryPoint == s.recoveryPoint {
+		return false
+	}
+	age := max(0, s.o.Now().Sub(time.UnixMilli(recoveryPoint)))
+	s.recoveryPoint, s.recoveryPointAt = recoveryPoint, time.Now().Add(-age)
+	return true
 }
 
 func (s *Service) setObstacle(obstacle string) {

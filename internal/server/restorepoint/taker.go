@@ -214,5 +214,5 @@ func (t *taker) noteStoredPoints() {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.recoveryPoint = recoveryPoint
+	t.setRecoveryPointLocked(recoveryPoint)
 }
