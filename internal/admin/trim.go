@@ -16,7 +16,7 @@ import (
 )
 
 // TrimIsFinal tells a user what becomes of trimmed records.
-const TrimIsFinal = "This cannot be undone: trimmed records have no grace period, and also leave the backup."
+const TrimIsFinal = "This cannot be undone without a backup: trimmed records have no grace period."
 
 // Trim is the deletion of the oldest records of a topic (KIP-107). Its counts are of offsets, which exceed the records
 // if the topic has transaction markers or has been compacted.

@@ -38,6 +38,11 @@ func (d DeletedTopics) UnsupportedBroker() error {
 	return nil
 }
 
+// CheckAllAsked returns an error if a broker is down or has not said what it keeps. That broker may have further copies.
+func (d DeletedTopics) CheckAllAsked(ctx context.Context, client *kgo.Client) error {
+	return errors.Join(errors.Join(d.Missing...), checkNoneFenced(ctx, client))
+}
+
 // DeletedTopic is a topic within its grace period, and what the running brokers keep of it.
 type DeletedTopic struct {
 	Topic      string     `json:"topic"`

@@ -3,6 +3,7 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -37,23 +38,33 @@ type InterimTopic struct {
 	KeptAs string `json:"keptAs,omitempty"`
 	// Unrestored has the partitions that cannot be read in full under the new name.
 	Unrestored []UnrestoredPartition `json:"unrestoredPartitions,omitempty"`
+	// WithAbortedTransactions has the partitions in which the renaming has aborted an open transaction.
+	WithAbortedTransactions []int32 `json:"partitionsWithAbortedTransactions,omitempty"`
 	// StaleGroups have members that did not give up the topic's partitions. Those members apply their positions in the
 	// interim topic to the undeleted topic, and so repeat or skip records.
 	StaleGroups []string `json:"staleGroups,omitempty"`
 }
 
-// Check returns an error if consumers may get wrong records, or if the kept records cannot be read. i may be nil.
+// Check returns an error if applications may get wrong results, or if the kept records cannot be read. i may be nil.
 func (i *InterimTopic) Check() error {
-	switch {
-	case i == nil:
+	if i == nil {
 		return nil
-	case len(i.StaleGroups) > 0:
-		return fmt.Errorf("the consumers of %s have not noticed the change within %v, and may repeat or skip records; restart "+
-			"them, and check their offsets with `stele group explain`", strings.Join(i.StaleGroups, ", "), releaseTimeout)
-	case len(i.Unrestored) > 0:
-		return fmt.Errorf("topic %s cannot be read in full yet; `stele topic describe %[1]s` says why", i.KeptAs)
 	}
-	return nil
+	var errs []error
+	if len(i.StaleGroups) > 0 {
+		errs = append(errs, fmt.Errorf("the consumers of %s have not noticed the change within %v, and may repeat or skip "+
+			"records; restart them, and check their offsets with `stele group explain`",
+			strings.Join(i.StaleGroups, ", "), releaseTimeout))
+	}
+	if len(i.WithAbortedTransactions) > 0 {
+		errs = append(errs, fmt.Errorf("open transactions were aborted in %s, although their producers may have committed "+
+			"them; `stele events --kind transaction` has their offsets, and `stele consume %[1]s --isolation read_uncommitted` "+
+			"their records", i.KeptAs))
+	}
+	if len(i.Unrestored) > 0 {
+		errs = append(errs, fmt.Errorf("topic %s cannot be read in full yet; `stele topic describe %[1]s` says why", i.KeptAs))
+	}
+	return errors.Join(errs...)
 }
 
 // UndeleteInPlace is Undelete, also for a topic whose name has been taken. The topic that has the name is renamed, or
@@ -188,6 +199,7 @@ func (i *InterimTopic) keep(ctx context.Context, client *kgo.Client, name, newNa
 		return err
 	}
 	i.KeptAs = newName
+	i.WithAbortedTransactions = t.WithOpenTransactions
 	t.Topic = newName
 	i.Unrestored = AwaitUndeleted(ctx, client, t, RequestTimeout)
 	return nil

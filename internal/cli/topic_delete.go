@@ -207,10 +207,11 @@ func newTopicUndelete(e *env) *cobra.Command {
 Transactions that were open in it at the deletion are aborted in this topic.
 
 If a client has created the topic again, the records that were written since then are kept in a topic
-named TOPIC-interim-XXXXXX. Applications can keep running; they wait for a few seconds. This also
-needs DELETE and READ on the topic, and CREATE on that name.
+named TOPIC-interim-XXXXXX. Applications can keep running; they wait for a few seconds. Only
+transactional producers must be stopped first. This also needs DELETE and READ on the topic, and
+CREATE on that name.
 
-If no running broker has all records of some partition, the command restores the topic from the
+If the brokers have given up the records of some partition, the command restores the topic from the
 backup, with a new id; that needs access to the bucket. Without a backup it changes nothing.
 --partial undeletes the other partitions instead. A partition without records then has no leader
 until a broker with them returns, or until stele partition elect --unclean gives them up.
@@ -229,7 +230,7 @@ the topic.`,
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				err := e.undelete(ctx, client, args[0], &o)
 				if _, lacksCopy := errors.AsType[noLocalCopyError](err); lacksCopy && hasBackup(ctx, client) {
-					return e.undeleteFromBackup(cmd, args[0], o, err)
+					return e.undeleteFromBackup(cmd, client, args[0], o, err)
 				}
 				return err
 			})
@@ -377,7 +378,7 @@ func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name string,
 	if dryRun {
 		var changes []string
 		for _, t := range list.Topics {
-			changes = append(changes, fmt.Sprintf("purge %s of the topic %s with the id %s, which was deleted %s",
+			changes = append(changes, fmt.Sprintf("purge %s of the topic %s with the id %s, which was deleted %s, and any backup of it",
 				humanize.Bytes(t.Bytes), name, t.TopicID, age(t.DeletedAt)))
 		}
 		return e.showPreview(changes...)

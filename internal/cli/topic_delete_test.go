@@ -1,11 +1,14 @@
 package cli
 
 import (
+	"fmt"
 	"io"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/test/harness"
 )
@@ -142,4 +145,22 @@ func TestUndeleteFallsBackToTheBackup(t *testing.T) {
 	n.await("topic undelete orders", 0, "the backup is used")
 	n.expectCommitted("orders", "a b")
 	n.expectOffsets("billing", 1)
+
+	// The name is taken now, and the advice must work as printed.
+	_, rejection := n.try("topic undelete orders", 0)
+	advice := regexp.MustCompile(`backup restore \S+ \S+ --replace`).FindString(fmt.Sprint(rejection))
+	n.expect(advice+" --yes", 0, "Restored")
+	n.expectCommitted("orders", "a b")
+}
+
+func TestUndeleteReportsATransactionThatItAbortsInTheInterimTopic(t *testing.T) {
+	t.Parallel()
+	n := startTiered(t, t.TempDir())
+	n.expect("topic create orders", 0)
+	n.expect("topic delete --yes orders", 0)
+	n.expect("topic create orders", 0)
+	biller := n.client(kgo.TransactionalID("biller"))
+	n.must(biller.BeginTransaction())
+	n.put(biller, "orders", "open=1")
+	n.expect("topic undelete orders", 1, "is back", "open transactions were aborted in orders-interim-")
 }

@@ -42,16 +42,32 @@ func (e *env) backUpBeforeDeletion(ctx context.Context, client *kgo.Client) {
 
 // undeleteFromBackup restores a deleted topic from the last restore point that has the topic. whyNotLocal says why the
 // brokers' disks cannot serve.
-func (e *env) undeleteFromBackup(cmd *cobra.Command, name string, o undeleteOptions, whyNotLocal error) error {
+func (e *env) undeleteFromBackup(
+	cmd *cobra.Command, client *kgo.Client, name string, o undeleteOptions, whyNotLocal error,
+) error {
 	deleted, err := e.findDeletedInBackup(cmd, name, o.id)
 	if err != nil {
 		return fmt.Errorf("%w; the backup cannot stand in: %w", whyNotLocal, err)
 	}
-	fmt.Fprintf(e.err, "The running brokers do not have all records of %s, so the backup is used. Records that were written "+
+	command := fmt.Sprintf("stele backup restore %s --topic-id=%s", name, deleted.ID)
+	local, err := admin.ListDeletedTopics(cmd.Context(), client, name)
+	if err != nil {
+		return err
+	}
+	// A broker that is only restarting has the records up to the deletion, and the backup may lack the last minutes.
+	if down := local.CheckAllAsked(cmd.Context(), client); down != nil && len(local.Topics) > 0 {
+		return fmt.Errorf("%w; if a broker is lost for good, `%s` uses the backup", whyNotLocal, command)
+	}
+	// The topic with the name may be the result of an earlier run, so only the operator can decide to replace it.
+	if _, err := admin.DescribeTopicState(cmd.Context(), client, name); err == nil && o.newName == "" {
+		return fmt.Errorf("only the backup has the deleted topic %s, and another topic has its name; stop its consumers and "+
+			"run `%s --replace`, which keeps the other topic recoverable, or pass --as NEW-NAME", name, command)
+	}
+	fmt.Fprintf(e.err, "The brokers do not have all records of %s, so the backup is used. Records that were written "+
 		"after its last restore point are missing.\n", name)
 	c := &restoreCommand{env: e, options: restore.Options{Topics: []string{name}, TopicID: deleted.ID, As: o.newName}}
 	if err := c.run(cmd, nil); err != nil {
-		return fmt.Errorf("`stele backup restore %s --topic-id=%s` has failed: %w", name, deleted.ID, err)
+		return fmt.Errorf("`%s` has failed: %w", command, err)
 	}
 	return nil
 }
