@@ -260,6 +260,7 @@ func (r *Restore) offerDeletedTopics(ctx context.Context) error {
 		advice = "to go back to before the deletion, pass " + offer(point)
 	}
 	slices.Sort(names)
+	names = slices.Compact(names)
 	text := fmt.Sprintf("the latest restore point is from after the deletion of %s; %s", someNames(names), advice)
 	if len(r.Topics) == 0 {
 		return errors.New(text)

@@ -150,3 +150,20 @@ func TestPointWhoseResponseWasLostIsReportedAndThenIndexed(t *testing.T) {
 		}
 	})
 }
+
+func TestClusterThatAwaitsItsRestorePurgesNoDeletedTopic(t *testing.T) {
+	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
+		c.Replay(metadata.ClusterState{Restoring: true}.Record())
+		deleted := tier.TopicDefinition{ID: tiertest.TopicID("old"), Name: "old"}
+		c.Must(c.Bucket.MarkDeleted(t.Context(), deleted, 0, time.Now()))
+		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		if len(c.Objects(c.Bucket.ClusterKey("deleted/"))) != 1 {
+			t.Error("the topic was purged, want it kept until the restore has finished")
+		}
+		c.Replay(metadata.ClusterState{ApplicationsAdmitted: true}.Record())
+		tiertest.Settle(5 * time.Second)
+		if left := c.Objects(c.Bucket.ClusterKey("deleted/")); len(left) > 0 {
+			t.Errorf("the store still has %v after the restore, want the topic purged", left)
+		}
+	})
+}

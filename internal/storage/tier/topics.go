@@ -199,6 +199,10 @@ func (m *Manager) purgeDeleted(queued map[kafka.UUID]bool) (wait time.Duration, 
 		// The metadata may be out of date, and it decides whether a marked topic exists.
 		return 0, errInactive
 	}
+	if m.WhyApplicationsWait(m.image.Load()) != "" {
+		// The markers are those of the lost cluster, and the operator may be about to restore a topic that it has deleted.
+		return 0, errInactive
+	}
 	for id := range queued {
 		if err := m.markDeleted(ctx, id); err != nil {
 			return 0, err
