@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -166,7 +167,7 @@ func (e *env) showPoints(points []tier.PointInfo) error {
 		return nil
 	}
 	e.printLine("The store has %s, from %s to %s.", humanize.Plural(len(points), "restore point"),
-		humanize.Timestamp(points[0].Time), humanize.Timestamp(points[len(points)-1].UnchangedUntil))
+		restore.Instant(points[0].Time), restore.Instant(points[len(points)-1].UnchangedUntil))
 	const newest = 5
 	t := table{header: []string{"ID", "TIME", "UNCHANGED UNTIL", "NAME", "TOPICS", "STATE"}}
 	hasComplete := false
@@ -179,9 +180,9 @@ func (e *env) showPoints(points []tier.PointInfo) error {
 		}
 		unchanged := "-"
 		if point.UnchangedUntil > point.Time {
-			unchanged = humanize.Timestamp(point.UnchangedUntil)
+			unchanged = restore.Instant(point.UnchangedUntil)
 		}
-		t.add(point.ID, humanize.Timestamp(point.Time), unchanged, humanize.Text(point.Name), point.Topics, pointState(point))
+		t.add(point.ID, restore.Instant(point.Time), unchanged, humanize.Text(point.Name), point.Topics, pointState(point))
 	}
 	err := e.show(nil, t)
 	if omitted := len(points) - len(t.rows); omitted > 0 {

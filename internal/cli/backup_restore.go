@@ -63,6 +63,7 @@ func newBackupRestore(e *env) *cobra.Command {
 	flags.BoolVar(&c.all, "all", false, "restore all topics and groups")
 	flags.StringVar(&c.until, "until", "", "a time in RFC 3339, an age such as 2h, or a restore point (default: the latest)")
 	flags.BoolVar(&o.Replace, "replace", false, "replace the running cluster's topics, which stay recoverable")
+	flags.BoolVar(&o.WithoutUndo, "without-undo", false, "with --replace: take no restore point first")
 	flags.StringArrayVar(&o.Groups, "group", nil, "a group to take back in all of its topics; may be repeated")
 	flags.StringVar(&o.As, "as", "", "restore the topic under this name; without --until, with all that the store has")
 	flags.StringVar(&o.Suffix, "suffix", "", "restore each topic under its name with this ending")

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"os"
 	"regexp"
@@ -26,6 +27,10 @@ import (
 const hourly = "remote.log.backup.interval.ms=3600000"
 
 func timeNow() string { return restore.Instant(time.Now().UnixMilli()) }
+
+func bucketIn(store string) tier.Bucket {
+	return tier.Bucket{Store: tier.NewDirectory(vfs.OS(), store), ClusterID: "tiered"}
+}
 
 // printed returns the part of out that the only group of pattern matches.
 func (n *tieredNode) printed(out, pattern string) string {
@@ -80,7 +85,7 @@ func TestRecordsThatAWrongRetentionHasDeletedAreRestored(t *testing.T) {
 	})
 	n.awaitBackup()
 
-	n.expect("backup restore orders --as late --dry-run", 0, "pass an earlier time with --until")
+	n.expect("backup restore orders --as late", 1, "all had been deleted by then", "for the last records, pass --until")
 	n.expect("backup restore orders --as before --until "+point, 0)
 	n.expectCommitted("before", "a")
 	n.expect("backup restore orders --replace --yes --until "+point, 0, "retention.ms=604800 would delete restored records")
@@ -151,7 +156,8 @@ func TestAClusterIsRestoredToAnEarlierAndThenToALaterPoint(t *testing.T) {
 
 func TestADeploymentIsUndoneInPlaceAndSoIsThatRestore(t *testing.T) {
 	t.Parallel()
-	n := startBackedUp(t, t.TempDir(), hourly)
+	store := t.TempDir()
+	n := startBackedUp(t, store, hourly)
 	bank, point := n.bankWithPoint()
 	n.commit("auditor", "ledger", 3)
 	command := "backup restore ledger --replace --until " + point
@@ -162,6 +168,20 @@ func TestADeploymentIsUndoneInPlaceAndSoIsThatRestore(t *testing.T) {
 	n.expect(command+" --yes --group reader", 1, "have members: reader")
 	bank.Close()
 
+	// The first attempt ends after it has rewound the group. The undo must not return to that state.
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	o := restore.Options{Topics: []string{"ledger"}, Groups: []string{"reader"}, Replace: true, Point: point}
+	o.Progress = func(step string, _, _ int) {
+		if step == "committing offsets" {
+			interrupt()
+		}
+	}
+	attempt, err := restore.Plan(ctx, n.client(), bucketIn(store), o)
+	n.must(err)
+	if attempt.Run(ctx) == nil {
+		t.Fatal("the first attempt has finished, want it interrupted")
+	}
 	out := n.expect(command+" --yes --group reader", 0)
 	n.expectCommitted("ledger", "a")
 	n.expectOffset("transfers", 1)
@@ -277,7 +297,7 @@ func TestThePreviewNamesAUserAndAnACLThatWereAddedInTheStore(t *testing.T) {
 	id := old.awaitBackup()
 	old.Stop()
 
-	bucket := tier.Bucket{Store: tier.NewDirectory(vfs.OS(), store), ClusterID: "tiered"}
+	bucket := bucketIn(store)
 	var point tier.Point
 	version, err := bucket.Read(t.Context(), bucket.ClusterKey("points/"+id), &point)
 	old.must(err)

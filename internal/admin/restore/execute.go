@@ -25,8 +25,6 @@ const (
 	partitionBatch = 5000
 	// leaderWait is how long a restore waits without any progress.
 	leaderWait = time.Minute
-	// undoPointWait is how long it waits for a restore point of the present topics.
-	undoPointWait = 2 * time.Minute
 )
 
 // Run performs the restore, and returns nil only after it has checked the partitions' ends and the groups' offsets. No
@@ -75,24 +73,6 @@ func (r *Restore) fence(ctx context.Context) (err error) {
 		change.Incarnation = &r.Incarnation
 	}
 	return admin.ChangeState(ctx, r.client, "begin the restore", change)
-}
-
-// takeUndoPoint saves the topics that the restore replaces, and the offsets of their groups.
-func (r *Restore) takeUndoPoint(ctx context.Context) (err error) {
-	if !slices.ContainsFunc(r.Topics, func(t *RestoredTopic) bool { return t.Replaces != kafka.ZeroUUID }) {
-		return nil
-	}
-	// The random ID of a copy keeps the names of several restores apart.
-	name := fmt.Sprintf("before-restore-%x", r.Topics[0].ID[:4])
-	limited, cancel := context.WithTimeout(ctx, undoPointWait)
-	defer cancel()
-	r.UndoPoint, err = admin.CreateRestorePoint(limited, r.client, name)
-	if err != nil {
-		return fmt.Errorf("nothing was changed, because the present topics could not be saved: %w; if that lasts, delete "+
-			"them, and run the command again", err)
-	}
-	// The upload may have taken long enough for a service manager to start an application again.
-	return r.checkStopped(ctx)
 }
 
 func (r *Restore) createTopics(ctx context.Context) error {

@@ -178,26 +178,90 @@ func (r *Restore) readLiveEnd(ctx context.Context, id kafka.TopicIDPartition, m 
 // noteLosses reports how a topic with records differs from what its operator may expect.
 func (r *Restore) noteLosses(t *RestoredTopic) {
 	r.Exact = r.Exact && t.exact()
-	var kept, deleted int64
 	for _, p := range t.Partitions {
-		kept += p.End - p.Start
-		deleted += p.Start
 		for _, hole := range p.Holes {
-			r.Losses = append(r.Losses, fmt.Sprintf("%s-%d has a hole: the backup lacks %s", t.Source, p.Partition,
-				humanize.Offsets(hole.From, hole.To-1)))
+			r.noteLoss("%s-%d has a hole: the backup lacks %s", t.Source, p.Partition, humanize.Offsets(hole.From, hole.To-1))
 		}
 		if slices.ContainsFunc(p.Partial, func(open tier.OpenTransaction) bool { return open.Committed }) {
 			r.warn("%s-%d: a committed transaction may lack its records from offset %d on", t.Topic, p.Partition, p.End)
 		}
 		if p.neverUploaded {
-			r.Losses = append(r.Losses, fmt.Sprintf("%s-%d has no manifest, so any records that it had are missing",
-				t.Source, p.Partition))
+			r.noteLoss("%s-%d has no manifest, so any records that it had are missing", t.Source, p.Partition)
 		}
 	}
-	if kept == 0 && deleted > 0 && len(r.o.Topics) > 0 {
-		r.warn("topic %s is empty in %s, because its records had been deleted; pass an earlier time with --until", t.Source,
-			r.sourceName())
+	r.noteLacking(t.definition)
+}
+
+// noteLacking makes it a loss if an incomplete point lacks partitions of a topic. Without backup, no instant was promised.
+func (r *Restore) noteLacking(d tier.TopicDefinition) {
+	if r.Point.WithoutBackup {
+		return
 	}
+	var shifted, absent []string
+	for partition := range d.Partitions {
+		if !r.lacks[kafka.TopicIDPartition{TopicID: d.ID, Partition: partition}] {
+			continue
+		}
+		name := kafka.TopicPartition{Topic: d.Name, Partition: partition}.String()
+		if _, hasPosition := r.point.Positions[d.ID][partition]; hasPosition {
+			shifted = append(shifted, name)
+		} else {
+			absent = append(absent, name)
+		}
+	}
+	if len(shifted) > 0 {
+		r.noteLoss("the restore point is incomplete: it has %s as of another time", someNames(shifted))
+	}
+	if len(absent) > 0 {
+		r.noteLoss("the restore point is incomplete: it lacks %s, for which the restore takes what the store has now, "+
+			"with any later writes and deletions", someNames(absent))
+	}
+}
+
+// checkNotEmptied makes it a loss if all records of the named topics had been deleted. The operator then probably wants
+// those records, and has chosen too late a time.
+func (r *Restore) checkNotEmptied(ctx context.Context) error {
+	var kept, deleted int64
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			kept += p.End - p.Start
+			deleted += p.Start
+		}
+	}
+	if len(r.o.Topics) == 0 || kept > 0 || deleted == 0 {
+		return nil
+	}
+	advice := listAdvice
+	// Log start offsets only rise, so a binary search finds the last point before they had reached these.
+	for low, high := 0, len(r.points); low < high; {
+		middle := (low + high) / 2
+		point, err := r.bucket.Point(ctx, r.points[middle].ID)
+		if err != nil {
+			break // the search only serves the advice
+		}
+		keptThen, deletedThen := r.countOffsets(point)
+		if deletedThen >= deleted {
+			high = middle
+			continue
+		}
+		low = middle + 1
+		if keptThen > 0 {
+			advice = "for the last records, pass " + offer(point.PointInfo)
+		}
+	}
+	r.noteLoss("%s has no record of %s, because all had been deleted by then; %s", r.sourceName(), someNames(r.o.Topics), advice)
+	return nil
+}
+
+// countOffsets returns how many offsets the topics had at a point, and how many were below their log start offsets.
+func (r *Restore) countOffsets(point *tier.Point) (kept, deleted int64) {
+	for _, t := range r.Topics {
+		for _, position := range point.Positions[t.definition.ID] {
+			kept += position.End - position.Start
+			deleted += position.Start
+		}
+	}
+	return kept, deleted
 }
 
 // firstLeaderEpoch returns a leader epoch above all that clients have seen under the topic's name.
@@ -220,14 +284,13 @@ type Latest struct {
 	Offsets int            `json:"committedOffsets"`
 }
 
-// VerifyLatest reads the latest restore point as a restore would, without a cluster. problems has what would fail that
+// VerifyLatest reads the point that a restore would choose as that restore would, without a cluster. problems has what would fail that
 // restore. The result is nil if the store has no point, and err means that the check could not be completed.
 func VerifyLatest(ctx context.Context, bucket tier.Bucket) (latest *Latest, problems []error, err error) {
 	r := &Restore{bucket: bucket, o: Options{Progress: func(string, int, int) {}}}
 	if err := r.listStore(ctx); err != nil || len(r.points) == 0 {
 		return nil, nil, err
 	}
-	r.o.Point = r.points[len(r.points)-1].ID
 	if err := r.choosePoint(ctx); err != nil {
 		return nil, nil, err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -38,6 +39,8 @@ type Options struct {
 	As, Suffix string
 	// Replace allows a copy to take the place of the topic that has its name, which becomes a deleted topic.
 	Replace bool
+	// WithoutUndo replaces topics without taking a restore point first.
+	WithoutUndo bool
 	// Rehearse restores into a cluster with remote.log.storage.read.only=true, and changes nothing in the store.
 	Rehearse bool
 
@@ -134,6 +137,7 @@ func Plan(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Options
 		r.checkLost,
 		r.chooseTopics,
 		r.readManifests,
+		r.checkNotEmptied,
 		r.replayCoordinators,
 		r.planGroups,
 		r.planSettings,
@@ -158,7 +162,15 @@ func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 }
 
 func (r *Restore) warn(format string, args ...any) {
-	r.Warnings = append(r.Warnings, fmt.Sprintf(format, args...))
+	if warning := fmt.Sprintf(format, args...); !slices.Contains(r.Warnings, warning) {
+		r.Warnings = append(r.Warnings, warning)
+	}
+}
+
+func (r *Restore) noteLoss(format string, args ...any) {
+	if loss := fmt.Sprintf(format, args...); !slices.Contains(r.Losses, loss) {
+		r.Losses = append(r.Losses, loss)
+	}
 }
 
 // Damaged returns an error for each partition that cannot be restored, and for each loss that was not accepted. While

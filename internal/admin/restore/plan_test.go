@@ -208,3 +208,16 @@ func TestAShorterDefaultRetentionDoesNotDeleteRestoredRecords(t *testing.T) {
 		}
 	}
 }
+
+func TestAnIncompletePointIsALossOnlyForTheTopicsThatItLacks(t *testing.T) {
+	lacking := kafka.TopicIDPartition{TopicID: bankTopics[1].ID}
+	point := &tier.Point{Metadata: tier.Snapshot{Topics: bankTopics}, Lacks: []kafka.TopicIDPartition{lacking}}
+	for topic, wantExact := range map[string]bool{"transfers": true, "ledger": false} {
+		r := bankRestore(Options{Topics: []string{topic}}, offset{})
+		r.point, r.lacks = point, set[kafka.TopicIDPartition]{lacking: true}
+		r.noteLosses(r.Topics[0])
+		if mayRun := len(r.Damaged()) == 0; r.isExactAt(point) != wantExact || mayRun != wantExact {
+			t.Errorf("%s: the point is exact: %t, with the losses %v; want %t", topic, r.isExactAt(point), r.Losses, wantExact)
+		}
+	}
+}

@@ -105,7 +105,7 @@ func (r *Restore) choosePointID(ctx context.Context) (string, error) {
 		return pointNamed(r.points, r.o.Point)
 	}
 	if r.o.UntilMs > 0 {
-		return pointUntil(r.points, r.o.UntilMs)
+		return r.exactPointUntil(ctx, r.o.UntilMs)
 	}
 	// The latest point may have changed since the run that this run continues.
 	if id, ok := r.unfinishedPoint(); ok {
@@ -129,7 +129,7 @@ func (r *Restore) choosePointID(ctx context.Context) (string, error) {
 	if latest.Complete || !slices.ContainsFunc(r.points, func(p tier.PointInfo) bool { return p.Complete }) {
 		return latest.ID, nil
 	}
-	return pointUntil(r.points, latest.Time)
+	return r.exactPointUntil(ctx, latest.Time)
 }
 
 // unfinishedPoint returns the point of an earlier run with the same topics and names, if that run has not finished.
@@ -152,6 +152,35 @@ func pointNamed(points []tier.PointInfo, name string) (string, error) {
 	}
 	return "", fmt.Errorf("%q is no restore point, no time such as 2026-03-01T09:30:00Z, and no age such as 2h; %s", name,
 		listAdvice)
+}
+
+// exactPointUntil is pointUntil, but also accepts a point that lacks only topics which the restore does not need.
+func (r *Restore) exactPointUntil(ctx context.Context, until int64) (string, error) {
+	points := slices.Clone(r.points)
+	last := len(points) - 1
+	for last >= 0 && points[last].Time > until {
+		last--
+	}
+	if last >= 0 && !points[last].Complete {
+		point, err := r.bucket.Point(ctx, points[last].ID)
+		if err != nil && !isDamage(err) {
+			return "", err
+		}
+		points[last].Complete = err == nil && r.isExactAt(point)
+	}
+	return pointUntil(points, until)
+}
+
+// isExactAt reports whether a point has the chosen topics and the coordinators' topics as they were at one instant.
+func (r *Restore) isExactAt(point *tier.Point) bool {
+	if len(r.o.Topics) == 0 || point.WithoutBackup {
+		return point.Complete
+	}
+	needed := set[kafka.UUID]{}
+	for _, d := range point.Metadata.Topics {
+		needed[d.ID] = r.o.selects(d.Name) || kafka.OwnedByCluster(d.Name)
+	}
+	return !slices.ContainsFunc(point.Lacks, func(p kafka.TopicIDPartition) bool { return needed[p.TopicID] })
 }
 
 // pointUntil returns the ID of the last complete point up to a time (Unix ms), if that point covers the time. With an
@@ -212,24 +241,30 @@ func (r *Restore) firstDeletedOfChosen() (first tier.TopicDefinition, found bool
 	return first, found
 }
 
-// lastPointWith returns the last point that has a deleted topic, or the zero value.
-func (r *Restore) lastPointWith(ctx context.Context, deleted tier.TopicDefinition) (tier.PointInfo, error) {
-	for _, info := range slices.Backward(r.points) {
-		if info.Time > deleted.DeletedAt {
-			continue
-		}
+// pointsSearched bounds the search for a deleted topic. A topic that lived only between two points is in none of thousands.
+const pointsSearched = 8
+
+// lastPointWith returns the last exact point that has a deleted topic, or else the last point that has the topic at all, or
+// else the zero value.
+func (r *Restore) lastPointWith(ctx context.Context, deleted tier.TopicDefinition) (found tier.PointInfo, err error) {
+	earlier := slices.DeleteFunc(slices.Clone(r.points), func(p tier.PointInfo) bool { return p.Time > deleted.DeletedAt })
+	for _, info := range slices.Backward(earlier[max(0, len(earlier)-pointsSearched):]) {
 		point, err := r.bucket.Point(ctx, info.ID)
 		if isDamage(err) {
 			continue // an earlier point can stand in, and the output states its time
 		}
 		if err != nil {
-			return tier.PointInfo{}, err
+			return found, err
 		}
-		if idsOf(point.Metadata.Topics)[deleted.ID] {
+		if !idsOf(point.Metadata.Topics)[deleted.ID] {
+			continue
+		}
+		if r.isExactAt(point) {
 			return info, nil
 		}
+		found = cmp.Or(found, info)
 	}
-	return tier.PointInfo{}, nil
+	return found, nil
 }
 
 // deletionGap is the longest pause between deletions that count as one accident.
@@ -251,13 +286,17 @@ func (r *Restore) offerDeletedTopics(ctx context.Context) error {
 	if len(names) == 0 {
 		return nil
 	}
-	point, err := r.lastPointWith(ctx, gone[len(names)-1])
-	if err != nil {
-		return err
-	}
 	advice := listAdvice
-	if point.ID != "" {
-		advice = "to go back to before the deletion, pass " + offer(point)
+	// The topic that was deleted first may be in no point.
+	for _, d := range slices.Backward(gone[max(0, len(names)-namesShown):len(names)]) {
+		point, err := r.lastPointWith(ctx, d)
+		if err != nil {
+			return err
+		}
+		if point.ID != "" {
+			advice = "to go back to before the deletion, pass " + offer(point)
+			break
+		}
 	}
 	slices.Sort(names)
 	names = slices.Compact(names)

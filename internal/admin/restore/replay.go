@@ -115,9 +115,10 @@ func (r *Restore) replayTopic(ctx context.Context, name string, replay func(log 
 	if err := readers.Wait(); err != nil {
 		return fmt.Errorf("read the backup of %s: %w", name, err)
 	}
+	r.noteLacking(topic)
 	for p := range topic.Partitions {
 		if damage[p] != nil {
-			r.Losses = append(r.Losses, fmt.Sprintf("the groups or transactions in %s-%d are lost: %v", name, p, damage[p]))
+			r.noteLoss("the groups or transactions in %s-%d are lost: %v", name, p, damage[p])
 		}
 		if damage[p] != nil || !exact[p] {
 			r.coordinators.inexact[name] = true

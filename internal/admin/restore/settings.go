@@ -38,7 +38,7 @@ func (r *Restore) planSettings(ctx context.Context) error {
 		return nil
 	}
 	if r.Point.ID == "" {
-		r.Losses = append(r.Losses, "the store has no restore point, and so no committed offsets, ACLs, users or "+
+		r.noteLoss("the store has no restore point, and so no committed offsets, ACLs, users or " +
 			"cluster-wide settings")
 	}
 	r.settings = r.point.Metadata
