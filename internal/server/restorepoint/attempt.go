@@ -37,7 +37,7 @@ type attempt struct {
 
 	// The following are set by capture. instant is when all members that have held were holding.
 	instant time.Time
-	// image is metadata from after the instant, and point describes it, without positions.
+	// image is metadata from after the instant, and point has the taker's metadata at the instant, without positions.
 	image *metadata.Image
 	point *tier.Point
 	// metadataDoubt says why the metadata may have been different at the instant, or is empty.
@@ -119,33 +119,95 @@ func (s *Service) restoring(img *metadata.Image) bool {
 
 // capture makes the brokers note their positions at one instant, and reads the metadata.
 func (a *attempt) capture(ctx context.Context) error {
+	// A change that an operator has made just before asking for the point must be in it.
+	if _, err := a.currentImage(ctx); err != nil {
+		return err
+	}
 	a.eachMember(func(m *member) { a.send(ctx, m, extension.PreparePoint) })
 	var timestamp time.Time
-	var before *metadata.Image
-	a.holdAll(ctx, func() { a.instant, timestamp, before = time.Now(), a.o.Now(), a.o.Image() })
+	var atInstant *metadata.Image
+	a.holdAll(ctx, func() { a.instant, timestamp, atInstant = time.Now(), a.o.Now(), a.o.Image() })
 
 	// A broker that has not heard of its successor reports a high watermark that the successor has long passed. The
 	// taker's own metadata may be just as old, so only the controller can tell.
-	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
-	defer cancel()
-	after, err := a.o.CurrentImage(ctx)
-	if errors.Is(err, call.ErrNeedsStele) {
-		after = a.o.Image()
-		a.metadataDoubt = "the active controller is Apache Kafka, which cannot confirm the leaders"
-	} else if err != nil {
-		return fmt.Errorf("the controller has not confirmed the leaders: %w", err)
+	after, err := a.currentImage(ctx)
+	if err != nil {
+		return err
 	}
-	if a.restoring(after) {
+	if a.restoring(atInstant) || a.restoring(after) {
 		return errRestoring
 	}
 	a.image = after
-	a.point = a.o.Tier.NewPoint(after, a.o.Credentials)
-	if before != after && !a.point.SameState(a.o.Tier.NewPoint(before, a.o.Credentials)) {
-		a.metadataDoubt = "topics, settings or ACLs keep changing"
-	}
+	a.point = a.o.Tier.NewPoint(atInstant, a.o.Credentials)
 	a.point.Time = timestamp.UnixMilli()
 	a.point.IntervalMs = a.interval().Milliseconds()
+	a.checkNewPartitions(atInstant)
+	a.omitDownloadingCopies()
 	return nil
+}
+
+func (a *attempt) currentImage(ctx context.Context) (*metadata.Image, error) {
+	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
+	defer cancel()
+	img, err := a.o.CurrentImage(ctx)
+	if errors.Is(err, call.ErrNeedsStele) {
+		a.metadataDoubt = "the active controller is Apache Kafka, which cannot confirm the leaders"
+		return a.o.Image(), nil
+	} else if err != nil {
+		return nil, fmt.Errorf("the controller has not confirmed the leaders: %w", err)
+	}
+	return img, nil
+}
+
+// member returns the member with a broker ID, or nil.
+func (a *attempt) member(id int32) *member {
+	for _, m := range a.members {
+		if m.id == id {
+			return m
+		}
+	}
+	return nil
+}
+
+// checkNewPartitions sets metadataDoubt if a partition that the taker did not know at the instant may have had records.
+func (a *attempt) checkNewPartitions(atInstant *metadata.Image) {
+	for name, topic := range a.image.Topics().All() {
+		known := 0
+		if earlier, existed := atInstant.TopicByID(topic.ID); existed {
+			known = earlier.NumPartitions()
+		}
+		for partition := int32(known); int(partition) < topic.NumPartitions() && a.image.BackupAllowed(name); partition++ {
+			state, _ := topic.Partition(partition)
+			leader, id := a.member(state.Leader), kafka.TopicIDPartition{TopicID: topic.ID, Partition: partition}
+			wasEmpty := state.LeaderEpoch == 0 && leader != nil && leader.held && leader.captured[id].End == 0
+			if !wasEmpty {
+				a.metadataDoubt = fmt.Sprintf("%s-%d has just been created", name, partition)
+			}
+		}
+	}
+}
+
+// omitDownloadingCopies leaves out the topics that a restore is still filling. Their records are in the store, and the download
+// of a large topic would otherwise leave the whole cluster without a complete point for hours.
+func (a *attempt) omitDownloadingCopies() {
+	isDownloading := func(topic tier.TopicDefinition) bool {
+		if !topic.BackedUp || !a.image.RestoreSource(topic.Name).Active() {
+			return false
+		}
+		for partition := range topic.Partitions {
+			hasCaptured := func(m *member) bool {
+				_, captured := m.captured[kafka.TopicIDPartition{TopicID: topic.ID, Partition: partition}]
+				return captured
+			}
+			if !slices.ContainsFunc(a.members, hasCaptured) {
+				return true
+			}
+		}
+		return false
+	}
+	all := len(a.point.Metadata.Topics)
+	a.point.Metadata.Topics = slices.DeleteFunc(a.point.Metadata.Topics, isDownloading)
+	a.point.Topics -= all - len(a.point.Metadata.Topics)
 }
 
 // holdAll makes the members hold, calls atInstant, and releases them. A member has held if its response to the hold came
@@ -199,7 +261,6 @@ func (a *attempt) finish(ctx context.Context) {
 // result returns the point as far as the attempt has come. obstacle says what another attempt could do better, or is empty.
 func (a *attempt) result() (_ *tier.Point, obstacle string) {
 	point := *a.point
-	point.Positions = map[kafka.UUID]map[int32]tier.Position{}
 	affected := 0
 	for _, topic := range point.Metadata.Topics {
 		for partition := range topic.Partitions {
@@ -229,12 +290,15 @@ func (a *attempt) result() (_ *tier.Point, obstacle string) {
 // missing or may not be that of the instant, or "".
 func (a *attempt) addPosition(point *tier.Point, topic string, id kafka.TopicIDPartition) (problem string) {
 	name := kafka.TopicPartition{Topic: topic, Partition: id.Partition}
-	state, _ := a.image.Partition(topic, id.Partition)
-	at := slices.IndexFunc(a.members, func(m *member) bool { return m.id == state.Leader })
-	if at < 0 {
+	current, exists := a.image.TopicByID(id.TopicID)
+	if !exists {
+		return fmt.Sprintf("%s has just been deleted", name)
+	}
+	state, _ := current.Partition(id.Partition)
+	leader := a.member(state.Leader)
+	if leader == nil {
 		return fmt.Sprintf("%s has no leader", name)
 	}
-	leader := a.members[at]
 	position, captured := leader.captured[id]
 	_, uploaded := leader.uploaded[id]
 	switch {
@@ -247,12 +311,7 @@ func (a *attempt) addPosition(point *tier.Point, topic string, id kafka.TopicIDP
 	case leader.uploaded != nil && !uploaded:
 		return fmt.Sprintf("broker %d has not uploaded %s", leader.id, name)
 	}
-	if point.Positions[id.TopicID] == nil {
-		point.Positions[id.TopicID] = map[int32]tier.Position{}
-	}
-	point.Positions[id.TopicID][id.Partition] = tier.Position{
-		Start: position.Start, End: position.End, LastEpoch: position.LastEpoch,
-	}
+	point.SetPosition(id, tier.Position{Start: position.Start, End: position.End, LastEpoch: position.LastEpoch})
 	switch {
 	case point.WithoutBackup:
 		return "" // no broker has held, and no common instant is promised

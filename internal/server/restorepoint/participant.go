@@ -45,8 +45,7 @@ type part struct {
 	cancel  context.CancelFunc
 	silence *time.Timer
 
-	partitions []*tier.Partition
-	hold       *replica.Hold // nil without backup
+	hold *replica.Hold // nil without backup
 	// captures is emptied when the uploads begin, each of which then releases its own capture.
 	captures []capture
 	uploaded []extension.PointPartition
@@ -122,13 +121,12 @@ func mayFollow(last, next extension.PointAction) bool {
 	return next == extension.FinishPoint
 }
 
-// prepareLocked begins a part, and does the work that would otherwise lengthen the hold.
+// prepareLocked begins a part, and abandons the previous part.
 func (p *participant) prepareLocked(attempt string) {
 	if p.current != nil {
 		p.current.abandonLocked()
 	}
-	own := &part{attempt: attempt, last: extension.PreparePoint, partitions: p.tier.LedPartitions()}
-	own.captures = make([]capture, 0, len(own.partitions))
+	own := &part{attempt: attempt, last: extension.PreparePoint}
 	own.ctx, own.cancel = context.WithCancel(context.Background())
 	own.silence = time.AfterFunc(abandonAfter, func() { p.abandon(own) })
 	p.current = own
@@ -148,7 +146,9 @@ func (p *participant) hold(own *part) {
 		own.abandonLocked()
 		return
 	}
-	for _, partition := range own.partitions {
+	led := p.tier.LedPartitions()
+	own.captures = make([]capture, 0, len(led))
+	for _, partition := range led {
 		// The taker knows which partitions to expect, and reports those that are missing.
 		if captured, err := partition.Capture(); err == nil {
 			own.captures = append(own.captures, capture{captured, partition})
@@ -248,7 +248,7 @@ func (own *part) abandonLocked() {
 	for _, c := range own.captures {
 		c.Release()
 	}
-	own.partitions, own.captures, own.uploaded = nil, nil, nil
+	own.captures, own.uploaded = nil, nil
 }
 
 // close abandons the current part, waits for its uploads, and rejects all further steps.

@@ -45,11 +45,8 @@ func run(t *testing.T, test func(*testing.T, *cluster)) {
 			topic.Tier = tier.TopicConfig{BackupInterval: interval}
 			s.BackupInterval, s.BackupRetention = interval, time.Hour
 		})
-		u := tiertest.TopicID("u")
-		c.apply(&metadata.RegisterBrokerRecord{BrokerID: 1}, &metadata.RegisterBrokerRecord{BrokerID: 2},
-			&metadata.TopicRecord{Name: "u", TopicID: u}, &metadata.PartitionRecord{
-				TopicID: u, Replicas: []int32{2}, ISR: []int32{2}, Leader: 2, Directories: make([]kafka.UUID, 1),
-			})
+		c.apply(&metadata.RegisterBrokerRecord{BrokerID: 1}, &metadata.RegisterBrokerRecord{BrokerID: 2})
+		c.apply(newTopic("u")...)
 		for id := int32(1); id <= 2; id++ {
 			c.services[id] = New(Options{
 				BrokerID: id, Replicas: c.Broker(id).Replicas, Tier: c.Broker(id).Tier, Image: c.image.Load,
@@ -67,6 +64,14 @@ func run(t *testing.T, test func(*testing.T, *cluster)) {
 		c.expectLatest("t=0 u=0")
 		test(t, c)
 	})
+}
+
+// newTopic returns the records of a topic whose only replica is on broker 2.
+func newTopic(name string) []metadata.Record {
+	id := tiertest.TopicID(name)
+	return []metadata.Record{&metadata.TopicRecord{Name: name, TopicID: id}, &metadata.PartitionRecord{
+		TopicID: id, Replicas: []int32{2}, ISR: []int32{2}, Leader: 2, Directories: make([]kafka.UUID, 1),
+	}}
 }
 
 func (c *cluster) apply(records ...metadata.Record) {
@@ -196,17 +201,22 @@ func TestIncompletePointNamesWhatItLacksAndProtectsTheRest(t *testing.T) {
 		begin          func(*cluster)
 		want, obstacle string
 	}{
-		"a broker hangs":          {delay(extension.PreparePoint, time.Hour), "t=1 u~", "broker 2 does not take part"},
+		"a broker hangs":          {delay(extension.PreparePoint, time.Hour), "t=1 u~0", "broker 2 does not take part"},
 		"a broker holds late":     {delay(extension.HoldPoint, holdWait+1), "t=1 u~1", "broker 2 does not respond within 30ms"},
 		"a hold expires":          {delay(extension.ReleasePoint, holdLimit+1), "t=1 u~1", "broker 2 does not respond within 30ms"},
-		"an upload fails":         {func(c *cluster) { c.StoreDownFor(2) }, "t=1 u~", "broker 2 has not uploaded u-0"},
-		"a partition is offline":  {func(c *cluster) { c.apply(c.Election(-1, metadata.Recovered)) }, "t~ u=1", "t-0 has no leader"},
-		"a leader was deposed":    {func(c *cluster) { c.commitUnnoticed(c.Election(2, metadata.Recovered)) }, "t~ u=1", "not ready"},
-		"a leader epoch is stale": {func(c *cluster) { c.commitUnnoticed(c.Election(1, metadata.Recovered)) }, "t~ u=1", "just changed"},
+		"an upload fails":         {func(c *cluster) { c.StoreDownFor(2) }, "t=1 u~0", "broker 2 has not uploaded u-0"},
+		"a partition is offline":  {func(c *cluster) { c.apply(c.Election(-1, metadata.Recovered)) }, "t~0 u=1", "t-0 has no leader"},
+		"a leader was deposed":    {func(c *cluster) { c.commitUnnoticed(c.Election(2, metadata.Recovered)) }, "t~1 u=1", "not ready"},
+		"a leader epoch is stale": {func(c *cluster) { c.commitUnnoticed(c.Election(1, metadata.Recovered)) }, "t~1 u=1", "just changed"},
 		"the controller is Kafka": {func(c *cluster) { c.kafkaController.Store(true) }, "t~1 u~1", "Apache Kafka"},
-		"a setting has changed": {func(c *cluster) {
-			c.commitUnnoticed(&metadata.ConfigRecord{ResourceType: metadata.ResourceBroker, Name: "log.roll.ms", Value: new("1")})
-		}, "t~1 u~1", "keep changing (2 partitions are affected)"},
+		"a topic was deleted": {func(c *cluster) {
+			c.commitUnnoticed(&metadata.RemoveTopicRecord{TopicID: tiertest.TopicID("u")})
+		}, "t=1 u~1", "u-0 has just been deleted"},
+		"the taker has missed a topic with records": {func(c *cluster) {
+			c.Replay(newTopic("v")...)
+			c.committed.Store(c.Broker(1).Image)
+			c.Must(c.Broker(2).Produce("v", tiertest.Batch(c.Base)).Err)
+		}, "t~1 u~1", "v-0 has just been created (2 partitions are affected)"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			run(t, func(t *testing.T, c *cluster) {
@@ -226,6 +236,29 @@ func TestIncompletePointNamesWhatItLacksAndProtectsTheRest(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestSettingsAndEmptyTopicsFromAfterTheInstantAreLeftOutOfACompletePoint(t *testing.T) {
+	run(t, func(t *testing.T, c *cluster) {
+		c.Replay(append(newTopic("v"), &metadata.ConfigRecord{
+			ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "retention.ms", Value: new("1"),
+		})...)
+		c.committed.Store(c.Broker(1).Image)
+		c.write("t")
+		tiertest.Settle(interval)
+		c.expectLatest("t=1 u=0")
+		if value, isSet := c.latest().Metadata.Topics[0].Configs["retention.ms"]; isSet {
+			t.Errorf("the point has retention.ms=%s, want the settings from before", value)
+		}
+	})
+}
+
+func TestCopyThatIsNotDownloadedYetIsLeftOutOfACompletePoint(t *testing.T) {
+	run(t, func(_ *testing.T, c *cluster) {
+		c.apply(c.Election(-1, metadata.Recovered), metadata.RestoreSource{Topic: tiertest.TopicID("u")}.Record("t"))
+		tiertest.Settle(interval)
+		c.expectLatest("u=0")
+	})
 }
 
 func TestIdleClusterStoresNoNewPointAndIsNeverOverdue(t *testing.T) {

@@ -144,7 +144,6 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 // findNamed returns the ID of the point that an earlier copy of the request has created, or "". It returns an error if
 // the request must be rejected.
 func findNamed(points []tier.PointInfo, asked extension.CreatePoint) (id string, err error) {
-	named := 0
 	for _, info := range points {
 		switch {
 		case info.Name == asked.Name && info.Token == asked.Token:
@@ -152,13 +151,7 @@ func findNamed(points []tier.PointInfo, asked extension.CreatePoint) (id string,
 		case info.Name == asked.Name:
 			// A deployment script that runs again must not hide the point from before its first run.
 			return "", fmt.Errorf("the restore point of %s has that name; choose another name", humanize.Timestamp(info.Time))
-		case info.Name != "":
-			named++
 		}
-	}
-	if named >= tier.MaxNamedPoints {
-		return "", fmt.Errorf("the store has %d restore points with a name, which is the limit; they expire after "+
-			"remote.log.backup.retention.ms", named)
 	}
 	return "", nil
 }

@@ -54,8 +54,19 @@ type Point struct {
 	// Positions has the partitions whose records are in the store, by topic ID and partition.
 	Positions map[kafka.UUID]map[int32]Position `json:"positions"`
 	// Lacks has the partitions whose state at the instant is unknown, although backup applies to them. Such a partition
-	// has no position, or a position of a slightly different time. Without backup, the tiered partitions are here too.
+	// has a position of another time, usually that of its last upload, or none. Without backup, the tiered partitions are here too.
 	Lacks []kafka.TopicIDPartition `json:"lacks,omitempty"`
+}
+
+// SetPosition adds the position of a partition.
+func (p *Point) SetPosition(id kafka.TopicIDPartition, position Position) {
+	if p.Positions == nil {
+		p.Positions = map[kafka.UUID]map[int32]Position{}
+	}
+	if p.Positions[id.TopicID] == nil {
+		p.Positions[id.TopicID] = map[int32]Position{}
+	}
+	p.Positions[id.TopicID][id.Partition] = position
 }
 
 // A name begins with a letter, so that it is never taken for a time or for an ID.

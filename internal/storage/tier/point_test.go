@@ -96,8 +96,35 @@ func TestExpiredPointsLeaveTheStore(t *testing.T) {
 			writePoint(c, w, name)
 			tiertest.Settle(40 * time.Second)
 		}
-		expectPoints(c, "0-2:b 0-3:c")
+		writePoint(c, w, "d")
+		expectPoints(c, "0-1:a 0-2:b 0-3:c 0-4:d") // a point with a name expires nothing
+		writePoint(c, w, "")
+		expectPoints(c, "0-2:b 0-3:c 0-4:d")
 	})
+}
+
+func TestLongRetentionOfATopicKeepsPointsOnlyWhileTheStoreHasIt(t *testing.T) {
+	retention := func(ms *string) metadata.Record {
+		return &metadata.ConfigRecord{
+			ResourceType: metadata.ResourceTopic, ResourceName: "t", Name: "remote.log.backup.retention.ms", Value: ms,
+		}
+	}
+	for want, change := range map[string]metadata.Record{
+		"0-2": retention(nil), "0-1 0-2": &metadata.RemoveTopicRecord{TopicID: tiertest.Partition.TopicID},
+	} {
+		t.Run(want, func(t *testing.T) {
+			runWithPointWriter(t, func(_ *testing.T, c *tiertest.Cluster, w *tier.PointWriter) {
+				for _, record := range []metadata.Record{retention(new("9000000000")), change} {
+					c.Replay(record)
+					tiertest.Settle(5 * time.Second)
+					writePoint(c, w, "")
+				}
+				tiertest.Settle(2 * time.Minute)
+				writePoint(c, w, "")
+				expectPoints(c, want)
+			})
+		})
+	}
 }
 
 func TestPointsOutlastTheirIndexAndADamagedPointIsReplaced(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/storage/document"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -17,8 +18,10 @@ import (
 const (
 	// maxPoints bounds the index. Seven days with an interval of five minutes have about 2,500 points.
 	maxPoints = 3000
-	// MaxNamedPoints bounds the restore points with a name, which are never thinned out.
-	MaxNamedPoints = 1000
+	// maxNamedPoints is the number of the latest points with a name that are never thinned out.
+	maxNamedPoints = 1000
+	// retentionCheckInterval is the least time between two readings of all topics' definitions.
+	retentionCheckInterval = time.Hour
 )
 
 // PointWriter adds restore points to the store, and removes those that have expired. For each point, call Begin, then
@@ -32,6 +35,9 @@ type PointWriter struct {
 	version Version
 	// listedAt is when the index was last compared with the stored points. It is zero if they may differ.
 	listedAt time.Time
+	// storedRetentionMs is at least the backup retention of every topic in the store, unless retentionReadAt is zero.
+	storedRetentionMs int64
+	retentionReadAt   time.Time
 }
 
 // NewPointWriter returns a PointWriter. The caller must Close it.
@@ -105,11 +111,20 @@ func (w *PointWriter) add(ctx context.Context, point *Point) (expired []string, 
 	if err := w.m.writable(ctx); err != nil {
 		return nil, err
 	}
+	if err := w.m.bucket.addLastUploads(ctx, point); err != nil {
+		return nil, err
+	}
 	points, err := w.withPoint(ctx, point)
 	if err != nil {
 		return nil, err
 	}
-	unwanted := unwantedPoints(points, w.m.pointRetention(), w.m.o.Now().UnixMilli())
+	retention := w.m.pointRetention()
+	retention.backupMs = max(retention.backupMs, w.topicRetention(ctx, points))
+	if point.Name != "" {
+		// A restore takes such a point just before it marks the point that it reads as in use.
+		retention.pausedUntil = math.MaxInt64
+	}
+	unwanted := unwantedPoints(points, retention, w.m.o.Now().UnixMilli())
 	if len(unwanted) > 0 && w.m.mayDelete(ctx) == nil { // otherwise they stay until the next point
 		points = withoutPoints(points, unwanted)
 		for _, id := range slices.Sorted(maps.Keys(unwanted)) {
@@ -122,6 +137,63 @@ func (w *PointWriter) add(ctx context.Context, point *Point) (expired []string, 
 	}
 	w.points, w.version = points, version
 	return expired, nil
+}
+
+// addLastUploads gives each partition whose leader has supplied no position the offsets that the store has now. A restore
+// to this point would otherwise read whatever the partition has days later.
+func (b Bucket) addLastUploads(ctx context.Context, point *Point) error {
+	if point.WithoutBackup {
+		return nil // tiered topics are restored with all their uploaded segments
+	}
+	missing := slices.DeleteFunc(slices.Clone(point.Lacks), func(id kafka.TopicIDPartition) bool {
+		_, hasPosition := point.Positions[id.TopicID][id.Partition]
+		return hasPosition
+	})
+	read := func(ctx context.Context, id kafka.TopicIDPartition) (*Manifest, error) {
+		m, _, err := b.Manifest(ctx, id)
+		if damaged(err) {
+			return nil, nil
+		}
+		return m, err
+	}
+	return inOrder(ctx, missing, maxDownloads, read, func(id kafka.TopicIDPartition, m *Manifest) error {
+		if m == nil || m.Outdated {
+			return nil
+		}
+		position := Position{Start: m.LogStart, End: m.End(), LastEpoch: -1}
+		if epoch, known := m.remote().Epochs.ForOffset(m.End() - 1); known && !m.empty() {
+			position.LastEpoch = epoch
+		}
+		point.SetPosition(id, position)
+		return nil
+	})
+}
+
+// topicRetention returns the longest backup retention that a topic of the points still has, in ms, or 0 if none exceeds
+// the brokers' default.
+func (w *PointWriter) topicRetention(ctx context.Context, points []PointInfo) int64 {
+	current := points[len(points)-1].TopicRetentionMs
+	var longest int64
+	for _, info := range points {
+		longest = max(longest, info.TopicRetentionMs)
+	}
+	w.storedRetentionMs = max(w.storedRetentionMs, current)
+	if longest == current {
+		return current
+	}
+	// A topic with a longer retention was deleted, and still needs its points. Or it was purged, or its retention was lowered.
+	if w.retentionReadAt.IsZero() || time.Since(w.retentionReadAt) >= retentionCheckInterval {
+		existing, existingErr := w.m.bucket.Topics(ctx)
+		deleted, deletedErr := w.m.bucket.DeletedTopics(ctx)
+		if existingErr != nil || deletedErr != nil {
+			return longest
+		}
+		w.storedRetentionMs, w.retentionReadAt = current, time.Now()
+		for _, topic := range slices.Concat(existing, deleted) {
+			w.storedRetentionMs = max(w.storedRetentionMs, topic.BackupRetentionMs)
+		}
+	}
+	return min(longest, w.storedRetentionMs)
 }
 
 // withPoint writes the point unless it repeats the latest point, and returns the next index.
@@ -138,7 +210,7 @@ func (w *PointWriter) withPoint(ctx context.Context, point *Point) ([]PointInfo,
 		if err != nil && !damaged(err) {
 			return nil, err
 		}
-		if err == nil && point.Name == "" && point.SameState(stored) {
+		if err == nil && point.Name == "" && point.sameState(stored) {
 			point.ID = latest.ID
 			latest.UnchangedUntil = max(latest.Time, point.Time)
 			return points, nil
@@ -151,8 +223,8 @@ func (w *PointWriter) withPoint(ctx context.Context, point *Point) ([]PointInfo,
 	return append(points, point.PointInfo), err
 }
 
-// SameState reports whether two points differ in nothing but their IDs, names and times.
-func (p *Point) SameState(other *Point) bool {
+// sameState reports whether two points differ in nothing but their IDs, names and times.
+func (p *Point) sameState(other *Point) bool {
 	encode := func(p Point) []byte {
 		p.PointInfo = PointInfo{Incarnation: p.Incarnation, Complete: p.Complete, IntervalMs: p.IntervalMs}
 		return document.Encode(p)
@@ -175,7 +247,7 @@ func (w *PointWriter) noteOutcome(err error) {
 
 // pointRetention says how long restore points are kept.
 type pointRetention struct {
-	// backupMs is the brokers' backup retention, and graceMs applies to the points of a cluster without backup.
+	// backupMs is the longest backup retention, and graceMs applies to the points of a cluster without backup.
 	backupMs, graceMs int64
 	// pausedUntil is the end of the retention pause after a restore, in Unix ms.
 	pausedUntil int64
@@ -204,33 +276,40 @@ func pointsInUse(img *metadata.Image) map[string]bool {
 // unwantedPoints returns the IDs of the points that have expired at the time now (Unix ms), or that exceed maxPoints.
 // points is sorted and not empty.
 func unwantedPoints(points []PointInfo, retention pointRetention, now int64) map[string]bool {
-	latest := points[len(points)-1]
-	needed := map[string]bool{latest.ID: true}
-	maps.Copy(needed, retention.inUse)
-	for _, info := range slices.Backward(points) {
-		// Once backup has been turned off, no later complete point would ever replace this point.
-		if info.Complete && !latest.WithoutBackup {
-			needed[info.ID] = true
-			break
-		}
-	}
-	unwanted := map[string]bool{}
+	unwanted, neverThinned := map[string]bool{}, map[string]bool{}
 	var kept []PointInfo
-	for _, info := range points {
-		// A topic's retention may have been raised since the point, or the topic may have been deleted.
-		keepMs := max(retention.backupMs, info.TopicRetentionMs, latest.TopicRetentionMs)
-		if info.WithoutBackup {
+	// A point's age counts from the point that has replaced it. After a cluster was stopped for eight days, retention may
+	// empty its topics at once, and then only the last point from before has the records.
+	next, nextComplete := int64(math.MaxInt64), int64(math.MaxInt64)
+	named := 0
+	for i, info := range slices.Backward(points) {
+		replacedAt, keepMs := next, retention.backupMs
+		if info.Complete {
+			replacedAt = nextComplete
+		}
+		// The first point without backup stays as long as the point before it, whose age counts from it.
+		if info.WithoutBackup && (i == 0 || points[i-1].WithoutBackup) {
 			keepMs = retention.graceMs
 		}
-		hasExpired := now-info.UnchangedUntil > keepMs && now >= retention.pausedUntil
-		if hasExpired && !needed[info.ID] {
+		hasExpired := now-replacedAt > keepMs && now >= retention.pausedUntil
+		if hasExpired && !retention.inUse[info.ID] {
 			unwanted[info.ID] = true
 		} else {
 			kept = append(kept, info)
 		}
+		if info.Name != "" {
+			named++
+		}
+		neverThinned[info.ID] = retention.inUse[info.ID] || (info.Name != "" && named <= maxNamedPoints)
+		next = info.Time
+		// Once backup has been turned off, no complete point would ever replace the last one.
+		if info.Complete || info.WithoutBackup {
+			nextComplete = info.Time
+		}
 	}
+	slices.Reverse(kept)
 	for len(kept) > maxPoints {
-		at, found := leastUsefulPoint(kept, needed, now)
+		at, found := leastUsefulPoint(kept, neverThinned, now)
 		if !found {
 			break
 		}
@@ -262,11 +341,11 @@ func withoutPoints(points []PointInfo, unwanted map[string]bool) (kept []PointIn
 
 // leastUsefulPoint returns the index of the point whose removal leaves the smallest gap in relation to its age. A gap of
 // ten seconds an hour ago counts as much as a gap of four minutes a day ago. The oldest point stays.
-func leastUsefulPoint(points []PointInfo, needed map[string]bool, now int64) (at int, found bool) {
+func leastUsefulPoint(points []PointInfo, neverThinned map[string]bool, now int64) (at int, found bool) {
 	smallest := math.Inf(1)
 	for i := 1; i < len(points)-1; i++ {
 		endsCompleteRun := points[i].Complete && !points[i+1].Complete
-		if points[i].Name != "" || needed[points[i].ID] || endsCompleteRun {
+		if neverThinned[points[i].ID] || endsCompleteRun {
 			continue
 		}
 		gap := float64(points[i+1].Time - points[i-1].UnchangedUntil)

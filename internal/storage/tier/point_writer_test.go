@@ -16,15 +16,14 @@ func TestPointExpiresUnlessSomethingNeedsIt(t *testing.T) {
 		change func([]PointInfo, *pointRetention)
 		want   string
 	}{
-		"the latest stays":               {func([]PointInfo, *pointRetention) {}, "[a b]"},
-		"within the retention":           {func(_ []PointInfo, r *pointRetention) { r.backupMs = 800 }, "[a]"},
-		"unchanged within the retention": {func(p []PointInfo, r *pointRetention) { p[1].UnchangedUntil, r.backupMs = 290, 750 }, "[a]"},
-		"the latest complete point":      {func(p []PointInfo, _ *pointRetention) { p[2].Complete = false }, "[a]"},
-		"a deleted topic's retention":    {func(p []PointInfo, _ *pointRetention) { p[0].TopicRetentionMs = 900 }, "[b]"},
-		"a topic's retention was raised": {func(p []PointInfo, _ *pointRetention) { p[2].TopicRetentionMs = 900 }, "[]"},
-		"a restore reads the point":      {func(_ []PointInfo, r *pointRetention) { r.inUse = map[string]bool{"a": true} }, "[b]"},
-		"retention is paused":            {func(_ []PointInfo, r *pointRetention) { r.pausedUntil = now + 1 }, "[]"},
-		"backup was off":                 {func(p []PointInfo, r *pointRetention) { p[0].WithoutBackup, r.backupMs = true, 900 }, "[a]"},
+		"the latest stays":          {func([]PointInfo, *pointRetention) {}, "[a b]"},
+		"within the retention":      {func(_ []PointInfo, r *pointRetention) { r.backupMs = 700 }, "[a]"},
+		"the cluster was stopped":   {func(p []PointInfo, r *pointRetention) { p[2].Time, r.backupMs = now, 50 }, "[a]"},
+		"points were incomplete":    {func(p []PointInfo, _ *pointRetention) { p[1].Complete, p[2].Time = false, now }, "[]"},
+		"the latest complete point": {func(p []PointInfo, _ *pointRetention) { p[2].Complete = false }, "[a]"},
+		"a restore reads the point": {func(_ []PointInfo, r *pointRetention) { r.inUse = map[string]bool{"a": true} }, "[b]"},
+		"retention is paused":       {func(_ []PointInfo, r *pointRetention) { r.pausedUntil = now + 1 }, "[]"},
+		"backup was off":            {func(p []PointInfo, r *pointRetention) { p[0].WithoutBackup, r.backupMs = true, 900 }, "[a]"},
 	} {
 		var points []PointInfo
 		for i, id := range []string{"a", "b", "c"} {

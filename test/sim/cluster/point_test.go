@@ -137,6 +137,37 @@ func (r *remoteTier) watchPoints() {
 	}
 }
 
+// produceDuringPoints writes a few batches without a pause whenever a broker is about to take a point. The usual load commits
+// too rarely to meet the millisecond between the first and the last broker's part in a point.
+func (r *remoteTier) produceDuringPoints(number uint64, kind *topicKind) {
+	p := &producer{client: r.w.newClient(fmt.Sprint("burst-", number), number), kind: kind, acks: -1, idempotent: true, id: -1}
+	defer p.close()
+	p.next = make([]int32, kind.partitions)
+	for ctx := r.w.load; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-r.pointDue:
+		}
+		for range 3 {
+			if p.step(ctx, 300*time.Microsecond) && (p.id >= 0 || p.initialize(ctx)) {
+				p.produce(ctx, p.rng.IntN(kind.partitions-kind.added), 1)
+			}
+		}
+	}
+}
+
+// announcePoint wakes every produceDuringPoints that waits.
+func (r *remoteTier) announcePoint() {
+	for {
+		select {
+		case r.pointDue <- struct{}{}:
+		default:
+			return
+		}
+	}
+}
+
 // replicas returns the replicas that a process has.
 func (l *process) replicas() (all []*replica.Partition) {
 	n := l.node.Load()

@@ -36,6 +36,7 @@ type remoteTier struct {
 	points         map[string]*storedPoint
 	recoveryPoints map[int64]bool
 	commits        commitTimes
+	pointDue       chan struct{} // see announcePoint
 }
 
 // remoteLog is the committed manifest of one partition.
@@ -91,7 +92,7 @@ func newRemoteTier(w *world) *remoteTier {
 		w: w, disk: disk, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
 		rng: rand.New(rand.NewPCG(w.seed, 0x7132)), faults: map[int]*storeFault{},
 		logs: map[*partitionState]*remoteLog{}, points: map[string]*storedPoint{}, recoveryPoints: map[int64]bool{},
-		commits: commitTimes{seen: map[kafka.TopicIDPartition][]commit{}},
+		commits: commitTimes{seen: map[kafka.TopicIDPartition][]commit{}}, pointDue: make(chan struct{}),
 	}
 }
 
@@ -276,6 +277,9 @@ func (c storeClient) Get(ctx context.Context, key string) (data []byte, version 
 		data, version, err = c.bucket.Store.Get(ctx, key)
 		return err
 	})
+	if strings.HasSuffix(key, "/points/index") {
+		c.announcePoint()
+	}
 	return data, version, err
 }
 

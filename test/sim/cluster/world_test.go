@@ -583,6 +583,9 @@ func (w *world) startClients() {
 	}
 	if w.backup > 0 {
 		w.running.Go(w.remote.watchPoints)
+		for i, kind := range []int{orders, events, events} {
+			w.running.Go(func() { w.remote.produceDuringPoints(uint64(75+i), w.kinds[kind]) })
+		}
 	}
 	for i := 0; w.shareGroups && i < 3; i++ {
 		start(w.queue.member(client("share")).run)
