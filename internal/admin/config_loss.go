@@ -32,10 +32,15 @@ type ConfigLoss struct {
 	Cause string `json:"cause"`
 	// UncountedPartitions are unavailable, and part of neither Records nor Total.
 	UncountedPartitions int `json:"uncountedPartitions"`
+	// History is set if the topic keeps its records, and loses earlier restore points. The counts are then 0.
+	History bool `json:"history,omitempty"`
 }
 
 // String describes the loss in full sentences.
 func (l ConfigLoss) String() string {
+	if l.History {
+		return fmt.Sprintf("Topic %s would lose history from its backup: %s.", l.Topic, l.Cause)
+	}
 	text := fmt.Sprintf("Topic %s would lose up to %d of its %s: %s.", l.Topic, l.Records,
 		humanize.Plural(int(l.Total), "record"), l.Cause)
 	if l.UncountedPartitions > 0 {
@@ -46,8 +51,11 @@ func (l ConfigLoss) String() string {
 
 // deletingSettings are the topic settings that can delete records.
 var deletingSettings = []string{
-	"cleanup.policy", "min.compaction.lag.ms", "remote.storage.enable", "retention.bytes", "retention.ms",
+	"cleanup.policy", "min.compaction.lag.ms", "remote.storage.enable", "retention.bytes", "retention.ms", backupRetention,
 }
+
+// backupRetention is the name of both the topic setting and its default.
+const backupRetention = "remote.log.backup.retention.ms"
 
 // brokerDefaultsOf returns the broker settings that give a topic setting its default, in the order of their precedence.
 // Only the first can be changed while the brokers run, and it has the unit of the topic setting.
@@ -74,6 +82,7 @@ func ConfigLosses(
 	if err != nil {
 		return nil, err
 	}
+	historyDefault := change.backupRetentionDefault(ctx)
 	// Topics with the same settings are counted together, so the number of requests does not grow with the topics.
 	affected := map[deletionRule][]PartitionState{}
 	for chunk := range slices.Chunk(topics, batchSize) {
@@ -82,7 +91,7 @@ func ConfigLosses(
 			return nil, target.wrapError("change", err)
 		}
 		for _, topic := range chunk {
-			before, after := change.apply(ctx, described[topic.Name])
+			before, after := change.apply(ctx, withBackupRetention(described[topic.Name], historyDefault))
 			for _, rule := range newDeletionRules(before, after) {
 				affected[rule] = append(affected[rule], topic.Partitions...)
 			}
@@ -186,6 +195,52 @@ func (c *settingsChange) describe(
 	return described, nil
 }
 
+// backupRetentionDefault returns the brokers' remote.log.backup.retention.ms. It returns nil if the change leaves that
+// setting alone, or if the cluster has no backup.
+func (c *settingsChange) backupRetentionDefault(ctx context.Context) *describedSetting {
+	if _, isChanged := c.byTopicSetting[backupRetention]; !isChanged {
+		return nil
+	}
+	// A user without DESCRIBE_CONFIGS on the cluster learns nothing below, and is warned as if the default applied.
+	definition, _ := config.TopicDef(backupRetention)
+	found := &describedSetting{Name: backupRetention, Value: definition.Default, Source: kmsg.ConfigSourceDefaultConfig}
+	cluster, err := requestCluster(ctx, c.broker)
+	if err != nil || len(cluster.Brokers) == 0 {
+		return found
+	}
+	request := &kmsg.DescribeConfigsRequest{IncludeSynonyms: true, Resources: []kmsg.DescribeConfigsRequestResource{{
+		ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: fmt.Sprint(cluster.Brokers[0].NodeID),
+		ConfigNames: []string{backupRetention, config.RemoteLogBackupIntervalMs.Name()},
+	}}}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	response, err := request.RequestWith(ctx, c.client)
+	if err != nil || len(response.Resources) == 0 {
+		return found
+	}
+	for _, setting := range response.Resources[0].Configs {
+		if setting.Name == backupRetention {
+			found = &setting
+		} else if hasNoInterval := setting.Value == nil; hasNoInterval {
+			return nil
+		}
+	}
+	return found
+}
+
+// withBackupRetention completes a topic's settings with the result of backupRetentionDefault. DescribeConfigs lists the
+// setting only for a topic that overrides it.
+func withBackupRetention(settings []describedSetting, inherited *describedSetting) []describedSetting {
+	isRetention := func(s describedSetting) bool { return s.Name == backupRetention }
+	switch {
+	case inherited == nil:
+		return slices.DeleteFunc(settings, isRetention)
+	case slices.ContainsFunc(settings, isRetention):
+		return settings
+	}
+	return append(settings, *inherited)
+}
+
 // apply returns the effective values of one topic's settings before and after the change.
 func (c *settingsChange) apply(ctx context.Context, settings []describedSetting) (before, after map[string]string) {
 	before, after = map[string]string{}, map[string]string{}
@@ -276,6 +331,7 @@ const (
 	byAge deletionKind = iota
 	bySize
 	ofRemoteTier
+	ofHistory
 	ofAnyRecord // which records are deleted cannot be found out
 )
 
@@ -319,11 +375,22 @@ func newDeletionRules(before, after map[string]string) (rules []deletionRule) {
 		const cause = "remote.storage.enable=false deletes the records that are only in the remote store"
 		rules = append(rules, deletionRule{kind: ofRemoteTier, cause: cause})
 	}
+	if age := ParseOr(after[backupRetention], -1); age >= 0 && age < ParseOr(before[backupRetention], -1) {
+		cause := fmt.Sprintf("%s=%d lets a restore go back only %s", backupRetention, age, humanize.Millis(age))
+		rules = append(rules, deletionRule{ofHistory, age, cause})
+	}
 	return rules
 }
 
 // count returns a loss for each topic in which the rule deletes records, or may do so.
 func (r deletionRule) count(ctx context.Context, client *kgo.Client, partitions []PartitionState) (losses []ConfigLoss) {
+	byTopic := humanize.GroupBy(partitions, func(p PartitionState) string { return p.Topic })
+	if r.kind == ofHistory {
+		for _, ofTopic := range byTopic {
+			losses = append(losses, ConfigLoss{Topic: ofTopic[0].Topic, Cause: r.cause, History: true})
+		}
+		return losses
+	}
 	const atLocalLogStart = -4 // KIP-405
 	// A failed query leaves its partitions out. They are then reported as uncounted, or as losing all their records.
 	var starts, ends, firstKept, sizes PartitionNumbers
@@ -339,7 +406,7 @@ func (r deletionRule) count(ctx context.Context, client *kgo.Client, partitions 
 	case bySize:
 		sizes = LeaderSizes(ctx, client, partitions)
 	}
-	for _, ofTopic := range humanize.GroupBy(partitions, func(p PartitionState) string { return p.Topic }) {
+	for _, ofTopic := range byTopic {
 		loss := ConfigLoss{Topic: ofTopic[0].Topic, Cause: r.cause}
 		for _, p := range ofTopic {
 			start, end := starts.Of(p.TopicPartition), ends.Of(p.TopicPartition)

@@ -50,3 +50,20 @@ func TestPartitionThatARestoreHasRemovedCanBeAddedAgain(t *testing.T) {
 	addPartition(n)
 	n.expect("backup create again", 0)
 }
+
+func TestShorteningTheHistoryOfTheBackupNeedsAConfirmation(t *testing.T) {
+	t.Parallel()
+	n := startBackedUp(t, t.TempDir())
+	n.expect("topic create plain", 0)
+	expectQuestion := func(change string) {
+		t.Helper()
+		n.expect("config set --dry-run "+change, 0, "Topic plain would lose history from its backup")
+		if _, err := n.try("config set "+change, 0); err == nil {
+			t.Errorf("%s was applied, want it rejected without --yes", change)
+		}
+	}
+	expectQuestion("--topic plain remote.log.backup.retention.ms=604800")
+	expectQuestion("--all-brokers remote.log.backup.retention.ms=604800")
+	n.expect("config set --topic plain remote.log.backup.retention.ms=2592000000", 0)
+	expectQuestion("--topic plain --delete remote.log.backup.retention.ms")
+}

@@ -124,7 +124,7 @@ func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced conte
 		return err
 	}
 	v.Release()
-	keepFrom, err := w.keepHistoryFrom(listed, history.saved)
+	keepFrom, err := w.keepHistoryFrom(listed, &history)
 	if err != nil {
 		return err
 	}
@@ -164,7 +164,8 @@ func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced conte
 	}
 	next.Discarded = slices.DeleteFunc(next.Discarded, w.graceEnded)
 	next.Abandoned = slices.DeleteFunc(next.Abandoned, func(name string) bool {
-		return !referenced.objects[name] && !history.needs(name, keepFrom)
+		_, exists := listed[name]
+		return !exists && !referenced.objects[name] && !history.needs(name, keepFrom)
 	})
 	w.releaseSaved(next, history, keepFrom, config)
 	return nil

@@ -25,6 +25,8 @@ const backupRetention = 20 * time.Minute
 type archive struct {
 	table
 	points int
+	// incomplete is set while the points lack some other partition.
+	incomplete bool
 }
 
 // takenPoint is a restore point of the only partition.
@@ -68,7 +70,7 @@ func (a *archive) capture() *tier.Capture {
 	return captured
 }
 
-// trySave uploads a capture, and stores a complete restore point with it.
+// trySave uploads a capture, and stores a restore point with it.
 func (a *archive) trySave(captured *tier.Capture) (takenPoint, error) {
 	defer captured.Release()
 	a.points++
@@ -76,12 +78,13 @@ func (a *archive) trySave(captured *tier.Capture) (takenPoint, error) {
 	if err := captured.Upload(a.T.Context()); err != nil {
 		return taken, err
 	}
-	a.storePoint(taken.id, taken.timeMs, map[kafka.UUID]map[int32]tier.Position{tiertest.Partition.TopicID: {0: taken.Position}})
+	positions := map[kafka.UUID]map[int32]tier.Position{tiertest.Partition.TopicID: {0: taken.Position}}
+	a.storePoint(taken.id, taken.timeMs, positions)
 	return taken, nil
 }
 
 func (a *archive) storePoint(id string, timeMs int64, positions map[kafka.UUID]map[int32]tier.Position) {
-	point := tier.Point{PointInfo: tier.PointInfo{ID: id, Time: timeMs, Complete: true}, Positions: positions}
+	point := tier.Point{PointInfo: tier.PointInfo{ID: id, Time: timeMs, Complete: !a.incomplete}, Positions: positions}
 	_, err := a.Bucket.Write(a.T.Context(), a.Bucket.ClusterKey("points/"+id), point, tier.Absent)
 	a.Must(err)
 }

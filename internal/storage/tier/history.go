@@ -138,6 +138,8 @@ type partitionHistory struct {
 	newlyIndexed int
 	// unreadableAt is the time of the latest saved manifest that is damaged or has a damaged page, or 0.
 	unreadableAt int64
+	// pinned has a saved manifest and its objects, which are kept although later saved manifests may expire.
+	pinned map[string]bool
 }
 
 // readHistory reads the index, and the listed saved manifests that the index lacks.
@@ -197,12 +199,12 @@ func (b Bucket) sharedPages(ctx context.Context, p kafka.TopicIDPartition) pageR
 	}
 }
 
-// needs reports whether a saved manifest that was replaced at or after keepFrom may refer to an object.
+// needs reports whether a saved manifest that was replaced at or after keepFrom, or is pinned, may refer to an object.
 func (h partitionHistory) needs(object string, keepFrom int64) bool {
 	// The damaged object may be put back, and any other object may belong to it.
 	hasUnknownNeeds := h.unreadableAt > 0 && h.unreadableAt >= keepFrom
 	replacedAt, indexed := h.index[object]
-	return hasUnknownNeeds || (indexed && replacedAt >= keepFrom)
+	return hasUnknownNeeds || h.pinned[object] || (indexed && replacedAt >= keepFrom)
 }
 
 // storeIndex writes the index if that saves later audits enough reads, and deletes it after the last saved manifest.
@@ -239,19 +241,27 @@ func (m *Manager) historyFrozen(topic kafka.UUID) bool {
 	return paused || img.IsRestoreSource(topic)
 }
 
-// keepHistoryFrom returns the time, in Unix ms, from which the saved manifests are kept.
-func (w *worker) keepHistoryFrom(listed listing, saved []savedManifest) (int64, error) {
+// keepHistoryFrom returns the time, in Unix ms, from which the saved manifests are kept. It also sets h.pinned.
+func (w *worker) keepHistoryFrom(listed listing, h *partitionHistory) (int64, error) {
 	if w.m.historyFrozen(w.id.TopicID) {
 		return math.MinInt64, nil
 	}
 	from := w.retentionStart()
-	nothingExpires := len(saved) == 0 || saved[0].replacedAt >= from
+	nothingExpires := len(h.saved) == 0 || h.saved[0].replacedAt >= from
 	if nothingExpires || !w.InPoints() {
 		return from, nil
 	}
-	point, err := w.m.protectedPoint(w.ctx, w.topic)
+	point, complete, err := w.m.protectedPoints(w.ctx, w.topic)
 	if err != nil || point == nil {
 		return from, err
+	}
+	search := w.m.bucket.newManifestSearch(w.ctx, w.id, w.owned, listed)
+	if complete.ID != point.ID {
+		// One offline partition makes all points incomplete. Keeping everything since the last complete point would then
+		// stop the erasure of every topic.
+		if h.pinned, err = search.historyNeededBy(complete); err != nil {
+			return from, err
+		}
 	}
 	// Later points may be on their way to the store, so all later saved manifests are kept as well.
 	position, included := point.Positions[w.id.TopicID][w.id.Partition]
@@ -266,12 +276,36 @@ func (w *worker) keepHistoryFrom(listed listing, saved []savedManifest) (int64, 
 	if w.owned.serves(position) {
 		return from, nil
 	}
-	search := w.m.bucket.newManifestSearch(w.ctx, w.id, w.owned, listed)
-	_, replacedAt, err := search.find(position, point.Time)
+	_, source, err := search.find(position, point.Time)
 	if errors.Is(err, ErrExpired) {
 		return min(from, point.Time), nil
 	}
-	return min(from, point.Time, replacedAt), err
+	return min(from, point.Time, source.replacedAt), err
+}
+
+// historyNeededBy returns the names of the saved manifest that serves a point, and of its objects. There are none if the live
+// manifest serves the point, or if no manifest does.
+func (s manifestSearch) historyNeededBy(point *Point) (map[string]bool, error) {
+	position, included := point.Positions[s.id.TopicID][s.id.Partition]
+	if !included || s.live.serves(position) {
+		return nil, nil
+	}
+	found, source, err := s.find(position, point.Time)
+	if errors.Is(err, ErrExpired) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	whole, _, err := s.bucket.manifestNamed(s.ctx, s.id, source.name)
+	if err != nil {
+		return nil, err
+	}
+	needed, err := whole.contents(s.readPage)
+	needed.objects[source.name] = true
+	for _, e := range found.Entries { // some may be the replacements of damaged objects
+		needed.objects[e.Object] = true
+	}
+	return needed.objects, err
 }
 
 // releaseSaved releases the saved manifests from before keepFrom. The caller has released their objects, of which no
@@ -281,7 +315,7 @@ func (w *worker) releaseSaved(next *Manifest, h partitionHistory, keepFrom int64
 	for _, s := range h.saved {
 		switch {
 		case next.hasReleased(s.name):
-		case s.replacedAt < keepFrom && len(next.Pending) < maxPending:
+		case s.replacedAt < keepFrom && !h.pinned[s.name] && len(next.Pending) < maxPending:
 			next.release(w.deletionDue(config), Entry{Object: s.name})
 		default:
 			next.HistorySince = cmp.Or(next.HistorySince, s.replacedAt)
@@ -294,32 +328,34 @@ type pointCache struct {
 	turn slots // guards the other fields, also during requests
 
 	readAt time.Time
-	// oldest and latest are nil if the store has no restore point; see protectedPoint.
-	oldest, latest *Point
+	// These are nil if the store has no restore point; see protectedPoints.
+	oldest, latest, complete *Point
 	// restored is the point of the latest restore, or nil.
 	restored *Point
 }
 
-// protectedPoint returns the restore point from which on a topic must stay restorable whatever its retention is, or nil
-// if there is none. That is the latest complete point. For a coordinator's topic it is the oldest point, because a
-// restore of any other topic needs the committed offsets and the transactions.
+// protectedPoints returns the restore points at which a topic must stay restorable whatever its retention is: first and all
+// later points, and complete. Both are nil if the store has no point.
+//
+// first is the latest point, and complete is the latest complete point if there is one. For a coordinator's topic both are
+// the oldest point, because a restore of any other topic needs the committed offsets and the transactions.
 //
 // The result may be out of date, which only protects more.
-func (m *Manager) protectedPoint(ctx context.Context, topic string) (*Point, error) {
+func (m *Manager) protectedPoints(ctx context.Context, topic string) (first, complete *Point, err error) {
 	c := &m.knownPoints
 	if err := c.turn.acquire(ctx); err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	defer c.turn.release()
 	if c.latest == nil || time.Since(c.readAt) >= cmp.Or(m.Settings().BackupInterval, m.o.Interval) {
 		if err := c.reload(ctx, m.bucket); err != nil {
-			return nil, fmt.Errorf("find the restore points that must stay restorable: %w", err)
+			return nil, nil, fmt.Errorf("find the restore points that must stay restorable: %w", err)
 		}
 	}
 	if kafka.OwnedByCluster(topic) {
-		return c.oldest, nil
+		return c.oldest, c.oldest, nil
 	}
-	return c.latest, nil
+	return c.latest, c.complete, nil
 }
 
 func (c *pointCache) reload(ctx context.Context, b Bucket) error {
@@ -332,12 +368,17 @@ func (c *pointCache) reload(ctx context.Context, b Bucket) error {
 		return err
 	}
 	slices.Reverse(all)
-	complete := slices.DeleteFunc(slices.Clone(all), func(p PointInfo) bool { return !p.Complete })
-	latest, err := firstReadablePoint(ctx, b, slices.Concat(complete, all), c.latest)
+	latest, err := firstReadablePoint(ctx, b, all, c.latest)
 	if err != nil {
 		return err
 	}
-	c.oldest, c.latest, c.readAt = oldest, latest, time.Now()
+	allComplete := slices.DeleteFunc(all, func(p PointInfo) bool { return !p.Complete })
+	complete, err := firstReadablePoint(ctx, b, allComplete, latest)
+	if err != nil {
+		return err
+	}
+	c.oldest, c.latest, c.complete = oldest, latest, cmp.Or(complete, latest)
+	c.readAt = time.Now()
 	return nil
 }
 
@@ -370,6 +411,18 @@ func (m *Manager) pointToRestore(ctx context.Context, id string) (*Point, error)
 		c.restored = point
 	}
 	return c.restored, nil
+}
+
+// seemsIntact reports whether the listing has every object that the history refers to, and that live still expects.
+func (h partitionHistory) seemsIntact(live *Manifest, listed listing) bool {
+	for name := range h.index {
+		_, exists := listed[name]
+		isMissing := !exists && name != "" // a Lost entry has no name
+		if isMissing && !live.hasReleased(name) && !slices.Contains(live.Abandoned, name) {
+			return false
+		}
+	}
+	return h.unreadableAt == 0
 }
 
 // damageInHistory checks the objects that only saved manifests refer to, as findDamage does for the live manifest.

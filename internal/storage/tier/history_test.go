@@ -94,6 +94,26 @@ func TestLatestPointStaysRestorableWithoutAnyRetention(t *testing.T) {
 	})
 }
 
+func TestIncompletePointsExpireWhileTheLastCompletePointStays(t *testing.T) {
+	runWithHistory(t, func(t *testing.T, a *archive) {
+		a.setRetention(0)
+		complete := a.writePoints(1)[0]
+		a.incomplete = true
+		a.deleteAll()
+		between := a.writePoints(1)[0]
+		a.deleteAll()
+		latest := a.writePoints(1)[0]
+		a.DeleteRecords(1, latest.End)
+		tiertest.Settle(5 * backupInterval)
+		a.expectRestorable(complete, latest)
+		a.expectExpired(between)
+
+		a.incomplete = false
+		a.takePoint()
+		a.ExpectNoGarbage()
+	})
+}
+
 func TestHistoryDoesNotExpireDuringARestoreOrThePauseAfterIt(t *testing.T) {
 	for name, records := range map[string][2]metadata.Record{
 		"pause": {metadata.ClusterState{RetentionPausedUntil: 1 << 60}.Record(), metadata.ClusterState{}.Record()},

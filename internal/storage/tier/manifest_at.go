@@ -90,29 +90,29 @@ func (s manifestSearch) candidates(timeMs int64) []savedManifest {
 	return slices.Concat(later, []savedManifest{{name: manifestName, replacedAt: math.MaxInt64}}, earlier)
 }
 
-// find returns the result of ManifestAt, and the time at which the manifest that it came from was replaced.
-func (s manifestSearch) find(at Position, timeMs int64) (found *Manifest, replacedAt int64, err error) {
+// find returns the result of ManifestAt, and the manifest that it came from.
+func (s manifestSearch) find(at Position, timeMs int64) (found *Manifest, source savedManifest, err error) {
 	for _, candidate := range s.candidates(timeMs) {
 		m, err := s.cut(candidate.name, at)
 		if err != nil {
-			return nil, 0, err
+			return nil, source, err
 		}
 		if m == nil {
 			continue
 		}
 		suspect := func(e Entry) bool { return s.isSuspect(m, e) }
 		if !slices.ContainsFunc(m.Entries, suspect) {
-			return m, candidate.replacedAt, nil
+			return m, candidate, nil
 		}
 		if found == nil {
-			found, replacedAt = m, candidate.replacedAt
+			found, source = m, candidate
 		}
 	}
 	if found == nil {
-		return nil, 0, fmt.Errorf("offsets %d to %d of %s: %w; it keeps them for remote.log.backup.retention.ms",
+		return nil, source, fmt.Errorf("offsets %d to %d of %s: %w; it keeps them for remote.log.backup.retention.ms",
 			at.Start, at.End-1, s.bucket.Key(s.id, ""), ErrExpired)
 	}
-	return found, replacedAt, s.replaceDamaged(found)
+	return found, source, s.replaceDamaged(found)
 }
 
 // cut returns the manifest with the given name, reduced to a position. It returns nil if the manifest cannot serve it.
@@ -152,7 +152,9 @@ func (s manifestSearch) cut(name string, at Position) (*Manifest, error) {
 		m.Producers = nil // it was the state at the previous end
 	}
 	// A released object may be deleted at any time, even by an earlier leader.
-	isExpiring := slices.ContainsFunc(m.Entries, func(e Entry) bool { return !e.isPlaceholder() && s.live.hasReleased(e.Object) })
+	isExpiring := slices.ContainsFunc(m.Entries, func(e Entry) bool {
+		return !e.isPlaceholder() && s.live.hasReleased(e.Object)
+	})
 	if isExpiring || !m.serves(at) {
 		return nil, nil
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -176,7 +177,8 @@ func (b Bucket) withUnindexedPoints(ctx context.Context, points []PointInfo, sto
 	for _, info := range points {
 		indexed[info.ID] = true
 	}
-	for id, object := range stored {
+	for _, id := range slices.Sorted(maps.Keys(stored)) {
+		object := stored[id]
 		if indexed[id] {
 			continue
 		}

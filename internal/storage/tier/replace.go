@@ -139,12 +139,8 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 	if err := m.listSpare(); err != nil {
 		return nil, err
 	}
-	if e.Lost() || len(m.next.Abandoned) > 0 {
-		// An object with these offsets may have been given up or replaced because of a corrupt record. That object is spare
-		// now, and its trailer is intact.
-		if err := m.dropCorruptSpare(r); err != nil {
-			return nil, err
-		}
+	if err := m.dropCorruptSpare(e, r); err != nil {
+		return nil, err
 	}
 	var entries []Entry
 	for _, found := range chain(m.substitutesFor(e), r, m.epochs) {
@@ -161,12 +157,16 @@ func (m *repairer) replace(e Entry, cause string) ([]Entry, error) {
 	return append(entries, uploaded...), nil
 }
 
-// dropCorruptSpare reads the records that the spare objects have in r, and removes the objects for which that fails.
-func (m *repairer) dropCorruptSpare(r offsetRange) error {
+// dropCorruptSpare reads the offsets r of the spare objects that may be corrupt, and removes the objects for which that fails.
+// An object that was given up or replaced because of a corrupt record is spare, and its trailer is intact.
+func (m *repairer) dropCorruptSpare(e Entry, r offsetRange) error {
+	// A leader also uses a Lost entry for a gap, which can be the whole remote log. Its claim must not download all that.
+	wasGivenUp := e.Lost() && m.upload == nil
 	var intact []foundObject
 	for _, o := range m.spare {
 		var err error
-		if o.Start < r.to && r.from < o.End {
+		mayBeCorrupt := wasGivenUp || slices.Contains(m.next.Abandoned, o.Object)
+		if mayBeCorrupt && o.Start < r.to && r.from < o.End {
 			err = m.bucket.readEntry(m.ctx, m.id, o.Entry, r)
 		}
 		if err == nil {

@@ -310,13 +310,14 @@ func (m *Manager) purgeTime(ctx context.Context, id kafka.UUID, marker *deletion
 	if m.historyFrozen(id) {
 		return nextCheck, nil
 	}
-	point, err := m.protectedPoint(ctx, topic.Name)
+	point, complete, err := m.protectedPoints(ctx, topic.Name)
 	if err != nil || point == nil {
 		return due, err
 	}
 	_, inPoint := point.Positions[id]
+	_, inComplete := complete.Positions[id]
 	mayBeInLaterPoint := ofCoordinator && point.Time < marker.Time
-	if inPoint || mayBeInLaterPoint {
+	if inPoint || inComplete || mayBeInLaterPoint {
 		return nextCheck, nil
 	}
 	return due, nil

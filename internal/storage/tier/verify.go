@@ -28,6 +28,7 @@ type Verification struct {
 
 // Verify checks a partition's manifest, and the existence, size and trailer of each object. With data, it also
 // downloads all records and checks their checksums. It writes nothing, and is safe while a leader uploads and deletes.
+// Without data, the objects that only the history has are merely checked to exist.
 // An error means that the check could not be completed. progress is called after each object.
 func (b Bucket) Verify(
 	ctx context.Context, p kafka.TopicIDPartition, data bool, progress func(bytes int64),
@@ -75,6 +76,9 @@ func (b Bucket) Verify(
 	v.Problems = append(v.Problems, problems...)
 	if err != nil {
 		return v, err
+	}
+	if !data && history.seemsIntact(m, listed) {
+		return v, nil // a closer look would take thousands of requests for a partition that is trimmed all the time
 	}
 	older, err := b.damageInHistory(ctx, p, referenced, listed, data, progress)
 	for _, d := range older {

@@ -44,7 +44,8 @@ func erasure(t *testing.T) {
 				if err != nil {
 					return err
 				}
-				return harness.Expect((len(found) > 0) == present, "%q is in %v, want present=%t in %s", text, found, present, dir)
+				isPresent := len(found) > 0
+				return harness.Expect(isPresent == present, "%q is in %v, want present=%t in %s", text, found, present, dir)
 			})
 		}
 	}
