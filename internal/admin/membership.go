@@ -22,6 +22,8 @@ type Membership struct {
 	Members     []GroupMember
 	// WhyNotReady says why a streams group has no tasks, or is empty.
 	WhyNotReady string
+
+	epoch int32 // of a group of the consumer protocol (KIP-848); otherwise 0
 }
 
 // DescribeMembership describes a group. Each type has an API of its own, so it tries them in turn. what names the
@@ -60,6 +62,7 @@ func (m *Membership) describeConsumer(ctx context.Context, adm *kadm.Client) boo
 		return false
 	}
 	m.State, m.Protocol, m.Coordinator = g.State, "consumer", g.Coordinator.NodeID
+	m.epoch = g.Epoch
 	for _, one := range g.Members {
 		member := GroupMember{
 			MemberID: one.MemberID, InstanceID: StringOrEmpty(one.InstanceID), ClientID: one.ClientID,

@@ -74,11 +74,15 @@ func UndeleteInPlace(ctx context.Context, client *kgo.Client, t DeletedTopic) (*
 	if err := Undelete(ctx, client, t, ""); !IsTopicExists(err) {
 		return nil, err
 	}
+	readers, err := describeReaders(ctx, client, t.Topic)
+	if err != nil {
+		return nil, fmt.Errorf("topic %s was not undeleted, because its present consumers are unknown: %w", t.Topic, err)
+	}
 	id, err := freeName(ctx, client, t)
 	if err != nil {
 		return nil, fmt.Errorf("topic %s was not undeleted, because another topic has its name: %w", t.Topic, err)
 	}
-	interim := &InterimTopic{TopicID: id, StaleGroups: awaitRelease(ctx, client, t.Topic)}
+	interim := &InterimTopic{TopicID: id, StaleGroups: awaitRelease(ctx, client, t.Topic, readers)}
 	newName := interimName(t.Topic, id)
 	recovery := fmt.Sprintf("the topic that had its name is deleted, and `stele topic undelete %s --id=%s --as %s` brings "+
 		"those records back", t.Topic, id, newName)
@@ -134,36 +138,52 @@ func freeName(ctx context.Context, client *kgo.Client, t DeletedTopic) (kafka.UU
 	return id, nil
 }
 
-// awaitRelease waits until no group has partitions of a deleted topic, and returns the groups that may still have some. A
-// consumer that has given up a partition reads the committed offset when it gets the partition again.
-func awaitRelease(ctx context.Context, client *kgo.Client, topic string) (groups []string) {
-	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
-	defer cancel()
-	listed, missing, err := ListGroups(ctx, client, nil)
-	for cmp.Or(err, missing) != nil && chans.Sleep(ctx, releasePoll) {
-		listed, missing, err = ListGroups(ctx, client, nil)
-	}
-	for _, g := range listed {
-		if g.State != "Empty" {
-			groups = append(groups, g.Group)
+// describeReaders returns the groups that may have positions in a topic, among the groups that the client may describe.
+func describeReaders(ctx context.Context, client *kgo.Client, topic string) (readers []Membership, _ error) {
+	err := RetryThroughFailover(ctx, client, func() error {
+		readers = nil
+		listed, missing, err := ListGroups(ctx, client, nil)
+		if err = cmp.Or(err, missing); err != nil {
+			return err
 		}
-	}
-	// If the groups could not be listed, they have had the whole timeout to notice the deletion.
-	if ctx.Err() != nil {
+		for _, g := range listed {
+			if g.State == "Empty" {
+				continue
+			}
+			m, err := DescribeMembership(ctx, client, "describe group "+g.Group, g.Group)
+			if err != nil && !IsDenied(err) {
+				return err
+			}
+			if m.mayHavePositionIn(topic) {
+				readers = append(readers, m)
+			}
+		}
 		return nil
-	}
-	for {
-		groups = slices.DeleteFunc(groups, func(group string) bool {
-			m, err := DescribeMembership(ctx, client, "describe group "+group, group)
-			return err == nil && !m.mayHavePositionIn(topic)
-		})
-		if len(groups) == 0 || !chans.Sleep(ctx, releasePoll) {
-			return groups
-		}
-	}
+	})
+	return readers, err
 }
 
-// mayHavePositionIn reports whether a member may still hold a position in a deleted topic.
+// awaitRelease waits until the readers of a deleted topic have given up its partitions, and returns the groups that have not.
+// A consumer that has given up a partition reads the committed offset when it gets the partition again.
+func awaitRelease(ctx context.Context, client *kgo.Client, topic string, readers []Membership) (stale []string) {
+	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
+	defer cancel()
+	hasReleased := func(before Membership) bool {
+		now, err := DescribeMembership(ctx, client, "describe group "+before.Group, before.Group)
+		// The description of a KIP-848 group omits a deleted topic at once, before any member has heard of the deletion.
+		isUnaware := before.epoch > 0 && now.epoch == before.epoch
+		return err == nil && !isUnaware && !now.mayHavePositionIn(topic)
+	}
+	for len(readers) > 0 && chans.Sleep(ctx, releasePoll) {
+		readers = slices.DeleteFunc(readers, hasReleased)
+	}
+	for _, m := range readers {
+		stale = append(stale, m.Group)
+	}
+	return stale
+}
+
+// mayHavePositionIn reports whether a member may hold a position in a topic.
 func (m Membership) mayHavePositionIn(topic string) bool {
 	if m.Protocol == ShareProtocol {
 		return false // the brokers keep the positions of a share group, by topic ID

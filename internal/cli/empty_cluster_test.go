@@ -43,7 +43,7 @@ func TestApplicationsWaitUntilAnEmptyClusterIsRestored(t *testing.T) {
 	producer := n.client(asApplication, kgo.AllowAutoTopicCreation(), kgo.AlwaysRetryEOF())
 	producer.Produce(t.Context(), kgo.KeyStringRecord("c", "1"), func(_ *kgo.Record, err error) { written <- err })
 	n.expect("topic create orders", 1, "applications must wait")
-	n.expect("doctor", 1, "applications cannot connect", "stele backup restore --all")
+	n.expect("doctor", 1, "applications cannot connect", "backup restore --all")
 
 	n.expect("backup restore --all --yes", 0)
 	n.must(<-written)
@@ -55,7 +55,7 @@ func TestAnOperatorCanStartWithoutTheBackup(t *testing.T) {
 	n := startAfterDiskLoss(t)
 	n.expect("cluster admit-applications --yes", 0)
 	harness.Until(t, "applications to be served", n.servesApplications)
-	n.await("events", 0, "applications-waiting", "applications-admitted")
+	n.await("events --output json", 0, "applications-waiting", "applications-admitted")
 }
 
 func TestAnEmptyClusterWaitsUntilItCanReadItsStore(t *testing.T) {

@@ -339,7 +339,7 @@ func (e *env) showInterim(name string, interim *admin.InterimTopic) {
 		e.printLine("The topic that had taken its name had no records, and is deleted.")
 	} else {
 		e.printLine("The records that were written since the deletion are in the topic %s.", interim.KeptAs)
-		e.printLine("`stele redrive %s --to %s` appends them. Consumers that were running then get them a second time.",
+		e.printLine("`stele redrive %s --to %s` appends them. Consumers that were running may get them a second time.",
 			interim.KeptAs, name)
 	}
 	e.printLine("Restart any consumer that reads the topic without a group, because it has kept its position in the other topic.")

@@ -88,7 +88,7 @@ func TestDeleteWarnsOfATopicThatIsTooLargeToKeep(t *testing.T) {
 	if out := n.expect("topic delete orders --yes", 0, "gone for good"); strings.Contains(out, "brings it back") {
 		t.Errorf("got %q, want no promise of a grace period", out)
 	}
-	n.await("events --topic orders", 0, "purged-early")
+	n.await("events --topic orders --output json", 0, "purged-early")
 }
 
 func TestUndeleteKeepsTheRecordsOfTheTopicThatHasTakenTheName(t *testing.T) {

@@ -28,6 +28,8 @@ func TestUndeleteWhileAJavaConsumerKeepsCreatingTheTopic(t *testing.T) {
 				topics, err := kadm.NewClient(newStage(t, node).client).ListTopics(ctx)
 				return unless(err == nil && topics.Has(topic), "the topic is missing")
 			})
+			// Until the consumer has found that its old position is out of range, it would skip new records.
+			s.awaitOutput("group describe --output json "+protocol, `"committedOffset": 0`)
 			// A client of ours that knows the earlier topic ID would refuse to write.
 			newStage(t, node).writeValues(topic, "meanwhile")
 			s.awaitLine(consumer, "meanwhile", 1)
