@@ -20,8 +20,9 @@ func (a *brokerAPI) createPoint(r *network.Request, asked extension.CreatePoint)
 	r.Enter(activity.Replication)
 	created, err := a.Points.Create(r.Context(), asked)
 	if created.ID != "" {
-		recordEvent(r, events.Entry{
+		r.RecordEvent(events.Entry{
 			Reason: events.RestorePointCreated, Cause: asked.Name + " has the ID " + created.ID, Info: events.TierInfo{},
+			Actor: eventActor(r),
 		})
 	}
 	return created, rejectedPoint(err)

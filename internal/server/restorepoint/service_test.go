@@ -320,6 +320,21 @@ func TestNameBelongsToOnePointAndItsRequestCanBeRepeated(t *testing.T) {
 	})
 }
 
+func TestRejectedRequestsDoNotStopThePeriodicPoints(t *testing.T) {
+	run(t, func(t *testing.T, c *cluster) {
+		_, err := c.create("taken", "1")
+		c.Must(err)
+		c.write("t")
+		for range 100 {
+			if _, err := c.create("taken", "2"); err == nil {
+				t.Fatal("want the second use of a name rejected")
+			}
+			tiertest.Settle(interval / 100)
+		}
+		c.expectLatest("t=1 u=0")
+	})
+}
+
 func TestHalfRestoredClusterTakesNoPoint(t *testing.T) {
 	run(t, func(t *testing.T, c *cluster) {
 		c.apply(metadata.ClusterState{Restoring: true}.Record())

@@ -70,10 +70,12 @@ func (s *Service) takePoints(ctx context.Context) {
 func (t *taker) takeIfDue(ctx context.Context, r *request) {
 	img := t.o.Image()
 	current := schedule{t.interval(), t.backsUp(), t.o.Tier.StoresAnyTopic(img), t.o.Tier.Settings().Incarnation}
-	if r == nil && current == t.planned && time.Now().Before(t.due) {
+	if current != t.planned {
+		t.planned, t.due = current, time.Time{}
+	}
+	if r == nil && time.Now().Before(t.due) {
 		return
 	}
-	t.planned, t.due = current, time.Time{}
 	if t.restoring(img) {
 		t.setObstacle(errRestoring.Error())
 		t.answer(r, extension.CreatedPoint{}, errRestoring)
@@ -113,8 +115,12 @@ func (t *taker) takePoint(ctx context.Context, r *request) error {
 	if r != nil {
 		if id, err := findNamed(t.writer.Points(), r.CreatePoint); id != "" || err != nil {
 			t.answer(r, extension.CreatedPoint{ID: id}, err)
-			return nil
+			r = nil
 		}
+	}
+	// A point that is due is taken even after a rejection, or a script that repeats its request would stop the backup.
+	if r == nil && time.Now().Before(t.due) {
+		return nil
 	}
 	a, err := t.findInstant(ctx)
 	if err != nil {

@@ -47,12 +47,12 @@ func TestOfflinePartitionMakesRestorePointsIncomplete(t *testing.T) {
 	c, _ := newTieredCluster(t, 3, "remote.log.backup.interval.ms=2000")
 	c.sh("stele topic create single --partitions 3 --replication-factor 1")
 	c.sh("stele backup create healthy")
-	c.prints("stele backup create healthy || echo status $?", "has that name", "status 1")
+	c.prints("stele backup create healthy 2>&1 || echo status $?", "has that name", "status 1")
 	c.prints("stele events --kind tier", "healthy has the ID 0-")
 
 	c.nodes[0].Shutdown(c.t) // it has taken the points so far
 	c.prints("stele doctor", "[broker-down]", "the backup is overdue, because no complete restore point can be taken")
-	c.prints("stele backup create broken --wait 3s || echo status $?", "has no leader", "status 1")
+	c.prints("stele backup create broken --wait 3s 2>&1 || echo status $?", "has no leader", "status 1")
 	c.prints("stele backup list", "healthy", "incomplete", "The history takes")
 
 	c.start(1)
