@@ -127,9 +127,7 @@ func (s *Suite) readHistory() *history {
 	for _, app := range s.apps {
 		h.add(app, s.output(app))
 	}
-	for it := range s.lost {
-		delete(h.begun, it)
-	}
+	s.forgetLost(h)
 	return h
 }
 

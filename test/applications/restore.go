@@ -46,6 +46,29 @@ func (s *Suite) AcrossRestore(restore func() time.Time) {
 	s.restoring.Store(false)
 }
 
+// endedByRestore reports whether an application has exited for a reason that the guide announces: the bank's transactional
+// producer is fenced, or the cluster was away for longer than the shop's producer waits.
+func (s *Suite) endedByRestore(app application) bool {
+	if !s.restoring.Load() {
+		return false
+	}
+	if app.name == "shop" && strings.Contains(s.clientLog(app), "errors.TimeoutException") {
+		s.shopTimedOut.Store(time.Now().UnixMilli())
+		return true
+	}
+	return app.name == "bank"
+}
+
+// forgetLost removes the items that restores have removed, and those that the shop gave up without an acknowledgement.
+func (s *Suite) forgetLost(h *history) {
+	for it, began := range h.begun {
+		wasGivenUp := writers[it.kind] == "shop" && len(h.done["shop"][it]) == 0 && began.UnixMilli() <= s.shopTimedOut.Load()
+		if s.lost[it] || wasGivenUp {
+			delete(h.begun, it)
+		}
+	}
+}
+
 // AcrossUndo stops the applications bank and totals, calls undo, which takes their groups and their output back, and starts
 // them again.
 func (s *Suite) AcrossUndo(undo func()) {

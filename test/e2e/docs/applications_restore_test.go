@@ -27,8 +27,9 @@ func backedUpCluster(t *testing.T) (*hosts, tier.Bucket) {
 		t.Fatal(err)
 	}
 	t.Cleanup(server.Stop)
-	h := defaultCluster(t, append(server.Settings("backup"), "remote.log.backup.interval.ms=4000", "log.roll.ms=5000",
-		"log.cleaner.backoff.ms=500", "log.cleaner.min.cleanable.ratio=0.01")...)
+	h := defaultCluster(t, append(server.Settings("backup"), "remote.log.backup.interval.ms=4000", "log.roll.ms=10000",
+		"log.cleaner.backoff.ms=500", "log.cleaner.min.cleanable.ratio=0.01", "offsets.topic.num.partitions=3",
+		"transaction.state.log.num.partitions=3", "share.coordinator.state.topic.num.partitions=3")...)
 	store, err := s3.New(s3.Options{Bucket: s3server.Bucket, Prefix: "backup", Endpoint: server.Endpoint})
 	h.check(err)
 	h.start(1, 2, 3)
