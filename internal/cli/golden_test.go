@@ -188,7 +188,11 @@ func recordSession(t *testing.T, all transcripts) {
 	s.record("storage format --data-dir DIR/data --set cluster.id=golden")
 	s.record("storage info --data-dir DIR/data")
 
-	n := startTiered(t, filepath.Join(s.dir, "store"), "delegation.token.secret.key=key")
+	store := filepath.Join(s.dir, "store")
+	if err := os.Mkdir(store, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	n := startTiered(t, store, "delegation.token.secret.key=key")
 	s.flags = []string{"--bootstrap-server=" + n.addr, "--command-config=" + n.user}
 	s.recordTopicsAndGroups()
 	s.recordSettings()
