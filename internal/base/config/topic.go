@@ -84,7 +84,7 @@ var topicDefs = []Def{
 	{Name: "remote.copy.lag.ms", Type: Long, Default: new("0"), Check: atLeast(-1), Alternates: synonym("log.remote.copy.lag.ms"),
 		Doc: "Age of a segment before it is uploaded; -1 uses local.retention.ms. Reaching either lag is enough."},
 	{Name: "remote.log.backup.enable", Type: Boolean, Default: new("true"), OnlyIfSet: true,
-		Doc: "Stele only: include the topic's records in the backup that remote.log.backup.interval.ms turns on. false discards them from the store, unless the topic is tiered."},
+		Doc: "Stele only: include the topic's records in the backup that remote.log.backup.interval.ms turns on. false removes them from the store after remote.log.backup.retention.ms, unless the topic is tiered."},
 	{Name: "remote.log.backup.retention.ms", Type: Long, Default: new("604800000"), Check: atLeast(0), Alternates: synonym("remote.log.backup.retention.ms"), OnlyIfSet: true,
 		Doc: "Stele only: how far back a restore of this topic can go. Records that have left the brokers stay in the backup for this long. The latest restore point is kept even with 0."},
 	{Name: "remote.log.copy.disable", Type: Boolean, Default: new("false"),
