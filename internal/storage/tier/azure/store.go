@@ -16,6 +16,7 @@ import (
 	"io"
 	"net/http"
 	"strings"
+	"sync"
 
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore"
 	"github.com/Azure/azure-sdk-for-go/sdk/azcore/policy"
@@ -85,8 +86,28 @@ func (s *Store) blob(key string) *blockblob.Client {
 
 // block is the part of a body that one request uploads.
 type block struct {
-	content *io.SectionReader
+	content *lockedReader
 	md5     blob.TransferValidationTypeMD5
+}
+
+// lockedReader is the body of a request that may be retried. If the server responds before it has read the body, the SDK
+// rewinds the body while net/http may still be reading it. A late read can only make the retry fail, because Azure verifies
+// the length and the MD5.
+type lockedReader struct {
+	mu      sync.Mutex
+	section *io.SectionReader
+}
+
+func (r *lockedReader) Read(p []byte) (int, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.section.Read(p)
+}
+
+func (r *lockedReader) Seek(offset int64, whence int) (int64, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.section.Seek(offset, whence)
 }
 
 // split reads body once, and returns at least one block. Azure cannot verify a CRC32C, so it gets the MD5 of each
@@ -104,7 +125,8 @@ func split(ctx context.Context, body tier.Body) ([]block, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read the upload: %w", err)
 		}
-		blocks = append(blocks, block{io.NewSectionReader(body, position, size), sum.Sum(nil)})
+		content := &lockedReader{section: io.NewSectionReader(body, position, size)}
+		blocks = append(blocks, block{content, sum.Sum(nil)})
 	}
 	if whole.Sum32() != body.CRC32C {
 		return nil, fmt.Errorf("the data has checksum %08x, want %08x", whole.Sum32(), body.CRC32C)
