@@ -27,6 +27,8 @@ const (
 	// extension.NameReservation, and below the minute for which a Java producer waits for a missing topic.
 	releaseTimeout = 25 * time.Second
 	releasePoll    = 250 * time.Millisecond
+	// removalDelay is how long the members of a classic group get to rebalance by themselves.
+	removalDelay = 3 * time.Second
 	// maxInterimPrefix leaves room for the suffix of InterimTopic.KeptAs within the 249 bytes of a topic name.
 	maxInterimPrefix = 230
 )
@@ -168,11 +170,21 @@ func describeReaders(ctx context.Context, client *kgo.Client, topic string) (rea
 func awaitRelease(ctx context.Context, client *kgo.Client, topic string, readers []Membership) (stale []string) {
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
+	began := time.Now()
+	removedFrom := map[string]bool{}
 	hasReleased := func(before Membership) bool {
 		now, err := DescribeMembership(ctx, client, "describe group "+before.Group, before.Group)
+		if err != nil {
+			return false
+		}
+		if isClassic := now.epoch == 0; isClassic && time.Since(began) > removalDelay && !removedFrom[now.Group] {
+			removedFrom[now.Group] = now.removeOwnersOf(ctx, client, topic)
+		}
 		// The description of a KIP-848 group omits a deleted topic at once, before any member has heard of the deletion.
 		isUnaware := before.epoch > 0 && now.epoch == before.epoch
-		return err == nil && !isUnaware && !now.mayHavePositionIn(topic)
+		// A removed member keeps its positions until its next heartbeat, after which it joins again.
+		awaitsRejoin := removedFrom[now.Group] && len(now.Members) < len(before.Members)
+		return !isUnaware && !awaitsRejoin && !now.mayHavePositionIn(topic)
 	}
 	for len(readers) > 0 && chans.Sleep(ctx, releasePoll) {
 		readers = slices.DeleteFunc(readers, hasReleased)
@@ -181,6 +193,25 @@ func awaitRelease(ctx context.Context, client *kgo.Client, topic string, readers
 		stale = append(stale, m.Group)
 	}
 	return stale
+}
+
+// removeOwnersOf removes the members that have partitions of a deleted topic, and reports whether it has removed any.
+//
+// Java's classic consumer commits before it rebalances, and retries that commit for minutes if the topic is missing. The commit
+// would succeed after the undelete, and replace the group's offset with a position in the interim topic.
+func (m Membership) removeOwnersOf(ctx context.Context, client *kgo.Client, topic string) bool {
+	req := &kmsg.LeaveGroupRequest{Group: m.Group}
+	for _, member := range m.Members {
+		if len(member.Assigned[topic]) > 0 {
+			leaving := kmsg.LeaveGroupRequestMember{MemberID: member.MemberID, Reason: new("its topic is being undeleted")}
+			req.Members = append(req.Members, leaving)
+		}
+	}
+	if len(req.Members) == 0 {
+		return false
+	}
+	resp, err := req.RequestWith(ctx, client)
+	return err == nil && resp.ErrorCode == 0
 }
 
 // mayHavePositionIn reports whether a member may hold a position in a topic.
