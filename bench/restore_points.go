@@ -193,15 +193,16 @@ func (b *bench) steadyBackup(_ []server, _ *row) ([]figure, error) {
 	}, nil
 }
 
-// steadyLoad measures the produce latency and the requests to S3 for two restore points.
+// steadyLoad measures the produce latency and the requests to S3 from just after one restore point until just
+// after the next point. Without settings there is no backup.
 func (b *bench) steadyLoad(interval time.Duration, settings ...string) (values map[string]float64, err error) {
-	const intervals = 1.6 // points are 0.8 intervals apart
+	const intervals = 0.8 // the time between two points
 	err = b.onS3ThroughProxy(func(s *stele, store *s3server.Server) error {
 		if err := b.createTopic(s, "steady", busyPartitions); err != nil {
 			return err
 		}
-		// The first backup must not count.
-		if _, err := b.timeWrites(s, "steady", busyPartitions, func() error { return b.commitFor(s, interval*11/20) }); err != nil {
+		warmUp := func() error { return b.warmUpSteadyLoad(s, len(settings) > 0) }
+		if _, err := b.timeWrites(s, "steady", busyPartitions, warmUp); err != nil {
 			return err
 		}
 		var writes, reads atomic.Int64
@@ -225,6 +226,23 @@ func (b *bench) steadyLoad(interval time.Duration, settings ...string) (values m
 		return nil
 	}, settings...)
 	return values, err
+}
+
+// warmUpSteadyLoad gets the first backup out of the way. It returns ten seconds after a restore point, so that a
+// measurement that lasts from one point to the next includes all uploads of the next point.
+func (b *bench) warmUpSteadyLoad(s server, hasBackup bool) error {
+	if err := b.commitFor(s, 3*time.Second); err != nil || !hasBackup {
+		return err
+	}
+	client, err := kgo.NewClient(kgo.SeedBrokers(s.addr()))
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	if _, err := admin.CreateRestorePoint(b.ctx, client, "first-backup"); err != nil {
+		return err
+	}
+	return b.commitFor(s, 10*time.Second)
 }
 
 // onS3ThroughProxy is onS3 with the default intervals of the tier's tasks, and with requests that Inject can see.
