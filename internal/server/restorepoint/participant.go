@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,6 +22,10 @@ const (
 	// abandonAfter is how long a broker keeps its views of the logs for a taker that has fallen silent. The taker may have
 	// to wait stepTimeout for another broker, and as long for the controller.
 	abandonAfter = 3 * stepTimeout
+	// Each upload wakes the goroutine of its partition, even if there is nothing to upload. If 10,000 of them woke at
+	// once, the requests of clients would wait behind them for 100 ms.
+	uploadsPerBurst    = 50
+	pauseBetweenBursts = 5 * time.Millisecond
 )
 
 // participant serves the steps of one attempt at a time.
@@ -129,7 +134,21 @@ func (p *participant) prepareLocked(attempt string) {
 	own := &part{attempt: attempt, last: extension.PreparePoint}
 	own.ctx, own.cancel = context.WithCancel(context.Background())
 	own.silence = time.AfterFunc(abandonAfter, func() { p.abandon(own) })
+	// Capturing 10,000 partitions takes longer than a hold may last, so the hold only renews these captures.
+	own.captures = captureAll(p.tier.LedPartitions())
 	p.current = own
+}
+
+// captureAll leaves out the partitions that cannot be captured. The taker knows which partitions to expect, and reports
+// those that are missing.
+func captureAll(partitions []*tier.Partition) []capture {
+	captures := make([]capture, 0, len(partitions))
+	for _, partition := range partitions {
+		if captured, err := partition.Capture(); err == nil {
+			captures = append(captures, capture{captured, partition})
+		}
+	}
+	return captures
 }
 
 func (p *participant) hold(own *part) {
@@ -142,26 +161,36 @@ func (p *participant) hold(own *part) {
 	defer p.mu.Unlock()
 	own.hold = hold
 	if own.ctx.Err() != nil {
-		// Another attempt has begun meanwhile, and nobody would release the captures.
+		// Another attempt has begun meanwhile, and nobody would release the hold.
 		own.abandonLocked()
 		return
 	}
-	led := p.tier.LedPartitions()
-	own.captures = make([]capture, 0, len(led))
-	for _, partition := range led {
-		// The taker knows which partitions to expect, and reports those that are missing.
-		if captured, err := partition.Capture(); err == nil {
-			own.captures = append(own.captures, capture{captured, partition})
+	own.captures = slices.DeleteFunc(own.captures, func(c capture) bool {
+		err := c.Renew()
+		if err != nil {
+			c.Release()
 		}
-	}
+		return err != nil
+	})
 }
 
 func (p *participant) release(own *part) (result extension.PointStepResult) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	result.Held = own.hold != nil && own.hold.Release()
+	isCaptured := make(map[*tier.Partition]bool, len(own.captures))
 	for _, c := range own.captures {
 		result.Partitions = append(result.Partitions, c.describe())
+		isCaptured[c.partition] = true
+	}
+	// A partition that was created since the first step may have had records during the hold. Without a report, the taker
+	// would take it for empty. The unknown leader epoch keeps its position, which is from after the hold, out of the point.
+	late := slices.DeleteFunc(p.tier.LedPartitions(), func(led *tier.Partition) bool { return isCaptured[led] })
+	for _, c := range captureAll(late) {
+		described := c.describe()
+		described.LeaderEpoch = -1
+		result.Partitions = append(result.Partitions, described)
+		c.Release()
 	}
 	return result
 }
@@ -203,7 +232,11 @@ func (p *participant) startUploads(own *part) (ended <-chan struct{}, err error)
 	p.running.Go(func() {
 		defer close(own.uploadsEnded)
 		var uploads sync.WaitGroup
-		for _, c := range captures {
+		for i, c := range captures {
+			if i > 0 && i%uploadsPerBurst == 0 {
+				// An abandoned part goes on without pauses, because each upload must still release its capture.
+				chans.Sleep(own.ctx, pauseBetweenBursts)
+			}
 			uploads.Go(func() { p.uploadOne(own, c) })
 		}
 		uploads.Wait()

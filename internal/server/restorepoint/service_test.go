@@ -171,6 +171,31 @@ func TestPointNeverHasAWriteWithoutTheWriteBeforeIt(t *testing.T) {
 	})
 }
 
+func TestPointHasTheWritesBetweenItsFirstStepAndTheHold(t *testing.T) {
+	run(t, func(_ *testing.T, c *cluster) {
+		c.delays.Store(extension.PreparePoint, time.Second)
+		r := c.services[1].submit(extension.CreatePoint{Name: "slow"})
+		tiertest.Settle(time.Second / 2)
+		c.write("t")
+		c.write("u")
+		<-r.done
+		c.expectLatest("t=1 u=1")
+	})
+}
+
+func TestPointIsIncompleteIfAnUnknownTopicGetsRecordsJustBeforeTheHold(t *testing.T) {
+	run(t, func(t *testing.T, c *cluster) {
+		c.delays.Store(extension.HoldPoint, 20*time.Millisecond)
+		r := c.services[1].submit(extension.CreatePoint{Name: "late"})
+		tiertest.Settle(time.Millisecond)
+		c.Replay(newTopic("v")...)
+		c.committed.Store(c.Broker(1).Image)
+		c.Must(c.Broker(2).Produce("v", tiertest.Batch(c.Base)).Err)
+		<-r.done
+		c.expectLatest("t~0 u~0")
+	})
+}
+
 func TestHungBrokerDelaysNoWriteBeyondTheHoldLimit(t *testing.T) {
 	for _, step := range []struct {
 		action extension.PointAction

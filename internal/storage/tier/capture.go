@@ -81,10 +81,37 @@ func (c *Capture) takeView() error {
 	p.mu.Lock()
 	p.captures = append(p.captures, c)
 	p.wasCaptured = true
-	config, manifest, claimedIn := p.config, p.manifest, p.claimedIn
+	lifetime := max(minCaptureLifetime, 2*p.config.BackupInterval)
 	p.mu.Unlock()
 
+	c.expiry = time.AfterFunc(lifetime, c.Release)
 	c.role, _, c.view = p.replica.State()
+	return c.notePositionLocked()
+}
+
+// Renew moves the capture to the present high watermark, with the errors of Partition.Capture. It must not be called after
+// Upload. It allocates nothing, and so takes a fraction of the time of a new capture.
+func (c *Capture) Renew() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.view == nil {
+		return c.result
+	}
+	earlierRole, earlierView := c.role, c.view
+	c.role, _, c.view = c.p.replica.State()
+	earlierView.Release()
+	if c.role == earlierRole && c.view == earlierView {
+		return nil
+	}
+	return c.notePositionLocked()
+}
+
+// notePositionLocked derives the position from the role and the view.
+func (c *Capture) notePositionLocked() error {
+	p := c.p
+	p.mu.Lock()
+	config, manifest, claimedIn := p.config, p.manifest, p.claimedIn
+	p.mu.Unlock()
 	switch {
 	case !config.inPoints():
 		return errNotBackedUp
@@ -103,7 +130,6 @@ func (c *Capture) takeView() error {
 	if epoch, known := c.view.Epochs.ForOffset(end - 1); known && start < end {
 		c.position.LastEpoch = epoch
 	}
-	c.expiry = time.AfterFunc(max(minCaptureLifetime, 2*config.BackupInterval), c.Release)
 	return nil
 }
 
@@ -149,9 +175,7 @@ func (c *Capture) end(result error) {
 	}
 	c.view.Release()
 	c.view = nil
-	if c.expiry != nil {
-		c.expiry.Stop()
-	}
+	c.expiry.Stop()
 	c.p.mu.Lock()
 	c.p.captures = slices.DeleteFunc(c.p.captures, func(other *Capture) bool { return other == c })
 	c.p.mu.Unlock()
