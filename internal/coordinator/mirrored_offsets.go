@@ -2,22 +2,32 @@ package coordinator
 
 import (
 	"context"
+	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/stelelog/stele/internal/coordinator/group"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // MirrorOffsets stores the offsets that a mirror link has read at its source, and returns once they are replicated. See
 // group.Shard.MirrorOffsets.
-func (r *Runtime) MirrorOffsets(
-	ctx context.Context, link string, req *kmsg.OffsetCommitRequest,
-) (*group.CommitReply, error) {
-	return call[*group.CommitReply](ctx, r.host, req.Group,
+func (r *Runtime) MirrorOffsets(ctx context.Context, link string, copied extension.GroupState) error {
+	reply, err := call[*group.MirrorReply](ctx, r.host, copied.Group,
 		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-			return s.MirrorOffsets(now, to, link, req)
+			return s.MirrorOffsets(now, to, link, copied)
 		})
+	if err != nil {
+		return err
+	}
+	return reply.Err
+}
+
+// GroupsOfLink combines group.Shard.GroupsOfLink of all shards. It fails like ListGroups.
+func (r *Runtime) GroupsOfLink(ctx context.Context, link string) (extension.LocalGroups, error) {
+	byShard, err := listAll(ctx, r.host, func(s *group.Shard, _ time.Time) [][]extension.LocalGroup {
+		return [][]extension.LocalGroup{s.GroupsOfLink(link)}
+	})
+	return extension.LocalGroups{Coordinators: len(byShard), Groups: slices.Concat(byShard...)}, err
 }
 
 // lowerMirroredOffsets calls group.Shard.LowerMirroredOffsets on all shards. Loading ones are skipped; see watchLoad.

@@ -128,6 +128,9 @@ type MirroredTopic struct {
 	ReversedAt int64
 	// SharedEnds has, by partition, the offset from which that reversal has discarded records, or -1 if it is unknown.
 	SharedEnds []int64
+	// CompactionHeldSince is when the link copied settings with which compaction removes more than before, in Unix ms.
+	// The mirror is not compacted until that is reset to 0; see MirrorCompactionHold.
+	CompactionHeldSince int64 `kafka:"tag=10"`
 }
 
 // ReadOnly reports whether the topic rejects writes of clients. It is false for nil, which is a topic that is no
@@ -157,6 +160,9 @@ func (t *MirroredTopic) Entering(next extension.MirrorState) *MirroredTopic {
 	changed := &MirroredTopic{
 		ID: t.ID, Link: t.Link, SourceClusterID: t.SourceClusterID, State: next, StateEpoch: t.StateEpoch + 1,
 		ReversedAt: t.ReversedAt, SharedEnds: t.SharedEnds,
+	}
+	if changed.ReadOnly() {
+		changed.CompactionHeldSince = t.CompactionHeldSince
 	}
 	// After a rewind, the offsets of the missed ranges may stand for other records.
 	if next != extension.MirrorRewinding {
@@ -215,7 +221,7 @@ func (p *Partition) SourceEpochNear(sourceEpoch int32) bool {
 // brokers, store and operators: placement, replication, tiering and protection.
 func FollowsSource(setting string) bool {
 	switch setting {
-	case "balancer.enable", "deletion.protection.enable", "errors.deadletterqueue.group.enable", "min.insync.replicas",
+	case "balancer.enable", "deletion.protection.enable", "min.insync.replicas",
 		"unclean.leader.election.enable", "leader.replication.throttled.replicas",
 		"follower.replication.throttled.replicas":
 		return false
@@ -336,6 +342,11 @@ func (i *Image) IssuedProducerID(id int64) bool {
 }
 
 func (d *Delta) setMirrorLink(l *MirrorLink) {
+	if previous, exists := d.next.MirrorLink(l.Name); exists && previous.RetentionMs != l.RetentionMs {
+		for topic := range d.next.TopicsOf(l) {
+			d.Configs[ConfigResource{ResourceTopic, topic.Name}] = true
+		}
+	}
 	d.next.mirrors.links = d.next.mirrors.links.Set(l.Name, l)
 }
 
@@ -344,6 +355,13 @@ func (d *Delta) removeMirrorLink(l *removedMirrorLink) {
 }
 
 func (d *Delta) setMirroredTopic(t *MirroredTopic) {
+	previous := d.next.MirroredTopic(t.ID)
+	changesCleanup := previous.ReadOnly() != t.ReadOnly() || previous.Kept() != t.Kept() ||
+		previous.HoldsCompaction() != t.HoldsCompaction()
+	if topic, exists := d.next.TopicByID(t.ID); exists && changesCleanup {
+		// No setting changes, but the brokers must configure the topic's logs again.
+		d.Configs[ConfigResource{ResourceTopic, topic.Name}] = true
+	}
 	d.next.mirrors.topics = d.next.mirrors.topics.Set(t.ID, t)
 }
 

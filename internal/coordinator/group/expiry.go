@@ -74,7 +74,7 @@ func (s *Shard) expire(now time.Time, id string, fx *Effects) {
 	allGone := true
 	for _, tp := range s.partitionsOf(id) {
 		entry, stored := s.replicated.offset(id, tp)
-		if s.replicated.isOpen(id, tp) || !stored ||
+		if s.replicated.isOpen(id, tp) || !stored || s.keepsCopy(now, tp.Topic, entry.OffsetCommitValue) ||
 			!policy.expired(now, tp.Topic, entry.OffsetCommitValue, s.config.OffsetsRetention) {
 			allGone = false
 			continue

@@ -1,103 +1,208 @@
 package group
 
 import (
+	"cmp"
 	"fmt"
-	"strings"
+	"maps"
+	"slices"
 	"time"
 	"unique"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // A mirror link copies the committed offsets of its source. The coordinator decides which of them to store, because
 // only it knows what consumers have done here. See docs/design/mirroring.md.
 
-// mirrorOwnerPrefix and the name of a link form the owner of a copied offset. That tells it from a client's commit.
-const mirrorOwnerPrefix = "Mirror:"
+func (v *OffsetCommitValue) mirrored() bool { return metadata.IsMirrorOwner(v.Owner) }
 
-func (v *OffsetCommitValue) mirrored() bool {
-	return strings.HasPrefix(string(v.Owner), mirrorOwnerPrefix)
+func (v *OffsetCommitValue) origin(mirror *metadata.MirroredTopic) extension.OffsetOrigin {
+	return mirror.OriginOf(v.Owner, v.MirrorPeriod)
 }
 
-// MirrorOffsets stores offsets that a link has read at its source, except those that a commit here takes precedence
-// over. The caller must have filled in topic names and ids. A partition's error is ErrNonEmptyGroup if the group has
-// members here, and ErrNotMirrored if its topic does not follow the link.
-func (s *Shard) MirrorOffsets(now time.Time, to ReplyTo, link string, req *kmsg.OffsetCommitRequest) Effects {
-	fx := Effects{Splittable: true}
-	var groupErr error
-	classic := s.group(now, req.Group)
-	membersAreJoining := classic != nil && classic.state != Empty
-	if s.replicated.hasMembers(req.Group) || membersAreJoining {
-		groupErr = ErrNonEmptyGroup
-	} else if s.replicated.shares[req.Group].exists() {
-		groupErr = ErrGroupIDNotFound // as for a client's commit
+// mirrorOf returns the state of a topic that is or was mirrored, and nil for any other.
+func (s *Shard) mirrorOf(name string) *metadata.MirroredTopic {
+	if s.image.MirroredTopics().Len() == 0 {
+		return nil
 	}
-	owner := unique.Make(fair.Owner(mirrorOwnerPrefix + link)).Value()
+	topic, exists := s.image.Topic(name)
+	if !exists {
+		return nil
+	}
+	return s.image.MirroredTopic(topic.ID)
+}
+
+// mirroredPartition returns the name of a partition, or ErrNotMirrored unless it is a read-only mirror of the link.
+func (s *Shard) mirroredPartition(link string, id kafka.UUID, partition int32) (kafka.TopicPartition, error) {
+	topic, exists := s.image.TopicByID(id)
+	mirror := s.image.MirroredTopic(id)
+	if !exists || !mirror.ReadOnly() || mirror.Link != link {
+		return kafka.TopicPartition{}, ErrNotMirrored
+	}
+	if _, exists := topic.Partition(partition); !exists {
+		return kafka.TopicPartition{}, ErrNotMirrored
+	}
+	return kafka.TopicPartition{Topic: topic.Name, Partition: partition}, nil
+}
+
+// A MirrorReply is the result of MirrorOffsets. Err is the first error of any offset; the other offsets are stored.
+type MirrorReply struct{ Err error }
+
+// Failed implements Response.
+func (*MirrorReply) Failed(err error) Response { return &MirrorReply{Err: err} }
+
+// MirrorOffsets stores offsets that a link has read at its source. An offset of -1 removes an earlier copy. It skips
+// the partitions in which a client has committed since the topic became a mirror. Whether the group has members does
+// not matter: they may read other topics, or be left over from before a failover.
+//
+// The errors are ErrNotMirrored and those of a client's commit.
+func (s *Shard) MirrorOffsets(now time.Time, to ReplyTo, link string, copied extension.GroupState) Effects {
+	fx := Effects{Splittable: true}
+	group, reply := copied.Group, &MirrorReply{}
+	if s.replicated.shares[group].exists() {
+		reply.Err = wrongTypeError(group, ShareType, ConsumerType)
+		fx.ReplyAfterCommit(to, reply)
+		return fx
+	}
+	owner := unique.Make(metadata.MirrorOwner(link)).Value()
 	adds := int64(0) // bytes added by this request
-	reply := &CommitReply{}
-	for _, t := range req.Topics {
-		mirror := s.image.MirroredTopic(t.TopicID)
-		topicErr := groupErr
-		if !mirror.Copying() || mirror.Link != link {
-			topicErr = ErrNotMirrored
+	for _, o := range copied.Offsets {
+		tp, err := s.mirroredPartition(link, o.TopicID, o.Partition)
+		if err != nil || !s.acceptsCopy(group, tp, o) {
+			reply.Err = cmp.Or(reply.Err, err)
+			continue
 		}
-		results := make([]PartitionResult, len(t.Partitions))
-		for k, p := range t.Partitions {
-			results[k] = PartitionResult{p.Partition, topicErr}
-			tp := kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}
-			value := &OffsetCommitValue{
-				Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: deref(p.Metadata),
-				CommitTimestamp: now.UnixMilli(), ExpireTimestamp: -1, TopicID: t.TopicID, Owner: owner,
-			}
-			if topicErr != nil || !s.acceptsCopy(req.Group, tp, value, mirror) {
-				continue
-			}
-			if _, replaces := s.replicated.offset(req.Group, tp); !replaces {
-				adds += offsetBytes(req.Group, t.Topic, value)
-			}
-			switch {
-			case utf16Len(value.Metadata) > max(s.config.maxSizes().OffsetMetadata, 0):
-				results[k].Err = ErrOffsetMetadataTooLarge
-			case adds > 0 && !s.held.admit(req.Group, owner, adds):
-				results[k].Err = ErrInvalidCommitOffsetSize
-			default:
-				fx.Append(&OffsetCommitRecord{Group: req.Group, Topic: t.Topic, Partition: p.Partition, Value: value})
-			}
+		if o.Offset < 0 {
+			s.removeOffset(&fx, group, tp, events.OffsetDeleted, "the source of the link "+link+" no longer has it")
+			continue
 		}
-		reply.Topics = append(reply.Topics, CommittedTopic{t.Topic, t.TopicID, results})
+		value := &OffsetCommitValue{
+			Offset: o.Offset, LeaderEpoch: o.LeaderEpoch, Metadata: o.Metadata, CommitTimestamp: now.UnixMilli(),
+			ExpireTimestamp: -1, TopicID: o.TopicID, Owner: owner,
+		}
+		growth := offsetBytes(group, tp.Topic, value)
+		if old, replaces := s.replicated.offset(group, tp); replaces {
+			growth -= offsetBytes(group, tp.Topic, old.OffsetCommitValue)
+		}
+		adds += max(growth, 0)
+		switch {
+		case utf16Len(value.Metadata) > max(s.config.maxSizes().OffsetMetadata, 0):
+			reply.Err = cmp.Or(reply.Err, ErrOffsetMetadataTooLarge)
+		case growth > 0 && !s.held.admit(group, owner, adds):
+			reply.Err = cmp.Or(reply.Err, ErrInvalidCommitOffsetSize)
+		default:
+			fx.Append(&OffsetCommitRecord{Group: group, Topic: tp.Topic, Partition: tp.Partition, Value: value})
+		}
 	}
 	fx.ReplyAfterCommit(to, reply)
 	return fx
 }
 
-// acceptsCopy reports whether the copy of a source's offset should be written.
-func (s *Shard) acceptsCopy(
-	group string, tp kafka.TopicPartition, copied *OffsetCommitValue, mirror *metadata.MirroredTopic,
-) bool {
+// acceptsCopy reports whether the copy of a source's offset, or its removal, should be written.
+func (s *Shard) acceptsCopy(group string, tp kafka.TopicPartition, copied extension.GroupOffset) bool {
+	mirror := s.image.MirroredTopic(copied.TopicID)
 	current, stored := s.replicated.offset(group, tp)
 	switch {
-	case s.replicated.isOpen(group, tp):
-		// A producer here is committing in a transaction. A later record would take precedence over its offset.
+	case s.isPendingOnMirror(offsetKey{group, tp}, mirror):
+		// The copy would be the later record, and so take precedence when the transaction commits. That is right only
+		// for a transaction that was left open before a reversal.
 		return false
 	case !stored:
-		return true
+		return copied.Offset >= 0
 	case current.mirrored():
-		// It follows the source in both directions. An offset that stands still is renewed, or it would expire here.
-		same := current.Offset == copied.Offset && current.LeaderEpoch == copied.LeaderEpoch &&
-			current.Metadata == copied.Metadata
-		age := time.Duration(copied.CommitTimestamp-current.CommitTimestamp) * time.Millisecond
-		return !same || age > s.config.OffsetsRetention/2
-	case current.CommitTimestamp < mirror.ReversedAt:
-		// The group has failed over since. Its offset here may lie in the tail that the failback has discarded.
-		return true
+		// A copy follows the source in both directions.
+		return current.Offset != copied.Offset || current.LeaderEpoch != copied.LeaderEpoch ||
+			current.Metadata != copied.Metadata
 	}
-	// The group has consumed from the mirror, and must not be set back to where it left the source.
-	return copied.Offset > current.Offset
+	// A group that committed here before the reversal has failed over since, unless the source does not know it.
+	return current.origin(mirror) == extension.OffsetSetOnWritable && copied.Offset >= 0
+}
+
+// isPendingOnMirror reports whether an open transaction has committed the offset since the topic became a mirror.
+func (s *Shard) isPendingOnMirror(key offsetKey, mirror *metadata.MirroredTopic) bool {
+	if !s.replicated.isOpen(key.group, key.TopicPartition) {
+		return false
+	}
+	for _, offsets := range s.replicated.pending {
+		if pending, exists := offsets.Get(key); exists && pending.origin(mirror) == extension.OffsetSetOnMirror {
+			return true
+		}
+	}
+	return false
+}
+
+// keepsCopy reports whether an offset must not expire because a link has copied it. The link removes such an offset
+// when the source does. Its retention period starts with the promotion, however long the source was away before.
+func (s *Shard) keepsCopy(now time.Time, topic string, v *OffsetCommitValue) bool {
+	mirror := s.mirrorOf(topic)
+	if mirror == nil || !v.mirrored() {
+		return false
+	}
+	return mirror.ReadOnly() || now.Sub(time.UnixMilli(mirror.Promotion.Time)) < s.config.OffsetsRetention
+}
+
+// GroupsOfLink returns the groups that have offsets in the mirrored or promoted topics of a link, with those offsets as
+// of the high watermark. For a share group it returns the partitions, whose offsets the share coordinators have.
+func (s *Shard) GroupsOfLink(link string) (groups []extension.LocalGroup) {
+	for _, id := range sortedKeys(s.replicated.offsets) {
+		group := extension.LocalGroup{Group: id, HasMembers: s.replicated.hasMembers(id)}
+		for _, tp := range s.partitionsOf(id) {
+			mirror := s.mirrorOf(tp.Topic)
+			entry, stored := s.replicated.committedOffset(id, tp)
+			if !stored || mirror == nil || mirror.Link != link {
+				continue
+			}
+			offset := extension.GroupOffset{
+				TopicID: mirror.ID, Partition: tp.Partition, Offset: entry.Offset, LeaderEpoch: entry.LeaderEpoch,
+				Metadata: entry.Metadata,
+			}
+			group.Offsets = append(group.Offsets, extension.LocalOffset{GroupOffset: offset, Origin: entry.origin(mirror)})
+		}
+		groups = append(groups, group)
+	}
+	for _, id := range sortedKeys(s.replicated.shares) {
+		shares := s.replicated.shares[id]
+		group := extension.LocalGroup{Group: id, Share: true, HasMembers: !shares.empty()}
+		for _, p := range slices.SortedFunc(maps.Keys(s.ShareGroups().stateOf(shares).initialized()), comparePartitions) {
+			if mirror := s.image.MirroredTopic(p.TopicID); mirror != nil && mirror.Link == link {
+				offset := extension.GroupOffset{TopicID: p.TopicID, Partition: p.Partition, Offset: -1, LeaderEpoch: -1}
+				group.Offsets = append(group.Offsets, extension.LocalOffset{GroupOffset: offset})
+			}
+		}
+		groups = append(groups, group)
+	}
+	return slices.DeleteFunc(groups, func(g extension.LocalGroup) bool { return len(g.Offsets) == 0 })
+}
+
+// BeginCopy is BeginReset for a mirror link. The group may have members, and keeps its epoch: the share coordinators
+// decide for each partition whether to accept the copy. It fails with ErrNotMirrored unless all partitions follow the link.
+func (sg ShareGroups) BeginCopy(now time.Time, to ReplyTo, link, id string, partitions []kafka.TopicIDPartition) Effects {
+	return sg.step(now, to, id, true, func(g *shareGroup, reply *ShareReply, fx *Effects) {
+		state, value := sg.stateOf(g), g.groupValue()
+		var missing []kafka.TopicIDPartition
+		for _, p := range partitions {
+			if _, reply.Err = sg.s.mirroredPartition(link, p.TopicID, p.Partition); reply.Err != nil {
+				return
+			}
+			if !state.partitions[p] {
+				missing = append(missing, p)
+			}
+		}
+		reply.ShareWork = ShareWork{StateEpoch: value.Epoch, Partitions: partitions}
+		if len(missing) == 0 {
+			return
+		}
+		value.Owner = cmp.Or(value.Owner, metadata.MirrorOwner(link))
+		if !sg.s.held.admit(id, value.Owner, g.bytes()+int64(8*len(missing))) {
+			reply.Err = ErrGroupMaxSizeReached
+			return
+		}
+		state.begin(missing)
+		sg.writeIntent(now, g, value, state, fx)
+	})
 }
 
 // mirroredLimit returns the end of the mirrored records if an offset was committed before its topic's promotion or
@@ -119,7 +224,8 @@ func (s *Shard) mirroredLimit(tp kafka.TopicPartition, v *OffsetCommitValue) (li
 	// The link replaces such an offset only if the group has one at the new source too. Otherwise the group would skip
 	// the records that have taken the place of the discarded ones.
 	shared := mirror.SharedEnds[tp.Partition]
-	predatesReversal := !v.mirrored() && v.CommitTimestamp < mirror.ReversedAt
+	predatesReversal := v.origin(mirror) == extension.OffsetSetOnWritable &&
+		(mirror.ReadOnly() || v.CommitTimestamp < mirror.ReversedAt)
 	isLower := !applies || shared < limit
 	if predatesReversal && shared >= 0 && isLower {
 		return shared, true

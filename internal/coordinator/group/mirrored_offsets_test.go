@@ -38,11 +38,10 @@ func (r mirrorRig) promote(at time.Time, end int64) {
 // records.
 func (r mirrorRig) copy(offset int64, want error) int {
 	r.t.Helper()
-	partitions := []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset, LeaderEpoch: 4}}
 	var got error
-	r.onResponse = func(_ string, response Response) { got = response.(*CommitReply).Topics[0].Partitions[0].Err }
-	fx := r.s.MirrorOffsets(r.now, r.handle("copy"), "east", &kmsg.OffsetCommitRequest{
-		Group: "g", Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: firstID, Partitions: partitions}},
+	r.onResponse = func(_ string, response Response) { got = response.(*MirrorReply).Err }
+	fx := r.s.MirrorOffsets(r.now, r.handle("copy"), "east", extension.GroupState{
+		Group: "g", Offsets: []extension.GroupOffset{{TopicID: firstID, Offset: offset, LeaderEpoch: 4}},
 	})
 	r.apply(fx)
 	r.onResponse = nil
@@ -59,7 +58,7 @@ func (r mirrorRig) lower() Effects {
 	return fx
 }
 
-func TestACopiedOffsetFollowsTheSourceBackButALocalCommitDoesNot(t *testing.T) {
+func TestACopiedOffsetFollowsTheSourceButALocalCommitDoesNot(t *testing.T) {
 	r := newMirrorRig(t)
 	r.copy(10, nil)
 	r.load()
@@ -70,26 +69,36 @@ func TestACopiedOffsetFollowsTheSourceBackButALocalCommitDoesNot(t *testing.T) {
 	r.copy(10, nil)
 	r.expectOffset("after the group has consumed from the mirror", 20)
 	r.copy(30, nil)
-	r.expectOffset("after the group has gone on at the source", 30)
+	r.expectOffset("after the group has gone on at the source", 20)
+	r.copy(-1, nil)
+	r.expectOffset("after the source has deleted the group", 20)
 }
 
-func TestAnOffsetThatStandsStillIsWrittenAgainOnlyBeforeItExpires(t *testing.T) {
+func TestACopiedOffsetExpiresOnlyAfterThePromotion(t *testing.T) {
 	r := newMirrorRig(t)
 	r.copy(10, nil)
 	if written := r.copy(10, nil); written != 0 {
 		t.Errorf("got %d records for the same offset, want none", written)
 	}
-	r.now = r.now.Add(4 * 24 * time.Hour)
-	if written := r.copy(10, nil); written != 1 {
-		t.Errorf("got %d records after more than half of the retention, want 1", written)
+	expireAfterDays := func(days time.Duration) {
+		r.now = r.now.Add(days * 24 * time.Hour)
+		var fx Effects
+		r.s.expire(r.now, "g", &fx)
+		r.apply(fx)
 	}
+	expireAfterDays(30)
+	r.promote(r.now, 60)
+	expireAfterDays(6)
+	r.expectOffset("six days after the promotion", 10)
+	expireAfterDays(2)
+	r.expectOffset("eight days after the promotion", -1)
 }
 
 func TestAfterAFailbackTheNewSourceReplacesEarlierLocalCommits(t *testing.T) {
 	r := newMirrorRig(t)
 	r.commit(firstID, 100)
-	r.now = r.now.Add(time.Second)
-	r.setState(metadata.MirroredTopic{State: extension.MirrorRewinding, ReversedAt: r.now.UnixMilli()})
+	// The controller's clock is behind the coordinator's.
+	r.setState(metadata.MirroredTopic{State: extension.MirrorRewinding, ReversedAt: r.now.UnixMilli() - 5000})
 	r.copy(80, nil)
 	r.expectOffset("for a commit in the discarded tail", 80)
 }
@@ -113,7 +122,7 @@ func TestAnOffsetInTheTailThatAFailbackDiscardsIsLowered(t *testing.T) {
 	r.expectOffset("after the group has read new records here", 90)
 }
 
-func TestNoOffsetIsCopiedIntoAGroupWithMembersOrAfterThePromotion(t *testing.T) {
+func TestOffsetsAreCopiedUntilThePromotionEvenIntoAGroupWithMembers(t *testing.T) {
 	r := newMirrorRig(t)
 	r.promote(r.now, 60)
 	r.copy(10, ErrNotMirrored)
@@ -122,8 +131,8 @@ func TestNoOffsetIsCopiedIntoAGroupWithMembersOrAfterThePromotion(t *testing.T) 
 		Group: "g", SessionTimeoutMillis: 10_000, ProtocolType: "consumer",
 		Protocols: []kmsg.JoinGroupRequestProtocol{{Name: "range"}},
 	}))
-	r.copy(10, ErrNonEmptyGroup)
-	r.expectOffset("at the end", -1)
+	r.copy(10, nil)
+	r.expectOffset("while the member has committed nothing in the topic", 10)
 }
 
 // KAFKA-13178: the group would skip the new records at offsets 60 to 99.

@@ -88,6 +88,7 @@ func (s *Shard) store(
 	reply := &CommitReply{Topics: make([]CommittedTopic, len(topics))}
 	for i, t := range topics {
 		results := make([]PartitionResult, len(t.Partitions))
+		mirrorPeriod := s.mirrorOf(t.Topic).Period()
 		for k, p := range t.Partitions {
 			metadata := deref(p.Metadata)
 			err := groupErr
@@ -102,6 +103,7 @@ func (s *Shard) store(
 				ExpireTimestamp: expires,
 				TopicID:         t.TopicID,
 				Owner:           owner,
+				MirrorPeriod:    mirrorPeriod,
 			}
 			if err == nil {
 				more := offsetBytes(c.group, t.Topic, value)

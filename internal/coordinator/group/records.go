@@ -63,8 +63,10 @@ type OffsetCommitRecord struct {
 
 // An OffsetCommitValue is a committed offset. The leader epoch is stored as sent, without validation (P9).
 type OffsetCommitValue struct {
-	Offset          int64
-	LeaderEpoch     int32 `kafka:"since=3,default=-1"` // -1 if the client sent none
+	Offset      int64
+	LeaderEpoch int32 `kafka:"since=3,default=-1"` // -1 if the client sent none
+	// MirrorPeriod is extension.TagMirrorPeriod. Here it fills padding, and takes no memory.
+	MirrorPeriod    int32 `kafka:"since=4,tag=32110"`
 	Metadata        string
 	CommitTimestamp int64    // Unix ms
 	ExpireTimestamp int64    `kafka:"since=1,until=1,default=-1"` // Unix ms; -1 to use offsets.retention.minutes

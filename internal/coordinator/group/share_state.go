@@ -174,15 +174,21 @@ func (sg ShareGroups) BeginReset(
 			value.Epoch++ // a new state epoch fences the leaders that have the old state in memory
 		}
 		value.Owner = client.Owner
-		g.writeGroup(fx, value)
-		sg.writeState(g, state, fx)
-		sg.soft(id).busyUntil = now.Add(ShareWorkTimeout)
+		sg.writeIntent(now, g, value, state, fx)
 		reply.StateEpoch = value.Epoch
-		sg.s.onFinish(fx, func(WriteID, time.Time, error, *Effects) {
-			if !sg.s.replicated.shares[id].exists() { // the write that creates the group has failed
-				sg.dropSoft(id)
-			}
-		})
+	})
+}
+
+// writeIntent writes a group, which may be new, with the partitions that the caller is about to initialize.
+func (sg ShareGroups) writeIntent(now time.Time, g *shareGroup, value ShareGroupValue, state shareState, fx *Effects) {
+	id := g.id
+	g.writeGroup(fx, value)
+	sg.writeState(g, state, fx)
+	sg.soft(id).busyUntil = now.Add(ShareWorkTimeout)
+	sg.s.onFinish(fx, func(WriteID, time.Time, error, *Effects) {
+		if !sg.s.replicated.shares[id].exists() { // the write that creates the group has failed
+			sg.dropSoft(id)
+		}
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 )
@@ -23,7 +24,7 @@ func EncodeRequests(reqs []Request) kmsg.Request {
 		}, func(_ int, r *Request) kmsg.InitializeShareGroupStateRequestTopicPartition {
 			return kmsg.InitializeShareGroupStateRequestTopicPartition{
 				Partition: r.Key.Partition, StateEpoch: r.StateEpoch, StartOffset: r.StartOffset,
-				UnknownTags: ownerTag(r.Owner),
+				UnknownTags: initializeTags(r),
 			}
 		})
 		return m
@@ -82,7 +83,7 @@ func DecodeRequests(msg kmsg.Request) (reqs []Request) {
 				reqs = append(reqs, Request{
 					Op: Initialize, Key: Key{m.GroupID, t.TopicID, p.Partition},
 					StateEpoch: p.StateEpoch, StartOffset: p.StartOffset,
-					Owner: fair.Owner(extension.TagShareOwner.Get(&p.UnknownTags)),
+					Owner: fair.Owner(extension.TagShareOwner.Get(&p.UnknownTags)), Copy: copyOf(&p.UnknownTags),
 				})
 			}
 		}
@@ -184,7 +185,7 @@ func EncodeReplies(
 			return kmsg.ReadShareGroupStateSummaryResponseTopicPartition{
 				Partition: req.Key.Partition, ErrorCode: code, ErrorMessage: text,
 				StateEpoch: r.StateEpoch, LeaderEpoch: r.LeaderEpoch, StartOffset: r.StartOffset,
-				DeliveryCompleteCount: r.Complete,
+				DeliveryCompleteCount: r.Complete, UnknownTags: originTag(&r.State),
 			}
 		})
 	}
@@ -227,9 +228,10 @@ func DecodeReplies(resp kmsg.Response, errorOf func(code int16) error) map[kafka
 	case *kmsg.ReadShareGroupStateSummaryResponse:
 		for _, t := range m.Topics {
 			for _, p := range t.Partitions {
+				origin := originOf(&p.UnknownTags)
 				add(t.TopicID, p.Partition, p.ErrorCode, State{
 					StateEpoch: p.StateEpoch, LeaderEpoch: p.LeaderEpoch, StartOffset: p.StartOffset,
-					Complete: p.DeliveryCompleteCount,
+					Complete: p.DeliveryCompleteCount, Owner: origin.Owner, MirrorPeriod: origin.MirrorPeriod,
 				})
 			}
 		}
@@ -274,12 +276,45 @@ func fromBatches[B ~stateBatch](batches []B) []Range {
 	return ranges
 }
 
-// ownerTag returns tags that name the owner of new state, if it is known.
-func ownerTag(owner fair.Owner) (tags kmsg.Tags) {
-	if owner != "" {
-		extension.TagShareOwner.Set(&tags, []byte(owner))
+// initializeTags returns tags with the owner of new state and with a link's copy, as far as the request has them.
+func initializeTags(req *Request) (tags kmsg.Tags) {
+	if req.Owner != "" {
+		extension.TagShareOwner.Set(&tags, []byte(req.Owner))
+	}
+	if req.Copy != nil {
+		extension.TagShareCopy.SetStruct(&tags, req.Copy)
 	}
 	return tags
+}
+
+// copyOf returns the copy that initializeTags has put into tags, or nil.
+func copyOf(tags *kmsg.Tags) *Copy {
+	var copied Copy
+	if !extension.TagShareCopy.ReadStruct(tags, &copied) {
+		return nil
+	}
+	return &copied
+}
+
+// stateOrigin is extension.TagShareOrigin. It has the fields that State.Origin needs and Kafka's summary lacks.
+type stateOrigin struct {
+	Owner        fair.Owner
+	MirrorPeriod int32
+}
+
+func originTag(state *State) (tags kmsg.Tags) {
+	if metadata.IsMirrorOwner(state.Owner) || state.MirrorPeriod != 0 {
+		extension.TagShareOrigin.SetStruct(&tags, &stateOrigin{state.Owner, state.MirrorPeriod})
+	}
+	return tags
+}
+
+// originOf returns what originTag has put into tags, or the zero value.
+func originOf(tags *kmsg.Tags) (origin stateOrigin) {
+	if !extension.TagShareOrigin.ReadStruct(tags, &origin) {
+		return stateOrigin{}
+	}
+	return origin
 }
 
 // numberTag returns tags with a field that holds n, unless n is 0.

@@ -45,6 +45,7 @@ type Request struct {
 	StartOffset int64      // Initialize, Write
 	Complete    int32      // Write
 	Ranges      []Range    // Write
+	Copy        *Copy      // Initialize: nil unless the request is from a mirror link
 	// Epochs is the leader epoch history of the reader's log, ending with LeaderEpoch. Kafka brokers send none.
 	Epochs []leaderepoch.Entry
 }
@@ -193,7 +194,11 @@ func (s *Shard) Handle(now time.Time, to timeline.ReplyTo, req *Request) Effects
 	if reply.Err == nil {
 		switch req.Op {
 		case Initialize:
-			s.initialize(now, req, old.State, &fx)
+			if req.Copy != nil {
+				reply.Err = s.copy(now, req, old.State, &fx)
+			} else {
+				s.initialize(now, req, old.State, &fx)
+			}
 		case Read:
 			reply.State = *s.read(now, req, old.State, &fx)
 		case Write:
@@ -226,7 +231,7 @@ func (s *Shard) check(req *Request, old *State) error {
 		return ErrUninitialized
 	case fromLeader && old.LeaderEpoch > req.LeaderEpoch:
 		return ErrFencedLeaderEpoch
-	case hasStateEpoch && old != nil && old.StateEpoch > req.StateEpoch:
+	case hasStateEpoch && req.Copy == nil && old != nil && old.StateEpoch > req.StateEpoch:
 		return ErrFencedStateEpoch
 	case req.Op == Delete && old != nil && req.StateEpoch != 0 && old.StateEpoch > max(0, req.StateEpoch):
 		return ErrFencedStateEpoch
@@ -262,6 +267,11 @@ func (s *Shard) initialize(now time.Time, req *Request, old *State, fx *Effects)
 		}
 		next.SnapshotEpoch = old.SnapshotEpoch
 	}
+	// A group coordinator initializes a new partition by itself, with no start offset or with 0.
+	isReset := next.StartOffset > 0 || (next.StartOffset == 0 && old != nil)
+	if isReset {
+		next.MirrorPeriod = s.image.MirroredTopic(req.Key.TopicID).Period()
+	}
 	snapshot(now, req.Key, next, fx)
 }
 
@@ -273,7 +283,7 @@ func (s *Shard) read(now time.Time, req *Request, old *State, fx *Effects) *Stat
 	next.LeaderEpoch, next.Epochs = req.LeaderEpoch, nil
 	if log, err := leaderepoch.New(req.Epochs...); err == nil && log.Len() > 0 {
 		next.Epochs = slices.Clone(req.Epochs[max(0, len(req.Epochs)-storedEpochs):])
-		if end := old.divergence(log); end < old.end() {
+		if end := min(old.divergence(log), s.endOfCopy(req.Key, old, req.Epochs)); end < old.end() {
 			next.truncate(end)
 			topic, _ := s.image.TopicByID(req.Key.TopicID)
 			fx.Notes = append(fx.Notes, events.Entry{
@@ -294,13 +304,19 @@ func (s *Shard) write(now time.Time, req *Request, old stored, fx *Effects) erro
 		return nil // the leader only checks that it is not fenced
 	}
 	next := old.apply(u)
+	// Applying share.auto.offset.reset is no progress, and must not keep a link from copying the source's start offset.
+	isProgress := len(u.Ranges) > 0 || (old.StartOffset != Unset && u.StartOffset > old.StartOffset)
+	if isProgress {
+		next.MirrorPeriod = s.image.MirroredTopic(req.Key.TopicID).Period()
+	}
+	needsSnapshot := old.updates >= s.config.UpdatesPerSnapshot || next.MirrorPeriod != old.MirrorPeriod
 	fits := s.fits(req.Key, old.Owner, next.Ranges)
 	switch {
 	case !s.fits(req.Key, old.Owner, u.Ranges),
 		!fits && next.rangesAfterWindow() > old.rangesAfterWindow(), // oversized state must still make progress
 		!s.held.Admits(old.Owner, storedBytes(req.Key, stored{State: next})-storedBytes(req.Key, old)):
 		return ErrStateLimit
-	case fits && old.updates >= s.config.UpdatesPerSnapshot:
+	case fits && needsSnapshot:
 		snapshot(now, req.Key, *next, fx)
 	default:
 		fx.Append(&Record{Key: req.Key, Update: u})

@@ -80,6 +80,14 @@ var (
 		Doc:         "Returns, by topic, why the broker would not keep its records if these topics were deleted now.",
 		OnResources: "Each topic needs DESCRIBE.",
 	})
+	CopyOffsets = declare[extension.CopyOffsets, []extension.RejectedCopy](Spec{
+		Name: "CopyOffsets", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,
+		Doc: "Stores the offsets of consumer groups and share groups that a link has read at its source.",
+	})
+	GroupsOfLink = declare[string, extension.LocalGroups](Spec{
+		Name: "GroupsOfLink", To: Broker, OnCluster: clusterAction, MaxBytes: small,
+		Doc: "Returns the offsets that the broker's groups have in the topics of a link, and who has set them.",
+	})
 	MirrorStatus = declare[extension.MirrorQuery, extension.MirrorStatus](Spec{
 		Name: "MirrorStatus", To: Broker, MaxBytes: mirrorLink,
 		Doc:         "Returns the state of links and mirrored topics.",

@@ -85,8 +85,6 @@ var (
 	TagOffsetTimes = declare(32021, "ListOffsets, partition",
 		"In a request, offsets (int64). In the response, the log start offset, the local log start offset"+
 			" and a timestamp for each (int64).")
-	TagMirroredOffsets = declare(32110, "OffsetCommit request",
-		"The name of the link that has read these offsets at its source. It needs CLUSTER_ACTION, and no other permission.")
 	TagForwarding = declare(32000, "Envelope",
 		"In a request, a Forwarder: the broker, its quorum epoch, and how the client has logged in. In the response, a "+
 			"ForwardOutcome: the metadata offset and the denied operations. Both are in the flexible encoding.")
@@ -115,6 +113,10 @@ var (
 var (
 	TagShareOwner = declare(32060, "InitializeShareGroupState request, partition",
 		"The principal or host that is charged for the state.")
+	TagShareCopy = declare(32110, "InitializeShareGroupState request, partition",
+		"The name of the mirror link that has read the state at its source, and the state batches, in the flexible encoding.")
+	TagShareOrigin = declare(32110, "ReadShareGroupStateSummary response, partition",
+		"If a mirror link has copied the state or it was changed on a mirror: its tags 32060 and 32110, in the flexible encoding.")
 	TagShareLogEpochs = declare(32010, "ReadShareGroupState request, partition",
 		"The leader epochs of the partition's log, as a list of epoch (int32) and start offset (int64) in"+
 			" the flexible encoding.")
@@ -126,6 +128,9 @@ var (
 var (
 	TagShareSnapshotEpochs = declare(32010, "Records of __share_group_state",
 		"The latest leader epochs of the partition's log, as in ReadShareGroupState.")
+	TagMirrorPeriod = declare(32110, "Committed offsets, and snapshots in __share_group_state",
+		"A number (int32) that shows that a client has set the offset while its topic was a mirror. Each reversal of the "+
+			"topic changes the number.")
 	TagFencedTransaction = declare(32000, "Records of __transaction_state",
 		"Empty. It marks an abort by the coordinator, which the next coordinator could otherwise not tell"+
 			" from a retried EndTxn (KIP-915).")

@@ -141,6 +141,9 @@ type MirrorSettings struct {
 	ACLs bool `json:"acls,omitempty"`
 	// BytesPerSecond limits what all brokers together fetch from the source. 0 means no limit.
 	BytesPerSecond int64 `json:"bytesPerSecond,omitempty"`
+	// RetentionMs is the age at which a mirror with cleanup.policy=delete removes records that the source still has. 0
+	// means never.
+	RetentionMs int64 `json:"retentionMs,omitempty" kafka:"tag=0"`
 }
 
 // MirrorLinkStatus describes a link, without its client properties.
@@ -162,13 +165,17 @@ type MirrorSync struct {
 	Error string `json:"error,omitempty"`
 	// Problems has what was not copied although the source responded.
 	Problems []MirrorProblem `json:"problems,omitempty"`
+	// Omissions has a sentence for each thing that the source has and that a link does not copy by design, such as a
+	// setting that Stele lacks.
+	Omissions []string `json:"omissions,omitempty"`
 	// Groups counts the groups whose offsets follow the source's.
 	Groups int `json:"groups"`
 }
 
 // MirrorProblem is something at the source that a link has selected and does not copy.
 type MirrorProblem struct {
-	// Kind is "topic", "settings", "group" or "acls". Name is that of the topic or group, if it concerns only one.
+	// Kind is "topic", "settings", "group", "group-settings" or "acls". Name is that of the topic or group, if it
+	// concerns only one.
 	Kind   string `json:"kind"`
 	Name   string `json:"name,omitempty"`
 	Detail string `json:"detail"`
@@ -188,6 +195,9 @@ type MirrorTopic struct {
 	Missed     []MissedRange    `json:"missed,omitempty"`
 	Promotion  *MirrorPromotion `json:"promotion,omitempty"`
 }
+
+// Kept reports whether the source has deleted the topic, and this cluster keeps its read-only copy. That is no fault.
+func (t MirrorTopic) Kept() bool { return t.Failure != nil && t.Failure.Cause == MirrorSourceDeleted }
 
 // MirrorPartition is a leader's view of a partition of a mirrored or promoted topic. The broker also passes on to the
 // controller what the metadata lacks of it: Failure, Missed, Rewound, Promoted, and a SourceEpoch that has come near.

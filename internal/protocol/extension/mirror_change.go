@@ -72,6 +72,8 @@ type MirrorReport struct {
 	// AddACLs has ACLs of the source, and RemoveACLs the IDs of their copies that the source no longer has.
 	AddACLs    []MirrorACL  `json:"addAcls,omitempty"`
 	RemoveACLs []kafka.UUID `json:"removeAcls,omitempty"`
+	// GroupSettings has, by group, all settings that the group should have.
+	GroupSettings map[string]map[string]string `json:"groupSettings,omitempty"`
 	// Leaders has partitions that the broker leads, sorted by topic.
 	Leaders []MirrorPartition `json:"leaders,omitempty"`
 }
@@ -89,6 +91,8 @@ type MirrorSourceNews struct {
 	// Settings has the overrides to set, and nil for those to remove.
 	Settings map[string]*string `json:"settings,omitempty"`
 	Failure  *MirrorFailure     `json:"failure,omitempty"`
+	// CompactionConfirmed is set if the source still has the settings for which the mirror's compaction waits.
+	CompactionConfirmed bool `json:"compactionConfirmed,omitempty"`
 	// SourceEnds has the end offsets of a promoted topic's source, by partition.
 	SourceEnds []int64 `json:"sourceEndOffsets,omitempty"`
 }
@@ -122,6 +126,9 @@ type MirrorNote struct {
 	Topic     string `json:"topic,omitempty"`
 	Partition *int32 `json:"partition,omitempty"`
 	Detail    string `json:"detail,omitempty"`
+	// Group is the group whose settings have changed, and ACL the ACL that was created or deleted.
+	Group string     `json:"group,omitempty"`
+	ACL   *MirrorACL `json:"acl,omitempty"`
 	// From and To are the offsets of records that were not mirrored.
 	From int64 `json:"from,omitempty"`
 	To   int64 `json:"to,omitempty"`

@@ -23,6 +23,8 @@ var brokerCalls = bySpec(
 	handleCall(call.TierStatus, (*brokerAPI).describeTier),
 	handleCall(call.DeletedTopics, (*brokerAPI).describeDeletedTopics),
 	handleCall(call.ForecastDeletion, (*brokerAPI).forecastDeletion),
+	handleCall(call.CopyOffsets, (*brokerAPI).copyOffsets),
+	handleCall(call.GroupsOfLink, (*brokerAPI).groupsOfLink),
 	handleCall(call.MirrorStatus, (*brokerAPI).describeMirrors),
 	handleCall(call.ProbeMirror, (*brokerAPI).probeMirrorSource),
 	handleCall(call.Disconnect, (*brokerAPI).disconnectClients),

@@ -20,9 +20,6 @@ const offsetsByID = 10
 //
 // Versions: v6 leader epoch; v7 instance id; v9 member epoch; v10 topic ids.
 func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitRequest) *kmsg.OffsetCommitResponse {
-	if link, present := extension.TagMirroredOffsets.Lookup(&req.UnknownTags); present {
-		return a.commitMirroredOffsets(r, string(link), req)
-	}
 	image := a.image()
 	groupAllowed := authorizeGroup(r, security.Read, req.Group)
 	var results partitionResults

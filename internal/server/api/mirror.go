@@ -4,11 +4,9 @@ import (
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/controller"
-	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
@@ -117,35 +115,4 @@ func (a *brokerAPI) probeMirrorSource(
 	}
 	r.LeaveBuilders() // it waits for the source
 	return a.Links.Probe(r.Context(), probe), nil
-}
-
-// commitMirroredOffsets serves an OffsetCommit request with the tagged field extension.TagMirroredOffsets. It requires
-// CLUSTER_ACTION, so that the brokers need no ACLs on the groups.
-func (a *brokerAPI) commitMirroredOffsets(
-	r *network.Request, link string, req *kmsg.OffsetCommitRequest,
-) *kmsg.OffsetCommitResponse {
-	var err error
-	if !authorizeNode(r) {
-		err = kerr.ClusterAuthorizationFailed
-	}
-	image := a.image()
-	var results partitionResults
-	resolved := *req
-	resolved.Topics = make([]kmsg.OffsetCommitRequestTopic, len(req.Topics))
-	for i, t := range req.Topics {
-		// The coordinator rejects a topic that is unknown here, because it is no mirror.
-		if known, found := topicByIDOrName(image, req.Version >= offsetsByID, t.TopicID, t.Topic); found {
-			t.Topic, t.TopicID = known.Name, known.ID
-		} else {
-			t.TopicID = kafka.ZeroUUID
-		}
-		resolved.Topics[i] = t
-		results = append(results, make([]error, len(t.Partitions))...)
-	}
-	var reply *group.CommitReply
-	if err == nil {
-		reply, err = a.Groups.MirrorOffsets(r.Context(), link, &resolved)
-	}
-	results.complete(reply, err)
-	return offsetCommitResponse(req, results)
 }

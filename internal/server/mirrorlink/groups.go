@@ -3,108 +3,207 @@ package mirrorlink
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"hash/fnv"
+	"maps"
 	"slices"
 	"strings"
-	"time"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
+
+// This file reads the groups of a source with Kafka's APIs. groups_apply.go stores them in this cluster.
 
 const (
 	// firstOffsetFetchOfManyGroups is the first version of OffsetFetch that takes a list of groups (KIP-709).
 	firstOffsetFetchOfManyGroups = 8
 	groupsPerRequest             = 100
-	// resendAfter is how long offsets that stand still are not sent to their coordinator again. They may have been
-	// deleted or have expired here.
-	resendAfter = time.Minute
+	// maxGroupsBytes bounds the memory of the groups that are read from a source, in any number of responses.
+	maxGroupsBytes = 64 << 20
+	// groupEntryBytes estimates the memory of a group or of an offset, without its strings.
+	groupEntryBytes = 128
 )
 
-// sourceGroup is a group at the source, with its committed offsets.
-type sourceGroup struct {
-	id string
-	// active is set if the group has members.
-	active bool
-	kmsg.OffsetFetchResponseGroup
-}
-
-// copiedOffsets has a hash of the offsets that each group's coordinator has accepted since a point in time.
-type copiedOffsets struct {
-	since  time.Time
-	hashes map[string]uint64
-}
-
-// pending notes that some offsets here may be older than the source's. The cause passes, so it is no problem of the
-// link, but a planned promotion must wait.
-func (r *round) pending(format string, args ...any) {
-	r.offsetsPending = cmp.Or(r.offsetsPending, fmt.Sprintf(format, args...))
-}
-
-// syncGroups copies the committed offsets of the selected groups for the topics that follow the source.
+// syncGroups copies the progress of the selected groups in the topics that follow the source.
 func (r *round) syncGroups(ctx context.Context) {
-	following := map[kafka.UUID]*sourceTopic{}
+	var following []*sourceTopic
 	for topic, state := range r.image.TopicsOf(r.definition) {
 		if t := r.sourceOf(topic); t != nil && state.Copying() {
-			following[t.id] = t
+			following = append(following, t)
 		}
 	}
-	if len(following) == 0 {
-		return
+	read := r.readGroups(ctx, r.source, following, r.final)
+	r.activeGroups, r.offsetsPending = read.active, read.pending
+	for _, p := range read.problems {
+		r.problem(p.Kind, p.Name, p.Detail)
 	}
-	// A promotion waits for the final round, which therefore sends only what has changed.
-	if r.copied.hashes == nil || (!r.final && time.Since(r.copied.since) > resendAfter) {
-		r.link.copied = copiedOffsets{since: time.Now(), hashes: map[string]uint64{}}
-	}
-	byBroker, errs := eachBroker(r.source, func(address string) ([]sourceGroup, error) {
-		return r.readGroups(ctx, address)
-	})
-	for _, err := range errs {
-		if err != nil {
-			r.problem("group", "", err.Error())
-			r.pending("%v", err)
-			break
-		}
-	}
-	if r.final {
-		r.checkCoordinators()
-	}
-	unreachable := map[int32]bool{} // coordinators here
-	for _, group := range slices.Concat(byBroker...) {
-		req := r.commitRequest(group, following)
-		if len(req.Topics) == 0 {
-			continue
-		}
-		r.groups++
-		if group.active && len(r.activeGroups) < maxProblems {
-			r.activeGroups = append(r.activeGroups, group.id)
-		}
-		if hash := r.hashOf(req); r.copied.hashes[group.id] != hash && r.commit(ctx, req, unreachable) {
-			r.copied.hashes[group.id] = hash
-		}
+	if err := r.applyGroups(ctx, read.GroupsState); err != nil {
+		r.offsetsPending = cmp.Or(r.offsetsPending, err.Error())
 	}
 }
 
-// checkCoordinators notes if a group coordinator of the source is down. No broker lists its groups then.
-func (r *round) checkCoordinators() {
-	// The link need not have DESCRIBE on the source's __consumer_offsets.
-	if t := r.topics[kafka.GroupTopic]; t != nil {
-		for _, p := range t.partitions {
-			if _, running := r.source.brokers[p.Leader]; !running {
-				r.pending("partition %d of the source's %s has no leader", p.Partition, kafka.GroupTopic)
+// groupKey identifies a group. A source can delete a consumer group, and create a share group with the same ID.
+type groupKey struct {
+	id    string
+	share bool
+}
+
+func (k groupKey) compare(other groupKey) int {
+	return cmp.Or(strings.Compare(k.id, other.id), strings.Compare(k.kind(), other.kind()))
+}
+
+func (k groupKey) kind() string {
+	if k.share {
+		return "share group"
+	}
+	return "group"
+}
+
+func (k groupKey) String() string { return fmt.Sprintf("%s %.255s", k.kind(), k.id) }
+
+// offsetKey identifies an offset of a group.
+type offsetKey struct {
+	groupKey
+	kafka.TopicIDPartition
+}
+
+func (k groupKey) of(o extension.GroupOffset) offsetKey {
+	return offsetKey{k, kafka.TopicIDPartition{TopicID: o.TopicID, Partition: o.Partition}}
+}
+
+// sourceGroups is the result of readGroups.
+type sourceGroups struct {
+	extension.GroupsState
+	// active names the groups that have offsets in the topics, and members. It is sorted.
+	active []string
+	// shareLags has the number of records that share groups have yet to finish, where the source says so (KIP-1226).
+	shareLags map[offsetKey]int64
+	// pending says why some offsets are unknown, or is empty. problems has those causes that need an operator.
+	pending  string
+	problems []extension.MirrorProblem
+}
+
+func (g *sourceGroups) problem(group, detail string) {
+	g.pending = cmp.Or(g.pending, detail)
+	if len(g.problems) < maxProblems {
+		g.problems = append(g.problems, extension.MirrorProblem{Kind: "group", Name: group, Detail: detail})
+	}
+}
+
+// readGroups returns the progress of the selected groups in topics. With stable, an offset that is pending in a
+// transaction is unknown (KIP-447); otherwise it is the last committed offset. The calling goroutine must own s.
+func (l *link) readGroups(ctx context.Context, s *source, topics []*sourceTopic, stable bool) sourceGroups {
+	result := sourceGroups{shareLags: map[offsetKey]int64{}}
+	if len(topics) == 0 {
+		return result
+	}
+	reader := newGroupReader(s, topics, stable)
+	found := map[groupKey]*sourceGroup{}
+	collect := func(byBroker [][]*sourceGroup, errs []error) {
+		if err := cmp.Or(errs...); err != nil && result.pending == "" {
+			result.problem("", err.Error())
+		}
+		for _, g := range slices.Concat(byBroker...) {
+			// Several brokers can respond for a group, and only its coordinator does so without an error.
+			if known := found[g.groupKey]; known == nil || known.code != 0 {
+				found[g.groupKey] = g
 			}
 		}
 	}
+	collect(eachBroker(s, func(address string) ([]*sourceGroup, error) {
+		return reader.readListed(ctx, address, l.selection)
+	}))
+	// A group is also missing from the lists while its coordinator is down or moving, or if the link may no longer
+	// describe it. Its copy must be removed only if its coordinator says that it has no offsets.
+	unlisted := slices.DeleteFunc(slices.Clone(l.copiedGroups().withCopies), func(k groupKey) bool {
+		return found[k] != nil
+	})
+	if len(unlisted) > 0 {
+		collect(eachBroker(s, func(address string) ([]*sourceGroup, error) {
+			var groups []*sourceGroup
+			for _, key := range unlisted {
+				groups = append(groups, &sourceGroup{groupKey: key})
+			}
+			return reader.read(ctx, address, groups)
+		}))
+	}
+	for _, t := range topics {
+		result.Topics = append(result.Topics, t.id)
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(found), groupKey.compare) {
+		result.add(found[key])
+	}
+	return result
 }
 
-// readGroups returns the selected groups that the source's broker at address coordinates, sorted.
-func (r *round) readGroups(ctx context.Context, address string) ([]sourceGroup, error) {
+func (g *sourceGroups) add(group *sourceGroup) {
+	if group.code != 0 {
+		detail := fmt.Sprintf("the source does not return the offsets of %v: %s", group.groupKey, codeName(group.code))
+		g.pending = cmp.Or(g.pending, detail)
+		if !kerr.IsRetriable(kerr.ErrorForCode(group.code)) {
+			g.problem(group.id, detail+"; let the link DESCRIBE the group there, or leave it out with --groups")
+		}
+		return
+	}
+	g.pending = cmp.Or(g.pending, group.pending)
+	g.Groups = append(g.Groups, extension.GroupState{Group: group.id, Share: group.share, Offsets: group.offsets})
+	maps.Copy(g.shareLags, group.shareLags)
+	if group.hasMembers && len(group.offsets) > 0 {
+		g.active = append(g.active, group.id)
+	}
+}
+
+// sourceGroup is what one broker of the source has returned about a group.
+type sourceGroup struct {
+	groupKey
+	hasMembers bool
+	code       int16 // the error of the whole group
+	offsets    []extension.GroupOffset
+	shareLags  map[offsetKey]int64
+	pending    string // why one of the offsets is unknown
+}
+
+// setCode takes the error code of a response. A group that does not exist has no offsets.
+func (g *sourceGroup) setCode(code int16) {
+	g.code = code
+	if code == kerr.GroupIDNotFound.Code {
+		g.code = 0
+	}
+}
+
+// groupReader is one call of readGroups. Its methods run concurrently for different brokers.
+type groupReader struct {
+	source *source
+	stable bool
+	byName map[string]*sourceTopic
+	byID   map[kafka.UUID]*sourceTopic
+	bytes  atomic.Int64 // of all groups and offsets so far
+}
+
+func newGroupReader(s *source, topics []*sourceTopic, stable bool) *groupReader {
+	r := &groupReader{source: s, stable: stable, byName: map[string]*sourceTopic{}, byID: map[kafka.UUID]*sourceTopic{}}
+	for _, t := range topics {
+		r.byName[t.name] = t
+		r.byID[t.id] = t
+	}
+	return r
+}
+
+var errTooManyOffsets = fmt.Errorf("the source's groups take more than %s; select fewer with --groups",
+	humanize.Bytes(maxGroupsBytes))
+
+// admit counts the memory of a group or an offset with the given string, and reports whether there is room for it.
+func (r *groupReader) admit(text string) bool {
+	return r.bytes.Add(int64(groupEntryBytes+len(text))) <= maxGroupsBytes
+}
+
+// readListed returns the selected groups that the source's broker at address coordinates.
+func (r *groupReader) readListed(ctx context.Context, address string, selected selection) ([]*sourceGroup, error) {
 	listed, err := request[*kmsg.ListGroupsResponse](ctx, r.source, address, kmsg.NewPtrListGroupsRequest())
 	if err != nil {
 		return nil, err
@@ -112,16 +211,24 @@ func (r *round) readGroups(ctx context.Context, address string) ([]sourceGroup, 
 	if listed.ErrorCode != 0 {
 		return nil, fmt.Errorf("the source at %s does not list its groups: %s", address, codeName(listed.ErrorCode))
 	}
-	var groups []sourceGroup
+	var groups []*sourceGroup
 	for _, g := range listed.Groups {
-		// The state of a share group is not a committed offset.
-		if !strings.EqualFold(g.GroupType, "share") && r.selection.groups.MatchString(g.Group) {
-			groups = append(groups, sourceGroup{
-				id: g.Group, active: !slices.Contains([]string{"", "Empty", "Dead"}, g.GroupState),
-			})
+		if !selected.groups.MatchString(g.Group) {
+			continue
 		}
+		if !r.admit(g.Group) {
+			return nil, errTooManyOffsets
+		}
+		groups = append(groups, &sourceGroup{
+			groupKey:   groupKey{g.Group, strings.EqualFold(g.GroupType, "share")},
+			hasMembers: !slices.Contains([]string{"", "Empty", "Dead"}, g.GroupState),
+		})
 	}
-	slices.SortFunc(groups, func(a, b sourceGroup) int { return cmp.Compare(a.id, b.id) })
+	return r.read(ctx, address, groups)
+}
+
+// read asks the source's broker at address for the offsets of groups, and returns the groups with them.
+func (r *groupReader) read(ctx context.Context, address string, groups []*sourceGroup) ([]*sourceGroup, error) {
 	conn, err := r.source.connect(ctx, address)
 	if err != nil {
 		return nil, err
@@ -131,24 +238,40 @@ func (r *round) readGroups(ctx context.Context, address string) ([]sourceGroup, 
 		perRequest = 1
 	}
 	for some := range slices.Chunk(groups, perRequest) {
-		if err := r.readOffsets(ctx, address, some); err != nil {
+		consumers, shares := map[string]*sourceGroup{}, map[string]*sourceGroup{}
+		for _, g := range some {
+			g.code = kerr.CoordinatorNotAvailable.Code // if the response omits the group
+			if g.share {
+				shares[g.id] = g
+			} else {
+				consumers[g.id] = g
+			}
+		}
+		if err := r.readCommitted(ctx, address, consumers); err != nil {
 			return nil, err
+		}
+		if err := r.readShares(ctx, address, shares); err != nil {
+			return nil, err
+		}
+		if r.bytes.Load() > maxGroupsBytes {
+			return nil, errTooManyOffsets
 		}
 	}
 	return groups, nil
 }
 
-// readOffsets adds all committed offsets to groups.
-func (r *round) readOffsets(ctx context.Context, address string, groups []sourceGroup) error {
+func (r *groupReader) readCommitted(ctx context.Context, address string, groups map[string]*sourceGroup) error {
+	if len(groups) == 0 {
+		return nil
+	}
 	req := kmsg.NewPtrOffsetFetchRequest()
-	// A transactional application nearly always has offsets pending, so only the final round can afford to insist.
-	req.RequireStable = r.final
-	req.Group = groups[0].id
-	for _, g := range groups {
+	req.RequireStable = r.stable
+	for _, id := range slices.Sorted(maps.Keys(groups)) {
 		requested := kmsg.NewOffsetFetchRequestGroup()
-		requested.Group = g.id
+		requested.Group = id
 		req.Groups = append(req.Groups, requested)
 	}
+	req.Group = req.Groups[0].Group
 	resp, err := request[*kmsg.OffsetFetchResponse](ctx, r.source, address, req)
 	if err != nil {
 		return err
@@ -156,16 +279,29 @@ func (r *round) readOffsets(ctx context.Context, address string, groups []source
 	if resp.Version < firstOffsetFetchOfManyGroups {
 		resp.Groups = []kmsg.OffsetFetchResponseGroup{onlyGroup(req.Group, resp)}
 	}
-	for i := range groups {
-		at := slices.IndexFunc(resp.Groups, func(g kmsg.OffsetFetchResponseGroup) bool {
-			return g.Group == groups[i].id
-		})
-		if at < 0 {
-			return fmt.Errorf("the source at %s omits the group %s from its OffsetFetch response", address, groups[i].id)
+	for _, fetched := range resp.Groups {
+		if g := groups[fetched.Group]; g != nil {
+			r.addCommitted(g, fetched)
 		}
-		groups[i].OffsetFetchResponseGroup = resp.Groups[at]
 	}
 	return nil
+}
+
+func (r *groupReader) addCommitted(g *sourceGroup, fetched kmsg.OffsetFetchResponseGroup) {
+	g.setCode(fetched.ErrorCode)
+	for _, t := range fetched.Topics {
+		// From version 10 on, the response has only the ID.
+		topic := cmp.Or(r.byName[t.Topic], r.byID[t.TopicID])
+		if topic == nil {
+			continue
+		}
+		for _, p := range t.Partitions {
+			r.addOffset(g, p.ErrorCode, extension.GroupOffset{
+				TopicID: topic.id, Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch,
+				Metadata: *cmp.Or(p.Metadata, new("")),
+			})
+		}
+	}
 }
 
 // onlyGroup converts a response from before KIP-709 to the later form.
@@ -181,102 +317,50 @@ func onlyGroup(id string, resp *kmsg.OffsetFetchResponse) kmsg.OffsetFetchRespon
 	return group
 }
 
-// commitRequest returns the request that stores a group's offsets for the following topics here.
-func (r *round) commitRequest(group sourceGroup, following map[kafka.UUID]*sourceTopic) *kmsg.OffsetCommitRequest {
-	req := kmsg.NewPtrOffsetCommitRequest()
-	req.Group = group.id
-	extension.TagMirroredOffsets.Set(&req.UnknownTags, []byte(r.definition.Name))
-	if code := group.ErrorCode; code != 0 && code != kerr.GroupIDNotFound.Code {
-		detail := fmt.Sprintf("the source does not return the offsets of group %s: %s", group.id, codeName(code))
-		r.pending("%s", detail)
-		if !kerr.IsRetriable(kerr.ErrorForCode(code)) {
-			r.problem("group", group.id, detail)
-		}
-		return req
+func (r *groupReader) readShares(ctx context.Context, address string, groups map[string]*sourceGroup) error {
+	if len(groups) == 0 {
+		return nil
 	}
-	for _, t := range group.Topics {
-		// From version 10 on, the response has only the ID.
-		id := kafka.UUID(t.TopicID)
-		if named := r.topics[t.Topic]; named != nil {
-			id = named.id
-		}
-		local, exists := r.image.TopicByID(id)
-		if following[id] == nil || !exists {
+	req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
+	for _, id := range slices.Sorted(maps.Keys(groups)) {
+		req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: id})
+	}
+	resp, err := request[*kmsg.DescribeShareGroupOffsetsResponse](ctx, r.source, address, req)
+	if err != nil {
+		return err
+	}
+	for _, described := range resp.Groups {
+		g := groups[described.GroupID]
+		if g == nil {
 			continue
 		}
-		topic := kmsg.OffsetCommitRequestTopic{Topic: local.Name, TopicID: id}
-		for _, p := range t.Partitions {
-			_, mirrored := local.Partition(p.Partition)
-			if p.ErrorCode != 0 {
-				r.pending("the source does not return the offset of group %s for %s-%d: %s", group.id, local.Name,
-					p.Partition, codeName(p.ErrorCode))
-			} else if mirrored && p.Offset >= 0 {
-				topic.Partitions = append(topic.Partitions, kmsg.OffsetCommitRequestTopicPartition{
-					Partition: p.Partition, Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: p.Metadata,
-				})
-			}
-		}
-		if len(topic.Partitions) > 0 {
-			req.Topics = append(req.Topics, topic)
-		}
-	}
-	return req
-}
-
-// hashOf returns a hash of a request's offsets, and of the states in which its topics get them.
-func (r *round) hashOf(req *kmsg.OffsetCommitRequest) uint64 {
-	hash := fnv.New64a()
-	for _, t := range req.Topics {
-		_, _ = fmt.Fprintln(hash, t.TopicID, r.image.MirroredTopic(t.TopicID).StateEpoch)
-		for _, p := range t.Partitions {
-			_, _ = fmt.Fprintln(hash, p.Partition, p.Offset, p.LeaderEpoch, *cmp.Or(p.Metadata, new("")))
-		}
-	}
-	return hash.Sum64()
-}
-
-// commit sends a group's offsets to its coordinator here, and reports whether all were accepted. unreachable has the
-// brokers that have failed in this round, so that it does not wait for one of them once per group.
-func (r *round) commit(ctx context.Context, req *kmsg.OffsetCommitRequest, unreachable map[int32]bool) bool {
-	topic, exists := r.image.Topic(kafka.GroupTopic)
-	if !exists {
-		r.runner.opts.CreateTopic(kafka.GroupTopic)
-		r.pending("this cluster has yet to create %s", kafka.GroupTopic)
-		return false
-	}
-	partition, _ := topic.Partition(coordinator.PartitionOf(req.Group, int32(topic.NumPartitions())))
-	if unreachable[partition.Leader] {
-		return false
-	}
-	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
-	defer cancel()
-	resp, err := r.coordinators.Do(ctx, partition.Leader, req, 0)
-	if err != nil {
-		unreachable[partition.Leader] = true
-		r.pending("the coordinator of group %s in this cluster cannot be reached: %v", req.Group, err)
-		return false
-	}
-	for _, t := range resp.(*kmsg.OffsetCommitResponse).Topics {
-		for _, p := range t.Partitions {
-			if p.ErrorCode != 0 {
-				r.noteRejectedCommit(req.Group, p.ErrorCode)
-				return false
+		g.setCode(described.ErrorCode)
+		g.shareLags = map[offsetKey]int64{}
+		for _, t := range described.Topics {
+			for _, p := range t.Partitions {
+				o := extension.GroupOffset{TopicID: t.TopicID, Partition: p.Partition, Offset: p.StartOffset, LeaderEpoch: -1}
+				hasLag := resp.Version >= 1 && p.Lag >= 0
+				if added := r.addOffset(g, p.ErrorCode, o); added && hasLag {
+					g.shareLags[g.of(o)] = p.Lag
+				}
 			}
 		}
 	}
+	return nil
+}
+
+// addOffset adds an offset with its error code to a group, unless it is of another topic or stands for no offset.
+func (r *groupReader) addOffset(g *sourceGroup, code int16, o extension.GroupOffset) (added bool) {
+	topic := r.byID[o.TopicID]
+	isNone := code == 0 && o.Offset < 0
+	if topic == nil || isNone || o.Partition < 0 || !r.admit(o.Metadata) {
+		return false
+	}
+	if code != 0 {
+		o.Offset = -1
+		g.pending = fmt.Sprintf("the source does not return the offset of %v for %s-%d: %s", g.groupKey, topic.name,
+			o.Partition, codeName(code))
+	}
+	g.offsets = append(g.offsets, o)
 	return true
-}
-
-func (r *round) noteRejectedCommit(group string, code int16) {
-	err := kerr.ErrorForCode(code)
-	if errors.Is(err, kerr.NonEmptyGroup) {
-		// Moving consumers before the promotion is a normal way to migrate. From then on, their own commits count.
-		r.groups--
-		return
-	}
-	detail := fmt.Sprintf("this cluster does not accept the offsets of group %s: %s", group, codeName(code))
-	r.pending("%s", detail)
-	if !kerr.IsRetriable(err) {
-		r.problem("group", group, detail)
-	}
 }

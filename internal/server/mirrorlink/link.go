@@ -41,7 +41,7 @@ type link struct {
 	source       *source // nil until it could be opened
 	selection    selection
 	coordinators *lifecycle.Peers
-	copied       copiedOffsets
+	copied       groupCopies
 	// withoutLoop has the states in which the source was found not to mirror a topic from this cluster.
 	withoutLoop map[kafka.UUID]loopCheck
 	// lastEpochs has the leader epoch of the last mirrored record of promoted partitions, or -1 if that is deleted.

@@ -123,7 +123,7 @@ func TestACLsOnTheClusterAndOnOtherTopicsAreNotCopied(t *testing.T) {
 }
 
 func TestOffsetsAreCopiedWithTheirEpochsFromEveryFormOfOffsetFetch(t *testing.T) {
-	partitions := []kmsg.OffsetFetchResponseGroupTopicPartition{{Offset: 7, LeaderEpoch: 4}, {Partition: 1, Offset: 9}}
+	partitions := []kmsg.OffsetFetchResponseGroupTopicPartition{{Offset: 7, LeaderEpoch: 4}, {Partition: 1, Offset: -1}}
 	old := &kmsg.OffsetFetchResponse{Topics: []kmsg.OffsetFetchResponseTopic{{
 		Topic: "orders", Partitions: []kmsg.OffsetFetchResponseTopicPartition{{Offset: 7, LeaderEpoch: 4}},
 	}}}
@@ -133,18 +133,11 @@ func TestOffsetsAreCopiedWithTheirEpochsFromEveryFormOfOffsetFetch(t *testing.T)
 		"by name":   {Topics: []kmsg.OffsetFetchResponseGroupTopic{{Topic: "orders", Partitions: partitions}, {Topic: "local", Partitions: partitions}}},
 		"by ID":     {Topics: []kmsg.OffsetFetchResponseGroupTopic{{TopicID: ordersID, Partitions: partitions}}},
 	} {
-		r := roundWith(t, extension.MirrorSettings{})
-		r.topics = map[string]*sourceTopic{"orders": orders, "local": {name: "local", id: kafka.UUID{9, 9}}}
-		var got []string
-		req := r.commitRequest(sourceGroup{id: "g", OffsetFetchResponseGroup: fetched},
-			map[kafka.UUID]*sourceTopic{ordersID: orders})
-		for _, topic := range req.Topics {
-			for _, p := range topic.Partitions {
-				got = append(got, fmt.Sprint(topic.Topic, "-", p.Partition, " ", p.Offset, " ", p.LeaderEpoch))
-			}
-		}
-		if want := "[orders-0 7 4]"; fmt.Sprint(got) != want {
-			t.Errorf("%s: got %v, want %s", form, got, want)
+		var group sourceGroup
+		newGroupReader(nil, []*sourceTopic{orders}, false).addCommitted(&group, fetched)
+		want := []extension.GroupOffset{{TopicID: ordersID, Offset: 7, LeaderEpoch: 4}}
+		if fmt.Sprint(group.offsets) != fmt.Sprint(want) {
+			t.Errorf("%s: got %v, want %v", form, group.offsets, want)
 		}
 	}
 }

@@ -20,8 +20,6 @@ func TestMirrorLinksNeedPermissionsOnTheCluster(t *testing.T) {
 		Definition: &extension.MirrorDefinition{
 			MirrorSettings: extension.MirrorSettings{Bootstrap: []string{"127.0.0.1:1"}}, SourceClusterID: "source",
 		}}
-	offsets := commit(9, "any", "open", [16]byte{}).(*kmsg.OffsetCommitRequest)
-	extension.TagMirroredOffsets.Set(&offsets.UnknownTags, []byte("east"))
 	links := func() string {
 		resp := c.expect("alice", "", call.MirrorStatus.RawRequest("{}"), nil).(*kmsg.DescribeClusterResponse)
 		return string(extension.TagCall.Get(&resp.UnknownTags))
@@ -43,7 +41,8 @@ func TestMirrorLinksNeedPermissionsOnTheCluster(t *testing.T) {
 	c.expect("alice", "", call.ProbeMirror.RawRequest("["), kerr.InvalidRequest)
 	c.expect("alice", "", call.ReportMirror.Request(extension.MirrorReport{}),
 		kerr.ClusterAuthorizationFailed)
-	c.expect("alice", "", offsets, kerr.ClusterAuthorizationFailed)
+	c.expect("alice", "", call.CopyOffsets.Request(extension.CopyOffsets{Link: "east"}), kerr.ClusterAuthorizationFailed)
+	c.expect("alice", "", call.GroupsOfLink.Request("east"), kerr.ClusterAuthorizationFailed)
 	c.expect("alice", "", call.ChangeMirror.Request(extension.MirrorChange{
 		Link: "east", Action: extension.MirrorDelete,
 	}), nil)
