@@ -111,7 +111,7 @@ func (t *Transactions) AddPartitions(ctx context.Context, req txn.AddRequest) (*
 		return &txn.AddReply{Err: txn.ErrInvalidRequest}, nil // whether or not a shard is loaded
 	}
 	return call[*txn.AddReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
-		return s.AddPartitions(now, to, req)
+		return s.AddPartitions(now, to, t.withHandovers(req))
 	})
 }
 

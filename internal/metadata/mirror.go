@@ -36,6 +36,8 @@ type MirrorLink struct {
 	Properties MirrorProperties
 	// Epoch increases whenever the settings or the properties change. Connections of an earlier one must be closed.
 	Epoch int32
+	// Attempt identifies the only command that may still promote or demote; see extension.MirrorNewAttempt.
+	Attempt int64 `kafka:"tag=30"`
 }
 
 // MirrorProperties are client properties, sorted by name. They have credentials, so they print and marshal as a
@@ -176,6 +178,7 @@ func (t *MirroredTopic) Describe(topic *Topic) extension.MirrorTopic {
 	described := extension.MirrorTopic{
 		Topic: topic.Name, ID: t.ID, Partitions: int32(topic.NumPartitions()), Link: t.Link,
 		SourceClusterID: t.SourceClusterID, State: t.State, StateEpoch: t.StateEpoch, Missed: t.Missed,
+WasReversed: t.ReversedAt != 0,
 	}
 	switch t.State {
 	case extension.MirrorFailed:
@@ -269,6 +272,8 @@ type mirrors struct {
 	links  Map[string, *MirrorLink]
 	topics Map[kafka.UUID, *MirroredTopic]
 	move   ProducerIDMove
+	// handovers is ordered by the time of the latest step.
+	handovers []Handover
 }
 
 func newMirrors() mirrors {
@@ -377,6 +382,9 @@ func (i *Image) mirrorRecords(add func(Record)) {
 	}
 	for _, t := range i.mirrors.topics.All() {
 		add(t.Record())
+	}
+	if len(i.mirrors.handovers) > 0 {
+		add(HandoversRecord(i.mirrors.handovers))
 	}
 	if i.mirrors.move.To != 0 {
 		add(i.mirrors.move.Record())

@@ -29,6 +29,7 @@ var privateTypes = []privateType{
 	newPrivateType(8, (*Delta).setClusterState),
 	newPrivateType(9, (*Delta).setTopicRestore),
 	newPrivateType(10, (*Delta).setRemovedBroker),
+	newPrivateType(11, (*Delta).setHandovers),
 }
 
 type privateType struct {

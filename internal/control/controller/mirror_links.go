@@ -47,6 +47,10 @@ func (c *Controller) ChangeMirror(at At, change extension.MirrorChange) Result {
 		err = o.updateLink(change)
 	case extension.MirrorDelete:
 		err = o.deleteLink(change.Link)
+	case extension.MirrorNewAttempt:
+err = o.newAttempt(change.Link)
+case extension.MirrorDemote:
+err = o.demote(change)
 	case extension.MirrorReverse:
 		err = o.reverse(change)
 	default:
@@ -117,7 +121,7 @@ func (o *mirrorOp) updateLink(change extension.MirrorChange) *Error {
 	if sameDefinition(existing, link) {
 		return nil
 	}
-	link.State = existing.State
+	link.State, link.Attempt = existing.State, existing.Attempt
 	link.Epoch = existing.Epoch + 1
 	o.add(link.Record())
 	o.note(events.MirrorLinkChanged, extension.MirrorNote{Link: link.Name})

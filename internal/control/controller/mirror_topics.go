@@ -29,6 +29,13 @@ func (o *mirrorOp) changeTopics(change extension.MirrorChange) *Error {
 	if err != nil && !mayLackLink {
 		return err
 	}
+	if change.Action == extension.MirrorPromote && change.Attempt != link.Attempt {
+		// The source may be writable again.
+		return errLaterAttempt(link.Name)
+	}
+	if err := o.raiseCoordinatorEpochs(change.CoordinatorEpoch); err != nil {
+		return err
+	}
 	for _, target := range change.Topics {
 		topic, err := o.findTarget(target)
 		if err != nil {
@@ -38,7 +45,7 @@ func (o *mirrorOp) changeTopics(change extension.MirrorChange) *Error {
 		if state == nil || state.Link != change.Link || (!mayLackLink && !link.Owns(state)) {
 			return errorf(ErrInvalidRequest, "topic %s is not mirrored by the link %s", topic.Name, change.Link)
 		}
-		if err := o.changeTopic(topic, state, target, change.Action); err != nil {
+		if err := o.changeTopic(topic, state, target, change); err != nil {
 			return err
 		}
 	}
@@ -46,8 +53,8 @@ func (o *mirrorOp) changeTopics(change extension.MirrorChange) *Error {
 		return nil
 	}
 	if link.State == extension.MirrorPromoted && linkState != extension.MirrorPromoted {
-		return errorf(ErrInvalidRequest, "the link %s is promoted; only `stele mirror reverse` makes it follow again",
-			link.Name)
+		return errorf(ErrInvalidRequest, "the link %s is promoted; `stele mirror demote %[1]s` undoes that, and "+
+			"after a failback `stele mirror reverse %[1]s` makes it follow again", link.Name)
 	}
 	o.setLinkState(link, linkState)
 	return nil
@@ -83,8 +90,9 @@ func errStateChanged(topic *metadata.Topic) *Error {
 
 // changeTopic applies an operator's action to one mirrored topic.
 func (o *mirrorOp) changeTopic(
-	topic *metadata.Topic, state *metadata.MirroredTopic, target extension.MirrorTarget, action extension.MirrorAction,
+	topic *metadata.Topic, state *metadata.MirroredTopic, target extension.MirrorTarget, change extension.MirrorChange,
 ) *Error {
+	action := change.Action
 	next, err := stateAfter(topic, state, action)
 	switch {
 	case err != nil:
@@ -107,6 +115,11 @@ func (o *mirrorOp) changeTopic(
 		o.note(events.MirrorRewinding, note)
 	case extension.MirrorPromoted:
 		changed.Promotion = o.newPromotion(topic, action == extension.MirrorForce)
+		changed.Promotion.Switchover = change.Switchover
+		// A switchover admits the applications later, when their transactional IDs are here.
+		if !change.Switchover {
+			o.admitApplications(state.SourceClusterID)
+		}
 		note.Detail = "planned promotion"
 		if changed.Promotion.Forced {
 			note.Detail = "forced promotion"
@@ -140,6 +153,9 @@ func stateAfter(
 		return current, nil
 	case resumes && current != extension.MirrorPromoted:
 		return extension.MirrorFollowing, nil
+	case resumes:
+		return "", errorf(ErrInvalidRequest, "topic %s is promoted; `stele mirror demote %s --topic %[1]s` undoes that",
+			topic.Name, state.Link)
 	}
 	return "", errorf(ErrInvalidRequest, "cannot %s topic %s, whose state is %s", action, topic.Name, current)
 }
@@ -236,6 +252,7 @@ func (o *mirrorOp) reverse(change extension.MirrorChange) *Error {
 			return err
 		}
 	}
+	o.completeHandovers(change.Topics)
 	if change.WholeLink {
 		o.setLinkState(link, extension.MirrorFollowing)
 	}

@@ -465,6 +465,10 @@ func (o *op) growOne(t *kmsg.CreatePartitionsRequestTopic) *Error {
 		return errorf(ErrUnknownTopicOrPartition, "no topic %s", t.Topic)
 	}
 	mirror := o.img.MirroredTopic(topic.ID)
+	if o.img.WritesStopped(topic.Name) {
+		// A topic with more partitions than the other cluster's could not be reversed.
+		return errorf(ErrPolicyViolation, "topic %s is handed over to another cluster; add the partitions there", t.Topic)
+	}
 	if mirror.ReadOnly() {
 		return errorf(ErrPolicyViolation, "topic %s is a mirror, and gets its partitions from the source of link %s; "+
 			"add them there, or promote the topic first", t.Topic, mirror.Link)

@@ -89,9 +89,13 @@ func (s *Shard) store(
 	for i, t := range topics {
 		results := make([]PartitionResult, len(t.Partitions))
 		mirrorPeriod := s.mirrorOf(t.Topic).Period()
+		topicErr := groupErr
+		if topicErr == nil && s.image.WritesStopped(t.Topic) {
+			topicErr = ErrCommitsStopped
+		}
 		for k, p := range t.Partitions {
 			metadata := deref(p.Metadata)
-			err := groupErr
+			err := topicErr
 			if err == nil && utf16Len(metadata) > max(s.config.maxSizes().OffsetMetadata, 0) {
 				err = ErrOffsetMetadataTooLarge
 			}

@@ -16,6 +16,9 @@ type AddRequest struct {
 	Partitions    []kafka.TopicPartition
 	VerifyOnly    bool
 	Client        Client // zero if sent by a broker
+	// During a handover of any of the partitions, Draining forbids a new transaction, and Stopped also a new partition in
+	// an open transaction: its marker would be appended after the other cluster has taken over.
+	Draining, Stopped bool
 }
 
 // An AddReply is the result of AddPartitions. Err applies to all partitions. For VerifyOnly, Missing marks by request
@@ -48,6 +51,8 @@ func (s *Shard) AddPartitions(now time.Time, to timeline.ReplyTo, req AddRequest
 		err = ErrInvalidProducerIDMapping
 	case m.ProducerEpoch != req.ProducerEpoch:
 		err = ErrProducerFenced
+	case req.Stopped, req.Draining && m.State != Ongoing:
+		err = ErrConcurrentTransactions // which every producer retries
 	}
 	if err != nil {
 		fx.ReplyAfterCommit(to, &AddReply{Err: err})

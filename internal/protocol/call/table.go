@@ -97,6 +97,14 @@ var (
 		Name: "ProbeMirror", To: Broker, OnCluster: alter, MaxBytes: mirrorLink,
 		Doc: "Makes the broker contact the source of a link.",
 	})
+	Standstill = declare[extension.StandstillQuery, extension.Standstill](Spec{
+		Name: "Standstill", To: Broker, OnCluster: alter, MaxBytes: small,
+		Doc: "Returns whether the writes that a handover stops have ended on the broker, and at which offsets.",
+	})
+	MoveTransactions = declare[extension.TransactionMove, []string](Spec{
+		Name: "MoveTransactions", To: Broker, Changes: true, OnCluster: alter, MaxBytes: large,
+		Doc: "Adds or removes the transactional IDs that a switchover moves.",
+	})
 	Disconnect = declare[extension.Disconnect, extension.Disconnected](Spec{
 		Name: "Disconnect", To: Broker, Changes: true, OnCluster: alter, MaxBytes: large,
 		Doc: "Closes the connections of clients.",
@@ -169,6 +177,11 @@ var (
 		Name: "ChangeMirror", To: Controller, Changes: true, OnCluster: alter, MaxBytes: mirrorLink,
 		Timeout: 15 * time.Second,
 		Doc:     "Changes a link, or the state of mirrored topics.",
+	})
+	ChangeHandover = declare[extension.HandoverChange, extension.MirrorChanged](Spec{
+		Name: "ChangeHandover", To: Controller, Changes: true, OnCluster: alter, MaxBytes: mirrorLink,
+		Timeout: 15 * time.Second,
+		Doc:     "Stops or resumes the writes to topics that another cluster is about to promote.",
 	})
 	ReportMirror = declare[extension.MirrorReport, extension.MirrorChanged](Spec{
 		Name: "ReportMirror", To: Controller, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,

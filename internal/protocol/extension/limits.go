@@ -7,6 +7,13 @@ import "github.com/stelelog/stele/internal/telemetry/activity"
 // The name grants no permission.
 const AdminSoftware = activity.AdminSoftware
 
+// ConsumerSoftware is the client software name of package consumer. CommandClientID is the default client ID of the
+// command line, which tells `stele consume` from an application that uses that package.
+const (
+	ConsumerSoftware = "stele-consumer"
+	CommandClientID  = "stele-cli"
+)
+
 // LimitUsage is how much of one of a node's limits is in use. docs/reference/limits.md lists them.
 type LimitUsage struct {
 	// Name is the setting, such as max.connections. A limit without a setting of its own has a name with hyphens.

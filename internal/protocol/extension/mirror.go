@@ -104,6 +104,8 @@ type MirrorPromotion struct {
 	// Partitions is indexed by partition. It lacks those that were added here after the promotion. It also has those
 	// that only the source had, once the source has shown them; their End is 0.
 	Partitions []PromotedPartition `json:"partitions"`
+	// Switchover is set if the source's producers continue in this cluster.
+	Switchover bool `json:"switchover,omitempty" kafka:"tag=30"`
 }
 
 // Complete reports whether the end of every partition is known. It is false for nil.
@@ -124,6 +126,8 @@ type MirrorStatus struct {
 	MetadataOffset int64 `json:"metadataOffset"`
 	// Links is empty unless the client has DESCRIBE on the cluster.
 	Links []MirrorLinkStatus `json:"links,omitempty"`
+	// Handovers needs that too. It has the writes that this cluster has stopped for the links of other clusters.
+	Handovers []HandoverStatus `json:"handovers,omitempty"`
 	// Topics has the mirrored and promoted topics that the client may describe, and Partitions those of their
 	// partitions that the broker leads.
 	Topics     []MirrorTopic     `json:"topics,omitempty"`
@@ -194,6 +198,8 @@ type MirrorTopic struct {
 	Failure    *MirrorFailure   `json:"failure,omitempty"`
 	Missed     []MissedRange    `json:"missed,omitempty"`
 	Promotion  *MirrorPromotion `json:"promotion,omitempty"`
+	// WasReversed is set if the topic has accepted writes in this cluster before it became a mirror.
+	WasReversed bool `json:"wasReversed,omitempty"`
 }
 
 // Kept reports whether the source has deleted the topic, and this cluster keeps its read-only copy. That is no fault.

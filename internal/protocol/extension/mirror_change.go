@@ -12,6 +12,9 @@ const (
 	MirrorCreate MirrorAction = "create"
 	MirrorUpdate MirrorAction = "update"
 	MirrorDelete MirrorAction = "delete"
+	// MirrorNewAttempt begins an attempt to promote or demote. The requests of all earlier attempts are rejected from then
+	// on, so it also cancels them.
+	MirrorNewAttempt MirrorAction = "prepare"
 )
 
 // The actions on topics.
@@ -25,6 +28,8 @@ const (
 	MirrorForce   MirrorAction = "force"
 	// MirrorReverse turns writable topics into mirrors of the link's source.
 	MirrorReverse MirrorAction = "reverse"
+	// MirrorDemote makes promoted topics follow again. The client has stopped their writes, and found no local record.
+	MirrorDemote MirrorAction = "demote"
 )
 
 // MirrorChange is an operator's request to the controller. It is applied completely or not at all, and repeating it
@@ -38,6 +43,12 @@ type MirrorChange struct {
 	Topics     []MirrorTarget    `json:"topics,omitempty"`
 	// WholeLink makes an action on topics change the state of the link too.
 	WholeLink bool `json:"wholeLink,omitempty"`
+	// Attempt is required by MirrorPromote and MirrorDemote, and must be the link's latest.
+	Attempt int64 `json:"attempt,omitempty"`
+	// Switchover is set for a MirrorPromote after which the source's producers continue here. CoordinatorEpoch is then the
+	// highest epoch of the source's transaction coordinators.
+	Switchover       bool  `json:"switchover,omitempty"`
+	CoordinatorEpoch int32 `json:"coordinatorEpoch,omitempty"`
 }
 
 // MirrorDefinition is what an operator specifies about a link.
@@ -112,6 +123,9 @@ type MirrorACL struct {
 type MirrorChanged struct {
 	// MetadataOffset is an offset of the metadata log at which the changes are included.
 	MetadataOffset int64 `json:"metadataOffset"`
+	// After MirrorNewAttempt, Attempt is the new attempt, and Unpromoted has the link's topics that are read-only.
+	Attempt    int64        `json:"attempt,omitempty"`
+	Unpromoted []kafka.UUID `json:"unpromoted,omitempty"`
 	// Notes has what has changed. The broker that receives the response records an event for each.
 	Notes []MirrorNote `json:"notes,omitempty"`
 	// Problems has the parts of a MirrorReport that were rejected.
@@ -141,9 +155,12 @@ type MirrorProbe struct {
 	Definition *MirrorDefinition `json:"definition,omitempty"`
 	// Sync first copies topics, settings, group offsets and ACLs. Only the broker that runs the link can do that.
 	Sync bool `json:"sync,omitempty"`
-	// Ends asks for the end offsets of the link's topics, and Promotions for the source's own promoted topics.
+	// Ends asks for the offsets of the link's topics, and Promotions for the source's own promoted topics.
 	Ends       bool `json:"ends,omitempty"`
 	Promotions bool `json:"promotions,omitempty"`
+	// Compare names mirrored topics whose groups and settings are to be compared with the source's. Only the broker that
+	// runs the link can do that.
+	Compare []kafka.UUID `json:"compare,omitempty"`
 }
 
 // MirrorSource is the response to a MirrorProbe.
@@ -158,6 +175,10 @@ type MirrorSource struct {
 	Problems       []MirrorProblem `json:"problems,omitempty"`
 	OffsetsPending string          `json:"offsetsPending,omitempty"`
 	ActiveGroups   []string        `json:"activeGroups,omitempty"`
+	// Differences is the result of MirrorProbe.Compare.
+	Differences []MirrorDifference `json:"differences,omitempty"`
+	// IsStele is set if the source serves Stele's own calls.
+	IsStele bool `json:"isStele,omitempty"`
 }
 
 // SourceTopic is a topic at the source.
@@ -172,6 +193,8 @@ type SourceTopic struct {
 	StableEnds []int64 `json:"stableEndOffsets,omitempty"`
 	// LogEnds has the leaders' log end offsets in the same way. Each is -1 if the source has not returned it.
 	LogEnds []int64 `json:"logEndOffsets,omitempty"`
+	// Starts has the log start offsets in the same way.
+	Starts []int64 `json:"startOffsets,omitempty"`
 	// Mirror is set if it was requested, the source is Stele, and the topic is or was a mirror there.
 	Mirror *MirrorTopic `json:"mirror,omitempty"`
 }

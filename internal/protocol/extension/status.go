@@ -23,7 +23,7 @@ type NodeStatus struct {
 	Denied bool `json:"denied,omitempty"`
 	// HiddenTopics counts the topics that the client may not describe.
 	HiddenTopics int `json:"hiddenTopics,omitempty"`
-	// MirrorLinks counts the cluster's links, whose state is in a MirrorStatus.
+	// MirrorLinks counts the cluster's links and handovers, whose state is in a MirrorStatus.
 	MirrorLinks int `json:"mirrorLinks,omitempty"`
 	// WithoutVote is the controller listener (host:port) of a node whose controller is not a voter.
 	WithoutVote string `json:"withoutVote,omitempty"`

@@ -23,9 +23,11 @@ import (
 type DialFunc func(ctx context.Context, network, address string) (net.Conn, error)
 
 const (
-	defaultSoftwareName    = "stele"
 	defaultSoftwareVersion = "0"
 )
+
+// DefaultSoftwareName is the client software name (KIP-511) of Stele's nodes and mirror links.
+const DefaultSoftwareName = "stele"
 
 // DialOptions configures a connection. The zero value is valid.
 type DialOptions struct {
@@ -95,7 +97,7 @@ type call struct {
 // Dial connects, negotiates API versions and authenticates. ctx bounds only these steps, not the life of the connection.
 func Dial(ctx context.Context, dial DialFunc, address string, opts DialOptions) (*Conn, error) {
 	if opts.SoftwareName == "" {
-		opts.SoftwareName = defaultSoftwareName
+		opts.SoftwareName = DefaultSoftwareName
 	}
 	if opts.SoftwareVersion == "" {
 		opts.SoftwareVersion = defaultSoftwareVersion
@@ -425,7 +427,7 @@ func (c *Conn) Close() {
 // Ping returns an ApiVersions request that repeats a broker's identity.
 func Ping(identity *extension.BrokerIdentity) *kmsg.ApiVersionsRequest {
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = defaultSoftwareName, defaultSoftwareVersion
+	req.ClientSoftwareName, req.ClientSoftwareVersion = DefaultSoftwareName, defaultSoftwareVersion
 	identity.AddTo(req)
 	return req
 }

@@ -48,6 +48,11 @@ func (p *Partition) takeOverFromSource(
 			return aborted, err
 		}
 	}
+	if promotion.Switchover {
+		// The source's producers continue here, and may retry a batch. That includes those with an ID of this cluster, which
+		// an earlier switchover has taken there.
+		return aborted, nil
+	}
 	// The IDs that this cluster has issued since its first link are in a range that no other cluster uses.
 	mayBeShared := func(id int64) bool { return id < img.ProducerIDMove().From && img.IssuedProducerID(id) }
 	p.log().ForgetMirroredProducers(end, mayBeShared)

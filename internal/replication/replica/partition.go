@@ -287,6 +287,10 @@ func (p *Partition) appendInRole(
 	if err := role.CheckWritable(leaderEpoch); err != nil {
 		return info, err
 	}
+	// A handover waits for the markers of the open transactions.
+	if err := p.checkNotStopped(); err != nil && o.Origin == log.OriginClient {
+		return info, err
+	}
 	p.mu.Lock()
 	if acks == acksAll {
 		err = p.state.CheckAppendAll()

@@ -27,6 +27,8 @@ var brokerCalls = bySpec(
 	handleCall(call.GroupsOfLink, (*brokerAPI).groupsOfLink),
 	handleCall(call.MirrorStatus, (*brokerAPI).describeMirrors),
 	handleCall(call.ProbeMirror, (*brokerAPI).probeMirrorSource),
+	handleCall(call.Standstill, (*brokerAPI).standstill),
+	handleCall(call.MoveTransactions, (*brokerAPI).moveTransactions),
 	handleCall(call.Disconnect, (*brokerAPI).disconnectClients),
 	handleCall(call.Salvage, (*brokerAPI).salvage),
 	handleCall(call.PurgeOwner, (*brokerAPI).purge),
@@ -45,6 +47,7 @@ var controllerCalls = bySpec(
 	handleAndAudit(call.Restore, (*ControllerAPI).restore, recordRestore),
 	handleAndAudit(call.ChangeState, (*ControllerAPI).changeState, recordStateChange),
 	handleAndAudit(call.ChangeMirror, (*ControllerAPI).changeMirror, recordMirrorChange),
+	handleAndAudit(call.ChangeHandover, (*ControllerAPI).changeHandover, recordMirrorChange),
 	// The reporting broker records the events, because clients cannot read those of a dedicated controller.
 	handleCall(call.ReportMirror, (*ControllerAPI).reportMirror),
 	handleCall(call.MetadataOffset, (*ControllerAPI).metadataOffset),

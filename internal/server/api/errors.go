@@ -49,6 +49,7 @@ var sentinels = []struct {
 	{partitionstate.ErrAheadOfMirror, kerr.OffsetNotAvailable},
 	{partitionstate.ErrRewinding, kerr.OffsetNotAvailable},
 	{partitionstate.ErrTxnUnverified, kerr.NotEnoughReplicas}, // as in Kafka: all clients retry it
+	{replica.ErrWritesStopped, kerr.NotEnoughReplicas},
 	{partitionstate.ErrSeveralProducers, kerr.InvalidProducerIDMapping},
 	{partitionstate.ErrClosed, kerr.NotLeaderForPartition},
 	{replica.ErrReplicaNotHere, kerr.ReplicaNotAvailable},
@@ -91,6 +92,7 @@ var sentinels = []struct {
 	{group.ErrNonEmptyGroup, kerr.NonEmptyGroup},
 	{group.ErrNotMirrored, kerr.UnknownTopicOrPartition},
 	{group.ErrPromotionPending, kerr.CoordinatorLoadInProgress}, // which every consumer retries
+	{group.ErrCommitsStopped, kerr.CoordinatorLoadInProgress},
 	{group.ErrNotCoordinator, kerr.NotCoordinator},
 	{group.ErrOffsetMetadataTooLarge, kerr.OffsetMetadataTooLarge},
 	{group.ErrInvalidCommitOffsetSize, kerr.InvalidCommitOffsetSize},

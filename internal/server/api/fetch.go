@@ -213,6 +213,10 @@ func (a *brokerAPI) fetchResponse(
 		} else {
 			err = result.Partitions[next].Err
 			fillFetchPartition(&p, &result.Partitions[next], req, &endpoints)
+			if a.isTurnedAway(r.SoftwareName, r.ClientID) {
+				// The request has waited since before a switchover; see turnAway.
+				p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = -1, -1
+			}
 			if errors.Is(err, replica.ErrRecordsLost) && r.SoftwareName == "kgo" {
 				// franz-go retries CORRUPT_MESSAGE in silence. No code suits all clients: after INVALID_RECORD, the Java
 				// consumer would drop the records of other partitions that the same poll has collected.

@@ -40,7 +40,7 @@ func (a *ControllerAPI) reportMirror(
 	return changed, err
 }
 
-func recordMirrorChange(r *network.Request, _ extension.MirrorChange, changed extension.MirrorChanged) {
+func recordMirrorChange[Change any](r *network.Request, _ Change, changed extension.MirrorChanged) {
 	for _, note := range changed.Notes {
 		entry := mirrorlink.Event(note)
 		requester := fmt.Sprintf("request of %s:%s", r.Principal.Type, r.Principal.Name)
@@ -74,6 +74,9 @@ func (a *brokerAPI) describeMirrors(r *network.Request, query extension.MirrorQu
 			status.Links = append(status.Links, a.linkStatus(image, link))
 		}
 	}
+	if seesLinks {
+status.Handovers = describeHandovers(r, image)
+}
 	shown := map[kafka.UUID]bool{}
 	for id, state := range image.MirroredTopics().All() {
 		topic, exists := image.TopicByID(id)

@@ -27,7 +27,7 @@ func (a *brokerAPI) nodeStatus(r *network.Request, _ call.None) (extension.NodeS
 				status.HiddenTopics++
 			}
 		}
-		status.MirrorLinks = a.image().MirrorLinks().Len()
+		status.MirrorLinks = a.image().MirrorLinks().Len() + len(a.image().Handovers())
 		status.OldTransactions = slices.DeleteFunc(a.Replicas.OldTransactions(), func(tp kafka.TopicPartition) bool {
 			return !permitsTopic(r, security.Describe, tp.Topic)
 		})

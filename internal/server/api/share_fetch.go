@@ -45,6 +45,8 @@ func (a *brokerAPI) shareRequest(r *network.Request, id, member *string) (*share
 			return kerr.TopicAuthorizationFailed
 		case p.Partition < 0 || int(p.Partition) >= topic.NumPartitions():
 			return kerr.UnknownTopicOrPartition
+		case a.image().WritesStopped(topic.Name):
+			return errSharingStopped
 		}
 		allowed = p.TopicID
 		return nil
@@ -147,10 +149,20 @@ func (a *brokerAPI) shareFetch(r *network.Request, req *kmsg.ShareFetchRequest) 
 		q.MaxWait = 0
 		result, err = a.Shares.Fetch(ctx, q)
 	}
-	if err == nil {
-		r.DiscountWait(result.Waited)
+	if err != nil {
+		return nil, err
 	}
-	return result, err
+	r.DiscountWait(result.Waited)
+	if hasOnlyStoppedTopics(result) { // clients retry at once
+		r.Enter(activity.Wait)
+		chans.Sleep(r.Context(), q.MaxWait)
+	}
+	return result, nil
+}
+
+func hasOnlyStoppedTopics(result *sharepartition.Result) bool {
+	isServed := func(p sharepartition.PartitionResult) bool { return !errors.Is(p.Err, errSharingStopped) }
+	return len(result.Partitions) > 0 && !slices.ContainsFunc(result.Partitions, isServed)
 }
 
 // sortByTopic orders results so that each topic appears once in the response.
@@ -198,7 +210,8 @@ func (l *leaderEndpoints) leaderAfter(id kafka.TopicIDPartition, codes ...int16)
 		!slices.Contains(codes, kerr.FencedLeaderEpoch.Code) {
 		return 0, 0
 	}
-	if topic, ok := l.image.TopicByID(id.TopicID); ok {
+	// A request that has waited since before a switchover must not reveal the new leader epoch; see turnAway.
+	if topic, ok := l.image.TopicByID(id.TopicID); ok && !l.image.ClosedToApplications() {
 		if state, ok := topic.Partition(id.Partition); ok {
 			l.add(state.Leader)
 			return state.Leader, state.LeaderEpoch

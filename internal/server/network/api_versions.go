@@ -56,6 +56,11 @@ func (s *Server) handleApiVersions(r *Request) Response {
 	} else if r.conn.software == "" {
 		s.metrics.clientSoftware("unknown", "unknown") // not sent before v3
 	}
+	if s.opts.CheckClient != nil && r.Scope == wire.ScopeBroker {
+		if err := s.opts.CheckClient(r.conn.software, r.ClientID); err != nil {
+			return CloseConnection(err)
+		}
+	}
 	if r.Version >= 5 {
 		if code := s.checkDestination(req, r.Scope); code != 0 {
 			resp.ErrorCode = code

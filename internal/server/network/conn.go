@@ -503,7 +503,10 @@ func (c *conn) respondTo(r *Request) error {
 		return r.resp.closing
 	}
 	r.Enter(activity.Send)
-	return c.write(r)
+	if err := c.write(r); err != nil {
+		return err
+	}
+	return r.resp.closingAfter
 }
 
 // finished returns the final response of a request whose Later channel has been closed.

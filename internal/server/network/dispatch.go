@@ -186,6 +186,8 @@ type Response struct {
 	finish   func() Response
 	closing  error
 	mute     time.Duration
+	// closingAfter is why the connection is closed once the response is sent.
+	closingAfter error
 }
 
 // Reply responds with msg, encoded in the request's version.
@@ -216,6 +218,12 @@ func NoReply() Response { return Response{} }
 
 // CloseConnection sends the responses to earlier requests and then closes the connection.
 func CloseConnection(cause error) Response { return Response{closing: cause} }
+
+// ThenClose closes the connection after the response is sent. It is not for Produce.
+func (r Response) ThenClose(cause error) Response {
+	r.closingAfter = cause
+	return r
+}
 
 // Muting throttles the client: no further request is read for d after the response is sent (KIP-219).
 func (r Response) Muting(d time.Duration) Response {

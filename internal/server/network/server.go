@@ -36,6 +36,9 @@ type Options struct {
 	NodeID    int32
 	// Features is called for each ApiVersions response; nil reports no features.
 	Features func() Features
+	// CheckClient is called for each ApiVersions request on a broker listener, with the client's software name (KIP-511).
+	// An error closes the connection. It may be nil, and must not block.
+	CheckClient func(software, clientID string) error
 	// OnPeerClosed is called when the peer closes or resets a connection, even with requests in flight. It must not
 	// block.
 	OnPeerClosed func(PeerClosed)

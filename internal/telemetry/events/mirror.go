@@ -17,6 +17,8 @@ const (
 	MirrorFailed            Reason = "mirror-failed"
 	MirrorRewinding         Reason = "mirror-rewinding"
 	MirrorPromoted          Reason = "mirror-promoted"
+	MirrorWritesStopped Reason = "mirror-writes-stopped"
+	MirrorWritesResumed Reason = "mirror-writes-resumed"
 	MirrorRecordsMissed     Reason = "mirror-records-missed"
 	MirrorRecordsLeft       Reason = "mirror-records-left"
 	MirrorInterrupted       Reason = "mirror-interrupted"
