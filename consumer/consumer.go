@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
@@ -119,7 +120,7 @@ func New(o Options) (*Consumer, error) {
 	maxResponse := int32(min(max(100<<20, int64(o.FetchMaxBytes)*3/2), 1<<30)) // the client allows at most 1 GiB
 	options := []kgo.Opt{
 		kgo.SeedBrokers(o.BootstrapServers...), kgo.ClientID(o.ClientID),
-		kgo.SoftwareNameAndVersion("stele-consumer", "1"),
+		kgo.SoftwareNameAndVersion(extension.ConsumerSoftware, "1"),
 		kgo.MaxVersions(versions), kgo.RequestTimeoutOverhead(o.RequestTimeout), kgo.RetryTimeout(o.RequestTimeout),
 		kgo.DisableClientMetrics(), kgo.BrokerMaxReadBytes(maxResponse),
 	}

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // requestKey groups the partition requests that are sent together: those of one kind for one broker.
@@ -246,7 +248,7 @@ func (c *Consumer) epochVersionOf(ctx context.Context, node int32) (int16, error
 		return version, nil
 	}
 	req := kmsg.NewPtrApiVersionsRequest()
-	req.ClientSoftwareName, req.ClientSoftwareVersion = "stele-consumer", "1"
+	req.ClientSoftwareName, req.ClientSoftwareVersion = extension.ConsumerSoftware, "1"
 	got, err := c.client.Broker(int(node)).Request(ctx, req)
 	if err != nil {
 		return 0, err

@@ -41,6 +41,8 @@ type Mirrors struct {
 	// Links and Topics are sorted by name. Topics can include promoted ones whose link was deleted.
 	Links  []extension.MirrorLinkStatus `json:"links"`
 	Topics []MirroredTopic              `json:"topics"`
+	// Handovers has the writes that this cluster has stopped for other clusters.
+	Handovers []extension.HandoverStatus `json:"handovers,omitempty"`
 	// Missing lists the running brokers that did not respond.
 	Missing []error `json:"-"`
 
@@ -103,6 +105,7 @@ func MergeMirrors(views []extension.MirrorStatus) Mirrors {
 		}
 	}
 	latest := views[len(views)-1]
+	mirrors.Handovers = latest.Handovers
 	for _, link := range latest.Links {
 		link.Sync = syncs[link.Name]
 		mirrors.Links = append(mirrors.Links, link)

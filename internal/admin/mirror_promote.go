@@ -15,49 +15,51 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// The checks of a planned promotion run in the client, and change nothing. A client that is interrupted therefore
-// leaves each topic either following or promoted. The brokers contact the source for it, with the link's credentials.
+// This file has the steps of a planned promotion. They run in the client, which keeps no state: repeating the call
+// continues a promotion that was interrupted. See docs/design/switchover.md.
 
 const (
-	// DefaultPromoteTimeout is the default of PromoteOptions.Timeout.
+	// DefaultPromoteTimeout is the default of PromoteOptions.Timeout. It is below the minute for which a Java producer
+	// waits by default (max.block.ms).
 	DefaultPromoteTimeout = 30 * time.Second
-	// standStill is how long the source's end offsets must not move before a planned promotion.
-	standStill = time.Second
 	// sourcePoll is the pause between two looks at the source, each of which opens connections to its brokers.
 	sourcePoll = 250 * time.Millisecond
 	// promotedTimeout bounds the wait for the leaders to say where the mirrored records end.
 	promotedTimeout = 10 * time.Second
-	// commitsTimeout bounds the listing of committed offsets, which a forced promotion needs only for its report.
-	commitsTimeout = 5 * time.Second
+	// maxLagAtStop is the lag above which the source is not stopped yet, because its applications would wait that long.
+	maxLagAtStop = 3 * time.Second
 )
 
-// PromoteOptions selects the topics and the kind of a promotion.
+// A SourceConnector returns a client for a Stele source, given the bootstrap servers of the link. The client needs ALTER
+// and DESCRIBE on that cluster, DESCRIBE on its topics, and the option Software. The caller of the connector closes it.
+type SourceConnector func(bootstrap []string) (*kgo.Client, error)
+
+// PromoteOptions configures a planned promotion.
 type PromoteOptions struct {
 	// Topics names the topics to promote. If it is empty, the whole link is promoted.
 	Topics []string
-	// Force promotes at once, without the source.
-	Force bool
-	// Timeout bounds the wait for the source to stand still and for the mirror to catch up. 0 means
-	// DefaultPromoteTimeout.
+	// Timeout bounds the wait for the clusters to become equal. 0 means DefaultPromoteTimeout.
 	Timeout time.Duration
+	// Source is required if the source is Stele, unless Silence is set.
+	Source SourceConnector
+	// Silence, if it is positive, is how long the source must get no write. It then stays writable even if it is Stele.
+	// By default, that time follows from each topic's recent writes.
+	Silence time.Duration
+	// Progress is told what the call waits for. It may be nil.
+	Progress func(waitsFor string)
 }
 
-// MirrorPromoted is the result of a promotion.
+// MirrorPromoted is the result of a planned promotion.
 type MirrorPromoted struct {
 	// Topics has the requested topics, sorted by name, including those that were promoted already. Each has a
 	// Promotion. Its ends are -1 for the partitions whose leaders have not reported them in time.
 	Topics []extension.MirrorTopic `json:"topics"`
-	// Unmirrored has the records that the source is known to have beyond the mirrored ones. After a forced promotion,
-	// it may have more.
+	// Comparison is the last one before the promotion. It has no topics if all were promoted already.
+	Comparison MirrorComparison `json:"comparison"`
+	// Unmirrored has the records that the source has beyond the mirrored ones.
 	Unmirrored []UnmirroredRange `json:"unmirrored"`
-	// Lowered has the committed offsets that were beyond the end of the mirrored records, as far as the client could
-	// list them.
-	Lowered []extension.LoweredOffset `json:"loweredOffsets"`
-	// After a planned promotion, Problems has what the link did not copy, and ActiveGroups the groups that still had
-	// members at the source. Unverified is why the source's end offsets could not be checked again afterwards.
-	Problems     []extension.MirrorProblem `json:"problems,omitempty"`
-	ActiveGroups []string                  `json:"activeGroups,omitempty"`
-	Unverified   string                    `json:"unverified,omitempty"`
+	// Unverified is why the end offsets of a source that is still writable could not be checked again afterwards.
+	Unverified string `json:"unverified,omitempty"`
 }
 
 // UnmirroredRange has the offsets [From, To) of a partition that the old source has, and the promoted cluster never
@@ -69,288 +71,277 @@ type UnmirroredRange struct {
 	To        int64  `json:"to"`
 }
 
-// promotion is one call of PromoteMirror.
+// promotion is one planned promotion, or its preview.
 type promotion struct {
-	client  *kgo.Client
-	link    string
-	options PromoteOptions
-	// lastSeen has the source's end offsets as the leaders knew them before the promotion.
-	lastSeen map[kafka.TopicPartition]int64
-	result   MirrorPromoted
+	client   *kgo.Client
+	name     string // of the link
+	options  PromoteOptions
+	deadline time.Time
+	// isSwitchover is set if all applications of the source move, without a restart.
+	isSwitchover bool
+
+	// These are from the latest call of refresh. The requested topics are in pending, promoted or kept.
+	mirrors           Mirrors
+	link              extension.MirrorLinkStatus
+	pending, promoted []MirroredTopic
+	kept              []string
+
+	// source is nil unless the source is to be stopped. Otherwise watch finds out whether its producers have stopped.
+	source *handover
+	watch  sourceWatch
+	// startsDifferSince is when the mirror was first seen to have records that the source has deleted.
+	startsDifferSince time.Time
 }
 
-// PromoteMirror makes mirrored topics writable, and returns once their leaders have said where the mirrored records
-// end, or after some seconds. Repeating it succeeds.
+// newPromotion does no IO. The caller must close the result.
+func newPromotion(client *kgo.Client, link string, options PromoteOptions) *promotion {
+	options.Timeout = cmp.Or(options.Timeout, DefaultPromoteTimeout)
+	if options.Progress == nil {
+		options.Progress = func(string) {}
+	}
+	return &promotion{
+		client: client, name: link, options: options, deadline: time.Now().Add(options.Timeout + options.Silence),
+	}
+}
+
+func (p *promotion) close() {
+	if p.source != nil {
+		p.source.client.Close()
+	}
+}
+
+// PromoteMirror makes mirrored topics writable without losing anything. Repeating it succeeds.
 //
-// Unless it is forced, it first waits until the source's end offsets stand still, no transaction is open, and this
-// cluster has all records and group offsets. If that takes longer than the timeout, it changes nothing, and the error
-// says why.
+// It makes a Stele source read-only, and waits for the producers of any other source to stop. It then compares the
+// clusters. If they do not become equal in time, it makes the source writable again, and the error wraps a
+// *DifferenceError. The same happens if ctx ends.
 func PromoteMirror(
 	ctx context.Context, client *kgo.Client, link string, options PromoteOptions,
 ) (MirrorPromoted, error) {
-	p := &promotion{client: client, link: link, options: options, lastSeen: map[kafka.TopicPartition]int64{}}
-	p.result = MirrorPromoted{
-		Topics: []extension.MirrorTopic{}, Unmirrored: []UnmirroredRange{}, Lowered: []extension.LoweredOffset{},
+	p := newPromotion(client, link, options)
+	defer p.close()
+	comparison, err := p.run(ctx)
+	if err != nil {
+		return MirrorPromoted{}, err
 	}
-	action := extension.MirrorPromote
-	var commits []GroupLag
-	if options.Force {
-		action = extension.MirrorForce
-		// Before the promotion, because the coordinators lower the offsets right after it. They also record events for
-		// them.
-		commits = listCommits(ctx, client)
+	return p.verify(ctx, comparison)
+}
+
+// PreviewPromotion compares the clusters once, as PromoteMirror does, and changes nothing.
+func PreviewPromotion(
+	ctx context.Context, client *kgo.Client, link string, options PromoteOptions,
+) (MirrorComparison, error) {
+	p := newPromotion(client, link, options)
+	defer p.close()
+	return p.compare(ctx, everything)
+}
+
+// refresh reads the state of the link.
+func (p *promotion) refresh(ctx context.Context) error {
+	mirrors, err := DescribeMirrors(ctx, p.client, extension.MirrorQuery{Link: p.name})
+	if err != nil {
+		return err
 	}
-	// The link can create another topic until it is promoted itself, so one more pass must find none.
-	for pass := 0; ; pass++ {
-		mirrors, topics, err := p.remaining(ctx)
-		if err == nil && len(topics) > 0 && !options.Force {
-			topics, err = p.awaitReady(ctx, mirrors)
+	if p.link, err = mirrors.Link(p.name); err != nil {
+		return err
+	}
+	requested, err := mirrors.selectTopics(p.name, p.options.Topics, func(MirroredTopic) bool { return true })
+	p.mirrors, p.pending, p.promoted, p.kept = mirrors, nil, nil, nil
+	for _, t := range requested {
+		switch {
+		case t.Promotion != nil:
+			p.promoted = append(p.promoted, t)
+		case t.Kept() && p.isWholeLink():
+			p.kept = append(p.kept, t.Topic)
+		default:
+			p.pending = append(p.pending, t)
 		}
-		if err != nil && pass == 0 {
-			return p.result, fmt.Errorf("nothing was promoted: %w", err)
-		}
+	}
+	return err
+}
+
+func (p *promotion) isWholeLink() bool { return len(p.options.Topics) == 0 }
+
+// probe sends a probe to the broker that runs the link.
+func (p *promotion) probe(ctx context.Context, probe extension.MirrorProbe) (extension.MirrorSource, error) {
+	probe.Link = p.name
+	return probeSource(ctx, p.client.Broker(int(p.link.Broker)), probe)
+}
+
+// run promotes the pending topics, and returns the comparison that has allowed it.
+func (p *promotion) run(ctx context.Context) (MirrorComparison, error) {
+	comparison, err := p.awaitEqual(ctx)
+	if err != nil {
+		return comparison, p.giveUp(ctx, err)
+	}
+	if err := p.commit(ctx); err != nil {
+		// The controller may have promoted some topics or all, so the source must stay as it is.
+		return comparison, fmt.Errorf("the promotion is unfinished; repeat the command, or undo it with `stele mirror "+
+			"demote %s`: %w", p.name, err)
+	}
+	return comparison, nil
+}
+
+// awaitEqual returns once nothing is written at the source any more, and promoting the pending topics loses nothing.
+func (p *promotion) awaitEqual(ctx context.Context) (MirrorComparison, error) {
+	for depth := everything; ; {
+		comparison, err := p.compare(ctx, depth)
 		if err != nil {
-			return p.result, fmt.Errorf("the promotion is unfinished; repeat the command: %w", err)
+			return comparison, err
 		}
-		if len(topics) == 0 && pass > 0 {
-			break
-		}
-		for _, t := range topics {
-			for _, leader := range t.Leaders {
-				p.lastSeen[kafka.TopicPartition{Topic: t.Topic, Partition: leader.Partition}] = leader.SourceEnd
+		blocking := comparison.Blocking()
+		mustStopSource := p.source != nil && !p.source.hasStopped(p.pending)
+		switch {
+		case comparison.NeedsOperator():
+			return comparison, &DifferenceError{comparison}
+		case mustStopSource && comparison.reachedSource && !slices.ContainsFunc(p.pending, isFarBehind):
+			// This happens again if the link finds another topic meanwhile.
+			if err := p.stopSource(ctx); err != nil {
+				return comparison, err
 			}
-		}
-		change := extension.MirrorChange{Link: link, Action: action, WholeLink: len(options.Topics) == 0}
-		if len(topics) > 0 || change.WholeLink {
-			if err := changeMirroredTopics(ctx, client, change, targetsOf(topics)); err != nil {
-				return p.result, err
-			}
-		}
-	}
-	return p.result, p.describeResult(ctx, commits)
-}
-
-// listCommits returns the committed offsets that the client can get at once.
-func listCommits(ctx context.Context, client *kgo.Client) []GroupLag {
-	ctx, cancel := context.WithTimeout(ctx, commitsTimeout)
-	defer cancel()
-	lags, _, _ := GroupLags(ctx, client)
-	return lags
-}
-
-// requested returns the topics that the options select.
-func (p *promotion) requested(mirrors Mirrors) ([]MirroredTopic, error) {
-	return mirrors.selectTopics(p.link, p.options.Topics, func(MirroredTopic) bool { return true })
-}
-
-// remaining returns the state of the link, and the requested topics that are not promoted.
-func (p *promotion) remaining(ctx context.Context) (Mirrors, []MirroredTopic, error) {
-	mirrors, err := DescribeMirrors(ctx, p.client, extension.MirrorQuery{Link: p.link})
-	if err != nil {
-		return mirrors, nil, err
-	}
-	topics, err := p.requested(mirrors)
-	topics = slices.DeleteFunc(topics, func(t MirroredTopic) bool { return t.State == extension.MirrorPromoted })
-	return mirrors, topics, err
-}
-
-// probe asks the broker that runs the link for the source's end offsets. With sync, it first copies the group offsets.
-func (p *promotion) probe(ctx context.Context, mirrors Mirrors, sync bool) (extension.MirrorSource, error) {
-	link, err := mirrors.Link(p.link)
-	if err != nil {
-		return extension.MirrorSource{}, err
-	}
-	return probeSource(ctx, p.client.Broker(int(link.Broker)), extension.MirrorProbe{
-		Link: p.link, Sync: sync, Ends: true,
-	})
-}
-
-// awaitReady returns the remaining topics once promoting them loses nothing.
-func (p *promotion) awaitReady(ctx context.Context, mirrors Mirrors) ([]MirroredTopic, error) {
-	deadline := time.Now().Add(cmp.Or(p.options.Timeout, DefaultPromoteTimeout))
-	var watch sourceWatch
-	for final := false; ; {
-		source, probeErr := p.probe(ctx, mirrors, final)
-		latest, topics, err := p.remaining(ctx)
-		if err = cmp.Or(err, checkCopying(topics)); err != nil {
-			return nil, err
-		}
-		mirrors = latest
-		var obstacle string
-		if probeErr != nil {
-			obstacle = fmt.Sprintf("%v; if the source is gone for good, pass --force", probeErr)
-		} else {
-			obstacle = cmp.Or(watch.observe(topics, source, time.Now()), difference(topics, source))
-		}
-		if obstacle == "" && final && source.OffsetsPending == "" {
-			p.result.Problems, p.result.ActiveGroups = source.Problems, source.ActiveGroups
-			return topics, nil
-		}
-		// The group offsets are copied once more only when nothing else is in the way, because that is the expensive
-		// part.
-		wasFinal := final
-		final = obstacle == ""
-		if final && !wasFinal {
+			depth = everythingAfterSync
+			continue
+		case len(blocking) == 0 && !mustStopSource && (depth == everythingAfterSync || len(p.pending) == 0):
+			return comparison, nil
+		case len(blocking) == 0 && !mustStopSource:
+			depth = everythingAfterSync
 			continue
 		}
-		if time.Now().After(deadline) || !chans.Sleep(ctx, sourcePoll) {
-			return nil, errors.New(cmp.Or(obstacle, source.OffsetsPending))
+		failure := &DifferenceError{comparison}
+		if time.Now().After(p.deadline) {
+			return comparison, failure
 		}
+		p.options.Progress(failure.Error())
+		if !chans.Sleep(ctx, sourcePoll) {
+			return comparison, ctx.Err()
+		}
+		depth = recordsOnly
 	}
 }
 
-// checkCopying returns an error for a topic that will not catch up by itself.
-func checkCopying(topics []MirroredTopic) error {
-	for _, t := range topics {
-		if t.State == extension.MirrorPaused || t.State == extension.MirrorFailed {
-			return fmt.Errorf("the state of topic %s is %s, so it may lack records; "+
-				"resume it first, or promote it as it is with --force", t.Topic, t.State)
+func isFarBehind(t MirroredTopic) bool {
+	return t.State != extension.MirrorFollowing || t.LagMs < 0 || t.LagMs > maxLagAtStop.Milliseconds()
+}
+
+// stopSource makes the pending topics read-only at the source.
+func (p *promotion) stopSource(ctx context.Context) error {
+	if p.source.attempt == 0 {
+		begun, err := newAttempt(ctx, p.client, p.name)
+		if err != nil {
+			return err
 		}
+		p.source.attempt = begun.Attempt
+	}
+	if err := p.source.stop(ctx, p.pending, p.isSwitchover, p.deadline); err != nil {
+		return fmt.Errorf("at the source: %w", err)
+	}
+	if len(p.source.transactions) > 0 {
+		return p.awaitTransactionTopic(ctx)
 	}
 	return nil
 }
 
-// sourceWatch finds out whether the end offsets of a source stand still.
-type sourceWatch struct {
-	ends  map[kafka.UUID][]int64
-	since time.Time // when ends was first seen
-	// moved is the latest topic that was seen to grow.
-	moved string
+// giveUp makes the source writable again after a failure, and returns the error for the operator.
+func (p *promotion) giveUp(ctx context.Context, cause error) error {
+	if p.source == nil || !p.source.mayHold(p.pending) {
+		return fmt.Errorf("nothing was promoted: %w", cause)
+	}
+	if err := p.reopenSource(ctx); err != nil {
+		return fmt.Errorf("nothing was promoted: %w. The source may still reject writes (%v); repeat the command, or run "+
+			"`stele mirror demote %s`, or if this cluster is lost, `stele mirror reopen` at the source", cause, err, p.name)
+	}
+	return fmt.Errorf("nothing was promoted, and the source accepts writes again: %w", cause)
 }
 
-// observe returns why the source's topics do not count as standing still, or "".
-func (w *sourceWatch) observe(topics []MirroredTopic, source extension.MirrorSource, now time.Time) string {
-	ends := map[kafka.UUID][]int64{}
-	for _, t := range topics {
-		ends[t.ID] = nil // one that the source lacks stands still, so that difference reports it
+// reopenSource lets the source accept writes to all topics that are not promoted. It goes on if ctx has ended.
+func (p *promotion) reopenSource(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	// From here on no request that is under way, of this command or of another, can promote one of those topics.
+	begun, err := newAttempt(ctx, p.client, p.name)
+	if err != nil || len(begun.Unpromoted) == 0 {
+		return err
 	}
-	for _, t := range source.Topics {
-		ends[t.ID] = t.Ends
-	}
-	for _, t := range topics {
-		before, seen := w.ends[t.ID]
-		if seen && slices.Equal(before, ends[t.ID]) {
-			continue
-		}
-		w.since = now
-		// An end that was or is unknown, during an election, shows no write.
-		if seen && !slices.Contains(before, -1) && !slices.Contains(ends[t.ID], -1) {
-			w.moved = t.Topic
-		}
-	}
-	w.ends = ends
-	switch {
-	case now.Sub(w.since) >= standStill:
-		w.moved = ""
-		return ""
-	case w.moved != "":
-		return fmt.Sprintf("the source still gets writes to topic %s; stop its producers", w.moved)
-	}
-	return fmt.Sprintf("the source's end offsets have not yet stood still for %v; allow more time", standStill)
+	p.source.attempt = begun.Attempt
+	return p.source.send(ctx, extension.HandoverCancel, begun.Unpromoted, true)
 }
 
-// difference returns the first thing that a topic lacks of its source, or "".
-func difference(topics []MirroredTopic, source extension.MirrorSource) string {
-	byID := map[kafka.UUID]extension.SourceTopic{}
-	for _, t := range source.Topics {
-		byID[t.ID] = t
+// commit asks the controller to promote the pending topics.
+func (p *promotion) commit(ctx context.Context) error {
+	promotesLink := p.isWholeLink() && p.link.State != extension.MirrorPromoted
+	if len(p.pending) == 0 && !promotesLink {
+		return nil
 	}
-	for _, t := range topics {
-		original, exists := byID[t.ID]
-		switch {
-		case !exists:
-			return fmt.Sprintf("the source does not show topic %s", t.Topic)
-		case t.State != extension.MirrorFollowing:
-			return fmt.Sprintf("topic %s is still %s", t.Topic, t.State)
-		case !hasAllEnds(original, len(t.Leaders)):
-			return fmt.Sprintf("topic %s has %d partitions here, and %d at the source", t.Topic, t.Partitions,
-				original.Partitions)
-		}
-		for id, leader := range t.Leaders {
-			partition := kafka.TopicPartition{Topic: t.Topic, Partition: leader.Partition}
-			end, stableEnd, logEnd := original.Ends[id], original.StableEnds[id], original.LogEnds[id]
-			switch {
-			case min(end, stableEnd, logEnd) < 0:
-				return fmt.Sprintf("the source does not return the end offset of %s; its leader may be down", partition)
-			case stableEnd < end:
-				return fmt.Sprintf("a transaction is open in %s at the source since offset %d; let its "+
-					"producer finish, or wait for its timeout", partition, stableEnd)
-			case logEnd > end:
-				// The source may have acknowledged them with acks=1, and would commit them after the promotion.
-				return fmt.Sprintf("%s has uncommitted records at the source from offset %d on; stop its producers, and wait "+
-					"until its replicas are in sync", partition, end)
-			case leader.LagRecords < 0:
-				// Equal offsets do not show equal records, until the leader has compared its log with the source's.
-				return fmt.Sprintf("%s is not being copied: %s", partition,
-					cmp.Or(leader.Error, "its leader has yet to reach the source"))
-			case leader.HighWatermark != end:
-				return fmt.Sprintf("%s is mirrored up to offset %d, and the source ends at %d; allow more time",
-					partition, leader.HighWatermark, end)
-			}
+	change := extension.MirrorChange{Link: p.name, Action: extension.MirrorPromote, WholeLink: p.isWholeLink()}
+	targets := targetsOf(p.pending)
+	if p.source != nil {
+		change.Attempt = p.source.attempt
+		for i, t := range p.pending {
+			targets[i].SourceEnds = p.source.endsOf(t)
 		}
 	}
-	return ""
+	if p.isSwitchover {
+		change.Switchover, change.CoordinatorEpoch = true, p.source.coordinatorEpoch
+	}
+	if change.Attempt == 0 {
+		begun, err := newAttempt(ctx, p.client, p.name)
+		if err != nil {
+			return err
+		}
+		change.Attempt = begun.Attempt
+	}
+	return changeMirroredTopics(ctx, p.client, change, targets)
 }
 
-func hasAllEnds(t extension.SourceTopic, partitions int) bool {
-	return len(t.Ends) == partitions && len(t.StableEnds) == partitions && len(t.LogEnds) == partitions
+// awaitPromoted gives the leaders some time to say where the mirrored records end. It fails if a topic is not promoted.
+func (p *promotion) awaitPromoted(ctx context.Context) error {
+	errNoEnd := errors.New("a leader has yet to report its end")
+	err := retryUntil(ctx, time.Now().Add(promotedTimeout), func() error {
+		if err := p.refresh(ctx); err != nil {
+			return fmt.Errorf("the topics are promoted, but their state is unknown; repeat the command: %w", err)
+		}
+		if len(p.pending) > 0 {
+			// The link can create another topic until it is promoted itself.
+			return fmt.Errorf("the promotion is unfinished, because topic %s is still %s; repeat the command",
+				p.pending[0].Topic, p.pending[0].State)
+		}
+		if slices.ContainsFunc(p.promoted, func(t MirroredTopic) bool { return !t.Promotion.Complete() }) {
+			return errNoEnd
+		}
+		return nil
+	})
+	if errors.Is(err, errNoEnd) {
+		return nil // the result shows those partitions
+	}
+	return err
 }
 
-// describeResult waits for the ends of the mirrored records, and compares them with the source's and with commits.
-func (p *promotion) describeResult(ctx context.Context, commits []GroupLag) error {
-	endsKnown := func(m Mirrors) bool {
-		topics, _ := p.requested(m)
-		return !slices.ContainsFunc(topics, func(t MirroredTopic) bool { return !t.Promotion.Complete() })
+// verify compares the ends of the mirrored records with the source's, after the promotion.
+func (p *promotion) verify(ctx context.Context, comparison MirrorComparison) (MirrorPromoted, error) {
+	result := MirrorPromoted{Topics: []extension.MirrorTopic{}, Comparison: comparison, Unmirrored: []UnmirroredRange{}}
+	if err := p.awaitPromoted(ctx); err != nil {
+		return result, err
 	}
-	mirrors, err := awaitMirrors(ctx, p.client, p.link, promotedTimeout, endsKnown)
-	if err == nil && !p.options.Force {
-		// A producer may have written between the last check and the promotion. The sync records that in the metadata.
-		source, probeErr := p.probe(ctx, mirrors, true)
-		if probeErr != nil {
-			p.result.Unverified = probeErr.Error()
-		}
-		mirrors, err = DescribeMirrors(ctx, p.client, extension.MirrorQuery{Link: p.link})
-		if len(p.options.Topics) == 0 && len(p.result.Problems) == 0 {
-			// A call that had no topic left to promote has not seen the problems yet, and must not pass for a success.
-			p.result.Problems = source.Problems
+	if mayGrow := p.source == nil || !p.source.hasStopped(p.promoted); mayGrow && !p.isSwitchover {
+		// A producer may have written since the comparison. The sync records that in the metadata.
+		_, probeErr := p.probe(ctx, extension.MirrorProbe{Sync: true})
+		if err := cmp.Or(probeErr, p.refresh(ctx)); err != nil {
+			result.Unverified = err.Error()
 		}
 	}
-	if err != nil {
-		return fmt.Errorf("the topics are promoted, but their state is unknown; see `stele mirror status`: %w", err)
-	}
-	topics, err := p.requested(mirrors)
-	ends := map[kafka.TopicPartition]int64{} // of the partitions that this call has promoted
-	for _, t := range topics {
-		if t.Promotion == nil {
-			continue // it was reversed meanwhile
-		}
-		p.result.Topics = append(p.result.Topics, t.MirrorTopic)
+	for _, t := range p.promoted {
+		result.Topics = append(result.Topics, t.MirrorTopic)
 		for _, promoted := range t.Promotion.Partitions {
-			partition := kafka.TopicPartition{Topic: t.Topic, Partition: promoted.Partition}
-			if promoted.SourceEnd < 0 && !p.options.Force {
-				p.result.Unverified = cmp.Or(p.result.Unverified,
-					fmt.Sprintf("the source has not returned the end offset of %s", partition))
-			}
-			if seen, justPromoted := p.lastSeen[partition]; justPromoted {
-				promoted.SourceEnd = max(promoted.SourceEnd, seen)
-				ends[partition] = promoted.End
+			if promoted.SourceEnd < 0 && result.Unverified == "" {
+				partition := kafka.TopicPartition{Topic: t.Topic, Partition: promoted.Partition}
+				result.Unverified = fmt.Sprintf("the source has not returned the end offset of %s", partition)
 			}
 			if promoted.Unmirrored() > 0 {
-				p.result.Unmirrored = append(p.result.Unmirrored, UnmirroredRange{
+				result.Unmirrored = append(result.Unmirrored, UnmirroredRange{
 					t.Topic, promoted.Partition, promoted.End, promoted.SourceEnd,
 				})
 			}
 		}
 	}
-	for _, group := range commits {
-		for _, commit := range group.Partitions {
-			if end, promoted := ends[commit.TopicPartition()]; promoted && end >= 0 && commit.CommittedOffset > end {
-				p.result.Lowered = append(p.result.Lowered, extension.LoweredOffset{
-					Group: group.Group, Topic: commit.Topic, Partition: commit.Partition, From: commit.CommittedOffset,
-					To: end,
-				})
-			}
-		}
-	}
-	return err
+	return result, nil
 }

@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/saturate"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/dialcheck"
 )
 
@@ -152,7 +153,7 @@ func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &clientSettings{bootstrap: e.bootstrap, id: "stele"}
+	s := &clientSettings{bootstrap: e.bootstrap, id: extension.CommandClientID}
 	s.Config, err = clientconfig.New(properties)
 	if err != nil {
 		return nil, usagef("%s: %w", source, err)

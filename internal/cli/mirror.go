@@ -35,7 +35,8 @@ DESCRIBE on the cluster, and DESCRIBE on the topics.`,
   stele mirror promote east`,
 	}
 	cmd.AddCommand(newMirrorCreate(e), newMirrorStatus(e), newMirrorUpdate(e), newMirrorPause(e), newMirrorResume(e),
-		newMirrorPromote(e), newMirrorReverse(e), newMirrorDelete(e))
+		newMirrorSwitchover(e), newMirrorPromote(e), newMirrorDemote(e), newMirrorReverse(e), newMirrorReopen(e),
+		newMirrorDelete(e))
 	return cmd
 }
 
@@ -67,24 +68,9 @@ func (e *env) linkSpec(
 	spec := admin.MirrorSpec{Name: name, MirrorSettings: settings}
 	given := cmd.Flags().Changed
 	if given("source-config") {
-		properties, err := readProperties(f.sourceConfig)
-		if err != nil {
-			return spec, usagef("--source-config: %w", err)
+		if err := e.readLinkProperties("--source-config", f.sourceConfig, &spec); err != nil {
+			return spec, err
 		}
-		if len(spec.Bootstrap) == 0 && properties["bootstrap.servers"] != "" {
-			spec.Bootstrap = config.SplitList(properties["bootstrap.servers"])
-		}
-		delete(properties, "bootstrap.servers")
-		packed, warnings, err := sourcedial.Pack(properties)
-		if err != nil {
-			return spec, usagef("--source-config %s: %w", f.sourceConfig, err)
-		}
-		for _, warning := range warnings {
-			fmt.Fprintf(e.err, "warning: --source-config %s: %s\n", f.sourceConfig, warning)
-		}
-		// Never nil, which would keep the link's properties: an empty file removes them.
-		spec.Properties = map[string]string{}
-		maps.Copy(spec.Properties, packed)
 	}
 	if given("source") {
 		spec.Bootstrap = f.source
@@ -108,6 +94,29 @@ func (e *env) linkSpec(
 		return spec, usagef("%s: %s", shortPath(cmd), err.Message)
 	}
 	return spec, nil
+}
+
+// readLinkProperties sets the properties of spec from the file that a flag names, and its address unless it has one.
+func (e *env) readLinkProperties(flag, file string, spec *admin.MirrorSpec) error {
+	properties, err := readProperties(file)
+	if err != nil {
+		return usagef("%s: %w", flag, err)
+	}
+	if len(spec.Bootstrap) == 0 && properties["bootstrap.servers"] != "" {
+		spec.Bootstrap = config.SplitList(properties["bootstrap.servers"])
+	}
+	delete(properties, "bootstrap.servers")
+	packed, warnings, err := sourcedial.Pack(properties)
+	if err != nil {
+		return usagef("%s %s: %w", flag, file, err)
+	}
+	for _, warning := range warnings {
+		fmt.Fprintf(e.err, "warning: %s %s: %s\n", flag, file, warning)
+	}
+	// Never nil, which would keep the link's properties: an empty file removes them.
+	spec.Properties = map[string]string{}
+	maps.Copy(spec.Properties, packed)
+	return nil
 }
 
 func newMirrorCreate(e *env) *cobra.Command {
@@ -266,56 +275,6 @@ of stele discarded.`,
 	return e.destructive(cmd, confirm)
 }
 
-func newMirrorPromote(e *env) *cobra.Command {
-	var o admin.PromoteOptions
-	confirm := &confirmation{
-		question: "Promote these topics? This cannot be undone.",
-		needed:   func() bool { return o.Force },
-	}
-	cmd := &cobra.Command{
-		Use:   "promote NAME",
-		Short: "Stop mirroring for good, and make the topics writable",
-		Long: `Make the topics of a link writable. Stop the source's producers first, and its consumers once they
-have committed. The command waits until the source's end offsets stand still, no transaction is open, and
-this cluster has all records and group offsets. If that does not happen in time, it changes nothing. It
-exits with status 0 only if nothing was lost.
-
-If the source is gone, --force promotes at once. It aborts open transactions, records where each partition
-ends, and lowers committed offsets that lie beyond.
-
-Keep the link afterwards: it reports the records that the source has beyond the mirrored ones.`,
-		Example: `  stele mirror promote east
-  stele mirror promote east --topic orders --topic payments
-  stele mirror promote east --force`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.Timeout <= 0 {
-				return usagef("--wait %v: expected a positive duration", o.Timeout)
-			}
-			if confirm.previewing {
-				change := "wait until the mirror has caught up, and make the topics writable"
-				if o.Force {
-					change = "make the topics writable at once, without the records that are not mirrored yet"
-				}
-				return e.previewMirrorChange(cmd, args[0], o.Topics, change)
-			}
-			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				promoted, err := admin.PromoteMirror(ctx, client, args[0], o)
-				if err != nil {
-					return err
-				}
-				return e.showPromoted(args[0], promoted, o.Force)
-			})
-		},
-	}
-	cmd.Flags().StringSliceVar(&o.Topics, "topic", nil, mirrorTopicUsage)
-	cmd.Flags().BoolVar(&o.Force, "force", false,
-		"promote at once, without the source; records that are not mirrored are lost")
-	cmd.Flags().DurationVar(&o.Timeout, "wait", admin.DefaultPromoteTimeout,
-		"how long to wait for the source to stand still and the mirror to catch up")
-	return e.destructive(e.verboseFlag(cmd), confirm)
-}
-
 const reversalTimeout = 2 * time.Minute
 
 // describeReversal returns the preview of a reversal, which says how much it would discard.
@@ -348,10 +307,10 @@ that were promoted there become read-only mirrors here, and only the difference 
 this cluster has and the other never got are removed from the topics, and kept for the grace period of
 stele discarded. The link also mirrors the other cluster's further topics, unless --topics leaves them out.
 
-To fail back, promote this link once it has caught up. If a link with this name exists here from an
+To fail back, switch over this link once it has caught up. If a link with this name exists here from an
 earlier failover, no flags are needed.`,
 		Example: `  stele mirror reverse west --source stele.west.example.com:9092
-  stele mirror promote west`,
+  stele mirror switchover west`,
 		Args: cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {

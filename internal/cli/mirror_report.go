@@ -68,6 +68,7 @@ func (e *env) showMirrors(mirrors admin.Mirrors) error {
 	if e.output == "json" {
 		return e.json(mirrors)
 	}
+	e.printHandovers(mirrors.Handovers)
 	if len(mirrors.Links)+len(mirrors.Topics) == 0 {
 		e.printLine("This cluster mirrors nothing that you may describe. `stele mirror create` starts a link.")
 	}
@@ -352,76 +353,6 @@ func (e *env) printMirrorProblems(problems []extension.MirrorProblem) {
 	e.printLine("")
 	e.printLine("Not mirrored:")
 	e.printFirstLines(lines)
-}
-
-// showPromoted prints the result of a promotion. It returns an error if a planned one has lost records or may have, or
-// if a partition has no leader to finish it.
-func (e *env) showPromoted(link string, promoted admin.MirrorPromoted, force bool) error {
-	var pending []finding
-	var notes []string
-	ends := table{header: []string{"TOPIC", "PARTITION", "FIRST OFFSET NOT MIRRORED"}}
-	mayHaveLost := len(promoted.Unmirrored) > 0 || promoted.Unverified != ""
-	hasGaps := false
-	for _, t := range promoted.Topics {
-		notes = append(notes, abortedNotes(t)...)
-		hasGaps = hasGaps || len(t.Missed) > 0
-		for _, p := range t.Promotion.Partitions {
-			ends.add(t.Topic, p.Partition, humanize.Number(p.End))
-			if p.End < 0 {
-				pending = append(pending, finding{t.Topic, p.Partition, "no leader has finished the promotion yet"})
-			}
-		}
-	}
-	for _, o := range promoted.Lowered {
-		notes = append(notes, fmt.Sprintf("%s: the committed offset of group %s is lowered from %d to %d.",
-			partitionName(o.Topic, o.Partition), o.Group, o.From, o.To))
-	}
-	var err error
-	subject := fmt.Sprintf("Promoted %s of the link %s", humanize.Plural(len(promoted.Topics), "topic"), link)
-	switch {
-	case e.output == "json":
-		err = e.json(promoted)
-	case force:
-		e.printLine("%s by force. `stele mirror status %s` shows all that was lost once the source responds.", subject,
-			link)
-		err = e.showFirstRows(ends)
-	case mayHaveLost || len(pending) > 0:
-		e.printLine("%s, but records may be missing.", subject)
-	case len(promoted.Topics) == 0:
-		e.printLine("%s, so this cluster has none of the source's records.", subject)
-	case len(promoted.Problems) > 0:
-		e.printLine("%s. They lost no record, but check what the link did not copy.", subject)
-	case hasGaps:
-		e.printLine("%s. Nothing was lost now, but `stele mirror status %s` shows records that were missed earlier.",
-			subject, link)
-	default:
-		e.printLine("%s. Nothing was lost; producers and consumers can move to this cluster.", subject)
-	}
-	e.printFirstLines(slices.Concat(unmirroredNotes(promoted.Unmirrored), notes))
-	e.printFindings(pending)
-	if len(promoted.ActiveGroups) > 0 {
-		e.printLine("These groups still have members at the source, whose later commits are not copied: %s.",
-			strings.Join(promoted.ActiveGroups, ", "))
-	}
-	e.printMirrorProblems(promoted.Problems)
-	switch {
-	case len(pending) > 0:
-		return fmt.Errorf("%s will accept writes only once they have a leader; `stele doctor` shows why they have none",
-			humanize.Plural(len(pending), "partition"))
-	case !force && len(promoted.Unmirrored) > 0:
-		return errors.New("the source has records that were not mirrored; stop its producers, and copy these " +
-			"records by hand")
-	case promoted.Unverified != "":
-		return fmt.Errorf("the source could not be checked for later writes (%s); see `stele mirror status %s`",
-			promoted.Unverified, link)
-	case slices.ContainsFunc(promoted.Problems, func(p extension.MirrorProblem) bool { return p.Kind == "topic" }):
-		// A script would go on to switch off the source, which has the only copy.
-		return errors.New("the link did not copy all of its topics; keep the source until you have copied them")
-	case len(promoted.Topics) == 0:
-		return errors.New("the link has mirrored no topic; check its --topics and its ACLs at the source, and " +
-			"delete and create it again")
-	}
-	return err
 }
 
 func (e *env) showReversed(link string, reversed []admin.ReversedTopic) error {

@@ -37,7 +37,7 @@ type MirrorLink struct {
 	// Epoch increases whenever the settings or the properties change. Connections of an earlier one must be closed.
 	Epoch int32
 	// Attempt identifies the only command that may still promote or demote; see extension.MirrorNewAttempt.
-	Attempt int64 `kafka:"tag=30"`
+	Attempt int64 `kafka:"tag=20"`
 }
 
 // MirrorProperties are client properties, sorted by name. They have credentials, so they print and marshal as a
@@ -178,7 +178,7 @@ func (t *MirroredTopic) Describe(topic *Topic) extension.MirrorTopic {
 	described := extension.MirrorTopic{
 		Topic: topic.Name, ID: t.ID, Partitions: int32(topic.NumPartitions()), Link: t.Link,
 		SourceClusterID: t.SourceClusterID, State: t.State, StateEpoch: t.StateEpoch, Missed: t.Missed,
-WasReversed: t.ReversedAt != 0,
+		WasReversed: t.ReversedAt != 0,
 	}
 	switch t.State {
 	case extension.MirrorFailed:

@@ -14,7 +14,7 @@ func TestPrivateRecordsKeepTheirStoredIDs(t *testing.T) {
 	want := []string{
 		"1 DeletedTopic", "2 forgottenTopic", "3 MirrorLink", "4 removedMirrorLink", "5 MirroredTopic",
 		"6 forgottenMirror", "7 ProducerIDMove", "8 ClusterState", "9 topicRestore", "10 removedBroker",
-"11 handoverList",
+		"11 handoverList",
 	}
 	seen := map[any]bool{}
 	for i, row := range privateTypes {

@@ -26,6 +26,9 @@ var (
 	metricLeaderless = catalog.Gauge("stele_offline_partitions",
 		"Partitions of the whole cluster that have no leader. Reported by every broker and by the active controller.",
 		"kafka.controller:type=KafkaController,name=OfflinePartitionsCount")
+	metricStoppedTopics = catalog.Gauge("stele_mirror_stopped_topics",
+		"Topics whose writes are held up for a promotion in another cluster, and that do not follow it yet. Absent in a "+
+			"cluster that never had any.", "")
 	metricEvents = catalog.Counter("stele_events_total",
 		"Recorded events, by kind; `stele events` lists them.", "")
 	metricEventsLost = catalog.Counter("stele_events_lost_total",
@@ -85,6 +88,7 @@ func (b *brokerPart) collect(s metrics.Sink) {
 	b.lifecycle.Collect(s)
 	collectLeaderless(s, b.lifecycle.Image())
 	collectRestorable(s, b.lifecycle.Image())
+	collectHandovers(s, b.lifecycle.Image())
 	b.api.Collect(s)
 	b.replicas.Collect(s, b.config.Int(config.MetricsMaxTopics))
 	if b.tier != nil {
@@ -115,4 +119,17 @@ func collectLeaderless(s metrics.Sink, img *metadata.Image) {
 		}
 	}
 	s.Value(metricLeaderless, float64(leaderless))
+}
+
+func collectHandovers(s metrics.Sink, img *metadata.Image) {
+	if len(img.Handovers()) == 0 {
+		return
+	}
+	stopped := 0
+	for _, topic := range img.Topics().All() {
+		if slices.ContainsFunc(img.Handovers(), func(h metadata.Handover) bool { return h.Lists(topic.ID) }) {
+			stopped++
+		}
+	}
+	s.Value(metricStoppedTopics, float64(stopped))
 }

@@ -43,7 +43,7 @@ func (c *Controller) ChangeHandover(at At, change extension.HandoverChange) Resu
 }
 
 func (o *mirrorOp) noteHandover(reason events.Reason, h *metadata.Handover, what string) {
-	o.note(reason, extension.MirrorNote{Link: h.Link, Detail: fmt.Sprintf("%s; the link is in the cluster %s", what, h.To)})
+	o.note(reason, extension.MirrorNote{Link: h.Link, Detail: fmt.Sprintf("%s; the other cluster is %s", what, h.To)})
 }
 
 // advanceHandover applies a step that belongs to an attempt.
@@ -106,7 +106,7 @@ func (o *mirrorOp) checkMayHandOver(change extension.HandoverChange) *Error {
 				"cluster; stop the producers of that cluster, and promote with --silence", topic.Name)
 		}
 		for _, other := range o.img.Handovers() {
-			if other.To != change.To && other.Lists(id) {
+			if other.HandoverID != change.HandoverID && other.Lists(id) {
 				return errorf(ErrInvalidRequest, "topic %s is handed over to the cluster %s, which may accept writes "+
 					"to it; see `stele mirror status` in that cluster", topic.Name, other.To)
 			}

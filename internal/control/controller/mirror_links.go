@@ -48,9 +48,9 @@ func (c *Controller) ChangeMirror(at At, change extension.MirrorChange) Result {
 	case extension.MirrorDelete:
 		err = o.deleteLink(change.Link)
 	case extension.MirrorNewAttempt:
-err = o.newAttempt(change.Link)
-case extension.MirrorDemote:
-err = o.demote(change)
+		err = o.newAttempt(change.Link)
+	case extension.MirrorDemote:
+		err = o.demote(change)
 	case extension.MirrorReverse:
 		err = o.reverse(change)
 	default:

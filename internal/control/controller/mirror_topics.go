@@ -116,6 +116,10 @@ func (o *mirrorOp) changeTopic(
 	case extension.MirrorPromoted:
 		changed.Promotion = o.newPromotion(topic, action == extension.MirrorForce)
 		changed.Promotion.Switchover = change.Switchover
+		changed.Promotion.StoppedSource = len(target.SourceEnds) > 0
+		for id := range min(len(target.SourceEnds), topic.NumPartitions()) {
+			changed.Promotion.Partitions[id].SourceEnd = target.SourceEnds[id]
+		}
 		// A switchover admits the applications later, when their transactional IDs are here.
 		if !change.Switchover {
 			o.admitApplications(state.SourceClusterID)

@@ -31,7 +31,7 @@ var (
 	ErrNonEmptyGroup             = errors.New("non empty group")
 	ErrNotCoordinator            = timeline.ErrNotCoordinator
 	ErrNotMirrored               = errors.New("the topic does not follow this mirror link")
-	ErrCommitsStopped = errors.New("the topic is moving to another cluster")
+	ErrCommitsStopped            = errors.New("the topic is moving to another cluster")
 	ErrPromotionPending          = errors.New("a leader has yet to say where the mirrored records of a promoted topic end")
 	ErrInvalidCommitOffsetSize   = errors.New("the memory for committed offsets is full")
 	ErrOffsetMetadataTooLarge    = errors.New("offset metadata too large")

@@ -113,6 +113,7 @@ const (
 
 // Values of Finding.Check for the links to other clusters.
 const (
+	MirrorWritesStopped  = "mirror-writes-stopped"
 	MirrorFailed         = "mirror-failed"
 	MirrorStalled        = "mirror-stalled"
 	MirrorLagging        = "mirror-lagging"
@@ -151,6 +152,7 @@ func Checks() []string {
 		JournalDamaged, LogStartLost, MovedLogKept, UncleanElection, CompactionStopped, BadTimestamps,
 		AccessDenied, ConnectionsFailing, ClientsStranded, RequestsFailing, RequestsSlow, ClientsThrottled,
 		HangingTransaction, DiskFilling, StoreMismatch, UploadLag, BackupOverdue,
+		MirrorWritesStopped,
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,

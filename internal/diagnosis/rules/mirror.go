@@ -47,6 +47,11 @@ func (s *Snapshot) isMirror(topic string) bool {
 }
 
 func (s *Snapshot) checkMirrors() (found []Finding) {
+	for _, h := range s.Mirrors.Handovers {
+		if len(h.Topics) > 0 {
+			found = append(found, stoppedWrites(h))
+		}
+	}
 	for _, link := range s.mirrorLinks() {
 		for _, f := range []Finding{link.failed(), link.stalled(s.Now), link.lagging(), link.skipping(), link.missing()} {
 			if len(f.Evidence) > 0 {
@@ -56,6 +61,18 @@ func (s *Snapshot) checkMirrors() (found []Finding) {
 		}
 	}
 	return found
+}
+
+func stoppedWrites(h extension.HandoverStatus) Finding {
+	state, advice := admin.DescribeHandover(h)
+	f := Finding{
+		Check: MirrorWritesStopped, Severity: Warning, Summary: "this cluster " + state, Advice: advice, Evidence: h.Topics,
+		Fix: "stele mirror status", subject: h.Link,
+	}
+	if h.Closed {
+		f.Severity = Critical // the applications may have no cluster at all
+	}
+	return f
 }
 
 func (l mirrorLink) failed() Finding {
@@ -173,6 +190,11 @@ func (l mirrorLink) missing() Finding {
 
 // mirrorNotes gives the lag of each link that still mirrors a topic.
 func (s *Snapshot) mirrorNotes() (notes []string) {
+	for _, h := range s.Mirrors.Handovers {
+		if state, _ := admin.DescribeHandover(h); len(h.Topics) == 0 {
+			notes = append(notes, "this cluster "+state)
+		}
+	}
 	for _, link := range s.mirrorLinks() {
 		mirrored := slices.DeleteFunc(link.topics, func(t admin.MirroredTopic) bool { return t.Promotion != nil })
 		isUnknown := func(t admin.MirroredTopic) bool { return t.LagRecords < 0 }

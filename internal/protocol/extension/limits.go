@@ -11,7 +11,7 @@ const AdminSoftware = activity.AdminSoftware
 // command line, which tells `stele consume` from an application that uses that package.
 const (
 	ConsumerSoftware = "stele-consumer"
-	CommandClientID  = "stele-cli"
+	CommandClientID  = "stele"
 )
 
 // LimitUsage is how much of one of a node's limits is in use. docs/reference/limits.md lists them.

@@ -105,7 +105,9 @@ type MirrorPromotion struct {
 	// that only the source had, once the source has shown them; their End is 0.
 	Partitions []PromotedPartition `json:"partitions"`
 	// Switchover is set if the source's producers continue in this cluster.
-	Switchover bool `json:"switchover,omitempty" kafka:"tag=30"`
+	Switchover bool `json:"switchover,omitempty" kafka:"tag=20"`
+	// StoppedSource is set if the source was made read-only first.
+	StoppedSource bool `json:"stoppedSource,omitempty" kafka:"tag=21"`
 }
 
 // Complete reports whether the end of every partition is known. It is false for nil.

@@ -70,6 +70,8 @@ type MirrorTarget struct {
 	// SharedEnds has, by partition, the first offset that the source has not mirrored from this cluster, or -1. Only
 	// MirrorReverse uses it.
 	SharedEnds []int64 `json:"sharedEndOffsets,omitempty"`
+	// SourceEnds has, by partition, the end offsets of a source whose writes are stopped. Only MirrorPromote uses it.
+	SourceEnds []int64 `json:"sourceEndOffsets,omitempty"`
 }
 
 // MirrorReport is what a broker has found at a source or in its partitions. The controller ignores the parts that are
@@ -177,8 +179,10 @@ type MirrorSource struct {
 	ActiveGroups   []string        `json:"activeGroups,omitempty"`
 	// Differences is the result of MirrorProbe.Compare.
 	Differences []MirrorDifference `json:"differences,omitempty"`
-	// IsStele is set if the source serves Stele's own calls.
-	IsStele bool `json:"isStele,omitempty"`
+	// With MirrorProbe.Ends, IsStele is set if the source serves Stele's own calls, and HasHandover if it shows the link a
+	// handover that is in effect.
+	IsStele     bool `json:"isStele,omitempty"`
+	HasHandover bool `json:"hasHandover,omitempty"`
 }
 
 // SourceTopic is a topic at the source.

@@ -30,6 +30,8 @@ const (
 type HandoverID struct {
 	To   string `json:"toClusterId"`
 	Link string `json:"link"`
+	// Demotes is set if the topics go back to their source. Link is then a link of this cluster.
+	Demotes bool `json:"demotes,omitempty"`
 }
 
 // HandoverChange is a request to the controller of a source. Repeating it succeeds.
@@ -68,6 +70,8 @@ type Standstill struct {
 	Obstacle string `json:"obstacle,omitempty"`
 	// Brokers has the unfenced brokers, all of which the client must ask.
 	Brokers []int32 `json:"brokers,omitempty"`
+	// LeaderEpochs is the sum over all partitions. Brokers with the same sum agree on the leaders.
+	LeaderEpochs int64 `json:"leaderEpochs,omitempty"`
 	// Partitions has the stopped partitions that the broker leads.
 	Partitions []StoppedPartition `json:"partitions,omitempty"`
 	// In a cluster that is closed to applications, Transactions has the transactional IDs that the broker coordinates.

@@ -111,8 +111,8 @@ func (p *Partition) deleteRecords(offset int64) (target int64, err error) {
 		return 0, err
 	}
 	if err := p.checkNotStopped(); err != nil {
-return 0, err
-}
+		return 0, err
+	}
 	if c := p.log().Config().Cleanup; c.Compacts() && !c.Deletes() {
 		// The consumers of a topic that is only compacted rely on finding the latest value of every key.
 		return 0, partitionstate.ErrPolicyViolation

@@ -238,9 +238,9 @@ func (b *BrokerAPI) Handlers(telemetry bool) []network.Handler {
 				if resp, rejected := b.node.rejectUntilRestored(r); rejected {
 					return resp
 				}
-if b.node.isTurnedAway(r.SoftwareName, r.ClientID) {
-return b.node.turnAway(r)
-}
+				if b.node.isTurnedAway(r.SoftwareName, r.ClientID) {
+					return b.node.turnAway(r)
+				}
 				return withFailuresNoted(r, row.broker(b.node, r), b.node.image)
 			}
 			handlers = append(handlers, row.handler(wire.ScopeBroker, b.opened, handle))

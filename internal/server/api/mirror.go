@@ -75,8 +75,8 @@ func (a *brokerAPI) describeMirrors(r *network.Request, query extension.MirrorQu
 		}
 	}
 	if seesLinks {
-status.Handovers = describeHandovers(r, image)
-}
+		status.Handovers = describeHandovers(r, image)
+	}
 	shown := map[kafka.UUID]bool{}
 	for id, state := range image.MirroredTopics().All() {
 		topic, exists := image.TopicByID(id)

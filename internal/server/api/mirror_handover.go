@@ -66,9 +66,12 @@ func (a *brokerAPI) checkStandstill(
 			result.Brokers = append(result.Brokers, id)
 		}
 	}
-	if topic, exists := image.Topic(kafka.TransactionTopic); exists {
+	for name, topic := range image.Topics().All() {
 		for _, p := range topic.Partitions().All() {
-			result.CoordinatorEpoch = max(result.CoordinatorEpoch, p.LeaderEpoch)
+			result.LeaderEpochs += int64(p.LeaderEpoch)
+			if name == kafka.TransactionTopic {
+				result.CoordinatorEpoch = max(result.CoordinatorEpoch, p.LeaderEpoch)
+			}
 		}
 	}
 	if result.Transactions, err = a.Txns.Standstill(ctx, image, &handover); err != nil {
@@ -85,6 +88,10 @@ func (a *brokerAPI) checkStandstill(
 func (a *brokerAPI) moveTransactions(r *network.Request, move extension.TransactionMove) ([]string, error) {
 	if move.Remove && !a.image().ClosedToApplications() {
 		return nil, &call.Error{Code: kerr.InvalidRequest, Message: "applications may still use these transactional IDs"}
+	}
+	if _, exists := a.image().Topic(kafka.TransactionTopic); !exists {
+		a.creating.internal(kafka.TransactionTopic)
+		return nil, kerr.CoordinatorNotAvailable
 	}
 	return a.Txns.Move(r.Context(), move)
 }
@@ -121,7 +128,9 @@ func (a *brokerAPI) isTurnedAway(software, clientID string) bool {
 
 // usesFranzGo reports whether a client is built on franz-go. That library fails its buffered records if a new connection
 // is closed before the first response, and also after REBOOTSTRAP_REQUIRED (KIP-1102).
-func usesFranzGo(software string) bool { return software == "kgo" || software == extension.ConsumerSoftware }
+func usesFranzGo(software string) bool {
+	return software == "kgo" || software == extension.ConsumerSoftware
+}
 
 // CheckClient implements network.Options.CheckClient. A cluster that is closed to applications must look as if it were
 // down, because that makes clients return to their bootstrap servers (KIP-899). They count a broker as up once it has

@@ -325,13 +325,21 @@ func (c *conn) awaitHandshake(server *authn.Server) (*Request, error) {
 			err = c.reply(r, unsupportedApiVersions(c.ln.handlers))
 		default:
 			if err = c.decodeAndScreen(r, body); err == nil {
-				err = c.reply(r, c.srv.handleApiVersions(r).msg)
+				err = c.replyToApiVersions(r)
 			}
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
+}
+
+func (c *conn) replyToApiVersions(r *Request) error {
+	resp := c.srv.handleApiVersions(r)
+	if resp.closing != nil {
+		return resp.closing
+	}
+	return c.reply(r, resp.msg)
 }
 
 func (c *conn) decodeAndScreen(r *Request, body []byte) error {

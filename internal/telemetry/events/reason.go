@@ -360,8 +360,8 @@ var descriptions = map[Reason]string{
 
 	MirrorLinkCreated:       "mirror link created",
 	MirrorLinkChanged:       "mirror link changed",
-	MirrorWritesStopped: "writes stopped, so that another cluster can take topics over",
-	MirrorWritesResumed: "writes that were stopped for another cluster are accepted again",
+	MirrorWritesStopped:     "writes stopped, so that another cluster can take topics over",
+	MirrorWritesResumed:     "writes that were stopped for another cluster are accepted again",
 	MirrorLinkDeleted:       "mirror link deleted",
 	MirrorSourceUnavailable: "the source of a mirror link cannot be reached; retrying",
 	MirrorSourceRejected:    "the source of a mirror link rejects its credentials, or is another cluster; retrying",

@@ -1,0 +1,148 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+func newMirrorSwitchover(e *env) *cobra.Command {
+	var o admin.SwitchoverOptions
+	var source sourceFlags
+	var reverseConfig string
+	confirm := &confirmation{question: "Switch over? The applications wait until their address leads to this cluster."}
+	cmd := &cobra.Command{
+		Use:   "switchover NAME",
+		Short: "Swap the roles of two Stele clusters while the applications run",
+		Long: `Make this cluster the primary, and the source of the link its standby, without losing anything. The
+command lets the source's open transactions end, stops its writes, compares the clusters as stele mirror
+promote does, promotes the topics, moves the transactional IDs, and reverses the link. It needs ALTER and
+DESCRIBE on both clusters.
+
+The old source turns all applications away from then on, and they retry. Point their bootstrap address at
+this cluster as soon as the command has succeeded, and they continue here.
+
+The two clusters never both accept writes. If the command was interrupted, repeat it.`,
+		Example: `  stele mirror switchover east --dry-run
+  stele mirror switchover east --reverse-name west
+  stele mirror switchover east --source-command-config east.properties --reverse-source-config link.properties`,
+		Args: cobra.ExactArgs(1),
+		PreRunE: func(*cobra.Command, []string) (err error) {
+			if o.Timeout <= 0 {
+				return usagef("--wait %v: expected a positive duration", o.Timeout)
+			}
+			if reverseConfig == "" {
+				return nil
+			}
+			return e.readLinkProperties("--reverse-source-config", reverseConfig, &o.Reverse)
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				o.Source, o.Progress = e.sourceConnector(ctx, &source), e.waitingProgress()
+				if confirm.previewing {
+					comparison, err := admin.PreviewSwitchover(ctx, client, args[0], o)
+					if err != nil {
+						return err
+					}
+					return e.showComparison(comparison, "turn all applications away from the source",
+						"make the topics writable here once the clusters are equal", "make the source follow this cluster")
+				}
+				switched, err := admin.SwitchOver(ctx, client, args[0], o)
+				if err != nil {
+					return e.showDifferencesOf(err)
+				}
+				return e.showSwitchedOver(args[0], switched)
+			})
+		},
+	}
+	source.register(cmd)
+	flags := cmd.Flags()
+	flags.StringVar(&o.Reverse.Name, "reverse-name", "",
+		"name of the link with which the source will follow (default its link to this cluster, or NAME-reverse)")
+	flags.StringSliceVar(&o.Reverse.Bootstrap, "reverse-source", nil,
+		"bootstrap servers of this cluster for that link (default the advertised addresses)")
+	flags.StringVar(&reverseConfig, "reverse-source-config", "", "client properties file with which that link reads this cluster")
+	flags.DurationVar(&o.Timeout, "wait", admin.DefaultPromoteTimeout, mirrorWaitUsage)
+	return e.destructive(e.verboseFlag(cmd), confirm)
+}
+
+func (e *env) showSwitchedOver(link string, switched admin.SwitchedOver) error {
+	if e.output == "json" {
+		return e.json(switched)
+	}
+	verdict := lossVerdict(link, switched.MirrorPromoted)
+	if len(switched.Unmirrored) > 0 {
+		verdict = fmt.Sprintf("`stele mirror status %s` shows records that an earlier promotion has lost.", link)
+	}
+	e.printLine("Switched %s over to this cluster. %s", humanize.Plural(len(switched.Topics), "topic"), verdict)
+	e.printLine("Point the applications' bootstrap address at this cluster now; they wait until then.")
+	e.printLine("The old source follows with the link %s. `stele mirror switchover %[1]s` there switches back.",
+		switched.ReverseLink)
+	e.printComparison(switched.Comparison)
+	return nil
+}
+
+func newMirrorReopen(e *env) *cobra.Command {
+	confirm := &confirmation{question: "Reopen this cluster?"}
+	cmd := &cobra.Command{
+		Use:   "reopen",
+		Short: "Let an old source serve applications again, without asking the other cluster",
+		Long: `Run this at a cluster whose writes a promotion or a switchover has stopped, if the other cluster is lost.
+If that cluster has promoted the topics and still runs, both accept writes afterwards; use stele mirror
+demote there instead.
+
+Mirrors stay read-only. So after a finished switchover, the command only lets consumers read the standby.
+Wait with that until all applications have moved.`,
+		Example: "  stele mirror reopen",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if !confirm.previewing {
+					if err := admin.AbandonHandovers(ctx, client); err != nil {
+						return err
+					}
+					return e.showLine(map[string]any{"reopened": true},
+						"This cluster serves applications, and all its topics except mirrors accept writes.")
+				}
+				mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{})
+				if err != nil {
+					return err
+				}
+				confirm.nothingToDo = len(mirrors.Handovers) == 0
+				return e.showPreview(describeReopening(mirrors.Handovers)...)
+			})
+		},
+	}
+	return e.destructive(cmd, confirm)
+}
+
+func describeReopening(handovers []extension.HandoverStatus) (changes []string) {
+	for _, h := range handovers {
+		if len(h.Topics) > 0 {
+			changes = append(changes, fmt.Sprintf("accept writes to %s again, although the cluster %s may accept them too",
+				humanize.Plural(len(h.Topics), "topic"), h.To))
+		}
+		if h.Closed {
+			changes = append(changes, "admit applications again; those that have yet to move then need a restart to find "+
+				"the other cluster")
+		}
+	}
+	return changes
+}
+
+// printHandovers says which clients this cluster holds up for other clusters.
+func (e *env) printHandovers(handovers []extension.HandoverStatus) {
+	for _, h := range handovers {
+		state, advice := admin.DescribeHandover(h)
+		e.printLine("This cluster %s.", state)
+		e.printLine("  What to do: %s.", advice)
+		e.printHeadedList("These topics are stopped:", h.Topics)
+		e.printLine("")
+	}
+}
