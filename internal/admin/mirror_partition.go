@@ -48,6 +48,8 @@ func (d *Direct) Mirrors(ctx context.Context) (mirrors Mirrors, missing error) {
 type PartitionMirror struct {
 	Link  string                `json:"link"`
 	State extension.MirrorState `json:"state"`
+	// Kept is set if the source has deleted the topic.
+	Kept bool `json:"kept,omitempty"`
 	// SourceEnd is the source's end offset. After a promotion, it is known once the link has reached the source again.
 	SourceEnd  int64 `json:"sourceEndOffset"`
 	LagRecords int64 `json:"lagRecords"`
@@ -70,7 +72,7 @@ func (t *MirroredTopic) Partition(id int32) *PartitionMirror {
 	if t == nil {
 		return nil
 	}
-	m := &PartitionMirror{Link: t.Link, State: t.State, SourceEnd: -1, LagRecords: -1, LagMs: -1}
+	m := &PartitionMirror{Link: t.Link, State: t.State, Kept: t.Kept(), SourceEnd: -1, LagRecords: -1, LagMs: -1}
 	switch p := t.Promotion; {
 	case p == nil && int(id) < len(t.Leaders):
 		m.SourceEnd, m.LagRecords, m.LagMs = t.Leaders[id].SourceEnd, t.Leaders[id].LagRecords, t.Leaders[id].LagMs

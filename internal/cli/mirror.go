@@ -46,6 +46,7 @@ type linkFlags struct {
 	topics, groups string
 	acls           bool
 	throttle       reassign.Rate
+	retention      time.Duration
 }
 
 func (f *linkFlags) register(cmd *cobra.Command) {
@@ -56,7 +57,9 @@ func (f *linkFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&f.topics, "topics", "",
 		"regular expression for the whole names of the topics to mirror (default all)")
 	flags.StringVar(&f.groups, "groups", "", "regular expression for the groups whose offsets to copy (default all)")
-	flags.BoolVar(&f.acls, "acls", false, "also copy the ACLs on these topics and groups, and on transactional ids")
+	flags.BoolVar(&f.acls, "acls", false, "also copy the ACLs, as far as they apply to what is mirrored")
+	flags.DurationVar(&f.retention, "retention", 0,
+		"delete mirrored records at this age, such as 48h, even if the source keeps them")
 	flags.Var(&f.throttle, "throttle", "limit on what all brokers together fetch per second, such as 50MB, or off")
 }
 
@@ -98,6 +101,9 @@ func (e *env) linkSpec(
 	if given("acls") {
 		spec.ACLs = f.acls
 	}
+	if given("retention") {
+		spec.RetentionMs = f.retention.Milliseconds()
+	}
 	if given("throttle") {
 		spec.BytesPerSecond = int64(f.throttle)
 	}
@@ -119,8 +125,8 @@ func newMirrorCreate(e *env) *cobra.Command {
 topics, including those that the source gets later. Internal topics are never mirrored, and others whose
 names start with two underscores only if --topics matches them.
 
-At the source, the link needs READ, DESCRIBE and DESCRIBE_CONFIGS on the topics and DESCRIBE on the
-groups; with --acls, also DESCRIBE on the cluster. The properties of --source-config, and the key stores
+At the source, the link needs READ, DESCRIBE and DESCRIBE_CONFIGS on the topics, and DESCRIBE and
+DESCRIBE_CONFIGS on the groups and on the cluster. The properties of --source-config, and the key stores
 that they name, are stored in this cluster's metadata. No command shows them.`,
 		Example: `  stele mirror create east --source kafka.east.example.com:9092
   stele mirror create msk --source b-1.example.com:9098 --source-config msk.properties
@@ -143,6 +149,7 @@ that they name, are stored in this cluster's metadata. No command shows them.`,
 					link.Name, link.SourceClusterID, strings.Join(link.Bootstrap, ","))
 				if link.Sync != nil {
 					e.printMirrorProblems(link.Sync.Problems)
+					e.printMirrorOmissions(link.Sync.Omissions)
 				}
 				return nil
 			})
@@ -193,7 +200,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 }
 
 func (*linkFlags) anyGiven(cmd *cobra.Command) bool {
-	return slices.ContainsFunc([]string{"source", "source-config", "topics", "groups", "acls", "throttle"},
+	return slices.ContainsFunc([]string{"source", "source-config", "topics", "groups", "acls", "retention", "throttle"},
 		cmd.Flags().Changed)
 }
 

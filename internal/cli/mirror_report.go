@@ -90,6 +90,7 @@ func (e *env) showMirrors(mirrors admin.Mirrors) error {
 		errs = append(errs, e.showMirroredTopics(topics))
 		if link.Sync != nil {
 			e.printMirrorProblems(link.Sync.Problems)
+			e.printMirrorOmissions(link.Sync.Omissions)
 		}
 	}
 	if len(rest) > 0 {
@@ -108,7 +109,9 @@ func linkVerdict(link extension.MirrorLinkStatus, topics []admin.MirroredTopic) 
 	var lagRecords, lagMs int64
 	lagUnknown, incomplete := 0, 0
 	for _, t := range topics {
-		states[t.State]++
+		if !t.Kept() {
+			states[t.State]++
+		}
 		if t.State == extension.MirrorFollowing && t.LagRecords < 0 {
 			lagUnknown++
 		}
@@ -192,6 +195,9 @@ func (e *env) printLinkDetails(link extension.MirrorLinkStatus) {
 	if link.BytesPerSecond > 0 {
 		selects = append(selects, "at most "+reassign.Rate(link.BytesPerSecond).String())
 	}
+	if link.RetentionMs > 0 {
+		selects = append(selects, "keeps records for at most "+humanize.Millis(link.RetentionMs))
+	}
 	e.printLine("  Copies: %s", strings.Join(selects, "; "))
 }
 
@@ -208,7 +214,7 @@ func (e *env) showMirroredTopics(topics []admin.MirroredTopic) error {
 	var notes []string
 	var errs []finding
 	for _, t := range topics {
-		overview.add(t.Topic, string(t.State), t.Partitions, humanize.Number(t.LagRecords),
+		overview.add(t.Topic, mirrorStateName(t.MirrorTopic), t.Partitions, humanize.Number(t.LagRecords),
 			timeBehind(t.LagRecords, t.LagMs))
 		notes = append(notes, mirroredTopicNotes(t.MirrorTopic)...)
 		for _, p := range t.Leaders {
@@ -241,10 +247,17 @@ func (e *env) showMirroredTopics(topics []admin.MirroredTopic) error {
 	return err
 }
 
+func mirrorStateName(t extension.MirrorTopic) string {
+	if t.Kept() {
+		return "kept"
+	}
+	return string(t.State)
+}
+
 // attentionRank is lower for a topic that matters more to an operator.
 func attentionRank(t admin.MirroredTopic) int {
 	switch {
-	case t.Failure != nil:
+	case t.Failure != nil && !t.Kept():
 		return 0
 	case len(t.Missed)+len(unmirroredRanges(t.MirrorTopic)) > 0:
 		return 1
@@ -263,7 +276,11 @@ func timeBehind(records, ms int64) string {
 
 // mirroredTopicNotes returns a sentence for each thing that is wrong with a topic, or that it has lost.
 func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
-	if f := t.Failure; f != nil {
+	if t.Kept() {
+		notes = append(notes, fmt.Sprintf("The source has deleted topic %s. Its read-only copy is kept.", t.Topic),
+			fmt.Sprintf("  `stele topic delete %s` deletes the copy; `stele mirror promote %s --topic %[1]s --force` makes it "+
+				"writable.", t.Topic, t.Link))
+	} else if f := t.Failure; f != nil {
 		subject := "Topic " + t.Topic
 		if f.Partition >= 0 {
 			subject = partitionName(t.Topic, f.Partition)
@@ -333,6 +350,19 @@ func partitionName(topic string, partition int32) string {
 	return kafka.TopicPartition{Topic: topic, Partition: partition}.String()
 }
 
+func (e *env) printMirrorOmissions(omissions []string) {
+	if len(omissions) == 0 {
+		return
+	}
+	var lines []string
+	for _, omission := range omissions {
+		lines = append(lines, "  "+humanize.OneLine(omission))
+	}
+	e.printLine("")
+	e.printLine("Not mirrored by design; check this before you move applications:")
+	e.printFirstLines(lines)
+}
+
 func (e *env) printMirrorProblems(problems []extension.MirrorProblem) {
 	if len(problems) == 0 {
 		return
@@ -340,6 +370,7 @@ func (e *env) printMirrorProblems(problems []extension.MirrorProblem) {
 	subjects := map[string][2]string{ // for one name, and for all
 		"topic": {"topic ", "topics"}, "settings": {"settings of topic ", "topic settings"},
 		"group": {"offsets of group ", "group offsets"}, "acls": {"an ACL on ", "ACLs"},
+		"group-settings": {"settings of group ", "group settings"},
 	}
 	var lines []string
 	for _, p := range problems {

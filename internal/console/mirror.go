@@ -48,7 +48,7 @@ func (t *timeline) flagPromotion(epochs []admin.LeaderEpoch) {
 // sourceLanes returns the lane of a mirror's source.
 func (t *timeline) sourceLanes() []lane {
 	m := t.facts.Mirror
-	if m == nil || m.Promotion != nil {
+	if m == nil || m.Promotion != nil || m.Kept {
 		return nil
 	}
 	l := lane{

@@ -234,10 +234,7 @@ func FollowsSource(setting string) bool {
 // ACLRecord returns the link's copy of an ACL of its source. The ID follows from the content, so that Copied needs no
 // state.
 func (l *MirrorLink) ACLRecord(acl extension.MirrorACL) *AccessControlEntryRecord {
-	rec := &AccessControlEntryRecord{
-		ResourceType: acl.ResourceType, ResourceName: acl.ResourceName, PatternType: acl.PatternType,
-		Principal: acl.Principal, Host: acl.Host, Operation: acl.Operation, PermissionType: acl.PermissionType,
-	}
+	rec := NewACLRecord(acl)
 	rec.ID = l.aclID(*rec)
 	return rec
 }

@@ -19,11 +19,11 @@ func MirrorOwner(link string) fair.Owner { return fair.Owner(mirrorOwnerPrefix +
 // IsMirrorOwner reports whether owner is the MirrorOwner of any link.
 func IsMirrorOwner(owner fair.Owner) bool { return strings.HasPrefix(string(owner), mirrorOwnerPrefix) }
 
-// Period returns a positive number that stays the same from the creation or reversal of a mirror until its promotion.
-// It is 0 for a topic that accepts writes, and for nil. A coordinator stores it with each offset that a client sets, as
-// extension.TagMirrorPeriod. Comparing the offset's timestamp with ReversedAt instead would depend on two clocks.
+// Period returns a positive number that changes only when the topic is reversed. It is 0 for nil. A coordinator stores it
+// with each offset that a client sets, as extension.TagMirrorPeriod. Comparing the offset's timestamp with ReversedAt
+// instead would depend on two clocks.
 func (t *MirroredTopic) Period() int32 {
-	if !t.ReadOnly() {
+	if t == nil {
 		return 0
 	}
 	return int32(t.ReversedAt%math.MaxInt32) + 1
@@ -38,7 +38,7 @@ func (t *MirroredTopic) OriginOf(owner fair.Owner, period int32) extension.Offse
 	case period == 0 && IsMirrorOwner(owner):
 		return extension.OffsetCopied
 	}
-	return extension.OffsetSetOnWritable
+	return extension.OffsetSetBeforeReversal
 }
 
 // Kept is extension.MirrorTopic.Kept. It is false for nil.
@@ -53,3 +53,28 @@ const MirrorCompactionHold = 24 * time.Hour
 
 // HoldsCompaction reports whether the topic's logs must not be compacted. It is false for nil.
 func (t *MirroredTopic) HoldsCompaction() bool { return t.ReadOnly() && t.CompactionHeldSince != 0 }
+
+// MirrorNamed returns the state of the topic with this name if the link mirrors it or has promoted it, and otherwise nil.
+func (i *Image) MirrorNamed(link *MirrorLink, name string) *MirroredTopic {
+	topic, exists := i.Topic(name)
+	if !exists || !link.Owns(i.MirroredTopic(topic.ID)) {
+		return nil
+	}
+	return i.MirroredTopic(topic.ID)
+}
+
+// NewACLRecord returns the record of an ACL, without an ID.
+func NewACLRecord(acl extension.MirrorACL) *AccessControlEntryRecord {
+	return &AccessControlEntryRecord{
+		ResourceType: acl.ResourceType, ResourceName: acl.ResourceName, PatternType: acl.PatternType,
+		Principal: acl.Principal, Host: acl.Host, Operation: acl.Operation, PermissionType: acl.PermissionType,
+	}
+}
+
+// MirrorACL is the inverse of NewACLRecord.
+func (r *AccessControlEntryRecord) MirrorACL() extension.MirrorACL {
+	return extension.MirrorACL{
+		ResourceType: r.ResourceType, ResourceName: r.ResourceName, PatternType: r.PatternType,
+		Principal: r.Principal, Host: r.Host, Operation: r.Operation, PermissionType: r.PermissionType,
+	}
+}

@@ -23,7 +23,9 @@ func (b *brokerPart) startMirrorCopying() {
 }
 
 func (b *brokerPart) openMirrorSource(link *metadata.MirrorLink) (mirror.Source, error) {
-	source, err := sourcedial.Open(link.Properties.Map(), sourcedial.Options{Dial: b.opts.Dial, AWS: b.opts.AWSIdentity})
+	source, err := sourcedial.Open(link.Properties.Map(), sourcedial.Options{
+		Dial: b.opts.Dial, AWS: b.opts.AWSIdentity, ResponseBytes: maxSourceResponse + mirror.LinkResponseBytes,
+	})
 	if err != nil {
 		return nil, err
 	}

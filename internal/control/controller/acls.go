@@ -225,6 +225,9 @@ func (c *Controller) DeleteACLs(at At, req *kmsg.DeleteACLsRequest) Result {
 			if removed[rec.ID] {
 				continue // an earlier filter matched it
 			}
+			if err := o.checkNotCopied(rec); err != nil {
+				return failed(err)
+			}
 			removed[rec.ID] = true
 			recs = append(recs, &metadata.RemoveAccessControlEntryRecord{ID: rec.ID})
 		}

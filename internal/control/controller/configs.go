@@ -292,7 +292,9 @@ func (o *op) applyConfigs(resource metadata.ConfigResource, changes []configChan
 		rec := &metadata.ConfigRecord{
 			ResourceType: resource.Type, ResourceName: resource.Name, Name: ch.name, Value: ch.value,
 		}
-		if ch.value != nil && belongsToTenant(resource) {
+		// A link would undo a deletion from settings that it still owns.
+		changesOwner := ch.value != nil || metadata.IsMirrorOwner(o.img.ConfigOwner(resource))
+		if changesOwner && belongsToTenant(resource) {
 			rec.Unknown = metadata.OwnerTags(o.owner)
 		}
 		recs = append(recs, rec)

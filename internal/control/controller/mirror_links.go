@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -179,6 +180,9 @@ func CheckMirrorSettings(settings extension.MirrorSettings) *Error {
 			return errorf(ErrInvalidRequest, "a pattern of the link is no regular expression: %.300v", err)
 		}
 	}
+	if settings.RetentionMs != 0 && settings.RetentionMs < time.Second.Milliseconds() {
+		return errorf(ErrInvalidRequest, "the retention of a link must be at least a second; 0 keeps all that the source has")
+	}
 	if settings.BytesPerSecond < 0 {
 		return errorf(ErrInvalidRequest, "the throttle of a link must not be negative; 0 means no limit")
 	}
@@ -214,10 +218,13 @@ func (o *mirrorOp) deleteLink(name string) *Error {
 		return err
 	}
 	for topic, state := range o.img.TopicsOf(link) {
-		if state.ReadOnly() {
+		if state.ReadOnly() && !state.Kept() {
 			return errorf(ErrPolicyViolation, "the link %s still mirrors topics, such as %s; promote or "+
 				"delete them first", name, topic.Name)
 		}
+	}
+	if err := o.removeUnusedACLs(link); err != nil {
+		return err
 	}
 	o.add(link.RemoveRecord())
 	o.note(events.MirrorLinkDeleted, extension.MirrorNote{Link: name})

@@ -35,6 +35,7 @@ func (c *Controller) ReportMirror(at At, report extension.MirrorReport) Result {
 			}
 		}
 		o.copyACLs(link, report.AddACLs, report.RemoveACLs)
+		o.copyGroupSettings(link, report.GroupSettings)
 	}
 	// All partitions of a topic are applied together, because each change rewrites the state of the whole topic.
 	for rest := report.Leaders; len(rest) > 0 && !o.batchIsFull(); {
@@ -76,7 +77,9 @@ func (o *mirrorOp) applySourceNews(link *metadata.MirrorLink, news extension.Mir
 	case news.Failure != nil:
 		o.failMirror(topic, state, *news.Failure)
 	default:
+		before := o.compactionOf(topic)
 		o.reject("settings", topic.Name, o.copySettings(topic, link, news.Settings))
+		o.holdCompaction(topic, before, news.CompactionConfirmed)
 		o.reject("topic", topic.Name, o.growMirror(topic, link, news))
 		o.reject("topic", topic.Name, o.keepEpochsAbove(topic.ID, news.SourceEpoch))
 	}
@@ -197,6 +200,10 @@ func (o *mirrorOp) failMirror(topic *metadata.Topic, state *metadata.MirroredTop
 		return
 	}
 	o.setState(topic, changed, 0)
+	if changed.Kept() {
+		o.note(events.MirrorKept, extension.MirrorNote{Link: state.Link, Topic: topic.Name})
+		return
+	}
 	note := extension.MirrorNote{
 		Link: state.Link, Topic: topic.Name, Detail: string(failure.Cause) + ": " + changed.Failure.Detail,
 	}
@@ -366,36 +373,5 @@ func (o *mirrorOp) recordMirroredEnds(
 		changed := *state
 		changed.Promotion.Partitions = partitions
 		o.add(changed.Record())
-	}
-}
-
-// copyACLs adds copies of the source's ACLs, and removes copies that the link has made earlier.
-func (o *mirrorOp) copyACLs(link *metadata.MirrorLink, add []extension.MirrorACL, remove []kafka.UUID) {
-	if !link.ACLs || link.State != extension.MirrorFollowing {
-		return
-	}
-	added, removed := 0, 0
-	for _, acl := range add {
-		_, err := o.newACL(&kmsg.CreateACLsRequestCreation{
-			ResourceType: kmsg.ACLResourceType(acl.ResourceType), ResourceName: acl.ResourceName,
-			ResourcePatternType: kmsg.ACLResourcePatternType(acl.PatternType), Principal: acl.Principal, Host: acl.Host,
-			Operation: kmsg.ACLOperation(acl.Operation), PermissionType: kmsg.ACLPermissionType(acl.PermissionType),
-		})
-		o.reject("acls", acl.ResourceName, err)
-		if rec := link.ACLRecord(acl); err == nil && !o.img.ACLIndex().Contains(rec) && !o.batchIsFull() {
-			o.add(rec)
-			added++
-		}
-	}
-	for _, id := range remove {
-		if acl, exists := o.img.ACLs().Get(id); exists && link.Copied(acl) && !o.batchIsFull() {
-			o.add(&metadata.RemoveAccessControlEntryRecord{ID: id})
-			removed++
-		}
-	}
-	if added+removed > 0 {
-		o.note(events.MirrorACLsChanged, extension.MirrorNote{
-			Link: link.Name, Detail: fmt.Sprintf("%d added and %d removed", added, removed),
-		})
 	}
 }

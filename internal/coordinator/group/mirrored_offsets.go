@@ -118,7 +118,7 @@ func (s *Shard) acceptsCopy(group string, tp kafka.TopicPartition, copied extens
 			current.Metadata != copied.Metadata
 	}
 	// A group that committed here before the reversal has failed over since, unless the source does not know it.
-	return current.origin(mirror) == extension.OffsetSetOnWritable && copied.Offset >= 0
+	return current.origin(mirror) == extension.OffsetSetBeforeReversal && copied.Offset >= 0
 }
 
 // isPendingOnMirror reports whether an open transaction has committed the offset since the topic became a mirror.
@@ -224,8 +224,7 @@ func (s *Shard) mirroredLimit(tp kafka.TopicPartition, v *OffsetCommitValue) (li
 	// The link replaces such an offset only if the group has one at the new source too. Otherwise the group would skip
 	// the records that have taken the place of the discarded ones.
 	shared := mirror.SharedEnds[tp.Partition]
-	predatesReversal := v.origin(mirror) == extension.OffsetSetOnWritable &&
-		(mirror.ReadOnly() || v.CommitTimestamp < mirror.ReversedAt)
+	predatesReversal := v.origin(mirror) == extension.OffsetSetBeforeReversal
 	isLower := !applies || shared < limit
 	if predatesReversal && shared >= 0 && isLower {
 		return shared, true

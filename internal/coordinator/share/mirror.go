@@ -22,13 +22,7 @@ type Copy struct {
 
 // Origin says who has last changed the state. mirror is the state of its topic, and may be nil.
 func (s *State) Origin(mirror *metadata.MirroredTopic) extension.OffsetOrigin {
-	origin := mirror.OriginOf(s.Owner, s.MirrorPeriod)
-	// Unlike a commit, an acknowledgement does not change the owner. A copy that a leader has loaded may therefore have
-	// been used while the topic was promoted.
-	if origin == extension.OffsetCopied && s.LeaderEpoch != Unset {
-		return extension.OffsetSetOnWritable
-	}
-	return origin
+	return mirror.OriginOf(s.Owner, s.MirrorPeriod)
 }
 
 // copy replaces the state with the source's. old is nil if there is none. It returns ErrFencedStateEpoch if the group
@@ -52,8 +46,8 @@ func (s *Shard) copy(now time.Time, req *Request, old *State, fx *Effects) error
 		if old.Origin(mirror) == extension.OffsetSetOnMirror {
 			return ErrFencedStateEpoch
 		}
-		isSame := old.Owner == next.Owner && old.StartOffset == next.StartOffset && slices.Equal(old.Ranges, next.Ranges)
-		if isSame && old.LeaderEpoch == Unset {
+		isSame := old.StartOffset == next.StartOffset && slices.Equal(old.Ranges, next.Ranges)
+		if isSame && old.Origin(mirror) == extension.OffsetCopied {
 			return nil
 		}
 		next.SnapshotEpoch = old.SnapshotEpoch

@@ -101,7 +101,7 @@ type State struct {
 	Epochs []leaderepoch.Entry `json:"leaderEpochs,omitempty" kafka:"tag=32010"`
 	// Owner is charged for the state. Kafka skips this field too, which is extension.TagOwner.
 	Owner fair.Owner `json:"steleOwner,omitempty" kafka:"tag=32060"`
-	// MirrorPeriod is extension.TagMirrorPeriod. It is set by a delivery or a reset while the topic is a mirror.
+	// MirrorPeriod is extension.TagMirrorPeriod. It is set by a delivery or a reset.
 	MirrorPeriod int32 `json:"steleMirrorPeriod,omitempty" kafka:"tag=32110"`
 }
 

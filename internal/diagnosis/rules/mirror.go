@@ -65,7 +65,7 @@ func (l mirrorLink) failed() Finding {
 			"--truncate to follow the source",
 	}
 	for _, t := range l.topics {
-		if t.Failure != nil {
+		if t.Failure != nil && !t.Kept() {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("%s (%s): %s", t.Topic, t.Failure.Cause, t.Failure.Detail))
 		}
 	}
@@ -174,7 +174,17 @@ func (l mirrorLink) missing() Finding {
 // mirrorNotes gives the lag of each link that still mirrors a topic.
 func (s *Snapshot) mirrorNotes() (notes []string) {
 	for _, link := range s.mirrorLinks() {
-		mirrored := slices.DeleteFunc(link.topics, func(t admin.MirroredTopic) bool { return t.Promotion != nil })
+		var kept []string
+		for _, t := range link.topics {
+			if t.Kept() {
+				kept = append(kept, t.Topic)
+			}
+		}
+		if len(kept) > 0 {
+			notes = append(notes, fmt.Sprintf("the source of the link %s has deleted %s; the read-only copies stay until "+
+				"you delete them", link.Name, humanize.FirstNames(kept, ", ", 3)))
+		}
+		mirrored := slices.DeleteFunc(link.topics, func(t admin.MirroredTopic) bool { return t.Promotion != nil || t.Kept() })
 		isUnknown := func(t admin.MirroredTopic) bool { return t.LagRecords < 0 }
 		if len(mirrored) == 0 {
 			continue

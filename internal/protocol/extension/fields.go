@@ -129,7 +129,7 @@ var (
 	TagShareSnapshotEpochs = declare(32010, "Records of __share_group_state",
 		"The latest leader epochs of the partition's log, as in ReadShareGroupState.")
 	TagMirrorPeriod = declare(32110, "Committed offsets, and snapshots in __share_group_state",
-		"A number (int32) that shows that a client has set the offset while its topic was a mirror. Each reversal of the "+
+		"A number (int32) that shows that a client has set the offset since its topic became a mirror. Each reversal of the "+
 			"topic changes the number.")
 	TagFencedTransaction = declare(32000, "Records of __transaction_state",
 		"Empty. It marks an abort by the coordinator, which the next coordinator could otherwise not tell"+

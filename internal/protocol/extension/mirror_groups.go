@@ -69,9 +69,8 @@ const (
 	// OffsetSetOnMirror is an offset that a consumer or a person has set since the topic became a mirror. No link
 	// changes it.
 	OffsetSetOnMirror OffsetOrigin = "mirror"
-	// OffsetSetOnWritable is an offset that was set while the topic accepted writes. After a reversal, the link
-	// replaces it.
-	OffsetSetOnWritable OffsetOrigin = "writable"
+	// OffsetSetBeforeReversal is an offset that was set before the topic was last reversed. The link replaces it.
+	OffsetSetBeforeReversal OffsetOrigin = "before-reversal"
 )
 
 // LocalGroups has the groups that one broker coordinates, with their offsets in the topics of a link.
@@ -106,4 +105,6 @@ type MirrorDifference struct {
 	Detail string `json:"detail"`
 	// Blocks is set if a planned promotion must not go ahead.
 	Blocks bool `json:"blocks"`
+	// Passes is set if the link removes the difference by itself, once nothing changes at the source.
+	Passes bool `json:"passes,omitempty"`
 }

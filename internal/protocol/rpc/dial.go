@@ -35,6 +35,9 @@ type DialOptions struct {
 	// SASL, unless nil, returns the mechanism for each authentication and re-authentication.
 	SASL func() sasl.Mechanism
 
+	// Memory, unless nil, bounds the responses of a peer that is not trusted.
+	Memory *ResponseMemory
+
 	ClientID        string // sent with every request; "" is sent as null
 	SoftwareName    string // default "stele"
 	SoftwareVersion string // default "0"
@@ -79,6 +82,8 @@ type Conn struct {
 	nextID  int32
 	waiting []*call // in-flight requests, in send order
 	err     error
+
+	held heldMemory // guarded by opts.Memory
 
 	dead chan struct{} // closed when the connection fails or is closed
 	done chan struct{} // closed when the reader goroutine exits
@@ -148,7 +153,7 @@ func (c *Conn) negotiate(ctx context.Context) error {
 		if len(body) >= 2 && body[0] == 0 && body[1] == unsupported {
 			resp.Version = 0
 		}
-		if err := resp.ReadFrom(body); err != nil {
+		if err := c.decode(resp, body); err != nil {
 			return err
 		}
 		if resp.ErrorCode == 0 {
@@ -218,7 +223,7 @@ func (c *Conn) request(ctx context.Context, req kmsg.Request, want int16, recvBu
 	}
 	resp := req.ResponseKind()
 	resp.SetVersion(version)
-	if err := resp.ReadFrom(body); err != nil {
+	if err := c.decode(resp, body); err != nil {
 		err = fmt.Errorf("decode %s v%d response from %s: %w", kmsg.NameForKey(req.Key()), version, c.conn.RemoteAddr(),
 			err)
 		return nil, c.fail(err)
@@ -352,13 +357,21 @@ func (c *Conn) nextFrame(r *bufio.Reader) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	recvBuf := new([]byte)
+	recvBuf, use := new([]byte), forFrame
 	c.mu.Lock()
 	if len(c.waiting) > 0 && c.waiting[0].recvBuf != nil {
-		recvBuf = c.waiting[0].recvBuf
+		recvBuf, use = c.waiting[0].recvBuf, forBuffer
 	}
 	c.mu.Unlock()
-	if size := int(int32(binary.BigEndian.Uint32(head))); size >= 4 && size <= min(cap(*recvBuf), c.opts.MaxFrame) {
+	size := int(int32(binary.BigEndian.Uint32(head)))
+	if c.opts.Memory != nil && size > cap(*recvBuf) && size <= c.opts.MaxFrame {
+		capacity := size + size/8 // so that a slightly larger response can use the buffer again
+		if err := c.opts.Memory.hold(&c.held, use, int64(capacity)); err != nil {
+			return nil, err
+		}
+		*recvBuf = make([]byte, 0, capacity)
+	}
+	if size >= 4 && size <= min(cap(*recvBuf), c.opts.MaxFrame) {
 		_, _ = r.Discard(wire.FrameSizeBytes) // cannot fail after Peek
 		_, err := io.ReadFull(r, (*recvBuf)[:size])
 		return (*recvBuf)[:size], err
@@ -420,6 +433,8 @@ func (c *Conn) failure() error {
 func (c *Conn) Close() {
 	_ = c.fail(ErrConnClosed)
 	<-c.done
+	// Not when the peer hangs up, because the caller may still have the last response then.
+	c.opts.Memory.release(&c.held)
 }
 
 // Ping returns an ApiVersions request that repeats a broker's identity.

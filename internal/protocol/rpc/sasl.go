@@ -83,5 +83,5 @@ func (c *Conn) exchange(ctx context.Context, req kmsg.Request, resp kmsg.Respons
 	if err != nil {
 		return err
 	}
-	return resp.ReadFrom(body)
+	return c.decode(resp, body)
 }

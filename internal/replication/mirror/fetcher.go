@@ -21,13 +21,19 @@ const (
 
 	// The size limit of a response doubles while full ones take less than half of slowResponse, and halves when one takes
 	// longer. A fixed one would be either too small for a distant source, or too large for a slow link to meet requestTimeout.
-	minResponseBytes  = 1 << 20
-	maxResponseBytes  = 16 << 20
-	slowResponse      = time.Second
-	maxPartitionBytes = 4 << 20
+	//
+	// The next fetch offset is known only when a response has arrived, so the network is idle for a round trip after each.
+	// At 100 MB/s and 50 ms, that leaves 45 % of the bandwidth for responses of 4 MiB, and 87 % for those of 32 MiB.
+	minResponseBytes = 1 << 20
+	maxResponseBytes = 32 << 20
+	slowResponse     = time.Second
 
 	parallelSteps = 32 // see inParallel
 )
+
+// LinkResponseBytes is the most that all fetchers of a link on one broker request at a time. A source exceeds that only
+// for a larger batch (KIP-74).
+const LinkResponseBytes = 2 * maxResponseBytes
 
 // fetcher runs the tasks whose leader at the source is one broker. It ends with its connection, or when it has no task left.
 type fetcher struct {
@@ -229,7 +235,11 @@ func (f *fetcher) fetchOrWait(ctx context.Context) error {
 		return nil
 	}
 	req := f.session.next()
-	req.MinBytes, req.MaxBytes = 1, f.link.throttle.limit(f.responseBytes)
+	share := f.link.responseShare()
+	if cap(f.buffer) > 2*int(share) {
+		f.buffer = nil // the other fetchers need the memory
+	}
+	req.MinBytes, req.MaxBytes = 1, f.link.throttle.limit(min(f.responseBytes, share))
 	// Rounded up, so that an idle fetcher does not wake just before it is due.
 	req.MaxWaitMillis = int32(untilTend.Milliseconds()) + 1
 	sentAt := time.Now()

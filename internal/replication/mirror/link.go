@@ -219,6 +219,13 @@ func (l *link) assign(ctx context.Context, address string, t *task) {
 	chans.Notify(f.woken)
 }
 
+// responseShare returns the part of LinkResponseBytes that one fetcher may request.
+func (l *link) responseShare() int32 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return int32(LinkResponseBytes / max(len(l.fetchers), 1))
+}
+
 // takeIncoming returns the tasks that were assigned to f since the last call. If there are none and f is idle, or if f has
 // failed, f gets no further ones. Both happen under one lock, or a task could be left to a fetcher that has ended.
 func (l *link) takeIncoming(f *fetcher, failed bool) []*task {

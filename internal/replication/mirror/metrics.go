@@ -55,9 +55,15 @@ type linkTotals struct {
 	byState           map[extension.MirrorState]int
 	lagRecords, lagMs int64
 	lagUnknown        int
+	// kept counts the partitions whose source was deleted. They have no lag, and must raise no alert.
+	kept int
 }
 
-func (t *linkTotals) add(s *extension.MirrorPartition) {
+func (t *linkTotals) add(s *extension.MirrorPartition, isKept bool) {
+	if isKept {
+		t.kept++
+		return
+	}
 	t.byState[s.State]++
 	switch {
 	case s.State == extension.MirrorPromoted:
@@ -80,12 +86,15 @@ func (m *Manager) Collect(sink metrics.Sink) {
 	now := time.Now()
 	for _, p := range partitions {
 		if status, link := p.status(m.o.Replicas, now); totals[link] != nil {
-			totals[link].add(&status)
+			totals[link].add(&status, p.isKept())
 		}
 	}
 	for name, t := range totals {
 		for state, count := range t.byState {
 			sink.Value(metricPartitions, float64(count), "link", name, "state", string(state))
+		}
+		if t.kept > 0 {
+			sink.Value(metricPartitions, float64(t.kept), "link", name, "state", "kept")
 		}
 		sink.Value(metricLagUnknown, float64(t.lagUnknown), "link", name)
 		// A sum of the known lags could be 0 while the source is lost. A broker without partitions cannot tell either.

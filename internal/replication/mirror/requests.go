@@ -208,7 +208,7 @@ func (s *session) next() *kmsg.FetchRequest {
 			p := kmsg.NewFetchRequestTopicPartition()
 			p.Partition, p.CurrentLeaderEpoch = t.p.id.Partition, t.sourceEpoch
 			p.FetchOffset, p.LastFetchedEpoch = t.fetchOffset, t.lastEpoch
-			p.PartitionMaxBytes = maxPartitionBytes
+			p.PartitionMaxBytes = maxResponseBytes
 			topic.Partitions = append(topic.Partitions, p)
 		}
 		req.Topics = append(req.Topics, topic)

@@ -36,6 +36,12 @@ func (p *partition) status(replicas *replica.Manager, now time.Time) (s extensio
 	return s, g.topic.Link
 }
 
+func (p *partition) isKept() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.goal.topic.Kept()
+}
+
 // describe returns the part of the status that needs no log, and the goal to which it belongs.
 func (p *partition) describe(highWatermark int64, now time.Time) (extension.MirrorPartition, goal) {
 	p.mu.Lock()

@@ -1,6 +1,7 @@
 package sourcedial
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,12 +22,18 @@ type Options struct {
 	Dial rpc.DialFunc
 	// AWS is the identity for AWS_MSK_IAM if the properties have no keys. If it is nil, they must have keys.
 	AWS authn.AWSIdentity
+	// ResponseBytes bounds the memory of the responses on all connections together. 0 means DefaultResponseBytes.
+	ResponseBytes int64
 }
+
+// DefaultResponseBytes has room for the metadata of about 300,000 partitions.
+const DefaultResponseBytes = 64 << 20
 
 // A Source opens connections to the brokers of one source cluster. It is safe for concurrent use.
 type Source struct {
 	credentials *authn.Client
 	dialer      rpc.Dialer
+	memory      *rpc.ResponseMemory
 }
 
 // Open loads the credentials in a link's properties, which may be empty for a source without TLS and SASL. It reads no
@@ -46,6 +53,7 @@ func Open(properties map[string]string, o Options) (*Source, error) {
 		return nil, err
 	}
 	s := &Source{credentials: credentials, dialer: rpc.Dialer{Transport: credentials.Dialer(o.Dial)}}
+	s.memory = rpc.NewResponseMemory(cmp.Or(o.ResponseBytes, DefaultResponseBytes))
 	if credentials.SASL != nil {
 		s.dialer.SASL = func() sasl.Mechanism { return credentials.SASL }
 	}
@@ -97,6 +105,7 @@ func (s *Source) Dial(ctx context.Context, address, clusterID string, o rpc.Dial
 
 // Identify is Dial for a new link. It accepts any cluster, and returns its id, which is never empty.
 func (s *Source) Identify(ctx context.Context, address string, o rpc.DialOptions) (*rpc.Conn, string, error) {
+	o.Memory = s.memory
 	conn, err := s.dialer.Dial(ctx, address, o)
 	if err != nil {
 		return nil, "", s.explain(address, err)

@@ -20,6 +20,8 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	c := log.NewConfig(values, own)
 	c.PausedUntil = retentionPause(image, topic)
 	tiering := tierConfig(values, &c)
+	// After tierConfig, because a tiered mirror still removes its local copies of uploaded records.
+	followSource(image, topic, &c)
 	tiering.Restore = image.RestoreSource(topic)
 	if interval := config.BackupInterval(own); image.BackupAllowed(topic) {
 		tiering.BackupInterval = interval
@@ -35,6 +37,22 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	return replica.TopicConfig{Log: c, MinISR: values.Int(config.TopicMinInsyncReplicas), Tier: tiering,
 		LeaderThrottled:   throttled(values.List(config.TopicLeaderReplicationThrottledReplicas), nodeID),
 		FollowerThrottled: throttled(values.List(config.TopicFollowerReplicationThrottledReplicas), nodeID)}
+}
+
+// followSource makes the logs of a mirror remove only what the source has removed. A retention limit that is corrected
+// before the source applies it would otherwise cost the mirror its records, which it does not copy again.
+func followSource(image *metadata.Image, name string, c *log.Config) {
+	topic, exists := image.Topic(name)
+	if !exists || !image.MirroredTopic(topic.ID).ReadOnly() {
+		return
+	}
+	mirror := image.MirroredTopic(topic.ID)
+	c.FollowsLogStart = true
+	c.CompactionHeld = mirror.HoldsCompaction()
+	c.RetentionMs, c.RetentionBytes = -1, -1
+	if link, linked := image.MirrorLinkOf(mirror); linked && link.RetentionMs > 0 && !mirror.Kept() {
+		c.RetentionMs = link.RetentionMs
+	}
 }
 
 // retentionPause returns log.Config.PausedUntil. The coordinators' topics are not paused: their settings are not what a

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/metadata"
@@ -64,8 +65,16 @@ func (l *link) copiedGroups() *groupsSummary {
 type localGroups struct {
 	offsets     map[offsetKey]extension.LocalOffset
 	withMembers map[string]bool
+	// moved has the groups with an offset that was set on a mirror.
+	moved map[groupKey]bool
 	// err is why some groups may be missing.
 	err error
+}
+
+// usesCopies reports whether a group runs in this cluster, or has done so. It then needs its copied offsets in the
+// partitions that have had no new record since, even if someone deletes the group at the source.
+func (g localGroups) usesCopies(group groupKey) bool {
+	return g.withMembers[group.id] || g.moved[group]
 }
 
 // callBroker makes a call to a broker of this cluster.
@@ -83,7 +92,9 @@ func callBroker[Req, Resp any](
 
 // listLocalGroups asks this cluster's group coordinators.
 func listLocalGroups(ctx context.Context, peers *lifecycle.Peers, image *metadata.Image, link string) localGroups {
-	local := localGroups{offsets: map[offsetKey]extension.LocalOffset{}, withMembers: map[string]bool{}}
+	local := localGroups{
+		offsets: map[offsetKey]extension.LocalOffset{}, withMembers: map[string]bool{}, moved: map[groupKey]bool{},
+	}
 	topic, exists := image.Topic(kafka.GroupTopic)
 	if !exists {
 		return local
@@ -102,8 +113,10 @@ func listLocalGroups(ctx context.Context, peers *lifecycle.Peers, image *metadat
 		coordinators += listed.Coordinators
 		for _, g := range listed.Groups {
 			local.withMembers[g.Group] = g.HasMembers
+			group := groupKey{g.Group, g.Share}
 			for _, o := range g.Offsets {
-				local.offsets[groupKey{g.Group, g.Share}.of(o.GroupOffset)] = o
+				local.offsets[group.of(o.GroupOffset)] = o
+				local.moved[group] = local.moved[group] || o.Origin == extension.OffsetSetOnMirror
 			}
 		}
 	}
@@ -120,7 +133,8 @@ func listLocalGroups(ctx context.Context, peers *lifecycle.Peers, image *metadat
 func (l *link) applyGroups(ctx context.Context, state extension.GroupsState) error {
 	image, copied := l.runner.latest.Load(), &l.copied
 	isCurrent := copied.local.err == nil && time.Now().Before(copied.listAt) && image.SameMirrors(copied.listedIn)
-	if !isCurrent {
+	// A promotion relies on a complete state, so it must not miss what has happened here in the last seconds.
+	if !isCurrent || state.Complete {
 		started := time.Now()
 		copied.local = listLocalGroups(ctx, l.coordinators, image, l.definition.Name)
 		copied.listAt = time.Now().Add(max(listingPauseFactor*time.Since(started), minListingPause))
@@ -134,6 +148,7 @@ func (l *link) applyGroups(ctx context.Context, state extension.GroupsState) err
 
 // groupsPlan is one call of applyGroups.
 type groupsPlan struct {
+	complete bool // see extension.GroupsState
 	// topics has the mirrors that the state describes.
 	topics map[kafka.UUID]*metadata.Topic
 	// changes has the offsets to store, with -1 for those to remove.
@@ -146,7 +161,7 @@ type groupsPlan struct {
 func (l *link) planGroups(image *metadata.Image, state extension.GroupsState) *groupsPlan {
 	plan := &groupsPlan{
 		topics: map[kafka.UUID]*metadata.Topic{}, changes: map[groupKey][]extension.GroupOffset{},
-		atSource: map[groupKey]bool{}, moved: map[string]bool{}, problems: map[string]string{},
+		atSource: map[groupKey]bool{}, moved: map[string]bool{}, problems: map[string]string{}, complete: state.Complete,
 	}
 	for _, id := range state.Topics {
 		topic, exists := image.TopicByID(id)
@@ -171,28 +186,14 @@ func (l *link) planGroups(image *metadata.Image, state extension.GroupsState) *g
 			continue
 		}
 		sourceHasNone := described[key.id] || (state.Complete && l.selection.groups.MatchString(key.id))
-		// A group that has moved here needs the copies in the partitions that have had no new record since, even if
-		// someone cleans up the source.
-		if sourceHasNone && !l.copied.local.withMembers[key.id] {
+		// A complete state is that of a promotion, after which the members start from the source's state.
+		isInUse := l.copied.local.usesCopies(key.groupKey) && (!state.Complete || l.copied.local.moved[key.groupKey])
+		if sourceHasNone && !isInUse {
 			removal := extension.GroupOffset{TopicID: key.TopicID, Partition: key.Partition, Offset: -1, LeaderEpoch: -1}
 			plan.changes[key.groupKey] = append(plan.changes[key.groupKey], removal)
 		}
 	}
-	plan.keepCopiesOfMovedGroups(l.copied.local)
 	return plan
-}
-
-// keepCopiesOfMovedGroups drops the removals for the groups that have consumed from a mirror, and are stopped now.
-func (p *groupsPlan) keepCopiesOfMovedGroups(local localGroups) {
-	hasMoved := map[groupKey]bool{}
-	for key, here := range local.offsets {
-		if here.Origin == extension.OffsetSetOnMirror {
-			hasMoved[key.groupKey] = true
-		}
-	}
-	for key := range hasMoved {
-		p.changes[key] = slices.DeleteFunc(p.changes[key], func(o extension.GroupOffset) bool { return o.Offset < 0 })
-	}
 }
 
 // addOffset plans one offset of the source. here is the zero value if the group has none in this cluster.
@@ -211,18 +212,18 @@ func (p *groupsPlan) addOffset(key offsetKey, source extension.GroupOffset, here
 		}
 	case here.Origin == extension.OffsetSetOnMirror:
 		p.moved[key.id] = true
-	case !isCopyOf(key, here, source):
+	case !p.isCopyOf(key, here, source):
 		p.changes[key.groupKey] = append(p.changes[key.groupKey], source)
 	}
 }
 
-func isCopyOf(key offsetKey, here extension.LocalOffset, source extension.GroupOffset) bool {
+func (p *groupsPlan) isCopyOf(key offsetKey, here extension.LocalOffset, source extension.GroupOffset) bool {
 	if here.Origin != extension.OffsetCopied || here.Offset != source.Offset {
 		return false
 	}
 	if key.share {
-		// A listing has no deliveries, but shows with Finished that there are some.
-		return here.Finished == 0 && slices.Equal(here.Deliveries, source.Deliveries)
+		// The deliveries here are unknown. A state that was read with Kafka's APIs has none, and must not erase them.
+		return !p.complete && len(source.Deliveries) == 0
 	}
 	return here.LeaderEpoch == source.LeaderEpoch && here.Metadata == source.Metadata
 }
@@ -232,7 +233,7 @@ func divergedOffset(key offsetKey, topic string, here, atSource int64) string {
 	return fmt.Sprintf("%v has consumed or was reset in this cluster, so it is at offset %d of %s-%d here and at %d at "+
 		"the source; to follow the source again, stop it here and run `stele group delete-offsets %.255s --topic %[3]s`; to "+
 		"keep its position, leave it out with `stele mirror update --groups`",
-		key.groupKey, here, topic, key.Partition, atSource, key.id)
+		key.groupKey, here, topic, key.Partition, atSource, humanize.ShellQuote(key.id))
 }
 
 // sendCopies sends the changes of a plan to the groups' coordinators, and remembers those that were accepted.

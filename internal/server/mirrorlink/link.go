@@ -42,6 +42,7 @@ type link struct {
 	selection    selection
 	coordinators *lifecycle.Peers
 	copied       groupCopies
+	denied       denials
 	// withoutLoop has the states in which the source was found not to mirror a topic from this cluster.
 	withoutLoop map[kafka.UUID]loopCheck
 	// lastEpochs has the leader epoch of the last mirrored record of promoted partitions, or -1 if that is deleted.
@@ -108,7 +109,7 @@ type round struct {
 	err            error // why the source could not be used
 	listingTook    time.Duration
 	problems       []extension.MirrorProblem
-	groups         int
+	omitted        omissions
 	activeGroups   []string
 	offsetsPending string
 }
@@ -126,7 +127,12 @@ func (l *link) runRound(ctx context.Context, final bool) *round {
 		r.syncTopics(ctx)
 		r.refreshImage()
 		r.syncGroups(ctx)
+		r.syncGroupSettings(ctx)
 		r.syncACLs(ctx)
+		r.noteOmissions()
+		for _, p := range r.copiedGroups().problems {
+			r.problem(p.Kind, p.Name, p.Detail)
+		}
 	}
 	if ctx.Err() == nil {
 		r.publish()
@@ -230,12 +236,15 @@ func (r *round) publish() {
 		switch p.Kind {
 		case "topic", "settings":
 			entry.Topic = p.Name
-		case "group":
+		case "group", "group-settings":
 			entry.Group = p.Name
 		}
 		r.record(entry)
 	}
-	r.sync.Store(&extension.MirrorSync{LastContact: time.Now().UnixMilli(), Problems: r.problems, Groups: r.groups})
+	r.sync.Store(&extension.MirrorSync{
+		LastContact: time.Now().UnixMilli(), Problems: r.problems, Omissions: r.omitted.lines(),
+		Groups: len(r.copiedGroups().atSource),
+	})
 }
 
 func (l *link) record(entry events.Entry) {

@@ -144,8 +144,11 @@ func (r *Runner) report(ctx context.Context, report extension.MirrorReport) ([]e
 
 // Event returns the event for a change that the controller has made.
 func Event(note extension.MirrorNote) events.Entry {
+	if note.ACL != nil {
+		return aclEvent(note)
+	}
 	return events.Entry{
-		Topic: note.Topic, Partition: note.Partition, Reason: events.Reason(note.Reason), Cause: note.Detail,
+		Group: note.Group, Topic: note.Topic, Partition: note.Partition, Reason: events.Reason(note.Reason), Cause: note.Detail,
 		Info: events.MirrorInfo{Link: note.Link, From: note.From, To: note.To},
 	}
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/security/sourcedial"
@@ -30,6 +31,9 @@ const (
 
 // firstMetadataWithIDs is the first version of Metadata that has topic IDs (KIP-516, Kafka 2.8).
 const firstMetadataWithIDs = 10
+
+// maxSourceBrokers bounds the connections and goroutines that a source can make a link use.
+const maxSourceBrokers = 1000
 
 // source has the connections to the brokers of a source cluster. It belongs to one goroutine, except that eachBroker
 // lets others call request.
@@ -114,7 +118,33 @@ func request[T kmsg.Response](ctx context.Context, s *source, address string, re
 		return none, fmt.Errorf("the %s request to the source at %s failed: %w", kmsg.NameForKey(req.Key()), address,
 			err)
 	}
+	if spec, _ := call.In(req); spec == call.MirrorStatus.Spec && !isPlausibleStatus(resp.(*kmsg.DescribeClusterResponse)) {
+		return none, fmt.Errorf("the source at %s has sent a status that no Stele broker sends", address)
+	}
 	return resp.(T), nil
+}
+
+// isPlausibleStatus reports whether the JSON of a MirrorStatus response decodes to only a few times its size. In a
+// crafted array such as [0,0,0], every two bytes would become a struct of 200.
+func isPlausibleStatus(resp *kmsg.DescribeClusterResponse) bool {
+	const minElementBytes, shortElements = 32, 1000
+	body := extension.TagCall.Get(&resp.UnknownTags)
+	// The members of an object are separated by commas too, but each also has a colon.
+	elements, inString := 0, false
+	for i := 0; i < len(body); i++ {
+		switch c := body[i]; {
+		case c == '\\':
+			i++
+		case c == '"':
+			inString = !inString
+		case inString:
+		case c == ',' || c == '{':
+			elements++
+		case c == ':':
+			elements--
+		}
+	}
+	return elements <= shortElements+len(body)/minElementBytes
 }
 
 // addresses returns those of the source's brokers, sorted. An address that several brokers share appears once.
@@ -176,6 +206,9 @@ func (s *source) topics(ctx context.Context) ([]*sourceTopic, error) {
 		return nil, errors.New("the source has no topic IDs; mirroring needs Apache Kafka 2.8 or later, or " +
 			"an equivalent")
 	}
+	if len(resp.Brokers) > maxSourceBrokers {
+		return nil, fmt.Errorf("the source lists %d brokers, and a link supports %d", len(resp.Brokers), maxSourceBrokers)
+	}
 	s.brokers = map[int32]string{}
 	for _, b := range resp.Brokers {
 		s.brokers[b.NodeID] = net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port)))
@@ -189,7 +222,7 @@ func (s *source) topics(ctx context.Context) ([]*sourceTopic, error) {
 		})
 		// A topic that is being created can lack partitions. The next round finds it complete.
 		complete := len(t.Partitions) > 0 && int(t.Partitions[len(t.Partitions)-1].Partition) == len(t.Partitions)-1
-		if t.ErrorCode == 0 && t.Topic != nil && complete {
+		if t.ErrorCode == 0 && t.Topic != nil && kafka.ValidTopicName(*t.Topic) == "" && complete {
 			topics = append(topics, &sourceTopic{
 				name: *t.Topic, id: t.TopicID, internal: t.IsInternal, partitions: t.Partitions,
 			})

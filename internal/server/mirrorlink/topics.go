@@ -2,16 +2,22 @@ package mirrorlink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
+
+// newTopicsPerRound bounds the memory for the settings of the topics that are yet to be created.
+const newTopicsPerRound = 5000
 
 // syncTopics compares the source's topics with the metadata, and reports the differences to the controller.
 func (r *round) syncTopics(ctx context.Context) {
@@ -41,7 +47,7 @@ func (r *round) syncTopics(ctx context.Context) {
 	// Separately, because the controller rejects a whole report whose new topics exceed its memory.
 	r.reportSources(ctx, slices.Concat(r.failures(ctx, missing), r.loops(ctx, following), r.laterEnds(ctx, promoted)))
 	r.noteShortenedSources(ctx, promoted)
-	r.reportSources(ctx, r.differences(ctx, slices.Concat(following, r.newTopics())))
+	r.reportSources(ctx, r.differences(ctx, slices.Concat(following, r.newTopics(ctx))))
 }
 
 // reportSources sends news to the controller, in as many reports as their size requires.
@@ -58,14 +64,27 @@ func (r *round) reportSources(ctx context.Context, news []extension.MirrorSource
 }
 
 // newTopics returns the selected topics of the source that are to be created here. It notes why the others are not.
-func (r *round) newTopics() (topics []*sourceTopic) {
+func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 	if r.state == extension.MirrorPaused {
 		return nil
 	}
 	r.noteEmptySelection()
+	kept, err := r.keptAtSource(ctx)
+	if err != nil {
+		r.problem("topic", "", err.Error())
+		return nil
+	}
 	for _, t := range r.sorted {
 		if !r.selection.hasTopic(t) {
 			continue
+		}
+		if kept[t.name] {
+			r.omitted.add("topic", t.name, "the source only keeps a read-only copy, because the original was deleted")
+			continue
+		}
+		if len(topics) == newTopicsPerRound {
+			r.problem("topic", "", "the source has more new topics than a link creates at once; allow more time")
+			break
 		}
 		local, exists := r.image.Topic(t.name)
 		switch state := r.image.MirroredTopic(t.id); {
@@ -102,6 +121,27 @@ func (r *round) newTopics() (topics []*sourceTopic) {
 	return topics
 }
 
+// keptAtSource returns the names of the selected topics that this cluster lacks, and of which the source is itself only
+// a mirror whose original was deleted. After a reversal, the link would otherwise bring the deleted topic back.
+func (r *round) keptAtSource(ctx context.Context) (map[string]bool, error) {
+	mayBeKept := func(t *sourceTopic) bool {
+		_, exists := r.image.TopicByID(t.id)
+		return !exists && t.leaderEpoch() >= metadata.MirrorEpochGap && r.selection.hasTopic(t)
+	}
+	if !slices.ContainsFunc(r.sorted, mayBeKept) {
+		return nil, nil
+	}
+	mirrors, err := r.source.mirrors(ctx, r.source.current)
+	if err != nil && !errors.Is(err, call.ErrNeedsStele) {
+		return nil, err
+	}
+	kept := map[string]bool{}
+	for _, t := range r.sorted {
+		kept[t.name] = mirrors[t.name] != nil && mirrors[t.name].Kept() && mayBeKept(t)
+	}
+	return kept, nil
+}
+
 // noteEmptySelection notes a problem if the link has nothing to copy. A source hides the topics that the link may not
 // describe, so a missing ACL causes no error.
 func (r *round) noteEmptySelection() {
@@ -127,7 +167,13 @@ func (r *round) differences(ctx context.Context, topics []*sourceTopic) (news []
 		}
 		existing, epochIsNear := 0, false
 		if local, exists := r.image.TopicByID(t.id); exists {
-			n.StateEpoch = r.image.MirroredTopic(t.id).StateEpoch
+			state := r.image.MirroredTopic(t.id)
+			n.StateEpoch = state.StateEpoch
+			holdIsOver := time.Since(time.UnixMilli(state.CompactionHeldSince)) > metadata.MirrorCompactionHold
+			n.CompactionConfirmed = state.HoldsCompaction() && holdIsOver && settingsKnown && len(n.Settings) == 0
+			if state.HoldsCompaction() {
+				r.omitted.add("topic", t.name, "compaction waits until the source has kept its changed settings for a day")
+			}
 			existing = local.NumPartitions()
 			for _, p := range local.Partitions().All() {
 				epochIsNear = epochIsNear || p.SourceEpochNear(n.SourceEpoch)
@@ -140,7 +186,7 @@ func (r *round) differences(ctx context.Context, topics []*sourceTopic) (news []
 		if len(t.partitions) > existing {
 			n.Partitions = int32(min(len(t.partitions), existing+maxReportItems))
 		}
-		if n.Partitions > 0 || len(n.Settings) > 0 || epochIsNear {
+		if n.Partitions > 0 || len(n.Settings) > 0 || epochIsNear || n.CompactionConfirmed {
 			news = append(news, n)
 		}
 	}

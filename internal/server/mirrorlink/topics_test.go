@@ -3,6 +3,8 @@ package mirrorlink
 import (
 	"fmt"
 	"maps"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -86,7 +88,16 @@ func TestAMirrorKeepsRecordsAsItsSourceDoesAndPlacesThemByItself(t *testing.T) {
 		entry("flush.ms", "5", inherited),
 		entry("segment.ms", "7", own), entry("segment.bytes", "100", own), entry("min.insync.replicas", "2", own),
 		entry("remote.storage.enable", "true", own), entry("vendor.placement", "x", own),
-	}, map[string]string{"retention.ms": "604800000", "cleanup.policy": "delete"})
+	}, map[string]string{"retention.ms": "604800000", "cleanup.policy": "delete", "flush.ms": "5", "min.insync.replicas": "1",
+		"remote.storage.enable": "false"})
+	wantOmitted := []string{
+		`topic orders: min.insync.replicas is "2" at the source, and "1" here`,
+		`topic orders: remote.storage.enable is "true" at the source, and "false" here`,
+		"topic orders: the source has vendor.placement=x, a setting that Stele does not offer",
+	}
+	if omitted := r.omitted.lines(); !slices.Equal(omitted, wantOmitted) {
+		t.Errorf("got the omissions %q, want %q", omitted, wantOmitted)
+	}
 	if want := map[string]string{"retention.ms": "-1", "segment.ms": "7"}; !maps.Equal(got, want) ||
 		len(r.problems) != 1 {
 		t.Errorf("got %v with the problems %v, want %v and a problem for segment.bytes", got, r.problems, want)
@@ -97,28 +108,6 @@ func TestAMirrorKeepsRecordsAsItsSourceDoesAndPlacesThemByItself(t *testing.T) {
 	if removed, present := changes["retention.bytes"]; len(changes) != 2 || !present || removed != nil ||
 		changes["segment.ms"] == nil {
 		t.Errorf("got the changes %v, want segment.ms set and retention.bytes removed", changes)
-	}
-}
-
-func TestACLsOnTheClusterAndOnOtherTopicsAreNotCopied(t *testing.T) {
-	r := roundWith(t, extension.MirrorSettings{Groups: "billing"})
-	const topic, group, cluster = kmsg.ACLResourceTypeTopic, kmsg.ACLResourceTypeGroup, kmsg.ACLResourceTypeCluster
-	for _, c := range []struct {
-		kind    kmsg.ACLResourceType
-		name    string
-		pattern int8
-		want    bool
-	}{
-		{topic, "orders", metadata.ACLLiteral, true}, {topic, "ord", metadata.ACLPrefixed, true}, {
-			topic, "*", metadata.ACLLiteral, true,
-		}, {topic, "local", metadata.ACLLiteral, false}, {topic, "loc", metadata.ACLPrefixed, false},
-		{group, "billing", metadata.ACLLiteral, true}, {group, "other", metadata.ACLLiteral, false},
-		{cluster, "kafka-cluster", metadata.ACLLiteral, false},
-	} {
-		acl := extension.MirrorACL{ResourceType: int8(c.kind), ResourceName: c.name, PatternType: c.pattern}
-		if got := r.selectsACL(acl, []string{"orders"}); got != c.want {
-			t.Errorf("%+v is selected: %v, want %v", acl, got, c.want)
-		}
 	}
 }
 
@@ -138,6 +127,76 @@ func TestOffsetsAreCopiedWithTheirEpochsFromEveryFormOfOffsetFetch(t *testing.T)
 		want := []extension.GroupOffset{{TopicID: ordersID, Offset: 7, LeaderEpoch: 4}}
 		if fmt.Sprint(group.offsets) != fmt.Sprint(want) {
 			t.Errorf("%s: got %v, want %v", form, group.offsets, want)
+		}
+	}
+}
+
+func TestCopiedACLsNameOnlyWhatTheLinkMirrors(t *testing.T) {
+	const literal, prefixed, onCluster = metadata.ACLLiteral, metadata.ACLPrefixed, int8(kmsg.ACLResourceTypeCluster)
+	whole, tenant := extension.MirrorSettings{}, extension.MirrorSettings{Topics: "orders"}
+	for _, c := range []struct {
+		link          extension.MirrorSettings
+		kind, pattern int8
+		name, want    string
+	}{
+		{whole, onTopic, literal, "orders", "[orders]"},
+		{whole, onTopic, prefixed, "ord", "[orders]"},
+		{whole, onTopic, literal, "*", "[orders]"},
+		{whole, onTopic, literal, "local", "[]"},
+		{whole, onTopic, prefixed, "loc", "[]"},
+		{whole, onCluster, literal, "kafka-cluster", "[]"},
+		{whole, onGroup, prefixed, "bill", "[bill]"},
+		{whole, onTransactionalID, prefixed, "bill", "[bill]"},
+		{tenant, onGroup, literal, "*", "[billing]"},
+		{tenant, onGroup, literal, "payroll", "[]"},
+		{tenant, onTransactionalID, literal, "*", "[]"},
+		{tenant, onTransactionalID, literal, "payroll", "[]"},
+		{extension.MirrorSettings{Groups: "pay.*"}, onGroup, literal, "payroll", "[payroll]"},
+	} {
+		acl := extension.MirrorACL{ResourceType: c.kind, ResourceName: c.name, PatternType: c.pattern, Principal: "User:ann"}
+		groups := &groupsSummary{atSource: []groupKey{{id: "*"}, {id: "billing"}}}
+		var got []string
+		for _, copied := range roundWith(t, c.link).missingACLs([]extension.MirrorACL{acl}, groups) {
+			got = append(got, copied.ResourceName)
+		}
+		if fmt.Sprint(got) != c.want {
+			t.Errorf("the link %+v copies %+v for %v, want %s", c.link, acl, got, c.want)
+		}
+	}
+}
+
+func TestAnOffsetBlocksAPromotionUnlessItIsEqualOrTheGroupHasMoved(t *testing.T) {
+	const copied, setHere = extension.OffsetCopied, extension.OffsetSetOnMirror
+	for name, c := range map[string]struct {
+		origin           extension.OffsetOrigin
+		here             extension.GroupOffset
+		runsOnlyAtSource bool
+		want             severity
+	}{
+		"equal":                      {copied, extension.GroupOffset{Offset: 7}, true, equal},
+		"missing":                    {"", extension.GroupOffset{}, false, passing},
+		"out of date":                {copied, extension.GroupOffset{Offset: 6}, false, passing},
+		"other metadata":             {copied, extension.GroupOffset{Offset: 7, Metadata: "x"}, false, passing},
+		"moved":                      {setHere, extension.GroupOffset{Offset: 9}, false, harmless},
+		"a trial run has read ahead": {setHere, extension.GroupOffset{Offset: 9}, true, lasting},
+		"reset here":                 {setHere, extension.GroupOffset{Offset: 2}, false, lasting},
+	} {
+		here := extension.LocalOffset{GroupOffset: c.here, Origin: c.origin}
+		detail, got := compareOffset(offsetKey{}, "orders", extension.GroupOffset{Offset: 7}, here, c.runsOnlyAtSource)
+		if got != c.want {
+			t.Errorf("%s: got the severity %d (%s), want %d", name, got, detail, c.want)
+		}
+	}
+}
+
+func TestAStatusThatWouldDecodeToManyTimesItsSizeIsRejected(t *testing.T) {
+	for element, want := range map[string]bool{
+		`0`: false, `{}`: false, `"\":"`: false, `{"":0}`: false, `{"partition":1,"endOffset":0,"sourceEndOffset":0}`: true,
+	} {
+		var resp kmsg.DescribeClusterResponse
+		extension.TagCall.Set(&resp.UnknownTags, []byte(`{"topics":[`+strings.Repeat(element+",", 100_000)+`{}]}`))
+		if got := isPlausibleStatus(&resp); got != want {
+			t.Errorf("an array of %s is accepted: %v, want %v", element, got, want)
 		}
 	}
 }

@@ -41,7 +41,7 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 		return Dirtiness{}, false, ErrClosed
 	}
 	c := l.config.Load()
-	if l.compaction.paused.Load() || c.Paused(now) {
+	if l.compaction.paused.Load() || c.Paused(now) || c.CompactionHeld {
 		// An empty range keeps the cleaner away from the log.
 		return Dirtiness{FirstDirty: v.LogStartOffset, Uncleanable: v.LogStartOffset, truncations: v.truncations}, false, nil
 	}
@@ -96,7 +96,7 @@ func (l *Log) cleanableBound(v *View, from int, nowMs, minLagMs int64) int64 {
 func (l *Log) rollIfOverdue(now time.Time) error {
 	c := l.config.Load()
 	hasDeadline := c.Cleanup.Compacts() && c.MaxCompactionLagMs < math.MaxInt64
-	if !hasDeadline || l.compaction.paused.Load() || c.Paused(now) {
+	if !hasDeadline || l.compaction.paused.Load() || c.Paused(now) || c.CompactionHeld {
 		return nil
 	}
 	l.mu.Lock()

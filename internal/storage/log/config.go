@@ -58,6 +58,8 @@ type Config struct {
 	RetentionBytes        int64 // -1: unlimited
 	Tiered                bool  // package tier applies retention, because it spans both tiers
 	PausedUntil           int64 // neither retention nor compaction runs before this time
+	CompactionHeld        bool  // compaction does not run
+	FollowsLogStart       bool  // the retention of another cluster moves the log start offset
 	FileDeleteDelayMs     int64
 	MaxCompactionLagMs    int64
 	MinCompactionLagMs    int64
@@ -73,7 +75,7 @@ type Config struct {
 }
 
 // NewConfig returns the Config for the effective settings of a topic and of its broker. It leaves Tiered,
-// PausedUntil and Owner unset, because they depend on more than the settings.
+// PausedUntil, CompactionHeld, FollowsLogStart and Owner unset, because they depend on more than the settings.
 func NewConfig(topic config.TopicValues, broker config.BrokerValues) Config {
 	c := Config{
 		SegmentBytes:       int32(topic.Int(config.TopicSegmentBytes)),

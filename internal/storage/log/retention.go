@@ -70,7 +70,11 @@ func (l *Log) Retain(now time.Time) (int, error) {
 	l.retention.heldUntil.Store(l.findFutureHold(c, now.UnixMilli()))
 	// Segments below the log start offset are deleted whatever the cleanup policy is.
 	deleted, err := l.retainWhile("log start", func(i int) bool {
-		return i+1 < len(l.list.segs) && l.list.segs[i+1].base <= l.logStart
+		if isActive := i+1 == len(l.list.segs); isActive {
+			// An idle mirror has no retention that would ever roll its active segment.
+			return c.FollowsLogStart && !c.Tiered && l.leo <= l.logStart
+		}
+		return l.list.segs[i+1].base <= l.logStart
 	})
 	// Package tier applies the limits to a tiered log, because they span both tiers.
 	limitsApply := c.Cleanup.Deletes() && !c.Tiered && !c.Paused(now)

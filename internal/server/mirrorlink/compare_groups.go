@@ -1,0 +1,254 @@
+package mirrorlink
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/server/lifecycle"
+)
+
+// groupComparison is one call of compareGroupsAndSettings.
+type groupComparison struct {
+	// round is of a link that has the running link's definition, and nothing of what that link remembers.
+	*round
+	compared    []*sourceTopic
+	differences []extension.MirrorDifference
+	// counts has the number of differences by severity, including those that were too many to keep.
+	counts [lasting + 1]int
+}
+
+// severity says what a difference means for a planned promotion.
+type severity int
+
+const (
+	equal    severity = iota
+	harmless          // the operator only needs to know
+	passing           // it blocks the promotion until the link has caught up
+	lasting           // it blocks the promotion until an operator acts
+)
+
+// compareGroupsAndSettings reads the groups, settings and ACLs of some mirrored topics in both clusters, and returns the
+// differences. What cannot be read is a difference too. It changes nothing. The calling goroutine must own s.
+func (l *link) compareGroupsAndSettings(ctx context.Context, s *source, topics []*sourceTopic) []extension.MirrorDifference {
+	opts := l.runner.opts
+	fresh := &link{runner: l.runner, definition: l.definition, selection: newSelection(l.definition.MirrorSettings), source: s}
+	c := &groupComparison{round: &round{link: fresh}, compared: topics}
+	c.refreshImage()
+	peers := lifecycle.NewPeers(opts.Broker, opts.Config.InterBrokerListener(), clientID)
+	defer peers.Close()
+
+	local := listLocalGroups(ctx, peers, c.image, l.definition.Name)
+	if local.err != nil {
+		c.differs("group", "", passing, "%v; try again", local.err)
+		return c.differences
+	}
+	groups := c.compareGroups(ctx, local)
+	c.compareTopicSettings(ctx)
+	c.compareGroupSettings(ctx, groups)
+	if report := c.planACLs(ctx, groups); len(report.AddACLs)+len(report.RemoveACLs) > 0 {
+		c.differs("acls", "", passing, "the link has yet to create %s and to delete %d; allow more time, or see `stele mirror status`",
+			humanize.Plural(len(report.AddACLs), "ACL"), len(report.RemoveACLs))
+	}
+	for _, p := range c.problems {
+		c.differs(p.Kind, p.Name, severityOf(p), "%s: %s", strings.TrimSpace(p.Kind+" "+p.Name), p.Detail)
+	}
+	for _, line := range c.omitted.lines() {
+		c.differs("settings", "", harmless, "%s", line)
+	}
+	return c.differences
+}
+
+// severityOf judges something that could not be read. A problem without a name is that of a whole request, which may
+// succeed the next time.
+func severityOf(p extension.MirrorProblem) severity {
+	if p.Name == "" {
+		return passing
+	}
+	return lasting
+}
+
+func (c *groupComparison) differs(kind, name string, s severity, format string, args ...any) {
+	c.counts[s]++
+	if c.counts[s] <= maxProblems {
+		c.differences = append(c.differences, extension.MirrorDifference{
+			Kind: kind, Name: name, Detail: fmt.Sprintf(format, args...), Blocks: s >= passing, Passes: s == passing,
+		})
+	}
+}
+
+// compareGroups compares all offsets, and returns the groups that it has found on both sides.
+func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) *groupsSummary {
+	names := map[kafka.UUID]string{}
+	for _, t := range c.compared {
+		names[t.id] = t.name
+	}
+	groups := &groupsSummary{here: map[string]bool{}}
+	copies := map[groupKey]int{}
+	for key, here := range local.offsets {
+		groups.here[key.id] = true
+		if here.Origin == extension.OffsetCopied && names[key.TopicID] != "" && c.selection.groups.MatchString(key.id) {
+			copies[key.groupKey]++
+		}
+	}
+	groups.withCopies = slices.SortedFunc(maps.Keys(copies), groupKey.compare)
+	c.copied.summary.Store(groups) // so that readGroups asks for these groups even if no broker lists them
+	read := c.readGroups(ctx, c.source, c.compared, true)
+	for _, p := range read.problems {
+		c.differs(p.Kind, p.Name, severityOf(p), "%s", p.Detail)
+	}
+	if read.pending != "" && len(read.problems) == 0 {
+		c.differs("group", "", passing, "%s", read.pending)
+	}
+	c.checkCoordinators(ctx)
+	var ends map[string][]int64
+	if len(read.shareLags) > 0 {
+		ends = c.source.ends(ctx, c.compared, readUncommitted)
+	}
+	for _, g := range read.Groups {
+		group := groupKey{g.Group, g.Share}
+		runsOnlyAtSource := slices.Contains(read.active, g.Group) && !local.withMembers[g.Group]
+		worst, worstDetail := equal, ""
+		var repeated int64
+		for _, o := range g.Offsets {
+			key, topic := group.of(o), names[o.TopicID]
+			here := local.offsets[key]
+			if here.Origin == extension.OffsetCopied {
+				copies[group]--
+			}
+			if detail, s := compareOffset(key, topic, o, here, runsOnlyAtSource); s > worst {
+				worst, worstDetail = s, detail
+			}
+			if lag, known := read.shareLags[key]; known && here.Offset == o.Offset && int(o.Partition) < len(ends[topic]) {
+				finishedAtSource := ends[topic][o.Partition] - o.Offset - lag
+				repeated += max(finishedAtSource-int64(here.Finished), 0)
+			}
+		}
+		if len(g.Offsets) > 0 {
+			groups.atSource = append(groups.atSource, group)
+		}
+		switch {
+		case worst != equal:
+			c.differs("group", g.Group, worst, "%s", worstDetail)
+		case copies[group] > 0 && !local.usesCopies(group):
+			c.differs("group", g.Group, passing, "%v has %s here that the source has deleted; allow more time", group,
+				humanize.Plural(copies[group], "offset"))
+		case repeated > 0:
+			c.differs("group", g.Group, harmless, "%v has finished %s above its start offsets, and will get them again; to "+
+				"avoid that, let it finish the earlier records first", group, humanize.Plural(int(repeated), "record"))
+		}
+	}
+	return groups
+}
+
+// compareOffset describes how a group's offset here differs from the source's. The detail is empty if it does not.
+func compareOffset(
+	key offsetKey, topic string, source extension.GroupOffset, here extension.LocalOffset, runsOnlyAtSource bool,
+) (detail string, _ severity) {
+	const advice = "stop its consumers at the source, or see why `stele mirror status` lists it"
+	partition := kafka.TopicPartition{Topic: topic, Partition: key.Partition}
+	wasSetHere := here.Origin == extension.OffsetSetOnMirror
+	switch {
+	case source.Offset < 0: // unknown, which is a difference of its own
+		return "", equal
+	case here.Origin == "":
+		return fmt.Sprintf("%v is at offset %d of %s at the source, and has no offset here; %s", key.groupKey,
+			source.Offset, partition, advice), passing
+	case wasSetHere && here.Offset > source.Offset && !runsOnlyAtSource:
+		// Moving consumers before the promotion is a normal way to migrate.
+		return fmt.Sprintf("%v has consumed or was reset in this cluster, and continues at offset %d of %s instead of "+
+			"the source's %d", key.groupKey, here.Offset, partition, source.Offset), harmless
+	case wasSetHere && here.Offset != source.Offset:
+		return divergedOffset(key, topic, here.Offset, source.Offset), lasting
+	case here.Offset != source.Offset:
+		return fmt.Sprintf("%v is at offset %d of %s at the source, and at %d here; %s", key.groupKey, source.Offset,
+			partition, here.Offset, advice), passing
+	case !wasSetHere && (here.Metadata != source.Metadata || here.LeaderEpoch != source.LeaderEpoch):
+		// Kafka Streams keeps its stream time in the metadata.
+		return fmt.Sprintf("the commit of %v in %s has other metadata or another leader epoch at the source; %s",
+			key.groupKey, partition, advice), passing
+	}
+	return "", equal
+}
+
+// checkCoordinators notes if a group coordinator of the source is down. No broker lists its groups then.
+func (c *groupComparison) checkCoordinators(ctx context.Context) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: new(kafka.GroupTopic)}}
+	resp, err := request[*kmsg.MetadataResponse](ctx, c.source, c.source.current, req)
+	if err != nil {
+		c.differs("group", "", passing, "%v", err)
+		return
+	}
+	// The link need not have DESCRIBE on that topic, which then has no partitions in the response.
+	for _, t := range resp.Topics {
+		for _, p := range t.Partitions {
+			if _, running := c.source.brokers[p.Leader]; !running {
+				c.differs("group", "", passing, "partition %d of the source's %s has no leader, so some groups are unknown; "+
+					"start the source's brokers", p.Partition, kafka.GroupTopic)
+				return
+			}
+		}
+	}
+}
+
+// compareTopicSettings compares the values that are in effect, whether they are a topic's own or inherited.
+func (c *groupComparison) compareTopicSettings(ctx context.Context) {
+	defaults := valuesOf(c.layers().DescribeTopic(nil))
+	c.describeTopics(ctx, c.compared, func(topic string, entries []configEntry) {
+		own := c.image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
+		here := maps.Clone(defaults)
+		maps.Copy(here, own)
+		for _, entry := range entries {
+			_, isOwnHere := own[entry.Name]
+			isOwnAtSource := entry.Source == kmsg.ConfigSourceDynamicTopicConfig
+			mustBeEqual := isOwnHere || isOwnAtSource || slices.Contains(recordSettings, entry.Name)
+			switch {
+			case entry.Value != nil && *entry.Value == here[entry.Name]:
+			case entry.Value == nil || !metadata.FollowsSource(entry.Name) || !mustBeEqual:
+				c.noteUncopied("topic", topic, entry, here)
+			case checkTopicValue(entry.Name, *entry.Value) != nil:
+				c.omitted.add("topic", topic, "Stele does not accept the source's %s=%.100s", entry.Name, *entry.Value)
+			default:
+				c.differs("settings", topic, passing, "topic %s has %s=%s at the source, and %s here; allow more time, or see "+
+					"`stele mirror status`", topic, entry.Name, *entry.Value, here[entry.Name])
+			}
+		}
+	})
+}
+
+func (c *groupComparison) compareGroupSettings(ctx context.Context, groups *groupsSummary) {
+	settings := c.readGroupSettings(ctx, groups)
+	for _, id := range slices.Sorted(maps.Keys(settings)) {
+		here := c.image.Config(groupResource(id))
+		if maps.Equal(here, settings[id]) {
+			continue
+		}
+		s, advice := passing, "allow more time, or see `stele mirror status`"
+		wereSetHere := len(here) > 0 && c.image.ConfigOwner(groupResource(id)) != metadata.MirrorOwner(c.definition.Name)
+		if wereSetHere {
+			s, advice = harmless, "they were changed in this cluster, and stay"
+		}
+		c.differs("group-settings", id, s, "group %.255s has %s at the source, and %s here; %s", id,
+			listSettings(settings[id]), listSettings(here), advice)
+	}
+}
+
+func listSettings(settings map[string]string) string {
+	if len(settings) == 0 {
+		return "no settings"
+	}
+	var pairs []string
+	for _, name := range slices.Sorted(maps.Keys(settings)) {
+		pairs = append(pairs, name+"="+settings[name])
+	}
+	return strings.Join(pairs, ", ")
+}
