@@ -133,7 +133,7 @@ func (r *round) groupsWithOnlySettings(ctx context.Context, groups *groupsSummar
 		ids = r.listConfiguredGroups(ctx)
 	}
 	owner := metadata.MirrorOwner(r.definition.Name)
-	for resource := range r.image.ConfigResources() {
+	for resource := range r.image.ConfigResources().All() {
 		if resource.Type == metadata.ResourceGroup && r.image.ConfigOwner(resource) == owner {
 			ids = append(ids, resource.Name)
 		}

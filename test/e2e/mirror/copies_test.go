@@ -1,0 +1,142 @@
+package mirror
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+
+	"github.com/stelelog/stele/embedded"
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/test/harness"
+)
+
+// withExpiredRecords returns a source that has yet to apply a short retention to 10 records of orders, and a destination
+// that has copied them and checks its retention all the time.
+func withExpiredRecords(t *testing.T) (source, destination *cluster) {
+	t.Parallel()
+	expiring := map[string]string{"retention.ms": "1", "retention.bytes": "1"}
+	source = start(t, embedded.Options{
+		Settings: map[string]string{"log.retention.check.interval.ms": "3600000", "log.initial.task.delay.ms": "3600000"},
+		Topics:   []embedded.Topic{{Name: orders, Configs: expiring}},
+	})
+	destination = start(t, embedded.Options{
+		Settings: map[string]string{"log.retention.check.interval.ms": "20", "log.initial.task.delay.ms": "0"},
+		Topics:   []embedded.Topic{{Name: "witness", Configs: expiring}},
+	})
+	source.write("old", 10)
+	destination.follow(source)
+	destination.awaitEnd(10)
+	return source, destination
+}
+
+func TestAMirrorAppliesTheSourcesRetentionOnlyAfterItsPromotion(t *testing.T) {
+	_, destination := withExpiredRecords(t)
+	// Two deletions in a local topic show that retention has passed over all logs in between.
+	for want := int64(1); want <= 2; want++ {
+		must(t, destination.Produce(destination.context(), "witness", embedded.Record{Value: []byte("x")}))
+		destination.eventually(func() error {
+			starts, err := destination.admin.ListStartOffsets(destination.context(), "witness")
+			got, _ := starts.Lookup("witness", 0)
+			return harness.Expect(got.Offset == want, "the local topic starts at %d (%v), want %d", got.Offset, err, want)
+		})
+	}
+	destination.expectLog(values("old", 10))
+	destination.promote(admin.PromoteOptions{})
+	destination.awaitStart(10)
+}
+
+func TestALinkWithARetentionRemovesRecordsThatTheSourceKeeps(t *testing.T) {
+	source, destination := withExpiredRecords(t)
+	spec := specFor(source)
+	spec.RetentionMs = time.Second.Milliseconds()
+	must(t, admin.UpdateMirror(destination.context(), destination.client, spec))
+	destination.awaitStart(10)
+	source.awaitStart(0)
+	destination.promote(admin.PromoteOptions{})
+}
+
+func TestAWildcardACLIsCopiedOnlyForTheMirrorAndGoesWithIt(t *testing.T) {
+	t.Parallel()
+	secured := map[string]string{"authorizer.class.name": config.StandardAuthorizer, "super.users": "User:ANONYMOUS"}
+	source := start(t, embedded.Options{Settings: secured, Topics: []embedded.Topic{{Name: orders}}})
+	destination := start(t, embedded.Options{Settings: secured, Topics: []embedded.Topic{{Name: "payroll"}}})
+	reader := func() *kadm.ACLBuilder {
+		return kadm.NewACLs().Allow("User:tenant").AllowHosts("*").Operations(kadm.OpRead).
+			ResourcePatternType(kadm.ACLPatternLiteral)
+	}
+	awaitACLsOn := func(want string) {
+		t.Helper()
+		destination.eventually(func() error {
+			found, err := destination.admin.DescribeACLs(destination.context(), reader().AnyResource())
+			must(t, err)
+			var names []string
+			for _, acl := range found[0].Described {
+				names = append(names, acl.Name)
+			}
+			return harness.Expect(fmt.Sprint(names) == want, "the tenant may read %v, want %s", names, want)
+		})
+	}
+	_, err := source.admin.CreateACLs(source.context(), reader().Topics("*").Groups("*"))
+	must(t, err)
+	source.commit("billing", 0, -1)
+	spec := specFor(source)
+	spec.Topics, spec.ACLs = orders, true
+	destination.createLink(spec)
+	awaitACLsOn("[orders billing]")
+	harness.Contains(t, fmt.Sprintf("%+v", destination.awaitEvent(events.ACLCreated)), "User:tenant", link)
+
+	deleted, err := destination.admin.DeleteACLs(destination.context(), reader().Topics(orders))
+	if err != nil || !errors.Is(deleted[0].Err, kerr.PolicyViolation) {
+		t.Errorf("got %+v (%v) for deleting a copy, want a rejection, because the link would create it again", deleted, err)
+	}
+	destination.pause()
+	_, err = destination.admin.DeleteTopic(destination.context(), orders)
+	must(t, err)
+	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
+	awaitACLsOn("[]")
+	destination.awaitEvent(events.ACLDeleted)
+}
+
+func TestTheCopyOfADeletedTopicIsNoFaultAndBlocksNothing(t *testing.T) {
+	source, destination := mirrored(t, 5, 1)
+	must(t, source.CreateTopic(source.context(), embedded.Topic{Name: "refunds"}))
+	must(t, source.Produce(source.context(), "refunds", embedded.Record{Value: []byte("refund")}))
+	destination.awaitSameBytes(source, "refunds", 0)
+	_, err := source.admin.DeleteTopic(source.context(), orders)
+	must(t, err)
+	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
+	diagnosis, err := report.Check(destination.context(), destination.client, rules.Options{})
+	must(t, err)
+	if findings := fmt.Sprint(diagnosis.Findings); strings.Contains(findings, rules.MirrorFailed) {
+		t.Errorf("doctor finds %s, want no failed mirror", findings)
+	}
+
+	destination.promote(admin.PromoteOptions{})
+	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	must(t, err)
+	source.awaitSync("topic orders: the source only keeps a read-only copy")
+	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
+	destination.expectLog(values("old", 5))
+}
+
+func TestALinkListsTheSettingsThatItDoesNotCopy(t *testing.T) {
+	t.Parallel()
+	source := start(t, embedded.Options{
+		Settings: map[string]string{"log.roll.ms": "60000"},
+		Topics:   []embedded.Topic{{Name: orders, Configs: map[string]string{"unclean.leader.election.enable": "true"}}},
+	})
+	destination := start(t, embedded.Options{})
+	destination.follow(source)
+	destination.awaitSync(`topic orders: unclean.leader.election.enable is "true" at the source`)
+	destination.awaitSync(`topic orders: segment.ms is "60000" at the source`)
+	destination.awaitSync("ACLs: they are copied only with --acls")
+}
