@@ -67,9 +67,9 @@ func (e *env) waitingProgress() func(string) {
 func newMirrorPromote(e *env) *cobra.Command {
 	var o admin.PromoteOptions
 	var source sourceFlags
-	var force bool
+	var force, keepAll bool
 	confirm := &confirmation{
-		question: "Promote these topics?",
+		question: "Promote these topics? Once a record is written here, this cannot be undone.",
 		needed:   func() bool { return force },
 	}
 	cmd := &cobra.Command{
@@ -84,7 +84,9 @@ retriable errors. Any other source stays writable, so stop its applications firs
 until each topic has been silent for 10 seconds, and for twice as long as its recent pauses between writes.
 
 If the command was interrupted, repeat it. stele mirror demote undoes it until a record is written here.
-Keep the link afterwards: it reports the records that the source has beyond the mirrored ones.`,
+Keep the link afterwards: it reports the records that the source has beyond the mirrored ones.
+
+` + forceHelp,
 		Example: `  stele mirror promote east --dry-run
   stele mirror promote east
   stele mirror promote east --topic orders --topic payments
@@ -97,6 +99,13 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 			if cmd.Flags().Changed("silence") && o.Silence <= 0 {
 				return usagef("--silence %v: expected a positive duration", o.Silence)
 			}
+			if keepAll && !force {
+				return usagef("--keep-all needs --force")
+			}
+			if force {
+				forced := admin.ForceOptions{Topics: o.Topics, KeepAll: keepAll, Timeout: o.Timeout}
+				return e.forcePromotion(cmd, args[0], forced, confirm.previewing)
+			}
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = e.sourceConnector(ctx, &source), e.waitingProgress()
 				return e.promote(ctx, client, args[0], o, confirm.previewing)
@@ -106,7 +115,8 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 	source.register(cmd)
 	cmd.Flags().StringSliceVar(&o.Topics, "topic", nil, mirrorTopicUsage)
 	cmd.Flags().BoolVar(&force, "force", false,
-		"promote at once, without the source; records that are not mirrored are lost")
+		"promote without the source; records that are not mirrored are lost")
+	cmd.Flags().BoolVar(&keepAll, "keep-all", false, keepAllUsage)
 	cmd.Flags().DurationVar(&o.Silence, "silence", 0,
 		"leave the source writable, and promote once it has got no write for this long")
 	cmd.Flags().DurationVar(&o.Timeout, "wait", admin.DefaultPromoteTimeout, mirrorWaitUsage)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -62,8 +63,18 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 	topics = slices.DeleteFunc(topics, func(t *sourceTopic) bool {
 		return !selection.hasTopic(t) && !link.Owns(image.MirroredTopic(t.id))
 	})
-	var ends, stableEnds, logEnds map[string][]int64
+	if len(probe.Compare) > 0 {
+		if result.Differences, err = r.compare(ctx, probe, source, topics); err != nil {
+			return result, err
+		}
+	}
+	// The offsets come last, so that they show any write during the comparison.
+	var starts, ends, stableEnds, logEnds map[string][]int64
 	if probe.Ends {
+		if err := source.identify(ctx, topics, &result); err != nil {
+			return result, err
+		}
+		starts = source.starts(ctx, topics)
 		stableEnds = source.ends(ctx, topics, readCommitted)
 		ends = source.ends(ctx, topics, readUncommitted)
 		logEnds = source.logEnds(ctx, topics)
@@ -77,10 +88,49 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 	for _, t := range topics {
 		described := t.describe()
 		described.Ends, described.StableEnds, described.Mirror = ends[t.name], stableEnds[t.name], mirrors[t.name]
-		described.LogEnds = logEnds[t.name]
+		described.Starts, described.LogEnds = starts[t.name], logEnds[t.name]
 		result.Topics = append(result.Topics, described)
 	}
 	return result, nil
+}
+
+// compare serves MirrorProbe.Compare.
+func (r *Runner) compare(
+	ctx context.Context, probe extension.MirrorProbe, source *source, topics []*sourceTopic,
+) ([]extension.MirrorDifference, error) {
+	l := r.link(probe.Link)
+	if l == nil {
+		return nil, fmt.Errorf("broker %d does not run the link %s", r.opts.Broker.NodeID(), probe.Link)
+	}
+	isRequested := map[kafka.UUID]bool{}
+	for _, id := range probe.Compare {
+		isRequested[id] = true
+	}
+	topics = slices.DeleteFunc(slices.Clone(topics), func(t *sourceTopic) bool { return !isRequested[t.id] })
+	return l.compareGroupsAndSettings(ctx, source, topics), nil
+}
+
+// identify sets IsStele and HasHandover. topics are some that the link may describe.
+func (s *source) identify(ctx context.Context, topics []*sourceTopic, result *extension.MirrorSource) error {
+	conn, err := s.connect(ctx, s.current)
+	if err != nil {
+		return err
+	}
+	if _, _, mayServeCalls := conn.PeerVersions(kmsg.DescribeCluster.Int16()); !mayServeCalls {
+		return nil
+	}
+	var query extension.MirrorQuery
+	if len(topics) > 0 {
+		query.Topics = []string{topics[0].name} // keeps the response small
+	}
+	resp, err := request[*kmsg.DescribeClusterResponse](ctx, s, s.current, call.MirrorStatus.Request(query))
+	if err != nil {
+		return err
+	}
+	// A managed service may reject the request with any error. Stele accepts it from whoever may describe the topic.
+	status, err := call.MirrorStatus.Result(resp)
+	result.IsStele, result.HasHandover = err == nil, len(status.Handovers) > 0
+	return nil
 }
 
 // addressIn returns an address that the source advertises, and a broker in image too. The cluster IDs cannot tell a

@@ -294,6 +294,16 @@ const (
 // depending on isolation. An offset is -1 if its leader has not given it in the leader epoch that topics has.
 func (s *source) ends(ctx context.Context, topics []*sourceTopic, isolation int8) map[string][]int64 {
 	const latest = -1
+	return s.offsets(ctx, topics, latest, isolation)
+}
+
+// starts is like ends, for the log start offsets.
+func (s *source) starts(ctx context.Context, topics []*sourceTopic) map[string][]int64 {
+	const earliest = -2
+	return s.offsets(ctx, topics, earliest, readUncommitted)
+}
+
+func (s *source) offsets(ctx context.Context, topics []*sourceTopic, timestamp int64, isolation int8) map[string][]int64 {
 	ends := map[string][]int64{}
 	requests := map[string]*kmsg.ListOffsetsRequest{} // by address
 	for _, t := range topics {
@@ -314,7 +324,7 @@ func (s *source) ends(ctx context.Context, topics []*sourceTopic, isolation int8
 			}
 			last := &req.Topics[len(req.Topics)-1]
 			last.Partitions = append(last.Partitions, kmsg.ListOffsetsRequestTopicPartition{
-				Partition: p.Partition, CurrentLeaderEpoch: p.LeaderEpoch, Timestamp: latest,
+				Partition: p.Partition, CurrentLeaderEpoch: p.LeaderEpoch, Timestamp: timestamp,
 			})
 		}
 	}
