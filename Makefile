@@ -139,7 +139,7 @@ interop: ## other people's clients and Apache Kafka's own tools against a runnin
 
 applications: ## running applications through the routine guides and with a node down; judges results and pauses
 	test/compat/interop/install.sh
-	$(TEST) -tags interop,invariants -timeout 30m -v -run '^TestApplications' $(TESTS_OF_$(PART):%='%') ./test/e2e/docs
+	$(TEST) -tags interop,invariants -timeout 45m -v -run '^TestApplications' $(TESTS_OF_$(PART):%='%') ./test/e2e/docs
 
 kafka-tests: ## Apache Kafka's own integration tests against Stele; CLASSES=regexp selects some
 	$(TEST) -tags interop,invariants -timeout 2h -v ./test/compat/kafkatests -classes '$(CLASSES)'
@@ -207,6 +207,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/mirror
 	$(MAKE) browser interop applications kafka-tests differential migration
 	RESTORES=20 $(TEST) -tags interop,invariants -timeout 2h -run ApplicationsAreExactAfterRestores ./test/e2e/docs
+	SWITCHOVERS=10 PROMOTIONS=20 $(TEST) -tags interop,invariants -timeout 2h -run 'AreExactAfter(Switchovers|Forced)' ./test/e2e/docs
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	SATURATE=1h test/e2e/chaos/run.sh -run TestSaturatedDisk
 	$(MAKE) mutants

@@ -1,9 +1,14 @@
 package admin
 
 import (
+	"context"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -24,10 +29,11 @@ func caughtUpView() extension.MirrorStatus {
 	}
 }
 
-func sourceEndingAt(end int64) extension.MirrorSource {
-	return extension.MirrorSource{Topics: []extension.SourceTopic{{
-		Topic: "t", ID: mirroredID, Partitions: 1, Ends: []int64{end}, StableEnds: []int64{end}, LogEnds: []int64{end},
-	}}}
+func sourceEndingAt(end int64) extension.SourceTopic {
+	return extension.SourceTopic{
+		Topic: "t", ID: mirroredID, Partitions: 1, Starts: []int64{0}, Ends: []int64{end}, StableEnds: []int64{end},
+		LogEnds: []int64{end},
+	}
 }
 
 func TestTheLagIsUnknownUnlessEveryLeaderHasReportedInTheCurrentState(t *testing.T) {
@@ -64,8 +70,14 @@ func TestAPlannedPromotionWaitsForEveryDifference(t *testing.T) {
 		"does not show topic":      func(_ *extension.MirrorPartition, s *extension.SourceTopic) { s.ID = kafka.UUID{2, 2} },
 	} {
 		view, source := caughtUpView(), sourceEndingAt(10)
-		change(&view.Partitions[0], &source.Topics[0])
-		got := difference(MergeMirrors([]extension.MirrorStatus{view}).Topics, source)
+		change(&view.Partitions[0], &source)
+		topics := MergeMirrors([]extension.MirrorStatus{view}).Topics
+		ends := eachPartition(topics, view.Partitions[0].HighWatermark)
+		pairs, err := pairPartitions(topics[0], source, eachPartition(topics, 0), ends)
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = pairs[0].endDifference()
+		}
 		if !strings.Contains(got, want) || (got == "") != (want == "") {
 			t.Errorf("got the obstacle %q, want %q", got, want)
 		}
@@ -80,9 +92,53 @@ func TestASourceStandsStillOnlyASecondAfterItsLastWrite(t *testing.T) {
 		atMs, end int64
 		want      string
 	}{{0, 9, "not yet stood still"}, {900, 10, "stop its producers"}, {1800, 10, "stop its producers"}, {1900, 10, ""}} {
-		got := watch.observe(topics, sourceEndingAt(step.end), time.UnixMilli(step.atMs))
+		now := time.UnixMilli(step.atMs)
+		watch.observe(topics, map[kafka.UUID]extension.SourceTopic{mirroredID: sourceEndingAt(step.end)}, now)
+		got := watch.obstacle(time.Second, now)
 		if !strings.Contains(got, step.want) || (got == "") != (step.want == "") {
 			t.Errorf("at %d ms: got the obstacle %q, want %q", step.atMs, got, step.want)
+		}
+	}
+}
+
+func TestAMirrorThatLacksOldRecordsIsPromotedOnlyIfItWasToldToRemoveThem(t *testing.T) {
+	t.Parallel()
+	for retentionMs, wantRejected := range map[int64]bool{0: true, 1000: false} {
+		var p promotion
+		var c MirrorComparison
+		p.link.RetentionMs = retentionMs
+		p.compareStarts(&c, MirroredTopic{}, []partitionPair{{start: 1000, sourceStart: 0}})
+		if len(c.Differences) != 1 || c.NeedsOperator() != wantRejected {
+			t.Errorf("with the retention %d: got %+v, want one difference that prevents the promotion: %t", retentionMs, c, wantRejected)
+		}
+	}
+}
+
+// timestampLog responds to ListOffsets for one partition, whose records have these ascending timestamps.
+type timestampLog []int64
+
+func (l timestampLog) Request(_ context.Context, req kmsg.Request) (kmsg.Response, error) {
+	wanted := req.(*kmsg.ListOffsetsRequest).Topics[0].Partitions[0].Timestamp
+	at, _ := slices.BinarySearch(l, wanted)
+	if wanted == atMaxTimestamp {
+		at = len(l) - 1
+	}
+	return &kmsg.ListOffsetsResponse{Topics: []kmsg.ListOffsetsResponseTopic{{
+		Topic: "t", Partitions: []kmsg.ListOffsetsResponseTopicPartition{{Offset: int64(at), Timestamp: l[at]}},
+	}}}, nil
+}
+
+func TestTheRequiredSilenceOutlastsTheIntervalOfAPeriodicProducer(t *testing.T) {
+	t.Parallel()
+	topics := MergeMirrors([]extension.MirrorStatus{caughtUpView()}).Topics
+	for _, interval := range []time.Duration{5 * time.Second, time.Minute, time.Hour} {
+		var written timestampLog
+		for i := range int64(3) {
+			written = append(written, 1e12+i*interval.Milliseconds())
+		}
+		history, err := readWriteHistory(t.Context(), written, topics)
+		if pause := history["t"].longestPause; err != nil || pause > interval || pauseFactor*pause <= interval {
+			t.Errorf("a write every %v shows a pause of %v (%v), want more than half of the interval", interval, pause, err)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package applications
 
 import (
 	"maps"
+	"strings"
 	"testing"
 	"time"
 )
@@ -35,6 +36,10 @@ func TestEachKindOfWrongResultIsFound(t *testing.T) {
 		maps.Copy(wrong, changed)
 		if wrong.check(expected) == nil {
 			t.Errorf("%s was accepted, want an error", name)
+		}
+		isRepeat := strings.HasSuffix(name, "twice")
+		if err := wrong.checkNoneSkipped(expected); (err == nil) != isRepeat {
+			t.Errorf("with repeats allowed, %s gives %v; want an error only for a skipped item", name, err)
 		}
 	}
 }

@@ -22,7 +22,14 @@ func (s *Suite) AcrossRestore(restore func() time.Time) {
 	s.restoring.Store(true)
 	point := restore()
 	s.startStopped()
+	s.acceptLossAfter(point)
+	s.AwaitProgress()
+	s.restoring.Store(false)
+}
 
+// acceptLossAfter stops expecting the missing items that were acknowledged after a time. It fails the test for earlier ones.
+func (s *Suite) acceptLossAfter(point time.Time) {
+	s.t.Helper()
 	// An item that is not acknowledged yet is still being sent, and must arrive.
 	h := s.readHistory()
 	stored := s.readTopics().items()
@@ -38,12 +45,10 @@ func (s *Suite) AcrossRestore(restore func() time.Time) {
 		s.lost[it] = true
 		lost++
 	}
-	s.t.Logf("the restore has removed %d items from after its point", lost)
+	s.t.Logf("%d items from after the point are lost", lost)
 	for _, app := range s.apps {
 		s.wentBack[app.name] = true
 	}
-	s.AwaitProgress()
-	s.restoring.Store(false)
 }
 
 // endedByRestore reports whether an application has exited for a reason that the guide announces: the bank's transactional
@@ -59,11 +64,12 @@ func (s *Suite) endedByRestore(app application) bool {
 	return app.name == "bank"
 }
 
-// forgetLost removes the items that restores have removed, and those that the shop gave up without an acknowledgement.
+// forgetLost removes the items that restores have removed, and those that a writer gave up without an acknowledgement.
 func (s *Suite) forgetLost(h *history) {
 	for it, began := range h.begun {
 		wasGivenUp := writers[it.kind] == "shop" && len(h.done["shop"][it]) == 0 && began.UnixMilli() <= s.shopTimedOut.Load()
-		if s.lost[it] || wasGivenUp {
+		wasCutOff := len(h.done[writers[it.kind]][it]) == 0 && began.Before(s.writersKilled)
+		if s.lost[it] || wasGivenUp || wasCutOff {
 			delete(h.begun, it)
 		}
 	}

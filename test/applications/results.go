@@ -31,6 +31,9 @@ func (s *Suite) CheckResults() {
 	// in its topic.
 	harness.Eventually(s.t, 30*time.Second, time.Second, func() error {
 		read := s.readTopics()
+		if s.allowsRepeats {
+			return read.checkNoneSkipped(expected)
+		}
 		return errors.Join(read.check(expected), read.checkLost(s.lost))
 	})
 
@@ -90,15 +93,21 @@ var resultsByKind = map[string][]result{
 	"readings":  {{topic: "readings", mayRepeat: true}}, // librdkafka is not idempotent by default
 }
 
-// check returns the first wrong result of the expected items.
-func (c contents) check(expected []item) error {
-	type valueInTopic struct{ topic, value string }
+type valueInTopic struct{ topic, value string }
+
+func (c contents) countValues() map[valueInTopic]int {
 	counts := map[valueInTopic]int{}
 	for topic, records := range c {
 		for _, r := range records {
 			counts[valueInTopic{topic, r.value}]++
 		}
 	}
+	return counts
+}
+
+// check returns the first wrong result of the expected items.
+func (c contents) check(expected []item) error {
+	counts := c.countValues()
 	lastOrder := int64(0)
 	for _, it := range expected {
 		for _, want := range resultsByKind[it.kind] {

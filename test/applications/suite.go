@@ -90,6 +90,9 @@ type Suite struct {
 	// lost has the items that restores have rightly removed. wentBack has the applications that a restore has taken back.
 	lost     map[item]bool
 	wentBack map[string]bool
+	// writersKilled is the time of the last failover.
+	writersKilled time.Time
+	allowsRepeats bool
 }
 
 // Start creates the topics with the cluster's default replication factor, starts the applications, and waits until all

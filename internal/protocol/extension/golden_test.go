@@ -129,6 +129,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(BrokerChange), new(BrokerChanged), new(OutOfService), new(Adopt), new(Adopted),
 		new(BalancerStatus),
 		new(CopyOffsets), new(RejectedCopy), new(LocalGroups),
+		new(HandoverChange), new(StandstillQuery), new(Standstill), new(TransactionMove),
 		new(MirrorQuery), new(MirrorStatus), new(MirrorChange), new(MirrorReport), new(MirrorChanged),
 		new(MirrorProbe), new(MirrorSource),
 		new(RestoreTopic), new(NamedTopic), new(StateChange),

@@ -48,9 +48,8 @@ func (p *Partition) takeOverFromSource(
 			return aborted, err
 		}
 	}
-	if promotion.Switchover {
-		// The source's producers continue here, and may retry a batch. That includes those with an ID of this cluster, which
-		// an earlier switchover has taken there.
+	if switchesBack := promotion.Switchover && img.MirroredTopic(p.topicID).ReversedAt != 0; switchesBack {
+		// The producers with IDs of this cluster return from the other cluster, and may retry a batch that they wrote there.
 		return aborted, nil
 	}
 	// The IDs that this cluster has issued since its first link are in a range that no other cluster uses.

@@ -337,7 +337,8 @@ func (c *conn) awaitHandshake(server *authn.Server) (*Request, error) {
 func (c *conn) replyToApiVersions(r *Request) error {
 	resp := c.srv.handleApiVersions(r)
 	if resp.closing != nil {
-		return resp.closing
+		// Its credentials were not checked, so this must not count as a failed authentication.
+		return fmt.Errorf("%w: %w", net.ErrClosed, resp.closing)
 	}
 	return c.reply(r, resp.msg)
 }

@@ -33,7 +33,11 @@ final class Bank {
                 producer.abortTransaction();
                 Application.recovered(e);
                 for (var partition : transfers.partitions()) {
-                    consumer.seek(partition, transfers.records(partition).get(0).offset());
+                    try {
+                        consumer.seek(partition, transfers.records(partition).get(0).offset());
+                    } catch (IllegalStateException lost) {
+                        // The member has lost the partition, whose next owner starts at the committed offset.
+                    }
                 }
             }
         }
