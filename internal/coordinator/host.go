@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/base/javahash"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/replica"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -33,6 +34,7 @@ type machine[R any] interface {
 	ReplayEndTxn(offset, producerID int64, commit bool)
 	Revert(offset int64)
 	Committed(hw int64)
+	CommittedState() extension.CoordinatorState
 	Loaded(now time.Time) timeline.Effects[R]
 	Unload() timeline.Effects[R]
 	Finish(now time.Time, id timeline.WriteID, err error) timeline.Effects[R]

@@ -50,18 +50,20 @@ type runner[S machine[R], R any] struct {
 	life   context.Context // cancelled to stop the runner
 	done   chan struct{}   // closed when the goroutine has exited
 
-	loads atomic.Int64 // number of loads started
+	loads  atomic.Int64             // number of loads started
+	pinned atomic.Pointer[Snapshot] // nil unless a restore point waits for the state
 
 	mu     sync.Mutex
 	status status
 
 	// The fields below are owned by the run goroutine.
-	shard    S
-	present  bool     // shard is set, but may still be loading
-	end      int64    // offset of the next record
-	batch    *pending // open batch, or nil
-	inFlight []*pending
-	moved    error // set when the shard must be reloaded; see errEndMoved
+	shard     S
+	present   bool     // shard is set, but may still be loading
+	end       int64    // offset of the next record
+	committed int64    // the high watermark that the loaded shard was last given
+	batch     *pending // open batch, or nil
+	inFlight  []*pending
+	moved     error // set when the shard must be reloaded; see errEndMoved
 }
 
 type status int
@@ -272,6 +274,7 @@ func (r *runner[S, R]) replicated(ctx context.Context) bool {
 		case <-r.wake:
 		}
 	}
+	r.committed = r.end
 	r.shard.Committed(r.end)
 	return true
 }
@@ -596,7 +599,7 @@ func (r *runner[S, R]) commit() {
 	}
 	for {
 		hw := r.partition.HighWatermark()
-		r.shard.Committed(min(hw, r.end))
+		r.commitTo(hw)
 		if len(r.inFlight) == 0 || r.inFlight[0].last >= hw {
 			return
 		}

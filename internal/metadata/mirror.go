@@ -117,12 +117,17 @@ type MirroredTopic struct {
 	StateEpoch int32
 	// Failure is zero unless the state is MirrorFailed.
 	Failure extension.MirrorFailure
-	// Rewound lists the partitions that have finished in the state MirrorRewinding, sorted.
+	// Rewound lists the partitions that have finished in the state MirrorRewinding or MirrorPromoting, sorted.
 	Rewound []int32
 	// Missed has the latest ranges that the source removed before they were copied, oldest first.
 	Missed []extension.MissedRange
 	// Promotion is zero unless the state is MirrorPromoted.
 	Promotion extension.MirrorPromotion
+	// Target is the restore point of a forced promotion, from when it is chosen and while the topic is promoted.
+	Target extension.PointTarget `kafka:"tag=20"`
+	// HistoryEpoch is the StateEpoch since which the topic has followed one history of its source. A restore point from
+	// before that, such as one from before the last failover, must not be used.
+	HistoryEpoch int32 `kafka:"tag=21"`
 	// ReversedAt is when the topic last turned from a writable one into a mirror, in Unix ms, or 0. Offsets that were
 	// committed here before may refer to records that were discarded.
 	ReversedAt int64
@@ -137,6 +142,26 @@ func (t *MirroredTopic) ReadOnly() bool { return t != nil && t.State != extensio
 // Copying reports whether the topic's leaders fetch from the source. It is false for nil.
 func (t *MirroredTopic) Copying() bool {
 	return t != nil && (t.State == extension.MirrorFollowing || t.State == extension.MirrorRewinding)
+}
+
+// Promoting reports whether the topic is in the state MirrorPromoting. It is false for nil.
+func (t *MirroredTopic) Promoting() bool { return t != nil && t.State == extension.MirrorPromoting }
+
+// MayTruncate reports whether the topic's leaders may truncate their own logs. It is false for nil.
+func (t *MirroredTopic) MayTruncate() bool {
+	return t.Promoting() || (t != nil && t.State == extension.MirrorRewinding)
+}
+
+// IsAtTarget reports whether the topic is promoting, and all its partitions are truncated to Target.
+func (t *MirroredTopic) IsAtTarget() bool {
+	return t.Promoting() && t.Target.Point != "" && len(t.Rewound) == len(t.Target.Ends)
+}
+
+// MayGoBackTo reports whether the topic is read-only, and still has the history that a restore point describes. It is false
+// if either is nil.
+func (t *MirroredTopic) MayGoBackTo(point *extension.PointTopic) bool {
+	return t.ReadOnly() && t.State != extension.MirrorRewinding && point != nil && point.Lacking == "" &&
+		point.StateEpoch >= t.HistoryEpoch
 }
 
 // Record returns the record that adds or replaces the state.
@@ -158,6 +183,10 @@ func (t *MirroredTopic) Entering(next extension.MirrorState) *MirroredTopic {
 		ID: t.ID, Link: t.Link, SourceClusterID: t.SourceClusterID, State: next, StateEpoch: t.StateEpoch + 1,
 		ReversedAt: t.ReversedAt, SharedEnds: t.SharedEnds,
 	}
+	changed.HistoryEpoch = t.HistoryEpoch
+	if next == extension.MirrorRewinding || t.State == extension.MirrorPromoted {
+		changed.HistoryEpoch = changed.StateEpoch
+	}
 	// After a rewind, the offsets of the missed ranges may stand for other records.
 	if next != extension.MirrorRewinding {
 		changed.Missed = t.Missed
@@ -174,6 +203,8 @@ func (t *MirroredTopic) Describe(topic *Topic) extension.MirrorTopic {
 	switch t.State {
 	case extension.MirrorFailed:
 		described.Failure = &t.Failure
+	case extension.MirrorPromoting:
+		described.AtPoint = t.IsAtTarget()
 	case extension.MirrorPromoted:
 		described.Promotion = &t.Promotion
 	}

@@ -101,7 +101,7 @@ var layers = []layer{
 	{"replication/partitionstate", "history leaderepoch", pureLayer},
 	{"replication/replica", "history events log index producer diskspace leaderepoch record metadata partitionstate " +
 		"tier metrics fsck vfs chans", 0},
-	{"replication/mirror", "chans history events log record metadata partitionstate replica metrics", 0},
+	{"replication/mirror", "chans vfs history events log record metadata partitionstate replica metrics", 0},
 
 	{"coordinator/timeline", "events", pureLayer},
 	{"coordinator/group", "schema events metadata timeline", pureLayer},
@@ -116,7 +116,7 @@ var layers = []layer{
 	{"server/lifecycle", "*", 0},
 	{"server/interbroker", "*", 0},
 	{"server/mirrorlink", "*", 0},
-	{"server/restorepoint", "chans call events metadata replica tier", 0},
+	{"server/restorepoint", "chans call events metadata log replica tier coordinator", 0},
 	{"server/network/budget", "", offline},
 	{"server/network", "chans budget wire events security authn metrics", 0},
 	{"server/api", "*", 0},

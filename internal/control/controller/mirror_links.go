@@ -45,6 +45,8 @@ func (c *Controller) ChangeMirror(at At, change extension.MirrorChange) Result {
 		err = o.createLink(change)
 	case extension.MirrorUpdate:
 		err = o.updateLink(change)
+	case extension.MirrorGoBack:
+		err = o.goBack(change)
 	case extension.MirrorDelete:
 		err = o.deleteLink(change.Link)
 	case extension.MirrorReverse:
@@ -254,5 +256,6 @@ func mirrorLinkBytes(link *metadata.MirrorLink) int {
 func mirroredTopicBytes(state *metadata.MirroredTopic) int64 {
 	const itemBytes = 64
 	items := len(state.Missed) + len(state.Promotion.Partitions) + len(state.SharedEnds)
+	items += len(state.Target.Ends) + len(state.Target.Committing)
 	return int64(entryBytes + len(state.Failure.Detail) + items*itemBytes)
 }

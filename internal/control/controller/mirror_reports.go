@@ -266,7 +266,7 @@ func (o *mirrorOp) applyLeaderReports(broker int32, reports []extension.MirrorPa
 		}
 		sourceEpoch = max(sourceEpoch, r.SourceEpoch)
 	}
-	if isRewinding(state) {
+	if state.MayTruncate() {
 		o.recordRewound(topic, state, reports)
 	}
 	o.reject("topic", topic.Name, o.keepEpochsAbove(topic.ID, sourceEpoch))
@@ -306,7 +306,8 @@ func withRoomFor(ranges []extension.MissedRange, partition int32) []extension.Mi
 	return slices.Delete(ranges, positions[0], positions[0]+1)
 }
 
-// recordRewound notes the partitions that have finished rewinding. After the last one, the topic follows.
+// recordRewound notes the partitions that have finished rewinding. After the last one, the topic follows,
+// unless it is being promoted: that must wait for the other topics and for the groups.
 func (o *mirrorOp) recordRewound(
 	topic *metadata.Topic, state *metadata.MirroredTopic, reports []extension.MirrorPartition,
 ) {
@@ -318,7 +319,7 @@ func (o *mirrorOp) recordRewound(
 	}
 	slices.Sort(rewound)
 	rewound = slices.Compact(rewound)
-	if len(rewound) == topic.NumPartitions() {
+	if len(rewound) == topic.NumPartitions() && !state.Promoting() {
 		o.setState(topic, state.Entering(extension.MirrorFollowing), 0)
 		o.note(events.MirrorResumed, extension.MirrorNote{
 			Link: state.Link, Topic: topic.Name, Detail: "all partitions are rewound",

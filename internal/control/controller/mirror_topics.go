@@ -110,6 +110,7 @@ func (o *mirrorOp) changeTopic(
 		note.Detail = "planned promotion"
 		if changed.Promotion.Forced {
 			note.Detail = "forced promotion"
+			keepPointTarget(state, changed, target)
 		}
 		o.note(events.MirrorPromoted, note)
 	}
@@ -136,8 +137,9 @@ func stateAfter(
 			"topic with its ID; delete it, or keep its records with a forced promotion", topic.Name)
 	case action == extension.MirrorTruncate && current == extension.MirrorFailed:
 		return extension.MirrorRewinding, nil
-	case resumes && current == extension.MirrorRewinding:
-		return current, nil
+	case resumes && state.MayTruncate():
+		// A forced promotion that is given up may have truncated only some replicas, which a rewind completes.
+		return extension.MirrorRewinding, nil
 	case resumes && current != extension.MirrorPromoted:
 		return extension.MirrorFollowing, nil
 	}
@@ -162,7 +164,7 @@ func (o *mirrorOp) setState(topic *metadata.Topic, next *metadata.MirroredTopic,
 	previous := o.img.MirroredTopic(topic.ID)
 	o.add(next.Record())
 	changesWritability := previous.ReadOnly() != next.ReadOnly()
-	changesTruncation := isRewinding(previous) != isRewinding(next)
+	changesTruncation := previous.MayTruncate() != next.MayTruncate()
 	if !changesWritability && !changesTruncation {
 		return
 	}
@@ -180,17 +182,13 @@ func (o *mirrorOp) setState(topic *metadata.Topic, next *metadata.MirroredTopic,
 // mayElectUnrewound reports whether the ELR and the last known ELR of p must be cleared as its rewind ends. A rewind waits
 // only for the ISR. Any other replica may still have the old history, or have been emptied to copy its log again.
 func mayElectUnrewound(state *metadata.MirroredTopic, p *metadata.Partition) bool {
-	if !isRewinding(state) {
+	if !state.MayTruncate() {
 		return false
 	}
 	// Replicas that have left the ISR since the partition was recorded as rewound have the new history.
 	_, alreadyCleared := slices.BinarySearch(state.Rewound, p.ID)
 	// Without an ISR, which a forced promotion does not wait for, nothing else records who can lead.
 	return !alreadyCleared && len(p.ISR) > 0 && len(p.ELR)+len(p.LastKnownELR) > 0
-}
-
-func isRewinding(state *metadata.MirroredTopic) bool {
-	return state != nil && state.State == extension.MirrorRewinding
 }
 
 // inLeaderEpoch returns the record that changes only the epochs of a partition. A PartitionChangeRecord can add only 1.

@@ -24,6 +24,7 @@ const (
 	large        = 1 << 20 // lists, or names that clients choose freely
 	mirrorLink   = 2 << 20 // client properties of up to 512 KiB, which JSON makes longer
 	mirrorReport = 16 << 20
+	mirrorPoint  = 64 << 20 // the positions of all partitions, and the offsets of all groups
 )
 
 // Calls that a broker serves itself.
@@ -113,6 +114,29 @@ var (
 	PointStep = declare[extension.PointStep, extension.PointStepResult](Spec{
 		Name: "PointStep", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: small,
 		Doc: "Performs the broker's part in one step of taking a restore point.",
+	})
+	SourcePoint = declare[extension.SourcePointQuery, extension.SourcePoint](Spec{
+		Name: "SourcePoint", To: Broker, Changes: true, OnCluster: describe, Unaudited: true, MaxBytes: large,
+		Doc: "Takes a restore point for a link of another cluster, and delays compaction for that link. Only the " +
+			"unfenced broker with the lowest ID accepts it.",
+		OnResources: "Each topic needs READ, and each group needs DESCRIBE.",
+	})
+	SourcePointStep = declare[extension.SourcePointStep, extension.SourcePointPart](Spec{
+		Name: "SourcePointStep", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorReport,
+		Doc: "Performs the broker's part in one step of SourcePoint.",
+	})
+	StoredPointStep = declare[extension.StoredPointStep, extension.StoredPointState](Spec{
+		Name: "StoredPointStep", To: Broker, Changes: true, OnCluster: clusterAction, MaxBytes: mirrorPoint,
+		Doc: "Stores or returns the restore point of a link, or describes the logs of its mirrors.",
+	})
+	PlanForcedPromotion = declare[extension.ForcedPromotionQuery, extension.ForcedPromotionPlan](Spec{
+		Name: "PlanForcedPromotion", To: Broker, OnCluster: alter, MaxBytes: mirrorLink,
+		Doc: "Compares mirrored topics with the restore point of their link.",
+	})
+	SetGroupsToPoint = declare[extension.ForcedPromotionQuery, []extension.MirrorProblem](Spec{
+		Name: "SetGroupsToPoint", To: Broker, Changes: true, OnCluster: alter, MaxBytes: mirrorLink,
+		Doc: "Gives the groups their offsets of the restore point to which topics are going back. Returns the groups " +
+			"that keep other offsets.",
 	})
 )
 

@@ -7,6 +7,7 @@ const (
 	FileTakeoverChecked    = "takeover-checked"
 	FileMinQuorumEpoch     = "min-quorum-epoch"
 	FileMetadataCopy       = "metadata-copy.json"
+	FileMirrorPointPrefix  = "mirror-point-"
 	FileReserve            = ".stele-reserve"
 	FileProbe              = ".stele-probe"
 	FileScrubCheckpoint    = "scrub-checkpoint"
@@ -43,6 +44,8 @@ func Files() []File {
 			"A document with the first epoch of the latest recovered quorum that the broker has followed."},
 		{FileMetadataCopy, "metadata directory",
 			"A document with a broker's metadata at its last shutdown. Only quorum recovery reads it."},
+		{FileMirrorPointPrefix, "metadata directory",
+			"Before a hash of a link's name, a document with the restore point to which a forced promotion goes back."},
 		{FileProbe, "log or metadata directory",
 			"One byte, which is written and synced to notice a stalled disk. It is deleted as soon as it is open."},
 		{FileReserve, "log directory",

@@ -132,6 +132,8 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		new(MirrorProbe), new(MirrorSource),
 		new(RestoreTopic), new(NamedTopic), new(StateChange),
 		new(PointStep), new(PointStepResult), new(CreatePoint), new(CreatedPoint),
+		new(SourcePointQuery), new(SourcePoint), new(SourcePointStep), new(SourcePointPart), new(StoredPointStep),
+		new(StoredPointState), new(ForcedPromotionQuery), new(ForcedPromotionPlan),
 	} {
 		populate(reflect.ValueOf(value).Elem())
 		encoded, err := json.Marshal(value)

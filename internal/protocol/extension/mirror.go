@@ -22,6 +22,9 @@ const (
 	MirrorFailed MirrorState = "failed"
 	// MirrorRewinding topics are read-only, and their leaders may truncate to the source's history.
 	MirrorRewinding MirrorState = "rewinding"
+	// MirrorPromoting topics are in a forced promotion that goes back to a restore point. They can be neither read nor
+	// written, and nothing is copied.
+	MirrorPromoting MirrorState = "promoting"
 	// MirrorPromoted topics accept writes, and nothing is copied.
 	MirrorPromoted MirrorState = "promoted"
 )
@@ -99,6 +102,8 @@ type MirrorPromotion struct {
 	// Time is by the controller's clock.
 	Time   int64 `json:"timestamp"`
 	Forced bool  `json:"forced"`
+	// PointTime is the time of the restore point to which a forced promotion has gone back, or 0.
+	PointTime int64 `json:"restorePointTimestamp,omitempty" kafka:"tag=20"`
 	// LeaderEpoch is the epoch that every partition got at the promotion. Mirrored records have lower ones.
 	LeaderEpoch int32 `json:"leaderEpoch"`
 	// Partitions is indexed by partition. It lacks those that were added here after the promotion. It also has those
@@ -152,6 +157,8 @@ type MirrorLinkStatus struct {
 	// Broker runs the link, and is -1 if no broker is unfenced. Only that broker sets Sync.
 	Broker int32       `json:"broker"`
 	Sync   *MirrorSync `json:"sync,omitempty"`
+	// Point is set by the same broker, while the link has read-only topics.
+	Point *MirrorPointStatus `json:"restorePoint,omitempty"`
 }
 
 // MirrorSync is the result of the latest attempt to copy topics, settings, group offsets and ACLs from the source.
@@ -182,6 +189,8 @@ type MirrorTopic struct {
 	Link            string      `json:"link"`
 	SourceClusterID string      `json:"sourceClusterId"`
 	State           MirrorState `json:"state"`
+	// AtPoint is set in MirrorPromoting once all partitions are truncated to the restore point.
+	AtPoint bool `json:"atRestorePoint,omitempty"`
 	// StateEpoch increases with every change of State.
 	StateEpoch int32            `json:"stateEpoch"`
 	Failure    *MirrorFailure   `json:"failure,omitempty"`
@@ -214,7 +223,8 @@ type MirrorPartition struct {
 	Failure *MirrorFailure `json:"failure,omitempty"`
 	// Missed has the ranges that this leader has skipped.
 	Missed []MissedRange `json:"missed,omitempty"`
-	// Rewound is set in MirrorRewinding once the log has only records that the source has too.
+	// Rewound is set in MirrorRewinding once the log has only records that the source has too, and in
+	// MirrorPromoting once it ends at the restore point.
 	Rewound bool `json:"rewound,omitempty"`
 	// Promoted is set in MirrorPromoted once the end of the mirrored records is final. Its SourceEnd is ignored.
 	Promoted *PromotedPartition `json:"promoted,omitempty"`

@@ -23,6 +23,9 @@ const (
 	// MirrorPromote is a planned promotion, for which the client has done the checks.
 	MirrorPromote MirrorAction = "promote"
 	MirrorForce   MirrorAction = "force"
+	// MirrorGoBack precedes a MirrorForce that goes back to a restore point. Without MirrorTarget.Point it stops the
+	// copying, so that the point no longer changes. With it, the leaders then truncate their logs.
+	MirrorGoBack MirrorAction = "go-back"
 	// MirrorReverse turns writable topics into mirrors of the link's source.
 	MirrorReverse MirrorAction = "reverse"
 )
@@ -54,6 +57,8 @@ type MirrorTarget struct {
 	ID kafka.UUID `json:"id"`
 	// StateEpoch is the one that the client has seen, or 0 for a topic that was never mirrored.
 	StateEpoch int32 `json:"stateEpoch"`
+	// Point is for MirrorGoBack. With MirrorForce, it says that the groups have been set to that point.
+	Point *PointTarget `json:"restorePoint,omitempty"`
 	// SourceEpoch is the highest leader epoch of the source's partitions. Only MirrorReverse uses it.
 	SourceEpoch int32 `json:"sourceLeaderEpoch,omitempty"`
 	// SharedEnds has, by partition, the first offset that the source has not mirrored from this cluster, or -1. Only

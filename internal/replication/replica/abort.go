@@ -25,21 +25,27 @@ func (p *Partition) abortTransactions(
 		if start < 0 || !selected(start) {
 			continue
 		}
-		marker := record.EndTxnMarker{
-			ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch,
-			CoordinatorEpoch: max(producer.CoordinatorEpoch, 0),
-		}
-		// If the transaction is still going on, the higher epoch keeps its producer from adding a second half to this log.
-		if marker.ProducerEpoch < math.MaxInt16 {
-			marker.ProducerEpoch++
-		}
-		batch := record.NewEndTxnBatch(marker, p.m.now().UnixMilli())
-		if _, err := p.log().AppendAsLeader(batch, leaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator}); err != nil {
+		if err := p.endTransaction(producer, false, leaderEpoch); err != nil {
 			return aborted, fmt.Errorf("abort the transaction of producer %d: %w", producer.ProducerID, err)
 		}
 		aborted = append(aborted, abortedTransaction{producer.ProducerID, start, reason})
 	}
 	return aborted, nil
+}
+
+// endTransaction appends the marker for a producer's open transaction, in place of its coordinator.
+func (p *Partition) endTransaction(producer log.ProducerState, commit bool, leaderEpoch int32) error {
+	marker := record.EndTxnMarker{
+		Commit: commit, ProducerID: producer.ProducerID, ProducerEpoch: producer.ProducerEpoch,
+		CoordinatorEpoch: max(producer.CoordinatorEpoch, 0),
+	}
+	// If the transaction is still going on, the higher epoch keeps its producer from adding a second half to this log.
+	if marker.ProducerEpoch < math.MaxInt16 {
+		marker.ProducerEpoch++
+	}
+	batch := record.NewEndTxnBatch(marker, p.m.now().UnixMilli())
+	_, err := p.log().AppendAsLeader(batch, leaderEpoch, log.AppendOptions{Origin: log.OriginCoordinator})
+	return err
 }
 
 // recordAborted records an event for each result of abortTransactions.

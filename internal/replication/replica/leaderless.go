@@ -161,6 +161,11 @@ func discountCopied(l *election.Log, topic *metadata.MirroredTopic, partition in
 		// A skip to the source's log start offset raises the high watermark, and commits nothing.
 		l.HighWatermark = 0
 	}
+	if topic.Promoting() && int(partition) < len(topic.Target.Ends) {
+		// This replica may not have truncated to the restore point yet, while others have.
+		l.EndOffset = min(l.EndOffset, topic.Target.Ends[partition])
+		l.HighWatermark = min(l.HighWatermark, topic.Target.Ends[partition])
+	}
 	end, promoted := topic.MirroredEnd(partition)
 	latest, hasEpoch := v.Epochs.Latest()
 	missedPromotion := promoted && hasEpoch && latest.Epoch < topic.Promotion.LeaderEpoch

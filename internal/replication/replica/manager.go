@@ -49,6 +49,8 @@ type Options struct {
 	Dirs *log.Dirs
 	// Tier is nil without tiered storage. It must be closed before the Manager.
 	Tier *tier.Manager
+	// KeptForPoint, unless it is nil, returns the position to which a forced promotion may truncate a mirror.
+	KeptForPoint func(kafka.TopicIDPartition) (position extension.PointPosition, isKept bool)
 	// Cleaner returns the log cleaner's options for an image. If nil, compaction is disabled.
 	Cleaner func(img *metadata.Image) log.CleanerOptions
 	// Scrub returns the background scrub's options for an image. If nil, it is disabled.
@@ -130,6 +132,7 @@ type Manager struct {
 	health     health
 	synced     syncedTopics
 	commits    commitGate
+	linkNeeds  atomic.Pointer[linkNeeds] // nil until SetLinkNeeds
 
 	purgatory purgatory
 	fetchers  *fetchers

@@ -21,7 +21,7 @@ func mirrorMode(mirrored *metadata.MirroredTopic) partitionstate.MirrorMode {
 	switch {
 	case !mirrored.ReadOnly():
 		return partitionstate.Writable
-	case mirrored.State == extension.MirrorRewinding:
+	case mirrored.MayTruncate():
 		return partitionstate.Rewinding
 	default:
 		return partitionstate.Mirroring

@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"fmt"
+
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
@@ -42,6 +44,9 @@ func (p *Partition) takeOverFromSource(
 	// No coordinator here knows the source's transactions, so they would block read_committed consumers for ever. Without
 	// an exact end, a transaction that began below the log start offset could also be a local one.
 	if exact || isFirstLeader {
+		if err := p.commitDecided(&img.MirroredTopic(p.topicID).Target, end, leaderEpoch); err != nil {
+			return nil, err
+		}
 		isMirrored := func(firstOffset int64) bool { return firstOffset < end }
 		aborted, err = p.abortTransactions(isMirrored, leaderEpoch, events.TransactionOfMirrorSource)
 		if err != nil {
@@ -52,6 +57,22 @@ func (p *Partition) takeOverFromSource(
 	mayBeShared := func(id int64) bool { return id < img.ProducerIDMove().From && img.IssuedProducerID(id) }
 	p.log().ForgetMirroredProducers(end, mayBeShared)
 	return aborted, nil
+}
+
+// commitDecided commits the transactions that are open in the mirrored records, which end at end, and that the source had
+// decided to commit at the restore point. Other partitions may have their markers, and the groups have their offsets.
+func (p *Partition) commitDecided(target *extension.PointTarget, end int64, leaderEpoch int32) error {
+	for _, producer := range p.log().ProducerStates() {
+		start := producer.TxnStartOffset
+		isMirrored := start >= 0 && start < end
+		if !isMirrored || !target.Commits(p.id, producer.ProducerID, start) {
+			continue
+		}
+		if err := p.endTransaction(producer, true, leaderEpoch); err != nil {
+			return fmt.Errorf("commit the transaction of producer %d: %w", producer.ProducerID, err)
+		}
+	}
+	return nil
 }
 
 // Promoted returns where the mirrored records of a promoted partition end, and which transactions were open there. It returns

@@ -78,6 +78,7 @@ func (p *Partition) use(l *log.Log) {
 	p.checkpointedHW.Store(l.LoadedHighWatermark())
 	l.SetOnFlushed(p.flushed)
 	l.SetSlowestFollower(p.slowestFollower)
+	l.SetCompactionLimits(p.compactionLimits)
 }
 
 // log returns the active log.

@@ -64,7 +64,7 @@ func reportInterval(image *metadata.Image) (interval time.Duration, needed bool)
 		if _, exists := image.TopicByID(id); !exists {
 			continue
 		}
-		if state.State == extension.MirrorRewinding || !state.Promotion.Complete() {
+		if state.MayTruncate() || !state.Promotion.Complete() {
 			return urgentLeaderInterval, true
 		}
 		// An unclean election can still lower the end of the mirrored records, which matters while the link reports
@@ -111,7 +111,7 @@ func hasNews(image *metadata.Image, p extension.MirrorPartition) bool {
 		return state.LacksEndOf(p)
 	}
 	_, knownRewound := slices.BinarySearch(state.Rewound, p.Partition)
-	hasRewound := state.State == extension.MirrorRewinding && p.Rewound && !knownRewound
+	hasRewound := state.MayTruncate() && p.Rewound && !knownRewound
 	hasFailed := state.Copying() && p.Failure != nil
 	return hasRewound || hasFailed || (state.Copying() && partition.SourceEpochNear(p.SourceEpoch))
 }

@@ -210,26 +210,35 @@ func (a *attempt) omitDownloadingCopies() {
 	a.point.Topics -= all - len(a.point.Metadata.Topics)
 }
 
-// holdAll makes the members hold, calls atInstant, and releases them. A member has held if its response to the hold came
-// before atInstant, and its hold lasted until the release, which is sent after atInstant. No clocks are compared.
+// holdAll makes the members hold, calls atInstant, and releases them.
 func (a *attempt) holdAll(ctx context.Context, atInstant func()) {
-	responded := make(chan *member, len(a.members))
-	release := make(chan struct{})
-	inTime := map[*member]bool{} // it no longer changes once release is closed
+	hold := func(m *member) { a.send(ctx, m, extension.HoldPoint) }
+	holdTogether(a.members, hold, atInstant, func(m *member, inTime bool) {
+		result := a.send(ctx, m, extension.ReleasePoint)
+		m.held = inTime && result.Held
+		m.captured = positionsIn(result)
+	})
+}
+
+// holdTogether calls hold for all members concurrently, then atInstant, and then release for all members. inTime says
+// whether the member's hold has returned before atInstant. If the hold has also lasted until the release, the member was
+// holding at the instant. No clocks are compared.
+func holdTogether[M comparable](members []M, hold func(M), atInstant func(), release func(m M, inTime bool)) {
+	responded := make(chan M, len(members))
+	passed := make(chan struct{})
+	inTime := map[M]bool{} // it no longer changes once passed is closed
 	var calls sync.WaitGroup
 	defer calls.Wait()
-	for _, m := range a.members {
+	for _, m := range members {
 		calls.Go(func() {
-			a.send(ctx, m, extension.HoldPoint)
+			hold(m)
 			responded <- m
-			<-release
-			result := a.send(ctx, m, extension.ReleasePoint)
-			m.held = inTime[m] && result.Held
-			m.captured = positionsIn(result)
+			<-passed
+			release(m, inTime[m])
 		})
 	}
 	deadline := time.After(holdWait)
-	for expired := false; !expired && len(inTime) < len(a.members); {
+	for expired := false; !expired && len(inTime) < len(members); {
 		select {
 		case m := <-responded:
 			inTime[m] = true
@@ -238,7 +247,7 @@ func (a *attempt) holdAll(ctx context.Context, atInstant func()) {
 		}
 	}
 	atInstant()
-	close(release)
+	close(passed)
 }
 
 // upload waits until the brokers have uploaded the records of their positions, for about limit at most.

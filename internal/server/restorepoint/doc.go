@@ -5,6 +5,9 @@
 // point, and attempt.go has the protocol. Every broker, the taker included, is a participant, which serves the steps of
 // that protocol in participant.go. status.go says how current the backup is.
 //
+// Every broker also runs a [LinkService], in the files named links*.go. It uses the same hold, but returns each point to the
+// links of other clusters that have asked for it. See docs/design/mirroring.md.
+//
 // # Invariants
 //
 //   - A partition counts as exact in a point only if its leader was holding at the point's instant, and still led it in
@@ -14,5 +17,5 @@
 //
 // # Locks
 //
-// Service.mu and participant.mu are never held together, nor during a wait.
+// Service.mu, LinkService.mu and participant.mu are never held together, nor during a wait.
 package restorepoint

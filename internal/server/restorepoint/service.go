@@ -79,11 +79,13 @@ func (s *Service) Run(ctx context.Context) {
 // checkInterval is the longest time until a change of the metadata or of the settings is noticed.
 const checkInterval = time.Second
 
-// isTaker reports whether this broker is the unfenced broker with the lowest ID.
-func (s *Service) isTaker() bool {
-	for id, broker := range s.o.Image().Brokers().All() {
+func (s *Service) isTaker() bool { return isTaker(s.o.Image(), s.o.BrokerID) }
+
+// isTaker reports whether a broker is the unfenced broker with the lowest ID.
+func isTaker(img *metadata.Image, brokerID int32) bool {
+	for id, broker := range img.Brokers().All() {
 		if !broker.Fenced {
-			return id == s.o.BrokerID
+			return id == brokerID
 		}
 	}
 	return false

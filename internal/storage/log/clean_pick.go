@@ -55,7 +55,8 @@ func (l *Log) Dirtiness(now time.Time) (d Dirtiness, reset bool, err error) {
 	segs := v.list.segs
 	from := v.list.find(first)
 	nowMs := now.UnixMilli()
-	bound := max(first, l.cleanableBound(v, from, nowMs, c.MinCompactionLagMs))
+	bound := min(l.cleanableBound(v, from, nowMs, c.MinCompactionLagMs), l.boundForPoints(v, c, nowMs))
+	bound = max(first, bound)
 	d.truncations = v.truncations
 	d.FirstDirty = first
 	d.Uncleanable = segs[v.list.find(bound)].base // only whole segments are cleaned

@@ -33,8 +33,9 @@ type Removal struct {
 type compactionState struct {
 	cleanedTo       atomic.Int64 // the cleaner's checkpoint, or -1
 	paused          atomic.Bool
-	slowestFollower atomic.Pointer[func() int64] // see SetSlowestFollower
-	rewriting       sync.Mutex                   // held by compaction and Repair, which both write .cleaned files
+	slowestFollower atomic.Pointer[func() int64]            // see SetSlowestFollower
+	limits          atomic.Pointer[func() CompactionLimits] // see SetCompactionLimits
+	rewriting       sync.Mutex                              // held by compaction and Repair, which both write .cleaned files
 
 	removal        Removal
 	reliedTo       int64 // see View.ReliedTo

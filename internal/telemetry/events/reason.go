@@ -372,6 +372,9 @@ var descriptions = map[Reason]string{
 	MirrorResumed:           "mirroring resumed",
 	MirrorFailed:            "mirroring has stopped, and the mirrored records are kept; stele mirror status shows what to do",
 	MirrorRewinding:         "topic rewinds to the history of its source",
+	MirrorPromoting:         "a forced promotion takes a topic back to the restore point of its link",
+	MirrorPointImpaired:     "the restore point of a mirror link is old or lacks topics",
+	MirrorPointCurrent:      "the restore point of a mirror link is current and has all topics again",
 	MirrorPromoted:          "mirrored topic promoted; it accepts writes",
 	MirrorRecordsMissed:     "the source removed records before they were mirrored",
 	MirrorRecordsLeft:       "the source of a promoted topic has records that were not mirrored",
@@ -403,7 +406,8 @@ var levels = map[Reason]slog.Level{
 	SigningKeysUnavailable: slog.LevelWarn, PeerRejected: slog.LevelError,
 
 	MirrorSourceUnavailable: slog.LevelWarn, MirrorSourceRejected: slog.LevelError, MirrorSkipped: slog.LevelWarn,
-	MirrorFailed: slog.LevelError, MirrorRecordsMissed: slog.LevelError, MirrorRecordsLeft: slog.LevelWarn,
+	MirrorPointImpaired: slog.LevelWarn,
+	MirrorFailed:        slog.LevelError, MirrorRecordsMissed: slog.LevelError, MirrorRecordsLeft: slog.LevelWarn,
 	MirrorOffsetLowered: slog.LevelWarn, MirrorInterrupted: slog.LevelWarn, MirrorRebuilt: slog.LevelWarn,
 }
 
