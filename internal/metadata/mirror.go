@@ -157,13 +157,6 @@ func (t *MirroredTopic) IsAtTarget() bool {
 	return t.Promoting() && t.Target.Point != "" && len(t.Rewound) == len(t.Target.Ends)
 }
 
-// MayGoBackTo reports whether the topic is read-only, and still has the history that a restore point describes. It is false
-// if either is nil.
-func (t *MirroredTopic) MayGoBackTo(point *extension.PointTopic) bool {
-	return t.ReadOnly() && t.State != extension.MirrorRewinding && point != nil && point.Lacking == "" &&
-		point.StateEpoch >= t.HistoryEpoch
-}
-
 // Record returns the record that adds or replaces the state.
 func (t *MirroredTopic) Record() *NoOpRecord {
 	return privateRecord(t)

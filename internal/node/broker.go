@@ -50,6 +50,8 @@ type brokerPart struct {
 	mirrors  *mirror.Manager       // copies the records of mirrored topics
 	links    *mirrorlink.Runner    // copies everything else
 
+	mirrorPoints *mirror.PointKeeper // has the restore points of this cluster's links
+
 	state            coordinatorMemory
 	groups           *coordinator.Runtime
 	lag              *interbroker.LagMonitor
@@ -100,6 +102,7 @@ func (b *brokerPart) start() error {
 	if err := b.openTier(); err != nil {
 		return err
 	}
+	b.mirrorPoints = mirror.OpenPointKeeper(b.fs, b.data.MetadataDir, b.logger)
 	b.startReplicas(paths)
 	b.onStop(b.closeTier)
 	b.startMirrorCopying()
@@ -144,7 +147,7 @@ func (b *brokerPart) start() error {
 func (b *brokerPart) startReplicas(paths map[kafka.UUID]string) {
 	b.replicas = replica.New(replica.Options{
 		BrokerID: b.id, Dirs: b.dirs, Directories: paths, Usage: b.fs.Usage, Counters: &b.counters,
-		Logger: b.logger, Ledger: b.ledger, Tier: b.tier,
+		Logger: b.logger, Ledger: b.ledger, Tier: b.tier, KeptForPoint: b.mirrorPoints.Kept,
 		TopicConfig: func(image *metadata.Image, topic string) replica.TopicConfig {
 			c := lifecycle.TopicConfig(image, b.config, b.id, topic)
 			c.Log.MaxProducers = b.maxProducers(image)
@@ -270,6 +273,7 @@ func (b *brokerPart) publish(image *metadata.Image, delta *metadata.Delta) error
 		// The server's periodic check would miss a user who is deleted and at once created again with a new password.
 		b.server.CloseRevoked()
 	}
+	b.mirrorPoints.SetImage(image)
 	isFirst := delta == nil && b.lifecycle.Image().Offset() < 0
 	if isFirst {
 		b.readiness.Explain(readyStarted, func() string { return b.dirs.LoadProgress().String() })
@@ -351,7 +355,8 @@ func (b *brokerPart) serveClients() {
 		ID: b.id, ClusterID: b.data.ClusterID, Config: b.config, Broker: b.lifecycle, Replicas: b.replicas,
 		Groups: b.groups, Lag: b.lag, Txns: b.txns, Txn: b.txnChannel, Tier: b.tier, Points: b.points, Links: b.links,
 		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel,
-		Ledger: b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,
+		LinkPoints: b.startPointsForLinks(),
+		Ledger:     b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,
 		CheckSecurity: b.security.checkSecurityChange, Status: b.addStatus, ClientMetrics: b.clientMetrics,
 		Activity: b.server.Activity, Health: func() activity.Health { return b.activity.Health(time.Now()) },
 	})

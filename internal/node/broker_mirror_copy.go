@@ -17,7 +17,8 @@ const maxSourceResponse = 128 << 20
 // startMirrorCopying creates the component that copies the records of mirrored topics.
 func (b *brokerPart) startMirrorCopying() {
 	b.mirrors = mirror.New(mirror.Options{
-		BrokerID: b.id, Replicas: b.replicas, Open: b.openMirrorSource, Logger: b.logger, Ledger: b.ledger,
+		BrokerID: b.id, Replicas: b.replicas, Points: b.mirrorPoints, Open: b.openMirrorSource,
+		Logger: b.logger, Ledger: b.ledger,
 	})
 	b.onStop(b.mirrors.Close)
 }

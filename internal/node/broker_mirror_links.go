@@ -10,6 +10,7 @@ import (
 func (b *brokerPart) startMirrorLinks() {
 	b.links = mirrorlink.New(mirrorlink.Options{
 		ClusterID: b.data.ClusterID, Broker: b.lifecycle, Config: b.config,
+		Points: b.mirrorPoints, Logs: b.mirrors.Logs,
 		Source:     sourcedial.Options{Dial: b.opts.Dial, AWS: b.opts.AWSIdentity},
 		Partitions: b.mirrors.Status, CreateTopic: b.api.CreateInternalTopic, Logger: b.logger, Ledger: b.ledger,
 	})

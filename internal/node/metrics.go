@@ -14,6 +14,7 @@ import (
 	"github.com/stelelog/stele/internal/server/clientmetrics"
 	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/server/lifecycle"
+	"github.com/stelelog/stele/internal/server/mirrorlink"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/server/sharepartition"
 	"github.com/stelelog/stele/internal/telemetry/metrics"
@@ -43,7 +44,8 @@ func Metrics() []metrics.Metric {
 // componentMetrics describes the metrics at /metrics that are not about connections and requests.
 func componentMetrics() []metrics.Metric {
 	return slices.Concat(quorum.Metrics(), balancer.Metrics(), lifecycle.Metrics(), replica.Metrics(), coordinator.Metrics(),
-		interbroker.Metrics(), sharepartition.Metrics(), clientmetrics.Metrics(), mirror.Metrics(), catalog.Metrics())
+		interbroker.Metrics(), sharepartition.Metrics(), clientmetrics.Metrics(), mirror.Metrics(), mirrorlink.Metrics(),
+		catalog.Metrics())
 }
 
 // collect reports all node metrics except those of the network layer.
@@ -94,6 +96,7 @@ func (b *brokerPart) collect(s metrics.Sink) {
 		collectBackup(s, b.points.Status())
 	}
 	b.mirrors.Collect(s)
+	b.links.Collect(s)
 	b.groups.Collect(s)
 	b.lag.Collect(s, b.config.Int(config.MetricsMaxLagSeries))
 	b.txns.Collect(s)

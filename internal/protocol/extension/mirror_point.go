@@ -32,6 +32,14 @@ type PointTopic struct {
 	StateEpoch int32 `json:"stateEpoch,omitempty"`
 }
 
+// Position returns the position of a partition. A partition that was added after the point counts as empty.
+func (t *PointTopic) Position(partition int32) PointPosition {
+	if int(partition) >= len(t.Partitions) {
+		return PointPosition{LastEpoch: -1}
+	}
+	return t.Partitions[partition]
+}
+
 // SourcePoint is the state of a cluster at one instant (P17), as far as a link may read it.
 type SourcePoint struct {
 	// Topics is sorted by ID, and Groups by name.
@@ -126,8 +134,7 @@ type StoredPoint struct {
 	NotOffered bool   `json:"notOffered,omitempty"`
 }
 
-// StoredPointStep is a request of the broker that runs a link to every broker of its own cluster. Each field but the first
-// three asks for one thing.
+// StoredPointStep is a request of the broker that runs a link to every broker of its own cluster.
 type StoredPointStep struct {
 	Link   string `json:"link"`
 	Broker int32  `json:"broker"`
@@ -137,10 +144,11 @@ type StoredPointStep struct {
 	Store *StoredPoint `json:"store,omitempty"`
 	// Confirm says that all brokers have this point, so that the records of earlier points need not be kept.
 	Confirm *StoredPointInfo `json:"confirm,omitempty"`
-	// AllowSkips lets partitions skip to their source's log start offset, although that ruins the stored point.
+	// AllowSkips comes with Confirm. It lets partitions skip to their source's log start offset, which ruins that point.
 	AllowSkips bool `json:"allowSkips,omitempty"`
-	WantPoint  bool `json:"wantPoint,omitempty"`
-	WantLogs   bool `json:"wantLogs,omitempty"`
+	// WantPoint and WantLogs ask for the fields Point and Logs of the response.
+	WantPoint bool `json:"wantPoint,omitempty"`
+	WantLogs  bool `json:"wantLogs,omitempty"`
 }
 
 // StoredPointState is the response to a StoredPointStep.
@@ -170,6 +178,8 @@ type MirrorLog struct {
 	SourceStart int64 `json:"sourceStart"`
 	SourceEnd   int64 `json:"sourceEnd"`
 	LagMs       int64 `json:"lagMs"`
+	// FirstCopy is set from when this leader has found the log empty until it has caught up.
+	FirstCopy bool `json:"firstCopy,omitempty"`
 }
 
 // EpochStart is the first offset of a leader epoch.

@@ -8,6 +8,7 @@
 //   - fetcher.go has the one connection to that broker, and sends the requests of all its tasks.
 //   - task.go takes the partition through its phases, and compare.go decides whether it has the source's history.
 //   - partition.go keeps what outlives a task, and computes the status.
+//   - point.go keeps the records of the link's restore point, and goes back to it. point_keeper.go stores that point.
 //
 // # Invariants
 //
@@ -21,5 +22,5 @@
 //
 // The Manager owns one goroutine for each link, which owns one for each broker of the source. A broker without mirrored
 // partitions has none. The lock order is Manager.applying, then partition.writing, then the locks of package replica.
-// partition.mu, link.mu and Manager.mu are leaf locks, and are never held during IO.
+// partition.mu, link.mu, PointKeeper.mu and Manager.mu are leaf locks, and are never held during IO.
 package mirror

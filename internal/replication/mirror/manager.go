@@ -37,6 +37,7 @@ type Conn interface {
 type Options struct {
 	BrokerID int32
 	Replicas *replica.Manager
+	Points   *PointKeeper
 	// Open prepares the connections of a link, without contacting the source.
 	Open   func(link *metadata.MirrorLink) (Source, error)
 	Logger *slog.Logger
@@ -47,11 +48,12 @@ type Options struct {
 type Manager struct {
 	o       Options
 	running sync.WaitGroup
+	open    context.Context // ends at Close
+	close   context.CancelFunc
 
 	applying sync.Mutex // held by Apply and Close; guards the fields below
 	applied  *metadata.Image
 	links    map[string]*link // those with a partition to copy or to watch
-	closed   bool
 
 	mu         sync.Mutex   // guards the fields below, which are replaced and never modified
 	partitions []*partition // sorted by topic and partition
@@ -59,16 +61,21 @@ type Manager struct {
 }
 
 // New returns a Manager without partitions. It starts no goroutine until Apply brings one.
-func New(o Options) *Manager { return &Manager{o: o, applied: metadata.EmptyImage()} }
+func New(o Options) *Manager {
+	m := &Manager{o: o, applied: metadata.EmptyImage()}
+	m.open, m.close = context.WithCancel(context.Background())
+	return m
+}
 
 // Apply starts and stops copying to match img, which the replica manager must have applied already. Once it has returned,
 // nothing more is appended to a topic that img does not copy.
 func (m *Manager) Apply(img *metadata.Image) {
 	m.applying.Lock()
 	defer m.applying.Unlock()
+	m.o.Points.forgetDeletedLinks()
 	unchanged := img.SameMirrors(m.applied) && (img.MirroredTopics().Len() == 0 || img.SameTopology(m.applied))
 	m.applied = img
-	if m.closed || unchanged {
+	if m.open.Err() != nil || unchanged {
 		return
 	}
 	previous, previousCounters := m.snapshot()
@@ -86,6 +93,9 @@ func (m *Manager) Apply(img *metadata.Image) {
 		}
 	}
 	m.updateLinks(plan.links)
+	if len(plan.truncations) > 0 {
+		m.running.Go(func() { m.goBack(plan.truncations) })
+	}
 	slices.SortFunc(plan.partitions, comparePartitions)
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -95,11 +105,12 @@ func (m *Manager) Apply(img *metadata.Image) {
 
 // assignment collects the work that an image gives this broker.
 type assignment struct {
-	m          *Manager
-	img        *metadata.Image
-	counters   map[string]*counters
-	partitions []*partition
-	links      map[string]*linkShare
+	m           *Manager
+	img         *metadata.Image
+	counters    map[string]*counters
+	partitions  []*partition
+	links       map[string]*linkShare
+	truncations []*truncation // only those that are not in progress yet
 }
 
 // linkShare is this broker's part of a link.
@@ -138,7 +149,10 @@ func (a *assignment) addTopic(mirrored *metadata.MirroredTopic, unclaimed map[ka
 				share.copiedHere++
 			}
 		}
-		p.setGoal(next)
+		goesBack := mirrored.Promoting() && int(state.ID) < len(mirrored.Target.Ends)
+		if isNewWork := p.setGoal(next); isNewWork && goesBack {
+			a.truncations = append(a.truncations, &truncation{p: p, goal: next})
+		}
 		a.partitions = append(a.partitions, p)
 	}
 }
@@ -214,7 +228,7 @@ func (m *Manager) Status() []extension.MirrorPartition {
 // Close stops copying, and waits until all connections are closed. It must precede the Close of the replica manager.
 func (m *Manager) Close() {
 	m.applying.Lock()
-	m.closed = true
+	m.close()
 	m.updateLinks(nil)
 	m.applying.Unlock()
 	m.running.Wait()

@@ -80,6 +80,8 @@ type attempts struct {
 // progress is what the leader has learned in all its tasks.
 type progress struct {
 	sourceEpoch int32
+	sourceStart int64
+	overtakenAt time.Time // since when the partition waits in checkSkip, or zero
 	sourceEnd   int64
 	seenAt      time.Time // when sourceEnd was last current, or zero
 	backlog     backlog
@@ -94,7 +96,9 @@ type progress struct {
 }
 
 func newPartition(topic string, id kafka.TopicIDPartition, isFirstLeader bool) *partition {
-	initial := progress{sourceEpoch: partitionstate.NoEpoch, sourceEnd: partitionstate.NoOffset}
+	initial := progress{
+		sourceEpoch: partitionstate.NoEpoch, sourceStart: partitionstate.NoOffset, sourceEnd: partitionstate.NoOffset,
+	}
 	return &partition{topic: topic, id: id, isFirstLeader: isFirstLeader, progress: initial}
 }
 
@@ -103,12 +107,12 @@ func (p *partition) key() partitionKey {
 }
 
 // setGoal ends the current task unless it serves next too. The caller holds Manager.applying.
-func (p *partition) setGoal(next goal) {
+func (p *partition) setGoal(next goal) (isNewWork bool) {
 	p.mu.Lock()
 	if p.goal.sameWork(next) {
 		p.goal = next
 		p.mu.Unlock()
-		return
+		return false
 	}
 	p.mu.Unlock()
 	p.writing.Lock()
@@ -117,6 +121,7 @@ func (p *partition) setGoal(next goal) {
 	defer p.mu.Unlock()
 	p.goal = next
 	p.attempts = attempts{}
+	return true
 }
 
 // claim returns a new task for l if the partition needs one now. Otherwise it returns the end of any backoff.

@@ -150,6 +150,9 @@ func (t *task) check(source sourceLog) error {
 
 // skipTo continues at the source's log start offset, after retention or DeleteRecords there has overtaken the mirror.
 func (t *task) skipTo(sourceStart int64) error {
+	if err := t.checkSkip(sourceStart, time.Now()); err != nil {
+		return err
+	}
 	if err := t.leader.SkipTo(sourceStart); err != nil {
 		return err
 	}
@@ -212,7 +215,7 @@ func (t *task) tend(respondedAt time.Time) error {
 		t.p.noteRewound()
 	}
 	// This is not tied to a response, because the high watermark may have to reach that offset first.
-	return t.leader.FollowLogStart(t.sourceStart)
+	return t.followLogStart()
 }
 
 // startsEpoch reports whether records end in another leader epoch than the log does.

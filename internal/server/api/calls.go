@@ -31,6 +31,11 @@ var brokerCalls = bySpec(
 	handleCall(call.ReportFailure, (*brokerAPI).recordBrokerFailure),
 	handleCall(call.CreatePoint, (*brokerAPI).createPoint),
 	handleCall(call.PointStep, (*brokerAPI).pointStep),
+	handleCall(call.SourcePoint, (*brokerAPI).sourcePoint),
+	handleCall(call.SourcePointStep, (*brokerAPI).sourcePointStep),
+	handleCall(call.StoredPointStep, (*brokerAPI).storedPointStep),
+	handleCall(call.PlanForcedPromotion, (*brokerAPI).planForcedPromotion),
+	handleCall(call.SetGroupsToPoint, (*brokerAPI).setGroupsToPoint),
 )
 
 var controllerCalls = bySpec(

@@ -38,15 +38,17 @@ type Node struct {
 	Replicas  *replica.Manager
 	Tier      *tier.Manager         // nil without tiered storage
 	Points    *restorepoint.Service // nil unless the broker may write to a store
-	Groups    *coordinator.Runtime
-	Lag       *interbroker.LagMonitor
-	Txns      *coordinator.Transactions
-	Txn       *interbroker.TxnChannel
-	Links     *mirrorlink.Runner
-	Ledger    *events.Ledger
-	Logger    *slog.Logger
-	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
-	Now       func() time.Time // nil: time.Now
+	// LinkPoints takes restore points for the links of other clusters.
+	LinkPoints *restorepoint.LinkService
+	Groups     *coordinator.Runtime
+	Lag        *interbroker.LagMonitor
+	Txns       *coordinator.Transactions
+	Txn        *interbroker.TxnChannel
+	Links      *mirrorlink.Runner
+	Ledger     *events.Ledger
+	Logger     *slog.Logger
+	LogLevel   *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
+	Now        func() time.Time // nil: time.Now
 
 	Shares           *sharepartition.Manager
 	ShareCoordinator *coordinator.Shares

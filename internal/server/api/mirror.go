@@ -101,7 +101,7 @@ func (a *brokerAPI) describeMirrors(r *network.Request, query extension.MirrorQu
 func (a *brokerAPI) linkStatus(image *metadata.Image, link *metadata.MirrorLink) extension.MirrorLinkStatus {
 	return extension.MirrorLinkStatus{
 		Name: link.Name, State: link.State, MirrorSettings: link.MirrorSettings, SourceClusterID: link.SourceClusterID,
-		Broker: image.MirrorBroker(), Sync: a.Links.Sync(link.Name),
+		Broker: image.MirrorBroker(), Sync: a.Links.Sync(link.Name), Point: a.Links.Point(link.Name),
 	}
 }
 
