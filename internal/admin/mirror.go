@@ -94,17 +94,19 @@ func MergeMirrors(views []extension.MirrorStatus) Mirrors {
 	})
 	leaders := map[kafka.TopicIDPartition]extension.MirrorPartition{}
 	syncs := map[string]*extension.MirrorSync{}
+	points := map[string]*extension.MirrorPointStatus{}
 	for _, view := range views {
 		for _, p := range view.Partitions {
 			leaders[kafka.TopicIDPartition{TopicID: p.TopicID, Partition: p.Partition}] = p
 		}
 		for _, link := range view.Links {
 			syncs[link.Name] = cmp.Or(link.Sync, syncs[link.Name])
+			points[link.Name] = cmp.Or(link.Point, points[link.Name])
 		}
 	}
 	latest := views[len(views)-1]
 	for _, link := range latest.Links {
-		link.Sync = syncs[link.Name]
+		link.Sync, link.Point = syncs[link.Name], points[link.Name]
 		mirrors.Links = append(mirrors.Links, link)
 	}
 	for _, t := range latest.Topics {

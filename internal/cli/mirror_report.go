@@ -87,6 +87,7 @@ func (e *env) showMirrors(mirrors admin.Mirrors) error {
 		}
 		e.printLine("%s%s", linkVerdict(link, topics), linkCaveats(link, topics))
 		e.printLinkDetails(link)
+		e.printRestorePoint(link.Point)
 		errs = append(errs, e.showMirroredTopics(topics))
 		if link.Sync != nil {
 			e.printMirrorProblems(link.Sync.Problems)
@@ -120,6 +121,9 @@ func linkVerdict(link extension.MirrorLinkStatus, topics []admin.MirroredTopic) 
 	count := func(n int) string { return humanize.Plural(n, "topic") }
 	subject := "The link " + link.Name
 	switch following := states[extension.MirrorFollowing]; {
+	case states[extension.MirrorPromoting] > 0:
+		return fmt.Sprintf("%s is in a forced promotion of %s. If that command has ended, run it again.", subject,
+			count(states[extension.MirrorPromoting]))
 	case states[extension.MirrorFailed] > 0:
 		return fmt.Sprintf("%s has stopped mirroring %s.", subject, count(states[extension.MirrorFailed]))
 	case link.State == extension.MirrorPromoted && incomplete > 0:
@@ -166,6 +170,9 @@ func linkCaveats(link extension.MirrorLinkStatus, topics []admin.MirroredTopic) 
 	}
 	if link.Sync != nil && len(link.Sync.Problems) > 0 {
 		caveats += " Not everything that it selects is mirrored."
+	}
+	if len(link.Point.Impairments()) > 0 {
+		caveats += " It has no current restore point for all its topics."
 	}
 	return caveats
 }
@@ -279,7 +286,7 @@ func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
 		}
 		detail := strings.TrimSuffix(f.Detail, ".")
 		notes = append(notes, fmt.Sprintf("%s has failed (%s): %s. Its records are kept.", subject, f.Cause, detail),
-			fmt.Sprintf("  %s; `stele mirror promote %s --topic %s --force` makes it writable as it is.", remedy,
+			fmt.Sprintf("  %s; `stele mirror promote %s --topic %s --force --keep-all` makes it writable as it is.", remedy,
 				t.Link, t.Topic))
 	}
 	for _, missed := range t.Missed {

@@ -250,6 +250,9 @@ func promotionLimit(mirror *metadata.MirroredTopic, partition int32, v *OffsetCo
 func (s *Shard) limitToMirrored(
 	tp kafka.TopicPartition, v *OffsetCommitValue, fetched *FetchedPartition,
 ) (undecided bool) {
+	if s.mirrorOf(tp.Topic).Promoting() {
+		return true // the group is about to get its offset of the restore point
+	}
 	limit, applies := s.mirroredLimit(tp, v)
 	if !applies {
 		return false

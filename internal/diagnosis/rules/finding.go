@@ -118,6 +118,9 @@ const (
 	MirrorLagging        = "mirror-lagging"
 	MirrorIncomplete     = "mirror-incomplete"
 	MirrorRecordsMissing = "mirror-records-missing"
+
+	MirrorPointImpaired       = "mirror-point-impaired"
+	MirrorPromotionUnfinished = "mirror-promotion-unfinished"
 )
 
 // Values of Finding.Check that doctor does not report. docs/reference/consumer.md lists those of observations.
@@ -151,6 +154,7 @@ func Checks() []string {
 		JournalDamaged, LogStartLost, MovedLogKept, UncleanElection, CompactionStopped, BadTimestamps,
 		AccessDenied, ConnectionsFailing, ClientsStranded, RequestsFailing, RequestsSlow, ClientsThrottled,
 		HangingTransaction, DiskFilling, StoreMismatch, UploadLag, BackupOverdue,
+		MirrorPointImpaired, MirrorPromotionUnfinished,
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,

@@ -48,7 +48,11 @@ func (s *Snapshot) isMirror(topic string) bool {
 
 func (s *Snapshot) checkMirrors() (found []Finding) {
 	for _, link := range s.mirrorLinks() {
-		for _, f := range []Finding{link.failed(), link.stalled(s.Now), link.lagging(), link.skipping(), link.missing()} {
+		all := []Finding{
+			link.failed(), link.stalled(s.Now), link.lagging(), link.skipping(), link.missing(), link.impairedPoint(),
+			link.unfinishedPromotion(),
+		}
+		for _, f := range all {
 			if len(f.Evidence) > 0 {
 				f.Fix, f.subject = "stele mirror status "+operand(link.Name), link.Name
 				found = append(found, f)
@@ -179,6 +183,7 @@ func (s *Snapshot) mirrorNotes() (notes []string) {
 		if len(mirrored) == 0 {
 			continue
 		}
+		notes = append(notes, link.pointNotes()...)
 		if slices.ContainsFunc(mirrored, isUnknown) {
 			notes = append(notes, fmt.Sprintf("the lag of the link %s is unknown at present", link.Name))
 			continue

@@ -11,6 +11,8 @@ type GroupsState struct {
 	Groups []GroupState `json:"groups"`
 	// Complete is set if a group that Groups lacks has no offset in Topics. Otherwise nothing is known about such a group.
 	Complete bool `json:"complete,omitempty"`
+	// Point is the ID of the restore point to which a forced promotion takes Topics, or empty.
+	Point string `json:"point,omitempty"`
 }
 
 // GroupState is the progress of one group.
@@ -48,6 +50,8 @@ type DeliveryRange struct {
 // CopyOffsets asks a broker to store offsets of a link's source in the groups that the broker coordinates. An offset
 // of -1 removes an earlier copy. It requires CLUSTER_ACTION, so that the brokers need no ACLs on the groups.
 type CopyOffsets struct {
+	// Point is GroupsState.Point. A topic in the state promoting accepts only the offsets of its own restore point.
+	Point  string       `json:"point,omitempty"`
 	Link   string       `json:"link"`
 	Groups []GroupState `json:"groups"`
 }

@@ -202,6 +202,23 @@ type MirrorPointStatus struct {
 	Lacks []MirrorProblem `json:"lacks,omitempty"`
 }
 
+// tolerableStallMs is how long a link may go without a new point. The restart of a broker on either side takes less.
+const tolerableStallMs = 60_000
+
+// Impairments says what needs an operator's attention. It is empty for nil.
+func (s *MirrorPointStatus) Impairments() (all []string) {
+	if s == nil || s.NotOffered {
+		return nil
+	}
+	if s.StalledMs > tolerableStallMs {
+		all = append(all, "no new restore point is completed: "+s.Obstacle)
+	}
+	for _, lack := range s.Lacks {
+		all = append(all, "the restore point lacks topic "+lack.Name+": "+lack.Detail)
+	}
+	return all
+}
+
 // PointTarget is where a forced promotion ends a topic. It is also stored in the metadata.
 type PointTarget struct {
 	// Point and Time are the ID and the time of the StoredPoint. Point is empty in the zero value.

@@ -112,7 +112,9 @@ func (w *world) startBroker(id int32) {
 	})
 	w.must(b.replicas.Load(context.Background(), w.img))
 	open := func(*metadata.MirrorLink) (Source, error) { return w.source, nil }
-	b.mirrors = New(Options{BrokerID: id, Replicas: b.replicas, Open: open, Logger: logger, Ledger: w.ledger})
+	b.mirrors = New(Options{
+		BrokerID: id, Replicas: b.replicas, Points: b.points, Open: open, Logger: logger, Ledger: w.ledger,
+	})
 	w.brokers[id] = b
 }
 

@@ -4,6 +4,7 @@ import (
 	"crypto/subtle"
 	"log/slog"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -133,6 +134,8 @@ type brokerAPI struct {
 	creating       *topicCreation
 	resets         pendingResets
 	callCounts     map[*call.Spec]*atomic.Int64 // the keys never change
+	// copyingOffsets is read-locked during each call.CopyOffsets, so that a forced promotion can wait for them.
+	copyingOffsets sync.RWMutex
 }
 
 // image returns the latest metadata image that this broker has applied.

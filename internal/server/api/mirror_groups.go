@@ -26,6 +26,11 @@ const concurrentCopies = 64
 // copyOffsets serves call.CopyOffsets.
 func (a *brokerAPI) copyOffsets(r *network.Request, req extension.CopyOffsets) ([]extension.RejectedCopy, error) {
 	r.ExemptFromQuotas()
+	a.copyingOffsets.RLock()
+	defer a.copyingOffsets.RUnlock()
+	if err := a.checkPointOfCopies(req); err != nil {
+		return nil, err
+	}
 	ctx := r.DetachedContext()
 	errs := make([]error, len(req.Groups))
 	var copies errgroup.Group
@@ -124,6 +129,11 @@ func (a *brokerAPI) deleteUnusedShareGroup(ctx context.Context, id string) error
 func (a *brokerAPI) groupsOfLink(r *network.Request, link string) (extension.LocalGroups, error) {
 	r.ExemptFromQuotas()
 	r.LeaveBuilders() // it waits for the share coordinators
+	if _, isPromoting := a.image().PointOfPromotion(link); isPromoting {
+		// The promotion corrects only what it finds in this list, so a copy from before it must not be stored afterwards.
+		a.copyingOffsets.Lock()
+		defer a.copyingOffsets.Unlock()
+	}
 	local, err := a.Groups.GroupsOfLink(r.Context(), link)
 	if err != nil {
 		return local, err

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 
@@ -79,4 +80,18 @@ func (a *brokerAPI) setGroupsToPoint(r *network.Request, query extension.ForcedP
 	r.Enter(activity.Replication)
 	unchanged, err := a.Links.SetGroupsToPoint(r.Context(), query)
 	return unchanged, rejectedPoint(err)
+}
+
+// checkPointOfCopies rejects a request of a link that has not heard of a forced promotion yet. Its offsets would replace
+// those of the restore point.
+func (a *brokerAPI) checkPointOfCopies(req extension.CopyOffsets) error {
+	image := a.image()
+	for _, group := range req.Groups {
+		for _, offset := range group.Offsets {
+			if state := image.MirroredTopic(offset.TopicID); state.Promoting() && state.Target.Point != req.Point {
+				return rejectedPoint(errors.New("a forced promotion has begun"))
+			}
+		}
+	}
+	return nil
 }

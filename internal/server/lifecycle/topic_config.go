@@ -1,6 +1,7 @@
 package lifecycle
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -35,6 +36,12 @@ func TopicConfig(image *metadata.Image, static *config.Broker, nodeID int32, top
 	return replica.TopicConfig{Log: c, MinISR: values.Int(config.TopicMinInsyncReplicas), Tier: tiering,
 		LeaderThrottled:   throttled(values.List(config.TopicLeaderReplicationThrottledReplicas), nodeID),
 		FollowerThrottled: throttled(values.List(config.TopicFollowerReplicationThrottledReplicas), nodeID)}
+}
+
+// Compacts reports whether a topic's cleanup.policy includes compact.
+func Compacts(image *metadata.Image, static *config.Broker, nodeID int32, topic string) bool {
+	own := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
+	return slices.Contains(Layers(image, static, nodeID).Topic(own).List(config.TopicCleanupPolicy), "compact")
 }
 
 // retentionPause returns log.Config.PausedUntil. The coordinators' topics are not paused: their settings are not what a

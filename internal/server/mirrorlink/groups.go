@@ -29,24 +29,6 @@ const (
 	groupEntryBytes = 128
 )
 
-// syncGroups copies the progress of the selected groups in the topics that follow the source.
-func (r *round) syncGroups(ctx context.Context) {
-	var following []*sourceTopic
-	for topic, state := range r.image.TopicsOf(r.definition) {
-		if t := r.sourceOf(topic); t != nil && state.Copying() {
-			following = append(following, t)
-		}
-	}
-	read := r.readGroups(ctx, r.source, following, r.final)
-	r.activeGroups, r.offsetsPending = read.active, read.pending
-	for _, p := range read.problems {
-		r.problem(p.Kind, p.Name, p.Detail)
-	}
-	if err := r.applyGroups(ctx, read.GroupsState); err != nil {
-		r.offsetsPending = cmp.Or(r.offsetsPending, err.Error())
-	}
-}
-
 // groupKey identifies a group. A source can delete a consumer group, and create a share group with the same ID.
 type groupKey struct {
 	id    string

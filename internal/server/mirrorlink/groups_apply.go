@@ -127,7 +127,7 @@ func (l *link) applyGroups(ctx context.Context, state extension.GroupsState) err
 		copied.listedIn = image
 	}
 	plan := l.planGroups(image, state)
-	err := l.sendCopies(ctx, image, plan)
+	err := l.sendCopies(ctx, image, plan, state.Point)
 	copied.summary.Store(l.summarize(plan))
 	return cmp.Or(err, copied.local.err)
 }
@@ -236,7 +236,7 @@ func divergedOffset(key offsetKey, topic string, here, atSource int64) string {
 }
 
 // sendCopies sends the changes of a plan to the groups' coordinators, and remembers those that were accepted.
-func (l *link) sendCopies(ctx context.Context, image *metadata.Image, plan *groupsPlan) (err error) {
+func (l *link) sendCopies(ctx context.Context, image *metadata.Image, plan *groupsPlan, point string) (err error) {
 	if len(plan.changes) == 0 {
 		return nil
 	}
@@ -249,7 +249,7 @@ func (l *link) sendCopies(ctx context.Context, image *metadata.Image, plan *grou
 	for _, key := range slices.SortedFunc(maps.Keys(plan.changes), groupKey.compare) {
 		partition, _ := topic.Partition(coordinator.PartitionOf(key.id, int32(topic.NumPartitions())))
 		if batches[partition.Leader] == nil {
-			batches[partition.Leader] = &copyBatch{}
+			batches[partition.Leader] = &copyBatch{point: point}
 		}
 		batches[partition.Leader].add(key, plan.changes[key])
 	}
@@ -270,6 +270,7 @@ func (l *link) sendCopies(ctx context.Context, image *metadata.Image, plan *grou
 
 // copyBatch has the changes for the groups of one broker.
 type copyBatch struct {
+	point     string // see extension.GroupsState.Point
 	requests  [][]extension.GroupState
 	lastBytes int // estimates the size of the last request
 
@@ -297,7 +298,7 @@ func (b *copyBatch) add(key groupKey, offsets []extension.GroupOffset) {
 
 func (b *copyBatch) send(ctx context.Context, l *link, broker int32) {
 	for _, groups := range b.requests {
-		req := extension.CopyOffsets{Link: l.definition.Name, Groups: groups}
+		req := extension.CopyOffsets{Link: l.definition.Name, Groups: groups, Point: b.point}
 		rejected, err := callBroker(ctx, l.coordinators, broker, call.CopyOffsets, req)
 		if err != nil {
 			b.err = fmt.Errorf("the coordinator of group %.255s in this cluster is not available: %w", groups[0].Group, err)

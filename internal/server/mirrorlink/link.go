@@ -36,12 +36,15 @@ type link struct {
 	// finalRounds takes the requests for a round before a promotion. Each gets one result.
 	finalRounds chan chan<- *round
 	sync        atomic.Pointer[extension.MirrorSync]
+	// point is set by followPoints, which has a goroutine of its own.
+	point atomic.Pointer[extension.MirrorPointStatus]
 
 	// The rest belongs to the goroutine.
 	source       *source // nil until it could be opened
 	selection    selection
 	coordinators *lifecycle.Peers
 	copied       groupCopies
+	offsets      orderedOffsets
 	// withoutLoop has the states in which the source was found not to mirror a topic from this cluster.
 	withoutLoop map[kafka.UUID]loopCheck
 	// lastEpochs has the leader epoch of the last mirrored record of promoted partitions, or -1 if that is deleted.
@@ -57,6 +60,7 @@ func (r *Runner) startLink(definition *metadata.MirrorLink) *link {
 		selection: newSelection(definition.MirrorSettings), withoutLoop: map[kafka.UUID]loopCheck{},
 		lastEpochs: map[promotedPartition]int32{},
 	}
+	l.offsets.compare = hasResults
 	l.sync.Store(&extension.MirrorSync{LastContact: -1})
 	r.running.Go(func() { l.run(ctx) })
 	return l
@@ -75,6 +79,7 @@ func (l *link) run(ctx context.Context) {
 	if opts.Broker.AwaitApplied(ctx, l.runner.latest.Load().Offset()) != nil {
 		return
 	}
+	l.runner.running.Go(func() { l.followPoints(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {

@@ -3,7 +3,7 @@
 // One broker runs the links: it reads the topics, settings, group offsets and ACLs of each source, and asks the
 // controller and the group coordinators to make this cluster match. Every broker also passes on to the controller what
 // the leaders of its mirrored partitions have found. Neither keeps state that matters: each round compares with the
-// metadata again.
+// metadata again. The exception is the restore point of a link, which every broker stores; see points.go.
 //
 // Start with [Runner], then link.go. A cluster that never had a link runs no goroutine of this package. The mutexes are
 // leaves, and are never held across IO.
@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/replication/mirror"
 	"github.com/stelelog/stele/internal/security/sourcedial"
 	"github.com/stelelog/stele/internal/server/lifecycle"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -37,6 +38,10 @@ type Options struct {
 	Source sourcedial.Options
 	// Partitions returns the state of the mirrored and promoted partitions that this broker leads.
 	Partitions func() []extension.MirrorPartition
+	// Logs describes the read-only partitions of a link that this broker leads.
+	Logs func(link string) []extension.MirrorLog
+	// Points has this broker's copies of the links' restore points.
+	Points *mirror.PointKeeper
 	// CreateTopic starts creating an internal topic, and must not block.
 	CreateTopic func(name string)
 	Logger      *slog.Logger

@@ -1,0 +1,158 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// forceHelp is the part of the help of `mirror promote` that concerns --force.
+const forceHelp = `If the source is gone, --force promotes without it. From a Stele source, the topics and groups first go
+back to the link's restore point, which is a state that the source had at one instant, normally a second
+before the last contact. Applications then continue as after a crash. The records after the point are kept
+for the grace period of stele discarded. If the command is interrupted, run it again.
+
+With --keep-all, and from any other source, all mirrored records stay, and open transactions are aborted.
+The partitions then end at different times: applications may repeat input, and find parts of transactions.`
+
+const keepAllUsage = "with --force, keep the records after the restore point; applications may then repeat input"
+
+// forcePromotion runs `mirror promote --force`.
+func (e *env) forcePromotion(cmd *cobra.Command, link string, o admin.ForceOptions, previewing bool) error {
+	return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+		if previewing {
+			plan, err := admin.PlanForcedPromotion(ctx, client, link, o)
+			if err != nil {
+				return err
+			}
+			return e.previewMirrorChange(cmd, link, o.Topics, describeForcePlan(plan))
+		}
+		PROGRESS
+		promoted, err := admin.ForcePromotion(ctx, client, link, o)
+		if err != nil {
+			return err
+		}
+		return e.showForced(link, promoted)
+	})
+}
+
+// describeForcePlan completes the sentence "Would ...".
+func describeForcePlan(plan admin.ForcePlan) string {
+	if plan.PointTime == 0 {
+		return "make the topics writable at once, without the records that are not mirrored yet; applications may then " +
+			"repeat input, and find parts of transactions"
+	}
+	return fmt.Sprintf("take the topics and groups back to the restore point of %s (%s), discard %s that came later, and "+
+		"make the topics writable", humanize.Timestamp(plan.PointTime), age(plan.PointTime), countOffsets(plan.Discarded))
+}
+
+func countOffsets(ranges []admin.UnmirroredRange) string {
+	offsets := 0
+	for _, r := range ranges {
+		offsets += int(r.To - r.From)
+	}
+	return humanize.Plural(offsets, "offset")
+}
+
+// showForced prints the result of a forced promotion. It returns an error if a partition has no leader to finish it.
+func (e *env) showForced(link string, promoted admin.ForcedPromotion) error {
+	var pending []finding
+	var aborted []string
+	ends := table{header: []string{"TOPIC", "PARTITION", "FIRST OFFSET NOT MIRRORED"}}
+	for _, t := range promoted.Topics {
+		aborted = append(aborted, abortedNotes(t)...)
+		for _, p := range t.Promotion.Partitions {
+			ends.add(t.Topic, p.Partition, humanize.Number(p.End))
+			if p.End < 0 {
+				pending = append(pending, finding{t.Topic, p.Partition, "no leader has finished the promotion yet"})
+			}
+		}
+	}
+	var err error
+	if e.output == "json" {
+		err = e.json(promoted)
+	} else {
+		e.printForcedVerdict(link, promoted)
+		e.printLine("`stele mirror status %s` shows all that was lost once the source responds.", link)
+		err = e.showFirstRows(ends)
+		e.printFirstLines(slices.Concat(unmirroredNotes(promoted.Unmirrored), aborted))
+		e.printForcedGroups(promoted)
+		e.printFindings(pending)
+	}
+	switch {
+	case len(pending) > 0:
+		return fmt.Errorf("%s will accept writes only once they have a leader; `stele doctor` shows why they have none",
+			humanize.Plural(len(pending), "partition"))
+	case len(promoted.Topics) == 0:
+		return errors.New("the link has mirrored no topic, so this cluster has none of the source's records")
+	}
+	return err
+}
+
+func (e *env) printForcedVerdict(link string, promoted admin.ForcedPromotion) {
+	subject := fmt.Sprintf("Promoted %s of the link %s by force", humanize.Plural(len(promoted.Topics), "topic"), link)
+	if promoted.PointTime == 0 {
+		e.printLine("%s, with all mirrored records. Applications may repeat input, and find parts of transactions.", subject)
+		return
+	}
+	var others []string
+	for _, t := range promoted.Topics {
+		if t.Promotion.PointTime != promoted.PointTime {
+			others = append(others, fmt.Sprintf("Topic %s is not as at that point.", t.Topic))
+		}
+	}
+	outlook := "Applications can move to this cluster, and continue as after a crash."
+	if len(others)+len(promoted.OtherGroups) > 0 {
+		outlook = "Check the exceptions below before applications move to this cluster."
+	}
+	e.printLine("%s, at the restore point of %s. %s", subject, humanize.Timestamp(promoted.PointTime), outlook)
+	e.printFirstLines(others)
+	if len(promoted.Discarded) > 0 {
+		e.printLine("Removed %s that came after the point; `stele discarded list` shows their copies.",
+			countOffsets(promoted.Discarded))
+	}
+}
+
+func (e *env) printForcedGroups(promoted admin.ForcedPromotion) {
+	var lines []string
+	for _, o := range promoted.Lowered {
+		lines = append(lines, fmt.Sprintf("%s: the committed offset of group %s is lowered from %d to %d.",
+			partitionName(o.Topic, o.Partition), o.Group, o.From, o.To))
+	}
+	for _, group := range promoted.MayRepeat {
+		lines = append(lines, fmt.Sprintf("Group %s may get records again that it has processed at the source.", group))
+	}
+	e.printFirstLines(lines)
+	if promoted.GroupsError != "" {
+		e.printLine("Further groups may be affected: %s.", promoted.GroupsError)
+	}
+	e.printMirrorProblems(promoted.OtherGroups)
+}
+
+// printRestorePoint prints the lines of `mirror status` about a link's restore point.
+func (e *env) printRestorePoint(point *extension.MirrorPointStatus) {
+	switch {
+	case point == nil:
+		return
+	case point.NotOffered:
+		e.printLine("  Restore point: none, because the source is not Stele; a forced promotion may repeat input")
+		return
+	case point.Time < 0:
+		e.printLine("  Restore point: none, so a forced promotion needs --keep-all; %s", point.Obstacle)
+		return
+	}
+	e.printLine("  Restore point: %s old (%s)", humanize.Millis(point.AgeMs), humanize.Timestamp(point.Time))
+	var lines []string
+	for _, impairment := range point.Impairments() {
+		lines = append(lines, "    "+impairment)
+	}
+	e.printFirstLines(lines)
+}

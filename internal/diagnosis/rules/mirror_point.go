@@ -1,0 +1,40 @@
+package rules
+
+import (
+	"fmt"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+func (l mirrorLink) impairedPoint() Finding {
+	return Finding{
+		Check: MirrorPointImpaired, Severity: Warning, Evidence: l.Point.Impairments(),
+		Summary: fmt.Sprintf("the link %s has no current restore point for all its topics, so a forced promotion would "+
+			"lose more, or make applications repeat input", l.Name),
+		Advice: "fix the cause, after which the link completes points again by itself; a first copy needs no action",
+	}
+}
+
+func (l mirrorLink) unfinishedPromotion() Finding {
+	f := Finding{
+		Check: MirrorPromotionUnfinished, Severity: Critical,
+		Summary: fmt.Sprintf("a forced promotion of the link %s is unfinished", l.Name),
+		Advice: "unless it is still running, repeat the command stele mirror promote --force; to follow the source again " +
+			"instead, run stele mirror resume with --topic for each of these topics",
+	}
+	for _, t := range l.topics {
+		if t.State == extension.MirrorPromoting {
+			f.Evidence = append(f.Evidence, t.Topic+" can be neither read nor written")
+		}
+	}
+	return f
+}
+
+// pointNotes gives the age of the link's restore point, if it has one.
+func (l mirrorLink) pointNotes() []string {
+	if l.Point == nil || l.Point.Time < 0 {
+		return nil
+	}
+	return []string{fmt.Sprintf("the restore point of the link %s is %s old", l.Name, humanize.Millis(l.Point.AgeMs))}
+}
