@@ -272,6 +272,7 @@ func (f *forcing) promoteRemaining(ctx context.Context) error {
 	}
 	if len(plan) == 0 {
 		f.noteGroups(ctx)
+		f.giveUpPoint(ctx)
 	} else if err := f.goBack(ctx, plan); err != nil {
 		return err
 	}
@@ -333,11 +334,37 @@ func (f *forcing) goBack(ctx context.Context, plan pointPlan) error {
 	if err := f.change(ctx, extension.MirrorChange{Link: f.link, Action: extension.MirrorGoBack}, targets); err != nil {
 		return err
 	}
-	query := extension.ForcedPromotionQuery{Link: f.link}
-	for _, target := range targets {
-		query.Topics = append(query.Topics, target.ID)
+	if err := f.setGroups(ctx); err != nil {
+		return err
 	}
-	link, _ := f.mirrors.Link(f.link) // it exists, or there would be no plan
+	return f.awaitTruncation(ctx, plan)
+}
+
+// giveUpPoint precedes a promotion that keeps all records. An earlier command may have truncated some topics without setting
+// the groups, whose results would then be gone. The operator has accepted a risk, so a failure is only reported.
+func (f *forcing) giveUpPoint(ctx context.Context) {
+	if err := f.setGroups(ctx); err != nil {
+		f.result.OtherGroups = append(f.result.OtherGroups, extension.MirrorProblem{
+			Kind: "group", Detail: fmt.Sprintf("groups may skip input, because topics may be truncated already: %v", err),
+		})
+	}
+}
+
+// setGroups gives the groups their offsets of the restore point, in the remaining topics that are going back to it.
+func (f *forcing) setGroups(ctx context.Context) error {
+	query := extension.ForcedPromotionQuery{Link: f.link}
+	for _, t := range f.remaining {
+		if t.State == extension.MirrorPromoting {
+			query.Topics = append(query.Topics, t.ID)
+		}
+	}
+	if len(query.Topics) == 0 {
+		return nil
+	}
+	link, err := f.mirrors.Link(f.link)
+	if err != nil {
+		return err
+	}
 	others, err := call.SetGroupsToPoint.Send(ctx, retryOnClose{f.client.Broker(int(link.Broker))}, query)
 	if err != nil {
 		return WrapError("set the groups to the restore point", err)
@@ -347,7 +374,7 @@ func (f *forcing) goBack(ctx context.Context, plan pointPlan) error {
 			f.result.OtherGroups = append(f.result.OtherGroups, group)
 		}
 	}
-	return f.awaitTruncation(ctx, plan)
+	return nil
 }
 
 // awaitTruncation waits until the controller knows that all partitions of a plan end at the restore point.
@@ -407,7 +434,7 @@ func (f *forcing) noteGroups(ctx context.Context) {
 	defer cancel()
 	commits, missing, err := GroupLags(ctx, f.client)
 	f.commits, f.result.GroupsError = commits, ""
-	if err = cmp.Or(err, cmp.Or(missing...)); err != nil {
+	if err = cmp.Or(err, missing); err != nil {
 		f.result.GroupsError = err.Error()
 	}
 }

@@ -35,7 +35,8 @@ func (e *env) forcePromotion(cmd *cobra.Command, link string, o admin.ForceOptio
 			}
 			return e.previewMirrorChange(cmd, link, o.Topics, describeForcePlan(plan))
 		}
-		PROGRESS
+		progress := e.throttledProgress()
+		o.Progress = func(done, total int) { progress("%d of %d partitions are at the restore point", done, total) }
 		promoted, err := admin.ForcePromotion(ctx, client, link, o)
 		if err != nil {
 			return err

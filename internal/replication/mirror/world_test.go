@@ -51,6 +51,7 @@ type broker struct {
 	tier     *tier.Manager
 	replicas *replica.Manager
 	mirrors  *Manager
+	points   *PointKeeper
 	cutOff   atomic.Bool // its follower reaches no leader
 }
 
@@ -89,7 +90,7 @@ func (w *world) startBroker(id int32) {
 	disk := vfs.NewFault(vfs.NewMem())
 	dirs, err := log.OpenDirs(log.DirsOptions{FS: disk, Paths: []string{"/data"}, Logger: logger})
 	w.must(err)
-	b := &broker{id: id, disk: disk, dirs: dirs}
+	b := &broker{id: id, disk: disk, dirs: dirs, points: OpenPointKeeper(disk, "/data", logger)}
 	grace := log.Grace{Ms: 1 << 40, MaxBytes: 1 << 30}
 	writer := tier.Writer{Broker: id, Process: kafka.UUID{byte(id)}, BrokerEpoch: int64(id), Host: "test"}
 	b.tier = tier.New(tier.Options{
@@ -103,7 +104,7 @@ func (w *world) startBroker(id int32) {
 		},
 	})
 	b.replicas = replica.New(replica.Options{
-		BrokerID: id, Dirs: dirs, Tier: b.tier, Logger: logger, Ledger: w.ledger,
+		BrokerID: id, Dirs: dirs, Tier: b.tier, Logger: logger, Ledger: w.ledger, KeptForPoint: b.points.Kept,
 		TopicConfig: func(*metadata.Image, string) replica.TopicConfig {
 			return replica.TopicConfig{MinISR: 1, Log: w.config, Tier: w.tiering}
 		},
@@ -147,6 +148,7 @@ func (w *world) apply(records ...metadata.Record) {
 	}
 	w.img = delta.Apply(offset, 0)
 	for _, id := range w.state.Replicas {
+		w.brokers[id].points.SetImage(w.img)
 		w.brokers[id].tier.Apply(w.img, delta)
 		w.brokers[id].replicas.Apply(w.img, delta)
 		w.brokers[id].mirrors.Apply(w.img)
@@ -179,7 +181,7 @@ func (w *world) enter(state extension.MirrorState) {
 	w.topic.State = state
 	w.topic.StateEpoch++
 	var records []metadata.Record
-	if state == extension.MirrorRewinding || was == extension.MirrorRewinding || state == extension.MirrorPromoted {
+	if w.topic.MayTruncate() || was == extension.MirrorRewinding || state == extension.MirrorPromoted {
 		records = append(records, w.partitionRecord(metadata.MirrorEpochGap))
 	}
 	if state == extension.MirrorPromoted {

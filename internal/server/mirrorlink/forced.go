@@ -84,11 +84,10 @@ func (r *Runner) SetGroupsToPoint(
 	if point == nil || mirrors.err != nil {
 		return nil, cmp.Or(mirrors.err, errors.New("no running broker has the restore point"))
 	}
-	for _, id := range query.Topics {
-		if state := mirrors.image.MirroredTopic(id); !state.Promoting() || state.Target.Point != point.ID {
-			return nil, fmt.Errorf("the topic with the ID %s is not going back to the restore point", id)
-		}
-	}
+	query.Topics = slices.DeleteFunc(query.Topics, func(id kafka.UUID) bool {
+		state := mirrors.image.MirroredTopic(id)
+		return !state.Promoting() || state.Target.Point != point.ID
+	})
 	// The promotion may have stopped the link while only some brokers had the point. A failure matters only if those die.
 	l.askBrokers(ctx, l.coordinators, extension.StoredPointStep{Store: point})
 

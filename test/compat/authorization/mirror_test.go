@@ -29,6 +29,7 @@ func TestMirrorLinksNeedPermissionsOnTheCluster(t *testing.T) {
 	c.expect("alice", "", call.ChangeMirror.Request(create), kerr.ClusterAuthorizationFailed)
 	c.expect("alice", "", call.ProbeMirror.RawRequest(`{"link":"east"}`), kerr.ClusterAuthorizationFailed)
 	c.expect("alice", "", call.MirrorStatus.RawRequest(`{"link":"east"}`), kerr.ClusterAuthorizationFailed)
+	c.expect("alice", "", call.SourcePoint.RawRequest("{}"), kerr.ClusterAuthorizationFailed)
 	c.expect("bob", "", call.MirrorStatus.RawRequest(`{"topics":["secret"]}`), kerr.TopicAuthorizationFailed)
 	c.expect("admin", "", call.ChangeMirror.Request(create), nil)
 	if got := links(); strings.Contains(got, "east") {

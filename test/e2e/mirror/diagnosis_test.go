@@ -35,7 +35,7 @@ func TestEveryToolNamesTheOffsetsThatAForcedPromotionHasLost(t *testing.T) {
 		t.Errorf("before the promotion, the group is explained as %s: %s; want it to be ahead of the mirror", p.Finding, p.Verdict)
 	}
 
-	destination.promote(admin.PromoteOptions{Force: true})
+	destination.force(admin.ForceOptions{KeepAll: true})
 	destination.awaitEnds(5, 9)
 	destination.write("new", 10)
 	const lost = "offsets 5 to 8 of the source"

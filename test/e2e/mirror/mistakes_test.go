@@ -23,7 +23,7 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 	snapshot := t.TempDir()
 	must(t, os.CopyFS(snapshot, os.DirFS(server.Dir)))
 	server.Run(t)
-	destination.promote(admin.PromoteOptions{Force: true})
+	destination.force(admin.ForceOptions{KeepAll: true})
 	_, err := admin.ReverseMirror(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitStatus("no lag", caughtUp)
@@ -33,7 +33,7 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 	server.Run(t)
 	destination.awaitFailure(extension.MirrorSourceFollows)
 
-	destination.promote(admin.PromoteOptions{Force: true})
+	destination.force(admin.ForceOptions{KeepAll: true})
 	destination.write("new", 1)
 	source.eventually(func() error {
 		// It fails too, unless the promotion came first. An earlier verdict may still be on its way.
@@ -47,7 +47,7 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 // The source's end offset is that of the mirrored records again, so it shows no loss.
 func TestWritesBelowThePromotedEndOfATruncatedSourceAreReported(t *testing.T) {
 	source, destination := mirrored(t, 10, 1)
-	destination.promote(admin.PromoteOptions{Force: true})
+	destination.force(admin.ForceOptions{KeepAll: true})
 	_, err := source.Truncate(source.context(), orders, 0, 6)
 	must(t, err)
 	source.writeWith(source.newClient(), "late", 4)

@@ -110,7 +110,7 @@ func TestAGroupAheadOfAForcedPromotionReadsAllNewRecords(t *testing.T) {
 	destination.awaitCommitted("billing", 100)
 	must(t, source.Kill(source.context(), 1))
 
-	promoted := destination.promote(admin.PromoteOptions{Force: true})
+	promoted := destination.force(admin.ForceOptions{KeepAll: true})
 	destination.write("new", 50)
 	member := destination.newClient(kgo.ConsumerGroup("billing"), kgo.ConsumeTopics(orders))
 	destination.expectNext(member, values("new", 50))
@@ -133,7 +133,7 @@ func TestAForcedPromotionAbortsOpenTransactionsAndAFailbackCopiesOnlyTheDifferen
 	producerID, _, err := transactional.ProducerID(source.context())
 	must(t, err)
 
-	report := destination.promote(admin.PromoteOptions{Force: true}).Topics[0].Promotion.Partitions[0]
+	report := destination.force(admin.ForceOptions{KeepAll: true}).Topics[0].Promotion.Partitions[0]
 	want := []extension.AbortedTransaction{{ProducerID: producerID, FirstOffset: 3}}
 	if report.End != 5 || !slices.Equal(report.Aborted, want) {
 		t.Errorf("the promotion reports %+v, want the end 5 and the aborted transactions %+v", report, want)

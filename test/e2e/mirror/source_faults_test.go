@@ -46,7 +46,7 @@ func TestADeletedSourceTopicKeepsItsMirror(t *testing.T) {
 	_, err := source.admin.DeleteTopic(source.context(), orders)
 	must(t, err)
 	destination.awaitFailure(extension.MirrorSourceDeleted)
-	destination.promote(admin.PromoteOptions{Force: true})
+	destination.force(admin.ForceOptions{KeepAll: true})
 	destination.write("new", 1)
 	destination.expectLog(values("old", 5), values("new", 1))
 }

@@ -181,6 +181,9 @@ func (s *sites) checkFinal() error {
 	if err := s.await("the mirror equals the source", s.compareClusters); err != nil {
 		return err
 	}
+	if err := s.await("the link has a current restore point", s.hasCurrentPoint); err != nil {
+		return err
+	}
 	if err := cmp.Or(s.settle(s.source), s.settle(s.target), s.checkAcrossClusters()); err != nil {
 		return err
 	}

@@ -29,6 +29,7 @@ type failover struct {
 	epochs   map[string]int32
 	// lost has the source's records from the reported end on.
 	lost map[topicPartition][]logged
+	forcedPromotion
 }
 
 func (f *failover) run() error {
@@ -62,7 +63,10 @@ func (f *failover) followUnderFaults() error {
 // promote makes the target's topics writable, and waits until it knows where their mirrored records end.
 func (f *failover) promote() error {
 	err := f.awaitState(extension.MirrorPromoted, func(ctx context.Context, c *kgo.Client) (any, error) {
-		return steleadmin.PromoteMirror(ctx, c, linkName, steleadmin.PromoteOptions{Force: f.forced})
+		if f.forced {
+			return nil, f.force(ctx, c)
+		}
+		return steleadmin.PromoteMirror(ctx, c, linkName, steleadmin.PromoteOptions{})
 	})
 	return cmp.Or(err, f.await("the ends of the mirrored records are known", f.readReport))
 }
@@ -111,6 +115,7 @@ func (f *failover) promoteAsPlanned() error {
 // promoteByForce promotes while the link is cut and the source's producers go on, so that the logs diverge.
 func (f *failover) promoteByForce() error {
 	f.coverage.hit("mirror: forced promotions")
+	f.runBank()
 	heal := cutLink(f.source, f.target)
 	defer heal()
 	outage := pick(f.rng, 0, f.between(0, 5*time.Second), f.between(0, 20*time.Second), noticeTime)
@@ -125,7 +130,7 @@ func (f *failover) promoteByForce() error {
 	}
 	f.moveAheadOfMirror()
 	f.group.load.stop()
-	if err := f.promote(); err != nil {
+	if err := f.promoteAndReadBank(); err != nil {
 		return err
 	}
 	atSource := f.writing
@@ -215,7 +220,7 @@ func (f *failover) checkReport() error {
 			return fmt.Errorf("%s, reported as %+v: %w", p, f.reported[p.key()], err)
 		}
 	}
-	return f.checkAcrossClusters()
+	return cmp.Or(f.checkAcrossClusters(), f.checkForcedPromotion())
 }
 
 // checkPartitionReport requires that the logs are equal below the reported end, and have nothing in common from it on.

@@ -45,6 +45,8 @@ var requiredOfMirroring = []string{
 	"mirror: records lost and reported", "mirror: transactions aborted by a promotion", "mirror: missed ranges",
 	"mirror: lost records found on a disk", "mirror: truncations reported to a Go consumer",
 	"mirror: a consumer moved ahead of the mirror", "mirror: a local producer has the ID of a mirrored one",
+	"mirror: promotions to a restore point", "mirror: promotions that keep all records",
+	"mirror: transactions committed by a promotion",
 	"mirror: lag unknown without the source", "faults: link cut", "admin: link paused",
 }
 
