@@ -45,8 +45,9 @@ func TestADeletedSourceTopicKeepsItsMirror(t *testing.T) {
 	source, destination := mirrored(t, 5, 1)
 	_, err := source.admin.DeleteTopic(source.context(), orders)
 	must(t, err)
-	destination.awaitFailure(extension.MirrorSourceDeleted)
-	destination.force(admin.ForceOptions{KeepAll: true})
+	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
+	destination.awaitEvent(events.MirrorKept)
+	destination.force(admin.ForceOptions{})
 	destination.write("new", 1)
 	destination.expectLog(values("old", 5), values("new", 1))
 }
