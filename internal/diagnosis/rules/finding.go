@@ -119,6 +119,9 @@ const (
 	MirrorLagging        = "mirror-lagging"
 	MirrorIncomplete     = "mirror-incomplete"
 	MirrorRecordsMissing = "mirror-records-missing"
+
+	MirrorPointImpaired       = "mirror-point-impaired"
+	MirrorPromotionUnfinished = "mirror-promotion-unfinished"
 )
 
 // Values of Finding.Check that doctor does not report. docs/reference/consumer.md lists those of observations.
@@ -153,6 +156,7 @@ func Checks() []string {
 		AccessDenied, ConnectionsFailing, ClientsStranded, RequestsFailing, RequestsSlow, ClientsThrottled,
 		HangingTransaction, DiskFilling, StoreMismatch, UploadLag, BackupOverdue,
 		MirrorWritesStopped,
+		MirrorPointImpaired, MirrorPromotionUnfinished,
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,

@@ -36,12 +36,15 @@ type link struct {
 	// finalRounds takes the requests for a round before a promotion. Each gets one result.
 	finalRounds chan chan<- *round
 	sync        atomic.Pointer[extension.MirrorSync]
+	// point is set by followPoints, which has a goroutine of its own.
+	point atomic.Pointer[extension.MirrorPointStatus]
 
 	// The rest belongs to the goroutine.
 	source       *source // nil until it could be opened
 	selection    selection
 	coordinators *lifecycle.Peers
 	copied       groupCopies
+	offsets      orderedOffsets
 	denied       denials
 	// withoutLoop has the states in which the source was found not to mirror a topic from this cluster.
 	withoutLoop map[kafka.UUID]loopCheck
@@ -58,6 +61,7 @@ func (r *Runner) startLink(definition *metadata.MirrorLink) *link {
 		selection: newSelection(definition.MirrorSettings), withoutLoop: map[kafka.UUID]loopCheck{},
 		lastEpochs: map[promotedPartition]int32{},
 	}
+	l.offsets.compare = hasResults
 	l.sync.Store(&extension.MirrorSync{LastContact: -1})
 	r.running.Go(func() { l.run(ctx) })
 	return l
@@ -76,6 +80,7 @@ func (l *link) run(ctx context.Context) {
 	if opts.Broker.AwaitApplied(ctx, l.runner.latest.Load().Offset()) != nil {
 		return
 	}
+	l.runner.running.Go(func() { l.followPoints(ctx) })
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {

@@ -32,6 +32,7 @@ func TestMirrorLinksNeedPermissionsOnTheCluster(t *testing.T) {
 	for _, spec := range []*call.Spec{call.ChangeHandover.Spec, call.Standstill.Spec, call.MoveTransactions.Spec} {
 		c.expect("alice", "", spec.RawRequest("{}"), kerr.ClusterAuthorizationFailed)
 	}
+	c.expect("alice", "", call.SourcePoint.RawRequest("{}"), kerr.ClusterAuthorizationFailed)
 	c.expect("bob", "", call.MirrorStatus.RawRequest(`{"topics":["secret"]}`), kerr.TopicAuthorizationFailed)
 	c.expect("admin", "", call.ChangeMirror.Request(create), nil)
 	if got := links(); strings.Contains(got, "east") {
