@@ -4,6 +4,7 @@ import (
 	"crypto/subtle"
 	"log/slog"
 	"net"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -38,15 +39,17 @@ type Node struct {
 	Replicas  *replica.Manager
 	Tier      *tier.Manager         // nil without tiered storage
 	Points    *restorepoint.Service // nil unless the broker may write to a store
-	Groups    *coordinator.Runtime
-	Lag       *interbroker.LagMonitor
-	Txns      *coordinator.Transactions
-	Txn       *interbroker.TxnChannel
-	Links     *mirrorlink.Runner
-	Ledger    *events.Ledger
-	Logger    *slog.Logger
-	LogLevel  *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
-	Now       func() time.Time // nil: time.Now
+	// LinkPoints takes restore points for the links of other clusters.
+	LinkPoints *restorepoint.LinkService
+	Groups     *coordinator.Runtime
+	Lag        *interbroker.LagMonitor
+	Txns       *coordinator.Transactions
+	Txn        *interbroker.TxnChannel
+	Links      *mirrorlink.Runner
+	Ledger     *events.Ledger
+	Logger     *slog.Logger
+	LogLevel   *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional
+	Now        func() time.Time // nil: time.Now
 
 	Shares           *sharepartition.Manager
 	ShareCoordinator *coordinator.Shares
@@ -131,6 +134,8 @@ type brokerAPI struct {
 	creating       *topicCreation
 	resets         pendingResets
 	callCounts     map[*call.Spec]*atomic.Int64 // the keys never change
+	// copyingOffsets is read-locked during each call.CopyOffsets, so that a forced promotion can wait for them.
+	copyingOffsets sync.RWMutex
 }
 
 // image returns the latest metadata image that this broker has applied.

@@ -47,7 +47,7 @@ func TestADeletedSourceTopicKeepsItsMirror(t *testing.T) {
 	must(t, err)
 	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
 	destination.awaitEvent(events.MirrorKept)
-	destination.promote(admin.PromoteOptions{Force: true})
+	destination.force(admin.ForceOptions{})
 	destination.write("new", 1)
 	destination.expectLog(values("old", 5), values("new", 1))
 }
