@@ -254,7 +254,8 @@ func (r *round) readACLs(ctx context.Context) (acls []extension.MirrorACL, ok bo
 			"grant it there")
 		return nil, false
 	case resp.ErrorCode != 0:
-		r.problem("acls", "", "the source does not return its ACLs: "+codeName(resp.ErrorCode))
+		r.problem("acls", "", "the source does not return its ACLs: "+codeName(resp.ErrorCode)+
+			"; if it has none, run `stele mirror update "+r.definition.Name+" --acls=false`")
 		return nil, false
 	}
 	for _, resource := range resp.Resources {

@@ -28,7 +28,9 @@ type candidate struct {
 	// at is when the link began to read the state.
 	at time.Time
 	extension.SourcePoint
-	bytes int
+	// offsetTopics has the topics for which Groups is known. Only offsets.go uses it.
+	offsetTopics map[kafka.UUID]bool
+	bytes        int
 }
 
 func newCandidate(at time.Time, state extension.SourcePoint) *candidate {

@@ -22,6 +22,8 @@ type orderedOffsets struct {
 	queue
 	// waitingSince is when the queue was last empty, or has last completed a candidate.
 	waitingSince time.Time
+	// dueTopics is candidate.offsetTopics of the latest complete candidate.
+	dueTopics map[kafka.UUID]bool
 }
 
 // hasResults is queue.compare for group offsets.
@@ -53,9 +55,9 @@ func (r *round) syncGroups(ctx context.Context) {
 	}
 	var err error
 	if r.final {
-		err = r.takeFinalOffsets(ctx, read.Groups)
+		err = r.takeFinalOffsets(ctx, read.GroupsState)
 	} else if len(following) > 0 {
-		err = r.queueOffsets(ctx, started, read.Groups)
+		err = r.queueOffsets(ctx, started, read.GroupsState)
 		r.advanceOffsets(ctx)
 	}
 	if err = cmp.Or(err, r.applyGroups(ctx, r.dueOffsets())); err != nil {
@@ -74,8 +76,8 @@ func (r *round) stateOf(groups []extension.GroupState, topics []*sourceTopic) ex
 }
 
 // queueOffsets adds groups, which were just read, to the queue.
-func (r *round) queueOffsets(ctx context.Context, readAt time.Time, groups []extension.GroupState) error {
-	q := &r.offsets
+func (r *round) queueOffsets(ctx context.Context, readAt time.Time, read extension.GroupsState) error {
+	q, groups := &r.offsets, read.Groups
 	if len(q.candidates) == 0 {
 		q.waitingSince = readAt
 		if r.isDue(groups) {
@@ -99,15 +101,30 @@ func (r *round) queueOffsets(ctx context.Context, readAt time.Time, groups []ext
 			}
 		}
 	}
-	q.add(newCandidate(readAt, state))
+	c := newCandidate(readAt, state)
+	c.offsetTopics = stillListed(read.Topics, topics)
+	q.add(c)
 	return nil
+}
+
+// stillListed returns the topics whose offsets were read, as far as the source lists them. It also returns no offsets for a
+// topic that was just deleted, or that the link may no longer describe. The copies of those offsets must stay.
+func stillListed(read []kafka.UUID, listed []*sourceTopic) map[kafka.UUID]bool {
+	isListed, topics := map[kafka.UUID]bool{}, map[kafka.UUID]bool{}
+	for _, t := range listed {
+		isListed[t.id] = true
+	}
+	for _, id := range read {
+		topics[id] = isListed[id]
+	}
+	return topics
 }
 
 // isDue reports whether groups equals the latest complete candidate, which has all topics in their present states.
 func (r *round) isDue(groups []extension.GroupState) bool {
 	for _, state := range r.image.TopicsOf(r.definition) {
 		topic := r.offsets.last.Topic(state.ID)
-		isCurrent := topic != nil && topic.Lacking == "" && topic.StateEpoch == state.StateEpoch
+		isCurrent := topic != nil && topic.Lacking == "" && topic.StateEpoch == state.StateEpoch && r.offsets.dueTopics[state.ID]
 		if state.Copying() && !isCurrent {
 			return false
 		}
@@ -126,6 +143,7 @@ func (r *round) advanceOffsets(ctx context.Context) {
 	result := q.advance(mirrors)
 	if result.complete != nil {
 		q.waitingSince = time.Now()
+		q.dueTopics = result.complete.offsetTopics
 	}
 	if !hasGroups {
 		return
@@ -145,7 +163,9 @@ func (r *round) advanceOffsets(ctx context.Context) {
 }
 
 // takeFinalOffsets makes groups due at once. A planned promotion compares the records itself.
-func (r *round) takeFinalOffsets(ctx context.Context, groups []extension.GroupState) error {
+func (r *round) takeFinalOffsets(ctx context.Context, read extension.GroupsState) error {
+	groups := read.Groups
+	r.offsets.dueTopics = stillListed(read.Topics, r.sorted)
 	r.offsets.candidates = nil
 	r.offsets.last = r.stateOf(groups, r.sorted)
 	if !slices.ContainsFunc(groups, func(g extension.GroupState) bool { return g.Share }) {
@@ -175,7 +195,8 @@ func (r *round) takeFinalOffsets(ctx context.Context, groups []extension.GroupSt
 func (r *round) dueOffsets() extension.GroupsState {
 	var topics []kafka.UUID
 	for _, topic := range r.offsets.last.Topics {
-		if state := r.image.MirroredTopic(topic.ID); state.Copying() && state.StateEpoch == topic.StateEpoch {
+		state := r.image.MirroredTopic(topic.ID)
+		if r.offsets.dueTopics[topic.ID] && state.Copying() && state.StateEpoch == topic.StateEpoch {
 			topics = append(topics, topic.ID)
 		}
 	}

@@ -160,9 +160,12 @@ func (r *round) noteUncopied(kind, name string, entry configEntry, here map[stri
 		return
 	}
 	valueHere, known := here[entry.Name]
+	def, _ := config.TopicDef(entry.Name)
 	switch {
 	case entry.Value == nil:
 		r.omitted.add(kind, name, "the source hides the value of %.100s", entry.Name)
+	case !known && def != nil && def.OnlyIfSet:
+		r.omitted.add(kind, name, "%s is %.100q at the source, and not set here", entry.Name, *entry.Value)
 	case !known:
 		r.omitted.add(kind, name, "the source has %.100s=%.100s, a setting that Stele does not offer", entry.Name, *entry.Value)
 	case valueHere != *entry.Value:

@@ -200,3 +200,14 @@ func TestAStatusThatWouldDecodeToManyTimesItsSizeIsRejected(t *testing.T) {
 		}
 	}
 }
+
+// Its offsets are hidden too, which must not pass for their deletion.
+func TestNoOffsetsAreDueForATopicThatTheSourceHides(t *testing.T) {
+	r := roundWith(t, extension.MirrorSettings{})
+	if err := r.takeFinalOffsets(t.Context(), extension.GroupsState{Groups: []extension.GroupState{{Group: "billing"}}}); err != nil {
+		t.Fatal(err)
+	}
+	if due := r.dueOffsets(); len(due.Topics) > 0 {
+		t.Errorf("got %+v, want no topic", due)
+	}
+}

@@ -439,3 +439,16 @@ func expectFreedOutsideTheLock(t *testing.T, name string) {
 		t.Error("the deleted segment still has a name or a descriptor, want it freed after file.delete.delay.ms")
 	}
 }
+
+func TestAnIdleMirrorDeletesItsActiveSegmentOnceTheSourceHasDeletedAllRecords(t *testing.T) {
+	t.Parallel()
+	x := newTester(t, Config{RetentionMs: -1, FollowsLogStart: true}).open()
+	x.append(batch(2, 100, ts0))
+	x.log.SetHighWatermark(2)
+	for start, want := range []int{0, 0, 1} {
+		if err := x.log.AdvanceLogStart(int64(start), "the source's log start"); err != nil {
+			t.Fatal(err)
+		}
+		expect(t, fmt.Sprint("the deleted segments at the log start offset ", start), must(x.log.Retain(x.now)), want)
+	}
+}

@@ -228,6 +228,7 @@ func (s step) set() {
 		"min-lag":         func(n int64) { s.config.MinCompactionLagMs = n },
 		"max-lag":         func(n int64) { s.config.MaxCompactionLagMs = n },
 		"paused-for":      func(n int64) { s.config.PausedUntil = s.now.UnixMilli() + n },
+		"compaction-held": func(n int64) { s.config.CompactionHeld = n == 1 },
 		"compact":         func(n int64) { s.config.Cleanup = []Cleanup{CleanupDelete, CleanupCompact}[n] },
 		"tiered":          func(n int64) { s.config.Tiered = n == 1 },
 		"preallocate":     func(n int64) { s.config.Preallocate = n == 1 },
