@@ -133,8 +133,10 @@ func (p *promotion) compare(ctx context.Context, depth comparisonDepth) (MirrorC
 	if p.isWholeLink() {
 		p.compareTopicLists(&c, source)
 	}
-	if p.isSwitchover && depth != recordsOnly {
-		p.checkLinkCoversSource(ctx, &c)
+	if p.source != nil && depth != recordsOnly {
+		if err := cmp.Or(p.findUncoveredTopics(ctx, &c), p.findUncoveredGroups(ctx, &c)); err != nil {
+			c.add(delaysPromotion, "", "%v", WrapError("list the topics and groups of both clusters", err))
+		}
 	}
 	c.Differences = append(c.Differences, source.Differences...)
 	if source.OffsetsPending != "" {
@@ -200,8 +202,9 @@ func (p *promotion) compareTopicLists(c *MirrorComparison, source extension.Mirr
 		}
 	}
 	for _, t := range source.Topics {
+		isOnlyKept := t.Mirror != nil && t.Mirror.Kept()
 		// After a reversal, the source also has the topics that were created here since the promotion.
-		if !isExplained[t.Topic] && p.link.State != extension.MirrorPromoted {
+		if !isExplained[t.Topic] && !isOnlyKept && p.link.State != extension.MirrorPromoted {
 			c.add(delaysPromotion, t.Topic, "topic %s is not mirrored yet; allow more time, or see `stele mirror status`", t.Topic)
 		}
 	}

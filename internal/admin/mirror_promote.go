@@ -31,7 +31,7 @@ const (
 )
 
 // A SourceConnector returns a client for a Stele source, given the bootstrap servers of the link. The client needs ALTER
-// and DESCRIBE on that cluster, DESCRIBE on its topics, and the option Software. The caller of the connector closes it.
+// and DESCRIBE on that cluster, DESCRIBE on its topics and groups, and the option Software. The caller of the connector closes it.
 type SourceConnector func(bootstrap []string) (*kgo.Client, error)
 
 // PromoteOptions configures a planned promotion.

@@ -8,14 +8,11 @@ import (
 	"net"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -133,6 +130,9 @@ func (s *switchover) prepare(ctx context.Context) error {
 	if s.isPromoted() && !isResumed {
 		return errors.New("this cluster is the primary already; to switch back, run the command at the other cluster")
 	}
+	if len(s.pending) == 0 && !isResumed {
+		return errors.New("the link has no topic to promote; see `stele mirror status`")
+	}
 	if err := s.defineReverseLink(ctx); err != nil {
 		return err
 	}
@@ -208,48 +208,6 @@ func (s *switchover) checkReverseLink(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// checkLinkCoversSource adds the topics and the active groups of the source that the link leaves out. Their applications
-// would move like all others, and find nothing here.
-func (p *promotion) checkLinkCoversSource(ctx context.Context, c *MirrorComparison) {
-	const advice = "a switchover moves all applications, so widen the link with `stele mirror update`, or move only a " +
-		"part with `stele mirror promote`"
-	topicPattern, topicErr := metadata.MirrorPattern(p.link.Topics)
-	groupPattern, groupErr := metadata.MirrorPattern(p.link.Groups)
-	listed, err := RequestMetadata(ctx, bootstrapServers{p.source.client})
-	var groups kadm.ListedGroups
-	if err == nil && p.link.Groups != "" {
-		groups, err = kadm.NewClient(p.source.client).ListGroups(ctx)
-	}
-	if err = cmp.Or(topicErr, groupErr, err); err != nil {
-		c.add(delaysPromotion, "", "%v", WrapError("list the topics and groups of the source", err))
-		return
-	}
-	here := p.followersIn(p.source.before)
-	for _, t := range p.mirrors.Topics {
-		here[t.ID] = t
-	}
-	for _, t := range listed.Topics {
-		if _, isHere := here[t.TopicID]; isHere || t.Topic == nil || t.IsInternal {
-			continue
-		}
-		name := *t.Topic
-		isSkippedByDefault := p.link.Topics == "" && strings.HasPrefix(name, "__")
-		if isSkippedByDefault || !topicPattern.MatchString(name) {
-			c.add(preventsPromotion, name, "the link's --topics leaves out topic %s; %s", name, advice)
-		} else {
-			c.add(delaysPromotion, name, "the link has not found topic %s; check that it may describe the topic", name)
-		}
-	}
-	for _, g := range groups.Sorted() {
-		if g.State != "Empty" && !groupPattern.MatchString(g.Group) {
-			c.Differences = append(c.Differences, extension.MirrorDifference{
-				Kind: "group", Name: g.Group, Blocks: true,
-				Detail: fmt.Sprintf("the link's --groups leaves out group %s, which has members; %s", g.Group, advice),
-			})
-		}
-	}
 }
 
 // awaitTransactionTopic makes this cluster create __transaction_state, whose leader epochs the promotion must raise.

@@ -66,9 +66,18 @@ func mirrorCases() []reportCase {
 	}}
 	planned.Promotion = &extension.MirrorPromotion{Partitions: []extension.PromotedPartition{{End: 60, SourceEnd: 60}}}
 	lost := []admin.UnmirroredRange{{Topic: "orders", From: 60, To: 100}}
-	promote := func(result admin.MirrorPromoted, topic extension.MirrorTopic) func(*env) error {
-		result.Topics = []extension.MirrorTopic{topic}
-		return func(e *env) error { return e.showPromoted("east", result, topic.Promotion.Forced) }
+	equal := admin.MirrorComparison{Topics: []string{"orders"}, Partitions: 200, StopsSource: true}
+	silent, different := equal, equal
+	silent.StopsSource, silent.SilenceMs, silent.ActiveGroups = false, 12_000, []string{"billing"}
+	different.Kept = []string{"refunds"}
+	different.Differences = []extension.MirrorDifference{
+		{Kind: "topic", Detail: "topic audit: another topic with this name exists in this cluster", Blocks: true},
+		{Kind: "topic", Detail: "orders-7 is mirrored up to offset 60, and the source ends at 100", Blocks: true, Passes: true},
+		{Kind: "settings", Detail: "topic orders: min.insync.replicas is not copied"},
+	}
+	promote := func(result admin.MirrorPromoted) func(*env) error {
+		result.Topics = []extension.MirrorTopic{planned}
+		return func(e *env) error { return e.showPromoted("east", result) }
 	}
 	return []reportCase{
 		{"mirror status", "no link", func(e *env) error { return e.showMirrors(admin.Mirrors{}) }},
@@ -78,15 +87,19 @@ func mirrorCases() []reportCase {
 		{"mirror status", "the source is unreachable", status(cutOff, unknown)},
 		{"mirror status", "a failed topic, missed records and a name that is taken", status(troubled, missed, failed)},
 		{"mirror status", "after a forced promotion", status(promotedLink, forced)},
-		{"mirror promote east", "nothing is lost", promote(admin.MirrorPromoted{}, planned)},
-		{"mirror promote east", "no topic", func(e *env) error {
-			return e.showPromoted("east", admin.MirrorPromoted{}, false)
+		{"mirror status", "at the source of an interrupted switchover", func(e *env) error {
+			return e.showMirrors(admin.Mirrors{Handovers: []extension.HandoverStatus{{
+				HandoverID: extension.HandoverID{To: "west", Link: "east"}, Topics: []string{"orders"}, Closed: true,
+			}}})
 		}},
-		{"mirror promote east", "a late write", promote(admin.MirrorPromoted{
-			Unmirrored: lost, ActiveGroups: []string{"billing"},
-		}, planned)}, {"mirror promote east --force", "the source is gone", promote(admin.MirrorPromoted{
-			Unmirrored: lost, Lowered: []extension.LoweredOffset{{Group: "billing", Topic: "orders", From: 90, To: 60}},
-		}, forced.MirrorTopic)},
+		{"mirror promote east", "nothing is lost", promote(admin.MirrorPromoted{Comparison: equal})},
+		{"mirror promote east", "from Apache Kafka", promote(admin.MirrorPromoted{Comparison: silent})},
+		{"mirror promote east", "a late write", promote(admin.MirrorPromoted{Comparison: silent, Unmirrored: lost})},
+		{"mirror promote east --dry-run", "the clusters differ", func(e *env) error { return e.showComparison(different) }},
+		{"mirror switchover east", "nothing is lost", func(e *env) error {
+			promoted := admin.MirrorPromoted{Topics: []extension.MirrorTopic{planned}, Comparison: equal}
+			return e.showSwitchedOver("east", admin.SwitchedOver{MirrorPromoted: promoted, ReverseLink: "west"})
+		}},
 		{"mirror reverse west --source stele.west:9092", "a lost tail", func(e *env) error {
 			return e.showReversed("west", []admin.ReversedTopic{{Topic: "orders", Discarded: lost}})
 		}},
@@ -165,9 +178,16 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	east.expect(1, "mirror reverse --yes west --source "+west.addr, "has promoted no mirror")
 
 	west.expect(0, "mirror pause east", "Paused 1 topic")
-	west.expect(1, "mirror promote east", "resume it first")
+	promote := "mirror promote east --source-command-config " + secured.user
+	west.expect(1, promote, "resume it first")
 	west.expect(0, "mirror resume east", "Resumed 1 topic")
-	west.expect(0, "mirror promote east", "Nothing was lost")
+	west.expect(1, "mirror promote east", "nothing was promoted", "--source-command-config")
+	west.expect(0, promote+" --dry-run", "can be promoted", "Nothing was changed")
+	west.expect(0, promote, "Nothing was lost")
+	west.expect(1, "mirror resume east", "stele mirror demote east")
+	east.expect(0, "mirror status", "holds up writes to 1 topic")
+	east.expect(0, "mirror reopen --dry-run", "may accept them too")
+	east.expect(0, "mirror reopen --yes")
 	east.expect(0, "produce orders")
 	west.awaitStatus("orders-0: the source has offset 1, which this cluster never got")
 	west.expect(1, "mirror promote east", "records that were not mirrored")

@@ -157,8 +157,7 @@ func (a *brokerAPI) turnAway(r *network.Request) network.Response {
 		// After a closed connection, the producer would try this broker again without asking for metadata.
 		slots, _ := a.admitProduce(r, r.Produce)
 		for i := range slots {
-			slots[i].err = &call.Error{Code: kerr.NotLeaderForPartition, Message: errSwitchedOver.Error()}
-			slots[i].pending = -1
+			slots[i].err, slots[i].pending = kerr.NotLeaderForPartition, -1
 		}
 		resp := a.produceResponse(r, r.Produce, slots, nil)
 		return network.ReplySized(resp, network.SizeOf(resp))

@@ -80,7 +80,9 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 		logEnds = source.logEnds(ctx, topics)
 	}
 	var mirrors map[string]*extension.MirrorTopic
-	if probe.Promotions {
+	// A promotion must not wait for a topic that is not mirrored because the source only keeps its copy.
+	isUnmirrored := func(t *sourceTopic) bool { return !link.Owns(image.MirroredTopic(t.id)) }
+	if probe.Promotions || (result.IsStele && slices.ContainsFunc(topics, isUnmirrored)) {
 		if mirrors, err = source.mirrors(ctx, source.current); err != nil {
 			return result, err
 		}

@@ -124,7 +124,12 @@ func leaveManagedKafka(t *testing.T) {
 	s.follow(guide, "Copy")
 	s.expectBilling(source, "1 2 3")
 	s.produce(source, 4, 5)
-	s.follow(guide, "Move the applications")
+	// The source is Stele, which the command would otherwise make read-only.
+	for _, block := range harness.CodeBlocks(t, filepath.Join(root, "docs", "how-to", guide), "Move the applications") {
+		s.sh(strings.ReplaceAll(block.Text, "promote managed", "promote managed --silence 1s"))
+	}
+	s.follow(guide, "If a producer was forgotten")
+	s.sh("stele mirror promote managed --silence 1s " + stele)
 	s.produce(stele, 6, 7)
 	s.expectBilling(stele, "4 5 6 7")
 	s.produce(source, 8, 9)
@@ -141,15 +146,16 @@ func disasterRecovery(t *testing.T) {
 	s.follow(guide, "Set up the standby")
 	s.expectBilling(east, "1 2")
 
-	s.follow(guide, "Run a drill")
+	s.follow(guide, "Switch over")
 	if out, err := s.try("echo forgotten | stele produce orders " + east); err == nil || !strings.Contains(out, "mirror") {
 		t.Fatalf("a write in the east printed %q, want an error that names the mirror", out)
 	}
 	s.produce(west, 3, 4)
 	s.expectBilling(west, "3 4")
 	s.produce(west, 5, 5)
-	s.follow(guide, "Fail back")
+	s.follow(guide, "Switch back")
 	s.await("stele mirror status east "+west, "has caught up")
+	s.await("stele mirror promote east --force --dry-run "+west, "back to the restore point")
 
 	// The west is down while the east gets its last records, so it cannot have them.
 	standby.Shutdown(t)
@@ -167,7 +173,7 @@ func disasterRecovery(t *testing.T) {
 	const location = `"$(stele discarded list orders ` + east + ` | awk '$1 == 0 { print $NF }')"`
 	s.await("stele log dump --records "+location, `value "7"`)
 	s.produce(west, 11, 11)
-	s.follow(guide, "Fail back")
+	s.follow(guide, "Switch back")
 	s.produce(east, 12, 12)
 	s.expectBilling(east, "11 12")
 }

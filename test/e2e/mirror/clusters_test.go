@@ -303,6 +303,7 @@ func (c *cluster) resume(truncate bool) {
 
 func (c *cluster) promote(o admin.PromoteOptions) admin.MirrorPromoted {
 	c.t.Helper()
+	o.Source = c.connector()
 	result, err := admin.PromoteMirror(c.context(), c.client, link, o)
 	must(c.t, err)
 	return result

@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"errors"
 	"os"
 	"testing"
 
@@ -59,9 +60,9 @@ func TestADeletedMirrorIsReportedAlsoByAPlannedPromotion(t *testing.T) {
 	_, err := destination.admin.DeleteTopic(destination.context(), orders)
 	must(t, err)
 	destination.awaitSync("its mirror was deleted")
-	problems := destination.promote(admin.PromoteOptions{}).Problems
-	if len(problems) != 1 || problems[0].Name != orders {
-		t.Errorf("the promotion has the problems %+v, want one with %s", problems, orders)
+	_, err = admin.PromoteMirror(destination.context(), destination.client, link, admin.PromoteOptions{})
+	if differs, found := errors.AsType[*admin.DifferenceError](err); !found || differs.Comparison.Blocking()[0].Name != orders {
+		t.Errorf("the promotion has returned %v, want a difference in %s", err, orders)
 	}
 }
 

@@ -52,7 +52,7 @@ func TestAPlannedPromotionCopiesTheLastRecordsAndOffsets(t *testing.T) {
 	source, destination := mirrored(t, 5, 2)
 	source.write("last", 20)
 	source.commit("billing", 23, 0)
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(leavingSourceWritable)
 
 	if got, err := destination.committed("billing"); got.At != 23 {
 		t.Errorf("right after the promotion, the group's offset is %d (%v), want 23", got.At, err)
@@ -81,22 +81,26 @@ func (w writeAfterEachQuery) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ in
 
 func TestAPlannedPromotionIsRejectedWhileTheSourceIsInUse(t *testing.T) {
 	source, destination := mirrored(t, 1, 1)
-	expectRejection := func(situation string, operator *kgo.Client) {
+	expectRejection := func(situation string, operator *kgo.Client, silence time.Duration) {
 		t.Helper()
-		_, err := admin.PromoteMirror(destination.context(), operator, link, admin.PromoteOptions{Timeout: 2 * time.Second})
+		options := admin.PromoteOptions{Timeout: 2 * time.Second, Silence: silence, Source: destination.connector()}
+		_, err := admin.PromoteMirror(destination.context(), operator, link, options)
 		if state := destination.status().Topics[0].State; err == nil || state != extension.MirrorFollowing {
 			t.Fatalf("%s: got the error %v and the state %s, want an error and no change", situation, err, state)
 		}
 		t.Logf("%s: %v", situation, err)
 	}
 	operator := destination.newClient(kgo.WithHooks(writeAfterEachQuery{source}))
-	expectRejection("with a running producer", operator)
+	expectRejection("with a running producer", operator, time.Second)
 	operator.Close()
 
 	transactional := source.newClient(kgo.TransactionalID("billing"))
 	must(t, transactional.BeginTransaction())
 	source.writeWith(transactional, "open", 1)
-	expectRejection("with an open transaction", destination.client)
+	expectRejection("with an open transaction", destination.client, 0)
+	if handovers := source.status().Handovers; len(handovers) > 0 {
+		t.Errorf("the source still has the handovers %+v, want none after the rejection", handovers)
+	}
 	must(t, transactional.EndTransaction(source.context(), kgo.TryCommit))
 	destination.promote(admin.PromoteOptions{})
 	destination.awaitSameBytes(source, orders, 0)

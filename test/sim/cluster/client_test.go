@@ -18,6 +18,9 @@ import (
 
 // client holds connections and cached metadata. It is not safe for concurrent use.
 type client struct {
+	// software is empty for the name of Stele's own clients, which a cluster serves even after a switchover.
+	software string
+
 	w      *world
 	name   string
 	number uint64
@@ -97,7 +100,7 @@ func (c *client) request(
 	if conn == nil {
 		var err error
 		if conn, err = rpc.Dial(limited, c.net.Dial, c.w.brokerAddress(node),
-			rpc.DialOptions{ClientID: c.name}); err != nil {
+			rpc.DialOptions{ClientID: c.name, SoftwareName: c.software}); err != nil {
 			return nil, err
 		}
 		c.conns[node] = conn

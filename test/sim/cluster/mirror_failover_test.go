@@ -21,6 +21,7 @@ import (
 type failover struct {
 	*sites
 	forced  bool
+	planned steleadmin.PromoteOptions
 	writing *load     // the producers of the cluster that accepts writes
 	moving  *follower // the consumer that moves with them
 
@@ -37,7 +38,11 @@ func (f *failover) run() error {
 	if f.forced {
 		promote = f.promoteByForce
 	}
-	for _, step := range []func() error{f.followUnderFaults, promote, f.checkReport, f.failBack} {
+	steps := []func() error{f.followUnderFaults, promote, f.checkReport, f.failBack}
+	if !f.forced && f.rng.IntN(2) == 0 {
+		steps = []func() error{f.followUnderFaults, f.switchOver}
+	}
+	for _, step := range steps {
 		if err := cmp.Or(step(), f.failure()); err != nil {
 			return err
 		}
@@ -66,7 +71,8 @@ func (f *failover) promote() error {
 		if f.forced {
 			return nil, f.force(ctx, c)
 		}
-		return steleadmin.PromoteMirror(ctx, c, linkName, steleadmin.PromoteOptions{})
+		_, err := steleadmin.PromoteMirror(ctx, c, linkName, f.planned)
+		return nil, f.followAdvice(err)
 	})
 	return cmp.Or(err, f.await("the ends of the mirrored records are known", f.readReport))
 }
@@ -100,7 +106,11 @@ func (f *failover) readReport() error {
 
 func (f *failover) promoteAsPlanned() error {
 	f.coverage.hit("mirror: planned promotions")
-	f.writing.stop()
+	f.planned.Source = f.source.connectAsOperator
+	if asFromKafka := f.rng.IntN(3) == 0; asFromKafka {
+		f.planned.Silence = time.Second
+		f.writing.stop()
+	}
 	if err := f.await("the group has committed its last position", f.group.leave); err != nil {
 		return err
 	}
@@ -108,6 +118,8 @@ func (f *failover) promoteAsPlanned() error {
 	if err := f.promote(); err != nil {
 		return err
 	}
+	forgotten := f.writing
+	defer forgotten.stop()
 	f.moveClients(true)
 	return f.pass(f.between(5*time.Second, 20*time.Second), nil)
 }

@@ -42,6 +42,7 @@ func TestMirrorSim(t *testing.T) {
 
 var requiredOfMirroring = []string{
 	"mirror: planned promotions", "mirror: forced promotions", "mirror: failbacks", "mirror: second failovers",
+	"mirror: switchovers", "mirror: switchovers repeated",
 	"mirror: records lost and reported", "mirror: transactions aborted by a promotion", "mirror: missed ranges",
 	"mirror: lost records found on a disk", "mirror: truncations reported to a Go consumer",
 	"mirror: a consumer moved ahead of the mirror", "mirror: a local producer has the ID of a mirrored one",
@@ -156,7 +157,7 @@ func (s *sites) run() error {
 		if round > 0 {
 			s.coverage.hit("mirror: second failovers")
 		}
-		f := &failover{sites: s, forced: s.rng.IntN(3) > 0, writing: writing, moving: moving}
+		f := &failover{sites: s, forced: s.rng.IntN(2) > 0, writing: writing, moving: moving}
 		if err := f.run(); err != nil {
 			return err
 		}
@@ -313,8 +314,7 @@ func (s *sites) settle(w *world) error {
 
 // operate calls a function of package admin with a new client of w, as a command would.
 func operate[T any](w *world, do func(context.Context, *kgo.Client) (T, error)) (result T, err error) {
-	client, err := kgo.NewClient(kgo.SeedBrokers(w.bootstrapServers()...),
-		kgo.Dialer(w.net.Attach(w.machine(clientHost)).Dial))
+	client, err := w.connectAsOperator(w.bootstrapServers())
 	if err != nil {
 		return result, err
 	}
@@ -495,6 +495,7 @@ func (s *sites) startWriting(w *world) *load {
 	l.start(s.newProducer(w, events, -1).run)
 	for i, newer := range []bool{false, true} {
 		p := &writer{client: s.newClient(w, "writer"), newer: newer && w.transactionVersion == 2}
+		p.software = "application"
 		p.transactionalID = fmt.Sprint("transactions-", i)
 		l.start(p.run)
 	}

@@ -71,7 +71,8 @@ func TestMirrorFromSecuredKafka(t *testing.T) {
 	m.stopWordCount(counter)
 	m.awaitMoreLines(100)
 	stopWriting()
-	must(t, mirror("promote", "kafka", "--wait", "2m"))
+	// The kills have left pauses in the topics, which the command would wait out twice.
+	must(t, mirror("promote", "kafka", "--silence", "10s", "--wait", "2m"))
 	for _, topic := range []string{linesTopic, countsTopic, changelogTopic, repartitionTopic} {
 		m.compareTopic(topic, sourceAddrs, destination.Bootstrap())
 	}

@@ -1,0 +1,114 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// A source hides what the link may not describe, without an error. This file looks at a Stele source with the credentials
+// of its administrator instead. For a switchover it also finds what the link's patterns leave out: those applications
+// would move like all others, and find nothing here.
+
+const widenLink = "a switchover moves all applications, so widen the link with `stele mirror update`, or move only a " +
+	"part with `stele mirror promote`"
+
+func (p *promotion) findUncoveredTopics(ctx context.Context, c *MirrorComparison) error {
+	if !p.isWholeLink() {
+		return nil
+	}
+	pattern, patternErr := metadata.MirrorPattern(p.link.Topics)
+	listed, err := RequestMetadata(ctx, bootstrapServers{p.source.client})
+	if err = cmp.Or(patternErr, err); err != nil {
+		return err
+	}
+	covered := p.followersIn(p.source.before)
+	for _, t := range p.mirrors.Topics {
+		covered[t.ID] = t
+	}
+	for _, t := range p.source.before.Topics {
+		if t.Kept() {
+			covered[t.ID] = t
+		}
+	}
+	for _, t := range listed.Topics {
+		if _, isCovered := covered[t.TopicID]; isCovered || t.Topic == nil || t.IsInternal {
+			continue
+		}
+		name := *t.Topic
+		isSkippedByDefault := p.link.Topics == "" && strings.HasPrefix(name, "__")
+		if pattern.MatchString(name) && !isSkippedByDefault {
+			c.add(delaysPromotion, name, "the link has not found topic %s; check that it may describe the topic, or "+
+				"leave the name out with --topics", name)
+		} else if p.isSwitchover {
+			c.add(preventsPromotion, name, "the link's --topics leaves out topic %s; %s", name, widenLink)
+		}
+	}
+	return nil
+}
+
+func (p *promotion) findUncoveredGroups(ctx context.Context, c *MirrorComparison) error {
+	source := kadm.NewClient(p.source.client)
+	pattern, patternErr := metadata.MirrorPattern(p.link.Groups)
+	atSource, sourceErr := source.ListGroups(ctx)
+	here, err := kadm.NewClient(p.client).ListGroups(ctx)
+	if err = cmp.Or(patternErr, sourceErr, err); err != nil {
+		return err
+	}
+	var absent []kadm.ListedGroup
+	for _, g := range atSource.Sorted() {
+		switch _, isHere := here[g.Group]; {
+		case isHere:
+		case pattern.MatchString(g.Group):
+			absent = append(absent, g)
+		case p.isSwitchover && g.State != "Empty":
+			c.Differences = append(c.Differences, extension.MirrorDifference{
+				Kind: "group", Name: g.Group, Blocks: true,
+				Detail: fmt.Sprintf("the link's --groups leaves out group %s, which has members; %s", g.Group, widenLink),
+			})
+		}
+	}
+	offsets, err := offsetsOfGroups(ctx, source, absent)
+	for _, g := range absent {
+		readsPromotedTopic := slices.ContainsFunc(offsets[g.Group].Sorted(), func(o kadm.OffsetResponse) bool {
+			return o.At >= 0 && slices.Contains(c.Topics, o.Topic)
+		})
+		if readsPromotedTopic {
+			c.Differences = append(c.Differences, extension.MirrorDifference{
+				Kind: "group", Name: g.Group, Blocks: true, Passes: true,
+				Detail: fmt.Sprintf("the link has not copied group %s; check that it may describe the group, or leave "+
+					"the name out with --groups", g.Group),
+			})
+		}
+	}
+	return err
+}
+
+// offsetsOfGroups returns the committed offsets, or the start offsets of a share group, by group.
+func offsetsOfGroups(ctx context.Context, client *kadm.Client, groups []kadm.ListedGroup) (map[string]kadm.OffsetResponses, error) {
+	offsets := map[string]kadm.OffsetResponses{}
+	var consumerGroups []string
+	for _, g := range groups {
+		if g.ProtocolType != "share" {
+			consumerGroups = append(consumerGroups, g.Group)
+			continue
+		}
+		starts, _, err := Membership{Group: g.Group, Protocol: ShareProtocol}.Offsets(ctx, client)
+		if err != nil {
+			return nil, err
+		}
+		offsets[g.Group] = starts
+	}
+	fetched := client.FetchManyOffsets(ctx, consumerGroups...)
+	for group, response := range fetched {
+		offsets[group] = response.Fetched
+	}
+	return offsets, fetched.Error()
+}
