@@ -100,7 +100,8 @@ func offsetsOfGroups(ctx context.Context, client *kadm.Client, groups []kadm.Lis
 			consumerGroups = append(consumerGroups, g.Group)
 			continue
 		}
-		starts, _, err := Membership{Group: g.Group, Protocol: ShareProtocol}.Offsets(ctx, client)
+		share := Membership{Group: g.Group, Protocol: ShareProtocol}
+		starts, _, err := share.Offsets(ctx, client)
 		if err != nil {
 			return nil, err
 		}

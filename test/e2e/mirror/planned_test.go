@@ -64,7 +64,8 @@ func TestForgottenClientsOfASteleSourceGetRetriableErrorsEvenAfterItsRestart(t *
 	impatient := connect(t, source.addrs, kgo.RequestRetries(0))
 	offsets := kadm.Offsets{}
 	offsets.AddOffset(orders, 0, 4, 0)
-	if err := impatient.admin.CommitAllOffsets(source.context(), "billing", offsets); !errors.Is(err, kerr.CoordinatorLoadInProgress) {
+	err := impatient.admin.CommitAllOffsets(source.context(), "billing", offsets)
+	if !errors.Is(err, kerr.CoordinatorLoadInProgress) {
 		t.Errorf("a commit at the source got %v, want COORDINATOR_LOAD_IN_PROGRESS", err)
 	}
 	must(t, source.Restart(source.context(), 1))

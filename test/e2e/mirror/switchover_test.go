@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"regexp"
 	"slices"
@@ -161,6 +162,10 @@ func TestAnInterruptedSwitchoverIsUndoneFromEitherSide(t *testing.T) {
 		destination.switchOverUntilKilled(stepsUntilStopped)
 		if handovers := source.status().Handovers; len(handovers) != 1 || !handovers[0].Closed {
 			t.Fatalf("the source shows the handovers %+v, want one that turns applications away", handovers)
+		}
+		java := source.newClient(kgo.SoftwareNameAndVersion("apache-kafka-java", "4.4.0"))
+		if err := java.Ping(source.context()); !errors.Is(err, io.EOF) {
+			t.Errorf("an application got %v, want a closed connection", err)
 		}
 		must(t, undo())
 		source.writeWith(source.newClient(), "reopened", 1)
