@@ -109,7 +109,8 @@ func TestAMirrorThatLacksOldRecordsIsPromotedOnlyIfItWasToldToRemoveThem(t *test
 		p.link.RetentionMs = retentionMs
 		p.compareStarts(&c, MirroredTopic{}, []partitionPair{{start: 1000, sourceStart: 0}})
 		if len(c.Differences) != 1 || c.NeedsOperator() != wantRejected {
-			t.Errorf("with the retention %d: got %+v, want one difference that prevents the promotion: %t", retentionMs, c, wantRejected)
+			t.Errorf("with the retention %d: got %+v, want one difference that prevents the promotion: %t",
+				retentionMs, c, wantRejected)
 		}
 	}
 }

@@ -18,6 +18,8 @@ type failure struct {
 	detail string
 	// mayBeStale is set if a broker of the source that is behind on its metadata would have responded in the same way.
 	mayBeStale bool
+	// endsInRewind is set if the leader truncates, instead of failing, once that doubt has passed.
+	endsInRewind bool
 }
 
 func (f *failure) Error() string { return f.detail }
@@ -52,7 +54,7 @@ func compareEpochs(local *replica.MirroredLog, source sourceLog) *divergence {
 		detail := fmt.Sprintf("The source is in leader epoch %d, but offsets from %d on were mirrored in epoch %d. "+
 			"It was probably restored from an older copy.", source.leaderEpoch, latest.StartOffset, latest.Epoch)
 		// A deposed leader does not know the later epochs either.
-		return &divergence{failure{extension.MirrorSourceRestored, detail, true}, latest.StartOffset}
+		return &divergence{failure{cause: extension.MirrorSourceRestored, detail: detail, mayBeStale: true}, latest.StartOffset}
 	}
 	to := partitionstate.TruncationFor(source.end, local.Epochs, local.HighWatermark, local.End).To
 	hasEmptyEpochOfItsOwn := latest.StartOffset == local.End && source.end.Epoch != latest.Epoch

@@ -162,7 +162,7 @@ func (p *partition) release(t *task, cause error, now time.Time) (isNews bool) {
 	f, isFailure := errors.AsType[*failure](cause)
 	_, wholeRequestFailed := errors.AsType[connectionError](cause)
 	switch {
-	case isFailure && (!f.mayBeStale || a.hasLasted(now)):
+	case isFailure && !f.endsInRewind && (!f.mayBeStale || a.hasLasted(now)):
 		a.failure = f
 		return false // the event comes with the topic's new state
 	case isFailure && a.staleSince.IsZero():

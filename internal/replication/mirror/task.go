@@ -168,6 +168,7 @@ func (t *task) diverge(d *divergence) error {
 		return &d.failure
 	}
 	if d.mayBeStale && !t.p.hasLasted(time.Now()) {
+		d.endsInRewind = true // the time may be up a moment later, when the task is released
 		return &d.failure
 	}
 	if t.local.LogStart < d.from && d.from < t.local.LocalLogStart {
