@@ -238,7 +238,10 @@ func BenchmarkPlannedPromotion(b *testing.B) {
 	destination.follow(source)
 	destination.awaitRecords(records)
 	began := time.Now()
-	_, err := admin.PromoteMirror(b.Context(), destination.client, link, admin.PromoteOptions{})
+	connect := func(bootstrap []string) (*kgo.Client, error) {
+		return kgo.NewClient(kgo.SeedBrokers(bootstrap...), admin.Software())
+	}
+	_, err := admin.PromoteMirror(b.Context(), destination.client, link, admin.PromoteOptions{Source: connect})
 	check(b, err)
 	promoted := time.Since(began)
 	destination.fill(partitions)

@@ -44,7 +44,7 @@ func (s *Shard) Standstill(to timeline.ReplyTo, drains func(kafka.TopicPartition
 }
 
 func (s *Shard) export() (ids []extension.TransactionalID) {
-	for _, id := range slices.Sorted(maps.Keys(maps.Collect(s.ids.Newest()))) {
+	for _, id := range slices.Sorted(maps.Keys(s.ids.Newest())) {
 		m, _ := s.newest(id)
 		ids = append(ids, extension.TransactionalID{
 			ID: id, Owner: string(m.client.Owner), ProducerID: m.ProducerID, PreviousProducerID: m.PreviousProducerID,
