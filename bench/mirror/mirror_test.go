@@ -47,8 +47,10 @@ type broker struct {
 	client *kgo.Client
 }
 
-func startBroker(b *testing.B) *broker {
-	s := &broker{Server: harness.NewServer(b, b.TempDir()), b: b}
+func startBroker(b *testing.B) *broker { return runBroker(b, harness.NewServer(b, b.TempDir())) }
+
+func runBroker(b *testing.B, server *harness.Server) *broker {
+	s := &broker{Server: server, b: b}
 	s.Timeout = time.Minute
 	b.Cleanup(s.Kill)
 	s.Run(b)
@@ -66,9 +68,18 @@ func (s *broker) connect(options ...kgo.Opt) *kgo.Client {
 
 func startSource(b *testing.B, partitions int32) *broker {
 	source := startBroker(b)
-	_, err := kadm.NewClient(source.client).CreateTopic(b.Context(), partitions, 1, nil, topic)
-	check(b, err)
+	source.createTopic(partitions)
 	return source
+}
+
+func (s *broker) createTopic(partitions int32) {
+	_, err := kadm.NewClient(s.client).CreateTopic(s.b.Context(), partitions, 1, nil, topic)
+	check(s.b, err)
+}
+
+// connectAsOperator is an admin.SourceConnector.
+func connectAsOperator(bootstrap []string) (*kgo.Client, error) {
+	return kgo.NewClient(kgo.SeedBrokers(bootstrap...), admin.Software())
 }
 
 // fill writes records evenly to all partitions.
@@ -94,9 +105,9 @@ func (s *broker) awaitRecords(n int64) (total int64) {
 	return total
 }
 
-func (s *broker) follow(source *broker) {
+func (s *broker) follow(sourceAddr string) {
 	spec := admin.MirrorSpec{Name: link}
-	spec.Bootstrap = []string{source.Addr}
+	spec.Bootstrap = []string{sourceAddr}
 	_, err := admin.CreateMirror(s.b.Context(), s.client, spec)
 	check(s.b, err)
 }
@@ -108,7 +119,7 @@ type copier struct {
 }
 
 func startLink(b *testing.B, source, destination *broker) copier {
-	destination.follow(source)
+	destination.follow(source.Addr)
 	return copier{
 		pids: []int{destination.Pid()},
 		pause: func() {
@@ -201,7 +212,7 @@ func BenchmarkBacklog(b *testing.B) {
 func BenchmarkLag(b *testing.B) {
 	const records, warmUpRecords, interval = 30_000, 2000, time.Millisecond
 	source, destination := startSource(b, backlogPartitions), startBroker(b)
-	destination.follow(source)
+	destination.follow(source.Addr)
 	source.fill(1)
 	destination.awaitRecords(1)
 	producer := source.connect(kgo.RecordPartitioner(kgo.RoundRobinPartitioner()), kgo.ProducerLinger(0))
@@ -235,13 +246,10 @@ func BenchmarkPlannedPromotion(b *testing.B) {
 	const partitions, records = 1000, 10_000
 	source, destination := startSource(b, partitions), startBroker(b)
 	source.fill(records)
-	destination.follow(source)
+	destination.follow(source.Addr)
 	destination.awaitRecords(records)
 	began := time.Now()
-	connect := func(bootstrap []string) (*kgo.Client, error) {
-		return kgo.NewClient(kgo.SeedBrokers(bootstrap...), admin.Software())
-	}
-	_, err := admin.PromoteMirror(b.Context(), destination.client, link, admin.PromoteOptions{Source: connect})
+	_, err := admin.PromoteMirror(b.Context(), destination.client, link, admin.PromoteOptions{Source: connectAsOperator})
 	check(b, err)
 	promoted := time.Since(began)
 	destination.fill(partitions)

@@ -146,7 +146,31 @@ func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) 
 				"avoid that, let it finish the earlier records first", group, humanize.Plural(int(repeated), "record"))
 		}
 	}
+	if read.pending == "" {
+		c.noteOffsetsOnlyHere(local, read.Groups, names)
+	}
 	return groups
+}
+
+// noteOffsetsOnlyHere names the groups with offsets from before a reversal that the source lacks. Someone may have deleted
+// them there, or the group may only ever have run here, so the link keeps them.
+func (c *groupComparison) noteOffsetsOnlyHere(local localGroups, atSource []extension.GroupState, topics map[kafka.UUID]string) {
+	onlyHere := maps.Clone(local.offsets)
+	for _, g := range atSource {
+		for _, o := range g.Offsets {
+			delete(onlyHere, groupKey{g.Group, g.Share}.of(o))
+		}
+	}
+	groups := map[groupKey]bool{}
+	for key, here := range onlyHere {
+		if here.Origin == extension.OffsetSetBeforeReversal && topics[key.TopicID] != "" && c.selection.groups.MatchString(key.id) {
+			groups[key.groupKey] = true
+		}
+	}
+	for _, group := range slices.SortedFunc(maps.Keys(groups), groupKey.compare) {
+		c.differs("group", group.id, harmless, "%v has offsets from before this cluster became a mirror, and the source "+
+			"lacks them; if they were deleted there on purpose, delete them here with `stele group delete-offsets`", group)
+	}
 }
 
 // compareOffset describes how a group's offset here differs from the source's. The detail is empty if it does not.
