@@ -235,6 +235,7 @@ func (p *promotion) stopSource(ctx context.Context) error {
 	if err := p.source.stop(ctx, p.pending, p.isSwitchover, p.deadline); err != nil {
 		return fmt.Errorf("at the source: %w", err)
 	}
+	p.startsDifferSince = time.Time{} // applications could delete further records until now
 	if len(p.source.transactions) > 0 {
 		return p.awaitTransactionTopic(ctx)
 	}

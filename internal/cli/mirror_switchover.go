@@ -84,6 +84,9 @@ func (e *env) showSwitchedOver(link string, switched admin.SwitchedOver) error {
 	e.printLine("Point the applications' bootstrap address at this cluster now; they wait until then.")
 	e.printLine("The old source follows with the link %s. `stele mirror switchover %[1]s` there switches back.",
 		switched.ReverseLink)
+	if wasResumed := len(switched.Comparison.Topics) == 0; wasResumed {
+		e.printLine("If the earlier command was killed, transactional producers may fail once; restart those that do.")
+	}
 	e.printComparison(switched.Comparison)
 	return nil
 }

@@ -195,7 +195,8 @@ func (o *mirrorOp) newAttempt(name string) *Error {
 	o.add(changed.Record())
 	o.reply.Attempt = changed.Attempt
 	for _, state := range o.img.TopicsOf(link) {
-		if state.ReadOnly() {
+		// A forced promotion that has begun needs no attempt to finish.
+		if state.ReadOnly() && !state.Promoting() {
 			o.reply.Unpromoted = append(o.reply.Unpromoted, state.ID)
 		}
 	}

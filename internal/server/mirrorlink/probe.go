@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -129,8 +130,11 @@ func (s *source) identify(ctx context.Context, topics []*sourceTopic, result *ex
 	if err != nil {
 		return err
 	}
-	// A managed service may reject the request with any error. Stele accepts it from whoever may describe the topic.
 	status, err := call.MirrorStatus.Result(resp)
+	// That is the only error with which Stele rejects the call. A managed service may use any other.
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return fmt.Errorf("the source no longer lets the link describe its topics: %w", err)
+	}
 	result.IsStele, result.HasHandover = err == nil, len(status.Handovers) > 0
 	return nil
 }
