@@ -118,6 +118,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: 'The link {{ $labels.link }} is more than five minutes behind on {{ $labels.instance }}'}
+      - alert: SteleMirrorRestorePointImpaired
+        expr: stele_mirror_restore_point_impaired > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: 'The link {{ $labels.link }} has no current restore point for all its topics'}
       - alert: SteleMirrorMissedRecords
         expr: increase(stele_mirror_missed_offsets_total[30m]) > 0
         labels: {severity: critical}

@@ -254,6 +254,17 @@ tests:
             exp_annotations: {summary: 'The link dr is more than five minutes behind on n1'}
   - interval: 1m
     input_series:
+      - series: 'stele_mirror_restore_point_impaired{job="stele",instance="n1",link="dr"}'
+        values: 0+0x19 1+0x20
+    alert_rule_test:
+      - {alertname: SteleMirrorRestorePointImpaired, eval_time: 24m}
+      - alertname: SteleMirrorRestorePointImpaired
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: stele, instance: n1, link: dr}
+            exp_annotations: {summary: 'The link dr has no current restore point for all its topics'}
+  - interval: 1m
+    input_series:
       - series: 'stele_mirror_missed_offsets_total{job="stele",instance="n1",link="dr"}'
         values: 0+0x19 30+0x20
     alert_rule_test:

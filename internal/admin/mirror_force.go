@@ -18,8 +18,8 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-// A forced promotion derives each step from the states of the topics, so running it again resumes it. See "Forced promotion"
-// in docs/design/mirroring.md.
+// A forced promotion derives each step from the states of the topics, so running it again resumes it. See
+// docs/design/forced-promotion.md.
 
 const (
 	// forcePause is the wait before a step that has failed is tried again.

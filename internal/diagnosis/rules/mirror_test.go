@@ -37,6 +37,18 @@ func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
 		"a small lag":     {func(_ *link, t *topic) { t.LagRecords, t.LagMs = 3, 2000 }, "", "mirrors 1 topic, and is 3 records (2s) behind"},
 		"a leader change": {failsFor(time.Second), "", "the lag of the link dr is unknown"},
 		"a lost source":   {failsFor(time.Minute), MirrorStalled, "connection refused"},
+		"a current restore point": {
+			func(l *link, _ *topic) { l.Point = &extension.MirrorPointStatus{AgeMs: 2000} }, "", "restore point of the link dr is 2s old",
+		},
+		"no new restore points": {
+			func(l *link, _ *topic) {
+				l.Point = &extension.MirrorPointStatus{StalledMs: 61_000, Obstacle: "grant it there"}
+			},
+			MirrorPointImpaired, "grant it there",
+		},
+		"an interrupted forced promotion": {
+			func(_ *link, t *topic) { t.State = extension.MirrorPromoting }, MirrorPromotionUnfinished, "neither read nor written",
+		},
 		"wrong credentials": {
 			func(l *link, _ *topic) { l.Sync.Error, l.Sync.LastContact = "wrong password", -1 }, MirrorStalled, "wrong password",
 		},

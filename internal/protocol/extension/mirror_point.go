@@ -6,7 +6,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-// This file has the restore points of links. See "Restore points" in docs/design/mirroring.md.
+// This file has the restore points of links. See docs/design/forced-promotion.md.
 
 // PointPosition is a partition at one instant: its log had the committed offsets [Start, End).
 type PointPosition struct {
@@ -146,6 +146,8 @@ type StoredPointStep struct {
 	Confirm *StoredPointInfo `json:"confirm,omitempty"`
 	// AllowSkips comes with Confirm. It lets partitions skip to their source's log start offset, which ruins that point.
 	AllowSkips bool `json:"allowSkips,omitempty"`
+	// GroupsAgeMs says how long ago the source had the offsets that the groups here have now.
+	GroupsAgeMs *int64 `json:"groupsAgeMs,omitempty"`
 	// WantPoint and WantLogs ask for the fields Point and Logs of the response.
 	WantPoint bool `json:"wantPoint,omitempty"`
 	WantLogs  bool `json:"wantLogs,omitempty"`

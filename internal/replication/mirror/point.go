@@ -45,15 +45,43 @@ func (p *partition) noteSourceStart(start int64) {
 	p.progress.sourceStart = start
 }
 
-// followLogStart raises the log start offset to the source's, as far as the restore point allows. Kafka Streams deletes the
-// records of a repartition topic once it has processed them, and after a forced promotion it must process them again.
+// keptForPoint is PointKeeper.Kept for the task's partition.
+func (t *task) keptForPoint() (position extension.PointPosition, isKept bool) {
+	points := t.goal.link.o.Points
+	position, isKept = points.Kept(t.p.id)
+	// The keeper learns of a promotion a moment before the task ends, and then keeps nothing. The task must not use that
+	// moment to delete what the groups are about to read.
+	if !points.image.Load().MirroredTopic(t.p.id.TopicID).ReadOnly() {
+		return extension.PointPosition{}, true
+	}
+	return position, isKept
+}
+
+// maxDeletionDelay bounds the time for which a deletion at the source waits for the group offsets.
+const maxDeletionDelay = time.Hour
+
+// deletion is a log start offset of the source, with the time at which the task first saw it.
+type deletion struct {
+	start  int64
+	seenAt time.Time
+}
+
+// followLogStart raises the log start offset to the source's, but keeps what groups must read after a forced promotion. Kafka
+// Streams deletes the records of a repartition topic as soon as it has committed them, and its offsets here are older.
 func (t *task) followLogStart() error {
 	t.p.noteSourceStart(t.sourceStart)
-	start := t.sourceStart
-	if position, isKept := t.goal.link.o.Points.Kept(t.p.id); isKept {
-		start = min(start, position.Start)
+	if position, isKept := t.keptForPoint(); isKept {
+		return t.leader.FollowLogStart(min(t.sourceStart, position.Start))
 	}
-	return t.leader.FollowLogStart(start)
+	if isFollowed := t.deletion.start <= t.leader.Positions().LogStart; isFollowed {
+		t.deletion = deletion{t.sourceStart, time.Now()}
+	}
+	groupsAsOf := t.goal.link.o.Points.of(t.goal.topic.Link).groupsAsOf
+	groupsAreOlder := !groupsAsOf.IsZero() && groupsAsOf.Before(t.deletion.seenAt)
+	if groupsAreOlder && time.Since(t.deletion.seenAt) < maxDeletionDelay {
+		return nil
+	}
+	return t.leader.FollowLogStart(min(t.deletion.start, t.sourceStart))
 }
 
 // maxSkipDelay bounds the wait of checkSkip, during which the partition copies nothing.
@@ -66,9 +94,8 @@ var errSkipDelayed = errors.New("the source has deleted records that were not co
 // the link has no usable restore point until it completes a point from after the deletion.
 func (t *task) checkSkip(sourceStart int64, now time.Time) error {
 	t.p.noteSourceStart(sourceStart)
-	points := t.goal.link.o.Points
-	_, isKept := points.Kept(t.p.id)
-	ruinsPoint := isKept && !points.of(t.goal.topic.Link).skipsAllowed
+	_, isKept := t.keptForPoint()
+	ruinsPoint := isKept && !t.goal.link.o.Points.of(t.goal.topic.Link).skipsAllowed
 	t.p.mu.Lock()
 	defer t.p.mu.Unlock()
 	g := &t.p.progress

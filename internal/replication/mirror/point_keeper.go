@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -40,6 +41,8 @@ type keptPoints struct {
 	// and must not be left with only a point whose records are gone.
 	earlier      *extension.StoredPoint
 	skipsAllowed bool
+	// groupsAsOf is the argument of NoteGroupsAsOf, or zero.
+	groupsAsOf time.Time
 }
 
 // OpenPointKeeper reads the points in a directory. It skips a file that cannot be read, since every broker has a copy.
@@ -102,7 +105,8 @@ func (k *PointKeeper) Store(point *extension.StoredPoint) error {
 	err := vfs.WriteFileAtomic(k.fs, k.path(point.Link), document.Encode(point))
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.links[point.Link] = keptPoints{latest: point, earlier: k.links[point.Link].latest}
+	before := k.links[point.Link]
+	k.links[point.Link] = keptPoints{latest: point, earlier: before.latest, groupsAsOf: before.groupsAsOf}
 	return err
 }
 
@@ -125,7 +129,17 @@ func (k *PointKeeper) Confirm(link string, info extension.StoredPointInfo, allow
 	}
 	confirmed := *latest
 	confirmed.Time = info.Time
-	k.links[link] = keptPoints{latest: &confirmed, skipsAllowed: allowSkips}
+	k.links[link] = keptPoints{latest: &confirmed, skipsAllowed: allowSkips, groupsAsOf: k.links[link].groupsAsOf}
+}
+
+// NoteGroupsAsOf says when the source had the offsets that this cluster's groups have from a link. For a topic without a
+// restore point, that takes the place of the point's start offsets.
+func (k *PointKeeper) NoteGroupsAsOf(link string, at time.Time) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	kept := k.links[link]
+	kept.groupsAsOf = at
+	k.links[link] = kept
 }
 
 // Kept returns the earliest position to which a forced promotion may truncate a partition. The log must keep its records

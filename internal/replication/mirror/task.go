@@ -51,6 +51,7 @@ type task struct {
 	// unlessCompacted is a divergence that is real if the source has a batch between its offset and end, or nil.
 	unlessCompacted *divergence
 	sourceStart     int64
+	deletion        deletion // the oldest that followLogStart has yet to follow
 	// endedEpoch is the mirror's last epoch at the check with its end at the source, if the source has a later one. Otherwise
 	// its Epoch is -1.
 	endedEpoch partitionstate.OffsetAndEpoch

@@ -61,7 +61,7 @@ func (r *Runner) startLink(definition *metadata.MirrorLink) *link {
 		selection: newSelection(definition.MirrorSettings), withoutLoop: map[kafka.UUID]loopCheck{},
 		lastEpochs: map[promotedPartition]int32{},
 	}
-	l.offsets.compare = hasResults
+	l.offsets = orderedOffsets{queue: queue{compare: hasResults}, lastAt: time.Now()}
 	l.sync.Store(&extension.MirrorSync{LastContact: -1})
 	r.running.Go(func() { l.run(ctx) })
 	return l

@@ -22,6 +22,8 @@ type orderedOffsets struct {
 	queue
 	// waitingSince is when the queue was last empty, or has last completed a candidate.
 	waitingSince time.Time
+	// lastAt is when the source last had the offsets of queue.last. Until there are any, it is when the link has started.
+	lastAt time.Time
 }
 
 // hasResults is queue.compare for group offsets.
@@ -60,6 +62,10 @@ func (r *round) syncGroups(ctx context.Context) {
 	}
 	if err = cmp.Or(err, r.applyGroups(ctx, r.dueOffsets())); err != nil {
 		r.offsetsPending = cmp.Or(r.offsetsPending, err.Error())
+	} else if len(following) > 0 {
+		// The leaders may now delete what the source had deleted by then. The next round makes up for a lost request.
+		age := time.Since(r.offsets.lastAt).Milliseconds()
+		r.askBrokers(ctx, r.coordinators, extension.StoredPointStep{GroupsAgeMs: &age})
 	}
 }
 
@@ -79,6 +85,7 @@ func (r *round) queueOffsets(ctx context.Context, readAt time.Time, groups []ext
 	if len(q.candidates) == 0 {
 		q.waitingSince = readAt
 		if r.isDue(groups) {
+			q.lastAt = readAt
 			return nil
 		}
 	}
@@ -125,7 +132,7 @@ func (r *round) advanceOffsets(ctx context.Context) {
 	mirrors := r.askBrokers(ctx, r.coordinators, extension.StoredPointStep{WantLogs: true})
 	result := q.advance(mirrors)
 	if result.complete != nil {
-		q.waitingSince = time.Now()
+		q.waitingSince, q.lastAt = time.Now(), result.complete.at
 	}
 	if !hasGroups {
 		return

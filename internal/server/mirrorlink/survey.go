@@ -25,7 +25,7 @@ func (r *Runner) PointStep(ctx context.Context, step extension.StoredPointStep) 
 		return state, err
 	}
 	// A broker that no longer runs the link may have completed its point long ago.
-	isChange := step.Store != nil || step.Confirm != nil
+	isChange := step.Store != nil || step.Confirm != nil || step.GroupsAgeMs != nil
 	if isChange && step.Broker != r.opts.Broker.Image().MirrorBroker() {
 		return state, fmt.Errorf("broker %d no longer runs the link", step.Broker)
 	}
@@ -36,6 +36,9 @@ func (r *Runner) PointStep(ctx context.Context, step extension.StoredPointStep) 
 	}
 	if step.Confirm != nil {
 		r.opts.Points.Confirm(step.Link, *step.Confirm, step.AllowSkips)
+	}
+	if step.GroupsAgeMs != nil {
+		r.opts.Points.NoteGroupsAsOf(step.Link, time.Now().Add(-time.Duration(*step.GroupsAgeMs)*time.Millisecond))
 	}
 	latest := r.opts.Points.Latest(step.Link)
 	if latest != nil {

@@ -6,7 +6,7 @@
 // that protocol in participant.go. status.go says how current the backup is.
 //
 // Every broker also runs a [LinkService], in the files named links*.go. It uses the same hold, but returns each point to the
-// links of other clusters that have asked for it. See docs/design/mirroring.md.
+// links of other clusters that have asked for it. See docs/design/forced-promotion.md.
 //
 // # Invariants
 //

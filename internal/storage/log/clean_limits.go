@@ -10,7 +10,7 @@ import (
 
 // A forced promotion truncates a mirror to a restore point. Suppose that a key has a value at offset 3, that the point ends
 // at 7, and that compaction has removed the value because of offset 9. The key would be left without any value. So neither
-// the mirror nor its source compacts beyond the point. See docs/design/mirroring.md.
+// the mirror nor its source compacts beyond the point. See docs/design/forced-promotion.md.
 
 // MaxWaitForLinks is the longest time for which the links of other clusters delay the compaction of a segment.
 const MaxWaitForLinks = time.Hour

@@ -3,12 +3,14 @@ package authorization
 import (
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -48,4 +50,21 @@ func TestMirrorLinksNeedPermissionsOnTheCluster(t *testing.T) {
 		Link: "east", Action: extension.MirrorDelete,
 	}), nil)
 	harness.Contains(t, c.events("admin"), "request of User:alice")
+}
+
+func TestARestorePointForALinkHasOnlyTheTopicsThatItMayRead(t *testing.T) {
+	t.Parallel()
+	c := newTenants(t)
+	c.allow("alice", grant{op: kmsg.ACLOperationDescribe, kind: kmsg.ACLResourceTypeCluster}, "*")
+	c.allow("alice", onTopic(kmsg.ACLOperationDescribe), "*")
+	c.allow("alice", onTopic(kmsg.ACLOperationRead), "open")
+	harness.Eventually(t, time.Minute, 100*time.Millisecond, func() error {
+		resp, err := c.send(wire.ScopeBroker, "alice", "", call.SourcePoint.Request(extension.SourcePointQuery{}))
+		if err != nil {
+			return err
+		}
+		point, err := call.SourcePoint.Result(resp) // a hold can fail on a busy machine
+		hasOnlyOpen := len(point.Topics) == 1 && point.Topics[0].Topic == "open" && len(point.Groups) == 0
+		return harness.Expect(hasOnlyOpen, "the point is %+v (%v), want only the topic open", point, err)
+	})
 }

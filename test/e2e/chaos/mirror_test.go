@@ -38,6 +38,8 @@ func TestFailoverAndFailback(t *testing.T) {
 		return !slices.ContainsFunc(topic.Leaders, func(p extension.MirrorPartition) bool { return p.HighWatermark < 20 })
 	})
 
+	standby.awaitRestorePoint()
+
 	for _, from := range []int{1, 2, 3} {
 		for _, to := range []int{4, 5, 6} {
 			primary.network.sever(from, to)
@@ -183,6 +185,23 @@ func (c *cluster) awaitMirror(what string, met func(admin.MirroredTopic) bool) a
 		c.t.Fatalf("waiting until %s: %v\n%s", what, err, c.logs())
 	}
 	return mirrors.Topics[0]
+}
+
+// awaitRestorePoint waits until the cluster's link has a restore point from after the call.
+func (c *cluster) awaitRestorePoint() {
+	c.t.Helper()
+	client, now := c.front.client(), time.Now().UnixMilli()
+	err := harness.PollFor(90*time.Second, 100*time.Millisecond, func() error {
+		mirrors, err := admin.DescribeMirrors(c.t.Context(), client, extension.MirrorQuery{})
+		if err != nil {
+			return err
+		}
+		point := mirrors.Links[0].Point
+		return harness.Expect(point != nil && point.Time > now, "the restore point is %+v", point)
+	})
+	if err != nil {
+		c.t.Fatalf("waiting for a restore point: %v\n%s", err, c.logs())
+	}
 }
 
 func (c *cluster) endOffsets() map[int32]int64 {
