@@ -53,6 +53,10 @@ func (p *Partition) takeOverFromSource(
 			return aborted, err
 		}
 	}
+	if switchesBack := promotion.Switchover && img.MirroredTopic(p.topicID).ReversedAt != 0; switchesBack {
+		// The producers with IDs of this cluster return from the other cluster, and may retry a batch that they wrote there.
+		return aborted, nil
+	}
 	// The IDs that this cluster has issued since its first link are in a range that no other cluster uses.
 	mayBeShared := func(id int64) bool { return id < img.ProducerIDMove().From && img.IssuedProducerID(id) }
 	p.log().ForgetMirroredProducers(end, mayBeShared)

@@ -21,6 +21,8 @@ const (
 	MirrorPointImpaired     Reason = "mirror-point-impaired"
 	MirrorPointCurrent      Reason = "mirror-point-current"
 	MirrorPromoted          Reason = "mirror-promoted"
+	MirrorWritesStopped     Reason = "mirror-writes-stopped"
+	MirrorWritesResumed     Reason = "mirror-writes-resumed"
 	MirrorRecordsMissed     Reason = "mirror-records-missed"
 	MirrorRecordsLeft       Reason = "mirror-records-left"
 	MirrorInterrupted       Reason = "mirror-interrupted"
