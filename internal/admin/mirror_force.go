@@ -474,16 +474,24 @@ func (f *forcing) describeResult(ctx context.Context) error {
 }
 
 func (f *forcing) compareCommits(group GroupLag, ends map[kafka.TopicPartition]int64) {
-	mayRepeat := false
+	mayRepeat, skipped := false, ""
 	for _, commit := range group.Partitions {
 		switch end, isPromoted := ends[commit.TopicPartition()]; {
 		case isPromoted && commit.CommittedOffset < end:
 			mayRepeat = true
+			if commit.CommittedOffset >= 0 && commit.CommittedOffset < commit.LogStart {
+				skipped = fmt.Sprintf("group %s skips input, because it is at offset %d of %s, which starts at %d",
+					group.Group, commit.CommittedOffset, commit.TopicPartition(), commit.LogStart)
+			}
 		case isPromoted && commit.CommittedOffset > end:
 			f.result.Lowered = append(f.result.Lowered, extension.LoweredOffset{
 				Group: group.Group, Topic: commit.Topic, Partition: commit.Partition, From: commit.CommittedOffset, To: end,
 			})
 		}
+	}
+	if skipped != "" {
+		problem := extension.MirrorProblem{Kind: "group", Name: group.Group, Detail: skipped}
+		f.result.OtherGroups = append(f.result.OtherGroups, problem)
 	}
 	if mayRepeat {
 		f.result.MayRepeat = append(f.result.MayRepeat, group.Group)

@@ -18,7 +18,8 @@ import (
 const forceHelp = `If the source is gone, --force promotes without it. From a Stele source, the topics and groups first go
 back to the link's restore point, which is a state that the source had at one instant, normally a second
 before the last contact. Applications then continue as after a crash. The records after the point are kept
-for the grace period of stele discarded. If the command is interrupted, run it again.
+for the grace period of stele discarded. If the command is interrupted, run it again. Promote all topics of
+an application with one command, because a later command may use a later point.
 
 With --keep-all, and from any other source, all mirrored records stay, and open transactions are aborted.
 The partitions then end at different times: applications may repeat input, and find parts of transactions.`

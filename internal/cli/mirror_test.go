@@ -79,6 +79,17 @@ func mirrorCases() []reportCase {
 		result.Topics = []extension.MirrorTopic{planned}
 		return func(e *env) error { return e.showPromoted("east", result) }
 	}
+	withPoint, atPoint := link, forced.MirrorTopic
+	withPoint.Point = &extension.MirrorPointStatus{Time: 1_800_000_000_000, AgeMs: 1200, Lacks: []extension.MirrorProblem{
+		{Kind: "topic", Name: "payments", Detail: "payments-0 is in its first copy"},
+	}}
+	atPoint.Promotion = &extension.MirrorPromotion{
+		Forced: true, PointTime: withPoint.Point.Time, Partitions: forced.Promotion.Partitions,
+	}
+	force := func(topic extension.MirrorTopic, result admin.ForcedPromotion) func(*env) error {
+		result.Topics, result.Unmirrored = []extension.MirrorTopic{topic}, lost
+		return func(e *env) error { return e.showForced("east", result) }
+	}
 	return []reportCase{
 		{"mirror status", "no link", func(e *env) error { return e.showMirrors(admin.Mirrors{}) }},
 		{"mirror status", "caught up", status(link, orders)},
@@ -86,6 +97,7 @@ func mirrorCases() []reportCase {
 		{"mirror status --verbose", "behind", status(link, orders, payments)},
 		{"mirror status", "the source is unreachable", status(cutOff, unknown)},
 		{"mirror status", "a failed topic, missed records and a name that is taken", status(troubled, missed, failed)},
+		{"mirror status", "the restore point lacks a topic", status(withPoint, orders, payments)},
 		{"mirror status", "after a forced promotion", status(promotedLink, forced)},
 		{"mirror status", "at the source of an interrupted switchover", func(e *env) error {
 			return e.showMirrors(admin.Mirrors{Handovers: []extension.HandoverStatus{{
@@ -96,6 +108,11 @@ func mirrorCases() []reportCase {
 		{"mirror promote east", "from Apache Kafka", promote(admin.MirrorPromoted{Comparison: silent})},
 		{"mirror promote east", "a late write", promote(admin.MirrorPromoted{Comparison: silent, Unmirrored: lost})},
 		{"mirror promote east --dry-run", "the clusters differ", func(e *env) error { return e.showComparison(different) }},
+		{"mirror promote east --force", "to a restore point", force(atPoint, admin.ForcedPromotion{ForcePlan: admin.ForcePlan{
+			PointTime: withPoint.Point.Time, Discarded: []admin.UnmirroredRange{{Topic: "orders", From: 60, To: 72}},
+		}})},
+		{"mirror promote east --force --keep-all", "a group may repeat input",
+			force(forced.MirrorTopic, admin.ForcedPromotion{MayRepeat: []string{"billing"}})},
 		{"mirror switchover east", "nothing is lost", func(e *env) error {
 			promoted := admin.MirrorPromoted{Topics: []extension.MirrorTopic{planned}, Comparison: equal}
 			return e.showSwitchedOver("east", admin.SwitchedOver{MirrorPromoted: promoted, ReverseLink: "west"})

@@ -82,8 +82,8 @@ func stoppedWrites(h extension.HandoverStatus) Finding {
 func (l mirrorLink) failed() Finding {
 	f := Finding{
 		Check: MirrorFailed, Severity: Critical,
-		Advice: "the mirrored records are kept, and nothing more is copied; promote the topic to keep them, or resume it with " +
-			"--truncate to follow the source",
+		Advice: "the mirrored records are kept, and nothing more is copied; promote the topic with --force --keep-all to " +
+			"keep them, or resume it with --truncate to follow the source",
 	}
 	for _, t := range l.topics {
 		if t.Failure != nil && !t.Kept() {

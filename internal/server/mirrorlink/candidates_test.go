@@ -115,6 +115,18 @@ func TestGroupOffsetsWaitForTheMarkersOfEarlierRecords(t *testing.T) {
 	q.wantLast(t, 10, 10, false)
 }
 
+func TestTheOffsetsOfAPlannedPromotionWaitForTheRecordsOfItsTopicsOnly(t *testing.T) {
+	q := newQueueTest(t, hasResults)
+	q.pass(1, func(int64) extension.MirrorLog { return logUpTo(0, 1000) })
+	offsets, latest := orderedOffsets{queue: q.queue}, q.candidates[0]
+	if err := offsets.completeFor([]kafka.UUID{inputID, outputID}, latest, q.mirrors); err == nil {
+		t.Fatal("the offsets are due, want them to wait for output")
+	}
+	if err := offsets.completeFor([]kafka.UUID{inputID}, latest, q.mirrors); err != nil || len(offsets.last.Topics) != 1 {
+		t.Errorf("got %v with offsets due in %+v, want them due in input alone", err, offsets.last.Topics)
+	}
+}
+
 func TestALogCanGoBackToAPointOnlyWithAllItsRecords(t *testing.T) {
 	t.Parallel()
 	type log = extension.MirrorLog

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -95,7 +96,7 @@ func (r *Runner) SetGroupsToPoint(
 	if err := l.applyGroups(ctx, state); err != nil {
 		return nil, err
 	}
-	return l.groupsNotAt(state), nil
+	return append(l.groupsNotAt(state), l.groupsBeyond(state)...), nil
 }
 
 // groupsNotAt returns the groups of a state that applyGroups has just left with other offsets.
@@ -122,6 +123,29 @@ func (l *link) groupsNotAt(state extension.GroupsState) (problems []extension.Mi
 			})
 			break
 		}
+	}
+	return problems
+}
+
+// groupsBeyond returns the selected groups that applyGroups has just left with an offset where a state has none.
+func (l *link) groupsBeyond(state extension.GroupsState) (problems []extension.MirrorProblem) {
+	surplus := maps.Clone(l.copied.local.offsets)
+	for _, g := range state.Groups {
+		for _, o := range g.Offsets {
+			delete(surplus, groupKey{g.Group, g.Share}.of(o))
+		}
+	}
+	groups := map[groupKey]bool{}
+	for key := range surplus {
+		if !groups[key.groupKey] && l.selection.groups.MatchString(key.id) && slices.Contains(state.Topics, key.TopicID) {
+			groups[key.groupKey] = true
+		}
+	}
+	for _, key := range slices.SortedFunc(maps.Keys(groups), groupKey.compare) {
+		problems = append(problems, extension.MirrorProblem{
+			Kind: "group", Name: key.id,
+			Detail: fmt.Sprintf("%v keeps offsets that were set in this cluster, and that the source did not have", key),
+		})
 	}
 	return problems
 }

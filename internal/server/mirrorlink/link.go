@@ -34,7 +34,7 @@ type link struct {
 	stop       context.CancelFunc
 	stopped    <-chan struct{}
 	// finalRounds takes the requests for a round before a promotion. Each gets one result.
-	finalRounds chan chan<- *round
+	finalRounds chan roundRequest
 	sync        atomic.Pointer[extension.MirrorSync]
 	// point is set by followPoints, which has a goroutine of its own.
 	point atomic.Pointer[extension.MirrorPointStatus]
@@ -57,7 +57,7 @@ type link struct {
 func (r *Runner) startLink(definition *metadata.MirrorLink) *link {
 	ctx, cancel := context.WithCancel(r.ctx)
 	l := &link{
-		runner: r, definition: definition, stop: cancel, stopped: ctx.Done(), finalRounds: make(chan chan<- *round),
+		runner: r, definition: definition, stop: cancel, stopped: ctx.Done(), finalRounds: make(chan roundRequest),
 		selection: newSelection(definition.MirrorSettings), withoutLoop: map[kafka.UUID]loopCheck{},
 		lastEpochs: map[promotedPartition]int32{},
 	}
@@ -89,20 +89,25 @@ func (l *link) run(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-timer.C:
-			done = l.runRound(ctx, false)
-		case result := <-l.finalRounds:
-			done = l.runRound(ctx, true)
-			result <- done
+			done = l.runRound(ctx, nil)
+		case req := <-l.finalRounds:
+			done = l.runRound(ctx, req.toPromote)
+			req.result <- done
 		}
 		timer.Reset(min(max(roundPauseFactor*done.listingTook, minRoundInterval), maxRoundInterval))
 	}
 }
 
+type roundRequest struct {
+	toPromote []kafka.UUID
+	result    chan<- *round
+}
+
 // A round makes this cluster match the source once.
 type round struct {
 	*link
-	// final is set before a planned promotion, for which the offsets of groups must be complete.
-	final bool
+	// toPromote has the topics of a planned promotion, for which the offsets of groups must be complete.
+	toPromote []kafka.UUID
 	// image is the metadata to compare with, and state the link's state in it.
 	image *metadata.Image
 	state extension.MirrorState
@@ -119,8 +124,8 @@ type round struct {
 	offsetsPending string
 }
 
-func (l *link) runRound(ctx context.Context, final bool) *round {
-	r := &round{link: l, final: final}
+func (l *link) runRound(ctx context.Context, toPromote []kafka.UUID) *round {
+	r := &round{link: l, toPromote: toPromote}
 	r.refreshImage()
 	if !r.needsSource() {
 		// What an earlier round has found may no longer be true, and nothing will correct it.

@@ -49,15 +49,15 @@ func (r *round) syncGroups(ctx context.Context) {
 			following = append(following, t)
 		}
 	}
-	started := time.Now()
-	read := r.readGroups(ctx, r.source, following, r.final)
+	started, isFinal := time.Now(), len(r.toPromote) > 0
+	read := r.readGroups(ctx, r.source, following, isFinal)
 	r.activeGroups, r.offsetsPending = read.active, read.pending
 	for _, p := range read.problems {
 		r.problem(p.Kind, p.Name, p.Detail)
 	}
 	var err error
-	if r.final {
-		err = r.takeFinalOffsets(ctx, read.GroupsState)
+	if isFinal {
+		err = r.takeFinalOffsets(ctx, started, read.GroupsState)
 	} else if len(following) > 0 {
 		err = r.queueOffsets(ctx, started, read.GroupsState)
 		r.advanceOffsets(ctx)
@@ -83,22 +83,31 @@ func (r *round) stateOf(groups []extension.GroupState, topics []*sourceTopic) ex
 
 // queueOffsets adds groups, which were just read, to the queue.
 func (r *round) queueOffsets(ctx context.Context, readAt time.Time, read extension.GroupsState) error {
-	q, groups := &r.offsets, read.Groups
+	q := &r.offsets
 	if len(q.candidates) == 0 {
 		q.waitingSince = readAt
-		if r.isDue(groups) {
+		if r.isDue(read.Groups) {
 			q.lastAt = readAt
 			return nil
 		}
 	}
+	c, err := r.withEnds(ctx, readAt, read)
+	if err == nil {
+		q.add(c)
+	}
+	return err
+}
+
+// withEnds returns groups, which were just read, together with the end offsets that the source has now.
+func (r *round) withEnds(ctx context.Context, readAt time.Time, read extension.GroupsState) (*candidate, error) {
 	// The round's list is from before the offsets, and could lack a new topic or partition with their results.
 	topics, err := r.source.topics(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	topics = slices.DeleteFunc(topics, func(t *sourceTopic) bool { return !r.concerns(r.image, t) })
 	ends := r.source.ends(ctx, topics, readUncommitted)
-	state := r.stateOf(groups, topics)
+	state := r.stateOf(read.Groups, topics)
 	for i := range state.Topics {
 		topic := &state.Topics[i]
 		for partition, end := range ends[topic.Topic] {
@@ -110,8 +119,7 @@ func (r *round) queueOffsets(ctx context.Context, readAt time.Time, read extensi
 	}
 	c := newCandidate(readAt, state)
 	c.offsetTopics = stillListed(read.Topics, topics)
-	q.add(c)
-	return nil
+	return c, nil
 }
 
 // stillListed returns the topics whose offsets were read, as far as the source lists them. It also returns no offsets for a
@@ -169,12 +177,44 @@ func (r *round) advanceOffsets(ctx context.Context) {
 	}
 }
 
-// takeFinalOffsets makes groups due at once. A planned promotion compares the records itself.
-func (r *round) takeFinalOffsets(ctx context.Context, read extension.GroupsState) error {
-	groups := read.Groups
-	r.offsets.dueTopics = stillListed(read.Topics, r.sorted)
-	r.offsets.candidates = nil
-	r.offsets.last = r.stateOf(groups, r.sorted)
+// takeFinalOffsets makes groups due in the topics to promote, if those have all their records. It does not wait for the other
+// topics, which may still be getting writes.
+func (r *round) takeFinalOffsets(ctx context.Context, readAt time.Time, read extension.GroupsState) error {
+	if err := r.addDeliveries(ctx, read.Groups); err != nil {
+		return err
+	}
+	c, err := r.withEnds(ctx, readAt, read)
+	if err != nil {
+		return err
+	}
+	mirrors := r.askBrokers(ctx, r.coordinators, extension.StoredPointStep{WantLogs: true})
+	return r.offsets.completeFor(r.toPromote, c, mirrors)
+}
+
+// completeFor completes c for some topics alone, or returns what one of them lacks. c must be later than all candidates.
+func (q *orderedOffsets) completeFor(ids []kafka.UUID, c *candidate, mirrors *survey) error {
+	var topics []extension.PointTopic
+	coversAll := true
+	for _, topic := range c.Topics {
+		if !slices.Contains(ids, topic.ID) {
+			coversAll = coversAll && !mirrors.expects(&topic)
+			continue
+		}
+		if short := q.shortfallOf(mirrors, &topic); short.kind != reached {
+			return fmt.Errorf("group offsets are copied only after the records, and %s", short.detail)
+		}
+		topics = append(topics, topic)
+	}
+	c.Topics = topics
+	q.candidates, q.last, q.dueTopics = nil, c.SourcePoint, c.offsetTopics
+	if coversAll {
+		q.lastAt = c.at
+	}
+	return nil
+}
+
+// addDeliveries replaces the offsets of the share groups with those of a new restore point, if the source offers one.
+func (r *round) addDeliveries(ctx context.Context, groups []extension.GroupState) error {
 	if !slices.ContainsFunc(groups, func(g extension.GroupState) bool { return g.Share }) {
 		return nil
 	}

@@ -38,7 +38,7 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 		return result, err
 	}
 	if probe.Sync {
-		done, err := r.finalRound(ctx, probe.Link)
+		done, err := r.finalRound(ctx, probe.Link, probe.Compare)
 		if err != nil {
 			return result, err
 		}
@@ -177,7 +177,7 @@ func linkToProbe(image *metadata.Image, probe extension.MirrorProbe) (*metadata.
 
 // finalRound makes a link's goroutine run a round now. On any other goroutine or broker, it could be overtaken by a
 // round that has read older offsets.
-func (r *Runner) finalRound(ctx context.Context, name string) (*round, error) {
+func (r *Runner) finalRound(ctx context.Context, name string, toPromote []kafka.UUID) (*round, error) {
 	l := r.link(name)
 	if l == nil {
 		return nil, fmt.Errorf("broker %d does not run the link %s", r.opts.Broker.NodeID(), name)
@@ -185,7 +185,7 @@ func (r *Runner) finalRound(ctx context.Context, name string) (*round, error) {
 	errSlow := errors.New("copying the source's topics and group offsets takes too long")
 	result := make(chan *round, 1)
 	select {
-	case l.finalRounds <- result:
+	case l.finalRounds <- roundRequest{toPromote, result}:
 	case <-l.stopped:
 		return nil, fmt.Errorf("broker %d has stopped running the link %s", r.opts.Broker.NodeID(), name)
 	case <-ctx.Done():

@@ -204,9 +204,8 @@ func TestAStatusThatWouldDecodeToManyTimesItsSizeIsRejected(t *testing.T) {
 // Its offsets are hidden too, which must not pass for their deletion.
 func TestNoOffsetsAreDueForATopicThatTheSourceHides(t *testing.T) {
 	r := roundWith(t, extension.MirrorSettings{})
-	if err := r.takeFinalOffsets(t.Context(), extension.GroupsState{Groups: []extension.GroupState{{Group: "billing"}}}); err != nil {
-		t.Fatal(err)
-	}
+	r.offsets.last = r.stateOf([]extension.GroupState{{Group: "billing"}}, r.sorted)
+	r.offsets.dueTopics = stillListed(nil, r.sorted)
 	if due := r.dueOffsets(); len(due.Topics) > 0 {
 		t.Errorf("got %+v, want no topic", due)
 	}
