@@ -46,7 +46,9 @@ func (s *LinkService) attempt(ctx context.Context, needs []extension.PointNeed) 
 		})
 	}
 	preparing.Wait()
-	hold := func(m *linkMember) { s.send(ctx, m, extension.SourcePointStep{Attempt: id, Action: extension.HoldPoint}) }
+	hold := func(m *linkMember) {
+		s.send(ctx, m, extension.SourcePointStep{Attempt: id, Action: extension.HoldPoint})
+	}
 	release := func(m *linkMember, inTime bool) {
 		m.note(s.send(ctx, m, extension.SourcePointStep{Attempt: id, Action: extension.ReleasePoint}), inTime)
 	}
