@@ -306,7 +306,8 @@ func CommitsIn(
 	}
 	for coordinator, requested := range byCoordinator {
 		queries.Go(func() {
-			for chunk := range slices.Chunk(requested, groupsPerRequest) {
+			idOf := func(g kmsg.OffsetFetchRequestGroup) string { return g.Group }
+			for chunk := range GroupBatches(requested, groupsPerRequest, idOf) {
 				req := kmsg.NewPtrOffsetFetchRequest()
 				req.Groups = chunk
 				resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(coordinator))})

@@ -170,7 +170,7 @@ func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []Gr
 			}
 		}
 		r.groups, r.failed = d.shareLags(ctx, id, conn, shares)
-		for chunk := range slices.Chunk(slices.Collect(maps.Keys(states)), batchSize) {
+		for chunk := range groupIDBatches(slices.Collect(maps.Keys(states))) {
 			req := kmsg.NewPtrOffsetFetchRequest()
 			for _, group := range chunk {
 				g := kmsg.NewOffsetFetchRequestGroup()

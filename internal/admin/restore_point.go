@@ -20,8 +20,9 @@ import (
 
 // CreateRestorePoint takes a restore point with a name, and returns its ID once it is complete and in the store. It needs
 // ALTER on the cluster. It fails at once if backup is off, or the name is invalid or belongs to another point. Otherwise it
-// keeps trying until ctx is done, and then says what has prevented the point.
-func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string) (id string, err error) {
+// keeps trying until ctx is done, and then says what has prevented the point. progress, unless it is nil, learns that after
+// each request.
+func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string, progress Progress) (id string, err error) {
 	const retryPause = 200 * time.Millisecond
 	what := "create restore point " + name
 	// Without this check, a wrong address or password would be retried until ctx is done.
@@ -44,9 +45,13 @@ func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string) (i
 		case ctx.Err() == nil:
 			obstacle = err.Error() // the broker may have failed, and then another broker takes over
 		}
+		cause := cmp.Or(obstacle, "the brokers are still uploading")
+		if progress != nil {
+			progress("waiting for a restore point, because " + cause)
+		}
 		if !chans.Sleep(ctx, retryPause) {
 			return "", fmt.Errorf("%s: it is not complete yet, because %s; see `stele doctor` and `stele backup list` (%w)",
-				what, cmp.Or(obstacle, "the brokers are still uploading"), ctx.Err())
+				what, cause, ctx.Err())
 		}
 	}
 }

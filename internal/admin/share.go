@@ -113,7 +113,7 @@ func DeleteOffsets(ctx context.Context, adm *kadm.Client, group string, topics [
 func (d *Direct) shareLags(
 	ctx context.Context, id int32, conn *kgo.Broker, states map[string]string,
 ) (lags []GroupLag, err error) {
-	for chunk := range slices.Chunk(slices.Sorted(maps.Keys(states)), batchSize) {
+	for chunk := range groupIDBatches(slices.Sorted(maps.Keys(states))) {
 		req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
 		for _, group := range chunk {
 			req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: group})

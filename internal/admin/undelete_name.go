@@ -54,8 +54,8 @@ func (i *InterimTopic) Check() error {
 	}
 	var errs []error
 	if len(i.StaleGroups) > 0 {
-		errs = append(errs, fmt.Errorf("the consumers of %s have not noticed the change within %v, and may repeat or skip "+
-			"records; restart them, and check their offsets with `stele group explain`",
+		errs = append(errs, fmt.Errorf("the consumers of %s have not noticed the change within %v: they have exited, or "+
+			"may repeat or skip records; restart them, and check their offsets with `stele group explain`",
 			strings.Join(i.StaleGroups, ", "), releaseTimeout))
 	}
 	if len(i.WithAbortedTransactions) > 0 {

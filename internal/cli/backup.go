@@ -344,6 +344,8 @@ type verifiedStore struct {
 	Partitions []verifiedPartition `json:"partitions"`
 	// Latest is nil if the store has no restore point, or if only some topics were checked.
 	Latest *restore.Latest `json:"latestPoint,omitempty"`
+	// pointFailed is set if the latest restore point is missing or damaged.
+	pointFailed bool
 }
 
 func newBackupVerify(e *env) *cobra.Command {
@@ -372,7 +374,7 @@ read-only and safe while the cluster runs. The exit status is 1 if anything is m
 				return err
 			}
 			if len(topics) == 0 {
-				result.Latest = e.verifyLatestPoint(cmd.Context(), bucket)
+				result.Latest, result.pointFailed = e.verifyLatestPoint(cmd.Context(), bucket)
 			}
 			return e.showVerified(result)
 		},
@@ -382,14 +384,14 @@ read-only and safe while the cluster runs. The exit status is 1 if anything is m
 	return e.verboseFlag(cmd)
 }
 
-func (e *env) verifyLatestPoint(ctx context.Context, bucket tier.Bucket) *restore.Latest {
+func (e *env) verifyLatestPoint(ctx context.Context, bucket tier.Bucket) (_ *restore.Latest, failed bool) {
 	latest, problems, err := restore.VerifyLatest(ctx, bucket)
 	if latest == nil && err == nil {
 		err = errors.New("the store has no restore point, so a restore would bring back no committed offsets, ACLs or " +
 			"settings; `stele backup status` shows why")
 	}
 	e.incomplete(append(problems, err)...)
-	return latest
+	return latest, err != nil || len(problems) > 0
 }
 
 // verifyConcurrency is the number of partitions that are verified at a time.
@@ -443,9 +445,12 @@ func (e *env) showVerified(result verifiedStore) error {
 		}
 	}
 	checked := humanize.Plural(len(result.Partitions), "partition")
-	if damaged := count(result.Partitions, func(p verifiedPartition) bool { return len(p.Problems) > 0 }); damaged > 0 {
+	switch damaged := count(result.Partitions, func(p verifiedPartition) bool { return len(p.Problems) > 0 }); {
+	case damaged > 0:
 		e.printLine("The store has damage in %d of %s.", damaged, checked)
-	} else {
+	case result.pointFailed:
+		e.printLine("The latest restore point is missing or damaged; the records of %s are intact.", checked)
+	default:
 		e.printLine("No damage was found in %s.", checked)
 	}
 	e.printFirstLines(problems)

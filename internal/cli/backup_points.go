@@ -40,7 +40,7 @@ when a partition has no leader.`,
 				return usagef("--wait must be positive, such as 5m")
 			}
 			return e.withTimeLimit(cmd, wait, func(ctx context.Context, client *kgo.Client) error {
-				id, err := admin.CreateRestorePoint(ctx, client, name)
+				id, err := admin.CreateRestorePoint(ctx, client, name, e.progressOnChange())
 				if err != nil {
 					return err
 				}
@@ -199,4 +199,15 @@ func pointState(point tier.PointInfo) string {
 		return "backup was off"
 	}
 	return "incomplete"
+}
+
+// progressOnChange is printProgress, but omits a line that repeats the previous line.
+func (e *env) progressOnChange() admin.Progress {
+	var previous string
+	return func(line string) {
+		if line != previous {
+			e.printProgress(line)
+		}
+		previous = line
+	}
 }

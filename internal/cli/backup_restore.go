@@ -150,6 +150,7 @@ func (c *restoreCommand) run(cmd *cobra.Command, _ []string) error {
 	o := c.options
 	progress := c.throttledProgress()
 	o.Progress = func(step string, done, total int) { progress("%s: %d of %d", step, done, total) }
+	o.Waiting = c.progressOnChange()
 	if c.previewed != nil {
 		o.Point = c.previewed.Point.ID // a later point may have been taken while the question was open
 	}

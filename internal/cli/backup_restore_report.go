@@ -231,25 +231,39 @@ func (e *env) printStepsAfterRestore(r *restore.Restore, o restore.Options) {
 	if slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return strings.HasSuffix(t.Topic, "-changelog") }) {
 		e.printLine("Delete the state directory of each Kafka Streams application before you start it.")
 	}
-	if r.UndoPoint != "" {
+	isResumed := slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return t.Exists && t.HasRecords() })
+	switch {
+	case r.UndoPoint != "":
 		e.printLine("The replaced topics are now deleted topics. To undo this restore, run:")
-		e.printLine("  %s", undoCommand(r, o))
+		for _, command := range undoCommands(r, o) {
+			e.printLine("  %s", command)
+		}
+	case o.Replace && isResumed:
+		e.printLine("An earlier run had created topics, which keep the records that were written since. To undo the restore, " +
+			"go back to that run's point before-restore-... in `stele backup list`.")
 	}
 }
 
-// undoCommand returns the command that restores what r has replaced.
-func undoCommand(r *restore.Restore, o restore.Options) string {
-	words := []string{"stele backup restore"}
-	if len(o.Topics) == 0 {
-		words = append(words, "--all")
-	}
+// undoCommands returns the commands that bring back what r has replaced.
+func undoCommands(r *restore.Restore, o restore.Options) []string {
+	var backedUp, undeletes []string
 	for _, topic := range r.Topics {
-		if len(o.Topics) > 0 && topic.Replaces != kafka.ZeroUUID {
-			words = append(words, topic.Topic)
+		if topic.ReplacedHasNoBackup {
+			undeletes = append(undeletes, fmt.Sprintf("stele topic undelete %s --id=%s", topic.Topic, topic.Replaces))
+		} else if topic.Replaces != kafka.ZeroUUID {
+			backedUp = append(backedUp, topic.Topic)
 		}
+	}
+	if len(backedUp) == 0 {
+		return undeletes
+	}
+	words := append([]string{"stele backup restore"}, backedUp...)
+	if len(o.Topics) == 0 {
+		words = []string{"stele backup restore --all"}
 	}
 	for _, group := range o.Groups {
 		words = append(words, "--group", humanize.ShellQuote(group))
 	}
-	return strings.Join(append(words, "--replace --until", r.UndoPoint), " ")
+	words = append(words, "--replace --until", r.UndoPoint)
+	return append([]string{strings.Join(words, " ")}, undeletes...)
 }

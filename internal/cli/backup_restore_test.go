@@ -221,6 +221,12 @@ func TestThePointBeforeTheDeletionOfAllTopicsIsOffered(t *testing.T) {
 	t.Parallel()
 	store := t.TempDir()
 	old := startBackedUp(t, store, hourly)
+	// The point before this deletion lacks the other topics, and must not be offered.
+	old.expect("topic create scratch", 0)
+	old.put(old.client(), "scratch", "a=1")
+	old.awaitBackup()
+	old.expect("topic delete --yes scratch", 0)
+	old.await("backup verify scratch", 1, "no records of a topic")
 	topics := []string{"first", "second"}
 	for _, topic := range topics {
 		old.expect("topic create "+topic, 0)
@@ -316,4 +322,60 @@ func TestThePreviewNamesAUserAndAnACLThatWereAddedInTheStore(t *testing.T) {
 	if access := n.expect("user list", 0) + n.expect("acl list", 0); strings.Contains(access, "mallory") {
 		t.Errorf("want neither the user nor the ACL, got:\n%s", access)
 	}
+}
+
+func TestATopicWithAnOpenTransactionIsNotReplaced(t *testing.T) {
+	t.Parallel()
+	n := startBackedUp(t, t.TempDir(), hourly)
+	n.expect("topic create orders", 0)
+	n.expect("topic create other", 0)
+	command := "backup restore orders --replace --yes --until " + n.awaitBackup()
+	shop := n.client(kgo.TransactionalID("shop"))
+	n.must(shop.BeginTransaction())
+	n.put(shop, "orders", "a=1")
+	n.expect(command, 1, "have open transactions: shop")
+	n.must(shop.EndTransaction(t.Context(), kgo.TryCommit))
+	n.must(shop.BeginTransaction())
+	n.put(shop, "other", "a=1")
+	n.expect(command, 0)
+}
+
+func TestGroupsWithLongIDsDoNotPreventAReplacement(t *testing.T) {
+	t.Parallel()
+	n := startBackedUp(t, t.TempDir(), hourly)
+	n.expect("topic create orders", 0)
+	n.expect("topic create tenant", 0)
+	for i := range 64 {
+		n.commit(strings.Repeat("x", 32_000+i), "tenant", 0)
+	}
+	n.expect("backup restore orders --replace --yes --until "+n.awaitBackup(), 0)
+}
+
+func TestTheUndoOfAReplacedTopicWithoutBackupIsAnUndelete(t *testing.T) {
+	t.Parallel()
+	n := startBackedUp(t, t.TempDir(), hourly)
+	n.expect("topic create orders", 0)
+	n.put(n.client(), "orders", "a=1")
+	point := n.awaitBackup()
+	n.expect("config set --yes --topic orders remote.log.backup.enable=false", 0)
+	n.await("backup verify orders", 1, "no records of a topic")
+	n.put(n.client(), "orders", "b=1")
+	out := n.expect("backup restore orders --replace --yes --until "+point, 0)
+	n.expect(n.printed(out, `run:\s+stele (.*)`), 0)
+	n.expectCommitted("orders", "a b")
+}
+
+func TestNothingIsReplacedForAUserWhoMayNotSetTheOffsets(t *testing.T) {
+	t.Parallel()
+	n := startBackedUp(t, t.TempDir(), hourly, "allow.everyone.if.no.acl.found=true", "super.users=User:admin",
+		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+	n.expect("topic create orders", 0)
+	n.put(n.client(), "orders", "a=1")
+	n.commit("reader", "orders", 1)
+	command := "backup restore orders --replace --until " + n.awaitBackup()
+	onlyDescribe := kadm.NewACLs().Allow("User:ANONYMOUS").AllowHosts("*").Groups("reader").Operations(kadm.OpDescribe)
+	n.must(second(kadm.NewClient(n.client()).CreateACLs(t.Context(), onlyDescribe.ResourcePatternType(kadm.ACLPatternLiteral))))
+	n.await(command+" --dry-run", 1, "READ on group reader")
+	n.expect(command+" --yes", 1, "nothing was changed")
+	n.expectOffset("orders", 1)
 }

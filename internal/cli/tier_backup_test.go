@@ -49,7 +49,7 @@ func (n *tieredNode) awaitBackup() string {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
 	defer cancel()
-	id, err := admin.CreateRestorePoint(ctx, n.client(), "test-"+rand.Text())
+	id, err := admin.CreateRestorePoint(ctx, n.client(), "test-"+rand.Text(), nil)
 	n.must(err)
 	return id
 }

@@ -33,7 +33,7 @@ func (e *env) backUpBeforeDeletion(ctx context.Context, client *kgo.Client) {
 		return
 	}
 	name := fmt.Sprint("before-deletion-", time.Now().UnixMilli())
-	if _, err := admin.CreateRestorePoint(ctx, client, name); err != nil {
+	if _, err := admin.CreateRestorePoint(ctx, client, name, e.progressOnChange()); err != nil {
 		fmt.Fprintf(e.err, "warning: the backup may lack the latest records: %v\n", err)
 		return
 	}

@@ -8,6 +8,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -36,7 +40,7 @@ func (r *Restore) planGroups(ctx context.Context) error {
 	if !r.o.Copies() || !createsTopics {
 		return nil
 	}
-	return r.checkStopped(ctx)
+	return runSteps(ctx, r.checkMayCommit, r.checkStopped, r.checkNoOpenTransactions)
 }
 
 // chooseOffsets is planGroups, given the offsets that the groups have now.
@@ -226,10 +230,7 @@ func (r *Restore) checkStopped(ctx context.Context) error {
 	if err = cmp.Or(err, missing); err != nil {
 		return err
 	}
-	replaced := set[string]{}
-	for _, t := range r.Topics {
-		replaced[t.Topic] = t.Replaces != kafka.ZeroUUID
-	}
+	replaced := r.replacedNames()
 	var running []string
 	for _, g := range groups {
 		if g.State == "Empty" {
@@ -257,4 +258,82 @@ func (r *Restore) checkStopped(ctx context.Context) error {
 func errMembers(groups ...string) error {
 	return fmt.Errorf("the restore changes the offsets of groups that have members: %s; stop their applications, wait until "+
 		"`stele group list` shows them as Empty, and run the command again", strings.Join(groups, ", "))
+}
+
+func (r *Restore) replacedNames() set[string] {
+	replaced := set[string]{}
+	for _, t := range r.Topics {
+		if t.Replaces != kafka.ZeroUUID {
+			replaced[t.Topic] = true
+		}
+	}
+	return replaced
+}
+
+// checkNoOpenTransactions rejects the replacement of a topic that an open transaction has written to. The transaction
+// would lose those records, and its producer could still commit the rest.
+func (r *Restore) checkNoOpenTransactions(ctx context.Context) error {
+	replaced := r.replacedNames()
+	if len(replaced) == 0 {
+		return nil
+	}
+	request := kmsg.NewPtrListTransactionsRequest()
+	request.StateFilters = []string{"Ongoing"}
+	open, missing, err := admin.NewTransactions(r.client).List(ctx, request)
+	if err = cmp.Or(err, missing); err != nil {
+		return err
+	}
+	var writers []string
+	for _, listed := range open {
+		described, err := kadm.NewClient(r.client).DescribeTransactions(ctx, listed.ID)
+		if err = cmp.Or(err, described[listed.ID].Err); err != nil {
+			return admin.WrapError("describe transaction "+listed.ID, err)
+		}
+		if slices.ContainsFunc(described[listed.ID].Topics.Topics(), func(topic string) bool { return replaced[topic] }) {
+			writers = append(writers, listed.ID)
+		}
+	}
+	if len(writers) > 0 {
+		return fmt.Errorf("the restore replaces topics that have open transactions: %s; stop their applications, wait until "+
+			"`stele txn list` no longer shows them as Ongoing, and run the command again", someNames(writers))
+	}
+	return nil
+}
+
+// checkMayCommit rejects a user who could replace the topics, but not set their offsets afterwards. The groups would be
+// left without offsets. It commits to partition -1, which a broker rejects as unknown once the ACLs allow the request.
+func (r *Restore) checkMayCommit(ctx context.Context) error {
+	for _, group := range r.Groups {
+		topics := set[string]{}
+		for _, o := range r.offsets[group] {
+			topics[o.Topic] = true
+		}
+		request := kmsg.NewPtrOffsetCommitRequest()
+		request.Group = group
+		for topic := range topics {
+			request.Topics = append(request.Topics, kmsg.OffsetCommitRequestTopic{
+				Topic: topic, TopicID: r.existing[topic].ID, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: -1}},
+			})
+		}
+		response, err := request.RequestWith(ctx, r.client)
+		if err == nil {
+			err = denialIn(response)
+		}
+		if err != nil {
+			return fmt.Errorf("nothing was changed: %w", admin.WrapError("check READ on group "+group+" and its topics", err))
+		}
+	}
+	return nil
+}
+
+// denialIn returns the first authorization error of a response, or nil.
+func denialIn(response *kmsg.OffsetCommitResponse) error {
+	for _, topic := range response.Topics {
+		for _, partition := range topic.Partitions {
+			if err := kerr.ErrorForCode(partition.ErrorCode); admin.IsDenied(err) {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -55,6 +55,8 @@ type Options struct {
 
 	// Progress is called as each step advances, possibly concurrently. It must not be nil.
 	Progress func(step string, done, total int)
+	// Waiting, unless it is nil, repeatedly learns why the restore cannot go on yet.
+	Waiting admin.Progress
 }
 
 // Copies reports whether the restore is in a running cluster, where the topics get new IDs.

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -267,45 +268,90 @@ func (r *Restore) lastPointWith(ctx context.Context, deleted tier.TopicDefinitio
 	return found, nil
 }
 
-// deletionGap is the longest pause between deletions that count as one accident.
-const deletionGap = 10 * time.Minute
+const (
+	// deletionGap is the longest pause between deletions that count as one accident.
+	deletionGap = 10 * time.Minute
+	// deletionsSearched bounds the searches for a point before a deletion.
+	deletionsSearched = 20
+)
 
 // offerDeletedTopics points out the topics that were deleted last before the latest point. A tool that destroys a cluster
 // often deletes its topics first. It fails if no topic is left to restore.
 func (r *Restore) offerDeletedTopics(ctx context.Context) error {
-	atPoint := idsOf(r.point.Metadata.Topics)
-	gone := slices.DeleteFunc(slices.Clone(r.deleted), func(d tier.TopicDefinition) bool { return atPoint[d.ID] })
-	slices.SortFunc(gone, func(a, b tier.TopicDefinition) int { return cmp.Compare(b.DeletedAt, a.DeletedAt) })
-	var names []string
-	for i, d := range gone {
-		if i > 0 && gone[i-1].DeletedAt-d.DeletedAt > deletionGap.Milliseconds() {
-			break
-		}
-		names = append(names, d.Name)
-	}
-	if len(names) == 0 {
+	gone := r.lastDeletions()
+	if len(gone) == 0 {
 		return nil
 	}
-	advice := listAdvice
-	// The topic that was deleted first may be in no point.
-	for _, d := range slices.Backward(gone[max(0, len(names)-namesShown):len(names)]) {
-		point, err := r.lastPointWith(ctx, d)
-		if err != nil {
-			return err
-		}
-		if point.ID != "" {
-			advice = "to go back to before the deletion, pass " + offer(point)
-			break
-		}
+	point, covered, err := r.pointBeforeDeletions(ctx, gone)
+	if err != nil {
+		return err
 	}
-	slices.Sort(names)
-	names = slices.Compact(names)
-	text := fmt.Sprintf("the latest restore point is from after the deletion of %s; %s", someNames(names), advice)
+	advice := listAdvice
+	if point.ID != "" {
+		gone, advice = covered, "to go back to before the deletion, pass "+offer(point)
+	}
+	names := set[string]{}
+	for _, d := range gone {
+		names[d.Name] = true
+	}
+	text := fmt.Sprintf("the latest restore point is from after the deletion of %s; %s",
+		someNames(slices.Sorted(maps.Keys(names))), advice)
 	if len(r.Topics) == 0 {
 		return errors.New(text)
 	}
-	r.warn("%s", text)
+	// The topics that an earlier restore has left out count as deleted too, but the operator has chosen that.
+	if point.ID != "" && point.Incarnation == r.Point.Incarnation {
+		r.warn("%s", text)
+	}
 	return nil
+}
+
+// lastDeletions returns the topics of the last series of deletions before the point, the latest deletion first.
+func (r *Restore) lastDeletions() []tier.TopicDefinition {
+	atPoint := idsOf(r.point.Metadata.Topics)
+	gone := slices.DeleteFunc(slices.Clone(r.deleted), func(d tier.TopicDefinition) bool { return atPoint[d.ID] })
+	slices.SortFunc(gone, func(a, b tier.TopicDefinition) int { return cmp.Compare(b.DeletedAt, a.DeletedAt) })
+	for i := 1; i < len(gone); i++ {
+		if gone[i-1].DeletedAt-gone[i].DeletedAt > deletionGap.Milliseconds() {
+			return gone[:i]
+		}
+	}
+	return gone
+}
+
+// pointBeforeDeletions goes back through the deletions in gone, and returns a point with the deleted topics that it has.
+// It stops before a point that lacks a topic which was deleted later. Otherwise a job that deletes a scratch topic every few
+// minutes would lead to a point of last week.
+func (r *Restore) pointBeforeDeletions(
+	ctx context.Context, gone []tier.TopicDefinition,
+) (offered tier.PointInfo, covered []tier.TopicDefinition, _ error) {
+	var inOffered map[kafka.UUID]bool
+	searches := 0
+	for _, deleted := range gone {
+		if inOffered[deleted.ID] || searches == deletionsSearched {
+			continue
+		}
+		searches++
+		info, err := r.lastPointWith(ctx, deleted)
+		if err != nil {
+			return offered, nil, err
+		}
+		if info.ID == "" {
+			continue // the topic lived only between two points
+		}
+		earlier, err := r.bucket.Point(ctx, info.ID)
+		if err != nil {
+			return offered, nil, err
+		}
+		inEarlier := idsOf(earlier.Metadata.Topics)
+		isLacking := func(d tier.TopicDefinition) bool { return !inEarlier[d.ID] }
+		if slices.ContainsFunc(covered, isLacking) {
+			break
+		}
+		offered, inOffered = info, inEarlier
+		covered = slices.DeleteFunc(slices.Clone(gone), isLacking)
+	}
+	return offered, covered, nil
 }
 
 func someNames(names []string) string { return humanize.FirstNames(names, ", ", namesShown) }

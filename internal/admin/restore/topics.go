@@ -22,6 +22,8 @@ type RestoredTopic struct {
 	ID kafka.UUID `json:"topicId,omitzero"`
 	// Replaces is the ID of the topic that has the name before the restore, or zero.
 	Replaces kafka.UUID `json:"replaces,omitzero"`
+	// ReplacedHasNoBackup is set if no restore point has the records of the replaced topic.
+	ReplacedHasNoBackup bool `json:"replacedHasNoBackup,omitempty"`
 	// Tiered is set if the leaders continue at the end of the remote log, and Downloaded if they copy it to their disks.
 	Tiered     bool `json:"tiered"`
 	Downloaded bool `json:"downloaded"`
@@ -225,6 +227,7 @@ func (r *Restore) claimName(t *RestoredTopic) error {
 	case r.o.Replace:
 		t.Replaces = presentID
 		if !slices.ContainsFunc(r.stored, func(d tier.TopicDefinition) bool { return d.ID == presentID && d.BackedUp }) {
+			t.ReplacedHasNoBackup = true
 			r.warn("the present topic %s is not backed up, so only `stele topic undelete` can bring it back", t.Topic)
 		}
 	case r.o.Renames():

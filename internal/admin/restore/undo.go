@@ -34,7 +34,8 @@ func (r *Restore) takeUndoPoint(ctx context.Context) error {
 	prefix := fmt.Sprintf("before-restore-%x-", digest[:4])
 	limited, cancel := context.WithTimeout(ctx, undoPointWait)
 	defer cancel()
-	id, err := admin.CreateRestorePoint(limited, r.client, fmt.Sprintf("%s%x", prefix, r.Topics[0].ID[:4]))
+	name := fmt.Sprintf("%s%x", prefix, r.Topics[0].ID[:4])
+	id, err := admin.CreateRestorePoint(limited, r.client, name, r.o.Waiting)
 	if err != nil {
 		return fmt.Errorf("nothing was changed, because the present topics could not be saved: %w; try again later, "+
 			"restore beside them with --suffix, or pass --without-undo to risk their latest records", err)
@@ -43,7 +44,7 @@ func (r *Restore) takeUndoPoint(ctx context.Context) error {
 		return err
 	}
 	// The upload may have taken long enough for the chosen point to expire, or for an application to be started again.
-	return runSteps(ctx, r.checkStillRestorable, r.checkStopped)
+	return runSteps(ctx, r.checkStillRestorable, r.checkStopped, r.checkNoOpenTransactions)
 }
 
 // firstUndoPoint returns the point of the first attempt that saw the replaced topics as the point latestID does. An attempt

@@ -58,7 +58,7 @@ func ReadProgress(ctx context.Context, brokers Brokers, groups []*rules.Group) e
 		}
 	}
 	return askEach(brokers, byCoordinator, func(conn kmsg.Requestor, groups []*rules.Group) error {
-		for chunk := range slices.Chunk(groups, groupsPerRequest) {
+		for chunk := range admin.GroupBatches(groups, groupsPerRequest, func(g *rules.Group) string { return g.Name }) {
 			if err := requestProgress(ctx, conn, chunk); err != nil {
 				return err
 			}

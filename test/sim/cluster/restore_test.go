@@ -676,7 +676,7 @@ func (r *recovery) createPoint(name string) (*storedPoint, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	asked := time.Now()
-	id, err := steleadmin.CreateRestorePoint(ctx, r.operator, name)
+	id, err := steleadmin.CreateRestorePoint(ctx, r.operator, name, nil)
 	if err != nil {
 		return nil, err
 	}
