@@ -367,15 +367,14 @@ func TestTheUndoOfAReplacedTopicWithoutBackupIsAnUndelete(t *testing.T) {
 
 func TestNothingIsReplacedForAUserWhoMayNotSetTheOffsets(t *testing.T) {
 	t.Parallel()
-	n := startBackedUp(t, t.TempDir(), hourly, "allow.everyone.if.no.acl.found=true", "super.users=User:admin",
-		"authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer")
+	n := startBackedUp(t, t.TempDir(), hourly, "allow.everyone.if.no.acl.found=true")
 	n.expect("topic create orders", 0)
 	n.put(n.client(), "orders", "a=1")
 	n.commit("reader", "orders", 1)
 	command := "backup restore orders --replace --until " + n.awaitBackup()
-	onlyDescribe := kadm.NewACLs().Allow("User:ANONYMOUS").AllowHosts("*").Groups("reader").Operations(kadm.OpDescribe)
+	onlyDescribe := kadm.NewACLs().Allow("User:eve").AllowHosts("*").Groups("reader").Operations(kadm.OpDescribe)
 	n.must(second(kadm.NewClient(n.client()).CreateACLs(t.Context(), onlyDescribe.ResourcePatternType(kadm.ACLPatternLiteral))))
-	n.await(command+" --dry-run", 1, "READ on group reader")
-	n.expect(command+" --yes", 1, "nothing was changed")
+	n.as("eve").await(command+" --dry-run", 1, "READ on group reader")
+	n.as("eve").expect(command+" --yes", 1, "nothing was changed")
 	n.expectOffset("orders", 1)
 }

@@ -27,21 +27,35 @@ func backedUpCluster(t *testing.T) (*hosts, tier.Bucket) {
 		t.Fatal(err)
 	}
 	t.Cleanup(server.Stop)
-	h := defaultCluster(t, append(server.Settings("backup"), "remote.log.backup.interval.ms=4000", "log.roll.ms=10000",
+	h := defaultCluster(t, append(server.Settings("backup"), "remote.log.backup.interval.ms=6000", "log.roll.ms=10000",
+		"remote.log.storage.s3.endpoint="+server.Direct,
 		"log.cleaner.backoff.ms=500", "log.cleaner.min.cleanable.ratio=0.01", "offsets.topic.num.partitions=3",
 		"transaction.state.log.num.partitions=3", "share.coordinator.state.topic.num.partitions=3")...)
-	store, err := s3.New(s3.Options{Bucket: s3server.Bucket, Prefix: "backup", Endpoint: server.Endpoint})
+	store, err := s3.New(s3.Options{Bucket: s3server.Bucket, Prefix: "backup", Endpoint: server.Direct})
 	h.check(err)
 	h.start(1, 2, 3)
 	h.sh(awaitSync)
 	return h, tier.Bucket{Store: store, ClusterID: "mine"}
 }
 
-// RESTORES is the number of restores. Each restored cluster is the next to be lost.
+// RESTORES is the number of restores.
 func TestApplicationsAreExactAfterRestoresToRandomPoints(t *testing.T) {
-	h, bucket := backedUpCluster(t)
+	// A point every few seconds leaves thousands of small objects, all of which each later restore must download.
+	const restoresPerBucket = 4
 	restores, err := strconv.Atoi(cmp.Or(os.Getenv("RESTORES"), "2"))
-	h.check(err)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for done := 0; done < restores; done += restoresPerBucket {
+		t.Run(fmt.Sprint("from restore ", done+1), func(t *testing.T) {
+			restoreRepeatedly(t, min(restoresPerBucket, restores-done))
+		})
+	}
+}
+
+// restoreRepeatedly loses and restores a cluster. Each restored cluster is the next to be lost.
+func restoreRepeatedly(t *testing.T, restores int) {
+	h, bucket := backedUpCluster(t)
 	suite := applications.Start(t, h.brokers, "deployment")
 	for round := 1; round <= restores && !t.Failed(); round++ {
 		began := time.Now().UnixMilli()
