@@ -96,6 +96,11 @@ func (w *world) explains(f finding) bool {
 		return !w.compaction
 	case "hanging-transaction":
 		return !w.lossless && w.transactions // a lost marker or coordinator record leaves a transaction open
+	case "group-blocked":
+		// A transaction hangs if every replica has lost its marker, or the coordinator's record of the transaction.
+		hasLostRecords := func(p *partitionState) bool { return len(p.uncleanIn) > 0 }
+		coordinator := w.partitionsNamed(topicPartition{"__transaction_state", 0})
+		return !w.lossless && (slices.ContainsFunc(coordinator, hasLostRecords) || everyPartition(hasLostRecords))
 	case "replication-slow":
 		// With this setting, a follower's fetch waits for more records than the clients write.
 		return slices.Contains(w.settings, "replica.fetch.min.bytes=100000")

@@ -21,7 +21,8 @@ func (s Sought) offsetIn(b *Batch) (offset int64, found bool) {
 		return 0, false
 	}
 	for _, r := range b.Records {
-		matches := r.Offset == s.Offset && r.ID == s.ID
+		// A segment is decoded as if the simulator's producers had written it. A coordinator's record is known by its hash.
+		matches := r.Offset == s.Offset && (r.ID == s.ID || hashOf(r.Key, r.Value) == s.ID)
 		if s.Text != "" {
 			matches = bytes.Contains(r.Value, []byte(s.Text))
 		}
