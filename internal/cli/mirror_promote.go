@@ -159,6 +159,9 @@ func (e *env) showComparison(c admin.MirrorComparison, changes ...string) error 
 		e.printLine("The topics cannot be promoted as they are.")
 	case len(c.Topics) == 0:
 		e.printLine("No topic is left to promote.")
+	case len(c.Blocking()) > 0 && c.StopsSource:
+		e.printLine("The topics can be promoted once the differences below have passed. Lag and open transactions are " +
+			"normal while applications run, and need no action.")
 	case len(c.Blocking()) > 0:
 		e.printLine("The topics can be promoted once the differences below have passed.")
 	default:
