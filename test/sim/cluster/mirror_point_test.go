@@ -38,7 +38,7 @@ type forcedPromotion struct {
 }
 
 // runBank lets the bank work for the last seconds before a disaster. The other writers commit too rarely to be in the middle
-// of that at a restore point, so the bank works without a pause whenever a point is due.
+// of that at a restore point, so the bank ends a transaction just when a point is due.
 func (f *failover) runBank() {
 	f.excusedEarlier = maps.Clone(f.excused)
 	f.keepsAll = f.rng.IntN(5) == 0
@@ -61,10 +61,13 @@ func (f *failover) runBank() {
 	defer working.stop()
 	working.start(func(ctx context.Context) {
 		defer p.close()
-		const lead, burst = 10 * time.Millisecond, 40 * time.Millisecond
+		// The request for a point takes about as many hops until the hold as EndTxn takes until the markers.
+		const lead, spread = 150 * time.Millisecond, 2 * time.Millisecond
 		for sleep(ctx, time.Second-(time.Since(due)+lead)%time.Second) {
-			for began := time.Now(); time.Since(began) < burst && ctx.Err() == nil; {
-				if err := f.transfer(ctx, p); err != nil || (p.retried && !p.newer) {
+			endAt := time.Now().Add(lead - spread/4 + time.Duration(p.rng.Int64N(int64(spread))))
+			// The second transfer comes after the point, and replaces the balance.
+			for range 2 {
+				if err := f.transfer(ctx, p, endAt); err != nil || (p.retried && !p.newer) {
 					p.id = -1
 				}
 			}
@@ -81,7 +84,7 @@ func (f *failover) runBank() {
 	}
 }
 
-func (f *failover) transfer(ctx context.Context, p *writer) error {
+func (f *failover) transfer(ctx context.Context, p *writer, endAt time.Time) error {
 	txn := &transaction{began: time.Now(), group: p.transactionalID, offset: -1}
 	debit, credit, balance := p.newWrite(payments, txn), p.newWrite(payments, txn), p.newWrite(balances, txn)
 	debit.partition, credit.partition = 0, 1
@@ -99,6 +102,7 @@ func (f *failover) transfer(ctx context.Context, p *writer) error {
 	if err := p.commitOffset(ctx, txn.offset); err != nil {
 		return err
 	}
+	time.Sleep(time.Until(endAt))
 	return p.end(ctx, txn, p.rng.IntN(5) > 0)
 }
 
@@ -113,6 +117,7 @@ func (f *failover) force(ctx context.Context, c *kgo.Client) error {
 	f.warned = f.warned || len(result.OtherGroups) > 0
 	if errors.Is(err, steleadmin.ErrNoRestorePoint) {
 		f.coverage.hit("mirror: no usable restore point")
+		f.logf("operator: %v", err)
 		f.keepsAll = true
 	}
 	return err
@@ -246,7 +251,7 @@ func (f *failover) checkOneInstant(visible map[uint64]bool) error {
 func (f *failover) checkBank(visible map[uint64]bool) error {
 	wantOffset := int64(-1)
 	for _, t := range slices.Backward(f.transfers) {
-		debit, credit, balance := t.writes[0], t.writes[1], t.writes[2]
+		debit, balance := t.writes[0], t.writes[2]
 		if visible[balance.id] != visible[debit.id] {
 			return fmt.Errorf("the bank has only one of the debit %x and the balance %x", debit.id, balance.id)
 		}
@@ -254,7 +259,8 @@ func (f *failover) checkBank(visible map[uint64]bool) error {
 			continue
 		}
 		wantOffset = t.offset
-		if lacksMarker := credit.offset+1 == f.reported[credit.topicPartition].End; lacksMarker {
+		lacksMarker := func(w *write) bool { return w.offset+1 == f.reported[w.topicPartition].End }
+		if slices.ContainsFunc(t.writes, lacksMarker) {
 			f.coverage.hit("mirror: transactions committed by a promotion")
 		}
 		break

@@ -416,6 +416,7 @@ func (s *sites) chore() {
 			s.coverage.hit("admin: link paused")
 		}
 	case n < 60 && s.paused:
+		s.deleteRecords()                    // the mirror must then skip records
 		_, _ = operate(s.target, resumeLink) // ensureResumed makes up for a failure
 	}
 }
