@@ -50,7 +50,8 @@ type brokerPart struct {
 	mirrors  *mirror.Manager       // copies the records of mirrored topics
 	links    *mirrorlink.Runner    // copies everything else
 
-	mirrorPoints *mirror.PointKeeper // has the restore points of this cluster's links
+	mirrorPoints *mirror.PointKeeper       // has the restore points of this cluster's links
+	linkNeeds    *restorepoint.NeedsKeeper // has what the links of other clusters need
 
 	state            coordinatorMemory
 	groups           *coordinator.Runtime
@@ -104,6 +105,7 @@ func (b *brokerPart) start() error {
 	}
 	b.mirrorPoints = mirror.OpenPointKeeper(b.fs, b.data.MetadataDir, b.logger)
 	b.startReplicas(paths)
+	b.linkNeeds = restorepoint.OpenNeedsKeeper(b.fs, b.data.MetadataDir, b.logger, b.replicas.SetLinkNeeds)
 	b.onStop(b.closeTier)
 	b.startMirrorCopying()
 	b.state.configure(b.config.Values(), b.opts.MemoryLimit)

@@ -24,13 +24,15 @@ func (b *brokerPart) startPointsForLinks() *restorepoint.LinkService {
 		return call.SourcePointStep.Result(resp)
 	}
 	service := restorepoint.NewLinkService(restorepoint.LinkOptions{
-		BrokerID: b.id, Replicas: b.replicas, Image: b.lifecycle.Image, CurrentImage: b.lifecycle.CurrentImage, Send: send,
+		BrokerID: b.id, Replicas: b.replicas, Needs: b.linkNeeds,
+		Image: b.lifecycle.Image, CurrentImage: b.lifecycle.CurrentImage, Send: send,
 		Snapshots: map[string]func(partition, leaderEpoch int32) *coordinator.Snapshot{
 			kafka.GroupTopic:       b.groups.NewSnapshot,
 			kafka.TransactionTopic: b.txns.NewSnapshot,
 			kafka.ShareTopic:       b.shareCoordinator.NewSnapshot,
 		},
 	})
+	b.runUntilStop(b.linkNeeds.Run)
 	b.runUntilStop(service.Run)
 	return service
 }

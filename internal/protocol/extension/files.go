@@ -8,6 +8,7 @@ const (
 	FileMinQuorumEpoch     = "min-quorum-epoch"
 	FileMetadataCopy       = "metadata-copy.json"
 	FileMirrorPointPrefix  = "mirror-point-"
+	FileLinkNeeds          = "link-needs.json"
 	FileReserve            = ".stele-reserve"
 	FileProbe              = ".stele-probe"
 	FileScrubCheckpoint    = "scrub-checkpoint"
@@ -46,6 +47,8 @@ func Files() []File {
 			"A document with a broker's metadata at its last shutdown. Only quorum recovery reads it."},
 		{FileMirrorPointPrefix, "metadata directory",
 			"Before a hash of a link's name, a document with the restore point to which a forced promotion goes back."},
+		{FileLinkNeeds, "metadata directory",
+			"A document with the offsets from which compaction waits for the links of other clusters."},
 		{FileProbe, "log or metadata directory",
 			"One byte, which is written and synced to notice a stalled disk. It is deleted as soon as it is open."},
 		{FileReserve, "log directory",

@@ -64,6 +64,7 @@ func (m *Manager) Load(ctx context.Context, img *metadata.Image) error {
 	}
 	if err == nil {
 		m.findMovedLogs(img)
+		m.limitLoadedLogs(img)
 		m.startCleaner(img)
 		m.startScrubber(img)
 	}

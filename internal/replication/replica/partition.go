@@ -78,7 +78,7 @@ func (p *Partition) use(l *log.Log) {
 	p.checkpointedHW.Store(l.LoadedHighWatermark())
 	l.SetOnFlushed(p.flushed)
 	l.SetSlowestFollower(p.slowestFollower)
-	l.SetCompactionLimits(p.compactionLimits)
+	p.m.limitCompaction(l, p.topicID)
 }
 
 // log returns the active log.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
@@ -41,26 +42,40 @@ type linkNeeds struct {
 	until  time.Time
 }
 
-// SetLinkNeeds replaces the offsets of log.CompactionLimits.Links. They lapse after log.MaxWaitForLinks.
-func (m *Manager) SetLinkNeeds(needs []extension.PointNeed) {
-	next := &linkNeeds{stable: map[kafka.UUID][]int64{}, until: time.Now().Add(log.MaxWaitForLinks)}
+// SetLinkNeeds replaces the offsets of log.CompactionLimits.Links. They lapse log.MaxWaitForLinks after askedAt.
+func (m *Manager) SetLinkNeeds(needs []extension.PointNeed, askedAt time.Time) {
+	next := &linkNeeds{stable: map[kafka.UUID][]int64{}, until: askedAt.Add(log.MaxWaitForLinks)}
 	for _, need := range needs {
 		next.stable[need.TopicID] = need.Stable
 	}
 	m.linkNeeds.Store(next)
 }
 
+// limitLoadedLogs must precede the start of the cleaner, which finds the logs before Apply has created their partitions.
+func (m *Manager) limitLoadedLogs(img *metadata.Image) {
+	for _, l := range m.o.Dirs.Logs() {
+		if topic, exists := img.Topic(l.Topic()); exists {
+			m.limitCompaction(l, topic.ID)
+		}
+	}
+}
+
+func (m *Manager) limitCompaction(l *log.Log, topicID kafka.UUID) {
+	id := kafka.TopicIDPartition{TopicID: topicID, Partition: l.Partition()}
+	l.SetCompactionLimits(func() log.CompactionLimits { return m.compactionLimits(id) })
+}
+
 // compactionLimits applies to followers too, because any of them may lead by the time of a forced promotion.
-func (p *Partition) compactionLimits() log.CompactionLimits {
+func (m *Manager) compactionLimits(id kafka.TopicIDPartition) log.CompactionLimits {
 	limits := log.CompactionLimits{OwnPoint: log.NoLimit, Links: log.NoLimit}
-	if p.m.o.KeptForPoint != nil {
-		if position, isKept := p.m.o.KeptForPoint(p.key()); isKept {
+	if m.o.KeptForPoint != nil {
+		if position, isKept := m.o.KeptForPoint(id); isKept {
 			limits.OwnPoint = position.Stable
 		}
 	}
-	if needs := p.m.linkNeeds.Load(); needs != nil && time.Now().Before(needs.until) {
-		if stable := needs.stable[p.topicID]; int(p.id) < len(stable) {
-			limits.Links = stable[p.id]
+	if needs := m.linkNeeds.Load(); needs != nil && time.Now().Before(needs.until) {
+		if stable := needs.stable[id.TopicID]; int(id.Partition) < len(stable) {
+			limits.Links = stable[id.Partition]
 		}
 	}
 	return limits

@@ -27,6 +27,7 @@ const (
 type LinkOptions struct {
 	BrokerID int32
 	Replicas *replica.Manager
+	Needs    *NeedsKeeper
 	// Snapshots has the NewSnapshot method of each coordinator, by the name of its topic.
 	Snapshots map[string]func(partition, leaderEpoch int32) *coordinator.Snapshot
 	// Image and CurrentImage are as in Options.

@@ -33,7 +33,7 @@ type heldLeader struct {
 // Step serves call.SourcePointStep. It fails if the step does not follow the previous step of the same attempt.
 func (s *LinkService) Step(ctx context.Context, step extension.SourcePointStep) (none extension.SourcePointPart, _ error) {
 	if step.Action == extension.PreparePoint {
-		s.o.Replicas.SetLinkNeeds(step.Needs)
+		s.o.Needs.set(step.Needs)
 		s.expect(s.newPart(step.Attempt), extension.HoldPoint)
 		return none, nil
 	}
