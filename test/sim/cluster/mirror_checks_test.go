@@ -232,9 +232,6 @@ func (s *sites) compareClusters() error {
 		if len(t.Missed) > 0 && t.Topic != s.source.kinds[events].name {
 			return fmt.Errorf("%s has missed %+v, although the source has deleted none of its records", t.Topic, t.Missed)
 		}
-		if len(t.Missed) > 0 {
-			s.coverage.hit("mirror: missed ranges")
-		}
 	}
 	for _, w := range s.both() {
 		w.check(false)

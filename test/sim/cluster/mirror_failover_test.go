@@ -89,6 +89,9 @@ func (f *failover) readReport() error {
 		if t.Promotion == nil {
 			return fmt.Errorf("%s has no promotion", t.Topic)
 		}
+		if before == nil && len(t.Missed) > 0 {
+			f.coverage.hit("mirror: missed ranges")
+		}
 		f.epochs[t.Topic] = t.Promotion.LeaderEpoch
 		for _, p := range t.Promotion.Partitions {
 			tp := topicPartition{t.Topic, p.Partition}
