@@ -27,6 +27,8 @@ const (
 	minResponseBytes = 1 << 20
 	maxResponseBytes = 32 << 20
 	slowResponse     = time.Second
+	// minPartitionBytes is the least that one partition may have in a response; see partitionLimit.
+	minPartitionBytes = 4 << 20
 
 	parallelSteps = 32 // see inParallel
 )
@@ -104,12 +106,25 @@ func (f *fetcher) tend(ctx context.Context) error {
 	if members := f.inPhase(comparing, copying); !slices.Equal(members, f.session.members) {
 		f.session.reset(members)
 	}
+	f.session.partitionBytes = partitionLimit(f.session.members)
 	interval := tendInterval
 	if slices.ContainsFunc(f.tasks, (*task).isGettingReady) {
 		interval = briskInterval
 	}
 	f.tendAt = time.Now().Add(interval)
 	return nil
+}
+
+// partitionLimit divides a response among the partitions that are behind. The source serves them in turn, so if each could
+// fill a response, the first copy of a topic with 200 partitions would delay the records of all other topics by 6 GiB.
+func partitionLimit(members []*task) int32 {
+	var behind int32
+	for _, t := range members {
+		if !t.caughtUp {
+			behind++
+		}
+	}
+	return max(maxResponseBytes/max(behind, 1), minPartitionBytes)
 }
 
 func (f *fetcher) inPhase(phases ...phase) (tasks []*task) {

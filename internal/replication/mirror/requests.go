@@ -174,6 +174,8 @@ type session struct {
 	names   map[kafka.UUID]string
 	moved   []*task // the members whose fetch offset has changed since the last request
 	turn    int     // counts the requests that have listed all members
+	// partitionBytes is the size limit of each partition that a request lists.
+	partitionBytes int32
 }
 
 // reset replaces the members. The ID stays, so that the source frees the old session.
@@ -208,7 +210,7 @@ func (s *session) next() *kmsg.FetchRequest {
 			p := kmsg.NewFetchRequestTopicPartition()
 			p.Partition, p.CurrentLeaderEpoch = t.p.id.Partition, t.sourceEpoch
 			p.FetchOffset, p.LastFetchedEpoch = t.fetchOffset, t.lastEpoch
-			p.PartitionMaxBytes = maxResponseBytes
+			p.PartitionMaxBytes = s.partitionBytes
 			topic.Partitions = append(topic.Partitions, p)
 		}
 		req.Topics = append(req.Topics, topic)

@@ -3,6 +3,7 @@ package mirrorlink
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -33,25 +34,29 @@ const maxACLBytes = 2048
 
 // syncACLs copies the source's ACLs, and removes the copies that the source no longer has.
 func (r *round) syncACLs(ctx context.Context) {
-	if report := r.planACLs(ctx, r.copiedGroups()); len(report.AddACLs)+len(report.RemoveACLs) > 0 {
+	report, err := r.planACLs(ctx, r.copiedGroups())
+	if err != nil {
+		r.problem("acls", "", err.Error())
+	}
+	if len(report.AddACLs)+len(report.RemoveACLs) > 0 {
 		r.report(ctx, "acls", report)
 	}
 }
 
 // planACLs returns a report with the next ACLs to add and to remove.
-func (r *round) planACLs(ctx context.Context, groups *groupsSummary) (report extension.MirrorReport) {
+func (r *round) planACLs(ctx context.Context, groups *groupsSummary) (report extension.MirrorReport, _ error) {
 	if !r.definition.ACLs || r.state != extension.MirrorFollowing {
-		return report
+		return report, nil
 	}
-	acls, ok := r.readACLs(ctx)
-	if !ok {
-		return report
+	acls, err := r.readACLs(ctx)
+	if err != nil {
+		return report, err
 	}
 	report.AddACLs = r.missingACLs(acls, groups)
 	for _, obsolete := range r.obsoleteACLs(acls, groups) {
 		report.RemoveACLs = append(report.RemoveACLs, obsolete.ID)
 	}
-	return report
+	return report, nil
 }
 
 // mirrorsAllOf reports whether every name of a resource type belongs to the link, so that its ACLs are copied as they
@@ -239,32 +244,30 @@ func aclEvent(note extension.MirrorNote) events.Entry {
 	return events.Entry{Reason: reason, Cause: "the mirror link " + note.Link + " " + note.Detail, Info: info}
 }
 
-// readACLs returns all ACLs of the source. It notes a problem if it cannot.
-func (r *round) readACLs(ctx context.Context) (acls []extension.MirrorACL, ok bool) {
+// errUnreadableACLs is in the errors of readACLs that last until an operator acts.
+var errUnreadableACLs = errors.New("the link cannot read the source's ACLs")
+
+// readACLs returns all ACLs of the source.
+func (r *round) readACLs(ctx context.Context) (acls []extension.MirrorACL, _ error) {
 	req := kmsg.NewPtrDescribeACLsRequest()
 	req.ResourceType, req.ResourcePatternType = kmsg.ACLResourceTypeAny, kmsg.ACLResourcePatternTypeAny
 	req.Operation, req.PermissionType = kmsg.ACLOperationAny, kmsg.ACLPermissionTypeAny
 	resp, err := request[*kmsg.DescribeACLsResponse](ctx, r.source, r.source.current, req)
 	switch {
 	case err != nil:
-		r.problem("acls", "", err.Error())
-		return nil, false
+		return nil, err
 	case resp.ErrorCode == kerr.ClusterAuthorizationFailed.Code:
-		r.problem("acls", "", "the source denies the link DESCRIBE on the cluster, which reading ACLs needs; "+
-			"grant it there")
-		return nil, false
+		return nil, fmt.Errorf("%w: the source denies the link DESCRIBE on the cluster; grant it there", errUnreadableACLs)
 	case resp.ErrorCode != 0:
-		r.problem("acls", "", "the source does not return its ACLs: "+codeName(resp.ErrorCode)+
-			"; if it has none, run `stele mirror update "+r.definition.Name+" --acls=false`")
-		return nil, false
+		return nil, fmt.Errorf("%w: %s; if the source has none, run `stele mirror update %s --acls=false`",
+			errUnreadableACLs, codeName(resp.ErrorCode), r.definition.Name)
 	}
 	for _, resource := range resp.Resources {
 		for _, entry := range resource.ACLs {
 			// Each copy repeats these strings, so long ones would multiply in a report.
 			if len(resource.ResourceName)+len(entry.Principal)+len(entry.Host) > maxACLBytes {
-				r.problem("acls", "", fmt.Sprintf("an ACL of %.100s at the source has more than %d bytes; delete it there",
-					entry.Principal, maxACLBytes))
-				return nil, false
+				return nil, fmt.Errorf("%w: an ACL of %.100s has more than %d bytes; delete it there", errUnreadableACLs,
+					entry.Principal, maxACLBytes)
 			}
 			acls = append(acls, extension.MirrorACL{
 				ResourceType: int8(resource.ResourceType), ResourceName: resource.ResourceName,
@@ -273,5 +276,5 @@ func (r *round) readACLs(ctx context.Context) (acls []extension.MirrorACL, ok bo
 			})
 		}
 	}
-	return acls, true
+	return acls, nil
 }

@@ -2,10 +2,12 @@ package mirrorlink
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -16,11 +18,13 @@ import (
 	"github.com/stelelog/stele/internal/server/lifecycle"
 )
 
-// groupComparison is one call of compareGroupsAndSettings.
+// groupComparison is one part of a call of compareGroupsAndSettings.
 type groupComparison struct {
 	// round is of a link that has the running link's definition, and nothing of what that link remembers.
 	*round
-	compared    []*sourceTopic
+	compared []*sourceTopic
+	// rejected is groupsSummary.rejected of the running link.
+	rejected    map[string]string
 	differences []extension.MirrorDifference
 	// counts has the number of differences by severity, including those that were too many to keep.
 	counts [lasting + 1]int
@@ -39,25 +43,50 @@ const (
 // compareGroupsAndSettings reads the groups, settings and ACLs of some mirrored topics in both clusters, and returns the
 // differences. What cannot be read is a difference too. It changes nothing. The calling goroutine must own s.
 func (l *link) compareGroupsAndSettings(ctx context.Context, s *source, topics []*sourceTopic) []extension.MirrorDifference {
-	opts := l.runner.opts
-	fresh := &link{runner: l.runner, definition: l.definition, selection: newSelection(l.definition.MirrorSettings), source: s}
-	c := &groupComparison{round: &round{link: fresh}, compared: topics}
-	c.refreshImage()
+	parts := []func(*groupComparison, context.Context){
+		(*groupComparison).compareGroupsAndACLs, (*groupComparison).checkCoordinators, (*groupComparison).compareTopicSettings,
+	}
+	// The parts run at once, because the applications of a distant source wait for every round trip.
+	differences := make([][]extension.MirrorDifference, len(parts))
+	var comparing sync.WaitGroup
+	for i, compare := range parts {
+		comparing.Go(func() {
+			fresh := &link{runner: l.runner, definition: l.definition, selection: l.selection, source: s}
+			c := &groupComparison{round: &round{link: fresh}, compared: topics, rejected: l.copiedGroups().rejected}
+			c.refreshImage()
+			compare(c, ctx)
+			differences[i] = c.result()
+		})
+	}
+	comparing.Wait()
+	return slices.Concat(differences...)
+}
+
+// compareGroupsAndACLs compares the offsets, and then the settings and ACLs, which depend on the groups that have offsets.
+func (c *groupComparison) compareGroupsAndACLs(ctx context.Context) {
+	opts := c.runner.opts
 	peers := lifecycle.NewPeers(opts.Broker, opts.Config.InterBrokerListener(), clientID)
 	defer peers.Close()
-
-	local := listLocalGroups(ctx, peers, c.image, l.definition.Name)
+	local := listLocalGroups(ctx, peers, c.image, c.definition.Name)
 	if local.err != nil {
 		c.differs("group", "", passing, "%v; try again", local.err)
-		return c.differences
+		return
 	}
 	groups := c.compareGroups(ctx, local)
-	c.compareTopicSettings(ctx)
 	c.compareGroupSettings(ctx, groups)
-	if report := c.planACLs(ctx, groups); len(report.AddACLs)+len(report.RemoveACLs) > 0 {
+	switch report, err := c.planACLs(ctx, groups); {
+	case errors.Is(err, errUnreadableACLs):
+		c.differs("acls", "", lasting, "%v", err)
+	case err != nil:
+		c.differs("acls", "", passing, "%v", err)
+	case len(report.AddACLs)+len(report.RemoveACLs) > 0:
 		c.differs("acls", "", passing, "the link has yet to create %s and to delete %d; allow more time, or see `stele mirror status`",
 			humanize.Plural(len(report.AddACLs), "ACL"), len(report.RemoveACLs))
 	}
+}
+
+// result returns the differences, including the problems and omissions that reading the source has noted.
+func (c *groupComparison) result() []extension.MirrorDifference {
 	for _, p := range c.problems {
 		c.differs(p.Kind, p.Name, severityOf(p), "%s: %s", strings.TrimSpace(p.Kind+" "+p.Name), p.Detail)
 	}
@@ -108,7 +137,6 @@ func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) 
 	if read.pending != "" && len(read.problems) == 0 {
 		c.differs("group", "", passing, "%s", read.pending)
 	}
-	c.checkCoordinators(ctx)
 	var ends map[string][]int64
 	if len(read.shareLags) > 0 {
 		ends = c.source.ends(ctx, c.compared, readUncommitted)
@@ -136,6 +164,9 @@ func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) 
 			groups.atSource = append(groups.atSource, group)
 		}
 		switch {
+		case worst == passing && c.rejected[g.Group] != "":
+			// Waiting for the link would only keep the source's applications stopped until the timeout.
+			c.differs("group", g.Group, lasting, "%s", c.rejected[g.Group])
 		case worst != equal:
 			c.differs("group", g.Group, worst, "%s", worstDetail)
 		case copies[group] > 0 && !local.usesCopies(group):

@@ -54,6 +54,8 @@ type groupsSummary struct {
 	problems []extension.MirrorProblem
 	// moved names the groups that have consumed from a mirror, at least as far as at the source.
 	moved []string
+	// rejected has, by group, those of the problems for which a coordinator here does not accept the source's offsets.
+	rejected map[string]string
 }
 
 // copiedGroups is safe for concurrent use, and never returns nil.
@@ -156,12 +158,14 @@ type groupsPlan struct {
 	atSource map[groupKey]bool
 	moved    map[string]bool
 	problems map[string]string // by group
+	rejected map[string]string // see groupsSummary
 }
 
 func (l *link) planGroups(image *metadata.Image, state extension.GroupsState) *groupsPlan {
 	plan := &groupsPlan{
 		topics: map[kafka.UUID]*metadata.Topic{}, changes: map[groupKey][]extension.GroupOffset{},
-		atSource: map[groupKey]bool{}, moved: map[string]bool{}, problems: map[string]string{}, complete: state.Complete,
+		atSource: map[groupKey]bool{}, moved: map[string]bool{}, problems: map[string]string{},
+		rejected: map[string]string{}, complete: state.Complete,
 	}
 	for _, id := range state.Topics {
 		topic, exists := image.TopicByID(id)
@@ -321,7 +325,9 @@ func (l *link) noteOutcome(plan *groupsPlan, batch *copyBatch) (err error) {
 		if rejected.Retriable {
 			err = cause
 		} else {
-			plan.problems[rejected.Group] = cause.Error()
+			problem := cause.Error() + "; correct that here, or leave the group out with `stele mirror update --groups`"
+			plan.problems[rejected.Group] = problem
+			plan.rejected[rejected.Group] = problem
 		}
 	}
 	for _, g := range slices.Concat(batch.requests...) {
@@ -353,6 +359,7 @@ func (l *link) summarize(plan *groupsPlan) *groupsSummary {
 		atSource:   slices.SortedFunc(maps.Keys(plan.atSource), groupKey.compare),
 		withCopies: slices.SortedFunc(maps.Keys(withCopies), groupKey.compare),
 		moved:      slices.Sorted(maps.Keys(plan.moved)),
+		rejected:   plan.rejected,
 	}
 	if l.copied.local.err == nil {
 		summary.here = here

@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -72,13 +73,17 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 	// The offsets come last, so that they show any write during the comparison.
 	var starts, ends, stableEnds, logEnds map[string][]int64
 	if probe.Ends {
-		if err := source.identify(ctx, topics, &result); err != nil {
+		// All at once, because the applications of a distant source wait for every round trip.
+		var reading sync.WaitGroup
+		reading.Go(func() { starts = source.starts(ctx, topics) })
+		reading.Go(func() { stableEnds = source.ends(ctx, topics, readCommitted) })
+		reading.Go(func() { ends = source.ends(ctx, topics, readUncommitted) })
+		reading.Go(func() { logEnds = source.logEnds(ctx, topics) })
+		err := source.identify(ctx, topics, &result)
+		reading.Wait()
+		if err != nil {
 			return result, err
 		}
-		starts = source.starts(ctx, topics)
-		stableEnds = source.ends(ctx, topics, readCommitted)
-		ends = source.ends(ctx, topics, readUncommitted)
-		logEnds = source.logEnds(ctx, topics)
 	}
 	var mirrors map[string]*extension.MirrorTopic
 	// A promotion must not wait for a topic that is not mirrored because the source only keeps its copy.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/singleflight"
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -35,8 +36,8 @@ const firstMetadataWithIDs = 10
 // maxSourceBrokers bounds the connections and goroutines that a source can make a link use.
 const maxSourceBrokers = 1000
 
-// source has the connections to the brokers of a source cluster. It belongs to one goroutine, except that eachBroker
-// lets others call request.
+// source has the connections to the brokers of a source cluster. It belongs to one goroutine, which may let others send
+// requests while it waits for them. Only topics and close must not run concurrently with anything.
 type source struct {
 	dialer    *sourcedial.Source
 	bootstrap []string
@@ -49,6 +50,8 @@ type source struct {
 	mu        sync.Mutex
 	clusterID string // empty until a new link has connected
 	conns     map[string]*rpc.Conn
+	// connecting lets concurrent requests share a new connection. Its keys are addresses.
+	connecting singleflight.Group
 }
 
 // openSource does no IO. The caller must close the result.
@@ -77,7 +80,13 @@ func (s *source) closeUnless(keep func(address string) bool) {
 	}
 }
 
+// connect returns the connection to the source's broker at address, and opens it if necessary.
 func (s *source) connect(ctx context.Context, address string) (*rpc.Conn, error) {
+	conn, err, _ := s.connecting.Do(address, func() (any, error) { return s.reuseOrDial(ctx, address) })
+	return conn.(*rpc.Conn), err
+}
+
+func (s *source) reuseOrDial(ctx context.Context, address string) (*rpc.Conn, error) {
 	s.mu.Lock()
 	conn, clusterID := s.conns[address], s.clusterID
 	s.mu.Unlock()

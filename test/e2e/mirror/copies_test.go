@@ -140,3 +140,29 @@ func TestALinkListsTheSettingsThatItDoesNotCopy(t *testing.T) {
 	destination.awaitSync(`topic orders: segment.ms is "60000" at the source`)
 	destination.awaitSync("ACLs: they are copied only with --acls")
 }
+
+func TestWhatALinkCannotCopyPreventsAPromotionBeforeTheSourceIsStopped(t *testing.T) {
+	t.Parallel()
+	source := start(t, embedded.Options{Topics: []embedded.Topic{{Name: orders}}}) // without an authorizer
+	destination := start(t, embedded.Options{Settings: map[string]string{
+		"authorizer.class.name": config.StandardAuthorizer, "super.users": "User:ANONYMOUS", "offset.metadata.max.bytes": "1",
+	}})
+	offsets := kadm.Offsets{}
+	offsets.Add(kadm.Offset{Topic: orders, LeaderEpoch: -1, Metadata: "too long"})
+	source.eventually(func() error { return source.admin.CommitAllOffsets(source.context(), "billing", offsets) })
+	spec := specFor(source)
+	spec.ACLs = true
+	destination.createLink(spec)
+	destination.awaitSync("does not accept the offsets of group billing")
+
+	options := admin.PromoteOptions{Source: destination.connector()}
+	comparison, err := admin.PreviewPromotion(destination.context(), destination.client, link, options)
+	must(t, err)
+	var lasting []string
+	for _, difference := range comparison.Blocking() {
+		if !difference.Passes {
+			lasting = append(lasting, difference.Detail)
+		}
+	}
+	harness.Contains(t, fmt.Sprint(lasting), "does not accept the offsets of group billing", "--acls=false")
+}
