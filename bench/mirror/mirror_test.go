@@ -1,6 +1,7 @@
 package mirror
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -75,6 +76,11 @@ func startSource(b *testing.B, partitions int32) *broker {
 func (s *broker) createTopic(partitions int32) {
 	_, err := kadm.NewClient(s.client).CreateTopic(s.b.Context(), partitions, 1, nil, topic)
 	check(s.b, err)
+	// Creating 1,000 logs can take longer than a producer retries an unknown topic.
+	harness.Eventually(s.b, timeout, 100*time.Millisecond, func() error {
+		ends, err := kadm.NewClient(s.client).ListEndOffsets(s.b.Context(), topic)
+		return cmp.Or(err, ends.Error())
+	})
 }
 
 // connectAsOperator is an admin.SourceConnector.

@@ -46,6 +46,7 @@ var withoutGoldenFile = map[string]string{
 	"mirror pause":       "prints one sentence, and needs a second cluster",
 	"mirror resume":      "prints one sentence, and needs a second cluster",
 	"mirror delete":      "prints one sentence, and needs a second cluster",
+	"mirror reopen":      "prints one sentence, and needs a second cluster",
 	"txn abort":          "prints one sentence, and needs a hanging transaction",
 	"backup create":      "prints one sentence, and needs a node with backup",
 }

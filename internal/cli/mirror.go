@@ -60,7 +60,7 @@ func (f *linkFlags) register(cmd *cobra.Command) {
 	flags.StringVar(&f.groups, "groups", "", "regular expression for the groups whose offsets to copy (default all)")
 	flags.BoolVar(&f.acls, "acls", false, "also copy the ACLs, as far as they apply to what is mirrored")
 	flags.DurationVar(&f.retention, "retention", 0,
-		"delete mirrored records at this age, such as 48h, even if the source keeps them")
+		"delete mirrored records at this age, such as 48h, even if the source keeps them; 0 turns that off")
 	flags.Var(&f.throttle, "throttle", "limit on what all brokers together fetch per second, such as 50MB, or off")
 }
 
@@ -170,14 +170,16 @@ that they name, are stored in this cluster's metadata. No command shows them.`,
 
 func newMirrorUpdate(e *env) *cobra.Command {
 	var f linkFlags
+	confirm := &confirmation{question: "Change this link?", needed: func() bool { return f.retention > 0 }}
 	cmd := &cobra.Command{
 		Use:   "update NAME",
-		Short: "Change the address, credentials, patterns or throttle of a link",
+		Short: "Change the address, credentials, patterns, retention or throttle of a link",
 		Long: `Change what the given flags say, and keep the rest. A new address or new credentials are tried first,
 and must lead to the same cluster. Stored credentials are never sent to a new address, so that needs
 --source-config too. A topic that is mirrored stays so if --topics no longer matches it.`,
 		Example: `  stele mirror update east --source-config rotated.properties
-  stele mirror update east --throttle off`,
+  stele mirror update east --throttle off
+  stele mirror update east --retention 48h`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !f.anyGiven(cmd) {
@@ -196,6 +198,9 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if err != nil {
 					return err
 				}
+				if confirm.previewing {
+					return e.previewLinkUpdate(confirm, link, spec.RetentionMs)
+				}
 				if err := admin.UpdateMirror(ctx, client, spec); err != nil {
 					return err
 				}
@@ -205,7 +210,21 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 		},
 	}
 	f.register(cmd)
-	return cmd
+	return e.destructive(cmd, confirm)
+}
+
+// previewLinkUpdate asks for a confirmation only if the new retention deletes records that the link has kept so far.
+func (e *env) previewLinkUpdate(confirm *confirmation, link extension.MirrorLinkStatus, retentionMs int64) error {
+	deletesMore := retentionMs > 0 && (link.RetentionMs == 0 || retentionMs < link.RetentionMs)
+	if confirm.proceedsIfHarmless(!deletesMore) {
+		return nil
+	}
+	changes := []string{"change the link " + link.Name}
+	if deletesMore {
+		changes = append(changes, fmt.Sprintf("delete its mirrored records that are older than %s, and never copy them again",
+			humanize.Millis(retentionMs)))
+	}
+	return e.showPreview(changes...)
 }
 
 func (*linkFlags) anyGiven(cmd *cobra.Command) bool {

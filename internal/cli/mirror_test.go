@@ -58,6 +58,12 @@ func mirrorCases() []reportCase {
 	}
 	missed.Missed = []extension.MissedRange{{Partition: 1, From: 100, To: 250}}
 
+	omitting, kept := link, topic("refunds", extension.MirrorFailed, 1, -1)
+	omitting.Sync = &extension.MirrorSync{LastContact: ago(time.Second), Groups: 3, Omissions: []string{
+		"ACLs: they are copied only with --acls", `topic orders: min.insync.replicas is "2" at the source, and "1" here`,
+	}}
+	kept.Failure = &extension.MirrorFailure{Cause: extension.MirrorSourceDeleted, Partition: -1}
+
 	promotedLink, forced, planned := link, topic("orders", extension.MirrorPromoted, 2, -1), orders.MirrorTopic
 	promotedLink.State = extension.MirrorPromoted
 	forced.Promotion = &extension.MirrorPromotion{Forced: true, Partitions: []extension.PromotedPartition{
@@ -97,6 +103,7 @@ func mirrorCases() []reportCase {
 		{"mirror status --verbose", "behind", status(link, orders, payments)},
 		{"mirror status", "the source is unreachable", status(cutOff, unknown)},
 		{"mirror status", "a failed topic, missed records and a name that is taken", status(troubled, missed, failed)},
+		{"mirror status", "a deleted topic, and what is not mirrored by design", status(omitting, orders, kept)},
 		{"mirror status", "the restore point lacks a topic", status(withPoint, orders, payments)},
 		{"mirror status", "after a forced promotion", status(promotedLink, forced)},
 		{"mirror status", "at the source of an interrupted switchover", func(e *env) error {
@@ -116,6 +123,9 @@ func mirrorCases() []reportCase {
 		{"mirror switchover east", "nothing is lost", func(e *env) error {
 			promoted := admin.MirrorPromoted{Topics: []extension.MirrorTopic{planned}, Comparison: equal}
 			return e.showSwitchedOver("east", admin.SwitchedOver{MirrorPromoted: promoted, ReverseLink: "west"})
+		}},
+		{"mirror demote east", "after a planned promotion", func(e *env) error {
+			return e.showDemoted("east", admin.MirrorDemoted{Topics: []string{"orders"}, ReopensSource: true}, false)
 		}},
 		{"mirror reverse west --source stele.west:9092", "a lost tail", func(e *env) error {
 			return e.showReversed("west", []admin.ReversedTopic{{Topic: "orders", Discarded: lost}})
@@ -190,6 +200,10 @@ func TestALinkFromItsCreationToAFailback(t *testing.T) {
 	}
 	west.expect(0, "mirror update east --throttle 5MB")
 	west.awaitStatus("topics orders; groups (all), at present none that it may describe; at most 5.0 MB/s")
+	west.expect(2, "mirror update east --retention 48h", "never copy them again", "pass --yes")
+	west.expect(0, "mirror update east --retention 48h --yes")
+	west.expect(0, "mirror update east --retention 72h", "is changed")
+	west.expect(0, "mirror update east --retention 0", "is changed")
 	west.expect(1, "mirror delete --yes east", "promote or delete them first")
 	west.expect(1, "mirror pause east --topic other", "not mirrored by the link east")
 	east.expect(1, "mirror reverse --yes west --source "+west.addr, "has promoted no mirror")

@@ -125,7 +125,11 @@ func TestTheCopyOfADeletedTopicIsNoFaultAndBlocksNothing(t *testing.T) {
 	must(t, err)
 	source.awaitSync("topic orders: the source only keeps a read-only copy")
 	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
-	destination.expectLog(values("old", 5))
+	// That is the advice of `stele mirror status`, also once the link is gone.
+	_, err = admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{Topics: []string{orders}})
+	must(t, err)
+	destination.write("new", 1)
+	destination.expectLog(values("old", 5), values("new", 1))
 }
 
 func TestALinkListsTheSettingsThatItDoesNotCopy(t *testing.T) {
