@@ -48,7 +48,9 @@ type fetcher struct {
 	conn          Conn
 	tasks         []*task
 	session       session
-	buffer        []byte // holds the last response
+	buffer        []byte    // holds the last response
+	spare         []byte    // a second buffer, while the fetcher fetches ahead
+	ahead         *exchange // the response that has arrived during the last append, or nil
 	responseBytes int32
 	respondedAt   time.Time // of the last Fetch response
 	polledAt      time.Time
@@ -238,8 +240,15 @@ func (f *fetcher) pollEnds(ctx context.Context) error {
 	return nil
 }
 
-// fetchOrWait sends one Fetch request and applies the response. If none may be sent now, it waits instead.
+// fetchOrWait applies the next Fetch response. If no request may be sent now, it waits instead.
 func (f *fetcher) fetchOrWait(ctx context.Context) error {
+	ahead := f.ahead
+	f.ahead = nil
+	// The session starts again whenever a task leaves it, or is not at the position that the source was told.
+	if ahead != nil && f.session.epoch != 0 {
+		return f.handle(ctx, ahead)
+	}
+	f.spare = nil
 	untilTend := max(time.Until(f.tendAt), time.Millisecond)
 	if len(f.session.members) == 0 {
 		sleep(ctx, untilTend, f.woken)
@@ -249,20 +258,47 @@ func (f *fetcher) fetchOrWait(ctx context.Context) error {
 		sleep(ctx, min(delay, untilTend), f.woken)
 		return nil
 	}
-	req := f.session.next()
-	share := f.link.responseShare()
-	if cap(f.buffer) > 2*int(share) {
-		f.buffer = nil // the other fetchers need the memory
+	if f.hasOversizedBuffer() {
+		f.buffer = nil
 	}
-	req.MinBytes, req.MaxBytes = 1, f.link.throttle.limit(min(f.responseBytes, share))
-	// Rounded up, so that an idle fetcher does not wake just before it is due.
-	req.MaxWaitMillis = int32(untilTend.Milliseconds()) + 1
-	sentAt := time.Now()
-	raw, err := request(ctx, f.conn, req, &f.buffer)
+	fetched, err := fetch(ctx, f.conn, f.nextRequest(nil, untilTend), &f.buffer)
 	if err != nil {
 		return err
 	}
-	response := raw.(*kmsg.FetchResponse)
+	return f.handle(ctx, fetched)
+}
+
+// hasOversizedBuffer reports whether the buffer takes memory that the link's other fetchers need.
+func (f *fetcher) hasOversizedBuffer() bool { return cap(f.buffer) > 2*int(f.link.responseShare()) }
+
+// nextRequest is session.next with the limits.
+func (f *fetcher) nextRequest(expected map[*task]position, wait time.Duration) *kmsg.FetchRequest {
+	req := f.session.next(expected)
+	req.MinBytes = 1
+	req.MaxBytes = f.link.throttle.limit(min(f.responseBytes, f.link.responseShare()))
+	// Rounded up, so that an idle fetcher does not wake just before it is due.
+	req.MaxWaitMillis = int32(wait.Milliseconds()) + 1
+	return req
+}
+
+// exchange is a Fetch response with its times.
+type exchange struct {
+	response            *kmsg.FetchResponse
+	sentAt, respondedAt time.Time
+}
+
+func fetch(ctx context.Context, conn Conn, req *kmsg.FetchRequest, buffer *[]byte) (*exchange, error) {
+	sentAt := time.Now()
+	response, err := request(ctx, conn, req, buffer)
+	if err != nil {
+		return nil, err
+	}
+	return &exchange{response.(*kmsg.FetchResponse), sentAt, time.Now()}, nil
+}
+
+// handle applies a response whose records are in f.buffer.
+func (f *fetcher) handle(ctx context.Context, fetched *exchange) error {
+	response := fetched.response
 	if valid, err := f.session.accept(response); !valid {
 		return err
 	}
@@ -270,10 +306,18 @@ func (f *fetcher) fetchOrWait(ctx context.Context) error {
 		// A source whose quota is exceeded leaves out all partitions, which does not mean that they have not changed.
 		return nil
 	}
-	f.respondedAt = time.Now()
-	bytes := f.apply(response)
+	f.respondedAt = fetched.respondedAt
+	all := f.session.deliveries(response)
+	bytes := 0
+	for _, d := range all {
+		bytes += len(d.fetched.RecordBatches)
+	}
 	f.link.throttle.charge(bytes)
-	f.adaptSize(bytes, f.respondedAt.Sub(sentAt))
+	f.adaptSize(bytes, fetched.respondedAt.Sub(fetched.sentAt))
+	if f.mayFetchAhead(all) {
+		return f.applyAndFetchAhead(ctx, all)
+	}
+	f.apply(all)
 	return nil
 }
 
@@ -285,16 +329,14 @@ type delivery struct {
 	alive   bool  // the task goes on after it
 }
 
-// apply hands each partition of a response to its task, and returns the size of all records.
-func (f *fetcher) apply(response *kmsg.FetchResponse) (bytes int) {
+// apply hands each partition of a response to its task.
+func (f *fetcher) apply(all []delivery) {
 	deliver := func(d *delivery) {
 		d.alive = d.task.run(func() error { return d.task.applyFetched(d.fetched, f.respondedAt) })
 	}
-	all := f.session.deliveries(response)
 	var syncing []*delivery
 	for i := range all {
 		d := &all[i]
-		bytes += len(d.fetched.RecordBatches)
 		if d.task.startsEpoch(d.fetched.RecordBatches) {
 			// That takes a sync, and after a failover at the source it holds for every partition.
 			syncing = append(syncing, d)
@@ -313,7 +355,6 @@ func (f *fetcher) apply(response *kmsg.FetchResponse) (bytes int) {
 			f.session.moved = append(f.session.moved, d.task)
 		}
 	}
-	return bytes
 }
 
 // adaptSize sets the size limit of the next response from the last one.

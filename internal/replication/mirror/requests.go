@@ -191,8 +191,9 @@ func (s *session) reset(members []*task) {
 }
 
 // next returns the next request, without its limits. It is one of a read_uncommitted consumer, which also gets aborted
-// records and markers, and may read the source's remote tier.
-func (s *session) next() *kmsg.FetchRequest {
+// records and markers, and may read the source's remote tier. expected replaces the positions of the tasks that are
+// about to append records, and may be nil.
+func (s *session) next(expected map[*task]position) *kmsg.FetchRequest {
 	req := kmsg.NewPtrFetchRequest()
 	req.SessionID, req.SessionEpoch = s.id, s.epoch
 	listed := s.moved
@@ -209,7 +210,11 @@ func (s *session) next() *kmsg.FetchRequest {
 		for _, t := range ofTopic {
 			p := kmsg.NewFetchRequestTopicPartition()
 			p.Partition, p.CurrentLeaderEpoch = t.p.id.Partition, t.sourceEpoch
-			p.FetchOffset, p.LastFetchedEpoch = t.fetchOffset, t.lastEpoch
+			from, isAppending := expected[t]
+			if !isAppending {
+				from = t.position()
+			}
+			p.FetchOffset, p.LastFetchedEpoch = from.offset, from.lastEpoch
 			p.PartitionMaxBytes = s.partitionBytes
 			topic.Partitions = append(topic.Partitions, p)
 		}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/embedded"
 	"github.com/stelelog/stele/internal/admin"
@@ -169,4 +170,14 @@ func TestWhatALinkCannotCopyPreventsAPromotionBeforeTheSourceIsStopped(t *testin
 		}
 	}
 	harness.Contains(t, fmt.Sprint(lasting), "does not accept the offsets of group billing", "--acls=false")
+}
+
+func TestABacklogOfManyResponsesArrivesUnchanged(t *testing.T) {
+	source, destination := mirrored(t, 1, 1)
+	destination.pause()
+	producer := source.newClient(kgo.ProducerBatchCompression(kgo.NoCompression()))
+	source.writeWith(producer, strings.Repeat("x", 200_000), 80)
+	destination.resume(false)
+	destination.awaitEnd(81)
+	destination.awaitSameBytes(source, orders, 0)
 }
