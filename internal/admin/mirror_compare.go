@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -129,15 +130,18 @@ func (p *promotion) compare(ctx context.Context, depth comparisonDepth) (MirrorC
 		p.checkSilence(ctx, &c, originals)
 		c.ActiveGroups = source.ActiveGroups
 	}
+	// The source's applications may be stopped, so the requests to the two clusters do not wait for each other.
+	var uncovered []extension.MirrorDifference
+	var listing sync.WaitGroup
+	if p.source != nil && depth != recordsOnly {
+		listing.Go(func() { uncovered = p.findUncovered(ctx, c.Topics) })
+	}
 	p.compareRecords(ctx, &c, originals, starts)
 	if p.isWholeLink() {
 		p.compareTopicLists(&c, source)
 	}
-	if p.source != nil && depth != recordsOnly {
-		if err := cmp.Or(p.findUncoveredTopics(ctx, &c), p.findUncoveredGroups(ctx, &c)); err != nil {
-			c.add(delaysPromotion, "", "%v", WrapError("list the topics and groups of both clusters", err))
-		}
-	}
+	listing.Wait()
+	c.Differences = append(c.Differences, uncovered...)
 	c.Differences = append(c.Differences, source.Differences...)
 	if source.OffsetsPending != "" {
 		c.Differences = append(c.Differences, extension.MirrorDifference{

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
@@ -19,6 +20,21 @@ import (
 
 const widenLink = "a switchover moves all applications, so widen the link with `stele mirror update`, or move only a " +
 	"part with `stele mirror promote`"
+
+// findUncovered returns the topics and groups of the source that the link lacks. compared names the topics to promote.
+func (p *promotion) findUncovered(ctx context.Context, compared []string) []extension.MirrorDifference {
+	var ofTopics MirrorComparison
+	var topicsErr error
+	var listing sync.WaitGroup
+	listing.Go(func() { topicsErr = p.findUncoveredTopics(ctx, &ofTopics) })
+	ofGroups := MirrorComparison{Topics: compared}
+	groupsErr := p.findUncoveredGroups(ctx, &ofGroups)
+	listing.Wait()
+	if err := cmp.Or(topicsErr, groupsErr); err != nil {
+		ofGroups.add(delaysPromotion, "", "%v", WrapError("list the topics and groups of both clusters", err))
+	}
+	return slices.Concat(ofTopics.Differences, ofGroups.Differences)
+}
 
 func (p *promotion) findUncoveredTopics(ctx context.Context, c *MirrorComparison) error {
 	if !p.isWholeLink() {

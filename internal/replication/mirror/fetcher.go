@@ -337,6 +337,9 @@ func (f *fetcher) apply(all []delivery) {
 	var syncing []*delivery
 	for i := range all {
 		d := &all[i]
+		if d.task.phase == comparing && len(d.fetched.RecordBatches) > 0 {
+			f.tendAt = time.Time{} // tend notes the end of a rewind, for which a switchover waits
+		}
 		if d.task.startsEpoch(d.fetched.RecordBatches) {
 			// That takes a sync, and after a failover at the source it holds for every partition.
 			syncing = append(syncing, d)

@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // probeTimeout bounds a probe, so that the client gets its reason before it gives up.
@@ -39,19 +40,21 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 	if err != nil {
 		return result, err
 	}
+	source, err := openSource(link, r.opts.Source)
+	if err != nil {
+		return result, err
+	}
+	defer source.close()
 	if probe.Sync {
+		stopConnecting := source.connectEarly(ctx)
 		done, err := r.finalRound(ctx, probe.Link, probe.Compare)
+		stopConnecting()
 		if err != nil {
 			return result, err
 		}
 		result.Problems = done.problems
 		result.OffsetsPending, result.ActiveGroups = done.offsetsPending, done.activeGroups
 	}
-	source, err := openSource(link, r.opts.Source)
-	if err != nil {
-		return result, err
-	}
-	defer source.close()
 	topics, err := source.topics(ctx)
 	if err != nil {
 		return result, err
@@ -100,6 +103,22 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 		result.Topics = append(result.Topics, described)
 	}
 	return result, nil
+}
+
+// connectEarly connects to the source's brokers in the background, which takes several round trips. s must not be used
+// until stop has returned. Errors are left to the requests that follow, which connect again.
+func (s *source) connectEarly(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var connecting sync.WaitGroup
+	connecting.Go(func() {
+		if _, err := s.topics(ctx); err == nil {
+			eachBroker(s, func(address string) (*rpc.Conn, error) { return s.connect(ctx, address) })
+		}
+	})
+	return func() {
+		cancel()
+		connecting.Wait()
+	}
 }
 
 // compare serves MirrorProbe.Compare.
