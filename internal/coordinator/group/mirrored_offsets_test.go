@@ -18,6 +18,7 @@ func newMirrorRig(t *testing.T) mirrorRig {
 	r := mirrorRig{deletionRig{newRig(Config{}), t}}
 	r.image = metadata.EmptyImage()
 	r.create(firstID)
+	r.change(&metadata.PartitionRecord{TopicID: firstID})
 	r.setState(metadata.MirroredTopic{State: extension.MirrorFollowing})
 	return r
 }
