@@ -142,7 +142,8 @@ func (p *promotion) refresh(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if p.link, err = mirrors.Link(p.name); err != nil {
+	p.link, err = mirrors.Link(p.name)
+	if err != nil {
 		return err
 	}
 	requested, err := mirrors.selectTopics(p.name, p.options.Topics, func(MirroredTopic) bool { return true })

@@ -71,11 +71,13 @@ func SwitchOver(ctx context.Context, client *kgo.Client, link string, options Sw
 			return result, err
 		}
 	}
-	if result.MirrorPromoted, err = s.verify(ctx, comparison); err != nil {
+	result.MirrorPromoted, err = s.verify(ctx, comparison)
+	if err != nil {
 		return result, err
 	}
 	s.deadline = time.Now().Add(s.options.Timeout)
-	if result.Transactions, err = s.finish(ctx); err != nil {
+	result.Transactions, err = s.finish(ctx)
+	if err != nil {
 		return result, fmt.Errorf("the topics are promoted, but the switchover is unfinished; repeat the command: %w", err)
 	}
 	if err := retryUntil(ctx, s.deadline, func() error { return s.checkSourceFollows(ctx) }); err != nil {

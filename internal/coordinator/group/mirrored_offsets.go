@@ -184,7 +184,8 @@ func (sg ShareGroups) BeginCopy(now time.Time, to ReplyTo, link, id string, part
 		state, value := sg.stateOf(g), g.groupValue()
 		var missing []kafka.TopicIDPartition
 		for _, p := range partitions {
-			if _, reply.Err = sg.s.mirroredPartition(link, p.TopicID, p.Partition); reply.Err != nil {
+			_, reply.Err = sg.s.mirroredPartition(link, p.TopicID, p.Partition)
+			if reply.Err != nil {
 				return
 			}
 			if !state.partitions[p] {

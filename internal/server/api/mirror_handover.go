@@ -74,7 +74,8 @@ func (a *brokerAPI) checkStandstill(
 			}
 		}
 	}
-	if result.Transactions, err = a.Txns.Standstill(ctx, image, &handover); err != nil {
+	result.Transactions, err = a.Txns.Standstill(ctx, image, &handover)
+	if err != nil {
 		return result, err
 	}
 	if err := a.Groups.AwaitCommits(ctx, image, a.ID); err != nil {

@@ -111,7 +111,8 @@ func (f *pointFollower) cycle(ctx context.Context, follows bool, due time.Time) 
 // ask adds the source's present state to the queue.
 func (f *pointFollower) ask(ctx context.Context) (err error) {
 	if f.source == nil {
-		if f.source, err = openSource(f.link.definition, f.link.runner.opts.Source); err != nil {
+		f.source, err = openSource(f.link.definition, f.link.runner.opts.Source)
+		if err != nil {
 			return err
 		}
 	}

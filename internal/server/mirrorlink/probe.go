@@ -69,7 +69,8 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 		return !selection.hasTopic(t) && !link.Owns(image.MirroredTopic(t.id))
 	})
 	if len(probe.Compare) > 0 {
-		if result.Differences, err = r.compare(ctx, probe, source, topics); err != nil {
+		result.Differences, err = r.compare(ctx, probe, source, topics)
+		if err != nil {
 			return result, err
 		}
 	}

@@ -57,7 +57,8 @@ func (s *LinkService) attempt(ctx context.Context, needs []extension.PointNeed) 
 	// As for a backup, only the controller can tell whether the brokers that have reported were still the leaders.
 	ctx, cancel := context.WithTimeout(ctx, prepareTimeout)
 	defer cancel()
-	if at.after, err = s.o.CurrentImage(ctx); err != nil {
+	at.after, err = s.o.CurrentImage(ctx)
+	if err != nil {
 		return none, fmt.Errorf("the controller has not confirmed the leaders: %w", err)
 	}
 	return at.point()

@@ -50,7 +50,8 @@ func (f *failover) runBank() {
 	}
 	p := &writer{client: f.newClient(f.source, "bank"), id: -1}
 	p.transactionalID, p.versions, f.bank = p.name, olderProtocol, p.name
-	if p.newer = f.source.transactionVersion == 2; p.newer {
+	p.newer = f.source.transactionVersion == 2
+	if p.newer {
 		p.versions = newerProtocol
 	}
 	due := time.Now()
