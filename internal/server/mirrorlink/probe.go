@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 )
 
 // probeTimeout bounds a probe, so that the client gets its reason before it gives up.
@@ -38,19 +40,21 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 	if err != nil {
 		return result, err
 	}
+	source, err := openSource(link, r.opts.Source)
+	if err != nil {
+		return result, err
+	}
+	defer source.close()
 	if probe.Sync {
+		stopConnecting := source.connectEarly(ctx)
 		done, err := r.finalRound(ctx, probe.Link, probe.Compare)
+		stopConnecting()
 		if err != nil {
 			return result, err
 		}
 		result.Problems = done.problems
 		result.OffsetsPending, result.ActiveGroups = done.offsetsPending, done.activeGroups
 	}
-	source, err := openSource(link, r.opts.Source)
-	if err != nil {
-		return result, err
-	}
-	defer source.close()
 	topics, err := source.topics(ctx)
 	if err != nil {
 		return result, err
@@ -65,20 +69,25 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 		return !selection.hasTopic(t) && !link.Owns(image.MirroredTopic(t.id))
 	})
 	if len(probe.Compare) > 0 {
-		if result.Differences, err = r.compare(ctx, probe, source, topics); err != nil {
+		result.Differences, err = r.compare(ctx, probe, source, topics)
+		if err != nil {
 			return result, err
 		}
 	}
 	// The offsets come last, so that they show any write during the comparison.
 	var starts, ends, stableEnds, logEnds map[string][]int64
 	if probe.Ends {
-		if err := source.identify(ctx, topics, &result); err != nil {
+		// All at once, because the applications of a distant source wait for every round trip.
+		var reading sync.WaitGroup
+		reading.Go(func() { starts = source.starts(ctx, topics) })
+		reading.Go(func() { stableEnds = source.ends(ctx, topics, readCommitted) })
+		reading.Go(func() { ends = source.ends(ctx, topics, readUncommitted) })
+		reading.Go(func() { logEnds = source.logEnds(ctx, topics) })
+		err := source.identify(ctx, topics, &result)
+		reading.Wait()
+		if err != nil {
 			return result, err
 		}
-		starts = source.starts(ctx, topics)
-		stableEnds = source.ends(ctx, topics, readCommitted)
-		ends = source.ends(ctx, topics, readUncommitted)
-		logEnds = source.logEnds(ctx, topics)
 	}
 	var mirrors map[string]*extension.MirrorTopic
 	// A promotion must not wait for a topic that is not mirrored because the source only keeps its copy.
@@ -95,6 +104,22 @@ func (r *Runner) probe(ctx context.Context, probe extension.MirrorProbe) (result
 		result.Topics = append(result.Topics, described)
 	}
 	return result, nil
+}
+
+// connectEarly connects to the source's brokers in the background, which takes several round trips. s must not be used
+// until stop has returned. Errors are left to the requests that follow, which connect again.
+func (s *source) connectEarly(ctx context.Context) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var connecting sync.WaitGroup
+	connecting.Go(func() {
+		if _, err := s.topics(ctx); err == nil {
+			eachBroker(s, func(address string) (*rpc.Conn, error) { return s.connect(ctx, address) })
+		}
+	})
+	return func() {
+		cancel()
+		connecting.Wait()
+	}
 }
 
 // compare serves MirrorProbe.Compare.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/embedded"
 	"github.com/stelelog/stele/internal/admin"
@@ -125,7 +126,11 @@ func TestTheCopyOfADeletedTopicIsNoFaultAndBlocksNothing(t *testing.T) {
 	must(t, err)
 	source.awaitSync("topic orders: the source only keeps a read-only copy")
 	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
-	destination.expectLog(values("old", 5))
+	// That is the advice of `stele mirror status`, also once the link is gone.
+	_, err = admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{Topics: []string{orders}})
+	must(t, err)
+	destination.write("new", 1)
+	destination.expectLog(values("old", 5), values("new", 1))
 }
 
 func TestALinkListsTheSettingsThatItDoesNotCopy(t *testing.T) {
@@ -139,4 +144,40 @@ func TestALinkListsTheSettingsThatItDoesNotCopy(t *testing.T) {
 	destination.awaitSync(`topic orders: unclean.leader.election.enable is "true" at the source`)
 	destination.awaitSync(`topic orders: segment.ms is "60000" at the source`)
 	destination.awaitSync("ACLs: they are copied only with --acls")
+}
+
+func TestWhatALinkCannotCopyPreventsAPromotionBeforeTheSourceIsStopped(t *testing.T) {
+	t.Parallel()
+	source := start(t, embedded.Options{Topics: []embedded.Topic{{Name: orders}}}) // without an authorizer
+	destination := start(t, embedded.Options{Settings: map[string]string{
+		"authorizer.class.name": config.StandardAuthorizer, "super.users": "User:ANONYMOUS", "offset.metadata.max.bytes": "1",
+	}})
+	offsets := kadm.Offsets{}
+	offsets.Add(kadm.Offset{Topic: orders, LeaderEpoch: -1, Metadata: "too long"})
+	source.eventually(func() error { return source.admin.CommitAllOffsets(source.context(), "billing", offsets) })
+	spec := specFor(source)
+	spec.ACLs = true
+	destination.createLink(spec)
+	destination.awaitSync("does not accept the offsets of group billing")
+
+	options := admin.PromoteOptions{Source: destination.connector()}
+	comparison, err := admin.PreviewPromotion(destination.context(), destination.client, link, options)
+	must(t, err)
+	var lasting []string
+	for _, difference := range comparison.Blocking() {
+		if !difference.Passes {
+			lasting = append(lasting, difference.Detail)
+		}
+	}
+	harness.Contains(t, fmt.Sprint(lasting), "does not accept the offsets of group billing", "--acls=false")
+}
+
+func TestABacklogOfManyResponsesArrivesUnchanged(t *testing.T) {
+	source, destination := mirrored(t, 1, 1)
+	destination.pause()
+	producer := source.newClient(kgo.ProducerBatchCompression(kgo.NoCompression()))
+	source.writeWith(producer, strings.Repeat("x", 200_000), 80)
+	destination.resume(false)
+	destination.awaitEnd(81)
+	destination.awaitSameBytes(source, orders, 0)
 }
