@@ -4,11 +4,11 @@ import (
 	"crypto/subtle"
 	"log/slog"
 	"net"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/semaphore"
 
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
@@ -101,6 +101,7 @@ func (b *BrokerAPI) Open(node Node) {
 		Node:           node,
 		sessions:       b.sessions,
 		brokerSessions: b.brokerSessions,
+		copyingOffsets: semaphore.NewWeighted(allCopies),
 		creating:       newTopicCreation(node.Broker, node.Config, node.Logger, node.Ledger),
 		callCounts:     map[*call.Spec]*atomic.Int64{},
 	}
@@ -134,8 +135,8 @@ type brokerAPI struct {
 	creating       *topicCreation
 	resets         pendingResets
 	callCounts     map[*call.Spec]*atomic.Int64 // the keys never change
-	// copyingOffsets is read-locked during each call.CopyOffsets, so that a forced promotion can wait for them.
-	copyingOffsets sync.RWMutex
+	// copyingOffsets has one unit taken during each call.CopyOffsets, so that a forced promotion can wait for them.
+	copyingOffsets *semaphore.Weighted
 }
 
 // image returns the latest metadata image that this broker has applied.

@@ -23,11 +23,16 @@ import (
 // concurrentCopies is how many groups of one CopyOffsets request wait for their replication at a time.
 const concurrentCopies = 64
 
+// allCopies is the size of brokerAPI.copyingOffsets. Whoever takes it all has waited for the calls in progress.
+const allCopies = math.MaxInt32
+
 // copyOffsets serves call.CopyOffsets.
 func (a *brokerAPI) copyOffsets(r *network.Request, req extension.CopyOffsets) ([]extension.RejectedCopy, error) {
 	r.ExemptFromQuotas()
-	a.copyingOffsets.RLock()
-	defer a.copyingOffsets.RUnlock()
+	if err := a.copyingOffsets.Acquire(r.Context(), 1); err != nil {
+		return nil, err
+	}
+	defer a.copyingOffsets.Release(1)
 	if err := a.checkPointOfCopies(req); err != nil {
 		return nil, err
 	}
@@ -131,8 +136,10 @@ func (a *brokerAPI) groupsOfLink(r *network.Request, link string) (extension.Loc
 	r.LeaveBuilders() // it waits for the share coordinators
 	if _, isPromoting := a.image().PointOfPromotion(link); isPromoting {
 		// The promotion corrects only what it finds in this list, so a copy from before it must not be stored afterwards.
-		a.copyingOffsets.Lock()
-		defer a.copyingOffsets.Unlock()
+		if err := a.copyingOffsets.Acquire(r.Context(), allCopies); err != nil {
+			return extension.LocalGroups{}, err
+		}
+		defer a.copyingOffsets.Release(allCopies)
 	}
 	local, err := a.Groups.GroupsOfLink(r.Context(), link)
 	if err != nil {
