@@ -100,6 +100,9 @@ func (p *promotion) checkSilence(ctx context.Context, c *MirrorComparison, origi
 	}
 	for _, t := range p.pending {
 		h := history[t.Topic]
+		if pauseFactor*h.longestPause <= minSilence {
+			continue // the observed silence covers such pauses
+		}
 		// A timestamp can be in the future, but no write is later than the start of the observed silence.
 		last := time.UnixMilli(min(h.last, w.since.UnixMilli()))
 		atRest := last.Add(pauseFactor * h.longestPause)
