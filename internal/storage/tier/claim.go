@@ -70,9 +70,19 @@ func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
 	if local.empty() && w.role.Duty == Elected {
 		return nil, cause
 	}
-	m, err := manifestRequest(w.ctx, w.m, w.rebuildRequest(local.logStart))
+	rebuilt, err := manifestRequest(w.ctx, w.m, w.rebuildRequest(local.logStart))
 	if err != nil {
 		return nil, err
+	}
+	m, lost := rebuilt.current, rebuilt.lost
+	// Restore points still need the records that the brokers have deleted since the lost manifest was written.
+	if dropsRecords := !lost.empty() && lost.LogStart < m.LogStart; dropsRecords && w.savesHistory() {
+		if err := lost.paginate(w.put); err != nil {
+			return nil, err
+		}
+		if err := w.saveManifest(*lost, m); err != nil {
+			return nil, err
+		}
 	}
 	if m.empty() {
 		// No object has a record to keep, as in a new partition. The caller treats it like one that never had a
@@ -84,19 +94,25 @@ func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
 	return m, nil
 }
 
+// rebuiltManifests are two manifests of the same objects. lost starts where the lost manifest started, and current at the
+// log start offset of the leader.
+type rebuiltManifests struct{ lost, current *Manifest }
+
 // rebuildRequest does not refer to the worker, because manifestRequest may abandon it.
-func (w *worker) rebuildRequest(logStart int64) func() (*Manifest, error) {
+func (w *worker) rebuildRequest(logStart int64) func() (rebuiltManifests, error) {
 	ctx, bucket, id := w.ctx, w.m.bucket, w.id
-	return func() (*Manifest, error) {
+	return func() (none rebuiltManifests, _ error) {
 		listed, err := bucket.list(ctx, id)
 		if err != nil {
-			return nil, err
+			return none, err
 		}
 		readable, err := bucket.readObjects(ctx, id, listed, everySegment)
 		if err != nil {
-			return nil, err
+			return none, err
 		}
-		return rebuiltManifest(listed, readable, logStart), nil
+		return rebuiltManifests{
+			lost: rebuiltManifest(listed, readable, -1), current: rebuiltManifest(listed, readable, logStart),
+		}, nil
 	}
 }
 

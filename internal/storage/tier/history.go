@@ -113,7 +113,11 @@ func (w *worker) keepHistory(next *Manifest) error {
 	if !saves {
 		return nil // backup was turned off, and the saved manifests from before keep their objects until they expire
 	}
-	previous := *w.stored
+	return w.saveManifest(*w.stored, next)
+}
+
+// saveManifest adds previous to the history, before next replaces it.
+func (w *worker) saveManifest(previous Manifest, next *Manifest) error {
 	previous.Pending, previous.Discarded, previous.Abandoned = nil, nil, nil
 	now := w.m.o.Now().UnixMilli()
 	if _, err := w.put(next.LogStart, fmt.Sprint("-", now, savedSuffix), BodyOf(document.Encode(previous))); err != nil {

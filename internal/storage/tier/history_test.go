@@ -191,6 +191,21 @@ func TestRebuiltManifestKeepsTheHistoryAndDoesNotBringItBack(t *testing.T) {
 	})
 }
 
+func TestLeaderThatRebuildsAManifestKeepsTheRecordsThatItHasJustDeleted(t *testing.T) {
+	for name, logStart := range map[string]int64{"some records": 20, "all records": 30} {
+		t.Run(name, func(t *testing.T) {
+			runWithHistory(t, func(_ *testing.T, a *archive) {
+				points := a.writePoints(3)
+				a.RemoveObject("manifest")
+				a.DeleteRecords(1, logStart)
+				a.Elect(1)
+				tiertest.Settle(backupRetention * 3 / 4)
+				a.expectRestorable(points...)
+			})
+		})
+	}
+}
+
 func TestDamagedObjectIsUploadedAgainForAllPoints(t *testing.T) {
 	for name, onBrokers := range map[string]tier.Range{"the leader is asked": {From: 10, To: 30}, "it is not asked": {}} {
 		t.Run(name, func(t *testing.T) {
