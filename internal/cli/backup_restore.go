@@ -88,7 +88,8 @@ func (c *restoreCommand) parse(cmd *cobra.Command, topics []string) (err error) 
 		return usagef("--replication-factor %d: expected at least 1", o.ReplicationFactor)
 	}
 	if c.topicID != "" {
-		if o.TopicID, err = kafka.ParseUUID(c.topicID); err != nil {
+		o.TopicID, err = kafka.ParseUUID(c.topicID)
+		if err != nil {
 			return usagef("--topic-id %s: %v", c.topicID, err)
 		}
 	}

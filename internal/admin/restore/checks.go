@@ -30,7 +30,8 @@ func (r *Restore) describeCluster(ctx context.Context) error {
 		return admin.WrapError("restore", err)
 	}
 	r.unfinished, r.producerIDsIssued = state.Unfinished, state.ProducerIDsIssued
-	if r.existing, err = kadm.NewClient(r.client).ListTopicsWithInternal(ctx); err != nil {
+	r.existing, err = kadm.NewClient(r.client).ListTopicsWithInternal(ctx)
+	if err != nil {
 		return admin.WrapError("list topics", err)
 	}
 	r.status, err = admin.DescribeTier(ctx, r.client)

@@ -141,7 +141,8 @@ func (r *Restore) readPartition(ctx context.Context, t *RestoredTopic, p *Restor
 			m = live
 		}
 	}
-	if p.Holes, err = r.givenUp(ctx, id, m); err != nil {
+	p.Holes, err = r.givenUp(ctx, id, m)
+	if err != nil {
 		return err
 	}
 	p.Exact = exact && len(p.Holes) == 0

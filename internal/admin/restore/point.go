@@ -23,13 +23,16 @@ const (
 
 // listStore reads which points and topics the store has. It fails if the store has neither.
 func (r *Restore) listStore(ctx context.Context) (err error) {
-	if r.points, err = r.bucket.Points(ctx); err != nil {
+	r.points, err = r.bucket.Points(ctx)
+	if err != nil {
 		return err
 	}
-	if r.stored, err = r.bucket.Topics(ctx); err != nil {
+	r.stored, err = r.bucket.Topics(ctx)
+	if err != nil {
 		return err
 	}
-	if r.deleted, err = r.bucket.DeletedTopics(ctx); err != nil {
+	r.deleted, err = r.bucket.DeletedTopics(ctx)
+	if err != nil {
 		return err
 	}
 	r.stored = withRecords(r.stored)
@@ -87,7 +90,8 @@ func (r *Restore) choosePoint(ctx context.Context) error {
 	}
 	r.point = &tier.Point{}
 	if id != "" {
-		if r.point, err = r.bucket.Point(ctx, id); err != nil {
+		r.point, err = r.bucket.Point(ctx, id)
+		if err != nil {
 			return fmt.Errorf("%w; to restore another point, pass --until; %s", err, listAdvice)
 		}
 	}

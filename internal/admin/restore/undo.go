@@ -40,7 +40,8 @@ func (r *Restore) takeUndoPoint(ctx context.Context) error {
 		return fmt.Errorf("nothing was changed, because the present topics could not be saved: %w; try again later, "+
 			"restore beside them with --suffix, or pass --without-undo to risk their latest records", err)
 	}
-	if r.UndoPoint, err = r.firstUndoPoint(ctx, id, prefix, replaced); err != nil {
+	r.UndoPoint, err = r.firstUndoPoint(ctx, id, prefix, replaced)
+	if err != nil {
 		return err
 	}
 	// The upload may have taken long enough for the chosen point to expire, or for an application to be started again.

@@ -263,7 +263,8 @@ func (w *worker) keepHistoryFrom(listed listing, h *partitionHistory) (int64, er
 	if complete.ID != point.ID {
 		// One offline partition makes all points incomplete. Keeping everything since the last complete point would then
 		// stop the erasure of every topic.
-		if h.pinned, err = search.historyNeededBy(complete); err != nil {
+		h.pinned, err = search.historyNeededBy(complete)
+		if err != nil {
 			return from, err
 		}
 	}

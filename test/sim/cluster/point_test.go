@@ -198,7 +198,8 @@ func (r *remoteTier) pointWritten(key string, data []byte, by *process) (err err
 	}
 	point := &storedPoint{Point: &tier.Point{}, digests: map[*partitionState]uint64{}}
 	must(document.Decode(data, point.Point))
-	if point.at, err = r.w.trueTime(by, point.Time); err != nil {
+	point.at, err = r.w.trueTime(by, point.Time)
+	if err != nil {
 		return err
 	}
 	r.points[point.ID] = point
@@ -285,7 +286,8 @@ func (r *remoteTier) checkPosition(point *storedPoint, p *partitionState, at ins
 	if err != nil {
 		return err
 	}
-	if point.digests[p], err = r.digest(p, entries); err != nil || !w.backsUp(p) {
+	point.digests[p], err = r.digest(p, entries)
+	if err != nil || !w.backsUp(p) {
 		return err
 	}
 	w.coverage.hit("backup: positions checked")
