@@ -29,7 +29,7 @@ func TestUndeleteBringsBackTheChosenTopic(t *testing.T) {
 	undelete := url.Values{"topic": {"orders"}, "id": {s.hiddenField(s.expect(200, "/deleted-topics", nil), "id")}}
 
 	s.expect(200, "/create-topic", form("name=orders"))
-	s.expect(422, "/deleted-topics", undelete, "another topic has this name now")
+	s.expect(422, "/deleted-topics", undelete, "another topic has its name now", "keeps the records of both")
 	s.expect(200, "/topics/orders/delete", form("confirm=orders"))
 
 	s.expect(200, "/deleted-topics", undelete, "The topic is back")

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -44,7 +45,7 @@ func undeleteTopic(r *request) error {
 	err = admin.Undelete(r.ctx, r.client, topic, "")
 	if admin.IsTopicExists(err) {
 		// Freeing the name waits for the consumers, which can take longer than a page may.
-		err = invalid("topic %s was not undeleted, because another topic has its name now; `stele topic undelete %[1]s "+
+		err = fmt.Errorf("topic %s was not undeleted, because another topic has its name now; `stele topic undelete %[1]s "+
 			"--id=%s` keeps the records of both", topic.Topic, topic.TopicID)
 	}
 	if err != nil {
