@@ -27,7 +27,9 @@ const (
 var tierProbes = []probe{
 	{"remote.log.storage.system.enable=true", "remote.log.storage.url=file:/// " + quickRounds, 0,
 		func(c *cluster) bool { return c.startWithTopic(1) == nil && uploads(c) }},
-	{"remote.log.storage.url=file:///missing", quickTier, 1, not(uploads)},
+	// An empty cluster that cannot read its store closes the connections of applications, because it may await a restore.
+	{"remote.log.storage.url=file:///missing", quickTier, 0,
+		func(c *cluster) bool { return errors.Is(c.startWithTopic(1), io.EOF) }},
 	{"remote.storage.enable=true", quickTier, 1, func(c *cluster) bool {
 		c.alterTopic(smallSegments)
 		c.write(3, sized(100))
