@@ -22,7 +22,7 @@ import (
 // corrupt from the segment objects. It returns ErrNotFound if there are none, or if the log is empty.
 func (w *worker) acquire() (*Manifest, error) {
 	m, version, err := w.m.readManifest(w.ctx, w.id)
-	w.stored = m
+	w.stored, w.lost = m, nil
 	w.version = version // also of a corrupt manifest, so that the commit can replace it
 	if damaged(err) {
 		m, err = w.rebuildManifest(err)
@@ -74,16 +74,8 @@ func (w *worker) rebuildManifest(cause error) (*Manifest, error) {
 	if err != nil {
 		return nil, err
 	}
-	m, lost := rebuilt.current, rebuilt.lost
-	// Restore points still need the records that the brokers have deleted since the lost manifest was written.
-	if dropsRecords := !lost.empty() && lost.LogStart < m.LogStart; dropsRecords && w.savesHistory() {
-		if err := lost.paginate(w.put); err != nil {
-			return nil, err
-		}
-		if err := w.saveManifest(*lost, m); err != nil {
-			return nil, err
-		}
-	}
+	m := rebuilt.current
+	w.lost = rebuilt.lost
 	if m.empty() {
 		// No object has a record to keep, as in a new partition. The caller treats it like one that never had a
 		// manifest.

@@ -104,7 +104,14 @@ func (w *worker) keepHistory(next *Manifest) error {
 	if w.stored == nil {
 		// A new or rebuilt manifest does not know which objects the saved manifests need. The audit finds out.
 		next.Pending = nil
-		return nil
+		if !saves || w.lost == nil || next.extends(w.lost) {
+			return nil
+		}
+		// Restore points still need the records that the brokers have deleted since the lost manifest was written.
+		if err := w.lost.paginate(w.put); err != nil {
+			return err
+		}
+		return w.saveManifest(*w.lost, next)
 	}
 	if next.extends(w.stored) {
 		return nil

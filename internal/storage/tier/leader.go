@@ -116,7 +116,7 @@ func (w *worker) commit(next *Manifest) error {
 		return err
 	}
 	w.owned = next
-	w.stored = next
+	w.stored, w.lost = next, nil
 	w.version = version
 	w.endRewind()
 	w.mu.Lock()

@@ -76,7 +76,9 @@ type ownership struct {
 	owned *Manifest
 	// stored and version are what the store had at the last read or successful write. stored is nil if the manifest
 	// could not be read. The next write succeeds only if the store still has version.
-	stored  *Manifest
+	stored *Manifest
+	// lost stands in for a stored manifest that is missing or corrupt, and is rebuilt from the objects. Otherwise it is nil.
+	lost    *Manifest
 	version Version
 	// fencedAt is when this leader first found a later owner in the manifest, or zero.
 	fencedAt time.Time

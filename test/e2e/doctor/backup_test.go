@@ -26,7 +26,8 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 
 	c.sh("stele config set --all-brokers remote.log.manager.copy.max.bytes.per.second=1")
 	c.write("orders", "uses up the quota", 1)
-	c.prints("echo waits | stele produce orders; stele backup status", "Overdue")
+	// On a busy machine the backup is also overdue for a moment without the limit, so the writes go on until the limit applies.
+	c.prints("echo waits | stele produce orders; stele doctor", "per.second limits the uploads")
 	c.finds("backup-overdue", "remote.log.manager.copy.max.bytes.per.second limits the uploads")
 	c.prints("stele backup status || echo status $?", "Overdue: the backup's recovery point is", "status 1")
 	c.prints("stele events --kind tier", "a restore would lose at least")

@@ -42,7 +42,7 @@ func TestBackupOfGroupsWithLongIDsNeedsLittleMemory(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	_, err = steleadmin.CreateRestorePoint(ctx, client, "after-the-commits")
+	_, err = steleadmin.CreateRestorePoint(ctx, client, "after-the-commits", nil)
 	must(err)
 	if grown := n.status(t, "VmHWM") - before; grown > 128<<20 {
 		t.Errorf("the node grew by %d MiB, want at most 128", grown>>20)
