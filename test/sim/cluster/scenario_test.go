@@ -59,6 +59,8 @@ var storeSettings = []string{
 	"remote.log.storage.system.enable=true", "remote.log.storage.url=file:///bucket",
 	"remote.log.manager.task.interval.ms=2000",
 	fmt.Sprint("remote.log.manager.orphan.check.interval.ms=", orphanCheckInterval.Milliseconds()),
+	// Without backup, a coordinator's new leader removes orphans only after the next point, which must come before the run ends.
+	"remote.log.storage.snapshot.interval.ms=90000",
 	"remote.log.index.file.cache.total.size.bytes=500000",
 }
 
