@@ -104,7 +104,14 @@ func (w *worker) keepHistory(next *Manifest) error {
 	if w.stored == nil {
 		// A new or rebuilt manifest does not know which objects the saved manifests need. The audit finds out.
 		next.Pending = nil
-		return nil
+		if !saves || w.lost == nil || next.extends(w.lost) {
+			return nil
+		}
+		// Restore points still need the records that the brokers have deleted since the lost manifest was written.
+		if err := w.lost.paginate(w.put); err != nil {
+			return err
+		}
+		return w.saveManifest(*w.lost, next)
 	}
 	if next.extends(w.stored) {
 		return nil
@@ -113,7 +120,11 @@ func (w *worker) keepHistory(next *Manifest) error {
 	if !saves {
 		return nil // backup was turned off, and the saved manifests from before keep their objects until they expire
 	}
-	previous := *w.stored
+	return w.saveManifest(*w.stored, next)
+}
+
+// saveManifest adds previous to the history, before next replaces it.
+func (w *worker) saveManifest(previous Manifest, next *Manifest) error {
 	previous.Pending, previous.Discarded, previous.Abandoned = nil, nil, nil
 	now := w.m.o.Now().UnixMilli()
 	if _, err := w.put(next.LogStart, fmt.Sprint("-", now, savedSuffix), BodyOf(document.Encode(previous))); err != nil {
