@@ -245,6 +245,17 @@ func (r *Role) EndOffsetForEpoch(
 // has truncated them, the follower is elected and commits them. The old leader knows nothing of that, and would send
 // consumers of those records back to its own end of the epoch.
 func (s *State) CheckEpochEnd(role *Role, end OffsetAndEpoch, hw int64) error {
+	return s.checkConfirmedBy(s.role.ISR, role, end, hw)
+}
+
+// CheckDivergence is CheckEpochEnd for a consumer that is known to have read beyond end. It also waits for the eligible
+// leader replicas (KIP-966), which can be elected with more records too. CheckEpochEnd does not wait for them, because
+// they may be down for long, and the consumers that are behind end could not even validate their positions meanwhile.
+func (s *State) CheckDivergence(role *Role, end OffsetAndEpoch, hw int64) error {
+	return s.checkConfirmedBy(slices.Concat(s.role.ISR, s.role.ELR), role, end, hw)
+}
+
+func (s *State) checkConfirmedBy(replicas []int32, role *Role, end OffsetAndEpoch, hw int64) error {
 	if role.Kind != RoleLeader {
 		return nil
 	}
@@ -258,7 +269,7 @@ func (s *State) CheckEpochEnd(role *Role, end OffsetAndEpoch, hw int64) error {
 		return nil
 	}
 	for _, f := range s.followers {
-		if f.End == NoOffset && slices.Contains(s.role.ISR, f.ID) {
+		if f.End == NoOffset && slices.Contains(replicas, f.ID) {
 			return ErrEpochEndUnconfirmed
 		}
 	}

@@ -395,7 +395,7 @@ func (p *Partition) read(
 	}
 	if r.decision.Diverging {
 		if !r.query.IsReplica() {
-			if err := p.checkEpochEnd(role, r.decision.DivergingEpoch, v); err != nil {
+			if err := p.checkDivergence(role, r.decision.DivergingEpoch, v); err != nil {
 				return err
 			}
 		}

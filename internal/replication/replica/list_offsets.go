@@ -197,3 +197,10 @@ func (p *Partition) checkEpochEnd(role *partitionstate.Role, end partitionstate.
 	defer p.mu.Unlock()
 	return p.state.CheckEpochEnd(role, end, v.HighWatermark)
 }
+
+// checkDivergence is checkEpochEnd for a consumer that has read beyond end.
+func (p *Partition) checkDivergence(role *partitionstate.Role, end partitionstate.OffsetAndEpoch, v *log.View) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state.CheckDivergence(role, end, v.HighWatermark)
+}

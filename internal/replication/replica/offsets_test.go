@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -222,6 +223,27 @@ func TestANewLeaderSendsNoConsumerBackBeforeItsFollowersHaveFetched(t *testing.T
 	}
 	if got := endOfFirstEpoch(); got.Err != nil || got.Offset != 10 {
 		t.Errorf("OffsetForLeaderEpoch afterwards: %+v, want offset 10", got)
+	}
+}
+
+func TestALeaderSendsNoConsumerBackWhileAnEligibleReplicaMayHaveItsRecords(t *testing.T) {
+	t.Parallel()
+	n := newNode(t)
+	n.register(1, 2)
+	n.create("t", 1, 1, 2)
+	n.elect("t", 1)
+	n.produceAcks("t", 1, stamped(10, 1000))
+	n.elect("t", 2)
+	failover := metadata.NewPartitionChange(topicID("t"), 0)
+	failover.Leader, failover.ISR, failover.EligibleLeaderReplicas = 1, []int32{1}, []int32{2}
+	n.replay(failover)
+
+	if got := n.fetch(consume(15, 1, -1)); got != "OFFSET_NOT_AVAILABLE" {
+		t.Errorf("the fetch beyond the leader's end: %s, want OFFSET_NOT_AVAILABLE", got)
+	}
+	q := EpochQuery{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 1, FromConsumer: true}
+	if got := n.m.OffsetForLeaderEpoch([]EpochQuery{q})[0]; got.Err != nil {
+		t.Errorf("OffsetForLeaderEpoch: %+v, want consumers to validate their positions during the outage", got)
 	}
 }
 
