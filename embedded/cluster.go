@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Options configures a cluster. The zero value gives one broker with temporary storage.
@@ -279,7 +280,9 @@ func (c *Cluster) withClient(f func(*kgo.Client) error, options ...kgo.Opt) erro
 	if len(seeds) == 0 {
 		return errNoBroker
 	}
-	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(seeds...), kgo.ClientID("stele-embedded"),
+	// An empty cluster turns applications away while it awaits a restore or cannot read its store. It must still start.
+	asAdmin := kgo.SoftwareNameAndVersion(extension.AdminSoftware, "1")
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(seeds...), kgo.ClientID("stele-embedded"), asAdmin,
 		kgo.DisableClientMetrics())...)
 	if err != nil {
 		return err

@@ -143,7 +143,7 @@ func TestS3StoreRejectsAnUploadWithAlteredBytes(t *testing.T) {
 	}
 }
 
-func TestS3MisconfigurationIsExplainedAndBlocksNothing(t *testing.T) {
+func TestS3MisconfigurationIsExplainedAndBlocksOnlyAnEmptyCluster(t *testing.T) {
 	t.Parallel()
 	server, _ := startS3(t)
 	binary := harness.MustBinary(t)
@@ -174,6 +174,8 @@ func TestS3MisconfigurationIsExplainedAndBlocksNothing(t *testing.T) {
 					return nil
 				})
 			}
+			eventually("topic create t", "cannot read its remote store")
+			eventually("cluster admit-applications --yes", "")
 			eventually("topic create t --if-not-exists -c remote.storage.enable=true", "")
 			eventually("produce t", "")
 			eventually("consume t --from earliest --stop-at-end", "hello")
