@@ -99,7 +99,14 @@ func TestTieredClusterIsRestoredFromTheBucket(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	c.start()
+	for _, n := range c.nodes {
+		n.start()
+	}
+	c.awaitReady(c.nodes...)
+	// Until the restore, the empty cluster serves only Stele's own commands.
+	if out, status := c.once("", "doctor --in-sync --wait 30s --brokers 3"); status != 0 {
+		t.Fatalf("the empty cluster has not formed, want three brokers:\n%s", out)
+	}
 	out, status := c.once("", "backup restore --yes --all")
 	if t.Log(out); status != 0 {
 		t.Fatalf("the restore failed\n%s", c.logs())
