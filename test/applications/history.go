@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 )
@@ -49,10 +50,12 @@ func (h *history) add(app application, output string) {
 		if !isCompleteReport {
 			continue
 		}
-		var millis int64
-		var verb string
-		var it item
-		fmt.Sscanf(line, "@ %d %s %s %d", &millis, &verb, &it.kind, &it.number)
+		// The output is read four times a second. With fmt.Sscanf, that would take half a core from a long test.
+		var fields [5]string
+		copy(fields[:], strings.Fields(line))
+		millis, _ := strconv.ParseInt(fields[1], 10, 64)
+		number, _ := strconv.ParseInt(fields[4], 10, 64)
+		verb, it := fields[2], item{fields[3], number}
 		switch verb {
 		case "begin":
 			h.begun[it] = time.UnixMilli(millis)
