@@ -197,7 +197,9 @@ func (p *promotion) compareTopicLists(c *MirrorComparison, source extension.Mirr
 	}
 	isExplained := map[string]bool{}
 	for _, t := range p.mirrors.Topics {
-		isExplained[t.Topic] = true
+		// The source may have undeleted or recreated a kept topic since the link's last round. A promotion leaves kept
+		// topics out, so it would neither stop nor compare that topic.
+		isExplained[t.Topic] = !t.Kept()
 	}
 	for i := 0; p.link.Sync != nil && i < len(p.link.Sync.Problems); i++ {
 		if problem := p.link.Sync.Problems[i]; problem.Kind == "topic" && problem.Name != "" {

@@ -143,3 +143,17 @@ func TestTheRequiredSilenceOutlastsTheIntervalOfAPeriodicProducer(t *testing.T) 
 		}
 	}
 }
+
+func TestAKeptTopicBlocksAPromotionAsSoonAsTheSourceHasItAgain(t *testing.T) {
+	t.Parallel()
+	var kept MirroredTopic
+	kept.Topic, kept.Failure = "orders", &extension.MirrorFailure{Cause: extension.MirrorSourceDeleted}
+	p := &promotion{mirrors: Mirrors{Topics: []MirroredTopic{kept}}, kept: []string{kept.Topic}}
+	for _, atSource := range [][]extension.SourceTopic{nil, {{Topic: kept.Topic}}} {
+		var c MirrorComparison
+		p.compareTopicLists(&c, extension.MirrorSource{Topics: atSource})
+		if got := c.Blocking(); len(got) != len(atSource) {
+			t.Errorf("with %+v at the source, the blocking differences are %+v, want %d", atSource, got, len(atSource))
+		}
+	}
+}
