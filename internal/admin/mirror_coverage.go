@@ -78,29 +78,40 @@ func (p *promotion) findUncoveredGroups(ctx context.Context, c *MirrorComparison
 	if err = cmp.Or(patternErr, sourceErr, err); err != nil {
 		return err
 	}
-	var absent []kadm.ListedGroup
+	var uncopied []kadm.ListedGroup
 	for _, g := range atSource.Sorted() {
-		switch _, isHere := here[g.Group]; {
-		case isHere:
-		case pattern.MatchString(g.Group):
-			absent = append(absent, g)
-		case p.isSwitchover && g.State != "Empty":
+		_, isHere := here[g.Group]
+		isSelected := pattern.MatchString(g.Group)
+		strandsMembers := p.isSwitchover && !isSelected && !isHere && g.State != "Empty"
+		switch {
+		case strandsMembers:
 			c.Differences = append(c.Differences, extension.MirrorDifference{
 				Kind: "group", Name: g.Group, Blocks: true,
 				Detail: fmt.Sprintf("the link's --groups leaves out group %s, which has members; %s", g.Group, widenLink),
 			})
+		case !isSelected || !isHere:
+			uncopied = append(uncopied, g)
 		}
 	}
-	offsets, err := offsetsOfGroups(ctx, source, absent)
-	for _, g := range absent {
+	offsets, err := offsetsOfGroups(ctx, source, uncopied)
+	for _, g := range uncopied {
 		readsPromotedTopic := slices.ContainsFunc(offsets[g.Group].Sorted(), func(o kadm.OffsetResponse) bool {
 			return o.At >= 0 && slices.Contains(c.Topics, o.Topic)
 		})
-		if readsPromotedTopic {
+		switch {
+		case !readsPromotedTopic:
+		case pattern.MatchString(g.Group):
 			c.Differences = append(c.Differences, extension.MirrorDifference{
 				Kind: "group", Name: g.Group, Blocks: true, Passes: true,
 				Detail: fmt.Sprintf("the link has not copied group %s; check that it may describe the group, or leave "+
 					"the name out with --groups", g.Group),
+			})
+		default:
+			// The pattern may be older than the group, so the operator must not be told that nothing was lost.
+			c.Differences = append(c.Differences, extension.MirrorDifference{
+				Kind: "group", Name: g.Group,
+				Detail: fmt.Sprintf("the link's --groups leaves out group %s, which reads these topics at the source; set "+
+					"its offsets in this cluster, or it may skip or repeat records here", g.Group),
 			})
 		}
 	}

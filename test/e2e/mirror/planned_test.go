@@ -135,3 +135,14 @@ func TestAGroupThatDiffersPreventsAPromotionAndShowsInItsDryRun(t *testing.T) {
 	}
 	must(t, source.writeOnce("undisturbed"))
 }
+
+func TestAPromotionNamesAGroupThatTheLinkLeavesOut(t *testing.T) {
+	source, destination := mirrored(t, 10, 1)
+	spec := specFor(source)
+	spec.Groups = "billing"
+	must(t, admin.UpdateMirror(destination.context(), destination.client, spec))
+	source.commit("nightly-report", 4, 0)
+
+	promoted := destination.promote(admin.PromoteOptions{})
+	harness.Contains(t, fmt.Sprint(promoted.Comparison.Differences), "--groups leaves out group nightly-report")
+}
