@@ -49,10 +49,19 @@ func (s *Shard) export() (ids []extension.TransactionalID) {
 		ids = append(ids, extension.TransactionalID{
 			ID: id, Owner: string(m.client.Owner), ProducerID: m.ProducerID, PreviousProducerID: m.PreviousProducerID,
 			ProducerEpoch: m.ProducerEpoch, LastProducerEpoch: m.lastProducerEpoch, TimeoutMs: m.TimeoutMs,
-			State: int8(m.State), Fenced: m.fenced, LastUpdate: m.LastUpdate,
+			State: int8(m.State), Fenced: m.fenced, LastUpdate: m.lastUse(),
 		})
 	}
 	return ids
+}
+
+// lastUse returns when the producer last began a transaction or was initialized, in Unix ms. LastUpdate can be much later: a
+// cluster that returns after a failover ends the transactions of producers that have long moved to the other cluster.
+func (m *Metadata) lastUse() int64 {
+	if m.Start == NoTime {
+		return m.LastUpdate
+	}
+	return m.Start
 }
 
 // Move adds or removes transactional ids of this shard. Repeating it succeeds. The errors are ErrInvalidRequest,
@@ -77,7 +86,7 @@ func (s *Shard) Move(now time.Time, to timeline.ReplyTo, move extension.Transact
 		case move.Remove:
 			fx.Append(s.record(moved.ID, nil))
 		case isSameProducer && here.ProducerEpoch >= moved.ProducerEpoch: // the request is repeated
-		case known && (!here.State.idle() || here.LastUpdate > moved.LastUpdate):
+		case known && (!here.State.idle() || here.lastUse() > moved.LastUpdate):
 			// The application has moved here earlier, and what it has left at the source must not fence it.
 		case !known && !s.held.Admits(fair.Owner(moved.Owner), adds):
 			reply.Err = ErrTooManyIDs
