@@ -3,12 +3,15 @@ package admin
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -27,13 +30,64 @@ func (p *promotion) findUncovered(ctx context.Context, compared []string) []exte
 	var topicsErr error
 	var listing sync.WaitGroup
 	listing.Go(func() { topicsErr = p.findUncoveredTopics(ctx, &ofTopics) })
+	var ofUsers []extension.MirrorDifference
+	if p.isSwitchover {
+		listing.Go(func() { ofUsers = p.findUncoveredUsers(ctx) })
+	}
 	ofGroups := MirrorComparison{Topics: compared}
 	groupsErr := p.findUncoveredGroups(ctx, &ofGroups)
 	listing.Wait()
 	if err := cmp.Or(topicsErr, groupsErr); err != nil {
 		ofGroups.add(delaysPromotion, "", "%v", WrapError("list the topics and groups of both clusters", err))
 	}
-	return slices.Concat(ofTopics.Differences, ofGroups.Differences)
+	return slices.Concat(ofTopics.Differences, ofGroups.Differences, ofUsers)
+}
+
+// findUncoveredUsers names the users who could not log in to this cluster, or use it. They do not prevent a switchover,
+// because each site may have administrators and links of its own.
+func (p *promotion) findUncoveredUsers(ctx context.Context) (differences []extension.MirrorDifference) {
+	report := func(format string, args ...any) {
+		differences = append(differences, extension.MirrorDifference{Kind: "acls", Detail: fmt.Sprintf(format, args...)})
+	}
+	compare := func(what, command string, list func(context.Context, *kgo.Client) ([]string, error)) {
+		atSource, sourceErr := list(ctx, p.source.client)
+		here, err := list(ctx, p.client)
+		err = cmp.Or(sourceErr, err)
+		if errors.Is(err, kerr.SecurityDisabled) {
+			return // a cluster without an authorizer has no ACLs
+		}
+		if err != nil {
+			report("could not compare which users have %s: %v", what, err)
+			return
+		}
+		for _, user := range atSource {
+			if _, isHere := slices.BinarySearch(here, user); !isHere {
+				report("%s has %s only at the source; if applications use that name, run `%s` here", user, what, command)
+			}
+		}
+	}
+	compare("a password", "stele user create", usersWithPasswords)
+	compare("ACLs", "stele acl add", usersWithACLs)
+	return differences
+}
+
+// usersWithPasswords returns the sorted principals that have a SCRAM credential.
+func usersWithPasswords(ctx context.Context, client *kgo.Client) (principals []string, err error) {
+	users, err := kadm.NewClient(client).DescribeUserSCRAMs(ctx)
+	for _, user := range users.Sorted() {
+		principals = append(principals, "User:"+user.User)
+	}
+	return principals, err
+}
+
+// usersWithACLs returns the sorted principals that an ACL names.
+func usersWithACLs(ctx context.Context, client *kgo.Client) (principals []string, err error) {
+	entries, err := ListACLs(ctx, client, AllACLs)
+	for _, entry := range entries {
+		principals = append(principals, entry.Principal)
+	}
+	slices.Sort(principals)
+	return slices.Compact(principals), err
 }
 
 func (p *promotion) findUncoveredTopics(ctx context.Context, c *MirrorComparison) error {
@@ -103,8 +157,8 @@ func (p *promotion) findUncoveredGroups(ctx context.Context, c *MirrorComparison
 		case pattern.MatchString(g.Group):
 			c.Differences = append(c.Differences, extension.MirrorDifference{
 				Kind: "group", Name: g.Group, Blocks: true, Passes: true,
-				Detail: fmt.Sprintf("the link has not copied group %s; check that it may describe the group, or leave "+
-					"the name out with --groups", g.Group),
+				Detail: fmt.Sprintf("the link has not copied group %s yet; if that lasts, check that it may describe the "+
+					"group, or leave the name out with --groups", g.Group),
 			})
 		default:
 			// The pattern may be older than the group, so the operator must not be told that nothing was lost.

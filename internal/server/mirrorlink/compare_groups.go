@@ -208,7 +208,7 @@ func (c *groupComparison) noteOffsetsOnlyHere(local localGroups, atSource []exte
 func compareOffset(
 	key offsetKey, topic string, source extension.GroupOffset, here extension.LocalOffset, runsOnlyAtSource bool,
 ) (detail string, _ severity) {
-	const advice = "stop its consumers at the source, or see why `stele mirror status` lists it"
+	const advice = "if that lasts, stop its consumers at the source, or see `stele mirror status`"
 	partition := kafka.TopicPartition{Topic: topic, Partition: key.Partition}
 	wasSetHere := here.Origin == extension.OffsetSetOnMirror
 	switch {
