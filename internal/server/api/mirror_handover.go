@@ -133,11 +133,15 @@ func usesFranzGo(software string) bool {
 	return software == "kgo" || software == extension.ConsumerSoftware
 }
 
-// CheckClient implements network.Options.CheckClient. A cluster that is closed to applications must look as if it were
-// down, because that makes clients return to their bootstrap servers (KIP-899). They count a broker as up once it has
-// responded to ApiVersions.
+// javaSoftware is the software name of Apache Kafka's Java clients.
+const javaSoftware = "apache-kafka-java"
+
+// CheckClient implements network.Options.CheckClient. A cluster that is closed to applications looks as if it were down,
+// because that makes most clients return to their bootstrap servers (KIP-899). They count a broker as up once it has
+// responded to ApiVersions. turnAway has a better way for the Java client and franz-go.
 func (b *BrokerAPI) CheckClient(software, clientID string) error {
-	if chans.IsClosed(b.opened) && b.node.isTurnedAway(software, clientID) && !usesFranzGo(software) {
+	needsResponse := software == javaSoftware || usesFranzGo(software)
+	if chans.IsClosed(b.opened) && b.node.isTurnedAway(software, clientID) && !needsResponse {
 		return errSwitchedOver
 	}
 	return nil
@@ -146,10 +150,19 @@ func (b *BrokerAPI) CheckClient(software, clientID string) error {
 // turnAway returns the response to a request of a client for which isTurnedAway is true. It reveals no leader epoch. After
 // the reversal those are higher here, and a client that had seen them would ignore the metadata of the other cluster.
 func (a *brokerAPI) turnAway(r *network.Request) network.Response {
+	const firstVersionWithError = 13
+	req, isMetadata := r.Msg.(*kmsg.MetadataRequest)
+	if r.SoftwareName == javaSoftware && isMetadata && req.Version >= firstVersionWithError {
+		// Without this error (KIP-1102), the client stays until it is backing off from all brokers at the same time. That
+		// can take minutes, because it tries one broker after the other, and backs off for at most a second.
+		resp := a.metadataWithoutBrokers(r, req)
+		resp.ErrorCode = kerr.RebootstrapRequired.Code
+		return network.Reply(resp)
+	}
 	if !usesFranzGo(r.SoftwareName) {
 		return network.CloseConnection(errSwitchedOver)
 	}
-	if req, isMetadata := r.Msg.(*kmsg.MetadataRequest); isMetadata {
+	if isMetadata {
 		// The client returns to its bootstrap servers when it knows no broker. This may be its connection to one of them,
 		// which must be closed so that the client resolves the address again.
 		return network.Reply(a.metadataWithoutBrokers(r, req)).ThenClose(errSwitchedOver)

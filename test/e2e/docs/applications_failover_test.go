@@ -44,11 +44,12 @@ func (s *twoSites) startCluster(variable string) *harness.Cluster {
 	return c
 }
 
-func newFailoverSites(t *testing.T) *failoverSites {
+// newFailoverSites starts all applications except the named ones.
+func newFailoverSites(t *testing.T, except ...string) *failoverSites {
 	s := &failoverSites{twoSites: newTwoSites(t)}
 	s.primary, s.standby = s.startCluster("EAST"), s.startCluster("WEST")
 	s.address = harness.NewMovingAddress(t, s.primary.Bootstrap()[0])
-	s.suite = applications.Start(t, []string{s.address.Addr}, "deployment")
+	s.suite = applications.Start(t, []string{s.address.Addr}, except...)
 	s.followSection("Set up the standby")
 	return s
 }
@@ -116,7 +117,7 @@ func TestApplicationsAreExactAfterSwitchovers(t *testing.T) {
 
 // PROMOTIONS is the number of forced promotions. Each promoted cluster is the next to be lost.
 func TestApplicationsAreExactAfterForcedPromotions(t *testing.T) {
-	s := newFailoverSites(t)
+	s := newFailoverSites(t, "deployment")
 	for round := 1; round <= rounds(t, "PROMOTIONS") && !t.Failed(); round++ {
 		s.await(s.translate(`stele mirror promote east --force --dry-run -b "$WEST"`), "back to the restore point")
 		s.suite.AwaitProgress()

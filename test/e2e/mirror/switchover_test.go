@@ -13,7 +13,10 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/embedded"
 	"github.com/stelelog/stele/internal/admin"
@@ -79,6 +82,29 @@ func TestRunningProducersFollowTheirAddressThereAndBack(t *testing.T) {
 		next.expectLog(want)
 	}
 	west.awaitSameBytes(east, orders, 0)
+}
+
+func TestTheOldSiteSendsAJavaClientBackToItsBootstrapAddress(t *testing.T) {
+	east, west := mirrored(t, 1, 1)
+	west.asOperator().switchOver()
+
+	java := east.newClient(kgo.SoftwareNameAndVersion("apache-kafka-java", "4.0.0"))
+	resp, err := kmsg.NewPtrMetadataRequest().RequestWith(east.context(), java.SeedBrokers()[0])
+	must(t, err)
+	if resp.ErrorCode != kerr.RebootstrapRequired.Code || len(resp.Brokers) > 0 {
+		t.Errorf("Metadata: %+v, want REBOOTSTRAP_REQUIRED and no brokers", resp)
+	}
+}
+
+func TestThePreviewOfASwitchoverNamesAUserWhoCouldNotLogIn(t *testing.T) {
+	east, west := mirrored(t, 1, 1)
+	shop := kadm.UpsertSCRAM{User: "shop", Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}
+	_, err := kadm.NewClient(east.client).AlterUserSCRAMs(east.context(), nil, []kadm.UpsertSCRAM{shop})
+	must(t, err)
+
+	comparison, err := admin.PreviewSwitchover(west.context(), west.client, link, switchoverOptions(west.connector()))
+	must(t, err)
+	harness.Contains(t, fmt.Sprint(comparison.Differences), "User:shop has a password only at the source")
 }
 
 // killedCommand imitates kill -9 of a command, just after it has sent a number of requests that change something.
