@@ -43,7 +43,7 @@ func (r *round) syncACLs(ctx context.Context) {
 	}
 }
 
-// planACLs returns a report with the next ACLs to add and to remove.
+// planACLs returns a report with the next ACLs to add and to remove. It notes the differences that the link leaves.
 func (r *round) planACLs(ctx context.Context, groups *groupsSummary) (report extension.MirrorReport, _ error) {
 	if !r.definition.ACLs || r.state != extension.MirrorFollowing {
 		return report, nil
@@ -52,6 +52,7 @@ func (r *round) planACLs(ctx context.Context, groups *groupsSummary) (report ext
 	if err != nil {
 		return report, err
 	}
+	r.noteACLsOnlyHere(acls, groups)
 	report.AddACLs = r.missingACLs(acls, groups)
 	for _, obsolete := range r.obsoleteACLs(acls, groups) {
 		report.RemoveACLs = append(report.RemoveACLs, obsolete.ID)
@@ -107,16 +108,21 @@ func (r *round) mirroredNames(acls []extension.MirrorACL, groups *groupsSummary)
 	return names
 }
 
+// ownACLs returns the ACLs of this cluster that the link has not created.
+func (r *round) ownACLs() (own []extension.MirrorACL) {
+	for _, rec := range r.image.ACLs().All() {
+		if !r.definition.Copied(rec) {
+			own = append(own, rec.MirrorACL())
+		}
+	}
+	return own
+}
+
 // missingACLs returns the copies that this cluster lacks, as many as fit a report.
 func (r *round) missingACLs(acls []extension.MirrorACL, groups *groupsSummary) (missing []extension.MirrorACL) {
 	// After a reversal, this cluster has the wildcards from which the source's literal ACLs were made. Copying those back
 	// would keep a permission alive after its wildcard is deleted.
-	own := aclSet{}
-	for _, rec := range r.image.ACLs().All() {
-		if !r.definition.Copied(rec) {
-			own[rec.MirrorACL()] = true
-		}
-	}
+	own := newACLSet(r.ownACLs())
 	add := func(copied extension.MirrorACL) {
 		if !r.image.ACLIndex().Contains(metadata.NewACLRecord(copied)) && !own.covers(copied) {
 			missing = append(missing, copied)
@@ -131,7 +137,10 @@ func (r *round) missingACLs(acls []extension.MirrorACL, groups *groupsSummary) (
 			continue
 		}
 		matching := matchingNames(a, names[a.ResourceType])
-		r.noteNarrowedACL(a, len(matching))
+		// Operators add some ACLs to both clusters, such as those of the link's user. No application misses those.
+		if !own.covers(a) {
+			r.noteNarrowedACL(a, len(matching))
+		}
 		for i := 0; i < len(matching) && len(missing) < maxReportItems; i++ {
 			add(withPattern(a, metadata.ACLLiteral, matching[i]))
 		}
@@ -155,10 +164,7 @@ func (r *round) noteNarrowedACL(a extension.MirrorACL, matches int) {
 
 // obsoleteACLs returns the copies to remove, as many as fit a report.
 func (r *round) obsoleteACLs(acls []extension.MirrorACL, groups *groupsSummary) (obsolete []*acl.Entry) {
-	atSource := aclSet{}
-	for _, a := range acls {
-		atSource[a] = true
-	}
+	atSource := newACLSet(acls)
 	anyPromoted := false
 	for _, state := range r.image.TopicsOf(r.definition) {
 		anyPromoted = anyPromoted || !state.ReadOnly()
@@ -218,6 +224,14 @@ func matchingNames(a extension.MirrorACL, names []string) []string {
 
 // aclSet is a set of ACLs.
 type aclSet map[extension.MirrorACL]bool
+
+func newACLSet(acls []extension.MirrorACL) aclSet {
+	set := aclSet{}
+	for _, a := range acls {
+		set[a] = true
+	}
+	return set
+}
 
 // covers reports whether the set has a literal ACL, or the same ACL with a wildcard or a prefix that matches its name.
 func (s aclSet) covers(a extension.MirrorACL) bool {

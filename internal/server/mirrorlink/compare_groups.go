@@ -144,7 +144,7 @@ func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) 
 	for _, g := range read.Groups {
 		group := groupKey{g.Group, g.Share}
 		runsOnlyAtSource := slices.Contains(read.active, g.Group) && !local.withMembers[g.Group]
-		worst, worstDetail := equal, ""
+		var offsets offsetDifferences
 		var repeated int64
 		for _, o := range g.Offsets {
 			key, topic := group.of(o), names[o.TopicID]
@@ -152,9 +152,7 @@ func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) 
 			if here.Origin == extension.OffsetCopied {
 				copies[group]--
 			}
-			if detail, s := compareOffset(key, topic, o, here, runsOnlyAtSource); s > worst {
-				worst, worstDetail = s, detail
-			}
+			offsets.compare(key, topic, o, here, runsOnlyAtSource)
 			if lag, known := read.shareLags[key]; known && here.Offset == o.Offset && int(o.Partition) < len(ends[topic]) {
 				finishedAtSource := ends[topic][o.Partition] - o.Offset - lag
 				repeated += max(finishedAtSource-int64(here.Finished), 0)
@@ -164,11 +162,11 @@ func (c *groupComparison) compareGroups(ctx context.Context, local localGroups) 
 			groups.atSource = append(groups.atSource, group)
 		}
 		switch {
-		case worst == passing && c.rejected[g.Group] != "":
+		case offsets.worst == passing && c.rejected[g.Group] != "":
 			// Waiting for the link would only keep the source's applications stopped until the timeout.
 			c.differs("group", g.Group, lasting, "%s", c.rejected[g.Group])
-		case worst != equal:
-			c.differs("group", g.Group, worst, "%s", worstDetail)
+		case offsets.worst != equal:
+			c.differs("group", g.Group, offsets.worst, "%s", offsets.describe())
 		case copies[group] > 0 && !local.usesCopies(group):
 			c.differs("group", g.Group, passing, "%v has %s here that the source has deleted; allow more time", group,
 				humanize.Plural(copies[group], "offset"))
@@ -204,6 +202,57 @@ func (c *groupComparison) noteOffsetsOnlyHere(local localGroups, atSource []exte
 	}
 }
 
+// offsetDifferences sums up how the offsets of one group differ from the source's. The zero value has no differences.
+type offsetDifferences struct {
+	// worst is the highest severity. detail describes the partition of that severity whose offsets are furthest apart,
+	// which is by distance.
+	worst    severity
+	detail   string
+	distance int64
+	// divergedTopics has the topic of each partition in which a different offset was set in this cluster, and
+	// divergedBy is the sum of the distances in those partitions.
+	divergedTopics []string
+	divergedBy     int64
+}
+
+// compare adds the result of compareOffset for one partition.
+func (d *offsetDifferences) compare(
+	key offsetKey, topic string, source extension.GroupOffset, here extension.LocalOffset, runsOnlyAtSource bool,
+) {
+	detail, s := compareOffset(key, topic, source, here, runsOnlyAtSource)
+	if s == equal {
+		return
+	}
+	distance := max(here.Offset-source.Offset, source.Offset-here.Offset)
+	if s > d.worst || (s == d.worst && distance > d.distance) {
+		d.worst, d.detail, d.distance = s, detail, distance
+	}
+	if here.Origin == extension.OffsetSetOnMirror {
+		d.divergedTopics = append(d.divergedTopics, topic)
+		d.divergedBy += distance
+	}
+}
+
+// describe returns the worst difference, and the total if the group has diverged in a partition that is not the worst.
+func (d *offsetDifferences) describe() string {
+	const maxTopics = 10
+	others := len(d.divergedTopics)
+	// An offset that was set here is never a passing difference, and every other offset is.
+	if d.worst != passing {
+		others--
+	}
+	if others <= 0 {
+		return d.detail
+	}
+	topics := slices.Compact(slices.Sorted(slices.Values(d.divergedTopics)))
+	listed := strings.Join(topics[:min(len(topics), maxTopics)], ", ")
+	if len(topics) > maxTopics {
+		listed += fmt.Sprintf(" and %d more", len(topics)-maxTopics)
+	}
+	return fmt.Sprintf("%s; in total, the group has diverged from the source by %s in %s of %s", d.detail,
+		humanize.Plural(int(d.divergedBy), "offset"), humanize.Plural(len(d.divergedTopics), "partition"), listed)
+}
+
 // compareOffset describes how a group's offset here differs from the source's. The detail is empty if it does not.
 func compareOffset(
 	key offsetKey, topic string, source extension.GroupOffset, here extension.LocalOffset, runsOnlyAtSource bool,
@@ -220,7 +269,8 @@ func compareOffset(
 	case wasSetHere && here.Offset > source.Offset && !runsOnlyAtSource:
 		// Moving consumers before the promotion is a normal way to migrate.
 		return fmt.Sprintf("%v has consumed or was reset in this cluster, and continues at offset %d of %s instead of "+
-			"the source's %d", key.groupKey, here.Offset, partition, source.Offset), harmless
+			"the source's %d; to follow the source again, stop it here and run `stele group delete-offsets %.255s --topic %s`",
+			key.groupKey, here.Offset, partition, source.Offset, humanize.ShellQuote(key.id), topic), harmless
 	case wasSetHere && here.Offset != source.Offset:
 		return divergedOffset(key, topic, here.Offset, source.Offset), lasting
 	case here.Offset != source.Offset:
@@ -290,7 +340,8 @@ func (c *groupComparison) compareGroupSettings(ctx context.Context, groups *grou
 		s, advice := passing, "allow more time, or see `stele mirror status`"
 		wereSetHere := len(here) > 0 && c.image.ConfigOwner(groupResource(id)) != metadata.MirrorOwner(c.definition.Name)
 		if wereSetHere {
-			s, advice = harmless, "they were changed in this cluster, and stay"
+			s, advice = harmless, "they were changed in this cluster, and stay; they follow the source again once you "+
+				"make them equal with `stele config`"
 		}
 		c.differs("group-settings", id, s, "group %.255s has %s at the source, and %s here; %s", id,
 			listSettings(settings[id]), listSettings(here), advice)

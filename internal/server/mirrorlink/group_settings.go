@@ -133,8 +133,11 @@ func (r *round) groupsWithOnlySettings(ctx context.Context, groups *groupsSummar
 		ids = r.listConfiguredGroups(ctx)
 	}
 	owner := metadata.MirrorOwner(r.definition.Name)
+	// A former source has the original settings. If the current source has deleted their copies, it no longer lists the
+	// group, and the settings would return unnoticed with the next promotion.
+	hasOriginals := selectsByName && len(r.reversedTopics()) > 0
 	for resource := range r.image.ConfigResources().All() {
-		if resource.Type == metadata.ResourceGroup && r.image.ConfigOwner(resource) == owner {
+		if resource.Type == metadata.ResourceGroup && (hasOriginals || r.image.ConfigOwner(resource) == owner) {
 			ids = append(ids, resource.Name)
 		}
 	}

@@ -91,7 +91,8 @@ func (r *round) noteOmissions() {
 		}
 	}
 	for _, id := range r.copiedGroups().moved {
-		r.omitted.add("group", id, "offsets that were committed or reset in this cluster no longer follow the source")
+		r.omitted.add("group", id, "offsets that were committed or reset in this cluster no longer follow the source; to "+
+			"undo that, stop the group here and run `stele group delete-offsets`")
 	}
 	if !r.definition.ACLs {
 		r.omitted.add("ACLs", "", "they are copied only with --acls")
