@@ -192,6 +192,18 @@ func TestAFailbackWithoutATailContinuesInTheLastCommonEpoch(t *testing.T) {
 	})
 }
 
+func TestTheWaitBeforeARewindingIsAnErrorOnlyIfItLasts(t *testing.T) {
+	var p partition
+	cause := &failure{detail: "the source lacks the epoch of the promotion", mayBeStale: true, endsInRewind: true}
+	for _, elapsed := range []time.Duration{0, staleFor, reportAfter} {
+		p.attempts.task = &task{}
+		p.release(p.attempts.task, cause, time.Unix(1, 0).Add(elapsed))
+		if got, wantsError := p.attempts.lastError, elapsed == reportAfter; (got != "") != wantsError {
+			t.Errorf("after %v the error is %q, want an error: %t", elapsed, got, wantsError)
+		}
+	}
+}
+
 func TestARewindingWaitsForTheInSyncFollowers(t *testing.T) {
 	run(t, func(w *world) {
 		w.failOver(50)

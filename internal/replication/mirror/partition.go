@@ -160,6 +160,11 @@ func (p *partition) release(t *task, cause error, now time.Time) (isNews bool) {
 		a.failingSince = now
 	}
 	f, isFailure := errors.AsType[*failure](cause)
+	if isFailure && f.endsInRewind && now.Sub(a.failingSince) < reportAfter {
+		// After a demotion, the source never knows the epoch of the promotion. The leader only waits for staleFor before it
+		// truncates, and an error would tell the operator that the source was restored from an older copy.
+		a.lastError = ""
+	}
 	_, wholeRequestFailed := errors.AsType[connectionError](cause)
 	switch {
 	case isFailure && !f.endsInRewind && (!f.mayBeStale || a.hasLasted(now)):
