@@ -100,6 +100,29 @@ func TestAnOutageOfTheWholeSourceCountsAgainstNoTopic(t *testing.T) {
 	q.wantLast(t, 10, 10, false)
 }
 
+func TestACandidateWaitsOnlyForNewTopicsThatTheLinkWillCreate(t *testing.T) {
+	keptID, newID := kafka.UUID{3}, kafka.UUID{4}
+	for name, c := range map[string]struct {
+		topic     extension.PointTopic
+		wantsWait bool
+	}{
+		"a new topic":  {extension.PointTopic{Topic: "new", ID: newID}, true},
+		"a kept copy":  {extension.PointTopic{Topic: "gone", ID: keptID, Lacking: "the topic is a mirror"}, false},
+		"no ID":        {extension.PointTopic{Topic: "new"}, false},
+		"a taken name": {extension.PointTopic{Topic: "output", ID: newID}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			q := newQueueTest(t, hasPoint)
+			q.mirrors.keptBySource = map[kafka.UUID]bool{keptID: true}
+			topics := []extension.PointTopic{{Topic: "input", ID: inputID}, c.topic}
+			q.add(newCandidate(time.Unix(1, 0), extension.SourcePoint{Topics: topics}))
+			if result := q.advance(q.mirrors); (result.complete == nil) != c.wantsWait {
+				t.Errorf("got %+v, want the candidate to wait: %t", result, c.wantsWait)
+			}
+		})
+	}
+}
+
 func TestALongFirstCopyIsLeftOut(t *testing.T) {
 	q := newQueueTest(t, hasPoint)
 	q.pass(70, func(end int64) extension.MirrorLog { return extension.MirrorLog{LagMs: end * 1000, FirstCopy: true} })

@@ -38,6 +38,8 @@ type link struct {
 	sync        atomic.Pointer[extension.MirrorSync]
 	// point is set by followPoints, which has a goroutine of its own.
 	point atomic.Pointer[extension.MirrorPointStatus]
+	// keptBySource has the latest result of round.keptAtSource, which followPoints needs too. The map is never modified.
+	keptBySource atomic.Pointer[map[kafka.UUID]bool]
 
 	// The rest belongs to the goroutine.
 	source       *source // nil until it could be opened

@@ -165,12 +165,12 @@ func (r *round) advanceOffsets(ctx context.Context) {
 	}
 	// One topicPatience is the ordinary wait for a topic that is then left out.
 	if time.Since(q.waitingSince) > 2*topicPatience {
-		r.problem("group", "", "they are copied only after the records that were written before them, and "+result.obstacle)
+		r.problem("group", "", "offsets are copied only after the records that were written before them, and "+result.obstacle)
 		return
 	}
 	for _, topic := range q.last.Topics {
 		if topic.Lacking != "" && mirrors.expects(&topic) {
-			r.problem("group", "", fmt.Sprintf("they no longer wait for the records of topic %s, because %s; after a "+
+			r.problem("group", "", fmt.Sprintf("offsets are copied without waiting for topic %s, because %s; after a "+
 				"forced promotion, applications that write to that topic may skip input", topic.Topic, topic.Lacking))
 			return
 		}

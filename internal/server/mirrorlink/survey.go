@@ -57,6 +57,8 @@ func (r *Runner) PointStep(ctx context.Context, step extension.StoredPointStep) 
 type survey struct {
 	image *metadata.Image
 	link  *metadata.MirrorLink
+	// keptBySource has the topics that the link leaves out, because the source has only a kept copy of them.
+	keptBySource map[kafka.UUID]bool
 	// states omits the brokers that have failed. err is the first such failure.
 	states []extension.StoredPointState
 	err    error
@@ -70,6 +72,9 @@ func (l *link) askBrokers(ctx context.Context, peers *lifecycle.Peers, step exte
 	defer cancel()
 	own := l.runner.opts.Broker
 	s := &survey{image: own.Image(), link: l.definition, logs: map[kafka.TopicIDPartition]extension.MirrorLog{}}
+	if kept := l.keptBySource.Load(); kept != nil {
+		s.keptBySource = *kept
+	}
 	step.Link, step.Broker, step.MetadataOffset = l.definition.Name, own.NodeID(), s.image.Offset()
 	var brokers []int32
 	for id, broker := range s.image.Brokers().All() {
@@ -127,10 +132,21 @@ func (s *survey) point() (found *extension.StoredPoint) {
 func (s *survey) expects(topic *extension.PointTopic) bool {
 	state := s.image.MirroredTopic(topic.ID)
 	if state == nil {
-		_, nameIsTaken := s.image.Topic(topic.Topic)
-		current, exists := s.image.MirrorLink(s.link.Name)
-		return !nameIsTaken && exists && current.State == extension.MirrorFollowing
+		return s.willCreate(topic)
 	}
 	_, exists := s.image.TopicByID(topic.ID)
 	return exists && s.link.Owns(state) && state.ReadOnly() && !state.Failure.SourceIsGone()
+}
+
+// willCreate reports whether the link can create the mirror of a selected topic without the help of an operator. Restore
+// points and group offsets would wait in vain for any other topic.
+func (s *survey) willCreate(topic *extension.PointTopic) bool {
+	current, exists := s.image.MirrorLink(s.link.Name)
+	if !exists || current.State != extension.MirrorFollowing {
+		return false
+	}
+	_, nameIsTaken := s.image.Topic(topic.Topic)
+	// The controller rejects the ID of a deleted topic until that topic is purged.
+	hasUsableID := topic.ID != kafka.ZeroUUID && !s.image.Restorable(topic.ID)
+	return hasUsableID && !nameIsTaken && !s.keptBySource[topic.ID]
 }

@@ -34,7 +34,7 @@ func (r *round) syncTopics(ctx context.Context) {
 				promoted = append(promoted, t)
 			}
 		case t == nil:
-			if state.Failure.Cause != extension.MirrorSourceRecreated {
+			if !r.isAbsenceExplained(topic.Name, state) {
 				missing = append(missing, topic)
 			}
 		case state.Copying():
@@ -48,6 +48,13 @@ func (r *round) syncTopics(ctx context.Context) {
 	r.reportSources(ctx, slices.Concat(r.failures(ctx, missing), r.loops(ctx, following), r.laterEnds(ctx, promoted)))
 	r.noteShortenedSources(ctx, promoted)
 	r.reportSources(ctx, r.differences(ctx, slices.Concat(following, r.newTopics(ctx))))
+}
+
+// isAbsenceExplained reports whether the state of a mirror already says why the source does not list its topic. The link
+// then stops asking for the topic by name, because the source would report each request as the failure of a client.
+func (r *round) isAbsenceExplained(name string, state *metadata.MirroredTopic) bool {
+	isStillDeleted := state.Kept() && r.topics[name] == nil
+	return isStillDeleted || state.Failure.Cause == extension.MirrorSourceRecreated
 }
 
 // reportSources sends news to the controller, in as many reports as their size requires.
@@ -74,11 +81,12 @@ func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 		r.problem("topic", "", err.Error())
 		return nil
 	}
+	r.keptBySource.Store(&kept)
 	for _, t := range r.sorted {
 		if !r.selection.hasTopic(t) {
 			continue
 		}
-		if kept[t.name] {
+		if kept[t.id] {
 			r.omitted.add("topic", t.name, "the source only keeps a read-only copy, because the original was deleted")
 			continue
 		}
@@ -121,9 +129,9 @@ func (r *round) newTopics(ctx context.Context) (topics []*sourceTopic) {
 	return topics
 }
 
-// keptAtSource returns the names of the selected topics that this cluster lacks, and of which the source is itself only
+// keptAtSource returns the IDs of the selected topics that this cluster lacks, and of which the source is itself only
 // a mirror whose original was deleted. After a reversal, the link would otherwise bring the deleted topic back.
-func (r *round) keptAtSource(ctx context.Context) (map[string]bool, error) {
+func (r *round) keptAtSource(ctx context.Context) (map[kafka.UUID]bool, error) {
 	mayBeKept := func(t *sourceTopic) bool {
 		_, exists := r.image.TopicByID(t.id)
 		return !exists && t.leaderEpoch() >= metadata.MirrorEpochGap && r.selection.hasTopic(t)
@@ -135,9 +143,9 @@ func (r *round) keptAtSource(ctx context.Context) (map[string]bool, error) {
 	if err != nil && !errors.Is(err, call.ErrNeedsStele) {
 		return nil, err
 	}
-	kept := map[string]bool{}
+	kept := map[kafka.UUID]bool{}
 	for _, t := range r.sorted {
-		kept[t.name] = mirrors[t.name] != nil && mirrors[t.name].Kept() && mayBeKept(t)
+		kept[t.id] = mirrors[t.name] != nil && mirrors[t.name].Kept() && mayBeKept(t)
 	}
 	return kept, nil
 }

@@ -77,6 +77,21 @@ func TestATopicFailsOnlyIfMostBrokersOfTheSourceRespondAndNoneHasIt(t *testing.T
 	}
 }
 
+func TestTheSourceIsAskedForADeletedTopicOnlyOnceItsNameIsBack(t *testing.T) {
+	r := roundWith(t, extension.MirrorSettings{})
+	if r.isAbsenceExplained("orders", r.image.MirroredTopic(ordersID)) {
+		t.Error("want the link to ask for a topic that has just disappeared")
+	}
+	kept := &metadata.MirroredTopic{Failure: extension.MirrorFailure{Cause: extension.MirrorSourceDeleted}}
+	if !r.isAbsenceExplained("orders", kept) {
+		t.Error("want no request for a topic that is known to be deleted")
+	}
+	r.topics = map[string]*sourceTopic{"orders": {name: "orders", id: kafka.UUID{3, 3}}}
+	if r.isAbsenceExplained("orders", kept) {
+		t.Error("want the link to ask whether the topic was created again")
+	}
+}
+
 func TestAMirrorKeepsRecordsAsItsSourceDoesAndPlacesThemByItself(t *testing.T) {
 	r := roundWith(t, extension.MirrorSettings{})
 	entry := func(name, value string, source kmsg.ConfigSource) kmsg.DescribeConfigsResponseResourceConfig {
