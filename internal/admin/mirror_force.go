@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -36,7 +37,8 @@ var ErrNoRestorePoint = errors.New("no usable restore point")
 
 // ForceOptions configures a forced promotion.
 type ForceOptions struct {
-	// Topics names the topics to promote. If it is empty, the whole link is promoted.
+	// Topics names the topics to promote. If it is empty, the whole link is promoted, except for the kept copies of topics
+	// that the source has deleted.
 	Topics []string
 	// KeepAll keeps all mirrored records, instead of going back to the link's restore point. It is implied if the source
 	// is not Stele.
@@ -54,6 +56,13 @@ type ForcePlan struct {
 	PointTime int64 `json:"restorePointTimestamp,omitempty"`
 	// Discarded has the mirrored records after the point. The brokers keep them for the grace period.
 	Discarded []UnmirroredRange `json:"discarded"`
+	// Kept names the topics that stay read-only, because the source has deleted them.
+	Kept []string `json:"keptTopics,omitempty"`
+}
+
+// CommandForKept returns the command that makes the topics in Kept writable.
+func (p ForcePlan) CommandForKept(link string) string {
+	return fmt.Sprintf("stele mirror promote %s --force --topic %s", link, strings.Join(p.Kept, ","))
 }
 
 // ForcedPromotion is the result of ForcePromotion. Only Topics and PointTime also cover what an earlier call has done.
@@ -99,7 +108,16 @@ func newForcing(ctx context.Context, client *kgo.Client, link string, options Fo
 		Unmirrored: []UnmirroredRange{}, Lowered: []extension.LoweredOffset{},
 	}
 	f.extendDeadline()
-	return f, f.describe(ctx)
+	if err := f.describe(ctx); err != nil {
+		return f, err
+	}
+	topics, err := f.requested(f.mirrors)
+	if len(topics) == 0 && len(f.result.Kept) > 0 {
+		// A faulty tool may have deleted them, and then the copies are just what the operator wants to promote.
+		return f, fmt.Errorf("the source has deleted all topics of the link, and their copies are promoted only by name; "+
+			"run `%s`, and then repeat this command to promote the link itself", f.result.CommandForKept(link))
+	}
+	return f, err
 }
 
 // PlanForcedPromotion returns what ForcePromotion would do now, or its ErrNoRestorePoint. It changes nothing.
@@ -170,7 +188,13 @@ func (f *forcing) advise(err error) error {
 const keepAllRisk = "after which applications may repeat input and find parts of transactions"
 
 func (f *forcing) requested(mirrors Mirrors) ([]MirroredTopic, error) {
-	return mirrors.selectTopics(f.link, f.options.Topics, func(MirroredTopic) bool { return true })
+	return mirrors.selectTopics(f.link, f.options.Topics, func(t MirroredTopic) bool { return !f.leavesReadOnly(t) })
+}
+
+// leavesReadOnly reports whether a topic is a kept copy that the promotion of a whole link leaves out. Promoting the copy
+// would bring back a topic that was probably deleted on purpose.
+func (f *forcing) leavesReadOnly(t MirroredTopic) bool {
+	return len(f.options.Topics) == 0 && t.State == extension.MirrorFailed && t.Kept()
 }
 
 func (f *forcing) describe(ctx context.Context) error {
@@ -182,7 +206,12 @@ func (f *forcing) describe(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	f.mirrors = mirrors
+	f.mirrors, f.result.Kept = mirrors, nil
+	for _, t := range mirrors.Topics {
+		if f.leavesReadOnly(t) {
+			f.result.Kept = append(f.result.Kept, t.Topic)
+		}
+	}
 	f.remaining = slices.DeleteFunc(topics, func(t MirroredTopic) bool { return t.Promotion != nil })
 	for _, t := range f.remaining {
 		f.hasBegun = f.hasBegun || t.State == extension.MirrorPromoting

@@ -34,7 +34,11 @@ func (e *env) forcePromotion(cmd *cobra.Command, link string, o admin.ForceOptio
 			if err != nil {
 				return err
 			}
-			return e.previewMirrorChange(cmd, link, o.Topics, describeForcePlan(plan))
+			change := describeForcePlan(plan)
+			if len(plan.Kept) > 0 {
+				change += fmt.Sprintf("; the copies of deleted topics stay read-only until you run `%s`", plan.CommandForKept(link))
+			}
+			return e.previewMirrorChange(cmd, link, o.Topics, change)
 		}
 		progress := e.throttledProgress()
 		o.Progress = func(done, total int) { progress("%d of %d partitions are at the restore point", done, total) }
@@ -83,6 +87,10 @@ func (e *env) showForced(link string, promoted admin.ForcedPromotion) error {
 		err = e.json(promoted)
 	} else {
 		e.printForcedVerdict(link, promoted)
+		if len(promoted.Kept) > 0 {
+			e.printHeadedList("The source has deleted these topics, whose copies stay read-only:", promoted.Kept)
+			e.printLine("If they were deleted by mistake, `%s` makes them writable.", promoted.CommandForKept(link))
+		}
 		e.printLine("`stele mirror status %s` shows all that was lost once the source responds.", link)
 		err = e.showFirstRows(ends)
 		e.printFirstLines(slices.Concat(unmirroredNotes(promoted.Unmirrored), aborted))
@@ -112,7 +120,7 @@ func (e *env) printForcedVerdict(link string, promoted admin.ForcedPromotion) {
 		}
 	}
 	outlook := "Applications can move to this cluster, and continue as after a crash."
-	if len(others)+len(promoted.OtherGroups) > 0 {
+	if len(others)+len(promoted.OtherGroups)+len(promoted.Kept) > 0 {
 		outlook = "Check the exceptions below before applications move to this cluster."
 	}
 	e.printLine("%s, at the restore point of %s. %s", subject, humanize.Timestamp(promoted.PointTime), outlook)

@@ -125,6 +125,7 @@ func TestTheCopyOfADeletedTopicIsNoFaultAndBlocksNothing(t *testing.T) {
 	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitSync("topic orders: the source only keeps a read-only copy")
+	source.awaitPoint()
 	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
 	// That is the advice of `stele mirror status`, also once the link is gone.
 	_, err = admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{Topics: []string{orders}})
@@ -180,4 +181,27 @@ func TestABacklogOfManyResponsesArrivesUnchanged(t *testing.T) {
 	destination.resume(false)
 	destination.awaitEnd(81)
 	destination.awaitSameBytes(source, orders, 0)
+}
+
+func TestAForcedPromotionPromotesAKeptCopyOnlyByName(t *testing.T) {
+	source, destination := mirrored(t, 5, 1)
+	must(t, source.CreateTopic(source.context(), embedded.Topic{Name: "refunds"}))
+	must(t, source.Produce(source.context(), "refunds", embedded.Record{Value: []byte("refund")}))
+	destination.awaitSameBytes(source, "refunds", 0)
+	_, err := source.admin.DeleteTopic(source.context(), orders)
+	must(t, err)
+	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
+	destination.awaitPoint()
+
+	promoted := destination.force(admin.ForceOptions{})
+	if len(promoted.Topics) != 1 || len(promoted.Kept) != 1 || promoted.Kept[0] != orders {
+		t.Fatalf("the promotion reports %+v, want refunds promoted and orders kept", promoted)
+	}
+	destination.force(admin.ForceOptions{Topics: promoted.Kept})
+	destination.write("new", 1)
+
+	// The old source cannot mirror orders, because its deleted topic has the same ID. That must not delay its points.
+	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	must(t, err)
+	source.awaitPoint()
 }

@@ -47,6 +47,11 @@ func TestADeletedSourceTopicKeepsItsMirror(t *testing.T) {
 	must(t, err)
 	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
 	destination.awaitEvent(events.MirrorKept)
+	_, err = admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{})
+	if err == nil || !strings.Contains(err.Error(), "--force --topic "+orders) {
+		t.Fatalf("promoting the whole link returns %v, want an error with the command that promotes the copy", err)
+	}
+	destination.force(admin.ForceOptions{Topics: []string{orders}})
 	destination.force(admin.ForceOptions{})
 	destination.write("new", 1)
 	destination.expectLog(values("old", 5), values("new", 1))
