@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -137,6 +138,9 @@ func (p *promotion) compare(ctx context.Context, depth comparisonDepth) (MirrorC
 		listing.Go(func() { uncovered = p.findUncovered(ctx, c.Topics) })
 	}
 	p.compareRecords(ctx, &c, originals, starts)
+	if p.source != nil && depth == everything {
+		p.nameOpenTransactions(ctx, &c, originals)
+	}
 	if p.isWholeLink() {
 		p.compareTopicLists(&c, source)
 	}
@@ -250,6 +254,37 @@ func (p *promotion) compareRecords(
 			}
 		}
 		p.compareStarts(c, t, pairs)
+	}
+}
+
+// nameOpenTransactions adds the transactional IDs that have a transaction open at the source, the oldest first.
+func (p *promotion) nameOpenTransactions(
+	ctx context.Context, c *MirrorComparison, originals map[kafka.UUID]extension.SourceTopic,
+) {
+	var topics []string
+	for _, t := range p.pending {
+		if original := originals[t.ID]; !slices.Equal(original.StableEnds, original.Ends) {
+			topics = append(topics, t.Topic)
+		}
+	}
+	if len(topics) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	open, err := NewTransactions(p.source.client).ListOpen(ctx, topics, DefaultMaxTransactionTimeout)
+	if err != nil {
+		return // the administrator may lack READ on the topics; compareRecords has reported the partitions
+	}
+	slices.SortStableFunc(open, func(a, b OpenTransaction) int { return cmp.Compare(b.AgeMs, a.AgeMs) })
+	isNamed := map[string]bool{}
+	for _, t := range open {
+		if t.State != "Ongoing" || isNamed[t.ID] {
+			continue
+		}
+		isNamed[t.ID] = true
+		c.add(delaysPromotion, t.Topic, "the transaction of %q has been open for %s; if its producer is gone, run "+
+			"`stele txn terminate -- %s` at the source", t.ID, humanize.Millis(t.AgeMs), humanize.ShellQuote(t.ID))
 	}
 }
 

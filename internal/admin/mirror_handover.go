@@ -205,17 +205,59 @@ func AbandonHandovers(ctx context.Context, client *kgo.Client) error {
 	return wrapFailure("reopen the cluster", err)
 }
 
+// DiagnoseHandover returns why a switchover or a promotion holds up an application that writes to topic, or "" if it finds
+// no such cause. The topic is "" for an application that only reads.
+func DiagnoseHandover(ctx context.Context, client *kgo.Client, topic string) string {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	view, err := call.MirrorStatus.Send(ctx, bootstrapServers{client}, extension.MirrorQuery{})
+	if err != nil {
+		return ""
+	}
+	mirrors := MergeMirrors([]extension.MirrorStatus{view})
+	for _, h := range mirrors.Handovers {
+		if h.Closed || slices.Contains(h.Topics, topic) {
+			state, _ := mirrors.DescribeHandover(h)
+			return fmt.Sprintf("this cluster %s; see `stele mirror status`, and check where the bootstrap address leads", state)
+		}
+	}
+	return ""
+}
+
+// UnfinishedReturn returns the link with which a switchover back to this cluster has promoted the topics, while the
+// handover h of the previous switchover still turns applications away. Otherwise it returns "".
+func (m Mirrors) UnfinishedReturn(h extension.HandoverStatus) (link string) {
+	if !h.Closed || len(h.Topics) > 0 {
+		return ""
+	}
+	for _, candidate := range m.Links {
+		if candidate.SourceClusterID != h.To {
+			continue
+		}
+		if candidate.State != extension.MirrorPromoted {
+			return "" // this cluster is a standby, and any promoted link is left from an earlier switchover
+		}
+		link = candidate.Name
+	}
+	return link
+}
+
 // DescribeHandover returns what a handover means, to follow the words "this cluster", and what an operator can do.
-func DescribeHandover(h extension.HandoverStatus) (state, advice string) {
+func (m Mirrors) DescribeHandover(h extension.HandoverStatus) (state, advice string) {
 	const ifLost = "if that cluster is lost, run `stele mirror reopen` here"
 	topics := humanize.Plural(len(h.Topics), "topic")
-	switch {
+	switch returnLink := m.UnfinishedReturn(h); {
 	case h.Demotes:
 		return fmt.Sprintf("rejects writes to %s, whose demotion is unfinished", topics),
 			fmt.Sprintf("repeat `stele mirror demote %s`, or keep the topics promoted with `stele mirror reopen`", h.Link)
+	case returnLink != "":
+		return fmt.Sprintf("turns applications away, and the switchover from the cluster %s back to it is unfinished", h.To),
+			fmt.Sprintf("repeat `stele mirror switchover %s` here; %s", returnLink, ifLost)
 	case len(h.Topics) == 0:
+		// Until a switchover back promotes the topics, only the other cluster knows of that switchover.
 		return fmt.Sprintf("turns applications away, because they were switched over to the cluster %s", h.To),
-			"nothing; if consumers are to read this standby, run `stele mirror reopen` once all applications have moved"
+			"if a switchover back to this cluster was interrupted, which `stele mirror status` in that cluster shows, repeat " +
+				"it here; if consumers are to read this standby, run `stele mirror reopen` once all applications have moved"
 	case h.Closed:
 		return fmt.Sprintf("turns applications away, and its switchover to the cluster %s is unfinished", h.To),
 			fmt.Sprintf("in that cluster, repeat `stele mirror switchover %s`, or undo it with `stele mirror demote %[1]s`; %s",

@@ -30,6 +30,9 @@ func DiagnoseProduceStall(ctx context.Context, client *kgo.Client, topic string)
 			"partition %s of %s has no leader; see `stele topic describe %s` and `stele cluster log-dirs`",
 			strings.Join(leaderless, ", "), topic, topic)
 	}
+	if why := DiagnoseHandover(ctx, client, topic); why != "" {
+		return why
+	}
 	var brokers []Broker
 	for _, b := range metadata.Brokers {
 		brokers = append(brokers, Broker{Broker: b.NodeID})

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -245,7 +246,8 @@ func (a Transactions) Abortable(
 	case force:
 	case !row.Hanging:
 		return OpenTransaction{}, fmt.Errorf(
-			"%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there, or add --force",
+			"%s: its coordinator has it open, as %s in state %s, of client %s at %s: end it there with `stele txn terminate`, "+
+				"or add --force",
 			what, row.ID, row.State, humanize.Text(row.ClientID), humanize.Text(row.ClientHost))
 	case row.AgeMs < DefaultMaxTransactionTimeout.Milliseconds(): // a coordinator that is moving lists nothing
 		return OpenTransaction{}, fmt.Errorf("%s: no coordinator lists it, but it is only %s old and may "+
@@ -276,4 +278,23 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 		}
 	}
 	return nil
+}
+
+// Terminate makes the coordinator abort the open transaction of a transactional ID in all its partitions, and fence the
+// producer. Like a new producer it sends InitProducerId (KIP-98), so it needs WRITE on the transactional ID. A transaction
+// whose commit has begun is still committed.
+func (a Transactions) Terminate(ctx context.Context, t Transaction) error {
+	const retryInterval = 50 * time.Millisecond
+	req := kmsg.NewPtrInitProducerIDRequest()
+	req.TransactionalID, req.TransactionTimeoutMillis = &t.ID, t.TimeoutMs
+	for {
+		resp, err := req.RequestWith(ctx, a.client)
+		if err == nil {
+			err = kerr.ErrorForCode(resp.ErrorCode)
+		}
+		isWritingMarkers := errors.Is(err, kerr.ConcurrentTransactions)
+		if !isWritingMarkers || !chans.Sleep(ctx, retryInterval) {
+			return wrapFailure("terminate the transaction of "+t.ID, err)
+		}
+	}
 }

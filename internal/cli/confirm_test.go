@@ -16,7 +16,7 @@ var destructiveCommands = []string{
 	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
 	"mirror reopen", "mirror switchover", "mirror update",
 	"partition elect", "profile delete", "quorum recover", "quorum remove", "quorum reset", "tier repair",
-	"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "user delete",
+	"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "txn terminate", "user delete",
 	"cluster admit-applications", "cluster resume-retention", "config set", "group skip", "topic alter", "topic trim",
 	"clients purge", "discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle",
 }

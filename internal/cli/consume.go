@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 type consumeOptions struct {
@@ -139,6 +140,9 @@ func (o *consumeOptions) settings(shared consumer.Options) (consumer.Options, er
 		return shared, usagef("--group and --partition cannot be combined: the group assigns the partitions")
 	case o.group != "":
 		shared.GroupID, shared.Topics = o.group, o.topics
+		if shared.ClientID == extension.CommandClientID {
+			shared.ClientID = memberClientID
+		}
 	}
 	return shared, nil
 }
@@ -172,7 +176,7 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 		print = warnOfLoss(print, notes)
 	}
 	if o.shareGroup != "" {
-		return e.consumeShare(cmd, o, print)
+		return e.consumeShare(cmd, o, notes, print)
 	} else if cmd.Flags().Changed("acknowledge") {
 		return usagef("--acknowledge needs --share-group")
 	}
@@ -191,6 +195,10 @@ func (e *env) consume(cmd *cobra.Command, o consumeOptions) error {
 	partitions, ids, err := e.findPartitions(cmd, &o, notes)
 	if err != nil {
 		return o.noteInterrupt(ctx, notes, err)
+	}
+	if o.group != "" {
+		stop := e.client.noteIfTurnedAway(ctx, notes)
+		defer stop()
 	}
 	loop := &consumeLoop{o: &o, notes: notes, print: print, out: bufio.NewWriterSize(e.out, o.outputBufferSize())}
 	loop.checkTopics = func(ctx context.Context) error { return e.checkTopicsRemain(ctx, cmd, ids) }

@@ -28,7 +28,9 @@ var acknowledgements = map[string]kgo.AckStatus{
 }
 
 // consumeShare prints records as a member of a share group, and acknowledges each after it has been printed.
-func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.Writer, *kgo.Record) error) error {
+func (e *env) consumeShare(
+	cmd *cobra.Command, o consumeOptions, notes io.Writer, print func(io.Writer, *kgo.Record) error,
+) error {
 	for _, flag := range []string{"group", "from", "partition", "isolation", "stop-at-end"} {
 		if cmd.Flags().Changed(flag) {
 			return usagef("--share-group and --%s cannot be combined: the group's settings share.auto.offset.reset "+
@@ -53,13 +55,15 @@ func (e *env) consumeShare(cmd *cobra.Command, o consumeOptions, print func(io.W
 		return nil
 	})
 	if err != nil {
-		return o.noteInterrupt(ctx, e.err, err)
+		return o.noteInterrupt(ctx, notes, err)
 	}
+	stop := e.client.noteIfTurnedAway(ctx, notes)
+	defer stop()
 	// A record that is fetched and not printed loses a delivery attempt, so fetches get smaller towards the end. A
 	// client's fetch size is fixed; the steep reduction limits the number of clients to four.
 	for remaining := cmp.Or(o.count, math.MaxInt64); remaining > 0 && err == nil; {
 		size := min(max(1, remaining/16), shareFetchRecords)
-		remaining, err = e.shareMember(cmd, o, size, remaining, status, print)
+		remaining, err = e.shareMember(cmd, o, size, remaining, status, notes, print)
 	}
 	return err
 }
@@ -69,12 +73,12 @@ func consuming(o consumeOptions) string { return "consume " + strings.Join(o.top
 // shareMember joins the group and fetches up to size records at a time. It returns the number of records that remain
 // to be printed once that size is too large, allowing for one fetch that the client may start before a poll returns.
 func (e *env) shareMember(
-	cmd *cobra.Command, o consumeOptions, size, remaining int64, status kgo.AckStatus,
+	cmd *cobra.Command, o consumeOptions, size, remaining int64, status kgo.AckStatus, notes io.Writer,
 	print func(io.Writer, *kgo.Record) error,
 ) (int64, error) {
 	failures := make(chan error, 1)
 	client, d, err := e.connect(cmd.Flags(), kgo.ShareGroup(o.shareGroup), kgo.ConsumeTopics(o.topics...),
-		kgo.ShareMaxRecords(int32(size)), kgo.ShareMaxRecordsStrict(), kgo.FetchMaxWait(shareFetchWait),
+		kgo.ShareMaxRecords(int32(size)), kgo.ShareMaxRecordsStrict(), kgo.FetchMaxWait(shareFetchWait), applicationSoftware(),
 		kgo.ShareAckCallback(func(_ *kgo.Client, results kgo.ShareAckResults) {
 			if err := results.Error(); err != nil {
 				select {
@@ -97,11 +101,11 @@ func (e *env) shareMember(
 			return 0, err
 		}
 		if err := fetches.Err(); err != nil {
-			return 0, o.noteInterrupt(cmd.Context(), e.err, d.Explain(admin.WrapError(consuming(o), err)))
+			return 0, o.noteInterrupt(cmd.Context(), notes, d.Explain(admin.WrapError(consuming(o), err)))
 		}
 		select {
 		case err := <-failures:
-			fmt.Fprintf(e.err, "note: printed records may be delivered again: %v\n", err)
+			fmt.Fprintf(notes, "note: printed records may be delivered again: %v\n", err)
 		default:
 		}
 		remaining -= int64(len(records))

@@ -47,6 +47,7 @@ var withoutGoldenFile = map[string]string{
 	"mirror resume":      "prints one sentence, and needs a second cluster",
 	"mirror delete":      "prints one sentence, and needs a second cluster",
 	"mirror reopen":      "prints one sentence, and needs a second cluster",
+	"txn terminate":      "prints one sentence, and needs an open transaction",
 	"txn abort":          "prints one sentence, and needs a hanging transaction",
 	"backup create":      "prints one sentence, and needs a node with backup",
 }

@@ -160,8 +160,8 @@ func (e *env) showComparison(c admin.MirrorComparison, changes ...string) error 
 	case len(c.Topics) == 0:
 		e.printLine("No topic is left to promote.")
 	case len(c.Blocking()) > 0 && c.StopsSource:
-		e.printLine("The topics can be promoted once the differences below have passed. Lag and open transactions are " +
-			"normal while applications run, and need no action.")
+		e.printLine("The topics can be promoted once the differences below have passed. Lag and short transactions " +
+			"pass by themselves. A transaction that stays open for longer than --wait makes the command fail.")
 	case len(c.Blocking()) > 0:
 		e.printLine("The topics can be promoted once the differences below have passed.")
 	default:

@@ -68,7 +68,7 @@ func (e *env) showMirrors(mirrors admin.Mirrors) error {
 	if e.output == "json" {
 		return e.json(mirrors)
 	}
-	e.printHandovers(mirrors.Handovers)
+	e.printHandovers(mirrors)
 	if len(mirrors.Links)+len(mirrors.Topics) == 0 {
 		e.printLine("This cluster mirrors nothing that you may describe. `stele mirror create` starts a link.")
 	}

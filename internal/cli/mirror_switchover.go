@@ -140,9 +140,9 @@ func describeReopening(handovers []extension.HandoverStatus) (changes []string) 
 }
 
 // printHandovers says which clients this cluster holds up for other clusters.
-func (e *env) printHandovers(handovers []extension.HandoverStatus) {
-	for _, h := range handovers {
-		state, advice := admin.DescribeHandover(h)
+func (e *env) printHandovers(mirrors admin.Mirrors) {
+	for _, h := range mirrors.Handovers {
+		state, advice := mirrors.DescribeHandover(h)
 		e.printLine("This cluster %s.", state)
 		e.printLine("  What to do: %s.", advice)
 		e.printHeadedList("These topics are stopped:", h.Topics)

@@ -140,7 +140,7 @@ func (o *produceOptions) clientOptions(headers []kgo.RecordHeader) ([]kgo.Opt, e
 		kgo.DefaultProduceTopic(o.topic), kgo.AllowAutoTopicCreation(),
 		kgo.ProducerBatchMaxBytes(int32(max(batchBytes, min(largest, 100<<20)))),
 		kgo.MaxBufferedBytes(max(bufferBytes, largest)), kgo.ProducerLinger(0), kgo.MetadataMinAge(50 * time.Millisecond),
-		kgo.UnknownTopicRetries(-1),
+		kgo.UnknownTopicRetries(-1), applicationSoftware(),
 	}
 	codecs := map[string]kgo.CompressionCodec{
 		"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(),
@@ -244,7 +244,7 @@ func (e *env) writeLines(cmd *cobra.Command, reader *recordReader, options []kgo
 			status.showSent(int(sent))
 		}
 	}
-	stopReporting := reportStalls(ctx, status, client, o.topic, written.Load)
+	stopReporting := e.client.reportStalls(ctx, status, client, o.topic, written.Load)
 	report, err := writer.Run(ctx, client, func() (*kgo.Record, error) { return reader.next(ctx) })
 	stopReporting()
 	status.clear()
@@ -284,7 +284,7 @@ const (
 
 // reportStalls prints the cause of produce stalls to notes until stop is called. progress returns the number
 // of records written.
-func reportStalls(
+func (s *clientSettings) reportStalls(
 	ctx context.Context, notes io.Writer, client *kgo.Client, topic string, progress func() int64,
 ) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -301,9 +301,9 @@ func reportStalls(
 				continue
 			}
 			reported = time.Now()
-			if why := admin.DiagnoseProduceStall(ctx, client, topic); why != "" && ctx.Err() == nil {
-				fmt.Fprintf(notes, "waiting: %s\n", why)
-			}
+			s.noteCause(ctx, notes, func(ctx context.Context, observer *kgo.Client) string {
+				return admin.DiagnoseProduceStall(ctx, observer, topic)
+			})
 		}
 	}()
 	return func() { cancel(); <-done }

@@ -28,7 +28,7 @@ offset of a partition's oldest open transaction.`,
 		Example: `  stele txn list --state Ongoing
   stele txn find-hanging --all`,
 	}
-	cmd.AddCommand(newTxnList(e), newTxnDescribe(e), newTxnFindHanging(e), newTxnAbort(e))
+	cmd.AddCommand(newTxnList(e), newTxnDescribe(e), newTxnFindHanging(e), newTxnAbort(e), newTxnTerminate(e))
 	return cmd
 }
 
@@ -267,6 +267,40 @@ it is less than 15 minutes old: a coordinator that is moving lists no transactio
 	}
 	cmd.Flags().Int64Var(&producer, "producer-id", -1, "the producer whose transaction hangs")
 	cmd.Flags().BoolVar(&force, "force", false, "abort even if the coordinator tracks the transaction or it is recent")
+	return e.destructive(cmd, confirm)
+}
+
+func newTxnTerminate(e *env) *cobra.Command {
+	confirm := &confirmation{question: "Abort this transaction? Its records are never committed."}
+	cmd := &cobra.Command{
+		Use:   "terminate ID",
+		Short: "Abort the open transaction of a transactional id in all its partitions",
+		Long: `Abort the open transaction of a transactional id in all its partitions, without waiting
+for its timeout. Use this if its producer is gone. A producer that still runs is fenced:
+it fails, and needs a restart. The command needs WRITE on the transactional id.`,
+		Example: "  stele txn list --state Ongoing --longer-than 1m\n  stele txn terminate billing-1",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
+				open, err := a.Describe(ctx, args[0])
+				if err != nil {
+					return err
+				}
+				if open.State != "Ongoing" {
+					return fmt.Errorf("%s has no transaction to terminate: its state is %s", open.ID, open.State)
+				}
+				name := "transaction of " + open.ID
+				if confirm.previewing {
+					age := humanize.Millis(open.AgeMs)
+					return e.showPreview(fmt.Sprintf("abort the %s, which is %s old, and fence its producer", name, age))
+				}
+				if err := a.Terminate(ctx, open); err != nil {
+					return err
+				}
+				return e.done("terminated", name)
+			})
+		},
+	}
 	return e.destructive(cmd, confirm)
 }
 

@@ -91,7 +91,7 @@ func (t *Transactions) Standstill(
 		}
 		if reply.Open != "" {
 			return nil, fmt.Errorf("a transaction is open with the transactional ID %.255q; let its producer finish, "+
-				"or wait for its timeout", reply.Open)
+				"or abort the transaction with `stele txn terminate ID` in the cluster where it is open", reply.Open)
 		}
 		ids = append(ids, reply.IDs...)
 	}

@@ -48,8 +48,8 @@ func (s *Snapshot) isMirror(topic string) bool {
 
 func (s *Snapshot) checkMirrors() (found []Finding) {
 	for _, h := range s.Mirrors.Handovers {
-		if len(h.Topics) > 0 {
-			found = append(found, stoppedWrites(h))
+		if s.isUnfinished(h) {
+			found = append(found, s.stoppedWrites(h))
 		}
 	}
 	for _, link := range s.mirrorLinks() {
@@ -67,8 +67,13 @@ func (s *Snapshot) checkMirrors() (found []Finding) {
 	return found
 }
 
-func stoppedWrites(h extension.HandoverStatus) Finding {
-	state, advice := admin.DescribeHandover(h)
+// isUnfinished reports whether a handover needs a command, as opposed to the lasting handover of a standby.
+func (s *Snapshot) isUnfinished(h extension.HandoverStatus) bool {
+	return len(h.Topics) > 0 || s.Mirrors.UnfinishedReturn(h) != ""
+}
+
+func (s *Snapshot) stoppedWrites(h extension.HandoverStatus) Finding {
+	state, advice := s.Mirrors.DescribeHandover(h)
 	f := Finding{
 		Check: MirrorWritesStopped, Severity: Warning, Summary: "this cluster " + state, Advice: advice, Evidence: h.Topics,
 		Fix: "stele mirror status", subject: h.Link,
@@ -195,7 +200,7 @@ func (l mirrorLink) missing() Finding {
 // mirrorNotes gives the lag of each link that still mirrors a topic.
 func (s *Snapshot) mirrorNotes() (notes []string) {
 	for _, h := range s.Mirrors.Handovers {
-		if state, _ := admin.DescribeHandover(h); len(h.Topics) == 0 {
+		if state, _ := s.Mirrors.DescribeHandover(h); !s.isUnfinished(h) {
 			notes = append(notes, "this cluster "+state)
 		}
 	}

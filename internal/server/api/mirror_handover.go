@@ -117,12 +117,18 @@ func describeHandovers(r *network.Request, image *metadata.Image) (described []e
 
 var errSwitchedOver = errors.New("applications must use the other cluster after a switchover; see `stele mirror status`")
 
+// RecordCommandSoftware is the client software name (KIP-511) with which the command line produces records, or consumes them
+// in a share group. Such a command is an application, and must follow a switchover. The prefix keeps its traffic out of the
+// diagnosis of applications.
+const RecordCommandSoftware = extension.AdminSoftware + "-records"
+
 // isTurnedAway reports whether a client is an application that must use another cluster. This protects against
 // accidents, and is no access control: the topics reject the writes of every client.
 func (a *brokerAPI) isTurnedAway(software, clientID string) bool {
 	if !a.image().ClosedToApplications() {
 		return false
 	}
+	// `stele consume` may inspect a standby. With --group it is an application, and has another client ID.
 	isConsumeCommand := software == extension.ConsumerSoftware && clientID == extension.CommandClientID
 	return software != extension.AdminSoftware && software != rpc.DefaultSoftwareName && !isConsumeCommand
 }
@@ -130,7 +136,7 @@ func (a *brokerAPI) isTurnedAway(software, clientID string) bool {
 // usesFranzGo reports whether a client is built on franz-go. That library fails its buffered records if a new connection
 // is closed before the first response, and also after REBOOTSTRAP_REQUIRED (KIP-1102).
 func usesFranzGo(software string) bool {
-	return software == "kgo" || software == extension.ConsumerSoftware
+	return software == "kgo" || software == extension.ConsumerSoftware || software == RecordCommandSoftware
 }
 
 // javaSoftware is the software name of Apache Kafka's Java clients.
