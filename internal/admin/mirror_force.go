@@ -182,7 +182,8 @@ func (f *forcing) advise(err error) error {
 	case f.options.KeepAll:
 		return fmt.Errorf("%s: %w; repeat the command", state, err)
 	}
-	return fmt.Errorf("%s: %w; repeat the command once that is resolved, or add --keep-all, %s", state, err, keepAllRisk)
+	return fmt.Errorf("%s: %w; see `stele doctor`, and repeat the command once that is resolved. As a last resort, add "+
+		"--keep-all, %s", state, err, keepAllRisk)
 }
 
 const keepAllRisk = "after which applications may repeat input and find parts of transactions"
@@ -263,6 +264,12 @@ func (f *forcing) plan(ctx context.Context) (pointPlan, error) {
 
 func (f *forcing) lackingError(planned extension.ForcedPromotionPlan) error {
 	first := planned.Lacks[0]
+	for _, t := range f.remaining {
+		if t.Topic == first.Name && t.Failure.SourceIsGone() {
+			// The broker sees only that the point has another history than the mirror.
+			first.Detail = "the source no longer has the topic that was mirrored"
+		}
+	}
 	err := fmt.Errorf("there is %w for %s (%s: %s)", ErrNoRestorePoint, humanize.Plural(len(planned.Lacks), "topic"),
 		first.Name, first.Detail)
 	if len(planned.Topics) == 0 {

@@ -91,6 +91,8 @@ func (e *env) showForced(link string, promoted admin.ForcedPromotion) error {
 			e.printHeadedList("The source has deleted these topics, whose copies stay read-only:", promoted.Kept)
 			e.printLine("If they were deleted by mistake, `%s` makes them writable.", promoted.CommandForKept(link))
 		}
+		e.printLine("If the source still runs or returns, keep applications away from it: it accepts writes until " +
+			"`stele mirror reverse` there.")
 		e.printLine("`stele mirror status %s` shows all that was lost once the source responds.", link)
 		err = e.showFirstRows(ends)
 		e.printFirstLines(slices.Concat(unmirroredNotes(promoted.Unmirrored), aborted))

@@ -84,6 +84,10 @@ func (e *env) showSwitchedOver(link string, switched admin.SwitchedOver) error {
 	e.printLine("Point the applications' bootstrap address at this cluster now; they wait until then.")
 	e.printLine("The old source follows with the link %s. `stele mirror switchover %[1]s` there switches back.",
 		switched.ReverseLink)
+	if switched.Transactions > 0 {
+		// Its producer keeps waiting for the old group coordinator (librdkafka 5511).
+		e.printLine("Restart the applications that commit offsets in transactions with librdkafka; that client can hang.")
+	}
 	if wasResumed := len(switched.Comparison.Topics) == 0; wasResumed {
 		e.printLine("If the earlier command was killed, transactional producers may fail once; restart those that do.")
 	}
