@@ -174,6 +174,10 @@ func (w *worker) releaseOrphans(next *Manifest, listed listing, referenced conte
 // mayCollect reports whether an object is garbage if nothing references it. That excludes the manifest itself, saved
 // manifests, and whatever else someone has put below the partition's prefix.
 func (m *Manifest) mayCollect(name string) bool {
+	if restoredIn, ok := parseRestoredName(name); ok {
+		// `stele tier resolve` can give the store back to the cluster from before the restore, whose records then count.
+		return restoredIn > m.Owner.LeaderEpoch
+	}
 	ofRemoteLog := strings.HasSuffix(name, segmentSuffix) || strings.HasSuffix(name, pageSuffix)
 	_, uploader, parsed := parseObjectName(name)
 	mayBeOnlyCopy := parsed && uploader < m.KeepBelowEpoch

@@ -102,8 +102,13 @@ func (w *worker) rebuildRequest(logStart int64) func() (rebuiltManifests, error)
 		if err != nil {
 			return none, err
 		}
+		restores, err := bucket.readRestoredLogs(ctx, id, listed)
+		if err != nil {
+			return none, err
+		}
 		return rebuiltManifests{
-			lost: rebuiltManifest(listed, readable, -1), current: rebuiltManifest(listed, readable, logStart),
+			lost:    rebuiltManifest(listed, readable, restores, -1),
+			current: rebuiltManifest(listed, readable, restores, logStart),
 		}, nil
 	}
 }

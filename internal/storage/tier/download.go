@@ -162,6 +162,9 @@ func (d *download) readSource() (err error) {
 	switch {
 	case !d.isCopy():
 		d.manifest, err = d.claimSource()
+		if err == nil {
+			err = d.storeRestoredLog()
+		}
 	case d.position != nil:
 		d.manifest, err = d.m.bucket.ManifestAt(d.ctx, d.from, *d.position, d.point.Time)
 	default:

@@ -227,7 +227,12 @@ func (b Bucket) Holes(ctx context.Context, id kafka.TopicIDPartition, m *Manifes
 			holes = append(holes, d)
 		}
 	}
+	restores, err := b.readRestoredLogs(ctx, id, listed)
+	if err != nil {
+		return nil, err
+	}
 	for _, e := range referenced.entries {
+		holes = append(holes, restores.holesIn(m, e)...)
 		if e.Lost() {
 			holes = append(holes, e.damage(errGivenUp))
 		}

@@ -175,7 +175,7 @@ func chain(objects []foundObject, r offsetRange, known leaderepoch.Cache) (entri
 			break
 		}
 		chosen := *best
-		chosen.Partial = bestEnd < chosen.End || chosen.Start < r.from
+		chosen.Partial = chosen.Partial || bestEnd < chosen.End || chosen.Start < r.from
 		chosen.Start = max(chosen.Start, r.from)
 		chosen.End = bestEnd
 		entries = append(entries, chosen)
@@ -286,7 +286,7 @@ func (m *Manifest) extend(entries []foundObject) {
 // rebuiltManifest returns a manifest of the readable ones among the listed segment objects, whose entries are not in pages
 // yet. It starts at logStart, or with the first object if that is -1. It is empty if no readable object ends above the log
 // start offset.
-func rebuiltManifest(listed listing, readable []foundObject, logStart int64) *Manifest {
+func rebuiltManifest(listed listing, readable []foundObject, restores restoredLogs, logStart int64) *Manifest {
 	m := &Manifest{Sequence: 1, LogStart: max(logStart, 0), MaxProducerID: -1}
 	for i, s := range listed.segments() {
 		// The latest uploader had claimed the lost manifest, and the leaders before it must stay fenced.
@@ -307,8 +307,10 @@ func rebuiltManifest(listed listing, readable []foundObject, logStart int64) *Ma
 	}
 	// The choice among the objects is a guess, so those that it leaves out are not garbage.
 	m.KeepBelowEpoch = m.Owner.LeaderEpoch + 1
+	restored := restores.latestUpTo(math.MaxInt32)
+	objects := restored.withoutAbandoned(readable)
 	// Expired objects stay in the store for a while, and must not bring their records back.
-	objects := slices.DeleteFunc(slices.Clone(readable), func(o foundObject) bool { return o.End <= m.LogStart })
+	objects = slices.DeleteFunc(objects, func(o foundObject) bool { return o.End <= m.LogStart })
 	// If nothing would be left, the end of the only copy is gone. Its remaining keys are then better than none.
 	if complete := withoutInterruptedUploads(objects); len(complete) > 0 {
 		objects = complete
@@ -318,6 +320,10 @@ func rebuiltManifest(listed listing, readable []foundObject, logStart int64) *Ma
 	}
 	chosen := chain(objects, offsetRange{m.LogStart, lastOf(objects).End}, leaderepoch.Cache{})
 	m.extend(chosen)
+	m.AbortedByRestore = slices.Clone(restored.Aborted)
+	if m.End() == restored.End && m.endsPartially() {
+		m.Producers = restored.Producers
+	}
 	// The last object decides, because the topic may have become a compacted or a tiered one after the first.
 	m.Compacted = chosen[len(chosen)-1].isOfCompactedBackup()
 	// The objects may be of several copies, and nothing says which tombstones they lack, so none may be added to them.

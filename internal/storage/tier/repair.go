@@ -231,7 +231,11 @@ func (b Bucket) manifestToRepair(
 		if err != nil {
 			return nil, Absent, nil, err
 		}
-		m = rebuiltManifest(listed, readable, -1)
+		restores, err := b.readRestoredLogs(ctx, p, listed)
+		if err != nil {
+			return nil, Absent, nil, err
+		}
+		m = rebuiltManifest(listed, readable, restores, -1)
 		m.reserveUnreadableEnd(listed, readable)
 		return m, version, listed, nil
 	}

@@ -67,7 +67,8 @@ func (b Bucket) Verify(
 		return v, err
 	}
 	for name := range listed {
-		ofHistory := name == historyIndexName || history.needs(name, math.MinInt64)
+		_, describesRestore := parseRestoredName(name)
+		ofHistory := name == historyIndexName || describesRestore || history.needs(name, math.MinInt64)
 		if name != manifestName && !referenced.objects[name] && !ofHistory {
 			v.Unreferenced++
 		}

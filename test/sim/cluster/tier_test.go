@@ -674,6 +674,9 @@ func (r *remoteTier) garbage(committing bool) string {
 		if committing && p.topic.name == offsetsTopic {
 			continue
 		}
+		if strings.HasPrefix(name, "restored-") {
+			continue // the result of a restore stays, for a manifest that has to be rebuilt
+		}
 		var start, epoch int32
 		if _, err := fmt.Sscanf(name, "%d-%d-", &start, &epoch); err != nil || epoch >= r.log(p).manifest.KeepBelowEpoch {
 			return o.Key

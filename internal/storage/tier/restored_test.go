@@ -1,0 +1,58 @@
+package tier_test
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/harness/tiertest"
+)
+
+func TestHoleIsStillNamedAfterARestoreHasAcceptedIt(t *testing.T) {
+	runWithHistory(t, func(t *testing.T, a *archive) {
+		points := a.writePoints(3)[1:]
+		a.Elect(-1)
+		a.RemoveObject(a.Manifest().Entries[1].Object)
+		a.ExpectRepair(tier.Range{From: 10, To: 20})
+		for range 2 {
+			a.restore(points[1])
+			tiertest.Settle(tiertest.AuditInterval / 2)
+			points = append(points, a.writePoints(1)...)
+			for _, point := range points {
+				m, err := a.manifestAt(point)
+				a.Must(err)
+				holes, err := a.Bucket.Holes(t.Context(), tiertest.Partition, m)
+				if err != nil || len(holes) != 1 || holes[0].From != 10 || holes[0].To != 20 {
+					t.Errorf("got the holes %+v (%v) for %+v, want offsets 10 to 19", holes, err, point)
+				}
+			}
+		}
+	})
+}
+
+func TestManifestThatIsRebuiltAfterARestoreLeavesOutTheAbandonedRecords(t *testing.T) {
+	for _, byCommand := range []bool{false, true} {
+		t.Run(fmt.Sprint("by command ", byCommand), func(t *testing.T) {
+			runWithHistory(t, func(_ *testing.T, a *archive) {
+				a.tier()
+				points := a.writePoints(3)
+				for _, point := range points[:2] {
+					a.restore(point)
+					a.Elect(-1)
+					a.RemoveObject("manifest")
+					if byCommand {
+						a.ExpectRepair()
+					}
+					a.Elect(1)
+					tiertest.Settle(5 * time.Second)
+					a.ExpectRemote(0, point.End)
+					a.ExpectRecords(1, 0, fmt.Sprintf("0-%d:e0", point.End-1))
+					a.ExpectProblems(1)
+					a.writePoints(1) // the second restore abandons these records, which have a higher leader epoch
+				}
+				a.expectRestorable(points...)
+			})
+		})
+	}
+}
