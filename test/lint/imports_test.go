@@ -116,7 +116,7 @@ var layers = []layer{
 	{"server/lifecycle", "*", 0},
 	{"server/interbroker", "*", 0},
 	{"server/mirrorlink", "*", 0},
-	{"server/restorepoint", "chans call events metadata log replica tier coordinator", 0},
+	{"server/restorepoint", "chans vfs call events metadata log replica tier coordinator", 0},
 	{"server/network/budget", "", offline},
 	{"server/network", "chans budget wire events security authn metrics", 0},
 	{"server/api", "*", 0},

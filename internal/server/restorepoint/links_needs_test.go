@@ -20,7 +20,7 @@ func TestTheNeedsOfLinksSurviveARestartWithTheirTime(t *testing.T) {
 		synctest.Wait()
 		want := savedNeeds{time.Now().UnixMilli(), []extension.PointNeed{{TopicID: kafka.UUID{1}, Stable: []int64{7}}}}
 		keeper.set(want.Needs)
-		time.Sleep(time.Second)
+		<-time.After(time.Second) // so that the time of the restart differs from the saved time
 
 		var got savedNeeds
 		OpenNeedsKeeper(disk, "/", logger, func(needs []extension.PointNeed, at time.Time) {

@@ -189,8 +189,8 @@ func TestAnInterruptedSwitchoverIsUndoneFromEitherSide(t *testing.T) {
 		if handovers := source.status().Handovers; len(handovers) != 1 || !handovers[0].Closed {
 			t.Fatalf("the source shows the handovers %+v, want one that turns applications away", handovers)
 		}
-		java := source.newClient(kgo.SoftwareNameAndVersion("apache-kafka-java", "4.4.0"))
-		if err := java.Ping(source.context()); !errors.Is(err, io.EOF) {
+		application := source.newClient(kgo.SoftwareNameAndVersion("librdkafka", "2.16.0"))
+		if err := application.Ping(source.context()); !errors.Is(err, io.EOF) {
 			t.Errorf("an application got %v, want a closed connection", err)
 		}
 		must(t, undo())
