@@ -80,7 +80,8 @@ func (b Bucket) readRestoredLogs(ctx context.Context, p kafka.TopicIDPartition, 
 		} else if err != nil {
 			return nil, err
 		}
-		if restored.epochs, err = leaderepoch.New(restored.Epochs...); err != nil {
+		restored.epochs, err = leaderepoch.New(restored.Epochs...)
+		if err != nil {
 			return nil, fmt.Errorf("read %s: %w", b.Key(p, name), err)
 		}
 		all = append(all, restored)
