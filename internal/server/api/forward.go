@@ -139,6 +139,10 @@ func notForwarded(r *network.Request, err error) network.Response {
 	if errors.Is(err, lifecycle.ErrVersionUnknownToController) {
 		return network.CloseConnection(err) // makes the client renegotiate API versions
 	}
+	if errors.Is(err, lifecycle.ErrStopped) {
+		// The client then retries at another broker. Java's admin client would pass REQUEST_TIMED_OUT to the application.
+		return network.CloseConnection(err)
+	}
 	if _, isCall := call.In(r.Msg); isCall && errors.Is(err, kerr.InvalidRequest) {
 		// During a migration the controller can be Apache Kafka, which rejects an Envelope with DescribeCluster. The client
 		// takes a response without the tagged field for call.ErrNeedsStele.

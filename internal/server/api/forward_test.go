@@ -58,6 +58,15 @@ func TestForwardingFailuresHaveTheirOwnErrors(t *testing.T) {
 	}
 }
 
+func TestABrokerThatStopsWhileItForwardsClosesTheConnection(t *testing.T) {
+	t.Parallel()
+	r := &network.Request{Key: kmsg.CreateTopics.Int16(), Msg: oneItem(kmsg.CreateTopics.Int16())}
+	resp := notForwarded(r, errors.Join(lifecycle.ErrNoController, lifecycle.ErrStopped))
+	if resp.CloseReason() == nil {
+		t.Errorf("got the response %+v, want a closed connection, after which clients retry", resp.Message())
+	}
+}
+
 func oneItem(key int16) kmsg.Request {
 	req := kmsg.RequestForKey(key)
 	switch req := req.(type) {

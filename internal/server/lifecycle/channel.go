@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"sync"
 	"time"
 
@@ -26,6 +25,9 @@ const channelRetry = 20 * time.Millisecond
 
 // ErrNoController means that no active controller responded in time.
 var ErrNoController = errors.New("timed out waiting for an active controller")
+
+// ErrStopped accompanies ErrNoController if the wait has ended early, because this broker was stopped.
+var ErrStopped = errors.New("the broker is stopping")
 
 // connectTimeout limits one connection attempt. It is the default of socket.connection.setup.timeout.ms.
 const connectTimeout = 10 * time.Second
@@ -83,7 +85,7 @@ func (c *channel) doUntil(
 		case <-abandoned:
 			return nil, fmt.Errorf("%w: %w", ErrNoController, last)
 		case <-c.life.Done():
-			return nil, fmt.Errorf("%w: %w", ErrNoController, net.ErrClosed)
+			return nil, fmt.Errorf("%w: %w", ErrNoController, ErrStopped)
 		case <-changed:
 		case <-time.After(channelRetry):
 		}

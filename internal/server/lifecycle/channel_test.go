@@ -135,7 +135,7 @@ func TestChannelWithHangingDial(t *testing.T) {
 		t.Errorf("the client that left: %v", err)
 	}
 	c.close()
-	if err := <-first; !errors.Is(err, ErrNoController) || !errors.Is(err, net.ErrClosed) {
+	if err := <-first; !errors.Is(err, ErrNoController) || !errors.Is(err, ErrStopped) {
 		t.Errorf("after the close: %v", err)
 	}
 }
