@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -215,7 +216,13 @@ func (f franz) joinWith(topic, group, protocol string, opts ...kgo.Opt) (member,
 				return
 			}
 			m.mu.Lock()
-			m.err = errors.Join(m.err, fetches.Err())
+			fetches.EachError(func(_ string, _ int32, err error) {
+				// As in Kafka, a JoinGroup that waits while its group is upgraded to the consumer protocol gets this error.
+				// franz-go reports the error, and joins again.
+				if !errors.Is(err, kerr.RebalanceInProgress) {
+					m.err = errors.Join(m.err, err)
+				}
+			})
 			fetches.EachRecord(func(r *kgo.Record) { m.seen = append(m.seen, fromKgo(r)) })
 			m.mu.Unlock()
 		}
