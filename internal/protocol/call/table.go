@@ -61,6 +61,11 @@ var (
 		Doc:         "Returns the past lag of a group.",
 		OnResources: "DESCRIBE on the group and on its topics.",
 	})
+	Incidents = declare[extension.IncidentQuery, extension.WatchStatus](Spec{
+		Name: "Incidents", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc:         "Returns the problems that the cluster has found in itself, and the state of its notifications.",
+		OnResources: "An incident needs DESCRIBE on its topics and groups.",
+	})
 	Leaderless = declare[string, json.RawMessage](Spec{
 		Name: "Leaderless", To: Broker, MaxBytes: small,
 		Doc:         "Returns an election.Status for each partition of a topic that has no leader, by partition.",
