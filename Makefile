@@ -54,7 +54,7 @@ SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-tx
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
 .PHONY: mutants soak browser packaging bench bench-docs bench-headlines fuzz clean
 .PHONY: migration upgrade registry image-context image-compat
-.PHONY: check check-rest check-all e2e applications kafka-tests
+.PHONY: check check-rest check-all e2e applications notifications kafka-tests
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -105,7 +105,7 @@ check: ## what CI runs, the same for every commit; needs root, and .ci/run insta
 	test/check.sh test e2e race-ci browser interop-ci applications-ci chaos-ci --meanwhile lint
 
 check-rest: ## all checks that CI leaves out; each of its targets also runs alone
-	test/check.sh applications-rest kafka-tests differential-rest interop-rest chaos-rest race-rest \
+	test/check.sh applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest race-rest \
 		--meanwhile sim mutants-rest cross
 
 check-all: check check-rest ## every check, except the long runs of soak and the packaging of a release
@@ -140,6 +140,10 @@ interop: ## other people's clients and Apache Kafka's own tools against a runnin
 applications: ## running applications through the routine guides and with a node down; judges results and pauses
 	test/compat/interop/install.sh
 	$(TEST) -tags interop,invariants -timeout 45m -v -run '^TestApplications' $(TESTS_OF_$(PART):%='%') ./test/e2e/docs
+
+notifications: ## staged outages, and what a real Alertmanager and a real SMTP server receive; mostly waits
+	test/compat/interop/install.sh
+	$(TEST) -tags interop,invariants -timeout 30m -parallel 20 -v ./test/e2e/notifications
 
 kafka-tests: ## Apache Kafka's own integration tests against Stele; CLASSES=regexp selects some
 	$(TEST) -tags interop,invariants -timeout 2h -v ./test/compat/kafkatests -classes '$(CLASSES)'
@@ -205,9 +209,11 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	SWEEP=all $(TEST) -timeout 1h ./test/e2e/doctor -run AnyOneFile
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/balancer
 	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/mirror
-	$(MAKE) browser interop applications kafka-tests differential migration
+	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/watch
+	$(MAKE) browser interop applications notifications kafka-tests differential migration
 	RESTORES=20 $(TEST) -tags interop,invariants -timeout 2h -run ApplicationsAreExactAfterRestores ./test/e2e/docs
 	SWITCHOVERS=10 PROMOTIONS=20 $(TEST) -tags interop,invariants -timeout 2h -run 'AreExactAfter(Switchovers|Forced)' ./test/e2e/docs
+	QUIET_FOR=1h $(TEST) -tags interop,invariants -timeout 2h -run CauseNoNotification ./test/e2e/docs
 	FIRE=5m $(MAKE) chaos MINUTES=45
 	SATURATE=1h test/e2e/chaos/run.sh -run TestSaturatedDisk
 	$(MAKE) mutants

@@ -76,9 +76,9 @@ func newDoctorAcknowledge(e *env) *cobra.Command {
 		Use:   "acknowledge FINDING...",
 		Short: "Accept findings, so that they do not fail every run of doctor",
 		Long: `Accept findings, so that they do not fail every run of doctor. FINDING is a check, such as skew, for
-all its current findings, or the id of one finding from --output json.
+all its current findings, or the id from a notification or from --output json.
 
-The acknowledgement is stored in the cluster, so it also applies to the console and to other
+The acknowledgement is stored in the cluster, so it also applies to notifications, the console and other
 operators. The finding returns when the period ends, or when it spreads to other brokers, topics,
 groups or users. --in-sync and --can-stop ignore acknowledgements. With ACLs this needs
 ALTER_CONFIGS on the cluster.`,
@@ -196,6 +196,9 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	for _, p := range problems {
 		e.printLine("")
 		e.printLine("%-8s  %s  [%s]", strings.ToUpper(string(p.Severity)), p.Summary, p.Check)
+		if !p.Since.IsZero() {
+			e.printLine("          since %s (incident %s)", humanize.Time(&p.Since), p.Incident)
+		}
 		for _, line := range p.Evidence {
 			e.printLine("          %s", line)
 		}
@@ -214,8 +217,11 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	for _, note := range r.Notes {
 		e.printLine("  %s", note.Summary)
 	}
-	if len(problems)+len(r.Notes) > 0 && len(r.Acknowledged)+len(r.Unchecked) > 0 {
+	if len(problems)+len(r.Notes) > 0 && len(r.StillOpen)+len(r.Acknowledged)+len(r.Unchecked) > 0 {
 		e.printLine("")
+	}
+	for _, incident := range r.StillOpen {
+		e.printLine("not found in this run, but still open: %s  [%s]", incident.Cause.Summary, incident.ID)
 	}
 	for _, a := range r.Acknowledged {
 		e.printLine("acknowledged until %s: %s  [%s]", humanize.Time(&a.Until), a.Summary, a.Check)

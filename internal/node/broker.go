@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator"
 	"github.com/stelelog/stele/internal/coordinator/txn"
+	"github.com/stelelog/stele/internal/diagnosis/watch"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/node/datadir"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -61,6 +62,9 @@ type brokerPart struct {
 	shares           *sharepartition.Manager
 	shareCoordinator *coordinator.Shares
 	shareChannel     *interbroker.ShareChannel
+
+	watcher      *watch.Watcher
+	stopWatching func() // nil until the broker serves clients
 
 	clientMetrics   *clientmetrics.Receiver // nil without client telemetry
 	metricsExporter *clientmetrics.Exporter
@@ -134,6 +138,7 @@ func (b *brokerPart) start() error {
 	b.startShareGroups()
 	b.startClientMetrics()
 	b.startMirrorLinks()
+	b.openWatcher()
 	b.lag = interbroker.NewLagMonitor(b.lifecycle, b.config.InterBrokerListener(), b.groups.Commits)
 	b.onStop(b.lag.Close)
 	b.image.Store(new(b.lifecycle.Image))
@@ -356,12 +361,14 @@ func (b *brokerPart) serveClients() {
 	b.api.Open(api.Node{
 		ID: b.id, ClusterID: b.data.ClusterID, Config: b.config, Broker: b.lifecycle, Replicas: b.replicas,
 		Groups: b.groups, Lag: b.lag, Txns: b.txns, Txn: b.txnChannel, Tier: b.tier, Points: b.points, Links: b.links,
-		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel,
+		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel, Watcher: b.watcher,
 		LinkPoints: b.startPointsForLinks(),
 		Ledger:     b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,
 		CheckSecurity: b.security.checkSecurityChange, Status: b.addStatus, ClientMetrics: b.clientMetrics,
 		Activity: b.server.Activity, Health: func() activity.Health { return b.activity.Health(time.Now()) },
 	})
+	b.runUntilStop(b.watcher.KeepSaved)
+	b.stopWatching = b.runUntilStop(b.watcher.Run)
 	b.watchActivity()
 	// An operator who has turned off the lag metrics wants to save the cost of measuring.
 	if b.config.Int(config.MetricsMaxLagSeries) > 0 {

@@ -7,6 +7,7 @@ import (
 	"github.com/stelelog/stele/internal/control/balancer"
 	"github.com/stelelog/stele/internal/control/quorum"
 	"github.com/stelelog/stele/internal/coordinator"
+	"github.com/stelelog/stele/internal/diagnosis/watch"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/mirror"
 	"github.com/stelelog/stele/internal/replication/replica"
@@ -48,7 +49,7 @@ func Metrics() []metrics.Metric {
 func componentMetrics() []metrics.Metric {
 	return slices.Concat(quorum.Metrics(), balancer.Metrics(), lifecycle.Metrics(), replica.Metrics(), coordinator.Metrics(),
 		interbroker.Metrics(), sharepartition.Metrics(), clientmetrics.Metrics(), mirror.Metrics(), mirrorlink.Metrics(),
-		catalog.Metrics())
+		watch.Metrics(), catalog.Metrics())
 }
 
 // collect reports all node metrics except those of the network layer.
@@ -101,6 +102,7 @@ func (b *brokerPart) collect(s metrics.Sink) {
 	}
 	b.mirrors.Collect(s)
 	b.links.Collect(s)
+	b.watcher.Collect(s)
 	b.groups.Collect(s)
 	b.lag.Collect(s, b.config.Int(config.MetricsMaxLagSeries))
 	b.txns.Collect(s)

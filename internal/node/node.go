@@ -174,6 +174,9 @@ func (n *Node) Ready(ctx context.Context) error {
 // the replicas have closed, so that clients are redirected to the new leaders.
 func (n *Node) Stop() {
 	n.readiness.NotMet(readyStarted, "the node is stopping")
+	if n.broker.stopWatching != nil {
+		n.broker.stopWatching() // a check would mistake the shutdown for an outage
+	}
 	if n.broker.stopLedgerWriter != nil {
 		n.broker.stopLedgerWriter() // flush events while their topic still has a leader
 	}

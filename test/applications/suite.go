@@ -87,7 +87,8 @@ type Suite struct {
 	restoring atomic.Bool
 	// shopTimedOut is when the shop last gave up waiting for a restore, in Unix ms.
 	shopTimedOut atomic.Int64
-	// lost has the items that restores have rightly removed. wentBack has the applications that a restore has taken back.
+	// lost has the items that restores have rightly removed. wentBack has the applications that a restore or a
+	// deployment has taken back.
 	lost     map[item]bool
 	wentBack map[string]bool
 	// writersKilled is the time of the last failover.
@@ -118,10 +119,9 @@ func (s *Suite) startStopped() {
 		if s.stop[app.name] != nil {
 			continue
 		}
-		line := slices.Concat(s.commands[app.language], []string{app.name, strings.Join(s.brokers, ",")})
 		ctx, cancel := context.WithCancel(s.t.Context())
 		var supervisor sync.WaitGroup
-		supervisor.Go(func() { s.supervise(ctx, app, line) })
+		supervisor.Go(func() { s.supervise(ctx, app, s.dir) })
 		s.stop[app.name] = func() {
 			cancel()
 			supervisor.Wait()
@@ -186,11 +186,12 @@ func (s *Suite) build() map[language][]string {
 	}
 }
 
-// supervise runs an application until ctx ends, and restarts it as a service manager would.
-func (s *Suite) supervise(ctx context.Context, app application, line []string) {
+// supervise runs an application in dir until ctx ends, and restarts it as a service manager would.
+func (s *Suite) supervise(ctx context.Context, app application, dir string) {
+	line := slices.Concat(s.commands[app.language], []string{app.name, strings.Join(s.brokers, ",")})
 	for ctx.Err() == nil {
 		cmd := exec.CommandContext(ctx, line[0], line[1:]...)
-		cmd.Dir = s.dir
+		cmd.Dir = dir
 		process, err := harness.StartProcess(cmd, s.logPath(app))
 		if err != nil {
 			s.t.Errorf("starting the application %s: %v", app.name, err)

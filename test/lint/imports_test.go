@@ -137,6 +137,8 @@ var layers = []layer{
 
 	{"diagnosis/rules", "admin events acl balance", noEffects},
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
+	{"diagnosis/notify", "", 0},
+	{"diagnosis/watch", "chans vfs events metrics rules notify", 0},
 	{"diagnosis/report", "chans admin rules snapshot", 0},
 
 	{"console", "chans admin rules report reassign skip payload search redrive events security localhttp wire metadata acl", 0},

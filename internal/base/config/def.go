@@ -356,7 +356,7 @@ func (t *table) validate(values map[string]string) error {
 
 var brokerTable = newTable("broker", coreDefs, listenerDefs, logDefs, replicationDefs, groupCoordinatorDefs,
 	transactionDefs, balancerDefs, quotaDefs, tierDefs, quorumDefs, otherDefs, authenticationDefs, tlsDefs, saslDefs,
-	authorizerDefs)
+	authorizerDefs, notifyDefs)
 var topicTable = newTable("topic", topicDefs)
 var groupTable = newTable("group", groupDefs)
 

@@ -79,7 +79,7 @@ func Await(
 	}
 }
 
-// Acknowledge accepts the current findings that names selects, each by its ID or its check, until the given time. A time in
+// Acknowledge accepts the current findings that names selects, each by its ID, check or incident, until the given time. A time in
 // the past ends their acknowledgement. It returns those findings. It fails if a name selects none, and needs ALTER_CONFIGS
 // on the cluster.
 func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names []string, until time.Time) ([]rules.Finding, error) {
@@ -100,7 +100,7 @@ func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names
 	for _, name := range names {
 		before := len(selected)
 		for _, f := range current {
-			if f.ID == name || f.Check == name {
+			if name != "" && slices.Contains([]string{f.ID, f.Check, f.Incident}, name) {
 				selected, ends[f.ID] = append(selected, f), until
 			}
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Severity ranks findings.
@@ -124,6 +125,12 @@ const (
 	MirrorPromotionUnfinished = "mirror-promotion-unfinished"
 )
 
+// Values of Finding.Check for the checks that the cluster runs on itself.
+const (
+	NotificationsFailing = "notifications-failing"
+	WatchIncomplete      = "watch-incomplete"
+)
+
 // Values of Finding.Check that doctor does not report. docs/reference/consumer.md lists those of observations.
 const (
 	GroupDenied  = "denied"
@@ -161,7 +168,7 @@ func Checks() []string {
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 		MinISRTooHigh, SingleRack, TopicLeaderSkew,
-		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace,
+		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace, NotificationsFailing, WatchIncomplete,
 	}
 }
 
@@ -172,6 +179,10 @@ type Finding struct {
 	ID string `json:"id,omitempty"`
 	// CausedBy is the ID of the finding from which this one follows, or "".
 	CausedBy string `json:"causedBy,omitempty"`
+	// Incident is the ID of the incident that the cluster has opened for this finding, and Since is its start. Both are
+	// unset until the finding has lasted long enough.
+	Incident string    `json:"incident,omitempty"`
+	Since    time.Time `json:"since,omitzero"`
 
 	Check    string   `json:"check"`
 	Severity Severity `json:"severity"`
@@ -204,6 +215,10 @@ type Finding struct {
 	// to find causes.
 	symptoms []*Symptom
 	leaders  []int32
+	// object, unless empty, is what Keys takes the finding to be about.
+	object string
+	// keys, unless it is nil, is the result of Keys for a finding that stands for several.
+	keys []uint64
 	// limit is the name of the limit that the finding reports as full, which also serves to find causes.
 	limit string
 	// waitsForSpace has the nodes whose full disks stop the quorum, in a NoController finding.
@@ -267,11 +282,15 @@ type Report struct {
 	Notes []Finding `json:"notes"`
 	// Backup is nil if backup is off, or was not checked.
 	Backup *admin.Backup `json:"backup,omitempty"`
+	// StillOpen has the open incidents that this run has not found. Usually their problems have just ended.
+	StillOpen []extension.Incident `json:"stillOpen,omitempty"`
+
+	skipsLayout bool // the rules of the scope layout were not applied
 }
 
 // Healthy reports whether nothing was found, and everything that the brokers support was checked.
 func (r Report) Healthy() bool {
-	return len(r.Findings) == 0 && !slices.ContainsFunc(r.Unchecked, func(u Unchecked) bool { return !u.Unsupported })
+	return len(r.Findings) == 0 && r.Incomplete() == ""
 }
 
 // Summaries returns the summary of each finding.

@@ -218,6 +218,7 @@ func limitFinding(usages []brokerUsage) Finding {
 	f.Advice, f.Fix = fullest.remedy(help)
 	// Without the name, accepting one limit of a broker would also hide the next one that fills up.
 	f.subject = fmt.Sprintln(f.Severity, fullest.Name, f.Nodes)
+	f.object = fullest.Name
 	return f
 }
 

@@ -69,11 +69,13 @@ var table = []struct {
 	{general, (*Snapshot).checkStoreSettings},
 	{general, (*Snapshot).checkRestore},
 	{general, (*Snapshot).checkMirrors},
+	{general, (*Snapshot).checkWatcher},
 }
 
 // Diagnose applies the rules. It does not change the snapshot.
 func (s *Snapshot) Diagnose() Report {
 	var found []Finding
+	skipsLayout := false
 	applies := map[scope]bool{
 		everyCheck: true, canStop: s.Options.CanStop != nil, inSync: s.Options.CanStop == nil, general: !s.Options.IsGate(),
 	}
@@ -81,6 +83,8 @@ func (s *Snapshot) Diagnose() Report {
 		applies[layout] = applies[general] && len(found) == 0 && !s.isRearranging()
 		if applies[rule.scope] {
 			found = append(found, rule.find(s)...)
+		} else if rule.scope == layout {
+			skipsLayout = true
 		}
 	}
 	order := Checks()
@@ -88,11 +92,15 @@ func (s *Snapshot) Diagnose() Report {
 		return cmp.Or(a.Severity.Compare(b.Severity), cmp.Compare(slices.Index(order, a.Check), slices.Index(order, b.Check)))
 	})
 	identify(found)
+	stillOpen := s.linkIncidents(found)
 	found, accepted := s.setAside(found)
 	s.findCauses(found)
 	for i := range found {
 		found[i].bound()
 	}
 	notes := append(s.notes(), asNotes(MirrorState, s.mirrorNotes())...)
-	return Report{s.ClusterID, found, append([]Unchecked{}, s.Unchecked...), accepted, notes, s.backup()}
+	return Report{
+		ClusterID: s.ClusterID, Findings: found, Unchecked: append([]Unchecked{}, s.Unchecked...), Acknowledged: accepted,
+		Notes: notes, Backup: s.backup(), StillOpen: stillOpen, skipsLayout: skipsLayout,
+	}
 }

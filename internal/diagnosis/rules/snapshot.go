@@ -70,6 +70,8 @@ type Snapshot struct {
 	// Acknowledged is extension.NodeStatus.Acknowledged, if the brokers keep and reveal it.
 	Acknowledged          []string
 	KeepsAcknowledgements bool
+	// Watch has the open incidents and the receivers of notifications, or is nil if the brokers do not reveal them.
+	Watch *extension.WatchStatus `json:",omitempty"`
 
 	Unchecked []Unchecked
 }

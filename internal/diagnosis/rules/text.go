@@ -37,6 +37,12 @@ func fewest(found []Finding) []Finding {
 		Advice: "fix the ones above and check again",
 	}
 	more.Evidence = Summaries(rest)
+	// Without the keys, an incident would seem to end when its finding becomes one of the rest.
+	more.Quiet = true
+	for _, f := range rest {
+		more.keys = append(more.keys, f.Keys()...)
+		more.Quiet = more.Quiet && f.Quiet
+	}
 	return append(found[:MaxPerCheck], more)
 }
 

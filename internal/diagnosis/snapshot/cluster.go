@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -102,6 +103,7 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 	}
 	// A broker with a stalled disk never describes its directories, so the other queries must not wait for that.
 	if !o.IsGate() && d.Bootstrap != nil {
+		all.Go(func() { c.readWatch(ctx) })
 		all.Go(func() { c.readUploads(ctx) })
 		all.Go(func() { c.readRecentEvents(ctx) })
 		all.Go(func() { c.readConnections(ctx) })
@@ -235,6 +237,20 @@ func (c *collector) readBalancer(ctx context.Context) {
 		c.Balancer = &status
 	} else if !errors.Is(err, admin.ErrNotSupported) {
 		c.skip("the balancer", err)
+	}
+}
+
+func (c *collector) readWatch(ctx context.Context) {
+	if c.direct.Bootstrap.Denied {
+		return // noteLimits has said so
+	}
+	switch status, err := c.direct.Watch(ctx); {
+	case err == nil:
+		c.Watch = &status
+	case errors.Is(err, kerr.UnsupportedVersion):
+		c.unsupported("notifications", "the broker's version sends none")
+	default:
+		c.skip("notifications", err)
 	}
 }
 

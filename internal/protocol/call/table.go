@@ -23,6 +23,7 @@ const (
 	small        = 4 << 10 // numbers, and at most a topic's name
 	large        = 1 << 20 // lists, or names that clients choose freely
 	mirrorLink   = 2 << 20 // client properties of up to 512 KiB, which JSON makes longer
+	incidents    = 16 << 20
 	mirrorReport = 16 << 20
 	mirrorPoint  = 64 << 20 // the positions of all partitions, and the offsets of all groups
 )
@@ -127,6 +128,14 @@ var (
 	ReportFailure = declare[extension.BrokerFailure, None](Spec{
 		Name: "ReportFailure", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: large,
 		Doc: "Records why another broker is about to exit.",
+	})
+	WatchExchange = declare[extension.WatchExchange, extension.WatchExchange](Spec{
+		Name: "WatchExchange", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: incidents,
+		Doc: "Merges the incidents of two brokers, and tells each which broker is watching the cluster.",
+	})
+	TestNotification = declare[extension.NotificationTest, []extension.NotificationResult](Spec{
+		Name: "TestNotification", To: Broker, Changes: true, OnCluster: alterConfigs, MaxBytes: small,
+		Doc: "Sends a test message to receivers of notifications.",
 	})
 	CreatePoint = declare[extension.CreatePoint, extension.CreatedPoint](Spec{
 		Name: "CreatePoint", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,

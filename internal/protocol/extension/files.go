@@ -4,6 +4,7 @@ package extension
 const (
 	FileRaftState          = "raft-state"
 	FileQuorumForming      = "quorum-forming"
+	FileWatchState         = "watch-state.json"
 	FileTakeoverChecked    = "takeover-checked"
 	FileMinQuorumEpoch     = "min-quorum-epoch"
 	FileMetadataCopy       = "metadata-copy.json"
@@ -43,6 +44,8 @@ func Files() []File {
 				"passed."},
 		{FileMinQuorumEpoch, "metadata directory",
 			"A document with the first epoch of the latest recovered quorum that the broker has followed."},
+		{FileWatchState, "metadata directory",
+			"A document with the incidents of the last week, and the notifications that were delivered."},
 		{FileMetadataCopy, "metadata directory",
 			"A document with a broker's metadata at its last shutdown. Only quorum recovery reads it."},
 		{FileMirrorPointPrefix, "metadata directory",

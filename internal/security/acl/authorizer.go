@@ -4,7 +4,10 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -23,6 +26,14 @@ func (a *Authorizer) Authorize(ctx security.RequestContext, op security.Operatio
 	decision := Decision{Basis: NotLoaded}
 	if image := a.Image(); image != nil {
 		decision = a.Policy.Decide(image.ACLIndex(), ctx.Principal, clientOf(ctx), op, resource)
+		if !decision.Allowed() && isQueryOfWatcher(ctx, op) {
+			// The brokers of a cluster that came from Kafka often have only CLUSTER_ACTION. That already lets them fetch
+			// the metadata log and every partition, so describing reveals nothing more.
+			asBroker := a.Policy.Decide(image.ACLIndex(), ctx.Principal, clientOf(ctx), security.ClusterAction, security.TheCluster)
+			if asBroker.Allowed() {
+				return true
+			}
+		}
 	} else if a.Policy.SuperUsers[ctx.Principal] {
 		decision.Basis = SuperUser
 	}
@@ -31,6 +42,13 @@ func (a *Authorizer) Authorize(ctx security.RequestContext, op security.Operatio
 		a.OnDenied(ctx, op, resource, decision)
 	}
 	return allowed
+}
+
+// isQueryOfWatcher reports whether a request claims to be from a broker that runs doctor, and changes nothing.
+func isQueryOfWatcher(ctx security.RequestContext, op security.Operation) bool {
+	listsProducers := op == security.Read && ctx.APIKey == int16(kmsg.DescribeProducers)
+	isQuery := op == security.Describe || op == security.DescribeConfigs || listsProducers
+	return isQuery && ctx.ClientID == extension.WatcherClientID
 }
 
 // AuthorizeAny implements security.Authorizer.

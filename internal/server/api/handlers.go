@@ -46,6 +46,7 @@ type Node struct {
 	Txns       *coordinator.Transactions
 	Txn        *interbroker.TxnChannel
 	Links      *mirrorlink.Runner
+	Watcher    Watcher
 	Ledger     *events.Ledger
 	Logger     *slog.Logger
 	LogLevel   *slog.LevelVar   // Logger's level, for BROKER_LOGGER configs; optional

@@ -18,6 +18,9 @@ var ErrBrokerUnknown = errors.New("broker is unregistered, fenced or has no inte
 // Peers holds one lazily dialed connection per broker. Responses from a broker arrive in request order. It is safe for
 // concurrent use.
 type Peers struct {
+	// IncludeFenced lets requests go to fenced brokers too. Set it before the first request.
+	IncludeFenced bool
+
 	broker   *Broker
 	listener string // inter-broker listener name
 	links    *rpc.Pool[int32]
@@ -64,10 +67,10 @@ func (p *Peers) Do(ctx context.Context, id int32, req kmsg.Request, version int1
 	return resp, nil
 }
 
-// address returns the address of an unfenced broker.
+// address returns the address of a broker that may get requests.
 func (p *Peers) address(id int32) (string, error) {
 	registration, ok := p.broker.Image().Broker(id)
-	if !ok || registration.Fenced {
+	if !ok || (registration.Fenced && !p.IncludeFenced) {
 		return "", ErrBrokerUnknown
 	}
 	endpoint, ok := registration.Endpoint(p.listener)

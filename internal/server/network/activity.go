@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -28,6 +29,8 @@ type connActivity struct {
 	meter *activity.Meter // nil on a controller listener, and without a recorder
 	// isNode is set once the peer has introduced itself as a broker, and has the ACL of one.
 	isNode atomic.Bool
+	// isWatcher is Request.fromWatcher of the latest request.
+	isWatcher atomic.Bool
 	// clientID and software are what the meter was last told. The reader sets them, and so does the response to
 	// ApiVersions, which overlaps no other request.
 	clientID, software string
@@ -154,11 +157,27 @@ func (c *conn) identify(r *Request) {
 	if a.meter == nil || isKnown || a.isNode.Load() || (c.broker != nil && c.isNode()) {
 		return
 	}
+	a.isWatcher.Store(r.fromWatcher())
+	if a.isWatcher.Load() {
+		a.identified = false // the next request may have another client ID
+		return
+	}
 	a.identified, a.clientID, a.software = true, r.ClientID, c.software
 	a.meter.Identify(r.Received, activity.Sender{
 		Client:   activity.Client{Principal: r.Principal.String(), ID: r.ClientID, Host: c.ip.String()},
 		Software: strings.TrimSpace(c.software + " " + c.softwareVersion),
 	})
+}
+
+// fromWatcher reports whether the request comes from a broker that runs doctor. As a client, that broker would turn its
+// own failed queries into findings. Before the login it has no ACL yet, but a failed login is recorded elsewhere.
+func (r *Request) fromWatcher() bool {
+	if r.ClientID != extension.WatcherClientID {
+		return false
+	}
+	key := kmsg.Key(r.Key)
+	isLogin := key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+	return isLogin || r.conn.isNode()
 }
 
 // record counts a request that has ended.
@@ -179,7 +198,8 @@ func (c *conn) record(r *Request) {
 		c.activity.brokerID.Store(c.broker.ID)
 		c.activity.isNode.Store(true)
 	}
-	fromNode := c.activity.isNode.Load() || r.outcome.fromNode || (r.Scope == wire.ScopeController && !r.Administrative())
+	isControlPlane := r.Scope == wire.ScopeController && !r.Administrative()
+	fromNode := c.activity.isNode.Load() || r.outcome.fromNode || isControlPlane || r.fromWatcher()
 	c.srv.metrics.observe(r.Key, fromNode, now.Sub(r.Received), &done)
 	if c.activity.meter == nil || fromNode {
 		c.recordNodeFailures(now, r, &done)
@@ -293,7 +313,7 @@ func (s *Server) clientConns() (conns []*conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for c := range s.conns {
-		if c.activity.meter != nil && !c.activity.isNode.Load() {
+		if c.activity.meter != nil && !c.activity.isNode.Load() && !c.activity.isWatcher.Load() {
 			conns = append(conns, c)
 		}
 	}

@@ -57,6 +57,7 @@ const (
 	Rejected        Kind = "rejected"          // a client's requests fail for good, or have been failing for a while
 	Balancer        Kind = "balancer"          // the balancer started or cancelled moves, or cannot make them
 	Mirror          Kind = "mirror"            // a link or a mirrored topic changed, or records were not mirrored
+	Finding         Kind = "finding"           // the cluster found a problem in itself, or the problem ended
 )
 
 // Kinds lists all kinds.
@@ -64,7 +65,7 @@ func Kinds() []Kind {
 	return []Kind{
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror,
+		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror, Finding,
 	}
 }
 

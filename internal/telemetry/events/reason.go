@@ -385,6 +385,10 @@ var descriptions = map[Reason]string{
 	MirrorContinued:         "a mirrored partition is being copied again",
 	MirrorRebuilt:           "a compacted partition is copied again from its source, and the earlier copy is discarded",
 	MirrorOffsetLowered:     "the committed offset was beyond the end of the mirrored records",
+
+	WarningFound:  "the cluster has a problem; stele doctor shows the evidence and the fix",
+	CriticalFound: "the cluster has a critical problem; stele doctor shows the evidence and the fix",
+	FindingEnded:  "a problem has ended",
 }
 
 // levels has the log level of each reason above info.
@@ -412,6 +416,8 @@ var levels = map[Reason]slog.Level{
 	MirrorPointImpaired: slog.LevelWarn,
 	MirrorFailed:        slog.LevelError, MirrorRecordsMissed: slog.LevelError, MirrorRecordsLeft: slog.LevelWarn,
 	MirrorOffsetLowered: slog.LevelWarn, MirrorInterrupted: slog.LevelWarn, MirrorRebuilt: slog.LevelWarn,
+
+	WarningFound: slog.LevelWarn, CriticalFound: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.

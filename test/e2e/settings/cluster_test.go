@@ -54,7 +54,7 @@ type testNode struct {
 // baseSettings shorten delays and reduce background work. A probe may override any of them.
 var baseSettings = []string{
 	"cluster.id=settingssettingssetti1", "http.listen=", "controller.quorum.voters=1@n1:9093",
-	"metadata.log.dir=/meta", "ledger.topic.enable=false", "log.dir.reserve.bytes=0",
+	"metadata.log.dir=/meta", "ledger.topic.enable=false", "doctor.interval.ms=0", "log.dir.reserve.bytes=0",
 	"offsets.topic.num.partitions=1", "offsets.topic.replication.factor=1", "group.initial.rebalance.delay.ms=0",
 	"transaction.state.log.num.partitions=1",
 	"share.coordinator.state.topic.num.partitions=1", "share.coordinator.state.topic.replication.factor=1",

@@ -31,7 +31,7 @@ type probe struct {
 func allProbes() []probe {
 	return slices.Concat(topicProbes, storageProbes, nodeProbes, replicationProbes, controllerProbes, coordinatorProbes,
 		authorizerProbes, securityProbes, tierProbes, snapshotProbes, consoleProbes, shareProbes, streamsProbes,
-		telemetryProbes, balancerProbes)
+		telemetryProbes, balancerProbes, notifyProbes)
 }
 
 // A change is one way to apply a setting. Without a kind, it is static.

@@ -106,7 +106,8 @@ func (w *world) nodeConfig(id int) *config.Broker {
 		"group.min.session.timeout.ms=1000", "log.initial.task.delay.ms=1000", "log.dir.reserve.bytes=0",
 		"log.segment.delete.delay.ms=1000",
 		"transaction.state.log.num.partitions=1", "transaction.abort.timed.out.transaction.cleanup.interval.ms=3000",
-		"balancer.mode=off", // until startBalancer, and in the clusters that a disaster creates
+		"doctor.interval.ms=0", // the checks use franz-go, which needs the build tag of TestDoctorSim
+		"balancer.mode=off",    // until startBalancer, and in the clusters that a disaster creates
 		"leader.imbalance.check.interval.seconds=20", "replica.high.watermark.checkpoint.interval.ms=5000",
 	}
 	var voters, servers []string

@@ -1,0 +1,95 @@
+package notify
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// Status says why a message is sent.
+type Status string
+
+// The values of Status.
+const (
+	Opened  Status = "opened"
+	Updated Status = "updated" // the problem has become critical or has spread, or its acknowledgement has ended
+	Ended   Status = "ended"
+	Test    Status = "test"
+)
+
+// Message is one notification. Its JSON form is part of the body of a webhook.
+type Message struct {
+	Status    Status             `json:"status"`
+	ClusterID string             `json:"clusterId"`
+	Broker    int32              `json:"broker"` // the sender
+	Time      time.Time          `json:"time"`
+	Incident  extension.Incident `json:"incident"`
+	// Missed is set if the incident has ended before any message about it could be delivered to this receiver.
+	Missed bool `json:"missed,omitempty"`
+}
+
+// TestIncident returns the incident of a test message.
+func TestIncident(broker int32, now time.Time) extension.Incident {
+	incident := extension.Incident{ID: extension.IncidentID("test", uint64(broker), now), Severity: "warning", Started: now}
+	incident.Cause.Check = "test"
+	incident.Cause.Summary = fmt.Sprintf("broker %d can send notifications to this receiver", broker)
+	return incident
+}
+
+// Title returns one line, such as "WARNING: broker 2 is down".
+func (m Message) Title() string {
+	label := m.Incident.Severity
+	if m.Status == Ended || m.Status == Test {
+		label = string(m.Status)
+	}
+	return strings.ToUpper(label) + ": " + humanize.OneLine(m.Incident.Cause.Summary)
+}
+
+// Text returns the evidence and the fix as plain text.
+func (m Message) Text() string {
+	var text strings.Builder
+	// A name that a client has chosen must not be able to start a line, which could then pose as the fix.
+	line := func(format string, args ...any) {
+		text.WriteString(humanize.OneLine(fmt.Sprintf(format, args...)) + "\n")
+	}
+	incident, cause := m.Incident, m.Incident.Cause
+	started := incident.Started.UTC().Format(time.DateTime) + " UTC"
+	switch m.Status {
+	case Test:
+		line("Somebody has asked the Stele cluster %s for this test message. You need not do anything.", m.ClusterID)
+		return text.String()
+	case Ended:
+		line("The Stele cluster %s no longer reports this problem. It began at %s and lasted %s.", m.ClusterID, started,
+			humanize.Duration(incident.Ended.Sub(incident.Started)))
+		if !m.Missed {
+			return text.String()
+		}
+		line("The message about its beginning could not be delivered. This was the evidence:")
+	case Updated:
+		line("This is an update on a problem that the Stele cluster %s has had since %s.", m.ClusterID, started)
+	case Opened:
+		line("The Stele cluster %s has had this problem since %s.", m.ClusterID, started)
+	}
+	line("")
+	for _, evidence := range cause.Evidence {
+		line("- %s", evidence)
+	}
+	for _, consequence := range incident.Consequences {
+		line("- also: %s", consequence.Summary)
+	}
+	if m.Status == Ended {
+		return text.String()
+	}
+	line("")
+	line("What to do: %s", cause.Advice)
+	if cause.Fix != "" {
+		line("  %s", cause.Fix)
+	}
+	line("")
+	line("To see the current state: stele doctor")
+	line("To accept the problem: stele doctor acknowledge %s", incident.ID)
+	return text.String()
+}

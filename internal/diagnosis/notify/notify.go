@@ -1,0 +1,118 @@
+// Package notify sends one message to one receiver: a webhook, Slack, Alertmanager or a mail server. It has no state and
+// does not retry; package watch decides what to send. Start with [Sender.Send].
+//
+// The URL of a receiver is a secret, so no error contains any part of it.
+package notify
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
+)
+
+// The names of the receivers. The receiver NAME has the setting notify.NAME.url.
+const (
+	Alertmanager = "alertmanager"
+	Heartbeat    = "heartbeat"
+	Mail         = "mail"
+	Slack        = "slack"
+	Webhook      = "webhook"
+)
+
+// Names lists the receivers that a cluster can have.
+func Names() []string { return []string{Alertmanager, Heartbeat, Mail, Slack, Webhook} }
+
+// Receiver is a configured destination of messages.
+type Receiver struct {
+	Name, URL    string
+	CriticalOnly bool
+}
+
+// Receivers returns the receivers that have a URL in a broker's settings.
+func Receivers(settings config.BrokerValues) (receivers []Receiver) {
+	urls := map[string]string{
+		Alertmanager: settings.String(config.NotifyAlertmanagerURL),
+		Heartbeat:    settings.String(config.NotifyHeartbeatURL),
+		Mail:         settings.String(config.NotifyMailURL),
+		Slack:        settings.String(config.NotifySlackURL),
+		Webhook:      settings.String(config.NotifyWebhookURL),
+	}
+	criticalOnly := settings.List(config.NotifyCriticalOnly)
+	for _, name := range Names() {
+		if address := strings.TrimSpace(urls[name]); address != "" {
+			receivers = append(receivers, Receiver{name, address, slices.Contains(criticalOnly, name)})
+		}
+	}
+	return receivers
+}
+
+// Timeout limits one delivery.
+const Timeout = 10 * time.Second
+
+// Sender opens a new connection for each message. It is safe for concurrent use.
+type Sender struct {
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// Send delivers a message, and returns nil only if the receiver has accepted it. A heartbeat has no content.
+func (s Sender) Send(ctx context.Context, to Receiver, m Message) error {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	var err error
+	switch to.Name {
+	case Alertmanager:
+		err = s.postAlerts(ctx, to.URL, m)
+	case Heartbeat:
+		err = s.request(ctx, http.MethodGet, to.URL, nil)
+	case Mail:
+		err = s.sendMail(ctx, to.URL, m)
+	case Slack:
+		err = s.post(ctx, to.URL, slackBody(m))
+	case Webhook:
+		err = s.post(ctx, to.URL, webhookBody{m, m.Title(), m.Text()})
+	}
+	return withoutSecrets(ctx, err, to.URL)
+}
+
+// RenewAlerts tells an Alertmanager again that incidents are open, because it forgets its alerts when it restarts.
+func (s Sender) RenewAlerts(ctx context.Context, to Receiver, open []Message) error {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return withoutSecrets(ctx, s.postAlerts(ctx, to.URL, open...), to.URL)
+}
+
+// withoutSecrets returns an error that anyone who may run doctor can be shown.
+func withoutSecrets(ctx context.Context, err error, address string) error {
+	if err == nil {
+		return nil
+	}
+	if errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		return fmt.Errorf("no response within %v", Timeout)
+	}
+	if withURL, ok := errors.AsType[*url.Error](err); ok {
+		err = withURL.Err
+	}
+	if withAddress, ok := errors.AsType[*net.OpError](err); ok {
+		err = withAddress.Err
+	}
+	text := err.Error()
+	if u, err := url.Parse(address); err == nil {
+		password, _ := u.User.Password()
+		for _, secret := range []string{password, u.Hostname()} {
+			if secret != "" {
+				text = strings.ReplaceAll(text, secret, "[hidden]")
+			}
+		}
+	}
+	// A mail server chooses the length of its reply.
+	return fmt.Errorf("%.300s", humanize.OneLine(text))
+}
