@@ -32,6 +32,11 @@ type GroupLag struct {
 	Partitions []PartitionLag `json:"partitions"`
 }
 
+// IsBelowLogStart reports whether any committed offset of the group has been deleted from its log.
+func (g *GroupLag) IsBelowLogStart() bool {
+	return slices.ContainsFunc(g.Partitions, func(p PartitionLag) bool { return p.CommittedOffset < p.LogStart })
+}
+
 // PartitionLag is the lag of one committed offset. Unknown numbers are -1.
 type PartitionLag struct {
 	Topic           string `json:"topic"`
@@ -72,6 +77,12 @@ func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags 
 // GroupLags is like the function GroupLags.
 func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupLag, missing error) {
 	lags, missing = d.committedOffsets(ctx, groups)
+	return lags, errors.Join(missing, d.MeasureLags(ctx, lags))
+}
+
+// MeasureLags fills in the lags of groups whose partitions have only their committed offsets. It sends one request to each
+// leader. missing is why some lags are unknown.
+func (d *Direct) MeasureLags(ctx context.Context, lags []GroupLag) (missing error) {
 	queries := map[int32]*extension.LagQuery{}
 	for _, g := range lags {
 		for _, p := range g.Partitions {
@@ -111,11 +122,11 @@ func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupL
 		lags[i].total(starts)
 	}
 	if unknown > 0 {
-		missing = errors.Join(missing, fmt.Errorf(
+		return fmt.Errorf(
 			"the lag of %s is unknown: the partition's leader is unavailable, or does not know its high watermark yet",
-			humanize.Plural(unknown, "committed offset")))
+			humanize.Plural(unknown, "committed offset"))
 	}
-	return lags, missing
+	return nil
 }
 
 func (p *PartitionLag) set(lag extension.Lag, now time.Time) {

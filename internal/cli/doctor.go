@@ -23,6 +23,7 @@ func newDoctor(e *env) *cobra.Command {
 	var o rules.Options
 	var wait time.Duration
 	var node int32
+	var allNotes bool
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "List what is wrong with the cluster, worst first, with evidence and a fix",
@@ -54,13 +55,14 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 			case o.InSync && o.CanStop != nil:
 				return usagef("--in-sync and --can-stop cannot be combined")
 			}
-			return e.doctor(cmd, o, wait)
+			return e.doctor(cmd, o, wait, allNotes)
 		},
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&o.InSync, "in-sync", false,
 		"check only that all voters, brokers and replicas are running and in sync")
 	flags.Int32Var(&node, "can-stop", 0, "check only that the quorum and all partitions can do without this `node`")
+	flags.BoolVar(&allNotes, "notes", false, "show all notes, and not only a few")
 	flags.IntVar(&o.Brokers, "brokers", 0, "also check that this many brokers are running")
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
 	flags.DurationVar(&o.Timeout, "timeout", snapshot.DefaultTimeout,
@@ -120,7 +122,7 @@ ALTER_CONFIGS on the cluster.`,
 	return cmd
 }
 
-func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration) error {
+func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration, allNotes bool) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
@@ -141,6 +143,9 @@ func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration) er
 	}
 	for i := range diagnosis.Findings {
 		diagnosis.Findings[i].Fix = e.withConnectionFlags(cmd, diagnosis.Findings[i].Fix)
+	}
+	if !allNotes && e.output != "json" {
+		diagnosis.Notes = diagnosis.FewNotes()
 	}
 	verdict := report.Verdict(diagnosis, o)
 	if err := e.showReport(verdict, diagnosis); err != nil {

@@ -63,9 +63,9 @@ type member struct {
 	protocols        []protocol // by preference
 	assignment       []byte
 	session          timer
-	committedAt      time.Time // only for events
-	isNew            bool      // waiting in its first join, under NewMemberJoinTimeout
-	synced           bool      // has sent SyncGroup in this generation
+	commits          commitTimes
+	isNew            bool // waiting in its first join, under NewMemberJoinTimeout
+	synced           bool // has sent SyncGroup in this generation
 	join, sync       ReplyTo
 	joining, syncing bool // a JoinGroup or SyncGroup request is waiting
 	// replacements lists the uncommitted writes of this static member's restarts, oldest first.

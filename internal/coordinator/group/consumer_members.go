@@ -227,8 +227,8 @@ func (s *Shard) removeConsumers(now time.Time, g *consumerGroup, members []strin
 	r := removal[ConsumerGroupValue]{members: members, next: next}
 	for _, id := range members {
 		why := why
-		if at := s.commitTime(g.id, id); at != nil && why.reason == events.LeaveRequested {
-			why = why.lastCommit(*at, now)
+		if commits := s.commitTimesOf(g.id, id); commits != nil && why.reason == events.LeaveRequested {
+			why = why.lastCommit(commits.last, now)
 		}
 		r.actor, _ = g.noteDeparture(fx, id, why)
 	}

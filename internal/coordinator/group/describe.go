@@ -201,11 +201,16 @@ type Commit struct {
 }
 
 // Commits returns the newest offsets of as many whole groups as fit into limit, and the number of omitted offsets.
+// A new partition that a group has failed to assign has offset 0, so that its records count as lag.
 func (s *Shard) Commits(limit int) (commits []Commit, omitted int) {
 	for id, t := range s.replicated.offsets {
-		if len(commits)+len(t.Newest()) > limit {
-			omitted += len(t.Newest())
+		unassigned := s.unassigned(id)
+		if count := len(t.Newest()) + len(unassigned); len(commits)+count > limit {
+			omitted += count
 			continue
+		}
+		for _, tp := range unassigned {
+			commits = append(commits, Commit{id, tp, 0})
 		}
 		for tp, entry := range t.Newest() {
 			commits = append(commits, Commit{id, tp, entry.Offset})

@@ -181,16 +181,16 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 	}
 }
 
-// commitTime returns where the time of a member's last commit is kept, or nil if the member is unknown.
-func (s *Shard) commitTime(group, member string) *time.Time {
+// commitTimesOf returns where the times of a member's commits are kept, or nil if the member is unknown.
+func (s *Shard) commitTimesOf(group, member string) *commitTimes {
 	if g := s.soft.groups[group]; g != nil && g.byID[member] != nil {
-		return &g.byID[member].committedAt
+		return &g.byID[member].commits
 	}
 	if g := s.soft.consumers[group]; g != nil && g.timers[member] != nil {
-		return &g.timers[member].committedAt
+		return &g.timers[member].commits
 	}
 	if g := s.soft.streams[group]; g != nil && g.members[member] != nil {
-		return &g.members[member].committedAt
+		return &g.members[member].commits
 	}
 	return nil
 }

@@ -72,6 +72,6 @@ func (s *Shard) leave(now time.Time, g *classicGroup, id string, instanceID, rea
 	if err != nil {
 		return err
 	}
-	s.removeMember(g, m, leaveRequested(reason).lastCommit(m.committedAt, now), fx)
+	s.removeMember(g, m, leaveRequested(reason).lastCommit(m.commits.last, now), fx)
 	return nil
 }

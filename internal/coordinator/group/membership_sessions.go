@@ -7,10 +7,10 @@ import "time"
 // Invariant: the session timer runs while the member exists or its removal may be reverted. Otherwise a member that a
 // failed write brings back would never expire.
 type memberSession struct {
-	session     timer
-	timeout     time.Duration // with which session was last started
-	revocation  timer         // never runs in share groups, whose members revoke nothing
-	committedAt time.Time     // only for events
+	session    timer
+	timeout    time.Duration // with which session was last started
+	revocation timer         // never runs in share groups, whose members revoke nothing
+	commits    commitTimes
 }
 
 // restart gives the member a full session.

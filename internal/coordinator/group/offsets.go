@@ -80,8 +80,9 @@ func (s *Shard) store(
 	now time.Time, fx *Effects, c committer, expires int64, topics []kmsg.OffsetCommitRequestTopic,
 ) *CommitReply {
 	groupErr := s.checkCommitter(now, c)
-	if at := s.commitTime(c.group, c.memberID); at != nil && groupErr == nil {
-		*at = now
+	memberCommits := s.commitTimesOf(c.group, c.memberID)
+	if memberCommits != nil && groupErr == nil {
+		memberCommits.add(now)
 	}
 	owner := unique.Make(c.owner).Value() // see OffsetCommitValue.Owner
 	adds := int64(0)                      // bytes added by this commit
@@ -111,9 +112,12 @@ func (s *Shard) store(
 			}
 			if err == nil {
 				more := offsetBytes(c.group, t.Topic, value)
+				old, hasOld := s.replicated.offset(c.group, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition})
+				if hasOld {
+					value.NetUptimeMs = old.uptimeAt(now, memberCommits)
+				}
 				// A pending offset is held in addition to the stored one.
-				if old, ok := s.replicated.offset(c.group,
-					kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}); ok && !c.transactional {
+				if hasOld && !c.transactional {
 					more -= offsetBytes(c.group, t.Topic, old.OffsetCommitValue)
 				}
 				if adds += max(more, 0); more > 0 && !s.held.admit(c.group, owner, adds) {

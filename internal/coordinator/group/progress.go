@@ -90,6 +90,8 @@ func (s *Shard) Progress(now time.Time, group string) extension.GroupProgress {
 	awaited := s.awaitedMembers(now, group)
 	progress.Awaited = awaited[:min(len(awaited), extension.MaxListed)]
 	progress.Silent = s.silentMembers(now, group)
+	progress.Uptime = s.uptime(now, group)
+	progress.Unassigned = s.unassigned(group)
 	table := s.replicated.offsets[group]
 	if table == nil {
 		return progress

@@ -73,6 +73,8 @@ type OffsetCommitValue struct {
 	TopicID         [16]byte `kafka:"since=4,tag=0"`              // zero if unknown
 	// Owner is extension.TagOwner. Many offsets share one string, so its length is not counted as their memory.
 	Owner fair.Owner `kafka:"since=4,tag=32060"`
+	// NetUptimeMs is extension.TagNetUptime, as of CommitTimestamp.
+	NetUptimeMs int32 `kafka:"since=4,tag=32120"`
 }
 
 // A GroupMetadataRecord sets, or with a nil Value removes, a classic group.

@@ -221,15 +221,14 @@ func (sg ShareGroups) dropSoft(id string) {
 	}
 }
 
-func (sg ShareGroups) removeMember(_ time.Time, id, member string, why departure, fx *Effects) {
+func (sg ShareGroups) removeMember(now time.Time, id, member string, why departure, fx *Effects) {
 	g := sg.s.replicated.shares[id]
 	why.stalled = 0 // other members consume the same partitions
 	actor, ok := g.noteDeparture(fx, member, why)
 	if !ok {
 		return
 	}
-	next := g.groupValue()
-	next.Epoch++
+	next := g.nextEpoch(now)
 	g.writeRemoval(fx, removal[ShareGroupValue]{members: []string{member}, actor: actor, next: next})
 	sg.soft(id).image = nil // the subscriptions have changed, so the next heartbeat computes the hash again
 }

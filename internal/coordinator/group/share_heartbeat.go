@@ -209,7 +209,8 @@ func (b *shareHeartbeat) refresh(resubscribed bool) (epoch int32, initializing b
 		}
 	}
 	if hash := int64(h.Sum64()); resubscribed || hash != value.MetadataHash {
-		value = ShareGroupValue{Epoch: value.Epoch + 1, MetadataHash: hash, Owner: b.client.Owner}
+		value = g.nextEpoch(b.now)
+		value.MetadataHash, value.Owner = hash, b.client.Owner
 		g.writeGroup(b.fx, value)
 		reason := events.SubscriptionChanged
 		if b.known == nil {

@@ -22,6 +22,9 @@ type ShareGroupValue struct {
 	Epoch        int32      `json:"epoch"`
 	MetadataHash int64      `json:"metadataHash"`
 	Owner        fair.Owner `json:"steleOwner,omitempty" kafka:"tag=32060"` // extension.TagOwner
+	// NetUptimeMs is extension.TagNetUptime, as of EpochTimestamp, which is extension.TagEpochTimestamp.
+	NetUptimeMs    int32 `json:"steleNetUptimeMs,omitempty" kafka:"tag=32120"`
+	EpochTimestamp int64 `json:"steleEpochTimestamp,omitempty" kafka:"tag=32121"`
 }
 
 // A ShareMemberValue holds a member's identity and subscription.

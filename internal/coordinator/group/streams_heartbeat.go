@@ -324,7 +324,7 @@ func (b *streamsHeartbeat) leave() {
 		b.soft.shutdownBy = cmp.Or(b.soft.shutdownBy, id)
 	}
 	if b.req.MemberEpoch == leaveEpoch {
-		b.removeMember(b.now, b.g.id, id, leaveRequested(nil).lastCommit(b.soft.members[id].committedAt, b.now), b.fx)
+		b.removeMember(b.now, b.g.id, id, leaveRequested(nil).lastCommit(b.soft.members[id].commits.last, b.now), b.fx)
 		return
 	}
 	kept := b.current.assigned().set(0)

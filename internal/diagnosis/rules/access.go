@@ -3,6 +3,7 @@ package rules
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -46,6 +47,41 @@ func (s *Snapshot) explainDenial(f *Finding, principal string) {
 	if len(others) > 0 {
 		f.Evidence = append(f.Evidence, "this user's other ACLs do not match that name: "+listACLs(others))
 	}
+}
+
+// isOrdinaryAccess reports whether doctor may print a command that grants an access. A client chooses what it is denied, so
+// it could otherwise have an operator paste a command that hands over the cluster.
+func isOrdinaryAccess(principal, operation, resourceType, resource string) bool {
+	isEveryone := principal == anonymous || principal == "User:*"
+	isInternalTopic := resourceType == "TOPIC" && strings.HasPrefix(resource, "__")
+	if isEveryone || isInternalTopic {
+		return false
+	}
+	if resourceType == "CLUSTER" {
+		return operation == "IDEMPOTENT_WRITE"
+	}
+	return slices.Contains([]string{"READ", "WRITE", "DESCRIBE"}, operation)
+}
+
+// withholdDangerousGrant replaces the advice for a denial, unless that denial is of an ordinary access.
+func withholdDangerousGrant(f *Finding, y *Symptom) {
+	d := y.Denial
+	switch {
+	case isOrdinaryAccess(y.Principal, d.Operation, d.ResourceType, d.Resource):
+		if f.Quiet {
+			f.Advice = "this user has no access to any topic yet, so first make sure that you know who runs the client; " + f.Advice
+		}
+		return
+	case d.Operation == "CLUSTER_ACTION":
+		f.Advice = "only the cluster's own nodes may send such requests, which can read every topic; unless that host is one " +
+			"of your nodes, find out who runs the client, and withdraw its credentials"
+	case y.Principal == anonymous:
+		f.Advice = "the client has not logged in: give it credentials, because an ACL for this user would apply to everyone"
+	default:
+		f.Advice = "this is more access than a producer or consumer needs: find out who runs the client, and why, before " +
+			"you change any ACL"
+	}
+	f.Fix = "stele events --kind denied"
 }
 
 func listACLs(entries []acl.Entry) string {

@@ -73,6 +73,9 @@ var causations = []causation{
 	{[]string{HangingTransaction}, []string{GroupBlocked}, sharesPartition},
 	{[]string{BrokerCrashing, BrokerSlow, BrokerUnstable, DiskSlow}, groupFaults, hasCoordinator},
 	{[]string{Leaderless, UnderMinISR}, groupFaults, rejectsCommits},
+	{[]string{Leaderless, UnderMinISR}, []string{GroupStopped}, rejectsCommits},
+	{[]string{AccessDenied}, []string{GroupStopped}, failsForGroup},
+	{[]string{GroupStopped}, groupFaults, sharesGroup},
 	{[]string{GroupRebalancing}, []string{RequestsFailing}, waitsForRebalance},
 	{[]string{GroupRebalancing}, []string{GroupStalled, GroupFallingBehind}, sharesGroup},
 	{[]string{AccessDenied, RequestsFailing}, []string{GroupStalled, GroupFallingBehind}, failsForGroup},
@@ -114,7 +117,9 @@ func causeOf(effect *Finding, found []Finding) *Finding {
 			continue
 		}
 		for i := range found {
-			if cause := &found[i]; slices.Contains(c.causes, cause.Check) && c.applies(cause, effect) {
+			cause := &found[i]
+			wouldSilence := cause.Quiet && !effect.Quiet
+			if !wouldSilence && slices.Contains(c.causes, cause.Check) && c.applies(cause, effect) {
 				return cause
 			}
 		}

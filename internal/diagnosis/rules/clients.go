@@ -18,7 +18,8 @@ import (
 // Symptom is an activity.Symptom, summed over the brokers that report it.
 type Symptom struct {
 	activity.Symptom
-	brokers []int32
+	brokers    []int32
+	ofStranger bool
 }
 
 // Symptoms returns those of all brokers that keep selects, most frequent first.
@@ -33,7 +34,7 @@ func (s *Snapshot) Symptoms(keep func(broker int32, one *activity.Symptom) bool)
 			key := identity{one.Principal, one.Host, one.API, one.Error, one.Topic, one.Group, one.TransactionalID, one.Phase}
 			if known[key] == nil {
 				one.ClientIDs = distinct(one.ClientIDs)
-				known[key] = &Symptom{Symptom: one}
+				known[key] = &Symptom{Symptom: one, ofStranger: s.isOfStranger(&one)}
 				all = append(all, known[key])
 			} else {
 				known[key].add(&one)
@@ -63,7 +64,7 @@ func distinct[T cmp.Ordered](lists ...[]T) []T {
 // who names the clients of a symptom, such as "client billing (User:ann at 10.0.0.7)".
 func (y *Symptom) who() string {
 	origin := "at " + y.Host
-	if y.Principal != "" && y.Principal != "User:ANONYMOUS" {
+	if y.Principal != "" && y.Principal != anonymous {
 		origin = y.Principal + " " + origin
 	}
 	switch len(y.ClientIDs) {
@@ -162,6 +163,7 @@ func findingOf(check string, all []*Symptom) Finding {
 		subjects = append(subjects, fmt.Sprintln(y.Error, cmp.Or(y.Principal, y.Host), y.what()))
 	}
 	f.subject = strings.Join(distinct(subjects), "")
+	f.Quiet = allSymptoms(&f, func(y *Symptom) bool { return y.ofStranger })
 	return f
 }
 
@@ -172,15 +174,17 @@ func (s *Snapshot) checkClients() (found []Finding) {
 	})
 	for _, all := range humanize.GroupBy(failures, func(y *Symptom) string {
 		if y.Denial != nil {
-			return "denial of " + y.Principal // what one user lacks belongs together, whatever the resource
+			// What one user lacks belongs together, whatever the resource.
+			return fmt.Sprint("denial of ", y.Principal, y.ofStranger)
 		}
-		return y.Error
+		return fmt.Sprint(y.Error, y.ofStranger)
 	}) {
 		var f Finding
 		switch {
 		case all[0].Denial != nil:
 			f = denied(all)
 			s.explainDenial(&f, all[0].Principal)
+			withholdDangerousGrant(&f, all[0])
 		case all[0].IsNotice():
 			f = badTimestamps(all)
 		case all[0].API == activity.Connection:
@@ -331,7 +335,7 @@ func denied(all []*Symptom) Finding {
 // checkThrottling reports clients that a quota holds back most of the time.
 func (s *Snapshot) checkThrottling() (found []Finding) {
 	throttled := s.Symptoms(func(_ int32, y *activity.Symptom) bool { return y.Error == activity.Throttled })
-	for _, all := range humanize.GroupBy(throttled, func(y *Symptom) string { return y.Detail }) {
+	for _, all := range humanize.GroupBy(throttled, func(y *Symptom) string { return fmt.Sprint(y.Detail, y.ofStranger) }) {
 		f := findingOf(ClientsThrottled, all)
 		f.Severity, f.subject = Warning, throttleSubject(all)
 		f.Summary = fmt.Sprintf("requests of %s are throttled most of the time: %s", sufferers(all), all[0].Detail)
@@ -346,7 +350,7 @@ func (s *Snapshot) checkThrottling() (found []Finding) {
 		}
 		found = append(found, f)
 	}
-	return fewest(found)
+	return fewestOfEachCheck(found)
 }
 
 // throttleSubject identifies a throttle by its cause, its users and their APIs. The description of the quota is no part
@@ -355,7 +359,7 @@ func throttleSubject(all []*Symptom) string {
 	var subjects []string
 	for _, y := range all {
 		users := []string{y.Principal}
-		if y.Principal == "" || y.Principal == "User:ANONYMOUS" {
+		if y.Principal == "" || y.Principal == anonymous {
 			// These clients share one principal, so an acknowledgement would hide the throttles of all applications.
 			users = append(users, y.ClientIDs...)
 		}

@@ -109,11 +109,15 @@ type topicRisk struct {
 // skipped has the partitions whose deleted records another finding reports.
 func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Finding) {
 	sizes, risks := s.logSizes(), map[string]*topicRisk{}
+	willRead := s.expectedReaders()
 	expired := Finding{Check: RecordsExpired, Severity: Warning}
 	for _, g := range s.Groups {
 		for i := range g.Partitions {
 			p := &g.Partitions[i]
 			at := partitionID(p.Topic, p.Partition)
+			if !willRead(g.Group, at) {
+				continue
+			}
 			if p.CommittedOffset < p.LogStart && skipped[groupPartition{g.Group, at}] {
 				continue // the consumer has reset, and has had nothing to commit since
 			}

@@ -104,6 +104,12 @@ const (
 	NoSpareSpace         = "no-spare-space"
 )
 
+// Values of Finding.Check for records that no consumer reads.
+const (
+	GroupStopped         = "group-stopped"
+	PartitionsUnassigned = "partitions-unassigned"
+)
+
 // Values of Finding.Check for the backup.
 const (
 	BackupOverdue     = "backup-overdue"
@@ -158,6 +164,7 @@ func Checks() []string {
 		MirrorWritesStopped,
 		MirrorPointImpaired, MirrorPromotionUnfinished,
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
+		GroupStopped, PartitionsUnassigned,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 		MinISRTooHigh, SingleRack, TopicLeaderSkew,
@@ -185,6 +192,11 @@ type Finding struct {
 	Nodes      []int32       `json:"nodes,omitempty"`
 	Partitions PartitionList `json:"partitions,omitempty"`
 	Groups     []string      `json:"groups,omitempty"`
+
+	// Quiet means that doctor shows the finding, but nobody is notified, because anyone who can reach a port can cause it,
+	// or because it is still expected to end by itself. A quiet finding is never critical, and is the cause only of other
+	// quiet findings.
+	Quiet bool `json:"quiet,omitempty"`
 
 	// Time is when an incident of a group last happened, or the time of the diagnosis if it continues.
 	Time time.Time `json:"time,omitzero"`
@@ -214,6 +226,8 @@ type Finding struct {
 	coordinator *int32
 	// members has the clients of that group's members, as events.Client formats them.
 	members []string
+	// isRoutine is set in a GroupBlocked finding if the transaction has not been open for unusually long.
+	isRoutine bool
 	// followsDamage is set if a damaged segment explains the reset of a group.
 	followsDamage bool
 	// offsetsIn is the partition that stores the offsets of that group, or nil if it is unknown.

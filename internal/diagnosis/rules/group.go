@@ -27,6 +27,8 @@ type Group struct {
 	Awaited        []extension.AwaitedMember
 	Silent         []extension.SilentMember
 	CoordinatorAge time.Duration // since the coordinator loaded the group
+	Uptime         *extension.Uptime
+	Unassigned     []kafka.TopicPartition
 
 	PartlyExamined bool // snapshot.ReadBacklogs has left out suspect positions
 }
@@ -38,6 +40,7 @@ type Position struct {
 	Offset   int64 // the committed offset, or the start offset of a share group
 	LogStart int64
 	Lag      int64
+	LagTime  time.Duration // the age of the next record by its timestamp; 0 if unknown
 	// Progress is set by snapshot.ReadProgress, and nil for a share group. Its offset can be newer than Offset.
 	Progress *extension.OffsetProgress
 	// Ends and Waiting are set by snapshot.ReadBacklogs.

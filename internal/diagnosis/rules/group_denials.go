@@ -120,7 +120,7 @@ func describeDenials(open []denial) Finding {
 		}
 		problem.Evidence = append(problem.Evidence, fmt.Sprintf("%s (%s) was denied %s on %s %s at %s, in %s: %s", d.Actor,
 			d.Principal, d.Operation, strings.ToLower(d.ResourceType), d.Resource, humanize.Time(&d.Time), d.API, why))
-		if command != "" && len(commands) < maxCommands {
+		if command != "" && isOrdinaryAccess(d.Principal, "READ", d.ResourceType, d.Resource) && len(commands) < maxCommands {
 			commands = append(commands, command)
 		}
 	}

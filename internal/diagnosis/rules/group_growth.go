@@ -22,7 +22,12 @@ const (
 // mayFallBehind reports whether the coordinator has enough commits of a lagging partition to show a trend.
 func mayFallBehind(p *Position) bool {
 	earlier := p.Progress.Earlier
-	return p.Lag >= minGrownLag && len(earlier) == 3 && millis(earlier[2].AgoMs) <= maxTrendAge
+	if p.Lag < minGrownLag || len(earlier) < 3 || millis(earlier[2].AgoMs) > maxTrendAge {
+		return false
+	}
+	// No more can have been written than what was consumed plus the lag. This spares a busy, healthy group further queries.
+	consumed := float64(p.Offset - earlier[2].Offset)
+	return consumed < maxConsumedShare*(consumed+float64(p.Lag))
 }
 
 // endAt estimates the high watermark at a time in the past. ok is false if the leader has no sample that old.

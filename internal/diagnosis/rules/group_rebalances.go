@@ -75,9 +75,17 @@ func (m membership) likelySlowPoll() bool {
 	return silent >= max(limit-autoCommitSlack, time.Second) && silent <= limit+2*autoCommitSlack
 }
 
-// chain returns the longest sequence of matching memberships that ended within a window and do not overlap. It returns
-// nothing if they have stopped.
-func (h *History) chain(group string, window time.Duration, matches func(membership) bool) (chain []membership) {
+// chain is like successive, but returns nothing if the memberships have stopped.
+func (h *History) chain(group string, window time.Duration, matches func(membership) bool) []membership {
+	chain := h.successive(group, window, matches)
+	if len(chain) < 2 || !h.continues(chain[0].left.Time, chain[len(chain)-1].left.Time, len(chain)) {
+		return nil
+	}
+	return chain
+}
+
+// successive returns the longest sequence of matching memberships that ended within a window and do not overlap.
+func (h *History) successive(group string, window time.Duration, matches func(membership) bool) (chain []membership) {
 	var all []membership
 	joined := map[string]time.Time{}
 	for _, e := range h.byGroup[group] {
@@ -95,9 +103,6 @@ func (h *History) chain(group string, window time.Duration, matches func(members
 		if len(chain) == 0 || !m.joined.Before(chain[len(chain)-1].ended()) {
 			chain = append(chain, m)
 		}
-	}
-	if len(chain) < 2 || !h.continues(chain[0].left.Time, chain[len(chain)-1].left.Time, len(chain)) {
-		return nil
 	}
 	return chain
 }
@@ -205,7 +210,7 @@ func (h *History) rebalancing(g *Group) []Finding {
 	switch {
 	case len(timeouts) >= minTimeouts:
 		problems = append(problems, h.timingOut(g, timeouts))
-	case len(visits) >= minLoneVisits, len(visits) >= minVisits && h.hasOlderMember(g, visits[len(visits)-1]):
+	case len(visits) >= minLoneVisits, len(visits) >= minVisits && h.hasMemberSince(g, visits[len(visits)-1].ended()):
 		problems = append(problems, h.joiningAndLeaving(g, visits))
 	case len(rejoins) > 0 && len(g.owners()) > 0:
 		// Without partitions it is not a group of consumers. Kafka Connect rebalances for each change of a connector.
@@ -214,13 +219,13 @@ func (h *History) rebalancing(g *Group) []Finding {
 	return problems
 }
 
-// hasOlderMember reports whether one of the current members was in the group when m ended.
-func (h *History) hasOlderMember(g *Group, m membership) bool {
+// hasMemberSince reports whether one of the current members was already in the group at the given time.
+func (h *History) hasMemberSince(g *Group, at time.Time) bool {
 	return slices.ContainsFunc(g.Members, func(member admin.GroupMember) bool {
 		joined := lastEvent(h.byGroup[g.Name], func(e *events.Event) bool {
 			return e.Kind == events.MemberJoined && e.Details["member"] == member.MemberID
 		})
-		return joined == nil || joined.Time.Before(m.ended())
+		return joined == nil || joined.Time.Before(at)
 	})
 }
 

@@ -272,8 +272,30 @@ func longestFirst(stalls []stall) (partitions []kafka.TopicPartition) {
 	return partitions
 }
 
+// minBlockedTime is how long any transaction may stay open. Apache Flink keeps a transaction open from one checkpoint to the
+// next, and Kafka Connect for a minute.
+const minBlockedTime = 150 * time.Second
+
+// transactionPatience returns how long a transaction may hide records of the partition: twice as long as an earlier
+// transaction has in the leader's history, and at least minBlockedTime.
+func (p *Position) transactionPatience() time.Duration {
+	patience := minBlockedTime
+	var opened *extension.PastEnd
+	for i, end := range p.Ends {
+		if opened != nil && end.LastStableOffset > opened.LastStableOffset {
+			patience = max(patience, 2*millis(opened.AgoMs-end.AgoMs))
+			opened = nil
+		}
+		if opened == nil && end.LastStableOffset < end.HighWatermark {
+			opened = &p.Ends[i]
+		}
+	}
+	return patience
+}
+
 func (h *History) blockedProblem(g *Group, blocked []stall) Finding {
 	problem := Finding{Check: GroupBlocked, Time: h.now, Partitions: longestFirst(blocked)}
+	problem.isRoutine = !slices.ContainsFunc(blocked, func(s stall) bool { return s.waited >= s.transactionPatience() })
 	var producers []string
 	byProducer := map[string][]stall{}
 	for _, s := range blocked {

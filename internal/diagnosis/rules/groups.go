@@ -36,11 +36,11 @@ func (s *Snapshot) groupProblems() map[string][]Finding {
 	}
 	problems := map[string][]Finding{}
 	for _, g := range s.ExaminedGroups {
-		problems[g.Name] = slices.DeleteFunc(history.Diagnose(g), func(p Finding) bool {
+		problems[g.Name] = slices.DeleteFunc(append(history.stopped(g), history.Diagnose(g)...), func(p Finding) bool {
 			// What one of several groups has done is reported once, for the first of them.
 			isRepeated := len(p.Rivals) > 0 && p.Rivals[0] < g.Name
 			// checkRetention reports expired records, also for Apache Kafka and for groups that were not examined.
-			return p.Doubtful || isRepeated || p.Check == RecordsExpired
+			return p.Doubtful || p.isRoutine || isRepeated || p.Check == RecordsExpired
 		})
 	}
 	return problems
@@ -57,6 +57,9 @@ func (s *Snapshot) checkGroups() (found []Finding) {
 			f.coordinator, f.offsetsIn = &g.Coordinator, offsetsPartition(group, offsetsPartitions)
 			for _, m := range g.Members {
 				f.members = append(f.members, events.Client(m.ClientID, m.Host))
+			}
+			if f.Check != RecordsSkipped && f.Check != OffsetsReset {
+				f.subject = group // the topics in which records wait change while the fault lasts
 			}
 			if f.Fix == "" {
 				f.Fix = "stele group explain -- " + humanize.ShellQuote(group)
@@ -90,15 +93,21 @@ func (s *Snapshot) PartitionCounts() map[string]int32 {
 	return counts
 }
 
-// unassignedNotes describes the groups whose members have not noticed that partitions were added to their topic.
-func (s *Snapshot) unassignedNotes() (notes []string) {
-	const noticeTime = 30 * time.Second
+// partitionsAddedAt returns when partitions were last added to each topic, as far as the recent events show.
+func (s *Snapshot) partitionsAddedAt() map[string]time.Time {
 	addedAt := map[string]time.Time{}
 	for _, e := range s.Recent {
 		if e.Reason == events.PartitionsAdded {
 			addedAt[e.Topic] = e.Time
 		}
 	}
+	return addedAt
+}
+
+// unassignedNotes describes the groups whose members have not noticed that partitions were added to their topic.
+func (s *Snapshot) unassignedNotes() (notes []string) {
+	const noticeTime = 30 * time.Second
+	addedAt := s.partitionsAddedAt()
 	counts := s.PartitionCounts()
 	for _, g := range s.ExaminedGroups {
 		assigned := map[string]int32{}

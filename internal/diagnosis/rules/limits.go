@@ -179,6 +179,9 @@ func (s *Snapshot) checkLimits() (found []Finding) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		f := limitFinding(byName[name])
+		// A stranger that uses up the connections of its own host keeps no application out.
+		hasApplications := func(u brokerUsage) bool { return s.isEstablishedHost(u.LargestUser) }
+		f.Quiet = name == "max.connections.per.ip" && !slices.ContainsFunc(byName[name], hasApplications)
 		if first := byName[name][0]; first.Unit == connectionUnit {
 			f.Evidence = append(f.Evidence, s.connectionHolders(first.broker)...)
 		}

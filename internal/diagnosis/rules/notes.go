@@ -300,3 +300,22 @@ func countRecords(all []*events.Event) (records int64) {
 	}
 	return records
 }
+
+// FewNotes returns at most four notes: all of them, or the first of up to three kinds and a count of the others.
+func (r Report) FewNotes() []Finding {
+	const shown = 3
+	if len(r.Notes) <= shown+1 {
+		return r.Notes
+	}
+	var few []Finding
+	// The kinds that most often explain an incident come first.
+	kinds := []string{RecentChange, ClusterState, MirrorState, PoorNetwork, RiskyClient, WastefulClient, UnusualTraffic, UnusualSetting}
+	for _, kind := range kinds {
+		first := slices.IndexFunc(r.Notes, func(note Finding) bool { return note.Check == kind })
+		if first >= 0 && len(few) < shown {
+			few = append(few, r.Notes[first])
+		}
+	}
+	more := fmt.Sprintf("and %d more, which `stele doctor --notes` shows", len(r.Notes)-len(few))
+	return append(few, Finding{Severity: Info, Summary: more})
+}

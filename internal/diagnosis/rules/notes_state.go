@@ -20,7 +20,7 @@ import (
 // stateNotes describes what is unusual about the cluster now, although it works.
 func (s *Snapshot) stateNotes() []string {
 	return slices.Concat(s.serviceNotes(), s.pauseNotes(), s.leaderNotes(), s.reassignmentNotes(), s.slowGroupNotes(),
-		s.unassignedNotes(), s.stoppedGroupNotes(), s.clockNotes())
+		s.unassignedNotes(), s.stoppedGroupNotes(), s.unusedGroupNotes(), s.clockNotes())
 }
 
 // leaderNotes describes the partitions that could be led by their preferred leader, and are not.

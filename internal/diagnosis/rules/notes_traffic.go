@@ -243,7 +243,9 @@ func (s *Snapshot) checkNetworks() []Finding {
 	var peers []string
 	for _, b := range s.brokersWithClients() {
 		for _, n := range b.Status.Clients.PoorNetworks {
-			if n.RoundTripMs >= slowNetwork.Milliseconds() {
+			// A stranger can delay its own packets. networkNotes describes such a host.
+			isKnown := n.Broker >= 0 || s.isEstablishedHost(n.Host)
+			if isKnown && n.RoundTripMs >= slowNetwork.Milliseconds() {
 				f.Nodes, peers = distinct(f.Nodes, []int32{b.Broker.Broker}), distinct(peers, []string{peerOf(n)})
 				f.Evidence = append(f.Evidence, describeNetwork(b.Broker.Broker, n))
 			}

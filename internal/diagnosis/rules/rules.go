@@ -43,6 +43,7 @@ var table = []struct {
 	{general, (*Snapshot).checkTransactions},
 	{general, (*Snapshot).checkUploads},
 	{general, (*Snapshot).checkGroups},
+	{general, (*Snapshot).checkUnassigned},
 	{general, (*Snapshot).checkStreams},
 	{general, (*Snapshot).checkApplicationsWaiting},
 	{general, (*Snapshot).checkSecondWriter},
@@ -78,9 +79,15 @@ func (s *Snapshot) Diagnose() Report {
 		everyCheck: true, canStop: s.Options.CanStop != nil, inSync: s.Options.CanStop == nil, general: !s.Options.IsGate(),
 	}
 	for _, rule := range table {
-		applies[layout] = applies[general] && len(found) == 0 && !s.isRearranging()
+		hasOutage := slices.ContainsFunc(found, func(f Finding) bool { return !f.Quiet })
+		applies[layout] = applies[general] && !hasOutage && !s.isRearranging()
 		if applies[rule.scope] {
 			found = append(found, rule.find(s)...)
+		}
+	}
+	for i := range found {
+		if found[i].Quiet {
+			found[i].Severity = Warning
 		}
 	}
 	order := Checks()

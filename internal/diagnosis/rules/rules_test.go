@@ -104,7 +104,22 @@ func TestRules(t *testing.T) {
 		"a stop of an unknown node": {
 			func(s *Snapshot) { s.Options.CanStop = new(int32(9)) }, UnsafeToStop, "neither a broker nor a voter",
 		},
-		"one broker leads everything": {func(s *Snapshot) {
+		"one broker leads everything after a rolling restart": {func(s *Snapshot) {
+			for i := range s.Partitions {
+				s.Partitions[i].Leader = 1
+			}
+		}, "", ""},
+		"active segments fill a disk": {func(s *Snapshot) {
+			dir := &s.Dirs[1][0]
+			dir.Total, dir.Usable, dir.Size, dir.Replicas = 1e8, 1e7, 8e7, []admin.Replica{{Topic: "t", Size: 8e7}}
+			s.Configs["t"]["segment.bytes"] = "1073741824"
+		}, "disk-filling skew", "--topic=t segment.bytes=20000000 retention.ms=1`"},
+		"an unused group is close to retention.bytes": {func(s *Snapshot) {
+			lagging(1, admin.PartitionLag{Lag: 90, Exact: true}, 1000)(s)
+			s.UnusedGroups = map[string]bool{"-g0": true}
+		}, "", ""},
+		"one broker leads everything, and the controller leaves it so": {func(s *Snapshot) {
+			s.BrokerSettings = map[int32][]admin.Setting{1: {{Name: "auto.leader.rebalance.enable", Value: new("false")}}}
 			for i := range s.Partitions {
 				s.Partitions[i].Leader = 1
 			}

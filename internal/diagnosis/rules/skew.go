@@ -84,6 +84,9 @@ func capacity(dirs []admin.LogDir) (total int64) {
 
 // checkLeaderSkew reports brokers that lead less than half of the partitions whose preferred leader they are.
 func (s *Snapshot) checkLeaderSkew() []Finding {
+	if s.brokersWhere("auto.leader.rebalance.enable", isFalse) == nil {
+		return nil // every restart leaves this state, and the controller ends it; leaderNotes says so
+	}
 	preferred, lost := map[int32]int{}, map[int32]int{}
 	for _, p := range s.Partitions {
 		if len(p.Replicas) > 0 {
@@ -95,10 +98,7 @@ func (s *Snapshot) checkLeaderSkew() []Finding {
 	f := Finding{
 		Check: Skew, Severity: Warning, Fix: electAll,
 		Summary: "leaders are unevenly distributed, as after a restart",
-		Advice:  "elect the preferred leaders, or wait for auto.leader.rebalance.enable to do so",
-	}
-	if s.brokersWhere("auto.leader.rebalance.enable", isFalse) != nil {
-		f.Advice = "elect the preferred leaders; the controller does not, because auto.leader.rebalance.enable is false"
+		Advice:  "elect the preferred leaders; the controller does not, because auto.leader.rebalance.enable is false",
 	}
 	for _, id := range slices.Sorted(maps.Keys(lost)) {
 		full := slices.ContainsFunc(s.Dirs[id], isFull)

@@ -126,7 +126,7 @@ func (s *Snapshot) checkSlowRequests() (found []Finding) {
 		id := b.Broker.Broker
 		for phase := range activity.NumPhases {
 			slow := s.Symptoms(func(broker int32, y *activity.Symptom) bool {
-				return broker == id && y.Error == activity.Slow && y.Phase == phase.String()
+				return broker == id && y.Error == activity.Slow && y.Phase == phase.String() && !s.isOfStranger(y)
 			})
 			if phase == activity.Disk && len(b.Status.SickDirectories) > 0 {
 				found = append(found, sickDisk(id, b.Status.SickDirectories, slow))

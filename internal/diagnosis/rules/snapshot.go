@@ -46,6 +46,10 @@ type Snapshot struct {
 	FirstRecord ByPartition[int64]
 	// ExaminedGroups has the groups that show a sign of trouble.
 	ExaminedGroups []*Group
+	// UnusedGroups has the lagging groups without members for which Group.IsUnused holds.
+	UnusedGroups map[string]bool
+	// Unassigned has the lag in the partitions of Group.Unassigned, counted from the start of their logs.
+	Unassigned []admin.GroupLag
 	// GroupEvents has the events that concern groups, oldest first.
 	GroupEvents []*events.Event
 	// GroupsReadAt is when the coordinators responded. They give the times of commits as ages. Counted from Now, a commit

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -113,21 +114,61 @@ func (s *Snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 			"enlarge it, or lower the limits if they are too high for it", ""
 	} else {
 		f.Evidence = append(f.Evidence, s.largest(dir)...)
+		if advice := s.activeSegmentAdvice(dir); advice != "" {
+			f.Advice = advice
+		}
 	}
 	return f, true
 }
 
-// largest describes the three largest topics in the directories.
-func (s *Snapshot) largest(dirs ...admin.LogDir) (lines []string) {
-	sizes := map[string]int64{}
+// activeSegmentAdvice says how to free space if each partition of the directory's largest topic fits in one segment, and
+// otherwise returns "". Its commands delete records, so they are not offered as the fix.
+func (s *Snapshot) activeSegmentAdvice(dir admin.LogDir) string {
+	topics, sizes := topicsBySize(dir)
+	if len(topics) == 0 || !s.deletes(topics[0]) || strings.HasPrefix(topics[0], "__") {
+		return ""
+	}
+	topic, partitions := topics[0], int64(0)
+	if s.setting(topic, "retention.ms") == 1 {
+		return "" // the operator has run the first command, and the former retention.ms is no longer known
+	}
+	for _, r := range dir.Replicas {
+		if r.Topic != topic {
+			continue
+		}
+		if r.Size > s.setting(topic, "segment.bytes") {
+			return ""
+		}
+		partitions++
+	}
+	// A partition takes up to retention.bytes plus one segment, so the topic will stay at about half of its present size.
+	const minSegmentBytes = 1 << 20
+	quarter := max(sizes[topic]/partitions/4, minSegmentBytes)
+	set := "stele config set --topic=" + humanize.ShellQuote(topic)
+	return fmt.Sprintf("enlarge the volume to keep all records; a lower retention.bytes may free nothing, because only whole "+
+		"segments are deleted, and each partition of %[1]s fits in one; if you can do without ALL records of %[1]s, "+
+		"`%[2]s segment.bytes=%[3]d retention.ms=1` deletes them, and also new ones; as soon as the space is free, run "+
+		"`%[2]s retention.bytes=%[3]d retention.ms=%[4]d`, which keeps the topic small; this command lists the sizes of all topics",
+		topic, set, quarter, s.setting(topic, "retention.ms"))
+}
+
+// topicsBySize returns the topics in the directories, largest first, and their sizes in bytes.
+func topicsBySize(dirs ...admin.LogDir) (topics []string, sizes map[string]int64) {
+	sizes = map[string]int64{}
 	for _, dir := range dirs {
 		for _, r := range dir.Replicas {
 			sizes[r.Topic] += r.Size
 		}
 	}
-	topics := slices.SortedFunc(maps.Keys(sizes), func(a, b string) int {
+	topics = slices.SortedFunc(maps.Keys(sizes), func(a, b string) int {
 		return cmp.Or(cmp.Compare(sizes[b], sizes[a]), cmp.Compare(a, b))
 	})
+	return topics, sizes
+}
+
+// largest describes the three largest topics in the directories.
+func (s *Snapshot) largest(dirs ...admin.LogDir) (lines []string) {
+	topics, sizes := topicsBySize(dirs...)
 	for _, topic := range topics[:min(len(topics), 3)] {
 		line := fmt.Sprintf("%s takes %s", topic, humanize.Bytes(sizes[topic]))
 		if s.deletes(topic) && s.Configs[topic]["retention.ms"] == "-1" && s.Configs[topic]["retention.bytes"] == "-1" {

@@ -142,14 +142,20 @@ func describeStranded(c activity.Stranded) string {
 
 // checkStranded reports the applications that reach a bootstrap server, but not the brokers that it names.
 func (s *Snapshot) checkStranded() []Finding {
+	return append(s.strandedClients(true), s.strandedClients(false)...)
+}
+
+// strandedClients reports either the stranded clients that have written or read records before, or the others. Anyone
+// can keep asking for metadata, so the finding about the others is quiet.
+func (s *Snapshot) strandedClients(established bool) []Finding {
 	f := Finding{
-		Check: ClientsStranded, Severity: Critical,
+		Check: ClientsStranded, Severity: Critical, Quiet: !established,
 		Advice: "try the advertised addresses from those hosts; open the firewall for them, or set advertised.listeners to " +
 			"addresses that those hosts can resolve and reach, and restart the brokers",
 	}
 	var hosts []string
 	for _, c := range s.Stranded {
-		if !s.isApplication(c) {
+		if !s.isApplication(c) || s.isEstablished(c.Principal, c.Host) != established {
 			continue
 		}
 		hosts = distinct(hosts, []string{c.Host})

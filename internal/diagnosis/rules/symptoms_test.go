@@ -137,7 +137,7 @@ func TestSymptomsAndTheirCauses(t *testing.T) {
 			s.Dirs[2] = nil
 			s.broker(3).Status.Links = []extension.Link{{Leader: 2, OverdueMs: 9000}}
 		}, BrokerDown, ""},
-		"two crashes":                      {crashes(2), Skew, ""},
+		"two crashes":                      {crashes(2), "", ""},
 		"a crash loop is no case for skew": {crashes(3), BrokerCrashing, "move no leaders to it"},
 		"a client fails between the crashes of a broker": {func(s *Snapshot) {
 			crashes(3)(s)

@@ -32,17 +32,17 @@ func fewest(found []Finding) []Finding {
 	}
 	rest := found[MaxPerCheck:]
 	more := Finding{
-		Check: rest[0].Check, Severity: rest[0].Severity, Summary: fmt.Sprintf("%d more findings of this kind",
-			len(rest)),
-		Advice: "fix the ones above and check again",
+		Check: rest[0].Check, Severity: rest[0].Severity, Quiet: rest[0].Quiet, subject: fmt.Sprintln("more", rest[0].Quiet),
+		Summary: fmt.Sprintf("%d more findings of this kind", len(rest)),
+		Advice:  "fix the ones above and check again",
 	}
 	more.Evidence = Summaries(rest)
 	return append(found[:MaxPerCheck], more)
 }
 
-// fewestOfEachCheck applies fewest to findings of several checks.
+// fewestOfEachCheck applies fewest to findings of several checks. Quiet findings do not displace the others.
 func fewestOfEachCheck(found []Finding) (kept []Finding) {
-	for _, same := range humanize.GroupBy(found, func(f Finding) string { return f.Check }) {
+	for _, same := range humanize.GroupBy(found, func(f Finding) string { return fmt.Sprint(f.Check, f.Quiet) }) {
 		kept = append(kept, fewest(same)...)
 	}
 	return kept

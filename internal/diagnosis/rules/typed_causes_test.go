@@ -27,7 +27,7 @@ func TestConsequencesAreFoundWithoutAnyMessage(t *testing.T) {
 		"the client that leaves": {rebalancing, RequestsFailing, "app", expelled, true},
 		"another client":         {rebalancing, RequestsFailing, "ap", expelled, false},
 	} {
-		y := &Symptom{activity.Symptom{ClientIDs: []string{c.client}, Failure: c.failure}, []int32{1}}
+		y := &Symptom{activity.Symptom{ClientIDs: []string{c.client}, Failure: c.failure}, []int32{1}, false}
 		effect := Finding{Check: c.effect, symptoms: []*Symptom{y}}
 		if follows := causeOf(&effect, []Finding{c.cause}) != nil; follows != c.follows {
 			t.Errorf("%s: follows from %s: %t, want %t", name, c.cause.Check, follows, c.follows)

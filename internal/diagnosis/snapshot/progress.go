@@ -53,9 +53,7 @@ const groupsPerRequest = 100
 func ReadProgress(ctx context.Context, brokers Brokers, groups []*rules.Group) error {
 	byCoordinator := map[int32][]*rules.Group{}
 	for _, g := range groups {
-		if !g.Share {
-			byCoordinator[g.Coordinator] = append(byCoordinator[g.Coordinator], g)
-		}
+		byCoordinator[g.Coordinator] = append(byCoordinator[g.Coordinator], g)
 	}
 	return askEach(brokers, byCoordinator, func(conn kmsg.Requestor, groups []*rules.Group) error {
 		for chunk := range admin.GroupBatches(groups, groupsPerRequest, func(g *rules.Group) string { return g.Name }) {
@@ -101,6 +99,7 @@ func requestProgress(ctx context.Context, conn kmsg.Requestor, groups []*rules.G
 // setProgress stores the response of the group's coordinator.
 func setProgress(g *rules.Group, progress extension.GroupProgress) {
 	g.Awaited, g.Silent, g.CoordinatorAge = progress.Awaited, progress.Silent, saturate.Millis(progress.LoadedMs)
+	g.Uptime, g.Unassigned = progress.Uptime, progress.Unassigned
 	byPartition := map[kafka.TopicPartition]*extension.OffsetProgress{}
 	for i, o := range progress.Offsets {
 		if len(o.CommitsMs) > 0 {
@@ -202,7 +201,7 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 	c.GroupEvents, c.GroupsReadAt = recorded, c.Now
 	history := c.GroupHistory()
 	var active []*rules.Group
-	thorough, incomplete, counts := 0, map[string]bool{}, c.PartitionCounts()
+	thorough, isEmpty, counts := 0, map[string]bool{}, c.PartitionCounts()
 	for _, lag := range c.Groups {
 		g := c.groupFacts(lag)
 		isSettled := lag.State == "Stable" || lag.State == "Empty"
@@ -212,33 +211,61 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 			g.Thorough = true
 			thorough++
 		}
-		if len(incomplete) < maxThorough && lag.State == "Stable" && !lag.Share && lacksCommits(lag, counts) {
-			incomplete[g.Name] = true
-		}
-		if lag.Lag > 0 || incomplete[g.Name] || !isSettled || history.Mentions(g) {
+		isEmpty[g.Name] = lag.State == "Empty"
+		mayLackPartitions := lag.State == "Stable" && !lag.Share && lacksCommits(lag, counts)
+		// A busy share group always has records in flight. An age of 0 can come from a timestamp in the future.
+		keepsUp := lag.Share && lag.State == "Stable" && !hasOldLag && lag.LagTime != nil && *lag.LagTime > 0
+		isBehind := (lag.Lag > 0 && !keepsUp) || lag.IsBelowLogStart()
+		if isBehind || mayLackPartitions || !isSettled || history.Mentions(g) {
 			active = append(active, g)
 		}
 	}
 	progressErr := ReadProgress(ctx, c.direct.Responsive, active)
 	c.GroupsReadAt = time.Now()
 	history = c.GroupHistory()
+	c.UnusedGroups = map[string]bool{}
+	for _, g := range active {
+		if isEmpty[g.Name] && g.IsUnused() {
+			c.UnusedGroups[g.Name] = true
+		}
+		g.Thorough = g.Thorough || history.MayHaveStopped(g)
+	}
+	unassignedErr := c.readUnassigned(ctx, active)
 	suspects := slices.DeleteFunc(active, func(g *rules.Group) bool {
-		return !g.Thorough && !incomplete[g.Name] && !g.HasSuspects() && !g.IsRebalancing() && !history.Mentions(g)
+		return !g.Thorough && len(g.Unassigned) == 0 && !g.HasSuspects() && !g.IsRebalancing() && !history.Mentions(g)
 	})
 	examined, membersErr := c.readMembers(ctx, suspects)
 	backlogErr := ReadBacklogs(ctx, c.direct.Responsive, examined)
 	c.nameTransactions(ctx, examined)
 	c.ExaminedGroups = examined
-	c.skip(groupHealthSubject, errors.Join(eventsErr, progressErr, membersErr, backlogErr))
+	c.skip(groupHealthSubject, errors.Join(eventsErr, progressErr, unassignedErr, membersErr, backlogErr))
+}
+
+// readUnassigned counts the records in the partitions that the groups have given to no member.
+func (c *collector) readUnassigned(ctx context.Context, groups []*rules.Group) error {
+	for _, g := range groups {
+		lag := admin.GroupLag{Group: g.Name}
+		for _, at := range g.Unassigned {
+			lag.Partitions = append(lag.Partitions, admin.PartitionLag{Topic: at.Topic, Partition: at.Partition})
+		}
+		if len(lag.Partitions) > 0 {
+			c.Unassigned = append(c.Unassigned, lag)
+		}
+	}
+	return c.direct.MeasureLags(ctx, c.Unassigned)
 }
 
 func (c *collector) groupFacts(lag admin.GroupLag) *rules.Group {
 	g := &rules.Group{Name: lag.Group, Coordinator: lag.Coordinator, Share: lag.Share}
 	for _, p := range lag.Partitions {
 		at := p.TopicPartition()
-		g.Positions = append(g.Positions, rules.Position{
+		position := rules.Position{
 			TopicPartition: at, Leader: c.direct.Leader(at), Offset: p.CommittedOffset, LogStart: p.LogStart, Lag: p.Lag,
-		})
+		}
+		if p.LagTime != nil {
+			position.LagTime = time.Duration(*p.LagTime)
+		}
+		g.Positions = append(g.Positions, position)
 	}
 	return g
 }

@@ -131,6 +131,10 @@ var (
 	TagMirrorPeriod = declare(32110, "Committed offsets, and snapshots in __share_group_state",
 		"A number (int32) that shows that a client has set the offset since its topic became a mirror. Each reversal of the "+
 			"topic changes the number.")
+	TagNetUptime = declare(32120, "Committed offsets, and the metadata record of a share group",
+		"For how many milliseconds (int32) the group's consumers have run, minus those for which they have not.")
+	TagEpochTimestamp = declare(32121, "The metadata record of a share group",
+		"When the group epoch began, in Unix milliseconds (int64).")
 	TagFencedTransaction = declare(32000, "Records of __transaction_state",
 		"Empty. It marks an abort by the coordinator, which the next coordinator could otherwise not tell"+
 			" from a retried EndTxn (KIP-915).")

@@ -1,5 +1,11 @@
 package extension
 
+import (
+	"time"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
 // GroupProgress is what a coordinator knows about the progress of a group, beyond its committed offsets. All times in
 // it are milliseconds before the response, so that no two clocks are compared.
 type GroupProgress struct {
@@ -11,6 +17,24 @@ type GroupProgress struct {
 	Awaited []AwaitedMember `json:"awaited,omitempty"`
 	// Silent has the members whose heartbeats have stopped, and whose session has not ended yet, at most MaxListed.
 	Silent []SilentMember `json:"silent,omitempty"`
+	// Uptime is nil for a consumer group without offsets.
+	Uptime *Uptime `json:"uptime,omitempty"`
+	// Unassigned has the partitions that were added to the group's topics, and that the group has given to no member.
+	Unassigned []kafka.TopicPartition `json:"unassigned,omitempty"`
+}
+
+// MaxUnassigned limits GroupProgress.Unassigned.
+const MaxUnassigned = 1000
+
+// SteadyUptime is the net uptime from which a group's consumers are expected to run all the time.
+const SteadyUptime = 3 * time.Minute
+
+// Uptime says how steadily the consumers of a group have run. It survives restarts of the brokers.
+type Uptime struct {
+	// NetMs is the time for which they have run, minus the time between their runs. It is negative for a scheduled job.
+	NetMs int64 `json:"netMs"`
+	// AgoMs is when NetMs was measured: at the last commit, or when the epoch of a share group began.
+	AgoMs int64 `json:"agoMs"`
 }
 
 // SilentMember is a member that has sent no heartbeat for SilentMs. It keeps its partitions until that reaches TimeoutMs.

@@ -51,6 +51,7 @@ func (a *brokerAPI) clientHealth(r *network.Request) *activity.Health {
 	health.Symptoms = slices.DeleteFunc(health.Symptoms, func(s activity.Symptom) bool { return isGranted(r, &s) })
 	for i := range health.Symptoms {
 		s := &health.Symptoms[i]
+		s.Unauthorized = !r.OtherHasAccess(security.ParsePrincipal(s.Principal), net.ParseIP(s.Host))
 		hidesID := s.TransactionalID != "" &&
 			!r.Permits(security.Describe, security.Resource{Type: security.TransactionalID, Name: s.TransactionalID})
 		hidesDenied := s.Denial != nil && s.Denial.ResourceType != security.Cluster.String() &&

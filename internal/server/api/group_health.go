@@ -28,6 +28,9 @@ func (a *brokerAPI) addGroupProgress(r *network.Request, out *kmsg.OffsetFetchRe
 	progress.Offsets = slices.DeleteFunc(progress.Offsets, func(o extension.OffsetProgress) bool {
 		return !permitsTopic(r, security.Describe, o.Topic)
 	})
+	progress.Unassigned = slices.DeleteFunc(progress.Unassigned, func(tp kafka.TopicPartition) bool {
+		return !permitsTopic(r, security.Describe, tp.Topic)
+	})
 	encoded, _ := json.Marshal(progress) // cannot fail
 	extension.TagGroupProgress.Set(&out.UnknownTags, encoded)
 }

@@ -44,6 +44,15 @@ func (r *Request) PermitsOther(
 	return r.conn.srv.opts.Authorizer.Authorize(other, op, resource)
 }
 
+// OtherHasAccess reports whether another client than the request's may write or read any topic, or act as a node.
+func (r *Request) OtherHasAccess(principal security.Principal, host net.IP) bool {
+	other := security.RequestContext{Principal: principal, ClientAddr: host, Listener: r.Listener, Silent: true}
+	authorizer := r.conn.srv.opts.Authorizer
+	return authorizer.AuthorizeAny(other, security.Write, security.Topic) ||
+		authorizer.AuthorizeAny(other, security.Read, security.Topic) ||
+		authorizer.AuthorizeAny(other, security.ClusterAction, security.Cluster)
+}
+
 // PermitsAny reports whether the request's principal may perform op on at least one resource of a type.
 func (r *Request) PermitsAny(op security.Operation, kind security.ResourceType) bool {
 	return r.conn.srv.opts.Authorizer.AuthorizeAny(r.securityContext(true), op, kind)

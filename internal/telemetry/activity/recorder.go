@@ -11,10 +11,11 @@ import (
 type Recorder struct {
 	started time.Time
 
-	mu       sync.Mutex
-	history  history
-	series   []Point // oldest first; the last is still growing
-	symptoms symptoms
+	mu          sync.Mutex
+	history     history
+	series      []Point // oldest first; the last is still growing
+	symptoms    symptoms
+	established established
 
 	paused        [HealthSeconds]pause // indexed by the second, modulo the length
 	longestPause  pause                // of the last pauseMemory seconds
@@ -49,7 +50,7 @@ const pointLength = 10 * time.Second
 func NewRecorder(now time.Time) *Recorder {
 	return &Recorder{
 		started: now, history: newHistory(now), series: []Point{{Time: now}}, symptoms: symptoms{},
-		slowFollowers: map[int32]seconds{}, networks: networks{},
+		slowFollowers: map[int32]seconds{}, networks: networks{}, established: established{},
 	}
 }
 
@@ -82,6 +83,7 @@ func (r *Recorder) add(now time.Time, sender Sender, all []buffered) {
 	for i := range all {
 		b := &all[i]
 		r.history[0].add(Key{sender.Client, b.api, b.topic}, sender.Software, &b.counts)
+		r.established.note(sender.Client, b)
 		r.symptoms.noteServed(sender.Client, b)
 		if b.topic != "" || b.api == Connection {
 			continue // a point counts requests, and each of them once
@@ -188,6 +190,9 @@ type Health struct {
 	// Symptoms has those that an operator should know of, most frequent first. MoreSymptoms counts any that did not fit.
 	Symptoms     []Symptom `json:"symptoms,omitempty"`
 	MoreSymptoms int       `json:"moreSymptoms,omitempty"`
+	// Established has, by principal, the hosts from which records were written or read since the broker started. Only the
+	// latest few hundred are kept. It is nil if the broker's version does not record them.
+	Established map[string][]string `json:"established,omitzero"`
 	// PausedMs is the time for which the broker's process was ready to run but did not, in the last HealthSeconds.
 	// RecentlyPausedMs is the part of it in the last third of that time.
 	PausedMs         int64 `json:"pausedMs,omitempty"`
@@ -236,6 +241,7 @@ func (r *Recorder) Health(now time.Time) (h Health) {
 	defer r.mu.Unlock()
 	second := r.second(now)
 	h.Symptoms, h.MoreSymptoms = r.symptoms.notable(now, second)
+	h.Established = r.established.hostsByPrincipal()
 	h.PoorNetworks = r.networks.poor(second)
 	var rows []*Row
 	intervals, start := r.history.covering(now.Add(-time.Minute))

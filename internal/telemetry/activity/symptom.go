@@ -29,6 +29,8 @@ type Symptom struct {
 	// Ongoing is set if it has persisted for a while, and still occurs. Otherwise it is an error that clients do not retry,
 	// and may be over.
 	Ongoing bool `json:"ongoing"`
+	// Unauthorized is set if the ACLs let the principal neither write nor read any topic, nor act as a node.
+	Unauthorized bool `json:"unauthorized,omitempty"`
 }
 
 // Memory is how long an error that clients do not retry remains a symptom.

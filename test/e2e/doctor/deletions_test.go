@@ -20,7 +20,7 @@ func TestAutomaticCreationAndDeleteRecordsAreNamedAsCauses(t *testing.T) {
 	c.eventually(func() error { return operator.CommitAllOffsets(t.Context(), "billing", at(2)) })
 	_, err := operator.DeleteRecords(t.Context(), at(7))
 	c.must(err)
-	c.prints("stele doctor --output json", "records-expired", "created automatically")
+	c.prints("stele doctor --output json", "group billing seems unused, and records were deleted", "created automatically")
 	c.prints("stele group explain billing --output json", "(User:ANONYMOUS) deleted 5 records with DeleteRecords")
 	c.record("records are deleted in an automatic topic", "billing")
 }

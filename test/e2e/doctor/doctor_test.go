@@ -109,7 +109,11 @@ func TestConditionsOfOneNode(t *testing.T) {
 	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
 	c.retry(`stele group reset-offsets "it's late" --topic orders --to earliest --execute`)
 	c.serves("/metrics", `stele_group_lag_records{group="it's late",topic="orders"} 1`, "stele_group_max_lag_seconds 3")
-	c.repairs(c.finds("retention-risk", "it's late (Empty) is 1 record behind in orders-0"))
+	c.healthy() // no consumer has used the group yet
+	member := c.connect(kgo.ConsumerGroup("it's late"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+	c.must(member.PollFetches(t.Context()).Err())
+	c.repairs(c.finds("retention-risk", "it's late (Stable) is 1 record behind in orders-0"))
+	member.LeaveGroup()
 
 	c.sh("stele topic create payments")
 	c.hang("payments")
@@ -208,7 +212,13 @@ func TestRetentionRiskOfAShareGroup(t *testing.T) {
 	old := &kgo.Record{Topic: "jobs", Timestamp: time.Now().Add(-50 * time.Minute)}
 	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
 	c.retry("stele group reset-offsets workers --share --topic jobs --to earliest --execute")
-	c.finds("retention-risk", "workers (Empty) is 1 record behind in jobs-0")
+	c.healthy() // no consumer has used the group yet
+	// This member never fetches.
+	join := kmsg.NewPtrShareGroupHeartbeatRequest()
+	join.GroupID, join.MemberID, join.SubscribedTopicNames = "workers", "idle", []string{"jobs"}
+	_, err := join.RequestWith(t.Context(), c.connect())
+	c.must(err)
+	c.finds("retention-risk", "workers (Stable) is 1 record behind in jobs-0")
 	c.sh("stele consume jobs --share-group workers --count 1")
 	c.healthy()
 }

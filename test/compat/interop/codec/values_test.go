@@ -126,9 +126,13 @@ func compareStruct(v reflect.Value, object map[string]any, path string) error {
 	for i := range v.NumField() {
 		f := v.Type().Field(i)
 		// Kafka must read a record with the tagged fields that Stele adds, but does not know their names.
-		isOwner := strings.Contains(f.Tag.Get("kafka"), fmt.Sprint("tag=", extension.TagOwner.Number))
-		isMirrorPeriod := strings.Contains(f.Tag.Get("kafka"), fmt.Sprint("tag=", extension.TagMirrorPeriod.Number))
-		if seen[f.Name] || isOwner || isMirrorPeriod || f.Type == kmsgTags || f.Type == steleTags || f.Name == "Version" {
+		isOwn := false
+		for _, number := range []any{
+			extension.TagOwner.Number, extension.TagMirrorPeriod.Number, extension.TagNetUptime.Number, extension.TagEpochTimestamp.Number,
+		} {
+			isOwn = isOwn || strings.Contains(f.Tag.Get("kafka"), fmt.Sprint("tag=", number))
+		}
+		if seen[f.Name] || isOwn || f.Type == kmsgTags || f.Type == steleTags || f.Name == "Version" {
 			continue
 		}
 		if _, text, ok := strings.Cut(f.Tag.Get("kafka"), "default="); ok && f.Type.Kind() != reflect.Bool {

@@ -1,0 +1,51 @@
+package group
+
+import (
+	"github.com/twmb/franz-go/pkg/kbin"
+
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// unassigned returns the partitions that were added to a topic after the leader of a classic group had assigned that
+// topic, sorted, and at most extension.MaxUnassigned. In other types of group, the coordinator assigns new partitions.
+func (s *Shard) unassigned(group string) (partitions []kafka.TopicPartition) {
+	g, isClassic := s.replicated.groups.Get(group)
+	if !isClassic || g.ProtocolType != consumerProtocolType {
+		return nil
+	}
+	highest := map[string]int32{}
+	for _, m := range g.Members {
+		if len(m.Assignment) > 0 && !noteHighestPartitions(m.Assignment, highest) {
+			return nil // this member may have any partition
+		}
+	}
+	for _, name := range sortedKeys(highest) {
+		topic, exists := s.image.Topic(name)
+		if !exists {
+			continue
+		}
+		for p := int64(highest[name]) + 1; p < int64(topic.NumPartitions()) && len(partitions) < extension.MaxUnassigned; p++ {
+			tp := kafka.TopicPartition{Topic: name, Partition: int32(p)}
+			// A partition with an offset is not new. It has no owner while a cooperative rebalance moves it.
+			if _, hasOffset := s.replicated.offset(group, tp); !hasOffset {
+				partitions = append(partitions, tp)
+			}
+		}
+	}
+	return partitions
+}
+
+// noteHighestPartitions raises each topic's entry in highest to the partitions in an assignment of the consumer protocol.
+// It reports whether the assignment was readable.
+func noteHighestPartitions(assignment []byte, highest map[string]int32) bool {
+	r := kbin.Reader{Src: assignment}
+	r.Int16() // all versions begin with the same fields
+	for topics := r.ArrayLen(); topics > 0 && r.Ok(); topics-- {
+		topic := r.String()
+		for partitions := r.ArrayLen(); partitions > 0 && r.Ok(); partitions-- {
+			highest[topic] = max(highest[topic], r.Int32())
+		}
+	}
+	return r.Ok()
+}
