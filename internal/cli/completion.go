@@ -2,6 +2,8 @@ package cli
 
 import (
 	"context"
+	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -81,11 +83,23 @@ func (e *env) complete(list func(context.Context, *kadm.Client) ([]string, error
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveError
 		}
-		return found, cobra.ShellCompDirectiveNoFileComp
+		return safeCompletions(found), cobra.ShellCompDirectiveNoFileComp
 	}
 }
 
 // completeFlag makes the shell offer a fixed list of values for a flag.
 func completeFlag(cmd *cobra.Command, flag string, values ...string) {
 	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// plainName matches the names that no shell expands, and that cannot be taken for a flag.
+var plainName = regexp.MustCompile(`^[\w.][\w.:/@+-]*$`)
+
+// safeCompletions removes the names that a shell could interpret. Any client can name a group, and Bash expands the
+// offered words, so a name with backticks would run as a command of the administrator who presses TAB.
+func safeCompletions(names []string) []string {
+	return slices.DeleteFunc(names, func(name string) bool {
+		// Cobra's scripts print a word with this prefix as help.
+		return !plainName.MatchString(name) || strings.HasPrefix(name, "_activeHelp_")
+	})
 }

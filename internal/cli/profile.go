@@ -51,7 +51,7 @@ func completeProfiles(*cobra.Command, []string, string) (names []string, _ cobra
 	if s, err := openProfiles(); err == nil {
 		names, _ = s.names() // a completion cannot report an error
 	}
-	return names, cobra.ShellCompDirectiveNoFileComp
+	return safeCompletions(names), cobra.ShellCompDirectiveNoFileComp
 }
 
 // profileOptions are the flags of profile create.
