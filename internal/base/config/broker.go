@@ -116,7 +116,7 @@ var quotaDefs = []Def{
 	{Name: "quota.window.num", Type: Int, Default: new("11"), Check: atLeast(1), Doc: "Windows over which client quotas are averaged. An idle client may use the quota of all but one of them at once."},
 	{Name: "quota.window.size.seconds", Type: Int, Default: new("1"), Check: atLeast(1), Doc: "Length of a window for client quotas, and the longest throttle for request_percentage."},
 	{Name: "telemetry.max.bytes", Type: Int, Default: new("1048576"), Check: atLeast(1), Doc: "Maximum size of a client telemetry push. Decompressed and with the client's identity added, it may be four times as large."},
-	{Name: "client.telemetry.otlp.url", Type: String, Check: httpURL, Doc: "Stele only: OTLP/HTTP endpoint for the metrics that clients push (KIP-714), such as `http://collector:4318/v1/metrics`. Without it, the telemetry APIs are not advertised."},
+	{Name: "client.telemetry.otlp.url", Type: Password, Check: httpURL, Doc: "Stele only: OTLP/HTTP endpoint for the metrics that clients push (KIP-714), such as `http://collector:4318/v1/metrics`. Without it, the telemetry APIs are not advertised."},
 	{Name: "client.telemetry.otlp.headers", Type: Password, Doc: "Stele only: HTTP headers for client.telemetry.otlp.url, as a list of NAME=VALUE with percent-encoded values."},
 	{Name: "client.telemetry.max.bytes.per.second", Type: Long, Default: new("10485760"), Check: atLeast(1), Doc: "Stele only: maximum rate at which this broker exports client metrics. Pushes that overflow the queue are dropped."},
 	{Name: "alter.config.policy.class.name", Type: Class, Support: javaPlugin, Doc: "Java class; not used."},

@@ -240,7 +240,7 @@ func (d *Def) parse(text string) (any, error) {
 		if d.Sensitive() {
 			text = "[hidden]"
 		}
-		return &ValueError{Name: d.Name, Value: text, Allowed: allowed}
+		return &ValueError{Name: d.Name, Value: RedactURLs(text), Allowed: allowed}
 	}
 	var v any
 	switch d.Type {

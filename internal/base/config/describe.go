@@ -258,7 +258,7 @@ func (l Layers) DescribeBroker() []Entry {
 		}
 	}
 	slices.SortFunc(out, func(a, b Entry) int { return strings.Compare(a.Name, b.Name) })
-	return out
+	return redactEntries(out)
 }
 
 // DescribeClusterBroker returns the cluster-wide dynamic settings (the broker resource with an empty name).
@@ -277,5 +277,5 @@ func DescribeClusterBroker(cluster map[string]string) []Entry {
 		out = append(out, e)
 	}
 	slices.SortFunc(out, func(a, b Entry) int { return strings.Compare(a.Name, b.Name) })
-	return out
+	return redactEntries(out)
 }

@@ -168,7 +168,7 @@ func (k *keySet) find(ctx context.Context, token *jwt.Token) (any, error) {
 	if set := candidates(); len(set.Keys) > 0 {
 		return set, nil
 	}
-	return nil, fmt.Errorf("%s has no key with the ID %.64q", k.url.Redacted(), id)
+	return nil, fmt.Errorf("%s has no key with the ID %.64q", config.RedactURLs(k.url.String()), id)
 }
 
 // downloadSince returns the result of a download that started at or after since, unless failed downloads are backing
@@ -214,7 +214,7 @@ func (k *keySet) download(ctx context.Context) error {
 	}
 	k.attempted, k.err = started, nil
 	if err != nil {
-		k.err = fmt.Errorf("cannot download the signing keys from %s: %w", k.url.Redacted(), err)
+		k.err = fmt.Errorf("cannot download the signing keys from %s: %w", config.RedactURLs(k.url.String()), err)
 		k.pause = backoff.Next(k.pause, k.minPause, k.maxPause)
 		k.notBefore, k.stale = time.Now().Add(k.pause), time.Time{}
 		return k.err

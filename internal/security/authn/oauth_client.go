@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"net/url"
 	"strconv"
 	"strings"
 	"time"
@@ -86,8 +87,11 @@ func (l *loader) tokenSource(v config.BrokerValues, m loginModule) (tokenSource,
 			// The library's message has the whole response, which may echo the credentials.
 			err = fmt.Errorf("HTTP status %s %s", rejected.Response.Status, rejected.ErrorCode)
 		}
+		if failure, ok := errors.AsType[*url.Error](err); ok {
+			err = failure.Err // without the URL, whose query may have a secret
+		}
 		if err != nil {
-			return nil, fmt.Errorf("cannot obtain a token from %s: %w", u.Redacted(), err)
+			return nil, fmt.Errorf("cannot obtain a token from %s: %w", config.RedactURLs(u.String()), err)
 		}
 		return token, nil
 	}), nil

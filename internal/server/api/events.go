@@ -237,9 +237,12 @@ func recordAlterConfigs(r *network.Request, before *metadata.Image, resp kmsg.Re
 // recordConfigChange records the change of one setting, without the values of sensitive settings.
 func recordConfigChange(r *network.Request, of configResource, old map[string]string, change configOp) {
 	entry := events.Entry{Reason: events.SettingChanged}
-	info := events.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String()), Value: change.value}
+	info := events.ConfigInfo{Name: change.name, Operation: strings.ToLower(change.op.String())}
+	if change.value != nil {
+		info.Value = new(config.RedactURLs(*change.value))
+	}
 	if value, ok := old[change.name]; ok {
-		info.Was = &value
+		info.Was = new(config.RedactURLs(value))
 	}
 	switch of.kind {
 	case kmsg.ConfigResourceTypeTopic:

@@ -221,7 +221,11 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 		spaced(secure+"plain.sasl.jaas.config="+jaas) + "MIIEvQIBADANBgkqhkiG9w0BAQEFAAhush= "
 	for _, d := range config.BrokerDefs() {
 		if d.Sensitive() && d.Support.Level != config.Unsupported {
-			given += d.Name + "=hush=hush " // also a valid list of HTTP headers
+			value := "hush=hush" // also a valid list of HTTP headers
+			if strings.HasSuffix(d.Name, ".url") {
+				value = "http://hush:hush@n9:80/hush"
+			}
+			given += d.Name + "=" + value + " "
 		}
 	}
 	withCluster(t, given, 1, func(c *cluster) {
