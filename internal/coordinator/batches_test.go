@@ -24,7 +24,7 @@ func commitTogether(t *testing.T, r *Runtime, requests ...*kmsg.OffsetCommitRequ
 	var running sync.WaitGroup
 	for i, req := range requests {
 		running.Go(func() {
-			reply, _ := r.OffsetCommit(t.Context(), "", req)
+			reply, _ := r.OffsetCommit(t.Context(), group.RequestContext{}, req)
 			errs[i] = commitError(reply)
 		})
 		synctest.Wait()
@@ -91,10 +91,10 @@ func TestLoadAppliesMarkersAndSkipsUnknownRecords(t *testing.T) {
 func TestWritesTimeOutOneByOne(t *testing.T) {
 	withRuntime(t, func(t *testing.T, r *Runtime, p *memoryPartition) {
 		p.hold()
-		go func() { _, _ = r.OffsetCommit(t.Context(), "", commitOf("g", 0, 1, 0)) }()
+		go func() { _, _ = r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 1, 0)) }()
 		<-time.After(2 * time.Second)
 		start := time.Now()
-		_, _ = r.OffsetCommit(t.Context(), "", commitOf("g", 0, 2, 0))
+		_, _ = r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 2, 0))
 		expect(t, "5s 2", time.Since(start), r.Activity().FailedBatches)
 	})
 }
@@ -118,9 +118,9 @@ func TestReloadReleasesMemory(t *testing.T) {
 		r := New(Options{Config: group.Config{Memory: memory}, Logger: slog.New(slog.DiscardHandler)})
 		r.SetPartitions(1)
 		r.Elected(0, 0, p)
-		_, _ = waitActive(t, r).OffsetCommit(t.Context(), "", commitOf("g", 0, 1, 0))
+		_, _ = waitActive(t, r).OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 1, 0))
 		p.stranger(t, 1)
-		_, _ = r.OffsetCommit(t.Context(), "", commitOf("g", 0, 2, 0))
+		_, _ = r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 2, 0))
 		waitActive(t, r).Close()
 		expect(t, "2 0", r.Activity().Loads, memory.Bytes())
 	})

@@ -38,7 +38,7 @@ func TestWritesBelowMinISRNeverBecomeVisible(t *testing.T) {
 		r := newTestRuntime(p)
 		defer r.Close()
 		synctest.Wait()
-		if reply, err := r.OffsetCommit(t.Context(), "", commitOf("kept", 0, 5, 3)); err != nil ||
+		if reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("kept", 0, 5, 3)); err != nil ||
 			commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
@@ -59,7 +59,7 @@ func TestWritesBelowMinISRNeverBecomeVisible(t *testing.T) {
 			t.Errorf("sync: %+v, %v", synced, err)
 		}
 		for _, id := range []string{"kept", "fresh"} {
-			if reply, err := r.OffsetCommit(t.Context(), "", commitOf(id, 0, 9, 3)); err != nil ||
+			if reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf(id, 0, 9, 3)); err != nil ||
 				!errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) {
 				t.Errorf("commit to %s: %+v, %v", id, reply, err)
 			}
@@ -87,7 +87,7 @@ func TestWritesBelowMinISRNeverBecomeVisible(t *testing.T) {
 		nothingNew()
 
 		p.hold() // appended, and not replicated
-		go func() { _, _ = r.OffsetCommit(t.Context(), "", commitOf("kept", 0, 6, 3)) }()
+		go func() { _, _ = r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("kept", 0, 6, 3)) }()
 		synctest.Wait()
 		before := time.Now()
 		if reply, err := r.OffsetFetch(t.Context(), fetchOf("kept"), true); (err == nil &&

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -40,7 +41,7 @@ func TestAGroupWithALongIDAndManyOffsetsIsDeletedBatchByBatch(t *testing.T) {
 		waitActive(t, r)
 		id := strings.Repeat("g", idLength)
 		for i := range int32(offsets) {
-			reply, err := r.OffsetCommit(t.Context(), "", commitOf(id, i, 1, 1))
+			reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf(id, i, 1, 1))
 			if err != nil || commitError(reply) != nil {
 				t.Fatalf("commit %d: %+v, %v", i, reply, err)
 			}

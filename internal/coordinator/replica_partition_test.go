@@ -69,7 +69,7 @@ func TestFollowersHighWatermarkCommitsNothing(t *testing.T) {
 		go func() {
 			req := commitOf("g", 0, 5, 3)
 			req.Topics[0].Topic = kafka.GroupTopic // the only topic in the image
-			reply, err := r.OffsetCommit(t.Context(), "", req)
+			reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, req)
 			if err == nil {
 				err = commitError(reply)
 			}

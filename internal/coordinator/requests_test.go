@@ -114,7 +114,7 @@ func TestGroupQueriesSpanShards(t *testing.T) {
 		for i, id := range []string{"c", "f", "a"} { // in partitions 0, 0 and 1
 			req := commitOf(id, 0, int64(i), 0)
 			req.Topics[0].Partitions = append(req.Topics[0].Partitions, commitOf(id, 1, 9, 0).Topics[0].Partitions...)
-			_, _ = r.OffsetCommit(ctx, "", req)
+			_, _ = r.OffsetCommit(ctx, group.RequestContext{}, req)
 		}
 		_, _ = r.ConsumerGroupHeartbeat(ctx, group.RequestContext{}, func() *kmsg.ConsumerGroupHeartbeatRequest {
 			req := consumerJoin("m")
@@ -127,10 +127,10 @@ func TestGroupQueriesSpanShards(t *testing.T) {
 		expect(t, "[{c  Empty classic} {f  Empty classic} {a  Empty classic}] <nil>", listed, err)
 		before := r.Activity()
 		p.fail(errNotEnough)
-		_, _ = r.OffsetCommit(ctx, "", commitOf("c", 0, 1, 0))
+		_, _ = r.OffsetCommit(ctx, group.RequestContext{}, commitOf("c", 0, 1, 0))
 		p.fail(nil)
 		p.hold()
-		_, _ = r.OffsetCommit(ctx, "", commitOf("c", 0, 1, 0))
+		_, _ = r.OffsetCommit(ctx, group.RequestContext{}, commitOf("c", 0, 1, 0))
 		after := r.Activity()
 		expect(t, "2 1s 1 1 2", after.Loads, after.LoadTime, after.Batches-before.Batches, after.Records-before.Records,
 			after.FailedBatches)
@@ -148,7 +148,9 @@ func TestCancelledRequestsReturn(t *testing.T) {
 				_ = r.shards[0].enqueue(t.Context(), func(*runner[*group.Shard, group.Record]) {})
 			}
 			for i, request := range []func(context.Context) error{
-				func(ctx context.Context) error { return errorOf(r.OffsetCommit(ctx, "", commitOf("g", 0, 1, 0))) },
+				func(ctx context.Context) error {
+					return errorOf(r.OffsetCommit(ctx, group.RequestContext{}, commitOf("g", 0, 1, 0)))
+				},
 				func(ctx context.Context) error { return errorOf(r.DescribeGroup(ctx, "g")) },
 				func(ctx context.Context) error { return errorOf(r.SyncGroup(ctx, syncOf("g", "m", 1), func() {})) },
 				func(ctx context.Context) error { return r.CompleteTransaction(ctx, 0, record.EndTxnMarker{}, true) },
@@ -202,7 +204,7 @@ func TestWaitingJoinIsParkedAndFailedOnUnload(t *testing.T) {
 		defer r.Close()
 		r.SetPartitions(1)
 		r.Elected(0, 0, p)
-		_, _ = waitActive(t, r).OffsetCommit(t.Context(), "", commitOf("g", 0, 1, 0))
+		_, _ = waitActive(t, r).OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 1, 0))
 		held := memory.Bytes()
 		r.Elected(0, 1, p)
 		expect(t, "true 1", waitActive(t, r) != nil && memory.Bytes() == held, len(p.watchers))
@@ -236,7 +238,7 @@ func TestDeletedTopicsLoseTheirOffsets(t *testing.T) {
 				reply, _ := r.OffsetFetch(t.Context(), fetchOf("g"), true)
 				return len(reply.Topics)
 			}
-			_, _ = r.OffsetCommit(t.Context(), "", commitOf("g", 0, 1, 0))
+			_, _ = r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 1, 0))
 			expect(t, "1", apply(&metadata.NoOpRecord{}))
 			expect(t, "1", apply(&metadata.PartitionRecord{PartitionID: 1, TopicID: kafka.UUID{7},
 				Replicas: []int32{1}}))

@@ -10,7 +10,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/config"
-	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
@@ -213,11 +212,11 @@ func (r *Runtime) DescribeConsumerGroup(ctx context.Context, groupID string) (gr
 
 // OffsetCommit stores offsets, which are charged to owner, and returns once they are replicated.
 func (r *Runtime) OffsetCommit(
-	ctx context.Context, owner fair.Owner, req *kmsg.OffsetCommitRequest,
+	ctx context.Context, client group.RequestContext, req *kmsg.OffsetCommitRequest,
 ) (*group.CommitReply, error) {
 	return call[*group.CommitReply](ctx, r.host, req.Group,
 		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
-			return s.OffsetCommit(now, to, owner, req)
+			return s.OffsetCommit(now, to, client, req)
 		})
 }
 

@@ -60,7 +60,7 @@ func TestRepliesWaitForTheHighWatermark(t *testing.T) {
 		p.hold()
 		answered := make(chan error, 1)
 		go func() {
-			reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 5, 3))
+			reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 5, 3))
 			if err == nil {
 				err = commitError(reply)
 			}
@@ -101,7 +101,7 @@ func TestQueuedCommitsShareABatch(t *testing.T) {
 		var running sync.WaitGroup
 		for i := range 100 {
 			running.Go(func() {
-				reply, err := r.OffsetCommit(t.Context(), "", commitOf(fmt.Sprintf("g%d", i), 0, int64(i), 1))
+				reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf(fmt.Sprintf("g%d", i), 0, int64(i), 1))
 				if err != nil || commitError(reply) != nil {
 					t.Errorf("commit %d: %v", i, err)
 				}
@@ -124,7 +124,7 @@ func TestFailedAppendReverts(t *testing.T) {
 		defer r.Close()
 		synctest.Wait()
 		p.fail(errNotEnough)
-		reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 5, 3))
+		reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 5, 3))
 		if err != nil || !errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) {
 			t.Fatalf("%+v, %v", reply, err)
 		}
@@ -133,7 +133,7 @@ func TestFailedAppendReverts(t *testing.T) {
 		if err != nil || len(fetched.Topics) != 0 {
 			t.Fatalf("the failed commit is visible: %+v, %v", fetched, err)
 		}
-		if reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 6, 3)); err != nil || commitError(reply) != nil {
+		if reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 6, 3)); err != nil || commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
 		if p.end != 1 {
@@ -152,7 +152,7 @@ func TestUnreplicatedCommitTimesOut(t *testing.T) {
 		synctest.Wait()
 		p.hold()
 		start := time.Now()
-		reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 5, 3))
+		reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 5, 3))
 		if err != nil || !errors.Is(commitError(reply), group.ErrCoordinatorNotAvailable) ||
 			time.Since(start) != 5*time.Second {
 			t.Fatalf("after %s: %+v, %v", time.Since(start), reply, err)
@@ -173,7 +173,7 @@ func TestMovedEndReloads(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
 		defer r.Close()
-		if reply, err := waitActive(t, r).OffsetCommit(t.Context(), "", commitOf("g", 0, 5, 3)); err != nil ||
+		if reply, err := waitActive(t, r).OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 5, 3)); err != nil ||
 			commitError(reply) != nil {
 			t.Fatal(err)
 		}
@@ -190,7 +190,7 @@ func TestMovedEndReloads(t *testing.T) {
 		if err := p.Append(stranger.Bytes(), 1, 1, AppendOptions{}); err != nil {
 			t.Fatal(err)
 		}
-		reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 6, 3))
+		reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 6, 3))
 		if err != nil || !errors.Is(commitError(reply), group.ErrNotCoordinator) {
 			t.Fatalf("%+v, %v", reply, err)
 		}
@@ -226,7 +226,7 @@ func TestResignAndElect(t *testing.T) {
 		p.hold()
 		answered := make(chan *group.CommitReply, 1)
 		go func() {
-			reply, _ := r.OffsetCommit(context.Background(), "", commitOf("g", 0, 5, 3))
+			reply, _ := r.OffsetCommit(context.Background(), group.RequestContext{}, commitOf("g", 0, 5, 3))
 			answered <- reply
 		}()
 		synctest.Wait()
@@ -287,10 +287,13 @@ func TestRequestsFailWhileAShardLoads(t *testing.T) {
 				_, err := r.JoinGroup(ctx, group.RequestContext{}, join, nil)
 				return err
 			},
-			"SyncGroup":           func() error { _, err := r.SyncGroup(ctx, sync, nil); return err },
-			"Heartbeat":           func() error { _, err := r.Heartbeat(ctx, beat); return err },
-			"LeaveGroup":          func() error { _, err := r.LeaveGroup(ctx, leave); return err },
-			"OffsetCommit":        func() error { _, err := r.OffsetCommit(ctx, "", commitOf("g", 0, 1, 1)); return err },
+			"SyncGroup":  func() error { _, err := r.SyncGroup(ctx, sync, nil); return err },
+			"Heartbeat":  func() error { _, err := r.Heartbeat(ctx, beat); return err },
+			"LeaveGroup": func() error { _, err := r.LeaveGroup(ctx, leave); return err },
+			"OffsetCommit": func() error {
+				_, err := r.OffsetCommit(ctx, group.RequestContext{}, commitOf("g", 0, 1, 1))
+				return err
+			},
 			"OffsetFetch":         func() error { _, err := r.OffsetFetch(ctx, fetchOf("g"), false); return err },
 			"OffsetFetch, stable": func() error { _, err := r.OffsetFetch(ctx, fetchOf("g"), true); return err },
 			"DescribeGroups":      func() error { _, err := r.DescribeGroup(ctx, "g"); return err },
@@ -364,7 +367,7 @@ func TestWritesLargerThanABatch(t *testing.T) {
 			part.Partition, part.Offset = i, 1
 			big.Topics[0].Partitions = append(big.Topics[0].Partitions, part)
 		}
-		reply, err := r.OffsetCommit(t.Context(), "", big)
+		reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, big)
 		if err != nil || !errors.Is(commitError(reply), group.ErrUnknownServer) || p.count() != 0 {
 			t.Fatalf("%v, %+v, %d batches", err, commitError(reply), p.count())
 		}
@@ -372,7 +375,7 @@ func TestWritesLargerThanABatch(t *testing.T) {
 			t.Errorf("the rejected commit is visible: %+v, %v", fetched, err)
 		}
 		for i := range int32(60) {
-			if reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", i, 1, 1)); err != nil ||
+			if reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", i, 1, 1)); err != nil ||
 				commitError(reply) != nil {
 				t.Fatal(err, commitError(reply))
 			}
@@ -396,10 +399,10 @@ func TestANewCoordinatorNeverReadsBehindTheOld(t *testing.T) {
 		p := newMemoryPartition()
 		r := newTestRuntime(p)
 		synctest.Wait()
-		if reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 5, 3)); err != nil || commitError(reply) != nil {
+		if reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 5, 3)); err != nil || commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
-		if reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 6, 3)); err != nil || commitError(reply) != nil {
+		if reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 6, 3)); err != nil || commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
 		r.Close()

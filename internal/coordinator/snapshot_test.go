@@ -5,6 +5,7 @@ import (
 	"testing/synctest"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/metadata"
 )
 
@@ -20,7 +21,7 @@ func TestASnapshotHasTheOffsetsOfItsHighWatermarkAfterLaterCommits(t *testing.T)
 		}
 		r.image.Store(delta.Apply(0, 0))
 		commit := func(offset int64) {
-			if _, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, offset, 0)); err != nil {
+			if _, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, offset, 0)); err != nil {
 				t.Errorf("the commit of offset %d has failed: %v", offset, err)
 			}
 		}

@@ -89,7 +89,7 @@ func stress(t *testing.T, seed uint64) {
 		clients.Go(func() {
 			for n := int32(0); !stopped(); n++ {
 				ctx, cancel := context.WithTimeout(context.Background(), time.Duration(1+wait.IntN(20))*time.Second)
-				reply, err := r.OffsetCommit(ctx, "", commitOf(fmt.Sprintf("g%d", i), n, int64(n), 1))
+				reply, err := r.OffsetCommit(ctx, group.RequestContext{}, commitOf(fmt.Sprintf("g%d", i), n, int64(n), 1))
 				cancel()
 				switch {
 				case err == nil && commitError(reply) == nil:
@@ -300,7 +300,7 @@ func TestFailedLoadCompletesQueuedRequests(t *testing.T) {
 		answered := make(chan error, 2)
 		for range 2 {
 			go func() {
-				reply, err := r.OffsetCommit(t.Context(), "", commitOf("g", 0, 1, 1))
+				reply, err := r.OffsetCommit(t.Context(), group.RequestContext{}, commitOf("g", 0, 1, 1))
 				if err == nil {
 					err = commitError(reply)
 				}

@@ -162,7 +162,7 @@ func (w *world) deliver(r *request) {
 	case *kmsg.LeaveGroupRequest:
 		c.apply(c.shard.LeaveGroup(now, to, body), r)
 	case *kmsg.OffsetCommitRequest:
-		c.apply(c.shard.OffsetCommit(now, to, "", body), r)
+		c.apply(c.shard.OffsetCommit(now, to, group.RequestContext{}, body), r)
 	case *kmsg.TxnOffsetCommitRequest:
 		c.apply(c.shard.TxnOffsetCommit(now, to, "", body), r)
 	case fetchStable:

@@ -21,7 +21,7 @@ var groupCreations = map[string]struct {
 	stored bool
 }{
 	"commit": {func(r *rig, client RequestContext, group string) Effects {
-		return r.s.OffsetCommit(r.now, r.handle("A"), client.Owner, &kmsg.OffsetCommitRequest{
+		return r.s.OffsetCommit(r.now, r.handle("A"), client, &kmsg.OffsetCommitRequest{
 			Group: group, Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
 				{Topic: "T", TopicID: [16]byte{1}, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},
 			},

@@ -17,7 +17,7 @@ func BenchmarkOffsetCommit(b *testing.B) {
 		}}}
 	b.ReportAllocs()
 	for i := 0; b.Loop(); i++ {
-		fx := r.s.OffsetCommit(r.now, 1, "", req)
+		fx := r.s.OffsetCommit(r.now, 1, RequestContext{}, req)
 		r.s.Replay(int64(i), -1, fx.Records[0])
 		r.s.Committed(int64(i + 1))
 	}

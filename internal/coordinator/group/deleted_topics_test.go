@@ -45,7 +45,7 @@ func (r deletionRig) delete(id kafka.UUID) {
 
 func (r deletionRig) commit(id kafka.UUID, offset int64) {
 	partitions := []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}
-	r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), "", &kmsg.OffsetCommitRequest{
+	r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), RequestContext{}, &kmsg.OffsetCommitRequest{
 		Version: 9, Group: "g", Generation: -1,
 		Topics: []kmsg.OffsetCommitRequestTopic{{Topic: "t", TopicID: id, Partitions: partitions}},
 	}))

@@ -162,9 +162,13 @@ func reminderDue(group string, tp kafka.TopicPartition, before, now int64) bool 
 func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
 	emit := func(reason events.Reason, info events.Payload) {
+		cause := ""
+		if c.client.Principal != "" && reason != events.CommitWithoutEpoch {
+			cause = "OffsetCommit request of " + c.client.Principal
+		}
 		fx.Notes = append(fx.Notes, events.Entry{
 			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c),
-			Info: info,
+			Cause: cause, Info: info, Owner: c.client.Owner,
 		})
 	}
 	if had && v.Offset < old.Offset {
@@ -206,6 +210,9 @@ func (s *Shard) actorOf(c committer) string {
 		if m, ok := g.members.Get(c.memberID); ok {
 			return m.profile().actor()
 		}
+	}
+	if c.client.ClientHost != "" {
+		return events.Client(c.client.ClientID, c.client.ClientHost)
 	}
 	return "a client that is not a member"
 }

@@ -38,7 +38,7 @@ func TestNotes(t *testing.T) {
 		return s.Tick(now)
 	}
 	commit := func(offset int64, epoch int32) Effects {
-		return s.OffsetCommit(now, 1, "", &kmsg.OffsetCommitRequest{Group: "simple", Generation: -1,
+		return s.OffsetCommit(now, 1, RequestContext{}, &kmsg.OffsetCommitRequest{Group: "simple", Generation: -1,
 			Topics: []kmsg.OffsetCommitRequestTopic{
 				{
 					Topic:      "t",

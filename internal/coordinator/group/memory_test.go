@@ -90,7 +90,7 @@ func TestMemoryOfGroupsIsBounded(t *testing.T) {
 		p := kmsg.NewOffsetCommitRequestTopicPartition()
 		metadata := string(bytes.Repeat([]byte{'m'}, 1000))
 		p.Partition, p.Metadata = partition, &metadata
-		r.apply(r.s.OffsetCommit(r.now, r.handle(name), "", &kmsg.OffsetCommitRequest{Version: 7, Group: group,
+		r.apply(r.s.OffsetCommit(r.now, r.handle(name), RequestContext{}, &kmsg.OffsetCommitRequest{Version: 7, Group: group,
 			Generation: -1,
 			Topics: []kmsg.OffsetCommitRequestTopic{
 				{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{p}},
@@ -154,7 +154,7 @@ func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
 				}})
 		},
 		"pending offsets": func(r *rig, i int) Effects {
-			r.apply(r.s.OffsetCommit(r.now, r.handle("A"), "", &kmsg.OffsetCommitRequest{Group: "g", Generation: -1,
+			r.apply(r.s.OffsetCommit(r.now, r.handle("A"), RequestContext{}, &kmsg.OffsetCommitRequest{Group: "g", Generation: -1,
 				Topics: []kmsg.OffsetCommitRequestTopic{{
 					Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Metadata: &long}},
 				}}}))

@@ -24,16 +24,17 @@ type committer struct {
 	partitions    []kmsg.OffsetCommitRequestTopic
 	// unknownGroup is the error for an unknown group in this request version.
 	unknownGroup error
-	owner        fair.Owner
+	client       RequestContext
 }
 
 // OffsetCommit handles an OffsetCommit request. The caller must have removed unknown and unauthorized topics, and
-// filled in topic names and ids. owner is charged for the group.
-func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, owner fair.Owner, req *kmsg.OffsetCommitRequest) Effects {
+// filled in topic names and ids. client.Owner is charged for the group. The rest of client is needed only if the
+// request names no member.
+func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, client RequestContext, req *kmsg.OffsetCommitRequest) Effects {
 	var fx Effects
 	c := committer{
 		req.Group, req.Generation, req.MemberID, req.InstanceID, false, req.Version, req.Topics, ErrIllegalGeneration,
-		owner,
+		client,
 	}
 	if req.Version >= 9 {
 		c.unknownGroup = ErrGroupIDNotFound
@@ -52,7 +53,7 @@ func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, owner fair.Owner, req
 	fx := Effects{ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, HasProducer: true}
 	c := committer{
 		req.Group, req.Generation, req.MemberID, req.InstanceID, true, req.Version, nil, ErrIllegalGeneration,
-		owner,
+		RequestContext{Owner: owner},
 	}
 	if req.Version >= 6 {
 		c.unknownGroup = ErrGroupIDNotFound
@@ -83,8 +84,8 @@ func (s *Shard) store(
 	if at := s.commitTime(c.group, c.memberID); at != nil && groupErr == nil {
 		*at = now
 	}
-	owner := unique.Make(c.owner).Value() // see OffsetCommitValue.Owner
-	adds := int64(0)                      // bytes added by this commit
+	owner := unique.Make(c.client.Owner).Value() // see OffsetCommitValue.Owner
+	adds := int64(0)                             // bytes added by this commit
 	reply := &CommitReply{Topics: make([]CommittedTopic, len(topics))}
 	for i, t := range topics {
 		results := make([]PartitionResult, len(t.Partitions))

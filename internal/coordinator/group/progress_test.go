@@ -14,7 +14,7 @@ func TestProgressTellsARepeatedCommitFromAnAdvance(t *testing.T) {
 	r := newRig(Config{})
 	commit := func(second int, offset int64) {
 		r.advance(r.start.Add(time.Duration(second) * time.Second))
-		r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), "", &kmsg.OffsetCommitRequest{
+		r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), RequestContext{}, &kmsg.OffsetCommitRequest{
 			Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
 				{Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: offset}}},
 			},

@@ -172,7 +172,7 @@ func (r *rig) step(st step) (*rig, error) {
 		}
 		r.apply(r.s.LeaveGroup(r.now, r.handle(name), req))
 	case "commit":
-		r.apply(r.s.OffsetCommit(r.now, r.handle(name), "", &kmsg.OffsetCommitRequest{
+		r.apply(r.s.OffsetCommit(r.now, r.handle(name), RequestContext{}, &kmsg.OffsetCommitRequest{
 			Version: int16(st.int("v", 9)), Group: group, MemberID: st.str("id", ""),
 			InstanceID: st.pointer("instance"),
 			Generation: int32(st.int("gen", -1)), RetentionTimeMillis: st.int("keep", -1), Topics: st.topics(),

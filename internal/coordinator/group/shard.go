@@ -112,6 +112,8 @@ func NewConsumerSettings(values config.GroupValues, keys config.MemberKeys) Cons
 type RequestContext struct {
 	ClientID   string
 	ClientHost string // in Java's form, with a slash before the address: /10.0.0.1
+	// Principal, such as User:ann, is set for a commit that names no member, so that its events say who has reset offsets.
+	Principal string
 	// Owner is the principal or host whose share of Config.Memory the request uses.
 	Owner fair.Owner
 	// MayDescribe reports whether the client may describe a topic; nil allows all. It must be safe for concurrent use.

@@ -235,7 +235,7 @@ func TestStreamsOffsetsExpireOnlyWithoutMembers(t *testing.T) {
 		func() bool { return false })
 	threads[0].heartbeat(r, twoSubtopologies)
 	for _, topic := range []string{"in", "unread"} {
-		r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), "", &kmsg.OffsetCommitRequest{
+		r.apply(r.s.OffsetCommit(r.now, r.handle("commit"), RequestContext{}, &kmsg.OffsetCommitRequest{
 			Version: 9, Group: "g", MemberID: "0", Generation: threads[0].epoch,
 			Topics: []kmsg.OffsetCommitRequestTopic{
 				{Topic: topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{}}},

@@ -48,10 +48,21 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 		}
 	}
 	if len(admitted.Topics) > 0 {
-		reply, err := a.Groups.OffsetCommit(r.Context(), r.Owner(), &admitted)
+		reply, err := a.Groups.OffsetCommit(r.Context(), committerOf(r, req), &admitted)
 		results.complete(reply, err)
 	}
 	return offsetCommitResponse(req, results)
+}
+
+// committerOf describes the sender of a commit.
+func committerOf(r *network.Request, req *kmsg.OffsetCommitRequest) group.RequestContext {
+	if req.MemberID != "" {
+		// The coordinator knows its members, so their frequent commits need not pay for formatting the names.
+		return group.RequestContext{Owner: r.Owner()}
+	}
+	client := clientOf(r)
+	client.Principal = r.Principal.String()
+	return client
 }
 
 func offsetCommitResponse(req *kmsg.OffsetCommitRequest, results partitionResults) *kmsg.OffsetCommitResponse {
