@@ -25,11 +25,20 @@ func ParsePosition(text string, now time.Time) (Position, error) {
 	if back, err := time.ParseDuration(text); err == nil && back <= 0 {
 		return Position{Kind: FromTime, Value: now.Add(back).UnixMilli()}, nil
 	}
-	for _, layout := range []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02"} {
-		if at, err := time.ParseInLocation(layout, text, now.Location()); err == nil {
-			return Position{Kind: FromTime, Value: at.UnixMilli()}, nil
-		}
+	if at, ok := parseDate(text, now.Location()); ok {
+		return Position{Kind: FromTime, Value: at.UnixMilli()}, nil
 	}
 	return Position{},
 		fmt.Errorf("%q is not a position: use earliest, latest, an offset, a time such as 2026-01-31T10:00:00Z, or a negative duration such as -1h", text)
+}
+
+// parseDate reads a date, which a T or a space and a time may follow. zone applies unless the text has a zone.
+func parseDate(text string, zone *time.Location) (time.Time, bool) {
+	text = strings.Replace(text, " ", "T", 1)
+	for _, layout := range []string{time.RFC3339Nano, "2006-01-02T15:04:05", "2006-01-02T15:04", "2006-01-02"} {
+		if at, err := time.ParseInLocation(layout, text, zone); err == nil {
+			return at, true
+		}
+	}
+	return time.Time{}, false
 }

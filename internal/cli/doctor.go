@@ -23,6 +23,7 @@ func newDoctor(e *env) *cobra.Command {
 	var o rules.Options
 	var wait time.Duration
 	var node int32
+	var past pastFlags
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "List what is wrong with the cluster, worst first, with evidence and a fix",
@@ -32,6 +33,9 @@ It also checks the quorum, brokers and the links between them, partitions, disks
 of topics, transactions, uploads and certificates. Each cause is reported once, with its
 consequences under it. It changes nothing.
 
+With --since it shows the incidents of a period of the last week instead, beside the changes made
+before them, and the traffic, errors and lag. The exit status is then 0 whatever has happened.
+
 The exit status is 1 if something is wrong or could not be checked. Name several bootstrap
 servers, so that one responds. With ACLs it needs DESCRIBE on the cluster and on all topics and
 groups, and DESCRIBE_CONFIGS on all topics.`,
@@ -39,10 +43,15 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
   stele doctor --output json
   stele doctor acknowledge skew --for 168h
   stele doctor --can-stop 2
+  stele doctor --since 02:30 --until 04:00
+  stele doctor --bundle stele-bundle.json.gz --since 12h
   stele doctor --in-sync --wait 10m --brokers 3`,
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if past != (pastFlags{}) {
+				return e.doctorOfThePast(cmd, past)
+			}
 			if cmd.Flags().Changed("can-stop") {
 				o.CanStop = &node
 			}
@@ -65,6 +74,7 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
 	flags.DurationVar(&o.Timeout, "timeout", snapshot.DefaultTimeout,
 		"time limit of one pass; a broker gets half of it. The default grows if all bootstrap servers are slow")
+	past.register(cmd)
 	cmd.AddCommand(newDoctorAcknowledge(e))
 	return cmd
 }
@@ -247,6 +257,8 @@ func (e *env) showConsequence(p rules.Problem, f rules.Finding) {
 	// Removing the cause ends the consequence. Only if the replicas do not return does an operator have another choice.
 	if f.Check == rules.Leaderless {
 		e.printLine("              -> %s", f.Advice)
-		e.printLine("              $ %s", f.Fix)
+		if f.Fix != "" {
+			e.printLine("              $ %s", f.Fix)
+		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/internal/telemetry/nodehistory"
 )
 
 // followInterval is the polling interval of --follow.
@@ -24,14 +25,15 @@ const followInterval = 500 * time.Millisecond
 type eventsOptions struct {
 	kinds                      []string
 	topic, group               string
-	partition, node            int32 // -1: any
-	since                      time.Duration
+	partition, node            int32              // -1: any
+	period                     nodehistory.Period // zero: any time
 	last                       int
 	warnings, internal, follow bool
 }
 
 func newEvents(e *env) *cobra.Command {
 	var o eventsOptions
+	var period periodFlags
 	kinds := namesOf(events.Kinds())
 	cmd := &cobra.Command{
 		Use:   "events",
@@ -42,8 +44,10 @@ denials and low disk space. Events are listed oldest first, in UTC; ! marks a wa
 --output json prints one event per line.
 
 Events are read from the brokers' memory and from the topic ` + events.Topic + `, which is
-created on first use. They remain readable with a full disk and without a controller.`,
+created on first use. They remain readable with a full disk and without a controller. With
+--since or --until, the changes that each broker keeps on its disk for a week are read too.`,
 		Example: `  stele events --since 1h
+  stele events --since 02:30 --until 03:30
   stele events --group billing --follow
   stele events --topic orders --partition 3 --kind election,truncation
   stele events --warnings --output json`,
@@ -58,8 +62,15 @@ created on first use. They remain readable with a full disk and without a contro
 			switch {
 			case o.partition >= 0 && o.topic == "":
 				return usagef("--partition %d: name its topic with --topic", o.partition)
-			case o.since < 0 || o.last < 0:
-				return usagef("--since and --last cannot be negative: write --since 1h or --last 20")
+			case o.last < 0:
+				return usagef("--last cannot be negative: write --last 20")
+			case o.follow && period.until != "":
+				return usagef("--follow and --until cannot be combined")
+			}
+			var err error
+			o.period, err = period.parse(time.Now())
+			if err != nil {
+				return err
 			}
 			client, d, err := e.connect(cmd.Flags())
 			if err != nil {
@@ -76,7 +87,7 @@ created on first use. They remain readable with a full disk and without a contro
 	flags.Int32VarP(&o.partition, "partition", "p", -1, "only events of this partition, and of its topic as a whole")
 	flags.StringVarP(&o.group, "group", "g", "", "only events of this group")
 	flags.Int32Var(&o.node, "node", -1, "only events that this node recorded")
-	flags.DurationVar(&o.since, "since", 0, "only events newer than this, such as 30m")
+	period.register(cmd)
 	flags.IntVarP(&o.last, "last", "n", 100, "show at most this many of the newest events; 0 for all")
 	flags.BoolVar(&o.warnings, "warnings", false, "only warnings: lost leaders, lost records and imminent loss")
 	flags.BoolVar(&o.internal, "internal", false, "include routine events of topics whose names begin with __")
@@ -91,7 +102,7 @@ func (o eventsOptions) excludes(e *events.Event) bool {
 		(o.partition >= 0 && !admin.Concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition})) ||
 		(o.group != "" && e.Group != o.group) ||
 		(o.node >= 0 && e.Node != o.node) ||
-		(o.since > 0 && time.Since(e.Time) > o.since) ||
+		!o.period.Contains(e.Time) ||
 		(o.warnings && !e.Warning) ||
 		(o.topic == "" && !o.internal && !e.Warning && e.Kind != events.Denied && strings.HasPrefix(e.Topic, "__"))
 }
@@ -100,6 +111,11 @@ func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOpt
 	events, gaps, err := reader.Next(ctx)
 	if err != nil {
 		return err
+	}
+	if o.period != (nodehistory.Period{}) {
+		var unknown []string
+		events, unknown = reader.AddStoredChanges(ctx, events, o.period)
+		gaps = append(gaps, unknown...)
 	}
 	events = slices.DeleteFunc(events, o.excludes)
 	if e.output != "json" && !e.verbose {

@@ -148,6 +148,7 @@ func (h *Handler) routes() *http.ServeMux {
 		"POST /group/skip":   readingRecords(skipRecord),
 		"POST /group/delete": deleteGroup,
 		"GET /events":        readingRecords(eventsPage),
+		"GET /history":       readingRecords(historyPage),
 		"GET /transactions":  transactionsPage,
 		"GET /reassignments": reassignmentsPage,
 		"GET /balancer":      balancerPage,

@@ -356,7 +356,7 @@ func (b *brokerPart) serveClients() {
 	b.api.Open(api.Node{
 		ID: b.id, ClusterID: b.data.ClusterID, Config: b.config, Broker: b.lifecycle, Replicas: b.replicas,
 		Groups: b.groups, Lag: b.lag, Txns: b.txns, Txn: b.txnChannel, Tier: b.tier, Points: b.points, Links: b.links,
-		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel,
+		Shares: b.shares, ShareCoordinator: b.shareCoordinator, ShareChannel: b.shareChannel, History: b.historyReader(),
 		LinkPoints: b.startPointsForLinks(),
 		Ledger:     b.ledger, Logger: b.logger, LogLevel: b.opts.LogLevel,
 		CheckSecurity: b.security.checkSecurityChange, Status: b.addStatus, ClientMetrics: b.clientMetrics,

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/config"
@@ -25,6 +26,9 @@ type Node struct {
 	controller *controllerPart
 	broker     *brokerPart
 	http       *httpPart
+
+	isShuttingDown atomic.Bool           // tells the history that Stop, and not only Kill, is ending the node
+	failure        atomic.Pointer[error] // what Ready or Wait has returned, if the node has failed
 }
 
 // newNode connects the parts of a node, and starts nothing.
@@ -115,6 +119,7 @@ func (n *Node) start(ctx context.Context) (err error) {
 		}
 	}
 	n.watchDisks()
+	n.runUntilStop(n.keepHistory)
 	n.running.Store(true)
 	return nil
 }
@@ -151,7 +156,8 @@ func (n *Node) openDirectories() error {
 
 // Ready waits until the broker is unfenced, then starts serving client requests. A controller-only node waits for a
 // quorum leader. Call it once; after an error the node must still be stopped.
-func (n *Node) Ready(ctx context.Context) error {
+func (n *Node) Ready(ctx context.Context) (err error) {
+	defer func() { n.noteFailure(ctx, err) }()
 	if n.broker.lifecycle == nil {
 		if err := n.controller.host.WaitLed(ctx); err != nil {
 			return err
@@ -184,6 +190,7 @@ func (n *Node) Stop() {
 		n.controller.awaitBrokersAsOnlyVoter()
 	}
 	n.broker.saveMetadata()
+	n.isShuttingDown.Store(true)
 	n.Kill()
 }
 
@@ -196,7 +203,8 @@ func zeroAsDisabled[T int | time.Duration](n T) T {
 }
 
 // Wait blocks until the node fails and returns the cause, or returns nil when ctx is done. It does not stop the node.
-func (n *Node) Wait(ctx context.Context) error {
+func (n *Node) Wait(ctx context.Context) (err error) {
+	defer func() { n.noteFailure(ctx, err) }()
 	var failed <-chan error
 	if n.broker.lifecycle != nil {
 		failed = n.broker.lifecycle.Failed()

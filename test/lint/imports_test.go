@@ -58,6 +58,7 @@ var layers = []layer{
 	{"telemetry/profiles", "", 0},
 	{"telemetry/events", "", offline},
 	{"telemetry/activity", "", basic | pureLayer},
+	{"telemetry/nodehistory", "vfs events", basic | offline},
 
 	{"protocol/record", "", pureLayer},
 	{"protocol/schema", "", pureLayer},
@@ -137,7 +138,8 @@ var layers = []layer{
 
 	{"diagnosis/rules", "admin events acl balance", noEffects},
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
-	{"diagnosis/report", "chans admin rules snapshot", 0},
+	{"diagnosis/report", "chans admin rules snapshot events", 0},
+	{"diagnosis/bundle", "vfs admin rules snapshot events", 0},
 
 	{"console", "chans admin rules report reassign skip payload search redrive events security localhttp wire metadata acl", 0},
 

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/internal/telemetry/nodehistory"
 )
 
 const (
@@ -50,6 +51,11 @@ var (
 		Doc: "Returns the last hour's events that have changed the cluster or removed records.",
 		OnResources: "An event needs DESCRIBE on its topic and group, or READ on the events topic if it has " +
 			"neither.",
+	})
+	History = declare[nodehistory.Period, nodehistory.History](Spec{
+		Name: "History", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc:         "Returns the changes, traffic, errors and lag that the broker has stored about a period of the last week.",
+		OnResources: "The changes need READ on the events topic. Each other name needs DESCRIBE on its resource.",
 	})
 	Activity = declare[activity.Query, activity.Report](Spec{
 		Name: "Activity", To: Broker, MaxBytes: large,

@@ -15,6 +15,7 @@ const (
 	FileTopicIDCheckpoint  = "topic-id-checkpoint"
 	FileSyncedTopics       = "synced-topics.json"
 	FileJournalPrefix      = ".stele-journal-"
+	FileHistoryPrefix      = ".stele-history-"
 	FileDeletedTopicSuffix = ".deleted-topic"
 	FileFutureMarker       = "copy"
 	FileRemoteMarker       = "remote-tier"
@@ -51,6 +52,8 @@ func Files() []File {
 			"A document with the offsets from which compaction waits for the links of other clusters."},
 		{FileProbe, "log or metadata directory",
 			"One byte, which is written and synced to notice a stalled disk. It is deleted as soon as it is open."},
+		{FileHistoryPrefix, "metadata directory",
+			"Before a date, the node's changes, traffic, errors and lag of that day. It may be deleted at any time."},
 		{FileReserve, "log directory",
 			"Preallocates part of the disk reserve, so that a node can start on a full disk."},
 		{FileJournalPrefix, "log directory",

@@ -16,6 +16,7 @@ var brokerCalls = bySpec(
 	handleCall(call.NodeStatus, (*brokerAPI).nodeStatus),
 	handleCall(call.Events, (*brokerAPI).readLedger),
 	handleCall(call.GroupEvents, (*brokerAPI).groupEvents),
+	handleCall(call.History, (*brokerAPI).readHistory),
 	handleCall(call.RecentEvents, (*brokerAPI).recentEvents),
 	handleCall(call.Activity, (*brokerAPI).describeActivity),
 	handleCall(call.LagHistory, (*brokerAPI).describeLagHistory),

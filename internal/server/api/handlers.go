@@ -28,6 +28,7 @@ import (
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/internal/telemetry/nodehistory"
 )
 
 // Node holds the broker components that the handlers use.
@@ -42,6 +43,7 @@ type Node struct {
 	// LinkPoints takes restore points for the links of other clusters.
 	LinkPoints *restorepoint.LinkService
 	Groups     *coordinator.Runtime
+	History    *nodehistory.Reader
 	Lag        *interbroker.LagMonitor
 	Txns       *coordinator.Transactions
 	Txn        *interbroker.TxnChannel

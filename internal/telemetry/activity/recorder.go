@@ -15,6 +15,7 @@ type Recorder struct {
 	history  history
 	series   []Point // oldest first; the last is still growing
 	symptoms symptoms
+	totals   level // since the last TakeTotals; only its current interval is used
 
 	paused        [HealthSeconds]pause // indexed by the second, modulo the length
 	longestPause  pause                // of the last pauseMemory seconds
@@ -49,7 +50,7 @@ const pointLength = 10 * time.Second
 func NewRecorder(now time.Time) *Recorder {
 	return &Recorder{
 		started: now, history: newHistory(now), series: []Point{{Time: now}}, symptoms: symptoms{},
-		slowFollowers: map[int32]seconds{}, networks: networks{},
+		slowFollowers: map[int32]seconds{}, networks: networks{}, totals: level{bytes: totalsBytes},
 	}
 }
 
@@ -82,6 +83,7 @@ func (r *Recorder) add(now time.Time, sender Sender, all []buffered) {
 	for i := range all {
 		b := &all[i]
 		r.history[0].add(Key{sender.Client, b.api, b.topic}, sender.Software, &b.counts)
+		r.totals.add(Key{Client: OtherClients, API: b.api, Topic: b.topic}, "", &b.counts)
 		r.symptoms.noteServed(sender.Client, b)
 		if b.topic != "" || b.api == Connection {
 			continue // a point counts requests, and each of them once
@@ -95,6 +97,18 @@ func (r *Recorder) add(now time.Time, sender Sender, all []buffered) {
 			point.ProduceTime.add(&b.counts.Time)
 		}
 	}
+}
+
+// totalsBytes bounds the memory of the rows for TakeTotals, which may briefly take twice as much.
+const totalsBytes = 1 << 20
+
+// TakeTotals returns the sums of all clients by API and topic since its last call, in no order.
+func (r *Recorder) TakeTotals() []*Row {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	rows := slices.Collect(maps.Values(r.totals.current.rows))
+	r.totals.current = interval{}
+	return rows
 }
 
 // Query selects the content of a Report. The zero value selects the last few seconds of all clients.

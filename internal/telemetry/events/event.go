@@ -46,6 +46,7 @@ const (
 	ConfigChange    Kind = "config"            // a setting was changed
 	Admin           Kind = "admin"             // an administrative request changed a topic, group or node
 	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
+	NodeChange      Kind = "node"              // the process of a node started or stopped
 	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
 	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 	Access          Kind = "access"            // an ACL, credential or quota was changed
@@ -62,6 +63,7 @@ const (
 // Kinds lists all kinds.
 func Kinds() []Kind {
 	return []Kind{
+		NodeChange,
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
 		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror,

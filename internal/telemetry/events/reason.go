@@ -127,6 +127,13 @@ const (
 	QuorumRecovered     Reason = "quorum-recovered"
 )
 
+// Reasons of NodeChange.
+const (
+	NodeStarted           Reason = "node-started"
+	NodeStartedAfterCrash Reason = "node-started-after-crash"
+	NodeStopped           Reason = "node-stopped"
+)
+
 // Reasons of Balancer.
 const (
 	MovesStarted   Reason = "moves-started"
@@ -305,6 +312,10 @@ var descriptions = map[Reason]string{
 	VoterReplaced:       "replaced a voter that lost its metadata directory",
 	VoterRolledBack:     "a voter has lost metadata records that it had acknowledged",
 	QuorumRecovered:     "the broker follows a quorum that was rebuilt by stele quorum recover",
+
+	NodeStarted:           "node started",
+	NodeStartedAfterCrash: "node started, and had recorded no shutdown",
+	NodeStopped:           "node shut down",
 
 	MovesStarted:   "the balancer started moves",
 	MovesCancelled: "the balancer cancelled moves that cannot finish or are no longer needed",

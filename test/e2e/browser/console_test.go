@@ -301,7 +301,7 @@ func inspectCluster(c *cluster, b *tab) {
 			ResourcePatternType(kadm.ACLPatternLiteral))
 	must(c.t, err)
 	for path, text := range map[string]string{
-		"/topics": "payments", "/topics/orders": "Partition 2", "/events": hostile, "/transactions": hostile,
+		"/topics": "payments", "/topics/orders": "Partition 2", "/history": "All changes", "/events": hostile, "/transactions": hostile,
 		"/users": hostile, "/quotas": hostile, "/acls?principal=guest&type=TOPIC&name=orders": "stele acl add",
 		"/topics/orders/p/0": hostile, "/": "Controller quorum",
 	} {

@@ -1,0 +1,33 @@
+package console
+
+import (
+	"cmp"
+	"time"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/diagnosis/report"
+)
+
+// maxIncidentsShown bounds the size of the history page.
+const maxIncidentsShown = 50
+
+func historyPage(r *request) error {
+	view := struct {
+		Since, Until   string
+		History        report.History
+		OlderIncidents int
+		Pager          pager
+	}{Since: cmp.Or(r.param("since"), "24h"), Until: r.param("until")}
+	period, err := admin.ParsePeriod(view.Since, view.Until, time.Now().UTC())
+	if err != nil {
+		return invalid("%v", err)
+	}
+	view.History, err = report.ReadHistory(r.ctx, r.client, period)
+	if err != nil {
+		return err
+	}
+	view.OlderIncidents = max(0, len(view.History.Incidents)-maxIncidentsShown)
+	view.History.Incidents = view.History.Incidents[view.OlderIncidents:]
+	view.History.Changes, view.Pager = paginate(r, view.History.Changes)
+	return r.render("history", "History", view)
+}
