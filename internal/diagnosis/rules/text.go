@@ -38,10 +38,8 @@ func fewest(found []Finding) []Finding {
 	}
 	more.Evidence = Summaries(rest)
 	// Without the keys, an incident would seem to end when its finding becomes one of the rest.
-	more.Quiet = true
 	for _, f := range rest {
 		more.keys = append(more.keys, f.Keys()...)
-		more.Quiet = more.Quiet && f.Quiet
 	}
 	return append(found[:MaxPerCheck], more)
 }

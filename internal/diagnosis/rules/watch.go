@@ -19,6 +19,8 @@ var (
 	brokerOutages = []string{
 		BrokerCrashing, BrokerSlow, BrokerUnstable, BrokerDown, BrokerUnresponsive, BrokerIsolated, BrokerDemoted, VoterDown,
 	}
+	// groupOutages is the same for a group: after a kill it is stalled, and once the session has timed out it is stopped.
+	groupOutages = append([]string{GroupStopped}, groupFaults...)
 	layoutChecks = []string{WeakInternalTopic, Skew, MinISRTooHigh, SingleRack, TopicLeaderSkew, NoSpareSpace}
 )
 
@@ -32,7 +34,7 @@ func (f *Finding) Keys() (keys []uint64) {
 		return f.keys[:min(len(f.keys), maxKeys)]
 	}
 	family := f.Check
-	for _, same := range [][]string{brokerOutages, partitionFaults, groupFaults, {DiskFilling, DiskFull}} {
+	for _, same := range [][]string{brokerOutages, partitionFaults, groupOutages, {DiskFilling, DiskFull}} {
 		if slices.Contains(same, f.Check) {
 			family = same[0]
 		}
@@ -96,6 +98,9 @@ func (f *Finding) CanWait() bool {
 	isPlanned := slices.Contains(layoutChecks, f.Check) || f.Check == NoVote || f.Check == RemovalUnfinished
 	return isPlanned && f.Severity != Critical
 }
+
+// HasWaited reports whether the finding's rule has itself let about a minute pass, in which a restart would have ended.
+func (f *Finding) HasWaited() bool { return f.Check == GroupStopped || f.Check == GroupStalled }
 
 // IsOutage reports whether a check is about the availability of nodes or partitions.
 func IsOutage(check string) bool {

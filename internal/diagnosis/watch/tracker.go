@@ -117,14 +117,10 @@ func (t *tracker) observe(state *state, o observation) (changed []extension.Inci
 func (t *tracker) problemsOf(r rules.Report) (problems []problem) {
 	for _, p := range r.Problems() {
 		if p.Quiet {
-			// A stranger must not be able to silence a real fault by making it look like a consequence.
-			for _, f := range p.Consequences {
-				if !f.Quiet {
-					problems = append(problems, problem{rules.Problem{Finding: f}, f.Keys()})
-				}
-			}
 			continue
 		}
+		// The text of a stranger must not reach anybody as part of a real problem either.
+		p.Consequences = slices.DeleteFunc(p.Consequences, func(f rules.Finding) bool { return f.Quiet })
 		problems = append(problems, problem{p, p.Keys()})
 		for _, f := range p.Consequences {
 			for _, key := range f.Keys() {
@@ -244,6 +240,8 @@ func (t *tracker) hasLasted(c *candidate, p problem) bool {
 		return true
 	case isAftermath:
 		return false
+	case p.HasWaited():
+		return c.seen >= checksToOpenCritical
 	case p.CanWait():
 		return c.seen >= checksToOpenPlanned
 	}

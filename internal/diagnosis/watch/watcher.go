@@ -199,7 +199,7 @@ func (w *Watcher) Status(q extension.IncidentQuery) extension.WatchStatus {
 	defer w.mu.Unlock()
 	status := extension.WatchStatus{
 		IntervalMs: w.opts.Interval.Milliseconds(), LatestCheck: w.state.LatestCheck, Incidents: []extension.Incident{},
-		KnownSince: slices.MaxFunc([]time.Time{w.state.KnownSince, w.state.DroppedBefore}, time.Time.Compare),
+		KnownSince: w.state.CompleteSince(),
 	}
 	status.Receivers = w.state.statusOf(receivers)
 	for _, incident := range w.state.Incidents {

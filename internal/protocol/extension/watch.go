@@ -113,6 +113,14 @@ type WatchState struct {
 	Incidents     []TrackedIncident `json:"incidents,omitempty"` // oldest first
 }
 
+// CompleteSince returns the time from which the state has every incident.
+func (s WatchState) CompleteSince() time.Time {
+	if s.DroppedBefore.After(s.KnownSince) {
+		return s.DroppedBefore
+	}
+	return s.KnownSince
+}
+
 // TrackedIncident is an incident, with what another broker needs to continue it.
 type TrackedIncident struct {
 	Incident
