@@ -32,7 +32,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [sim mutants-rest browser, interop differential-rest, chaos-ci chaos-rest, applications, kafka-tests]
+        targets: [sim mutants-rest browser, interop differential-rest, chaos-ci chaos-rest, applications notifications, kafka-tests]
     timeout-minutes: 35
     runs-on: ubuntu-latest
     container:

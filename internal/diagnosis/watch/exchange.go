@@ -15,7 +15,8 @@ import (
 //
 //   - The watching broker contacts all other brokers before and after each check.
 //   - A broker that has heard nothing for 1.5 intervals asks all other brokers, and takes over if none knows a watcher.
-//   - If two watching brokers learn of each other, the broker with the higher ID stops.
+//   - If two watching brokers learn of each other, the broker that has not reached the controller stops, or else the
+//     broker with the higher ID.
 
 const (
 	nobody = int32(-1)
@@ -112,13 +113,19 @@ func (w *Watcher) Exchange(theirs extension.WatchExchange) extension.WatchExchan
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	defer chans.Notify(w.toSave)
-	anotherWatches := theirs.Watching != nobody && theirs.Watching != w.opts.Broker
-	wasCutOff := w.tracker != nil && !w.state.ReachedController() && theirs.State.ReachedController()
-	if anotherWatches && wasCutOff {
-		w.state.dropFalseAlarms()
-	}
-	if anotherWatches && theirs.Watching < w.opts.Broker {
-		w.tracker = nil
+	ours := w.watching()
+	if ours != nobody && theirs.Watching != nobody && ours != theirs.Watching {
+		weWereCutOff := !w.state.ReachedController() && theirs.State.ReachedController()
+		theyWereCutOff := w.state.ReachedController() && !theirs.State.ReachedController()
+		switch {
+		case theyWereCutOff:
+			return w.offer(theirs.Digest) // the sender must drop its false alarms before its state is merged
+		case weWereCutOff:
+			w.state.dropFalseAlarms()
+			w.tracker = nil
+		case theirs.Watching < ours:
+			w.tracker = nil
+		}
 	}
 	// Only the word of the watching broker itself counts. Two others could keep assuring each other that it is alive.
 	if theirs.Watching == theirs.Sender {

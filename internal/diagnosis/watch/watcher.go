@@ -154,7 +154,7 @@ func (w *Watcher) apply(o observation, reachedController bool) (changed []extens
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.tracker == nil {
-		return nil // a broker with a lower ID has taken over during the check
+		return nil // another broker has taken over during the check
 	}
 	s := &w.state
 	if s.KnownSince.IsZero() {
