@@ -34,7 +34,6 @@ func newWebhook(t *testing.T) *webhook {
 }
 
 func TestAnOutageIsSentLoggedAndRememberedAcrossACrashOfAllNodes(t *testing.T) {
-	t.Parallel()
 	hook := newWebhook(t)
 	c := newCluster(t, 3, "doctor.interval.ms=500")
 	c.prints("echo "+hook.url+" | stele notify add webhook", "has accepted a test message")
@@ -61,7 +60,6 @@ func TestAnOutageIsSentLoggedAndRememberedAcrossACrashOfAllNodes(t *testing.T) {
 }
 
 func TestAFailingReceiverIsNotAddedAndLaterIsAFinding(t *testing.T) {
-	t.Parallel()
 	hook := newWebhook(t)
 	c := newCluster(t, 1, "doctor.interval.ms=500")
 	hook.isDown.Store(true)
