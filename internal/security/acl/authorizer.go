@@ -26,7 +26,7 @@ func (a *Authorizer) Authorize(ctx security.RequestContext, op security.Operatio
 	decision := Decision{Basis: NotLoaded}
 	if image := a.Image(); image != nil {
 		decision = a.Policy.Decide(image.ACLIndex(), ctx.Principal, clientOf(ctx), op, resource)
-		if !decision.Allowed() && isQueryOfWatcher(ctx, op) {
+		if !decision.Allowed() && isQueryOfWatcher(ctx, op, resource) {
 			// The brokers of a cluster that came from Kafka often have only CLUSTER_ACTION. That already lets them fetch
 			// the metadata log and every partition, so describing reveals nothing more.
 			asBroker := a.Policy.Decide(image.ACLIndex(), ctx.Principal, clientOf(ctx), security.ClusterAction, security.TheCluster)
@@ -45,7 +45,11 @@ func (a *Authorizer) Authorize(ctx security.RequestContext, op security.Operatio
 }
 
 // isQueryOfWatcher reports whether a request claims to be from a broker that runs doctor, and changes nothing.
-func isQueryOfWatcher(ctx security.RequestContext, op security.Operation) bool {
+func isQueryOfWatcher(ctx security.RequestContext, op security.Operation, resource security.Resource) bool {
+	// DESCRIBE on a token reveals its HMAC, which is a password that the metadata log does not have.
+	if resource.Type == security.DelegationToken {
+		return false
+	}
 	listsProducers := op == security.Read && ctx.APIKey == int16(kmsg.DescribeProducers)
 	isQuery := op == security.Describe || op == security.DescribeConfigs || listsProducers
 	return isQuery && ctx.ClientID == extension.WatcherClientID

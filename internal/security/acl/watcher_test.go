@@ -30,5 +30,8 @@ func TestOnlyABrokerGainsFromTheWatchersClientIDAndOnlyForQueries(t *testing.T) 
 		if got := authorizer.Authorize(ctx, c.op, topic("orders")); got != c.want {
 			t.Errorf("%s as %s may %s a topic: %t, want %t", c.principal, c.clientID, c.op, got, c.want)
 		}
+		if authorizer.Authorize(ctx, c.op, security.Resource{Type: security.DelegationToken, Name: "id"}) {
+			t.Errorf("%s as %s may %s a delegation token, want a denial", c.principal, c.clientID, c.op)
+		}
 	}
 }
