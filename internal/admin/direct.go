@@ -275,7 +275,12 @@ func fanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error))
 	var all sync.WaitGroup
 	for i, b := range d.Brokers {
 		if conn := d.responsive[b.Broker]; conn != nil {
-			all.Go(func() { results[i], errs[i] = query(b.Broker, conn) })
+			all.Go(func() {
+				errs[i] = CatchPanic(func() (err error) {
+					results[i], err = query(b.Broker, conn)
+					return err
+				})
+			})
 		} else if !b.Fenced {
 			errs[i] = errors.New("no response")
 		}

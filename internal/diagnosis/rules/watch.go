@@ -22,6 +22,11 @@ var (
 	// groupOutages is the same for a group: after a kill it is stalled, and once the session has timed out it is stopped.
 	groupOutages = append([]string{GroupStopped}, groupFaults...)
 	layoutChecks = []string{WeakInternalTopic, Skew, MinISRTooHigh, SingleRack, TopicLeaderSkew, NoSpareSpace}
+	// clusterWideChecks name nodes, hosts or topics that change while the problem stays. For example, an unreachable remote
+	// store affects whichever topics have something to upload.
+	clusterWideChecks = []string{NoController, Skew, TopicLeaderSkew, ClientsStranded, UploadLag, ApplicationsWaiting}
+	// plannedWorkChecks appear while nodes are added or removed, a topic is restored, or a mirror makes its first copy.
+	plannedWorkChecks = []string{NoVote, RemovalUnfinished, RestoreUnfinished, MirrorLagging, MirrorPointImpaired}
 )
 
 // maxKeys bounds the size of an incident.
@@ -58,8 +63,8 @@ func (f *Finding) objects() (names []string) {
 		nodes = append(nodes, fmt.Sprint(id))
 	}
 	switch {
-	case f.Check == NoController, f.Check == Skew, f.Check == ClientsStranded:
-		return nil // the nodes or hosts that these name change while the problem stays
+	case slices.Contains(clusterWideChecks, f.Check):
+		return nil
 	case slices.Contains(slices.Concat(brokerFaults, partitionFaults, []string{CertificateExpiring, RequestsSlow}), f.Check):
 		return nodes
 	case f.object != "":
@@ -95,7 +100,7 @@ func (f *Finding) Topics() (topics []string) {
 // CanWait reports whether a finding is normal in the middle of planned work, such as growing a cluster or moving to
 // another one, and does no harm for the next minutes.
 func (f *Finding) CanWait() bool {
-	isPlanned := slices.Contains(layoutChecks, f.Check) || f.Check == NoVote || f.Check == RemovalUnfinished
+	isPlanned := slices.Contains(layoutChecks, f.Check) || slices.Contains(plannedWorkChecks, f.Check)
 	return isPlanned && f.Severity != Critical
 }
 

@@ -89,44 +89,55 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 
 	var all sync.WaitGroup
 	probed := make(chan struct{})
-	all.Go(func() { c.readQuorum(ctx, probed) })
+	c.start(&all, func() { c.readQuorum(ctx, probed) })
 	// The settings of all topics take a while, so they are read while a hung broker uses up the time of the probe.
 	var configs sync.WaitGroup
-	configs.Go(func() { c.readConfigs(ctx) })
+	c.start(&configs, func() { c.readConfigs(ctx) })
 	probing, stop := context.WithTimeout(ctx, o.Timeout/2)
 	defer stop()
 	c.Brokers = d.Probe(probing)
 	close(probed)
 	c.noteLimits()
 	if !o.IsGate() || o.CanStop != nil {
-		all.Go(func() { c.readDisks(ctx) })
+		c.start(&all, func() { c.readDisks(ctx) })
 	}
 	// A broker with a stalled disk never describes its directories, so the other queries must not wait for that.
 	if !o.IsGate() && d.Bootstrap != nil {
-		all.Go(func() { c.readWatch(ctx) })
-		all.Go(func() { c.readUploads(ctx) })
-		all.Go(func() { c.readRecentEvents(ctx) })
-		all.Go(func() { c.readConnections(ctx) })
-		all.Go(func() { c.readStranded(ctx) })
-		all.Go(func() { c.readDenials(ctx) })
-		all.Go(func() { c.readSlowWrites(ctx) })
+		c.start(&all, func() { c.readWatch(ctx) })
+		c.start(&all, func() { c.readUploads(ctx) })
+		c.start(&all, func() { c.readRecentEvents(ctx) })
+		c.start(&all, func() { c.readConnections(ctx) })
+		c.start(&all, func() { c.readStranded(ctx) })
+		c.start(&all, func() { c.readDenials(ctx) })
+		c.start(&all, func() { c.readSlowWrites(ctx) })
 		if d.Bootstrap.MirrorLinks > 0 {
-			all.Go(func() { c.readMirrors(ctx) })
+			c.start(&all, func() { c.readMirrors(ctx) })
 		}
 	}
 	if !o.IsGate() {
-		all.Go(func() { c.readTransactions(ctx) })
+		c.start(&all, func() { c.readTransactions(ctx) })
 		// These serve only notes, so a client without DESCRIBE_CONFIGS on the cluster still gets a complete check.
-		all.Go(func() { c.BrokerSettings, _ = d.BrokerSettings(ctx) })
+		c.start(&all, func() { c.BrokerSettings, _ = d.BrokerSettings(ctx) })
 		c.Groups, err = d.GroupLags(ctx)
 		c.skip("consumer groups", err)
-		all.Go(func() { c.readGroupHealth(ctx) })
+		c.start(&all, func() { c.readGroupHealth(ctx) })
 	}
 	configs.Wait()
 	c.readExpiry(ctx)
 	all.Wait()
 	slices.SortFunc(c.Unchecked, func(a, b rules.Unchecked) int { return cmp.Compare(a.Subject, b.Subject) })
 	return c.Snapshot, nil
+}
+
+// start runs a query in a new goroutine of group. If the query panics, the snapshot is incomplete.
+func (c *collector) start(group *sync.WaitGroup, query func()) {
+	group.Go(func() {
+		err := admin.CatchPanic(func() error {
+			query()
+			return nil
+		})
+		c.skip("a part of the cluster", err)
+	})
 }
 
 // skip records that subject was not checked completely, unless err is nil.

@@ -31,7 +31,7 @@ func askEach[T any](brokers Brokers, work map[int32]T, ask func(kmsg.Requestor, 
 	for id, part := range work {
 		if conn := brokers(id); conn != nil {
 			all.Go(func() {
-				if err := ask(conn, part); err != nil {
+				if err := admin.CatchPanic(func() error { return ask(conn, part) }); err != nil {
 					failures <- admin.WrapError(fmt.Sprint("broker ", id), err)
 				}
 			})
@@ -283,13 +283,14 @@ func (c *collector) readMembers(ctx context.Context, groups []*rules.Group) ([]*
 		if isEmpty[g.Name] {
 			known[i] = g
 		} else if described++; described <= maxExamined {
-			all.Go(func() error {
+			describe := func() error {
 				membership, err := admin.DescribeMembership(ctx, c.client, "describe group "+g.Name, g.Name)
 				if err == nil {
 					g.Members, known[i] = membership.Members, g
 				}
 				return err
-			})
+			}
+			all.Go(func() error { return admin.CatchPanic(describe) })
 		}
 	}
 	err := all.Wait()

@@ -34,6 +34,8 @@ const (
 type observation struct {
 	now    time.Time
 	report rules.Report
+	// hasFailed is set if nothing could be checked.
+	hasFailed bool
 	// wouldShow reports whether the absence of a finding means that its problem has ended.
 	wouldShow func(extension.IncidentFinding) bool
 }
@@ -89,7 +91,7 @@ func (t *tracker) observe(state *state, o observation) (changed []extension.Inci
 		var isNews bool
 		if isReported || isAcknowledged {
 			hasReturned := setAcknowledged(incident, !isReported)
-			isNews = counts.observePresent(incident, problems, hasReturned)
+			isNews = counts.observePresent(state, incident, problems, hasReturned)
 		} else {
 			isNews = counts.observeAbsent(incident, o)
 		}
@@ -156,7 +158,7 @@ func setAcknowledged(incident *extension.TrackedIncident, isAcknowledged bool) (
 }
 
 // observePresent updates an incident whose problem persists, and reports whether people must be told again.
-func (c *progress) observePresent(incident *extension.TrackedIncident, problems []problem, hasReturned bool) bool {
+func (c *progress) observePresent(s *state, incident *extension.TrackedIncident, problems []problem, hasReturned bool) bool {
 	c.absent, c.gone = 0, 0
 	at := slices.IndexFunc(problems, func(p problem) bool { return overlap(p.keys, incident.Keys) })
 	if at < 0 {
@@ -166,7 +168,8 @@ func (c *progress) observePresent(incident *extension.TrackedIncident, problems 
 	}
 	p := problems[at]
 	isNewlyCritical := p.Severity == rules.Critical && incident.Severity != string(rules.Critical)
-	hasSpread := slices.ContainsFunc(p.keys, func(key uint64) bool { return !slices.Contains(incident.Keys, key) })
+	// One finding can stand for the problems of several incidents, as in "3 more findings of this kind". That is no news.
+	hasSpread := slices.ContainsFunc(p.keys, func(key uint64) bool { return !s.hasOpen([]uint64{key}) })
 	c.critical = countWhile(isNewlyCritical, c.critical)
 	c.spread = countWhile(hasSpread, c.spread)
 	// The ID of a finding, and with it the acknowledgement, can lapse for a moment while a broker restarts.
@@ -183,6 +186,11 @@ func (c *progress) observePresent(incident *extension.TrackedIncident, problems 
 // observeAbsent updates an incident whose problem was not found, and reports whether the incident has ended.
 func (c *progress) observeAbsent(incident *extension.TrackedIncident, o observation) bool {
 	c.critical, c.spread = 0, 0
+	// Otherwise, an hour without any check would announce the end of every problem.
+	if o.hasFailed {
+		c.gone = 0
+		return false
+	}
 	if c.gone == 0 {
 		c.goneSince = o.now
 	}

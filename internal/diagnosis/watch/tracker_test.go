@@ -99,6 +99,20 @@ func TestFindingsBecomeIncidents(t *testing.T) {
 			slices.Repeat(phases{checks(10, down), checks(10)}, 10),
 			"6 warning broker-down, 14 ended broker-down, 26 warning broker-down",
 		},
+		"two incidents that become one finding have not spread": {
+			phases{
+				checks(10, behind, finding(rules.UnderReplicated, rules.Warning, 3)),
+				checks(90, finding(rules.UnderReplicated, rules.Warning, 2, 3)),
+			},
+			"6 warning under-replicated, 6 warning under-replicated",
+		},
+		"failing uploads are one incident, whichever broker has something to upload": {
+			phases{checks(10, finding(rules.UploadLag, rules.Warning, 1)), checks(30, finding(rules.UploadLag, rules.Warning, 2))},
+			"6 warning " + rules.UploadLag,
+		},
+		"a short restore or first copy of a mirror wakes nobody": {
+			phases{checks(40, finding(rules.RestoreUnfinished, rules.Warning), finding(rules.MirrorLagging, rules.Warning))}, "",
+		},
 		"what cannot be checked has not ended": {
 			phases{checks(10, filling), incomplete(100), checks(10, filling)}, "6 warning disk-filling",
 		},

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/diagnosis/notify"
@@ -133,13 +134,19 @@ const checkTimeout = 8 * time.Second
 // check runs doctor once, and records what has changed.
 func (w *Watcher) check(ctx context.Context) {
 	o := observation{now: time.Now().UTC().Truncate(time.Millisecond)}
-	snapshot, err := w.opts.Collect(ctx, rules.Options{Timeout: checkTimeout})
+	var snapshot *rules.Snapshot
+	err := admin.CatchPanic(func() (err error) {
+		snapshot, err = w.opts.Collect(ctx, rules.Options{Timeout: checkTimeout})
+		if err == nil {
+			o.report = snapshot.Diagnose()
+		}
+		return err
+	})
 	if ctx.Err() != nil {
 		return
 	}
-	if err == nil {
-		o.report = snapshot.Diagnose()
-	} else {
+	if err != nil {
+		o.hasFailed = true
 		o.report.Unchecked = []rules.Unchecked{{Subject: "anything", Reason: err.Error()}}
 		o.report.Findings = rules.CheckWatcher(w.Status(extension.IncidentQuery{}).LatestCheck)
 	}

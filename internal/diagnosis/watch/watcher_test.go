@@ -36,6 +36,7 @@ type cluster struct {
 	mu                      sync.Mutex
 	watchers                map[int32]*Watcher // of the running brokers
 	hasFault, webhookIsDown bool
+	checksPanic             bool
 	cutOff                  int32 // from the other brokers and from the webhook
 	receivers               []notify.Receiver
 	checks, attempts        int
@@ -105,6 +106,9 @@ func (c *cluster) snapshot(w *Watcher) *rules.Snapshot {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.checks++
+	if c.checksPanic {
+		panic("a bug")
+	}
 	refused := &admin.ContactFailure{Kind: admin.ConnectionRefused}
 	if c.cutOff == w.opts.Broker {
 		s.QuorumFailure = refused
@@ -242,5 +246,16 @@ func TestAReceiverOfCriticalProblemsHearsNothingOfAWarning(t *testing.T) {
 		c.expectWithin(10 * time.Minute)
 		c.locked(func() { c.receivers[0].CriticalOnly = false })
 		c.expectWithin(10 * time.Minute)
+	})
+}
+
+func TestAPanicInACheckIsReportedAndEndsNeitherTheBrokerNorAnIncident(t *testing.T) {
+	inCluster(t, func(c *cluster) {
+		c.setFault(true)
+		c.expectWithin(2*time.Minute, "opened broker-down")
+		c.locked(func() { c.checksPanic = true })
+		c.expectWithin(2*time.Hour, "opened watch-incomplete")
+		c.locked(func() { c.checksPanic = false })
+		c.expectWithin(10*time.Minute, "ended watch-incomplete")
 	})
 }
