@@ -59,13 +59,21 @@ func (b *brokerPart) otherBrokers() (ids []int32) {
 // collectSnapshot does what `stele doctor` does, on the inter-broker listener and with this broker's credentials.
 func (b *brokerPart) collectSnapshot(ctx context.Context, o rules.Options) (*rules.Snapshot, error) {
 	own := b.interBrokerAddress(b.id)
-	seeds := []string{own}
-	// With stale metadata, only the other brokers can tell whether the quorum is lost or this broker is cut off from it.
-	if b.lifecycle.MetadataLag() > extension.StaleMetadata {
-		for _, id := range b.otherBrokers() {
-			seeds = append(seeds, b.interBrokerAddress(id))
+	if b.lifecycle.MetadataLag() <= extension.StaleMetadata {
+		if collected, err := b.collectFrom(ctx, o, []string{own}); err == nil {
+			return collected, nil
 		}
 	}
+	// This broker does not respond, or has stale metadata. Only the others can then tell how the cluster is.
+	seeds := []string{own}
+	for _, id := range b.otherBrokers() {
+		seeds = append(seeds, b.interBrokerAddress(id))
+	}
+	return b.collectFrom(ctx, o, seeds)
+}
+
+func (b *brokerPart) collectFrom(ctx context.Context, o rules.Options, seeds []string) (*rules.Snapshot, error) {
+	own := b.interBrokerAddress(b.id)
 	listener := b.config.InterBrokerListener()
 	dial := func(ctx context.Context, network, address string) (net.Conn, error) {
 		// Behind a port mapping, as in a container, a broker cannot reach its own advertised address.

@@ -336,6 +336,7 @@ func (s *Snapshot) checkCertificates() (found []Finding) {
 			if _, known := index[key]; !known {
 				f := Finding{
 					Check: CertificateExpiring, Severity: Warning, subject: fmt.Sprint(key, c.NotAfter.Before(s.Now)),
+					object: fmt.Sprint(key),
 					Summary: fmt.Sprintf("the certificate %s expires in %s", c.Subject,
 						humanize.Duration(c.NotAfter.Sub(s.Now))),
 					Evidence: []string{"it is valid until " + humanize.Time(&c.NotAfter)},

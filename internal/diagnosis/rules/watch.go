@@ -63,9 +63,11 @@ func (f *Finding) objects() (names []string) {
 		nodes = append(nodes, fmt.Sprint(id))
 	}
 	switch {
+	case f.Check == ClientsStranded && f.Quiet:
+		return []string{"strangers"} // or a port scanner could keep the incident of an application open
 	case slices.Contains(clusterWideChecks, f.Check):
 		return nil
-	case slices.Contains(slices.Concat(brokerFaults, partitionFaults, []string{CertificateExpiring, RequestsSlow}), f.Check):
+	case slices.Contains(slices.Concat(brokerFaults, partitionFaults, []string{RequestsSlow}), f.Check):
 		return nodes
 	case f.object != "":
 		return []string{f.object}

@@ -24,7 +24,7 @@ const (
 	exchangeTimeout = 2 * time.Second
 	// maxRoundTime is more than the sum of all timeouts in a round. A slower round is stuck, for example in writing a log
 	// line to a stalled disk.
-	maxRoundTime = 40 * time.Second
+	maxRoundTime = 45 * time.Second
 )
 
 // watching returns the broker that runs the checks, as far as this broker knows at first hand. w.mu must be held.
