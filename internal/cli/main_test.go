@@ -15,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
@@ -71,6 +72,17 @@ func stopShared() {
 	}
 }
 
+// steadyDisk is a file system whose volumes are always half full. With the host's numbers, a node would forecast a full
+// disk whenever another process writes a lot.
+type steadyDisk struct{ vfs.FS }
+
+func (d steadyDisk) Usage(dir string) (total, usable int64, err error) {
+	if _, _, err := d.FS.Usage(dir); err != nil {
+		return 0, 0, err
+	}
+	return 200e9, 100e9, nil
+}
+
 // startFor starts a node on free ports and waits until it is ready.
 func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error) {
 	c, _, err := config.Parse(config.Sources{
@@ -83,7 +95,7 @@ func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler),
-		node.Options{Profiles: profiles.Handler(), Console: webconsole.New, Stores: stores})
+		node.Options{Profiles: profiles.Handler(), Console: webconsole.New, Stores: stores, FS: steadyDisk{vfs.OS()}})
 	if err != nil {
 		return nil, err
 	}
