@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"fmt"
+	"regexp"
 	"strings"
 	"time"
 
@@ -167,13 +168,19 @@ func (e *env) withConnectionFlags(cmd *cobra.Command, fix string) string {
 	if !ok {
 		return fix
 	}
-	// A quoted name can contain the separator. Only the last step of a command has quoted words.
-	steps, quoted, isQuoted := strings.Cut(rest, "'")
-	if isQuoted {
-		quoted = "'" + quoted
-	}
-	return prefix + strings.ReplaceAll(steps, " && stele ", " && "+prefix) + quoted
+	return prefix + quotedOrNextStep.ReplaceAllStringFunc(rest, func(match string) string {
+		if match == nextStep {
+			return " && " + prefix
+		}
+		return match
+	})
 }
+
+// nextStep starts each further command of a fix.
+const nextStep = " && stele "
+
+// quotedOrNextStep also matches what humanize.ShellQuote writes, because a quoted name can contain nextStep.
+var quotedOrNextStep = regexp.MustCompile(`'[^']*'|\\'|` + nextStep)
 
 // consequenceEvidence is the number of lines of evidence that a consequence gets. JSON output has all.
 const consequenceEvidence = 3

@@ -3,8 +3,10 @@ package rules
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security/acl"
 )
 
@@ -26,10 +28,8 @@ func (s *Snapshot) explainDenial(f *Finding, principal string) {
 	}
 	if decision.Entry != nil {
 		f.Summary += ", by the ACL " + decision.Reason()
-		f.Advice, f.Fix = "a DENY takes precedence over every ALLOW: remove or narrow it if this user should have access", ""
-		if len(cause.Commands) > 0 {
-			f.Fix = cause.Commands[0]
-		}
+		f.Advice = "a DENY takes precedence over every ALLOW: remove or narrow it if this user should have access"
+		f.Fix = cause.removeDeny(principal, f.Fix)
 		return
 	}
 	if cause.OpenWithoutACLs {
@@ -46,6 +46,25 @@ func (s *Snapshot) explainDenial(f *Finding, principal string) {
 	if len(others) > 0 {
 		f.Evidence = append(f.Evidence, "this user's other ACLs do not match that name: "+listACLs(others))
 	}
+}
+
+// removeDeny returns the command that removes the deciding DENY, followed by grant if no ACL would then allow the
+// request. It returns "" if the operator has to decide how to narrow the ACLs.
+func (c DenialCause) removeDeny(principal, grant string) string {
+	deny := c.Decisions[0].Entry
+	isForOneResource := deny.PatternType == metadata.ACLLiteral && deny.ResourceName != "*"
+	if deny.Principal != principal || !isForOneResource {
+		return "" // the removal would also give access to other users or resources
+	}
+	if len(c.Commands) == 1 {
+		return c.Commands[0]
+	}
+	// The second command may instead remove a further DENY, which can be a broad one.
+	lacksOnlyAllow := len(c.Commands) == 2 && strings.HasPrefix(c.Commands[1], "stele acl add ")
+	if lacksOnlyAllow && grant != "" {
+		return c.Commands[0] + " && " + grant
+	}
+	return ""
 }
 
 func listACLs(entries []acl.Entry) string {

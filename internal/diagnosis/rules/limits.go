@@ -215,7 +215,7 @@ func limitFinding(usages []brokerUsage) Finding {
 			f.Groups = []string{fullest.LargestUser}
 		}
 	}
-	f.Advice, f.Fix = fullest.remedy(help)
+	f.Advice, f.Fix = fullest.remedy(help, usages)
 	// Without the name, accepting one limit of a broker would also hide the next one that fills up.
 	f.subject = fmt.Sprintln(f.Severity, fullest.Name, f.Nodes)
 	return f
@@ -250,8 +250,8 @@ func (u brokerUsage) describe() string {
 	return line
 }
 
-// remedy returns the advice, and the command that raises the limit if there is one.
-func (u brokerUsage) remedy(help limitHelp) (advice, fix string) {
+// remedy returns the advice, and the command that raises the limit if there is one. u is the fullest of usages.
+func (u brokerUsage) remedy(help limitHelp, usages []brokerUsage) (advice, fix string) {
 	advice = help.free
 	if u.UserKind == extension.HostUser && u.hasMainUser() {
 		advice = fmt.Sprintf("on %s, %s", u.LargestUser, advice)
@@ -262,14 +262,21 @@ func (u brokerUsage) remedy(help limitHelp) (advice, fix string) {
 	if help.shared && u.Unit == extension.UnitBytes {
 		return advice + raiseMemoryAdvice, raiseMemory(u.Name, 2*max(u.Used, u.Limit))
 	}
-	// Twice the use is below the threshold of this check, also if the limit was lowered under the use.
-	raised := min(2*max(u.Used, u.Limit), cmp.Or(help.highest, math.MaxInt32))
-	if raised <= u.Limit {
+	var commands []string
+	for _, one := range usages {
+		// Twice the use is below the threshold of this check, also if the limit was lowered under the use.
+		raised := min(2*max(one.Used, one.Limit), cmp.Or(help.highest, math.MaxInt32))
+		if raised > one.Limit {
+			// A value for one broker takes precedence over all others, so this works wherever the present one was set.
+			commands = append(commands,
+				fmt.Sprintf("stele config set --broker %d %s=%d", one.broker, humanize.ShellQuote(one.Name), raised))
+		}
+	}
+	if len(commands) == 0 {
 		return advice + "; the setting cannot be raised any further", ""
 	}
-	// A value for one broker takes precedence over all others, so this works wherever the present one was set.
-	fix = fmt.Sprintf("stele config set --broker %d %s=%d", u.broker, humanize.ShellQuote(u.Name), raised)
-	return advice + "; if this use is expected, or to gain time, this command raises the limit", fix
+	advice += "; if this use is expected, or to gain time, this command raises the limit"
+	return advice, strings.Join(commands, " && ")
 }
 
 // IsShortOfConnections reports whether a limit on the connections of any broker is nearly full.

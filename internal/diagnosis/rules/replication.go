@@ -171,8 +171,9 @@ func (s *Snapshot) lastingWrites(partitions []kafka.TopicPartition) (rate float6
 // of a reassignment, so those count only if they would need hours, or if the producers write faster than it allows.
 func (s *Snapshot) checkThrottles() []Finding {
 	f := Finding{
-		Check: ReplicationThrottled, Severity: Warning, Fix: "stele partition throttle off --execute",
-		Advice: "remove the throttle, or raise it with `stele partition throttle RATE` if a reassignment still needs it",
+		Check: ReplicationThrottled, Severity: Warning,
+		Advice: "exempt these topics from the throttle, or raise it with `stele partition throttle RATE` if a " +
+			"reassignment still needs it",
 	}
 	held, moved, heldOn := s.throttledReplicas()
 	f.Nodes = heldOn
@@ -203,6 +204,16 @@ func (s *Snapshot) checkThrottles() []Finding {
 	slices.SortFunc(affected, kafka.TopicPartition.Compare)
 	f.Partitions = slices.Compact(affected)
 	f.Evidence = append(f.Evidence, byTopic(f.Partitions)...)
+	var topics []string
+	for _, at := range f.Partitions {
+		topics = append(topics, at.Topic)
+	}
+	// `stele partition throttle off` would also end the throttle of other topics' reassignments, and would leave a rate
+	// that is set as the default of all brokers.
+	f.repairEach(distinct(topics), func(topic string) string {
+		return fmt.Sprintf("stele config set --topic=%s --delete %s --delete %s", humanize.ShellQuote(topic),
+			leaderThrottledReplicas, followerThrottledReplicas)
+	})
 	return []Finding{f}
 }
 

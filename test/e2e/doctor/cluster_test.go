@@ -27,6 +27,8 @@ type cluster struct {
 	t        *testing.T
 	nodes    []*harness.Server
 	settings []string
+	// bystanders is nil until addBystanders is called.
+	bystanders *bystanderState
 }
 
 // newCluster starts a cluster and waits until it is healthy.
@@ -99,7 +101,11 @@ func (c *cluster) paste(script string) (string, error) {
 
 // try is paste for a script without bootstrap servers.
 func (c *cluster) try(script string) (string, error) {
-	return c.paste(strings.ReplaceAll(script, "stele ", "stele -b "+strings.Join(c.bootstrap(), ",")+" "))
+	return c.paste(c.withBootstrap(script))
+}
+
+func (c *cluster) withBootstrap(script string) string {
+	return strings.ReplaceAll(script, "stele ", "stele -b "+strings.Join(c.bootstrap(), ",")+" ")
 }
 
 func (c *cluster) sh(script string) string {
@@ -177,14 +183,6 @@ func (c *cluster) finds(checks string, words ...string) (found []rules.Finding) 
 	}
 	c.serves("/", words...)
 	return found
-}
-
-// repairs runs the fix of the first finding as it is printed, and expects a healthy cluster.
-func (c *cluster) repairs(found []rules.Finding) {
-	c.t.Helper()
-	_, err := c.paste(found[0].Fix)
-	c.must(err)
-	c.healthy()
 }
 
 func (c *cluster) healthy() {

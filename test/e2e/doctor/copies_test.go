@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -197,7 +198,8 @@ func TestMissingSegmentFileOfTheLeaderIsRepairedFromAFollower(t *testing.T) {
 }
 
 func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
-	c, _ := newTieredCluster(t, 1)
+	c, _ := newTieredCluster(t, 1, withACLs()...)
+	c.addBystanders()
 	c.sh("stele topic create orders" + offloaded + "; stele topic alter orders --config retention.ms=500 --yes")
 	saved := c.copyDisk()
 	c.sh("stele topic alter orders --config retention.ms=-1")
@@ -212,11 +214,10 @@ func TestRestoredBackupDeletesNothingUntilRetentionIsResumed(t *testing.T) {
 	_, err := c.paste("stele quorum report " + flags + " > 1.json; stele quorum recover --yes " + flags + " 1.json")
 	c.must(err)
 	c.start(1)
-	found := c.finds("retention-paused")
-	found[0].Fix += " --yes" // an operator would answer the question
+	c.finds("retention-paused")
 	c.offloads("orders", 50)
 	c.reads("orders", values("kept", 50))
-	c.repairs(found)
+	c.repairs(fix{rule: "checkRetentionPause", check: rules.RetentionPaused, command: "cluster resume-retention"})
 	c.reads("orders")
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/pki"
@@ -31,7 +32,8 @@ stele partition reassign execute plan.json`)
 }
 
 func TestOutages(t *testing.T) {
-	c := newCluster(t, 3)
+	c := newCluster(t, 3, withACLs("balancer.mode=off")...) // the balancer could move the bystander
+	c.addBystanders()
 	c.sh("stele topic create safe --replication-factor 3 --config min.insync.replicas=2")
 	c.sh("stele doctor --can-stop 2 --wait 1m")
 	c.sh("stele topic create single --partitions 3 --replication-factor 1")
@@ -53,7 +55,8 @@ func TestOutages(t *testing.T) {
 	c.serves("/", `data-check="no-controller"`)
 	c.start(2)
 	c.start(3)
-	c.repairs(c.finds("min-isr-too-high", "topic strict has min.insync.replicas=3 and only 3 replicas"))
+	c.finds("min-isr-too-high", "topic strict has min.insync.replicas=3 and only 3 replicas")
+	c.repairs(fix{rule: "minISRFinding", check: rules.MinISRTooHigh, command: "config set"})
 }
 
 func TestDoctorQuotesTheErrorWithWhichABrokerExited(t *testing.T) {
@@ -70,24 +73,30 @@ func TestHungBroker(t *testing.T) {
 }
 
 func TestLayout(t *testing.T) {
-	c := newCluster(t, 3, "balancer.mode=off") // doctor advises no repair while the balancer has moves to make
+	c := newCluster(t, 3, withACLs("balancer.mode=off")...) // doctor advises no repair while the balancer has moves to make
+	c.addBystanders()
 	c.sh("stele topic create wide --partitions 12 --replication-factor 1")
 	c.assign("wide", 12, "1")
 	// The four partitions that were on broker 1 already count as assigned by hand too.
 	c.sh(`stele balancer status --output json | grep '"pinned": 12'`)
-	c.repairs(c.finds("skew", "broker 1 has 12 replicas"))
+	// Broker 1 also has both partitions of __consumer_offsets, and perhaps the bystander.
+	replicas := 12 + 2 + strings.Count(c.bystanders.replicas, "1")
+	c.finds("skew", fmt.Sprintf("broker 1 has %d replicas", replicas))
+	c.repairs(fix{rule: "checkSkew", check: rules.Skew, command: "partition reassign execute", movesAnyReplica: true})
 
 	c.sh("stele topic create hot --partitions 6 --replication-factor 3")
 	c.assign("hot", 6, "2,1,3")
 	c.sh("stele partition elect --all")
-	c.repairs(c.finds("topic-leader-skew", "hot: broker 2 leads 6 of 6 partitions"))
+	c.finds("topic-leader-skew", "hot: broker 2 leads 6 of 6 partitions")
+	c.repairs(fix{rule: "checkTopicLeaders", check: rules.TopicLeaderSkew, command: "partition reassign execute"})
 
-	c.sh("echo a | stele produce wide; stele consume wide --group g --from earliest --stop-at-end")
 	c.assign("__consumer_offsets", 2, "1")
-	c.repairs(c.finds("weak-internal-topic", "__consumer_offsets has only 1 replica on 3 brokers"))
+	c.finds("weak-internal-topic", "__consumer_offsets has only 1 replica on 3 brokers")
+	c.repairs(fix{rule: "checkInternalTopics", check: rules.WeakInternalTopic, command: "partition reassign execute"})
 
 	c.retry("stele quorum remove --yes 3")
-	c.repairs(c.finds("no-vote", "the controller of node 3 is running, but has no vote"))
+	c.finds("no-vote", "the controller of node 3 is running, but has no vote")
+	c.repairs(fix{rule: "checkVoters", check: rules.NoVote, command: "quorum add"})
 }
 
 func TestUnreachableAddress(t *testing.T) {
@@ -101,21 +110,22 @@ func TestUnreachableAddress(t *testing.T) {
 
 func TestConditionsOfOneNode(t *testing.T) {
 	store := t.TempDir()
-	c := newCluster(t, 1, "transaction.partition.verification.enable=false", "transaction.max.timeout.ms=1000",
+	c := newCluster(t, 1, withACLs("transaction.partition.verification.enable=false", "transaction.max.timeout.ms=1000",
 		"remote.log.storage.system.enable=true", "remote.log.storage.url=file://"+store,
-		"remote.log.manager.task.interval.ms=100", "remote.log.storage.snapshot.interval.ms=200")
+		"remote.log.manager.task.interval.ms=100", "remote.log.storage.snapshot.interval.ms=200")...)
+	c.addBystanders()
 	c.sh("stele topic create orders --config retention.ms=3600000")
 	old := &kgo.Record{Topic: "orders", Timestamp: time.Now().Add(-50 * time.Minute)}
 	c.must(c.connect().ProduceSync(t.Context(), old).FirstErr())
 	c.retry(`stele group reset-offsets "it's late" --topic orders --to earliest --execute`)
 	c.serves("/metrics", `stele_group_lag_records{group="it's late",topic="orders"} 1`, "stele_group_max_lag_seconds 3")
-	c.repairs(c.finds("retention-risk", "it's late (Empty) is 1 record behind in orders-0"))
+	c.finds("retention-risk", "it's late (Empty) is 1 record behind in orders-0")
+	c.repairs(fix{rule: "checkRetention", check: rules.RetentionRisk, command: "config set"})
 
 	c.sh("stele topic create payments")
 	c.hang("payments")
-	hanging := c.finds("hanging-transaction", "payments-0 at offset 0", "producer 987654")
-	hanging[0].Fix += " --yes" // an operator would answer the question
-	c.repairs(hanging)
+	c.finds("hanging-transaction", "payments-0 at offset 0", "producer 987654")
+	c.repairs(fix{rule: "checkTransactions", check: rules.HangingTransaction, command: "txn abort"})
 
 	// Only the abort marker follows offset 1.
 	c.sh("stele group reset-offsets done --topic payments --to 1 --execute")

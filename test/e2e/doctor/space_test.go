@@ -8,9 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/test/harness"
 )
 
 // fixWith waits until a finding of doctor has a command with these words, and returns the command.
@@ -39,6 +44,10 @@ func (c *cluster) removeFiles(pattern string) {
 func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 	t.Parallel()
 	const oldest = "orders-0/00000000000000000000.*"
+	salvage := fix{
+		rule: "checkDamagedSegments", check: rules.SegmentDamaged, command: "partition salvage",
+		mayRemain: []string{rules.RequestsFailing}, // until the consumer that has failed reads again
+	}
 	for name, test := range map[string]struct {
 		removed       string
 		lost          int // of 30 records
@@ -52,7 +61,8 @@ func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 		"the directory after a crash":      {removed: "orders-0", lost: 30, crashes: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			c := newCluster(t, 1, "log.initial.task.delay.ms=0", "log.scrub.interval.ms=1000")
+			c := newCluster(t, 1, withACLs("log.initial.task.delay.ms=0", "log.scrub.interval.ms=1000")...)
+			c.addBystanders()
 			c.sh("stele topic create orders" + smallSegments)
 			c.write("orders", "old", 30)
 			if test.crashes {
@@ -66,15 +76,13 @@ func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 				c.start(1)
 			}
 
-			fix := c.fixWith("partition salvage")
+			c.awaitCommand(salvage)
 			lost := fmt.Sprint("offsets 0 to ", test.lost-1)
 			c.must(contains(c.sh("stele partition salvage orders-0 --dry-run"), lost, "Nothing was changed"))
 			if _, err := c.read("orders"); !strings.Contains(fmt.Sprint(err), "CORRUPT_MESSAGE") {
 				t.Errorf("a consumer got %v, want CORRUPT_MESSAGE", err)
 			}
-			out, err := c.paste(fix)
-			c.must(err)
-			c.must(contains(out, lost))
+			c.must(contains(c.repairs(salvage), lost))
 			c.write("orders", "new", 2)
 			c.reads("orders", values("old", 30)[test.lost:], values("new", 2))
 			c.prints("stele events --kind admin", "salvaged")
@@ -85,6 +93,45 @@ func TestThePrintedCommandAcceptsRemovedFilesOnTheRunningNode(t *testing.T) {
 			c.prints("stele consume orders --from 30 --count 1", "new-0-")
 		})
 	}
+}
+
+// A salvage first takes its partition offline. If the broker then crashes, the partition stays without a leader.
+func TestFixFinishesAnInterruptedSalvage(t *testing.T) {
+	c := newCluster(t, 1, withACLs()...)
+	c.addBystanders()
+	c.sh("stele topic create orders")
+	c.write("orders", "old", 3)
+	c.nodes[0].Shutdown(t)
+	c.removeFiles("orders-0/*.log")
+	c.start(1)
+	c.finds("segment-damaged")
+	c.takeOffline("orders")
+	c.repairs(fix{rule: "checkPartitions", check: rules.Leaderless, command: "partition salvage"})
+	c.write("orders", "new", 2)
+	c.reads("orders", values("new", 2))
+}
+
+// takeOffline tells the controller, in the name of broker 1, that the replica of partition 0 is lost (KIP-858).
+func (c *cluster) takeOffline(topic string) {
+	topics, err := kadm.NewClient(c.connect()).ListTopics(c.t.Context(), topic)
+	c.must(err)
+	req := &kmsg.AssignReplicasToDirsRequest{BrokerID: 1, Directories: []kmsg.AssignReplicasToDirsRequestDirectory{{
+		ID: kafka.DirLost,
+		Topics: []kmsg.AssignReplicasToDirsRequestDirectoryTopic{{
+			TopicID: topics[topic].ID, Partitions: []kmsg.AssignReplicasToDirsRequestDirectoryTopicPartition{{Partition: 0}},
+		}},
+	}}}
+	conn := harness.MustDial(c.t, c.nodes[0].ControllerAddr, "broker-1", waitTimeout)
+	// The broker epoch is an offset in the short metadata log, so it is soon found by counting.
+	for ; req.BrokerEpoch < 10_000; req.BrokerEpoch++ {
+		resp, err := conn.Request(req)
+		c.must(err)
+		if code := resp.(*kmsg.AssignReplicasToDirsResponse).ErrorCode; code != kerr.StaleBrokerEpoch.Code {
+			c.must(kerr.ErrorForCode(code))
+			return
+		}
+	}
+	c.t.Fatal("the controller has rejected every broker epoch, want it to accept one")
 }
 
 func TestGroupsWorkAgainOnceTheirRemovedOffsetsAreGivenUp(t *testing.T) {
