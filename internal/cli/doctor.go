@@ -24,6 +24,8 @@ func newDoctor(e *env) *cobra.Command {
 	var o rules.Options
 	var wait time.Duration
 	var node int32
+	var allNotes bool
+	var past pastFlags
 	cmd := &cobra.Command{
 		Use:   "doctor",
 		Short: "List what is wrong with the cluster, worst first, with evidence and a fix",
@@ -33,6 +35,9 @@ It also checks the quorum, brokers and the links between them, partitions, disks
 of topics, transactions, uploads and certificates. Each cause is reported once, with its
 consequences under it. It changes nothing.
 
+With --since it shows the incidents of a period of the last week instead, beside the changes made
+before them, and the traffic, errors and lag. The exit status is then 0 whatever has happened.
+
 The exit status is 1 if something is wrong or could not be checked. Name several bootstrap
 servers, so that one responds. With ACLs it needs DESCRIBE on the cluster and on all topics and
 groups, and DESCRIBE_CONFIGS on all topics.`,
@@ -40,10 +45,15 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
   stele doctor --output json
   stele doctor acknowledge skew --for 168h
   stele doctor --can-stop 2
+  stele doctor --since 02:30 --until 04:00
+  stele doctor --bundle stele-bundle.json.gz --since 12h
   stele doctor --in-sync --wait 10m --brokers 3`,
 		Args:              cobra.NoArgs,
 		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if past != (pastFlags{}) {
+				return e.doctorOfThePast(cmd, past)
+			}
 			if cmd.Flags().Changed("can-stop") {
 				o.CanStop = &node
 			}
@@ -55,17 +65,19 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 			case o.InSync && o.CanStop != nil:
 				return usagef("--in-sync and --can-stop cannot be combined")
 			}
-			return e.doctor(cmd, o, wait)
+			return e.doctor(cmd, o, wait, allNotes)
 		},
 	}
 	flags := cmd.Flags()
 	flags.BoolVar(&o.InSync, "in-sync", false,
 		"check only that all voters, brokers and replicas are running and in sync")
 	flags.Int32Var(&node, "can-stop", 0, "check only that the quorum and all partitions can do without this `node`")
+	flags.BoolVar(&allNotes, "notes", false, "show all notes, and not only a few")
 	flags.IntVar(&o.Brokers, "brokers", 0, "also check that this many brokers are running")
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
 	flags.DurationVar(&o.Timeout, "timeout", snapshot.DefaultTimeout,
 		"time limit of one pass; a broker gets half of it. The default grows if all bootstrap servers are slow")
+	past.register(cmd)
 	cmd.AddCommand(newDoctorAcknowledge(e))
 	return cmd
 }
@@ -77,9 +89,9 @@ func newDoctorAcknowledge(e *env) *cobra.Command {
 		Use:   "acknowledge FINDING...",
 		Short: "Accept findings, so that they do not fail every run of doctor",
 		Long: `Accept findings, so that they do not fail every run of doctor. FINDING is a check, such as skew, for
-all its current findings, or the id of one finding from --output json.
+all its current findings, or the id from a notification or from --output json.
 
-The acknowledgement is stored in the cluster, so it also applies to the console and to other
+The acknowledgement is stored in the cluster, so it also applies to notifications, the console and other
 operators. The finding returns when the period ends, or when it spreads to other brokers, topics,
 groups or users. --in-sync and --can-stop ignore acknowledgements. With ACLs this needs
 ALTER_CONFIGS on the cluster.`,
@@ -121,7 +133,7 @@ ALTER_CONFIGS on the cluster.`,
 	return cmd
 }
 
-func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration) error {
+func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration, allNotes bool) error {
 	client, d, err := e.connect(cmd.Flags())
 	if err != nil {
 		return err
@@ -142,6 +154,9 @@ func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration) er
 	}
 	for i := range diagnosis.Findings {
 		diagnosis.Findings[i].Fix = e.withConnectionFlags(cmd, diagnosis.Findings[i].Fix)
+	}
+	if !allNotes && e.output != "json" {
+		diagnosis.Notes = diagnosis.FewNotes()
 	}
 	verdict := report.Verdict(diagnosis, o)
 	if err := e.showReport(verdict, diagnosis); err != nil {
@@ -203,6 +218,9 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	for _, p := range problems {
 		e.printLine("")
 		e.printLine("%-8s  %s  [%s]", strings.ToUpper(string(p.Severity)), p.Summary, p.Check)
+		if !p.Since.IsZero() {
+			e.printLine("          since %s (incident %s)", humanize.Time(&p.Since), p.Incident)
+		}
 		for _, line := range p.Evidence {
 			e.printLine("          %s", line)
 		}
@@ -221,8 +239,11 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	for _, note := range r.Notes {
 		e.printLine("  %s", note.Summary)
 	}
-	if len(problems)+len(r.Notes) > 0 && len(r.Acknowledged)+len(r.Unchecked) > 0 {
+	if len(problems)+len(r.Notes) > 0 && len(r.StillOpen)+len(r.Acknowledged)+len(r.Unchecked) > 0 {
 		e.printLine("")
+	}
+	for _, incident := range r.StillOpen {
+		e.printLine("not found in this run, but still open: %s  [%s]", incident.Cause.Summary, incident.ID)
 	}
 	for _, a := range r.Acknowledged {
 		e.printLine("acknowledged until %s: %s  [%s]", humanize.Time(&a.Until), a.Summary, a.Check)
@@ -254,6 +275,8 @@ func (e *env) showConsequence(p rules.Problem, f rules.Finding) {
 	// Removing the cause ends the consequence. Only if the replicas do not return does an operator have another choice.
 	if f.Check == rules.Leaderless {
 		e.printLine("              -> %s", f.Advice)
-		e.printLine("              $ %s", f.Fix)
+		if f.Fix != "" {
+			e.printLine("              $ %s", f.Fix)
+		}
 	}
 }

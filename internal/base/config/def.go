@@ -240,7 +240,7 @@ func (d *Def) parse(text string) (any, error) {
 		if d.Sensitive() {
 			text = "[hidden]"
 		}
-		return &ValueError{Name: d.Name, Value: text, Allowed: allowed}
+		return &ValueError{Name: d.Name, Value: RedactURLs(text), Allowed: allowed}
 	}
 	var v any
 	switch d.Type {
@@ -356,7 +356,7 @@ func (t *table) validate(values map[string]string) error {
 
 var brokerTable = newTable("broker", coreDefs, listenerDefs, logDefs, replicationDefs, groupCoordinatorDefs,
 	transactionDefs, balancerDefs, quotaDefs, tierDefs, quorumDefs, otherDefs, authenticationDefs, tlsDefs, saslDefs,
-	authorizerDefs)
+	authorizerDefs, notifyDefs)
 var topicTable = newTable("topic", topicDefs)
 var groupTable = newTable("group", groupDefs)
 

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // Severity ranks findings.
@@ -104,6 +105,12 @@ const (
 	NoSpareSpace         = "no-spare-space"
 )
 
+// Values of Finding.Check for records that no consumer reads.
+const (
+	GroupStopped         = "group-stopped"
+	PartitionsUnassigned = "partitions-unassigned"
+)
+
 // Values of Finding.Check for the backup.
 const (
 	BackupOverdue     = "backup-overdue"
@@ -122,6 +129,12 @@ const (
 
 	MirrorPointImpaired       = "mirror-point-impaired"
 	MirrorPromotionUnfinished = "mirror-promotion-unfinished"
+)
+
+// Values of Finding.Check for the checks that the cluster runs on itself.
+const (
+	NotificationsFailing = "notifications-failing"
+	WatchIncomplete      = "watch-incomplete"
 )
 
 // Values of Finding.Check that doctor does not report. docs/reference/consumer.md lists those of observations.
@@ -158,10 +171,11 @@ func Checks() []string {
 		MirrorWritesStopped,
 		MirrorPointImpaired, MirrorPromotionUnfinished,
 		MirrorFailed, MirrorStalled, MirrorLagging, MirrorIncomplete, MirrorRecordsMissing,
+		GroupStopped, PartitionsUnassigned,
 		GroupRebalancing, GroupBlocked, GroupStalled, GroupFallingBehind, RecordsSkipped, OffsetsReset,
 		RecordsExpired, RetentionRisk, StreamsNotReady, WeakInternalTopic, Skew,
 		MinISRTooHigh, SingleRack, TopicLeaderSkew,
-		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace,
+		MaintenanceForgotten, RemovalUnfinished, MovesBlocked, NoSpareSpace, NotificationsFailing, WatchIncomplete,
 	}
 }
 
@@ -172,6 +186,10 @@ type Finding struct {
 	ID string `json:"id,omitempty"`
 	// CausedBy is the ID of the finding from which this one follows, or "".
 	CausedBy string `json:"causedBy,omitempty"`
+	// Incident is the ID of the incident that the cluster has opened for this finding, and Since is its start. Both are
+	// unset until the finding has lasted long enough.
+	Incident string    `json:"incident,omitempty"`
+	Since    time.Time `json:"since,omitzero"`
 
 	Check    string   `json:"check"`
 	Severity Severity `json:"severity"`
@@ -185,6 +203,11 @@ type Finding struct {
 	Nodes      []int32       `json:"nodes,omitempty"`
 	Partitions PartitionList `json:"partitions,omitempty"`
 	Groups     []string      `json:"groups,omitempty"`
+
+	// Quiet means that doctor shows the finding, but nobody is notified, because anyone who can reach a port can cause it,
+	// or because it is still expected to end by itself. A quiet finding is never critical, and is the cause only of other
+	// quiet findings.
+	Quiet bool `json:"quiet,omitempty"`
 
 	// Time is when an incident of a group last happened, or the time of the diagnosis if it continues.
 	Time time.Time `json:"time,omitzero"`
@@ -204,6 +227,10 @@ type Finding struct {
 	// to find causes.
 	symptoms []*Symptom
 	leaders  []int32
+	// object, unless empty, is what Keys takes the finding to be about.
+	object string
+	// keys, unless it is nil, is the result of Keys for a finding that stands for several.
+	keys []uint64
 	// limit is the name of the limit that the finding reports as full, which also serves to find causes.
 	limit string
 	// waitsForSpace has the nodes whose full disks stop the quorum, in a NoController finding.
@@ -214,6 +241,8 @@ type Finding struct {
 	coordinator *int32
 	// members has the clients of that group's members, as events.Client formats them.
 	members []string
+	// isRoutine is set in a GroupBlocked finding if the transaction has not been open for unusually long.
+	isRoutine bool
 	// followsDamage is set if a damaged segment explains the reset of a group.
 	followsDamage bool
 	// offsetsIn is the partition that stores the offsets of that group, or nil if it is unknown.
@@ -267,11 +296,15 @@ type Report struct {
 	Notes []Finding `json:"notes"`
 	// Backup is nil if backup is off, or was not checked.
 	Backup *admin.Backup `json:"backup,omitempty"`
+	// StillOpen has the open incidents that this run has not found. Usually their problems have just ended.
+	StillOpen []extension.Incident `json:"stillOpen,omitempty"`
+
+	skipsLayout bool // the rules of the scope layout were not applied
 }
 
 // Healthy reports whether nothing was found, and everything that the brokers support was checked.
 func (r Report) Healthy() bool {
-	return len(r.Findings) == 0 && !slices.ContainsFunc(r.Unchecked, func(u Unchecked) bool { return !u.Unsupported })
+	return len(r.Findings) == 0 && r.Incomplete() == ""
 }
 
 // Summaries returns the summary of each finding.

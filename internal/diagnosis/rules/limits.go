@@ -179,6 +179,9 @@ func (s *Snapshot) checkLimits() (found []Finding) {
 	}
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		f := limitFinding(byName[name])
+		// A stranger that uses up the connections of its own host keeps no application out.
+		hasApplications := func(u brokerUsage) bool { return s.isEstablishedHost(u.LargestUser) }
+		f.Quiet = name == "max.connections.per.ip" && !slices.ContainsFunc(byName[name], hasApplications)
 		if first := byName[name][0]; first.Unit == connectionUnit {
 			f.Evidence = append(f.Evidence, s.connectionHolders(first.broker)...)
 		}
@@ -218,6 +221,7 @@ func limitFinding(usages []brokerUsage) Finding {
 	f.Advice, f.Fix = fullest.remedy(help, usages)
 	// Without the name, accepting one limit of a broker would also hide the next one that fills up.
 	f.subject = fmt.Sprintln(f.Severity, fullest.Name, f.Nodes)
+	f.object = fullest.Name
 	return f
 }
 

@@ -43,6 +43,7 @@ var table = []struct {
 	{general, (*Snapshot).checkTransactions},
 	{general, (*Snapshot).checkUploads},
 	{general, (*Snapshot).checkGroups},
+	{general, (*Snapshot).checkUnassigned},
 	{general, (*Snapshot).checkStreams},
 	{general, (*Snapshot).checkApplicationsWaiting},
 	{general, (*Snapshot).checkSecondWriter},
@@ -69,18 +70,28 @@ var table = []struct {
 	{general, (*Snapshot).checkStoreSettings},
 	{general, (*Snapshot).checkRestore},
 	{general, (*Snapshot).checkMirrors},
+	{general, (*Snapshot).checkWatcher},
 }
 
 // Diagnose applies the rules. It does not change the snapshot.
 func (s *Snapshot) Diagnose() Report {
 	var found []Finding
+	skipsLayout := false
 	applies := map[scope]bool{
 		everyCheck: true, canStop: s.Options.CanStop != nil, inSync: s.Options.CanStop == nil, general: !s.Options.IsGate(),
 	}
 	for _, rule := range table {
-		applies[layout] = applies[general] && len(found) == 0 && !s.isRearranging()
+		hasOutage := slices.ContainsFunc(found, func(f Finding) bool { return !f.Quiet })
+		applies[layout] = applies[general] && !hasOutage && !s.isRearranging()
 		if applies[rule.scope] {
 			found = append(found, rule.find(s)...)
+		} else if rule.scope == layout {
+			skipsLayout = true
+		}
+	}
+	for i := range found {
+		if found[i].Quiet {
+			found[i].Severity = Warning
 		}
 	}
 	order := Checks()
@@ -88,11 +99,15 @@ func (s *Snapshot) Diagnose() Report {
 		return cmp.Or(a.Severity.Compare(b.Severity), cmp.Compare(slices.Index(order, a.Check), slices.Index(order, b.Check)))
 	})
 	identify(found)
+	stillOpen := s.linkIncidents(found)
 	found, accepted := s.setAside(found)
 	s.findCauses(found)
 	for i := range found {
 		found[i].bound()
 	}
 	notes := append(s.notes(), asNotes(MirrorState, s.mirrorNotes())...)
-	return Report{s.ClusterID, found, append([]Unchecked{}, s.Unchecked...), accepted, notes, s.backup()}
+	return Report{
+		ClusterID: s.ClusterID, Findings: found, Unchecked: append([]Unchecked{}, s.Unchecked...), Acknowledged: accepted,
+		Notes: notes, Backup: s.backup(), StillOpen: stillOpen, skipsLayout: skipsLayout,
+	}
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/internal/telemetry/nodehistory"
 )
 
 const (
@@ -23,6 +24,7 @@ const (
 	small        = 4 << 10 // numbers, and at most a topic's name
 	large        = 1 << 20 // lists, or names that clients choose freely
 	mirrorLink   = 2 << 20 // client properties of up to 512 KiB, which JSON makes longer
+	incidents    = 16 << 20
 	mirrorReport = 16 << 20
 	mirrorPoint  = 64 << 20 // the positions of all partitions, and the offsets of all groups
 )
@@ -51,6 +53,11 @@ var (
 		OnResources: "An event needs DESCRIBE on its topic and group, or READ on the events topic if it has " +
 			"neither.",
 	})
+	History = declare[nodehistory.Period, nodehistory.History](Spec{
+		Name: "History", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc:         "Returns the changes, traffic, errors and lag that the broker has stored about a period of the last week.",
+		OnResources: "The changes need READ on the events topic. Each other name needs DESCRIBE on its resource.",
+	})
 	Activity = declare[activity.Query, activity.Report](Spec{
 		Name: "Activity", To: Broker, MaxBytes: large,
 		Doc:         "Returns what the broker's clients have done.",
@@ -60,6 +67,11 @@ var (
 		Name: "LagHistory", To: Broker, MaxBytes: large,
 		Doc:         "Returns the past lag of a group.",
 		OnResources: "DESCRIBE on the group and on its topics.",
+	})
+	Incidents = declare[extension.IncidentQuery, extension.WatchStatus](Spec{
+		Name: "Incidents", To: Broker, OnCluster: describe, Unaudited: true, MaxBytes: small,
+		Doc:         "Returns the problems that the cluster has found in itself, and the state of its notifications.",
+		OnResources: "An incident needs DESCRIBE on its topics and groups.",
 	})
 	Leaderless = declare[string, json.RawMessage](Spec{
 		Name: "Leaderless", To: Broker, MaxBytes: small,
@@ -122,6 +134,14 @@ var (
 	ReportFailure = declare[extension.BrokerFailure, None](Spec{
 		Name: "ReportFailure", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: large,
 		Doc: "Records why another broker is about to exit.",
+	})
+	WatchExchange = declare[extension.WatchExchange, extension.WatchExchange](Spec{
+		Name: "WatchExchange", To: Broker, Changes: true, OnCluster: clusterAction, Unaudited: true, MaxBytes: incidents,
+		Doc: "Merges the incidents of two brokers, and tells each which broker is watching the cluster.",
+	})
+	TestNotification = declare[extension.NotificationTest, []extension.NotificationResult](Spec{
+		Name: "TestNotification", To: Broker, Changes: true, OnCluster: alterConfigs, MaxBytes: small,
+		Doc: "Sends a test message to receivers of notifications.",
 	})
 	CreatePoint = declare[extension.CreatePoint, extension.CreatedPoint](Spec{
 		Name: "CreatePoint", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,

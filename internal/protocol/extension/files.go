@@ -4,6 +4,7 @@ package extension
 const (
 	FileRaftState          = "raft-state"
 	FileQuorumForming      = "quorum-forming"
+	FileWatchState         = ".stele-incidents.json"
 	FileTakeoverChecked    = "takeover-checked"
 	FileMinQuorumEpoch     = "min-quorum-epoch"
 	FileMetadataCopy       = "metadata-copy.json"
@@ -15,6 +16,7 @@ const (
 	FileTopicIDCheckpoint  = "topic-id-checkpoint"
 	FileSyncedTopics       = "synced-topics.json"
 	FileJournalPrefix      = ".stele-journal-"
+	FileHistoryPrefix      = ".stele-history-"
 	FileDeletedTopicSuffix = ".deleted-topic"
 	FileFutureMarker       = "copy"
 	FileRemoteMarker       = "remote-tier"
@@ -43,6 +45,8 @@ func Files() []File {
 				"passed."},
 		{FileMinQuorumEpoch, "metadata directory",
 			"A document with the first epoch of the latest recovered quorum that the broker has followed."},
+		{FileWatchState, "metadata directory",
+			"A document with the incidents of the last week, and the notifications that were delivered."},
 		{FileMetadataCopy, "metadata directory",
 			"A document with a broker's metadata at its last shutdown. Only quorum recovery reads it."},
 		{FileMirrorPointPrefix, "metadata directory",
@@ -51,6 +55,8 @@ func Files() []File {
 			"A document with the offsets from which compaction waits for the links of other clusters."},
 		{FileProbe, "log or metadata directory",
 			"One byte, which is written and synced to notice a stalled disk. It is deleted as soon as it is open."},
+		{FileHistoryPrefix, "metadata directory",
+			"Before a date, the node's changes, traffic, errors and lag of that day. It may be deleted at any time."},
 		{FileReserve, "log directory",
 			"Preallocates part of the disk reserve, so that a node can start on a full disk."},
 		{FileJournalPrefix, "log directory",

@@ -46,6 +46,7 @@ const (
 	ConfigChange    Kind = "config"            // a setting was changed
 	Admin           Kind = "admin"             // an administrative request changed a topic, group or node
 	BrokerChange    Kind = "broker"            // a broker was fenced, unfenced or is unreachable
+	NodeChange      Kind = "node"              // the process of a node started or stopped
 	Disk            Kind = "disk"              // disk space changed, or a log or directory failed
 	Tier            Kind = "tier"              // the remote store failed, or a remote log changed unexpectedly
 	Access          Kind = "access"            // an ACL, credential or quota was changed
@@ -57,14 +58,16 @@ const (
 	Rejected        Kind = "rejected"          // a client's requests fail for good, or have been failing for a while
 	Balancer        Kind = "balancer"          // the balancer started or cancelled moves, or cannot make them
 	Mirror          Kind = "mirror"            // a link or a mirrored topic changed, or records were not mirrored
+	Finding         Kind = "finding"           // the cluster found a problem in itself, or the problem ended
 )
 
 // Kinds lists all kinds.
 func Kinds() []Kind {
 	return []Kind{
+		NodeChange,
 		Election, UncleanElection, ISRChange, Truncation, LogStart, MemberJoined, MemberLeft, Rebalance, OutOfRange,
 		EpochlessCommit, CommitMovedBack, OffsetRemoved, ConfigChange, Admin, BrokerChange, Disk, Access, Token, Denied,
-		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror,
+		Security, Throttle, Tier, Recovery, Undelivered, Rejected, OffsetReset, Transaction, Balancer, Mirror, Finding,
 	}
 }
 

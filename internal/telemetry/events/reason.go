@@ -127,6 +127,13 @@ const (
 	QuorumRecovered     Reason = "quorum-recovered"
 )
 
+// Reasons of NodeChange.
+const (
+	NodeStarted           Reason = "node-started"
+	NodeStartedAfterCrash Reason = "node-started-after-crash"
+	NodeStopped           Reason = "node-stopped"
+)
+
 // Reasons of Balancer.
 const (
 	MovesStarted   Reason = "moves-started"
@@ -306,6 +313,10 @@ var descriptions = map[Reason]string{
 	VoterRolledBack:     "a voter has lost metadata records that it had acknowledged",
 	QuorumRecovered:     "the broker follows a quorum that was rebuilt by stele quorum recover",
 
+	NodeStarted:           "node started",
+	NodeStartedAfterCrash: "node started, and had recorded no shutdown",
+	NodeStopped:           "node shut down",
+
 	MovesStarted:   "the balancer started moves",
 	MovesCancelled: "the balancer cancelled moves that cannot finish or are no longer needed",
 	MovesBlocked:   "the balancer cannot make moves that are needed",
@@ -385,6 +396,10 @@ var descriptions = map[Reason]string{
 	MirrorContinued:         "a mirrored partition is being copied again",
 	MirrorRebuilt:           "a compacted partition is copied again from its source, and the earlier copy is discarded",
 	MirrorOffsetLowered:     "the committed offset was beyond the end of the mirrored records",
+
+	WarningFound:  "the cluster has a problem; stele doctor shows the evidence and the fix",
+	CriticalFound: "the cluster has a critical problem; stele doctor shows the evidence and the fix",
+	FindingEnded:  "a problem has ended",
 }
 
 // levels has the log level of each reason above info.
@@ -412,6 +427,8 @@ var levels = map[Reason]slog.Level{
 	MirrorPointImpaired: slog.LevelWarn,
 	MirrorFailed:        slog.LevelError, MirrorRecordsMissed: slog.LevelError, MirrorRecordsLeft: slog.LevelWarn,
 	MirrorOffsetLowered: slog.LevelWarn, MirrorInterrupted: slog.LevelWarn, MirrorRebuilt: slog.LevelWarn,
+
+	WarningFound: slog.LevelWarn, CriticalFound: slog.LevelError,
 }
 
 // Description returns the reason in words, or "" if each event supplies its own cause.

@@ -20,6 +20,7 @@ var readingCommands = []string{
 	"consume", "discarded list", "doctor", "events", "group explain", "group list", "mirror status", "partition history",
 	"partition reassign list", "partition reassign plan", "quorum status", "quota list", "tier resolve",
 	"topic describe", "topic producers", "txn list",
+	"notify test", // only sends a message
 }
 
 // importedCommands has the commands that other packages write for the rules, by the name of the function or field.

@@ -19,12 +19,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/internal/diagnosis/notify"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 // P14: whenever clients that can reach a broker have failed or stalled for a minute, doctor is not green. It never blames a
-// healthy broker, and ordinary operations end with no finding.
+// healthy broker, and ordinary operations end with no finding. Each incident gives one notification, and an ordinary operation none.
 //
 // The clients are franz-go's, and the test learns of their suffering only from them. Each seed stages one incident, on a
 // broker that changes with each round through the list. SEED is the first seed and SEEDS their number.
@@ -182,9 +183,10 @@ type stage struct {
 	admin  *kadm.Client
 	reader *kgo.Client // the first member of the group billing
 
-	running sync.WaitGroup
-	mu      sync.Mutex
-	clients []*kgo.Client
+	running       sync.WaitGroup
+	mu            sync.Mutex
+	clients       []*kgo.Client
+	notifications []notify.Message
 	// progress has the time of the last success of each activity, such as the writes to one partition.
 	progress map[string]time.Time
 }
@@ -194,6 +196,7 @@ const stagePartitions = hostCount
 func newStage(t *testing.T, seed uint64, victim int) *stage {
 	w := newWorld(scenario{seed: seed, lossless: true, classicMembers: -1, settings: []string{
 		"offsets.topic.replication.factor=4", "transaction.state.log.replication.factor=4", "log.cleaner.enable=true",
+		"doctor.interval.ms=20000", "notify.webhook.url=http://" + webhookAddress,
 	}})
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &stage{t: t, w: w, ctx: ctx, victim: victim, faulty: []int32{int32(victim)}, progress: map[string]time.Time{}}
@@ -212,6 +215,7 @@ func newStage(t *testing.T, seed uint64, victim int) *stage {
 		h.start()
 	}
 	s.must(within(time.Minute, w.nodesReady))
+	s.serveWebhook()
 	s.client = s.connect("operator")
 	s.admin = kadm.NewClient(s.client)
 	for topic, replicas := range map[string]int16{"orders": hostCount, "single": 1} {
@@ -372,6 +376,7 @@ func (s *stage) await(o rules.Options) {
 }
 
 func (s *stage) play(in incident) {
+	defer s.checkNotifications(in, time.Now())
 	in.begin(s)
 	if in.want == nil {
 		if report := s.check(); !report.Healthy() {

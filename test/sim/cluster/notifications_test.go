@@ -1,0 +1,55 @@
+//go:build synctests
+
+package cluster
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/stelelog/stele/internal/diagnosis/notify"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
+)
+
+// maxNotificationDelay is the promised time from the start of an incident to its message.
+const maxNotificationDelay = 3 * time.Minute
+
+var webhookAddress = fmt.Sprintf("n%d:80", clientHost)
+
+// serveWebhook collects the cluster's notifications until the stage ends.
+func (s *stage) serveWebhook() {
+	listener, err := s.w.net.Attach(clientHost).Listen("tcp", webhookAddress)
+	s.must(err)
+	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		var m notify.Message
+		if json.NewDecoder(r.Body).Decode(&m) == nil { // a broker can crash while it sends
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			s.notifications = append(s.notifications, m)
+		}
+	})}
+	s.running.Go(func() { _ = server.Serve(listener) })
+	s.t.Cleanup(func() { server.Close() })
+}
+
+// checkNotifications expects one message that names the cause of an incident, and none for an ordinary operation.
+func (s *stage) checkNotifications(in incident, began time.Time) {
+	time.Sleep(time.Until(began.Add(maxNotificationDelay)))
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	var got []string
+	for _, m := range s.notifications {
+		got = append(got, m.Incident.Cause.Check)
+	}
+	want := in.want
+	if slices.Contains(want, rules.BrokerIsolated) {
+		// Each side of a split network reports the other. The single broker cannot tell the split from a lost quorum.
+		want = []string{rules.BrokerDown, rules.NoController}
+		slices.Sort(got)
+	}
+	if !slices.Equal(got, want) {
+		s.t.Errorf("got notifications of %q, want %q: %+v", got, want, s.notifications)
+	}
+}
