@@ -114,6 +114,9 @@ func DescribeGroup(ctx context.Context, client *kgo.Client, group string) (Group
 		}
 		view.Offsets = append(view.Offsets, row)
 	}
+	if view.State == "Stable" && view.Protocol != ShareProtocol {
+		view.addUnassigned(ctx, client)
+	}
 	return view, nil
 }
 

@@ -30,6 +30,8 @@ type GroupLag struct {
 	Lag        int64          `json:"lag"`
 	LagTime    *Seconds       `json:"lagSeconds"`
 	Partitions []PartitionLag `json:"partitions"`
+	// Unassigned has the added partitions that the group has given to no member. They count in Lag and LagTime from offset 0.
+	Unassigned []PartitionLag `json:"unassigned,omitempty"`
 }
 
 // IsBelowLogStart reports whether any committed offset of the group has been deleted from its log.
@@ -62,19 +64,28 @@ func (p *PartitionLag) TopicPartition() kafka.TopicPartition {
 func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags []GroupLag, missing, err error) {
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
-	d, err := Connect(ctx, client, QueryTimeout/5)
+	d, err := connectAndProbe(ctx, client)
 	if err != nil {
 		return nil, nil, err
 	}
 	defer d.Close()
+	lags, missing = d.GroupLags(ctx, groups...)
+	return lags, errors.Join(missing, d.addUnassigned(ctx, lags)), nil
+}
+
+// connectAndProbe finds the brokers that respond, and leaves a part of QueryTimeout for the requests that follow.
+func connectAndProbe(ctx context.Context, client *kgo.Client) (*Direct, error) {
+	d, err := Connect(ctx, client, QueryTimeout/5)
+	if err != nil {
+		return nil, err
+	}
 	probing, stop := context.WithTimeout(ctx, QueryTimeout/2)
 	defer stop()
 	d.Probe(probing)
-	lags, missing = d.GroupLags(ctx, groups...)
-	return lags, missing, nil
+	return d, nil
 }
 
-// GroupLags is like the function GroupLags.
+// GroupLags is like the function GroupLags, but leaves out GroupLag.Unassigned.
 func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupLag, missing error) {
 	lags, missing = d.committedOffsets(ctx, groups)
 	return lags, errors.Join(missing, d.MeasureLags(ctx, lags))
@@ -145,10 +156,15 @@ func (g *GroupLag) total(starts map[kafka.TopicPartition]int64) {
 		if start, ok := starts[p.TopicPartition()]; ok {
 			p.LogStart, p.Lag = start, min(p.Lag, max(0, p.HighWatermark-start))
 		}
-		g.Lag += max(0, p.Lag)
-		if p.LagTime != nil && (g.LagTime == nil || *p.LagTime > *g.LagTime) {
-			g.LagTime = p.LagTime
-		}
+		g.count(*p)
+	}
+}
+
+// count adds a partition to the totals.
+func (g *GroupLag) count(p PartitionLag) {
+	g.Lag += max(0, p.Lag)
+	if p.LagTime != nil && (g.LagTime == nil || *p.LagTime > *g.LagTime) {
+		g.LagTime = p.LagTime
 	}
 }
 

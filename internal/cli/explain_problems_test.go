@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -134,4 +135,24 @@ func missingIn(text string, words ...string) error {
 		}
 	}
 	return nil
+}
+
+func TestTheBrokerMarksOnlyUsersWithoutAnyAccessAsUnauthorized(t *testing.T) {
+	t.Parallel()
+	s := startSecured(t, 0)
+	s.ok("", annPassword+"\n", "user", "create", "eve")
+	ops := s.open()
+	for user, want := range map[string]bool{"ann": false, "eve": true} {
+		client := s.connect(s.client("SCRAM", "SASL_SSL", "server", login(user, annPassword)))
+		harness.Eventually(t, time.Minute, 200*time.Millisecond, func() error {
+			denied := client.ProduceSync(t.Context(), &kgo.Record{Topic: "secret"}).FirstErr()
+			symptoms := admin.ListSymptoms(t.Context(), ops)
+			for _, y := range symptoms {
+				if y.Principal == "User:"+user && y.Unauthorized == want {
+					return nil
+				}
+			}
+			return fmt.Errorf("got %+v after %w, want a symptom of %s with Unauthorized %v", symptoms, denied, user, want)
+		})
+	}
 }

@@ -25,7 +25,7 @@ type groupRow struct {
 // add includes a group's commits in one topic, or in all if topic is empty.
 func (row *groupRow) add(lag admin.GroupLag, topic string) {
 	row.Lag = 0
-	for _, p := range lag.Partitions {
+	for _, p := range slices.Concat(lag.Partitions, lag.Unassigned) {
 		if topic != "" && p.Topic != topic {
 			continue
 		}

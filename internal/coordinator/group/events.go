@@ -174,15 +174,28 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 	if had && v.Offset < old.Offset {
 		emit(events.LowerCommit, events.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
 	}
-	// A consumer that uses assign() is no member either, but then neither was the sender of the commit before.
-	isFromOutside := had && c.memberID == "" && !c.transactional && old.history.withoutMember == 0
-	if isFromOutside && v.Offset > old.Offset {
+	isFromOutside := had && c.memberID == "" && !c.transactional
+	if isFromOutside && v.Offset > old.Offset && s.isReset(c.group, old, v) {
 		emit(events.OffsetMovedForward, events.OffsetMovedInfo{From: old.Offset, To: v.Offset})
 	}
 	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 ||
 		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
 		emit(events.CommitWithoutEpoch, events.EpochlessCommitInfo{Offset: v.Offset})
 	}
+}
+
+// isReset reports whether a commit without a member counts as a tool's. A consumer that uses assign() sends the same
+// request, but its group has usually never had members. If it has, the events stop once the commits keep coming.
+func (s *Shard) isReset(group string, old offsetEntry, v *OffsetCommitValue) bool {
+	const maxResetsInARow, minPause = 10, time.Hour
+	if old.history.withoutMember == 0 {
+		return true
+	}
+	classic, isClassic := s.replicated.groups.Get(group)
+	hadMembers := (isClassic && classic.ProtocolType != "") || s.replicated.consumers[group].exists() ||
+		s.replicated.streams[group].exists()
+	followsPause := v.CommitTimestamp-old.CommitTimestamp >= minPause.Milliseconds()
+	return hadMembers && (old.history.withoutMember < maxResetsInARow || followsPause)
 }
 
 // commitTimesOf returns where the times of a member's commits are kept, or nil if the member is unknown.

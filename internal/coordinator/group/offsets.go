@@ -2,6 +2,7 @@ package group
 
 import (
 	"slices"
+	"sync"
 	"time"
 	"unique"
 
@@ -87,6 +88,9 @@ func (s *Shard) store(
 	}
 	owner := unique.Make(c.client.Owner).Value() // see OffsetCommitValue.Owner
 	adds := int64(0)                             // bytes added by this commit
+	// A partition without a history takes that of the group. Starting from zero, a partition that a nightly job reads for
+	// the first time would make the whole group steady.
+	groupUptime := sync.OnceValue(func() int32 { return s.groupUptimeAt(now, c.group, memberCommits) })
 	reply := &CommitReply{Topics: make([]CommittedTopic, len(topics))}
 	for i, t := range topics {
 		results := make([]PartitionResult, len(t.Partitions))
@@ -114,8 +118,10 @@ func (s *Shard) store(
 			if err == nil {
 				more := offsetBytes(c.group, t.Topic, value)
 				old, hasOld := s.replicated.offset(c.group, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition})
-				if hasOld {
+				if hasOld && old.NetUptimeMs != 0 {
 					value.NetUptimeMs = old.uptimeAt(now, memberCommits)
+				} else {
+					value.NetUptimeMs = groupUptime()
 				}
 				// A pending offset is held in addition to the stored one.
 				if hasOld && !c.transactional {

@@ -100,3 +100,19 @@ func (s *Shard) uptime(now time.Time, group string) *extension.Uptime {
 	}
 	return uptime
 }
+
+// groupUptimeAt is like uptimeAt, for a commit that follows the last commit of the whole group.
+func (s *Shard) groupUptimeAt(now time.Time, group string, member *commitTimes) int32 {
+	// Reading all offsets for each new one would take quadratic time. In a larger group, a partition starts its own history.
+	const maxOffsets, ownHistoryMs = 1000, 1
+	table := s.replicated.offsets[group]
+	if table == nil || len(table.Newest()) == 0 {
+		return 0
+	}
+	if len(table.Newest()) > maxOffsets {
+		return ownHistoryMs
+	}
+	uptime := s.uptime(now, group)
+	last := OffsetCommitValue{NetUptimeMs: int32(uptime.NetMs), CommitTimestamp: now.UnixMilli() - uptime.AgoMs}
+	return last.uptimeAt(now, member)
+}

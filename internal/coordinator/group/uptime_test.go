@@ -4,7 +4,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 func TestStoredUptimeTellsAServiceFromAJob(t *testing.T) {
@@ -19,6 +22,7 @@ func TestStoredUptimeTellsAServiceFromAJob(t *testing.T) {
 		"a service in a crash loop":            {[]run{{0, 3 * minute}, {5 * minute, 0}, {5 * minute, 0}}, true},
 		"a service after an outage":            {[]run{{0, 3 * hour}, {hour, 0}}, true},
 		"a service whose offsets were set":     {[]run{{0, 0}, {24 * hour, 3 * minute}}, true},
+		"an old service after an outage":       {[]run{{0, 500 * hour}, {12 * hour, 0}}, true},
 		"a nightly job":                        {[]run{{0, hour}, {23 * hour, hour}}, false},
 		"a job that starts every five minutes": {[]run{{0, 2 * minute}, {3 * minute, 2 * minute}, {3 * minute, 2 * minute}}, false},
 	} {
@@ -49,6 +53,59 @@ func TestStoredUptimeTellsAServiceFromAJob(t *testing.T) {
 		netMs := r.s.Progress(now, "g").Uptime.NetMs
 		if steady := netMs >= extension.SteadyUptime.Milliseconds(); steady != c.steady {
 			t.Errorf("%s: got a net uptime of %d ms, want steady to be %v", name, netMs, c.steady)
+		}
+	}
+}
+
+// commitWithoutMember commits an offset of group g in topic T, and returns the events.
+func (r *shareRig) commitWithoutMember(partition int32, offset int64) []events.Entry {
+	fx := r.s.OffsetCommit(r.now, 1, RequestContext{}, &kmsg.OffsetCommitRequest{
+		Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
+			{Topic: "T", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: partition, Offset: offset}}},
+		},
+	})
+	r.write(fx)
+	return fx.Notes
+}
+
+func TestANightlyJobIsNeverSteadyAgainEvenInNewPartitions(t *testing.T) {
+	r := newShareRig()
+	for night := range int32(5) {
+		for minute := range int64(10) {
+			r.now = r.now.Add(time.Minute)
+			r.commitWithoutMember(night/2, minute)
+			if netMs := r.s.uptime(r.now, "g").NetMs; night > 0 && netMs >= 0 {
+				t.Fatalf("night %d: got a net uptime of %d ms, want a negative one", night, netMs)
+			}
+		}
+		r.now = r.now.Add(24 * time.Hour)
+	}
+}
+
+func TestResetsInARowAreRecordedButNotEveryCommitWithoutMember(t *testing.T) {
+	for protocolType, want := range map[string]int{consumerProtocolType: 9, "": 0} {
+		r := newShareRig()
+		r.s.Replay(r.end, -1, &GroupMetadataRecord{Group: "g", Value: &GroupMetadataValue{ProtocolType: protocolType}})
+		r.end++
+		got := 0
+		for offset := range int64(200) {
+			got += len(r.commitWithoutMember(0, offset))
+		}
+		if got != want {
+			t.Errorf("protocol type %q: got %d events, want %d", protocolType, got, want)
+		}
+	}
+}
+
+func TestAShareGroupIsUpWhileItHasMembers(t *testing.T) {
+	r := newShareRig()
+	for _, want := range []time.Duration{10 * time.Minute, minNetUptime + 10*time.Minute} {
+		r.heartbeat(0)
+		r.now = r.now.Add(10 * time.Minute)
+		r.heartbeat(leaveEpoch)
+		r.now = r.now.Add(24 * time.Hour)
+		if got := r.s.Progress(r.now, "g").Uptime; got.NetMs != want.Milliseconds() {
+			t.Errorf("got %+v, want a net uptime of %v", got, want)
 		}
 	}
 }

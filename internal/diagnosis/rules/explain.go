@@ -20,6 +20,8 @@ type GroupSnapshot struct {
 	// Events is sorted by time. The events before Since are not reported, but can be cited as causes.
 	Events []*events.Event
 	Since  time.Time
+	// Unassigned is like Snapshot.Unassigned, for this group alone.
+	Unassigned []admin.GroupLag `json:",omitempty"`
 }
 
 // Explanation is the state of a consumer group with a diagnosis.

@@ -18,6 +18,9 @@ func (x *Explanation) Facts() *Group {
 		position := Position{
 			TopicPartition: p.TopicPartition(), Leader: p.Leader, Offset: p.CommittedOffset, LogStart: p.LogStart, Lag: p.Lag,
 		}
+		if p.LagTime != nil {
+			position.LagTime = time.Duration(*p.LagTime)
+		}
 		if p.HighWatermark < 0 {
 			position.Leader = -1 // it has failed to respond once already
 		}
@@ -34,7 +37,11 @@ func (s *GroupSnapshot) Diagnose() Explanation {
 	x, facts := s.State, s.Progress
 	x.Partitions = slices.Clone(x.Partitions)
 	history := NewHistory(s.Events, x.At, s.Since)
-	x.Problems = append(append([]Finding{}, history.Denials(facts)...), history.Diagnose(facts)...)
+	x.Problems = append([]Finding{}, slices.Concat(history.Denials(facts), history.stopped(facts), history.Diagnose(facts))...)
+	for _, problem := range unassignedProblems(s.Unassigned, s.Events, x.At) {
+		problem.Fix = "" // it is the command that shows this explanation
+		x.Problems = append(x.Problems, problem)
+	}
 	x.observe(s)
 	x.applyEvents(s.Events, history.Resets(facts), s.Since)
 	consumed, troubled := facts.Consumed(), map[kafka.TopicPartition]string{}

@@ -126,7 +126,7 @@ func (g *Group) warnings(found ...Finding) []Finding {
 
 // Mentions reports whether the events alone suggest a problem, so that it is worth collecting the facts of a group.
 func (h *History) Mentions(g *Group) bool {
-	hasChain := len(h.timeouts(g.Name)) >= minTimeouts || len(h.visits(g.Name)) >= minVisits
+	hasChain := len(h.timeouts(g.Name)) >= minTimeouts || len(h.visits(g.Name)) >= minVisits || h.backOffLoop(g) != nil
 	if hasChain || len(h.rejoins(g.Name)) > 0 || len(h.replacements(g.Name)) > 0 {
 		return true
 	}

@@ -89,7 +89,11 @@ func (g *Group) unread() (found []stall) {
 
 // crashes returns the short memberships that have followed one another lately.
 func (h *History) crashes(g *Group) []membership {
-	chain := h.successive(g.Name, timeoutTime, func(m membership) bool {
+	return h.crashesWithin(g, timeoutTime)
+}
+
+func (h *History) crashesWithin(g *Group, window time.Duration) []membership {
+	chain := h.successive(g.Name, window, func(m membership) bool {
 		isSlow := m.left.Reason == events.PollTimeout || m.likelySlowPoll() // timingOut has the advice for such a member
 		return !isSlow && m.ended().Sub(m.joined) < startTime
 	})
@@ -107,12 +111,61 @@ func (h *History) crashesAt(g *Group, s stall) []membership {
 	}
 	// A frequent job also has short memberships, and keeps the offsets of a topic that it no longer reads.
 	readsOtherTopic := slices.ContainsFunc(g.Positions, func(p Position) bool {
-		return p.Topic != s.Topic && h.now.Add(-g.unchangedFor(&p)).After(chain[1].joined)
+		return p.Offset >= 0 && p.Topic != s.Topic && h.now.Add(-g.unchangedFor(&p)).After(chain[1].joined)
 	})
 	if readsOtherTopic {
 		return nil
 	}
 	return chain
+}
+
+// backOffLoop returns the latest short memberships since the delay between them has doubled twice in a row, or nothing.
+// A supervisor restarts a failing process that way, whereas a scheduled job starts at regular times.
+func (h *History) backOffLoop(g *Group) (loop []membership) {
+	const window, minDelay = 24 * time.Hour, 5 * time.Second
+	chain := h.crashesWithin(g, window)
+	var previous time.Duration
+	doublings := 0
+	for i := 1; i < len(chain); i++ {
+		delay := chain[i].joined.Sub(chain[i-1].ended())
+		// The time that the process needs to start is part of each delay, so the factor is not exactly 2.
+		hasDoubled := previous >= minDelay && delay >= previous*3/2 && delay <= previous*5/2
+		switch {
+		case delay > maxBackOff:
+			loop, doublings = nil, 0
+		case hasDoubled:
+			doublings++
+		default:
+			doublings = 0
+		}
+		if doublings == 2 && loop == nil {
+			loop = chain[i-3:] // three delays lie between four memberships
+		}
+		previous = delay
+	}
+	return loop
+}
+
+// crashingWithoutCommit reports a crash loop that no committed offset shows. A group has no lag in a partition in which it
+// has never committed, and the coordinator does not know the topics of a group without members.
+func (h *History) crashingWithoutCommit(g *Group) []Finding {
+	loop := h.backOffLoop(g)
+	if loop == nil || g.Share || g.isOfConsole() || h.hasMemberSince(g, h.now.Add(-startTime)) {
+		return nil
+	}
+	hasProgress := func(p Position) bool { return p.Offset >= 0 && g.unchangedFor(&p) < h.now.Sub(loop[1].joined) }
+	if slices.ContainsFunc(g.Positions, hasProgress) {
+		return nil
+	}
+	left := loop[len(loop)-1].left
+	return g.warnings(Finding{
+		Check: GroupStopped, Time: h.now,
+		Summary: fmt.Sprintf("the consumer of group %s keeps joining and leaving without committing a new offset, %d times in %s",
+			g.Name, len(loop), humanize.Duration(h.now.Sub(loop[0].joined))),
+		Evidence: []string{fmt.Sprintf("%s left at %s: %s", left.Actor, humanize.Time(&left.Time), left.Cause)},
+		Advice: "read that consumer's log: it may fail while it starts, or on one of the first records of a partition in " +
+			"which the group has never committed",
+	})
 }
 
 // isDown reports whether a group has no running consumer. Members that have just started count only once the group has
@@ -122,7 +175,7 @@ func (h *History) isDown(g *Group) bool {
 		return len(g.manualTopics()) == 0
 	}
 	patience := h.patience(g)
-	hasProgress := slices.ContainsFunc(g.Positions, func(p Position) bool { return g.unchangedFor(&p) < patience })
+	hasProgress := slices.ContainsFunc(g.Positions, func(p Position) bool { return p.Offset >= 0 && g.unchangedFor(&p) < patience })
 	lastLeave := lastEvent(h.byGroup[g.Name], func(e *events.Event) bool { return e.Kind == events.MemberLeft })
 	wasEmpty := lastLeave == nil || !h.hasMemberSince(g, lastLeave.Time.Add(unreadTime))
 	return !hasProgress && wasEmpty && !h.hasMemberSince(g, h.now.Add(-unreadTime))
@@ -133,13 +186,13 @@ func (h *History) isDown(g *Group) bool {
 func (h *History) stopped(g *Group) []Finding {
 	unread := g.unread()
 	if len(unread) == 0 {
-		return nil
+		return h.crashingWithoutCommit(g)
 	}
 	first := unread[0]
 	crashes := h.crashesAt(g, first)
 	isDead := g.isSteady() && h.isDown(g)
 	if crashes == nil && !isDead {
-		return nil
+		return h.crashingWithoutCommit(g)
 	}
 	f := Finding{Check: GroupStopped, Time: h.now}
 	if left := lastEvent(h.byGroup[g.Name], func(e *events.Event) bool { return e.Kind == events.MemberLeft }); left != nil {
@@ -168,15 +221,24 @@ func (h *History) stopped(g *Group) []Finding {
 		g.Name, where, humanize.Duration(first.waited))
 	f.Advice = fmt.Sprintf("read the consumer's log to see why it has stopped, and start it again; if it is paused on "+
 		"purpose, acknowledge this finding; if it is no longer needed, run `stele group delete %s`", operand(g.Name))
+	if millis(g.Uptime.NetMs) < maxJobInterval/2 {
+		f.Advice += "; if this was the first run of a scheduled job, keep the group and acknowledge this finding until the " +
+			"next run: from then on, the group is recognized as a job"
+	}
 	return g.warnings(f)
 }
 
 // checkUnassigned reports the groups whose members ignore partitions that were added to their topics.
-func (s *Snapshot) checkUnassigned() (found []Finding) {
-	addedAt := s.partitionsAddedAt()
-	for _, g := range s.Unassigned {
+func (s *Snapshot) checkUnassigned() []Finding {
+	return fewestOfEachCheck(unassignedProblems(s.Unassigned, s.Recent, s.Now))
+}
+
+// unassignedProblems judges the lags of groups in the partitions of Group.Unassigned.
+func unassignedProblems(lags []admin.GroupLag, recorded []*events.Event, now time.Time) (found []Finding) {
+	addedAt := partitionsAddedAt(recorded)
+	for _, g := range lags {
 		f := Finding{
-			Check: PartitionsUnassigned, Severity: Warning, Groups: []string{g.Group}, subject: g.Group,
+			Check: PartitionsUnassigned, Severity: Warning, Groups: []string{g.Group}, subject: g.Group, Time: now,
 			Advice: "restart one of the group's consumers, with auto.offset.reset=earliest so that it does not skip these " +
 				"records; most clients notice new partitions within metadata.max.age.ms (5 minutes), but kafka-go does so " +
 				"only with WatchPartitionChanges",
@@ -187,7 +249,7 @@ func (s *Snapshot) checkUnassigned() (found []Finding) {
 			if p.Lag <= 0 {
 				continue
 			}
-			waited := s.Now.Sub(addedAt[p.Topic]) // very long if that event is gone
+			waited := now.Sub(addedAt[p.Topic]) // very long if that event is gone
 			if p.LagTime != nil {
 				waited = min(waited, time.Duration(*p.LagTime))
 			}
@@ -202,7 +264,7 @@ func (s *Snapshot) checkUnassigned() (found []Finding) {
 			found = append(found, f)
 		}
 	}
-	return fewestOfEachCheck(found)
+	return found
 }
 
 // expectedReaders returns a function that tells whether a group is expected to read more of a partition.

@@ -94,9 +94,9 @@ func (s *Snapshot) PartitionCounts() map[string]int32 {
 }
 
 // partitionsAddedAt returns when partitions were last added to each topic, as far as the recent events show.
-func (s *Snapshot) partitionsAddedAt() map[string]time.Time {
+func partitionsAddedAt(recorded []*events.Event) map[string]time.Time {
 	addedAt := map[string]time.Time{}
-	for _, e := range s.Recent {
+	for _, e := range recorded {
 		if e.Reason == events.PartitionsAdded {
 			addedAt[e.Topic] = e.Time
 		}
@@ -107,7 +107,7 @@ func (s *Snapshot) partitionsAddedAt() map[string]time.Time {
 // unassignedNotes describes the groups whose members have not noticed that partitions were added to their topic.
 func (s *Snapshot) unassignedNotes() (notes []string) {
 	const noticeTime = 30 * time.Second
-	addedAt := s.partitionsAddedAt()
+	addedAt := partitionsAddedAt(s.Recent)
 	counts := s.PartitionCounts()
 	for _, g := range s.ExaminedGroups {
 		assigned := map[string]int32{}

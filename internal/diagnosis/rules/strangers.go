@@ -24,6 +24,9 @@ func (s *Snapshot) isOfStranger(y *activity.Symptom) bool {
 		return !s.isEstablished(y.Principal, y.Host)
 	case isUnauthenticated && slices.Contains(apisBeforeLogin, y.API):
 		return true
+	case y.Error == activity.AuthenticationFailed:
+		// Anyone can try a user's name. From a host on which that user has worked, it is an application with an old password.
+		return !s.isEstablished(y.Principal, y.Host)
 	}
 	// An application that has lost its last ACL is no stranger, even if it was restarted on another host.
 	return y.Unauthorized && !s.anyEstablished(func(principal string, _ []string) bool { return principal == y.Principal })

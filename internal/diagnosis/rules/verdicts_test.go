@@ -110,6 +110,10 @@ func TestIgnoredPartitionsNotifyOnceMetadataShouldHaveBeenRefreshed(t *testing.T
 		if len(found) != 1 || found[0].Quiet != quiet || !strings.Contains(found[0].Summary, "2876 records") {
 			t.Errorf("after %v: got %+v, want one finding with the records, and quiet to be %v", waited, found, quiet)
 		}
+		collected := GroupSnapshot{State: Explanation{At: now}, Progress: &Group{}, Unassigned: s.Unassigned}
+		if x := collected.Diagnose(); !x.hasProblem(PartitionsUnassigned) {
+			t.Errorf("after %v: explain has %+v, want it to agree with doctor", waited, x.Problems)
+		}
 	}
 }
 
@@ -152,5 +156,39 @@ func TestManyNotesAreCutToAFewLines(t *testing.T) {
 	want := []string{"change", "setting", "and 8 more, which `stele doctor --notes` shows"}
 	if got := Summaries(r.FewNotes()); !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestACrashLoopWithoutAnyCommitIsToldFromAJobByItsBackOff(t *testing.T) {
+	t.Parallel()
+	for want, starts := range map[string][]int{GroupStopped: {0, 14, 38, 82, 166, 330, 634}, "": {0, 120, 240, 360, 480, 600}} {
+		s := newScene(0)
+		s.Members = nil
+		for _, start := range starts {
+			s.join(700-start, "app", fmt.Sprint(start))
+			s.leave(696-start, "app", fmt.Sprint(start), events.LeaveRequested)
+		}
+		if got := outline(s.doctor()); got != want {
+			t.Errorf("starts at %v: got %q, want %q", starts, got, want)
+		}
+		collected := GroupSnapshot{State: Explanation{At: now}, Progress: s.Group, Events: s.recorded}
+		if x := collected.Diagnose(); x.hasProblem(GroupStopped) != (want != "") {
+			t.Errorf("starts at %v: explain has %+v, want it to agree with doctor", starts, x.Problems)
+		}
+	}
+}
+
+func TestAWrongPasswordNotifiesOnlyFromAHostOfThatUser(t *testing.T) {
+	t.Parallel()
+	for host, quiet := range map[string]bool{"10.0.0.7": false, "10.0.0.8": true, "192.0.2.1": true} {
+		s := healthySnapshot()
+		s.health(1).Symptoms = []activity.Symptom{{
+			Principal: "User:ann", Host: host, API: activity.Connection, Ongoing: true,
+			Failure: activity.Failure{Error: activity.AuthenticationFailed},
+		}}
+		s.health(2).Established = map[string][]string{"User:ann": {"10.0.0.7"}, "User:bob": {"10.0.0.8"}}
+		if f := s.Diagnose().Findings[0]; f.Quiet != quiet {
+			t.Errorf("from %s: got %+v, want quiet to be %v", host, f, quiet)
+		}
 	}
 }

@@ -93,7 +93,13 @@ func (c *GroupCollector) collectOnce(ctx context.Context) (*rules.GroupSnapshot,
 			x.Missing = append(x.Missing, admin.OffsetsMissing(p.Topic))
 		}
 	}
-	return &rules.GroupSnapshot{State: x, Progress: progress, Surroundings: *around, Events: c.events, Since: x.At.Add(-c.since)}, nil
+	unassigned, err := admin.LagsFromStart(ctx, c.client, c.group, progress.Unassigned)
+	if err != nil {
+		x.Missing = append(x.Missing, err)
+	}
+	return &rules.GroupSnapshot{
+		State: x, Progress: progress, Unassigned: unassigned, Surroundings: *around, Events: c.events, Since: x.At.Add(-c.since),
+	}, nil
 }
 
 // queryState collects the state of a group, omitting data that is unavailable or that the caller may not see.

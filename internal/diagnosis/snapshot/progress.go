@@ -212,11 +212,10 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 			thorough++
 		}
 		isEmpty[g.Name] = lag.State == "Empty"
-		mayLackPartitions := lag.State == "Stable" && !lag.Share && lacksCommits(lag, counts)
 		// A busy share group always has records in flight. An age of 0 can come from a timestamp in the future.
 		keepsUp := lag.Share && lag.State == "Stable" && !hasOldLag && lag.LagTime != nil && *lag.LagTime > 0
 		isBehind := (lag.Lag > 0 && !keepsUp) || lag.IsBelowLogStart()
-		if isBehind || mayLackPartitions || !isSettled || history.Mentions(g) {
+		if isBehind || lag.MayLackPartitions(counts) || !isSettled || history.Mentions(g) {
 			active = append(active, g)
 		}
 	}
@@ -244,12 +243,8 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 // readUnassigned counts the records in the partitions that the groups have given to no member.
 func (c *collector) readUnassigned(ctx context.Context, groups []*rules.Group) error {
 	for _, g := range groups {
-		lag := admin.GroupLag{Group: g.Name}
-		for _, at := range g.Unassigned {
-			lag.Partitions = append(lag.Partitions, admin.PartitionLag{Topic: at.Topic, Partition: at.Partition})
-		}
-		if len(lag.Partitions) > 0 {
-			c.Unassigned = append(c.Unassigned, lag)
+		if len(g.Unassigned) > 0 {
+			c.Unassigned = append(c.Unassigned, admin.UnreadLag(g.Name, g.Unassigned))
 		}
 	}
 	return c.direct.MeasureLags(ctx, c.Unassigned)
@@ -321,13 +316,4 @@ func (c *collector) nameTransactions(ctx context.Context, groups []*rules.Group)
 			}
 		}
 	}
-}
-
-// lacksCommits reports whether a group has offsets in only some partitions of a topic.
-func lacksCommits(lag admin.GroupLag, partitionCounts map[string]int32) bool {
-	committed := map[string]int32{}
-	for _, p := range lag.Partitions {
-		committed[p.Topic]++
-	}
-	return slices.ContainsFunc(lag.Partitions, func(p admin.PartitionLag) bool { return committed[p.Topic] < partitionCounts[p.Topic] })
 }

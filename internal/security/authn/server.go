@@ -6,7 +6,6 @@ import (
 	"crypto/subtle"
 	"crypto/tls"
 	"errors"
-	"fmt"
 	"net"
 	"strings"
 	"time"
@@ -176,7 +175,24 @@ func wrongPassword(user string, known bool) error {
 	if !known {
 		return errors.New("unknown user")
 	}
-	return fmt.Errorf("wrong password for user %s", user)
+	return wrongPasswordError{user}
+}
+
+type wrongPasswordError struct{ user string }
+
+func (e wrongPasswordError) Error() string { return "wrong password for user " + e.user }
+
+// ClaimedPrincipal returns the existing user, such as "User:ann", for which a SASL exchange has failed with a wrong password.
+// It returns "" for any other error. The client has not proved that it is that user.
+func ClaimedPrincipal(err error) string {
+	failure, isFailure := errors.AsType[*Failure](err)
+	if !isFailure {
+		return ""
+	}
+	if wrong, ok := errors.AsType[wrongPasswordError](failure.Cause); ok {
+		return userPrincipal(wrong.user).String()
+	}
+	return ""
 }
 
 // checkActAs rejects a SASL authorization identity other than the authenticated user.

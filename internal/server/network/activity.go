@@ -261,7 +261,7 @@ func (c *conn) recordClose(why error) {
 	// Only a producer or a consumer asks for metadata. A node of Apache Kafka sends other requests that are not served.
 	unsupported, isUnsupported := errors.AsType[*UnsupportedError](why)
 	if isUnsupported && unsupported.Key == int16(kmsg.Metadata) && c.ln.scope == wire.ScopeController {
-		c.srv.recordRefusal(c.ip, activity.RequestRejected, "",
+		c.srv.recordRefusal(activity.Client{Host: c.ip.String()}, activity.RequestRejected, "",
 			fmt.Sprintf("%s is a controller listener; set bootstrap.servers to a listener for clients", c.ln.name))
 	}
 	if c.activity.meter == nil {
@@ -296,16 +296,16 @@ func closeFailure(why error) string {
 	return ""
 }
 
-// recordRefusal records a connection that was closed before its first request. Its principal is not known.
-func (s *Server) recordRefusal(ip net.IP, name string, cause activity.Cause, detail string) {
+// recordRefusal records a connection that was closed before its first request. Its principal is empty or only claimed.
+func (s *Server) recordRefusal(client activity.Client, name string, cause activity.Cause, detail string) {
 	if s.opts.Activity != nil {
-		s.opts.Activity.Fail(time.Now(), activity.Client{Host: ip.String()}, activity.Failure{Error: name, Cause: cause, Detail: detail})
+		s.opts.Activity.Fail(time.Now(), client, activity.Failure{Error: name, Cause: cause, Detail: detail})
 	}
 }
 
 // recordConnectionLimit records a connection that a limit has rejected.
 func (s *Server) recordConnectionLimit(ip net.IP, cause activity.Cause, limit string, value any) {
-	s.recordRefusal(ip, activity.ConnectionLimit, cause, fmt.Sprintf("%s is %v", limit, value))
+	s.recordRefusal(activity.Client{Host: ip.String()}, activity.ConnectionLimit, cause, fmt.Sprintf("%s is %v", limit, value))
 }
 
 // clientConns returns the open connections that are recorded.

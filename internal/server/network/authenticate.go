@@ -172,7 +172,8 @@ func (c *conn) recordAuthentication(err error) {
 	}
 	c.srv.metrics.authentication(c.ln.name, c.mechanism, result)
 	if err != nil {
-		c.srv.recordRefusal(c.ip, activity.AuthenticationFailed, authenticationCause(err), fmt.Sprintf("listener %s: %v", c.ln.name, err))
+		client := activity.Client{Principal: authn.ClaimedPrincipal(err), Host: c.ip.String()}
+		c.srv.recordRefusal(client, activity.AuthenticationFailed, authenticationCause(err), fmt.Sprintf("listener %s: %v", c.ln.name, err))
 		c.srv.opts.Ledger.Record(c.srv.log, events.Entry{
 			Reason: events.AuthenticationFailed, Cause: err.Error(), Actor: "client at " + c.ip.String(),
 			Info: events.AuthenticationInfo{Host: c.ip.String(), Listener: c.ln.name, Mechanism: c.mechanism},
