@@ -61,7 +61,7 @@ var outages = []outage{
 		return s.kill(s.watcher, s.standby())
 	}},
 	{
-		name: "the only controller is lost", cluster: harness.ClusterOptions{Brokers: 2, Controllers: 1},
+		name: "the only controller is lost", cluster: harness.ClusterOptions{Brokers: 3, Controllers: 1},
 		words: "no active controller", begin: func(s *stage) func() { return s.kill(s.Controllers[0]) },
 	},
 	{
