@@ -148,7 +148,44 @@ func ForcePromotion(ctx context.Context, client *kgo.Client, link string, option
 			return f.result, f.advise(err)
 		}
 	}
-	return f.result, f.describeResult(ctx)
+	promoted := time.Now()
+	if err := f.describeResult(ctx); err != nil {
+		return f.result, err
+	}
+	f.extendDeadline()
+	if err := f.retry(ctx, func(ctx context.Context) error { return f.checkAllBrokersKnow(ctx, promoted) }); err != nil {
+		return f.result, fmt.Errorf("the topics are promoted, but do not start the applications yet: %w; then repeat "+
+			"this command", err)
+	}
+	return f.result, nil
+}
+
+// checkAllBrokersKnow returns an error if a running broker has not heard of the promotion. A broker that is cut off from
+// the controller still acts as a leader or a coordinator. An application that starts there would read the discarded
+// records, or start at an offset from after the restore point.
+func (f *forcing) checkAllBrokersKnow(ctx context.Context, promoted time.Time) error {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	d, err := Connect(ctx, f.client, QueryTimeout/5)
+	if err != nil {
+		return fmt.Errorf("%w; make sure that the brokers respond", err)
+	}
+	defer d.Close()
+	age := time.Since(promoted)
+	if cutOff := withMetadataOlderThan(age, d.Probe(ctx)); len(cutOff) > 0 {
+		return fmt.Errorf("without contact with the controller, %s may still serve discarded records; restore that "+
+			"contact, or stop %[1]s", NameBrokers(cutOff))
+	}
+	return nil
+}
+
+func withMetadataOlderThan(age time.Duration, probes []Probe) (ids []int32) {
+	for _, p := range probes {
+		if p.Status != nil && p.Status.MetadataLagMs > age.Milliseconds() {
+			ids = append(ids, p.Broker.Broker)
+		}
+	}
+	return ids
 }
 
 func (f *forcing) extendDeadline() {
