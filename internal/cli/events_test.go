@@ -68,7 +68,7 @@ func TestEvents(t *testing.T) {
 		t.Errorf("a secret in\n%s", all)
 	}
 	harness.Contains(t, stele("partition history orders 0"), "[0, 10)", "the partition was created")
-	fails(t, 2, []string{"events", "--kind", "gossip"}, "use election")
+	fails(t, 2, []string{"events", "--kind", "gossip"}, "use node, election")
 	fails(t, 2, []string{"partition", "history", "orders", "x"}, "such as orders 3")
 	fails(t, 1, []string{"partition", "history", "t-nowhere", "0"}, "no such topic")
 }

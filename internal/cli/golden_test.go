@@ -5,6 +5,8 @@ import (
 	"flag"
 	"fmt"
 	"maps"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -49,6 +51,7 @@ var withoutGoldenFile = map[string]string{
 	"mirror reopen":      "prints one sentence, and needs a second cluster",
 	"txn terminate":      "prints one sentence, and needs an open transaction",
 	"txn abort":          "prints one sentence, and needs a hanging transaction",
+	"debug bundle":       "prints sizes and counts that differ in each run",
 	"backup create":      "prints one sentence, and needs a node with backup",
 }
 
@@ -195,11 +198,12 @@ func recordSession(t *testing.T, all transcripts) {
 	if err := os.Mkdir(store, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	n := startTiered(t, store, "delegation.token.secret.key=key")
+	n := startTiered(t, store, "delegation.token.secret.key=key", "doctor.interval.ms=600000")
 	s.flags = []string{"--bootstrap-server=" + n.addr, "--command-config=" + n.user}
 	s.recordTopicsAndGroups()
 	s.recordSettings()
 	s.recordSecurity()
+	s.recordNotifications()
 
 	s.flags = nil
 	s.record("profile create prod --bootstrap-server kafka.example.com:9092")
@@ -208,6 +212,16 @@ func recordSession(t *testing.T, all transcripts) {
 	s.record("profile show prod")
 	s.record("profile delete --yes prod")
 	s.recordStoppedNode()
+}
+
+func (s *session) recordNotifications() {
+	receiver := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	defer receiver.Close()
+	s.record("notify list")
+	s.record("notify add slack --critical-only " + receiver.URL)
+	s.record("notify test")
+	s.record("notify list", "slack")
+	s.record("notify remove slack --yes")
 }
 
 func (s *session) recordTopicsAndGroups() {

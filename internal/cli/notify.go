@@ -311,7 +311,8 @@ func (e *env) testReceivers(ctx context.Context, c watchedCluster, test extensio
 }
 
 func newNotifyRemove(e *env) *cobra.Command {
-	return withReceiverArgument(&cobra.Command{
+	confirm := &confirmation{question: "Remove this receiver?"}
+	cmd := withReceiverArgument(&cobra.Command{
 		Use:     "remove RECEIVER",
 		Short:   "Stop sending to a receiver",
 		Example: "  stele notify remove slack",
@@ -322,16 +323,16 @@ func newNotifyRemove(e *env) *cobra.Command {
 				if !c.has(name) {
 					return fmt.Errorf("the cluster has no receiver %s; `stele notify list` shows the receivers", name)
 				}
+				if confirm.previewing {
+					return e.showPreview("remove the receiver " + name + ", and forget its URL")
+				}
 				// An empty URL also overrides a URL in the brokers' configuration files, which a deletion would bring back.
 				if err := c.setReceiver(ctx, notify.Receiver{Name: name}); err != nil {
 					return err
 				}
-				if e.output == "json" {
-					return e.json(map[string]string{"removed": name})
-				}
-				e.printLine("The receiver %s is removed.", name)
-				return nil
+				return e.done("removed", name)
 			})
 		},
 	})
+	return e.destructive(cmd, confirm)
 }

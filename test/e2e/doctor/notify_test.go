@@ -74,6 +74,6 @@ func TestAFailingReceiverIsNotAddedAndLaterIsAFinding(t *testing.T) {
 	c.sh(found[0].Fix)
 	c.healthy()
 
-	c.sh("stele notify remove heartbeat")
+	c.sh("stele notify remove heartbeat --yes")
 	c.prints("stele notify list", "Nobody is notified")
 }
