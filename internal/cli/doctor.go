@@ -93,8 +93,9 @@ all its current findings, or the id from a notification or from --output json.
 
 The acknowledgement is stored in the cluster, so it also applies to notifications, the console and other
 operators. The finding returns when the period ends, or when it spreads to other brokers, topics,
-groups or users. --in-sync and --can-stop ignore acknowledgements. With ACLs this needs
-ALTER_CONFIGS on the cluster.`,
+groups or users. The consequences of a finding are accepted with it. The acknowledgement of an
+incident ends with that incident at the latest. --in-sync and --can-stop ignore acknowledgements.
+With ACLs this needs ALTER_CONFIGS on the cluster.`,
 		Example: `  stele doctor acknowledge clients-throttled
   stele doctor acknowledge skew --for 168h
   stele doctor acknowledge skew --undo`,

@@ -40,12 +40,12 @@ With ACLs, list needs DESCRIBE on the cluster. The other commands also need ALTE
 // withReceiverArgument makes the first argument of a command the name of a receiver.
 func withReceiverArgument(cmd *cobra.Command) *cobra.Command {
 	cmd.ValidArgsFunction = cobra.FixedCompletions(notify.Names(), cobra.ShellCompDirectiveNoFileComp)
-	cmd.Args = cobra.MatchAll(cmd.Args, func(_ *cobra.Command, args []string) error {
+	cmd.PreRunE = func(_ *cobra.Command, args []string) error {
 		if len(args) > 0 && !slices.Contains(notify.Names(), args[0]) {
 			return usagef("RECEIVER must be one of %s", strings.Join(notify.Names(), ", "))
 		}
 		return nil
-	})
+	}
 	return cmd
 }
 
@@ -162,6 +162,11 @@ func checkReceiver(receiver notify.Receiver) error {
 		if _, err := config.ParseMailURL(receiver.URL); err != nil {
 			return usagef("the URL for mail is invalid: %w", err)
 		}
+	default:
+		if setting, _ := config.BrokerDef("notify." + receiver.Name + ".url"); setting.Validate(receiver.URL) != nil {
+			return usagef("the URL is invalid: it must start with http:// or https://; in a password, write %s",
+				"%23 for #, %25 for %, %2F for / and %3F for ?")
+		}
 	}
 	return nil
 }
@@ -276,7 +281,7 @@ to find a firewall that stops only some of them.`,
 			})
 		},
 	})
-	cmd.Flags().BoolVar(&fromAll, "all-brokers", false, "send a message from each running broker")
+	cmd.Flags().BoolVar(&fromAll, "all-brokers", false, "send a message from each broker")
 	return cmd
 }
 
@@ -307,7 +312,13 @@ func (e *env) testReceivers(ctx context.Context, c watchedCluster, test extensio
 	if e.output != "json" {
 		e.printLine("The receivers have accepted %d of %s.", accepted, humanize.Plural(len(results), "test message"))
 	}
-	return errors.Join(e.show(results, rows), firstFailedTest(results))
+	err = errors.Join(e.show(results, rows), firstFailedTest(results))
+	for _, b := range c.Brokers {
+		if fromAll && b.Fenced {
+			err = errors.Join(err, fmt.Errorf("broker %d was not tested, because it is down; repeat the test when it runs", b.Broker))
+		}
+	}
+	return err
 }
 
 func newNotifyRemove(e *env) *cobra.Command {

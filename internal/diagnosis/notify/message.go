@@ -62,16 +62,16 @@ func (m Message) Text() string {
 		line("Somebody has asked the Stele cluster %s for this test message. You need not do anything.", m.ClusterID)
 		return text.String()
 	case Ended:
-		line("The Stele cluster %s no longer reports this problem. It began at %s and lasted %s.", m.ClusterID, started,
+		line("The Stele cluster %s no longer reports this problem. It was noticed at %s, and then lasted %s.", m.ClusterID, started,
 			humanize.Duration(incident.Ended.Sub(incident.Started)))
 		if !m.Missed {
 			return text.String()
 		}
 		line("The message about its beginning could not be delivered. This was the evidence:")
 	case Updated:
-		line("This is an update on a problem that the Stele cluster %s has had since %s.", m.ClusterID, started)
+		line("This is an update on a problem that the Stele cluster %s first noticed at %s.", m.ClusterID, started)
 	case Opened:
-		line("The Stele cluster %s has had this problem since %s.", m.ClusterID, started)
+		line("The Stele cluster %s first noticed this problem at %s.", m.ClusterID, started)
 	}
 	line("")
 	for _, evidence := range cause.Evidence {

@@ -104,6 +104,9 @@ func withoutSecrets(ctx context.Context, err error, address string) error {
 	if withAddress, ok := errors.AsType[*net.OpError](err); ok {
 		err = withAddress.Err
 	}
+	if lookup, ok := errors.AsType[*net.DNSError](err); ok {
+		return fmt.Errorf("its host name cannot be resolved: %s", lookup.Err)
+	}
 	text := err.Error()
 	if u, err := url.Parse(address); err == nil {
 		password, _ := u.User.Password()

@@ -100,8 +100,18 @@ func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names
 	for _, name := range names {
 		before := len(selected)
 		for _, f := range current {
-			if name != "" && slices.Contains([]string{f.ID, f.Check, f.Incident}, name) {
-				selected, ends[f.ID] = append(selected, f), until
+			if name == "" || !slices.Contains([]string{f.ID, f.Check, f.Incident}, name) {
+				continue
+			}
+			selected = append(selected, f)
+			delete(ends, f.ID)
+			delete(ends, f.IDInIncident())
+			// Whoever accepts that a broker is down today still wants to hear of its next outage.
+			endsWithIncident := f.Incident != "" && (name == f.Incident || rules.IsOutage(f.Check))
+			if endsWithIncident {
+				ends[f.IDInIncident()] = until
+			} else {
+				ends[f.ID] = until
 			}
 		}
 		if len(selected) == before {

@@ -1,8 +1,10 @@
 package rules
 
 import (
+	"cmp"
 	"fmt"
 	"hash/fnv"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -51,13 +53,16 @@ func (s *Snapshot) Acknowledgements() map[string]time.Time {
 	return ends
 }
 
-// setAside splits off the findings that are acknowledged.
+// IDInIncident returns the name under which a finding is acknowledged only until its incident ends.
+func (f *Finding) IDInIncident() string { return f.ID + "@" + f.Incident }
+
+// setAside splits off the findings that are acknowledged, and their consequences. The findings have their causes.
 func (s *Snapshot) setAside(found []Finding) (open []Finding, accepted []Acknowledged) {
 	ends := s.Acknowledgements()
 	open, accepted = []Finding{}, []Acknowledged{}
 	for _, f := range found {
 		// An operator who is about to stop a node needs the whole truth.
-		if until, isAccepted := ends[f.ID]; isAccepted && !s.Options.IsGate() {
+		if until := acceptedUntil(f, found, ends); !until.IsZero() && !s.Options.IsGate() {
 			f.bound()
 			accepted = append(accepted, Acknowledged{f, until})
 		} else {
@@ -65,4 +70,17 @@ func (s *Snapshot) setAside(found []Finding) (open []Finding, accepted []Acknowl
 		}
 	}
 	return open, accepted
+}
+
+// acceptedUntil returns the end of the acknowledgement of a finding or of its cause, or the zero time.
+func acceptedUntil(f Finding, found []Finding, ends map[string]time.Time) time.Time {
+	if until := cmp.Or(ends[f.ID], ends[f.IDInIncident()]); !until.IsZero() {
+		return until
+	}
+	at := slices.IndexFunc(found, func(cause Finding) bool { return cause.ID == f.CausedBy })
+	// Whoever has accepted a warning has not accepted that requests fail.
+	if at < 0 || f.Severity.Compare(found[at].Severity) < 0 {
+		return time.Time{}
+	}
+	return acceptedUntil(found[at], found, ends)
 }

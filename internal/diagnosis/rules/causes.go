@@ -92,6 +92,7 @@ func (s *Snapshot) findCauses(found []Finding) {
 		if found[i].Check == GroupStalled || found[i].symptoms != nil {
 			found[i].states = s.statesOf(found[i].Partitions)
 		}
+		found[i].CausedBy = ""
 		if cause := causeOf(&found[i], found); cause != nil {
 			found[i].CausedBy = cause.ID
 		}

@@ -100,8 +100,11 @@ func (s *Snapshot) Diagnose() Report {
 	})
 	identify(found)
 	stillOpen := s.linkIncidents(found)
-	found, accepted := s.setAside(found)
 	s.findCauses(found)
+	found, accepted := s.setAside(found)
+	if len(accepted) > 0 {
+		s.findCauses(found) // the cause of a critical finding may be gone from the list
+	}
 	for i := range found {
 		found[i].bound()
 	}
