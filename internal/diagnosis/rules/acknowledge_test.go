@@ -12,6 +12,7 @@ import (
 func TestAnAcknowledgedIncidentCoversItsConsequencesButNotTheNextIncident(t *testing.T) {
 	t.Parallel()
 	s := healthySnapshot()
+	s.Dirs = nil
 	s.Brokers[2].Fenced, s.Brokers[2].Status = true, nil
 	s.Brokers[2].Failure = &admin.ContactFailure{Kind: admin.ConnectionRefused}
 	s.Partitions[0].ISR = []int32{1, 2}
