@@ -380,8 +380,10 @@ func (o *op) nextState(
 		o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, InControlledShutdown: 1})
 		o.leaveISRs(b.ID, logsIntact)
 	case req.WantShutdown:
-		// It leads nothing, so no client needs time to move.
-		o.fence(b)
+		// It leads nothing, so no client needs time to move. Without InControlledShutdown in the record, the other
+		// brokers would report this planned stop as a crash.
+		o.leaveISRs(b.ID, logsIntact)
+		o.add(&metadata.BrokerRegistrationChangeRecord{BrokerID: b.ID, BrokerEpoch: b.Epoch, Fenced: 1, InControlledShutdown: 1})
 		reply.IsFenced, reply.ShouldShutDown = true, true
 	}
 }

@@ -352,3 +352,12 @@ func TestInvalidAssignmentsNameTheirFault(t *testing.T) {
 	}
 	k.want("reassignment to a cordoned broker", codeOf(k.reassignTo("t", 1, 4)), "INVALID_REPLICA_ASSIGNMENT")
 }
+
+func TestTheShutdownOfABrokerThatLeadsNothingIsRecordedAsControlled(t *testing.T) {
+	t.Parallel()
+	k := newCluster(t)
+	k.start(1, 2)
+	k.must(k.heartbeat(2, func(h *kmsg.BrokerHeartbeatRequest) { h.WantShutdown = true }))
+	b := k.broker(2)
+	k.want("fenced, and in a controlled shutdown", []bool{b.Fenced, b.InControlledShutdown}, "[true true]")
+}
