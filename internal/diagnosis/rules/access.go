@@ -2,18 +2,78 @@ package rules
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
+	"github.com/stelelog/stele/internal/telemetry/activity"
+	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 // DenialCause is what the ACLs say about the first denial of one principal.
 type DenialCause struct {
 	admin.AccessExplanation
 	Own []acl.Entry // the principal's ACLs on any resource of that type
+}
+
+// mayHaveLostAccess reports whether a denied user may have had that access before. Any user can ask for the topic of
+// another team, which must not notify anybody.
+func (s *Snapshot) mayHaveLostAccess(y *Symptom) bool {
+	// A user without any access is either a stranger, or has lost all of its access.
+	if y.Unauthorized || !s.HasAllRecentEvents {
+		return true
+	}
+	// The incident outlasts the event of the change.
+	keys := (&Finding{Check: AccessDenied, symptoms: []*Symptom{y}}).Keys()
+	if s.openIncident(func(i extension.Incident) bool { return overlap(i.Keys, keys) }) != nil {
+		return true
+	}
+	return slices.ContainsFunc(s.Recent, func(e *events.Event) bool { return s.mayHaveRevoked(e, y) })
+}
+
+// formattedACL matches the result of acl.Format, which is all that an event has of a deleted ACL.
+var formattedACL = regexp.MustCompile(`^(ALLOW|DENY) (.+) [A-Z_]+ on ([A-Z_]+) (.+?)( \(prefixed\))? from \S+$`)
+
+// mayHaveRevoked reports whether an event is a change of an ACL that can have caused a denial.
+func (s *Snapshot) mayHaveRevoked(e *events.Event, y *Symptom) bool {
+	if e.Reason != events.ACLCreated && e.Reason != events.ACLDeleted {
+		return false
+	}
+	parts := formattedACL.FindStringSubmatch(events.Decode[events.AccessInfo](e).ACL)
+	if parts == nil {
+		return true // an unknown change must not hide an outage
+	}
+	permission, principal, resourceType, name, isPrefixed := parts[1], parts[2], parts[3], parts[4], parts[5] != ""
+	coversName := name == "*" || name == y.Denial.Resource || (isPrefixed && strings.HasPrefix(y.Denial.Resource, name))
+	if resourceType != y.Denial.ResourceType || !coversName {
+		return false
+	}
+	coversUser := principal == y.Principal || principal == "User:*"
+	if e.Reason == events.ACLDeleted {
+		return coversUser && permission == "ALLOW"
+	}
+	// With allow.everyone.if.no.acl.found, the first ACL of a resource locks all other users out.
+	return (coversUser && permission == "DENY") || s.DenialCauses[y.Principal].OpenWithoutACLs
+}
+
+// passwordChanges describes the latest change of the password of each user that fails to log in.
+func (s *Snapshot) passwordChanges(all []*Symptom) (lines []string) {
+	verbs := map[events.Reason]string{events.CredentialSet: "set", events.CredentialDeleted: "deleted"}
+	for _, y := range all {
+		change := lastEvent(s.Recent, func(e *events.Event) bool {
+			return verbs[e.Reason] != "" && "User:"+events.Decode[events.AccessInfo](e).User == y.Principal
+		})
+		if change != nil && y.Error == activity.AuthenticationFailed {
+			lines = append(lines, fmt.Sprintf("the password of %s was %s at %s by %s", y.Principal, verbs[change.Reason],
+				humanize.Time(&change.Time), change.Actor))
+		}
+	}
+	return distinct(lines)
 }
 
 // explainDenial adds to the finding about a principal why the ACLs deny its first request.
@@ -86,8 +146,10 @@ func withholdDangerousGrant(f *Finding, y *Symptom) {
 	d := y.Denial
 	switch {
 	case isOrdinaryAccess(y.Principal, d.Operation, d.ResourceType, d.Resource):
-		if f.Quiet {
+		if f.Quiet && y.Unauthorized {
 			f.Advice = "this user has no access to any topic yet, so first make sure that you know who runs the client; " + f.Advice
+		} else if f.Quiet {
+			f.Advice = "no recent change of an ACL has taken this access away, so first ask the owner of that resource; " + f.Advice
 		}
 		return
 	case d.Operation == "CLUSTER_ACTION":

@@ -172,6 +172,13 @@ func (s *Snapshot) checkClients() (found []Finding) {
 	failures := s.Symptoms(func(_ int32, y *activity.Symptom) bool {
 		return y.Error != activity.Slow && y.Error != activity.Throttled
 	})
+	firstDenial := map[string]*Symptom{} // by principal
+	for _, y := range failures {
+		if y.Denial != nil {
+			y.ofStranger = y.ofStranger || !s.mayHaveLostAccess(y)
+			firstDenial[y.Principal] = cmp.Or(firstDenial[y.Principal], y)
+		}
+	}
 	for _, all := range humanize.GroupBy(failures, func(y *Symptom) string {
 		if y.Denial != nil {
 			// What one user lacks belongs together, whatever the resource.
@@ -183,12 +190,16 @@ func (s *Snapshot) checkClients() (found []Finding) {
 		switch {
 		case all[0].Denial != nil:
 			f = denied(all)
-			s.explainDenial(&f, all[0].Principal)
+			// A user can have a quiet finding and another one, but the ACLs were looked up only for its first denial.
+			if firstDenial[all[0].Principal] == all[0] {
+				s.explainDenial(&f, all[0].Principal)
+			}
 			withholdDangerousGrant(&f, all[0])
 		case all[0].IsNotice():
 			f = badTimestamps(all)
 		case all[0].API == activity.Connection:
 			f = connectionsFailing(all)
+			f.Evidence = append(s.passwordChanges(all), f.Evidence...)
 		default:
 			f = s.requestsFailing(all)
 		}
@@ -320,8 +331,10 @@ func denied(all []*Symptom) Finding {
 		f.Advice += "; after DESCRIBE, a producer also needs WRITE, and a consumer READ"
 	}
 	operation := d.Operation
-	// FindCoordinator and OffsetFetch need only DESCRIBE, but a consumer that has just that is denied when it joins.
-	if d.Operation == "DESCRIBE" && d.ResourceType == "GROUP" && slices.Contains([]string{"FindCoordinator", "OffsetFetch"}, all[0].API) {
+	// FindCoordinator needs only DESCRIBE, but a consumer that has just that is denied when it joins. A client that
+	// sends OffsetFetch without FindCoordinator, as doctor does, is a monitoring tool.
+	seeksCoordinator := func(y *Symptom) bool { return y.API == "FindCoordinator" && y.Denial.Resource == d.Resource }
+	if d.Operation == "DESCRIBE" && d.ResourceType == "GROUP" && slices.ContainsFunc(all, seeksCoordinator) {
 		operation = "READ"
 		f.Advice += "; a consumer needs READ on its group, which includes DESCRIBE; a monitoring tool needs only DESCRIBE"
 	}

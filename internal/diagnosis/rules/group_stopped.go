@@ -31,6 +31,9 @@ const (
 	metadataRefreshTime = 5*time.Minute + 30*time.Second
 )
 
+// crashLoopPhrase is in the summary of every crash loop. It tells the incident of a loop from that of a dead consumer.
+const crashLoopPhrase = "keeps joining and leaving"
+
 // isOfConsole reports whether the group has a name that Kafka's console consumers choose if they are given none.
 func (g *Group) isOfConsole() bool {
 	return strings.HasPrefix(g.Name, "console-consumer-") || g.Name == "console-share-consumer"
@@ -160,11 +163,47 @@ func (h *History) crashingWithoutCommit(g *Group) []Finding {
 	left := loop[len(loop)-1].left
 	return g.warnings(Finding{
 		Check: GroupStopped, Time: h.now,
-		Summary: fmt.Sprintf("the consumer of group %s keeps joining and leaving without committing a new offset, %d times in %s",
-			g.Name, len(loop), humanize.Duration(h.now.Sub(loop[0].joined))),
+		Summary: fmt.Sprintf("the consumer of group %s %s without committing a new offset, %d times in %s",
+			g.Name, crashLoopPhrase, len(loop), humanize.Duration(h.now.Sub(loop[0].joined))),
 		Evidence: []string{fmt.Sprintf("%s left at %s: %s", left.Actor, humanize.Time(&left.Time), left.Cause)},
 		Advice: "read that consumer's log: it may fail while it starts, or on one of the first records of a partition in " +
 			"which the group has never committed",
+	})
+}
+
+// OpenCrashLoop returns the open incident about a crash loop of a group's consumer, or nil.
+func (s *Snapshot) OpenCrashLoop(group string) *extension.Incident {
+	return s.openIncident(func(i extension.Incident) bool {
+		return i.Cause.Check == GroupStopped && slices.Contains(i.Cause.Groups, group) && strings.Contains(i.Cause.Summary, crashLoopPhrase)
+	})
+}
+
+// stillCrashing continues the finding of an open incident after a restart of the coordinator has lost the events behind
+// it. New events would not bring the finding back, because a back-off that has reached its limit no longer doubles.
+func (h *History) stillCrashing(g *Group, incident *extension.Incident) []Finding {
+	loadedAt := h.now.Add(-g.CoordinatorAge)
+	mayLackEvents := loadedAt.After(incident.Started)
+	if !mayLackEvents || h.hasMemberSince(g, h.now.Add(-startTime)) {
+		return nil
+	}
+	hasProgress := slices.ContainsFunc(g.Positions, func(p Position) bool { return p.Offset >= 0 && g.unchangedFor(&p) < g.CoordinatorAge })
+	// A consumer can commit in other partitions before it reaches the record on which it crashes.
+	isStuck := slices.ContainsFunc(g.unread(), func(s stall) bool { return slices.Contains(incident.Cause.Topics, s.Topic) })
+	if hasProgress && !isStuck {
+		return nil
+	}
+	left := lastEvent(h.byGroup[g.Name], func(e *events.Event) bool { return e.Kind == events.MemberLeft })
+	hasLeftLately := left != nil && h.now.Sub(left.Time) <= maxBackOff
+	isGone := len(g.Members) == 0 && !hasLeftLately && g.CoordinatorAge > maxBackOff
+	if isGone {
+		return nil
+	}
+	return g.warnings(Finding{
+		Check: GroupStopped, Time: h.now,
+		Summary: fmt.Sprintf("the consumer of group %s %s, and has not recovered since %s", g.Name, crashLoopPhrase,
+			humanize.Time(&incident.Started)),
+		Evidence: []string{"the group's coordinator has restarted or moved since then, so the attempts are not counted here"},
+		Advice:   "read that consumer's log: it may fail while it starts, or on one of the waiting records",
 	})
 }
 
@@ -208,7 +247,7 @@ func (h *History) stopped(g *Group) []Finding {
 		where += " and in " + humanize.Plural(len(unread)-1, "more partition")
 	}
 	if crashes != nil {
-		f.Summary = fmt.Sprintf("group %s is stuck %s: its consumer keeps joining and leaving, %d times in %s", g.Name, where,
+		f.Summary = fmt.Sprintf("group %s is stuck %s: its consumer %s, %d times in %s", g.Name, where, crashLoopPhrase,
 			len(crashes), humanize.Duration(h.now.Sub(crashes[0].joined)))
 		f.Advice = "read that consumer's log: it may crash on one of the waiting records each time it starts" +
 			skipAdvice(g, first.Position)

@@ -36,7 +36,11 @@ func (s *Snapshot) groupProblems() map[string][]Finding {
 	}
 	problems := map[string][]Finding{}
 	for _, g := range s.ExaminedGroups {
-		problems[g.Name] = slices.DeleteFunc(append(history.stopped(g), history.Diagnose(g)...), func(p Finding) bool {
+		stopped := history.stopped(g)
+		if incident := s.OpenCrashLoop(g.Name); incident != nil && len(stopped) == 0 {
+			stopped = history.stillCrashing(g, incident)
+		}
+		problems[g.Name] = slices.DeleteFunc(append(stopped, history.Diagnose(g)...), func(p Finding) bool {
 			// What one of several groups has done is reported once, for the first of them.
 			isRepeated := len(p.Rivals) > 0 && p.Rivals[0] < g.Name
 			// checkRetention reports expired records, also for Apache Kafka and for groups that were not examined.

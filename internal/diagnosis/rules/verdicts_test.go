@@ -192,3 +192,84 @@ func TestAWrongPasswordNotifiesOnlyFromAHostOfThatUser(t *testing.T) {
 		}
 	}
 }
+
+func TestACrashLoopOutlastsARestartOfItsCoordinator(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		change  func(*scene)
+		outline string
+	}{
+		"the next attempt is not due yet": {func(*scene) {}, GroupStopped},
+		"the attempts go on": {func(s *scene) {
+			s.CoordinatorAge = time.Hour
+			s.leave(200, "app", "m", events.LeaveRequested)
+		}, GroupStopped},
+		"the consumer is gone": {func(s *scene) { s.CoordinatorAge = time.Hour }, ""},
+		"a member has stayed":  {func(s *scene) { s.Members = newScene(1).Members }, ""},
+		"the group has committed": {func(s *scene) {
+			s.Positions = newScene(1).Positions
+			s.stuck(0, 5, 5)
+		}, ""},
+	} {
+		s := newScene(0)
+		s.Members, s.CoordinatorAge = nil, time.Minute
+		c.change(s)
+		cluster := healthySnapshot()
+		cluster.ExaminedGroups, cluster.GroupEvents, cluster.GroupsReadAt = []*Group{s.Group}, s.recorded, now
+		cluster.Watch = &extension.WatchStatus{Incidents: []extension.Incident{{
+			Started: now.Add(-2 * time.Hour),
+			Cause:   extension.IncidentFinding{Check: GroupStopped, Summary: crashLoopPhrase, Groups: []string{s.Name}},
+		}}}
+		if got := outline(cluster.Diagnose()); got != c.outline {
+			t.Errorf("%s: got %q, want %q", name, got, c.outline)
+		}
+	}
+}
+
+func TestADenialNotifiesOnlyIfAccessWasTakenAway(t *testing.T) {
+	t.Parallel()
+	for _, c := range []struct {
+		reason events.Reason
+		acl    string
+		quiet  bool
+	}{
+		{events.ACLCreated, "ALLOW User:bob WRITE on TOPIC t from *", true},
+		{events.ACLDeleted, "ALLOW User:bob WRITE on TOPIC t from *", true},
+		{events.ACLDeleted, "ALLOW User:ann WRITE on TOPIC ann (prefixed) from *", true},
+		{events.ACLDeleted, "ALLOW User:ann WRITE on TOPIC t (prefixed) from *", false},
+		{events.ACLCreated, "DENY User:* ALL on TOPIC * from *", false},
+	} {
+		s := healthySnapshot()
+		s.denies(admin.AccessExplanation{})
+		s.DenialCauses, s.HasAllRecentEvents = nil, true
+		s.Recent = []*events.Event{{Time: now, Reason: c.reason, Details: map[string]string{"acl": c.acl}}}
+		f := s.Diagnose().Findings[0]
+		if f.Quiet != c.quiet || (f.Severity == Critical) == c.quiet {
+			t.Errorf("%s %s: got %+v, want quiet to be %v", c.reason, c.acl, f, c.quiet)
+		}
+		s.Recent, s.Watch = nil, &extension.WatchStatus{Incidents: []extension.Incident{{Keys: f.Keys()}}}
+		if s.Diagnose().Findings[0].Quiet {
+			t.Error("the denial became quiet without its event, want it to stay as it is while its incident is open")
+		}
+	}
+}
+
+func TestAToolThatOnlyFetchesOffsetsIsGrantedOnlyDescribe(t *testing.T) {
+	t.Parallel()
+	s := healthySnapshot()
+	s.suffer(1, "OffsetFetch", "", "GROUP_AUTHORIZATION_FAILED", "")
+	s.health(1).Symptoms[0].Denial = &activity.Denial{Operation: "DESCRIBE", ResourceType: "GROUP", Resource: "g"}
+	if fix := s.Diagnose().Findings[0].Fix; !strings.Contains(fix, "--operation describe --group g") {
+		t.Errorf("got %q, want a grant of DESCRIBE", fix)
+	}
+}
+
+func TestAFailedLoginNamesTheChangeOfThePassword(t *testing.T) {
+	t.Parallel()
+	s := healthySnapshot()
+	s.suffer(1, activity.Connection, "", activity.AuthenticationFailed, "")
+	s.Recent = []*events.Event{{Time: now, Reason: events.CredentialSet, Details: map[string]string{"user": "ann"}}}
+	if got := s.Diagnose().Findings[0].Evidence; !strings.Contains(got[0], "the password of User:ann was set") {
+		t.Errorf("got %q, want the change of the password first", got)
+	}
+}

@@ -147,6 +147,18 @@ const (
 	incompleteChecksToReport = 15
 )
 
+// openIncident returns the first open incident that matches, or nil.
+func (s *Snapshot) openIncident(matches func(extension.Incident) bool) *extension.Incident {
+	if s.Watch == nil {
+		return nil
+	}
+	at := slices.IndexFunc(s.Watch.Incidents, matches)
+	if at < 0 {
+		return nil
+	}
+	return &s.Watch.Incidents[at]
+}
+
 func (s *Snapshot) checkWatcher() []Finding {
 	if s.Watch == nil {
 		return nil

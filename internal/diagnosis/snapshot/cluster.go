@@ -101,9 +101,10 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 	if !o.IsGate() || o.CanStop != nil {
 		c.start(&all, func() { c.readDisks(ctx) })
 	}
+	var incidents sync.WaitGroup
 	// A broker with a stalled disk never describes its directories, so the other queries must not wait for that.
 	if !o.IsGate() && d.Bootstrap != nil {
-		c.start(&all, func() { c.readWatch(ctx) })
+		c.start(&incidents, func() { c.readWatch(ctx) })
 		c.start(&all, func() { c.readUploads(ctx) })
 		c.start(&all, func() { c.readRecentEvents(ctx) })
 		c.start(&all, func() { c.readConnections(ctx) })
@@ -120,6 +121,7 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 		c.start(&all, func() { c.BrokerSettings, _ = d.BrokerSettings(ctx) })
 		c.Groups, err = d.GroupLags(ctx)
 		c.skip("consumer groups", err)
+		incidents.Wait() // a group with an open incident is examined even without another sign of trouble
 		c.start(&all, func() { c.readGroupHealth(ctx) })
 	}
 	configs.Wait()

@@ -215,7 +215,7 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 		// A busy share group always has records in flight. An age of 0 can come from a timestamp in the future.
 		keepsUp := lag.Share && lag.State == "Stable" && !hasOldLag && lag.LagTime != nil && *lag.LagTime > 0
 		isBehind := (lag.Lag > 0 && !keepsUp) || lag.IsBelowLogStart()
-		if isBehind || lag.MayLackPartitions(counts) || !isSettled || history.Mentions(g) {
+		if isBehind || lag.MayLackPartitions(counts) || !isSettled || history.Mentions(g) || c.OpenCrashLoop(g.Name) != nil {
 			active = append(active, g)
 		}
 	}
@@ -227,7 +227,7 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 		if isEmpty[g.Name] && g.IsUnused() {
 			c.UnusedGroups[g.Name] = true
 		}
-		g.Thorough = g.Thorough || history.MayHaveStopped(g)
+		g.Thorough = g.Thorough || history.MayHaveStopped(g) || c.OpenCrashLoop(g.Name) != nil
 	}
 	unassignedErr := c.readUnassigned(ctx, active)
 	suspects := slices.DeleteFunc(active, func(g *rules.Group) bool {
