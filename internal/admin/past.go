@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -88,9 +89,14 @@ func (d *Direct) dedicatedControllers(ctx context.Context) (ids []int32) {
 	return ids
 }
 
+// DescribeMissing says in one line what is missing and why. Semicolons separate the errors of an errors.Join.
+func DescribeMissing(what string, err error) string {
+	return humanize.OneLine(what + ": " + strings.ReplaceAll(err.Error(), "\n", "; "))
+}
+
 func (p *Past) noteMissing(what string, err error) {
 	if err != nil {
-		p.Missing = append(p.Missing, humanize.OneLine(what+": "+err.Error()))
+		p.Missing = append(p.Missing, DescribeMissing(what, err))
 	}
 }
 

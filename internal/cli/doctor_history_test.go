@@ -65,7 +65,7 @@ func TestABundleHasNoSecretsAndIsReadOffline(t *testing.T) {
 	dir := t.TempDir()
 	settings := []string{
 		"client.telemetry.otlp.url=http://127.0.0.1:1/planted-secret", "custom.password=planted-secret",
-		"delegation.token.secret.key=planted-secret", "ssl.key.password=planted-secret",
+		"delegation.token.secret.key=planted-secret", "ssl.key.password=planted-secret", "planted-secret=",
 		"sasl.oauthbearer.jwks.endpoint.url=https://ann:planted-secret@127.0.0.1:1/?key=planted-secret",
 		`sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_ann="planted-secret";`,
 	}

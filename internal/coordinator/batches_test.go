@@ -74,7 +74,7 @@ func TestLoadAppliesMarkersAndSkipsUnknownRecords(t *testing.T) {
 	withRuntime(t, func(t *testing.T, r *Runtime, p *memoryPartition) {
 		for i, commit := range []bool{true, false} {
 			req := txnOffsetOf("g", int64(i+1))
-			_, _ = r.TxnOffsetCommit(t.Context(), "", req, nil)
+			_, _ = r.TxnOffsetCommit(t.Context(), group.RequestContext{}, req, nil)
 			_ = r.CompleteTransaction(t.Context(), 0, record.EndTxnMarker{ProducerID: req.ProducerID, Commit: commit},
 				true)
 		}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/timeline"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -21,7 +20,7 @@ const txnV2Offsets = 5
 // __consumer_offsets partition is in the transaction, or add it. It is skipped if the partition already has the
 // transaction open.
 func (r *Runtime) TxnOffsetCommit(
-	ctx context.Context, owner fair.Owner, req *kmsg.TxnOffsetCommitRequest,
+	ctx context.Context, client group.RequestContext, req *kmsg.TxnOffsetCommitRequest,
 	verify func(ctx context.Context, partition int32, add bool) error,
 ) (*group.CommitReply, error) {
 	one, err := r.shardOf(req.Group)
@@ -43,7 +42,7 @@ func (r *Runtime) TxnOffsetCommit(
 	}
 	return call[*group.CommitReply](ctx, r.host, req.Group,
 		func(s *group.Shard, now time.Time, to timeline.ReplyTo) group.Effects {
-			fx := s.TxnOffsetCommit(now, to, owner, req)
+			fx := s.TxnOffsetCommit(now, to, client, req)
 			fx.Guard = guard
 			return fx
 		})

@@ -35,7 +35,7 @@ func TestRejectedProducerDoesNotFailOtherRequests(t *testing.T) {
 		req.Topics = []kmsg.TxnOffsetCommitRequestTopic{
 			{Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 5}}},
 		}
-		reply, err := r.TxnOffsetCommit(t.Context(), "", req, nil)
+		reply, err := r.TxnOffsetCommit(t.Context(), group.RequestContext{}, req, nil)
 		if err != nil {
 			return err
 		}

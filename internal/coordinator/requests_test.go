@@ -73,7 +73,7 @@ func TestRequestsWithoutTheShard(t *testing.T) {
 		check := func(want error) {
 			for i, err := range []error{
 				errorOf(r.DescribeGroup(ctx, "g")), errorOf(r.DescribeConsumerGroup(ctx, "g")),
-				errorOf(r.DeleteGroup(ctx, "g")), errorOf(r.TxnOffsetCommit(ctx, "", txnOffsetOf("g", 1), nil)),
+				errorOf(r.DeleteGroup(ctx, "g")), errorOf(r.TxnOffsetCommit(ctx, group.RequestContext{}, txnOffsetOf("g", 1), nil)),
 				r.CompleteTransaction(ctx, 0, record.EndTxnMarker{}, true), errorOf(tx.Describe(ctx, "a")),
 				errorOf(tx.InitProducerID(ctx, txn.InitRequest{ID: "a", TimeoutMs: 1})),
 				errorOf(tx.EndTxn(ctx, txn.EndRequest{ID: "a"})),

@@ -439,7 +439,7 @@ func TestMarkersGoThroughTheGroup(t *testing.T) {
 		p.slow = nil
 		waitActive(t, r)
 		verified := func(context.Context, int32, bool) error { return nil }
-		if reply, err := r.TxnOffsetCommit(t.Context(), "", txnOffsetOf("g", 9), verified); err != nil ||
+		if reply, err := r.TxnOffsetCommit(t.Context(), group.RequestContext{}, txnOffsetOf("g", 9), verified); err != nil ||
 			commitError(reply) != nil {
 			t.Fatalf("%+v, %v", reply, err)
 		}
@@ -497,16 +497,16 @@ func TestUnverifiedOffsets(t *testing.T) {
 			return reject
 		}
 		req := txnOffsetOf("g", 9)
-		if _, err := r.TxnOffsetCommit(t.Context(), "", req, verify); !errors.Is(err, reject) || p.count() != 0 {
+		if _, err := r.TxnOffsetCommit(t.Context(), group.RequestContext{}, req, verify); !errors.Is(err, reject) || p.count() != 0 {
 			t.Errorf("%v, %d batches", err, p.count())
 		}
 		req.Version = 4
-		if _, err := r.TxnOffsetCommit(t.Context(), "", req, verify); !errors.Is(err, reject) ||
+		if _, err := r.TxnOffsetCommit(t.Context(), group.RequestContext{}, req, verify); !errors.Is(err, reject) ||
 			fmt.Sprint(asked) != "[true false]" {
 			t.Errorf("%v, asked %v", err, asked)
 		}
 		reject = nil
-		if reply, err := r.TxnOffsetCommit(t.Context(), "", req, verify); err != nil || commitError(reply) != nil ||
+		if reply, err := r.TxnOffsetCommit(t.Context(), group.RequestContext{}, req, verify); err != nil || commitError(reply) != nil ||
 			p.guards != 1 {
 			t.Errorf("%+v, %v, %d guarded appends", reply, err, p.guards)
 		}

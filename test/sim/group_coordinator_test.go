@@ -164,7 +164,7 @@ func (w *world) deliver(r *request) {
 	case *kmsg.OffsetCommitRequest:
 		c.apply(c.shard.OffsetCommit(now, to, group.RequestContext{}, body), r)
 	case *kmsg.TxnOffsetCommitRequest:
-		c.apply(c.shard.TxnOffsetCommit(now, to, "", body), r)
+		c.apply(c.shard.TxnOffsetCommit(now, to, group.RequestContext{}, body), r)
 	case fetchStable:
 		c.apply(c.shard.FetchStable(to, body.req), r)
 	case fetchCommitted:

@@ -107,7 +107,7 @@ func (w *pipeline) commitOffsets(by txnProducer, req *kmsg.TxnOffsetCommitReques
 	}, reply, func(guard log.TxnGuard) {
 		h.flush()
 		h.submit(func(r timeline.Response) { reply(errorOf(r)) }, func(s *group.Shard, to timeline.ReplyTo) group.Effects {
-			fx := s.TxnOffsetCommit(w.now, to, "", req)
+			fx := s.TxnOffsetCommit(w.now, to, group.RequestContext{}, req)
 			fx.Guard = guard
 			return fx
 		})

@@ -158,13 +158,14 @@ func reminderDue(group string, tp kafka.TopicPartition, before, now int64) bool 
 	return (before+phase)/epochlessEvery != (now+phase)/epochlessEvery
 }
 
-// noteCommit emits events for a commit that moves back, is moved forward from outside, or has no leader epoch.
+// noteCommit emits events for a commit that moves back, is moved forward from outside, is a first offset set by a tool,
+// or has no leader epoch.
 func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v *OffsetCommitValue) {
 	old, had := s.replicated.offset(c.group, tp)
 	emit := func(reason events.Reason, info events.Payload) {
 		cause := ""
 		if c.client.Principal != "" && reason != events.CommitWithoutEpoch {
-			cause = "OffsetCommit request of " + c.client.Principal
+			cause = c.describeRequest(!had)
 		}
 		fx.Notes = append(fx.Notes, events.Entry{
 			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c),
@@ -174,14 +175,32 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 	if had && v.Offset < old.Offset {
 		emit(events.LowerCommit, events.CommitMovedBackInfo{From: old.Offset, To: v.Offset})
 	}
-	isFromOutside := had && c.memberID == "" && !c.transactional
-	if isFromOutside && v.Offset > old.Offset && s.isReset(c.group, old, v) {
+	// Producers before KIP-447 name no member in any transaction, so a transactional commit alone suggests no reset.
+	isFromOutside := c.memberID == "" && !c.transactional
+	movesForward := had && v.Offset > old.Offset
+	if movesForward && (c.client.IsAdminTool || (isFromOutside && s.isReset(c.group, old, v))) {
 		emit(events.OffsetMovedForward, events.OffsetMovedInfo{From: old.Offset, To: v.Offset})
+	}
+	if !had && c.client.IsAdminTool {
+		// Where the group would have started depends on its consumers' auto.offset.reset, so no records count as skipped.
+		emit(events.OffsetMovedForward, events.OffsetMovedInfo{From: v.Offset, To: v.Offset})
 	}
 	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 ||
 		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
 		emit(events.CommitWithoutEpoch, events.EpochlessCommitInfo{Offset: v.Offset})
 	}
+}
+
+// describeRequest returns the cause for the event of a commit that names no member.
+func (c committer) describeRequest(isFirstOffset bool) string {
+	text := "OffsetCommit request of " + c.client.Principal
+	if c.transactional {
+		text = "TxnOffsetCommit request of " + c.client.Principal + ", effective only if its transaction commits"
+	}
+	if isFirstOffset {
+		text += "; this is the group's first offset in the partition, so it may skip nothing"
+	}
+	return text
 }
 
 // isReset reports whether a commit without a member counts as a tool's. A consumer that uses assign() sends the same

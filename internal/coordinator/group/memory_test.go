@@ -158,7 +158,7 @@ func TestGroupStateCannotGrowPastTheBound(t *testing.T) {
 				Topics: []kmsg.OffsetCommitRequestTopic{{
 					Topic: "t", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Metadata: &long}},
 				}}}))
-			return r.s.TxnOffsetCommit(r.now, r.handle("A"), "", &kmsg.TxnOffsetCommitRequest{Group: "g", Generation: -1,
+			return r.s.TxnOffsetCommit(r.now, r.handle("A"), RequestContext{}, &kmsg.TxnOffsetCommitRequest{Group: "g", Generation: -1,
 				ProducerID: int64(i), Topics: []kmsg.TxnOffsetCommitRequestTopic{{
 					Topic: "t", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Metadata: &long}},
 				}}})

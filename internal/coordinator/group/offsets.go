@@ -8,7 +8,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/fair"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -50,11 +49,11 @@ func (s *Shard) OffsetCommit(now time.Time, to ReplyTo, client RequestContext, r
 
 // TxnOffsetCommit stores offsets in a transaction, once the transaction itself has been checked. The records
 // are one transactional batch of the producer; they become visible with its commit marker.
-func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, owner fair.Owner, req *kmsg.TxnOffsetCommitRequest) Effects {
+func (s *Shard) TxnOffsetCommit(now time.Time, to ReplyTo, client RequestContext, req *kmsg.TxnOffsetCommitRequest) Effects {
 	fx := Effects{ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, HasProducer: true}
 	c := committer{
 		req.Group, req.Generation, req.MemberID, req.InstanceID, true, req.Version, nil, ErrIllegalGeneration,
-		RequestContext{Owner: owner},
+		client,
 	}
 	if req.Version >= 6 {
 		c.unknownGroup = ErrGroupIDNotFound

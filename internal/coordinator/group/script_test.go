@@ -192,7 +192,7 @@ func (r *rig) step(st step) (*rig, error) {
 			}
 			req.Topics = append(req.Topics, topic)
 		}
-		r.apply(r.s.TxnOffsetCommit(r.now, r.handle(name), "", req))
+		r.apply(r.s.TxnOffsetCommit(r.now, r.handle(name), RequestContext{}, req))
 	case "end-txn":
 		r.append(rigRecord{producerID: st.int("producer", 0), end: true, commit: name == "commit"})
 		r.apply(Effects{})

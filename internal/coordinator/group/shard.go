@@ -114,6 +114,8 @@ type RequestContext struct {
 	ClientHost string // in Java's form, with a slash before the address: /10.0.0.1
 	// Principal, such as User:ann, is set for a commit that names no member, so that its events say who has reset offsets.
 	Principal string
+	// IsAdminTool is set for such a commit if it comes from Stele's command line or console. It affects only events.
+	IsAdminTool bool
 	// Owner is the principal or host whose share of Config.Memory the request uses.
 	Owner fair.Owner
 	// MayDescribe reports whether the client may describe a topic; nil allows all. It must be safe for concurrent use.

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -106,6 +107,38 @@ func TestAShareGroupIsUpWhileItHasMembers(t *testing.T) {
 		r.now = r.now.Add(24 * time.Hour)
 		if got := r.s.Progress(r.now, "g").Uptime; got.NetMs != want.Milliseconds() {
 			t.Errorf("got %+v, want a net uptime of %v", got, want)
+		}
+	}
+}
+
+func TestEveryOffsetThatAToolSetsIsRecordedWithUserAndHost(t *testing.T) {
+	for _, isTool := range []bool{true, false} {
+		r := newShareRig()
+		r.commitWithoutMember(0, 5) // partition 1 has no offset
+		client := RequestContext{ClientHost: "/10.0.0.1", Principal: "User:ann", IsAdminTool: isTool}
+		skip := r.s.TxnOffsetCommit(r.now, 1, client, &kmsg.TxnOffsetCommitRequest{
+			Group: "g", Generation: -1, Topics: []kmsg.TxnOffsetCommitRequestTopic{
+				{Topic: "T", Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{{Offset: 6}, {Partition: 1, Offset: 6}}},
+			},
+		})
+		reset := r.s.OffsetCommit(r.now, 2, client, &kmsg.OffsetCommitRequest{
+			Group: "g", Generation: -1, Topics: []kmsg.OffsetCommitRequestTopic{
+				{Topic: "T", Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Offset: 6}, {Partition: 1, Offset: 6}}},
+			},
+		})
+		want := 0
+		if isTool {
+			want = 2
+		}
+		for _, notes := range [][]events.Entry{skip.Notes, reset.Notes} {
+			if len(notes) != want {
+				t.Errorf("%+v: got %+v, want %d events", client, notes, want)
+			}
+			for _, e := range notes {
+				if !strings.Contains(e.Cause, "User:ann") || !strings.Contains(e.Actor, "10.0.0.1") {
+					t.Errorf("got %+v, want the user and the host", e)
+				}
+			}
 		}
 	}
 }

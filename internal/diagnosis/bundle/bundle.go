@@ -60,7 +60,7 @@ func New(version string, since, now time.Time) *Bundle {
 
 // NoteMissing records that a part could not be collected.
 func (b *Bundle) NoteMissing(part string, err error) {
-	b.Missing = append(b.Missing, humanize.OneLine(part+": "+err.Error()))
+	b.Missing = append(b.Missing, admin.DescribeMissing(part, err))
 }
 
 // AddCluster adds what the running brokers report. It fails if none responds. Call it before AddLocalNode.
@@ -68,6 +68,9 @@ func (b *Bundle) AddCluster(ctx context.Context, client *kgo.Client) error {
 	s, err := snapshot.Collect(ctx, client, rules.Options{Timeout: checkTimeout})
 	if err != nil {
 		return err
+	}
+	for id, settings := range s.BrokerSettings {
+		s.BrokerSettings[id] = slices.DeleteFunc(settings, func(one admin.Setting) bool { return mayBeSecret(one.Name) })
 	}
 	b.Snapshot, err = json.Marshal(s)
 	if err != nil {
@@ -105,12 +108,7 @@ func (b *Bundle) addPast(ctx context.Context, client *kgo.Client) {
 // description of its directories in JSON.
 func (b *Bundle) AddLocalNode(ctx context.Context, fsys vfs.FS, id int32, c *config.Broker, directories json.RawMessage) {
 	b.LocalDirectories = directories
-	b.LocalSettings = map[string]*string{}
-	for _, entry := range (config.Layers{Static: c}).DescribeBroker() {
-		if entry.Source == config.StaticBroker {
-			b.LocalSettings[entry.Name] = entry.Value
-		}
-	}
+	b.addLocalSettings(config.Layers{Static: c}.DescribeBroker())
 	b.Contents = append(b.Contents, fmt.Sprint("the given settings and the state of the directories of node ", id))
 	if b.Report == nil {
 		b.Past.Missing = append(b.Past.Missing, fmt.Sprintf("no broker responded, so only the disk of node %d was read", id))
@@ -122,6 +120,31 @@ func (b *Bundle) AddLocalNode(ctx context.Context, fsys vfs.FS, id int32, c *con
 		if err := b.addLocalIncidents(fsys, c.MetadataDir()); err != nil {
 			b.NoteMissing("the incidents on the local disk", err)
 		}
+	}
+}
+
+// mayBeSecret reports whether the name of a broker setting is unknown. A secret that is alone on a line of the
+// configuration file is parsed as such a name.
+func mayBeSecret(name string) bool {
+	_, isKnown := config.LookupBroker(name)
+	return !isKnown
+}
+
+func (b *Bundle) addLocalSettings(entries []config.Entry) {
+	b.LocalSettings = map[string]*string{}
+	unknown := 0
+	for _, entry := range entries {
+		if entry.Source != config.StaticBroker {
+			continue
+		}
+		if mayBeSecret(entry.Name) {
+			unknown++
+			continue
+		}
+		b.LocalSettings[entry.Name] = entry.Value
+	}
+	if unknown > 0 {
+		b.Missing = append(b.Missing, humanize.Plural(unknown, "unknown setting")+": an unknown name may be a misplaced secret")
 	}
 }
 

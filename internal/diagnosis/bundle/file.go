@@ -1,6 +1,7 @@
 package bundle
 
 import (
+	"bufio"
 	"bytes"
 	"compress/gzip"
 	"encoding/json"
@@ -47,7 +48,7 @@ func (b *Bundle) Encode() ([]byte, error) {
 // Decode reads a file that may be damaged or crafted. It removes the commands that fix the findings: the file's author
 // has chosen them, and they would run on the reader's machine and cluster.
 func Decode(file io.Reader) (*Bundle, error) {
-	content, err := gzip.NewReader(file)
+	content, err := decompress(file)
 	if err != nil {
 		return nil, fmt.Errorf("it is not a file of `stele debug bundle`: %w", err)
 	}
@@ -85,6 +86,19 @@ func Decode(file io.Reader) (*Bundle, error) {
 		}
 	}
 	return &b, nil
+}
+
+// decompress returns the JSON of a file, which a person or a browser may have unzipped already.
+func decompress(file io.Reader) (io.Reader, error) {
+	buffered := bufio.NewReader(file)
+	first, err := buffered.Peek(1)
+	if err != nil {
+		return nil, err
+	}
+	if first[0] == '{' {
+		return buffered, nil
+	}
+	return gzip.NewReader(buffered)
 }
 
 func removeFixes(r *rules.Report) {

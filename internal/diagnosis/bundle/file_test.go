@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
@@ -67,5 +68,26 @@ func TestRecordedIncidentsAreReadBackWithoutCommandsOrCredentials(t *testing.T) 
 		if hasFix || strings.Contains(read.Missing[0], "hush") {
 			t.Errorf("%s: got %+v and %q, want no command and no credentials", path, read.Report.Findings, read.Missing)
 		}
+	}
+}
+
+func TestAnUnzippedBundleIsRead(t *testing.T) {
+	_, err := Decode(strings.NewReader(`{"format":"` + format + `"}`))
+	must(t, err)
+}
+
+func TestTheNamesOfUnknownSettingsAreLeftOut(t *testing.T) {
+	var b Bundle
+	b.addLocalSettings([]config.Entry{{Name: "hush", Source: config.StaticBroker}, {Name: "node.id", Source: config.StaticBroker}})
+	if _, isKept := b.LocalSettings["node.id"]; !isKept || len(b.LocalSettings) != 1 || len(b.Missing) != 1 {
+		t.Errorf("got %v and %q, want only node.id and one note", b.LocalSettings, b.Missing)
+	}
+}
+
+func TestSeveralReasonsForAMissingPartAreSeparated(t *testing.T) {
+	var b Bundle
+	b.NoteMissing("events", errors.Join(errors.New("first"), errors.New("second")))
+	if want := "events: first; second"; b.Missing[0] != want {
+		t.Errorf("got %q, want %q", b.Missing[0], want)
 	}
 }

@@ -44,6 +44,47 @@ type PastIncident struct {
 	During []*events.Event `json:"changesDuring"`
 	// MoreChanges counts those that did not fit.
 	MoreChanges int `json:"moreChanges,omitempty"`
+
+	nearby []*events.Event // all changes before and during the incident
+}
+
+// RankedChanges has the changes before and during an incident. Each list has the last ten, oldest first.
+type RankedChanges struct {
+	// Related changes concern a topic, group or node that the incident names.
+	Related, Others []*events.Event
+	// Omitted counts the changes that did not fit.
+	Omitted int
+}
+
+// RankChanges separates the related changes from the others, so that many others cannot displace a related change.
+func (i PastIncident) RankChanges() (ranked RankedChanges) {
+	findings := append([]extension.IncidentFinding{i.Cause}, i.Consequences...)
+	for _, change := range i.nearby {
+		if slices.ContainsFunc(findings, func(f extension.IncidentFinding) bool { return concerns(change, f) }) {
+			ranked.Related = append(ranked.Related, change)
+		} else {
+			ranked.Others = append(ranked.Others, change)
+		}
+	}
+	ranked.Related = ranked.Related[max(0, len(ranked.Related)-maxChangesShown):]
+	ranked.Others = ranked.Others[max(0, len(ranked.Others)-maxChangesShown):]
+	ranked.Omitted = len(i.nearby) - len(ranked.Related) - len(ranked.Others)
+	return ranked
+}
+
+func concerns(change *events.Event, f extension.IncidentFinding) bool {
+	switch {
+	case change.Group != "":
+		return slices.Contains(f.Groups, change.Group)
+	case change.Topic != "":
+		return slices.Contains(f.Topics, change.Topic)
+	case change.Kind == events.BrokerChange:
+		// The controller records these events, so Node is not the broker that has changed.
+		return slices.Contains(f.Nodes, events.Decode[events.BrokerInfo](change).Broker)
+	case change.Kind == events.NodeChange, change.Kind == events.Disk, change.Kind == events.Security:
+		return slices.Contains(f.Nodes, change.Node)
+	}
+	return false
 }
 
 // Span says when the incident has started, and how long it has lasted.
@@ -145,7 +186,7 @@ func (h *History) addIncident(incident extension.Incident, changes []*events.Eve
 	if !h.Overlaps(incident.Started, end) {
 		return
 	}
-	added := PastIncident{Incident: incident}
+	added := PastIncident{Incident: incident, nearby: between(changes, incident.Started.Add(-changesBefore), end)}
 	newest := func(all []*events.Event) []*events.Event {
 		omitted := max(0, len(all)-maxChangesShown)
 		added.MoreChanges += omitted

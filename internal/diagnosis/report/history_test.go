@@ -54,3 +54,21 @@ func TestTimesWithoutHistoryAreNamed(t *testing.T) {
 		t.Errorf("got %+v, want 2 intervals, the first with 10 bytes a second", h.Traffic)
 	}
 }
+
+func TestOtherChangesDoNotDisplaceARelatedChange(t *testing.T) {
+	incident := PastIncident{nearby: []*events.Event{{Topic: "orders"}}}
+	incident.Cause.Topics = []string{"orders"}
+	for range 12 {
+		incident.nearby = append(incident.nearby, &events.Event{Topic: "logs"})
+	}
+	if got := incident.RankChanges(); len(got.Related) != 1 || len(got.Others) != 10 || got.Omitted != 2 {
+		t.Errorf("got %+v, want 1 related change, 10 others and 2 omitted", got)
+	}
+}
+
+func TestAnInternalTopicIsNeverTheBusiest(t *testing.T) {
+	topics := []nodehistory.Count{{Name: events.Topic, Value: 900}, {Name: "orders", Value: 1}}
+	if got := sumSamples(minute(0), []nodehistory.Sample{{Topics: topics}}).Topics; !slices.Equal(got, topics[1:]) {
+		t.Errorf("got %v, want only orders", got)
+	}
+}

@@ -3,6 +3,7 @@ package report
 import (
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/telemetry/nodehistory"
@@ -19,7 +20,7 @@ type Traffic struct {
 	BytesOutPerSecond int64 `json:"bytesOutPerSecond"`
 	Requests          int64 `json:"requests"`
 	Failed            int64 `json:"failed"`
-	// These are as in nodehistory.Sample. A lag is the highest of the interval.
+	// These are as in nodehistory.Sample, but without internal topics. A lag is the highest of the interval.
 	Topics []nodehistory.Count `json:"topics,omitempty"`
 	Errors []nodehistory.Count `json:"errors,omitempty"`
 	Lags   []nodehistory.Count `json:"lags,omitempty"`
@@ -59,7 +60,10 @@ func sumSamples(start time.Time, samples []nodehistory.Sample) Traffic {
 		row.Requests += s.Requests
 		row.Failed += s.Failed
 		for _, topic := range s.Topics {
-			topics[topic.Name] += topic.Value
+			// In a quiet cluster, reading the history would itself make __stele_events the busiest topic.
+			if isInternal := strings.HasPrefix(topic.Name, "__"); !isInternal {
+				topics[topic.Name] += topic.Value
+			}
 		}
 		for _, failure := range s.Errors {
 			failures[failure.Name] += failure.Value

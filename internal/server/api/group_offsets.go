@@ -48,20 +48,21 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 		}
 	}
 	if len(admitted.Topics) > 0 {
-		reply, err := a.Groups.OffsetCommit(r.Context(), committerOf(r, req), &admitted)
+		reply, err := a.Groups.OffsetCommit(r.Context(), committerOf(r, req.MemberID), &admitted)
 		results.complete(reply, err)
 	}
 	return offsetCommitResponse(req, results)
 }
 
 // committerOf describes the sender of a commit.
-func committerOf(r *network.Request, req *kmsg.OffsetCommitRequest) group.RequestContext {
-	if req.MemberID != "" {
+func committerOf(r *network.Request, memberID string) group.RequestContext {
+	if memberID != "" {
 		// The coordinator knows its members, so their frequent commits need not pay for formatting the names.
 		return group.RequestContext{Owner: r.Owner()}
 	}
 	client := clientOf(r)
 	client.Principal = r.Principal.String()
+	client.IsAdminTool = r.SoftwareName == extension.AdminSoftware
 	return client
 }
 

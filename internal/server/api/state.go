@@ -1,8 +1,11 @@
 package api
 
 import (
+	"strconv"
 	"strings"
+	"time"
 
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/control/controller"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/server/network"
@@ -34,6 +37,19 @@ func recordStateChange(r *network.Request, change extension.StateChange, _ bool)
 		record(events.DiscardedPurged, events.AdminInfo{UntilMs: change.PurgeBefore})
 	}
 	if change.Acknowledged != nil {
-		record(events.FindingsAcknowledged, events.AdminInfo{Findings: strings.Join(change.Acknowledged, ",")})
+		record(events.FindingsAcknowledged, events.AdminInfo{Findings: describeAcknowledgements(change.Acknowledged)})
 	}
+}
+
+// describeAcknowledgements formats entries of the form ID:MILLISECONDS for people. It keeps a malformed entry as it is.
+func describeAcknowledgements(entries []string) string {
+	var described []string
+	for _, entry := range entries {
+		id, millis, _ := strings.Cut(entry, ":")
+		if until, err := strconv.ParseInt(millis, 10, 64); err == nil {
+			entry = id + " until " + humanize.Time(new(time.UnixMilli(until)))
+		}
+		described = append(described, entry)
+	}
+	return strings.Join(described, ", ")
 }

@@ -351,7 +351,7 @@ func (a *brokerAPI) commitInTransaction(r *network.Request, req *kmsg.TxnOffsetC
 			Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}},
 		})[0]
 	}
-	return a.Groups.TxnOffsetCommit(ctx, r.Owner(), req, verify)
+	return a.Groups.TxnOffsetCommit(ctx, committerOf(r, req.MemberID), req, verify)
 }
 
 // txnOffsetCode returns the TxnOffsetCommit error code for one partition.
