@@ -165,7 +165,7 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 	emit := func(reason events.Reason, info events.Payload) {
 		cause := ""
 		if c.client.Principal != "" && reason != events.CommitWithoutEpoch {
-			cause = c.describeRequest(!had)
+			cause = c.describeRequest()
 		}
 		fx.Notes = append(fx.Notes, events.Entry{
 			Group: c.group, Topic: tp.Topic, Partition: new(tp.Partition), Reason: reason, Actor: s.actorOf(c),
@@ -182,8 +182,7 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 		emit(events.OffsetMovedForward, events.OffsetMovedInfo{From: old.Offset, To: v.Offset})
 	}
 	if !had && c.client.IsAdminTool {
-		// Where the group would have started depends on its consumers' auto.offset.reset, so no records count as skipped.
-		emit(events.OffsetMovedForward, events.OffsetMovedInfo{From: v.Offset, To: v.Offset})
+		emit(events.FirstOffsetSet, events.FirstOffsetInfo{Offset: v.Offset})
 	}
 	if v.LeaderEpoch < 0 && (!had || old.LeaderEpoch >= 0 ||
 		reminderDue(c.group, tp, old.CommitTimestamp, v.CommitTimestamp)) {
@@ -192,15 +191,11 @@ func (s *Shard) noteCommit(fx *Effects, c committer, tp kafka.TopicPartition, v 
 }
 
 // describeRequest returns the cause for the event of a commit that names no member.
-func (c committer) describeRequest(isFirstOffset bool) string {
-	text := "OffsetCommit request of " + c.client.Principal
+func (c committer) describeRequest() string {
 	if c.transactional {
-		text = "TxnOffsetCommit request of " + c.client.Principal + ", effective only if its transaction commits"
+		return "TxnOffsetCommit request of " + c.client.Principal + ", effective only if its transaction commits"
 	}
-	if isFirstOffset {
-		text += "; this is the group's first offset in the partition, so it may skip nothing"
-	}
-	return text
+	return "OffsetCommit request of " + c.client.Principal
 }
 
 // isReset reports whether a commit without a member counts as a tool's. A consumer that uses assign() sends the same

@@ -98,8 +98,7 @@ func (x *Explanation) remarkOnPartition(p *PartitionExplanation) {
 			"%s: %s moved the committed offset back from %d to %d, which repeats up to %s", name, e.Actor, moved.From,
 			moved.To, humanize.Plural(int(moved.From-moved.To), "record"))
 	}
-	// The event of a first offset has no cost, and no earlier offset to which the group could return.
-	if e := p.lastWith(events.OffsetMovedForward); e != nil && e.Cost.Records > 0 {
+	if e := p.lastWith(events.OffsetMovedForward); e != nil {
 		moved := events.Decode[events.OffsetMovedInfo](e)
 		undo := resetCommand(x.Group, p.TopicPartition(), moved.From)
 		x.addRemark(e, "unless this was meant, stop the consumers and move the group back with "+undo,

@@ -215,6 +215,8 @@ type Finding struct {
 	Rivals []string `json:"rivals,omitempty"`
 	// Doubtful is set if this group may have had no harm.
 	Doubtful bool `json:"doubtful,omitempty"`
+	// CrashLoop is set if the consumer of a stopped group keeps starting and failing.
+	CrashLoop bool `json:"crashLoop,omitempty"`
 	// MayBeReading is set for a stall in which the consumer may well process its records, and only not commit them.
 	MayBeReading bool `json:"mayBeReading,omitempty"`
 

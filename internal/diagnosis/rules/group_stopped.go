@@ -31,9 +31,6 @@ const (
 	metadataRefreshTime = 5*time.Minute + 30*time.Second
 )
 
-// crashLoopPhrase is in the summary of every crash loop. It tells the incident of a loop from that of a dead consumer.
-const crashLoopPhrase = "keeps joining and leaving"
-
 // isOfConsole reports whether the group has a name that Kafka's console consumers choose if they are given none.
 func (g *Group) isOfConsole() bool {
 	return strings.HasPrefix(g.Name, "console-consumer-") || g.Name == "console-share-consumer"
@@ -163,8 +160,9 @@ func (h *History) crashingWithoutCommit(g *Group) []Finding {
 	left := loop[len(loop)-1].left
 	return g.warnings(Finding{
 		Check: GroupStopped, Time: h.now,
-		Summary: fmt.Sprintf("the consumer of group %s %s without committing a new offset, %d times in %s",
-			g.Name, crashLoopPhrase, len(loop), humanize.Duration(h.now.Sub(loop[0].joined))),
+		CrashLoop: true,
+		Summary: fmt.Sprintf("the consumer of group %s keeps joining and leaving without committing a new offset, %d times in %s",
+			g.Name, len(loop), humanize.Duration(h.now.Sub(loop[0].joined))),
 		Evidence: []string{fmt.Sprintf("%s left at %s: %s", left.Actor, humanize.Time(&left.Time), left.Cause)},
 		Advice: "read that consumer's log: it may fail while it starts, or on one of the first records of a partition in " +
 			"which the group has never committed",
@@ -174,7 +172,7 @@ func (h *History) crashingWithoutCommit(g *Group) []Finding {
 // OpenCrashLoop returns the open incident about a crash loop of a group's consumer, or nil.
 func (s *Snapshot) OpenCrashLoop(group string) *extension.Incident {
 	return s.openIncident(func(i extension.Incident) bool {
-		return i.Cause.Check == GroupStopped && slices.Contains(i.Cause.Groups, group) && strings.Contains(i.Cause.Summary, crashLoopPhrase)
+		return slices.Contains(i.Cause.Groups, group) && i.Cause.CrashLoop
 	})
 }
 
@@ -200,7 +198,8 @@ func (h *History) stillCrashing(g *Group, incident *extension.Incident) []Findin
 	}
 	return g.warnings(Finding{
 		Check: GroupStopped, Time: h.now,
-		Summary: fmt.Sprintf("the consumer of group %s %s, and has not recovered since %s", g.Name, crashLoopPhrase,
+		CrashLoop: true,
+		Summary: fmt.Sprintf("the consumer of group %s keeps joining and leaving, and has not recovered since %s", g.Name,
 			humanize.Time(&incident.Started)),
 		Evidence: []string{"the group's coordinator has restarted or moved since then, so the attempts are not counted here"},
 		Advice:   "read that consumer's log: it may fail while it starts, or on one of the waiting records",
@@ -247,7 +246,8 @@ func (h *History) stopped(g *Group) []Finding {
 		where += " and in " + humanize.Plural(len(unread)-1, "more partition")
 	}
 	if crashes != nil {
-		f.Summary = fmt.Sprintf("group %s is stuck %s: its consumer %s, %d times in %s", g.Name, where, crashLoopPhrase,
+		f.CrashLoop = true
+		f.Summary = fmt.Sprintf("group %s is stuck %s: its consumer keeps joining and leaving, %d times in %s", g.Name, where,
 			len(crashes), humanize.Duration(h.now.Sub(crashes[0].joined)))
 		f.Advice = "read that consumer's log: it may crash on one of the waiting records each time it starts" +
 			skipAdvice(g, first.Position)

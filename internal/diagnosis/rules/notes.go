@@ -186,7 +186,7 @@ func (s *Snapshot) describeChange(e *events.Event) string {
 		return fmt.Sprintf("partitions were added%s, so the default partitioners now send many keys to other partitions, "+
 			"and consumers can see a key's new records before its older ones%s",
 			prefixed(" for a total of ", e.Details["partitions"]), by)
-	case e.Reason == events.OffsetMovedForward && e.Cost.Records == 0:
+	case e.Reason == events.FirstOffsetSet:
 		return "the group's first offset was set" + by
 	case e.Reason == events.TransactionTimedOut:
 		return timedOut(e)

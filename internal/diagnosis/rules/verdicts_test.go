@@ -218,7 +218,7 @@ func TestACrashLoopOutlastsARestartOfItsCoordinator(t *testing.T) {
 		cluster.ExaminedGroups, cluster.GroupEvents, cluster.GroupsReadAt = []*Group{s.Group}, s.recorded, now
 		cluster.Watch = &extension.WatchStatus{Incidents: []extension.Incident{{
 			Started: now.Add(-2 * time.Hour),
-			Cause:   extension.IncidentFinding{Check: GroupStopped, Summary: crashLoopPhrase, Groups: []string{s.Name}},
+			Cause:   extension.IncidentFinding{Check: GroupStopped, CrashLoop: true, Groups: []string{s.Name}},
 		}}}
 		if got := outline(cluster.Diagnose()); got != c.outline {
 			t.Errorf("%s: got %q, want %q", name, got, c.outline)

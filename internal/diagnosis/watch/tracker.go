@@ -304,6 +304,7 @@ func describe(incident *extension.Incident, p problem) {
 func summarize(f rules.Finding) extension.IncidentFinding {
 	return extension.IncidentFinding{
 		Check: f.Check, Summary: clip(f.Summary), Nodes: f.Nodes, Topics: clipAll(f.Topics()), Groups: clipAll(f.Groups),
+		CrashLoop: f.CrashLoop,
 	}
 }
 

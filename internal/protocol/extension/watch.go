@@ -52,6 +52,8 @@ type IncidentFinding struct {
 	Nodes    []int32  `json:"nodes,omitempty"`
 	Topics   []string `json:"topics,omitempty"`
 	Groups   []string `json:"groups,omitempty"`
+	// CrashLoop is set if the consumer of a stopped group keeps starting and failing.
+	CrashLoop bool `json:"crashLoop,omitempty"`
 }
 
 // IncidentQuery selects the incidents that were open at some time from Since to Until. A zero Until means now. With a

@@ -199,6 +199,16 @@ func (p CommitMovedBackInfo) describe(Reason) (Kind, Cost, string) {
 	return CommitMovedBack, Cost{Records: p.From - p.To}, "committed offset moved back"
 }
 
+// FirstOffsetInfo has the offset that a tool has set in a partition in which the group had none. Where the group would have
+// started depends on its consumers' auto.offset.reset, so no records count as skipped.
+type FirstOffsetInfo struct {
+	Offset int64 `detail:"offset"`
+}
+
+func (FirstOffsetInfo) describe(Reason) (Kind, Cost, string) {
+	return Admin, Cost{}, "first offset set"
+}
+
 // OffsetMovedInfo holds the previous and the new committed offset of a group that was moved forward from outside.
 type OffsetMovedInfo struct {
 	From int64 `detail:"from"`

@@ -71,6 +71,7 @@ const (
 	ShareStateTruncated  Reason = "share-state-truncated" // a share group moved back, because the log was truncated
 	ShareStateLost       Reason = "share-state-lost"
 	OffsetMovedForward   Reason = "offset-moved-forward" // a committed offset was moved forward, past unread records
+	FirstOffsetSet       Reason = "first-offset-set"     // the command line or the console gave a group its first offset in a partition
 	ShareOffsetsReset    Reason = "share-offsets-reset"
 	GroupOffsetsDeleted  Reason = "group-offsets-deleted"
 	ShareOffsetsDeleted  Reason = "share-offsets-deleted"
