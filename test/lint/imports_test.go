@@ -136,7 +136,7 @@ var layers = []layer{
 	{"admin/restore", "chans admin call record metadata tier security acl group txn share", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
 
-	{"diagnosis/rules", "admin events acl balance", noEffects},
+	{"diagnosis/rules", "admin events metadata acl balance", noEffects},
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
 	{"diagnosis/notify", "", 0},
 	{"diagnosis/watch", "chans vfs admin events metrics rules notify", 0},
