@@ -48,6 +48,9 @@ func (s *stage) checkNotifications(in incident, began time.Time) {
 		// Each side of a split network reports the other. The single broker cannot tell the split from a lost quorum.
 		want = []string{rules.BrokerDown, rules.NoController}
 		slices.Sort(got)
+		// A consumer that still fetches from that broker is really stalled. The majority cannot see why, and blaming the
+		// missing broker would hide every stuck consumer for as long as a machine is off.
+		got = slices.DeleteFunc(got, func(check string) bool { return check == rules.GroupStalled })
 	}
 	if !slices.Equal(got, want) {
 		s.t.Errorf("got notifications of %q, want %q: %+v", got, want, s.notifications)
