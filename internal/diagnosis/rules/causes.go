@@ -1,6 +1,7 @@
 package rules
 
 import (
+	"fmt"
 	"slices"
 
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -95,6 +96,23 @@ func (s *Snapshot) findCauses(found []Finding) {
 		found[i].CausedBy = ""
 		if cause := causeOf(&found[i], found); cause != nil {
 			found[i].CausedBy = cause.ID
+		}
+	}
+}
+
+// warnOfCutOffLeader withdraws the advice to skip a record if the consumer may be fetching from a former leader that the
+// other nodes cannot reach. That broker is not named as the cause, because its machine may just as well be off.
+func (s *Snapshot) warnOfCutOffLeader(f *Finding) {
+	if f.Check != GroupStalled || f.CausedBy != "" {
+		return
+	}
+	for _, b := range s.Brokers {
+		id := b.Broker.Broker
+		if b.Fenced && mayBeCutOff(&b) && hostsAll(&Finding{Nodes: []int32{id}}, f) {
+			f.Advice = fmt.Sprintf("broker %d may be cut off from the other nodes, and the consumer may still be waiting "+
+				"for it; stop or repair that broker first, and read the consumer's log if this finding stays", id)
+			f.Fix = ""
+			return
 		}
 	}
 }

@@ -106,6 +106,7 @@ func (s *Snapshot) Diagnose() Report {
 		s.findCauses(found) // the cause of a critical finding may be gone from the list
 	}
 	for i := range found {
+		s.warnOfCutOffLeader(&found[i])
 		found[i].bound()
 	}
 	notes := append(s.notes(), asNotes(MirrorState, s.mirrorNotes())...)

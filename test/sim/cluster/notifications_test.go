@@ -42,6 +42,10 @@ func (s *stage) checkNotifications(in incident, began time.Time) {
 	var got []string
 	for _, m := range s.notifications {
 		got = append(got, m.Incident.Cause.Check)
+		isInnocentConsumer := m.Incident.Cause.Check == rules.GroupStalled && !slices.Contains(in.want, rules.GroupStalled)
+		if isInnocentConsumer && m.Incident.Cause.Fix != "" {
+			s.t.Errorf("got the fix %q, want none for a consumer that a broker holds up", m.Incident.Cause.Fix)
+		}
 	}
 	want := in.want
 	if slices.Contains(want, rules.BrokerIsolated) {
