@@ -225,6 +225,9 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 			if strings.HasSuffix(d.Name, ".url") {
 				value = "http://hush:hush@n9:80/hush"
 			}
+			if d.Name == config.NotifyMailURL.Name() {
+				value = "smtp://hush:hush@n9?from=hush@a&to=hush@b"
+			}
 			given += d.Name + "=" + value + " "
 		}
 	}
