@@ -106,7 +106,9 @@ func (w *world) explains(f finding) bool {
 		return slices.Contains(w.settings, "replica.fetch.min.bytes=100000")
 	case "min-isr-too-high":
 		return everyPartition(func(p *partitionState) bool { return p.topic.minISR >= len(p.replicas) })
-	case "group-stalled", "group-stopped":
+	case "group-stopped":
+		return true // every run stops its consumers wherever they are, minutes before the verdict
+	case "group-stalled":
 		// The members of the share group were stopped without leaving it. After a loss, queue.drain can leave records: it
 		// skips a tiered scenario, and does not wait for settled records that lost share state has made available again.
 		return !w.lossless && slices.Equal(f.groups, []string{shareGroup})
