@@ -292,7 +292,23 @@ func (w *worker) keepHistoryFrom(listed listing, h *partitionHistory) (int64, er
 	if errors.Is(err, ErrExpired) {
 		return min(from, point.Time), nil
 	}
-	return min(from, point.Time, source.replacedAt), err
+	return min(from, point.Time, h.earliestFrom(source, w.owned.Owner.LeaderEpoch)), err
+}
+
+// earliestFrom returns the earliest time of a saved manifest and of those that later leaders have saved. If the clock of
+// the leader in epoch 10 was a minute ahead, the manifests of epoch 11 look older, although later points need them.
+func (h partitionHistory) earliestFrom(source savedManifest, currentEpoch int32) int64 {
+	earliest := source.replacedAt
+	if source.name == manifestName {
+		return earliest // nothing is later than the live manifest
+	}
+	for _, s := range h.saved {
+		// An epoch above the current one is from before a rollback of the cluster, and must still expire.
+		if source.leaderEpoch < s.leaderEpoch && s.leaderEpoch <= currentEpoch {
+			earliest = min(earliest, s.replacedAt)
+		}
+	}
+	return earliest
 }
 
 // historyNeededBy returns the names of the saved manifest that serves a point, and of its objects. There are none if the live
