@@ -57,7 +57,8 @@ type contents map[string][]record
 func (s *Suite) readTopics() contents {
 	ctx, cancel := context.WithTimeout(s.t.Context(), waitTimeout)
 	defer cancel()
-	client := s.connect(kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
+	client := s.connect(s.asAuditor,
+		kgo.ConsumeTopics(topics...), kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.KeepControlRecords())
 	defer client.Close()
 	ends, err := kadm.NewClient(client).ListCommittedOffsets(ctx, topics...)
 	s.must("listing the end offsets", errors.Join(err, ends.Error()))

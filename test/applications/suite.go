@@ -80,6 +80,10 @@ type Suite struct {
 	dir     string    // has the applications' logs and state
 	judged  time.Time // the items that began earlier are finished, and their pauses have been judged
 
+	// These are empty unless the cluster is secured.
+	clientFiles        string // has a directory for each application
+	asAdmin, asAuditor []kgo.Opt
+
 	apps     []application
 	commands map[language][]string
 	stop     map[string]func() // by name: kills a running application, and waits for its end
@@ -101,16 +105,26 @@ type Suite struct {
 // except has the names of applications to leave out.
 func Start(t *testing.T, brokers []string, except ...string) *Suite {
 	t.Helper()
+	s := newSuite(t, brokers, except)
+	s.start()
+	return s
+}
+
+func newSuite(t *testing.T, brokers, except []string) *Suite {
 	s := &Suite{
 		t: t, brokers: brokers, dir: t.TempDir(), stop: map[string]func(){}, lost: map[item]bool{}, wentBack: map[string]bool{},
 	}
 	s.apps = slices.DeleteFunc(slices.Clone(all), func(app application) bool { return slices.Contains(except, app.name) })
+	return s
+}
+
+func (s *Suite) start() {
+	s.t.Helper()
 	s.prepareCluster()
 	s.commands = s.build()
 	s.startStopped()
 	s.AwaitProgress()
 	s.judged = time.Now() // the earlier items have waited for a JVM to start
-	return s
 }
 
 // startStopped starts the applications that do not run.
@@ -137,14 +151,15 @@ func (s *Suite) must(what string, err error) {
 	}
 }
 
-func (s *Suite) connect(options ...kgo.Opt) *kgo.Client {
+func (s *Suite) connect(login []kgo.Opt, options ...kgo.Opt) *kgo.Client {
+	options = slices.Concat(login, options)
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(s.brokers...))...)
 	s.must("creating a client", err)
 	return client
 }
 
 func (s *Suite) prepareCluster() {
-	client := s.connect()
+	client := s.connect(s.asAdmin)
 	defer client.Close()
 	created, err := kadm.NewClient(client).CreateTopics(s.t.Context(), partitions, -1, nil, topics...)
 	s.must("creating the applications' topics", errors.Join(err, created.Error()))
@@ -189,6 +204,9 @@ func (s *Suite) build() map[language][]string {
 // supervise runs an application in dir until ctx ends, and restarts it as a service manager would.
 func (s *Suite) supervise(ctx context.Context, app application, dir string) {
 	line := slices.Concat(s.commands[app.language], []string{app.name, strings.Join(s.brokers, ",")})
+	if s.clientFiles != "" {
+		line = append(line, filepath.Join(s.clientFiles, app.name, clientFileNames[app.language]))
+	}
 	for ctx.Err() == nil {
 		cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 		cmd.Dir = dir

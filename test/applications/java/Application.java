@@ -1,13 +1,19 @@
+import java.io.FileInputStream;
 import java.util.Properties;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
 /** What the Java applications share. The Go package beside them describes the lines that they print. */
 final class Application {
-    /** Usage: Application NAME BOOTSTRAP. An exception on any thread ends the process. */
+    /** Usage: Application NAME BOOTSTRAP [CLIENT_FILE]. An exception on any thread ends the process. */
     public static void main(String[] args) throws Exception {
         Thread.setDefaultUncaughtExceptionHandler((thread, e) -> exit(e));
-        bootstrap = args[1];
+        connection.put("bootstrap.servers", args[1]);
+        if (args.length > 2) {
+            try (var clientFile = new FileInputStream(args[2])) {
+                connection.load(clientFile);
+            }
+        }
         switch (args[0]) {
             case "shop" -> Shop.run();
             case "bank" -> Bank.run();
@@ -18,12 +24,12 @@ final class Application {
         }
     }
 
-    private static String bootstrap;
+    private static final Properties connection = new Properties();
 
-    /** Returns the bootstrap servers and the given settings, each of the form name=value. */
+    /** Returns the settings of the connection and the given settings, each of the form name=value. */
     static Properties settings(String... more) {
         Properties settings = new Properties();
-        settings.put("bootstrap.servers", bootstrap);
+        settings.putAll(connection);
         for (String setting : more) {
             String[] nameAndValue = setting.split("=", 2);
             settings.put(nameAndValue[0], nameAndValue[1]);

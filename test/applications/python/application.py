@@ -1,6 +1,6 @@
 """The applications that use librdkafka. The Go package beside them describes the lines that they print.
 
-Usage: application.py NAME BOOTSTRAP. An exception ends the process.
+Usage: application.py NAME BOOTSTRAP [CLIENT_FILE]. An exception ends the process.
 """
 
 import itertools
@@ -10,11 +10,15 @@ import time
 
 from confluent_kafka import Consumer, KafkaException, Producer
 
-NAME, BOOTSTRAP = sys.argv[1:]
+NAME, BOOTSTRAP = sys.argv[1:3]
 
 # By default librdkafka waits up to 10 s before it connects to a broker that has come back. The suite judges only the pauses
 # that a broker causes, so this is the default of the Java clients instead.
 CONNECTION = {"bootstrap.servers": BOOTSTRAP, "reconnect.backoff.max.ms": 1000}
+if len(sys.argv) > 3:
+    with open(sys.argv[3]) as client_file:
+        lines = client_file.read().splitlines()
+    CONNECTION.update(line.split("=", 1) for line in lines if line and not line.startswith("#"))
 
 
 def now_in_ms():

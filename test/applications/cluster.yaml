@@ -1,0 +1,28 @@
+# What the suite's applications may do on a secured cluster. The suite creates the topics itself.
+applications:
+  shop:
+    writes: [transfers, orders, jobs]
+  bank:
+    reads: [transfers]
+    writes: [ledger]
+  totals:
+    reads: [orders]
+    writes: [totals]
+    owns: [totals-*]
+  worker:
+    reads: [jobs]
+    groups: [workers]
+  deployment:
+    owns: [service-*]
+    groups: [service-*]
+    transactionalIds: [service-*]
+  sensor:
+    writes: [readings]
+  pipeline:
+    reads: [orders]
+    writes: [shipments]
+  archive:
+    reads: [transfers, orders, readings]
+  # The Go client that checks the results.
+  auditor:
+    reads: [transfers, ledger, orders, totals, shipments, jobs, readings]
