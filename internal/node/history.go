@@ -12,8 +12,8 @@ import (
 	"github.com/stelelog/stele/internal/telemetry/nodehistory"
 )
 
-// historyInterval is the time between two writes of the history. A crash loses the changes since the last write.
-const historyInterval = time.Second
+// historyPause is the least time between two writes of the history, so that a flood of changes shares its writes.
+const historyPause = 20 * time.Millisecond
 
 func (n *shared) historyFiles() nodehistory.Files {
 	return nodehistory.Files{FS: n.fs, Dir: n.data.MetadataDir, Prefix: extension.FileHistoryPrefix}
@@ -45,7 +45,7 @@ func (n *Node) keepHistory(ctx context.Context) {
 	n.ledger.Record(n.logger, n.historyFiles().StartEvent())
 	flush()
 	sampledUntil := time.Now()
-	for range chans.Ticks(ctx, historyInterval) {
+	for n.awaitHistoryWrite(ctx, sampledUntil) {
 		// All nodes sample at the full minute, so that their samples can be added up.
 		now := time.Now()
 		if !now.Truncate(nodehistory.SampleInterval).Equal(sampledUntil.Truncate(nodehistory.SampleInterval)) {
@@ -59,6 +59,22 @@ func (n *Node) keepHistory(ctx context.Context) {
 		n.ledger.Record(n.logger, n.stopEvent())
 	}
 	flush()
+}
+
+// awaitHistoryWrite waits for a change or for the time of the next sample. It returns false once ctx has ended.
+//
+// A change is written at once, because the last change before a crash is the one that an operator will look for.
+func (n *Node) awaitHistoryWrite(ctx context.Context, sampledUntil time.Time) bool {
+	chans.Sleep(ctx, historyPause)
+	nextSample := sampledUntil.Truncate(nodehistory.SampleInterval).Add(nodehistory.SampleInterval)
+	// If the clock was set back by an hour, the samples must not pause for that hour.
+	untilSample := min(time.Until(nextSample), nodehistory.SampleInterval)
+	select {
+	case <-ctx.Done():
+	case <-n.ledger.Changed():
+	case <-time.After(untilSample):
+	}
+	return ctx.Err() == nil
 }
 
 // stopEvent tells a requested shutdown from a shutdown that follows a fatal error.

@@ -7,6 +7,8 @@ import (
 	"sort"
 	"sync"
 	"time"
+
+	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // Limits apply per kind, so that a misbehaving client cannot evict election events. They do not apply to
@@ -26,6 +28,7 @@ const MaxPerMinute = perWindow
 type Ledger struct {
 	node        int32
 	incarnation string
+	changed     chan struct{}
 
 	mu       sync.Mutex     // never held across IO
 	rings    map[Kind]*ring // those of audited kinds only count
@@ -56,7 +59,7 @@ type subject struct {
 
 // New returns an empty ledger. incarnation must differ for each process start.
 func New(node int32, incarnation string) *Ledger {
-	l := &Ledger{node: node, incarnation: incarnation, rings: map[Kind]*ring{}}
+	l := &Ledger{node: node, incarnation: incarnation, changed: make(chan struct{}, 1), rings: map[Kind]*ring{}}
 	for _, kind := range Kinds() {
 		l.rings[kind] = &ring{repeats: map[subject]*Event{}, clients: map[string]int{}}
 	}
@@ -148,8 +151,14 @@ func (l *Ledger) identify(e Event) *Event {
 	if e.Actor == "" {
 		e.Actor = fmt.Sprint("node ", l.node)
 	}
+	if e.IsChange() {
+		chans.Notify(l.changed)
+	}
 	return &e
 }
+
+// Changed returns a channel that receives a value when Read has a new change; see Event.IsChange. It serves one receiver.
+func (l *Ledger) Changed() <-chan struct{} { return l.changed }
 
 func (l *Ledger) keep(r *ring, e Event) {
 	if len(r.events) < ringSize {

@@ -38,6 +38,8 @@ func TestAnOutageIsSentLoggedAndRememberedAcrossACrashOfAllNodes(t *testing.T) {
 	c := newCluster(t, 3, "doctor.interval.ms=500")
 	c.prints("echo "+hook.url+" | stele notify add webhook", "has accepted a test message")
 	c.sh("stele topic create orders --partitions 3 --replication-factor 3")
+	// No response waits for the history, and node 3 may be the node that has served the request.
+	c.prints("stele doctor --since 1h", "orders")
 	c.nodes[2].Kill()
 	c.eventually(func() error { return contains(hook.received.String(), `"status":"opened"`, "broker 3 is down") })
 	c.prints("stele doctor || true", "(incident broker-down.")
