@@ -292,19 +292,24 @@ func (w *worker) keepHistoryFrom(listed listing, h *partitionHistory) (int64, er
 	if errors.Is(err, ErrExpired) {
 		return min(from, point.Time), nil
 	}
-	return min(from, point.Time, h.earliestFrom(source, w.owned.Owner.LeaderEpoch)), err
+	return min(from, point.Time, h.earliestFrom(source, w.owned.Owner.LeaderEpoch, w.m.o.Now())), err
 }
 
 // earliestFrom returns the earliest time of a saved manifest and of those that later leaders have saved. If the clock of
 // the leader in epoch 10 was a minute ahead, the manifests of epoch 11 look older, although later points need them.
-func (h partitionHistory) earliestFrom(source savedManifest, currentEpoch int32) int64 {
+func (h partitionHistory) earliestFrom(source savedManifest, currentEpoch int32, now time.Time) int64 {
 	earliest := source.replacedAt
 	if source.name == manifestName {
 		return earliest // nothing is later than the live manifest
 	}
+	firstEpoch := source.leaderEpoch + 1
+	if source.replacedAt > now.UnixMilli() {
+		// The clock may have been set back within this epoch, so the times do not tell which of its manifests are later.
+		firstEpoch = source.leaderEpoch
+	}
 	for _, s := range h.saved {
 		// An epoch above the current one is from before a rollback of the cluster, and must still expire.
-		if source.leaderEpoch < s.leaderEpoch && s.leaderEpoch <= currentEpoch {
+		if firstEpoch <= s.leaderEpoch && s.leaderEpoch <= currentEpoch {
 			earliest = min(earliest, s.replacedAt)
 		}
 	}

@@ -1,6 +1,9 @@
 package tier
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 func TestManifestsOfLaterLeadersAreKeptWhateverTheirClocksSay(t *testing.T) {
 	t.Parallel()
@@ -11,7 +14,16 @@ func TestManifestsOfLaterLeadersAreKeptWhateverTheirClocksSay(t *testing.T) {
 		{name: "later", leaderEpoch: 14, replacedAt: 103},
 		source,
 	}}
-	if got := h.earliestFrom(source, 14); got != 103 {
+	if got := h.earliestFrom(source, 14, time.UnixMilli(200)); got != 103 {
 		t.Errorf("manifests are kept from the time %d, want 103", got)
+	}
+}
+
+func TestManifestsOfALeaderWhoseClockWasSetBackAreKept(t *testing.T) {
+	t.Parallel()
+	source := savedManifest{name: "before the correction", leaderEpoch: 10, replacedAt: 130}
+	h := partitionHistory{saved: []savedManifest{{name: "after the correction", leaderEpoch: 10, replacedAt: 70}, source}}
+	if got := h.earliestFrom(source, 10, time.UnixMilli(80)); got != 70 {
+		t.Errorf("manifests are kept from the time %d, want 70", got)
 	}
 }
