@@ -63,13 +63,18 @@ var compatScripts = map[string]string{
 	"etc/confluent/docker/bash-config": "set -o errexit",
 	"etc/confluent/docker/configure":   "# Stele reads the KAFKA_ variables itself.",
 	"etc/confluent/docker/ensure":      "# Stele checks its directories itself.",
+	"usr/bin/nc": `# BusyBox's nc lacks -z, with which health checks try a port.
+for argument; do
+	if [[ $argument =~ ^-[a-z0-9]*z ]]; then exec stele compat nc "$@"; fi
+done
+exec busybox nc "$@"`,
 	"etc/confluent/docker/run": `set -o errexit
 /etc/confluent/docker/configure
 /etc/confluent/docker/ensure
 exec /etc/confluent/docker/launch`,
 }
 
-// writeCompat writes the scripts, and links to the wrapper under the names that Apache's and Confluent's images use.
+// writeCompat writes the scripts, and links to the wrapper under the names that Kafka's images use.
 func writeCompat(root string) (err error) {
 	create := func(name string, write func(path string) error) {
 		path := filepath.Join(root, name)
@@ -81,8 +86,11 @@ func writeCompat(root string) (err error) {
 	link := func(path string) error { return os.Symlink("/usr/libexec/stele-compat", path) }
 	for _, name := range cli.CompatScripts() {
 		create("opt/kafka/bin/"+name+".sh", link)
+		create("opt/bitnami/kafka/bin/"+name+".sh", link)
 		create("usr/bin/"+name, link)
+		create("bin/"+name, link) // in Confluent's image, /bin is /usr/bin
 	}
+	create("bin/nc", func(path string) error { return os.Symlink("/usr/bin/nc", path) })
 	return err
 }
 

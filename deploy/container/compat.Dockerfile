@@ -18,7 +18,7 @@ COPY compat/ /
 COPY --from=shells /bin/bash-static /bin/bash
 COPY --from=shells /bin/busybox /bin/busybox
 # As in Confluent's image, sh is bash, and the user may edit the start scripts.
-RUN ["/bin/bash", "-ec", "busybox ln -s bash /bin/sh; busybox --install -s /bin; ln -s /bin/env /usr/bin/env; \
+RUN ["/bin/bash", "-ec", "busybox ln -s bash /bin/sh; busybox --install -s /bin; ln -s /bin/{env,bash,sh} /usr/bin; \
     mkdir -p /usr/sbin /home/appuser /var/lib/kafka/data; chmod 1777 /tmp; \
     chown -R 1000:0 /etc/confluent /etc/kafka /home/appuser /var/lib/kafka; chmod -R g+w /var/lib/kafka"]
 COPY stele /usr/bin/stele

@@ -27,17 +27,17 @@ var compatTools = map[string]func(e *env, cmd *cobra.Command, args []string) err
 	"kafka-storage":             (*env).compatStorage,
 	"kafka-topics":              (*env).compatTopics,
 	"kafka-broker-api-versions": (*env).compatAPIVersions,
+	"kafka-console-producer":    (*env).compatProducer,
+	"kafka-console-consumer":    (*env).compatConsumer,
+	"kafka-cluster":             (*env).compatCluster,
+	"cub":                       (*env).compatCub,
 	"zookeeper-server-start":    (*env).compatZooKeeper,
 }
 
 // compatReplacements names the command to use instead of each script that does not work.
 var compatReplacements = map[string]string{
-	"cub":                       "stele doctor --wait 1m",
 	"kafka-acls":                "stele acl",
-	"kafka-cluster":             "stele cluster describe",
 	"kafka-configs":             "stele config",
-	"kafka-console-consumer":    "stele consume",
-	"kafka-console-producer":    "stele produce",
 	"kafka-consumer-groups":     "stele group",
 	"kafka-delegation-tokens":   "stele token",
 	"kafka-dump-log":            "stele log dump",
@@ -68,8 +68,11 @@ func newCompat(e *env) *cobra.Command {
 				return cmd.Help()
 			}
 			name := strings.TrimSuffix(args[0], ".sh")
-			if name == "launch" { // the image's own command, and the last step of Confluent's
+			switch name {
+			case "launch": // the image's own command, and the last step of Confluent's
 				return e.compatServe(cmd.Context(), serveOptions{})
+			case "nc":
+				return e.compatNetcat(cmd.Context(), args[1:])
 			}
 			if tool, ok := compatTools[name]; ok {
 				return tool(e, cmd, args[1:])
@@ -80,6 +83,12 @@ func newCompat(e *env) *cobra.Command {
 			return usagef("this image does not have %s: see `stele --help`", args[0])
 		},
 	}
+}
+
+// runCommand runs the stele command to which a script's options were converted.
+func runCommand(compat *cobra.Command, args []string) error {
+	compat.Root().SetArgs(args)
+	return compat.Root().ExecuteContext(compat.Context())
 }
 
 // newToolFlags returns an empty set of options for a script.
@@ -136,7 +145,7 @@ func (e *env) compatServerStart(cmd *cobra.Command, args []string) error {
 	if len(args) == 0 || strings.HasPrefix(args[0], "-") {
 		return usagef("kafka-server-start in this image takes a file and then only --override: use `stele serve`")
 	}
-	o := serveOptions{configFile: configFileOf(args[0])}
+	o := serveOptions{configFile: args[0]}
 	flags := newToolFlags("kafka-server-start")
 	flags.StringArrayVar(&o.set, "override", nil, "")
 	if err := parseToolFlags(flags, args[1:], "stele serve"); err != nil {
@@ -149,15 +158,6 @@ func (e *env) compatServe(ctx context.Context, o serveOptions) error {
 	o.logFormat, o.logLevel, o.environ = "text", "info", withoutOwnZooKeeper(os.Environ())
 	o.onReady = func(c *config.Broker) { fmt.Fprintf(e.out, startedLines, c.Int(config.NodeID)) }
 	return e.serve(ctx, o)
-}
-
-// configFileOf returns the file to read for a script's argument. Confluent's image writes the variables into this one
-// file, whereas Stele reads them directly.
-func configFileOf(argument string) string {
-	if argument == "/etc/kafka/kafka.properties" {
-		return ""
-	}
-	return argument
 }
 
 var loopbackAddress = regexp.MustCompile(`^(localhost|127\.0\.0\.1):\d+$`)
@@ -190,19 +190,20 @@ func (e *env) compatZooKeeper(*cobra.Command, []string) error {
 	return nil
 }
 
-// compatStorage is kafka-storage.sh with the commands random-uuid and format.
-func (e *env) compatStorage(_ *cobra.Command, args []string) error {
+// compatStorage is kafka-storage.sh with the commands random-uuid, info and format.
+func (e *env) compatStorage(cmd *cobra.Command, args []string) error {
 	switch {
 	case slices.Equal(args, []string{"random-uuid"}):
 		e.printLine("%s", kafka.NewUUID(rand.Reader))
 		return nil
+	case len(args) > 0 && args[0] == "info":
+		return runCommand(cmd, append([]string{"storage"}, args...))
 	case len(args) == 0 || args[0] != "format":
-		return usagef("kafka-storage in this image supports only format and random-uuid: use `stele storage`")
+		return usagef("kafka-storage in this image supports only format, info and random-uuid: use `stele storage`")
 	}
 	format, err := parseKafkaFormatArgs("kafka-storage format", args[1:])
 	if err != nil {
 		return err
 	}
-	return e.formatStorage(serveOptions{configFile: configFileOf(format.config), clusterID: format.clusterID},
-		format.options)
+	return e.formatStorage(serveOptions{configFile: format.config, clusterID: format.clusterID}, format.options)
 }

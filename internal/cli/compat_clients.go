@@ -31,9 +31,16 @@ type toolConnection struct {
 
 func (e *env) newToolConnection(script string) *toolConnection {
 	c := &toolConnection{flags: newToolFlags(script)}
-	c.flags.StringVar(&c.bootstrap, "bootstrap-server", "", "")
-	c.flags.StringVar(&e.commandConfig, "command-config", "", "")
+	c.flags.StringVarP(&c.bootstrap, "bootstrap-server", "b", "", "")
+	c.flags.StringVarP(&e.commandConfig, "command-config", "c", "", "")
 	return c
+}
+
+// alias makes an option also work under other names, which older releases of a tool have.
+func (c *toolConnection) alias(names map[string]string) {
+	c.flags.SetNormalizeFunc(func(_ *pflag.FlagSet, name string) pflag.NormalizedName {
+		return pflag.NormalizedName(cmp.Or(names[name], name))
+	})
 }
 
 var addressScheme = regexp.MustCompile(`[\w-]+://`)
@@ -43,6 +50,11 @@ func (e *env) parseTool(c *toolConnection, args []string, replacement string) er
 	if err := parseToolFlags(c.flags, args, replacement); err != nil {
 		return err
 	}
+	return e.useToolAddress(c, replacement)
+}
+
+// useToolAddress makes e connect to the brokers that a tool's parsed options name.
+func (e *env) useToolAddress(c *toolConnection, replacement string) error {
 	if c.bootstrap == "" {
 		return usagef("%s needs --bootstrap-server; see also `%s --help`", c.flags.Name(), replacement)
 	}

@@ -181,10 +181,10 @@ func TestUnusableDirectoriesAreRejected(t *testing.T) {
 	t.Run("something else", func(t *testing.T) {
 		t.Parallel()
 		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, "thesis.tex"), []byte("x"), 0o600); err != nil {
+		if err := os.Mkdir(filepath.Join(dir, "thesis"), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		expectRejectedStart(t, dir, nil, dir, "thesis.tex", "meta.properties", "name another directory")
+		expectRejectedStart(t, dir, nil, dir, "thesis", "meta.properties", "name another directory")
 	})
 	t.Run("unreadable", func(t *testing.T) {
 		t.Parallel()

@@ -85,8 +85,11 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	if sources.Container && !o.dirGiven {
 		sources.DataDir = ""
 	}
-	if _, err := os.Stat(config.ContainerFile); sources.Container && o.configFile == "" && !os.IsNotExist(err) {
-		o.configFile = config.ContainerFile
+	if sources.Container {
+		var err error
+		if o.configFile, err = sources.ContainerFile(o.configFile); err != nil {
+			return nil, nil, usageError{err}
+		}
 	}
 	sources.FileName = o.configFile
 	if o.configFile == "" {

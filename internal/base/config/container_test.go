@@ -3,6 +3,7 @@ package config
 import (
 	"fmt"
 	"io/fs"
+	"regexp"
 	"strings"
 	"testing"
 	"testing/fstest"
@@ -88,5 +89,87 @@ func TestJVMOptionsAreReportedOrStopTheStart(t *testing.T) {
 func TestUnusedMechanismBetweenBrokersDoesNotStopTheStart(t *testing.T) {
 	if _, _, err := Parse(Sources{File: "sasl.mechanism.inter.broker.protocol=PLAINTEXT"}); err != nil {
 		t.Errorf("expected no error while no listener uses SASL, got %v", err)
+	}
+}
+
+func TestContainerReadsTheVariablesAndTheVolumeOfBitnamisImage(t *testing.T) {
+	b, _, err := parseContainer(fstest.MapFS{"bitnami/kafka": {Mode: fs.ModeDir}}, "",
+		"KAFKA_CFG_LISTENERS=CLIENT://:9092,CONTROLLER://:9093", "KAFKA_LISTENERS=PLAINTEXT://:9092",
+		"KAFKA_CFG_LISTENER_SECURITY_PROTOCOL_MAP=CLIENT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT", "KAFKA_KRAFT_CLUSTER_ID=c")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if protocol, _ := b.SecurityProtocol(b.ClientListeners()[0].Name); protocol != securityProtocols["SASL_PLAINTEXT"] {
+		t.Errorf("clients use %v, want SASL_PLAINTEXT", protocol)
+	}
+	for name, want := range map[string]string{"log.dirs": "/bitnami/kafka/data", "cluster.id": "c", "ssl.client.auth": "required"} {
+		if got, _ := b.Given(name); got != want {
+			t.Errorf("%s is %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestIgnoredInputThatAsksForSecurityStopsTheStart(t *testing.T) {
+	for _, pair := range []string{
+		"KAFKA_CLIENT_USERS=s3cret", "KAFKA_CLIENT_PASSWORDS=s3cret", "KAFKA_TLS_OUTSIDE_CLIENT_AUTH=required",
+		"KAFKA_CERTIFICATE_PASSWORD=s3cret", "ALLOW_PLAINTEXT_LISTENER=no", "KAFKA_CFG_LISTENERS_FILE=/run/secrets/l",
+		"KAFKA_LISTNERS=SSL://:9092", "STELE_AUTHORISER_CLASS_NAME=a", "KAFKA_AUTHORIZER_CLASS=a", "KAFKA_ENABLE_SASL=true",
+		"KAFKA_SECURITY_PROTOCOL=SASL_SSL", "KAFKA_LISTENER_NAME_TYPO_SSL_CLIENT_AUTH=required",
+	} {
+		variable, _, _ := strings.Cut(pair, "=")
+		_, _, err := parseContainer(nil, "", pair)
+		if text := fmt.Sprint(err); !strings.Contains(text, variable) || strings.Contains(text, "s3cret") {
+			t.Errorf("%s: got %v, want an error that names the variable and no secret", pair, err)
+		}
+	}
+	if _, _, err := parseContainer(nil, "", "KAFKA_SECURITY_PROTOCOL=PLAINTEXT", "KAFKA_TLS_SERVICE_HOST=10.0.0.1",
+		"KAFKA_TLS_PORT_9093_TCP=tcp://10.0.0.1:9093", "ALLOW_PLAINTEXT_LISTENER=yes", "KAFKA_ENABLE_KRAFT=yes"); err != nil {
+		t.Errorf("variables that ask for no security: got %v, want no error", err)
+	}
+}
+
+func TestContainerIgnoresNoMountedFile(t *testing.T) {
+	const confluent, bitnami = "/etc/kafka/kafka.properties", "/bitnami/kafka/config/server.properties"
+	files := fstest.MapFS{}
+	src := Sources{ReadFile: func(name string) ([]byte, error) { return fs.ReadFile(files, name[1:]) }}
+	expect := func(named, want string) {
+		t.Helper()
+		if got, err := src.ContainerFile(named); got != want || err != nil {
+			t.Errorf("the file for %q is %q (%v), want %q", named, got, err, want)
+		}
+	}
+	expect(confluent, "")
+	expect("/missing.properties", "/missing.properties")
+	files[bitnami[1:]] = &fstest.MapFile{}
+	expect("", bitnami)
+	files[confluent[1:]] = &fstest.MapFile{}
+	expect(confluent, confluent)
+	if file, err := src.ContainerFile(""); err == nil {
+		t.Errorf("%s was chosen among two files, want an error", file)
+	}
+}
+
+func TestTheErrorForZooKeeperPrintsVariablesThatWork(t *testing.T) {
+	for _, variables := range []string{
+		"KAFKA_ZOOKEEPER_CONNECT=zk:2181 KAFKA_ADVERTISED_HOST_NAME=kafka",
+		"KAFKA_CFG_ZOOKEEPER_CONNECT=zk:2181 KAFKA_CFG_LISTENERS=PLAINTEXT://:9092",
+		"KAFKA_ZOOKEEPER_CONNECT=zk:2181 KAFKA_BROKER_ID=7 KAFKA_ADVERTISED_LISTENERS=IN://kafka:9093,OUT://localhost:9092 " +
+			"KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=IN:PLAINTEXT,OUT:PLAINTEXT KAFKA_INTER_BROKER_LISTENER_NAME=IN",
+	} {
+		env := strings.Fields(variables)
+		_, _, err := parseContainer(nil, "", env...)
+		advice := fmt.Sprint(err)
+		corrected := regexp.MustCompile(`KAFKA_\w+=\S+`).FindAllString(advice, -1)
+		if !strings.Contains(advice, "ZooKeeper") || len(corrected) == 0 {
+			t.Fatalf("%s: got %v, want an error that names ZooKeeper and variables", variables, err)
+		}
+		for _, pair := range env[1:] {
+			if variable, _, _ := strings.Cut(pair, "="); !strings.Contains(advice, variable+"=") {
+				corrected = append(corrected, pair)
+			}
+		}
+		if _, _, err := parseContainer(nil, "", corrected...); err != nil {
+			t.Errorf("the advised variables %v: got %v, want no error", corrected, err)
+		}
 	}
 }

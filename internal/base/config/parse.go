@@ -282,9 +282,16 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 	if err := b.expandReferences(src); err != nil {
 		return nil, warnings, err
 	}
+	// This comes first, because such a configuration also lacks a controller listener, which is not its real fault.
+	if err := b.rejectZooKeeper(); err != nil {
+		return nil, warnings, err
+	}
 	unknown, err := b.validate()
 	warnings = append(warnings, unknown...)
 	if err != nil {
+		return nil, warnings, err
+	}
+	if err := b.rejectIgnoredSecurity(src); err != nil {
 		return nil, warnings, err
 	}
 	return b, warnings, nil

@@ -170,11 +170,6 @@ func (b *Broker) crossCheck() error {
 	if b.IsSet(BrokerID) && b.Int(BrokerID) != b.Int(NodeID) {
 		return fault("broker.id", "must equal node.id; remove one of them")
 	}
-	if g, ok := b.given["zookeeper.connect"]; ok && !b.IsSet(ProcessRoles) {
-		// With the default roles, each broker of a ZooKeeper cluster would form a cluster of its own.
-		return &SourceError{g.source, &CrossError{"zookeeper.connect", g.value,
-			"ZooKeeper is not supported; set process.roles and controller.quorum.voters instead"}}
-	}
 	// Brokers use the interval and controllers the timeout, so a dedicated node may not know the other value.
 	heartbeat, session := BrokerHeartbeatIntervalMs, BrokerSessionTimeoutMs
 	knowsHeartbeat := b.HasRole("broker") || b.IsSet(heartbeat)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -218,18 +219,18 @@ func checkDiskSpace(fsys vfs.FS, dir string, formatted bool) error {
 	}
 }
 
-// volumeEntries are the names that file systems and tools put into an otherwise empty volume.
-var volumeEntries = []string{
-	"lost+found", ".snapshot", ".snapshots", ".zfs", ".DS_Store", ".fseventsd", ".Spotlight-V100", ".Trashes",
-	".gitkeep",
-}
+// volumeEntries are the directories that file systems and tools put into an otherwise empty volume.
+var volumeEntries = []string{"lost+found", ".snapshot", ".snapshots", ".zfs", ".fseventsd", ".Spotlight-V100", ".Trashes"}
+
+// segmentFile matches the files of a partition, whose directory may have been given as a log directory by mistake.
+var segmentFile = regexp.MustCompile(`^\d{20}\.`)
 
 // ownHiddenPrefix starts the names of Stele's own hidden files and directories in a log directory, such as the reserve
 // file. `rm -rf DIR/*` leaves them behind, like the lock file and the clean shutdown marker.
 const ownHiddenPrefix = ".stele-"
 
-// checkFormattable returns an error unless dir is missing, empty, or holds only hidden files of a previous node and the
-// remains of an interrupted format.
+// checkFormattable returns an error if dir may hold records, or the directories of another program. The remains of an
+// interrupted format do not count.
 func checkFormattable(fsys vfs.FS, dir string) error {
 	entries, err := fsys.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -250,6 +251,8 @@ func checkFormattable(fsys vfs.FS, dir string) error {
 		name := entry.Name()
 		switch {
 		case slices.Contains(volumeEntries, name), leftByFormat(name), strings.HasPrefix(name, ownHiddenPrefix):
+		case entry.Type().IsRegular() && !segmentFile.MatchString(name):
+			// Start scripts keep files such as a cluster ID in the volume, and Kafka ignores them too.
 		case name == kafka.MetadataTopic+"-0" && entry.IsDir() && !everUsed(fsys, filepath.Join(dir, name)):
 		default:
 			return &DirectoryError{

@@ -119,6 +119,16 @@ func TestCompatibleImage(t *testing.T) {
 			}
 		})
 	}
+	t.Run("the start script reads the file that Confluent's image generates", func(t *testing.T) {
+		p.inside(t, "/", `
+			podman run --detach --name file --network host $IMAGE sh -ec '
+				echo listeners=PLAINTEXT://localhost:9192,CONTROLLER://localhost:9193 > /etc/kafka/kafka.properties
+				kafka-storage random-uuid > /var/lib/kafka/data/cluster-id
+				kafka-storage format -t $(cat /var/lib/kafka/data/cluster-id) -c /etc/kafka/kraft/server.properties
+				exec kafka-server-start /etc/kafka/kafka.properties'
+			podman exec file cub kafka-ready -b localhost:9192 1 60
+			podman stop --time 60 file`)
+	})
 	t.Run("an init container waits for the broker, and health checks pass", func(t *testing.T) {
 		out := p.inside(t, "/", `
 			podman run --detach --name init --network host $IMAGE /opt/kafka/bin/kafka-topics.sh \
@@ -127,10 +137,14 @@ func TestCompatibleImage(t *testing.T) {
 			test "$(podman wait init)" = 0
 			podman exec kafka kafka-topics --bootstrap-server localhost:9092 --describe
 			podman exec kafka /opt/kafka/bin/kafka-broker-api-versions.sh --bootstrap-server localhost:9092
-			podman exec kafka kafka-console-producer.sh --topic orders || echo status $?
+			podman exec kafka sh -ec 'nc -z localhost 9092; /bin/nc -vz -w 2 localhost 9092; ! nc -z localhost 1'
+			podman exec kafka cub kafka-ready -b localhost:9092 1 30
+			podman exec kafka /bin/kafka-storage random-uuid
+			podman exec kafka sh -c 'echo hello | kafka-console-producer --broker-list localhost:9092 --topic orders'
+			podman exec kafka kafka-acls.sh --list || echo status $?
 			podman stop --time 60 kafka
 			test "$(podman wait kafka)" = 0`)
-		for _, want := range []string{"PartitionCount: 3", "Produce(0): ", "`stele produce`", "status 2"} {
+		for _, want := range []string{"PartitionCount: 3", "Produce(0): ", "`stele acl`", "status 2"} {
 			if !strings.Contains(out, want) {
 				t.Errorf("expected %q in:\n%s", want, out)
 			}
