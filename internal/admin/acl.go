@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -175,8 +176,17 @@ func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, know
 	if err != nil || len(cluster.Brokers) == 0 {
 		return policy, false
 	}
-	resource, err := requestConfigs(ctx, client, kmsg.ConfigResourceTypeBroker, fmt.Sprint(cluster.Brokers[0].NodeID),
-		"super.users", "allow.everyone.if.no.acl.found")
+	var resource kadm.ResourceConfig
+	// A broker that has crashed stays in the metadata until it is fenced.
+	for _, b := range cluster.Brokers {
+		limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+		resource, err = requestConfigs(limited, client, kmsg.ConfigResourceTypeBroker, fmt.Sprint(b.NodeID),
+			"super.users", "allow.everyone.if.no.acl.found")
+		cancel()
+		if err == nil || IsRejection(err) {
+			break
+		}
+	}
 	if err != nil {
 		return policy, false
 	}

@@ -41,6 +41,9 @@ func (l ConfigLoss) String() string {
 	if l.History {
 		return fmt.Sprintf("Topic %s would lose history from its backup: %s.", l.Topic, l.Cause)
 	}
+	if l.Records == 0 && l.UncountedPartitions == 0 {
+		return fmt.Sprintf("Topic %s would lose no record at once, but would keep fewer: %s.", l.Topic, l.Cause)
+	}
 	text := fmt.Sprintf("Topic %s would lose up to %d of its %s: %s.", l.Topic, l.Records,
 		humanize.Plural(int(l.Total), "record"), l.Cause)
 	if l.UncountedPartitions > 0 {

@@ -11,7 +11,7 @@ import (
 
 // destructiveCommands lists the commands that preview and confirm.
 var destructiveCommands = []string{
-	"notify remove", "redrive",
+	"apply", "notify remove", "redrive",
 	"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
 	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
 	"mirror reopen", "mirror switchover", "mirror update",

@@ -191,8 +191,8 @@ func (e *env) addCommands(root *cobra.Command) {
 		newGroup(e))
 	addGroup("Run a node", newServe(e), newDev(e), newTemp(e), newReady(e), newStorage(e), newCompat(e))
 	addGroup("Find out what is wrong", newDoctor(e), newNotify(e), newEvents(e), newClients(e), newTxn(e), newDebug(e))
-	addGroup("Manage the cluster", newCluster(e), newConfig(e), newBroker(e), newBalancer(e), newPartition(e),
-		newQuorum(e))
+	addGroup("Manage the cluster", newApply(e), newCluster(e), newConfig(e), newBroker(e), newBalancer(e),
+		newPartition(e), newQuorum(e))
 	addGroup("Control access", newUser(e), newACL(e), newToken(e), newQuota(e))
 	addGroup("Back up, mirror and migrate", newBackup(e), newMirror(e), newMigrate(e))
 	addGroup("Inspect and repair stored records", newLog(e), newTier(e), newDiscarded(e))

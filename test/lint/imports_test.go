@@ -128,6 +128,8 @@ var layers = []layer{
 	{"admin/linewriter", "", 0},
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
 	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
+	{"admin/desired", "security", noEffects},
+	{"admin/apply", "admin desired metadata security acl", 0},
 	{"admin/payload", "", 0},
 	{"admin/search", "admin payload record", 0},
 	{"admin/redrive", "chans admin search record", 0},

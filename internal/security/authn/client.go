@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/pem"
 	"errors"
 	"fmt"
 	"maps"
@@ -311,6 +312,19 @@ func (c *Client) Secure(ctx context.Context, conn net.Conn, address string) (net
 		return conn, nil
 	}
 	return c.tls.handshake(ctx, conn, address)
+}
+
+// TrustedPEM returns the certificates of the trust store in PEM, whatever the store's format. It is "" without TLS, or if
+// the client trusts the CAs of the operating system.
+func (c *Client) TrustedPEM() string {
+	if c.tls == nil {
+		return ""
+	}
+	var text strings.Builder
+	for _, certificate := range c.tls.trusted {
+		text.Write(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Raw}))
+	}
+	return text.String()
 }
 
 // Dialer returns a function that connects with dial and then calls Secure.

@@ -1,0 +1,152 @@
+// Package apply reads the state of a cluster, and validates and makes the changes that package desired has planned.
+//
+// It keeps no state between runs. After any error, the caller can read the cluster and plan again. Start reading at
+// Executor.
+package apply
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/security/acl"
+)
+
+// Read returns the state of a cluster. It needs DESCRIBE and DESCRIBE_CONFIGS on the cluster and on the topics.
+func Read(ctx context.Context, client *kgo.Client) (*desired.Cluster, error) {
+	cluster := &desired.Cluster{Topics: map[string]desired.Topic{}, Quotas: map[string]desired.Quota{}}
+	type reader func(context.Context, *kgo.Client, *desired.Cluster) error
+	for _, read := range []reader{readTopics, readSettings, readUsers, readACLs, readQuotas} {
+		limited, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
+		err := read(limited, client, cluster)
+		cancel()
+		if err != nil {
+			return nil, err
+		}
+	}
+	return cluster, nil
+}
+
+func readTopics(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	states, err := admin.ListTopicStates(ctx, client)
+	if err != nil {
+		return err
+	}
+	for _, state := range states {
+		if state.Internal || kafka.OwnedByCluster(state.Name) || len(state.Partitions) == 0 {
+			continue
+		}
+		first := state.Partitions[0]
+		cluster.Topics[state.Name] = desired.Topic{
+			Name: state.Name, Partitions: len(state.Partitions), Replicas: len(first.Replicas) - len(first.Adding),
+		}
+	}
+	const topicsPerRequest = 500
+	for names := range slices.Chunk(slices.Sorted(maps.Keys(cluster.Topics)), topicsPerRequest) {
+		resources, err := kadm.NewClient(client).DescribeTopicConfigs(ctx, names...)
+		if err != nil {
+			return admin.WrapError("read the settings of the topics", err)
+		}
+		for _, resource := range resources {
+			if resource.Err != nil {
+				return admin.WrapError("read the settings of topic "+resource.Name, resource.Err, resource.ErrMessage)
+			}
+			topic := cluster.Topics[resource.Name]
+			topic.Settings = settingsFrom(resource.Configs, kmsg.ConfigSourceDynamicTopicConfig)
+			cluster.Topics[resource.Name] = topic
+		}
+	}
+	return nil
+}
+
+func readSettings(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	configs, err := admin.DescribeConfigs(ctx, client, admin.ConfigTarget{AllBrokers: true})
+	cluster.Settings = settingsFrom(configs, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+	return err
+}
+
+func settingsFrom(configs []kadm.Config, source kmsg.ConfigSource) desired.Settings {
+	settings := desired.Settings{}
+	for _, c := range configs {
+		if c.Source == source && !c.Sensitive {
+			settings[c.Key] = c.MaybeValue()
+		}
+	}
+	return settings
+}
+
+func readUsers(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	users, err := kadm.NewClient(client).DescribeUserSCRAMs(ctx)
+	if err := cmp.Or(err, users.Error()); err != nil {
+		return admin.WrapError("list users", err)
+	}
+	cluster.Users = slices.Sorted(maps.Keys(users))
+	return nil
+}
+
+func readACLs(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	entries, err := admin.ListACLs(ctx, client, admin.AllACLs)
+	if admin.IsSecurityDisabled(err) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	cluster.EnforcesACLs = true
+	for _, e := range entries {
+		cluster.ACLs = append(cluster.ACLs, desired.ACL{
+			Principal: e.Principal, Host: e.Host, Type: security.ResourceType(e.ResourceType),
+			Pattern:   desired.Pattern{Name: e.ResourceName, IsPrefix: e.PatternType == metadata.ACLPrefixed},
+			Operation: security.Operation(e.Operation), Deny: e.PermissionType == metadata.ACLDeny,
+		})
+	}
+	policy, _ := admin.ACLPolicy(ctx, client) // an unknown policy has no super users, as Cluster expects
+	cluster.AllowsWithoutACL = policy.AllowIfNoACL
+	for principal := range policy.SuperUsers {
+		cluster.SuperUsers = append(cluster.SuperUsers, principal.String())
+	}
+	return nil
+}
+
+func entryOf(a desired.ACL) acl.Entry {
+	entry := acl.Entry{
+		Principal: a.Principal, Host: a.Host, ResourceType: int8(a.Type), ResourceName: a.Pattern.Name,
+		PatternType: metadata.ACLLiteral, Operation: int8(a.Operation), PermissionType: metadata.ACLAllow,
+	}
+	if a.Pattern.IsPrefix {
+		entry.PatternType = metadata.ACLPrefixed
+	}
+	if a.Deny {
+		entry.PermissionType = metadata.ACLDeny
+	}
+	return entry
+}
+
+func readQuotas(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
+	described, err := kadm.NewClient(client).DescribeClientQuotas(ctx, false, nil)
+	if err != nil {
+		return admin.WrapError("list quotas", err)
+	}
+	for _, found := range described {
+		quota := desired.Quota{Entity: map[string]string{}, Limits: desired.Settings{}}
+		for _, part := range found.Entity {
+			quota.Entity[part.Type] = admin.StringOrEmpty(part.Name)
+		}
+		for _, limit := range found.Values {
+			quota.Limits[limit.Key] = strconv.FormatFloat(limit.Value, 'f', -1, 64)
+		}
+		cluster.Quotas[quota.Name()] = quota
+	}
+	return nil
+}

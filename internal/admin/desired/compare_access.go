@@ -1,0 +1,153 @@
+package desired
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/security"
+)
+
+// isAdministrator reports whether a principal is known to be that of a node or of an administrator. A plan never takes
+// away the password or an ACL of such a principal, because nobody might be left who can undo that.
+func (c *comparison) isAdministrator(principal string) bool {
+	return slices.Contains(c.cluster.SuperUsers, principal) || slices.Contains(c.administrators, principal)
+}
+
+// knowsAllAdministrators is false if any user could be that of a node or of an administrator.
+func (c *comparison) knowsAllAdministrators() bool {
+	everyoneAdministers := !c.cluster.EnforcesACLs || c.cluster.isOpenUntilFirstACL() || c.isAdministrator(everyone)
+	return !everyoneAdministers && len(c.cluster.SuperUsers) > 0
+}
+
+func (c *comparison) compareUsers() {
+	for _, user := range c.file.Users {
+		principal := principalOf(user.Name)
+		hasNewPassword := slices.Contains(c.options.ChangedPasswords, user.Name)
+		mayBeAdministrator := c.isAdministrator(principal) || !c.knowsAllAdministrators()
+		switch {
+		case user.IsApplication && slices.Contains(c.cluster.SuperUsers, principal):
+			c.Problems.Add(user.Line, "%s is a super user, whom no ACL limits; give the application another name", user.Name)
+		case hasNewPassword && mayBeAdministrator:
+			c.Problems.Add(user.Line, "user %s has another password, with which a node or an administrator may log in; "+
+				"to replace it, run `stele user set-password %[1]s`", user.Name)
+		case hasNewPassword:
+			c.add(Change{Action: Update, Kind: OfUser, Name: user.Name, Line: user.Line,
+				Detail: "replace the password with the one in " + user.PasswordFile + user.PasswordEnv})
+		case !slices.Contains(c.cluster.Users, user.Name) && !slices.Contains(c.options.UnneededUsers, user.Name):
+			c.add(Change{Action: Create, Kind: OfUser, Name: user.Name, Line: user.Line})
+		}
+		c.warnOfSharedNames(user)
+	}
+	omitted := c.omittedUsers()
+	if c.knowsAllAdministrators() {
+		for _, name := range omitted {
+			c.add(Change{Action: Delete, Kind: OfUser, Name: name})
+		}
+	} else if c.options.Prune && len(omitted) > 0 {
+		c.warn("No user is deleted, because this cluster does not show which users are nodes or administrators. "+
+			"The file omits %s; `stele user delete` deletes a user.", strings.Join(omitted, ", "))
+	}
+}
+
+// omittedUsers returns the users that only the cluster has, other than the known administrators.
+func (c *comparison) omittedUsers() []string {
+	if !c.hasSection("applications") && !c.hasSection("users") {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(c.cluster.Users), func(name string) bool {
+		isInFile := slices.ContainsFunc(c.file.Users, func(user User) bool { return user.Name == name })
+		return isInFile || c.isAdministrator(principalOf(name))
+	})
+}
+
+// warnOfSharedNames finds a prefix such as billing-*, which also selects the names of an application billing-v2.
+func (c *comparison) warnOfSharedNames(user User) {
+	for _, other := range c.file.Users {
+		if other.Name == user.Name {
+			continue
+		}
+		check := func(key string, own, others []Pattern) {
+			if i := slices.IndexFunc(others, func(p Pattern) bool { return MatchesAny(own, p.Name) }); i >= 0 {
+				c.warn("The list `%s` of application %s includes %s of application %s.", key, user.Name, others[i], other.Name)
+			}
+		}
+		check("groups", user.Groups, other.Groups)
+		check("transactionalIds", user.TransactionalIDs, other.TransactionalIDs)
+		check("owns", user.Owns, other.Owns)
+	}
+}
+
+func (c *comparison) compareACLs() {
+	if !c.cluster.EnforcesACLs {
+		if len(c.file.ACLs) > 0 {
+			c.warn("The cluster has no authorizer, so the file's ACLs are skipped, and every client may do everything.")
+		}
+		return
+	}
+	missing := maps.Clone(c.file.ACLs)
+	var omitted []ACL
+	for _, a := range c.cluster.ACLs {
+		delete(missing, a)
+		if _, isWanted := c.file.ACLs[a]; !isWanted && !c.isAdministrator(a.Principal) {
+			omitted = append(omitted, a)
+		}
+	}
+	for _, group := range groupACLs(slices.Collect(maps.Keys(missing))) {
+		for _, a := range group {
+			c.checkNewACL(a, missing[a])
+		}
+		c.addACLs(Create, group, missing[group[0]])
+	}
+
+	// Without the section acls, the file speaks only for its applications and for the users that it deletes.
+	lines := map[string]int{}
+	if c.knowsAllAdministrators() {
+		for _, name := range c.omittedUsers() {
+			lines[principalOf(name)] = 0
+		}
+	}
+	for _, user := range c.file.Users {
+		if user.IsApplication {
+			lines[principalOf(user.Name)] = user.Line
+		}
+	}
+	for _, group := range groupACLs(omitted) {
+		if line, isDescribed := lines[group[0].Principal]; isDescribed || c.hasSection("acls") {
+			c.addACLs(Delete, group, line)
+		}
+	}
+}
+
+func (c *comparison) addACLs(action Action, group []ACL, line int) {
+	c.add(Change{Action: action, Kind: OfACL, Name: group[0].Principal, Detail: describeACLs(group), Line: line, ACLs: group})
+}
+
+// checkNewACL rejects an ACL that can never match, or that could lock out a node or an administrator. Parse accepts the
+// former, because brokers do, and so an exported file can have them.
+func (c *comparison) checkNewACL(a ACL, line int) {
+	_, notAddress := netip.ParseAddr(a.Host)
+	_, notRange := netip.ParsePrefix(a.Host)
+	isOnCluster := a.Type == security.Cluster
+	principal := security.ParsePrincipal(a.Principal)
+	// Super users are exempt from every ACL, so only the other administrators are at risk.
+	appliesToAdministrator := slices.ContainsFunc(c.administrators, func(administrator string) bool {
+		return a.Principal == administrator || a.Principal == everyone || administrator == everyone
+	})
+	switch {
+	case principal.Type == "" || principal.Name == "":
+		c.Problems.Add(line, "principal %q would never match; write it as User:NAME", a.Principal)
+	case a.Host != wildcard && notAddress != nil && notRange != nil:
+		c.Problems.Add(line, "host %q would never match; give an IP address or a range such as 10.0.0.0/8", a.Host)
+	case a.Operation != security.All && !isOnCluster && !slices.Contains(a.Type.Operations(), a.Operation):
+		c.Problems.Add(line, "the operation %s does not apply to a %s", operationName(a.Operation), resourceKeys[a.Type])
+	case isOnCluster && a.Pattern.Name != security.TheCluster.Name:
+		c.Problems.Add(line, "write an ACL on the cluster as `cluster: true`")
+	case isOnCluster && a.Deny && appliesToAdministrator:
+		c.Problems.Add(line, "this ACL could lock out a node or an administrator; if you are sure, add it with `stele acl add`")
+	case isOnCluster && c.cluster.isOpenUntilFirstACL():
+		c.Problems.Add(line, "with allow.everyone.if.no.acl.found=true, the first ACL on the cluster locks out the nodes "+
+			"and administrators that are not super users; if you are sure, add it with `stele acl add`")
+	}
+}

@@ -1,0 +1,112 @@
+package desired
+
+import (
+	"bytes"
+	"errors"
+	"slices"
+	"strconv"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/stelelog/stele/internal/security"
+)
+
+// Export returns a file that describes a cluster. A cluster does not record which users are applications, so they appear
+// under users and acls. The file has no passwords and no super users.
+func Export(cluster *Cluster) ([]byte, error) {
+	root := mapping(0)
+	topics := put(root, "topics", mapping(0))
+	for _, name := range sortedKeys(cluster.Topics) {
+		topic := cluster.Topics[name]
+		node := put(topics, name, mapping(0))
+		put(node, "partitions", scalar(strconv.Itoa(topic.Partitions)))
+		put(node, "replicas", scalar(strconv.Itoa(topic.Replicas)))
+		if settings := exportSettings(topic.Settings); len(settings.Content) > 0 {
+			put(node, "settings", settings)
+		}
+	}
+	users := put(root, "users", mapping(0))
+	for _, name := range cluster.Users {
+		if !slices.Contains(cluster.SuperUsers, principalOf(name)) {
+			put(users, name, mapping(0))
+		}
+	}
+	acls := put(root, "acls", &yaml.Node{Kind: yaml.SequenceNode})
+	for _, group := range groupACLs(cluster.ACLs) {
+		acls.Content = append(acls.Content, exportACLs(group))
+	}
+	quotas := put(root, "quotas", &yaml.Node{Kind: yaml.SequenceNode})
+	for _, name := range sortedKeys(cluster.Quotas) {
+		quotas.Content = append(quotas.Content, exportQuota(cluster.Quotas[name]))
+	}
+	put(root, "settings", exportSettings(cluster.Settings))
+
+	var text bytes.Buffer
+	encoder := yaml.NewEncoder(&text)
+	encoder.SetIndent(2)
+	err := errors.Join(encoder.Encode(root), encoder.Close())
+	return text.Bytes(), err
+}
+
+func exportSettings(settings Settings) *yaml.Node {
+	node := mapping(0)
+	for _, name := range sortedKeys(settings) {
+		if !isThrottle(name) {
+			put(node, name, scalar(settings[name]))
+		}
+	}
+	return node
+}
+
+func exportACLs(group []ACL) *yaml.Node {
+	first := group[0]
+	node := mapping(yaml.FlowStyle)
+	put(node, "principal", scalar(first.Principal))
+	resource := first.Pattern.String()
+	if first.Type == security.Cluster && resource == security.TheCluster.Name {
+		resource = "true"
+	}
+	put(node, resourceKeys[first.Type], scalar(resource))
+	if looksLikePrefix := parsePattern(first.Pattern.String()) != first.Pattern; looksLikePrefix {
+		put(node, "literal", scalar("true"))
+	}
+	operations := put(node, "operations", &yaml.Node{Kind: yaml.SequenceNode})
+	for _, name := range operationNames(group) {
+		operations.Content = append(operations.Content, scalar(name))
+	}
+	if first.Host != wildcard {
+		put(node, "host", scalar(first.Host))
+	}
+	if first.Deny {
+		put(node, "deny", scalar("true"))
+	}
+	return node
+}
+
+func exportQuota(quota Quota) *yaml.Node {
+	node := mapping(yaml.FlowStyle)
+	for _, key := range slices.Backward(sortedKeys(quotaEntityTypes)) {
+		if name, isPart := quota.Entity[quotaEntityTypes[key]]; isPart {
+			put(node, key, scalar(name))
+		}
+	}
+	put(node, "limits", exportSettings(quota.Limits))
+	return node
+}
+
+func mapping(style yaml.Style) *yaml.Node { return &yaml.Node{Kind: yaml.MappingNode, Style: style} }
+
+// put adds a value to a mapping, and returns the value.
+func put(mapping *yaml.Node, key string, value *yaml.Node) *yaml.Node {
+	mapping.Content = append(mapping.Content, scalar(key), value)
+	return value
+}
+
+func scalar(text string) *yaml.Node {
+	node := &yaml.Node{Kind: yaml.ScalarNode, Value: text}
+	// Without quotes, "" and "null" would be read as an omitted value.
+	if node.ShortTag() == "!!null" {
+		node.Style = yaml.DoubleQuotedStyle
+	}
+	return node
+}
