@@ -2,6 +2,7 @@ package authn
 
 import (
 	"bytes"
+	"crypto/tls"
 	"crypto/x509"
 	"encoding/asn1"
 	"errors"
@@ -28,14 +29,30 @@ func isNegativeSerial(err error) bool {
 	return err != nil && strings.Contains(err.Error(), "x509: negative serial number")
 }
 
-// negativeSerialError reports a server's certificate that package tls could not parse.
-type negativeSerialError struct{ error }
+// remediableError is an error of package x509 or tls about a certificate that Java accepts, with what to do about it.
+type remediableError struct {
+	error
+	remedy string
+}
 
-func (e *negativeSerialError) Error() string { return e.error.Error() + "; " + allowNegativeSerials }
-func (e *negativeSerialError) Unwrap() error { return e.error }
+func (e *remediableError) Error() string { return e.error.Error() + "; " + e.remedy }
+func (e *remediableError) Unwrap() error { return e.error }
 
 // Explanation makes package diagnose show the error as it is.
-func (e *negativeSerialError) Explanation() string { return e.Error() }
+func (e *remediableError) Explanation() string { return e.Error() }
+
+// WithRemedy adds what to do to an error that is about a certificate which Go cannot parse, although Java can. It returns
+// other errors and nil unchanged. Package tls passes such an error on only as text.
+func WithRemedy(err error) error {
+	switch {
+	case isNegativeSerial(err):
+		return &remediableError{err, allowNegativeSerials}
+	case err != nil && strings.Contains(err.Error(), "invalid PrintableString"):
+		return &remediableError{err, "the certificate's subject or issuer has a character such as _ or @, which that type of " +
+			"string forbids: reissue it with the name as a UTF8String (in OpenSSL, string_mask=utf8only)"}
+	}
+	return err
+}
 
 // parseCertificate is x509.ParseCertificate that also accepts a negative serial number, whatever the GODEBUG settings
 // of the program are. Some old CAs have one, and it would make a whole trust store unreadable.
@@ -46,7 +63,7 @@ func parseCertificate(encoded []byte) (*x509.Certificate, error) {
 	}
 	if err != nil {
 		return nil, fmt.Errorf("a certificate is damaged or unsupported (%w); reissue it, or remove it from the store",
-			err)
+			WithRemedy(err))
 	}
 	return c, nil
 }
@@ -138,10 +155,37 @@ func (m *tlsMaterial) verifyChain(chain []*x509.Certificate, usage x509.ExtKeyUs
 		return nil
 	}
 	// Package x509 reports these as an unknown authority, which sends the operator to the wrong file.
-	if problems := m.problemsOf(chain); len(problems) > 0 {
-		return fmt.Errorf("%w: %s: %s", err, problems[0].Cause, problems[0].Remedy)
+	problems := m.problemsOf(chain)
+	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.IncompatibleUsage {
+		// The error does not say which certificate lacks the usage, and that may be a CA that the peer has not sent.
+		options.KeyUsages = []x509.ExtKeyUsage{x509.ExtKeyUsageAny}
+		complete, _ := chain[0].Verify(options) // without a chain, the first error is reported as it is
+		problems = usageProblems(slices.Concat(complete...), usage)
+	}
+	if len(problems) > 0 {
+		return &remediableError{err, problems[0].Cause + ": " + problems[0].Remedy}
 	}
 	return err
+}
+
+// usageProblems returns a problem for each certificate whose extended key usage excludes usage. Go applies a CA's extended key
+// usage to all that the CA has issued, and Java does not.
+func usageProblems(certificates []*x509.Certificate, usage x509.ExtKeyUsage) (problems []Incompatibility) {
+	for _, c := range certificates {
+		isLimited := len(c.ExtKeyUsage)+len(c.UnknownExtKeyUsage) > 0 && !slices.Contains(c.ExtKeyUsage, x509.ExtKeyUsageAny)
+		if !isLimited || slices.Contains(c.ExtKeyUsage, usage) {
+			continue
+		}
+		kind := "certificate"
+		if c.IsCA {
+			kind = "CA"
+		}
+		problems = append(problems, Incompatibility{
+			fmt.Sprintf("the extended key usage of the %s %s lacks %v", kind, c.Subject, usage),
+			fmt.Sprintf("reissue that %s with %v or without that extension, or use another %[1]s", kind, usage),
+		})
+	}
+	return problems
 }
 
 // Incompatibility is something in a key store, a trust store or the TLS settings that works with Java but not here.
@@ -156,6 +200,13 @@ func (m *tlsMaterial) problemsOf(chain []*x509.Certificate) (problems []Incompat
 				fmt.Sprintf("the certificate %s is signed with %v, which Stele does not accept", c.Subject,
 					c.SignatureAlgorithm),
 				"reissue it with SHA-256 and an RSA or EC key",
+			})
+		}
+		if !isRoot && c.SignatureAlgorithm == x509.UnknownSignatureAlgorithm {
+			problems = append(problems, Incompatibility{
+				fmt.Sprintf("the certificate %s has a signature that Stele cannot verify, such as RSA-PSS with the longest salt",
+					c.Subject),
+				"reissue it with SHA-256, and for RSA-PSS with a salt as long as the hash (in OpenSSL, -sigopt rsa_pss_saltlen:digest)",
 			})
 		}
 		if c.PublicKey == nil || c.PublicKeyAlgorithm == x509.DSA {
@@ -222,6 +273,9 @@ func (l *Listener) Incompatibilities() (own, clients []Incompatibility) {
 				clients = append(clients, problem)
 			}
 		}
+	}
+	if server := l.Server(); server != nil && server.TLS.ClientAuth != tls.NoClientCert {
+		clients = append(clients, usageProblems(m.trusted, x509.ExtKeyUsageClientAuth)...)
 	}
 	return own, clients
 }

@@ -251,10 +251,7 @@ func (m *tlsMaterial) handshake(ctx context.Context, conn net.Conn, address stri
 	host, _, err := net.SplitHostPort(address)
 	secured := tls.Client(conn, m.clientConfig(host))
 	if err == nil {
-		err = secured.HandshakeContext(ctx)
-	}
-	if isNegativeSerial(err) {
-		err = &negativeSerialError{err}
+		err = WithRemedy(secured.HandshakeContext(ctx))
 	}
 	if err != nil {
 		_ = conn.Close() // the handshake error is the one to report

@@ -203,7 +203,7 @@ func (c *conn) startTLS(server *authn.Server) error {
 			c.faultOfCertificate(server.TLS, secured.ConnectionState().ServerName), err)
 	}
 	if err != nil {
-		return fmt.Errorf("%w: %w", errHandshakeFailed, err)
+		return fmt.Errorf("%w: %w", errHandshakeFailed, authn.WithRemedy(err))
 	}
 	c.tls = secured
 	c.r.Reset(secured)
