@@ -134,6 +134,7 @@ var (
 	tokenSecret = regexp.MustCompile(`password="[^"]+"`)
 	loopback    = regexp.MustCompile(`127\.0\.0\.1:\d+`)
 	timestamp   = regexp.MustCompile(`\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?Z`)
+	day         = regexp.MustCompile(`(expire on|valid until) \d{4}-\d\d-\d\d`)
 	clientFile  = regexp.MustCompile(`--command-config \S+`)
 	columnGap   = regexp.MustCompile(`(\S)  +`)
 )
@@ -146,6 +147,7 @@ func (s *session) normalize(text string) string {
 	text = randomID.ReplaceAllString(text, "${1}ID${2}")
 	text = loopback.ReplaceAllString(text, "HOST:PORT")
 	text = timestamp.ReplaceAllString(text, "TIME")
+	text = day.ReplaceAllString(text, "$1 DAY")
 	var aligned bytes.Buffer
 	w := tabwriter.NewWriter(&aligned, 0, 4, 2, ' ', 0)
 	fmt.Fprint(w, columnGap.ReplaceAllString(text, "$1\t"))
@@ -191,6 +193,11 @@ func (s *session) record(line string, words ...string) string {
 func recordSession(t *testing.T, all transcripts) {
 	s := &session{t: t, all: all, dir: t.TempDir()}
 	t.Setenv("STELE_CONFIG_DIR", filepath.Join(s.dir, "profiles"))
+	s.record("init --nodes node1,node2,node3 --dir DIR/production")
+	s.record("init add --nodes node4 --dir DIR/production")
+	s.record("init renew --dir DIR/production")
+	s.record("init --nodes node1 --public-names a.example.com --ca-cert DIR/production/ca.pem --dir DIR/small")
+	s.record("init add --nodes node2,node3 --public-names b.example.com,c.example.com:443 --dir DIR/small")
 	s.record("storage format --data-dir DIR/data --set cluster.id=golden")
 	s.record("storage info --data-dir DIR/data")
 

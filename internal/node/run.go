@@ -34,6 +34,7 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 	n.logListeners()
 	logger.Info("memory budgets", "memoryLimit", n.opts.MemoryLimit)
 	n.broker.warnOfOverriddenSettings()
+	n.security.warnOfMissingUsers()
 
 	failed := make(<-chan error)
 	if n.broker.lifecycle != nil {

@@ -187,6 +187,27 @@ func (s *securityPart) warnOfUnusedSecurity(uses []authn.ListenerOptions) {
 	}
 }
 
+// warnOfMissingUsers logs each client listener that accepts only SCRAM while the cluster has no SCRAM user. That is no error,
+// because Kafka's operators often create the first user through another listener. Call it once the node is ready.
+func (s *securityPart) warnOfMissingUsers() {
+	if !s.config.HasRole("broker") || s.credentials().ScramCredentials().Len() > 0 {
+		return
+	}
+	hasOtherUsers := func(mechanism string) bool { return !strings.HasPrefix(mechanism, "SCRAM-") }
+	for _, listener := range s.config.ClientListeners() {
+		l := s.secured(listener.Name)
+		if l == nil {
+			continue
+		}
+		mechanisms := l.Server().Mechanisms
+		if len(mechanisms) > 0 && !slices.ContainsFunc(mechanisms, hasOtherUsers) {
+			s.logger.Warn("nobody can log in", "listener", l.Name(), "cause", "the cluster has no SCRAM user; run "+
+				"`stele user create` through another listener, or, if the cluster has no data yet, set "+
+				"initial.scram.credentials on every controller and start all nodes with empty directories")
+		}
+	}
+}
+
 func (s *securityPart) logSecurityWarnings(l *authn.Listener) {
 	for _, warning := range l.Warnings() {
 		s.logger.Warn("security configuration warning", "listener", l.Name(), "cause", warning)

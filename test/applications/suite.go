@@ -242,6 +242,15 @@ func (s *Suite) AwaitProgress() {
 	})
 }
 
+// AcrossOutage runs an operation that takes the whole cluster away for less than a minute, and waits for progress after it.
+// The pause is not judged. The applications must keep running, and [Suite.CheckResults] still expects every item.
+func (s *Suite) AcrossOutage(outage func()) {
+	s.t.Helper()
+	outage()
+	s.AwaitProgress()
+	s.judged = time.Now()
+}
+
 // During runs an operation on the cluster, and waits for progress after it. The test fails if any application paused for
 // longer than [MaxPause] since the previous operation ended.
 func (s *Suite) During(operation string, operate func()) {

@@ -26,6 +26,7 @@ var coreDefs = []Def{
 	{Name: "console.schema.registry.user.info", Type: Password, Doc: "Stele only: USER:PASSWORD for HTTP basic authentication to the schema registry."},
 	{Name: "controlled.shutdown.enable", Type: Boolean, Default: new("true"), Doc: "Transfer partition leadership before the broker shuts down."},
 	{Name: "delete.topic.enable", Type: Boolean, Default: new("true"), Doc: "Allow topic deletion."},
+	{Name: "initial.scram.credentials", Type: Password, Doc: "Stele only: the SCRAM users of a cluster that starts with empty disks, separated by semicolons. Each has the form of --add-scram, such as SCRAM-SHA-512=[name=admin,password=secret]. Give every controller the same value. It does not change the users of an existing cluster."},
 	{Name: "http.listen", Type: String, Default: new("127.0.0.1:9644"), Doc: "Stele only: HTTP address for the console, metrics, health checks and profiling; empty disables it."},
 	{Name: "ledger.topic.enable", Type: Boolean, Default: new("true"), Doc: "Stele only: store this broker's events in the internal topic __stele_events. If false, `stele events` shows only the events in memory."},
 	{Name: "metrics.max.lag.series", Type: Int, Default: new("1000"), Check: atLeast(0), Doc: "Stele only: maximum number of pairs of group and topic with lag series in this broker's /metrics, furthest behind first. 0 disables the measurement of lag."},

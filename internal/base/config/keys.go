@@ -112,6 +112,7 @@ var (
 	HTTPListen                                           = textKey[OfBroker]("http.listen")
 	HTTPSecurityProtocol                                 = textKey[OfBroker]("http.security.protocol")
 	InitialBrokerRegistrationTimeoutMs                   = numberKey[OfBroker]("initial.broker.registration.timeout.ms")
+	InitialScramCredentials                              = textKey[OfBroker]("initial.scram.credentials")
 	InterBrokerListenerName                              = textKey[OfBroker]("inter.broker.listener.name")
 	JavaSecurityAuthLoginConfig                          = textKey[OfBroker]("java.security.auth.login.config")
 	JavaSecurityKrb5Conf                                 = textKey[OfBroker]("java.security.krb5.conf")

@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -167,7 +168,7 @@ type Sources struct {
 	Set []string
 	// Env is the environment, as from os.Environ. For example, STELE_LOG_DIRS sets log.dirs.
 	Env []string
-	// File is the text of a properties file, FileName its name for messages.
+	// File is the text of a properties file, FileName its path, for messages and for ${config.dir}.
 	File     string
 	FileName string
 	// Container adds the variables and defaults of the apache/kafka image. Its variables rank below those with the prefix
@@ -219,6 +220,10 @@ func (e *SyntaxError) Error() string {
 // commandVariables are read by the command line, and are not settings.
 var commandVariables = []string{"STELE_PROFILE", "STELE_CONFIG_DIR", "STELE_CONTAINER"}
 
+// fileDirectory stands for the directory of the configuration file in that file's values. A relative path would depend on the
+// working directory, as in Kafka.
+const fileDirectory = "${config.dir}"
+
 type given struct{ value, source string }
 
 // Parse merges and validates the static configuration. Unknown names, which may belong to plug-ins or newer releases,
@@ -242,7 +247,8 @@ func Parse(src Sources) (*Broker, []Warning, error) {
 			})
 		}
 		seen[p.Key] = p.Line
-		b.given[p.Key] = given{p.Value, fmt.Sprintf("%s line %d", fileName, p.Line)}
+		value := strings.ReplaceAll(p.Value, fileDirectory, filepath.Dir(src.FileName))
+		b.given[p.Key] = given{value, fmt.Sprintf("%s line %d", fileName, p.Line)}
 	}
 	if src.Container {
 		ignored, err := b.readContainerEnv(src)

@@ -1,7 +1,7 @@
 // Package devcluster runs the local cluster of `stele dev`. Each node is a child process that runs `stele serve`, so
 // that it can be killed or suspended like a real one.
 //
-// Start reading at Run. settings.go writes the nodes' settings, secure.go and certificates.go add TLS, SCRAM and ACLs,
+// Start reading at Run. settings.go writes the nodes' settings, secure.go adds TLS, SCRAM and ACLs,
 // process.go supervises one node, and prompt.go reads the user's commands.
 package devcluster
 
@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/cli/provision"
 )
 
 // Options are the flags of `stele dev`.
@@ -85,7 +87,7 @@ func Run(ctx context.Context, o Options, cli CommandLine) error {
 	if first := c.nodes[0].addr(); accepts(first) {
 		return fmt.Errorf("%s is in use: stop the other process, or choose other ports with --port", first)
 	}
-	if err := c.prepare(ctx); err != nil {
+	if err := c.prepare(); err != nil {
 		return err
 	}
 	defer c.stopAll()
@@ -107,7 +109,7 @@ func Run(ctx context.Context, o Options, cli CommandLine) error {
 		time.Since(began).Round(time.Millisecond), c.bootstrap())
 	c.printf("console: %s\n", c.nodes[0].consoleURL())
 	if o.Secure {
-		c.printf("log in there as %s, with the password in %s\n", adminUser, c.file("secrets.json"))
+		c.printf("log in there as %s, with the password in %s\n", provision.AdminUser, c.file("secrets.json"))
 		c.printSecureHelp()
 	}
 	return c.prompt(ctx)

@@ -8,21 +8,19 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"strings"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/cli/provision"
 )
 
-// The users of a secure development cluster. The nodes and the administrator are super users.
+// A secure development cluster has one user besides the super users of package provision.
 const (
-	nodeUser       = "node"
-	adminUser      = "admin"
-	appUser        = "app"
-	appPrefix      = "demo" // of the topics, groups and transactional ids that appUser may use
-	scramMechanism = "SCRAM-SHA-512"
+	appUser   = "app"
+	appPrefix = "demo" // of the topics, groups and transactional ids that appUser may use
 )
 
 // secrets are generated once per data directory.
@@ -36,8 +34,10 @@ func (c *cluster) prepareSecrets() error {
 	text, err := os.ReadFile(c.file("secrets.json"))
 	if errors.Is(err, fs.ErrNotExist) {
 		text, _ = json.Marshal(secrets{ // strings always encode
-			Passwords: map[string]string{nodeUser: rand.Text(), adminUser: rand.Text(), appUser: rand.Text()},
-			TokenKey:  rand.Text(),
+			Passwords: map[string]string{
+				provision.NodeUser: rand.Text(), provision.AdminUser: rand.Text(), appUser: rand.Text(),
+			},
+			TokenKey: rand.Text(),
 		})
 		if err = c.writeCertificates(); err == nil {
 			err = properties.WritePrivate(c.file("secrets.json"), string(text)+"\n")
@@ -49,59 +49,38 @@ func (c *cluster) prepareSecrets() error {
 	if err := json.Unmarshal(text, &c.secrets); err != nil {
 		return fmt.Errorf("%s: %w", c.file("secrets.json"), err)
 	}
-	for _, user := range []string{adminUser, appUser} {
+	caFile := c.file(provision.CAFile)
+	for _, user := range []string{provision.AdminUser, appUser} {
 		password := c.secrets.Passwords[user]
-		java := properties.Format(map[string]string{
-			"bootstrap.servers": c.bootstrap(), "security.protocol": "SASL_SSL", "sasl.mechanism": scramMechanism,
-			"sasl.jaas.config":    properties.JAASConfig(scramMechanism, user, password),
-			"ssl.truststore.type": "PEM", "ssl.truststore.location": c.file("ca.pem"),
-		})
+		java := provision.ClientSettings(c.bootstrap(), user, password)
+		java["ssl.truststore.location"] = caFile
 		kcat := fmt.Sprintf("bootstrap.servers=%s\nsecurity.protocol=SASL_SSL\nsasl.mechanisms=%s\nsasl.username=%s\n"+
-			"sasl.password=%s\nssl.ca.location=%s\n", c.bootstrap(), scramMechanism, user, password, c.file("ca.pem"))
-		err = errors.Join(err, properties.WritePrivate(c.file(user+".properties"), java),
+			"sasl.password=%s\nssl.ca.location=%s\n", c.bootstrap(), provision.Mechanism, user, password, caFile)
+		err = errors.Join(err, properties.WritePrivate(c.file(user+".properties"), properties.Format(java)),
 			properties.WritePrivate(c.file(user+".kcat"), kcat))
 	}
 	return err
 }
 
-// secureSettings returns the settings that every node of a secure cluster adds.
-func (c *cluster) secureSettings() string {
-	jaas := properties.JAASConfig(scramMechanism, nodeUser, c.secrets.Passwords[nodeUser])
-	return properties.Format(map[string]string{
-		"listener.security.protocol.map":       "SASL_SSL:SASL_SSL,CONTROLLER:SASL_SSL",
-		"inter.broker.listener.name":           "SASL_SSL",
-		"ssl.keystore.type":                    "PEM",
-		"ssl.keystore.location":                c.file("node.pem"),
-		"ssl.truststore.type":                  "PEM",
-		"ssl.truststore.location":              c.file("ca.pem"),
-		"sasl.enabled.mechanisms":              scramMechanism,
-		"sasl.mechanism.inter.broker.protocol": scramMechanism,
-		"sasl.mechanism.controller.protocol":   scramMechanism,
-		"authorizer.class.name":                "org.apache.kafka.metadata.authorizer.StandardAuthorizer",
-		"super.users":                          "User:" + nodeUser + ";User:" + adminUser,
-		"delegation.token.secret.key":          c.secrets.TokenKey,
-
-		"listener.name.sasl_ssl.scram-sha-512.sasl.jaas.config":   jaas,
-		"listener.name.controller.scram-sha-512.sasl.jaas.config": jaas,
-	})
-}
-
-// formatSecure formats the node with the users' credentials, unless it is formatted already. The command runs in this
-// process, so that no password appears on a command line.
-func (n *node) formatSecure(ctx context.Context) error {
-	args := []string{"storage", "format", "--config", n.settings(), "--ignore-formatted"}
-	for _, s := range n.c.o.Set {
-		args = append(args, "--set", s)
+// writeCertificates writes the CA's certificate, and one key store for all nodes. The CA's key is discarded, so trusting the
+// CA trusts nothing else.
+func (c *cluster) writeCertificates() error {
+	now := time.Now()
+	ca, err := provision.NewAuthority("stele dev CA", now)
+	if err != nil {
+		return err
 	}
-	for _, user := range []string{nodeUser, adminUser, appUser} {
-		args = append(args, "--add-scram",
-			fmt.Sprintf("%s=[name=%s,password=%s]", scramMechanism, user, n.c.secrets.Passwords[user]))
+	key, err := provision.NewKey()
+	if err != nil {
+		return err
 	}
-	var out strings.Builder
-	if !n.c.cli.Execute(ctx, args, &out, &out) {
-		return fmt.Errorf("cannot format node %d: %s", n.id, strings.TrimPrefix(out.String(), "stele: "))
+	loopback := []string{"localhost", "127.0.0.1", "::1"}
+	store, err := ca.KeyStore(key, "localhost", loopback, now, now.Add(provision.AuthorityValidity))
+	if err != nil {
+		return err
 	}
-	return nil
+	return errors.Join(os.WriteFile(c.file(provision.CAFile), []byte(ca.Certificates()), 0o644),
+		properties.WritePrivate(c.file(provision.KeyStoreFile), store))
 }
 
 // grantApp creates the ACLs of appUser. It leaves a cluster alone that has ACLs, which its owner may have edited.
@@ -133,7 +112,7 @@ func (c *cluster) grantApp(ctx context.Context) error {
 // clientFile returns the properties file with which this command connects to its own cluster.
 func (c *cluster) clientFile() string {
 	if c.o.Secure {
-		return c.file(adminUser + ".properties")
+		return c.file(provision.AdminUser + ".properties")
 	}
 	return os.DevNull // and not the user's profile
 }
@@ -151,5 +130,5 @@ the topics, groups and transactional ids that start with %[2]q. Try:
   stele topic create other --command-config app.properties    # denied
   stele profile create dev --from admin.properties && stele user list --profile dev
 
-`, scramMechanism, appPrefix, c.o.DataDir, c.nodes[0].addr())
+`, provision.Mechanism, appPrefix, c.o.DataDir, c.nodes[0].addr())
 }

@@ -1,13 +1,14 @@
 package devcluster
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
+
+	"github.com/stelelog/stele/internal/cli/provision"
 )
 
 // enableTiering adds the settings of --tiered, before those of --set. A cluster that has a store keeps using it without
@@ -25,7 +26,7 @@ func (o *Options) enableTiering() error {
 }
 
 // prepare writes the settings of nodes that have none yet.
-func (c *cluster) prepare(ctx context.Context) error {
+func (c *cluster) prepare() error {
 	if err := os.MkdirAll(c.o.DataDir, 0o755); err != nil {
 		return err
 	}
@@ -42,7 +43,12 @@ func (c *cluster) prepare(ctx context.Context) error {
 		if err := c.prepareSecrets(); err != nil {
 			return err
 		}
-		listener, extra = "SASL_SSL", c.secureSettings()
+		security, err := provision.SecuritySettings(c.secrets.Passwords)
+		if err != nil {
+			return err
+		}
+		listener = provision.ClientListener
+		extra = "delegation.token.secret.key=" + c.secrets.TokenKey + "\n" + security
 	}
 	var voters []string
 	for _, n := range c.nodes {
@@ -80,11 +86,6 @@ group.initial.rebalance.delay.ms=0
 			return fmt.Errorf("%s belongs to a cluster with other nodes or ports: use the original --nodes and "+
 				"--port, or another --data-dir",
 				n.settings())
-		}
-		if c.o.Secure {
-			if err := n.formatSecure(ctx); err != nil {
-				return err
-			}
 		}
 	}
 	return nil

@@ -85,15 +85,8 @@ func Format(c *config.Broker, o FormatOptions) (formatted []string, cluster stri
 func (d *Directories) planFormat() error {
 	c, o := d.config, d.format
 	d.bootstrap.Level = cmp.Or(o.MetadataVersion, metadata.LevelLatest)
-	for _, text := range o.ScramCredentials {
-		credential, err := authn.ParseScramCredential(text)
-		if err == nil && d.bootstrap.Level < metadata.LevelScram {
-			err = fmt.Errorf("SCRAM needs metadata.version %d", metadata.LevelScram)
-		}
-		if err != nil {
-			return fmt.Errorf("%w: --add-scram: %w", ErrFormatOptions, err)
-		}
-		d.bootstrap.Credentials = append(d.bootstrap.Credentials, credential)
+	if err := d.planFirstUsers(); err != nil {
+		return err
 	}
 	controllers, err := o.checkQuorum(c)
 	if err != nil {
@@ -124,6 +117,26 @@ func (d *Directories) planFormat() error {
 			d.IDs[d.MetadataDir] = v.VoterDirectoryID
 		}
 	}
+	return nil
+}
+
+// planFirstUsers collects the SCRAM credentials of a new cluster, from the settings and from the format options.
+func (d *Directories) planFirstUsers() error {
+	credentials, err := authn.ParseScramCredentials(d.config.String(config.InitialScramCredentials))
+	if err != nil {
+		return fmt.Errorf("%s: %w", config.InitialScramCredentials, err)
+	}
+	for _, text := range d.format.ScramCredentials {
+		credential, err := authn.ParseScramCredential(text)
+		if err != nil {
+			return fmt.Errorf("%w: --add-scram: %w", ErrFormatOptions, err)
+		}
+		credentials = append(credentials, credential)
+	}
+	if len(credentials) > 0 && d.bootstrap.Level < metadata.LevelScram {
+		return fmt.Errorf("%w: SCRAM needs metadata.version %d", ErrFormatOptions, metadata.LevelScram)
+	}
+	d.bootstrap.Credentials = credentials
 	return nil
 }
 

@@ -18,7 +18,27 @@ const maxIterations = 16384
 var (
 	credentialSyntax = regexp.MustCompile(`^\s*(SCRAM-SHA-256|SCRAM-SHA-512)=\[(.*)\]\s*$`)
 	credentialField  = regexp.MustCompile(`^\s*(name|password|salt|saltedpassword|iterations)=("[^"]*"|[^,]*)(?:,|$)`)
+	// A semicolon separates credentials only between their brackets, because a password may contain one too.
+	credentialSeparator = regexp.MustCompile(`\]\s*;\s*SCRAM-`)
 )
+
+// ParseScramCredentials parses a list of the credentials of [ParseScramCredential], separated by semicolons. The list may be
+// empty. Errors do not quote the text.
+func ParseScramCredentials(list string) (credentials []metadata.Record, err error) {
+	onePerLine := credentialSeparator.ReplaceAllString(strings.TrimSpace(list), "]\nSCRAM-")
+	for text := range strings.Lines(onePerLine) {
+		// With a wrong separator, the second user's password could become that of the first user.
+		if strings.Count(text, "SCRAM-SHA-") > 1 {
+			return nil, errors.New("separate the users with semicolons")
+		}
+		credential, err := ParseScramCredential(text)
+		if err != nil {
+			return nil, fmt.Errorf("user %d: %w", len(credentials)+1, err)
+		}
+		credentials = append(credentials, credential)
+	}
+	return credentials, nil
+}
 
 // ParseScramCredential parses the argument of kafka-storage.sh --add-scram (KIP-900), such as
 // SCRAM-SHA-256=[name=alice,password=secret]. Further fields are iterations, and salt and saltedpassword in base64.

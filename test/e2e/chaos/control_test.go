@@ -26,11 +26,11 @@ func (c *cluster) wipe(i int) {
 	c.awaitReady(n)
 }
 
-// runbook returns the commands of the first code block below a heading of docs/how-to/deploy.md, with words put in the
+// runbook returns the commands of the first code block below a heading of docs/how-to/configure.md, with words put in the
 // place of others.
 func runbook(t *testing.T, heading string, words map[string]string) (commands [][]string) {
 	t.Helper()
-	block := harness.CodeBlocks(t, "../../../docs/how-to/deploy.md", heading)[0].Text
+	block := harness.CodeBlocks(t, "../../../docs/how-to/configure.md", heading)[0].Text
 	for line := range strings.Lines(block) {
 		line, _, _ = strings.Cut(line, "#")
 		f := strings.Fields(line)

@@ -3,14 +3,10 @@
 package chaos
 
 import (
-	"fmt"
-	"os"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
-
-	"golang.org/x/sys/unix"
 )
 
 func TestPackagingRelease(t *testing.T) {
@@ -44,37 +40,9 @@ func TestPackagingRelease(t *testing.T) {
 	t.Run("deb", func(t *testing.T) { testDeb(t, find("*_"+runtime.GOARCH+".deb")) })
 }
 
-// bootSystemd starts systemd in a container whose root is a throwaway overlay of this machine's. It sees only empty
-// targets and Stele's unit, so it starts none of the machine's services.
-func bootSystemd(t *testing.T) *container {
-	dir := smallDisk(t, 512)
-	for _, name := range []string{"upper", "work", "root"} {
-		must(t, os.Mkdir(filepath.Join(dir, name), 0o755))
-	}
-	root := filepath.Join(dir, "root")
-	must(t, unix.Mount("overlay", root, "overlay", 0, fmt.Sprintf("lowerdir=/,upperdir=%s/upper,workdir=%[1]s/work", dir)))
-	t.Cleanup(func() { unix.Unmount(root, unix.MNT_DETACH) })
-	c := newContainer(t, root, newNetwork(t, 1), 1, []string{"server"})
-	must(t, os.Mkdir(root+"/units", 0o755))
-	for _, target := range []string{"default", "sysinit", "basic", "shutdown", "multi-user", "network-online"} {
-		must(t, os.WriteFile(root+"/units/"+target+".target", []byte("[Unit]\nDefaultDependencies=no\n"), 0o644))
-	}
-	must(t, os.Symlink("/usr/lib/systemd/system/stele.service", root+"/units/stele.service"))
-	c.mount("tmpfs", "tmpfs", "/run", "mode=755")
-	c.args = []string{"/lib/systemd/systemd"}
-	c.env = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "container=runc", "SYSTEMD_UNIT_PATH=/units",
-		"SYSTEMD_GENERATOR_PATH=/none"}
-	for _, name := range strings.Fields(
-		"CHOWN DAC_OVERRIDE FOWNER FSETID KILL MKNOD SETGID SETPCAP SETUID SYS_ADMIN SYS_CHROOT SYS_PTRACE") {
-		c.capabilities = append(c.capabilities, "CAP_"+name)
-	}
-	c.start()
-	c.await("systemctl", "is-active", "default.target")
-	return c
-}
-
 func testDeb(t *testing.T, deb string) {
-	c := bootSystemd(t)
+	c := newMachine(t, newNetwork(t, 1), 1, []string{"server"})
+	c.boot()
 	stdout(t, "cp", deb, c.rootfs+"/stele.deb")
 	shell := func(script string) string { return c.exec("", "sh", "-ec", script) }
 	shell("dpkg --install /stele.deb; systemctl start stele")

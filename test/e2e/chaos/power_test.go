@@ -18,8 +18,6 @@ import (
 
 // cutPower kills all nodes, and drops what their volumes of useFreezableDisk have only in the page cache.
 func (c *cluster) cutPower() {
-	// EXT4_IOC_SHUTDOWN with EXT4_GOING_FLAGS_NOLOGFLUSH stops a file system without writing anything more.
-	const shutdown, withoutFlush = 0x8004587d, 2
 	// No node may see another fail, or it could acknowledge something that a real power cut would have prevented.
 	for _, signal := range []unix.Signal{unix.SIGSTOP, unix.SIGKILL} {
 		for _, n := range c.nodes {
@@ -30,12 +28,7 @@ func (c *cluster) cutPower() {
 	}
 	for i, n := range c.nodes {
 		<-n.exited()
-		volume, err := os.Open(n.data)
-		if err == nil {
-			err = unix.IoctlSetPointerInt(int(volume.Fd()), shutdown, withoutFlush)
-			volume.Close()
-		}
-		if err != nil {
+		if err := dropUnsynced(n.data); err != nil {
 			c.t.Fatalf("shut down the volume of node %d: %v", i+1, err)
 		}
 		// The processes of other tests keep the old file system alive in their mount namespaces, so a copy is mounted.
@@ -43,6 +36,17 @@ func (c *cluster) cutPower() {
 		c.disks[i] = smallDisk(c.t, clusterDiskMiB)
 		c.mountVolume(i, "cp --sparse=always "+image+" $image")
 	}
+}
+
+// dropUnsynced stops the ext4 file system of dir without writing anything more.
+func dropUnsynced(dir string) error {
+	const shutdown, withoutFlush = 0x8004587d, 2 // EXT4_IOC_SHUTDOWN and EXT4_GOING_FLAGS_NOLOGFLUSH
+	volume, err := os.Open(dir)
+	if err != nil {
+		return err
+	}
+	defer volume.Close()
+	return unix.IoctlSetPointerInt(int(volume.Fd()), shutdown, withoutFlush)
 }
 
 // With one setting, everything that was acknowledged survives a power failure of all nodes: records, offset commits and

@@ -114,6 +114,19 @@ func followSecuringGuide(t *testing.T, dynamic bool) {
 		}
 	}
 	c.finish()
+	if !dynamic { // a dynamic quorum needs a format command anyway
+		for _, n := range c.nodes {
+			n.Kill()
+			n.data += "-empty"
+		}
+		for _, n := range c.nodes {
+			n.start()
+		}
+		c.awaitReady(c.nodes...)
+		if err := c.front.client().Ping(t.Context()); err != nil {
+			t.Errorf("with the final settings on empty disks, want admin to log in, got %v", err)
+		}
+	}
 	t.Logf("%d restarts, %d records", restarts, len(app.acknowledged))
 }
 

@@ -15,7 +15,7 @@ import (
 
 const awaitSync = "stele doctor --in-sync --wait 2m --brokers 3"
 
-// defaultCluster configures the three nodes of deploy.md, with no other settings than those given, and starts nothing.
+// defaultCluster configures the three nodes of configure.md, with no other settings than those given, and starts nothing.
 func defaultCluster(t *testing.T, settings ...string) *hosts {
 	h := newHosts(t, 4, 1, 2, 3) // node4 is for add-broker.md
 	h.shortcuts = nil

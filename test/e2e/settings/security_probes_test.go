@@ -131,6 +131,10 @@ var securityProbes = []probe{
 			advance(60)
 			return len(c.partitions("u")[0].ISR) == 2
 		}},
+	{
+		"initial.scram.credentials=SCRAM-SHA-512=[name=ann,password=a];SCRAM-SHA-256=[name=bob,password=b;c]", withTokens, 1,
+		logsIn("bob", client{sasl: scram.Auth{User: "bob", Pass: "b;c"}.AsSha256Mechanism()}),
+	},
 	{"ssl.allow.dn.changes=true", withTLS, 1, reloads(issue(ca, "renamed", "n1", "n2"))},
 	{"ssl.allow.san.changes=true", withTLS, 1, reloads(issue(ca, "node", "n1"))},
 	{"security.inter.broker.protocol=SSL", withTLS, 2, traces("n2 dial n1:9095")},

@@ -1,0 +1,18 @@
+# The cluster's topics and applications. Edit this file, and run in its directory:
+#
+#   stele apply cluster.yaml --command-config admin.properties
+#
+# That is safe to repeat, and deletes nothing. This file has no secrets, so you can keep it in version control.
+
+topics:
+  orders:
+    partitions: 6 # at most this many instances of an application share the reading
+    settings:
+      retention.ms: 604800000 # records are deleted after seven days
+
+# Each application gets a user, the permissions for its topics, and ready client files in clients/NAME.
+applications:
+  shop:
+    writes: [orders]
+    reads: [orders]
+    groups: [shop*] # its consumers' group.id must begin with "shop"

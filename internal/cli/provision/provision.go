@@ -1,0 +1,306 @@
+// Package provision writes the certificates, passwords and settings of a secured cluster, for `stele init` and
+// `stele dev --secure`. It contacts no machine.
+//
+// A cluster directory has the CA, the administrator's credentials, and a directory node-N for each node. The nodes' settings
+// are its only record of the cluster, so what a user edits there also applies to nodes that are added later.
+//
+// Each operation validates everything before it writes. No operation replaces a private key, and neither the CA's key nor the
+// administrator's password is in a node's directory.
+//
+// Start reading at Create.
+package provision
+
+import (
+	"crypto/rand"
+	_ "embed" // for the files that are the same in every cluster directory
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/cli/properties"
+)
+
+// The names of the files in a cluster directory, and in the directory of a node.
+const (
+	AdminFile         = "admin.properties"
+	AdminPasswordFile = "admin.password"
+	ClusterFile       = "cluster.yaml"
+	caKeyFile         = "ca.key"
+
+	SettingsFile = "server.properties"
+	InstallFile  = "install.sh"
+	RequestFile  = "node.csr"
+)
+
+var (
+	//go:embed install.sh
+	installScript string
+	//go:embed cluster.yaml
+	exampleClusterFile string
+)
+
+const gitIgnore = "# Keeps the keys and passwords out of Git.\n*\n!.gitignore\n!" + ClusterFile + "\n"
+
+// Options describe a new cluster.
+type Options struct {
+	Placement
+	// BackupURL turns on a continuous backup to this remote.log.storage.url, unless it is empty.
+	BackupURL string
+	// CACertificate and CAKey are the PEM files of the user's CA. Without both, a CA is generated. Without the key, each node
+	// gets a signing request instead of a certificate.
+	CACertificate, CAKey string
+	// Set has further settings of every node, as name=value.
+	Set []string
+}
+
+// Result describes what an operation has written.
+type Result struct {
+	Dir string `json:"dir"`
+	// Nodes are those whose files are new or changed, and must be installed.
+	Nodes []Node `json:"nodes"`
+	// Expires is the end of the new certificates. It is zero if the nodes got signing requests instead.
+	Expires time.Time `json:"expires,omitzero"`
+	// GrownFrom is the former single node if the cluster has just grown to several. Its settings have changed too.
+	GrownFrom *Node    `json:"grownFrom,omitempty"`
+	Warnings  []string `json:"warnings"`
+}
+
+// OptionError reports options that describe no usable cluster.
+type OptionError struct{ error }
+
+// Create writes a new cluster directory. dir must be empty or missing. After an error it has no new files.
+func Create(dir string, o Options, now time.Time) (Result, error) {
+	if entries, _ := os.ReadDir(dir); len(entries) > 0 { // writing reports a directory that cannot be read
+		return Result{}, fmt.Errorf("%s is not empty, and keys are never overwritten: choose another --dir, or change its "+
+			"cluster with `stele init add` or `stele init renew`", dir)
+	}
+	nodes, err := o.extend(nil)
+	if err != nil {
+		return Result{}, OptionError{err}
+	}
+	chooseVoters(nodes)
+	clusterID := kafka.NewUUID(rand.Reader).String()
+	ca, files, err := o.authority(clusterID, now)
+	if err != nil {
+		return Result{}, err
+	}
+	adminPassword := rand.Text()
+	settings, err := o.sharedSettings(clusterID, nodes, adminPassword)
+	if err != nil {
+		return Result{}, err
+	}
+	if err := checkSettings(withSettings(settings, nodes[0].ownSettings())); err != nil {
+		return Result{}, OptionError{err}
+	}
+	ofNodes, err := nodeFiles(nodes, settings, ca, now)
+	if err != nil {
+		return Result{}, err
+	}
+	admin := ClientSettings(bootstrapServers(nodes), AdminUser, adminPassword)
+	admin["ssl.truststore.certificates"] = ca.Certificates() // and no path, so that the file works wherever it is copied
+	files = append(files,
+		file{CAFile, ca.Certificates(), public},
+		file{AdminFile, properties.Format(admin), secret},
+		file{AdminPasswordFile, adminPassword + "\n", secret},
+		file{ClusterFile, exampleClusterFile, public},
+		file{".gitignore", gitIgnore, public})
+
+	result := newResult(dir, nodes, ca, now)
+	result.Warnings = append(result.Warnings, placementWarnings(nodes)...)
+	return result, createAll(dir, slices.Concat(files, ofNodes))
+}
+
+// authority returns the CA of a new cluster, and the file for its key if it is generated. A user's key is not copied.
+func (o Options) authority(clusterID string, now time.Time) (*Authority, []file, error) {
+	if o.CACertificate != "" {
+		ca, err := loadAuthority(o.CACertificate, o.CAKey)
+		return ca, nil, err
+	}
+	if o.CAKey != "" {
+		return nil, nil, OptionError{errors.New("--ca-key needs --ca-cert, the certificate of that CA")}
+	}
+	ca, err := NewAuthority("Stele CA "+clusterID, now)
+	if err != nil {
+		return nil, nil, err
+	}
+	key, err := encodeKey(ca.key)
+	return ca, []file{{caKeyFile, key, secret}}, err
+}
+
+// sharedSettings returns the text of a node's file without the node's own settings.
+func (o Options) sharedSettings(clusterID string, nodes []Node, adminPassword string) (string, error) {
+	text, values := clusterSettings, sizeSettings(nodes)
+	values["cluster.id"] = clusterID
+	if o.BackupURL != "" {
+		text += backupSettings
+		values["remote.log.storage.url"] = o.BackupURL
+	}
+	for _, setting := range o.Set {
+		name, value, hasValue := strings.Cut(setting, "=")
+		if !hasValue {
+			return "", OptionError{fmt.Errorf("--set: %w", &config.SyntaxError{Argument: setting})}
+		}
+		if _, differsByNode := nodes[0].ownSettings()[name]; differsByNode {
+			return "", OptionError{fmt.Errorf("--set %s: each node has its own value; edit node-N/%s afterwards", name,
+				SettingsFile)}
+		}
+		values[name] = value
+	}
+	security, err := SecuritySettings(map[string]string{NodeUser: rand.Text(), AdminUser: adminPassword})
+	return withSettings(text+security, values), err
+}
+
+// checkSettings returns an error if a node would reject or ignore one of the settings in text.
+func checkSettings(text string) error {
+	_, warnings, err := config.Parse(config.Sources{File: text, FileName: SettingsFile})
+	if inFile, ok := errors.AsType[*config.SourceError](err); ok {
+		err = inFile.Err // the line number is of no use, because the file is not written
+	}
+	if err != nil {
+		return fmt.Errorf("the nodes would reject their settings: %w", err)
+	}
+	if len(warnings) > 0 {
+		return fmt.Errorf("--set %s: %s", warnings[0].Name, warnings[0].Message)
+	}
+	return nil
+}
+
+// nodeFiles returns the contents of the directories of new nodes. settings is the text of any node's file.
+func nodeFiles(nodes []Node, settings string, ca *Authority, now time.Time) (files []file, err error) {
+	for _, n := range nodes {
+		own, err := keyFiles(n, ca, now)
+		if err != nil {
+			return nil, err
+		}
+		own = append(own,
+			file{SettingsFile, withSettings(settings, n.ownSettings()), secret},
+			file{CAFile, ca.Certificates(), public},
+			file{InstallFile, installScript, executable})
+		for _, f := range own {
+			f.name = filepath.Join(n.Dir(), f.name)
+			files = append(files, f)
+		}
+	}
+	return files, nil
+}
+
+// keyFiles returns a new key for a node, with a certificate or else with a signing request.
+func keyFiles(n Node, ca *Authority, now time.Time) ([]file, error) {
+	key, err := NewKey()
+	if err != nil {
+		return nil, err
+	}
+	if ca.key != nil {
+		store, err := ca.KeyStore(key, n.commonName(), n.hosts(), now, now.Add(nodeValidity))
+		return []file{{KeyStoreFile, store, secret}}, err
+	}
+	request, err := signingRequest(key, n.commonName(), n.hosts())
+	if err != nil {
+		return nil, err
+	}
+	store, err := encodeKey(key)
+	return []file{{KeyStoreFile, store, secret}, {RequestFile, request, public}}, err
+}
+
+// bootstrapServers prefers the public names, because `stele apply` passes these addresses on to the applications.
+func bootstrapServers(nodes []Node) string {
+	var servers []string
+	for _, n := range nodes {
+		address := n.Address
+		if n.HasPublicName() {
+			address = n.Public
+		}
+		servers = append(servers, address.String())
+	}
+	return strings.Join(servers, ",")
+}
+
+func newResult(dir string, nodes []Node, ca *Authority, now time.Time) Result {
+	result := Result{Dir: dir, Nodes: nodes, Warnings: []string{}}
+	if ca.key == nil {
+		return result
+	}
+	wanted := now.Add(nodeValidity)
+	expires := ca.limit(wanted)
+	if expires.Before(wanted) {
+		result.Warnings = append(result.Warnings, fmt.Sprintf("the CA expires on %s, and no certificate can last longer: "+
+			"replace the CA before then", expires.UTC().Format(time.DateOnly)))
+	}
+	result.Expires = expires.UTC().Truncate(time.Second)
+	return result
+}
+
+// Add writes the directories of further nodes, with the settings of the first existing node. They are only brokers, unless
+// the cluster has a single node: then it gets three voters. caKey names the key of a user's CA, or is empty.
+func Add(dir string, p Placement, caKey string, now time.Time) (Result, error) {
+	d, err := openDirectory(dir, caKey)
+	if err != nil {
+		return Result{}, err
+	}
+	nodes, err := p.extend(d.nodes)
+	if err != nil {
+		return Result{}, OptionError{err}
+	}
+	added := nodes[len(d.nodes):]
+	result := newResult(dir, added, d.ca, now)
+	result.Warnings = append(result.Warnings, placementWarnings(nodes)...)
+
+	adminFile := filepath.Join(dir, AdminFile)
+	changed := map[string]string{}
+	if admin, err := readText(adminFile); err == nil { // the user may keep that file elsewhere
+		changed[adminFile] = withSettings(admin, map[string]string{"bootstrap.servers": bootstrapServers(nodes)})
+	}
+	settings := d.firstSettings
+	if d.hasOneVoter() {
+		// The first node must know the new voters too. With an empty disk, it would otherwise found a second cluster.
+		chooseVoters(nodes)
+		settings = withSettings(settings, sizeSettings(nodes))
+		changed[filepath.Join(dir, nodes[0].Dir(), SettingsFile)] = settings
+		result.GrownFrom = &nodes[0]
+	}
+	files, err := nodeFiles(added, settings, d.ca, now)
+	if err != nil {
+		return Result{}, err
+	}
+	if err := createAll(dir, files); err != nil {
+		return Result{}, err
+	}
+	return result, replaceAll(changed)
+}
+
+// Renew gives each node a new certificate for its existing key. caKey names the key of a user's CA, or is empty.
+func Renew(dir, caKey string, now time.Time) (Result, error) {
+	d, err := openDirectory(dir, caKey)
+	if err != nil {
+		return Result{}, err
+	}
+	if d.ca.key == nil {
+		return Result{}, OptionError{fmt.Errorf("%s does not have the CA's key: pass --ca-key, or get new certificates from "+
+			"your CA and put each in the place of the old one in node-N/%s", dir, KeyStoreFile)}
+	}
+	changed := map[string]string{}
+	for _, n := range d.nodes {
+		path := filepath.Join(dir, n.Dir(), KeyStoreFile)
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return Result{}, err
+		}
+		key, formerHosts, err := parseKeyStore(text)
+		if err != nil {
+			return Result{}, fmt.Errorf("cannot renew %s: %w", path, err)
+		}
+		// A running node rejects a certificate that drops a name.
+		hosts := slices.Concat(formerHosts, n.hosts())
+		changed[path], err = d.ca.KeyStore(key, n.commonName(), hosts, now, now.Add(nodeValidity))
+		if err != nil {
+			return Result{}, err
+		}
+	}
+	return newResult(dir, d.nodes, d.ca, now), replaceAll(changed)
+}
