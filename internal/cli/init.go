@@ -160,6 +160,8 @@ func (r initReport) added() {
 		r.asAdmin("stele partition reassign execute grow.json"),
 		r.asAdmin("stele balancer adopt --all"),
 		r.asAdmin("stele config set --all-brokers min.insync.replicas=2"))
+	r.step("Clients know only the first node. Write their files again and hand them out, and replace your profile if you have one:",
+		r.asAdmin("stele apply "+r.path(provision.ClusterFile)))
 }
 
 func (r initReport) renewed() {

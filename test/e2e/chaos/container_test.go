@@ -188,6 +188,7 @@ func newMachine(t *testing.T, w *network, h int, names []string) *container {
 	}
 	must(t, os.Symlink("/usr/lib/systemd/system/stele.service", root+"/units/stele.service"))
 	must(t, os.Symlink("multi-user.target", root+"/units/default.target"))
+	c.bind(c.file("hostname", c.hostname), "/etc/hostname", "ro")
 	c.bind(folder(t), "/etc/systemd/system", "rw")
 	c.mount("tmpfs", "tmpfs", "/run", "mode=755")
 	c.args = []string{"/lib/systemd/systemd"}

@@ -22,7 +22,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/stelelog/stele/internal/protocol/rpc"
-	"github.com/stelelog/stele/test/applications"
+	appsuite "github.com/stelelog/stele/test/applications"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -42,10 +42,10 @@ func TestDeploymentGuide(t *testing.T) {
 	}
 
 	s.sh("stele topic delete orders --yes") // the suite has its own topic of that name
-	must(t, os.WriteFile(s.path("cluster.yaml"), []byte(applications.ClusterFile), 0o644))
+	must(t, os.WriteFile(s.path("cluster.yaml"), []byte(appsuite.ClusterFile), 0o644))
 	s.sh("stele apply production/cluster.yaml")
-	suite := applications.StartSecured(t, []string{"node1:9092", "node2:9092", "node3:9092"},
-		applications.Credentials{Admin: s.path("admin.properties"), Clients: s.path("clients")})
+	suite := appsuite.StartSecured(t, []string{"node1:9092", "node2:9092", "node3:9092"},
+		appsuite.Credentials{Admin: s.path("admin.properties"), Clients: s.path("clients")})
 
 	suite.AcrossOutage(func() { cutPower(first) })
 	lostUnsyncedData := func(m *machine) bool { return strings.Contains(m.log(), "restored batches from the journal") }
@@ -72,6 +72,9 @@ func TestDeploymentGuideFromOneNodeToARestore(t *testing.T) {
 
 	s.followPrintedSteps("stele init add --dir production --nodes node2,node3 --racks b,c --public-names public2,public3 " +
 		"--ca-key own.key")
+	s.sh("grep bootstrap production/clients/shop/java.properties", "public3:9094")
+	s.sh("stele profile create grown --from production/admin.properties; stele profile use grown")
+	s.sh("stele apply production/cluster.yaml --prune --yes; stele user list", "node", "admin")
 	s.mustFail("production/node-2/install.sh node1", "has the data of node 1")
 	s.sh("ssh node2 'echo num.partitions=2 >>/etc/stele/server.properties'; production/node-2/install.sh node2", "Kept")
 	s.mustFail("echo num.partitions=3 >>production/node-2/server.properties; production/node-2/install.sh node2", "also edited")

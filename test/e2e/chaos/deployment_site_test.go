@@ -35,8 +35,7 @@ type machine struct {
 // newSite boots the machines. They have the names of the guide, so only one site can exist at a time.
 func newSite(t *testing.T, machines int) *site {
 	s := &site{t: t, dir: folder(t), shared: "/mnt"}
-	must(t, unix.Mount("tmpfs", s.shared, "tmpfs", 0, "size=256m"))
-	t.Cleanup(func() { unix.Unmount(s.shared, unix.MNT_DETACH) })
+	mountMemory(t, s.shared)
 	hosts, err := os.ReadFile("/etc/hosts")
 	must(t, err)
 	t.Cleanup(func() { os.Truncate("/etc/hosts", int64(len(hosts))) })
@@ -64,11 +63,19 @@ func newSite(t *testing.T, machines int) *site {
 	return s
 }
 
+// mountMemory mounts a tmpfs. Unlike smallDisk it keeps nothing after a failure, because a copy of a sparse image is huge.
+func mountMemory(t *testing.T, dir string) {
+	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1g"))
+	t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
+}
+
 const emptyDisk = "truncate -s 8G $image && mkfs.ext4 -q -J size=16 $image"
 
 // mountDisk runs a script that creates the file $image, and makes that the disk of the machine, which must be off.
 func (m *machine) mountDisk(create string) {
-	m.image = filepath.Join(smallDisk(m.t, 1024), "volume.img")
+	dir := folder(m.t)
+	mountMemory(m.t, dir)
+	m.image = filepath.Join(dir, "volume.img")
 	stdout(m.t, "sh", "-c", fmt.Sprintf("image=%s; %s && mount -o loop $image %s", m.image, create, m.disk))
 	m.t.Cleanup(func() { unix.Unmount(m.disk, unix.MNT_DETACH) })
 }
@@ -89,7 +96,7 @@ func (m *machine) installPackage() {
 		sh postinstall.sh`)
 	m.t.Cleanup(func() {
 		if log := m.log(); m.t.Failed() {
-			m.t.Logf("the end of %s:\n%s", m.file("stele.log", log), log[max(0, len(log)-3000):])
+			m.t.Logf("the end of %s:\n%s", m.file("stele.log", log), log[max(0, len(log)-1000):])
 		}
 	})
 }
