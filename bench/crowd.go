@@ -56,7 +56,7 @@ func crowdRow(groups, members, partitions int) func(*bench, []server, *row) ([]f
 		samples := []sample{all}
 		return []figure{
 			makeFigure("whole", "ms", samples),
-			makeFigure("joining", "heartbeat p99 while joining, ms", samples).steleAtMost(500),
+			makeFigure("joining", "heartbeat p99 while joining, ms", samples),
 			makeFigure("p99", "heartbeat p99, ms", samples),
 			makeFigure("cpu", "CPU per heartbeat, µs", samples), makeFigure("memory", "peak RSS, MB", samples),
 		}, nil

@@ -17,7 +17,7 @@ import (
 const publishedRun = "docs/reference/performance.json"
 
 // publishedRows selects the rows of that run. All rows would take several hours.
-const publishedRows = `^(start|memory|bulk|java|spread|durable|sustained|9,000|growth|control plane|groups: 50,000|replayed, 1000 )|` +
+const publishedRows = `^(start|memory|bulk|java|spread|synced|sustained|9,000|growth|control plane|groups: 50,000|replayed, 1000 )|` +
 	`^replicated: (a new replica|the leader hangs|a hung leader|kill -9)`
 
 // A headline selects a figure by its name and the start of its row's name.

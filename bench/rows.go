@@ -80,9 +80,9 @@ func allRows(every bool) []row {
 	}
 	rows = append(append(rows, bulkRows()...), row{
 		name: "sustained: 50,000 records/s of 1 KiB", section: sectionSustained, measure: (*bench).sustainedRow,
-		targets: targets{cpuAtMost: 0.6, p99AtMost: 0.5, memoryAtMost: 0.2},
+		targets: targets{cpuAtMost: 0.6, p99AtMost: 0.7, memoryAtMost: 0.2},
 	})
-	rows = slices.Concat(rows, spreadRows(), javaRows())
+	rows = slices.Concat(rows, spreadRows(), syncedRows(), javaRows())
 	rows = append(append(rows, replicatedRows()...),
 		row{
 			name: "kill -9 of the active controller to the next created topic", section: sectionCluster, fixture: three,

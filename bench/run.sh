@@ -4,8 +4,8 @@
 #   bench/run.sh [-rows REGEXP] [-rounds N] [-seconds S] [-quick] [-all] [-json FILE] [-list] [-print] [-no-kafka] [-cpuprofile DIR]
 #                [-replica-gb N] [-sustain DURATION] [-publish] [-headlines]
 #
-# SYNC_DELAY_MS=2 adds that time to each sync of both brokers, as on a cloud volume; it needs strace. Use it with
-# -no-kafka: strace slows a JVM far more than it slows Stele, so the ratios would favour Stele.
+# SYNC_DELAY_MS=2 adds that time to each of Stele's syncs, as on a cloud volume; it needs strace.
+# SLOW_VOLUME=DIR adds a row on that directory's volume, which must be limited to 100 IOPS and 4 MB/s.
 #
 # Needs kcat, and a JDK and Maven for Apache Kafka (test/harness/reference/kafka.sh brings its jars). Kafka runs with the JVM
 # flags of its own start script. docs/reference/performance.md says what is measured, and how.
@@ -16,10 +16,15 @@ out=$(mktemp -d)
 trap 'rm -rf "$out"' EXIT
 CGO_ENABLED=0 "${GO:-go}" build -trimpath -o "$out/stele" ./cmd/stele
 "${GO:-go}" build -o "$out/bench" ./bench
-slow_disk=()
+stele=$out/stele
 if [ -n "${SYNC_DELAY_MS:-}" ]; then
-	# The filter in the kernel reduces the cost of tracing for all other system calls.
-	slow_disk=(strace -f -qq --seccomp-bpf -o /dev/null -e signal=none -e trace=fsync,fdatasync
-		-e "inject=fsync,fdatasync:delay_exit=${SYNC_DELAY_MS}000")
+	# With -D the broker keeps its process ID. The filter in the kernel reduces the cost for all other system calls.
+	stele=$out/stele-with-slow-syncs
+	cat >"$stele" <<-END
+		#!/bin/sh
+		exec strace -D -f -qq --seccomp-bpf -o /dev/null -e signal=none -e trace=fsync,fdatasync \\
+			-e inject=fsync,fdatasync:delay_exit=${SYNC_DELAY_MS}000 "$out/stele" "\$@"
+	END
+	chmod +x "$stele"
 fi
-"${slow_disk[@]}" "$out/bench" -stele "$out/stele" "$@"
+"$out/bench" -stele "$stele" "$@"

@@ -11,7 +11,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
@@ -19,8 +18,7 @@ import (
 )
 
 const (
-	sectionSpread  = "2,000 records/s of 1 KiB over many partitions, to one franz-go consumer; one node; latency in ms"
-	sectionDurable = "flush.messages=1 with three replicas: end-to-end ms at 2,000 records/s, and batches of one record"
+	sectionSpread = "2,000 records/s of 1 KiB over many partitions, to one franz-go consumer; one node; latency in ms"
 
 	spreadInterval = time.Second / 2000
 	spreadRecord   = 1 << 10
@@ -28,22 +26,10 @@ const (
 )
 
 func spreadRows() []row {
-	rows := []row{{
+	return []row{{
 		name: "spread: 1,000 partitions", section: sectionSpread, fixture: free,
 		load: load{partitions: 1000}, measure: (*bench).spreadRow,
 	}}
-	// run.sh makes every sync that much slower.
-	delay := ""
-	if ms := os.Getenv("SYNC_DELAY_MS"); ms != "" {
-		delay = fmt.Sprintf(", %s ms added to each sync", ms)
-	}
-	for _, partitions := range []int{64, 1000} {
-		rows = append(rows, row{
-			name: fmt.Sprintf("durable: %d partitions%s", partitions, delay), section: sectionDurable, fixture: three,
-			load: load{partitions: partitions}, measure: (*bench).durableRow,
-		})
-	}
-	return rows
 }
 
 // spreadLoad is a producer without linger and a consumer of one topic. They stay connected between rounds, because a new
@@ -56,8 +42,8 @@ type spreadLoad struct {
 	next               int // counts the records, which go to the partitions in turn
 }
 
-// newSpreadLoad returns a load that the caller must close.
-func (b *bench) newSpreadLoad(addr string, pids []int, topic string, partitions int) (*spreadLoad, error) {
+// connectSpreadLoad returns a load that has sent nothing yet. The caller must close it.
+func (b *bench) connectSpreadLoad(addr string, pids []int, topic string, partitions int) (*spreadLoad, error) {
 	l := &spreadLoad{b: b, pids: pids, partitions: partitions}
 	var errProducer, errConsumer error
 	l.producer, errProducer = kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(topic), kgo.ProducerLinger(0),
@@ -65,7 +51,13 @@ func (b *bench) newSpreadLoad(addr string, pids []int, topic string, partitions 
 		kgo.ProducerBatchMaxBytes(2*spreadRecord)) // has room for one record
 	l.consumer, errConsumer = kgo.NewClient(kgo.SeedBrokers(addr), kgo.ConsumeTopics(topic),
 		kgo.ConsumeResetOffset(kgo.NewOffset().AtStart()))
-	if err := errors.Join(errProducer, errConsumer); err != nil {
+	return l, errors.Join(errProducer, errConsumer)
+}
+
+// newSpreadLoad is like connectSpreadLoad, and also writes to each partition.
+func (b *bench) newSpreadLoad(addr string, pids []int, topic string, partitions int) (*spreadLoad, error) {
+	l, err := b.connectSpreadLoad(addr, pids, topic, partitions)
+	if err != nil {
 		return nil, err
 	}
 	// The first records of a partition create files.
@@ -106,9 +98,7 @@ func (l *spreadLoad) deliver(records int, interval time.Duration) (latencies []f
 				return fmt.Errorf("%d of %d records have arrived: %w", len(latencies), records, err)
 			}
 			for r := range fetches.RecordsAll() {
-				if len(r.Value) == spreadRecord { // createReplicated writes an empty one
-					latencies = append(latencies, ms(time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Value))))
-				}
+				latencies = append(latencies, ms(time.Since(began)-time.Duration(binary.BigEndian.Uint64(r.Value))))
 			}
 		}
 		return nil
@@ -118,14 +108,14 @@ func (l *spreadLoad) deliver(records int, interval time.Duration) (latencies []f
 	return latencies, err
 }
 
-// latency measures at the fixed rate. "cpu" is that of the brokers, and "client" that of this process, in % of a core.
-func (l *spreadLoad) latency() (map[string]float64, error) {
+// latency sends a record per interval. "cpu" is that of the brokers, and "client" that of this process, in % of a core.
+func (l *spreadLoad) latency(interval time.Duration) (map[string]float64, error) {
 	var latencies []float64
-	records := int(l.b.seconds / spreadInterval.Seconds())
+	records := int(l.b.seconds / interval.Seconds())
 	values, err := costOf(l.pids, func(r *replay.Result) (err error) {
 		before, errBefore := totalCPU([]int{os.Getpid()})
 		began := time.Now()
-		latencies, err = l.deliver(records, spreadInterval)
+		latencies, err = l.deliver(records, interval)
 		after, errAfter := totalCPU([]int{os.Getpid()})
 		r.Bytes, r.Seconds, r.OwnCPU = int64(records*spreadRecord), time.Since(began).Seconds(), (after - before).Seconds()
 		return errors.Join(errBefore, err, errAfter)
@@ -138,19 +128,6 @@ func (l *spreadLoad) latency() (map[string]float64, error) {
 		"p50": median(latencies), "p99": latencies[len(latencies)*99/100],
 		"cpu": 100 * secondsPerSecond, "client": values["generator"],
 	}, nil
-}
-
-// rate returns the records per second that reach the consumer if the producer sends as fast as it can.
-func (l *spreadLoad) rate() (float64, error) {
-	const step = 4000 // records, so that a slow broker does not take much longer than a fast one
-	began, records := time.Now(), 0
-	for time.Since(began).Seconds() < l.b.seconds/2 {
-		if _, err := l.deliver(step, 0); err != nil {
-			return 0, err
-		}
-		records += step
-	}
-	return float64(records) / time.Since(began).Seconds(), nil
 }
 
 // spreadRow compares the cost of the same traffic in few and in many partitions.
@@ -172,8 +149,8 @@ func (b *bench) spreadRow(servers []server, r *row) ([]figure, error) {
 		}
 	}
 	samples, err := b.inTurn(servers, r, func(s server, _ int) (map[string]float64, error) {
-		many, errMany := loads[s]["many"].latency()
-		few, errFew := loads[s]["few"].latency()
+		many, errMany := loads[s]["many"].latency(spreadInterval)
+		few, errFew := loads[s]["few"].latency(spreadInterval)
 		if err := errors.Join(errMany, errFew); err != nil {
 			return nil, err
 		}
@@ -192,61 +169,4 @@ func (b *bench) spreadRow(servers []server, r *row) ([]figure, error) {
 		makeFigure("few p50", "p50 with 16 partitions", samples),
 		makeFigure("client", "clients' CPU, % of a core", samples).plain(),
 	}, err
-}
-
-// durableRow compares a topic that syncs each batch with one that never does.
-func (b *bench) durableRow(_ []server, r *row) ([]figure, error) {
-	minRounds := b.minWarmUpRounds()
-	if err := b.startTrios(); err != nil {
-		return nil, err
-	}
-	measures := map[*trio]func(round int) (map[string]float64, error){}
-	for _, c := range b.clusters {
-		topics, err := b.createReplicated(c, r.load.partitions, [][]int32{nil, nil})
-		if err != nil {
-			return nil, err
-		}
-		admin := kadm.NewClient(c.client)
-		defer func() { _, _ = admin.DeleteTopics(b.ctx, topics...) }() // a cluster that has failed is reported by the next row
-		setting := []kadm.AlterConfig{{Name: "flush.messages", Value: new("1")}}
-		altered, err := admin.AlterTopicConfigs(b.ctx, setting, topics[1])
-		if err != nil || altered[0].Err != nil {
-			return nil, fmt.Errorf("set flush.messages: %v, %w", altered, err)
-		}
-		var loads [2]*spreadLoad
-		for i, topic := range topics {
-			if loads[i], err = b.newSpreadLoad(c.members[0].Addr(), c.pids(), topic, r.load.partitions); err != nil {
-				return nil, err
-			}
-			defer loads[i].close()
-		}
-		measures[c] = func(round int) (map[string]float64, error) {
-			defer b.profiledTrio(c, r, round)()
-			return compareDurable(loads[0], loads[1])
-		}
-		// A round here is three times as long as in the rows that clusterWarmUpRounds is for.
-		if err := b.warmUp(c.kind, minRounds/3, measures[c]); err != nil {
-			return nil, err
-		}
-	}
-	samples, err := b.trios(func(c *trio, round int) (map[string]float64, error) { return measures[c](round) })
-	return []figure{
-		makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples), makeFigure("rate", "records/s", samples),
-		makeFigure("plain p50", "p50 without syncs", samples), makeFigure("plain rate", "without syncs, records/s", samples),
-		makeFigure("slowdown", "p50 over that without syncs", samples).plain().steleAtMost(2),
-		makeFigure("kept", "fraction of the rate without syncs", samples).plain().steleAtLeast(0.7),
-	}, err
-}
-
-func compareDurable(plain, durable *spreadLoad) (map[string]float64, error) {
-	values, errDurable := durable.latency()
-	without, errPlain := plain.latency()
-	rate, errRate := durable.rate()
-	plainRate, errPlainRate := plain.rate()
-	if err := errors.Join(errDurable, errPlain, errRate, errPlainRate); err != nil {
-		return nil, err
-	}
-	values["plain p50"], values["slowdown"] = without["p50"], values["p50"]/without["p50"]
-	values["rate"], values["plain rate"], values["kept"] = rate, plainRate, rate/plainRate
-	return values, nil
 }
