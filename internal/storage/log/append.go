@@ -157,7 +157,7 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 		}
 	}
 
-	l.mu.Lock()
+	l.lockForAppend(leaderEpoch)
 	defer l.mu.Unlock()
 	if err := l.leaderMayAppend(leaderEpoch, &o); err != nil {
 		return AppendInfo{}, err
@@ -181,7 +181,7 @@ func (l *Log) AppendAsLeader(records []byte, leaderEpoch int32, o AppendOptions)
 	batch.SetPartitionLeaderEpoch(leaderEpoch)
 	l.batches = append(l.batches[:0], describeBatch(batch, 0))
 	info.BaseOffset, info.LastOffset = batch.BaseOffset(), batch.LastOffset()
-	info.SyncedEpochs = l.epochs.needsSave()
+	info.SyncedEpochs = l.epochs.needsSave() && !l.mu.isLent()
 	if err := l.store(batch, l.batches, storeOptions{alone: o.Alone, deferred: o.Deferred}); err != nil {
 		return AppendInfo{}, err
 	}
@@ -291,6 +291,7 @@ func (l *Log) AppendAsFollowerDeferred(records []byte, maxEpoch int32) (AppendIn
 
 func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (AppendInfo, error) {
 	clientBytes := 0
+	lastEpoch := int32(record.NoLeaderEpoch)
 	// Verify all CRCs before taking the lock, so that a corrupt response appends nothing.
 	for b, err := range record.Batches(records) {
 		if err == nil {
@@ -302,6 +303,7 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 		if !b.IsControl() {
 			clientBytes += len(b)
 		}
+		lastEpoch = max(lastEpoch, b.PartitionLeaderEpoch())
 	}
 	// As on the leader, the disk reserve is kept for markers, coordinators and the metadata log.
 	isInternal := o.Origin == OriginQuorum || l.o.Topic == kafka.GroupTopic || l.o.Topic == kafka.TransactionTopic
@@ -310,7 +312,7 @@ func (l *Log) appendAsIs(records []byte, maxEpoch int32, o *AppendOptions) (Appe
 			return AppendInfo{}, l.retriableError("append", err)
 		}
 	}
-	l.mu.Lock()
+	l.lockForAppend(lastEpoch)
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return AppendInfo{}, err
@@ -425,8 +427,9 @@ func (l *Log) store(data []byte, batches []batchInfo, o storeOptions) (err error
 			l.reportIndexError(err)
 		}
 	}
+	l.noteUnwritten()
 	// Acknowledgements keep their order: behind a batch that awaits a flush, this one does too.
-	flushDue := l.leo-l.RecoveryPoint() >= l.config.Load().FlushMessages
+	flushDue := l.leo-l.durable.end() >= l.config.Load().FlushMessages
 	if flushDue || l.deferred.holding {
 		if o.deferred {
 			// Readers may see the batch at once, but View.AckEnd stays before it.
@@ -493,6 +496,10 @@ func (l *Log) pendingIndex() int {
 // assignEpochs checkpoints the batches' leader epochs before the batches are written. On failure the epoch cache is
 // unchanged.
 func (l *Log) assignEpochs(batches []batchInfo) error {
+	if l.mu.isLent() {
+		// The batches start no epoch (see lockForAppend), and retention may be writing the checkpoint right now.
+		return nil
+	}
 	before := l.epochs.cache
 	for i := range batches {
 		if batches[i].epoch < 0 {
@@ -567,6 +574,8 @@ func (l *Log) roll(base int64) error {
 		// The new segment would be the same empty file.
 		return nil
 	}
+	// Retention also raises the recovery point, but only a flush shows that the old segment is on the disk.
+	wasFlushed := l.durable.member != nil && l.durable.member.durableSize == l.active.size
 	if err := l.leaveJournal(); err != nil {
 		return l.diskError("roll", err)
 	}
@@ -607,6 +616,9 @@ func (l *Log) roll(base int64) error {
 			return l.offline("roll", err)
 		}
 		l.durable.dirWasSynced()
+		if wasFlushed {
+			l.joinJournal(0)
+		}
 	}
 	l.event(Event{Kind: EventSegmentRolled, From: old.base, To: base, Cause: "append"})
 	l.queueSync()

@@ -469,9 +469,7 @@ func (w *cleanedWriter) add(b record.Batch, entry index.TxnEntry, indexed bool) 
 	}
 	if len(b) > cap(w.buf) {
 		// The buffer is empty now, so writing past it keeps the order.
-		_, err := w.cur.file.WriteAt(b, w.at)
-		w.at += int64(len(b))
-		return err
+		return w.write(b)
 	}
 	w.buf = append(w.buf, b...)
 	return nil
@@ -481,10 +479,21 @@ func (w *cleanedWriter) flush() error {
 	if len(w.buf) == 0 {
 		return nil
 	}
-	_, err := w.cur.file.WriteAt(w.buf, w.at)
-	w.at += int64(len(w.buf))
+	err := w.write(w.buf)
 	w.buf = w.buf[:0]
 	return err
+}
+
+// write appends to the file. It keeps pace with the disk, or the final sync would hand a whole segment to the disk at once.
+func (w *cleanedWriter) write(data []byte) error {
+	if _, err := w.cur.file.WriteAt(data, w.at); err != nil {
+		return err
+	}
+	w.at += int64(len(data))
+	if w.at-w.cur.writtenBack.Load() < writeBackPiece {
+		return nil
+	}
+	return w.cur.writeBack(w.l.o.FS, w.path(segment.LogName(w.cur.base)), w.at)
 }
 
 // endSegment makes the segment and its indexes durable.
@@ -565,7 +574,7 @@ func cleanedFiles(base int64) []string {
 // swap replaces old with the segments of w.
 func (c *cleaning) swap(old []*logSegment, w *cleanedWriter) error {
 	l := c.l
-	l.mu.Lock()
+	l.lockForHousekeeping()
 	defer l.mu.Unlock()
 	if err := c.unchanged(); err != nil {
 		return err
@@ -608,7 +617,7 @@ func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
 		return err
 	}
 	vfs.Failpoint("cleaned-written")
-	if err := l.commitSwap(cleaned); err != nil {
+	if err := l.mu.lendDuring(func() error { return l.commitSwap(cleaned) }); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-decided")
@@ -619,7 +628,7 @@ func (l *Log) replaceSegments(at int, old, cleaned []*logSegment) error {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-retired")
-	if err := l.completeSwap(cleaned); err != nil {
+	if err := l.mu.lendDuring(func() error { return l.completeSwap(cleaned) }); err != nil {
 		return l.offline("swap", err)
 	}
 	vfs.Failpoint("swap-done")
@@ -716,5 +725,5 @@ func (l *Log) retireReplaced(old []*logSegment) error {
 			}
 		}
 	}
-	return l.o.FS.SyncDir(l.o.Dir)
+	return l.syncDirLending()
 }

@@ -127,6 +127,9 @@ type logDir struct {
 	discarded []Discarded
 	// corruptFiles has the paths that findCorruptFiles has found. The slice is replaced, never modified.
 	corruptFiles []string
+
+	// writingBack is set while a pass of Dirs.startWriteBack is queued or running.
+	writingBack atomic.Bool
 }
 
 // spaceState is what CheckDiskSpace knows about the free space of a log directory. full implies lowSpace.

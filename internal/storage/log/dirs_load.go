@@ -489,7 +489,7 @@ func (l *Log) closeBeforeRename() {
 }
 
 // Housekeep enforces flush.ms and removes files whose deletion delay has passed. It skips the delay when disk space is
-// low. It also notices files that someone else has removed.
+// low. It also notices files that someone else has removed, and starts the write-back of new bytes.
 func (d *Dirs) Housekeep(now time.Time) {
 	d.checkFiles()
 	for _, l := range d.everyLog() {
@@ -501,6 +501,7 @@ func (d *Dirs) Housekeep(now time.Time) {
 		_ = l.FlushDue(now) // an error takes the directory offline
 	}
 	for _, ld := range d.dirs {
+		d.startWriteBack(ld)
 		// The next call retries. A lack of file descriptors is no reason to delete records, because that would not help.
 		noSpaceForNotes := IsFull(d.saveNotes(ld))
 		d.purgeDiscarded(ld, now, noSpaceForNotes)

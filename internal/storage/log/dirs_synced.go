@@ -126,7 +126,7 @@ func (d *Dirs) findSyncedTopics(ld *logDir) (topics map[kafka.UUID]bool, unflush
 func (l *Log) hasUnsyncedAcknowledgements() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.RecoveryPoint() < l.deferred.ackEnd(l.leo)
+	return l.durable.end() < l.deferred.ackEnd(l.leo)
 }
 
 func (d *Dirs) writeSyncedTopics(ld *logDir, brokerEpoch int64, topics map[kafka.UUID]bool) error {

@@ -37,6 +37,16 @@ type durability struct {
 	deletionsUnsynced atomic.Bool
 	// syncQueued is set while a background flush of the sealed segments waits to start.
 	syncQueued bool
+	// writeBackDue is set if the next pass of Dirs.startWriteBack has work in this log.
+	writeBackDue atomic.Bool
+}
+
+// end returns the offset below which the records survive a power loss. It is at least the recovery point.
+func (d *durability) end() int64 {
+	if d.member == nil {
+		return d.recoveryPoint.Load()
+	}
+	return max(d.recoveryPoint.Load(), d.member.durableEnd)
 }
 
 // checkpointState says how urgently the offset checkpoints of the log directory must be written for one log.

@@ -99,7 +99,9 @@ func (l *Log) persistEpochs() error {
 	if !l.epochs.needsSave() {
 		return nil
 	}
-	return l.writeEpochs(leaderepoch.Write)
+	return l.writeEpochs(func(fsys vfs.FS, path string, cache leaderepoch.Cache) error {
+		return l.mu.lendDuring(func() error { return leaderepoch.Write(fsys, path, cache) })
+	})
 }
 
 // persistNewEpochs is persistEpochs before an append. It leaves to the next flush the syncs whose loss recovery can

@@ -28,7 +28,7 @@ func (l *Log) flushSealed() error {
 
 // flushView syncs the segments between the recovery point and upTo outside the lock.
 func (l *Log) flushView(upTo func(*View) int64) error {
-	l.mu.Lock()
+	l.mu.borrow()
 	if err := l.usable(); err != nil {
 		l.mu.Unlock()
 		return err
@@ -42,8 +42,11 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 	target := upTo(v)
 	err := l.syncView(v, dir, plan, target)
 
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
+	if err != nil {
+		l.mu.awaitHousekeeping() // a file that a compaction is renaming must not pass for removed
+	}
 	truncated := l.truncations != truncations
 	if err != nil {
 		filesMoved := truncated || l.closed || l.o.Dir != dir
@@ -63,16 +66,19 @@ func (l *Log) flushView(upTo func(*View) int64) error {
 		// The offsets below target may have new records by now, which this flush did not sync.
 		return nil
 	}
-	if target == v.EndOffset {
-		l.joinJournal(v)
+	// The flush did not sync a segment that has become the active one since. And a sealed segment that ends at the recovery
+	// point still has unsynced indexes, so the flush must have passed the active segment's base.
+	syncedActive := target == v.EndOffset && v.list.last() == l.list.last() && v.active.size > 0
+	if syncedActive && !l.closed {
+		l.joinJournal(v.active.size)
 	}
-	l.flushedBelow(target)
+	l.durable.raiseRecoveryPoint(target)
+	l.acknowledgeBelow(target)
 	return nil
 }
 
-// flushedBelow records that the records below offset are durable. The caller holds mu.
-func (l *Log) flushedBelow(offset int64) {
-	l.durable.raiseRecoveryPoint(offset)
+// acknowledgeBelow releases the records below offset, which are durable now. The caller holds mu.
+func (l *Log) acknowledgeBelow(offset int64) {
 	if l.deferred.releaseBelow(offset, l.leo) {
 		// View.AckEnd has advanced.
 		l.publish()
@@ -109,7 +115,7 @@ func (l *Log) flushHeld() {
 		if errors.Is(err, errNotJournaled) {
 			err = l.flushInTurn()
 		}
-		l.mu.Lock()
+		l.mu.borrow()
 		// After an error the log has failed or is closed, and the held offsets are never acknowledged.
 		more = err == nil && l.deferred.holding
 		l.deferred.running = more
@@ -254,9 +260,10 @@ func (l *Log) queueSync() {
 	l.durable.syncQueued = true
 	l.o.Background(func() {
 		// Clear the flag before the flush, so that a roll during it queues another one.
-		l.mu.Lock()
+		l.mu.borrow()
 		l.durable.syncQueued = false
 		l.mu.Unlock()
+		l.writeBack()
 		_ = l.flushSealed() // an error takes the directory offline
 	})
 }

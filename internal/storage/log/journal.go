@@ -96,6 +96,8 @@ type journalMember struct {
 	name string
 	// durableSize is the size up to which the segment is synced or in the journal.
 	durableSize int64
+	// durableEnd is the offset after the last batch in the journal, or 0.
+	durableEnd int64
 	// used is set if the journal may have entries of the segment.
 	used bool
 	// left is set once the entries are cancelled, so that a flush that is still under way adds no other.

@@ -9,10 +9,10 @@ import (
 
 // This file has a log's side of the journal; see journal.
 
-// flushThroughJournal is like Flush, for a log whose only unsynced change is a few appends to its active segment. For any
-// other it returns errNotJournaled.
+// flushThroughJournal is like Flush, for a log whose only unsynced records are a few in its active segment. For any
+// other log it returns errNotJournaled.
 func (l *Log) flushThroughJournal() error {
-	l.mu.Lock()
+	l.mu.borrow()
 	member := l.durable.member
 	if l.usable() != nil || !l.mayUseJournal() {
 		l.mu.Unlock()
@@ -20,6 +20,7 @@ func (l *Log) flushThroughJournal() error {
 	}
 	member.used = true
 	from := member.durableSize
+	plan := l.durable.planFlush()
 	v := l.View()
 	l.mu.Unlock()
 
@@ -30,7 +31,7 @@ func (l *Log) flushThroughJournal() error {
 		err = l.o.journal.commit(member, entry)
 	}
 
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	switch {
 	case l.durable.member != member:
@@ -45,35 +46,43 @@ func (l *Log) flushThroughJournal() error {
 		return l.offline("flush", err)
 	}
 	member.durableSize = max(member.durableSize, size)
-	l.flushedBelow(end)
+	member.durableEnd = end
+	if plan.syncDir || plan.syncEpochs {
+		// The log is new or has a new leader epoch, and a power loss may undo the write of its epoch checkpoint. Recovery
+		// takes the epochs from the batches only above the recovery point, which therefore waits for a later Flush.
+		l.durable.writeBackDue.Store(true)
+	} else {
+		l.durable.raiseRecoveryPoint(end)
+	}
+	l.acknowledgeBelow(end)
 	return nil
 }
 
-// mayUseJournal reports whether an entry in the journal would make the whole log durable. The caller holds mu.
+// mayUseJournal reports whether one entry in the journal would make all records durable. The caller holds mu.
 func (l *Log) mayUseJournal() bool {
 	member := l.durable.member
-	if member == nil {
-		return false
-	}
-	plan := l.durable.planFlush()
-	onlyAppends := !plan.syncDir && !plan.syncEpochs
-	return onlyAppends && l.active.size-member.durableSize <= l.o.journal.maxEntryBytes()
+	return member != nil && l.active.size-member.durableSize <= l.o.journal.maxEntryBytes()
 }
 
-// joinJournal lets later flushes use the journal, after one that has synced all of v. The caller holds mu.
-func (l *Log) joinJournal(v *View) {
-	active := l.list.last()
-	// The flush did not sync a segment that has become the active one since. And a sealed segment that ends at the recovery
-	// point still has unsynced indexes, so the flush must have passed the active segment's base.
-	syncedActive := v.list.last() == active && v.active.size > 0
-	if l.o.journal == nil || l.closed || !syncedActive {
+// isJournalAhead reports whether the journal has records above the recovery point, which only a Flush lets follow.
+func (l *Log) isJournalAhead() bool {
+	l.mu.borrow()
+	defer l.mu.Unlock()
+	return l.durable.end() > l.RecoveryPoint()
+}
+
+// joinJournal lets later flushes use the journal. All sealed segments, the name of the active segment and its first
+// durableSize bytes must be on the disk. The caller holds mu.
+func (l *Log) joinJournal(durableSize int64) {
+	if l.o.journal == nil {
 		return
 	}
 	if l.durable.member == nil {
+		active := l.list.last()
 		name := filepath.Join(filepath.Base(l.o.Dir), segment.LogName(active.base))
 		l.durable.member = &journalMember{segment: active, name: name}
 	}
-	l.durable.member.durableSize = max(l.durable.member.durableSize, v.active.size)
+	l.durable.member.durableSize = max(l.durable.member.durableSize, durableSize)
 }
 
 // leaveJournal syncs the active segment and cancels its entries in the journal. It must precede any change of that segment

@@ -20,6 +20,9 @@ const (
 	journalOverlap = 16
 )
 
+// overlapAt returns the number of bytes that an entry for a position repeats. The first batch of a segment follows none.
+func overlapAt(position int64) int64 { return min(position, journalOverlap) }
+
 // journalID is the generation of a file (8 bytes), the random bytes of its process (8), and the CRC-32C of both. The random
 // bytes keep a producer from sending values that would pass for records once the file is reused. Generation 0
 // marks an unused file.
@@ -64,7 +67,7 @@ type journalEntry struct {
 	segment string
 	// position is where the new batches begin in the file.
 	position int64
-	// data is the journalOverlap bytes before position, and the new batches.
+	// data is the bytes before position that overlapAt counts, and the new batches.
 	data []byte
 }
 
@@ -80,13 +83,13 @@ func (e journalEntry) appendHeader(dst []byte, size int) []byte {
 // entryOverhead is the size of an entry without its name and data.
 const entryOverhead = 1 + 2 + 8 + 4
 
-// readJournalEntry returns the encoded entry for the bytes [from, to) of a segment. At least one batch precedes them.
+// readJournalEntry returns the encoded entry for the bytes [from, to) of a segment.
 func readJournalEntry(file io.ReaderAt, name string, from, to int64) ([]byte, error) {
-	size := int(to-from) + journalOverlap
+	size := int(to - from + overlapAt(from))
 	entry := make([]byte, 0, entryOverhead+len(name)+size)
 	entry = journalEntry{kind: entryAppend, segment: name, position: from}.appendHeader(entry, size)
 	data := entry[len(entry):cap(entry)]
-	if n, err := file.ReadAt(data, from-journalOverlap); n < size {
+	if n, err := file.ReadAt(data, from-overlapAt(from)); n < size {
 		return nil, err
 	}
 	return entry[:cap(entry)], nil
@@ -190,6 +193,6 @@ func parseJournalEntry(data []byte) (e journalEntry, rest []byte, valid bool) {
 		return e, nil, false
 	}
 	e.data = data[:size]
-	isAppend := e.kind == entryAppend && size >= journalOverlap && e.position >= journalOverlap
+	isAppend := e.kind == entryAppend && e.position >= 0 && size >= overlapAt(e.position)
 	return e, data[size:], isAppend || e.kind == entryCancel
 }

@@ -157,16 +157,17 @@ func replayEntries(fsys vfs.FS, path string, entries []journalEntry) (restored i
 // The file may have been replaced since the crash, by an operator or by a program that knows no journal. So this writes
 // only where the bytes before are the expected ones, and never over another valid batch.
 func replayEntry(file vfs.File, e journalEntry) (restored int64, err error) {
+	overlap := overlapAt(e.position)
 	found := make([]byte, len(e.data))
-	n, err := file.ReadAt(found, e.position-journalOverlap)
+	n, err := file.ReadAt(found, e.position-overlap)
 	if err != nil && err != io.EOF {
 		return 0, err
 	}
-	found, continues := bytes.CutPrefix(found[:n], e.data[:journalOverlap])
+	found, continues := bytes.CutPrefix(found[:n], e.data[:overlap])
 	if !continues {
 		return 0, errSegmentDiffers
 	}
-	missing, position := e.data[journalOverlap:], e.position
+	missing, position := e.data[overlap:], e.position
 	for b, err := range record.Batches(missing) {
 		if err != nil || !bytes.HasPrefix(found, b) {
 			break
@@ -180,7 +181,7 @@ func replayEntry(file vfs.File, e journalEntry) (restored int64, err error) {
 		}
 	}
 	// Batches that seem to be there are written too. After a failed sync, the page cache has what the disk lacks.
-	_, err = file.WriteAt(e.data[journalOverlap:], e.position)
+	_, err = file.WriteAt(e.data[overlap:], e.position)
 	if len(missing) == 0 && IsFull(err) {
 		return 0, nil // some file systems need space even to overwrite, and a node must start on a full disk
 	}

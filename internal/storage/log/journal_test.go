@@ -152,8 +152,8 @@ func TestAcknowledgedBatchesSurviveAPowerLossInTheJournal(t *testing.T) {
 		j.write("a b c")
 		j.must(j.dirs.CheckpointPositions())
 		j.losePower(func() {
-			if size, want := len(j.read(journaledSegment)), len(batchWithValue("a")); size != want {
-				j.Fatalf("the segment has %d synced bytes, want only the %d of its first batch", size, want)
+			if size := len(j.read(journaledSegment)); size != 0 {
+				j.Fatalf("the segment has %d synced bytes, want even its first batch to go through the journal", size)
 			}
 		})
 		j.want("a b c")
@@ -174,7 +174,11 @@ func TestLogsThatFlushDuringASyncShareTheNext(t *testing.T) {
 			synctest.Wait()
 		}
 		appendTo(0, partitions)
-		appendTo(0, 1) // creates the journal
+		j.must(j.log(0).Flush())
+		appendTo(0, 1)
+		want := j.dirs.Journals()
+		want.Flushes += partitions
+		want.Syncs += 2
 		var syncs atomic.Int32
 		diskAnswers := make(chan struct{})
 		j.fault.Watch(func(op vfs.Operation) *vfs.Failure {
@@ -194,7 +198,7 @@ func TestLogsThatFlushDuringASyncShareTheNext(t *testing.T) {
 		for p := range int32(partitions) {
 			j.wantAcknowledged(j.log(p))
 		}
-		if got := j.dirs.Journals(); syncs.Load() != 2 || got != (JournalStats{Flushes: 1 + partitions, Syncs: 1 + 2}) {
+		if got := j.dirs.Journals(); syncs.Load() != 2 || got != want {
 			j.Errorf("%d syncs, counted as %+v, want 2 for %d flushes", syncs.Load(), got, partitions)
 		}
 	})
@@ -290,7 +294,7 @@ func TestAJournalIsIgnoredAfterACleanShutdownOfAnotherProgram(t *testing.T) {
 	withJournal(t, func(j *journaled) {
 		j.write("a b")
 		j.losePower(func() { j.must(vfs.WriteFileAtomic(j.mem, "/data/"+CleanShutdownName, nil)) })
-		j.want("a")
+		j.want("")
 		j.wantDamageReported(true)
 	})
 }
@@ -312,7 +316,9 @@ func TestAReplayCompletesABatchWithATornOffset(t *testing.T) {
 func TestDamageInTheJournalIsReportedButATornEndIsNot(t *testing.T) {
 	for damaged, want := range map[string]string{"second": "first", "third": "first second"} {
 		withJournal(t, func(j *journaled) {
-			j.write("first second third")
+			j.write("first")
+			j.must(j.log(0).Flush())
+			j.write("second third")
 			j.losePower(func() {
 				changed := bytes.Replace(j.read(firstJournalFile), []byte(damaged), bytes.ToUpper([]byte(damaged)), 1)
 				j.must(vfs.WriteFileAtomic(j.mem, firstJournalFile, changed))

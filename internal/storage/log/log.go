@@ -23,7 +23,7 @@
 // A build with the tag "invariants" asserts P1, P2 and P7 and those of the parts; see invariants.go. In addition:
 //
 //   - Writers serialize on Log.mu and publish an immutable [View]. The bytes visible through a view never change, even
-//     after truncation or deletion.
+//     after truncation or deletion. Retention and compaction let appends pass while they wait for the disk; see logLock.
 //   - Data between the log start offset and the recovery point is durable.
 //   - A leader epoch is checkpointed before its first batch is written. Power loss may bring back an earlier checkpoint
 //     only if that is a prefix of the new one and the recovery point is not past the batch, so that the scan adds the
@@ -63,7 +63,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"path/filepath"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -150,7 +149,7 @@ type Log struct {
 	damage damageSummary
 
 	// mu guards the fields below, except where their types say otherwise.
-	mu     sync.Mutex
+	mu     logLock
 	failed error // set once, by fail; no more writes
 	closed bool  // a failed log must still be closed
 
@@ -241,7 +240,7 @@ func (l *Log) Partition() int32 { return l.o.Partition }
 
 // Dir returns the partition directory. It changes when the log is renamed.
 func (l *Log) Dir() string {
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	return l.o.Dir
 }
@@ -330,7 +329,7 @@ func (l *Log) lastStableOffset() int64 {
 // SetHighWatermark sets the high watermark, clamped to the log start and end offsets. It may decrease, as on a
 // truncated follower.
 func (l *Log) SetHighWatermark(hw int64) {
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	hw = min(max(hw, l.logStart), l.leo)
 	if hw == l.hw || l.closed {
@@ -399,7 +398,7 @@ func (l *Log) usable() error {
 
 // Err returns the *StorageError or *CorruptError that failed the log, or nil.
 func (l *Log) Err() error {
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	return l.failed
 }

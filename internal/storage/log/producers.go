@@ -156,7 +156,7 @@ type ProducerState struct {
 
 // ProducerStates returns the log's producers, sorted by ID.
 func (l *Log) ProducerStates() []ProducerState {
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	out := make([]ProducerState, 0, len(l.producers.table.ByID))
 	for _, st := range l.producers.table.ByID {
@@ -182,7 +182,7 @@ func (l *Log) ActiveProducerCount() int {
 // OldestTxn returns the earliest last-activity time (Unix ms) of any producer with an open transaction, or false if
 // there is none. It does not block: during a write it returns the previous result.
 func (l *Log) OldestTxn() (ms int64, ok bool) {
-	if l.mu.TryLock() {
+	if l.mu.tryBorrow() {
 		oldest := int64(0)
 		for _, t := range l.producers.table.Open {
 			st := l.producers.table.ByID[t.ProducerID]

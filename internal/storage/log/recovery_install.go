@@ -183,6 +183,9 @@ func (d *loader) install() error {
 		return err
 	}
 	l.durable.dirChanged()
+	if d.created {
+		l.joinJournal(0) // createFirstSegment has synced the segment's name
+	}
 
 	if condition == foundCrashed {
 		d.distrustPreviousSyncs()
@@ -208,6 +211,7 @@ func (d *loader) attachSegments() error {
 	for i := range d.segs[:last] {
 		d.segs[i].sealed = d.states[i]
 	}
+	d.segs[last].writtenBack.Store(d.states[last].size)
 	fresh := l.newMeta()
 	l.active = d.states[last]
 	l.activeMeta = d.lastMeta

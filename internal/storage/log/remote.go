@@ -155,7 +155,7 @@ var ErrTruncated = errors.New("the log was truncated meanwhile")
 // Offload removes the local segments that end at or below end, without changing the log start offset. The caller has
 // compared their records, as they are in checked, with the remote tier (P13).
 func (l *Log) Offload(checked *View, end int64, disposal Disposal) error {
-	l.mu.Lock()
+	l.lockForHousekeeping()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return err

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/storage/segment"
 )
 
@@ -111,7 +112,7 @@ func (l *Log) writeCompaction(next segment.Compaction) error {
 	if l.compaction.removalSaved && next == l.compaction.stored() {
 		return nil
 	}
-	if err := next.Write(l.o.FS, l.o.Dir); err != nil {
+	if err := l.mu.lendDuring(func() error { return next.Write(l.o.FS, l.o.Dir) }); err != nil {
 		l.compaction.removalSaved = false // the file may hold either value
 		return l.diskError("write "+removalName, err)
 	}
@@ -137,8 +138,13 @@ func (l *Log) InheritCompaction(reliedTo int64) error {
 		// Most sources are not compacted, and the file would show that this log is.
 		return nil
 	}
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
+	if l.compaction.removalSaved && reliedTo <= l.compaction.reliedTo {
+		// A follower calls this for each fetch, which must not wait for its own compaction.
+		return l.usable()
+	}
+	l.mu.awaitHousekeeping()
 	if err := l.usable(); err != nil {
 		return err
 	}
@@ -149,10 +155,13 @@ func (l *Log) InheritCompaction(reliedTo int64) error {
 	return nil
 }
 
+// isUnfinishedCopy reports whether the log ends before the Removal of the log that it copies. The caller holds mu.
+func (l *Log) isUnfinishedCopy() bool { return l.compaction.removal.End > l.leo }
+
 // endCopy lowers the Removal of a log that was truncated or incompletely copied, before it gets records from another
 // source. It then no longer matches the log that it was copied from. The caller holds mu.
 func (l *Log) endCopy() error {
-	if l.compaction.removal.End <= l.leo {
+	if !l.isUnfinishedCopy() {
 		return nil
 	}
 	if err := l.saveRemoval(newRemoval(l.leo)); err != nil {
@@ -189,7 +198,7 @@ func (l *Log) RestartCopy(source Removal, start int64, reason string) error {
 
 // ContinueCopy prepares the log for records from a source log for which View.Missed is false.
 func (l *Log) ContinueCopy(source Removal) error {
-	l.mu.Lock()
+	l.lockForAppend(record.NoLeaderEpoch)
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return err

@@ -61,7 +61,7 @@ func (l *Log) LogStartToSave() (int64, bool) {
 // their number. It also removes files whose deletion delay has passed.
 func (l *Log) Retain(now time.Time) (int, error) {
 	l.DeleteDue(now)
-	l.mu.Lock()
+	l.lockForHousekeeping()
 	defer l.mu.Unlock()
 	if err := l.usable(); err != nil {
 		return 0, err
@@ -286,7 +286,7 @@ func (l *Log) retireSegments(segs []*logSegment, order retireOrder, keep *discar
 			}
 		}
 	}
-	return l.o.FS.SyncDir(l.o.Dir)
+	return l.syncDirLending()
 }
 
 func (l *Log) retireFile(name string, due time.Time) error {
@@ -362,7 +362,7 @@ func (l *Log) takeDue(now time.Time) (names []string) {
 // that time to the caller's Close, outside the lock. The name must be removed under the lock, because a compaction may
 // be retiring another file to it.
 func (l *Log) unlink(name string) vfs.File {
-	l.mu.Lock()
+	l.lockForHousekeeping()
 	defer l.mu.Unlock()
 	if l.usable() != nil {
 		// In a failed log, the renamed files may be all that explains a deletion that was not completed.
@@ -374,7 +374,7 @@ func (l *Log) unlink(name string) vfs.File {
 	hasSuccessor := isLogFile && slices.ContainsFunc(l.list.segs, func(s *logSegment) bool { return s.base == base })
 	if hasSuccessor {
 		// See logFilesFirst.
-		if err := l.o.FS.SyncDir(l.o.Dir); err != nil {
+		if err := l.syncDirLending(); err != nil {
 			_ = l.diskError("delete segments", err) // reported by the log directory
 		}
 	}

@@ -420,7 +420,7 @@ func expectFreedOutsideTheLock(t *testing.T, name string) {
 	x.fs = &freeingFS{FS: x.fs, path: filepath.Join(x.dir, name+segment.DeletedSuffix), references: 1,
 		onFree: func() {
 			freed = true
-			if !x.log.mu.TryLock() {
+			if !x.log.mu.tryBorrow() {
 				t.Error("the file was freed under the lock that appends need, want it freed outside")
 				return
 			}

@@ -31,7 +31,7 @@ type guard struct {
 // ongoing transaction need none. With transaction.partition.verification.enable=false only transaction.version 2 (v2)
 // needs one, because verification also adds the partition. A stale epoch returns *producer.InvalidProducerEpochError.
 func (l *Log) GuardTxn(b record.Batch, v2 bool) (TxnGuard, error) {
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	st := l.producers.table.ByID[b.ProducerID()]
 	if st != nil && st.Epoch == b.ProducerEpoch() {
@@ -45,7 +45,7 @@ func (l *Log) GuardTxn(b record.Batch, v2 bool) (TxnGuard, error) {
 
 // GuardTxnOffsets is like GuardTxn for transactional offset commits, which have no sequence numbers.
 func (l *Log) GuardTxnOffsets(producerID int64, producerEpoch int16, v2 bool) (TxnGuard, error) {
-	l.mu.Lock()
+	l.mu.borrow()
 	defer l.mu.Unlock()
 	return l.guardTxn(producerID, producerEpoch, record.NoSequence, v2)
 }

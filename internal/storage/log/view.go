@@ -188,6 +188,8 @@ type logSegment struct {
 	// damage is the result of the last Scrub, or nil if it found none. suspected is set if one is requested.
 	damage    atomic.Pointer[[]damagedRange]
 	suspected atomic.Bool
+	// writtenBack is the size up to which writeBack has nothing to do.
+	writtenBack atomic.Int64
 	// unlinked is set if file was removed, even if its name exists again. Log.mu guards it.
 	unlinked bool
 }
