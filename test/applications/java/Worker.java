@@ -5,7 +5,11 @@ import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 /** Takes jobs from a share group. Each poll accepts the jobs of the poll before it. */
 final class Worker {
     static void run() {
-        var consumer = new KafkaShareConsumer<String, String>(Application.consumerSettings("group.id=workers"));
+        var settings = Application.consumerSettings("group.id=workers");
+        // A share consumer rejects these two settings of a client file, so docs/how-to/apply.md says to remove them.
+        settings.remove("auto.offset.reset");
+        settings.remove("isolation.level");
+        var consumer = new KafkaShareConsumer<String, String>(settings);
         consumer.setAcknowledgementCommitCallback((offsets, failure) -> {
             if (failure != null) {
                 Application.recovered(failure); // the jobs are delivered again
