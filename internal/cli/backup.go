@@ -20,7 +20,6 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
-	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -300,7 +299,7 @@ func (e *env) openBucket(cmd *cobra.Command, f storeFlags) (b tier.Bucket, err e
 	if err != nil {
 		return b, usageError{err}
 	}
-	store, err := node.OpenStore(c, vfs.OS(), stores)
+	store, err := node.OpenStore(c, storeFS(), stores)
 	if err != nil {
 		return b, usageError{err}
 	}

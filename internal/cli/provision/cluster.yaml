@@ -14,5 +14,4 @@ topics:
 applications:
   shop:
     writes: [orders]
-    reads: [orders]
-    groups: [shop*] # its consumers' group.id must begin with "shop"
+    reads: [orders] # with the group.id "shop"

@@ -73,7 +73,7 @@ func TestDeploymentGuideFromOneNodeToARestore(t *testing.T) {
 	s.followPrintedSteps("stele init add --dir production --nodes node2,node3 --racks b,c --public-names public2,public3 " +
 		"--ca-key own.key")
 	s.sh("grep bootstrap production/clients/shop/java.properties", "public3:9094")
-	s.sh("stele profile create grown --from production/admin.properties; stele profile use grown")
+	s.sh("stele profile create production --from production/admin.properties --replace")
 	s.sh("stele apply production/cluster.yaml --prune --yes; stele user list", "node", "admin")
 	s.mustFail("production/node-2/install.sh node1", "has the data of node 1")
 	s.sh("ssh node2 'echo num.partitions=2 >>/etc/stele/server.properties'; production/node-2/install.sh node2", "Kept")
