@@ -9,7 +9,7 @@ if [ "${1:-}" = --path ]; then
 	exit
 fi
 packages=(buildah runc rpm systemd iproute2 nftables podman netavark aardvark-dns iptables bash-static busybox-static
-	maven python3-venv)
+	maven python3-venv containerd crun containernetworking-plugins openssl procps)
 # Some builds of Node.js include npm and conflict with its package.
 command -v npm >/dev/null || packages+=(npm)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
@@ -17,7 +17,7 @@ if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
 	DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends \
 		"${packages[@]}" >/dev/null
 fi
-if [ ! -x "$prefix/bin/docker-compose" ]; then
+if [ ! -x "$prefix/bin/coredns" ]; then
 	micromamba create -y -q -p "$prefix" -c conda-forge goreleaser=2.11.2 kubernetes-helm=4.2.0 etcd=3.4.16 \
-		kubernetes-server=1.34.3 kubernetes-client=1.34.3 docker-compose=5.5.1
+		kubernetes-server=1.34.3 kubernetes-client=1.34.3 kubernetes-node=1.34.3 coredns=1.8.4 docker-compose=5.5.1
 fi
