@@ -52,7 +52,7 @@ SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-tx
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
-.PHONY: mutants soak browser packaging bench bench-docs bench-headlines fuzz clean
+.PHONY: mutants soak browser packaging kubernetes bench bench-docs bench-headlines fuzz clean
 .PHONY: migration upgrade registry image-context image-compat
 .PHONY: check check-rest check-all e2e applications notifications kafka-tests
 
@@ -195,6 +195,14 @@ packaging: ## install and run the deb, the images, the compose files and the Hel
 	deploy/install-tools.sh
 	PATH=$$(deploy/install-tools.sh --path):$$PATH $(TEST) -tags chaos,packaging,invariants -timeout 1h -v -run '^TestPackaging' ./test/e2e/chaos
 	$(TEST) -tags packaging,invariants -timeout 30m -v ./test/e2e/testcontainers
+	$(MAKE) kubernetes
+
+kubernetes: ## the part of packaging that runs the Helm chart on a real Kubernetes node, with applications
+	deploy/install-tools.sh
+	test/compat/interop/install.sh
+	@# The node has no internet, so the applications' jars are fetched first.
+	STELE_REFERENCE_POM=$(CURDIR)/test/compat/interop/apps/streams/pom.xml test/harness/reference/kafka.sh classpath >/dev/null
+	$(TEST) -tags packaging,invariants -timeout 45m -v -exec $(CURDIR)/test/e2e/kubernetes/node/run.sh ./test/e2e/kubernetes
 
 mutants: ## planted bugs, each of which some test or seed must catch
 	$(GO) run ./test/mutants $(MUTANT_FLAGS)

@@ -41,6 +41,8 @@ var withoutGoldenFile = map[string]string{
 	"compat":             "prints what Kafka's scripts print",
 	"completion":         "prints shell scripts",
 	"ready":              "prints one word",
+	"pod prepare":        "prints only progress; test/e2e/kubernetes runs it",
+	"pod converge":       "prints only progress; test/e2e/kubernetes runs it",
 	"quorum add":         "prints one sentence, and needs a second controller",
 	"quorum remove":      "prints one sentence, and needs a second controller",
 	"mirror create":      "prints one sentence, and needs a second cluster; see TestALinkFromItsCreationToAFailback",

@@ -163,6 +163,7 @@ var layers = []layer{
 	{"cli/properties", "", 0},
 	{"cli/provision", "config kafka properties", 0},
 	{"cli/devcluster", "admin properties provision", 0},
+	{"cli/pod", "chans admin reassign", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
 	{"deploy/assets", "cli", 0},

@@ -13,8 +13,7 @@ import (
 	"testing"
 )
 
-// The packaging tests run what users install. runc takes the place of Docker and of the kubelet, on the hosts of a
-// network.
+// The packaging tests run what users install. runc takes the place of Docker, on the hosts of a network.
 
 func decode[T any](t *testing.T, text string) (v T) {
 	t.Helper()
@@ -116,5 +115,4 @@ func TestPackagingImage(t *testing.T) {
 			keepsRecords(nodes, inSync, "stele", "--bootstrap-server", names[0]+":19092")
 		})
 	}
-	t.Run("Helm chart", func(t *testing.T) { testChart(t, i) })
 }

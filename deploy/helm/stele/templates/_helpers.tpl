@@ -1,6 +1,8 @@
 {{/* The name leaves room for the suffixes of services and of the StatefulSet's revision label. */}}
 {{- define "stele.name" -}}
-{{ ternary .Release.Name (printf "%s-stele" .Release.Name) (contains "stele" .Release.Name) | trunc 48 | trimSuffix "-" }}
+{{- $chart := .Values.nameOverride | default "stele" }}
+{{- $derived := ternary .Release.Name (printf "%s-%s" .Release.Name $chart) (contains $chart .Release.Name) }}
+{{- .Values.fullnameOverride | default $derived | trunc 48 | trimSuffix "-" }}
 {{- end }}
 
 {{- define "stele.selector" -}}
@@ -19,8 +21,93 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ include "stele.name" . }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
+{{/* The host name from which clients bootstrap. */}}
+{{- define "stele.service" -}}
+{{ include "stele.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{- end }}
+
 {{- define "stele.protocol" -}}
-{{ if .Values.sasl.secretName }}SASL_{{ end }}{{ if .Values.tls.secretName }}SSL{{ else }}PLAINTEXT{{ end }}
+{{ if .Values.sasl.enabled }}SASL_{{ end }}{{ if .Values.tls.enabled }}SSL{{ else }}PLAINTEXT{{ end }}
+{{- end }}
+
+{{/* The scheme of the console, the metrics and the probes. */}}
+{{- define "stele.httpScheme" -}}
+{{- $protocol := get .Values.settings "http.security.protocol" | default (ternary "SSL" "PLAINTEXT" .Values.tls.enabled) }}
+{{- ternary "https" "http" (eq (upper $protocol) "SSL") }}
+{{- end }}
+
+{{/* An ingress for "/" would also publish /metrics, which needs no login and names topics and groups. */}}
+{{- define "stele.consolePath" -}}
+{{ get .Values.settings "console.path.prefix" | default (ternary "/console" "" .Values.console.ingress.enabled) }}
+{{- end }}
+
+{{- define "stele.tlsSecret" -}}
+{{ .Values.tls.secretName | default (printf "%s-tls" (include "stele.name" .)) }}
+{{- end }}
+
+{{- define "stele.usersSecret" -}}
+{{ .Values.sasl.secretName | default (printf "%s-users" (include "stele.name" .)) }}
+{{- end }}
+
+{{/* The host names ("dns") and addresses ("ips") that the nodes' certificate needs, as JSON. */}}
+{{- define "stele.certificateNames" -}}
+{{- $name := include "stele.name" . }}
+{{- $inNamespace := printf "%s.%s" $name .Release.Namespace }}
+{{- $dns := list (include "stele.service" .) (printf "*.%s" (include "stele.domain" .)) }}
+{{- if not .Values.tls.secretName }}
+{{- /* Clients often bootstrap from a short form of the service's name. */}}
+{{- $dns = concat $dns (list $name $inNamespace (printf "%s.svc" $inNamespace)) }}
+{{- end }}
+{{- $ips := list }}
+{{- if .Values.externalAccess.type }}
+{{- range $id := until (int .Values.replicas) }}
+{{- $host := required "externalAccess.host is required" $.Values.externalAccess.host | replace "{id}" (toString $id) }}
+{{- if regexMatch "^[0-9.]+$|:" $host }}
+{{- $ips = append $ips (trimAll "[]" $host) }}
+{{- else }}
+{{- $dns = append $dns $host }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- dict "dns" (uniq $dns) "ips" (uniq $ips) | toJson }}
+{{- end }}
+
+{{/* The name of the secret of each application whose password the chart generates, as JSON. */}}
+{{- define "stele.applicationSecrets" -}}
+{{- $secrets := dict }}
+{{- range $application, $spec := .Values.apply.applications }}
+{{- $hasOwnPassword := or ($spec).passwordEnv ($spec).passwordFile }}
+{{- if not $hasOwnPassword }}
+{{- if not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$" $application) }}
+{{- fail (printf "apply.applications: %s cannot be part of a secret's name; use lower-case letters, digits and \"-\", or set its passwordEnv" $application) }}
+{{- end }}
+{{- $_ := set $secrets $application (printf "%s-app-%s" (include "stele.name" $) $application) }}
+{{- end }}
+{{- end }}
+{{- toJson $secrets }}
+{{- end }}
+
+{{/* The variable in which the job has the generated password of an application. The argument is the application's name. */}}
+{{- define "stele.passwordVariable" -}}
+PASSWORD_OF_{{ upper . | replace "-" "_" }}
+{{- end }}
+
+{{/* The input of `stele apply`. */}}
+{{- define "stele.clusterFile" -}}
+{{- $file := deepCopy .Values.apply }}
+{{- range $application, $_ := include "stele.applicationSecrets" . | fromJson }}
+{{- $spec := get $file.applications $application | default dict }}
+{{- $_ := set $file.applications $application (set $spec "passwordEnv" (include "stele.passwordVariable" $application)) }}
+{{- end }}
+{{- toYaml $file }}
+{{- end }}
+
+{{/* The cluster's default.replication.factor and min.insync.replicas, as JSON. */}}
+{{- define "stele.replication" -}}
+{{- $given := merge dict (.Values.apply.settings | default dict) .Values.settings }}
+{{- $factor := get $given "default.replication.factor" | default (min .Values.replicas 3) | int }}
+{{- $minISR := get $given "min.insync.replicas" | default (ternary 2 1 (ge $factor 3)) | int }}
+{{- dict "factor" $factor "minISR" $minISR | toJson }}
 {{- end }}
 
 {{- define "stele.voters" -}}
@@ -29,25 +116,43 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- end }}
 
-{{/* The settings of all nodes. Scaling changes them, and so restarts the nodes, only up to three nodes or all controllers. */}}
+{{/*
+The settings of all nodes whose change needs a restart. The voters and the defaults for replication are not among them: the job
+changes those in the running cluster, so that growing does not restart the only node.
+*/}}
 {{- define "stele.settings" -}}
 {{- $v := .Values }}
 {{- $protocol := include "stele.protocol" . }}
-{{- $copies := min $v.replicas 3 }}
-{{- $inSync := max 1 (sub $copies 1) }}
-{{- $s := dict
-  "default.replication.factor" $copies "min.insync.replicas" $inSync "offsets.topic.replication.factor" $copies
-  "transaction.state.log.replication.factor" $copies "transaction.state.log.min.isr" $inSync
-  "share.coordinator.state.topic.replication.factor" $copies "share.coordinator.state.topic.min.isr" $inSync }}
-{{- if $v.tls.secretName }}
+{{- $s := dict "log.flush.interval.messages" 1 }}
+{{- $providers := list }}
+{{- if eq (int $v.replicas) 2 }}
+{{- /* The defaults for internal topics suit one node, and three or more. */}}
 {{- $s = merge $s (dict
-  "ssl.keystore.type" "PEM" "ssl.keystore.location" "/etc/stele/tls/tls.crt"
+  "offsets.topic.replication.factor" 2 "transaction.state.log.replication.factor" 2 "transaction.state.log.min.isr" 1
+  "share.coordinator.state.topic.replication.factor" 2 "share.coordinator.state.topic.min.isr" 1) }}
+{{- end }}
+{{- if $v.racks.enabled }}
+{{- $providers = append $providers "pod" }}
+{{- $s = merge $s (dict
+  "config.providers.pod.class" "org.apache.kafka.common.config.provider.FileConfigProvider"
+  "config.providers.pod.param.allowed.paths" "/etc/stele/pod" "broker.rack" "${pod:/etc/stele/pod/rack.properties:rack}") }}
+{{- end }}
+{{- if $v.console.ingress.enabled }}
+{{- $s = merge $s (dict "console.hosts" $v.console.ingress.host "console.path.prefix" (include "stele.consolePath" .)) }}
+{{- if eq (include "stele.httpScheme" .) "http" }}
+{{- $_ := set $s "console.remote.plaintext.enable" true }}
+{{- end }}
+{{- end }}
+{{- if $v.tls.enabled }}
+{{- $s = merge $s (dict
+  "http.security.protocol" "SSL" "ssl.keystore.type" "PEM" "ssl.keystore.location" "/etc/stele/tls/tls.crt"
   "ssl.truststore.type" "PEM" "ssl.truststore.location" "/etc/stele/tls/ca.crt"
   "listener.name.internal.ssl.client.auth" "required" "listener.name.controller.ssl.client.auth" "required") }}
 {{- end }}
-{{- if $v.sasl.secretName }}
+{{- if $v.sasl.enabled }}
+{{- $providers = append $providers "env" }}
 {{- $s = merge $s (dict
-  "config.providers" "env" "config.providers.env.class" "org.apache.kafka.common.config.provider.EnvVarConfigProvider"
+  "console.listener.name" "CLIENT" "config.providers.env.class" "org.apache.kafka.common.config.provider.EnvVarConfigProvider"
   "config.providers.env.param.allowlist.pattern" "NODE_PASSWORD"
   "sasl.enabled.mechanisms" "SCRAM-SHA-512" "sasl.mechanism.inter.broker.protocol" "SCRAM-SHA-512"
   "sasl.mechanism.controller.protocol" "SCRAM-SHA-512"
@@ -66,14 +171,18 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- end }}
 {{- $fixed := dict
   "cluster.id" ($v.clusterId | default (printf "%s-%s" .Release.Namespace .Release.Name))
-  "controller.quorum.voters" (include "stele.voters" .) "controller.listener.names" "CONTROLLER"
+  "controller.listener.names" "CONTROLLER"
   "inter.broker.listener.name" "INTERNAL" "log.dirs" "/var/lib/kafka/data/log" "http.listen" ":9644"
   "listener.security.protocol.map" (printf "CLIENT:%[1]s,EXTERNAL:%[1]s,INTERNAL:%[1]s,CONTROLLER:%[1]s" $protocol) }}
-{{- range $name, $value := $v.settings }}
-{{- if or (hasKey $fixed $name) (has $name (list "node.id" "process.roles" "listeners" "advertised.listeners")) }}
+{{- range $name, $value := omit $v.settings "default.replication.factor" "min.insync.replicas" }}
+{{- if or (hasKey $fixed $name) (has $name (list "node.id" "process.roles" "listeners" "advertised.listeners" "controller.quorum.voters")) }}
 {{- fail (printf "settings: the chart sets %s; use the chart's values instead" $name) }}
 {{- end }}
 {{- $_ := set $s $name $value }}
+{{- end }}
+{{- /* Providers in the values are added to those of the chart, without which the nodes could not log in. */}}
+{{- with concat $providers (get $s "config.providers" | nospace | splitList ",") | compact | uniq }}
+{{- $_ := set $s "config.providers" (join "," .) }}
 {{- end }}
 {{- range $name, $value := merge $fixed $s }}
 {{- /* toJson prints a large number without an exponent. */}}
@@ -87,68 +196,20 @@ app.kubernetes.io/name: stele-scaling
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
-{{/* The client settings of the jobs. They act as a node, because the password of admin may have been changed. */}}
+{{/* The client settings of commands in the pods. They act as a node, because the password of admin may have been changed. */}}
 {{- define "stele.clientSettings" -}}
-bootstrap.servers={{ include "stele.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:9092
+bootstrap.servers={{ include "stele.service" . }}:9092
 security.protocol={{ include "stele.protocol" . }}
-{{- if .Values.tls.secretName }}
+{{- if .Values.tls.enabled }}
 ssl.keystore.type=PEM
 ssl.keystore.location=/etc/stele/tls/tls.crt
 ssl.truststore.type=PEM
 ssl.truststore.location=/etc/stele/tls/ca.crt
 {{- end }}
-{{- if .Values.sasl.secretName }}
+{{- if .Values.sasl.enabled }}
 config.providers=env
 config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider
 sasl.mechanism=SCRAM-SHA-512
 sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username="node" password="${env:NODE_PASSWORD}";
 {{- end }}
-{{- end }}
-
-{{/* The pod of a job that runs `stele broker`. The argument lists the root context, the command with its flags, and node IDs. */}}
-{{- define "stele.job" -}}
-{{- $root := index . 0 }}
-{{- $v := $root.Values }}
-{{- $name := include "stele.name" $root -}}
-metadata:
-  labels: {{- include "stele.jobSelector" $root | nindent 4 }}
-spec:
-  restartPolicy: Never
-  serviceAccountName: {{ $name }}
-  enableServiceLinks: false
-  imagePullSecrets: {{- toYaml $v.image.pullSecrets | nindent 4 }}
-  securityContext: {{- toYaml $v.podSecurityContext | nindent 4 }}
-  nodeSelector: {{- toYaml $v.nodeSelector | nindent 4 }}
-  tolerations: {{- toYaml $v.tolerations | nindent 4 }}
-  containers:
-    - name: stele
-      args: {{ concat (list "--command-config=/etc/stele/config/client.properties" "broker") (index . 1) (toStrings (index . 2)) | toJson }}
-      image: {{ printf "%s:%s" $v.image.repository ($v.image.tag | default $root.Chart.AppVersion) | quote }}
-      imagePullPolicy: {{ $v.image.pullPolicy }}
-      resources:
-        requests: {cpu: 50m, memory: 64Mi}
-        limits: {memory: 512Mi}
-      securityContext:
-        runAsNonRoot: true
-        allowPrivilegeEscalation: false
-        readOnlyRootFilesystem: true
-        capabilities: {drop: [ALL]}
-        seccompProfile: {type: RuntimeDefault}
-      {{- with $v.sasl.secretName }}
-      env:
-        - name: NODE_PASSWORD
-          valueFrom: {secretKeyRef: {name: {{ quote . }}, key: node-password}}
-      {{- end }}
-      volumeMounts:
-        - {name: config, mountPath: /etc/stele/config, readOnly: true}
-        {{- if $v.tls.secretName }}
-        - {name: tls, mountPath: /etc/stele/tls, readOnly: true}
-        {{- end }}
-  volumes:
-    - name: config
-      configMap: {name: {{ $name }}}
-    {{- with $v.tls.secretName }}
-    - name: tls
-      secret: {secretName: {{ quote . }}, defaultMode: 0440}
-    {{- end }}
 {{- end }}

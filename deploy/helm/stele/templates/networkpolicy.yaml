@@ -19,7 +19,7 @@ spec:
     - ports: [{port: 9092}]
       {{- if $v.networkPolicy.clients }}
       from: {{- toYaml $v.networkPolicy.clients | nindent 8 }}
-      {{- else if not $v.sasl.secretName }}
+      {{- else if not $v.sasl.enabled }}
       # Without authentication, whoever connects is an administrator.
       from: [{podSelector: {}}]
       {{- end }}

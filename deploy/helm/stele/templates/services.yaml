@@ -39,6 +39,7 @@ metadata:
     {{- end }}
 spec:
   type: {{ $external.type }}
+  externalTrafficPolicy: {{ $external.externalTrafficPolicy }}
   # A node may lead partitions while other replicas on it are still catching up.
   publishNotReadyAddresses: true
   selector:

@@ -1,27 +1,13 @@
 {{- $name := include "stele.name" . }}
 {{- $v := .Values }}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-{{- $allReady := ge (int (dig "status" "readyReplicas" 0 .)) (int .spec.replicas) }}
-{{- if and (not $allReady) (lt (int $v.replicas) (int .spec.replicas)) }}
-{{- /* Only the pods that stay must be ready. One that leaves may be dead, or removed by an earlier attempt. */}}
-{{- $allReady = true }}
-{{- range $id := until (int $v.replicas) }}
-{{- $ready := false }}
-{{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $id)) }}
-{{- $ready = or $ready (and (eq .type "Ready") (eq .status "True")) }}
-{{- end }}
-{{- $allReady = and $allReady $ready }}
-{{- end }}
-{{- end }}
-{{- if not (or $allReady $v.upgradeWhileUnready) }}
-{{- fail "a pod is not ready, and an upgrade could stop a second one; wait for it, or set upgradeWhileUnready" }}
-{{- end }}
-{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
   labels: {{- include "stele.labels" . | nindent 4 }}
+  annotations:
+    # The size as it was written. Kubernetes would report 1024Gi as 1Ti.
+    stele/volume-size: {{ quote $v.persistence.size }}
 spec:
   serviceName: {{ $name }}-nodes
   replicas: {{ $v.replicas }}
@@ -35,19 +21,27 @@ spec:
         {{- with $v.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         checksum/settings: {{ print (include "stele.settings" .) (pick $v.externalAccess "type" "host" "port" "firstNodePort" | toJson) | sha256sum }}
+        {{- if $v.racks.enabled }}
+        # The autoscaler would not evict a pod with an emptyDir, although this one only holds the name of the rack.
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: pod
+        {{- end }}
+        kubectl.kubernetes.io/default-container: stele
         prometheus.io/scrape: "true"
+        prometheus.io/scheme: {{ include "stele.httpScheme" . }}
         prometheus.io/port: "9644"
         {{- with $v.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
-      serviceAccountName: {{ $name }}
-      # The variables of a service whose name begins with stele or kafka would be read as settings.
-      enableServiceLinks: false
+      {{- include "stele.podFields" . | nindent 6 }}
       terminationGracePeriodSeconds: {{ $v.terminationGracePeriodSeconds }}
-      imagePullSecrets: {{- toYaml $v.image.pullSecrets | nindent 8 }}
-      securityContext: {{- toYaml $v.podSecurityContext | nindent 8 }}
-      nodeSelector: {{- toYaml $v.nodeSelector | nindent 8 }}
-      tolerations: {{- toYaml $v.tolerations | nindent 8 }}
-      topologySpreadConstraints: {{- toYaml $v.topologySpreadConstraints | nindent 8 }}
+      topologySpreadConstraints:
+        {{- with $v.topologySpreadConstraints }}{{ toYaml . | nindent 8 }}{{ else }}
+        - maxSkew: 1
+          topologyKey: {{ quote $v.racks.nodeLabel }}
+          # A volume ties its pod to a zone, so a pod that once started in the wrong zone would stay there.
+          whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $v.racks.enabled }}
+          labelSelector:
+            matchLabels: {{- include "stele.selector" . | nindent 14 }}
+        {{- end }}
       affinity:
         {{- with $v.affinity }}{{ toYaml . | nindent 8 }}{{ else }}
         podAntiAffinity:
@@ -58,24 +52,40 @@ spec:
                 labelSelector:
                   matchLabels: {{- include "stele.selector" . | nindent 20 }}
         {{- end }}
+      # An init container runs exactly when the pod gets a new address: after an upgrade or an eviction, but not after a crash.
+      initContainers:
+        - name: prepare
+          {{- include "stele.containerFields" . | nindent 10 }}
+          resources: {{- toYaml $v.resources | nindent 12 }}
+          args:
+            - pod
+            - prepare
+            {{- with $v.dnsCacheSeconds }}
+            # The address takes a few seconds to get from the kubelet to the DNS servers.
+            - --wait={{ add . 5 }}s
+            {{- end }}
+          {{- if $v.racks.enabled }}
+            - --kubernetes-node=$(NODE_NAME)
+            - --rack-label={{ $v.racks.nodeLabel }}
+            - --rack-file=/etc/stele/pod/rack.properties
+          env:
+            - name: NODE_NAME
+              valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+          volumeMounts:
+            - {name: pod, mountPath: /etc/stele/pod}
+            - {name: kubernetes-api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+          {{- end }}
       containers:
         - name: stele
           args: [serve, --config=/etc/stele/config/$(POD_NAME).properties, --log-format=json]
-          image: {{ printf "%s:%s" $v.image.repository ($v.image.tag | default .Chart.AppVersion) | quote }}
-          imagePullPolicy: {{ $v.image.pullPolicy }}
+          {{- include "stele.containerFields" . | nindent 10 }}
           resources: {{- toYaml $v.resources | nindent 12 }}
-          securityContext:
-            runAsNonRoot: true
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
-            seccompProfile: {type: RuntimeDefault}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kafka/data}
-            - {name: config, mountPath: /etc/stele/config, readOnly: true}
-            {{- if $v.tls.secretName }}
-            - {name: tls, mountPath: /etc/stele/tls, readOnly: true}
+            {{- if $v.racks.enabled }}
+            - {name: pod, mountPath: /etc/stele/pod, readOnly: true}
             {{- end }}
+            {{- include "stele.volumeMounts" . | nindent 12 }}
           {{- with $v.tieredStorage.secretName }}
           envFrom:
             - secretRef: {name: {{ quote . }}}
@@ -83,11 +93,10 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            {{- with $v.sasl.secretName }}
-            - name: NODE_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ quote . }}, key: node-password}}
+            {{- include "stele.env" . | nindent 12 }}
+            {{- if $v.sasl.enabled }}
             - name: ADMIN_PASSWORD
-              valueFrom: {secretKeyRef: {name: {{ quote . }}, key: admin-password}}
+              valueFrom: {secretKeyRef: {name: {{ include "stele.usersSecret" . | quote }}, key: admin-password}}
             # Controllers must authenticate each other before there is a cluster in which to create users. These are not
             # arguments, because every user of the host can read those.
             - name: STORAGE_FORMAT_ARGS
@@ -101,7 +110,7 @@ spec:
             - {name: client, containerPort: 9092}
             - {name: controller, containerPort: 9093}
             - {name: http, containerPort: 9644}
-          {{- $scheme := ternary "HTTPS" "HTTP" (eq (get $v.settings "http.security.protocol" | toString) "SSL") }}
+          {{- $scheme := include "stele.httpScheme" . | upper }}
           # /livez responds before the logs are opened, so no probe interrupts a recovery, however long it takes.
           livenessProbe:
             httpGet: {path: /livez, port: http, scheme: {{ $scheme }}}
@@ -114,11 +123,16 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 5
       volumes:
-        - name: config
-          configMap: {name: {{ $name }}}
-        {{- with $v.tls.secretName }}
-        - name: tls
-          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- include "stele.volumes" . | nindent 8 }}
+        {{- if $v.racks.enabled }}
+        - name: pod
+          emptyDir: {}
+        # Only the init container gets this token.
+        - name: kubernetes-api
+          projected:
+            sources:
+              - serviceAccountToken: {path: token}
+              - configMap: {name: kube-root-ca.crt}
         {{- end }}
   volumeClaimTemplates:
     - metadata:
