@@ -62,7 +62,6 @@ resources:
   requests: {cpu: 50m, memory: 64Mi}
   limits: {memory: 512Mi}
 volumeMounts:
-  - {name: scratch, mountPath: /var/lib/kafka/data}
   {{- include "stele.volumeMounts" . | nindent 2 }}
 env:
   {{- include "stele.env" . | nindent 2 }}
@@ -77,7 +76,6 @@ spec:
   restartPolicy: Never
   {{- include "stele.podFields" . | nindent 2 }}
   volumes:
-    - {name: scratch, emptyDir: {medium: Memory}}
     {{- include "stele.volumes" . | nindent 4 }}
 {{- end }}
 

@@ -104,6 +104,8 @@ kind: Secret
 metadata:
   name: {{ $secret }}
   labels: {{- include "stele.labels" $ | nindent 4 }}
+# As above, this stops the output of `helm template` from replacing the password.
+immutable: true
 data:
   username: {{ b64enc $application | quote }}
   password: {{ b64enc $password }}
