@@ -190,8 +190,7 @@ func (e *env) addCommands(root *cobra.Command) {
 	addGroup("Work with topics and records", newTopic(e), newProduce(e), newConsume(e), newFind(e), newRedrive(e),
 		newGroup(e))
 	addGroup("Run a node", newInit(e), newServe(e), newDev(e), newTemp(e), newReady(e), newStorage(e),
-		newCompat(e),
-		newPod(e))
+		newCompat(e), newPod(e))
 	addGroup("Find out what is wrong", newDoctor(e), newNotify(e), newEvents(e), newClients(e), newTxn(e), newDebug(e))
 	addGroup("Manage the cluster", newApply(e), newCluster(e), newConfig(e), newBroker(e), newBalancer(e),
 		newPartition(e), newQuorum(e))

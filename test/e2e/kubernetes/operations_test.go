@@ -163,6 +163,9 @@ func TestOwnSecretsServeClientsOutsideKubernetes(t *testing.T) {
 		tieredStorage: {url: "s3://bucket/stele", region: us-east-1, secretName: s3, endpoint: "http://localhost:9000"},
 		extraVolumes: [{name: shop, secret: {secretName: shop}}], extraVolumeMounts: [{name: shop, mountPath: /shop}],
 		apply: {topics: {orders: {partitions: 1}}, applications: {shop: {writes: [orders], passwordFile: /shop/password}}}}`)
+	r.sh("kubectl rollout status statefulset/stele")
+	// No object store runs, so the empty cluster cannot tell by itself that it has no backup to wait for.
+	r.stele("cluster admit-applications --yes")
 	r.awaitRollout()
 	r.stele("topic create tiered --config remote.storage.enable=true")
 
