@@ -9,6 +9,7 @@ applications:
     reads: [orders]
     writes: [totals]
     owns: [totals-*]
+    transactionalIds: [totals-*]
   worker:
     reads: [jobs]
     groups: [workers]
