@@ -22,6 +22,14 @@ const (
 // idleTime is how long idle CPU is measured. It covers two high watermark checkpoints.
 const idleTime = 10 * time.Second
 
+// A cluster is measured for longer, to include the checkpoint of the recovery points, and the garbage collection that Go
+// forces every two minutes. A broker with idleTargetReplicas should use at most idleTargetPercent of a core.
+const (
+	clusterIdleTime    = 2 * time.Minute
+	idleTargetReplicas = 1000
+	idleTargetPercent  = 1
+)
+
 // growthRows have one row per size, so that a column shows how a cost grows. Each starts new servers.
 func growthRows() (rows []row) {
 	for _, n := range []int{100, 1000, 10_000, 100_000} {
@@ -53,10 +61,10 @@ func (b *bench) partitionGrowth(_ []server, r *row) ([]figure, error) {
 			return nil, err
 		}
 	}
-	return b.growthFigures(time.Since(began), s.addr(), "many-0", s.pid())
+	return b.growthFigures(time.Since(began), idleTime, s.addr(), "many-0", s.pid())
 }
 
-// replicaGrowth adds up the CPU and memory of the three nodes.
+// replicaGrowth reports the sum of the memory of the three nodes, and the mean of their idle CPU.
 func (b *bench) replicaGrowth(_ []server, r *row) ([]figure, error) {
 	c, err := b.newTrio("stele")
 	if err != nil {
@@ -74,11 +82,16 @@ func (b *bench) replicaGrowth(_ []server, r *row) ([]figure, error) {
 	}
 	took := time.Since(began)
 	c.client.PurgeTopicsFromClient(topics...)
-	return b.growthFigures(took, c.members[0].Addr(), topics[0], c.pids()...)
+	figures, err := b.growthFigures(took, clusterIdleTime, c.members[0].Addr(), topics[0], c.pids()...)
+	if err == nil && r.load.partitions == idleTargetReplicas {
+		idle := slices.IndexFunc(figures, func(f figure) bool { return f.Unit == idleUnit })
+		figures[idle] = figures[idle].steleAtMost(idleTargetPercent)
+	}
+	return figures, err
 }
 
-func (b *bench) growthFigures(created time.Duration, addr, topic string, pids ...int) ([]figure, error) {
-	values, err := b.idleCosts(addr, topic, pids...)
+func (b *bench) growthFigures(created, window time.Duration, addr, topic string, pids ...int) ([]figure, error) {
+	values, err := b.idleCosts(window, addr, topic, pids...)
 	if err != nil {
 		return nil, err
 	}
@@ -87,19 +100,22 @@ func (b *bench) growthFigures(created time.Duration, addr, topic string, pids ..
 	return append([]figure{makeFigure("created", "creation, s", samples)}, idleFigures(samples)...), nil
 }
 
+const idleUnit = "idle CPU per broker, % of a core"
+
 func idleFigures(samples []sample) []figure {
-	return []figure{makeFigure("rss", "RSS, MB", samples), makeFigure("idle", "idle CPU, % of a core", samples),
+	return []figure{makeFigure("rss", "RSS, MB", samples), makeFigure("idle", idleUnit, samples),
 		makeFigure("p50", "one write, median ms", samples)}
 }
 
-// idleCosts measures the CPU and memory of idle processes, and then the latency of single writes to one partition.
-func (b *bench) idleCosts(addr, topic string, pids ...int) (map[string]float64, error) {
+// idleCosts measures the mean CPU and total memory of idle processes, and then the latency of single writes
+// to one partition.
+func (b *bench) idleCosts(window time.Duration, addr, topic string, pids ...int) (map[string]float64, error) {
 	values := map[string]float64{}
-	time.Sleep(idleTime / 2)
+	time.Sleep(window / 2)
 	before, err := totalCPU(pids)
-	time.Sleep(idleTime)
+	time.Sleep(window)
 	after, errAfter := totalCPU(pids)
-	values["idle"] = 100 * (after - before).Seconds() / idleTime.Seconds()
+	values["idle"] = 100 * (after - before).Seconds() / window.Seconds() / float64(len(pids))
 	for _, pid := range pids {
 		rss, errRSS := probe.RSS(pid)
 		values["rss"], err = values["rss"]+float64(rss)/mega, errors.Join(err, errRSS)
@@ -167,7 +183,7 @@ func (b *bench) withConnections(s server, n int) (map[string]float64, error) {
 			return nil, err
 		}
 	}
-	values, err := b.idleCosts(s.addr(), "first", s.pid())
+	values, err := b.idleCosts(idleTime, s.addr(), "first", s.pid())
 	if err == nil {
 		values["each"] = (values["rss"]*mega - float64(empty)) / 1e3 / float64(n)
 	}
