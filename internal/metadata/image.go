@@ -20,6 +20,8 @@ type Image struct {
 	controllers Map[int32, *ControllerRegistration]
 	topics      Map[string, *Topic]
 	topicNames  Map[kafka.UUID, string]
+	// replicaCounts is derived from topics, and omits the brokers without replicas.
+	replicaCounts Map[int32, ReplicaCounts]
 	// deletedTopics has no ID that topicNames has.
 	deletedTopics Map[kafka.UUID, *DeletedTopic]
 	configs       Map[ConfigResource, Map[string, string]]
@@ -54,6 +56,7 @@ func EmptyImage() *Image {
 		controllers:    newOrderedMap[int32, *ControllerRegistration](),
 		topics:         newOrderedMap[string, *Topic](),
 		topicNames:     newMap[kafka.UUID, string](kafka.UUID.Compare),
+		replicaCounts:  newOrderedMap[int32, ReplicaCounts](),
 		deletedTopics:  newMap[kafka.UUID, *DeletedTopic](kafka.UUID.Compare),
 		configs:        newMap[ConfigResource, Map[string, string]](ConfigResource.compare),
 		configOwners:   newMap[ConfigResource, fair.Owner](ConfigResource.compare),

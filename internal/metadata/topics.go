@@ -219,6 +219,9 @@ func (d *Delta) replayTopics(rec Record) string {
 		if failure := d.keepDeleted(t, r); failure != "" {
 			return failure
 		}
+		for _, p := range t.partitions.All() {
+			i.countReplicas(p, -1)
+		}
 		name := t.Name
 		i.topics = i.topics.Delete(name)
 		i.topicNames = i.topicNames.Delete(r.TopicID)
@@ -256,8 +259,10 @@ func (d *Delta) setPartition(topic kafka.UUID, id int32, change func(*Partition)
 	if must && !ok {
 		return fmt.Sprintf("topic %s has no partition %d", t.Name, id)
 	}
+	next := change(old)
+	i.recountReplicas(old, next)
 	changed := *t
-	changed.partitions = t.partitions.Set(id, change(old))
+	changed.partitions = t.partitions.Set(id, next)
 	i.topics = i.topics.Set(t.Name, &changed)
 	d.topic(topic, t.Name).Partitions[id] = true
 	return ""

@@ -1,5 +1,6 @@
 // Package balance plans where replicas and preferred leaders go. The balancer in the active controller and
 // `stele partition reassign plan` both use it. Start with [Plan]; docs/design/balancer.md has an example.
+// [Place] chooses the replicas of new partitions by the same terms.
 //
 // It is pure and deterministic. A plan is made by changing a model of the cluster, one replica or one pair of replicas
 // at a time. Each change lowers one of these terms and raises none that is listed before it, so planning terminates:

@@ -239,27 +239,11 @@ func (o *op) planPartitions(t *kmsg.CreateTopicsRequestTopic) ([][]int32, *Error
 	if factor == -1 {
 		factor = o.defaultReplicationFactor()
 	}
-	return o.placeAll(partitions, factor)
+	return o.placeAll(nil, partitions, factor)
 }
 
 func (o *op) defaultReplicationFactor() int {
 	return o.c.layers(o.img).EffectiveBroker().Int(config.DefaultReplicationFactor)
-}
-
-// placeAll chooses the replicas of the given number of new partitions.
-func (o *op) placeAll(partitions, factor int) ([][]int32, *Error) {
-	p := newPlacer(o.placementCandidates(factor), o.c.opt.Rand)
-	if err := p.check(factor); err != nil {
-		return nil, err
-	}
-	out := make([][]int32, partitions)
-	for i := range out {
-		out[i] = p.place(factor)
-		if !slices.ContainsFunc(out[i], o.activeBroker) {
-			return nil, errorf(ErrInvalidReplicationFactor, "no replica chosen for partition %d is alive", i)
-		}
-	}
-	return out, nil
 }
 
 func (o *op) activeBroker(id int32) bool {
@@ -499,8 +483,7 @@ func (o *op) addPartitions(topic *metadata.Topic, t *kmsg.CreatePartitionsReques
 	}
 	// A topic has no stored replication factor, so new partitions follow partition 0.
 	first, _ := topic.Partition(0)
-	// While it is being moved, it has both its old and its new replicas.
-	factor := len(first.Replicas) - len(first.RemovingReplicas)
+	factor := len(first.TargetReplicas())
 	placed := make([][]int32, 0, more)
 	for _, a := range t.Assignment {
 		if err := o.checkAssignment(a.Replicas, factor); err != nil {
@@ -511,7 +494,7 @@ func (o *op) addPartitions(topic *metadata.Topic, t *kmsg.CreatePartitionsReques
 	if len(placed) == 0 {
 		// The client left the placement to the controller.
 		var err *Error
-		if placed, err = o.placeAll(more, factor); err != nil {
+		if placed, err = o.placeAll(topic, more, factor); err != nil {
 			return err
 		}
 	}

@@ -3,7 +3,6 @@ package controller
 import (
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"reflect"
 	"slices"
 	"strings"
@@ -15,63 +14,13 @@ import (
 	"github.com/stelelog/stele/internal/metadata"
 )
 
-// With fixed start indexes, replicas are striped across brokers and racks.
-func TestReplicasAreStripedAcrossBrokersAndRacks(t *testing.T) {
-	t.Parallel()
-	type list struct {
-		unfenced, fenced []int32
-		start            int
-	}
-	for _, c := range []struct {
-		name  string
-		racks []list
-		rf    int
-		want  []string
-	}{
-		{"four", []list{{unfenced: []int32{0, 1, 2, 3}}}, 3, []string{"[0 1 2]", "[1 2 3]", "[2 3 0]", "[3 0 1]"}},
-		{
-			"one fenced", []list{{unfenced: []int32{0, 2, 3, 4}, fenced: []int32{1}, start: 2}}, 5,
-			[]string{"[3 4 0 2 1]", "[4 0 2 3 1]", "[0 2 3 4 1]", "[2 3 4 0 1]"},
-		},
-		{
-			"three racks", []list{{unfenced: []int32{1, 2}}, {unfenced: []int32{3, 4}}, {unfenced: []int32{5, 6}}}, 3,
-			[]string{"[1 3 5]", "[4 6 2]", "[5 1 3]", "[2 4 6]", "[3 5 1]", "[6 2 4]"},
-		},
-		{
-			"uneven racks", []list{{unfenced: []int32{1, 2}}, {unfenced: []int32{3}}, {fenced: []int32{5}}}, 3,
-			[]string{"[1 3 5]", "[3 5 2]", "[1 5 3]"},
-		},
-		{
-			"more than racks", []list{
-				{unfenced: []int32{10, 11}, start: 1}, {unfenced: []int32{21}, fenced: []int32{20}},
-				{unfenced: []int32{30, 31}, start: 1},
-			}, 4, []string{"[11 21 31 10]", "[21 30 10 20]", "[31 11 21 30]"},
-		},
-		{"never the fenced one", []list{{unfenced: []int32{0}, fenced: []int32{1}}}, 1, []string{"[0]", "[0]", "[0]"}},
-	} {
-		p := &placer{random: rand.New(rand.NewPCG(1, 1))}
-		for _, l := range c.racks {
-			p.racks = append(p.racks, &rack{
-				active: ring{brokers: l.unfenced, start: l.start}, inactive: ring{brokers: l.fenced},
-			})
-			p.usable += len(l.unfenced) + len(l.fenced)
-			p.active += len(l.unfenced)
-		}
-		for i, want := range c.want {
-			if got := fmt.Sprint(p.place(c.rf)); got != want {
-				t.Errorf("%s, partition %d: %s, want %s", c.name, i, got, want)
-			}
-		}
-	}
-}
-
 // Over many partitions every broker gets its share of replicas, and no partition has one twice.
 func TestPlacementIsFair(t *testing.T) {
 	t.Parallel()
 	k := newCluster(t)
 	k.start(1, 2, 3, 4, 5)
 	o := k.c.begin(k.at())
-	placed, err := o.placeAll(500, 3)
+	placed, err := o.placeAll(nil, 500, 3)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +39,7 @@ func TestPlacementIsFair(t *testing.T) {
 			t.Errorf("broker %d has %d replicas and leads %d", id, count[id], leads[id])
 		}
 	}
-	if _, err := o.placeAll(1, 6); !errors.Is(err, ErrInvalidReplicationFactor) {
+	if _, err := o.placeAll(nil, 1, 6); !errors.Is(err, ErrInvalidReplicationFactor) {
 		t.Error(err)
 	}
 }
@@ -109,7 +58,7 @@ func TestABrokerThatIsStoppingOrStoppedStillGetsFollowers(t *testing.T) {
 			t.Fatalf("broker 3 is %+v, want it in a controlled shutdown with fenced=%t", b, wantFenced)
 		}
 		for factor := 1; factor <= 3; factor++ {
-			placed, err := k.c.begin(k.at()).placeAll(6, factor)
+			placed, err := k.c.begin(k.at()).placeAll(nil, 6, factor)
 			if err != nil {
 				t.Fatalf("fenced=%t: want %d replicas to be placed, got %v", wantFenced, factor, err)
 			}
