@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 
@@ -35,6 +36,10 @@ It also checks the quorum, brokers and the links between them, partitions, disks
 of topics, transactions, uploads and certificates. Each cause is reported once, with its
 consequences under it. It changes nothing.
 
+Unless the cluster listens only on loopback addresses, it also lists the risks that make the cluster
+unfit for production, such as a listener without a login, or a topic that one failure would stop.
+Risks change the exit status only with --production.
+
 With --since it shows the incidents of a period of the last week instead, beside the changes made
 before them, and the traffic, errors and lag. The exit status is then 0 whatever has happened.
 
@@ -42,8 +47,9 @@ The exit status is 1 if something is wrong or could not be checked. Name several
 servers, so that one responds. With ACLs it needs DESCRIBE on the cluster and on all topics and
 groups, and DESCRIBE_CONFIGS on all topics.`,
 		Example: `  stele doctor
+  stele doctor --production
   stele doctor --output json
-  stele doctor acknowledge skew --for 168h
+  stele doctor acknowledge skew --for 7d
   stele doctor --can-stop 2
   stele doctor --since 02:30 --until 04:00
   stele doctor --bundle stele-bundle.json.gz --since 12h
@@ -64,6 +70,8 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 				return usagef("--timeout must be positive, and --wait, --brokers and --can-stop cannot be negative")
 			case o.InSync && o.CanStop != nil:
 				return usagef("--in-sync and --can-stop cannot be combined")
+			case o.Production && o.IsGate():
+				return usagef("--production cannot be combined with --in-sync or --can-stop")
 			}
 			return e.doctor(cmd, o, wait, allNotes)
 		},
@@ -72,6 +80,7 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 	flags.BoolVar(&o.InSync, "in-sync", false,
 		"check only that all voters, brokers and replicas are running and in sync")
 	flags.Int32Var(&node, "can-stop", 0, "check only that the quorum and all partitions can do without this `node`")
+	flags.BoolVar(&o.Production, "production", false, "also exit with status 1 if the cluster is not fit for production")
 	flags.BoolVar(&allNotes, "notes", false, "show all notes, and not only a few")
 	flags.IntVar(&o.Brokers, "brokers", 0, "also check that this many brokers are running")
 	flags.DurationVar(&wait, "wait", 0, "repeat the checks until they pass, for at most this long")
@@ -83,7 +92,7 @@ groups, and DESCRIBE_CONFIGS on all topics.`,
 }
 
 func newDoctorAcknowledge(e *env) *cobra.Command {
-	var period time.Duration
+	var periodText string
 	var undo bool
 	cmd := &cobra.Command{
 		Use:   "acknowledge FINDING...",
@@ -97,20 +106,22 @@ groups or users. The consequences of a finding are accepted with it. The acknowl
 incident ends with that incident at the latest. --in-sync and --can-stop ignore acknowledgements.
 With ACLs this needs ALTER_CONFIGS on the cluster.`,
 		Example: `  stele doctor acknowledge clients-throttled
-  stele doctor acknowledge skew --for 168h
+  stele doctor acknowledge skew --for 7d
   stele doctor acknowledge skew --undo`,
 		Args:              cobra.MinimumNArgs(1),
 		ValidArgsFunction: cobra.FixedCompletions(rules.Checks(), cobra.ShellCompDirectiveNoFileComp),
 		RunE: func(cmd *cobra.Command, names []string) error {
-			if period <= 0 {
-				return usagef("--for %s: write a period such as 24h", period)
+			period, err := admin.ParseDuration(periodText)
+			if err != nil || period <= 0 {
+				return usagef("--for %s: write a period such as 12h or 7d", periodText)
 			}
 			until := time.Now().Add(period).Truncate(time.Second)
 			if undo {
 				until = time.Time{}
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				found, err := report.Acknowledge(ctx, client, rules.Options{Timeout: admin.RequestTimeout / 2}, names, until)
+				o := rules.Options{Timeout: admin.RequestTimeout / 2, Production: true} // so that every risk can be named
+				found, err := report.Acknowledge(ctx, client, o, names, until)
 				if err != nil {
 					return err
 				}
@@ -120,18 +131,29 @@ With ACLs this needs ALTER_CONFIGS on the cluster.`,
 				if undo {
 					e.printLine("Doctor reports %s again:", humanize.Plural(len(found), "finding"))
 				} else {
-					e.printLine("Doctor accepts %s until %s:", humanize.Plural(len(found), "finding"), humanize.Time(&until))
+					e.printLine("Doctor accepts %s:", humanize.Plural(len(found), "finding"))
 				}
 				for _, f := range found {
 					e.printLine("  %s  [%s]", f.Summary, f.ID)
+					if !undo {
+						e.printLine("    %s", describeEnd(f))
+					}
 				}
 				return nil
 			})
 		},
 	}
-	cmd.Flags().DurationVar(&period, "for", 30*24*time.Hour, "how long the acknowledgement lasts")
+	cmd.Flags().StringVar(&periodText, "for", "30d", "the longest `period` for which the acknowledgement lasts, such as 12h or 7d")
 	cmd.Flags().BoolVar(&undo, "undo", false, "end the acknowledgement now")
 	return cmd
+}
+
+// describeEnd says when an acknowledgement ends.
+func describeEnd(a rules.Acknowledged) string {
+	if a.EndsWithIncident {
+		return "until its incident ends, or " + humanize.Time(&a.Until) + " at the latest"
+	}
+	return "until " + humanize.Time(&a.Until)
 }
 
 func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration, allNotes bool) error {
@@ -156,6 +178,9 @@ func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration, al
 	for i := range diagnosis.Findings {
 		diagnosis.Findings[i].Fix = e.withConnectionFlags(cmd, diagnosis.Findings[i].Fix)
 	}
+	for i := range diagnosis.Risks {
+		diagnosis.Risks[i].Fix = e.withConnectionFlags(cmd, diagnosis.Risks[i].Fix)
+	}
 	if !allNotes && e.output != "json" {
 		diagnosis.Notes = diagnosis.FewNotes()
 	}
@@ -163,7 +188,7 @@ func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration, al
 	if err := e.showReport(verdict, diagnosis); err != nil {
 		return err
 	}
-	if diagnosis.Healthy() {
+	if diagnosis.Passes(o) {
 		return nil
 	}
 	return fmt.Errorf("%s: %w", verdict, report.FirstProblem(diagnosis))
@@ -204,35 +229,28 @@ const consequenceEvidence = 3
 func (e *env) showReport(verdict string, r rules.Report) error {
 	if e.output == "json" {
 		return e.json(struct {
-			Healthy bool `json:"healthy"`
+			Healthy bool   `json:"healthy"`
+			Verdict string `json:"verdict"`
 			rules.Report
-		}{r.Healthy(), r})
+		}{r.Healthy(), verdict, r})
 	}
 	problems := r.Problems()
 	if len(problems) > 0 {
 		verdict += ": " + humanize.Plural(len(problems), "problem")
+	} else if r.Healthy() && len(r.Risks) > 0 {
+		verdict += ": " + humanize.Plural(len(r.Risks), "risk")
 	}
 	e.printSentence(verdict)
 	if r.Backup != nil && !r.Backup.Overdue { // otherwise a finding has the recovery point
 		e.printSentence(r.Backup.Describe(time.Now()))
 	}
 	for _, p := range problems {
-		e.printLine("")
-		e.printLine("%-8s  %s  [%s]", strings.ToUpper(string(p.Severity)), p.Summary, p.Check)
-		if !p.Since.IsZero() {
-			e.printLine("          since %s (incident %s)", humanize.Time(&p.Since), p.Incident)
-		}
-		for _, line := range p.Evidence {
-			e.printLine("          %s", line)
-		}
-		e.printLine("          -> %s", p.Advice)
-		if p.Fix != "" {
-			e.printLine("          $ %s", p.Fix)
-		}
+		e.showFinding(strings.ToUpper(string(p.Severity)), p.Finding)
 		for _, f := range p.Consequences {
 			e.showConsequence(p, f)
 		}
 	}
+	e.showRisks(r)
 	if len(r.Notes) > 0 {
 		e.printLine("")
 		e.printLine("Also worth knowing:")
@@ -240,19 +258,50 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	for _, note := range r.Notes {
 		e.printLine("  %s", note.Summary)
 	}
-	if len(problems)+len(r.Notes) > 0 && len(r.StillOpen)+len(r.Acknowledged)+len(r.Unchecked) > 0 {
+	acknowledged := slices.Concat(r.Acknowledged, r.AcknowledgedRisks)
+	if len(problems)+len(r.Risks)+len(r.Notes) > 0 && len(r.StillOpen)+len(acknowledged)+len(r.Unchecked) > 0 {
 		e.printLine("")
 	}
 	for _, incident := range r.StillOpen {
 		e.printLine("not found in this run, but still open: %s  [%s]", incident.Cause.Summary, incident.ID)
 	}
-	for _, a := range r.Acknowledged {
-		e.printLine("acknowledged until %s: %s  [%s]", humanize.Time(&a.Until), a.Summary, a.Check)
+	for _, a := range acknowledged {
+		e.printLine("acknowledged %s: %s  [%s]", describeEnd(a), a.Summary, a.Check)
 	}
 	for _, u := range r.Unchecked {
 		e.printLine("not checked: %s: %s", u.Subject, u.Reason)
 	}
 	return nil
+}
+
+func (e *env) showFinding(label string, f rules.Finding) {
+	e.printLine("")
+	e.printLine("%-8s  %s  [%s]", label, f.Summary, f.Check)
+	if !f.Since.IsZero() {
+		e.printLine("          since %s (incident %s)", humanize.Time(&f.Since), f.Incident)
+	}
+	for _, line := range f.Evidence {
+		e.printLine("          %s", line)
+	}
+	e.printLine("          -> %s", f.Advice)
+	if f.Fix != "" {
+		e.printLine("          $ %s", f.Fix)
+	}
+}
+
+// showRisks lists the risks. Beside problems they get one line each, so that they do not distract from an outage.
+func (e *env) showRisks(r rules.Report) {
+	if !r.Healthy() && len(r.Risks) > 0 {
+		e.printLine("")
+		e.printLine("The cluster is also not fit for production:")
+	}
+	for _, risk := range r.Risks {
+		if len(r.Findings) > 0 {
+			e.printLine("  %s  [%s]", risk.Summary, risk.Check)
+		} else {
+			e.showFinding("RISK", risk)
+		}
+	}
 }
 
 // printSentence prints a clause with a capital letter and a full stop.

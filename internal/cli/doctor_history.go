@@ -46,7 +46,7 @@ func (f *pastFlags) register(cmd *cobra.Command) {
 }
 
 func (e *env) doctorOfThePast(cmd *cobra.Command, f pastFlags) error {
-	for _, flag := range []string{"in-sync", "can-stop", "brokers", "wait", "timeout"} {
+	for _, flag := range []string{"in-sync", "can-stop", "production", "brokers", "wait", "timeout"} {
 		if cmd.Flags().Changed(flag) {
 			return usagef("--%s is for a check of the running cluster, and cannot be combined with --since or --bundle", flag)
 		}

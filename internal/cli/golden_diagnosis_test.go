@@ -96,6 +96,7 @@ func recordDiagnosis(t *testing.T, all transcripts) {
 			Finding: rules.Finding{Check: rules.Skew, Summary: "broker 1 has 90 replicas, and broker 2 has 30"},
 			Until:   time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC),
 		}},
+		Risks: []rules.Finding{{Check: rules.OpenListener, Summary: "other hosts can connect without logging in"}},
 		Notes: []rules.Finding{{
 			Check: rules.RecentChange, Severity: rules.Info,
 			Summary: "2m ago, topic a: min.insync.replicas was changed from 2 to 3, by client stele at 10.0.9.1",

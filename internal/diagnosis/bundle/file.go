@@ -105,6 +105,12 @@ func removeFixes(r *rules.Report) {
 	for i := range r.Findings {
 		r.Findings[i].Fix = ""
 	}
+	for i := range r.Risks {
+		r.Risks[i].Fix = ""
+	}
+	for i := range r.AcknowledgedRisks {
+		r.AcknowledgedRisks[i].Fix = ""
+	}
 	for i := range r.Notes {
 		r.Notes[i].Fix = ""
 	}

@@ -35,7 +35,7 @@ const (
 	confirmTime = 1500 * time.Millisecond
 )
 
-// Await repeats Check until the report is healthy or wait has passed, and returns the last result. It passes the others
+// Await repeats Check until the report passes or wait has passed, and returns the last result. It passes the others
 // to progress.
 //
 // With InSync or CanStop it takes two healthy passes between which the voters have fetched, because one pass can
@@ -54,7 +54,7 @@ func Await(
 		}
 		confirming := false
 		switch {
-		case err != nil || !report.Healthy():
+		case err != nil || !report.Passes(o):
 			earlier = nil
 		case !o.IsGate():
 			return report, nil
@@ -82,7 +82,7 @@ func Await(
 // Acknowledge accepts the current findings that names selects, each by its ID, check or incident, until the given time. A time in
 // the past ends their acknowledgement. It returns those findings. It fails if a name selects none, and needs ALTER_CONFIGS
 // on the cluster.
-func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names []string, until time.Time) ([]rules.Finding, error) {
+func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names []string, until time.Time) ([]rules.Acknowledged, error) {
 	s, err := snapshot.Collect(ctx, client, o)
 	if err != nil {
 		return nil, err
@@ -92,22 +92,22 @@ func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names
 			"version of Stele that keeps acknowledgements")
 	}
 	report, ends := s.Diagnose(), s.Acknowledgements()
-	current := report.Findings
-	for _, a := range report.Acknowledged {
+	current := slices.Concat(report.Findings, report.Risks)
+	for _, a := range slices.Concat(report.Acknowledged, report.AcknowledgedRisks) {
 		current = append(current, a.Finding)
 	}
-	var selected []rules.Finding
+	var selected []rules.Acknowledged
 	for _, name := range names {
 		before := len(selected)
 		for _, f := range current {
 			if name == "" || !slices.Contains([]string{f.ID, f.Check, f.Incident}, name) {
 				continue
 			}
-			selected = append(selected, f)
 			delete(ends, f.ID)
 			delete(ends, f.IDInIncident())
 			// Whoever accepts that a broker is down today still wants to hear of its next outage.
 			endsWithIncident := f.Incident != "" && (name == f.Incident || rules.IsOutage(f.Check))
+			selected = append(selected, rules.Acknowledged{Finding: f, Until: until, EndsWithIncident: endsWithIncident})
 			if endsWithIncident {
 				ends[f.IDInIncident()] = until
 			} else {
@@ -136,6 +136,12 @@ func Verdict(r rules.Report, o rules.Options) string {
 		return fmt.Sprint("do not stop node ", *o.CanStop)
 	case o.InSync && r.Healthy():
 		return "all voters, brokers and replicas are in sync"
+	case r.Healthy() && len(r.Risks) > 0:
+		return "the cluster works, but is not fit for production"
+	case r.Healthy() && o.Production && len(r.AcknowledgedRisks) > 0:
+		return "the cluster is fit for production, apart from " + humanize.Plural(len(r.AcknowledgedRisks), "acknowledged risk")
+	case r.Healthy() && o.Production:
+		return "the cluster is healthy and fit for production"
 	case r.Healthy():
 		return "no problems found"
 	case len(r.Findings) == 0:
@@ -144,7 +150,7 @@ func Verdict(r rules.Report, o rules.Options) string {
 	return "the cluster is not healthy"
 }
 
-// FirstProblem summarizes a report that is not healthy.
+// FirstProblem summarizes a report that does not pass.
 func FirstProblem(r rules.Report) error {
 	var problems []string
 	for _, p := range r.Problems() {
@@ -154,6 +160,9 @@ func FirstProblem(r rules.Report) error {
 		if len(r.Findings) == 0 && !u.Unsupported {
 			problems = append(problems, "could not check "+u.Subject)
 		}
+	}
+	if r.Healthy() {
+		problems = rules.Summaries(r.Risks)
 	}
 	if len(problems) > 1 {
 		problems[0] += fmt.Sprintf(" (and %d more)", len(problems)-1)

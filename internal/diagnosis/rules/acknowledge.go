@@ -37,7 +37,9 @@ func identify(found []Finding) {
 // Acknowledged is a finding that an operator has accepted.
 type Acknowledged struct {
 	Finding
-	Until time.Time `json:"until"`
+	Until time.Time `json:"until,omitzero"`
+	// EndsWithIncident is set if the acknowledgement ends before Until when the finding's incident does.
+	EndsWithIncident bool `json:"endsWithIncident,omitempty"`
 }
 
 // Acknowledgements returns the end of each acknowledgement that is in force, by the ID of its finding.
@@ -62,9 +64,9 @@ func (s *Snapshot) setAside(found []Finding) (open []Finding, accepted []Acknowl
 	open, accepted = []Finding{}, []Acknowledged{}
 	for _, f := range found {
 		// An operator who is about to stop a node needs the whole truth.
-		if until := acceptedUntil(f, found, ends); !until.IsZero() && !s.Options.IsGate() {
+		if until, withIncident := acceptedUntil(f, found, ends); !until.IsZero() && !s.Options.IsGate() {
 			f.bound()
-			accepted = append(accepted, Acknowledged{f, until})
+			accepted = append(accepted, Acknowledged{f, until, withIncident})
 		} else {
 			open = append(open, f)
 		}
@@ -73,14 +75,14 @@ func (s *Snapshot) setAside(found []Finding) (open []Finding, accepted []Acknowl
 }
 
 // acceptedUntil returns the end of the acknowledgement of a finding or of its cause, or the zero time.
-func acceptedUntil(f Finding, found []Finding, ends map[string]time.Time) time.Time {
+func acceptedUntil(f Finding, found []Finding, ends map[string]time.Time) (until time.Time, withIncident bool) {
 	if until := cmp.Or(ends[f.ID], ends[f.IDInIncident()]); !until.IsZero() {
-		return until
+		return until, ends[f.ID].IsZero()
 	}
 	at := slices.IndexFunc(found, func(cause Finding) bool { return cause.ID == f.CausedBy })
 	// Whoever has accepted a warning has not accepted that requests fail.
 	if at < 0 || f.Severity.Compare(found[at].Severity) < 0 {
-		return time.Time{}
+		return time.Time{}, false
 	}
 	return acceptedUntil(found[at], found, ends)
 }

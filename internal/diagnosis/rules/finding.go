@@ -293,6 +293,10 @@ type Report struct {
 	Unchecked []Unchecked `json:"unchecked"`
 	// Acknowledged has the findings that an operator has accepted. They are not in Findings.
 	Acknowledged []Acknowledged `json:"acknowledged"`
+	// Risks has what makes the cluster unfit for production although nothing is failing, and AcknowledgedRisks those that
+	// an operator has accepted. Without Options.Production, a cluster that listens only on loopback has none.
+	Risks             []Finding      `json:"risks"`
+	AcknowledgedRisks []Acknowledged `json:"acknowledgedRisks,omitempty"`
 	// Notes has facts that are no faults, but often explain an incident: wasteful clients, poor networks,
 	// shifts in traffic, risky settings and recent changes. Their severity is Info, and they have no ID.
 	Notes []Finding `json:"notes"`
@@ -307,6 +311,12 @@ type Report struct {
 // Healthy reports whether nothing was found, and everything that the brokers support was checked.
 func (r Report) Healthy() bool {
 	return len(r.Findings) == 0 && r.Incomplete() == ""
+}
+
+// Passes reports whether the cluster is healthy and, with Options.Production, has no risks.
+func (r Report) Passes(o Options) bool {
+	isUnfit := o.Production && len(r.Risks) > 0
+	return r.Healthy() && !isUnfit
 }
 
 // Summaries returns the summary of each finding.

@@ -13,7 +13,7 @@ import (
 
 // These rules find topics that work now, but whose layout will cause an outage or overload a broker. A topic with one
 // replica, and one with three replicas and min.insync.replicas=1, are not findings: Kafka's defaults create them, and
-// they keep the promise that their settings make.
+// they keep the promise that their settings make. production.go reports the former as a risk.
 
 const (
 	// A broker has too many of a topic's leaders if it has leaderShare of at least minLeaders. A small topic is often

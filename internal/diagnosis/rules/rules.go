@@ -110,8 +110,10 @@ func (s *Snapshot) Diagnose() Report {
 		found[i].bound()
 	}
 	notes := append(s.notes(), asNotes(MirrorState, s.mirrorNotes())...)
-	return Report{
+	report := Report{
 		ClusterID: s.ClusterID, Findings: found, Unchecked: append([]Unchecked{}, s.Unchecked...), Acknowledged: accepted,
 		Notes: notes, Backup: s.backup(), StillOpen: stillOpen, skipsLayout: skipsLayout,
 	}
+	s.addRisks(&report)
+	return report
 }

@@ -123,6 +123,8 @@ type Options struct {
 	CanStop *int32
 	// Brokers is the least number of running brokers.
 	Brokers int
+	// Production also requires that the cluster has no risks; see Report.Risks.
+	Production bool `json:",omitempty"`
 }
 
 // IsGate reports whether an operator is about to act on the result.

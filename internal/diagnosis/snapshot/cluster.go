@@ -117,7 +117,7 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 	}
 	if !o.IsGate() {
 		c.start(&all, func() { c.readTransactions(ctx) })
-		// These serve only notes, so a client without DESCRIBE_CONFIGS on the cluster still gets a complete check.
+		// These serve notes and risks, so a client without DESCRIBE_CONFIGS on the cluster can still check its health.
 		c.start(&all, func() { c.BrokerSettings, _ = d.BrokerSettings(ctx) })
 		c.Groups, err = d.GroupLags(ctx)
 		c.skip("consumer groups", err)

@@ -1,0 +1,212 @@
+package rules
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// A risk makes a cluster unfit for production although nothing is failing: strangers can use the cluster, or one failure
+// would stop it. Risks follow from how the cluster was set up, so they open no incident and notify nobody.
+
+// Values of Finding.Check in Report.Risks.
+const (
+	OpenListener        = "open-listener"
+	UnencryptedListener = "unencrypted-listener"
+	NoAuthorizer        = "no-authorizer"
+	AnonymousSuperUser  = "anonymous-super-user"
+	OpenWithoutACL      = "open-without-acl"
+	TooFewVoters        = "too-few-voters"
+	NodeLoss            = "node-loss"
+	RackLoss            = "rack-loss"
+	UnsyncedReplica     = "unsynced-replica"
+)
+
+// redundancy is the number of voters, replicas or racks with which two remain after one failure.
+const redundancy = 3
+
+const howToGrow = "docs/how-to/deploy.md adds nodes to a secured cluster, and docs/how-to/grow.md to a plaintext one"
+
+// addRisks completes a report with the risks.
+func (s *Snapshot) addRisks(r *Report) {
+	r.Risks = []Finding{}
+	isExempt := s.isForDevelopment() && !s.Options.Production
+	if isExempt || s.Options.IsGate() {
+		return
+	}
+	risks := slices.Concat(s.securityRisks(), s.voterRisk(), s.nodeLossRisk(), s.rackLossRisk(), s.unsyncedRisk())
+	for i := range risks {
+		risks[i].Severity = Warning
+	}
+	identify(risks)
+	r.Risks, r.AcknowledgedRisks = s.setAside(risks)
+	for i := range r.Risks {
+		r.Risks[i].bound()
+	}
+	if hidden := s.brokersHidingSecurity(); len(hidden) > 0 && s.Options.Production {
+		r.Unchecked = append(r.Unchecked, Unchecked{
+			Subject: "the security settings of " + admin.NameBrokers(hidden),
+			Reason:  "this needs a running broker and DESCRIBE_CONFIGS on the cluster, and Apache Kafka hides some of them",
+		})
+	}
+}
+
+func (s *Snapshot) voters() (ids []int32) {
+	if s.Quorum != nil {
+		for _, voter := range s.Quorum.CurrentVoters {
+			ids = append(ids, voter.ReplicaID)
+		}
+	}
+	return ids
+}
+
+func (s *Snapshot) voterRisk() []Finding {
+	voters := s.voters()
+	f := Finding{
+		Check: TooFewVoters, Nodes: voters,
+		Advice: "run three nodes with the controller role, and make each a voter; " + howToGrow,
+	}
+	switch {
+	case len(voters) == 2:
+		f.Summary = "the quorum has two voters and needs both, so no leader can be elected while either is down"
+	case len(voters) == 1 && len(s.Brokers) > 1: // nodeLossRisk reports a single node
+		f.Summary = fmt.Sprintf("node %d is the only voter, so no leader can be elected while it is down", voters[0])
+	default:
+		return nil
+	}
+	return []Finding{f}
+}
+
+// spareReplicas returns how many replicas a partition can lose and still accept writes with acks=all. The minimum that
+// applies is at most the replication factor (KIP-966).
+func (s *Snapshot) spareReplicas(p PartitionState) int {
+	minISR := max(1, int(s.setting(p.ID.Topic, "min.insync.replicas")))
+	return max(0, len(p.Replicas)-minISR)
+}
+
+// topicsAtRisk returns the topics that have a matching partition, each with only those partitions, and adds the
+// partitions to f. It leaves out the events topic, on which no application depends.
+func (s *Snapshot) topicsAtRisk(f *Finding, matches func(PartitionState) bool) (topics []topicLayout) {
+	for _, t := range s.topics() {
+		atRisk := topicLayout{name: t.name}
+		for _, p := range t.partitions {
+			if t.name != kafka.EventTopic && matches(p) {
+				atRisk.partitions = append(atRisk.partitions, p)
+				f.Partitions = append(f.Partitions, p.ID)
+			}
+		}
+		if len(atRisk.partitions) > 0 {
+			topics = append(topics, atRisk)
+		}
+	}
+	return topics
+}
+
+func namesOfTopics(topics []topicLayout) (names []string) {
+	for _, t := range topics {
+		names = append(names, t.name)
+	}
+	return names
+}
+
+func (s *Snapshot) nodeLossRisk() []Finding {
+	f := Finding{Check: NodeLoss, Advice: "grow the cluster to three nodes; " + howToGrow}
+	if len(s.Brokers) == 1 {
+		f.Summary = "the cluster has one broker, so every topic stops when that broker does"
+		return []Finding{f}
+	}
+	topics := s.topicsAtRisk(&f, func(p PartitionState) bool { return s.spareReplicas(p) == 0 })
+	if len(topics) == 0 {
+		return nil
+	}
+	f.Summary = subject(namesOfTopics(topics), "stops", "stop") + " accepting writes when one broker is down"
+	var needReplicas []string
+	for _, t := range topics {
+		line := t.name + ": " + humanize.Plural(t.factor(), "replica")
+		minISR := s.setting(t.name, "min.insync.replicas")
+		if minISR > 1 {
+			line += fmt.Sprint(", min.insync.replicas=", minISR)
+		}
+		f.Evidence = append(f.Evidence, line)
+		if minISR < redundancy {
+			needReplicas = append(needReplicas, t.name)
+		}
+	}
+	switch {
+	case len(s.Brokers) < redundancy:
+	case len(needReplicas) == 0:
+		f.Advice = "give each topic more replicas than its min.insync.replicas, usually 3 and 2"
+	default:
+		f.Advice = "check that default.replication.factor is 3 for future topics, and give the existing ones three replicas"
+		f.repairEach(needReplicas, func(topic string) string {
+			return "stele topic alter --replication-factor 3 " + operand(topic)
+		})
+	}
+	return []Finding{f}
+}
+
+// rackLossRisk reports what survives the loss of any node, but not that of a rack. Nodes without a rack count as apart.
+func (s *Snapshot) rackLossRisk() []Finding {
+	racks := map[string][]int32{}
+	for _, b := range s.Brokers {
+		if b.Rack != "" {
+			racks[b.Rack] = append(racks[b.Rack], b.Broker.Broker)
+		}
+	}
+	f := Finding{Check: RackLoss}
+	var fatal []string
+	for _, rack := range slices.Sorted(maps.Keys(racks)) {
+		losesTooMany := func(nodes []int32, spare int) bool {
+			inRack := slices.DeleteFunc(slices.Clone(nodes), func(id int32) bool { return !slices.Contains(racks[rack], id) })
+			return spare > 0 && len(inRack) > spare
+		}
+		voters := s.voters()
+		stopsQuorum := losesTooMany(voters, (len(voters)-1)/2)
+		if stopsQuorum {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("without rack %s, the voters have no majority", rack))
+		}
+		topics := s.topicsAtRisk(&f, func(p PartitionState) bool { return losesTooMany(p.Replicas, s.spareReplicas(p)) })
+		if len(topics) > 0 {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("without rack %s, too few replicas remain for %s", rack,
+				topicList(namesOfTopics(topics))))
+		}
+		if stopsQuorum || len(topics) > 0 {
+			fatal = append(fatal, rack)
+			f.Nodes = append(f.Nodes, racks[rack]...)
+		}
+	}
+	f.Summary = fmt.Sprintf("the loss of rack %s would stop writes", humanize.FirstNames(fatal, " or ", maxEvidence))
+	f.Advice = "keep each voter in another rack, and spread the replicas with `stele partition reassign plan --balance`"
+	if len(racks) < redundancy {
+		f.Advice = fmt.Sprintf("the brokers are in %s: spread them and the voters over three, and set broker.rack accordingly",
+			humanize.Plural(len(racks), "rack"))
+	}
+	return f.ifAnyNode()
+}
+
+func (s *Snapshot) unsyncedRisk() []Finding {
+	f := Finding{Check: UnsyncedReplica}
+	topics := s.topicsAtRisk(&f, func(p PartitionState) bool {
+		return len(p.Replicas) == 1 && s.setting(p.ID.Topic, "flush.messages") > 1
+	})
+	if len(topics) == 0 {
+		return nil
+	}
+	names := namesOfTopics(topics)
+	f.Summary = subject(names, "has", "have") + " one replica and no synced writes, so a power cut loses acknowledged records"
+	if len(names) > 1 {
+		f.Evidence = []string{topicList(names)}
+	}
+	syncingBrokers := s.brokersWhere("log.flush.interval.messages", func(value string) bool { return value == "1" })
+	if len(syncingBrokers) == len(s.Brokers) {
+		f.Advice = "add replicas, or remove the topic's own flush.messages, which overrides the synced writes of the brokers"
+		return []Finding{f}
+	}
+	f.Advice = "add replicas, or let the brokers sync every write to the disk, which makes writes slower"
+	f.Fix = "stele config set --all-brokers log.flush.interval.messages=1"
+	return []Finding{f}
+}
