@@ -36,6 +36,7 @@ type applyCommand struct {
 	// previewed has the deletions that the user was asked about. It is nil unless there was a preview.
 	previewed map[string]bool
 	made      []desired.Change // by all attempts
+	warnings  []string         // of the attempt that has succeeded
 }
 
 const applyHelp = `Make the cluster match a YAML file of topics, applications, users, ACLs, quotas and settings:
@@ -47,8 +48,8 @@ const applyHelp = `Make the cluster match a YAML file of topics, applications, u
     billing: {reads: [orders], writes: [invoices]}
 
 An application gets a user, its ACLs, and files for Java, Go and librdkafka clients in clients/NAME
-beside FILE. It may use the groups and transactional ids NAME and NAME.*. Its password is generated
-once, unless passwordFile or passwordEnv gives one. docs/how-to/apply.md lists all keys.
+beside FILE. It may use the groups and transactional ids "NAME" and "NAME.*". Its password is
+generated once, unless passwordFile or passwordEnv gives one. docs/how-to/apply.md lists all keys.
 
 The whole file is validated before the first change, and it is safe to run the command again.
 Nothing is deleted without --prune, and no record without --delete-records.`
@@ -263,6 +264,7 @@ func (c *applyCommand) attempt(ctx context.Context, client *kgo.Client) error {
 	if err != nil {
 		return final(err)
 	}
+	c.warnings = plan.Warnings
 	return final(c.showApplied(plan, directories))
 }
 

@@ -129,7 +129,8 @@ func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, pas
 		mechanism = auth.AsSha256Mechanism()
 	}
 	asUser := &clientSettings{
-		id: c.client.id, Config: &clientconfig.Config{TLSHandshake: c.client.TLSHandshake, SASL: []sasl.Mechanism{mechanism}},
+		id: c.client.id, redirects: c.client.redirects,
+		Config: &clientconfig.Config{TLSHandshake: c.client.TLSHandshake, SASL: []sasl.Mechanism{mechanism}},
 	}
 	ctx, cancel := context.WithTimeout(ctx, admin.RequestTimeout)
 	defer cancel()

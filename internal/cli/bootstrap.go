@@ -74,7 +74,7 @@ func (s *clientSettings) tryServer(ctx context.Context, addr string) error {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	connector := &dialcheck.Connector{
-		Transport: admin.NewDialer(nil).Dial, TLS: s.TLSHandshake, SASL: s.SASL,
+		Transport: s.transport(admin.NewDialer(nil)), TLS: s.TLSHandshake, SASL: s.SASL,
 		OnFailure: func(err *dialcheck.Error, _ bool) { fail(err) },
 	}
 	client, err := kgo.NewClient(append(connector.Options(), kgo.SeedBrokers(addr), kgo.ClientID(s.id),

@@ -32,11 +32,20 @@ type clientSettings struct {
 	bootstrap []string
 	id, rack  string
 	timeout   time.Duration // 0 for the default
+	// redirects has, by advertised address, the address that is dialed instead.
+	redirects map[string]string
 
 	tried  bool     // whether usableServers has tried the bootstrap servers
 	usable []string // its result
 	// stopped has the bootstrap servers that refused the connection while others responded.
 	stopped []string
+}
+
+// transport returns d.Dial with the redirects.
+func (s *clientSettings) transport(d *admin.Dialer) func(context.Context, string, string) (net.Conn, error) {
+	return func(ctx context.Context, network, address string) (net.Conn, error) {
+		return d.Dial(ctx, network, cmp.Or(s.redirects[address], address))
+	}
 }
 
 // connect creates the client for one command. options override the shared ones.
@@ -51,7 +60,7 @@ func (e *env) connect(
 	e.dialer = d
 	usable := e.usableServers(s)
 	connector := &dialcheck.Connector{
-		Transport: d.Dial, TLS: s.TLSHandshake, SASL: s.SASL,
+		Transport: s.transport(d), TLS: s.TLSHandshake, SASL: s.SASL,
 		OnFailure: func(err *dialcheck.Error, anyServed bool) {
 			// Queries of the whole cluster still contact a skipped bootstrap server. Its failure must not end them.
 			skipped := usable != nil && slices.Contains(s.bootstrap, err.Addr) && !slices.Contains(usable, err.Addr)

@@ -213,6 +213,7 @@ func recordSession(t *testing.T, all transcripts) {
 	s.recordSettings()
 	s.recordSecurity()
 	s.recordNotifications()
+	s.recordApply()
 
 	s.flags = nil
 	s.record("profile create prod --bootstrap-server kafka.example.com:9092")
@@ -221,6 +222,17 @@ func recordSession(t *testing.T, all transcripts) {
 	s.record("profile show prod")
 	s.record("profile delete --yes prod")
 	s.recordStoppedNode()
+}
+
+func (s *session) recordApply() {
+	const text = "topics: {refunds: {partitions: 2}}\napplications: {shop: {writes: [refunds], passwordEnv: SHOP_PASSWORD}}"
+	s.t.Setenv("SHOP_PASSWORD", "secret")
+	if err := os.WriteFile(filepath.Join(s.dir, "cluster.yaml"), []byte(text), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	s.record("apply DIR/cluster.yaml --dry-run")
+	s.record("apply DIR/cluster.yaml")
+	s.record("apply DIR/cluster.yaml --check --output json")
 }
 
 func (s *session) recordNotifications() {

@@ -47,7 +47,9 @@ and 127.0.0.1:9093 (controller), and stores data in ./stele-data, which it forma
 Settings have Kafka's names. In order of precedence they come from --set, the environment
 (num.partitions is STELE_NUM_PARTITIONS), the --config file, and the defaults. With
 STELE_CONTAINER=true, as in the container image, the variables of the apache/kafka image work too,
-and STORAGE_FORMAT_ARGS holds options of stele storage format for the first start.`,
+and STORAGE_FORMAT_ARGS holds options of stele storage format for the first start.
+
+If STELE_APPLY names a file of stele apply, a broker applies that file once it is ready.`,
 		Example: `  stele serve
   stele serve --data-dir /var/lib/stele --set num.partitions=6
   stele serve --config server.properties
@@ -135,6 +137,10 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	if err != nil {
 		return err
 	}
+	startFile, err := e.loadStartFile(o.sources().Getenv)
+	if err != nil {
+		return err
+	}
 	logger, level, err := metrics.NewLogger(e.err, o.logFormat, o.logLevel)
 	if err != nil {
 		return usageError{err}
@@ -143,20 +149,28 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	for _, w := range warnings {
 		logger.Warn("configuration warning", "source", w.Source, "name", w.Name, "cause", w.Message)
 	}
-	memoryCtx, stopMemory := context.WithCancel(ctx)
-	var memory sync.WaitGroup
+	backgroundCtx, stopBackground := context.WithCancel(ctx)
+	var background sync.WaitGroup
 	shortages := make(chan struct{}, 1)
-	memory.Go(func() { manageMemory(memoryCtx, shortages) })
-	defer memory.Wait()
-	defer stopMemory()
+	background.Go(func() { manageMemory(backgroundCtx, shortages) })
+	defer background.Wait()
+	defer stopBackground()
 
 	options := node.Options{
 		LogLevel: level, MemoryLimit: memoryLimit(), CollectGarbage: true, Profiles: profiles.Handler(),
 		Console: webconsole.New, Stores: stores, Format: format.options, MemoryShortages: shortages,
 		AWSIdentity: s3store.AWSIdentity,
 	}
-	if o.onReady != nil {
-		options.OnReady = func() { o.onReady(c) }
+	options.OnReady = func(n *node.Node) {
+		background.Go(func() {
+			// Whoever waits for the output of onReady, as Testcontainers does, then finds the file's topics.
+			if startFile != nil {
+				startFile.applyAsBroker(backgroundCtx, n, logger)
+			}
+			if o.onReady != nil {
+				o.onReady(c)
+			}
+		})
 	}
 	err = node.Run(ctx, c, logger, options)
 	if errors.Is(err, datadir.ErrFormatOptions) {

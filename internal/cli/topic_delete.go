@@ -130,6 +130,11 @@ func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []str
 
 // noteGracePeriods says when the space of deleted topics is freed. It leaves the standard output to what scripts parse.
 func (e *env) noteGracePeriods(deleted []string, until map[string]int64) {
+	if !e.listsAll(len(until)) {
+		fmt.Fprintf(e.err, "%s keep their disk space for now, and `stele topic undelete` brings one back. "+
+			"`stele topic list --deleted` shows for how long.\n", humanize.Plural(len(until), "deleted topic"))
+		deleted = slices.DeleteFunc(deleted, func(topic string) bool { return until[topic] != 0 })
+	}
 	for _, topic := range deleted {
 		if end, restorable := until[topic]; restorable {
 			fmt.Fprintf(e.err, "The disk space of %s is freed in %s. Until then, `stele topic undelete %[1]s` brings it "+

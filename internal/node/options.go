@@ -42,7 +42,7 @@ type Options struct {
 	// Format applies if the node formats new directories. Its fields IgnoreFormatted and FS are not used.
 	Format datadir.FormatOptions
 	// OnReady, unless it is nil, is called by Run when it logs that the node is ready.
-	OnReady func()
+	OnReady func(*Node)
 
 	// The simulator replaces the remaining fields.
 

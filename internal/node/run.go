@@ -46,7 +46,7 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 			took := time.Since(started).Round(time.Millisecond)
 			logger.Info("ready", "cluster", n.data.ClusterID, "node", n.id, "took", took.String())
 			if opts.OnReady != nil {
-				opts.OnReady()
+				opts.OnReady(n)
 			}
 			continue
 		case <-ctx.Done():

@@ -246,7 +246,7 @@ func (c *comparison) findOmittedTopics() {
 			c.Problems.Add(c.file.Sections["topics"], "the file omits topic %s, which has "+
 				"deletion.protection.enable=true; add the topic, or first turn its protection off", name)
 		}
-		c.add(Change{Action: Delete, Kind: OfTopic, Name: name, Detail: "delete it with all its records"})
+		c.add(Change{Action: Delete, Kind: OfTopic, Name: name, Detail: "with all its records"})
 	}
 }
 

@@ -218,7 +218,7 @@ func (e *SyntaxError) Error() string {
 }
 
 // commandVariables are read by the command line, and are not settings.
-var commandVariables = []string{"STELE_PROFILE", "STELE_CONFIG_DIR", "STELE_CONTAINER"}
+var commandVariables = []string{"STELE_PROFILE", "STELE_CONFIG_DIR", "STELE_CONTAINER", "STELE_APPLY"}
 
 // fileDirectory stands for the directory of the configuration file in that file's values. A relative path would depend on the
 // working directory, as in Kafka.

@@ -16,24 +16,32 @@ import (
 	"github.com/stelelog/stele/test/harness/reference"
 )
 
-// The client files of stele dev --secure work with kcat, Java's console tools and Stele, and its ACLs apply to them.
-func TestSecureDevClusterServesForeignClients(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
-	binary, dir, port := harness.MustBinary(t), t.TempDir(), harness.FreePort(t)
+// startSecureDev runs stele dev --secure with one node, and returns its directory and its client port.
+func startSecureDev(t *testing.T) (dir string, port int) {
+	binary := harness.MustBinary(t)
+	dir, port = t.TempDir(), harness.FreePort(t)
 	logPath := filepath.Join(t.TempDir(), "dev.log")
 	dev, err := harness.StartProcess(exec.Command(binary, "dev", "--secure", "--nodes", "1", "--data-dir", dir,
 		"--port", fmt.Sprint(port), "--set", "http.listen=", "--set", "group.initial.rebalance.delay.ms=0"), logPath)
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer dev.Stop(time.Minute)
+	t.Cleanup(func() { dev.Stop(time.Minute) })
 	harness.Eventually(t, time.Minute, 50*time.Millisecond, func() error {
 		if text, _ := os.ReadFile(logPath); !strings.Contains(string(text), "cluster is ready") {
 			return fmt.Errorf("not ready: %s", text)
 		}
 		return nil
 	})
+	return dir, port
+}
+
+// The client files of stele dev --secure work with kcat, Java's console tools and Stele, and its ACLs apply to them.
+func TestSecureDevClusterServesForeignClients(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	binary := harness.MustBinary(t)
+	dir, port := startSecureDev(t)
 	native := func(stdin string, args ...string) (string, error) {
 		cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 		cmd.Dir, cmd.Stdin = dir, strings.NewReader(stdin)

@@ -1,0 +1,185 @@
+package desired
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"pgregory.net/rapid"
+
+	"github.com/stelelog/stele/internal/security"
+)
+
+func mustParse(t rapid.TB, text string) *File {
+	t.Helper()
+	file, err := Parse([]byte(text))
+	if err != nil {
+		t.Fatalf("want a valid file, got %v for\n%s", err, text)
+	}
+	return file
+}
+
+func TestEveryProblemIsReportedWithItsLine(t *testing.T) {
+	lines := []struct{ text, want string }{
+		{"topic: {}", `unknown key "topic"`},
+		{"topics:", ""},
+		{"  a: {partition: 3}", `unknown key "partition"`},
+		{"  a: {}", "in line 3"},
+		{"  b: {partitions: 0}", "from 1 to"},
+		{"  c: {settings: {retention.ms: 7d}}", "retention.ms"},
+		{"  d: {settings: {retension.ms: 1}}", "no setting"},
+		{"  e: {settings: {cleanup.policy: compact,delete}}", "in quotes"},
+		{"  __consumer_offsets:", "the brokers manage"},
+		{"applications:", ""},
+		{"  billing.v2:", "letters, digits"},
+		{"  ANONYMOUS:", "does not log in"},
+		{"  f: {reads: orders}", "must be a list"},
+		{"  g: {groups: [a*b]}", "never match"},
+		{"  h: {passwordEnv: A, passwordFile: b}", "keep one"},
+		{"users:", ""},
+		{"  f:", "is an application"},
+		{"  ..:", "cannot be the name"},
+		{"acls:", ""},
+		{"  - {principal: ann, topic: a, operations: [read]}", "User:ann"},
+		{"  - {principal: 'User:a', topic: a, group: b, operations: [read]}", "exactly one"},
+		{"  - {principal: 'User:a', topic: a, operations: [eat]}", "no operation"},
+		{"quotas: [{user: a, limits: {producer_byte_rate: 1MB}}]", "without a unit"},
+		{"settings: {ssl.key.password: hush}", "has a secret"},
+		{"--- {topics: {}}", "second YAML document"},
+	}
+	var text strings.Builder
+	for _, line := range lines {
+		text.WriteString(line.text + "\n")
+	}
+	_, err := Parse([]byte(text.String()))
+	problems, _ := errors.AsType[Problems](err)
+	messages := map[int]string{}
+	for _, problem := range problems {
+		messages[problem.Line] += problem.Message
+	}
+	for i, line := range lines {
+		got := messages[i+1]
+		if !strings.Contains(got, line.want) || (line.want == "" && got != "") {
+			t.Errorf("line %d, %q: got the problem %q, want %q", i+1, line.text, got, line.want)
+		}
+	}
+}
+
+func FuzzParseAndCompareDoNotPanic(f *testing.F) {
+	for _, seed := range []string{"", "---", "# only", "[", "topics: &a {x: *a}", "acls: [~, [], x]", "quotas: [~]", "a: [*]"} {
+		f.Add(seed)
+	}
+	f.Fuzz(func(_ *testing.T, text string) {
+		if file, err := Parse([]byte(text)); err == nil {
+			Compare(file, exampleCluster(), Options{Prune: true})
+		}
+	})
+}
+
+func TestDefaultNamesOfAnApplicationExcludeThoseOfOthers(t *testing.T) {
+	billing := mustParse(t, "applications: {billing: {reads: [a], writes: [b]}}").Users[0]
+	for name, want := range map[string]bool{"billing": true, "billing.eu": true, "billing-v2": false, "billing2.eu": false} {
+		if MatchesAny(billing.Groups, name) != want || MatchesAny(billing.TransactionalIDs, name) != want {
+			t.Errorf("%s with %v and %v: want a match to be %v", name, billing.Groups, billing.TransactionalIDs, want)
+		}
+	}
+}
+
+func allowing(user string, kind security.ResourceType, name string, operation security.Operation) ACL {
+	return ACL{Principal: principalOf(user), Host: wildcard, Type: kind, Pattern: Pattern{Name: name}, Operation: operation}
+}
+
+// exampleCluster has a super user, a node and an administrator whom only ACLs make so, and the application old.
+func exampleCluster() *Cluster {
+	return &Cluster{
+		Topics: map[string]Topic{"_schemas": {}, "orders": {Partitions: 3, Replicas: 3, Settings: Settings{
+			"cleanup.policy": "compact,delete", "leader.replication.throttled.replicas": "0:1",
+		}}},
+		Users: []string{"admin", "node", "old", "ops"}, EnforcesACLs: true, SuperUsers: []string{"User:admin"},
+		ACLs: []ACL{
+			allowing("node", security.Cluster, security.TheCluster.Name, security.ClusterAction),
+			allowing("ops", security.Cluster, security.TheCluster.Name, security.Alter),
+			allowing("ops", security.Topic, wildcard, security.All),
+			allowing("old", security.Topic, "orders", security.Read),
+		},
+		Settings: Settings{"min.insync.replicas": "2"},
+	}
+}
+
+func TestPlans(t *testing.T) {
+	const (
+		nothing = "{topics: {}, users: {}, acls: [], quotas: [], settings: {}}"
+		revoke  = "- ACL of User:old: allow read on topic orders"
+	)
+	prune, all := Options{Prune: true}, Options{Prune: true, DeleteRecords: true}
+	for name, c := range map[string]struct {
+		file                      string
+		options                   Options
+		cluster                   func(*Cluster)
+		changes, problem, warning string
+	}{
+		"nothing is deleted without prune":               {file: nothing, options: Options{DeleteRecords: true}},
+		"prune spares records, nodes and administrators": {file: nothing, options: prune, changes: "- user old " + revoke},
+		"prune spares omitted sections":                  {file: "topics:", options: all, changes: "- topic orders: with all its records"},
+		"prune spares a throttle": {file: "topics: {orders: }", options: all,
+			changes: "- topic orders: remove cleanup.policy=compact,delete"},
+		"prune spares the topics of an application": {
+			file: "{topics: {}, applications: {old: {owns: [ord*], groups: [], transactionalIds: []}}}", options: all,
+			changes: "+ ACL of User:old: allow all on topic ord* " + revoke},
+		"prune spares all users without an authorizer": {file: "users:", options: all,
+			cluster: func(c *Cluster) { c.EnforcesACLs = false }, warning: "No user is deleted"},
+		"prune spares all users if super users are hidden": {file: "users:", options: all,
+			cluster: func(c *Cluster) { c.SuperUsers = nil }, warning: "No user is deleted"},
+		"spelling is no difference":           {file: "topics: {orders: {settings: {cleanup.policy: 'compact, delete'}}}"},
+		"fewer partitions":                    {file: "topics: {orders: {partitions: 2}}", problem: "cannot be removed"},
+		"other replicas":                      {file: "topics: {orders: {replicas: 2}}", problem: "alter orders --replication-factor 2"},
+		"an application that is a super user": {file: "applications: {admin: }", problem: "super user"},
+		"the password of a node": {file: "users: {node: {passwordEnv: A}}",
+			options: Options{ChangedPasswords: []string{"node"}}, problem: "set-password node"},
+		"a denial for everyone": {file: "acls: [{principal: 'User:*', cluster: true, operations: [all], deny: true}]",
+			changes: "+ ACL of User:*: deny all on the cluster", problem: "lock out"},
+		"a prefix that includes another application": {file: "applications: {old: {groups: [o*]}, ops: {groups: [ops]}}",
+			changes: "+ ACL of User:old: allow read, describe-configs on group o* " +
+				"+ ACL of User:ops: allow read, describe-configs on group ops",
+			warning: "includes ops of application ops"},
+	} {
+		cluster := exampleCluster()
+		if c.cluster != nil {
+			c.cluster(cluster)
+		}
+		plan := Compare(mustParse(t, c.file), cluster, c.options)
+		if got := fmt.Sprint(plan.Changes); got != "["+c.changes+"]" {
+			t.Errorf("%s: got the changes %s, want [%s]", name, got, c.changes)
+		}
+		for _, pair := range [][2]string{{plan.Problems.Error(), c.problem}, {strings.Join(plan.Warnings, "\n"), c.warning}} {
+			if got, want := pair[0], pair[1]; !strings.Contains(got, want) || (want == "" && got != "") {
+				t.Errorf("%s: got %q, want %q", name, got, want)
+			}
+		}
+	}
+}
+
+func TestAnExportedFileMatchesItsCluster(t *testing.T) {
+	names := rapid.OneOf(rapid.SampledFrom([]string{"*", "a*", "null", "~", "1e3", "<<", "a: b", " a", "a\nb", "#"}),
+		rapid.StringMatching(`[ -\-/-~]{1,6}`))
+	rapid.Check(t, func(t *rapid.T) {
+		cluster := exampleCluster()
+		cluster.Topics["_schemas"] = Topic{Partitions: 1, Replicas: 1}
+		cluster.Topics["null"] = Topic{Partitions: 1, Replicas: 1, Settings: Settings{"cleanup.policy": ""}}
+		user := names.Draw(t, "user")
+		cluster.Users = slices.Compact(slices.Sorted(slices.Values(append(cluster.Users, user))))
+		a := allowing(user, security.Group, names.Draw(t, "group"), security.Operation(rapid.IntRange(2, 15).Draw(t, "op")))
+		a.Pattern.IsPrefix, a.Deny = rapid.Bool().Draw(t, "prefix"), rapid.Bool().Draw(t, "deny")
+		cluster.ACLs = append(cluster.ACLs, a)
+		quota := Quota{Entity: map[string]string{"user": user, "client-id": ""}, Limits: Settings{"request_percentage": "0.5"}}
+		cluster.Quotas = map[string]Quota{quota.Name(): quota}
+
+		text, err := Export(cluster)
+		plan := Compare(mustParse(t, string(text)), cluster, Options{Prune: true, DeleteRecords: true})
+		if err != nil || len(plan.Changes)+len(plan.Problems) > 0 {
+			t.Fatalf("want no difference, got %v, %v and %v for\n%s", err, plan.Changes, plan.Problems, text)
+		}
+	})
+}
