@@ -35,7 +35,8 @@ type remediableError struct {
 	remedy string
 }
 
-func (e *remediableError) Error() string { return e.error.Error() + "; " + e.remedy }
+// Error begins with the remedy, because an event keeps only the start of a long cause.
+func (e *remediableError) Error() string { return fmt.Sprintf("%s (%v)", e.remedy, e.error) }
 func (e *remediableError) Unwrap() error { return e.error }
 
 // Explanation makes package diagnose show the error as it is.
@@ -204,9 +205,8 @@ func (m *tlsMaterial) problemsOf(chain []*x509.Certificate) (problems []Incompat
 		}
 		if !isRoot && c.SignatureAlgorithm == x509.UnknownSignatureAlgorithm {
 			problems = append(problems, Incompatibility{
-				fmt.Sprintf("the certificate %s has a signature that Stele cannot verify, such as RSA-PSS with the longest salt",
-					c.Subject),
-				"reissue it with SHA-256, and for RSA-PSS with a salt as long as the hash (in OpenSSL, -sigopt rsa_pss_saltlen:digest)",
+				fmt.Sprintf("the certificate %s has an unsupported signature, such as RSA-PSS with the longest salt", c.Subject),
+				"reissue it with SHA-256, and for RSA-PSS with OpenSSL's -sigopt rsa_pss_saltlen:digest",
 			})
 		}
 		if c.PublicKey == nil || c.PublicKeyAlgorithm == x509.DSA {
