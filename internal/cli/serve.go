@@ -88,10 +88,11 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 		sources.DataDir = ""
 	}
 	if sources.Container {
-		var err error
-		if o.configFile, err = sources.ContainerFile(o.configFile); err != nil {
+		file, err := sources.ContainerFile(o.configFile)
+		if err != nil {
 			return nil, nil, usageError{err}
 		}
+		o.configFile = file
 	}
 	sources.FileName = o.configFile
 	if o.configFile == "" {

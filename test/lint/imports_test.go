@@ -56,7 +56,7 @@ var layers = []layer{
 
 	{"telemetry/metrics", "", 0},
 	{"telemetry/profiles", "", 0},
-	{"telemetry/events", "", offline},
+	{"telemetry/events", "chans", offline},
 	{"telemetry/activity", "", basic | pureLayer},
 	{"telemetry/nodehistory", "vfs events", basic | offline},
 
