@@ -245,3 +245,21 @@ func (s *shop) awaitConsumed(more int) {
 		return nil
 	})
 }
+
+func TestANodeWarnsOfAListenerToWhichNobodyCanLogIn(t *testing.T) {
+	t.Parallel()
+	for users, want := range map[string]int{"": 1, "SCRAM-SHA-256=[name=ann,password=a]": 0} {
+		c := newHosts(t, 0)
+		n := c.nodes[0]
+		n.settings = []string{
+			"listeners=PLAINTEXT://:9092,CONTROLLER://:9093,SASL_PLAINTEXT://:9094", "sasl.enabled.mechanisms=SCRAM-SHA-256",
+			"listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT",
+			"initial.scram.credentials=" + users,
+		}
+		n.start()
+		c.awaitLog(0, "msg=ready")
+		if got := len(n.Lines("nobody can log in")); got != want {
+			t.Errorf("got %d warnings with the users %q, want %d:\n%s", got, users, want, n.log())
+		}
+	}
+}

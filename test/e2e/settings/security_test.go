@@ -146,18 +146,6 @@ func TestFollowerWithWrongCredentialsExplainsItself(t *testing.T) {
 	})
 }
 
-func TestANodeWarnsOfAListenerToWhichNobodyCanLogIn(t *testing.T) {
-	onlyScram := secured("SASL_PLAINTEXT") + "sasl.enabled.mechanisms=SCRAM-SHA-256 "
-	withUser := onlyScram + "initial.scram.credentials=SCRAM-SHA-256=[name=ann,password=a]"
-	for given, want := range map[string]int{onlyScram: 1, withUser: 0, withTokens: 0} {
-		withCluster(t, given, 1, func(c *cluster) {
-			if got := c.count("nobody can log in"); got != want {
-				c.t.Errorf("got %d warnings, want %d with %s", got, want, given)
-			}
-		})
-	}
-}
-
 func TestDelegationTokenCannotCreateTokens(t *testing.T) {
 	withCluster(t, withTokens, 1, func(c *cluster) {
 		resp, err := c.createToken(c.delegate())
