@@ -165,7 +165,11 @@ func (e *env) writesToTerminal() bool {
 	if pipe, ok := out.(*pipeWriter); ok {
 		out = pipe.Writer
 	}
-	file, ok := out.(*os.File)
+	return isTerminal(out)
+}
+
+func isTerminal(stream any) bool {
+	file, ok := stream.(*os.File)
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 

@@ -141,7 +141,7 @@ Start a node, then use any Kafka client, or the commands below:
 		SilenceErrors: true,
 	}
 	flags := root.PersistentFlags()
-	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{"127.0.0.1:9092"},
+	flags.StringSliceVarP(&e.bootstrap, "bootstrap-server", "b", []string{defaultBootstrap},
 		"comma-separated broker addresses (host:port)")
 	flags.StringVar(&e.commandConfig, "command-config", "",
 		"Kafka client properties file (bootstrap.servers, security.protocol, ssl.*, sasl.*, ...)")

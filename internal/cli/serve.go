@@ -28,6 +28,8 @@ type serveOptions struct {
 	dirGiven   bool // --data-dir was set explicitly
 	logFormat  string
 	logLevel   string
+	// interactive is set if standard error is a terminal, and no flag asks for a log.
+	interactive bool
 
 	// The compatible image sets the remaining fields.
 
@@ -43,6 +45,8 @@ func newServe(e *env) *cobra.Command {
 		Short: "Run a node: broker, controller, or both",
 		Long: `Run a node. By default it is both broker and controller, listens on 127.0.0.1:9092 (clients)
 and 127.0.0.1:9093 (controller), and stores data in ./stele-data, which it formats on first start.
+In a terminal, such a development node prints a welcome, and logs only warnings and errors.
+--log-level info shows its whole log.
 
 Settings have Kafka's names. In order of precedence they come from --set, the environment
 (num.partitions is STELE_NUM_PARTITIONS), the --config file, and the defaults. With
@@ -58,6 +62,8 @@ If STELE_APPLY names a file of stele apply, a broker applies that file once it i
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			o.dirGiven = cmd.Flags().Changed("data-dir")
+			asksForLog := cmd.Flags().Changed("log-format") || cmd.Flags().Changed("log-level")
+			o.interactive = isTerminal(e.err) && !asksForLog
 			return e.serve(cmd.Context(), o)
 		},
 	}
@@ -95,12 +101,10 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 		o.configFile = file
 	}
 	sources.FileName = o.configFile
-	if o.configFile == "" {
-		// An unconfigured node is for development, where a new group need not wait for more members.
-		if len(o.set) == 0 && !slices.ContainsFunc(sources.Env, setsQuorum) {
-			sources.File, sources.FileName = "group.initial.rebalance.delay.ms=0", "default"
-		}
-	} else {
+	if o.isDevelopment() {
+		// In development, a new group need not wait for more members.
+		sources.File, sources.FileName = "group.initial.rebalance.delay.ms=0", "default"
+	} else if o.configFile != "" {
 		text, err := os.ReadFile(o.configFile)
 		if err != nil {
 			return nil, nil, usagef("--config: %w", err)
@@ -122,6 +126,11 @@ func (o serveOptions) parse() (*config.Broker, []config.Warning, error) {
 	return c, warnings, nil
 }
 
+// isDevelopment reports whether the node is unconfigured: it has no file, no --set and no quorum in its environment.
+func (o serveOptions) isDevelopment() bool {
+	return o.configFile == "" && len(o.set) == 0 && !slices.ContainsFunc(o.sources().Env, setsQuorum)
+}
+
 func setsQuorum(variable string) bool { return strings.Contains(variable, "_CONTROLLER_QUORUM_") }
 
 // serve runs a node until ctx is done or the node fails.
@@ -141,6 +150,11 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	startFile, err := e.loadStartFile(o.sources().Getenv)
 	if err != nil {
 		return err
+	}
+	// A container can have a terminal, but programs read its log, and its addresses and paths are not the user's.
+	welcomes := o.interactive && o.isDevelopment() && !o.sources().Container
+	if welcomes {
+		o.logLevel = "warn"
 	}
 	logger, level, err := metrics.NewLogger(e.err, o.logFormat, o.logLevel)
 	if err != nil {
@@ -170,6 +184,9 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 			}
 			if o.onReady != nil {
 				o.onReady(c)
+			}
+			if welcomes {
+				printWelcome(e.err, c, n)
 			}
 		})
 	}

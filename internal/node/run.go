@@ -65,6 +65,14 @@ func Run(ctx context.Context, c *config.Broker, logger *slog.Logger, opts Option
 	}
 }
 
+// ConsoleURL returns the address of the web console, or "" if this node serves none.
+func (n *Node) ConsoleURL() string {
+	if n.HTTPAddr() == nil || n.broker.lifecycle == nil || !n.http.hasConsole() {
+		return ""
+	}
+	return n.http.consoleURL()
+}
+
 // logListeners logs the bound and advertised addresses, and records an event for each advertised address that is
 // unreachable from this node.
 func (n *Node) logListeners() {
@@ -84,9 +92,9 @@ func (n *Node) logListeners() {
 	}
 	if addr := n.HTTPAddr(); addr != nil {
 		n.logger.Info("http", "bound", addr.String(), "paths", "/readyz /livez /metrics /debug/pprof/")
-		if n.broker.lifecycle != nil && n.http.hasConsole() {
-			n.logger.Info("console", "url", n.http.consoleURL())
-		}
+	}
+	if url := n.ConsoleURL(); url != "" {
+		n.logger.Info("console", "url", url)
 	}
 	for _, l := range n.config.ControllerListeners() {
 		n.logger.Info("controller listener", "name", l.Name, "bound", fmt.Sprint(n.server.Addr(l.Name)))

@@ -406,8 +406,21 @@ func (c *Core) noteLeaderChange() (changed bool) {
 	c.log.Info("leader of the metadata log changed", "topic", kafka.MetadataTopic, "partition", 0,
 		"fromLeader", s.LeaderID,
 		"toLeader", leaderID, "fromEpoch", s.LeaderEpoch, "toEpoch", c.node.term,
-		"endOffset", c.node.store.runs.nextOffs, "cause", c.node.role.String())
+		"endOffset", c.node.store.runs.nextOffs, "cause", c.describeRole())
 	return true
+}
+
+// describeRole says in plain words what this node does in the quorum.
+func (c *Core) describeRole() string {
+	switch {
+	case c.node.leading():
+		return "this node won the election"
+	case c.node.role != raft.StateFollower:
+		return "this node is asking for votes"
+	case c.node.leader == raft.None:
+		return "this node knows no leader"
+	}
+	return "another node won the election"
 }
 
 // leaderID returns the leader's node ID, or -1 if unknown.
