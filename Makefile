@@ -52,7 +52,7 @@ SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-tx
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
-.PHONY: mutants soak browser packaging kubernetes bench bench-docs bench-headlines fuzz clean
+.PHONY: mutants soak browser packaging kubernetes bench bench-docs bench-headlines fuzz site clean
 .PHONY: migration upgrade registry image-context image-compat
 .PHONY: check check-rest check-all e2e applications notifications kafka-tests
 
@@ -243,6 +243,14 @@ bench-headlines: ## three runs of the README's rows, whose medians it shows; an 
 
 fuzz: ## every fuzz target for FUZZTIME (default 10s) each
 	test/fuzz.sh
+
+site: bin/mkdocs/installed ## the documentation site in bin/site, with a check of its links and anchors; needs Python
+	bin/mkdocs/bin/mkdocs build
+
+bin/mkdocs/installed: docs/.site/requirements.txt
+	python3 -m venv --clear bin/mkdocs
+	bin/mkdocs/bin/pip install --quiet --no-compile --requirement $<
+	touch $@
 
 clean: ## remove what make built
 	rm -rf bin
