@@ -20,7 +20,7 @@ type Backup struct {
 	Obstacle string `json:"obstacle,omitempty"`
 	// Partitions is the number of partitions that are backed up.
 	Partitions int `json:"partitions"`
-	// Overdue is set if the recovery point is older than the interval.
+	// Overdue is set if RecoveryPoint is older than the interval.
 	Overdue bool `json:"overdue"`
 	// OffOn has the brokers that back nothing up, although others do.
 	OffOn []int32 `json:"offOn,omitempty"`
@@ -30,7 +30,7 @@ type Backup struct {
 func (s TierStatus) Backup() *Backup {
 	b := &Backup{RecoveryPoint: -1}
 	include := func(point int64, overdue bool) {
-		// A broker that has just started, or has missed a point, knows an earlier recovery point than the others.
+		// A broker that has just started, or has missed a point, knows an earlier time than the others.
 		if point > b.RecoveryPoint {
 			b.RecoveryPoint, b.Overdue = point, overdue
 		} else if point == b.RecoveryPoint {
@@ -67,28 +67,29 @@ func (s TierStatus) Backup() *Backup {
 // Breached reports whether a restore could lose more than the interval.
 func (b *Backup) Breached() bool { return b.Overdue || len(b.OffOn) > 0 }
 
-// Describe returns the recovery point at the time now as a clause, without a capital letter or a full stop.
+// Describe says until when the cluster is backed up, as seen at the time now. The result is a clause, without a capital
+// letter or a full stop.
 func (b *Backup) Describe(now time.Time) string {
 	switch {
 	case len(b.OffOn) > 0:
-		return "the backup has no recovery point, because it is off on broker " + humanize.IDs(b.OffOn)
+		return "the cluster is not fully backed up, because backup is off on broker " + humanize.IDs(b.OffOn)
 	case b.Partitions == 0 && b.RecoveryPoint < 0 && !b.Overdue:
 		return "backup is on, but no topic is backed up"
 	case b.RecoveryPoint < 0:
-		return "the backup has no recovery point yet, because its first restore point is not complete"
+		return "the cluster is not backed up yet, because its first restore point is not complete"
 	}
 	point := time.UnixMilli(b.RecoveryPoint)
-	text := fmt.Sprintf("the backup's recovery point is %s ago", humanize.Duration(RecoveryPointAge(b.RecoveryPoint, now)))
+	text := fmt.Sprintf("the cluster is backed up until %s ago", humanize.Duration(RecoveryPointAge(b.RecoveryPoint, now)))
 	if b.Overdue {
 		text += " (" + point.UTC().Format(time.RFC3339) + ")"
 	}
 	if b.IntervalMs > 0 {
-		text += ", and its interval is " + humanize.Duration(time.Duration(b.IntervalMs)*time.Millisecond)
+		text += ", and the backup interval is " + humanize.Duration(time.Duration(b.IntervalMs)*time.Millisecond)
 	}
 	return text
 }
 
-// RecoveryPointAge returns the time from a recovery point (Unix ms) to now, in whole seconds. It is at least one
+// RecoveryPointAge returns the time from Backup.RecoveryPoint (Unix ms) to now, in whole seconds. It is at least one
 // second, because the broker's clock may be ahead.
 func RecoveryPointAge(point int64, now time.Time) time.Duration {
 	return max(now.Sub(time.UnixMilli(point)).Round(time.Second), time.Second)

@@ -46,14 +46,14 @@ If the store is damaged or in conflict with the cluster, see stele tier.`,
 func newBackupStatus(e *env) *cobra.Command {
 	return e.verboseFlag(&cobra.Command{
 		Use:   "status [TOPIC...]",
-		Short: "Show the backup's recovery point, the connections to the store and the upload lag",
-		Long: `Show the backup's recovery point, each broker's connection to the store, and the partitions of the
-given topics or of all that are backed up, tiered or being restored.
+		Short: "Show until when the cluster is backed up, the connections to the store and the upload lag",
+		Long: `Show until when the cluster is backed up, each broker's connection to the store, and the partitions
+of the given topics or of all that are backed up, tiered or being restored.
 
 UPLOAD LAG is the size of the closed segments that are not uploaded yet. A restore would lose the
-writes since the RECOVERY POINT, which the latest complete restore point sets; without backup, it is
-the time of the oldest such record. The exit status is 1 if the recovery point is older than
-remote.log.backup.interval.ms, or if a broker or partition reports an error.`,
+writes after BACKED UP UNTIL. The latest complete restore point sets that time; without backup, it is
+the time of the oldest record that the store lacks. The exit status is 1 if the backup is further
+behind than remote.log.backup.interval.ms, or if a broker or partition reports an error.`,
 		Example: "  stele backup status\n  stele backup status orders --output json",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
@@ -121,14 +121,14 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 
 // tierBrokers returns a row for each broker, and the errors that they report.
 func tierBrokers(all []admin.TierBroker) (t table, failures []string) {
-	t.header = []string{"BROKER", "STORE", "INCARNATION", "LAST POINT", "STATE"}
+	t.header = []string{"BROKER", "STORE", "STORE EPOCH", "BACKED UP UNTIL", "STATE"}
 	for _, b := range all {
 		state := "ok"
 		switch {
 		case !b.Enabled:
 			state = "disabled"
 		case b.Fenced:
-			state = "fenced from the store"
+			state = "locked out of the store"
 			failures = append(failures, fmt.Sprintf("broker %d: %s", b.Broker, b.SecondWriter))
 		case b.Error != "":
 			state = "failing"
@@ -194,7 +194,7 @@ func (e *env) showTierTables(status admin.TierStatus, brokers, partitions table,
 		return e.show(nil, partitions)
 	}
 	e.printFindings(findings)
-	t := table{header: []string{"TOPIC", "PARTITIONS", "REMOTE SIZE", "UPLOAD LAG", "RECOVERY POINT"}}
+	t := table{header: []string{"TOPIC", "PARTITIONS", "REMOTE SIZE", "UPLOAD LAG", "BACKED UP UNTIL"}}
 	for _, topic := range humanize.GroupBy(status.Partitions, func(p extension.TierPartition) string { return p.Topic }) {
 		var remote, lag int64
 		for _, p := range topic {
@@ -205,7 +205,7 @@ func (e *env) showTierTables(status admin.TierStatus, brokers, partitions table,
 		if slices.ContainsFunc(topic, lacksManifest) {
 			size = "?"
 		}
-		t.add(topic[0].Topic, len(topic), size, humanize.Bytes(lag), recoveryPointCell(topic...))
+		t.add(topic[0].Topic, len(topic), size, humanize.Bytes(lag), backedUpUntilCell(topic...))
 	}
 	defer e.printVerboseHint()
 	return e.showFirstRows(t)
@@ -214,8 +214,8 @@ func (e *env) showTierTables(status admin.TierStatus, brokers, partitions table,
 // lacksManifest reports whether the leader has not read its manifest yet, and so does not know what the store has.
 func lacksManifest(p extension.TierPartition) bool { return p.RemoteEnd < 0 }
 
-// recoveryPointCell returns the age of the earliest recovery point among partitions of one topic.
-func recoveryPointCell(partitions ...extension.TierPartition) string {
+// backedUpUntilCell says until when all the given partitions of one topic are backed up.
+func backedUpUntilCell(partitions ...extension.TierPartition) string {
 	oldest := int64(-1)
 	for _, p := range partitions {
 		point := p.OldestPending // it is -1 if the store lacks nothing
@@ -234,7 +234,7 @@ func recoveryPointCell(partitions ...extension.TierPartition) string {
 	return age(oldest)
 }
 
-var tierHeader = []string{"REMOTE", "LOCAL", "REMOTE SIZE", "UPLOAD LAG", "RECOVERY POINT"}
+var tierHeader = []string{"REMOTE", "LOCAL", "REMOTE SIZE", "UPLOAD LAG", "BACKED UP UNTIL"}
 
 // tierCells returns the cells below tierHeader. p is nil if its leader did not respond.
 func tierCells(p *extension.TierPartition) []any {
@@ -243,9 +243,9 @@ func tierCells(p *extension.TierPartition) []any {
 	}
 	local, lag := offsetRange(p.LocalStart, p.HighWatermark), humanize.Bytes(p.LagBytes)
 	if lacksManifest(*p) {
-		return []any{"?", local, "?", lag, recoveryPointCell(*p)}
+		return []any{"?", local, "?", lag, backedUpUntilCell(*p)}
 	}
-	return []any{offsetRange(p.LogStart, p.RemoteEnd), local, humanize.Bytes(p.RemoteBytes), lag, recoveryPointCell(*p)}
+	return []any{offsetRange(p.LogStart, p.RemoteEnd), local, humanize.Bytes(p.RemoteBytes), lag, backedUpUntilCell(*p)}
 }
 
 // offsetRange formats [start, end) by its first and last offset.

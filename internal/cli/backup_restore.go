@@ -17,8 +17,8 @@ or a name or an ID from stele backup list. The default is the latest point. Ever
 offset. The output states the instant, and names the groups whose results may be wrong.
 
 --all restores a lost cluster on empty nodes with its cluster.id, with settings, ACLs, quotas and
-saved users. It fences the old cluster from the store. Applications wait until it has finished.
---rehearse does that on brokers with remote.log.storage.read.only=true, and fences nothing.
+saved users. It locks the old cluster out of the store. Applications wait until it has finished.
+--rehearse does that on brokers with remote.log.storage.read.only=true, and locks no cluster out.
 
 In a running cluster, name the topics. --as or --suffix gives them new names. With --replace they
 take the place of the present topics, and the groups that read them go back too; the command first
@@ -95,7 +95,7 @@ func (c *restoreCommand) parse(cmd *cobra.Command, topics []string) (err error) 
 	}
 	c.confirm.question = "Restore these topics, and set the offsets of these groups?"
 	if o.TakesOver() {
-		c.confirm.question = "Restore, and fence the old cluster from the store? The fence cannot be undone."
+		c.confirm.question = "Restore, and lock the old cluster out of the store? This cannot be undone."
 	}
 	if !cmd.Flags().Changed("until") {
 		return nil

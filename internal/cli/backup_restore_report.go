@@ -224,8 +224,8 @@ func (e *env) printStepsAfterRestore(r *restore.Restore, o restore.Options) {
 	case o.Rehearse:
 		e.printLine("This was a rehearsal: the store is unchanged, and this cluster is not backed up.")
 	case o.TakesOver():
-		e.printLine("Cluster %s now serves applications as incarnation %d; earlier incarnations are fenced.", r.ClusterID,
-			r.Incarnation)
+		e.printLine("Cluster %s now serves applications in store epoch %d; the old cluster is locked out of the store.",
+			r.ClusterID, r.Incarnation)
 		e.printLine("Retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`.")
 	}
 	if slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return strings.HasSuffix(t.Topic, "-changelog") }) {

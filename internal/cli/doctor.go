@@ -241,11 +241,16 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 		verdict += ": " + humanize.Plural(len(r.Risks), "risk")
 	}
 	e.printSentence(verdict)
-	if r.Backup != nil && !r.Backup.Overdue { // otherwise a finding has the recovery point
+	if r.Backup != nil && !r.Backup.Overdue { // otherwise a finding says this
 		e.printSentence(r.Backup.Describe(time.Now()))
 	}
+	linked := map[string]bool{} // ten stopped groups need the link to their explanation only once
 	for _, p := range problems {
 		e.showFinding(strings.ToUpper(string(p.Severity)), p.Finding)
+		if !linked[p.Check] {
+			linked[p.Check] = true
+			e.printLine("          see %s", rules.ExplanationURL(p.Check))
+		}
 		for _, f := range p.Consequences {
 			e.showConsequence(p, f)
 		}
@@ -301,6 +306,10 @@ func (e *env) showRisks(r rules.Report) {
 		} else {
 			e.showFinding("RISK", risk)
 		}
+	}
+	if len(r.Findings) == 0 && len(r.Risks) > 0 {
+		e.printLine("")
+		e.printLine("The risks are explained at %s", rules.RisksURL)
 	}
 }
 

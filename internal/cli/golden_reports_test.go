@@ -304,7 +304,7 @@ func partitionCases() []reportCase {
 	}
 }
 
-// backedUpStatus has 200 partitions with an interval of five minutes. The recovery point is lag old.
+// backedUpStatus has 200 partitions with an interval of five minutes. The backup is behind by lag.
 func backedUpStatus(lag time.Duration) admin.TierStatus {
 	status := admin.TierStatus{
 		Brokers: []admin.TierBroker{{Broker: 1, TierBroker: extension.TierBroker{

@@ -162,7 +162,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	n.await("backup status", 0)
 	n.Stop()
 	third := startTiered(t, store)
-	third.expect("backup restore --yes --all", 0, "incarnation 2")
+	third.expect("backup restore --yes --all", 0, "store epoch 2")
 	third.expectCommitted("plain", "b c d")
 	third.expectCommitted("payments", "committed later")
 }
@@ -198,7 +198,7 @@ func TestRehearsalChangesNothingInTheStore(t *testing.T) {
 	}
 }
 
-func TestRestoreOnTooFewBrokersForTheOffsetsFencesNothing(t *testing.T) {
+func TestRestoreOnTooFewBrokersForTheOffsetsLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	store := t.TempDir()
 	old := startBackedUp(t, store)
@@ -284,7 +284,7 @@ func TestARestoreWithAHoleNamesItAndFails(t *testing.T) {
 	n.expect("backup restore --yes --all", 1, "bad-0 has a hole: the backup lacks offset 1", "nothing was changed")
 	n.expect("topic describe good", 1)
 
-	n.expect("backup restore --yes --all --accept-loss", 0, "lacks offset 1", "reader: it reads bad", "incarnation 1")
+	n.expect("backup restore --yes --all --accept-loss", 0, "lacks offset 1", "reader: it reads bad", "store epoch 1")
 	n.put(n.client(), "bad", "d=1")
 	n.expectCommitted("bad", "a c d")
 	n.awaitBackup()
@@ -318,7 +318,7 @@ func TestApplicationsWaitUntilAFailedRestoreIsCompleted(t *testing.T) {
 	}
 	n.await("tier repair --yes bad --partition 0 --data", 0, "1-1")
 	n.expect("backup restore --yes --all", 1, "bad-0 has a hole")
-	n.await("backup restore --yes --all --accept-loss", 0, "incarnation 1")
+	n.await("backup restore --yes --all --accept-loss", 0, "store epoch 1")
 	n.expectCommitted("bad", "a c")
 	n.expectOffset("good", 1)
 }
@@ -349,7 +349,7 @@ func TestOffsetsAndACLsOutlastTheLossOfAPartlyRestoredCluster(t *testing.T) {
 	partly.Stop()
 	putBack()
 	n := startBackedUp(t, store)
-	n.expect("backup restore --yes --all", 0, "restore point 0-", "1 ACL", "incarnation 2")
+	n.expect("backup restore --yes --all", 0, "restore point 0-", "1 ACL", "store epoch 2")
 	n.expectCommitted("bad", "a b c")
 	n.expectOffset("bad", 2)
 	n.expectOffset("good", 1)

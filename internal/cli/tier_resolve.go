@@ -13,7 +13,7 @@ func newTierResolve(e *env) *cobra.Command {
 	var store storeFlags
 	var keep string
 	confirm := &confirmation{
-		question: "Keep the records that --keep names, and fence every other cluster from the store?",
+		question: "Keep the records that --keep names, and lock every other cluster out of the store?",
 		needed:   func() bool { return keep != "" },
 	}
 	cmd := &cobra.Command{
@@ -33,7 +33,7 @@ A topic that is only backed up never continues at the remote end. Save the store
 "stele backup restore TOPIC --as NEW-TOPIC", and then pass --keep local. The groups' offsets stay as
 they are with either choice; the earlier restore points still have the store's offsets.
 
-Either choice fences every other cluster from the store for good. It needs ALTER_CONFIGS on the
+Either choice locks every other cluster out of the store for good. It needs ALTER_CONFIGS on the
 cluster.
 
 ` + storeHelp,
@@ -93,7 +93,7 @@ func (e *env) showResolution(r *restore.Resolution, keep string) error {
 	case keep == "":
 		e.printLine("The cluster is in conflict with its remote store. Nothing was changed.")
 	default:
-		e.printLine("This cluster now owns the store as incarnation %d, and the %s records stay.", r.Incarnation, keep)
+		e.printLine("This cluster now owns the store in store epoch %d, and the %s records stay.", r.Incarnation, keep)
 	}
 	if r.SecondWriter != "" {
 		e.printLine("%s", r.SecondWriter)

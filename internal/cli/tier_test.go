@@ -152,7 +152,7 @@ func TestTierStatusVerifyAndDescribe(t *testing.T) {
 	n.expect("backup status plain", 1, "plain is not tiered")
 	n.expect("group explain behind", 0, "the records below 4 are read from the remote tier")
 	eve := n.as("eve")
-	eve.expect("topic describe orders", 0, "RECOVERY POINT", "0-3 4-4")
+	eve.expect("topic describe orders", 0, "BACKED UP UNTIL", "0-3 4-4")
 	eve.expect("backup status", 1, "CLUSTER_AUTHORIZATION_FAILED")
 	if out := eve.expect("backup status orders -o json", 0, "remoteEndOffset"); strings.Contains(out, store) {
 		t.Errorf("a client without DESCRIBE on the cluster sees the store's URL:\n%s", out)
@@ -186,7 +186,7 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	n.expect(createOrders, 0)
 	early := n.send(n.client(), "early")
 	n.commit("early", "orders", 1)
-	n.await("backup status", 1, "fenced", "which this cluster does not know")
+	n.await("backup status", 1, "locked out", "which this cluster does not know")
 	n.expect("backup restore --yes --all", 1, "another topic named orders exists")
 	n.expect("topic delete --yes orders", 0)
 	n.as("eve").expect("backup restore --yes --all --cluster-id tiered --url file://"+store, 1, "CLUSTER_AUTHORIZATION_FAILED")
@@ -196,7 +196,7 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	n.expect("topic describe orders", 1)
 	old.expect("backup status", 0)
 
-	n.expect("backup restore --yes --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "incarnation 1")
+	n.expect("backup restore --yes --all", 0, "3 committed offsets", "4 ACLs, 1 quota, 1 credential", "store epoch 1")
 	n.expect("topic describe plain", 0, "cleanup.policy=compact")
 	n.expect("config get --topic last retention.ms", 0, "99999999")
 	n.expect("quota list", 0, "alice")
@@ -217,7 +217,7 @@ func TestSecuredClusterIsRestored(t *testing.T) {
 	}
 
 	old.send(old.client(), "zombie", "zombie")
-	old.await("backup status", 1, "taken over by a cluster of incarnation 1")
+	old.await("backup status", 1, "taken over by a cluster of store epoch 1")
 	old.expect("topic delete --yes orders", 0)
 	old.Stop()
 	n.await("backup verify orders --data", 0, "orders 0 0-4")

@@ -48,7 +48,7 @@ var templates = sync.OnceValue(func() *template.Template {
 		"millis": func(ms int64) string { return dashed(humanize.Millis(ms)) },
 		"time":   timeText, "seconds": secondsText, "prose": prose, "name": payload.Printable,
 		"rate": rateText, "byteRate": byteRateText, "latency": latencyText, "user": userName,
-		"topicURL": topicURL, "partitionURL": partitionURL, "groupURL": groupURL, "recoveryPoint": recoveryPointText,
+		"topicURL": topicURL, "partitionURL": partitionURL, "groupURL": groupURL, "backedUpUntil": backedUpUntilText,
 		"has":  slices.Contains[[]int32],
 		"ids":  func(ids []int32) string { return dashed(strings.ReplaceAll(humanize.IDs(ids), ",", ", ")) },
 		"list": func(values ...any) []any { return values },
@@ -79,8 +79,8 @@ var tones = map[string]string{
 // unknown stands for a value that is not available.
 const unknown = "–"
 
-// recoveryPointText formats the age of a recovery point in Unix ms, which is negative if there is none.
-func recoveryPointText(point int64) string {
+// backedUpUntilText formats the age of a time in Unix ms, which is negative if there is none.
+func backedUpUntilText(point int64) string {
 	if point < 0 {
 		return "none"
 	}

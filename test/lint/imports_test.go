@@ -140,7 +140,7 @@ var layers = []layer{
 
 	{"diagnosis/rules", "admin events metadata acl balance", noEffects},
 	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
-	{"diagnosis/notify", "", 0},
+	{"diagnosis/notify", "rules", 0},
 	{"diagnosis/watch", "chans vfs admin events metrics rules notify", 0},
 	{"diagnosis/report", "chans admin rules snapshot events", 0},
 	{"diagnosis/bundle", "vfs admin rules snapshot events", 0},

@@ -77,14 +77,14 @@ func (r *Restore) checkLost(ctx context.Context) error {
 		return err
 	}
 	if r.Incarnation > stored {
-		return fmt.Errorf("the cluster has incarnation %d, but the store only %d: check the store's URL", r.Incarnation, stored)
+		return fmt.Errorf("the cluster has store epoch %d, but the store only %d: check the store's URL", r.Incarnation, stored)
 	}
 	for _, topic := range r.unfinished {
 		if topic.Source != topic.ID {
 			continue // a copy
 		}
 		if r.o.TakesOver() && r.Incarnation < stored {
-			return fmt.Errorf("another cluster has taken over the store as incarnation %d since this restore began; to "+
+			return fmt.Errorf("another cluster has taken over the store in store epoch %d since this restore began; to "+
 				"take it back, start again with empty disks", stored)
 		}
 		return nil
@@ -142,7 +142,7 @@ func (r *Restore) checkTopics(ctx context.Context) error {
 }
 
 // checkCoordinators rejects a cluster that has too few brokers for the topics that hold the offsets. The restore would
-// otherwise fail only after it has fenced the old cluster, and the remedy needs a restart of the nodes.
+// otherwise fail only after it has locked out the old cluster, and the remedy needs a restart of the nodes.
 func (r *Restore) checkCoordinators(ctx context.Context) error {
 	var settings []string
 	if !r.existing.Has(kafka.GroupTopic) && len(r.Groups) > 0 {

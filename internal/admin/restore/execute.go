@@ -38,7 +38,7 @@ func (r *Restore) Run(ctx context.Context) error {
 	}
 	if !r.resumed {
 		// The ACLs precede the topics, so that no restored record is readable without them.
-		err := runSteps(ctx, r.fence, r.takeUndoPoint, r.restoreCredentials, r.restoreACLs, r.restoreConfigs)
+		err := runSteps(ctx, r.lockOut, r.takeUndoPoint, r.restoreCredentials, r.restoreACLs, r.restoreConfigs)
 		if err != nil {
 			return err
 		}
@@ -57,18 +57,18 @@ func (r *Restore) Run(ctx context.Context) error {
 	)
 }
 
-// fence gives the cluster a new incarnation, first in the store and then in its metadata. It also keeps applications
+// lockOut gives the cluster a new store epoch, first in the store and then in its metadata. It also keeps applications
 // waiting, and pauses retention, whose settings may be the reason for the restore.
-func (r *Restore) fence(ctx context.Context) (err error) {
+func (r *Restore) lockOut(ctx context.Context) (err error) {
 	if r.o.Copies() {
 		return nil
 	}
 	change := extension.StateChange{BeginRestore: true, RetentionPausedUntil: endOfPause()}
-	// With a later incarnation, a rehearsal would take over the store if it were ever allowed to write.
+	// With a later store epoch, a rehearsal would take over the store if it were ever allowed to write.
 	if r.o.TakesOver() {
 		r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 		if err != nil {
-			return fmt.Errorf("fence the old cluster: %w", err)
+			return fmt.Errorf("lock out the old cluster: %w", err)
 		}
 		change.Incarnation = &r.Incarnation
 	}

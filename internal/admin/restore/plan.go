@@ -62,7 +62,7 @@ type Options struct {
 // Copies reports whether the restore is in a running cluster, where the topics get new IDs.
 func (o Options) Copies() bool { return !o.Rehearse && (len(o.Topics) > 0 || o.Replace) }
 
-// TakesOver reports whether the restore fences the old cluster from the store.
+// TakesOver reports whether the restore locks the old cluster out of the store.
 func (o Options) TakesOver() bool { return !o.Rehearse && !o.Copies() }
 
 // Renames reports whether the topics get new names.

@@ -51,7 +51,7 @@ type ResolvedPartition struct {
 	Partition int32  `json:"partition"`
 	LocalEnd  int64  `json:"localEndOffset"`
 	RemoteEnd int64  `json:"remoteEndOffset"`
-	// DiffersFrom is an offset at which a replica has found other records than its own in the store, or -1. A fenced
+	// DiffersFrom is an offset at which a replica has found other records than its own in the store, or -1. A locked-out
 	// cluster has not compared them.
 	DiffersFrom int64 `json:"differsFrom"`
 
@@ -125,8 +125,8 @@ func (r *Resolution) eachPartition(ctx context.Context, f func(context.Context, 
 	return workers.Wait()
 }
 
-// Run gives the store to this cluster in a new incarnation, which fences every other writer for good. The brokers then
-// apply the decision in the background. If Run is interrupted, the cluster stays fenced, and it can be planned again.
+// Run gives the store to this cluster in a new store epoch, which locks out every other writer for good. The brokers then
+// apply the decision in the background. If Run is interrupted, the cluster stays locked out, and it can be planned again.
 func (r *Resolution) Run(ctx context.Context) (err error) {
 	// A client that may not finish the resolution must not start it. An empty change only checks the permission.
 	if err := admin.ChangeState(ctx, r.client, "assign the store to the cluster", extension.StateChange{}); err != nil {
@@ -134,7 +134,7 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 	}
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 	if err != nil {
-		return fmt.Errorf("fence the other writers: %w", err)
+		return fmt.Errorf("lock out the other writers: %w", err)
 	}
 	err = r.eachPartition(ctx, func(ctx context.Context, p *ResolvedPartition) error {
 		// A coordinator cannot continue a remote log, so its conflict would never end, and no restore point would be complete.

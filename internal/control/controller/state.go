@@ -34,8 +34,9 @@ func (c *Controller) ChangeState(at At, change extension.StateChange) Result {
 		after.ApplicationsAdmitted = true
 	}
 	switch {
-	case after.Incarnation < before.Incarnation: // the store would fence the cluster
-		return failed(errorf(ErrInvalidRequest, "the cluster has the incarnation %d, which cannot be lowered", before.Incarnation))
+	case after.Incarnation < before.Incarnation: // the store would lock the cluster out
+		return failed(errorf(ErrInvalidRequest, "the cluster has the store epoch %d, which cannot be lowered",
+			before.Incarnation))
 	case after.RetentionPausedUntil < 0 || after.PurgeBefore < 0:
 		return failed(errorf(ErrInvalidRequest, "a time cannot be negative"))
 	case len(strings.Join(after.Acknowledged, ",")) > maxConfigLength:

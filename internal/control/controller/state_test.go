@@ -38,7 +38,7 @@ func TestInvalidChangesOfTheClusterStateAreRejected(t *testing.T) {
 	k := newCluster(t)
 	k.must(k.c.ChangeState(k.at(), extension.StateChange{Incarnation: new(int64(2))}))
 	for name, change := range map[string]extension.StateChange{
-		"a lower incarnation":       {Incarnation: new(int64(1))},
+		"a lower store epoch":       {Incarnation: new(int64(1))},
 		"a negative pause":          {RetentionPausedUntil: new(int64(-1))},
 		"a negative purge":          {PurgeBefore: new(int64(-1))},
 		"too many acknowledgements": {Acknowledged: make([]string, 2*maxConfigLength)},

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -89,6 +90,9 @@ func (m Message) Text() string {
 		line("  %s", cause.Fix)
 	}
 	line("")
+	if url := rules.ExplanationURL(cause.Check); url != "" {
+		line("What this means: %s", url)
+	}
 	line("To see the current state: stele doctor")
 	line("To accept the problem: stele doctor acknowledge %s", incident.ID)
 	return text.String()

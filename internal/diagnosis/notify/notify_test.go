@@ -123,3 +123,10 @@ func TestAMailPasswordIsNotSentWithoutTLS(t *testing.T) {
 		t.Errorf("got %v, want an error that names STARTTLS", err)
 	}
 }
+
+func TestAMessageLinksToTheExplanationOfItsCause(t *testing.T) {
+	t.Parallel()
+	if text := messageAbout("a disk is full").Text(); !strings.Contains(text, "/reference/doctor/#disk-full\n") {
+		t.Errorf("got %q, want a link to the explanation of disk-full", text)
+	}
+}

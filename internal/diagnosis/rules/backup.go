@@ -91,7 +91,7 @@ func partitionDelay(status extension.TierStatus, p extension.TierPartition) *bac
 	return delayedBySlowUploads
 }
 
-// checkBackup reports a recovery point that is older than the backup interval, with one finding for each cause.
+// checkBackup reports a backup that is further behind than its interval, with one finding for each cause.
 func (s *Snapshot) checkBackup() (found []Finding) {
 	backup := s.backup()
 	if backup == nil || !backup.Overdue {

@@ -53,14 +53,14 @@ func TestBackupFindingsNameTheirCause(t *testing.T) {
 		// problems has each cause, followed by ">" and each of its consequences.
 		problems, words string
 	}{
-		"all is well":                           {func(*Snapshot, *broker, *stored) {}, "", "recovery point is 1m ago, and its interval is 5m"},
+		"all is well":                           {func(*Snapshot, *broker, *stored) {}, "", "backed up until 1m ago, and the backup interval is 5m"},
 		"closed segments wait for the interval": {func(_ *Snapshot, _ *broker, p *stored) { p.LagSegments = 9 }, "", ""},
-		"a leader does not report":              {func(s *Snapshot, _ *broker, _ *stored) { delete(s.Tier, 2) }, "", "recovery point is 1m ago"},
+		"a leader does not report":              {func(s *Snapshot, _ *broker, _ *stored) { delete(s.Tier, 2) }, "", "backed up until 1m ago"},
 		"the bucket is full": {
 			overdue(func(p *stored) { p.Error = "QuotaExceeded" }), "upload-lag>backup-overdue", "consumers are not affected",
 		},
 		"one broker has missed the latest point": {
-			func(_ *Snapshot, b *broker, _ *stored) { b.Overdue, b.RecoveryPoint = true, 1 }, "", "recovery point is 1m ago",
+			func(_ *Snapshot, b *broker, _ *stored) { b.Overdue, b.RecoveryPoint = true, 1 }, "", "backed up until 1m ago",
 		},
 		"a broker is too slow for the hold": {func(s *Snapshot, b *broker, _ *stored) {
 			anHourOld(s)
@@ -71,7 +71,7 @@ func TestBackupFindingsNameTheirCause(t *testing.T) {
 			lastPoint(s, -1)
 			p.Overdue = true
 		}, BackupOverdue, "still in progress"},
-		"the store is slow": {overdue(func(*stored) {}), BackupOverdue, "recovery point is 1h0m ago"},
+		"the store is slow": {overdue(func(*stored) {}), BackupOverdue, "backed up until 1h0m ago"},
 		"a point cannot be written": {func(s *Snapshot, b *broker, _ *stored) {
 			anHourOld(s)
 			b.Error = "AccessDenied"
@@ -86,7 +86,7 @@ func TestBackupFindingsNameTheirCause(t *testing.T) {
 		"another store":    {func(_ *Snapshot, b *broker, _ *stored) { b.URL = "s3://b" }, StoreMismatch, "broker 1: s3://b"},
 		"another interval": {func(_ *Snapshot, b *broker, _ *stored) { b.BackupIntervalMs = 1000 }, StoreMismatch, "intervals"},
 		"a broker without backup": {
-			func(_ *Snapshot, b *broker, _ *stored) { b.BackupIntervalMs = 0 }, StoreMismatch, "no recovery point",
+			func(_ *Snapshot, b *broker, _ *stored) { b.BackupIntervalMs = 0 }, StoreMismatch, "not fully backed up",
 		},
 		"a download fails": {func(_ *Snapshot, _ *broker, p *stored) {
 			p.RestoredFrom, p.Downloading, p.Error = kafka.UUID{1}, true, "an object is missing"

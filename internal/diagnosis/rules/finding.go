@@ -179,6 +179,20 @@ func Checks() []string {
 	}
 }
 
+// DocsURL is the address of the documentation, as site_url in mkdocs.yml.
+const DocsURL = "https://stelelog.github.io/stele/"
+
+// RisksURL is the address of the explanation of all risks.
+const RisksURL = DocsURL + "reference/doctor/#risks"
+
+// ExplanationURL returns the address of the explanation of a check, or "" unless the check is one of [Checks].
+func ExplanationURL(check string) string {
+	if !slices.Contains(Checks(), check) {
+		return ""
+	}
+	return DocsURL + "reference/doctor/#" + check
+}
+
 // Finding is the result of every rule. Its texts can contain names chosen by clients.
 type Finding struct {
 	// ID starts with Check, and is the same in every run while the finding concerns the same objects. Only the
@@ -199,6 +213,8 @@ type Finding struct {
 	// Advice says what to do. Fix is the shell command for it, or "" if there is none.
 	Advice string `json:"advice"`
 	Fix    string `json:"fix,omitempty"`
+	// URL leads to the explanation of Check. It is set only in the findings and risks of a Report.
+	URL string `json:"url,omitempty"`
 	// Nodes, Partitions and Groups identify the cause or the affected objects. A Report has at most maxListed of each.
 	Nodes      []int32       `json:"nodes,omitempty"`
 	Partitions PartitionList `json:"partitions,omitempty"`

@@ -53,7 +53,7 @@ func TestLimitsAreReportedFromFourFifths(t *testing.T) {
 		}},
 		"full on one of two brokers": {[]extension.LimitUsage{connections(90, 80), connections(100, 97)}, []string{
 			"critical broker 2 has reached the limit max.connections: host 10.0.0.7 has 97 connections",
-			"on 10.0.0.7, check whether", "stele config set --broker 2 max.connections=200 [1 2]",
+			"on 10.0.0.7, check whether", "stele config set --broker 2 max.connections=200 ", "#limit-reached [1 2]",
 		}},
 		"the size of a group": {[]extension.LimitUsage{{
 			Name: "group.max.size", Unit: "member", WhenFull: extension.Rejects, Used: 4,

@@ -90,6 +90,7 @@ func (s *Snapshot) Diagnose() Report {
 		}
 	}
 	for i := range found {
+		found[i].URL = ExplanationURL(found[i].Check)
 		if found[i].Quiet {
 			found[i].Severity = Warning
 		}
@@ -115,5 +116,8 @@ func (s *Snapshot) Diagnose() Report {
 		Notes: notes, Backup: s.backup(), StillOpen: stillOpen, skipsLayout: skipsLayout,
 	}
 	s.addRisks(&report)
+	for i := range report.Risks {
+		report.Risks[i].URL = RisksURL
+	}
 	return report
 }

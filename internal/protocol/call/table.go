@@ -214,7 +214,7 @@ var (
 	ChangeState = declare[extension.StateChange, bool](Spec{
 		Name: "ChangeState", To: Controller, Changes: true, OnCluster: alterConfigs, MaxBytes: large,
 		Timeout: 15 * time.Second,
-		Doc: "Sets the store's incarnation, the retention pause, the purge of discarded records or the " +
+		Doc: "Sets the store epoch, the retention pause, the purge of discarded records or the " +
 			"acknowledged findings. Returns whether anything has changed.",
 	})
 	ChangeMirror = declare[extension.MirrorChange, extension.MirrorChanged](Spec{

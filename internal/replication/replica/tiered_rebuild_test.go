@@ -237,7 +237,7 @@ func TestEmptyLeaderWaitsForTheStore(t *testing.T) {
 		c.StoreDown()
 		c.Restart(1, tiertest.Wipe)
 		c.Elect(1)
-		tiertest.Settle(tiertest.AuditInterval)
+		tiertest.Settle(tiertest.ObjectCheckInterval)
 		_, err := c.Produce(1, record.BuilderOptions{})
 		if got := c.Broker(1).Fetch(tiertest.Consume(25)); !errors.Is(err, partitionstate.ErrNotLeaderOrFollower) ||
 			got != "NOT_LEADER_OR_FOLLOWER" {

@@ -60,7 +60,7 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 		}
 		status.Problems = append(status.Problems, extension.TierProblem(p))
 	}
-	_, fenced := a.Tier.SecondWriter()
+	_, lockedOut := a.Tier.SecondWriter()
 	for _, p := range a.Tier.Report(selected) {
 		if p.Error != "" && status.Broker == nil {
 			p.Error = "uploads fail; the details require DESCRIBE on the cluster"
@@ -72,7 +72,7 @@ func (a *brokerAPI) describeTier(r *network.Request, names []string) (extension.
 		}
 		// A hundred healthy partitions of the coordinators would hide the few topics of a small cluster.
 		// After a second writer any of them may be in conflict, and `stele tier resolve` must find it.
-		isNotable := wanted[p.Topic] || fenced || p.Overdue || p.Error != ""
+		isNotable := wanted[p.Topic] || lockedOut || p.Overdue || p.Error != ""
 		if isNotable || !kafka.OwnedByCluster(p.Topic) {
 			status.Partitions = append(status.Partitions, p)
 		}

@@ -262,7 +262,7 @@ func (a *attempt) upload(ctx context.Context, limit time.Duration) {
 	})
 }
 
-// finish lets the brokers release their views of the logs, and tells them the recovery point.
+// finish lets the brokers release their views of the logs, and tells them until when the cluster is backed up.
 func (a *attempt) finish(ctx context.Context) {
 	a.eachMember(func(m *member) { a.send(ctx, m, extension.FinishPoint) })
 }

@@ -46,10 +46,10 @@ type Service struct {
 
 	mu            sync.Mutex
 	request       *request // nil unless a request awaits its answer
-	recoveryPoint int64    // as in Status
-	obstacle      string   // as in Status
-	// recoveryPointAt is the time of the recovery point, and heldAt that of the latest hold, by this broker's monotonic clock.
-	recoveryPointAt, heldAt time.Time
+	backedUpUntil int64    // as Status.RecoveryPoint
+	obstacle      string   // as Status.RecoveryPoint
+	// backedUpUntilAt is backedUpUntil, and heldAt the time of the latest hold, by this broker's monotonic clock.
+	backedUpUntilAt, heldAt time.Time
 	// expectedSince is when this broker began to expect complete points. It is zero while nothing is backed up.
 	expectedSince time.Time
 }
@@ -58,7 +58,7 @@ type Service struct {
 func New(o Options) *Service {
 	return &Service{
 		o: o, participant: participant{replicas: o.Replicas, tier: o.Tier}, requested: make(chan struct{}, 1),
-		recoveryPoint: -1,
+		backedUpUntil: -1,
 	}
 }
 

@@ -291,7 +291,7 @@ func TestIdleClusterStoresNoNewPointAndIsNeverOverdue(t *testing.T) {
 		for range 100 {
 			tiertest.Settle(time.Second)
 			if status := c.services[2].Status(); status.Overdue || status.Age > interval || c.latest().ID != "0-1" {
-				t.Fatalf("got %+v and point %s, want a recent recovery point from the first point", status, c.latest().ID)
+				t.Fatalf("got %+v and point %s, want a recent time from the first point", status, c.latest().ID)
 			}
 		}
 	})

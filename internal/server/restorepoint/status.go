@@ -18,7 +18,7 @@ type Status struct {
 	RecoveryPoint int64
 	Obstacle      string
 	Overdue       bool
-	// Age is that of the recovery point or, if this broker knows none, for how long it has expected one. It is 0 while
+	// Age is that of RecoveryPoint or, if this broker knows none, for how long it has expected one. It is 0 while
 	// nothing is backed up.
 	Age time.Duration
 }
@@ -27,16 +27,16 @@ type Status struct {
 func (s *Service) Status() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	status := Status{RecoveryPoint: s.recoveryPoint, Obstacle: s.obstacle}
+	status := Status{RecoveryPoint: s.backedUpUntil, Obstacle: s.obstacle}
 	if s.expectedSince.IsZero() || !s.backsUp() {
 		return status
 	}
 	expectedFor := time.Since(s.expectedSince)
 	status.Age = expectedFor
-	if s.recoveryPoint >= 0 {
-		status.Age = time.Since(s.recoveryPointAt)
+	if s.backedUpUntil >= 0 {
+		status.Age = time.Since(s.backedUpUntilAt)
 	}
-	// A cluster that was stopped for a day has an old recovery point, but has had no time for a new point.
+	// A cluster that was stopped for a day has an old restore point, but has had no time for a new point.
 	status.Overdue = min(status.Age, expectedFor) > s.interval()
 	return status
 }
@@ -46,27 +46,27 @@ func (s *Service) IsLate(partition kafka.TopicPartition) bool {
 	return s.participant.awaitedFor(partition) > uploadTime(s.interval())
 }
 
-// noteStep takes over the recovery point that the taker has sent.
+// noteStep learns from the taker until when the cluster is backed up.
 func (s *Service) noteStep(step extension.PointStep) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if step.Action == extension.HoldPoint {
 		s.heldAt = time.Now()
 	}
-	changed := s.setRecoveryPointLocked(step.RecoveryPoint)
+	changed := s.setBackedUpUntilLocked(step.RecoveryPoint)
 	if changed && step.Action == extension.FinishPoint {
 		// The new point is from this attempt. Judged by its timestamp, it would always be overdue on a broker whose clock is
 		// ahead of the taker's clock.
-		s.recoveryPointAt = s.heldAt
+		s.backedUpUntilAt = s.heldAt
 	}
 }
 
-func (s *Service) setRecoveryPointLocked(recoveryPoint int64) (changed bool) {
-	if recoveryPoint == s.recoveryPoint {
+func (s *Service) setBackedUpUntilLocked(backedUpUntil int64) (changed bool) {
+	if backedUpUntil == s.backedUpUntil {
 		return false
 	}
-	age := max(0, s.o.Now().Sub(time.UnixMilli(recoveryPoint)))
-	s.recoveryPoint, s.recoveryPointAt = recoveryPoint, time.Now().Add(-age)
+	age := max(0, s.o.Now().Sub(time.UnixMilli(backedUpUntil)))
+	s.backedUpUntil, s.backedUpUntilAt = backedUpUntil, time.Now().Add(-age)
 	return true
 }
 

@@ -41,10 +41,10 @@ type taker struct {
 
 // schedule has the facts whose change makes a point due at once.
 type schedule struct {
-	interval    time.Duration
-	backsUp     bool
-	hasTopics   bool
-	incarnation int64
+	interval   time.Duration
+	backsUp    bool
+	hasTopics  bool
+	storeEpoch int64
 }
 
 // takePoints takes points until ctx is done or another broker is the taker.
@@ -201,17 +201,17 @@ func (t *taker) planNext(instant time.Time, succeeded bool) {
 	t.due = instant.Add(t.pause)
 }
 
-// noteStoredPoints takes the recovery point from the points in the store.
+// noteStoredPoints learns from the points in the store until when the cluster is backed up.
 func (t *taker) noteStoredPoints() {
-	recoveryPoint := int64(-1)
+	backedUpUntil := int64(-1)
 	for _, info := range slices.Backward(t.writer.Points()) {
-		// The points of an earlier incarnation may have a history that a restore or `stele tier resolve` has replaced.
-		if info.Incarnation == t.planned.incarnation && (info.Complete || !t.planned.backsUp) {
-			recoveryPoint = info.UnchangedUntil
+		// The points of an earlier store epoch may have a history that a restore or `stele tier resolve` has replaced.
+		if info.Incarnation == t.planned.storeEpoch && (info.Complete || !t.planned.backsUp) {
+			backedUpUntil = info.UnchangedUntil
 			break
 		}
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.setRecoveryPointLocked(recoveryPoint)
+	t.setBackedUpUntilLocked(backedUpUntil)
 }

@@ -30,8 +30,8 @@ type backupState struct {
 	currentAt time.Time
 	// last is the latest upload, whose producer state saves the next one from replaying the whole active segment.
 	last *log.Sealed
-	// leftObjects is set from the start of a rewrite until the next audit. One that fails leaves a large part of the log
-	// behind, which must not wait for the periodic audit.
+	// leftObjects is set from the start of a rewrite until the next object check. A failed rewrite leaves much of the log
+	// behind, which must not wait for the periodic object check.
 	leftObjects bool
 }
 

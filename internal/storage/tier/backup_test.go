@@ -157,7 +157,7 @@ func TestWipedLeaderLeavesTheBackupToTheOperator(t *testing.T) {
 					c.Elect(1)
 				}
 				c.Write(1, 50)
-				tiertest.Settle(tiertest.AuditInterval + time.Minute)
+				tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 				c.ExpectProblems(1, "conflict 0-30")
 				c.ExpectObjects(objects)
 				c.KeepLocalRecords()
@@ -187,7 +187,7 @@ func TestOnlyAnUncleanElectionShortensTheBackup(t *testing.T) {
 					return
 				}
 				c.ElectUncleanly(2)
-				tiertest.Settle(tiertest.AuditInterval + time.Minute)
+				tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 				c.ExpectRemote(0, kept)
 				c.ExpectEvent(2, "reason=remote-log-truncated")
 				c.ExpectObjects(objects)
@@ -202,7 +202,7 @@ func TestOptingOutDiscardsTheBackupAndTurningItOffDoesNot(t *testing.T) {
 		tiertest.Settle(backupInterval)
 		c.Configure(func(topic *replica.TopicConfig, _ *tier.Settings) { topic.Tier = tier.TopicConfig{} })
 		c.Write(1, 30)
-		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 		c.ExpectRemote(0, 20)
 
 		c.Configure(func(topic *replica.TopicConfig, _ *tier.Settings) { topic.Tier.BackupDeclined = true })
@@ -412,7 +412,7 @@ func TestCompactedBackupThatIsCutInsideADamagedObjectIsUploadedAgain(t *testing.
 		c.put("later", true)
 		c.put("latest", true)
 		c.SetFault(nil)
-		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 		c.ExpectRemote(0, 3)
 		if keys := c.backedUpKeys(); len(keys) != 3 || !keys["kept"] || !keys["later"] || !keys["latest"] {
 			t.Errorf("the backup has the keys %v, want the leader's: kept, later and latest", keys)
@@ -480,7 +480,7 @@ func TestStoreHoldsAtMostThreeTimesACompactedLog(t *testing.T) {
 func TestDamagedBackupOfACompactedLogIsUploadedAgainAsAWhole(t *testing.T) {
 	runBackedUp(t, 1, func(t *testing.T, cluster *tiertest.Cluster) {
 		c := compact(cluster)
-		// After this first rewrite, the long retention keeps the next compaction from causing another before the audit.
+		// After this first rewrite, the long retention keeps the next compaction from causing another before the object check.
 		c.Configure(func(topic *replica.TopicConfig, _ *tier.Settings) { topic.Tier.BackupRetention = 100 * time.Hour })
 		c.put("filler", true)
 		tiertest.Settle(backupInterval)
@@ -495,7 +495,7 @@ func TestDamagedBackupOfACompactedLogIsUploadedAgainAsAWhole(t *testing.T) {
 		entries := c.Manifest().Entries
 		c.clean()
 		c.RemoveObject(entries[len(entries)-1].Object) // it has the tombstone
-		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 		if keys := c.backedUpKeys(); keys["key0"] || !keys["key49"] {
 			t.Errorf("the backup has the keys %v, want all but key0", keys)
 		}

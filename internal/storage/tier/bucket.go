@@ -365,9 +365,9 @@ func (b Bucket) topicIDs(ctx context.Context, prefix string) (ids []kafka.UUID, 
 	return ids, nil
 }
 
-// ErrUnconditional is returned by Probe for a store that cannot fence a deposed leader.
+// ErrUnconditional is returned by Probe for a store that cannot lock out a deposed leader.
 var ErrUnconditional = errors.New("the store ignores the conditions of writes (If-Match and If-None-Match), which " +
-	"tiered storage needs to fence old leaders; use a store that supports them")
+	"tiered storage needs to lock out old leaders; use a store that supports them")
 
 // Probe checks with a temporary object that the store can be written, read and deleted from, and that it rejects
 // conditional writes that must fail.

@@ -18,7 +18,7 @@ import (
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
 
-// backupRetention is longer than the interval between two audits.
+// backupRetention is longer than the interval between two object checks.
 const backupRetention = 20 * time.Minute
 
 // archive is a partition on broker 1 whose restore points the test takes.
@@ -400,7 +400,7 @@ func TestEveryPointStaysExactThroughFailuresRestartsAndRestores(t *testing.T) {
 					archive: a, rng: rand.New(rand.NewPCG(seed, 0)), values: map[string]int64{},
 					expected: map[takenPoint]map[string]int64{},
 				}
-				for began := time.Now(); time.Since(began) < tiertest.AuditInterval+time.Minute; {
+				for began := time.Now(); time.Since(began) < tiertest.ObjectCheckInterval+time.Minute; {
 					h.step()
 				}
 				if len(h.taken) < 15 {

@@ -34,7 +34,7 @@ func (w *worker) acquire() (*Manifest, error) {
 	}
 	if m.Owner.Compare(w.owner()) > 0 {
 		// This leader was deposed and has not heard of it yet. A write would take the manifest from its successor.
-		return nil, w.fencedBy(m)
+		return nil, w.lockedOutBy(m)
 	}
 	m.Owner = w.owner()
 	return m, nil
@@ -45,14 +45,14 @@ func (w *worker) acquire() (*Manifest, error) {
 // By then its metadata has caught up, or it has lost its session.
 const deposedFor = time.Minute
 
-// fencedBy returns the error for a manifest that has a later owner.
-func (w *worker) fencedBy(m *Manifest) error {
-	err := fmt.Errorf("%w: leader epoch %d of incarnation %d; this leader has epoch %d of incarnation %d",
+// lockedOutBy returns the error for a manifest that has a later owner.
+func (w *worker) lockedOutBy(m *Manifest) error {
+	err := fmt.Errorf("%w: leader epoch %d of store epoch %d; this leader has epoch %d of store epoch %d",
 		ErrFenced, m.Owner.LeaderEpoch, m.Owner.Incarnation, w.role.LeaderEpoch, w.owner().Incarnation)
-	if w.fencedAt.IsZero() {
-		w.fencedAt = time.Now()
+	if w.lockedOutAt.IsZero() {
+		w.lockedOutAt = time.Now()
 	}
-	if time.Since(w.fencedAt) < deposedFor {
+	if time.Since(w.lockedOutAt) < deposedFor {
 		// This is normal during a leader change, and ends when the metadata arrives.
 		return err
 	}
@@ -163,7 +163,7 @@ func (w *worker) relate(m *Manifest) (relation, error) {
 	return relation{agreed: local, behind: local.behind(m)}, nil
 }
 
-// claim fences earlier leaders and makes the manifest agree with this leader's log.
+// claim locks out earlier leaders and makes the manifest agree with this leader's log.
 func (w *worker) claim() error {
 	next, err := w.acquire()
 	if errors.Is(err, ErrNotFound) {
@@ -328,8 +328,8 @@ func (w *worker) fillGap(next, before *Manifest, gap offsetRange, c log.Config, 
 		return nil, nil
 	}
 	if before.KeepLocal {
-		next.Pending = nil // the overruled writer has released objects that this log needs; the audit finds the others
-		next.requestAudit()
+		next.Pending = nil // the overruled writer has released objects that this log needs; the object check finds the others
+		next.requestObjectCheck()
 	}
 	// An object that was cut at the start of the gap may have its records too, and no two entries can share it.
 	// So its entry, which precedes that of the gap, is merged into the gap and looked for again.

@@ -19,8 +19,8 @@ import (
 	"github.com/stelelog/stele/test/harness/tiertest"
 )
 
-// grace is the grace period of these tests. It spans several audits.
-const grace = 5 * tiertest.AuditInterval / 2
+// grace is the grace period of these tests. It spans several object checks.
+const grace = 5 * tiertest.ObjectCheckInterval / 2
 
 func TestOldDiskThatLeadsDuringAnOutageIsAConflictUntilResolved(t *testing.T) {
 	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
@@ -34,7 +34,7 @@ func TestOldDiskThatLeadsDuringAnOutageIsAConflictUntilResolved(t *testing.T) {
 		c.KeepLocal(0)
 		c.SetFault(nil)
 		for range 2 { // a restart must not end the conflict
-			tiertest.Settle(2 * tiertest.AuditInterval)
+			tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 			c.ExpectProblems(1, "conflict 30-90")
 			c.ExpectRemote(0, 90)
 			c.ExpectRecords(1, 0, "0-29:e0 30-49:e2")
@@ -45,12 +45,12 @@ func TestOldDiskThatLeadsDuringAnOutageIsAConflictUntilResolved(t *testing.T) {
 		c.ExpectProblems(1)
 		c.ExpectLog(1, 0, 50, 50)
 		c.ExpectRecords(1, 0, "0-29:e0 30-49:e2")
-		tiertest.Settle(grace - tiertest.AuditInterval)
+		tiertest.Settle(grace - tiertest.ObjectCheckInterval)
 		c.ExpectObjects(uploaded)
 		if kept := c.Broker(1).Tier.Discarded(); len(kept) != 1 || kept[0].From != 30 || kept[0].To != 90 {
 			t.Fatalf("the broker lists %+v as discarded, want offsets 30 to 89", kept)
 		}
-		tiertest.Settle(2 * tiertest.AuditInterval)
+		tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 		if left := c.SegmentObjects(); len(left) != 5 {
 			t.Errorf("after the grace period the store has %v, want the 5 objects of the current log", left)
 		}
@@ -63,7 +63,7 @@ func TestLeaderCanBeMadeToWaitForTheStore(t *testing.T) {
 		c.RollBack(false)
 		c.StoreDown()
 		c.Elect(1)
-		tiertest.Settle(tiertest.AuditInterval)
+		tiertest.Settle(tiertest.ObjectCheckInterval)
 		c.ExpectNoLeader()
 		c.SetFault(nil)
 		tiertest.Settle(5 * time.Second)
@@ -88,7 +88,7 @@ func TestEqualEpochsWithOtherRecordsAreAConflict(t *testing.T) {
 		c.Write(1, 80)
 		c.KeepLocal(0)
 		c.SetFault(nil)
-		tiertest.Settle(tiertest.AuditInterval)
+		tiertest.Settle(tiertest.ObjectCheckInterval)
 		c.ExpectProblems(1, "conflict 30-50")
 		if got := c.FirstTimestamp(1, 30); got != 30 {
 			t.Fatalf("offset 30 has timestamp %d, want 30: that of the acknowledged record", got)
@@ -241,7 +241,7 @@ func TestEveryDamagedObjectIsRepairedOrReportedExactly(t *testing.T) {
 					damage(c, key)
 					c.Restart(1, nil)
 					c.Elect(1)
-					tiertest.Settle(tiertest.AuditInterval + time.Minute)
+					tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 					c.ReadAll(1, 0) // only a reader notices a changed byte
 					tiertest.Settle(time.Minute)
 					var from int64
@@ -273,7 +273,7 @@ func TestDamageEndsWhenTheObjectIsPutBack(t *testing.T) {
 		key := c.Bucket.Key(tiertest.Partition, c.Manifest().Entries[2].Object)
 		saved := c.ReadObject(key)
 		damages["removed"](c, key)
-		tiertest.Settle(2 * tiertest.AuditInterval)
+		tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 		c.Elect(2) // the manifest remembers the damage
 		tiertest.Settle(time.Minute)
 		c.ExpectProblems(2, "damage 20-30")
@@ -297,7 +297,7 @@ func TestOutdatedManifestIsCompletedFromTheObjects(t *testing.T) {
 			t.Errorf("Verify found %q, want the outdated manifest: %v", v.Problems, err)
 		}
 		c.Elect(1)
-		tiertest.Settle(2 * tiertest.AuditInterval)
+		tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 		c.ExpectRecords(1, 0, "0-69:e0")
 	})
 }
@@ -346,7 +346,7 @@ func TestSecondUncleanElectionFindsTheDiscardedObjects(t *testing.T) {
 		c.Broker(3).Paused.Store(true)
 		c.Diverge()
 		c.SetFault(nil)
-		tiertest.Settle(2 * tiertest.AuditInterval)
+		tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 		c.ExpectRemote(0, 30)
 		c.ElectUncleanly(1)
 		tiertest.Settle(2 * grace)

@@ -91,7 +91,7 @@ func (w *worker) uploadAgain(v *log.View, r offsetRange) (entries []Entry, err e
 	for from := max(r.from, v.LocalLogStartOffset); from < r.to; from = sealed.End {
 		sealed, err = v.SealedTo(from, r.to, sealed)
 		if err != nil || sealed == nil {
-			// The objects that were uploaded so far are orphans, which the audit releases.
+			// The objects that were uploaded so far are orphans, which the object check releases.
 			return nil, w.localError(err)
 		}
 		object, err := w.uploadSealed(sealed, 0)
@@ -163,7 +163,7 @@ func (w *worker) recheckDamage() error {
 }
 
 // noticeRepairs gives up the claim if `stele tier repair` has changed the manifest. The command leaves it to the leader to
-// upload the records that are still on its disk, which an idle leader would otherwise do only at its next audit.
+// upload the records that are still on its disk, which an idle leader would otherwise do only at its next object check.
 func (w *worker) noticeRepairs() error {
 	repairs := w.m.admission.current().repairs
 	if repairs != w.repairs && w.hasClaim() {

@@ -7,7 +7,7 @@ import (
 )
 
 // disable discards the remote log of a topic that is no longer tiered (KIP-950), or has opted out of backup. The
-// manifest stays, as a fence.
+// manifest stays, to lock out earlier leaders.
 func (w *worker) disable() error {
 	if !w.m.o.Active() {
 		return errInactive // the setting may be out of date
@@ -64,7 +64,7 @@ func (w *worker) discardAll(next *Manifest, cause string) error {
 	if next.KeepBelowEpoch > 0 {
 		// The user has given up all remote records, so objects that were kept as a possible only copy are garbage too.
 		next.KeepBelowEpoch = 0
-		next.requestAudit()
+		next.requestObjectCheck()
 	}
 	next.KeepLocal = false
 	next.Compacted, next.Removal, next.Outdated = false, log.Removal{}, false

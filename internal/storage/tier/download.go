@@ -156,7 +156,7 @@ func (d *download) restoredID(producer int64) int64 {
 	return (producer + copiedProducerIDs) & math.MaxInt64
 }
 
-// readSource sets the manifest. If this partition continues the backup, it first fences the old cluster's leader, which
+// readSource sets the manifest. If this partition continues the backup, it first locks out the old cluster's leader, which
 // could otherwise upload beyond the restored end.
 func (d *download) readSource() (err error) {
 	switch {

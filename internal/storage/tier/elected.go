@@ -127,7 +127,7 @@ func (w *worker) continueRemote() error {
 			return err
 		}
 	}
-	// Fence the previous leader first, or it could upload past the offset at which this one continues.
+	// Lock out the previous leader first, or it could upload past the offset at which this one continues.
 	if err := w.commit(m); err != nil {
 		return err
 	}

@@ -133,7 +133,7 @@ func TestOutdatedCopyOfTheStoreLosesNothing(t *testing.T) {
 			c.Must(c.Bucket.Store.Put(t.Context(), key, tier.BodyOf(next)))
 			c.SetFault(tiertest.HideObjects)
 			c.Elect(1)
-			tiertest.Settle(2 * tiertest.AuditInterval)
+			tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 			c.SetFault(nil)
 			return previous
 		}
@@ -166,7 +166,7 @@ func TestEmptyLeaderWithTheWrongStoreLosesNothing(t *testing.T) {
 		for _, elect := range []func(int32){c.Elect, c.ElectUncleanly} {
 			c.Restart(1, nil)
 			elect(1)
-			tiertest.Settle(2 * tiertest.AuditInterval)
+			tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 			c.ExpectRemote(0, 50)
 		}
 		c.ExpectEvent(1, "restarted the log at 0")
@@ -212,7 +212,7 @@ func TestOldDiskKeepsOnlyTheRecordsThatItCannotCompare(t *testing.T) {
 	for remoteStart, wantKept := range map[int64]bool{0: false, 50: true} {
 		t.Run(fmt.Sprint("remote start ", remoteStart), func(t *testing.T) {
 			tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
-				c.SetGrace(tiertest.AuditInterval)
+				c.SetGrace(tiertest.ObjectCheckInterval)
 				c.KeepLocal(-1)
 				c.Write(1, 30)
 				old := c.Broker(1).FS.CrashClone(vfs.LoseNothing, 0)

@@ -18,7 +18,7 @@ import (
 )
 
 // The history of a backup follows one rule. A commit that drops anything first saves the previous manifest, and releases
-// no object. The audit releases an object once neither the live manifest nor a saved manifest within the backup's
+// no object. The object check releases an object once neither the live manifest nor a saved manifest within the backup's
 // retention refers to it.
 //
 // Saved manifests are found by listing. So they outlast the loss of the live manifest, and a commit that fails after
@@ -29,7 +29,7 @@ const (
 	savedSuffix = ".saved"
 	// historyIndexName is the object that holds a partition's historyIndex.
 	historyIndexName = "history-index"
-	// maxUnindexed is the number of saved manifests that an audit reads without storing the index. A write costs about
+	// maxUnindexed is the number of saved manifests that an object check reads without storing the index. A write costs about
 	// as much as a dozen reads.
 	maxUnindexed = 12
 )
@@ -102,7 +102,7 @@ func (w *worker) keepHistory(next *Manifest) error {
 		return nil
 	}
 	if w.stored == nil {
-		// A new or rebuilt manifest does not know which objects the saved manifests need. The audit finds out.
+		// A new or rebuilt manifest does not know which objects the saved manifests need. The object check finds out.
 		next.Pending = nil
 		if !saves || w.lost == nil || next.extends(w.lost) {
 			return nil
@@ -137,7 +137,7 @@ func (w *worker) saveManifest(previous Manifest, next *Manifest) error {
 // historyIndex maps each saved manifest, and each object that a saved manifest refers to, to the latest time at which
 // such a manifest was replaced (Unix ms).
 //
-// The stored index is only a cache, without which every audit of a busy partition would read thousands of saved
+// The stored index is only a cache, without which every object check of a busy partition would read thousands of saved
 // manifests. It describes immutable objects, so any version of it is valid, and so is none.
 type historyIndex map[string]int64
 
@@ -218,7 +218,7 @@ func (h partitionHistory) needs(object string, keepFrom int64) bool {
 	return hasUnknownNeeds || h.pinned[object] || (indexed && replacedAt >= keepFrom)
 }
 
-// storeIndex writes the index if that saves later audits enough reads, and deletes it after the last saved manifest.
+// storeIndex writes the index if that saves later object checks enough reads, and deletes it after the last saved manifest.
 func (w *worker) storeIndex(h partitionHistory, listed listing) error {
 	key := w.m.bucket.Key(w.id, historyIndexName)
 	if _, exists := listed[historyIndexName]; exists && len(h.saved) == 0 {
@@ -238,7 +238,7 @@ func (w *worker) retentionStart() int64 {
 	return w.m.o.Now().UnixMilli() - w.topicConfig().BackupRetention.Milliseconds() + 1
 }
 
-// historyExpiryDue reports whether an audit should release the oldest saved manifests.
+// historyExpiryDue reports whether an object check should release the oldest saved manifests.
 func (w *worker) historyExpiryDue() bool {
 	hasExpired := w.owned.HistorySince > 0 && w.owned.HistorySince < w.retentionStart()
 	return hasExpired && w.erasureStepPassed(w.owned.Collected) && !w.m.historyFrozen(w.id.TopicID)
@@ -342,7 +342,7 @@ func (s manifestSearch) historyNeededBy(point *Point) (map[string]bool, error) {
 }
 
 // releaseSaved releases the saved manifests from before keepFrom. The caller has released their objects, of which no
-// later audit could learn otherwise.
+// later object check could learn otherwise.
 func (w *worker) releaseSaved(next *Manifest, h partitionHistory, keepFrom int64, config log.Config) {
 	next.HistorySince = 0
 	for _, s := range h.saved {

@@ -125,7 +125,7 @@ func TestHistoryDoesNotExpireDuringARestoreOrThePauseAfterIt(t *testing.T) {
 				point := a.writePoints(1)[0]
 				a.Replay(records[0])
 				a.deleteAll()
-				tiertest.Settle(tiertest.AuditInterval + time.Minute)
+				tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 				a.expectRestorable(point)
 				a.Replay(records[1])
 				tiertest.Settle(3 * backupInterval)
@@ -135,7 +135,7 @@ func TestHistoryDoesNotExpireDuringARestoreOrThePauseAfterIt(t *testing.T) {
 	}
 }
 
-func TestAuditReadsManySavedManifestsOnlyOnceAndSurvivesADamagedIndex(t *testing.T) {
+func TestObjectCheckReadsManySavedManifestsOnlyOnceAndSurvivesADamagedIndex(t *testing.T) {
 	runWithHistory(t, func(t *testing.T, a *archive) {
 		a.setRetention(time.Hour)
 		points := a.writePoints(130) // some of them are in a page
@@ -143,14 +143,14 @@ func TestAuditReadsManySavedManifestsOnlyOnceAndSurvivesADamagedIndex(t *testing
 			a.DeleteRecords(1, 50*(i+1))
 			points = append(points, a.takePoint())
 		}
-		tiertest.Settle(tiertest.AuditInterval)
+		tiertest.Settle(tiertest.ObjectCheckInterval)
 		a.ResetCounts()
-		tiertest.Settle(tiertest.AuditInterval)
+		tiertest.Settle(tiertest.ObjectCheckInterval)
 		if reads := a.Count("get", ".saved"); reads > 0 {
-			t.Errorf("the second audit has read %d saved manifests, want none", reads)
+			t.Errorf("the second object check has read %d saved manifests, want none", reads)
 		}
 		a.Must(a.Bucket.Store.Put(t.Context(), a.Bucket.Key(tiertest.Partition, "history-index"), tier.BodyOf([]byte("?"))))
-		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 		a.expectRestorable(points[0], points[129], points[140])
 
 		usage, err := a.Bucket.Usage(t.Context(), tier.TopicDefinition{ID: tiertest.Partition.TopicID, Partitions: 1})
@@ -169,7 +169,7 @@ func TestDamagedSavedManifestKeepsItsObjects(t *testing.T) {
 		key := a.savedManifests()[0]
 		intact := a.ReadObject(key)
 		a.Must(a.Bucket.Store.Put(t.Context(), key, tier.BodyOf([]byte("?"))))
-		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 		if got := problemsInStore(a.Cluster); !strings.Contains(got, key) {
 			t.Errorf("got the problems %q, want %s named", got, key)
 		}
@@ -332,7 +332,7 @@ func TestRestoreEndsOpenTransactionsAsThePointSaysAndKeepsLaterPoints(t *testing
 				a.EndTransaction(1, 8, true)
 				// The object is uploaded again, with a trailer by which both transactions are committed.
 				a.RemoveObject(a.Manifest().Entries[0].Object)
-				tiertest.Settle(tiertest.AuditInterval)
+				tiertest.Settle(tiertest.ObjectCheckInterval)
 				a.Write(1, 72)
 				later := a.takePoint()
 

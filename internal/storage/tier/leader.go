@@ -321,12 +321,12 @@ func (w *worker) put(start int64, suffix string, body Body) (name string, err er
 	return name, nil
 }
 
-// collectGarbage deletes the released objects that are due, and audits the partition's objects when that is due.
+// collectGarbage deletes the released objects that are due, and checks the partition's objects when that is due.
 func (w *worker) collectGarbage() error {
-	// A store that denies deletions must not keep the audit from finding missing objects.
+	// A store that denies deletions must not keep the object check from finding missing objects.
 	deleteErr := w.deleteReleased()
-	if !w.hasClaim() || !w.auditDue() {
+	if !w.hasClaim() || !w.objectCheckDue() {
 		return deleteErr
 	}
-	return errors.Join(deleteErr, w.audit())
+	return errors.Join(deleteErr, w.checkObjects())
 }

@@ -27,7 +27,7 @@ type Owner struct {
 	LeaderEpoch int32 `json:"leaderEpoch"`
 }
 
-// Compare orders owners; a later one fences an earlier one.
+// Compare orders owners; a later one locks out an earlier one.
 func (o Owner) Compare(other Owner) int {
 	return cmp.Or(cmp.Compare(o.Incarnation, other.Incarnation), cmp.Compare(o.LeaderEpoch, other.LeaderEpoch))
 }
@@ -121,7 +121,7 @@ type Manifest struct {
 	// MaxEnd is the highest End() ever committed. No replica has relied on this manifest for a later offset.
 	MaxEnd int64 `json:"maxEnd"`
 	// AgreedEpoch is the latest leader epoch whose leader had this manifest as a prefix of its log, or nil if unknown.
-	// Unlike Owner, it does not change when a new leader only fences its predecessor.
+	// Unlike Owner, it does not change when a new leader only locks out its predecessor.
 	AgreedEpoch *int32 `json:"agreedEpoch,omitempty"`
 	// MaxProducerID is the highest producer ID ever uploaded, or -1.
 	MaxProducerID int64 `json:"maxProducerId"`
@@ -179,9 +179,9 @@ func (m *Manifest) endsPartially() bool {
 	return n > 0 && m.Entries[n-1].Partial
 }
 
-// requestAudit makes the leader list the partition's objects soon. It is for objects that become garbage without being
+// requestObjectCheck makes the leader list the partition's objects soon. It is for objects that become garbage without being
 // added to Pending.
-func (m *Manifest) requestAudit() { m.Collected = 0 }
+func (m *Manifest) requestObjectCheck() { m.Collected = 0 }
 
 // Size returns the number of bytes of batches in the remote log.
 func (m *Manifest) Size() int64 { return summarize(m.Pages).Size + summarize(m.Entries).Size }
@@ -287,8 +287,8 @@ func (m *Manifest) page(n int, name string) {
 func (m *Manifest) release(due int64, entries ...Entry) {
 	for _, e := range entries {
 		if len(m.Pending) >= maxPending {
-			// Every commit writes the whole list, so it must stay small. The audit finds the rest as orphans.
-			m.requestAudit()
+			// Every commit writes the whole list, so it must stay small. The object check finds the rest as orphans.
+			m.requestObjectCheck()
 			return
 		}
 		if !e.Lost() {
@@ -333,7 +333,7 @@ func (m *Manifest) expirePages(start, due int64, read pageReader) {
 		if whollyExpired && len(m.Pending) >= maxPending {
 			// None of its objects could be added to Pending, so reading the page would be of no use.
 			m.Pages = m.Pages[1:]
-			m.requestAudit()
+			m.requestObjectCheck()
 			continue
 		}
 		entries, err := read(page)
@@ -342,7 +342,7 @@ func (m *Manifest) expirePages(start, due int64, read pageReader) {
 				return // it still has live records, so it stays as it is
 			}
 			// An unreadable page must not hold up retention or DeleteRecords.
-			m.requestAudit()
+			m.requestObjectCheck()
 		}
 		kept := entriesFrom(entries, start)
 		m.release(due, entries[:len(entries)-len(kept)]...)
@@ -377,8 +377,8 @@ func (m *Manifest) truncate(end, due int64, read pageReader) error {
 		page := m.Pages[n-1]
 		m.Pages = m.Pages[:n-1]
 		if page.Start >= end {
-			// Nothing of the page stays, so it is not read. The audit finds it and its objects.
-			m.requestAudit()
+			// Nothing of the page stays, so it is not read. The object check finds it and its objects.
+			m.requestObjectCheck()
 			continue
 		}
 		// A page is immutable, so the entries of the one that contains end move back into the manifest.
@@ -405,7 +405,7 @@ func (m *Manifest) truncate(end, due int64, read pageReader) error {
 // clear removes all entries and restarts the remote log at start.
 func (m *Manifest) clear(start, due int64) {
 	if len(m.Pages) > 0 {
-		m.requestAudit() // which finds the pages and their objects, so that they need not be read here
+		m.requestObjectCheck() // which finds the pages and their objects, so that they need not be read here
 	}
 	m.release(due, m.Entries...)
 	m.LogStart = start

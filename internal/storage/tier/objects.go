@@ -289,7 +289,7 @@ func (m *Manifest) extend(entries []foundObject) {
 func rebuiltManifest(listed listing, readable []foundObject, restores restoredLogs, logStart int64) *Manifest {
 	m := &Manifest{Sequence: 1, LogStart: max(logStart, 0), MaxProducerID: -1}
 	for i, s := range listed.segments() {
-		// The latest uploader had claimed the lost manifest, and the leaders before it must stay fenced.
+		// The latest uploader had claimed the lost manifest, and the leaders before it must stay locked out.
 		m.Owner.LeaderEpoch = max(m.Owner.LeaderEpoch, s.uploader)
 		if i == 0 && logStart < 0 {
 			m.LogStart = s.start

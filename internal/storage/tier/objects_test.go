@@ -56,7 +56,7 @@ func TestChainChoosesTheObjectsOfOneHistory(t *testing.T) {
 	}
 }
 
-func TestTheAuditCollectsOnlyObjectsThatCannotBeAnOnlyCopy(t *testing.T) {
+func TestTheObjectCheckCollectsOnlyObjectsThatCannotBeAnOnlyCopy(t *testing.T) {
 	m := &Manifest{KeepBelowEpoch: 3}
 	for name, want := range map[string]bool{
 		objectName(0, 3, segmentSuffix): true, objectName(0, 3, pageSuffix): true,

@@ -19,7 +19,7 @@ import (
 // Writer is one broker process.
 type Writer struct {
 	Broker int32 `json:"broker"`
-	// Process is the incarnation ID of the broker's registration, which is random (KIP-631).
+	// Process is the store epoch ID of the broker's registration, which is random (KIP-631).
 	Process kafka.UUID `json:"process"`
 	// BrokerEpoch is the offset of the registration in the metadata log.
 	BrokerEpoch int64 `json:"brokerEpoch"`
@@ -67,7 +67,7 @@ const maxRefused = 8
 
 // clusterOwner is the document that decides who may write to the cluster's objects.
 type clusterOwner struct {
-	// Incarnation is raised by a restore or by Bucket.RaiseIncarnation, which fences all earlier writers.
+	// Incarnation is raised by a restore or by Bucket.RaiseIncarnation, which locks out all earlier writers.
 	Incarnation int64 `json:"incarnation"`
 	// Writers has the latest process of each broker.
 	Writers map[int32]Writer `json:"writers,omitempty"`
@@ -96,17 +96,17 @@ func secondWriter(format string, args ...any) error {
 	return &SecondWriterError{fmt.Sprintf(format, args...)}
 }
 
-// admit decides whether a process of the given incarnation may write, and records the decision in o. signed is the
-// entry that the process has written in this incarnation, or nil. changed reports that o must be stored first.
-func (o *clusterOwner) admit(id Identity, incarnation int64, signed *Writer) (changed bool, verdict error) {
-	if o.Incarnation > incarnation {
+// admit decides whether a process of the given store epoch may write, and records the decision in o. signed is the
+// entry that the process has written in this store epoch, or nil. changed reports that o must be stored first.
+func (o *clusterOwner) admit(id Identity, storeEpoch int64, signed *Writer) (changed bool, verdict error) {
+	if o.Incarnation > storeEpoch {
 		// A restore or `stele tier resolve` has given the store to another cluster.
-		return false, secondWriter("the store was taken over by a cluster of incarnation %d, and this one has "+
-			"incarnation %d; stop this cluster", o.Incarnation, incarnation)
+		return false, secondWriter("the store was taken over by a cluster of store epoch %d, and this one has "+
+			"store epoch %d; stop this cluster", o.Incarnation, storeEpoch)
 	}
-	if o.Incarnation < incarnation {
-		// The document was lost, or is an old copy. What it says about an earlier incarnation no longer applies.
-		*o = clusterOwner{Incarnation: incarnation}
+	if o.Incarnation < storeEpoch {
+		// The document was lost, or is an old copy. What it says about an earlier store epoch no longer applies.
+		*o = clusterOwner{Incarnation: storeEpoch}
 		changed = true
 	}
 	if len(o.Rivals) == 2 {
@@ -178,22 +178,22 @@ func (b Bucket) changeOwner(ctx context.Context, change func(*clusterOwner) erro
 	}
 }
 
-// Incarnation returns the incarnation that owns the cluster's objects: 0 until the first restore.
+// Incarnation returns the store epoch that owns the cluster's objects: 0 until the first restore.
 func (b Bucket) Incarnation(ctx context.Context) (int64, error) {
 	owner, _, err := b.owner(ctx)
 	return owner.Incarnation, err
 }
 
-// RaiseIncarnation starts a new incarnation and returns it. Brokers of earlier ones stop writing within
+// RaiseIncarnation starts a new store epoch and returns it. Brokers of earlier ones stop writing within
 // remote.log.manager.task.interval.ms, and at once to a partition that a new leader has claimed. The cluster that takes
 // over needs the result as its metadata.ClusterState.Incarnation.
-func (b Bucket) RaiseIncarnation(ctx context.Context) (incarnation int64, err error) {
+func (b Bucket) RaiseIncarnation(ctx context.Context) (storeEpoch int64, err error) {
 	err = b.changeOwner(ctx, func(owner *clusterOwner) error {
-		incarnation = owner.Incarnation + 1
-		*owner = clusterOwner{Incarnation: incarnation}
+		storeEpoch = owner.Incarnation + 1
+		*owner = clusterOwner{Incarnation: storeEpoch}
 		return nil
 	})
-	return incarnation, err
+	return storeEpoch, err
 }
 
 // admission is this process's standing in the owner document.
@@ -206,8 +206,8 @@ type admission struct {
 
 // ownerCheck is the result of reading the owner document.
 type ownerCheck struct {
-	at          time.Time
-	incarnation int64
+	at         time.Time
+	storeEpoch int64
 	// failure is why the document could not be read or signed. The other fields then keep their earlier values.
 	failure error
 	// verdict is nil or a *SecondWriterError.
@@ -241,8 +241,8 @@ func (m *Manager) admitted(ctx context.Context, maxAge time.Duration) error {
 	result := func() (known bool, err error) {
 		last := m.admission.current()
 		switch {
-		case last.at.IsZero() || last.incarnation != m.Settings().Incarnation:
-			return false, nil // nothing was checked yet in this incarnation
+		case last.at.IsZero() || last.storeEpoch != m.Settings().Incarnation:
+			return false, nil // nothing was checked yet in this store epoch
 		case last.failure != nil:
 			return time.Since(last.at) < failureLifetime, last.failure
 		}
@@ -280,8 +280,8 @@ func (m *Manager) admitted(ctx context.Context, maxAge time.Duration) error {
 func (m *Manager) checkOwner() error {
 	before := m.admission.current()
 	check := before
-	if incarnation := m.Settings().Incarnation; incarnation != before.incarnation {
-		check = ownerCheck{incarnation: incarnation} // a signature in an earlier incarnation no longer counts
+	if storeEpoch := m.Settings().Incarnation; storeEpoch != before.storeEpoch {
+		check = ownerCheck{storeEpoch: storeEpoch} // a signature in an earlier store epoch no longer counts
 	}
 	check.failure = m.signOwner(&check)
 	for errors.Is(check.failure, ErrConflict) { // another broker has signed at the same time
@@ -318,7 +318,7 @@ func (m *Manager) signOwner(check *ownerCheck) error {
 	}
 	id := m.o.Identity()
 	last, hadWriter := owner.Writers[id.Broker]
-	changed, verdict := owner.admit(id, check.incarnation, check.signed)
+	changed, verdict := owner.admit(id, check.storeEpoch, check.signed)
 	if changed {
 		if _, err := m.bucket.Write(m.ctx, m.bucket.ClusterKey(ownerName), owner, version); err != nil {
 			return err

@@ -42,7 +42,7 @@ func TestOnlyASuccessorOfTheLastWriterIsAdmitted(t *testing.T) {
 		// A refusal leaves the last writer at work, unless both are running and either may be the copy.
 		_, verdict = owner.admit(Identity{Writer: *last}, 0, last)
 		if rivals := c.signed != nil && !c.admitted; !c.admitted && (verdict != nil) != rivals {
-			t.Errorf("%s: the last writer gets %v, want it fenced only by a rival", name, verdict)
+			t.Errorf("%s: the last writer gets %v, want it locked out only by a rival", name, verdict)
 		}
 	}
 }

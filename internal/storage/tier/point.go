@@ -15,7 +15,7 @@ import (
 
 // The restore points of a cluster are stored as:
 //
-//	<cluster id>/cluster/points/<incarnation>-<sequence>   a Point, which never changes
+//	<cluster id>/cluster/points/<store epoch>-<sequence>   a Point, which never changes
 //	<cluster id>/cluster/points/index                      the PointInfo of each point
 //
 // The index saves reading thousands of points to list them. If it is lost, only PointInfo.UnchangedUntil is lost.
@@ -26,7 +26,7 @@ const (
 
 // PointInfo describes a restore point. Times are in Unix ms, by the clock of the broker that took the point.
 type PointInfo struct {
-	// ID is the incarnation and a sequence number, such as "0-1234".
+	// ID is the store epoch and a sequence number, such as "0-1234".
 	ID string `json:"id"`
 	// Name is empty unless an operator has asked for the point. Token is then extension.CreatePoint.Token.
 	Name  string `json:"name,omitempty"`
@@ -82,12 +82,12 @@ func CheckPointName(name string) error {
 	return nil
 }
 
-func pointID(incarnation, sequence int64) string { return fmt.Sprintf("%d-%d", incarnation, sequence) }
+func pointID(storeEpoch, sequence int64) string { return fmt.Sprintf("%d-%d", storeEpoch, sequence) }
 
 // parsePointID returns the arguments of pointID.
-func parsePointID(id string) (incarnation, sequence int64, ok bool) {
-	_, err := fmt.Sscanf(id, "%d-%d", &incarnation, &sequence)
-	return incarnation, sequence, err == nil && id == pointID(incarnation, sequence)
+func parsePointID(id string) (storeEpoch, sequence int64, ok bool) {
+	_, err := fmt.Sscanf(id, "%d-%d", &storeEpoch, &sequence)
+	return storeEpoch, sequence, err == nil && id == pointID(storeEpoch, sequence)
 }
 
 // comparePoints orders points as they were taken. Their times cannot do that, because clocks differ and can be set back.
@@ -97,7 +97,7 @@ func comparePoints(a, b PointInfo) int {
 	return cmp.Or(cmp.Compare(a.Incarnation, b.Incarnation), cmp.Compare(first, second))
 }
 
-// Points lists the restore points of all incarnations, oldest first. A point that is damaged is listed too, so that
+// Points lists the restore points of all store epochs, oldest first. A point that is damaged is listed too, so that
 // nobody takes its predecessor for the latest point; Point then fails for it.
 func (b Bucket) Points(ctx context.Context) ([]PointInfo, error) {
 	indexed, _, err := b.pointIndex(ctx)
@@ -188,9 +188,9 @@ func (b Bucket) withUnindexedPoints(ctx context.Context, points []PointInfo, sto
 			points = append(points, point.PointInfo)
 		case errors.Is(err, ErrCorrupt):
 			// The entry keeps the ID from being used again, and lets the object expire.
-			incarnation, _, _ := parsePointID(id)
+			storeEpoch, _, _ := parsePointID(id)
 			written := object.Modified.UnixMilli()
-			points = append(points, PointInfo{ID: id, Incarnation: incarnation, Time: written, UnchangedUntil: written})
+			points = append(points, PointInfo{ID: id, Incarnation: storeEpoch, Time: written, UnchangedUntil: written})
 		case !errors.Is(err, ErrNotFound): // a point can expire after the listing
 			return nil, err
 		}

@@ -183,7 +183,7 @@ func TestClusterThatAwaitsItsRestorePurgesNoDeletedTopic(t *testing.T) {
 		c.Replay(metadata.ClusterState{Restoring: true}.Record())
 		deleted := tier.TopicDefinition{ID: tiertest.TopicID("old"), Name: "old"}
 		c.Must(c.Bucket.MarkDeleted(t.Context(), deleted, 0, time.Now()))
-		tiertest.Settle(tiertest.AuditInterval + time.Minute)
+		tiertest.Settle(tiertest.ObjectCheckInterval + time.Minute)
 		if len(c.Objects(c.Bucket.ClusterKey("deleted/"))) != 1 {
 			t.Error("the topic was purged, want it kept until the restore has finished")
 		}

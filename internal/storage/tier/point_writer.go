@@ -203,7 +203,7 @@ func (w *PointWriter) withPoint(ctx context.Context, point *Point) ([]PointInfo,
 	if len(points) > 0 {
 		latest := &points[len(points)-1]
 		if latest.Incarnation > point.Incarnation {
-			return nil, fmt.Errorf("%w: restore point %s is of a later incarnation", ErrFenced, latest.ID)
+			return nil, fmt.Errorf("%w: restore point %s is of a later store epoch", ErrFenced, latest.ID)
 		}
 		// Reading the latest point each time lets an idle cluster replace it if it is damaged.
 		stored, err := w.m.bucket.pointAsTaken(ctx, latest.ID)

@@ -197,10 +197,10 @@ func (b Bucket) commitRepair(ctx context.Context, p kafka.TopicIDPartition, m *M
 	if err := m.paginate(put); err != nil {
 		return err
 	}
-	// The objects that were given up may be partly readable, so the audit must leave them to the operator.
+	// The objects that were given up may be partly readable, so the object check must leave them to the operator.
 	m.KeepBelowEpoch = max(m.KeepBelowEpoch, m.Owner.LeaderEpoch+1)
-	// A leader that could not be asked may have the records that were given up. Its audit uploads them again.
-	m.requestAudit()
+	// A leader that could not be asked may have the records that were given up. Its object check uploads them again.
+	m.requestObjectCheck()
 	if err := m.check(); err != nil {
 		return fmt.Errorf("refusing to write an invalid manifest: %w", err)
 	}
@@ -287,10 +287,10 @@ func (b Bucket) keepLastProducers(ctx context.Context, p kafka.TopicIDPartition,
 }
 
 // KeepLocal lets the partition's leader replace the remote records that it does not have, as an operator's decision of
-// a conflict. The replaced objects are kept for the grace period. incarnation is that of the cluster whose records
+// a conflict. The replaced objects are kept for the grace period. storeEpoch is that of the cluster whose records
 // stay; a manifest of an earlier one is taken from its owner. A partition without a readable manifest needs no
 // decision.
-func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, incarnation int64) error {
+func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, storeEpoch int64) error {
 	for {
 		m, version, err := b.Manifest(ctx, p)
 		if damaged(err) {
@@ -300,10 +300,10 @@ func (b Bucket) KeepLocal(ctx context.Context, p kafka.TopicIDPartition, incarna
 		}
 		m = m.next()
 		m.KeepLocal = true
-		if m.Owner.Incarnation < incarnation {
-			// The other cluster's leader epochs may be higher than ours. -1 lets any leader of this incarnation claim
+		if m.Owner.Incarnation < storeEpoch {
+			// The other cluster's leader epochs may be higher than ours. -1 lets any leader of this store epoch claim
 			// it.
-			m.Owner = Owner{Incarnation: incarnation, LeaderEpoch: -1}
+			m.Owner = Owner{Incarnation: storeEpoch, LeaderEpoch: -1}
 		}
 		if _, err := b.Write(ctx, b.Key(p, manifestName), m, version); !errors.Is(err, ErrConflict) {
 			return err

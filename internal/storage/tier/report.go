@@ -139,10 +139,10 @@ func (m *Manager) Problems(selected func(topic string) bool) (all []Problem) {
 }
 
 // SecondWriter describes another cluster with this one's ID that has written to the store or has tried to, or returns
-// "". fenced reports that this broker may not write because of it.
-func (m *Manager) SecondWriter() (description string, fenced bool) {
+// "". lockedOut reports that this broker may not write because of it.
+func (m *Manager) SecondWriter() (description string, lockedOut bool) {
 	check := m.admission.current()
-	if check.incarnation != m.Settings().Incarnation {
+	if check.storeEpoch != m.Settings().Incarnation {
 		return "", false // an operator has resolved what that check found
 	}
 	return check.conflict(), check.verdict != nil

@@ -29,7 +29,7 @@ func TestOnlyTheLeaderReportsItsProgressAndItsFailure(t *testing.T) {
 	})
 }
 
-func TestLaterIncarnationFencesTheBroker(t *testing.T) {
+func TestLaterStoreEpochLocksOutTheBroker(t *testing.T) {
 	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
 		c.Write(1, 30)
 		_, err := c.Bucket.RaiseIncarnation(t.Context())
@@ -37,13 +37,13 @@ func TestLaterIncarnationFencesTheBroker(t *testing.T) {
 		tiertest.Settle(5 * time.Second)
 		c.Write(1, 50)
 		c.ExpectRemote(0, 30)
-		if description, fenced := c.Broker(1).Tier.SecondWriter(); description == "" || !fenced {
-			t.Errorf("got %q and fenced=%t, want a description and a fenced broker", description, fenced)
+		if description, lockedOut := c.Broker(1).Tier.SecondWriter(); description == "" || !lockedOut {
+			t.Errorf("got %q and lockedOut=%t, want a description and a broker that is locked out", description, lockedOut)
 		}
 	})
 }
 
-func TestRefusedBrokerStaysFencedAtLaterChecks(t *testing.T) {
+func TestRefusedBrokerStaysLockedOutAtLaterChecks(t *testing.T) {
 	tiertest.Run(t, 1, func(t *testing.T, c *tiertest.Cluster) {
 		c.Write(1, 30)
 		c.StoreDown()
@@ -53,8 +53,8 @@ func TestRefusedBrokerStaysFencedAtLaterChecks(t *testing.T) {
 		c.SetFault(nil)
 		c.Elect(1)
 		tiertest.Settle(time.Minute)
-		if description, fenced := c.Broker(1).Tier.SecondWriter(); !fenced {
-			t.Errorf("the broker may write (%q), want it fenced", description)
+		if description, lockedOut := c.Broker(1).Tier.SecondWriter(); !lockedOut {
+			t.Errorf("the broker may write (%q), want it locked out", description)
 		}
 	})
 }

@@ -17,7 +17,7 @@ func TestHoleIsStillNamedAfterARestoreHasAcceptedIt(t *testing.T) {
 		a.ExpectRepair(tier.Range{From: 10, To: 20})
 		for range 2 {
 			a.restore(points[1])
-			tiertest.Settle(tiertest.AuditInterval / 2)
+			tiertest.Settle(tiertest.ObjectCheckInterval / 2)
 			points = append(points, a.writePoints(1)...)
 			for _, point := range points {
 				m, err := a.manifestAt(point)

@@ -517,8 +517,8 @@ func (s step) report() (string, error) {
 	text := fmt.Sprintf("%v, highest remote %d, remote bytes %d, lag %d bytes in %d, conflicts %d, damaged %d, failing %d",
 		reports, s.worker.HighestRemote(s.currentRole().LeaderEpoch),
 		stats.RemoteBytes, stats.LagBytes, stats.LagSegments, stats.Conflicts, stats.Damaged, stats.Failing)
-	if description, fenced := m.SecondWriter(); description != "" {
-		text += fmt.Sprintf(", second writer, fenced=%t", fenced)
+	if description, lockedOut := m.SecondWriter(); description != "" {
+		text += fmt.Sprintf(", second writer, lockedOut=%t", lockedOut)
 	}
 	if discarded := m.Discarded(); len(discarded) > 0 {
 		var shown []string

@@ -532,7 +532,7 @@ func (w *world) describeManifest() string {
 	add(m.MaxEnd != m.End(), "max end", m.MaxEnd)
 	add(m.MaxProducerID != -1, "max producer", m.MaxProducerID)
 	add(m.Producers != nil, "producers", describeProducers(m.Producers))
-	// The audit releases objects in the order of their random names.
+	// The object check releases objects in the order of their random names.
 	slices.SortFunc(m.Pending, func(a, b Deletion) int { return strings.Compare(w.shorten(a.Object), w.shorten(b.Object)) })
 	add(len(m.Pending) > 0, "pending", m.Pending)
 	add(m.KeepBelowEpoch != 1, "keep below epoch", m.KeepBelowEpoch)

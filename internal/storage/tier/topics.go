@@ -329,9 +329,9 @@ func (m *Manager) purgeTime(ctx context.Context, id kafka.UUID, marker *deletion
 func (m *Manager) dropForeignMarker(
 	ctx context.Context, key string, marker *deletionMarker, img *metadata.Image,
 ) error {
-	ofEarlierIncarnation := marker.Incarnation < m.Settings().Incarnation
+	ofEarlierStoreEpoch := marker.Incarnation < m.Settings().Incarnation
 	caughtUp := marker.MetadataOffset <= img.Offset()
-	if !ofEarlierIncarnation && !caughtUp {
+	if !ofEarlierStoreEpoch && !caughtUp {
 		return nil
 	}
 	if err := m.writable(ctx); err != nil {
@@ -372,9 +372,9 @@ func (m *Manager) markDeleted(ctx context.Context, id kafka.UUID) error {
 }
 
 // MarkDeleted makes the brokers treat a topic as deleted at a time. It is for a topic that the cluster of the given
-// incarnation has never had, so that no broker sees it disappear.
-func (b Bucket) MarkDeleted(ctx context.Context, t TopicDefinition, incarnation int64, at time.Time) error {
-	return b.createMarker(ctx, t.ID, &deletionMarker{Incarnation: incarnation, Time: at.UnixMilli(), Name: t.Name})
+// store epoch has never had, so that no broker sees it disappear.
+func (b Bucket) MarkDeleted(ctx context.Context, t TopicDefinition, storeEpoch int64, at time.Time) error {
+	return b.createMarker(ctx, t.ID, &deletionMarker{Incarnation: storeEpoch, Time: at.UnixMilli(), Name: t.Name})
 }
 
 func (b Bucket) createMarker(ctx context.Context, id kafka.UUID, marker *deletionMarker) error {

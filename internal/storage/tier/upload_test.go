@@ -73,7 +73,7 @@ func TestUnreadableManifestChangesNothing(t *testing.T) {
 			tiertest.Settle(3 * time.Second)
 			end += 20
 			c.Write(1, end)
-			tiertest.Settle(2 * tiertest.AuditInterval)
+			tiertest.Settle(2 * tiertest.ObjectCheckInterval)
 			if n := c.Count("putIf", "manifest") + c.Count("put", "") + c.Count("delete", ".segment"); n > 0 {
 				t.Fatalf("%s manifest: %d writes", name, n)
 			}
@@ -239,7 +239,7 @@ func TestStoreOutageDeletesNothingAndCatchesUp(t *testing.T) {
 		c.Elect(1)
 		tiertest.Settle(3 * time.Second)
 		c.Write(1, 60)
-		tiertest.Settle(tiertest.AuditInterval)
+		tiertest.Settle(tiertest.ObjectCheckInterval)
 		c.ExpectLog(1, 0, 20, 60)
 		c.ExpectRecords(1, 20, "20-39:e0 40-59:e2")
 		c.ExpectEvent(1, "reason=remote-store-failed")
@@ -294,7 +294,7 @@ func TestOnlyTheCurrentClusterDeletesTopics(t *testing.T) {
 		c.Start(b)
 		b.Offset += 1000
 		b.Apply(&metadata.TopicRecord{Name: "new", TopicID: tiertest.TopicID("new")})
-		tiertest.Settle(3 * tiertest.AuditInterval)
+		tiertest.Settle(3 * tiertest.ObjectCheckInterval)
 		if now := len(c.Objects("c/")); now != before {
 			t.Fatalf("an empty cluster left %d of %d objects", now, before)
 		}
@@ -304,9 +304,9 @@ func TestOnlyTheCurrentClusterDeletesTopics(t *testing.T) {
 		_, err := c.Bucket.RaiseIncarnation(t.Context())
 		c.Must(err)
 		c.Replay(&metadata.RemoveTopicRecord{TopicID: tiertest.Partition.TopicID})
-		tiertest.Settle(3 * tiertest.AuditInterval)
+		tiertest.Settle(3 * tiertest.ObjectCheckInterval)
 		c.ExpectRemote(0, 30)
-		c.ExpectEvent(1, "taken over by a cluster of incarnation 1")
+		c.ExpectEvent(1, "taken over by a cluster of store epoch 1")
 	})
 }
 
@@ -432,8 +432,8 @@ func TestRequestBudget(t *testing.T) {
 		c.Elect(1)
 		tiertest.Settle(time.Minute)
 		expect("leader change", "putIf=1 get=1 getTrailer=1 ")
-		tiertest.Settle(tiertest.AuditInterval - 2*time.Minute)
-		if n := c.Count("get", "owner"); n > int(tiertest.AuditInterval.Seconds())-2*60 {
+		tiertest.Settle(tiertest.ObjectCheckInterval - 2*time.Minute)
+		if n := c.Count("get", "owner"); n > int(tiertest.ObjectCheckInterval.Seconds())-2*60 {
 			t.Errorf("the owner document was read %d times, want at most once per interval", n)
 		}
 		expect("idle", "")

@@ -68,9 +68,9 @@ func (s tieringState) next(c TopicConfig, usesRemote bool) tieringState {
 //
 //   - Unclaimed: owned is nil. The next write must be based on a new read of the manifest; see worker.acquire.
 //   - Claimed: owned is the result of this worker's last write, which succeeded in the current role, tiering state and
-//     incarnation. Further writes are based on it without a read.
+//     store epoch. Further writes are based on it without a read.
 //
-// A write with an unknown outcome returns to unclaimed, as does a change of the role, tiering state or incarnation.
+// A write with an unknown outcome returns to unclaimed, as does a change of the role, tiering state or store epoch.
 type ownership struct {
 	// owned is empty, and not in the store, if tiering is off and the partition has no manifest.
 	owned *Manifest
@@ -80,8 +80,8 @@ type ownership struct {
 	// lost stands in for a stored manifest that is missing or corrupt, and is rebuilt from the objects. Otherwise it is nil.
 	lost    *Manifest
 	version Version
-	// fencedAt is when this leader first found a later owner in the manifest, or zero.
-	fencedAt time.Time
+	// lockedOutAt is when this leader first found a later owner in the manifest, or zero.
+	lockedOutAt time.Time
 	// losses is the last ownerCheck.losses that this worker has acted on.
 	losses int
 	// repairs is the last clusterOwner.Repairs that this worker has acted on.
@@ -171,7 +171,7 @@ func (w *worker) round(ctx context.Context) error {
 	w.ctx = ctx
 	changed := role != w.role || tiering != w.tiering
 	if losses := w.m.admission.current().losses; losses != w.losses {
-		// An idle partition would otherwise pass for stored until its next audit.
+		// An idle partition would otherwise pass for stored until its next object check.
 		w.losses, changed = losses, true
 		w.dropClaim()
 		w.m.forgetDefinition(w.id.TopicID)
@@ -229,10 +229,10 @@ func (w *worker) transition(role Role, tiering tieringState) {
 	if role != w.role || tiering != w.tiering {
 		// The log or the manifest may have changed in between, so the two must be compared again.
 		w.dropClaim()
-		w.fencedAt = time.Time{}
+		w.lockedOutAt = time.Time{}
 	}
 	if w.hasClaim() && w.owned.Owner.Incarnation != w.m.Settings().Incarnation {
-		// An operator has resolved a conflict. The manifest must be claimed in the new incarnation.
+		// An operator has resolved a conflict. The manifest must be claimed in the new store epoch.
 		w.dropClaim()
 	}
 

@@ -33,22 +33,22 @@ func TestRoleChangesSetTheWorkersStates(t *testing.T) {
 	}
 }
 
-func TestAClaimLastsOnlyWhileRoleTieringAndIncarnationStay(t *testing.T) {
+func TestAClaimLastsOnlyWhileRoleTieringAndStoreEpochStay(t *testing.T) {
 	leading := Role{Duty: Leading, LeaderEpoch: 2}
 	for name, c := range map[string]struct {
-		role        Role
-		tiering     tieringState
-		incarnation int64
-		want        bool
+		role       Role
+		tiering    tieringState
+		storeEpoch int64
+		want       bool
 	}{
 		"no change":           {leading, tieringOn, 0, true},
 		"a new leader epoch":  {Role{Duty: Leading, LeaderEpoch: 3}, tieringOn, 0, false},
 		"tiering is disabled": {leading, tieringOff, 0, false},
-		"a new incarnation":   {leading, tieringOn, 1, false},
+		"a new store epoch":   {leading, tieringOn, 1, false},
 	} {
 		w := &worker{Partition: &Partition{m: &Manager{}}, role: leading, tiering: tieringOn}
 		w.owned = &Manifest{}
-		w.m.settings.Store(&Settings{Incarnation: c.incarnation})
+		w.m.settings.Store(&Settings{Incarnation: c.storeEpoch})
 		w.transition(c.role, c.tiering)
 		if w.hasClaim() != c.want {
 			t.Errorf("%s: hasClaim is %t, want %t", name, w.hasClaim(), c.want)

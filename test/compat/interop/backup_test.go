@@ -91,7 +91,7 @@ func TestApplicationsResumeAfterTheLossOfEveryDisk(t *testing.T) {
 	var restored struct{ Point struct{ Time int64 } }
 	d.must(json.Unmarshal(d.stele("backup restore --yes --all --replication-factor 2 --output json"), &restored))
 	if restored.Point.Time < idle.UnixMilli() {
-		t.Fatalf("the restore reports the recovery point %d, want at least %d", restored.Point.Time, idle.UnixMilli())
+		t.Fatalf("the restore reports a backup until %d, want at least %d", restored.Point.Time, idle.UnixMilli())
 	}
 
 	d.writeSentences(100)
@@ -283,9 +283,9 @@ func (d *disaster) expectAuditUpTo(point time.Time) {
 	last := kgo.StringRecord("after the restore")
 	d.must(client.ProduceSync(d.ctx, last).FirstErr())
 	promised, _ := slices.BinarySearchFunc(d.acknowledged, point, time.Time.Compare)
-	d.t.Logf("%d of %d entries are restored; %d are older than the recovery point", last.Offset, len(d.acknowledged), promised)
+	d.t.Logf("%d of %d entries are restored; %d are older than the restore point", last.Offset, len(d.acknowledged), promised)
 	if promised == 0 || last.Offset < int64(promised) {
-		d.t.Fatalf("%d entries are restored, want the %d before the recovery point, and at least one", last.Offset, promised)
+		d.t.Fatalf("%d entries are restored, want the %d before the restore point, and at least one", last.Offset, promised)
 	}
 	for next := int64(0); next < last.Offset; {
 		fetches := client.PollFetches(d.ctx)

@@ -65,7 +65,7 @@ func backupAndRestore(t *testing.T) {
 	g.follow(h, "Choose how far back you can go")
 	h.sh("stele topic create invoices && echo right | stele produce invoices")
 	g.follow(h, "Before the deployment")
-	h.awaitOutput("stele backup status", "recovery point is")
+	h.awaitOutput("stele backup status", "backed up until")
 	g.follow(h, "Watch it")
 
 	rehearsal := newHosts(t, 1, 1)

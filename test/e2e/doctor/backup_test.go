@@ -11,9 +11,9 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 	c, store := newTieredCluster(t, 1, "remote.log.backup.interval.ms=2000", "transaction.state.log.num.partitions=1")
 	c.sh("stele topic create orders")
 	c.write("orders", "first", 1)
-	c.prints("stele doctor", "No problems found.\nThe backup's recovery point is")
-	c.serves("/", "Backup recovery point", "s ago")
-	c.serves("/topics/orders/p/0", "Backup recovery point", "s ago")
+	c.prints("stele doctor", "No problems found.\nThe cluster is backed up until")
+	c.serves("/", "Backed up until", "s ago")
+	c.serves("/topics/orders/p/0", "Backed up until", "s ago")
 
 	producer, err := kgo.NewClient(kgo.SeedBrokers(c.bootstrap()...), kgo.TransactionalID("slow"),
 		kgo.TransactionTimeout(waitTimeout), kgo.DefaultProduceTopic("orders"))
@@ -29,7 +29,7 @@ func TestOverdueBackupIsReportedWithItsCause(t *testing.T) {
 	// On a busy machine the backup is also overdue for a moment without the limit, so the writes go on until the limit applies.
 	c.prints("echo waits | stele produce orders; stele doctor", "per.second limits the uploads")
 	c.finds("backup-overdue", "remote.log.manager.copy.max.bytes.per.second limits the uploads")
-	c.prints("stele backup status || echo status $?", "Overdue: the backup's recovery point is", "status 1")
+	c.prints("stele backup status || echo status $?", "Overdue: the cluster is backed up until", "status 1")
 	c.prints("stele events --kind tier", "a restore would lose at least")
 	c.sh("stele config set --all-brokers --delete remote.log.manager.copy.max.bytes.per.second")
 	c.prints("stele events --kind tier", "no longer overdue")

@@ -57,7 +57,7 @@ func brokerChanges(d *config.Def, value string) []change {
 		changes = append(changes, change{d, value, kmsg.ConfigResourceTypeBroker, ""})
 	}
 	// KIP-966 forbids a per-broker minimum ISR, and key and trust stores change only with a listener prefix.
-	// The backup interval is the recovery point of the whole cluster.
+	// The backup interval applies to the whole cluster.
 	onlyForAllBrokers := d.Name == "min.insync.replicas" || d.Name == config.RemoteLogBackupIntervalMs.Name()
 	if d.Scope != config.ReadOnly && !onlyForAllBrokers && !d.DynamicOnlyPerListener() {
 		changes = append(changes, change{d, value, kmsg.ConfigResourceTypeBroker, "1"})

@@ -46,9 +46,9 @@ type Cluster struct {
 	requests []StoreRequest
 }
 
-// AuditInterval is the time between the listings of a partition's objects. Brokers run a round in every simulated
+// ObjectCheckInterval is the time between the listings of a partition's objects. Brokers run a round in every simulated
 // second, so a test that waits for the usual hour would spend seconds of processor time on it.
-const AuditInterval = 8 * time.Minute
+const ObjectCheckInterval = 8 * time.Minute
 
 // StoreRequest is a request to the store. Name is the last part of the key.
 type StoreRequest struct {
@@ -136,7 +136,7 @@ func (c *Cluster) Start(b *Broker) {
 	b.open(func(o *replica.Options) {
 		b.Tier = tier.New(tier.Options{
 			Bucket: tier.Bucket{Store: faultyStore{c, b.id}, ClusterID: "c"}, FS: b.FS, Dir: "/cache",
-			Interval: time.Second, OrphanInterval: AuditInterval, Now: time.Now, Logger: o.Logger,
+			Interval: time.Second, OrphanInterval: ObjectCheckInterval, Now: time.Now, Logger: o.Logger,
 			Active: func() bool { return !b.Fenced.Load() }, Identity: func() tier.Identity { return identity },
 			Settings: func(*metadata.Image) tier.Settings {
 				c.mu.Lock()
@@ -382,7 +382,7 @@ func (c *Cluster) Objects(prefix string) (keys []string) {
 // ExpectNoGarbage checks that, after a check for orphans, the store has exactly the objects that the manifest needs.
 func (c *Cluster) ExpectNoGarbage() {
 	c.T.Helper()
-	Settle(AuditInterval + time.Minute)
+	Settle(ObjectCheckInterval + time.Minute)
 	m := c.Manifest()
 	entries, err := c.Bucket.Entries(context.Background(), Partition, m)
 	c.Must(err)

@@ -52,10 +52,10 @@ func (c *Cluster) ExpectProblems(id int32, want ...string) {
 // KeepLocalRecords does what `stele tier resolve --keep local` does.
 func (c *Cluster) KeepLocalRecords() {
 	c.T.Helper()
-	incarnation, err := c.Bucket.RaiseIncarnation(c.T.Context())
+	storeEpoch, err := c.Bucket.RaiseIncarnation(c.T.Context())
 	c.Must(err)
-	c.Must(c.Bucket.KeepLocal(c.T.Context(), Partition, incarnation))
-	c.Configure(func(_ *replica.TopicConfig, s *tier.Settings) { s.Incarnation = incarnation })
+	c.Must(c.Bucket.KeepLocal(c.T.Context(), Partition, storeEpoch))
+	c.Configure(func(_ *replica.TopicConfig, s *tier.Settings) { s.Incarnation = storeEpoch })
 	Settle(time.Minute)
 }
 

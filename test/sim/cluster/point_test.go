@@ -105,7 +105,7 @@ func (c *commitTimes) checkEnd(p *partitionState, end int64, at instant) error {
 	return nil
 }
 
-// watchPoints runs until the load ends. It follows the high watermarks of all replicas, checks the recovery points that
+// watchPoints runs until the load ends. It follows the high watermarks of all replicas, checks the backup times that
 // the nodes report, and checks that the latest complete point stays restorable.
 func (r *remoteTier) watchPoints() {
 	w := r.w
@@ -124,8 +124,8 @@ func (r *remoteTier) watchPoints() {
 			}
 			reported := l.node.Load().RestorePoints().Status().RecoveryPoint
 			w.mu.Lock()
-			if reported >= 0 && !r.recoveryPoints[reported] {
-				w.failLocked(fmt.Errorf("node %d reports the recovery point %d, which no complete point has", h.id, reported))
+			if reported >= 0 && !r.backedUpUntils[reported] {
+				w.failLocked(fmt.Errorf("node %d reports a backup until %d, which no complete point has", h.id, reported))
 			}
 			w.mu.Unlock()
 		}
@@ -206,7 +206,7 @@ func (r *remoteTier) pointWritten(key string, data []byte, by *process) (err err
 	r.w.lines.logf("node %d stores restore point %s of %s, which lacks %v", by.h.id, point.ID, r.w.describe(point.at), point.Lacks)
 	if point.Complete {
 		r.w.coverage.hit("backup: complete points")
-		r.recoveryPoints[point.Time] = true
+		r.backedUpUntils[point.Time] = true
 	} else if !point.WithoutBackup {
 		r.w.coverage.hit("backup: incomplete points")
 	}
@@ -227,7 +227,7 @@ func (r *remoteTier) indexWritten(data []byte, by *process) error {
 		return err
 	}
 	r.w.coverage.hit("backup: points of an idle cluster extended")
-	r.recoveryPoints[latest.UnchangedUntil] = point.Complete
+	r.backedUpUntils[latest.UnchangedUntil] = point.Complete
 	return r.checkPoint(point, at)
 }
 

@@ -10,7 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-// maxDamage bounds Manifest.Damaged and the damage that readers have reported. An audit finds the rest again.
+// maxDamage bounds Manifest.Damaged and the damage that readers have reported. An object check finds the rest again.
 const maxDamage = 64
 
 // deleteReleased deletes the released objects that are due.
@@ -50,9 +50,9 @@ func (w *worker) graceEnded(d Discarded) bool {
 	return w.m.Settings().Grace.End(d.Time) <= w.m.o.Now().UnixMilli()
 }
 
-// auditDue reports whether the partition's objects should be listed. A listing waits while many deletions are pending,
+// objectCheckDue reports whether the partition's objects should be listed. A listing waits while many deletions are pending,
 // because it could add none.
-func (w *worker) auditDue() bool {
+func (w *worker) objectCheckDue() bool {
 	if len(w.owned.Pending) >= maxPending/2 {
 		return false
 	}
@@ -61,9 +61,9 @@ func (w *worker) auditDue() bool {
 	return intervalPassed || w.backup.leftObjects || somethingExpired
 }
 
-// audit compares a listing of the partition's objects with the manifest. It repairs the objects that are missing, and
+// checkObjects compares a listing of the partition's objects with the manifest. It repairs the objects that are missing, and
 // releases those that nothing needs.
-func (w *worker) audit() error {
+func (w *worker) checkObjects() error {
 	if err := w.m.writable(w.ctx); err != nil {
 		return err
 	}
