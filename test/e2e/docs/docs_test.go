@@ -106,7 +106,7 @@ func TestRelativeLinksResolve(t *testing.T) {
 				if m[1] != "" {
 					target = filepath.Join(filepath.Dir(page), m[1])
 				}
-				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", `\.?[ -]`) + `$`)
+				heading := regexp.MustCompile(`(?mi)^#+ ` + strings.ReplaceAll(m[2], "-", `[.,]?[ -]`) + `$`)
 				if _, err := os.Stat(target); err != nil || (m[2] != "" && !heading.MatchString(withoutApostrophes(read(t, target)))) {
 					t.Errorf("%s: broken link %s", page, m[0])
 				}
