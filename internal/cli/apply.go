@@ -30,6 +30,8 @@ type applyCommand struct {
 	check, prune, deleteRecords bool
 	wait                        time.Duration
 	confirm                     confirmation
+	// keepsPasswords is set at the start of a broker. A restart must not bring back a password that was replaced after a leak.
+	keepsPasswords bool
 
 	file           *desired.File
 	givenPasswords map[string]string // by user, from passwordFile and passwordEnv
@@ -217,6 +219,7 @@ func (c *applyCommand) plan(ctx context.Context, client *kgo.Client) (plan desir
 	}
 	plan = desired.Compare(c.file, cluster, desired.Options{
 		Prune: c.prune, DeleteRecords: c.deleteRecords, ChangedPasswords: users.changed, UnneededUsers: users.unneeded,
+		KeepPasswords: c.keepsPasswords,
 	})
 	plan.Problems = append(plan.Problems, users.problems...)
 	plan.Warnings = append(plan.Warnings, users.warnings...)

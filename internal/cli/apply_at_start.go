@@ -21,6 +21,7 @@ const applyVariable = "STELE_APPLY"
 func (e *env) loadStartFile(getenv func(string) string) (*applyCommand, error) {
 	const waitForOtherNodes = 10 * time.Minute
 	c := &applyCommand{env: &env{out: io.Discard, err: e.err}, path: getenv(applyVariable), wait: waitForOtherNodes}
+	c.keepsPasswords = true
 	if c.path == "" {
 		return nil, nil
 	}

@@ -153,3 +153,9 @@ const safeConsumerSettings = `
 isolation.level=read_committed
 auto.offset.reset=earliest
 `
+
+// isWrittenByApply reports whether a client file has a property for the application, of which commands need not warn.
+func isWrittenByApply(name, value string) bool {
+	line := "\n" + name + "=" + value + "\n"
+	return name == "group.id" || strings.Contains(safeProducerSettings+safeConsumerSettings, line)
+}

@@ -187,7 +187,7 @@ func (e *env) clientSettings(bootstrapGiven bool) (*clientSettings, error) {
 			}
 			s.timeout = min(max(saturate.Millis(int64(ms)), minRequestTimeout), maxRequestTimeout)
 		default:
-			if !isRegistryProperty(name, value) {
+			if !isRegistryProperty(name, value) && !isWrittenByApply(name, value) {
 				unused = append(unused, config.PrintableName(name))
 			}
 		}

@@ -203,7 +203,7 @@ func TestApplicationPropertiesFileWorksUnchanged(t *testing.T) {
 	s := startSecured(t, 0)
 	secrets := s.write("secrets", "password=ann's")
 	s.ok("", "ann's\r\n", "user", "set-password", "ann")
-	file := s.client("SCRAM", "SASL_SSL", "server", "acks=all", "key.serializer=a.B", "config.providers=file",
+	file := s.client("SCRAM", "SASL_SSL", "server", "acks=1", "key.serializer=a.B", "config.providers=file",
 		"config.providers.file.class=org.apache.kafka.common.config.provider.FileConfigProvider",
 		"bootstrap.servers=SASL_SSL://"+s.n.Addr("SCRAM").String()+", ", login("ann", "${file:"+secrets+":password}"))
 	harness.Eventually(t, 10*time.Second, 10*time.Millisecond, func() error {

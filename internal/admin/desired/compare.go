@@ -73,6 +73,8 @@ type Options struct {
 	Prune, DeleteRecords bool
 	// ChangedPasswords has the existing users who cannot log in with the password that the file gives them.
 	ChangedPasswords []string
+	// KeepPasswords leaves those passwords as they are.
+	KeepPasswords bool
 	// UnneededUsers are not created, because their clients do not log in.
 	UnneededUsers []string
 }

@@ -29,6 +29,8 @@ func (c *comparison) compareUsers() {
 		switch {
 		case user.IsApplication && slices.Contains(c.cluster.SuperUsers, principal):
 			c.Problems.Add(user.Line, "%s is a super user, whom no ACL limits; give the application another name", user.Name)
+		case hasNewPassword && c.options.KeepPasswords:
+			c.warn("User %s keeps its password, which is not the one in %s.", user.Name, user.PasswordFile+user.PasswordEnv)
 		case hasNewPassword && mayBeAdministrator:
 			c.Problems.Add(user.Line, "user %s has another password, with which a node or an administrator may log in; "+
 				"to replace it, run `stele user set-password %[1]s`", user.Name)
@@ -75,7 +77,7 @@ func (c *comparison) warnOfSharedNames(user User) {
 		}
 		check("groups", user.Groups, other.Groups)
 		check("transactionalIds", user.TransactionalIDs, other.TransactionalIDs)
-		check("owns", user.Owns, other.Owns)
+		check("owns", user.Owns, slices.Concat(other.Owns, other.Writes))
 	}
 }
 
@@ -90,7 +92,7 @@ func (c *comparison) compareACLs() {
 	var omitted []ACL
 	for _, a := range c.cluster.ACLs {
 		delete(missing, a)
-		if _, isWanted := c.file.ACLs[a]; !isWanted && !c.isAdministrator(a.Principal) {
+		if _, isWanted := c.file.ACLs[a]; !isWanted {
 			omitted = append(omitted, a)
 		}
 	}
@@ -98,7 +100,8 @@ func (c *comparison) compareACLs() {
 		for _, a := range group {
 			c.checkNewACL(a, missing[a])
 		}
-		c.addACLs(Create, group, missing[group[0]])
+		c.checkFirstACL(group[0], missing[group[0]])
+		c.add(aclChange(Create, group, missing[group[0]]))
 	}
 
 	// Without the section acls, the file speaks only for its applications and for the users that it deletes.
@@ -114,14 +117,40 @@ func (c *comparison) compareACLs() {
 		}
 	}
 	for _, group := range groupACLs(omitted) {
-		if line, isDescribed := lines[group[0].Principal]; isDescribed || c.hasSection("acls") {
-			c.addACLs(Delete, group, line)
+		line, isDescribed := lines[group[0].Principal]
+		// Only the section acls can express a denial. Deleting one would give a remaining application more access.
+		limitsApplication := group[0].Deny && line > 0
+		switch {
+		case !c.hasSection("acls") && (!isDescribed || limitsApplication):
+		case c.isAdministrator(group[0].Principal):
+			// It is never deleted, but a check for drift must see that someone has become an administrator.
+			kept := aclChange(Delete, group, line)
+			kept.Detail += " (of an administrator, so only `stele acl remove` deletes it)"
+			c.Kept = append(c.Kept, kept)
+		default:
+			c.add(aclChange(Delete, group, line))
 		}
 	}
 }
 
-func (c *comparison) addACLs(action Action, group []ACL, line int) {
-	c.add(Change{Action: action, Kind: OfACL, Name: group[0].Principal, Detail: describeACLs(group), Line: line, ACLs: group})
+func aclChange(action Action, group []ACL, line int) Change {
+	return Change{Action: action, Kind: OfACL, Name: group[0].Principal, Detail: describeACLs(group), Line: line, ACLs: group}
+}
+
+// checkFirstACL rejects an ACL that would close an existing topic to the clients that use it without any ACL.
+func (c *comparison) checkFirstACL(a ACL, line int) {
+	if !c.cluster.AllowsWithoutACL || a.Type != security.Topic {
+		return
+	}
+	for _, topic := range sortedKeys(c.cluster.Topics) {
+		coversTopic := func(some ACL) bool { return some.Type == security.Topic && MatchesAny([]Pattern{some.Pattern}, topic) }
+		if coversTopic(a) && !slices.ContainsFunc(c.cluster.ACLs, coversTopic) {
+			c.Problems.Add(line, "with allow.everyone.if.no.acl.found=true, the first ACL on topic %s locks out all its other "+
+				"clients; to keep it open until they have ACLs, first run "+
+				"`stele acl add --allow-principal 'User:*' --operation all --topic %[1]s`", topic)
+			return
+		}
+	}
 }
 
 // checkNewACL rejects an ACL that can never match, or that could lock out a node or an administrator. Parse accepts the

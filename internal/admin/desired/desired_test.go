@@ -132,6 +132,13 @@ func TestPlans(t *testing.T) {
 			cluster: func(c *Cluster) { c.EnforcesACLs = false }, warning: "No user is deleted"},
 		"prune spares all users if super users are hidden": {file: "users:", options: all,
 			cluster: func(c *Cluster) { c.SuperUsers = nil }, warning: "No user is deleted"},
+		"prune spares the denial of an application": {file: "applications: {old: }", options: prune,
+			cluster: func(c *Cluster) { c.ACLs[3].Deny = true }},
+		"the first ACL on an open topic": {file: "acls: [{principal: 'User:a', topic: orders, operations: [read]}]",
+			cluster: func(c *Cluster) { c.AllowsWithoutACL, c.ACLs = true, nil },
+			changes: "+ ACL of User:a: allow read on topic orders", problem: "locks out all its other clients"},
+		"a replaced password at the start of a broker": {file: "users: {old: {passwordEnv: A}}",
+			options: Options{ChangedPasswords: []string{"old"}, KeepPasswords: true}, warning: "keeps its password"},
 		"spelling is no difference":           {file: "topics: {orders: {settings: {cleanup.policy: 'compact, delete'}}}"},
 		"fewer partitions":                    {file: "topics: {orders: {partitions: 2}}", problem: "cannot be removed"},
 		"other replicas":                      {file: "topics: {orders: {replicas: 2}}", problem: "alter orders --replication-factor 2"},
@@ -182,4 +189,11 @@ func TestAnExportedFileMatchesItsCluster(t *testing.T) {
 			t.Fatalf("want no difference, got %v, %v and %v for\n%s", err, plan.Changes, plan.Problems, text)
 		}
 	})
+}
+
+func TestAnOmittedACLOfAnAdministratorIsListedAsKept(t *testing.T) {
+	plan := Compare(mustParse(t, "acls: []"), exampleCluster(), Options{Prune: true})
+	if kept := fmt.Sprint(plan.Kept); !strings.Contains(kept, "User:ops: allow alter on the cluster") {
+		t.Errorf("the plan keeps %s, want it to list the administrator's ACL", kept)
+	}
 }

@@ -45,6 +45,9 @@ func (b *Broker) readBitnamiEnv(src Sources) error {
 	allInput := fmt.Sprint(src.File, src.Env, src.Set)
 	for _, pair := range slices.Sorted(slices.Values(src.Env)) {
 		variable, value, _ := strings.Cut(pair, "=")
+		if value == "" && !isBitnamiVariable(variable) {
+			continue // Compose defines an empty variable for ${USERS:-}
+		}
 		source := "environment " + variable
 		// A setting can take its value from any variable, as in ${env:KAFKA_CLIENT_PASSWORD}, which then has an effect.
 		isReferenced := strings.Contains(allInput, ":"+variable+"}")

@@ -42,6 +42,8 @@ func TestContainerReadsTheVariablesOfKafkasImage(t *testing.T) {
 		"secrets and continued lines": {
 			files: files,
 			env: []string{
+				"KAFKA_LISTENERS=MY_SASL://:9092,CONTROLLER://:9093",
+				"KAFKA_LISTENER_SECURITY_PROTOCOL_MAP=MY_SASL:SASL_SSL,CONTROLLER:PLAINTEXT",
 				"KAFKA_SSL_KEYSTORE_FILENAME=k.jks", "KAFKA_SSL_KEY_CREDENTIALS=creds",
 				"KAFKA_LISTENER_NAME_MY__SASL_SCRAM___SHA___256_SASL_JAAS_CONFIG=Module required \\\n  a=b;\n",
 			},
@@ -115,6 +117,7 @@ func TestIgnoredInputThatAsksForSecurityStopsTheStart(t *testing.T) {
 		"KAFKA_CERTIFICATE_PASSWORD=s3cret", "ALLOW_PLAINTEXT_LISTENER=no", "KAFKA_CFG_LISTENERS_FILE=/run/secrets/l",
 		"KAFKA_LISTNERS=SSL://:9092", "STELE_AUTHORISER_CLASS_NAME=a", "KAFKA_AUTHORIZER_CLASS=a", "KAFKA_ENABLE_SASL=true",
 		"KAFKA_SECURITY_PROTOCOL=SASL_SSL", "KAFKA_LISTENER_NAME_TYPO_SSL_CLIENT_AUTH=required",
+		"KAFKA_LISTENER_NAME_MY_SSL_SSL_CLIENT_AUTH=required", "KAFKA_CFG_SASL_ENABLED_MECHANISMS=PLAIN",
 	} {
 		variable, _, _ := strings.Cut(pair, "=")
 		_, _, err := parseContainer(nil, "", pair)
@@ -122,7 +125,7 @@ func TestIgnoredInputThatAsksForSecurityStopsTheStart(t *testing.T) {
 			t.Errorf("%s: got %v, want an error that names the variable and no secret", pair, err)
 		}
 	}
-	if _, _, err := parseContainer(nil, "", "KAFKA_SECURITY_PROTOCOL=PLAINTEXT", "KAFKA_TLS_SERVICE_HOST=10.0.0.1",
+	if _, _, err := parseContainer(nil, "", "KAFKA_SECURITY_PROTOCOL=PLAINTEXT", "KAFKA_TLS_SERVICE_HOST=10.0.0.1", "KAFKA_CLIENT_USERS=",
 		"KAFKA_TLS_PORT_9093_TCP=tcp://10.0.0.1:9093", "ALLOW_PLAINTEXT_LISTENER=yes", "KAFKA_ENABLE_KRAFT=yes"); err != nil {
 		t.Errorf("variables that ask for no security: got %v, want no error", err)
 	}

@@ -23,6 +23,7 @@ const maxTypos = 2
 var (
 	// securityName matches names with which the start scripts of other images turn on security, such as enable.sasl.
 	securityName = regexp.MustCompile(`^((enable|use|require)\.)?(sasl|ssl|tls|security|auth[a-z]*|acls?)(\.|$)`)
+	loginSetting = regexp.MustCompile(`sasl\.(enabled\.mechanisms|jaas\.config)$`)
 	// serviceLink matches the variables that Kubernetes defines for a service with a name such as kafka-tls.
 	serviceLink = regexp.MustCompile(`\.(service\.host$|port(\.|$))`)
 	turnedOff   = regexp.MustCompile(`(?i)^(|plaintext|false|no|none|off|0)$`)
@@ -48,8 +49,11 @@ func (b *Broker) rejectIgnoredSecurity(src Sources) error {
 		}
 		_, known := LookupBroker(name)
 		asksForSecurity := !known && securityName.MatchString(name) && !serviceLink.MatchString(name)
-		if src.Container && isAllOpen && asksForSecurity {
-			return &SourceError{g.source, fmt.Errorf("%s is not a known setting, and no listener uses TLS or SASL: "+
+		asksForLogins := known && loginSetting.MatchString(name)
+		// A dedicated controller often gets the brokers' settings, and has no listener for clients.
+		servesAnybody := src.Container && isAllOpen && b.HasRole("broker")
+		if servesAnybody && (asksForSecurity || asksForLogins) {
+			return &SourceError{g.source, fmt.Errorf("%s would have no effect, because no listener uses TLS or SASL: "+
 				"remove it if the node may be open to everyone, or let `stele init` write secure settings", PrintableName(name))}
 		}
 	}
@@ -75,14 +79,19 @@ func (b *Broker) missingRestriction(name string) string {
 		}
 		return ""
 	}
+	// KAFKA_LISTENER_NAME_MY_SSL_SSL_CLIENT_AUTH does not apply to the listener MY_SSL, but to a listener MY.
+	if prefixed && strings.HasSuffix(setting, ".ssl.client.auth") {
+		return "in a variable, write the _ of a listener's name as __, as in KAFKA_LISTENER_NAME_MY__SSL_SSL_CLIENT_AUTH"
+	}
 	for _, restricting := range restrictingSettings {
 		meant := strings.TrimSuffix(name, setting) + restricting
 		if g, isSet := b.given[meant]; isSet && g.source != containerDefault {
 			continue
 		}
 		isMisspelled := levenshtein.ComputeDistance(strings.ToLower(setting), restricting) <= maxTypos
-		// Some images read the value from a file if the name of the variable ends with _FILE.
-		if isMisspelled || setting == restricting+".file" || setting+".name" == restricting {
+		// Examples are ssl.client.authentication, and listeners.file, from which some images read the value.
+		isLonger := strings.HasPrefix(setting, restricting)
+		if isMisspelled || isLonger || setting+".name" == restricting {
 			return "set " + meant + " instead, or remove the setting"
 		}
 	}

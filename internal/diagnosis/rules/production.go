@@ -20,6 +20,7 @@ const (
 	NoAuthorizer        = "no-authorizer"
 	AnonymousSuperUser  = "anonymous-super-user"
 	OpenWithoutACL      = "open-without-acl"
+	OpenACL             = "open-acl"
 	TooFewVoters        = "too-few-voters"
 	NodeLoss            = "node-loss"
 	RackLoss            = "rack-loss"
@@ -38,7 +39,7 @@ func (s *Snapshot) addRisks(r *Report) {
 	if isExempt || s.Options.IsGate() {
 		return
 	}
-	risks := slices.Concat(s.securityRisks(), s.voterRisk(), s.nodeLossRisk(), s.rackLossRisk(), s.unsyncedRisk())
+	risks := slices.Concat(s.securityRisks(), s.openACLRisk(), s.voterRisk(), s.nodeLossRisk(), s.rackLossRisk(), s.unsyncedRisk())
 	for i := range risks {
 		risks[i].Severity = Warning
 	}

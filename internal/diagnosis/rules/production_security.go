@@ -8,6 +8,8 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/security/acl"
 )
 
 // brokerConfig returns the configuration of a broker, as far as the broker has revealed it.
@@ -146,4 +148,24 @@ func securityWeaknesses(c *config.Broker) map[string][]string {
 		add(OpenWithoutACL, "allow.everyone.if.no.acl.found is true")
 	}
 	return found
+}
+
+// openACLRisk finds the ACLs with which anybody can grant itself all other permissions, or act as a node.
+func (s *Snapshot) openACLRisk() []Finding {
+	f := Finding{
+		Check: OpenACL, Summary: "an ACL makes every user, or a client that does not log in, an administrator",
+		Advice: "give the nodes and the administrators their own ACLs, and then delete these with `stele acl remove`",
+	}
+	powerful := []security.Operation{security.All, security.Alter, security.AlterConfigs, security.ClusterAction}
+	for _, entry := range s.ClusterACLs {
+		isForAnybody := entry.Principal == acl.Everyone.String() || entry.Principal == anonymous
+		if operation := security.Operation(entry.Operation); isForAnybody && slices.Contains(powerful, operation) {
+			f.Evidence = append(f.Evidence, fmt.Sprintf("%s has %s on the cluster", entry.Principal, operation))
+		}
+	}
+	if len(f.Evidence) == 0 {
+		return nil
+	}
+	f.subject = strings.Join(f.Evidence, ", ")
+	return []Finding{f}
 }

@@ -6,6 +6,8 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/security"
+	"github.com/stelelog/stele/internal/security/acl"
 )
 
 // productionSnapshot is a healthySnapshot that is secured, with further settings (name=value) on each broker.
@@ -43,6 +45,7 @@ func TestRisks(t *testing.T) {
 			s.Configs["t"]["flush.messages"] = flushMessages
 		}
 	}
+	openACL := func(s *Snapshot) { s.ClusterACLs = []acl.Entry{{Principal: "User:*", Operation: int8(security.All)}} }
 	twoVoters := func(s *Snapshot) { s.Quorum.CurrentVoters = s.Quorum.CurrentVoters[:2] }
 	for name, c := range map[string]struct {
 		settings string
@@ -61,6 +64,7 @@ func TestRisks(t *testing.T) {
 		"no authorizer":                   {"authorizer.class.name=", nil, NoAuthorizer},
 		"anonymous super user":            {"super.users=User:a;User:ANONYMOUS", nil, AnonymousSuperUser},
 		"allowed without an ACL":          {"allow.everyone.if.no.acl.found=true", nil, OpenWithoutACL},
+		"everybody administers":           {"", openACL, OpenACL},
 		"two voters":                      {"", twoVoters, TooFewVoters},
 		"no replica to spare":             {"", replicas("1000", 1, 2), NodeLoss},
 		"one synced replica":              {"", replicas("1", 1), NodeLoss},

@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/security/acl"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -28,6 +29,8 @@ type Snapshot struct {
 	Configs    map[string]map[string]string
 	// BrokerSettings has the explicit settings of the brokers that reveal them.
 	BrokerSettings map[int32][]admin.Setting
+	// ClusterACLs has the ACLs that allow something on the cluster. They are read only for Options.Production.
+	ClusterACLs []acl.Entry
 
 	Quorum        *kmsg.DescribeQuorumResponseTopicPartition
 	QuorumFailure *admin.ContactFailure                      // nil if the request was denied

@@ -17,6 +17,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/chans"
@@ -100,6 +101,9 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 	c.noteLimits()
 	if !o.IsGate() || o.CanStop != nil {
 		c.start(&all, func() { c.readDisks(ctx) })
+	}
+	if o.Production {
+		c.start(&all, func() { c.readClusterACLs(ctx) })
 	}
 	var incidents sync.WaitGroup
 	// A broker with a stalled disk never describes its directories, so the other queries must not wait for that.
@@ -405,6 +409,16 @@ func (c *collector) readDenials(ctx context.Context) {
 		own, _ := admin.ListACLs(ctx, c.client, filter) // they are only further evidence
 		own = slices.DeleteFunc(own, func(e acl.Entry) bool { return security.ResourceType(e.ResourceType) != resource.Type })
 		c.DenialCauses[principal] = rules.DenialCause{AccessExplanation: x, Own: own}
+	}
+}
+
+func (c *collector) readClusterACLs(ctx context.Context) {
+	filter := admin.AllACLs
+	filter.ResourceType, filter.PermissionType = kmsg.ACLResourceTypeCluster, kmsg.ACLPermissionTypeAllow
+	var err error
+	c.ClusterACLs, err = admin.ListACLs(ctx, c.client, filter)
+	if !errors.Is(err, kerr.SecurityDisabled) { // a cluster without an authorizer has a risk of its own
+		c.skip("the ACLs", err)
 	}
 }
 

@@ -16,8 +16,8 @@ import (
 // but do not survive a restart, and no space is freed. The log therefore looks for removed files, and puts itself into the
 // state in which Open leaves a log with missing segments (missing.go). Repair and salvage continue from there.
 //
-// Retention, compaction and truncation rename files and change the segment list under Log.mu. With that lock held, a
-// listed segment without a file is therefore not their work.
+// Retention, compaction and truncation rename files and change the segment list under Log.mu. With that lock held and not
+// merely borrowed, a listed segment without a file is therefore not their work.
 
 // fileCheck is the state of the search for removed files. Log.mu guards it.
 type fileCheck struct {
