@@ -149,7 +149,8 @@ func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, pas
 		result.changed = append(result.changed, user)
 	default:
 		result.warnings = append(result.warnings, fmt.Sprintf("The client files of %s do not work, because its password "+
-			"was changed elsewhere. Put the current password into %s, and apply the file again.", user, c.passwordPath(user)))
+			"was changed elsewhere, or because they belong to another cluster. Put the current password into %s and apply "+
+			"the file again, or give each cluster its own directory with --clients.", user, c.passwordPath(user)))
 	}
 	return nil
 }

@@ -60,6 +60,9 @@ func (c *applyCommand) problemLines(problems desired.Problems) (lines []string) 
 // within what the file describes, as for another ACL of one of its applications.
 func (c *applyCommand) isDrift(kept desired.Change) bool { return c.prune || kept.Line > 0 }
 
+// address names the cluster in a verdict, because a profile or a default may have selected another than the user meant.
+func (c *applyCommand) address() string { return c.client.usable[0] }
+
 func (c *applyCommand) showDrift(plan desired.Plan) error {
 	report := applyReport{DryRun: true, Changes: plan.Changes, Warnings: plan.Warnings, Problems: plan.Problems}
 	for _, kept := range plan.Kept {
@@ -71,15 +74,15 @@ func (c *applyCommand) showDrift(plan desired.Plan) error {
 	}
 	differences := len(report.Changes) + len(report.Problems)
 	if differences == 0 {
-		return c.showReport(fmt.Sprintf("The cluster matches %s.", c.path), report)
+		return c.showReport(fmt.Sprintf("The cluster at %s matches %s.", c.address(), c.path), report)
 	}
-	verdict := fmt.Sprintf("The cluster differs from %s in %s.", c.path, humanize.Plural(differences, "place"))
+	verdict := fmt.Sprintf("The cluster at %s differs from %s in %s.", c.address(), c.path, humanize.Plural(differences, "place"))
 	return errors.Join(c.showReport(verdict, report), fmt.Errorf("the cluster does not match %s", c.path))
 }
 
 func (c *applyCommand) showPlan(plan desired.Plan, losses []admin.ConfigLoss) error {
-	verdict := fmt.Sprintf("%s is valid, and would make %s. Nothing was changed.", c.path,
-		humanize.Plural(len(plan.Changes), "change"))
+	verdict := fmt.Sprintf("%s is valid, and would make %s to the cluster at %s. Nothing was changed.", c.path,
+		humanize.Plural(len(plan.Changes), "change"), c.address())
 	return c.showReport(verdict, applyReport{
 		DryRun: true, Changes: plan.Changes, Kept: plan.Kept, Losses: losses, Warnings: plan.Warnings,
 	})
@@ -90,9 +93,9 @@ func (c *applyCommand) showApplied(plan desired.Plan, directories []string) erro
 	if len(c.made) > 0 {
 		made = fmt.Sprintf("Made %s.", humanize.Plural(len(c.made), "change"))
 	}
-	verdict := fmt.Sprintf("The cluster matches %s. %s", c.path, made)
+	verdict := fmt.Sprintf("The cluster at %s matches %s. %s", c.address(), c.path, made)
 	if slices.ContainsFunc(plan.Kept, c.isDrift) {
-		verdict = fmt.Sprintf("The cluster has everything in %s, and also what is listed as kept. %s", c.path, made)
+		verdict = fmt.Sprintf("The cluster at %s has everything in %s, and also what is listed as kept. %s", c.address(), c.path, made)
 	}
 	return c.showReport(verdict, applyReport{
 		Changes: c.made, Kept: plan.Kept, ClientDirectories: directories, Warnings: plan.Warnings,

@@ -100,6 +100,8 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 		e.printSentence("overdue: " + backup.Describe(time.Now()))
 	} else if backup != nil {
 		e.printSentence(backup.Describe(time.Now()))
+	} else if len(status.Brokers) > 0 && len(status.Missing) == 0 {
+		e.printLine("Nothing is being backed up: the backup needs a store and remote.log.backup.interval.ms.")
 	}
 	if backup != nil && backup.Obstacle != "" {
 		e.printLine("The last attempt at a restore point was not complete: %s.", backup.Obstacle)

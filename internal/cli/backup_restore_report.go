@@ -227,6 +227,10 @@ func (e *env) printStepsAfterRestore(r *restore.Restore, o restore.Options) {
 		e.printLine("Cluster %s now serves applications in store epoch %d; the old cluster is locked out of the store.",
 			r.ClusterID, r.Incarnation)
 		e.printLine("Retention is paused for a day: check the topics' settings, then run `stele cluster resume-retention`.")
+		e.printLine("Restart the idempotent and transactional producers that kept running: they can fail with a fatal error.")
+	case o.Replace && len(r.Topics) > 0:
+		e.printLine("Until the next restore point, a restore of the cluster would bring the replaced topics back. Take one now:")
+		e.printLine("  stele backup create after-restore-%x", r.Topics[0].ID[:4]) // the random ID makes the name unique
 	}
 	if slices.ContainsFunc(r.Topics, func(t *restore.RestoredTopic) bool { return strings.HasSuffix(t.Topic, "-changelog") }) {
 		e.printLine("Delete the state directory of each Kafka Streams application before you start it.")

@@ -147,7 +147,7 @@ func TestAClusterIsRestoredToAnEarlierAndThenToALaterPoint(t *testing.T) {
 	n.Stop()
 
 	n = startBackedUp(t, store, hourly)
-	n.expect("backup restore --yes --all --until "+later, 0)
+	n.expect("backup restore --yes --all --until "+later, 0, "Restart the idempotent")
 	n.expectCommitted("orders", "a b c")
 	n.expectCommitted("ledger", "a b")
 	n.expectCommitted("newer", "x")
@@ -183,6 +183,7 @@ func TestADeploymentIsUndoneInPlaceAndSoIsThatRestore(t *testing.T) {
 		t.Fatal("the first attempt has finished, want it interrupted")
 	}
 	out := n.expect(command+" --yes --group reader", 0)
+	n.expect(n.printed(out, `stele (backup create \S+)`), 0, "is in the store")
 	n.expectCommitted("ledger", "a")
 	n.expectOffset("transfers", 1)
 

@@ -97,7 +97,7 @@ func execute(ctx context.Context, args []string, in io.Reader, out, errOut io.Wr
 	}
 	if admin.IsDenied(err) && !strings.HasPrefix(cmd.CommandPath(), "stele acl") {
 		err = fmt.Errorf("%w; an administrator can see the denial with `stele events --kind denied`, and the missing "+
-			"ACL with `stele acl explain`", err)
+			"ACL with `stele acl explain --principal User:NAME --operation OPERATION --topic TOPIC` (or --group, --cluster)", err)
 	}
 	fmt.Fprintf(errOut, "stele: %s\n", strings.ReplaceAll(strings.TrimSpace(err.Error()), "\n", "; "))
 	var usage usageError

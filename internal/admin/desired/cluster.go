@@ -1,6 +1,7 @@
 package desired
 
 import (
+	"regexp"
 	"slices"
 	"strings"
 
@@ -53,3 +54,9 @@ func isEssential(setting string) bool {
 	securesListener := isKnown && definition.IsListenerSecurity()
 	return setting == "min.insync.replicas" || securesListener || config.IsStoreSetting(setting) || isThrottle(setting)
 }
+
+// safeguards matches the settings of a cluster or a topic that protect records, or that notify somebody. Other commands
+// and guides set them, so a file easily omits them, and nobody would notice their removal before a failure.
+var safeguards = regexp.MustCompile(`^(log\.)?(remote|local\.retention|flush)\.` +
+	`|^(notify|doctor|unclean\.leader|deletion\.protection|delete\.topic)\.` +
+	`|(replication\.factor|min\.insync\.replicas|min\.isr)$`)

@@ -152,6 +152,12 @@ func (c *comparison) compareSettings(change Change, wanted, actual Settings, sta
 		}
 		change.Action, change.Key, change.Value = Delete, name, ""
 		change.Detail = fmt.Sprintf("remove %s=%s", name, actual[name])
+		if safeguards.MatchString(name) {
+			// It is still listed, because a check for drift must see that someone has weakened a safeguard.
+			change.Detail += " (never pruned: add it to the file, or use `stele config set --delete`)"
+			c.Kept = append(c.Kept, change)
+			continue
+		}
 		c.add(change)
 	}
 }

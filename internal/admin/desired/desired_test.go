@@ -197,3 +197,20 @@ func TestAnOmittedACLOfAnAdministratorIsListedAsKept(t *testing.T) {
 		t.Errorf("the plan keeps %s, want it to list the administrator's ACL", kept)
 	}
 }
+
+func TestPruneKeepsTheSettingsThatProtectRecordsOrNotify(t *testing.T) {
+	file := mustParse(t, "{settings: {}, topics: {orders: }}")
+	for _, name := range []string{
+		"remote.log.backup.interval.ms", "notify.critical.only", "doctor.interval.ms", "default.replication.factor",
+		"min.insync.replicas", "log.flush.interval.messages", "flush.messages", "unclean.leader.election.enable",
+		"deletion.protection.enable", "remote.storage.enable", "local.retention.ms",
+	} {
+		cluster := exampleCluster()
+		cluster.Settings[name] = "1"
+		cluster.Topics["orders"] = Topic{Settings: Settings{name: "1"}}
+		plan := Compare(file, cluster, Options{Prune: true, DeleteRecords: true})
+		if len(plan.Changes) > 0 || len(plan.Kept) == 0 {
+			t.Errorf("%s: got the changes %v, and %v as kept; want the setting listed as kept", name, plan.Changes, plan.Kept)
+		}
+	}
+}

@@ -256,6 +256,12 @@ func (r *Restore) noteLeftOut(definitions map[string]tier.TopicDefinition) {
 			r.warn("topic %s stays as it is, although it was created after the restore point", d.Name)
 		case r.o.TakesOver() && !isInCluster && (atPoint.ID != d.ID || slices.Contains(r.o.WithoutRecords, d.Name)):
 			r.leftOut = append(r.leftOut, d)
+			if hadName && atPoint.ID != d.ID {
+				r.warn("topic %s is restored as it was at the restore point, but the store also has another topic of that name, "+
+					"as after a restore with --replace; `stele backup restore %[1]s --topic-id=%[2]s --as NAME` reads that topic",
+					d.Name, d.ID)
+				continue
+			}
 			names = append(names, d.Name)
 		}
 	}

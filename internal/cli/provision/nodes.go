@@ -209,7 +209,7 @@ func checkNodes(nodes []Node) error {
 		for _, address := range n.addresses() {
 			if owner, isTaken := owners[address]; isTaken {
 				return fmt.Errorf("node %d cannot use %s, which node %d already uses: name another host, or another port as in %s",
-					n.ID, address, owner, address.plus(10))
+					n.ID, address, owner, unusedAddress(address, n, nodes))
 			}
 			owners[address] = n.ID
 		}
@@ -218,6 +218,25 @@ func checkNodes(nodes []Node) error {
 		return errors.New("a cluster of two nodes stops when either fails: use one node, or at least three in total")
 	}
 	return nil
+}
+
+// unusedAddress returns what n could be given on the command line to avoid the address taken, so that none of its ports
+// collides with a port of the nodes.
+func unusedAddress(taken Address, n Node, nodes []Node) Address {
+	const step = 10
+	var used []Address
+	for _, other := range nodes {
+		used = append(used, other.addresses()...)
+	}
+	given, offsets := n.Address, []int{0, controllerPortOffset, publicPortOffset, httpPortOffset}
+	if taken == n.Public {
+		given, offsets = n.Public, []int{0}
+	}
+	isUsed := func(offset int) bool { return slices.Contains(used, given.plus(offset)) }
+	for slices.ContainsFunc(offsets, isUsed) {
+		given = given.plus(step)
+	}
+	return given
 }
 
 // chooseVoters makes nodes voters until there are three. It prefers racks without a voter: with the racks a, a, b, b, c, c,

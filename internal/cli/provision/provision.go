@@ -17,7 +17,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -95,7 +97,7 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	if err := checkSettings(withSettings(settings, nodes[0].ownSettings())); err != nil {
+	if err := checkSettings(withSettings(settings, nodes[0].ownSettings()), len(nodes)); err != nil {
 		return Result{}, OptionError{err}
 	}
 	ofNodes, err := nodeFiles(nodes, settings, ca, now)
@@ -113,6 +115,10 @@ func Create(dir string, o Options, now time.Time) (Result, error) {
 
 	result := newResult(dir, nodes, ca, now)
 	result.Warnings = append(result.Warnings, placementWarnings(nodes)...)
+	if path, isDirectory := strings.CutPrefix(o.BackupURL, "file://"); isDirectory {
+		result.Warnings = append(result.Warnings, fmt.Sprintf("the backup directory %s must exist before the nodes start, and "+
+			"all nodes must share it and be able to write to it, as with an NFS mount", path))
+	}
 	return result, createAll(dir, slices.Concat(files, ofNodes))
 }
 
@@ -156,9 +162,9 @@ func (o Options) sharedSettings(clusterID string, nodes []Node, adminPassword st
 	return withSettings(text+security, values), err
 }
 
-// checkSettings returns an error if a node would reject or ignore one of the settings in text.
-func checkSettings(text string) error {
-	_, warnings, err := config.Parse(config.Sources{File: text, FileName: SettingsFile})
+// checkSettings returns an error if a node would reject or ignore one of the settings in text, or if they need more nodes.
+func checkSettings(text string, nodeCount int) error {
+	settings, warnings, err := config.Parse(config.Sources{File: text, FileName: SettingsFile})
 	if inFile, ok := errors.AsType[*config.SourceError](err); ok {
 		err = inFile.Err // the line number is of no use, because the file is not written
 	}
@@ -166,7 +172,31 @@ func checkSettings(text string) error {
 		return fmt.Errorf("the nodes would reject their settings: %w", err)
 	}
 	if len(warnings) > 0 {
-		return fmt.Errorf("--set %s: %s", warnings[0].Name, warnings[0].Message)
+		// The message is that of a starting node, which ignores the setting and continues.
+		reason := strings.NewReplacer("; ignored", "", "ignored", "it would have no effect").Replace(warnings[0].Message)
+		return fmt.Errorf("--set %s: %s; correct or remove it", warnings[0].Name, reason)
+	}
+	return checkReplicaCounts(settings, nodeCount)
+}
+
+// replicaCount matches the settings whose value is a number of replicas.
+var replicaCount = regexp.MustCompile(`(replication\.factor|min\.insync\.replicas|min\.isr)$`)
+
+func checkReplicaCounts(settings *config.Broker, nodeCount int) error {
+	counts := map[string]int{}
+	for _, name := range settings.GivenNames() {
+		value, _ := settings.Given(name)
+		count, err := strconv.Atoi(strings.TrimSpace(value))
+		if err != nil || !replicaCount.MatchString(name) {
+			continue
+		}
+		if count > nodeCount {
+			return fmt.Errorf("--set %s=%d: each replica needs its own node, so use at most %d", name, count, nodeCount)
+		}
+		counts[name] = count
+	}
+	if minISR, factor := counts["min.insync.replicas"], counts["default.replication.factor"]; minISR > factor {
+		return fmt.Errorf("min.insync.replicas=%d is more than default.replication.factor=%d: change either with --set", minISR, factor)
 	}
 	return nil
 }

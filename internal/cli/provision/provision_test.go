@@ -125,6 +125,11 @@ func TestUnusableOptionsAreRejectedAndWriteNothing(t *testing.T) {
 		"cannot use p:9094":      {Placement: Placement{Hosts: three, PublicNames: []string{"p", "p", "p"}}},
 		"must be s3://":          {Placement: on("a"), BackupURL: "ftp://x"},
 		"--set num.partitons":    {Placement: on("a"), Set: []string{"num.partitons=3"}},
+		"known setting; correct": {Placement: on("a"), Set: []string{"nonsense=3"}},
+		"use at most 3":          {Placement: on(three...), Set: []string{"min.insync.replicas=4"}},
+		"use at most 1":          {Placement: on("a"), Set: []string{"default.replication.factor=3"}},
+		"is more than default":   {Placement: on("a", "b", "c", "d"), Set: []string{"min.insync.replicas=4"}},
+		"as in a:9122":           {Placement: on("a", "a:9102", "a:9112", "a")},
 		"its own value":          {Placement: on("a"), Set: []string{"node.id=3"}},
 		"needs --ca-cert":        {Placement: on("a"), CAKey: "ca.key"},
 		"is not the key":         wrongKey,
@@ -201,5 +206,13 @@ func TestAFailedWriteRemovesOnlyItsOwnFiles(t *testing.T) {
 	entries, _ := os.ReadDir(dir)
 	if err == nil || len(entries) != 1 || contents(t, dir)["key"] != "old" {
 		t.Errorf("got %v and %v, want an error and only the old key", err, entries)
+	}
+}
+
+func TestABackupDirectoryGetsAWarningThatItMustBeShared(t *testing.T) {
+	result, err := Create(t.TempDir(), Options{Placement: on("a", "b", "c"), BackupURL: "file:///backup"}, time.Now())
+	check(t, err)
+	if got := strings.Join(result.Warnings, "; "); !strings.Contains(got, "/backup must exist") {
+		t.Errorf("got the warnings %q, want one about the directory", got)
 	}
 }

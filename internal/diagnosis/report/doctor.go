@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -129,6 +130,10 @@ func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names
 
 // Verdict answers the question that the options ask.
 func Verdict(r rules.Report, o rules.Options) string {
+	caveat := ""
+	if len(r.NotSetUp) > 0 {
+		caveat = ", but it has no " + strings.Join(r.NotSetUp, " and no ")
+	}
 	switch {
 	case o.CanStop != nil && r.Healthy():
 		return fmt.Sprintf("node %d can be stopped", *o.CanStop)
@@ -139,9 +144,9 @@ func Verdict(r rules.Report, o rules.Options) string {
 	case r.Healthy() && len(r.Risks) > 0:
 		return "the cluster works, but is not fit for production"
 	case r.Healthy() && o.Production && len(r.AcknowledgedRisks) > 0:
-		return "the cluster is fit for production, apart from " + humanize.Plural(len(r.AcknowledgedRisks), "acknowledged risk")
+		return "the cluster is fit for production, apart from " + humanize.Plural(len(r.AcknowledgedRisks), "acknowledged risk") + caveat
 	case r.Healthy() && o.Production:
-		return "the cluster is healthy and fit for production"
+		return "the cluster is healthy and fit for production" + caveat
 	case r.Healthy():
 		return "no problems found"
 	case len(r.Findings) == 0:

@@ -313,6 +313,9 @@ type Report struct {
 	// an operator has accepted. Without Options.Production, a cluster that listens only on loopback has none.
 	Risks             []Finding      `json:"risks"`
 	AcknowledgedRisks []Acknowledged `json:"acknowledgedRisks,omitempty"`
+	// NotSetUp names what most production clusters need and this one lacks, such as "backup". That is no risk, because other
+	// tools may do the work. It is set only with Options.Production.
+	NotSetUp []string `json:"notSetUp,omitempty"`
 	// Notes has facts that are no faults, but often explain an incident: wasteful clients, poor networks,
 	// shifts in traffic, risky settings and recent changes. Their severity is Info, and they have no ID.
 	Notes []Finding `json:"notes"`

@@ -193,6 +193,9 @@ func TopicSettingNames() []string {
 // settingNotes describes the settings that are risky, and those on which the brokers disagree.
 func (s *Snapshot) settingNotes() (notes []string) {
 	for _, risky := range riskyTopicSettings {
+		if risky.name == "flush.messages" && s.syncsByDefault() {
+			continue // the cluster was set up that way, as by `stele init`
+		}
 		byValue := map[string][]string{}
 		for _, topic := range slices.Sorted(maps.Keys(s.Configs)) {
 			// The internal topics have settings of their own, which are meant.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -25,6 +26,8 @@ const (
 	NodeLoss            = "node-loss"
 	RackLoss            = "rack-loss"
 	UnsyncedReplica     = "unsynced-replica"
+	LowMinISR           = "low-min-isr"
+	UncleanAllowed      = "unclean-election-allowed"
 )
 
 // redundancy is the number of voters, replicas or racks with which two remain after one failure.
@@ -39,7 +42,8 @@ func (s *Snapshot) addRisks(r *Report) {
 	if isExempt || s.Options.IsGate() {
 		return
 	}
-	risks := slices.Concat(s.securityRisks(), s.openACLRisk(), s.voterRisk(), s.nodeLossRisk(), s.rackLossRisk(), s.unsyncedRisk())
+	risks := slices.Concat(s.securityRisks(), s.openACLRisk(), s.voterRisk(), s.nodeLossRisk(), s.rackLossRisk(), s.unsyncedRisk(),
+		s.minISRRisk(), s.uncleanElectionRisk())
 	for i := range risks {
 		risks[i].Severity = Warning
 	}
@@ -48,12 +52,26 @@ func (s *Snapshot) addRisks(r *Report) {
 	for i := range r.Risks {
 		r.Risks[i].bound()
 	}
+	if s.Options.Production {
+		r.NotSetUp = s.notSetUp(r)
+	}
 	if hidden := s.brokersHidingSecurity(); len(hidden) > 0 && s.Options.Production {
 		r.Unchecked = append(r.Unchecked, Unchecked{
 			Subject: "the security settings of " + admin.NameBrokers(hidden),
 			Reason:  "this needs a running broker and DESCRIBE_CONFIGS on the cluster, and Apache Kafka hides some of them",
 		})
 	}
+}
+
+// notSetUp returns the value of Report.NotSetUp.
+func (s *Snapshot) notSetUp(r *Report) (missing []string) {
+	if r.Backup == nil {
+		missing = append(missing, "backup")
+	}
+	if s.Watch != nil && len(s.Watch.Receivers) == 0 {
+		missing = append(missing, "receiver of notifications")
+	}
+	return missing
 }
 
 func (s *Snapshot) voters() (ids []int32) {
@@ -115,7 +133,7 @@ func namesOfTopics(topics []topicLayout) (names []string) {
 }
 
 func (s *Snapshot) nodeLossRisk() []Finding {
-	f := Finding{Check: NodeLoss, Advice: "grow the cluster to three nodes; " + howToGrow}
+	f := Finding{Check: NodeLoss, Advice: "grow the cluster to three nodes, with three replicas and min.insync.replicas=2; " + howToGrow}
 	if len(s.Brokers) == 1 {
 		f.Summary = "the cluster has one broker, so every topic stops when that broker does"
 		return []Finding{f}
@@ -142,7 +160,8 @@ func (s *Snapshot) nodeLossRisk() []Finding {
 	case len(needReplicas) == 0:
 		f.Advice = "give each topic more replicas than its min.insync.replicas, usually 3 and 2"
 	default:
-		f.Advice = "check that default.replication.factor is 3 for future topics, and give the existing ones three replicas"
+		f.Advice = "check that default.replication.factor is 3 for future topics, and give the existing ones three replicas, " +
+			"and then min.insync.replicas=2"
 		f.repairEach(needReplicas, func(topic string) string {
 			return "stele topic alter --replication-factor 3 " + operand(topic)
 		})
@@ -202,12 +221,52 @@ func (s *Snapshot) unsyncedRisk() []Finding {
 	if len(names) > 1 {
 		f.Evidence = []string{topicList(names)}
 	}
-	syncingBrokers := s.brokersWhere("log.flush.interval.messages", func(value string) bool { return value == "1" })
-	if len(syncingBrokers) == len(s.Brokers) {
+	if s.syncsByDefault() {
 		f.Advice = "add replicas, or remove the topic's own flush.messages, which overrides the synced writes of the brokers"
 		return []Finding{f}
 	}
 	f.Advice = "add replicas, or let the brokers sync every write to the disk, which makes writes slower"
 	f.Fix = "stele config set --all-brokers log.flush.interval.messages=1"
+	return []Finding{f}
+}
+
+// syncsByDefault reports whether the brokers sync every write. It judges by those that reveal their settings, so the result
+// stays the same while a broker is down.
+func (s *Snapshot) syncsByDefault() bool {
+	syncing := s.brokersWhere("log.flush.interval.messages", func(value string) bool { return value == "1" })
+	return len(syncing) > 0 && len(syncing) == len(s.BrokerSettings)
+}
+
+func (s *Snapshot) minISRRisk() []Finding {
+	f := Finding{
+		Check: LowMinISR,
+		Advice: "once the topics have three replicas, run `stele config set --all-brokers min.insync.replicas=2`, and raise the " +
+			"setting of each topic that has its own",
+	}
+	return s.replicatedTopicsWith(f, "min.insync.replicas", "1", "an acknowledged record may be on only one disk")
+}
+
+func (s *Snapshot) uncleanElectionRisk() []Finding {
+	f := Finding{
+		Check: UncleanAllowed,
+		Advice: "run `stele config set --all-brokers unclean.leader.election.enable=false`, and turn off the setting of each " +
+			"topic that has its own",
+	}
+	return s.replicatedTopicsWith(f, "unclean.leader.election.enable", "true", "a failure can lose acknowledged records")
+}
+
+// replicatedTopicsWith completes f for the topics that have several replicas and a setting with the given value. It returns
+// nil if there are none.
+func (s *Snapshot) replicatedTopicsWith(f Finding, setting, value, effect string) []Finding {
+	names := namesOfTopics(s.topicsAtRisk(&f, func(p PartitionState) bool {
+		return len(p.Replicas) > 1 && strings.EqualFold(s.Configs[p.ID.Topic][setting], value)
+	}))
+	if len(names) == 0 {
+		return nil
+	}
+	f.Summary = fmt.Sprintf("%s %s=%s, so %s", subject(names, "has", "have"), setting, value, effect)
+	if len(names) > 1 {
+		f.Evidence = []string{topicList(names)}
+	}
 	return []Finding{f}
 }

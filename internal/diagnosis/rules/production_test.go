@@ -6,6 +6,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -46,6 +47,9 @@ func TestRisks(t *testing.T) {
 		}
 	}
 	openACL := func(s *Snapshot) { s.ClusterACLs = []acl.Entry{{Principal: "User:*", Operation: int8(security.All)}} }
+	topicSetting := func(name, value string) func(*Snapshot) {
+		return func(s *Snapshot) { s.Configs["t"][name] = value }
+	}
 	twoVoters := func(s *Snapshot) { s.Quorum.CurrentVoters = s.Quorum.CurrentVoters[:2] }
 	for name, c := range map[string]struct {
 		settings string
@@ -69,6 +73,8 @@ func TestRisks(t *testing.T) {
 		"no replica to spare":             {"", replicas("1000", 1, 2), NodeLoss},
 		"one synced replica":              {"", replicas("1", 1), NodeLoss},
 		"one unsynced replica":            {"", replicas("1000", 1), NodeLoss + " " + UnsyncedReplica},
+		"one in-sync replica suffices":    {"", topicSetting("min.insync.replicas", "1"), LowMinISR},
+		"unclean elections":               {"", topicSetting("unclean.leader.election.enable", "true"), UncleanAllowed},
 		"two racks":                       {"", racks("a", "a", "b"), RackLoss},
 		"three racks":                     {"", racks("a", "b", "c"), ""},
 		"development":                     {loopback + "authorizer.class.name=", twoVoters, ""},
@@ -112,5 +118,23 @@ func TestAnAcknowledgementSaysWhetherItEndsWithItsIncident(t *testing.T) {
 		if len(accepted) != 1 || accepted[0].EndsWithIncident != want {
 			t.Errorf("%s: got %+v, want one finding with EndsWithIncident=%v", entry, accepted, want)
 		}
+	}
+}
+
+func TestAClusterWithoutBackupAndReceiversPassesAndIsToldSo(t *testing.T) {
+	t.Parallel()
+	s := productionSnapshot()
+	s.Options.Production, s.Watch = true, &extension.WatchStatus{}
+	if r := s.Diagnose(); !r.Passes(s.Options) || len(r.NotSetUp) != 2 {
+		t.Errorf("want a pass that names the backup and the receiver, got %+v", r)
+	}
+}
+
+func TestSyncedWritesGetNoNoteIfTheyAreTheDefault(t *testing.T) {
+	t.Parallel()
+	s := productionSnapshot("log.flush.interval.messages=1")
+	s.Configs["t"]["flush.messages"] = "1"
+	if notes := strings.Join(s.settingNotes(), "; "); strings.Contains(notes, "flush.messages") {
+		t.Errorf("want no note on flush.messages, got %s", notes)
 	}
 }

@@ -14,7 +14,7 @@ func TestTheFilesOfTheApplyGuideCanBeApplied(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(dir, "cluster.yaml"), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		const step = "MONITOR_PASSWORD=secret stele apply cluster.yaml\nThe cluster matches cluster.yaml..."
+		const step = "MONITOR_PASSWORD=secret stele apply cluster.yaml\nThe cluster at ... matches cluster.yaml..."
 		if err := runConsoleStep(t, dir, step, 0); err != nil {
 			t.Errorf("%v\nfor\n%s", err, text)
 		}

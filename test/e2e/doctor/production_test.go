@@ -34,7 +34,8 @@ func TestTheFixesOfRisksMakeAClusterFitForProduction(t *testing.T) {
 	c.prints("stele doctor", "No problems found.") // it listens only on loopback
 	c.removesRisk(fix{rule: "unsyncedRisk", command: "config set", check: rules.UnsyncedReplica})
 	c.removesRisk(fix{rule: "nodeLossRisk", command: "topic alter", check: rules.NodeLoss})
-	c.must(contains(c.sh("stele doctor --production --wait 1m"), "healthy and fit for production"))
+	c.sh("stele config set --all-brokers min.insync.replicas=2")
+	c.must(contains(c.sh("stele doctor --production --wait 1m"), "healthy and fit for production, but it has no backup"))
 	c.prints("stele consume lone --from earliest --stop-at-end", "kept")
 }
 
