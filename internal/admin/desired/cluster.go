@@ -57,6 +57,6 @@ func isEssential(setting string) bool {
 
 // safeguards matches the settings of a cluster or a topic that protect records, or that notify somebody. Other commands
 // and guides set them, so a file easily omits them, and nobody would notice their removal before a failure.
-var safeguards = regexp.MustCompile(`^(log\.)?(remote|local\.retention|flush)\.` +
+var safeguards = regexp.MustCompile(`^(log\.)?(remote|local\.retention|flush|discarded)\.` +
 	`|^(notify|doctor|unclean\.leader|deletion\.protection|delete\.topic)\.` +
 	`|(replication\.factor|min\.insync\.replicas|min\.isr)$`)

@@ -203,7 +203,7 @@ func TestPruneKeepsTheSettingsThatProtectRecordsOrNotify(t *testing.T) {
 	for _, name := range []string{
 		"remote.log.backup.interval.ms", "notify.critical.only", "doctor.interval.ms", "default.replication.factor",
 		"min.insync.replicas", "log.flush.interval.messages", "flush.messages", "unclean.leader.election.enable",
-		"deletion.protection.enable", "remote.storage.enable", "local.retention.ms",
+		"deletion.protection.enable", "remote.storage.enable", "local.retention.ms", "log.discarded.retention.ms",
 	} {
 		cluster := exampleCluster()
 		cluster.Settings[name] = "1"

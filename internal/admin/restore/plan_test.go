@@ -221,3 +221,12 @@ func TestAnIncompletePointIsALossOnlyForTheTopicsThatItLacks(t *testing.T) {
 		}
 	}
 }
+
+func TestARestoredTopicIsNotCalledLeftOutBecauseAnotherHasItsName(t *testing.T) {
+	atPoint := tier.TopicDefinition{Name: "invoices", ID: kafka.UUID{1}}
+	r := &Restore{stored: []tier.TopicDefinition{{Name: "invoices", ID: kafka.UUID{2}}}}
+	r.noteLeftOut(map[string]tier.TopicDefinition{"invoices": atPoint})
+	if got := fmt.Sprint(r.Warnings); strings.Contains(got, "leaves out") || !strings.Contains(got, "--topic-id") {
+		t.Errorf("got the warnings %s, want only how to read the other topic", got)
+	}
+}
