@@ -6,9 +6,10 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
 
@@ -156,10 +157,12 @@ func (s *Snapshot) openACLRisk() []Finding {
 		Check: OpenACL, Summary: "an ACL makes every user, or a client that does not log in, an administrator",
 		Advice: "give the nodes and the administrators their own ACLs, and then delete these with `stele acl remove`",
 	}
-	powerful := []security.Operation{security.All, security.Alter, security.AlterConfigs, security.ClusterAction}
+	powerful := []kmsg.ACLOperation{
+		kmsg.ACLOperationAll, kmsg.ACLOperationAlter, kmsg.ACLOperationAlterConfigs, kmsg.ACLOperationClusterAction,
+	}
 	for _, entry := range s.ClusterACLs {
 		isForAnybody := entry.Principal == acl.Everyone.String() || entry.Principal == anonymous
-		if operation := security.Operation(entry.Operation); isForAnybody && slices.Contains(powerful, operation) {
+		if operation := kmsg.ACLOperation(entry.Operation); isForAnybody && slices.Contains(powerful, operation) {
 			f.Evidence = append(f.Evidence, fmt.Sprintf("%s has %s on the cluster", entry.Principal, operation))
 		}
 	}

@@ -4,10 +4,11 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/extension"
-	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
 )
 
@@ -46,7 +47,9 @@ func TestRisks(t *testing.T) {
 			s.Configs["t"]["flush.messages"] = flushMessages
 		}
 	}
-	openACL := func(s *Snapshot) { s.ClusterACLs = []acl.Entry{{Principal: "User:*", Operation: int8(security.All)}} }
+	openACL := func(s *Snapshot) {
+		s.ClusterACLs = []acl.Entry{{Principal: "User:*", Operation: int8(kmsg.ACLOperationAll)}}
+	}
 	topicSetting := func(name, value string) func(*Snapshot) {
 		return func(s *Snapshot) { s.Configs["t"][name] = value }
 	}
