@@ -199,8 +199,8 @@ packaging: ## install and run the deb, the images, the compose files and the Hel
 
 kubernetes: ## the part of packaging that runs the Helm chart on a real Kubernetes node, with applications
 	deploy/install-tools.sh
-	test/compat/interop/install.sh
-	@# The node has no internet, so the applications' jars are fetched first.
+	@# The node has no internet, so the applications' clients are fetched first.
+	test/compat/interop/python/venv.sh >/dev/null
 	STELE_REFERENCE_POM=$(CURDIR)/test/compat/interop/apps/streams/pom.xml test/harness/reference/kafka.sh classpath >/dev/null
 	$(TEST) -tags packaging,invariants -timeout 45m -v -exec $(CURDIR)/test/e2e/kubernetes/node/run.sh ./test/e2e/kubernetes
 

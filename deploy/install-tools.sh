@@ -12,6 +12,7 @@ packages=(buildah runc rpm systemd iproute2 nftables podman netavark aardvark-dn
 	maven python3-venv containerd crun containernetworking-plugins openssl procps)
 # Some builds of Node.js include npm and conflict with its package.
 command -v npm >/dev/null || packages+=(npm)
+command -v javac >/dev/null || packages+=(default-jdk-headless)
 if ! dpkg -s "${packages[@]}" >/dev/null 2>&1; then
 	apt-get update -qq
 	DEBIAN_FRONTEND=noninteractive apt-get -o DPkg::Lock::Timeout=600 install -y -qq --no-install-recommends \
