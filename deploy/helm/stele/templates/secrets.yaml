@@ -104,8 +104,7 @@ kind: Secret
 metadata:
   name: {{ $secret }}
   labels: {{- include "stele.labels" $ | nindent 4 }}
-# As above, this stops the output of `helm template` from replacing the password.
-immutable: true
+# This secret is not immutable. A kubelet caches such a secret while any pod uses it, and would miss a new password.
 data:
   username: {{ b64enc $application | quote }}
   password: {{ b64enc $password }}
