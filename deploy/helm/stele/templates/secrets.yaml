@@ -85,15 +85,18 @@ data:
 {{- end }}
 
 {{- range $application, $secret := include "stele.applicationSecrets" . | fromJson }}
-{{- $password := dig "data" "password" "" (lookup "v1" "Secret" $namespace $secret) | b64dec | default (randAlphaNum 32) }}
+{{- $stored := lookup "v1" "Secret" $namespace $secret }}
+{{- $password := dig "data" "password" "" $stored | b64dec | default (randAlphaNum 32) }}
 {{- $shared := list
   (printf "bootstrap.servers=%s:9092" (include "stele.service" $))
   (printf "security.protocol=%s" (include "stele.protocol" $))
-  "sasl.mechanism=SCRAM-SHA-512" }}
+  "sasl.mechanism=SCRAM-SHA-512"
+  "acks=all" "enable.idempotence=true" "isolation.level=read_committed" "auto.offset.reset=earliest" }}
 {{- $java := append $shared (printf
   "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=%q password=%q;"
   $application $password) }}
 {{- $librdkafka := concat $shared (list (print "sasl.username=" $application) (print "sasl.password=" $password)) }}
+{{- $librdkafka = append $librdkafka "partitioner=murmur2_random" }}
 {{- if $v.tls.enabled }}
 {{- $java = concat $java (list "ssl.truststore.type=PEM" "ssl.truststore.location=/etc/stele-client/ca.crt") }}
 {{- $librdkafka = append $librdkafka "ssl.ca.location=/etc/stele-client/ca.crt" }}
@@ -110,7 +113,8 @@ data:
   password: {{ b64enc $password }}
   java.properties: {{ join "\n" $java | println | b64enc }}
   librdkafka.properties: {{ join "\n" $librdkafka | println | b64enc }}
-  {{- with $caCertificate }}
+  {{- /* During a move to another CA, the operator has added that CA here, and the chart no longer knows any CA. */}}
+  {{- with dig "data" "ca.crt" $caCertificate $stored }}
   ca.crt: {{ . }}
   {{- end }}
 {{- end }}
