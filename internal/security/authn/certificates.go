@@ -155,9 +155,13 @@ func (m *tlsMaterial) verifyChain(chain []*x509.Certificate, usage x509.ExtKeyUs
 	if err == nil {
 		return nil
 	}
+	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
+	if isInvalid && invalid.Reason == x509.Expired && invalid.Cert == chain[0] {
+		return err // no change to the trust store helps while the peer's own certificate has expired
+	}
 	// Package x509 reports these as an unknown authority, which sends the operator to the wrong file.
 	problems := m.problemsOf(chain)
-	if invalid, ok := errors.AsType[x509.CertificateInvalidError](err); ok && invalid.Reason == x509.IncompatibleUsage {
+	if isInvalid && invalid.Reason == x509.IncompatibleUsage {
 		// The error does not say which certificate lacks the usage, and that may be a CA that the peer has not sent.
 		options.KeyUsages = []x509.ExtKeyUsage{x509.ExtKeyUsageAny}
 		complete, _ := chain[0].Verify(options) // without a chain, the first error is reported as it is
