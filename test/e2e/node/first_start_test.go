@@ -144,7 +144,7 @@ func TestStandInsForKafkasScriptsSupportTheCommonForms(t *testing.T) {
 		{"kafka-topics.sh --delete --if-exists --topic a", "", 0},
 		{"kafka-topics.sh --create --topic b --replica-assignment 1", "`stele topic`", 2},
 		{"kafka-broker-api-versions.sh", "\tProduce(0): ", 0},
-		{"kafka-console-producer.sh --topic a", "`stele produce`", 2},
+		{"kafka-acls.sh --list", "`stele acl`", 2},
 	} {
 		out, status := runStele(t, strings.Fields("compat "+step.command+" --bootstrap-server "+addr)...)
 		if status != step.status || !strings.Contains(out, step.want) {

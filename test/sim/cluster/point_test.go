@@ -124,7 +124,7 @@ func (r *remoteTier) watchPoints() {
 			}
 			reported := l.node.Load().RestorePoints().Status().RecoveryPoint
 			w.mu.Lock()
-			if reported >= 0 && !r.backedUpUntils[reported] {
+			if reported >= 0 && !r.backupTimes[reported] {
 				w.failLocked(fmt.Errorf("node %d reports a backup until %d, which no complete point has", h.id, reported))
 			}
 			w.mu.Unlock()
@@ -206,7 +206,7 @@ func (r *remoteTier) pointWritten(key string, data []byte, by *process) (err err
 	r.w.lines.logf("node %d stores restore point %s of %s, which lacks %v", by.h.id, point.ID, r.w.describe(point.at), point.Lacks)
 	if point.Complete {
 		r.w.coverage.hit("backup: complete points")
-		r.backedUpUntils[point.Time] = true
+		r.backupTimes[point.Time] = true
 	} else if !point.WithoutBackup {
 		r.w.coverage.hit("backup: incomplete points")
 	}
@@ -227,7 +227,7 @@ func (r *remoteTier) indexWritten(data []byte, by *process) error {
 		return err
 	}
 	r.w.coverage.hit("backup: points of an idle cluster extended")
-	r.backedUpUntils[latest.UnchangedUntil] = point.Complete
+	r.backupTimes[latest.UnchangedUntil] = point.Complete
 	return r.checkPoint(point, at)
 }
 

@@ -32,11 +32,11 @@ type remoteTier struct {
 	// outages has every fault so far.
 	outages []oracle.StoreOutage
 
-	// points has every restore point so far by its ID, and recoveryPoints the times that the complete points have stated.
-	points         map[string]*storedPoint
-	recoveryPoints map[int64]bool
-	commits        commitTimes
-	pointDue       chan struct{} // see announcePoint
+	// points has every restore point so far by its ID, and backupTimes the times that the complete points have stated.
+	points      map[string]*storedPoint
+	backupTimes map[int64]bool
+	commits     commitTimes
+	pointDue    chan struct{} // see announcePoint
 }
 
 // remoteLog is the committed manifest of one partition.
@@ -91,7 +91,7 @@ func newRemoteTier(w *world) *remoteTier {
 	return &remoteTier{
 		w: w, disk: disk, bucket: tier.Bucket{Store: tier.NewDirectory(disk, "/bucket"), ClusterID: clusterID},
 		rng: rand.New(rand.NewPCG(w.seed, 0x7132)), faults: map[int]*storeFault{},
-		logs: map[*partitionState]*remoteLog{}, points: map[string]*storedPoint{}, recoveryPoints: map[int64]bool{},
+		logs: map[*partitionState]*remoteLog{}, points: map[string]*storedPoint{}, backupTimes: map[int64]bool{},
 		commits: commitTimes{seen: map[kafka.TopicIDPartition][]commit{}}, pointDue: make(chan struct{}),
 	}
 }
