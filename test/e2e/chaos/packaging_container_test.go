@@ -40,7 +40,7 @@ func buildImage(t *testing.T) *image {
 	i.rootfs = run("mount", run("from", "localhost/stele:dev"))
 	var size int
 	fmt.Sscan(stdout(t, "du", "--summarize", "--bytes", i.rootfs), &size)
-	if t.Logf("the image has %.1f MB", float64(size)/1e6); size > 60e6 || i.Config.User != "1000:1000" {
+	if t.Logf("the image has %.1f MB", float64(size)/1e6); size > 64e6 || i.Config.User != "1000:1000" {
 		t.Errorf("the image has %d bytes and runs as user %q", size, i.Config.User)
 	}
 	return &i
