@@ -132,10 +132,10 @@ func TestStartRefusals(t *testing.T) {
 		rewrite(t, n, "cluster.id=", "cluster=")
 		expectStartFailure(t, n, n.data, n.data, "cluster.id")
 	})
-	t.Run("foreign files", func(t *testing.T) {
+	t.Run("a foreign directory", func(t *testing.T) {
 		n := newNode(t)
-		write(t, filepath.Join(n.data, "thesis.txt"), "the only copy")
-		expectStartFailure(t, n, n.data, n.data, "thesis.txt")
+		must(t, os.MkdirAll(filepath.Join(n.data, "thesis"), 0o755))
+		expectStartFailure(t, n, n.data, n.data, "thesis")
 	})
 	t.Run("partitions without meta.properties", func(t *testing.T) {
 		n := formatted(t)
