@@ -202,6 +202,10 @@ func (r *remoteTier) pointWritten(key string, data []byte, by *process) (err err
 	if err != nil {
 		return err
 	}
+	if r.hasExpiredBefore(point) {
+		r.w.coverage.hit("backup: a late write of an expired point")
+		return nil
+	}
 	r.points[point.ID] = point
 	r.w.lines.logf("node %d stores restore point %s of %s, which lacks %v", by.h.id, point.ID, r.w.describe(point.at), point.Lacks)
 	if point.Complete {
@@ -211,6 +215,14 @@ func (r *remoteTier) pointWritten(key string, data []byte, by *process) (err err
 		r.w.coverage.hit("backup: incomplete points")
 	}
 	return r.checkPoint(point, point.at)
+}
+
+// hasExpiredBefore reports whether a point arrives after its own expiry. The write of point 19 times out, and its retry stores
+// a newer point 19. That point expires and is deleted, and only then does the first write reach the store. No broker can
+// recall a write, and retention has rightly removed the records.
+func (r *remoteTier) hasExpiredBefore(point *storedPoint) bool {
+	deleted := r.points[point.ID] // a point is written only if its ID is absent
+	return r.w.shortHistory && deleted != nil && point.at.latest.Before(deleted.at.earliest)
 }
 
 // indexWritten checks the claim that the cluster has not changed since its latest point.
