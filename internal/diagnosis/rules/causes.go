@@ -46,6 +46,8 @@ var causations = []causation{
 	// A stopped node is part of the loss of the quorum, not its effect; see Problem.Causes.
 	{[]string{NoController}, []string{BrokerDown, BrokerUnresponsive, BrokerIsolated}, always},
 	{brokerFaults, partitionFaults, hasAllNodes},
+	// If the watching broker is one end of a broken link, it finds the other end unreachable instead of finding the link.
+	{[]string{AddressUnreachable}, []string{UnderMinISR, UnderReplicated}, cutsOffFollowers},
 	// The store still belongs to the lost cluster, and disconnected clients keep trying.
 	{[]string{ApplicationsWaiting}, []string{SecondWriter, BackupOverdue, ClientsStranded}, always},
 	// A leader rejects requests during its download, and its followers begin to copy the records only afterwards.
@@ -89,6 +91,11 @@ var causations = []causation{
 // findCauses sets CausedBy of each finding that follows from another. The findings have their IDs, and all their
 // partitions.
 func (s *Snapshot) findCauses(found []Finding) {
+	for i := range found {
+		if found[i].Check == AddressUnreachable {
+			found[i].cutOffFollowers = s.followersWithoutResponse(found[i].Nodes)
+		}
+	}
 	for i := range found {
 		if found[i].Check == GroupStalled || found[i].symptoms != nil {
 			found[i].states = s.statesOf(found[i].Partitions)
@@ -175,6 +182,12 @@ func hasAllNodes(cause, effect *Finding) bool {
 	// A disk that is only nearly full, or a little slow, takes no replica out of service.
 	isMild := cause.Severity == Warning && (cause.Check == DiskFull || cause.Check == DiskSlow)
 	return !isMild && coversNodes(cause, effect)
+}
+
+// cutsOffFollowers holds if followers cannot reach a broker either, and only they and that broker are out of sync.
+func cutsOffFollowers(cause, effect *Finding) bool {
+	bothEnds := &Finding{Nodes: slices.Concat(cause.Nodes, cause.cutOffFollowers)}
+	return overlap(cause.cutOffFollowers, effect.Nodes) && coversNodes(bothEnds, effect)
 }
 
 func delaysInSyncReplicas(cause, effect *Finding) bool {

@@ -277,6 +277,8 @@ type Finding struct {
 	isThrottle bool
 	// keepsOut is set if a consumer is running, but its requests keep failing. That is why a group without members has none.
 	keepsOut bool
+	// cutOffFollowers are the brokers that cannot fetch from the broker of an AddressUnreachable.
+	cutOffFollowers []int32
 }
 
 // ifAnyNode returns the finding of a rule that collects the affected nodes, or nothing if the rule has found no node.

@@ -38,6 +38,18 @@ func (s *Snapshot) cannotReach(follower, leader int32) bool {
 		s.link(follower, leader).OverdueMs >= brokenLink.Milliseconds()
 }
 
+// followersWithoutResponse returns the brokers whose fetches one of the leaders does not answer.
+func (s *Snapshot) followersWithoutResponse(leaders []int32) (followers []int32) {
+	for _, b := range s.brokersWithStatus() {
+		id := b.Broker.Broker
+		isSilent := func(leader int32) bool { return s.link(id, leader).OverdueMs >= brokenLink.Milliseconds() }
+		if slices.ContainsFunc(leaders, isSilent) {
+			followers = append(followers, id)
+		}
+	}
+	return followers
+}
+
 // checkLinks reports running brokers that cannot reach each other. One fault of the network usually breaks several links,
 // so they share a finding.
 func (s *Snapshot) checkLinks() []Finding {

@@ -56,6 +56,11 @@ func (s *stage) checkNotifications(in incident, began time.Time) {
 		// missing broker would hide every stuck consumer for as long as a machine is off.
 		got = slices.DeleteFunc(got, func(check string) bool { return check == rules.GroupStalled })
 	}
+	isSentByFaultyBroker := len(got) > 0 && slices.Contains(s.faulty, s.notifications[0].Broker)
+	if slices.Contains(want, rules.LinkBroken) && isSentByFaultyBroker {
+		// One end of the broken link cannot know that others still reach the other end.
+		want = []string{rules.AddressUnreachable}
+	}
 	if !slices.Equal(got, want) {
 		s.t.Errorf("got notifications of %q, want %q: %+v", got, want, s.notifications)
 	}

@@ -1,0 +1,23 @@
+package rules
+
+import (
+	"testing"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+func TestAnUnreachableBrokerExplainsLaggingReplicasOnlyIfTheirFetchesFailToo(t *testing.T) {
+	t.Parallel()
+	for overdueMs, want := range map[int64]string{0: "", 60_000: "unreachable"} {
+		s := healthySnapshot()
+		s.broker(3).Status.Links = []extension.Link{{Leader: 2, OverdueMs: overdueMs}}
+		found := []Finding{
+			{ID: "lagging", Check: UnderReplicated, Nodes: []int32{2, 3}},
+			{ID: "unreachable", Check: AddressUnreachable, Nodes: []int32{2}},
+		}
+		s.findCauses(found)
+		if got := found[0].CausedBy; got != want {
+			t.Errorf("with a fetch overdue by %d ms, the cause is %q, want %q", overdueMs, got, want)
+		}
+	}
+}
