@@ -56,7 +56,7 @@ func bulkRows() (rows []row) {
 			row{name: "bulk: " + c.name + ", produce, three replicas", section: sectionBulk, fixture: three,
 				targets: targets{cpuAtMost: 0.5, rateAtLeast: 1.5}, measure: c.replicatedRow})
 	}
-	return rows
+	return append(rows, plainRows()...)
 }
 
 // write produces size bytes with all producers, and sets the bytes and the duration in r.
@@ -209,9 +209,12 @@ func totalCPU(pids []int) (total time.Duration, errs error) {
 func bulkValue() []byte { return replay.Value(rand.New(rand.NewPCG(1, 2)), bulkRecord) }
 
 func (b *bench) franzProduce(addr, topic string, records int) error {
-	client, err := kgo.NewClient(kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(topic),
-		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerBatchMaxBytes(bulkBatch),
-		kgo.BrokerMaxWriteBytes(bulkRequest), kgo.ProducerLinger(bulkLinger))
+	return b.franzProduceWith(addr, topic, records, kgo.ProducerBatchMaxBytes(bulkBatch), kgo.BrokerMaxWriteBytes(bulkRequest))
+}
+
+func (b *bench) franzProduceWith(addr, topic string, records int, options ...kgo.Opt) error {
+	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(addr), kgo.DefaultProduceTopic(topic),
+		kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.ProducerLinger(bulkLinger))...)
 	if err != nil {
 		return err
 	}

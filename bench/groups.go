@@ -156,7 +156,7 @@ func (b *bench) offsetsLoad(_ []server, _ *row) ([]figure, error) {
 			return nil, err
 		}
 	}
-	samples, err := b.fresh(servers, func(s server, _ int) (map[string]float64, error) {
+	samples, err := alternate(b.rounds, servers, func(s server, _ int) (map[string]float64, error) {
 		s.kill()
 		began := time.Now()
 		err := errors.Join(s.exec(), b.within("the last offset fetched", func() bool {

@@ -31,7 +31,7 @@ type bench struct {
 	seconds float64       // duration of a measurement
 	bytes   int64         // byte limit of a measurement
 	replica float64       // GB in the partition of the new tiered replica
-	sustain time.Duration // duration of the sustained row, per server
+	sustain time.Duration // duration of one run of the sustained row on one server
 	profile string
 	json    string
 	rows    []row
@@ -58,18 +58,14 @@ func main() {
 	flag.Float64Var(&b.seconds, "seconds", 0, "seconds of load in each measurement (default 2; 0.7 with -quick)")
 	flag.StringVar(&b.profile, "cpuprofile", "", "write one Stele CPU profile per row to this directory")
 	flag.Float64Var(&b.replica, "replica-gb", 10, "size of the partition that gets a new replica, tiered and not")
-	flag.DurationVar(&b.sustain, "sustain", 10*time.Minute, "duration of the sustained row, per server; at least 1m")
+	flag.DurationVar(&b.sustain, "sustain", 2*time.Minute, "duration of each run of the sustained row; at least 1m")
 	quick := flag.Bool("quick", false, "fewer rows, one round, short measurements")
 	all := flag.Bool("all", false, "run every combination of produce parameters")
 	list := flag.Bool("list", false, "list the rows and exit")
 	printOnly := flag.Bool("print", false, "print the results in the -json file and exit")
 	noKafka := flag.Bool("no-kafka", false, "measure only Stele")
 	publish := flag.Bool("publish", false, "run the published rows into "+publishedRun+", and update the documentation")
-	headlines := flag.Bool("headlines", false, "run only the rows of the README")
 	flag.Parse()
-	if *headlines {
-		only = cmp.Or(only, headlineRows())
-	}
 	if *publish {
 		only, b.json = cmp.Or(only, publishedRows), publishedRun
 	}

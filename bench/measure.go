@@ -15,7 +15,7 @@ func ms(d time.Duration) float64 { return float64(d) / float64(time.Millisecond)
 // auto-creation.
 func (b *bench) startup(_ []server, _ *row) ([]figure, error) {
 	servers := b.servers(-1)
-	samples, err := b.fresh(servers, func(s server, _ int) (map[string]float64, error) {
+	samples, err := alternate(b.rounds, servers, func(s server, _ int) (map[string]float64, error) {
 		start := time.Now()
 		if err := s.format(); err != nil {
 			return nil, err
@@ -30,12 +30,12 @@ func (b *bench) startup(_ []server, _ *row) ([]figure, error) {
 	return []figure{makeFigure("start", "ms", samples).atMost(1.0 / 20)}, err
 }
 
-// fresh measures newly started servers in each round.
-func (b *bench) fresh(
-	servers []server, measure func(s server, round int) (map[string]float64, error),
+// alternate measures each server in each round, without a warm-up. The servers take turns at going first.
+func alternate(
+	rounds int, servers []server, measure func(s server, round int) (map[string]float64, error),
 ) ([]sample, error) {
 	var samples []sample
-	for round := range b.rounds {
+	for round := range rounds {
 		s := sample{}
 		for i := range servers {
 			which := servers[(i+round)%len(servers)]
@@ -67,7 +67,7 @@ func (b *bench) restart(_ []server, _ *row) ([]figure, error) {
 			return nil, err
 		}
 	}
-	samples, err := b.fresh(servers, func(s server, _ int) (map[string]float64, error) {
+	samples, err := alternate(b.rounds, servers, func(s server, _ int) (map[string]float64, error) {
 		start := time.Now()
 		s.kill()
 		if err := s.exec(); err != nil {

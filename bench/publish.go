@@ -23,6 +23,18 @@ const publishedRows = `^(start|memory|bulk|java|spread|synced|sustained|9,000|gr
 // A headline selects a figure by its name and the start of its row's name.
 type headline struct{ label, row, figure string }
 
+// readmeFigures are the few figures that a newcomer reads.
+var readmeFigures = []headline{
+	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
+	{"Idle memory, MB", "memory:", "idle"},
+	{"Produce with three replicas, MB/s", "plain: one growing topic", "rate"},
+	{"Produce with three replicas, CPU s/GB", "plain: one growing topic", "cpu"},
+	{"Produce to one node, only Stele syncing, MB/s", "synced: bulk", "rate"},
+	{"Consume, MB/s", "bulk: franz-go, consume", "rate"},
+	{"Produce p99 at 50 MB/s with compaction and cold reads, ms", "sustained:", "p99"},
+	{"Longest write while a killed leader is replaced, ms", "replicated: kill -9", "longest"},
+}
+
 // chartFigures are those of the chart on the page about performance.
 var chartFigures = []headline{
 	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
@@ -31,8 +43,11 @@ var chartFigures = []headline{
 	{"Memory per idle connection, KB", "growth: 15000 connections", "each"},
 	{"Produce with franz-go, MB/s", "bulk: franz-go, produce, one node", "rate"},
 	{"Produce with franz-go, CPU s/GB", "bulk: franz-go, produce, one node", "cpu"},
-	{"Produce with franz-go, three replicas, MB/s", "bulk: franz-go, produce, three", "rate"},
-	{"Produce with franz-go, three replicas, CPU s/GB", "bulk: franz-go, produce, three", "cpu"},
+	{"Produce with franz-go, three replicas, MB/s", "plain: one growing topic", "rate"},
+	{"Produce with franz-go, three replicas, CPU s/GB", "plain: one growing topic", "cpu"},
+	{"Only Stele syncs: produce, MB/s", "synced: bulk", "rate"},
+	{"Only Stele syncs: end-to-end p50 on one node, ms", "synced: 2,000", "p50"},
+	{"Only Stele syncs: end-to-end p50 with three replicas, ms", "synced: 200 ", "p50"},
 	{"Produce with librdkafka, MB/s", "bulk: librdkafka, produce, one node", "rate"},
 	{"Produce with librdkafka, three replicas, MB/s", "bulk: librdkafka, produce, three", "rate"},
 	{"Consume with franz-go, MB/s", "bulk: franz-go, consume", "rate"},
@@ -55,6 +70,15 @@ func (r *report) headlines(wanted []headline) iter.Seq2[string, figure] {
 				}
 			}
 		}
+	}
+}
+
+// readmeTable writes the medians of readmeFigures, and the range of their ratios over the rounds.
+func (r *report) readmeTable(w io.Writer) {
+	fmt.Fprint(w, "| | Stele | Kafka | ratio (range) |\n| --- | --- | --- | --- |\n")
+	for label, f := range r.headlines(readmeFigures) {
+		f.Met = nil // the README does not explain targets, so a missed target is not bold there
+		fmt.Fprintf(w, "| %s | %s | %s | %s |\n", label, format(median(f.Stele)), format(median(f.Kafka)), f.ratio())
 	}
 }
 
@@ -87,13 +111,7 @@ func (r *report) documents(root string) (map[string]string, error) {
 				row.Name, row.Stele, r.Machine.Stele, publishedRun)
 		}
 	}
-	runs, err := loadHeadlineRuns(root)
-	if err != nil {
-		return nil, err
-	}
-	parts := map[string]func(io.Writer){
-		"headlines": runs.medians, "runs": runs.ratios, "shortfalls": r.shortfalls, "results": r.markdown,
-	}
+	parts := map[string]func(io.Writer){"headlines": r.readmeTable, "shortfalls": r.shortfalls, "results": r.markdown}
 	files := map[string]string{"docs/images/ratios.svg": r.ratioChart(), "docs/images/warm-up.svg": r.warmUpChart()}
 	for _, name := range []string{"README.md", "docs/reference/performance.md"} {
 		text, err := os.ReadFile(filepath.Join(root, name))

@@ -2,7 +2,7 @@
 # make bench: Stele and Apache Kafka side by side on this machine, in one run.
 #
 #   bench/run.sh [-rows REGEXP] [-rounds N] [-seconds S] [-quick] [-all] [-json FILE] [-list] [-print] [-no-kafka] [-cpuprofile DIR]
-#                [-replica-gb N] [-sustain DURATION] [-publish] [-headlines]
+#                [-replica-gb N] [-sustain DURATION] [-publish]
 #
 # SYNC_DELAY_MS=2 adds that time to each of Stele's syncs, as on a cloud volume; it needs strace.
 # SLOW_VOLUME=DIR adds a row on that directory's volume, which must be limited to 100 IOPS and 4 MB/s.

@@ -80,7 +80,7 @@ func (p *process) tlsAddr() string { return net.JoinHostPort("127.0.0.1", strcon
 
 // stalledRow counts the producers that fail while other connections have sent half a TLS record.
 func (b *bench) stalledRow(servers []server, r *row) ([]figure, error) {
-	samples, err := b.fresh(servers, func(s server, _ int) (map[string]float64, error) {
+	samples, err := alternate(b.rounds, servers, func(s server, _ int) (map[string]float64, error) {
 		if err := b.createTopic(s, "stalled", r.load.partitions); err != nil {
 			return nil, err
 		}

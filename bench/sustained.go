@@ -30,25 +30,28 @@ const (
 	sustainedSegment    = 32 << 20
 )
 
-// sustainedRow runs each server, one after the other, for b.sustain. The first fifth is the warm-up, the consumer lags
-// by a tenth, and records are retained for a fifth.
+// sustainedRuns limits the rounds of the sustained row, because each is a run of several minutes.
+const sustainedRuns = 3
+
+// sustainedRow starts each server anew for each run, which lasts b.sustain. The first third of a run is the warm-up, the
+// consumer lags by a tenth, and records are retained for a fifth.
 func (b *bench) sustainedRow(_ []server, r *row) ([]figure, error) {
 	settings := []string{"log.retention.check.interval.ms=1000", "log.initial.task.delay.ms=0"}
 	servers := []server{&stele{process: process{cpu: -1}, b: b, settings: settings}}
 	if b.kafka {
 		servers = append(servers, &kafka{process: process{cpu: -1}, b: b, settings: settings})
 	}
-	one := sample{}
-	for _, s := range servers {
-		values, err := b.sustained(s)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", s.name(), err)
-		}
-		one[s.name()] = values
+	samples, err := alternate(min(b.rounds, sustainedRuns), servers, func(s server, _ int) (map[string]float64, error) {
+		return b.sustained(s)
+	})
+	if err != nil {
+		return nil, err
 	}
-	samples := []sample{one}
-	return append(r.throughputFigures(samples),
-		makeFigure("p50", "p50", samples), makeFigure("p99", "p99", samples).atMost(r.targets.p99AtMost),
+	p99 := makeFigure("p99", "p99", samples)
+	if limit := r.targets.p99AtMost; b.kafka {
+		p99 = p99.want(fmt.Sprintf("ratio <= %.3g in each run", limit), p99.High <= limit)
+	}
+	return append(r.throughputFigures(samples), makeFigure("p50", "p50", samples), p99,
 		makeFigure("p99.9", "p99.9", samples), makeFigure("disk", "read from disk, MB/s", samples).plain()), nil
 }
 
@@ -58,7 +61,7 @@ func (b *bench) sustained(s server) (map[string]float64, error) {
 		return nil, err
 	}
 	defer stop()
-	warmUpTime, lag, segment := b.sustain/5, b.sustain/10, strconv.Itoa(sustainedSegment)
+	warmUpTime, lag, segment := b.sustain/3, b.sustain/10, strconv.Itoa(sustainedSegment)
 	if err := errors.Join(
 		b.createTopicWith(s, "retained", sustainedPartitions, map[string]string{
 			"segment.bytes": segment, "retention.ms": strconv.FormatInt((2 * lag).Milliseconds(), 10),
