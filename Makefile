@@ -52,7 +52,7 @@ SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-tx
 
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
-.PHONY: mutants soak browser packaging kubernetes bench bench-docs bench-headlines fuzz site clean
+.PHONY: mutants soak browser packaging kubernetes bench bench-docs fuzz site clean
 .PHONY: migration upgrade registry image-context image-compat
 .PHONY: check check-rest check-all e2e applications notifications kafka-tests
 
@@ -232,14 +232,10 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes
 	bench/run.sh -rows '$(ROWS)'
 
-bench-docs: ## one run of the published rows, which generates the figures of the docs; an hour and a half on an idle machine
+bench-docs: ## the published rows, which generate the figures of the docs; an hour on an idle machine; needs SLOW_VOLUME
 	rm -f docs/reference/performance.json
 	bench/run.sh -publish -rounds 5
-
-bench-headlines: ## three runs of the README's rows, whose medians it shows; an hour on an idle machine
-	rm -f docs/reference/headlines/*.json
-	for run in 1 2 3; do bench/run.sh -headlines -sustain 3m -json docs/reference/headlines/$$run.json || exit; done
-	bench/run.sh -publish -print
+	SYNC_DELAY_MS=2 bench/run.sh -publish -rounds 5 -rows '^synced.*(one node|three replicas)'
 
 fuzz: ## every fuzz target for FUZZTIME (default 10s) each
 	test/fuzz.sh

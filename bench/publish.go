@@ -17,8 +17,9 @@ import (
 const publishedRun = "docs/reference/performance.json"
 
 // publishedRows selects the rows of that run. All rows would take several hours.
-const publishedRows = `^(start|memory|bulk|java|spread|synced|sustained|9,000|growth|control plane|groups: 50,000|replayed, 1000 )|` +
-	`^replicated: (a new replica|the leader hangs|a hung leader|kill -9)`
+const publishedRows = `^(start: empty|memory|bulk: franz-go|plain|synced|sustained|groups: 50,000)|` +
+	`^growth: (1000 partitions with three|15000 connections)|^replicated: (a new replica|kill -9)|` +
+	`^tiered: sequential read from S3|^backup: (latency|restore of)`
 
 // A headline selects a figure by its name and the start of its row's name.
 type headline struct{ label, row, figure string }
@@ -38,7 +39,6 @@ var readmeFigures = []headline{
 // chartFigures are those of the chart on the page about performance.
 var chartFigures = []headline{
 	{"Empty directory to first acknowledged write, ms", "start: empty directory", "start"},
-	{"kill -9 to next acknowledged write, ms", "start: kill -9", "start"},
 	{"Idle memory, MB", "memory:", "idle"},
 	{"Memory per idle connection, KB", "growth: 15000 connections", "each"},
 	{"Produce with franz-go, MB/s", "bulk: franz-go, produce, one node", "rate"},
@@ -48,15 +48,10 @@ var chartFigures = []headline{
 	{"Only Stele syncs: produce, MB/s", "synced: bulk", "rate"},
 	{"Only Stele syncs: end-to-end p50 on one node, ms", "synced: 2,000", "p50"},
 	{"Only Stele syncs: end-to-end p50 with three replicas, ms", "synced: 200 ", "p50"},
-	{"Produce with librdkafka, MB/s", "bulk: librdkafka, produce, one node", "rate"},
-	{"Produce with librdkafka, three replicas, MB/s", "bulk: librdkafka, produce, three", "rate"},
 	{"Consume with franz-go, MB/s", "bulk: franz-go, consume", "rate"},
-	{"Consume with librdkafka, MB/s", "bulk: librdkafka, consume", "rate"},
-	{"End-to-end p99 at 1,000 records/s, ms", "replayed, 1000 ", "p99"},
 	{"Produce p99 at 50 MB/s with compaction and cold reads, ms", "sustained:", "p99"},
 	{"Heartbeat p99 while 50,000 groups join, ms", "groups: 50,000", "joining"},
 	{"Longest write while a killed leader is replaced, ms", "replicated: kill -9", "longest"},
-	{"Longest write while a hung leader is replaced, ms", "replicated: the leader hangs", "longest"},
 }
 
 // headlines iterates over the labels and figures of those wanted that r has.
