@@ -135,7 +135,7 @@ var layers = []layer{
 	{"admin/redrive", "chans admin search record", 0},
 	{"admin/reassign", "chans admin metadata", 0},
 	{"admin/skip", "chans admin record", 0},
-	{"admin/restore", "chans admin call record metadata tier security acl group txn share", 0},
+	{"admin/restore", "chans admin skip call record metadata tier security acl group txn share", 0},
 	{"admin/migrate", "admin reassign events metadata controller txn", 0},
 
 	{"diagnosis/rules", "admin events metadata acl balance", noEffects},

@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"strings"
 	"sync"
 	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/stelelog/stele/internal/admin/skip"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
@@ -194,7 +196,7 @@ func (c *coordinators) replayTransactions(log batches, exact bool) error {
 		delete(prepared, rec.ID)
 		if rec.Value != nil && rec.Value.State == txn.PrepareCommit {
 			prepared[rec.ID] = rec.Value
-			c.noteOutputs(rec.Value)
+			c.noteOutputs(rec.ID, rec.Value)
 		}
 		return nil
 	})
@@ -212,7 +214,12 @@ func (c *coordinators) replayTransactions(log batches, exact bool) error {
 	return nil
 }
 
-func (c *coordinators) noteOutputs(transaction *txn.Metadata) {
+func (c *coordinators) noteOutputs(transactionalID string, transaction *txn.Metadata) {
+	// `stele group skip` commits a group's offset together with a dead letter. The dead-letter topic would otherwise count as
+	// a result of the group's application.
+	if strings.HasPrefix(transactionalID, skip.IDPrefix) {
+		return
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, p := range transaction.Partitions {

@@ -24,8 +24,8 @@ func logOf(all ...record.Batch) batches {
 	}
 }
 
-func transactionBatch(t *testing.T, state txn.State) record.Batch {
-	key, value, err := txn.EncodeRecord(&txn.Record{ID: "bank", Value: &txn.Metadata{
+func transactionBatch(t *testing.T, id string, state txn.State) record.Batch {
+	key, value, err := txn.EncodeRecord(&txn.Record{ID: id, Value: &txn.Metadata{
 		ProducerID: bankProducer, State: state, Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic}, {Topic: "ledger"}},
 	}})
 	builder := record.NewBuilder(record.BuilderOptions{})
@@ -64,7 +64,7 @@ func TestAnOpenTransactionCommitsItsOffsetsAndRecordsOnlyIfItsDecisionIsInThePoi
 	} {
 		var transactions []record.Batch
 		for _, state := range c.states {
-			transactions = append(transactions, transactionBatch(t, state))
+			transactions = append(transactions, transactionBatch(t, "bank", state))
 		}
 		id := bankTopics[0].ID
 		commits := logOf(pendingOffset(t, 10, id), marker(true), pendingOffset(t, 15, id), marker(false), pendingOffset(t, 20, id))
@@ -88,5 +88,23 @@ func TestAnOffsetOfAnEarlierTopicWithTheSameNameIsLeftOut(t *testing.T) {
 	err := state.replayGroups(logOf(pendingOffset(t, 10, kafka.UUID{9}), marker(true)), true)
 	if err != nil || len(state.offsets) != 0 {
 		t.Errorf("got the offsets %+v (%v), want none", state.offsets, err)
+	}
+}
+
+func TestTheDeadLetterOfASkipCommitsButIsNoOutputOfTheGroup(t *testing.T) {
+	for id, wantOutputs := range map[string]int{"bank": 1, "stele-skip-bank-transfers-0": 0} {
+		state := newCoordinators(bankTopics)
+		transactions := logOf(transactionBatch(t, id, txn.PrepareCommit))
+		commits := logOf(pendingOffset(t, 10, bankTopics[0].ID), marker(true))
+		if err := errors.Join(state.replayTransactions(transactions, true), state.replayGroups(commits, true)); err != nil {
+			t.Fatal(err)
+		}
+		r := &Restore{coordinators: state}
+		if got := r.outputsOf("bank"); len(got) != wantOutputs {
+			t.Errorf("%s: the group writes to %v, want %d topics", id, got, wantOutputs)
+		}
+		if !state.committing["ledger"][bankProducer] {
+			t.Errorf("%s: the transaction aborts, want it to commit", id)
+		}
 	}
 }

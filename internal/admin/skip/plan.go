@@ -73,7 +73,7 @@ func Prepare(ctx context.Context, client *kgo.Client, request Request) (*Plan, e
 
 func (p *Plan) wrapError(err error) error {
 	if admin.IsDenied(err) {
-		needed := "READ on the group and on its topic, and WRITE on the transactional ids that start with " + idPrefix
+		needed := "READ on the group and on its topic, and WRITE on the transactional ids that start with " + IDPrefix
 		if p.CopyTo != "" {
 			needed += "; the copy needs WRITE and DESCRIBE_CONFIGS on topic " + p.CopyTo
 		}

@@ -16,8 +16,8 @@ import (
 )
 
 const (
-	// idPrefix starts the transactional id of every skip, so that one prefixed ACL covers them.
-	idPrefix = "stele-skip-"
+	// IDPrefix starts the transactional id of every skip, so that one prefixed ACL covers them.
+	IDPrefix = "stele-skip-"
 	// transactionTimeout is also how long a killed command can keep a starting consumer waiting for the partition.
 	transactionTimeout = 30 * time.Second
 )
@@ -35,7 +35,7 @@ type transaction struct {
 // begin starts the transaction of a plan, with the connection settings of base. Skips in the same partition of a group
 // share their transactional id, so this aborts what a killed command has left open.
 func begin(ctx context.Context, base *kgo.Client, p *Plan) (*transaction, error) {
-	t := &transaction{id: fmt.Sprint(idPrefix, p.Group, "-", p.TopicPartition())}
+	t := &transaction{id: fmt.Sprint(IDPrefix, p.Group, "-", p.TopicPartition())}
 	// These are the last versions before KIP-890, which every cluster accepts. Later ones depend on transaction.version.
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(int16(kmsg.TxnOffsetCommit), 4)
