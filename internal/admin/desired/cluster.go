@@ -52,11 +52,15 @@ func isThrottle(setting string) bool { return strings.Contains(setting, ".replic
 func isEssential(setting string) bool {
 	definition, isKnown := config.LookupBroker(setting)
 	securesListener := isKnown && definition.IsListenerSecurity()
-	return setting == "min.insync.replicas" || securesListener || config.IsStoreSetting(setting) || isThrottle(setting)
+	// Every `stele notify add` writes this filter together with a receiver's URL. The URL is a secret that a file does not
+	// describe, so adding a receiver would otherwise cause drift.
+	filtersReceivers := setting == config.NotifyCriticalOnly.Name()
+	return setting == "min.insync.replicas" || securesListener || filtersReceivers ||
+		config.IsStoreSetting(setting) || isThrottle(setting)
 }
 
 // safeguards matches the settings of a cluster or a topic that protect records, or that notify somebody. Other commands
 // and guides set them, so a file easily omits them, and nobody would notice their removal before a failure.
 var safeguards = regexp.MustCompile(`^(log\.)?(remote|local\.retention|flush|discarded)\.` +
-	`|^(notify|doctor|unclean\.leader|deletion\.protection|delete\.topic)\.` +
+	`|^(doctor|unclean\.leader|deletion\.protection|delete\.topic)\.` +
 	`|(replication\.factor|min\.insync\.replicas|min\.isr)$`)

@@ -201,7 +201,7 @@ func TestAnOmittedACLOfAnAdministratorIsListedAsKept(t *testing.T) {
 func TestPruneKeepsTheSettingsThatProtectRecordsOrNotify(t *testing.T) {
 	file := mustParse(t, "{settings: {}, topics: {orders: }}")
 	for _, name := range []string{
-		"remote.log.backup.interval.ms", "notify.critical.only", "doctor.interval.ms", "default.replication.factor",
+		"remote.log.backup.interval.ms", "doctor.interval.ms", "default.replication.factor",
 		"min.insync.replicas", "log.flush.interval.messages", "flush.messages", "unclean.leader.election.enable",
 		"deletion.protection.enable", "remote.storage.enable", "local.retention.ms", "log.discarded.retention.ms",
 	} {
@@ -211,6 +211,18 @@ func TestPruneKeepsTheSettingsThatProtectRecordsOrNotify(t *testing.T) {
 		plan := Compare(file, cluster, Options{Prune: true, DeleteRecords: true})
 		if len(plan.Changes) > 0 || len(plan.Kept) == 0 {
 			t.Errorf("%s: got the changes %v, and %v as kept; want the setting listed as kept", name, plan.Changes, plan.Kept)
+		}
+	}
+}
+
+func TestTheFilterOfReceiversIsDriftOnlyIfTheFileSetsIt(t *testing.T) {
+	cluster := exampleCluster()
+	cluster.Settings["notify.critical.only"] = "slack"
+	for text, wantDrift := range map[string]bool{"settings: {}": false, "settings: {notify.critical.only: mail}": true} {
+		plan := Compare(mustParse(t, text), cluster, Options{Prune: true})
+		differences := fmt.Sprint(plan.Changes, plan.Kept)
+		if strings.Contains(differences, "notify.critical.only") != wantDrift {
+			t.Errorf("%s: got the differences %s, want the filter among them: %t", text, differences, wantDrift)
 		}
 	}
 }
