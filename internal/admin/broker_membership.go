@@ -37,6 +37,8 @@ type Resized struct {
 	// Voters has the node IDs of the quorum afterwards, and VotersBefore those when the operation was called.
 	Voters       []int32 `json:"voters"`
 	VotersBefore []int32 `json:"votersBefore"`
+	// VotersAreConfigured is set if Add has found all Voters in the settings of every running node.
+	VotersAreConfigured bool `json:"votersAreConfigured,omitempty"`
 }
 
 // RemovalOptions configures Resizer.Remove.
@@ -228,6 +230,7 @@ func (r Resizer) Add(ctx context.Context, ids []int32, timeout time.Duration) (r
 	if err != nil {
 		return result, fmt.Errorf("%s: %w", what, err)
 	}
+	result.VotersAreConfigured = votersAreConfigured(ctx, r.Client)
 	return result, nil
 }
 

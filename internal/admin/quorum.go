@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -60,25 +62,81 @@ func configuredVoters(ctx context.Context, client *kgo.Client) (voters []configu
 	}
 	for _, b := range brokers.Brokers {
 		attempt, cancel := context.WithTimeout(limited, time.Second)
-		resource, err := requestConfigs(attempt, client.Broker(int(b.NodeID)), kmsg.ConfigResourceTypeBroker,
-			fmt.Sprint(b.NodeID), "controller.quorum.voters", "controller.quorum.bootstrap.servers")
+		voters, err = votersConfiguredOn(attempt, client, b.NodeID)
 		cancel()
-		if err != nil || len(resource.Configs) == 0 {
-			continue
+		if err == nil && len(voters) > 0 {
+			return voters
 		}
-		for _, setting := range resource.Configs {
-			for _, one := range strings.Fields(strings.ReplaceAll(StringOrEmpty(setting.Value), ",", " ")) {
-				v := configuredVoter{-1, one}
-				if id, addr, ok := strings.Cut(one, "@"); ok {
-					n, _ := strconv.ParseInt(id, 10, 32) // already validated by the broker
-					v = configuredVoter{int32(n), addr}
-				}
-				voters = append(voters, v)
-			}
-		}
-		return voters
 	}
 	return nil
+}
+
+// votersConfiguredOn is configuredVoters for one broker.
+func votersConfiguredOn(ctx context.Context, client *kgo.Client, broker int32) (voters []configuredVoter, err error) {
+	resource, err := requestConfigs(ctx, client.Broker(int(broker)), kmsg.ConfigResourceTypeBroker,
+		fmt.Sprint(broker), "controller.quorum.voters", "controller.quorum.bootstrap.servers")
+	if err != nil {
+		return nil, err
+	}
+	for _, setting := range resource.Configs {
+		for _, one := range strings.Fields(strings.ReplaceAll(StringOrEmpty(setting.Value), ",", " ")) {
+			v := configuredVoter{-1, one}
+			if id, addr, ok := strings.Cut(one, "@"); ok {
+				n, _ := strconv.ParseInt(id, 10, 32) // already validated by the broker
+				v = configuredVoter{int32(n), addr}
+			}
+			voters = append(voters, v)
+		}
+	}
+	return voters, nil
+}
+
+// votersAreConfigured reports whether the settings of every running broker list every voter. It returns false if that cannot
+// be checked.
+func votersAreConfigured(ctx context.Context, client *kgo.Client) bool {
+	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+	defer cancel()
+	quorum, err := RequestQuorum(ctx, client)
+	if err != nil {
+		return false
+	}
+	cluster, err := requestCluster(ctx, bootstrapServers{client})
+	if err != nil {
+		return false
+	}
+	byBroker := map[int32][]configuredVoter{}
+	for _, b := range cluster.Brokers {
+		byBroker[b.NodeID], err = votersConfiguredOn(ctx, client, b.NodeID)
+		if err != nil {
+			return false
+		}
+	}
+	return quorum.isListedByAll(byBroker)
+}
+
+// isListedByAll reports whether each broker's settings name each voter, by its ID or by its address.
+func (q *Quorum) isListedByAll(byBroker map[int32][]configuredVoter) bool {
+	nodeAt := map[string]int32{}
+	for _, node := range q.Nodes {
+		for _, listener := range node.Listeners {
+			nodeAt[net.JoinHostPort(listener.Host, fmt.Sprint(listener.Port))] = node.NodeID
+		}
+	}
+	for _, voter := range q.CurrentVoters {
+		if _, wasRead := byBroker[voter.ReplicaID]; !wasRead {
+			return false // a dedicated or stopped controller, whose own settings may lack a voter
+		}
+		namesVoter := func(entry configuredVoter) bool {
+			node, isKnown := nodeAt[entry.addr]
+			return entry.id == voter.ReplicaID || (isKnown && node == voter.ReplicaID)
+		}
+		for _, configured := range byBroker {
+			if !slices.ContainsFunc(configured, namesVoter) {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // DescribeQuorum returns a Cluster with only its quorum fields set. If no controller is active, missing reports that,

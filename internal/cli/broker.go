@@ -319,5 +319,7 @@ func (e *env) printQuorumChange(result admin.Resized, verb string) {
 		e.printLine("warning: the failure of any voter stops the quorum; start more nodes with the controller role, up to " +
 			"three, and run `stele broker add`")
 	}
-	e.printLine("The nodes' controller.quorum.voters or controller.quorum.bootstrap.servers should list these voters.")
+	if !result.VotersAreConfigured {
+		e.printLine("The nodes' controller.quorum.voters or controller.quorum.bootstrap.servers should list these voters.")
+	}
 }

@@ -65,3 +65,13 @@ func TestQuorumChangeWarnsOnlyIfNoVoterMayFail(t *testing.T) {
 		}
 	}
 }
+
+func TestQuorumChangeDoesNotAskForSettingsThatTheNodesHave(t *testing.T) {
+	t.Parallel()
+	var out strings.Builder
+	result := admin.Resized{VotersBefore: []int32{1}, Voters: []int32{1, 2, 3}, VotersAreConfigured: true}
+	(&env{out: &out}).printQuorumChange(result, "has")
+	if strings.Contains(out.String(), "should list") {
+		t.Errorf("got %q, want no advice about settings", &out)
+	}
+}
