@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/base/chans"
 )
@@ -80,6 +81,22 @@ func SetPassword(ctx context.Context, adm *kadm.Client, user, password string, c
 	awaitCredentials(ctx, adm, user, func(have []kadm.CredInfo) bool {
 		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return !slices.Contains(have, c) })
 	})
+	return nil
+}
+
+// CheckUserIsDeletable returns an error if a running broker logs in to the other nodes as user. A broker that is down or runs
+// Apache Kafka is not checked, because it must not prevent the deletion of a user whose password was stolen.
+func CheckUserIsDeletable(ctx context.Context, client *kgo.Client, user string) error {
+	statuses, err := askBrokers(ctx, client, "read the login of", requestNodeStatus)
+	if err != nil {
+		return err
+	}
+	for i, status := range statuses.values {
+		if slices.Contains(status.SCRAMUsers, user) {
+			return fmt.Errorf("user %s cannot be deleted: broker %d logs in to the other nodes as that user, so replication "+
+				"would stop; first give every node another user in its sasl.jaas.config settings", user, statuses.brokers[i])
+		}
+	}
 	return nil
 }
 

@@ -367,3 +367,29 @@ func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
 		t.Errorf("after the user was deleted: %v", err)
 	}
 }
+
+func TestTheUserOfTheNodesCannotBeDeleted(t *testing.T) {
+	n, err := startFor(t.Context(), t.TempDir(),
+		"listeners=OPEN://127.0.0.1:0,CONTROLLER://127.0.0.1:0,NODES://127.0.0.1:0",
+		"listener.security.protocol.map=OPEN:PLAINTEXT,CONTROLLER:PLAINTEXT,NODES:SASL_PLAINTEXT",
+		"inter.broker.listener.name=NODES", "sasl.enabled.mechanisms=SCRAM-SHA-512",
+		"sasl.mechanism.inter.broker.protocol=SCRAM-SHA-512",
+		"listener.name.nodes.scram-sha-512.sasl.jaas.config="+properties.JAASConfig("SCRAM", "replicator", "secret"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Stop()
+	s := &secured{t: t, n: n}
+	s.ok("", "secret\n", "user", "create", "replicator")
+	s.ok("", "secret\n", "user", "create", "ann")
+	for _, flag := range []string{"--dry-run", "--yes"} {
+		r := s.run("", "", "user", "delete", "replicator", flag)
+		if r.status != 1 || !strings.Contains(r.err, "replication would stop") {
+			t.Errorf("%s: got %+v, want a rejection that names the consequence", flag, r)
+		}
+	}
+	s.ok("", "", "user", "delete", "ann", "--yes")
+	if users := s.ok("", "", "user", "list"); !strings.Contains(users, "replicator") {
+		t.Errorf("got the users %q, want replicator to remain", users)
+	}
+}

@@ -6,6 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 )
@@ -139,13 +140,19 @@ func newUserDelete(e *env) *cobra.Command {
 		Use:   "delete NAME",
 		Short: "Delete a user's passwords",
 		Long: `Delete a user's passwords. This also revokes the delegation tokens that it owns or has requested,
-and closes its connections and those of the tokens. Its ACLs and quotas remain.`,
+and closes its connections and those of the tokens. Its ACLs and quotas remain.
+
+The command rejects a user as which a running broker logs in to the other nodes.`,
 		Example: "  stele user delete ann",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				adm := kadm.NewClient(client)
 				have, err := admin.ExistingCredentials(ctx, adm, args[0])
 				if err != nil {
+					return err
+				}
+				if err := admin.CheckUserIsDeletable(ctx, client, args[0]); err != nil {
 					return err
 				}
 				if confirm.previewing {

@@ -81,6 +81,9 @@ func deleteUser(r *request) error {
 		// The first deleted password would close this session's connections, and the other password would stay valid.
 		return r.again(userPage, invalid("you are logged in as %s; log in as another user to delete this one", user))
 	}
+	if err := admin.CheckUserIsDeletable(r.ctx, r.client, user); err != nil {
+		return r.again(userPage, err)
+	}
 	if ok, err := r.confirmed(question); !ok {
 		return err
 	}

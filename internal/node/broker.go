@@ -380,9 +380,12 @@ func (b *brokerPart) serveClients() {
 	}
 }
 
-// addStatus adds the certificates, the limits and the controller's vote to a broker's status.
+// addStatus adds the node's users, the certificates, the limits and the controller's vote to a broker's status.
 func (b *brokerPart) addStatus(status *extension.NodeStatus) {
 	for _, l := range b.security.listeners {
+		if client := l.Client(); client != nil && client.SCRAMUser != "" {
+			status.SCRAMUsers = append(status.SCRAMUsers, client.SCRAMUser)
+		}
 		for _, c := range l.Certificates() {
 			if expiring(c) {
 				status.Expiring = append(status.Expiring,

@@ -30,6 +30,8 @@ type NodeStatus struct {
 	// Controller is the controller listener (host:port) of a node with the controller role. A voter that was removed while
 	// it was down does not know that, and so has no WithoutVote.
 	Controller string `json:"controller,omitempty"`
+	// SCRAMUsers has the users as which the node logs in to brokers and controllers with SCRAM.
+	SCRAMUsers []string `json:"scramUsers,omitempty"`
 	// Expiring lists the certificates of all listeners that have expired or expire soon.
 	Expiring []Certificate `json:"expiring,omitempty"`
 	// OldTransactions lists led partitions with a transaction that has been idle for transaction.max.timeout.ms.

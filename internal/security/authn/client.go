@@ -32,6 +32,8 @@ type Client struct {
 	Protocol config.SecurityProtocol
 	// SASL is nil unless Protocol uses SASL. Close releases it, so it does not implement sasl.ClosingMechanism.
 	SASL sasl.Mechanism
+	// SCRAMUser is the name with which the client logs in, or "" if the mechanism is not SCRAM.
+	SCRAMUser string
 	// Warnings describe parts of the settings that have no effect.
 	Warnings []string
 
@@ -205,8 +207,10 @@ func (l *loader) login(c *Client, mechanism string, v config.BrokerValues, m log
 		c.SASL = saslplain.Auth{User: user, Pass: password}.AsMechanism()
 	case config.MechanismScram256:
 		c.SASL = scram.AsSha256Mechanism()
+		c.SCRAMUser = user
 	case config.MechanismScram512:
 		c.SASL = scram.AsSha512Mechanism()
+		c.SCRAMUser = user
 	default:
 		return errors.New("the supported mechanisms are PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER and GSSAPI, " +
 			"and for clients AWS_MSK_IAM")
