@@ -15,7 +15,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
-var update = flag.Bool("update", false, "rewrite the calls in the reference page")
+var update = flag.Bool("update", false, "rewrite testdata/golden.txt and the calls in the reference page")
 
 // apacheKafka ignores the tagged field.
 type apacheKafka struct{ received kmsg.Request }

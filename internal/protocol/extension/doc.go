@@ -6,10 +6,11 @@
 // # Changing a format
 //
 // Old and new nodes run together during an upgrade, and a node may be downgraded. The bytes in testdata must therefore
-// stay valid for ever.
+// stay valid for ever. test/compat/golden compares them with each release's copy, which -update does not rewrite.
 //
 // To add information that a reader may ignore, add a member to a JSON value, or a tagged field to a value of package
-// schema. Values with a fixed layout cannot be extended.
+// schema. Values with a fixed layout cannot be extended. In the golden test, give a new tagged field a sample of its
+// own, and leave that field unset in the released sample.
 //
 // Any other change needs a new [FormatLevel]:
 //

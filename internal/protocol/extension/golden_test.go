@@ -144,6 +144,12 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 		}
 		fmt.Fprintf(&golden, "%T: %s\n", value, encoded)
 	}
+	for _, f := range Fields() {
+		fmt.Fprintf(&golden, "tag %d of %s\n", f.Number, f.Message)
+	}
+	for _, f := range Files() {
+		fmt.Fprintf(&golden, "file %s\n", f.Name)
+	}
 	wantFile(t, "testdata/golden.txt", golden.String(),
 		"Older nodes depend on these bytes, so only additions are allowed. After one, run")
 }

@@ -25,7 +25,7 @@ func startOnBucket(t *testing.T, dir, bucket string, set ...string) *node {
 	t.Helper()
 	return start(t, dir, append([]string{
 		"cluster.id=" + clusterID, "remote.log.storage.system.enable=true", "remote.log.storage.url=file://" + bucket,
-		"remote.log.manager.task.interval.ms=100", "transaction.state.log.num.partitions=1",
+		"remote.log.manager.task.interval.ms=100", oneTransactionPartition,
 	}, set...)...)
 }
 

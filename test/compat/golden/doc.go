@@ -1,11 +1,11 @@
 // Package golden tests on-disk compatibility. It opens a data directory from each released version with the current
 // code, checks records, offsets, leader epochs, committed offsets and configs, and runs `stele log verify`. It also restores
-// a cluster from each version's bucket.
+// a cluster from each version's bucket, and checks that each version's private messages have only gained members.
 //
-// Record a new version's directory and bucket with that version's code:
+// Record a new version's directories, bucket and messages with that version's code:
 //
-//	go test ./test/compat/golden -run TestWrite -update=v0.2
+//	go test ./test/compat/golden -run TestWrite -update=v0.2.0
 //
-// Never regenerate an existing one. One directory was written by Apache Kafka (see kafka/record) and tests
+// That fails for a version that exists. One directory was written by Apache Kafka (see kafka/record) and tests
 // takeover.
 package golden

@@ -15,10 +15,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
 
-var update = flag.String("update", "", "write the directory of this version, such as v0.2")
+var update = flag.String("update", "", "record this new version, such as v0.2.0")
 
 // rec is an expected record.
 type rec struct {
@@ -52,6 +53,12 @@ type state struct {
 }
 
 const goldenGroup = "billing"
+
+// oneTransactionPartition keeps the stored files few.
+const oneTransactionPartition = "transaction.state.log.num.partitions=1"
+
+// crashedSuffix follows the version in the name of a directory whose node was killed.
+const crashedSuffix = "-crashed"
 
 // observe reads everything from a running node.
 func observe(t *testing.T, n *node, topics ...string) state {
@@ -172,8 +179,10 @@ func TestEveryVersionOpens(t *testing.T) {
 			if err := json.Unmarshal(want, &expected); err != nil {
 				t.Fatal(err)
 			}
-			verify(t, dir)
-			n := start(t, dir)
+			if !strings.HasSuffix(version, crashedSuffix) { // a killed node's files are complete only after its recovery
+				verify(t, dir)
+			}
+			n := start(t, dir, oneTransactionPartition)
 			var topics []string
 			for topic := range expected.Topics {
 				topics = append(topics, topic)
@@ -292,7 +301,66 @@ func TestWrite(t *testing.T) {
 		t.Fatalf("%d snapshots, %d segments, log start %d: this is not what should be kept", len(snapshotsThere),
 			len(segments), s.Topics["rolled"].LogStart)
 	}
+	keepDirectory(t, dir, target, s)
+}
+
+// TestWriteCrashed records the directory of a killed node for the version named by -update. It has the journal of a synced
+// topic, an aborted and a committed transaction, a committed offset and a deleted topic.
+func TestWriteCrashed(t *testing.T) {
+	if *update == "" {
+		t.Skip("-update=VERSION writes a version's directory")
+	}
+	target := filepath.Join("testdata", *update+crashedSuffix)
+	if _, err := os.Stat(target); err == nil {
+		t.Fatalf("%s is there: a version's directory is never written again", target)
+	}
+	dir := filepath.Join(t.TempDir(), "data")
+	ctx, cancel := context.WithTimeout(t.Context(), 2*timeout)
+	defer cancel()
+	n := start(t, dir, "log.flush.journal.bytes=262144", oneTransactionPartition)
+	client := n.client(t)
+	admin := kadm.NewClient(client)
+	topics := []string{"deleted", "synced"}
+	for _, topic := range topics {
+		if _, err := admin.CreateTopic(ctx, 1, 1, map[string]*string{"flush.messages": new("1")}, topic); err != nil {
+			t.Fatal(err)
+		}
+	}
+	writeTransactions(ctx, t, n, topics)
+	// The log must end with a record, because read does not see markers.
+	last := &kgo.Record{Topic: "synced", Value: []byte("before the crash")}
+	awaitMarkers(ctx, t, n, last.Topic)
+	if err := client.ProduceSync(ctx, last).FirstErr(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := admin.DeleteTopic(ctx, "deleted"); err != nil {
+		t.Fatal(err)
+	}
+	commits := kadm.Offsets{}
+	commits.AddOffset(last.Topic, 0, last.Offset, 0)
+	if err := admin.CommitAllOffsets(ctx, goldenGroup, commits); err != nil {
+		t.Fatal(err)
+	}
+	s := observe(t, n, last.Topic)
+	n.Kill()
+	if journals, _ := filepath.Glob(filepath.Join(dir, extension.FileJournalPrefix+"*")); len(journals) == 0 {
+		t.Fatal("the killed node has left no journal, want one")
+	}
+	keepDirectory(t, dir, target, s)
+}
+
+// awaitMarkers waits until a new topic has the markers of writeTransactions, which makes the committed record readable.
+func awaitMarkers(ctx context.Context, t *testing.T, n *node, topic string) {
+	t.Helper()
+	const committedOffset = 2 // after the aborted record and its marker
+	read(ctx, t, n, topic, committedOffset, committedOffset+1)
+}
+
+// keepDirectory copies a stopped node's directory and its expected state to target.
+func keepDirectory(t *testing.T, dir, target string, s state) {
+	t.Helper()
 	os.Remove(filepath.Join(dir, ".lock"))
+	os.Remove(filepath.Join(dir, extension.FileReserve)) // large, and without content
 	if err := os.CopyFS(filepath.Join(target, "data"), os.DirFS(dir)); err != nil {
 		t.Fatal(err)
 	}
