@@ -24,7 +24,10 @@ func newBackupCreate(e *env) *cobra.Command {
 		Use:   "create NAME",
 		Short: "Take a restore point now, and give it a name",
 		Long: `Take a restore point now, for example before a risky deployment. The command returns when the point is
-in the store, with every backed-up partition as it was at one instant. Applications keep running.
+in the store, with every backed-up partition as it was at one instant.
+
+Applications can keep running. But before you deploy an application that uses no transactions, stop
+it and then create the point. After a restore, it would otherwise repeat its last results.
 
 NAME begins with a letter, and no other point may have it. The point expires like any other, after
 remote.log.backup.retention.ms. The exit status is 1 if no complete point can be taken in time, as
@@ -46,6 +49,8 @@ when a partition has no leader.`,
 				}
 				e.printLine("Restore point %s is in the store, with the ID %s.", name, id)
 				e.printLine("To go back to it, pass --until %s to `stele backup restore`.", name)
+				e.printLine("A running application without transactions may then repeat its last results. To avoid that, " +
+					"stop it before you create a point.")
 				return e.show(map[string]string{"name": name, "id": id}, table{})
 			})
 		},

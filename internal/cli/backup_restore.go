@@ -53,7 +53,7 @@ func newBackupRestore(e *env) *cobra.Command {
   stele backup restore --all --until 2026-03-01T09:30:00Z
   stele backup restore --all --rehearse --replication-factor 1
   stele backup restore orders --as orders-before --until 2h
-  stele backup restore ledger --group bank --replace --until before-deployment`,
+  stele backup restore ledger --group bank --replace --until before-release-42`,
 		Args:    cobra.ArbitraryArgs,
 		PreRunE: c.parse,
 		RunE:    c.run,

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -74,6 +75,7 @@ func (r *Restore) chooseOffsets(present []admin.GroupLag) error {
 		r.Groups = append(r.Groups, group)
 		r.Offsets += len(r.offsets[group])
 		r.checkOutputs(group, restored)
+		r.checkUncommitted(group)
 	}
 	return nil
 }
@@ -219,7 +221,28 @@ func (r *Restore) checkOutputs(group string, restored map[string]*RestoredTopic)
 	// An operator who names a group has chosen the topics for it. Any other group goes back only because it reads them.
 	goesBackUnasked := r.o.Copies() && len(r.o.Topics) > 0 && !slices.Contains(r.o.Groups, group)
 	if goesBackUnasked && len(outputs) == 0 {
-		r.doubt(group, "it goes back with the topics that it reads, but whatever it has done with their later records stays")
+		r.doubt(group, "it goes back with the topics that it reads, but whatever it has done with their later records stays; "+
+			"correct those results yourself, as the backup guide shows under \"Correct the applications downstream\"")
+	}
+}
+
+// checkUncommitted doubts a group that the operator has named, if the group commits outside transactions and had lag at the
+// point. Such a group writes a result first and commits later, so the restored topics can have results beyond its offsets.
+func (r *Restore) checkUncommitted(group string) {
+	commitsInTransactions := len(r.coordinators.producers[group]) > 0
+	if commitsInTransactions || !r.o.Replace || !slices.Contains(r.o.Groups, group) {
+		return
+	}
+	var uncommitted int64
+	for _, o := range r.offsets[group] {
+		position := r.point.Positions[r.coordinators.topics[o.Topic].ID][o.Partition]
+		if o.at >= 0 && o.at < position.End {
+			uncommitted += position.End - o.at
+		}
+	}
+	if uncommitted > 0 {
+		r.doubt(group, "it commits outside transactions and was behind at the restore point, so it may repeat the results of "+
+			"up to %s, unless its application was stopped before the point was taken", humanize.Plural(int(uncommitted), "record"))
 	}
 }
 

@@ -94,6 +94,7 @@ var bankTopics = []tier.TopicDefinition{
 // committed in transfers, and writes to ledger in transactions.
 func bankRestore(o Options, committed offset) *Restore {
 	r := &Restore{o: o, coordinators: newCoordinators(bankTopics), Doubts: map[string][]string{}, existing: kadm.TopicDetails{}}
+	r.point = &tier.Point{}
 	for _, d := range bankTopics {
 		r.existing[d.Name] = kadm.TopicDetail{ID: kadm.TopicID(d.ID)}
 		if o.selects(d.Name) {
@@ -228,5 +229,32 @@ func TestARestoredTopicIsNotCalledLeftOutBecauseAnotherHasItsName(t *testing.T) 
 	r.noteLeftOut(map[string]tier.TopicDefinition{"invoices": atPoint})
 	if got := fmt.Sprint(r.Warnings); strings.Contains(got, "leaves out") || !strings.Contains(got, "--topic-id") {
 		t.Errorf("got the warnings %s, want only how to read the other topic", got)
+	}
+}
+
+func TestAGroupWithoutTransactionsMayRepeatWhatItHadNotCommitted(t *testing.T) {
+	for _, c := range []struct {
+		committed                  int64
+		isTransactional, wantDoubt bool
+	}{
+		{committed: 98, wantDoubt: true},
+		{committed: 98, isTransactional: true},
+		{committed: 100},
+	} {
+		r := bankRestore(Options{Topics: []string{"ledger"}, Groups: []string{"bank"}, Replace: true}, offset{at: c.committed})
+		r.point.SetPosition(kafka.TopicIDPartition{TopicID: bankTopics[0].ID}, tier.Position{End: 100})
+		if !c.isTransactional {
+			clear(r.coordinators.producers)
+		}
+		if err := r.chooseOffsets(nil); err != nil {
+			t.Fatal(err)
+		}
+		got := strings.Join(r.Doubts["bank"], "; ")
+		if c.wantDoubt && !strings.Contains(got, "up to 2 records") {
+			t.Errorf("%+v: got the doubts %q, want one about 2 records", c, got)
+		}
+		if !c.wantDoubt && got != "" {
+			t.Errorf("%+v: got the doubts %q, want none", c, got)
+		}
 	}
 }

@@ -100,7 +100,7 @@ func TestApplicationsAreExactAfterADeploymentIsUndone(t *testing.T) {
 	suite.AwaitProgress()
 	suite.AcrossUndo(func() {
 		const command = "stele backup restore ledger $(stele topic list | grep -o '^totals[^ ]*') --group bank --group totals " +
-			"--replace --until before-deployment"
+			"--replace --until before-release-42"
 		h.awaitOutput(command+" --dry-run", "This would restore") // once the sessions of the killed members have expired
 		h.sh(command + " --yes")
 	})

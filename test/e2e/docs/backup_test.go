@@ -3,6 +3,7 @@ package docs
 import (
 	"fmt"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -79,7 +80,14 @@ func backupAndRestore(t *testing.T) {
 	expectRecords(t, h.sh("stele consume orders-before --from earliest --stop-at-end"), len(r.acknowledged))
 
 	h.sh("echo wrong | stele produce invoices && stele consume orders --group billing --stop-at-end")
-	g.follow(h, "Go back")
+	undo := regexp.MustCompile(`(?s)To undo this restore.*?--until (\S+)`).FindStringSubmatch(g.follow(h, "Go back"))
+	if undo == nil {
+		t.Fatal("the restore printed no undo command, want one with a restore point")
+	}
+	removed := h.sh(strings.ReplaceAll(g.blocks("Correct the applications downstream", "sh"), "UNDO_POINT", undo[1]))
+	if !strings.Contains(removed, " wrong\n") || strings.Contains(removed, " right\n") {
+		t.Errorf("got %q, want only the record that the restore has removed", removed)
+	}
 	if out := h.sh("stele consume invoices --from earliest --stop-at-end"); out != "right\n" {
 		t.Errorf("invoices has %q, want only the record from before the deployment", out)
 	}
