@@ -341,6 +341,9 @@ func GroupCommand(subcommand, group string, flags ...string) string {
 // SelectionOf returns the text that selects one partition, such as "orders:1".
 func SelectionOf(at kafka.TopicPartition) string { return fmt.Sprintf("%s:%d", at.Topic, at.Partition) }
 
+// DeadLetterTopic returns the name that printed commands suggest for the copies of a topic's skipped records.
+func DeadLetterTopic(topic string) string { return topic + ".dead" }
+
 // SkipCommand returns the shell command that shows the record at an offset, and offers to move a group past it. The
 // offset -1 leaves it to the command to find the first uncommitted record. flags are added to the command, as for GroupCommand.
 func SkipCommand(group string, at kafka.TopicPartition, offset int64, flags ...string) string {

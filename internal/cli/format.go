@@ -125,8 +125,8 @@ func warnOfLoss(print func(io.Writer, *kgo.Record) error, notes io.Writer) func(
 		}
 		if lost := lostInText(r); lost != "" {
 			warned = true
-			fmt.Fprintf(notes, "warning: %s-%d at offset %d has %s, which this output does not preserve; to copy "+
-				"records, give --format json to both consume and produce; --format %%v turns this warning off\n",
+			fmt.Fprintf(notes, "warning: %s-%d at offset %d has %s, which this output does not preserve; that matters only if you "+
+				"copy records: then give --format json to both consume and produce; --format %%v turns this warning off\n",
 				r.Topic, r.Partition, r.Offset, lost)
 		}
 		return print(w, r)

@@ -149,10 +149,12 @@ func (c *skipCommand) preview(ctx context.Context) error {
 	}
 	c.printFirstLines(c.plan.Notes)
 	if c.request.Offset < 0 {
-		flags := c.connection
-		if c.plan.CopyTo != "" {
-			flags = append([]string{"--copy-to", c.plan.CopyTo}, flags...)
+		copyTo := c.plan.CopyTo
+		if copyTo == "" {
+			copyTo = admin.DeadLetterTopic(c.plan.Topic)
+			c.printLine("Only a skip with --copy-to keeps a dead letter. Create the topic %s first, if it is missing.", copyTo)
 		}
+		flags := append([]string{"--copy-to", copyTo}, c.connection...)
 		c.printLine("The command for exactly this record is:")
 		c.printLine("  %s", admin.SkipCommand(c.plan.Group, c.plan.TopicPartition(), c.plan.Offset, flags...))
 	}

@@ -140,7 +140,8 @@ func TestASkipPassesOneRecordHoweverOftenItRuns(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithOrders(t, 3)
 	n.expect("group skip billing", 1, "orders:0, orders:1, orders:2")
-	n.expect("group skip billing --topic orders:1", 2, "value p1-0", "may be a good one", "--topic orders:1 --offset 0")
+	n.expect("group skip billing --topic orders:1", 2, "value p1-0", "may be a good one",
+		"--topic orders:1 --offset 0 --copy-to orders.dead")
 	n.expect("group skip billing --topic orders:1 --yes", 2, "--offset")
 	n.expect("group skip billing --topic orders:1 --offset 3 --yes", 1, "no offset 3")
 	const command = "group skip billing --topic orders:1 --offset 0 --copy-to dead --watch 0 --yes"

@@ -5,6 +5,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -34,6 +35,26 @@ func (s *Snapshot) mayHaveLostAccess(y *Symptom) bool {
 		return true
 	}
 	return slices.ContainsFunc(s.Recent, func(e *events.Event) bool { return s.mayHaveRevoked(e, y) })
+}
+
+// pastDenialTime is how long after its last occurrence a denial counts as stopped.
+const pastDenialTime = time.Minute
+
+// isPastDenial reports whether a symptom is a denial that has stopped, and is only worth a note. The denial of a user that may
+// have lost its access stays a finding: such a denial often stops because the application has exited.
+func (s *Snapshot) isPastDenial(y *Symptom) bool {
+	hasStopped := !y.Ongoing && y.LatestMs >= pastDenialTime.Milliseconds()
+	return y.Denial != nil && hasStopped && (y.ofStranger || !s.mayHaveLostAccess(y))
+}
+
+func (s *Snapshot) pastDenialNotes() (notes []string) {
+	for _, y := range s.Symptoms(func(_ int32, y *activity.Symptom) bool { return y.Denial != nil }) {
+		if s.isPastDenial(y) {
+			notes = append(notes, fmt.Sprintf("%s was denied access%s, %s; `stele events --kind denied` has the details",
+				y.who(), prefixed(" to ", y.what()), y.when()))
+		}
+	}
+	return notes
 }
 
 // formattedACL matches the result of acl.Format, which is all that an event has of a deleted ACL.

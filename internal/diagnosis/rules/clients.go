@@ -179,6 +179,7 @@ func (s *Snapshot) checkClients() (found []Finding) {
 			firstDenial[y.Principal] = cmp.Or(firstDenial[y.Principal], y)
 		}
 	}
+	failures = slices.DeleteFunc(failures, s.isPastDenial)
 	for _, all := range humanize.GroupBy(failures, func(y *Symptom) string {
 		if y.Denial != nil {
 			// What one user lacks belongs together, whatever the resource.
@@ -326,9 +327,16 @@ func denied(all []*Symptom) Finding {
 	f.Summary = fmt.Sprintf("%s is denied %s", principal, listOf(lacking))
 	f.Advice = "if this user should have access, grant it; `stele acl explain` shows which ACL decides"
 	d := all[0].Denial
+	// WRITE on any topic allows an idempotent producer. A grant of IDEMPOTENT_WRITE would let the producer start, but not write.
+	if d.Operation == "IDEMPOTENT_WRITE" {
+		f.Advice = "the application has created a producer, but its user may write to no topic: remove the producer if it is " +
+			"unused; otherwise grant WRITE on its topics, for example with `writes:` in the file for `stele apply`"
+		return f
+	}
 	// A client asks for a topic's metadata before it writes or reads. That alone does not show which of the two it needs.
 	if d.Operation == "DESCRIBE" && d.ResourceType == "TOPIC" {
-		f.Advice += "; after DESCRIBE, a producer also needs WRITE, and a consumer READ"
+		f.Advice += "; DESCRIBE is only the first permission that a client asks for, so change --operation to write for a " +
+			"producer, or to read for a consumer; both include DESCRIBE"
 	}
 	operation := d.Operation
 	// FindCoordinator needs only DESCRIBE, but a consumer that has just that is denied when it joins. A client that

@@ -333,11 +333,13 @@ func skipAdvice(g *Group, stuck *Position) string {
 		return ""
 	}
 	return "; fix the application, or see and skip the record with `" +
-		admin.SkipCommand(g.Name, stuck.TopicPartition, stuck.offsetToSkip()) + "`, " + useOffsetOfError
+		admin.SkipCommand(g.Name, stuck.TopicPartition, stuck.offsetToSkip(), "--copy-to", admin.DeadLetterTopic(stuck.Topic)) +
+		"`, " + skipCaveats
 }
 
-// useOffsetOfError follows a command that skips the first uncommitted record, which need not be the one that fails.
-const useOffsetOfError = "but change --offset if the application's error names a later one"
+// skipCaveats follows a command that skips the first uncommitted record, which need not be the one that fails.
+const skipCaveats = "but change --offset if the application's error names a later one, " +
+	"and first create the --copy-to topic if it is missing"
 
 // addStuck adds to the problem of a chain the partition in which none of its members has made progress, and returns it. It
 // returns nil if there is none.

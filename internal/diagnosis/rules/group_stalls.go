@@ -336,8 +336,8 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 	waited := "for at least " + humanize.Duration(first.waited)
 	problem.Summary = fmt.Sprintf("group %s has been stuck %s %s", g.Name, where, waited)
 	problem.Advice = "read that consumer's log: it may fail on this record again and again, wait for another system, " +
-		"or have paused the partition; this command shows the record and offers to skip it, " + useOffsetOfError
-	problem.Fix = admin.SkipCommand(g.Name, first.TopicPartition, first.offsetToSkip())
+		"or have paused the partition; this command shows the record and offers to skip it, " + skipCaveats
+	problem.Fix = admin.SkipCommand(g.Name, first.TopicPartition, first.offsetToSkip(), "--copy-to", admin.DeadLetterTopic(first.Topic))
 	if g.Share {
 		problem.Fix = fmt.Sprintf("stele consume --partition %d --from %d --count 1 -- %s", first.Partition,
 			first.Waiting.Offset, humanize.ShellQuote(first.Topic))

@@ -245,7 +245,7 @@ func TestOnlyRepeatedOrEndlessRebalancesAreReportedWithTheirClient(t *testing.T)
 			s.Members = nil
 			s.visits(12, 3, 3, "app", events.LeaveRequested)
 			s.Positions[0].Lag, s.Positions[0].Progress.ChangedMs = 700, 59_500
-		}, GroupRebalancing, "crash on the record at offset 1000|--topic t:0`"},
+		}, GroupRebalancing, "crash on the record at offset 1000|--topic t:0 --copy-to t.dead`"},
 		"records have waited through a crash loop": {func(s *scene) {
 			s.Members = nil
 			s.visits(12, 3, 3, "app", events.LeaveRequested)
@@ -284,12 +284,12 @@ func TestOnlyRepeatedOrEndlessRebalancesAreReportedWithTheirClient(t *testing.T)
 			restartsStatic(1)(s)
 			s.Members[0].MemberID = s.recorded[0].Details["member"] // the latest to join
 			s.stuck(0, 70, 70).Waiting.Offset = 6
-		}, GroupRebalancing, "stuck at offset 5 of t-0|stele group skip g --topic t:0 --offset 6"},
+		}, GroupRebalancing, "stuck at offset 5 of t-0|stele group skip g --topic t:0 --offset 6 --copy-to t.dead"},
 		"a static member crashes in a partly compacted batch": {func(s *scene) {
 			restartsStatic(1)(s)
 			s.Members[0].MemberID = s.recorded[0].Details["member"] // the latest to join
 			s.stuck(0, 70, 70).Waiting.MayBeGap = true
-		}, GroupRebalancing, "`stele group skip g --topic t:0`"},
+		}, GroupRebalancing, "`stele group skip g --topic t:0 --copy-to t.dead`"},
 		"20 static members are restarted": {restartsStatic(20), "", ""},
 		"Kafka Connect gets new connectors": {func(s *scene) {
 			resubscribes(s)

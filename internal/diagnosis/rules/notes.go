@@ -42,6 +42,7 @@ func (s *Snapshot) notes() []Finding {
 	}
 	add(WastefulClient, admin.DescribeHabits(habits))
 	add(RiskyClient, s.clientNotes())
+	add(AccessDenied, s.pastDenialNotes())
 	add(PoorNetwork, s.networkNotes())
 	add(UnusualTraffic, s.trafficNotes())
 	add(ClusterState, s.stateNotes())
@@ -217,8 +218,11 @@ func describeSetting(e *events.Event) string {
 	switch {
 	case was == "" && e.Details["operation"] == "delete":
 		return setting + " was reset to its default"
+	case name == "notify.critical.only" && value == "":
+		// `stele notify add` writes this setting, so the reader may never have seen its name.
+		return "notifications were set to include warnings for every receiver"
 	case was == "" && value == "":
-		return setting + " was set; its value is secret or empty"
+		return setting + " was set"
 	case name == "cleanup.policy" && strings.Contains(value, "compact") && !strings.Contains(was, "compact"):
 		return fmt.Sprintf("%s was changed to %s, so compaction now removes all but the last record of each key", setting, value)
 	case name == "cleanup.policy" && was == "compact" && value != "compact":
@@ -311,7 +315,9 @@ func (r Report) FewNotes() []Finding {
 	}
 	var few []Finding
 	// The kinds that most often explain an incident come first.
-	kinds := []string{RecentChange, ClusterState, MirrorState, PoorNetwork, RiskyClient, WastefulClient, UnusualTraffic, UnusualSetting}
+	kinds := []string{
+		RecentChange, AccessDenied, ClusterState, MirrorState, PoorNetwork, RiskyClient, WastefulClient, UnusualTraffic, UnusualSetting,
+	}
 	for _, kind := range kinds {
 		first := slices.IndexFunc(r.Notes, func(note Finding) bool { return note.Check == kind })
 		if first >= 0 && len(few) < shown {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"time"
 
@@ -52,6 +53,9 @@ func readersOfAbortedRecords(flows []activity.Flow) (notes []string) {
 	return notes
 }
 
+// generatedPart matches the characters of a counter, a timestamp or a UUID in a group id.
+var generatedPart = regexp.MustCompile(`[0-9a-fA-F]+`)
+
 // abandonedGroups describes the clients that take a new group id at each start.
 func (s *Snapshot) abandonedGroups() (notes []string) {
 	const minAbandoned = 2
@@ -66,7 +70,13 @@ func (s *Snapshot) abandonedGroups() (notes []string) {
 		}
 	}
 	for _, client := range slices.Sorted(maps.Keys(joined)) {
-		abandoned := slices.DeleteFunc(joined[client], func(group string) bool { return hasMembers[group] || group == latest[client] })
+		// The applications on one host often share their library's default client id, so only the group ids tell them apart:
+		// job-17 and job-18 are of one application, but ledger and shop are not.
+		pattern := generatedPart.ReplaceAllString(latest[client], "*")
+		abandoned := slices.DeleteFunc(joined[client], func(group string) bool {
+			isOfOtherApplication := generatedPart.ReplaceAllString(group, "*") != pattern
+			return hasMembers[group] || group == latest[client] || isOfOtherApplication
+		})
 		if len(abandoned) >= minAbandoned {
 			notes = append(notes, fmt.Sprintf("%s may be using a new group.id at each start: it has left %s behind, and joined %s last; "+
 				"each new group starts at auto.offset.reset, and so can skip or repeat records", client, listOf(abandoned), latest[client]))

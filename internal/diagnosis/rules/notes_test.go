@@ -222,3 +222,22 @@ func TestLossThatIsReportedTwiceCountsOnce(t *testing.T) {
 		t.Errorf("got %d records, want 50 for each of the two partitions", got)
 	}
 }
+
+func TestApplicationsThatShareAClientIDHaveAbandonedNoGroups(t *testing.T) {
+	t.Parallel()
+	s := ordinarySnapshot()
+	for _, group := range []string{"ledger", "shop", "billing"} {
+		s.happened(time.Minute, events.Event{Kind: events.MemberJoined, Group: group, Actor: "client rdkafka at 10.0.0.7"})
+	}
+	if notes := s.abandonedGroups(); len(notes) > 0 {
+		t.Errorf("got %q, want no note", notes)
+	}
+}
+
+func TestAnEmptyNotificationFilterIsDescribedByItsEffect(t *testing.T) {
+	t.Parallel()
+	change := &events.Event{Kind: events.ConfigChange, Details: map[string]string{"name": "notify.critical.only"}}
+	if got := describeSetting(change); !strings.Contains(got, "include warnings") {
+		t.Errorf("got %q, want it to say that notifications include warnings", got)
+	}
+}

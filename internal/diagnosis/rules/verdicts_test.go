@@ -273,3 +273,31 @@ func TestAFailedLoginNamesTheChangeOfThePassword(t *testing.T) {
 		t.Errorf("got %q, want the change of the password first", got)
 	}
 }
+
+func TestADenialThatHasStoppedIsANoteUnlessAccessWasTakenAway(t *testing.T) {
+	t.Parallel()
+	s := healthySnapshot()
+	s.denies(admin.AccessExplanation{})
+	s.DenialCauses, s.HasAllRecentEvents = nil, true
+	denial := &s.health(1).Symptoms[0]
+	denial.Ongoing, denial.LatestMs = false, 61_000
+	report := s.Diagnose()
+	if notes := strings.Join(Summaries(report.Notes), "; "); len(report.Findings) > 0 || !strings.Contains(notes, "was denied") {
+		t.Errorf("got %+v and the notes %q, want only a note", report.Findings, notes)
+	}
+	deleted := map[string]string{"acl": "ALLOW User:ann WRITE on TOPIC t from *"}
+	s.Recent = []*events.Event{{Time: now, Reason: events.ACLDeleted, Details: deleted}}
+	if found := s.Diagnose().Findings; len(found) != 1 {
+		t.Errorf("got %+v, want a finding after the deletion of the user's ACL", found)
+	}
+}
+
+func TestAProducerThatMayWriteNowhereGetsNoGrantOnTheCluster(t *testing.T) {
+	t.Parallel()
+	s := healthySnapshot()
+	s.suffer(1, "InitProducerId", "", "CLUSTER_AUTHORIZATION_FAILED", "")
+	s.health(1).Symptoms[0].Denial = &activity.Denial{Operation: "IDEMPOTENT_WRITE", ResourceType: "CLUSTER", Resource: "kafka-cluster"}
+	if f := s.Diagnose().Findings[0]; f.Fix != "" || !strings.Contains(f.Advice, "remove the producer") {
+		t.Errorf("got %+v, want the advice to remove the producer, and no command", f)
+	}
+}

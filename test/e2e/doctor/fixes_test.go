@@ -165,6 +165,7 @@ stele acl add --allow-principal User:ann --operation read --topic restricted`)
 
 func TestFixSkipsTheRecordAtWhichAGroupIsStuck(t *testing.T) {
 	c := newCluster(t, 1, withACLs()...)
+	c.sh("stele topic create bystander.dead")
 	c.addBystanders()
 	// The bystander group has the same offset in the same partition, and must keep it.
 	c.sh("stele group reset-offsets billing --topic bystander --to 1 --yes")
