@@ -223,6 +223,7 @@ soak: ## the long runs, with fresh seeds for chaos and differential; takes hours
 	SWITCHOVERS=10 PROMOTIONS=20 $(TEST) -tags interop,invariants -timeout 2h -run 'AreExactAfter(Switchovers|Forced)' ./test/e2e/docs
 	QUIET_FOR=1h $(TEST) -tags interop,invariants -timeout 2h -run CauseNoNotification ./test/e2e/docs
 	FIRE=5m $(MAKE) chaos MINUTES=45
+	FIRE=30m test/e2e/chaos/run.sh -run TestApplicationsUnderFire
 	SATURATE=1h test/e2e/chaos/run.sh -run TestSaturatedDisk
 	$(MAKE) mutants
 	$(MAKE) mutants MUTANT_FLAGS='-sample 300 -min 80 -packages "partitionstate|controller|coordinator|consumer"'

@@ -31,9 +31,15 @@ var (
 // portsPerJVM is several times what the largest cluster of any test needs.
 const portsPerJVM = 100
 
-// needsFreeCore is a class that runs before the others. It sends one record at a time, spins until the response arrives,
-// and expects to exceed 8,000 bytes per second. Beside five busy JVMs it stays below that quota, and is rightly not throttled.
-const needsFreeCore = "kafka.api.ClientIdQuotaTest"
+// needsFreeCore has the classes that run before the others, because they fail beside five busy JVMs.
+var needsFreeCore = []string{
+	// This class sends one record at a time, and expects to exceed a quota of 8,000 bytes per second. On a busy machine it
+	// stays below the quota, and is rightly not throttled.
+	"kafka.api.ClientIdQuotaTest",
+	// This class expects a member to keep its epoch after a change of subscription. That holds only while the new assignment
+	// waits for group.consumer.assignment.interval.ms, so the requests before the change must take less than a second.
+	"kafka.server.ConsumerProtocolMigrationTest",
+}
 
 // A run is one execution of a test method. Many methods run several times, such as once for each group protocol.
 type run struct {
@@ -49,7 +55,7 @@ func TestKafkasOwnTests(t *testing.T) {
 	for _, class := range classes {
 		switch {
 		case !selected.MatchString(class.text):
-		case class.text == needsFreeCore:
+		case slices.Contains(needsFreeCore, class.text):
 			alone = append(alone, class)
 		default:
 			together = append(together, class)

@@ -24,7 +24,7 @@ func number(t *testing.T, name string, def uint64) uint64 {
 }
 
 // seeds returns the first seed and the number of runs. SEED selects one run; SEEDS applies to all simulators, and this
-// one runs a third of it.
+// one runs a third of it, starting at the seed FROM.
 func seeds(t *testing.T, def uint64) (first, runs uint64) {
 	if os.Getenv("SEED") != "" {
 		return number(t, "SEED", 1), 1
@@ -32,7 +32,7 @@ func seeds(t *testing.T, def uint64) (first, runs uint64) {
 	if os.Getenv("SEEDS") != "" {
 		def = max(number(t, "SEEDS", 0)/3, 1)
 	}
-	return 1, def
+	return number(t, "FROM", 1), def
 }
 
 // Randomized runs on six partitions mix producers, transactions, compaction, retention, truncation, deletion and slow
