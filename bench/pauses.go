@@ -4,6 +4,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"syscall"
@@ -85,6 +86,9 @@ func (b *bench) leaderFault(controller bool, away, back func(member) error) ([]s
 					resp, err := req.RequestWith(b.ctx, c.client.Broker(int(other)))
 					return err == nil && resp.Topics[0].Partitions[0].Leader != id, nil
 				}
+				if ledElsewhere, _ := replaced(); ledElsewhere {
+					return nil, fmt.Errorf("broker %d does not lead the new topic, so its failure would measure nothing", id)
+				}
 				return b.ackLatencies(c, topics[0], func() error {
 					return errors.Join(away(c.members[id-1]), b.until("another leader", replaced),
 						back(c.members[id-1]),
@@ -115,6 +119,9 @@ func (b *bench) leaderRestarts(_ []server, _ *row) ([]figure, error) {
 }
 
 func (b *bench) leaderKilled(_ []server, _ *row) ([]figure, error) {
+	// Stele gives no leaderships to a broker that keeps crashing, so further rounds would kill a follower.
+	defer func(rounds int) { b.rounds = rounds }(b.rounds)
+	b.rounds = min(b.rounds, 3)
 	samples, err := b.leaderFault(false, func(m member) error { m.Kill(); return nil }, b.restartMember)
 	return []figure{makeFigure("longest", "longest", samples).steleAtMost(1500)}, err
 }
