@@ -110,7 +110,10 @@ func (b *bench) createSynced(c *trio, partitions int) (*spreadLoad, error) {
 }
 
 func (b *bench) syncedTrio(_ []server, r *row) ([]figure, error) {
-	minRounds := b.minWarmUpRounds()
+	// Three JVMs need about three minutes to compile the code for small requests, even after a bulk row. They use all cores
+	// meanwhile, so their cost looks steady. After 25 rounds of two seconds, Kafka's p50 is still three times its final p50.
+	defer func(seconds float64) { b.seconds = seconds }(b.seconds)
+	b.seconds = max(b.seconds, 8)
 	if err := b.startTrios(); err != nil {
 		return nil, err
 	}
@@ -125,7 +128,7 @@ func (b *bench) syncedTrio(_ []server, r *row) ([]figure, error) {
 		loads[c] = l
 		// At the measured rate, a JVM would take many minutes to compile its hot code.
 		fast := func(int) (map[string]float64, error) { return l.latency(spreadInterval) }
-		if err := b.warmUp(c.kind, minRounds, fast); err != nil {
+		if err := b.warmUp(c.kind, clusterWarmUpRounds, fast); err != nil {
 			return nil, err
 		}
 	}
