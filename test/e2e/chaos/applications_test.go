@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/test/applications"
+	apps "github.com/stelelog/stele/test/applications"
 )
 
 // TestApplicationsUnderFire runs the application suite through every process and network fault, for the duration in FIRE.
@@ -15,7 +15,7 @@ import (
 func TestApplicationsUnderFire(t *testing.T) {
 	c := newHosts(t, 0, "default.replication.factor=3", "min.insync.replicas=2", "log.flush.interval.messages=1")
 	c.start()
-	suite := applications.Start(t, c.front.seeds)
+	suite := apps.Start(t, c.front.seeds)
 	// Waiting for progress after each round keeps one outage from running into the next, and beyond the clients' timeouts.
 	c.runFaults(source(t), faultDuration(t, time.Minute), nodeFaults, nil, func(string) { suite.AwaitProgress() })
 	suite.CheckResults()
