@@ -189,13 +189,14 @@ func (w *Writer) send(stop context.CancelCauseFunc, client *kgo.Client, record *
 	w.pending <- line
 	// Cancelling the record would hide whether it was written. Closing the client ends it instead.
 	client.Produce(context.Background(), record, func(_ *kgo.Record, err error) {
-		if err != nil {
-			stop(err)
-		}
 		// The line may wait behind a stalled partition, and no longer counts against the client's memory limit.
 		line.record = &kgo.Record{Topic: record.Topic, Partition: record.Partition, Offset: record.Offset}
 		line.err = err
 		close(line.done)
+		// Stopping closes the client. If that came first, collect could take this line for one that the closing has ended.
+		if err != nil {
+			stop(err)
+		}
 	})
 }
 
@@ -217,6 +218,9 @@ func (w *Writer) collect(
 	for line := range w.pending {
 		number++
 		err := w.await(line, stop, closed)
+		if err != nil {
+			stop(err) // the client's callback may not have stopped the work yet
+		}
 		hasEndedWork := err != nil && errors.Is(err, context.Cause(ctx))
 		isLikelierCause := w.failure.Err == nil || (w.failure.IsTooLarge() && line.bytes > w.failure.Bytes)
 		if hasEndedWork && isLikelierCause {
@@ -250,8 +254,13 @@ func (w *Writer) await(line *pendingLine, stop context.CancelCauseFunc, closed <
 	defer timeout.Stop()
 	select {
 	case <-line.done:
-		return line.err
 	case <-closed:
+	}
+	// The line's own failure may have closed the client, so both channels can be ready.
+	select {
+	case <-line.done:
+		return line.err
+	default:
 		return kgo.ErrClientClosed
 	}
 }
