@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"testing"
 	"time"
 
@@ -129,6 +130,17 @@ func (r *rawNode) produced(topic string, response []byte) {
 // allocsBound is above the allocations of a single-partition request, and far below its record count.
 const allocsBound = 60
 
+// medianAllocs returns the allocations of a typical call. Go counts the allocations of the whole process, so a mean would
+// include the node's background work, of which more falls into the measurement on a busy machine.
+func medianAllocs(call func()) float64 {
+	counts := make([]float64, 51)
+	for i := range counts {
+		counts[i] = testing.AllocsPerRun(1, call)
+	}
+	slices.Sort(counts)
+	return counts[len(counts)/2]
+}
+
 // The allocations of a Produce request, from socket to response and including decompression, do not depend on its
 // record count.
 func TestProduceAllocatesNothingPerRecord(t *testing.T) {
@@ -141,7 +153,7 @@ func TestProduceAllocatesNothingPerRecord(t *testing.T) {
 		var allocs []float64
 		for _, records := range []int{1, 100, 10_000} {
 			frame := produceFrame(t, topic, 1, records, codec)
-			n := testing.AllocsPerRun(100, func() { r.produced(topic, r.request(frame)) })
+			n := medianAllocs(func() { r.produced(topic, r.request(frame)) })
 			t.Logf("codec %d, %d records: %.0f allocations", codec, records, n)
 			allocs = append(allocs, n)
 		}
@@ -166,7 +178,7 @@ func TestFetchAllocatesNothingPerRecord(t *testing.T) {
 	for _, maxBytes := range []int32{1, wire.SendfileThreshold - 1, 1 << 20} {
 		frame := fetchFrame(topic, maxBytes)
 		got := 0
-		n := testing.AllocsPerRun(100, func() { got = len(r.request(frame)) })
+		n := medianAllocs(func() { got = len(r.request(frame)) })
 		t.Logf("%d bytes: %.0f allocations", got, n)
 		allocs = append(allocs, n)
 	}
