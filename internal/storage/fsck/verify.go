@@ -50,12 +50,15 @@ type Report struct {
 // Verify checks a closed partition directory: batch integrity, offset and epoch order, the topic ID, and that indexes,
 // producer snapshots and the epoch checkpoint match the batches. It returns an error only for I/O failures.
 func Verify(fsys vfs.FS, dir string) ([]Problem, error) {
-	report, err := VerifyPartition(fsys, dir)
+	report, err := verify(fsys, dir, true)
 	return report.Problems, err
 }
 
-// VerifyPartition is like Verify and also returns the offset range and batch count.
-func VerifyPartition(fsys vfs.FS, dir string) (Report, error) {
+// VerifyPartition is like Verify and also returns the offset range and batch count. The log need not have been closed: its
+// node may be running or have crashed, or its topic may have been deleted.
+func VerifyPartition(fsys vfs.FS, dir string) (Report, error) { return verify(fsys, dir, false) }
+
+func verify(fsys vfs.FS, dir string, isKnownClosed bool) (Report, error) {
 	names, err := segment.ListFiles(fsys, dir)
 	if err != nil {
 		return Report{}, err
@@ -71,7 +74,13 @@ func VerifyPartition(fsys vfs.FS, dir string) (Report, error) {
 	for _, base := range v.missing {
 		v.found(segment.LogName(base), base, "the segment file is missing")
 	}
+	wasClosed := isKnownClosed || closed.Clean
+	v.unclosedBase = -1
 	for _, name := range names {
+		base, ok := segment.FileOffset(name)
+		if isSegment := ok && name == segment.LogName(base); isSegment && !wasClosed {
+			v.unclosedBase = max(v.unclosedBase, base)
+		}
 		if at := segment.SnapshotOffset(name); at >= 0 {
 			v.snapshots = append(v.snapshots, at)
 		}
@@ -114,6 +123,7 @@ type verifier struct {
 	previous       segment.SealedExtent // the last segment that was read to its end; its next is not known yet
 	producers      producer.Table       // derived from the batches
 	snapshots      []int64              // offsets of the snapshots still to check
+	unclosedBase   int64                // base of the active segment if the log was not closed, or else -1
 }
 
 func (v *verifier) report() Report {
@@ -329,6 +339,10 @@ func (v *verifier) transactions(facts *segmentFacts) error {
 		if !facts.markers[e.LastOffset] {
 			v.found(name, e.LastOffset, "no marker at the end of the aborted transaction of producer %d", e.ProducerID)
 		}
+	}
+	if facts.base == v.unclosedBase {
+		// The newest index entries of an active segment are only in memory, and recovery rebuilds them from the markers.
+		return nil
 	}
 	for _, want := range facts.aborted {
 		matches := func(e index.TxnEntry) bool {
