@@ -254,10 +254,14 @@ func TestFullVolumeRejectsOnlyItsWrites(t *testing.T) {
 			}
 		}
 		f.untilWritable(fmt.Sprintf("round %d, %s", round, kind), "logs")
-		// Writes resume early, so wait until all the space is free before the next round.
+		// Writes resume while the node still deletes files. A file that it deleted during the next round would give the
+		// full disk free space again.
 		n.eventually(20*time.Second, 20*time.Millisecond, func() error {
-			free := freeOn(t, disk)
-			return harness.Expect(free >= 40<<20, "round %d: %d bytes are free after %s", round, free, kind)
+			if free := freeOn(t, disk); free < 40<<20 {
+				return fmt.Errorf("round %d: %d bytes are free after %s", round, free, kind)
+			}
+			left := filesMatching(t, full, "ballast-*", "short-*/*.deleted")
+			return harness.Expect(len(left) == 0, "round %d: %q still exist after %s", round, left, kind)
 		})
 		if after := reads.reads.Load(); after == before {
 			t.Errorf("round %d: no read in the meantime", round)
@@ -355,6 +359,19 @@ func freeOn(t *testing.T, dir string) int64 {
 		t.Fatal(err)
 	}
 	return int64(st.Bavail) * int64(st.Bsize)
+}
+
+// filesMatching returns the paths under dir that match one of the patterns.
+func filesMatching(t *testing.T, dir string, patterns ...string) (paths []string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		matches, err := filepath.Glob(filepath.Join(dir, pattern))
+		if err != nil {
+			t.Fatal(err)
+		}
+		paths = append(paths, matches...)
+	}
+	return paths
 }
 
 // commitOf returns one committed offset.

@@ -171,6 +171,11 @@ func TestFullDisk(t *testing.T) {
 	f.untilWritable("after a topic was deleted", "logs")
 	checker.check("after a topic was deleted", true)
 
+	// Writes resume when the first files of the topic are gone. The other files would free the disk after it was filled.
+	n.eventually(20*time.Second, 20*time.Millisecond, func() error {
+		left := filesMatching(t, n.data, "ballast-*")
+		return harness.Expect(len(left) == 0, "%q still exist after their topic was deleted", left)
+	})
 	name := fill(t, disk)
 	full(f.untilFull("logs", 20<<10, 100))
 	n.Kill()
