@@ -123,7 +123,7 @@ type repairing struct {
 	compacted   bool              // this log or a peer may lack records that the other has
 }
 
-// startRepair seals the damaged segment if it is active. It returns nil if there is nothing to repair.
+// startRepair seals the active segment if the repair may replace it. It returns nil if there is nothing to repair.
 func (l *Log) startRepair(base int64) (*repairing, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -136,8 +136,12 @@ func (l *Log) startRepair(base int64) (*repairing, error) {
 		// The segment was repaired, truncated or deleted since the caller saw its damage.
 		return nil, nil
 	}
-	if at == len(l.list.segs)-1 {
-		// Only a sealed segment can be swapped while appends continue.
+	activeIsDamaged := at == len(l.list.segs)-1
+	// A new replica rolls at other offsets than its leader, so the section that the leader has compacted may end in the
+	// replica's active segment. copyPrefix must replace that whole section.
+	activeIsCompacted := l.list.last().base < l.compaction.removal.End && !l.isUnfinishedCopy()
+	if activeIsDamaged || activeIsCompacted {
+		// Only a sealed segment can be swapped while appends continue, and an idle log never rolls by itself.
 		if err := l.roll(l.leo); err != nil {
 			return nil, l.diskError("roll", err)
 		}
