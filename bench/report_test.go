@@ -4,6 +4,7 @@ package main
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -72,5 +73,32 @@ func TestTheDocumentationShowsThePublishedRun(t *testing.T) {
 		if got, err := os.ReadFile("../" + name); err != nil || string(got) != want {
 			t.Errorf("%s is out of date (%v): run bench/run.sh -publish -print", name, err)
 		}
+	}
+}
+
+// A figure that the run lacks would silently disappear from the README or the chart.
+func TestThePublishedRunHasEveryHeadlineOnce(t *testing.T) {
+	t.Parallel()
+	rep, err := loadReport("../" + publishedRun)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, wanted := range slices.Concat(readmeFigures, chartFigures) {
+		found := 0
+		for range rep.headlines([]headline{wanted}) {
+			found++
+		}
+		if found != 1 {
+			t.Errorf("%s has %d figures for %q, want 1", publishedRun, found, wanted.label)
+		}
+	}
+}
+
+func TestRowsOfTwoCommitsAreNotPublished(t *testing.T) {
+	t.Parallel()
+	rep := &report{Machine: machine{Stele: "newer"}, Rows: []rowReport{{Name: "memory", Stele: "older"}}}
+	_, err := rep.documents("..")
+	if err == nil || !strings.Contains(err.Error(), `row "memory" is from Stele older`) {
+		t.Errorf("got %v, want an error that names the row of the other commit", err)
 	}
 }
