@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/storage/leaderepoch"
 	"github.com/stelelog/stele/test/sim/oracle"
@@ -107,7 +108,7 @@ type shareMember struct {
 	q        *queue
 	epoch    int32
 	sessions map[int]*shareSession // by node
-	// acquiredTo is the offset after the highest one that the member has acquired since the caller reset it.
+	// acquiredTo is the offset after the highest one that the member has acquired.
 	acquiredTo int64
 }
 
@@ -327,65 +328,72 @@ func (q *queue) superseded(tp topicPartition, r visible, epochs leaderepoch.Cach
 
 // drain consumes the converged cluster until every record in it is settled (S1, S4).
 func (q *queue) drain() error {
-	m := q.member(q.w.newClient("share-drain", 53))
-	defer m.close()
 	if q.w.tiering && !q.w.lossless {
 		return nil // records that are in neither tier cannot be read
 	}
+	// With replica.fetch.min.bytes, each acknowledgement takes seconds. One partition after the other could take 40
+	// minutes, in which the heartbeats and fetches of the nodes alone exceed maxWrites.
+	var members errgroup.Group
 	for _, kind := range q.topics() {
 		for _, p := range q.w.partitionsOf(kind.name) {
-			tp := topicPartition{kind.name, p.id}
-			due, err := readCommitted(q.w.hosts[p.leader-1], p)
-			if q.w.compacts(p) {
-				due = slices.DeleteFunc(latestByKey(due), func(r visible) bool { return r.tombstone })
-			}
-			if !q.w.lossless { // the log may have lost an abort marker that the group has seen
-				due = slices.DeleteFunc(due, func(r visible) bool { return slices.Contains(p.aborted, r.id) })
-			}
-			// A DeleteRecords request that times out may take effect on one leader only. The group archives its records.
-			if leader := q.w.replicaAt(int(p.leader), p.topic.id, p.id); leader != nil {
-				epochs := epochsOf(leader)
-				for _, d := range q.w.deletions[tp] {
-					due = slices.DeleteFunc(due, func(r visible) bool { return d.covers(r.offset, epochs) })
-				}
-				if q.w.compacts(p) && !q.w.lossless {
-					q.mu.Lock()
-					due = slices.DeleteFunc(due, func(r visible) bool { return q.superseded(tp, r, epochs) })
-					q.mu.Unlock()
-				}
-			}
-			m.acquiredTo = 0
-			reached := m.acquiredTo
-			for deadline := time.Now().Add(healTime); err == nil; m.consume(context.Background(), tp, true) {
-				start := q.w.replicaAt(int(p.leader), p.topic.id, p.id)
-				before := len(due)
-				q.mu.Lock()
-				due = slices.DeleteFunc(due, func(r visible) bool {
-					return q.stateLost || q.fate(queued{tp, r.offset, r.id}).settled ||
-						(start != nil && r.offset < start.Positions().LogStart)
-				})
-				q.mu.Unlock()
-				if len(due) == 0 {
-					break
-				}
-				// A fetch returns at most one small segment, and with replica.fetch.min.bytes a round takes 5 s.
-				// A group that has lost its state first gets settled records again, which is progress too.
-				if len(due) < before || m.acquiredTo > reached {
-					reached = m.acquiredTo
-					deadline = time.Now().Add(healTime)
-				}
-				// Only a heartbeat makes the group initialize an added partition, and faults may have failed all so far.
-				if stalled := time.Until(deadline) < healTime/2; stalled && !q.addedAssigned.Load() {
-					m.heartbeat(context.Background())
-				}
-				if time.Sleep(20 * time.Millisecond); time.Now().After(deadline) {
-					err = fmt.Errorf("S1: the share group has not settled %d records, the first is %+v", len(due), due[0])
-				}
-			}
-			if err != nil {
-				return fmt.Errorf("%s: %w", p, err)
-			}
+			members.Go(func() error { return q.drainPartition(topicPartition{kind.name, p.id}, p) })
 		}
+	}
+	return members.Wait()
+}
+
+// drainPartition is drain for one partition, with a new member.
+func (q *queue) drainPartition(tp topicPartition, p *partitionState) error {
+	m := q.member(q.w.newClient(fmt.Sprintf("share-drain-%s-%d", tp.topic, tp.partition), 53))
+	defer m.close()
+	due, err := readCommitted(q.w.hosts[p.leader-1], p)
+	if q.w.compacts(p) {
+		due = slices.DeleteFunc(latestByKey(due), func(r visible) bool { return r.tombstone })
+	}
+	if !q.w.lossless { // the log may have lost an abort marker that the group has seen
+		due = slices.DeleteFunc(due, func(r visible) bool { return slices.Contains(p.aborted, r.id) })
+	}
+	// A DeleteRecords request that times out may take effect on one leader only. The group archives its records.
+	if leader := q.w.replicaAt(int(p.leader), p.topic.id, p.id); leader != nil {
+		epochs := epochsOf(leader)
+		for _, d := range q.w.deletions[tp] {
+			due = slices.DeleteFunc(due, func(r visible) bool { return d.covers(r.offset, epochs) })
+		}
+		if q.w.compacts(p) && !q.w.lossless {
+			q.mu.Lock()
+			due = slices.DeleteFunc(due, func(r visible) bool { return q.superseded(tp, r, epochs) })
+			q.mu.Unlock()
+		}
+	}
+	reached := m.acquiredTo
+	for deadline := time.Now().Add(healTime); err == nil; m.consume(context.Background(), tp, true) {
+		start := q.w.replicaAt(int(p.leader), p.topic.id, p.id)
+		before := len(due)
+		q.mu.Lock()
+		due = slices.DeleteFunc(due, func(r visible) bool {
+			return q.stateLost || q.fate(queued{tp, r.offset, r.id}).settled ||
+				(start != nil && r.offset < start.Positions().LogStart)
+		})
+		q.mu.Unlock()
+		if len(due) == 0 {
+			break
+		}
+		// A fetch returns at most one small segment, and with replica.fetch.min.bytes a round takes 5 s.
+		// A group that has lost its state first gets settled records again, which is progress too.
+		if len(due) < before || m.acquiredTo > reached {
+			reached = m.acquiredTo
+			deadline = time.Now().Add(healTime)
+		}
+		// Only a heartbeat makes the group initialize an added partition, and faults may have failed all so far.
+		if stalled := time.Until(deadline) < healTime/2; stalled && !q.addedAssigned.Load() {
+			m.heartbeat(context.Background())
+		}
+		if time.Sleep(20 * time.Millisecond); time.Now().After(deadline) {
+			err = fmt.Errorf("S1: the share group has not settled %d records, the first is %+v", len(due), due[0])
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", p, err)
 	}
 	return nil
 }
