@@ -140,6 +140,14 @@ func TestDowngradeThenLoad(t *testing.T) {
 	runScript(t, "downgrade_then_load")
 }
 
+func TestPartitionsKeepTheirOwnerThroughADowngradeAndAnUpgrade(t *testing.T) {
+	runScript(t, "downgrade_then_upgrade")
+}
+
+func TestRemovedClassicMemberLearnsThatItHasLostItsPartitions(t *testing.T) {
+	runScript(t, "removed_classic_member_rejoins")
+}
+
 func TestDowngradeByAStaticMember(t *testing.T) {
 	// The group is downgraded when its last consumer-protocol member, a static one, rejoins with the classic protocol.
 	runScript(t, "downgrade_by_a_static_member")

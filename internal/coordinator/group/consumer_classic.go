@@ -228,7 +228,11 @@ func (s *Shard) downgrade(
 			}
 			m.protocols = append(m.protocols, protocol{p.Name, p.Metadata})
 		}
-		m.assignment = s.appendAssignment(version, g.targetOf(id))
+		// The member may not have reached its target. If the group is converted again before it has rebalanced, a
+		// partition that is missing here would go to another member while this member still consumes it.
+		current := g.currentOf(id)
+		owned := ownershipOf(slices.Concat(current.Assigned, current.Revoking), epoch)
+		m.assignment = s.appendAssignment(version, listOf(owned))
 		classic.add(m)
 	}
 	classic.protocol = classic.choose()
@@ -297,10 +301,14 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 		return nil, ErrGroupMaxSizeReached
 	case req.ProtocolType != consumerProtocolType || len(j.protocols) == 0 || !g.shares(j.protocols, req.MemberID):
 		return nil, ErrInconsistentGroupProtocol
-	case req.MemberID == "" && req.InstanceID == nil && req.Version >= 4:
-		return &JoinReply{MemberID: s.newMemberID(j.client.ClientID)}, ErrMemberIDRequired
 	}
 	sub, ok := readSubscription(j.protocols[0].metadata)
+	if !isKnown && req.InstanceID == nil {
+		claimsPartitions := len(s.byIDs(sub.owned)) > 0
+		if reply, err := s.checkNewMember(j, claimsPartitions); err != nil {
+			return reply, err
+		}
+	}
 	if !ok {
 		return nil, ErrInconsistentGroupProtocol
 	}
@@ -359,6 +367,24 @@ func (s *Shard) joinConsumer(now time.Time, g *consumerGroup, j *join, fx *Effec
 		Generation: step.Epoch, ProtocolType: &protocolType, Protocol: &protocol, MemberID: b.id,
 		Members: []JoinedMember{},
 	}, nil
+}
+
+// checkNewMember returns nil, nil if a classic member that is not static, and not in the consumer group, may join it now.
+// The group does not remember the ids that it returns with ErrMemberIDRequired (KIP-394).
+func (s *Shard) checkNewMember(j *join, claimsPartitions bool) (*JoinReply, error) {
+	hasID := j.req.MemberID != ""
+	switch {
+	case claimsPartitions && hasID:
+		// The member was removed without noticing, and other members have taken its partitions. With a valid generation it
+		// would go on consuming them, and commit its old offsets. This error makes it drop them, as in a classic group.
+		return nil, ErrUnknownMemberID
+	case claimsPartitions:
+		// franz-go repeats its claim after that error. If it had to come back with an id, it would be rejected forever.
+		return nil, nil
+	case !hasID && j.req.Version >= 4:
+		return &JoinReply{MemberID: s.newMemberID(j.client.ClientID)}, ErrMemberIDRequired
+	}
+	return nil, nil
 }
 
 // shares reports whether one of protocols is supported by all classic members except but.
