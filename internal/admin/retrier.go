@@ -139,14 +139,13 @@ func (r *Retrier) OffsetAt(ctx context.Context, p *PartitionState, timestamp int
 	return found.Of(p.TopicPartition), wrapFailure(fmt.Sprintf("list the offsets of %s-%d", p.Topic, p.Partition), err)
 }
 
-// RetryAtCoordinator repeats a request for up to timeout while its coordinator is moving, loading or finishing a
-// transaction. It returns the last error of the request, or the error of ctx.
+// RetryAtCoordinator repeats a request for up to timeout while its coordinator is moving or loading. It returns the last
+// error of the request, or the error of ctx.
 func RetryAtCoordinator(ctx context.Context, timeout time.Duration, request func() error) error {
 	deadline := time.Now().Add(timeout)
 	for {
 		err := request()
-		isTemporary := kerr.IsRetriable(err) || errors.Is(err, kerr.ConcurrentTransactions)
-		if !isTemporary || time.Now().After(deadline) {
+		if !kerr.IsRetriable(err) || time.Now().After(deadline) {
 			return err
 		}
 		if !chans.Sleep(ctx, 100*time.Millisecond) {
@@ -179,7 +178,9 @@ func RetryThroughFailover(ctx context.Context, client *kgo.Client, operation fun
 
 func mayEndWithFailover(err error) bool {
 	if _, isResponse := errors.AsType[*kerr.Error](err); isResponse {
-		return !IsRejection(err) && !IsUnknownTopic(err)
+		// A new transaction coordinator first finishes the transactions that it has loaded.
+		isFinishing := errors.Is(err, kerr.ConcurrentTransactions)
+		return isFinishing || (!IsRejection(err) && !IsUnknownTopic(err))
 	}
 	_, isNetwork := errors.AsType[*net.OpError](err)
 	// The client exports no error for a broker that has just left the metadata.

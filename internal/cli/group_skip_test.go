@@ -3,13 +3,18 @@ package cli
 import (
 	"context"
 	"fmt"
+	"net"
+	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/skip"
@@ -274,4 +279,42 @@ func TestSkipAndTrimNameThePermissionsThatTheyNeed(t *testing.T) {
 		"--resource-pattern-type prefixed", 0)
 	eve.await(command, 0, "has skipped")
 	eve.expect("topic trim orders --all --yes", 1, "DELETE on the topic")
+}
+
+// A killed broker stays the coordinator until it is fenced.
+func TestASkipWaitsWhileTheCoordinatorRefusesConnections(t *testing.T) {
+	t.Parallel()
+	n, _ := startWithOrders(t, 1)
+	refuser := &coordinatorRefuser{}
+	client := n.client(kgo.Dialer(refuser.dial), kgo.WithHooks(refuser))
+	plan, err := skip.Prepare(t.Context(), client, skip.Request{Group: "billing", Offset: -1, CopyTo: "dead"})
+	n.must(err)
+	refuser.armed.Store(true)
+	if _, err := plan.Execute(t.Context(), client, time.Millisecond, func(string) {}); err != nil {
+		t.Fatalf("got %v, want the skip to wait for the coordinator", err)
+	}
+	if refuser.refused.Load() == 0 {
+		t.Error("no connection was refused, want at least one")
+	}
+	n.expectOffsets("billing", 1)
+}
+
+// coordinatorRefuser refuses the first connections of a transactional client that has looked up its coordinator.
+type coordinatorRefuser struct {
+	armed, refusing atomic.Bool
+	refused         atomic.Int32
+}
+
+func (r *coordinatorRefuser) OnBrokerE2E(_ kgo.BrokerMetadata, key int16, _ kgo.BrokerE2E) {
+	if r.armed.Load() && key == kmsg.FindCoordinator.Int16() {
+		r.refusing.Store(true)
+	}
+}
+
+func (r *coordinatorRefuser) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	const refusals = 8
+	if r.refusing.Load() && r.refused.Add(1) <= refusals {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
+	}
+	return new(net.Dialer).DialContext(ctx, network, address)
 }

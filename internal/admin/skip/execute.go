@@ -212,7 +212,7 @@ func (x *execution) committedOffset(ctx context.Context, pending stability) (off
 		{Topic: x.Topic, TopicID: x.partition.TopicID, Partitions: []int32{x.Partition}},
 	}
 	request := &kmsg.OffsetFetchRequest{RequireStable: bool(pending), Groups: []kmsg.OffsetFetchRequestGroup{group}}
-	err = admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
+	err = admin.RetryThroughFailover(ctx, x.client, func() error {
 		response, err := request.RequestWith(ctx, x.client)
 		if err != nil {
 			return err

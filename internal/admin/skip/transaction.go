@@ -55,7 +55,7 @@ func begin(ctx context.Context, base *kgo.Client, p *Plan) (*transaction, error)
 	ctx, cancel := context.WithTimeout(ctx, transactionTimeout)
 	defer cancel()
 	// The first transaction of a cluster has to wait until __transaction_state is created.
-	err = admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() (err error) {
+	err = admin.RetryThroughFailover(ctx, t.client, func() (err error) {
 		t.producerID, t.epoch, err = t.client.ProducerID(ctx)
 		return err
 	})
@@ -83,7 +83,7 @@ func (t *transaction) addOffset(
 			{Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{offset}},
 		},
 	}
-	return admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
+	return admin.RetryThroughFailover(ctx, t.client, func() error {
 		added, err := add.RequestWith(ctx, t.client)
 		if err != nil {
 			return err
@@ -108,7 +108,7 @@ func (t *transaction) end(ctx context.Context, outcome kgo.TransactionEndTry) er
 	request := &kmsg.EndTxnRequest{
 		TransactionalID: t.id, ProducerID: t.producerID, ProducerEpoch: t.epoch, Commit: bool(outcome),
 	}
-	err := admin.RetryAtCoordinator(ctx, admin.RequestTimeout, func() error {
+	err := admin.RetryThroughFailover(ctx, t.client, func() error {
 		response, err := request.RequestWith(ctx, t.client)
 		if err != nil {
 			return err
