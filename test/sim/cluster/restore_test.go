@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -323,6 +324,30 @@ func (r *recovery) runRestore(ctx context.Context, o restore.Options) (*restore.
 	return plan, err
 }
 
+// repairDeletedTopics runs `stele tier repair` where a restore advises it, and reports whether it did. A leader rebuilds a
+// manifest that a fault has damaged, so the advice is justified only if the topic was deleted before the leader noticed.
+func (r *recovery) repairDeletedTopics(plan *restore.Restore) bool {
+	var advised []*partitionState
+	r.mu.Lock()
+	for _, restored := range plan.Topics {
+		topic := r.decided.topics[restored.ID]
+		if topic == nil || !topic.deleted {
+			continue
+		}
+		for _, partition := range restored.Partitions {
+			p := topic.partitions[partition.Partition]
+			if r.remote.log(p).damaged && strings.Contains(partition.Damage, "stele tier repair") {
+				advised = append(advised, p)
+			}
+		}
+	}
+	r.mu.Unlock()
+	for _, p := range advised {
+		r.repairManifest(p)
+	}
+	return len(advised) > 0
+}
+
 // restoreUnderFaults runs the restore until it succeeds. Brokers crash, the store fails and the operator interrupts it.
 func (r *recovery) restoreUnderFaults() error {
 	o, err := r.choosePoint()
@@ -352,6 +377,9 @@ func (r *recovery) restoreUnderFaults() error {
 		plan, err := r.runRestore(ctx, o)
 		if errors.Is(err, restore.ErrNotLost) {
 			return nil // an earlier run has finished, which checkRestored will confirm
+		}
+		if plan != nil && r.repairDeletedTopics(plan) {
+			return errors.New("the restore is to be repeated after the repair that it has advised")
 		}
 		if plan != nil && (plan.Point.ID != r.point.ID || !plan.Exact) {
 			r.fail(fmt.Errorf("the restore uses point %q (exact: %v), want exactly point %s", plan.Point.ID, plan.Exact, r.point.ID))
