@@ -84,20 +84,29 @@ func SetPassword(ctx context.Context, adm *kadm.Client, user, password string, c
 	return nil
 }
 
-// CheckUserIsDeletable returns an error if a running broker logs in to the other nodes as user. A broker that is down or runs
-// Apache Kafka is not checked, because it must not prevent the deletion of a user whose password was stolen.
-func CheckUserIsDeletable(ctx context.Context, client *kgo.Client, user string) error {
+// IsUserOfNodes reports whether a running broker logs in to the other nodes as user. A broker that is down or runs Apache
+// Kafka is not checked, because it must not prevent a change to a user whose password was stolen.
+func IsUserOfNodes(ctx context.Context, client *kgo.Client, user string) (bool, error) {
 	statuses, err := askBrokers(ctx, client, "read the login of", requestNodeStatus)
 	if err != nil {
-		return err
+		return false, err
 	}
-	for i, status := range statuses.values {
+	for _, status := range statuses.values {
 		if slices.Contains(status.SCRAMUsers, user) {
-			return fmt.Errorf("user %s cannot be deleted: broker %d logs in to the other nodes as that user, so replication "+
-				"would stop; first give every node another user in its sasl.jaas.config settings", user, statuses.brokers[i])
+			return true, nil
 		}
 	}
-	return nil
+	return false, nil
+}
+
+// CheckUserIsDeletable returns an error if IsUserOfNodes is true for user.
+func CheckUserIsDeletable(ctx context.Context, client *kgo.Client, user string) error {
+	isUserOfNodes, err := IsUserOfNodes(ctx, client, user)
+	if isUserOfNodes {
+		return fmt.Errorf("user %s cannot be deleted: the nodes log in to each other as that user, so replication "+
+			"would stop; first give every node another user in its sasl.jaas.config settings", user)
+	}
+	return err
 }
 
 // DeleteCredentials removes the given SCRAM credentials of a user.

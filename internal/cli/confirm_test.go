@@ -11,7 +11,7 @@ import (
 
 // destructiveCommands lists the commands that preview and confirm.
 var destructiveCommands = []string{
-	"apply", "notify remove", "redrive",
+	"apply", "notify remove", "redrive", "user set-password",
 	"acl remove", "backup restore", "broker remove", "cluster features downgrade", "cluster features upgrade",
 	"group delete", "group delete-offsets", "mirror delete", "mirror promote", "mirror resume", "mirror reverse",
 	"mirror reopen", "mirror switchover", "mirror update",
@@ -25,7 +25,7 @@ var destructiveCommands = []string{
 var harmlessNames = strings.Fields(`acknowledge add adopt archive-metadata bash bundle cancel check compat consume create
 	describe dev disable disconnect dump enable events execute explain find find-hanging fish format get history info list
 	demote log-dirs maintenance pause plan powershell prepare converge produce producers ready renew report resume serve set
-	set-password show status temp test undelete undo update use verify zsh`)
+	show status temp test undelete undo update use verify zsh`)
 
 func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
 	t.Parallel()

@@ -368,7 +368,7 @@ func TestConsumerReauthenticatesAndReportsRevokedAccess(t *testing.T) {
 	}
 }
 
-func TestTheUserOfTheNodesCannotBeDeleted(t *testing.T) {
+func TestTheUserOfTheNodesIsNotDeletedOrChangedByMistake(t *testing.T) {
 	n, err := startFor(t.Context(), t.TempDir(),
 		"listeners=OPEN://127.0.0.1:0,CONTROLLER://127.0.0.1:0,NODES://127.0.0.1:0",
 		"listener.security.protocol.map=OPEN:PLAINTEXT,CONTROLLER:PLAINTEXT,NODES:SASL_PLAINTEXT",
@@ -388,6 +388,12 @@ func TestTheUserOfTheNodesCannotBeDeleted(t *testing.T) {
 			t.Errorf("%s: got %+v, want a rejection that names the consequence", flag, r)
 		}
 	}
+	r := s.run("", "other\n", "user", "set-password", "replicator")
+	if r.status != 2 || !strings.Contains(r.out, "replication would stop") {
+		t.Errorf("got %+v, want a preview that names the consequence, and no change", r)
+	}
+	s.ok("", "secret\n", "user", "set-password", "replicator", "--yes")
+	s.ok("", "other\n", "user", "set-password", "ann")
 	s.ok("", "", "user", "delete", "ann", "--yes")
 	if users := s.ok("", "", "user", "list"); !strings.Contains(users, "replicator") {
 		t.Errorf("got the users %q, want replicator to remain", users)

@@ -108,22 +108,28 @@ func newUserCreate(e *env) *cobra.Command {
 }
 
 func newUserSetPassword(e *env) *cobra.Command {
-	var file string
+	var file, password string
+	confirm := &confirmation{question: "Change the password of the nodes' user?"}
 	cmd := &cobra.Command{
 		Use:   "set-password NAME",
 		Short: "Change a user's password, for all of its mechanisms",
 		Long: `Change a user's password, for all of its mechanisms. Open connections stay open until they
-must authenticate again; see connections.max.reauth.ms.`,
+must authenticate again; see connections.max.reauth.ms.
+
+The change counts as destructive only for the user as which the nodes log in to each other.`,
 		Example: `  stele user set-password ann
   stele user set-password app < new-password.txt`,
 		Args: cobra.ExactArgs(1),
+		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
+			password, err = e.readPassword(cmd.Context(), args[0], file, true)
+			return err
+		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			password, err := e.readPassword(cmd.Context(), args[0], file, true)
-			if err != nil {
-				return err
-			}
-			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				if err := admin.ChangePassword(ctx, adm, args[0], password); err != nil {
+			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if confirm.previewing {
+					return e.previewPasswordChange(ctx, client, args[0], confirm)
+				}
+				if err := admin.ChangePassword(ctx, kadm.NewClient(client), args[0], password); err != nil {
 					return err
 				}
 				return e.done("changed", args[0])
@@ -131,7 +137,25 @@ must authenticate again; see connections.max.reauth.ms.`,
 		},
 	}
 	cmd.Flags().StringVar(&file, "password-file", "", "file whose first line is the password")
-	return cmd
+	return e.destructive(cmd, confirm)
+}
+
+func (e *env) previewPasswordChange(ctx context.Context, client *kgo.Client, user string, confirm *confirmation) error {
+	if _, err := admin.ExistingCredentials(ctx, kadm.NewClient(client), user); err != nil {
+		return err
+	}
+	isUserOfNodes, err := admin.IsUserOfNodes(ctx, client, user)
+	if err != nil {
+		return err
+	}
+	if confirm.proceedsIfHarmless(!isUserOfNodes) {
+		return nil
+	}
+	change := "change the password of user " + user
+	if isUserOfNodes {
+		change += ", as which the nodes log in to each other; replication would stop unless their settings have this password"
+	}
+	return e.showPreview(change)
 }
 
 func newUserDelete(e *env) *cobra.Command {

@@ -60,6 +60,14 @@ func changePassword(r *request) error {
 		return r.again(userPage, err)
 	}
 	user := r.param("name")
+	isUserOfNodes, err := admin.IsUserOfNodes(r.ctx, r.client, user)
+	if isUserOfNodes {
+		err = invalid("the nodes log in to each other as %s, so another password would stop replication; to change it "+
+			"anyway, use `stele user set-password`", user)
+	}
+	if err != nil {
+		return r.again(userPage, err)
+	}
 	if err := admin.ChangePassword(r.ctx, r.adm(), user, password); err != nil {
 		return r.again(userPage, err)
 	}
