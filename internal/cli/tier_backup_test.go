@@ -198,6 +198,43 @@ func TestRehearsalChangesNothingInTheStore(t *testing.T) {
 	}
 }
 
+// The store knows no broker 7, and the rehearsal has higher leader epochs than the real cluster.
+func TestRehearsalIsLockedOutAfterItsReadOnlySettingIsRemoved(t *testing.T) {
+	t.Parallel()
+	store := t.TempDir()
+	old := startBackedUp(t, store)
+	old.expect("topic create plain", 0)
+	old.put(old.client(), "plain", "a=1")
+	old.awaitBackup()
+	old.Stop()
+	before := storeFiles(t, store)
+
+	disk := "log.dirs=" + t.TempDir()
+	n := startBackedUp(t, store, "node.id=7", disk, "remote.log.storage.read.only=true")
+	n.expect("backup restore --all --rehearse", 0)
+	n.put(n.client(), "plain", "test=1")
+	n.Stop()
+
+	n = startBackedUp(t, store, "node.id=7", disk)
+	n.expectCommitted("plain", "a test")
+	n.await("backup status", 1, "this cluster is a rehearsal")
+	n.Stop()
+	after := storeFiles(t, store)
+	for name, content := range after {
+		// A broker that may write probes the store at its start, with an object that nobody else reads.
+		isProbe := strings.Contains(name, "/probes/")
+		// The file store creates its empty lock files on demand, so a missing file counts as empty.
+		if !isProbe && content != before[name] {
+			t.Errorf("the rehearsal has written %s, want the store unchanged", name)
+		}
+	}
+	for name := range before {
+		if _, exists := after[name]; !exists {
+			t.Errorf("the rehearsal has deleted %s, want the store unchanged", name)
+		}
+	}
+}
+
 func TestRestoreOnTooFewBrokersForTheOffsetsLocksNobodyOut(t *testing.T) {
 	t.Parallel()
 	store := t.TempDir()

@@ -9,6 +9,10 @@ import (
 // This file has the state that Stele's own operations leave in the metadata. None of it is a setting, because a
 // non-incremental AlterConfigs removes every setting that it does not list.
 
+// RehearsalStoreEpoch is the ClusterState.Incarnation of a cluster into which a restore was rehearsed. It is below that of
+// every real cluster, so the store rejects the rehearsal even if remote.log.storage.read.only is removed.
+const RehearsalStoreEpoch int64 = -1
+
 // ClusterState is the state of the whole cluster. It is immutable, and each record replaces all of it.
 type ClusterState struct {
 	// Incarnation rises whenever a cluster takes over the remote store, as in a restore. The store fences every cluster

@@ -48,5 +48,6 @@ const RetentionPause = 24 * time.Hour
 // FirstProducerID returns the lowest producer ID that the cluster may allocate. Each incarnation has its own range of
 // 2^40 IDs, so a restored cluster repeats none, even if it was issued just before the loss and is recorded nowhere.
 func (i *Image) FirstProducerID() int64 {
-	return min(i.ClusterState().Incarnation, 1<<22) << 40
+	storeEpoch := max(i.ClusterState().Incarnation, 0) // RehearsalStoreEpoch would give negative IDs
+	return min(storeEpoch, 1<<22) << 40
 }

@@ -64,7 +64,11 @@ func (r *Restore) lockOut(ctx context.Context) (err error) {
 		return nil
 	}
 	change := extension.StateChange{BeginRestore: true, RetentionPausedUntil: endOfPause()}
-	// With a later store epoch, a rehearsal would take over the store if it were ever allowed to write.
+	if r.o.Rehearse && r.Incarnation == 0 {
+		// The real cluster has store epoch 0 too, unless it was restored. If the rehearsal were ever allowed to write,
+		// its higher leader epochs would take the remote logs from the real cluster.
+		change.Incarnation = new(metadata.RehearsalStoreEpoch)
+	}
 	if r.o.TakesOver() {
 		r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
 		if err != nil {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -33,8 +34,9 @@ func (c *Controller) ChangeState(at At, change extension.StateChange) Result {
 		after.Restoring = false
 		after.ApplicationsAdmitted = true
 	}
+	beginsRehearsal := change.BeginRestore && before.Incarnation == 0 && after.Incarnation == metadata.RehearsalStoreEpoch
 	switch {
-	case after.Incarnation < before.Incarnation: // the store would lock the cluster out
+	case after.Incarnation < before.Incarnation && !beginsRehearsal: // the store would lock the cluster out
 		return failed(errorf(ErrInvalidRequest, "the cluster has the store epoch %d, which cannot be lowered",
 			before.Incarnation))
 	case after.RetentionPausedUntil < 0 || after.PurgeBefore < 0:

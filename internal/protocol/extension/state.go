@@ -1,8 +1,9 @@
 package extension
 
-// StateChange changes the parts of metadata.ClusterState that are not nil, all in one record. No number may be negative.
+// StateChange changes the parts of metadata.ClusterState that are not nil, all in one record. No time may be negative.
 type StateChange struct {
-	// Incarnation is the one in which the cluster owns the remote store. It cannot be lowered.
+	// Incarnation is the one in which the cluster owns the remote store. It cannot be lowered, except from 0 to
+	// metadata.RehearsalStoreEpoch together with BeginRestore.
 	Incarnation *int64 `json:"incarnation,omitempty"`
 	// RetentionPausedUntil is in Unix ms. 0 ends the pause.
 	RetentionPausedUntil *int64 `json:"retentionPausedUntil,omitempty"`

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/server/network"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -22,7 +23,7 @@ func recordStateChange(r *network.Request, change extension.StateChange, _ bool)
 	record := func(reason events.Reason, info events.AdminInfo) {
 		recordEvent(r, events.Entry{Reason: reason, Info: info})
 	}
-	if change.Incarnation != nil {
+	if change.Incarnation != nil && *change.Incarnation != metadata.RehearsalStoreEpoch {
 		record(events.StoreAssigned, events.AdminInfo{Incarnation: change.Incarnation})
 	}
 	if until := change.RetentionPausedUntil; until != nil && *until == 0 {

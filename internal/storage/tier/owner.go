@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -99,6 +100,10 @@ func secondWriter(format string, args ...any) error {
 // admit decides whether a process of the given store epoch may write, and records the decision in o. signed is the
 // entry that the process has written in this store epoch, or nil. changed reports that o must be stored first.
 func (o *clusterOwner) admit(id Identity, storeEpoch int64, signed *Writer) (changed bool, verdict error) {
+	if storeEpoch == metadata.RehearsalStoreEpoch {
+		return false, secondWriter("this cluster is a rehearsal, and must not write to the store of the real cluster; set " +
+			"remote.log.storage.read.only=true again, or to replace the real cluster, restore onto empty disks without --rehearse")
+	}
 	if o.Incarnation > storeEpoch {
 		// A restore or `stele tier resolve` has given the store to another cluster.
 		return false, secondWriter("the store was taken over by a cluster of store epoch %d, and this one has "+
