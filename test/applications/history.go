@@ -20,6 +20,9 @@ const initialRebalanceDelay = 3 * time.Second
 // group's lock lasts 30 seconds. A later repeat means that a commit or an acknowledgement was lost.
 const maxRepeatAge = 30*time.Second + MaxPause
 
+// sessionTimeout is the default of a consumer's session.timeout.ms.
+const sessionTimeout = 45 * time.Second
+
 // An item is one unit of work.
 type item struct {
 	kind   string
@@ -110,11 +113,37 @@ func (h *history) longestPause(app application, since time.Time) (slowest item, 
 func (h *history) repeats(app application) (count int, err error) {
 	for it, times := range h.done[app.name] {
 		count += len(times) - 1
-		if age := times[len(times)-1].Sub(times[0]); age > maxRepeatAge {
-			err = fmt.Errorf("the application %s processed %v again after %v, want at most %v", app.name, it, age, maxRepeatAge)
+		first, last := times[0], times[len(times)-1]
+		age := last.Sub(first)
+		if age <= maxRepeatAge {
+			continue
+		}
+		if limit := maxRepeatAge + h.sessionWait(app, first, last); age > limit {
+			err = fmt.Errorf("the application %s processed %v again after %v, want at most %v", app.name, it, age, limit)
 		}
 	}
 	return count, err
+}
+
+// sessionWait returns sessionTimeout if app processed nothing for at least that long between two times at which it
+// processed an item. Otherwise it returns 0.
+//
+// A consumer whose LeaveGroup request is lost in an outage joins again as a new member. No coordinator may hand over the
+// old member's partitions before that member's session ends. Only then can the consumer repeat its uncommitted items, so
+// these repeats are late although no commit was lost.
+func (h *history) sessionWait(app application, from, to time.Time) time.Duration {
+	var processed []time.Time
+	for _, times := range h.done[app.name] {
+		processed = append(processed, times...)
+	}
+	processed = slices.DeleteFunc(processed, func(at time.Time) bool { return at.Before(from) || at.After(to) })
+	slices.SortFunc(processed, time.Time.Compare)
+	for i := 1; i < len(processed); i++ {
+		if processed[i].Sub(processed[i-1]) >= sessionTimeout {
+			return sessionTimeout
+		}
+	}
+	return 0
 }
 
 func (s *Suite) logPath(app application) string { return filepath.Join(s.dir, app.name+".log") }

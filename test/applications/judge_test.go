@@ -1,6 +1,7 @@
 package applications
 
 import (
+	"fmt"
 	"maps"
 	"strings"
 	"testing"
@@ -60,5 +61,31 @@ func TestOneSlowSkippedOrRepeatedItemAmongOthersIsFound(t *testing.T) {
 	}
 	if count, err := h.repeats(worker); count != 1 || err == nil {
 		t.Errorf("got %d repeats and the error %v, want one repeat that is too late", count, err)
+	}
+}
+
+func TestLateRepeatIsAcceptedOnlyAfterTheWaitForASession(t *testing.T) {
+	for _, test := range []struct {
+		name         string
+		otherOrders  []int // the seconds at which other orders are processed; order 0 is first processed at second 100
+		repeatedAt   int
+		wantAccepted bool
+	}{
+		{"uncommitted work is repeated after the wait", []int{101}, 154, true},
+		{"the application kept working", []int{120, 140}, 154, false},
+		{"the wait was shorter than a session", []int{101}, 145, false},
+		{"the waits were before the order and after its repeat", []int{0, 120, 140, 300}, 154, false},
+		{"the application went back 36 seconds after the wait", []int{136}, 181, false},
+	} {
+		output := fmt.Sprintf("@ 100000 done orders 0\n@ %d done orders 0\n", test.repeatedAt*1000)
+		for i, second := range test.otherOrders {
+			output += fmt.Sprintf("@ %d done orders %d\n", second*1000, i+1)
+		}
+		totals := application{name: "totals"}
+		h := newHistory()
+		h.add(totals, output)
+		if _, err := h.repeats(totals); (err == nil) != test.wantAccepted {
+			t.Errorf("%s: got the error %v, want the repeat to be accepted: %v", test.name, err, test.wantAccepted)
+		}
 	}
 }
