@@ -118,6 +118,9 @@ func (e *env) showExplanation(x rules.Explanation, again, verbose bool) error {
 	if err := e.showExplainedPartitions(x, verbose); err != nil {
 		return err
 	}
+	if url := x.FindingsURL(); url != "" {
+		e.printLine("The findings are explained at %s", url)
+	}
 	if !verbose {
 		x.Events = nil
 	}

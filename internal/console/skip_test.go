@@ -10,7 +10,7 @@ func TestARecordIsSkippedAsPreviewed(t *testing.T) {
 	s := start(t)
 	s.commit(s.fill(30), "billing", "orders", 3)
 	const page = "/group/skip?id=billing"
-	s.expect(200, "/group?id=billing", nil, page+"&partition=orders:0")
+	s.expect(200, "/group?id=billing", nil, page+"&partition=orders:0", "#findings-of-stele-group-explain")
 	s.expect(200, page+"&partition=orders:0", nil, "/topics/orders/p/0/3", "may be a good one")
 	s.expect(200, page+"&partition=orders:0&offset=5", nil, "2 earlier records", `name="earlier"`)
 	s.expect(400, page, form("partition=orders:0&offset=5&committed=4&earlier=on"), "changed since the preview")

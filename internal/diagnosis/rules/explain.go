@@ -55,6 +55,14 @@ type Explanation struct {
 	hindrance string
 }
 
+// FindingsURL returns the address of the page that explains the problems, observations and notes, or "" if there are none.
+func (x Explanation) FindingsURL() string {
+	if len(x.Problems)+len(x.Observations)+len(x.Notes) == 0 {
+		return ""
+	}
+	return groupFindingsURL
+}
+
 // PartitionExplanation is the state and diagnosis of one partition of a group. Unknown offsets and epochs are -1;
 // unknown times and durations are nil.
 type PartitionExplanation struct {

@@ -185,6 +185,9 @@ const DocsURL = "https://stelelog.github.io/stele/"
 // RisksURL is the address of the explanation of all risks.
 const RisksURL = DocsURL + "reference/doctor/#risks"
 
+// groupFindingsURL is the address of the explanation of all findings of `stele group explain`.
+const groupFindingsURL = DocsURL + "reference/consumer/#findings-of-stele-group-explain"
+
 // ExplanationURL returns the address of the explanation of a check, or "" unless the check is one of [Checks].
 func ExplanationURL(check string) string {
 	if !slices.Contains(Checks(), check) {

@@ -17,6 +17,10 @@ func TestEveryCheckLinksToItsExplanation(t *testing.T) {
 	if !strings.Contains(read("mkdocs.yml"), "site_url: "+DocsURL+"\n") {
 		t.Errorf("want the site_url %s in mkdocs.yml", DocsURL)
 	}
+	const groupHeading = "## Findings of `stele group explain`"
+	if !strings.Contains(read("docs/reference/consumer.md"), "\n"+groupHeading+"\n") {
+		t.Errorf("want the heading %q, to which %s leads", groupHeading, groupFindingsURL)
+	}
 	for _, check := range Checks() {
 		page, heading, _ := strings.Cut(strings.TrimPrefix(ExplanationURL(check), DocsURL), "/#")
 		if !strings.Contains(read("docs/"+page+".md"), "\n### "+heading+"\n") {
