@@ -32,7 +32,7 @@ func TestFirstApplication(t *testing.T) {
 		"Python": {[]string{"shop.py"}, "librdkafka.properties", `ln -s "$("$INTEROP/python/venv.sh")" venv`},
 		"Java":   {[]string{"Shop.java", "pom.xml"}, "java.properties", ""},
 		"Node":   {[]string{"shop.mjs"}, "librdkafka.properties", `ln -s "$("$INTEROP/node/resolve.sh")/node_modules" .`},
-		"Go":     {[]string{"shop.go"}, "java.properties", `go build -C "$INTEROP" -o "$PWD/shop" "$PWD/shop.go"`},
+		"Go":     {[]string{"shop.go"}, "java.properties", ""},
 	} {
 		t.Run(language, func(t *testing.T) {
 			t.Parallel()
@@ -46,7 +46,7 @@ func TestFirstApplication(t *testing.T) {
 			if c.install == "" {
 				c.install = strings.Join(commands[:len(commands)-1], "\n")
 			}
-			dir.run(t, c.install)
+			dir.run(t, strings.ReplaceAll(c.install, "../stele", `"$INTEROP/../../.."`))
 
 			t.Run("development", func(t *testing.T) {
 				node := &harness.Server{Dir: t.TempDir(), Settings: []string{"http.listen="}, Timeout: time.Minute}
