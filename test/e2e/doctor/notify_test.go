@@ -33,6 +33,23 @@ func newWebhook(t *testing.T) *webhook {
 	return hook
 }
 
+func TestTheCommandsOfTheNotificationGuideReachTheReceivers(t *testing.T) {
+	const guide = "../../../docs/how-to/notifications.md"
+	receiverCommands := harness.CodeBlocks(t, guide, "Add a receiver")
+	addSlack, testAllBrokers := receiverCommands[0].Text, receiverCommands[1].Text
+	addHeartbeat := harness.CodeBlocks(t, guide, "Notice a cluster that is entirely down")[0].Text
+
+	slack := newWebhook(t)
+	c := newCluster(t, 3)
+	c.sh("echo " + slack.url + " | " + addSlack)
+	c.sh(testAllBrokers)
+	if messages := slack.received.String(); strings.Count(messages, `"text":`) != 4 {
+		t.Errorf("want one test message for adding the receiver and one from each of the three brokers, got:\n%s", messages)
+	}
+	c.sh("echo " + newWebhook(t).url + " | " + addHeartbeat)
+	c.prints("stele notify list", "slack", "heartbeat")
+}
+
 func TestAnOutageIsSentLoggedAndRememberedAcrossACrashOfAllNodes(t *testing.T) {
 	hook := newWebhook(t)
 	c := newCluster(t, 3, "doctor.interval.ms=500")
