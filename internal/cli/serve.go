@@ -5,12 +5,16 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/signal"
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
+	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/datadir"
@@ -30,6 +34,8 @@ type serveOptions struct {
 	logLevel   string
 	// interactive is set if standard error is a terminal, and no flag asks for a log.
 	interactive bool
+	// exitDelay is the time between a clean stop of the node and the end of the process.
+	exitDelay time.Duration
 
 	// The compatible image sets the remaining fields.
 
@@ -61,6 +67,9 @@ If STELE_APPLY names a file of stele apply, a broker applies that file once it i
               --set advertised.listeners=PLAINTEXT://broker-1.example.com:9092`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if o.exitDelay < 0 {
+				return usagef("--exit-delay is %v; pass 0 or a positive duration, such as 5s", o.exitDelay)
+			}
 			o.dirGiven = cmd.Flags().Changed("data-dir")
 			asksForLog := cmd.Flags().Changed("log-format") || cmd.Flags().Changed("log-level")
 			o.interactive = isTerminal(e.err) && !asksForLog
@@ -71,6 +80,7 @@ If STELE_APPLY names a file of stele apply, a broker applies that file once it i
 	o.nodeFlags(cmd)
 	flags.StringVar(&o.logFormat, "log-format", "text", "text or json")
 	flags.StringVar(&o.logLevel, "log-level", "info", "debug, info, warn or error")
+	flags.DurationVar(&o.exitDelay, "exit-delay", 0, "after a clean stop, wait this long before exiting; for Kubernetes pods")
 	completeFlag(cmd, "log-format", "text", "json")
 	completeFlag(cmd, "log-level", "debug", "info", "warn", "error")
 	return cmd
@@ -193,6 +203,15 @@ func (e *env) serve(ctx context.Context, o serveOptions) error {
 	err = node.Run(ctx, c, logger, options)
 	if errors.Is(err, datadir.ErrFormatOptions) {
 		return usagef("%s: %w", formatVariable, err)
+	}
+	if err == nil && o.exitDelay > 0 {
+		// A pod loses its address when its process ends, and packets for that address are then dropped. A Java producer that
+		// still takes this node for its coordinator would wait 10 seconds for a connection. While the address exists, the
+		// connection is refused, and the producer finds the new coordinator at once.
+		untilNextSignal, stop := signal.NotifyContext(context.WithoutCancel(ctx), os.Interrupt, syscall.SIGTERM)
+		defer stop()
+		logger.Info("waiting before the exit", "delay", o.exitDelay.String())
+		chans.Sleep(untilNextSignal, o.exitDelay)
 	}
 	return err
 }

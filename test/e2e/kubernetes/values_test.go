@@ -33,7 +33,7 @@ func TestValuesReachObjectsThatTheAPIServerAccepts(t *testing.T) {
 		// Every user of a host can read arguments, so no password may be among them.
 		{
 			"sasl.enabled=true", "statefulset", "{..containers[0].args[*]}",
-			"serve --config=/etc/stele/config/$(POD_NAME).properties --log-format=json",
+			"serve --config=/etc/stele/config/$(POD_NAME).properties --log-format=json --exit-delay=5s",
 		},
 		{`settings.min\.insync\.replicas=3`, "jobs", "{..args[4]}", "--min-isr=3"},
 		{"replicas=2", "jobs", "{..args[3:]}", "--replication-factor=2 --min-isr=1"},

@@ -77,7 +77,8 @@ spec:
           {{- end }}
       containers:
         - name: stele
-          args: [serve, --config=/etc/stele/config/$(POD_NAME).properties, --log-format=json]
+          # The delay keeps the pod's address until clients have noticed that the node has stopped.
+          args: [serve, --config=/etc/stele/config/$(POD_NAME).properties, --log-format=json, --exit-delay=5s]
           {{- include "stele.containerFields" . | nindent 10 }}
           resources: {{- toYaml $v.resources | nindent 12 }}
           volumeMounts:
