@@ -168,6 +168,9 @@ func (g *GroupLag) count(p PartitionLag) {
 	}
 }
 
+var errLongestGroupIDsOmitted = errors.New("the groups with the longest IDs were left out to save memory; " +
+	"delete unused groups, or raise group.coordinator.max.bytes")
+
 // committedOffsets returns the groups with their offsets in existing partitions.
 func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []GroupLag, missing error) {
 	names, wanted := map[[16]byte]string{}, map[string]bool{}
@@ -217,6 +220,11 @@ func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []Gr
 					r.failed = WrapError("fetch the offsets of group "+g.Group, err)
 				}
 			}
+		}
+		// A coordinator bounds its list for the watching broker. The groups that it has listed must still be checked.
+		if listed.ErrorCode == kerr.MessageTooLarge.Code {
+			r.failed = errLongestGroupIDsOmitted
+			return r, nil
 		}
 		return r, kerr.ErrorForCode(listed.ErrorCode)
 	})

@@ -29,6 +29,9 @@ func (r *Runtime) Limits() []extension.LimitUsage {
 	return usage.Limits()
 }
 
+// MemoryLimit returns the effective group.coordinator.max.bytes. The runtime's configuration must have a Memory.
+func (r *Runtime) MemoryLimit() int64 { return r.config.Memory.Limit() }
+
 // Limits returns the usage of the memory for transactional ids and for open transactions. The ids of shards that are
 // loading or busy count towards the use, but not towards its growth.
 func (t *Transactions) Limits() []extension.LimitUsage {

@@ -189,8 +189,8 @@ func CheckWatcher(latest extension.LatestCheck) (found []Finding) {
 			Summary: "the cluster cannot check all of itself, so a problem may go unreported",
 			Evidence: []string{fmt.Sprintf("the last %s of broker %d did not cover %s",
 				humanize.Plural(latest.IncompleteChecks, "check"), latest.Watcher, latest.Incomplete)},
-			Advice: "check whether the brokers are overloaded, and whether they reach each other on the listener of " +
-				"inter.broker.listener.name",
+			Advice: "unless the evidence names a remedy, check whether the brokers are overloaded, and whether they reach " +
+				"each other on the listener of inter.broker.listener.name",
 		})
 	}
 	return found

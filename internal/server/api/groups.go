@@ -11,6 +11,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -270,6 +271,9 @@ func (a *brokerAPI) listGroups(r *network.Request, req *kmsg.ListGroupsRequest) 
 		out := kmsg.NewListGroupsResponseGroup()
 		out.Group, out.ProtocolType, out.GroupState, out.GroupType = g.Group, g.ProtocolType, g.State, g.Type
 		resp.Groups = append(resp.Groups, out)
+	}
+	if r.ClientID == extension.WatcherClientID {
+		a.limitWatchedGroups(resp)
 	}
 	return resp
 }
