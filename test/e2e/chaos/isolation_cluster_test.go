@@ -67,6 +67,10 @@ func newLimitedCluster(t *testing.T, settings []string, clientTLS *tls.Config) *
 			"client.telemetry.otlp.url=http://127.0.0.1:1/v1/metrics",
 			fmt.Sprint("node.id=", i+1), "cluster.id=chaos", harness.Voters(c.controllers...),
 		}
+		// Checking the cluster takes memory. The first node must do that too, or the worst case would be left to chance.
+		if i > 0 {
+			n.settings = append(n.settings, "doctor.interval.ms=0")
+		}
 		n.settings = append(n.settings, settings...)
 		if clientTLS == nil {
 			n.settings = append(n.settings, "listener.security.protocol.map=CLIENTS:PLAINTEXT,CONTROLLER:PLAINTEXT")
