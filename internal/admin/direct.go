@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -47,6 +48,8 @@ type Direct struct {
 
 	mu      sync.Mutex // a leaf
 	clients []*kgo.Client
+
+	omittedGroups atomic.Bool
 }
 
 // Connect reads the brokers and topics from the first of the client's bootstrap servers to respond. If that one has

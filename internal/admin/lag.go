@@ -91,6 +91,10 @@ func (d *Direct) GroupLags(ctx context.Context, groups ...string) (lags []GroupL
 	return lags, errors.Join(missing, d.MeasureLags(ctx, lags))
 }
 
+// HasOmittedGroups reports whether a coordinator has left groups out of the result of [Direct.GroupLags]. Coordinators do
+// that only for a client with the ID extension.WatcherClientID.
+func (d *Direct) HasOmittedGroups() bool { return d.omittedGroups.Load() }
+
 // MeasureLags fills in the lags of groups whose partitions have only their committed offsets. It sends one request to each
 // leader. missing is why some lags are unknown.
 func (d *Direct) MeasureLags(ctx context.Context, lags []GroupLag) (missing error) {
@@ -168,9 +172,6 @@ func (g *GroupLag) count(p PartitionLag) {
 	}
 }
 
-var errLongestGroupIDsOmitted = errors.New("the groups with the longest IDs were left out to save memory; " +
-	"delete unused groups, or raise group.coordinator.max.bytes")
-
 // committedOffsets returns the groups with their offsets in existing partitions.
 func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []GroupLag, missing error) {
 	names, wanted := map[[16]byte]string{}, map[string]bool{}
@@ -223,7 +224,7 @@ func (d *Direct) committedOffsets(ctx context.Context, only []string) (lags []Gr
 		}
 		// A coordinator bounds its list for the watching broker. The groups that it has listed must still be checked.
 		if listed.ErrorCode == kerr.MessageTooLarge.Code {
-			r.failed = errLongestGroupIDsOmitted
+			d.omittedGroups.Store(true)
 			return r, nil
 		}
 		return r, kerr.ErrorForCode(listed.ErrorCode)

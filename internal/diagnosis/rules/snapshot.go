@@ -106,6 +106,9 @@ func LastFetch(q *kmsg.DescribeQuorumResponseTopicPartition, node int32) int64 {
 	return last
 }
 
+// OmittedGroups is the subject of the [Unchecked] for the groups that coordinators have not listed for the watcher.
+const OmittedGroups = "the groups with the longest IDs"
+
 // Unchecked is a part of the cluster whose state is unknown.
 type Unchecked struct {
 	Subject string `json:"subject"`

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -126,7 +127,17 @@ func (s *Snapshot) WouldShow(r Report, earlier extension.IncidentFinding) bool {
 	case slices.Contains(layoutChecks, earlier.Check):
 		return !r.skipsLayout
 	}
-	return r.Incomplete() == "" && !slices.ContainsFunc(earlier.Nodes, isSilent)
+	isUnlisted := func(group string) bool {
+		return !slices.ContainsFunc(s.Groups, func(g admin.GroupLag) bool { return g.Group == group })
+	}
+	mayHideFinding := func(u Unchecked) bool {
+		// Any tenant can cause this gap. If it kept all incidents open, a problem that returns would send no message.
+		if u.Subject == OmittedGroups {
+			return slices.ContainsFunc(earlier.Groups, isUnlisted)
+		}
+		return !u.Unsupported
+	}
+	return !slices.ContainsFunc(r.Unchecked, mayHideFinding) && !slices.ContainsFunc(earlier.Nodes, isSilent)
 }
 
 // Incomplete describes the parts that the brokers support but that were not checked, or returns "".

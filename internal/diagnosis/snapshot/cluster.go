@@ -125,6 +125,10 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 		c.start(&all, func() { c.BrokerSettings, _ = d.BrokerSettings(ctx) })
 		c.Groups, err = d.GroupLags(ctx)
 		c.skip("consumer groups", err)
+		if d.HasOmittedGroups() {
+			c.skip(rules.OmittedGroups, errors.New("all group IDs together need too much memory; "+
+				"delete unused groups, or raise group.coordinator.max.bytes if the brokers have the memory"))
+		}
 		incidents.Wait() // a group with an open incident is examined even without another sign of trouble
 		c.start(&all, func() { c.readGroupHealth(ctx) })
 	}

@@ -20,7 +20,7 @@ const (
 // has the error MESSAGE_TOO_LARGE beside the remaining groups.
 //
 // The watcher holds several copies of each group ID, outside every memory budget. Without a bound, a tenant with 2,000 IDs
-// of 30 kB would add over 250 MB to that broker. The longest IDs are left out first, so other tenants' groups stay watched.
+// of 30 kB would add over 250 MB to that broker. The longest IDs are left out first, which keeps the most groups watched.
 func (a *brokerAPI) limitWatchedGroups(resp *kmsg.ListGroupsResponse) {
 	brokers := max(1, a.image().Brokers().Len())
 	bytesOfAllBrokers := a.Groups.MemoryLimit() / watchedIDsDivisor
