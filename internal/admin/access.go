@@ -87,7 +87,10 @@ func ExplainAccess(ctx context.Context, client *kgo.Client, query AccessQuery) (
 	}
 	x.Notes = []string{}
 	var known bool
-	q.policy, known = ACLPolicy(ctx, client)
+	q.policy, known, err = ACLPolicy(ctx, client)
+	if err != nil {
+		return x, err
+	}
 	if !known {
 		x.Notes = append(x.Notes, "super.users and allow.everyone.if.no.acl.found could not be read "+
 			"(Stele requires DESCRIBE_CONFIGS on the cluster, and Kafka hides them); their defaults are assumed")

@@ -171,15 +171,37 @@ func awaitACLs(ctx context.Context, client *kgo.Client, changed []acl.Entry, exi
 
 // ACLPolicy returns the authorizer settings of one broker. known is false if the caller may not describe them, or if
 // the broker hides them, as Apache Kafka does; the policy then has the defaults.
-func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, known bool) {
-	cluster, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}).RequestWith(ctx, client)
-	if err != nil || len(cluster.Brokers) == 0 {
-		return policy, false
+// If no broker responds, ACLPolicy returns an error, because the defaults could be wrong.
+func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, known bool, err error) {
+	resource, err := requestAuthorizerSettings(ctx, client)
+	if IsRejection(err) {
+		return policy, false, nil
 	}
+	if err != nil {
+		return policy, false, WrapError("read super.users and allow.everyone.if.no.acl.found", err)
+	}
+	values, known := map[string]string{}, true
+	for _, c := range resource.Configs {
+		values[c.Key], known = StringOrEmpty(c.Value), known && c.Value != nil
+	}
+	allowIfNoACL := strings.EqualFold(strings.TrimSpace(values["allow.everyone.if.no.acl.found"]), "true")
+	return acl.NewPolicy(config.SplitPrincipals(values["super.users"]), allowIfNoACL), known, nil
+}
+
+// requestAuthorizerSettings returns the response of the first broker that responds.
+func requestAuthorizerSettings(ctx context.Context, client *kgo.Client) (kadm.ResourceConfig, error) {
 	var resource kadm.ResourceConfig
-	// A broker that has crashed stays in the metadata until it is fenced.
+	cluster, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}).RequestWith(ctx, client)
+	if err != nil {
+		return resource, err
+	}
+	if len(cluster.Brokers) == 0 {
+		return resource, kerr.BrokerNotAvailable
+	}
+	// A broker that has crashed stays in the metadata until it is fenced, so no broker may use up the time of the others.
+	timeout := max(QueryTimeout, RequestTimeout/time.Duration(len(cluster.Brokers)))
 	for _, b := range cluster.Brokers {
-		limited, cancel := context.WithTimeout(ctx, QueryTimeout)
+		limited, cancel := context.WithTimeout(ctx, timeout)
 		resource, err = requestConfigs(limited, client, kmsg.ConfigResourceTypeBroker, fmt.Sprint(b.NodeID),
 			"super.users", "allow.everyone.if.no.acl.found")
 		cancel()
@@ -187,15 +209,7 @@ func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, know
 			break
 		}
 	}
-	if err != nil {
-		return policy, false
-	}
-	values, known := map[string]string{}, true
-	for _, c := range resource.Configs {
-		values[c.Key], known = StringOrEmpty(c.Value), known && c.Value != nil
-	}
-	allowIfNoACL := strings.EqualFold(strings.TrimSpace(values["allow.everyone.if.no.acl.found"]), "true")
-	return acl.NewPolicy(config.SplitPrincipals(values["super.users"]), allowIfNoACL), known
+	return resource, err
 }
 
 // ACLView is an ACL with Kafka's names instead of its codes.

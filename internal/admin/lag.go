@@ -59,12 +59,17 @@ func (p *PartitionLag) TopicPartition() kafka.TopicPartition {
 	return kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 }
 
-// GroupLags returns the lag of the named groups, or of all, sorted by name, within QueryTimeout. It omits unknown
+// GroupLags returns the lag of the named groups, or of all, sorted by name, within timeout. It omits unknown
 // groups and sends a few requests per broker, however many groups there are. missing is why some data is absent.
-func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags []GroupLag, missing, err error) {
-	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
+//
+// A description can do without a slow broker, and passes QueryTimeout. The plan of a change depends on the complete
+// result, and passes RequestTimeout.
+func GroupLags(
+	ctx context.Context, client *kgo.Client, timeout time.Duration, groups ...string,
+) (lags []GroupLag, missing, err error) {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	d, err := connectAndProbe(ctx, client)
+	d, err := connectAndProbe(ctx, client, timeout)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -73,13 +78,13 @@ func GroupLags(ctx context.Context, client *kgo.Client, groups ...string) (lags 
 	return lags, errors.Join(missing, d.addUnassigned(ctx, lags)), nil
 }
 
-// connectAndProbe finds the brokers that respond, and leaves a part of QueryTimeout for the requests that follow.
-func connectAndProbe(ctx context.Context, client *kgo.Client) (*Direct, error) {
+// connectAndProbe finds the brokers that respond, and leaves a part of timeout for the requests that follow.
+func connectAndProbe(ctx context.Context, client *kgo.Client, timeout time.Duration) (*Direct, error) {
 	d, err := Connect(ctx, client, QueryTimeout/5)
 	if err != nil {
 		return nil, err
 	}
-	probing, stop := context.WithTimeout(ctx, QueryTimeout/2)
+	probing, stop := context.WithTimeout(ctx, timeout/2)
 	defer stop()
 	d.Probe(probing)
 	return d, nil

@@ -505,7 +505,7 @@ func (f *forcing) noteGroups(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, forceReportTimeout)
 	defer cancel()
-	commits, missing, err := GroupLags(ctx, f.client)
+	commits, missing, err := GroupLags(ctx, f.client, QueryTimeout)
 	f.commits, f.result.GroupsError = commits, ""
 	if err = cmp.Or(err, missing); err != nil {
 		f.result.GroupsError = err.Error()

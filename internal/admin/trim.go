@@ -114,7 +114,7 @@ func checkTrim(ctx context.Context, client *kgo.Client, topic TopicState, select
 }
 
 func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
-	groups, missing, err := GroupLags(ctx, client)
+	groups, missing, err := GroupLags(ctx, client, RequestTimeout)
 	if cause := cmp.Or(err, missing); cause != nil {
 		t.Missing = fmt.Errorf("more groups may lose records: %w", cause)
 	}

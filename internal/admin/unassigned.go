@@ -48,7 +48,7 @@ func LagsFromStart(
 	}
 	ctx, cancel := context.WithTimeout(ctx, QueryTimeout)
 	defer cancel()
-	d, err := connectAndProbe(ctx, client)
+	d, err := connectAndProbe(ctx, client, QueryTimeout)
 	if err != nil {
 		return nil, err
 	}

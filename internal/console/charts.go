@@ -155,7 +155,7 @@ func groupLag(r *request) error {
 	if err != nil {
 		return err
 	}
-	lags, uncounted, err := admin.GroupLags(r.ctx, r.client, r.param("id"))
+	lags, uncounted, err := admin.GroupLags(r.ctx, r.client, admin.QueryTimeout, r.param("id"))
 	if err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ func groupsPage(r *request) error {
 		names, view.Groups = append(names, g.Group), append(view.Groups, groupRow{ListedGroup: g, Lag: -1})
 	}
 	if len(names) > 0 {
-		lags, missing, err := admin.GroupLags(r.ctx, r.client, names...)
+		lags, missing, err := admin.GroupLags(r.ctx, r.client, admin.QueryTimeout, names...)
 		r.incomplete(missing, err)
 		for _, lag := range lags {
 			view.Groups[slices.Index(names, lag.Group)].add(lag, "")

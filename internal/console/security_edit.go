@@ -181,7 +181,11 @@ func addACLs(r *request) error {
 		Title: "Add " + humanize.Plural(len(entries), "ACL") + "?", Button: "Add", Cancel: "/acls",
 		Text: "ACLs apply at once, also to open connections. A DENY wins over any ALLOW.",
 	}
-	if policy, _ := admin.ACLPolicy(r.ctx, r.client); policy.AllowIfNoACL {
+	policy, _, err := admin.ACLPolicy(r.ctx, r.client)
+	if err != nil {
+		return r.again(addACLsPage, err)
+	}
+	if policy.AllowIfNoACL {
 		question.Text += " On this cluster a resource without ACLs is open to all, so its first ACL locks out everyone else."
 	}
 	for i := range entries {
@@ -224,7 +228,11 @@ func removeACL(r *request) error {
 		Title: "Remove this ACL?", Button: "Remove", Cancel: back, Items: []string{acl.Format(&entries[at])},
 		Text: "The change applies at once, also to open connections.",
 	}
-	if policy, _ := admin.ACLPolicy(r.ctx, r.client); policy.AllowIfNoACL {
+	policy, _, err := admin.ACLPolicy(r.ctx, r.client)
+	if err != nil {
+		return err
+	}
+	if policy.AllowIfNoACL {
 		question.Text += " On this cluster a resource that loses its last ACL is open to all."
 	}
 	if ok, err := r.confirmed(question); !ok {

@@ -187,7 +187,7 @@ func consumersPage(r *request) error {
 	if err != nil {
 		return err
 	}
-	lags, missing, err := admin.GroupLags(r.ctx, r.client)
+	lags, missing, err := admin.GroupLags(r.ctx, r.client, admin.QueryTimeout)
 	r.incomplete(missing, err)
 	var rows []groupRow
 	for _, lag := range lags {

@@ -111,7 +111,10 @@ func readACLs(ctx context.Context, client *kgo.Client, cluster *desired.Cluster)
 			Operation: security.Operation(e.Operation), Deny: e.PermissionType == metadata.ACLDeny,
 		})
 	}
-	policy, _ := admin.ACLPolicy(ctx, client) // an unknown policy has no super users, as Cluster expects
+	policy, _, err := admin.ACLPolicy(ctx, client) // an unknown policy has no super users, as Cluster expects
+	if err != nil {
+		return err
+	}
 	cluster.AllowsWithoutACL = policy.AllowIfNoACL
 	for principal := range policy.SuperUsers {
 		cluster.SuperUsers = append(cluster.SuperUsers, principal.String())

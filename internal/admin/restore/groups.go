@@ -24,7 +24,7 @@ import (
 func (r *Restore) planGroups(ctx context.Context) error {
 	var present []admin.GroupLag
 	if r.o.Copies() && !r.o.Renames() {
-		lags, missing, err := admin.GroupLags(ctx, r.client)
+		lags, missing, err := admin.GroupLags(ctx, r.client, admin.RequestTimeout)
 		// A partition that an earlier run has created responds only after its download.
 		if err == nil && !r.resumed {
 			err = missing

@@ -154,7 +154,7 @@ func (p *Plan) choosePartition(ctx context.Context, client *kgo.Client, where ad
 
 // onlyLaggingPartition returns the partition in which a group is behind: of one topic, or of any if topic is "".
 func onlyLaggingPartition(ctx context.Context, client *kgo.Client, group, topic string) (only admin.Selection, err error) {
-	lags, missing, err := admin.GroupLags(ctx, client, group)
+	lags, missing, err := admin.GroupLags(ctx, client, admin.RequestTimeout, group)
 	if err := errors.Join(err, missing); err != nil {
 		return only, fmt.Errorf("%w; name the partition with --topic TOPIC:PARTITION", err)
 	}
