@@ -109,7 +109,7 @@ func (r *receivers) page(w http.ResponseWriter, req *http.Request) {
 	r.alerts[cluster] = append(r.alerts[cluster], message{body.Status == "resolved", text})
 }
 
-// messages returns what has arrived about a cluster, except tests, by receiver.
+// messages returns what has arrived about a cluster, except tests and disk forecasts, by receiver.
 func (r *receivers) messages(t *testing.T, cluster string) map[string][]message {
 	var mails []message
 	files, err := filepath.Glob(r.path("mail/new/*")) // their names start with the time
@@ -130,5 +130,16 @@ func (r *receivers) messages(t *testing.T, cluster string) map[string][]message 
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return map[string][]message{"mail": mails, "alertmanager": slices.Clone(r.alerts[cluster])}
+	alerts := slices.Clone(r.alerts[cluster])
+	return map[string][]message{
+		"mail":         slices.DeleteFunc(mails, message.isDiskForecast),
+		"alertmanager": slices.DeleteFunc(alerts, message.isDiskForecast),
+	}
+}
+
+// isDiskForecast reports whether the message says that a disk is filling up. The clusters share the host's disk with
+// other programs, such as a compiler, so this warning can be correct without any outage of the test.
+func (m message) isDiskForecast() bool {
+	title, _, _ := strings.Cut(m.text, "\n")
+	return strings.Contains(title, " will be full in about ") || strings.Contains(title, " has been filling up")
 }
