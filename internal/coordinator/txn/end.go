@@ -53,6 +53,12 @@ func (s *Shard) EndTxn(now time.Time, to timeline.ReplyTo, req EndRequest) Effec
 		next.client = req.Client
 		fx.Append(s.record(req.ID, next))
 	}
+	// In Version2 the brokers begin a transaction, so it can begin at the next coordinator without the producer's knowledge.
+	mayHaveMissedBegin := req.Version >= Version2 && reply.Err == ErrInvalidTxnState && req.ProducerEpoch == m.ProducerEpoch
+	mayHaveMissedEpoch := reply.Err == ErrProducerFenced && req.ProducerEpoch > m.ProducerEpoch
+	if mayHaveMissedBegin || mayHaveMissedEpoch {
+		s.confirmLeadership(&fx, req.ID, m)
+	}
 	fx.ReplyAfterCommit(to, reply)
 	return fx
 }

@@ -51,6 +51,9 @@ func (s *Shard) AddPartitions(now time.Time, to timeline.ReplyTo, req AddRequest
 		err = ErrInvalidProducerIDMapping
 	case m.ProducerEpoch != req.ProducerEpoch:
 		err = ErrProducerFenced
+		if req.ProducerEpoch > m.ProducerEpoch {
+			s.confirmLeadership(&fx, req.ID, m)
+		}
 	case req.Stopped, req.Draining && m.State != Ongoing:
 		err = ErrConcurrentTransactions // which every producer retries
 	}

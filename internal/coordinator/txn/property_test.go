@@ -107,7 +107,9 @@ func TestEachTransactionHasOneOutcomeUnderRandomFaults(t *testing.T) {
 				case CompleteAbort:
 					ok = before.State == PrepareAbort
 				}
-				if !ok {
+				sameProducer := m.ProducerID == before.ProducerID && m.ProducerEpoch == before.ProducerEpoch
+				confirmsLeadership := sameProducer && m.State.completed() && m.State == before.State
+				if !ok && !confirmsLeadership {
 					rt.Fatalf("record %d: %s after %s", i, describe(rec), describe(r.log[i-1]))
 				}
 			}

@@ -310,6 +310,17 @@ func (s *Shard) record(id string, m *Metadata) *Record {
 	return rec
 }
 
+// confirmLeadership writes an id's unchanged state again, before a request that is ahead of that state is rejected.
+//
+// A broker that was paused or cut off may not know yet that it is no longer the coordinator. Its rejection would be fatal
+// to a correct producer. Such a broker cannot commit the record, so the producer gets a retriable error instead.
+func (s *Shard) confirmLeadership(fx *Effects, id string, m *Metadata) {
+	// The reply already waits for an uncommitted record, and a repeated prepare record would restart the markers.
+	if !s.busy(id) {
+		fx.Append(s.record(id, m))
+	}
+}
+
 // busy reports whether the id has an uncommitted record or a prepared transaction.
 func (s *Shard) busy(id string) bool {
 	e, ok := s.ids.Get(id)
