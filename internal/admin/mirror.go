@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -47,6 +48,8 @@ type Mirrors struct {
 	Missing []error `json:"-"`
 
 	clusterID string
+	// hasStaleBroker is true if a broker that responded has yet to apply the latest state of a topic.
+	hasStaleBroker bool
 }
 
 // MirroredTopic is a mirrored or promoted topic, with the views of its leaders.
@@ -107,6 +110,7 @@ func MergeMirrors(views []extension.MirrorStatus) Mirrors {
 		}
 	}
 	latest := views[len(views)-1]
+	mirrors.hasStaleBroker = !maps.Equal(stateEpochs(views[0]), stateEpochs(latest))
 	mirrors.Handovers = latest.Handovers
 	for _, link := range latest.Links {
 		link.Sync, link.Point = syncs[link.Name], points[link.Name]
@@ -117,6 +121,15 @@ func MergeMirrors(views []extension.MirrorStatus) Mirrors {
 	}
 	slices.SortFunc(mirrors.Topics, func(a, b MirroredTopic) int { return strings.Compare(a.Topic, b.Topic) })
 	return mirrors
+}
+
+// stateEpochs returns the state epoch of each topic in a broker's view, by topic ID.
+func stateEpochs(view extension.MirrorStatus) map[kafka.UUID]int32 {
+	epochs := map[kafka.UUID]int32{}
+	for _, t := range view.Topics {
+		epochs[t.ID] = t.StateEpoch
+	}
+	return epochs
 }
 
 func withLeaders(t extension.MirrorTopic, leaders map[kafka.TopicIDPartition]extension.MirrorPartition) MirroredTopic {
@@ -267,7 +280,8 @@ func awaitLeaders(ctx context.Context, client *kgo.Client, link string) {
 				return false
 			}
 		}
-		return true
+		// The other cluster reads the states from any one broker, so the next command there could see the old states.
+		return !m.hasStaleBroker
 	})
 }
 

@@ -124,7 +124,12 @@ func PromoteMirror(
 	if err != nil {
 		return MirrorPromoted{}, err
 	}
-	return p.verify(ctx, comparison)
+	result, err := p.verify(ctx, comparison)
+	if err == nil && p.mirrors.hasStaleBroker {
+		// A reversal that follows at once may ask that broker, and would find no promoted topic.
+		awaitLeaders(ctx, client, link)
+	}
+	return result, err
 }
 
 // PreviewPromotion compares the clusters once, as PromoteMirror does, and changes nothing.

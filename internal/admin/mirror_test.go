@@ -36,6 +36,19 @@ func sourceEndingAt(end int64) extension.SourceTopic {
 	}
 }
 
+func TestABrokerIsStaleUntilItHasAppliedTheLatestStateOfEachTopic(t *testing.T) {
+	t.Parallel()
+	later := caughtUpView()
+	later.MetadataOffset++
+	if MergeMirrors([]extension.MirrorStatus{later, caughtUpView()}).hasStaleBroker {
+		t.Error("a broker that lacks only unrelated metadata counts as stale, want it to count as current")
+	}
+	later.Topics[0].State, later.Topics[0].StateEpoch = extension.MirrorPromoted, 2
+	if !MergeMirrors([]extension.MirrorStatus{later, caughtUpView()}).hasStaleBroker {
+		t.Error("a broker that lacks the promotion counts as current, want it to count as stale")
+	}
+}
+
 func TestTheLagIsUnknownUnlessEveryLeaderHasReportedInTheCurrentState(t *testing.T) {
 	t.Parallel()
 	failed, grown := caughtUpView(), caughtUpView()
