@@ -11,8 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/bench/replay"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/storage/tier"
 	"github.com/stelelog/stele/internal/storage/tier/s3"
@@ -104,7 +105,7 @@ func (b *bench) fillBackup(s server, client *kgo.Client, store *s3server.Server)
 		return bucket, err
 	}
 	err = b.until("the backup", func() (bool, error) {
-		status, err := admin.DescribeTier(b.ctx, client)
+		status, err := backup.DescribeTier(b.ctx, client)
 		bucket.ClusterID = status.ClusterID
 		complete := len(status.Partitions) > 0
 		for _, p := range status.Partitions {
@@ -116,7 +117,7 @@ func (b *bench) fillBackup(s server, client *kgo.Client, store *s3server.Server)
 		return bucket, err
 	}
 	// The upload of a copy would compete with the next measurement.
-	err = admin.SetResourceConfig(b.ctx, client, metadata.ResourceBroker, "",
+	err = topics.SetResourceConfig(b.ctx, client, metadata.ResourceBroker, "",
 		map[string]string{"remote.log.manager.copy.max.bytes.per.second": "1"})
 	if err != nil {
 		return bucket, err

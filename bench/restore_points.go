@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/s3server"
@@ -99,13 +99,13 @@ func (b *bench) pointWithManyPartitions(_ []server, _ *row) ([]figure, error) {
 		}
 		ctx, cancel := context.WithTimeout(b.ctx, 10*time.Minute)
 		defer cancel()
-		if _, err := admin.CreateRestorePoint(ctx, client, "first-backup", nil); err != nil {
+		if _, err := backup.CreateRestorePoint(ctx, client, "first-backup", nil); err != nil {
 			return err
 		}
 		for round := range b.rounds {
 			began := time.Now()
 			latencies, err := b.timeWrites(s, "first", 1, func() error {
-				_, err := admin.CreateRestorePoint(ctx, client, fmt.Sprint("round-", round), nil)
+				_, err := backup.CreateRestorePoint(ctx, client, fmt.Sprint("round-", round), nil)
 				return err
 			})
 			if err != nil {
@@ -239,7 +239,7 @@ func (b *bench) warmUpSteadyLoad(s server, hasBackup bool) error {
 		return err
 	}
 	defer client.Close()
-	if _, err := admin.CreateRestorePoint(b.ctx, client, "first-backup", nil); err != nil {
+	if _, err := backup.CreateRestorePoint(b.ctx, client, "first-backup", nil); err != nil {
 		return err
 	}
 	return b.commitFor(s, 10*time.Second)

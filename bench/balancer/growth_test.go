@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -125,7 +125,7 @@ func produceDuring(b *testing.B, client *kgo.Client, work func()) time.Duration 
 // awaitIdle waits until the balancer has nothing to do, and calls observe meanwhile.
 func awaitIdle(b *testing.B, client *kgo.Client, observe func()) {
 	harness.Eventually(b, 10*time.Minute, 250*time.Millisecond, func() error {
-		status, err := admin.DescribeBalancer(b.Context(), client)
+		status, err := brokers.DescribeBalancer(b.Context(), client)
 		observe()
 		return harness.Expect(err == nil && status.Idle(), "%s %v", status.Verdict(), err)
 	})

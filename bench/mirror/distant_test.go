@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -50,7 +51,7 @@ func startSites(b *testing.B, partitions int32, records int, sourceSettings ...s
 
 // pointAge returns the age of the link's restore point, which is negative if there is none.
 func (s site) pointAge() time.Duration {
-	mirrors, err := admin.DescribeMirrors(s.b.Context(), s.client, extension.MirrorQuery{Link: link})
+	mirrors, err := mirror.Describe(s.b.Context(), s.client, extension.MirrorQuery{Link: link})
 	check(s.b, err)
 	if point := mirrors.Links[0].Point; point != nil {
 		return time.Duration(point.AgeMs) * time.Millisecond
@@ -165,11 +166,11 @@ func BenchmarkDistantSwitchover(b *testing.B) {
 	_, destination := startSites(b, partitions, records)
 	destination.awaitRecords(records)
 	destination.awaitPoints(true)
-	options := admin.SwitchoverOptions{Source: connectAsOperator}
+	options := mirror.SwitchoverOptions{Source: connectAsOperator}
 	options.Reverse.Bootstrap = []string{destination.distantAddr}
 	operator := destination.connect(admin.Software())
 	began := time.Now()
-	_, err := admin.SwitchOver(b.Context(), operator, link, options)
+	_, err := mirror.SwitchOver(b.Context(), operator, link, options)
 	check(b, err)
 	switched := time.Since(began)
 	destination.fill(partitions)

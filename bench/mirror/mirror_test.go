@@ -20,6 +20,7 @@ import (
 
 	"github.com/stelelog/stele/bench/probe"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
 )
@@ -112,9 +113,9 @@ func (s *broker) awaitRecords(n int64) (total int64) {
 }
 
 func (s *broker) follow(sourceAddr string) {
-	spec := admin.MirrorSpec{Name: link}
+	spec := mirror.MirrorSpec{Name: link}
 	spec.Bootstrap = []string{sourceAddr}
-	_, err := admin.CreateMirror(s.b.Context(), s.client, spec)
+	_, err := mirror.Create(s.b.Context(), s.client, spec)
 	check(s.b, err)
 }
 
@@ -129,11 +130,11 @@ func startLink(b *testing.B, source, destination *broker) copier {
 	return copier{
 		pids: []int{destination.Pid()},
 		pause: func() {
-			_, err := admin.PauseMirror(b.Context(), destination.client, link, nil)
+			_, err := mirror.Pause(b.Context(), destination.client, link, nil)
 			check(b, err)
 		},
 		resume: func() {
-			_, err := admin.ResumeMirror(b.Context(), destination.client, link, nil, false)
+			_, err := mirror.Resume(b.Context(), destination.client, link, nil, false)
 			check(b, err)
 		},
 	}
@@ -255,7 +256,7 @@ func BenchmarkPlannedPromotion(b *testing.B) {
 	destination.follow(source.Addr)
 	destination.awaitRecords(records)
 	began := time.Now()
-	_, err := admin.PromoteMirror(b.Context(), destination.client, link, admin.PromoteOptions{Source: connectAsOperator})
+	_, err := mirror.Promote(b.Context(), destination.client, link, mirror.PromoteOptions{Source: connectAsOperator})
 	check(b, err)
 	promoted := time.Since(began)
 	destination.fill(partitions)

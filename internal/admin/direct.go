@@ -39,23 +39,24 @@ type Direct struct {
 	Topics    []kmsg.MetadataResponseTopic // sorted by name
 	// FirstResponse is how long it took to connect to that broker and to get its status.
 	FirstResponse time.Duration
+	// OmittedGroups is set once a coordinator has left groups out of a list. Coordinators do that only for a client with
+	// the ID extension.WatcherClientID.
+	OmittedGroups atomic.Bool
 
 	options    []kgo.Opt
 	seed       *kgo.Broker
-	controller *kgo.Broker // a second connection to the seed, for forwarded requests, which can block it
-	leaders    map[kafka.TopicPartition]int32
+	Controller *kgo.Broker // a second connection to the seed, for forwarded requests, which can block it
+	Leaders    map[kafka.TopicPartition]int32
 	responsive map[int32]*kgo.Broker // unfenced brokers that passed Probe
 
 	mu      sync.Mutex // a leaf
 	clients []*kgo.Client
-
-	omittedGroups atomic.Bool
 }
 
 // Connect reads the brokers and topics from the first of the client's bootstrap servers to respond. If that one has
 // stale metadata, it waits up to timeout for another.
 func Connect(ctx context.Context, client *kgo.Client, timeout time.Duration) (*Direct, error) {
-	d := &Direct{options: client.Opts(), leaders: map[kafka.TopicPartition]int32{}}
+	d := &Direct{options: client.Opts(), Leaders: map[kafka.TopicPartition]int32{}}
 	seeds, _ := client.OptValue(kgo.SeedBrokers).([]string)
 	if err := d.bootstrap(ctx, seeds, timeout); err != nil {
 		d.Close()
@@ -70,7 +71,7 @@ func Connect(ctx context.Context, client *kgo.Client, timeout time.Duration) (*D
 	slices.SortFunc(d.Topics, func(a, b kmsg.MetadataResponseTopic) int { return cmp.Compare(*a.Topic, *b.Topic) })
 	for _, t := range d.Topics {
 		for _, p := range t.Partitions {
-			d.leaders[kafka.TopicPartition{Topic: *t.Topic, Partition: p.Partition}] = p.Leader
+			d.Leaders[kafka.TopicPartition{Topic: *t.Topic, Partition: p.Partition}] = p.Leader
 		}
 	}
 	return d, nil
@@ -129,7 +130,7 @@ func (d *Direct) greet(ctx context.Context, addr string) (g greeting) {
 		return g
 	}
 	req := call.NodeStatus.Request(call.None{})
-	withFenced(req)
+	WithFenced(req)
 	g.cluster, g.err = req.RequestWith(ctx, g.conn)
 	if g.err != nil {
 		return g
@@ -181,9 +182,9 @@ func (d *Direct) bootstrap(ctx context.Context, seeds []string, timeout time.Dur
 		return failure
 	}
 	d.ClusterID, d.Bootstrap, d.seed = best.cluster.ClusterID, best.status, best.conn
-	d.Brokers, d.FirstResponse = brokersOf(best.cluster), best.took
+	d.Brokers, d.FirstResponse = BrokersOf(best.cluster), best.took
 	slices.SortFunc(d.Brokers, func(a, b Broker) int { return cmp.Compare(a.Broker, b.Broker) })
-	d.controller, err = d.open(best.addr)
+	d.Controller, err = d.open(best.addr)
 	return err
 }
 
@@ -271,9 +272,9 @@ func (d *Direct) Probe(ctx context.Context) []Probe {
 	return probes
 }
 
-// fanOut queries the responsive brokers concurrently. It returns the results of those that succeed, by broker, and an
+// FanOut queries the responsive brokers concurrently. It returns the results of those that succeed, by broker, and an
 // error that names the other unfenced brokers.
-func fanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error)) (map[int32]T, error) {
+func FanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error)) (map[int32]T, error) {
 	results, errs := make([]T, len(d.Brokers)), make([]error, len(d.Brokers))
 	var all sync.WaitGroup
 	for i, b := range d.Brokers {
@@ -300,36 +301,20 @@ func fanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error))
 	return byID, errors.Join(errs...)
 }
 
-// Quorum returns the state of the metadata quorum.
-func (d *Direct) Quorum(ctx context.Context) (*Quorum, error) {
-	return RequestQuorum(ctx, d.controller)
-}
-
 // Features returns the supported and finalized features of the broker that supplied the metadata.
 func (d *Direct) Features(ctx context.Context) (*kmsg.ApiVersionsResponse, error) {
-	resp, err := requestVersions(ctx, d.seed)
-	return resp, wrapFailure("describe the features", err)
-}
-
-// BrokerSettings returns the settings that differ from the defaults, by broker; see RequestSettings. missing names the
-// brokers that failed.
-func (d *Direct) BrokerSettings(ctx context.Context) (settings map[int32][]Setting, missing error) {
-	return fanOut(d, func(id int32, conn *kgo.Broker) ([]Setting, error) { return RequestSettings(ctx, conn, id) })
+	resp, err := RequestVersions(ctx, d.seed)
+	return resp, WrapError("describe the features", err)
 }
 
 // Reassigning returns the replicas that reassignments are adding, by partition.
 func (d *Direct) Reassigning(ctx context.Context) (map[kafka.TopicPartition][]int32, error) {
-	return requestAdding(ctx, d.controller)
-}
-
-// LogDirs returns the log directories with their replicas, by broker. missing names the brokers that failed.
-func (d *Direct) LogDirs(ctx context.Context) (dirs map[int32][]LogDir, missing error) {
-	return fanOut(d, func(id int32, conn *kgo.Broker) ([]LogDir, error) { return requestLogDirs(ctx, conn, id, nil) })
+	return requestAdding(ctx, d.Controller)
 }
 
 // Tier returns each broker's view of tiered storage. missing names the brokers that failed.
 func (d *Direct) Tier(ctx context.Context) (status map[int32]extension.TierStatus, missing error) {
-	return fanOut(d, func(_ int32, conn *kgo.Broker) (extension.TierStatus, error) {
+	return FanOut(d, func(_ int32, conn *kgo.Broker) (extension.TierStatus, error) {
 		return call.TierStatus.Send(ctx, conn, nil)
 	})
 }
@@ -340,7 +325,7 @@ func (d *Direct) TopicConfigs(
 	ctx context.Context, topics []string, names ...string,
 ) (configs map[string]map[string]string, missing error) {
 	configs = map[string]map[string]string{}
-	for chunk := range slices.Chunk(topics, batchSize) {
+	for chunk := range slices.Chunk(topics, BatchSize) {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		for _, topic := range chunk {
 			req.Resources = append(req.Resources, kmsg.DescribeConfigsRequestResource{
@@ -367,17 +352,17 @@ func (d *Direct) TopicConfigs(
 	return configs, missing
 }
 
-// batchSize is the number of topics or groups in one request.
-const batchSize = 1000
+// BatchSize is the number of topics or groups in one request.
+const BatchSize = 1000
 
 // ListOffsets looks up one timestamp (Unix ms, or a special value of ListOffsets) in each partition. The offset is -1
 // if no record is that new. It omits the partitions that fail.
 func (d *Direct) ListOffsets(
 	ctx context.Context, timestamps map[kafka.TopicPartition]int64,
 ) map[kafka.TopicPartition]int64 {
-	responses, _ := fanOut(d, func(id int32, conn *kgo.Broker) (*kmsg.ListOffsetsResponse, error) {
+	responses, _ := FanOut(d, func(id int32, conn *kgo.Broker) (*kmsg.ListOffsetsResponse, error) {
 		led := maps.Clone(timestamps)
-		maps.DeleteFunc(led, func(tp kafka.TopicPartition, _ int64) bool { return d.leaders[tp] != id })
+		maps.DeleteFunc(led, func(tp kafka.TopicPartition, _ int64) bool { return d.Leaders[tp] != id })
 		if len(led) == 0 {
 			return &kmsg.ListOffsetsResponse{}, nil
 		}

@@ -34,13 +34,16 @@ var advice = map[*kerr.Error]string{
 }
 
 // WrapError returns an error that names the operation, the cause, the broker's optional message and, for known protocol
-// errors, a suggested action.
+// errors, a suggested action. It returns nil for nil.
 func WrapError(what string, err error, message ...string) error {
 	return WrapTopicError(what, "", err, message...)
 }
 
 // WrapTopicError is like WrapError, but a suggested command names the topic, unless that is "".
 func WrapTopicError(what, topic string, err error, message ...string) error {
+	if err == nil {
+		return nil
+	}
 	detail := ""
 	if rejected, ok := errors.AsType[*call.Error](err); ok {
 		message = append(message, rejected.Message)
@@ -90,11 +93,3 @@ type ErrorName struct{ Err *kerr.Error }
 
 func (e ErrorName) Error() string { return e.Err.Message }
 func (e ErrorName) Unwrap() error { return e.Err }
-
-// wrapFailure is like WrapError, but returns nil for nil.
-func wrapFailure(what string, err error, message ...string) error {
-	if err == nil {
-		return nil
-	}
-	return WrapError(what, err, message...)
-}

@@ -15,7 +15,7 @@ import (
 // needs DESCRIBE on the cluster.
 func (d *Direct) Watch(ctx context.Context) (extension.WatchStatus, error) {
 	status, err := call.Incidents.Send(ctx, d.seed, extension.IncidentQuery{})
-	return status, wrapFailure("describe the notifications", err)
+	return status, WrapError("describe the notifications", err)
 }
 
 // TestNotification makes the watching broker send a test message, or else the broker that supplied the metadata. It
@@ -28,14 +28,14 @@ func (d *Direct) TestNotification(
 		sender = d.seed
 	}
 	results, err := call.TestNotification.Send(ctx, sender, test)
-	return results, wrapFailure("send a test message", err)
+	return results, WrapError("send a test message", err)
 }
 
 // TestNotificationFromAll is like TestNotification, but every broker sends a message. missing names the brokers that failed.
 func (d *Direct) TestNotificationFromAll(
 	ctx context.Context, test extension.NotificationTest,
 ) (results []extension.NotificationResult, missing error) {
-	byBroker, missing := fanOut(d, func(_ int32, conn *kgo.Broker) ([]extension.NotificationResult, error) {
+	byBroker, missing := FanOut(d, func(_ int32, conn *kgo.Broker) ([]extension.NotificationResult, error) {
 		return call.TestNotification.Send(ctx, conn, test)
 	})
 	for _, id := range slices.Sorted(maps.Keys(byBroker)) {

@@ -20,7 +20,7 @@ type PartitionLeader struct {
 	id        kadm.TopicID
 	topic     string
 	partition int32
-	leader    int32
+	Leader    int32
 }
 
 // NewPartitionLeader returns a PartitionLeader that sends its requests to the broker leader.
@@ -28,19 +28,19 @@ func NewPartitionLeader(id kadm.TopicID, topic string, partition, leader int32) 
 	return PartitionLeader{id, topic, partition, leader}
 }
 
-var errPartitionOmitted = errors.New("the leader's response omits the partition")
+var ErrPartitionOmitted = errors.New("the leader's response omits the partition")
 
-// fetch returns the batches at offset without waiting. The first batch may exceed maxBytes (KIP-74).
-func (at PartitionLeader) fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
-	response, err := at.fetchIsolated(ctx, client, offset, maxBytes, 0)
+// Fetch returns the batches at offset without waiting. The first batch may exceed maxBytes (KIP-74).
+func (at PartitionLeader) Fetch(ctx context.Context, client *kgo.Client, offset int64, maxBytes int32) ([]byte, error) {
+	response, err := at.FetchIsolated(ctx, client, offset, maxBytes, 0)
 	if err != nil {
 		return nil, err
 	}
 	return response.RecordBatches, nil
 }
 
-// fetchIsolated is like fetch, with an isolation level and the partition's complete response.
-func (at PartitionLeader) fetchIsolated(
+// FetchIsolated is like fetch, with an isolation level and the partition's complete response.
+func (at PartitionLeader) FetchIsolated(
 	ctx context.Context, client *kgo.Client, offset int64, maxBytes int32, isolation int8,
 ) (*kmsg.FetchResponseTopicPartition, error) {
 	p := kmsg.NewFetchRequestTopicPartition()
@@ -50,9 +50,9 @@ func (at PartitionLeader) fetchIsolated(
 	req.Topics = []kmsg.FetchRequestTopic{
 		{Topic: at.topic, TopicID: at.id, Partitions: []kmsg.FetchRequestTopicPartition{p}},
 	}
-	resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(at.leader))})
+	resp, err := req.RequestWith(ctx, Reconnecting(client.Broker(int(at.Leader))))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
-		return nil, cmp.Or(err, errPartitionOmitted)
+		return nil, cmp.Or(err, ErrPartitionOmitted)
 	}
 	response := &resp.Topics[0].Partitions[0]
 	return response, kerr.ErrorForCode(response.ErrorCode)
@@ -60,7 +60,7 @@ func (at PartitionLeader) fetchIsolated(
 
 // TimeOf returns the timestamp of the first record at or after offset, or nil if it cannot be read.
 func (at PartitionLeader) TimeOf(ctx context.Context, client *kgo.Client, offset int64) *time.Time {
-	batches, err := at.fetch(ctx, client, offset, 1)
+	batches, err := at.Fetch(ctx, client, offset, 1)
 	if err != nil {
 		return nil
 	}
@@ -77,11 +77,11 @@ func (at PartitionLeader) TimeOf(ctx context.Context, client *kgo.Client, offset
 	return nil
 }
 
-func (at PartitionLeader) logStart(ctx context.Context, client *kgo.Client) (int64, error) {
+func (at PartitionLeader) LogStart(ctx context.Context, client *kgo.Client) (int64, error) {
 	partition := map[string][]int32{at.topic: {at.partition}}
-	offsets, err := listOffsetsOn(ctx, client.Broker(int(at.leader)), partition, AtLogStart, -1)
+	offsets, err := ListOffsetsOn(ctx, client.Broker(int(at.Leader)), partition, AtLogStart, -1)
 	if len(offsets) == 0 {
-		return -1, cmp.Or(err, errPartitionOmitted)
+		return -1, cmp.Or(err, ErrPartitionOmitted)
 	}
 	return offsets.Of(kafka.TopicPartition{Topic: at.topic, Partition: at.partition}), nil
 }
@@ -98,9 +98,9 @@ func (at PartitionLeader) EndOfEpoch(
 	req.Topics = []kmsg.OffsetForLeaderEpochRequestTopic{
 		{Topic: at.topic, Partitions: []kmsg.OffsetForLeaderEpochRequestTopicPartition{p}},
 	}
-	resp, err := req.RequestWith(ctx, reconnecting{client.Broker(int(at.leader))})
+	resp, err := req.RequestWith(ctx, Reconnecting(client.Broker(int(at.Leader))))
 	if err != nil || len(resp.Topics) == 0 || len(resp.Topics[0].Partitions) == 0 {
-		return -1, -1, cmp.Or(err, errPartitionOmitted)
+		return -1, -1, cmp.Or(err, ErrPartitionOmitted)
 	}
 	response := &resp.Topics[0].Partitions[0]
 	return response.LeaderEpoch, response.EndOffset, kerr.ErrorForCode(response.ErrorCode)

@@ -42,3 +42,20 @@ func parseDate(text string, zone *time.Location) (time.Time, bool) {
 	}
 	return time.Time{}, false
 }
+
+// Position is an absolute, relative or time-based position in a log.
+type Position struct {
+	Kind  PositionKind
+	Value int64
+}
+
+// PositionKind selects the meaning of Position.Value.
+type PositionKind int
+
+const (
+	FromEarliest PositionKind = iota
+	FromLatest
+	FromOffset
+	FromTime  // value: milliseconds since the epoch
+	FromShift // value: offsets to move by
+)

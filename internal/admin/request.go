@@ -48,15 +48,17 @@ func ListOffsets(
 // QueryTimeout bounds each query of a description. After a timeout the description is returned without that part.
 const QueryTimeout = 3 * time.Second
 
-// bootstrapServers is a kmsg.Requestor that tries the bootstrap servers of a client in order. Left to choose, the
+// ViaBootstrap returns a kmsg.Requestor that tries the bootstrap servers of a client in order. Left to choose, the
 // client might pick a hung broker.
+func ViaBootstrap(client *kgo.Client) kmsg.Requestor { return bootstrapServers{client} }
+
 type bootstrapServers struct{ client *kgo.Client }
 
 // Request returns the first response, or else the error of the first server.
 func (b bootstrapServers) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	var first error
 	for _, seed := range b.client.SeedBrokers() {
-		resp, err := retryOnClose{seed}.Request(ctx, req)
+		resp, err := Reconnecting(seed).Request(ctx, req)
 		if err == nil {
 			return resp, nil
 		}
@@ -65,8 +67,8 @@ func (b bootstrapServers) Request(ctx context.Context, req kmsg.Request) (kmsg.R
 	return nil, first
 }
 
-// describeTimeout replaces a deadline error with a readable message.
-func describeTimeout(err error) error {
+// DescribeTimeout replaces a deadline error with a readable message.
+func DescribeTimeout(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
 		what, _, _ := strings.Cut(err.Error(), ": ")
 		return fmt.Errorf("%s: no response within %v", what, QueryTimeout)
@@ -80,9 +82,9 @@ func OffsetsMissing(topic string) error {
 		"a new leader does not know the high watermark yet, as while too few replicas are in sync", topic)
 }
 
-// checkNoneFenced returns an error that names the fenced brokers. A request to all brokers skips them without an error.
-func checkNoneFenced(ctx context.Context, client *kgo.Client) error {
-	resp, err := requestCluster(ctx, bootstrapServers{client}, withFenced)
+// CheckNoneFenced returns an error that names the fenced brokers. A request to all brokers skips them without an error.
+func CheckNoneFenced(ctx context.Context, client *kgo.Client) error {
+	resp, err := RequestCluster(ctx, ViaBootstrap(client), WithFenced)
 	if err != nil {
 		return WrapError("describe the cluster", err)
 	}
@@ -95,9 +97,9 @@ func checkNoneFenced(ctx context.Context, client *kgo.Client) error {
 	return errors.Join(fenced...)
 }
 
-// requestCoordinators sends req to every broker. topic is the internal topic whose leaders hold the requested state.
+// RequestCoordinators sends req to every broker. topic is the internal topic whose leaders hold the requested state.
 // It returns the successful responses, and in missing why they may not cover all of it; err is set if there are none.
-func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic string, req kmsg.Request,
+func RequestCoordinators(ctx context.Context, client *kgo.Client, what, topic string, req kmsg.Request,
 	errorCode func(kmsg.Response) int16,
 ) (responses []kgo.ResponseShard, missing, err error) {
 	var responded []int32
@@ -129,13 +131,13 @@ func requestCoordinators(ctx context.Context, client *kgo.Client, what, topic st
 
 // checkLeaders returns an error unless each partition of an internal topic is led by one of the brokers.
 func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers []int32) error {
-	resp, err := RequestMetadata(ctx, bootstrapServers{client}, topic)
+	resp, err := RequestMetadata(ctx, ViaBootstrap(client), topic)
 	if err != nil {
 		return WrapError("describe topic "+topic, err)
 	}
 	for _, t := range resp.Topics {
 		if t.ErrorCode == kerr.TopicAuthorizationFailed.Code {
-			return checkNoneFenced(ctx, client)
+			return CheckNoneFenced(ctx, client)
 		}
 		offline := 0
 		for _, p := range t.Partitions {
@@ -159,45 +161,45 @@ func StringOrEmpty(text *string) string {
 	return *text
 }
 
-// orEmpty replaces nil with an empty slice, so that JSON has [] instead of null.
-func orEmpty(ids []int32) []int32 {
+// OrEmpty replaces nil with an empty slice, so that JSON has [] instead of null.
+func OrEmpty(ids []int32) []int32 {
 	if ids == nil {
 		return []int32{}
 	}
 	return ids
 }
 
-// brokerResponses is the result of sending one request to every unfenced broker.
-type brokerResponses[T any] struct {
-	clusterID string
-	brokers   []int32 // the brokers that responded
-	values    []T     // their responses, in the same order
-	missing   []error // an error for each of the other brokers
+// BrokerResponses is the result of sending one request to every unfenced broker.
+type BrokerResponses[T any] struct {
+	ClusterID string
+	Brokers   []int32 // the brokers that responded
+	Values    []T     // their responses, in the same order
+	Missing   []error // an error for each of the other brokers
 }
 
-// allFailed returns the first error if no broker has responded.
-func (r brokerResponses[T]) allFailed() error {
-	if len(r.values) > 0 {
+// AllFailed returns the first error if no broker has responded.
+func (r BrokerResponses[T]) AllFailed() error {
+	if len(r.Values) > 0 {
 		return nil
 	}
-	return cmp.Or(r.missing...)
+	return cmp.Or(r.Missing...)
 }
 
-// callBrokers makes a call to every unfenced broker; see askBrokers.
-func callBrokers[Req, Resp any](
+// CallBrokers makes a call to every unfenced broker; see AskBrokers.
+func CallBrokers[Req, Resp any](
 	ctx context.Context, client *kgo.Client, what string, c call.Call[Req, Resp], request Req,
-) (brokerResponses[Resp], error) {
+) (BrokerResponses[Resp], error) {
 	send := func(ctx context.Context, b *kgo.Broker) (Resp, error) { return c.Send(ctx, b, request) }
-	return askBrokers(ctx, client, what, send)
+	return AskBrokers(ctx, client, what, send)
 }
 
-// askBrokers calls ask for every unfenced broker concurrently. It fails only if it cannot list the brokers. The error of
+// AskBrokers calls ask for every unfenced broker concurrently. It fails only if it cannot list the brokers. The error of
 // a broker starts with what, such as "list the clients of", followed by "broker 2".
-func askBrokers[T any](
+func AskBrokers[T any](
 	ctx context.Context, client *kgo.Client, what string, ask func(context.Context, *kgo.Broker) (T, error),
-) (responses brokerResponses[T], err error) {
+) (responses BrokerResponses[T], err error) {
 	started := time.Now()
-	cluster, err := requestCluster(ctx, bootstrapServers{client})
+	cluster, err := RequestCluster(ctx, ViaBootstrap(client))
 	if err != nil {
 		return responses, WrapError("describe the cluster", err)
 	}
@@ -210,20 +212,23 @@ func askBrokers[T any](
 		all.Go(func() { results[i], errs[i] = ask(ctx, client.Broker(int(b.NodeID))) })
 	}
 	all.Wait()
-	responses.clusterID = cluster.ClusterID
+	responses.ClusterID = cluster.ClusterID
 	for i, b := range cluster.Brokers {
 		if errs[i] != nil {
 			failure := WrapError(fmt.Sprint(what, " broker ", b.NodeID), errs[i])
-			responses.missing = append(responses.missing, describeTimeout(failure))
+			responses.Missing = append(responses.Missing, DescribeTimeout(failure))
 			continue
 		}
-		responses.brokers = append(responses.brokers, b.NodeID)
-		responses.values = append(responses.values, results[i])
+		responses.Brokers = append(responses.Brokers, b.NodeID)
+		responses.Values = append(responses.Values, results[i])
 	}
 	return responses, nil
 }
 
-// retryOnClose repeats a request once if the connection was closed. The request must be safe to repeat.
+// Reconnecting returns a kmsg.Requestor that repeats a request once if the connection was closed: a client does not
+// notice that a broker has restarted until it uses the old connection. The request must be safe to repeat.
+func Reconnecting(to kmsg.Requestor) kmsg.Requestor { return retryOnClose{to} }
+
 type retryOnClose struct{ to kmsg.Requestor }
 
 func (r retryOnClose) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {

@@ -62,7 +62,7 @@ func (r *Retrier) AtLeader(ctx context.Context, p *PartitionState, request func(
 			firstFailure = time.Now()
 		} else if time.Since(firstFailure) > r.Timeout {
 			_, isResponse := errors.AsType[*kerr.Error](err)
-			leaderResponds := p.Leader >= 0 && (isResponse || errors.Is(err, errLogEndsEarly))
+			leaderResponds := p.Leader >= 0 && (isResponse || errors.Is(err, ErrLogEndsEarly))
 			if !leaderResponds {
 				r.timedOut.Store(firstLeader, err)
 				r.timedOut.Store(p.Leader, err)
@@ -133,10 +133,10 @@ func (r *Retrier) OffsetAt(ctx context.Context, p *PartitionState, timestamp int
 	var found PartitionNumbers
 	err := r.AtLeader(ctx, p, func() (err error) {
 		partition := map[string][]int32{p.Topic: {p.Partition}}
-		found, err = listOffsetsOn(ctx, r.Client.Broker(int(p.Leader)), partition, timestamp, -1)
+		found, err = ListOffsetsOn(ctx, r.Client.Broker(int(p.Leader)), partition, timestamp, -1)
 		return err
 	})
-	return found.Of(p.TopicPartition), wrapFailure(fmt.Sprintf("list the offsets of %s-%d", p.Topic, p.Partition), err)
+	return found.Of(p.TopicPartition), WrapError(fmt.Sprintf("list the offsets of %s-%d", p.Topic, p.Partition), err)
 }
 
 // RetryAtCoordinator repeats a request for up to timeout while its coordinator is moving or loading. It returns the last
@@ -186,3 +186,11 @@ func mayEndWithFailover(err error) bool {
 	// The client exports no error for a broker that has just left the metadata.
 	return isNetwork || kgo.IsRetryableBrokerErr(err) || strings.Contains(err.Error(), "unknown broker")
 }
+
+// Progress receives a line that says what an operation is waiting for, or has just done.
+type Progress func(line string)
+
+var ErrLogEndsEarly = errors.New("the log now ends before this offset")
+
+// AgreementTimeout is how long an operation waits for the brokers to apply a change.
+const AgreementTimeout = 5 * time.Second

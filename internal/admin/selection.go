@@ -41,9 +41,9 @@ func ParseSelection(text string) (Selection, error) {
 	return selection, nil
 }
 
-// among returns the selected partitions of a topic that has count partitions, sorted and without duplicates. It fails
+// Among returns the selected partitions of a topic that has count partitions, sorted and without duplicates. It fails
 // if a named partition does not exist.
-func (s Selection) among(count int) (selected []kafka.TopicPartition, err error) {
+func (s Selection) Among(count int) (selected []kafka.TopicPartition, err error) {
 	for _, partition := range s.Partitions {
 		if int(partition) >= count {
 			return nil, noSuchPartition(s.Topic, partition, count)
@@ -57,8 +57,8 @@ func (s Selection) among(count int) (selected []kafka.TopicPartition, err error)
 	return selected, nil
 }
 
-// selectPartitions returns the partitions of all selections, sorted and without duplicates.
-func selectPartitions(
+// SelectPartitions returns the partitions of all selections, sorted and without duplicates.
+func SelectPartitions(
 	ctx context.Context, client *kgo.Client, selections []Selection,
 ) (selected []kafka.TopicPartition, err error) {
 	var topics []string
@@ -79,7 +79,7 @@ func selectPartitions(
 		counts[name] = len(topic.Partitions)
 	}
 	for _, selection := range selections {
-		partitions, err := selection.among(counts[selection.Topic])
+		partitions, err := selection.Among(counts[selection.Topic])
 		if err != nil {
 			return nil, err
 		}
@@ -89,10 +89,10 @@ func selectPartitions(
 	return slices.Compact(selected), nil
 }
 
-// requireOffsets returns the first offset at or after a timestamp (Unix ms, AtLogStart or AtHighWatermark) in each
+// RequireOffsets returns the first offset at or after a timestamp (Unix ms, AtLogStart or AtHighWatermark) in each
 // partition, with its leader epoch. The offset is -1 where no record is that new. Unlike OffsetsAt, it follows leader
 // changes, and fails unless every partition has a result. Other partitions of the same topics may be offline.
-func requireOffsets(
+func RequireOffsets(
 	ctx context.Context, client *kgo.Client, partitions []kafka.TopicPartition, timestamp int64,
 ) (kadm.ListedOffsets, error) {
 	timestamps := PartitionNumbers{}
@@ -122,7 +122,7 @@ func requireOffsets(
 	for _, at := range partitions {
 		result, found := listed.Lookup(at.Topic, at.Partition)
 		if !found {
-			result.Err = errPartitionOmitted
+			result.Err = ErrPartitionOmitted
 		}
 		if result.Err != nil {
 			return nil, WrapError("look up offsets of "+at.String(), result.Err)

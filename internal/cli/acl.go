@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -30,10 +30,10 @@ Listing requires DESCRIBE on the cluster, and changes require ALTER.`,
 
 // showACLs prints entries, and then their number followed by outcome, unless that is empty.
 func (e *env) showACLs(entries []acl.Entry, outcome string) error {
-	views := []admin.ACLView{}
+	views := []access.ACLView{}
 	t := table{header: []string{"RESOURCE", "NAME", "PATTERN", "PRINCIPAL", "HOST", "OPERATION", "PERMISSION"}}
 	for _, entry := range entries {
-		v := admin.ViewOfACL(entry)
+		v := access.ViewOfACL(entry)
 		views = append(views, v)
 		t.add(v.ResourceType, v.ResourceName, v.PatternType, v.Principal, v.Host, v.Operation, v.Permission)
 	}
@@ -62,7 +62,7 @@ For a named resource, the list includes the prefixed and wildcard ACLs that appl
 				return err
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				found, err := admin.ListACLs(ctx, client, filters...)
+				found, err := access.ListACLs(ctx, client, filters...)
 				if err != nil {
 					return err
 				}
@@ -98,7 +98,7 @@ host, resource and operation. Without a host, it applies to all hosts. A DENY wi
 				return e.showACLs(entries, "would be added; nothing was changed (--dry-run)")
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				created, err := admin.CreateACLs(ctx, client, entries)
+				created, err := access.CreateACLs(ctx, client, entries)
 				if len(created) == 0 {
 					return err
 				}
@@ -151,15 +151,15 @@ requires --force. It is an error if no ACL matches.`,
 	return e.destructive(cmd, confirm)
 }
 
-func (e *env) removeACLs(ctx context.Context, client *kgo.Client, filters []admin.ACLFilter, dryRun bool) error {
+func (e *env) removeACLs(ctx context.Context, client *kgo.Client, filters []access.ACLFilter, dryRun bool) error {
 	if dryRun {
-		found, err := admin.ListACLs(ctx, client, filters...)
+		found, err := access.ListACLs(ctx, client, filters...)
 		if err != nil {
 			return err
 		}
 		return e.showACLs(found, "would be removed; nothing was changed")
 	}
-	removed, err := admin.DeleteACLs(ctx, client, filters)
+	removed, err := access.DeleteACLs(ctx, client, filters)
 	if len(removed) > 0 {
 		return errors.Join(e.showACLs(removed, "removed"), err)
 	}

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -40,7 +40,7 @@ Here, --producer and --consumer check only what a client needs for existing topi
 			if err = cmp.Or(checkPrincipals(principal), err); err != nil {
 				return err
 			}
-			q := admin.AccessQuery{Principal: security.ParsePrincipal(principal)}
+			q := access.AccessQuery{Principal: security.ParsePrincipal(principal)}
 			q.Host, err = netip.ParseAddr(host)
 			if err != nil && host != "" {
 				return usagef("--host %s: give the client's IP address", host)
@@ -51,14 +51,14 @@ Here, --producer and --consumer check only what a client needs for existing topi
 					if name == "bootstrap-server" {
 						value = strings.Join(e.bootstrap, ",")
 					}
-					q.CommandSuffix += fmt.Sprintf(" --%s %s", name, admin.ShellQuote(value))
+					q.CommandSuffix += fmt.Sprintf(" --%s %s", name, access.ShellQuote(value))
 				}
 			}
 			for _, a := range accesses {
 				switch implicit := len(o.operations) == 0; {
 				case a.Operation == security.All:
 					for _, op := range a.Resource.Type.Operations() {
-						q.Accesses = append(q.Accesses, admin.Access{Operation: op, Resource: a.Resource})
+						q.Accesses = append(q.Accesses, access.Access{Operation: op, Resource: a.Resource})
 					}
 				case !implicit || a.Operation != security.Create:
 					q.Accesses = append(q.Accesses, a)
@@ -85,16 +85,16 @@ type accessView struct {
 }
 
 type decisionView struct {
-	Operation    string         `json:"operation"`
-	ResourceType string         `json:"resourceType"`
-	ResourceName string         `json:"resourceName"`
-	Allowed      bool           `json:"allowed"`
-	Basis        acl.Basis      `json:"basis"`
-	ACL          *admin.ACLView `json:"acl,omitempty"`
+	Operation    string          `json:"operation"`
+	ResourceType string          `json:"resourceType"`
+	ResourceName string          `json:"resourceName"`
+	Allowed      bool            `json:"allowed"`
+	Basis        acl.Basis       `json:"basis"`
+	ACL          *access.ACLView `json:"acl,omitempty"`
 }
 
-func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q admin.AccessQuery) error {
-	x, err := admin.ExplainAccess(ctx, client, q)
+func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q access.AccessQuery) error {
+	x, err := access.Explain(ctx, client, q)
 	if err != nil {
 		return err
 	}
@@ -104,7 +104,7 @@ func (e *env) explainAccess(ctx context.Context, client *kgo.Client, q admin.Acc
 		one := decisionView{d.Operation.String(), d.Resource.Type.String(), d.Resource.Name, d.Allowed(), d.Basis, nil}
 		result := "allowed"
 		if d.Entry != nil {
-			one.ACL = new(admin.ViewOfACL(*d.Entry))
+			one.ACL = new(access.ViewOfACL(*d.Entry))
 		}
 		if !d.Allowed() {
 			result, view.Allowed = "denied", false

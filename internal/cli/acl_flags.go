@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -56,7 +56,7 @@ func (o *aclOptions) addPrincipalFlags(cmd *cobra.Command) {
 
 func operationNames() (names []string) {
 	for op := security.All; op <= security.TwoPhaseCommit; op++ {
-		names = append(names, admin.ACLFlagValue(op))
+		names = append(names, access.ACLFlagValue(op))
 	}
 	return names
 }
@@ -86,7 +86,7 @@ func (o *aclOptions) resources() (resources []security.Resource) {
 }
 
 // accesses applies each --operation to the resources whose type has it, and expands --producer and --consumer.
-func (o *aclOptions) accesses() (all []admin.Access, err error) {
+func (o *aclOptions) accesses() (all []access.Access, err error) {
 	has := func(kind security.ResourceType) bool { return len(*o.names[kind]) > 0 }
 	switch {
 	case len(o.resources()) == 0:
@@ -99,16 +99,16 @@ func (o *aclOptions) accesses() (all []admin.Access, err error) {
 		return nil, usagef("--consumer requires --topic and --group")
 	}
 	wanted := map[security.ResourceType][]security.Operation{}
-	addRole := func(role admin.Role) {
+	addRole := func(role access.Role) {
 		for kind, operations := range role {
 			wanted[kind] = append(wanted[kind], operations...)
 		}
 	}
 	if o.producer {
-		addRole(admin.ProducerRole)
+		addRole(access.ProducerRole)
 	}
 	if o.consumer {
-		addRole(admin.ConsumerRole)
+		addRole(access.ConsumerRole)
 	}
 	for _, text := range o.operations {
 		op, err := parseOperation(text)
@@ -122,16 +122,16 @@ func (o *aclOptions) accesses() (all []admin.Access, err error) {
 			}
 		}
 		if !applies {
-			return nil, usagef("--operation %s does not apply to --%s", text, admin.ACLResourceFlags[o.resources()[0].Type])
+			return nil, usagef("--operation %s does not apply to --%s", text, access.ACLResourceFlags[o.resources()[0].Type])
 		}
 	}
 	for _, r := range o.resources() {
 		if len(wanted[r.Type]) == 0 || r.Name == "" {
 			return nil, usagef("--%s %q: the name is empty, or none of the operations applies to it",
-				admin.ACLResourceFlags[r.Type], r.Name)
+				access.ACLResourceFlags[r.Type], r.Name)
 		}
 		for _, op := range slices.Compact(slices.Sorted(slices.Values(wanted[r.Type]))) {
-			all = append(all, admin.Access{Operation: op, Resource: r})
+			all = append(all, access.Access{Operation: op, Resource: r})
 		}
 	}
 	return all, nil
@@ -147,7 +147,7 @@ func (o *aclOptions) patternType(allowed ...string) (kmsg.ACLResourcePatternType
 
 func checkPrincipals(principals ...string) error {
 	for _, p := range principals {
-		if err := admin.CheckPrincipal(p); err != nil {
+		if err := access.CheckPrincipal(p); err != nil {
 			return usagef("%v", err)
 		}
 	}
@@ -194,17 +194,17 @@ func (o *aclOptions) entries() ([]acl.Entry, error) {
 	var entries []acl.Entry
 	for _, s := range subjects {
 		common := acl.Entry{Principal: s.principal, Host: s.host, PermissionType: s.permission, PatternType: int8(pattern)}
-		ofSubject, err := admin.NewACLs(common, accesses)
+		ofSubject, err := access.NewACLs(common, accesses)
 		if err != nil {
 			return nil, usagef("%v", err)
 		}
 		entries = append(entries, ofSubject...)
 	}
-	return admin.SortACLs(entries), nil
+	return access.SortACLs(entries), nil
 }
 
 // filters returns the filters that the flags describe. An omitted flag matches everything.
-func (o *aclOptions) filters() ([]admin.ACLFilter, error) {
+func (o *aclOptions) filters() ([]access.ACLFilter, error) {
 	pattern, err := o.patternType("literal", "prefixed", "any", "match")
 	subjects, subjectErr := o.subjects("")
 	if err = cmp.Or(err, subjectErr, checkPrincipals(o.principals...)); err != nil {
@@ -217,22 +217,22 @@ func (o *aclOptions) filters() ([]admin.ACLFilter, error) {
 	if len(subjects) == 0 {
 		subjects = []subject{{permission: anything}}
 	}
-	var accesses []admin.Access
+	var accesses []access.Access
 	if len(o.operations) > 0 || o.producer || o.consumer {
 		if accesses, err = o.accesses(); err != nil {
 			return nil, err
 		}
 	} else if len(o.resources()) == 0 {
-		accesses = []admin.Access{{Operation: anything, Resource: security.Resource{Type: anything}}}
+		accesses = []access.Access{{Operation: anything, Resource: security.Resource{Type: anything}}}
 	} else {
 		for _, r := range o.resources() {
-			accesses = append(accesses, admin.Access{Operation: anything, Resource: r})
+			accesses = append(accesses, access.Access{Operation: anything, Resource: r})
 		}
 	}
-	var filters []admin.ACLFilter
+	var filters []access.ACLFilter
 	for _, s := range subjects {
 		for _, a := range accesses {
-			f := admin.ACLFilter{
+			f := access.ACLFilter{
 				ResourceType: kmsg.ACLResourceType(a.Resource.Type), ResourceName: &a.Resource.Name,
 				ResourcePatternType: pattern, Operation: kmsg.ACLOperation(a.Operation),
 				PermissionType: kmsg.ACLPermissionType(s.permission),

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security/acl"
 	"github.com/stelelog/stele/test/harness"
@@ -43,7 +43,7 @@ func TestACLsCanBeAddedListedAndRemoved(t *testing.T) {
 	listed := func(flags, want string) {
 		t.Helper()
 		var got []string
-		for _, v := range decodeJSON[[]admin.ACLView](t, stele(0, "acl list -o json "+flags)) {
+		for _, v := range decodeJSON[[]access.ACLView](t, stele(0, "acl list -o json "+flags)) {
 			got = append(got, v.ResourceName+":"+v.Operation)
 		}
 		if strings.Join(got, " ") != want {

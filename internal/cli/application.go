@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/server/api"
@@ -48,7 +48,7 @@ func (s *clientSettings) noteIfTurnedAway(ctx context.Context, notes io.Writer) 
 	check.Go(func() {
 		if chans.Sleep(ctx, stuckAfter) {
 			s.noteCause(ctx, notes, func(ctx context.Context, client *kgo.Client) string {
-				return admin.DiagnoseHandover(ctx, client, "")
+				return mirror.DiagnoseHandover(ctx, client, "")
 			})
 		}
 	})

@@ -16,6 +16,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/apply"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/backoff"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -285,7 +286,7 @@ func (c *applyCommand) newExecutor(client *kgo.Client, plan desired.Plan) *apply
 // validate returns an error with the problems of the plan and those that the cluster finds, or else the allowed losses.
 func (c *applyCommand) validate(
 	ctx context.Context, executor *apply.Executor, problems desired.Problems,
-) ([]admin.ConfigLoss, error) {
+) ([]topics.ConfigLoss, error) {
 	validation, err := executor.Validate(ctx)
 	if err != nil {
 		return nil, err
@@ -303,7 +304,7 @@ func (c *applyCommand) validate(
 }
 
 // lineOfLoss returns the line of the topic if its own settings change, and otherwise the line of the defaults.
-func (c *applyCommand) lineOfLoss(loss admin.ConfigLoss, changes []desired.Change) int {
+func (c *applyCommand) lineOfLoss(loss topics.ConfigLoss, changes []desired.Change) int {
 	for _, change := range changes {
 		if change.Kind == desired.OfTopicSetting && change.Name == loss.Topic {
 			return change.Line
@@ -313,7 +314,7 @@ func (c *applyCommand) lineOfLoss(loss admin.ConfigLoss, changes []desired.Chang
 }
 
 // deletionsOf identifies the parts of a plan that need a confirmation.
-func deletionsOf(plan desired.Plan, losses []admin.ConfigLoss) (deletions []string) {
+func deletionsOf(plan desired.Plan, losses []topics.ConfigLoss) (deletions []string) {
 	for _, change := range plan.Changes {
 		if change.Action == desired.Delete {
 			deletions = append(deletions, change.String())
@@ -325,7 +326,7 @@ func deletionsOf(plan desired.Plan, losses []admin.ConfigLoss) (deletions []stri
 	return deletions
 }
 
-func (c *applyCommand) preview(ctx context.Context, client *kgo.Client, plan desired.Plan, losses []admin.ConfigLoss) error {
+func (c *applyCommand) preview(ctx context.Context, client *kgo.Client, plan desired.Plan, losses []topics.ConfigLoss) error {
 	c.previewed = map[string]bool{}
 	for _, deletion := range deletionsOf(plan, losses) {
 		c.previewed[deletion] = true
@@ -340,7 +341,7 @@ func (c *applyCommand) preview(ctx context.Context, client *kgo.Client, plan des
 		}
 	}
 	if len(deleted) > 0 {
-		notKept, _ := admin.ForecastDeletion(ctx, client, deleted) // Apache Kafka has no forecast, and promises nothing
+		notKept, _ := topics.ForecastDeletion(ctx, client, deleted) // Apache Kafka has no forecast, and promises nothing
 		for _, topic := range deleted {
 			if reason := notKept[topic]; reason != "" {
 				plan.Warnings = append(plan.Warnings, notKeptWarning(topic, reason)+".")

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/desired"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -140,7 +141,7 @@ func (c *applyCommand) checkLogin(ctx context.Context, result *logins, user, pas
 	switch {
 	case err == nil:
 		result.working[user] = password
-	case !admin.IsAuthenticationFailure(err):
+	case !access.IsAuthenticationFailure(err):
 		return fmt.Errorf("check the password of %s: %w", user, err)
 	case wasJustSet:
 		// Usually this broker is a moment behind the controller, and the next attempt succeeds.

@@ -6,20 +6,20 @@ import (
 	"path/filepath"
 	"slices"
 
-	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // applyReport is the JSON output of stele apply.
 type applyReport struct {
-	DryRun            bool               `json:"dryRun"`
-	Changes           []desired.Change   `json:"changes"`
-	Kept              []desired.Change   `json:"kept,omitempty"`
-	Losses            []admin.ConfigLoss `json:"losses,omitempty"`
-	ClientDirectories []string           `json:"clientDirectories,omitempty"`
-	Warnings          []string           `json:"warnings,omitempty"`
-	Problems          desired.Problems   `json:"problems,omitempty"`
+	DryRun            bool                `json:"dryRun"`
+	Changes           []desired.Change    `json:"changes"`
+	Kept              []desired.Change    `json:"kept,omitempty"`
+	Losses            []topics.ConfigLoss `json:"losses,omitempty"`
+	ClientDirectories []string            `json:"clientDirectories,omitempty"`
+	Warnings          []string            `json:"warnings,omitempty"`
+	Problems          desired.Problems    `json:"problems,omitempty"`
 }
 
 // explain prints the problems in err, one on each line, and returns an error that says how far the command got.
@@ -80,7 +80,7 @@ func (c *applyCommand) showDrift(plan desired.Plan) error {
 	return errors.Join(c.showReport(verdict, report), fmt.Errorf("the cluster does not match %s", c.path))
 }
 
-func (c *applyCommand) showPlan(plan desired.Plan, losses []admin.ConfigLoss) error {
+func (c *applyCommand) showPlan(plan desired.Plan, losses []topics.ConfigLoss) error {
 	verdict := fmt.Sprintf("%s is valid, and would make %s to the cluster at %s. Nothing was changed.", c.path,
 		humanize.Plural(len(plan.Changes), "change"), c.address())
 	return c.showReport(verdict, applyReport{

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -58,7 +58,7 @@ behind than remote.log.backup.interval.ms, or if a broker or partition reports a
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				status, err := admin.DescribeTier(ctx, client, topics...)
+				status, err := backup.DescribeTier(ctx, client, topics...)
 				if err != nil {
 					return err
 				}
@@ -70,7 +70,7 @@ behind than remote.log.backup.interval.ms, or if a broker or partition reports a
 	})
 }
 
-func (e *env) showTierStatus(status admin.TierStatus) error {
+func (e *env) showTierStatus(status backup.TierStatus) error {
 	brokers, failures := tierBrokers(status.Brokers)
 	problems := map[kafka.TopicPartition]string{}
 	for _, p := range status.Problems {
@@ -122,7 +122,7 @@ func (e *env) showTierStatus(status admin.TierStatus) error {
 }
 
 // tierBrokers returns a row for each broker, and the errors that they report.
-func tierBrokers(all []admin.TierBroker) (t table, failures []string) {
+func tierBrokers(all []backup.TierBroker) (t table, failures []string) {
 	t.header = []string{"BROKER", "STORE", "STORE EPOCH", "BACKED UP UNTIL", "STATE"}
 	for _, b := range all {
 		state := "ok"
@@ -164,7 +164,7 @@ func tierState(p extension.TierPartition, backupIsOn bool) string {
 	return "ok"
 }
 
-func tierVerdict(status admin.TierStatus, failures int) string {
+func tierVerdict(status backup.TierStatus, failures int) string {
 	var remote, lag int64
 	for _, p := range status.Partitions {
 		remote += max(p.RemoteBytes, 0)
@@ -179,11 +179,11 @@ func tierVerdict(status admin.TierStatus, failures int) string {
 }
 
 // showTierTables prints the brokers and the partitions. If those are many, it prints findings and a row for each topic.
-func (e *env) showTierTables(status admin.TierStatus, brokers, partitions table, findings []finding) error {
+func (e *env) showTierTables(status backup.TierStatus, brokers, partitions table, findings []finding) error {
 	if e.output == "json" {
 		return e.json(struct {
-			Backup *admin.Backup `json:"backup,omitempty"`
-			admin.TierStatus
+			Backup *backup.Backup `json:"backup,omitempty"`
+			backup.TierStatus
 		}{status.Backup(), status})
 	}
 	if len(status.Brokers) > 0 {
@@ -288,7 +288,7 @@ func (e *env) openBucket(cmd *cobra.Command, f storeFlags) (b tier.Bucket, err e
 	settings := []string{"remote.log.storage.url=" + f.url}
 	if f.url == "" {
 		if err := e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
-			b.ClusterID, settings, err = admin.StoreSettings(ctx, client)
+			b.ClusterID, settings, err = backup.StoreSettings(ctx, client)
 			return err
 		}); err != nil {
 			return b, fmt.Errorf("%w; to name the store, pass --url", err)

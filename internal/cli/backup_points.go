@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
@@ -43,7 +44,7 @@ when a partition has no leader.`,
 				return usagef("--wait must be positive, such as 5m")
 			}
 			return e.withTimeLimit(cmd, wait, func(ctx context.Context, client *kgo.Client) error {
-				id, err := admin.CreateRestorePoint(ctx, client, name, e.progressOnChange())
+				id, err := backup.CreateRestorePoint(ctx, client, name, e.progressOnChange())
 				if err != nil {
 					return err
 				}

@@ -14,8 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -75,7 +76,7 @@ func TestRecordsThatAWrongRetentionHasDeletedAreRestored(t *testing.T) {
 	n.must(n.client().ProduceSync(t.Context(), &kgo.Record{Key: []byte("a"), Timestamp: time.Now().Add(-time.Hour)}).FirstErr())
 	// The point has the wrong setting too, as when it falls between the mistake and the next retention check.
 	pause := extension.StateChange{RetentionPausedUntil: new(time.Now().Add(time.Hour).UnixMilli())}
-	n.must(admin.ChangeState(t.Context(), n.client(), "pause retention", pause))
+	n.must(topics.ChangeState(t.Context(), n.client(), "pause retention", pause))
 	n.expect("config set --yes --topic orders retention.ms=604800", 0)
 	point := n.awaitBackup()
 	n.expect("cluster resume-retention --yes", 0)
@@ -258,7 +259,7 @@ func TestAShareGroupDoesNotGetAcknowledgedRecordsAgainAfterARestore(t *testing.T
 	old := startBackedUp(t, store, hourly)
 	old.expect("topic create jobs", 0)
 	old.put(old.client(), "jobs", "slow=1", "done=1")
-	group := admin.Membership{Group: "workers", Protocol: admin.ShareProtocol}
+	group := groups.Membership{Group: "workers", Protocol: groups.ShareProtocol}
 	old.must(group.SetOffsets(t.Context(), kadm.NewClient(old.client()), kadm.Offsets{"jobs": {0: {Topic: "jobs"}}}))
 	takeJobs := func(n *tieredNode) (*kgo.Client, []*kgo.Record) {
 		worker := n.client(kgo.ShareGroup("workers"), kgo.ConsumeTopics("jobs"))

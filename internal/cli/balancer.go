@@ -10,6 +10,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -47,7 +49,7 @@ broker holds. With --wait, print the progress until nothing is left to move; the
 				if wait > 0 {
 					return e.awaitBalancer(ctx, client, wait)
 				}
-				status, err := admin.DescribeBalancer(ctx, client)
+				status, err := brokers.DescribeBalancer(ctx, client)
 				if err != nil {
 					return err
 				}
@@ -60,7 +62,7 @@ broker holds. With --wait, print the progress until nothing is left to move; the
 }
 
 func (e *env) awaitBalancer(ctx context.Context, client *kgo.Client, wait time.Duration) error {
-	status, err := admin.AwaitBalancer(ctx, client, wait, e.printProgress)
+	status, err := brokers.AwaitBalancer(ctx, client, wait, e.printProgress)
 	if err != nil {
 		return err
 	}
@@ -73,14 +75,14 @@ func (e *env) awaitBalancer(ctx context.Context, client *kgo.Client, wait time.D
 	return nil
 }
 
-func (e *env) showBalancer(status admin.Balancer) error {
+func (e *env) showBalancer(status brokers.Balancer) error {
 	if e.output == "json" {
 		return e.json(status)
 	}
 	e.printLine("%s", status.Verdict())
 	var blocked []string
 	for _, one := range status.Blocked {
-		blocked = append(blocked, "blocked: "+admin.DescribeBlocked(one))
+		blocked = append(blocked, "blocked: "+brokers.DescribeBlocked(one))
 	}
 	e.printFirstLines(blocked)
 	for _, reason := range extension.MoveReasons {
@@ -106,7 +108,7 @@ func (e *env) showBalancer(status admin.Balancer) error {
 	return e.show(nil, brokers)
 }
 
-func (e *env) showRunningMoves(status admin.Balancer) error {
+func (e *env) showRunningMoves(status brokers.Balancer) error {
 	if len(status.Moves) == 0 {
 		return nil
 	}
@@ -152,14 +154,14 @@ func newBalancerSwitch(e *env, name, short, setting string, value *string) *cobr
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				// Apache Kafka would store the setting, which it does not know, and report success.
-				if _, err := admin.DescribeBalancer(ctx, client); err != nil {
+				if _, err := brokers.DescribeBalancer(ctx, client); err != nil {
 					return err
 				}
 				change := []kadm.AlterConfig{{Op: kadm.SetConfig, Name: setting, Value: value}}
-				if err := admin.AlterConfigs(ctx, client, admin.ConfigTarget{AllBrokers: true}, change, false); err != nil {
+				if err := topics.AlterConfigs(ctx, client, topics.ConfigTarget{AllBrokers: true}, change, false); err != nil {
 					return err
 				}
-				status, err := admin.DescribeBalancer(ctx, client)
+				status, err := brokers.DescribeBalancer(ctx, client)
 				if err != nil {
 					return fmt.Errorf("%s is set to %s, but: %w", setting, *value, err)
 				}
@@ -170,7 +172,7 @@ func newBalancerSwitch(e *env, name, short, setting string, value *string) *cobr
 }
 
 // showBalancerSwitch prints both switches, because either can keep the balancer from running.
-func (e *env) showBalancerSwitch(status admin.Balancer) error {
+func (e *env) showBalancerSwitch(status brokers.Balancer) error {
 	if e.output == "json" {
 		return e.json(status)
 	}
@@ -207,7 +209,7 @@ a topic for good, set the topic's balancer.enable to false.`,
 				return usagef("balancer adopt: name topics, or pass --all")
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				adopted, err := admin.AdoptPartitions(ctx, client, topics)
+				adopted, err := brokers.AdoptPartitions(ctx, client, topics)
 				if err != nil {
 					return err
 				}

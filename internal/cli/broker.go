@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -75,7 +76,7 @@ func (e *env) withoutTimeout(cmd *cobra.Command, work func(context.Context, *kgo
 func (e *env) printProgress(line string) { fmt.Fprintln(e.err, humanize.OneLine(line)) }
 
 func newBrokerMaintenance(e *env) *cobra.Command {
-	var o admin.MaintenanceOptions
+	var o brokers.MaintenanceOptions
 	cmd := e.brokerCommand(&cobra.Command{
 		Use:   "maintenance ID...",
 		Short: "Move leadership off a broker, if it can be stopped safely",
@@ -90,8 +91,8 @@ being removed count as stopped. A topic with one replica, and a cluster of one n
   stele broker maintenance 2 --wait 30m    # in a rolling restart
   stele broker maintenance 1 4 --dry-run   # can this rack be stopped?`,
 	}, func(ctx context.Context, client *kgo.Client, ids []int32) error {
-		result, err := admin.StartMaintenance(ctx, client, ids, o, e.printProgress)
-		if result.Rejected && admin.CanBeMaintained(result) {
+		result, err := brokers.StartMaintenance(ctx, client, ids, o, e.printProgress)
+		if result.Rejected && brokers.CanBeMaintained(result) {
 			return fmt.Errorf("%w; --wait waits until it is safe, and --force accepts the outage", err)
 		}
 		if err != nil {
@@ -139,7 +140,7 @@ func newBrokerResume(e *env) *cobra.Command {
 replicas are in sync. If it was being removed, the balancer moves replicas back to it.`,
 		Example: "  stele broker resume 2",
 	}, func(ctx context.Context, client *kgo.Client, ids []int32) error {
-		result, err := admin.ChangeBrokers(ctx, client, "resume "+admin.NameBrokers(ids),
+		result, err := brokers.Change(ctx, client, "resume "+admin.NameBrokers(ids),
 			extension.BrokerChange{Action: extension.ResumeService, Brokers: ids})
 		if err != nil {
 			return err
@@ -165,8 +166,8 @@ func (e *env) showResumed(result extension.BrokerChanged) error {
 	return nil
 }
 
-func (e *env) resizer(client *kgo.Client) admin.Resizer {
-	return admin.Resizer{Client: client, Access: e.controllerAccess(), Progress: e.printProgress}
+func (e *env) resizer(client *kgo.Client) brokers.Resizer {
+	return brokers.Resizer{Client: client, Access: e.controllerAccess(), Progress: e.printProgress}
 }
 
 func newBrokerAdd(e *env) *cobra.Command {
@@ -191,7 +192,7 @@ balancer moves replicas to it.`,
 	return cmd
 }
 
-func (e *env) showAdded(result admin.Resized) error {
+func (e *env) showAdded(result brokers.Resized) error {
 	if e.output == "json" {
 		return e.json(result)
 	}
@@ -208,7 +209,7 @@ func (e *env) showAdded(result admin.Resized) error {
 }
 
 func newBrokerRemove(e *env) *cobra.Command {
-	var o admin.RemovalOptions
+	var o brokers.RemovalOptions
 	var unregisterOnly, force bool
 	confirm := &confirmation{question: "Remove these brokers?"}
 	cmd := e.brokerCommand(&cobra.Command{
@@ -264,14 +265,14 @@ func (e *env) unregisterBrokers(ctx context.Context, client *kgo.Client, ids []i
 	defer cancel()
 	if dryRun {
 		for _, id := range ids {
-			if err := admin.CheckUnregister(ctx, client, id, force); err != nil {
+			if err := brokers.CheckUnregister(ctx, client, id, force); err != nil {
 				return err
 			}
 		}
 		return e.showPreview("unregister " + admin.NameBrokers(ids) + ", without moving any replica or vote")
 	}
 	for _, id := range ids {
-		if err := admin.UnregisterBroker(ctx, client, id, force); err != nil {
+		if err := brokers.UnregisterBroker(ctx, client, id, force); err != nil {
 			return err
 		}
 		e.printLine("Broker %d is unregistered.", id)
@@ -282,7 +283,7 @@ func (e *env) unregisterBrokers(ctx context.Context, client *kgo.Client, ids []i
 	return nil
 }
 
-func (e *env) showRemoval(result admin.Resized, o admin.RemovalOptions) error {
+func (e *env) showRemoval(result brokers.Resized, o brokers.RemovalOptions) error {
 	if e.output == "json" {
 		return e.json(result)
 	}
@@ -308,7 +309,7 @@ func (e *env) showRemoval(result admin.Resized, o admin.RemovalOptions) error {
 }
 
 // printQuorumChange describes the quorum if its voters have changed, and warns if it has become more fragile.
-func (e *env) printQuorumChange(result admin.Resized, verb string) {
+func (e *env) printQuorumChange(result brokers.Resized, verb string) {
 	if slices.Equal(result.Voters, result.VotersBefore) {
 		return
 	}

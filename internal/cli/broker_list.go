@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -22,7 +22,7 @@ lead because of a fault: disk-stalled, crashing or unreachable.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				brokers, err := admin.BrokerLoads(ctx, client)
+				brokers, err := brokers.Loads(ctx, client)
 				if err != nil {
 					return err
 				}
@@ -32,7 +32,7 @@ lead because of a fault: disk-stalled, crashing or unreachable.`,
 	}
 }
 
-func (e *env) showBrokers(brokers []*admin.BrokerLoad) error {
+func (e *env) showBrokers(brokers []*brokers.BrokerLoad) error {
 	t := table{header: []string{"BROKER", "ADDRESS", "RACK", "STATE", "LEADS", "REPLICAS", "OUT OF SYNC"}}
 	for _, b := range brokers {
 		t.add(b.Broker.Broker, b.Address(), humanize.Text(b.Rack), b.State(), b.Leads, b.Replicas, b.OutOfSync)

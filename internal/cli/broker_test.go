@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 func TestTheOnlyBrokerNeedsForceForMaintenanceAndCannotBeRemoved(t *testing.T) {
@@ -59,7 +59,7 @@ func TestQuorumChangeWarnsOnlyIfNoVoterMayFail(t *testing.T) {
 	}{{3, 2, true}, {3, 1, true}, {1, 2, true}, {5, 3, false}, {1, 3, false}, {2, 2, false}} {
 		var out strings.Builder
 		ids := func(n int32) []int32 { return each(n, func(i int32) int32 { return i }) }
-		(&env{out: &out}).printQuorumChange(admin.Resized{VotersBefore: ids(c.before), Voters: ids(c.after)}, "has")
+		(&env{out: &out}).printQuorumChange(brokers.Resized{VotersBefore: ids(c.before), Voters: ids(c.after)}, "has")
 		if strings.Contains(out.String(), "warning") != c.warns {
 			t.Errorf("from %d to %d voters: want a warning to be %v, got %q", c.before, c.after, c.warns, &out)
 		}
@@ -69,7 +69,7 @@ func TestQuorumChangeWarnsOnlyIfNoVoterMayFail(t *testing.T) {
 func TestQuorumChangeDoesNotAskForSettingsThatTheNodesHave(t *testing.T) {
 	t.Parallel()
 	var out strings.Builder
-	result := admin.Resized{VotersBefore: []int32{1}, Voters: []int32{1, 2, 3}, VotersAreConfigured: true}
+	result := brokers.Resized{VotersBefore: []int32{1}, Voters: []int32{1, 2, 3}, VotersAreConfigured: true}
 	(&env{out: &out}).printQuorumChange(result, "has")
 	if strings.Contains(out.String(), "should list") {
 		t.Errorf("got %q, want no advice about settings", &out)

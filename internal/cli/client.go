@@ -20,6 +20,7 @@ import (
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -119,8 +120,8 @@ func (e *env) consumerOptions(cmdFlags interface{ Changed(string) bool }) (consu
 }
 
 // controllerAccess returns the credentials of the client that connect has created.
-func (e *env) controllerAccess() admin.ControllerAccess {
-	return admin.ControllerAccess{TLS: e.client.TLSHandshake, SASL: e.client.SASL}
+func (e *env) controllerAccess() brokers.ControllerAccess {
+	return brokers.ControllerAccess{TLS: e.client.TLSHandshake, SASL: e.client.SASL}
 }
 
 func isPort(text string) bool {

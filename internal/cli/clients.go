@@ -13,6 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -68,10 +69,10 @@ the clients of other users needs DESCRIBE on the cluster, and seeing a topic DES
 				return err
 			}
 			defer client.Close()
-			describe := func() (admin.Activity, error) {
+			describe := func() (clients.Activity, error) {
 				ctx, cancel := context.WithTimeout(cmd.Context(), admin.RequestTimeout)
 				defer cancel()
-				return admin.DescribeActivity(ctx, client, o.query)
+				return clients.DescribeActivity(ctx, client, o.query)
 			}
 			recorded, err := describe()
 			if err != nil {
@@ -85,7 +86,7 @@ the clients of other users needs DESCRIBE on the cluster, and seeing a topic DES
 		},
 	}
 	cmd.AddCommand(newClientsPurge(e))
-	groupings, orders := namesOf(admin.Groupings()), namesOf(admin.UsageOrders())
+	groupings, orders := namesOf(clients.Groupings()), namesOf(clients.UsageOrders())
 	flags := cmd.Flags()
 	flags.StringVarP(&o.query.Topic, "topic", "t", "", "only requests for this topic")
 	flags.StringVar(&o.query.Principal, "user", "", "only clients of this user, such as ann or User:ann")
@@ -93,8 +94,8 @@ the clients of other users needs DESCRIBE on the cluster, and seeing a topic DES
 	flags.StringVar(&o.query.ClientID, "client-id", "", "only clients with this client.id")
 	flags.BoolVar(&o.failing, "failing", false, "only lines with errors")
 	flags.DurationVar(&o.since, "since", time.Minute, "the period to sum up, at most 3h")
-	flags.StringVar(&o.by, "by", string(admin.ByClient), "one line for each "+strings.Join(groupings, ", "))
-	flags.StringVar(&o.order, "sort", string(admin.SortByTraffic), "sort by "+strings.Join(orders, ", "))
+	flags.StringVar(&o.by, "by", string(clients.ByClient), "one line for each "+strings.Join(groupings, ", "))
+	flags.StringVar(&o.order, "sort", string(clients.SortByTraffic), "sort by "+strings.Join(orders, ", "))
 	flags.IntVarP(&o.limit, "limit", "n", 25, "show at most this many lines; 0 for all; JSON always has all")
 	flags.BoolVar(&o.phases, "phases", false, "show the mean time of a request in each phase")
 	flags.BoolVarP(&o.live, "watch", "w", false, "show the last 10 seconds, again every 2 seconds")
@@ -113,7 +114,7 @@ func namesOf[T ~string](values []T) (names []string) {
 
 // complete checks the flags, and derives the query from them.
 func (o *clientsOptions) complete() error {
-	groupings, orders := namesOf(admin.Groupings()), namesOf(admin.UsageOrders())
+	groupings, orders := namesOf(clients.Groupings()), namesOf(clients.UsageOrders())
 	switch {
 	case !slices.Contains(groupings, o.by):
 		return usagef("--by %s: use %s", o.by, strings.Join(groupings, ", "))
@@ -133,7 +134,7 @@ func (o *clientsOptions) complete() error {
 
 // watchClients shows first, and then a new result every watchInterval until ctx ends.
 func (e *env) watchClients(
-	ctx context.Context, first admin.Activity, describe func() (admin.Activity, error), o clientsOptions,
+	ctx context.Context, first clients.Activity, describe func() (clients.Activity, error), o clientsOptions,
 ) error {
 	const clearScreen = "\x1b[H\x1b[2J"
 	separator := "\n"
@@ -173,18 +174,18 @@ func isTerminal(stream any) bool {
 	return ok && term.IsTerminal(int(file.Fd()))
 }
 
-func (e *env) showClients(recorded admin.Activity, o clientsOptions) error {
-	usages := recorded.Summarize(admin.Grouping(o.by))
-	admin.SortUsages(usages, admin.UsageOrder(o.order))
+func (e *env) showClients(recorded clients.Activity, o clientsOptions) error {
+	usages := recorded.Summarize(clients.Grouping(o.by))
+	clients.SortUsages(usages, clients.UsageOrder(o.order))
 	if o.failing {
-		usages = slices.DeleteFunc(usages, func(u *admin.Usage) bool { return u.Failed == 0 })
+		usages = slices.DeleteFunc(usages, func(u *clients.Usage) bool { return u.Failed == 0 })
 	}
 	if e.output == "json" {
 		view := struct {
-			WindowMs int64          `json:"windowMs"`
-			By       string         `json:"by"`
-			OwnOnly  bool           `json:"ownOnly,omitempty"`
-			Usages   []*admin.Usage `json:"usages"`
+			WindowMs int64            `json:"windowMs"`
+			By       string           `json:"by"`
+			OwnOnly  bool             `json:"ownOnly,omitempty"`
+			Usages   []*clients.Usage `json:"usages"`
 		}{recorded.Window().Milliseconds(), o.by, recorded.OwnOnly(), usages}
 		if o.live {
 			return json.NewEncoder(e.out).Encode(view) // one line each, for jq
@@ -207,7 +208,7 @@ func (e *env) showClients(recorded admin.Activity, o clientsOptions) error {
 		shown = usages[:min(len(usages), o.limit)]
 	}
 	e.printLine("")
-	if err := e.show(nil, usageTable(shown, admin.Grouping(o.by), o.phases)); err != nil {
+	if err := e.show(nil, usageTable(shown, clients.Grouping(o.by), o.phases)); err != nil {
 		return err
 	}
 	if more := len(usages) - len(shown); more > 0 {
@@ -217,13 +218,13 @@ func (e *env) showClients(recorded admin.Activity, o clientsOptions) error {
 }
 
 // clientsVerdict sums up all clients that the query has selected.
-func clientsVerdict(recorded admin.Activity) string {
+func clientsVerdict(recorded clients.Activity) string {
 	period := "the last " + humanize.Duration(max(recorded.Window(), time.Second))
 	subject := "the cluster"
 	if recorded.Query.Topic != "" {
 		subject = "topic " + recorded.Query.Topic
 	}
-	clients := recorded.Summarize(admin.ByClient)
+	clients := recorded.Summarize(clients.ByClient)
 	if len(clients) == 0 {
 		return fmt.Sprintf("No such client has used %s in %s.", subject, period)
 	}
@@ -255,11 +256,11 @@ func clientsVerdict(recorded admin.Activity) string {
 // usageColumn is a column of the table of clients.
 type usageColumn struct {
 	header string
-	cell   func(*admin.Usage) string
+	cell   func(*clients.Usage) string
 }
 
-func usageTable(usages []*admin.Usage, by admin.Grouping, phases bool) table {
-	columns := append(nameColumns(by), usageColumn{"REQ/S", func(u *admin.Usage) string { return perSecond(u.RequestsPerSecond) }})
+func usageTable(usages []*clients.Usage, by clients.Grouping, phases bool) table {
+	columns := append(nameColumns(by), usageColumn{"REQ/S", func(u *clients.Usage) string { return perSecond(u.RequestsPerSecond) }})
 	if phases {
 		columns = append(columns, phaseColumns()...)
 	} else {
@@ -279,38 +280,38 @@ func usageTable(usages []*admin.Usage, by admin.Grouping, phases bool) table {
 	return t
 }
 
-func nameColumns(by admin.Grouping) []usageColumn {
-	user := usageColumn{"USER", func(u *admin.Usage) string { return shortened(strings.TrimPrefix(u.Principal, "User:")) }}
-	host := usageColumn{"HOST", func(u *admin.Usage) string { return u.Host }}
-	return map[admin.Grouping][]usageColumn{
-		admin.ByClient: {{"CLIENT ID", func(u *admin.Usage) string { return shortened(u.ClientID) }}, user, host},
-		admin.ByUser:   {user},
-		admin.ByHost:   {host},
-		admin.ByTopic:  {{"TOPIC", func(u *admin.Usage) string { return u.Topic }}},
-		admin.ByAPI:    {{"API", func(u *admin.Usage) string { return u.API }}},
-		admin.ByBroker: {{"BROKER", func(u *admin.Usage) string { return u.Broker }}},
+func nameColumns(by clients.Grouping) []usageColumn {
+	user := usageColumn{"USER", func(u *clients.Usage) string { return shortened(strings.TrimPrefix(u.Principal, "User:")) }}
+	host := usageColumn{"HOST", func(u *clients.Usage) string { return u.Host }}
+	return map[clients.Grouping][]usageColumn{
+		clients.ByClient: {{"CLIENT ID", func(u *clients.Usage) string { return shortened(u.ClientID) }}, user, host},
+		clients.ByUser:   {user},
+		clients.ByHost:   {host},
+		clients.ByTopic:  {{"TOPIC", func(u *clients.Usage) string { return u.Topic }}},
+		clients.ByAPI:    {{"API", func(u *clients.Usage) string { return u.API }}},
+		clients.ByBroker: {{"BROKER", func(u *clients.Usage) string { return u.Broker }}},
 	}[by]
 }
 
-func trafficColumns(by admin.Grouping) []usageColumn {
+func trafficColumns(by clients.Grouping) []usageColumn {
 	columns := []usageColumn{
-		{"IN/S", func(u *admin.Usage) string { return bytesOrNone(int64(u.BytesInPerSecond)) }},
-		{"OUT/S", func(u *admin.Usage) string { return bytesOrNone(int64(u.BytesOutPerSecond)) }},
-		{"BATCH", func(u *admin.Usage) string { return humanize.Bytes(u.MeanBatch()) }},
-		{"LATENCY", func(u *admin.Usage) string { return humanize.Latency(u.MeanLatency()) }},
-		{"THROTTLED", func(u *admin.Usage) string { return humanize.Latency(u.Time[activity.Throttle]) }},
+		{"IN/S", func(u *clients.Usage) string { return bytesOrNone(int64(u.BytesInPerSecond)) }},
+		{"OUT/S", func(u *clients.Usage) string { return bytesOrNone(int64(u.BytesOutPerSecond)) }},
+		{"BATCH", func(u *clients.Usage) string { return humanize.Bytes(u.MeanBatch()) }},
+		{"LATENCY", func(u *clients.Usage) string { return humanize.Latency(u.MeanLatency()) }},
+		{"THROTTLED", func(u *clients.Usage) string { return humanize.Latency(u.Time[activity.Throttle]) }},
 	}
-	if by != admin.ByTopic && by != admin.ByAPI {
-		columns = append(columns, usageColumn{"CONNS", func(u *admin.Usage) string {
+	if by != clients.ByTopic && by != clients.ByAPI {
+		columns = append(columns, usageColumn{"CONNS", func(u *clients.Usage) string {
 			return strings.TrimSuffix(fmt.Sprintf("%d +%d", u.Connections, u.Connects), " +0")
 		}})
 	}
-	if by == admin.ByClient {
+	if by == clients.ByClient {
 		columns = append(columns,
-			usageColumn{"SOFTWARE", func(u *admin.Usage) string { return firstOf(u.Software) }},
-			usageColumn{"TOPICS", func(u *admin.Usage) string { return firstOf(u.Topics) }})
+			usageColumn{"SOFTWARE", func(u *clients.Usage) string { return firstOf(u.Software) }},
+			usageColumn{"TOPICS", func(u *clients.Usage) string { return firstOf(u.Topics) }})
 	}
-	return append(columns, usageColumn{"ERRORS", func(u *admin.Usage) string {
+	return append(columns, usageColumn{"ERRORS", func(u *clients.Usage) string {
 		var errors []string
 		for _, e := range u.Errors {
 			errors = append(errors, fmt.Sprintf("%d %s", e.Requests, e.Error))
@@ -321,11 +322,11 @@ func trafficColumns(by admin.Grouping) []usageColumn {
 
 func phaseColumns() (columns []usageColumn) {
 	for phase := range activity.NumPhases {
-		columns = append(columns, usageColumn{strings.ToUpper(phase.String()), func(u *admin.Usage) string {
+		columns = append(columns, usageColumn{strings.ToUpper(phase.String()), func(u *clients.Usage) string {
 			return humanize.Latency(u.Time[phase] / time.Duration(max(u.Requests, 1)))
 		}})
 	}
-	return append(columns, usageColumn{"SLOWEST", func(u *admin.Usage) string {
+	return append(columns, usageColumn{"SLOWEST", func(u *clients.Usage) string {
 		return humanize.Latency(time.Duration(u.SlowestMicros) * time.Microsecond)
 	}})
 }

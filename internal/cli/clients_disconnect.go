@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -39,7 +39,7 @@ With ACLs, this needs ALTER on the cluster.`,
 				selected.Principal = "User:" + selected.Principal
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				closed, err := admin.DisconnectClients(ctx, client, selected)
+				closed, err := clients.Disconnect(ctx, client, selected)
 				// If only some brokers have failed, the operator must still learn what the others did.
 				if len(closed) > 0 {
 					if err := e.showDisconnected(selected, closed); err != nil {

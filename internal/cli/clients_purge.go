@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -23,7 +23,7 @@ func newClientsPurge(e *env) *cobra.Command {
 	var user, host, match string
 	var idle time.Duration
 	var all bool
-	var previewed *admin.Purged
+	var previewed *clients.Purged
 	confirm := &confirmation{question: "Remove these, with the groups' offsets? This cannot be undone."}
 	cmd := &cobra.Command{
 		Use:   "purge",
@@ -71,7 +71,7 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 			defer client.Close()
 			req := extension.Purge{Owner: owner, PurgeSelection: selection, DryRun: true}
 			if confirm.previewing {
-				preview, err := admin.Purge(cmd.Context(), client, req)
+				preview, err := clients.Purge(cmd.Context(), client, req)
 				if err != nil {
 					return d.Explain(err)
 				}
@@ -81,7 +81,7 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 			}
 			if previewed != nil {
 				// An application may have stopped while the question was open. The brokers would select its group too.
-				current, err := admin.Purge(cmd.Context(), client, req)
+				current, err := clients.Purge(cmd.Context(), client, req)
 				if err != nil {
 					return d.Explain(err)
 				}
@@ -90,7 +90,7 @@ With ACLs, this needs ALTER on the cluster, ALTER_CONFIGS on the groups, and DES
 				}
 			}
 			req.DryRun = false
-			purged, err := admin.Purge(cmd.Context(), client, req)
+			purged, err := clients.Purge(cmd.Context(), client, req)
 			if err == nil {
 				return e.showPurged(purged)
 			}
@@ -133,7 +133,7 @@ func ownerFromFlags(user, host string) (string, error) {
 	return user, nil
 }
 
-func (e *env) showPurged(p admin.Purged) error {
+func (e *env) showPurged(p clients.Purged) error {
 	if e.output == "json" {
 		return e.json(p)
 	}

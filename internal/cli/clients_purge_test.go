@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -35,8 +35,8 @@ func TestPurgeRemovesWhatOneUserHasLeftBehind(t *testing.T) {
 	if want := "Would remove 0 transactional ids, 1 empty group, the settings of 18 groups"; !strings.Contains(out, want) {
 		t.Errorf("the dry run printed %q, want %q", out, want)
 	}
-	for _, want := range []admin.Purged{{Owner: "User:ann", Groups: 1, GroupSettings: 18}, {Owner: "User:ann"}} {
-		var got admin.Purged
+	for _, want := range []clients.Purged{{Owner: "User:ann", Groups: 1, GroupSettings: 18}, {Owner: "User:ann"}} {
+		var got clients.Purged
 		err := json.Unmarshal([]byte(s.ok("", "", "clients", "purge", "--user", "ann", "--all", "-y", "-o", "json")), &got)
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("got %+v and %v, want %+v", got, err, want)

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -34,7 +35,7 @@ func newClusterDescribe(e *env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				view, err := admin.DescribeCluster(ctx, client, e.controllerAccess())
+				view, err := brokers.DescribeCluster(ctx, client, e.controllerAccess())
 				if err != nil {
 					return err
 				}
@@ -44,7 +45,7 @@ func newClusterDescribe(e *env) *cobra.Command {
 	}
 }
 
-func (e *env) showCluster(view admin.Cluster) error {
+func (e *env) showCluster(view brokers.Cluster) error {
 	e.missing = append(e.missing, view.Missing...)
 	for _, warning := range view.Warnings {
 		fmt.Fprintf(e.err, "warning: %s\n", warning)
@@ -92,7 +93,7 @@ func (e *env) showCluster(view admin.Cluster) error {
 }
 
 // quorumVerdict says who leads the quorum, and which voters have stopped following it.
-func quorumVerdict(view admin.Cluster) string {
+func quorumVerdict(view brokers.Cluster) string {
 	if view.QuorumLeader < 0 {
 		return "No leader of the quorum was found."
 	}
@@ -118,7 +119,7 @@ func quorumVerdict(view admin.Cluster) string {
 	return fmt.Sprintf("Node %d leads the quorum.", view.QuorumLeader)
 }
 
-func (e *env) showQuorum(view admin.Cluster) error {
+func (e *env) showQuorum(view brokers.Cluster) error {
 	e.printLine("%s", quorumVerdict(view))
 	if view.QuorumLeader >= 0 {
 		e.printLine("quorum epoch %d, metadata high watermark %s", view.QuorumEpoch, humanize.Number(view.HighWatermark))

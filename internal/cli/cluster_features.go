@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 func newClusterFeatures(e *env) *cobra.Command {
@@ -40,7 +40,7 @@ func newFeaturesDescribe(e *env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				features, err := admin.DescribeFeatures(ctx, client)
+				features, err := brokers.DescribeFeatures(ctx, client)
 				if err != nil {
 					return err
 				}
@@ -50,7 +50,7 @@ func newFeaturesDescribe(e *env) *cobra.Command {
 	}
 }
 
-func featureTable(features []admin.Feature) table {
+func featureTable(features []brokers.Feature) table {
 	t := table{header: []string{"FEATURE", "LEVEL", "SUPPORTED"}}
 	for _, f := range features {
 		served := fmt.Sprintf("%d-%d", f.Min, f.Max)
@@ -95,7 +95,7 @@ does not support is rejected. An upgrade that changes the metadata format cannot
 				req.FeatureUpdates = append(req.FeatureUpdates, one)
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				if err := admin.UpdateFeatures(ctx, client, req); err != nil {
+				if err := brokers.UpdateFeatures(ctx, client, req); err != nil {
 					return fmt.Errorf("%s: %w", strings.Join(args, " "), err)
 				}
 				if confirm.previewing {

@@ -14,7 +14,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -72,7 +74,7 @@ func TestTopics(t *testing.T) {
 	}
 	ok(t, "", "topic", "alter", "t-orders", "--partitions", "5", "--config", "flush.messages=1", "--delete-config",
 		"retention.ms")
-	views := asJSON[[]admin.Topic](t, "topic", "describe", "t-orders")
+	views := asJSON[[]topics.Topic](t, "topic", "describe", "t-orders")
 	if len(views) != 1 || len(views[0].Partitions) != 5 || !strings.Contains(views[0].Durability, "fsync") ||
 		len(views[0].Configs) != 1 || views[0].Partitions[4].HighWatermark != 0 {
 		t.Errorf("%+v", views)
@@ -231,12 +233,12 @@ func TestGroups(t *testing.T) {
 	ok(t, "", "topic", "create", "t-groups", "-p", "2")
 	ok(t, lines(10), "produce", "t-groups", "-p", "0")
 	ok(t, "", "consume", "t-groups", "-g", "g-groups", "-n", "4")
-	type offsets = []admin.GroupOffset
-	view := asJSON[[]admin.Group](t, "group", "describe", "g-groups")
+	type offsets = []groups.GroupOffset
+	view := asJSON[[]groups.Group](t, "group", "describe", "g-groups")
 	if len(view) != 1 || view[0].State != "Empty" || len(view[0].Members) != 0 {
 		t.Fatalf("%+v", view)
 	}
-	at := slices.IndexFunc(view[0].Offsets, func(o admin.GroupOffset) bool { return o.Partition == 0 })
+	at := slices.IndexFunc(view[0].Offsets, func(o groups.GroupOffset) bool { return o.Partition == 0 })
 	if at < 0 || view[0].Offsets[at].CommittedOffset != 4 || view[0].Offsets[at].CommittedEpoch != 0 ||
 		view[0].Offsets[at].Lag != 6 {
 		t.Errorf("%+v", offsets(view[0].Offsets))
@@ -271,7 +273,7 @@ func TestConfigs(t *testing.T) {
 		!strings.Contains(out, "1000") {
 		t.Errorf("%s", out)
 	}
-	got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config", "retention.ms")
+	got := asJSON[[]topics.Config](t, "config", "get", "-t", "t-config", "retention.ms")
 	if len(got) != 1 || got[0].Value != "1000" || got[0].Source != "DYNAMIC_TOPIC_CONFIG" {
 		t.Errorf("%+v", got)
 	}
@@ -286,12 +288,12 @@ func TestConfigs(t *testing.T) {
 	fails(t, 1, []string{"config", "get", "-t", "t-config", "retention.msec"}, "no setting is called retention.msec",
 		"--all")
 	ok(t, "", "config", "set", "-t", "t-config", "--delete", "retention.ms")
-	if got := asJSON[[]admin.Config](t, "config", "get", "-t", "t-config"); len(got) != 1 ||
+	if got := asJSON[[]topics.Config](t, "config", "get", "-t", "t-config"); len(got) != 1 ||
 		got[0].Name != "min.insync.replicas" {
 		// set cluster-wide at the first start
 		t.Errorf("%+v", got)
 	}
-	if got := asJSON[[]admin.Config](t, "config", "get", "--broker", "1", "--all"); len(got) < 200 {
+	if got := asJSON[[]topics.Config](t, "config", "get", "--broker", "1", "--all"); len(got) < 200 {
 		t.Errorf("a broker has %d settings", len(got))
 	}
 }
@@ -299,7 +301,7 @@ func TestConfigs(t *testing.T) {
 // The cluster shows its broker and its quorum.
 func TestClusterDescribe(t *testing.T) {
 	t.Parallel()
-	view := asJSON[admin.Cluster](t, "cluster", "describe")
+	view := asJSON[brokers.Cluster](t, "cluster", "describe")
 	if len(view.Brokers) != 1 || view.Brokers[0].Fenced || view.QuorumLeader != 1 || len(view.Quorum) == 0 ||
 		view.Leaderless != 0 {
 		t.Errorf("%+v", view)

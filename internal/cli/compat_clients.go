@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -74,7 +75,7 @@ type topicsArgs struct {
 	replicationFactor                         int16
 	configs                                   []string
 	ifExists, ifNotExists, excludeInternal    bool
-	filter                                    admin.PartitionFilter
+	filter                                    topics.PartitionFilter
 	create, list, describe, alter, deleteFlag bool
 }
 
@@ -200,13 +201,13 @@ func (e *env) compatCreateTopic(ctx context.Context, adm *kadm.Client, a topicsA
 	if err != nil {
 		return admin.WrapError("create topic "+a.topic, err, result.ErrMessage)
 	}
-	admin.AwaitPartitions(ctx, adm, map[string]int{a.topic: int(result.NumPartitions)})
+	topics.AwaitPartitions(ctx, adm, map[string]int{a.topic: int(result.NumPartitions)})
 	e.printLine("Created topic %s.", a.topic)
 	return nil
 }
 
-func compatDeleteTopics(ctx context.Context, adm *kadm.Client, topics []string) error {
-	results, err := adm.DeleteTopics(ctx, topics...)
+func compatDeleteTopics(ctx context.Context, adm *kadm.Client, topicNames []string) error {
+	results, err := adm.DeleteTopics(ctx, topicNames...)
 	if err != nil {
 		return admin.WrapError("delete topics", err)
 	}
@@ -215,19 +216,19 @@ func compatDeleteTopics(ctx context.Context, adm *kadm.Client, topics []string) 
 			return admin.WrapError("delete topic "+result.Topic, result.Err, result.ErrMessage)
 		}
 	}
-	admin.AwaitDeletion(ctx, adm, topics)
+	topics.AwaitDeletion(ctx, adm, topicNames)
 	return nil
 }
 
 func (e *env) compatDescribeTopics(
-	ctx context.Context, client *kgo.Client, topics []string, filter admin.PartitionFilter,
+	ctx context.Context, client *kgo.Client, topicNames []string, filter topics.PartitionFilter,
 ) error {
-	for _, topic := range topics {
-		view, err := admin.DescribeTopic(ctx, client, topic)
+	for _, topic := range topicNames {
+		view, err := topics.Describe(ctx, client, topic)
 		if err != nil {
 			return err
 		}
-		if filter == (admin.PartitionFilter{}) {
+		if filter == (topics.PartitionFilter{}) {
 			configs, err := nonDefaultConfigs(ctx, client, topic)
 			if err != nil {
 				return err

@@ -12,17 +12,18 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
-func configTargetFlags(t *admin.ConfigTarget, cmd *cobra.Command) {
+func configTargetFlags(t *topics.ConfigTarget, cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&t.Topic, "topic", "t", "", "the configuration of this topic")
 	cmd.Flags().StringVarP(&t.Group, "group", "g", "", "the configuration of this group")
 	cmd.Flags().Int32Var(&t.Broker, "broker", -1, "the configuration of this broker")
 	cmd.Flags().BoolVar(&t.AllBrokers, "all-brokers", false, "the cluster-wide default of all brokers")
 }
 
-func checkConfigTarget(t admin.ConfigTarget, cmd *cobra.Command) error {
+func checkConfigTarget(t topics.ConfigTarget, cmd *cobra.Command) error {
 	chosen := 0
 	for _, set := range []bool{t.Topic != "", t.Group != "", cmd.Flags().Changed("broker"), t.AllBrokers} {
 		if set {
@@ -47,7 +48,7 @@ func newConfig(e *env) *cobra.Command {
 }
 
 func newConfigGet(e *env) *cobra.Command {
-	var target admin.ConfigTarget
+	var target topics.ConfigTarget
 	var all bool
 	cmd := &cobra.Command{
 		Use:   "get [NAME...]",
@@ -60,7 +61,7 @@ func newConfigGet(e *env) *cobra.Command {
 				return err
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				entries, err := admin.DescribeConfigs(ctx, client, target)
+				entries, err := topics.DescribeConfigs(ctx, client, target)
 				if err != nil {
 					return err
 				}
@@ -73,8 +74,8 @@ func newConfigGet(e *env) *cobra.Command {
 	return cmd
 }
 
-func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, names []string, all bool) error {
-	rows := []admin.Config{}
+func (e *env) showConfigs(target topics.ConfigTarget, entries []kadm.Config, names []string, all bool) error {
+	rows := []topics.Config{}
 	t := table{header: []string{"NAME", "VALUE", "SOURCE"}}
 	found := map[string]bool{}
 	for _, entry := range entries {
@@ -89,7 +90,7 @@ func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, name
 		if entry.Sensitive {
 			value = "(hidden)"
 		}
-		rows = append(rows, admin.Config{Name: entry.Key, Value: value, Source: entry.Source.String()})
+		rows = append(rows, topics.Config{Name: entry.Key, Value: value, Source: entry.Source.String()})
 		t.add(entry.Key, value, entry.Source)
 	}
 	for _, name := range names {
@@ -102,7 +103,7 @@ func (e *env) showConfigs(target admin.ConfigTarget, entries []kadm.Config, name
 }
 
 func newConfigSet(e *env) *cobra.Command {
-	var target admin.ConfigTarget
+	var target topics.ConfigTarget
 	var removals []string
 	var force bool
 	confirm := &confirmation{question: "Change the settings?"}
@@ -154,18 +155,18 @@ That includes a default of the brokers which topics inherit.`,
 // settingsPreview is the JSON form of the previews of config set and topic alter.
 type settingsPreview struct {
 	Checked  []string               `json:"checked"`
-	Losses   []admin.ConfigLoss     `json:"losses,omitempty"`
+	Losses   []topics.ConfigLoss    `json:"losses,omitempty"`
 	Replicas *reassign.FactorChange `json:"replicas,omitempty"`
 }
 
 func (e *env) previewConfigs(
-	ctx context.Context, client *kgo.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, confirm *confirmation,
+	ctx context.Context, client *kgo.Client, target topics.ConfigTarget, changes []kadm.AlterConfig, confirm *confirmation,
 ) error {
-	losses, err := admin.ConfigLosses(ctx, client, target, changes)
+	losses, err := topics.ConfigLosses(ctx, client, target, changes)
 	if err != nil {
 		return err
 	}
-	if admin.ConfigLossesMayOmitTopics(client, target, changes) {
+	if topics.ConfigLossesMayOmitTopics(client, target, changes) {
 		fmt.Fprintln(e.err, "note: only the topics that you may describe were checked for records that this deletes")
 	}
 	if confirm.proceedsIfHarmless(len(losses) == 0) {
@@ -182,7 +183,7 @@ func (e *env) previewConfigs(
 	return nil
 }
 
-func (e *env) printLosses(losses []admin.ConfigLoss) {
+func (e *env) printLosses(losses []topics.ConfigLoss) {
 	if len(losses) == 0 {
 		return
 	}
@@ -191,15 +192,15 @@ func (e *env) printLosses(losses []admin.ConfigLoss) {
 		lines = append(lines, loss.String())
 	}
 	e.printFirstLines(lines)
-	e.printLine("%s", admin.ConfigLossIsFinal)
+	e.printLine("%s", topics.ConfigLossIsFinal)
 }
 
-func (e *env) printValid(target admin.ConfigTarget) {
+func (e *env) printValid(target topics.ConfigTarget) {
 	e.printLine("the change of %s is valid; nothing was changed", target.String())
 }
 
 func (e *env) setConfigs(
-	ctx context.Context, client *kgo.Client, target admin.ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
+	ctx context.Context, client *kgo.Client, target topics.ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
 ) error {
 	var removals []string
 	for _, change := range changes {
@@ -207,10 +208,10 @@ func (e *env) setConfigs(
 			removals = append(removals, change.Name)
 		}
 	}
-	if err := admin.CheckRemovals(ctx, client, target, removals); err != nil {
+	if err := topics.CheckRemovals(ctx, client, target, removals); err != nil {
 		return err
 	}
-	if err := admin.AlterConfigs(ctx, client, target, changes, dryRun); err != nil {
+	if err := topics.AlterConfigs(ctx, client, target, changes, dryRun); err != nil {
 		return err
 	}
 	for _, change := range changes {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/consumer"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -75,7 +75,7 @@ func TestConsumeIntoAPagerContinuesAfterTheGroupHasRemovedIt(t *testing.T) {
 			}
 			blockOnce := sync.OnceFunc(func() {
 				harness.Until(t, "the blocked member has left", func() bool {
-					return len(asJSON[[]admin.Group](t, "group", "describe", topic)[0].Members) == 0
+					return len(asJSON[[]groups.Group](t, "group", "describe", topic)[0].Members) == 0
 				})
 			})
 			out := &delayedOutput{before: func(int) { blockOnce() }}

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 )
 
 // shareFetchRecords is the most records that one fetch locks.
@@ -48,7 +49,7 @@ func (e *env) consumeShare(
 			return admin.WrapError(consuming(o), err)
 		}
 		// The client would retry its join forever. Other errors are left to the join.
-		if g, err := admin.DescribeGroup(ctx, client, o.shareGroup); err == nil && g.Protocol != admin.ShareProtocol {
+		if g, err := groups.Describe(ctx, client, o.shareGroup); err == nil && g.Protocol != groups.ShareProtocol {
 			return fmt.Errorf("%s: the group %s exists and is not a share group; choose another name, or delete it",
 				consuming(o), o.shareGroup)
 		}

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -39,7 +39,7 @@ bucket, download the partition's objects first.`,
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, topic []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				list, err := admin.ListDiscarded(ctx, client)
+				list, err := topics.ListDiscarded(ctx, client)
 				if err != nil {
 					return err
 				}
@@ -47,7 +47,7 @@ bucket, download the partition's objects first.`,
 				if len(topic) == 0 {
 					return e.showDiscarded(list, "kept", discardedByTopic(list.Items))
 				}
-				list.Items = slices.DeleteFunc(list.Items, func(d admin.DiscardedItem) bool { return d.Topic != topic[0] })
+				list.Items = slices.DeleteFunc(list.Items, func(d topics.DiscardedItem) bool { return d.Topic != topic[0] })
 				return e.showDiscarded(list, "kept", discardedInDetail(list.Items))
 			})
 		},
@@ -56,7 +56,7 @@ bucket, download the partition's objects first.`,
 
 func newDiscardedPurge(e *env) *cobra.Command {
 	var olderThan time.Duration
-	var previewed []admin.DiscardedItem
+	var previewed []topics.DiscardedItem
 	confirm := &confirmation{question: "Delete these records? This cannot be undone."}
 	cmd := &cobra.Command{
 		Use:   "purge",
@@ -72,13 +72,13 @@ It needs ALTER_CONFIGS on the cluster.`,
 				return usagef("--older-than %v: expected a positive duration", olderThan)
 			}
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				list, err := admin.ListDiscarded(ctx, client)
+				list, err := topics.ListDiscarded(ctx, client)
 				if err != nil {
 					return err
 				}
 				e.incomplete(list.Missing...)
 				limit := time.Now().Add(-olderThan).UnixMilli()
-				list.Items = slices.DeleteFunc(list.Items, func(d admin.DiscardedItem) bool {
+				list.Items = slices.DeleteFunc(list.Items, func(d topics.DiscardedItem) bool {
 					return olderThan > 0 && d.Time >= limit
 				})
 				if confirm.previewing || len(list.Items) == 0 {
@@ -95,7 +95,7 @@ It needs ALTER_CONFIGS on the cluster.`,
 				for _, d := range list.Items {
 					newest = max(newest, d.Time)
 				}
-				if err := admin.PurgeDiscarded(ctx, client, newest+1); err != nil {
+				if err := topics.PurgeDiscarded(ctx, client, newest+1); err != nil {
 					return err
 				}
 				return e.showDiscarded(list, "being deleted", discardedByTopic(list.Items))
@@ -107,7 +107,7 @@ It needs ALTER_CONFIGS on the cluster.`,
 }
 
 // showDiscarded prints the verdict, in which state says what becomes of the records, and then the table.
-func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) error {
+func (e *env) showDiscarded(list topics.DiscardedRecords, state string, t table) error {
 	if e.output == "json" {
 		return e.json(list)
 	}
@@ -115,7 +115,7 @@ func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) 
 		e.printLine("No discarded records were found.")
 		return nil
 	}
-	topics := humanize.GroupBy(list.Items, func(d admin.DiscardedItem) string { return d.Topic })
+	topics := humanize.GroupBy(list.Items, func(d topics.DiscardedItem) string { return d.Topic })
 	e.printLine("Discarded records of %s are %s.", humanize.Plural(len(topics), "topic"), state)
 	if err := e.show(nil, t); err != nil {
 		return err
@@ -127,12 +127,12 @@ func (e *env) showDiscarded(list admin.DiscardedRecords, state string, t table) 
 }
 
 // discardedByTopic has a row for each run of items with the same topic, place and cause.
-func discardedByTopic(items []admin.DiscardedItem) table {
+func discardedByTopic(items []topics.DiscardedItem) table {
 	type key struct {
 		topic, cause string
 		remote       bool
 	}
-	keyOf := func(d admin.DiscardedItem) key { return key{d.Topic, d.Cause, d.Remote} }
+	keyOf := func(d topics.DiscardedItem) key { return key{d.Topic, d.Cause, d.Remote} }
 	t := table{header: []string{"TOPIC", "PARTITIONS", "PLACE", "SIZE", "DELETED IN", "CAUSE"}}
 	for _, group := range humanize.GroupBy(items, keyOf) {
 		k := keyOf(group[0])
@@ -156,7 +156,7 @@ func discardedByTopic(items []admin.DiscardedItem) table {
 	return t
 }
 
-func discardedInDetail(items []admin.DiscardedItem) table {
+func discardedInDetail(items []topics.DiscardedItem) table {
 	t := table{header: []string{"PARTITION", "OFFSETS", "SIZE", "DISCARDED", "DELETED IN", "PLACE", "LOCATION"}}
 	for _, d := range items {
 		partition, offsets, place := fmt.Sprint(d.Partition), offsetRange(d.From, d.To), fmt.Sprint("broker ", d.Broker)
@@ -199,7 +199,7 @@ these settings of every topic, then run this command. It needs ALTER_CONFIGS on 
 				if confirm.previewing {
 					return e.showPreview("let retention and compaction delete records again, by the present settings of each topic")
 				}
-				if err := admin.ResumeRetention(ctx, client); err != nil {
+				if err := topics.ResumeRetention(ctx, client); err != nil {
 					return err
 				}
 				return e.showLine(map[string]bool{"retentionPaused": false}, "Retention and compaction are running.")
@@ -227,7 +227,7 @@ that are missing. A later restore cannot undo that. It needs ALTER_CONFIGS on th
 				if confirm.previewing {
 					return e.showPreview("serve applications with only the topics and committed offsets that the cluster has now")
 				}
-				if err := admin.AdmitApplications(ctx, client); err != nil {
+				if err := topics.AdmitApplications(ctx, client); err != nil {
 					return err
 				}
 				return e.showLine(map[string]bool{"admitted": true},

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -77,7 +77,7 @@ created on first use. They remain readable with a full disk and without a contro
 				return err
 			}
 			defer client.Close()
-			err = e.events(cmd.Context(), admin.NewEventReader(client), o)
+			err = e.events(cmd.Context(), history.NewEventReader(client), o)
 			return d.Explain(err)
 		},
 	}
@@ -99,7 +99,7 @@ created on first use. They remain readable with a full disk and without a contro
 func (o eventsOptions) excludes(e *events.Event) bool {
 	return (len(o.kinds) > 0 && !slices.Contains(o.kinds, string(e.Kind))) ||
 		(o.topic != "" && e.Topic != o.topic) ||
-		(o.partition >= 0 && !admin.Concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition})) ||
+		(o.partition >= 0 && !history.Concerns(e, kafka.TopicPartition{Topic: o.topic, Partition: o.partition})) ||
 		(o.group != "" && e.Group != o.group) ||
 		(o.node >= 0 && e.Node != o.node) ||
 		!o.period.Contains(e.Time) ||
@@ -107,7 +107,7 @@ func (o eventsOptions) excludes(e *events.Event) bool {
 		(o.topic == "" && !o.internal && !e.Warning && e.Kind != events.Denied && strings.HasPrefix(e.Topic, "__"))
 }
 
-func (e *env) events(ctx context.Context, reader *admin.EventReader, o eventsOptions) error {
+func (e *env) events(ctx context.Context, reader *history.EventReader, o eventsOptions) error {
 	events, gaps, err := reader.Next(ctx)
 	if err != nil {
 		return err

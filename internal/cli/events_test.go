@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/server/interbroker"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -165,10 +165,10 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 			t.Errorf("%s: %q, %s", format, r.out, r.err)
 		}
 	}
-	follower := admin.NewEventReader(forger)
+	follower := history.NewEventReader(forger)
 	follower.NextAvailable(t.Context())
 	runAt(addr, "", "topic", "create", "orders")
-	for _, reader := range []*admin.EventReader{follower, admin.NewEventReader(forger)} {
+	for _, reader := range []*history.EventReader{follower, history.NewEventReader(forger)} {
 		harness.Until(t, "the true event", func() bool {
 			recorded, _ := reader.NextAvailable(t.Context())
 			return slices.ContainsFunc(recorded, func(e *events.Event) bool {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -28,7 +28,7 @@ func newGroupScene() *groupScene {
 	s := &groupScene{complete: func(*rules.Position) {}, Explanation: rules.Explanation{
 		Group: "billing", At: time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC), State: "Stable", Protocol: "range",
 		Coordinator: 1,
-		Members: []admin.GroupMember{
+		Members: []groups.GroupMember{
 			{MemberID: "billing-1-4f2a", ClientID: "billing-1", Host: "/10.0.0.7", Assigned: map[string][]int32{}},
 		},
 	}}
@@ -150,7 +150,7 @@ var groupScenes = map[string]func(*groupScene){
 	"two_applications": func(s *groupScene) {
 		all := s.Members[0].Assigned["orders"]
 		s.Members[0].Assigned["orders"] = all[:100]
-		s.Members = append(s.Members, admin.GroupMember{
+		s.Members = append(s.Members, groups.GroupMember{
 			MemberID: "email-1-77c0", ClientID: "email-1", Host: "/10.0.0.8", Assigned: map[string][]int32{"orders": all[100:]},
 		})
 	},

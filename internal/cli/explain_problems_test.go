@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -146,7 +146,7 @@ func TestTheBrokerMarksOnlyUsersWithoutAnyAccessAsUnauthorized(t *testing.T) {
 		client := s.connect(s.client("SCRAM", "SASL_SSL", "server", login(user, annPassword)))
 		harness.Eventually(t, time.Minute, 200*time.Millisecond, func() error {
 			denied := client.ProduceSync(t.Context(), &kgo.Record{Topic: "secret"}).FirstErr()
-			symptoms := admin.ListSymptoms(t.Context(), ops)
+			symptoms := history.ListSymptoms(t.Context(), ops)
 			for _, y := range symptoms {
 				if y.Principal == "User:"+user && y.Unauthorized == want {
 					return nil

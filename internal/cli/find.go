@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/search"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
@@ -125,7 +126,7 @@ func (e *env) find(cmd *cobra.Command, name string, o findOptions, schemas *sche
 		return dialer.Explain(err)
 	}
 	found, out := 0, bufio.NewWriterSize(e.out, 64<<10)
-	err = s.Find(ctx, retrier, topic, func(records []*admin.ScannedRecord) error {
+	err = s.Find(ctx, retrier, topic, func(records []*records.ScannedRecord) error {
 		release := status.hide()
 		defer release()
 		if o.count > 0 {

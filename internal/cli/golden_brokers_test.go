@@ -3,7 +3,7 @@ package cli
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -12,8 +12,8 @@ func brokerCases() []reportCase {
 		result := extension.BrokerChanged{Brokers: []extension.BrokerProgress{b}, Obstacles: risks}
 		return func(e *env) error { return e.showMaintenance(result, dryRun) }
 	}
-	removal := func(b extension.BrokerProgress, o admin.RemovalOptions, before, after []int32) func(*env) error {
-		result := admin.Resized{Brokers: []extension.BrokerProgress{b}, VotersBefore: before, Voters: after}
+	removal := func(b extension.BrokerProgress, o brokers.RemovalOptions, before, after []int32) func(*env) error {
+		result := brokers.Resized{Brokers: []extension.BrokerProgress{b}, VotersBefore: before, Voters: after}
 		return func(e *env) error { return e.showRemoval(result, o) }
 	}
 	three := []int32{1, 2, 3}
@@ -30,21 +30,21 @@ func brokerCases() []reportCase {
 			})
 		}},
 		{"broker add 2 3", "a single node grows", func(e *env) error {
-			return e.showAdded(admin.Resized{
+			return e.showAdded(brokers.Resized{
 				Brokers: []extension.BrokerProgress{{ID: 2}, {ID: 3}}, VotersBefore: []int32{1}, Voters: three,
 			})
 		}},
-		{"broker remove 3", "node 4 takes the vote", removal(removed, admin.RemovalOptions{}, three, []int32{1, 2, 4})},
+		{"broker remove 3", "node 4 takes the vote", removal(removed, brokers.RemovalOptions{}, three, []int32{1, 2, 4})},
 		{"broker remove 3 --dry-run", "no node can take the vote",
-			removal(running, admin.RemovalOptions{DryRun: true}, three, []int32{1, 2})},
-		{"broker remove 3 --no-wait", "it has no vote", removal(running, admin.RemovalOptions{NoWait: true}, []int32{1}, []int32{1})},
+			removal(running, brokers.RemovalOptions{DryRun: true}, three, []int32{1, 2})},
+		{"broker remove 3 --no-wait", "it has no vote", removal(running, brokers.RemovalOptions{NoWait: true}, []int32{1}, []int32{1})},
 	}
 }
 
 // sampleBalancer has four brokers with 200 partitions of three replicas, and moves the given number of them to broker 4.
-func sampleBalancer(moves int32) admin.Balancer {
+func sampleBalancer(moves int32) brokers.Balancer {
 	const size = 241_000_000
-	return admin.Balancer{BalancerStatus: extension.BalancerStatus{
+	return brokers.Balancer{BalancerStatus: extension.BalancerStatus{
 		Mode: extension.BalancerOn, Rate: 52_428_800, Running: int(moves), BytesLeft: int64(moves) * size / 2,
 		Brokers: each(4, func(i int32) extension.BalancedBroker {
 			return extension.BalancedBroker{ID: i + 1, Replicas: 150, Leaders: 50, Bytes: 150 * size, Free: 61_000_000_000}
@@ -71,14 +71,14 @@ func balancerCases() (cases []reportCase) {
 	paused.Paused, off.Mode, continuous.Mode = true, extension.BalancerOff, extension.BalancerContinuous
 	for _, c := range []struct {
 		situation string
-		status    admin.Balancer
+		status    brokers.Balancer
 	}{
 		{"nothing has to move", sampleBalancer(0)}, {"broker 4 is new", filling}, {"200 partitions move", sampleBalancer(200)},
 		{"a dead broker is being removed", blocked}, {"paused", paused}, {"off", off},
 	} {
 		cases = append(cases, reportCase{"balancer status", c.situation, func(e *env) error { return e.showBalancer(c.status) }})
 	}
-	switched := func(line string, status admin.Balancer) reportCase {
+	switched := func(line string, status brokers.Balancer) reportCase {
 		return reportCase{line, fmt.Sprint(status.Running, " moves are running"), func(e *env) error {
 			return e.showBalancerSwitch(status)
 		}}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -14,8 +14,8 @@ import (
 )
 
 // recordedActivity has a minute of two brokers, with 500 consumers, a heavy producer and one whose writes are rejected.
-func recordedActivity() admin.Activity {
-	recorded := admin.Activity{Brokers: map[int32]activity.Report{}}
+func recordedActivity() clients.Activity {
+	recorded := clients.Activity{Brokers: map[int32]activity.Report{}}
 	for broker := range int32(2) {
 		report := activity.Report{WindowMs: 60_000}
 		add := func(client activity.Client, software, api, topic string, counts activity.Counts) {
@@ -73,7 +73,7 @@ func recordDiagnosis(t *testing.T, all transcripts) {
 	all.add(t, "clients disconnect --user ann", "a user who has leaked connections", out.String())
 
 	out.Reset()
-	purged := admin.Purged{Owner: "User:ann", TransactionalIDs: 1093, Groups: 1, GroupSettings: 734, OpenTransactions: 2}
+	purged := clients.Purged{Owner: "User:ann", TransactionalIDs: 1093, Groups: 1, GroupSettings: 734, OpenTransactions: 2}
 	if err := e.showPurged(purged); err != nil {
 		t.Fatal(err)
 	}

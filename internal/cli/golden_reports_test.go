@@ -10,9 +10,14 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/migrate"
 	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
@@ -60,13 +65,13 @@ func each[T any](n int32, item func(i int32) T) (items []T) {
 func ago(d time.Duration) int64 { return time.Now().Add(-d).UnixMilli() }
 
 // sampleTopic has three replicas on the brokers 1 to 3. fault, unless nil, changes each partition.
-func sampleTopic(name string, partitions int32, fault func(*admin.Partition)) admin.Topic {
-	return admin.Topic{
+func sampleTopic(name string, partitions int32, fault func(*topics.Partition)) topics.Topic {
+	return topics.Topic{
 		Topic: name, TopicID: "D5C6Y4AvTNmjEPSaBepjYg", MinISR: 2,
 		Durability: "acknowledged with acks=all = in the page cache of every in-sync replica, at least 2 of 3",
-		Partitions: each(partitions, func(i int32) admin.Partition {
+		Partitions: each(partitions, func(i int32) topics.Partition {
 			replicas := []int32{1 + i%3, 1 + (i+1)%3, 1 + (i+2)%3}
-			p := admin.Partition{
+			p := topics.Partition{
 				Partition: i, Leader: replicas[0], Replicas: replicas, ISR: slices.Clone(replicas), HighWatermark: 1500,
 			}
 			if fault != nil {
@@ -77,18 +82,18 @@ func sampleTopic(name string, partitions int32, fault func(*admin.Partition)) ad
 	}
 }
 
-func stopBroker3(p *admin.Partition) {
+func stopBroker3(p *topics.Partition) {
 	p.ISR = slices.DeleteFunc(p.ISR, func(id int32) bool { return id == 3 })
 	p.Leader, p.Offline = p.ISR[0], []int32{3}
 }
 
 // loseLeaders leaves every nth partition without a leader.
-func loseLeaders(n int32) func(*admin.Partition) {
-	return func(p *admin.Partition) {
+func loseLeaders(n int32) func(*topics.Partition) {
+	return func(p *topics.Partition) {
 		if p.Partition%n != 0 {
 			return
 		}
-		*p = admin.Partition{
+		*p = topics.Partition{
 			Partition: p.Partition, Leader: -1, LeaderEpoch: 1, Replicas: p.Replicas, ELR: []int32{3}, Offline: []int32{3},
 			LogStartOffset: -1, HighWatermark: -1, Error: "LEADER_NOT_AVAILABLE",
 			Recovery: &election.Status{
@@ -100,13 +105,13 @@ func loseLeaders(n int32) func(*admin.Partition) {
 }
 
 func topicCases() []reportCase {
-	show := func(filtered bool, views ...admin.Topic) func(*env) error {
+	show := func(filtered bool, views ...topics.Topic) func(*env) error {
 		return func(e *env) error { return e.showTopics(views, filtered) }
 	}
-	many := each(30, func(i int32) admin.Topic { return sampleTopic(fmt.Sprintf("topic%02d", i), 2, stopBroker3) })
-	many = append([]admin.Topic{sampleTopic("big", 200, stopBroker3), sampleTopic("solo", 30, loseLeaders(10))}, many...)
-	producers := each(400, func(i int32) admin.Producer {
-		p := admin.Producer{
+	many := each(30, func(i int32) topics.Topic { return sampleTopic(fmt.Sprintf("topic%02d", i), 2, stopBroker3) })
+	many = append([]topics.Topic{sampleTopic("big", 200, stopBroker3), sampleTopic("solo", 30, loseLeaders(10))}, many...)
+	producers := each(400, func(i int32) transactions.Producer {
+		p := transactions.Producer{
 			Partition: i / 2, ProducerID: int64(4000 + i%2), LastTimestamp: ago(time.Minute), CoordinatorEpoch: -1,
 			TxnStartOffset: -1,
 		}
@@ -115,8 +120,10 @@ func topicCases() []reportCase {
 		}
 		return p
 	})
-	showProducers := func(producers []admin.Producer) func(*env) error {
-		return func(e *env) error { return e.showProducers(admin.TopicProducers{Topic: "big", Producers: producers}) }
+	showProducers := func(producers []transactions.Producer) func(*env) error {
+		return func(e *env) error {
+			return e.showProducers(transactions.TopicProducers{Topic: "big", Producers: producers})
+		}
 	}
 	return []reportCase{
 		{"topic describe big", "200 healthy partitions", show(false, sampleTopic("big", 200, nil))},
@@ -133,15 +140,15 @@ func topicCases() []reportCase {
 }
 
 func groupCases() []reportCase {
-	group := admin.Group{Group: "billing", State: "Stable", Protocol: "range", Coordinator: 2}
-	group.Members = each(2, func(i int32) admin.GroupMember {
-		return admin.GroupMember{
+	group := groups.Group{Group: "billing", State: "Stable", Protocol: "range", Coordinator: 2}
+	group.Members = each(2, func(i int32) groups.GroupMember {
+		return groups.GroupMember{
 			MemberID: fmt.Sprint("biller-", i), ClientID: "biller", Host: "/10.0.0.17",
 			Assigned: map[string][]int32{"big": each(100, func(p int32) int32 { return 100*i + p })},
 		}
 	})
-	group.Offsets = each(200, func(i int32) admin.GroupOffset {
-		o := admin.GroupOffset{Topic: "big", Partition: i, HighWatermark: 1500, MemberID: fmt.Sprint("biller-", i/100)}
+	group.Offsets = each(200, func(i int32) groups.GroupOffset {
+		o := groups.GroupOffset{Topic: "big", Partition: i, HighWatermark: 1500, MemberID: fmt.Sprint("biller-", i/100)}
 		o.Lag = int64(i % 4)
 		if i == 117 {
 			o.Lag = 1495
@@ -152,19 +159,19 @@ func groupCases() []reportCase {
 		}
 		return o
 	})
-	changes := each(200, func(i int32) admin.OffsetChange {
-		return admin.OffsetChange{Topic: "big", Partition: i, From: 900 + 50*int64(i%4), To: 1000}
+	changes := each(200, func(i int32) groups.OffsetChange {
+		return groups.OffsetChange{Topic: "big", Partition: i, From: 900 + 50*int64(i%4), To: 1000}
 	})
-	txn := admin.Transaction{
+	txn := transactions.Transaction{
 		ID: "billing-1", State: "Ongoing", ProducerID: 4001, ProducerEpoch: 17, TimeoutMs: 900_000, AgeMs: 130_000,
 		Coordinator: 1, ClientID: "biller", ClientHost: "/10.0.0.17",
 		Partitions: map[string][]int32{"big": each(200, func(i int32) int32 { return i }), "orders": {0, 2}},
 	}
-	open := each(200, func(i int32) admin.OpenTransaction {
+	open := each(200, func(i int32) transactions.OpenTransaction {
 		if i == 150 {
-			return admin.OpenTransaction{Topic: "big", Partition: i, ProducerID: 77, AgeMs: 3 * 86_400_000, Hanging: true}
+			return transactions.OpenTransaction{Topic: "big", Partition: i, ProducerID: 77, AgeMs: 3 * 86_400_000, Hanging: true}
 		}
-		return admin.OpenTransaction{
+		return transactions.OpenTransaction{
 			Topic: "big", Partition: i, StartOffset: 1400, ProducerID: txn.ProducerID, AgeMs: txn.AgeMs, ID: txn.ID,
 			State: txn.State, ClientID: txn.ClientID, ClientHost: txn.ClientHost,
 		}
@@ -179,23 +186,23 @@ func groupCases() []reportCase {
 	}
 }
 
-func sampleCluster() admin.Cluster {
-	return admin.Cluster{
+func sampleCluster() brokers.Cluster {
+	return brokers.Cluster{
 		ClusterID: "production", QuorumLeader: 1, QuorumEpoch: 4, HighWatermark: 805, Topics: 32, Partitions: 290,
-		Features: []admin.Feature{{Name: "metadata.version", Level: 33, Min: 7, Max: 33}},
+		Features: []brokers.Feature{{Name: "metadata.version", Level: 33, Min: 7, Max: 33}},
 		Brokers: each(3, func(i int32) admin.Broker {
 			return admin.Broker{Broker: i + 1, Host: fmt.Sprint("10.0.0.", i+1), Port: 9092}
 		}),
-		Quorum: each(3, func(i int32) admin.QuorumMember {
-			return admin.QuorumMember{
+		Quorum: each(3, func(i int32) brokers.QuorumMember {
+			return brokers.QuorumMember{
 				Node: i + 1, Role: []string{"leader", "voter", "voter"}[i], LogEndOffset: 805,
 				LastFetch: humanize.Timestamp(ago(0)),
 			}
 		}),
-		LogDirs: each(3, func(i int32) admin.LogDir {
-			return admin.LogDir{
+		LogDirs: each(3, func(i int32) brokers.LogDir {
+			return brokers.LogDir{
 				Broker: i + 1, Dir: "/var/lib/stele", State: "online", Total: 270_553_174_016, Usable: 59_837_440_000,
-				Size: 198_000_099_038, Replicas: []admin.Replica{{Topic: "orders", Size: 198_000_099_038}},
+				Size: 198_000_099_038, Replicas: []brokers.Replica{{Topic: "orders", Size: 198_000_099_038}},
 			}
 		}),
 	}
@@ -213,12 +220,12 @@ func clusterCases() []reportCase {
 		Growing: []extension.TopicGrowth{{Topic: "orders", BytesPerSec: 11_000_000}},
 	}
 	headless.QuorumLeader, headless.QuorumEpoch, headless.HighWatermark = -1, -1, -1
-	headless.Quorum = each(3, func(i int32) admin.QuorumMember {
-		return admin.QuorumMember{
+	headless.Quorum = each(3, func(i int32) brokers.QuorumMember {
+		return brokers.QuorumMember{
 			Node: i + 1, Role: []string{"reachable", "missing", "missing"}[i], LogEndOffset: -1, Lag: -1,
 		}
 	})
-	loads := []*admin.BrokerLoad{
+	loads := []*brokers.BrokerLoad{
 		{Broker: degraded.Brokers[0], Leads: 145, Replicas: 270},
 		{Broker: degraded.Brokers[1], Leads: 135, Replicas: 270},
 		{Broker: degraded.Brokers[2], Replicas: 270, OutOfSync: 270},
@@ -261,12 +268,12 @@ func partitionCases() []reportCase {
 	progress := func(n, done int32) func(*env) error {
 		return func(e *env) error { return e.showProgress(samplePlan(n, done)) }
 	}
-	elections := each(200, func(i int32) admin.ElectionResult {
+	elections := each(200, func(i int32) topics.ElectionResult {
 		outcome := []string{"elected", "elected", "PREFERRED_LEADER_NOT_AVAILABLE"}[i%3]
-		return admin.ElectionResult{Topic: "big", Partition: i, Outcome: outcome}
+		return topics.ElectionResult{Topic: "big", Partition: i, Outcome: outcome}
 	})
 	unclean := each(200, func(i int32) uncleanElection {
-		return uncleanElection{LeaderlessPartition: admin.LeaderlessPartition{
+		return uncleanElection{LeaderlessPartition: topics.LeaderlessPartition{
 			Topic: "big", Partition: i, WaitingFor: []int32{3},
 			Forced: election.Forced{Risk: election.RiskOutOfSync, Leader: 1, LostFrom: int64(1000 + i)},
 		}}
@@ -280,9 +287,9 @@ func partitionCases() []reportCase {
 	})
 	other := *shrunk[0]
 	other.Topic, other.Cause = "orders", "broker 2 fell behind"
-	history := &admin.PartitionHistory{
+	history := &topics.PartitionHistory{
 		Topic: "big", Leader: 1, Replicas: []int32{1, 2, 3}, ISR: []int32{1, 2}, Events: shrunk[:1],
-		Epochs: []admin.LeaderEpoch{
+		Epochs: []topics.LeaderEpoch{
 			{EndOffset: 1500, FirstRecord: &now, Leader: 1, Elected: &now, Cause: "the partition was created"},
 		},
 	}
@@ -305,9 +312,9 @@ func partitionCases() []reportCase {
 }
 
 // backedUpStatus has 200 partitions with an interval of five minutes. The backup is behind by lag.
-func backedUpStatus(lag time.Duration) admin.TierStatus {
-	status := admin.TierStatus{
-		Brokers: []admin.TierBroker{{Broker: 1, TierBroker: extension.TierBroker{
+func backedUpStatus(lag time.Duration) backup.TierStatus {
+	status := backup.TierStatus{
+		Brokers: []backup.TierBroker{{Broker: 1, TierBroker: extension.TierBroker{
 			Enabled: true, URL: "s3://archive/kafka", RecoveryPoint: ago(lag), BackupIntervalMs: 300_000,
 		}}},
 		Partitions: each(200, func(i int32) extension.TierPartition {
@@ -340,9 +347,9 @@ func weekOfPoints() backupHistory {
 }
 
 func tierCases() []reportCase {
-	status := admin.TierStatus{
-		Brokers: each(3, func(i int32) admin.TierBroker {
-			return admin.TierBroker{Broker: i + 1, TierBroker: extension.TierBroker{
+	status := backup.TierStatus{
+		Brokers: each(3, func(i int32) backup.TierBroker {
+			return backup.TierBroker{Broker: i + 1, TierBroker: extension.TierBroker{
 				Enabled: true, URL: "s3://archive/kafka", RecoveryPoint: ago(20 * time.Second),
 			}}
 		}),
@@ -394,8 +401,8 @@ func tierCases() []reportCase {
 }
 
 func recoveryCases() []reportCase {
-	discarded := admin.DiscardedRecords{Items: each(200, func(i int32) admin.DiscardedItem {
-		return admin.DiscardedItem{Broker: 1, Discarded: extension.Discarded{
+	discarded := topics.DiscardedRecords{Items: each(200, func(i int32) topics.DiscardedItem {
+		return topics.DiscardedItem{Broker: 1, Discarded: extension.Discarded{
 			Topic: "big", Partition: i, To: 1500, Bytes: 24_100_000, Time: ago(time.Hour), Until: ago(-23 * time.Hour),
 			Cause: "the topic was deleted", Location: fmt.Sprint("/var/lib/stele/discarded/big-", i),
 		}}

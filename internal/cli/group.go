@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -43,7 +44,7 @@ func newGroupList(e *env) *cobra.Command {
 				return err
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				groups, missing, err := admin.ListGroups(ctx, client, wanted)
+				groups, missing, err := groups.List(ctx, client, wanted)
 				if err != nil {
 					return err
 				}
@@ -85,10 +86,10 @@ func newGroupDescribe(e *env) *cobra.Command {
 		Short:   "Show members, committed offsets with their leader epoch, and lag",
 		Example: "  stele group describe billing\n  stele group describe billing --output json",
 		Args:    cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, groups []string) error {
+		RunE: func(cmd *cobra.Command, groupIDs []string) error {
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				return describeEach(e, groups, e.showGroup, func(group string) (admin.Group, error) {
-					view, err := admin.DescribeGroup(ctx, client, group)
+				return describeEach(e, groupIDs, e.showGroup, func(group string) (groups.Group, error) {
+					view, err := groups.Describe(ctx, client, group)
 					e.incomplete(view.Missing...)
 					return view, err
 				})
@@ -132,10 +133,10 @@ func newGroupDelete(e *env) *cobra.Command {
 	return e.destructive(cmd, confirm)
 }
 
-func (e *env) previewGroupDeletions(ctx context.Context, client *kgo.Client, groups []string) error {
+func (e *env) previewGroupDeletions(ctx context.Context, client *kgo.Client, groupIDs []string) error {
 	var changes []string
-	for _, group := range groups {
-		view, err := admin.DescribeGroup(ctx, client, group)
+	for _, group := range groupIDs {
+		view, err := groups.Describe(ctx, client, group)
 		if err != nil {
 			return err
 		}
@@ -150,13 +151,13 @@ func (e *env) previewGroupDeletions(ctx context.Context, client *kgo.Client, gro
 }
 
 func (e *env) previewOffsetDeletions(ctx context.Context, client *kgo.Client, group string, topics []string) error {
-	view, err := admin.DescribeGroup(ctx, client, group)
+	view, err := groups.Describe(ctx, client, group)
 	if err != nil {
 		return err
 	}
 	var changes []string
 	for _, topic := range topics {
-		partitions := count(view.Offsets, func(o admin.GroupOffset) bool { return o.Topic == topic })
+		partitions := count(view.Offsets, func(o groups.GroupOffset) bool { return o.Topic == topic })
 		changes = append(changes, fmt.Sprintf("delete the offsets of group %s in %s of topic %s", group,
 			humanize.Plural(partitions, "partition"), topic))
 	}
@@ -164,7 +165,7 @@ func (e *env) previewOffsetDeletions(ctx context.Context, client *kgo.Client, gr
 }
 
 func offsetHeader(protocol string) string {
-	if protocol == admin.ShareProtocol {
+	if protocol == groups.ShareProtocol {
 		return "START OFFSET"
 	}
 	return "COMMITTED"
@@ -186,7 +187,7 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 				if confirm.previewing {
 					return e.previewOffsetDeletions(ctx, client, args[0], topics)
 				}
-				if err := admin.DeleteOffsets(ctx, kadm.NewClient(client), args[0], topics); err != nil {
+				if err := groups.DeleteOffsets(ctx, kadm.NewClient(client), args[0], topics); err != nil {
 					return err
 				}
 				if e.output == "json" {
@@ -202,7 +203,7 @@ func newGroupDeleteOffsets(e *env) *cobra.Command {
 }
 
 func newGroupReset(e *env) *cobra.Command {
-	var target admin.ResetTarget
+	var target groups.ResetTarget
 	var to string
 	var topics, offsets, metadata []string
 	confirm := &confirmation{question: "Reset these offsets?"}
@@ -231,11 +232,11 @@ to the start and end of the log.`,
 				if to != "" || len(topics) > 0 {
 					return usagef("group reset-offsets %s: --offsets cannot be combined with --topic or --to", args[0])
 				}
-				target.Offsets, err = admin.ParseOffsets(offsets)
+				target.Offsets, err = groups.ParseOffsets(offsets)
 				if err != nil {
 					return usagef("--offsets: %w", err)
 				}
-				target.Metadata, err = admin.ParseMetadata(metadata, target.Offsets)
+				target.Metadata, err = groups.ParseMetadata(metadata, target.Offsets)
 				if err != nil {
 					return usagef("--metadata: %w", err)
 				}
@@ -277,11 +278,11 @@ to the start and end of the log.`,
 }
 
 func (e *env) resetOffsets(
-	ctx context.Context, client *kgo.Client, group string, target admin.ResetTarget, connection []string,
+	ctx context.Context, client *kgo.Client, group string, target groups.ResetTarget, connection []string,
 ) error {
-	rows, isNew, err := admin.ResetOffsets(ctx, client, group, target)
+	rows, isNew, err := groups.ResetOffsets(ctx, client, group, target)
 	if err != nil {
-		e.printUndo(admin.UndoCommand(group, rows, connection...))
+		e.printUndo(groups.UndoCommand(group, rows, connection...))
 		return err
 	}
 	if err := e.showReset(group, rows, target.Execute); err != nil {
@@ -295,7 +296,7 @@ func (e *env) resetOffsets(
 		fmt.Fprintf(e.err, text, group)
 	}
 	if target.Execute {
-		e.printUndo(admin.UndoCommand(group, rows, connection...))
+		e.printUndo(groups.UndoCommand(group, rows, connection...))
 	} else {
 		e.printLine("nothing was changed")
 	}

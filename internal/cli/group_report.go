@@ -7,12 +7,12 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // showGroup prints the report of group describe.
-func (e *env) showGroup(view admin.Group) error {
+func (e *env) showGroup(view groups.Group) error {
 	e.printLine("%s", groupVerdict(view))
 	e.printLine("%s  %s  protocol %s  coordinator %d", view.Group, view.State, humanize.Text(view.Protocol),
 		view.Coordinator)
@@ -25,23 +25,23 @@ func (e *env) showGroup(view admin.Group) error {
 	return e.summarizeOffsets(view)
 }
 
-func isLagging(o admin.GroupOffset) bool { return o.Lag > 0 }
+func isLagging(o groups.GroupOffset) bool { return o.Lag > 0 }
 
 // totalLag returns the sum of the known lags.
-func totalLag(offsets []admin.GroupOffset) (records int64) {
+func totalLag(offsets []groups.GroupOffset) (records int64) {
 	for _, o := range offsets {
 		records += max(o.Lag, 0)
 	}
 	return records
 }
 
-func groupVerdict(view admin.Group) string {
+func groupVerdict(view groups.Group) string {
 	subject := fmt.Sprintf("Group %s has %s", view.Group, humanize.Plural(len(view.Members), "member"))
 	if len(view.Members) == 0 {
 		subject = fmt.Sprintf("Group %s has no members", view.Group)
 	}
 	lagging := count(view.Offsets, isLagging)
-	unknown := count(view.Offsets, func(o admin.GroupOffset) bool { return o.Lag < 0 })
+	unknown := count(view.Offsets, func(o groups.GroupOffset) bool { return o.Lag < 0 })
 	known := humanize.Plural(len(view.Offsets)-unknown, "partition")
 	var verdict string
 	switch {
@@ -61,7 +61,7 @@ func groupVerdict(view admin.Group) string {
 	return verdict
 }
 
-func (e *env) showMembers(members []admin.GroupMember) error {
+func (e *env) showMembers(members []groups.GroupMember) error {
 	assignments := table{header: []string{"  MEMBER", "INSTANCE", "CLIENT", "HOST", "ASSIGNED"}}
 	tasks := table{header: []string{"  MEMBER", "PROCESS", "ENDPOINT", "ACTIVE TASKS", "STANDBY TASKS"}}
 	for _, m := range members {
@@ -90,7 +90,7 @@ func (e *env) wordList(words []string) string {
 	return fmt.Sprintf("%s and %d more", strings.Join(words[:maxWords], " "), len(words)-maxWords)
 }
 
-func offsetTable(protocol string, offsets []admin.GroupOffset) table {
+func offsetTable(protocol string, offsets []groups.GroupOffset) table {
 	t := table{
 		header: []string{"  TOPIC", "PARTITION", offsetHeader(protocol), "EPOCH", "HIGH WATERMARK", "LAG", "MEMBER"},
 	}
@@ -102,9 +102,9 @@ func offsetTable(protocol string, offsets []admin.GroupOffset) table {
 }
 
 // summarizeOffsets prints the lag of each topic, the partitions that are furthest behind, and why lags are unknown.
-func (e *env) summarizeOffsets(view admin.Group) error {
-	topics := humanize.GroupBy(view.Offsets, func(o admin.GroupOffset) string { return o.Topic })
-	slices.SortStableFunc(topics, func(a, b []admin.GroupOffset) int { return cmp.Compare(totalLag(b), totalLag(a)) })
+func (e *env) summarizeOffsets(view groups.Group) error {
+	topics := humanize.GroupBy(view.Offsets, func(o groups.GroupOffset) string { return o.Topic })
+	slices.SortStableFunc(topics, func(a, b []groups.GroupOffset) int { return cmp.Compare(totalLag(b), totalLag(a)) })
 	byTopic := table{header: []string{"  TOPIC", "PARTITIONS", "BEHIND", "LAG"}}
 	for _, offsets := range topics {
 		byTopic.add("  "+offsets[0].Topic, len(offsets), count(offsets, isLagging), totalLag(offsets))
@@ -112,7 +112,7 @@ func (e *env) summarizeOffsets(view admin.Group) error {
 	if err := e.showFirstRows(byTopic); err != nil {
 		return err
 	}
-	var lagging []admin.GroupOffset
+	var lagging []groups.GroupOffset
 	var findings []finding
 	for _, o := range view.Offsets {
 		switch {
@@ -126,7 +126,7 @@ func (e *env) summarizeOffsets(view admin.Group) error {
 	}
 	if len(lagging) > 0 {
 		const maxLagging = 10
-		slices.SortStableFunc(lagging, func(a, b admin.GroupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
+		slices.SortStableFunc(lagging, func(a, b groups.GroupOffset) int { return cmp.Compare(b.Lag, a.Lag) })
 		e.printLine("Furthest behind:")
 		if err := e.show(nil, offsetTable(view.Protocol, lagging[:min(len(lagging), maxLagging)])); err != nil {
 			return err
@@ -146,7 +146,7 @@ type resetEffect struct {
 	reread, skipped                          int64
 }
 
-func effectOf(changes []admin.OffsetChange) (effect resetEffect) {
+func effectOf(changes []groups.OffsetChange) (effect resetEffect) {
 	for _, c := range changes {
 		switch {
 		case c.To == c.From:
@@ -167,7 +167,7 @@ func effectOf(changes []admin.OffsetChange) (effect resetEffect) {
 }
 
 // showReset prints the report of group reset-offsets. executed is false for a preview.
-func (e *env) showReset(group string, changes []admin.OffsetChange, executed bool) error {
+func (e *env) showReset(group string, changes []groups.OffsetChange, executed bool) error {
 	if e.output == "json" {
 		return e.json(changes)
 	}
@@ -180,7 +180,7 @@ func (e *env) showReset(group string, changes []admin.OffsetChange, executed boo
 		return e.show(nil, t)
 	}
 	t := table{header: []string{"TOPIC", "PARTITIONS", "UNCHANGED", "READ AGAIN", "SKIPPED"}}
-	for _, topic := range humanize.GroupBy(changes, func(c admin.OffsetChange) string { return c.Topic }) {
+	for _, topic := range humanize.GroupBy(changes, func(c groups.OffsetChange) string { return c.Topic }) {
 		effect := effectOf(topic)
 		t.add(topic[0].Topic, len(topic), effect.unchanged, effect.reread, effect.skipped)
 	}

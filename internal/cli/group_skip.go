@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/admin/skip"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -151,12 +152,12 @@ func (c *skipCommand) preview(ctx context.Context) error {
 	if c.request.Offset < 0 {
 		copyTo := c.plan.CopyTo
 		if copyTo == "" {
-			copyTo = admin.DeadLetterTopic(c.plan.Topic)
+			copyTo = groups.DeadLetterTopic(c.plan.Topic)
 			c.printLine("Only a skip with --copy-to keeps a dead letter. Create the topic %s first, if it is missing.", copyTo)
 		}
 		flags := append([]string{"--copy-to", copyTo}, c.connection...)
 		c.printLine("The command for exactly this record is:")
-		c.printLine("  %s", admin.SkipCommand(c.plan.Group, c.plan.TopicPartition(), c.plan.Offset, flags...))
+		c.printLine("  %s", groups.SkipCommand(c.plan.Group, c.plan.TopicPartition(), c.plan.Offset, flags...))
 	}
 	c.printLine("Nothing was changed.")
 	return nil

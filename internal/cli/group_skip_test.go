@@ -16,7 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/skip"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -47,7 +47,7 @@ func startWithOrders(t *testing.T, partitions int32, settings ...string) (*tiere
 // expectOffsets checks the offsets that a group has, in the order of their partitions.
 func (n *tieredNode) expectOffsets(group string, want ...int64) {
 	n.t.Helper()
-	view, err := admin.DescribeGroup(n.t.Context(), n.client(), group)
+	view, err := groups.Describe(n.t.Context(), n.client(), group)
 	n.must(err)
 	var got []int64
 	for _, o := range view.Offsets {

@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 )
 
 // watched is a buffer that signals when it contains a given text.
@@ -51,7 +51,7 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 	case <-time.After(20 * time.Second):
 		t.Fatal("the records did not come")
 	}
-	view := asJSON[[]admin.Group](t, "group", "describe", "g-interrupt")
+	view := asJSON[[]groups.Group](t, "group", "describe", "g-interrupt")
 	if len(view) != 1 || view[0].State != "Stable" || len(view[0].Members) != 1 ||
 		len(view[0].Members[0].Assigned["t-interrupt"]) != 1 {
 		t.Errorf("while it runs: %+v", view)
@@ -64,7 +64,7 @@ func TestInterruptedConsumerLeavesItsGroup(t *testing.T) {
 	if status := <-ended; status != 0 || errs.Len() > 0 {
 		t.Errorf("status %d, %q", status, errs.String())
 	}
-	view = asJSON[[]admin.Group](t, "group", "describe", "g-interrupt")
+	view = asJSON[[]groups.Group](t, "group", "describe", "g-interrupt")
 	if view[0].State != "Empty" || len(view[0].Members) != 0 || view[0].Offsets[0].CommittedOffset != 3 {
 		t.Errorf("afterwards: %+v", view)
 	}

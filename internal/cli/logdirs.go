@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -25,7 +25,7 @@ func newClusterLogDirs(e *env) *cobra.Command {
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				views, missing, err := admin.DescribeLogDirs(ctx, client)
+				views, missing, err := brokers.DescribeLogDirs(ctx, client)
 				if err != nil {
 					return err
 				}
@@ -39,7 +39,7 @@ func newClusterLogDirs(e *env) *cobra.Command {
 }
 
 // diskTable lists each volume's free space and, if it is filling, the forecast and the fastest-growing topics.
-func diskTable(views []admin.LogDir) table {
+func diskTable(views []brokers.LogDir) table {
 	t := table{header: []string{"BROKER", "DIR", "STATE", "FREE", "VOLUME", "SPACE", "FULL IN", "GROWING"}}
 	for _, v := range views {
 		level, left, growing := plentyOfSpace, "-", "-"
@@ -83,7 +83,7 @@ func freeSpace(free, discarded int64) string {
 // plentyOfSpace is the level of a volume that is above its soft limit.
 const plentyOfSpace = "plenty"
 
-func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
+func (e *env) showLogDirs(views []brokers.LogDir, replicas bool) error {
 	if replicas {
 		t := table{header: []string{"BROKER", "DIR", "TOPIC", "PARTITION", "SIZE"}}
 		for _, v := range views {
@@ -100,10 +100,10 @@ func (e *env) showLogDirs(views []admin.LogDir, replicas bool) error {
 		t.add(v.Broker, v.Dir, v.State, len(v.Replicas), humanize.Bytes(v.Size), humanize.Bytes(v.Usable),
 			humanize.Bytes(v.Total))
 	}
-	brokers := humanize.GroupBy(views, func(v admin.LogDir) int32 { return v.Broker })
-	holds := fmt.Sprintf("The logs on %s take %s", humanize.Plural(len(brokers), "broker"), humanize.Bytes(size))
+	byBroker := humanize.GroupBy(views, func(v brokers.LogDir) int32 { return v.Broker })
+	holds := fmt.Sprintf("The logs on %s take %s", humanize.Plural(len(byBroker), "broker"), humanize.Bytes(size))
 	e.printLine("%s.", strings.Join(append([]string{holds}, rules.Summaries(rules.CountDiskProblems(views))...), "; "))
-	if discarded := admin.DescribeDiscarded(views...); discarded != "" {
+	if discarded := brokers.DescribeDiscarded(views...); discarded != "" {
 		e.printLine("Another %s.", discarded)
 	}
 	return e.show(views, t)

@@ -3,7 +3,7 @@ package cli
 import (
 	"testing"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -22,7 +22,7 @@ func TestAVerdictNamesAFillingVolumeOnlyIfItsLogsGrowOrTheGrowthLasts(t *testing
 		space := &extension.DiskSpace{
 			Level: "filling", BytesPerSec: 3_500_000, OtherBytesPerSec: c.otherBytesPerSec, ObservedSeconds: c.observedSeconds,
 		}
-		problems := rules.Summaries(rules.CountDiskProblems([]admin.LogDir{{State: "online", DiskSpace: space}}))
+		problems := rules.Summaries(rules.CountDiskProblems([]brokers.LogDir{{State: "online", DiskSpace: space}}))
 		if isNamed := len(problems) > 0; isNamed != c.isNamed {
 			t.Errorf("%s: the verdict has the problems %q; expected a problem: %t", name, problems, c.isNamed)
 		}

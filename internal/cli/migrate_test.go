@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
@@ -44,7 +44,7 @@ func TestMigrateWaitsForARemovedControllerUnlessItIsDecommissioned(t *testing.T)
 	}
 	succeeds("quorum", "add", second.Addr("CONTROLLER").String())
 	harness.Eventually(t, time.Minute, 10*time.Millisecond, func() error {
-		registered, err := admin.ControllerAccess{}.Registered(t.Context(), first.Addr("CONTROLLER").String())
+		registered, err := brokers.ControllerAccess{}.Registered(t.Context(), first.Addr("CONTROLLER").String())
 		if err == nil && len(registered) < 2 {
 			err = errors.New("the second controller has not registered")
 		}

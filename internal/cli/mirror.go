@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -67,8 +67,8 @@ func (f *linkFlags) register(cmd *cobra.Command) {
 // linkSpec returns the link that results if the flags that were given are applied to settings.
 func (e *env) linkSpec(
 	cmd *cobra.Command, f *linkFlags, name string, settings extension.MirrorSettings,
-) (admin.MirrorSpec, error) {
-	spec := admin.MirrorSpec{Name: name, MirrorSettings: settings}
+) (mirror.MirrorSpec, error) {
+	spec := mirror.MirrorSpec{Name: name, MirrorSettings: settings}
 	given := cmd.Flags().Changed
 	if given("source-config") {
 		if err := e.readLinkProperties("--source-config", f.sourceConfig, &spec); err != nil {
@@ -103,7 +103,7 @@ func (e *env) linkSpec(
 }
 
 // readLinkProperties sets the properties of spec from the file that a flag names, and its address unless it has one.
-func (e *env) readLinkProperties(flag, file string, spec *admin.MirrorSpec) error {
+func (e *env) readLinkProperties(flag, file string, spec *mirror.MirrorSpec) error {
 	properties, err := readProperties(file)
 	if err != nil {
 		return usagef("%s: %w", flag, err)
@@ -147,7 +147,7 @@ that they name, are stored in this cluster's metadata. No command shows them.`,
 				return err
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				link, err := admin.CreateMirror(ctx, client, spec)
+				link, err := mirror.Create(ctx, client, spec)
 				if err != nil {
 					return err
 				}
@@ -186,7 +186,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				return usagef("mirror update: nothing to change (see `stele mirror update --help`)")
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{Link: args[0]})
+				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
 				if err != nil {
 					return err
 				}
@@ -201,7 +201,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 				if confirm.previewing {
 					return e.previewLinkUpdate(confirm, link, spec.RetentionMs)
 				}
-				if err := admin.UpdateMirror(ctx, client, spec); err != nil {
+				if err := mirror.Update(ctx, client, spec); err != nil {
 					return err
 				}
 				return e.showLine(map[string]any{"link": spec.Name, "settings": spec.MirrorSettings},
@@ -245,7 +245,7 @@ read-only. Records that the source's retention removes meanwhile are reported as
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				paused, err := admin.PauseMirror(ctx, client, args[0], topics)
+				paused, err := mirror.Pause(ctx, client, args[0], topics)
 				if err != nil {
 					return err
 				}
@@ -285,7 +285,7 @@ of stele discarded.`,
 				return e.previewMirrorChange(cmd, args[0], topics, change)
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				resumed, err := admin.ResumeMirror(ctx, client, args[0], topics, truncate)
+				resumed, err := mirror.Resume(ctx, client, args[0], topics, truncate)
 				if err != nil {
 					return err
 				}
@@ -304,7 +304,7 @@ of stele discarded.`,
 const reversalTimeout = 2 * time.Minute
 
 // describeReversal returns the preview of a reversal, which says how much it would discard.
-func describeReversal(topics []admin.ReversedTopic) string {
+func describeReversal(topics []mirror.ReversedTopic) string {
 	offsets, partitions := 0, 0
 	for _, t := range topics {
 		for _, r := range t.Discarded {
@@ -323,7 +323,7 @@ func describeReversal(topics []admin.ReversedTopic) string {
 
 func newMirrorReverse(e *env) *cobra.Command {
 	var f linkFlags
-	var spec admin.MirrorSpec
+	var spec mirror.MirrorSpec
 	confirm := &confirmation{question: "Reverse these topics?"}
 	cmd := &cobra.Command{
 		Use:   "reverse NAME",
@@ -342,7 +342,7 @@ earlier failover, no flags are needed.`,
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
 				defer cancel()
-				mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{Link: args[0]})
+				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
 				if err != nil {
 					return err
 				}
@@ -356,13 +356,13 @@ earlier failover, no flags are needed.`,
 				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
 				defer cancel()
 				if confirm.previewing {
-					preview, err := admin.PreviewReversal(ctx, client, spec)
+					preview, err := mirror.PreviewReversal(ctx, client, spec)
 					if err != nil {
 						return err
 					}
 					return e.showPreview(describeReversal(preview))
 				}
-				reversed, err := admin.ReverseMirror(ctx, client, spec)
+				reversed, err := mirror.Reverse(ctx, client, spec)
 				if err != nil {
 					return err
 				}
@@ -389,7 +389,7 @@ later writes at the source are no longer reported.`,
 					"delete the link and its credentials, provided that all its topics are promoted")
 			}
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				if err := admin.DeleteMirror(ctx, client, args[0]); err != nil {
+				if err := mirror.Delete(ctx, client, args[0]); err != nil {
 					return err
 				}
 				return e.showLine(map[string]any{"deleted": args[0]}, "The link %s is deleted.", args[0])

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -27,10 +27,10 @@ The partitions then end at different times: applications may repeat input, and f
 const keepAllUsage = "with --force, keep the records after the restore point; applications may then repeat input"
 
 // forcePromotion runs `mirror promote --force`.
-func (e *env) forcePromotion(cmd *cobra.Command, link string, o admin.ForceOptions, previewing bool) error {
+func (e *env) forcePromotion(cmd *cobra.Command, link string, o mirror.ForceOptions, previewing bool) error {
 	return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 		if previewing {
-			plan, err := admin.PlanForcedPromotion(ctx, client, link, o)
+			plan, err := mirror.PlanForcedPromotion(ctx, client, link, o)
 			if err != nil {
 				return err
 			}
@@ -42,7 +42,7 @@ func (e *env) forcePromotion(cmd *cobra.Command, link string, o admin.ForceOptio
 		}
 		progress := e.throttledProgress()
 		o.Progress = func(done, total int) { progress("%d of %d partitions are at the restore point", done, total) }
-		promoted, err := admin.ForcePromotion(ctx, client, link, o)
+		promoted, err := mirror.ForcePromotion(ctx, client, link, o)
 		if err != nil {
 			return err
 		}
@@ -51,7 +51,7 @@ func (e *env) forcePromotion(cmd *cobra.Command, link string, o admin.ForceOptio
 }
 
 // describeForcePlan completes the sentence "Would ...".
-func describeForcePlan(plan admin.ForcePlan) string {
+func describeForcePlan(plan mirror.ForcePlan) string {
 	if plan.PointTime == 0 {
 		return "make the topics writable at once, without the records that are not mirrored yet; applications may then " +
 			"repeat input, and find parts of transactions"
@@ -60,7 +60,7 @@ func describeForcePlan(plan admin.ForcePlan) string {
 		"make the topics writable", humanize.Timestamp(plan.PointTime), age(plan.PointTime), countOffsets(plan.Discarded))
 }
 
-func countOffsets(ranges []admin.UnmirroredRange) string {
+func countOffsets(ranges []mirror.UnmirroredRange) string {
 	offsets := 0
 	for _, r := range ranges {
 		offsets += int(r.To - r.From)
@@ -69,7 +69,7 @@ func countOffsets(ranges []admin.UnmirroredRange) string {
 }
 
 // showForced prints the result of a forced promotion. It returns an error if a partition has no leader to finish it.
-func (e *env) showForced(link string, promoted admin.ForcedPromotion) error {
+func (e *env) showForced(link string, promoted mirror.ForcedPromotion) error {
 	var pending []finding
 	var aborted []string
 	ends := table{header: []string{"TOPIC", "PARTITION", "FIRST OFFSET NOT MIRRORED"}}
@@ -109,7 +109,7 @@ func (e *env) showForced(link string, promoted admin.ForcedPromotion) error {
 	return err
 }
 
-func (e *env) printForcedVerdict(link string, promoted admin.ForcedPromotion) {
+func (e *env) printForcedVerdict(link string, promoted mirror.ForcedPromotion) {
 	subject := fmt.Sprintf("Promoted %s of the link %s by force", humanize.Plural(len(promoted.Topics), "topic"), link)
 	if promoted.PointTime == 0 {
 		e.printLine("%s, with all mirrored records. Applications may repeat input, and find parts of transactions.", subject)
@@ -133,7 +133,7 @@ func (e *env) printForcedVerdict(link string, promoted admin.ForcedPromotion) {
 	}
 }
 
-func (e *env) printForcedGroups(promoted admin.ForcedPromotion) {
+func (e *env) printForcedGroups(promoted mirror.ForcedPromotion) {
 	var lines []string
 	for _, o := range promoted.Lowered {
 		lines = append(lines, fmt.Sprintf("%s: the committed offset of group %s is lowered from %d to %d.",

@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -37,7 +37,7 @@ func (givenBootstrap) Changed(string) bool { return true }
 
 // sourceConnector returns the connector for the flags. It never uses the credentials for this cluster: whoever may
 // change the link chooses the address to which they would be sent.
-func (e *env) sourceConnector(ctx context.Context, f *sourceFlags) admin.SourceConnector {
+func (e *env) sourceConnector(ctx context.Context, f *sourceFlags) mirror.SourceConnector {
 	return func(bootstrap []string) (*kgo.Client, error) {
 		ctx, abort := context.WithCancelCause(ctx)
 		defer abort(nil)
@@ -65,7 +65,7 @@ func (e *env) waitingProgress() func(string) {
 }
 
 func newMirrorPromote(e *env) *cobra.Command {
-	var o admin.PromoteOptions
+	var o mirror.PromoteOptions
 	var source sourceFlags
 	var force, keepAll bool
 	confirm := &confirmation{
@@ -103,7 +103,7 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 				return usagef("--keep-all needs --force")
 			}
 			if force {
-				forced := admin.ForceOptions{Topics: o.Topics, KeepAll: keepAll, Timeout: o.Timeout}
+				forced := mirror.ForceOptions{Topics: o.Topics, KeepAll: keepAll, Timeout: o.Timeout}
 				return e.forcePromotion(cmd, args[0], forced, confirm.previewing)
 			}
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
@@ -119,22 +119,22 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 	cmd.Flags().BoolVar(&keepAll, "keep-all", false, keepAllUsage)
 	cmd.Flags().DurationVar(&o.Silence, "silence", 0,
 		"leave the source writable, and promote once it has got no write for this long")
-	cmd.Flags().DurationVar(&o.Timeout, "wait", admin.DefaultPromoteTimeout, mirrorWaitUsage)
+	cmd.Flags().DurationVar(&o.Timeout, "wait", mirror.DefaultPromoteTimeout, mirrorWaitUsage)
 	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
 const mirrorWaitUsage = "how long to wait for open transactions to end and the mirror to catch up"
 
 // promote runs or previews a planned promotion.
-func (e *env) promote(ctx context.Context, client *kgo.Client, link string, o admin.PromoteOptions, previewing bool) error {
+func (e *env) promote(ctx context.Context, client *kgo.Client, link string, o mirror.PromoteOptions, previewing bool) error {
 	if !previewing {
-		promoted, err := admin.PromoteMirror(ctx, client, link, o)
+		promoted, err := mirror.Promote(ctx, client, link, o)
 		if err != nil {
 			return e.showDifferencesOf(err)
 		}
 		return e.showPromoted(link, promoted)
 	}
-	comparison, err := admin.PreviewPromotion(ctx, client, link, o)
+	comparison, err := mirror.PreviewPromotion(ctx, client, link, o)
 	if err != nil {
 		return err
 	}
@@ -146,7 +146,7 @@ func (e *env) promote(ctx context.Context, client *kgo.Client, link string, o ad
 }
 
 // showComparison prints the preview of a promotion. It returns an error if the promotion would be rejected.
-func (e *env) showComparison(c admin.MirrorComparison, changes ...string) error {
+func (e *env) showComparison(c mirror.MirrorComparison, changes ...string) error {
 	var rejection error
 	if c.NeedsOperator() {
 		rejection = errors.New("the clusters differ, so nothing would be promoted")
@@ -176,7 +176,7 @@ func (e *env) showComparison(c admin.MirrorComparison, changes ...string) error 
 
 // showDifferencesOf prints the comparison that has made a promotion fail, if any, and returns err.
 func (e *env) showDifferencesOf(err error) error {
-	differs, isDifference := errors.AsType[*admin.DifferenceError](err)
+	differs, isDifference := errors.AsType[*mirror.DifferenceError](err)
 	if !isDifference {
 		return err
 	}
@@ -188,7 +188,7 @@ func (e *env) showDifferencesOf(err error) error {
 	return err
 }
 
-func (e *env) printComparison(c admin.MirrorComparison) {
+func (e *env) printComparison(c mirror.MirrorComparison) {
 	if len(c.Topics) > 0 {
 		e.printLine("Compared the start and end offsets, open transactions, groups and settings of %s with %s.",
 			humanize.Plural(len(c.Topics), "topic"), humanize.Plural(c.Partitions, "partition"))
@@ -196,7 +196,7 @@ func (e *env) printComparison(c admin.MirrorComparison) {
 	e.printDifferences(c)
 }
 
-func (e *env) printDifferences(c admin.MirrorComparison) {
+func (e *env) printDifferences(c mirror.MirrorComparison) {
 	var lasting, passing, harmless []string
 	for _, d := range c.Differences {
 		switch {
@@ -228,7 +228,7 @@ func (e *env) printHeadedList(heading string, items []string) {
 }
 
 // lossVerdict says in a sentence what a promotion has lost, if no unmirrored record was found afterwards.
-func lossVerdict(link string, promoted admin.MirrorPromoted) string {
+func lossVerdict(link string, promoted mirror.MirrorPromoted) string {
 	hasGaps := slices.ContainsFunc(promoted.Topics, func(t extension.MirrorTopic) bool { return len(t.Missed) > 0 })
 	concernsRecords := func(d extension.MirrorDifference) bool { return d.Kind == "topic" || d.Kind == "group" }
 	switch c := promoted.Comparison; {
@@ -246,7 +246,7 @@ func lossVerdict(link string, promoted admin.MirrorPromoted) string {
 
 // showPromoted prints the result of a planned promotion. It returns an error if records were lost or may have been, or if a
 // partition has no leader to finish the promotion.
-func (e *env) showPromoted(link string, promoted admin.MirrorPromoted) (err error) {
+func (e *env) showPromoted(link string, promoted mirror.MirrorPromoted) (err error) {
 	var leaderless []finding
 	for _, t := range promoted.Topics {
 		for _, p := range t.Promotion.Partitions {
@@ -288,7 +288,7 @@ func (e *env) showPromoted(link string, promoted admin.MirrorPromoted) (err erro
 }
 
 func newMirrorDemote(e *env) *cobra.Command {
-	var o admin.PromoteOptions
+	var o mirror.PromoteOptions
 	var source sourceFlags
 	var dryRun bool
 	cmd := &cobra.Command{
@@ -302,7 +302,7 @@ switchover that was interrupted. It changes nothing if one of the topics has got
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = e.sourceConnector(ctx, &source), e.waitingProgress()
-				demoted, err := admin.DemoteMirror(ctx, client, args[0], o, dryRun)
+				demoted, err := mirror.Demote(ctx, client, args[0], o, dryRun)
 				if err != nil {
 					return err
 				}
@@ -316,7 +316,7 @@ switchover that was interrupted. It changes nothing if one of the topics has got
 	return cmd
 }
 
-func (e *env) showDemoted(link string, demoted admin.MirrorDemoted, dryRun bool) error {
+func (e *env) showDemoted(link string, demoted mirror.MirrorDemoted, dryRun bool) error {
 	topics := humanize.Plural(len(demoted.Topics), "topic")
 	changes := []string{fmt.Sprintf("make %s follow the source again", topics)}
 	results := []string{fmt.Sprintf("The link %s mirrors %s again.", link, topics)}

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -46,13 +46,13 @@ cannot be reached. --verbose adds a row for each partition.`,
 }
 
 // findMirrors describes links and their topics. It fails if the query names a link or a topic that is not mirrored.
-func (e *env) findMirrors(ctx context.Context, client *kgo.Client, query extension.MirrorQuery) (admin.Mirrors, error) {
-	mirrors, err := admin.DescribeMirrors(ctx, client, query)
+func (e *env) findMirrors(ctx context.Context, client *kgo.Client, query extension.MirrorQuery) (mirror.Mirrors, error) {
+	mirrors, err := mirror.Describe(ctx, client, query)
 	if err != nil {
 		return mirrors, err
 	}
 	for _, name := range query.Topics {
-		hasName := func(t admin.MirroredTopic) bool { return t.Topic == name }
+		hasName := func(t mirror.MirroredTopic) bool { return t.Topic == name }
 		if !slices.ContainsFunc(mirrors.Topics, hasName) {
 			return mirrors, fmt.Errorf("topic %s is not mirrored; `stele mirror status` lists those that are", name)
 		}
@@ -64,7 +64,7 @@ func (e *env) findMirrors(ctx context.Context, client *kgo.Client, query extensi
 	return mirrors, nil
 }
 
-func (e *env) showMirrors(mirrors admin.Mirrors) error {
+func (e *env) showMirrors(mirrors mirror.Mirrors) error {
 	if e.output == "json" {
 		return e.json(mirrors)
 	}
@@ -75,8 +75,8 @@ func (e *env) showMirrors(mirrors admin.Mirrors) error {
 	rest := slices.Clone(mirrors.Topics)
 	var errs []error
 	for i, link := range mirrors.Links {
-		var topics []admin.MirroredTopic
-		rest = slices.DeleteFunc(rest, func(t admin.MirroredTopic) bool {
+		var topics []mirror.MirroredTopic
+		rest = slices.DeleteFunc(rest, func(t mirror.MirroredTopic) bool {
 			belongs := t.Link == link.Name && t.SourceClusterID == link.SourceClusterID
 			if belongs {
 				topics = append(topics, t)
@@ -106,7 +106,7 @@ func (e *env) showMirrors(mirrors admin.Mirrors) error {
 }
 
 // linkVerdict says in a sentence what matters most about a link.
-func linkVerdict(link extension.MirrorLinkStatus, topics []admin.MirroredTopic) string {
+func linkVerdict(link extension.MirrorLinkStatus, topics []mirror.MirroredTopic) string {
 	states := map[extension.MirrorState]int{}
 	var lagRecords, lagMs int64
 	lagUnknown, incomplete := 0, 0
@@ -155,7 +155,7 @@ func linkVerdict(link extension.MirrorLinkStatus, topics []admin.MirroredTopic) 
 }
 
 // linkCaveats returns further sentences for whatever linkVerdict leaves out, and a failover would lose.
-func linkCaveats(link extension.MirrorLinkStatus, topics []admin.MirroredTopic) (caveats string) {
+func linkCaveats(link extension.MirrorLinkStatus, topics []mirror.MirroredTopic) (caveats string) {
 	paused, incomplete := 0, 0
 	for _, t := range topics {
 		if t.State == extension.MirrorPaused {
@@ -209,12 +209,12 @@ func (e *env) printLinkDetails(link extension.MirrorLinkStatus) {
 	e.printLine("  Copies: %s", strings.Join(selects, "; "))
 }
 
-func (e *env) showMirroredTopics(topics []admin.MirroredTopic) error {
+func (e *env) showMirroredTopics(topics []mirror.MirroredTopic) error {
 	if len(topics) == 0 {
 		return nil
 	}
 	// If not all rows fit, those that need attention must be among them.
-	topics = slices.SortedStableFunc(slices.Values(topics), func(a, b admin.MirroredTopic) int {
+	topics = slices.SortedStableFunc(slices.Values(topics), func(a, b mirror.MirroredTopic) int {
 		return cmp.Compare(attentionRank(a), attentionRank(b))
 	})
 	overview := table{header: []string{"TOPIC", "STATE", "PARTITIONS", "LAG", "BEHIND"}}
@@ -263,7 +263,7 @@ func mirrorStateName(t extension.MirrorTopic) string {
 }
 
 // attentionRank is lower for a topic that matters more to an operator.
-func attentionRank(t admin.MirroredTopic) int {
+func attentionRank(t mirror.MirroredTopic) int {
 	switch {
 	case t.Failure != nil && !t.Kept():
 		return 0
@@ -324,10 +324,10 @@ func mirroredTopicNotes(t extension.MirrorTopic) (notes []string) {
 	return append(notes, abortedNotes(t)...)
 }
 
-func unmirroredRanges(t extension.MirrorTopic) (ranges []admin.UnmirroredRange) {
+func unmirroredRanges(t extension.MirrorTopic) (ranges []mirror.UnmirroredRange) {
 	for i := 0; t.Promotion != nil && i < len(t.Promotion.Partitions); i++ {
 		if p := t.Promotion.Partitions[i]; p.Unmirrored() > 0 {
-			ranges = append(ranges, admin.UnmirroredRange{
+			ranges = append(ranges, mirror.UnmirroredRange{
 				Topic: t.Topic, Partition: p.Partition, From: p.End, To: p.SourceEnd,
 			})
 		}
@@ -335,7 +335,7 @@ func unmirroredRanges(t extension.MirrorTopic) (ranges []admin.UnmirroredRange) 
 	return ranges
 }
 
-func unmirroredNotes(ranges []admin.UnmirroredRange) (notes []string) {
+func unmirroredNotes(ranges []mirror.UnmirroredRange) (notes []string) {
 	for _, r := range ranges {
 		notes = append(notes, fmt.Sprintf("%s: the source has %s, which this cluster never got.",
 			partitionName(r.Topic, r.Partition), humanize.Offsets(r.From, r.To-1)))
@@ -393,7 +393,7 @@ func (e *env) printMirrorProblems(problems []extension.MirrorProblem) {
 	e.printFirstLines(lines)
 }
 
-func (e *env) showReversed(link string, reversed []admin.ReversedTopic) error {
+func (e *env) showReversed(link string, reversed []mirror.ReversedTopic) error {
 	if e.output == "json" {
 		return e.json(map[string]any{"link": link, "topics": reversed})
 	}

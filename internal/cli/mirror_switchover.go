@@ -7,13 +7,13 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func newMirrorSwitchover(e *env) *cobra.Command {
-	var o admin.SwitchoverOptions
+	var o mirror.SwitchoverOptions
 	var source sourceFlags
 	var reverseConfig string
 	confirm := &confirmation{question: "Switch over? The applications wait until their address leads to this cluster."}
@@ -46,14 +46,14 @@ The two clusters never both accept writes. If the command was interrupted, repea
 			return e.withoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = e.sourceConnector(ctx, &source), e.waitingProgress()
 				if confirm.previewing {
-					comparison, err := admin.PreviewSwitchover(ctx, client, args[0], o)
+					comparison, err := mirror.PreviewSwitchover(ctx, client, args[0], o)
 					if err != nil {
 						return err
 					}
 					return e.showComparison(comparison, "turn all applications away from the source",
 						"make the topics writable here once the clusters are equal", "make the source follow this cluster")
 				}
-				switched, err := admin.SwitchOver(ctx, client, args[0], o)
+				switched, err := mirror.SwitchOver(ctx, client, args[0], o)
 				if err != nil {
 					return e.showDifferencesOf(err)
 				}
@@ -68,11 +68,11 @@ The two clusters never both accept writes. If the command was interrupted, repea
 	flags.StringSliceVar(&o.Reverse.Bootstrap, "reverse-source", nil,
 		"bootstrap servers of this cluster for that link (default the advertised addresses)")
 	flags.StringVar(&reverseConfig, "reverse-source-config", "", "client properties file with which that link reads this cluster")
-	flags.DurationVar(&o.Timeout, "wait", admin.DefaultPromoteTimeout, mirrorWaitUsage)
+	flags.DurationVar(&o.Timeout, "wait", mirror.DefaultPromoteTimeout, mirrorWaitUsage)
 	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
-func (e *env) showSwitchedOver(link string, switched admin.SwitchedOver) error {
+func (e *env) showSwitchedOver(link string, switched mirror.SwitchedOver) error {
 	if e.output == "json" {
 		return e.json(switched)
 	}
@@ -111,13 +111,13 @@ Wait with that until all applications have moved.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				if !confirm.previewing {
-					if err := admin.AbandonHandovers(ctx, client); err != nil {
+					if err := mirror.AbandonHandovers(ctx, client); err != nil {
 						return err
 					}
 					return e.showLine(map[string]any{"reopened": true},
 						"This cluster serves applications, and all its topics except mirrors accept writes.")
 				}
-				mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{})
+				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
 				if err != nil {
 					return err
 				}
@@ -144,7 +144,7 @@ func describeReopening(handovers []extension.HandoverStatus) (changes []string) 
 }
 
 // printHandovers says which clients this cluster holds up for other clusters.
-func (e *env) printHandovers(mirrors admin.Mirrors) {
+func (e *env) printHandovers(mirrors mirror.Mirrors) {
 	for _, h := range mirrors.Handovers {
 		state, advice := mirrors.DescribeHandover(h)
 		e.printLine("This cluster %s.", state)

@@ -11,7 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -134,7 +134,7 @@ func TestAClosedClusterSaysHowToFinishASwitchoverBack(t *testing.T) {
 		extension.MirrorFollowing: "if a switchover back to this cluster was interrupted",
 		extension.MirrorPromoted:  "repeat `stele mirror switchover west` here",
 	} {
-		mirrors := admin.Mirrors{Links: []extension.MirrorLinkStatus{{Name: "west", SourceClusterID: "west-id", State: state}}}
+		mirrors := mirror.Mirrors{Links: []extension.MirrorLinkStatus{{Name: "west", SourceClusterID: "west-id", State: state}}}
 		_, advice := mirrors.DescribeHandover(closed)
 		harness.Contains(t, advice, want)
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -20,8 +20,8 @@ func mirrorCases() []reportCase {
 		Sync:           &extension.MirrorSync{LastContact: ago(time.Second), Groups: 3},
 	}
 	// topic has the lag in each of its partitions.
-	topic := func(name string, state extension.MirrorState, partitions int32, lag int64) admin.MirroredTopic {
-		return admin.MirroredTopic{
+	topic := func(name string, state extension.MirrorState, partitions int32, lag int64) mirror.MirroredTopic {
+		return mirror.MirroredTopic{
 			MirrorTopic: extension.MirrorTopic{
 				Topic: name, Link: "east", SourceClusterID: link.SourceClusterID, State: state, Partitions: partitions,
 			}, LagRecords: max(lag*int64(partitions), -1), LagMs: max(lag*10, -1),
@@ -33,9 +33,9 @@ func mirrorCases() []reportCase {
 			}),
 		}
 	}
-	status := func(link extension.MirrorLinkStatus, topics ...admin.MirroredTopic) func(*env) error {
+	status := func(link extension.MirrorLinkStatus, topics ...mirror.MirroredTopic) func(*env) error {
 		return func(e *env) error {
-			return e.showMirrors(admin.Mirrors{Links: []extension.MirrorLinkStatus{link}, Topics: topics})
+			return e.showMirrors(mirror.Mirrors{Links: []extension.MirrorLinkStatus{link}, Topics: topics})
 		}
 	}
 	orders, payments := topic("orders", extension.MirrorFollowing, 2, 0),
@@ -71,8 +71,8 @@ func mirrorCases() []reportCase {
 		{Partition: 1, End: 80, SourceEnd: -1},
 	}}
 	planned.Promotion = &extension.MirrorPromotion{Partitions: []extension.PromotedPartition{{End: 60, SourceEnd: 60}}}
-	lost := []admin.UnmirroredRange{{Topic: "orders", From: 60, To: 100}}
-	equal := admin.MirrorComparison{Topics: []string{"orders"}, Partitions: 200, StopsSource: true}
+	lost := []mirror.UnmirroredRange{{Topic: "orders", From: 60, To: 100}}
+	equal := mirror.MirrorComparison{Topics: []string{"orders"}, Partitions: 200, StopsSource: true}
 	silent, different := equal, equal
 	silent.StopsSource, silent.SilenceMs, silent.ActiveGroups = false, 12_000, []string{"billing"}
 	different.Kept = []string{"refunds"}
@@ -81,7 +81,7 @@ func mirrorCases() []reportCase {
 		{Kind: "topic", Detail: "orders-7 is mirrored up to offset 60, and the source ends at 100", Blocks: true, Passes: true},
 		{Kind: "settings", Detail: "topic orders: min.insync.replicas is not copied"},
 	}
-	promote := func(result admin.MirrorPromoted) func(*env) error {
+	promote := func(result mirror.MirrorPromoted) func(*env) error {
 		result.Topics = []extension.MirrorTopic{planned}
 		return func(e *env) error { return e.showPromoted("east", result) }
 	}
@@ -92,12 +92,12 @@ func mirrorCases() []reportCase {
 	atPoint.Promotion = &extension.MirrorPromotion{
 		Forced: true, PointTime: withPoint.Point.Time, Partitions: forced.Promotion.Partitions,
 	}
-	force := func(topic extension.MirrorTopic, result admin.ForcedPromotion) func(*env) error {
+	force := func(topic extension.MirrorTopic, result mirror.ForcedPromotion) func(*env) error {
 		result.Topics, result.Unmirrored = []extension.MirrorTopic{topic}, lost
 		return func(e *env) error { return e.showForced("east", result) }
 	}
 	return []reportCase{
-		{"mirror status", "no link", func(e *env) error { return e.showMirrors(admin.Mirrors{}) }},
+		{"mirror status", "no link", func(e *env) error { return e.showMirrors(mirror.Mirrors{}) }},
 		{"mirror status", "caught up", status(link, orders)},
 		{"mirror status", "one topic is paused", status(link, orders, topic("refunds", extension.MirrorPaused, 1, -1))},
 		{"mirror status --verbose", "behind", status(link, orders, payments)},
@@ -107,35 +107,35 @@ func mirrorCases() []reportCase {
 		{"mirror status", "the restore point lacks a topic", status(withPoint, orders, payments)},
 		{"mirror status", "after a forced promotion", status(promotedLink, forced)},
 		{"mirror status", "at the source of an interrupted switchover", func(e *env) error {
-			return e.showMirrors(admin.Mirrors{Handovers: []extension.HandoverStatus{{
+			return e.showMirrors(mirror.Mirrors{Handovers: []extension.HandoverStatus{{
 				HandoverID: extension.HandoverID{To: "west", Link: "east"}, Topics: []string{"orders"}, Closed: true,
 			}}})
 		}},
-		{"mirror promote east", "nothing is lost", promote(admin.MirrorPromoted{Comparison: equal})},
-		{"mirror promote east", "from Apache Kafka", promote(admin.MirrorPromoted{Comparison: silent})},
-		{"mirror promote east", "a late write", promote(admin.MirrorPromoted{Comparison: silent, Unmirrored: lost})},
+		{"mirror promote east", "nothing is lost", promote(mirror.MirrorPromoted{Comparison: equal})},
+		{"mirror promote east", "from Apache Kafka", promote(mirror.MirrorPromoted{Comparison: silent})},
+		{"mirror promote east", "a late write", promote(mirror.MirrorPromoted{Comparison: silent, Unmirrored: lost})},
 		{"mirror promote east --dry-run", "the clusters differ", func(e *env) error { return e.showComparison(different) }},
-		{"mirror promote east --force", "to a restore point", force(atPoint, admin.ForcedPromotion{ForcePlan: admin.ForcePlan{
-			PointTime: withPoint.Point.Time, Discarded: []admin.UnmirroredRange{{Topic: "orders", From: 60, To: 72}},
+		{"mirror promote east --force", "to a restore point", force(atPoint, mirror.ForcedPromotion{ForcePlan: mirror.ForcePlan{
+			PointTime: withPoint.Point.Time, Discarded: []mirror.UnmirroredRange{{Topic: "orders", From: 60, To: 72}},
 		}})},
 		{"mirror promote east --force --keep-all", "a group may repeat input",
-			force(forced.MirrorTopic, admin.ForcedPromotion{MayRepeat: []string{"billing"}})},
+			force(forced.MirrorTopic, mirror.ForcedPromotion{MayRepeat: []string{"billing"}})},
 		{"mirror switchover east", "nothing is lost", func(e *env) error {
-			promoted := admin.MirrorPromoted{Topics: []extension.MirrorTopic{planned}, Comparison: equal}
-			return e.showSwitchedOver("east", admin.SwitchedOver{MirrorPromoted: promoted, ReverseLink: "west"})
+			promoted := mirror.MirrorPromoted{Topics: []extension.MirrorTopic{planned}, Comparison: equal}
+			return e.showSwitchedOver("east", mirror.SwitchedOver{MirrorPromoted: promoted, ReverseLink: "west"})
 		}},
 		{"mirror demote east", "after a planned promotion", func(e *env) error {
-			return e.showDemoted("east", admin.MirrorDemoted{Topics: []string{"orders"}, ReopensSource: true}, false)
+			return e.showDemoted("east", mirror.MirrorDemoted{Topics: []string{"orders"}, ReopensSource: true}, false)
 		}},
 		{"mirror reverse west --source stele.west:9092", "a lost tail", func(e *env) error {
-			return e.showReversed("west", []admin.ReversedTopic{{Topic: "orders", Discarded: lost}})
+			return e.showReversed("west", []mirror.ReversedTopic{{Topic: "orders", Discarded: lost}})
 		}},
 	}
 }
 
 func TestReverseSaysHowMuchItWouldDiscardBeforeItAsks(t *testing.T) {
 	t.Parallel()
-	got := describeReversal([]admin.ReversedTopic{{Topic: "intact"}, {Topic: "orders", Discarded: []admin.UnmirroredRange{
+	got := describeReversal([]mirror.ReversedTopic{{Topic: "intact"}, {Topic: "orders", Discarded: []mirror.UnmirroredRange{
 		{Topic: "orders", From: 60, To: 100}, {Topic: "orders", Partition: 1, From: 0, To: 2},
 	}}})
 	for _, want := range []string{"2 topics", "42 offsets in 2 partitions"} {

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/term"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/notify"
@@ -95,7 +96,7 @@ func (c watchedCluster) setReceiver(ctx context.Context, receiver notify.Receive
 		{Op: kadm.SetConfig, Name: "notify." + receiver.Name + ".url", Value: &receiver.URL},
 		{Op: kadm.SetConfig, Name: config.NotifyCriticalOnly.Name(), Value: new(strings.Join(criticalOnly, ","))},
 	}
-	return admin.AlterConfigs(ctx, c.client, admin.ConfigTarget{AllBrokers: true}, changes, false)
+	return topics.AlterConfigs(ctx, c.client, topics.ConfigTarget{AllBrokers: true}, changes, false)
 }
 
 var errNotWatching = errors.New("the cluster does not check itself, so it sends no notifications; remove " +

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -26,7 +26,7 @@ func newPartition(e *env) *cobra.Command {
 
 func newPartitionElect(e *env) *cobra.Command {
 	var all, unclean, force bool
-	var topics map[string][]int32
+	var partitions map[string][]int32
 	confirm := &confirmation{
 		question: "Elect these leaders, and give up the records that they lack?",
 		needed:   func() bool { return unclean },
@@ -55,22 +55,22 @@ only if the others will not return. --dry-run shows what each election would ris
 				return usagef("partition elect --unclean --all may lose records of every partition without a leader: " +
 					"review the risk with --dry-run, and confirm with --force")
 			}
-			topics, err = partitionsByTopic(args)
+			partitions, err = partitionsByTopic(args)
 			return err
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
 				showsRisk := unclean && (all || confirm.previewing)
 				if !showsRisk {
-					return e.elect(ctx, client, topics, unclean)
+					return e.elect(ctx, client, partitions, unclean)
 				}
-				leaderless, err := admin.Leaderless(ctx, client, topics)
+				leaderless, err := topics.Leaderless(ctx, client, partitions)
 				if err != nil {
 					return err
 				}
 				confirm.nothingToDo = len(leaderless) == 0
 				// Another partition may lose its leader while the question is open. Its risk was not shown.
-				topics = leaderlessByTopic(leaderless)
+				partitions = leaderlessByTopic(leaderless)
 				return e.electLeaderless(ctx, client, leaderless, confirm.previewing)
 			})
 		},
@@ -97,8 +97,8 @@ func partitionsByTopic(names []string) (map[string][]int32, error) {
 	return topics, nil
 }
 
-func (e *env) elect(ctx context.Context, client *kgo.Client, topics map[string][]int32, unclean bool) error {
-	results, failures := admin.ElectLeaders(ctx, client, topics, unclean)
+func (e *env) elect(ctx context.Context, client *kgo.Client, partitions map[string][]int32, unclean bool) error {
+	results, failures := topics.ElectLeaders(ctx, client, partitions, unclean)
 	if results == nil {
 		return failures
 	}
@@ -112,7 +112,7 @@ func (e *env) elect(ctx context.Context, client *kgo.Client, topics map[string][
 	return failures
 }
 
-func (e *env) showElections(results []admin.ElectionResult) error {
+func (e *env) showElections(results []topics.ElectionResult) error {
 	if e.output == "json" {
 		return e.json(results)
 	}
@@ -120,7 +120,7 @@ func (e *env) showElections(results []admin.ElectionResult) error {
 		e.printLine("No partition needs an election.")
 		return nil
 	}
-	elected := count(results, func(r admin.ElectionResult) bool { return r.Outcome == "elected" })
+	elected := count(results, func(r topics.ElectionResult) bool { return r.Outcome == "elected" })
 	e.printLine("A leader was elected for %d of %s.", elected, humanize.Plural(len(results), "partition"))
 	t := table{header: []string{"PARTITION", "OUTCOME"}}
 	var findings []finding

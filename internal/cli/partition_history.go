@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -40,7 +40,7 @@ Against Apache Kafka, only the epochs, offsets and first record times are availa
 					args[1])
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				h, err := admin.DescribeHistory(ctx, client,
+				h, err := topics.DescribeHistory(ctx, client,
 					kafka.TopicPartition{Topic: args[0], Partition: int32(partition)})
 				if err != nil {
 					return err
@@ -52,7 +52,7 @@ Against Apache Kafka, only the epochs, offsets and first record times are availa
 	}
 }
 
-func (e *env) showHistory(h *admin.PartitionHistory) error {
+func (e *env) showHistory(h *topics.PartitionHistory) error {
 	e.printLine("%s-%d  leader %s  leader epoch %d  replicas %s  in sync %s", h.Topic, h.Partition,
 		humanize.Number(int64(h.Leader)), h.LeaderEpoch, humanize.IDs(h.Replicas), humanize.IDs(h.ISR))
 	t := table{header: []string{"  EPOCH", "OFFSETS", "FIRST RECORD", "LEADER", "SINCE", "CAUSE"}}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -30,16 +31,16 @@ The command needs ALTER on the cluster and DELETE on the topic.`,
   stele partition salvage --yes orders-0 orders-3`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			topics, err := partitionsByTopic(args)
+			selected, err := partitionsByTopic(args)
 			if err != nil {
 				return err
 			}
-			client, d, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(admin.SalvageTimeout))
+			client, d, err := e.connect(cmd.Flags(), kgo.RequestTimeoutOverhead(topics.SalvageTimeout))
 			if err != nil {
 				return err
 			}
 			defer client.Close()
-			err = e.salvagePartitions(cmd.Context(), client, topics, confirm)
+			err = e.salvagePartitions(cmd.Context(), client, selected, confirm)
 			return d.Explain(err)
 		},
 	}
@@ -48,7 +49,7 @@ The command needs ALTER on the cluster and DELETE on the topic.`,
 
 // salvagePartitions salvages one partition after the other, until one fails.
 func (e *env) salvagePartitions(
-	ctx context.Context, client *kgo.Client, topics map[string][]int32, confirm *confirmation,
+	ctx context.Context, client *kgo.Client, selected map[string][]int32, confirm *confirmation,
 ) error {
 	execute := !confirm.previewing
 	losses := map[string][]extension.LostOffsets{}
@@ -62,10 +63,10 @@ func (e *env) salvagePartitions(
 		}
 		return failure
 	}
-	for _, topic := range slices.Sorted(maps.Keys(topics)) {
-		for _, partition := range topics[topic] {
+	for _, topic := range slices.Sorted(maps.Keys(selected)) {
+		for _, partition := range selected[topic] {
 			name := fmt.Sprintf("%s-%d", topic, partition)
-			lost, err := admin.Salvage(ctx, client, extension.Salvage{Topic: topic, Partition: partition, Execute: execute})
+			lost, err := topics.Salvage(ctx, client, extension.Salvage{Topic: topic, Partition: partition, Execute: execute})
 			if len(lost) > 0 {
 				losses[name] = lost
 				e.showLostOffsets(name, lost, execute)

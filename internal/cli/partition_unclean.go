@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
@@ -15,7 +15,7 @@ import (
 
 // uncleanElection is one partition in the output of `partition elect --unclean` with --all or --dry-run.
 type uncleanElection struct {
-	admin.LeaderlessPartition
+	topics.LeaderlessPartition
 	// Outcome and Message are those of admin.ElectionResult. They are empty in a dry run.
 	Outcome string `json:"outcome,omitempty"`
 	Message string `json:"message,omitempty"`
@@ -32,7 +32,7 @@ var risks = []struct {
 	{election.RiskInSync, "the new leader was in sync; it lacks records only if its machine lost power"},
 }
 
-func leaderlessByTopic(leaderless []admin.LeaderlessPartition) map[string][]int32 {
+func leaderlessByTopic(leaderless []topics.LeaderlessPartition) map[string][]int32 {
 	topics := map[string][]int32{}
 	for _, p := range leaderless {
 		topics[p.Topic] = append(topics[p.Topic], p.Partition)
@@ -43,16 +43,16 @@ func leaderlessByTopic(leaderless []admin.LeaderlessPartition) map[string][]int3
 // electLeaderless shows the risk of an unclean election for each partition. Unless dryRun is set, it runs exactly the
 // elections that it shows.
 func (e *env) electLeaderless(
-	ctx context.Context, client *kgo.Client, leaderless []admin.LeaderlessPartition, dryRun bool,
+	ctx context.Context, client *kgo.Client, leaderless []topics.LeaderlessPartition, dryRun bool,
 ) (err error) {
-	var results []admin.ElectionResult
+	var results []topics.ElectionResult
 	if !dryRun && len(leaderless) > 0 {
 		// The failures of single partitions are in the results.
-		if results, err = admin.ElectLeaders(ctx, client, leaderlessByTopic(leaderless), true); results == nil {
+		if results, err = topics.ElectLeaders(ctx, client, leaderlessByTopic(leaderless), true); results == nil {
 			return err
 		}
 	}
-	outcomes := map[kafka.TopicPartition]admin.ElectionResult{}
+	outcomes := map[kafka.TopicPartition]topics.ElectionResult{}
 	for _, r := range results {
 		outcomes[kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}] = r
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/linewriter"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
@@ -302,7 +302,7 @@ func (s *clientSettings) reportStalls(
 			}
 			reported = time.Now()
 			s.noteCause(ctx, notes, func(ctx context.Context, observer *kgo.Client) string {
-				return admin.DiagnoseProduceStall(ctx, observer, topic)
+				return records.DiagnoseProduceStall(ctx, observer, topic)
 			})
 		}
 	}()

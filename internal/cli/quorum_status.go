@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 func newQuorumStatus(e *env) *cobra.Command {
@@ -19,7 +19,7 @@ each configured controller address is probed and the unreachable ones are report
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
-				view, missing, err := admin.DescribeQuorum(ctx, client, e.controllerAccess())
+				view, missing, err := brokers.DescribeQuorum(ctx, client, e.controllerAccess())
 				if err != nil {
 					return err
 				}

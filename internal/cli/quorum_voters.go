@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -22,7 +22,7 @@ func newQuorumList(e *env) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				voters, _, err := admin.ListVoters(ctx, client)
+				voters, _, err := brokers.ListVoters(ctx, client)
 				if err != nil {
 					return err
 				}
@@ -52,7 +52,7 @@ from it. If the node is still a voter under an old directory ID, remove that vot
 				return usagef("quorum add %s: write host:port of its controller listener", args[0])
 			}
 			return e.withRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
-				voter, err := admin.AddVoter(ctx, client, e.controllerAccess(), host, uint16(number))
+				voter, err := brokers.AddVoter(ctx, client, e.controllerAccess(), host, uint16(number))
 				if err != nil {
 					return err
 				}
@@ -86,7 +86,7 @@ This takes only the vote. To take a broker out of the cluster, use stele broker 
 				if confirm.previewing {
 					return e.previewVoterRemoval(ctx, client, int32(id), directory, force)
 				}
-				v, err := admin.RemoveVoter(ctx, client, int32(id), directory, force)
+				v, err := brokers.RemoveVoter(ctx, client, int32(id), directory, force)
 				if err != nil {
 					return err
 				}
@@ -101,11 +101,11 @@ This takes only the vote. To take a broker out of the cluster, use stele broker 
 }
 
 func (e *env) previewVoterRemoval(ctx context.Context, client *kgo.Client, id int32, directory string, force bool) error {
-	voters, _, err := admin.ListVoters(ctx, client)
+	voters, _, err := brokers.ListVoters(ctx, client)
 	if err != nil {
 		return err
 	}
-	v, err := admin.RemovableVoter(voters, id, directory, force)
+	v, err := brokers.RemovableVoter(voters, id, directory, force)
 	if err != nil {
 		return err
 	}

@@ -10,15 +10,16 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 )
 
-func quotaEntityFlags(q *admin.QuotaEntity, cmd *cobra.Command) {
+func quotaEntityFlags(q *access.QuotaEntity, cmd *cobra.Command) {
 	cmd.Flags().StringVarP(&q.User, "user", "u", "", "user name; '' for the default user quota")
 	cmd.Flags().StringVarP(&q.ClientID, "client-id", "c", "", "client id; '' for the default client quota")
 	cmd.Flags().StringVar(&q.IP, "ip", "", "IP address; '' for the default IP quota")
 }
 
-func checkQuotaEntity(q *admin.QuotaEntity, cmd *cobra.Command) error {
+func checkQuotaEntity(q *access.QuotaEntity, cmd *cobra.Command) error {
 	q.Types = nil
 	for _, flag := range []string{"user", "client-id", "ip"} {
 		if cmd.Flags().Changed(flag) {
@@ -51,7 +52,7 @@ type quotaView struct {
 }
 
 func newQuotaList(e *env) *cobra.Command {
-	var of admin.QuotaEntity
+	var of access.QuotaEntity
 	cmd := &cobra.Command{
 		Use:   "list",
 		Short: "List quotas, all of them or those of an entity",
@@ -78,7 +79,7 @@ func newQuotaList(e *env) *cobra.Command {
 
 func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 	slices.SortFunc(found, func(a, b kadm.DescribedClientQuota) int {
-		return strings.Compare(admin.EntityText(a.Entity), admin.EntityText(b.Entity))
+		return strings.Compare(access.EntityText(a.Entity), access.EntityText(b.Entity))
 	})
 	views := []quotaView{}
 	t := table{header: []string{"ENTITY", "QUOTA", "VALUE"}}
@@ -90,7 +91,7 @@ func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 		slices.SortFunc(quota.Values, func(a, b kadm.ClientQuotaValue) int { return strings.Compare(a.Key, b.Key) })
 		for _, value := range quota.Values {
 			view.Quotas[value.Key] = value.Value
-			t.add(admin.EntityText(quota.Entity), value.Key, strconv.FormatFloat(value.Value, 'f', -1, 64))
+			t.add(access.EntityText(quota.Entity), value.Key, strconv.FormatFloat(value.Value, 'f', -1, 64))
 		}
 		views = append(views, view)
 	}
@@ -98,7 +99,7 @@ func (e *env) showQuotas(found kadm.DescribedClientQuotas) error {
 }
 
 func newQuotaSet(e *env) *cobra.Command {
-	var of admin.QuotaEntity
+	var of access.QuotaEntity
 	var removals []string
 	var dryRun bool
 	cmd := &cobra.Command{
@@ -154,11 +155,11 @@ func quotaOps(settings, removals []string) ([]kadm.AlterClientQuotaOp, error) {
 }
 
 func (e *env) setQuotas(
-	ctx context.Context, adm *kadm.Client, of admin.QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool,
+	ctx context.Context, adm *kadm.Client, of access.QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool,
 ) error {
-	if err := admin.AlterQuotas(ctx, adm, of, ops, dryRun); err != nil {
+	if err := access.AlterQuotas(ctx, adm, of, ops, dryRun); err != nil {
 		return err
 	}
-	text := admin.EntityText(of.Entity())
+	text := access.EntityText(of.Entity())
 	return e.showChanged(text, dryRun)
 }

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 // Quotas can be set, listed by entity, validated and removed.
@@ -57,7 +57,7 @@ func TestClusterLogDirs(t *testing.T) {
 	if out := ok(t, "", "cluster", "log-dirs", "--replicas"); !strings.Contains(out, "t-dirs") {
 		t.Errorf("%s", out)
 	}
-	views := asJSON[[]admin.LogDir](t, "cluster", "log-dirs")
+	views := asJSON[[]brokers.LogDir](t, "cluster", "log-dirs")
 	if len(views) != 1 || views[0].Broker != 1 || views[0].Total <= views[0].Usable || views[0].Usable <= 0 ||
 		views[0].Size <= 0 {
 		t.Fatalf("%+v", views)

@@ -22,6 +22,7 @@ import (
 	"github.com/stelelog/stele/clientconfig"
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/cli/properties"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
@@ -231,9 +232,9 @@ func TestCommandReachesALessSecuredControllerListener(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	access := admin.ControllerAccess{TLS: config.TLSHandshake, SASL: config.SASL}
+	access := brokers.ControllerAccess{TLS: config.TLSHandshake, SASL: config.SASL}
 	port := uint16(s.n.Addr("CONTROLLER").(*net.TCPAddr).Port)
-	if voter, err := admin.AddVoter(t.Context(), client, access, "127.0.0.1", port); voter.VoterID != 1 {
+	if voter, err := brokers.AddVoter(t.Context(), client, access, "127.0.0.1", port); voter.VoterID != 1 {
 		t.Errorf("the controller was not identified: %v", err)
 	}
 }

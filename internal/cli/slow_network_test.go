@@ -12,6 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -50,7 +52,7 @@ func TestThePlanOfATrimWaitsForASlowBroker(t *testing.T) {
 		return nil
 	}))
 
-	trim, err := admin.PlanTrim(t.Context(), client, admin.Selection{Topic: "orders"}, admin.Position{Kind: admin.FromLatest})
+	trim, err := topics.PlanTrim(t.Context(), client, admin.Selection{Topic: "orders"}, admin.Position{Kind: admin.FromLatest})
 	n.must(err)
 	if trim.Missing != nil || len(trim.Groups) != 1 {
 		t.Errorf("got the groups %v and the warning %v, want billing and no warning", trim.Groups, trim.Missing)
@@ -68,9 +70,9 @@ func TestAccessIsNotExplainedFromDefaultsAfterANetworkFailure(t *testing.T) {
 	}
 	defer client.Close()
 
-	explanation, err := admin.ExplainAccess(t.Context(), client, admin.AccessQuery{
+	explanation, err := access.Explain(t.Context(), client, access.AccessQuery{
 		Principal: security.ParsePrincipal("User:ANONYMOUS"), // a super user, whom the defaults would deny
-		Accesses:  []admin.Access{{Operation: security.Read, Resource: security.Resource{Type: security.Topic, Name: "secret"}}},
+		Accesses:  []access.Access{{Operation: security.Read, Resource: security.Resource{Type: security.Topic, Name: "secret"}}},
 	})
 	if !errors.Is(err, failure) {
 		t.Errorf("got %+v and the error %v, want the network failure", explanation, err)

@@ -17,7 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -49,7 +50,7 @@ func (n *tieredNode) awaitBackup() string {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), time.Minute)
 	defer cancel()
-	id, err := admin.CreateRestorePoint(ctx, n.client(), "test-"+rand.Text(), nil)
+	id, err := backup.CreateRestorePoint(ctx, n.client(), "test-"+rand.Text(), nil)
 	n.must(err)
 	return id
 }
@@ -105,7 +106,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 	old.put(c, "plain", "deleted=1", "b=1", "c=1")
 	old.must(second(kadm.NewClient(c).DeleteRecords(t.Context(), kadm.Offsets{"plain": {0: {Topic: "plain", At: 1}}})))
 	old.commit("reader", "plain", 2)
-	share := admin.Membership{Group: "queue", Protocol: admin.ShareProtocol}
+	share := groups.Membership{Group: "queue", Protocol: groups.ShareProtocol}
 	old.must(share.SetOffsets(t.Context(), kadm.NewClient(c), kadm.Offsets{"plain": {0: {Topic: "plain", At: 2}}}))
 
 	// The backup has the value of a key, and then misses its tombstone.
@@ -147,7 +148,7 @@ func TestBackupRestoresEveryKindOfTopicAndGroup(t *testing.T) {
 		t.Errorf("want the key kept and not the deleted one, got %s", out)
 	}
 	adm := kadm.NewClient(n.client())
-	for _, group := range []admin.Membership{{Group: "reader"}, share} {
+	for _, group := range []groups.Membership{{Group: "reader"}, share} {
 		if offsets, _, err := group.Offsets(t.Context(), adm); err != nil || offsets["plain"][0].At != 2 {
 			t.Errorf("group %s has the offsets %+v (%v), want 2", group.Group, offsets, err)
 		}
@@ -345,7 +346,7 @@ func failedRestore(t *testing.T) (n *tieredNode, store string, putBack func()) {
 func TestApplicationsWaitUntilAFailedRestoreIsCompleted(t *testing.T) {
 	t.Parallel()
 	n, _, _ := failedRestore(t)
-	if status, err := admin.DescribeTier(t.Context(), n.client()); err != nil || status.ApplicationsWait == "" {
+	if status, err := backup.DescribeTier(t.Context(), n.client()); err != nil || status.ApplicationsWait == "" {
 		t.Errorf("got %+v (%v), want the applications to wait", status, err)
 	}
 	replace := []kadm.AlterConfig{{Name: "retention.ms", Value: new("1000000")}}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -125,7 +126,7 @@ func offsetsOnLeaders(
 	if !sameTopic {
 		return onLeaders, nil // the topic was deleted or is not restored yet, and another topic may have its name
 	}
-	status, err := admin.DescribeTier(ctx, client, topic.Name)
+	status, err := backup.DescribeTier(ctx, client, topic.Name)
 	if err = cmp.Or(err, errors.Join(status.Missing...)); err != nil {
 		return nil, err
 	}

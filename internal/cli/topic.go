@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -42,13 +43,13 @@ func newTopicCreate(e *env) *cobra.Command {
   stele topic create orders --partitions 12 --config retention.ms=86400000
   stele topic create orders --if-not-exists --config cleanup.policy=compact,delete`,
 		Args: cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, topics []string) error {
+		RunE: func(cmd *cobra.Command, topicNames []string) error {
 			configs, err := parseSettings(settings)
 			if err != nil {
 				return err
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				results, err := adm.CreateTopics(ctx, partitions, factor, configs, topics...)
+				results, err := adm.CreateTopics(ctx, partitions, factor, configs, topicNames...)
 				if err != nil {
 					return admin.WrapError("create topics", err)
 				}
@@ -58,8 +59,8 @@ func newTopicCreate(e *env) *cobra.Command {
 						wanted[topic] = int(result.NumPartitions)
 					}
 				}
-				admin.AwaitPartitions(ctx, adm, wanted)
-				return e.created(results, topics, ifAbsent)
+				topics.AwaitPartitions(ctx, adm, wanted)
+				return e.created(results, topicNames, ifAbsent)
 			})
 		},
 	}
@@ -79,11 +80,11 @@ type createdTopic struct {
 	Existed           bool   `json:"existed"`
 }
 
-func (e *env) created(results kadm.CreateTopicResponses, topics []string, ifAbsent bool) error {
+func (e *env) created(results kadm.CreateTopicResponses, topicNames []string, ifAbsent bool) error {
 	var made []createdTopic
 	var errs []error
 	t := table{header: []string{"TOPIC", "PARTITIONS", "REPLICATION", "ID"}}
-	for _, topic := range topics {
+	for _, topic := range topicNames {
 		result, ok := results[topic]
 		switch {
 		case !ok:
@@ -95,10 +96,10 @@ func (e *env) created(results kadm.CreateTopicResponses, topics []string, ifAbse
 			errs = append(errs, admin.WrapError("create topic "+topic, result.Err, result.ErrMessage))
 		default:
 			made = append(made, createdTopic{
-				Topic: topic, TopicID: admin.TopicIDText(result.ID), Partitions: result.NumPartitions,
+				Topic: topic, TopicID: topics.TopicIDText(result.ID), Partitions: result.NumPartitions,
 				ReplicationFactor: result.ReplicationFactor,
 			})
-			if id := admin.TopicIDText(result.ID); result.NumPartitions < 0 { // hidden without DESCRIBE_CONFIGS
+			if id := topics.TopicIDText(result.ID); result.NumPartitions < 0 { // hidden without DESCRIBE_CONFIGS
 				t.add(topic, "-", "-", id)
 			} else {
 				t.add(topic, result.NumPartitions, result.ReplicationFactor, id)
@@ -147,23 +148,23 @@ with an unavailable partition is listed without these two.`,
 	return cmd
 }
 
-func (e *env) listTopics(ctx context.Context, client *kgo.Client, topics kadm.TopicDetails) error {
+func (e *env) listTopics(ctx context.Context, client *kgo.Client, details kadm.TopicDetails) error {
 	var partitions []admin.PartitionState
-	topics.EachPartition(func(p kadm.PartitionDetail) {
+	details.EachPartition(func(p kadm.PartitionDetail) {
 		at := kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}
 		partitions = append(partitions, admin.PartitionState{TopicPartition: at, Leader: p.Leader})
 	})
-	usages := admin.TopicUsages(ctx, client, partitions)
+	usages := topics.Usages(ctx, client, partitions)
 	type row struct {
 		Topic             string `json:"topic"`
 		Partitions        int    `json:"partitions"`
 		ReplicationFactor int    `json:"replicationFactor"`
 		Internal          bool   `json:"internal"`
-		admin.TopicUsage
+		topics.TopicUsage
 	}
 	rows := []row{}
 	t := table{header: []string{"TOPIC", "PARTITIONS", "REPLICATION", "SIZE", "LAST WRITE"}}
-	for _, topic := range topics.Sorted() {
+	for _, topic := range details.Sorted() {
 		r := row{topic.Topic, len(topic.Partitions), topic.Partitions.NumReplicas(), topic.IsInternal, usages[topic.Topic]}
 		rows = append(rows, r)
 		t.add(r.Topic, r.Partitions, r.ReplicationFactor, humanize.Bytes(r.Size), r.LastWriteText())
@@ -177,7 +178,7 @@ func (e *env) listTopics(ctx context.Context, client *kgo.Client, topics kadm.To
 }
 
 func newTopicDescribe(e *env) *cobra.Command {
-	var filter admin.PartitionFilter
+	var filter topics.PartitionFilter
 	var overridesOnly, excludeInternal bool
 	cmd := &cobra.Command{
 		Use:   "describe [TOPIC...]",
@@ -193,20 +194,20 @@ counted. --verbose and --output json list all.`,
   stele topic describe --under-replicated-partitions
   stele topic describe orders --output json`,
 		Args: cobra.ArbitraryArgs,
-		RunE: func(cmd *cobra.Command, topics []string) error {
+		RunE: func(cmd *cobra.Command, topicNames []string) error {
 			return e.withFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
-				if len(topics) == 0 {
-					if topics, err = admin.FilterTopics(ctx, client, filter); err != nil {
+				if len(topicNames) == 0 {
+					if topicNames, err = topics.Filter(ctx, client, filter); err != nil {
 						return err
 					}
 				}
-				views := []admin.Topic{}
-				for _, topic := range topics {
-					view, err := admin.DescribeTopic(ctx, client, topic)
+				views := []topics.Topic{}
+				for _, topic := range topicNames {
+					view, err := topics.Describe(ctx, client, topic)
 					if err != nil {
 						return err
 					}
-					view.Partitions = slices.DeleteFunc(view.Partitions, func(p admin.Partition) bool {
+					view.Partitions = slices.DeleteFunc(view.Partitions, func(p topics.Partition) bool {
 						return !filter.Matches(&p, view.MinISR)
 					})
 					if len(view.Partitions) > 0 && (!overridesOnly || len(view.Configs) > 0) &&
@@ -215,7 +216,7 @@ counted. --verbose and --output json list all.`,
 						views = append(views, view)
 					}
 				}
-				return e.showTopics(views, filter != admin.PartitionFilter{})
+				return e.showTopics(views, filter != topics.PartitionFilter{})
 			})
 		},
 	}
@@ -230,10 +231,10 @@ counted. --verbose and --output json list all.`,
 }
 
 // addPartitions grows topics to a total number of partitions, and waits until those are known.
-func addPartitions(ctx context.Context, adm *kadm.Client, topics []string, total int) error {
-	results, err := adm.UpdatePartitions(ctx, total, topics...)
+func addPartitions(ctx context.Context, adm *kadm.Client, topicNames []string, total int) error {
+	results, err := adm.UpdatePartitions(ctx, total, topicNames...)
 	if err != nil {
-		return admin.WrapError("alter topic "+strings.Join(topics, ", "), err)
+		return admin.WrapError("alter topic "+strings.Join(topicNames, ", "), err)
 	}
 	wanted := map[string]int{}
 	for _, result := range results.Sorted() {
@@ -242,7 +243,7 @@ func addPartitions(ctx context.Context, adm *kadm.Client, topics []string, total
 		}
 		wanted[result.Topic] = total
 	}
-	admin.AwaitPartitions(ctx, adm, wanted)
+	topics.AwaitPartitions(ctx, adm, wanted)
 	return nil
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/admin/topics"
 )
 
 // alterCommand is the state of topic alter.
@@ -118,8 +119,8 @@ func (c *alterCommand) planReplicas(cmd *cobra.Command) (replicas *reassign.Fact
 }
 
 func (c *alterCommand) preview(ctx context.Context, client *kgo.Client, replicas *reassign.FactorChange) error {
-	target := admin.ConfigTarget{Topic: c.topic}
-	losses, err := admin.ConfigLosses(ctx, client, target, c.changes)
+	target := topics.ConfigTarget{Topic: c.topic}
+	losses, err := topics.ConfigLosses(ctx, client, target, c.changes)
 	if err != nil {
 		return err
 	}
@@ -150,7 +151,7 @@ func (c *alterCommand) preview(ctx context.Context, client *kgo.Client, replicas
 // validate lets the controller check the settings and the number of partitions.
 func (c *alterCommand) validate(ctx context.Context, client *kgo.Client) error {
 	if len(c.changes) > 0 {
-		if err := admin.AlterConfigs(ctx, client, admin.ConfigTarget{Topic: c.topic}, c.changes, true); err != nil {
+		if err := topics.AlterConfigs(ctx, client, topics.ConfigTarget{Topic: c.topic}, c.changes, true); err != nil {
 			return err
 		}
 	}
@@ -204,7 +205,7 @@ func (c *alterCommand) apply(cmd *cobra.Command, replicas *reassign.FactorChange
 
 func (c *alterCommand) applySettingsAndPartitions(ctx context.Context, client *kgo.Client) error {
 	if len(c.changes) > 0 {
-		if err := admin.AlterTopicConfigs(ctx, client, c.topic, c.changes); err != nil {
+		if err := topics.AlterTopicConfigs(ctx, client, c.topic, c.changes); err != nil {
 			return err
 		}
 	}

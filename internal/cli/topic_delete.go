@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -55,12 +56,12 @@ and stele topic purge frees its space. A topic with deletion.protection.enable=t
 }
 
 // describeTopicDeletions returns the preview of `stele topic delete`.
-func describeTopicDeletions(ctx context.Context, client *kgo.Client, topics []string, ifThere bool) ([]string, error) {
-	details, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, topics...)
+func describeTopicDeletions(ctx context.Context, client *kgo.Client, topicNames []string, ifThere bool) ([]string, error) {
+	details, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, topicNames...)
 	if err != nil {
 		return nil, admin.WrapError("delete topics", err)
 	}
-	notKept, _ := admin.ForecastDeletion(ctx, client, topics) // Apache Kafka has no forecast, and promises nothing
+	notKept, _ := topics.ForecastDeletion(ctx, client, topicNames) // Apache Kafka has no forecast, and promises nothing
 	var changes []string
 	for _, topic := range details.Sorted() {
 		if ifThere && admin.IsUnknownTopic(topic.Err) {
@@ -84,8 +85,8 @@ func notKeptWarning(topic, reason string) string {
 	return fmt.Sprintf("Without a backup, the records of %s may be gone for good within seconds: %s", topic, reason)
 }
 
-func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []string, ifThere bool) error {
-	notKept, _ := admin.ForecastDeletion(ctx, client, topics) // as in the preview
+func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topicNames []string, ifThere bool) error {
+	notKept, _ := topics.ForecastDeletion(ctx, client, topicNames) // as in the preview
 	for _, topic := range slices.Sorted(maps.Keys(notKept)) {
 		fmt.Fprintf(e.err, "%s.\n", notKeptWarning(topic, notKept[topic]))
 	}
@@ -94,13 +95,13 @@ func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []str
 	}
 	wasWarnedOf := func(topic string) bool { return notKept[topic] != "" }
 	adm := kadm.NewClient(client)
-	results, err := adm.DeleteTopics(ctx, topics...)
+	results, err := adm.DeleteTopics(ctx, topicNames...)
 	if err != nil {
 		return admin.WrapError("delete topics", err)
 	}
 	var errs []error
 	deleted := []string{}
-	for _, topic := range topics {
+	for _, topic := range topicNames {
 		result := results[topic]
 		switch {
 		case result.Err == nil:
@@ -110,9 +111,9 @@ func (e *env) deleteTopics(ctx context.Context, client *kgo.Client, topics []str
 			errs = append(errs, admin.WrapError("delete topic "+topic, result.Err, result.ErrMessage))
 		}
 	}
-	admin.AwaitDeletion(ctx, adm, deleted)
+	topics.AwaitDeletion(ctx, adm, deleted)
 	// The deletions have succeeded whether or not the broker can say more.
-	untilByID, unknown := admin.RestorableUntil(ctx, client)
+	untilByID, unknown := topics.RestorableUntil(ctx, client)
 	until := map[string]int64{}
 	for _, topic := range deleted {
 		e.printLine("deleted %s", topic)
@@ -148,7 +149,7 @@ func (e *env) noteGracePeriods(deleted []string, until map[string]int64) {
 
 // listDeletedTopics is `stele topic list --deleted`.
 func (e *env) listDeletedTopics(ctx context.Context, client *kgo.Client) error {
-	list, err := admin.ListDeletedTopics(ctx, client, "")
+	list, err := topics.ListDeleted(ctx, client, "")
 	if err != nil {
 		return err
 	}
@@ -177,16 +178,16 @@ func (e *env) namePartitions(ids []int32) string {
 }
 
 // findDeleted lists the deleted topics with a name, and with the ID unless that is empty. It fails if there is none.
-func findDeleted(ctx context.Context, client *kgo.Client, name, id string) (admin.DeletedTopics, error) {
+func findDeleted(ctx context.Context, client *kgo.Client, name, id string) (topics.DeletedTopics, error) {
 	if wrong := kafka.ValidTopicName(name); wrong != "" {
-		return admin.DeletedTopics{}, usagef("%s", wrong)
+		return topics.DeletedTopics{}, usagef("%s", wrong)
 	}
-	list, err := admin.ListDeletedTopics(ctx, client, name)
+	list, err := topics.ListDeleted(ctx, client, name)
 	if err != nil {
 		return list, err
 	}
 	if id != "" {
-		list.Topics = slices.DeleteFunc(list.Topics, func(t admin.DeletedTopic) bool { return t.TopicID.String() != id })
+		list.Topics = slices.DeleteFunc(list.Topics, func(t topics.DeletedTopic) bool { return t.TopicID.String() != id })
 		name += " with the id " + id
 	}
 	if len(list.Topics) == 0 {
@@ -261,22 +262,22 @@ func (e *env) undelete(ctx context.Context, client *kgo.Client, name string, o *
 	if err := e.checkUndelete(list, *o); err != nil {
 		return fmt.Errorf("topic %s was not undeleted: %w", name, err)
 	}
-	var interim *admin.InterimTopic
+	var interim *topics.InterimTopic
 	if o.newName == "" {
-		interim, err = admin.UndeleteInPlace(ctx, client, t)
+		interim, err = topics.UndeleteInPlace(ctx, client, t)
 	} else {
-		err = admin.Undelete(requests, client, t, o.newName)
+		err = topics.Undelete(requests, client, t, o.newName)
 		t.Topic = o.newName
 	}
 	if err != nil {
 		return err
 	}
-	err = e.showUndeleted(t, interim, admin.AwaitUndeleted(ctx, client, t, o.wait))
+	err = e.showUndeleted(t, interim, topics.AwaitUndeleted(ctx, client, t, o.wait))
 	return errors.Join(err, interim.Check())
 }
 
 // checkUndelete returns why the topic in list must not be undeleted, if there is a reason.
-func (e *env) checkUndelete(list admin.DeletedTopics, o undeleteOptions) error {
+func (e *env) checkUndelete(list topics.DeletedTopics, o undeleteOptions) error {
 	if len(list.Topics) > 1 {
 		var choices []string
 		for _, t := range list.Topics {
@@ -294,12 +295,12 @@ func (e *env) checkUndelete(list admin.DeletedTopics, o undeleteOptions) error {
 	return nil
 }
 
-func (e *env) showUndeleted(t admin.DeletedTopic, interim *admin.InterimTopic, unrestored []admin.UnrestoredPartition) error {
+func (e *env) showUndeleted(t topics.DeletedTopic, interim *topics.InterimTopic, unrestored []topics.UnrestoredPartition) error {
 	if e.output == "json" {
 		result := struct {
-			admin.DeletedTopic
-			Unrestored []admin.UnrestoredPartition `json:"unrestoredPartitions"`
-			Interim    *admin.InterimTopic         `json:"interimTopic,omitempty"`
+			topics.DeletedTopic
+			Unrestored []topics.UnrestoredPartition `json:"unrestoredPartitions"`
+			Interim    *topics.InterimTopic         `json:"interimTopic,omitempty"`
 		}{t, unrestored, interim}
 		if err := e.json(result); err != nil {
 			return err
@@ -339,7 +340,7 @@ func (e *env) showUndeleted(t admin.DeletedTopic, interim *admin.InterimTopic, u
 	return nil
 }
 
-func (e *env) showInterim(name string, interim *admin.InterimTopic) {
+func (e *env) showInterim(name string, interim *topics.InterimTopic) {
 	if interim.KeptAs == "" {
 		e.printLine("The topic that had taken its name had no records, and is deleted.")
 	} else {
@@ -352,7 +353,7 @@ func (e *env) showInterim(name string, interim *admin.InterimTopic) {
 
 func newTopicPurge(e *env) *cobra.Command {
 	var id string
-	var list admin.DeletedTopics
+	var list topics.DeletedTopics
 	confirm := &confirmation{question: "Purge the topic? It cannot be undeleted afterwards."}
 	cmd := &cobra.Command{
 		Use:   "purge TOPIC",
@@ -379,7 +380,7 @@ has the name now is not affected. It needs DELETE on the topic.`,
 	return e.destructive(cmd, confirm)
 }
 
-func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name string, list admin.DeletedTopics, dryRun bool) error {
+func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name string, list topics.DeletedTopics, dryRun bool) error {
 	if dryRun {
 		var changes []string
 		for _, t := range list.Topics {
@@ -389,7 +390,7 @@ func (e *env) purgeDeleted(ctx context.Context, client *kgo.Client, name string,
 		return e.showPreview(changes...)
 	}
 	for _, t := range list.Topics {
-		if err := admin.PurgeDeletedTopic(ctx, client, name, t.TopicID); err != nil {
+		if err := topics.PurgeDeleted(ctx, client, name, t.TopicID); err != nil {
 			return err
 		}
 		e.printLine("The deleted topic %s with the id %s is purged, which frees %s on the brokers' disks.", name,

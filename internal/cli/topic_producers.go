@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -28,8 +28,8 @@ past the lowest one in a partition.`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topics []string) error {
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				return describeEach(e, topics, e.showProducers, func(topic string) (admin.TopicProducers, error) {
-					return admin.DescribeProducers(ctx, adm, topic, partitions, open)
+				return describeEach(e, topics, e.showProducers, func(topic string) (transactions.TopicProducers, error) {
+					return transactions.DescribeProducers(ctx, adm, topic, partitions, open)
 				})
 			})
 		},
@@ -39,11 +39,11 @@ past the lowest one in a partition.`,
 	return e.verboseFlag(cmd)
 }
 
-func hasOpenTransaction(p admin.Producer) bool { return p.TxnStartOffset >= 0 }
+func hasOpenTransaction(p transactions.Producer) bool { return p.TxnStartOffset >= 0 }
 
-func (e *env) showProducers(view admin.TopicProducers) error {
-	producers := humanize.GroupBy(view.Producers, func(p admin.Producer) int64 { return p.ProducerID })
-	open := count(producers, func(states []admin.Producer) bool { return slices.ContainsFunc(states, hasOpenTransaction) })
+func (e *env) showProducers(view transactions.TopicProducers) error {
+	producers := humanize.GroupBy(view.Producers, func(p transactions.Producer) int64 { return p.ProducerID })
+	open := count(producers, func(states []transactions.Producer) bool { return slices.ContainsFunc(states, hasOpenTransaction) })
 	e.printLine("Found %s of topic %s, %d with an open transaction.", humanize.Plural(len(producers), "producer"),
 		view.Topic, open)
 	if !e.listsAll(len(view.Producers)) {
@@ -65,7 +65,7 @@ func (e *env) showProducers(view admin.TopicProducers) error {
 
 // producerOverview has one row for each producer, given its state in each partition. Producers with an open
 // transaction come first, since they can block consumers, and then those that wrote last.
-func producerOverview(producers [][]admin.Producer) table {
+func producerOverview(producers [][]transactions.Producer) table {
 	type overview struct {
 		id, lastTimestamp  int64
 		epoch              int16

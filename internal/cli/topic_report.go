@@ -5,13 +5,13 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // showTopics prints the report of topic describe. filtered says that views have only the partitions that match a
 // filter.
-func (e *env) showTopics(views []admin.Topic, filtered bool) error {
+func (e *env) showTopics(views []topics.Topic, filtered bool) error {
 	if e.output == "json" {
 		return e.json(views)
 	}
@@ -19,7 +19,7 @@ func (e *env) showTopics(views []admin.Topic, filtered bool) error {
 		e.printLine("No partition matches.")
 		return nil
 	}
-	var partitions []admin.Partition
+	var partitions []topics.Partition
 	for _, view := range views {
 		partitions = append(partitions, view.Partitions...)
 	}
@@ -36,7 +36,7 @@ func (e *env) showTopics(views []admin.Topic, filtered bool) error {
 	return nil
 }
 
-func topicVerdict(views []admin.Topic, partitions []admin.Partition, filtered bool) string {
+func topicVerdict(views []topics.Topic, partitions []topics.Partition, filtered bool) string {
 	subject, noun := "Topic "+views[0].Topic+" has", "partition"
 	if len(views) > 1 {
 		subject = fmt.Sprintf("%d topics have", len(views))
@@ -74,7 +74,7 @@ func topicVerdict(views []admin.Topic, partitions []admin.Partition, filtered bo
 }
 
 // partitionProblem says what is wrong with a partition, or returns "" if nothing is known to be.
-func partitionProblem(p admin.Partition) string {
+func partitionProblem(p topics.Partition) string {
 	outOfSync := slices.Sorted(slices.Values(p.OutOfSync()))
 	switch {
 	case p.Leader < 0 && p.Recovery != nil && len(p.Recovery.WaitingFor) > 0:
@@ -90,7 +90,7 @@ func partitionProblem(p admin.Partition) string {
 }
 
 // summarizeTopics describes topics that have too many partitions to list.
-func (e *env) summarizeTopics(views []admin.Topic, filtered bool) error {
+func (e *env) summarizeTopics(views []topics.Topic, filtered bool) error {
 	var findings []finding
 	for _, view := range views {
 		for _, p := range view.Partitions {
@@ -109,23 +109,23 @@ func (e *env) summarizeTopics(views []admin.Topic, filtered bool) error {
 	}
 	view := views[0]
 	e.printTopicSettings(view)
-	unhealthy := slices.DeleteFunc(slices.Clone(view.Partitions), func(p admin.Partition) bool {
+	unhealthy := slices.DeleteFunc(slices.Clone(view.Partitions), func(p topics.Partition) bool {
 		return partitionProblem(p) == ""
 	})
 	if len(unhealthy) > 0 && e.listsAll(len(unhealthy)) {
 		return e.showPartitions(view.Topic, unhealthy)
 	}
 	// The advice differs by partition, so one of them stands for all.
-	if at := slices.IndexFunc(unhealthy, func(p admin.Partition) bool { return p.Recovery != nil }); at >= 0 {
+	if at := slices.IndexFunc(unhealthy, func(p topics.Partition) bool { return p.Recovery != nil }); at >= 0 {
 		e.printRecovery(view.Topic, unhealthy[at:at+1])
 	}
 	return nil
 }
 
 // topicOverview has one row for each topic, and the topics with unhealthy partitions first.
-func topicOverview(views []admin.Topic) table {
-	var troubled, healthy []admin.Topic
-	isUnhealthy := func(p admin.Partition) bool { return partitionProblem(p) != "" }
+func topicOverview(views []topics.Topic) table {
+	var troubled, healthy []topics.Topic
+	isUnhealthy := func(p topics.Partition) bool { return partitionProblem(p) != "" }
 	for _, view := range views {
 		if slices.ContainsFunc(view.Partitions, isUnhealthy) {
 			troubled = append(troubled, view)
@@ -145,7 +145,7 @@ func topicOverview(views []admin.Topic) table {
 	return t
 }
 
-func (e *env) printTopicSettings(view admin.Topic) {
+func (e *env) printTopicSettings(view topics.Topic) {
 	e.printLine("%s  id %s", view.Topic, view.TopicID)
 	e.printLine("  %s", view.Durability)
 	for _, c := range view.Configs {
@@ -154,14 +154,14 @@ func (e *env) printTopicSettings(view admin.Topic) {
 }
 
 // showPartitions prints a row for each partition, and what those without a leader are waiting for.
-func (e *env) showPartitions(topic string, partitions []admin.Partition) error {
+func (e *env) showPartitions(topic string, partitions []topics.Partition) error {
 	t := table{
 		header: []string{
 			"  PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE", "LOG START", "HIGH WATERMARK",
 		},
 	}
-	trouble := slices.ContainsFunc(partitions, func(p admin.Partition) bool { return p.Error != "" })
-	tiered := slices.ContainsFunc(partitions, func(p admin.Partition) bool { return p.Tier != nil && p.Tier.Tiered })
+	trouble := slices.ContainsFunc(partitions, func(p topics.Partition) bool { return p.Error != "" })
+	tiered := slices.ContainsFunc(partitions, func(p topics.Partition) bool { return p.Tier != nil && p.Tier.Tiered })
 	if tiered {
 		t.header = append(t.header, tierHeader...)
 	}
@@ -194,9 +194,9 @@ func (e *env) showPartitions(topic string, partitions []admin.Partition) error {
 }
 
 // printRecovery prints what partitions without a leader are waiting for, once for those that have the same status.
-func (e *env) printRecovery(topic string, partitions []admin.Partition) {
-	waiting := slices.DeleteFunc(slices.Clone(partitions), func(p admin.Partition) bool { return p.Recovery == nil })
-	sameStatus := func(p admin.Partition) string { return p.Recovery.Summary() + p.Recovery.Advice }
+func (e *env) printRecovery(topic string, partitions []topics.Partition) {
+	waiting := slices.DeleteFunc(slices.Clone(partitions), func(p topics.Partition) bool { return p.Recovery == nil })
+	sameStatus := func(p topics.Partition) string { return p.Recovery.Summary() + p.Recovery.Advice }
 	for _, group := range humanize.GroupBy(waiting, sameStatus) {
 		first := group[0]
 		subject := fmt.Sprintf("%s-%d is", topic, first.Partition)

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -16,7 +17,7 @@ func newTopicTrim(e *env) *cobra.Command {
 	var all bool
 	var selection admin.Selection
 	position := admin.Position{Kind: admin.FromLatest}
-	var trim *admin.Trim // kept from the preview, so that records which arrive during the question stay
+	var trim *topics.Trim // kept from the preview, so that records which arrive during the question stay
 	confirm := &confirmation{question: "Delete these records?"}
 	cmd := &cobra.Command{
 		Use:   "trim TOPIC[:PARTITIONS]",
@@ -24,7 +25,7 @@ func newTopicTrim(e *env) *cobra.Command {
 		Long: `Delete the records before an offset or a time, or all records. The topic, its settings and the
 offsets of the remaining records stay. The preview names the groups that would lose records.
 
-` + admin.TrimIsFinal,
+` + topics.TrimIsFinal,
 		Example: `  stele topic trim orders --before -24h
   stele topic trim orders:1 --before 1200
   stele topic trim orders --all --yes`,
@@ -45,7 +46,7 @@ offsets of the remaining records stay. The preview names the groups that would l
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return e.withTimeLimit(cmd, time.Minute, func(ctx context.Context, client *kgo.Client) (err error) {
 				if trim == nil {
-					trim, err = admin.PlanTrim(ctx, client, selection, position)
+					trim, err = topics.PlanTrim(ctx, client, selection, position)
 					if err != nil {
 						return err
 					}
@@ -65,13 +66,13 @@ offsets of the remaining records stay. The preview names the groups that would l
 	return e.destructive(e.verboseFlag(cmd), confirm)
 }
 
-func (e *env) showTrim(trim *admin.Trim, isPreview bool) error {
+func (e *env) showTrim(trim *topics.Trim, isPreview bool) error {
 	if isPreview {
 		e.incomplete(trim.Missing)
 	}
 	if e.output == "json" {
 		return e.json(struct {
-			*admin.Trim
+			*topics.Trim
 			DryRun bool `json:"dryRun"`
 		}{trim, isPreview})
 	}
@@ -115,7 +116,7 @@ func (e *env) showTrim(trim *admin.Trim, isPreview bool) error {
 		e.printLine("%s", warning)
 	}
 	if isPreview {
-		e.printLine("%s", admin.TrimIsFinal)
+		e.printLine("%s", topics.TrimIsFinal)
 		e.printLine("Nothing was changed.")
 	}
 	return nil

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 )
 
 func TestATrimNamesTheGroupsThatLoseRecords(t *testing.T) {
@@ -35,7 +36,7 @@ func TestATrimNamesTheGroupsThatLoseRecords(t *testing.T) {
 func TestATrimDeletesOnlyWhatItHasPreviewed(t *testing.T) {
 	t.Parallel()
 	n, client := startWithOrders(t, 1)
-	trim, err := admin.PlanTrim(t.Context(), client, admin.Selection{Topic: "orders"}, admin.Position{Kind: admin.FromLatest})
+	trim, err := topics.PlanTrim(t.Context(), client, admin.Selection{Topic: "orders"}, admin.Position{Kind: admin.FromLatest})
 	n.must(err)
 	n.expect("produce orders", 0)
 	n.must(trim.Execute(t.Context(), client))
@@ -49,7 +50,7 @@ func TestATrimDeletesOnlyWhatItHasPreviewed(t *testing.T) {
 	}
 	internal, err := admin.DescribeTopicState(t.Context(), client, "__consumer_offsets")
 	n.must(err)
-	trim.Topic, trim.TopicID = internal.Name, admin.TopicIDText(internal.ID)
+	trim.Topic, trim.TopicID = internal.Name, topics.TopicIDText(internal.ID)
 	if err := trim.Execute(t.Context(), client); err == nil || !strings.Contains(err.Error(), "holds the state") {
 		t.Errorf("got %v, want a refusal to trim an internal topic, for which there is no preview", err)
 	}
@@ -82,9 +83,9 @@ func TestASettingThatDeletesRecordsNeedsConfirmation(t *testing.T) {
 func TestTheListOfTopicsHasSizesAndLastWrites(t *testing.T) {
 	t.Parallel()
 	n, _ := startWithOrders(t, 2)
-	var listed []admin.TopicUsage
+	var listed []topics.TopicUsage
 	n.must(json.Unmarshal([]byte(n.expect("topic list --output json", 0)), &listed))
-	if len(listed) != 2 || listed[0] != (admin.TopicUsage{}) {
+	if len(listed) != 2 || listed[0] != (topics.TopicUsage{}) {
 		t.Fatalf("got %+v, want the empty topic dead, and orders", listed)
 	}
 	orders := listed[1]

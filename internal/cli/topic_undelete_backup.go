@@ -11,7 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/admin/restore"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
 
@@ -20,8 +22,8 @@ type noLocalCopyError struct{ error }
 
 // hasBackup reports whether the cluster is backed up. It is false for a client without DESCRIBE on the cluster.
 func hasBackup(ctx context.Context, client *kgo.Client) bool {
-	status, err := admin.DescribeTier(ctx, client)
-	return err == nil && slices.ContainsFunc(status.Brokers, func(b admin.TierBroker) bool { return b.BackupIntervalMs > 0 })
+	status, err := backup.DescribeTier(ctx, client)
+	return err == nil && slices.ContainsFunc(status.Brokers, func(b backup.TierBroker) bool { return b.BackupIntervalMs > 0 })
 }
 
 // backUpBeforeDeletion takes a restore point, so that the backup has the latest records of topics that the brokers will not
@@ -33,7 +35,7 @@ func (e *env) backUpBeforeDeletion(ctx context.Context, client *kgo.Client) {
 		return
 	}
 	name := fmt.Sprint("before-deletion-", time.Now().UnixMilli())
-	if _, err := admin.CreateRestorePoint(ctx, client, name, e.progressOnChange()); err != nil {
+	if _, err := backup.CreateRestorePoint(ctx, client, name, e.progressOnChange()); err != nil {
 		fmt.Fprintf(e.err, "warning: the backup may lack the latest records: %v\n", err)
 		return
 	}
@@ -50,7 +52,7 @@ func (e *env) undeleteFromBackup(
 		return fmt.Errorf("%w; the backup cannot stand in: %w", whyNotLocal, err)
 	}
 	command := fmt.Sprintf("stele backup restore %s --topic-id=%s", name, deleted.ID)
-	local, err := admin.ListDeletedTopics(cmd.Context(), client, name)
+	local, err := topics.ListDeleted(cmd.Context(), client, name)
 	if err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -32,9 +32,9 @@ offset of a partition's oldest open transaction.`,
 	return cmd
 }
 
-func (e *env) withTransactions(cmd *cobra.Command, work func(ctx context.Context, a admin.Transactions) error) error {
+func (e *env) withTransactions(cmd *cobra.Command, work func(ctx context.Context, a transactions.Transactions) error) error {
 	return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-		return work(ctx, admin.NewTransactions(client))
+		return work(ctx, transactions.New(client))
 	})
 }
 
@@ -65,7 +65,7 @@ func newTxnList(e *env) *cobra.Command {
 			if pattern != "" {
 				req.TransactionalIDPattern = &pattern
 			}
-			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
+			return e.withTransactions(cmd, func(ctx context.Context, a transactions.Transactions) error {
 				rows, missing, err := a.List(ctx, req)
 				if err != nil {
 					return err
@@ -98,8 +98,8 @@ and after a coordinator change until the client's next request.`,
 		Example: "  stele txn describe billing-1\n  stele txn describe billing-1 --output json",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, ids []string) error {
-			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
-				return describeEach(e, ids, e.showTxn, func(id string) (admin.Transaction, error) {
+			return e.withTransactions(cmd, func(ctx context.Context, a transactions.Transactions) error {
+				return describeEach(e, ids, e.showTxn, func(id string) (transactions.Transaction, error) {
 					return a.Describe(ctx, id)
 				})
 			})
@@ -107,7 +107,7 @@ and after a coordinator change until the client's next request.`,
 	})
 }
 
-func (e *env) showTxn(v admin.Transaction) error {
+func (e *env) showTxn(v transactions.Transaction) error {
 	timeout := humanize.Millis(int64(v.TimeoutMs))
 	if v.AgeMs < 0 {
 		e.printLine("%s has no open transaction.", v.ID)
@@ -127,8 +127,8 @@ func (e *env) showTxn(v admin.Transaction) error {
 }
 
 // showOpenTransactions prints the report of txn find-hanging, which has only the hanging ones unless all is set.
-func (e *env) showOpenTransactions(rows []admin.OpenTransaction, all bool) error {
-	var hanging, tracked []admin.OpenTransaction
+func (e *env) showOpenTransactions(rows []transactions.OpenTransaction, all bool) error {
+	var hanging, tracked []transactions.OpenTransaction
 	for _, r := range rows {
 		if r.Hanging {
 			hanging = append(hanging, r)
@@ -137,7 +137,7 @@ func (e *env) showOpenTransactions(rows []admin.OpenTransaction, all bool) error
 		}
 	}
 	if !all {
-		rows = slices.DeleteFunc(rows, func(r admin.OpenTransaction) bool { return !r.Hanging })
+		rows = slices.DeleteFunc(rows, func(r transactions.OpenTransaction) bool { return !r.Hanging })
 		tracked = nil
 	}
 	if e.output == "json" {
@@ -146,7 +146,7 @@ func (e *env) showOpenTransactions(rows []admin.OpenTransaction, all bool) error
 	if len(hanging) == 0 {
 		e.printLine("No transaction hangs.")
 	} else {
-		blocked := humanize.GroupBy(hanging, func(r admin.OpenTransaction) kafka.TopicPartition {
+		blocked := humanize.GroupBy(hanging, func(r transactions.OpenTransaction) kafka.TopicPartition {
 			return kafka.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 		})
 		e.printLine("Hanging transactions block read_committed consumers in %s; see `stele txn abort --help`.",
@@ -171,14 +171,14 @@ func (e *env) showOpenTransactions(rows []admin.OpenTransaction, all bool) error
 }
 
 // transactionOverview has one row for all partitions of a topic in which a producer's transaction is open.
-func transactionOverview(rows []admin.OpenTransaction) table {
+func transactionOverview(rows []transactions.OpenTransaction) table {
 	type key struct {
 		topic    string
 		producer int64
 		hanging  bool
 	}
 	t := table{header: []string{"TOPIC", "PARTITIONS", "PRODUCER", "AGE", "TRANSACTIONAL ID", "CLIENT", "HOST", "HANGING"}}
-	for _, group := range humanize.GroupBy(rows, func(r admin.OpenTransaction) key { return key{r.Topic, r.ProducerID, r.Hanging} }) {
+	for _, group := range humanize.GroupBy(rows, func(r transactions.OpenTransaction) key { return key{r.Topic, r.ProducerID, r.Hanging} }) {
 		var partitions []int32
 		oldest := int64(-1)
 		for _, r := range group {
@@ -209,7 +209,7 @@ with its producer and, if known, its client and host.`,
   stele txn find-hanging --all --topic orders --output json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
+			return e.withTransactions(cmd, func(ctx context.Context, a transactions.Transactions) error {
 				rows, err := a.ListOpen(ctx, topics, atLeast)
 				if err != nil {
 					return err
@@ -219,7 +219,7 @@ with its producer and, if known, its client and host.`,
 		},
 	}
 	cmd.Flags().StringArrayVarP(&topics, "topic", "t", nil, "only in this topic; may be repeated")
-	cmd.Flags().DurationVar(&atLeast, "older-than", admin.DefaultMaxTransactionTimeout,
+	cmd.Flags().DurationVar(&atLeast, "older-than", transactions.DefaultMaxTransactionTimeout,
 		"minimum age of a hanging transaction; use the brokers' transaction.max.timeout.ms")
 	cmd.Flags().BoolVar(&all, "all", false, "include open transactions that are not hanging")
 	return e.verboseFlag(cmd)
@@ -250,7 +250,7 @@ it is less than 15 minutes old: a coordinator that is moving lists no transactio
 			}
 			tp := kafka.TopicPartition{Topic: args[0], Partition: partition}
 			name := fmt.Sprintf("transaction of producer %d in %s-%d", producer, tp.Topic, tp.Partition)
-			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
+			return e.withTransactions(cmd, func(ctx context.Context, a transactions.Transactions) error {
 				if confirm.previewing {
 					open, err := a.Abortable(ctx, tp, producer, force)
 					if err != nil {
@@ -281,7 +281,7 @@ it fails, and needs a restart. The command needs WRITE on the transactional id.`
 		Example: "  stele txn list --state Ongoing --longer-than 1m\n  stele txn terminate billing-1",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.withTransactions(cmd, func(ctx context.Context, a admin.Transactions) error {
+			return e.withTransactions(cmd, func(ctx context.Context, a transactions.Transactions) error {
 				open, err := a.Describe(ctx, args[0])
 				if err != nil {
 					return err

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/test/harness"
@@ -60,7 +60,7 @@ func TestTxn(t *testing.T) {
 	}
 	hang(t, addr, "made", 1, 987654, time.UnixMilli(1700000000000))
 
-	var listed []admin.ListedTransaction
+	var listed []transactions.ListedTransaction
 	if show(&listed, "txn", "list", "--state", "ongoing"); len(listed) != 1 || listed[0].ID != "billing" ||
 		listed[0].State != "Ongoing" || listed[0].Coordinator != 1 {
 		t.Errorf("%+v", listed)
@@ -72,7 +72,7 @@ func TestTxn(t *testing.T) {
 			t.Errorf("%v: %+v", args, listed)
 		}
 	}
-	var described []admin.Transaction
+	var described []transactions.Transaction
 	show(&described, "txn", "describe", "billing")
 	if v := described[0]; v.State != "Ongoing" || v.ClientID != "biller" ||
 		!strings.HasPrefix(v.ClientHost, "/127.0.0.1") || v.AgeMs < 0 || fmt.Sprint(v.Partitions["made"]) != "[0]" {
@@ -85,7 +85,7 @@ func TestTxn(t *testing.T) {
 		t.Error(out)
 	}
 
-	var held []admin.OpenTransaction
+	var held []transactions.OpenTransaction
 	show(&held, "txn", "find-hanging", "--all", "--topic", "made")
 	if len(held) != 2 || held[0].Hanging || held[0].ID != "billing" || held[0].ClientID != "biller" ||
 		held[0].StartOffset != 0 || held[1].ID != "" || held[1].ProducerID != 987654 {

@@ -9,7 +9,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/groups"
 )
 
 // Command groups have no usage line, and the help of consume documents where --stop-at-end starts.
@@ -191,7 +192,7 @@ func TestRunningBrokerIsNotUnregistered(t *testing.T) {
 	fails(t, 1, []string{"broker", "remove", "--yes", "77", "--unregister-only"},
 		"BROKER_ID_NOT_REGISTERED", "stele cluster describe")
 	fails(t, 1, []string{"quorum", "remove", "--yes", "1"}, "VOTER_NOT_FOUND (it is the only voter)")
-	if view := asJSON[admin.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
+	if view := asJSON[brokers.Cluster](t, "cluster", "describe"); len(view.Brokers) != 1 || view.Brokers[0].Fenced {
 		t.Errorf("%+v", view.Brokers)
 	}
 }
@@ -209,7 +210,7 @@ func TestAssignedWithoutCommit(t *testing.T) {
 	}
 	defer client.Close()
 	client.PollFetches(t.Context())
-	view := asJSON[[]admin.Group](t, "group", "describe", "g-uncommitted")
+	view := asJSON[[]groups.Group](t, "group", "describe", "g-uncommitted")
 	if len(view) != 1 || len(view[0].Offsets) != 2 {
 		t.Fatalf("%+v", view)
 	}

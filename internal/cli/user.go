@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 )
 
 func newUser(e *env) *cobra.Command {
@@ -84,16 +85,16 @@ func newUserCreate(e *env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			if iterations < admin.MinIterations || iterations > admin.MaxIterations || len(mechanisms) == 0 {
-				return usagef("user create: give a --mechanism, and --iterations from %d to %d", admin.MinIterations,
-					admin.MaxIterations)
+			if iterations < access.MinIterations || iterations > access.MaxIterations || len(mechanisms) == 0 {
+				return usagef("user create: give a --mechanism, and --iterations from %d to %d", access.MinIterations,
+					access.MaxIterations)
 			}
 			password, err := e.readPassword(cmd.Context(), user, file, true)
 			if err != nil {
 				return err
 			}
 			return e.withAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				if err := admin.CreateUser(ctx, adm, user, password, mechanisms, iterations); err != nil {
+				if err := access.CreateUser(ctx, adm, user, password, mechanisms, iterations); err != nil {
 					return err
 				}
 				return e.done("created", user)
@@ -103,7 +104,7 @@ func newUserCreate(e *env) *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&names, "mechanism", []string{"SCRAM-SHA-256", "SCRAM-SHA-512"}, "mechanisms of the password")
 	flags.StringVar(&file, "password-file", "", "file whose first line is the password")
-	flags.Int32Var(&iterations, "iterations", admin.MinIterations, "hash iterations, 4096 to 16384")
+	flags.Int32Var(&iterations, "iterations", access.MinIterations, "hash iterations, 4096 to 16384")
 	return cmd
 }
 
@@ -129,7 +130,7 @@ The change counts as destructive only for the user as which the nodes log in to 
 				if confirm.previewing {
 					return e.previewPasswordChange(ctx, client, args[0], confirm)
 				}
-				if err := admin.ChangePassword(ctx, kadm.NewClient(client), args[0], password); err != nil {
+				if err := access.ChangePassword(ctx, kadm.NewClient(client), args[0], password); err != nil {
 					return err
 				}
 				return e.done("changed", args[0])
@@ -141,10 +142,10 @@ The change counts as destructive only for the user as which the nodes log in to 
 }
 
 func (e *env) previewPasswordChange(ctx context.Context, client *kgo.Client, user string, confirm *confirmation) error {
-	if _, err := admin.ExistingCredentials(ctx, kadm.NewClient(client), user); err != nil {
+	if _, err := access.ExistingCredentials(ctx, kadm.NewClient(client), user); err != nil {
 		return err
 	}
-	isUserOfNodes, err := admin.IsUserOfNodes(ctx, client, user)
+	isUserOfNodes, err := access.IsUserOfNodes(ctx, client, user)
 	if err != nil {
 		return err
 	}
@@ -172,17 +173,17 @@ The command rejects a user as which a running broker logs in to the other nodes.
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return e.withClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
 				adm := kadm.NewClient(client)
-				have, err := admin.ExistingCredentials(ctx, adm, args[0])
+				have, err := access.ExistingCredentials(ctx, adm, args[0])
 				if err != nil {
 					return err
 				}
-				if err := admin.CheckUserIsDeletable(ctx, client, args[0]); err != nil {
+				if err := access.CheckUserIsDeletable(ctx, client, args[0]); err != nil {
 					return err
 				}
 				if confirm.previewing {
 					return e.showPreview("delete user " + args[0] + ", revoke its tokens and close its connections")
 				}
-				if err := admin.DeleteCredentials(ctx, adm, args[0], have); err != nil {
+				if err := access.DeleteCredentials(ctx, adm, args[0], have); err != nil {
 					return err
 				}
 				return e.done("deleted", args[0])

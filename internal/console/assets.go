@@ -14,7 +14,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -65,7 +66,7 @@ var tones = map[string]string{
 	"Ongoing": "info", rules.FindingBehind: "info", rules.FindingAheadOfMirror: "info",
 
 	"PreparingRebalance": "warning", "CompletingRebalance": "warning", "Assigning": "warning", "Reconciling": "warning",
-	admin.NotReady: "warning", "cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
+	groups.NotReady: "warning", "cordoned": "warning", "unstable": "warning", "PrepareAbort": "warning", "CompleteAbort": "warning",
 	rules.FindingAtRisk: "warning", rules.FindingUnassigned: "warning", rules.FindingTransaction: "warning",
 	rules.FindingStuck: "warning", rules.FindingNoNewCommit: "warning", rules.FindingFallingBehind: "warning",
 	rules.FindingHot: "warning", rules.FindingMaybeTruncated: "warning", rules.FindingRemoved: "warning",
@@ -84,7 +85,7 @@ func backedUpUntilText(point int64) string {
 	if point < 0 {
 		return "none"
 	}
-	return humanize.Duration(admin.RecoveryPointAge(point, time.Now())) + " ago"
+	return humanize.Duration(backup.RecoveryPointAge(point, time.Now())) + " ago"
 }
 
 // dashed replaces the placeholder of package display.
@@ -130,7 +131,7 @@ func timeText(value any) string {
 	return unknown
 }
 
-func secondsText(s *admin.Seconds) string {
+func secondsText(s *groups.Seconds) string {
 	switch {
 	case s == nil:
 		return unknown

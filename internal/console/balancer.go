@@ -4,6 +4,7 @@ import (
 	"errors"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -22,7 +23,7 @@ func balancerPage(r *request) error {
 	r.live = true
 	ctx, cancel := r.limited()
 	defer cancel()
-	status, err := admin.DescribeBalancer(ctx, r.client)
+	status, err := brokers.DescribeBalancer(ctx, r.client)
 	if errors.Is(err, admin.ErrNotSupported) {
 		return notFound("%v", err)
 	}
@@ -30,7 +31,7 @@ func balancerPage(r *request) error {
 		return err
 	}
 	view := struct {
-		Status   admin.Balancer
+		Status   brokers.Balancer
 		Tone     string
 		Brokers  []balancedBrokerRow
 		Moves    []balancerMoveRow

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -16,16 +17,16 @@ func brokerPage(r *request) error {
 		return err
 	}
 	r.live = true
-	loads, err := admin.BrokerLoads(r.ctx, r.client)
+	loads, err := brokers.Loads(r.ctx, r.client)
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(loads, func(b *admin.BrokerLoad) bool { return b.Broker.Broker == id })
+	at := slices.IndexFunc(loads, func(b *brokers.BrokerLoad) bool { return b.Broker.Broker == id })
 	if at < 0 {
 		return notFound("no broker %d is registered", id)
 	}
 	view := struct {
-		*admin.BrokerLoad
+		*brokers.BrokerLoad
 		ID      int32
 		Report  rules.Report
 		Checked bool
@@ -44,10 +45,10 @@ func brokerPage(r *request) error {
 	if !view.Fenced {
 		queries.Go(func() {
 			query := activity.Query{WindowMs: topClientsWindow.Milliseconds()}
-			recorded, err := admin.DescribeBrokerActivity(r.ctx, r.client, id, query)
+			recorded, err := clients.DescribeBrokerActivity(r.ctx, r.client, id, query)
 			view.Clients = newTopClients(recorded, err, "")
 		})
-		dirs, err := admin.DescribeBrokerLogDirs(r.ctx, r.client, id)
+		dirs, err := brokers.DescribeBrokerLogDirs(r.ctx, r.client, id)
 		if err != nil {
 			view.NoDisks = classify(err).text
 		}

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
 
@@ -77,13 +79,13 @@ func activityChart(r *request) error {
 		return err
 	}
 	query := activity.Query{WindowMs: window.Milliseconds(), Series: true, Topic: r.param("topic")}
-	var recorded admin.Activity
+	var recorded clients.Activity
 	if r.param("broker") == "" {
-		recorded, err = admin.DescribeActivity(r.ctx, r.client, query)
+		recorded, err = clients.DescribeActivity(r.ctx, r.client, query)
 	} else if id, notNumber := parseBrokerID(r.param("broker")); notNumber != nil {
 		return notNumber
 	} else {
-		recorded, err = admin.DescribeBrokerActivity(r.ctx, r.client, id, query)
+		recorded, err = clients.DescribeBrokerActivity(r.ctx, r.client, id, query)
 	}
 
 	const shortestStep, maxSteps = 10 * time.Second, 180
@@ -155,17 +157,17 @@ func groupLag(r *request) error {
 	if err != nil {
 		return err
 	}
-	lags, uncounted, err := admin.GroupLags(r.ctx, r.client, admin.QueryTimeout, r.param("id"))
+	lags, uncounted, err := groups.Lags(r.ctx, r.client, admin.QueryTimeout, r.param("id"))
 	if err != nil {
 		return err
 	}
 	var data chartData
 	now := time.Now()
 	for _, g := range lags {
-		age := time.Duration(*longer(g.LagTime, new(admin.Seconds)))
+		age := time.Duration(*longer(g.LagTime, new(groups.Seconds)))
 		data.Current = []float64{float64(now.Unix()), float64(g.Lag), age.Seconds()}
 	}
-	history, missing := admin.DescribeLagHistory(r.ctx, r.client, r.param("id"))
+	history, missing := groups.DescribeLagHistory(r.ctx, r.client, r.param("id"))
 	wasUncounted := false
 	for _, p := range history.Points {
 		if now.Sub(time.UnixMilli(p.Time)) <= window {

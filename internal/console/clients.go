@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -31,7 +32,7 @@ func (r *request) period() (since string, millis int64, err error) {
 
 // clientTotals is the sum of all clients that a page has selected.
 type clientTotals struct {
-	admin.Usage
+	clients.Usage
 	Clients, Failing int
 	// Summed is set if the brokers had no room for every client, so that there may be more than Clients.
 	Summed bool
@@ -41,9 +42,9 @@ type clientTotals struct {
 	Period string
 }
 
-func totalsOf(recorded admin.Activity) *clientTotals {
+func totalsOf(recorded clients.Activity) *clientTotals {
 	t := &clientTotals{OwnOnly: recorded.OwnOnly(), Period: humanize.Duration(max(recorded.Window(), time.Second))}
-	for _, u := range recorded.Summarize(admin.ByClient) {
+	for _, u := range recorded.Summarize(clients.ByClient) {
 		switch {
 		case u.Host == activity.Other:
 			// It can consist of minor requests of the listed clients, so it need not stand for any further one.
@@ -88,7 +89,7 @@ func (t *clientTotals) Verdict() string {
 }
 
 // keepClients removes the rows and connections of the clients that keep rejects.
-func keepClients(recorded admin.Activity, keep func(activity.Client) bool) {
+func keepClients(recorded clients.Activity, keep func(activity.Client) bool) {
 	for id, report := range recorded.Brokers {
 		report.Rows = slices.DeleteFunc(report.Rows, func(row activity.Row) bool { return !keep(row.Client) })
 		report.Connections = slices.DeleteFunc(report.Connections, func(c activity.Connections) bool { return !keep(c.Client) })
@@ -98,7 +99,7 @@ func keepClients(recorded admin.Activity, keep func(activity.Client) bool) {
 
 // usageTable is the view of the template of that name.
 type usageTable struct {
-	By   admin.Grouping
+	By   clients.Grouping
 	Rows []usageRow
 	// Phases selects the columns of time instead of those of traffic.
 	Phases bool
@@ -109,31 +110,31 @@ type usageTable struct {
 
 // usageRow is a line of a usageTable. URL leads to its details, unless it is empty.
 type usageRow struct {
-	*admin.Usage
+	*clients.Usage
 	Name, URL string
 }
 
 // newUsageTable returns a table whose links keep the period since. narrow returns the link to the clients of one user,
 // host or topic; only those groupings need it.
 func newUsageTable(
-	usages []*admin.Usage, by admin.Grouping, since string, narrow func(filter, value string) string,
+	usages []*clients.Usage, by clients.Grouping, since string, narrow func(filter, value string) string,
 ) usageTable {
 	table := usageTable{By: by}
 	for _, u := range usages {
 		row := usageRow{Usage: u}
 		switch by {
-		case admin.ByClient:
+		case clients.ByClient:
 			row.Name = clientName(u.ClientID)
 			row.URL = "/client?" + url.Values{"id": {u.ClientID}, "user": {u.Principal}, "host": {u.Host}, "since": {since}}.Encode()
-		case admin.ByUser:
+		case clients.ByUser:
 			row.Name, row.URL = userName(u.Principal), narrow("user", u.Principal)
-		case admin.ByHost:
+		case clients.ByHost:
 			row.Name, row.URL = u.Host, narrow("host", u.Host)
-		case admin.ByTopic:
+		case clients.ByTopic:
 			row.Name, row.URL = u.Topic, narrow("topic", u.Topic)
-		case admin.ByAPI:
+		case clients.ByAPI:
 			row.Name = u.API
-		case admin.ByBroker:
+		case clients.ByBroker:
 			row.Name, row.URL = "Broker "+u.Broker, "/brokers/"+u.Broker
 		}
 		table.Rows = append(table.Rows, row)
@@ -142,7 +143,7 @@ func newUsageTable(
 }
 
 // HasConnections reports whether the rows have connections, which belong to no topic or API.
-func (t usageTable) HasConnections() bool { return t.By != admin.ByTopic && t.By != admin.ByAPI }
+func (t usageTable) HasConnections() bool { return t.By != clients.ByTopic && t.By != clients.ByAPI }
 
 // clientName returns a client ID in a form that is visible, so that it can be the text of a link.
 func clientName(id string) string {
@@ -183,19 +184,19 @@ func clientsPage(r *request) error {
 		TrafficURL: r.with("show", "traffic"), PhasesURL: r.with("show", "phases"),
 	}
 	view.Filtered = view.Topic+view.User+view.Host+view.ClientID != ""
-	by := cmp.Or(admin.Grouping(r.param("by")), admin.ByClient)
-	if !slices.Contains(admin.Groupings(), by) {
-		return invalid("by must be one of %v", admin.Groupings())
+	by := cmp.Or(clients.Grouping(r.param("by")), clients.ByClient)
+	if !slices.Contains(clients.Groupings(), by) {
+		return invalid("by must be one of %v", clients.Groupings())
 	}
-	order := cmp.Or(admin.UsageOrder(r.param("sort")), admin.SortByTraffic)
-	if !slices.Contains(admin.UsageOrders(), order) {
-		return invalid("sort must be one of %v", admin.UsageOrders())
+	order := cmp.Or(clients.UsageOrder(r.param("sort")), clients.SortByTraffic)
+	if !slices.Contains(clients.UsageOrders(), order) {
+		return invalid("sort must be one of %v", clients.UsageOrders())
 	}
 	since, windowMs, err := r.period()
 	if err != nil {
 		return err
 	}
-	recorded, err := admin.DescribeActivity(r.ctx, r.client,
+	recorded, err := clients.DescribeActivity(r.ctx, r.client,
 		activity.Query{WindowMs: windowMs, Topic: view.Topic, Principal: principalOf(view.User), Host: view.Host})
 	// Repeating a denied request would itself be recorded as a failing client.
 	r.live = !admin.IsDenied(err)
@@ -207,18 +208,18 @@ func clientsPage(r *request) error {
 	keepClients(recorded, func(c activity.Client) bool { return matches(view.ClientID, c.ID) })
 
 	usages := recorded.Summarize(by)
-	admin.SortUsages(usages, order)
+	clients.SortUsages(usages, order)
 	if view.Failing {
-		usages = slices.DeleteFunc(usages, func(u *admin.Usage) bool { return u.Failed == 0 })
+		usages = slices.DeleteFunc(usages, func(u *clients.Usage) bool { return u.Failed == 0 })
 	}
 	usages, view.Pager = paginate(r, usages)
 	view.Since, view.Totals = since, totalsOf(recorded)
 	view.Table = newUsageTable(usages, by, since, func(filter, value string) string {
-		return r.with(filter, value, "by", string(admin.ByClient), "page", "1")
+		return r.with(filter, value, "by", string(clients.ByClient), "page", "1")
 	})
 	view.Table.Phases = r.param("show") == "phases"
 	view.Table.Order, view.Table.SortURLs = string(order), map[string]string{}
-	for _, order := range admin.UsageOrders() {
+	for _, order := range clients.UsageOrders() {
 		view.Table.SortURLs[string(order)] = r.with("sort", string(order), "page", "1")
 	}
 	return r.render("clients", "Clients", view)
@@ -236,7 +237,7 @@ func clientPage(r *request) error {
 	if strings.ContainsRune(client.ID, utf8.RuneError) {
 		query.ClientID = ""
 	}
-	recorded, err := admin.DescribeActivity(r.ctx, r.client, query)
+	recorded, err := clients.DescribeActivity(r.ctx, r.client, query)
 	r.live = !admin.IsDenied(err)
 	if err != nil {
 		return err
@@ -245,7 +246,7 @@ func clientPage(r *request) error {
 	// An empty name in the query selects all clients, and not the one without a name.
 	keepClients(recorded, func(c activity.Client) bool { return c == client })
 
-	table := func(by admin.Grouping, usages []*admin.Usage) usageTable {
+	table := func(by clients.Grouping, usages []*clients.Usage) usageTable {
 		return newUsageTable(usages, by, since, func(filter, value string) string {
 			return "/clients?" + url.Values{filter: {value}, "since": {since}}.Encode()
 		})
@@ -258,13 +259,13 @@ func clientPage(r *request) error {
 		Pager                         pager
 	}{Client: client, Name: clientName(client.ID), Since: since, Totals: totalsOf(recorded)}
 	// Connections are counted under a name that is no API. It needs a row only if some have failed.
-	apis := slices.DeleteFunc(recorded.Summarize(admin.ByAPI), func(u *admin.Usage) bool { return u.Requests == 0 })
-	view.APIs = table(admin.ByAPI, apis)
+	apis := slices.DeleteFunc(recorded.Summarize(clients.ByAPI), func(u *clients.Usage) bool { return u.Requests == 0 })
+	view.APIs = table(clients.ByAPI, apis)
 	view.Phases = view.APIs
 	view.Phases.Phases = true
-	topics, pager := paginate(r, recorded.Summarize(admin.ByTopic))
-	view.Topics, view.Pager = table(admin.ByTopic, topics), pager
-	view.Brokers = table(admin.ByBroker, recorded.Summarize(admin.ByBroker))
+	topics, pager := paginate(r, recorded.Summarize(clients.ByTopic))
+	view.Topics, view.Pager = table(clients.ByTopic, topics), pager
+	view.Brokers = table(clients.ByBroker, recorded.Summarize(clients.ByBroker))
 	return r.render("client", view.Name, view)
 }
 
@@ -282,22 +283,22 @@ type topClients struct {
 const topClientsWindow = time.Minute
 
 // newTopClients returns the card for the result of a query over topClientsWindow.
-func newTopClients(recorded admin.Activity, err error, allURL string) topClients {
+func newTopClients(recorded clients.Activity, err error, allURL string) topClients {
 	if err != nil {
 		return topClients{Failure: classify(err).text}
 	}
-	usages := failingAndBusiest(recorded.Summarize(admin.ByClient))
+	usages := failingAndBusiest(recorded.Summarize(clients.ByClient))
 	return topClients{
-		Totals: totalsOf(recorded), Table: newUsageTable(usages, admin.ByClient, defaultPeriod, nil), AllURL: allURL,
+		Totals: totalsOf(recorded), Table: newUsageTable(usages, clients.ByClient, defaultPeriod, nil), AllURL: allURL,
 	}
 }
 
 // failingAndBusiest selects a few of the usages, which are in the order of admin.SortByTraffic. The failing ones get only
 // some of the rows: after a leader change many clients have had an error, and they would hide the busiest.
-func failingAndBusiest(usages []*admin.Usage) []*admin.Usage {
+func failingAndBusiest(usages []*clients.Usage) []*clients.Usage {
 	const maxFailing, maxRows = 3, 6
 	others := usages[min(len(usages), maxFailing):]
-	slices.SortStableFunc(others, func(a, b *admin.Usage) int {
+	slices.SortStableFunc(others, func(a, b *clients.Usage) int {
 		return cmp.Compare(b.BytesIn+b.BytesOut, a.BytesIn+a.BytesOut)
 	})
 	return head(usages, maxRows)

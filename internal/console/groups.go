@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -15,15 +16,15 @@ import (
 
 // groupRow is a group with its lag. Lag is -1 if the group has no commits, or if the lag of one is unknown.
 type groupRow struct {
-	admin.ListedGroup
+	groups.ListedGroup
 	Topics     []string
 	Partitions int
 	Lag        int64
-	LagTime    *admin.Seconds
+	LagTime    *groups.Seconds
 }
 
 // add includes a group's commits in one topic, or in all if topic is empty.
-func (row *groupRow) add(lag admin.GroupLag, topic string) {
+func (row *groupRow) add(lag groups.GroupLag, topic string) {
 	row.Lag = 0
 	for _, p := range slices.Concat(lag.Partitions, lag.Unassigned) {
 		if topic != "" && p.Topic != topic {
@@ -40,7 +41,7 @@ func (row *groupRow) add(lag admin.GroupLag, topic string) {
 }
 
 // longer returns the longer duration. nil is unknown.
-func longer(a, b *admin.Seconds) *admin.Seconds {
+func longer(a, b *groups.Seconds) *groups.Seconds {
 	if a == nil || (b != nil && *b > *a) {
 		return b
 	}
@@ -50,7 +51,7 @@ func longer(a, b *admin.Seconds) *admin.Seconds {
 func groupsPage(r *request) error {
 	ctx, cancel := r.limited()
 	defer cancel()
-	groups, missing, err := admin.ListGroups(ctx, r.client, nil)
+	groupList, missing, err := groups.List(ctx, r.client, nil)
 	if err != nil {
 		return err
 	}
@@ -60,21 +61,21 @@ func groupsPage(r *request) error {
 		Groups        []groupRow
 		Pager         pager
 	}{Search: r.param("q"), State: r.param("state")}
-	groups = slices.DeleteFunc(groups, func(g admin.ListedGroup) bool {
+	groupList = slices.DeleteFunc(groupList, func(g groups.ListedGroup) bool {
 		if !slices.Contains(view.States, g.State) {
 			view.States = append(view.States, g.State)
 		}
 		return !matches(view.Search, g.Group) || (view.State != "" && g.State != view.State)
 	})
 	slices.Sort(view.States)
-	groups, view.Pager = paginate(r, groups)
+	groupList, view.Pager = paginate(r, groupList)
 	r.incomplete(missing)
 	var names []string
-	for _, g := range groups {
+	for _, g := range groupList {
 		names, view.Groups = append(names, g.Group), append(view.Groups, groupRow{ListedGroup: g, Lag: -1})
 	}
 	if len(names) > 0 {
-		lags, missing, err := admin.GroupLags(r.ctx, r.client, admin.QueryTimeout, names...)
+		lags, missing, err := groups.Lags(r.ctx, r.client, admin.QueryTimeout, names...)
 		r.incomplete(missing, err)
 		for _, lag := range lags {
 			view.Groups[slices.Index(names, lag.Group)].add(lag, "")
@@ -90,7 +91,7 @@ type groupView struct {
 	rules.Explanation
 	Tone       string
 	Lag        int64
-	LagTime    *admin.Seconds
+	LagTime    *groups.Seconds
 	Rows       []rules.PartitionExplanation
 	Pager      pager
 	Rebalances []*events.Event
@@ -112,7 +113,7 @@ func groupPage(r *request) error {
 		if p.Lag > 0 {
 			view.LagTime = longer(view.LagTime, p.LagTime)
 		} else if p.Lag == 0 {
-			view.LagTime = longer(view.LagTime, new(admin.Seconds))
+			view.LagTime = longer(view.LagTime, new(groups.Seconds))
 		}
 		severity := slices.Index(rank, tones[p.Finding])
 		if severity > slices.Index(rank, view.Tone) {
@@ -156,13 +157,13 @@ func head[T any](all []T, n int) []T { return all[:min(len(all), n)] }
 // resetPage shows the form and, once it is filled in, the preview.
 func resetPage(r *request) error {
 	view := struct {
-		Group                 admin.Group
+		Group                 groups.Group
 		Topics                []string
 		Topic, Partitions, To string
-		Changes               []admin.OffsetChange
+		Changes               []groups.OffsetChange
 	}{Topic: r.param("topic"), Partitions: r.param("partitions"), To: r.param("to")}
 	var err error
-	view.Group, err = admin.DescribeGroup(r.ctx, r.client, r.param("id"))
+	view.Group, err = groups.Describe(r.ctx, r.client, r.param("id"))
 	if err != nil {
 		return err
 	}
@@ -180,7 +181,7 @@ func resetPage(r *request) error {
 }
 
 // planReset resolves the reset form. topics are those of the group.
-func (r *request) planReset(topics []string) (changes []admin.OffsetChange, err error) {
+func (r *request) planReset(topics []string) (changes []groups.OffsetChange, err error) {
 	if topic := r.param("topic"); topic != "" {
 		topics = []string{topic}
 	}
@@ -190,7 +191,7 @@ func (r *request) planReset(topics []string) (changes []admin.OffsetChange, err 
 	if len(topics) > 1 && r.param("partitions") != "" {
 		return nil, invalid("choose the topic to which the partitions belong")
 	}
-	var target admin.ResetTarget
+	var target groups.ResetTarget
 	for _, topic := range topics {
 		selection, err := r.chosenPartitions(topic)
 		if err != nil {
@@ -202,7 +203,7 @@ func (r *request) planReset(topics []string) (changes []admin.OffsetChange, err 
 	if err != nil {
 		return nil, err
 	}
-	changes, _, err = admin.ResetOffsets(r.ctx, r.client, r.param("id"), target)
+	changes, _, err = groups.ResetOffsets(r.ctx, r.client, r.param("id"), target)
 	return changes, err
 }
 
@@ -216,15 +217,15 @@ type movedView struct {
 // resetOffsets commits the offsets of the preview, and shows how to undo that.
 func resetOffsets(r *request) error {
 	group := r.param("id")
-	offsets, err := admin.ParseOffsets(strings.Fields(r.field("offsets")))
+	offsets, err := groups.ParseOffsets(strings.Fields(r.field("offsets")))
 	if err != nil {
 		return invalid("%v", err)
 	}
 	if len(offsets) == 0 {
 		return invalid("there are no offsets to commit")
 	}
-	changes, _, err := admin.ResetOffsets(r.ctx, r.client, group, admin.ResetTarget{Offsets: offsets, Execute: true})
-	view := movedView{Title: "Reset offsets", Group: group, Undo: admin.UndoCommand(group, changes)}
+	changes, _, err := groups.ResetOffsets(r.ctx, r.client, group, groups.ResetTarget{Offsets: offsets, Execute: true})
+	view := movedView{Title: "Reset offsets", Group: group, Undo: groups.UndoCommand(group, changes)}
 	switch {
 	case err == nil:
 		view.Report = []string{"The offsets were reset."}

@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
@@ -182,7 +182,7 @@ func login(r *request) error {
 		// The name may be a password in the wrong field. The broker's event has it if such a user exists.
 		r.h.o.Logger.Info("console login failed", "client", r.RemoteAddr, "cause", err)
 		// An OAUTHBEARER rejection has no error code, so only a timeout is told apart.
-		if !admin.IsAuthenticationFailure(err) && isTimeout(err) {
+		if !access.IsAuthenticationFailure(err) && isTimeout(err) {
 			return retry(http.StatusServiceUnavailable, "the broker did not respond; try again")
 		}
 		return retry(http.StatusUnauthorized, "the broker rejected these credentials")

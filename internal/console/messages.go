@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/payload"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/search"
 )
 
@@ -35,7 +36,7 @@ type messageQuery struct {
 }
 
 type messageRow struct {
-	*admin.ScannedRecord
+	*records.ScannedRecord
 	URL                string
 	KeyView, ValueView payload.View
 }
@@ -105,7 +106,7 @@ func (r *request) searchOptions() search.Options {
 // scan runs one step.
 func (v *messagesView) scan(r *request) error {
 	live := v.Start == "live"
-	s := admin.Scan{Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget}
+	s := records.Scan{Backward: live || v.Start == "newest", Limit: pageSize, KeepBytes: previewBytes, Budget: scanBudget}
 	selection, options := r.selection(), r.searchOptions()
 	selection.Uncommitted = true // the rows mark such records
 	v.Filtered = cmp.Or(selection.Until, selection.Key, selection.Text, selection.Where) != "" || selection.Headers != nil
@@ -125,7 +126,7 @@ func (v *messagesView) scan(r *request) error {
 	decoder := options.Decoder
 	s.Match = selected.Matcher(r.ctx)
 	before := slices.Clone(s.Ranges)
-	records, read, missing := admin.ScanRecords(r.ctx, r.client, s)
+	records, read, missing := records.ScanRecords(r.ctx, r.client, s)
 	if admin.IsDenied(missing) {
 		return missing
 	}
@@ -167,7 +168,7 @@ func recordURL(topic string, partition int32, offset int64) string {
 }
 
 // ranges returns the offsets that remain to be scanned.
-func (v *messagesView) ranges(r *request) (ranges []admin.ScanRange, err error) {
+func (v *messagesView) ranges(r *request) (ranges []records.ScanRange, err error) {
 	partitions := v.Topic.Partitions
 	if v.Partition != "" {
 		p, err := v.Topic.partition(v.Partition)
@@ -194,7 +195,7 @@ func (v *messagesView) ranges(r *request) (ranges []admin.ScanRange, err error) 
 	}
 	l := r.ranges(partitions, false)
 	for _, p := range partitions {
-		one := admin.ScanRange{PartitionState: p, From: l.starts.Of(p.TopicPartition), To: l.ends.Of(p.TopicPartition)}
+		one := records.ScanRange{PartitionState: p, From: l.starts.Of(p.TopicPartition), To: l.ends.Of(p.TopicPartition)}
 		edge, unfinished := cursor[p.Partition]
 		switch {
 		case one.From < 0 || one.To < 0:
@@ -279,16 +280,16 @@ func recordPage(r *request) error {
 		return err
 	}
 	defer release()
-	s := admin.Scan{
-		Ranges: []admin.ScanRange{{PartitionState: p, From: int64(offset), To: int64(offset) + 1}},
+	s := records.Scan{
+		Ranges: []records.ScanRange{{PartitionState: p, From: int64(offset), To: int64(offset) + 1}},
 		Limit:  1, KeepBytes: payload.MaxDecoded,
 	}
 	download := r.param("download")
 	if download != "" {
 		s.KeepBytes = maxDownloadBytes
 	}
-	found, _, err := admin.ScanRecords(r.ctx, r.client, s)
-	if err != nil && !admin.IsOutOfRange(err) {
+	found, _, err := records.ScanRecords(r.ctx, r.client, s)
+	if err != nil && !records.IsOutOfRange(err) {
 		return err
 	}
 	if len(found) == 0 {
@@ -310,11 +311,11 @@ func recordPage(r *request) error {
 	return nil
 }
 
-func showRecord(r *request, t topicHeader, found *admin.ScannedRecord) error {
+func showRecord(r *request, t topicHeader, found *records.ScannedRecord) error {
 	type header struct{ Key, Value string }
 	view := struct {
 		Topic topicHeader
-		*admin.ScannedRecord
+		*records.ScannedRecord
 		URL, Format string
 		Parts       []recordPart
 		HeaderRows  []header

@@ -4,16 +4,17 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
 // mirrorOf returns the state of a topic that is or was mirrored, and nil for any other.
-func (r *request) mirrorOf(t topicHeader) *admin.MirroredTopic {
-	if !admin.MayBeMirrored(t.Partitions[0].LeaderEpoch) {
+func (r *request) mirrorOf(t topicHeader) *mirror.MirroredTopic {
+	if !mirror.MayBeMirrored(t.Partitions[0].LeaderEpoch) {
 		return nil
 	}
-	return admin.MirroredTopics(r.ctx, r.client, t.Name)[t.Name]
+	return mirror.MirroredTopics(r.ctx, r.client, t.Name)[t.Name]
 }
 
 // addUnmirrored draws the source's records that a promoted partition lacks as a branch, like a truncation.
@@ -24,19 +25,19 @@ func (t *timeline) addUnmirrored() {
 	}
 	if end := m.Promotion.End; end >= max(0, t.facts.LogStart) && m.SourceEnd > end {
 		label := fmt.Sprintf("%s of the source not mirrored (%s to %s)",
-			records(m.SourceEnd-end), number(end), number(m.SourceEnd-1))
+			recordCount(m.SourceEnd-end), number(end), number(m.SourceEnd-1))
 		t.Cuts = append(t.Cuts, cut{from: m.SourceEnd, to: end, Label: label})
 	}
 }
 
 // flagPromotion marks the first block that is not mirrored. epochs are those of the blocks, except for a last one
 // without records.
-func (t *timeline) flagPromotion(epochs []admin.LeaderEpoch) {
+func (t *timeline) flagPromotion(epochs []topics.LeaderEpoch) {
 	m := t.facts.Mirror
 	if m == nil || m.Promotion == nil || m.Promotion.End < max(0, t.facts.LogStart) {
 		return
 	}
-	first := slices.IndexFunc(epochs, func(e admin.LeaderEpoch) bool { return e.Epoch >= m.Promotion.LeaderEpoch })
+	first := slices.IndexFunc(epochs, func(e topics.LeaderEpoch) bool { return e.Epoch >= m.Promotion.LeaderEpoch })
 	if first < 0 {
 		first = len(epochs)
 	}

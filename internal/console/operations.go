@@ -7,13 +7,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
 func eventsPage(r *request) error {
-	recorded, gaps, err := admin.NewEventReader(r.client).Next(r.ctx)
+	recorded, gaps, err := history.NewEventReader(r.client).Next(r.ctx)
 	if err != nil {
 		return err
 	}
@@ -40,33 +41,33 @@ func eventsPage(r *request) error {
 func transactionsPage(r *request) error {
 	ctx, cancel := r.limited()
 	defer cancel()
-	transactions := admin.NewTransactions(r.client)
-	listed, missing, err := transactions.List(ctx, kmsg.NewPtrListTransactionsRequest())
+	txns := transactions.New(r.client)
+	listed, missing, err := txns.List(ctx, kmsg.NewPtrListTransactionsRequest())
 	if err != nil {
 		return err
 	}
 	view := struct {
 		Search       string
-		Transactions []admin.Transaction
+		Transactions []transactions.Transaction
 		Pager        pager
 	}{Search: r.param("q")}
-	listed = slices.DeleteFunc(listed, func(t admin.ListedTransaction) bool { return !matches(view.Search, t.ID) })
-	closed := func(t admin.ListedTransaction) int {
+	listed = slices.DeleteFunc(listed, func(t transactions.ListedTransaction) bool { return !matches(view.Search, t.ID) })
+	closed := func(t transactions.ListedTransaction) int {
 		if t.State == "Ongoing" || strings.HasPrefix(t.State, "Prepare") {
 			return 0
 		}
 		return 1
 	}
-	slices.SortStableFunc(listed, func(a, b admin.ListedTransaction) int { return closed(a) - closed(b) })
+	slices.SortStableFunc(listed, func(a, b transactions.ListedTransaction) int { return closed(a) - closed(b) })
 	listed, view.Pager = paginate(r, listed)
-	view.Transactions = make([]admin.Transaction, len(listed))
+	view.Transactions = make([]transactions.Transaction, len(listed))
 	errs := make([]error, len(listed))
 	var queries sync.WaitGroup
 	for i, t := range listed {
 		queries.Go(func() {
-			view.Transactions[i], errs[i] = transactions.Describe(ctx, t.ID)
+			view.Transactions[i], errs[i] = txns.Describe(ctx, t.ID)
 			if errs[i] != nil {
-				view.Transactions[i] = admin.Transaction{
+				view.Transactions[i] = transactions.Transaction{
 					ID: t.ID, State: t.State, ProducerID: t.ProducerID, Coordinator: t.Coordinator, ProducerEpoch: -1,
 					AgeMs: -1,
 				}

@@ -10,12 +10,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
 type diskRow struct {
-	admin.LogDir
+	brokers.LogDir
 	Percent int64
 	Tone    string
 }
@@ -30,7 +31,7 @@ func (c Cluster) dialAdvertised(ctx context.Context, network, address string) (n
 	return c.Dial(ctx, network, address)
 }
 
-func newDiskRow(dir admin.LogDir) diskRow {
+func newDiskRow(dir brokers.LogDir) diskRow {
 	row := diskRow{LogDir: dir, Percent: -1}
 	if dir.Total > 0 && dir.Usable >= 0 {
 		row.Percent = int64(100 * float64(dir.Total-dir.Usable) / float64(dir.Total))
@@ -65,18 +66,18 @@ func overviewPage(r *request) (err error) {
 	view := struct {
 		Report  rules.Report
 		Checked bool
-		Cluster admin.Cluster
+		Cluster brokers.Cluster
 		Running int
-		Brokers []*admin.BrokerLoad
+		Brokers []*brokers.BrokerLoad
 		Disks   []diskRow
 	}{}
 	var checking sync.WaitGroup
 	var unchecked error
 	checking.Go(func() { view.Report, unchecked = r.diagnose() })
-	loads, unlisted := admin.BrokerLoads(r.ctx, r.client)
+	loads, unlisted := brokers.Loads(r.ctx, r.client)
 	ctx, cancel := context.WithTimeout(r.ctx, admin.QueryTimeout)
 	defer cancel()
-	view.Cluster, err = admin.DescribeCluster(ctx, r.client, admin.ControllerAccess{})
+	view.Cluster, err = brokers.DescribeCluster(ctx, r.client, brokers.ControllerAccess{})
 	checking.Wait()
 	if unlisted != nil && unchecked != nil {
 		return unlisted
@@ -89,7 +90,7 @@ func overviewPage(r *request) (err error) {
 			view.Running++
 		}
 	}
-	slices.SortFunc(view.Brokers, func(a, b *admin.BrokerLoad) int { return cmp.Compare(a.Broker.Broker, b.Broker.Broker) })
+	slices.SortFunc(view.Brokers, func(a, b *brokers.BrokerLoad) int { return cmp.Compare(a.Broker.Broker, b.Broker.Broker) })
 	for _, dir := range view.Cluster.LogDirs {
 		view.Disks = append(view.Disks, newDiskRow(dir))
 	}

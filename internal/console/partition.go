@@ -6,6 +6,10 @@ import (
 	"sync"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -13,13 +17,13 @@ import (
 // partitionFacts is everything that the timeline shows. Unknown offsets are -1.
 type partitionFacts struct {
 	admin.PartitionState
-	Epochs                  []admin.LeaderEpoch // oldest first
-	Events                  []*events.Event     // oldest first
+	Epochs                  []topics.LeaderEpoch // oldest first
+	Events                  []*events.Event      // oldest first
 	LogStart, HighWatermark int64
 	ReplicaEnds             []int64 // in the order of Replicas
-	Commits                 []admin.GroupCommit
+	Commits                 []groups.GroupCommit
 	Tier                    *extension.TierPartition // nil unless the partition is tiered, backed up or being restored
-	Mirror                  *admin.PartitionMirror   // nil unless the partition is or was a mirror
+	Mirror                  *mirror.PartitionMirror  // nil unless the partition is or was a mirror
 }
 
 func partitionPage(r *request) error {
@@ -42,7 +46,7 @@ func partitionPage(r *request) error {
 		partitionFacts
 		Timeline       *timeline
 		ELR            []int32
-		RecentEpochs   []admin.LeaderEpoch
+		RecentEpochs   []topics.LeaderEpoch
 		RecentEvents   []*events.Event
 		Waiting        *events.Event // why the partition has no leader
 		Previous, Next int32         // neighbouring partitions, or -1
@@ -76,14 +80,14 @@ func (r *request) partitionFacts(t topicHeader, p admin.PartitionState) (partiti
 	}
 	defer release()
 	var queries sync.WaitGroup
-	var history *admin.PartitionHistory
+	var history *topics.PartitionHistory
 	ctx, cancel := r.limited()
 	defer cancel()
-	queries.Go(func() { history, err = admin.DescribeHistory(ctx, second, p.TopicPartition) })
-	groups, missing, unlisted := admin.ListGroups(ctx, r.client, nil)
-	commits, unread := admin.CommitsIn(r.ctx, r.client, groups, []admin.TopicState{t.TopicState})
+	queries.Go(func() { history, err = topics.DescribeHistory(ctx, second, p.TopicPartition) })
+	groupList, missing, unlisted := groups.List(ctx, r.client, nil)
+	commits, unread := groups.CommitsIn(r.ctx, r.client, groupList, []admin.TopicState{t.TopicState})
 	r.incomplete(unlisted, missing, unread)
-	f.Commits = slices.DeleteFunc(commits, func(c admin.GroupCommit) bool { return c.Partition != p.Partition })
+	f.Commits = slices.DeleteFunc(commits, func(c groups.GroupCommit) bool { return c.Partition != p.Partition })
 	queries.Wait()
 	if r.incomplete(err); err == nil {
 		f.Epochs, f.Events, f.Mirror = history.Epochs, history.Events, history.Mirror
@@ -92,7 +96,7 @@ func (r *request) partitionFacts(t topicHeader, p admin.PartitionState) (partiti
 	// The ends are read last, so that no commit appears to be beyond them.
 	queries.Go(func() {
 		// An unresponsive leader is reported below.
-		f.Tier = admin.TieredPartitions(r.ctx, second, p.Topic)[p.TopicPartition]
+		f.Tier = backup.TieredPartitions(r.ctx, second, p.Topic)[p.TopicPartition]
 	})
 	queries.Go(func() { f.ReplicaEnds = admin.ReplicaEnds(r.ctx, r.client, p) })
 	l := r.ranges([]admin.PartitionState{p}, false)

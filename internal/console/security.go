@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/security"
 )
@@ -42,10 +43,10 @@ func aclsPage(r *request) error {
 		Types       []security.ResourceType
 		ACLs        []aclRow
 		Pager       pager
-		Explanation admin.AccessExplanation
+		Explanation access.AccessExplanation
 	}{Query: r.URL.Query(), Types: resourceTypes}
-	entries, err := admin.ListACLs(r.ctx, r.client, admin.AllACLs)
-	view.Disabled = admin.IsSecurityDisabled(err)
+	entries, err := access.ListACLs(r.ctx, r.client, access.AllACLs)
+	view.Disabled = access.IsSecurityDisabled(err)
 	if err != nil && !view.Disabled {
 		return err
 	}
@@ -59,7 +60,7 @@ func aclsPage(r *request) error {
 	if r.param("principal") != "" && !view.Disabled {
 		query, err := r.accessQuery()
 		if err == nil {
-			view.Explanation, err = admin.ExplainAccess(r.ctx, r.client, query)
+			view.Explanation, err = access.Explain(r.ctx, r.client, query)
 		}
 		if err != nil {
 			r.reject(err)
@@ -69,7 +70,7 @@ func aclsPage(r *request) error {
 }
 
 // accessQuery reads the explain form, which asks for all operations on one resource.
-func (r *request) accessQuery() (q admin.AccessQuery, err error) {
+func (r *request) accessQuery() (q access.AccessQuery, err error) {
 	q.Principal = security.ParsePrincipal(principalOf(strings.TrimSpace(r.param("principal"))))
 	q.Host, err = netip.ParseAddr(r.param("host"))
 	if err != nil && r.param("host") != "" {
@@ -85,7 +86,7 @@ func (r *request) accessQuery() (q admin.AccessQuery, err error) {
 	}
 	for _, op := range resource.Type.Operations() {
 		if wanted := r.param("operation"); wanted == "" || strings.EqualFold(wanted, op.String()) {
-			q.Accesses = append(q.Accesses, admin.Access{Operation: op, Resource: resource})
+			q.Accesses = append(q.Accesses, access.Access{Operation: op, Resource: resource})
 		}
 	}
 	if len(q.Accesses) == 0 {
@@ -107,7 +108,7 @@ func quotasPage(r *request) error {
 		Pager  pager
 	}{Search: r.param("q")}
 	for _, quota := range described {
-		entity := admin.EntityText(quota.Entity)
+		entity := access.EntityText(quota.Entity)
 		for _, v := range quota.Values {
 			row := quotaRow{entity, v.Key, strconv.FormatFloat(v.Value, 'f', -1, 64)}
 			switch {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -38,7 +38,7 @@ func createUser(r *request) error {
 		return r.again(createUserPage, invalid("enter the name of the user"))
 	}
 	mechanisms := []kadm.ScramMechanism{kadm.ScramSha256, kadm.ScramSha512}
-	if err := admin.CreateUser(r.ctx, r.adm(), user, password, mechanisms, admin.MinIterations); err != nil {
+	if err := access.CreateUser(r.ctx, r.adm(), user, password, mechanisms, access.MinIterations); err != nil {
 		return r.again(createUserPage, err)
 	}
 	return r.redirect(userURL(user) + "&done=user-created")
@@ -48,7 +48,7 @@ func userURL(user string) string { return "/user?name=" + url.QueryEscape(user) 
 
 func userPage(r *request) error {
 	user := r.param("name")
-	if _, err := admin.ExistingCredentials(r.ctx, r.adm(), user); err != nil {
+	if _, err := access.ExistingCredentials(r.ctx, r.adm(), user); err != nil {
 		return err
 	}
 	return r.render("edit-user", user, user)
@@ -60,7 +60,7 @@ func changePassword(r *request) error {
 		return r.again(userPage, err)
 	}
 	user := r.param("name")
-	isUserOfNodes, err := admin.IsUserOfNodes(r.ctx, r.client, user)
+	isUserOfNodes, err := access.IsUserOfNodes(r.ctx, r.client, user)
 	if isUserOfNodes {
 		err = invalid("the nodes log in to each other as %s, so another password would stop replication; to change it "+
 			"anyway, use `stele user set-password`", user)
@@ -68,7 +68,7 @@ func changePassword(r *request) error {
 	if err != nil {
 		return r.again(userPage, err)
 	}
-	if err := admin.ChangePassword(r.ctx, r.adm(), user, password); err != nil {
+	if err := access.ChangePassword(r.ctx, r.adm(), user, password); err != nil {
 		return r.again(userPage, err)
 	}
 	return r.redirect(userURL(user) + "&done=password-changed")
@@ -76,7 +76,7 @@ func changePassword(r *request) error {
 
 func deleteUser(r *request) error {
 	user := r.param("name")
-	credentials, err := admin.ExistingCredentials(r.ctx, r.adm(), user)
+	credentials, err := access.ExistingCredentials(r.ctx, r.adm(), user)
 	if err != nil {
 		return err
 	}
@@ -89,13 +89,13 @@ func deleteUser(r *request) error {
 		// The first deleted password would close this session's connections, and the other password would stay valid.
 		return r.again(userPage, invalid("you are logged in as %s; log in as another user to delete this one", user))
 	}
-	if err := admin.CheckUserIsDeletable(r.ctx, r.client, user); err != nil {
+	if err := access.CheckUserIsDeletable(r.ctx, r.client, user); err != nil {
 		return r.again(userPage, err)
 	}
 	if ok, err := r.confirmed(question); !ok {
 		return err
 	}
-	if err := admin.DeleteCredentials(r.ctx, r.adm(), user, credentials); err != nil {
+	if err := access.DeleteCredentials(r.ctx, r.adm(), user, credentials); err != nil {
 		return r.again(userPage, err)
 	}
 	return r.redirect("/users?done=user-deleted")
@@ -117,18 +117,18 @@ func addACLsPage(r *request) error {
 }
 
 // postedAccesses returns the operations and resources of the form that adds ACLs.
-func (r *request) postedAccesses() ([]admin.Access, error) {
+func (r *request) postedAccesses() ([]access.Access, error) {
 	topic := security.Resource{Type: security.Topic, Name: r.field("topic")}
 	switch r.field("role") {
 	case "producer":
-		accesses := admin.ProducerRole.On(topic)
+		accesses := access.ProducerRole.On(topic)
 		if id := r.field("transactional-id"); id != "" {
-			accesses = append(accesses, admin.ProducerRole.On(security.Resource{Type: security.TransactionalID, Name: id})...)
+			accesses = append(accesses, access.ProducerRole.On(security.Resource{Type: security.TransactionalID, Name: id})...)
 		}
 		return accesses, nil
 	case "consumer":
 		group := security.Resource{Type: security.Group, Name: r.field("group")}
-		return slices.Concat(admin.ConsumerRole.On(topic), admin.ConsumerRole.On(group)), nil
+		return slices.Concat(access.ConsumerRole.On(topic), access.ConsumerRole.On(group)), nil
 	}
 	resource := security.Resource{Type: security.ParseResourceType(r.field("type")), Name: r.field("name")}
 	if !slices.Contains(resourceTypes, resource.Type) {
@@ -142,7 +142,7 @@ func (r *request) postedAccesses() ([]admin.Access, error) {
 	if at < 0 {
 		return nil, invalid("the operations on this resource are %v", operations)
 	}
-	return []admin.Access{{Operation: operations[at], Resource: resource}}, nil
+	return []access.Access{{Operation: operations[at], Resource: resource}}, nil
 }
 
 // postedACLs returns the ACLs that the form describes.
@@ -159,13 +159,13 @@ func (r *request) postedACLs() ([]acl.Entry, error) {
 		common.PermissionType = metadata.ACLDeny
 		// Every client needs DESCRIBE. Denying it along with producing would stop the user's consumers too, and the reverse.
 		if role := r.field("role"); role == "producer" || role == "consumer" {
-			accesses = slices.DeleteFunc(accesses, func(a admin.Access) bool { return a.Operation == security.Describe })
+			accesses = slices.DeleteFunc(accesses, func(a access.Access) bool { return a.Operation == security.Describe })
 		}
 	}
 	if r.field("pattern") == "PREFIXED" {
 		common.PatternType = metadata.ACLPrefixed
 	}
-	entries, err := admin.NewACLs(common, accesses)
+	entries, err := access.NewACLs(common, accesses)
 	if err != nil {
 		return nil, invalid("%v", err)
 	}
@@ -181,7 +181,7 @@ func addACLs(r *request) error {
 		Title: "Add " + humanize.Plural(len(entries), "ACL") + "?", Button: "Add", Cancel: "/acls",
 		Text: "ACLs apply at once, also to open connections. A DENY wins over any ALLOW.",
 	}
-	policy, _, err := admin.ACLPolicy(r.ctx, r.client)
+	policy, _, err := access.ACLPolicy(r.ctx, r.client)
 	if err != nil {
 		return r.again(addACLsPage, err)
 	}
@@ -194,7 +194,7 @@ func addACLs(r *request) error {
 	if ok, err := r.confirmed(question); !ok {
 		return err
 	}
-	if created, err := admin.CreateACLs(r.ctx, r.client, entries); err != nil {
+	if created, err := access.CreateACLs(r.ctx, r.client, entries); err != nil {
 		return r.again(addACLsPage, fmt.Errorf("%d of %d ACLs were added: %w", len(created), len(entries), err))
 	}
 	return r.redirect("/acls?done=acls-added&q=" + url.QueryEscape(entries[0].Principal))
@@ -202,19 +202,19 @@ func addACLs(r *request) error {
 
 // aclRow is an ACL in the list. Key names it in the form that removes it.
 type aclRow struct {
-	admin.ACLView
+	access.ACLView
 	Key string
 }
 
 func newACLRow(entry acl.Entry) aclRow {
-	view := admin.ViewOfACL(entry)
+	view := access.ViewOfACL(entry)
 	encoded, _ := json.Marshal(view) // strings always encode
 	return aclRow{view, base64.RawURLEncoding.EncodeToString(encoded)}
 }
 
 // removeACL removes one listed ACL. The form has no filter, so it can never remove more than the question has shown.
 func removeACL(r *request) error {
-	entries, err := admin.ListACLs(r.ctx, r.client, admin.AllACLs)
+	entries, err := access.ListACLs(r.ctx, r.client, access.AllACLs)
 	if err != nil {
 		return err
 	}
@@ -228,7 +228,7 @@ func removeACL(r *request) error {
 		Title: "Remove this ACL?", Button: "Remove", Cancel: back, Items: []string{acl.Format(&entries[at])},
 		Text: "The change applies at once, also to open connections.",
 	}
-	policy, _, err := admin.ACLPolicy(r.ctx, r.client)
+	policy, _, err := access.ACLPolicy(r.ctx, r.client)
 	if err != nil {
 		return err
 	}
@@ -238,7 +238,7 @@ func removeACL(r *request) error {
 	if ok, err := r.confirmed(question); !ok {
 		return err
 	}
-	if _, err := admin.DeleteACLs(r.ctx, r.client, []admin.ACLFilter{admin.ExactACL(entries[at])}); err != nil {
+	if _, err := access.DeleteACLs(r.ctx, r.client, []access.ACLFilter{access.ExactACL(entries[at])}); err != nil {
 		return err
 	}
 	return r.redirect(back + "&done=acl-removed")

@@ -18,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 )
 
 const (
@@ -257,7 +258,7 @@ func (k connectHook) OnBrokerConnect(broker kgo.BrokerMetadata, took time.Durati
 	address := net.JoinHostPort(broker.Host, strconv.Itoa(int(broker.Port)))
 	own := address == k.cluster.Bound || address == k.cluster.Advertised
 	switch {
-	case admin.IsAuthenticationFailure(err):
+	case access.IsAuthenticationFailure(err):
 		// Only this node decides: another broker may not have applied a new credential yet.
 		if own {
 			k.session.ended.Store(true)

@@ -7,7 +7,9 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/payload"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
 
@@ -129,7 +131,7 @@ func drawTimeline(f partitionFacts) *timeline {
 }
 
 // epochsWithRecords returns the epochs to draw. The oldest are merged into one, whose Epoch is -1.
-func (t *timeline) epochsWithRecords() (epochs []admin.LeaderEpoch) {
+func (t *timeline) epochsWithRecords() (epochs []topics.LeaderEpoch) {
 	f := t.facts
 	for _, e := range f.Epochs {
 		if e.Epoch == f.LeaderEpoch && e.StartOffset >= 0 { // it has grown since it was read
@@ -143,7 +145,7 @@ func (t *timeline) epochsWithRecords() (epochs []admin.LeaderEpoch) {
 		}
 	}
 	if merged := len(epochs) - maxDrawnEpochs; merged > 0 {
-		epochs[merged] = admin.LeaderEpoch{
+		epochs[merged] = topics.LeaderEpoch{
 			Epoch: -1, Leader: -1, StartOffset: epochs[0].StartOffset, EndOffset: epochs[merged].EndOffset,
 		}
 		epochs = epochs[merged:]
@@ -221,14 +223,14 @@ func fitting(width int, texts ...string) string {
 	return ""
 }
 
-func records(n int64) string {
+func recordCount(n int64) string {
 	if n == 1 {
 		return "1 record"
 	}
 	return number(n) + " records"
 }
 
-func (t *timeline) drawEpochs(epochs []admin.LeaderEpoch) {
+func (t *timeline) drawEpochs(epochs []topics.LeaderEpoch) {
 	f, offsets := t.facts, []int64{t.knots[0]}
 	for _, e := range epochs {
 		b := epochBlock{
@@ -236,7 +238,7 @@ func (t *timeline) drawEpochs(epochs []admin.LeaderEpoch) {
 		}
 		b.Width = t.x(e.EndOffset) - b.X - 1
 		b.Center = b.X + b.Width/2
-		name, short, count := fmt.Sprint("Epoch ", e.Epoch), fmt.Sprint(e.Epoch), records(e.EndOffset-e.StartOffset)
+		name, short, count := fmt.Sprint("Epoch ", e.Epoch), fmt.Sprint(e.Epoch), recordCount(e.EndOffset-e.StartOffset)
 		if e.Epoch < 0 {
 			name, short = "Older epochs", "…"
 		}
@@ -283,7 +285,7 @@ func (t *timeline) drawCuts() {
 		c := &t.Cuts[i]
 		slices.Sort(c.brokers)
 		c.Label = cmp.Or(c.Label, fmt.Sprintf("%s truncated %s (%s to %s)", admin.NameBrokers(c.brokers),
-			records(c.from-c.to),
+			recordCount(c.from-c.to),
 			number(c.to), number(c.from-1)))
 		c.X, c.Y = t.x(c.to), 22+cutHeight*i
 		c.Stem, c.Width = t.BandTop-c.Y+4, max(6, t.x(c.from)-c.X-10)
@@ -365,7 +367,7 @@ func (t *timeline) replicaLanes() (lanes []lane) {
 func (t *timeline) groupLanes() (lanes []lane) {
 	f := t.facts
 	commits := slices.SortedStableFunc(slices.Values(f.Commits),
-		func(a, b admin.GroupCommit) int { return cmp.Compare(a.Offset, b.Offset) })
+		func(a, b groups.GroupCommit) int { return cmp.Compare(a.Offset, b.Offset) })
 	for _, c := range head(commits, maxDrawnGroups) {
 		l := lane{
 			Name: c.Group, URL: groupURL(c.Group), Color: "group", Known: true, Marker: true, X: plotLeft,
@@ -392,7 +394,7 @@ func (t *timeline) groupLanes() (lanes []lane) {
 }
 
 // diverged reports whether a commit is beyond the end of its leader epoch (KIP-320).
-func (t *timeline) diverged(c admin.GroupCommit) bool {
+func (t *timeline) diverged(c groups.GroupCommit) bool {
 	for _, e := range t.facts.Epochs {
 		if c.LeaderEpoch >= 0 && e.Epoch > c.LeaderEpoch && e.StartOffset >= 0 {
 			return c.Offset > e.StartOffset

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -14,12 +16,12 @@ func TestTimelineShowsShortEpochsTiersAndDivergedGroups(t *testing.T) {
 	const end = math.MaxInt64 / 2
 	f := partitionFacts{
 		PartitionState: admin.PartitionState{Leader: 1, LeaderEpoch: 2, Replicas: []int32{1, 2}, ISR: []int32{1}},
-		Epochs: []admin.LeaderEpoch{
+		Epochs: []topics.LeaderEpoch{
 			{Epoch: 0, EndOffset: 10}, {Epoch: 1, StartOffset: 10, EndOffset: 11},
 			{Epoch: 2, StartOffset: 11, EndOffset: end},
 		},
 		HighWatermark: end, ReplicaEnds: []int64{end, end - 5},
-		Commits: []admin.GroupCommit{{Group: "diverged", Offset: 12, LeaderEpoch: 0}, {Group: "ok", Offset: 10}},
+		Commits: []groups.GroupCommit{{Group: "diverged", Offset: 12, LeaderEpoch: 0}, {Group: "ok", Offset: 10}},
 		Tier:    &extension.TierPartition{Tiered: true, RemoteEnd: 11, LocalStart: 10, HighWatermark: end},
 	}
 	drawn := drawTimeline(f)
@@ -43,7 +45,7 @@ func TestTimelineShowsShortEpochsTiersAndDivergedGroups(t *testing.T) {
 	}
 
 	f.LogStart, f.HighWatermark, f.ReplicaEnds = -1, -1, []int64{-1, 5}
-	f.Epochs = []admin.LeaderEpoch{{Epoch: 2, StartOffset: -1, EndOffset: -1}}
+	f.Epochs = []topics.LeaderEpoch{{Epoch: 2, StartOffset: -1, EndOffset: -1}}
 	if b := drawTimeline(f).Blocks; len(b) != 1 || !strings.Contains(b[0].Label, "unknown") {
 		t.Errorf("with an unresponsive leader, the epochs are %+v", b)
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/admin/topics"
 )
 
 // trimPage shows the form and, once it is filled in, the preview.
@@ -19,9 +20,9 @@ func trimPage(r *request) error {
 	view := struct {
 		Topic   topicHeader
 		Form    url.Values
-		Trim    *admin.Trim
+		Trim    *topics.Trim
 		Warning string
-	}{Topic: t, Form: r.URL.Query(), Warning: admin.TrimIsFinal}
+	}{Topic: t, Form: r.URL.Query(), Warning: topics.TrimIsFinal}
 	if r.param("before") != "" && r.failure == "" {
 		view.Trim, err = r.planTrim(t.Name)
 		if err != nil {
@@ -33,7 +34,7 @@ func trimPage(r *request) error {
 	return r.render("trim", t.Name, view)
 }
 
-func (r *request) planTrim(topic string) (*admin.Trim, error) {
+func (r *request) planTrim(topic string) (*topics.Trim, error) {
 	selection, err := r.chosenPartitions(topic)
 	if err != nil {
 		return nil, err
@@ -42,7 +43,7 @@ func (r *request) planTrim(topic string) (*admin.Trim, error) {
 	if err != nil {
 		return nil, invalid("%v", err)
 	}
-	return admin.PlanTrim(r.ctx, r.client, selection, before)
+	return topics.PlanTrim(r.ctx, r.client, selection, before)
 }
 
 // chosenPartitions returns the partitions of a topic that the parameter partitions lists, or all if it is empty.
@@ -60,12 +61,12 @@ func (r *request) chosenPartitions(topic string) (admin.Selection, error) {
 
 // trimTopic deletes exactly the records of the preview.
 func trimTopic(r *request) error {
-	trim := admin.Trim{Topic: r.PathValue("topic"), TopicID: r.field("id")}
+	trim := topics.Trim{Topic: r.PathValue("topic"), TopicID: r.field("id")}
 	if r.field("confirm") != trim.Topic {
 		return r.again(trimPage, invalid("the name does not match; nothing was changed"))
 	}
 	for line := range strings.Lines(r.field("offsets")) {
-		var p admin.PartitionTrim
+		var p topics.PartitionTrim
 		if _, err := fmt.Sscan(line, &p.Partition, &p.Before); err != nil || p.Before < 0 {
 			return invalid("%q is not a partition and an offset", line)
 		}

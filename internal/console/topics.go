@@ -14,6 +14,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/clients"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -28,7 +33,7 @@ func (r *request) ranges(partitions []admin.PartitionState, withSizes bool) (l l
 	queries.Go(func() { l.starts, ofStarts = admin.OffsetsAt(r.ctx, r.client, partitions, admin.AtLogStart) })
 	queries.Go(func() { l.ends, ofEnds = admin.OffsetsAt(r.ctx, r.client, partitions, admin.AtHighWatermark) })
 	if withSizes {
-		queries.Go(func() { l.sizes = admin.LeaderSizes(r.ctx, r.client, partitions) })
+		queries.Go(func() { l.sizes = brokers.LeaderSizes(r.ctx, r.client, partitions) })
 	}
 	queries.Wait()
 	r.incomplete(cmp.Or(ofEnds, ofStarts))
@@ -57,7 +62,7 @@ type topicSummary struct {
 	admin.TopicState
 	Replicas, Leaderless, UnderReplicated int
 	Records, Size                         int64
-	Usage                                 admin.TopicUsage // only in the list of topics
+	Usage                                 topics.TopicUsage // only in the list of topics
 }
 
 func summarize(t admin.TopicState) topicSummary {
@@ -103,9 +108,9 @@ func topicsPage(r *request) error {
 	for _, t := range view.Topics {
 		partitions = append(partitions, t.Partitions...)
 	}
-	var usages map[string]admin.TopicUsage
+	var usages map[string]topics.TopicUsage
 	var query sync.WaitGroup
-	query.Go(func() { usages = admin.TopicUsages(r.ctx, r.client, partitions) })
+	query.Go(func() { usages = topics.Usages(r.ctx, r.client, partitions) })
 	l := r.ranges(partitions, false)
 	query.Wait()
 	for i, t := range view.Topics {
@@ -155,14 +160,14 @@ func topicPage(r *request) error {
 		Rows    []partitionRow
 		Pager   pager
 		Clients topClients
-		Mirror  *admin.MirroredTopic // nil unless the topic is or was a mirror
+		Mirror  *mirror.MirroredTopic // nil unless the topic is or was a mirror
 	}{Topic: t, Mirror: r.mirrorOf(t)}
 	var listing sync.WaitGroup
-	var recorded admin.Activity
+	var recorded clients.Activity
 	var unrecorded error
 	listing.Go(func() {
 		query := activity.Query{WindowMs: topClientsWindow.Milliseconds(), Topic: t.Name}
-		recorded, unrecorded = admin.DescribeActivity(r.ctx, r.client, query)
+		recorded, unrecorded = clients.DescribeActivity(r.ctx, r.client, query)
 	})
 	var visible []admin.PartitionState
 	visible, view.Pager = paginate(r, t.Partitions)
@@ -187,11 +192,11 @@ func consumersPage(r *request) error {
 	if err != nil {
 		return err
 	}
-	lags, missing, err := admin.GroupLags(r.ctx, r.client, admin.QueryTimeout)
+	lags, missing, err := groups.Lags(r.ctx, r.client, admin.QueryTimeout)
 	r.incomplete(missing, err)
 	var rows []groupRow
 	for _, lag := range lags {
-		row := groupRow{ListedGroup: admin.ListedGroup{Group: lag.Group, State: lag.State}}
+		row := groupRow{ListedGroup: groups.ListedGroup{Group: lag.Group, State: lag.State}}
 		if row.add(lag, t.Name); row.Partitions > 0 {
 			rows = append(rows, row)
 		}
@@ -216,7 +221,7 @@ func configPage(r *request) error {
 	if err != nil {
 		return err
 	}
-	entries, err := admin.DescribeConfigs(r.ctx, r.client, admin.ConfigTarget{Topic: t.Name})
+	entries, err := topics.DescribeConfigs(r.ctx, r.client, topics.ConfigTarget{Topic: t.Name})
 	r.incomplete(err)
 	var overridden, inherited []configRow
 	for _, e := range entries {
@@ -246,13 +251,13 @@ func alterConfig(r *request) error {
 	if r.PostForm.Has("reset") {
 		change, effect = kadm.AlterConfig{Op: kadm.DeleteConfig, Name: name}, "to the broker's default"
 	}
-	target, changes := admin.ConfigTarget{Topic: topic}, []kadm.AlterConfig{change}
-	if err := admin.AlterConfigs(r.ctx, r.client, target, changes, true); err != nil {
+	target, changes := topics.ConfigTarget{Topic: topic}, []kadm.AlterConfig{change}
+	if err := topics.AlterConfigs(r.ctx, r.client, target, changes, true); err != nil {
 		return r.again(configPage, err)
 	}
 	if strings.Contains(name, "retention") || strings.Contains(name, "compaction.lag") ||
 		strings.HasPrefix(name, "remote.") || name == "cleanup.policy" || name == "unclean.leader.election.enable" {
-		losses, err := admin.ConfigLosses(r.ctx, r.client, target, changes)
+		losses, err := topics.ConfigLosses(r.ctx, r.client, target, changes)
 		if err != nil {
 			return r.again(configPage, err)
 		}
@@ -265,12 +270,12 @@ func alterConfig(r *request) error {
 		}
 		if ok, err := r.confirmed(confirmation{
 			Title: "Change " + name + "?", Button: "Change setting", Cancel: topicURL(topic) + "/config",
-			Text: text + admin.ConfigLossIsFinal,
+			Text: text + topics.ConfigLossIsFinal,
 		}); !ok {
 			return err
 		}
 	}
-	if err := admin.AlterConfigs(r.ctx, r.client, target, changes, false); err != nil {
+	if err := topics.AlterConfigs(r.ctx, r.client, target, changes, false); err != nil {
 		return r.again(configPage, err)
 	}
 	return r.redirect(topicURL(topic) + "/config?done=configured")
@@ -313,12 +318,12 @@ func createTopic(r *request) error {
 // controller responds before the brokers have applied a change.
 func (r *request) awaitPartitions(name string, count int) {
 	for range 200 {
-		topics, err := admin.ListTopicStates(r.ctx, r.client, name)
+		states, err := admin.ListTopicStates(r.ctx, r.client, name)
 		if admin.IsDenied(err) || (count == 0 && err != nil) {
 			return
 		}
-		if count > 0 && len(topics) == 1 && len(topics[0].Partitions) >= count {
-			admin.AwaitPartitions(r.ctx, r.adm(), map[string]int{name: count})
+		if count > 0 && len(states) == 1 && len(states[0].Partitions) >= count {
+			topics.AwaitPartitions(r.ctx, r.adm(), map[string]int{name: count})
 			return
 		}
 		if !chans.Sleep(r.ctx, 10*time.Millisecond) {
@@ -415,14 +420,14 @@ func electLeaders(r *request) error {
 	}
 	ctx, cancel := r.limited()
 	defer cancel()
-	results, err := admin.ElectLeaders(ctx, r.client, selected, unclean)
+	results, err := topics.ElectLeaders(ctx, r.client, selected, unclean)
 	if results == nil || admin.IsDenied(err) {
 		return err
 	}
-	results = slices.DeleteFunc(results, func(e admin.ElectionResult) bool { return e.Outcome == "not needed" })
+	results = slices.DeleteFunc(results, func(e topics.ElectionResult) bool { return e.Outcome == "not needed" })
 	const maxShown = 500
 	return r.render("elected", "Election", struct {
-		Results []admin.ElectionResult
+		Results []topics.ElectionResult
 		Total   int
 		Back    string
 	}{results[:min(len(results), maxShown)], len(results), back})

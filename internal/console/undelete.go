@@ -5,31 +5,32 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 )
 
 func deletedTopicsPage(r *request) error {
-	list, err := admin.ListDeletedTopics(r.ctx, r.client, "")
+	list, err := topics.ListDeleted(r.ctx, r.client, "")
 	if err != nil {
 		return err
 	}
 	r.incomplete(list.Missing...)
 	view := struct {
 		Search string
-		Topics []admin.DeletedTopic
+		Topics []topics.DeletedTopic
 		Pager  pager
 	}{Search: r.param("q")}
-	matching := slices.DeleteFunc(list.Topics, func(t admin.DeletedTopic) bool { return !matches(view.Search, t.Topic) })
+	matching := slices.DeleteFunc(list.Topics, func(t topics.DeletedTopic) bool { return !matches(view.Search, t.Topic) })
 	view.Topics, view.Pager = paginate(r, matching)
 	return r.render("deleted-topics", "Deleted topics", view)
 }
 
 func undeleteTopic(r *request) error {
 	name := r.field("topic")
-	list, err := admin.ListDeletedTopics(r.ctx, r.client, name)
+	list, err := topics.ListDeleted(r.ctx, r.client, name)
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(list.Topics, func(t admin.DeletedTopic) bool { return t.TopicID.String() == r.field("id") })
+	at := slices.IndexFunc(list.Topics, func(t topics.DeletedTopic) bool { return t.TopicID.String() == r.field("id") })
 	if at < 0 {
 		return r.again(deletedTopicsPage, notFound("topic %s was undeleted or purged in the meantime", name))
 	}
@@ -42,7 +43,7 @@ func undeleteTopic(r *request) error {
 			"its partitions; start the brokers that are down, or run `stele topic undelete %[1]s --id=%[3]s --partial`",
 			topic.Topic, len(topic.WithoutCopy), topic.TopicID))
 	}
-	err = admin.Undelete(r.ctx, r.client, topic, "")
+	err = topics.Undelete(r.ctx, r.client, topic, "")
 	if admin.IsTopicExists(err) {
 		// Freeing the name waits for the consumers, which can take longer than a page may.
 		err = fmt.Errorf("topic %s was not undeleted, because another topic has its name now; `stele topic undelete %[1]s "+
@@ -51,9 +52,9 @@ func undeleteTopic(r *request) error {
 	if err != nil {
 		return r.again(deletedTopicsPage, err)
 	}
-	unrestored := admin.AwaitUndeleted(r.ctx, r.client, topic, 2*admin.QueryTimeout)
+	unrestored := topics.AwaitUndeleted(r.ctx, r.client, topic, 2*admin.QueryTimeout)
 	return r.render("undeleted", topic.Topic, struct {
-		admin.DeletedTopic
-		Unrestored []admin.UnrestoredPartition
+		topics.DeletedTopic
+		Unrestored []topics.UnrestoredPartition
 	}{topic, unrestored})
 }

@@ -19,7 +19,8 @@ const module = "github.com/stelelog/stele"
 type layer struct {
 	name string
 	// imports has the last elements of their names, separated by spaces.
-	// "*" allows every earlier layer. Every layer may import the earlier basic ones.
+	// "*" allows every earlier layer, and "admin/*" package admin with all its subjects. Every layer may import the earlier
+	// basic ones.
 	imports string
 	traits  trait
 }
@@ -127,29 +128,39 @@ var layers = []layer{
 
 	{"admin/linewriter", "", 0},
 	{"admin/dump", "vfs record schema leaderepoch metadata log fsck index producer group txn share quorum tier", 0},
-	{"admin", "chans record call wire rpc events metadata tier consumer security acl dialcheck", 0},
+	{"admin", "chans record call events dialcheck", 0},
+	{"admin/access", "chans admin call metadata security acl", 0},
+	{"admin/backup", "chans admin call tier", 0},
+	{"admin/brokers", "chans admin call record wire rpc metadata dialcheck", 0},
+	{"admin/clients", "admin call security", 0},
+	{"admin/groups", "chans admin call consumer", 0},
+	{"admin/history", "admin brokers call events record", 0},
+	{"admin/transactions", "chans admin", 0},
+	{"admin/mirror", "chans admin access groups transactions call record metadata", 0},
+	{"admin/records", "chans admin brokers mirror record", 0},
+	{"admin/topics", "chans admin backup brokers groups history mirror call events metadata", 0},
 	{"admin/desired", "security", noEffects},
-	{"admin/apply", "admin desired metadata security acl", 0},
+	{"admin/apply", "admin access topics desired metadata security acl", 0},
 	{"admin/payload", "", 0},
-	{"admin/search", "admin payload record", 0},
-	{"admin/redrive", "chans admin search record", 0},
-	{"admin/reassign", "chans admin metadata", 0},
-	{"admin/skip", "chans admin record", 0},
-	{"admin/restore", "chans admin skip call record metadata tier security acl group txn share", 0},
-	{"admin/migrate", "admin reassign events metadata controller txn", 0},
+	{"admin/search", "admin records payload record", 0},
+	{"admin/redrive", "chans admin records topics search record", 0},
+	{"admin/reassign", "chans admin brokers topics metadata", 0},
+	{"admin/skip", "chans admin groups records topics record", 0},
+	{"admin/restore", "chans admin access backup brokers groups topics transactions skip call record metadata tier security acl group txn share", 0},
+	{"admin/migrate", "admin brokers mirror reassign events metadata controller txn", 0},
 
-	{"diagnosis/rules", "admin events metadata acl balance", noEffects},
-	{"diagnosis/snapshot", "chans admin rules events security acl", 0},
+	{"diagnosis/rules", "admin/* events metadata acl balance", noEffects},
+	{"diagnosis/snapshot", "chans admin/* rules events security acl", 0},
 	{"diagnosis/notify", "rules", 0},
-	{"diagnosis/watch", "chans vfs admin events metrics rules notify", 0},
-	{"diagnosis/report", "chans admin rules snapshot events", 0},
-	{"diagnosis/bundle", "vfs admin rules snapshot events", 0},
+	{"diagnosis/watch", "chans vfs admin/* events metrics rules notify", 0},
+	{"diagnosis/report", "chans admin/* rules snapshot events", 0},
+	{"diagnosis/bundle", "vfs admin/* rules snapshot events", 0},
 
-	{"console", "chans admin rules report reassign skip payload search redrive events security localhttp wire metadata acl", 0},
+	{"console", "chans admin/* rules report reassign skip payload search redrive events security localhttp wire metadata acl", 0},
 
 	{"node/advertise", "metadata", 0},
 	{"node/datadir", "chans vfs events record metadata authn diskspace log fsck quorum quorumrecovery group " +
-		"api admin advertise", 0},
+		"api admin brokers advertise", 0},
 	{"node", "*", 0},
 	{"node/s3store", "tier s3 authn", 0},
 	{"node/azurestore", "tier azure", 0},
@@ -162,11 +173,17 @@ var layers = []layer{
 	{"embedded/gcs", "embedded node gcsstore", 0},
 	{"cli/properties", "", 0},
 	{"cli/provision", "config kafka properties", 0},
-	{"cli/devcluster", "admin properties provision", 0},
-	{"cli/pod", "chans admin reassign", 0},
+	{"cli/devcluster", "admin/* properties provision", 0},
+	{"cli/pod", "chans admin/* reassign", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
 	{"deploy/assets", "cli", 0},
+}
+
+// adminSubjects are the packages that "admin/*" allows.
+var adminSubjects = []string{
+	"admin", "admin/access", "admin/backup", "admin/brokers", "admin/clients", "admin/groups", "admin/history",
+	"admin/mirror", "admin/records", "admin/topics", "admin/transactions",
 }
 
 // layerOf returns the index of the layer in a directory relative to the module root, or -1.
@@ -222,6 +239,9 @@ func mayImport(from, to int) bool {
 		return false
 	}
 	allowed := layers[from].imports
+	if strings.Contains(allowed, "admin/*") && slices.Contains(adminSubjects, layers[to].name) {
+		return true
+	}
 	return layers[to].traits&basic != 0 || allowed == "*" || slices.Contains(strings.Fields(allowed), path.Base(layers[to].name))
 }
 

@@ -14,7 +14,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -31,7 +33,7 @@ type Executor struct {
 	// DeleteTopics deletes those of the topics that exist.
 	DeleteTopics func(ctx context.Context, topics []string) error
 
-	forecast admin.SettingsForecast
+	forecast topics.SettingsForecast
 }
 
 // A step makes those changes of one topic, principal or quota entity that belong into one request.
@@ -105,7 +107,7 @@ type Validation struct {
 	// Temporary is the number of Problems for which MayPass holds.
 	Temporary int
 	// Losses has the topics that would keep fewer records under the new settings.
-	Losses []admin.ConfigLoss
+	Losses []topics.ConfigLoss
 }
 
 // Validate lets the cluster check the changes, and changes nothing. It fails only if the cluster gives no verdict.
@@ -129,7 +131,7 @@ func (x *Executor) Validate(ctx context.Context) (v Validation, err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*admin.RequestTimeout)
 	defer cancel()
-	x.forecast, err = admin.ForecastSettings(ctx, x.Client, alterConfigs(x.selected(desired.OfClusterSetting)...), byTopic)
+	x.forecast, err = topics.ForecastSettings(ctx, x.Client, alterConfigs(x.selected(desired.OfClusterSetting)...), byTopic)
 	v.Losses = x.forecast.Losses
 	return v, err
 }
@@ -153,7 +155,7 @@ func (x *Executor) Execute(ctx context.Context, done func([]desired.Change)) err
 	for _, change := range x.selected(desired.OfTopic, desired.Create, desired.Update) {
 		partitions[change.Name] = max(1, change.Topic.Partitions)
 	}
-	admin.AwaitPartitions(ctx, kadm.NewClient(x.Client), partitions)
+	topics.AwaitPartitions(ctx, kadm.NewClient(x.Client), partitions)
 	return nil
 }
 
@@ -169,8 +171,8 @@ func alterConfigs(changes ...desired.Change) (configs []kadm.AlterConfig) {
 }
 
 func (x *Executor) alterSettings(ctx context.Context, changes []desired.Change, validateOnly bool) error {
-	target := admin.ConfigTarget{Topic: changes[0].Name, AllBrokers: changes[0].Kind == desired.OfClusterSetting}
-	return admin.AlterConfigs(ctx, x.Client, target, alterConfigs(changes...), validateOnly)
+	target := topics.ConfigTarget{Topic: changes[0].Name, AllBrokers: changes[0].Kind == desired.OfClusterSetting}
+	return topics.AlterConfigs(ctx, x.Client, target, alterConfigs(changes...), validateOnly)
 }
 
 func (x *Executor) createTopic(ctx context.Context, changes []desired.Change, validateOnly bool) error {
@@ -215,7 +217,7 @@ func (x *Executor) deleteTopics(ctx context.Context, changes []desired.Change) e
 
 func (x *Executor) alterQuotas(ctx context.Context, changes []desired.Change, validateOnly bool) error {
 	names := changes[0].Entity
-	entity := admin.QuotaEntity{
+	entity := access.QuotaEntity{
 		User: names["user"], ClientID: names["client-id"], IP: names["ip"], Types: slices.Sorted(maps.Keys(names)),
 	}
 	var ops []kadm.AlterClientQuotaOp
@@ -223,29 +225,29 @@ func (x *Executor) alterQuotas(ctx context.Context, changes []desired.Change, va
 		limit, _ := strconv.ParseFloat(change.Value, 64) // desired.Parse has checked it, and a removal has none
 		ops = append(ops, kadm.AlterClientQuotaOp{Key: change.Key, Value: limit, Remove: change.Action == desired.Delete})
 	}
-	return admin.AlterQuotas(ctx, kadm.NewClient(x.Client), entity, ops, validateOnly)
+	return access.AlterQuotas(ctx, kadm.NewClient(x.Client), entity, ops, validateOnly)
 }
 
 func (x *Executor) alterACLs(ctx context.Context, changes []desired.Change) (err error) {
 	var entries []acl.Entry
-	var filters []admin.ACLFilter
+	var filters []access.ACLFilter
 	for _, change := range changes {
 		for _, a := range change.ACLs {
 			entries = append(entries, entryOf(a))
-			filters = append(filters, admin.ExactACL(entryOf(a)))
+			filters = append(filters, access.ExactACL(entryOf(a)))
 		}
 	}
 	if changes[0].Action == desired.Create {
-		_, err = admin.CreateACLs(ctx, x.Client, entries)
+		_, err = access.CreateACLs(ctx, x.Client, entries)
 	} else {
-		_, err = admin.DeleteACLs(ctx, x.Client, filters)
+		_, err = access.DeleteACLs(ctx, x.Client, filters)
 	}
 	return err
 }
 
 func (x *Executor) setPassword(ctx context.Context, changes []desired.Change) error {
 	user, adm := changes[0].Name, kadm.NewClient(x.Client)
-	credentials, err := admin.Credentials(ctx, adm, user)
+	credentials, err := access.Credentials(ctx, adm, user)
 	if err != nil {
 		return err
 	}
@@ -255,21 +257,21 @@ func (x *Executor) setPassword(ctx context.Context, changes []desired.Change) er
 	}
 	for _, mechanism := range x.Mechanisms {
 		if !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return c.Mechanism == mechanism }) {
-			credentials = append(credentials, kadm.CredInfo{Mechanism: mechanism, Iterations: admin.MinIterations})
+			credentials = append(credentials, kadm.CredInfo{Mechanism: mechanism, Iterations: access.MinIterations})
 		}
 	}
 	password, err := x.Password(user)
 	if err != nil {
 		return err
 	}
-	return admin.SetPassword(ctx, adm, user, password, credentials)
+	return access.SetPassword(ctx, adm, user, password, credentials)
 }
 
 func (x *Executor) deleteUser(ctx context.Context, changes []desired.Change) error {
 	user, adm := changes[0].Name, kadm.NewClient(x.Client)
-	credentials, err := admin.Credentials(ctx, adm, user)
+	credentials, err := access.Credentials(ctx, adm, user)
 	if err != nil {
 		return err
 	}
-	return admin.DeleteCredentials(ctx, adm, user, credentials)
+	return access.DeleteCredentials(ctx, adm, user, credentials)
 }

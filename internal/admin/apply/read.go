@@ -16,7 +16,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/security"
@@ -71,7 +73,7 @@ func readTopics(ctx context.Context, client *kgo.Client, cluster *desired.Cluste
 }
 
 func readSettings(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
-	configs, err := admin.DescribeConfigs(ctx, client, admin.ConfigTarget{AllBrokers: true})
+	configs, err := topics.DescribeConfigs(ctx, client, topics.ConfigTarget{AllBrokers: true})
 	cluster.Settings = settingsFrom(configs, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
 	return err
 }
@@ -96,8 +98,8 @@ func readUsers(ctx context.Context, client *kgo.Client, cluster *desired.Cluster
 }
 
 func readACLs(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
-	entries, err := admin.ListACLs(ctx, client, admin.AllACLs)
-	if admin.IsSecurityDisabled(err) {
+	entries, err := access.ListACLs(ctx, client, access.AllACLs)
+	if access.IsSecurityDisabled(err) {
 		return nil
 	}
 	if err != nil {
@@ -111,7 +113,7 @@ func readACLs(ctx context.Context, client *kgo.Client, cluster *desired.Cluster)
 			Operation: security.Operation(e.Operation), Deny: e.PermissionType == metadata.ACLDeny,
 		})
 	}
-	policy, _, err := admin.ACLPolicy(ctx, client) // an unknown policy has no super users, as Cluster expects
+	policy, _, err := access.ACLPolicy(ctx, client) // an unknown policy has no super users, as Cluster expects
 	if err != nil {
 		return err
 	}

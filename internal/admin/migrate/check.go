@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/metadata"
@@ -132,7 +132,7 @@ func (s *snapshot) checkSettings(to Software, block, warn reporter) {
 }
 
 // checkSetting returns the problem with a node's setting, or the zero Problem. all holds the node's settings.
-func checkSetting(setting admin.Setting, all *config.Broker, n Node, to Software) (p Problem, blocks bool) {
+func checkSetting(setting brokers.Setting, all *config.Broker, n Node, to Software) (p Problem, blocks bool) {
 	name := setting.Name
 	enabled := setting.Value != nil && isTrue(*setting.Value)
 	def, known := config.LookupBroker(name)

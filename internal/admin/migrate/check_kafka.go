@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -122,7 +122,7 @@ func (s *snapshot) advertisesWildcard(id int32) bool {
 }
 
 // checkSteleSetting returns a warning if Kafka lacks the setting, or the zero Problem. def is nil for an unknown one.
-func checkSteleSetting(def *config.Def, setting admin.Setting) Problem {
+func checkSteleSetting(def *config.Def, setting brokers.Setting) Problem {
 	// The cluster ID is in meta.properties too.
 	if def == nil || !strings.HasPrefix(def.Doc, "Stele only") || def.Name == "cluster.id" {
 		return Problem{}

@@ -14,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -31,12 +33,12 @@ type snapshot struct {
 	dynamic bool
 	// quorumKindUnknown is set if dynamic could not be determined. missing then says so, if it matters.
 	quorumKindUnknown bool
-	settings          map[int32][]admin.Setting
+	settings          map[int32][]brokers.Setting
 	topics            []topic
 	size              stateSize
 	// tier and mirrors are collected only for the way back.
 	tier    map[int32]extension.TierStatus
-	mirrors admin.Mirrors
+	mirrors mirror.Mirrors
 	// retentionPaused is set during the pause that follows a restore or a quorum recovery.
 	retentionPaused bool
 	// missing lists what could not be collected.
@@ -73,7 +75,7 @@ func (s *snapshot) note(what string, err error) {
 	}
 }
 
-func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAccess, o Options) (*snapshot, error) {
+func collect(ctx context.Context, client *kgo.Client, access brokers.ControllerAccess, o Options) (*snapshot, error) {
 	timeout := o.Timeout
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -100,14 +102,14 @@ func collect(ctx context.Context, client *kgo.Client, access admin.ControllerAcc
 			n.Software = Kafka
 		}
 	}
-	s.settings, err = d.BrokerSettings(ctx)
+	s.settings, err = brokers.QuerySettings(ctx, d)
 	s.note("cannot read the brokers' settings", err)
 	s.readTopics(ctx, d)
 	s.readFeatures(ctx, d)
 	if o.To == Kafka {
 		s.tier, _ = d.Tier(brief()) // a Kafka broker has no status, and a broker that is down is reported as such
 	}
-	q, err := d.Quorum(brief())
+	q, err := brokers.QueryQuorum(brief(), d)
 	if s.note("no active controller responds", err); err != nil {
 		return s, nil
 	}
@@ -151,7 +153,7 @@ func (s *snapshot) readMirrors(ctx context.Context, client *kgo.Client) {
 	if !slices.ContainsFunc(s.nodes, func(n Node) bool { return n.Broker && n.Software == Stele }) {
 		return
 	}
-	mirrors, err := admin.DescribeMirrors(ctx, client, extension.MirrorQuery{})
+	mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{})
 	s.mirrors = mirrors
 	if !errors.Is(err, admin.ErrNotSupported) {
 		s.note("cannot list the mirror links", err)
@@ -196,7 +198,7 @@ func (s *snapshot) readTopics(ctx context.Context, d *admin.Direct) {
 }
 
 // readControllers adds the voters, and the other controllers that are registered.
-func (s *snapshot) readControllers(brief func() context.Context, access admin.ControllerAccess, q *admin.Quorum) {
+func (s *snapshot) readControllers(brief func() context.Context, access brokers.ControllerAccess, q *brokers.Quorum) {
 	addresses := s.configuredVoters()
 	registered, err := access.Registered(brief(), cmp.Or(q.Address(q.LeaderID), addresses[q.LeaderID]))
 	if metadata.Level(s.features[metadata.FeatureMetadataVersion]) >= metadata.LevelControllerRecords {
@@ -209,8 +211,8 @@ func (s *snapshot) readControllers(brief func() context.Context, access admin.Co
 		addresses[n.ID] = cmp.Or(q.Address(n.ID), addresses[n.ID])
 	}
 	type result struct {
-		probe                 admin.ControllerProbe
-		settings              []admin.Setting
+		probe                 brokers.ControllerProbe
+		settings              []brokers.Setting
 		probeErr, settingsErr error
 	}
 	ids := slices.Sorted(maps.Keys(addresses))
@@ -223,7 +225,7 @@ func (s *snapshot) readControllers(brief func() context.Context, access admin.Co
 			// Stele has accepted its settings, and a Stele controller without a vote cannot describe them.
 			r.probe, r.probeErr = access.Probe(ctx, addresses[id])
 			if r.probe.Kafka {
-				r.settings, r.settingsErr = admin.RequestSettings(ctx, access.At(addresses[id]), id)
+				r.settings, r.settingsErr = brokers.RequestSettings(ctx, access.At(addresses[id]), id)
 			}
 		})
 	}

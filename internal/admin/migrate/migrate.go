@@ -15,7 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 // Software is what a node runs.
@@ -121,7 +121,7 @@ type SyncCheck func(ctx context.Context, client *kgo.Client, timeout time.Durati
 
 // Assess describes the migration of the cluster to o.To. It fails only if no bootstrap server responds. It needs
 // DESCRIBE and DESCRIBE_CONFIGS on the cluster and all topics, and access to the controller listeners.
-func Assess(ctx context.Context, client *kgo.Client, access admin.ControllerAccess, inSync SyncCheck, o Options) (Report, error) {
+func Assess(ctx context.Context, client *kgo.Client, access brokers.ControllerAccess, inSync SyncCheck, o Options) (Report, error) {
 	s, err := collect(ctx, client, access, o)
 	if err != nil {
 		return Report{}, err

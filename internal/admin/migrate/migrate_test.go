@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -15,7 +17,7 @@ import (
 // without a vote, a voter or the leader.
 func clusterOf(nodes string) *snapshot {
 	s := &snapshot{
-		dynamic: true, newestLevel: metadata.LevelLatest, settings: map[int32][]admin.Setting{},
+		dynamic: true, newestLevel: metadata.LevelLatest, settings: map[int32][]brokers.Setting{},
 		features: map[string]int16{metadata.FeatureMetadataVersion: int16(metadata.LevelLatest)},
 	}
 	for i, text := range strings.Fields(nodes) {
@@ -115,7 +117,7 @@ func TestAMigrationCanResumeOrTurnBackAfterEveryStep(t *testing.T) {
 func TestBlockersAndWarnings(t *testing.T) {
 	t.Parallel()
 	set := func(name, value string) func(*snapshot) {
-		return func(s *snapshot) { s.settings[2] = []admin.Setting{{Name: name, Value: &value}} }
+		return func(s *snapshot) { s.settings[2] = []brokers.Setting{{Name: name, Value: &value}} }
 	}
 	withTopic := func(one topic) func(*snapshot) { return func(s *snapshot) { s.topics = []topic{one} } }
 	for i, c := range []struct {
@@ -206,7 +208,7 @@ func TestBlockersAndWarningsOnTheWayBack(t *testing.T) {
 		s.dynamic, s.topics, s.settings[1] = !c.static, []topic{c.topic}, nil
 		for setting := range strings.FieldsSeq(c.settings) {
 			name, value, _ := strings.Cut(setting, "=")
-			s.settings[1] = append(s.settings[1], admin.Setting{Name: name, Value: &value})
+			s.settings[1] = append(s.settings[1], brokers.Setting{Name: name, Value: &value})
 		}
 		only := func(problems []Problem, part string) bool {
 			return len(problems) == min(len(part), 1) && strings.Contains(fmt.Sprint(problems), part)
@@ -222,7 +224,7 @@ func TestAMirrorBlocksTheWayBackUntilItIsPromotedAndItsLinkDeleted(t *testing.T)
 	s := clusterOf("sbL kb")
 	s.topics = []topic{{name: "orders", replicas: 2}}
 	s.mirrors.Links = []extension.MirrorLinkStatus{{Name: "east"}}
-	s.mirrors.Topics = []admin.MirroredTopic{{MirrorTopic: extension.MirrorTopic{Topic: "orders"}}}
+	s.mirrors.Topics = []mirror.MirroredTopic{{MirrorTopic: extension.MirrorTopic{Topic: "orders"}}}
 	expectBlockers := func(want int) {
 		t.Helper()
 		if r := s.report(Options{To: Kafka}); len(r.Blockers) != want {

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -126,7 +127,7 @@ func (r *Reassigner) planFactor(ctx context.Context, c *FactorChange) error {
 	lowersFactor := slices.ContainsFunc(moves, func(m Move) bool { return len(m.Before) > c.Factor })
 	c.RemovesReplicas = lowersFactor || len(c.superseded.Partitions) > 0
 
-	settings, err := admin.DescribeConfigs(ctx, r.client, admin.ConfigTarget{Topic: c.Topic})
+	settings, err := topics.DescribeConfigs(ctx, r.client, topics.ConfigTarget{Topic: c.Topic})
 	if err != nil {
 		return err
 	}
@@ -135,7 +136,7 @@ func (r *Reassigner) planFactor(ctx context.Context, c *FactorChange) error {
 	c.isThrottled = throttled != "" && throttled != "*" // no plan sets "*"
 	currentMinISR := int(admin.ParseOr(settingOf(topic, "min.insync.replicas"), 1))
 	if c.InheritsMinISR {
-		inherited, err := admin.InheritedSetting(ctx, r.client, c.Topic, "min.insync.replicas")
+		inherited, err := topics.InheritedSetting(ctx, r.client, c.Topic, "min.insync.replicas")
 		if err != nil {
 			return err
 		}

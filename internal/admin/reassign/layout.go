@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -93,7 +94,7 @@ func (l *Layout) checkResponded() error {
 func (l *Layout) readModes(ctx context.Context, client *kgo.Client) {
 	ctx, cancel := context.WithTimeout(ctx, brokerQueryTimeout)
 	defer cancel()
-	status, _ := admin.DescribeBalancer(ctx, client)
+	status, _ := brokers.DescribeBalancer(ctx, client)
 	for _, b := range status.Brokers {
 		broker, running := l.brokers[b.ID]
 		if running && (b.Mode != extension.InService || b.Demotion.InForce()) {
@@ -134,7 +135,7 @@ func (l *Layout) readSizes(ctx context.Context, client *kgo.Client) {
 		}
 		broker.closed = true
 		for _, dir := range resp.Dirs {
-			view := admin.NewLogDir(id, &dir)
+			view := brokers.NewLogDir(id, &dir)
 			if view.State == "online" {
 				broker.closed, broker.free = false, max(0, broker.free)+view.Usable+view.Discarded()
 			}

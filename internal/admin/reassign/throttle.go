@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -123,7 +124,7 @@ func (r *Reassigner) unthrottle(ctx context.Context, l *Layout, plan Plan) error
 	}
 	if len(others) > 0 {
 		// The balancer's moves use no such rate, and nothing would remove it after them. Kafka has no balancer to ask.
-		status, _ := admin.DescribeBalancer(ctx, r.client)
+		status, _ := brokers.DescribeBalancer(ctx, r.client)
 		for _, m := range status.Moves {
 			if m.Reason != extension.MoveByRequest {
 				delete(others, kafka.TopicPartition{Topic: m.Topic, Partition: m.Partition})

@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/search"
 )
 
@@ -164,13 +165,13 @@ func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, er
 	if err != nil {
 		return false, err
 	}
-	var ranges []admin.ScanRange
+	var ranges []records.ScanRange
 	for _, one := range r.Job.Ranges {
 		p, err := r.source.PartitionByID(one.Partition)
 		if err != nil {
 			return false, err
 		}
-		ranges = append(ranges, admin.ScanRange{PartitionState: p, From: one.From, To: one.To})
+		ranges = append(ranges, records.ScanRange{PartitionState: p, From: one.From, To: one.To})
 	}
 	err = selected.Stream(ctx, r.retrier, ranges, emit)
 	r.report.Search = selected.Report()
@@ -182,7 +183,7 @@ func (r *Redrive) scan(ctx context.Context, emit search.Emit) (finished bool, er
 }
 
 // prepare returns what to write for a selected record. If there is nothing, it counts the reason and returns nil.
-func (r *Redrive) prepare(ctx context.Context, letter *admin.ScannedRecord) (*delivery, error) {
+func (r *Redrive) prepare(ctx context.Context, letter *records.ScannedRecord) (*delivery, error) {
 	d, err := r.deliveryOf(ctx, letter)
 	if isUnsendable(err) {
 		r.report.Unsendable.Add(letter, err)
@@ -192,7 +193,7 @@ func (r *Redrive) prepare(ctx context.Context, letter *admin.ScannedRecord) (*de
 }
 
 // deliveryOf returns nil without an error for a record that has been sent to its target.
-func (r *Redrive) deliveryOf(ctx context.Context, letter *admin.ScannedRecord) (*delivery, error) {
+func (r *Redrive) deliveryOf(ctx context.Context, letter *records.ScannedRecord) (*delivery, error) {
 	address, err := r.router.address(letter, r.Job.To)
 	if err != nil {
 		return nil, err
@@ -262,7 +263,7 @@ func (r *Redrive) Preview(ctx context.Context) (Report, error) {
 			return r.report, err
 		}
 	}
-	_, err := r.scan(ctx, func(letters []*admin.ScannedRecord) error {
+	_, err := r.scan(ctx, func(letters []*records.ScannedRecord) error {
 		for _, letter := range letters {
 			d, err := r.prepare(ctx, letter)
 			if err != nil {

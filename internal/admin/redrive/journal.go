@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
@@ -131,7 +132,7 @@ func (j *journal) unusable(cause error) error {
 
 // readUpTo applies the entries below an offset.
 func (j *journal) readUpTo(ctx context.Context, end int64) error {
-	visit := func(r *admin.ScannedRecord) error {
+	visit := func(r *records.ScannedRecord) error {
 		var e entry
 		if len(r.Value) > maxEntryBytes || json.Unmarshal(r.Value, &e) != nil || !e.isValid() {
 			return j.unusable(fmt.Errorf("offset %d of %s is not an entry that this version knows", r.Offset, j.name))
@@ -142,8 +143,8 @@ func (j *journal) readUpTo(ctx context.Context, end int64) error {
 		}
 		return nil
 	}
-	err := admin.ReadRanges(ctx, j.retrier, visit, admin.ScanRange{PartitionState: *j.partition, From: j.next, To: end})
-	if errors.Is(err, admin.ErrRecordsDeleted) {
+	err := records.ReadRanges(ctx, j.retrier, visit, records.ScanRange{PartitionState: *j.partition, From: j.next, To: end})
+	if errors.Is(err, records.ErrRecordsDeleted) {
 		return j.unusable(err)
 	}
 	j.next = end

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -80,7 +81,7 @@ func (r *run) completeBatch(ctx context.Context, of *round, b plannedBatch) erro
 	switch {
 	case found:
 		return nil
-	case errors.Is(err, admin.ErrRecordsDeleted):
+	case errors.Is(err, records.ErrRecordsDeleted):
 		r.doubt(len(b.Offsets), b, "may arrive twice: the part of the log in which they would be has been deleted")
 	case err != nil:
 		return err
@@ -119,12 +120,12 @@ func (r *run) isInLog(ctx context.Context, of *round, p admin.PartitionState, fr
 		return false, err
 	}
 	errFound := errors.New("found")
-	err = admin.ReadRanges(ctx, r.retrier, func(written *admin.ScannedRecord) error {
+	err = records.ReadRanges(ctx, r.retrier, func(written *records.ScannedRecord) error {
 		if written.ProducerID == of.ProducerID && written.ProducerEpoch == of.Epoch {
 			return errFound
 		}
 		return nil
-	}, admin.ScanRange{PartitionState: p, From: from, To: end})
+	}, records.ScanRange{PartitionState: p, From: from, To: end})
 	if errors.Is(err, errFound) {
 		return true, nil
 	}
@@ -142,7 +143,7 @@ func (r *run) rebuild(ctx context.Context, of *round, b plannedBatch, t *target)
 		to = b.Topic
 	}
 	size := 0
-	err = admin.ReadRanges(ctx, r.retrier, func(letter *admin.ScannedRecord) error {
+	err = records.ReadRanges(ctx, r.retrier, func(letter *records.ScannedRecord) error {
 		if _, isPlanned := slices.BinarySearch(b.Offsets, letter.Offset); !isPlanned {
 			return nil
 		}
@@ -159,8 +160,8 @@ func (r *run) rebuild(ctx context.Context, of *round, b plannedBatch, t *target)
 		deliveries = append(deliveries, d)
 		size += d.content.Size
 		return nil
-	}, admin.ScanRange{PartitionState: source, From: b.Offsets[0], To: b.Offsets[len(b.Offsets)-1] + 1})
-	if errors.Is(err, admin.ErrRecordsDeleted) {
+	}, records.ScanRange{PartitionState: source, From: b.Offsets[0], To: b.Offsets[len(b.Offsets)-1] + 1})
+	if errors.Is(err, records.ErrRecordsDeleted) {
 		return deliveries, nil
 	}
 	return deliveries, err

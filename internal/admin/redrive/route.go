@@ -17,6 +17,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -46,7 +48,7 @@ var conventions = []convention{
 	{prefix: "kafka_dlt-original-", binary: true},                // Spring's DeadLetterPublishingRecoverer
 	{prefix: "kafka_original-", binary: true, firstCounts: true}, // Spring's retry topics
 	{prefix: "__connect.errors."},                                // Kafka Connect (KIP-298)
-	{prefix: admin.DeadLetterPrefix, partial: true},              // share groups (KIP-1191), and skips
+	{prefix: records.DeadLetterPrefix, partial: true},            // share groups (KIP-1191), and skips
 }
 
 // origin is where a dead letter comes from. Unknown numbers are -1.
@@ -102,7 +104,7 @@ func (c convention) read(headers []record.Header) origin {
 	if c.partial {
 		o.topicID = string(header("topic.id"))
 		message := string(header("message"))
-		o.isSkipCopy = message == admin.MessageSkipped || message == admin.MessagePassedOver
+		o.isSkipCopy = message == records.MessageSkipped || message == records.MessagePassedOver
 	}
 	return o
 }
@@ -143,7 +145,7 @@ const (
 
 // delivery is a record to write, and where.
 type delivery struct {
-	content   *admin.ScannedRecord
+	content   *records.ScannedRecord
 	target    *target
 	partition int32
 	// originalOffset is where the record was in the same partition, or negative if that is unknown.
@@ -189,7 +191,7 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 func (r *router) newTarget(ctx context.Context, state admin.TopicState) *target {
 	t := &target{TopicState: state, batchBytes: maxBatchBytes, ends: map[int32]int64{}}
 	// A redrive works without DESCRIBE_CONFIGS. The report then says so, and batches that the topic rejects are split.
-	configs, _ := admin.DescribeConfigs(ctx, r.retrier.Client, admin.ConfigTarget{Topic: state.Name})
+	configs, _ := topics.DescribeConfigs(ctx, r.retrier.Client, topics.ConfigTarget{Topic: state.Name})
 	for _, c := range configs {
 		switch c.Key {
 		case "max.message.bytes":
@@ -212,7 +214,7 @@ func needs(err error, operations, topic string) error {
 }
 
 // address returns where a record goes: to the topic to, or to its original topic if to is empty. It sends no request.
-func (r *router) address(letter *admin.ScannedRecord, to string) (origin, error) {
+func (r *router) address(letter *records.ScannedRecord, to string) (origin, error) {
 	from, found := originOf(letter.Headers)
 	// Records keep their headers when they return, so the original topic can be mistaken for a dead letter topic.
 	isDeadLetter := found && from.topic != r.source
@@ -230,7 +232,7 @@ func (r *router) address(letter *admin.ScannedRecord, to string) (origin, error)
 }
 
 // route returns the delivery of a record to the topic to, or to its original topic if to is empty.
-func (r *router) route(ctx context.Context, letter *admin.ScannedRecord, to string) (*delivery, error) {
+func (r *router) route(ctx context.Context, letter *records.ScannedRecord, to string) (*delivery, error) {
 	from, err := r.address(letter, to)
 	if err != nil {
 		return nil, err
@@ -257,7 +259,7 @@ func (r *router) route(ctx context.Context, letter *admin.ScannedRecord, to stri
 }
 
 // defaultPartition hashes a key as Java's producer does. Records without a key stay together, and so keep their order.
-func defaultPartition(r *admin.ScannedRecord, partitions int) int32 {
+func defaultPartition(r *records.ScannedRecord, partitions int) int32 {
 	if r.Key == nil {
 		return r.Partition % int32(partitions)
 	}
@@ -272,7 +274,7 @@ var keyPartitioner = sync.OnceValue(func() kgo.TopicPartitioner { return kgo.Sti
 func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) error {
 	letter := d.content
 	hasCopy := letter.Key != nil || letter.Value != nil
-	wasCreatedAgain := from.topicID != "" && from.topicID != admin.TopicIDText(d.target.ID)
+	wasCreatedAgain := from.topicID != "" && from.topicID != topics.TopicIDText(d.target.ID)
 	if wasCreatedAgain && !hasCopy {
 		return unsendable("it has no copy of the record, and topic %s was deleted and created again since", from.topic)
 	}
@@ -310,7 +312,7 @@ func (r *router) useOriginal(ctx context.Context, d *delivery, from origin) erro
 }
 
 // readOriginal returns the record at an origin, or nil if there is none.
-func (r *router) readOriginal(ctx context.Context, t *target, from origin) (original *admin.ScannedRecord, err error) {
+func (r *router) readOriginal(ctx context.Context, t *target, from origin) (original *records.ScannedRecord, err error) {
 	if from.partition < 0 || int(from.partition) >= len(t.Partitions) || from.offset < 0 {
 		return nil, nil
 	}
@@ -325,14 +327,14 @@ func (r *router) readOriginal(ctx context.Context, t *target, from origin) (orig
 	if from.offset >= t.ends[p.Partition] {
 		return nil, nil
 	}
-	keep := func(found *admin.ScannedRecord) error {
+	keep := func(found *records.ScannedRecord) error {
 		original = found
 		return nil
 	}
-	ranges := []admin.ScanRange{{PartitionState: *p, From: from.offset, To: from.offset + 1}}
-	err = admin.ReadRanges(ctx, r.retrier, keep, ranges...)
+	ranges := []records.ScanRange{{PartitionState: *p, From: from.offset, To: from.offset + 1}}
+	err = records.ReadRanges(ctx, r.retrier, keep, ranges...)
 	p.Leader = ranges[0].Leader // spares the next record a request to a former leader
-	if errors.Is(err, admin.ErrRecordsDeleted) {
+	if errors.Is(err, records.ErrRecordsDeleted) {
 		return nil, nil
 	}
 	return original, err

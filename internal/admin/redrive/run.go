@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
@@ -48,7 +49,7 @@ func (r *run) sendAll(ctx context.Context) error {
 			return err
 		}
 	}
-	finished, err := r.scan(ctx, func(letters []*admin.ScannedRecord) error { return r.send(ctx, letters) })
+	finished, err := r.scan(ctx, func(letters []*records.ScannedRecord) error { return r.send(ctx, letters) })
 	if finished && r.started {
 		err = r.journal.append(ctx, entry{Kind: endEntry})
 	}
@@ -80,7 +81,7 @@ func (r *run) start(ctx context.Context) error {
 }
 
 // send writes records of one source partition, in as many rounds as they need.
-func (r *run) send(ctx context.Context, letters []*admin.ScannedRecord) error {
+func (r *run) send(ctx context.Context, letters []*records.ScannedRecord) error {
 	limit := maxRoundRecords
 	if r.o.Rate > 0 {
 		limit = min(limit, max(1, r.o.Rate/roundsPerSecond))
@@ -123,7 +124,7 @@ type draft struct {
 
 type draftBatch struct {
 	to         *admin.PartitionState
-	letters    []*admin.ScannedRecord // the source record of each delivery
+	letters    []*records.ScannedRecord // the source record of each delivery
 	deliveries []*delivery
 	bytes      int
 	// rejection is set once the topic has rejected the batch for its content.
@@ -150,7 +151,7 @@ func (f *draft) hasRoomFor(d *delivery) bool {
 	return len(f.batches) < maxRoundBatches
 }
 
-func (f *draft) add(letter *admin.ScannedRecord, d *delivery) {
+func (f *draft) add(letter *records.ScannedRecord, d *delivery) {
 	b := f.batchFor(d)
 	if b == nil {
 		b = &draftBatch{to: &d.target.Partitions[d.partition]}

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -97,7 +98,7 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 
 // checkDownloads fails if a download has met a damaged object. The plan checks the objects' sizes, but not their records.
 func (r *Restore) checkDownloads(ctx context.Context, waiting map[kafka.TopicPartition]*RestoredPartition) error {
-	status, _ := admin.DescribeTier(ctx, r.client) // the next call tries again
+	status, _ := backup.DescribeTier(ctx, r.client) // the next call tries again
 	var errs []error
 	for _, problem := range status.Problems {
 		id := kafka.TopicPartition{Topic: problem.Topic, Partition: problem.Partition}
@@ -154,7 +155,7 @@ func (r *Restore) stalled(ctx context.Context, waiting map[kafka.TopicPartition]
 		example = id.String()
 		break
 	}
-	status, _ := admin.DescribeTier(ctx, r.client) // only to explain the error
+	status, _ := backup.DescribeTier(ctx, r.client) // only to explain the error
 	for _, p := range status.Partitions {
 		if id := (kafka.TopicPartition{Topic: p.Topic, Partition: p.Partition}); waiting[id] != nil && p.Error != "" {
 			example = fmt.Sprintf("%s (%s)", id, p.Error)

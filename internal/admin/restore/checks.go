@@ -13,6 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -34,7 +37,7 @@ func (r *Restore) describeCluster(ctx context.Context) error {
 	if err != nil {
 		return admin.WrapError("list topics", err)
 	}
-	r.status, err = admin.DescribeTier(ctx, r.client)
+	r.status, err = backup.DescribeTier(ctx, r.client)
 	if err = cmp.Or(err, errors.Join(r.status.Missing...)); err != nil {
 		return err
 	}
@@ -89,7 +92,7 @@ func (r *Restore) checkLost(ctx context.Context) error {
 		}
 		return nil
 	}
-	deleted, err := admin.RestorableUntil(ctx, r.client)
+	deleted, err := topics.RestorableUntil(ctx, r.client)
 	if err != nil {
 		return admin.WrapError("list the deleted topics", err)
 	}
@@ -152,16 +155,16 @@ func (r *Restore) checkCoordinators(ctx context.Context) error {
 	if !r.existing.Has(kafka.ShareTopic) && slices.ContainsFunc(r.Groups, isShareGroup) {
 		settings = append(settings, config.ShareCoordinatorStateTopicReplicationFactor.Name())
 	}
-	brokers := r.status.Brokers
-	if len(settings) == 0 || len(brokers) == 0 {
+	brokerList := r.status.Brokers
+	if len(settings) == 0 || len(brokerList) == 0 {
 		return nil
 	}
-	registered, err := admin.BrokerLoads(ctx, r.client) // a stopped broker can be given replicas too
+	registered, err := brokers.Loads(ctx, r.client) // a stopped broker can be given replicas too
 	if err != nil {
 		return err
 	}
 	// A client that may not read the settings learns of the problem when the offsets are committed.
-	resources, _ := kadm.NewClient(r.client).DescribeBrokerConfigs(ctx, brokers[0].Broker)
+	resources, _ := kadm.NewClient(r.client).DescribeBrokerConfigs(ctx, brokerList[0].Broker)
 	for _, resource := range resources {
 		for _, c := range resource.Configs {
 			replicas, _ := strconv.Atoi(c.MaybeValue())

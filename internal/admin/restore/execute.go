@@ -11,7 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -76,7 +76,7 @@ func (r *Restore) lockOut(ctx context.Context) (err error) {
 		}
 		change.Incarnation = &r.Incarnation
 	}
-	return admin.ChangeState(ctx, r.client, "begin the restore", change)
+	return topics.ChangeState(ctx, r.client, "begin the restore", change)
 }
 
 func (r *Restore) createTopics(ctx context.Context) error {
@@ -141,7 +141,7 @@ func (r *Restore) admitApplications(ctx context.Context) error {
 	if r.o.Copies() {
 		return nil
 	}
-	return admin.AdmitApplications(ctx, r.client)
+	return topics.AdmitApplications(ctx, r.client)
 }
 
 // finish removes the topics' restore sources, so that their later leaders do not depend on the store.

@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -22,9 +24,9 @@ import (
 
 // planGroups sets offsets, Groups, Offsets, Lowered and Doubts.
 func (r *Restore) planGroups(ctx context.Context) error {
-	var present []admin.GroupLag
+	var present []groups.GroupLag
 	if r.o.Copies() && !r.o.Renames() {
-		lags, missing, err := admin.GroupLags(ctx, r.client, admin.RequestTimeout)
+		lags, missing, err := groups.Lags(ctx, r.client, admin.RequestTimeout)
 		// A partition that an earlier run has created responds only after its download.
 		if err == nil && !r.resumed {
 			err = missing
@@ -45,7 +47,7 @@ func (r *Restore) planGroups(ctx context.Context) error {
 }
 
 // chooseOffsets is planGroups, given the offsets that the groups have now.
-func (r *Restore) chooseOffsets(present []admin.GroupLag) error {
+func (r *Restore) chooseOffsets(present []groups.GroupLag) error {
 	r.offsets = map[string][]offset{}
 	restored := r.topicsBySource()
 	atPoint := map[string]map[kafka.TopicPartition]int64{}
@@ -153,7 +155,7 @@ func (r *Restore) rewindOffset(o offset) {
 }
 
 // compareWithPoint handles what a group of a running cluster has done since the point, where it had the offsets atPoint.
-func (r *Restore) compareWithPoint(g admin.GroupLag, atPoint map[kafka.TopicPartition]int64, restored map[string]*RestoredTopic) {
+func (r *Restore) compareWithPoint(g groups.GroupLag, atPoint map[kafka.TopicPartition]int64, restored map[string]*RestoredTopic) {
 	keepsProgress := false
 	for _, p := range g.Partitions {
 		earlier, hadOffset := atPoint[p.TopicPartition()]
@@ -249,17 +251,17 @@ func (r *Restore) checkUncommitted(group string) {
 // checkStopped rejects a restore while a group that it affects has members. They would go on from the positions in their
 // memory, and commit those.
 func (r *Restore) checkStopped(ctx context.Context) error {
-	groups, missing, err := admin.ListGroups(ctx, r.client, nil)
+	groupList, missing, err := groups.List(ctx, r.client, nil)
 	if err = cmp.Or(err, missing); err != nil {
 		return err
 	}
 	replaced := r.replacedNames()
 	var running []string
-	for _, g := range groups {
+	for _, g := range groupList {
 		if g.State == "Empty" {
 			continue
 		}
-		membership, err := admin.DescribeMembership(ctx, r.client, "describe group "+g.Group, g.Group)
+		membership, err := groups.DescribeMembership(ctx, r.client, "describe group "+g.Group, g.Group)
 		if err != nil {
 			return err
 		}
@@ -302,7 +304,7 @@ func (r *Restore) checkNoOpenTransactions(ctx context.Context) error {
 	}
 	request := kmsg.NewPtrListTransactionsRequest()
 	request.StateFilters = []string{"Ongoing"}
-	open, missing, err := admin.NewTransactions(r.client).List(ctx, request)
+	open, missing, err := transactions.New(r.client).List(ctx, request)
 	if err = cmp.Or(err, missing); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -74,9 +75,9 @@ func (r *Restore) setOffsets(ctx context.Context, selected func(offset) bool) er
 
 // setGroup sets offsets of one group, and checks that its coordinator returns them.
 func (r *Restore) setGroup(ctx context.Context, offsets []offset, restored map[string]*RestoredTopic) error {
-	group := admin.Membership{Group: offsets[0].group}
+	group := groups.Membership{Group: offsets[0].group}
 	if offsets[0].isShare {
-		group.Protocol = admin.ShareProtocol
+		group.Protocol = groups.ShareProtocol
 	}
 	current, err := r.currentOffsets(ctx, group)
 	if err != nil {
@@ -123,7 +124,7 @@ func (r *Restore) setGroup(ctx context.Context, offsets []offset, restored map[s
 	return nil
 }
 
-func (r *Restore) currentOffsets(ctx context.Context, group admin.Membership) (admin.PartitionNumbers, error) {
+func (r *Restore) currentOffsets(ctx context.Context, group groups.Membership) (admin.PartitionNumbers, error) {
 	responses, _, err := group.Offsets(ctx, kadm.NewClient(r.client))
 	if err = cmp.Or(err, responses.Error()); err != nil && !errors.Is(err, kerr.GroupIDNotFound) {
 		return nil, err
@@ -136,7 +137,7 @@ func (r *Restore) currentOffsets(ctx context.Context, group admin.Membership) (a
 }
 
 // writeOffsets sends one commit. Clients take a committed offset of -1 for no offset.
-func (r *Restore) writeOffsets(ctx context.Context, group admin.Membership, offsets []offset) error {
+func (r *Restore) writeOffsets(ctx context.Context, group groups.Membership, offsets []offset) error {
 	request := kadm.Offsets{}
 	for _, o := range offsets {
 		request.Add(kadm.Offset{Topic: o.Topic, Partition: o.Partition, At: o.at, LeaderEpoch: o.leaderEpoch, Metadata: o.metadata})

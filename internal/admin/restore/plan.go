@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -105,7 +106,7 @@ type Restore struct {
 	o      Options
 
 	// The cluster before the restore:
-	status            admin.TierStatus
+	status            backup.TierStatus
 	existing          kadm.TopicDetails
 	unfinished        map[string]extension.UnfinishedTopic
 	producerIDsIssued bool

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/share"
@@ -160,8 +160,8 @@ func TestAGroupIsNamedUnlessItsInputAndOutputGoBackTogether(t *testing.T) {
 		"the input has no records":  {options: Options{WithoutRecords: []string{"transfers"}}, want: "it reads transfers"},
 	} {
 		r := bankRestore(c.options, offset{at: c.atPoint})
-		now := []admin.PartitionLag{{Topic: "transfers", CommittedOffset: 500, LogStart: c.logStart}}
-		err := r.chooseOffsets([]admin.GroupLag{{Group: "bank", Partitions: now}})
+		now := []groups.PartitionLag{{Topic: "transfers", CommittedOffset: 500, LogStart: c.logStart}}
+		err := r.chooseOffsets([]groups.GroupLag{{Group: "bank", Partitions: now}})
 		if got := fmt.Sprint(r.Doubts["bank"]); err != nil || !strings.Contains(got, c.want) {
 			t.Errorf("%s: got the doubts %s (%v), want %q", name, got, err, c.want)
 		}

@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
@@ -64,7 +66,7 @@ func (r *Resolution) Needed() bool { return r.SecondWriter != "" || len(r.Partit
 // PlanResolution asks the brokers for their conflicts and reads the manifests concerned. It changes nothing.
 func PlanResolution(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o ResolveOptions) (*Resolution, error) {
 	r := &Resolution{Partitions: []ResolvedPartition{}, client: client, bucket: bucket, o: o}
-	status, err := admin.DescribeTier(ctx, client)
+	status, err := backup.DescribeTier(ctx, client)
 	if err = cmp.Or(err, errors.Join(status.Missing...)); err != nil {
 		return nil, err
 	}
@@ -129,7 +131,7 @@ func (r *Resolution) eachPartition(ctx context.Context, f func(context.Context, 
 // apply the decision in the background. If Run is interrupted, the cluster stays locked out, and it can be planned again.
 func (r *Resolution) Run(ctx context.Context) (err error) {
 	// A client that may not finish the resolution must not start it. An empty change only checks the permission.
-	if err := admin.ChangeState(ctx, r.client, "assign the store to the cluster", extension.StateChange{}); err != nil {
+	if err := topics.ChangeState(ctx, r.client, "assign the store to the cluster", extension.StateChange{}); err != nil {
 		return err
 	}
 	r.Incarnation, err = r.bucket.RaiseIncarnation(ctx)
@@ -151,5 +153,5 @@ func (r *Resolution) Run(ctx context.Context) (err error) {
 		// The cluster may have been rolled back, so that its settings are older than the records in the store.
 		change.RetentionPausedUntil = endOfPause()
 	}
-	return admin.ChangeState(ctx, r.client, "assign the store to the cluster", change)
+	return topics.ChangeState(ctx, r.client, "assign the store to the cluster", change)
 }

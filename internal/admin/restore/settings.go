@@ -13,6 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -90,7 +93,7 @@ func (r *Restore) describeSettings() {
 func (r *Restore) warnIfBackupStops() {
 	name := config.RemoteLogBackupIntervalMs.Name()
 	wasOn := slices.ContainsFunc(r.Topics, func(t *RestoredTopic) bool { return t.definition.BackedUp })
-	willBeOn := slices.ContainsFunc(r.status.Brokers, func(b admin.TierBroker) bool { return b.BackupIntervalMs > 0 })
+	willBeOn := slices.ContainsFunc(r.status.Brokers, func(b backup.TierBroker) bool { return b.BackupIntervalMs > 0 })
 	for _, c := range r.settings.Configs {
 		willBeOn = willBeOn || c.Values[name] != ""
 	}
@@ -139,7 +142,7 @@ func (r *Restore) restoreACLs(ctx context.Context) error {
 		for _, entry := range batch {
 			entries = append(entries, *entry)
 		}
-		if _, err := admin.CreateACLs(ctx, r.client, entries); err != nil {
+		if _, err := access.CreateACLs(ctx, r.client, entries); err != nil {
 			return err
 		}
 	}
@@ -149,11 +152,11 @@ func (r *Restore) restoreACLs(ctx context.Context) error {
 // restoreConfigs continues after a failure: a setting may refer to a file or listener that the new cluster lacks.
 func (r *Restore) restoreConfigs(ctx context.Context) error {
 	for _, c := range r.settings.Configs {
-		if admin.SetResourceConfig(ctx, r.client, c.Type, c.Name, c.Values) == nil {
+		if topics.SetResourceConfig(ctx, r.client, c.Type, c.Name, c.Values) == nil {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(c.Values)) {
-			if err := admin.SetResourceConfig(ctx, r.client, c.Type, c.Name, map[string]string{name: c.Values[name]}); err != nil {
+			if err := topics.SetResourceConfig(ctx, r.client, c.Type, c.Name, map[string]string{name: c.Values[name]}); err != nil {
 				if strings.HasPrefix(name, retentionDefaults) {
 					return err // the topics would be created with another retention
 				}

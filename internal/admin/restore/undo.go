@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -35,7 +35,7 @@ func (r *Restore) takeUndoPoint(ctx context.Context) error {
 	limited, cancel := context.WithTimeout(ctx, undoPointWait)
 	defer cancel()
 	name := fmt.Sprintf("%s%x", prefix, r.Topics[0].ID[:4])
-	id, err := admin.CreateRestorePoint(limited, r.client, name, r.o.Waiting)
+	id, err := backup.CreateRestorePoint(limited, r.client, name, r.o.Waiting)
 	if err != nil {
 		return fmt.Errorf("nothing was changed, because the present topics could not be saved: %w; try again later, "+
 			"restore beside them with --suffix, or pass --without-undo to risk their latest records", err)

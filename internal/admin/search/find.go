@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -21,7 +22,7 @@ const (
 )
 
 // Emit gets some of the matches, and may retain them. The calls do not overlap. An error ends the search.
-type Emit = func([]*admin.ScannedRecord) error
+type Emit = func([]*records.ScannedRecord) error
 
 // Find emits the selected records that the topic has now. Those of a partition are in the order of their offsets. With
 // Selection.Last, the partitions are also merged by time. A partition that cannot be read is in the Report, and is no
@@ -48,7 +49,7 @@ func (s *Search) Find(ctx context.Context, retrier *admin.Retrier, topic admin.T
 
 // Ranges returns offsets whose matches are exactly the selected records that the topic has now. A partition that
 // cannot be read is in the Report.
-func (s *Search) Ranges(ctx context.Context, retrier *admin.Retrier, topic admin.TopicState) ([]admin.ScanRange, error) {
+func (s *Search) Ranges(ctx context.Context, retrier *admin.Retrier, topic admin.TopicState) ([]records.ScanRange, error) {
 	ranges, err := s.limits(ctx, retrier, topic)
 	if err != nil || s.selection.Last == 0 {
 		return ranges, err
@@ -72,7 +73,7 @@ func (s *Search) Ranges(ctx context.Context, retrier *admin.Retrier, topic admin
 
 // limits returns the offsets that Partitions, From and Until leave. A time in Until does not shorten them: producers
 // set the timestamps, so an old one can follow any number of newer ones.
-func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin.TopicState) ([]admin.ScanRange, error) {
+func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin.TopicState) ([]records.ScanRange, error) {
 	wanted := s.selection.Partitions
 	for _, id := range wanted {
 		if _, err := topic.PartitionByID(id); err != nil {
@@ -91,7 +92,7 @@ func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	var ranges []admin.ScanRange
+	var ranges []records.ScanRange
 	var unavailable []int32
 	var cause error
 	for _, p := range partitions {
@@ -101,7 +102,7 @@ func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin
 			cause = cmp.Or(cause, err)
 		} else if start >= 0 { // otherwise all its records are older
 			from, to := max(start, s.offsets.first), min(end, s.offsets.end)
-			ranges = append(ranges, admin.ScanRange{PartitionState: p, From: min(from, to), To: to})
+			ranges = append(ranges, records.ScanRange{PartitionState: p, From: min(from, to), To: to})
 		}
 	}
 	if cause != nil {
@@ -113,23 +114,23 @@ func (s *Search) limits(ctx context.Context, retrier *admin.Retrier, topic admin
 
 // Stream emits the matches in ranges. Each call of emit has records of one partition. The ranges are updated to what
 // has not been read, which is also in the Report unless emit has ended the search.
-func (s *Search) Stream(ctx context.Context, retrier *admin.Retrier, ranges []admin.ScanRange, emit Emit) error {
+func (s *Search) Stream(ctx context.Context, retrier *admin.Retrier, ranges []records.ScanRange, emit Emit) error {
 	s.addToTotal(ranges)
-	return s.stream(ctx, retrier, admin.Stream{Ranges: ranges, Match: s.Matcher(ctx), Emit: emit})
+	return s.stream(ctx, retrier, records.Stream{Ranges: ranges, Match: s.Matcher(ctx), Emit: emit})
 }
 
-func (s *Search) addToTotal(ranges []admin.ScanRange) {
+func (s *Search) addToTotal(ranges []records.ScanRange) {
 	for _, r := range ranges {
 		s.total += r.To - r.From
 	}
 }
 
-func (s *Search) stream(ctx context.Context, retrier *admin.Retrier, stream admin.Stream) error {
+func (s *Search) stream(ctx context.Context, retrier *admin.Retrier, stream records.Stream) error {
 	if !s.o.InBroker {
 		// Some workers only wait for their turn to emit.
 		stream.Workers = min(2*runtime.GOMAXPROCS(0), maxWorkers)
 	}
-	skipped, err := admin.StreamRecords(ctx, retrier, stream)
+	skipped, err := records.StreamRecords(ctx, retrier, stream)
 	for _, reason := range skipped {
 		s.noteUnread("%v", reason)
 	}
@@ -146,16 +147,16 @@ func (s *Search) stream(ctx context.Context, retrier *admin.Retrier, stream admi
 	return err
 }
 
-func (s *Search) noteRest(rest admin.ScanRange, reason string) {
+func (s *Search) noteRest(rest records.ScanRange, reason string) {
 	s.noteUnread("offsets %d to %d of partition %d were not searched: %s", rest.From, rest.To-1, rest.Partition, reason)
 }
 
 // locateLast returns the last matches without their content, the oldest first.
 func (s *Search) locateLast(
-	ctx context.Context, retrier *admin.Retrier, ranges []admin.ScanRange,
-) ([]*admin.ScannedRecord, error) {
+	ctx context.Context, retrier *admin.Retrier, ranges []records.ScanRange,
+) ([]*records.ScannedRecord, error) {
 	s.addToTotal(ranges)
-	found, _, missing := admin.ScanRecords(ctx, retrier.Client, admin.Scan{
+	found, _, missing := records.ScanRecords(ctx, retrier.Client, records.Scan{
 		Ranges: ranges, Backward: true, Limit: s.selection.Last, Match: s.Matcher(ctx), Retrier: retrier,
 	})
 	if ctx.Err() != nil || admin.IsDenied(missing) {
@@ -181,7 +182,7 @@ func (s *Search) locateLast(
 
 // emitInOrder reads the content of the records that locateLast has returned, and emits them in the same order.
 func (s *Search) emitInOrder(
-	ctx context.Context, retrier *admin.Retrier, topic admin.TopicState, located []*admin.ScannedRecord, emit Emit,
+	ctx context.Context, retrier *admin.Retrier, topic admin.TopicState, located []*records.ScannedRecord, emit Emit,
 ) error {
 	type position struct {
 		partition int32
@@ -189,23 +190,23 @@ func (s *Search) emitInOrder(
 	}
 	indexes := map[position]int{}
 	latestRange := map[int32]int{}
-	var ranges []admin.ScanRange
+	var ranges []records.ScanRange
 	for i, r := range located {
 		indexes[position{r.Partition, r.Offset}] = i
 		if latest, exists := latestRange[r.Partition]; !exists || r.Offset-ranges[latest].To > maxBridgedGap {
 			latestRange[r.Partition] = len(ranges)
-			ranges = append(ranges, admin.ScanRange{PartitionState: topic.Partitions[r.Partition], From: r.Offset})
+			ranges = append(ranges, records.ScanRange{PartitionState: topic.Partitions[r.Partition], From: r.Offset})
 		}
 		ranges[latestRange[r.Partition]].To = r.Offset + 1
 	}
-	complete := make([]*admin.ScannedRecord, len(located))
-	err := s.stream(ctx, retrier, admin.Stream{
+	complete := make([]*records.ScannedRecord, len(located))
+	err := s.stream(ctx, retrier, records.Stream{
 		Ranges: ranges,
-		Match: func(r *admin.ScannedRecord) bool {
+		Match: func(r *records.ScannedRecord) bool {
 			_, isLocated := indexes[position{r.Partition, r.Offset}]
 			return isLocated
 		},
-		Emit: func(records []*admin.ScannedRecord) error {
+		Emit: func(records []*records.ScannedRecord) error {
 			for _, r := range records {
 				complete[indexes[position{r.Partition, r.Offset}]] = r
 			}
@@ -216,5 +217,5 @@ func (s *Search) emitInOrder(
 		return err
 	}
 	// Retention or compaction may have removed a record since it was located.
-	return emit(slices.DeleteFunc(complete, func(r *admin.ScannedRecord) bool { return r == nil }))
+	return emit(slices.DeleteFunc(complete, func(r *records.ScannedRecord) bool { return r == nil }))
 }

@@ -3,7 +3,7 @@ package search
 import (
 	"fmt"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -33,7 +33,7 @@ type Failures struct {
 }
 
 // Add counts a record.
-func (f *Failures) Add(r *admin.ScannedRecord, cause error) {
+func (f *Failures) Add(r *records.ScannedRecord, cause error) {
 	if f.Count == 0 {
 		// The error may quote the record.
 		f.Example = humanize.OneLine(fmt.Sprintf("offset %d of partition %d: %.400s", r.Offset, r.Partition, cause))
@@ -82,7 +82,7 @@ func (r Report) Notes() (notes []string) {
 	if r.WithoutCopy > 0 {
 		notes = append(notes, fmt.Sprintf("Left out %s without a copy of the key and the value to compare. "+
 			"Find the record in its original topic, and select by the headers %[2]spartition and %[2]soffset.",
-			humanize.Plural(r.WithoutCopy, "dead letter"), admin.DeadLetterPrefix))
+			humanize.Plural(r.WithoutCopy, "dead letter"), records.DeadLetterPrefix))
 	}
 	return notes
 }

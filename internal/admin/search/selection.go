@@ -22,6 +22,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/payload"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -140,9 +141,9 @@ func parseBound(text, unbounded string, now time.Time, offset, timestamp *int64)
 }
 
 // Matcher returns the function for admin.Scan.Match. It checks all conditions except Partitions and Last.
-func (s *Search) Matcher(ctx context.Context) func(*admin.ScannedRecord) bool {
+func (s *Search) Matcher(ctx context.Context) func(*records.ScannedRecord) bool {
 	const progressInterval = 1000
-	return func(r *admin.ScannedRecord) bool {
+	return func(r *records.ScannedRecord) bool {
 		if read := s.read.Add(1); read%progressInterval == 0 && s.o.Progress != nil {
 			s.o.Progress(read, s.total)
 		}
@@ -166,20 +167,20 @@ func (s *Search) Matcher(ctx context.Context) func(*admin.ScannedRecord) bool {
 }
 
 // isDeadLetterWithoutCopy reports whether r only names the record on which a share group has failed (KIP-1191).
-func isDeadLetterWithoutCopy(r *admin.ScannedRecord) bool {
-	namesTopic := func(h record.Header) bool { return string(h.Key) == admin.DeadLetterPrefix+"topic" }
+func isDeadLetterWithoutCopy(r *records.ScannedRecord) bool {
+	namesTopic := func(h record.Header) bool { return string(h.Key) == records.DeadLetterPrefix+"topic" }
 	return r.Key == nil && r.Value == nil && slices.ContainsFunc(r.Headers, namesTopic)
 }
 
 // countOmitted counts a match that its transaction hides, or a record that could not be checked because of err.
-func (s *Search) countOmitted(r *admin.ScannedRecord, isHidden bool, err error) {
+func (s *Search) countOmitted(r *records.ScannedRecord, isHidden bool, err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	_, inExpression := errors.AsType[evaluationError](err)
 	switch {
 	case isHidden && err != nil:
 		// The record would be omitted whether or not it matches.
-	case isHidden && r.Transaction == admin.TransactionAborted:
+	case isHidden && r.Transaction == records.TransactionAborted:
 		s.report.Aborted++
 	case isHidden:
 		s.report.Unstable++
@@ -190,7 +191,7 @@ func (s *Search) countOmitted(r *admin.ScannedRecord, isHidden bool, err error) 
 	}
 }
 
-func (s *Search) hasHeaders(r *admin.ScannedRecord) bool {
+func (s *Search) hasHeaders(r *records.ScannedRecord) bool {
 	for _, wanted := range s.selection.Headers {
 		name, value, hasValue := strings.Cut(wanted, "=")
 		isWanted := func(h record.Header) bool { return string(h.Key) == name && (!hasValue || string(h.Value) == value) }
@@ -202,7 +203,7 @@ func (s *Search) hasHeaders(r *admin.ScannedRecord) bool {
 }
 
 // matchesContent checks the conditions that may need decoding, the cheapest first. It returns false with an error.
-func (s *Search) matchesContent(ctx context.Context, r *admin.ScannedRecord) (bool, error) {
+func (s *Search) matchesContent(ctx context.Context, r *records.ScannedRecord) (bool, error) {
 	if matches, err := s.hasKey(ctx, r.Key); !matches {
 		return false, err
 	}
@@ -241,7 +242,7 @@ func (s *Search) hasKey(ctx context.Context, key []byte) (bool, error) {
 	return string(decoded) == wanted || (isString && unquoted == wanted), nil
 }
 
-func (s *Search) hasText(ctx context.Context, r *admin.ScannedRecord) (bool, error) {
+func (s *Search) hasText(ctx context.Context, r *records.ScannedRecord) (bool, error) {
 	contains := func(data []byte) bool { return bytes.Contains(bytes.ToLower(data), s.lowerText) }
 	inHeader := func(h record.Header) bool { return contains(h.Key) || contains(h.Value) }
 	if len(s.lowerText) == 0 || contains(r.Key) || contains(r.Value) || slices.ContainsFunc(r.Headers, inHeader) {

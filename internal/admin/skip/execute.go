@@ -13,6 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
@@ -123,7 +125,7 @@ func (x *execution) checkRecord(ctx context.Context) error {
 	}
 	x.partition = topic.Partitions[x.Partition]
 	isUnchanged := false
-	err = x.read(ctx, x.client, x.Offset+1, func(r *admin.ScannedRecord) bool {
+	err = x.read(ctx, x.client, x.Offset+1, func(r *records.ScannedRecord) bool {
 		isUnchanged = r.Offset == x.Offset && r.LeaderEpoch == x.Record.LeaderEpoch
 		return true
 	})
@@ -238,14 +240,14 @@ func (x *execution) committedOffset(ctx context.Context, pending stability) (off
 // removeOwner removes the member that has the partition, if there is one. A running member then reads the committed
 // offset again. A crashed member no longer holds the partition until its session expires.
 func (x *execution) removeOwner(ctx context.Context) error {
-	membership, err := admin.DescribeMembership(ctx, x.client, "describe the group", x.Group)
+	membership, err := groups.DescribeMembership(ctx, x.client, "describe the group", x.Group)
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(membership.Members, func(m admin.GroupMember) bool {
+	at := slices.IndexFunc(membership.Members, func(m groups.GroupMember) bool {
 		return slices.Contains(m.Assigned[x.Topic], x.Partition)
 	})
-	if at < 0 || membership.Protocol == admin.StreamsProtocol { // LeaveGroup does not apply to streams groups
+	if at < 0 || membership.Protocol == groups.StreamsProtocol { // LeaveGroup does not apply to streams groups
 		return nil
 	}
 	owner := membership.Members[at]
@@ -299,9 +301,9 @@ func (x *execution) watch(ctx context.Context, duration time.Duration) (hasHeld 
 func (x *execution) copyRecords(ctx context.Context, producer *kgo.Client) (copied int64, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	err = x.read(ctx, x.client, x.Offset+1, func(r *admin.ScannedRecord) bool {
+	err = x.read(ctx, x.client, x.Offset+1, func(r *records.ScannedRecord) bool {
 		// A copy of an aborted record would be a committed one, which a redrive would deliver.
-		if r.Transaction == admin.TransactionAborted {
+		if r.Transaction == records.TransactionAborted {
 			return true
 		}
 		copied++
@@ -326,16 +328,16 @@ func (x *execution) copyRecords(ctx context.Context, producer *kgo.Client) (copi
 func (x *execution) deadLetter(r *kgo.Record) *kgo.Record {
 	letter := &kgo.Record{Topic: x.CopyTo, Key: r.Key, Value: r.Value, Headers: r.Headers}
 	add := func(name, value string) {
-		letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: admin.DeadLetterPrefix + name, Value: []byte(value)})
+		letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: records.DeadLetterPrefix + name, Value: []byte(value)})
 	}
 	add("topic", x.Topic)
 	add("partition", strconv.Itoa(int(x.Partition)))
 	add("offset", strconv.FormatInt(r.Offset, 10))
 	add("group", x.Group)
 	if r.Offset == x.Offset {
-		add("message", admin.MessageSkipped)
+		add("message", records.MessageSkipped)
 	} else {
-		add("message", admin.MessagePassedOver)
+		add("message", records.MessagePassedOver)
 	}
 	return letter
 }

@@ -10,6 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/records"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
@@ -87,15 +90,15 @@ var errShareGroup = errors.New("it is a share group, which gives up a failing re
 	"setting errors.deadletterqueue.topic.name keeps such records")
 
 func (p *Plan) prepare(ctx context.Context, client *kgo.Client, where admin.Selection) error {
-	var membership admin.Membership
+	var membership groups.Membership
 	err := admin.RetryThroughFailover(ctx, client, func() (err error) {
-		membership, err = admin.DescribeMembership(ctx, client, "describe the group", p.Group)
+		membership, err = groups.DescribeMembership(ctx, client, "describe the group", p.Group)
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	if membership.Protocol == admin.ShareProtocol {
+	if membership.Protocol == groups.ShareProtocol {
 		return errShareGroup
 	}
 	commits, _, err := membership.Offsets(ctx, kadm.NewClient(client))
@@ -154,7 +157,7 @@ func (p *Plan) choosePartition(ctx context.Context, client *kgo.Client, where ad
 
 // onlyLaggingPartition returns the partition in which a group is behind: of one topic, or of any if topic is "".
 func onlyLaggingPartition(ctx context.Context, client *kgo.Client, group, topic string) (only admin.Selection, err error) {
-	lags, missing, err := admin.GroupLags(ctx, client, admin.RequestTimeout, group)
+	lags, missing, err := groups.Lags(ctx, client, admin.RequestTimeout, group)
 	if err := errors.Join(err, missing); err != nil {
 		return only, fmt.Errorf("%w; name the partition with --topic TOPIC:PARTITION", err)
 	}
@@ -163,7 +166,7 @@ func onlyLaggingPartition(ctx context.Context, client *kgo.Client, group, topic 
 		for _, p := range lag.Partitions {
 			if p.Lag > 0 && (topic == "" || topic == p.Topic) {
 				only = admin.Selection{Topic: p.Topic, Partitions: []int32{p.Partition}}
-				names = append(names, admin.SelectionOf(p.TopicPartition()))
+				names = append(names, groups.SelectionOf(p.TopicPartition()))
 			}
 		}
 	}
@@ -175,7 +178,7 @@ func onlyLaggingPartition(ctx context.Context, client *kgo.Client, group, topic 
 		return only, nil
 	}
 	return only, fmt.Errorf("it is behind in %s; name one with --topic, as the application's error or `%s` does",
-		humanize.FirstNames(names, ", ", 5), admin.GroupCommand("explain", group))
+		humanize.FirstNames(names, ", ", 5), groups.GroupCommand("explain", group))
 }
 
 func (p *Plan) checkCopyTopic(ctx context.Context, client *kgo.Client) error {
@@ -193,7 +196,7 @@ func (p *Plan) checkCopyTopic(ctx context.Context, client *kgo.Client) error {
 	if err != nil {
 		return err
 	}
-	policies, err := admin.CleanupPolicies(ctx, client, p.CopyTo)
+	policies, err := topics.CleanupPolicies(ctx, client, p.CopyTo)
 	if err != nil {
 		return fmt.Errorf("check that the topic for the copy is not compacted: %w", err)
 	}
@@ -226,17 +229,17 @@ func (p *Plan) findRecord(ctx context.Context, client *kgo.Client) (err error) {
 		return fmt.Errorf("%s has no offset %d: its log starts at %d and ends before %d", at, named, p.logStart, end)
 	}
 	isUndecided := false
-	err = p.read(ctx, client, end, func(r *admin.ScannedRecord) bool {
+	err = p.read(ctx, client, end, func(r *records.ScannedRecord) bool {
 		// A consumer with read_uncommitted does receive an aborted record. If the user names one, taking the next
 		// record instead would skip a good one.
-		if r.Transaction == admin.TransactionAborted && r.Offset != named {
+		if r.Transaction == records.TransactionAborted && r.Offset != named {
 			return true
 		}
-		isUndecided = r.Transaction == admin.TransactionUnstable
+		isUndecided = r.Transaction == records.TransactionUnstable
 		p.largest = max(p.largest, record.MaxRecordSize(r.Key, r.Value, r.Headers))
 		if r.Offset >= named {
 			p.Record = r.ClientRecord(p.Topic)
-			p.isAborted = r.Transaction == admin.TransactionAborted
+			p.isAborted = r.Transaction == records.TransactionAborted
 			return false
 		}
 		p.Earlier++
@@ -290,10 +293,10 @@ func (p *Plan) noteRecord(end int64) {
 	}
 }
 
-func (p *Plan) noteEffectOnMembers(membership admin.Membership) {
+func (p *Plan) noteEffectOnMembers(membership groups.Membership) {
 	switch {
 	case len(membership.Members) == 0:
-	case membership.Protocol == admin.StreamsProtocol:
+	case membership.Protocol == groups.StreamsProtocol:
 		p.note("The members of a streams group are not disturbed. The new offset applies when the task next starts.")
 	default:
 		p.note("The member that owns the partition is removed from the group, joins again, and repeats what it had not " +
@@ -334,19 +337,19 @@ func (p *Plan) subject() string {
 
 // UndoCommand returns the command that moves the group back to where it was. flags are as for admin.GroupCommand.
 func (p *Plan) UndoCommand(flags ...string) string {
-	change := admin.OffsetChange{
+	change := groups.OffsetChange{
 		Topic: p.Topic, Partition: p.Partition, From: p.Committed, To: p.Offset + 1, FromMetadata: p.metadata,
 	}
-	return admin.UndoCommand(p.Group, []admin.OffsetChange{change}, flags...)
+	return groups.UndoCommand(p.Group, []groups.OffsetChange{change}, flags...)
 }
 
 // read passes the records from the group's position up to end to visit, until it returns false. visit must not retain
 // them. read fails if a record on the way cannot be read, because the group would pass over it uncounted and uncopied.
-func (p *Plan) read(ctx context.Context, client *kgo.Client, end int64, visit func(*admin.ScannedRecord) bool) error {
-	_, _, err := admin.ScanRecords(ctx, client, admin.Scan{
-		Ranges: []admin.ScanRange{{PartitionState: p.partition, From: p.first(), To: end}},
+func (p *Plan) read(ctx context.Context, client *kgo.Client, end int64, visit func(*records.ScannedRecord) bool) error {
+	_, _, err := records.ScanRecords(ctx, client, records.Scan{
+		Ranges: []records.ScanRange{{PartitionState: p.partition, From: p.first(), To: end}},
 		Limit:  1, // the first match ends the scan
-		Match:  func(r *admin.ScannedRecord) bool { return !visit(r) },
+		Match:  func(r *records.ScannedRecord) bool { return !visit(r) },
 		// Without a Retrier, a new leader whose high watermark is still behind would end the scan early and without an error.
 		Retrier: admin.NewRetrier(client),
 	})

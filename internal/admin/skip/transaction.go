@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 )
 
 const (
@@ -64,7 +65,7 @@ func begin(ctx context.Context, base *kgo.Client, p *Plan) (*transaction, error)
 	}
 	if err != nil {
 		t.client.Close()
-		reset := admin.GroupCommand("reset-offsets", p.Group, "--topic", admin.SelectionOf(p.TopicPartition()),
+		reset := groups.GroupCommand("reset-offsets", p.Group, "--topic", groups.SelectionOf(p.TopicPartition()),
 			"--to", fmt.Sprint(p.Offset+1))
 		return nil, fmt.Errorf("%w; to skip without a transaction and without a copy, stop the consumers and run `%s`",
 			admin.WrapError("begin a transaction", err), reset)

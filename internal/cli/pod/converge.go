@@ -13,7 +13,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 )
@@ -38,7 +40,7 @@ type Goal struct {
 // Each step starts from the state of the cluster, so a second call finishes the work of an interrupted call. Pods can be
 // pending or restarting for any time, so Converge reports errors as progress and tries again, until ctx ends or a request is
 // denied. It calls r.Progress from several goroutines.
-func Converge(ctx context.Context, r admin.Resizer, goal Goal) error {
+func Converge(ctx context.Context, r brokers.Resizer, goal Goal) error {
 	reported := ""
 	for {
 		err := converge(ctx, r, goal)
@@ -55,7 +57,7 @@ func Converge(ctx context.Context, r admin.Resizer, goal Goal) error {
 	}
 }
 
-func converge(ctx context.Context, r admin.Resizer, goal Goal) error {
+func converge(ctx context.Context, r brokers.Resizer, goal Goal) error {
 	if err := r.Client.Ping(ctx); err != nil {
 		return fmt.Errorf("no pod is ready yet: %w", err)
 	}
@@ -66,7 +68,7 @@ func converge(ctx context.Context, r admin.Resizer, goal Goal) error {
 	if err := setDefault(ctx, r.Client, config.DefaultReplicationFactor.Name(), goal.Factor); err != nil {
 		return err
 	}
-	current, err := minISROf(ctx, r.Client, admin.ConfigTarget{Broker: 0})
+	current, err := minISROf(ctx, r.Client, topics.ConfigTarget{Broker: 0})
 	if err != nil {
 		return err
 	}
@@ -81,7 +83,7 @@ func converge(ctx context.Context, r admin.Resizer, goal Goal) error {
 
 // addNodes adds each node as soon as it runs. Waiting for all nodes first could take for ever: an upgrade that repairs two
 // pending pods replaces the second pod only when the first is ready, and a controller is not ready without its vote.
-func addNodes(ctx context.Context, r admin.Resizer, nodes int32) error {
+func addNodes(ctx context.Context, r brokers.Resizer, nodes int32) error {
 	group, ctx := errgroup.WithContext(ctx)
 	for id := range nodes {
 		group.Go(func() error {
@@ -93,8 +95,8 @@ func addNodes(ctx context.Context, r admin.Resizer, nodes int32) error {
 }
 
 func setDefault(ctx context.Context, client *kgo.Client, name string, number int) error {
-	cluster, value := admin.ConfigTarget{AllBrokers: true}, strconv.Itoa(number)
-	settings, err := admin.DescribeConfigs(ctx, client, cluster)
+	cluster, value := topics.ConfigTarget{AllBrokers: true}, strconv.Itoa(number)
+	settings, err := topics.DescribeConfigs(ctx, client, cluster)
 	if err != nil {
 		return err
 	}
@@ -102,11 +104,11 @@ func setDefault(ctx context.Context, client *kgo.Client, name string, number int
 	if slices.ContainsFunc(settings, func(c kadm.Config) bool { return c.Key == name && c.MaybeValue() == value }) {
 		return nil
 	}
-	return admin.AlterConfigs(ctx, client, cluster, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &value}}, false)
+	return topics.AlterConfigs(ctx, client, cluster, []kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &value}}, false)
 }
 
-func minISROf(ctx context.Context, client *kgo.Client, target admin.ConfigTarget) (kadm.Config, error) {
-	settings, err := admin.DescribeConfigs(ctx, client, target)
+func minISROf(ctx context.Context, client *kgo.Client, target topics.ConfigTarget) (kadm.Config, error) {
+	settings, err := topics.DescribeConfigs(ctx, client, target)
 	if err != nil {
 		return kadm.Config{}, err
 	}
@@ -120,12 +122,12 @@ func minISROf(ctx context.Context, client *kgo.Client, target admin.ConfigTarget
 
 // replicateTopics gives goal.Factor replicas to each topic that has fewer, unless the topic has its own min.insync.replicas.
 // The balancer looks after the internal topics that have their own.
-func replicateTopics(ctx context.Context, r admin.Resizer, goal Goal) error {
-	topics, err := kadm.NewClient(r.Client).ListTopicsWithInternal(ctx)
+func replicateTopics(ctx context.Context, r brokers.Resizer, goal Goal) error {
+	listed, err := kadm.NewClient(r.Client).ListTopicsWithInternal(ctx)
 	if err != nil {
 		return fmt.Errorf("list the topics: %w", err)
 	}
-	for _, topic := range topics.Sorted() {
+	for _, topic := range listed.Sorted() {
 		// The ISR counts, because the replicas of a partition include those that an interrupted call is still copying.
 		lacksCopies := slices.ContainsFunc(topic.Partitions.Sorted(), func(p kadm.PartitionDetail) bool {
 			return len(p.ISR) < goal.Factor
@@ -133,7 +135,7 @@ func replicateTopics(ctx context.Context, r admin.Resizer, goal Goal) error {
 		if !lacksCopies {
 			continue
 		}
-		minISR, err := minISROf(ctx, r.Client, admin.ConfigTarget{Topic: topic.Topic})
+		minISR, err := minISROf(ctx, r.Client, topics.ConfigTarget{Topic: topic.Topic})
 		if err != nil {
 			return err
 		}
@@ -147,7 +149,7 @@ func replicateTopics(ctx context.Context, r admin.Resizer, goal Goal) error {
 	return nil
 }
 
-func replicate(ctx context.Context, r admin.Resizer, topic string, factor int) error {
+func replicate(ctx context.Context, r brokers.Resizer, topic string, factor int) error {
 	reassigner := reassign.New(r.Client, r.Progress)
 	change, err := reassigner.PlanFactor(ctx, reassign.FactorGoal{Topic: topic, Factor: factor, Throttle: copyRate})
 	if err != nil {
@@ -162,6 +164,6 @@ func replicate(ctx context.Context, r admin.Resizer, topic string, factor int) e
 		return err
 	}
 	// The balancer takes a reassignment for an operator's choice, and would never move these replicas to later pods.
-	_, err = admin.AdoptPartitions(ctx, r.Client, []string{topic})
+	_, err = brokers.AdoptPartitions(ctx, r.Client, []string{topic})
 	return err
 }

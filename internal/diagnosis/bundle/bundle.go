@@ -14,7 +14,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -46,8 +47,8 @@ type Bundle struct {
 	Report   *rules.Report   `json:"report"`
 	Snapshot json.RawMessage `json:"snapshot,omitempty"`
 	// Since is the start of the period that Past covers.
-	Since time.Time  `json:"since"`
-	Past  admin.Past `json:"past"`
+	Since time.Time    `json:"since"`
+	Past  history.Past `json:"past"`
 	// LocalSettings has the explicit settings of the local node, with null for a secret.
 	LocalSettings    map[string]*string `json:"localSettings,omitempty"`
 	LocalDirectories json.RawMessage    `json:"localDirectories,omitempty"`
@@ -55,12 +56,12 @@ type Bundle struct {
 
 // New returns an empty bundle for the time from since to now.
 func New(version string, since, now time.Time) *Bundle {
-	return &Bundle{Format: format, Version: version, Since: since, Past: admin.Past{ReadAt: now.UTC()}, Missing: []string{}}
+	return &Bundle{Format: format, Version: version, Since: since, Past: history.Past{ReadAt: now.UTC()}, Missing: []string{}}
 }
 
 // NoteMissing records that a part could not be collected.
 func (b *Bundle) NoteMissing(part string, err error) {
-	b.Missing = append(b.Missing, admin.DescribeMissing(part, err))
+	b.Missing = append(b.Missing, history.DescribeMissing(part, err))
 }
 
 // AddCluster adds what the running brokers report. It fails if none responds. Call it before AddLocalNode.
@@ -70,7 +71,7 @@ func (b *Bundle) AddCluster(ctx context.Context, client *kgo.Client) error {
 		return err
 	}
 	for id, settings := range s.BrokerSettings {
-		s.BrokerSettings[id] = slices.DeleteFunc(settings, func(one admin.Setting) bool { return mayBeSecret(one.Name) })
+		s.BrokerSettings[id] = slices.DeleteFunc(settings, func(one brokers.Setting) bool { return mayBeSecret(one.Name) })
 	}
 	b.Snapshot, err = json.Marshal(s)
 	if err != nil {
@@ -86,7 +87,7 @@ func (b *Bundle) AddCluster(ctx context.Context, client *kgo.Client) error {
 }
 
 func (b *Bundle) addPast(ctx context.Context, client *kgo.Client) {
-	past, err := admin.ReadPast(ctx, client, nodehistory.Period{Since: b.Since})
+	past, err := history.ReadPast(ctx, client, nodehistory.Period{Since: b.Since})
 	if err != nil {
 		b.NoteMissing("incidents, events and history", err)
 		return

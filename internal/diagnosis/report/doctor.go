@@ -14,7 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -125,7 +125,7 @@ func Acknowledge(ctx context.Context, client *kgo.Client, o rules.Options, names
 			entries = append(entries, fmt.Sprintf("%s:%d", id, ends[id].UnixMilli()))
 		}
 	}
-	return selected, admin.SetAcknowledgements(ctx, client, entries)
+	return selected, topics.SetAcknowledgements(ctx, client, entries)
 }
 
 // Verdict answers the question that the options ask.

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -97,7 +97,7 @@ func (i PastIncident) Span() string {
 
 // ReadHistory asks a cluster about a period, which must have a start. It fails as admin.ReadPast does.
 func ReadHistory(ctx context.Context, client *kgo.Client, period nodehistory.Period) (History, error) {
-	past, err := admin.ReadPast(ctx, client, nodehistory.Period{Since: period.Since.Add(-changesBefore), Until: period.Until})
+	past, err := history.ReadPast(ctx, client, nodehistory.Period{Since: period.Since.Add(-changesBefore), Until: period.Until})
 	if err != nil {
 		return History{}, err
 	}
@@ -105,7 +105,7 @@ func ReadHistory(ctx context.Context, client *kgo.Client, period nodehistory.Per
 }
 
 // NewHistory describes a period, which must have a start. past may cover more than the period.
-func NewHistory(past admin.Past, period nodehistory.Period) History {
+func NewHistory(past history.Past, period nodehistory.Period) History {
 	if period.Until.IsZero() || period.Until.After(past.ReadAt) {
 		period.Until = past.ReadAt
 	}
@@ -139,7 +139,7 @@ func NewHistory(past admin.Past, period nodehistory.Period) History {
 
 // changesOf returns the changes, with one event for a request that has changed many partitions of a topic. One reset of
 // offsets would otherwise fill a whole list.
-func changesOf(past admin.Past) (changes []*events.Event) {
+func changesOf(past history.Past) (changes []*events.Event) {
 	type request struct {
 		reason                     events.Reason
 		topic, group, actor, cause string

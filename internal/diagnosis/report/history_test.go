@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/internal/telemetry/nodehistory"
@@ -22,7 +22,7 @@ func TestAnIncidentIsShownWithTheChangesAroundIt(t *testing.T) {
 			Cost: events.Cost{Records: 10},
 		})
 	}
-	h := NewHistory(admin.Past{
+	h := NewHistory(history.Past{
 		ReadAt: minute(60), Events: append(recorded, nil), Nodes: []nodehistory.History{{Changes: recorded}},
 		Watch: &extension.WatchStatus{Incidents: []extension.Incident{
 			{Started: minute(-50), Ended: minute(-40)}, {Started: minute(10), Ended: minute(20)},
@@ -37,7 +37,7 @@ func TestAnIncidentIsShownWithTheChangesAroundIt(t *testing.T) {
 }
 
 func TestTimesWithoutHistoryAreNamed(t *testing.T) {
-	h := NewHistory(admin.Past{
+	h := NewHistory(history.Past{
 		ReadAt: minute(31), Watch: &extension.WatchStatus{KnownSince: minute(5), LatestCheck: extension.LatestCheck{CheckedAt: minute(31)}},
 		Nodes: []nodehistory.History{{Node: 1, KnownSince: minute(5), Samples: []nodehistory.Sample{
 			{Start: minute(5), End: minute(6), BytesIn: 600}, {Start: minute(30), End: minute(31)},

@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -25,7 +25,7 @@ func Explain(ctx context.Context, client *kgo.Client, group string, since time.D
 }
 
 // ClusterVerdict names what is wrong in an overview. It does not call a cluster healthy: only doctor checks enough.
-func ClusterVerdict(view admin.Cluster) string {
+func ClusterVerdict(view brokers.Cluster) string {
 	switch found := rules.CheckOverview(view); {
 	case len(found) > 0:
 		return fmt.Sprintf("Cluster %s needs attention: %s.", view.ClusterID, strings.Join(rules.Summaries(found), ", "))

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -18,7 +18,7 @@ import (
 
 // DenialCause is what the ACLs say about the first denial of one principal.
 type DenialCause struct {
-	admin.AccessExplanation
+	access.AccessExplanation
 	Own []acl.Entry // the principal's ACLs on any resource of that type
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -17,11 +18,11 @@ import (
 // The rules in this file concern the backup, and restores from it.
 
 // backup returns the state of the backup, or nil if it is off or was not read.
-func (s *Snapshot) backup() *admin.Backup {
-	var status admin.TierStatus
+func (s *Snapshot) backup() *backup.Backup {
+	var status backup.TierStatus
 	for _, id := range slices.Sorted(maps.Keys(s.Tier)) {
 		if b := s.Tier[id].Broker; b != nil {
-			status.Brokers = append(status.Brokers, admin.TierBroker{Broker: id, TierBroker: *b})
+			status.Brokers = append(status.Brokers, backup.TierBroker{Broker: id, TierBroker: *b})
 		}
 		status.Partitions = append(status.Partitions, s.Tier[id].Partitions...)
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -349,7 +350,7 @@ func denied(all []*Symptom) Finding {
 	if d.Operation == "DESCRIBE" && d.ResourceType == "TRANSACTIONAL_ID" {
 		f.Advice += "; after DESCRIBE, a producer also needs WRITE"
 	}
-	f.Fix = admin.GrantCommand(principal, operation, d.ResourceType, d.Resource)
+	f.Fix = access.GrantCommand(principal, operation, d.ResourceType, d.Resource)
 	return f
 }
 

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
@@ -17,7 +18,7 @@ func (s *Snapshot) checkTransactions() (found []Finding) {
 	for _, t := range s.Hanging {
 		at := partitionID(t.Topic, t.Partition)
 		flags := fmt.Sprint("--producer-id ", t.ProducerID)
-		if t.AgeMs < admin.DefaultMaxTransactionTimeout.Milliseconds() {
+		if t.AgeMs < transactions.DefaultMaxTransactionTimeout.Milliseconds() {
 			flags += " --force" // these brokers have a lower transaction.max.timeout.ms
 		}
 		found = append(found, Finding{
@@ -50,7 +51,7 @@ func (s *Snapshot) RiskAge(topic string) (age time.Duration, ok bool) {
 }
 
 // risk returns the setting that will soon delete unconsumed records of a partition, or "". size is that of its log.
-func (s *Snapshot) risk(p *admin.PartitionLag, size int64) string {
+func (s *Snapshot) risk(p *groups.PartitionLag, size int64) string {
 	if age, ok := s.RiskAge(p.Topic); ok {
 		nextIsOld := p.LagTime != nil && time.Duration(*p.LagTime) > age
 		if nextIsOld || (!p.Exact && s.hasExpiringOffsets(p)) {
@@ -65,7 +66,7 @@ func (s *Snapshot) risk(p *admin.PartitionLag, size int64) string {
 }
 
 // hasExpiringOffsets reports whether the lookup by time shows unconsumed records that are close to retention.ms.
-func (s *Snapshot) hasExpiringOffsets(p *admin.PartitionLag) bool {
+func (s *Snapshot) hasExpiringOffsets(p *groups.PartitionLag) bool {
 	spared, listed := s.ExpiringBelow[p.TopicPartition()]
 	if !listed {
 		return false
@@ -167,7 +168,7 @@ func (s *Snapshot) checkRetention(skipped map[groupPartition]bool) (found []Find
 	return found
 }
 
-func (r *topicRisk) record(g *admin.GroupLag, p *admin.PartitionLag, setting string, size int64) {
+func (r *topicRisk) record(g *groups.GroupLag, p *groups.PartitionLag, setting string, size int64) {
 	at, used, age := partitionID(p.Topic, p.Partition), size, time.Duration(0)
 	if p.LagTime != nil {
 		age = time.Duration(*p.LagTime)
@@ -199,7 +200,7 @@ func (f *Finding) add(group string, at kafka.TopicPartition, evidence func() str
 func (s *Snapshot) checkStreams() []Finding {
 	f := Finding{Check: StreamsNotReady, Severity: Warning}
 	for _, g := range s.Groups {
-		if g.State == admin.NotReady {
+		if g.State == groups.NotReady {
 			f.Groups, f.Evidence = append(f.Groups, g.Group), append(f.Evidence, g.Group+" has members but no tasks")
 		}
 	}

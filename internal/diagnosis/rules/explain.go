@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -21,7 +23,7 @@ type GroupSnapshot struct {
 	Events []*events.Event
 	Since  time.Time
 	// Unassigned is like Snapshot.Unassigned, for this group alone.
-	Unassigned []admin.GroupLag `json:",omitempty"`
+	Unassigned []groups.GroupLag `json:",omitempty"`
 }
 
 // Explanation is the state of a consumer group with a diagnosis.
@@ -31,7 +33,7 @@ type Explanation struct {
 	State       string                 `json:"state"`
 	Protocol    string                 `json:"protocol"`
 	Coordinator int32                  `json:"coordinator"`
-	Members     []admin.GroupMember    `json:"members"`
+	Members     []groups.GroupMember   `json:"members"`
 	Partitions  []PartitionExplanation `json:"partitions"`
 	// ManualAssignment is set if the group has no members, but consumers that use assign() and commit regularly.
 	ManualAssignment bool `json:"manualAssignment,omitempty"`
@@ -89,13 +91,13 @@ type PartitionExplanation struct {
 	LogEndTime   *time.Time `json:"logEndTime"`     // max timestamp
 
 	// records to the high watermark, from the log start if the commit is below it
-	Lag       int64          `json:"lag"`
-	StableLag int64          `json:"stableLag"`  // records to the last stable offset
-	LagTime   *admin.Seconds `json:"lagSeconds"` // age of the first record that is not consumed
+	Lag       int64           `json:"lag"`
+	StableLag int64           `json:"stableLag"`  // records to the last stable offset
+	LagTime   *groups.Seconds `json:"lagSeconds"` // age of the first record that is not consumed
 	// UntilRetention is the minimum time until retention deletes the record at the committed offset.
-	UntilRetention *admin.Seconds `json:"untilRetentionSeconds"`
-	ProduceRate    *float64       `json:"producedPerSecond"` // records per second since the previous snapshot
-	ConsumeRate    *float64       `json:"consumedPerSecond"`
+	UntilRetention *groups.Seconds `json:"untilRetentionSeconds"`
+	ProduceRate    *float64        `json:"producedPerSecond"` // records per second since the previous snapshot
+	ConsumeRate    *float64        `json:"consumedPerSecond"`
 
 	// OpenTransactionFrom and OpenProducer are the first offset and producer ID of the oldest open transaction.
 	OpenTransactionFrom int64  `json:"openTransactionFrom"`
@@ -110,7 +112,7 @@ type PartitionExplanation struct {
 	// Tier is nil unless the partition is tiered.
 	Tier *extension.TierPartition `json:"tier,omitempty"`
 	// Mirror is nil unless the partition is or was a mirror.
-	Mirror *admin.PartitionMirror `json:"mirror,omitempty"`
+	Mirror *mirror.PartitionMirror `json:"mirror,omitempty"`
 
 	// InFlight lists the oldest records that a share group has delivered and not completed.
 	InFlight []extension.InFlight `json:"inFlight,omitempty"`

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"unicode"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -15,7 +15,7 @@ import (
 
 // This file observes how a group's partitions are divided among its members.
 
-func partitionsOf(m admin.GroupMember) (owned []kafka.TopicPartition) {
+func partitionsOf(m groups.GroupMember) (owned []kafka.TopicPartition) {
 	for topic, partitions := range m.Assigned {
 		for _, p := range partitions {
 			owned = append(owned, partitionID(topic, p))
@@ -83,7 +83,7 @@ func application(clientID string) string {
 
 // observeApplications reports signs that several applications use one group.id.
 func (o *observer) observeApplications() {
-	byApplication, bySubscription := map[string][]admin.GroupMember{}, map[string][]admin.GroupMember{}
+	byApplication, bySubscription := map[string][]groups.GroupMember{}, map[string][]groups.GroupMember{}
 	for _, m := range o.Members {
 		if name := application(m.ClientID); name != "" {
 			byApplication[name] = append(byApplication[name], m)
@@ -118,7 +118,7 @@ func (o *observer) observeApplications() {
 }
 
 // describeMembers says what members with the same subscription own.
-func describeMembers(members []admin.GroupMember) string {
+func describeMembers(members []groups.GroupMember) string {
 	var clients []string
 	var owned []kafka.TopicPartition
 	for _, m := range members {
@@ -168,7 +168,7 @@ func (o *observer) observeBalance() {
 		o.add(Finding{
 			Check: "uneven-assignment", Advice: advice,
 			Summary:  fmt.Sprintf("the members of group %s have between %d and %d partitions each", o.Group, fewest, most),
-			Evidence: []string{describeMembers([]admin.GroupMember{o.Members[slices.Index(counts, most)]})},
+			Evidence: []string{describeMembers([]groups.GroupMember{o.Members[slices.Index(counts, most)]})},
 		})
 	}
 }

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/quota"
@@ -47,9 +47,9 @@ func (x *Explanation) applyEvents(recorded []*events.Event, resets []Reset, sinc
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
 		at := p.TopicPartition()
-		p.events = admin.EventsOfLog(byTopic[p.Topic], at)
+		p.events = history.EventsOfLog(byTopic[p.Topic], at)
 		p.removed = lastEvent(byTopic[p.Topic], func(e *events.Event) bool {
-			return e.Kind == events.OffsetRemoved && admin.Concerns(e, at)
+			return e.Kind == events.OffsetRemoved && history.Concerns(e, at)
 		})
 		if r, found := lastResets[at]; found {
 			x.remarkOnReset(p, r)

@@ -5,7 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -15,7 +16,7 @@ type Surroundings struct {
 	// PartitionCounts has the topics that members subscribe to, or else those with commits, with 0 for one that does not exist.
 	PartitionCounts map[string]int
 	// Activity and Symptoms cover all clients, not only those of the group.
-	Activity admin.Activity
+	Activity clients.Activity
 	Symptoms []activity.Symptom
 	// IsActivityPartial is set if a broker has not sent its part of Activity.
 	IsActivityPartial bool
@@ -66,7 +67,7 @@ func (x *Explanation) observe(s *GroupSnapshot) {
 	o.observeRates()
 	// During a rebalance assignments are incomplete. Share and streams groups do not assign each partition once.
 	hasPlainAssignment := x.State == "Stable" && !facts.Share &&
-		!slices.ContainsFunc(x.Members, func(m admin.GroupMember) bool { return m.Tasks != nil })
+		!slices.ContainsFunc(x.Members, func(m groups.GroupMember) bool { return m.Tasks != nil })
 	if hasPlainAssignment {
 		o.observeUnowned()
 		o.observeApplications()

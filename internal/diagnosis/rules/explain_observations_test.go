@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -42,7 +43,7 @@ func newExplainedScene() *explainedScene {
 }
 
 func (s *explainedScene) addMember(client string, partitions ...int32) string {
-	s.Members = append(s.Members, admin.GroupMember{
+	s.Members = append(s.Members, groups.GroupMember{
 		MemberID: client, ClientID: client, Host: "/10.0.0.1", Subscribed: []string{"orders"},
 		Assigned: map[string][]int32{"orders": partitions},
 	})

@@ -4,14 +4,14 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // Facts returns the part of GroupSnapshot.Progress that Kafka's own APIs provide.
 func (x *Explanation) Facts() *Group {
 	g := &Group{
-		Name: x.Group, Coordinator: x.Coordinator, Share: x.Protocol == admin.ShareProtocol, Members: x.Members,
+		Name: x.Group, Coordinator: x.Coordinator, Share: x.Protocol == groups.ShareProtocol, Members: x.Members,
 		Thorough: true,
 	}
 	for _, p := range x.Partitions {

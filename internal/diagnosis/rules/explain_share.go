@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -20,7 +20,7 @@ func (x *Explanation) holder(r extension.InFlight) string {
 		return "waiting for the next delivery"
 	}
 	text := "held by member " + r.Member
-	if i := slices.IndexFunc(x.Members, func(m admin.GroupMember) bool { return m.MemberID == r.Member }); i >= 0 {
+	if i := slices.IndexFunc(x.Members, func(m groups.GroupMember) bool { return m.MemberID == r.Member }); i >= 0 {
 		text += " (" + events.Client(x.Members[i].ClientID, x.Members[i].Host) + ")"
 	}
 	return text + " for up to " + humanize.Duration(max(0, time.UnixMilli(r.LockExpiresMs).Sub(x.At)))

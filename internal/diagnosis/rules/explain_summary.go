@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
@@ -85,7 +85,7 @@ func (x *Explanation) summarize() {
 	x.Verdict = sentence(x.verdict(present[0], byFinding[present[0]]))
 	x.Summary = "of " + humanize.Plural(len(x.Partitions), "partition") + ": " + strings.Join(counts, ", ")
 	switch hasOffsets := len(x.Partitions) > len(byFinding[FindingRemoved]); {
-	case len(x.Members) > 0 || x.Protocol == admin.ShareProtocol || !hasOffsets:
+	case len(x.Members) > 0 || x.Protocol == groups.ShareProtocol || !hasOffsets:
 	case x.ManualAssignment:
 		x.Summary += "; its consumers use assign(): they commit regularly, and are not members"
 	default:
@@ -150,7 +150,7 @@ func (x *Explanation) noteMissingEpochs() {
 			bare = append(bare, &x.Partitions[i])
 		}
 	}
-	if len(bare) == 0 || x.Protocol == admin.ShareProtocol {
+	if len(bare) == 0 || x.Protocol == groups.ShareProtocol {
 		return
 	}
 	n := noteOn(FindingUnchecked, bare[0], bare...)

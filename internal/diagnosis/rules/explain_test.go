@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
@@ -102,7 +102,7 @@ func TestExplainVerdicts(t *testing.T) {
 		}
 	}
 	findings := []string{FindingTopicGone, FindingBehind, FindingFine}
-	x := Explanation{Members: []admin.GroupMember{{}}}
+	x := Explanation{Members: []groups.GroupMember{{}}}
 	for range findings {
 		x.Partitions = append(x.Partitions, well())
 	}

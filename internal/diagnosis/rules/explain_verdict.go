@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
@@ -74,14 +74,14 @@ func (p *PartitionExplanation) Measure(now time.Time) {
 		p.StableLag = max(0, p.LastStableOffset-from)
 	}
 	if p.Lag == 0 {
-		zero := admin.Seconds(0)
+		zero := groups.Seconds(0)
 		p.LagTime = &zero
 	} else if p.NextTime != nil {
-		age := admin.Seconds(max(0, now.Sub(*p.NextTime)))
+		age := groups.Seconds(max(0, now.Sub(*p.NextTime)))
 		p.LagTime = &age
 	}
 	if left, ok := p.untilRetention(now); ok {
-		s := admin.Seconds(left)
+		s := groups.Seconds(left)
 		p.UntilRetention = &s
 	}
 }
@@ -114,7 +114,7 @@ func (x *Explanation) diagnose() {
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
 		p.group = x.Group
-		if x.Protocol == admin.ShareProtocol {
+		if x.Protocol == groups.ShareProtocol {
 			x.diagnoseShare(p)
 		} else {
 			p.diagnose(len(x.Members) > 0)
@@ -155,7 +155,7 @@ const anyOffset = "OFFSET"
 // resetCommand returns the command, in backticks, that moves a group in one partition. With only the topic's name, the
 // command would move the group in all partitions.
 func resetCommand(group string, at kafka.TopicPartition, to any) string {
-	return "`" + admin.GroupCommand("reset-offsets", group, "--topic", admin.SelectionOf(at), "--to", fmt.Sprint(to)) + "`"
+	return "`" + groups.GroupCommand("reset-offsets", group, "--topic", groups.SelectionOf(at), "--to", fmt.Sprint(to)) + "`"
 }
 
 func (p *PartitionExplanation) resetTo(offset any) string {

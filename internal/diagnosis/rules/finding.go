@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -325,7 +325,7 @@ type Report struct {
 	// shifts in traffic, risky settings and recent changes. Their severity is Info, and they have no ID.
 	Notes []Finding `json:"notes"`
 	// Backup is nil if backup is off, or was not checked.
-	Backup *admin.Backup `json:"backup,omitempty"`
+	Backup *backup.Backup `json:"backup,omitempty"`
 	// StillOpen has the open incidents that this run has not found. Usually their problems have just ended.
 	StillOpen []extension.Incident `json:"stillOpen,omitempty"`
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -18,7 +18,7 @@ type Group struct {
 	Name        string
 	Coordinator int32
 	Share       bool
-	Members     []admin.GroupMember
+	Members     []groups.GroupMember
 	Positions   []Position // sorted
 	// Thorough makes snapshot.ReadBacklogs ask about all positions of a consumer group, even without a sign of trouble.
 	Thorough bool

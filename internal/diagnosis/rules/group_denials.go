@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -113,7 +113,7 @@ func describeDenials(open []denial) Finding {
 	problem := Finding{Check: GroupDenied, Time: open[len(open)-1].Time, Advice: "if it should have access, grant it"}
 	var commands []string
 	for _, d := range slices.Backward(open) {
-		why, command := "no ACL allows it", admin.GrantCommand(d.Principal, "READ", d.ResourceType, d.Resource)
+		why, command := "no ACL allows it", access.GrantCommand(d.Principal, "READ", d.ResourceType, d.Resource)
 		if d.Reason == events.DenyACL {
 			why, command = "the ACL "+d.ACL+" denies it", ""
 			problem.Advice = "if it should have access, remove the DENY with stele acl remove: it wins over any ALLOW"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -133,10 +133,10 @@ func rewindAdvice(group string, partitions []kafka.TopicPartition) string {
 		}
 		flags = append(flags, "--topic", ofTopic[0].Topic+":"+humanize.IDs(ids))
 	}
-	advice := "`" + admin.GroupCommand("reset-offsets", group, append(flags, "--to", "earliest")...) + "`"
+	advice := "`" + groups.GroupCommand("reset-offsets", group, append(flags, "--to", "earliest")...) + "`"
 	if others := len(partitions) - len(listed); others > 0 {
 		advice += fmt.Sprintf(", and the same for %s, which `%s` lists", humanize.Plural(others, "other partition"),
-			admin.GroupCommand("explain", group, "--output", "json"))
+			groups.GroupCommand("explain", group, "--output", "json"))
 	}
 	return advice
 }

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -221,7 +221,7 @@ func (h *History) rebalancing(g *Group) []Finding {
 
 // hasMemberSince reports whether one of the current members was already in the group at the given time.
 func (h *History) hasMemberSince(g *Group, at time.Time) bool {
-	return slices.ContainsFunc(g.Members, func(member admin.GroupMember) bool {
+	return slices.ContainsFunc(g.Members, func(member groups.GroupMember) bool {
 		joined := lastEvent(h.byGroup[g.Name], func(e *events.Event) bool {
 			return e.Kind == events.MemberJoined && e.Details["member"] == member.MemberID
 		})
@@ -333,7 +333,7 @@ func skipAdvice(g *Group, stuck *Position) string {
 		return ""
 	}
 	return "; fix the application, or see and skip the record with `" +
-		admin.SkipCommand(g.Name, stuck.TopicPartition, stuck.offsetToSkip(), "--copy-to", admin.DeadLetterTopic(stuck.Topic)) +
+		groups.SkipCommand(g.Name, stuck.TopicPartition, stuck.offsetToSkip(), "--copy-to", groups.DeadLetterTopic(stuck.Topic)) +
 		"`, " + skipCaveats
 }
 

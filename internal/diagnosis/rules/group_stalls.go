@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -124,8 +124,8 @@ func (g *Group) Consumed() map[kafka.TopicPartition]bool {
 	return consumed
 }
 
-func (g *Group) owners() map[kafka.TopicPartition]*admin.GroupMember {
-	owners := map[kafka.TopicPartition]*admin.GroupMember{}
+func (g *Group) owners() map[kafka.TopicPartition]*groups.GroupMember {
+	owners := map[kafka.TopicPartition]*groups.GroupMember{}
 	for i, m := range g.Members {
 		for _, at := range partitionsOf(m) {
 			owners[at] = &g.Members[i]
@@ -175,8 +175,8 @@ func (p *Position) readableFor(offset int64) time.Duration {
 // A stall is a partition whose records have waited for longer than the group's patience.
 type stall struct {
 	*Position
-	owner  *admin.GroupMember // nil with assign()
-	waited time.Duration      // at least
+	owner  *groups.GroupMember // nil with assign()
+	waited time.Duration       // at least
 	// isOwnerBusy is set if the consumer is working through a backlog in another partition.
 	isOwnerBusy bool
 }
@@ -224,7 +224,7 @@ func (h *History) findStalls(g *Group) (found []stall) {
 // consumer has several partitions waiting, and has just committed records of another that had waited as well.
 func (g *Group) withoutQueued(found []stall, patience time.Duration) []stall {
 	owners := g.owners()
-	waiting, busy := map[*admin.GroupMember]int{}, map[*admin.GroupMember]bool{}
+	waiting, busy := map[*groups.GroupMember]int{}, map[*groups.GroupMember]bool{}
 	for _, s := range found {
 		waiting[s.owner]++
 	}
@@ -337,7 +337,7 @@ func (h *History) stuckProblem(g *Group, stuck []stall) Finding {
 	problem.Summary = fmt.Sprintf("group %s has been stuck %s %s", g.Name, where, waited)
 	problem.Advice = "read that consumer's log: it may fail on this record again and again, wait for another system, " +
 		"or have paused the partition; this command shows the record and offers to skip it, " + skipCaveats
-	problem.Fix = admin.SkipCommand(g.Name, first.TopicPartition, first.offsetToSkip(), "--copy-to", admin.DeadLetterTopic(first.Topic))
+	problem.Fix = groups.SkipCommand(g.Name, first.TopicPartition, first.offsetToSkip(), "--copy-to", groups.DeadLetterTopic(first.Topic))
 	if g.Share {
 		problem.Fix = fmt.Sprintf("stele consume --partition %d --from %d --count 1 -- %s", first.Partition,
 			first.Waiting.Offset, humanize.ShellQuote(first.Topic))
@@ -417,7 +417,7 @@ func offByOne(problem Finding, g *Group, partitions int) Finding {
 
 // joinedSinceCommit returns an owner of the stalled partitions if all of them have joined after the group's last commit, as
 // when a new release of the application no longer commits. Otherwise it returns nil.
-func (h *History) joinedSinceCommit(g *Group, stuck []stall) *admin.GroupMember {
+func (h *History) joinedSinceCommit(g *Group, stuck []stall) *groups.GroupMember {
 	committed := h.now.Add(-g.lastCommit())
 	newcomers := map[string]bool{}
 	for _, e := range h.byGroup[g.Name] {

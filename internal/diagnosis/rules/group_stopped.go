@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -273,7 +273,7 @@ func (s *Snapshot) checkUnassigned() []Finding {
 }
 
 // unassignedProblems judges the lags of groups in the partitions of Group.Unassigned.
-func unassignedProblems(lags []admin.GroupLag, recorded []*events.Event, now time.Time) (found []Finding) {
+func unassignedProblems(lags []groups.GroupLag, recorded []*events.Event, now time.Time) (found []Finding) {
 	addedAt := partitionsAddedAt(recorded)
 	for _, g := range lags {
 		f := Finding{
@@ -308,13 +308,13 @@ func unassignedProblems(lags []admin.GroupLag, recorded []*events.Event, now tim
 
 // expectedReaders returns a function that tells whether a group is expected to read more of a partition.
 func (s *Snapshot) expectedReaders() func(group string, at kafka.TopicPartition) bool {
-	members := map[string][]admin.GroupMember{}
+	members := map[string][]groups.GroupMember{}
 	for _, g := range s.ExaminedGroups {
 		members[g.Name] = g.Members
 	}
 	return func(group string, at kafka.TopicPartition) bool {
 		// A running group keeps the offsets of a topic for a week after it has unsubscribed.
-		mayRead := func(m admin.GroupMember) bool {
+		mayRead := func(m groups.GroupMember) bool {
 			return len(m.Subscribed) == 0 || slices.Contains(m.Subscribed, at.Topic) || len(m.Assigned[at.Topic]) > 0
 		}
 		return !s.UnusedGroups[group] && (len(members[group]) == 0 || slices.ContainsFunc(members[group], mayRead))

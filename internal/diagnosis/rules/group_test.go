@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -24,7 +24,7 @@ type scene struct {
 
 func newScene(partitions int32) *scene {
 	s := &scene{Group: &Group{Name: "g", CoordinatorAge: 24 * time.Hour}}
-	member := admin.GroupMember{MemberID: "m", ClientID: "app", Host: "/10.0.0.1", Assigned: map[string][]int32{}}
+	member := groups.GroupMember{MemberID: "m", ClientID: "app", Host: "/10.0.0.1", Assigned: map[string][]int32{}}
 	for p := range partitions {
 		member.Assigned["t"] = append(member.Assigned["t"], p)
 		s.Positions = append(s.Positions, Position{
@@ -37,7 +37,7 @@ func newScene(partitions int32) *scene {
 			Waiting: extension.WaitingRecord{Offset: -1, AcknowledgedMs: -1},
 		})
 	}
-	s.Members = []admin.GroupMember{member}
+	s.Members = []groups.GroupMember{member}
 	return s
 }
 

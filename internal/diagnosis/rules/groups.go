@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/javahash"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -24,13 +24,13 @@ func (s *Snapshot) groupProblems() map[string][]Finding {
 	if len(s.ExaminedGroups) == 0 {
 		return nil
 	}
-	byName := map[string]*admin.GroupLag{}
+	byName := map[string]*groups.GroupLag{}
 	for i, g := range s.Groups {
 		byName[g.Group] = &s.Groups[i]
 	}
 	history := s.GroupHistory()
 	history.Reads = func(group string, at kafka.TopicPartition) bool {
-		return byName[group] != nil && slices.ContainsFunc(byName[group].Partitions, func(p admin.PartitionLag) bool {
+		return byName[group] != nil && slices.ContainsFunc(byName[group].Partitions, func(p groups.PartitionLag) bool {
 			return p.TopicPartition() == at
 		})
 	}

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -28,7 +28,7 @@ func TestOneResetIsOneFinding(t *testing.T) {
 		s := healthySnapshot()
 		at, client := kafka.TopicPartition{Topic: "t"}, events.Client("app", "10.0.0.1")
 		for _, group := range c.groups {
-			s.Groups = append(s.Groups, admin.GroupLag{Group: group, Partitions: []admin.PartitionLag{
+			s.Groups = append(s.Groups, groups.GroupLag{Group: group, Partitions: []groups.PartitionLag{
 				{Topic: "t", CommittedOffset: c.committed, LogStart: c.logStart, HighWatermark: 40},
 			}})
 			s.ExaminedGroups = append(s.ExaminedGroups, &Group{
@@ -72,7 +72,7 @@ func TestNotesNameGroupsThatAreSlowOrMissAddedPartitions(t *testing.T) {
 		position.Ends = append(position.Ends, extension.PastEnd{AgoMs: ago * 1000, HighWatermark: end, LastStableOffset: end})
 	}
 	s.ExaminedGroups = []*Group{{
-		Name: "g", Positions: []Position{position}, Members: []admin.GroupMember{{Assigned: map[string][]int32{"t": {0}}}},
+		Name: "g", Positions: []Position{position}, Members: []groups.GroupMember{{Assigned: map[string][]int32{"t": {0}}}},
 	}}
 	s.GroupEvents, s.GroupsReadAt = nil, s.Now
 	s.happened(time.Minute, events.Event{Reason: events.PartitionsAdded, Topic: "t"})

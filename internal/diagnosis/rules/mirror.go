@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -23,7 +23,7 @@ const (
 // mirrorLink is a link with its topics.
 type mirrorLink struct {
 	extension.MirrorLinkStatus
-	topics []admin.MirroredTopic
+	topics []mirror.MirroredTopic
 }
 
 func (s *Snapshot) mirrorLinks() (links []mirrorLink) {
@@ -41,7 +41,7 @@ func (s *Snapshot) mirrorLinks() (links []mirrorLink) {
 
 // isMirror reports whether a topic is mirrored and not promoted.
 func (s *Snapshot) isMirror(topic string) bool {
-	return slices.ContainsFunc(s.Mirrors.Topics, func(t admin.MirroredTopic) bool {
+	return slices.ContainsFunc(s.Mirrors.Topics, func(t mirror.MirroredTopic) bool {
 		return t.Topic == topic && t.Promotion == nil
 	})
 }
@@ -215,8 +215,8 @@ func (s *Snapshot) mirrorNotes() (notes []string) {
 			notes = append(notes, fmt.Sprintf("the source of the link %s has deleted %s; the read-only copies stay until "+
 				"you delete them", link.Name, humanize.FirstNames(kept, ", ", 3)))
 		}
-		mirrored := slices.DeleteFunc(link.topics, func(t admin.MirroredTopic) bool { return t.Promotion != nil || t.Kept() })
-		isUnknown := func(t admin.MirroredTopic) bool { return t.LagRecords < 0 }
+		mirrored := slices.DeleteFunc(link.topics, func(t mirror.MirroredTopic) bool { return t.Promotion != nil || t.Kept() })
+		isUnknown := func(t mirror.MirroredTopic) bool { return t.LagRecords < 0 }
 		if len(mirrored) == 0 {
 			continue
 		}

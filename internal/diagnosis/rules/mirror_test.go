@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -15,7 +15,7 @@ func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
 	t.Parallel()
 	type (
 		link  = extension.MirrorLinkStatus
-		topic = admin.MirroredTopic
+		topic = mirror.MirroredTopic
 	)
 	failsFor := func(d time.Duration) func(*link, *topic) {
 		return func(_ *link, t *topic) {
@@ -82,7 +82,7 @@ func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
 			Leaders:     []extension.MirrorPartition{{SourceSeen: s.Now.UnixMilli()}},
 		}
 		c.change(&l, &mirrored)
-		s.Mirrors = admin.Mirrors{Links: []link{l}, Topics: []topic{mirrored}}
+		s.Mirrors = mirror.Mirrors{Links: []link{l}, Topics: []topic{mirrored}}
 		report := s.Diagnose()
 		var checks []string
 		for _, f := range report.Findings {
@@ -98,7 +98,7 @@ func TestMirrorFindingsSayWhatIsNotCopied(t *testing.T) {
 func TestTheRecordsThatAFailbackRemovesAreNotCalledUnacknowledged(t *testing.T) {
 	t.Parallel()
 	s := ordinarySnapshot()
-	s.Mirrors.Topics = []admin.MirroredTopic{{MirrorTopic: extension.MirrorTopic{Topic: "t"}}}
+	s.Mirrors.Topics = []mirror.MirroredTopic{{MirrorTopic: extension.MirrorTopic{Topic: "t"}}}
 	s.happened(time.Minute, events.Event{Kind: events.Truncation, Reason: events.LogDiverged, Topic: "t"})
 	notes := fmt.Sprint(Summaries(s.Diagnose().Notes))
 	if !strings.Contains(notes, "records of a mirror") || strings.Contains(notes, "acknowledged") {

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -87,7 +88,7 @@ func (s *Snapshot) adviseOnController(f *Finding) {
 	const ifLost = "; if a majority is lost for good, see `stele quorum recover --help`"
 	var full, waiting []int32
 	// The metadata log may use the reserve, so it waits only once that is gone too.
-	isExhausted := func(dir admin.LogDir) bool { return isFull(dir) && dir.Usable == 0 }
+	isExhausted := func(dir brokers.LogDir) bool { return isFull(dir) && dir.Usable == 0 }
 	for _, b := range s.Brokers {
 		id := b.Broker.Broker
 		if !slices.ContainsFunc(s.Dirs[id], isFull) {

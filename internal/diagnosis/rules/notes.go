@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/telemetry/activity"
@@ -40,7 +40,7 @@ func (s *Snapshot) notes() []Finding {
 		}
 		notes = append(notes, asNotes(check, summaries)...)
 	}
-	add(WastefulClient, admin.DescribeHabits(habits))
+	add(WastefulClient, clients.DescribeHabits(habits))
 	add(RiskyClient, s.clientNotes())
 	add(AccessDenied, s.pastDenialNotes())
 	add(PoorNetwork, s.networkNotes())

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -100,9 +100,9 @@ func (s *Snapshot) carries(broker int32, topic string, reads bool, before, now f
 
 func (s *Snapshot) configures(broker int32, name, value string) {
 	if s.BrokerSettings == nil {
-		s.BrokerSettings = map[int32][]admin.Setting{1: nil, 2: nil, 3: nil}
+		s.BrokerSettings = map[int32][]brokers.Setting{1: nil, 2: nil, 3: nil}
 	}
-	s.BrokerSettings[broker] = append(s.BrokerSettings[broker], admin.Setting{Name: name, Value: &value})
+	s.BrokerSettings[broker] = append(s.BrokerSettings[broker], brokers.Setting{Name: name, Value: &value})
 }
 
 func TestTheTimeBeforeATopicExistedDoesNotMakeSteadyTrafficARise(t *testing.T) {

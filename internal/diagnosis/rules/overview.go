@@ -5,13 +5,14 @@ import (
 	"slices"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // StaleMark returns the suffix for a state that may be out of date, or "". Only an active controller fences brokers and
 // changes leaders and ISRs, so without one the metadata does not show what has failed since.
-func StaleMark(view admin.Cluster) string {
+func StaleMark(view brokers.Cluster) string {
 	if view.QuorumLeader < 0 {
 		return " (last known)"
 	}
@@ -20,7 +21,7 @@ func StaleMark(view admin.Cluster) string {
 
 // CheckOverview returns what an overview of a cluster shows to be wrong. An overview has no probes and no symptoms, so
 // the findings have no causes and no advice.
-func CheckOverview(view admin.Cluster) (found []Finding) {
+func CheckOverview(view brokers.Cluster) (found []Finding) {
 	add := func(check string, severity Severity, summary string, nodes ...int32) {
 		found = append(found, Finding{Check: check, Severity: severity, Summary: summary, Nodes: nodes})
 	}
@@ -54,17 +55,17 @@ func CheckOverview(view admin.Cluster) (found []Finding) {
 }
 
 // CountDiskProblems has a finding each for the log directories that are offline, short of space, and filling up.
-func CountDiskProblems(dirs []admin.LogDir) (found []Finding) {
-	add := func(check string, severity Severity, state string, applies func(admin.LogDir) bool) {
+func CountDiskProblems(dirs []brokers.LogDir) (found []Finding) {
+	add := func(check string, severity Severity, state string, applies func(brokers.LogDir) bool) {
 		others := slices.DeleteFunc(slices.Clone(dirs), applies)
 		if n := len(dirs) - len(others); n > 0 {
 			summary := fmt.Sprint(n, humanize.Agree(n, " log directory is ", " log directories are "), state)
 			found = append(found, Finding{Check: check, Severity: severity, Summary: summary})
 		}
 	}
-	add(DiskOffline, Critical, "offline", func(dir admin.LogDir) bool { return dir.State == "offline" })
-	add(DiskFull, Warning, "running out of space", func(dir admin.LogDir) bool { return isFull(dir) || level(dir) == levelSoft })
+	add(DiskOffline, Critical, "offline", func(dir brokers.LogDir) bool { return dir.State == "offline" })
+	add(DiskFull, Warning, "running out of space", func(dir brokers.LogDir) bool { return isFull(dir) || level(dir) == levelSoft })
 	// This is a forecast, which an almost empty volume can have too.
-	add(DiskFilling, Warning, "expected to fill up if the recent growth continues", admin.LogDir.IsExpectedToFill)
+	add(DiskFilling, Warning, "expected to fill up if the recent growth continues", brokers.LogDir.IsExpectedToFill)
 	return found
 }

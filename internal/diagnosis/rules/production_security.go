@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -25,7 +26,7 @@ func (s *Snapshot) brokerConfig(id int32) *config.Broker {
 }
 
 func (s *Snapshot) brokersHidingSecurity() (ids []int32) {
-	isHidden := func(setting admin.Setting) bool {
+	isHidden := func(setting brokers.Setting) bool {
 		return setting.Value == nil && (setting.Name == "super.users" || setting.Name == "allow.everyone.if.no.acl.found")
 	}
 	for _, b := range s.Brokers {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -15,7 +15,7 @@ import (
 // productionSnapshot is a healthySnapshot that is secured, with further settings (name=value) on each broker.
 func productionSnapshot(settings ...string) *Snapshot {
 	s := healthySnapshot()
-	s.BrokerSettings = map[int32][]admin.Setting{}
+	s.BrokerSettings = map[int32][]brokers.Setting{}
 	settings = append([]string{
 		"listeners=A://:9092,C://:9093", "controller.listener.names=C", "listener.security.protocol.map=A:SASL_SSL,C:SASL_SSL",
 		"authorizer.class.name=" + config.StandardAuthorizer, "super.users=User:admin",
@@ -25,7 +25,7 @@ func productionSnapshot(settings ...string) *Snapshot {
 		id := s.Brokers[i].Broker.Broker
 		for _, setting := range settings {
 			name, value, _ := strings.Cut(setting, "=")
-			s.BrokerSettings[id] = append(s.BrokerSettings[id], admin.Setting{Name: name, Value: &value})
+			s.BrokerSettings[id] = append(s.BrokerSettings[id], brokers.Setting{Name: name, Value: &value})
 		}
 	}
 	return s

@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -19,13 +21,13 @@ import (
 func healthySnapshot() *Snapshot {
 	s := &Snapshot{
 		Now: time.UnixMilli(1_700_000_000_000), Quorum: &kmsg.DescribeQuorumResponseTopicPartition{LeaderID: 1},
-		Dirs: map[int32][]admin.LogDir{}, Configs: map[string]map[string]string{"t": {
+		Dirs: map[int32][]brokers.LogDir{}, Configs: map[string]map[string]string{"t": {
 			"min.insync.replicas": "2", "cleanup.policy": "delete", "retention.ms": "86400000", "retention.bytes": "1000",
 		}},
 	}
 	for id := int32(1); id <= 3; id++ {
 		s.Brokers = append(s.Brokers, admin.Probe{Broker: admin.Broker{Broker: id}, Status: &extension.NodeStatus{Node: id}})
-		s.Dirs[id] = []admin.LogDir{{Broker: id, Dir: "/d", State: "online", Total: 1e12, Usable: 3e10}}
+		s.Dirs[id] = []brokers.LogDir{{Broker: id, Dir: "/d", State: "online", Total: 1e12, Usable: 3e10}}
 		s.Quorum.CurrentVoters = append(s.Quorum.CurrentVoters,
 			kmsg.DescribeQuorumResponseTopicPartitionReplicaState{ReplicaID: id, LastFetchTimestamp: 100_000})
 	}
@@ -47,16 +49,16 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
-	lagging := func(groups int, lag admin.PartitionLag, size int64) func(*Snapshot) {
+	lagging := func(groupCount int, lag groups.PartitionLag, size int64) func(*Snapshot) {
 		return func(s *Snapshot) {
 			lag.Topic, lag.HighWatermark = "t", 100
-			s.Dirs[1][0].Replicas = []admin.Replica{{Topic: "t", Size: size}}
+			s.Dirs[1][0].Replicas = []brokers.Replica{{Topic: "t", Size: size}}
 			s.ExpiringBelow = map[kafka.TopicPartition]int64{}
 			if !lag.Exact {
 				s.ExpiringBelow[lag.TopicPartition()] = -1
 			}
-			for g := range groups {
-				s.Groups = append(s.Groups, admin.GroupLag{Group: fmt.Sprint("-g", g), Partitions: []admin.PartitionLag{lag}})
+			for g := range groupCount {
+				s.Groups = append(s.Groups, groups.GroupLag{Group: fmt.Sprint("-g", g), Partitions: []groups.PartitionLag{lag}})
 			}
 		}
 	}
@@ -98,7 +100,7 @@ func TestRules(t *testing.T) {
 			s.Brokers[2].Status.MetadataLagMs, s.Options.CanStop = 6000, new(int32(2))
 		}, UnsafeToStop, "60 partitions would fall below"},
 		"a stop while another broker's disk is full": {func(s *Snapshot) {
-			s.Dirs = map[int32][]admin.LogDir{3: {{DiskSpace: &extension.DiskSpace{Level: levelReserve}}}}
+			s.Dirs = map[int32][]brokers.LogDir{3: {{DiskSpace: &extension.DiskSpace{Level: levelReserve}}}}
 			s.Options.CanStop = new(int32(2))
 		}, UnsafeToStop, "60 partitions would fall below"},
 		"a stop of an unknown node": {
@@ -111,15 +113,15 @@ func TestRules(t *testing.T) {
 		}, "", ""},
 		"active segments fill a disk": {func(s *Snapshot) {
 			dir := &s.Dirs[1][0]
-			dir.Total, dir.Usable, dir.Size, dir.Replicas = 1e8, 1e7, 8e7, []admin.Replica{{Topic: "t", Size: 8e7}}
+			dir.Total, dir.Usable, dir.Size, dir.Replicas = 1e8, 1e7, 8e7, []brokers.Replica{{Topic: "t", Size: 8e7}}
 			s.Configs["t"]["segment.bytes"] = "1073741824"
 		}, "disk-filling skew", "--topic=t segment.bytes=20000000 retention.ms=1`"},
 		"an unused group is close to retention.bytes": {func(s *Snapshot) {
-			lagging(1, admin.PartitionLag{Lag: 90, Exact: true}, 1000)(s)
+			lagging(1, groups.PartitionLag{Lag: 90, Exact: true}, 1000)(s)
 			s.UnusedGroups = map[string]bool{"-g0": true}
 		}, "", ""},
 		"one broker leads everything, and the controller leaves it so": {func(s *Snapshot) {
-			s.BrokerSettings = map[int32][]admin.Setting{1: {{Name: "auto.leader.rebalance.enable", Value: new("false")}}}
+			s.BrokerSettings = map[int32][]brokers.Setting{1: {{Name: "auto.leader.rebalance.enable", Value: new("false")}}}
 			for i := range s.Partitions {
 				s.Partitions[i].Leader = 1
 			}
@@ -131,23 +133,23 @@ func TestRules(t *testing.T) {
 		"an old segment has just been closed": {func(s *Snapshot) {
 			s.Tier = map[int32]extension.TierStatus{1: {Partitions: []extension.TierPartition{{Topic: "t", Tiered: true, LagSegments: 1}}}}
 		}, "", ""},
-		"a group is far from retention.bytes": {lagging(1, admin.PartitionLag{Lag: 50, Exact: true}, 1000), "", ""},
+		"a group is far from retention.bytes": {lagging(1, groups.PartitionLag{Lag: 50, Exact: true}, 1000), "", ""},
 		"many groups are close to retention.bytes": {
-			lagging(500, admin.PartitionLag{Lag: 90, Exact: true}, 1000), RetentionRisk, "retention.bytes=3000",
+			lagging(500, groups.PartitionLag{Lag: 90, Exact: true}, 1000), RetentionRisk, "retention.bytes=3000",
 		},
-		"remote records expire":             {lagging(1, admin.PartitionLag{Lag: 9}, 0), RetentionRisk, "retention.ms="},
-		"one offset may be a commit marker": {lagging(1, admin.PartitionLag{Lag: 1}, 0), "", ""},
+		"remote records expire":             {lagging(1, groups.PartitionLag{Lag: 9}, 0), RetentionRisk, "retention.ms="},
+		"one offset may be a commit marker": {lagging(1, groups.PartitionLag{Lag: 1}, 0), "", ""},
 		"only a gap precedes the records that retention spares": {func(s *Snapshot) {
-			lagging(1, admin.PartitionLag{Lag: 90}, 0)(s)
+			lagging(1, groups.PartitionLag{Lag: 90}, 0)(s)
 			s.ExpiringBelow = map[kafka.TopicPartition]int64{{Topic: "t"}: 50}
 			s.FirstRecord = s.ExpiringBelow
 		}, "", ""},
 		"the next record after a gap is known to be new": {func(s *Snapshot) {
-			lagging(1, admin.PartitionLag{Lag: 90, Exact: true, LagTime: new(admin.Seconds(0))}, 0)(s)
+			lagging(1, groups.PartitionLag{Lag: 90, Exact: true, LagTime: new(groups.Seconds(0))}, 0)(s)
 			s.ExpiringBelow = map[kafka.TopicPartition]int64{{Topic: "t"}: 50} // looked up for another group
 		}, "", ""},
 		"records have expired": {
-			lagging(1, admin.PartitionLag{LogStart: 5, Lag: 95}, 0), RecordsExpired, "group explain -- -g0",
+			lagging(1, groups.PartitionLag{LogStart: 5, Lag: 95}, 0), RecordsExpired, "group explain -- -g0",
 		},
 	} {
 		s := healthySnapshot()

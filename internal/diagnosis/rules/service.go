@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -178,7 +179,7 @@ func (s *Snapshot) checkBlockedMoves() []Finding {
 		if blocked.Reason == extension.MoveByRequest {
 			requested += blocked.Partitions
 		}
-		f.Evidence = append(f.Evidence, admin.DescribeBlocked(blocked))
+		f.Evidence = append(f.Evidence, brokers.DescribeBlocked(blocked))
 		if blocked.Broker >= 0 {
 			f.Nodes = distinct(f.Nodes, []int32{blocked.Broker})
 		}

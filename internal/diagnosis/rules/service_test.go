@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -31,7 +32,9 @@ func TestBrokersOutOfServiceAreNotesUntilTheyNeedAnOperator(t *testing.T) {
 		s.Brokers = append(s.Brokers, admin.Probe{Broker: admin.Broker{Broker: 4}, Status: &extension.NodeStatus{Node: 4}})
 		s.Dirs[4] = s.Dirs[1]
 	}
-	balancer := func(status extension.BalancerStatus) *admin.Balancer { return &admin.Balancer{BalancerStatus: status} }
+	balancer := func(status extension.BalancerStatus) *brokers.Balancer {
+		return &brokers.Balancer{BalancerStatus: status}
+	}
 	for situation, c := range map[string]struct {
 		change        func(*Snapshot)
 		checks, words string

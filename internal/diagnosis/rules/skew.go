@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -72,7 +72,7 @@ func extremes(brokers []int32, load map[int32]int64) (least, most int32) {
 }
 
 // capacity returns the total size of the directories' volumes; a huge value if it is unknown.
-func capacity(dirs []admin.LogDir) (total int64) {
+func capacity(dirs []brokers.LogDir) (total int64) {
 	for _, dir := range dirs {
 		if dir.Total < 0 {
 			return 1 << 62

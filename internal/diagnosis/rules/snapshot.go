@@ -9,6 +9,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -28,7 +32,7 @@ type Snapshot struct {
 	Partitions []PartitionState // sorted
 	Configs    map[string]map[string]string
 	// BrokerSettings has the explicit settings of the brokers that reveal them.
-	BrokerSettings map[int32][]admin.Setting
+	BrokerSettings map[int32][]brokers.Setting
 	// ClusterACLs has the ACLs that allow something on the cluster. They are read only for Options.Production.
 	ClusterACLs []acl.Entry
 
@@ -36,13 +40,13 @@ type Snapshot struct {
 	QuorumFailure *admin.ContactFailure                      // nil if the request was denied
 	EarlierQuorum *kmsg.DescribeQuorumResponseTopicPartition // of a previous pass in the same epoch; may be nil
 	Adding        ByPartition[[]int32]                       // replicas that reassignments are adding
-	Balancer      *admin.Balancer                            // nil if the controller has none, or did not respond
+	Balancer      *brokers.Balancer                          // nil if the controller has none, or did not respond
 
-	Dirs    map[int32][]admin.LogDir
+	Dirs    map[int32][]brokers.LogDir
 	Tier    map[int32]extension.TierStatus
-	Mirrors admin.Mirrors
-	Hanging []admin.OpenTransaction
-	Groups  []admin.GroupLag
+	Mirrors mirror.Mirrors
+	Hanging []transactions.OpenTransaction
+	Groups  []groups.GroupLag
 	// ExpiringBelow has, for partitions where a lag in time is not exact, the first offset that retention.ms spares.
 	ExpiringBelow ByPartition[int64]
 	// FirstRecord has the offset of the first record of those partitions, or -1 if they have none.
@@ -52,7 +56,7 @@ type Snapshot struct {
 	// UnusedGroups has the lagging groups without members for which Group.IsUnused holds.
 	UnusedGroups map[string]bool
 	// Unassigned has the lag in the partitions of Group.Unassigned, counted from the start of their logs.
-	Unassigned []admin.GroupLag
+	Unassigned []groups.GroupLag
 	// GroupEvents has the events that concern groups, oldest first.
 	GroupEvents []*events.Event
 	// GroupsReadAt is when the coordinators responded. They give the times of commits as ages. Counted from Now, a commit

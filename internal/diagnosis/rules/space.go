@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/balance"
@@ -96,7 +97,7 @@ func (s *Snapshot) checkRoomToCompact() []Finding {
 		Advice: "these logs grow until there is room: enlarge the volume, or free space on it; with a smaller " +
 			"segment.bytes, future segments need less; this command lists what takes the space",
 	}
-	var dirs []admin.LogDir
+	var dirs []brokers.LogDir
 	for _, b := range s.brokersWithStatus() {
 		id := b.Broker.Broker
 		for _, u := range b.Status.Uncleanable {
@@ -111,7 +112,7 @@ func (s *Snapshot) checkRoomToCompact() []Finding {
 		}
 	}
 	slices.Sort(f.Evidence)
-	if discarded := admin.DescribeDiscarded(dirs...); discarded != "" {
+	if discarded := brokers.DescribeDiscarded(dirs...); discarded != "" {
 		f.Evidence = slices.Insert(f.Evidence, 0, discarded+", and `stele discarded purge` frees them now")
 	}
 	f.Summary = "compaction of " + humanize.Plural(len(f.Partitions), "partition") + " waits for disk space"

@@ -4,27 +4,28 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // withDisks returns brokers with three replicas of each partition, and disks of 1 TB with logs and other bytes.
-func withDisks(brokers int32, logs, other int64) *Snapshot {
+func withDisks(brokerCount int32, logs, other int64) *Snapshot {
 	s := healthySnapshot()
-	s.Balancer = &admin.Balancer{}
+	s.Balancer = &brokers.Balancer{}
 	s.Balancer.Mode = extension.BalancerOn
 	s.Brokers = nil
-	for id := int32(1); id <= brokers; id++ {
+	for id := int32(1); id <= brokerCount; id++ {
 		s.Brokers = append(s.Brokers,
 			admin.Probe{Broker: admin.Broker{Broker: id}, Status: &extension.NodeStatus{Node: id}})
-		s.Dirs[id] = []admin.LogDir{{Broker: id, State: "online", Total: 1e12, Usable: 1e12 - logs - other, Size: logs}}
+		s.Dirs[id] = []brokers.LogDir{{Broker: id, State: "online", Total: 1e12, Usable: 1e12 - logs - other, Size: logs}}
 	}
-	size := logs * int64(brokers) / int64(3*len(s.Partitions))
+	size := logs * int64(brokerCount) / int64(3*len(s.Partitions))
 	for p := range int32(len(s.Partitions)) {
-		replicas := []int32{p%brokers + 1, (p+1)%brokers + 1, (p+2)%brokers + 1}
+		replicas := []int32{p%brokerCount + 1, (p+1)%brokerCount + 1, (p+2)%brokerCount + 1}
 		s.Partitions[p] = PartitionState{partitionID("t", p), replicas[0], replicas, replicas, nil}
 		for _, id := range replicas {
 			dir := &s.Dirs[id][0]
-			dir.Replicas = append(dir.Replicas, admin.Replica{Topic: "t", Partition: p, Size: size})
+			dir.Replicas = append(dir.Replicas, brokers.Replica{Topic: "t", Partition: p, Size: size})
 		}
 	}
 	return s

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -21,14 +21,14 @@ const (
 )
 
 // level returns the disk space level that the broker reports, or "".
-func level(dir admin.LogDir) string {
+func level(dir brokers.LogDir) string {
 	if dir.DiskSpace == nil {
 		return ""
 	}
 	return dir.DiskSpace.Level
 }
 
-func isFull(dir admin.LogDir) bool { return level(dir) == levelReserve }
+func isFull(dir brokers.LogDir) bool { return level(dir) == levelReserve }
 
 func (s *Snapshot) checkDisks() (found []Finding) {
 	for _, b := range s.Brokers {
@@ -46,7 +46,7 @@ func (s *Snapshot) checkDisks() (found []Finding) {
 }
 
 // checkDisk checks one log directory. byUsage is for brokers without disk space levels, which fail when a disk is full.
-func (s *Snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool) {
+func (s *Snapshot) checkDisk(dir brokers.LogDir, byUsage bool) (f Finding, ok bool) {
 	where, space := fmt.Sprintf("%s on broker %d", dir.Dir, dir.Broker), dir.DiskSpace
 	f = Finding{
 		Check: DiskFull, Severity: Warning, Nodes: []int32{dir.Broker},
@@ -90,7 +90,7 @@ func (s *Snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 	f.Evidence = []string{fmt.Sprintf("%s of %s are free; the logs in this directory take %s",
 		humanize.Bytes(dir.Usable),
 		humanize.Bytes(dir.Total), humanize.Bytes(dir.Size))}
-	if discarded := admin.DescribeDiscarded(dir); discarded != "" {
+	if discarded := brokers.DescribeDiscarded(dir); discarded != "" {
 		f.Evidence = append(f.Evidence, discarded)
 		f.Advice = "if the space of the discarded records will not suffice, " + f.Advice
 	}
@@ -123,7 +123,7 @@ func (s *Snapshot) checkDisk(dir admin.LogDir, byUsage bool) (f Finding, ok bool
 
 // activeSegmentAdvice says how to free space if each partition of the directory's largest topic fits in one segment, and
 // otherwise returns "". Its commands delete records, so they are not offered as the fix.
-func (s *Snapshot) activeSegmentAdvice(dir admin.LogDir) string {
+func (s *Snapshot) activeSegmentAdvice(dir brokers.LogDir) string {
 	topics, sizes := topicsBySize(dir)
 	if len(topics) == 0 || !s.deletes(topics[0]) || strings.HasPrefix(topics[0], "__") {
 		return ""
@@ -153,7 +153,7 @@ func (s *Snapshot) activeSegmentAdvice(dir admin.LogDir) string {
 }
 
 // topicsBySize returns the topics in the directories, largest first, and their sizes in bytes.
-func topicsBySize(dirs ...admin.LogDir) (topics []string, sizes map[string]int64) {
+func topicsBySize(dirs ...brokers.LogDir) (topics []string, sizes map[string]int64) {
 	sizes = map[string]int64{}
 	for _, dir := range dirs {
 		for _, r := range dir.Replicas {
@@ -167,7 +167,7 @@ func topicsBySize(dirs ...admin.LogDir) (topics []string, sizes map[string]int64
 }
 
 // largest describes the three largest topics in the directories.
-func (s *Snapshot) largest(dirs ...admin.LogDir) (lines []string) {
+func (s *Snapshot) largest(dirs ...brokers.LogDir) (lines []string) {
 	topics, sizes := topicsBySize(dirs...)
 	for _, topic := range topics[:min(len(topics), 3)] {
 		line := fmt.Sprintf("%s takes %s", topic, humanize.Bytes(sizes[topic]))

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -36,7 +38,7 @@ func (s *Snapshot) waitsFor(leader int32, secondsByFollower map[int32]int) {
 	s.health(leader).SlowFollowers = secondsByFollower
 }
 
-func (s *Snapshot) denies(why admin.AccessExplanation) {
+func (s *Snapshot) denies(why access.AccessExplanation) {
 	s.suffer(1, "Produce", "t", "TOPIC_AUTHORIZATION_FAILED", "")
 	s.health(1).Symptoms[0].Denial = &activity.Denial{Operation: "WRITE", ResourceType: "TOPIC", Resource: "t"}
 	s.DenialCauses = map[string]DenialCause{"User:ann": {AccessExplanation: why}}
@@ -78,8 +80,8 @@ func TestSymptomsAndTheirCauses(t *testing.T) {
 		return func(s *Snapshot) {
 			s.Partitions[0].ISR, s.Adding = []int32{1, 2}, map[kafka.TopicPartition][]int32{{Topic: "t"}: {3}}
 			s.Configs["t"][followerThrottledReplicas], s.broker(3).Status.FollowerThrottle = "0:3", new(int64(1000))
-			s.Dirs[1][0].Replicas = []admin.Replica{{Topic: "t", Size: bytesLeft}}
-			s.Dirs[3][0].Replicas = []admin.Replica{{Topic: "t"}}
+			s.Dirs[1][0].Replicas = []brokers.Replica{{Topic: "t", Size: bytesLeft}}
+			s.Dirs[3][0].Replicas = []brokers.Replica{{Topic: "t"}}
 		}
 	}
 	for name, c := range map[string]struct {
@@ -153,7 +155,7 @@ func TestSymptomsAndTheirCauses(t *testing.T) {
 		}, ClientsStranded, "no request from there arrives at broker 3"},
 		"a topic without retention has filled most of a disk": {func(s *Snapshot) {
 			dir := &s.Dirs[1][0]
-			dir.Total, dir.Usable, dir.Size, dir.Replicas = 1e6, 1e5, 8e5, []admin.Replica{{Topic: "t", Size: 8e5}}
+			dir.Total, dir.Usable, dir.Size, dir.Replicas = 1e6, 1e5, 8e5, []brokers.Replica{{Topic: "t", Size: 8e5}}
 			s.Configs["t"] = map[string]string{"cleanup.policy": "delete", "retention.ms": "-1", "retention.bytes": "-1"}
 		}, "disk-filling skew", "keeps its records for ever"},
 		"other files have filled most of a disk": {func(s *Snapshot) {
@@ -205,13 +207,13 @@ func TestSymptomsAndTheirCauses(t *testing.T) {
 			s.Configs[kafka.GroupTopic] = map[string]string{"cleanup.policy": "delete"}
 		}, WeakInternalTopic, "instead of compact"},
 		"an ACL denies a user": {func(s *Snapshot) {
-			s.denies(admin.AccessExplanation{Decisions: []admin.AccessDecision{{Decision: acl.Decision{
+			s.denies(access.AccessExplanation{Decisions: []access.AccessDecision{{Decision: acl.Decision{
 				Basis: acl.DenyACL, Entry: &acl.Entry{Principal: "User:*", ResourceName: "t"},
 			}}}})
 		}, AccessDenied, "a DENY takes precedence"},
 		"the first ACL of a topic locks the others out": {func(s *Snapshot) {
-			s.denies(admin.AccessExplanation{
-				Decisions: []admin.AccessDecision{{Decision: acl.Decision{Basis: acl.NoAllowACL}}}, OpenWithoutACLs: true,
+			s.denies(access.AccessExplanation{
+				Decisions: []access.AccessDecision{{Decision: acl.Decision{Basis: acl.NoAllowACL}}}, OpenWithoutACLs: true,
 				OnResources: []acl.Entry{{Principal: "User:bob", ResourceName: "t"}},
 			})
 		}, AccessDenied, "no longer open to everyone"},

@@ -7,7 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/internal/telemetry/events"
@@ -67,7 +68,7 @@ func TestACrashLoopWithBackOffIsOneProblemThroughout(t *testing.T) {
 			}
 			s.join(second-start, "app", member.MemberID)
 			if second < start+stay {
-				s.Members = []admin.GroupMember{member}
+				s.Members = []groups.GroupMember{member}
 			} else {
 				s.leave(second-start-stay, "app", member.MemberID, events.LeaveRequested)
 			}
@@ -103,8 +104,8 @@ func TestIgnoredPartitionsNotifyOnceMetadataShouldHaveBeenRefreshed(t *testing.T
 	t.Parallel()
 	for waited, quiet := range map[time.Duration]bool{2 * time.Minute: true, 6 * time.Minute: false} {
 		s := healthySnapshot()
-		s.Unassigned = []admin.GroupLag{{Group: "g", Lag: 2876, Partitions: []admin.PartitionLag{
-			{Topic: "t", Partition: 59, Lag: 2876, LagTime: new(admin.Seconds(waited))},
+		s.Unassigned = []groups.GroupLag{{Group: "g", Lag: 2876, Partitions: []groups.PartitionLag{
+			{Topic: "t", Partition: 59, Lag: 2876, LagTime: new(groups.Seconds(waited))},
 		}}}
 		found := s.Diagnose().Findings
 		if len(found) != 1 || found[0].Quiet != quiet || !strings.Contains(found[0].Summary, "2876 records") {
@@ -240,7 +241,7 @@ func TestADenialNotifiesOnlyIfAccessWasTakenAway(t *testing.T) {
 		{events.ACLCreated, "DENY User:* ALL on TOPIC * from *", false},
 	} {
 		s := healthySnapshot()
-		s.denies(admin.AccessExplanation{})
+		s.denies(access.AccessExplanation{})
 		s.DenialCauses, s.HasAllRecentEvents = nil, true
 		s.Recent = []*events.Event{{Time: now, Reason: c.reason, Details: map[string]string{"acl": c.acl}}}
 		f := s.Diagnose().Findings[0]
@@ -277,7 +278,7 @@ func TestAFailedLoginNamesTheChangeOfThePassword(t *testing.T) {
 func TestADenialThatHasStoppedIsANoteUnlessAccessWasTakenAway(t *testing.T) {
 	t.Parallel()
 	s := healthySnapshot()
-	s.denies(admin.AccessExplanation{})
+	s.denies(access.AccessExplanation{})
 	s.DenialCauses, s.HasAllRecentEvents = nil, true
 	denial := &s.health(1).Symptoms[0]
 	denial.Ongoing, denial.LatestMs = false, 61_000

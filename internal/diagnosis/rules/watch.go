@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -128,7 +128,7 @@ func (s *Snapshot) WouldShow(r Report, earlier extension.IncidentFinding) bool {
 		return !r.skipsLayout
 	}
 	isUnlisted := func(group string) bool {
-		return !slices.ContainsFunc(s.Groups, func(g admin.GroupLag) bool { return g.Group == group })
+		return !slices.ContainsFunc(s.Groups, func(g groups.GroupLag) bool { return g.Group == group })
 	}
 	mayHideFinding := func(u Unchecked) bool {
 		// Any tenant can cause this gap. If it kept all incidents open, a problem that returns would send no message.

@@ -5,12 +5,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func TestOmittedGroupsKeepOnlyTheirOwnIncidentsOpen(t *testing.T) {
-	s := &Snapshot{Quorum: &kmsg.DescribeQuorumResponseTopicPartition{}, Groups: []admin.GroupLag{{Group: "listed"}}}
+	s := &Snapshot{Quorum: &kmsg.DescribeQuorumResponseTopicPartition{}, Groups: []groups.GroupLag{{Group: "listed"}}}
 	for _, test := range []struct {
 		unchecked string
 		earlier   extension.IncidentFinding

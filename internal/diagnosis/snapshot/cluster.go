@@ -20,6 +20,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/clients"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -122,10 +128,10 @@ func Collect(ctx context.Context, client *kgo.Client, o rules.Options) (*rules.S
 	if !o.IsGate() {
 		c.start(&all, func() { c.readTransactions(ctx) })
 		// These serve notes and risks, so a client without DESCRIBE_CONFIGS on the cluster can still check its health.
-		c.start(&all, func() { c.BrokerSettings, _ = d.BrokerSettings(ctx) })
-		c.Groups, err = d.GroupLags(ctx)
+		c.start(&all, func() { c.BrokerSettings, _ = brokers.QuerySettings(ctx, d) })
+		c.Groups, err = groups.QueryLags(ctx, d)
 		c.skip("consumer groups", err)
-		if d.HasOmittedGroups() {
+		if d.OmittedGroups.Load() {
 			c.skip(rules.OmittedGroups, errors.New("all group IDs together need too much memory; "+
 				"delete unused groups, or raise group.coordinator.max.bytes if the brokers have the memory"))
 		}
@@ -210,7 +216,7 @@ const fetchInterval = 800 * time.Millisecond
 
 // readQuorum makes the requests that go to the controller. probed is closed when c.Brokers is set.
 func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
-	quorum, err := c.direct.Quorum(ctx)
+	quorum, err := brokers.QueryQuorum(ctx, c.direct)
 	again := time.After(fetchInterval)
 	if err == nil {
 		c.Quorum = &quorum.DescribeQuorumResponseTopicPartition
@@ -243,7 +249,7 @@ func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
 	case <-ctx.Done():
 		return
 	}
-	if later, err := c.direct.Quorum(ctx); err == nil {
+	if later, err := brokers.QueryQuorum(ctx, c.direct); err == nil {
 		for _, b := range c.Brokers {
 			id := b.Broker.Broker
 			lastFetch := rules.LastFetch(&later.DescribeQuorumResponseTopicPartition, id)
@@ -253,7 +259,7 @@ func (c *collector) readQuorum(ctx context.Context, probed <-chan struct{}) {
 }
 
 func (c *collector) readBalancer(ctx context.Context) {
-	status, err := c.direct.Balancer(ctx)
+	status, err := brokers.QueryBalancer(ctx, c.direct)
 	if err == nil {
 		c.Balancer = &status
 	} else if !errors.Is(err, admin.ErrNotSupported) {
@@ -277,7 +283,7 @@ func (c *collector) readWatch(ctx context.Context) {
 
 func (c *collector) readDisks(ctx context.Context) {
 	var err error
-	c.Dirs, err = c.direct.LogDirs(ctx)
+	c.Dirs, err = brokers.QueryLogDirs(ctx, c.direct)
 	c.skip("disks", err)
 }
 
@@ -295,7 +301,7 @@ func (c *collector) readRecentEvents(ctx context.Context) {
 // only the host or the principal.
 func (c *collector) readConnections(ctx context.Context) {
 	if c.IsShortOfConnections() {
-		reports, _ := c.direct.Activity(ctx, activity.Query{})
+		reports, _ := clients.QueryActivity(ctx, c.direct, activity.Query{})
 		c.Connections = map[int32][]activity.Connections{}
 		for id, report := range reports {
 			c.Connections[id] = report.Connections
@@ -312,7 +318,7 @@ func (c *collector) readUploads(ctx context.Context) {
 // readTransactions finds hanging transactions. Stele's brokers name the candidates; with Apache Kafka it lists the
 // producers of all partitions.
 func (c *collector) readTransactions(ctx context.Context) {
-	atLeast, topics := admin.DefaultMaxTransactionTimeout, map[string]bool{}
+	atLeast, topics := transactions.DefaultMaxTransactionTimeout, map[string]bool{}
 	if c.direct.Bootstrap != nil {
 		for _, b := range c.Brokers {
 			if b.Status != nil {
@@ -333,7 +339,7 @@ func (c *collector) readTransactions(ctx context.Context) {
 	// A transaction that completes during a listing looks untracked in it, but is absent from the next.
 	seen := map[identity]int{}
 	for pass := range 2 {
-		open, err := admin.NewTransactions(c.client).ListOpen(ctx, slices.Collect(maps.Keys(topics)), atLeast)
+		open, err := transactions.New(c.client).ListOpen(ctx, slices.Collect(maps.Keys(topics)), atLeast)
 		if c.skip("transactions", err); err != nil {
 			return
 		}
@@ -401,26 +407,26 @@ func (c *collector) readDenials(ctx context.Context) {
 		y := first[principal]
 		host, _ := netip.ParseAddr(y.Host) // unknown for the summed clients
 		resource := security.Resource{Type: security.ParseResourceType(y.Denial.ResourceType), Name: y.Denial.Resource}
-		x, err := admin.ExplainAccess(ctx, c.client, admin.AccessQuery{
+		x, err := access.Explain(ctx, c.client, access.AccessQuery{
 			Principal: security.ParsePrincipal(principal), Host: host,
-			Accesses: []admin.Access{{Operation: security.ParseOperation(y.Denial.Operation), Resource: resource}},
+			Accesses: []access.Access{{Operation: security.ParseOperation(y.Denial.Operation), Resource: resource}},
 		})
 		if err != nil {
 			return
 		}
-		filter := admin.AllACLs
+		filter := access.AllACLs
 		filter.Principal = &principal
-		own, _ := admin.ListACLs(ctx, c.client, filter) // they are only further evidence
+		own, _ := access.ListACLs(ctx, c.client, filter) // they are only further evidence
 		own = slices.DeleteFunc(own, func(e acl.Entry) bool { return security.ResourceType(e.ResourceType) != resource.Type })
 		c.DenialCauses[principal] = rules.DenialCause{AccessExplanation: x, Own: own}
 	}
 }
 
 func (c *collector) readClusterACLs(ctx context.Context) {
-	filter := admin.AllACLs
+	filter := access.AllACLs
 	filter.ResourceType, filter.PermissionType = kmsg.ACLResourceTypeCluster, kmsg.ACLPermissionTypeAllow
 	var err error
-	c.ClusterACLs, err = admin.ListACLs(ctx, c.client, filter)
+	c.ClusterACLs, err = access.ListACLs(ctx, c.client, filter)
 	if !errors.Is(err, kerr.SecurityDisabled) { // a cluster without an authorizer has a risk of its own
 		c.skip("the ACLs", err)
 	}
@@ -428,7 +434,7 @@ func (c *collector) readClusterACLs(ctx context.Context) {
 
 func (c *collector) readMirrors(ctx context.Context) {
 	var err error
-	c.Mirrors, err = c.direct.Mirrors(ctx)
+	c.Mirrors, err = mirror.Query(ctx, c.direct)
 	c.skip("mirrors", err)
 }
 
@@ -471,7 +477,7 @@ func (c *collector) readStranded(ctx context.Context) {
 	if !c.MayHaveStrandedClients() {
 		return
 	}
-	reports, err := c.direct.Activity(ctx, activity.Query{WindowMs: time.Minute.Milliseconds()})
+	reports, err := clients.QueryActivity(ctx, c.direct, activity.Query{WindowMs: time.Minute.Milliseconds()})
 	if err != nil {
 		c.skip("clients that only ask for metadata", err)
 		return

@@ -17,6 +17,11 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/backup"
+	"github.com/stelelog/stele/internal/admin/clients"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/history"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/javahash"
@@ -35,14 +40,14 @@ type GroupCollector struct {
 	client   *kgo.Client
 	group    string
 	since    time.Duration
-	reader   *admin.EventReader
+	reader   *history.EventReader
 	events   []*events.Event
 	previous *rules.Explanation
 }
 
 // NewGroupCollector returns a GroupCollector whose results list the events that are no older than since.
 func NewGroupCollector(client *kgo.Client, group string, since time.Duration) *GroupCollector {
-	return &GroupCollector{client: client, group: group, since: since, reader: admin.NewEventReader(client)}
+	return &GroupCollector{client: client, group: group, since: since, reader: history.NewEventReader(client)}
 }
 
 // coordinatorStart is how long a new offsets topic usually needs until it has a coordinator.
@@ -93,7 +98,7 @@ func (c *GroupCollector) collectOnce(ctx context.Context) (*rules.GroupSnapshot,
 			x.Missing = append(x.Missing, admin.OffsetsMissing(p.Topic))
 		}
 	}
-	unassigned, err := admin.LagsFromStart(ctx, c.client, c.group, progress.Unassigned)
+	unassigned, err := groups.LagsFromStart(ctx, c.client, c.group, progress.Unassigned)
 	if err != nil {
 		x.Missing = append(x.Missing, err)
 	}
@@ -108,7 +113,7 @@ func queryState(
 ) (rules.Explanation, error) {
 	now := time.Now()
 	what, adm := "explain group "+group, kadm.NewClient(client)
-	membership, err := admin.DescribeMembership(ctx, client, what, group)
+	membership, err := groups.DescribeMembership(ctx, client, what, group)
 	x := rules.Explanation{
 		Group: group, State: membership.State, Protocol: membership.Protocol, Coordinator: membership.Coordinator,
 		Members: membership.Members, Partitions: []rules.PartitionExplanation{}, NotReady: membership.WhyNotReady,
@@ -144,7 +149,7 @@ func queryState(
 		p.MemberID = owner[p.TopicPartition()]
 	}
 	err = queryLeaders(ctx, client, &x, now)
-	if x.Protocol == admin.ShareProtocol {
+	if x.Protocol == groups.ShareProtocol {
 		queryInFlight(ctx, client, &x)
 		for i := range x.Partitions {
 			p := &x.Partitions[i]
@@ -224,7 +229,7 @@ func queryLeaders(ctx context.Context, client *kgo.Client, x *rules.Explanation,
 	}
 	var tiered map[kafka.TopicPartition]*extension.TierPartition
 	if slices.ContainsFunc(topics, func(name string) bool { return retentionFrom(configs, name).Tiered }) {
-		tiered = admin.TieredPartitions(ctx, client, topics...)
+		tiered = backup.TieredPartitions(ctx, client, topics...)
 	}
 	written := map[string]recentRecords{}
 	for _, topic := range topics {
@@ -367,11 +372,11 @@ func retentionFrom(configs kadm.ResourceConfigs, topic string) rules.RetentionPo
 func queryMirrors(ctx context.Context, client *kgo.Client, x *rules.Explanation) {
 	var topics []string
 	for _, p := range x.Partitions {
-		if admin.MayBeMirrored(p.LeaderEpoch) && !slices.Contains(topics, p.Topic) {
+		if mirror.MayBeMirrored(p.LeaderEpoch) && !slices.Contains(topics, p.Topic) {
 			topics = append(topics, p.Topic)
 		}
 	}
-	mirrored := admin.MirroredTopics(ctx, client, topics...)
+	mirrored := mirror.MirroredTopics(ctx, client, topics...)
 	for i := range x.Partitions {
 		p := &x.Partitions[i]
 		p.Mirror = mirrored[p.Topic].Partition(p.Partition)
@@ -386,10 +391,10 @@ func querySurroundings(ctx context.Context, client *kgo.Client, x *rules.Explana
 	var all sync.WaitGroup
 	defer all.Wait()
 	all.Go(func() {
-		s.Activity, _ = admin.DescribeActivity(ctx, client, activity.Query{WindowMs: rules.TrafficWindow.Milliseconds()})
+		s.Activity, _ = clients.DescribeActivity(ctx, client, activity.Query{WindowMs: rules.TrafficWindow.Milliseconds()})
 		s.IsActivityPartial = len(s.Activity.Missing) > 0
 	})
-	all.Go(func() { s.Symptoms = admin.ListSymptoms(ctx, client) })
+	all.Go(func() { s.Symptoms = history.ListSymptoms(ctx, client) })
 	var subscribed []string
 	for _, m := range x.Members {
 		subscribed = append(subscribed, m.Subscribed...)

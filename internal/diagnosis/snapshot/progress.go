@@ -15,6 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/base/saturate"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -50,13 +52,13 @@ func askEach[T any](brokers Brokers, work map[int32]T, ask func(kmsg.Requestor, 
 const groupsPerRequest = 100
 
 // ReadProgress adds what the coordinators know to the groups. Brokers that lack the tagged field add nothing.
-func ReadProgress(ctx context.Context, brokers Brokers, groups []*rules.Group) error {
+func ReadProgress(ctx context.Context, brokers Brokers, groupList []*rules.Group) error {
 	byCoordinator := map[int32][]*rules.Group{}
-	for _, g := range groups {
+	for _, g := range groupList {
 		byCoordinator[g.Coordinator] = append(byCoordinator[g.Coordinator], g)
 	}
-	return askEach(brokers, byCoordinator, func(conn kmsg.Requestor, groups []*rules.Group) error {
-		for chunk := range admin.GroupBatches(groups, groupsPerRequest, func(g *rules.Group) string { return g.Name }) {
+	return askEach(brokers, byCoordinator, func(conn kmsg.Requestor, groupList []*rules.Group) error {
+		for chunk := range groups.Batches(groupList, groupsPerRequest, func(g *rules.Group) string { return g.Name }) {
 			if err := requestProgress(ctx, conn, chunk); err != nil {
 				return err
 			}
@@ -241,16 +243,16 @@ func (c *collector) readGroupHealth(ctx context.Context) {
 }
 
 // readUnassigned counts the records in the partitions that the groups have given to no member.
-func (c *collector) readUnassigned(ctx context.Context, groups []*rules.Group) error {
-	for _, g := range groups {
+func (c *collector) readUnassigned(ctx context.Context, groupList []*rules.Group) error {
+	for _, g := range groupList {
 		if len(g.Unassigned) > 0 {
-			c.Unassigned = append(c.Unassigned, admin.UnreadLag(g.Name, g.Unassigned))
+			c.Unassigned = append(c.Unassigned, groups.UnreadLag(g.Name, g.Unassigned))
 		}
 	}
-	return c.direct.MeasureLags(ctx, c.Unassigned)
+	return groups.MeasureLags(ctx, c.direct, c.Unassigned)
 }
 
-func (c *collector) groupFacts(lag admin.GroupLag) *rules.Group {
+func (c *collector) groupFacts(lag groups.GroupLag) *rules.Group {
 	g := &rules.Group{Name: lag.Group, Coordinator: lag.Coordinator, Share: lag.Share}
 	for _, p := range lag.Partitions {
 		at := p.TopicPartition()
@@ -266,20 +268,20 @@ func (c *collector) groupFacts(lag admin.GroupLag) *rules.Group {
 }
 
 // readMembers sets the members of groups, and returns the groups for which they are known.
-func (c *collector) readMembers(ctx context.Context, groups []*rules.Group) ([]*rules.Group, error) {
+func (c *collector) readMembers(ctx context.Context, groupList []*rules.Group) ([]*rules.Group, error) {
 	isEmpty := map[string]bool{}
 	for _, g := range c.Groups {
 		isEmpty[g.Group] = g.State == "Empty"
 	}
 	var all errgroup.Group
 	all.SetLimit(16)
-	known, described := make([]*rules.Group, len(groups)), 0
-	for i, g := range groups {
+	known, described := make([]*rules.Group, len(groupList)), 0
+	for i, g := range groupList {
 		if isEmpty[g.Name] {
 			known[i] = g
 		} else if described++; described <= maxExamined {
 			describe := func() error {
-				membership, err := admin.DescribeMembership(ctx, c.client, "describe group "+g.Name, g.Name)
+				membership, err := groups.DescribeMembership(ctx, c.client, "describe group "+g.Name, g.Name)
 				if err == nil {
 					g.Members, known[i] = membership.Members, g
 				}
@@ -309,7 +311,7 @@ func (c *collector) nameTransactions(ctx context.Context, groups []*rules.Group)
 	if len(topics) == 0 {
 		return
 	}
-	open, _ := admin.NewTransactions(c.client).ListOpen(ctx, slices.Collect(maps.Keys(topics)), 0)
+	open, _ := transactions.New(c.client).ListOpen(ctx, slices.Collect(maps.Keys(topics)), 0)
 	for _, t := range open {
 		for _, p := range waiting[kafka.TopicPartition{Topic: t.Topic, Partition: t.Partition}] {
 			if t.StartOffset == p.Ends[len(p.Ends)-1].LastStableOffset {

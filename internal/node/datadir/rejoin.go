@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/control/quorum"
@@ -66,7 +66,7 @@ func (d *Directories) confirmNotVoter(
 	ctx, cancel := context.WithTimeout(ctx, confirmTimeout)
 	defer cancel()
 	addresses := d.quorumAddresses(local)
-	var first *admin.Quorum // the earliest view of the current leader
+	var first *brokers.Quorum // the earliest view of the current leader
 	err = errors.New("no controller is configured")
 	for i := 0; len(addresses) > 0; i++ {
 		addr := addresses[i%len(addresses)]
@@ -100,7 +100,7 @@ func (d *Directories) confirmNotVoter(
 type replicaState = kmsg.DescribeQuorumResponseTopicPartitionReplicaState
 
 // majorityHas reports whether a majority of the voters in now has all that the same leader had in an earlier view.
-func majorityHas(now, earlier *admin.Quorum) bool {
+func majorityHas(now, earlier *brokers.Quorum) bool {
 	end, count := earlier.HighWatermark, 0
 	for _, v := range earlier.CurrentVoters {
 		end = max(end, v.LogEndOffset)
@@ -149,7 +149,7 @@ func (c controllerAt) Request(ctx context.Context, req kmsg.Request) (kmsg.Respo
 }
 
 // describeQuorumAt returns the quorum if the controller is the leader of this node's cluster.
-func (d *Directories) describeQuorumAt(ctx context.Context, controller controllerAt) (*admin.Quorum, error) {
+func (d *Directories) describeQuorumAt(ctx context.Context, controller controllerAt) (*brokers.Quorum, error) {
 	// DescribeQuorum has no cluster ID, but Fetch checks it before anything else.
 	fetch := kmsg.NewPtrFetchRequest()
 	fetch.ClusterID = &d.ClusterID
@@ -160,7 +160,7 @@ func (d *Directories) describeQuorumAt(ctx context.Context, controller controlle
 	if err := kerr.ErrorForCode(resp.ErrorCode); !errors.Is(err, kerr.InvalidRequest) && err != nil {
 		return nil, err
 	}
-	return admin.RequestQuorum(ctx, controller)
+	return brokers.RequestQuorum(ctx, controller)
 }
 
 // archiveKafkaLog saves Kafka's metadata log before a takeover changes it, and returns the archive's path. It keeps an

@@ -3,21 +3,21 @@ package datadir
 import (
 	"testing"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 // A leader lists a new voter set before it is committed, so the list alone does not prove a removal.
 func TestARemovalIsConfirmedOnlyOnceAMajorityHasIt(t *testing.T) {
 	t.Parallel()
-	view := func(ends ...int64) *admin.Quorum {
-		q := new(admin.Quorum)
+	view := func(ends ...int64) *brokers.Quorum {
+		q := new(brokers.Quorum)
 		for _, end := range ends {
 			q.CurrentVoters = append(q.CurrentVoters, replicaState{LogEndOffset: end})
 		}
 		return q
 	}
 	for i, c := range []struct {
-		now, earlier *admin.Quorum
+		now, earlier *brokers.Quorum
 		want         bool
 	}{
 		{view(10), view(10), true},

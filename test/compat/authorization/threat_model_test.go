@@ -13,7 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/wire"
 
-	adminclient "github.com/stelelog/stele/internal/admin"
+	adminbrokers "github.com/stelelog/stele/internal/admin/brokers"
 )
 
 // These tests are named in the threat model of docs/security.md.
@@ -86,7 +86,7 @@ func TestARenewerGetsTheSecretOfAToken(t *testing.T) {
 func TestACommandThatFallsBackToPlaintextSendsNoPassword(t *testing.T) {
 	t.Parallel()
 	c := newTenants(t)
-	access := adminclient.ControllerAccess{
+	access := adminbrokers.ControllerAccess{
 		TLS: func(_ context.Context, conn net.Conn, _ string) (net.Conn, error) {
 			conn.Close()
 			return nil, errors.New("the listener has no TLS")

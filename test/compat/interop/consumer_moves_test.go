@@ -17,6 +17,7 @@ import (
 
 	"github.com/stelelog/stele/consumer"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 )
 
 // TestConsumerPackageNeverMovesSilently runs the cases in which the group, not the log, could move a consumer. Each has
@@ -193,7 +194,7 @@ func (m *moveCase) bareOffsets() {
 	m.must(c.Seek(consumer.TopicPartition{Topic: m.name}, consumer.Position{Offset: 70}))
 	m.close(c)
 	m.expectCommit(70)
-	_, _, err := admin.ResetOffsets(m.ctx, m.client, m.name, admin.ResetTarget{
+	_, _, err := groups.ResetOffsets(m.ctx, m.client, m.name, groups.ResetTarget{
 		To: admin.Position{Kind: admin.FromOffset, Value: 30}, Topics: []admin.Selection{{Topic: m.name}}, Execute: true,
 	})
 	m.must(err)

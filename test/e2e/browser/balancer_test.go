@@ -9,7 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -25,7 +26,7 @@ func TestBalancerPageFollowsARemoval(t *testing.T) {
 	c.client = c.newClient(kgo.ProducerBatchCompression(kgo.NoCompression()), kgo.UnknownTopicRetries(-1))
 	set := func(name, value string) {
 		change := []kadm.AlterConfig{{Op: kadm.SetConfig, Name: name, Value: &value}}
-		must(t, admin.AlterConfigs(t.Context(), c.client, admin.ConfigTarget{AllBrokers: true}, change, false))
+		must(t, topics.AlterConfigs(t.Context(), c.client, topics.ConfigTarget{AllBrokers: true}, change, false))
 	}
 	set("balancer.paused", "true")
 	set("balancer.move.rate", "1024") // so that the moves last while the page is looked at
@@ -36,8 +37,8 @@ func TestBalancerPageFollowsARemoval(t *testing.T) {
 		records = append(records, &kgo.Record{Topic: "orders", Partition: i % 200, Value: make([]byte, 10_000)})
 	}
 	must(t, c.client.ProduceSync(t.Context(), records...).FirstErr())
-	resizer := admin.Resizer{Client: c.client, Progress: func(string) {}}
-	_, err = resizer.Remove(t.Context(), []int32{3}, admin.RemovalOptions{NoWait: true})
+	resizer := brokers.Resizer{Client: c.client, Progress: func(string) {}}
+	_, err = resizer.Remove(t.Context(), []int32{3}, brokers.RemovalOptions{NoWait: true})
 	must(t, err)
 
 	b.open("/", "draining", "the removal of broker 3 waits")
@@ -45,7 +46,7 @@ func TestBalancerPageFollowsARemoval(t *testing.T) {
 	b.shows("The balancer is paused", "Broker 3", "draining")
 	set("balancer.paused", "false")
 	harness.Eventually(t, time.Minute, 50*time.Millisecond, func() error {
-		status, err := admin.DescribeBalancer(t.Context(), c.client)
+		status, err := brokers.DescribeBalancer(t.Context(), c.client)
 		return harness.Expect(err == nil && status.Running > 0, "no move has started: %s %v", status.Verdict(), err)
 	})
 	b.open("/balancer", "The cluster is moving", "broker-draining")

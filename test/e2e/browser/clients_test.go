@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/clients"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -83,7 +83,7 @@ func TestClientsAndBrokerPages(t *testing.T) {
 	// A broker has its first point after ten seconds. A chart that loads before that would take ten more to show it.
 	harness.Eventually(t, time.Minute, 200*time.Millisecond, func() error {
 		query := activity.Query{WindowMs: time.Hour.Milliseconds(), Series: true}
-		recorded, err := admin.DescribeBrokerActivity(t.Context(), c.client, 1, query)
+		recorded, err := clients.DescribeBrokerActivity(t.Context(), c.client, 1, query)
 		return harness.Expect(len(recorded.Brokers[1].Series) > 0, "the broker has no series; error: %v", err)
 	})
 	b.click("a[href='/brokers/1']", "rack zone-1", "Log directories", "Top clients")

@@ -18,7 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
 )
 
 const (
@@ -231,7 +231,7 @@ func (o *output) equals(lines []string) error {
 // standbysRun returns an error unless the word count is a stable streams group of three processes, in which each of the
 // three stateful tasks has a standby.
 func (o *output) standbysRun() error {
-	g, err := admin.DescribeGroup(o.t.Context(), o.client, "count")
+	g, err := groups.Describe(o.t.Context(), o.client, "count")
 	processes, standbys := map[string]bool{}, 0
 	for _, m := range g.Members {
 		if m.Tasks != nil {

@@ -16,7 +16,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -34,7 +35,7 @@ func TestFailoverAndFailback(t *testing.T) {
 	primary.command([]string{"topic", "create", mirroredTopic, "--partitions", fmt.Sprint(mirroredPartitions)})
 	atPrimary := startNumberedWrites(primary, "primary")
 	standby.command([]string{"mirror", "create", "site", "--source", strings.Join(primary.front.seeds, ",")})
-	standby.awaitMirror("some records are mirrored", func(topic admin.MirroredTopic) bool {
+	standby.awaitMirror("some records are mirrored", func(topic mirror.MirroredTopic) bool {
 		return !slices.ContainsFunc(topic.Leaders, func(p extension.MirrorPartition) bool { return p.HighWatermark < 20 })
 	})
 
@@ -54,7 +55,7 @@ func TestFailoverAndFailback(t *testing.T) {
 	primary.network.heal()
 
 	ends := primary.endOffsets()
-	report := standby.awaitMirror("the source's ends are known", func(topic admin.MirroredTopic) bool {
+	report := standby.awaitMirror("the source's ends are known", func(topic mirror.MirroredTopic) bool {
 		return !slices.ContainsFunc(topic.Promotion.Partitions, func(p extension.PromotedPartition) bool {
 			return p.SourceEnd != ends[p.Partition]
 		})
@@ -77,7 +78,7 @@ func TestFailoverAndFailback(t *testing.T) {
 	}
 
 	t.Log(primary.command([]string{"mirror", "reverse", "--yes", "site", "--source", strings.Join(standby.front.seeds, ",")}))
-	primary.awaitMirror("the old source follows", func(topic admin.MirroredTopic) bool {
+	primary.awaitMirror("the old source follows", func(topic mirror.MirroredTopic) bool {
 		return topic.State == extension.MirrorFollowing
 	})
 	primary.checkDiscardedHas(lost)
@@ -173,12 +174,12 @@ func (w *numberedWrites) stop() (acknowledged map[recordPlace]string) {
 }
 
 // awaitMirror returns the status of mirroredTopic once it meets a condition.
-func (c *cluster) awaitMirror(what string, met func(admin.MirroredTopic) bool) admin.MirroredTopic {
+func (c *cluster) awaitMirror(what string, met func(mirror.MirroredTopic) bool) mirror.MirroredTopic {
 	c.t.Helper()
 	client := c.front.client()
-	var mirrors admin.Mirrors
+	var mirrors mirror.Mirrors
 	err := harness.PollFor(90*time.Second, 100*time.Millisecond, func() (err error) {
-		mirrors, err = admin.DescribeMirrors(c.t.Context(), client, extension.MirrorQuery{Topics: []string{mirroredTopic}})
+		mirrors, err = mirror.Describe(c.t.Context(), client, extension.MirrorQuery{Topics: []string{mirroredTopic}})
 		return harness.Expect(len(mirrors.Topics) == 1 && met(mirrors.Topics[0]), "the status is %+v (%v)", mirrors, err)
 	})
 	if err != nil {
@@ -192,7 +193,7 @@ func (c *cluster) awaitRestorePoint() {
 	c.t.Helper()
 	client, now := c.front.client(), time.Now().UnixMilli()
 	err := harness.PollFor(90*time.Second, 100*time.Millisecond, func() error {
-		mirrors, err := admin.DescribeMirrors(c.t.Context(), client, extension.MirrorQuery{})
+		mirrors, err := mirror.Describe(c.t.Context(), client, extension.MirrorQuery{})
 		if err != nil {
 			return err
 		}
@@ -245,7 +246,7 @@ func (c *cluster) checkDiscardedHas(values []string) {
 	c.t.Helper()
 	client := c.front.client()
 	c.front.eventually(time.Minute, 200*time.Millisecond, func() error {
-		discarded, err := admin.ListDiscarded(c.t.Context(), client)
+		discarded, err := topics.ListDiscarded(c.t.Context(), client)
 		if err != nil {
 			return err
 		}

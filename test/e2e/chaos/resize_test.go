@@ -13,28 +13,28 @@ import (
 	"testing"
 	"time"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/test/harness"
 )
 
 // members returns the brokers that have replicas, and the voters, both sorted.
-func (c *cluster) members() (brokers, voters []int32) {
+func (c *cluster) members() (brokerIDs, voters []int32) {
 	c.t.Helper()
-	var loads []admin.BrokerLoad
-	var listed []admin.Voter
+	var loads []brokers.BrokerLoad
+	var listed []brokers.Voter
 	must(c.t, json.Unmarshal([]byte(c.command([]string{"broker", "list", "--output=json"})), &loads))
 	must(c.t, json.Unmarshal([]byte(c.command([]string{"quorum", "list", "--output=json"})), &listed))
 	for _, b := range loads {
 		if b.Replicas > 0 {
-			brokers = append(brokers, b.Broker.Broker)
+			brokerIDs = append(brokerIDs, b.Broker.Broker)
 		}
 	}
 	for _, v := range listed {
 		voters = append(voters, v.Node)
 	}
-	slices.Sort(brokers)
+	slices.Sort(brokerIDs)
 	slices.Sort(voters)
-	return brokers, voters
+	return brokerIDs, voters
 }
 
 func (c *cluster) wantMembers(want ...int32) {
@@ -115,9 +115,9 @@ func TestOneNodeGrowsToFiveAndShrinksToThreeWithoutLosingARecord(t *testing.T) {
 	c.run("balancer pause") // so that the removal cannot finish before it is interrupted
 	c.interruptRemoval("1", "2")
 	c.run("balancer resume")
-	var quorum []admin.QuorumMember
+	var quorum []brokers.QuorumMember
 	must(t, json.Unmarshal([]byte(c.command([]string{"quorum", "status", "--output=json"})), &quorum))
-	leader := quorum[slices.IndexFunc(quorum, func(m admin.QuorumMember) bool { return m.Role == "leader" })].Node
+	leader := quorum[slices.IndexFunc(quorum, func(m brokers.QuorumMember) bool { return m.Role == "leader" })].Node
 	if leader <= 2 {
 		t.Errorf("node %d is draining, and still leads the quorum", leader)
 	}

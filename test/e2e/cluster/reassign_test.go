@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -194,8 +195,8 @@ func (m *movingTopic) checkNewReplicasAreNoFault() {
 		}
 	}
 	// The console shows these.
-	brokers, err := admin.BrokerLoads(m.t.Context(), m.client)
-	if err != nil || slices.ContainsFunc(brokers, func(b *admin.BrokerLoad) bool { return b.OutOfSync > 0 }) {
+	loads, err := brokers.Loads(m.t.Context(), m.client)
+	if err != nil || slices.ContainsFunc(loads, func(b *brokers.BrokerLoad) bool { return b.OutOfSync > 0 }) {
 		m.t.Errorf("want no error and no broker with replicas out of sync, got the error %v", err)
 	}
 	topics, err := admin.ListTopicStates(m.t.Context(), m.client, movingName)

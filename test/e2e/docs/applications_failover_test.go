@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/test/applications"
 	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/reference"
@@ -143,7 +144,7 @@ func TestApplicationsAreExactAfterForcedPromotions(t *testing.T) {
 	}
 }
 
-func (s *failoverSites) status() (mirrors admin.Mirrors) {
+func (s *failoverSites) status() (mirrors mirror.Mirrors) {
 	out, err := s.try(s.translate(`stele mirror status east --output json -b "$WEST" 2>/dev/null`))
 	if err = cmp.Or(err, json.Unmarshal([]byte(out), &mirrors)); err != nil {
 		s.t.Fatal(err)

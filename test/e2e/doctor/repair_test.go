@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -215,7 +215,7 @@ func (s *bystanderState) readGroup(ctx context.Context, client *kgo.Client) erro
 }
 
 func (s *bystanderState) readACLsAndQuotas(ctx context.Context, client *kgo.Client) error {
-	entries, err := admin.ListACLs(ctx, client, admin.AllACLs)
+	entries, err := access.ListACLs(ctx, client, access.AllACLs)
 	if err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/clientconfig"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -203,11 +203,11 @@ func (r *release) connect(address, file string) *kgo.Client {
 }
 
 // awaitMembers waits until exactly the first brokers have replicas, and the first voters vote.
-func (r *release) awaitMembers(client *kgo.Client, brokers, voters int) {
+func (r *release) awaitMembers(client *kgo.Client, brokerCount, voters int) {
 	r.t.Helper()
 	ids := []int32{0, 1, 2, 3, 4}
 	harness.Eventually(r.t, waitTimeout, 2*time.Second, func() error {
-		quorum, err := admin.RequestQuorum(r.t.Context(), client)
+		quorum, err := brokers.RequestQuorum(r.t.Context(), client)
 		if err != nil {
 			return err
 		}
@@ -223,8 +223,8 @@ func (r *release) awaitMembers(client *kgo.Client, brokers, voters int) {
 		slices.Sort(holding)
 		holding = slices.Compact(holding)
 		slices.Sort(voting)
-		return harness.Expect(slices.Equal(holding, ids[:brokers]) && slices.Equal(voting, ids[:voters]),
-			"the brokers %v have replicas and the nodes %v vote, want %d brokers and %d voters", holding, voting, brokers, voters)
+		return harness.Expect(slices.Equal(holding, ids[:brokerCount]) && slices.Equal(voting, ids[:voters]),
+			"the brokers %v have replicas and the nodes %v vote, want %d brokers and %d voters", holding, voting, brokerCount, voters)
 	})
 }
 

@@ -15,7 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness"
@@ -270,8 +271,8 @@ func (c *cluster) awaitSameBytes(source *cluster, topic string, partition int32)
 	})
 }
 
-func specFor(source *cluster) admin.MirrorSpec {
-	return admin.MirrorSpec{Name: link, MirrorSettings: extension.MirrorSettings{Bootstrap: source.addrs}}
+func specFor(source *cluster) mirror.MirrorSpec {
+	return mirror.MirrorSpec{Name: link, MirrorSettings: extension.MirrorSettings{Bootstrap: source.addrs}}
 }
 
 func (c *cluster) follow(source *cluster) {
@@ -279,49 +280,49 @@ func (c *cluster) follow(source *cluster) {
 	c.createLink(specFor(source))
 }
 
-func (c *cluster) createLink(spec admin.MirrorSpec) {
+func (c *cluster) createLink(spec mirror.MirrorSpec) {
 	c.t.Helper()
-	_, err := admin.CreateMirror(c.context(), c.client, spec)
+	_, err := mirror.Create(c.context(), c.client, spec)
 	must(c.t, err)
 }
 
 // pause returns once the leader of orders has stopped copying.
 func (c *cluster) pause() {
 	c.t.Helper()
-	_, err := admin.PauseMirror(c.context(), c.client, link, nil)
+	_, err := mirror.Pause(c.context(), c.client, link, nil)
 	must(c.t, err)
-	c.awaitStatus("a paused leader", func(topic admin.MirroredTopic) bool {
+	c.awaitStatus("a paused leader", func(topic mirror.MirroredTopic) bool {
 		return topic.Leaders[0].State == extension.MirrorPaused
 	})
 }
 
 func (c *cluster) resume(truncate bool) {
 	c.t.Helper()
-	_, err := admin.ResumeMirror(c.context(), c.client, link, nil, truncate)
+	_, err := mirror.Resume(c.context(), c.client, link, nil, truncate)
 	must(c.t, err)
 }
 
-func (c *cluster) promote(o admin.PromoteOptions) admin.MirrorPromoted {
+func (c *cluster) promote(o mirror.PromoteOptions) mirror.MirrorPromoted {
 	c.t.Helper()
 	o.Source = c.connector()
-	result, err := admin.PromoteMirror(c.context(), c.client, link, o)
+	result, err := mirror.Promote(c.context(), c.client, link, o)
 	must(c.t, err)
 	return result
 }
 
-func (c *cluster) status() admin.Mirrors {
+func (c *cluster) status() mirror.Mirrors {
 	c.t.Helper()
-	mirrors, err := admin.DescribeMirrors(c.context(), c.client, extension.MirrorQuery{})
+	mirrors, err := mirror.Describe(c.context(), c.client, extension.MirrorQuery{})
 	must(c.t, err)
 	return mirrors
 }
 
 // awaitStatus returns the status of orders once it meets a condition.
-func (c *cluster) awaitStatus(want string, met func(admin.MirroredTopic) bool) (status admin.MirroredTopic) {
+func (c *cluster) awaitStatus(want string, met func(mirror.MirroredTopic) bool) (status mirror.MirroredTopic) {
 	c.t.Helper()
 	c.eventually(func() error {
 		mirrors := c.status()
-		i := slices.IndexFunc(mirrors.Topics, func(t admin.MirroredTopic) bool { return t.Topic == orders })
+		i := slices.IndexFunc(mirrors.Topics, func(t mirror.MirroredTopic) bool { return t.Topic == orders })
 		if i < 0 {
 			return fmt.Errorf("%s is not mirrored: %+v", orders, mirrors)
 		}
@@ -332,14 +333,14 @@ func (c *cluster) awaitStatus(want string, met func(admin.MirroredTopic) bool) (
 	return status
 }
 
-func caughtUp(t admin.MirroredTopic) bool {
+func caughtUp(t mirror.MirroredTopic) bool {
 	return t.State == extension.MirrorFollowing && t.LagRecords == 0
 }
 
 // awaitFailure waits until orders has failed for one of some causes, and checks that an operator is told.
 func (c *cluster) awaitFailure(causes ...extension.MirrorCause) {
 	c.t.Helper()
-	status := c.awaitStatus("a failure", func(t admin.MirroredTopic) bool { return t.State == extension.MirrorFailed })
+	status := c.awaitStatus("a failure", func(t mirror.MirroredTopic) bool { return t.State == extension.MirrorFailed })
 	if !slices.Contains(causes, status.Failure.Cause) || status.LagRecords != -1 || status.LagMs != -1 {
 		c.t.Errorf("the failure is %+v with a lag of %d records and %d ms, want one of %q and an unknown lag",
 			status.Failure, status.LagRecords, status.LagMs, causes)
@@ -358,7 +359,7 @@ func (c *cluster) awaitSync(text string) {
 
 func (c *cluster) awaitEvent(reason events.Reason) (event *events.Event) {
 	c.t.Helper()
-	reader := admin.NewEventReader(c.client)
+	reader := history.NewEventReader(c.client)
 	c.eventually(func() error {
 		recorded, _, err := reader.Next(c.context())
 		if i := slices.IndexFunc(recorded, func(e *events.Event) bool { return e.Reason == reason }); i >= 0 {

@@ -12,7 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -51,7 +51,7 @@ func TestAMirrorAppliesTheSourcesRetentionOnlyAfterItsPromotion(t *testing.T) {
 		})
 	}
 	destination.expectLog(values("old", 10))
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 	destination.awaitStart(10)
 }
 
@@ -59,10 +59,10 @@ func TestALinkWithARetentionRemovesRecordsThatTheSourceKeeps(t *testing.T) {
 	source, destination := withExpiredRecords(t)
 	spec := specFor(source)
 	spec.RetentionMs = time.Second.Milliseconds()
-	must(t, admin.UpdateMirror(destination.context(), destination.client, spec))
+	must(t, mirror.Update(destination.context(), destination.client, spec))
 	destination.awaitStart(10)
 	source.awaitStart(0)
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 }
 
 func TestAWildcardACLIsCopiedOnlyForTheMirrorAndGoesWithIt(t *testing.T) {
@@ -102,7 +102,7 @@ func TestAWildcardACLIsCopiedOnlyForTheMirrorAndGoesWithIt(t *testing.T) {
 	destination.pause()
 	_, err = destination.admin.DeleteTopic(destination.context(), orders)
 	must(t, err)
-	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
+	must(t, mirror.Delete(destination.context(), destination.client, link))
 	awaitACLsOn("[]")
 	destination.awaitEvent(events.ACLDeleted)
 }
@@ -114,21 +114,21 @@ func TestTheCopyOfADeletedTopicIsNoFaultAndBlocksNothing(t *testing.T) {
 	destination.awaitSameBytes(source, "refunds", 0)
 	_, err := source.admin.DeleteTopic(source.context(), orders)
 	must(t, err)
-	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
+	destination.awaitStatus("a kept copy", mirror.MirroredTopic.Kept)
 	diagnosis, err := report.Check(destination.context(), destination.client, rules.Options{})
 	must(t, err)
 	if findings := fmt.Sprint(diagnosis.Findings); strings.Contains(findings, rules.MirrorFailed) {
 		t.Errorf("doctor finds %s, want no failed mirror", findings)
 	}
 
-	destination.promote(admin.PromoteOptions{})
-	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	destination.promote(mirror.PromoteOptions{})
+	_, err = mirror.Reverse(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitSync("topic orders: the source only keeps a read-only copy")
 	source.awaitPoint()
-	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
+	must(t, mirror.Delete(destination.context(), destination.client, link))
 	// That is the advice of `stele mirror status`, also once the link is gone.
-	_, err = admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{Topics: []string{orders}})
+	_, err = mirror.ForcePromotion(destination.context(), destination.client, link, mirror.ForceOptions{Topics: []string{orders}})
 	must(t, err)
 	destination.write("new", 1)
 	destination.expectLog(values("old", 5), values("new", 1))
@@ -161,8 +161,8 @@ func TestWhatALinkCannotCopyPreventsAPromotionBeforeTheSourceIsStopped(t *testin
 	destination.createLink(spec)
 	destination.awaitSync("does not accept the offsets of group billing")
 
-	options := admin.PromoteOptions{Source: destination.connector()}
-	comparison, err := admin.PreviewPromotion(destination.context(), destination.client, link, options)
+	options := mirror.PromoteOptions{Source: destination.connector()}
+	comparison, err := mirror.PreviewPromotion(destination.context(), destination.client, link, options)
 	must(t, err)
 	var lasting []string
 	for _, difference := range comparison.Blocking() {
@@ -190,18 +190,18 @@ func TestAForcedPromotionPromotesAKeptCopyOnlyByName(t *testing.T) {
 	destination.awaitSameBytes(source, "refunds", 0)
 	_, err := source.admin.DeleteTopic(source.context(), orders)
 	must(t, err)
-	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
+	destination.awaitStatus("a kept copy", mirror.MirroredTopic.Kept)
 	destination.awaitPoint()
 
-	promoted := destination.force(admin.ForceOptions{})
+	promoted := destination.force(mirror.ForceOptions{})
 	if len(promoted.Topics) != 1 || len(promoted.Kept) != 1 || promoted.Kept[0] != orders {
 		t.Fatalf("the promotion reports %+v, want refunds promoted and orders kept", promoted)
 	}
-	destination.force(admin.ForceOptions{Topics: promoted.Kept})
+	destination.force(mirror.ForceOptions{Topics: promoted.Kept})
 	destination.write("new", 1)
 
 	// The old source cannot mirror orders, because its deleted topic has the same ID. That must not delay its points.
-	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	_, err = mirror.Reverse(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitPoint()
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/stelelog/stele/consumer"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
@@ -30,12 +31,12 @@ func TestEveryToolNamesTheOffsetsThatAForcedPromotionHasLost(t *testing.T) {
 		return x
 	}
 	destination.commit("billing", 7, 0)
-	destination.awaitStatus("a known lag while it is paused", func(topic admin.MirroredTopic) bool { return topic.LagRecords == 4 })
+	destination.awaitStatus("a known lag while it is paused", func(topic mirror.MirroredTopic) bool { return topic.LagRecords == 4 })
 	if p := explained().Partitions[0]; p.Finding != rules.FindingAheadOfMirror {
 		t.Errorf("before the promotion, the group is explained as %s: %s; want it to be ahead of the mirror", p.Finding, p.Verdict)
 	}
 
-	destination.force(admin.ForceOptions{KeepAll: true})
+	destination.force(mirror.ForceOptions{KeepAll: true})
 	destination.awaitEnds(5, 9)
 	destination.write("new", 10)
 	const lost = "offsets 5 to 8 of the source"
@@ -46,7 +47,7 @@ func TestEveryToolNamesTheOffsetsThatAForcedPromotionHasLost(t *testing.T) {
 		}
 	}
 	expect("group explain", explained().Remarks)
-	history, err := admin.DescribeHistory(destination.context(), destination.client, kafka.TopicPartition{Topic: orders})
+	history, err := topics.DescribeHistory(destination.context(), destination.client, kafka.TopicPartition{Topic: orders})
 	must(t, err)
 	expect("the partition's history", history.Epochs)
 	destination.eventually(func() error {
@@ -73,7 +74,7 @@ func TestAConsumerWithoutAReplicaIDIsNotSentBackToTheEndOfTheMirror(t *testing.T
 	source, destination := mirrored(t, 5, 1)
 	destination.pause()
 	source.write("unmirrored", 4)
-	destination.awaitStatus("the source's end", func(topic admin.MirroredTopic) bool { return topic.LagRecords == 4 })
+	destination.awaitStatus("the source's end", func(topic mirror.MirroredTopic) bool { return topic.LagRecords == 4 })
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(int16(kmsg.OffsetForLeaderEpoch), 2)
 	request := kadm.OffsetForLeaderEpochRequest{}

@@ -15,7 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -218,7 +218,7 @@ func TestARunningClientThatIsPointedAtTheMirrorContinues(t *testing.T) {
 	destination := start(t, embedded.Options{Brokers: 2})
 	destination.follow(source)
 	destination.awaitEnd(3)
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 
 	network.redirect(source, destination)
 	destination.writeWith(client, "new", 3) // with the producer ID and the sequence numbers from the source

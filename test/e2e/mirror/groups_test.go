@@ -9,7 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -50,7 +51,7 @@ func (c *cluster) work(want []string) {
 	must(c.t, member.FlushAcks(c.context()))
 }
 
-var workersGroup = admin.Membership{Group: workers, Protocol: admin.ShareProtocol}
+var workersGroup = groups.Membership{Group: workers, Protocol: groups.ShareProtocol}
 
 func (c *cluster) resetWorkers(start int64) {
 	c.t.Helper()
@@ -101,7 +102,7 @@ func TestAResetAtTheDestinationStaysUntilItsOffsetsAreDeleted(t *testing.T) {
 
 	for _, group := range []string{"billing", workers} {
 		destination.awaitSync("stele group delete-offsets " + group + " --topic orders")
-		must(t, admin.DeleteOffsets(destination.context(), destination.admin, group, []string{orders}))
+		must(t, groups.DeleteOffsets(destination.context(), destination.admin, group, []string{orders}))
 	}
 	destination.awaitCommitted("billing", 7)
 	destination.awaitWorkersAt(8)
@@ -127,13 +128,13 @@ func TestAShareGroupRunsEachJobOnceAcrossAFailoverAndAFailback(t *testing.T) {
 	east.resetWorkers(0)
 	east.work(values("old", 3))
 	east.write("waiting", 2)
-	west.promote(admin.PromoteOptions{})
-	_, err := admin.ReverseMirror(east.context(), east.client, specFor(west))
+	west.promote(mirror.PromoteOptions{})
+	_, err := mirror.Reverse(east.context(), east.client, specFor(west))
 	must(t, err)
 	west.work(values("waiting", 2))
 
 	west.write("late", 2)
-	east.promote(admin.PromoteOptions{})
+	east.promote(mirror.PromoteOptions{})
 	east.work(values("late", 2))
 }
 

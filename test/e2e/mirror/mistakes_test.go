@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -24,8 +24,8 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 	snapshot := t.TempDir()
 	must(t, os.CopyFS(snapshot, os.DirFS(server.Dir)))
 	server.Run(t)
-	destination.force(admin.ForceOptions{KeepAll: true})
-	_, err := admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	destination.force(mirror.ForceOptions{KeepAll: true})
+	_, err := mirror.Reverse(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitStatus("no lag", caughtUp)
 
@@ -34,7 +34,7 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 	server.Run(t)
 	destination.awaitFailure(extension.MirrorSourceFollows)
 
-	destination.force(admin.ForceOptions{KeepAll: true})
+	destination.force(mirror.ForceOptions{KeepAll: true})
 	destination.write("new", 1)
 	source.eventually(func() error {
 		// It fails too, unless the promotion came first. An earlier verdict may still be on its way.
@@ -48,7 +48,7 @@ func TestADestinationFromBeforeItsPromotionDoesNotMirrorItsOwnMirror(t *testing.
 // The source's end offset is that of the mirrored records again, so it shows no loss.
 func TestWritesBelowThePromotedEndOfATruncatedSourceAreReported(t *testing.T) {
 	source, destination := mirrored(t, 10, 1)
-	destination.force(admin.ForceOptions{KeepAll: true})
+	destination.force(mirror.ForceOptions{KeepAll: true})
 	_, err := source.Truncate(source.context(), orders, 0, 6)
 	must(t, err)
 	source.writeWith(source.newClient(), "late", 4)
@@ -60,8 +60,8 @@ func TestADeletedMirrorIsReportedAlsoByAPlannedPromotion(t *testing.T) {
 	_, err := destination.admin.DeleteTopic(destination.context(), orders)
 	must(t, err)
 	destination.awaitSync("its mirror was deleted")
-	_, err = admin.PromoteMirror(destination.context(), destination.client, link, admin.PromoteOptions{})
-	if differs, found := errors.AsType[*admin.DifferenceError](err); !found || differs.Comparison.Blocking()[0].Name != orders {
+	_, err = mirror.Promote(destination.context(), destination.client, link, mirror.PromoteOptions{})
+	if differs, found := errors.AsType[*mirror.DifferenceError](err); !found || differs.Comparison.Blocking()[0].Name != orders {
 		t.Errorf("the promotion has returned %v, want a difference in %s", err, orders)
 	}
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness"
 )
 
 // leavingSourceWritable makes a promotion treat its source like Apache Kafka, with a short wait.
-var leavingSourceWritable = admin.PromoteOptions{Silence: 100 * time.Millisecond}
+var leavingSourceWritable = mirror.PromoteOptions{Silence: 100 * time.Millisecond}
 
 // writeOnce sends one Produce request for orders to broker 1, and returns the error in the response.
 func (c *cluster) writeOnce(value string) error {
@@ -51,14 +51,14 @@ func batchOf(value string) []byte {
 }
 
 func (c *cluster) demote() error {
-	_, err := admin.DemoteMirror(c.context(), c.client, link, admin.PromoteOptions{Source: c.connector()}, false)
+	_, err := mirror.Demote(c.context(), c.client, link, mirror.PromoteOptions{Source: c.connector()}, false)
 	return err
 }
 
 func TestForgottenClientsOfASteleSourceGetRetriableErrorsEvenAfterItsRestart(t *testing.T) {
 	source, destination := mirrored(t, 4, 1)
 	source.commit("billing", 2, 0)
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 	source.awaitEvent(events.MirrorWritesStopped)
 
 	impatient := connect(t, source.addrs, kgo.RequestRetries(0))
@@ -88,7 +88,7 @@ func TestAPromotionCanBeUndoneUntilARecordIsWritten(t *testing.T) {
 
 	must(t, destination.demote())
 	destination.awaitStatus("no lag", caughtUp)
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 	destination.write("new", 1)
 	harness.Contains(t, fmt.Sprint(destination.demote()), "orders-0 has got records since its promotion")
 	destination.write("later", 1)
@@ -98,7 +98,7 @@ func TestAPromotionCanBeUndoneUntilARecordIsWritten(t *testing.T) {
 func TestUndoingAForcedPromotionRemovesItsMarkersButNoRecords(t *testing.T) {
 	source, destination := mirrored(t, 1, 1)
 	force := func() {
-		_, err := admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{KeepAll: true})
+		_, err := mirror.ForcePromotion(destination.context(), destination.client, link, mirror.ForceOptions{KeepAll: true})
 		must(t, err)
 	}
 	bank := source.newClient(kgo.TransactionalID("bank"))
@@ -122,13 +122,13 @@ func TestAGroupThatDiffersPreventsAPromotionAndShowsInItsDryRun(t *testing.T) {
 	destination.awaitCommitted("billing", 8)
 	destination.commit("billing", 2, 0)
 
-	options := admin.PromoteOptions{Source: destination.connector()}
-	comparison, err := admin.PreviewPromotion(destination.context(), destination.client, link, options)
+	options := mirror.PromoteOptions{Source: destination.connector()}
+	comparison, err := mirror.PreviewPromotion(destination.context(), destination.client, link, options)
 	must(t, err)
 	if !comparison.NeedsOperator() || comparison.Blocking()[0].Name != "billing" {
 		t.Fatalf("the dry run shows %+v, want a lasting difference in the group billing", comparison)
 	}
-	_, err = admin.PromoteMirror(destination.context(), destination.client, link, options)
+	_, err = mirror.Promote(destination.context(), destination.client, link, options)
 	harness.Contains(t, fmt.Sprint(err), comparison.Blocking()[0].Detail)
 	if state := destination.status().Topics[0].State; state != extension.MirrorFollowing {
 		t.Errorf("the topic is %s, want it to follow", state)
@@ -140,9 +140,9 @@ func TestAPromotionNamesAGroupThatTheLinkLeavesOut(t *testing.T) {
 	source, destination := mirrored(t, 10, 1)
 	spec := specFor(source)
 	spec.Groups = "billing"
-	must(t, admin.UpdateMirror(destination.context(), destination.client, spec))
+	must(t, mirror.Update(destination.context(), destination.client, spec))
 	source.commit("nightly-report", 4, 0)
 
-	promoted := destination.promote(admin.PromoteOptions{})
+	promoted := destination.promote(mirror.PromoteOptions{})
 	harness.Contains(t, fmt.Sprint(promoted.Comparison.Differences), "--groups leaves out group nightly-report")
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 )
@@ -17,7 +17,7 @@ import (
 // awaitEnds waits until the promotion of orders says where the mirrored records end, and where the source's do.
 func (c *cluster) awaitEnds(end, sourceEnd int64) {
 	c.t.Helper()
-	c.awaitStatus("the ends of the mirror and of the source", func(topic admin.MirroredTopic) bool {
+	c.awaitStatus("the ends of the mirror and of the source", func(topic mirror.MirroredTopic) bool {
 		return topic.Promotion != nil && topic.Promotion.Partitions[0].End == end &&
 			topic.Promotion.Partitions[0].SourceEnd == sourceEnd
 	})
@@ -39,7 +39,7 @@ func TestALocalProducerIsNotTakenForAMirroredOne(t *testing.T) {
 	}
 	destination.follow(source)
 	destination.awaitEnd(5)
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 
 	// After a restart, the state of producers comes from the files.
 	must(t, destination.Restart(destination.context(), 1))
@@ -83,8 +83,8 @@ func TestAPlannedPromotionIsRejectedWhileTheSourceIsInUse(t *testing.T) {
 	source, destination := mirrored(t, 1, 1)
 	expectRejection := func(situation string, operator *kgo.Client, silence time.Duration) {
 		t.Helper()
-		options := admin.PromoteOptions{Timeout: 2 * time.Second, Silence: silence, Source: destination.connector()}
-		_, err := admin.PromoteMirror(destination.context(), operator, link, options)
+		options := mirror.PromoteOptions{Timeout: 2 * time.Second, Silence: silence, Source: destination.connector()}
+		_, err := mirror.Promote(destination.context(), operator, link, options)
 		if state := destination.status().Topics[0].State; err == nil || state != extension.MirrorFollowing {
 			t.Fatalf("%s: got the error %v and the state %s, want an error and no change", situation, err, state)
 		}
@@ -102,7 +102,7 @@ func TestAPlannedPromotionIsRejectedWhileTheSourceIsInUse(t *testing.T) {
 		t.Errorf("the source still has the handovers %+v, want none after the rejection", handovers)
 	}
 	must(t, transactional.EndTransaction(source.context(), kgo.TryCommit))
-	destination.promote(admin.PromoteOptions{})
+	destination.promote(mirror.PromoteOptions{})
 	destination.awaitSameBytes(source, orders, 0)
 }
 
@@ -114,7 +114,7 @@ func TestAGroupAheadOfAForcedPromotionReadsAllNewRecords(t *testing.T) {
 	destination.awaitCommitted("billing", 100)
 	must(t, source.Kill(source.context(), 1))
 
-	promoted := destination.force(admin.ForceOptions{KeepAll: true})
+	promoted := destination.force(mirror.ForceOptions{KeepAll: true})
 	destination.write("new", 50)
 	member := destination.newClient(kgo.ConsumerGroup("billing"), kgo.ConsumeTopics(orders))
 	destination.expectNext(member, values("new", 50))
@@ -137,7 +137,7 @@ func TestAForcedPromotionAbortsOpenTransactionsAndAFailbackCopiesOnlyTheDifferen
 	producerID, _, err := transactional.ProducerID(source.context())
 	must(t, err)
 
-	report := destination.force(admin.ForceOptions{KeepAll: true}).Topics[0].Promotion.Partitions[0]
+	report := destination.force(mirror.ForceOptions{KeepAll: true}).Topics[0].Promotion.Partitions[0]
 	want := []extension.AbortedTransaction{{ProducerID: producerID, FirstOffset: 3}}
 	if report.End != 5 || !slices.Equal(report.Aborted, want) {
 		t.Errorf("the promotion reports %+v, want the end 5 and the aborted transactions %+v", report, want)
@@ -147,13 +147,13 @@ func TestAForcedPromotionAbortsOpenTransactionsAndAFailbackCopiesOnlyTheDifferen
 	destination.awaitEnds(5, 10)
 
 	source.commit("stayed", 9, -1)
-	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	_, err = mirror.Reverse(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitCommitted("stayed", 5) // or it would skip the new records
 	source.awaitStatus("no lag", caughtUp)
 	source.awaitSameBytes(destination, orders, 0)
 	source.awaitDiscarded(5, 10)
-	source.promote(admin.PromoteOptions{})
+	source.promote(mirror.PromoteOptions{})
 	source.writeWith(source.newClient(), "home", 1)
 	source.expectLog(values("old", 3), values("new", 2), values("home", 1))
 }
@@ -165,15 +165,15 @@ func TestOneTopicCanBePromotedWhileOthersFollow(t *testing.T) {
 	source.write("old", 2)
 	destination.follow(source)
 	destination.awaitEnd(2)
-	destination.promote(admin.PromoteOptions{Topics: []string{orders}})
+	destination.promote(mirror.PromoteOptions{Topics: []string{orders}})
 
 	destination.write("new", 1)
 	must(t, source.Produce(source.context(), "payments", embedded.Record{Value: []byte("still mirrored")}))
 	destination.awaitSameBytes(source, "payments", 0)
-	if err := admin.DeleteMirror(destination.context(), destination.client, link); err == nil {
+	if err := mirror.Delete(destination.context(), destination.client, link); err == nil {
 		t.Error("a link that still mirrors a topic was deleted, want an error")
 	}
-	destination.promote(admin.PromoteOptions{})
-	must(t, admin.DeleteMirror(destination.context(), destination.client, link))
+	destination.promote(mirror.PromoteOptions{})
+	must(t, mirror.Delete(destination.context(), destination.client, link))
 	destination.awaitEnds(2, 2)
 }

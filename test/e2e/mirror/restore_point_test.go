@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -17,9 +17,9 @@ import (
 // ledger is the topic to which the application of these tests writes the results of orders.
 const ledger = "ledger"
 
-func (c *cluster) force(o admin.ForceOptions) admin.ForcedPromotion {
+func (c *cluster) force(o mirror.ForceOptions) mirror.ForcedPromotion {
 	c.t.Helper()
-	result, err := admin.ForcePromotion(c.context(), c.client, link, o)
+	result, err := mirror.ForcePromotion(c.context(), c.client, link, o)
 	must(c.t, err)
 	return result
 }
@@ -48,7 +48,7 @@ func ledgerFallsBehind(t *testing.T, destinationBrokers int) (source, destinatio
 	destination.follow(source)
 	destination.awaitCommitted("bank", 2)
 	destination.awaitPoint()
-	_, err := admin.PauseMirror(destination.context(), destination.client, link, []string{ledger})
+	_, err := mirror.Pause(destination.context(), destination.client, link, []string{ledger})
 	must(t, err)
 
 	source.writeWith(results, "lost", 6)
@@ -71,8 +71,8 @@ func TestAForcedPromotionGoesBackToOneInstantAfterARestartWithoutTheSource(t *te
 	must(t, source.Kill(source.context(), 1))
 	must(t, destination.Restart(destination.context(), 1))
 
-	promoted := destination.force(admin.ForceOptions{})
-	want := admin.UnmirroredRange{Topic: orders, From: 5, To: 8}
+	promoted := destination.force(mirror.ForceOptions{})
+	want := mirror.UnmirroredRange{Topic: orders, From: 5, To: 8}
 	if promoted.PointTime == 0 || len(promoted.Discarded) != 1 || promoted.Discarded[0] != want {
 		t.Errorf("the promotion reports %+v, want a restore point and the discarded records %+v", promoted.ForcePlan, want)
 	}
@@ -84,7 +84,7 @@ func TestAForcedPromotionGoesBackToOneInstantAfterARestartWithoutTheSource(t *te
 
 func TestAPromotionThatKeepsAllRecordsSkipsNoInputAndNamesTheGroups(t *testing.T) {
 	_, destination := ledgerFallsBehind(t, 1)
-	promoted := destination.force(admin.ForceOptions{KeepAll: true})
+	promoted := destination.force(mirror.ForceOptions{KeepAll: true})
 	if promoted.PointTime != 0 || len(promoted.MayRepeat) != 1 || promoted.MayRepeat[0] != "bank" {
 		t.Errorf("the promotion reports %+v, want no restore point, and that bank may repeat input", promoted)
 	}
@@ -96,19 +96,19 @@ func TestAnInterruptedForcedPromotionIsResumedAndAFailbackGetsNewPoints(t *testi
 	source, destination := ledgerFallsBehind(t, 2)
 	ctx, interrupt := context.WithCancel(destination.context())
 	defer interrupt()
-	_, err := admin.ForcePromotion(ctx, destination.client, link, admin.ForceOptions{Progress: func(int, int) { interrupt() }})
+	_, err := mirror.ForcePromotion(ctx, destination.client, link, mirror.ForceOptions{Progress: func(int, int) { interrupt() }})
 	if state := destination.status().Topics[0].State; err == nil || state != extension.MirrorPromoting {
 		t.Fatalf("got the error %v and the state %s, want an unfinished promotion", err, state)
 	}
-	destination.force(admin.ForceOptions{})
+	destination.force(mirror.ForceOptions{})
 	destination.write("new", 4)
 	destination.moveLeader()
 	destination.expectLog(values("old", 5), values("new", 4))
 
-	_, err = admin.ReverseMirror(source.context(), source.client, specFor(destination))
+	_, err = mirror.Reverse(source.context(), source.client, specFor(destination))
 	must(t, err)
 	source.awaitPoint()
-	source.force(admin.ForceOptions{})
+	source.force(mirror.ForceOptions{})
 	source.awaitEnd(9)
 	source.awaitCommitted("bank", 2)
 }
@@ -119,11 +119,11 @@ func TestAForcedPromotionChangesNothingWithoutARestorePoint(t *testing.T) {
 	third := start(t, embedded.Options{})
 	third.follow(standby)
 	third.awaitEnd(3)
-	_, err := admin.ForcePromotion(third.context(), third.client, link, admin.ForceOptions{})
-	if state := third.status().Topics[0].State; !errors.Is(err, admin.ErrNoRestorePoint) || state != extension.MirrorFollowing {
+	_, err := mirror.ForcePromotion(third.context(), third.client, link, mirror.ForceOptions{})
+	if state := third.status().Topics[0].State; !errors.Is(err, mirror.ErrNoRestorePoint) || state != extension.MirrorFollowing {
 		t.Fatalf("got the error %v and the state %s, want ErrNoRestorePoint and no change", err, state)
 	}
 	harness.Contains(t, err.Error(), "--keep-all")
-	third.force(admin.ForceOptions{KeepAll: true})
+	third.force(mirror.ForceOptions{KeepAll: true})
 	third.write("new", 1)
 }

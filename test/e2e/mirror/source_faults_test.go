@@ -12,13 +12,15 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/stelelog/stele/embedded"
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/history"
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness"
 )
 
-func lagIsUnknown(t admin.MirroredTopic) bool { return t.LagRecords == -1 && t.LagMs == -1 }
+func lagIsUnknown(t mirror.MirroredTopic) bool { return t.LagRecords == -1 && t.LagMs == -1 }
 
 func (c *cluster) createOrders() {
 	c.t.Helper()
@@ -45,14 +47,14 @@ func TestADeletedSourceTopicKeepsItsMirror(t *testing.T) {
 	source, destination := mirrored(t, 5, 1)
 	_, err := source.admin.DeleteTopic(source.context(), orders)
 	must(t, err)
-	destination.awaitStatus("a kept copy", admin.MirroredTopic.Kept)
+	destination.awaitStatus("a kept copy", mirror.MirroredTopic.Kept)
 	destination.awaitEvent(events.MirrorKept)
-	_, err = admin.ForcePromotion(destination.context(), destination.client, link, admin.ForceOptions{})
+	_, err = mirror.ForcePromotion(destination.context(), destination.client, link, mirror.ForceOptions{})
 	if err == nil || !strings.Contains(err.Error(), "--force --topic "+orders) {
 		t.Fatalf("promoting the whole link returns %v, want an error with the command that promotes the copy", err)
 	}
-	destination.force(admin.ForceOptions{Topics: []string{orders}})
-	destination.force(admin.ForceOptions{})
+	destination.force(mirror.ForceOptions{Topics: []string{orders}})
+	destination.force(mirror.ForceOptions{})
 	destination.write("new", 1)
 	destination.expectLog(values("old", 5), values("new", 1))
 }
@@ -76,8 +78,8 @@ func TestATruncatedSourceStopsTheMirrorUntilAnOperatorTruncatesIt(t *testing.T) 
 func (c *cluster) awaitDiscarded(from, to int64) {
 	c.t.Helper()
 	c.eventually(func() error {
-		discarded, err := admin.ListDiscarded(c.context(), c.client)
-		kept := slices.ContainsFunc(discarded.Items, func(item admin.DiscardedItem) bool {
+		discarded, err := topics.ListDiscarded(c.context(), c.client)
+		kept := slices.ContainsFunc(discarded.Items, func(item topics.DiscardedItem) bool {
 			return item.Topic == orders && item.From == from && item.To == to
 		})
 		return harness.Expect(kept, "the discarded records are %+v (%v), want %d to %d", discarded.Items, err, from, to)
@@ -118,7 +120,7 @@ func TestRecordsThatTheSourceRemovesBeforeTheyAreCopiedAreReported(t *testing.T)
 	must(t, source.deleteRecords(12))
 	destination.resume(false)
 
-	destination.awaitStatus("the missed offsets 5 to 12", func(topic admin.MirroredTopic) bool {
+	destination.awaitStatus("the missed offsets 5 to 12", func(topic mirror.MirroredTopic) bool {
 		return slices.Equal(topic.Missed, []extension.MissedRange{{From: 5, To: 12}}) && caughtUp(topic)
 	})
 	if event := destination.awaitEvent(events.MirrorRecordsMissed); !event.Warning || event.Cost.Records != 7 {
@@ -149,7 +151,7 @@ func TestALostConnectionMakesTheLagUnknownUntilTheSourceReturns(t *testing.T) {
 	source, destination := mirrored(t, 3, 1)
 	destination.awaitStatus("no lag", caughtUp)
 	must(t, source.Kill(source.context(), 1))
-	destination.awaitStatus("an unknown lag with its cause", func(topic admin.MirroredTopic) bool {
+	destination.awaitStatus("an unknown lag with its cause", func(topic mirror.MirroredTopic) bool {
 		return lagIsUnknown(topic) && topic.Leaders[0].Error != ""
 	})
 	destination.awaitEvent(events.MirrorSourceUnavailable)
@@ -174,7 +176,7 @@ func TestAnotherClusterAtTheSourcesAddressIsNotCopied(t *testing.T) {
 	server.Dir, server.Settings = t.TempDir(), []string{"cluster.id=replacement"}
 	server.Run(t)
 	destination.awaitSync("belongs to the cluster replacement")
-	destination.awaitStatus("an unknown lag, and no failure", func(topic admin.MirroredTopic) bool {
+	destination.awaitStatus("an unknown lag, and no failure", func(topic mirror.MirroredTopic) bool {
 		return lagIsUnknown(topic) && topic.State == extension.MirrorFollowing
 	})
 	destination.expectLog(values("old", 3))
@@ -203,7 +205,7 @@ func TestRejectedCredentialsAreReportedAndNeverShown(t *testing.T) {
 	spec.Properties = map[string]string{
 		"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.username": "link", "sasl.password": mistyped,
 	}
-	_, err := admin.CreateMirror(destination.context(), destination.client, spec)
+	_, err := mirror.Create(destination.context(), destination.client, spec)
 	if err == nil || !strings.Contains(err.Error(), "cannot authenticate") || strings.Contains(err.Error(), mistyped) {
 		t.Fatalf("with a wrong password: got %v, want an error about authentication that does not show it", err)
 	}
@@ -216,7 +218,7 @@ func TestRejectedCredentialsAreReportedAndNeverShown(t *testing.T) {
 	destination.awaitSync("cannot authenticate")
 	destination.awaitStatus("an unknown lag", lagIsUnknown)
 	destination.awaitEvent(events.MirrorSourceRejected)
-	recorded, _, err := admin.NewEventReader(destination.client).Next(destination.context())
+	recorded, _, err := history.NewEventReader(destination.client).Next(destination.context())
 	must(t, err)
 	shown, err := json.Marshal([]any{destination.status(), recorded})
 	must(t, err)

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stelelog/stele/embedded"
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -31,19 +32,19 @@ func (c *cluster) asOperator() *cluster {
 }
 
 // connector returns an admin.SourceConnector whose clients have further options.
-func (c *cluster) connector(options ...kgo.Opt) admin.SourceConnector {
+func (c *cluster) connector(options ...kgo.Opt) mirror.SourceConnector {
 	return func(bootstrap []string) (*kgo.Client, error) {
 		return kgo.NewClient(append([]kgo.Opt{kgo.SeedBrokers(bootstrap...), admin.Software()}, options...)...)
 	}
 }
 
-func switchoverOptions(source admin.SourceConnector) admin.SwitchoverOptions {
-	return admin.SwitchoverOptions{Source: source, Reverse: admin.MirrorSpec{Name: link}}
+func switchoverOptions(source mirror.SourceConnector) mirror.SwitchoverOptions {
+	return mirror.SwitchoverOptions{Source: source, Reverse: mirror.MirrorSpec{Name: link}}
 }
 
 func (c *cluster) switchOver() {
 	c.t.Helper()
-	_, err := admin.SwitchOver(c.context(), c.client, link, switchoverOptions(c.connector()))
+	_, err := mirror.SwitchOver(c.context(), c.client, link, switchoverOptions(c.connector()))
 	must(c.t, err)
 }
 
@@ -102,7 +103,7 @@ func TestThePreviewOfASwitchoverNamesAUserWhoCouldNotLogIn(t *testing.T) {
 	_, err := kadm.NewClient(east.client).AlterUserSCRAMs(east.context(), nil, []kadm.UpsertSCRAM{shop})
 	must(t, err)
 
-	comparison, err := admin.PreviewSwitchover(west.context(), west.client, link, switchoverOptions(west.connector()))
+	comparison, err := mirror.PreviewSwitchover(west.context(), west.client, link, switchoverOptions(west.connector()))
 	must(t, err)
 	harness.Contains(t, fmt.Sprint(comparison.Differences), "User:shop has a password only at the source")
 }
@@ -149,7 +150,7 @@ func (c *cluster) switchOverUntilKilled(changes int32) (wasKilled bool) {
 	command := &killedCommand{kill: cancel}
 	command.changesLeft.Store(changes)
 	dialer := kgo.Dialer(command.dial)
-	_, err := admin.SwitchOver(ctx, c.newClient(dialer, admin.Software()), link, switchoverOptions(c.connector(dialer)))
+	_, err := mirror.SwitchOver(ctx, c.newClient(dialer, admin.Software()), link, switchoverOptions(c.connector(dialer)))
 	if wasKilled = command.changesLeft.Load() <= 0; !wasKilled {
 		must(c.t, err)
 	}
@@ -183,7 +184,7 @@ func TestAnInterruptedSwitchoverIsUndoneFromEitherSide(t *testing.T) {
 	source = source.asOperator()
 	for _, undo := range []func() error{
 		destination.demote,
-		func() error { return admin.AbandonHandovers(source.context(), source.client) },
+		func() error { return mirror.AbandonHandovers(source.context(), source.client) },
 	} {
 		destination.switchOverUntilKilled(stepsUntilStopped)
 		if handovers := source.status().Handovers; len(handovers) != 1 || !handovers[0].Closed {
@@ -213,7 +214,7 @@ func TestASwitchoverLetsAnOpenTransactionCommit(t *testing.T) {
 			})
 		}
 	}
-	_, err := admin.SwitchOver(destination.context(), destination.client, link, options)
+	_, err := mirror.SwitchOver(destination.context(), destination.client, link, options)
 	must(t, err)
 	destination.expectLog(values("old", 1), values("debit", 1), values("credit", 1))
 }
@@ -227,10 +228,10 @@ func TestASwitchoverThatWouldStrandApplicationsStopsNothing(t *testing.T) {
 	destination.awaitStatus("no lag", caughtUp)
 
 	options := switchoverOptions(destination.connector())
-	_, err := admin.SwitchOver(destination.context(), destination.client, link, options)
+	_, err := mirror.SwitchOver(destination.context(), destination.client, link, options)
 	harness.Contains(t, fmt.Sprint(err), "nothing was promoted: the link's --topics leaves out topic payments")
 	options.Reverse.Bootstrap = []string{"127.0.0.1:1"}
-	_, err = admin.SwitchOver(destination.context(), destination.client, link, options)
+	_, err = mirror.SwitchOver(destination.context(), destination.client, link, options)
 	harness.Contains(t, fmt.Sprint(err), "the source could not follow this cluster")
 	source.write("undisturbed", 1)
 }

@@ -9,7 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	steleadmin "github.com/stelelog/stele/internal/admin"
+	adminbackup "github.com/stelelog/stele/internal/admin/backup"
 )
 
 // The coordinator keeps a group's ID once, but the log repeats it for every offset. A copy of all offsets in memory would
@@ -42,7 +42,7 @@ func TestBackupOfGroupsWithLongIDsNeedsLittleMemory(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
-	_, err = steleadmin.CreateRestorePoint(ctx, client, "after-the-commits", nil)
+	_, err = adminbackup.CreateRestorePoint(ctx, client, "after-the-commits", nil)
 	must(err)
 	if grown := n.status(t, "VmHWM") - before; grown > 128<<20 {
 		t.Errorf("the node grew by %d MiB, want at most 128", grown>>20)

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/search"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -178,7 +179,7 @@ func (s *site) findAll(name string, timeout time.Duration, disturb func()) (map[
 	all, err := search.New(search.Selection{}, search.Options{})
 	s.must(err)
 	found := map[int32][]int64{}
-	s.must(all.Find(s.Context(), retrier, topic, func(records []*admin.ScannedRecord) error {
+	s.must(all.Find(s.Context(), retrier, topic, func(records []*records.ScannedRecord) error {
 		if len(found) == 0 {
 			disturb()
 		}

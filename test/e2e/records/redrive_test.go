@@ -19,6 +19,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/redrive"
+	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -263,7 +264,7 @@ func TestAResumeEndsAtTheSameOffsetsAndRepeatsNothingAfterTheProducerHasExpired(
 	thaw := s.freezeRedrive("orders", firstSettlement)
 	s.write(deadLetter("orders", 0, "new"))
 	harness.Until(t, "the expiry of the producer", func() bool {
-		described, err := admin.DescribeProducers(t.Context(), kadm.NewClient(s.client), "orders", nil, false)
+		described, err := transactions.DescribeProducers(t.Context(), kadm.NewClient(s.client), "orders", nil, false)
 		return err == nil && len(described.Producers) == 0
 	})
 	s.stele(0, "redrive orders-dlt --dry-run", "that an interrupted run was writing")

@@ -15,6 +15,7 @@ import (
 
 	stele "github.com/stelelog/stele/consumer"
 	steleadmin "github.com/stelelog/stele/internal/admin"
+	admingroups "github.com/stelelog/stele/internal/admin/groups"
 )
 
 var firstPartition = stele.TopicPartition{Topic: "t"}
@@ -487,8 +488,8 @@ func (f *fixture) resetOffsets(to string) (epoch int32) {
 	defer client.Close()
 	position, err := steleadmin.ParsePosition(to, time.Now())
 	f.must(err)
-	target := steleadmin.ResetTarget{To: position, Topics: []steleadmin.Selection{{Topic: "t"}}, Execute: true}
-	changes, _, err := steleadmin.ResetOffsets(f.t.Context(), client, "g", target)
+	target := admingroups.ResetTarget{To: position, Topics: []steleadmin.Selection{{Topic: "t"}}, Execute: true}
+	changes, _, err := admingroups.ResetOffsets(f.t.Context(), client, "g", target)
 	f.must(err)
 	return changes[0].Epoch
 }

@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	steleadmin "github.com/stelelog/stele/internal/admin"
+	adminmirror "github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -21,7 +21,7 @@ import (
 type failover struct {
 	*sites
 	forced  bool
-	planned steleadmin.PromoteOptions
+	planned adminmirror.PromoteOptions
 	writing *load     // the producers of the cluster that accepts writes
 	moving  *follower // the consumer that moves with them
 
@@ -71,7 +71,7 @@ func (f *failover) promote() error {
 		if f.forced {
 			return nil, f.force(ctx, c)
 		}
-		_, err := steleadmin.PromoteMirror(ctx, c, linkName, f.planned)
+		_, err := adminmirror.Promote(ctx, c, linkName, f.planned)
 		return nil, f.followAdvice(err)
 	})
 	return cmp.Or(err, f.await("the ends of the mirrored records are known", f.readReport))
@@ -363,7 +363,7 @@ func (f *failover) failBack() error {
 		if len(f.source.allPartitions()) < len(f.target.allPartitions()) {
 			f.source.requestLastPartition()
 		}
-		return steleadmin.ReverseMirror(ctx, c, f.spec())
+		return adminmirror.Reverse(ctx, c, f.spec())
 	})
 	if err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	steleadmin "github.com/stelelog/stele/internal/admin"
+	adminmirror "github.com/stelelog/stele/internal/admin/mirror"
 )
 
 // This file checks P17 for the forced promotions of TestMirrorSim. It never looks into a restore point. It compares what a
@@ -114,9 +114,9 @@ func (f *failover) force(ctx context.Context, c *kgo.Client) error {
 		ctx, interrupt = context.WithTimeout(ctx, f.between(0, pick(f.rng, 50*time.Millisecond, time.Second)))
 		defer interrupt()
 	}
-	result, err := steleadmin.ForcePromotion(ctx, c, linkName, steleadmin.ForceOptions{KeepAll: f.keepsAll})
+	result, err := adminmirror.ForcePromotion(ctx, c, linkName, adminmirror.ForceOptions{KeepAll: f.keepsAll})
 	f.warned = f.warned || len(result.OtherGroups) > 0
-	if errors.Is(err, steleadmin.ErrNoRestorePoint) {
+	if errors.Is(err, adminmirror.ErrNoRestorePoint) {
 		f.coverage.hit("mirror: no usable restore point")
 		f.logf("operator: %v", err)
 		f.keepsAll = true

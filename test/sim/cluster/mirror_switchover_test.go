@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	steleadmin "github.com/stelelog/stele/internal/admin"
+	adminmirror "github.com/stelelog/stele/internal/admin/mirror"
 )
 
 // connectAsOperator is a steleadmin.SourceConnector.
@@ -24,7 +25,7 @@ func (f *failover) followAdvice(err error) error {
 	if !f.stormy.Load() {
 		f.writing.stop() // a throttled link may never catch up otherwise
 	}
-	if differs, found := errors.AsType[*steleadmin.DifferenceError](err); found && differs.Comparison.NeedsOperator() {
+	if differs, found := errors.AsType[*adminmirror.DifferenceError](err); found && differs.Comparison.NeedsOperator() {
 		f.deleteRecords() // the mirror may have followed a deletion that the source's next leader does not know
 	}
 	return err
@@ -39,7 +40,7 @@ func (f *failover) switchOver() error {
 	if err := f.await("the group has committed its last position", f.group.leave); err != nil {
 		return err
 	}
-	options := steleadmin.SwitchoverOptions{Source: f.source.connectAsOperator, Reverse: steleadmin.MirrorSpec{Name: linkName}}
+	options := adminmirror.SwitchoverOptions{Source: f.source.connectAsOperator, Reverse: adminmirror.MirrorSpec{Name: linkName}}
 	options.Reverse.Bootstrap = f.target.bootstrapServers()
 	interruptions := f.rng.IntN(5)
 	err := f.await("the switchover has succeeded", func() error {
@@ -50,7 +51,7 @@ func (f *failover) switchOver() error {
 				ctx, cancel = context.WithTimeout(ctx, f.between(0, pick(f.rng, 500*time.Millisecond, 5*time.Second)))
 				defer cancel()
 			}
-			return steleadmin.SwitchOver(ctx, c, linkName, options)
+			return adminmirror.SwitchOver(ctx, c, linkName, options)
 		})
 		if err != nil {
 			f.logf("the switchover has failed: %v", err)
@@ -73,7 +74,7 @@ func (f *failover) switchOver() error {
 func (f *failover) reopenOldSite() error {
 	err := f.await("the old site admits consumers", func() error {
 		_, err := operate(f.target, func(ctx context.Context, c *kgo.Client) (any, error) {
-			return nil, steleadmin.AbandonHandovers(ctx, c)
+			return nil, adminmirror.AbandonHandovers(ctx, c)
 		})
 		return err
 	})

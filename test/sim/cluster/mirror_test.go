@@ -18,7 +18,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	steleadmin "github.com/stelelog/stele/internal/admin"
+	adminmirror "github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -339,16 +339,16 @@ func (w *world) requestLastPartition() {
 }
 
 // spec describes a link to the source.
-func (s *sites) spec() steleadmin.MirrorSpec {
-	spec := steleadmin.MirrorSpec{Name: linkName}
+func (s *sites) spec() adminmirror.MirrorSpec {
+	spec := adminmirror.MirrorSpec{Name: linkName}
 	spec.Bootstrap = s.source.bootstrapServers()
 	return spec
 }
 
 // status returns the mirrored topics of the target. No fault here justifies a failed one, so that ends the run.
-func (s *sites) status() (steleadmin.Mirrors, error) {
-	mirrors, err := operate(s.target, func(ctx context.Context, c *kgo.Client) (steleadmin.Mirrors, error) {
-		return steleadmin.DescribeMirrors(ctx, c, extension.MirrorQuery{})
+func (s *sites) status() (adminmirror.Mirrors, error) {
+	mirrors, err := operate(s.target, func(ctx context.Context, c *kgo.Client) (adminmirror.Mirrors, error) {
+		return adminmirror.Describe(ctx, c, extension.MirrorQuery{})
 	})
 	for _, t := range mirrors.Topics {
 		if t.State == extension.MirrorFailed {
@@ -392,7 +392,7 @@ func (s *sites) createLink() error {
 	spec := s.spec()
 	spec.BytesPerSecond = pick[int64](s.rng, 0, 0, 0, 4000)
 	return s.awaitState(extension.MirrorFollowing, func(ctx context.Context, c *kgo.Client) (any, error) {
-		return steleadmin.CreateMirror(ctx, c, spec)
+		return adminmirror.Create(ctx, c, spec)
 	})
 }
 
@@ -411,7 +411,7 @@ func (s *sites) chore() {
 	case n < 31:
 		s.paused = true
 		if _, err := operate(s.target, func(ctx context.Context, c *kgo.Client) ([]string, error) {
-			return steleadmin.PauseMirror(ctx, c, linkName, nil)
+			return adminmirror.Pause(ctx, c, linkName, nil)
 		}); err == nil {
 			s.coverage.hit("admin: link paused")
 		}
@@ -422,7 +422,7 @@ func (s *sites) chore() {
 }
 
 func resumeLink(ctx context.Context, c *kgo.Client) (any, error) {
-	return steleadmin.ResumeMirror(ctx, c, linkName, nil, false)
+	return adminmirror.Resume(ctx, c, linkName, nil, false)
 }
 
 func (s *sites) ensureResumed() error {

@@ -14,7 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	steleadmin "github.com/stelelog/stele/internal/admin"
+	adminbackup "github.com/stelelog/stele/internal/admin/backup"
+	admingroups "github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/restore"
 	"github.com/stelelog/stele/internal/base/vfs"
 )
@@ -36,7 +37,7 @@ type recovery struct {
 
 // groupPosition is a group's offsets, as they were at some time between asked and at.
 type groupPosition struct {
-	group     steleadmin.Membership
+	group     admingroups.Membership
 	offsets   kadm.OffsetResponses
 	asked, at time.Time
 }
@@ -254,14 +255,14 @@ func (r *recovery) startLoad(ctx context.Context, clients *sync.WaitGroup) {
 	for _, k := range r.kinds[:ledger+1] {
 		start((&producer{client: client("producer"), kind: k, acks: -1, idempotent: true, pace: 300 * time.Millisecond}).run)
 	}
-	groups := []steleadmin.Membership{{Group: followerGroup}, {Group: "members"}}
+	groups := []admingroups.Membership{{Group: followerGroup}, {Group: "members"}}
 	// With this many, the backup often ends while a transaction is open.
 	for i := 0; r.transactions && i < 6; i++ {
 		p := &writer{client: client("writer"), newer: i > 0 && r.transactionVersion == 2}
 		p.transactionalID = p.name
 		start(p.run)
 		if i < 2 {
-			groups = append(groups, steleadmin.Membership{Group: p.name})
+			groups = append(groups, admingroups.Membership{Group: p.name})
 		}
 	}
 	if r.compaction {
@@ -269,13 +270,13 @@ func (r *recovery) startLoad(ctx context.Context, clients *sync.WaitGroup) {
 	}
 	if r.shareGroups {
 		start(r.queue.member(client("share")).run)
-		groups = append(groups, steleadmin.Membership{Group: shareGroup, Protocol: steleadmin.ShareProtocol})
+		groups = append(groups, admingroups.Membership{Group: shareGroup, Protocol: admingroups.ShareProtocol})
 	}
 	start(func(ctx context.Context) { r.watchGroups(ctx, groups) })
 }
 
 // watchGroups advances followerGroup and notes the offsets of the groups, until ctx is done.
-func (r *recovery) watchGroups(ctx context.Context, groups []steleadmin.Membership) {
+func (r *recovery) watchGroups(ctx context.Context, groups []admingroups.Membership) {
 	adm := kadm.NewClient(r.operator)
 	for running := true; running; running = sleep(ctx, time.Second) {
 		if ends, err := adm.ListEndOffsets(ctx, disasterTopic); err == nil && ends.Error() == nil {
@@ -704,7 +705,7 @@ func (r *recovery) createPoint(name string) (*storedPoint, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	asked := time.Now()
-	id, err := steleadmin.CreateRestorePoint(ctx, r.operator, name, nil)
+	id, err := adminbackup.CreateRestorePoint(ctx, r.operator, name, nil)
 	if err != nil {
 		return nil, err
 	}

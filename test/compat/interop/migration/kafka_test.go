@@ -23,7 +23,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
-	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/migrate"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/test/harness"
@@ -252,7 +252,7 @@ func (c *cluster) tryWrongOrder(r migrate.Report, task migrate.Task, superuser *
 			c.Fatal("the last voter was removed")
 		}
 		// kafka-metadata-quorum.sh has no check of its own.
-		q, err := admin.RequestQuorum(c.Context(), superuser)
+		q, err := brokers.RequestQuorum(c.Context(), superuser)
 		must(c.T, err)
 		req := kmsg.NewPtrAddRaftVoterRequest()
 		req.VoterID, req.TimeoutMillis = other.ID, 5000

@@ -1,0 +1,144 @@
+package groups
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/kafka"
+)
+
+// ShareProtocol is the protocol of a share group (KIP-932). Its start offsets take the place of committed offsets.
+const ShareProtocol = "share"
+
+// describeShare fills in m and reports whether it is a share group.
+func (m *Membership) describeShare(ctx context.Context, adm *kadm.Client) bool {
+	described, err := adm.DescribeShareGroups(ctx, m.Group)
+	g := described[m.Group]
+	if err != nil || g.Err != nil || g.GroupState == "" {
+		return false
+	}
+	m.State, m.Protocol, m.Coordinator = g.GroupState, ShareProtocol, g.Coordinator.NodeID
+	for _, one := range g.Members {
+		member := GroupMember{
+			MemberID: one.MemberID, ClientID: one.ClientID, Host: one.ClientHost, Assigned: map[string][]int32{},
+		}
+		for topic, partitions := range one.Assignment {
+			member.Assigned[topic] = slices.Sorted(maps.Keys(partitions))
+		}
+		m.Members = append(m.Members, member)
+	}
+	return true
+}
+
+// Offsets returns the committed offsets of the group, or the start offsets of a share group. For the latter, lags has
+// the number of records whose delivery is not complete.
+func (m *Membership) Offsets(
+	ctx context.Context, adm *kadm.Client,
+) (offsets kadm.OffsetResponses, lags map[kafka.TopicPartition]int64, err error) {
+	if m.Protocol != ShareProtocol {
+		offsets, err = adm.FetchOffsets(ctx, m.Group)
+		return offsets, nil, err
+	}
+	described, err := adm.DescribeShareGroupOffsets(ctx, m.Group)
+	offsets, lags = kadm.OffsetResponses{}, map[kafka.TopicPartition]int64{}
+	for topic, partitions := range described[m.Group].Offsets {
+		for partition, o := range partitions {
+			err = cmp.Or(err, o.Err)
+			offsets.Add(kadm.OffsetResponse{
+				Offset: kadm.Offset{Topic: topic, Partition: partition, At: o.StartOffset, LeaderEpoch: -1},
+			})
+			lags[kafka.TopicPartition{Topic: topic, Partition: partition}] = o.Lag
+		}
+	}
+	return offsets, lags, cmp.Or(err, described[m.Group].Err)
+}
+
+// SetOffsets commits offsets for the group or, if its Protocol is ShareProtocol, sets its start offsets. The group must
+// have no members, and is created if it does not exist.
+func (m *Membership) SetOffsets(ctx context.Context, adm *kadm.Client, offsets kadm.Offsets) error {
+	return setOffsets(ctx, adm, m.Group, m.Protocol == ShareProtocol, offsets)
+}
+
+func setOffsets(ctx context.Context, adm *kadm.Client, group string, share bool, offsets kadm.Offsets) error {
+	if !share {
+		return adm.CommitAllOffsets(ctx, group, offsets)
+	}
+	results, err := adm.AlterShareGroupOffsets(ctx, group, offsets)
+	for _, partitions := range results {
+		for _, failure := range partitions {
+			err = cmp.Or(err, failure)
+		}
+	}
+	return err
+}
+
+// DeleteOffsets deletes a group's offsets in all partitions of the topics. A share group must have no members, and a
+// consumer group none that subscribes to the topics.
+func DeleteOffsets(ctx context.Context, adm *kadm.Client, group string, topics []string) error {
+	what := "delete offsets of group " + group
+	if m := (Membership{Group: group}); m.describeShare(ctx, adm) {
+		results, err := adm.DeleteShareGroupOffsets(ctx, group, topics...)
+		errs := []error{admin.WrapError(what, err)}
+		for _, topic := range topics {
+			errs = append(errs, admin.WrapError(what+" in topic "+topic, results[topic]))
+		}
+		return errors.Join(errs...)
+	}
+	committed, err := adm.FetchOffsets(ctx, group)
+	if err != nil {
+		return admin.WrapError(what, err)
+	}
+	set := kadm.TopicsSet{}
+	for _, topic := range topics {
+		if len(committed[topic]) == 0 {
+			return fmt.Errorf("%s: it has none in topic %s", what, topic)
+		}
+		set.Add(topic, slices.Collect(maps.Keys(committed[topic]))...)
+	}
+	results, err := adm.DeleteOffsets(ctx, group, set)
+	results.EachError(func(_ string, _ int32, failure error) { err = cmp.Or(err, failure) })
+	return admin.WrapError(what, err)
+}
+
+// shareLags returns the start offsets of share groups that conn coordinates. states has their states by id.
+func shareLags(
+	ctx context.Context, d *admin.Direct, id int32, conn *kgo.Broker, states map[string]string,
+) (lags []GroupLag, err error) {
+	for chunk := range groupIDBatches(slices.Sorted(maps.Keys(states))) {
+		req := kmsg.NewPtrDescribeShareGroupOffsetsRequest()
+		for _, group := range chunk {
+			req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: group})
+		}
+		resp, failure := req.RequestWith(ctx, conn)
+		if failure != nil {
+			return lags, admin.WrapError("fetch the offsets of share groups", failure)
+		}
+		for _, g := range resp.Groups {
+			var topics []kmsg.OffsetFetchResponseGroupTopic
+			for _, t := range g.Topics {
+				topic := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic}
+				for _, p := range t.Partitions {
+					g.ErrorCode = cmp.Or(g.ErrorCode, p.ErrorCode)
+					topic.Partitions = append(topic.Partitions,
+						kmsg.OffsetFetchResponseGroupTopicPartition{Partition: p.Partition, Offset: p.StartOffset})
+				}
+				topics = append(topics, topic)
+			}
+			err = cmp.Or(err, admin.WrapError("fetch the offsets of group "+g.GroupID, kerr.ErrorForCode(g.ErrorCode)))
+			lags = append(lags, GroupLag{
+				Group: g.GroupID, State: states[g.GroupID], Coordinator: id, Share: true, Partitions: commitsOf(d, topics, nil),
+			})
+		}
+	}
+	return lags, err
+}

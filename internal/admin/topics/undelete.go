@@ -1,0 +1,213 @@
+package topics
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
+	"github.com/stelelog/stele/internal/protocol/extension"
+)
+
+// DeletedTopics is the topics that a cluster can undelete.
+type DeletedTopics struct {
+	// Topics is sorted by name, and then by the time of the deletion.
+	Topics []DeletedTopic
+	// Missing lists the running brokers that did not say what they keep.
+	Missing []error
+}
+
+// UnsupportedBroker returns the error of a broker that cannot undelete topics, or nil. After an undelete such a broker would
+// report an empty log, which could then be elected.
+func (d DeletedTopics) UnsupportedBroker() error {
+	for _, err := range d.Missing {
+		if errors.Is(err, admin.ErrNotSupported) {
+			return err
+		}
+	}
+	return nil
+}
+
+// CheckAllAsked returns an error if a broker is down or has not said what it keeps. That broker may have further copies.
+func (d DeletedTopics) CheckAllAsked(ctx context.Context, client *kgo.Client) error {
+	return errors.Join(errors.Join(d.Missing...), admin.CheckNoneFenced(ctx, client))
+}
+
+// DeletedTopic is a topic within its grace period, and what the running brokers keep of it.
+type DeletedTopic struct {
+	Topic      string     `json:"topic"`
+	TopicID    kafka.UUID `json:"topicId"`
+	Partitions int32      `json:"partitions"`
+	// DeletedAt and Until, the end of the grace period, are in Unix ms.
+	DeletedAt int64 `json:"deletedTimestamp"`
+	Until     int64 `json:"restorableUntilTimestamp"`
+	// Bytes is the disk space of all copies.
+	Bytes int64 `json:"bytes"`
+	// WithoutCopy lists the partitions of which no running broker keeps a replica that had all committed records.
+	WithoutCopy []int32 `json:"partitionsWithoutCopy"`
+	// WithOpenTransactions lists the partitions in which an undelete aborts transactions.
+	WithOpenTransactions []int32 `json:"partitionsWithOpenTransactions"`
+
+	// highWatermarks has, by partition, the highest one that a complete copy knows.
+	highWatermarks map[int32]int64
+}
+
+const undeletePoll = 50 * time.Millisecond
+
+// ListDeleted asks every running broker for the deleted topics with this name, or with any if it is empty. It lists
+// only the names on which the client has DESCRIBE.
+func ListDeleted(ctx context.Context, client *kgo.Client, name string) (DeletedTopics, error) {
+	for deadline := time.Now().Add(admin.AgreementTimeout); ; {
+		query := extension.DeletedTopicsQuery{Name: name}
+		views, err := admin.CallBrokers(ctx, client, "list the deleted topics of", call.DeletedTopics, query)
+		if err = cmp.Or(err, views.AllFailed()); err != nil {
+			return DeletedTopics{Missing: views.Missing}, err
+		}
+		list := DeletedTopics{Topics: mergeDeletedTopics(views.Values), Missing: views.Missing}
+		// Such a broker has yet to apply a deletion, so its copies would be reported as missing.
+		lacksTopics := func(view []extension.DeletedTopic) bool { return len(view) != len(list.Topics) }
+		agree := !slices.ContainsFunc(views.Values, lacksTopics)
+		if agree || time.Now().After(deadline) || !chans.Sleep(ctx, undeletePoll) {
+			return list, nil
+		}
+	}
+}
+
+// mergeDeletedTopics combines the views of the brokers.
+func mergeDeletedTopics(views [][]extension.DeletedTopic) []DeletedTopic {
+	byID := map[kafka.UUID]*DeletedTopic{}
+	for _, view := range slices.Concat(views...) {
+		t := byID[view.ID]
+		if t == nil {
+			t = &DeletedTopic{
+				Topic: view.Name, TopicID: view.ID, Partitions: view.Partitions, DeletedAt: view.Time, Until: view.Until,
+				WithoutCopy: []int32{}, WithOpenTransactions: []int32{}, highWatermarks: map[int32]int64{},
+			}
+			byID[view.ID] = t
+		}
+		t.Until = min(t.Until, view.Until) // each broker applies its own settings
+		for _, kept := range view.Copies {
+			t.Bytes += kept.Bytes
+			if !kept.Complete {
+				continue
+			}
+			t.highWatermarks[kept.Partition] = max(t.highWatermarks[kept.Partition], kept.HighWatermark)
+			if kept.OpenTransactions > 0 {
+				t.WithOpenTransactions = append(t.WithOpenTransactions, kept.Partition)
+			}
+		}
+	}
+	topics := []DeletedTopic{}
+	for _, t := range byID {
+		for partition := range t.Partitions {
+			if _, kept := t.highWatermarks[partition]; !kept {
+				t.WithoutCopy = append(t.WithoutCopy, partition)
+			}
+		}
+		slices.Sort(t.WithOpenTransactions)
+		t.WithOpenTransactions = slices.Compact(t.WithOpenTransactions)
+		topics = append(topics, *t)
+	}
+	slices.SortFunc(topics, func(a, b DeletedTopic) int {
+		return cmp.Or(strings.Compare(a.Topic, b.Topic), cmp.Compare(a.DeletedAt, b.DeletedAt), a.TopicID.Compare(b.TopicID))
+	})
+	return topics
+}
+
+// RestorableUntil returns the ends of the grace periods of all deleted topics in Unix ms, as the bootstrap server knows
+// them. Unlike ListDeleted it does not wait for other brokers.
+func RestorableUntil(ctx context.Context, client *kgo.Client) (map[kafka.UUID]int64, error) {
+	topics, err := call.DeletedTopics.Send(ctx, admin.ViaBootstrap(client), extension.DeletedTopicsQuery{})
+	until := map[kafka.UUID]int64{}
+	for _, t := range topics {
+		until[t.ID] = t.Until
+	}
+	return until, err
+}
+
+// Undelete brings a deleted topic back, under newName unless that is empty. Its partitions get their leaders afterwards; see
+// AwaitUndeleted. It needs CREATE on the topic, and ALTER on the cluster unless the client has created or deleted the topic.
+func Undelete(ctx context.Context, client *kgo.Client, t DeletedTopic, newName string) error {
+	what := "undelete topic " + t.Topic
+	_, err := call.UndeleteTopic.Send(ctx, client, extension.Undelete{Name: t.Topic, ID: t.TopicID, As: newName})
+	t.Topic = cmp.Or(newName, t.Topic)
+	if err == nil {
+		return nil
+	}
+	if !admin.IsTopicExists(err) {
+		return admin.WrapError(what, err)
+	}
+	// The client repeats a request whose response was lost.
+	if _, undeleted := currentLeaders(ctx, client, t); undeleted {
+		return nil
+	}
+	return fmt.Errorf("%s: %w: another topic has the name %s; choose a free name with --as", what,
+		admin.ErrorName{Err: kerr.TopicAlreadyExists}, t.Topic)
+}
+
+// UnrestoredPartition is a partition of an undeleted topic whose committed records cannot all be read.
+type UnrestoredPartition struct {
+	Partition int32 `json:"partition"`
+	// HighWatermark is -1 if the partition has no leader that responds. Before the deletion it was at least WasAtLeast.
+	HighWatermark int64 `json:"highWatermark"`
+	WasAtLeast    int64 `json:"highWatermarkAtDeletion"`
+}
+
+// AwaitUndeleted waits until consumers can read all that was committed in the partitions that had a copy, or until the
+// timeout. It returns the partitions for which that is not so, sorted.
+func AwaitUndeleted(ctx context.Context, client *kgo.Client, t DeletedTopic, timeout time.Duration) []UnrestoredPartition {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	unrestored := make([]UnrestoredPartition, t.Partitions)
+	for i := range unrestored {
+		unrestored[i] = UnrestoredPartition{Partition: int32(i), HighWatermark: -1, WasAtLeast: t.highWatermarks[int32(i)]}
+	}
+	hadCopy := func(p UnrestoredPartition) bool { return !slices.Contains(t.WithoutCopy, p.Partition) }
+	for {
+		// The metadata is requested directly, because the client's cache would hide the elections for seconds.
+		if detail, ok := currentLeaders(ctx, client, t); ok {
+			_, ends := offsetsOf(ctx, client, detail)
+			for i, p := range unrestored {
+				end := ends.Of(kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition})
+				unrestored[i].HighWatermark = max(p.HighWatermark, end)
+			}
+			unrestored = slices.DeleteFunc(unrestored, func(p UnrestoredPartition) bool { return p.HighWatermark >= p.WasAtLeast })
+		}
+		if !slices.ContainsFunc(unrestored, hadCopy) || !chans.Sleep(ctx, undeletePoll) {
+			return unrestored
+		}
+	}
+}
+
+// currentLeaders returns the leaders of an undeleted topic. ok is false if the bootstrap server does not have the topic.
+func currentLeaders(ctx context.Context, client *kgo.Client, t DeletedTopic) (detail kadm.TopicDetail, ok bool) {
+	resp, err := admin.RequestMetadata(ctx, admin.ViaBootstrap(client), t.Topic)
+	if err != nil || len(resp.Topics) != 1 || resp.Topics[0].TopicID != t.TopicID {
+		return detail, false
+	}
+	detail = kadm.TopicDetail{Topic: t.Topic, ID: kadm.TopicID(t.TopicID), Partitions: kadm.PartitionDetails{}}
+	for _, p := range resp.Topics[0].Partitions {
+		detail.Partitions[p.Partition] = kadm.PartitionDetail{
+			Topic: t.Topic, Partition: p.Partition, Leader: p.Leader, LeaderEpoch: p.LeaderEpoch,
+		}
+	}
+	return detail, true
+}
+
+// PurgeDeleted ends the grace period of a deleted topic. The brokers delete its records in the background. It needs
+// DELETE on the topic's name.
+func PurgeDeleted(ctx context.Context, client *kgo.Client, name string, id kafka.UUID) error {
+	_, err := call.PurgeTopic.Send(ctx, client, extension.NamedTopic{Name: name, ID: id})
+	return admin.WrapError("purge topic "+name, err)
+}
