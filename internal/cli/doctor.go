@@ -175,12 +175,7 @@ func (e *env) doctor(cmd *cobra.Command, o rules.Options, wait time.Duration, al
 	if err != nil {
 		return d.Explain(err)
 	}
-	for i := range diagnosis.Findings {
-		diagnosis.Findings[i].Fix = e.withConnectionFlags(cmd, diagnosis.Findings[i].Fix)
-	}
-	for i := range diagnosis.Risks {
-		diagnosis.Risks[i].Fix = e.withConnectionFlags(cmd, diagnosis.Risks[i].Fix)
-	}
+	report.EditCommands(&diagnosis, func(fix string) string { return e.withConnectionFlags(cmd, fix) })
 	if !allNotes && e.output != "json" {
 		diagnosis.Notes = diagnosis.FewNotes()
 	}
@@ -246,13 +241,14 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	}
 	linked := map[string]bool{} // ten stopped groups need the link to their explanation only once
 	for _, p := range problems {
-		e.showFinding(strings.ToUpper(string(p.Severity)), p.Finding)
-		if !linked[p.Check] {
-			linked[p.Check] = true
-			e.printLine("          see %s", rules.ExplanationURL(p.Check))
+		view := report.ViewOfProblem(p)
+		e.showFinding(strings.ToUpper(string(view.Severity)), view)
+		if !linked[view.Check] {
+			linked[view.Check] = true
+			e.printLine("%ssee %s", findingIndent, view.Link)
 		}
-		for _, f := range p.Consequences {
-			e.showConsequence(p, f)
+		for _, consequence := range view.Consequences {
+			e.showConsequence(consequence)
 		}
 	}
 	e.showRisks(r)
@@ -279,18 +275,32 @@ func (e *env) showReport(verdict string, r rules.Report) error {
 	return nil
 }
 
-func (e *env) showFinding(label string, f rules.Finding) {
+// findingIndent aligns a line with the summary that showFinding has printed.
+const findingIndent = "          "
+
+// showFinding prints a finding without its link and its consequences.
+func (e *env) showFinding(label string, view report.View) {
 	e.printLine("")
-	e.printLine("%-8s  %s  [%s]", label, f.Summary, f.Check)
-	if !f.Since.IsZero() {
-		e.printLine("          since %s (incident %s)", humanize.Time(&f.Since), f.Incident)
+	e.printLine("%-8s  %s  [%s]", label, view.Summary, view.Check)
+	e.printIndented(findingIndent, view.Context, view.Evidence)
+	e.printSteps(findingIndent, "$ ", view.Steps)
+}
+
+func (e *env) printIndented(indent string, lists ...[]string) {
+	for _, line := range slices.Concat(lists...) {
+		e.printLine("%s%s", indent, line)
 	}
-	for _, line := range f.Evidence {
-		e.printLine("          %s", line)
-	}
-	e.printLine("          -> %s", f.Advice)
-	if f.Fix != "" {
-		e.printLine("          $ %s", f.Fix)
+}
+
+// printSteps prints the advice of a finding, and its commands after prompt.
+func (e *env) printSteps(indent, prompt string, steps []report.Step) {
+	for _, step := range steps {
+		if step.Advice != "" {
+			e.printLine("%s-> %s", indent, step.Advice)
+		}
+		if step.Command != "" {
+			e.printLine("%s%s%s", indent, prompt, step.Command)
+		}
 	}
 }
 
@@ -304,7 +314,7 @@ func (e *env) showRisks(r rules.Report) {
 		if len(r.Findings) > 0 {
 			e.printLine("  %s  [%s]", risk.Summary, risk.Check)
 		} else {
-			e.showFinding("RISK", risk)
+			e.showFinding("RISK", report.ViewOf(risk))
 		}
 	}
 	if len(r.Findings) == 0 && len(r.Risks) > 0 {
@@ -318,24 +328,15 @@ func (e *env) printSentence(clause string) {
 	e.printLine("%s%s.", strings.ToUpper(clause[:1]), clause[1:])
 }
 
-func (e *env) showConsequence(p rules.Problem, f rules.Finding) {
-	relation := "as a result"
-	if !p.Causes(f) {
-		relation = "at the same time"
+func (e *env) showConsequence(c report.Consequence) {
+	const indent = findingIndent + "    "
+	e.printLine("%s%s, %s  [%s]", findingIndent, c.Relation, c.Summary, c.Check)
+	view, dropped := c.WithEvidenceUpTo(consequenceEvidence)
+	e.printIndented(indent, view.Evidence)
+	if dropped > 0 {
+		e.printLine("%sand more; --output json has all", indent)
 	}
-	e.printLine("          %s, %s  [%s]", relation, f.Summary, f.Check)
-	for i, line := range f.Evidence {
-		if i == consequenceEvidence {
-			e.printLine("              and more; --output json has all")
-			break
-		}
-		e.printLine("              %s", line)
-	}
-	// Removing the cause ends the consequence. Only if the replicas do not return does an operator have another choice.
-	if f.Check == rules.Leaderless {
-		e.printLine("              -> %s", f.Advice)
-		if f.Fix != "" {
-			e.printLine("              $ %s", f.Fix)
-		}
+	if c.NeedsOwnSteps() {
+		e.printSteps(indent, "$ ", view.Steps)
 	}
 }

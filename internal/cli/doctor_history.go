@@ -132,12 +132,14 @@ func (e *env) showPeriod(h report.History) error {
 
 // showPastIncident omits the command of the fix, which may no longer be right.
 func (e *env) showPastIncident(incident report.PastIncident) {
-	e.printLine("")
-	e.printLine("%-8s  %s  [%s]", strings.ToUpper(incident.Severity), incident.Cause.Summary, incident.Cause.Check)
-	lines := append([]string{incident.Span()}, incident.Cause.Evidence...)
-	for _, f := range incident.Consequences {
-		lines = append(lines, fmt.Sprintf("also, %s  [%s]", f.Summary, f.Check))
+	view := report.ViewOfIncident(incident.Incident)
+	view.Context = append([]string{incident.Span()}, view.Context...)
+	view.Steps = nil
+	e.showFinding(strings.ToUpper(string(view.Severity)), view)
+	for _, consequence := range view.Consequences {
+		e.showConsequence(consequence)
 	}
+	var lines []string
 	for _, line := range eventLines(incident.Before) {
 		lines = append(lines, "before: "+line)
 	}
@@ -147,9 +149,7 @@ func (e *env) showPastIncident(incident report.PastIncident) {
 	if incident.MoreChanges > 0 {
 		lines = append(lines, "and "+humanize.Plural(incident.MoreChanges, "earlier change")+"; stele events lists all")
 	}
-	for _, line := range lines {
-		e.printLine("          %s", line)
-	}
+	e.printIndented(findingIndent, lines)
 }
 
 func eventLines(recorded []*events.Event) (lines []string) {

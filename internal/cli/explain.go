@@ -10,6 +10,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
 )
@@ -101,19 +102,18 @@ func (e *env) showExplanation(x rules.Explanation, again, verbose bool) error {
 		e.printLine("  %s", x.Summary)
 	}
 	for _, p := range slices.Concat(x.Problems, x.Observations) {
-		e.showGroupProblem(p, x.Verdict, verbose)
+		e.showGroupProblem(report.ViewOf(p), x.Verdict, verbose)
 	}
 	for _, note := range x.Notes {
 		e.printLine("  %s", note.Summary)
-		if note.Advice != "" {
-			e.printLine("    -> %s", note.Advice)
-		}
+		e.showGroupDetails("    ", report.ViewOf(note), verbose)
 	}
 	if len(x.Remarks) > 0 {
 		e.printLine("  what happened:")
 	}
 	for _, r := range x.Remarks {
-		e.printLine("    %s %s\n      -> %s", humanize.Time(&r.Time), r.Summary, r.Advice)
+		e.printLine("    %s %s", humanize.Time(&r.Time), r.Summary)
+		e.showGroupDetails("      ", report.ViewOf(r), verbose)
 	}
 	if err := e.showExplainedPartitions(x, verbose); err != nil {
 		return err
@@ -135,25 +135,26 @@ const (
 	explainedRows     = 5
 )
 
-func (e *env) showGroupProblem(p rules.Finding, verdict string, verbose bool) {
+func (e *env) showGroupProblem(p report.View, verdict string, verbose bool) {
 	if strings.EqualFold(p.Summary+".", verdict) {
 		e.printLine("  %s:", p.Check)
 	} else {
 		e.printLine("  %s: %s", p.Check, p.Summary)
 	}
-	for i, line := range p.Evidence {
-		if i == explainedEvidence && !verbose {
-			e.printLine("    and %d more (--verbose lists all)", len(p.Evidence)-i)
-			break
-		}
-		e.printLine("    %s", line)
+	e.showGroupDetails("    ", p, verbose)
+}
+
+// showGroupDetails prints what follows the summary of a finding about a group.
+func (e *env) showGroupDetails(indent string, view report.View, verbose bool) {
+	dropped := 0
+	if !verbose {
+		view, dropped = view.WithEvidenceUpTo(explainedEvidence)
 	}
-	if p.Advice != "" {
-		e.printLine("    -> %s", p.Advice)
+	e.printIndented(indent, view.Context, view.Evidence)
+	if dropped > 0 {
+		e.printLine("%sand %d more (--verbose lists all)", indent, dropped)
 	}
-	if p.Fix != "" {
-		e.printLine("       %s", p.Fix)
-	}
+	e.printSteps(indent, "   ", view.Steps)
 }
 
 func (e *env) showExplainedPartitions(x rules.Explanation, verbose bool) error {

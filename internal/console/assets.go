@@ -18,6 +18,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/payload"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
@@ -50,10 +51,11 @@ var templates = sync.OnceValue(func() *template.Template {
 		"time":   timeText, "seconds": secondsText, "prose": prose, "name": payload.Printable,
 		"rate": rateText, "byteRate": byteRateText, "latency": latencyText, "user": userName,
 		"topicURL": topicURL, "partitionURL": partitionURL, "groupURL": groupURL, "backedUpUntil": backedUpUntilText,
-		"has":  slices.Contains[[]int32],
-		"ids":  func(ids []int32) string { return dashed(strings.ReplaceAll(humanize.IDs(ids), ",", ", ")) },
-		"list": func(values ...any) []any { return values },
-		"sub":  func(a, b int64) int64 { return a - b },
+		"has":    slices.Contains[[]int32],
+		"ids":    func(ids []int32) string { return dashed(strings.ReplaceAll(humanize.IDs(ids), ",", ", ")) },
+		"list":   func(values ...any) []any { return values },
+		"sub":    func(a, b int64) int64 { return a - b },
+		"viewOf": report.ViewOf, "viewOfProblem": report.ViewOfProblem, "viewOfIncident": report.ViewOfIncident,
 		"tone": func(state string) string { return tones[state] },
 	}).ParseFS(files, "templates/*.html"))
 })

@@ -89,6 +89,7 @@ const groupHistory = 24 * time.Hour
 
 type groupView struct {
 	rules.Explanation
+	Findings   []report.View // the problems and the observations
 	Tone       string
 	Lag        int64
 	LagTime    *groups.Seconds
@@ -120,14 +121,14 @@ func groupPage(r *request) error {
 			view.Tone = rank[severity]
 		}
 	}
-	for i, p := range view.Problems {
-		view.Problems[i].Evidence = head(p.Evidence, maxEvidence)
+	for _, p := range x.Problems {
 		if view.Tone != "critical" && x.At.Sub(p.Time) < rules.RecentTime {
 			view.Tone = "warning"
 		}
 	}
-	for i, o := range view.Observations {
-		view.Observations[i].Evidence = head(o.Evidence, maxEvidence)
+	for _, f := range slices.Concat(x.Problems, x.Observations) {
+		shortened, _ := report.ViewOf(f).WithEvidenceUpTo(maxEvidence)
+		view.Findings = append(view.Findings, shortened)
 	}
 	view.Notes = slices.DeleteFunc(view.Notes, func(n rules.Finding) bool { return rules.Healthy(n.Check) })
 	for _, e := range slices.Backward(x.Events) {

@@ -151,10 +151,10 @@ var layers = []layer{
 
 	{"diagnosis/rules", "admin/* events metadata acl balance", noEffects},
 	{"diagnosis/snapshot", "chans admin/* rules events security acl", 0},
-	{"diagnosis/notify", "rules", 0},
-	{"diagnosis/watch", "chans vfs admin/* events metrics rules notify", 0},
 	{"diagnosis/report", "chans admin/* rules snapshot events", 0},
-	{"diagnosis/bundle", "vfs admin/* rules snapshot events", 0},
+	{"diagnosis/notify", "report", 0},
+	{"diagnosis/watch", "chans vfs admin/* events metrics rules report notify", 0},
+	{"diagnosis/bundle", "vfs admin/* rules snapshot report events", 0},
 
 	{"console", "chans admin/* rules report reassign skip payload search redrive events security localhttp wire metadata acl", 0},
 

@@ -10,6 +10,7 @@ import (
 	"io"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 )
 
@@ -66,24 +67,19 @@ func Decode(file io.Reader) (*Bundle, error) {
 	if b.Format != format {
 		return nil, fmt.Errorf("its format is %.40q, and this version of Stele reads %q", b.Format, format)
 	}
+	remove := func(string) string { return "" }
 	if b.Report != nil {
 		if err := checkCauses(b.Report.Findings); err != nil {
 			return nil, err
 		}
 		b.Report.Backup = nil // its age would be counted up to today
-		removeFixes(b.Report)
+		report.EditCommands(b.Report, remove)
 	}
 	if watch := b.Past.Watch; watch != nil {
 		if len(watch.Incidents) > maxIncidents {
 			return nil, errTooLarge
 		}
-		for i := range watch.Incidents {
-			incident := &watch.Incidents[i]
-			incident.Cause.Fix = ""
-			for k := range incident.Consequences {
-				incident.Consequences[k].Fix = ""
-			}
-		}
+		report.EditIncidentCommands(watch.Incidents, remove)
 	}
 	return &b, nil
 }
@@ -99,24 +95,6 @@ func decompress(file io.Reader) (io.Reader, error) {
 		return buffered, nil
 	}
 	return gzip.NewReader(buffered)
-}
-
-func removeFixes(r *rules.Report) {
-	for i := range r.Findings {
-		r.Findings[i].Fix = ""
-	}
-	for i := range r.Risks {
-		r.Risks[i].Fix = ""
-	}
-	for i := range r.AcknowledgedRisks {
-		r.AcknowledgedRisks[i].Fix = ""
-	}
-	for i := range r.Notes {
-		r.Notes[i].Fix = ""
-	}
-	for i := range r.Acknowledged {
-		r.Acknowledged[i].Fix = ""
-	}
 }
 
 // checkSize returns an error unless text is JSON within the limits.

@@ -2,11 +2,12 @@ package notify
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
-	"github.com/stelelog/stele/internal/diagnosis/rules"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -46,7 +47,7 @@ func (m Message) Title() string {
 	if m.Status == Ended || m.Status == Test {
 		label = string(m.Status)
 	}
-	return strings.ToUpper(label) + ": " + humanize.OneLine(m.Incident.Cause.Summary)
+	return strings.ToUpper(label) + ": " + humanize.OneLine(report.ViewOfIncident(m.Incident).Summary)
 }
 
 // Text returns the evidence and the fix as plain text.
@@ -56,7 +57,7 @@ func (m Message) Text() string {
 	line := func(format string, args ...any) {
 		text.WriteString(humanize.OneLine(fmt.Sprintf(format, args...)) + "\n")
 	}
-	incident, cause := m.Incident, m.Incident.Cause
+	incident, view := m.Incident, report.ViewOfIncident(m.Incident)
 	started := incident.Started.UTC().Format(time.DateTime) + " UTC"
 	switch m.Status {
 	case Test:
@@ -75,23 +76,25 @@ func (m Message) Text() string {
 		line("The Stele cluster %s first noticed this problem at %s.", m.ClusterID, started)
 	}
 	line("")
-	for _, evidence := range cause.Evidence {
-		line("- %s", evidence)
+	for _, fact := range slices.Concat(view.Context, view.Evidence) {
+		line("- %s", fact)
 	}
-	for _, consequence := range incident.Consequences {
-		line("- also: %s", consequence.Summary)
+	for _, consequence := range view.Consequences {
+		line("- %s: %s", consequence.Relation, consequence.Summary)
 	}
 	if m.Status == Ended {
 		return text.String()
 	}
 	line("")
-	line("What to do: %s", cause.Advice)
-	if cause.Fix != "" {
-		line("  %s", cause.Fix)
+	for _, step := range view.Steps {
+		line("What to do: %s", step.Advice)
+		if step.Command != "" {
+			line("  %s", step.Command)
+		}
 	}
 	line("")
-	if url := rules.ExplanationURL(cause.Check); url != "" {
-		line("What this means: %s", url)
+	if view.Link != "" {
+		line("What this means: %s", view.Link)
 	}
 	line("To see the current state: stele doctor")
 	line("To accept the problem: stele doctor acknowledge %s", incident.ID)

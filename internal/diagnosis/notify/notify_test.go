@@ -25,7 +25,7 @@ func messageAbout(summary string) Message {
 	now := time.Now()
 	return Message{Status: Opened, ClusterID: "shop", Time: now, Incident: extension.Incident{
 		ID: extension.IncidentID("disk-filling", 1, now), Severity: "critical", Started: now,
-		Cause: extension.IncidentFinding{Check: "disk-full", Summary: summary, Evidence: []string{summary}},
+		Cause: extension.IncidentFinding{Check: "disk-full", Summary: summary, Evidence: []string{summary}, Advice: "add a disk"},
 	}}
 }
 

@@ -1,5 +1,6 @@
 // Package report answers an operator's questions with findings: [Check] for `stele doctor`, [Explain] for
-// `stele group explain`, and [ClusterVerdict] for `stele cluster describe`. It prints nothing.
+// `stele group explain`, and [ClusterVerdict] for `stele cluster describe`. It prints nothing: a [View] has what
+// the command line, the console and the notifications say about a finding.
 package report
 
 import (

@@ -2,9 +2,9 @@ package watch
 
 import (
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -275,49 +275,11 @@ func newIncident(p problem, started time.Time, relapses int) extension.TrackedIn
 	return extension.TrackedIncident{Incident: incident, Version: 1, Message: 1, Relapses: relapses}
 }
 
-// Limits on the size of an incident, whose names a client can make long.
-const (
-	maxConsequences = 6
-	maxNames        = 20
-	maxTextBytes    = 600
-)
-
 // describe copies the current state of a problem to its incident.
 func describe(incident *extension.Incident, p problem) {
 	if incident.Severity != string(rules.Critical) {
 		incident.Severity = string(p.Severity)
 	}
 	incident.Keys = p.keys
-	incident.Cause = summarize(p.Finding)
-	incident.Cause.Evidence = clipAll(p.Evidence)
-	incident.Cause.Advice = clip(p.Advice)
-	// A command that is cut short could do something else.
-	if len(p.Fix) <= maxTextBytes {
-		incident.Cause.Fix = p.Fix
-	}
-	incident.Consequences = nil
-	for _, f := range p.Consequences[:min(len(p.Consequences), maxConsequences)] {
-		incident.Consequences = append(incident.Consequences, summarize(f))
-	}
-}
-
-func summarize(f rules.Finding) extension.IncidentFinding {
-	return extension.IncidentFinding{
-		Check: f.Check, Summary: clip(f.Summary), Nodes: f.Nodes, Topics: clipAll(f.Topics()), Groups: clipAll(f.Groups),
-		CrashLoop: f.CrashLoop,
-	}
-}
-
-func clip(text string) string {
-	if len(text) <= maxTextBytes {
-		return text
-	}
-	return strings.ToValidUTF8(text[:maxTextBytes], "") + "..."
-}
-
-func clipAll(texts []string) (clipped []string) {
-	for _, text := range texts[:min(len(texts), maxNames)] {
-		clipped = append(clipped, clip(text))
-	}
-	return clipped
+	incident.Cause, incident.Consequences = report.StoreProblem(p.Problem)
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/diagnosis/notify"
+	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/document"
@@ -171,7 +172,7 @@ func (w *Watcher) apply(o observation, reachedController bool) (changed []extens
 	if reachedController {
 		s.ReachedControllerAt = o.now
 	}
-	s.Incomplete = clip(o.report.Incomplete())
+	s.Incomplete = report.Clip(o.report.Incomplete())
 	// Nearly every outage leaves something unchecked, and has an incident of its own.
 	s.IncompleteChecks = countWhile(s.Incomplete != "" && !explainsGaps(o.report), s.IncompleteChecks)
 	changed = w.tracker.observe(s, o)
