@@ -41,6 +41,8 @@ type fakeController struct {
 	// called without the lock before each FetchSnapshot response
 	onChunk func(position int64)
 	conns   map[net.Conn]bool
+
+	heartbeatDelay time.Duration // before each response to a heartbeat; set before the first request
 }
 
 func newFakeController(t *testing.T) *fakeController {
@@ -158,6 +160,7 @@ func (f *fakeController) response(req kmsg.Request) kmsg.Response {
 	case *kmsg.BrokerRegistrationRequest:
 		return f.register(req)
 	case *kmsg.BrokerHeartbeatRequest:
+		<-time.After(f.heartbeatDelay)
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		resp := req.ResponseKind().(*kmsg.BrokerHeartbeatResponse)

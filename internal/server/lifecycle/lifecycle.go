@@ -55,6 +55,7 @@ const (
 	shutdownInterval = 50 * time.Millisecond  // initial heartbeat interval of a controlled shutdown
 	stalledInterval  = 250 * time.Millisecond // while a disk is stalled, because the controller waits for a confirmation
 	registerInterval = 50 * time.Millisecond  // initial backoff between registration attempts
+	maxExtraWait     = 8 * time.Second        // for the response to a fenced broker's heartbeat, beyond the interval
 )
 
 // lifecycle runs registration and heartbeats, one request at a time. A state change triggers an immediate heartbeat.
@@ -83,6 +84,7 @@ type lifecycle struct {
 	lastResponse atomic.Int64           // time of the last heartbeat response, in Unix nanoseconds
 	rejected     atomic.Pointer[string] // why the controller rejects this broker, or nil
 	problem      string                 // last value passed to OnHealthChange; owned by run
+	extraWait    time.Duration          // how much longer than the interval a heartbeat may take; owned by run
 	unsentLogs   []election.Report      // the rest of the current round of log reports; owned by run
 	logsChanged  atomic.Bool            // a partition has lost its leader since that round began
 }
@@ -270,10 +272,15 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 		Logs:            election.ToHeartbeat(logs),
 		Load:            l.nextLoadReport(),
 	})
-	attempt, cancel := context.WithTimeout(ctx, interval)
+	attempt, cancel := context.WithTimeout(ctx, interval+l.extraWait)
 	defer cancel()
 	resp, err := l.do(attempt, req)
 	if err != nil {
+		// A broker cannot start without a response. If a busy controller needs 300 ms for each and the interval is 200 ms,
+		// every attempt would time out. A fenced broker has no session to lose, so it waits 400 ms, 800 ms and so on.
+		if l.fenced.Load() {
+			l.extraWait = min(2*l.extraWait+interval, maxExtraWait)
+		}
 		return channelRetry, ctx.Err() != nil
 	}
 	l.lastResponse.Store(time.Now().UnixNano())
@@ -307,6 +314,9 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	if was := l.fenced.Swap(response.IsFenced); was != response.IsFenced {
 		l.logger.Info("broker fencing state changed", "broker", l.opts.NodeID, "brokerEpoch", req.BrokerEpoch,
 			"fenced", response.IsFenced)
+	}
+	if !response.IsFenced {
+		l.extraWait = 0 // a dead connection must be replaced before the session expires
 	}
 	if response.IsCaughtUp {
 		closeOnce(l.caughtUp)

@@ -224,3 +224,36 @@ func TestSlowRecoveryOutlastsTheRegistrationTimeout(t *testing.T) {
 		serving.Wait()
 	})
 }
+
+func TestABrokerStartsAlthoughEveryHeartbeatTakesLongerThanTheInterval(t *testing.T) {
+	for interval, delay := range map[time.Duration]time.Duration{
+		200 * time.Millisecond: 300 * time.Millisecond,
+		2 * time.Second:        5 * time.Second,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			f := &fakeController{t: t, grown: make(chan struct{}), epoch: 1, heartbeatDelay: delay}
+			f.append(true, version(), unfenced())
+			var serving sync.WaitGroup
+			b := New(Options{
+				NodeID: 9, ClusterID: "c", IncarnationID: [16]byte{1}, Controllers: []Controller{{ID: -1, Addr: "pipe:1"}},
+				ControllerDialer: rpc.Dialer{Transport: func(context.Context, string, string) (net.Conn, error) {
+					ours, theirs := net.Pipe()
+					serving.Go(func() { f.serve(theirs) })
+					return ours, nil
+				}},
+				HeartbeatInterval: interval, RegistrationTimeout: time.Minute, QuorumRequestTimeout: 2 * time.Second,
+				Logger: slog.New(slog.DiscardHandler),
+			})
+			b.Start()
+			ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+			defer cancel()
+			if err := b.Ready(ctx); err != nil {
+				t.Errorf("with an interval of %s and responses after %s, the broker is still %s after 30s, want it running",
+					interval, delay, b.State())
+			}
+			b.Stop()
+			f.change(func() {})
+			serving.Wait()
+		})
+	}
+}
