@@ -25,36 +25,80 @@ CACHED_TEST := $(GO) test -vet=off -tags invariants
 # Go's test cache does not know what a child process depends on, so a suite that starts one must not use the cache.
 TEST := $(CACHED_TEST) -count=1
 
+# The first use replaces this definition with its result, so that go list runs once, and only if a target needs it.
+ALL_PACKAGES = $(eval ALL_PACKAGES := $(shell $(GO) list -find ./...))$(ALL_PACKAGES)
 # $(call packages,pattern) and $(call packages_except,pattern) list packages by their import path.
-packages        = $$($(GO) list ./... | grep -E '$(1)')
-packages_except = $$($(GO) list ./... | grep -Ev '$(1)')
+packages        = $(shell printf '%s\n' $(ALL_PACKAGES) | grep -E '$(1)')
+packages_except = $(shell printf '%s\n' $(ALL_PACKAGES) | grep -Ev '$(1)')
 # The packages of make e2e. All others belong to make test.
 E2E := /stele/(test|bench|consumer)(/|$$)
+# The packages of make e2e that need only CPU time. The others wait for servers in real time.
+E2E_VIRTUAL := /stele/test/(sim|lint|mutants)(/|$$)
+
+# $(call compile,flags,packages) compiles the tests of packages. go test would do that beside the tests that already run.
+compile = $(GO) list -tags invariants $(1) -test -export $(2) >/dev/null
+
+# $(call shards,soak-race,3) is soak-race-1 soak-race-2 soak-race-3. Their recipe gets the number as $*.
+shards = $(addprefix $(1)-,$(shell seq $(2)))
+# $(call shard,2,3,a b c d e) is b e: the share of the second of three shards.
+shard  = $(shell printf '%s\n' $(3) | awk 'NR % $(2) == $(1) % $(2)')
 
 # Suites that gain little from the race detector: the server is a separate, uninstrumented process, or the simulator
-# has one goroutine. test/e2e/settings is very slow with it. `make soak` includes them all.
-NO_RACE ?= /test/(e2e/(docs|doctor|node|replication|settings)|compat/golden|lint|sim|sim/control)$$
-# Seeds per simulator under the race detector; empty for the defaults of the tests.
-RACE_SEEDS ?= 1
-
+# has one goroutine. test/e2e/settings is very slow with it. `make soak` includes them.
+NO_RACE := /test/(e2e/(docs|doctor|node|replication|settings)|compat/golden|lint|sim|sim/control)$$
 # The packages that CI runs under the race detector: those whose goroutines share the most state.
-RACE_IN_CI := /(consumer|coordinator|replication/replica|server/.*)$$
+RACE_IN_CI   := /(consumer|coordinator|replication/replica|server/.*)$$
+RACE_IN_REST  = $(call packages_except,$(NO_RACE)|$(RACE_IN_CI))
+RACE_IN_SOAK  = $(filter-out %/test/lint,$(call packages,$(NO_RACE)|/test/sim/(cluster|storage)$$))
 
 # SUITE-ci is the part of a suite that CI runs, and SUITE-rest is all else. These variables select the tests of each part.
-SLOW_TESTS         = ^($(shell grep '^Test' test/slow-tests.txt | paste -sd '|' -))$$
-TESTS_OF_ci        = -skip=$(SLOW_TESTS)
-TESTS_OF_rest      = -run=$(SLOW_TESTS)
-SELECT_TESTS       = GOFLAGS='$(GOFLAGS) $(TESTS_OF_$(PART))'
-RACE_PACKAGES_ci   = | grep -E '$(RACE_IN_CI)'
-RACE_PACKAGES_rest = | grep -Ev '$(RACE_IN_CI)'
+SLOW_TESTS    = ^($(shell grep '^Test' test/slow-tests.txt | paste -sd '|' -))$$
+TESTS_OF_ci   = -skip=$(SLOW_TESTS)
+TESTS_OF_rest = -run=$(SLOW_TESTS)
+SELECT_TESTS  = GOFLAGS='$(GOFLAGS) $(TESTS_OF_$(PART))'
 
-SIMULATORS := sim-cluster sim-mirror sim-control sim-consumer sim-storage sim-txn sim-group sim-doctor
+# The simulators that sim-cluster and sim-mirror leave.
+OTHER_SIMULATORS := sim-control sim-consumer sim-storage sim-txn sim-group sim-doctor
+
+# The parts of check, check-rest and soak. Each part is a target, takes at most 30 minutes on two cores, and is a job in
+# .github/workflows. test/lint compares these lists with the workflows.
+#
+# In make check, the parts in CHECK_MEANWHILE run beside those in CHECK_SHARED, which only have generous timeouts. Every
+# other part runs with nothing beside it.
+CHECK_SHARED    := test race-ci browser interop-ci
+CHECK_MEANWHILE := e2e-virtual lint
+CHECK_ALONE     := e2e-real applications-ci chaos-ci
+
+RACE_REST  := $(call shards,race-rest,3)
+REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
+	sim-cluster sim-mirror sim-others mutants-rest cross
+
+SOAK_RACE        := $(call shards,soak-race,5)
+SOAK_SIM_CLUSTER := $(call shards,soak-sim-cluster,8)
+SOAK_SIM_DOCTOR  := $(call shards,soak-sim-doctor,2)
+SOAK_MUTANTS     := $(call shards,soak-mutants,12)
+SOAK_CHAOS       := $(call shards,soak-chaos,3)
+# The shards of these parts all run the same command, which draws new faults or mutants each time.
+SOAK_RESTORES       := $(call shards,soak-applications-restores,2)
+SOAK_PROMOTIONS     := $(call shards,soak-applications-promotions,2)
+SOAK_QUIET          := $(call shards,soak-applications-quiet,3)
+SOAK_FIRE           := $(call shards,soak-chaos-applications,2)
+SOAK_SATURATED      := $(call shards,soak-chaos-saturated,3)
+SOAK_SAMPLE_CONTROL := $(call shards,soak-sample-control,3)
+SOAK_SAMPLE_STORAGE := $(call shards,soak-sample-storage,2)
+SOAK_SIMULATORS     := $(addprefix soak-,sim-mirror $(filter-out sim-doctor,$(OTHER_SIMULATORS)))
+SOAK_BENCHMARKS     := $(addprefix soak-bench-,balancer mirror watch)
+SOAK_PARTS := $(SOAK_RACE) $(SOAK_SIM_CLUSTER) $(SOAK_SIM_DOCTOR) $(SOAK_SIMULATORS) soak-replication soak-handlers \
+	soak-month soak-sweep $(SOAK_BENCHMARKS) $(SOAK_MUTANTS) $(SOAK_SAMPLE_CONTROL) $(SOAK_SAMPLE_STORAGE) fuzz \
+	differential migration $(SOAK_RESTORES) soak-applications-switchovers $(SOAK_PROMOTIONS) $(SOAK_QUIET) \
+	$(SOAK_CHAOS) soak-chaos-loops $(SOAK_FIRE) $(SOAK_SATURATED)
 
 .DEFAULT_GOAL := help
-.PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(SIMULATORS) chaos
+.PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(OTHER_SIMULATORS) chaos
 .PHONY: mutants soak browser packaging kubernetes bench bench-docs fuzz site clean
 .PHONY: migration upgrade registry image-context image-compat
-.PHONY: check check-rest check-all e2e applications notifications kafka-tests
+.PHONY: check check-rest check-all parts e2e applications
+.PHONY: $(CHECK_SHARED) $(CHECK_MEANWHILE) $(CHECK_ALONE) $(REST_PARTS) $(SOAK_PARTS)
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-13s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -98,32 +142,52 @@ quick: ## the tests that the uncommitted changes affect; SINCE=commit for the ch
 test: ## the unit, golden and property tests of the broker and the command line; needs Go alone
 	$(CACHED_TEST) $(call packages_except,$(E2E))
 
-e2e: ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
-	$(TEST) -timeout 20m -p 4 $(call packages,$(E2E))
+e2e: e2e-virtual e2e-real ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
+
+e2e-virtual:
+	$(TEST) -timeout 30m $(call packages,$(E2E_VIRTUAL))
+e2e-real: PACKAGES = $(filter-out $(call packages,$(E2E_VIRTUAL)),$(call packages,$(E2E)))
+e2e-real:
+	@$(call compile,,$(PACKAGES))
+	$(TEST) -timeout 20m -p 4 $(PACKAGES)
 
 check: ## what CI runs, the same for every commit; needs root, and .ci/run installs the rest
-	test/check.sh test e2e race-ci browser interop-ci applications-ci chaos-ci --meanwhile lint
+	test/check.sh $(CHECK_SHARED) --meanwhile $(CHECK_MEANWHILE) --then $(CHECK_ALONE)
 
-check-rest: ## all checks that CI leaves out; each of its targets also runs alone
-	test/check.sh applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest race-rest \
-		--meanwhile sim mutants-rest cross
+check-rest: ## all checks that CI leaves out, one part after the other
+	test/check.sh $(REST_PARTS)
 
-check-all: check check-rest ## every check, except the long runs of soak and the packaging of a release
+check-all: ## every check, except the long runs of soak and the packaging of a release
+	test/check.sh $(CHECK_SHARED) --meanwhile $(CHECK_MEANWHILE) --then $(CHECK_ALONE) $(REST_PARTS)
+
+parts: ## list the parts of check, check-rest and soak; each is a target of at most 30 minutes
+	@echo check: $(CHECK_SHARED) $(CHECK_MEANWHILE) $(CHECK_ALONE)
+	@echo check-rest: $(REST_PARTS)
+	@echo soak: $(SOAK_PARTS)
 
 # The checks use fixed seeds, so that a failure points to the commit. make soak tries new ones.
-race-ci interop-ci applications-ci chaos-ci:
+interop-ci applications-ci chaos-ci:
 	$(MAKE) $(@:-ci=) PART=ci CHAOS_SEED=1
-race-rest interop-rest applications-rest chaos-rest:
+interop-rest applications-rest chaos-rest:
 	$(MAKE) $(@:-rest=) PART=rest CHAOS_SEED=1
 differential-rest:
 	$(MAKE) differential SEED=1
 # make test is the baseline of the mutants.
 mutants-rest:
 	$(MAKE) mutants MUTANT_FLAGS='-turn 0 -baseline=false'
+race-ci:
+	$(MAKE) race RACE_PACKAGES='$(call packages,$(RACE_IN_CI))'
+$(RACE_REST): race-rest-%:
+	$(MAKE) race RACE_PACKAGES='$(call shard,$*,$(words $(RACE_REST)),$(RACE_IN_REST))'
+
+RACE_PACKAGES ?= $(call packages_except,$(NO_RACE))
+# Seeds per simulator under the race detector; empty for the defaults of the tests.
+RACE_SEEDS ?= 1
 
 race: ## the in-process tests under the race detector; needs a C compiler
+	@CGO_ENABLED=1 $(call compile,-race,$(RACE_PACKAGES))
 	CGO_ENABLED=1 SEEDS=$(RACE_SEEDS) $(TEST) -race -timeout 30m -exec '$(CURDIR)/test/race-exec.sh' -parallel 4 \
-		$$($(GO) list ./... | grep -Ev '$(NO_RACE)' $(RACE_PACKAGES_$(PART)))
+		$(RACE_PACKAGES)
 
 lint: ## golangci-lint (with gofmt, vet and staticcheck) and actionlint
 	$(GOLANGCI_LINT) run ./...
@@ -163,7 +227,8 @@ browser: ## the web console in headless Chromium; SCREENSHOTS=dir saves its page
 differential: ## the same requests to Apache Kafka and to a node, answers compared; SEED=n for a fixed seed
 	$(if $(SEED),STELE_DIFFERENTIAL_SEED=$(SEED)) test/compat/differential/run.sh
 
-sim: $(SIMULATORS) ## the simulators, in virtual time and safe with -j; SEEDS=n for more
+sim: sim-cluster sim-mirror sim-others ## the simulators, in virtual time and safe with -j; SEEDS=n for more
+sim-others: $(OTHER_SIMULATORS)
 
 # $(call simulate,divisor,package,pattern) runs SEEDS/divisor seeds, rounded up.
 simulate = SEEDS=$$((($(SEEDS) + $(1) - 1) / $(1))) $(TEST) -timeout 3h -v $(2) -run '$(3)'
@@ -207,28 +272,63 @@ kubernetes: ## the part of packaging that runs the Helm chart on a real Kubernet
 mutants: ## planted bugs, each of which some test or seed must catch
 	$(GO) run ./test/mutants $(MUTANT_FLAGS)
 
-soak: ## the long runs, with fresh seeds for chaos and differential; takes hours and needs root
-	$(MAKE) cross
-	$(MAKE) race NO_RACE=/test/lint RACE_SEEDS=
-	$(MAKE) sim SEEDS=3000
-	ROUNDS=20 $(TEST) -timeout 1h ./test/e2e/replication
-	FAULTS=100 $(TEST) -timeout 1h -parallel 3 ./test/e2e/handlers
-	MONTH=full $(TEST) -timeout 1h ./internal/coordinator/txn -run ForAMonth
-	SWEEP=all $(TEST) -timeout 1h ./test/e2e/doctor -run AnyOneFile
-	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/balancer
-	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/mirror
-	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/watch
-	$(MAKE) browser interop applications notifications kafka-tests differential migration
-	RESTORES=20 $(TEST) -tags interop,invariants -timeout 2h -run ApplicationsAreExactAfterRestores ./test/e2e/docs
-	SWITCHOVERS=10 PROMOTIONS=20 $(TEST) -tags interop,invariants -timeout 2h -run 'AreExactAfter(Switchovers|Forced)' ./test/e2e/docs
-	QUIET_FOR=1h $(TEST) -tags interop,invariants -timeout 2h -run CauseNoNotification ./test/e2e/docs
-	FIRE=5m $(MAKE) chaos MINUTES=45
-	FIRE=30m test/e2e/chaos/run.sh -run TestApplicationsUnderFire
-	SATURATE=1h test/e2e/chaos/run.sh -run TestSaturatedDisk
-	$(MAKE) mutants
-	$(MAKE) mutants MUTANT_FLAGS='-sample 300 -min 80 -packages "partitionstate|controller|coordinator|consumer"'
-	$(MAKE) mutants MUTANT_FLAGS='-sample 200 -min 80 -packages "storage/(log|tier)|replica$$$$|quorum"'
-	$(MAKE) fuzz
+soak: ## the long runs, with fresh seeds for chaos and differential, one part after the other; takes most of a day and needs root
+	test/check.sh $(SOAK_PARTS)
+
+$(SOAK_RACE): soak-race-%:
+	$(MAKE) race RACE_SEEDS= RACE_PACKAGES='$(call shard,$*,$(words $(SOAK_RACE)),$(RACE_IN_SOAK))'
+
+# Each shard continues with the seeds after those of the previous shard. SEEDS=375 makes sim-cluster run 125 seeds.
+$(SOAK_SIM_CLUSTER): soak-sim-cluster-%:
+	SEED=$$((($* - 1) * 125 + 1)) $(MAKE) sim-cluster SEEDS=375
+$(SOAK_SIM_DOCTOR): soak-sim-doctor-%:
+	SEED=$$((($* - 1) * 250 + 1)) $(MAKE) sim-doctor SEEDS=1500
+$(SOAK_SIMULATORS): soak-%:
+	$(MAKE) $* SEEDS=3000
+
+soak-replication:
+	ROUNDS=20 $(TEST) -timeout 30m ./test/e2e/replication
+soak-handlers:
+	FAULTS=100 $(TEST) -timeout 30m -parallel 3 ./test/e2e/handlers
+soak-month:
+	MONTH=full $(TEST) -timeout 30m ./internal/coordinator/txn -run ForAMonth
+soak-sweep:
+	SWEEP=all $(TEST) -timeout 30m ./test/e2e/doctor -run AnyOneFile
+$(SOAK_BENCHMARKS): soak-bench-%:
+	$(GO) test -vet=off -bench . -benchtime 1x -v ./bench/$*
+
+$(SOAK_MUTANTS): soak-mutants-%:
+	$(MAKE) mutants MUTANT_FLAGS='-shard $* -shards $(words $(SOAK_MUTANTS))'
+$(SOAK_SAMPLE_CONTROL):
+	$(GO) run ./test/mutants -sample 100 -min 80 -packages 'partitionstate|controller|coordinator|consumer'
+$(SOAK_SAMPLE_STORAGE):
+	$(GO) run ./test/mutants -sample 100 -min 80 -packages 'storage/(log|tier)|replica$$|quorum'
+
+# $(call with_applications,variable=value,pattern) runs tests of the guides that need the applications' clients.
+with_applications = test/compat/interop/install.sh && \
+	$(1) $(TEST) -tags interop,invariants -timeout 30m -v -run '$(2)' ./test/e2e/docs
+
+$(SOAK_RESTORES):
+	$(call with_applications,RESTORES=10,ApplicationsAreExactAfterRestores)
+soak-applications-switchovers:
+	$(call with_applications,SWITCHOVERS=10,ApplicationsAreExactAfterSwitchovers)
+$(SOAK_PROMOTIONS):
+	$(call with_applications,PROMOTIONS=10,ApplicationsAreExactAfterForcedPromotions)
+$(SOAK_QUIET):
+	$(call with_applications,QUIET_FOR=20m,CauseNoNotification)
+
+CHAOS_TESTS = $(shell sed -n 's/^func \(Test[A-Za-z0-9_]*\).t .*/\1/p' test/e2e/chaos/*_test.go)
+
+$(SOAK_CHAOS): soak-chaos-%:
+	FIRE=5m KILLS=200 ROUNDS=30 test/e2e/chaos/run.sh \
+		-run '^($(shell echo $(call shard,$*,$(words $(SOAK_CHAOS)),$(CHAOS_TESTS)) | tr ' ' '|'))$$'
+# The other chaos tests have run in the shards above.
+soak-chaos-loops:
+	GOFLAGS='$(GOFLAGS) -run=TestKillLoop' MINUTES=20 test/e2e/chaos/run.sh
+$(SOAK_FIRE):
+	FIRE=15m test/e2e/chaos/run.sh -run TestApplicationsUnderFire
+$(SOAK_SATURATED):
+	SATURATE=20m test/e2e/chaos/run.sh -run TestSaturatedDisk
 
 bench: ## ratios against Apache Kafka, side by side; ROWS=replicated for those of three nodes
 	bench/run.sh -rows '$(ROWS)'

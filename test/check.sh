@@ -1,19 +1,25 @@
 #!/usr/bin/env bash
 # Runs make targets, and prints the verdict and the duration of each. A failed target does not stop the others.
 #
-#   test/check.sh TARGET... [--meanwhile TARGET...]
+#   test/check.sh TARGET... [--meanwhile TARGET... [--then TARGET...]]
 #
-# The first targets run one after the other, because they judge timeouts and pauses. They mostly wait, so the targets after
-# --meanwhile, which need only CPU time, run beside them at idle priority.
+# The first targets run one after the other. They mostly wait, so the targets after --meanwhile, which need only CPU time, run
+# beside them at idle priority. The targets after --then judge pauses in real time, which even a process at idle priority
+# can lengthen through the disk and the memory. They start when all earlier targets have ended, and each runs alone.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-foreground=()
-while [ $# -gt 0 ] && [ "$1" != --meanwhile ]; do
-	foreground+=("$1")
-	shift
+foreground=() background=() alone=()
+list=foreground
+for argument in "$@"; do
+	case $list:$argument in
+	*:--meanwhile) list=background ;;
+	*:--then) list=alone ;;
+	foreground:*) foreground+=("$argument") ;;
+	background:*) background+=("$argument") ;;
+	alone:*) alone+=("$argument") ;;
+	esac
 done
-background=("${@:2}")
 
 scratch=$(mktemp -d)
 background_group=
@@ -50,6 +56,9 @@ if [ -n "$background_group" ]; then
 	background_group=
 	cat "$scratch/background"
 fi
+for target in ${alone[@]+"${alone[@]}"}; do
+	check "$target"
+done
 
 if grep -q FAILED "$scratch/summary"; then
 	printf '\nSome checks failed, after %d s.\n' "$SECONDS"

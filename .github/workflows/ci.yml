@@ -9,13 +9,18 @@ on:
 permissions:
   contents: read
 
+# One job for each part that `make parts` lists; test/lint compares the two. A part takes at most 30 minutes, and the rest
+# of a job's timeout is for the installation and an empty build cache.
 jobs:
   unprivileged:
     strategy:
       fail-fast: false
       matrix:
-        target: [lint, test, e2e, race, cross, vulncheck]
-    timeout-minutes: 20
+        part: [
+          test, race-ci, e2e-virtual, lint, e2e-real, race-rest-1, race-rest-2, race-rest-3, sim-cluster, sim-mirror,
+          sim-others, mutants-rest, cross, vulncheck
+          ]
+    timeout-minutes: 40
     runs-on: ubuntu-latest
     steps:
       - uses: actions/checkout@v5
@@ -26,14 +31,17 @@ jobs:
         with:
           go-version: 1.26.x
           check-latest: true
-      - run: make ${{ matrix.target }}
+      - run: make ${{ matrix.part }}
 
   system:
     strategy:
       fail-fast: false
       matrix:
-        targets: [sim mutants-rest browser, interop differential-rest, chaos-ci chaos-rest, applications notifications, kafka-tests]
-    timeout-minutes: 35
+        part: [
+          browser, interop-ci, applications-ci, chaos-ci, applications-rest, notifications, kafka-tests,
+          differential-rest, interop-rest, chaos-rest
+          ]
+    timeout-minutes: 45
     runs-on: ubuntu-latest
     container:
       image: golang:1.26-bookworm
@@ -43,4 +51,4 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run ${{ matrix.targets }}
+      - run: .ci/run ${{ matrix.part }}

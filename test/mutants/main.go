@@ -8,10 +8,11 @@
 //
 // Run it from the module root; it needs git:
 //
-//	go run ./test/mutants              all patches
-//	go run ./test/mutants NAME...      the named patches
-//	go run ./test/mutants -turn N      three patches, different ones for each N
-//	go run ./test/mutants -sample N    N generated mutants
+//	go run ./test/mutants                      all patches
+//	go run ./test/mutants NAME...              the named patches
+//	go run ./test/mutants -turn N              three patches, different ones for each N
+//	go run ./test/mutants -shard I -shards N   the Ith of N shares of the patches
+//	go run ./test/mutants -sample N            N generated mutants
 package main
 
 import (
@@ -30,6 +31,8 @@ import (
 
 var (
 	turn     = flag.Int("turn", -1, "run three mutants, selected by this number")
+	shard    = flag.Int("shard", 1, "run this share of the patches, from 1 to -shards")
+	shards   = flag.Int("shards", 1, "the number of shares")
 	baseline = flag.Bool("baseline", true, "check that each test package passes without a patch")
 
 	sample    = flag.Int("sample", 0, "run this many generated mutants instead of the patches")
@@ -169,9 +172,24 @@ func choose(all []mutant) (selected []mutant, _ error) {
 		}
 	}
 	if selected == nil {
-		return all, nil
+		return shareOf(all, *shard, *shards)
 	}
 	return selected, nil
+}
+
+// shareOf returns the mutants of one shard, numbered from 1. Each mutant belongs to exactly one shard.
+func shareOf(all []mutant, shard, shards int) (share []mutant, _ error) {
+	if shard < 1 || shard > shards || shards > len(all) {
+		return nil, fmt.Errorf("shard %d of %d does not exist; there are %d patches", shard, shards, len(all))
+	}
+	// Mutants of one suite take about equally long, so each shard gets its share of every suite.
+	bySuite := slices.SortedStableFunc(slices.Values(all), func(a, b mutant) int {
+		return strings.Compare(a.packages[0], b.packages[0])
+	})
+	for i := shard - 1; i < len(bySuite); i += shards {
+		share = append(share, bySuite[i])
+	}
+	return share, nil
 }
 
 // checkBaseline fails if a package fails without a patch, because it would then appear to detect every mutant.
