@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/vfs"
@@ -22,6 +23,8 @@ type sickDisk struct {
 	prefix    string
 	syncTime  time.Duration // of each sync on a slow disk; 0 for a disk that blocks every change
 	recovered chan struct{}
+	// affectsLogs is set once the disk has held up an operation in a log directory.
+	affectsLogs atomic.Bool
 }
 
 // sicken makes a disk of a process stall or slow, and returns the function that ends that.
@@ -45,6 +48,9 @@ func (l *process) awaitDisk(op vfs.Operation) {
 			return
 		}
 		finished = time.After(disk.syncTime)
+	}
+	if !strings.HasPrefix(op.Name, "/meta") {
+		disk.affectsLogs.Store(true)
 	}
 	select {
 	case <-finished:
@@ -73,6 +79,9 @@ func (p *planner) maybeSickenDisk(rng *rand.Rand) {
 // controller, which is several times slower here than by default.
 const stallRecoveryTime = 35 * time.Second
 
+// probeTime is how long the watchdog may take to probe a directory without syncs: 1.5 s, and a margin.
+const probeTime = 3 * time.Second
+
 // checkStalledLeaderIsReplaced stalls all disks of a leader in a healthy cluster under load. Its partitions must get
 // other leaders that commit records, it must send clients there itself, and no broker may be fenced.
 func (w *world) checkStalledLeaderIsReplaced() error {
@@ -82,10 +91,20 @@ func (w *world) checkStalledLeaderIsReplaced() error {
 	_, victim := w.replicasOf(topic, 0)
 	process := w.hosts[victim-1].now()
 	w.lines.logf("fault: all disks of node %d stall, in a healthy cluster", victim)
+	deadline := time.Now().Add(stallRecoveryTime)
 	defer process.sicken("/", 0)()
+	// With the normal runtime only the watchdog's probe can stall, and a directory that keeps syncing is never probed. That
+	// happens if every append is synced, or a checkpoint is written every 500 ms. The logs then work, and the node is right
+	// to keep leading.
+	if !waitsWithLocks {
+		time.Sleep(probeTime)
+		if !process.sick.Load().affectsLogs.Load() {
+			return nil
+		}
+	}
 
 	committed := map[int32]int64{} // by partition, when it was first seen without the victim
-	err := within(stallRecoveryTime, func() error {
+	err := within(time.Until(deadline), func() error {
 		image := process.node.Load().Image()
 		for id, b := range image.Brokers().All() {
 			if b.Fenced {

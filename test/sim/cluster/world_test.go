@@ -551,10 +551,8 @@ func (w *world) startClients() {
 			client: client("member"), kind: w.kinds[orders], group: "members", pace: 900 * time.Millisecond,
 		}}).run)
 	}
-	// With the normal runtime only the watchdog's probe can stall, and a disk that keeps syncing is never probed.
-	canStall := waitsWithLocks || !w.flushed
 	// The admin's reassignments and voter changes would leave open what the cluster must achieve.
-	if w.seed%4 == 1 && canStall {
+	if w.seed%4 == 1 {
 		if err := w.checkStalledLeaderIsReplaced(); err != nil {
 			w.fail(err)
 		}
