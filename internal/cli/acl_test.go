@@ -81,7 +81,7 @@ func TestACLExplainPrintsCommandsThatGrantAccess(t *testing.T) {
 	harness.Contains(t, stele(1, explain).out, "denied", "DENY User:* ALL on TOPIC ord (prefixed) from *")
 	harness.Contains(t, stele(1, "acl explain --principal User:ANONYMOUS --operation write -t orders").out, "--host")
 
-	commands := decodeJSON[accessView](t, stele(1, explain+" -o json")).Commands
+	commands := decodeJSON[accessJSON](t, stele(1, explain+" -o json")).Commands
 	if len(commands) != 3 {
 		t.Errorf("want two removals and one addition: %q", commands)
 	}
@@ -91,8 +91,8 @@ func TestACLExplainPrintsCommandsThatGrantAccess(t *testing.T) {
 		stele(0, strings.TrimPrefix(command, "stele "))
 	}
 	stele(0, "produce orders")
-	view := decodeJSON[accessView](t, stele(0, explain+" -o json"))
-	if !view.Allowed || len(view.Decisions) != 2 || slices.ContainsFunc(view.Decisions, func(d decisionView) bool {
+	view := decodeJSON[accessJSON](t, stele(0, explain+" -o json"))
+	if !view.Allowed || len(view.Decisions) != 2 || slices.ContainsFunc(view.Decisions, func(d decisionJSON) bool {
 		return d.Basis != acl.AllowACL || d.ACL.Operation != "WRITE"
 	}) {
 		t.Errorf("%+v", view)
@@ -121,4 +121,16 @@ func TestACLThatCannotMatchIsRejected(t *testing.T) {
 		fails(t, 2, strings.Fields("acl "+line), want)
 	}
 	fails(t, 1, []string{"acl", "list"}, "SECURITY_DISABLED", "authorizer.class.name")
+}
+
+// accessJSON and decisionJSON are parts of the JSON output of `stele acl explain`.
+type accessJSON struct {
+	Allowed   bool
+	Commands  []string
+	Decisions []decisionJSON
+}
+
+type decisionJSON struct {
+	Basis acl.Basis
+	ACL   struct{ Operation string }
 }

@@ -36,7 +36,7 @@ func (a applying) apply(text, flags string, status int, words ...string) {
 }
 
 func (a applying) clientOf(user string) string {
-	return filepath.Join(a.dir, "clients", user, javaClientFile)
+	return filepath.Join(a.dir, "clients", user, "java.properties")
 }
 
 const shopFile = "topics: {orders: {partitions: 2}}\napplications: {shop: {writes: [orders]}}\n"
@@ -65,9 +65,9 @@ func TestApplyKeepsAGeneratedPasswordAndReplacesOnlyAGivenOne(t *testing.T) {
 
 func TestApplyContinuesWithThePasswordOfAnInterruptedRun(t *testing.T) {
 	a := startApplying(t)
-	if err := createUnlessExists(filepath.Join(a.dir, "clients", "shop", "password"), "stored\n"); err != nil {
-		t.Fatal(err)
-	}
+	dir := filepath.Join(a.dir, "clients", "shop")
+	must(t, os.MkdirAll(dir, 0o700))
+	must(t, os.WriteFile(filepath.Join(dir, "password"), []byte("stored\n"), 0o600))
 	a.apply(shopFile, "", 0, "+ user shop")
 	a.ok(a.client("SCRAM", "SASL_SSL", "server", login("shop", "stored")), "x\n", "produce", "orders")
 }

@@ -3,8 +3,6 @@ package cli
 import (
 	"strings"
 	"testing"
-
-	"github.com/stelelog/stele/internal/admin/brokers"
 )
 
 func TestTheOnlyBrokerNeedsForceForMaintenanceAndCannotBeRemoved(t *testing.T) {
@@ -48,30 +46,5 @@ func TestTheOnlyBrokerNeedsForceForMaintenanceAndCannotBeRemoved(t *testing.T) {
 		if r.status != step.status || !strings.Contains(r.out+r.err, step.words) {
 			t.Errorf("stele %s: want status %d and %q, got %+v", step.line, step.status, step.words, r)
 		}
-	}
-}
-
-func TestQuorumChangeWarnsOnlyIfNoVoterMayFail(t *testing.T) {
-	t.Parallel()
-	for _, c := range []struct {
-		before, after int32
-		warns         bool
-	}{{3, 2, true}, {3, 1, true}, {1, 2, true}, {5, 3, false}, {1, 3, false}, {2, 2, false}} {
-		var out strings.Builder
-		ids := func(n int32) []int32 { return each(n, func(i int32) int32 { return i }) }
-		(&env{out: &out}).printQuorumChange(brokers.Resized{VotersBefore: ids(c.before), Voters: ids(c.after)}, "has")
-		if strings.Contains(out.String(), "warning") != c.warns {
-			t.Errorf("from %d to %d voters: want a warning to be %v, got %q", c.before, c.after, c.warns, &out)
-		}
-	}
-}
-
-func TestQuorumChangeDoesNotAskForSettingsThatTheNodesHave(t *testing.T) {
-	t.Parallel()
-	var out strings.Builder
-	result := brokers.Resized{VotersBefore: []int32{1}, Voters: []int32{1, 2, 3}, VotersAreConfigured: true}
-	(&env{out: &out}).printQuorumChange(result, "has")
-	if strings.Contains(out.String(), "should list") {
-		t.Errorf("got %q, want no advice about settings", &out)
 	}
 }

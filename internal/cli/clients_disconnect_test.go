@@ -8,13 +8,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/test/harness"
 )
 
 func TestDisconnectNeedsAUserOrAnAddress(t *testing.T) {
 	t.Parallel()
-	fails(t, exitUsage, []string{"clients", "disconnect"}, "--user NAME or --host ADDRESS")
-	fails(t, exitUsage, []string{"clients", "disconnect", "--host", "app.example.com"}, "write an IP address")
+	fails(t, command.ExitUsage, []string{"clients", "disconnect"}, "--user NAME or --host ADDRESS")
+	fails(t, command.ExitUsage, []string{"clients", "disconnect", "--host", "app.example.com"}, "write an IP address")
 }
 
 func TestOnlyAnAdministratorCanDisconnectClients(t *testing.T) {
@@ -26,7 +27,8 @@ func TestOnlyAnAdministratorCanDisconnectClients(t *testing.T) {
 		return err
 	}
 	args := []string{"clients", "disconnect", "--user", "ANONYMOUS"}
-	check(t, s.run(s.client("SCRAM", "SASL_SSL", "server"), "", args...), exitFailed, args, "AUTHORIZATION_FAILED")
+	check(t, s.run(s.client("SCRAM", "SASL_SSL", "server"), "", args...), command.ExitFailed, args,
+		"AUTHORIZATION_FAILED")
 	harness.Contains(t, s.ok("", "", "clients", "disconnect", "--host", "10.9.9.9"),
 		"Closed 0 connections from 10.9.9.9 on 1 broker.")
 	if err := served(); err != nil {

@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/test/harness"
 )
 
@@ -12,7 +13,7 @@ func TestClientsRejectsInvalidFlags(t *testing.T) {
 	for flag, advice := range map[string]string{
 		"--by=rack": "use client, user", "--sort=size": "use traffic", "--since=4h": "keep the last 3h", "--limit=-1": "0 for all",
 	} {
-		fails(t, exitUsage, []string{"clients", flag}, advice)
+		fails(t, command.ExitUsage, []string{"clients", flag}, advice)
 	}
 }
 
@@ -43,13 +44,14 @@ func TestRejectedWritesAndDenialsAreVisibleAsFarAsACLsAllow(t *testing.T) {
 		t.Errorf("want only ann's clients, without the topic that she may not describe, got %s", own)
 	}
 	for _, flag := range []string{"--user=ANONYMOUS", "--topic=secret"} {
-		check(t, s.run(ann, "", "clients", flag), exitFailed, []string{"clients", flag}, "AUTHORIZATION_FAILED")
+		check(t, s.run(ann, "", "clients", flag), command.ExitFailed, []string{"clients", flag}, "AUTHORIZATION_FAILED")
 	}
 	s.ok("", "", "acl", "add", "--allow-principal", "User:ann", "--operation", "Describe", "--cluster")
 	if out := doctorSays(ann); !strings.Contains(out, "MESSAGE_TOO_LARGE") || strings.Contains(out, "secret") {
 		t.Errorf("want the failure without the name of its topic, got %s", out)
 	}
-	check(t, s.run(ann, "", "doctor", "acknowledge", "requests-failing"), exitFailed, []string{"doctor"}, "AUTHORIZATION_FAILED")
+	check(t, s.run(ann, "", "doctor", "acknowledge", "requests-failing"), command.ExitFailed, []string{"doctor"},
+		"AUTHORIZATION_FAILED")
 
 	s.ok("", "", "acl", "add", "--allow-principal", "User:ann", "--operation", "Describe", "--topic", "secret")
 	s.ok("", "", "doctor", "acknowledge", "requests-failing")
@@ -59,5 +61,6 @@ func TestRejectedWritesAndDenialsAreVisibleAsFarAsACLsAllow(t *testing.T) {
 	}
 	s.ok("", "", "doctor", "acknowledge", "requests-failing", "--undo")
 	harness.Contains(t, doctorSays(""), "WARNING   Produce")
-	check(t, s.run("", "", "doctor", "acknowledge", "skew"), exitFailed, []string{"doctor"}, `no finding "skew"`)
+	check(t, s.run("", "", "doctor", "acknowledge", "skew"), command.ExitFailed, []string{"doctor"},
+		`no finding "skew"`)
 }

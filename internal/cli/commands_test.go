@@ -17,6 +17,7 @@ import (
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -41,7 +42,7 @@ func TestEveryHelpHasExamples(t *testing.T) {
 			walk(child)
 		}
 	}
-	walk(newRoot(&env{}))
+	walk(newRoot(&command.Env{}))
 	if r := runAt("127.0.0.1:1", "", "topic", "create", "--help"); r.status != 0 ||
 		!strings.Contains(r.out, "stele topic create orders --partitions 12") {
 		t.Errorf("%+v", r)

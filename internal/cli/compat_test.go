@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"github.com/stelelog/stele/internal/cli/command"
 )
 
 func TestConsoleScriptsWriteAndReadRecordsWithKeys(t *testing.T) {
@@ -24,12 +26,12 @@ func TestScriptsOfHealthChecksFailOnlyIfTheClusterIsNotReady(t *testing.T) {
 	address := sharedNode(t)
 	host, port, _ := net.SplitHostPort(address)
 	for script, want := range map[string]int{
-		"nc -zv -w 5 " + host + " " + port:                       exitDone,
-		"nc -z " + host + " 1":                                   exitFailed,
-		"cub kafka-ready -b " + address + " 1 60":                exitDone,
-		"cub kafka-ready 2 1 -b " + address:                      exitFailed,
-		"cub zk-ready zookeeper:2181 30":                         exitUsage,
-		"kafka-cluster cluster-id --bootstrap-server " + address: exitDone,
+		"nc -zv -w 5 " + host + " " + port:                       command.ExitDone,
+		"nc -z " + host + " 1":                                   command.ExitFailed,
+		"cub kafka-ready -b " + address + " 1 60":                command.ExitDone,
+		"cub kafka-ready 2 1 -b " + address:                      command.ExitFailed,
+		"cub zk-ready zookeeper:2181 30":                         command.ExitUsage,
+		"kafka-cluster cluster-id --bootstrap-server " + address: command.ExitDone,
 	} {
 		if r := offline(strings.Fields("compat " + script)...); r.status != want {
 			t.Errorf("%s: got %+v, want the exit status %d", script, r, want)

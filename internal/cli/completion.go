@@ -2,13 +2,13 @@ package cli
 
 import (
 	"context"
-	"regexp"
-	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+
+	"github.com/stelelog/stele/internal/cli/command"
 )
 
 // completionTimeout bounds how long a shell waits for names when TAB is pressed.
@@ -17,12 +17,12 @@ const completionTimeout = 2 * time.Second
 type completer = func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective)
 
 // addCompletions registers shell completion of topic and group names, which are fetched from the cluster.
-func (e *env) addCompletions(root *cobra.Command) {
-	topics := e.complete(func(ctx context.Context, adm *kadm.Client) ([]string, error) {
+func addCompletions(e *command.Env, root *cobra.Command) {
+	topics := complete(e, func(ctx context.Context, adm *kadm.Client) ([]string, error) {
 		listed, err := adm.ListTopics(ctx)
 		return listed.Names(), err
 	})
-	groups := e.complete(func(ctx context.Context, adm *kadm.Client) ([]string, error) {
+	groups := complete(e, func(ctx context.Context, adm *kadm.Client) ([]string, error) {
 		listed, err := adm.ListGroups(ctx)
 		return listed.Groups(), err
 	})
@@ -62,7 +62,7 @@ func (e *env) addCompletions(root *cobra.Command) {
 	}
 }
 
-func (e *env) complete(list func(context.Context, *kadm.Client) ([]string, error)) completer {
+func complete(e *command.Env, list func(context.Context, *kadm.Client) ([]string, error)) completer {
 	return func(cmd *cobra.Command, given []string, prefix string) ([]string, cobra.ShellCompDirective) {
 		ctx := cmd.Context()
 		if ctx == nil {
@@ -71,7 +71,7 @@ func (e *env) complete(list func(context.Context, *kadm.Client) ([]string, error
 		ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 		defer cancel()
 		var found []string
-		err := e.withAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+		err := e.WithAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
 			names, err := list(ctx, adm)
 			for _, name := range names {
 				if strings.HasPrefix(name, prefix) {
@@ -83,23 +83,6 @@ func (e *env) complete(list func(context.Context, *kadm.Client) ([]string, error
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveError
 		}
-		return safeCompletions(found), cobra.ShellCompDirectiveNoFileComp
+		return command.SafeCompletions(found), cobra.ShellCompDirectiveNoFileComp
 	}
-}
-
-// completeFlag makes the shell offer a fixed list of values for a flag.
-func completeFlag(cmd *cobra.Command, flag string, values ...string) {
-	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
-}
-
-// plainName matches the names that no shell expands, and that cannot be taken for a flag.
-var plainName = regexp.MustCompile(`^[\w.][\w.:/@+-]*$`)
-
-// safeCompletions removes the names that a shell could interpret. Any client can name a group, and Bash expands the
-// offered words, so a name with backticks would run as a command of the administrator who presses TAB.
-func safeCompletions(names []string) []string {
-	return slices.DeleteFunc(names, func(name string) bool {
-		// Cobra's scripts print a word with this prefix as help.
-		return !plainName.MatchString(name) || strings.HasPrefix(name, "_activeHelp_")
-	})
 }

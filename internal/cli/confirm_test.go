@@ -1,12 +1,13 @@
 package cli
 
 import (
-	"io"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/cli/command"
 )
 
 // destructiveCommands lists the commands that preview and confirm.
@@ -35,13 +36,14 @@ func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
 	}
 	var visit func(cmd *cobra.Command)
 	visit = func(cmd *cobra.Command) {
-		name := shortPath(cmd)
+		name := command.ShortPath(cmd)
 		isDestructive := unseen[name]
 		delete(unseen, name)
 		switch {
 		case isDestructive:
-			if !strings.HasSuffix(cmd.Long, confirmationHelp) {
-				t.Errorf("want %s to use env.destructive, so that its help ends with %q", name, confirmationHelp)
+			if !strings.HasSuffix(cmd.Long, command.ConfirmationHelp) {
+				t.Errorf("want %s to use Env.Destructive, so that its help ends with %q", name,
+					command.ConfirmationHelp)
 			}
 		case cmd.Flags().Lookup("yes") != nil, cmd.Flags().Lookup("execute") != nil:
 			t.Errorf("%s has a flag that confirms: want it in destructiveCommands", name)
@@ -55,44 +57,6 @@ func TestEveryDestructiveCommandPreviewsAndConfirmsInTheSameWay(t *testing.T) {
 	visit(Commands())
 	for name := range unseen {
 		t.Errorf("want only commands that exist in destructiveCommands, got %s", name)
-	}
-}
-
-func TestAChangeIsMadeOnlyOnceItIsConfirmed(t *testing.T) {
-	t.Parallel()
-	never := func() bool { return false }
-	for name, c := range map[string]struct {
-		confirm confirmation
-		answer  string // empty for a script
-		want    string
-	}{
-		"answered with yes":       {confirmation{}, "y", "preview change"},
-		"answered with no":        {confirmation{}, "n", "preview error"},
-		"--yes in a terminal":     {confirmation{yes: true}, "n", "change"},
-		"--dry-run with --yes":    {confirmation{dryRun: true, yes: true}, "y", "preview"},
-		"nothing to do":           {confirmation{nothingToDo: true}, "y", "preview"},
-		"harmless":                {confirmation{needed: never}, "n", "change"},
-		"harmless with --dry-run": {confirmation{needed: never, dryRun: true}, "", "preview"},
-		"found to be harmless":    {confirmation{foundHarmless: true}, "", "preview change"},
-		"a script without flags":  {confirmation{}, "", "preview error"},
-		"a script with --yes":     {confirmation{yes: true}, "", "change"},
-	} {
-		e := &env{in: strings.NewReader(c.answer), out: io.Discard, err: io.Discard}
-		var steps []string
-		err := e.runConfirmed(t.Context(), &c.confirm, c.answer != "", func() error {
-			if c.confirm.previewing {
-				steps = append(steps, "preview")
-			} else {
-				steps = append(steps, "change")
-			}
-			return nil
-		})
-		if err != nil {
-			steps = append(steps, "error")
-		}
-		if got := strings.Join(steps, " "); got != c.want {
-			t.Errorf("%s: got the steps %q, want %q", name, got, c.want)
-		}
 	}
 }
 

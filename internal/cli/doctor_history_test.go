@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -20,7 +21,8 @@ func outputAt(t *testing.T, addr string, args ...string) string {
 	t.Helper()
 	var out, errOut strings.Builder
 	args = append([]string{"-b", addr}, args...)
-	if status := execute(t.Context(), args, strings.NewReader("planted-secret\n"), &out, &errOut); status != exitDone {
+	if status := execute(t.Context(), args, strings.NewReader("planted-secret\n"), &out,
+		&errOut); status != command.ExitDone {
 		t.Fatalf("%v: got the status %d, want 0: %s", args, status, errOut.String())
 	}
 	return out.String()

@@ -178,19 +178,6 @@ func TestEventsFromAPoisonedTopic(t *testing.T) {
 	}
 }
 
-// Client-supplied group, transaction and client names cannot inject terminal escapes.
-func TestNamesCannotInjectTerminalEscapes(t *testing.T) {
-	t.Parallel()
-	const name = "a\x1b[2J\nb\tc"
-	var out strings.Builder
-	e, rows := &env{out: &out}, table{}
-	e.printLine("%s", name)
-	rows.add(name)
-	if err := e.show(nil, rows); err != nil || out.String() != "a [2J b c\na [2J b c\n" {
-		t.Errorf("%q, %v", out.String(), err)
-	}
-}
-
 // startWithGroups starts a node and waits for its group coordinator.
 func startWithGroups(t *testing.T, set ...string) *node.Node {
 	t.Helper()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -119,8 +120,8 @@ func TestGroupProblemsOnARealNode(t *testing.T) {
 
 // connect returns a client with the settings of a properties file.
 func (s *secured) connect(file string) *kgo.Client {
-	e := &env{commandConfig: file}
-	client, _, err := e.connect(Commands().PersistentFlags())
+	e := &command.Env{CommandConfig: file}
+	client, _, err := e.Connect(Commands().PersistentFlags())
 	if err != nil {
 		s.t.Fatal(err)
 	}

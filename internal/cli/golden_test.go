@@ -2,9 +2,7 @@ package cli
 
 import (
 	"bytes"
-	"flag"
 	"fmt"
-	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -18,17 +16,14 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/transcript"
 )
 
-// Each command has a golden file in testdata/output with what it prints. The cases come from a session with a real node
-// (this file), and from fixed data for a large cluster with faults (golden_reports_test.go). After changing a command's
-// output, run this and read the difference as an operator would:
-//
-//	go test ./internal/cli -run TestOutputMatchesGoldenFiles -update
-var update = flag.Bool("update", false, "rewrite the golden files in testdata/output")
-
-const goldenDir = "testdata/output"
+// Each command has a golden file with what it prints. Those in testdata/output come from a session with a real node
+// (this file). Those in the packages of the commands come from fixed data for a large cluster with faults. See package
+// transcript.
 
 // withoutGoldenFile gives the reason for each command, or group of commands, that has no golden file.
 var withoutGoldenFile = map[string]string{
@@ -57,76 +52,39 @@ var withoutGoldenFile = map[string]string{
 	"backup create":      "prints one sentence, and needs a node with backup",
 }
 
-func goldenPath(command string) string {
-	return filepath.Join(goldenDir, strings.ReplaceAll(command, " ", "_")+".txt")
-}
-
 func TestEveryCommandHasAGoldenFileOrAReason(t *testing.T) {
 	var visit func(cmd *cobra.Command)
 	visit = func(cmd *cobra.Command) {
-		name := shortPath(cmd)
-		_, err := os.Stat(goldenPath(name))
+		name := command.ShortPath(cmd)
+		inPackages, _ := filepath.Glob(filepath.Join("*", transcript.Path(name))) // the pattern is valid
+		_, err := os.Stat(transcript.Path(name))
+		hasFile := err == nil || len(inPackages) > 0
 		exempt := withoutGoldenFile[name] != ""
 		switch {
-		case exempt && err == nil:
+		case exempt && hasFile:
 			t.Errorf("%s has a golden file: remove it from withoutGoldenFile", name)
 		case exempt:
 		case cmd.HasSubCommands():
 			for _, child := range cmd.Commands() {
 				visit(child)
 			}
-		case err != nil:
+		case !hasFile:
 			t.Errorf("%s has no golden file: add a case for it, or a reason to withoutGoldenFile", name)
 		}
 	}
 	visit(Commands())
 }
 
-// transcripts collects the cases of each command, by its path without "stele".
-type transcripts map[string]string
-
-func (all transcripts) add(t *testing.T, line, situation, output string) {
-	t.Helper()
-	cmd, _, err := Commands().Find(strings.Fields(line))
-	if err != nil {
-		t.Fatalf("stele %s: %v", line, err)
-	}
-	all[shortPath(cmd)] += fmt.Sprintf("# %s\n$ stele %s\n%s\n", situation, line, output)
-}
-
-// goNotation matches what fmt prints for a struct, a map, a pointer, nil, or a wrong verb.
-var goNotation = regexp.MustCompile(`(^|\s)&?\{\w|map\[|0xc0|<nil>|%!`)
-
 func TestOutputMatchesGoldenFiles(t *testing.T) {
-	all := transcripts{}
+	all := transcript.NewFiles(Commands())
 	recordSession(t, all)
-	recordReports(t, all)
-	recordDiagnosis(t, all)
-	for _, command := range slices.Sorted(maps.Keys(all)) {
-		got, path := all[command], goldenPath(command)
-		if found := goNotation.FindString(got); found != "" {
-			t.Errorf("stele %s prints a value in Go's notation, at %q:\n%s", command, found, got)
-		}
-		if *update {
-			if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		if want, err := os.ReadFile(path); err != nil || string(want) != got {
-			t.Errorf("stele %s prints\n%s\nbut %s has\n%s\nIf the change is intended, run this test with -update.",
-				command, got, path, want)
-		}
-	}
-	files, _ := filepath.Glob(filepath.Join(goldenDir, "*.txt"))
-	if len(files) != len(all) {
-		t.Errorf("%s has %d files for %d commands: delete those that no case produces", goldenDir, len(files), len(all))
-	}
+	all.Compare(t)
 }
 
 // session runs commands against one node, and records their output without the values that differ between runs.
 type session struct {
 	t     *testing.T
-	all   transcripts
+	all   *transcript.Files
 	dir   string   // stands for DIR in command lines
 	flags []string // connect to the node
 }
@@ -188,11 +146,11 @@ func (s *session) run(line string, words ...string) string {
 func (s *session) record(line string, words ...string) string {
 	s.t.Helper()
 	out := s.run(line, words...)
-	s.all.add(s.t, strings.TrimSpace(s.normalize(line+"\n")), "a single node", s.normalize(out))
+	s.all.Add(s.t, strings.TrimSpace(s.normalize(line+"\n")), "a single node", s.normalize(out))
 	return out
 }
 
-func recordSession(t *testing.T, all transcripts) {
+func recordSession(t *testing.T, all *transcript.Files) {
 	s := &session{t: t, all: all, dir: t.TempDir()}
 	t.Setenv("STELE_CONFIG_DIR", filepath.Join(s.dir, "profiles"))
 	s.record("init --nodes node1,node2,node3 --dir DIR/production")
@@ -322,7 +280,7 @@ func (s *session) recordStoppedNode() {
 	metadataOffset := regexp.MustCompile(`(?m)(  |offset )\d+($| is in)`)
 	recordWithoutOffset := func(line string, words ...string) {
 		out := s.run(line, words...)
-		s.all.add(s.t, line, "a single node", s.normalize(metadataOffset.ReplaceAllString(out, "${1}N${2}")))
+		s.all.Add(s.t, line, "a single node", s.normalize(metadataOffset.ReplaceAllString(out, "${1}N${2}")))
 	}
 	recordWithoutOffset("quorum list", "127.0.0.1")
 	n.Stop()
@@ -333,19 +291,4 @@ func (s *session) recordStoppedNode() {
 	s.record("log salvage DIR/data/orders-0")
 	s.record("quorum reset --data-dir DIR/data --force --dry-run")
 	recordWithoutOffset("migrate archive-metadata --data-dir DIR/data DIR/metadata.tar")
-}
-
-func TestTablesRejectCellsThatWouldBePrintedInGoNotation(t *testing.T) {
-	type state string
-	if err := checkRow(nil, []any{"a", state("b"), int32(1), uint8(2), true}); err != nil {
-		t.Errorf("strings, integers and booleans must be accepted: %v", err)
-	}
-	for _, cell := range []any{struct{ ID int }{1}, new(1), []int32{1}, map[int]int{}, nil, 0.1, time.Second, time.Now()} {
-		if checkRow(nil, []any{cell}) == nil {
-			t.Errorf("a cell of type %T must be rejected", cell)
-		}
-	}
-	if checkRow([]string{"A", "B"}, []any{"a"}) == nil {
-		t.Error("a row that lacks a cell must be rejected")
-	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/vfs"
+	backupcmd "github.com/stelelog/stele/internal/cli/backup"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
@@ -95,7 +96,8 @@ func startFor(ctx context.Context, dir string, set ...string) (*node.Node, error
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
 	n, err := node.Start(ctx, c, slog.New(slog.DiscardHandler),
-		node.Options{Profiles: profiles.Handler(), Console: webconsole.New, Stores: stores, FS: steadyDisk{vfs.OS()}})
+		node.Options{Profiles: profiles.Handler(), Console: webconsole.New, Stores: backupcmd.Stores,
+			FS: steadyDisk{vfs.OS()}})
 	if err != nil {
 		return nil, err
 	}

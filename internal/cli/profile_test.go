@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/properties"
 )
 
@@ -81,7 +82,7 @@ func TestFormattedPropertiesAreReadBackUnchanged(t *testing.T) {
 	if err := properties.WritePrivate(path, properties.Format(want)); err != nil {
 		t.Fatal(err)
 	}
-	if got, err := readProperties(path); err != nil || !maps.Equal(got, want) {
+	if got, err := command.ReadProperties(path); err != nil || !maps.Equal(got, want) {
 		t.Errorf("%q %v", got, err)
 	}
 }

@@ -21,7 +21,7 @@ func TestQuotas(t *testing.T) {
 			t.Errorf("%q is missing in %s", words, out)
 		}
 	}
-	views := asJSON[[]quotaView](t, "quota", "list", "--user", "q-ann", "--client-id", "")
+	views := asJSON[[]quotaJSON](t, "quota", "list", "--user", "q-ann", "--client-id", "")
 	if len(views) != 1 || views[0].Entity["user"] != "q-ann" || views[0].Quotas["consumer_byte_rate"] != 7 {
 		t.Errorf("%+v", views)
 	}
@@ -30,7 +30,7 @@ func TestQuotas(t *testing.T) {
 	}
 	ok(t, "", "quota", "set", "--user", "q-ann", "producer_byte_rate=5", "--dry-run")
 	ok(t, "", "quota", "set", "--user", "q-ann", "--delete", "request_percentage")
-	for _, view := range asJSON[[]quotaView](t, "quota", "list", "--user", "q-ann") {
+	for _, view := range asJSON[[]quotaJSON](t, "quota", "list", "--user", "q-ann") {
 		if _, pair := view.Entity["client-id"]; !pair &&
 			(len(view.Quotas) != 1 || view.Quotas["producer_byte_rate"] != 1048576) {
 			t.Errorf("%+v", view)
@@ -73,4 +73,10 @@ func TestClusterLogDirs(t *testing.T) {
 	if found != 2 {
 		t.Errorf("%+v", views[0].Replicas)
 	}
+}
+
+// quotaJSON is an element of the JSON output of `stele quota list`.
+type quotaJSON struct {
+	Entity map[string]string
+	Quotas map[string]float64
 }

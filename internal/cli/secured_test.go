@@ -98,7 +98,7 @@ func startSecured(t *testing.T, sessionMillis int) *secured {
 	return s
 }
 
-// client writes a properties file for a listener. trust names a certificate; later lines override earlier ones.
+// settings writes a properties file for a listener. trust names a certificate; later lines override earlier ones.
 func (s *secured) client(listener, protocol, trust string, lines ...string) string {
 	return s.write(rand.Text(), append([]string{
 		"bootstrap.servers=" + s.n.Addr(listener).String(), "security.protocol=" + protocol, "ssl.truststore.type=PEM",
@@ -253,11 +253,11 @@ func TestUsersAndTokens(t *testing.T) {
 		t.Error(out)
 	}
 
-	var token tokenView
+	var token struct{ ID, HMAC, SASLJAASConfig string }
 	if err := json.Unmarshal([]byte(s.ok(ann, "", "token", "create", "-o", "json")), &token); err != nil {
 		t.Fatal(err)
 	}
-	withToken := s.client("SCRAM", "SASL_SSL", "server", "sasl.jaas.config="+token.JAASConfig)
+	withToken := s.client("SCRAM", "SASL_SSL", "server", "sasl.jaas.config="+token.SASLJAASConfig)
 	exits := func(status int) {
 		t.Helper()
 		harness.Eventually(t, 10*time.Second, 10*time.Millisecond, func() error {

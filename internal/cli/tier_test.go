@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/scram"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/test/harness"
 )
@@ -89,8 +90,8 @@ func (n *tieredNode) await(line string, status int, words ...string) {
 }
 
 func (n *tieredNode) client(options ...kgo.Opt) *kgo.Client {
-	e := &env{bootstrap: []string{n.addr}, commandConfig: n.user}
-	c, _, err := e.connect(newRoot(&env{}).Flags(), append(options, kgo.DefaultProduceTopic("orders"),
+	e := &command.Env{Bootstrap: []string{n.addr}, CommandConfig: n.user}
+	c, _, err := e.Connect(newRoot(&command.Env{}).Flags(), append(options, kgo.DefaultProduceTopic("orders"),
 		kgo.ProducerBatchCompression(kgo.NoCompression()))...)
 	n.must(err)
 	n.t.Cleanup(c.Close)

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"fmt"
-	"io"
 	"path/filepath"
 	"regexp"
 	"strings"
@@ -12,15 +11,6 @@ import (
 
 	"github.com/stelelog/stele/test/harness"
 )
-
-func TestOnlyYesConfirmsADeletion(t *testing.T) {
-	for answer, confirms := range map[string]bool{"y\n": true, " Yes \n": true, "\n": false, "no\n": false, "": false} {
-		e := &env{in: strings.NewReader(answer), err: io.Discard}
-		if err := e.ask(t.Context(), "Delete?"); (err == nil) != confirms {
-			t.Errorf("the answer %q gives the error %v, want it to confirm: %t", answer, err, confirms)
-		}
-	}
-}
 
 func TestUndeletedTieredTopicContinuesItsRemoteLogUntilItIsPurged(t *testing.T) {
 	t.Parallel()

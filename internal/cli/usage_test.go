@@ -11,6 +11,7 @@ import (
 
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/cli/command"
 )
 
 // Command groups have no usage line, and the help of consume documents where --stop-at-end starts.
@@ -224,16 +225,16 @@ func TestAssignedWithoutCommit(t *testing.T) {
 
 func TestDestructiveChangesOfInternalTopicsNeedConfirmation(t *testing.T) {
 	t.Parallel()
-	for _, command := range []string{
+	for _, commandLine := range []string{
 		"topic delete --yes orders __consumer_offsets",
 		"topic alter __consumer_offsets --partitions 60",
 		"topic alter __transaction_state --delete-config cleanup.policy",
 		"config set --topic __consumer_offsets cleanup.policy=delete",
 	} {
 		var errs strings.Builder
-		code := execute(t.Context(), strings.Fields(command+" -b 127.0.0.1:1"), nil, io.Discard, &errs)
-		if code != exitUsage || !strings.Contains(errs.String(), "--force") {
-			t.Errorf("%s: status %d, standard error %q", command, code, errs.String())
+		code := execute(t.Context(), strings.Fields(commandLine+" -b 127.0.0.1:1"), nil, io.Discard, &errs)
+		if code != command.ExitUsage || !strings.Contains(errs.String(), "--force") {
+			t.Errorf("%s: status %d, standard error %q", commandLine, code, errs.String())
 		}
 	}
 }
@@ -256,7 +257,7 @@ func TestACommandInTheWrongGroupNamesTheRightOne(t *testing.T) {
 	for guess, meant := range likelyGuesses {
 		for _, line := range []string{guess, guess + " --all"} {
 			args := strings.Fields(line)
-			check(t, runAt("127.0.0.1:1", "", args...), exitUsage, args, "did you mean `"+meant+"`?")
+			check(t, runAt("127.0.0.1:1", "", args...), command.ExitUsage, args, "did you mean `"+meant+"`?")
 		}
 	}
 }

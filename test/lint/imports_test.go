@@ -175,6 +175,25 @@ var layers = []layer{
 	{"cli/provision", "config kafka properties", 0},
 	{"cli/devcluster", "admin/* properties provision", 0},
 	{"cli/pod", "chans admin/* reassign", 0},
+	{"cli/memory", "*", 0},
+	{"cli/command", "*", 0},
+	// The groups of commands. A group imports an earlier one to do a part of its work, as `apply` deletes topics.
+	{"cli/access", "*", 0},
+	{"cli/backup", "*", 0},
+	{"cli/brokers", "*", 0},
+	{"cli/clients", "*", 0},
+	{"cli/doctor", "*", 0},
+	{"cli/logs", "*", 0},
+	{"cli/migrate", "*", 0},
+	{"cli/mirror", "*", 0},
+	{"cli/records", "*", 0},
+	{"cli/transactions", "*", 0},
+	{"cli/groups", "*", 0},
+	{"cli/partitions", "*", 0},
+	{"cli/profile", "*", 0},
+	{"cli/topics", "*", 0},
+	{"cli/apply", "*", 0},
+	{"cli/serve", "*", 0},
 	{"cli", "*", 0},
 	{"cmd/stele", "cli", 0},
 	{"deploy/assets", "cli", 0},
@@ -268,7 +287,7 @@ func TestImportsFollowTheLayers(t *testing.T) {
 					t.Errorf("%s imports %s; use tier.Store, which %s opens", dir, imported, opener)
 				}
 			}
-			if strings.HasPrefix(imported, "github.com/spf13/") && dir != "internal/cli" && dir != "deploy/assets" {
+			if strings.HasPrefix(imported, "github.com/spf13/") && !under(dir+"/", "internal/cli") && dir != "deploy/assets" {
 				t.Errorf("%s imports %s; flags and commands belong in internal/cli", dir, imported)
 			}
 		}

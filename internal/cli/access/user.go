@@ -1,0 +1,198 @@
+package access
+
+import (
+	"context"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin"
+	"github.com/stelelog/stele/internal/admin/access"
+	"github.com/stelelog/stele/internal/cli/command"
+)
+
+// NewUserCommand returns `stele user`.
+func NewUserCommand(e *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "user",
+		Short: "Manage users with SCRAM passwords",
+		Long: `Manage users with SCRAM passwords. A password is read from a prompt, from the first line
+of standard input, or from --password-file. Only a salted hash is sent to the cluster.`,
+		Example: `  stele user create ann
+  stele user list`,
+	}
+	cmd.AddCommand(newUserList(e), newUserCreate(e), newUserSetPassword(e), newUserDelete(e))
+	return cmd
+}
+
+type userView struct {
+	User       string           `json:"user"`
+	Iterations map[string]int32 `json:"iterations"` // by mechanism
+}
+
+func newUserList(e *command.Env) *cobra.Command {
+	return &cobra.Command{
+		Use:     "list",
+		Short:   "List users and their mechanisms",
+		Example: "  stele user list",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				users, err := adm.DescribeUserSCRAMs(ctx)
+				if err != nil {
+					return admin.WrapError("list users", err)
+				}
+				views, t := []userView{}, command.Table{Header: []string{"USER", "MECHANISM", "ITERATIONS"}}
+				for _, user := range users.Sorted() {
+					view := userView{user.User, map[string]int32{}}
+					for _, c := range user.CredInfos {
+						view.Iterations[c.Mechanism.String()] = c.Iterations
+						t.Add(user.User, c.Mechanism, c.Iterations)
+					}
+					views = append(views, view)
+				}
+				return e.Show(views, t)
+			})
+		},
+	}
+}
+
+func parseMechanisms(names []string) (mechanisms []kadm.ScramMechanism, err error) {
+	known := map[string]kadm.ScramMechanism{"SCRAM-SHA-256": kadm.ScramSha256, "SCRAM-SHA-512": kadm.ScramSha512}
+	for _, name := range names {
+		mechanism, ok := known[strings.ToUpper(name)]
+		if !ok {
+			return nil, command.Usagef("--mechanism %s: use SCRAM-SHA-256 or SCRAM-SHA-512", name)
+		}
+		mechanisms = append(mechanisms, mechanism)
+	}
+	return mechanisms, nil
+}
+
+func newUserCreate(e *command.Env) *cobra.Command {
+	var names []string
+	var file string
+	var iterations int32
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Create a user",
+		Example: `  stele user create ann
+  stele user create app --password-file /run/secrets/app --mechanism SCRAM-SHA-512`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			user := args[0]
+			mechanisms, err := parseMechanisms(names)
+			if err != nil {
+				return err
+			}
+			if iterations < access.MinIterations || iterations > access.MaxIterations || len(mechanisms) == 0 {
+				return command.Usagef("user create: give a --mechanism, and --iterations from %d to %d",
+					access.MinIterations, access.MaxIterations)
+			}
+			password, err := e.ReadPassword(cmd.Context(), user, file, true)
+			if err != nil {
+				return err
+			}
+			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+				if err := access.CreateUser(ctx, adm, user, password, mechanisms, iterations); err != nil {
+					return err
+				}
+				return e.Done("created", user)
+			})
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringSliceVar(&names, "mechanism", []string{"SCRAM-SHA-256", "SCRAM-SHA-512"}, "mechanisms of the password")
+	flags.StringVar(&file, "password-file", "", "file whose first line is the password")
+	flags.Int32Var(&iterations, "iterations", access.MinIterations, "hash iterations, 4096 to 16384")
+	return cmd
+}
+
+func newUserSetPassword(e *command.Env) *cobra.Command {
+	var file, password string
+	confirm := &command.Confirmation{Question: "Change the password of the nodes' user?"}
+	cmd := &cobra.Command{
+		Use:   "set-password NAME",
+		Short: "Change a user's password, for all of its mechanisms",
+		Long: `Change a user's password, for all of its mechanisms. Open connections stay open until they
+must authenticate again; see connections.max.reauth.ms.
+
+The change counts as destructive only for the user as which the nodes log in to each other.`,
+		Example: `  stele user set-password ann
+  stele user set-password app < new-password.txt`,
+		Args: cobra.ExactArgs(1),
+		PreRunE: func(cmd *cobra.Command, args []string) (err error) {
+			password, err = e.ReadPassword(cmd.Context(), args[0], file, true)
+			return err
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if confirm.Previewing {
+					return previewPasswordChange(ctx, e, client, args[0], confirm)
+				}
+				if err := access.ChangePassword(ctx, kadm.NewClient(client), args[0], password); err != nil {
+					return err
+				}
+				return e.Done("changed", args[0])
+			})
+		},
+	}
+	cmd.Flags().StringVar(&file, "password-file", "", "file whose first line is the password")
+	return e.Destructive(cmd, confirm)
+}
+
+func previewPasswordChange(
+	ctx context.Context, e *command.Env, client *kgo.Client, user string, confirm *command.Confirmation,
+) error {
+	if _, err := access.ExistingCredentials(ctx, kadm.NewClient(client), user); err != nil {
+		return err
+	}
+	isUserOfNodes, err := access.IsUserOfNodes(ctx, client, user)
+	if err != nil {
+		return err
+	}
+	if confirm.ProceedsIfHarmless(!isUserOfNodes) {
+		return nil
+	}
+	change := "change the password of user " + user
+	if isUserOfNodes {
+		change += ", as which the nodes log in to each other; replication would stop unless their settings have this password"
+	}
+	return e.ShowPreview(change)
+}
+
+func newUserDelete(e *command.Env) *cobra.Command {
+	confirm := &command.Confirmation{Question: "Delete this user?"}
+	cmd := &cobra.Command{
+		Use:   "delete NAME",
+		Short: "Delete a user's passwords",
+		Long: `Delete a user's passwords. This also revokes the delegation tokens that it owns or has requested,
+and closes its connections and those of the tokens. Its ACLs and quotas remain.
+
+The command rejects a user as which a running broker logs in to the other nodes.`,
+		Example: "  stele user delete ann",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				adm := kadm.NewClient(client)
+				have, err := access.ExistingCredentials(ctx, adm, args[0])
+				if err != nil {
+					return err
+				}
+				if err := access.CheckUserIsDeletable(ctx, client, args[0]); err != nil {
+					return err
+				}
+				if confirm.Previewing {
+					return e.ShowPreview("delete user " + args[0] + ", revoke its tokens and close its connections")
+				}
+				if err := access.DeleteCredentials(ctx, adm, args[0], have); err != nil {
+					return err
+				}
+				return e.Done("deleted", args[0])
+			})
+		},
+	}
+	return e.Destructive(cmd, confirm)
+}

@@ -1,0 +1,144 @@
+package apply
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/stelelog/stele/internal/admin/desired"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/stelelog/stele/internal/cli/properties"
+	"github.com/stelelog/stele/internal/security/authn"
+)
+
+// The files that stele apply writes for each user.
+const (
+	javaClientFile       = "java.properties"
+	librdkafkaClientFile = "librdkafka.properties"
+	clientCAFile         = "ca.pem"
+)
+
+func (c *applyCommand) clientDir(user string) string {
+	return filepath.Join(c.clientsDir, url.PathEscape(user))
+}
+
+// checkClientsDir finds a directory that cannot be written, such as a read-only mount, before the cluster is changed.
+func (c *applyCommand) checkClientsDir() error {
+	if c.clientsDir == "" || len(c.file.Users) == 0 {
+		return nil
+	}
+	mkdirErr := os.MkdirAll(c.clientsDir, 0o700)
+	probe, err := os.MkdirTemp(c.clientsDir, ".new-*")
+	if err := cmp.Or(mkdirErr, err); err != nil {
+		return fmt.Errorf("cannot write client files: %w; name another directory with --clients, or none with --clients ''", err)
+	}
+	return os.Remove(probe)
+}
+
+// writeClientFiles writes the files of the users who can log in, and returns their directories. The files lead to the
+// listener that the command itself uses.
+func (c *applyCommand) writeClientFiles(users logins) (directories []string, err error) {
+	if c.clientsDir == "" || len(users.working) == 0 {
+		return nil, nil
+	}
+	listener, err := c.ownListener()
+	if err := errors.Join(err, c.checkClientsDir()); err != nil {
+		return nil, err
+	}
+	for _, user := range c.file.Users {
+		password, canLogIn := users.working[user.Name]
+		if !canLogIn {
+			continue
+		}
+		dir, err := filepath.Abs(c.clientDir(user.Name))
+		if err != nil {
+			return nil, err
+		}
+		for name, text := range listener.clientFiles(user, password, dir) {
+			if err := properties.WritePrivate(filepath.Join(dir, name), text); err != nil {
+				return nil, fmt.Errorf("write the client files of %s: %w", user.Name, err)
+			}
+		}
+		directories = append(directories, c.clientDir(user.Name))
+	}
+	return directories, nil
+}
+
+// clientListener is what every client must know about a listener.
+type clientListener struct {
+	bootstrap, protocol string
+	mechanism           string // "" without SASL
+	authorities         string // in PEM; "" without TLS, or for the CAs of the operating system
+}
+
+func (c *applyCommand) ownListener() (listener clientListener, err error) {
+	given, _, err := c.ClientProperties()
+	if err != nil {
+		return listener, err
+	}
+	given, err = config.ExpandClient(given, config.Sources{Env: os.Environ(), ReadFile: os.ReadFile})
+	if err != nil {
+		return listener, err
+	}
+	credentials, err := authn.NewClient(given, authn.Env{})
+	if err != nil {
+		return listener, err
+	}
+	defer credentials.Close()
+	return clientListener{
+		bootstrap: strings.Join(c.Settings.Bootstrap, ","), protocol: credentials.Protocol.String(),
+		mechanism: c.scramMechanism(), authorities: credentials.TrustedPEM(),
+	}, nil
+}
+
+// clientFiles returns the text of each file in a user's directory, by name. dir is an absolute path.
+func (l clientListener) clientFiles(user desired.User, password, dir string) map[string]string {
+	// The YAML file belongs in version control, and the passwords beside it do not.
+	files := map[string]string{".gitignore": "*\n"}
+	java := map[string]string{"bootstrap.servers": l.bootstrap, "security.protocol": l.protocol}
+	librdkafka := maps.Clone(java)
+	if l.mechanism != "" {
+		files["password"] = password + "\n"
+		java["sasl.mechanism"] = l.mechanism
+		java["sasl.jaas.config"] = properties.JAASConfig(l.mechanism, user.Name, password)
+		librdkafka["sasl.mechanism"] = l.mechanism
+		librdkafka["sasl.username"] = user.Name
+		librdkafka["sasl.password"] = password
+	}
+	if l.authorities != "" {
+		files[clientCAFile] = l.authorities
+		java["ssl.truststore.type"] = "PEM"
+		java["ssl.truststore.certificates"] = l.authorities
+		librdkafka["ssl.ca.location"] = filepath.Join(dir, clientCAFile)
+	}
+	const header = "# Written by stele apply, which replaces this file on each run. Keep it secret.\n"
+	files[javaClientFile] = header + properties.Format(java)
+	files[librdkafkaClientFile] = header
+	for _, name := range slices.Sorted(maps.Keys(librdkafka)) {
+		files[librdkafkaClientFile] += name + "=" + librdkafka[name] + "\n" // this format has no escapes
+	}
+	if len(user.Writes)+len(user.Owns) > 0 {
+		files[javaClientFile] += command.SafeProducerSettings
+		files[librdkafkaClientFile] += command.SafeProducerSettings + javaPartitionerSetting
+	}
+	if len(user.Reads)+len(user.Owns) > 0 {
+		consumerSettings := command.SafeConsumerSettings
+		if desired.MatchesAny(user.Groups, user.Name) {
+			consumerSettings += "group.id=" + user.Name + "\n"
+		}
+		files[javaClientFile] += consumerSettings
+		files[librdkafkaClientFile] += consumerSettings
+	}
+	return files
+}
+
+const javaPartitionerSetting = `# A key goes to the same partition as with the Java client.
+partitioner=murmur2_random
+`

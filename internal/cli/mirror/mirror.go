@@ -1,0 +1,425 @@
+// Package mirror has `stele mirror`, which manages the links that copy another cluster, and moves applications between
+// the two.
+package mirror
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/internal/admin/mirror"
+	"github.com/stelelog/stele/internal/admin/reassign"
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/cli/command"
+	"github.com/stelelog/stele/internal/control/controller"
+	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/security/sourcedial"
+)
+
+// NewCommand returns `stele mirror`.
+func NewCommand(e *command.Env) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "mirror",
+		Short: "Mirror another cluster with the same offsets, fail over to this one, and fail back",
+		Long: `A link makes this cluster copy the topics of another one, its source, with their offsets, leader
+epochs, settings and group offsets. The source can be Apache Kafka, Stele or a managed service. Mirrored
+topics are read-only until they are promoted.
+
+These commands talk to the cluster that holds the copies. Those that change something need ALTER and
+DESCRIBE on the cluster, and DESCRIBE on the topics.`,
+		Example: `  stele mirror create east --source kafka.east.example.com:9092
+  stele mirror status east
+  stele mirror promote east`,
+	}
+	cmd.AddCommand(newMirrorCreate(e), newMirrorStatus(e), newMirrorUpdate(e), newMirrorPause(e), newMirrorResume(e),
+		newMirrorSwitchover(e), newMirrorPromote(e), newMirrorDemote(e), newMirrorReverse(e), newMirrorReopen(e),
+		newMirrorDelete(e))
+	return cmd
+}
+
+// linkFlags are the flags that define a link.
+type linkFlags struct {
+	source         []string
+	sourceConfig   string
+	topics, groups string
+	acls           bool
+	throttle       reassign.Rate
+	retention      time.Duration
+}
+
+func (f *linkFlags) register(cmd *cobra.Command) {
+	flags := cmd.Flags()
+	flags.StringSliceVar(&f.source, "source", nil, "comma-separated bootstrap servers of the source (host:port)")
+	flags.StringVar(&f.sourceConfig, "source-config", "",
+		"Kafka client properties file for the source (security.protocol, ssl.*, sasl.*)")
+	flags.StringVar(&f.topics, "topics", "",
+		"regular expression for the whole names of the topics to mirror (default all)")
+	flags.StringVar(&f.groups, "groups", "", "regular expression for the groups whose offsets to copy (default all)")
+	flags.BoolVar(&f.acls, "acls", false, "also copy the ACLs, as far as they apply to what is mirrored")
+	flags.DurationVar(&f.retention, "retention", 0,
+		"delete mirrored records at this age, such as 48h, even if the source keeps them; 0 turns that off")
+	flags.Var(&f.throttle, "throttle", "limit on what all brokers together fetch per second, such as 50MB, or off")
+}
+
+// linkSpec returns the link that results if the flags that were given are applied to settings.
+func linkSpec(
+	e *command.Env, cmd *cobra.Command, f *linkFlags, name string, settings extension.MirrorSettings,
+) (mirror.MirrorSpec, error) {
+	spec := mirror.MirrorSpec{Name: name, MirrorSettings: settings}
+	given := cmd.Flags().Changed
+	if given("source-config") {
+		if err := readLinkProperties(e, "--source-config", f.sourceConfig, &spec); err != nil {
+			return spec, err
+		}
+	}
+	if given("source") {
+		spec.Bootstrap = f.source
+	}
+	if given("topics") {
+		spec.Topics = f.topics
+	}
+	if given("groups") {
+		spec.Groups = f.groups
+	}
+	if given("acls") {
+		spec.ACLs = f.acls
+	}
+	if given("retention") {
+		spec.RetentionMs = f.retention.Milliseconds()
+	}
+	if given("throttle") {
+		spec.BytesPerSecond = int64(f.throttle)
+	}
+	if len(spec.Bootstrap) == 0 {
+		return spec, command.Usagef("%s: --source is missing; give the other cluster's address as host:port",
+			command.ShortPath(cmd))
+	}
+	if err := controller.CheckMirrorSettings(spec.MirrorSettings); err != nil {
+		return spec, command.Usagef("%s: %s", command.ShortPath(cmd), err.Message)
+	}
+	return spec, nil
+}
+
+// readLinkProperties sets the properties of spec from the file that a flag names, and its address unless it has one.
+func readLinkProperties(e *command.Env, flag, file string, spec *mirror.MirrorSpec) error {
+	properties, err := command.ReadProperties(file)
+	if err != nil {
+		return command.Usagef("%s: %w", flag, err)
+	}
+	if len(spec.Bootstrap) == 0 && properties["bootstrap.servers"] != "" {
+		spec.Bootstrap = config.SplitList(properties["bootstrap.servers"])
+	}
+	delete(properties, "bootstrap.servers")
+	packed, warnings, err := sourcedial.Pack(properties)
+	if err != nil {
+		return command.Usagef("%s %s: %w", flag, file, err)
+	}
+	for _, warning := range warnings {
+		fmt.Fprintf(e.Err, "warning: %s %s: %s\n", flag, file, warning)
+	}
+	// Never nil, which would keep the link's properties: an empty file removes them.
+	spec.Properties = map[string]string{}
+	maps.Copy(spec.Properties, packed)
+	return nil
+}
+
+func newMirrorCreate(e *command.Env) *cobra.Command {
+	var f linkFlags
+	cmd := &cobra.Command{
+		Use:   "create NAME",
+		Short: "Start mirroring the topics of another cluster",
+		Long: `Create a link, after a broker has reached the source with it. The brokers then copy the selected
+topics, including those that the source gets later. Internal topics are never mirrored, and others whose
+names start with two underscores only if --topics matches them.
+
+At the source, the link needs READ, DESCRIBE and DESCRIBE_CONFIGS on the topics, and DESCRIBE and
+DESCRIBE_CONFIGS on the groups and on the cluster. The properties of --source-config, and the key stores
+that they name, are stored in this cluster's metadata. No command shows them.`,
+		Example: `  stele mirror create east --source kafka.east.example.com:9092
+  stele mirror create msk --source b-1.example.com:9098 --source-config msk.properties
+  stele mirror create orders --source kafka.east.example.com:9092 --topics 'orders.*' --throttle 50MB`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			spec, err := linkSpec(e, cmd, &f, args[0], extension.MirrorSettings{})
+			if err != nil {
+				return err
+			}
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				link, err := mirror.Create(ctx, client, spec)
+				if err != nil {
+					return err
+				}
+				if e.Output == "json" {
+					return e.JSON(link)
+				}
+				e.PrintLine("The link %s mirrors the cluster %s at %s. `stele mirror status %[1]s` shows its progress.",
+					link.Name, link.SourceClusterID, strings.Join(link.Bootstrap, ","))
+				if link.Sync != nil {
+					printMirrorProblems(e, link.Sync.Problems)
+					printMirrorOmissions(e, link.Sync.Omissions)
+				}
+				return nil
+			})
+		},
+	}
+	f.register(cmd)
+	return e.VerboseFlag(cmd)
+}
+
+func newMirrorUpdate(e *command.Env) *cobra.Command {
+	var f linkFlags
+	confirm := &command.Confirmation{Question: "Change this link?", Needed: func() bool { return f.retention > 0 }}
+	cmd := &cobra.Command{
+		Use:   "update NAME",
+		Short: "Change the address, credentials, patterns, retention or throttle of a link",
+		Long: `Change what the given flags say, and keep the rest. A new address or new credentials are tried first,
+and must lead to the same cluster. Stored credentials are never sent to a new address, so that needs
+--source-config too. A topic that is mirrored stays so if --topics no longer matches it.`,
+		Example: `  stele mirror update east --source-config rotated.properties
+  stele mirror update east --throttle off
+  stele mirror update east --retention 48h`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !f.anyGiven(cmd) {
+				return command.Usagef("mirror update: nothing to change (see `stele mirror update --help`)")
+			}
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
+				if err != nil {
+					return err
+				}
+				link, err := mirrors.Link(args[0])
+				if err != nil {
+					return err
+				}
+				spec, err := linkSpec(e, cmd, &f, link.Name, link.MirrorSettings)
+				if err != nil {
+					return err
+				}
+				if confirm.Previewing {
+					return previewLinkUpdate(e, confirm, link, spec.RetentionMs)
+				}
+				if err := mirror.Update(ctx, client, spec); err != nil {
+					return err
+				}
+				return e.ShowLine(map[string]any{"link": spec.Name, "settings": spec.MirrorSettings},
+					"The link %s is changed.", spec.Name)
+			})
+		},
+	}
+	f.register(cmd)
+	return e.Destructive(cmd, confirm)
+}
+
+// previewLinkUpdate asks for a confirmation only if the new retention deletes records that the link has kept so far.
+func previewLinkUpdate(
+	e *command.Env, confirm *command.Confirmation, link extension.MirrorLinkStatus, retentionMs int64,
+) error {
+	deletesMore := retentionMs > 0 && (link.RetentionMs == 0 || retentionMs < link.RetentionMs)
+	if confirm.ProceedsIfHarmless(!deletesMore) {
+		return nil
+	}
+	changes := []string{"change the link " + link.Name}
+	if deletesMore {
+		changes = append(changes, fmt.Sprintf("delete its mirrored records that are older than %s, and never copy them again",
+			humanize.Millis(retentionMs)))
+	}
+	return e.ShowPreview(changes...)
+}
+
+func (*linkFlags) anyGiven(cmd *cobra.Command) bool {
+	return slices.ContainsFunc([]string{"source", "source-config", "topics", "groups", "acls", "retention", "throttle"},
+		cmd.Flags().Changed)
+}
+
+const mirrorTopicUsage = "only this topic of the link; may be repeated"
+
+func newMirrorPause(e *command.Env) *cobra.Command {
+	var topics []string
+	cmd := &cobra.Command{
+		Use:   "pause NAME",
+		Short: "Stop copying for a while",
+		Long: `Stop copying the records, settings and group offsets of a link's topics. They stay readable and
+read-only. Records that the source's retention removes meanwhile are reported as missed after the pause.`,
+		Example: "  stele mirror pause east\n  stele mirror pause east --topic orders",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				paused, err := mirror.Pause(ctx, client, args[0], topics)
+				if err != nil {
+					return err
+				}
+				return e.ShowLine(map[string]any{"link": args[0], "paused": paused},
+					"Paused %s of the link %s.", humanize.Plural(len(paused), "topic"), args[0])
+			})
+		},
+	}
+	cmd.Flags().StringSliceVar(&topics, "topic", nil, mirrorTopicUsage)
+	return cmd
+}
+
+func newMirrorResume(e *command.Env) *cobra.Command {
+	var topics []string
+	var truncate bool
+	confirm := &command.Confirmation{
+		Question: "Discard these records?",
+		Needed:   func() bool { return truncate },
+	}
+	cmd := &cobra.Command{
+		Use:   "resume NAME",
+		Short: "Continue after a pause or a failure",
+		Long: `Continue copying paused and failed topics. A failed topic is compared with its source again, and fails
+again if the cause remains.
+
+If the source was truncated or restored, --truncate makes the failed topics follow its new history. The
+mirrored records that the source no longer has are removed from the topics, and kept for the grace period
+of stele discarded.`,
+		Example: "  stele mirror resume east\n  stele mirror resume east --topic orders --truncate",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if confirm.Previewing {
+				change := "resume the topics that are paused or have failed"
+				if truncate {
+					change += ", and discard the mirrored records that the source no longer has"
+				}
+				return previewMirrorChange(e, cmd, args[0], topics, change)
+			}
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				resumed, err := mirror.Resume(ctx, client, args[0], topics, truncate)
+				if err != nil {
+					return err
+				}
+				return e.ShowLine(map[string]any{"link": args[0], "resumed": resumed},
+					"Resumed %s of the link %s. `stele mirror status %[2]s` shows the progress.",
+					humanize.Plural(len(resumed), "topic"), args[0])
+			})
+		},
+	}
+	cmd.Flags().StringSliceVar(&topics, "topic", nil, mirrorTopicUsage)
+	cmd.Flags().BoolVar(&truncate, "truncate", false,
+		"let failed topics discard the records that the source no longer has")
+	return e.Destructive(cmd, confirm)
+}
+
+const reversalTimeout = 2 * time.Minute
+
+// describeReversal returns the preview of a reversal, which says how much it would discard.
+func describeReversal(topics []mirror.ReversedTopic) string {
+	offsets, partitions := 0, 0
+	for _, t := range topics {
+		for _, r := range t.Discarded {
+			offsets += int(r.To - r.From)
+			partitions++
+		}
+	}
+	change := fmt.Sprintf("make %s here read-only, and discard the records that the other cluster never got",
+		humanize.Plural(len(topics), "topic"))
+	if offsets == 0 {
+		return change + "; the end offsets show none so far"
+	}
+	return change + fmt.Sprintf("; the end offsets show %s in %s so far", humanize.Plural(offsets, "offset"),
+		humanize.Plural(partitions, "partition"))
+}
+
+func newMirrorReverse(e *command.Env) *cobra.Command {
+	var f linkFlags
+	var spec mirror.MirrorSpec
+	confirm := &command.Confirmation{Question: "Reverse these topics?"}
+	cmd := &cobra.Command{
+		Use:   "reverse NAME",
+		Short: "Make the old source follow the cluster that was promoted",
+		Long: `Run this at the old source after a failover, with the promoted Stele cluster as --source. The topics
+that were promoted there become read-only mirrors here, and only the difference is copied. Records that
+this cluster has and the other never got are removed from the topics, and kept for the grace period of
+stele discarded. The link also mirrors the other cluster's further topics, unless --topics leaves them out.
+
+To fail back, switch over this link once it has caught up. If a link with this name exists here from an
+earlier failover, no flags are needed.`,
+		Example: `  stele mirror reverse west --source stele.west.example.com:9092
+  stele mirror switchover west`,
+		Args: cobra.ExactArgs(1),
+		PreRunE: func(cmd *cobra.Command, args []string) error {
+			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
+				defer cancel()
+				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
+				if err != nil {
+					return err
+				}
+				existing, _ := mirrors.Link(args[0]) // without one, the flags define it
+				spec, err = linkSpec(e, cmd, &f, args[0], existing.MirrorSettings)
+				return err
+			})
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
+				defer cancel()
+				if confirm.Previewing {
+					preview, err := mirror.PreviewReversal(ctx, client, spec)
+					if err != nil {
+						return err
+					}
+					return e.ShowPreview(describeReversal(preview))
+				}
+				reversed, err := mirror.Reverse(ctx, client, spec)
+				if err != nil {
+					return err
+				}
+				return showReversed(e, spec.Name, reversed)
+			})
+		},
+	}
+	f.register(cmd)
+	return e.Destructive(e.VerboseFlag(cmd), confirm)
+}
+
+func newMirrorDelete(e *command.Env) *cobra.Command {
+	confirm := &command.Confirmation{Question: "Delete this link?"}
+	cmd := &cobra.Command{
+		Use:   "delete NAME",
+		Short: "Delete a link whose topics are all promoted or deleted",
+		Long: `Delete a link and its credentials. Its promoted topics stay, with the record of their promotion, but
+later writes at the source are no longer reported.`,
+		Example: "  stele mirror delete east",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if confirm.Previewing {
+				return previewMirrorChange(e, cmd, args[0], nil,
+					"delete the link and its credentials, provided that all its topics are promoted")
+			}
+			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+				if err := mirror.Delete(ctx, client, args[0]); err != nil {
+					return err
+				}
+				return e.ShowLine(map[string]any{"deleted": args[0]}, "The link %s is deleted.", args[0])
+			})
+		},
+	}
+	return e.Destructive(cmd, confirm)
+}
+
+// previewMirrorChange prints the state and the lag of the named topics, or of all topics of the link, and then
+// the change.
+func previewMirrorChange(e *command.Env, cmd *cobra.Command, link string, topics []string, change string) error {
+	return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+		mirrors, err := findMirrors(ctx, e, client, extension.MirrorQuery{Link: link, Topics: topics})
+		if err != nil {
+			return err
+		}
+		// With --output json, the status would be a second document.
+		if e.Output != "json" {
+			if err := showMirrors(e, mirrors); err != nil {
+				return err
+			}
+		}
+		return e.ShowPreview(change)
+	})
+}

@@ -1,0 +1,79 @@
+package serve
+
+import (
+	"crypto/tls"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/internal/cli/command"
+)
+
+// NewReadyCommand returns `stele ready`.
+func NewReadyCommand(e *command.Env) *cobra.Command {
+	var o command.NodeSettings
+	var inSync bool
+	cmd := &cobra.Command{
+		Use:   "ready",
+		Short: "Check that the node on this machine is ready, for a health check",
+		Long: `Request /readyz from the node that these settings describe. If it is not ready, print why and
+exit with status 1. The container image, which has no shell or curl, uses this as its health
+check. To check the whole cluster, use stele doctor.`,
+		Example: "  stele ready\n  stele ready --config /etc/stele/server.properties --in-sync",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c, _, err := o.Parse()
+			if err != nil {
+				return err
+			}
+			host, port, err := net.SplitHostPort(c.String(config.HTTPListen))
+			if err != nil {
+				return command.Usagef("the node has no health check, because http.listen is empty")
+			}
+			if ip := net.ParseIP(host); host == "" || ip.IsUnspecified() {
+				host = "localhost"
+			}
+			url := "http://" + net.JoinHostPort(host, port) + "/readyz"
+			if strings.EqualFold(c.String(config.HTTPSecurityProtocol), "SSL") {
+				url = strings.Replace(url, "http", "https", 1)
+			}
+			if inSync {
+				url += "/in-sync"
+			}
+			if err := probe(cmd, url); err != nil {
+				return fmt.Errorf("the node is not ready: %w", err)
+			}
+			return e.ShowLine(map[string]bool{"ready": true}, "ready")
+		},
+	}
+	o.AddFlags(cmd)
+	cmd.Flags().BoolVar(&inSync, "in-sync", false, "also require that its replicas have caught up since it started")
+	return cmd
+}
+
+func probe(cmd *cobra.Command, url string) error {
+	// The certificate is for the node's public name, and the request has no credentials.
+	client := http.Client{Timeout: 5 * time.Second, Transport: &http.Transport{
+		TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, DisableKeepAlives: true,
+	}}
+	req, err := http.NewRequestWithContext(cmd.Context(), http.MethodGet, url, nil)
+	if err != nil {
+		return err
+	}
+	resp, err := client.Do(req)
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	body, err := io.ReadAll(io.LimitReader(resp.Body, 4<<10))
+	if err == nil && resp.StatusCode != http.StatusOK {
+		err = fmt.Errorf("%s", body)
+	}
+	return err
+}
