@@ -1,4 +1,5 @@
-# What the suite's applications may do on a secured cluster. The suite creates the topics itself.
+# What the suite's applications may do on a secured cluster. Tests append to this file, so the
+# section applications must be the last.
 applications:
   shop:
     writes: [transfers, orders, jobs]

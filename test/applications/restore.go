@@ -21,6 +21,13 @@ func (s *Suite) AcrossRestore(restore func() time.Time) {
 	s.stopStreams()
 	s.restoring.Store(true)
 	point := restore()
+	if s.clientFiles != "" {
+		// The client files make every producer idempotent, and the guide says to restart such producers.
+		for _, name := range []string{"shop", "bank", "sensor", "pipeline"} {
+			s.stopApplication(name)
+		}
+		s.writersKilled = time.Now()
+	}
 	s.startStopped()
 	s.acceptLossAfter(point)
 	s.AwaitProgress()
@@ -52,7 +59,8 @@ func (s *Suite) acceptLossAfter(point time.Time) {
 }
 
 // endedByRestore reports whether an application has exited for a reason that the guide announces: the bank's transactional
-// producer is fenced, or the cluster was away for longer than the shop's producer waits.
+// producer is fenced, an idempotent librdkafka producer has lost its latest records, or the cluster was away for longer than
+// the shop's producer waits.
 func (s *Suite) endedByRestore(app application) bool {
 	if !s.restoring.Load() {
 		return false
@@ -61,7 +69,8 @@ func (s *Suite) endedByRestore(app application) bool {
 		s.shopTimedOut.Store(time.Now().UnixMilli())
 		return true
 	}
-	return app.name == "bank"
+	isOutOfSequence := app.language == python && strings.Contains(s.clientLog(app), "out of order sequence")
+	return app.name == "bank" || isOutOfSequence
 }
 
 // forgetLost removes the items that restores have removed, and those that a writer gave up without an acknowledgement.

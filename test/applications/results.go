@@ -22,6 +22,15 @@ import (
 //   - no application has gone back to items that it had finished long before.
 func (s *Suite) CheckResults() {
 	s.t.Helper()
+	if err := s.VerifyResults(); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// VerifyResults is like [Suite.CheckResults], but returns wrong results as an error. It still fails the test if an
+// application makes no progress.
+func (s *Suite) VerifyResults() error {
+	s.t.Helper()
 	var expected []item
 	for it := range s.readHistory().begun {
 		expected = append(expected, it)
@@ -29,7 +38,7 @@ func (s *Suite) CheckResults() {
 	s.AwaitProgress()
 	// Streams reports an order before it commits the total. Waiting for that commit cannot hide a wrong result, which stays
 	// in its topic.
-	harness.Eventually(s.t, 30*time.Second, time.Second, func() error {
+	wrong := harness.PollFor(30*time.Second, time.Second, func() error {
 		read := s.readTopics()
 		if s.allowsRepeats {
 			return read.checkNoneSkipped(expected)
@@ -41,11 +50,12 @@ func (s *Suite) CheckResults() {
 	for _, app := range s.apps {
 		repeats, err := h.repeats(app)
 		if err != nil && !s.wentBack[app.name] {
-			s.t.Error(err)
+			wrong = errors.Join(wrong, err)
 		}
 		s.t.Logf("%s finished %d items, repeated %d, and recovered from these errors: %v", app.name, len(h.done[app.name]),
 			repeats, h.recovered[app.name])
 	}
+	return wrong
 }
 
 type record struct{ key, value string }

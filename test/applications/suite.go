@@ -37,7 +37,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/test/harness"
-	"github.com/stelelog/stele/test/harness/reference"
 )
 
 const (
@@ -75,7 +74,7 @@ var topics = []string{"transfers", "ledger", "orders", "totals", "shipments", "j
 
 // Suite is a set of running applications. Call its methods on the goroutine of the test.
 type Suite struct {
-	t       *testing.T
+	t       testing.TB
 	brokers []string
 	dir     string    // has the applications' logs and state
 	judged  time.Time // the items that began earlier are finished, and their pauses have been judged
@@ -106,11 +105,12 @@ type Suite struct {
 func Start(t *testing.T, brokers []string, except ...string) *Suite {
 	t.Helper()
 	s := newSuite(t, brokers, except)
+	s.prepareCluster()
 	s.start()
 	return s
 }
 
-func newSuite(t *testing.T, brokers, except []string) *Suite {
+func newSuite(t testing.TB, brokers, except []string) *Suite {
 	s := &Suite{
 		t: t, brokers: brokers, dir: t.TempDir(), stop: map[string]func(){}, lost: map[item]bool{}, wentBack: map[string]bool{},
 	}
@@ -120,7 +120,6 @@ func newSuite(t *testing.T, brokers, except []string) *Suite {
 
 func (s *Suite) start() {
 	s.t.Helper()
-	s.prepareCluster()
 	s.commands = s.build()
 	s.startStopped()
 	s.AwaitProgress()
@@ -176,28 +175,16 @@ func (s *Suite) prepareCluster() {
 	s.must("configuring the share group", kerr.ErrorForCode(resp.Resources[0].ErrorCode))
 }
 
-// build compiles the Java applications, and returns the command that starts an application of each language.
+// build returns the command that starts an application of each language.
 func (s *Suite) build() map[language][]string {
-	script, err := reference.Script()
-	s.must("finding the sources", err)
-	inTests := func(path string) string { return filepath.Join(filepath.Dir(script), "..", "..", path) }
-
-	sources, err := filepath.Glob(inTests("applications/java/*.java"))
-	s.must("finding the sources", err)
-	classPath, err := reference.Programs(s.t.Context(), inTests("compat/interop/apps/streams/pom.xml"), s.dir, sources...)
-	s.must("compiling the Java applications", err)
-	environment, err := exec.Command(inTests("compat/interop/python/venv.sh")).Output()
-	s.must("installing the Python client", err)
+	classPath, interpreter := Install(s.t)
 	return map[language][]string{
 		java: {
 			"java", "-Xmx256m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Djava.io.tmpdir=" + s.dir,
-			"-Dlog4j2.configurationFile=file:" + inTests("harness/reference/log4j2.properties"),
+			"-Dlog4j2.configurationFile=file:" + inTests(s.t, "harness/reference/log4j2.properties"),
 			"-cp", classPath, "Application",
 		},
-		python: {
-			filepath.Join(strings.TrimSpace(string(environment)), "bin", "python"),
-			inTests("applications/python/application.py"),
-		},
+		python: {interpreter, inTests(s.t, "applications/python/application.py")},
 	}
 }
 

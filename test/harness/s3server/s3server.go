@@ -45,18 +45,27 @@ type Server struct {
 	fault   atomic.Pointer[Fault]
 }
 
-// Start starts a server with its data and log in dir, and a proxy on a free port of host. It sets the AWS credentials
-// in the environment of this process, which child processes inherit.
-func Start(ctx context.Context, dir, host string) (*Server, error) {
+// Binary returns the path of the server's program. The first call on a machine downloads and builds it.
+func Binary(ctx context.Context) (string, error) {
 	script, err := reference.Script()
 	if err != nil {
-		return nil, err
+		return "", err
 	}
 	resolve := exec.CommandContext(ctx, filepath.Join(filepath.Dir(script), "..", "s3server", "versitygw.sh"))
 	resolve.Stderr = os.Stderr
-	binary, err := resolve.Output()
+	path, err := resolve.Output()
 	if err != nil {
-		return nil, fmt.Errorf("versitygw.sh: %w", err)
+		return "", fmt.Errorf("versitygw.sh: %w", err)
+	}
+	return strings.TrimSpace(string(path)), nil
+}
+
+// Start starts a server with its data and log in dir, and a proxy on a free port of host. It sets the AWS credentials
+// in the environment of this process, which child processes inherit.
+func Start(ctx context.Context, dir, host string) (*Server, error) {
+	binary, err := Binary(ctx)
+	if err != nil {
+		return nil, err
 	}
 	port, err := harness.ReservePort()
 	if err != nil {
@@ -68,7 +77,7 @@ func Start(ctx context.Context, dir, host string) (*Server, error) {
 		os.Setenv("AWS_SECRET_ACCESS_KEY", SecretKey), os.Unsetenv("AWS_SESSION_TOKEN")); err != nil {
 		return nil, err
 	}
-	cmd := exec.Command(strings.TrimSpace(string(binary)), "--quiet", "--keep-alive", "--access", AccessKey,
+	cmd := exec.Command(binary, "--quiet", "--keep-alive", "--access", AccessKey,
 		"--secret", SecretKey, "--port", addr, "posix", root)
 	s.process, err = harness.StartProcess(cmd, filepath.Join(dir, "s3.log"))
 	if err != nil {

@@ -1,0 +1,67 @@
+//go:build interop
+
+package production
+
+import (
+	"testing"
+	"time"
+
+	"github.com/stelelog/stele/test/harness/production"
+)
+
+// All writes are synced, so two of the three nodes are enough, and the guide's unclean election is not needed.
+func TestFullOutageFromWhichOneNodeReturnsLate(t *testing.T) {
+	run(t, production.Options{}, func(c *production.Cluster) {
+		c.AllowMessages("broker-down")
+		c.Suite.AcrossOutage(func() {
+			c.Kill(east.Hosts...)
+			c.Start("node1", "node2")
+		})
+		c.Follow("full-outage.md", "Find out what a partition is waiting for")
+		c.Start("node3")
+		c.AwaitSync(east)
+		c.Follow("full-outage.md", "Check the result")
+	})
+}
+
+func startAfterRecovery(c *production.Cluster) {
+	c.Follow("quorum-loss.md", "4. Start the nodes and add the voters")
+	c.Sh("stele cluster resume-retention --yes")
+}
+
+// ssh logs in as root, so the commands that use a node's files get `sudo -u stele`, as rolling-restart.md says.
+func TestLossOfTwoDisks(t *testing.T) {
+	run(t, withoutDeployment, func(c *production.Cluster) {
+		c.AwaitSync(east)
+		inSync := time.Now()
+		c.Destroy("node2", "node3")
+		c.Suite.AcrossFailover(func() time.Time {
+			c.Follow("quorum-loss.md", "1. Stop every node and collect reports", "stele quorum", "sudo -u stele stele quorum")
+			c.Follow("quorum-loss.md", "2. Review the plan", "stele quorum", "sudo -u stele stele quorum")
+			c.Follow("quorum-loss.md", "3. Recover", "stele quorum", "sudo -u stele stele quorum")
+			startAfterRecovery(c)
+			return inSync
+		})
+	})
+}
+
+// The bucket has records from after the copies, so the backup stops until the operator resolves the conflict.
+func TestCopiesOfTheDisksArePutBack(t *testing.T) {
+	run(t, withoutDeployment, func(c *production.Cluster) {
+		c.AllowMessages("remote-conflict")
+		c.AwaitSync(east)
+		copied := time.Now()
+		c.Suite.During("the copying", func() { c.Follow("quorum-loss.md", "Copy the disks") })
+		c.Sh("stele backup create after-the-copies")
+		c.Destroy(east.Hosts...)
+		c.Suite.AcrossFailover(func() time.Time {
+			c.Follow("quorum-loss.md", "Put the copies back", "stele quorum", "sudo -u stele stele quorum",
+				"stele log", "sudo -u stele stele log")
+			startAfterRecovery(c)
+			return copied
+		})
+		c.Await("stele doctor", "stele backup restore TOPIC --as NEW-TOPIC")
+		c.Follow("backup.md", "Resolve a conflict")
+		c.ExpectDrift("delete topic orders-saved")
+	})
+}

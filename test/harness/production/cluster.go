@@ -1,0 +1,186 @@
+package production
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/stelelog/stele/test/applications"
+	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/s3server"
+)
+
+// A Site is one cluster from `stele init`.
+type Site struct {
+	// Dir is the directory that `stele init` has written, in the operator's working directory.
+	Dir string
+	// Hosts are the machines of the first three nodes.
+	Hosts []string
+	// BackupURL is the store of the site's backup.
+	BackupURL string
+}
+
+// bucket is the bucket of the guides' examples.
+const bucket = "my-bucket"
+
+// The operator's profile leads to East. West exists only with [Options.Standby].
+var (
+	East = Site{"production", []string{"node1", "node2", "node3"}, "s3://" + bucket + "/stele"}
+	West = Site{"standby", []string{"west1", "west2", "west3"}, "s3://" + bucket + "/standby"}
+)
+
+// Bootstrap returns the site's bootstrap servers.
+func (s Site) Bootstrap() string { return strings.Join(s.Hosts, ":9092,") + ":9092" }
+
+// Admin returns the properties file of the site's administrator.
+func (s Site) Admin() string { return s.Dir + "/admin.properties" }
+
+// Login returns the flag with which a command runs as the site's administrator. It begins with a space.
+func (s Site) Login() string { return " --command-config " + s.Admin() }
+
+// Cluster is the production cluster of one test, with everything around it. Report the test's failures to the Cluster
+// and not to the *testing.T, so that an [ExpectedFailure] is recognized. Call its methods on the test's goroutine.
+type Cluster struct {
+	testing.TB
+	// Suite has the running applications.
+	Suite *applications.Suite
+	// S3 is the server of the bucket.
+	S3 *s3server.Server
+
+	world       string   // the directory of the scripts' $WORLD: their programs, /etc/hosts and the machines
+	home        string   // the operator's working directory
+	environment []string // of the operator's scripts
+	machines    map[string]*harness.Process
+	sites       []Site
+	receiver    *receiver
+	declared    Declarations
+
+	expectedDrift, allowedMessages []string
+}
+
+func newCluster(t testing.TB, binary string, options Options) *Cluster {
+	world := t.TempDir()
+	c := &Cluster{TB: t, world: world, home: filepath.Join(world, "home"), machines: map[string]*harness.Process{}}
+	c.createWorld(binary)
+	c.startS3()
+	c.receiver = startReceiver(c)
+	c.Cleanup(c.shutDown)
+
+	c.deploy(East, options.Binary)
+	c.WriteFile(East.Dir+"/cluster.yaml", c.declared.clusterFile(applications.DeclaredTopics()))
+	c.Sh(c.deployCommands(East)[4])
+	c.Sh("stele profile create production --from production/admin.properties && stele profile use production")
+	c.addReceivers(East)
+	c.Follow("queues.md", "Configure the group")
+	if options.Standby {
+		c.deployStandby(options.Binary)
+	}
+	if options.Prepare != nil {
+		options.Prepare(c)
+	}
+	c.Suite = applications.StartDeclared(t, c.Path(East.Dir+"/clients"), options.Without...)
+	return c
+}
+
+func (c *Cluster) startS3() {
+	var err error
+	c.S3, err = s3server.Start(c.Context(), c.world, operatorAddress)
+	c.must(err)
+	c.Cleanup(c.S3.Stop)
+	c.must(os.Mkdir(c.BucketDir(), 0o755))
+	c.Setenv("AWS_ENDPOINT_URL", c.S3.Endpoint)
+	c.Setenv("AWS_REGION", s3server.Region)
+	c.Setenv("AWS_ACCESS_KEY_ID", s3server.AccessKey)
+	c.Setenv("AWS_SECRET_ACCESS_KEY", s3server.SecretKey)
+}
+
+// BucketDir returns the directory in which the S3 server has one file for each object of the bucket.
+func (c *Cluster) BucketDir() string { return filepath.Join(filepath.Dir(c.S3.Dir), bucket) }
+
+// deployCommands returns the five commands of deploy.md for a site.
+func (c *Cluster) deployCommands(site Site) []string {
+	replacements := []string{"--dir production", "--dir " + site.Dir + " --backup-url " + site.BackupURL}
+	replacements = append(replacements, "production/", site.Dir+"/")
+	for i, host := range site.Hosts {
+		replacements = append(replacements, East.Hosts[i], host)
+	}
+	return strings.Split(c.Commands("deploy.md", "Five commands", replacements...), "\n")
+}
+
+// deploy runs the first four commands of deploy.md, after which the site's nodes run.
+func (c *Cluster) deploy(site Site, binary string) {
+	for _, host := range site.Hosts {
+		c.Boot(host)
+		c.InstallBinary(host, binary)
+	}
+	c.Sh(strings.Join(c.deployCommands(site)[:4], "\n"))
+	c.sites = append(c.sites, site)
+}
+
+// deployStandby creates a second cluster with the same users, and sets the variables of disaster-recovery.md.
+func (c *Cluster) deployStandby(binary string) {
+	c.Declare(Declarations{Applications: "link: {}", ACLs: linkACLs})
+	c.deploy(West, binary)
+	// A link does not mirror a topic that the standby has already, so the standby's file declares no topics.
+	c.WriteFile(West.Dir+"/cluster.yaml", c.declared.clusterFile(""))
+	c.Sh(c.deployCommands(West)[4])
+	c.addReceivers(West)
+	c.Setenv("EAST", East.Bootstrap())
+	c.Setenv("WEST", West.Bootstrap())
+}
+
+// linkACLs are the permissions that leave-managed-kafka.md lists for a link. The user is declared as an application, so
+// that it gets a client file.
+const linkACLs = `- {principal: "User:link", topic: "*", operations: [read, describe-configs]}
+- {principal: "User:link", group: "*", operations: [describe, describe-configs]}
+- {principal: "User:link", cluster: true, operations: [describe, describe-configs]}
+`
+
+func (c *Cluster) addReceivers(site Site) {
+	for _, kind := range []string{"webhook", "heartbeat"} {
+		c.Sh(fmt.Sprintf("echo %s | stele notify add %s%s", c.ReceiverURL(site, kind), kind, site.Login()))
+	}
+}
+
+// Declarations are entries of cluster.yaml, one on each line and without indentation, such as "refunds: {}".
+type Declarations struct {
+	Topics, Applications, ACLs string
+}
+
+// clusterFile returns a cluster.yaml with these declarations, the suite's applications and some more topics.
+func (d Declarations) clusterFile(moreTopics string) string {
+	// Even the empty sections are there, because `stele apply --prune` ignores what belongs to a missing section.
+	return applications.ClusterFile + indent(d.Applications) + "topics:\n" + indent(moreTopics+d.Topics) +
+		"acls:\n" + indent(d.ACLs) + "quotas:\nsettings:\n"
+}
+
+func indent(text string) (indented string) {
+	for line := range strings.Lines(text) {
+		indented += "  " + strings.TrimSuffix(line, "\n") + "\n"
+	}
+	return indented
+}
+
+// Declare adds entries to the cluster.yaml of [East], and applies the file.
+func (c *Cluster) Declare(more Declarations) {
+	c.Helper()
+	appendLines(&c.declared.Topics, more.Topics)
+	appendLines(&c.declared.Applications, more.Applications)
+	appendLines(&c.declared.ACLs, more.ACLs)
+	c.WriteFile(East.Dir+"/cluster.yaml", c.declared.clusterFile(applications.DeclaredTopics()))
+	c.Sh("stele apply production/cluster.yaml")
+}
+
+func appendLines(text *string, lines string) {
+	if lines != "" {
+		*text += strings.TrimSuffix(lines, "\n") + "\n"
+	}
+}
+
+// AwaitSync waits until all nodes of a site run and are in sync.
+func (c *Cluster) AwaitSync(site Site) {
+	c.Helper()
+	c.Sh("stele doctor --in-sync --wait 4m --brokers 3" + site.Login())
+}
