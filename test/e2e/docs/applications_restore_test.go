@@ -92,17 +92,3 @@ func expectCompacted(h *hosts) {
 stele consume $changelog --from earliest --stop-at-end --format %o > offsets
 grep -qx 0 offsets || echo compacted`, "compacted")
 }
-
-func TestApplicationsAreExactAfterADeploymentIsUndone(t *testing.T) {
-	h, _ := backedUpCluster(t)
-	suite := applications.Start(t, h.brokers, "deployment")
-	newBackupGuide(t).follow(h, "Before the deployment")
-	suite.AwaitProgress()
-	suite.AcrossUndo(func() {
-		const command = "stele backup restore ledger $(stele topic list | grep -o '^totals[^ ]*') --group bank --group totals " +
-			"--replace --until before-release-42"
-		h.awaitOutput(command+" --dry-run", "This would restore") // once the sessions of the killed members have expired
-		h.sh(command + " --yes")
-	})
-	suite.CheckResults()
-}

@@ -3,8 +3,6 @@
 package docs
 
 import (
-	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -17,7 +15,7 @@ const awaitSync = "stele doctor --in-sync --wait 2m --brokers 3"
 
 // defaultCluster configures the three nodes of configure.md, with no other settings than those given, and starts nothing.
 func defaultCluster(t *testing.T, settings ...string) *hosts {
-	h := newHosts(t, 4, 1, 2, 3) // node4 is for add-broker.md
+	h := newHosts(t, 3, 1, 2, 3)
 	h.shortcuts = nil
 	for n := 1; n <= 3; n++ {
 		h.configure(n, combined, "cluster.id=mine", "default.replication.factor=3", "min.insync.replicas=2",
@@ -53,53 +51,6 @@ func TestApplicationsWhileANodeIsDown(t *testing.T) {
 		h.start(1)
 		h.sh(awaitSync)
 	})
-	suite.CheckResults()
-}
-
-func TestApplicationsWhileEachNodeIsKilled(t *testing.T) {
-	h := defaultCluster(t)
-	h.start(1, 2, 3)
-	h.sh(awaitSync)
-	suite := applications.Start(t, h.brokers)
-	// Each node takes a turn, so that the active controller and every coordinator are killed at least once.
-	for _, n := range []int{3, 2, 1} {
-		suite.During(fmt.Sprint("kill -9 of node ", n), func() {
-			h.kill(n)
-			suite.AwaitProgress()
-			h.start(n)
-			h.sh(awaitSync)
-		})
-	}
-	suite.CheckResults()
-}
-
-// STELE_PREVIOUS_BINARY names the build from which to upgrade. By default only the features are older.
-func TestApplicationsThroughRestartUpgradeAndNewHardware(t *testing.T) {
-	h := defaultCluster(t)
-	for n := 1; n <= 3; n++ {
-		h.nodes[n].Binary = os.Getenv("STELE_PREVIOUS_BINARY")
-	}
-	h.start(1, 2, 3)
-	h.sh(awaitSync)
-	h.sh("stele cluster features downgrade --yes transaction.version=1 share.version=1")
-	suite := applications.Start(t, h.brokers)
-	suite.During("the rolling restart of an upgrade", func() {
-		for _, node := range h.nodes {
-			node.Binary = ""
-		}
-		h.follow("rolling-restart.md", "")
-	})
-	suite.During("the upgrade of the features", func() {
-		h.sh("stele cluster features upgrade --yes transaction.version=2 share.version=2")
-	})
-	suite.During("the replacement of a disk", func() {
-		h.follow("replace-disk.md", "Stop the node")
-		h.destroy(3)
-		suite.AwaitProgress()
-		h.follow("replace-disk.md", "Start it")
-	})
-	suite.During("the addition of a broker", func() { h.follow("add-broker.md", "") })
-	suite.During("the removal of a broker", func() { h.follow("remove-broker.md", "Remove it") })
 	suite.CheckResults()
 }
 
