@@ -6,6 +6,7 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -35,6 +36,12 @@ func duplicatingProducers(flows []activity.Flow) (notes []string) {
 	return notes
 }
 
+// isMirrorLink reports whether a client belongs to another Stele cluster that mirrors this one. A link must copy aborted
+// records too, and only asks for metadata while it has nothing to copy. Its owner can change neither.
+func isMirrorLink(c activity.Client) bool {
+	return strings.HasPrefix(c.ID, "stele-mirror-")
+}
+
 func readersOfAbortedRecords(flows []activity.Flow) (notes []string) {
 	isTransactional := map[string]bool{}
 	for _, flow := range flows {
@@ -44,7 +51,7 @@ func readersOfAbortedRecords(flows []activity.Flow) (notes []string) {
 	}
 	for _, flow := range flows {
 		for _, c := range flow.Clients {
-			if c.Recent.UncommittedBytes > 0 && isTransactional[flow.Topic] {
+			if c.Recent.UncommittedBytes > 0 && isTransactional[flow.Topic] && !isMirrorLink(c.Client) {
 				notes = append(notes, fmt.Sprintf("%s reads %s with isolation.level=read_uncommitted, although it is written in "+
 					"transactions: it also gets the records of any that are aborted", clientName(c.Client), flow.Topic))
 			}

@@ -171,6 +171,18 @@ func TestNotesNameWhatIsUnusual(t *testing.T) {
 			s.health(1).Flows[0].Clients[0].Recent.TransactionalBatches = 1
 			s.health(1).Flows[1].Clients[0].Recent.UncommittedBytes = 1
 		}, "read_uncommitted"},
+		"a standby copies aborted records": {func(s *Snapshot) {
+			s.carries(1, "t", false, 1000, 1000)
+			s.carries(1, "t", true, 1000, 1000)
+			s.health(1).Flows[0].Clients[0].Recent.TransactionalBatches = 1
+			link := &s.health(1).Flows[1].Clients[0]
+			link.ID, link.Recent.UncommittedBytes = "stele-mirror-east-1", 1
+		}, ""},
+		"a promoted link only asks for metadata": {func(s *Snapshot) {
+			link := activity.Client{ID: "stele-mirror-link", Host: "10.0.0.7"}
+			s.Stranded = []activity.Stranded{{Client: link, Lookups: 60}}
+			s.Brokers[0].Host = "node1"
+		}, ""},
 		"a producer no longer compresses": {func(s *Snapshot) {
 			everywhere("t", false, 1000, 9000)(s)
 			c := &s.health(1).Flows[0].Clients[0]

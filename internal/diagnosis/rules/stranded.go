@@ -189,7 +189,7 @@ func (s *Snapshot) strandedNotes() (notes []string) {
 	for _, c := range s.Stranded {
 		// A client that cannot connect backs off. One that asks faster is in a loop, which is a habit.
 		const maxRetries = 1200
-		if !s.isApplication(c) && c.Lookups <= maxRetries {
+		if !s.isApplication(c) && !isMirrorLink(c.Client) && c.Lookups <= maxRetries {
 			notes = append(notes, describeStranded(c)+": unless it is a monitoring tool, check that it can reach their "+
 				"advertised.listeners")
 		}
