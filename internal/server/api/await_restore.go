@@ -6,8 +6,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
+	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/server/network"
 )
 
@@ -17,6 +19,17 @@ func (a *brokerAPI) whyApplicationsWait() string {
 		return ""
 	}
 	return a.Tier.WhyApplicationsWait(a.image())
+}
+
+// MayLogInLater implements network.Options.MayLogInLater. A cluster that waits for a restore does not have the
+// applications' users yet. The Java client takes SASL_AUTHENTICATION_FAILED as final, so its application would exit
+// instead of waiting. Stele's commands and nodes still get the error, because their users exist from the start.
+func (b *BrokerAPI) MayLogInLater(software string) bool {
+	if software == extension.AdminSoftware || software == rpc.DefaultSoftwareName {
+		return false
+	}
+	// A broker that is still starting does not know yet whether the store has a backup.
+	return !chans.IsClosed(b.opened) || b.node.whyApplicationsWait() != ""
 }
 
 // rejectUntilRestored returns the response to a request that must not be served before the cluster is restored.

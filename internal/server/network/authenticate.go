@@ -396,6 +396,9 @@ func (c *conn) saslStep(
 		cause := errors.New("the principal and the SASL mechanism cannot change during re-authentication")
 		failure = &authn.Failure{Message: "Authentication failed: " + cause.Error(), Cause: cause}
 	}
+	if failure != nil && c.mayLogInLater() {
+		return false, c.reject(ctx, nil, nil, failure)
+	}
 	if failure != nil {
 		return false, c.reject(ctx, r, &kmsg.SASLAuthenticateResponse{
 			ErrorCode: kerr.SaslAuthenticationFailed.Code, ErrorMessage: &failure.Message,
@@ -416,6 +419,11 @@ func (c *conn) saslStep(
 		return true, nil
 	}
 	return done, c.writeBytes(kbin.AppendBytes(nil, reply))
+}
+
+func (c *conn) mayLogInLater() bool {
+	ask := c.srv.opts.MayLogInLater
+	return ask != nil && c.ln.scope == wire.ScopeBroker && ask(c.software)
 }
 
 // readSASLMessage returns the next message of a mechanism, and its request unless it is bare.

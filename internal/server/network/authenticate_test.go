@@ -145,6 +145,20 @@ func (c *rawClient) login(user, password string) *kmsg.SASLAuthenticateResponse 
 	return c.authenticate("\x00" + user + "\x00" + password)
 }
 
+func TestAClientThatMayLogInLaterIsDisconnectedWithoutAnError(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := startSecured(t, config.SASLPlaintext, Options{MayLogInLater: func(string) bool { return true }})
+		unknown := s.connect(2, nil)
+		unknown.handshake("PLAIN")
+		unknown.send(frame(&kmsg.SASLAuthenticateRequest{Version: 1, SASLAuthBytes: []byte("\x00carol\x00c")}, 1))
+		unknown.wantClosed()
+		s.wantFailure("user")
+		if resp := s.connect(2, nil).login("alice", "a"); resp.ErrorCode != 0 {
+			t.Errorf("a known user got %+v, want a login", resp)
+		}
+	})
+}
+
 // Every SCRAM error gets a response before the connection closes, and an unknown user looks like a wrong password.
 func TestEveryScramErrorGetsAResponse(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
