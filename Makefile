@@ -69,9 +69,11 @@ CHECK_SHARED    := test race-ci browser interop-ci
 CHECK_MEANWHILE := e2e-virtual lint
 CHECK_ALONE     := e2e-real applications-ci chaos-ci
 
+PRODUCTION_PARTS := production-routine production-recovery
+
 RACE_REST  := $(call shards,race-rest,3)
 REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
-	sim-cluster sim-mirror sim-others mutants-rest cross
+	sim-cluster sim-mirror sim-others mutants-rest cross $(PRODUCTION_PARTS)
 
 SOAK_RACE        := $(call shards,soak-race,5)
 SOAK_SIM_CLUSTER := $(call shards,soak-sim-cluster,8)
@@ -97,7 +99,7 @@ SOAK_PARTS := $(SOAK_RACE) $(SOAK_SIM_CLUSTER) $(SOAK_SIM_DOCTOR) $(SOAK_SIMULAT
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(OTHER_SIMULATORS) chaos
 .PHONY: mutants soak browser packaging kubernetes bench bench-docs fuzz site clean
 .PHONY: migration upgrade registry image-context image-compat
-.PHONY: check check-rest check-all parts e2e applications
+.PHONY: check check-rest check-all parts e2e applications production
 .PHONY: $(CHECK_SHARED) $(CHECK_MEANWHILE) $(CHECK_ALONE) $(REST_PARTS) $(SOAK_PARTS)
 
 help: ## list the targets
@@ -201,9 +203,21 @@ vulncheck: ## check for known vulnerabilities; needs access to the Go vulnerabil
 interop: ## other people's clients and Apache Kafka's own tools against a running node
 	$(SELECT_TESTS) test/compat/interop/run.sh
 
-applications: ## running applications through the routine guides and with a node down; judges results and pauses
+applications: ## running applications with a node down, and through restores and failovers; judges results and pauses
 	test/compat/interop/install.sh
 	$(TEST) -tags interop,invariants -timeout 45m -v -run '^TestApplications' $(TESTS_OF_$(PART):%='%') ./test/e2e/docs
+
+production: $(PRODUCTION_PARTS) ## the guides on the cluster of stele init, with applications, a backup and a standby; needs root
+
+RECOVERY_TESTS := Switchover|Failover|Restore|Undo|Outage|Disks
+ON_PRODUCTION  := $(TEST) -tags interop,invariants -timeout 30m -v ./test/e2e/production
+
+production-routine:
+	test/compat/interop/install.sh
+	$(ON_PRODUCTION) -skip '$(RECOVERY_TESTS)'
+production-recovery:
+	test/compat/interop/install.sh
+	$(ON_PRODUCTION) -run '$(RECOVERY_TESTS)'
 
 notifications: ## staged outages, and what a real Alertmanager and a real SMTP server receive; mostly waits
 	test/compat/interop/install.sh
@@ -315,7 +329,8 @@ soak-applications-switchovers:
 $(SOAK_PROMOTIONS):
 	$(call with_applications,PROMOTIONS=10,ApplicationsAreExactAfterForcedPromotions)
 $(SOAK_QUIET):
-	$(call with_applications,QUIET_FOR=20m,CauseNoNotification)
+	test/compat/interop/install.sh
+	QUIET_FOR=20m $(ON_PRODUCTION) -run CauseNoNotification
 
 CHAOS_TESTS = $(shell sed -n 's/^func \(Test[A-Za-z0-9_]*\).t .*/\1/p' test/e2e/chaos/*_test.go)
 
