@@ -22,9 +22,9 @@ func inTests(t testing.TB, path string) string {
 	return filepath.Join(filepath.Dir(script), "..", "..", path)
 }
 
-// Install downloads the client libraries and compiles the Java applications, unless the user's cache has them. It returns
-// the class path and the Python interpreter. A suite calls it when it starts; call it earlier if the suite will have no
-// network.
+// Install downloads the client libraries and compiles the Java applications, unless the user's cache has them. It
+// returns the class path and the Python interpreter. A suite calls it when it starts; call it earlier if the suite will
+// have no network.
 func Install(t testing.TB) (classPath, interpreter string) {
 	jars, err := reference.Programs(t.Context(), inTests(t, "compat/interop/apps/streams/pom.xml"), "")
 	if err != nil {

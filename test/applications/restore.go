@@ -59,8 +59,8 @@ func (s *Suite) acceptLossAfter(point time.Time) {
 }
 
 // endedByRestore reports whether an application has exited for a reason that the guide announces: the bank's transactional
-// producer is fenced, an idempotent librdkafka producer has lost its latest records, or the cluster was away for longer than
-// the shop's producer waits.
+// producer is fenced, an idempotent librdkafka producer has lost its latest records, or the cluster was away for longer
+// than the shop's producer waits.
 func (s *Suite) endedByRestore(app application) bool {
 	if !s.restoring.Load() {
 		return false

@@ -48,8 +48,9 @@ func DeclaredTopics() (entries string) {
 	return entries
 }
 
-// StartDeclared is [Start] for a cluster to which [ClusterFile] and [DeclaredTopics] have been applied, and in which the
-// share group workers starts at the earliest offset. The suite knows nothing but the client files in the directory clients.
+// StartDeclared is [Start] for a cluster to which [ClusterFile] and [DeclaredTopics] have been applied, and in which
+// the share group workers starts at the earliest offset. The suite knows nothing but the client files in the directory
+// clients.
 func StartDeclared(t testing.TB, clients string, except ...string) *Suite {
 	t.Helper()
 	s := newSuite(t, nil, except)

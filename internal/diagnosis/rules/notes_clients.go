@@ -36,8 +36,8 @@ func duplicatingProducers(flows []activity.Flow) (notes []string) {
 	return notes
 }
 
-// isMirrorLink reports whether a client belongs to another Stele cluster that mirrors this one. A link must copy aborted
-// records too, and only asks for metadata while it has nothing to copy. Its owner can change neither.
+// isMirrorLink reports whether a client belongs to another Stele cluster that mirrors this one. A link must copy
+// aborted records too, and only asks for metadata while it has nothing to copy. Its owner can change neither.
 func isMirrorLink(c activity.Client) bool {
 	return strings.HasPrefix(c.ID, "stele-mirror-")
 }

@@ -39,8 +39,9 @@ type Options struct {
 	// CheckClient is called for each ApiVersions request on a broker listener, with the client's software name (KIP-511).
 	// An error closes the connection. It may be nil, and must not block.
 	CheckClient func(software, clientID string) error
-	// MayLogInLater is called after a failed SASL login on a broker listener, with the client's software name. If it returns
-	// true, the connection is closed without a response, so that the client tries again. It may be nil, and must not block.
+	// MayLogInLater is called after a failed SASL login on a broker listener, with the client's software name. If it
+	// returns true, the connection is closed without a response, so that the client tries again. It may be nil, and
+	// must not block.
 	MayLogInLater func(software string) bool
 	// OnPeerClosed is called when the peer closes or resets a connection, even with requests in flight. It must not
 	// block.

@@ -17,7 +17,9 @@ func TestGuidesForAccessMonitoringAndSettings(t *testing.T) {
 }
 
 func addAnApplicationAndQuotas(c *production.Cluster) {
-	c.Declare(production.Declarations{Topics: "invoices: {}", Applications: "billing: {reads: [orders], writes: [invoices]}"})
+	c.Declare(production.Declarations{
+		Topics: "invoices: {}", Applications: "billing: {reads: [orders], writes: [invoices]}",
+	})
 	c.Sh("cd production\n"+c.Commands("apply.md", "Apply a file"), "matches")
 	const asBilling = " --command-config production/clients/billing/java.properties"
 	c.Sh("stele consume orders --from earliest --count 3" + asBilling + " | stele produce invoices" + asBilling)

@@ -52,8 +52,8 @@ func TestUndoOfADeployment(t *testing.T) {
 			if undo == nil {
 				c.Fatal("the restore printed no undo command, want one with a restore point")
 			}
-			c.Sh(c.Commands("backup.md", "Correct the applications downstream", "invoices", "ledger", "UNDO_POINT", undo[1]),
-				" wrong\n")
+			c.Sh(c.Commands("backup.md", "Correct the applications downstream",
+				"invoices", "ledger", "UNDO_POINT", undo[1]), " wrong\n")
 			c.Sh("stele topic delete ledger-wrong --yes")
 		})
 		c.MustFail("stele consume ledger --from earliest --stop-at-end | grep wrong", "")
@@ -67,7 +67,8 @@ func TestBackupSettingsACopyAndARehearsal(t *testing.T) {
 		c.Follow("backup.md", "Choose how far back you can go")
 		c.Follow("backup.md", "Leave a topic out")
 		c.Sh("stele backup create before-the-copy")
-		c.Follow("backup.md", "Restore one topic up to a time", "2026-03-01T09:30:00Z", time.Now().Format(time.RFC3339Nano))
+		c.Follow("backup.md", "Restore one topic up to a time",
+			"2026-03-01T09:30:00Z", time.Now().Format(time.RFC3339Nano))
 		c.Sh("stele consume orders-before --from earliest --stop-at-end | grep -c .")
 		c.ExpectDrift("delete topic orders-before", "delete cluster setting",
 			"delete topic setting orders remove remote.log.backup.retention.ms",

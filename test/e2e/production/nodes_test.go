@@ -84,7 +84,8 @@ func TestRoutineOperationsCauseNoNotification(t *testing.T) {
 		t.Skip("QUIET_FOR is not a duration")
 	}
 	run(t, production.Options{}, func(c *production.Cluster) {
-		// settleTime is longer than a warning takes to be sent, so no operation ends a finding of the previous one in time.
+		// settleTime is longer than a warning takes to be sent, so no operation ends a finding of the previous one in
+		// time.
 		const settleTime = 2 * time.Minute
 		began, earlierHeartbeats := time.Now(), c.Heartbeats(east)
 		operate := func(name string, operation func()) {

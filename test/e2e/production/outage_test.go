@@ -36,7 +36,8 @@ func TestLossOfTwoDisks(t *testing.T) {
 		inSync := time.Now()
 		c.Destroy("node2", "node3")
 		c.Suite.AcrossFailover(func() time.Time {
-			c.Follow("quorum-loss.md", "1. Stop every node and collect reports", "stele quorum", "sudo -u stele stele quorum")
+			c.Follow("quorum-loss.md", "1. Stop every node and collect reports",
+				"stele quorum", "sudo -u stele stele quorum")
 			c.Follow("quorum-loss.md", "2. Review the plan", "stele quorum", "sudo -u stele stele quorum")
 			c.Follow("quorum-loss.md", "3. Recover", "stele quorum", "sudo -u stele stele quorum")
 			startAfterRecovery(c)

@@ -15,8 +15,8 @@ func TestGuidesForRecordsAndTopics(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		findRedriveAndConvert(c)
 		skipAndChangeATopic(c)
-		c.ExpectDrift("delete topic purchases", "delete topic refunds", "delete topic review", "delete topic payments.dead",
-			"delete topic setting orders remove min.insync.replicas")
+		c.ExpectDrift("delete topic purchases", "delete topic refunds", "delete topic review",
+			"delete topic payments.dead", "delete topic setting orders remove min.insync.replicas")
 	})
 }
 
@@ -64,7 +64,9 @@ func TestUndeleteAndErase(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		c.Suite.AcrossOutage(func() { c.Follow("undelete.md", "Undo a deletion") })
 
-		c.Declare(production.Declarations{Topics: "payments: {}\nclicks: {}\ncustomers: {settings: {cleanup.policy: compact}}"})
+		c.Declare(production.Declarations{
+			Topics: "payments: {}\nclicks: {}\ncustomers: {settings: {cleanup.policy: compact}}",
+		})
 		c.Sh("echo 'written before the deletion' | stele produce payments")
 		c.Follow("undelete.md", "If the name has been taken", "orders", "payments")
 		c.Sh("stele consume payments --from earliest --stop-at-end", "written before the deletion")
@@ -85,7 +87,8 @@ stele backup create with-secrets`)
 		c.Follow("erase.md", "Erase a whole topic")
 		c.Await(inBucket+" || echo erased", "erased")
 		c.ExpectDrift("delete topic payments-interim-", "delete topic setting orders remove deletion.protection.enable",
-			"delete topic setting customers remove max.compaction.lag.ms", "delete topic setting clicks remove retention.ms",
+			"delete topic setting customers remove max.compaction.lag.ms",
+			"delete topic setting clicks remove retention.ms",
 			"delete topic setting clicks remove remote.log.backup.retention.ms")
 	})
 }

@@ -38,8 +38,8 @@ func switchOver(c *production.Cluster) {
 		`-b "$WEST"`, atWest+eastAsSource+" --reverse-source-config"+westLinkLogin)
 }
 
-// restartApplicationsAt restarts the applications with the client files of a site, which must have all of their records.
-// The guide moves only an address, but each site has its own CA and passwords.
+// restartApplicationsAt restarts the applications with the client files of a site, which must have all of their
+// records. The guide moves only an address, but each site has its own CA and passwords.
 func restartApplicationsAt(c *production.Cluster, site production.Site) {
 	c.Suite.AcrossFailover(func() time.Time {
 		c.Suite.UseClientFiles(c.Path(site.Dir + "/clients"))
@@ -87,7 +87,8 @@ func TestFailoverInADisasterAndBack(t *testing.T) {
 		c.Start(east.Hosts...)
 		c.AwaitSync(east)
 		c.Follow("disaster-recovery.md", "When the primary returns",
-			`--source "$WEST"`, `--source "$WEST" --source-config`+westLinkLogin, `-b "$WEST"`, atWest, `-b "$EAST"`, atEast)
+			`--source "$WEST"`, `--source "$WEST" --source-config`+westLinkLogin,
+			`-b "$WEST"`, atWest, `-b "$EAST"`, atEast)
 		c.Sh("stele discarded purge --yes " + atEast + " && stele discarded purge --yes " + atWest)
 		c.Await("stele mirror promote west --force --dry-run "+atEast, "back to the restore point")
 		c.Follow("disaster-recovery.md", "Switch back", `-b "$EAST"`, atEast+westAsSource)

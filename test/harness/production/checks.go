@@ -65,8 +65,8 @@ func (c *Cluster) Problems(wait time.Duration) (problems []error) {
 }
 
 // ExpectDrift names the differences from cluster.yaml that a guide has caused, in place of those of an earlier call.
-// Each is the beginning of "ACTION KIND NAME" for a change in the output of `stele apply --check --prune --output json`,
-// such as "delete topic review".
+// Each is the beginning of "ACTION KIND NAME" for a change in the output of `stele apply --check --prune --output
+// json`, such as "delete topic review".
 func (c *Cluster) ExpectDrift(changes ...string) { c.expectedDrift = changes }
 
 // checkDrift compares a site with the file of East, because a standby must have the same topics and applications.

@@ -61,7 +61,8 @@ func startReceiver(c *Cluster) *receiver {
 	return r
 }
 
-// ReceiverURL returns the URL of a site's receiver of a kind: "webhook" or "heartbeat", which every site has, or "slack".
+// ReceiverURL returns the URL of a site's receiver of a kind: "webhook" or "heartbeat", which every site has, or
+// "slack".
 func (c *Cluster) ReceiverURL(site Site, kind string) string {
 	return fmt.Sprintf("%s/%s/%s", c.receiver.server.URL, kind, site.Dir)
 }
