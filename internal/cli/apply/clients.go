@@ -124,6 +124,7 @@ func (l clientListener) clientFiles(user desired.User, password, dir string) map
 	for _, name := range slices.Sorted(maps.Keys(librdkafka)) {
 		files[librdkafkaClientFile] += name + "=" + librdkafka[name] + "\n" // this format has no escapes
 	}
+	files[librdkafkaClientFile] += quickReconnectSetting
 	if len(user.Writes)+len(user.Owns) > 0 {
 		files[javaClientFile] += command.SafeProducerSettings
 		files[librdkafkaClientFile] += command.SafeProducerSettings + javaPartitionerSetting
@@ -138,6 +139,11 @@ func (l clientListener) clientFiles(user desired.User, password, dir string) map
 	}
 	return files
 }
+
+const quickReconnectSetting = `
+# The client uses a broker within a second of its return, as the Java client does. The default is up to 10 seconds.
+reconnect.backoff.max.ms=1000
+`
 
 const javaPartitionerSetting = `# A key goes to the same partition as with the Java client.
 partitioner=murmur2_random

@@ -12,13 +12,15 @@ from confluent_kafka import Consumer, KafkaException, Producer
 
 NAME, BOOTSTRAP = sys.argv[1:3]
 
-# By default librdkafka waits up to 10 s before it connects to a broker that has come back. The suite judges only the pauses
-# that a broker causes, so this is the default of the Java clients instead.
-CONNECTION = {"bootstrap.servers": BOOTSTRAP, "reconnect.backoff.max.ms": 1000}
+CONNECTION = {"bootstrap.servers": BOOTSTRAP}
 if len(sys.argv) > 3:
     with open(sys.argv[3]) as client_file:
         lines = client_file.read().splitlines()
     CONNECTION.update(line.split("=", 1) for line in lines if line and not line.startswith("#"))
+else:
+    # By default librdkafka waits up to 10 s before it connects to a broker that has come back. The client files of
+    # `stele apply` have this setting too.
+    CONNECTION["reconnect.backoff.max.ms"] = 1000
 
 
 def now_in_ms():

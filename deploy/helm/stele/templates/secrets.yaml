@@ -96,7 +96,7 @@ data:
   "sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required username=%q password=%q;"
   $application $password) }}
 {{- $librdkafka := concat $shared (list (print "sasl.username=" $application) (print "sasl.password=" $password)) }}
-{{- $librdkafka = append $librdkafka "partitioner=murmur2_random" }}
+{{- $librdkafka = concat $librdkafka (list "partitioner=murmur2_random" "reconnect.backoff.max.ms=1000") }}
 {{- if $v.tls.enabled }}
 {{- $java = concat $java (list "ssl.truststore.type=PEM" "ssl.truststore.location=/etc/stele-client/ca.crt") }}
 {{- $librdkafka = append $librdkafka "ssl.ca.location=/etc/stele-client/ca.crt" }}
