@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -67,4 +68,29 @@ func TestACommandInATerminalShowsThePreviewAndFollowsTheAnswer(t *testing.T) {
 	if r := runAt(addr, "", "topic", "delete", "asked", "--yes"); r.status != 1 {
 		t.Errorf("got %+v, want the topic to be deleted already", r)
 	}
+}
+
+func TestApplyDeletesNothingThatItsPreviewHasNotShown(t *testing.T) {
+	t.Parallel()
+	addr := startWithGroups(t).Addr("PLAINTEXT").String()
+	outputAt(t, addr, "topic", "create", "old")
+	file := filepath.Join(t.TempDir(), "cluster.yaml")
+	must(t, os.WriteFile(file, []byte("topics: {}"), 0o600))
+
+	user, program := openTerminal(t)
+	status := make(chan int, 1)
+	go func() {
+		args := []string{"-b", addr, "apply", file, "--prune", "--delete-records"}
+		status <- execute(t.Context(), args, program, program, program)
+	}()
+	shown, err := bufio.NewReader(user).ReadString('?')
+	must(t, err)
+	harness.Contains(t, shown, "- topic old", "Make these changes?")
+
+	outputAt(t, addr, "topic", "create", "meanwhile")
+	fmt.Fprintln(user, "y")
+	if got := <-status; got != 1 {
+		t.Errorf("got the status %d, want 1, because the cluster has changed since the preview", got)
+	}
+	harness.Contains(t, outputAt(t, addr, "topic", "list"), "old", "meanwhile")
 }

@@ -1,8 +1,9 @@
 // Command mutants checks that the tests detect deliberately injected bugs.
 //
 // Each NAME.patch in this directory is one bug: a description, a "Tests:" line with the packages that should detect
-// it, and a unified diff. The diff is applied to temporary copies of its files and compiled with go test -overlay, so
-// the working tree is never modified. Every run first checks that all patches still apply.
+// it, optionally a "Run:" line with the name of the one test that must, and a unified diff. The diff is applied to
+// temporary copies of its files and compiled with go test -overlay, so the working tree is never modified. Every run
+// first checks that all patches still apply.
 //
 // With -sample, the bugs are generated instead: instrument.go has the mutation operators, and sample.go the packages.
 //
@@ -46,6 +47,7 @@ var (
 	expectFailures = []string{"RAPID_NOFAILFILE=true", "RAPID_SHRINKTIME=1ms"}
 
 	testsLine   = regexp.MustCompile(`(?m)^Tests: (.+)$`)
+	runLine     = regexp.MustCompile(`(?m)^Run: (\w+)$`)
 	patchedFile = regexp.MustCompile(`(?m)^\+\+\+ b/(.+)$`)
 	testFailure = regexp.MustCompile(`(?m)^(--- FAIL: \S+|panic: .*|fatal error: .*)`)
 )
@@ -58,6 +60,7 @@ const (
 type mutant struct {
 	name     string
 	packages []string
+	tests    string // the pattern for go test -run; "" selects all tests
 	overlay  string // path of the file for go test -overlay
 }
 
@@ -117,6 +120,9 @@ func apply(patch, tmp string) (mutant, error) {
 		return m, errors.New(`missing "Tests:" line`)
 	}
 	m.packages = strings.Fields(tests[1])
+	if named := runLine.FindStringSubmatch(text); named != nil {
+		m.tests = "^" + named[1] + "$"
+	}
 	files := map[string][]byte{}
 	for _, match := range patchedFile.FindAllStringSubmatch(text, -1) {
 		if files[match[1]], err = os.ReadFile(match[1]); err != nil {
@@ -208,7 +214,7 @@ func checkBaseline(mutants []mutant) error {
 func (m mutant) check() error {
 	start := time.Now()
 	for _, pkg := range m.packages {
-		cmd := goTest("-overlay", m.overlay, "-timeout=5m", pkg) // some mutants make a test hang
+		cmd := goTest("-overlay", m.overlay, "-timeout=5m", "-run="+m.tests, pkg) // some mutants make a test hang
 		if pkg == clusterSim {
 			// The default seeds are too few for rare faults. -failfast stops at the first failing seed.
 			cmd = goTest("-overlay", m.overlay, "-timeout=1h", "-run=^TestClusterSim$", pkg)

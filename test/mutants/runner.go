@@ -32,6 +32,11 @@ var testFunction = regexp.MustCompile(`(?m)^func ((?:Test|Fuzz|Example)\w*)\(`)
 // A suite is the test files in dir whose names start with files.
 type suite struct{ dir, files string }
 
+func (s suite) paths() []string {
+	paths, _ := filepath.Glob(filepath.Join(s.dir, s.files+"*_test.go")) // the pattern is valid
+	return paths
+}
+
 // A test is one test function of a suite.
 type test struct {
 	name, dir, binary string
@@ -80,9 +85,15 @@ type runner struct {
 	prepared     map[suite][]*test
 }
 
-// tests returns the tests for the mutants of a package, the fastest first.
-func (r *runner) tests(pkg string) (all []*test, err error) {
-	for _, s := range append([]suite{{dir: pkg}}, targets[pkg]...) {
+// tests returns the tests of a package and of further suites, the fastest first.
+func (r *runner) tests(pkg string, further []suite) (all []*test, err error) {
+	suites := further
+	own := suite{dir: pkg}
+	// A package without tests has no test binary to build.
+	if len(own.paths()) > 0 && !slices.Contains(further, own) {
+		suites = append([]suite{own}, further...)
+	}
+	for _, s := range suites {
 		if r.prepared[s] == nil {
 			r.prepared[s], err = r.prepare(s)
 			if err != nil {
@@ -112,8 +123,7 @@ func (r *runner) prepare(s suite) (tests []*test, _ error) {
 	if err := r.measure(start); err != nil {
 		return nil, err
 	}
-	paths, _ := filepath.Glob(filepath.Join(s.dir, s.files+"*_test.go")) // the pattern is valid
-	for _, path := range paths {
+	for _, path := range s.paths() {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			return nil, err

@@ -11,6 +11,7 @@ import (
 	"go/token"
 	"go/types"
 	"io"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -39,6 +40,34 @@ var targets = map[string][]suite{
 	"consumer":                            {{dir: "test/sim/cluster", files: "consumer_"}},
 }
 
+// commandSuite runs commands against nodes, so it also tests the operations and the diagnosis behind them.
+var commandSuite = suite{dir: "internal/cli"}
+
+// targetTrees is targets for every package in a directory and below it, so that a new package is mutated too.
+var targetTrees = map[string][]suite{
+	"internal/admin":     {commandSuite, {dir: "internal/console"}},
+	"internal/diagnosis": {commandSuite},
+	"internal/console":   nil,
+	"internal/cli":       {commandSuite},
+}
+
+// allTargets returns targets together with the packages of targetTrees.
+func allTargets() (map[string][]suite, error) {
+	all := maps.Clone(targets)
+	for root, suites := range targetTrees {
+		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
+			if filepath.Ext(path) == ".go" {
+				all[filepath.Dir(path)] = suites
+			}
+			return err
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
 // runSample tests a random sample of the generated mutants, and fails if too few are killed.
 func runSample(tmp string) error {
 	filter, err := regexp.Compile(*match)
@@ -49,9 +78,14 @@ func runSample(tmp string) error {
 	if err != nil {
 		return fmt.Errorf("-packages: %w", err)
 	}
-	dirs := slices.DeleteFunc(slices.Sorted(maps.Keys(targets)), func(dir string) bool { return !selected.MatchString(dir) })
+	suitesOf, err := allTargets()
+	if err != nil {
+		return err
+	}
+	known := slices.Sorted(maps.Keys(suitesOf))
+	dirs := slices.DeleteFunc(slices.Clone(known), func(dir string) bool { return !selected.MatchString(dir) })
 	if len(dirs) == 0 {
-		return fmt.Errorf("-packages: none of %v matches %q", slices.Sorted(maps.Keys(targets)), *only)
+		return fmt.Errorf("-packages: none of %v matches %q", known, *only)
 	}
 	files := map[string][]byte{"test/harness/mutants.go": []byte(harnessSource)}
 	sites, err := instrumentPackages(dirs, files)
@@ -74,7 +108,7 @@ func runSample(tmp string) error {
 	r := &runner{tmp: tmp, overlay: overlay, prepared: map[suite][]*test{}}
 	killed, total := map[string]int{}, map[string]int{}
 	for _, s := range drawn {
-		tests, err := r.tests(s.pkg)
+		tests, err := r.tests(s.pkg, suitesOf[s.pkg])
 		if err != nil {
 			return err
 		}

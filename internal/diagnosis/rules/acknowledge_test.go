@@ -28,3 +28,17 @@ func TestAnAcknowledgedIncidentCoversItsConsequencesButNotTheNextIncident(t *tes
 		t.Errorf("when the broker fails again: got %q, want both findings", outline(r))
 	}
 }
+
+func TestAnAcknowledgedWarningDoesNotCoverACriticalConsequence(t *testing.T) {
+	t.Parallel()
+	s := healthySnapshot()
+	s.Acknowledged = []string{fmt.Sprint("slow:", s.Now.Add(time.Hour).UnixMilli())}
+	open, _ := s.setAside([]Finding{
+		{ID: "slow", Severity: Warning},
+		{ID: "behind", CausedBy: "slow", Severity: Warning},
+		{ID: "rejected", CausedBy: "behind", Severity: Critical},
+	})
+	if len(open) != 1 || open[0].ID != "rejected" {
+		t.Errorf("got the open findings %+v, want only the critical one", open)
+	}
+}

@@ -3,6 +3,7 @@ package rules
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -163,6 +164,19 @@ func TestRules(t *testing.T) {
 		}
 		if strings.Join(checks, " ") != c.checks || !strings.Contains(fmt.Sprint(found), c.words) {
 			t.Errorf("%s: want %q with %q, got %+v", name, c.checks, c.words, found)
+		}
+	}
+}
+
+func TestANodeCannotBeStoppedIfTheQuorumNeedsItsVote(t *testing.T) {
+	t.Parallel()
+	for voters, isNeeded := range map[int]bool{1: true, 2: true, 3: false} {
+		s := healthySnapshot()
+		s.Quorum.CurrentVoters = s.Quorum.CurrentVoters[:voters]
+		s.Options.CanStop = new(int32(1))
+		found := Summaries(s.Diagnose().Findings)
+		if slices.Contains(found, "without node 1 the quorum would have no majority") != isNeeded {
+			t.Errorf("with %d voters: got %q, want a finding about the majority: %t", voters, found, isNeeded)
 		}
 	}
 }
