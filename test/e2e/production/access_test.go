@@ -10,8 +10,8 @@ import (
 
 func TestGuidesForAccessMonitoringAndSettings(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
-		addAnApplicationAndQuotas(c)
 		watchAndChangeSettings(c)
+		addAnApplicationAndQuotas(c) // last, because doctor reports its denied requests for a while
 		c.ExpectDrift("delete quota", "delete topic dlq.jobs", "delete topic clicks", "delete cluster setting")
 	})
 }

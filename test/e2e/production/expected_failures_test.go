@@ -12,7 +12,7 @@ import (
 // with no other. Remove an entry together with its fault: the test fails as soon as it would pass.
 var expectedFailures = map[string]production.ExpectedFailure{
 	// No certificate has a name that the two sites share, and the sites have different CAs and passwords.
-	"TestApplicationsKeepTheirFilesThroughASwitchover": {Issue: 87, Message: `certificate is valid for .*, not kafka`},
+	"TestApplicationsKeepTheirFilesThroughASwitchover": {Issue: 87, Message: `certificate is valid for .*, not for kafka`},
 }
 
 // run is [production.Run] with the test's entry in expectedFailures.
