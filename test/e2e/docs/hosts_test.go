@@ -65,7 +65,8 @@ exec sh -ec "$(echo "$*" | sed 's,/etc/stele,.,g; s,/var/lib/stele,data,g')"`, h
 		"sudo":      `exec "$@"`,
 		"systemctl": `echo "$1 ${HOST#node}" >&3; read -r error <&4; [ -z "$error" ] || { echo "$error"; exit 1; }`,
 		"stele": fmt.Sprintf(`for arg; do
-	shift; case $arg in 10.0.0.*) arg=$(echo "$arg" | sed '%s');; esac; set -- "$@" "$arg"
+	shift; case $arg in 10.0.0.* | node?:*) arg=$(echo "$arg" | sed 's/^node/10.0.0./;%s');; esac
+	set -- "$@" "$arg"
 done
 exec %q --bootstrap-server %s "$@"`, &sed, harness.MustBinary(t), strings.Join(h.brokers, ",")),
 	} {
