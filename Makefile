@@ -73,7 +73,7 @@ PRODUCTION_PARTS := production-routine production-recovery
 
 RACE_REST  := $(call shards,race-rest,3)
 REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
-	sim-cluster sim-mirror sim-others mutants-rest cross $(PRODUCTION_PARTS)
+	operations sim-cluster sim-mirror sim-others mutants-rest cross $(PRODUCTION_PARTS)
 
 SOAK_RACE        := $(call shards,soak-race,5)
 SOAK_SIM_CLUSTER := $(call shards,soak-sim-cluster,8)
@@ -98,7 +98,7 @@ SOAK_PARTS := $(SOAK_RACE) $(SOAK_SIM_CLUSTER) $(SOAK_SIM_DOCTOR) $(SOAK_SIMULAT
 .DEFAULT_GOAL := help
 .PHONY: help build cross release image run quick test race lint vulncheck interop differential sim $(OTHER_SIMULATORS) chaos
 .PHONY: mutants soak browser packaging kubernetes bench bench-docs fuzz site clean
-.PHONY: migration upgrade registry image-context image-compat
+.PHONY: operations migration upgrade registry image-context image-compat
 .PHONY: check check-rest check-all parts e2e applications production
 .PHONY: $(CHECK_SHARED) $(CHECK_MEANWHILE) $(CHECK_ALONE) $(REST_PARTS) $(SOAK_PARTS)
 
@@ -143,6 +143,9 @@ quick: ## the tests that the uncommitted changes affect; SINCE=commit for the ch
 
 test: ## the unit, golden and property tests of the broker and the command line; needs Go alone
 	$(CACHED_TEST) $(call packages_except,$(E2E))
+
+operations: ## each operation of package admin with a broker killed or lagging at every request in turn; make test runs a sample
+	SWEEP=all $(TEST) -timeout 25m ./internal/admin/...
 
 e2e: e2e-virtual e2e-real ## the consumer package, the guides, clusters of real processes and a few seeds of each simulator; needs Go alone
 

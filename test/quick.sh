@@ -4,7 +4,8 @@
 #
 #   test/quick.sh [COMMIT]     the changes since COMMIT; by default the uncommitted ones
 #
-# The suites that start whole nodes take minutes, and run only if they were changed themselves. `make test e2e` runs them all.
+# The suites that start whole nodes take minutes. They run only if they were changed themselves, or if they are the only tests
+# of a changed package. `make test e2e` runs them all.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 go=${GO:-go}
@@ -20,11 +21,23 @@ changed=$(
 	done | sort -u
 )
 
+# The packages whose tests are in a package that imports them: those without tests, and the groups of commands.
+tested_above=$(
+	"$go" list -f '{{.ImportPath}} {{len .TestGoFiles}} {{len .XTestGoFiles}}' ./... |
+		awk -v commands="$module/internal/cli/" '$2 + $3 == 0 || index($1, commands) == 1 { print $1 }' |
+		{ grep -xF "$changed" || true; }
+)
+
+# imports_one_of PACKAGES succeeds if $imports has one of the packages, which are on separate lines.
+imports_one_of() { [ -n "$1" ] && grep -qxF "$1" <<<"${imports// /$'\n'}"; }
+
 affected=$(
 	"$go" list -f '{{.ImportPath}} {{join .Imports " "}}' ./... | while read -r package imports; do
 		if grep -qxF "$package" <<<"$changed"; then
 			echo "$package"
-		elif [ -n "$changed" ] && [[ ! $package =~ $starts_nodes ]] && grep -qxF "$changed" <<<"${imports// /$'\n'}"; then
+		elif [[ ! $package =~ $starts_nodes ]] && imports_one_of "$changed"; then
+			echo "$package"
+		elif [[ $package == "$module"/internal/* ]] && imports_one_of "$tested_above"; then
 			echo "$package"
 		fi
 	done

@@ -18,7 +18,7 @@ jobs:
       matrix:
         part: [
           test, race-ci, e2e-virtual, lint, e2e-real, race-rest-1, race-rest-2, race-rest-3, sim-cluster, sim-mirror,
-          sim-others, mutants-rest, cross, vulncheck
+          sim-others, operations, mutants-rest, cross, vulncheck
           ]
     timeout-minutes: 40
     runs-on: ubuntu-latest

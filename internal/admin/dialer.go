@@ -27,6 +27,12 @@ const RequestTimeout = 15 * time.Second
 // limit; see extension.AdminSoftware.
 func Software() kgo.Opt { return kgo.SoftwareNameAndVersion(extension.AdminSoftware, "1") }
 
+// Options returns the options that every client of an operator's command has, whatever its address and credentials.
+func Options() []kgo.Opt {
+	// With the default age of five seconds, a retry would see the leaders from before a failover.
+	return []kgo.Opt{kgo.RetryTimeout(RequestTimeout), kgo.MetadataMinAge(20 * time.Millisecond), Software()}
+}
+
 // Dialer opens client connections and records failures, so that an error can distinguish a wrong bootstrap address from
 // an unreachable advertised address. It is safe for concurrent use.
 type Dialer struct {

@@ -286,7 +286,7 @@ func FanOut[T any](d *Direct, query func(id int32, conn *kgo.Broker) (T, error))
 				})
 			})
 		} else if !b.Fenced {
-			errs[i] = errors.New("no response")
+			errs[i] = Unavailable("no response")
 		}
 	}
 	all.Wait()

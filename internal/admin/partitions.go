@@ -72,6 +72,13 @@ func ListTopicStates(ctx context.Context, client *kgo.Client, names ...string) (
 	return topics, nil
 }
 
+// ListTopics is kadm's ListTopicsWithInternal, but waits for a failover. An unknown or denied topic has an error of its own.
+func ListTopics(ctx context.Context, client *kgo.Client, names ...string) (kadm.TopicDetails, error) {
+	return RetryQuery(ctx, client, func() (kadm.TopicDetails, error) {
+		return kadm.NewClient(client).ListTopicsWithInternal(ctx, names...)
+	})
+}
+
 // DescribeTopicState is ListTopicStates for one topic. The result has at least one partition.
 func DescribeTopicState(ctx context.Context, client *kgo.Client, name string) (TopicState, error) {
 	topics, err := ListTopicStates(ctx, client, name)
@@ -169,8 +176,11 @@ func NewListOffsetsAt(topics map[string][]int32, timestamp int64) *kmsg.ListOffs
 	return NewListOffsets(timestamps)
 }
 
+// ListOffsetsOn asks one broker for the offsets at a timestamp in the listed partitions of each topic. replicaID is -1 to
+// ask as a consumer. The offsets are nil if the broker does not respond; otherwise the error is that of the first partition
+// that has failed.
 func ListOffsetsOn(
-	ctx context.Context, broker *kgo.Broker, topics map[string][]int32, timestamp int64, replicaID int32,
+	ctx context.Context, broker kmsg.Requestor, topics map[string][]int32, timestamp int64, replicaID int32,
 ) (PartitionNumbers, error) {
 	req := NewListOffsetsAt(topics, timestamp)
 	req.ReplicaID, req.TimeoutMillis = replicaID, int32(QueryTimeout.Milliseconds())

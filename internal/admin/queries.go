@@ -1,7 +1,7 @@
 package admin
 
 // This file has the queries that several commands make. Each takes a kmsg.Requestor, which decides where it goes: a
-// kgo.Client picks a broker and retries, bootstrapServers tries the bootstrap servers in order, and a kgo.Broker, as
+// kgo.Client picks a broker and retries, ViaBootstrap tries the bootstrap servers in order, and a kgo.Broker, as
 // Direct uses it, is one connection without retries.
 
 import (
@@ -84,6 +84,13 @@ func RequestReassignments(
 		return nil, WrapError("list reassignments", err)
 	}
 	return resp.Topics, nil
+}
+
+// RequestBrokers sends a Metadata request for no topics. Its response lists the unfenced brokers.
+func RequestBrokers(ctx context.Context, to kmsg.Requestor) (*kmsg.MetadataResponse, error) {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = []kmsg.MetadataRequestTopic{} // nil would mean all
+	return req.RequestWith(ctx, to)
 }
 
 // RequestMetadata describes the named topics, or all topics if none is named. It creates no topic.

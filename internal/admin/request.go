@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -17,38 +18,36 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/call"
 )
 
 // electionTimeout is how long a leader that was just elected may take to know its high watermark.
 const electionTimeout = 5 * time.Second
 
-// ListOffsets calls list, and retries for up to five seconds while a partition reports a leader change (KIP-207).
+// ListOffsets calls list, and retries for up to five seconds while a partition reports a leader change (KIP-207), or
+// its leader has crashed and is about to be replaced.
 func ListOffsets(
 	ctx context.Context, list func(context.Context, ...string) (kadm.ListedOffsets, error), topics ...string,
-) (kadm.ListedOffsets, error) {
-	deadline := time.Now().Add(electionTimeout)
-	for {
-		listed, err := list(ctx, topics...)
-		settling := false
+) (listed kadm.ListedOffsets, err error) {
+	for range Attempts(ctx, electionTimeout) {
+		listed, err = list(ctx, topics...)
+		settling := errors.Is(err, syscall.ECONNREFUSED)
 		listed.Each(func(o kadm.ListedOffset) {
 			settling = settling || errors.Is(o.Err, kerr.OffsetNotAvailable) ||
 				errors.Is(o.Err, kerr.NotLeaderForPartition)
 		})
-		if !settling || time.Now().After(deadline) {
+		if !settling {
 			return listed, err
 		}
-		if !chans.Sleep(ctx, 50*time.Millisecond) {
-			return listed, ctx.Err()
-		}
 	}
+	return listed, cmp.Or(ctx.Err(), err)
 }
 
 // QueryTimeout bounds each query of a description. After a timeout the description is returned without that part.
 const QueryTimeout = 3 * time.Second
 
-// ViaBootstrap returns a kmsg.Requestor that tries the bootstrap servers of a client in order. Left to choose, the
+// ViaBootstrap returns a kmsg.Requestor that tries the bootstrap servers of a client in order, and then the other
+// brokers that the client knows: the only bootstrap server may have crashed since the command began. Left to choose, the
 // client might pick a hung broker.
 func ViaBootstrap(client *kgo.Client) kmsg.Requestor { return bootstrapServers{client} }
 
@@ -57,8 +56,8 @@ type bootstrapServers struct{ client *kgo.Client }
 // Request returns the first response, or else the error of the first server.
 func (b bootstrapServers) Request(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	var first error
-	for _, seed := range b.client.SeedBrokers() {
-		resp, err := Reconnecting(seed).Request(ctx, req)
+	for _, broker := range slices.Concat(b.client.SeedBrokers(), b.client.DiscoveredBrokers()) {
+		resp, err := Reconnecting(broker).Request(ctx, req)
 		if err == nil {
 			return resp, nil
 		}
@@ -71,14 +70,14 @@ func (b bootstrapServers) Request(ctx context.Context, req kmsg.Request) (kmsg.R
 func DescribeTimeout(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded) {
 		what, _, _ := strings.Cut(err.Error(), ": ")
-		return fmt.Errorf("%s: no response within %v", what, QueryTimeout)
+		return Unavailable("%s: no response within %v", what, QueryTimeout)
 	}
 	return err
 }
 
 // OffsetsMissing returns the error for a result that lacks some offsets of a topic.
 func OffsetsMissing(topic string) error {
-	return fmt.Errorf("some offsets of %s are unknown: a partition has no leader, its leader does not respond, or "+
+	return Unavailable("some offsets of %s are unknown: a partition has no leader, its leader does not respond, or "+
 		"a new leader does not know the high watermark yet, as while too few replicas are in sync", topic)
 }
 
@@ -146,7 +145,7 @@ func checkLeaders(ctx context.Context, client *kgo.Client, topic string, brokers
 			}
 		}
 		if offline > 0 {
-			return fmt.Errorf("%d of %d partitions of %s have no leader; `stele cluster describe` shows which "+
+			return Unavailable("%d of %d partitions of %s have no leader; `stele cluster describe` shows which "+
 				"brokers are down", offline, len(t.Partitions), topic)
 		}
 	}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/cli/command"
 )
@@ -71,8 +72,8 @@ func complete(e *command.Env, list func(context.Context, *kadm.Client) ([]string
 		ctx, cancel := context.WithTimeout(ctx, completionTimeout)
 		defer cancel()
 		var found []string
-		err := e.WithAdmin(ctx, cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-			names, err := list(ctx, adm)
+		err := e.WithClient(command.Invocation(ctx, cmd.Flags()), command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+			names, err := list(ctx, kadm.NewClient(client))
 			for _, name := range names {
 				if strings.HasPrefix(name, prefix) {
 					found = append(found, name)

@@ -1,7 +1,6 @@
 package console
 
 import (
-	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -247,8 +246,8 @@ func deleteGroup(r *request) error {
 	}); !ok {
 		return err
 	}
-	if deleted, err := r.adm().DeleteGroup(r.ctx, group); cmp.Or(err, deleted.Err) != nil {
-		return admin.WrapError("delete group "+group, cmp.Or(err, deleted.Err))
+	if err := groups.Delete(r.ctx, r.client, group); err != nil {
+		return err
 	}
 	return r.redirect("/groups?done=group-deleted")
 }

@@ -15,7 +15,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -127,12 +126,6 @@ func (r *request) lease() (client *kgo.Client, release func(), err error) {
 	}
 	s := r.session // render clears the field if the session ends
 	return pooled.Client, func() { s.put(pooled) }, nil
-}
-
-func (r *request) adm() *kadm.Client {
-	adm := kadm.NewClient(r.client)
-	adm.SetTimeoutMillis(int32(2 * admin.QueryTimeout.Milliseconds()))
-	return adm
 }
 
 // limited returns a context for one part of a page.

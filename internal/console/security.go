@@ -11,16 +11,15 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
-	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/security"
 )
 
 func usersPage(r *request) error {
-	described, err := r.adm().DescribeUserSCRAMs(r.ctx)
+	described, err := access.ListUsers(r.ctx, r.client)
 	if err != nil {
-		return admin.WrapError("list users", err)
+		return err
 	}
 	view := struct {
 		Search string
@@ -98,9 +97,9 @@ func (r *request) accessQuery() (q access.AccessQuery, err error) {
 type quotaRow struct{ Entity, Key, Value string }
 
 func quotasPage(r *request) error {
-	described, err := r.adm().DescribeClientQuotas(r.ctx, false, nil)
+	described, err := access.ListQuotas(r.ctx, r.client, false, nil)
 	if err != nil {
-		return admin.WrapError("list quotas", err)
+		return err
 	}
 	view := struct {
 		Search string

@@ -38,7 +38,7 @@ func createUser(r *request) error {
 		return r.again(createUserPage, invalid("enter the name of the user"))
 	}
 	mechanisms := []kadm.ScramMechanism{kadm.ScramSha256, kadm.ScramSha512}
-	if err := access.CreateUser(r.ctx, r.adm(), user, password, mechanisms, access.MinIterations); err != nil {
+	if err := access.CreateUser(r.ctx, r.client, user, password, mechanisms, access.MinIterations); err != nil {
 		return r.again(createUserPage, err)
 	}
 	return r.redirect(userURL(user) + "&done=user-created")
@@ -48,7 +48,7 @@ func userURL(user string) string { return "/user?name=" + url.QueryEscape(user) 
 
 func userPage(r *request) error {
 	user := r.param("name")
-	if _, err := access.ExistingCredentials(r.ctx, r.adm(), user); err != nil {
+	if _, err := access.ExistingCredentials(r.ctx, r.client, user); err != nil {
 		return err
 	}
 	return r.render("edit-user", user, user)
@@ -68,7 +68,7 @@ func changePassword(r *request) error {
 	if err != nil {
 		return r.again(userPage, err)
 	}
-	if err := access.ChangePassword(r.ctx, r.adm(), user, password); err != nil {
+	if err := access.ChangePassword(r.ctx, r.client, user, password); err != nil {
 		return r.again(userPage, err)
 	}
 	return r.redirect(userURL(user) + "&done=password-changed")
@@ -76,7 +76,7 @@ func changePassword(r *request) error {
 
 func deleteUser(r *request) error {
 	user := r.param("name")
-	credentials, err := access.ExistingCredentials(r.ctx, r.adm(), user)
+	credentials, err := access.ExistingCredentials(r.ctx, r.client, user)
 	if err != nil {
 		return err
 	}
@@ -95,7 +95,7 @@ func deleteUser(r *request) error {
 	if ok, err := r.confirmed(question); !ok {
 		return err
 	}
-	if err := access.DeleteCredentials(r.ctx, r.adm(), user, credentials); err != nil {
+	if err := access.DeleteCredentials(r.ctx, r.client, user, credentials); err != nil {
 		return r.again(userPage, err)
 	}
 	return r.redirect("/users?done=user-deleted")

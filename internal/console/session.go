@@ -286,13 +286,13 @@ func (h *Handler) newClient(cluster Cluster, s *session, extra ...kgo.Opt) (*kgo
 		}
 		return conn, err
 	}
-	options := []kgo.Opt{
+	// A page gives up on a broker sooner than a command does.
+	options := append(admin.Options(),
 		kgo.SeedBrokers(cluster.Bound), kgo.Dialer(dial), kgo.ClientID("stele-console"), kgo.DisableClientMetrics(),
 		kgo.WithHooks(connectHook{&h.hung, s, cluster}), kgo.RequestTimeoutOverhead(responseTimeout),
-		kgo.RetryTimeout(admin.QueryTimeout), kgo.MetadataMinAge(20 * time.Millisecond), kgo.RequestRetries(5),
+		kgo.RetryTimeout(admin.QueryTimeout), kgo.RequestRetries(5),
 		kgo.RetryBackoffFn(func(tries int) time.Duration { return time.Duration(tries) * 50 * time.Millisecond }),
-		admin.Software(),
-	}
+	)
 	if s.mechanism != nil {
 		options = append(options, kgo.SASL(s.mechanism))
 	}

@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -19,7 +18,6 @@ import (
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/mirror"
 	"github.com/stelelog/stele/internal/admin/topics"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/telemetry/activity"
 )
@@ -306,30 +304,12 @@ func createTopic(r *request) error {
 	for _, p := range config.ParseProperties(r.field("configs")) {
 		configs[p.Key] = &p.Value
 	}
-	created, err := r.adm().CreateTopic(r.ctx, int32(partitions), int16(replicas), configs, name)
-	if err != nil {
-		return r.again(createTopicPage, admin.WrapError("create topic "+name, err, created.ErrMessage))
+	definition := topics.Definition{Partitions: int32(partitions), ReplicationFactor: int16(replicas), Settings: configs}
+	results, err := topics.Create(r.ctx, r.client, definition, name)
+	if err := cmp.Or(err, admin.WrapError("create topic "+name, results[name].Err, results[name].ErrMessage)); err != nil {
+		return r.again(createTopicPage, err)
 	}
-	r.awaitPartitions(name, max(1, int(created.NumPartitions)))
 	return r.redirect(topicURL(name) + "?done=created")
-}
-
-// awaitPartitions waits briefly until this node lists count partitions of a topic, or no topic if count is 0. The
-// controller responds before the brokers have applied a change.
-func (r *request) awaitPartitions(name string, count int) {
-	for range 200 {
-		states, err := admin.ListTopicStates(r.ctx, r.client, name)
-		if admin.IsDenied(err) || (count == 0 && err != nil) {
-			return
-		}
-		if count > 0 && len(states) == 1 && len(states[0].Partitions) >= count {
-			topics.AwaitPartitions(r.ctx, r.adm(), map[string]int{name: count})
-			return
-		}
-		if !chans.Sleep(r.ctx, 10*time.Millisecond) {
-			return
-		}
-	}
 }
 
 func addPartitions(r *request) error {
@@ -345,11 +325,9 @@ func addPartitions(r *request) error {
 	}); !ok {
 		return err
 	}
-	results, err := r.adm().UpdatePartitions(r.ctx, int(total), name)
-	if err := cmp.Or(err, results[name].Err); err != nil {
-		return r.again(configPage, admin.WrapError("add partitions to "+name, err, results[name].ErrMessage))
+	if err := topics.AddPartitions(r.ctx, r.client, int(total), name); err != nil {
+		return r.again(configPage, err)
 	}
-	r.awaitPartitions(name, int(total))
 	return r.redirect(topicURL(name) + "?done=grown")
 }
 
@@ -370,10 +348,13 @@ func deleteTopic(r *request) error {
 	}); !ok {
 		return err
 	}
-	if deleted, err := r.adm().DeleteTopic(r.ctx, name); err != nil {
-		return admin.WrapError("delete topic "+name, err, deleted.ErrMessage)
+	deletions, err := topics.Delete(r.ctx, r.client, name)
+	if err != nil {
+		return err
 	}
-	r.awaitPartitions(name, 0)
+	if deletions[0].Err != nil {
+		return deletions[0].Err
+	}
 	return r.redirect("/topics?done=topic-deleted")
 }
 

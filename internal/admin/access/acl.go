@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/security/acl"
@@ -39,7 +38,11 @@ func ExactACL(e acl.Entry) ACLFilter {
 }
 
 // ListACLs returns the ACLs that match any filter, sorted by resource and principal.
-func ListACLs(ctx context.Context, broker kmsg.Requestor, filters ...ACLFilter) ([]acl.Entry, error) {
+func ListACLs(ctx context.Context, client *kgo.Client, filters ...ACLFilter) ([]acl.Entry, error) {
+	return admin.RetryQuery(ctx, client, func() ([]acl.Entry, error) { return requestACLs(ctx, client, filters...) })
+}
+
+func requestACLs(ctx context.Context, broker kmsg.Requestor, filters ...ACLFilter) ([]acl.Entry, error) {
 	var found []acl.Entry
 	for _, f := range filters {
 		resp, err := (&kmsg.DescribeACLsRequest{
@@ -102,17 +105,21 @@ func CreateACLs(ctx context.Context, client *kgo.Client, entries []acl.Entry) (c
 			Principal: e.Principal, Host: e.Host, Operation: f.Operation, PermissionType: f.PermissionType,
 		})
 	}
-	resp, err := req.RequestWith(ctx, client)
-	if err != nil {
-		return nil, admin.WrapError("add ACLs", err)
-	}
-	for i, result := range resp.Results[:min(len(resp.Results), len(entries))] {
-		if err := kerr.ErrorForCode(result.ErrorCode); err == nil {
-			created = append(created, entries[i])
-		} else if first == nil {
-			first = aclError("add "+acl.Format(&entries[i]), err, result.ErrorMessage, security.Alter)
+	first = admin.Retry(ctx, client, func() (first error) {
+		resp, err := req.RequestWith(ctx, client)
+		if err != nil {
+			return admin.WrapError("add ACLs", err)
 		}
-	}
+		created = nil
+		for i, result := range resp.Results[:min(len(resp.Results), len(entries))] {
+			if err := kerr.ErrorForCode(result.ErrorCode); err == nil {
+				created = append(created, entries[i])
+			} else if first == nil {
+				first = aclError("add "+acl.Format(&entries[i]), err, result.ErrorMessage, security.Alter)
+			}
+		}
+		return first
+	})
 	awaitACLs(ctx, client, created, true)
 	return created, first
 }
@@ -120,6 +127,18 @@ func CreateACLs(ctx context.Context, client *kgo.Client, entries []acl.Entry) (c
 // DeleteACLs removes the ACLs that match any filter and waits briefly until the brokers have applied that. It returns
 // the removed ACLs, and the first error of a filter.
 func DeleteACLs(ctx context.Context, client *kgo.Client, filters []ACLFilter) (removed []acl.Entry, first error) {
+	// A request that is repeated after a lost response matches nothing, and the result would say that no ACL was removed.
+	// A failure here recurs in the request below, whose error names the right permission.
+	matched, _ := ListACLs(ctx, client, filters...)
+	removed, first = admin.RetryQuery(ctx, client, func() ([]acl.Entry, error) { return requestRemoval(ctx, client, filters) })
+	if first == nil && len(removed) == 0 {
+		removed = matched
+	}
+	awaitACLs(ctx, client, removed, false)
+	return SortACLs(removed), first
+}
+
+func requestRemoval(ctx context.Context, client *kgo.Client, filters []ACLFilter) (removed []acl.Entry, first error) {
 	resp, err := (&kmsg.DeleteACLsRequest{Filters: filters}).RequestWith(ctx, client)
 	if err != nil {
 		return nil, admin.WrapError("remove ACLs", err)
@@ -142,32 +161,19 @@ func DeleteACLs(ctx context.Context, client *kgo.Client, filters []ACLFilter) (r
 			}
 		}
 	}
-	awaitACLs(ctx, client, removed, false)
-	return SortACLs(removed), first
+	return removed, first
 }
 
-// awaitACLs waits up to a second until each reachable broker shows a change, so that a script can use it at once.
+// awaitACLs waits briefly until the brokers enforce a change, so that a script can rely on it at once.
 func awaitACLs(ctx context.Context, client *kgo.Client, changed []acl.Entry, exist bool) {
 	if len(changed) == 0 {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	cluster, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}).RequestWith(ctx, client)
-	if err != nil {
-		return
-	}
-	for _, b := range cluster.Brokers {
-		for {
-			found, err := ListACLs(ctx, client.Broker(int(b.NodeID)), ExactACL(changed[len(changed)-1]))
-			if err != nil || len(found) > 0 == exist {
-				break
-			}
-			if !chans.Sleep(ctx, 10*time.Millisecond) {
-				return
-			}
-		}
-	}
+	last := ExactACL(changed[len(changed)-1])
+	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		found, err := requestACLs(ctx, broker, last)
+		return (len(found) > 0) == exist, err
+	})
 }
 
 // ACLPolicy returns the authorizer settings of one broker. known is false if the caller may not describe them, or if
@@ -192,7 +198,7 @@ func ACLPolicy(ctx context.Context, client *kgo.Client) (policy acl.Policy, know
 // requestAuthorizerSettings returns the response of the first broker that responds.
 func requestAuthorizerSettings(ctx context.Context, client *kgo.Client) (kadm.ResourceConfig, error) {
 	var resource kadm.ResourceConfig
-	cluster, err := (&kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{}}).RequestWith(ctx, client)
+	cluster, err := admin.RequestBrokers(ctx, admin.ViaBootstrap(client))
 	if err != nil {
 		return resource, err
 	}

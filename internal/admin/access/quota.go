@@ -4,13 +4,13 @@ import (
 	"context"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 )
 
 // QuotaEntity selects a client quota entity. Only the components listed in Types apply; an empty name means that type's
@@ -65,52 +65,66 @@ func EntityText(entity kadm.ClientQuotaEntity) string {
 	return strings.Join(parts, ",")
 }
 
-// awaitQuotas waits up to a second until a broker reports the changes.
-func awaitQuotas(ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	for {
+// awaitQuotas waits briefly until the brokers enforce the changes.
+func awaitQuotas(ctx context.Context, client *kgo.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp) {
+	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		req := &kmsg.DescribeClientQuotasRequest{Strict: true}
+		for _, part := range of.Filter() {
+			req.Components = append(req.Components, kmsg.DescribeClientQuotasRequestComponent{
+				EntityType: part.Type, MatchType: part.MatchType, Match: part.MatchName,
+			})
+		}
+		resp, err := req.RequestWith(ctx, broker)
+		if err != nil {
+			return false, err
+		}
 		shown := map[string]float64{}
-		found, err := adm.DescribeClientQuotas(ctx, true, of.Filter())
-		for _, quota := range found {
+		for _, quota := range resp.Entries {
 			for _, value := range quota.Values {
 				shown[value.Key] = value.Value
 			}
 		}
-		pending := slices.ContainsFunc(ops, func(op kadm.AlterClientQuotaOp) bool {
-			value, ok := shown[op.Key]
-			return ok == op.Remove || (ok && value != op.Value)
-		})
-		if err == nil && !pending {
-			return
+		isPending := func(op kadm.AlterClientQuotaOp) bool {
+			value, isSet := shown[op.Key]
+			if op.Remove {
+				return isSet
+			}
+			return !isSet || value != op.Value
 		}
-		if !chans.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
-	}
+		return !slices.ContainsFunc(ops, isPending), kerr.ErrorForCode(resp.ErrorCode)
+	})
+}
+
+// ListQuotas returns the client quotas that match a filter (KIP-546). With strict, it omits the entities that have further
+// components.
+func ListQuotas(
+	ctx context.Context, client *kgo.Client, strict bool, filter []kadm.DescribeClientQuotaComponent,
+) (kadm.DescribedClientQuotas, error) {
+	quotas, err := admin.RetryQuery(ctx, client, func() (kadm.DescribedClientQuotas, error) {
+		return kadm.NewClient(client).DescribeClientQuotas(ctx, strict, filter)
+	})
+	return quotas, admin.WrapError("list quotas", err)
 }
 
 // AlterQuotas changes the client quotas of an entity (KIP-546) and waits briefly until they are visible. With dryRun it
 // only validates the change.
 func AlterQuotas(
-	ctx context.Context, adm *kadm.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool,
+	ctx context.Context, client *kgo.Client, of QuotaEntity, ops []kadm.AlterClientQuotaOp, dryRun bool,
 ) error {
-	alter := adm.AlterClientQuotas
+	alter := kadm.NewClient(client).AlterClientQuotas
 	if dryRun {
-		alter = adm.ValidateAlterClientQuotas
+		alter = kadm.NewClient(client).ValidateAlterClientQuotas
 	}
-	text := EntityText(of.Entity())
-	results, err := alter(ctx, []kadm.AlterClientQuotaEntry{{Entity: of.Entity(), Ops: ops}})
-	if err != nil {
-		return admin.WrapError("change the quotas of "+text, err)
-	}
-	for _, result := range results {
-		if result.Err != nil {
-			return admin.WrapError("change the quotas of "+text, result.Err, result.ErrMessage)
+	what := "change the quotas of " + EntityText(of.Entity())
+	err := admin.Retry(ctx, client, func() error {
+		results, err := alter(ctx, []kadm.AlterClientQuotaEntry{{Entity: of.Entity(), Ops: ops}})
+		if err != nil || len(results) == 0 {
+			return admin.WrapError(what, err)
 		}
+		return admin.WrapError(what, results[0].Err, results[0].ErrMessage)
+	})
+	if err == nil && !dryRun {
+		awaitQuotas(ctx, client, of, ops)
 	}
-	if !dryRun {
-		awaitQuotas(ctx, adm, of, ops)
-	}
-	return nil
+	return err
 }

@@ -1,36 +1,67 @@
 package access
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 )
 
+// ListUsers returns the users who have a SCRAM password, with their mechanisms.
+func ListUsers(ctx context.Context, client *kgo.Client) (kadm.DescribedUserSCRAMs, error) {
+	return admin.RetryQuery(ctx, client, func() (kadm.DescribedUserSCRAMs, error) {
+		users, err := kadm.NewClient(client).DescribeUserSCRAMs(ctx)
+		return users, admin.WrapError("list users", cmp.Or(err, users.Error()))
+	})
+}
+
 // Credentials returns the mechanisms for which a user has a SCRAM password. It is empty for an unknown user.
-func Credentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.CredInfo, error) {
-	described, err := adm.DescribeUserSCRAMs(ctx, user)
-	found := described[user]
-	if err == nil && !errors.Is(found.Err, kerr.ResourceNotFound) {
-		err = found.Err
-	}
+func Credentials(ctx context.Context, client *kgo.Client, user string) ([]kadm.CredInfo, error) {
+	return admin.RetryQuery(ctx, client, func() ([]kadm.CredInfo, error) { return requestCredentials(ctx, client, user) })
+}
+
+func requestCredentials(ctx context.Context, broker kmsg.Requestor, user string) (credentials []kadm.CredInfo, _ error) {
+	what := "describe user " + user
+	req := &kmsg.DescribeUserSCRAMCredentialsRequest{Users: []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: user}}}
+	resp, err := req.RequestWith(ctx, broker)
 	if err != nil {
-		return nil, admin.WrapError("describe user "+user, err, found.ErrMessage)
+		return nil, admin.WrapError(what, err)
 	}
-	return found.CredInfos, nil
+	if resp.ErrorCode != 0 {
+		return nil, admin.WrapError(what, kerr.ErrorForCode(resp.ErrorCode), admin.StringOrEmpty(resp.ErrorMessage))
+	}
+	for _, result := range resp.Results {
+		if result.ErrorCode != 0 && result.ErrorCode != kerr.ResourceNotFound.Code {
+			return nil, admin.WrapError(what, kerr.ErrorForCode(result.ErrorCode), admin.StringOrEmpty(result.ErrorMessage))
+		}
+		for _, c := range result.CredentialInfos {
+			credentials = append(credentials, kadm.CredInfo{Mechanism: kadm.ScramMechanism(c.Mechanism), Iterations: c.Iterations})
+		}
+	}
+	return credentials, nil
+}
+
+// alterUser deletes or sets one credential of a user, because a request may name a user only once.
+func alterUser(
+	ctx context.Context, client *kgo.Client, what, user string, deleted []kadm.DeleteSCRAM, set []kadm.UpsertSCRAM,
+) error {
+	return admin.Retry(ctx, client, func() error {
+		altered, err := kadm.NewClient(client).AlterUserSCRAMs(ctx, deleted, set)
+		return admin.WrapError(what, cmp.Or(err, altered[user].Err), altered[user].ErrMessage)
+	})
 }
 
 // ExistingCredentials returns the credentials of a user, or an error if there are none.
-func ExistingCredentials(ctx context.Context, adm *kadm.Client, user string) ([]kadm.CredInfo, error) {
-	have, err := Credentials(ctx, adm, user)
+func ExistingCredentials(ctx context.Context, client *kgo.Client, user string) ([]kadm.CredInfo, error) {
+	have, err := Credentials(ctx, client, user)
 	if err == nil && len(have) == 0 {
 		err = fmt.Errorf("there is no user %s; `stele user list` shows those that exist", user)
 	}
@@ -42,9 +73,9 @@ const MinIterations, MaxIterations = 4096, 16384
 
 // CreateUser gives a user a password for each mechanism. It fails if that would replace a password.
 func CreateUser(
-	ctx context.Context, adm *kadm.Client, user, password string, mechanisms []kadm.ScramMechanism, iterations int32,
+	ctx context.Context, client *kgo.Client, user, password string, mechanisms []kadm.ScramMechanism, iterations int32,
 ) error {
-	have, err := Credentials(ctx, adm, user)
+	have, err := Credentials(ctx, client, user)
 	if err != nil {
 		return err
 	}
@@ -57,29 +88,27 @@ func CreateUser(
 	for _, mechanism := range mechanisms {
 		credentials = append(credentials, kadm.CredInfo{Mechanism: mechanism, Iterations: iterations})
 	}
-	return SetPassword(ctx, adm, user, password, credentials)
+	return SetPassword(ctx, client, user, password, credentials)
 }
 
 // ChangePassword replaces the password of an existing user, for all of its mechanisms.
-func ChangePassword(ctx context.Context, adm *kadm.Client, user, password string) error {
-	have, err := ExistingCredentials(ctx, adm, user)
+func ChangePassword(ctx context.Context, client *kgo.Client, user, password string) error {
+	have, err := ExistingCredentials(ctx, client, user)
 	if err != nil {
 		return err
 	}
-	return SetPassword(ctx, adm, user, password, have)
+	return SetPassword(ctx, client, user, password, have)
 }
 
 // SetPassword stores a user's password for each credential. Only salted hashes are sent (KIP-554).
-func SetPassword(ctx context.Context, adm *kadm.Client, user, password string, credentials []kadm.CredInfo) error {
-	for _, c := range credentials { // a request may name a user only once
-		altered, err := adm.AlterUserSCRAMs(ctx, nil, []kadm.UpsertSCRAM{{
-			User: user, Mechanism: c.Mechanism, Iterations: c.Iterations, Password: password,
-		}})
-		if err := errors.Join(err, altered[user].Err); err != nil {
-			return admin.WrapError(fmt.Sprintf("set the %v password of %s", c.Mechanism, user), err, altered[user].ErrMessage)
+func SetPassword(ctx context.Context, client *kgo.Client, user, password string, credentials []kadm.CredInfo) error {
+	for _, c := range credentials {
+		set := []kadm.UpsertSCRAM{{User: user, Mechanism: c.Mechanism, Iterations: c.Iterations, Password: password}}
+		if err := alterUser(ctx, client, fmt.Sprintf("set the %v password of %s", c.Mechanism, user), user, nil, set); err != nil {
+			return err
 		}
 	}
-	awaitCredentials(ctx, adm, user, func(have []kadm.CredInfo) bool {
+	awaitCredentials(ctx, client, user, func(have []kadm.CredInfo) bool {
 		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return !slices.Contains(have, c) })
 	})
 	return nil
@@ -110,31 +139,26 @@ func CheckUserIsDeletable(ctx context.Context, client *kgo.Client, user string) 
 	return err
 }
 
-// DeleteCredentials removes the given SCRAM credentials of a user.
-func DeleteCredentials(ctx context.Context, adm *kadm.Client, user string, credentials []kadm.CredInfo) error {
+// DeleteCredentials removes SCRAM credentials that a user is known to have.
+func DeleteCredentials(ctx context.Context, client *kgo.Client, user string, credentials []kadm.CredInfo) error {
 	for _, c := range credentials {
-		altered, err := adm.AlterUserSCRAMs(ctx, []kadm.DeleteSCRAM{{User: user, Mechanism: c.Mechanism}}, nil)
-		if err := errors.Join(err, altered[user].Err); err != nil {
-			return admin.WrapError(fmt.Sprintf("delete the %v password of %s", c.Mechanism, user), err,
-				altered[user].ErrMessage)
+		deleted := []kadm.DeleteSCRAM{{User: user, Mechanism: c.Mechanism}}
+		err := alterUser(ctx, client, fmt.Sprintf("delete the %v password of %s", c.Mechanism, user), user, deleted, nil)
+		// The credential is unknown if the request was repeated after a lost response.
+		if err != nil && !errors.Is(err, kerr.ResourceNotFound) {
+			return err
 		}
 	}
-	awaitCredentials(ctx, adm, user, func(have []kadm.CredInfo) bool {
+	awaitCredentials(ctx, client, user, func(have []kadm.CredInfo) bool {
 		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return slices.Contains(have, c) })
 	})
 	return nil
 }
 
-// awaitCredentials waits up to a second until a broker reports a change, so that the next command sees it.
-func awaitCredentials(ctx context.Context, adm *kadm.Client, user string, applied func([]kadm.CredInfo) bool) {
-	ctx, cancel := context.WithTimeout(ctx, time.Second)
-	defer cancel()
-	for {
-		if have, err := Credentials(ctx, adm, user); err != nil || applied(have) {
-			return
-		}
-		if !chans.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
-	}
+// awaitCredentials waits briefly until the brokers show a change, so that the next login or command sees it.
+func awaitCredentials(ctx context.Context, client *kgo.Client, user string, isApplied func([]kadm.CredInfo) bool) {
+	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		have, err := requestCredentials(ctx, broker, user)
+		return isApplied(have), err
+	})
 }

@@ -155,7 +155,7 @@ func (x *Executor) Execute(ctx context.Context, done func([]desired.Change)) err
 	for _, change := range x.selected(desired.OfTopic, desired.Create, desired.Update) {
 		partitions[change.Name] = max(1, change.Topic.Partitions)
 	}
-	topics.AwaitPartitions(ctx, kadm.NewClient(x.Client), partitions)
+	topics.AwaitPartitions(ctx, x.Client, partitions)
 	return nil
 }
 
@@ -225,7 +225,7 @@ func (x *Executor) alterQuotas(ctx context.Context, changes []desired.Change, va
 		limit, _ := strconv.ParseFloat(change.Value, 64) // desired.Parse has checked it, and a removal has none
 		ops = append(ops, kadm.AlterClientQuotaOp{Key: change.Key, Value: limit, Remove: change.Action == desired.Delete})
 	}
-	return access.AlterQuotas(ctx, kadm.NewClient(x.Client), entity, ops, validateOnly)
+	return access.AlterQuotas(ctx, x.Client, entity, ops, validateOnly)
 }
 
 func (x *Executor) alterACLs(ctx context.Context, changes []desired.Change) (err error) {
@@ -246,8 +246,8 @@ func (x *Executor) alterACLs(ctx context.Context, changes []desired.Change) (err
 }
 
 func (x *Executor) setPassword(ctx context.Context, changes []desired.Change) error {
-	user, adm := changes[0].Name, kadm.NewClient(x.Client)
-	credentials, err := access.Credentials(ctx, adm, user)
+	user := changes[0].Name
+	credentials, err := access.Credentials(ctx, x.Client, user)
 	if err != nil {
 		return err
 	}
@@ -264,14 +264,14 @@ func (x *Executor) setPassword(ctx context.Context, changes []desired.Change) er
 	if err != nil {
 		return err
 	}
-	return access.SetPassword(ctx, adm, user, password, credentials)
+	return access.SetPassword(ctx, x.Client, user, password, credentials)
 }
 
 func (x *Executor) deleteUser(ctx context.Context, changes []desired.Change) error {
-	user, adm := changes[0].Name, kadm.NewClient(x.Client)
-	credentials, err := access.Credentials(ctx, adm, user)
+	user := changes[0].Name
+	credentials, err := access.Credentials(ctx, x.Client, user)
 	if err != nil {
 		return err
 	}
-	return access.DeleteCredentials(ctx, adm, user, credentials)
+	return access.DeleteCredentials(ctx, x.Client, user, credentials)
 }

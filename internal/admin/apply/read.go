@@ -5,7 +5,6 @@
 package apply
 
 import (
-	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -89,9 +88,9 @@ func settingsFrom(configs []kadm.Config, source kmsg.ConfigSource) desired.Setti
 }
 
 func readUsers(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
-	users, err := kadm.NewClient(client).DescribeUserSCRAMs(ctx)
-	if err := cmp.Or(err, users.Error()); err != nil {
-		return admin.WrapError("list users", err)
+	users, err := access.ListUsers(ctx, client)
+	if err != nil {
+		return err
 	}
 	cluster.Users = slices.Sorted(maps.Keys(users))
 	return nil
@@ -139,9 +138,9 @@ func entryOf(a desired.ACL) acl.Entry {
 }
 
 func readQuotas(ctx context.Context, client *kgo.Client, cluster *desired.Cluster) error {
-	described, err := kadm.NewClient(client).DescribeClientQuotas(ctx, false, nil)
+	described, err := access.ListQuotas(ctx, client, false, nil)
 	if err != nil {
-		return admin.WrapError("list quotas", err)
+		return err
 	}
 	for _, found := range described {
 		quota := desired.Quota{Entity: map[string]string{}, Limits: desired.Settings{}}

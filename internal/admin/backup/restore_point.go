@@ -7,14 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -24,15 +22,14 @@ import (
 // keeps trying until ctx is done, and then says what has prevented the point. progress, unless it is nil, learns that after
 // each request.
 func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string, progress admin.Progress) (id string, err error) {
-	const retryPause = 200 * time.Millisecond
 	what := "create restore point " + name
 	// Without this check, a wrong address or password would be retried until ctx is done.
 	if _, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client)); err != nil {
 		return "", admin.WrapError(what, err)
 	}
 	request := extension.CreatePoint{Name: name, Token: rand.Text()}
-	var obstacle string
-	for {
+	var obstacle, cause string
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		created, err := requestRestorePoint(ctx, client, request)
 		code, hasCode := errors.AsType[*kerr.Error](err)
 		rejected := (hasCode && !code.Retriable) || errors.Is(err, call.ErrNeedsStele)
@@ -46,15 +43,13 @@ func CreateRestorePoint(ctx context.Context, client *kgo.Client, name string, pr
 		case ctx.Err() == nil:
 			obstacle = err.Error() // the broker may have failed, and then another broker takes over
 		}
-		cause := cmp.Or(obstacle, "the brokers are still uploading")
+		cause = cmp.Or(obstacle, "the brokers are still uploading")
 		if progress != nil {
 			progress("waiting for a restore point, because " + cause)
 		}
-		if !chans.Sleep(ctx, retryPause) {
-			return "", fmt.Errorf("%s: it is not complete yet, because %s; see `stele doctor` and `stele backup list` (%w)",
-				what, cause, ctx.Err())
-		}
 	}
+	return "", fmt.Errorf("%s: it is not complete yet, because %s; see `stele doctor` and `stele backup list` (%w)",
+		what, cause, ctx.Err())
 }
 
 // requestRestorePoint sends the request to the broker that takes the points: the unfenced broker with the lowest ID.

@@ -12,7 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -74,9 +73,6 @@ type permanent struct{ error }
 func (p permanent) Unwrap() error { return p.error }
 
 const (
-	// The time between two steps doubles from minStepInterval to maxStepInterval. Each step makes the controller visit all
-	// partitions, so a long wait must not poll often.
-	minStepInterval, maxStepInterval = 50 * time.Millisecond, time.Second
 	// progressInterval is the least time between two lines of progress.
 	progressInterval = 2 * time.Second
 	// failurePatience is how long steps may fail in a row. Elections and restarts are shorter.
@@ -94,7 +90,7 @@ func await(
 	started := time.Now()
 	lastSuccess, lastReport := started, started.Add(-progressInterval/2)
 	reported := ""
-	for interval := minStepInterval; ; interval = min(2*interval, maxStepInterval) {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		waitingFor, err := step()
 		_, isPermanent := errors.AsType[permanent](err)
 		switch {
@@ -117,10 +113,8 @@ func await(
 			progress(waitingFor)
 			reported, lastReport = waitingFor, time.Now()
 		}
-		if !chans.Sleep(ctx, interval) {
-			return ctx.Err()
-		}
 	}
+	return ctx.Err()
 }
 
 // describeBrokers returns the controller's account of the brokers.

@@ -3,11 +3,11 @@ package desired
 import (
 	"fmt"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
 // Action says what a change does.
@@ -135,7 +135,7 @@ func (c *comparison) add(change Change) {
 func (c *comparison) compareSettings(change Change, wanted, actual Settings, stays func(name string) bool) {
 	for _, name := range sortedKeys(wanted) {
 		previous, isSet := actual[name]
-		if isSet && sameValue(previous, wanted[name]) {
+		if isSet && config.SameValue(previous, wanted[name]) {
 			continue
 		}
 		change.Action, change.Key, change.Value = Create, name, wanted[name]
@@ -160,24 +160,6 @@ func (c *comparison) compareSettings(change Change, wanted, actual Settings, sta
 		}
 		c.add(change)
 	}
-}
-
-// sameValue ignores spelling, because a broker may report 0.50 as 0.5, True as true, and a list without its spaces.
-func sameValue(a, b string) bool {
-	canonical := func(text string) string {
-		if n, err := strconv.ParseInt(text, 10, 64); err == nil {
-			return strconv.FormatInt(n, 10)
-		}
-		if n, err := strconv.ParseFloat(text, 64); err == nil {
-			return strconv.FormatFloat(n, 'f', -1, 64)
-		}
-		if lower := strings.ToLower(text); lower == "true" || lower == "false" {
-			return lower
-		}
-		return text
-	}
-	sameItem := func(a, b string) bool { return canonical(a) == canonical(b) }
-	return slices.EqualFunc(config.SplitList(a), config.SplitList(b), sameItem)
 }
 
 func (c *comparison) compareTopic(wanted Topic) {
@@ -245,11 +227,11 @@ func (c *comparison) findOmittedTopics() {
 		return
 	}
 	for _, name := range sortedKeys(c.cluster.Topics) {
-		belongsToTool := strings.HasPrefix(name, "_") // by convention, as _schemas does
+		belongsToTool := kafka.IsToolTopic(name) || strings.HasPrefix(name, "_") // by convention, as _schemas does
 		if mentioned[name] || belongsToTool || MatchesAny(owned, name) {
 			continue
 		}
-		isProtected := sameValue(c.cluster.Topics[name].Settings["deletion.protection.enable"], "true")
+		isProtected := config.SameValue(c.cluster.Topics[name].Settings["deletion.protection.enable"], "true")
 		if isProtected && c.mayDelete(OfTopic) {
 			c.Problems.Add(c.file.Sections["topics"], "the file omits topic %s, which has "+
 				"deletion.protection.enable=true; add the topic, or first turn its protection off", name)

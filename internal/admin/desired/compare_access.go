@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/security"
 )
 
@@ -89,10 +90,16 @@ func (c *comparison) compareACLs() {
 		return
 	}
 	missing := maps.Clone(c.file.ACLs)
+	omittedUsers := c.omittedUsers()
 	var omitted []ACL
 	for _, a := range c.cluster.ACLs {
 		delete(missing, a)
-		if _, isWanted := c.file.ACLs[a]; !isWanted {
+		_, isWanted := c.file.ACLs[a]
+		// The guides have an operator grant these ACLs by hand. They go with their user, or a later user of that name
+		// would inherit them.
+		isOfOmittedUser := slices.ContainsFunc(omittedUsers, func(name string) bool { return principalOf(name) == a.Principal })
+		servesTool := a.allowsOnlyTool() && !isOfOmittedUser
+		if !isWanted && !servesTool {
 			omitted = append(omitted, a)
 		}
 	}
@@ -107,7 +114,7 @@ func (c *comparison) compareACLs() {
 	// Without the section acls, the file speaks only for its applications and for the users that it deletes.
 	lines := map[string]int{}
 	if c.knowsAllAdministrators() {
-		for _, name := range c.omittedUsers() {
+		for _, name := range omittedUsers {
 			lines[principalOf(name)] = 0
 		}
 	}
@@ -131,6 +138,20 @@ func (c *comparison) compareACLs() {
 			c.add(aclChange(Delete, group, line))
 		}
 	}
+}
+
+// allowsOnlyTool reports whether an ACL only lets a named principal keep the state of one of Stele's commands.
+func (a ACL) allowsOnlyTool() bool {
+	if a.Deny || a.Principal == everyone {
+		return false
+	}
+	switch {
+	case a.Type == security.TransactionalID:
+		return kafka.IsToolTransactionalID(a.Pattern.Name)
+	case a.Type == security.Topic && a.Pattern.IsPrefix:
+		return kafka.IsToolTopicPrefix(a.Pattern.Name)
+	}
+	return a.Type == security.Topic && kafka.IsToolTopic(a.Pattern.Name)
 }
 
 func aclChange(action Action, group []ACL, line int) Change {

@@ -226,3 +226,35 @@ func TestTheFilterOfReceiversIsDriftOnlyIfTheFileSetsIt(t *testing.T) {
 		}
 	}
 }
+
+func TestWhatStelesCommandsKeepInAClusterIsNoDrift(t *testing.T) {
+	allow := func(user string, resource security.ResourceType, pattern string) ACL {
+		return ACL{Principal: principalOf(user), Host: wildcard, Type: resource, Pattern: parsePattern(pattern), Operation: security.Write}
+	}
+	const journal = "stele-redrive-orders-journal"
+	cluster := &Cluster{
+		Topics: map[string]Topic{journal: {Name: journal, Partitions: 1, Replicas: 3}, "stele-redrive-notes": {}},
+		Users:  []string{"leaver", "shop"}, EnforcesACLs: true, SuperUsers: []string{"User:admin"},
+		ACLs: []ACL{
+			allow("shop", security.Topic, journal),
+			allow("shop", security.Topic, "stele-redrive-shop.*"),
+			allow("shop", security.TransactionalID, "stele-skip-*"),
+			allow("shop", security.Topic, "stele-*"),
+			allow("leaver", security.Topic, journal),
+		},
+	}
+	file := mustParse(t, "{topics: {}, users: {shop: {}}, acls: []}")
+
+	var got []string
+	for _, change := range Compare(file, cluster, Options{Prune: true, DeleteRecords: true}).Changes {
+		got = append(got, change.String())
+	}
+	want := []string{"- topic stele-redrive-notes", "- user leaver", "- ACL of User:leaver", "- ACL of User:shop"}
+	isOnlyWanted := slices.EqualFunc(got, want, strings.HasPrefix) && strings.Contains(got[3], "stele-*")
+	if !isOnlyWanted {
+		t.Errorf("want only the changes %q, the last for stele-*, got %q", want, got)
+	}
+	if exported, _ := Export(cluster); strings.Contains(string(exported), journal+":") {
+		t.Errorf("want an export without the topic %s, got\n%s", journal, exported)
+	}
+}

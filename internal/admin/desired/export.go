@@ -8,15 +8,19 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/security"
 )
 
 // Export returns a file that describes a cluster. A cluster does not record which users are applications, so they appear
-// under users and acls. The file has no passwords and no super users.
+// under users and acls. The file has no passwords, no super users, and no topics of Stele's own commands.
 func Export(cluster *Cluster) ([]byte, error) {
 	root := mapping(0)
 	topics := put(root, "topics", mapping(0))
 	for _, name := range sortedKeys(cluster.Topics) {
+		if kafka.IsToolTopic(name) {
+			continue
+		}
 		topic := cluster.Topics[name]
 		node := put(topics, name, mapping(0))
 		put(node, "partitions", scalar(strconv.Itoa(topic.Partitions)))

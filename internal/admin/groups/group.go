@@ -53,8 +53,13 @@ type Group struct {
 	Missing []error `json:"-"`
 }
 
-// Describe describes a group of any type. It fails if the group does not exist.
+// Describe describes a group of any type. It waits for a failover of the coordinator, and fails if the group does not
+// exist.
 func Describe(ctx context.Context, client *kgo.Client, group string) (Group, error) {
+	return admin.RetryQuery(ctx, client, func() (Group, error) { return describeOnce(ctx, client, group) })
+}
+
+func describeOnce(ctx context.Context, client *kgo.Client, group string) (Group, error) {
 	what, adm := "describe group "+group, kadm.NewClient(client)
 	membership, err := DescribeMembership(ctx, client, what, group)
 	if err != nil {

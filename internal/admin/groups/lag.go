@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"maps"
 	"slices"
 	"strconv"
@@ -139,7 +138,7 @@ func MeasureLags(ctx context.Context, d *admin.Direct, lags []GroupLag) (missing
 		lags[i].total(starts)
 	}
 	if unknown > 0 {
-		return fmt.Errorf(
+		return admin.Unavailable(
 			"the lag of %s is unknown: the partition's leader is unavailable, or does not know its high watermark yet",
 			humanize.Plural(unknown, "committed offset"))
 	}
@@ -238,7 +237,7 @@ func committedOffsets(ctx context.Context, d *admin.Direct, only []string) (lags
 	}
 	for tp, leader := range d.Leaders {
 		if tp.Topic == kafka.GroupTopic && leader < 0 && failed == nil {
-			failed = errors.New("some partitions of " + kafka.GroupTopic + " have no leader")
+			failed = admin.Unavailable("some partitions of %s have no leader", kafka.GroupTopic)
 		}
 	}
 	slices.SortFunc(lags, func(a, b GroupLag) int { return cmp.Compare(a.Group, b.Group) })

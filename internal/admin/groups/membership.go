@@ -1,6 +1,7 @@
 package groups
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"maps"
@@ -29,7 +30,7 @@ type Membership struct {
 }
 
 // DescribeMembership describes a group. Each type has an API of its own, so it tries them in turn. what names the
-// caller's operation in an error.
+// caller's operation in an error. It does not wait for a failover; see admin.Retry.
 func DescribeMembership(ctx context.Context, client *kgo.Client, what, group string) (Membership, error) {
 	m := Membership{Group: group, Members: []GroupMember{}}
 	adm := kadm.NewClient(client)
@@ -44,8 +45,14 @@ func DescribeMembership(ctx context.Context, client *kgo.Client, what, group str
 		m.Members = classicMembers(classic)
 		return m, nil
 	}
-	if m.describeConsumer(ctx, adm) || m.describeShare(ctx, adm) {
-		return m, nil
+	if admin.IsTransient(classic.Err) {
+		return m, admin.WrapError(what, classic.Err, classic.ErrMessage)
+	}
+	for _, describe := range []func(context.Context, *kadm.Client) (bool, error){m.describeConsumer, m.describeShare} {
+		found, err := describe(ctx, adm)
+		if found || err != nil {
+			return m, admin.WrapError(what, err)
+		}
 	}
 	if classic.Err != nil && !errors.Is(classic.Err, kerr.GroupIDNotFound) {
 		return m, admin.WrapError(what, classic.Err, classic.ErrMessage)
@@ -56,12 +63,26 @@ func DescribeMembership(ctx context.Context, client *kgo.Client, what, group str
 	return m, nil
 }
 
-// describeConsumer fills in m and reports whether it is a group of the consumer protocol (KIP-848).
-func (m *Membership) describeConsumer(ctx context.Context, adm *kadm.Client) bool {
+// withoutVerdict returns the error of a request for one type of group if the coordinator has not said whether the group is
+// of that type. It returns nil if the group has another type, or the broker lacks the API. If a lost request counted as a
+// no, a group with running members would be described as one that does not exist.
+func withoutVerdict(ctx context.Context, err error) error {
+	if admin.IsTransient(err) {
+		return err
+	}
+	return ctx.Err()
+}
+
+// exists reports whether the coordinator knows the group.
+func (m Membership) exists() bool { return m.State != "Dead" && m.State != "" }
+
+// describeConsumer fills in m and reports whether it is a group of the consumer protocol (KIP-848). It fails if that is
+// unknown.
+func (m *Membership) describeConsumer(ctx context.Context, adm *kadm.Client) (bool, error) {
 	described, err := adm.DescribeConsumerGroups(ctx, m.Group)
 	g := described[m.Group]
 	if err != nil || g.Err != nil || g.State == "" {
-		return false
+		return false, withoutVerdict(ctx, cmp.Or(err, g.Err))
 	}
 	m.State, m.Protocol, m.Coordinator = g.State, "consumer", g.Coordinator.NodeID
 	m.Epoch = g.Epoch
@@ -78,7 +99,7 @@ func (m *Membership) describeConsumer(ctx context.Context, adm *kadm.Client) boo
 		}
 		m.Members = append(m.Members, member)
 	}
-	return true
+	return true, nil
 }
 
 // Owners returns the ID of a member that owns it, for each assigned partition.

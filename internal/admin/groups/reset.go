@@ -56,7 +56,7 @@ func ResetOffsets(
 	what, adm := "reset offsets of group "+group, kadm.NewClient(client)
 	var membership Membership
 	// In a new cluster, the first request only starts the creation of __consumer_offsets.
-	err = admin.RetryThroughFailover(ctx, client, func() (err error) {
+	err = admin.Retry(ctx, client, func() (err error) {
 		membership, err = DescribeMembership(ctx, client, what, group)
 		return err
 	})
@@ -71,11 +71,11 @@ func ResetOffsets(
 		return nil, false, fmt.Errorf("%s: the group is %s with %d members; %s", what, membership.State,
 			len(membership.Members), advice)
 	}
-	if target.Share && membership.Protocol != ShareProtocol && membership.State != "Dead" && membership.State != "" {
+	if target.Share && membership.Protocol != ShareProtocol && membership.exists() {
 		return nil, false, fmt.Errorf("%s: it is not a share group", what)
 	}
 	var committed kadm.OffsetResponses
-	err = admin.RetryThroughFailover(ctx, client, func() (err error) {
+	err = admin.Retry(ctx, client, func() (err error) {
 		committed, _, err = membership.Offsets(ctx, adm)
 		return err
 	})
@@ -86,7 +86,7 @@ func ResetOffsets(
 	if target.Share && len(target.Metadata) > 0 {
 		return nil, false, fmt.Errorf("%s: the offsets of a share group have no metadata", what)
 	}
-	err = admin.RetryThroughFailover(ctx, client, func() (err error) {
+	err = admin.Retry(ctx, client, func() (err error) {
 		rows, err = target.plan(ctx, client, committed)
 		return err
 	})
@@ -94,7 +94,7 @@ func ResetOffsets(
 		return nil, false, fmt.Errorf("%s: %w", what, err)
 	}
 	if target.Execute {
-		if err := applyChanges(ctx, adm, group, target.Share, rows); err != nil {
+		if err := applyChanges(ctx, client, group, target.Share, rows); err != nil {
 			return rows, false, fmt.Errorf("%w; some of the offsets may have been reset", admin.WrapError(what, err))
 		}
 	}
@@ -222,7 +222,7 @@ func (b LogBounds) clamp(at kafka.TopicPartition, offset int64) offsetTarget {
 	return offsetTarget{Offset: offset, LeaderEpoch: -1}
 }
 
-func applyChanges(ctx context.Context, adm *kadm.Client, group string, share bool, changes []OffsetChange) error {
+func applyChanges(ctx context.Context, client *kgo.Client, group string, share bool, changes []OffsetChange) error {
 	commits, removals := kadm.Offsets{}, kadm.TopicsSet{}
 	for _, c := range changes {
 		switch {
@@ -237,16 +237,14 @@ func applyChanges(ctx context.Context, adm *kadm.Client, group string, share boo
 	}
 	// Removals need one more permission. They come first, so that its lack leaves the group unchanged.
 	if len(removals) > 0 {
-		results, err := adm.DeleteOffsets(ctx, group, removals)
-		results.EachError(func(_ string, _ int32, failure error) { err = cmp.Or(err, failure) })
-		if err != nil {
+		if err := deleteCommits(ctx, client, group, removals); err != nil {
 			return err
 		}
 	}
 	if len(commits) == 0 {
 		return nil
 	}
-	return setOffsets(ctx, adm, group, share, commits)
+	return admin.Retry(ctx, client, func() error { return setOffsets(ctx, kadm.NewClient(client), group, share, commits) })
 }
 
 // noOffset stands for the offset -1 in the notation of ParseOffsets.

@@ -3,8 +3,6 @@ package groups
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"maps"
 	"slices"
 
@@ -20,12 +18,12 @@ import (
 // ShareProtocol is the protocol of a share group (KIP-932). Its start offsets take the place of committed offsets.
 const ShareProtocol = "share"
 
-// describeShare fills in m and reports whether it is a share group.
-func (m *Membership) describeShare(ctx context.Context, adm *kadm.Client) bool {
+// describeShare fills in m and reports whether it is a share group. It fails if that is unknown.
+func (m *Membership) describeShare(ctx context.Context, adm *kadm.Client) (bool, error) {
 	described, err := adm.DescribeShareGroups(ctx, m.Group)
 	g := described[m.Group]
 	if err != nil || g.Err != nil || g.GroupState == "" {
-		return false
+		return false, withoutVerdict(ctx, cmp.Or(err, g.Err))
 	}
 	m.State, m.Protocol, m.Coordinator = g.GroupState, ShareProtocol, g.Coordinator.NodeID
 	for _, one := range g.Members {
@@ -37,7 +35,7 @@ func (m *Membership) describeShare(ctx context.Context, adm *kadm.Client) bool {
 		}
 		m.Members = append(m.Members, member)
 	}
-	return true
+	return true, nil
 }
 
 // Offsets returns the committed offsets of the group, or the start offsets of a share group. For the latter, lags has
@@ -80,34 +78,6 @@ func setOffsets(ctx context.Context, adm *kadm.Client, group string, share bool,
 		}
 	}
 	return err
-}
-
-// DeleteOffsets deletes a group's offsets in all partitions of the topics. A share group must have no members, and a
-// consumer group none that subscribes to the topics.
-func DeleteOffsets(ctx context.Context, adm *kadm.Client, group string, topics []string) error {
-	what := "delete offsets of group " + group
-	if m := (Membership{Group: group}); m.describeShare(ctx, adm) {
-		results, err := adm.DeleteShareGroupOffsets(ctx, group, topics...)
-		errs := []error{admin.WrapError(what, err)}
-		for _, topic := range topics {
-			errs = append(errs, admin.WrapError(what+" in topic "+topic, results[topic]))
-		}
-		return errors.Join(errs...)
-	}
-	committed, err := adm.FetchOffsets(ctx, group)
-	if err != nil {
-		return admin.WrapError(what, err)
-	}
-	set := kadm.TopicsSet{}
-	for _, topic := range topics {
-		if len(committed[topic]) == 0 {
-			return fmt.Errorf("%s: it has none in topic %s", what, topic)
-		}
-		set.Add(topic, slices.Collect(maps.Keys(committed[topic]))...)
-	}
-	results, err := adm.DeleteOffsets(ctx, group, set)
-	results.EachError(func(_ string, _ int32, failure error) { err = cmp.Or(err, failure) })
-	return admin.WrapError(what, err)
 }
 
 // shareLags returns the start offsets of share groups that conn coordinates. states has their states by id.

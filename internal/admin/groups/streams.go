@@ -33,14 +33,14 @@ type StreamsTasks struct {
 func (m *Membership) describeStreams(ctx context.Context, client *kgo.Client) error {
 	req := &kmsg.StreamsGroupDescribeRequest{Groups: []string{m.Group}}
 	resp, err := req.RequestWith(ctx, client.Broker(int(m.Coordinator)))
-	if err != nil || len(resp.Groups) != 1 { // the broker may not have the API
-		return ctx.Err()
+	if err != nil || len(resp.Groups) != 1 {
+		return withoutVerdict(ctx, err)
 	}
 	g := &resp.Groups[0]
 	if g.ErrorCode == kerr.TopicAuthorizationFailed.Code {
 		return kerr.TopicAuthorizationFailed
 	} else if g.ErrorCode != 0 || g.Topology == nil {
-		return nil
+		return withoutVerdict(ctx, kerr.ErrorForCode(g.ErrorCode))
 	}
 	m.State, m.Protocol = g.State, StreamsProtocol
 	var sources, internal []string

@@ -14,7 +14,6 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/groups"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -25,13 +24,11 @@ import (
 // docs/design/forced-promotion.md.
 
 const (
-	// forcePause is the wait before a step that has failed is tried again.
-	forcePause = 250 * time.Millisecond
 	// forceReportTimeout bounds each wait that a forced promotion needs only for its report.
 	forceReportTimeout = 5 * time.Second
-	// planAttempts is how often a plan must lack a topic before that is believed. While the source is alive, the point
+	// planPatience is how long a plan must lack a topic before that is believed. While the source is alive, the point
 	// can advance between the responses of two brokers.
-	planAttempts = 3
+	planPatience = 500 * time.Millisecond
 )
 
 // ErrNoRestorePoint matches the error of a forced promotion whose topics cannot go back to a restore point.
@@ -195,15 +192,16 @@ func (f *forcing) extendDeadline() {
 }
 
 // retry repeats a step until it succeeds, cannot succeed, or the time has run out. A standby may be electing leaders.
-func (f *forcing) retry(ctx context.Context, step func(context.Context) error) error {
-	for attempts := 1; ; attempts++ {
-		err := step(ctx)
+func (f *forcing) retry(ctx context.Context, step func(context.Context) error) (err error) {
+	for waited := range admin.Attempts(ctx, time.Until(f.deadline)) {
+		err = step(ctx)
 		isDenied := errors.Is(err, kerr.ClusterAuthorizationFailed)
-		lacksPoint := errors.Is(err, ErrNoRestorePoint) && attempts >= planAttempts
-		if err == nil || isDenied || lacksPoint || time.Now().After(f.deadline) || !chans.Sleep(ctx, forcePause) {
-			return err
+		lacksPoint := errors.Is(err, ErrNoRestorePoint) && waited >= planPatience
+		if err == nil || isDenied || lacksPoint {
+			break
 		}
 	}
+	return err
 }
 
 // advise adds to an error what has changed, and what the operator can do.

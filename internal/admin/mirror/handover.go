@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
@@ -41,17 +40,15 @@ type handover struct {
 	stopped map[kafka.UUID]bool
 }
 
-// retryUntil calls try until it succeeds or the deadline has passed, and returns its last error or that of ctx.
-func retryUntil(ctx context.Context, deadline time.Time, try func() error) error {
-	for {
-		err := try()
-		if err == nil || time.Now().After(deadline) {
-			return err
-		}
-		if !chans.Sleep(ctx, mirrorPoll) {
-			return ctx.Err()
+// awaitSuccess calls try until it succeeds or the deadline has passed, and returns its last error or that of ctx.
+func awaitSuccess(ctx context.Context, deadline time.Time, try func() error) (err error) {
+	for range admin.Attempts(ctx, time.Until(deadline)) {
+		err = try()
+		if err == nil {
+			return nil
 		}
 	}
+	return cmp.Or(ctx.Err(), err)
 }
 
 // newAttempt sends extension.MirrorNewAttempt.
@@ -159,7 +156,7 @@ func (h *handover) stop(ctx context.Context, topics []MirroredTopic, wholeCluste
 
 // awaitStandstill waits until the latest step has taken effect on every broker.
 func (h *handover) awaitStandstill(ctx context.Context, deadline time.Time) error {
-	return retryUntil(ctx, deadline, func() error {
+	return awaitSuccess(ctx, deadline, func() error {
 		err := h.readStandstill(ctx)
 		if err != nil {
 			h.progress(err.Error())

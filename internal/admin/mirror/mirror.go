@@ -14,7 +14,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -65,8 +64,6 @@ type MirroredTopic struct {
 }
 
 const (
-	// mirrorPoll is the pause between two queries of an operation that waits.
-	mirrorPoll = 100 * time.Millisecond
 	// mirrorPartitionsPerRequest keeps a change below the controller's limit on records.
 	mirrorPartitionsPerRequest = kafka.MaxRecordsPerRequest / 2
 )
@@ -262,13 +259,14 @@ func probeSource(
 // awaitMirrors returns the state of a link once done accepts it, or else the latest one after the timeout.
 func awaitMirrors(
 	ctx context.Context, client *kgo.Client, link string, timeout time.Duration, done func(Mirrors) bool,
-) (Mirrors, error) {
-	for deadline := time.Now().Add(timeout); ; {
-		mirrors, err := Describe(ctx, client, extension.MirrorQuery{Link: link})
-		if (err == nil && done(mirrors)) || time.Now().After(deadline) || !chans.Sleep(ctx, mirrorPoll) {
-			return mirrors, err
+) (mirrors Mirrors, err error) {
+	for range admin.Attempts(ctx, timeout) {
+		mirrors, err = Describe(ctx, client, extension.MirrorQuery{Link: link})
+		if err == nil && done(mirrors) {
+			break
 		}
 	}
+	return mirrors, err
 }
 
 // awaitLeaders gives the leaders of a link's topics some time to act on their current states, so that a topic that was

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
@@ -22,8 +22,6 @@ const (
 	// DefaultPromoteTimeout is the default of PromoteOptions.Timeout. It is below the minute for which a Java producer
 	// waits by default (max.block.ms).
 	DefaultPromoteTimeout = 30 * time.Second
-	// sourcePoll is the pause between two looks at the source, each of which opens connections to its brokers.
-	sourcePoll = 250 * time.Millisecond
 	// promotedTimeout bounds the wait for the leaders to say where the mirrored records end.
 	promotedTimeout = 10 * time.Second
 	// maxLagAtStop is the lag above which the source is not stopped yet, because its applications would wait that long.
@@ -189,39 +187,43 @@ func (p *promotion) run(ctx context.Context) (MirrorComparison, error) {
 }
 
 // awaitEqual returns once nothing is written at the source any more, and promoting the pending topics loses nothing.
-func (p *promotion) awaitEqual(ctx context.Context) (MirrorComparison, error) {
-	for depth := everything; ; {
-		comparison, err := p.compare(ctx, depth)
-		if err != nil {
+func (p *promotion) awaitEqual(ctx context.Context) (comparison MirrorComparison, err error) {
+	depth := everything
+	for range admin.Attempts(ctx, time.Until(p.deadline)) {
+		var isEqual bool
+		comparison, isEqual, err = p.checkEqual(ctx, depth)
+		if isEqual || err != nil {
 			return comparison, err
 		}
-		blocking := comparison.Blocking()
+		p.options.Progress((&DifferenceError{comparison}).Error())
+		depth = recordsOnly
+	}
+	return comparison, cmp.Or[error](ctx.Err(), &DifferenceError{comparison})
+}
+
+// checkEqual compares the clusters, and stops the source when the mirror is close behind. isEqual is false, without an
+// error, for a difference that the link can remove by itself.
+func (p *promotion) checkEqual(ctx context.Context, depth comparisonDepth) (_ MirrorComparison, isEqual bool, _ error) {
+	// Each further pass follows a step that needs no wait.
+	for ; ; depth = everythingAfterSync {
+		comparison, err := p.compare(ctx, depth)
+		if err != nil {
+			return comparison, false, err
+		}
 		mustStopSource := p.source != nil && !p.source.hasStopped(p.pending)
 		switch {
 		case comparison.NeedsOperator():
-			return comparison, &DifferenceError{comparison}
+			return comparison, false, &DifferenceError{comparison}
 		case mustStopSource && comparison.reachedSource && !slices.ContainsFunc(p.pending, isFarBehind):
 			// This happens again if the link finds another topic meanwhile.
 			if err := p.stopSource(ctx); err != nil {
-				return comparison, err
+				return comparison, false, err
 			}
-			depth = everythingAfterSync
-			continue
-		case len(blocking) == 0 && !mustStopSource && (depth == everythingAfterSync || len(p.pending) == 0):
-			return comparison, nil
-		case len(blocking) == 0 && !mustStopSource:
-			depth = everythingAfterSync
-			continue
+		case mustStopSource || len(comparison.Blocking()) > 0:
+			return comparison, false, nil
+		case depth == everythingAfterSync || len(p.pending) == 0:
+			return comparison, true, nil
 		}
-		failure := &DifferenceError{comparison}
-		if time.Now().After(p.deadline) {
-			return comparison, failure
-		}
-		p.options.Progress(failure.Error())
-		if !chans.Sleep(ctx, sourcePoll) {
-			return comparison, ctx.Err()
-		}
-		depth = recordsOnly
 	}
 }
 
@@ -303,7 +305,7 @@ func (p *promotion) commit(ctx context.Context) error {
 // awaitPromoted gives the leaders some time to say where the mirrored records end. It fails if a topic is not promoted.
 func (p *promotion) awaitPromoted(ctx context.Context) error {
 	errNoEnd := errors.New("a leader has yet to report its end")
-	err := retryUntil(ctx, time.Now().Add(promotedTimeout), func() error {
+	err := awaitSuccess(ctx, time.Now().Add(promotedTimeout), func() error {
 		if err := p.refresh(ctx); err != nil {
 			return fmt.Errorf("the topics are promoted, but their state is unknown; repeat the command: %w", err)
 		}

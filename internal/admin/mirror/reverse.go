@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -174,18 +173,23 @@ func findTails(
 	for _, r := range reversals {
 		promotions[r.source.Topic] = r.source.Mirror.Promotion
 	}
-	for deadline := time.Now().Add(lossTimeout); ; {
-		reversed, recorded := compareEnds(names, ends, promotions)
-		if recorded || time.Now().After(deadline) || !chans.Sleep(ctx, sourcePoll) {
-			return reversed, promotions, nil
-		}
+	reversed, recorded := compareEnds(names, ends, promotions)
+	if recorded {
+		return reversed, promotions, nil
+	}
+	for range admin.Attempts(ctx, lossTimeout) {
 		source, _ := probeSource(ctx, admin.ViaBootstrap(client), probe) // after a failure, the next pass tries again
 		for _, t := range source.Topics {
 			if promotions[t.Topic] != nil && t.Mirror != nil && t.Mirror.Promotion != nil {
 				promotions[t.Topic] = t.Mirror.Promotion
 			}
 		}
+		reversed, recorded = compareEnds(names, ends, promotions)
+		if recorded {
+			break
+		}
 	}
+	return reversed, promotions, nil
 }
 
 // compareEnds returns the records of topics that lie beyond the ends of their promotions, and whether those know of

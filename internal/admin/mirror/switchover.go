@@ -81,7 +81,7 @@ func SwitchOver(ctx context.Context, client *kgo.Client, link string, options Sw
 	if err != nil {
 		return result, fmt.Errorf("the topics are promoted, but the switchover is unfinished; repeat the command: %w", err)
 	}
-	if err := retryUntil(ctx, s.deadline, func() error { return s.checkSourceFollows(ctx) }); err != nil {
+	if err := awaitSuccess(ctx, s.deadline, func() error { return s.checkSourceFollows(ctx) }); err != nil {
 		return result, fmt.Errorf("the applications must use this cluster now, but the old source does not follow it yet; "+
 			"see `stele mirror status %s` there: %w", s.reverse.Name, err)
 	}
@@ -215,7 +215,7 @@ func (s *switchover) checkReverseLink(ctx context.Context) error {
 
 // awaitTransactionTopic makes this cluster create __transaction_state, whose leader epochs the promotion must raise.
 func (p *promotion) awaitTransactionTopic(ctx context.Context) error {
-	return retryUntil(ctx, p.deadline, func() error {
+	return awaitSuccess(ctx, p.deadline, func() error {
 		_, err := call.MoveTransactions.Send(ctx, admin.ViaBootstrap(p.client), extension.TransactionMove{})
 		return admin.WrapError("start the transaction coordinators of this cluster", err)
 	})
@@ -301,7 +301,7 @@ func (s *switchover) moveTransactions(ctx context.Context) error {
 func sendTransactionMove(ctx context.Context, client *kgo.Client, move extension.TransactionMove) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*cleanupTimeout)
 	defer cancel()
-	return retryUntil(ctx, time.Now().Add(cleanupTimeout), func() error {
+	return awaitSuccess(ctx, time.Now().Add(cleanupTimeout), func() error {
 		responses, err := admin.AskBrokers(ctx, client, "move the transactional IDs of",
 			func(ctx context.Context, b *kgo.Broker) ([]string, error) {
 				return call.MoveTransactions.Send(ctx, admin.Reconnecting(b), move)

@@ -12,8 +12,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/backoff"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/saturate"
 )
@@ -35,8 +33,8 @@ func New(client *kgo.Client, progress func(line string)) *Reassigner {
 }
 
 const (
-	// The interval between progress polls doubles from minPollInterval to maxPollInterval.
-	minPollInterval, maxPollInterval = 50 * time.Millisecond, 2 * time.Second
+	// minRateSpan is the least time over which the rate of a copy is measured.
+	minRateSpan = 2 * time.Second
 	// stallTimeout is how long the cluster may be unreachable, or show a plan as neither done nor moving. Broker
 	// metadata lags behind the controller.
 	stallTimeout = 20 * time.Second
@@ -102,7 +100,7 @@ func (r *Reassigner) assign(
 func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 	var meter rateMeter
 	moved, reported := time.Now(), ""
-	for pause := minPollInterval; ; pause = backoff.Next(pause, 0, maxPollInterval) {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		l, err := r.Layout(ctx, plan.Topics())
 		if err == nil {
 			v := l.Status(plan)
@@ -124,11 +122,9 @@ func (r *Reassigner) await(ctx context.Context, plan Plan) (*Layout, error) {
 		if time.Since(moved) > stallTimeout {
 			return l, err
 		}
-		if !chans.Sleep(ctx, pause) {
-			return nil,
-				errors.New("interrupted; the reassignment continues: run this again to follow it, or `stele partition reassign pause` or `cancel`")
-		}
 	}
+	return nil, errors.New("interrupted; the reassignment continues: run this again to follow it, or " +
+		"`stele partition reassign pause` or `cancel`")
 }
 
 // rateMeter measures how fast the remaining bytes decrease, net of newly produced data.
@@ -147,7 +143,7 @@ func (c *rateMeter) sample(left int64, now time.Time) string {
 	first := c.samples[0]
 	span := now.Sub(first.at)
 	switch {
-	case span < maxPollInterval || left == 0:
+	case span < minRateSpan || left == 0:
 		return ""
 	case left >= first.left:
 		return ", not catching up: paused, or producers write faster than the throttle (`stele partition throttle`)"

@@ -88,7 +88,7 @@ func (r *Reassigner) planFactor(ctx context.Context, c *FactorChange) error {
 	// A broker that was just killed still looks in sync. A plan that kept its replica and dropped a live replica would not
 	// finish until the broker returns.
 	var l *Layout
-	err := admin.RetryThroughFailover(ctx, r.client, func() (err error) {
+	err := admin.Retry(ctx, r.client, func() (err error) {
 		if l, err = r.Layout(ctx, []string{c.Topic}); err != nil {
 			return err
 		}

@@ -160,7 +160,7 @@ func (r *Reassigner) setRates(
 // alterRunningBrokers changes the settings of those brokers that are still running. A broker's settings can be changed only
 // through that broker, and a killed broker stays in the metadata until the controller fences it.
 func (r *Reassigner) alterRunningBrokers(ctx context.Context, brokers []int32, changes []kadm.AlterConfig) error {
-	return admin.RetryThroughFailover(ctx, r.client, func() error {
+	return admin.Retry(ctx, r.client, func() error {
 		cluster, err := r.adm.BrokerMetadata(ctx)
 		if err != nil {
 			return admin.WrapError("change the throttle", err)

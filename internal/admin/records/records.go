@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -429,7 +428,7 @@ func (r ScannedRecord) truncated(keep int) *ScannedRecord {
 	return &r
 }
 
-// Fetch reads with READ_COMMITTED, which lists the aborted transactions, and from the last stable offset on without.
+// fetch reads with READ_COMMITTED, which lists the aborted transactions, and from the last stable offset on without.
 func (p *partitionScan) fetch(
 	ctx context.Context, offset int64, maxBytes int32,
 ) (response *kmsg.FetchResponseTopicPartition, stable bool, err error) {
@@ -438,7 +437,7 @@ func (p *partitionScan) fetch(
 	}
 	const readUncommitted, readCommitted = 0, 1
 	// A response is also empty while a read from the remote tier is pending, which must not pass for the end of the log.
-	for {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		for _, isolation := range []int8{readCommitted, readUncommitted} {
 			if response, err = p.AtLeader().FetchIsolated(ctx, p.client, offset, maxBytes, isolation); err != nil {
 				return nil, false, err
@@ -449,8 +448,6 @@ func (p *partitionScan) fetch(
 				return response, isolation == readCommitted, nil
 			}
 		}
-		if !chans.Sleep(ctx, 50*time.Millisecond) {
-			return nil, false, fmt.Errorf("read offset %d: %w", offset, ctx.Err())
-		}
 	}
+	return nil, false, fmt.Errorf("read offset %d: %w", offset, ctx.Err())
 }

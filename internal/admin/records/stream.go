@@ -41,7 +41,10 @@ const (
 func StreamRecords(ctx context.Context, retrier *admin.Retrier, s Stream) (skipped []error, err error) {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	running := &stream{Stream: s, retrier: retrier, stop: stop, workers: make(chan struct{}, max(1, s.Workers))}
+	running := &stream{
+		Stream: s, retrier: retrier, stop: stop, workers: make(chan struct{}, max(1, s.Workers)),
+		emitting: make(chan struct{}, 1),
+	}
 	var fetchers errgroup.Group
 	fetchers.SetLimit(scanConcurrency)
 	for i := range s.Ranges {
@@ -85,8 +88,12 @@ type stream struct {
 	stop    context.CancelFunc
 	workers chan struct{} // has an element for each running worker
 
-	mu      sync.Mutex // held during Emit
-	emitErr error
+	// emitting has an element during Emit, and guards emitErr. Emit may wait for the network, and a goroutine that waited
+	// for a mutex meanwhile would stop the clock of a test in virtual time.
+	emitting chan struct{}
+	emitErr  error
+
+	mu      sync.Mutex
 	skipped []error
 }
 
@@ -151,8 +158,8 @@ func (s *stream) search(ctx context.Context, p *partitionScan, batches []fetched
 	heldBytes := 0
 	emit := func() bool {
 		<-turn
-		s.mu.Lock()
-		defer s.mu.Unlock()
+		s.emitting <- struct{}{}
+		defer func() { <-s.emitting }()
 		if len(held) > 0 && ctx.Err() == nil {
 			s.emitErr = s.Emit(held)
 		}

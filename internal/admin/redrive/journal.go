@@ -6,14 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/records"
-	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -89,21 +88,9 @@ type journal struct {
 	sentByJob history // since the latest begin entry
 }
 
-const journalPrefix, journalSuffix = "stele-redrive-", "-journal"
-
-// journalName has a prefix for ACLs, and a suffix that keeps a subscription such as ".*-dlt" from matching. Topics whose
-// long names are cut to the same journal stay apart by their IDs.
-func journalName(topic string) string {
-	return fmt.Sprintf("%s%.220s%s", journalPrefix, topic, journalSuffix)
-}
-
-func isJournalName(name string) bool {
-	return strings.HasPrefix(name, journalPrefix) && strings.HasSuffix(name, journalSuffix)
-}
-
 func readJournal(ctx context.Context, retrier *admin.Retrier, source admin.TopicState, inBroker bool) (*journal, error) {
 	j := &journal{
-		name: journalName(source.Name), retrier: retrier, source: source, inBroker: inBroker, owner: -1,
+		name: kafka.JournalOf(source.Name), retrier: retrier, source: source, inBroker: inBroker, owner: -1,
 		sent: newHistory(), sentByJob: newHistory(),
 	}
 	topic, err := admin.DescribeTopicState(ctx, retrier.Client, j.name)
@@ -216,16 +203,17 @@ func (j *journal) create(ctx context.Context) error {
 	if err != nil && !admin.IsTopicExists(err) {
 		return admin.WrapError("create topic "+j.name, err, created.ErrMessage)
 	}
-	for {
-		topic, err := admin.DescribeTopicState(ctx, j.retrier.Client, j.name)
+	for range admin.Attempts(ctx, admin.NoTimeout) {
+		var topic admin.TopicState
+		topic, err = admin.DescribeTopicState(ctx, j.retrier.Client, j.name)
 		if err == nil {
 			j.partition = &topic.Partitions[0]
-			return nil
 		}
-		if admin.IsRejection(err) || !chans.Sleep(ctx, 50*time.Millisecond) {
-			return err
+		if err == nil || admin.IsRejection(err) {
+			break
 		}
 	}
+	return err
 }
 
 // append writes and applies an entry. It returns ErrTakenOver if another run's claim is before the entry in the log.

@@ -19,6 +19,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/records"
 	"github.com/stelelog/stele/internal/admin/topics"
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/record"
 )
 
@@ -180,7 +181,7 @@ func (r *router) target(ctx context.Context, name string) (*target, error) {
 		return nil, unsendable("topic %.249q does not exist; `stele topic create` creates it", name)
 	case t.Internal:
 		return nil, unsendable("%s is an internal topic", name)
-	case isJournalName(name):
+	case kafka.IsToolTopic(name):
 		// Otherwise, whoever can write a dead letter could have entries added to a journal.
 		return nil, unsendable("%s is the journal of a redrive", name)
 	}

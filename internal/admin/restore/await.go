@@ -10,12 +10,11 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/backup"
-	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
 )
 
@@ -31,24 +30,25 @@ func (r *Restore) awaitMetadata(ctx context.Context) error {
 	}
 	defer r.client.PurgeTopicsFromClient(names...) // the client has cached the IDs of the replaced topics
 	restored := r.topicsByName()
-	for _, b := range r.status.Brokers {
-		err := admin.RetryAtCoordinator(ctx, leaderWait, func() error {
-			response, err := admin.RequestMetadata(ctx, r.client.Broker(int(b.Broker)), names...)
-			if err != nil {
-				return err
-			}
-			for _, topic := range response.Topics {
-				if t := restored[admin.StringOrEmpty(topic.Topic)]; t != nil && t.HasRecords() && topic.TopicID != t.ID {
-					return fmt.Errorf("%s: %w", t.Topic, kerr.UnknownTopicOrPartition)
-				}
-			}
-			return nil
-		})
+	hasTopics := func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		response, err := admin.RequestMetadata(ctx, broker, names...)
 		if err != nil {
-			return admin.WrapError(fmt.Sprint("wait for the restored topics on broker ", b.Broker), err)
+			return false, err
+		}
+		isReplaced := func(topic kmsg.MetadataResponseTopic) bool {
+			t := restored[admin.StringOrEmpty(topic.Topic)]
+			return t != nil && t.HasRecords() && topic.TopicID != t.ID
+		}
+		return !slices.ContainsFunc(response.Topics, isReplaced), nil
+	}
+	// A broker that has crashed is asked until it is fenced. It applies the change before it returns.
+	for range admin.Attempts(ctx, leaderWait) {
+		if admin.AwaitApplied(ctx, r.client, hasTopics) {
+			return nil
 		}
 	}
-	return nil
+	return cmp.Or(ctx.Err(), fmt.Errorf("not every broker has the restored topics after %s; `stele doctor` says which "+
+		"broker is behind; then run the restore again", humanize.Duration(leaderWait)))
 }
 
 // awaitLeaders waits until every partition has a leader that responds. A restored leader does so only after it has
@@ -66,7 +66,7 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 	}
 	total, bytes := len(waiting), int64(0)
 	progressed, sized := time.Now(), time.Now()
-	for {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		for id, end := range r.endOffsets(ctx, slices.Collect(maps.Keys(waiting))) {
 			if p := waiting[id]; p != nil && end >= p.End {
 				delete(waiting, id)
@@ -90,10 +90,8 @@ func (r *Restore) awaitLeaders(ctx context.Context) error {
 		if time.Since(progressed) > leaderWait {
 			return r.stalled(ctx, waiting)
 		}
-		if !chans.Sleep(ctx, 100*time.Millisecond) {
-			return ctx.Err()
-		}
 	}
+	return ctx.Err()
 }
 
 // checkDownloads fails if a download has met a damaged object. The plan checks the objects' sizes, but not their records.
@@ -126,7 +124,7 @@ func (r *Restore) checkEnds(ctx context.Context) error {
 		return nil
 	}
 	restored := r.topicsByName()
-	err := admin.RetryAtCoordinator(ctx, leaderWait, func() error {
+	err := r.retry(ctx, func() error {
 		ends, err := kadm.NewClient(r.client).OffsetForLeaderEpoch(ctx, request)
 		for topic, partitions := range request {
 			for partition := range partitions {

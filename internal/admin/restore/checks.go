@@ -92,7 +92,7 @@ func (r *Restore) checkLost(ctx context.Context) error {
 		}
 		return nil
 	}
-	deleted, err := topics.RestorableUntil(ctx, r.client)
+	deleted, err := topics.RestorableUntil(ctx, admin.ViaBootstrap(r.client))
 	if err != nil {
 		return admin.WrapError("list the deleted topics", err)
 	}

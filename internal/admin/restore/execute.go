@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
@@ -30,8 +33,8 @@ const (
 // Run performs the restore, and returns nil only after it has checked the partitions' ends and the groups' offsets. No
 // record of a restored topic passes through it: each new leader downloads its backup, or continues its remote log.
 //
-// An interrupted restore can be planned and run again. Its only state is the restore source of each topic, which the last
-// step removes.
+// The restore goes on if a broker crashes. An interrupted restore can be planned and run again. Its only state is the
+// restore source of each topic, which the last step removes.
 func (r *Restore) Run(ctx context.Context) error {
 	if err := errors.Join(r.Damaged()...); err != nil {
 		return err
@@ -96,11 +99,33 @@ func (r *Restore) createTopics(ctx context.Context) error {
 func (r *Restore) createTopic(ctx context.Context, t *RestoredTopic, validateOnly bool) error {
 	for first := t.created; first < len(t.Partitions); first += partitionBatch {
 		count := min(len(t.Partitions)-first, partitionBatch)
-		if err := r.createPartitions(ctx, t, first, count, validateOnly); err != nil {
+		err := r.retry(ctx, func() error { return r.createPartitions(ctx, t, first, count, validateOnly) })
+		// The controller rejects a request that is repeated after a lost response.
+		wasRepeated := err != nil && !validateOnly && r.hasPartitions(ctx, t, first+count)
+		if err != nil && !wasRepeated {
 			return fmt.Errorf("create topic %s: %w", t.Topic, err)
 		}
 	}
 	return nil
+}
+
+// hasPartitions reports whether the cluster has the restored topic with at least count partitions.
+func (r *Restore) hasPartitions(ctx context.Context, t *RestoredTopic, count int) bool {
+	var found atomic.Bool
+	admin.AwaitApplied(ctx, r.client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+		response, err := admin.RequestMetadata(ctx, broker, t.Topic)
+		if err != nil {
+			return false, err
+		}
+		for _, topic := range response.Topics {
+			isRestored := !t.HasRecords() || topic.TopicID == t.ID
+			if isRestored && len(topic.Partitions) >= count {
+				found.Store(true)
+			}
+		}
+		return found.Load(), nil
+	})
+	return found.Load()
 }
 
 // createPartitions creates count partitions of t from first on, and with the first of all the topic.
@@ -153,7 +178,7 @@ func (r *Restore) finish(ctx context.Context) error {
 		}
 	}
 	for batch := range slices.Chunk(finished, partitionBatch) {
-		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Finished: batch}); err != nil {
+		if err := r.send(ctx, extension.Restore{Finished: batch}); err != nil {
 			return fmt.Errorf("finish the restore: %w", err)
 		}
 	}

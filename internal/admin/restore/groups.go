@@ -251,13 +251,13 @@ func (r *Restore) checkUncommitted(group string) {
 // checkStopped rejects a restore while a group that it affects has members. They would go on from the positions in their
 // memory, and commit those.
 func (r *Restore) checkStopped(ctx context.Context) error {
-	groupList, missing, err := groups.List(ctx, r.client, nil)
+	listed, missing, err := groups.List(ctx, r.client, nil)
 	if err = cmp.Or(err, missing); err != nil {
 		return err
 	}
 	replaced := r.replacedNames()
 	var running []string
-	for _, g := range groupList {
+	for _, g := range listed {
 		if g.State == "Empty" {
 			continue
 		}

@@ -15,7 +15,6 @@ import (
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/share"
-	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
@@ -36,7 +35,7 @@ func (r *Restore) commitOffsets(ctx context.Context) error {
 		return err
 	}
 	for batch := range slices.Chunk(r.Lowered, restoreBatch) {
-		if _, err := call.Restore.Send(ctx, r.client, extension.Restore{Lowered: batch}); err != nil {
+		if err := r.send(ctx, extension.Restore{Lowered: batch}); err != nil {
 			r.Failed = append(r.Failed, fmt.Errorf("record the lowered offsets as events: %w", err))
 			break
 		}
@@ -61,7 +60,7 @@ func (r *Restore) setOffsets(ctx context.Context, selected func(offset) bool) er
 			continue
 		}
 		// In a new cluster the first request creates the coordinator's topic.
-		err := admin.RetryAtCoordinator(ctx, leaderWait, func() error { return r.setGroup(ctx, offsets, restored) })
+		err := r.retry(ctx, func() error { return r.setGroup(ctx, offsets, restored) })
 		if errors.Is(err, kerr.UnknownMemberID) || errors.Is(err, kerr.NonEmptyGroup) {
 			return errMembers(group)
 		}

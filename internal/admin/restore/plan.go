@@ -12,6 +12,7 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/backup"
 	"github.com/stelelog/stele/internal/base/kafka"
+	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/storage/tier"
 )
@@ -128,6 +129,11 @@ type Restore struct {
 // Plan reads the store and checks that the cluster can be restored from it. It changes neither. The cluster must
 // have the bucket's cluster ID. Damage in the store is no error here; see Restore.Damaged.
 func Plan(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Options) (*Restore, error) {
+	// Later steps add to the results of earlier ones, so after a broker has crashed the plan begins again.
+	return admin.RetryQuery(ctx, client, func() (*Restore, error) { return planOnce(ctx, client, bucket, o) })
+}
+
+func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Options) (*Restore, error) {
 	r := &Restore{
 		ClusterID: bucket.ClusterID, Topics: []*RestoredTopic{}, Groups: []string{}, Doubts: map[string][]string{},
 		Lowered: []extension.LoweredOffset{}, Losses: []string{}, Warnings: []string{},
@@ -162,6 +168,20 @@ func runSteps(ctx context.Context, steps ...func(context.Context) error) error {
 		}
 	}
 	return nil
+}
+
+// retry repeats a request of Run while a broker fails over. The request must be safe to repeat.
+func (r *Restore) retry(ctx context.Context, request func() error) error {
+	retrier := admin.Retrier{Client: r.client, Timeout: leaderWait}
+	return retrier.Do(ctx, request)
+}
+
+// send makes one of the controller's changes for a restore. Each of them is safe to repeat.
+func (r *Restore) send(ctx context.Context, change extension.Restore) error {
+	return r.retry(ctx, func() error {
+		_, err := call.Restore.Send(ctx, r.client, change)
+		return err
+	})
 }
 
 func (r *Restore) warn(format string, args ...any) {

@@ -11,7 +11,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/stelelog/stele/internal/admin/skip"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/coordinator/group"
 	"github.com/stelelog/stele/internal/coordinator/share"
@@ -217,7 +216,7 @@ func (c *coordinators) replayTransactions(log batches, exact bool) error {
 func (c *coordinators) noteOutputs(transactionalID string, transaction *txn.Metadata) {
 	// `stele group skip` commits a group's offset together with a dead letter. The dead-letter topic would otherwise count as
 	// a result of the group's application.
-	if strings.HasPrefix(transactionalID, skip.IDPrefix) {
+	if strings.HasPrefix(transactionalID, kafka.SkipIDPrefix) {
 		return
 	}
 	c.mu.Lock()

@@ -18,7 +18,6 @@ import (
 	"github.com/stelelog/stele/internal/admin/topics"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/metadata"
-	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security/acl"
 )
@@ -129,7 +128,7 @@ func (r *Restore) restoreCredentials(ctx context.Context) error {
 				ServerKey: c.ServerKey,
 			})
 		}
-		if _, err := call.Restore.Send(ctx, r.client, restore); err != nil {
+		if err := r.send(ctx, restore); err != nil {
 			return fmt.Errorf("restore the SCRAM credentials: %w", err)
 		}
 	}
@@ -182,7 +181,15 @@ func (r *Restore) restoreQuotas(ctx context.Context) error {
 		last.Ops = append(last.Ops, kadm.AlterClientQuotaOp{Key: q.Key, Value: q.Value})
 	}
 	for batch := range slices.Chunk(entries, restoreBatch) {
-		results, err := kadm.NewClient(r.client).AlterClientQuotas(ctx, batch)
+		var results kadm.AlteredClientQuotas
+		err := r.retry(ctx, func() (err error) {
+			results, err = kadm.NewClient(r.client).AlterClientQuotas(ctx, batch)
+			// The controller fails over for all entries or for none.
+			if len(results) > 0 && admin.IsTransient(results[0].Err) {
+				return results[0].Err
+			}
+			return err
+		})
 		if err != nil {
 			return admin.WrapError("restore the quotas", err)
 		}

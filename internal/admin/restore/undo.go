@@ -45,7 +45,9 @@ func (r *Restore) takeUndoPoint(ctx context.Context) error {
 		return err
 	}
 	// The upload may have taken long enough for the chosen point to expire, or for an application to be started again.
-	return runSteps(ctx, r.checkStillRestorable, r.checkStopped, r.checkNoOpenTransactions)
+	return r.retry(ctx, func() error {
+		return runSteps(ctx, r.checkStillRestorable, r.checkStopped, r.checkNoOpenTransactions)
+	})
 }
 
 // firstUndoPoint returns the point of the first attempt that saw the replaced topics as the point latestID does. An attempt

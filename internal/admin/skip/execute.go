@@ -15,7 +15,6 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/records"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 )
 
@@ -214,7 +213,7 @@ func (x *execution) committedOffset(ctx context.Context, pending stability) (off
 		{Topic: x.Topic, TopicID: x.partition.TopicID, Partitions: []int32{x.Partition}},
 	}
 	request := &kmsg.OffsetFetchRequest{RequireStable: bool(pending), Groups: []kmsg.OffsetFetchRequestGroup{group}}
-	err = admin.RetryThroughFailover(ctx, x.client, func() error {
+	err = admin.Retry(ctx, x.client, func() error {
 		response, err := request.RequestWith(ctx, x.client)
 		if err != nil {
 			return err
@@ -280,21 +279,18 @@ func (x *execution) watch(ctx context.Context, duration time.Duration) (hasHeld 
 	if duration > 0 {
 		x.progress(fmt.Sprintf("committed offset %d; watching the group for up to %s", x.Offset+1, humanize.Duration(duration)))
 	}
-	deadline := time.Now().Add(duration)
-	for {
+	for range admin.Attempts(ctx, duration) {
 		// EndTxn responds before the group's coordinator has the marker. Until then it would return the old offset.
 		committed, err := x.committedOffset(ctx, awaitPending)
 		if err != nil || committed <= x.Offset {
 			return false, err
 		}
 		x.result.Resumed = committed > x.Offset+1
-		if x.result.Resumed || !time.Now().Before(deadline) {
+		if x.result.Resumed {
 			return true, nil
 		}
-		if !chans.Sleep(ctx, 100*time.Millisecond) {
-			return false, ctx.Err()
-		}
 	}
+	return ctx.Err() == nil, ctx.Err()
 }
 
 // copyRecords writes the earlier records and the skipped record as dead letters, and returns their number.

@@ -64,11 +64,15 @@ type Plan struct {
 // Prepare finds the record, and changes nothing. It needs DESCRIBE on the group and READ on the topic. It fails for a
 // share group, and if there is no such record. See also Plan.Check.
 func Prepare(ctx context.Context, client *kgo.Client, request Request) (*Plan, error) {
-	p := &Plan{
-		Group: request.Group, Offset: request.Offset, CopyTo: request.CopyTo, Notes: []string{},
-		skipEarlier: request.SkipEarlier,
-	}
-	if err := p.prepare(ctx, client, request.Where); err != nil {
+	var p *Plan
+	err := admin.Retry(ctx, client, func() error {
+		p = &Plan{
+			Group: request.Group, Offset: request.Offset, CopyTo: request.CopyTo, Notes: []string{},
+			skipEarlier: request.SkipEarlier,
+		}
+		return p.prepare(ctx, client, request.Where)
+	})
+	if err != nil {
 		return nil, p.wrapError(err)
 	}
 	return p, nil
@@ -76,7 +80,7 @@ func Prepare(ctx context.Context, client *kgo.Client, request Request) (*Plan, e
 
 func (p *Plan) wrapError(err error) error {
 	if admin.IsDenied(err) {
-		needed := "READ on the group and on its topic, and WRITE on the transactional ids that start with " + IDPrefix
+		needed := "READ on the group and on its topic, and WRITE on the transactional ids that start with " + kafka.SkipIDPrefix
 		if p.CopyTo != "" {
 			needed += "; the copy needs WRITE and DESCRIBE_CONFIGS on topic " + p.CopyTo
 		}
@@ -90,11 +94,7 @@ var errShareGroup = errors.New("it is a share group, which gives up a failing re
 	"setting errors.deadletterqueue.topic.name keeps such records")
 
 func (p *Plan) prepare(ctx context.Context, client *kgo.Client, where admin.Selection) error {
-	var membership groups.Membership
-	err := admin.RetryThroughFailover(ctx, client, func() (err error) {
-		membership, err = groups.DescribeMembership(ctx, client, "describe the group", p.Group)
-		return err
-	})
+	membership, err := groups.DescribeMembership(ctx, client, "describe the group", p.Group)
 	if err != nil {
 		return err
 	}

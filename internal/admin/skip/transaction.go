@@ -14,14 +14,11 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/groups"
+	"github.com/stelelog/stele/internal/base/kafka"
 )
 
-const (
-	// IDPrefix starts the transactional id of every skip, so that one prefixed ACL covers them.
-	IDPrefix = "stele-skip-"
-	// transactionTimeout is also how long a killed command can keep a starting consumer waiting for the partition.
-	transactionTimeout = 30 * time.Second
-)
+// transactionTimeout is also how long a killed command can keep a starting consumer waiting for the partition.
+const transactionTimeout = 30 * time.Second
 
 // A transaction writes records through its client, and offsets with requests of its own. franz-go adds offsets to a
 // transaction only for a group of which the client is a member.
@@ -36,7 +33,7 @@ type transaction struct {
 // begin starts the transaction of a plan, with the connection settings of base. Skips in the same partition of a group
 // share their transactional id, so this aborts what a killed command has left open.
 func begin(ctx context.Context, base *kgo.Client, p *Plan) (*transaction, error) {
-	t := &transaction{id: fmt.Sprint(IDPrefix, p.Group, "-", p.TopicPartition())}
+	t := &transaction{id: fmt.Sprint(kafka.SkipIDPrefix, p.Group, "-", p.TopicPartition())}
 	// These are the last versions before KIP-890, which every cluster accepts. Later ones depend on transaction.version.
 	versions := kversion.Stable()
 	versions.SetMaxKeyVersion(int16(kmsg.TxnOffsetCommit), 4)
@@ -56,7 +53,7 @@ func begin(ctx context.Context, base *kgo.Client, p *Plan) (*transaction, error)
 	ctx, cancel := context.WithTimeout(ctx, transactionTimeout)
 	defer cancel()
 	// The first transaction of a cluster has to wait until __transaction_state is created.
-	err = admin.RetryThroughFailover(ctx, t.client, func() (err error) {
+	err = admin.Retry(ctx, t.client, func() (err error) {
 		t.producerID, t.epoch, err = t.client.ProducerID(ctx)
 		return err
 	})
@@ -84,7 +81,7 @@ func (t *transaction) addOffset(
 			{Topic: topic, Partitions: []kmsg.TxnOffsetCommitRequestTopicPartition{offset}},
 		},
 	}
-	return admin.RetryThroughFailover(ctx, t.client, func() error {
+	return admin.Retry(ctx, t.client, func() error {
 		added, err := add.RequestWith(ctx, t.client)
 		if err != nil {
 			return err
@@ -109,7 +106,7 @@ func (t *transaction) end(ctx context.Context, outcome kgo.TransactionEndTry) er
 	request := &kmsg.EndTxnRequest{
 		TransactionalID: t.id, ProducerID: t.producerID, ProducerEpoch: t.epoch, Commit: bool(outcome),
 	}
-	err := admin.RetryThroughFailover(ctx, t.client, func() error {
+	err := admin.Retry(ctx, t.client, func() error {
 		response, err := request.RequestWith(ctx, t.client)
 		if err != nil {
 			return err

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -17,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
@@ -60,7 +58,7 @@ func (t *ConfigTarget) Command() string {
 func (t *ConfigTarget) wrapError(what string, err error, message ...string) error {
 	what += " the configuration of " + t.String()
 	var protocol *kerr.Error
-	if t.Topic == "" && !t.AllBrokers && !errors.As(err, &protocol) && strings.Contains(err.Error(), "unknown broker") {
+	if t.isOneBroker() && !errors.As(err, &protocol) && strings.Contains(err.Error(), "unknown broker") {
 		// The Metadata response omits a broker that is down, so the client cannot tell it from one that never existed.
 		return fmt.Errorf("%s: the broker is down or does not exist, and it must be running for this command; "+
 			"`stele cluster describe` lists the brokers and their states", what)
@@ -68,30 +66,38 @@ func (t *ConfigTarget) wrapError(what string, err error, message ...string) erro
 	return admin.WrapTopicError(what, t.Topic, err, message...)
 }
 
-func (t *ConfigTarget) brokers() []int32 {
-	if t.AllBrokers {
-		return nil
+// resource returns the target as the protocol names it.
+func (t *ConfigTarget) resource() (kind kmsg.ConfigResourceType, name string) {
+	switch {
+	case t.Topic != "":
+		return kmsg.ConfigResourceTypeTopic, t.Topic
+	case t.Group != "":
+		return kmsg.ConfigResourceTypeGroupConfig, t.Group
+	case t.AllBrokers:
+		return kmsg.ConfigResourceTypeBroker, ""
 	}
-	return []int32{t.Broker}
+	return kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(t.Broker))
+}
+
+func (t *ConfigTarget) isOneBroker() bool { return t.Topic == "" && t.Group == "" && !t.AllBrokers }
+
+// send calls request with the way to a broker that can serve the target, and waits for a failover.
+func (t *ConfigTarget) send(ctx context.Context, client *kgo.Client, request func(to kmsg.Requestor) error) error {
+	// Only a broker itself has its own settings, so no failover would help. The client finds that broker.
+	if t.isOneBroker() {
+		return request(client)
+	}
+	return admin.Retry(ctx, client, func() error { return request(admin.ViaBootstrap(client)) })
 }
 
 // DescribeConfigs returns the target's settings, sorted by name.
 func DescribeConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget) ([]kadm.Config, error) {
 	var resource kadm.ResourceConfig
-	var err error
-	// The bootstrap server is the same broker each time, so a change that awaitConfigs has seen stays visible.
-	switch {
-	case target.Topic != "":
-		resource, err = admin.RequestConfigs(ctx, admin.ViaBootstrap(client), kmsg.ConfigResourceTypeTopic, target.Topic)
-	case target.Group != "":
-		resource, err = admin.RequestConfigs(ctx, admin.ViaBootstrap(client), kmsg.ConfigResourceTypeGroupConfig, target.Group)
-	default:
-		var resources kadm.ResourceConfigs
-		resources, err = kadm.NewClient(client).DescribeBrokerConfigs(ctx, target.brokers()...)
-		if err == nil && len(resources) > 0 {
-			resource, err = resources[0], resources[0].Err
-		}
-	}
+	kind, name := target.resource()
+	err := target.send(ctx, client, func(to kmsg.Requestor) (err error) {
+		resource, err = admin.RequestConfigs(ctx, to, kind, name)
+		return err
+	})
 	if err != nil {
 		return nil, target.wrapError("show", err, resource.ErrMessage)
 	}
@@ -129,32 +135,44 @@ func CheckRemovals(ctx context.Context, client *kgo.Client, target ConfigTarget,
 	return nil
 }
 
-// awaitConfigs waits up to QueryTimeout until a broker reports the changes, so that the caller can read its own
-// write.
+// awaitConfigs waits briefly until the brokers show the changes.
 func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig) {
-	ctx, cancel := context.WithTimeout(ctx, admin.QueryTimeout)
-	defer cancel()
-	for {
-		entries, err := DescribeConfigs(ctx, client, target)
-		shown := map[string]kadm.Config{}
-		for _, entry := range entries {
-			shown[entry.Key] = entry
+	kind, name := target.resource()
+	admin.AwaitApplied(ctx, client, func(ctx context.Context, id int32, broker kmsg.Requestor) (bool, error) {
+		if target.isOneBroker() && id != target.Broker {
+			return false, errNotTheTarget
 		}
-		pending := slices.ContainsFunc(changes, func(c kadm.AlterConfig) bool {
-			entry, ok := shown[c.Name]
-			dynamic := ok && (entry.Source == kmsg.ConfigSourceDynamicTopicConfig ||
-				entry.Source == kmsg.ConfigSourceGroupConfig ||
-				entry.Source == kmsg.ConfigSourceDynamicBrokerConfig ||
-				entry.Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig)
-			return dynamic != (c.Op == kadm.SetConfig) || (dynamic && !entry.Sensitive && entry.MaybeValue() != *c.Value)
-		})
-		if err == nil && !pending {
-			return
+		resource, err := admin.RequestConfigs(ctx, broker, kind, name)
+		// A broker that lags may not know a new topic yet.
+		if admin.IsUnknownTopic(err) {
+			return false, nil
 		}
-		if !chans.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
+		return showsChanges(resource.Configs, changes), err
+	})
+}
+
+var errNotTheTarget = errors.New("the settings are those of another broker")
+
+// showsChanges reports whether a description of settings has every change.
+func showsChanges(settings []kadm.Config, changes []kadm.AlterConfig) bool {
+	shown := map[string]kadm.Config{}
+	for _, entry := range settings {
+		shown[entry.Key] = entry
 	}
+	dynamicSources := []kmsg.ConfigSource{
+		kmsg.ConfigSourceDynamicTopicConfig, kmsg.ConfigSourceGroupConfig, kmsg.ConfigSourceDynamicBrokerConfig,
+		kmsg.ConfigSourceDynamicDefaultBrokerConfig,
+	}
+	isPending := func(change kadm.AlterConfig) bool {
+		entry := shown[change.Name]
+		isSet := slices.Contains(dynamicSources, entry.Source)
+		if change.Op != kadm.SetConfig {
+			return isSet
+		}
+		hasValue := entry.Sensitive || config.SameValue(entry.MaybeValue(), admin.StringOrEmpty(change.Value))
+		return !isSet || !hasValue
+	}
+	return !slices.ContainsFunc(changes, isPending)
 }
 
 // AlterConfigs applies incremental changes (KIP-339) and waits briefly until they are visible. With dryRun it only
@@ -162,22 +180,13 @@ func awaitConfigs(ctx context.Context, client *kgo.Client, target ConfigTarget, 
 func AlterConfigs(
 	ctx context.Context, client *kgo.Client, target ConfigTarget, changes []kadm.AlterConfig, dryRun bool,
 ) error {
-	var results kadm.AlterConfigsResponses
-	var err error
-	switch adm := kadm.NewClient(client); {
-	case target.Group != "":
-		results, err = alterResource(ctx, admin.ViaBootstrap(client), kmsg.ConfigResourceTypeGroupConfig,
-			target.Group, changes, dryRun)
-	case target.Topic != "" && dryRun:
-		results, err = adm.ValidateAlterTopicConfigs(ctx, changes, target.Topic)
-	case target.Topic != "":
-		results, err = adm.AlterTopicConfigs(ctx, changes, target.Topic)
-	case dryRun:
-		results, err = adm.ValidateAlterBrokerConfigs(ctx, changes, target.brokers()...)
-	default:
-		results, err = adm.AlterBrokerConfigs(ctx, changes, target.brokers()...)
-	}
-	if message, err := firstAlterFailure(results, err); err != nil {
+	kind, name := target.resource()
+	var message string
+	err := target.send(ctx, client, func(to kmsg.Requestor) (err error) {
+		message, err = alterResource(ctx, to, kind, name, changes, dryRun)
+		return err
+	})
+	if err != nil {
 		return target.wrapError("change", err, message)
 	}
 	if !dryRun {
@@ -192,17 +201,18 @@ func SetResourceConfig(ctx context.Context, client *kgo.Client, kind int8, name 
 	for key, value := range values {
 		changes = append(changes, kadm.AlterConfig{Op: kadm.SetConfig, Name: key, Value: &value})
 	}
-	results, err := alterResource(ctx, client, kmsg.ConfigResourceType(kind), name, changes, false)
-	message, err := firstAlterFailure(results, err)
+	message, err := admin.RetryQuery(ctx, client, func() (string, error) {
+		return alterResource(ctx, client, kmsg.ConfigResourceType(kind), name, changes, false)
+	})
 	what := fmt.Sprintf("set %v on %s", slices.Sorted(maps.Keys(values)), cmp.Or(name, "the cluster"))
 	return admin.WrapError(what, err, message)
 }
 
-// alterResource changes the settings of a resource of any type. kadm can change only those of topics and brokers.
+// alterResource changes the settings of a resource of any type. message is the broker's explanation of an error.
 func alterResource(
 	ctx context.Context, to kmsg.Requestor, kind kmsg.ConfigResourceType, name string, changes []kadm.AlterConfig,
 	dryRun bool,
-) (results kadm.AlterConfigsResponses, err error) {
+) (message string, err error) {
 	resource := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: kind, ResourceName: name}
 	for _, c := range changes {
 		resource.Configs = append(resource.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{
@@ -212,20 +222,9 @@ func alterResource(
 	req := &kmsg.IncrementalAlterConfigsRequest{ValidateOnly: dryRun}
 	req.Resources = append(req.Resources, resource)
 	resp, err := req.RequestWith(ctx, to)
-	if err != nil {
-		return nil, err
+	if err != nil || len(resp.Resources) == 0 {
+		return "", err
 	}
-	for _, r := range resp.Resources {
-		results = append(results,
-			kadm.AlterConfigsResponse{Err: kerr.ErrorForCode(r.ErrorCode), ErrMessage: admin.StringOrEmpty(r.ErrorMessage)})
-	}
-	return results, nil
-}
-
-// firstAlterFailure returns the error of a request that changes one resource, with the broker's message if it has one.
-func firstAlterFailure(results kadm.AlterConfigsResponses, requestErr error) (message string, err error) {
-	if requestErr != nil || len(results) == 0 {
-		return "", requestErr
-	}
-	return results[0].ErrMessage, results[0].Err
+	result := resp.Resources[0]
+	return admin.StringOrEmpty(result.ErrorMessage), kerr.ErrorForCode(result.ErrorCode)
 }

@@ -85,6 +85,9 @@ func AdmitApplications(ctx context.Context, client *kgo.Client) error {
 
 // ChangeState changes the state of the cluster. what names the change in an error. It needs ALTER_CONFIGS on the cluster.
 func ChangeState(ctx context.Context, client *kgo.Client, what string, change extension.StateChange) error {
-	_, err := call.ChangeState.Send(ctx, client, change)
+	err := admin.Retry(ctx, client, func() error {
+		_, err := call.ChangeState.Send(ctx, client, change)
+		return err
+	})
 	return admin.WrapError(what, err)
 }

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -38,10 +37,13 @@ func ElectLeaders(
 	for _, topic := range slices.Sorted(maps.Keys(topics)) {
 		req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: topic, Partitions: topics[topic]})
 	}
-	resp, err := req.RequestWith(ctx, client)
-	if err == nil {
-		err = kerr.ErrorForCode(resp.ErrorCode)
-	}
+	resp, err := admin.RetryQuery(ctx, client, func() (*kmsg.ElectLeadersResponse, error) {
+		resp, err := req.RequestWith(ctx, client)
+		if err != nil {
+			return nil, err
+		}
+		return resp, kerr.ErrorForCode(resp.ErrorCode)
+	})
 	if err != nil {
 		return nil, admin.WrapError("elect leaders", err)
 	}
@@ -80,7 +82,7 @@ type LeaderlessPartition struct {
 // only those among them, and fails if one does not exist.
 func Leaderless(ctx context.Context, client *kgo.Client, topics map[string][]int32) ([]LeaderlessPartition, error) {
 	const what = "find the partitions without a leader"
-	details, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, slices.Collect(maps.Keys(topics))...)
+	details, err := admin.ListTopics(ctx, client, slices.Collect(maps.Keys(topics))...)
 	if err != nil {
 		return nil, admin.WrapError(what, err)
 	}

@@ -6,11 +6,9 @@ import (
 	"encoding/base64"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 	"sync"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -19,32 +17,11 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/backup"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/control/election"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
 )
-
-// AwaitPartitions waits up to three seconds until each topic has the wanted number of partitions with leaders. The
-// controller responds before brokers have applied a change. It deletes the ready topics from wanted.
-func AwaitPartitions(ctx context.Context, adm *kadm.Client, wanted map[string]int) {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-	for len(wanted) > 0 {
-		ends, err := admin.ListOffsets(ctx, adm.ListEndOffsets, slices.Collect(maps.Keys(wanted))...)
-		if err == nil && ends.Error() == nil {
-			for topic, partitions := range ends {
-				if len(partitions) >= wanted[topic] {
-					delete(wanted, topic)
-				}
-			}
-		}
-		if !chans.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
-	}
-}
 
 // Partition is the replica state and offset range of a partition. Unknown numbers are -1.
 type Partition struct {
@@ -89,8 +66,8 @@ type Topic struct {
 
 // Describe describes a topic. It fails if the topic does not exist; unavailable leaders are reported in Missing.
 func Describe(ctx context.Context, client *kgo.Client, topic string) (Topic, error) {
-	what, adm := "describe topic "+topic, kadm.NewClient(client)
-	details, err := adm.ListTopicsWithInternal(ctx, topic)
+	what := "describe topic " + topic
+	details, err := admin.ListTopics(ctx, client, topic)
 	detail := details[topic]
 	if err = cmp.Or(err, detail.Err); err != nil {
 		return Topic{}, admin.WrapError(what, err)
@@ -235,7 +212,7 @@ func settledOffsetsOn(
 	ctx context.Context, broker *kgo.Broker, topics map[string][]int32, timestamp int64,
 ) admin.PartitionNumbers {
 	offsets := admin.PartitionNumbers{}
-	for {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		found, err := admin.ListOffsetsOn(ctx, broker, topics, timestamp, -1)
 		if found == nil {
 			return offsets
@@ -247,12 +224,10 @@ func settledOffsetsOn(
 			}
 		}
 		if !kerr.IsRetriable(err) {
-			return offsets
-		}
-		if !chans.Sleep(ctx, 50*time.Millisecond) {
-			return offsets
+			break
 		}
 	}
+	return offsets
 }
 
 // durability describes the guarantee of acks=all under a topic's settings.
@@ -271,32 +246,6 @@ func durability(replicas int, minISR, flushMessages string) string {
 	}
 	return fmt.Sprintf("acknowledged with acks=all = %s of every in-sync replica, at least %s of %d", place, minISR,
 		replicas)
-}
-
-// AwaitDeletion waits up to three seconds until a broker no longer lists the topics, so that they can be recreated
-// safely.
-func AwaitDeletion(ctx context.Context, adm *kadm.Client, topics []string) {
-	ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
-	defer cancel()
-	for len(topics) > 0 {
-		known, err := adm.ListTopics(ctx)
-		if err == nil && !slices.ContainsFunc(topics, known.Has) {
-			return
-		}
-		if !chans.Sleep(ctx, 10*time.Millisecond) {
-			return
-		}
-	}
-}
-
-// AlterTopicConfigs applies incremental changes to a topic and waits briefly until they are visible.
-func AlterTopicConfigs(ctx context.Context, client *kgo.Client, topic string, changes []kadm.AlterConfig) error {
-	results, err := kadm.NewClient(client).AlterTopicConfigs(ctx, changes, topic)
-	if message, err := firstAlterFailure(results, err); err != nil {
-		return admin.WrapTopicError("alter topic "+topic, topic, err, message)
-	}
-	awaitConfigs(ctx, client, ConfigTarget{Topic: topic}, changes)
-	return nil
 }
 
 // TopicIDText formats a topic ID as Kafka does, in URL-safe base64.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -66,7 +67,7 @@ func PlanTrim(ctx context.Context, client *kgo.Client, selection admin.Selection
 		return nil, err
 	}
 	var bounds groups.LogBounds
-	err = admin.RetryThroughFailover(ctx, client, func() (err error) {
+	err = admin.Retry(ctx, client, func() (err error) {
 		bounds, err = groups.LookUpBounds(ctx, client, partitions, before)
 		return err
 	})
@@ -116,7 +117,9 @@ func checkTrim(ctx context.Context, client *kgo.Client, topic admin.TopicState, 
 }
 
 func (t *Trim) findGroups(ctx context.Context, client *kgo.Client) {
-	lags, missing, err := groups.Lags(ctx, client, admin.RequestTimeout)
+	lags, missing, err := admin.RetryPartial(ctx, func() (lags []groups.GroupLag, missing, err error) {
+		return groups.Lags(ctx, client, admin.RequestTimeout)
+	})
 	if cause := cmp.Or(err, missing); cause != nil {
 		t.Missing = fmt.Errorf("more groups may lose records: %w", cause)
 	}
@@ -156,7 +159,7 @@ func (t *Trim) ResetWarning() string {
 // Execute deletes the records before the planned offsets, and so none that was written after the plan. It uses only
 // Topic, TopicID, and the Partition and Before of each partition. It needs DELETE on the topic, and can be repeated.
 func (t *Trim) Execute(ctx context.Context, client *kgo.Client) error {
-	return admin.RetryThroughFailover(ctx, client, func() error { return t.deleteRecords(ctx, client) })
+	return admin.Retry(ctx, client, func() error { return t.deleteRecords(ctx, client) })
 }
 
 func (t *Trim) deleteRecords(ctx context.Context, client *kgo.Client) error {
@@ -182,6 +185,9 @@ func (t *Trim) deleteRecords(ctx context.Context, client *kgo.Client) error {
 	for _, p := range t.Partitions {
 		if result, found := results.Lookup(t.Topic, p.Partition); !found || result.Err != nil {
 			failed = append(failed, kafka.TopicPartition{Topic: t.Topic, Partition: p.Partition}.String())
+			if errors.Is(result.Err, kerr.OffsetOutOfRange) {
+				result.Err = explainOutOfRange(ctx, client, topic, p)
+			}
 			cause = cmp.Or(cause, result.Err, requestErr, admin.ErrPartitionOmitted)
 		}
 	}
@@ -194,4 +200,18 @@ func (t *Trim) deleteRecords(ctx context.Context, client *kgo.Client) error {
 	// After a timeout, the leader has deleted the records and is waiting for a follower.
 	return fmt.Errorf("%w; %d of %s were trimmed, and the deletion is not confirmed in %s", admin.WrapError(what, cause),
 		len(t.Partitions)-len(failed), humanize.Plural(len(t.Partitions), "partition"), humanize.FirstNames(failed, ", ", 5))
+}
+
+// explainOutOfRange returns a transient error unless a partition really ends before the planned offset. A new leader
+// rejects an offset beyond its high watermark, which is too low until its followers have fetched (KIP-207).
+func explainOutOfRange(ctx context.Context, client *kgo.Client, topic admin.TopicState, p PartitionTrim) error {
+	partition, err := topic.PartitionByID(p.Partition)
+	if err != nil {
+		return err
+	}
+	end, err := admin.NewRetrier(client).OffsetAt(ctx, &partition, admin.AtHighWatermark)
+	if err == nil && end < p.Before {
+		return kerr.OffsetOutOfRange
+	}
+	return cmp.Or[error](err, kerr.OffsetNotAvailable)
 }

@@ -12,9 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -63,25 +63,23 @@ type DeletedTopic struct {
 	highWatermarks map[int32]int64
 }
 
-const undeletePoll = 50 * time.Millisecond
-
 // ListDeleted asks every running broker for the deleted topics with this name, or with any if it is empty. It lists
 // only the names on which the client has DESCRIBE.
-func ListDeleted(ctx context.Context, client *kgo.Client, name string) (DeletedTopics, error) {
-	for deadline := time.Now().Add(admin.AgreementTimeout); ; {
+func ListDeleted(ctx context.Context, client *kgo.Client, name string) (list DeletedTopics, _ error) {
+	for range admin.Attempts(ctx, admin.AgreementTimeout) {
 		query := extension.DeletedTopicsQuery{Name: name}
 		views, err := admin.CallBrokers(ctx, client, "list the deleted topics of", call.DeletedTopics, query)
 		if err = cmp.Or(err, views.AllFailed()); err != nil {
 			return DeletedTopics{Missing: views.Missing}, err
 		}
-		list := DeletedTopics{Topics: mergeDeletedTopics(views.Values), Missing: views.Missing}
+		list = DeletedTopics{Topics: mergeDeletedTopics(views.Values), Missing: views.Missing}
 		// Such a broker has yet to apply a deletion, so its copies would be reported as missing.
 		lacksTopics := func(view []extension.DeletedTopic) bool { return len(view) != len(list.Topics) }
-		agree := !slices.ContainsFunc(views.Values, lacksTopics)
-		if agree || time.Now().After(deadline) || !chans.Sleep(ctx, undeletePoll) {
-			return list, nil
+		if !slices.ContainsFunc(views.Values, lacksTopics) {
+			break
 		}
 	}
+	return list, nil
 }
 
 // mergeDeletedTopics combines the views of the brokers.
@@ -125,10 +123,9 @@ func mergeDeletedTopics(views [][]extension.DeletedTopic) []DeletedTopic {
 	return topics
 }
 
-// RestorableUntil returns the ends of the grace periods of all deleted topics in Unix ms, as the bootstrap server knows
-// them. Unlike ListDeleted it does not wait for other brokers.
-func RestorableUntil(ctx context.Context, client *kgo.Client) (map[kafka.UUID]int64, error) {
-	topics, err := call.DeletedTopics.Send(ctx, admin.ViaBootstrap(client), extension.DeletedTopicsQuery{})
+// RestorableUntil returns the ends of the grace periods of all deleted topics in Unix ms, as one broker knows them.
+func RestorableUntil(ctx context.Context, broker kmsg.Requestor) (map[kafka.UUID]int64, error) {
+	topics, err := call.DeletedTopics.Send(ctx, broker, extension.DeletedTopicsQuery{})
 	until := map[kafka.UUID]int64{}
 	for _, t := range topics {
 		until[t.ID] = t.Until
@@ -174,7 +171,7 @@ func AwaitUndeleted(ctx context.Context, client *kgo.Client, t DeletedTopic, tim
 		unrestored[i] = UnrestoredPartition{Partition: int32(i), HighWatermark: -1, WasAtLeast: t.highWatermarks[int32(i)]}
 	}
 	hadCopy := func(p UnrestoredPartition) bool { return !slices.Contains(t.WithoutCopy, p.Partition) }
-	for {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		// The metadata is requested directly, because the client's cache would hide the elections for seconds.
 		if detail, ok := currentLeaders(ctx, client, t); ok {
 			_, ends := offsetsOf(ctx, client, detail)
@@ -184,10 +181,11 @@ func AwaitUndeleted(ctx context.Context, client *kgo.Client, t DeletedTopic, tim
 			}
 			unrestored = slices.DeleteFunc(unrestored, func(p UnrestoredPartition) bool { return p.HighWatermark >= p.WasAtLeast })
 		}
-		if !slices.ContainsFunc(unrestored, hadCopy) || !chans.Sleep(ctx, undeletePoll) {
-			return unrestored
+		if !slices.ContainsFunc(unrestored, hadCopy) {
+			break
 		}
 	}
+	return unrestored
 }
 
 // currentLeaders returns the leaders of an undeleted topic. ok is false if the bootstrap server does not have the topic.

@@ -15,7 +15,6 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/groups"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/protocol/call"
 	"github.com/stelelog/stele/internal/protocol/extension"
@@ -28,7 +27,6 @@ const (
 	// releaseTimeout is how long the groups get to notice that the interim topic is gone. It is well below
 	// extension.NameReservation, and below the minute for which a Java producer waits for a missing topic.
 	releaseTimeout = 25 * time.Second
-	releasePoll    = 250 * time.Millisecond
 	// removalDelay is how long the members of a classic group get to rebalance by themselves.
 	removalDelay = 3 * time.Second
 	// maxInterimPrefix leaves room for the suffix of InterimTopic.KeptAs within the 249 bytes of a topic name.
@@ -144,7 +142,7 @@ func freeName(ctx context.Context, client *kgo.Client, t DeletedTopic) (kafka.UU
 
 // describeReaders returns the groups that may have positions in a topic, among the groups that the client may describe.
 func describeReaders(ctx context.Context, client *kgo.Client, topic string) (readers []groups.Membership, _ error) {
-	err := admin.RetryThroughFailover(ctx, client, func() error {
+	err := admin.Retry(ctx, client, func() error {
 		readers = nil
 		listed, missing, err := groups.List(ctx, client, nil)
 		if err = cmp.Or(err, missing); err != nil {
@@ -188,8 +186,11 @@ func awaitRelease(ctx context.Context, client *kgo.Client, topic string, readers
 		awaitsRejoin := removedFrom[now.Group] && len(now.Members) < len(before.Members)
 		return !isUnaware && !awaitsRejoin && !now.MayHavePositionIn(topic)
 	}
-	for len(readers) > 0 && chans.Sleep(ctx, releasePoll) {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		readers = slices.DeleteFunc(readers, hasReleased)
+		if len(readers) == 0 {
+			break
+		}
 	}
 	for _, m := range readers {
 		stale = append(stale, m.Group)

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 )
@@ -30,8 +31,16 @@ type TopicProducers struct {
 }
 
 // DescribeProducers returns the producers of the partitions, or of all if none is given (KIP-664). With open it
-// returns only those with an open transaction.
+// returns only those with an open transaction. It waits for a failover of the leaders.
 func DescribeProducers(
+	ctx context.Context, client *kgo.Client, topic string, partitions []int32, open bool,
+) (TopicProducers, error) {
+	return admin.RetryQuery(ctx, client, func() (TopicProducers, error) {
+		return requestProducers(ctx, kadm.NewClient(client), topic, partitions, open)
+	})
+}
+
+func requestProducers(
 	ctx context.Context, adm *kadm.Client, topic string, partitions []int32, open bool,
 ) (TopicProducers, error) {
 	what := "describe producers of " + topic

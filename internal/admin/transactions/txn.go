@@ -1,6 +1,7 @@
 package transactions
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -83,6 +83,10 @@ func (v *Transaction) holds(tp kafka.TopicPartition) bool {
 
 // Describe returns the state of a transactional ID. It fails if the ID is unknown.
 func (a Transactions) Describe(ctx context.Context, id string) (Transaction, error) {
+	return admin.RetryQuery(ctx, a.client, func() (Transaction, error) { return a.describeOnce(ctx, id) })
+}
+
+func (a Transactions) describeOnce(ctx context.Context, id string) (Transaction, error) {
 	what := "describe transaction " + id
 	req := kmsg.NewPtrDescribeTransactionsRequest()
 	req.TransactionalIDs = []string{id}
@@ -136,6 +140,15 @@ var DefaultMaxTransactionTimeout = config.Defaults().Duration(config.Transaction
 // ListOpen returns the open transactions in the topics, or in all topics if none is given. A transaction that no
 // coordinator tracks is marked as hanging once it is atLeast old.
 func (a Transactions) ListOpen(ctx context.Context, topics []string, atLeast time.Duration) ([]OpenTransaction, error) {
+	rows, err := admin.RetryQuery(ctx, a.client, func() ([]OpenTransaction, error) { return a.requestOpen(ctx, topics) })
+	if err != nil {
+		return nil, err
+	}
+	return rows, a.owners(ctx, rows, atLeast)
+}
+
+// requestOpen asks the leaders for their open transactions, which then lack their owners.
+func (a Transactions) requestOpen(ctx context.Context, topics []string) ([]OpenTransaction, error) {
 	const what = "find hanging transactions"
 	details, err := a.adm.ListTopicsWithInternal(ctx, topics...)
 	if err != nil {
@@ -168,7 +181,7 @@ func (a Transactions) ListOpen(ctx context.Context, topics []string, atLeast tim
 			}
 		}
 	}
-	return rows, a.owners(ctx, rows, atLeast)
+	return rows, nil
 }
 
 var errOwnerUnknown = errors.New("cannot tell whether the transaction hangs")
@@ -185,7 +198,9 @@ func (a Transactions) owners(ctx context.Context, rows []OpenTransaction, atLeas
 			req.ProducerIDFilters = append(req.ProducerIDFilters, r.ProducerID)
 		}
 	}
-	listed, missing, err := a.List(ctx, req)
+	listed, missing, err := admin.RetryPartial(ctx, func() (rows []ListedTransaction, missing, err error) {
+		return a.List(ctx, req)
+	})
 	if err != nil {
 		return err
 	}
@@ -269,33 +284,29 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 		ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0),
 	}
 	marker.Topics.Add(tp.Topic, tp.Partition)
-	written, err := a.adm.WriteTxnMarkers(ctx, marker)
-	if err != nil {
-		return admin.WrapError(what, err)
-	}
-	for _, p := range written.SortedPartitions() {
-		if p.Err != nil {
-			return admin.WrapError(what, p.Err)
+	err = admin.Retry(ctx, a.client, func() error {
+		written, err := a.adm.WriteTxnMarkers(ctx, marker)
+		for _, p := range written.SortedPartitions() {
+			err = cmp.Or(err, p.Err)
 		}
-	}
-	return nil
+		return err
+	})
+	return admin.WrapError(what, err)
 }
 
 // Terminate makes the coordinator abort the open transaction of a transactional ID in all its partitions, and fence the
 // producer. Like a new producer it sends InitProducerId (KIP-98), so it needs WRITE on the transactional ID. A transaction
 // whose commit has begun is still committed.
 func (a Transactions) Terminate(ctx context.Context, t Transaction) error {
-	const retryInterval = 50 * time.Millisecond
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID, req.TransactionTimeoutMillis = &t.ID, t.TimeoutMs
-	for {
+	// The coordinator responds with CONCURRENT_TRANSACTIONS until it has written the markers.
+	err := admin.Retry(ctx, a.client, func() error {
 		resp, err := req.RequestWith(ctx, a.client)
-		if err == nil {
-			err = kerr.ErrorForCode(resp.ErrorCode)
+		if err != nil {
+			return err
 		}
-		isWritingMarkers := errors.Is(err, kerr.ConcurrentTransactions)
-		if !isWritingMarkers || !chans.Sleep(ctx, retryInterval) {
-			return admin.WrapError("terminate the transaction of "+t.ID, err)
-		}
-	}
+		return kerr.ErrorForCode(resp.ErrorCode)
+	})
+	return admin.WrapError("terminate the transaction of "+t.ID, err)
 }

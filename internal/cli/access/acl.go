@@ -64,7 +64,7 @@ For a named resource, the list includes the prefixed and wildcard ACLs that appl
 			if err != nil {
 				return err
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				found, err := access.ListACLs(ctx, client, filters...)
 				if err != nil {
 					return err
@@ -100,7 +100,7 @@ host, resource and operation. Without a host, it applies to all hosts. A DENY wi
 			if dryRun {
 				return showACLs(e, entries, "would be added; nothing was changed (--dry-run)")
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				created, err := access.CreateACLs(ctx, client, entries)
 				if len(created) == 0 {
 					return err
@@ -141,7 +141,7 @@ requires --force. It is an error if no ACL matches.`,
 				return command.Usagef("acl remove: without a principal or a resource, " +
 					"this removes the ACLs of all of them; list them with --dry-run, and confirm with --force")
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				return removeACLs(ctx, e, client, filters, confirm.Previewing)
 			})
 		},

@@ -65,7 +65,7 @@ Here, --producer and --consumer check only what a client needs for existing topi
 					q.Accesses = append(q.Accesses, a)
 				}
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				return explainAccess(ctx, e, client, q)
 			})
 		},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
@@ -66,10 +67,10 @@ func newQuotaList(e *command.Env) *cobra.Command {
 			if err := checkQuotaEntity(&of, cmd); err != nil {
 				return err
 			}
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				found, err := adm.DescribeClientQuotas(ctx, false, of.Filter())
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				found, err := access.ListQuotas(ctx, client, false, of.Filter())
 				if err != nil {
-					return admin.WrapError("list quotas", err)
+					return err
 				}
 				return showQuotas(e, found)
 			})
@@ -126,8 +127,8 @@ controller_mutation_rate. Addresses: connection_creation_rate (per second).`,
 			if err != nil {
 				return err
 			}
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				return setQuotas(ctx, e, adm, of, ops, dryRun)
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				return setQuotas(ctx, e, client, of, ops, dryRun)
 			})
 		},
 	}
@@ -157,10 +158,10 @@ func quotaOps(settings, removals []string) ([]kadm.AlterClientQuotaOp, error) {
 }
 
 func setQuotas(
-	ctx context.Context, e *command.Env, adm *kadm.Client, of access.QuotaEntity, ops []kadm.AlterClientQuotaOp,
+	ctx context.Context, e *command.Env, client *kgo.Client, of access.QuotaEntity, ops []kadm.AlterClientQuotaOp,
 	dryRun bool,
 ) error {
-	if err := access.AlterQuotas(ctx, adm, of, ops, dryRun); err != nil {
+	if err := access.AlterQuotas(ctx, client, of, ops, dryRun); err != nil {
 		return err
 	}
 	text := access.EntityText(of.Entity())

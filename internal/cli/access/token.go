@@ -10,6 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -77,8 +78,8 @@ func newTokenCreate(e *command.Env) *cobra.Command {
 			for _, name := range renewers {
 				request.Renewers = append(request.Renewers, userPrincipal(name))
 			}
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				token, err := adm.CreateDelegationToken(ctx, request)
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				token, err := kadm.NewClient(client).CreateDelegationToken(ctx, request)
 				if err != nil {
 					return admin.WrapError("create a token", err)
 				}
@@ -110,8 +111,8 @@ func newTokenList(e *command.Env) *cobra.Command {
 		Example: "  stele token list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				tokens, err := adm.DescribeDelegationTokens(ctx)
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				tokens, err := listTokens(ctx, client)
 				if err != nil {
 					return admin.WrapError("list tokens", err)
 				}
@@ -138,14 +139,14 @@ func changeToken(
 	e *command.Env, cmd *cobra.Command, id string, period time.Duration,
 	change func(*kadm.Client, context.Context, []byte, time.Duration) (time.Time, error),
 ) error {
-	return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+	return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		what := cmd.Name() + " token " + id
-		token, err := findToken(ctx, adm, what, id)
+		token, err := findToken(ctx, client, what, id)
 		if err != nil {
 			return err
 		}
 		view := viewToken(token)
-		view.Expires, err = change(adm, ctx, token.HMAC, period)
+		view.Expires, err = change(kadm.NewClient(client), ctx, token.HMAC, period)
 		if err != nil {
 			return admin.WrapError(what, err)
 		}
@@ -154,8 +155,8 @@ func changeToken(
 }
 
 // findToken returns the token with this ID. what names the operation in errors.
-func findToken(ctx context.Context, adm *kadm.Client, what, id string) (kadm.DelegationToken, error) {
-	tokens, err := adm.DescribeDelegationTokens(ctx)
+func findToken(ctx context.Context, client *kgo.Client, what, id string) (kadm.DelegationToken, error) {
+	tokens, err := listTokens(ctx, client)
 	if err != nil {
 		return kadm.DelegationToken{}, admin.WrapError(what, err)
 	}
@@ -203,8 +204,8 @@ administrator: a super user, or a user with ALTER on the cluster who may see the
 			if !confirm.Previewing {
 				return changeToken(e, cmd, args[0], serverDefault, (*kadm.Client).ExpireDelegationToken)
 			}
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				token, err := findToken(ctx, adm, "expire token "+args[0], args[0])
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				token, err := findToken(ctx, client, "expire token "+args[0], args[0])
 				if err != nil {
 					return err
 				}
@@ -214,4 +215,10 @@ administrator: a super user, or a user with ALTER on the cluster who may see the
 		},
 	}
 	return e.Destructive(cmd, confirm)
+}
+
+func listTokens(ctx context.Context, client *kgo.Client) (kadm.DelegationTokens, error) {
+	return admin.RetryQuery(ctx, client, func() (kadm.DelegationTokens, error) {
+		return kadm.NewClient(client).DescribeDelegationTokens(ctx)
+	})
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/access"
 	"github.com/stelelog/stele/internal/cli/command"
 )
@@ -39,10 +38,10 @@ func newUserList(e *command.Env) *cobra.Command {
 		Example: "  stele user list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				users, err := adm.DescribeUserSCRAMs(ctx)
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				users, err := access.ListUsers(ctx, client)
 				if err != nil {
-					return admin.WrapError("list users", err)
+					return err
 				}
 				views, t := []userView{}, command.Table{Header: []string{"USER", "MECHANISM", "ITERATIONS"}}
 				for _, user := range users.Sorted() {
@@ -95,8 +94,8 @@ func newUserCreate(e *command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				if err := access.CreateUser(ctx, adm, user, password, mechanisms, iterations); err != nil {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				if err := access.CreateUser(ctx, client, user, password, mechanisms, iterations); err != nil {
 					return err
 				}
 				return e.Done("created", user)
@@ -128,11 +127,11 @@ The change counts as destructive only for the user as which the nodes log in to 
 			return err
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
 					return previewPasswordChange(ctx, e, client, args[0], confirm)
 				}
-				if err := access.ChangePassword(ctx, kadm.NewClient(client), args[0], password); err != nil {
+				if err := access.ChangePassword(ctx, client, args[0], password); err != nil {
 					return err
 				}
 				return e.Done("changed", args[0])
@@ -146,7 +145,7 @@ The change counts as destructive only for the user as which the nodes log in to 
 func previewPasswordChange(
 	ctx context.Context, e *command.Env, client *kgo.Client, user string, confirm *command.Confirmation,
 ) error {
-	if _, err := access.ExistingCredentials(ctx, kadm.NewClient(client), user); err != nil {
+	if _, err := access.ExistingCredentials(ctx, client, user); err != nil {
 		return err
 	}
 	isUserOfNodes, err := access.IsUserOfNodes(ctx, client, user)
@@ -175,9 +174,8 @@ The command rejects a user as which a running broker logs in to the other nodes.
 		Example: "  stele user delete ann",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				adm := kadm.NewClient(client)
-				have, err := access.ExistingCredentials(ctx, adm, args[0])
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				have, err := access.ExistingCredentials(ctx, client, args[0])
 				if err != nil {
 					return err
 				}
@@ -187,7 +185,7 @@ The command rejects a user as which a running broker logs in to the other nodes.
 				if confirm.Previewing {
 					return e.ShowPreview("delete user " + args[0] + ", revoke its tokens and close its connections")
 				}
-				if err := access.DeleteCredentials(ctx, adm, args[0], have); err != nil {
+				if err := access.DeleteCredentials(ctx, client, args[0], have); err != nil {
 					return err
 				}
 				return e.Done("deleted", args[0])

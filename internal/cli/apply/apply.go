@@ -19,8 +19,6 @@ import (
 	"github.com/stelelog/stele/internal/admin/apply"
 	"github.com/stelelog/stele/internal/admin/desired"
 	"github.com/stelelog/stele/internal/admin/topics"
-	"github.com/stelelog/stele/internal/base/backoff"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
 	topicscmd "github.com/stelelog/stele/internal/cli/topics"
@@ -157,12 +155,12 @@ func (c *applyCommand) retry(ctx context.Context, attempt func(context.Context, 
 	const quietPeriod = 2 * time.Second // a change that a broker has yet to apply is not worth a line
 	progress := c.ProgressOnChange()
 	var firstFailure time.Time
-	for retries := 0; ; retries++ {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		err := c.withReachableServers(ctx, attempt)
 		if _, isFinal := errors.AsType[finalError](err); err == nil || isFinal || !apply.MayPass(err) {
 			return err
 		}
-		if retries == 0 {
+		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
 		if time.Since(firstFailure) >= c.wait {
@@ -174,10 +172,8 @@ func (c *applyCommand) retry(ctx context.Context, attempt func(context.Context, 
 		if time.Since(firstFailure) > quietPeriod && ctx.Err() == nil {
 			progress(fmt.Sprintf("waiting up to %s for the cluster: %v", humanize.Duration(c.wait), err))
 		}
-		if !chans.Sleep(ctx, backoff.After(retries, 100*time.Millisecond, 2*time.Second)) {
-			return errors.New("interrupted")
-		}
 	}
+	return errors.New("interrupted")
 }
 
 // withReachableServers runs work with a new client of the bootstrap servers that respond now.

@@ -60,7 +60,7 @@ behind than remote.log.backup.interval.ms, or if a broker or partition reports a
 		Example: "  stele backup status\n  stele backup status orders --output json",
 		Args:    cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topics []string) error {
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 				status, err := backup.DescribeTier(ctx, client, topics...)
 				if err != nil {
 					return err
@@ -278,7 +278,7 @@ func (f *storeFlags) register(cmd *cobra.Command) {
 func openBucket(e *command.Env, cmd *cobra.Command, f storeFlags) (b tier.Bucket, err error) {
 	settings := []string{"remote.log.storage.url=" + f.url}
 	if f.url == "" {
-		if err := e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
+		if err := e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) (err error) {
 			b.ClusterID, settings, err = backup.StoreSettings(ctx, client)
 			return err
 		}); err != nil {

@@ -43,7 +43,7 @@ when a partition has no leader.`,
 			if wait <= 0 {
 				return command.Usagef("--wait must be positive, such as 5m")
 			}
-			return e.WithTimeLimit(cmd, wait, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Limits{Total: max(wait, time.Nanosecond)}, func(ctx context.Context, client *kgo.Client) error {
 				id, err := backup.CreateRestorePoint(ctx, client, name, e.ProgressOnChange())
 				if err != nil {
 					return err

@@ -88,7 +88,7 @@ the brokers are not asked. The leader of a backed-up topic then uploads what it 
 			o.DryRun = confirm.Previewing
 			var onBrokers map[int32]tier.Range
 			if store.url == "" {
-				err := e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
+				err := e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) (err error) {
 					onBrokers, err = offsetsOnLeaders(ctx, client, bucket.ClusterID, topic)
 					return err
 				})

@@ -47,7 +47,7 @@ broker holds. With --wait, print the progress until nothing is left to move; the
 		Example: "  stele balancer status\n  stele balancer status --wait 12h",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				if wait > 0 {
 					return awaitBalancer(ctx, e, client, wait)
 				}
@@ -154,7 +154,7 @@ func newBalancerSwitch(e *command.Env, name, short, setting string, value *strin
 		Example: "  stele balancer " + name,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				// Apache Kafka would store the setting, which it does not know, and report success.
 				if _, err := brokers.DescribeBalancer(ctx, client); err != nil {
 					return err
@@ -210,7 +210,7 @@ a topic for good, set the topic's balancer.enable to false.`,
 			if all == (len(topics) > 0) {
 				return command.Usagef("balancer adopt: name topics, or pass --all")
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				adopted, err := brokers.AdoptPartitions(ctx, client, topics)
 				if err != nil {
 					return err

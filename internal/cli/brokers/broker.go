@@ -49,7 +49,7 @@ func brokerCommand(
 			ids = append(ids, int32(id))
 		}
 		slices.Sort(ids)
-		return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+		return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 			return work(ctx, client, slices.Compact(ids))
 		})
 	}

@@ -22,7 +22,7 @@ lead because of a fault: disk-stalled, crashing or unreachable.`,
 		Example: "  stele broker list\n  stele broker list --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 				brokers, err := brokers.Loads(ctx, client)
 				if err != nil {
 					return err

@@ -36,7 +36,7 @@ func newClusterDescribe(e *command.Env) *cobra.Command {
 		Example: "  stele cluster describe\n  stele cluster describe --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 				view, err := brokers.DescribeCluster(ctx, client, e.ControllerAccess())
 				if err != nil {
 					return err

@@ -40,7 +40,7 @@ func newFeaturesDescribe(e *command.Env) *cobra.Command {
 		Example: "  stele cluster features describe",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				features, err := brokers.DescribeFeatures(ctx, client)
 				if err != nil {
 					return err
@@ -96,7 +96,7 @@ does not support is rejected. An upgrade that changes the metadata format cannot
 					name, int16(n), kind, kind == downgradeFeatures
 				req.FeatureUpdates = append(req.FeatureUpdates, one)
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				if err := brokers.UpdateFeatures(ctx, client, req); err != nil {
 					return fmt.Errorf("%s: %w", strings.Join(args, " "), err)
 				}

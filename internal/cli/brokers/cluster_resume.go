@@ -21,7 +21,7 @@ these settings of every topic, then run this command. It needs ALTER_CONFIGS on 
 		Example: "  stele topic describe orders\n  stele cluster resume-retention",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
 					return e.ShowPreview("let retention and compaction delete records again, " +
 						"by the present settings of each topic")
@@ -50,7 +50,7 @@ that are missing. A later restore cannot undo that. It needs ALTER_CONFIGS on th
 		Example: "  stele doctor\n  stele cluster admit-applications",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
 					return e.ShowPreview("serve applications with only the topics and committed offsets that the " +
 						"cluster has now")

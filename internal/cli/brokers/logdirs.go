@@ -25,7 +25,7 @@ func newClusterLogDirs(e *command.Env) *cobra.Command {
   stele cluster log-dirs --output json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				views, missing, err := brokers.DescribeLogDirs(ctx, client)
 				if err != nil {
 					return err

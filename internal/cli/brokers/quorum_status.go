@@ -19,7 +19,7 @@ each configured controller address is probed and the unreachable ones are report
 		Example: "  stele quorum status\n  stele quorum status --output json",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 				view, missing, err := brokers.DescribeQuorum(ctx, client, e.ControllerAccess())
 				if err != nil {
 					return err

@@ -22,7 +22,7 @@ func newQuorumList(e *command.Env) *cobra.Command {
 		Example: "  stele quorum list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				voters, _, err := brokers.ListVoters(ctx, client)
 				if err != nil {
 					return err
@@ -53,7 +53,7 @@ from it. If the node is still a voter under an old directory ID, remove that vot
 			if err != nil || bad != nil || host == "" {
 				return command.Usagef("quorum add %s: write host:port of its controller listener", args[0])
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				voter, err := brokers.AddVoter(ctx, client, e.ControllerAccess(), host, uint16(number))
 				if err != nil {
 					return err
@@ -84,7 +84,7 @@ This takes only the vote. To take a broker out of the cluster, use stele broker 
 			if err != nil {
 				return command.Usagef("quorum remove %s: the id of a node is a number", args[0])
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
 					return previewVoterRemoval(ctx, e, client, int32(id), directory, force)
 				}

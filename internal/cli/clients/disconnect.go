@@ -40,7 +40,7 @@ With ACLs, this needs ALTER on the cluster.`,
 			case selected.Principal != "" && !strings.Contains(selected.Principal, ":"):
 				selected.Principal = "User:" + selected.Principal
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				closed, err := clients.Disconnect(ctx, client, selected)
 				// If only some brokers have failed, the operator must still learn what the others did.
 				if len(closed) > 0 {

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -79,9 +80,8 @@ func (e *Env) Connect(
 			}
 		},
 	}
-	shared := append(connector.Options(), kgo.SeedBrokers(s.Bootstrap...), kgo.ClientID(s.ID), kgo.Rack(s.rack),
-		kgo.RetryTimeout(admin.RequestTimeout), kgo.MetadataMinAge(20*time.Millisecond), kgo.WithHooks(d),
-		admin.Software())
+	shared := slices.Concat(connector.Options(), admin.Options())
+	shared = append(shared, kgo.SeedBrokers(s.Bootstrap...), kgo.ClientID(s.ID), kgo.Rack(s.rack), kgo.WithHooks(d))
 	if usable != nil {
 		// A server has accepted these settings, so a broker that closes the connection is at a limit or stopping. The
 		// client would otherwise assume wrong TLS settings, and not try the next broker.
@@ -222,31 +222,69 @@ func (e *Env) ClientSettings(bootstrapGiven bool) (*ClientSettings, error) {
 // The range of request timeouts that franz-go accepts.
 const minRequestTimeout, maxRequestTimeout = time.Second, 15 * time.Minute
 
-// WithAdmin is WithClient for a kadm client.
-func (e *Env) WithAdmin(
-	ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kadm.Client) error,
-) error {
-	return e.WithClient(ctx, flags, func(ctx context.Context, client *kgo.Client) error {
-		return work(ctx, kadm.NewClient(client))
-	})
+// Limits say how long a command may use its client.
+type Limits struct {
+	// Total bounds all the work. With 0, the work may wait for the cluster for days.
+	Total time.Duration
+	// Request, unless it is 0, replaces the time that a broker may take to respond.
+	Request time.Duration
+	// StopIfUnreachable ends the work early if no broker responds at its advertised address.
+	StopIfUnreachable bool
 }
 
-// WithClient runs work with a client and a timeout, and adds connection advice to its error. It stops early if no
-// advertised address is reachable.
-func (e *Env) WithClient(
-	ctx context.Context, flags interface{ Changed(string) bool }, work func(context.Context, *kgo.Client) error,
-) error {
-	client, d, err := e.Connect(flags)
+// The limits that most commands use.
+var (
+	// Ordinary outlasts a failover.
+	Ordinary = Limits{Total: 2 * admin.RequestTimeout, StopIfUnreachable: true}
+	// Brief is for a command that still has something to say if only the bootstrap server is reachable.
+	Brief = Limits{Total: admin.RequestTimeout}
+	// FailFast is for a description that skips a broker which hangs.
+	FailFast = Limits{Total: 2 * admin.RequestTimeout, Request: admin.QueryTimeout / 2}
+	// Unlimited is for a command that follows a long change, such as the removal of a broker.
+	Unlimited = Limits{}
+)
+
+// WithClient runs work with a client for the cluster that the flags of cmd select, and adds advice on the connection to
+// the error of work.
+func (e *Env) WithClient(cmd *cobra.Command, limits Limits, work func(context.Context, *kgo.Client) error) error {
+	var options []kgo.Opt
+	if limits.Request > 0 {
+		options = append(options, kgo.RequestTimeoutOverhead(limits.Request))
+	}
+	client, dialer, err := e.Connect(cmd.Flags(), options...)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	ctx, cancel := CancelWhenAllUnreachable(ctx, client, d)
-	defer cancel()
-	ctx, stop := context.WithTimeout(ctx, 2*admin.RequestTimeout)
-	defer stop()
+	ctx := cmd.Context()
+	if limits.StopIfUnreachable {
+		var stop func()
+		ctx, stop = CancelWhenAllUnreachable(ctx, client, dialer)
+		defer stop()
+	}
+	if limits.Total > 0 {
+		ctx, cancel := context.WithTimeout(ctx, limits.Total)
+		defer cancel()
+		return dialer.Explain(work(ctx, client))
+	}
+	// Only the first request gets advice. Later, an unreachable broker may be the one that is being removed.
+	if err := client.Ping(ctx); err != nil {
+		return dialer.Explain(err)
+	}
 	err = work(ctx, client)
-	return d.Explain(err)
+	if errors.Is(err, context.Canceled) {
+		// Go's text for that means nothing to an operator who has pressed Ctrl-C.
+		return errors.New(strings.Replace(err.Error(), context.Canceled.Error(), "interrupted", 1))
+	}
+	return err
+}
+
+// Invocation returns a command for WithClient that has another context, or the flags of another tool. flags may be nil.
+func Invocation(ctx context.Context, flags *pflag.FlagSet) *cobra.Command {
+	cmd := &cobra.Command{}
+	cmd.SetContext(ctx)
+	cmd.Flags().AddFlagSet(flags)
+	return cmd
 }
 
 // CancelWhenAllUnreachable returns a context that is cancelled if no broker responds at its advertised
@@ -272,31 +310,6 @@ func CancelWhenAllUnreachable(ctx context.Context, client *kgo.Client, d *admin.
 	return ctx, func() { cancel(nil); check.Wait() }
 }
 
-// WithRequestTimeout runs f with a client for at most admin.RequestTimeout.
-func (e *Env) WithRequestTimeout(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
-	return e.WithTimeLimit(cmd, admin.RequestTimeout, f)
-}
-
-// WithFailFastClient runs f with a client whose short request timeout lets it skip an unresponsive broker.
-func (e *Env) WithFailFastClient(cmd *cobra.Command, f func(ctx context.Context, client *kgo.Client) error) error {
-	return e.WithTimeLimit(cmd, 2*admin.RequestTimeout, f, kgo.RequestTimeoutOverhead(admin.QueryTimeout/2))
-}
-
-// WithTimeLimit runs f with a client for at most limit, and adds connection advice to its error.
-func (e *Env) WithTimeLimit(
-	cmd *cobra.Command, limit time.Duration, f func(context.Context, *kgo.Client) error, options ...kgo.Opt,
-) error {
-	client, d, err := e.Connect(cmd.Flags(), options...)
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	ctx, cancel := context.WithTimeout(cmd.Context(), limit)
-	defer cancel()
-	err = f(ctx, client)
-	return d.Explain(err)
-}
-
 // NoteCause prints why an application waits, unless diagnose returns "". Each call has a new client, because an
 // administrative client would stay with the old source after a switchover.
 func (s *ClientSettings) NoteCause(
@@ -312,25 +325,6 @@ func (s *ClientSettings) NoteCause(
 	if why := diagnose(ctx, client); why != "" && ctx.Err() == nil {
 		fmt.Fprintf(notes, "waiting: %s\n", why)
 	}
-}
-
-// WithoutTimeout runs work that waits for the cluster, with a client.
-func (e *Env) WithoutTimeout(cmd *cobra.Command, work func(context.Context, *kgo.Client) error) error {
-	client, d, err := e.Connect(cmd.Flags())
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	// Add connection advice only to the first request. Later, an unreachable broker may be the one that is being removed.
-	if err := client.Ping(cmd.Context()); err != nil {
-		return d.Explain(err)
-	}
-	err = work(cmd.Context(), client)
-	if errors.Is(err, context.Canceled) {
-		// Go's text for that means nothing to an operator who has pressed Ctrl-C.
-		return errors.New(strings.Replace(err.Error(), context.Canceled.Error(), "interrupted", 1))
-	}
-	return err
 }
 
 // ReachAnyBroker fails if no broker responds at its advertised address, which means that the addresses are wrong. Some

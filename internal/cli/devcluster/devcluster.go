@@ -15,7 +15,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/cli/provision"
 )
@@ -56,8 +56,8 @@ type CommandLine struct {
 	Execute func(ctx context.Context, args []string, out, errOut io.Writer) bool
 	// ShowTable writes a table to Out.
 	ShowTable func(header []string, rows [][]any) error
-	// WithAdmin calls f with a client that the given properties file configures.
-	WithAdmin func(ctx context.Context, file string, f func(context.Context, *kadm.Client) error) error
+	// WithClient calls f with a client that the given properties file configures.
+	WithClient func(ctx context.Context, file string, f func(context.Context, *kgo.Client) error) error
 }
 
 // cluster supervises the node processes.

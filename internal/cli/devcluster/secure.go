@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/cli/properties"
@@ -85,7 +86,8 @@ func (c *cluster) writeCertificates() error {
 
 // grantApp creates the ACLs of appUser. It leaves a cluster alone that has ACLs, which its owner may have edited.
 func (c *cluster) grantApp(ctx context.Context) error {
-	return c.cli.WithAdmin(ctx, c.clientFile(), func(ctx context.Context, adm *kadm.Client) error {
+	return c.cli.WithClient(ctx, c.clientFile(), func(ctx context.Context, client *kgo.Client) error {
+		adm := kadm.NewClient(client)
 		existing, err := adm.DescribeACLs(ctx, kadm.NewACLs().AnyResource().ResourcePatternType(kadm.ACLPatternAny).
 			Allow().AllowHosts().Deny().DenyHosts().Operations(kadm.OpAny))
 		for _, found := range existing {

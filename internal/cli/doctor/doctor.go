@@ -120,7 +120,7 @@ With ACLs this needs ALTER_CONFIGS on the cluster.`,
 			if undo {
 				until = time.Time{}
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				o := rules.Options{Timeout: admin.RequestTimeout / 2, Production: true} // so that every risk can be named
 				found, err := report.Acknowledge(ctx, client, o, names, until)
 				if err != nil {

@@ -61,8 +61,8 @@ type watchedCluster struct {
 
 func withWatchedCluster(e *command.Env, cmd *cobra.Command, f func(context.Context, watchedCluster) error) error {
 	// A broker takes up to notify.Timeout to find out that a receiver does not respond.
-	patience := kgo.RequestTimeoutOverhead(notify.Timeout + admin.QueryTimeout)
-	return e.WithTimeLimit(cmd, 2*admin.RequestTimeout, func(ctx context.Context, client *kgo.Client) error {
+	limits := command.Limits{Total: 2 * admin.RequestTimeout, Request: notify.Timeout + admin.QueryTimeout}
+	return e.WithClient(cmd, limits, func(ctx context.Context, client *kgo.Client) error {
 		direct, err := admin.Connect(ctx, client, time.Second)
 		if err != nil {
 			return err
@@ -76,7 +76,7 @@ func withWatchedCluster(e *command.Env, cmd *cobra.Command, f func(context.Conte
 			return err
 		}
 		return f(ctx, watchedCluster{direct, client, status})
-	}, patience)
+	})
 }
 
 func (c watchedCluster) has(receiver string) bool {

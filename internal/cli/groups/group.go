@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -45,7 +44,7 @@ func newGroupList(e *command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				groups, missing, err := groups.List(ctx, client, wanted)
 				if err != nil {
 					return err
@@ -76,7 +75,7 @@ func newGroupDescribe(e *command.Env) *cobra.Command {
 		Example: "  stele group describe billing\n  stele group describe billing --output json",
 		Args:    cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, groupIDs []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				return command.DescribeEach(e, groupIDs, showGroup, func(group string) (groups.Group, error) {
 					view, err := groups.Describe(ctx, client, group)
 					e.Incomplete(view.Missing...)
@@ -94,20 +93,16 @@ func newGroupDelete(e *command.Env) *cobra.Command {
 		Short:   "Delete groups that have no members, with their offsets",
 		Example: "  stele group delete billing",
 		Args:    cobra.MinimumNArgs(1),
-		RunE: func(cmd *cobra.Command, groups []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+		RunE: func(cmd *cobra.Command, groupIDs []string) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
-					return previewGroupDeletions(ctx, e, client, groups)
-				}
-				results, err := kadm.NewClient(client).DeleteGroups(ctx, groups...)
-				if err != nil && len(results) == 0 {
-					return admin.WrapError("delete groups", err)
+					return previewGroupDeletions(ctx, e, client, groupIDs)
 				}
 				var errs []error
 				var deleted []string
-				for _, group := range groups {
-					if result, ok := results[group]; !ok || result.Err != nil {
-						errs = append(errs, admin.WrapError("delete group "+group, cmp.Or(result.Err, err)))
+				for _, group := range groupIDs {
+					if err := groups.Delete(ctx, client, group); err != nil {
+						errs = append(errs, err)
 					} else {
 						deleted = append(deleted, group)
 					}
@@ -174,11 +169,11 @@ func newGroupDeleteOffsets(e *command.Env) *cobra.Command {
 			if len(topics) == 0 {
 				return command.Usagef("group delete-offsets %s: required flag: --topic TOPIC", args[0])
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if confirm.Previewing {
 					return previewOffsetDeletions(ctx, e, client, args[0], topics)
 				}
-				if err := groups.DeleteOffsets(ctx, kadm.NewClient(client), args[0], topics); err != nil {
+				if err := groups.DeleteOffsets(ctx, client, args[0], topics); err != nil {
 					return err
 				}
 				if e.Output == "json" {
@@ -254,7 +249,7 @@ to the start and end of the log.`,
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			target.Execute = !confirm.Previewing
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				return resetOffsets(ctx, e, client, args[0], target, connectionFlags(e, cmd))
 			})
 		},

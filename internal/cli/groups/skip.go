@@ -59,7 +59,7 @@ func newGroupSkip(e *command.Env) *cobra.Command {
   stele group skip billing --topic orders:1 --offset 41 --copy-to orders.dead --yes`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithTimeLimit(cmd, 2*time.Minute+3*c.watch, c.run)
+			return e.WithClient(cmd, command.Limits{Total: 2*time.Minute + 3*c.watch}, c.run)
 		},
 	}
 	flags := cmd.Flags()

@@ -2,6 +2,7 @@
 package migrate
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,8 +12,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/migrate"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/vfs"
 	"github.com/stelelog/stele/internal/cli/command"
@@ -148,9 +149,6 @@ never overwritten. The command fails if the log is empty, as on a controller wit
 	return cmd
 }
 
-// migratePassInterval is the pause between two passes of migrate status --wait.
-const migratePassInterval = 500 * time.Millisecond
-
 func runMigrationCheck(e *command.Env, cmd *cobra.Command, f migrateFlags, allSteps bool) error {
 	if f.To != migrate.Stele && f.To != migrate.Kafka {
 		return command.Usagef("--to %s: use stele or kafka", f.To)
@@ -208,25 +206,23 @@ func migrationPending(r migrate.Report) error {
 // awaitMigration repeats assess until nothing is pending, a blocker appears or wait has passed.
 func awaitMigration(
 	ctx context.Context, e *command.Env, wait time.Duration, assess func() (migrate.Report, error),
-) (migrate.Report, error) {
-	deadline, shown := time.Now().Add(wait), time.Now()
-	for {
-		report, err := assess()
+) (report migrate.Report, err error) {
+	shown := time.Now()
+	for range admin.Attempts(ctx, wait) {
+		report, err = assess()
 		pending := err
 		if err == nil {
 			pending = migrationPending(report)
 		}
-		if pending == nil || len(report.Blockers) > 0 || !time.Now().Before(deadline) {
+		if pending == nil || len(report.Blockers) > 0 {
 			return report, err
 		}
 		if time.Since(shown) >= command.WaitProgressInterval {
 			shown = time.Now()
 			fmt.Fprintf(e.Err, "waiting: %s\n", humanize.OneLine(pending.Error()))
 		}
-		if !chans.Sleep(ctx, migratePassInterval) {
-			return report, ctx.Err()
-		}
 	}
+	return report, cmp.Or(ctx.Err(), err)
 }
 
 func showMigration(e *command.Env, r migrate.Report, allSteps bool) error {

@@ -29,7 +29,7 @@ const keepAllUsage = "with --force, keep the records after the restore point; ap
 
 // forcePromotion runs `mirror promote --force`.
 func forcePromotion(e *command.Env, cmd *cobra.Command, link string, o mirror.ForceOptions, previewing bool) error {
-	return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+	return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 		if previewing {
 			plan, err := mirror.PlanForcedPromotion(ctx, client, link, o)
 			if err != nil {

@@ -151,7 +151,7 @@ that they name, are stored in this cluster's metadata. No command shows them.`,
 			if err != nil {
 				return err
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				link, err := mirror.Create(ctx, client, spec)
 				if err != nil {
 					return err
@@ -190,7 +190,7 @@ and must lead to the same cluster. Stored credentials are never sent to a new ad
 			if !f.anyGiven(cmd) {
 				return command.Usagef("mirror update: nothing to change (see `stele mirror update --help`)")
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
 				if err != nil {
 					return err
@@ -251,7 +251,7 @@ read-only. Records that the source's retention removes meanwhile are reported as
 		Example: "  stele mirror pause east\n  stele mirror pause east --topic orders",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				paused, err := mirror.Pause(ctx, client, args[0], topics)
 				if err != nil {
 					return err
@@ -291,7 +291,7 @@ of stele discarded.`,
 				}
 				return previewMirrorChange(e, cmd, args[0], topics, change)
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				resumed, err := mirror.Resume(ctx, client, args[0], topics, truncate)
 				if err != nil {
 					return err
@@ -346,7 +346,7 @@ earlier failover, no flags are needed.`,
   stele mirror switchover west`,
 		Args: cobra.ExactArgs(1),
 		PreRunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
 				defer cancel()
 				mirrors, err := mirror.Describe(ctx, client, extension.MirrorQuery{Link: args[0]})
@@ -359,7 +359,7 @@ earlier failover, no flags are needed.`,
 			})
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				ctx, cancel := context.WithTimeout(ctx, reversalTimeout)
 				defer cancel()
 				if confirm.Previewing {
@@ -395,7 +395,7 @@ later writes at the source are no longer reported.`,
 				return previewMirrorChange(e, cmd, args[0], nil,
 					"delete the link and its credentials, provided that all its topics are promoted")
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if err := mirror.Delete(ctx, client, args[0]); err != nil {
 					return err
 				}
@@ -409,7 +409,7 @@ later writes at the source are no longer reported.`,
 // previewMirrorChange prints the state and the lag of the named topics, or of all topics of the link, and then
 // the change.
 func previewMirrorChange(e *command.Env, cmd *cobra.Command, link string, topics []string, change string) error {
-	return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+	return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		mirrors, err := findMirrors(ctx, e, client, extension.MirrorQuery{Link: link, Topics: topics})
 		if err != nil {
 			return err

@@ -104,7 +104,7 @@ Keep the link afterwards: it reports the records that the source has beyond the 
 				forced := mirror.ForceOptions{Topics: o.Topics, KeepAll: keepAll, Timeout: o.Timeout}
 				return forcePromotion(e, cmd, args[0], forced, confirm.Previewing)
 			}
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
 				return promote(ctx, e, client, args[0], o, confirm.Previewing)
 			})
@@ -303,7 +303,7 @@ switchover that was interrupted. It changes nothing if one of the topics has got
 		Example: "  stele mirror demote east\n  stele mirror demote east --topic orders",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
 				demoted, err := mirror.Demote(ctx, client, args[0], o, dryRun)
 				if err != nil {

@@ -33,7 +33,7 @@ cannot be reached. --verbose adds a row for each partition.`,
 			if len(args) == 1 {
 				query.Link = args[0]
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				mirrors, err := findMirrors(ctx, e, client, query)
 				if err != nil {
 					return err

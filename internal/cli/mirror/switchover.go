@@ -46,7 +46,7 @@ The two clusters never both accept writes. If the command was interrupted, repea
 			return readLinkProperties(e, "--reverse-source-config", reverseConfig, &o.Reverse)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				o.Source, o.Progress = sourceConnector(ctx, e, &source), waitingProgress(e)
 				if confirm.Previewing {
 					comparison, err := mirror.PreviewSwitchover(ctx, client, args[0], o)
@@ -113,7 +113,7 @@ Wait with that until all applications have moved.`,
 		Example: "  stele mirror reopen",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if !confirm.Previewing {
 					if err := mirror.AbandonHandovers(ctx, client); err != nil {
 						return err

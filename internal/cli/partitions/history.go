@@ -41,7 +41,7 @@ Against Apache Kafka, only the epochs, offsets and first record times are availa
 					"partition history: %s is not the number of a partition: write TOPIC PARTITION, such as orders 3",
 					args[1])
 			}
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				h, err := topics.DescribeHistory(ctx, client,
 					kafka.TopicPartition{Topic: args[0], Partition: int32(partition)})
 				if err != nil {

@@ -64,7 +64,7 @@ only if the others will not return. --dry-run shows what each election would ris
 			return err
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithRequestTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Brief, func(ctx context.Context, client *kgo.Client) error {
 				showsRisk := unclean && (all || confirm.Previewing)
 				if !showsRisk {
 					return elect(ctx, e, client, partitions, unclean)

@@ -10,6 +10,7 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -44,17 +45,9 @@ Every command can be repeated safely.`,
 
 // WithReassigner runs work without a timeout, because a reassignment can take days.
 func WithReassigner(e *command.Env, cmd *cobra.Command, work func(context.Context, *reassign.Reassigner) error) error {
-	client, d, err := e.Connect(cmd.Flags())
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	r := reassign.New(client, func(line string) { fmt.Fprintln(e.Err, line) })
-	// Add connection advice only to the first request. Later, an unreachable broker may be the one being drained.
-	if err := client.Ping(cmd.Context()); err != nil {
-		return d.Explain(err)
-	}
-	return work(cmd.Context(), r)
+	return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
+		return work(ctx, reassign.New(client, func(line string) { fmt.Fprintln(e.Err, line) }))
+	})
 }
 
 func newReassignPlanCommand(e *command.Env) *cobra.Command {

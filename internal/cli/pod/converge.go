@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -16,12 +15,10 @@ import (
 	"github.com/stelelog/stele/internal/admin/brokers"
 	"github.com/stelelog/stele/internal/admin/reassign"
 	"github.com/stelelog/stele/internal/admin/topics"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 )
 
 const (
-	retryInterval = 3 * time.Second
 	// copyRate is the default of balancer.move.rate, in bytes per second.
 	copyRate reassign.Rate = 50 << 20
 )
@@ -42,7 +39,7 @@ type Goal struct {
 // denied. It calls r.Progress from several goroutines.
 func Converge(ctx context.Context, r brokers.Resizer, goal Goal) error {
 	reported := ""
-	for {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		err := converge(ctx, r, goal)
 		if err == nil || admin.IsDenied(err) {
 			return err
@@ -51,10 +48,8 @@ func Converge(ctx context.Context, r brokers.Resizer, goal Goal) error {
 			reported = err.Error()
 			r.Progress("trying again: " + reported)
 		}
-		if !chans.Sleep(ctx, retryInterval) {
-			return ctx.Err()
-		}
 	}
+	return ctx.Err()
 }
 
 func converge(ctx context.Context, r brokers.Resizer, goal Goal) error {

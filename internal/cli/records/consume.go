@@ -269,7 +269,7 @@ func findPartitions(
 	e *command.Env, cmd *cobra.Command, o *consumeOptions, notes io.Writer,
 ) (partitions []consumer.TopicPartition, ids map[string]kadm.TopicID, err error) {
 	ids = map[string]kadm.TopicID{}
-	err = e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+	err = e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		cluster, err := kadm.NewClient(client).Metadata(ctx, o.topics...)
 		if err == nil {
 			err = command.ReachAnyBroker(ctx, client, cluster.Brokers.NodeIDs())
@@ -336,7 +336,7 @@ func checkTopicsRemain(ctx context.Context, e *command.Env, cmd *cobra.Command, 
 	ctx, cancel := context.WithTimeout(ctx, endLookupTimeout)
 	defer cancel()
 	var cluster kadm.Metadata
-	_ = e.WithClient(ctx, cmd.Flags(), func(ctx context.Context, client *kgo.Client) (err error) {
+	_ = e.WithClient(command.Invocation(ctx, cmd.Flags()), command.Ordinary, func(ctx context.Context, client *kgo.Client) (err error) {
 		cluster, err = kadm.NewClient(client).Metadata(ctx, slices.Collect(maps.Keys(ids))...)
 		return err
 	})

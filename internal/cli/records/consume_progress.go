@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/stelelog/stele/consumer"
-	"github.com/stelelog/stele/internal/base/chans"
+	"github.com/stelelog/stele/internal/admin"
 )
 
 const (
@@ -93,8 +93,8 @@ func (p *progress) lookUpEnds(
 
 // awaitEnds repeats lookUpEnds until it has found all ends or ctx is done. Poll reports the causes of failures.
 func (p *progress) awaitEnds(ctx context.Context, c *consumer.Consumer, missing []consumer.TopicPartition) {
-	for len(missing) > 0 {
-		if !chans.Sleep(ctx, pollTimeout) {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
+		if len(missing) == 0 {
 			return
 		}
 		missing, _ = p.lookUpEnds(ctx, c, missing)

@@ -44,7 +44,7 @@ func consumeShare(
 		return command.Usagef("expected accept, release or reject for --acknowledge, and no negative --count")
 	}
 	ctx := cmd.Context()
-	err := e.WithClient(ctx, cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+	err := e.WithClient(command.Invocation(ctx, cmd.Flags()), command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		ends, err := admin.ListOffsets(ctx, kadm.NewClient(client).ListEndOffsets, o.topics...)
 		if err = cmp.Or(err, ends.Error()); err != nil {
 			return admin.WrapError(consuming(o), err)

@@ -13,7 +13,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
 )
@@ -57,8 +56,10 @@ func compatCub(e *command.Env, cmd *cobra.Command, args []string) error {
 	defer cancel()
 	awaitListener(ctx, e.Bootstrap)
 	found := 0
-	for {
-		cluster, err := toolMetadata(ctx, e, c)
+	var err error
+	for range admin.Attempts(ctx, admin.NoTimeout) {
+		var cluster kadm.Metadata
+		cluster, err = toolMetadata(ctx, e, c)
 		if command.IsUsage(err) {
 			return err
 		}
@@ -66,11 +67,9 @@ func compatCub(e *command.Env, cmd *cobra.Command, args []string) error {
 		if found >= brokers {
 			return nil
 		}
-		if !chans.Sleep(ctx, brokerRetry) {
-			return errors.Join(fmt.Errorf("%s has %s after %d s, expected %d", c.bootstrap,
-				humanize.Plural(found, "broker"), seconds, brokers), err)
-		}
 	}
+	return errors.Join(fmt.Errorf("%s has %s after %d s, expected %d", c.bootstrap, humanize.Plural(found, "broker"),
+		seconds, brokers), err)
 }
 
 // compatCluster is kafka-cluster.sh cluster-id.
@@ -94,7 +93,7 @@ func compatCluster(e *command.Env, cmd *cobra.Command, args []string) error {
 
 // toolMetadata returns the ID and the brokers of the cluster that a tool's options name.
 func toolMetadata(ctx context.Context, e *command.Env, c *toolConnection) (cluster kadm.Metadata, err error) {
-	err = e.WithClient(ctx, c.flags, func(ctx context.Context, client *kgo.Client) error {
+	err = e.WithClient(command.Invocation(ctx, c.flags), command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		if cluster, err = kadm.NewClient(client).BrokerMetadata(ctx); err != nil {
 			return admin.WrapError("list the brokers", err)
 		}

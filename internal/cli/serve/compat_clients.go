@@ -19,11 +19,9 @@ import (
 
 	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/topics"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/cli/command"
-	topicscmd "github.com/stelelog/stele/internal/cli/topics"
 )
 
 // toolConnection holds the options with which Kafka's tools reach a cluster.
@@ -107,28 +105,27 @@ func compatTopics(e *command.Env, cmd *cobra.Command, args []string) error {
 		return err
 	}
 	awaitListener(cmd.Context(), e.Bootstrap)
-	return e.WithClient(cmd.Context(), c.flags, func(ctx context.Context, client *kgo.Client) error {
-		adm := kadm.NewClient(client)
+	return e.WithClient(command.Invocation(cmd.Context(), c.flags), command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		if a.create {
-			return compatCreateTopic(ctx, e, adm, a)
+			return compatCreateTopic(ctx, e, client, a)
 		}
-		topics, err := a.matchingTopics(ctx, adm)
+		names, err := a.matchingTopics(ctx, client)
 		switch {
 		case err != nil:
 			return err
 		case a.list:
-			fmt.Fprintln(e.Out, strings.Join(topics, "\n"))
+			fmt.Fprintln(e.Out, strings.Join(names, "\n"))
 			return nil
-		case len(topics) == 0 && a.topic != "" && !a.ifExists:
+		case len(names) == 0 && a.topic != "" && !a.ifExists:
 			return fmt.Errorf("topic '%s' does not exist", a.topic)
-		case len(topics) == 0:
+		case len(names) == 0:
 			return nil
 		case a.describe:
-			return compatDescribeTopics(ctx, e, client, topics, a.filter)
+			return compatDescribeTopics(ctx, e, client, names, a.filter)
 		case a.alter:
-			return topicscmd.AddPartitions(ctx, adm, topics, int(a.partitions))
+			return topics.AddPartitions(ctx, client, int(a.partitions), names...)
 		}
-		return compatDeleteTopics(ctx, adm, topics)
+		return compatDeleteTopics(ctx, client, names)
 	})
 }
 
@@ -148,9 +145,8 @@ func (a topicsArgs) check() error {
 	return nil
 }
 
-// brokerWait is how long Kafka's tools wait for a broker (default.api.timeout.ms), and brokerRetry the pause between
-// attempts.
-const brokerWait, brokerRetry = time.Minute, 100 * time.Millisecond
+// brokerWait is how long Kafka's tools wait for a broker (default.api.timeout.ms).
+const brokerWait = time.Minute
 
 // awaitListener waits until one of the addresses accepts connections. Init containers rely on that to wait for their
 // broker. If none does in time, the request that follows reports why.
@@ -164,20 +160,22 @@ func awaitListener(ctx context.Context, addresses []string) {
 		}
 		return err == nil
 	}
-	for ctx.Err() == nil && !slices.ContainsFunc(addresses, isListening) {
-		chans.Sleep(ctx, brokerRetry)
+	for range admin.Attempts(ctx, admin.NoTimeout) {
+		if slices.ContainsFunc(addresses, isListening) {
+			return
+		}
 	}
 }
 
 // matchingTopics returns the sorted topics that --topic selects. It is a regular expression in which commas separate
 // alternatives.
-func (a topicsArgs) matchingTopics(ctx context.Context, adm *kadm.Client) ([]string, error) {
+func (a topicsArgs) matchingTopics(ctx context.Context, client *kgo.Client) ([]string, error) {
 	alternatives := strings.NewReplacer(",", "|", " ", "").Replace(strings.Trim(a.topic, `"'`))
 	pattern, err := regexp.Compile("^(?:" + cmp.Or(alternatives, ".*") + ")$")
 	if err != nil {
 		return nil, command.Usagef("--topic %s: %w", a.topic, err)
 	}
-	all, err := adm.ListTopicsWithInternal(ctx)
+	all, err := admin.ListTopics(ctx, client)
 	if err != nil {
 		return nil, admin.WrapError("list topics", err)
 	}
@@ -191,35 +189,33 @@ func (a topicsArgs) matchingTopics(ctx context.Context, adm *kadm.Client) ([]str
 	return names, nil
 }
 
-func compatCreateTopic(ctx context.Context, e *command.Env, adm *kadm.Client, a topicsArgs) error {
+func compatCreateTopic(ctx context.Context, e *command.Env, client *kgo.Client, a topicsArgs) error {
 	configs, err := command.ParseSettings(a.configs)
 	if err != nil {
 		return err
 	}
-	result, err := adm.CreateTopic(ctx, a.partitions, a.replicationFactor, configs, a.topic)
-	if a.ifNotExists && admin.IsTopicExists(err) {
+	definition := topics.Definition{Partitions: a.partitions, ReplicationFactor: a.replicationFactor, Settings: configs}
+	results, err := topics.Create(ctx, client, definition, a.topic)
+	if err != nil {
+		return err
+	}
+	result := results[a.topic]
+	if a.ifNotExists && admin.IsTopicExists(result.Err) {
 		return nil
 	}
-	if err != nil {
-		return admin.WrapError("create topic "+a.topic, err, result.ErrMessage)
+	if result.Err != nil {
+		return admin.WrapError("create topic "+a.topic, result.Err, result.ErrMessage)
 	}
-	topics.AwaitPartitions(ctx, adm, map[string]int{a.topic: int(result.NumPartitions)})
 	e.PrintLine("Created topic %s.", a.topic)
 	return nil
 }
 
-func compatDeleteTopics(ctx context.Context, adm *kadm.Client, topicNames []string) error {
-	results, err := adm.DeleteTopics(ctx, topicNames...)
-	if err != nil {
-		return admin.WrapError("delete topics", err)
+func compatDeleteTopics(ctx context.Context, client *kgo.Client, topicNames []string) error {
+	deletions, err := topics.Delete(ctx, client, topicNames...)
+	for _, deletion := range deletions {
+		err = cmp.Or(err, deletion.Err)
 	}
-	for _, result := range results.Sorted() {
-		if result.Err != nil {
-			return admin.WrapError("delete topic "+result.Topic, result.Err, result.ErrMessage)
-		}
-	}
-	topics.AwaitDeletion(ctx, adm, topicNames)
-	return nil
+	return err
 }
 
 func compatDescribeTopics(

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/cli/command"
 	"github.com/stelelog/stele/internal/cli/devcluster"
@@ -68,14 +68,9 @@ func devCommandLine(e *command.Env, root command.Tree) devcluster.CommandLine {
 			}
 			return e.Show(nil, t)
 		},
-		WithAdmin: func(ctx context.Context, file string, f func(context.Context, *kadm.Client) error) error {
+		WithClient: func(ctx context.Context, file string, f func(context.Context, *kgo.Client) error) error {
 			as := &command.Env{Out: e.Out, Err: e.Err, CommandConfig: file, Abort: func(error) {}}
-			return as.WithAdmin(ctx, noFlags{}, f)
+			return as.WithClient(command.Invocation(ctx, nil), command.Ordinary, f)
 		},
 	}
 }
-
-// noFlags tells a client that no flag overrides its properties file.
-type noFlags struct{}
-
-func (noFlags) Changed(string) bool { return false }

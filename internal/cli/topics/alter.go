@@ -64,7 +64,7 @@ removed, or if the plan for new replicas has a warning, such as too little disk 
 				return err
 			}
 			if c.confirm.Previewing {
-				return e.WithTimeLimit(cmd, 2*admin.RequestTimeout, func(
+				return e.WithClient(cmd, command.Limits{Total: 2 * admin.RequestTimeout}, func(
 					ctx context.Context, client *kgo.Client,
 				) error {
 					return c.preview(ctx, client, replicas)
@@ -163,7 +163,9 @@ func (c *alterCommand) validate(ctx context.Context, client *kgo.Client) error {
 	if c.partitions == 0 {
 		return nil
 	}
-	results, err := kadm.NewClient(client).ValidateUpdatePartitions(ctx, c.partitions, c.topic)
+	results, err := admin.RetryQuery(ctx, client, func() (kadm.CreatePartitionsResponses, error) {
+		return kadm.NewClient(client).ValidateUpdatePartitions(ctx, c.partitions, c.topic)
+	})
 	if err := cmp.Or(err, results[c.topic].Err); err != nil {
 		return admin.WrapError("alter topic "+c.topic, err, results[c.topic].ErrMessage)
 	}
@@ -181,7 +183,7 @@ func (c *alterCommand) apply(cmd *cobra.Command, replicas *reassign.FactorChange
 	if settingsComeLast {
 		first = c.validate
 	}
-	if err := c.WithClient(cmd.Context(), cmd.Flags(), first); err != nil {
+	if err := c.WithClient(cmd, command.Ordinary, first); err != nil {
 		return err
 	}
 	if replicas == nil {
@@ -191,7 +193,7 @@ func (c *alterCommand) apply(cmd *cobra.Command, replicas *reassign.FactorChange
 		return err
 	}
 	if settingsComeLast {
-		if err := c.WithClient(cmd.Context(), cmd.Flags(), c.applySettingsAndPartitions); err != nil {
+		if err := c.WithClient(cmd, command.Ordinary, c.applySettingsAndPartitions); err != nil {
 			return err
 		}
 	}
@@ -210,14 +212,14 @@ func (c *alterCommand) apply(cmd *cobra.Command, replicas *reassign.FactorChange
 
 func (c *alterCommand) applySettingsAndPartitions(ctx context.Context, client *kgo.Client) error {
 	if len(c.changes) > 0 {
-		if err := topics.AlterTopicConfigs(ctx, client, c.topic, c.changes); err != nil {
+		if err := topics.AlterConfigs(ctx, client, topics.ConfigTarget{Topic: c.topic}, c.changes, false); err != nil {
 			return err
 		}
 	}
 	if c.partitions == 0 {
 		return nil
 	}
-	return AddPartitions(ctx, kadm.NewClient(client), []string{c.topic}, c.partitions)
+	return topics.AddPartitions(ctx, client, c.partitions, c.topic)
 }
 
 func (c *alterCommand) applyReplicas(cmd *cobra.Command, replicas *reassign.FactorChange) error {

@@ -62,7 +62,7 @@ func newConfigGet(e *command.Env) *cobra.Command {
 			if err := checkConfigTarget(target, cmd); err != nil {
 				return err
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				entries, err := topics.DescribeConfigs(ctx, client, target)
 				if err != nil {
 					return err
@@ -136,13 +136,13 @@ That includes a default of the brokers which topics inherit.`,
 			}
 			if confirm.Previewing {
 				// WithClient would give up at a broker that is down, whose partitions a preview reports as uncounted.
-				return e.WithTimeLimit(cmd, 2*admin.RequestTimeout, func(
+				return e.WithClient(cmd, command.Limits{Total: 2 * admin.RequestTimeout}, func(
 					ctx context.Context, client *kgo.Client,
 				) error {
 					return previewConfigs(ctx, e, client, target, changes, confirm)
 				})
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if err := setConfigs(ctx, e, client, target, changes, false); err != nil {
 					return err
 				}

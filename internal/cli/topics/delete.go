@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -39,7 +38,7 @@ and stele topic purge frees its space. A topic with deletion.protection.enable=t
 						topic, content)
 				}
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				if !confirm.Previewing {
 					return Delete(ctx, e, client, topics, ifThere)
 				}
@@ -59,7 +58,7 @@ and stele topic purge frees its space. A topic with deletion.protection.enable=t
 
 // describeTopicDeletions returns the preview of `stele topic delete`.
 func describeTopicDeletions(ctx context.Context, client *kgo.Client, topicNames []string, ifThere bool) ([]string, error) {
-	details, err := kadm.NewClient(client).ListTopicsWithInternal(ctx, topicNames...)
+	details, err := admin.ListTopics(ctx, client, topicNames...)
 	if err != nil {
 		return nil, admin.WrapError("delete topics", err)
 	}
@@ -96,38 +95,36 @@ func Delete(ctx context.Context, e *command.Env, client *kgo.Client, topicNames 
 	if len(notKept) > 0 {
 		backupcmd.BackUpBeforeDeletion(ctx, e, client)
 	}
-	wasWarnedOf := func(topic string) bool { return notKept[topic] != "" }
-	adm := kadm.NewClient(client)
-	results, err := adm.DeleteTopics(ctx, topicNames...)
+	deletions, err := topics.Delete(ctx, client, topicNames...)
 	if err != nil {
-		return admin.WrapError("delete topics", err)
+		return err
 	}
 	var errs []error
-	deleted := []string{}
-	for _, topic := range topicNames {
-		result := results[topic]
-		switch {
-		case result.Err == nil:
-			deleted = append(deleted, topic)
-		case ifThere && admin.IsUnknownTopic(result.Err):
-		default:
-			errs = append(errs, admin.WrapError("delete topic "+topic, result.Err, result.ErrMessage))
+	deleted, until := []string{}, map[string]int64{}
+	var withVerdict []string
+	for _, d := range deletions {
+		if ifThere && admin.IsUnknownTopic(d.Err) {
+			continue
 		}
-	}
-	topics.AwaitDeletion(ctx, adm, deleted)
-	// The deletions have succeeded whether or not the broker can say more.
-	untilByID, unknown := topics.RestorableUntil(ctx, client)
-	until := map[string]int64{}
-	for _, topic := range deleted {
-		e.PrintLine("deleted %s", topic)
-		if end, restorable := untilByID[kafka.UUID(results[topic].ID)]; restorable && !wasWarnedOf(topic) {
-			until[topic] = end
+		if d.Err != nil {
+			errs = append(errs, d.Err)
+			continue
+		}
+		deleted = append(deleted, d.Topic)
+		e.PrintLine("deleted %s", d.Topic)
+		// The warning above has said that the grace period may end within seconds.
+		if !d.Confirmed || notKept[d.Topic] != "" {
+			continue
+		}
+		withVerdict = append(withVerdict, d.Topic)
+		if d.RestorableUntil > 0 {
+			until[d.Topic] = d.RestorableUntil
 		}
 	}
 	if e.Output == "json" {
 		errs = append(errs, e.JSON(map[string]any{"deleted": deleted, "restorableUntilTimestamp": until}))
-	} else if unknown == nil {
-		noteGracePeriods(e, slices.DeleteFunc(deleted, wasWarnedOf), until)
+	} else {
+		noteGracePeriods(e, withVerdict, until)
 	}
 	return errors.Join(errs...)
 }
@@ -238,7 +235,7 @@ the topic.`,
 			if o.wait <= 0 {
 				return command.Usagef("--wait %v: expected a positive duration", o.wait)
 			}
-			return e.WithoutTimeout(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Unlimited, func(ctx context.Context, client *kgo.Client) error {
 				err := undelete(ctx, e, client, args[0], &o)
 				if _, lacksCopy := errors.AsType[noLocalCopyError](err); lacksCopy && backupcmd.IsEnabled(ctx, client) {
 					return backupcmd.Undelete(e, cmd, client, args[0], o.id, o.newName, err)
@@ -373,7 +370,7 @@ has the name now is not affected. It needs DELETE on the topic.`,
 		Example: "  stele topic purge orders\n  stele topic purge orders --id q1Sh-9_ISia_zwGINzRvyQ --yes",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				// After a preview, a topic that was deleted while the question was open must not be purged too.
 				if list.Topics == nil {
 					var err error

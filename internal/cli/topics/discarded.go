@@ -40,7 +40,7 @@ bucket, download the partition's objects first.`,
 		Example: "  stele discarded list\n  stele discarded list orders\n  stele discarded list --output json",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, topic []string) error {
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 				list, err := topics.ListDiscarded(ctx, client)
 				if err != nil {
 					return err
@@ -73,7 +73,7 @@ It needs ALTER_CONFIGS on the cluster.`,
 			if olderThan < 0 {
 				return command.Usagef("--older-than %v: expected a positive duration", olderThan)
 			}
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 				list, err := topics.ListDiscarded(ctx, client)
 				if err != nil {
 					return err

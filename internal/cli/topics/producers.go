@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/stelelog/stele/internal/admin/transactions"
 	"github.com/stelelog/stele/internal/base/humanize"
@@ -28,10 +28,10 @@ past the lowest one in a partition.`,
   stele topic producers orders --output json`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, topics []string) error {
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 				return command.DescribeEach(e, topics, showProducers,
 					func(topic string) (transactions.TopicProducers, error) {
-						return transactions.DescribeProducers(ctx, adm, topic, partitions, open)
+						return transactions.DescribeProducers(ctx, client, topic, partitions, open)
 					})
 			})
 		},

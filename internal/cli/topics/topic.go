@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -52,18 +51,12 @@ func newTopicCreate(e *command.Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return e.WithAdmin(cmd.Context(), cmd.Flags(), func(ctx context.Context, adm *kadm.Client) error {
-				results, err := adm.CreateTopics(ctx, partitions, factor, configs, topicNames...)
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				definition := topics.Definition{Partitions: partitions, ReplicationFactor: factor, Settings: configs}
+				results, err := topics.Create(ctx, client, definition, topicNames...)
 				if err != nil {
-					return admin.WrapError("create topics", err)
+					return err
 				}
-				wanted := map[string]int{}
-				for topic, result := range results {
-					if result.Err == nil {
-						wanted[topic] = int(result.NumPartitions)
-					}
-				}
-				topics.AwaitPartitions(ctx, adm, wanted)
 				return created(e, results, topicNames, ifAbsent)
 			})
 		},
@@ -132,12 +125,12 @@ with an unavailable partition is listed without these two.`,
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if deleted {
-				return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) error {
+				return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) error {
 					return listDeletedTopics(ctx, e, client)
 				})
 			}
-			return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
-				topics, err := kadm.NewClient(client).ListTopicsWithInternal(ctx)
+			return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
+				topics, err := admin.ListTopics(ctx, client)
 				if err != nil {
 					return admin.WrapError("list topics", err)
 				}
@@ -201,7 +194,7 @@ counted. --verbose and --output json list all.`,
   stele topic describe orders --output json`,
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, topicNames []string) error {
-			return e.WithFailFastClient(cmd, func(ctx context.Context, client *kgo.Client) (err error) {
+			return e.WithClient(cmd, command.FailFast, func(ctx context.Context, client *kgo.Client) (err error) {
 				if len(topicNames) == 0 {
 					if topicNames, err = topics.Filter(ctx, client, filter); err != nil {
 						return err
@@ -234,23 +227,6 @@ counted. --verbose and --output json list all.`,
 	flags.BoolVar(&overridesOnly, "topics-with-overrides", false, "only topics with settings of their own")
 	flags.BoolVar(&excludeInternal, "exclude-internal", false, "omit internal topics")
 	return e.VerboseFlag(cmd)
-}
-
-// AddPartitions grows topics to a total number of partitions, and waits until those are known.
-func AddPartitions(ctx context.Context, adm *kadm.Client, topicNames []string, total int) error {
-	results, err := adm.UpdatePartitions(ctx, total, topicNames...)
-	if err != nil {
-		return admin.WrapError("alter topic "+strings.Join(topicNames, ", "), err)
-	}
-	wanted := map[string]int{}
-	for _, result := range results.Sorted() {
-		if result.Err != nil {
-			return admin.WrapError("alter topic "+result.Topic, result.Err, result.ErrMessage)
-		}
-		wanted[result.Topic] = total
-	}
-	topics.AwaitPartitions(ctx, adm, wanted)
-	return nil
 }
 
 // internalTopicContent describes the state that is lost with each internal topic.

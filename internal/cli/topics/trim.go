@@ -45,7 +45,7 @@ offsets of the remaining records stay. The preview names the groups that would l
 			return err
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return e.WithTimeLimit(cmd, time.Minute, func(ctx context.Context, client *kgo.Client) (err error) {
+			return e.WithClient(cmd, command.Limits{Total: time.Minute}, func(ctx context.Context, client *kgo.Client) (err error) {
 				if trim == nil {
 					trim, err = topics.PlanTrim(ctx, client, selection, position)
 					if err != nil {

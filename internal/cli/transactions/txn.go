@@ -38,7 +38,7 @@ offset of a partition's oldest open transaction.`,
 func withTransactions(
 	e *command.Env, cmd *cobra.Command, work func(ctx context.Context, a transactions.Transactions) error,
 ) error {
-	return e.WithClient(cmd.Context(), cmd.Flags(), func(ctx context.Context, client *kgo.Client) error {
+	return e.WithClient(cmd, command.Ordinary, func(ctx context.Context, client *kgo.Client) error {
 		return work(ctx, transactions.New(client))
 	})
 }

@@ -15,8 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/stelelog/stele/internal/admin"
 	"github.com/stelelog/stele/internal/admin/topics"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
@@ -32,7 +32,6 @@ func Check(ctx context.Context, client *kgo.Client, o rules.Options) (rules.Repo
 }
 
 const (
-	passInterval = 250 * time.Millisecond
 	// confirmTime is how long voters may take to fetch again. Apache Kafka's wait up to 500 ms in each fetch.
 	confirmTime = 1500 * time.Millisecond
 )
@@ -48,7 +47,7 @@ func Await(
 	deadline := time.Now().Add(wait)
 	var earlier *kmsg.DescribeQuorumResponseTopicPartition
 	var confirmBy time.Time
-	for {
+	for range admin.Attempts(ctx, admin.NoTimeout) {
 		var report rules.Report
 		s, err := snapshot.Collect(ctx, client, o)
 		if err == nil {
@@ -75,10 +74,8 @@ func Await(
 			}
 			progress(report, err)
 		}
-		if !chans.Sleep(ctx, passInterval) {
-			return rules.Report{}, ctx.Err()
-		}
 	}
+	return rules.Report{}, ctx.Err()
 }
 
 // Acknowledge accepts the current findings that names selects, each by its ID, check or incident, until the given time. A time in

@@ -22,7 +22,6 @@ import (
 	"github.com/stelelog/stele/internal/admin/groups"
 	"github.com/stelelog/stele/internal/admin/history"
 	"github.com/stelelog/stele/internal/admin/mirror"
-	"github.com/stelelog/stele/internal/base/chans"
 	"github.com/stelelog/stele/internal/base/humanize"
 	"github.com/stelelog/stele/internal/base/javahash"
 	"github.com/stelelog/stele/internal/base/kafka"
@@ -56,12 +55,14 @@ const coordinatorStart = 2 * time.Second
 // Collect returns the current state. From the second call on it includes the produce and consume rates since the
 // previous call. It fails if the group is unknown or its coordinator is unavailable.
 func (c *GroupCollector) Collect(ctx context.Context) (*rules.GroupSnapshot, error) {
-	x, err := c.collectOnce(ctx)
-	if errors.Is(err, kerr.CoordinatorNotAvailable) {
-		// In a cluster whose consumers have never got that far, the first attempt has only started the creation of the
-		// offsets topic.
-		if chans.Sleep(ctx, coordinatorStart) {
-			x, err = c.collectOnce(ctx)
+	var x *rules.GroupSnapshot
+	var err error
+	// In a cluster whose consumers have never got that far, the first attempt only starts the creation of the offsets
+	// topic. The wait is short, because a coordinator that stays away is what the caller wants explained.
+	for range admin.Attempts(ctx, coordinatorStart) {
+		x, err = c.collectOnce(ctx)
+		if !errors.Is(err, kerr.CoordinatorNotAvailable) {
+			break
 		}
 	}
 	if err != nil && !errors.Is(err, admin.ErrNoSuchGroup) && !admin.IsDenied(err) {

@@ -154,7 +154,7 @@ func TestConsole(t *testing.T) {
 	c := startCluster(t)
 	b := openTab(t, "http://"+c.console)
 	for _, user := range []string{"admin", "guest", hostile} {
-		must(t, access.SetPassword(t.Context(), c.adm, user, "secret",
+		must(t, access.SetPassword(t.Context(), c.client, user, "secret",
 			[]kadm.CredInfo{{Mechanism: kadm.ScramSha256, Iterations: 4096}}))
 	}
 	b.open("/topics", "Log in to Stele")
@@ -294,7 +294,7 @@ func inspectCluster(c *cluster, b *tab) {
 	producer := c.newClient(kgo.TransactionalID(hostile), kgo.ClientID(hostile))
 	must(c.t, producer.BeginTransaction())
 	must(c.t, producer.ProduceSync(ctx, &kgo.Record{Topic: "payments"}).FirstErr())
-	must(c.t, access.AlterQuotas(ctx, c.adm, access.QuotaEntity{ClientID: hostile, Types: []string{"client-id"}},
+	must(c.t, access.AlterQuotas(ctx, c.client, access.QuotaEntity{ClientID: hostile, Types: []string{"client-id"}},
 		[]kadm.AlterClientQuotaOp{{Key: "producer_byte_rate", Value: 5e6}}, false))
 	c.awaitQuota()
 	_, err := c.adm.CreateACLs(ctx,

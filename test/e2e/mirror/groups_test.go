@@ -102,7 +102,7 @@ func TestAResetAtTheDestinationStaysUntilItsOffsetsAreDeleted(t *testing.T) {
 
 	for _, group := range []string{"billing", workers} {
 		destination.awaitSync("stele group delete-offsets " + group + " --topic orders")
-		must(t, groups.DeleteOffsets(destination.context(), destination.admin, group, []string{orders}))
+		must(t, groups.DeleteOffsets(destination.context(), destination.client, group, []string{orders}))
 	}
 	destination.awaitCommitted("billing", 7)
 	destination.awaitWorkersAt(8)

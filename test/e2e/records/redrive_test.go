@@ -264,7 +264,7 @@ func TestAResumeEndsAtTheSameOffsetsAndRepeatsNothingAfterTheProducerHasExpired(
 	thaw := s.freezeRedrive("orders", firstSettlement)
 	s.write(deadLetter("orders", 0, "new"))
 	harness.Until(t, "the expiry of the producer", func() bool {
-		described, err := transactions.DescribeProducers(t.Context(), kadm.NewClient(s.client), "orders", nil, false)
+		described, err := transactions.DescribeProducers(t.Context(), s.client, "orders", nil, false)
 		return err == nil && len(described.Producers) == 0
 	})
 	s.stele(0, "redrive orders-dlt --dry-run", "that an interrupted run was writing")

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/vfs"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 // An invalid frame ends a connection at once, as a TCP reset does.
@@ -20,9 +21,9 @@ func TestChangeIsAuditedIfTheClientDisconnects(t *testing.T) {
 	for _, addr := range []string{"n2:9092", "n1:9093"} {
 		t.Run(addr, func(t *testing.T) {
 			withCluster(t, "", 2, func(c *cluster) {
-				c.must(c.create("victim", []int32{2}))
-				conn, err := c.network.Attach(0).Dial(c.t.Context(), "tcp", addr)
-				c.must(err)
+				c.Must(c.create("victim", []int32{2}))
+				conn, err := c.Network.Attach(0).Dial(c.t.Context(), "tcp", addr)
+				c.Must(err)
 				defer conn.Close()
 				var once sync.Once
 				c.watchFiles(func(op vfs.Operation) {
@@ -35,9 +36,9 @@ func TestChangeIsAuditedIfTheClientDisconnects(t *testing.T) {
 				})
 				_, err = conn.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("probe")).AppendRequest(nil,
 					&kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"victim"}, TimeoutMillis: 30_000}, 1))
-				c.must(err)
+				c.Must(err)
 				advance(1)
-				if _, exists := c.nodes[1].Image().Topic("victim"); exists {
+				if _, exists := c.Node(1).Image().Topic("victim"); exists {
 					c.t.Fatal("the topic was not deleted")
 				}
 				if n := c.count("topic=victim.*client probe.*reason=topic-deleted"); n != 1 {
@@ -53,7 +54,7 @@ func TestDeleteRecordsIsAuditedIfItTimesOut(t *testing.T) {
 	withCluster(t, "", 2, func(c *cluster) {
 		c.write(3, sized(10))
 		advance(1)
-		c.kill(2)
+		c.Kill(2)
 		err := c.do(&kmsg.DeleteRecordsRequest{Topics: []kmsg.DeleteRecordsRequestTopic{{
 			Topic: fetchRequest(0).Topics[0].Topic, Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: 2}},
 		}}})
@@ -96,8 +97,8 @@ func TestMutationQuotaLimitsAutomaticTopicCreation(t *testing.T) {
 // All clients of a broker share its connection to the controller, and no ACL is needed to have a request forwarded.
 func TestRequestTooLargeForTheControllerKeepsTheForwardingConnection(t *testing.T) {
 	withCluster(t, "1:queued.max.request.bytes=8000000", 2, func(c *cluster) {
-		conn, err := c.dial(address(2))
-		c.must(err)
+		conn, err := c.dial(virtual.Address(2))
+		c.Must(err)
 		req := &kmsg.DeleteTopicsRequest{}
 		for i := range 2000 {
 			req.TopicNames = append(req.TopicNames, fmt.Sprintf("%0200d", i))
@@ -109,7 +110,7 @@ func TestRequestTooLargeForTheControllerKeepsTheForwardingConnection(t *testing.
 		if dials > 1 {
 			c.t.Errorf("the broker connected to the controller %d times", dials)
 		}
-		c.must(err)
+		c.Must(err)
 		if code := resp.(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode; code != kerr.MessageTooLarge.Code {
 			c.t.Errorf("got %v", kerr.ErrorForCode(code))
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/telemetry/events"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 // All connections have the principal User:ANONYMOUS. Node N connects from 10.0.0.N, and clients from 10.0.0.0.
@@ -45,11 +46,11 @@ func (c *cluster) denyClusterAction(host string) {
 	all := req.Creations[0]
 	all.Host, all.Operation, all.PermissionType = "*", kmsg.ACLOperationAll, kmsg.ACLPermissionTypeAllow
 	req.Creations = append(req.Creations, all)
-	c.must(c.do(req))
+	c.Must(c.do(req))
 }
 
 func (c *cluster) removeDenyACLs() {
-	c.must(c.do(&kmsg.DeleteACLsRequest{Version: 3, Filters: []kmsg.DeleteACLsRequestFilter{{
+	c.Must(c.do(&kmsg.DeleteACLsRequest{Version: 3, Filters: []kmsg.DeleteACLsRequestFilter{{
 		ResourceType: kmsg.ACLResourceTypeAny, ResourcePatternType: kmsg.ACLResourcePatternTypeAny,
 		Operation: kmsg.ACLOperationAny, PermissionType: kmsg.ACLPermissionTypeDeny,
 	}}}))
@@ -58,7 +59,7 @@ func (c *cluster) removeDenyACLs() {
 func TestBrokerWithoutClusterActionLogsAdviceAndRecovers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, withAuthorizer, allowEveryone, "ledger.topic.enable=true")
-		c.must(c.startWithTopic(2))
+		c.Must(c.startWithTopic(2))
 		c.autoCreate("__stele_events")
 		c.denyClusterAction("10.0.0.2")
 		advance(5)
@@ -85,9 +86,9 @@ func TestBrokerWithoutClusterActionLogsAdviceAndRecovers(t *testing.T) {
 func TestBrokerWithoutClusterActionFailsToStartWithAdvice(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, withAuthorizer, allowEveryone, "initial.broker.registration.timeout.ms=5000")
-		c.must(c.start(1))
+		c.Must(c.Start(1))
 		c.denyClusterAction("10.0.0.2")
-		if err := c.start(2); err == nil || !strings.Contains(err.Error(), "lacks CLUSTER_ACTION") {
+		if err := c.Start(2); err == nil || !strings.Contains(err.Error(), "lacks CLUSTER_ACTION") {
 			t.Errorf("got %v", err)
 		}
 	})
@@ -99,11 +100,11 @@ func TestRestartedNodesEnforceStoredACLs(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, withAuthorizer, allowEveryone, "metadata.max.retention.bytes=0",
 				fmt.Sprint("metadata.log.max.record.bytes.between.snapshots=", snapshotBytes))
-			c.must(c.startWithTopic(1))
-			c.must(c.do(denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "10.0.0.0")))
+			c.Must(c.startWithTopic(1))
+			c.Must(c.do(denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "10.0.0.0")))
 			advance(5)
-			c.kill(1)
-			c.must(errors.Join(c.start(1), c.start(2)))
+			c.Kill(1)
+			c.Must(errors.Join(c.Start(1), c.Start(2)))
 			req := &kmsg.DescribeConfigsRequest{Version: 4, Resources: []kmsg.DescribeConfigsRequestResource{
 				{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"},
 			}}
@@ -120,13 +121,13 @@ func TestBrokerRecordsDenialsOfAControllerOnlyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, withAuthorizer, allowEveryone, "1:process.roles=controller",
 			"1:listeners=CONTROLLER://n1:9093")
-		c.must(errors.Join(c.start(1), c.start(2)))
-		_, err := c.send(address(2), denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "*"),
+		c.Must(errors.Join(c.Start(1), c.Start(2)))
+		_, err := c.send(virtual.Address(2), denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "*"),
 			time.Minute)
-		c.must(err)
+		c.Must(err)
 		advance(1)
-		_, err = c.send(address(2), alterRequest(kmsg.ConfigResourceTypeTopic, "t", "retention.ms=1"), time.Minute)
-		if counts, _ := c.nodes[2].Ledger().Counts(); !errors.Is(err, kerr.TopicAuthorizationFailed) ||
+		_, err = c.send(virtual.Address(2), alterRequest(kmsg.ConfigResourceTypeTopic, "t", "retention.ms=1"), time.Minute)
+		if counts, _ := c.Node(2).Ledger().Counts(); !errors.Is(err, kerr.TopicAuthorizationFailed) ||
 			counts[events.Denied] != 1 {
 			t.Errorf("error %v, %d denials on the broker", err, counts[events.Denied])
 		}
@@ -139,7 +140,7 @@ func TestControllerWithoutACLsServesOnlySuperUsers(t *testing.T) {
 		c := newCluster(t, withAuthorizer, allowEveryone,
 			"2:process.roles=controller", "2:listeners=CONTROLLER://n2:9093",
 			"2:controller.quorum.voters=", "2:controller.quorum.bootstrap.servers=n1:9093")
-		_ = c.start(2) // it runs, but never becomes ready without a quorum
+		_ = c.Start(2) // it runs, but never becomes ready without a quorum
 		for req, want := range map[kmsg.Request]error{
 			&kmsg.DescribeUserSCRAMCredentialsRequest{}: kerr.ClusterAuthorizationFailed,
 			&kmsg.BrokerHeartbeatRequest{}:              kerr.NotController,
@@ -164,7 +165,7 @@ func TestControllersMustBeSuperUsers(t *testing.T) {
 				"2:listeners=CONTROLLER://n2:9093")
 			var both errgroup.Group
 			for id := 1; id <= 2; id++ {
-				both.Go(func() error { return c.start(id) })
+				both.Go(func() error { return c.Start(id) })
 				synctest.Wait()
 			}
 			err := both.Wait()

@@ -20,15 +20,15 @@ var balancerProbes = []probe{
 	{"balancer.enable=false", settled, 1, not(fillsANewBroker)},
 	{settled, "", 1, fillsANewBroker},
 	{"balancer.broker.gone.ms=5000", "", 2, func(c *cluster) bool {
-		c.must(c.start(3))
-		c.kill(2)
+		c.Must(c.Start(3))
+		c.Kill(2)
 		advance(25)
 		return slices.Equal(c.partitions("t")[0].Replicas, []int32{1, 3})
 	}},
 	{"balancer.move.rate=1024", "replica.fetch.max.bytes=10000", 1, func(c *cluster) bool {
 		c.write(20, sized(10_000))
-		c.must(c.start(2))
-		c.must(c.do(&kmsg.AlterPartitionAssignmentsRequest{Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{
+		c.Must(c.Start(2))
+		c.Must(c.do(&kmsg.AlterPartitionAssignmentsRequest{Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{
 			{Topic: "t", Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{2}}}},
 		}}))
 		advance(5)
@@ -40,24 +40,24 @@ var balancerProbes = []probe{
 
 // fillsANewBroker reports whether a second broker gets one of the two partitions of "t" within 15 seconds.
 func fillsANewBroker(c *cluster) bool {
-	c.must(c.do(&kmsg.CreatePartitionsRequest{
+	c.Must(c.do(&kmsg.CreatePartitionsRequest{
 		TimeoutMillis: 5000, Topics: []kmsg.CreatePartitionsRequestTopic{{Topic: "t", Count: 2}},
 	}))
-	c.must(c.start(2))
+	c.Must(c.Start(2))
 	advance(15)
 	return slices.Equal(c.partitions("t")[1].Replicas, []int32{2})
 }
 
 func (c *cluster) drainSecondBroker() {
 	req := private.ChangeBrokers.Request(extension.BrokerChange{Action: extension.StartRemoval, Brokers: []int32{2}})
-	c.must(c.do(req))
+	c.Must(c.do(req))
 }
 
 func (c *cluster) balancerStatus() (status extension.BalancerStatus) {
 	req := private.BalancerStatus.Request(private.None{})
 	resp, err := call[*kmsg.DescribeClusterResponse](c, req)
-	c.must(err)
-	c.must(json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
+	c.Must(err)
+	c.Must(json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
 	return status
 }
 
@@ -65,10 +65,10 @@ func (c *cluster) balancerStatus() (status extension.BalancerStatus) {
 func TestAMoveKeepsItsRateAndEndsAlthoughProducersWriteFaster(t *testing.T) {
 	const given = "balancer.move.rate=20000 replica.fetch.max.bytes=10000 http.listen=n1:9644 2:http.listen= 3:http.listen="
 	withCluster(t, given, 2, func(c *cluster) {
-		c.must(c.alter(kmsg.ConfigResourceTypeBroker, "", "follower.replication.throttled.rate=1"))
+		c.Must(c.alter(kmsg.ConfigResourceTypeBroker, "", "follower.replication.throttled.rate=1"))
 		c.write(60, sized(10_000))
-		before := c.nodes[1].Quorum().Committed().ConfigResources().Len()
-		c.must(c.start(3))
+		before := c.Node(1).Quorum().Committed().ConfigResources().Len()
+		c.Must(c.Start(3))
 		c.drainSecondBroker()
 		running := 0.0
 		for range 600 {
@@ -86,7 +86,7 @@ func TestAMoveKeepsItsRateAndEndsAlthoughProducersWriteFaster(t *testing.T) {
 		if got := c.partitions("t")[0].Replicas; !slices.Equal(got, []int32{1, 3}) || running < 25 {
 			t.Errorf("the replicas are %v after a move of %.0f s, want 1 and 3 after about 30 s", got, running)
 		}
-		if after := c.nodes[1].Quorum().Committed().ConfigResources().Len(); after != before {
+		if after := c.Node(1).Quorum().Committed().ConfigResources().Len(); after != before {
 			t.Errorf("%d resources have settings, want the same %d as before the move", after, before)
 		}
 	})

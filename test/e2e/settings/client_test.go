@@ -15,6 +15,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 // Unless a method takes a topic or a node, it uses partition 0 of topic "t", group "g" and node 1.
@@ -22,7 +23,7 @@ import (
 func (c *cluster) dial(addr string) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
 	defer cancel()
-	conn, err := rpc.Dial(ctx, c.network.Attach(0).Dial, addr, rpc.DialOptions{ClientID: "probe"})
+	conn, err := rpc.Dial(ctx, c.Network.Attach(0).Dial, addr, rpc.DialOptions{ClientID: "probe"})
 	if err == nil {
 		c.t.Cleanup(conn.Close)
 	}
@@ -47,7 +48,7 @@ func (c *cluster) send(addr string, req kmsg.Request, timeout time.Duration) (km
 
 // call returns the response of node 1, never nil, and the transport error or first error code in it.
 func call[R kmsg.Response](c *cluster, req kmsg.Request) (R, error) {
-	resp, err := c.send(address(1), req, 40*time.Second)
+	resp, err := c.send(virtual.Address(1), req, 40*time.Second)
 	return resp.(R), err
 }
 
@@ -102,7 +103,7 @@ func (c *cluster) alter(kind kmsg.ConfigResourceType, resource string, settings 
 
 func (c *cluster) alterTopic(settings ...string) {
 	c.t.Helper()
-	c.must(c.alter(kmsg.ConfigResourceTypeTopic, "t", settings...))
+	c.Must(c.alter(kmsg.ConfigResourceTypeTopic, "t", settings...))
 }
 
 func (c *cluster) metadata(topic string) (*kmsg.MetadataResponse, error) {
@@ -135,7 +136,7 @@ type message struct {
 func (c *cluster) batch(m message) record.Batch {
 	b := record.NewBuilder(m.BuilderOptions)
 	for i := range max(m.keys, 1) {
-		c.must(b.Append(c.now().Add(-m.age).UnixMilli(), fmt.Append(nil, m.key, i), m.value, nil))
+		c.Must(b.Append(c.now().Add(-m.age).UnixMilli(), fmt.Append(nil, m.key, i), m.value, nil))
 	}
 	return b.Bytes()
 }
@@ -156,7 +157,7 @@ func (c *cluster) produce(m message) error { return c.do(c.produceRequest(m)) }
 func (c *cluster) write(times int, m message) {
 	c.t.Helper()
 	for range times {
-		c.must(c.produce(m))
+		c.Must(c.produce(m))
 	}
 }
 
@@ -201,7 +202,7 @@ func (c *cluster) has(offset int64) bool {
 func (c *cluster) stored(m message) record.Batch {
 	c.write(1, m)
 	batches, err := c.fetch(0)
-	c.must(err)
+	c.Must(err)
 	return batches[0]
 }
 
@@ -246,7 +247,7 @@ func heartbeatRequest(group, member string) *kmsg.ConsumerGroupHeartbeatRequest 
 
 func (c *cluster) describeGroup() kmsg.ConsumerGroupDescribeResponseGroup {
 	resp, err := call[*kmsg.ConsumerGroupDescribeResponse](c, &kmsg.ConsumerGroupDescribeRequest{Groups: []string{"g"}})
-	c.must(err)
+	c.Must(err)
 	return resp.Groups[0]
 }
 

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/stelelog/stele/internal/base/config"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 const (
@@ -37,11 +38,11 @@ var nodeProbes = []probe{
 	{"config.providers=env", "broker.rack=${env:RACK} " +
 		"config.providers.env.class=org.apache.kafka.common.config.provider.EnvVarConfigProvider", 0, starts},
 	{"controller.quorum.bootstrap.servers=n1:9093", "2:controller.quorum.voters=", 1, func(c *cluster) bool {
-		return c.start(2) == nil
+		return c.Start(2) == nil
 	}},
 	{"controller.quorum.auto.join.enable=true", "2:controller.quorum.voters= 2:process.roles=controller " +
 		"2:controller.quorum.bootstrap.servers=n1:9093 2:listeners=CONTROLLER://n2:9093", 1, func(c *cluster) bool {
-		return c.start(2) == nil && len(c.nodes[1].Quorum().Status().Voters) == 2
+		return c.Start(2) == nil && len(c.Node(1).Quorum().Status().Voters) == 2
 	}},
 	{"cluster.id=anotheranotheranother1", "", 1, func(c *cluster) bool {
 		resp, err := c.metadata("t")
@@ -50,7 +51,7 @@ var nodeProbes = []probe{
 	{"broker.rack=east", "", 1, func(c *cluster) bool { return c.brokers()[0].Rack != nil }},
 	{"advertised.listeners=PLAINTEXT://n9:9092", "", 1, func(c *cluster) bool { return c.brokers()[0].Host == "n9" }},
 	{"listeners=PLAINTEXT://n1:9099,CONTROLLER://n1:9093", "", 0, func(c *cluster) bool {
-		c.must(c.start(1))
+		c.Must(c.Start(1))
 		_, err := c.dial("n1:9099")
 		return err == nil
 	}},
@@ -68,8 +69,8 @@ var nodeProbes = []probe{
 		return len(c.partitions("__stele_events")) > 0
 	}},
 	{"connections.max.idle.ms=2000", "", 1, func(c *cluster) bool {
-		conn, err := c.dial(address(1))
-		c.must(err)
+		conn, err := c.dial(virtual.Address(1))
+		c.Must(err)
 		advance(6)
 		_, err = conn.Request(c.t.Context(), kmsg.NewPtrMetadataRequest())
 		return err != nil
@@ -93,7 +94,7 @@ var nodeProbes = []probe{
 	{"max.incremental.fetch.session.cache.slots=0", "", 1, not(opensFetchSession)},
 	{"max.incremental.fetch.session.cache.bytes=0", "", 1, not(opensFetchSession)},
 	{"max.request.partition.size.limit=1", "", 1, func(c *cluster) bool {
-		c.must(c.create("u"))
+		c.Must(c.create("u"))
 		resp, _ := call[*kmsg.DescribeTopicPartitionsResponse](c, kmsg.NewPtrDescribeTopicPartitionsRequest())
 		return resp.NextCursor != nil
 	}},
@@ -101,7 +102,7 @@ var nodeProbes = []probe{
 
 var replicationProbes = []probe{
 	{"min.insync.replicas=2", "", 2, func(c *cluster) bool {
-		c.kill(2)
+		c.Kill(2)
 		advance(12)
 		return rejects(message{}, kerr.NotEnoughReplicas)(c)
 	}},
@@ -111,7 +112,7 @@ var replicationProbes = []probe{
 	{"follower.replication.throttled.rate=1000", "", 1, throttles(2, 1, "follower.replication.throttled.replicas=*")},
 	{"num.replica.fetchers=4", "", 2, func(c *cluster) bool {
 		c.write(1, message{}) // a partition that was followed before the change is still replicated
-		c.must(c.create("u", slices.Repeat([][]int32{{2, 1}}, 8)...))
+		c.Must(c.create("u", slices.Repeat([][]int32{{2, 1}}, 8)...))
 		advance(2)
 		return c.countDuring("n1>n2:9092 Fetch", 5, func() {}) > 25
 	}},
@@ -122,13 +123,13 @@ var replicationProbes = []probe{
 	{"replica.fetch.max.bytes=1", "", 2, fetchesBatchByBatch},
 	{"replica.fetch.response.max.bytes=1", "", 2, fetchesBatchByBatch},
 	{"replica.fetch.backoff.ms=0", "", 2, func(c *cluster) bool {
-		c.kill(1)
+		c.Kill(1)
 		return repeats("n2 dial n1:9092", 30)(c)
 	}},
 	{"replica.socket.timeout.ms=1000", "", 2, redials("n1:9092")},
 	{"replica.socket.receive.buffer.bytes=4000000", "", 2, traces("n2>n1:9092 SO_RCVBUF=4000000")},
 	{"replica.lag.time.max.ms=2000", noEarlyFencing, 2, func(c *cluster) bool {
-		c.network.Block(2, 1)
+		c.Network.Block(2, 1)
 		c.write(1, message{acks: 1})
 		advance(5)
 		return len(c.partitions("t")[0].ISR) == 1
@@ -156,9 +157,9 @@ var controllerProbes = []probe{
 	}},
 	{"log.discarded.max.bytes=1", "", 1, func(c *cluster) bool {
 		c.write(1, sized(100))
-		c.must(c.do(&kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"t"}, TimeoutMillis: 5000}))
+		c.Must(c.do(&kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"t"}, TimeoutMillis: 5000}))
 		advance(3)
-		return len(c.nodes[1].Replicas().Discarded()) == 0
+		return len(c.Node(1).Replicas().Discarded()) == 0
 	}},
 	{"num.partitions=3", "", 1, func(c *cluster) bool { return c.create("u") == nil && len(c.partitions("u")) == 3 }},
 	{"default.replication.factor=2", "", 2, func(c *cluster) bool {
@@ -179,7 +180,7 @@ var controllerProbes = []probe{
 	}},
 	{"broker.heartbeat.interval.ms=100", "", 1, repeats("BrokerHeartbeat", 15)},
 	{"broker.session.timeout.ms=3000", noEarlyFencing, 2, func(c *cluster) bool {
-		c.network.Block(2, 1)
+		c.Network.Block(2, 1)
 		advance(5)
 		return len(c.brokers()) == 1
 	}},
@@ -189,23 +190,23 @@ var controllerProbes = []probe{
 		return len(c.brokers()) == 2
 	}},
 	{"controlled.shutdown.enable=false", "", 2, func(c *cluster) bool {
-		c.network.Block(2, 1) // a controlled shutdown now waits for the controller
-		return elapsed(c.nodes[2].Stop) < 1
+		c.Network.Block(2, 1) // a controlled shutdown now waits for the controller
+		return elapsed(c.Node(2).Stop) < 1
 	}},
 	{"initial.broker.registration.timeout.ms=1000", "", 0, func(c *cluster) bool {
-		return !errors.Is(c.start(2), context.DeadlineExceeded)
+		return !errors.Is(c.Start(2), context.DeadlineExceeded)
 	}},
 	{"controller.quorum.request.timeout.ms=60000", "broker.heartbeat.interval.ms=9000", 2, not(redials("n1:9093"))},
 	{"controller.quorum.election.timeout.ms=200", "controller.quorum.voters=1@n1:9093,2@n2:9093 " +
 		"2:process.roles=controller 2:listeners=CONTROLLER://n2:9093", 0, func(c *cluster) bool {
 		var starting errgroup.Group
-		starting.Go(func() error { return c.start(2) })
+		starting.Go(func() error { return c.Start(2) })
 		synctest.Wait()
-		c.must(errors.Join(c.start(1), starting.Wait()))
-		c.network.Block(1, 2)
-		c.network.Block(2, 1)
+		c.Must(errors.Join(c.Start(1), starting.Wait()))
+		c.Network.Block(1, 2)
+		c.Network.Block(2, 1)
 		advance(0.7)
-		return !c.nodes[1].Quorum().Status().Active && !c.nodes[2].Quorum().Status().Active
+		return !c.Node(1).Quorum().Status().Active && !c.Node(2).Quorum().Status().Active
 	}},
 	{"quota.window.num=100", "", 1, allowsProduceBurst},
 	{"quota.window.size.seconds=10", "", 1, allowsProduceBurst},
@@ -228,7 +229,7 @@ var controllerProbes = []probe{
 	{"metadata.log.segment.bytes=8388608", "", 1, func(c *cluster) bool {
 		for i := range 270 {
 			value := fmt.Sprint("metrics=", i, strings.Repeat("m", 32_000))
-			c.must(c.do(alterRequest(kmsg.ConfigResourceTypeClientMetrics, "m", value)))
+			c.Must(c.do(alterRequest(kmsg.ConfigResourceTypeClientMetrics, "m", value)))
 		}
 		return len(c.sizes(metadataLog, ".log")) > 1
 	}},
@@ -240,7 +241,7 @@ func (c *cluster) autoCreate(topic string) {
 	advance(1)
 }
 
-func starts(c *cluster) bool { return c.start(1) == nil }
+func starts(c *cluster) bool { return c.Start(1) == nil }
 
 // repeats observes that a trace line occurs at least n times in three seconds.
 func repeats(pattern string, n int) func(*cluster) bool {
@@ -249,25 +250,25 @@ func repeats(pattern string, n int) func(*cluster) bool {
 
 // redials observes that node 2 gives up a silent connection within five seconds.
 func redials(addr string) func(*cluster) bool {
-	return func(c *cluster) bool { return c.countDuring("n2 dial "+addr, 5, func() { c.network.Block(1, 2) }) > 0 }
+	return func(c *cluster) bool { return c.countDuring("n2 dial "+addr, 5, func() { c.Network.Block(1, 2) }) > 0 }
 }
 
 // get returns the body of a page of node 1's HTTP listener, or "" if there is no listener.
 func (c *cluster) get(path string) string {
-	client := http.Client{Transport: &http.Transport{DialContext: c.network.Attach(0).Dial, DisableKeepAlives: true}}
+	client := http.Client{Transport: &http.Transport{DialContext: c.Network.Attach(0).Dial, DisableKeepAlives: true}}
 	resp, err := client.Get("http://n1:9644" + path)
 	if err != nil {
 		return ""
 	}
 	defer resp.Body.Close()
 	body, err := io.ReadAll(resp.Body)
-	c.must(err)
+	c.Must(err)
 	return string(body)
 }
 
 func limitsConnections(c *cluster) bool {
 	for open := range 12 {
-		if _, err := c.dial(address(1)); err != nil {
+		if _, err := c.dial(virtual.Address(1)); err != nil {
 			return open == 8
 		}
 	}
@@ -278,13 +279,13 @@ func opensFetchSession(c *cluster) bool {
 	req := fetchRequest(0)
 	req.SessionEpoch = 0
 	resp, err := call[*kmsg.FetchResponse](c, req)
-	c.must(err)
+	c.Must(err)
 	return resp.SessionID != 0
 }
 
 func (c *cluster) reassign(topic string, replicas ...int32) {
 	partitions := []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: replicas}}
-	c.must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
+	c.Must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
 		TimeoutMillis: 5000,
 		Topics:        []kmsg.AlterPartitionAssignmentsRequestTopic{{Topic: topic, Partitions: partitions}},
 	}))
@@ -294,7 +295,7 @@ func (c *cluster) reassign(topic string, replicas ...int32) {
 // throttles observes that a new replica does not catch up with 2 MB in three seconds.
 func throttles(leader, follower int32, topicSettings ...string) func(*cluster) bool {
 	return func(c *cluster) bool {
-		c.must(c.start(2))
+		c.Must(c.Start(2))
 		c.write(3, sized(700_000))
 		c.reassign("t", leader)
 		c.alterTopic(topicSettings...)
@@ -304,7 +305,7 @@ func throttles(leader, follower int32, topicSettings ...string) func(*cluster) b
 }
 
 func fetchesBatchByBatch(c *cluster) bool {
-	heal := c.network.Block(2, 1)
+	heal := c.Network.Block(2, 1)
 	c.write(20, message{acks: 1})
 	return c.countDuring("n2>n1:9092 Fetch", 1, heal) > 15
 }
@@ -316,18 +317,18 @@ func electsPreferredLeader(c *cluster) bool {
 
 // loseISR leaves node 3, which is out of sync, as the only live replica.
 func loseISR(c *cluster) {
-	c.must(errors.Join(c.start(2), c.start(3)))
+	c.Must(errors.Join(c.Start(2), c.Start(3)))
 	c.reassign("t", 2, 3)
 	for _, id := range []int{3, 2} {
-		c.kill(id)
+		c.Kill(id)
 		advance(12)
 	}
-	c.must(c.start(3))
+	c.Must(c.Start(3))
 	advance(1)
 }
 
 func allowsMutationBurst(c *cluster) bool {
 	c.setQuota("client-id=probe", "controller_mutation_rate", 0.1)
-	c.must(c.create("u", onNode1(5)...))
+	c.Must(c.create("u", onNode1(5)...))
 	return c.create("v") == nil
 }

@@ -1,12 +1,10 @@
 package settings
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
-	"log/slog"
 	"net"
 	"regexp"
 	"slices"
@@ -23,16 +21,16 @@ import (
 	"github.com/stelelog/stele/internal/node"
 	"github.com/stelelog/stele/internal/node/webconsole"
 	"github.com/stelelog/stele/internal/telemetry/profiles"
+	"github.com/stelelog/stele/test/harness/virtual"
 	"github.com/stelelog/stele/test/sim/simnet"
 )
 
 // cluster runs real nodes on in-memory disks and an in-memory network. Node 1 is a broker and the only controller;
 // the others are brokers. It must be used inside a synctest bubble.
 type cluster struct {
+	*virtual.Cluster
 	t          *testing.T
-	network    *simnet.Network
-	settings   []string // "name=value" for all nodes, or "ID:name=value" for one
-	nodes      map[int]*testNode
+	settings   []string                 // "name=value" for all nodes, or "ID:name=value" for one
 	dialDelay  map[string]time.Duration // of the nodes' connections, by address
 	skew       atomic.Int64             // nanoseconds added to the nodes' wall clock
 	sharedDisk *vfs.Mem                 // see store
@@ -42,13 +40,6 @@ type cluster struct {
 	trace []string
 	// onFile, if set, runs before each file operation.
 	onFile func(vfs.Operation)
-}
-
-type testNode struct {
-	*node.Node
-	disk *vfs.Mem
-	fs   *vfs.Fault
-	host *simnet.Host
 }
 
 // baseSettings shorten delays and reduce background work. A probe may override any of them.
@@ -64,20 +55,19 @@ var baseSettings = []string{
 }
 
 func newCluster(t *testing.T, settings ...string) *cluster {
-	c := &cluster{t: t, network: simnet.New(1), settings: settings, nodes: map[int]*testNode{}}
-	c.sharedDisk = vfs.NewMem()
-	t.Cleanup(func() {
-		for id := range c.nodes {
-			c.kill(id)
-		}
-	})
+	c := &cluster{Cluster: virtual.NewCluster(t, simnet.New(1)), t: t, settings: settings, sharedDisk: vfs.NewMem()}
+	c.Config = func(id int) (*config.Broker, error) {
+		conf, _, err := c.config(id)
+		return conf, err
+	}
+	c.Customize, c.Log = c.customize, c
 	return c
 }
 
 func (c *cluster) config(id int, extra ...string) (*config.Broker, []config.Warning, error) {
 	set := append(slices.Clone(baseSettings), "listeners=PLAINTEXT://n1:9092,CONTROLLER://n1:9093")
 	if id > 1 {
-		set = append(set, fmt.Sprint("node.id=", id), "process.roles=broker", "listeners=PLAINTEXT://"+address(id))
+		set = append(set, fmt.Sprint("node.id=", id), "process.roles=broker", "listeners=PLAINTEXT://"+virtual.Address(id))
 	}
 	for _, s := range slices.Concat(c.settings, extra) {
 		if own, ok := strings.CutPrefix(s, fmt.Sprint(id, ":")); ok || s[1] != ':' {
@@ -87,23 +77,12 @@ func (c *cluster) config(id int, extra ...string) (*config.Broker, []config.Warn
 	return config.Parse(config.Sources{Set: set, DataDir: "/data", Env: []string{"RACK=east"}})
 }
 
-func address(id int) string { return fmt.Sprintf("n%d:9092", id) }
-
-// start starts a node, on its previous disk if it had one, and waits up to 30 seconds until it is ready.
-func (c *cluster) start(id int) error {
-	conf, _, err := c.config(id)
-	if err != nil {
+// customize traces what a node does with its disk and the network, and gives the node all optional parts.
+func (c *cluster) customize(id int, n *virtual.Node, options *node.Options) error {
+	if err := installCredentials(n.Disk); err != nil {
 		return err
 	}
-	n := &testNode{disk: vfs.NewMem(), host: c.network.Attach(id)}
-	if old := c.nodes[id]; old != nil {
-		n.disk = old.disk
-	}
-	if err := installCredentials(n.disk); err != nil {
-		return err
-	}
-	n.fs = vfs.NewFault(n.disk)
-	n.fs.Watch(func(op vfs.Operation) *vfs.Failure {
+	n.FS.Watch(func(op vfs.Operation) *vfs.Failure {
 		c.record("n%d %v %s", id, op.Kind, cmp.Or(op.To, op.Name))
 		c.mu.Lock()
 		onFile := c.onFile
@@ -113,52 +92,27 @@ func (c *cluster) start(id int) error {
 		}
 		return nil
 	})
-	c.nodes[id] = n
-	ctx, cancel := context.WithTimeout(c.t.Context(), 30*time.Second)
-	defer cancel()
-	n.Node, err = node.Start(ctx, conf, slog.New(slog.NewTextHandler(c, nil)), node.Options{
-		FS: n.fs, Now: c.now, Store: c.store(), Profiles: profiles.Handler(), Console: webconsole.New,
-		Listen: func(network, addr string) (net.Listener, error) {
-			l, err := n.host.Listen(network, addr)
-			return tracedListener{l, c}, err
-		},
-		Dial: func(ctx context.Context, network, addr string) (net.Conn, error) {
-			c.record("n%d dial %s", id, addr)
-			if delay := c.dialDelay[addr]; delay > 0 {
-				select {
-				case <-time.After(delay):
-				case <-ctx.Done():
-					return nil, ctx.Err()
-				}
+	options.Now, options.Store, options.Profiles, options.Console = c.now, c.store(), profiles.Handler(), webconsole.New
+	options.Listen = func(network, addr string) (net.Listener, error) {
+		l, err := n.Host.Listen(network, addr)
+		return tracedListener{l, c}, err
+	}
+	options.Dial = func(ctx context.Context, network, addr string) (net.Conn, error) {
+		c.record("n%d dial %s", id, addr)
+		if delay := c.dialDelay[addr]; delay > 0 {
+			select {
+			case <-time.After(delay):
+			case <-ctx.Done():
+				return nil, ctx.Err()
 			}
-			conn, err := n.host.Dial(ctx, network, addr)
-			return tracedConn{conn, c, fmt.Sprintf("n%d>%s", id, addr)}, err
-		},
-	})
-	if err != nil {
-		return err
+		}
+		conn, err := n.Host.Dial(ctx, network, addr)
+		return tracedConn{conn, c, fmt.Sprintf("n%d>%s", id, addr)}, err
 	}
-	return n.Ready(ctx)
-}
-
-// kill ends a node as SIGKILL does.
-func (c *cluster) kill(id int) {
-	if n := c.nodes[id]; n.Node != nil {
-		n.host.Disconnect(false)
-		n.disk = n.disk.CrashClone(vfs.LoseNothing, 0)
-		n.Kill()
-		n.Node = nil
-	}
+	return nil
 }
 
 func (c *cluster) now() time.Time { return time.Now().Add(time.Duration(c.skew.Load())) }
-
-func (c *cluster) must(err error) {
-	c.t.Helper()
-	if err != nil {
-		c.t.Fatal(err)
-	}
-}
 
 func (c *cluster) record(format string, args ...any) {
 	c.mu.Lock()
@@ -168,9 +122,6 @@ func (c *cluster) record(format string, args ...any) {
 
 // Write receives the nodes' log messages.
 func (c *cluster) Write(line []byte) (int, error) {
-	if bytes.Contains(line, []byte("panic")) {
-		c.t.Errorf("%s", line)
-	}
 	c.record("%s", line)
 	return len(line), nil
 }
@@ -204,7 +155,7 @@ func (c *cluster) watchFiles(f func(vfs.Operation)) {
 
 // sizes returns the sizes of the files with that suffix in a directory of node 1.
 func (c *cluster) sizes(dir, suffix string) (sizes []int64) {
-	entries, _ := c.nodes[1].disk.ReadDir(dir) // a missing directory has no files
+	entries, _ := c.Node(1).Disk.ReadDir(dir) // a missing directory has no files
 	for _, entry := range entries {
 		if info, err := entry.Info(); err == nil && strings.HasSuffix(entry.Name(), suffix) {
 			sizes = append(sizes, info.Size())

@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 const (
@@ -20,12 +22,12 @@ var consoleProbes = []probe{
 	{"console.path.prefix=/stele", withRemoteConsole, 1, consoleShows(`href="/stele/groups"`)},
 	{"console.read.only=true", withRemoteConsole, 1, consoleShows("This console is read-only")},
 	{"console.hosts=proxy", withRemoteConsole, 1, func(c *cluster) bool {
-		client := http.Client{Transport: &http.Transport{DialContext: c.network.Attach(0).Dial, DisableKeepAlives: true}}
+		client := http.Client{Transport: &http.Transport{DialContext: c.Network.Attach(0).Dial, DisableKeepAlives: true}}
 		req, err := http.NewRequest(http.MethodGet, "http://n1:9644/topics", nil)
-		c.must(err)
+		c.Must(err)
 		req.Host = "proxy"
 		resp, err := client.Do(req)
-		c.must(err)
+		c.Must(err)
 		defer resp.Body.Close()
 		return resp.StatusCode == http.StatusOK
 	}},
@@ -43,8 +45,8 @@ func consoleShows(text string) func(*cluster) bool {
 // decodesWithRegistry observes that the console decodes a record with a registry that requires a password.
 func decodesWithRegistry(password string) func(*cluster) bool {
 	return func(c *cluster) bool {
-		l, err := c.network.Attach(9).Listen("tcp", "n9:80")
-		c.must(err)
+		l, err := c.Network.Attach(9).Listen("tcp", "n9:80")
+		c.Must(err)
 		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if _, given, _ := r.BasicAuth(); given == password {
 				w.Write([]byte(`{"schema": "\"long\""}`))
@@ -52,12 +54,12 @@ func decodesWithRegistry(password string) func(*cluster) bool {
 		})}
 		go server.Serve(l)
 		defer server.Close()
-		client, err := kgo.NewClient(kgo.SeedBrokers(address(1)), kgo.Dialer(c.network.Attach(0).Dial),
+		client, err := kgo.NewClient(kgo.SeedBrokers(virtual.Address(1)), kgo.Dialer(c.Network.Attach(0).Dial),
 			kgo.AllowAutoTopicCreation())
-		c.must(err)
+		c.Must(err)
 		defer client.Close()
 		record := &kgo.Record{Topic: "avro", Value: []byte{0, 0, 0, 0, 1, 2}}
-		c.must(client.ProduceSync(c.t.Context(), record).FirstErr())
+		c.Must(client.ProduceSync(c.t.Context(), record).FirstErr())
 		return strings.Contains(c.get("/topics/avro/p/0/0"), "Avro, schema 1")
 	}
 }

@@ -29,7 +29,7 @@ var coordinatorProbes = withCoordinators([]probe{
 		return elapsed(func() { _ = c.do(commitRequest("")) }) < 2
 	}},
 	{"group.initial.rebalance.delay.ms=2000", "", 1, func(c *cluster) bool {
-		return elapsed(func() { c.must(c.join(10_000)) }) > 1
+		return elapsed(func() { c.Must(c.join(10_000)) }) > 1
 	}},
 	{"group.min.session.timeout.ms=0", "", 1, func(c *cluster) bool { return c.join(1000) == nil }},
 	{"group.max.session.timeout.ms=9000", "", 1, func(c *cluster) bool { return c.join(10_000) != nil }},
@@ -51,14 +51,14 @@ var coordinatorProbes = withCoordinators([]probe{
 		return err == nil && resp.HeartbeatIntervalMillis == 7000
 	}},
 	{"consumer.session.timeout.ms=6000", "group.consumer.min.session.timeout.ms=6000", 1, func(c *cluster) bool {
-		c.must(c.do(heartbeatRequest("g", "a")))
+		c.Must(c.do(heartbeatRequest("g", "a")))
 		advance(8)
 		return len(c.describeGroup().Members) == 0
 	}},
 	{"consumer.assignment.interval.ms=10000", "", 1, func(c *cluster) bool {
-		c.must(c.do(heartbeatRequest("g", "a")))
+		c.Must(c.do(heartbeatRequest("g", "a")))
 		advance(2)
-		c.must(c.do(heartbeatRequest("g", "b")))
+		c.Must(c.do(heartbeatRequest("g", "b")))
 		g := c.describeGroup()
 		return g.AssignmentEpoch < g.Epoch
 	}},
@@ -74,7 +74,7 @@ var coordinatorProbes = withCoordinators([]probe{
 		heartbeats := func() {
 			for range 4 {
 				resp, err := call[*kmsg.ConsumerGroupHeartbeatResponse](c, req)
-				c.must(err)
+				c.Must(err)
 				req.MemberEpoch = resp.MemberEpoch
 				advance(4)
 			}
@@ -108,7 +108,7 @@ var coordinatorProbes = withCoordinators([]probe{
 	}},
 	{"transaction.abort.timed.out.transaction.cleanup.interval.ms=100", "", 1, func(c *cluster) bool {
 		m, err := c.initTransactions(500)
-		c.must(errors.Join(err, c.beginTransaction(m)))
+		c.Must(errors.Join(err, c.beginTransaction(m)))
 		advance(2)
 		return c.transactionState() != "Ongoing"
 	}},
@@ -154,7 +154,7 @@ func hasLayout(topic string, partitions, replicas int) func(*cluster) bool {
 
 func hasConfig(topic, name, value string) func(*cluster) bool {
 	return func(c *cluster) bool {
-		return c.nodes[1].Image().Config(metadata.ConfigResource{
+		return c.Node(1).Image().Config(metadata.ConfigResource{
 			Type: metadata.ResourceTopic, Name: topic,
 		})[name] == value
 	}
@@ -162,20 +162,20 @@ func hasConfig(topic, name, value string) func(*cluster) bool {
 
 // stallReplication gives a topic a second in-sync replica and cuts that replica off.
 func stallReplication(c *cluster, topic string) (heal func()) {
-	c.must(c.start(2))
+	c.Must(c.Start(2))
 	c.reassign(topic, 1, 2)
-	return c.network.Block(2, 1)
+	return c.Network.Block(2, 1)
 }
 
 func expiresCommit(c *cluster) bool {
-	c.must(c.do(commitRequest("")))
+	c.Must(c.do(commitRequest("")))
 	advance(65)
 	return !c.hasCommit()
 }
 
 func expiresTransactionalID(c *cluster) bool {
 	_, err := c.initTransactions(60_000)
-	c.must(err)
+	c.Must(err)
 	advance(2)
 	return c.transactionState() == ""
 }
@@ -183,9 +183,9 @@ func expiresTransactionalID(c *cluster) bool {
 // nextTransaction returns the seconds that a Produce takes while the previous transaction needs 1.2 more seconds.
 func nextTransaction(c *cluster) float64 {
 	m, err := c.initTransactions(60_000)
-	c.must(errors.Join(err, c.beginTransaction(m)))
+	c.Must(errors.Join(err, c.beginTransaction(m)))
 	heal := stallReplication(c, "t")
-	c.must(c.endTransaction(m))
+	c.Must(c.endTransaction(m))
 	time.AfterFunc(1200*time.Millisecond, heal)
 	m.Producer.Epoch++
 	return elapsed(func() { _ = c.beginTransaction(m) })

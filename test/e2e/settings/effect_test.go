@@ -92,7 +92,7 @@ func (p probe) changes() []change {
 func (c *cluster) startWithTopic(nodes int) error {
 	var replicas []int32
 	for id := 1; id <= nodes; id++ {
-		if err := c.start(id); err != nil {
+		if err := c.Start(id); err != nil {
 			return err
 		}
 		replicas = append(replicas, int32(id))
@@ -115,10 +115,10 @@ func (p probe) run(t *testing.T, ch change) (observed bool) {
 			c.settings = append(c.settings, ch.setting())
 		}
 		if p.nodes > 0 {
-			c.must(c.startWithTopic(p.nodes))
+			c.Must(c.startWithTopic(p.nodes))
 		}
 		if ch.kind != 0 {
-			c.must(c.alter(ch.kind, ch.resource, ch.setting()))
+			c.Must(c.alter(ch.kind, ch.resource, ch.setting()))
 		}
 		observed = p.observe(c)
 	})
@@ -184,7 +184,7 @@ func otherValue(t *testing.T, d *config.Def) string {
 func TestSettingWithoutEffectWarnsOrIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		c.must(c.startWithTopic(1))
+		c.Must(c.startWithTopic(1))
 		for _, d := range config.BrokerDefs() {
 			if d.Support.Level == config.Effective {
 				continue
@@ -221,7 +221,7 @@ func TestSettingWithoutEffectWarnsOrIsRejected(t *testing.T) {
 func TestDynamicChangeThatCannotApplyIsRejected(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		c.must(c.start(1))
+		c.Must(c.Start(1))
 		for _, setting := range []string{
 			"listeners=PLAINTEXT://n1:9094,CONTROLLER://n1:9093", "listener.name.plaintext.log.segment.bytes=2000000",
 			"max.connections.per.ip.overrides=nonsense", "max.connections.per.ip=0", "log.roll.ms=0", "no.such=1",
@@ -249,7 +249,7 @@ func TestBackupSettingThatCannotApplyIsRejected(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, splitGiven(rejected.given)...)
-			c.must(c.startWithTopic(1))
+			c.Must(c.startWithTopic(1))
 			err := c.alter(rejected.kind, rejected.resource, rejected.setting)
 			if !errors.Is(err, kerr.InvalidRequest) && !errors.Is(err, kerr.InvalidConfig) {
 				t.Errorf("%+v: got %v, want a rejection", rejected, err)

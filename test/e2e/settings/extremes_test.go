@@ -59,11 +59,11 @@ func workload(c *cluster, ch change) error {
 		}
 		return nil
 	}
-	if err := c.start(1); err != nil {
+	if err := c.Start(1); err != nil {
 		return err
 	}
 	c.coordinators() // before node 2 starts, so that node 1 coordinates
-	err := cmp.Or(c.start(2), c.create("t", []int32{1, 2}))
+	err := cmp.Or(c.Start(2), c.create("t", []int32{1, 2}))
 	if err == nil && ch.kind != 0 {
 		err = c.alter(ch.kind, ch.resource, ch.setting())
 	}
@@ -115,9 +115,9 @@ func runAtLimit(t *testing.T, ch change, mayFail bool) {
 		if strings.HasSuffix(ch.def.Name, "num.partitions") && ch.value != "1" {
 			// Thousands of logs would take minutes; check that the controller accepts a topic of that size.
 			n, err := strconv.ParseInt(ch.value, 10, 32)
-			c.must(cmp.Or(err, c.start(1)))
+			c.Must(cmp.Or(err, c.Start(1)))
 			topics := []kmsg.CreateTopicsRequestTopic{{Topic: "u", NumPartitions: int32(n), ReplicationFactor: 1}}
-			c.must(c.do(&kmsg.CreateTopicsRequest{Version: 7, ValidateOnly: true, Topics: topics}))
+			c.Must(c.do(&kmsg.CreateTopicsRequest{Version: 7, ValidateOnly: true, Topics: topics}))
 			return
 		}
 		err := workload(c, ch)
@@ -135,11 +135,11 @@ func TestLongestRetentionKeepsCommittedOffsets(t *testing.T) {
 			if requested > 0 {
 				c.settings = append(c.settings, "offsets.retention.minutes=1")
 			}
-			c.must(c.startWithTopic(1))
+			c.Must(c.startWithTopic(1))
 			c.coordinators()
 			req := commitRequest("")
 			req.RetentionTimeMillis = requested
-			c.must(c.do(req))
+			c.Must(c.do(req))
 			advance(70)
 			if !c.hasCommit() {
 				t.Errorf("the commit with retention %d expired", requested)
@@ -151,7 +151,7 @@ func TestLongestRetentionKeepsCommittedOffsets(t *testing.T) {
 func TestRecordAbove100MiBIsReplicated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "socket.request.max.bytes=157286400", "message.max.bytes=157286400", "min.insync.replicas=2")
-		c.must(c.startWithTopic(2))
+		c.Must(c.startWithTopic(2))
 		c.write(1, sized(110_000_000))
 	})
 }
@@ -159,7 +159,7 @@ func TestRecordAbove100MiBIsReplicated(t *testing.T) {
 func TestCommandLineIsNotServedOverHTTP(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "http.listen=n1:9644")
-		c.must(c.start(1))
+		c.Must(c.Start(1))
 		if page := c.get("/debug/pprof/cmdline"); page == "" || strings.Contains(page, os.Args[0]) {
 			t.Errorf("got %q, want an error page", page)
 		}
@@ -182,7 +182,7 @@ func (c *cluster) fill(v reflect.Value, name string, numeric func(name string, f
 	case name == "Records":
 		v.SetBytes(c.batch(sized(10)))
 	case name == "TopicID":
-		if topic, ok := c.nodes[1].Image().Topic("t"); ok {
+		if topic, ok := c.Node(1).Image().Topic("t"); ok {
 			v.Set(reflect.ValueOf([16]byte(topic.ID)))
 		}
 	case v.Kind() == reflect.Slice && v.Type().Elem().Kind() != reflect.Uint8:
@@ -229,24 +229,24 @@ func TestNumericRequestFieldsAtTheirLimits(t *testing.T) {
 			t.Parallel()
 			synctest.Test(t, func(t *testing.T) {
 				c := newCluster(t)
-				c.must(c.startWithTopic(1))
+				c.Must(c.startWithTopic(1))
 				c.coordinators()
 				m, err := c.initTransactions(60_000)
-				c.must(errors.Join(err, c.beginTransaction(m)))
+				c.Must(errors.Join(err, c.beginTransaction(m)))
 				for _, addr := range []string{"n1:9092", "n1:9093"} {
 					conn, err := c.dial(addr)
-					c.must(err)
+					c.Must(err)
 					if oldest, newest, ok := conn.PeerVersions(api.Key); ok {
 						c.sendAtLimits(addr, api.Key, oldest)
 						c.sendAtLimits(addr, api.Key, newest)
 					}
 				}
-				c.must(c.create("other", []int32{1}))
-				c.kill(1)
-				c.must(c.start(1))
+				c.Must(c.create("other", []int32{1}))
+				c.Kill(1)
+				c.Must(c.Start(1))
 				advance(1)
 				c.write(1, message{topic: "other"})
-				c.must(c.join(10_000))
+				c.Must(c.join(10_000))
 			})
 		})
 	}

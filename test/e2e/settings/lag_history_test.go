@@ -25,26 +25,26 @@ func (c *cluster) lagHistory(group string) (history extension.LagHistory, err er
 func TestCoordinatorSamplesLagBeforeAnyoneAsksAndAppliesACLs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, withAuthorizer, allowEveryone)
-		c.must(c.startWithTopic(1))
+		c.Must(c.startWithTopic(1))
 		c.coordinators()
 		c.write(3, message{})
 		commit := commitRequest("")
-		c.must(c.do(commit))
+		c.Must(c.do(commit))
 		advance(41)
 		c.write(4, message{})
 		advance(21)
 		history, err := c.lagHistory(commit.Group)
-		c.must(err)
+		c.Must(err)
 		if points := history.Points; len(points) < 3 || points[len(points)-1].Records != points[0].Records+4 {
 			t.Fatalf("got %+v, want a point every 20 s, and 4 more records in the last than in the first", points)
 		}
 
-		c.must(c.do(denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "10.0.0.0")))
+		c.Must(c.do(denyRequest(kmsg.ACLResourceTypeTopic, "t", kmsg.ACLOperationAll, "10.0.0.0")))
 		advance(1)
 		if history, err = c.lagHistory(commit.Group); err != nil || !history.Denied || len(history.Points) > 0 {
 			t.Errorf("without DESCRIBE on the topic: got %+v and %v, want Denied and no points", history, err)
 		}
-		c.must(c.do(denyRequest(kmsg.ACLResourceTypeGroup, commit.Group, kmsg.ACLOperationAll, "10.0.0.0")))
+		c.Must(c.do(denyRequest(kmsg.ACLResourceTypeGroup, commit.Group, kmsg.ACLOperationAll, "10.0.0.0")))
 		advance(1)
 		if _, err = c.lagHistory(commit.Group); !errors.Is(err, kerr.GroupAuthorizationFailed) {
 			t.Errorf("without DESCRIBE on the group: got %v, want GROUP_AUTHORIZATION_FAILED", err)

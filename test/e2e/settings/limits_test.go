@@ -11,16 +11,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/protocol/record"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 func TestFullBrokerKeepsItsReserveAndHandsOverLeadership(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "log.dir.reserve.bytes=2000000", "min.insync.replicas=2", "1:http.listen=n1:9644",
 			"leader.imbalance.check.interval.seconds=1")
-		c.must(c.startWithTopic(3))
+		c.Must(c.startWithTopic(3))
 		setFree := func(bytes int64, ids ...int) kmsg.MetadataResponseTopicPartition {
 			for _, id := range ids {
-				c.nodes[id].fs.SetUsage("/data", 100_000_000, bytes)
+				c.Node(id).FS.SetUsage("/data", 100_000_000, bytes)
 			}
 			advance(8)
 			return c.partitions("t")[0]
@@ -29,8 +30,8 @@ func TestFullBrokerKeepsItsReserveAndHandsOverLeadership(t *testing.T) {
 			!strings.Contains(c.get("/readyz"), "reserve") {
 			t.Fatalf("node 1 is full: %+v, /readyz %q", p, c.get("/readyz"))
 		}
-		_, err := c.send(address(2), c.produceRequest(sized(100_000)), time.Second)
-		c.must(err)
+		_, err := c.send(virtual.Address(2), c.produceRequest(sized(100_000)), time.Second)
+		c.Must(err)
 		advance(2)
 		if sizes := c.sizes("/data/t-0", ".log"); sizes[0] != 0 {
 			t.Errorf("the follower wrote %v bytes into the reserve", sizes)
@@ -60,16 +61,16 @@ func TestFullBrokerKeepsItsReserveAndHandsOverLeadership(t *testing.T) {
 func TestHugeCompressedRecordIsReadInBoundedMemory(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t)
-		c.must(c.startWithTopic(1))
+		c.Must(c.startWithTopic(1))
 		c.alterTopic("segment.ms=1000")
 		huge, timestamp := make([]byte, 48<<20), time.Now().Add(-time.Minute).UnixMilli()
 		b := record.NewBuilder(record.BuilderOptions{Codec: record.Zstd})
-		c.must(errors.Join(b.Append(timestamp, huge[:5000], huge[:1], nil),
+		c.Must(errors.Join(b.Append(timestamp, huge[:5000], huge[:1], nil),
 			b.Append(timestamp, huge[:5000], huge[:2], nil),
 			b.Append(timestamp, huge, huge, nil)))
 		req := c.produceRequest(message{})
 		req.Topics[0].Partitions[0].Records = b.Bytes()
-		c.must(c.do(req))
+		c.Must(c.do(req))
 		c.write(1, sized(1))
 
 		var before, after runtime.MemStats
@@ -78,7 +79,7 @@ func TestHugeCompressedRecordIsReadInBoundedMemory(t *testing.T) {
 		advance(3)
 		for _, target := range []int64{timestamp, timestamp + 1, -3} {
 			partitions := []kmsg.ListOffsetsRequestTopicPartition{{CurrentLeaderEpoch: -1, Timestamp: target}}
-			c.must(c.do(&kmsg.ListOffsetsRequest{
+			c.Must(c.do(&kmsg.ListOffsetsRequest{
 				Version: 7, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: "t", Partitions: partitions}},
 			}))
 		}
@@ -98,9 +99,9 @@ func TestHugeCompressedRecordIsReadInBoundedMemory(t *testing.T) {
 func TestBuiltInAssignorsCanBeNamedByClass(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "group.consumer.assignors=org.apache.kafka.coordinator.group.assignor.RangeAssignor")
-		c.must(c.startWithTopic(1))
+		c.Must(c.startWithTopic(1))
 		c.coordinators()
-		c.must(c.do(heartbeatRequest("g", "a")))
+		c.Must(c.do(heartbeatRequest("g", "a")))
 		if name := c.describeGroup().AssignorName; name != "range" {
 			t.Errorf("assignor %q, want range", name)
 		}

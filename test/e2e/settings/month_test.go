@@ -21,18 +21,18 @@ func (c *cluster) useOnce(name string) {
 	producer, err := call[*kmsg.InitProducerIDResponse](c, &kmsg.InitProducerIDRequest{
 		Version: 2, TransactionalID: &name, TransactionTimeoutMillis: 60_000,
 	})
-	c.must(err)
+	c.Must(err)
 	m := sized(100)
 	m.Transactional, m.Producer = true, &record.Producer{ID: producer.ProducerID, Epoch: producer.ProducerEpoch}
 	req := c.produceRequest(m)
 	req.Version, req.TransactionID = 12, &name
-	c.must(c.do(req))
-	c.must(c.do(&kmsg.EndTxnRequest{
+	c.Must(c.do(req))
+	c.Must(c.do(&kmsg.EndTxnRequest{
 		Version: 5, TransactionalID: name, ProducerID: m.Producer.ID, ProducerEpoch: m.Producer.Epoch, Commit: true,
 	}))
 	commit := commitRequest("")
 	commit.Group = name
-	c.must(c.do(commit))
+	c.Must(c.do(commit))
 }
 
 // footprint returns the memory of node 1's coordinators, and the files and bytes in the workload's partitions.
@@ -40,9 +40,9 @@ func (c *cluster) footprint() map[string]int64 {
 	use := map[string]int64{}
 	req := private.NodeStatus.Request(private.None{})
 	resp, err := call[*kmsg.DescribeClusterResponse](c, req)
-	c.must(err)
+	c.Must(err)
 	var status extension.NodeStatus
-	c.must(json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
+	c.Must(json.Unmarshal(extension.TagCall.Get(&resp.UnknownTags), &status))
 	for _, l := range status.Limits {
 		if strings.HasSuffix(l.Name, ".coordinator.max.bytes") || l.Name == "producer.id.max.count" {
 			use[l.Name] = l.Used

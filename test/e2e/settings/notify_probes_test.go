@@ -20,7 +20,7 @@ var notifyProbes = []probe{
 
 // contactsReceiverAfterALoss stops the follower of the only topic, which is a warning.
 func contactsReceiverAfterALoss(c *cluster) bool {
-	c.kill(2)
+	c.Kill(2)
 	advance(15)
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stelelog/stele/internal/protocol/wire"
 	"github.com/stelelog/stele/test/harness"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 // setQuota sets a quota of an entity such as "user=ann" or "client-id" (the default), or removes it if value is 0.
@@ -24,7 +25,7 @@ func (c *cluster) setQuota(entity, key string, value float64) {
 	if named {
 		e.Name = &name
 	}
-	c.must(c.do(&kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{{
+	c.Must(c.do(&kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{{
 		Entity: []kmsg.AlterClientQuotasRequestEntryEntity{e},
 		Ops:    []kmsg.AlterClientQuotasRequestEntryOp{{Key: key, Value: value, Remove: value == 0}},
 	}}}))
@@ -34,7 +35,7 @@ func (c *cluster) setQuota(entity, key string, value float64) {
 func allowsProduceBurst(c *cluster) bool {
 	c.setQuota("client-id=probe", "producer_byte_rate", 1000)
 	resp, err := call[*kmsg.ProduceResponse](c, c.produceRequest(sized(50_000)))
-	c.must(err)
+	c.Must(err)
 	return resp.ThrottleMillis == 0
 }
 
@@ -42,7 +43,7 @@ func pacesConnections(c *cluster) bool {
 	return elapsed(func() {
 		for range 40 {
 			_, err := c.metadata("t")
-			c.must(err)
+			c.Must(err)
 		}
 	}) > 8
 }
@@ -55,22 +56,22 @@ type rawClient struct {
 }
 
 func (c *cluster) rawClient(id string) *rawClient {
-	conn, err := c.network.Attach(0).Dial(c.t.Context(), "tcp", address(1))
-	c.must(err)
+	conn, err := c.Network.Attach(0).Dial(c.t.Context(), "tcp", virtual.Address(1))
+	c.Must(err)
 	c.t.Cleanup(func() { conn.Close() })
 	return &rawClient{Conn: &harness.Conn{Conn: conn, ClientID: id}, c: c}
 }
 
 func (r *rawClient) send(req kmsg.Request) {
 	_, err := r.Send(req)
-	r.c.must(err)
+	r.c.Must(err)
 }
 
 // receive returns the response to the oldest outstanding request, which must be like req.
 func (r *rawClient) receive(req kmsg.Request) kmsg.Response {
 	r.received++
 	resp, err := r.Receive(req, r.received)
-	r.c.must(err)
+	r.c.Must(err)
 	return resp
 }
 
@@ -95,7 +96,7 @@ func withTopic(t *testing.T, name string, nodes int, test func(*testing.T, *clus
 	t.Run(name, func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			c := newCluster(t, noEarlyFencing)
-			c.must(c.startWithTopic(nodes))
+			c.Must(c.startWithTopic(nodes))
 			test(t, c)
 		})
 	})
@@ -290,7 +291,7 @@ func TestRequestPercentage(t *testing.T) {
 		c.setQuota("client-id=c", "request_percentage", 1)
 		client, poll := c.rawClient("c"), fetchRequest(0)
 		poll.MinBytes, poll.MaxWaitMillis = 1, 3000
-		defer c.network.Block(2, 1)()
+		defer c.Network.Block(2, 1)()
 		for _, req := range []kmsg.Request{poll, c.produceRequest(message{})} {
 			if _, throttle, delay := client.do(req); throttle > 0 || delay < 2 {
 				t.Errorf("%s waited %vs and was throttled for %vs", kmsg.NameForKey(req.Key()), delay, throttle)
@@ -305,8 +306,8 @@ func TestReplicationIsExemptFromQuotas(t *testing.T) {
 		c.setQuota("client-id", "request_percentage", 1e-9)
 		c.setQuota("client-id", "consumer_byte_rate", 1)
 		near(t, "the duration of 20 replicated writes", elapsed(func() { c.write(20, sized(100_000)) }), 0, 2)
-		c.kill(2)
-		c.must(c.start(2))
+		c.Kill(2)
+		c.Must(c.Start(2))
 		advance(15)
 		if isr, n := c.partitions("t")[0].ISR, c.count("client throttled"); len(isr) != 2 || n > 0 {
 			t.Errorf("ISR %v, %d throttles", isr, n)
@@ -319,7 +320,7 @@ func TestConnectionQuotaOfAnAddress(t *testing.T) {
 		c.setQuota("ip", "connection_creation_rate", 2)
 		admitted := 0.0
 		for range 500 {
-			if _, err := c.dial(address(1)); err == nil {
+			if _, err := c.dial(virtual.Address(1)); err == nil {
 				admitted++
 			}
 			advance(0.04)

@@ -127,7 +127,7 @@ var securityProbes = []probe{
 	}},
 	{"ssl.endpoint.identification.algorithm=", withTLS + internal + "ssl.keystore.location=/etc/unnamed.pem", 2,
 		func(c *cluster) bool {
-			c.must(c.create("u", []int32{2, 1})) // node 1 verifies host names only as a follower
+			c.Must(c.create("u", []int32{2, 1})) // node 1 verifies host names only as a follower
 			advance(60)
 			return len(c.partitions("u")[0].ISR) == 2
 		}},
@@ -142,8 +142,8 @@ var securityProbes = []probe{
 		return c.httpStatus("https://n1:9644/livez", nil) == http.StatusOK
 	}},
 	{"connection.authentication.timeout.ms=2000", withTLS, 1, func(c *cluster) bool {
-		conn, err := c.network.Attach(0).Dial(c.t.Context(), "tcp", secureAddress)
-		c.must(err)
+		conn, err := c.Network.Attach(0).Dial(c.t.Context(), "tcp", secureAddress)
+		c.Must(err)
 		defer conn.Close()
 		return elapsed(func() { _, _ = conn.Read(make([]byte, 1)) }) < 3
 	}},
@@ -185,7 +185,7 @@ var securityProbes = []probe{
 		func(c *cluster) bool {
 			c.delegate()
 			advance(5)
-			return c.nodes[1].Image().DelegationTokens().Len() == 0
+			return c.Node(1).Image().DelegationTokens().Len() == 0
 		},
 	},
 
@@ -231,7 +231,7 @@ var securityProbes = []probe{
 	{"sasl.oauthbearer.scope=logs", withOAuthLogin, 0, requestsToken("POST /token id:secret logs")},
 	{"sasl.login.callback.handler.class=" + config.UnsecuredLoginHandler, withOAuthLogin, 0, func(c *cluster) bool {
 		c.serveOAuth(0)
-		c.must(c.startWithTopic(2))
+		c.Must(c.startWithTopic(2))
 		return c.count("signing method none") > 0
 	}},
 }
@@ -255,10 +255,10 @@ var asAlice = password("alice", "a")
 func (c *cluster) connect(as client) (*rpc.Conn, error) {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
 	defer cancel()
-	d := rpc.Dialer{Transport: c.network.Attach(0).Dial}
+	d := rpc.Dialer{Transport: c.Network.Attach(0).Dial}
 	if as.tls != nil {
 		d.Transport = func(ctx context.Context, network, address string) (conn net.Conn, err error) {
-			if conn, err = c.network.Attach(0).Dial(ctx, network, address); err != nil {
+			if conn, err = c.Network.Attach(0).Dial(ctx, network, address); err != nil {
 				return nil, err
 			}
 			secured := tls.Client(conn, as.tls)
@@ -296,7 +296,7 @@ func (c *cluster) principal(as client) (string, error) {
 // delegate returns a client with a new delegation token of alice.
 func (c *cluster) delegate() client {
 	resp, err := c.createToken(asAlice)
-	c.must(err)
+	c.Must(err)
 	advance(0.5)
 	auth := scram.Auth{User: cmp.Or(resp.TokenID, "-"), Pass: base64.StdEncoding.EncodeToString(resp.HMAC), IsToken: true}
 	return client{sasl: auth.AsSha256Mechanism()}
@@ -325,11 +325,11 @@ func trusts(issuer *pki.Identity) func(*cluster) bool {
 // handshake returns the state of a new TLS connection, after the time that a reload takes.
 func (c *cluster) handshake() tls.ConnectionState {
 	advance(1)
-	conn, err := c.network.Attach(0).Dial(c.t.Context(), "tcp", secureAddress)
-	c.must(err)
+	conn, err := c.Network.Attach(0).Dial(c.t.Context(), "tcp", secureAddress)
+	c.Must(err)
 	defer conn.Close()
 	secured := tls.Client(conn, &tls.Config{InsecureSkipVerify: true})
-	c.must(secured.Handshake())
+	c.Must(secured.Handshake())
 	return secured.ConnectionState()
 }
 
@@ -338,7 +338,7 @@ func serves(id *pki.Identity) func(*cluster) bool {
 }
 
 func (c *cluster) replaceFile(name string, content []byte) {
-	c.must(vfs.WriteFileAtomic(c.nodes[1].disk, name, content))
+	c.Must(vfs.WriteFileAtomic(c.Node(1).Disk, name, content))
 }
 
 func reloads(id *pki.Identity) func(*cluster) bool {
@@ -353,7 +353,7 @@ func replicates(c *cluster) bool { return c.produce(message{}) == nil }
 // httpStatus returns the status of a GET request from another host, or 0.
 func (c *cluster) httpStatus(url string, as *pki.Identity) int {
 	client := http.Client{Transport: &http.Transport{
-		DialContext: c.network.Attach(0).Dial, TLSClientConfig: ca.ClientConfig("n1", as), DisableKeepAlives: true,
+		DialContext: c.Network.Attach(0).Dial, TLSClientConfig: ca.ClientConfig("n1", as), DisableKeepAlives: true,
 	}}
 	resp, err := client.Get(url)
 	if err != nil {
@@ -375,8 +375,8 @@ func bearer(token string) client { return client{sasl: oauth.Auth{Token: token}.
 func (c *cluster) serveOAuth(delay time.Duration) *atomic.Pointer[pki.Identity] {
 	var signer atomic.Pointer[pki.Identity]
 	signer.Store(ca)
-	l, err := c.network.Attach(9).Listen("tcp", "n9:80")
-	c.must(err)
+	l, err := c.Network.Attach(9).Listen("tcp", "n9:80")
+	c.Must(err)
 	server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		id, secret, _ := r.BasicAuth()
 		c.record("%s %s %s:%s %s", r.Method, r.URL.Path, id, secret, r.FormValue("scope"))
@@ -407,7 +407,7 @@ func acceptsToken(user, claim string, value any) func(*cluster) bool {
 func downloadsKeys(delay time.Duration) func(*cluster) bool {
 	return func(c *cluster) bool {
 		c.serveOAuth(delay)
-		c.must(c.start(1))
+		c.Must(c.Start(1))
 		advance(20)
 		return c.count("signing-keys-unavailable") == 0
 	}
@@ -416,7 +416,7 @@ func downloadsKeys(delay time.Duration) func(*cluster) bool {
 func requestsToken(request string) func(*cluster) bool {
 	return func(c *cluster) bool {
 		c.serveOAuth(0)
-		c.must(c.startWithTopic(2))
+		c.Must(c.startWithTopic(2))
 		return replicates(c) && c.count(request) > 0
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/stelelog/stele/internal/protocol/rpc"
 	"github.com/stelelog/stele/internal/telemetry/events"
 	"github.com/stelelog/stele/test/harness/pki"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 // A proxy or Kerberos configuration of the host would redirect the simulated nodes.
@@ -34,7 +35,7 @@ func withCluster(t *testing.T, given string, nodes int, test func(c *cluster)) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, splitGiven(given)...)
-		c.must(c.startWithTopic(nodes))
+		c.Must(c.startWithTopic(nodes))
 		test(c)
 	})
 }
@@ -45,7 +46,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 		var open []*rpc.Conn
 		for range 50 {
 			conn, err := c.connect(client{tls: ca.ClientConfig("n1", alice)})
-			c.must(err)
+			c.Must(err)
 			open = append(open, conn)
 		}
 		expired, future := pki.Template("node", "n1", "n2"), pki.Template("node", "n1", "n2")
@@ -74,7 +75,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 		}
 		for _, conn := range open {
 			_, err := conn.Request(c.t.Context(), kmsg.NewPtrApiVersionsRequest())
-			c.must(err)
+			c.Must(err)
 		}
 		if c.write(1, message{}); c.count("n2 dial n1:9095") != 2 { // for fetches and pings
 			c.t.Error("the follower had to reconnect")
@@ -114,9 +115,9 @@ func TestUnusableDynamicSecuritySettingIsRejected(t *testing.T) {
 				}
 			}
 		}
-		c.must(c.alter(kmsg.ConfigResourceTypeBroker, "1", secure+"ssl.keystore.location=/etc/renewed.pem"))
-		c.kill(1)
-		if c.must(c.start(1)); !serves(renewedKey)(c) {
+		c.Must(c.alter(kmsg.ConfigResourceTypeBroker, "1", secure+"ssl.keystore.location=/etc/renewed.pem"))
+		c.Kill(1)
+		if c.Must(c.Start(1)); !serves(renewedKey)(c) {
 			c.t.Error("the dynamic key store is not in use after a restart")
 		}
 	})
@@ -130,7 +131,7 @@ func TestDynamicSecuritySettingResolvesConfigProviders(t *testing.T) {
 		if err := c.alter(kmsg.ConfigResourceTypeBroker, "1", fmt.Sprintf(setting, "UNSET")); err == nil {
 			c.t.Error("a reference that cannot be resolved was accepted")
 		}
-		c.must(c.alter(kmsg.ConfigResourceTypeBroker, "1", fmt.Sprintf(setting, "RACK")))
+		c.Must(c.alter(kmsg.ConfigResourceTypeBroker, "1", fmt.Sprintf(setting, "RACK")))
 		if !logsIn("bob", password("bob", "east"))(c) {
 			c.t.Error("the password from the environment is not in use")
 		}
@@ -149,7 +150,7 @@ func TestFollowerWithWrongCredentialsExplainsItself(t *testing.T) {
 func TestDelegationTokenCannotCreateTokens(t *testing.T) {
 	withCluster(t, withTokens, 1, func(c *cluster) {
 		resp, err := c.createToken(c.delegate())
-		if c.must(err); resp.PrincipalName != "alice" || resp.ErrorCode != kerr.DelegationTokenRequestNotAllowed.Code {
+		if c.Must(err); resp.PrincipalName != "alice" || resp.ErrorCode != kerr.DelegationTokenRequestNotAllowed.Code {
 			c.t.Errorf("%+v", resp)
 		}
 	})
@@ -173,7 +174,7 @@ func TestSigningKeysRotateAndSurviveAnOutage(t *testing.T) {
 		if n := c.count("GET /jwks") - before; n > int(time.Since(began).Seconds())+1 {
 			c.t.Errorf("unknown keys caused %d downloads in %v", n, time.Since(began))
 		}
-		c.network.Attach(9).Disconnect(false)
+		c.Network.Attach(9).Disconnect(false)
 		if advance(120); !accepts(otherCA) || c.count("WARN.*signing-keys-unavailable") == 0 {
 			c.t.Error("the keys were dropped during the outage, or it was not reported")
 		}
@@ -184,7 +185,7 @@ func TestProfilesNeedAnAdministrator(t *testing.T) {
 	given := withTLS + "http.listen=n1:9644 http.security.protocol=SSL listener.name.http.ssl.client.auth=requested " +
 		"authorizer.class.name=" + config.StandardAuthorizer + " super.users=User:ANONYMOUS;User:CN=root;User:admin"
 	withCluster(t, given, 1, func(c *cluster) {
-		c.must(c.do(scramUser("admin", "right")))
+		c.Must(c.do(scramUser("admin", "right")))
 		advance(1)
 		const path = "n1:9644/debug/pprof/goroutine"
 		for _, request := range []struct {
@@ -237,7 +238,7 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 	withCluster(t, given, 1, func(c *cluster) {
 		var seen []any
 		for _, setting := range []string{jaas + " ", plainModule + `user_bob=hush!`, `hush`} {
-			resp, _ := c.send(address(1), alterRequest(kmsg.ConfigResourceTypeBroker, "1",
+			resp, _ := c.send(virtual.Address(1), alterRequest(kmsg.ConfigResourceTypeBroker, "1",
 				secure+"plain.sasl.jaas.config="+setting), time.Minute)
 			seen = append(seen, resp)
 		}
@@ -251,9 +252,9 @@ func TestSecretsAreNotDisclosed(t *testing.T) {
 				{ResourceType: kmsg.ConfigResourceTypeBroker, ResourceName: "1"},
 			},
 		})
-		c.must(err)
+		c.Must(err)
 		_, warnings, _ := c.config(1)
-		seen = append(seen, described, warnings, c.get("/metrics"), c.nodes[1].Ledger().Read(time.Now(), events.ID{}, 1000))
+		seen = append(seen, described, warnings, c.get("/metrics"), c.Node(1).Ledger().Read(time.Now(), events.ID{}, 1000))
 		if at := slices.IndexFunc(seen, func(v any) bool { return strings.Contains(asJSON(v), "hush") }); at >= 0 {
 			c.t.Errorf("a secret is in output %d: %.300s", at, asJSON(seen[at]))
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/stelelog/stele/internal/coordinator/share"
 	"github.com/stelelog/stele/internal/protocol/record"
 	"github.com/stelelog/stele/internal/protocol/rpc"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 var shareProbes = withCoordinators(slices.Concat([]probe{
@@ -40,7 +41,7 @@ var shareProbes = withCoordinators(slices.Concat([]probe{
 	{"share.coordinator.state.topic.prune.interval.ms=2000", "", 1, func(c *cluster) bool {
 		c.shareMemberWith(1)
 		advance(5)
-		p, err := c.nodes[1].Replicas().Partition(kafka.ShareTopic, 0)
+		p, err := c.Node(1).Replicas().Partition(kafka.ShareTopic, 0)
 		return err == nil && p.Positions().LogStart > 0
 	}},
 	{"group.share.max.size=1", "", 1, func(c *cluster) bool {
@@ -58,14 +59,14 @@ var shareProbes = withCoordinators(slices.Concat([]probe{
 		return err == nil && resp.HeartbeatIntervalMillis == 7000
 	}},
 	{"share.session.timeout.ms=6000", "group.share.min.session.timeout.ms=6000", 1, func(c *cluster) bool {
-		c.must(c.do(shareHeartbeat("a")))
+		c.Must(c.do(shareHeartbeat("a")))
 		advance(8)
 		return len(c.describeShareGroup().Members) == 0
 	}},
 	{"share.assignment.interval.ms=10000", "", 1, func(c *cluster) bool {
 		c.shareMember()
 		advance(2)
-		c.must(c.do(shareHeartbeat("b")))
+		c.Must(c.do(shareHeartbeat("b")))
 		g := c.describeShareGroup()
 		return g.AssignmentEpoch < g.GroupEpoch
 	}},
@@ -81,7 +82,7 @@ var shareProbes = withCoordinators(slices.Concat([]probe{
 	{"share.isolation.level=read_committed", "", 1, func(c *cluster) bool {
 		member := c.shareMember()
 		m, err := c.initTransactions(60_000)
-		c.must(errors.Join(err, c.beginTransaction(m)))
+		c.Must(errors.Join(err, c.beginTransaction(m)))
 		return member.fetch() == 0
 	}},
 	{"share.record.lock.duration.ms=15000", "", 1, func(c *cluster) bool {
@@ -91,7 +92,7 @@ var shareProbes = withCoordinators(slices.Concat([]probe{
 	}},
 	{"share.delivery.count.limit=2", "", 1, func(c *cluster) bool {
 		m := c.shareMemberWith(1)
-		c.must(m.acknowledge(0, share.Release))
+		c.Must(m.acknowledge(0, share.Release))
 		return m.fetch() == 1 && m.acknowledge(0, share.Release) == nil && m.fetch() == 0
 	}},
 	{"share.partition.max.record.locks=100", "", 1, func(c *cluster) bool {
@@ -153,7 +154,7 @@ func shareHeartbeat(member string) *kmsg.ShareGroupHeartbeatRequest {
 func (c *cluster) describeShareGroup() kmsg.ShareGroupDescribeResponseGroup {
 	resp, err := call[*kmsg.ShareGroupDescribeResponse](c,
 		&kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: []string{"g"}})
-	c.must(err)
+	c.Must(err)
 	return resp.Groups[0]
 }
 
@@ -169,11 +170,11 @@ type shareMember struct {
 // shareMember joins the group and fetches once.
 func (c *cluster) shareMember() *shareMember {
 	for range 2 { // the first heartbeat initializes the partition, the second is assigned to it
-		c.must(c.do(shareHeartbeat("a")))
+		c.Must(c.do(shareHeartbeat("a")))
 	}
-	conn, err := c.dial(address(1))
-	c.must(err)
-	topic, _ := c.nodes[1].Image().Topic("t")
+	conn, err := c.dial(virtual.Address(1))
+	c.Must(err)
+	topic, _ := c.Node(1).Image().Topic("t")
 	m := &shareMember{c: c, conn: conn, topic: topic.ID}
 	m.fetch()
 	return m
@@ -190,7 +191,7 @@ func (c *cluster) shareMemberWith(n int) *shareMember {
 func (m *shareMember) send(req kmsg.Request) (kmsg.Response, error) {
 	m.epoch++
 	resp, err := m.conn.RequestVersion(m.c.t.Context(), req, 2)
-	m.c.must(err)
+	m.c.Must(err)
 	return resp, firstError(reflect.ValueOf(resp).Elem())
 }
 
@@ -202,7 +203,7 @@ func (m *shareMember) fetch() int64 {
 			{TopicID: m.topic, Partitions: []kmsg.ShareFetchRequestTopicPartition{{}}},
 		},
 	})
-	m.c.must(err)
+	m.c.Must(err)
 	m.acquired = 0
 	for _, t := range resp.(*kmsg.ShareFetchResponse).Topics {
 		for _, r := range t.Partitions[0].AcquiredRecords {
@@ -230,9 +231,9 @@ func (m *shareMember) acknowledge(offset int64, typ int8) error {
 // deadLetters sets the group's queue, unless that is empty, rejects one record, and returns the records of topic.
 func (c *cluster) deadLetters(queue, topic string) []*record.Record {
 	if queue != "" {
-		c.must(c.alter(kmsg.ConfigResourceTypeGroupConfig, "g", "errors.deadletterqueue.topic.name="+queue))
+		c.Must(c.alter(kmsg.ConfigResourceTypeGroupConfig, "g", "errors.deadletterqueue.topic.name="+queue))
 	}
-	c.must(c.shareMemberWith(1).acknowledge(0, share.Reject))
+	c.Must(c.shareMemberWith(1).acknowledge(0, share.Reject))
 	advance(3)
 	return c.records(topic)
 }
@@ -243,9 +244,9 @@ func (c *cluster) records(topic string) (records []*record.Record) {
 	req.Topics[0].Topic = topic
 	resp, _ := call[*kmsg.FetchResponse](c, req)
 	for b, err := range record.Batches(resp.Topics[0].Partitions[0].RecordBatches) {
-		c.must(err)
+		c.Must(err)
 		for r, err := range b.Records(record.InternalLimits) {
-			c.must(err)
+			c.Must(err)
 			records = append(records, r.Clone())
 		}
 	}

@@ -13,14 +13,14 @@ func TestFormingAHealthyClusterLogsNoWarning(t *testing.T) {
 			"3:listeners=PLAINTEXT://n3:9092,CONTROLLER://n3:9093")
 		started := make(chan error, 3)
 		for id := 1; id <= 3; id++ {
-			go func() { started <- c.start(id) }()
+			go func() { started <- c.Start(id) }()
 			advance(3)
 			synctest.Wait()
 		}
 		for range 3 {
-			c.must(<-started)
+			c.Must(<-started)
 		}
-		c.must(c.create("t", []int32{1, 2, 3}, []int32{2, 3, 1}))
+		c.Must(c.create("t", []int32{1, 2, 3}, []int32{2, 3, 1}))
 		advance(10)
 		for _, text := range []string{"level=WARN", "level=ERROR", `msg="leader change"`, "shutting down"} {
 			if n := c.count(text); n > 0 {

@@ -28,7 +28,7 @@ func TestClusterStateTakesEffectAndSurvivesAlterConfigs(t *testing.T) {
 		}},
 		"acknowledgement": {extension.StateChange{Acknowledged: []string{"skew-1:2"}}, "", func(c *cluster) bool {
 			resp, err := call[kmsg.Response](c, private.NodeStatus.Request(private.None{}))
-			c.must(err)
+			c.Must(err)
 			status, err := private.NodeStatus.Result(resp)
 			return err == nil && slices.Contains(status.Acknowledged, "skew-1:2")
 		}},
@@ -40,8 +40,8 @@ func TestClusterStateTakesEffectAndSurvivesAlterConfigs(t *testing.T) {
 				t.Error("the behaviour also occurs without the state")
 			}
 			p.observe = func(c *cluster) bool {
-				c.must(c.do(private.ChangeState.Request(state.change)))
-				c.must(c.do(&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{
+				c.Must(c.do(private.ChangeState.Request(state.change)))
+				c.Must(c.do(&kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{{
 					ResourceType: kmsg.ConfigResourceTypeBroker,
 					Configs:      []kmsg.AlterConfigsRequestResourceConfig{{Name: "min.insync.replicas", Value: new("1")}},
 				}}}))

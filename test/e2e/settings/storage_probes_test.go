@@ -74,7 +74,7 @@ var topicProbes = []probe{
 
 var storageProbes = []probe{
 	{"cordoned.log.dirs=/other", twoDirs, 1, func(c *cluster) bool {
-		return c.countDuring("mkdir /other/u-", 0, func() { c.must(c.create("u", onNode1(4)...)) }) == 0
+		return c.countDuring("mkdir /other/u-", 0, func() { c.Must(c.create("u", onNode1(4)...)) }) == 0
 	}},
 	{"log.dirs=/elsewhere", "", 1, traces("mkdir /elsewhere/t-0")},
 	{"log.cleaner.enable=false", compacted, 1, not(compacts)},
@@ -87,29 +87,29 @@ var storageProbes = []probe{
 		needsSeveralPasses,
 	},
 	{"log.dir.reserve.bytes=2000000", "", 1, func(c *cluster) bool {
-		c.nodes[1].fs.SetUsage("/data", 10_000_000, 1_500_000)
+		c.Node(1).FS.SetUsage("/data", 10_000_000, 1_500_000)
 		advance(2)
 		return rejects(sized(10), kerr.KafkaStorageError)(c)
 	}},
 	{"log.dir.soft.limit.bytes=6000000", "log.retention.hours=1 log.initial.task.delay.ms=60000", 1,
 		func(c *cluster) bool {
 			c.write(1, message{age: 2 * time.Hour})
-			c.nodes[1].fs.SetUsage("/data", 10_000_000, 5_000_000)
+			c.Node(1).FS.SetUsage("/data", 10_000_000, 5_000_000)
 			advance(3)
 			return !c.has(0)
 		}},
 	{"log.dir.failure.timeout.ms=1000", twoDirs, 2, func(c *cluster) bool {
-		c.kill(1)
-		c.nodes[2].fs.Add(vfs.Rule{Name: "/other/", Count: -1, Err: syscall.EIO})
-		c.nodes[2].Replicas().DirectoryOffline("/other", syscall.EIO)
+		c.Kill(1)
+		c.Node(2).FS.Add(vfs.Rule{Name: "/other/", Count: -1, Err: syscall.EIO})
+		c.Node(2).Replicas().DirectoryOffline("/other", syscall.EIO)
 		ctx, cancel := context.WithTimeout(c.t.Context(), 10*time.Second)
 		defer cancel()
-		return c.nodes[2].Wait(ctx) != nil
+		return c.Node(2).Wait(ctx) != nil
 	}},
 	{"log.dir.stall.timeout.ms=1000", "", 1, func(c *cluster) bool {
-		c.nodes[1].fs.Add(vfs.Rule{Kind: vfs.OpSync, Name: "/data/" + extension.FileProbe, Before: func() { advance(3) }})
+		c.Node(1).FS.Add(vfs.Rule{Kind: vfs.OpSync, Name: "/data/" + extension.FileProbe, Before: func() { advance(3) }})
 		advance(3)
-		return strings.Contains(fmt.Sprint(c.nodes[1].NotReady()), "has stalled")
+		return strings.Contains(fmt.Sprint(c.Node(1).NotReady()), "has stalled")
 	}},
 	{"log.flush.offset.checkpoint.interval.ms=100", "log.flush.interval.messages=1", 1,
 		checkpoints("recovery-point-offset-checkpoint")},
@@ -134,8 +134,8 @@ var storageProbes = []probe{
 		return c.countDuring(`open /data/t-0/\d+\.log`, 0, readAll) > 0
 	}},
 	{"num.recovery.threads.per.data.dir=8", "", 1, func(c *cluster) bool {
-		c.must(c.create("u", onNode1(8)...))
-		c.kill(1)
+		c.Must(c.create("u", onNode1(8)...))
+		c.Kill(1)
 		c.watchFiles(func(op vfs.Operation) {
 			if op.Kind == vfs.OpOpen && strings.Contains(op.Name, "/u-") && strings.HasSuffix(op.Name, ".metadata") {
 				c.record("recovering at %d", time.Now().UnixNano())
@@ -143,7 +143,7 @@ var storageProbes = []probe{
 				c.record("concurrent recoveries: %d", c.count(fmt.Sprint("recovering at ", time.Now().UnixNano()-1e7)))
 			}
 		})
-		c.must(c.start(1))
+		c.Must(c.Start(1))
 		return c.count("concurrent recoveries: 8") > 0
 	}},
 	{"producer.id.expiration.ms=100", "producer.id.expiration.check.interval.ms=100", 1, forgetsProducer},
@@ -158,7 +158,7 @@ var storageProbes = []probe{
 		return !moves(c, "t")
 	}},
 	{"num.replica.alter.log.dirs.threads=1", twoDirs, 1, func(c *cluster) bool {
-		c.must(c.create("u"))
+		c.Must(c.create("u"))
 		resume := make(chan struct{})
 		defer close(resume)
 		c.watchFiles(func(op vfs.Operation) {
@@ -231,7 +231,7 @@ func needsSeveralPasses(c *cluster) bool {
 	}
 	c.alterTopic("min.compaction.lag.ms=0")
 	advance(3)
-	stats, _ := c.nodes[1].Replicas().CleanerStats()
+	stats, _ := c.Node(1).Replicas().CleanerStats()
 	return stats.Passes > 1
 }
 
@@ -256,7 +256,7 @@ func forgetsProducer(c *cluster) bool {
 	resp, err := call[*kmsg.DescribeProducersResponse](c, &kmsg.DescribeProducersRequest{
 		Topics: []kmsg.DescribeProducersRequestTopic{{Topic: "t", Partitions: []int32{0}}},
 	})
-	c.must(err)
+	c.Must(err)
 	return len(resp.Topics[0].Partitions[0].ActiveProducers) < producers
 }
 
@@ -273,14 +273,14 @@ func moveRequest(c *cluster, topic string) kmsg.Request {
 
 func moves(c *cluster, topic string) bool {
 	c.write(20, message{topic: topic, value: make([]byte, 5000)})
-	return c.countDuring("rename /(data|other)/"+topic+"-0$", 3, func() { c.must(c.do(moveRequest(c, topic))) }) > 0
+	return c.countDuring("rename /(data|other)/"+topic+"-0$", 3, func() { c.Must(c.do(moveRequest(c, topic))) }) > 0
 }
 
 // scrubsRepeatedly observes whether the scrub still reads after it had time for a pass.
 func scrubsRepeatedly(c *cluster) bool {
 	c.write(1, sized(100))
 	advance(5)
-	before := c.nodes[1].Replicas().ScrubStats().Bytes
+	before := c.Node(1).Replicas().ScrubStats().Bytes
 	advance(5)
-	return c.nodes[1].Replicas().ScrubStats().Bytes > before
+	return c.Node(1).Replicas().ScrubStats().Bytes > before
 }

@@ -21,11 +21,11 @@ import (
 var snapshotProbes = []probe{
 	{"remote.log.storage.snapshot.interval.ms=1000", quickTier, 1, func(c *cluster) bool {
 		uploads(c)
-		c.must(c.create("later", []int32{1}))
+		c.Must(c.create("later", []int32{1}))
 		return slices.ContainsFunc(c.snapshot().Topics, func(t tier.TopicDefinition) bool { return t.Name == "later" })
 	}},
 	{"remote.log.storage.snapshot.credentials.enable=true", quickTier, 1, func(c *cluster) bool {
-		c.must(c.do(&kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{{
+		c.Must(c.do(&kmsg.AlterUserSCRAMCredentialsRequest{Upsertions: []kmsg.AlterUserSCRAMCredentialsRequestUpsertion{{
 			Name: "alice", Mechanism: 1, Iterations: 4096, Salt: []byte("salt"), SaltedPassword: make([]byte, 32),
 		}}}))
 		uploads(c)

@@ -78,13 +78,13 @@ func streamsJoin(member string) *kmsg.StreamsGroupHeartbeatRequest {
 
 func (c *cluster) joinStreams(member string) *kmsg.StreamsGroupHeartbeatResponse {
 	resp, err := call[*kmsg.StreamsGroupHeartbeatResponse](c, streamsJoin(member))
-	c.must(err)
+	c.Must(err)
 	return resp
 }
 
 func (c *cluster) describeStreams() kmsg.StreamsGroupDescribeResponseGroup {
 	resp, err := call[*kmsg.StreamsGroupDescribeResponse](c, &kmsg.StreamsGroupDescribeRequest{Groups: []string{"g"}})
-	c.must(err)
+	c.Must(err)
 	return resp.Groups[0]
 }
 
@@ -93,7 +93,7 @@ const withCollector = "client.telemetry.otlp.url=http://n9:80/v1/metrics"
 var telemetryProbes = []probe{
 	{withCollector, "", 1, func(c *cluster) bool {
 		resp, err := call[*kmsg.ApiVersionsResponse](c, &kmsg.ApiVersionsRequest{})
-		c.must(err)
+		c.Must(err)
 		return slices.ContainsFunc(resp.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool {
 			return k.ApiKey == int16(kmsg.PushTelemetry)
 		}) && c.exportedPushes("") == 3
@@ -109,8 +109,8 @@ var telemetryProbes = []probe{
 
 // exportedPushes makes three pushes, and counts those that reach a collector with the given credentials in two seconds.
 func (c *cluster) exportedPushes(authorization string) int32 {
-	l, err := c.network.Attach(9).Listen("tcp", "n9:80")
-	c.must(err)
+	l, err := c.Network.Attach(9).Listen("tcp", "n9:80")
+	c.Must(err)
 	var n atomic.Int32
 	server := &http.Server{Handler: http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		if body, _ := io.ReadAll(r.Body); r.Header.Get("Authorization") == authorization &&
@@ -120,10 +120,10 @@ func (c *cluster) exportedPushes(authorization string) int32 {
 	})}
 	go server.Serve(l)
 	defer server.Close()
-	c.must(c.alter(kmsg.ConfigResourceTypeClientMetrics, "all", "metrics=*"))
+	c.Must(c.alter(kmsg.ConfigResourceTypeClientMetrics, "all", "metrics=*"))
 	for range 3 {
 		s, err := call[*kmsg.GetTelemetrySubscriptionsResponse](c, &kmsg.GetTelemetrySubscriptionsRequest{})
-		c.must(err)
+		c.Must(err)
 		_ = c.do(&kmsg.PushTelemetryRequest{
 			ClientInstanceID: s.ClientInstanceID, SubscriptionID: s.SubscriptionID, Metrics: []byte{0x0a, 0},
 		})

@@ -47,8 +47,8 @@ func (t *tap) startAltering() []byte {
 }
 
 func (c *cluster) dialSecure() net.Conn {
-	conn, err := c.network.Attach(0).Dial(c.t.Context(), "tcp", secureAddress)
-	c.must(err)
+	conn, err := c.Network.Attach(0).Dial(c.t.Context(), "tcp", secureAddress)
+	c.Must(err)
 	c.t.Cleanup(func() { conn.Close() })
 	return conn
 }
@@ -69,10 +69,10 @@ func TestOnlyTLSStopsAnAttackerOnTheNetworkPath(t *testing.T) {
 					},
 				}
 				conn, err := dialer.Dial(c.t.Context(), secureAddress, rpc.DialOptions{})
-				c.must(err)
+				c.Must(err)
 				defer conn.Close()
 				_, err = conn.Request(c.t.Context(), kmsg.NewPtrCreateDelegationTokenRequest())
-				c.must(err)
+				c.Must(err)
 
 				recorded := attacker.startAltering()
 				// The last byte of this version is a flag, so the altered request is valid.
@@ -82,7 +82,7 @@ func TestOnlyTLSStopsAnAttackerOnTheNetworkPath(t *testing.T) {
 				for attack, succeeded := range map[string]bool{
 					"reading the password": bytes.Contains(recorded, []byte("\x00alice\x00a")),
 					"altering a request":   err == nil,
-					"replaying a session":  c.nodes[1].Image().DelegationTokens().Len() > 1,
+					"replaying a session":  c.Node(1).Image().DelegationTokens().Len() > 1,
 				} {
 					if succeeded != wantSuccess {
 						c.t.Errorf("%s succeeded: %t, want %t", attack, succeeded, wantSuccess)
@@ -156,8 +156,8 @@ func TestRemovingAPlainUserClosesNoConnectionAndRevokesNoToken(t *testing.T) {
 	withCluster(t, withTokens, 1, func(c *cluster) {
 		token := c.delegate()
 		conn, err := c.connect(asAlice)
-		c.must(err)
-		c.must(c.alter(kmsg.ConfigResourceTypeBroker, "1", secure+"plain.sasl.jaas.config="+plainModule+"user_bob=b;"))
+		c.Must(err)
+		c.Must(c.alter(kmsg.ConfigResourceTypeBroker, "1", secure+"plain.sasl.jaas.config="+plainModule+"user_bob=b;"))
 		advance(5)
 		if logsIn("alice", asAlice)(c) {
 			c.t.Fatal("the removed user logs in")

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/storage/tier"
+	"github.com/stelelog/stele/test/harness/virtual"
 )
 
 const (
@@ -46,9 +47,9 @@ var tierProbes = []probe{
 	{"remote.log.leader.wait.ms=-1", quickTier, 1, func(c *cluster) bool {
 		uploads(c)
 		_, err := c.bucket().RaiseIncarnation(c.t.Context()) // the store no longer admits the node
-		c.must(err)
-		c.kill(1)
-		c.must(c.start(1))
+		c.Must(err)
+		c.Kill(1)
+		c.Must(c.Start(1))
 		advance(10)
 		return !c.has(2)
 	}},
@@ -77,20 +78,20 @@ var tierProbes = []probe{
 	{"remote.log.manager.orphan.check.interval.ms=1000", quickTier + "log.segment.delete.delay.ms=0", 1,
 		func(c *cluster) bool {
 			uploads(c)
-			c.must(c.bucket().Store.Put(c.t.Context(), c.bucket().Key(c.partition(), "x.segment"), tier.BodyOf(nil)))
+			c.Must(c.bucket().Store.Put(c.t.Context(), c.bucket().Key(c.partition(), "x.segment"), tier.BodyOf(nil)))
 			advance(3)
 			return c.remoteSegments() == 2
 		}},
 	{"follower.fetch.last.tiered.offset.enable=true", quickTier + sharedStore, 1, func(c *cluster) bool {
-		c.must(c.start(2))
-		c.must(c.create("u", []int32{2}))
-		c.must(c.alter(kmsg.ConfigResourceTypeTopic, "u", "remote.storage.enable=true", smallSegments))
+		c.Must(c.Start(2))
+		c.Must(c.create("u", []int32{2}))
+		c.Must(c.alter(kmsg.ConfigResourceTypeTopic, "u", "remote.storage.enable=true", smallSegments))
 		for range 3 {
-			_, err := c.send(address(2), c.produceRequest(message{topic: "u", value: sized(100).value}), time.Minute)
-			c.must(err)
+			_, err := c.send(virtual.Address(2), c.produceRequest(message{topic: "u", value: sized(100).value}), time.Minute)
+			c.Must(err)
 		}
 		advance(3)
-		c.must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
+		c.Must(c.do(&kmsg.AlterPartitionAssignmentsRequest{
 			TimeoutMillis: 1000, Topics: []kmsg.AlterPartitionAssignmentsRequestTopic{{
 				Topic:      "u",
 				Partitions: []kmsg.AlterPartitionAssignmentsRequestTopicPartition{{Replicas: []int32{2, 1}}},
@@ -131,13 +132,13 @@ func (s slowReads) GetRange(ctx context.Context, key string, position, length in
 func (c *cluster) bucket() tier.Bucket {
 	store := c.store()
 	if store == nil {
-		store = tier.NewDirectory(c.nodes[1].disk, "/")
+		store = tier.NewDirectory(c.Node(1).Disk, "/")
 	}
-	return tier.Bucket{Store: store, ClusterID: c.nodes[1].ClusterID()}
+	return tier.Bucket{Store: store, ClusterID: c.Node(1).ClusterID()}
 }
 
 func (c *cluster) partition() kafka.TopicIDPartition {
-	topic, _ := c.nodes[1].Image().Topic("t")
+	topic, _ := c.Node(1).Image().Topic("t")
 	return kafka.TopicIDPartition{TopicID: topic.ID}
 }
 

@@ -10,15 +10,15 @@ import (
 func startThree(t *testing.T) *cluster {
 	c := newCluster(t)
 	for id := 1; id <= 3; id++ {
-		c.must(c.start(id))
+		c.Must(c.Start(id))
 	}
-	c.must(c.create("t", []int32{2, 3, 1}))
+	c.Must(c.create("t", []int32{2, 3, 1}))
 	return c
 }
 
 func (c *cluster) cut(a, b int) {
-	c.network.Block(a, b)
-	c.network.Block(b, a)
+	c.Network.Block(a, b)
+	c.Network.Block(b, a)
 }
 
 func TestAVanishedLeaderIsReplacedWithinThreeSeconds(t *testing.T) {
@@ -55,8 +55,8 @@ func TestABrokerThatWasNeverReachedKeepsItsSession(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newCluster(t, "2:advertised.listeners=PLAINTEXT://n2:1")
-		c.must(c.start(1))
-		c.must(c.start(2))
+		c.Must(c.Start(1))
+		c.Must(c.Start(2))
 		advance(120)
 		dials := c.count("n1 dial n2:1")
 		c.cut(1, 2)

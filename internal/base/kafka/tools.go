@@ -1,0 +1,34 @@
+package kafka
+
+import (
+	"fmt"
+	"strings"
+)
+
+// This file has the names under which Stele's commands keep state of their own in a cluster. No cluster.yaml declares
+// them, so `stele apply` asks here what is not drift. A command that needs another such name adds it here.
+
+const (
+	// The prefix of a journal allows an ACL for several, and the suffix keeps a subscription such as ".*-dlt" from matching.
+	journalPrefix, journalSuffix = "stele-redrive-", "-journal"
+	// SkipIDPrefix starts the transactional ID of every `stele group skip`, so that one prefixed ACL covers them.
+	SkipIDPrefix = "stele-skip-"
+)
+
+// JournalOf returns the topic in which `stele redrive` notes which records of a topic it has sent. Topics whose long names
+// are cut to the same journal stay apart by their IDs.
+func JournalOf(topic string) string {
+	return fmt.Sprintf("%s%.220s%s", journalPrefix, topic, journalSuffix)
+}
+
+// IsToolTopic reports whether one of Stele's commands creates and writes a topic for its own use. Unlike a topic that is
+// OwnedByCluster, such a topic is backed up and mirrored.
+func IsToolTopic(name string) bool {
+	return strings.HasPrefix(name, journalPrefix) && strings.HasSuffix(name, journalSuffix)
+}
+
+// IsToolTopicPrefix reports whether a prefix of topic names is meant for such topics only, as is "stele-redrive-shop.".
+func IsToolTopicPrefix(prefix string) bool { return strings.HasPrefix(prefix, journalPrefix) }
+
+// IsToolTransactionalID reports whether a transactional ID, or every ID with this prefix, is that of a command of Stele.
+func IsToolTransactionalID(id string) bool { return strings.HasPrefix(id, SkipIDPrefix) }
