@@ -92,6 +92,7 @@ SOAK_SIMULATORS     := $(addprefix soak-,sim-mirror $(filter-out sim-doctor,$(OT
 SOAK_BENCHMARKS     := $(addprefix soak-bench-,balancer mirror watch)
 SOAK_PARTS := $(SOAK_RACE) $(SOAK_SIM_CLUSTER) $(SOAK_SIM_DOCTOR) $(SOAK_SIMULATORS) soak-replication soak-handlers \
 	soak-month soak-sweep $(SOAK_BENCHMARKS) $(SOAK_MUTANTS) $(SOAK_SAMPLE_CONTROL) $(SOAK_SAMPLE_STORAGE) fuzz \
+	soak-sample-operator \
 	differential migration $(SOAK_RESTORES) soak-applications-switchovers $(SOAK_PROMOTIONS) $(SOAK_QUIET) \
 	$(SOAK_CHAOS) soak-chaos-loops $(SOAK_FIRE) $(SOAK_SATURATED)
 
@@ -320,6 +321,8 @@ $(SOAK_SAMPLE_CONTROL):
 	$(GO) run ./test/mutants -sample 100 -min 80 -packages 'partitionstate|controller|coordinator|consumer'
 $(SOAK_SAMPLE_STORAGE):
 	$(GO) run ./test/mutants -sample 100 -min 80 -packages 'storage/(log|tier)|replica$$|quorum'
+soak-sample-operator:
+	$(GO) run ./test/mutants -sample 40 -min 30 -packages 'internal/(admin|diagnosis|cli|console)'
 
 # $(call with_applications,variable=value,pattern) runs tests of the guides that need the applications' clients.
 with_applications = test/compat/interop/install.sh && \

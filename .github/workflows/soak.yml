@@ -23,8 +23,8 @@ jobs:
           soak-month, soak-sweep, soak-bench-balancer, soak-bench-mirror, soak-bench-watch, soak-mutants-1,
           soak-mutants-2, soak-mutants-3, soak-mutants-4, soak-mutants-5, soak-mutants-6, soak-mutants-7,
           soak-mutants-8, soak-mutants-9, soak-mutants-10, soak-mutants-11, soak-mutants-12, soak-sample-control-1,
-          soak-sample-control-2, soak-sample-control-3, soak-sample-storage-1, soak-sample-storage-2, fuzz, vulncheck
-          ]
+          soak-sample-control-2, soak-sample-control-3, soak-sample-storage-1, soak-sample-storage-2,
+          soak-sample-operator, fuzz, vulncheck]
     timeout-minutes: 40
     runs-on: ubuntu-latest
     steps:

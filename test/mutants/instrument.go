@@ -20,7 +20,7 @@ type site struct {
 	source   string
 }
 
-// key is the value of STELE_MUTANT that activates the site, and the line that reports it as reached.
+// key is the value of MUTANT that activates the site, and the line that reports it as reached.
 func (s site) key() string { return fmt.Sprintf("%s:%d", s.pkg, s.id) }
 
 func (s site) String() string { return fmt.Sprintf("%s %s: %s", s.position, s.operator, s.source) }
@@ -36,9 +36,9 @@ import ("cmp"; "os"; "slices"; "strconv"; "strings"; "sync/atomic")
 const _mutPrefix = "%s:"
 
 var _mutSeen [%d]atomic.Bool
-var _mutReached, _ = os.OpenFile(os.Getenv("STELE_MUTANTS_REACHED"), os.O_WRONLY|os.O_APPEND, 0)
+var _mutReached, _ = os.OpenFile(os.Getenv("MUTANTS_REACHED"), os.O_WRONLY|os.O_APPEND, 0)
 var _mutActive = func() int {
-	if id, err := strconv.Atoi(strings.TrimPrefix(os.Getenv("STELE_MUTANT"), _mutPrefix)); err == nil {
+	if id, err := strconv.Atoi(strings.TrimPrefix(os.Getenv("MUTANT"), _mutPrefix)); err == nil {
 		return id
 	}
 	return -1

@@ -35,12 +35,12 @@ func runMutants(t *testing.T, dir string) string {
 	if err := os.WriteFile(tmp+"/reached", nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	got := []string{run("STELE_MUTANTS_REACHED=" + tmp + "/reached")}
+	got := []string{run("MUTANTS_REACHED=" + tmp + "/reached")}
 	reached, _ := os.ReadFile(tmp + "/reached")
 	for _, s := range sites {
 		output := "not reached"
 		if slices.Contains(strings.Fields(string(reached)), s.key()) {
-			output = run("STELE_MUTANT=" + s.key())
+			output = run("MUTANT=" + s.key())
 		}
 		got = append(got, fmt.Sprintf("%s %s: %s", s.operator, s.source, output))
 	}

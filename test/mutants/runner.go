@@ -23,7 +23,7 @@ const harnessSource = `package harness
 import "os"
 
 func init() {
-	sharedBinary = func() (string, error) { IgnoreProfiles(); return os.Getenv("STELE_MUTANTS_SERVER"), nil }
+	sharedBinary = func() (string, error) { IgnoreProfiles(); return os.Getenv("MUTANTS_SERVER"), nil }
 }
 `
 
@@ -148,7 +148,7 @@ func (r *runner) measure(t *test) error {
 	if err := os.WriteFile(log, nil, 0o644); err != nil {
 		return err
 	}
-	result, err := r.run(batch{t}, "STELE_MUTANTS_REACHED="+log, 10*time.Minute, 10*time.Minute)
+	result, err := r.run(batch{t}, "MUTANTS_REACHED="+log, 10*time.Minute, 10*time.Minute)
 	if err != nil {
 		return err
 	}
@@ -207,7 +207,7 @@ func (r *runner) failure(s site, b batch) (failure string, _ error) {
 	}
 	wall, cpu := b.durations()
 	for range attempts {
-		result, err := r.run(b, "STELE_MUTANT="+s.key(), 3*wall+margin, 3*cpu+2*time.Second)
+		result, err := r.run(b, "MUTANT="+s.key(), 3*wall+margin, 3*cpu+2*time.Second)
 		if err != nil || result.failure == "" {
 			return "", err
 		}
@@ -223,6 +223,9 @@ type result struct {
 }
 
 // run runs a batch with one more environment variable, and limits on their time and memory.
+//
+// No variable starts with STELE_. A node would warn that it is no setting, and that would fail the tests that check
+// everything that `stele serve` prints, with any mutant or with none.
 func (r *runner) run(b batch, variable string, wall, cpu time.Duration) (result, error) {
 	scratch, err := os.MkdirTemp("", "mutant")
 	if err != nil {
@@ -242,7 +245,7 @@ func (r *runner) run(b batch, variable string, wall, cpu time.Duration) (result,
 	cmd.Dir, cmd.SysProcAttr = b[0].dir, &syscall.SysProcAttr{Setpgid: true}
 	cmd.Env = slices.Concat(os.Environ(), expectFailures, []string{
 		variable, "RAPID_SEED=1", "SEEDS=2", "TMPDIR=" + scratch,
-		"STELE_MUTANTS_SERVER=" + filepath.Join(r.tmp, "stele"),
+		"MUTANTS_SERVER=" + filepath.Join(r.tmp, "stele"),
 	})
 	output := &failureWatcher{stop: cancel}
 	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = output, output, time.Second
