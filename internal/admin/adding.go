@@ -15,6 +15,7 @@ import (
 // make a partition under-replicated.
 type AddingReplicas map[kafka.TopicPartition][]int32
 
+// Of returns the replicas that are being added to a partition, or nil.
 func (a AddingReplicas) Of(topic string, partition int32) []int32 {
 	return a[kafka.TopicPartition{Topic: topic, Partition: partition}]
 }

@@ -39,14 +39,16 @@ type Direct struct {
 	Topics    []kmsg.MetadataResponseTopic // sorted by name
 	// FirstResponse is how long it took to connect to that broker and to get its status.
 	FirstResponse time.Duration
+	// Controller is a second connection to that broker, for forwarded requests, which can block a connection.
+	Controller *kgo.Broker
+	// Leaders has the leader of each partition of Topics, or -1.
+	Leaders map[kafka.TopicPartition]int32
 	// OmittedGroups is set once a coordinator has left groups out of a list. Coordinators do that only for a client with
 	// the ID extension.WatcherClientID.
 	OmittedGroups atomic.Bool
 
 	options    []kgo.Opt
 	seed       *kgo.Broker
-	Controller *kgo.Broker // a second connection to the seed, for forwarded requests, which can block it
-	Leaders    map[kafka.TopicPartition]int32
 	responsive map[int32]*kgo.Broker // unfenced brokers that passed Probe
 
 	mu      sync.Mutex // a leaf

@@ -28,6 +28,7 @@ func NewPartitionLeader(id kadm.TopicID, topic string, partition, leader int32) 
 	return PartitionLeader{id, topic, partition, leader}
 }
 
+// ErrPartitionOmitted means that a response has neither a result nor an error for a requested partition.
 var ErrPartitionOmitted = errors.New("the leader's response omits the partition")
 
 // Fetch returns the batches at offset without waiting. The first batch may exceed maxBytes (KIP-74).
@@ -39,7 +40,7 @@ func (at PartitionLeader) Fetch(ctx context.Context, client *kgo.Client, offset 
 	return response.RecordBatches, nil
 }
 
-// FetchIsolated is like fetch, with an isolation level and the partition's complete response.
+// FetchIsolated is like Fetch, with an isolation level and the partition's complete response.
 func (at PartitionLeader) FetchIsolated(
 	ctx context.Context, client *kgo.Client, offset int64, maxBytes int32, isolation int8,
 ) (*kmsg.FetchResponseTopicPartition, error) {
@@ -77,6 +78,7 @@ func (at PartitionLeader) TimeOf(ctx context.Context, client *kgo.Client, offset
 	return nil
 }
 
+// LogStart returns the log start offset of the partition.
 func (at PartitionLeader) LogStart(ctx context.Context, client *kgo.Client) (int64, error) {
 	partition := map[string][]int32{at.topic: {at.partition}}
 	offsets, err := ListOffsetsOn(ctx, client.Broker(int(at.Leader)), partition, AtLogStart, -1)

@@ -40,6 +40,7 @@ type PartitionState struct {
 	Adding []int32
 }
 
+// AtLeader returns the way to send requests to the leader that p names.
 func (p PartitionState) AtLeader() PartitionLeader {
 	return PartitionLeader{p.TopicID, p.Topic, p.Partition, p.Leader}
 }

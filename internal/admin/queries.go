@@ -137,6 +137,7 @@ func NameBrokers(ids []int32) string {
 	return humanize.Agree(len(ids), "broker ", "brokers ") + humanize.IDs(ids)
 }
 
+// ExceptIDs returns the node IDs that are not among excluded, in their order.
 func ExceptIDs(ids, excluded []int32) []int32 {
 	return slices.DeleteFunc(slices.Clone(ids), func(id int32) bool { return slices.Contains(excluded, id) })
 }
@@ -206,6 +207,7 @@ func ParseOr(text string, otherwise int64) int64 {
 	return n
 }
 
+// RequestNodeStatus returns what a broker says of its own state. It fails with ErrNotSupported for Apache Kafka.
 func RequestNodeStatus(ctx context.Context, broker *kgo.Broker) (status extension.NodeStatus, err error) {
 	status, err = call.NodeStatus.Send(ctx, broker, call.None{})
 	if err != nil || !status.Denied {

@@ -260,4 +260,6 @@ func (r *Retrier) OffsetAt(ctx context.Context, p *PartitionState, timestamp int
 	return found.Of(p.TopicPartition), WrapError(fmt.Sprintf("list the offsets of %s-%d", p.Topic, p.Partition), err)
 }
 
+// ErrLogEndsEarly means that a leader responds, but has fewer records than an earlier leader had shown. AtLeader retries it,
+// because a new leader may not know the high watermark yet.
 var ErrLogEndsEarly = errors.New("the log now ends before this offset")

@@ -174,6 +174,8 @@ func (t ResetTarget) plan(
 // LogBounds has what is needed to turn a Position into an offset in each of some partitions.
 type LogBounds struct{ starts, ends, atTime kadm.ListedOffsets }
 
+// LookUpBounds asks the leaders for the ranges of the partitions, and for the offsets at the position if that is a time. It
+// fails if any partition is unavailable.
 func LookUpBounds(
 	ctx context.Context, client *kgo.Client, partitions []kafka.TopicPartition, position admin.Position,
 ) (bounds LogBounds, err error) {
@@ -190,9 +192,12 @@ func LookUpBounds(
 	return bounds, err
 }
 
+// Start returns the log start offset of a partition.
 func (b LogBounds) Start(at kafka.TopicPartition) int64 {
 	return b.starts[at.Topic][at.Partition].Offset
 }
+
+// End returns the high watermark of a partition.
 func (b LogBounds) End(at kafka.TopicPartition) int64 { return b.ends[at.Topic][at.Partition].Offset }
 
 // Resolve returns the offset of a position that is not a shift.
