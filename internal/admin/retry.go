@@ -62,24 +62,27 @@ func RetryPartial[T any](ctx context.Context, query func() (result T, missing, e
 
 // RetryEach is Retry for a request about several items, each of which has its own result. send sends the request for some
 // items, and stores their results. failureOf returns the stored error of an item. Only the items with a transient error are
-// sent again, and keep that error after the timeout. RetryEach fails only if send does.
+// sent again, and keep that error after the timeout. RetryEach fails only if send has never succeeded.
 func RetryEach(
 	ctx context.Context, client *kgo.Client, items []string, send func(pending []string) error, failureOf func(item string) error,
 ) error {
 	pending := slices.Clone(items)
-	var requestErr error
-	_ = Retry(ctx, client, func() error {
-		requestErr = send(pending)
-		if requestErr != nil {
-			return requestErr
+	hasResults := false
+	err := Retry(ctx, client, func() error {
+		if err := send(pending); err != nil {
+			return err
 		}
+		hasResults = true
 		pending = slices.DeleteFunc(pending, func(item string) bool { return !IsTransient(failureOf(item)) })
 		if len(pending) == 0 {
 			return nil
 		}
 		return failureOf(pending[0])
 	})
-	return requestErr
+	if hasResults {
+		return nil
+	}
+	return err
 }
 
 // Unavailable returns a transient error with this text, which says that a result lacks the part of a broker, a leader or a
@@ -92,9 +95,15 @@ type unavailableError string
 
 func (e unavailableError) Error() string { return string(e) }
 
+// Permanent marks an error that another attempt cannot remove, whatever the error wraps.
+type Permanent struct{ Err error }
+
+func (p Permanent) Error() string { return p.Err.Error() }
+func (p Permanent) Unwrap() error { return p.Err }
+
 // IsTransient reports whether err may end by itself, as when a leader, a coordinator or the controller is replaced.
 func IsTransient(err error) bool {
-	if err == nil {
+	if _, isPermanent := errors.AsType[Permanent](err); isPermanent || err == nil {
 		return false
 	}
 	if _, isResponse := errors.AsType[*kerr.Error](err); isResponse {
@@ -136,7 +145,9 @@ func (r *Retrier) Do(ctx context.Context, operation func() error) error {
 	}
 	for range Attempts(ctx, r.Timeout) {
 		// The client keeps a group's coordinator until a Metadata response omits that broker.
-		_, refreshErr := RequestBrokers(ctx, r.Client)
+		refreshing, cancel := context.WithTimeout(ctx, QueryTimeout)
+		_, refreshErr := RequestBrokers(refreshing, r.Client)
+		cancel()
 		if refreshErr != nil && len(r.Client.DiscoveredBrokers()) == 0 {
 			return err // no broker has ever responded, so the bootstrap address is likely wrong
 		}

@@ -246,7 +246,7 @@ func deleteGroup(r *request) error {
 	}); !ok {
 		return err
 	}
-	if err := groups.Delete(r.ctx, r.client, group); err != nil {
+	if err := groups.Delete(r.ctx, r.client, group)[group]; err != nil {
 		return err
 	}
 	return r.redirect("/groups?done=group-deleted")

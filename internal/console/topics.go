@@ -305,7 +305,9 @@ func createTopic(r *request) error {
 		configs[p.Key] = &p.Value
 	}
 	definition := topics.Definition{Partitions: int32(partitions), ReplicationFactor: int16(replicas), Settings: configs}
-	results, err := topics.Create(r.ctx, r.client, definition, name)
+	ctx, cancel := r.limited()
+	defer cancel()
+	results, err := topics.Create(ctx, r.client, definition, name)
 	if err := cmp.Or(err, admin.WrapError("create topic "+name, results[name].Err, results[name].ErrMessage)); err != nil {
 		return r.again(createTopicPage, err)
 	}
@@ -325,7 +327,9 @@ func addPartitions(r *request) error {
 	}); !ok {
 		return err
 	}
-	if err := topics.AddPartitions(r.ctx, r.client, int(total), name); err != nil {
+	ctx, cancel := r.limited()
+	defer cancel()
+	if err := topics.AddPartitions(ctx, r.client, int(total), name); err != nil {
 		return r.again(configPage, err)
 	}
 	return r.redirect(topicURL(name) + "?done=grown")

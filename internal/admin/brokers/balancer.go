@@ -139,7 +139,7 @@ func AwaitBalancer(
 		case err != nil || status.Idle():
 			return "", err
 		case status.Paused && status.Running == 0:
-			return "", permanent{fmt.Errorf("the balancer is paused with %s planned; `stele balancer resume` continues it",
+			return "", admin.Permanent{Err: fmt.Errorf("the balancer is paused with %s planned; `stele balancer resume` continues it",
 				humanize.Plural(status.PlannedMoves(), "move"))}
 		}
 		return status.Verdict(), nil

@@ -67,11 +67,6 @@ func wrapControllerError(what string, err error) error {
 	return admin.WrapError(what, err)
 }
 
-// permanent marks the error of a step that another attempt cannot remove.
-type permanent struct{ error }
-
-func (p permanent) Unwrap() error { return p.error }
-
 const (
 	// progressInterval is the least time between two lines of progress.
 	progressInterval = 2 * time.Second
@@ -92,7 +87,7 @@ func await(
 	reported := ""
 	for range admin.Attempts(ctx, admin.NoTimeout) {
 		waitingFor, err := step()
-		_, isPermanent := errors.AsType[permanent](err)
+		_, isPermanent := errors.AsType[admin.Permanent](err)
 		switch {
 		case err == nil && waitingFor == "":
 			return nil
@@ -146,7 +141,7 @@ func StartMaintenance(
 	err = await(ctx, 0, progress, func() (string, error) {
 		result, err = Change(ctx, client, what, change)
 		if err != nil && (time.Now().After(deadline) || !CanBeMaintained(result)) {
-			return "", permanent{err}
+			return "", admin.Permanent{Err: err}
 		}
 		if result.Rejected {
 			return "waiting until it is safe: " + strings.Join(result.Obstacles, "; "), nil
@@ -164,7 +159,7 @@ func StartMaintenance(
 		result.Brokers = brokers
 		return awaitedHandover(brokers)
 	})
-	if _, isPermanent := errors.AsType[permanent](err); err != nil && !isPermanent {
+	if _, isPermanent := errors.AsType[admin.Permanent](err); err != nil && !isPermanent {
 		return result, fmt.Errorf("the maintenance has started, but leadership has not moved yet, so do not stop the "+
 			"node; run this again, or `stele broker resume`: %w", err)
 	}
@@ -184,7 +179,7 @@ func awaitedHandover(brokers []extension.BrokerProgress) (string, error) {
 	for _, b := range brokers {
 		switch {
 		case b.Mode != extension.Maintenance:
-			return "", permanent{fmt.Errorf("someone has ended the maintenance of broker %d, so do not stop it; "+
+			return "", admin.Permanent{Err: fmt.Errorf("someone has ended the maintenance of broker %d, so do not stop it; "+
 				"`stele events --kind admin` shows who", b.ID)}
 		case b.MovableLeaders > 0:
 			return fmt.Sprintf("broker %d still leads %s", b.ID, humanize.Plural(b.MovableLeaders, "partition")), nil

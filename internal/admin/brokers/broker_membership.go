@@ -101,7 +101,7 @@ func (r Resizer) Remove(ctx context.Context, ids []int32, o RemovalOptions) (res
 		}
 		return "", r.describe(ctx, ids, &result)
 	})
-	if _, isPermanent := errors.AsType[permanent](err); err != nil && !isPermanent {
+	if _, isPermanent := errors.AsType[admin.Permanent](err); err != nil && !isPermanent {
 		return result, fmt.Errorf("the removal of %s has not finished, and the cluster keeps moving replicas; run this "+
 			"again to finish it, or `stele broker resume` to cancel it: %w", admin.NameBrokers(leaving), err)
 	}
@@ -118,7 +118,7 @@ func (r Resizer) continueRemoval(ctx context.Context, leaving []int32) (remainin
 	var voters []extension.BrokerProgress
 	for _, b := range brokers {
 		if b.Registered && b.Mode != extension.Draining {
-			return "", permanent{fmt.Errorf("someone has cancelled the removal of broker %d; `stele events --kind admin` "+
+			return "", admin.Permanent{Err: fmt.Errorf("someone has cancelled the removal of broker %d; `stele events --kind admin` "+
 				"shows who, and `stele broker list` the state of the others", b.ID)}
 		}
 		replicas += b.Replicas
@@ -242,7 +242,7 @@ func awaitedStart(brokers []extension.BrokerProgress) (string, error) {
 		case !b.Registered:
 			return fmt.Sprintf("broker %d has not registered: start it, or restart it if it has run since its removal", b.ID), nil
 		case b.Mode == extension.Draining:
-			return "", permanent{fmt.Errorf("broker %d is being removed; `stele broker resume %[1]d` cancels that", b.ID)}
+			return "", admin.Permanent{Err: fmt.Errorf("broker %d is being removed; `stele broker resume %[1]d` cancels that", b.ID)}
 		case b.Fenced:
 			return fmt.Sprintf("broker %d is fenced: it is starting, or has stopped", b.ID), nil
 		}
@@ -311,7 +311,7 @@ func (r Resizer) addVoter(ctx context.Context, c candidate) error {
 	host, port, err := net.SplitHostPort(c.address)
 	number, badPort := strconv.ParseUint(port, 10, 16)
 	if err != nil || badPort != nil {
-		return permanent{fmt.Errorf("node %d reports %q as its controller listener, which is not host:port", c.node, c.address)}
+		return admin.Permanent{Err: fmt.Errorf("node %d reports %q as its controller listener, which is not host:port", c.node, c.address)}
 	}
 	ctx, cancel := context.WithTimeout(ctx, controllerTimeout)
 	defer cancel()

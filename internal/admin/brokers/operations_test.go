@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -23,7 +24,7 @@ func TestABrokerInMaintenanceLeadsNothing(t *testing.T) {
 			// While another broker is down, it is right to reject the maintenance.
 			MayFail: true,
 			Run: func(ctx context.Context, client *kgo.Client) error {
-				_, err := brokers.StartMaintenance(ctx, client, []int32{2}, brokers.MaintenanceOptions{}, func(string) {})
+				_, err := brokers.StartMaintenance(ctx, client, []int32{2}, brokers.MaintenanceOptions{Wait: 10 * time.Second}, func(string) {})
 				return err
 			},
 			Check: func() error {

@@ -90,15 +90,20 @@ func (c *comparison) compareACLs() {
 		return
 	}
 	missing := maps.Clone(c.file.ACLs)
-	omittedUsers := c.omittedUsers()
+	isInFile := map[string]bool{}
+	for _, user := range c.file.Users {
+		isInFile[principalOf(user.Name)] = true
+	}
+	for a := range c.file.ACLs {
+		isInFile[a.Principal] = true
+	}
 	var omitted []ACL
 	for _, a := range c.cluster.ACLs {
 		delete(missing, a)
 		_, isWanted := c.file.ACLs[a]
-		// The guides have an operator grant these ACLs by hand. They go with their user, or a later user of that name
-		// would inherit them.
-		isOfOmittedUser := slices.ContainsFunc(omittedUsers, func(name string) bool { return principalOf(name) == a.Principal })
-		servesTool := a.allowsOnlyTool() && !isOfOmittedUser
+		// The guides have an operator grant these ACLs by hand. They go once the file drops their principal, or a later
+		// user of that name would inherit them.
+		servesTool := a.allowsOnlyTool() && isInFile[a.Principal]
 		if !isWanted && !servesTool {
 			omitted = append(omitted, a)
 		}
@@ -114,7 +119,7 @@ func (c *comparison) compareACLs() {
 	// Without the section acls, the file speaks only for its applications and for the users that it deletes.
 	lines := map[string]int{}
 	if c.knowsAllAdministrators() {
-		for _, name := range omittedUsers {
+		for _, name := range c.omittedUsers() {
 			lines[principalOf(name)] = 0
 		}
 	}
@@ -142,7 +147,8 @@ func (c *comparison) compareACLs() {
 
 // allowsOnlyTool reports whether an ACL only lets a named principal keep the state of one of Stele's commands.
 func (a ACL) allowsOnlyTool() bool {
-	if a.Deny || a.Principal == everyone {
+	needed := []security.Operation{security.Create, security.Read, security.Write, security.Describe}
+	if a.Deny || a.Principal == everyone || !slices.Contains(needed, a.Operation) {
 		return false
 	}
 	switch {

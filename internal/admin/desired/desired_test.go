@@ -239,7 +239,7 @@ func TestWhatStelesCommandsKeepInAClusterIsNoDrift(t *testing.T) {
 			allow("shop", security.Topic, journal),
 			allow("shop", security.Topic, "stele-redrive-shop.*"),
 			allow("shop", security.TransactionalID, "stele-skip-*"),
-			allow("shop", security.Topic, "stele-*"),
+			allow("shop", security.Topic, "stele-redrive-*"),
 			allow("leaver", security.Topic, journal),
 		},
 	}
@@ -250,9 +250,9 @@ func TestWhatStelesCommandsKeepInAClusterIsNoDrift(t *testing.T) {
 		got = append(got, change.String())
 	}
 	want := []string{"- topic stele-redrive-notes", "- user leaver", "- ACL of User:leaver", "- ACL of User:shop"}
-	isOnlyWanted := slices.EqualFunc(got, want, strings.HasPrefix) && strings.Contains(got[3], "stele-*")
+	isOnlyWanted := slices.EqualFunc(got, want, strings.HasPrefix) && strings.Contains(got[3], "stele-redrive-*")
 	if !isOnlyWanted {
-		t.Errorf("want only the changes %q, the last for stele-*, got %q", want, got)
+		t.Errorf("want only the changes %q, the last for stele-redrive-*, got %q", want, got)
 	}
 	if exported, _ := Export(cluster); strings.Contains(string(exported), journal+":") {
 		t.Errorf("want an export without the topic %s, got\n%s", journal, exported)

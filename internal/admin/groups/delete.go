@@ -15,23 +15,34 @@ import (
 	"github.com/stelelog/stele/internal/admin"
 )
 
-// Delete deletes a group that has no members, with its offsets. It fails if there is no such group.
-func Delete(ctx context.Context, client *kgo.Client, group string) error {
-	what := "delete group " + group
-	before, err := admin.RetryQuery(ctx, client, func() (Membership, error) { return DescribeMembership(ctx, client, what, group) })
-	// If the description is denied, the deletion says which permission is missing.
-	if err != nil && !admin.IsDenied(err) {
-		return err
+// Delete deletes groups that have no members, with their offsets. It returns the error of each group that was not deleted,
+// such as a group that does not exist. A coordinator that is unavailable delays none of the other coordinators' groups.
+func Delete(ctx context.Context, client *kgo.Client, names ...string) (failed map[string]error) {
+	// Without the list, a group whose deletion is repeated after a lost response is only reported as unknown.
+	listed, _, _ := admin.RetryPartial(ctx, func() (listed []ListedGroup, missing, err error) { return List(ctx, client, nil) })
+	existed := map[string]bool{}
+	for _, g := range listed {
+		existed[g.Group] = true
 	}
-	err = admin.Retry(ctx, client, func() error {
-		results, err := kadm.NewClient(client).DeleteGroups(ctx, group)
-		return cmp.Or(results[group].Err, err)
-	})
-	// The request is repeated if its response is lost.
-	if errors.Is(err, kerr.GroupIDNotFound) && before.exists() {
+	failed = map[string]error{}
+	send := func(pending []string) error {
+		results, err := kadm.NewClient(client).DeleteGroups(ctx, pending...)
+		for _, group := range pending {
+			result, isAnswered := results[group]
+			if !isAnswered {
+				result.Err = cmp.Or(err, errors.New("the response omits the group"))
+			}
+			isRepeated := errors.Is(result.Err, kerr.GroupIDNotFound) && existed[group]
+			if result.Err == nil || isRepeated {
+				delete(failed, group)
+			} else {
+				failed[group] = admin.WrapError("delete group "+group, result.Err)
+			}
+		}
 		return nil
 	}
-	return admin.WrapError(what, err)
+	_ = admin.RetryEach(ctx, client, names, send, func(group string) error { return failed[group] }) // send never fails
+	return failed
 }
 
 // DeleteOffsets deletes a group's offsets in all partitions of the topics. A share group must have no members, and a

@@ -86,9 +86,9 @@ func TestDeleteWaitsForAFailover(t *testing.T) {
 	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
 		withGroup(c, name)
 		return virtual.Operation{
-			Run: func(ctx context.Context, client *kgo.Client) error { return groups.Delete(ctx, client, name) },
+			Run: func(ctx context.Context, client *kgo.Client) error { return groups.Delete(ctx, client, name)[name] },
 			Check: func() error {
-				again := groups.Delete(c.T.Context(), c.Client, name)
+				again := groups.Delete(c.T.Context(), c.Client, name)[name]
 				return errors.Join(expectOffsets(c, name, -1),
 					harness.Expect(errors.Is(again, kerr.GroupIDNotFound), "want a second deletion to find no group, got %v", again))
 			},

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -35,11 +36,12 @@ func (r *Restore) awaitMetadata(ctx context.Context) error {
 		if err != nil {
 			return false, err
 		}
-		isReplaced := func(topic kmsg.MetadataResponseTopic) bool {
+		isPending := func(topic kmsg.MetadataResponseTopic) bool {
 			t := restored[admin.StringOrEmpty(topic.Topic)]
-			return t != nil && t.HasRecords() && topic.TopicID != t.ID
+			isReplaced := t != nil && t.HasRecords() && topic.TopicID != t.ID
+			return isReplaced || topic.ErrorCode == kerr.UnknownTopicOrPartition.Code
 		}
-		return !slices.ContainsFunc(response.Topics, isReplaced), nil
+		return !slices.ContainsFunc(response.Topics, isPending), nil
 	}
 	// A broker that has crashed is asked until it is fenced. It applies the change before it returns.
 	for range admin.Attempts(ctx, leaderWait) {

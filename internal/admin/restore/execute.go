@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/admin"
@@ -99,7 +100,14 @@ func (r *Restore) createTopics(ctx context.Context) error {
 func (r *Restore) createTopic(ctx context.Context, t *RestoredTopic, validateOnly bool) error {
 	for first := t.created; first < len(t.Partitions); first += partitionBatch {
 		count := min(len(t.Partitions)-first, partitionBatch)
-		err := r.retry(ctx, func() error { return r.createPartitions(ctx, t, first, count, validateOnly) })
+		err := r.retry(ctx, func() error {
+			err := r.createPartitions(ctx, t, first, count, validateOnly)
+			// The protocol calls this error retriable, but the replaced topic does not come back.
+			if errors.Is(err, kerr.UnknownTopicID) {
+				return admin.Permanent{Err: err}
+			}
+			return err
+		})
 		// The controller rejects a request that is repeated after a lost response.
 		wasRepeated := err != nil && !validateOnly && r.hasPartitions(ctx, t, first+count)
 		if err != nil && !wasRepeated {

@@ -141,13 +141,13 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 	}
 	err := runSteps(ctx,
 		r.describeCluster,
-		r.listStore,
-		r.choosePoint,
+		ofStore(r.listStore),
+		ofStore(r.choosePoint),
 		r.checkLost,
 		r.chooseTopics,
-		r.readManifests,
+		ofStore(r.readManifests),
 		r.checkNotEmptied,
-		r.replayCoordinators,
+		ofStore(r.replayCoordinators),
 		r.planGroups,
 		r.planSettings,
 		r.keepRetention,
@@ -158,6 +158,17 @@ func planOnce(ctx context.Context, client *kgo.Client, bucket tier.Bucket, o Opt
 		return nil, err
 	}
 	return r, nil
+}
+
+// ofStore returns a step that reads only the store. The store's client has retried already, and its network errors would
+// look like those of a broker. The plan would then read the whole store again.
+func ofStore(step func(context.Context) error) func(context.Context) error {
+	return func(ctx context.Context) error {
+		if err := step(ctx); err != nil {
+			return admin.Permanent{Err: err}
+		}
+		return nil
+	}
 }
 
 // runSteps runs the steps in order, up to the first that fails.

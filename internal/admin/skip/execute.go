@@ -158,7 +158,7 @@ func (x *execution) commit(ctx context.Context) error {
 	if err := x.stageOffset(ctx, txn); err != nil {
 		return err
 	}
-	if err := x.removeOwner(ctx); err != nil {
+	if err := admin.Retry(ctx, x.client, func() error { return x.removeOwner(ctx) }); err != nil {
 		return err
 	}
 	// Until its removal, the owner may have committed its old offset again, which would win over the pending offset.

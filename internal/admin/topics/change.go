@@ -11,6 +11,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -40,7 +41,7 @@ func Create(
 	}
 	results := kadm.CreateTopicResponses{}
 	send := func(pending []string) error {
-		responses, err := kadm.NewClient(client).CreateTopics(ctx, definition.Partitions, definition.ReplicationFactor,
+		responses, err := withTimeout(ctx, client).CreateTopics(ctx, definition.Partitions, definition.ReplicationFactor,
 			definition.Settings, pending...)
 		maps.Copy(results, responses)
 		return err
@@ -69,7 +70,23 @@ func Create(
 	return results, nil
 }
 
-// compare describes a topic, and reports whether it has all that the definition asks for.
+// controllerTimeoutMillis returns how long a broker may wait for the controller. That ends well before ctx, because the
+// broker's response says that no controller is active, and the end of ctx does not.
+func controllerTimeoutMillis(ctx context.Context) int32 {
+	timeout := admin.RequestTimeout
+	if deadline, isLimited := ctx.Deadline(); isLimited {
+		timeout = min(timeout, max(time.Until(deadline)/2, time.Second))
+	}
+	return int32(timeout.Milliseconds())
+}
+
+func withTimeout(ctx context.Context, client *kgo.Client) *kadm.Client {
+	adm := kadm.NewClient(client)
+	adm.SetTimeoutMillis(controllerTimeoutMillis(ctx))
+	return adm
+}
+
+// compare describes a topic, and reports whether it is what the definition asks for.
 func (d Definition) compare(ctx context.Context, client *kgo.Client, name string) (_ kadm.CreateTopicResponse, matches bool) {
 	state, stateErr := admin.DescribeTopicState(ctx, client, name)
 	settings, settingsErr := DescribeConfigs(ctx, client, ConfigTarget{Topic: name})
@@ -86,7 +103,11 @@ func (d Definition) compare(ctx context.Context, client *kgo.Client, name string
 	}
 	hasPartitions := d.Partitions < 0 || d.Partitions == actual.NumPartitions
 	hasReplicas := d.ReplicationFactor < 0 || d.ReplicationFactor == actual.ReplicationFactor
-	return actual, hasPartitions && hasReplicas && showsChanges(settings, changes)
+	isUnwanted := func(setting kadm.Config) bool {
+		return setting.Source == kmsg.ConfigSourceDynamicTopicConfig && d.Settings[setting.Key] == nil
+	}
+	hasSettings := showsChanges(settings, changes) && !slices.ContainsFunc(settings, isUnwanted)
+	return actual, hasPartitions && hasReplicas && hasSettings
 }
 
 // AddPartitions grows topics to a total number of partitions each, and waits briefly until every broker knows their
@@ -98,7 +119,7 @@ func AddPartitions(ctx context.Context, client *kgo.Client, total int, names ...
 	}
 	results := kadm.CreatePartitionsResponses{}
 	send := func(pending []string) error {
-		responses, err := kadm.NewClient(client).UpdatePartitions(ctx, total, pending...)
+		responses, err := withTimeout(ctx, client).UpdatePartitions(ctx, total, pending...)
 		maps.Copy(results, responses)
 		return err
 	}
@@ -144,30 +165,61 @@ func Delete(ctx context.Context, client *kgo.Client, names ...string) ([]Deletio
 		return nil, admin.WrapError("delete topics", err)
 	}
 	results := kadm.DeleteTopicResponses{}
-	send := func(pending []string) error {
-		responses, err := kadm.NewClient(client).DeleteTopics(ctx, pending...)
-		maps.Copy(results, responses)
-		return err
-	}
+	send := func(pending []string) error { return requestDeletions(ctx, client, pending, before, results) }
 	if err := admin.RetryEach(ctx, client, names, send, func(name string) error { return results[name].Err }); err != nil {
 		return nil, admin.WrapError("delete topics", err)
 	}
 	deletions := make([]Deletion, len(names))
 	var deleted []*Deletion
 	for i, name := range names {
-		result := results[name]
-		deletions[i] = Deletion{Topic: name, id: cmp.Or(kafka.UUID(result.ID), before[name].TopicID)}
-		isRepeated := admin.IsUnknownTopic(result.Err) && before[name].ErrorCode == 0
-		if result.Err == nil || isRepeated {
+		result, isAnswered := results[name]
+		if !isAnswered {
+			result.Err = errors.New("the response omits the topic")
+		}
+		deletions[i] = Deletion{Topic: name, Err: admin.WrapError("delete topic "+name, result.Err, result.ErrMessage)}
+		if result.Err == nil {
+			deletions[i].id = kafka.UUID(result.ID)
 			deleted = append(deleted, &deletions[i])
-		} else {
-			deletions[i].Err = admin.WrapError("delete topic "+name, result.Err, result.ErrMessage)
 		}
 	}
 	if len(deleted) > 0 {
 		awaitDeletions(ctx, client, deleted)
 	}
 	return deletions, nil
+}
+
+// requestDeletions sends one DeleteTopics request, and stores its results by name. A topic whose ID is in before is deleted
+// by that ID (KIP-516). A repeated deletion by name would delete a topic that an application has created since.
+func requestDeletions(
+	ctx context.Context, client *kgo.Client, names []string, before map[string]kmsg.MetadataResponseTopic,
+	results kadm.DeleteTopicResponses,
+) error {
+	// Only the versions without IDs use TopicNames.
+	req := &kmsg.DeleteTopicsRequest{TimeoutMillis: controllerTimeoutMillis(ctx), TopicNames: names}
+	nameOf := map[kafka.UUID]string{}
+	for _, name := range names {
+		id := kafka.UUID(before[name].TopicID)
+		if id == kafka.ZeroUUID || before[name].ErrorCode != 0 {
+			req.Topics = append(req.Topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
+			continue
+		}
+		nameOf[id] = name
+		req.Topics = append(req.Topics, kmsg.DeleteTopicsRequestTopic{TopicID: id})
+	}
+	resp, err := req.RequestWith(ctx, client)
+	if err != nil {
+		return err
+	}
+	for _, topic := range resp.Topics {
+		name := cmp.Or(nameOf[topic.TopicID], admin.StringOrEmpty(topic.Topic))
+		result := kadm.DeleteTopicResponse{Topic: name, ID: topic.TopicID, ErrMessage: admin.StringOrEmpty(topic.ErrorMessage)}
+		// The ID is unknown if an earlier request has deleted the topic.
+		if topic.ErrorCode != kerr.UnknownTopicID.Code {
+			result.Err = kerr.ErrorForCode(topic.ErrorCode)
+		}
+		results[name] = result
+	}
+	return nil
 }
 
 // awaitDeletions waits until the brokers have applied the deletions, and asks each broker for the grace periods only
@@ -177,8 +229,10 @@ func awaitDeletions(ctx context.Context, client *kgo.Client, deleted []*Deletion
 	for _, d := range deleted {
 		ids[d.id] = true
 	}
-	// The names do not tell, because a consumer may have created a topic again.
-	isDeleted := func(topic kmsg.MetadataResponseTopic) bool { return ids[topic.TopicID] }
+	// The names do not tell, because a consumer may have created a topic again. Kafka before 2.8 has no IDs.
+	isDeleted := func(topic kmsg.MetadataResponseTopic) bool {
+		return topic.TopicID != kafka.ZeroUUID && ids[topic.TopicID]
+	}
 	var mu sync.Mutex
 	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
 		metadata, err := admin.RequestMetadata(ctx, broker)

@@ -37,8 +37,15 @@ func ElectLeaders(
 	for _, topic := range slices.Sorted(maps.Keys(topics)) {
 		req.Topics = append(req.Topics, kmsg.ElectLeadersRequestTopic{Topic: topic, Partitions: topics[topic]})
 	}
+	attempts := 0
 	resp, err := admin.RetryQuery(ctx, client, func() (*kmsg.ElectLeadersResponse, error) {
-		resp, err := req.RequestWith(ctx, client)
+		cluster, err := admin.RequestBrokers(ctx, admin.ViaBootstrap(client))
+		if err != nil {
+			return nil, err
+		}
+		// The request goes to one broker, because the client would repeat it without telling.
+		attempts++
+		resp, err := req.RequestWith(ctx, client.Broker(int(cluster.ControllerID)))
 		if err != nil {
 			return nil, err
 		}
@@ -56,6 +63,9 @@ func ElectLeaders(
 			}
 			var failure *kerr.Error
 			switch err := kerr.ErrorForCode(p.ErrorCode); {
+			case err == kerr.ElectionNotNeeded && unclean && attempts > 1:
+				// The operator must not conclude that no record was lost.
+				view.Message = "the request was repeated, and found a leader; an earlier attempt has probably elected it"
 			case err == kerr.ElectionNotNeeded:
 				view.Outcome, view.Message = "not needed", ""
 			case errors.As(err, &failure):

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -81,6 +82,26 @@ func TestTheVerdictOfADeletionRestsOnNoStaleBroker(t *testing.T) {
 	})
 }
 
+func TestARepeatedDeletionSparesATopicThatWasCreatedAgain(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		c := virtual.NewTrio(t)
+		c.CreateTopic("orders", 0)
+		// Broker 1 is the first bootstrap server, so the command below still sees the first topic, as a repetition would.
+		c.LagMetadata(1, 3*time.Second)
+		other := kadm.NewClient(c.NewClient(kgo.SeedBrokers(virtual.Address(2))))
+		_, err := other.DeleteTopic(t.Context(), "orders")
+		c.Must(err)
+		_, err = other.CreateTopic(t.Context(), 2, 3, nil, "orders")
+		c.Must(err)
+
+		_, err = topics.Delete(t.Context(), c.Client, "orders")
+		c.Must(err)
+		c.Heal()
+		c.Eventually(func() error { return expectPartitions(c, "orders", 2) })
+	})
+}
+
 func TestAnUndeletedTopicHasAllItsRecords(t *testing.T) {
 	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
 		c.CreateTopic(name, 2)
@@ -101,7 +122,8 @@ func TestAnUndeletedTopicHasAllItsRecords(t *testing.T) {
 			},
 			Check: func() error {
 				// An election waits for a broker that has crashed before it reported its copy, which may be the longest.
-				if len(unrestored) > 0 && slices.ContainsFunc(c.IDs, func(id int) bool { return !c.IsRunning(id) }) {
+				// And the first leader is the only in-sync replica until the others have compared their logs.
+				if slices.ContainsFunc(c.IDs, func(id int) bool { return !c.IsRunning(id) }) {
 					c.Heal()
 					unrestored = nil
 				}

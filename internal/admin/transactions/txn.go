@@ -284,7 +284,15 @@ func (a Transactions) Abort(ctx context.Context, tp kafka.TopicPartition, produc
 		ProducerID: producer, ProducerEpoch: row.ProducerEpoch, CoordinatorEpoch: max(row.CoordinatorEpoch, 0),
 	}
 	marker.Topics.Add(tp.Topic, tp.Partition)
+	isSame := func(open OpenTransaction) bool {
+		return open.Partition == tp.Partition && open.ProducerID == producer && open.StartOffset == row.StartOffset
+	}
 	err = admin.Retry(ctx, a.client, func() error {
+		// An earlier attempt may have written the marker. A second marker would abort the producer's next transaction.
+		open, err := a.requestOpen(ctx, []string{tp.Topic})
+		if err != nil || !slices.ContainsFunc(open, isSame) {
+			return err
+		}
 		written, err := a.adm.WriteTxnMarkers(ctx, marker)
 		for _, p := range written.SortedPartitions() {
 			err = cmp.Or(err, p.Err)

@@ -27,8 +27,11 @@ func IsToolTopic(name string) bool {
 	return strings.HasPrefix(name, journalPrefix) && strings.HasSuffix(name, journalSuffix)
 }
 
-// IsToolTopicPrefix reports whether a prefix of topic names is meant for such topics only, as is "stele-redrive-shop.".
-func IsToolTopicPrefix(prefix string) bool { return strings.HasPrefix(prefix, journalPrefix) }
+// IsToolTopicPrefix reports whether a prefix of topic names selects some such topics, as does "stele-redrive-shop.". The
+// prefix of all journals does not count, because it reaches those of every team.
+func IsToolTopicPrefix(prefix string) bool {
+	return strings.HasPrefix(prefix, journalPrefix) && prefix != journalPrefix
+}
 
 // IsToolTransactionalID reports whether a transactional ID, or every ID with this prefix, is that of a command of Stele.
 func IsToolTransactionalID(id string) bool { return strings.HasPrefix(id, SkipIDPrefix) }

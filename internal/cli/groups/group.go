@@ -98,10 +98,11 @@ func newGroupDelete(e *command.Env) *cobra.Command {
 				if confirm.Previewing {
 					return previewGroupDeletions(ctx, e, client, groupIDs)
 				}
+				failed := groups.Delete(ctx, client, groupIDs...)
 				var errs []error
 				var deleted []string
 				for _, group := range groupIDs {
-					if err := groups.Delete(ctx, client, group); err != nil {
+					if err := failed[group]; err != nil {
 						errs = append(errs, err)
 					} else {
 						deleted = append(deleted, group)

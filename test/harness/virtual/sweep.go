@@ -42,13 +42,16 @@ var faults = []fault{killBefore, killAfter, killController, lagBehind}
 // sweepLag is far longer than an operation takes in a healthy cluster.
 const sweepLag = 2 * time.Second
 
+// runLimit allows a run two failovers. A run that needs longer has waited for a timeout, which no operator would sit through.
+const runLimit = 50 * time.Second
+
 // Sweep runs an operation once without a fault, and then with each fault at each of the operation's requests in turn. Each
 // time the operation must finish and be true or, with Operation.MayFail, fail and be safe to run again.
 //
 // The runs share a Trio with these settings, which heals between them. prepare is called before each run, and gets a new
 // name for the topic, group or user of that run.
 //
-// All combinations take up to a minute, and run with SWEEP=all, as in `make operations`. Otherwise each fault occurs at one
+// All combinations take up to some minutes, and run with SWEEP=all, as in `make operations`. Otherwise each fault occurs at one
 // request, spread over the operation. SWEEP=7 selects the seventh request, and STELE_LOGS=1 prints the nodes' logs.
 func Sweep(t *testing.T, settings []string, prepare func(c *Trio, name string) Operation) {
 	t.Helper()
@@ -82,7 +85,7 @@ func selectFaults(requests int) (selected []*injector) {
 // try runs an operation with a fault, and heals the cluster. It returns the number of requests.
 func (c *Trio) try(operation Operation, faulty *injector) (requests int) {
 	faulty.cluster = c
-	ctx, cancel := context.WithTimeout(c.T.Context(), 10*time.Minute)
+	ctx, cancel := context.WithTimeout(c.T.Context(), runLimit)
 	defer cancel()
 	client := c.NewClient(kgo.Dialer(faulty.dial))
 	err := operation.Run(ctx, client)
@@ -91,7 +94,9 @@ func (c *Trio) try(operation Operation, faulty *injector) (requests int) {
 	if err != nil && operation.MayFail && faulty.fault != "" {
 		c.Heal()
 		situation += fmt.Sprintf(", and again after the error %q", err)
-		err = operation.Run(ctx, c.NewClient())
+		again, cancel := context.WithTimeout(c.T.Context(), runLimit)
+		defer cancel()
+		err = operation.Run(again, c.NewClient())
 	}
 	if err != nil {
 		c.T.Errorf("%s: want the operation to succeed, got: %v", situation, err)
