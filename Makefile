@@ -88,11 +88,11 @@ SOAK_FIRE           := $(call shards,soak-chaos-applications,2)
 SOAK_SATURATED      := $(call shards,soak-chaos-saturated,3)
 SOAK_SAMPLE_CONTROL := $(call shards,soak-sample-control,3)
 SOAK_SAMPLE_STORAGE := $(call shards,soak-sample-storage,2)
-SOAK_SIMULATORS     := $(addprefix soak-,sim-mirror $(filter-out sim-doctor,$(OTHER_SIMULATORS)))
+SOAK_SIMULATORS     := $(addprefix soak-,$(filter-out sim-doctor,$(OTHER_SIMULATORS)))
 SOAK_BENCHMARKS     := $(addprefix soak-bench-,balancer mirror watch)
 SOAK_PARTS := $(SOAK_RACE) $(SOAK_SIM_CLUSTER) $(SOAK_SIM_DOCTOR) $(SOAK_SIMULATORS) soak-replication soak-handlers \
 	soak-month soak-sweep $(SOAK_BENCHMARKS) $(SOAK_MUTANTS) $(SOAK_SAMPLE_CONTROL) $(SOAK_SAMPLE_STORAGE) fuzz \
-	soak-sample-operator \
+	soak-sample-operator soak-sim-mirror \
 	differential migration $(SOAK_RESTORES) soak-applications-switchovers $(SOAK_PROMOTIONS) $(SOAK_QUIET) \
 	$(SOAK_CHAOS) soak-chaos-loops $(SOAK_FIRE) $(SOAK_SATURATED)
 
@@ -264,7 +264,7 @@ sim-cluster:
 	SEEDS=$$((($(SEEDS) + 2) / 3)) REPLAYS=$$((($(SEEDS) + 29) / 30)) \
 		$(GO) run ./test/sim/replay -timeout 6h -v -run TestClusterSim
 sim-mirror:
-	SEEDS=$$((($(SEEDS) + 49) / 50)) REPLAYS=$$(($(SEEDS) / 1000)) \
+	SEEDS=$$((($(SEEDS) + 2) / 3)) REPLAYS=$$(($(SEEDS) / 125)) \
 		$(GO) run ./test/sim/replay -timeout 6h -v -run TestMirrorSim
 sim-doctor:
 	$(call simulate,6,-tags invariants$(comma)synctests ./test/sim/cluster,TestDoctorSim)
@@ -301,6 +301,8 @@ $(SOAK_SIM_CLUSTER): soak-sim-cluster-%:
 	SEED=$$((($* - 1) * 125 + 1)) $(MAKE) sim-cluster SEEDS=375
 $(SOAK_SIM_DOCTOR): soak-sim-doctor-%:
 	SEED=$$((($* - 1) * 250 + 1)) $(MAKE) sim-doctor SEEDS=1500
+soak-sim-mirror:
+	$(MAKE) sim-mirror SEEDS=375
 $(SOAK_SIMULATORS): soak-%:
 	$(MAKE) $* SEEDS=3000
 

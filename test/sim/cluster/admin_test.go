@@ -247,6 +247,7 @@ func (a *admin) giveUpDamagedReplicas(ctx context.Context) {
 		a.w.lines.logf("the operator gives up the damaged replicas of %v", req.Topics)
 		a.requestElections(ctx, req)
 	} else if len(unidentified) > 0 {
+		a.w.coverage.excuse(directoryRemoved)
 		a.w.lines.logf("the operator removes %v of node %d", unidentified, h.id)
 		h.stopFor(time.Second, func() { h.wipe(unidentified...) })
 	}

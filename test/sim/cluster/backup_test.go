@@ -285,7 +285,7 @@ func (w *world) copyBehind(leader *host, p *partitionState) string {
 	}
 	// A transaction whose marker was lost stays open, and hides the leader's later records from read_committed.
 	hanging := pos.LastStable < pos.End
-	if hanging || !w.compacts(p) || !w.backsUp(p) {
+	if !w.compacts(p) || !w.backsUp(p) || w.coverage.excuseIf(hanging, transactionHangs) {
 		return ""
 	}
 	if local := leader.sizeOf(p); m.Size() > 2*local {

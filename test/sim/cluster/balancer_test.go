@@ -99,7 +99,7 @@ func (a *admin) awaitRest(ctx context.Context) error {
 		case isIdle && quiet >= restTime && status.Waiting == "":
 			return w.checkEven()
 		case isIdle && quiet >= restTime:
-			w.coverage.hit("balancer: at rest, and waiting") // a demotion can outlast the faults by minutes
+			w.coverage.excuse(balancerWaits) // a demotion can outlast the faults by minutes
 			return nil
 		case time.Since(began) > healTime:
 			return fmt.Errorf("it has not come to rest: replicas moved %s ago; status %+v, error %v", quiet, status, err)

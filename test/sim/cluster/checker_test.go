@@ -243,6 +243,7 @@ func (j *checker) read(
 		return nil, pos, fmt.Errorf("the log start has moved back from %d to %d, and nothing was cut", start,
 			pos.LogStart)
 	}
+	j.w.coverage.excuseIf(pos.LogStart < start && !tiered, emptyLogMovedBack)
 	if cut := slices.IndexFunc(m.entries, func(e entry) bool { return e.offset >= pos.LogStart }); cut > 0 {
 		m.entries = append(m.entries[:0], m.entries[cut:]...)
 	} else if cut < 0 {
@@ -425,6 +426,7 @@ func (j *checker) leads(m *mirror, p *partitionState, role *partitionstate.Role,
 			return fmt.Errorf("P6: high watermark %d, and the log of broker %d, in sync by %v, ends at %d", hw, id,
 				p.isr, end)
 		}
+		j.w.coverage.excuseIf(end < hw, leaderJumped)
 	}
 	return nil
 }

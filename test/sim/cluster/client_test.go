@@ -295,6 +295,9 @@ func (p *producer) produce(ctx context.Context, partition, records int) {
 			p.stale = true
 		case errors.Is(err, kerr.OutOfOrderSequenceNumber), errors.Is(err, kerr.UnknownProducerID),
 			errors.Is(err, kerr.InvalidProducerEpoch):
+			p.w.coverage.excuseIf(p.w.lossless, sequenceRejected)
+			p.w.coverage.excuseIf(!p.w.lossless, writerFailsAfterLoss)
+			p.w.lines.logf("%s starts over after a write to %s-%d: %v", p.name, p.kind.name, partition, err)
 			p.w.abandon(ids)
 			p.id = -1
 			return
@@ -310,11 +313,7 @@ func (p *producer) produce(ctx context.Context, partition, records int) {
 // missedPromotion reports whether err can come from a broker that is cut off from the controller, and so takes a promoted
 // topic for a read-only mirror. An application would fail and start again; the producers here just try again.
 func (w *world) missedPromotion(err error) bool {
-	missed := w.mirroring && errors.Is(err, kerr.PolicyViolation)
-	if missed {
-		w.coverage.hit("mirror: writes rejected by a broker that missed the promotion")
-	}
-	return missed
+	return w.coverage.excuseIf(w.mirroring && errors.Is(err, kerr.PolicyViolation), missedPromotion)
 }
 
 // consumer reads one topic from the start and commits its position.
@@ -402,7 +401,7 @@ func (c *consumer) fetch(ctx context.Context, partition int) {
 		return
 	}
 	if one.DivergingEpoch.Epoch >= 0 {
-		c.w.coverage.hit("truncations reported to a consumer")
+		c.w.coverage.excuse(divergedAfterLoss)
 		if c.w.mustNotDiverge(t.id, int32(partition)) {
 			c.w.fail(fmt.Errorf("P5: %s-%d diverges at %+v from consumed offset %d", c.kind.name, partition,
 				one.DivergingEpoch, at.offset))

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -15,7 +16,9 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/test/sim/oracle"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/stelelog/stele/test/sim/guard"
 )
 
 // number returns an environment variable's value, or its default.
@@ -37,13 +40,12 @@ const (
 type result struct {
 	Failure string
 	Counts  map[string]int
-	Excuses map[oracle.Excuse]int
 }
 
 // P1 to P11 hold after every step under the faults of plan, and the healed cluster converges. SEED is the first seed and
 // SEEDS their number. REPLAYS is the number of seeds that must give the same trace again; it needs test/sim/replay.
 func TestClusterSim(t *testing.T) {
-	simulation{required: required, prepare: func(seed uint64) (*lines, func() error) {
+	simulation{guards: clusterGuards, prepare: func(seed uint64) (*lines, func() error) {
 		w := newWorld(newScenario(seed))
 		return w.lines, func() error {
 			w.run()
@@ -54,7 +56,7 @@ func TestClusterSim(t *testing.T) {
 
 // simulation is a test whose seeds each run in a process of their own.
 type simulation struct {
-	required []string // the rows of coverage that a long run must reach
+	guards func() guards
 	// tracePrefix precedes the seed in the name of a saved trace.
 	tracePrefix string
 	// prepare returns the trace of a seed, and the function that runs it and returns its first failure.
@@ -66,48 +68,68 @@ func (s simulation) test(t *testing.T) {
 		s.work(t, uint64(seed))
 		return
 	}
-	test := t.Name()
-	seen, first, n := newCoverage(), number("SEED", 1), number("SEEDS", 2)
-	var excuses oracle.Tally
-	t.Cleanup(func() {
-		t.Logf("%d seeds from %d:\n%s", n, first, seen)
-		table, err := excuses.Report()
-		t.Logf("excuses:\n%s", table)
-		if err != nil {
-			t.Error(err)
+	first, n, guards := number("SEED", 1), number("SEEDS", 2), s.guards()
+	passed := s.runSeeds(t, first, n, number("REPLAYS", 0))
+	// The guards would blame a missing case on the simulator, when the seeds that reach it have failed or were skipped.
+	if t.Failed() || len(passed) < n {
+		return
+	}
+	verdict := guards.judge(t, passed)
+	for verdict.NeedsMoreSeeds {
+		const more = 10
+		t.Logf("%d seeds are too few to judge a guard, so %d more follow", len(passed), more)
+		passed = append(passed, s.runSeeds(t, first+len(passed), more, 0)...)
+		if t.Failed() {
+			return
 		}
-		// Counts vary more in short runs, so the minimum falls faster than the seeds: 20 at 400, 5 at 200, 1 at 90.
-		minimum := min(n*n/8000, 20)
-		if rare := seen.below(s.required, minimum); len(rare) > 0 && !t.Failed() {
-			t.Errorf("seen fewer than %d times: %q", minimum, rare)
+		verdict = guards.judge(t, passed)
+	}
+	seen := newCoverage()
+	for _, seed := range passed {
+		for row, count := range seed.Counts {
+			seen.add(row, count)
 		}
-	})
-	// -failfast does not stop parallel subtests by itself, because they have all started.
-	failedFast := func() bool { return t.Failed() && flag.Lookup("test.failfast").Value.String() == "true" }
+	}
+	t.Logf("%d seeds from %d:\n%s\nguards, in seeds:\n%s", len(passed), first, seen, verdict.Table)
+	if verdict.Err != nil {
+		t.Error(verdict.Err)
+	}
+}
+
+// runSeeds runs n seeds as subtests, and returns their results. It runs the first replays of them twice.
+func (s simulation) runSeeds(t *testing.T, first, n, replays int) []guard.Seed {
+	test, results := t.Name(), make([]guard.Seed, n)
+	// Subtests with t.Parallel would start only after the test has returned, which is too late to ask for more seeds.
+	var running errgroup.Group
+	running.SetLimit(flag.Lookup("test.parallel").Value.(flag.Getter).Get().(int))
 	for i := range n {
-		t.Run(fmt.Sprint(first+i), func(t *testing.T) {
-			if t.Parallel(); failedFast() {
-				return
-			}
-			name := fmt.Sprint(s.tracePrefix, first+i)
-			trace, r := runSeed(t, test, first+i)
-			if r.Failure != "" {
-				t.Fatalf("%s\ntrace: %s\nreplay: SEED=%d SEEDS=1 go run ./test/sim/replay -run %s", r.Failure,
-					save(t, name, trace), first+i, test)
-			}
-			excuses.AddSeed(r.Excuses)
-			for row, count := range r.Counts {
-				seen.add(row, count)
-			}
-			if i >= number("REPLAYS", 0) {
-				return
-			}
-			if again, _ := runSeed(t, test, first+i); !bytes.Equal(trace, again) {
-				t.Fatalf("two runs differ: compare %s and %s", save(t, name, trace), save(t, name+"-again", again))
-			}
-			seen.hit("seeds: replayed with an identical trace")
+		running.Go(func() error {
+			t.Run(fmt.Sprint(first+i), func(t *testing.T) {
+				results[i] = s.checkSeed(t, test, first+i, i < replays)
+			})
+			return nil
 		})
 	}
+	running.Wait()
+	// With -run, a seed may not have run.
+	return slices.DeleteFunc(results, func(seed guard.Seed) bool { return seed.Counts == nil })
+}
+
+// checkSeed runs one seed, and saves its trace if it fails. With replay, a second run must give the same trace.
+func (s simulation) checkSeed(t *testing.T, test string, seed int, replay bool) guard.Seed {
+	name := fmt.Sprint(s.tracePrefix, seed)
+	trace, r := runSeed(t, test, seed)
+	if r.Failure != "" {
+		t.Fatalf("%s\ntrace: %s\nreplay: SEED=%d SEEDS=1 go run ./test/sim/replay -run %s", r.Failure,
+			save(t, name, trace), seed, test)
+	}
+	if replay {
+		if again, _ := runSeed(t, test, seed); !bytes.Equal(trace, again) {
+			t.Fatalf("two runs differ: compare %s and %s", save(t, name, trace), save(t, name+"-again", again))
+		}
+		r.Counts["seeds: replayed with an identical trace"]++
+	}
+	return guard.Seed{Number: uint64(seed), Counts: r.Counts}
 }
 
 // runSeed runs a seed in a new process, so that neither its memory layout nor a panic depends on other seeds.
@@ -151,7 +173,7 @@ func (s simulation) work(t *testing.T, seed uint64) {
 				r.Failure = err.Error()
 			}
 		}()
-		r.Counts, r.Excuses = trace.coverage.counts, trace.coverage.excuses
+		r.Counts = trace.coverage.counts
 		encoded, _ := json.Marshal(r) // cannot fail
 		fmt.Printf("%s%s\n", resultPrefix, encoded)
 	})

@@ -132,7 +132,8 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 		}
 	}
 	// The offset of a deleted topic is expected again after an undelete.
-	if !c.w.coordinates(c.coord) || c.w.mayHideOffsets(id) {
+	if c.w.coverage.excuseIf(!c.w.coordinates(c.coord), deposedGroupCoordinator) ||
+		c.w.coverage.excuseIf(c.w.mayHideOffsets(id), offsetsHidden) {
 		return
 	}
 	if err := c.w.judgeLostCommit(s); err != nil {

@@ -10,11 +10,14 @@ import (
 
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/replication/replica"
+	"github.com/stelelog/stele/test/sim/guard"
 	"github.com/stelelog/stele/test/sim/oracle"
 )
 
-// required are the cases that a long run must cover, among them follower response handling (4.2), truncation (4.3), out-of-range offsets
-// (4.6) and leader election (4.8).
+func clusterGuards() guards { return newGuards("cluster", required, newScenario) }
+
+// required are the cases that a run must reach, among them each way in which a follower handles a response and
+// truncates, and each kind of leader election.
 var required = []string{
 	"follow: records appended",
 	"follow: diverging epoch",
@@ -60,7 +63,8 @@ var required = []string{
 	"admin: topic setting changed", "share: records delivered again",
 	"records " + string(oracle.UncleanElectionChosen), "records " + string(oracle.NoReachableCopy),
 	"truncate: committed records, reported and kept",
-	"records: lost, and reported with their offsets", "faults: power cut after a clean shutdown",
+	"records: lost, and reported with their offsets", "records: lost below a checkpointed high watermark, and reported",
+	"faults: power cut after a clean shutdown",
 	"balancer: started for broker-draining", "balancer: started for broker-gone", "balancer: started for replica-balance",
 	"balancer: started for leader-balance", "balancer: completed", "balancer: cancelled", "balancer: at rest, and even",
 	"order: a produce follows earlier operations",
@@ -69,20 +73,21 @@ var required = []string{
 
 // coverage counts what happened in one run or in many.
 type coverage struct {
-	mu      sync.Mutex
-	counts  map[string]int
-	excuses map[oracle.Excuse]int // of one run
+	mu     sync.Mutex
+	counts map[string]int
 }
 
-func newCoverage() *coverage {
-	return &coverage{counts: map[string]int{}, excuses: map[oracle.Excuse]int{}}
-}
+func newCoverage() *coverage { return &coverage{counts: map[string]int{}} }
 
 // excuse counts one use of an excuse.
-func (c *coverage) excuse(e oracle.Excuse) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.excuses[e]++
+func (c *coverage) excuse(e oracle.Excuse) { c.hit(guard.ExcusePrefix + string(e)) }
+
+// excuseIf returns applies, and counts one use of the excuse if it is true.
+func (c *coverage) excuseIf(applies bool, e oracle.Excuse) bool {
+	if applies {
+		c.excuse(e)
+	}
+	return applies
 }
 
 func (c *coverage) hit(row string) { c.add(row, 1) }
@@ -181,11 +186,6 @@ func (c *coverage) decided(was, is *partitionState, leaderSet bool) {
 	default:
 		c.hit("elect: unclean by configuration")
 	}
-}
-
-// below lists the required rows that were seen fewer than n times.
-func (c *coverage) below(required []string, n int) []string {
-	return slices.DeleteFunc(slices.Clone(required), func(row string) bool { return c.counts[row] >= n })
 }
 
 func (c *coverage) String() string {

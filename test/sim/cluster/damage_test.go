@@ -246,12 +246,13 @@ func (w *world) flipped(partition string, err error) bool {
 	h := w.hosts[w.fragile-1]
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return slices.ContainsFunc(h.damaged, func(name string) bool {
+	isDamaged := slices.ContainsFunc(h.damaged, func(name string) bool {
 		// The end of a move and an undelete rename a directory to that of the replica, and the damage comes with it.
 		getsRenamed := strings.Contains(name, "-future/") || strings.Contains(name, "-delete/")
 		wasRenamed := getsRenamed && strings.Contains(name, "/"+partition+".")
 		return wasRenamed || strings.Contains(name, "/"+partition+"/")
 	})
+	return w.coverage.excuseIf(isDamaged, bitFlipped)
 }
 
 // unidentifiedDirs returns the directories of a partition whose partition.metadata is invalid, or has been changed to the
@@ -298,6 +299,7 @@ func (w *world) repairManifest(p *partitionState) {
 	defer cancel()
 	id := kafka.TopicIDPartition{TopicID: p.topic.id, Partition: p.id}
 	repaired, err := w.remote.operatorBucket().Repair(ctx, id, tier.RepairOptions{Progress: func(int64) {}})
+	w.coverage.excuse(manifestRepaired)
 	w.lines.logf("the operator repairs %s: %+v, %v", p, repaired, err)
 	if err == nil && len(repaired.GivenUp) > 0 {
 		w.fail(fmt.Errorf("%s: the repair of its manifest gave up offsets %v", p, repaired.GivenUp))
@@ -343,6 +345,7 @@ func (a *admin) repeatUndoneDeletion(ctx context.Context) {
 	}}
 	_, leader := a.w.replicasOf(p.topic.name, p.id)
 	_, err := a.request(ctx, int(leader), 5*time.Second, req)
+	a.w.coverage.excuse(deletionRepeated)
 	a.w.lines.logf("the operator deletes the records of %s below %d again: %v", p, before, err)
 }
 
@@ -354,7 +357,7 @@ func (h *host) replaceDamagedDisks() {
 	h.mu.Unlock()
 	if damaged {
 		h.w.lines.logf("the operator replaces the log directories of node %d", h.id)
-		h.w.coverage.hit("damaged files: the operator replaced the disks")
+		h.w.coverage.excuse(disksReplaced)
 		h.wipe(oracle.LogDirs...)
 	}
 }

@@ -307,6 +307,7 @@ func (d *decisions) change(p *partitionState, r *metadata.PartitionChangeRecord)
 				return fmt.Errorf("%s: broker %d is elected uncleanly, although nothing was lost", p, r.Leader)
 			case recovering:
 				d.w.coverage.hit("elections: unclean")
+				d.w.coverage.excuseIf(d.w.lossless, electedWithoutLoss)
 				p.uncleanIn = append(p.uncleanIn, p.leaderEpoch+1)
 			case len(was.isr) == 0 && len(was.lastKnown) > 0:
 				if len(was.elr) > 0 && d.w.hosts[was.elr[0]-1].now() == nil {

@@ -256,7 +256,8 @@ func (d *disaster) recoverQuorum() error {
 		maps.DeleteFunc(d.promised, func(at recordPlace, id uint64) bool {
 			warned := at.partition == partition && at.offset >= from
 			inRemoteTier := d.tiering && uploaded[id] // no leader reads a mere backup
-			return warned && !inRemoteTier && !copies.Has(oracle.Sought{Offset: at.offset, ID: id})
+			hasNoCopy := !inRemoteTier && !copies.Has(oracle.Sought{Offset: at.offset, ID: id})
+			return d.coverage.excuseIf(warned && hasNoCopy, lostWithQuorum)
 		})
 	}
 	d.resume()
@@ -307,6 +308,7 @@ func (d *disaster) report(h *host, s *datadir.Stopped) (quorumrecovery.Report, e
 		if named == nil || !mayBeDamaged {
 			return report, err
 		}
+		d.coverage.excuse(directoryRemoved)
 		d.lines.logf("the operator removes %s of node %d", named[1], h.id)
 		h.wipe(named[1])
 	}
@@ -392,7 +394,7 @@ func (w *world) resolveConflicts() {
 	o := restore.ResolveOptions{KeepLocal: true, Progress: func(int, int) {}}
 	plan, err := restore.PlanResolution(ctx, client, w.remote.operatorBucket(), o)
 	if err == nil && plan.Needed() {
-		w.coverage.hit("tier: conflicts resolved")
+		w.coverage.excuse(conflictResolved)
 		err = plan.Run(ctx)
 	}
 	if w.lines.logf("the operator resolves conflicts: %v", err); err == nil {
@@ -472,7 +474,11 @@ func (d *disaster) write(w *world) records {
 	defer c.close()
 	for partition := range int32(d.kinds[orders].partitions) {
 		deadline := time.Now().Add(25 * time.Second)
-		for done := 0; done < batches && time.Now().Before(deadline); {
+		for done := 0; done < batches; {
+			if !time.Now().Before(deadline) {
+				d.coverage.excuse(writesRejected)
+				break
+			}
 			ids := make([]uint64, batchRecords)
 			for i := range ids {
 				d.written++

@@ -210,7 +210,7 @@ func (l *process) run(c *config.Broker) {
 	}
 	if l.ctx.Err() == nil {
 		h.w.lines.logf("node %d exits: %v", h.id, err)
-		h.w.coverage.hit("nodes that exited after a failure")
+		h.w.coverage.excuse(nodeExited)
 		if l.number > 200 { // restarts have no pause after healing, and would fill the memory
 			h.w.fail(fmt.Errorf("node %d keeps exiting: %w", h.id, err))
 		} else {

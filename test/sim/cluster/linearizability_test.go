@@ -69,8 +69,13 @@ func (c call) after(rule string, epoch int32, offset int64) {
 		w.failLocked(err)
 	}
 	// An epoch that the checker has not replayed may have begun with an unclean election.
+	if epoch > c.p.leaderEpoch {
+		w.coverage.excuse(epochNotReplayed)
+		return
+	}
 	// A leader that an unclean election has deposed may still acknowledge records.
-	if epoch > c.p.leaderEpoch || c.p.chosenBetween(epoch, c.p.leaderEpoch) {
+	if c.p.chosenBetween(epoch, c.p.leaderEpoch) {
+		w.coverage.excuse(deposedUncleanly)
 		return
 	}
 	objection := w.newJudge(c.p).judgeLoss(v.record(), v.low)

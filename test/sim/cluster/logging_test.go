@@ -93,7 +93,8 @@ func (h *lineHandler) Handle(_ context.Context, r slog.Record) error {
 			h.l.coverage.hit(row)
 		}
 		if a.Value.String() == "segment-damaged" && !h.l.rotten.Load() {
-			if _, isMissing := h.l.withoutDirectory.Load(h.replicaOf(r)); !isMissing {
+			_, isMissing := h.l.withoutDirectory.Load(h.replicaOf(r))
+			if !h.l.coverage.excuseIf(isMissing, directoryMissing) {
 				h.l.falseAlarm.Store(true)
 			}
 		}

@@ -222,6 +222,7 @@ func (m *member) check(partition int32, got oneCommit) {
 		}
 	}
 	if !m.w.coordinates(m.commits.coord) {
+		m.w.coverage.excuse(deposedGroupCoordinator)
 		return
 	}
 	if err := m.w.judgeLostCommit(s); err != nil {

@@ -117,7 +117,7 @@ func (f *failover) force(ctx context.Context, c *kgo.Client) error {
 	result, err := adminmirror.ForcePromotion(ctx, c, linkName, adminmirror.ForceOptions{KeepAll: f.keepsAll})
 	f.warned = f.warned || len(result.OtherGroups) > 0
 	if errors.Is(err, adminmirror.ErrNoRestorePoint) {
-		f.coverage.hit("mirror: no usable restore point")
+		f.coverage.excuse(noRestorePoint)
 		f.logf("operator: %v", err)
 		f.keepsAll = true
 	}
@@ -203,7 +203,7 @@ func (f *failover) checkForcedPromotion() error {
 func (f *failover) checkNoInputIsSkipped(visible map[uint64]bool) error {
 	for _, t := range f.transfers {
 		isWhole := visible[t.writes[0].id] && visible[t.writes[1].id]
-		if t.committed && t.offset <= f.bankOffset && !isWhole && !f.warned {
+		if t.committed && t.offset <= f.bankOffset && !isWhole && !f.coverage.excuseIf(f.warned, groupsWarnedOf) {
 			return fmt.Errorf("the bank continues at offset %d, but the transfer that committed %d is not whole", f.bankOffset,
 				t.offset)
 		}

@@ -37,7 +37,17 @@ func TestMirrorSim(t *testing.T) {
 			return cmp.Or(s.failure(), err)
 		}
 	}
-	simulation{required: requiredOfMirroring, tracePrefix: "mirror-", prepare: prepare}.test(t)
+	simulation{guards: mirrorGuards, tracePrefix: "mirror-", prepare: prepare}.test(t)
+}
+
+func TestEveryGuardOfTheMirrorSimFailsOnAPlantedFault(t *testing.T) {
+	mirrorGuards().checkEachCanFail(t)
+}
+
+func mirrorGuards() guards {
+	// The features on which an excuse depends are the same in both clusters, and in every seed.
+	features := mirrorScenario(1, rand.New(rand.NewPCG(1, 1)))
+	return newGuards("mirror", requiredOfMirroring, func(uint64) scenario { return features })
 }
 
 var requiredOfMirroring = []string{

@@ -111,7 +111,7 @@ func (j *judge) judgeLoss(s oracle.Sought, committedIn int32) error {
 		return err
 	}
 	if w.lossless {
-		w.coverage.excuse(oracle.DeletedOnFullDisk) // see mustLoseNothing
+		w.coverage.excuse(deletedOnFullDisk) // see mustLoseNothing
 	}
 	w.coverage.excuse(accepted.Excuse)
 	w.coverage.hit("records " + string(accepted.Excuse))
@@ -127,23 +127,30 @@ func (w *world) checkReports() error {
 	reported := w.lines.reportedRanges()
 	facts := map[*partitionState]*oracle.Partition{}
 	for _, l := range w.losses {
-		if l.p.topic.deleted || l.Record.Offset < 0 {
+		if w.coverage.excuseIf(l.p.topic.deleted, lostAndDeleted) ||
+			w.coverage.excuseIf(l.Record.Offset < 0, commitLost) {
 			continue
 		}
+		w.coverage.hit(lostRecordsDueForWarning)
 		if facts[l.p] == nil {
 			facts[l.p] = w.factsOf(l.p)
 		}
 		witness := facts[l.p].WitnessOf(l.Loss)
-		if witness == "" {
-			w.coverage.excuse(oracle.NoWitness)
-			continue
-		}
 		covers := func(r offsetRange) bool { return r.from <= l.Record.Offset && l.Record.Offset < r.to }
-		if !slices.ContainsFunc(reported[l.p.String()], covers) {
+		isReported := slices.ContainsFunc(reported[l.p.String()], covers)
+		switch {
+		case witness != nil && !isReported:
 			return fmt.Errorf("%s: record %x at offset %d is lost, and no warning names its offset, although %s", l.p,
-				l.Record.ID, l.Record.Offset, witness)
+				l.Record.ID, l.Record.Offset, witness.Description)
+		case witness != nil:
+			w.coverage.hit("records: lost, and reported with their offsets")
+			// If nodes stopped checkpointing their high watermarks, the check above would pass with hardly any witness.
+			if witness.IsCheckpoint {
+				w.coverage.hit("records: lost below a checkpointed high watermark, and reported")
+			}
+		case !isReported:
+			w.coverage.excuse(noWitness)
 		}
-		w.coverage.hit("records: lost, and reported with their offsets")
 	}
 	return nil
 }
@@ -170,7 +177,9 @@ func (w *world) checkNoLogWasEmptied() error {
 		case announcesTruncation:
 			hasTarget := func(r offsetRange) bool { return r.from < to && to < r.to }
 			truncatesInDamage[replica] = slices.ContainsFunc(damaged[replica], hasTarget)
-		case isEmptied && !truncatesInDamage[replica]:
+		case isEmptied && truncatesInDamage[replica]:
+			w.coverage.excuse(emptiedInDamage)
+		case isEmptied:
 			return fmt.Errorf("%s-%s: a replica emptied its log although no committed record was lost: %s",
 				attrs["topic"], attrs["partition"], attrs["cause"])
 		}

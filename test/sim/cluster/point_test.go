@@ -203,7 +203,7 @@ func (r *remoteTier) pointWritten(key string, data []byte, by *process) (err err
 		return err
 	}
 	if r.hasExpiredBefore(point) {
-		r.w.coverage.hit("backup: a late write of an expired point")
+		r.w.coverage.excuse(pointExpiredFirst)
 		return nil
 	}
 	r.points[point.ID] = point
@@ -292,6 +292,7 @@ func (r *remoteTier) checkPosition(point *storedPoint, p *partitionState, at ins
 		}
 	}
 	if r.log(p).damaged {
+		w.coverage.excuse(manifestDamaged)
 		return nil // nothing can be read until the leader has rebuilt the manifest
 	}
 	entries, err := r.entriesAt(point, p)
@@ -416,7 +417,7 @@ func (r *remoteTier) checkOldPoints(all bool) error {
 func (r *remoteTier) checkUnchanged(point *storedPoint) error {
 	for _, p := range r.w.backedUpPartitions() {
 		want, wasChecked := point.digests[p]
-		if !wasChecked || r.log(p).damaged {
+		if !wasChecked || r.w.coverage.excuseIf(r.log(p).damaged, manifestDamaged) {
 			continue
 		}
 		entries, err := r.entriesAt(point, p)

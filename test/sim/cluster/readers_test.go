@@ -68,8 +68,10 @@ func (r *readers) runMember(ctx context.Context, c *client, slot int) {
 			expected := e.Cause == stele.CauseNoCommit
 			movedByGroup := e.Cause == stele.CauseReassigned || e.Cause == stele.CauseSessionLost ||
 				e.Cause == stele.CausePollIntervalExceeded
-			if w.coverage.hit("Go consumer: resets, " + string(e.Cause)); w.lossless && !expected && !movedByGroup {
-				w.fail(fmt.Errorf("P10: %s was reset although nothing was lost: %v", c.name, e))
+			w.coverage.hit("Go consumer: resets, " + string(e.Cause))
+			if !expected && !movedByGroup {
+				w.failUnlessLossy(resetAfterLoss,
+					fmt.Errorf("P10: %s was reset although nothing was lost: %v", c.name, e))
 			}
 		},
 	}
@@ -122,8 +124,8 @@ func (r *readers) deliver(record *stele.Record) {
 	}
 	id := binary.BigEndian.Uint64(value)
 	r.w.coverage.hit("Go consumer: records")
-	if err := r.w.history.checkVisible(id, record.Offset); err != nil && r.w.lossless {
-		r.w.fail(fmt.Errorf("a Go consumer of %v: %w", tp, err))
+	if err := r.w.history.checkVisible(id, record.Offset); err != nil {
+		r.w.failUnlessLossy(visibleAfterLoss, fmt.Errorf("a Go consumer of %v: %w", tp, err))
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

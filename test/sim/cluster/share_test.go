@@ -278,11 +278,13 @@ func (q *queue) delivered(
 			if q.w.coverage.hit("share: records delivered"); acquired.DeliveryCount > 1 {
 				q.w.coverage.hit("share: records delivered again")
 			}
-			if !q.w.lossless {
-				continue
+			if wrong := q.w.history.checkVisible(record.id, offset); wrong != nil {
+				q.w.failUnlessLossy(visibleAfterLoss,
+					fmt.Errorf("%s fetches %v from node %d: %w", d.member, tp, d.node, wrong))
 			}
-			if err = q.w.history.checkVisible(record.id, offset); !f.confirmed.IsZero() && d.sent.After(f.confirmed) {
-				err = fmt.Errorf("S3: %+v was delivered again after its accept was confirmed", r)
+			if !f.confirmed.IsZero() && d.sent.After(f.confirmed) {
+				q.w.failUnlessLossy(deliveredAfterLoss,
+					fmt.Errorf("S3: node %d delivered %+v again after its accept was confirmed", d.node, r))
 			}
 		}
 	}
@@ -300,9 +302,10 @@ func (q *queue) acknowledged(held []queued, types []int8, d *shareDelivery, sent
 	for i, r := range held {
 		f := q.fate(r)
 		f.settled = f.settled || types[i] != ackRelease
-		if o := f.latest; locked && q.w.lossless && o != nil && o != d && o.node == d.node && o.epoch == d.epoch &&
+		if o := f.latest; locked && o != nil && o != d && o.node == d.node && o.epoch == d.epoch &&
 			o.sent.After(d.received) && o.received.Before(sent) {
-			q.w.fail(fmt.Errorf("S2: %s acquired %+v while %s held it", o.member, r, d.member))
+			q.w.failUnlessLossy(acquiredAfterLoss,
+				fmt.Errorf("S2: %s acquired %+v while %s held it", o.member, r, d.member))
 		}
 		if confirmed && types[i] == ackAccept && f.confirmed.IsZero() {
 			f.confirmed = time.Now()
@@ -350,31 +353,34 @@ func (q *queue) drainPartition(tp topicPartition, p *partitionState) error {
 	if q.w.compacts(p) {
 		due = slices.DeleteFunc(latestByKey(due), func(r visible) bool { return r.tombstone })
 	}
+	excuseUnsettled := func(e oracle.Excuse, applies func(visible) bool) {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		due = slices.DeleteFunc(due, func(r visible) bool {
+			return q.fate(queued{tp, r.offset, r.id}).settled || q.w.coverage.excuseIf(applies(r), e)
+		})
+	}
 	if !q.w.lossless { // the log may have lost an abort marker that the group has seen
-		due = slices.DeleteFunc(due, func(r visible) bool { return slices.Contains(p.aborted, r.id) })
+		excuseUnsettled(abortMarkerLost, func(r visible) bool { return slices.Contains(p.aborted, r.id) })
 	}
 	// A DeleteRecords request that times out may take effect on one leader only. The group archives its records.
 	if leader := q.w.replicaAt(int(p.leader), p.topic.id, p.id); leader != nil {
 		epochs := epochsOf(leader)
 		for _, d := range q.w.deletions[tp] {
-			due = slices.DeleteFunc(due, func(r visible) bool { return d.covers(r.offset, epochs) })
+			excuseUnsettled(archivedByDeletion, func(r visible) bool { return d.covers(r.offset, epochs) })
 		}
 		if q.w.compacts(p) && !q.w.lossless {
-			q.mu.Lock()
-			due = slices.DeleteFunc(due, func(r visible) bool { return q.superseded(tp, r, epochs) })
-			q.mu.Unlock()
+			excuseUnsettled(keyDeliveredLater, func(r visible) bool { return q.superseded(tp, r, epochs) })
 		}
 	}
 	reached := m.acquiredTo
 	for deadline := time.Now().Add(healTime); err == nil; m.consume(context.Background(), tp, true) {
 		start := q.w.replicaAt(int(p.leader), p.topic.id, p.id)
 		before := len(due)
-		q.mu.Lock()
 		due = slices.DeleteFunc(due, func(r visible) bool {
-			return q.stateLost || q.fate(queued{tp, r.offset, r.id}).settled ||
-				(start != nil && r.offset < start.Positions().LogStart)
+			return start != nil && r.offset < start.Positions().LogStart
 		})
-		q.mu.Unlock()
+		excuseUnsettled(shareStateLost, func(visible) bool { return q.stateLost })
 		if len(due) == 0 {
 			break
 		}

@@ -262,7 +262,7 @@ func (c storeClient) PutIf(ctx context.Context, key string, data []byte, expecte
 			}
 		} else if p := c.anyPartitionOf(key); p != nil && err == nil {
 			// The write was on its way when the topic was deleted. After an undelete, the next one is compared with it.
-			_ = c.committed(p)
+			c.w.coverage.excuseIf(c.committed(p) != nil, topicDeletedFirst)
 		}
 		return err
 	})
@@ -450,12 +450,12 @@ func (r *remoteTier) giveUp(p *partitionState, from, to int64) error {
 		// The backup of a compacted log also has replaced values, markers and tombstones. Replicas remove those without a fault.
 		isCurrentValue := func(v visible) bool { return v.id == last.ID && !v.tombstone }
 		if r.w.compacts(p) && !slices.ContainsFunc(l.latest, isCurrentValue) {
-			r.w.coverage.excuse(oracle.Superseded)
+			r.w.coverage.excuse(superseded)
 			continue
 		}
 		// A producer's retry may have written the same record at the same offset in another leader epoch.
 		if leaderCopy.Has(record) {
-			r.w.coverage.excuse(oracle.WrittenAgain)
+			r.w.coverage.excuse(writtenAgain)
 			continue
 		}
 		if err := losses.judgeLoss(record, last.Epoch); err != nil {

@@ -151,7 +151,7 @@ func (w *world) checkTruncation(t truncation) error {
 	event := t.event()
 	switch {
 	case event == nil && (t.metDiskError(syscall.EIO) || t.metDiskError(syscall.ENOSPC)):
-		w.coverage.excuse(oracle.DiskFailed)
+		w.coverage.excuse(diskFailed)
 	case event == nil:
 		return errors.New("want a truncation event with these offsets, but the node has recorded none")
 	case !event.Warning && !copiesAgain:
@@ -163,9 +163,9 @@ func (w *world) checkTruncation(t truncation) error {
 			w.coverage.hit("truncate: committed records, reported and kept")
 		}
 	case copiesAgain:
-		w.coverage.excuse(oracle.CopiedAgain)
+		w.coverage.excuse(copiedAgain)
 	case t.metDiskError(syscall.ENOSPC):
-		w.coverage.excuse(oracle.DiskFull)
+		w.coverage.excuse(diskFull)
 	default:
 		return fmt.Errorf("want the records kept for the grace period, but %d of %d are not, from offset %d on",
 			len(t.notKept), len(t.records), t.notKept[0].Offset)

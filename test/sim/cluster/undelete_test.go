@@ -73,7 +73,7 @@ func (a *admin) giveUpLostTopic(ctx context.Context) {
 	}
 	a.w.mu.Unlock()
 	if len(req.Topics) > 0 {
-		a.w.coverage.hit("undelete: no complete copy was left")
+		a.w.coverage.excuse(lostTopicGivenUp)
 		a.requestElections(ctx, req)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/stelelog/stele/internal/diagnosis/report"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/storage/tier"
-	"github.com/stelelog/stele/test/sim/oracle"
 )
 
 // finding is what the simulator needs of one of doctor's findings.
@@ -56,6 +55,9 @@ func (w *world) checkVerdict() error {
 	for _, f := range findings {
 		w.lines.logf("doctor: %s: %s", f.check, f.text)
 		w.coverage.hit("doctor: " + f.check)
+		if slices.Contains(slices.Concat(findingsOfRecentFaults, findingsOfPlacement, findingsOfLosses), f.check) {
+			w.coverage.excuse(findingExcuse(f.check))
+		}
 		if !w.explains(f) {
 			err = errors.Join(err, fmt.Errorf("doctor reports %s, but nothing in this run explains that: %s", f.check, f.text))
 		}
@@ -112,13 +114,8 @@ func (w *world) explains(f finding) bool {
 		// The members of the share group were stopped without leaving it. After a loss, queue.drain can leave records: it
 		// skips a tiered scenario, and does not wait for settled records that lost share state has made available again.
 		return !w.lossless && slices.Equal(f.groups, []string{shareGroup})
-	case "skew", "topic-leader-skew":
-		return true // the admin places replicas at random
-	case "broker-unstable", "broker-demoted", "broker-slow", "requests-failing", "requests-slow", "group-rebalancing",
-		"records-skipped", "offsets-reset":
-		return true // these describe the last minutes, in which every seed has had faults; TestDoctorSim judges them
 	}
-	return false
+	return slices.Contains(findingsOfRecentFaults, f.check) || slices.Contains(findingsOfPlacement, f.check)
 }
 
 // partitionsNamed returns the partitions that have had a name, including those of deleted topics. The caller holds w.mu.
@@ -166,7 +163,7 @@ func (w *world) checkLossesAreFound(findings []finding) error {
 			return fmt.Errorf("want a finding of doctor about %s, which has lost committed records and still keeps a copy", p)
 		}
 		if hasLostRecords := i < len(lostIn); hasLostRecords {
-			w.coverage.excuse(oracle.NothingKept)
+			w.coverage.excuse(nothingKept)
 		}
 	}
 	return nil

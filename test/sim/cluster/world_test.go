@@ -140,6 +140,15 @@ func (w *world) fail(err error) {
 	w.failLocked(err)
 }
 
+// failUnlessLossy is fail for a fault that lost records can explain. A seed that allows losses uses the excuse instead.
+func (w *world) failUnlessLossy(e oracle.Excuse, err error) {
+	if w.lossless {
+		w.fail(err)
+	} else {
+		w.coverage.excuse(e)
+	}
+}
+
 func (w *world) failLocked(err error) {
 	if w.err == nil {
 		w.err = err
@@ -815,7 +824,7 @@ func (w *world) checkEvidence(p *partitionState, m *mirror) error {
 			return !d.applied.IsZero() && d.covers(v.offset, epochsOf(m.p))
 		})
 		if !ok && deleted {
-			w.coverage.excuse(oracle.DeletedByRequest)
+			w.coverage.excuse(deletedByRequest)
 			continue
 		}
 		if err := losses.judgeLoss(v.record(), v.low); err != nil {
@@ -842,7 +851,11 @@ func (w *world) once(p *partitionState, m *mirror) {
 		}
 		seen[e.id] = e.offset
 		producer := e.id >> 40
-		if !w.ordered[producer] || w.abandoned[e.id] {
+		if !w.ordered[producer] {
+			continue
+		}
+		if w.abandoned[e.id] {
+			w.coverage.excuseIf(e.id <= last[producer], abandonedBatchIsLate)
 			continue
 		}
 		if e.id <= last[producer] {

@@ -80,8 +80,12 @@ func (p *writer) checkError(err error) {
 		p.w.coverage.hit("transactions: producer fenced")
 	case errors.Is(err, kerr.InvalidProducerIDMapping) && p.w.hasDeposedCoordinator():
 		// As in Kafka, a coordinator that has not heard of its successor does not know the producer IDs that it gave out.
-	case p.w.lossless && !errors.Is(err, errAbandoned):
+		p.w.coverage.excuse(deposedTxnCoordinator)
+	case errors.Is(err, errAbandoned):
+	case p.w.lossless:
 		p.w.fail(fmt.Errorf("%s, producer %d in epoch %d: %w", p.name, p.id, p.epoch, err))
+	default:
+		p.w.coverage.excuse(writerFailsAfterLoss)
 	}
 }
 
@@ -247,6 +251,8 @@ func (p *writer) write(ctx context.Context, w *write) error {
 		// A coordinator that has lost its state gives out a producer epoch again. A new batch is then taken for a retry.
 		if p.w.lossless || len(p.w.written(to.leader, topic.id, w.partition, offset, []uint64{w.id})) > 0 {
 			p.w.expectInBackup(topic.id, w.partition, to.epoch, offset, w.id)
+		} else {
+			p.w.coverage.excuse(takenForRetry)
 		}
 	}
 	return err

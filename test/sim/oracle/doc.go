@@ -7,7 +7,7 @@
 //
 // A [Reader] turns a simulated disk into a [Copy] of a partition. The simulator saves a Copy before anything is removed from
 // a log, which gives a [History] for each host. [Partition.JudgeLoss] compares the histories with the elections, and
-// returns an [Excuse] or an error. Every excuse is counted, and has a ceiling.
+// returns an [Excuse] or an error. The simulator counts every excuse, and gives it a ceiling.
 //
 // Nothing in this package is safe for concurrent use, unless it says so.
 package oracle

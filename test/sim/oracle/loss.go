@@ -161,12 +161,19 @@ func (p *Partition) isEarlierAttempt(s Sought, before int32, c Copy) bool {
 	})
 }
 
-// WitnessOf describes how a node replaced the lost record with another history while it knew it to be committed, or
-// returns "". A fault may destroy that evidence first, and a deletion may have removed the offset anyway.
-func (p *Partition) WitnessOf(l Loss) string {
+// Witness is evidence that a node replaced a lost record with another history while it knew the record to be committed.
+type Witness struct {
+	Description string
+	// IsCheckpoint is set if the evidence is a replica's checkpointed high watermark, and not the remote log.
+	IsCheckpoint bool
+}
+
+// WitnessOf returns the witness of a loss, or nil. A fault may destroy that evidence first, and a deletion may have
+// removed the offset anyway.
+func (p *Partition) WitnessOf(l Loss) *Witness {
 	s := l.Record
 	if p.Store.removedByTruncation(s, l.Since) {
-		return "it was removed from the remote log"
+		return &Witness{Description: "it was removed from the remote log"}
 	}
 	for index, h := range p.Hosts {
 		for i, c := range h.Past {
@@ -181,12 +188,13 @@ func (p *Partition) WitnessOf(l Loss) string {
 			// A replica that was away has not learned of a deletion, which its new leader applies.
 			deleted := p.deletedBefore(s.Offset, c.Until)
 			if !deleted && !p.leaderHeld(s, c.Until) {
-				return fmt.Sprintf("node %d truncated it below its checkpointed high watermark at %s", index+1,
+				description := fmt.Sprintf("node %d truncated it below its checkpointed high watermark at %s", index+1,
 					c.Until.Format("04:05.000"))
+				return &Witness{Description: description, IsCheckpoint: true}
 			}
 		}
 	}
-	return ""
+	return nil
 }
 
 // leaderHeld reports whether the latest leader at a time had the record, on its disk or in its part of the remote log. A

@@ -109,18 +109,6 @@ func TestJudgingALossAllocatesNothingForEachSavedCopy(t *testing.T) {
 	}
 }
 
-func TestAnExcuseAboveItsCeilingFailsTheRun(t *testing.T) {
-	for seeds, wantError := range map[int]bool{1: false, 20: true} {
-		var tally Tally
-		for range seeds {
-			tally.AddSeed(map[Excuse]int{DiskFull: 1})
-		}
-		if table, err := tally.Report(); (err != nil) != wantError {
-			t.Errorf("%d seeds give the error %v, want an error: %t\n%s", seeds, err, wantError, table)
-		}
-	}
-}
-
 func TestEpochsWithoutAnOffsetInTheRangeAreLeftOut(t *testing.T) {
 	got := EpochsBetween([]EpochStart{{1, 0}, {2, 10}, {3, 20}}, 15, 20)
 	if want := []EpochStart{{2, 15}}; !slices.Equal(got, want) {

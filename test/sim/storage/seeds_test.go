@@ -95,6 +95,13 @@ func TestPowerLoss(t *testing.T) {
 		}
 	}
 	t.Logf("%d lives, %d deaths in %v:\n%s", lives, counts.total(), time.Since(began).Round(time.Millisecond), counts)
+	// A run gives up a target that it cannot reach, and crashes anywhere instead. The 50 runs of make sim must still
+	// reach all.
+	for _, target := range crashTargets {
+		if lives >= 50 && counts.counts[target] == 0 {
+			t.Errorf("no run has crashed in %q, want a crash in every class of operation", target)
+		}
+	}
 }
 
 // crashRepeatedly runs until the given number of crashes, each at a different target.
