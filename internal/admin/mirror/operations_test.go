@@ -24,7 +24,7 @@ type standby struct {
 func sweepStandby(t *testing.T, prepare func(s standby, name string) virtual.Operation) {
 	var source *virtual.Trio
 	virtual.Sweep(t, nil, func(c *virtual.Trio, name string) virtual.Operation {
-		if source == nil {
+		if source == nil || source.Network != c.Network {
 			source = c.SecondCluster()
 		}
 		source.CreateTopic(name, 2)

@@ -51,11 +51,11 @@ func restoring(c *virtual.Trio, name string, options restore.Options) virtual.Op
 
 func TestARestoreOfTheWholeClusterGoesOnWhenABrokerCrashes(t *testing.T) {
 	const name = "orders"
-	hasBackup := false
+	var backedUp *virtual.Trio
 	virtual.Sweep(t, backupSettings, func(c *virtual.Trio, _ string) virtual.Operation {
-		if !hasBackup {
+		if c != backedUp {
 			backUp(c, name)
-			hasBackup = true
+			backedUp = c
 		}
 		c.LoseAllDisks()
 		return restoring(c, name, restore.Options{})
@@ -64,11 +64,11 @@ func TestARestoreOfTheWholeClusterGoesOnWhenABrokerCrashes(t *testing.T) {
 
 func TestARestoreThatReplacesATopicGoesOnWhenABrokerCrashes(t *testing.T) {
 	const name = "orders"
-	hasBackup := false
+	var backedUp *virtual.Trio
 	virtual.Sweep(t, backupSettings, func(c *virtual.Trio, _ string) virtual.Operation {
-		if !hasBackup {
+		if c != backedUp {
 			backUp(c, name)
-			hasBackup = true
+			backedUp = c
 		}
 		c.Client.PurgeTopicsFromClient(name) // the previous run has replaced the topic
 		c.Must(c.Client.ProduceSync(c.T.Context(), &kgo.Record{Topic: name, Value: []byte("later")}).FirstErr())

@@ -88,17 +88,20 @@ func TestARepeatedDeletionSparesATopicThatWasCreatedAgain(t *testing.T) {
 		c := virtual.NewTrio(t)
 		c.CreateTopic("orders", 0)
 		// Broker 1 is the first bootstrap server, so the command below still sees the first topic, as a repetition would.
-		c.LagMetadata(1, 3*time.Second)
-		other := kadm.NewClient(c.NewClient(kgo.SeedBrokers(virtual.Address(2))))
-		_, err := other.DeleteTopic(t.Context(), "orders")
+		c.LagMetadata(1, time.Second)
+		broker2 := c.Client.SeedBrokers()[1]
+		deletion := &kmsg.DeleteTopicsRequest{TimeoutMillis: 5000, Topics: []kmsg.DeleteTopicsRequestTopic{{Topic: new("orders")}}}
+		_, err := deletion.RequestWith(t.Context(), broker2)
 		c.Must(err)
-		_, err = other.CreateTopic(t.Context(), 2, 3, nil, "orders")
+		creation := &kmsg.CreateTopicsRequest{
+			TimeoutMillis: 5000, Topics: []kmsg.CreateTopicsRequestTopic{{Topic: "orders", NumPartitions: 2, ReplicationFactor: 3}},
+		}
+		_, err = creation.RequestWith(t.Context(), broker2)
 		c.Must(err)
 
 		_, err = topics.Delete(t.Context(), c.Client, "orders")
 		c.Must(err)
-		c.Heal()
-		c.Eventually(func() error { return expectPartitions(c, "orders", 2) })
+		c.Must(expectPartitions(c, "orders", 2))
 	})
 }
 

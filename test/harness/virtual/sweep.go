@@ -40,15 +40,18 @@ const (
 var faults = []fault{killBefore, killAfter, killController, lagBehind}
 
 // sweepLag is far longer than an operation takes in a healthy cluster.
-const sweepLag = 2 * time.Second
+const sweepLag = time.Second
 
 // runLimit allows a run two failovers. A run that needs longer has waited for a timeout, which no operator would sit through.
 const runLimit = 50 * time.Second
 
+// runsPerCluster keeps the topics of earlier runs from slowing down the later runs.
+const runsPerCluster = 12
+
 // Sweep runs an operation once without a fault, and then with each fault at each of the operation's requests in turn. Each
 // time the operation must finish and be true or, with Operation.MayFail, fail and be safe to run again.
 //
-// The runs share a Trio with these settings, which heals between them. prepare is called before each run, and gets a new
+// Several runs share a Trio with these settings, which heals between them. prepare is called before each run, and gets a new
 // name for the topic, group or user of that run.
 //
 // All combinations take up to some minutes, and run with SWEEP=all, as in `make operations`. Otherwise each fault occurs at one
@@ -56,16 +59,25 @@ const runLimit = 50 * time.Second
 func Sweep(t *testing.T, settings []string, prepare func(c *Trio, name string) Operation) {
 	t.Helper()
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := NewTrio(t, settings...)
-		requests := c.try(prepare(c, "first"), &injector{})
-		if requests == 0 {
-			t.Fatal("the operation has sent no request with the client that Run is given")
-		}
-		for run, at := range selectFaults(requests) {
-			c.try(prepare(c, fmt.Sprint("run", run)), at)
-		}
-	})
+	var pending []*injector
+	for run := 0; run == 0 || len(pending) > 0; {
+		synctest.Test(t, func(t *testing.T) {
+			c := NewTrio(t, settings...)
+			for range runsPerCluster {
+				operation := prepare(c, fmt.Sprint("run", run))
+				if run == 0 {
+					pending = selectFaults(c.try(operation, &injector{}))
+				} else {
+					c.try(operation, pending[0])
+					pending = pending[1:]
+				}
+				run++
+				if len(pending) == 0 {
+					return
+				}
+			}
+		})
+	}
 }
 
 // selectFaults returns the faults for an operation with so many requests.
@@ -91,6 +103,9 @@ func (c *Trio) try(operation Operation, faulty *injector) (requests int) {
 	err := operation.Run(ctx, client)
 	requests, situation := faulty.finish()
 	client.Close()
+	if requests == 0 {
+		c.T.Fatal("the operation has sent no request with the client that Run is given")
+	}
 	if err != nil && operation.MayFail && faulty.fault != "" {
 		c.Heal()
 		situation += fmt.Sprintf(", and again after the error %q", err)

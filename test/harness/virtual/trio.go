@@ -140,7 +140,8 @@ func (c *Trio) NewClient(options ...kgo.Opt) *kgo.Client {
 	return client
 }
 
-// LagMetadata makes a broker learn of each change of the metadata that much later. The node's vote is not delayed.
+// LagMetadata makes a broker learn of each change of the metadata that much later. The node's vote is not delayed. From two
+// seconds on, the broker's fetches time out, and it loses the controller altogether.
 func (c *Trio) LagMetadata(id int, by time.Duration) { c.metadataLag[id].Store(int64(by)) }
 
 // controllerConn is a node's connection to a controller. It delays the responses that carry the metadata log.
