@@ -101,7 +101,7 @@ func TestARepeatedDeletionSparesATopicThatWasCreatedAgain(t *testing.T) {
 
 		_, err = topics.Delete(t.Context(), c.Client, "orders")
 		c.Must(err)
-		c.Must(expectPartitions(c, "orders", 2))
+		c.Eventually(func() error { return expectPartitions(c, "orders", 2) }) // broker 1 still lags
 	})
 }
 
