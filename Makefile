@@ -33,7 +33,7 @@ packages_except = $(shell printf '%s\n' $(ALL_PACKAGES) | grep -Ev '$(1)')
 # The packages of make e2e. All others belong to make test.
 E2E := /stele/(test|bench|consumer)(/|$$)
 # The packages of make e2e that need only CPU time. The others wait for servers in real time.
-E2E_VIRTUAL := /stele/test/(sim|lint|mutants)(/|$$)
+E2E_VIRTUAL := /stele/test/(sim|lint|mutants|e2e/isolation)(/|$$)
 
 # $(call compile,flags,packages) compiles the tests of packages. go test would do that beside the tests that already run.
 compile = $(GO) list -tags invariants $(1) -test -export $(2) >/dev/null
@@ -69,7 +69,7 @@ CHECK_SHARED    := test race-ci browser interop-ci
 CHECK_MEANWHILE := e2e-virtual lint
 CHECK_ALONE     := e2e-real applications-ci chaos-ci
 
-PRODUCTION_PARTS := production-routine production-recovery
+PRODUCTION_PARTS := production-routine production-recovery production-cuts
 
 RACE_REST  := $(call shards,race-rest,3)
 REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
@@ -218,10 +218,13 @@ ON_PRODUCTION  := $(TEST) -tags interop,invariants -timeout 30m -v ./test/e2e/pr
 
 production-routine:
 	test/compat/interop/install.sh
-	$(ON_PRODUCTION) -skip '$(RECOVERY_TESTS)'
+	$(ON_PRODUCTION) -skip '$(RECOVERY_TESTS)|^TestCut'
 production-recovery:
 	test/compat/interop/install.sh
 	$(ON_PRODUCTION) -run '$(RECOVERY_TESTS)'
+production-cuts:
+	test/compat/interop/install.sh
+	$(ON_PRODUCTION) -run '^TestCut'
 
 notifications: ## staged outages, and what a real Alertmanager and a real SMTP server receive; mostly waits
 	test/compat/interop/install.sh

@@ -56,7 +56,7 @@ type Direct struct {
 }
 
 // Connect reads the brokers and topics from the first of the client's bootstrap servers to respond. If that one has
-// stale metadata, it waits up to timeout for another.
+// stale metadata, it waits up to timeout for any other broker.
 func Connect(ctx context.Context, client *kgo.Client, timeout time.Duration) (*Direct, error) {
 	d := &Direct{options: client.Opts(), Leaders: map[kafka.TopicPartition]int32{}}
 	seeds, _ := client.OptValue(kgo.SeedBrokers).([]string)
@@ -146,48 +146,76 @@ func (d *Direct) greet(ctx context.Context, addr string) (g greeting) {
 	return g
 }
 
-func (d *Direct) bootstrap(ctx context.Context, seeds []string, timeout time.Duration) (err error) {
-	racing, cancel := context.WithCancel(ctx)
-	var all sync.WaitGroup
-	defer all.Wait()
-	defer cancel()
-	results := make(chan greeting, len(seeds))
-	for _, addr := range seeds {
-		all.Go(func() { results <- d.greet(racing, addr) })
-	}
-	var best *greeting
-	failure := errors.New("no bootstrap server")
-	for i := range seeds {
-		g := <-results
-		if g.err != nil {
-			if i == 0 {
-				failure = g.err
-			}
-			continue
-		}
-		if g.status == nil || g.status.MetadataLagMs < StaleMetadata.Milliseconds() {
-			best = &g
-			break
-		}
-		if best == nil {
-			best = &g
-			all.Go(func() {
-				select {
-				case <-time.After(timeout):
-					cancel()
-				case <-racing.Done():
-				}
-			})
-		}
-	}
-	if best == nil {
-		return failure
+func (g *greeting) isStale() bool {
+	return g.status != nil && g.status.MetadataLagMs >= StaleMetadata.Milliseconds()
+}
+
+func (d *Direct) bootstrap(ctx context.Context, seeds []string, timeout time.Duration) error {
+	best, err := d.greetFirst(ctx, seeds, timeout)
+	if err != nil {
+		return err
 	}
 	d.ClusterID, d.Bootstrap, d.seed = best.cluster.ClusterID, best.status, best.conn
 	d.Brokers, d.FirstResponse = BrokersOf(best.cluster), best.took
 	slices.SortFunc(d.Brokers, func(a, b Broker) int { return cmp.Compare(a.Broker, b.Broker) })
 	d.Controller, err = d.open(best.addr)
 	return err
+}
+
+// greetFirst returns the first greeting of a broker with current metadata. It returns a stale one if no other arrives within
+// timeout of it.
+func (d *Direct) greetFirst(ctx context.Context, seeds []string, timeout time.Duration) (*greeting, error) {
+	racing, cancel := context.WithCancel(ctx)
+	var all sync.WaitGroup
+	defer all.Wait()
+	defer cancel()
+	results, returned := make(chan greeting), make(chan struct{})
+	defer close(returned)
+	asked := map[string]bool{}
+	ask := func(addr string) {
+		if asked[addr] {
+			return
+		}
+		asked[addr] = true
+		all.Go(func() {
+			g := d.greet(racing, addr)
+			select {
+			case results <- g:
+			case <-returned:
+			}
+		})
+	}
+	for _, addr := range seeds {
+		ask(addr)
+	}
+	var stale *greeting
+	var failure error
+	var patience <-chan time.Time
+	for received := 0; received < len(asked); received++ {
+		var g greeting
+		select {
+		case g = <-results:
+		case <-patience:
+			return stale, nil
+		}
+		switch {
+		case g.err != nil:
+			failure = cmp.Or(failure, g.err)
+		case stale != nil && g.cluster.ClusterID != stale.cluster.ClusterID:
+		case !g.isStale():
+			return &g, nil
+		case stale == nil:
+			// A broker that is cut off would show the cluster as it was, and blame the others. It still knows their addresses.
+			stale, patience = &g, time.After(timeout)
+			for _, b := range BrokersOf(g.cluster) {
+				ask(b.Address())
+			}
+		}
+	}
+	if stale == nil {
+		return nil, cmp.Or(failure, errors.New("no bootstrap server"))
+	}
+	return stale, nil
 }
 
 // ErrWrongBroker means that an advertised address leads to another broker.

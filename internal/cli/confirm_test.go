@@ -20,6 +20,7 @@ var destructiveCommands = []string{
 	"tier resolve", "token expire", "topic delete", "topic purge", "txn abort", "txn terminate", "user delete",
 	"cluster admit-applications", "cluster resume-retention", "config set", "group skip", "topic alter", "topic trim",
 	"clients purge", "discarded purge", "group reset-offsets", "log salvage", "partition salvage", "partition throttle",
+	"cluster serve-alone",
 }
 
 // harmlessNames are the last words of the commands that only read, add something, or change what can be changed back.

@@ -40,7 +40,13 @@ func (r *Runtime) TxnOffsetCommit(
 			return nil, err
 		}
 	}
-	return call[*group.CommitReply](ctx, r.host, req.Group,
+	from := arrival{
+		sender: sender{id: req.Group, producerID: req.ProducerID, producerEpoch: req.ProducerEpoch}, changesTransaction: true,
+	}
+	if !add { // with KIP-890, the next transaction has another producer epoch
+		from.connection = client.Connection
+	}
+	return callInOrder[*group.CommitReply](ctx, r.host, from,
 		func(s *group.Shard, now time.Time, to timeline.ReplyTo) group.Effects {
 			fx := s.TxnOffsetCommit(now, to, client, req)
 			fx.Guard = guard

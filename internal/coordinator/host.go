@@ -63,6 +63,7 @@ type kind[S machine[R], R any] struct {
 // host runs a shard for each partition of an internal topic that this broker leads. It is safe for concurrent use.
 type host[S machine[R], R any] struct {
 	kind    kind[S, R]
+	broker  Broker
 	logger  *slog.Logger
 	ledger  *events.Ledger
 	now     func() time.Time
@@ -71,7 +72,8 @@ type host[S machine[R], R any] struct {
 	workers chan struct{}                  // semaphore for background jobs
 	counts  counts
 	// logless holds the partitions that this broker leads but could not open. Only apply uses it.
-	logless map[int32]bool
+	logless     map[int32]bool
+	connections newestConnections
 
 	mu         sync.RWMutex
 	partitions int32 // partition count; 0 if unknown
@@ -84,8 +86,11 @@ type host[S machine[R], R any] struct {
 }
 
 func newHost[S machine[R], R any](
-	k kind[S, R], logger *slog.Logger, ledger *events.Ledger, now func() time.Time,
+	k kind[S, R], broker Broker, logger *slog.Logger, ledger *events.Ledger, now func() time.Time,
 ) *host[S, R] {
+	if broker == nil {
+		broker = onlyBroker{}
+	}
 	if now == nil {
 		now = time.Now
 	}
@@ -93,7 +98,7 @@ func newHost[S machine[R], R any](
 		logger = slog.Default()
 	}
 	return &host[S, R]{
-		kind: k, logger: logger, ledger: ledger, now: now, slots: make(chan struct{}, maxConcurrentLoads),
+		kind: k, broker: broker, logger: logger, ledger: ledger, now: now, slots: make(chan struct{}, maxConcurrentLoads),
 		shards:  map[int32]*runner[S, R]{},
 		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[timeline.ReplyTo]chan timeline.Response{},
 		logless: map[int32]bool{},
@@ -184,7 +189,8 @@ func PartitionOf(id string, n int32) int32 { return javahash.Abs(id) % n }
 
 func (h *host[S, R]) shardOf(id string) (*runner[S, R], error) {
 	partition, ok := h.PartitionFor(id)
-	if !ok {
+	// The members of a group would stay with an isolated broker, because their heartbeats write nothing.
+	if !ok || h.broker.IsIsolated() {
 		partition = -1
 	}
 	return h.shardAt(partition)
@@ -278,6 +284,23 @@ func callShard[T timeline.Response, S machine[R], R any](
 	request func(s S, now time.Time, to timeline.ReplyTo) timeline.Effects[R],
 ) (T, error) {
 	var none T
+	response, err := h.awaitReply(ctx, one, parked, request)
+	if err != nil {
+		return none, err
+	}
+	if _, isLate := response.(lateReply); isLate {
+		return none, ErrLateRequest
+	}
+	if err := h.confirmRejection(ctx, one, response); err != nil {
+		return none, err
+	}
+	return response.(T), nil
+}
+
+func (h *host[S, R]) awaitReply(
+	ctx context.Context, one *runner[S, R], parked func(),
+	request func(s S, now time.Time, to timeline.ReplyTo) timeline.Effects[R],
+) (timeline.Response, error) {
 	to, reply := h.wait()
 	defer h.forget(to)
 	var taken chan struct{}
@@ -291,31 +314,31 @@ func callShard[T timeline.Response, S machine[R], R any](
 		r.applyEffects(request(r.shard, r.now(), to))
 	})
 	if err != nil {
-		return none, err
+		return nil, err
 	}
 	if taken != nil {
 		select {
 		case response := <-reply:
-			return response.(T), nil
+			return response, nil
 		case <-taken:
 			parked()
 		case <-ctx.Done():
-			return none, ctx.Err()
+			return nil, ctx.Err()
 		case <-one.done:
 		}
 	}
 	select {
 	case response := <-reply:
-		return response.(T), nil
+		return response, nil
 	case <-ctx.Done():
-		return none, ctx.Err()
+		return nil, ctx.Err()
 	case <-one.done:
 	}
 	select {
 	case response := <-reply:
-		return response.(T), nil
+		return response, nil
 	default:
-		return none, timeline.ErrNotCoordinator
+		return nil, timeline.ErrNotCoordinator
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 // Options configures a Runtime.
 type Options struct {
 	Config        group.Config
+	Broker        Broker        // nil: the only broker of its cluster
 	CommitTimeout time.Duration // offsets.commit.timeout.ms; zero: 5 s
 	Logger        *slog.Logger
 	Ledger        *events.Ledger   // nil: events are only logged
@@ -54,7 +55,7 @@ func New(opts Options) *Runtime {
 		outcome: func(s *group.Shard, now time.Time, of any) group.Effects {
 			return s.RegexesResolved(now, of.(*group.RegexResult))
 		},
-	}, opts.Logger, opts.Ledger, opts.Now)
+	}, opts.Broker, opts.Logger, opts.Ledger, opts.Now)
 	return r
 }
 
@@ -214,7 +215,12 @@ func (r *Runtime) DescribeConsumerGroup(ctx context.Context, groupID string) (gr
 func (r *Runtime) OffsetCommit(
 	ctx context.Context, client group.RequestContext, req *kmsg.OffsetCommitRequest,
 ) (*group.CommitReply, error) {
-	return call[*group.CommitReply](ctx, r.host, req.Group,
+	from := arrival{sender: sender{id: req.Group, member: req.MemberID}}
+	// A late commit would move the offsets back. Without a member ID, several consumers could not be told apart.
+	if req.MemberID != "" {
+		from.connection = client.Connection
+	}
+	return callInOrder[*group.CommitReply](ctx, r.host, from,
 		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 			return s.OffsetCommit(now, to, client, req)
 		})

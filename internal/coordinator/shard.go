@@ -39,6 +39,9 @@ type runner[S machine[R], R any] struct {
 	eventLogger *slog.Logger // without the attributes of logger: an event names its own topic and partition
 	now         func() time.Time
 
+	// lastConnectionBefore is the latest connection that the broker accepted before it took over the partition.
+	lastConnectionBefore uint64
+
 	slots   chan struct{} // host.slots
 	workers chan struct{} // host.workers
 	counts  *counts       // host.counts
@@ -106,7 +109,7 @@ func (h *host[S, R]) newRunner(partition int32, p Partition, epoch int32) *runne
 		logger: h.logger.With("topic", h.kind.topic, "partition", partition), ledger: h.ledger, eventLogger: h.logger,
 		now: h.now, slots: h.slots, workers: h.workers, counts: &h.counts,
 		events: make(chan func(*runner[S, R]), queueLength), wake: make(chan struct{}, 1), cancel: cancel, life: ctx,
-		done: make(chan struct{}),
+		done: make(chan struct{}), lastConnectionBefore: h.broker.LatestConnection(),
 	}
 	go one.run(ctx)
 	return one

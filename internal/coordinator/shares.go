@@ -48,7 +48,7 @@ func NewShares(opts ShareOptions) *Shares {
 				opts.Prune(r.id, offset)
 			}
 		},
-	}, opts.Logger, opts.Ledger, opts.Now)
+	}, nil, opts.Logger, opts.Ledger, opts.Now)
 	return c
 }
 

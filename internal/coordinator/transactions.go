@@ -19,7 +19,8 @@ import (
 // TransactionOptions configures Transactions.
 type TransactionOptions struct {
 	Config txn.Config
-	NodeID int32 // this broker's id
+	Broker Broker // nil: the only broker of its cluster
+	NodeID int32  // this broker's id
 	// CommitTimeout is how long a request waits for its record to be replicated. Zero: 30 s.
 	CommitTimeout time.Duration
 	// ProducerID blocks until producer ids are available. A request that found none is then retried.
@@ -56,7 +57,7 @@ func NewTransactions(opts TransactionOptions) *Transactions {
 				t.markers.send(r, markers)
 			}
 		},
-	}, opts.Logger, opts.Ledger, opts.Now)
+	}, opts.Broker, opts.Logger, opts.Ledger, opts.Now)
 	t.markers = newMarkerSender(t.host, opts.NodeID, opts.WriteMarkers)
 	return t
 }
@@ -93,8 +94,13 @@ func (t *Transactions) InitProducerID(ctx context.Context, req txn.InitRequest) 
 	if err := t.opts.Config.Validate(req); err != nil {
 		return (&txn.InitReply{}).Failed(err).(*txn.InitReply), nil
 	}
+	from := arrival{sender: sender{id: req.ID, producerID: txn.NoProducerID}}
+	// A late copy of a producer's first request would fence that producer. A request with a producer ID is idempotent.
+	if req.ProducerID == txn.NoProducerID {
+		from.connection = req.Connection
+	}
 	return withProducerID(ctx, t, func() (*txn.InitReply, error, error) {
-		reply, err := call[*txn.InitReply](ctx, t.host, req.ID,
+		reply, err := callInOrder[*txn.InitReply](ctx, t.host, from,
 			func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
 				return s.InitProducerID(now, to, req)
 			})
@@ -110,7 +116,10 @@ func (t *Transactions) AddPartitions(ctx context.Context, req txn.AddRequest) (*
 	if req.ID == "" {
 		return &txn.AddReply{Err: txn.ErrInvalidRequest}, nil // whether or not a shard is loaded
 	}
-	return call[*txn.AddReply](ctx, t.host, req.ID, func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
+	from := arrival{
+		sender: sender{id: req.ID, producerID: req.ProducerID, producerEpoch: req.ProducerEpoch}, connection: req.Connection,
+	}
+	return callInOrder[*txn.AddReply](ctx, t.host, from, func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
 		return s.AddPartitions(now, to, t.withHandovers(req))
 	})
 }
@@ -120,8 +129,14 @@ func (t *Transactions) EndTxn(ctx context.Context, req txn.EndRequest) (*txn.End
 	if req.ID == "" {
 		return (&txn.EndReply{}).Failed(txn.ErrInvalidRequest).(*txn.EndReply), nil
 	}
+	from := arrival{
+		sender: sender{id: req.ID, producerID: req.ProducerID, producerEpoch: req.ProducerEpoch}, changesTransaction: true,
+	}
+	if req.Version < txn.Version2 { // with KIP-890, the next transaction has another producer epoch
+		from.connection = req.Connection
+	}
 	return withProducerID(ctx, t, func() (*txn.EndReply, error, error) {
-		reply, err := call[*txn.EndReply](ctx, t.host, req.ID,
+		reply, err := callInOrder[*txn.EndReply](ctx, t.host, from,
 			func(s *txn.Shard, now time.Time, to timeline.ReplyTo) txn.Effects {
 				return s.EndTxn(now, to, req)
 			})

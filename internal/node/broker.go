@@ -132,8 +132,12 @@ func (b *brokerPart) start() error {
 		LogDirFailureTimeout: b.config.Duration(config.LogDirFailureTimeoutMs),
 		Publish:              b.publish, OnHealthChange: b.setReadiness, FullDirectories: b.fullDirectories,
 		LeaderlessLogs: b.replicas.LeaderlessLogs, OnCandidates: b.replicas.SetCandidates, Logger: b.logger,
-		SampleLoad: b.loadSampler(),
+		SampleLoad: b.loadSampler(), OnIsolationChange: b.isolationChanged, LatestConnection: b.server.LatestConnection,
+		ElectsUncleanly: func(image *metadata.Image, topic string) bool {
+			return lifecycle.ElectsUncleanly(image, b.config, b.id, topic)
+		},
 	})
+	b.api.SetBroker(b.lifecycle)
 	b.startTransactions()
 	b.startShareGroups()
 	b.startClientMetrics()
@@ -227,7 +231,7 @@ func (b *brokerPart) startTransactions() {
 		})
 	b.onStop(b.txnChannel.Close)
 	b.txns = coordinator.NewTransactions(coordinator.TransactionOptions{
-		Now: b.opts.Now,
+		Now: b.opts.Now, Broker: coordinatorBroker{b},
 		Config: txn.Config{
 			MaxTimeout:     b.config.Duration(config.TransactionMaxTimeoutMs),
 			IDExpiration:   b.config.Duration(config.TransactionalIDExpirationMs),

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"sync"
 	"time"
 
@@ -44,11 +45,13 @@ func (b *brokerPart) applyUnlessStalled(image *metadata.Image, delta *metadata.D
 	// A request that is waiting for the disk cannot be interrupted, and holds up all others of its connection. Its
 	// client would wait for request.timeout.ms. Without a new leader to turn to, it would only get stuck again.
 	if b.replicas.DiskStalled() && losesLeadership(b.id, b.lifecycle.Image(), image) {
-		closed := b.server.CloseBusyConnections()
+		closed := b.server.CloseBusyConnections(errDiskStalled, func(int16) bool { return true })
 		b.logger.Warn("leadership has moved away from a stalled disk; closed the connections with waiting requests",
 			"connections", closed)
 	}
 }
+
+var errDiskStalled = errors.New("its request may be waiting for a stalled disk")
 
 // losesLeadership reports whether another broker leads a partition in after that the given broker leads in before.
 func losesLeadership(broker int32, before, after *metadata.Image) bool {

@@ -16,6 +16,7 @@ import (
 // startGroups creates the group coordinator.
 func (b *brokerPart) startGroups() {
 	b.groups = coordinator.New(coordinator.Options{
+		Broker: coordinatorBroker{b},
 		Config: group.Config{
 			MinSessionTimeout:      zeroAsDisabled(b.config.Duration(config.GroupMinSessionTimeoutMs)),
 			MaxSessionTimeout:      b.config.Duration(config.GroupMaxSessionTimeoutMs),

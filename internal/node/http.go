@@ -32,6 +32,7 @@ const (
 	readyMetadata = "metadata directory"
 	readyDisk     = "disk"
 	readyBroker   = "broker"
+	readyCluster  = "cluster"
 	readyVoter    = "voter"
 )
 

@@ -9,7 +9,7 @@ var coreDefs = []Def{
 	{Name: "broker.id", Type: Int, Default: new("-1"), Doc: "Legacy name of node.id."},
 	{Name: "broker.rack", Type: String, Doc: "Rack of this broker; replicas of a partition are spread over racks."},
 	{Name: "broker.session.timeout.ms", Type: Int, Default: new("9000"), Check: atLeast(1), Doc: "Time without a heartbeat after which the controller fences a broker."},
-	{Name: "broker.unresponsive.timeout.ms", Type: Int, Check: atLeast(1000), Doc: "Stele only: time after which the controller fences a broker that responds to neither it nor the two brokers that ping it. Defaults to a quarter of broker.session.timeout.ms, and at least 2000. A value above the session timeout disables it."},
+	{Name: "broker.unresponsive.timeout.ms", Type: Int, Check: atLeast(1000), Doc: "Stele only: time after which the controller fences a broker that responds to neither it nor the two brokers that ping it. Defaults to a quarter of broker.session.timeout.ms, and at least 2000. A value above the session timeout disables it. After twice this time, a broken link between two brokers demotes one of them."},
 	{Name: "cluster.id", Type: String, Doc: "Stele only: cluster ID with which a new node formats its directories. Required with several voters; a single voter generates one."},
 	{Name: "compression.gzip.level", Type: Int, Default: new("-1"), Check: eitherOrBetween(-1, 1, 9), Scope: ClusterWide, Doc: "Default of the topic setting compression.gzip.level."},
 	{Name: "compression.lz4.level", Type: Int, Default: new("9"), Check: between(1, 17), Scope: ClusterWide, Doc: "Default of the topic setting compression.lz4.level."},

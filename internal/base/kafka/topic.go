@@ -30,6 +30,12 @@ func (tp TopicPartition) Compare(other TopicPartition) int {
 	return cmp.Or(cmp.Compare(tp.Topic, other.Topic), cmp.Compare(tp.Partition, other.Partition))
 }
 
+// Leadership is the time in which one broker leads a partition in one leader epoch.
+type Leadership struct {
+	TopicPartition
+	LeaderEpoch int32
+}
+
 // TopicIDPartition identifies a partition by topic id (KIP-516), so it never matches a recreated topic.
 type TopicIDPartition struct {
 	TopicID   UUID

@@ -25,7 +25,7 @@ func NewClusterCommand(e *command.Env) *cobra.Command {
 		Example: `  stele cluster describe`,
 	}
 	cmd.AddCommand(newClusterDescribe(e), newClusterFeatures(e), newClusterLogDirs(e), newClusterResumeRetention(e),
-		newClusterAdmitApplications(e))
+		newClusterAdmitApplications(e), newClusterServeAlone(e))
 	return cmd
 }
 

@@ -30,8 +30,11 @@ type contact struct {
 	lost time.Time
 	// refused is set if its listener has since refused a connection.
 	refused bool
-	// silences are the reports of the last heartbeat about the broker's neighbors.
-	silences []Silence
+	// silences are the reports of the last heartbeat about other brokers. reportingSince is the time of the first heartbeat.
+	silences       []Silence
+	reportingSince time.Time
+	// linkBroken is when a report last showed the broken link for which the broker is demoted, or zero.
+	linkBroken time.Time
 	// unresponsive is when the reports about this broker sufficed to fence it, or zero.
 	unresponsive time.Time
 	// fullDirs are the log directories that the last heartbeat reported as full.
@@ -334,6 +337,7 @@ func (c *Controller) Heartbeat(at At, req *kmsg.BrokerHeartbeatRequest) Result {
 	o.directoriesFailed(req)
 	o.directoriesCordoned(req)
 	o.electAwaited(b.ID, k)
+	o.judgeLinks(b.ID)
 	o.judgeHealth(b.ID)
 	shuttingDown := b.InControlledShutdown || req.WantShutdown
 	if shuttingDown && len(o.recs) > 0 {

@@ -13,6 +13,7 @@ import (
 //     expired. Such a broker is fenced.
 //   - health_demotion.go finds brokers that run but make bad leaders: a disk has stalled, the process keeps crashing, or
 //     followers cannot reach it. Such a broker is demoted.
+//   - health_links.go finds broken links between two running brokers, one of which is demoted too.
 //   - health_leadership.go has the one rule for who should not lead. Besides demotions, it covers full disks and the
 //     modes that an operator sets.
 //

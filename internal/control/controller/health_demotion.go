@@ -78,6 +78,7 @@ func (o *op) judgeHealth(id int32) {
 			o.demote(b, extension.CauseDiskStalled)
 		}
 	case !b.Demotion.InForce():
+	case o.hasBrokenLink(id):
 	case k.healthySince.IsZero():
 		k.healthySince = o.now
 	case o.now.Sub(k.healthySince) >= b.Demotion.HealthyPeriod():

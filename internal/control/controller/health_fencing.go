@@ -58,13 +58,17 @@ func (c *Controller) unresponsiveTimeout() time.Duration {
 
 // ReportSilence replaces the reports of a broker with those of its heartbeat at now. The next Tick fences a reported
 // broker if all its neighbors and this controller have not heard from it for broker.unresponsive.timeout.ms. Reports
-// with a stale broker epoch, and those about other brokers than the reporter's neighbors, have no effect.
+// with a stale broker epoch have no effect. Those about other brokers than the reporter's neighbors count only for judgeLinks.
 func (c *Controller) ReportSilence(now time.Time, id int32, epoch int64, reports []Silence) {
 	if b, ok := c.img.Broker(id); !ok || b.Epoch != epoch {
 		return
 	}
 	c.Touch(now, id, epoch)
-	c.contact(id).silences = reports
+	k := c.contact(id)
+	k.silences = reports
+	if k.reportingSince.IsZero() {
+		k.reportingSince = now
+	}
 	for _, r := range reports {
 		// A report about an earlier incarnation says nothing about the current one.
 		if b, ok := c.img.Broker(r.Broker); ok && b.Epoch == r.Epoch && c.unresponsive(now, b, r.LastFetch) {

@@ -102,7 +102,7 @@ func (o *op) firstLeader(rec *metadata.PartitionRecord) int32 {
 func (o *op) blocksWrites(p *metadata.Partition, id int32) bool {
 	b, registered := o.img.Broker(id)
 	isStalled := registered && b.Demotion.Cause == extension.CauseDiskStalled && o.c.reportsStall(id)
-	return isStalled || o.isFull(p, id)
+	return isStalled || o.hasBrokenLink(id) || o.isFull(p, id)
 }
 
 // canSpare reports whether p stays writable without the replica on a broker: its ISR has at least min.insync.replicas

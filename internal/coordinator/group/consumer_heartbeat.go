@@ -30,6 +30,9 @@ type ConsumerHeartbeatReply struct {
 	HasAssignment bool
 }
 
+// Rejection implements timeline.Rejecting.
+func (r *ConsumerHeartbeatReply) Rejection() error { return r.Err }
+
 // Failed implements Response.
 func (*ConsumerHeartbeatReply) Failed(err error) Response { return &ConsumerHeartbeatReply{Err: err} }
 

@@ -32,6 +32,9 @@ type JoinedMember struct {
 	Metadata   []byte // for the chosen protocol
 }
 
+// Rejection implements timeline.Rejecting.
+func (r *JoinReply) Rejection() error { return r.Err }
+
 // Failed returns err without a member id, because a generated id was not stored.
 func (*JoinReply) Failed(err error) Response { return joinError(err, "") }
 
@@ -47,6 +50,9 @@ type SyncReply struct {
 	Assignment   []byte
 }
 
+// Rejection implements timeline.Rejecting.
+func (r *SyncReply) Rejection() error { return r.Err }
+
 // Failed returns err with an empty assignment.
 func (*SyncReply) Failed(err error) Response { return syncError(err) }
 
@@ -54,6 +60,9 @@ func syncError(err error) *SyncReply { return &SyncReply{Err: err, Assignment: [
 
 // A HeartbeatReply is the result of Heartbeat.
 type HeartbeatReply struct{ Err error }
+
+// Rejection implements timeline.Rejecting.
+func (r *HeartbeatReply) Rejection() error { return r.Err }
 
 // Failed implements Response.
 func (*HeartbeatReply) Failed(err error) Response { return &HeartbeatReply{Err: err} }
@@ -69,6 +78,16 @@ type LeftMember struct {
 	MemberID   string
 	InstanceID *string
 	Err        error
+}
+
+// Rejection implements timeline.Rejecting.
+func (r *LeaveReply) Rejection() error {
+	for _, member := range r.Members {
+		if member.Err != nil {
+			return member.Err
+		}
+	}
+	return r.Err
 }
 
 // Failed returns err as the top-level error.
@@ -88,6 +107,18 @@ type CommittedTopic struct {
 type PartitionResult struct {
 	Partition int32
 	Err       error
+}
+
+// Rejection implements timeline.Rejecting.
+func (r *CommitReply) Rejection() error {
+	for _, t := range r.Topics {
+		for _, p := range t.Partitions {
+			if p.Err != nil {
+				return p.Err
+			}
+		}
+	}
+	return nil
 }
 
 // Failed sets err on every partition that has no error yet.

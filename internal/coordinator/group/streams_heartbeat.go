@@ -38,6 +38,9 @@ type StreamsHeartbeatReply struct {
 	Create []InternalTopic
 }
 
+// Rejection implements timeline.Rejecting.
+func (r *StreamsHeartbeatReply) Rejection() error { return r.Err }
+
 // Failed implements Response.
 func (*StreamsHeartbeatReply) Failed(err error) Response { return &StreamsHeartbeatReply{Err: err} }
 

@@ -32,6 +32,12 @@ type Response interface {
 	Failed(err error) Response
 }
 
+// Rejecting is a Response to an application that can tell the application to stop, or to start again.
+type Rejecting interface {
+	// Rejection returns the error of the response, the first if it has several, or nil.
+	Rejection() error
+}
+
 // A WriteID identifies a write whose outcome affects unreplicated state. The runtime passes it to Finish once.
 type WriteID uint64
 

@@ -186,7 +186,7 @@ func TestEndTxnV5HasTheExpectedResultInEachState(t *testing.T) {
 		{Empty, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {Empty, 4, "90", "90", ""},
 		{CompleteCommit, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteCommit, 4, "(4000,5)", "48", ""},
 		{CompleteCommit, 3, "90", "90", ""},
-		{CompleteAbort, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteAbort, 4, "48", "(4000,5)", ""},
+		{CompleteAbort, 5, "48", "(4000,6)", "CompleteAbort (4000,6)"}, {CompleteAbort, 4, "90", "(4000,5)", ""},
 		{CompleteAbort, 6, "90", "90", ""},
 		{PrepareCommit, 4, "51", "51", ""}, {PrepareAbort, 4, "51", "51", ""},
 	} {
@@ -397,8 +397,8 @@ func TestFailoverCompletesPreparedTransactions(t *testing.T) {
 	r.want("asks again after the failover", r.init("tx", 4000, 2), "90")
 }
 
-func TestTimedOutTransactionIsAbortedAndFenced(t *testing.T) {
-	// A transaction with a 60 s timeout is aborted by the scan at 70 s, not at 60 s, and its producer is fenced.
+func TestTimedOutTransactionIsAbortedAndItsProducerMayGoOn(t *testing.T) {
+	// A transaction with a 60 s timeout is aborted by the scan at 70 s, not at 60 s.
 	t.Parallel()
 	r := newRig(t, 2)
 	r.init("tx", -1, -1)
@@ -411,8 +411,10 @@ func TestTimedOutTransactionIsAbortedAndFenced(t *testing.T) {
 	r.want("at 70 s", r.newest(), "PrepareAbort (4000,1) p0")
 	r.mark()
 	r.want("the producer commits", r.end("tx", 4000, 0, Version2, true), "90")
-	r.want("the producer aborts", r.end("tx", 4000, 0, Version2, false), "90")
-	r.want("and begins anew", r.init("tx", -1, -1), "(4000,2)")
+	r.want("the producer aborts", r.end("tx", 4000, 0, Version2, false), "(4000,1)")
+	r.want("or asks for a new epoch", r.init("tx", 4000, 0), "(4000,1)")
+	r.want("a new producer", r.init("tx", -1, -1), "(4000,2)")
+	r.want("the old producer aborts again", r.end("tx", 4000, 0, Version2, false), "90")
 }
 
 // The fenced producer's epoch is one below the current one, as in a retry. Treating its abort as one would give it the

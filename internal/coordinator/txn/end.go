@@ -14,6 +14,7 @@ type EndRequest struct {
 	Commit        bool
 	Version       int16 // the client's protocol: Version0 or Version2
 	Client        Client
+	Connection    uint64 // a connection that is accepted later has a higher number
 }
 
 // An EndReply is the result of EndTxn. For Version2 it has the producer id and epoch of the next transaction.
@@ -23,6 +24,9 @@ type EndReply struct {
 	ProducerID    int64
 	ProducerEpoch int16
 }
+
+// Rejection implements timeline.Rejecting.
+func (r *EndReply) Rejection() error { return r.Err }
 
 // Failed implements shard.Response.
 func (*EndReply) Failed(err error) timeline.Response { return endError(err) }
@@ -52,12 +56,6 @@ func (s *Shard) EndTxn(now time.Time, to timeline.ReplyTo, req EndRequest) Effec
 	if next != nil {
 		next.client = req.Client
 		fx.Append(s.record(req.ID, next))
-	}
-	// In Version2 the brokers begin a transaction, so it can begin at the next coordinator without the producer's knowledge.
-	mayHaveMissedBegin := req.Version >= Version2 && reply.Err == ErrInvalidTxnState && req.ProducerEpoch == m.ProducerEpoch
-	mayHaveMissedEpoch := reply.Err == ErrProducerFenced && req.ProducerEpoch > m.ProducerEpoch
-	if mayHaveMissedBegin || mayHaveMissedEpoch {
-		s.confirmLeadership(&fx, req.ID, m)
 	}
 	fx.ReplyAfterCommit(to, reply)
 	return fx
@@ -95,10 +93,13 @@ func (s *Shard) endV2(now time.Time, m *Metadata, req EndRequest) (*Metadata, *E
 		return nil, endError(ErrInvalidProducerIDMapping)
 	}
 	current := !rotated && req.ProducerEpoch == m.ProducerEpoch
-	// The previous epoch indicates a retry, unless the coordinator aborted the transaction and fenced the producer.
+	// The previous epoch indicates a retry or a timeout, unless a newer producer has fenced this one.
 	again := m.State.completed() && !m.fenced &&
 		(rotated || (req.ProducerEpoch < lastEpoch && m.ProducerEpoch == req.ProducerEpoch+1))
 	switch {
+	case again && m.State == CompleteAbort && req.Commit:
+		// The transaction has timed out. Kafka Streams recovers from this error, but not from INVALID_TXN_STATE (KAFKA-20785).
+		return nil, endError(ErrProducerFenced)
 	case again:
 		if m.State != completeState(req.Commit) {
 			return nil, endError(ErrInvalidTxnState)

@@ -13,6 +13,7 @@ type InitRequest struct {
 	ProducerID    int64 // the producer's current id (KIP-360), or -1
 	ProducerEpoch int16
 	Client        Client
+	Connection    uint64 // a connection that is accepted later has a higher number
 }
 
 // An InitReply is the result of InitProducerID. On error the id and the epoch are -1.
@@ -21,6 +22,9 @@ type InitReply struct {
 	ProducerID    int64
 	ProducerEpoch int16
 }
+
+// Rejection implements timeline.Rejecting.
+func (r *InitReply) Rejection() error { return r.Err }
 
 // Failed implements shard.Response.
 func (*InitReply) Failed(err error) timeline.Response { return initError(err) }

@@ -16,6 +16,7 @@ type AddRequest struct {
 	Partitions    []kafka.TopicPartition
 	VerifyOnly    bool
 	Client        Client // zero if sent by a broker
+	Connection    uint64 // a connection that is accepted later has a higher number; 0 if sent by a broker
 	// During a handover of any of the partitions, Draining forbids a new transaction, and Stopped also a new partition in
 	// an open transaction: its marker would be appended after the other cluster has taken over.
 	Draining, Stopped bool
@@ -26,6 +27,14 @@ type AddRequest struct {
 type AddReply struct {
 	Err     error
 	Missing []bool // nil if none is missing
+}
+
+// Rejection implements timeline.Rejecting.
+func (r *AddReply) Rejection() error {
+	if r.Missing != nil {
+		return ErrTransactionAbortable
+	}
+	return r.Err
 }
 
 // Failed implements shard.Response.
@@ -51,9 +60,6 @@ func (s *Shard) AddPartitions(now time.Time, to timeline.ReplyTo, req AddRequest
 		err = ErrInvalidProducerIDMapping
 	case m.ProducerEpoch != req.ProducerEpoch:
 		err = ErrProducerFenced
-		if req.ProducerEpoch > m.ProducerEpoch {
-			s.confirmLeadership(&fx, req.ID, m)
-		}
 	case req.Stopped, req.Draining && m.State != Ongoing:
 		err = ErrConcurrentTransactions // which every producer retries
 	}

@@ -243,6 +243,11 @@ func (s *Shard) abortOverdue(now time.Time) Effects {
 		if err != nil {
 			continue // no producer id is available; retry at the next scan
 		}
+		if s.level >= Version2 {
+			// No newer producer has the ID. The producer may therefore abort this transaction too, or ask for a new epoch, and
+			// go on (KIP-890).
+			next.fenced, next.lastProducerEpoch = false, m.ProducerEpoch
+		}
 		s.timedOut++
 		fx.Append(s.record(id, next))
 		fx.Notes = append(fx.Notes, events.Entry{
@@ -308,17 +313,6 @@ func (s *Shard) record(id string, m *Metadata) *Record {
 		rec.Version = 1
 	}
 	return rec
-}
-
-// confirmLeadership writes an id's unchanged state again, before a request that is ahead of that state is rejected.
-//
-// A broker that was paused or cut off may not know yet that it is no longer the coordinator. Its rejection would be fatal
-// to a correct producer. Such a broker cannot commit the record, so the producer gets a retriable error instead.
-func (s *Shard) confirmLeadership(fx *Effects, id string, m *Metadata) {
-	// The reply already waits for an uncommitted record, and a repeated prepare record would restart the markers.
-	if !s.busy(id) {
-		fx.Append(s.record(id, m))
-	}
 }
 
 // busy reports whether the id has an uncommitted record or a prepared transaction.

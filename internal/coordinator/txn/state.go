@@ -87,7 +87,7 @@ type Metadata struct {
 	LastUpdate         int64                  // Unix ms
 	Start              int64                  // transaction start, Unix ms; -1 if none
 
-	// fenced is set if the coordinator aborted the transaction and fenced its producer. Only records of version 1 hold
+	// fenced is set if the transaction was aborted, and its producer must not go on. Only records of version 1 hold
 	// it.
 	fenced bool
 

@@ -25,7 +25,8 @@ func (s *Snapshot) checkDemotions() (found []Finding) {
 		case extension.CauseDiskStalled:
 			f.Advice = "look for errors of its volumes in the kernel's log on " + b.Host
 		case extension.CauseUnreachable:
-			f.Advice = "check the firewall, the advertised address and the credentials of its inter-broker listener"
+			f.Advice = "check the firewall and the routes between it and the other brokers, and the advertised address and the " +
+				"credentials of its inter-broker listener"
 		default:
 			f.Advice = "look for the cause in its log on " + b.Host
 		}

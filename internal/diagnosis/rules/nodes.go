@@ -2,6 +2,7 @@ package rules
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -55,6 +56,26 @@ func unreachableControllers(status *extension.NodeStatus) (lines []string) {
 	return lines
 }
 
+// describeCut names the broken links in the finding about a broker that has lost the controller. status may be nil.
+func describeCut(f *Finding, status *extension.NodeStatus) {
+	if !isolated(status) {
+		return
+	}
+	silent := slices.Sorted(maps.Keys(status.SilentBrokers))
+	if len(silent) > 0 {
+		f.Summary = fmt.Sprintf("broker %d is running, but the network between it and %s is interrupted", status.Node,
+			admin.NameBrokers(silent))
+		f.Advice = fmt.Sprintf("check the firewall and the routes between broker %d and %s, in both directions; no restart "+
+			"is needed afterwards", status.Node, admin.NameBrokers(silent))
+	}
+	for _, id := range silent {
+		f.Evidence = append(f.Evidence, fmt.Sprintf("no response from broker %d for %s", id, age(status.SilentBrokers[id])))
+	}
+	if status.TurnsApplicationsAway {
+		f.Evidence = append(f.Evidence, "it turns applications away, so that they use the other brokers")
+	}
+}
+
 func (s *Snapshot) checkController() []Finding {
 	if s.QuorumFailure == nil {
 		return nil
@@ -80,7 +101,31 @@ func (s *Snapshot) checkController() []Finding {
 		f.Evidence = []string{"DescribeQuorum failed: " + s.QuorumFailure.Problem}
 	}
 	s.adviseOnController(&f)
+	s.adviseOnServingAlone(&f)
 	return []Finding{f}
+}
+
+// adviseOnServingAlone adds to a NoController finding how to read the records of the surviving brokers.
+func (s *Snapshot) adviseOnServingAlone(f *Finding) {
+	var turningAway, servingAlone []int32
+	for _, b := range s.brokersWithStatus() {
+		if b.Status.TurnsApplicationsAway {
+			turningAway = append(turningAway, b.Broker.Broker)
+		}
+		if b.Status.ServesAlone {
+			servingAlone = append(servingAlone, b.Broker.Broker)
+		}
+	}
+	if len(turningAway) > 0 {
+		f.Evidence = append(f.Evidence, "applications are turned away by "+admin.NameBrokers(turningAway)+
+			", because the nodes that do not respond may be running, and may have taken over")
+	}
+	if len(servingAlone) > 0 {
+		f.Evidence = append(f.Evidence, "`stele cluster serve-alone` is in effect on "+admin.NameBrokers(servingAlone))
+	} else if len(f.Nodes) > 0 || len(turningAway) > 0 {
+		f.Advice += "; if you are sure that the other nodes are down, `stele cluster serve-alone` lets clients read what " +
+			"the surviving brokers lead"
+	}
 }
 
 // adviseOnController sets the advice of a NoController finding, whose Nodes are those that do not respond.
@@ -197,6 +242,7 @@ func (s *Snapshot) checkBrokers() (found []Finding) {
 			if isolated(b.Status) && len(unreachableControllers(b.Status)) > 0 {
 				f.Advice = "check that those controllers run, and the firewall and the routes from this broker to their ports"
 			}
+			describeCut(&f, b.Status)
 		case b.Failure == nil:
 			continue
 		case b.FailedWith(admin.HandshakeRejected):

@@ -18,15 +18,17 @@ import (
 const brokenLink = 5 * time.Second
 
 // link returns the state of a follower's replication from a leader; it is zero if nothing is wrong.
-func (s *Snapshot) link(follower, leader int32) extension.Link {
+func (s *Snapshot) link(follower, leader int32) (found extension.Link) {
 	if b := s.broker(follower); b != nil && b.Status != nil {
 		for _, link := range b.Status.Links {
 			if link.Leader == leader {
-				return link
+				found = link
 			}
 		}
+		// A broker that follows no partition of the other still pings it.
+		found.OverdueMs = max(found.OverdueMs, b.Status.SilentBrokers[leader])
 	}
-	return extension.Link{}
+	return found
 }
 
 // cannotReach reports whether a follower gets no response from a leader that responds to doctor.
@@ -61,11 +63,13 @@ func (s *Snapshot) checkLinks() []Finding {
 	var followers []int32
 	var pairs []string
 	for _, b := range s.brokersWithStatus() {
-		for _, link := range b.Status.Links {
+		for _, other := range s.Brokers {
 			id := b.Broker.Broker
-			if !s.cannotReach(id, link.Leader) {
+			if !s.cannotReach(id, other.Broker.Broker) {
 				continue
 			}
+			link := s.link(id, other.Broker.Broker)
+			link.Leader = other.Broker.Broker
 			followers, f.leaders = distinct(followers, []int32{id}), distinct(f.leaders, []int32{link.Leader})
 			pairs = append(pairs, fmt.Sprintf("broker %d cannot reach broker %d", id, link.Leader))
 			line := fmt.Sprintf("broker %d has had no response from broker %d for %s", id, link.Leader, age(link.OverdueMs))

@@ -122,6 +122,10 @@ var (
 		Name: "Disconnect", To: Broker, Changes: true, OnCluster: alter, MaxBytes: large,
 		Doc: "Closes the connections of clients.",
 	})
+	ServeAlone = declare[None, None](Spec{
+		Name: "ServeAlone", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,
+		Doc: "Makes a broker that has lost the controller serve clients as if the brokers that it cannot reach were down.",
+	})
 	Salvage = declare[extension.Salvage, extension.Salvaged](Spec{
 		Name: "Salvage", To: Broker, Changes: true, OnCluster: alter, MaxBytes: small,
 		Doc:         "Gives up the damaged records of a replica.",

@@ -40,6 +40,48 @@ func AcknowledgesBroker(resp *kmsg.ApiVersionsResponse) bool {
 	return present
 }
 
+// PingReply lets the broker that has sent a ping find out whether the responding broker may have replaced it.
+type PingReply struct {
+	// BrokerEpoch is that of the responding broker, or -1 if it does not say.
+	BrokerEpoch int64
+	// ElectedAt is a metadata offset at or after every election of the responding broker that it has acted on.
+	ElectedAt int64
+	// CurrentAt is its metadata offset if it is in contact with the active controller, and otherwise -1.
+	CurrentAt int64
+}
+
+// AddTo adds the reply to resp.
+func (p *PingReply) AddTo(resp *kmsg.ApiVersionsResponse) {
+	TagPingReply.SetStruct(&resp.UnknownTags, p)
+}
+
+// PingReplyOf returns the reply in resp, or nil if the broker has no metadata yet. Apache Kafka and Stele 0.1.0 send none,
+// but report their metadata offset as the epoch of the finalized features.
+func PingReplyOf(resp *kmsg.ApiVersionsResponse) *PingReply {
+	var reply PingReply
+	if TagPingReply.ReadStruct(&resp.UnknownTags, &reply) {
+		return &reply
+	}
+	if resp.FinalizedFeaturesEpoch < 0 {
+		return nil
+	}
+	return &PingReply{BrokerEpoch: -1, ElectedAt: resp.FinalizedFeaturesEpoch, CurrentAt: -1}
+}
+
+// SetCommittedOffset adds TagCommittedOffset to resp.
+func SetCommittedOffset(resp *kmsg.BrokerHeartbeatResponse, offset int64) {
+	TagCommittedOffset.Set(&resp.UnknownTags, binary.BigEndian.AppendUint64(nil, uint64(offset)))
+}
+
+// CommittedOffsetOf is the inverse of SetCommittedOffset. It returns -1 if resp lacks the field.
+func CommittedOffsetOf(resp *kmsg.BrokerHeartbeatResponse) int64 {
+	value := TagCommittedOffset.Get(&resp.UnknownTags)
+	if len(value) != 8 {
+		return -1
+	}
+	return int64(binary.BigEndian.Uint64(value))
+}
+
 // Forwarder describes one attempt of a broker to forward a request (KIP-590). It lets the controller reject an attempt
 // that arrives after the broker has made another.
 type Forwarder struct {

@@ -67,8 +67,12 @@ var (
 		"In a request, the ID (int32) and the incarnation ID (16 bytes) of the broker that opens the "+
 			"connection. Empty in the response.")
 	TagHeartbeat = declare(32000, "BrokerHeartbeat",
-		"In a request, a HeartbeatReport: full and stalled disks, silent neighbors, the logs of partitions without a "+
+		"In a request, a HeartbeatReport: full and stalled disks, silent brokers, the logs of partitions without a "+
 			"leader, and load. In the response, a HeartbeatReply. Both are in the flexible encoding.")
+	TagPingReply = declare(32002, "ApiVersions response",
+		"For a broker that has sent its identity: a PingReply in the flexible encoding.")
+	TagCommittedOffset = declare(32001, "BrokerHeartbeat response",
+		"The last committed offset (int64) of the metadata log, after a majority has confirmed the controller.")
 	TagFollowersSilent = declare(32073, "AlterPartition request, partition",
 		"Empty. No follower in the ISR fetches from the leader any more, so the controller may elect one of them "+
 			"instead of shrinking the ISR.")

@@ -82,7 +82,7 @@ func TestEncodingsMatchTheirGoldenBytes(t *testing.T) {
 	add("broker identity", &versions.UnknownTags)
 
 	for _, value := range []any{
-		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient),
+		new(HeartbeatReport), new(ForwardOutcome), new(transactionClient), new(PingReply),
 	} {
 		populate(reflect.ValueOf(value).Elem())
 		fmt.Fprintf(&golden, "%T: %x\n", value, schema.Append(nil, value, 0))

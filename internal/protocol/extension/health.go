@@ -38,7 +38,7 @@ func (c HealthCause) Description() string {
 	case CauseCrashing:
 		return "it keeps crashing"
 	case CauseUnreachable:
-		return "its followers could not reach it"
+		return "its link to another broker was broken"
 	}
 	return string(c) // written by a later version
 }

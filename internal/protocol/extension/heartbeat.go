@@ -14,8 +14,8 @@ import (
 const (
 	// MaxLogReports is the most logs in one report. A broker with more sends several heartbeats.
 	MaxLogReports = 1000
-	// maxSilentBrokers is the number of neighbors that a broker has.
-	maxSilentBrokers = 2
+	// MaxSilentBrokers limits the silent brokers in one heartbeat. It is the number of neighbors that a broker has.
+	MaxSilentBrokers = 2
 	// maxHeartbeatBytes bounds a report before it is decoded. A log takes up to 114 bytes, and a replica's load 46.
 	maxHeartbeatBytes = 512 << 10
 )
@@ -47,9 +47,9 @@ func HeartbeatReportOf(req *kmsg.BrokerHeartbeatRequest) (report HeartbeatReport
 		err = fmt.Errorf("the heartbeat report has %d bytes, and the limit is %d", len(value), maxHeartbeatBytes)
 	case !TagHeartbeat.ReadStruct(&req.UnknownTags, &report):
 		err = errors.New("the heartbeat report is malformed")
-	case len(report.Logs) > MaxLogReports || len(report.Silent) > maxSilentBrokers:
+	case len(report.Logs) > MaxLogReports || len(report.Silent) > MaxSilentBrokers:
 		err = fmt.Errorf("the heartbeat report has %d logs and %d silent brokers, and the limits are %d and %d",
-			len(report.Logs), len(report.Silent), MaxLogReports, maxSilentBrokers)
+			len(report.Logs), len(report.Silent), MaxLogReports, MaxSilentBrokers)
 	}
 	return report, present, err
 }

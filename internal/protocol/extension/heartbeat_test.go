@@ -32,7 +32,7 @@ func TestMalformedOrOversizedHeartbeatReportIsRejected(t *testing.T) {
 	for name, value := range map[string][]byte{
 		"truncated":          encode(HeartbeatReport{Logs: make([]LogReport, 1)})[:7],
 		"too many logs":      encode(HeartbeatReport{Logs: make([]LogReport, MaxLogReports+1)}),
-		"too many neighbors": encode(HeartbeatReport{Silent: make([]SilentBroker, maxSilentBrokers+1)}),
+		"too many neighbors": encode(HeartbeatReport{Silent: make([]SilentBroker, MaxSilentBrokers+1)}),
 		"too many bytes":     encode(HeartbeatReport{FullDirectories: make([][16]byte, maxHeartbeatBytes/16)}),
 	} {
 		if _, err := readHeartbeat(value); err == nil {
@@ -43,7 +43,7 @@ func TestMalformedOrOversizedHeartbeatReportIsRejected(t *testing.T) {
 
 func TestFullestHeartbeatReportIsAccepted(t *testing.T) {
 	report := HeartbeatReport{
-		Silent: make([]SilentBroker, maxSilentBrokers), Load: &LoadReport{Replicas: make([]ReplicaLoad, MaxReplicaLoads)},
+		Silent: make([]SilentBroker, MaxSilentBrokers), Load: &LoadReport{Replicas: make([]ReplicaLoad, MaxReplicaLoads)},
 	}
 	for range MaxLogReports {
 		report.Logs = append(report.Logs, LogReport{Earlier: make([]EpochEnd, 4), SyncedBy: 1})

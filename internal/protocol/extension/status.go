@@ -73,6 +73,12 @@ type NodeStatus struct {
 	// UnreachableControllers describes the configured controllers that accept no connection from this broker. They are tried
 	// only while its metadata is stale.
 	UnreachableControllers []string `json:"unreachableControllers,omitempty"`
+	// SilentBrokers has the unfenced brokers that do not respond to this broker's pings, with the milliseconds since they did.
+	SilentBrokers map[int32]int64 `json:"silentBrokers,omitempty"`
+	// TurnsApplicationsAway is set if the broker has lost the controller, and may have been replaced.
+	TurnsApplicationsAway bool `json:"turnsApplicationsAway,omitempty"`
+	// ServesAlone is set if an operator has told the broker that the nodes it cannot reach are down; see call.ServeAlone.
+	ServesAlone bool `json:"servesAlone,omitempty"`
 	// Acknowledged has the findings that do not fail `stele doctor`; see StateChange.
 	Acknowledged []string `json:"acknowledged,omitempty"`
 }

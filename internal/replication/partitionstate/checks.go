@@ -238,40 +238,9 @@ func (r *Role) EndOffsetForEpoch(
 	return OffsetAndEpoch{Offset: end, Epoch: found}, nil
 }
 
-// CheckEpochEnd returns ErrEpochEndUnconfirmed if a consumer must not be told yet that a leader epoch ends at end. That
-// was looked up in role, at the high watermark hw.
-//
-// A follower may have more records of an earlier epoch than its new leader. If the leader is cut off before the follower
-// has truncated them, the follower is elected and commits them. The old leader knows nothing of that, and would send
-// consumers of those records back to its own end of the epoch.
-func (s *State) CheckEpochEnd(role *Role, end OffsetAndEpoch, hw int64) error {
-	return s.checkConfirmedBy(s.role.ISR, role, end, hw)
-}
-
-// CheckDivergence is CheckEpochEnd for a consumer that is known to have read beyond end. It also waits for the eligible
-// leader replicas (KIP-966), which can be elected with more records too. CheckEpochEnd does not wait for them, because
-// they may be down for long, and the consumers that are behind end could not even validate their positions meanwhile.
-func (s *State) CheckDivergence(role *Role, end OffsetAndEpoch, hw int64) error {
-	return s.checkConfirmedBy(slices.Concat(s.role.ISR, s.role.ELR), role, end, hw)
-}
-
-func (s *State) checkConfirmedBy(replicas []int32, role *Role, end OffsetAndEpoch, hw int64) error {
-	if role.Kind != RoleLeader {
-		return nil
-	}
-	if !s.role.HasLedSince(role.LeaderEpoch) {
-		// The followers' progress no longer belongs to the leadership in which end was looked up.
-		return s.role.NotLeader()
-	}
-	writtenByThisLeader := end.Epoch >= role.LeadingSince
-	nextRecordCommitted := end.Offset < hw
-	if writtenByThisLeader || nextRecordCommitted {
-		return nil
-	}
-	for _, f := range s.followers {
-		if f.End == NoOffset && slices.Contains(replicas, f.ID) {
-			return ErrEpochEndUnconfirmed
-		}
-	}
-	return nil
+// ISRHasFetched reports whether this broker has led since leaderEpoch, and every in-sync follower has fetched from it. No
+// such follower then has records of earlier epochs that the leader lacks.
+func (s *State) ISRHasFetched(leaderEpoch int32) bool {
+	isUnknown := func(f Progress) bool { return f.End == NoOffset && s.committedISR(f.ID) }
+	return s.role.HasLedSince(leaderEpoch) && !slices.ContainsFunc(s.followers, isUnknown)
 }

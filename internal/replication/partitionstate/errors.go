@@ -24,9 +24,6 @@ var (
 	// backwards (KIP-207).
 	ErrOffsetNotAvailable = errors.New(
 		"offset not available: the high watermark has not reached the start of the leader epoch")
-	// ErrEpochEndUnconfirmed: an in-sync follower may still have records beyond a new leader's end of an earlier epoch.
-	ErrEpochEndUnconfirmed = errors.New(
-		"the end of the leader epoch is not final: an in-sync follower has not fetched from the new leader yet")
 	// ErrUnsupportedTimestamp: a negative timestamp that this version of ListOffsets does not define.
 	ErrUnsupportedTimestamp = errors.New("timestamp has no meaning in this version")
 	// ErrDuplicatePartition: one request names the same partition twice.

@@ -92,6 +92,14 @@ type FetchedPartition struct {
 	clientBytes *clientBytes  // likewise
 }
 
+// Withdraw replaces a result without records by an error.
+func (f *FetchedPartition) Withdraw(err error) {
+	in := FetchPartition{Topic: f.Topic, TopicID: f.TopicID, Partition: f.Partition}
+	remote := f.remote // which FetchResult.Release must still release
+	*f = in.emptyResult()
+	f.Err, f.remote = err, remote
+}
+
 // FetchResult is the result of a Fetch. The caller must release it after sending or discarding the records.
 type FetchResult struct {
 	Partitions []FetchedPartition
@@ -394,11 +402,6 @@ func (p *Partition) read(
 		return err
 	}
 	if r.decision.Diverging {
-		if !r.query.IsReplica() {
-			if err := p.checkDivergence(role, r.decision.DivergingEpoch, v); err != nil {
-				return err
-			}
-		}
 		// The fetch offset is in another history, so it says nothing about the follower's progress.
 		out.HasDiverging, out.DivergingEpoch = true, r.decision.DivergingEpoch
 		out.releaseView()

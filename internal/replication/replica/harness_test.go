@@ -352,7 +352,6 @@ func kind(err error) string {
 		{partitionstate.ErrFencedLeaderEpoch, "FENCED_LEADER_EPOCH"},
 		{partitionstate.ErrUnknownLeaderEpoch, "UNKNOWN_LEADER_EPOCH"},
 		{partitionstate.ErrOffsetNotAvailable, "OFFSET_NOT_AVAILABLE"},
-		{partitionstate.ErrEpochEndUnconfirmed, "OFFSET_NOT_AVAILABLE"},
 		{partitionstate.ErrUnknownTopicID, "UNKNOWN_TOPIC_ID"},
 		{partitionstate.ErrInconsistentTopicID, "INCONSISTENT_TOPIC_ID"},
 		{partitionstate.ErrOffsetMovedToTieredStorage, "OFFSET_MOVED_TO_TIERED_STORAGE"},

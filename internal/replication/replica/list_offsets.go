@@ -132,7 +132,7 @@ type EpochQuery struct {
 	Partition          int32
 	CurrentLeaderEpoch int32 // -1: absent
 	LeaderEpoch        int32
-	// FromConsumer is set if the sender is not a replica, and may therefore have to wait for a new leader's followers.
+	// FromConsumer is set if the sender is not a replica.
 	FromConsumer bool
 }
 
@@ -182,25 +182,8 @@ func (p *Partition) epochEnd(q *EpochQuery) (partitionstate.OffsetAndEpoch, erro
 	role, v := p.roleAndView()
 	defer v.Release()
 	end, err := p.endOffsetForEpoch(q, role, v)
-	if err == nil && q.FromConsumer {
-		err = p.checkEpochEnd(role, end, v)
-	}
 	if err != nil {
 		return unknown, err
 	}
 	return end, nil
-}
-
-// checkEpochEnd returns an error if a consumer must not learn of end yet, which was looked up in role and v.
-func (p *Partition) checkEpochEnd(role *partitionstate.Role, end partitionstate.OffsetAndEpoch, v *log.View) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.state.CheckEpochEnd(role, end, v.HighWatermark)
-}
-
-// checkDivergence is checkEpochEnd for a consumer that has read beyond end.
-func (p *Partition) checkDivergence(role *partitionstate.Role, end partitionstate.OffsetAndEpoch, v *log.View) error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.state.CheckDivergence(role, end, v.HighWatermark)
 }

@@ -93,7 +93,7 @@ func (p *Partition) Promoted(promotion *extension.MirrorPromotion) *extension.Pr
 		return nil
 	}
 	// It may also have more of them, if it has not fetched from this leader yet.
-	if p.checkEpochEnd(role, partitionstate.OffsetAndEpoch{Offset: end, Epoch: partitionstate.NoEpoch}, v) != nil {
+	if nextRecordCommitted := end < v.HighWatermark; !nextRecordCommitted && !p.isrHasFetched(role) {
 		return nil
 	}
 	promoted := &extension.PromotedPartition{Partition: p.id, End: end, SourceEnd: partitionstate.NoOffset}
@@ -104,4 +104,10 @@ func (p *Partition) Promoted(promotion *extension.MirrorPromotion) *extension.Pr
 		}
 	}
 	return promoted
+}
+
+func (p *Partition) isrHasFetched(role *partitionstate.Role) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.state.ISRHasFetched(role.LeaderEpoch)
 }

@@ -2,13 +2,11 @@ package replica
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/stelelog/stele/internal/metadata"
 	"github.com/stelelog/stele/internal/replication/partitionstate"
 	"github.com/stelelog/stele/internal/storage/log"
 )
@@ -183,67 +181,6 @@ func TestALaggingLeaderReturnsOffsetNotAvailable(t *testing.T) {
 	shadow(10, 3)
 	if got := n.list(-1, -1); got != "(10,-1,3)" {
 		t.Errorf("after the follower's fetch: %s, want (10,-1,3)", got)
-	}
-}
-
-// The follower may have offsets 10 to 14 of epoch 1, and may since have been elected and have committed them.
-func TestANewLeaderSendsNoConsumerBackBeforeItsFollowersHaveFetched(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
-	n.register(1, 2)
-	n.create("t", 1, 1, 2)
-	n.elect("t", 1)
-	n.produceAcks("t", 1, stamped(10, 1000))
-	followerFetch := func(offset int64, current int32) string {
-		req := consume(offset, 1, current)
-		req.ReplicaID, req.ReplicaEpoch = 2, 20
-		return n.fetch(req)
-	}
-	endOfFirstEpoch := func() EpochEnd {
-		q := EpochQuery{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 1, FromConsumer: true}
-		return n.m.OffsetForLeaderEpoch([]EpochQuery{q})[0]
-	}
-	followerFetch(10, 1)
-	n.elect("t", 2)
-	n.elect("t", 1)
-
-	if got := followerFetch(15, 3); got != "div(1,10)" {
-		t.Errorf("the follower's fetch: %s, want div(1,10)", got)
-	}
-	if got := n.fetch(consume(15, 1, -1)); got != "OFFSET_NOT_AVAILABLE" {
-		t.Errorf("the consumer's fetch before the follower has truncated: %s, want OFFSET_NOT_AVAILABLE", got)
-	}
-	if got := endOfFirstEpoch(); !errors.Is(got.Err, partitionstate.ErrEpochEndUnconfirmed) {
-		t.Errorf("OffsetForLeaderEpoch before the follower has truncated: %+v, want an unconfirmed end", got)
-	}
-
-	followerFetch(10, 3)
-	if got := n.fetch(consume(15, 1, -1)); got != "div(1,10)" {
-		t.Errorf("the consumer's fetch afterwards: %s, want div(1,10)", got)
-	}
-	if got := endOfFirstEpoch(); got.Err != nil || got.Offset != 10 {
-		t.Errorf("OffsetForLeaderEpoch afterwards: %+v, want offset 10", got)
-	}
-}
-
-func TestALeaderSendsNoConsumerBackWhileAnEligibleReplicaMayHaveItsRecords(t *testing.T) {
-	t.Parallel()
-	n := newNode(t)
-	n.register(1, 2)
-	n.create("t", 1, 1, 2)
-	n.elect("t", 1)
-	n.produceAcks("t", 1, stamped(10, 1000))
-	n.elect("t", 2)
-	failover := metadata.NewPartitionChange(topicID("t"), 0)
-	failover.Leader, failover.ISR, failover.EligibleLeaderReplicas = 1, []int32{1}, []int32{2}
-	n.replay(failover)
-
-	if got := n.fetch(consume(15, 1, -1)); got != "OFFSET_NOT_AVAILABLE" {
-		t.Errorf("the fetch beyond the leader's end: %s, want OFFSET_NOT_AVAILABLE", got)
-	}
-	q := EpochQuery{Topic: "t", CurrentLeaderEpoch: -1, LeaderEpoch: 1, FromConsumer: true}
-	if got := n.m.OffsetForLeaderEpoch([]EpochQuery{q})[0]; got.Err != nil {
-		t.Errorf("OffsetForLeaderEpoch: %+v, want consumers to validate their positions during the outage", got)
 	}
 }
 

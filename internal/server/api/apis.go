@@ -31,36 +31,40 @@ const (
 	// requires CLUSTER_ACTION on the cluster; other handlers authorize for themselves
 	clusterAction
 	clientMetrics // served only if client metrics have a destination, as in Kafka
+	// On an isolated broker, the handler itself sends the client elsewhere: for each partition that another broker may have
+	// taken, or for every group and transactional ID. See rejectIfIsolated.
+	byPartition
+	byCoordinator
 )
 
 // apiTable lists the Kafka APIs that Stele serves, except ApiVersions, which package network derives from this list.
 // Version ranges are in package wire.
 func apiTable() []api {
 	return []api{
-		{key: kmsg.Produce, broker: (*brokerAPI).handleProduce},
+		{key: kmsg.Produce, broker: (*brokerAPI).handleProduce, flags: byPartition},
 		{
 			key:           kmsg.Fetch,
 			broker:        (*brokerAPI).handleFetch,
 			controllerRaw: (*ControllerAPI).fetchMetadata,
-			flags:         controlPlane,
+			flags:         controlPlane | byPartition,
 		},
-		{key: kmsg.ListOffsets, broker: typed((*brokerAPI).listOffsets)},
+		{key: kmsg.ListOffsets, broker: typed((*brokerAPI).listOffsets), flags: byPartition},
 		{key: kmsg.Metadata, broker: typed((*brokerAPI).metadata), flags: largeResponse},
-		{key: kmsg.OffsetCommit, broker: typed((*brokerAPI).offsetCommit)},
-		{key: kmsg.OffsetFetch, broker: typed((*brokerAPI).offsetFetch), flags: largeResponse},
-		{key: kmsg.FindCoordinator, broker: typed((*brokerAPI).findCoordinator)},
-		{key: kmsg.JoinGroup, broker: typed((*brokerAPI).joinGroup)},
-		{key: kmsg.Heartbeat, broker: typed((*brokerAPI).heartbeat)},
-		{key: kmsg.LeaveGroup, broker: typed((*brokerAPI).leaveGroup)},
-		{key: kmsg.SyncGroup, broker: typed((*brokerAPI).syncGroup)},
+		{key: kmsg.OffsetCommit, broker: typed((*brokerAPI).offsetCommit), flags: byCoordinator},
+		{key: kmsg.OffsetFetch, broker: typed((*brokerAPI).offsetFetch), flags: largeResponse | byCoordinator},
+		{key: kmsg.FindCoordinator, broker: typed((*brokerAPI).findCoordinator), flags: byCoordinator},
+		{key: kmsg.JoinGroup, broker: typed((*brokerAPI).joinGroup), flags: byCoordinator},
+		{key: kmsg.Heartbeat, broker: typed((*brokerAPI).heartbeat), flags: byCoordinator},
+		{key: kmsg.LeaveGroup, broker: typed((*brokerAPI).leaveGroup), flags: byCoordinator},
+		{key: kmsg.SyncGroup, broker: typed((*brokerAPI).syncGroup), flags: byCoordinator},
 		{key: kmsg.DescribeGroups, broker: typed((*brokerAPI).describeGroups), flags: largeResponse},
 		{key: kmsg.ListGroups, broker: typed((*brokerAPI).listGroups), flags: largeResponse},
-		{key: kmsg.ConsumerGroupHeartbeat, broker: typed((*brokerAPI).consumerGroupHeartbeat)},
+		{key: kmsg.ConsumerGroupHeartbeat, broker: typed((*brokerAPI).consumerGroupHeartbeat), flags: byCoordinator},
 		{key: kmsg.ConsumerGroupDescribe, broker: typed((*brokerAPI).consumerGroupDescribe), flags: largeResponse},
-		{key: kmsg.StreamsGroupHeartbeat, broker: typed((*brokerAPI).streamsGroupHeartbeat)},
+		{key: kmsg.StreamsGroupHeartbeat, broker: typed((*brokerAPI).streamsGroupHeartbeat), flags: byCoordinator},
 		{key: kmsg.StreamsGroupDescribe, broker: typed((*brokerAPI).streamsGroupDescribe), flags: largeResponse},
 		{key: kmsg.StreamsGroupTopologyDescriptionUpdate, broker: typed((*brokerAPI).updateTopologyDescription)},
-		{key: kmsg.ShareGroupHeartbeat, broker: typed((*brokerAPI).shareGroupHeartbeat)},
+		{key: kmsg.ShareGroupHeartbeat, broker: typed((*brokerAPI).shareGroupHeartbeat), flags: byCoordinator},
 		{key: kmsg.ShareGroupDescribe, broker: typed((*brokerAPI).shareGroupDescribe), flags: largeResponse},
 		{key: kmsg.ShareFetch, broker: (*brokerAPI).handleShareFetch},
 		{key: kmsg.ShareAcknowledge, broker: typed((*brokerAPI).shareAcknowledge)},
@@ -81,13 +85,13 @@ func apiTable() []api {
 		{key: kmsg.DeleteGroups, broker: typed((*brokerAPI).deleteGroups)},
 		{key: kmsg.OffsetDelete, broker: typed((*brokerAPI).offsetDelete)},
 		{key: kmsg.DeleteRecords, broker: typed((*brokerAPI).deleteRecords)},
-		{key: kmsg.InitProducerID, broker: typed((*brokerAPI).initProducerID)},
-		{key: kmsg.OffsetForLeaderEpoch, broker: typed((*brokerAPI).offsetForLeaderEpoch)},
-		{key: kmsg.AddPartitionsToTxn, broker: typed((*brokerAPI).addPartitionsToTxn)},
-		{key: kmsg.AddOffsetsToTxn, broker: typed((*brokerAPI).addOffsetsToTxn)},
-		{key: kmsg.EndTxn, broker: typed((*brokerAPI).endTxn)},
+		{key: kmsg.InitProducerID, broker: typed((*brokerAPI).initProducerID), flags: byCoordinator},
+		{key: kmsg.OffsetForLeaderEpoch, broker: typed((*brokerAPI).offsetForLeaderEpoch), flags: byPartition},
+		{key: kmsg.AddPartitionsToTxn, broker: typed((*brokerAPI).addPartitionsToTxn), flags: byCoordinator},
+		{key: kmsg.AddOffsetsToTxn, broker: typed((*brokerAPI).addOffsetsToTxn), flags: byCoordinator},
+		{key: kmsg.EndTxn, broker: typed((*brokerAPI).endTxn), flags: byCoordinator},
 		{key: kmsg.WriteTxnMarkers, broker: typed((*brokerAPI).writeTxnMarkers)},
-		{key: kmsg.TxnOffsetCommit, broker: typed((*brokerAPI).txnOffsetCommit)},
+		{key: kmsg.TxnOffsetCommit, broker: typed((*brokerAPI).txnOffsetCommit), flags: byCoordinator},
 		{key: kmsg.DescribeTransactions, broker: typed((*brokerAPI).describeTransactions), flags: largeResponse},
 		{key: kmsg.ListTransactions, broker: typed((*brokerAPI).listTransactions), flags: largeResponse},
 		{key: kmsg.DescribeProducers, broker: typed((*brokerAPI).describeProducers), flags: largeResponse},
@@ -240,6 +244,9 @@ func (b *BrokerAPI) Handlers(telemetry bool) []network.Handler {
 				}
 				if b.node.isTurnedAway(r.SoftwareName, r.ClientID) {
 					return b.node.turnAway(r)
+				}
+				if resp, rejected := b.node.rejectIfIsolated(r, row.flags); rejected {
+					return resp
 				}
 				return withFailuresNoted(r, row.broker(b.node, r), b.node.image)
 			}

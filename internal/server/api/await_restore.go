@@ -29,7 +29,12 @@ func (b *BrokerAPI) MayLogInLater(software string) bool {
 		return false
 	}
 	// A broker that is still starting does not know yet whether the store has a backup.
-	return !chans.IsClosed(b.opened) || b.node.whyApplicationsWait() != ""
+	if !chans.IsClosed(b.opened) {
+		return true
+	}
+	// A broker that has lost the cluster may have missed a new user or password.
+	mayLackUser := b.node.Broker.Standing().InDoubt
+	return mayLackUser || b.node.whyApplicationsWait() != ""
 }
 
 // rejectUntilRestored returns the response to a request that must not be served before the cluster is restored.

@@ -31,6 +31,7 @@ var brokerCalls = bySpec(
 	handleCall(call.Standstill, (*brokerAPI).standstill),
 	handleCall(call.MoveTransactions, (*brokerAPI).moveTransactions),
 	handleCall(call.Disconnect, (*brokerAPI).disconnectClients),
+	handleCall(call.ServeAlone, (*brokerAPI).serveAlone),
 	handleCall(call.Salvage, (*brokerAPI).salvage),
 	handleCall(call.PurgeOwner, (*brokerAPI).purge),
 	handleCall(call.ReportFailure, (*brokerAPI).recordBrokerFailure),

@@ -63,6 +63,7 @@ func (a *ControllerAPI) brokerHeartbeat(r *network.Request) (kmsg.Response, erro
 		a.node.Balancer.Report(req.BrokerID, req.BrokerEpoch, load)
 	}
 	resp.IsCaughtUp, resp.IsFenced, resp.ShouldShutdown = reply.IsCaughtUp, reply.IsFenced, reply.ShouldShutDown
+	extension.SetCommittedOffset(resp, a.host.Committed().Offset())
 	if len(reply.Candidates) > 0 {
 		candidates := election.ToHeartbeat(reply.Candidates)
 		extension.TagHeartbeat.SetStruct(&resp.UnknownTags, &extension.HeartbeatReply{Candidates: candidates})

@@ -37,7 +37,6 @@ var sentinels = []struct {
 	{partitionstate.ErrInvalidRequiredAcks, kerr.InvalidRequiredAcks},
 	{partitionstate.ErrTimedOut, kerr.RequestTimedOut},
 	{partitionstate.ErrOffsetNotAvailable, kerr.OffsetNotAvailable},
-	{partitionstate.ErrEpochEndUnconfirmed, kerr.OffsetNotAvailable},
 	{partitionstate.ErrEpochsLost, kerr.KafkaStorageError},
 	{partitionstate.ErrUnsupportedTimestamp, kerr.UnsupportedVersion},
 	{partitionstate.ErrDuplicatePartition, kerr.InvalidRequest},

@@ -108,6 +108,7 @@ func (a *brokerAPI) fetch(
 	ctx := r.Context()
 	r.StartClock()
 	for {
+		barrier := a.newBarrier()
 		var rejected map[int]error
 		query.Partitions, rejected = a.admitFetch(r, req, session)
 		if len(rejected) > 0 {
@@ -117,12 +118,30 @@ func (a *brokerAPI) fetch(
 		result := a.Replicas.Fetch(ctx, query)
 		r.DiscountWait(result.Waited)
 		if !result.Interrupted {
+			if req.ReplicaID < 0 && !r.FromBroker() {
+				a.withdrawDoubtful(r, barrier, result)
+			}
 			a.fetchResponse(r, req, resp, session, rejected, result)
 			return result.Release
 		}
 		query.MaxWait -= result.Waited
 		session.AddActivated()
 	}
+}
+
+// withdrawDoubtful replaces the results with which a replaced leader would mislead a consumer.
+func (a *brokerAPI) withdrawDoubtful(r *network.Request, b barrier, result *replica.FetchResult) {
+	for i := range result.Partitions {
+		f := &result.Partitions[i]
+		switch {
+		case f.HasDiverging || errors.Is(f.Err, partitionstate.ErrOffsetOutOfRange):
+			b.guard(f.Topic, f.Partition, func() { f.Withdraw(errMayBeReplaced) })
+		case f.Records.Length == 0 && a.mustRedirect(r, f.Topic, f.Partition):
+			// The consumer would wait here while the next leader gets new records. Committed records are the same there.
+			f.Withdraw(errMayBeReplaced)
+		}
+	}
+	b.await(r)
 }
 
 func sessionErrorCode(err error) int16 {
@@ -157,6 +176,8 @@ func (a *brokerAPI) admitFetch(
 			name = t.Name // a session keeps the name of a deleted topic
 		}
 		switch {
+		case a.distrusts(r), req.ReplicaID < 0 && a.mayHaveMissedPromotion(r, name, t.Partition):
+			rejected[i] = errMayBeReplaced
 		case clusterDenied:
 			rejected[i] = kerr.TopicAuthorizationFailed
 		case req.Version >= 13 && name == "":

@@ -26,6 +26,10 @@ const applyTimeout = 5 * time.Second
 // forward sends a request to the active controller and relays the encoded response, which already has the client's
 // correlation id (KIP-590).
 func (a *brokerAPI) forward(r *network.Request) network.Response {
+	if a.Broker.Standing().Isolated {
+		// The client would wait for a minute, although another broker may reach the controller.
+		return network.Reply(failedResponse(r.Msg, &call.Error{Code: kerr.NotController, Message: ErrIsolated.Error()}))
+	}
 	response, err := a.forwardFrame(r, r.Frame())
 	if err != nil {
 		return notForwarded(r, err)

@@ -49,6 +49,7 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 	}
 	if len(admitted.Topics) > 0 {
 		reply, err := a.Groups.OffsetCommit(r.Context(), committerOf(r, req.MemberID), &admitted)
+		closeIfLate(r, err)
 		results.complete(reply, err)
 	}
 	return offsetCommitResponse(req, results)
@@ -58,10 +59,10 @@ func (a *brokerAPI) offsetCommit(r *network.Request, req *kmsg.OffsetCommitReque
 func committerOf(r *network.Request, memberID string) group.RequestContext {
 	if memberID != "" {
 		// The coordinator knows its members, so their frequent commits need not pay for formatting the names.
-		return group.RequestContext{Owner: r.Owner()}
+		return group.RequestContext{Owner: r.Owner(), Connection: r.ConnID}
 	}
 	client := clientOf(r)
-	client.Principal = r.Principal.String()
+	client.Principal, client.Connection = r.Principal.String(), r.ConnID
 	client.IsAdminTool = r.SoftwareName == extension.AdminSoftware
 	return client
 }
@@ -144,13 +145,21 @@ func (p *partitionResults) next() error {
 // epoch; v10 topic ids.
 func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest) *kmsg.OffsetFetchResponse {
 	resp := req.ResponseKind().(*kmsg.OffsetFetchResponse)
-	if req.RequireStable {
-		r.LeaveBuilders() // it waits for pending commits to be replicated
+	r.LeaveBuilders() // it waits for the other replicas, and perhaps for pending commits
+	groups := []string{req.Group}
+	if req.Version >= 8 {
+		groups = groups[:0]
+		for i := range req.Groups {
+			groups = append(groups, req.Groups[i].Group)
+		}
 	}
+	// A replaced coordinator would return old offsets, or none.
+	unconfirmed := a.Groups.Confirm(r.Context(), groups)
+	r.StartClock()
 	if req.Version >= 8 {
 		for i := range req.Groups {
 			requested := &req.Groups[i]
-			fetched := a.fetchGroup(r, req, requested.Group, &group.Fetcher{
+			fetched := a.fetchGroup(r, req, requested.Group, unconfirmed[i], &group.Fetcher{
 				MemberID: requested.MemberID, Epoch: requested.MemberEpoch,
 			}, requested.Topics == nil, requested.Topics)
 			out := kmsg.NewOffsetFetchResponseGroup()
@@ -169,7 +178,7 @@ func (a *brokerAPI) offsetFetch(r *network.Request, req *kmsg.OffsetFetchRequest
 	for i := range req.Topics {
 		requested[i].Topic, requested[i].Partitions = req.Topics[i].Topic, req.Topics[i].Partitions
 	}
-	fetched := a.fetchGroup(r, req, req.Group, nil, req.Topics == nil && req.Version >= 2, requested)
+	fetched := a.fetchGroup(r, req, req.Group, unconfirmed[0], nil, req.Topics == nil && req.Version >= 2, requested)
 	resp.ErrorCode = fetched.code
 	topics := fetched.topics
 	if fetched.code != 0 && req.Version < 2 {
@@ -193,13 +202,17 @@ type fetchedOffsets struct {
 	topics []kmsg.OffsetFetchResponseGroupTopic
 }
 
+// fetchGroup reads the offsets of one group. unconfirmed is the group's result of coordinator.Runtime.Confirm.
 func (a *brokerAPI) fetchGroup(
-	r *network.Request, req *kmsg.OffsetFetchRequest, groupID string, from *group.Fetcher, all bool,
+	r *network.Request, req *kmsg.OffsetFetchRequest, groupID string, unconfirmed error, from *group.Fetcher, all bool,
 	topics []kmsg.OffsetFetchRequestGroupTopic,
 ) fetchedOffsets {
 	empty := []kmsg.OffsetFetchResponseGroupTopic{}
 	if !authorizeGroup(r, security.Describe, groupID) {
 		return fetchedOffsets{kerr.GroupAuthorizationFailed.Code, empty}
+	}
+	if unconfirmed != nil {
+		return fetchedOffsets{errorCode(unconfirmed), empty}
 	}
 	image := a.image()
 	query := group.FetchRequest{Group: groupID, All: all, From: from}

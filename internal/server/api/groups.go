@@ -54,6 +54,9 @@ func (a *brokerAPI) coordinatorOf(r *network.Request, kind int8, key string) kms
 		out.ErrorCode = err.Code
 		return out
 	}
+	if a.Broker.Standing().Isolated {
+		return fail(kerr.CoordinatorNotAvailable)
+	}
 	topic, partitionFor := kafka.GroupTopic, a.Groups.PartitionFor
 	switch kind {
 	case groupCoordinator:

@@ -73,6 +73,8 @@ type Node struct {
 type BrokerAPI struct {
 	opened chan struct{}
 	node   *brokerAPI
+	// broker is set before Open, because other brokers ping this one while it starts.
+	broker atomic.Pointer[lifecycle.Broker]
 	// The caches exist before Open, because the settings that limit them arrive earlier.
 	sessions, brokerSessions *fetchsession.Cache
 }

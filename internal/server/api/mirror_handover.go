@@ -146,9 +146,15 @@ const javaSoftware = "apache-kafka-java"
 // because that makes most clients return to their bootstrap servers (KIP-899). They count a broker as up once it has
 // responded to ApiVersions. turnAway has a better way for the Java client and franz-go.
 func (b *BrokerAPI) CheckClient(software, clientID string) error {
+	if !chans.IsClosed(b.opened) {
+		return nil
+	}
 	needsResponse := software == javaSoftware || usesFranzGo(software)
-	if chans.IsClosed(b.opened) && b.node.isTurnedAway(software, clientID) && !needsResponse {
+	if b.node.isTurnedAway(software, clientID) && !needsResponse {
 		return errSwitchedOver
+	}
+	if b.node.looksDownTo(software) {
+		return ErrIsolated
 	}
 	return nil
 }

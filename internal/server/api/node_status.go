@@ -46,6 +46,12 @@ func (a *brokerAPI) nodeStatus(r *network.Request, _ call.None) (extension.NodeS
 // addReplication adds what delays or stops the work on this broker's replicas, and the settings that doctor needs.
 func (a *brokerAPI) addReplication(r *network.Request, status *extension.NodeStatus) {
 	status.Interruptions = a.Broker.Interruptions()
+	standing := a.Broker.Standing()
+	status.TurnsApplicationsAway, status.ServesAlone = standing.Isolated, standing.Overruled
+	status.SilentBrokers = map[int32]int64{}
+	for _, silent := range a.Broker.SilentBrokers() {
+		status.SilentBrokers[silent.ID] = silent.For.Milliseconds()
+	}
 	longPoll := a.Config.Duration(config.ReplicaFetchWaitMaxMs)
 	for _, link := range a.Replicas.Links() {
 		shown := extension.Link{

@@ -48,7 +48,21 @@ func (a *brokerAPI) listOffsets(r *network.Request, req *kmsg.ListOffsetsRequest
 		ctx, cancel = context.WithTimeout(ctx, time.Duration(req.TimeoutMillis)*time.Millisecond)
 		defer cancel()
 	}
+	barrier := a.newBarrier()
 	listed := a.Replicas.ListOffsets(ctx, query)
+	for i := range listed {
+		found := &listed[i]
+		withdraw := func() { found.TimestampAndOffset, found.Err = partitionstate.NoTimestampAndOffset, errMayBeReplaced }
+		// Reading from the start skips nothing, and must work on a sole survivor. Every other answer can be behind the log.
+		isEarliest := query.Partitions[i].Timestamp == partitionstate.EarliestTimestamp
+		isForConsumer := query.ReplicaID == partitionstate.ConsumerID && !r.FromBroker()
+		if a.distrusts(r) && isForConsumer {
+			withdraw()
+		} else if found.Err == nil && isForConsumer && !isEarliest {
+			barrier.guard(found.Topic, found.Partition, withdraw)
+		}
+	}
+	barrier.await(r)
 
 	resp, lookups := req.ResponseKind().(*kmsg.ListOffsetsResponse), maxLagLookups
 	for i := range req.Topics {
@@ -101,7 +115,18 @@ func (a *brokerAPI) offsetForLeaderEpoch(
 			})
 		}
 	}
+	barrier := a.newBarrier()
 	ends := a.Replicas.OffsetForLeaderEpoch(queries)
+	for i := range ends {
+		// A follower may have more records of an earlier epoch than this leader, and may since have been elected and have
+		// committed them. Their consumers would be sent back.
+		if end := &ends[i]; fromConsumer && end.Err == nil {
+			barrier.guard(end.Topic, end.Partition, func() {
+				end.Offset, end.Epoch, end.Err = partitionstate.NoOffset, partitionstate.NoEpoch, errMayBeReplaced
+			})
+		}
+	}
+	barrier.await(r)
 
 	resp := req.ResponseKind().(*kmsg.OffsetForLeaderEpochResponse)
 	for i := range req.Topics {

@@ -44,6 +44,7 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 	if err := r.HoldProduce(cost); err != nil {
 		return network.CloseConnection(err)
 	}
+	barrier := a.newBarrier()
 	slots, partitions := a.admitProduce(r, req)
 	appends := replica.ProduceRequest{
 		Acks: req.Acks, Timeout: time.Duration(req.TimeoutMillis) * time.Millisecond, Origin: log.OriginClient,
@@ -65,7 +66,9 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 		r.Enter(activity.Replication)
 	}
 	return network.Later(delayed.Done(), func() network.Response {
-		resp := a.produceResponse(r, req, slots, delayed.Results())
+		results := delayed.Results()
+		confirmSequenceErrors(r, barrier, slots, results)
+		resp := a.produceResponse(r, req, slots, results)
 		throttle := delayed.Throttle().Truncate(time.Millisecond)
 		resp.ThrottleMillis = int32(throttle / time.Millisecond)
 		switch {
@@ -78,6 +81,22 @@ func (a *brokerAPI) handleProduce(r *network.Request) network.Response {
 		}
 		return network.NoReply().Muting(throttle)
 	})
+}
+
+// confirmSequenceErrors keeps a replaced leader from rejecting a producer for a gap that its successor has filled. That error
+// is fatal to librdkafka.
+func confirmSequenceErrors(r *network.Request, b barrier, slots []produceSlot, results []replica.ProduceResult) {
+	for i := range slots {
+		slot := &slots[i]
+		if slot.pending < 0 || results[slot.pending].Err == nil {
+			continue
+		}
+		code := errorCode(results[slot.pending].Err)
+		if code == kerr.OutOfOrderSequenceNumber.Code || code == kerr.UnknownProducerID.Code {
+			b.guard(slot.topic, slot.partition, func() { slot.err, slot.pending = errMayBeReplaced, -1 })
+		}
+	}
+	b.await(r)
 }
 
 // produceCost estimates, in bytes, the memory of a waiting Produce request and its encoded response without errors.
@@ -126,6 +145,9 @@ func (a *brokerAPI) admitProduce(
 		for k := range topic.Partitions {
 			p := &topic.Partitions[k]
 			slot := produceSlot{topic: name, partition: p.Partition, size: len(p.Records), err: topicErr, pending: -1}
+			if a.mustRedirect(r, name, p.Partition) {
+				slot.err = errMayBeReplaced // even in place of a denial, which may be outdated
+			}
 			if slot.err == nil {
 				slot.err = a.admitPartition(r, req, &slot, p)
 			}

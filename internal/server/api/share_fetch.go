@@ -45,6 +45,8 @@ func (a *brokerAPI) shareRequest(r *network.Request, id, member *string) (*share
 			return kerr.TopicAuthorizationFailed
 		case p.Partition < 0 || int(p.Partition) >= topic.NumPartitions():
 			return kerr.UnknownTopicOrPartition
+		case a.mustRedirect(r, topic.Name, p.Partition):
+			return errMayBeReplaced
 		case a.image().WritesStopped(topic.Name):
 			return errSharingStopped
 		}

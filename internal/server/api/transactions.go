@@ -77,8 +77,9 @@ func (a *brokerAPI) initTransactional(
 	defer cancel()
 	reply, err := a.Txns.InitProducerID(ctx, txn.InitRequest{
 		ID: *req.TransactionalID, TimeoutMs: req.TransactionTimeoutMillis, ProducerID: req.ProducerID,
-		ProducerEpoch: req.ProducerEpoch, Client: txnClient(r),
+		ProducerEpoch: req.ProducerEpoch, Client: txnClient(r), Connection: r.ConnID,
 	})
+	closeIfLate(r, err)
 	if err == nil {
 		err = reply.Err
 	}
@@ -140,7 +141,7 @@ func (a *brokerAPI) addPartitionsToTxn(
 	}
 	add := txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
-		Client: txnClient(r),
+		Client: txnClient(r), Connection: r.ConnID,
 	}
 	resp.Topics = a.addToTransaction(r, req.Version, add, req.Topics)
 	return resp
@@ -183,6 +184,7 @@ func (a *brokerAPI) addToTransaction(
 		return out
 	}
 	reply, err := a.Txns.AddPartitions(r.Context(), add)
+	closeIfLate(r, err)
 	if err == nil {
 		err = reply.Err
 	}
@@ -239,7 +241,9 @@ func (a *brokerAPI) addOffsetsToTxn(
 	reply, err := a.Txns.AddPartitions(r.Context(), txn.AddRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Version: txn.Version0,
 		Partitions: []kafka.TopicPartition{{Topic: kafka.GroupTopic, Partition: partition}}, Client: txnClient(r),
+		Connection: r.ConnID,
 	})
+	closeIfLate(r, err)
 	if err == nil {
 		err = reply.Err
 	}
@@ -263,8 +267,9 @@ func (a *brokerAPI) endTxn(r *network.Request, req *kmsg.EndTxnRequest) *kmsg.En
 	defer cancel()
 	reply, err := a.Txns.EndTxn(ctx, txn.EndRequest{
 		ID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Commit: req.Commit,
-		Version: version, Client: txnClient(r),
+		Version: version, Client: txnClient(r), Connection: r.ConnID,
 	})
+	closeIfLate(r, err)
 	if err == nil {
 		err = reply.Err
 	}
@@ -323,6 +328,7 @@ func (a *brokerAPI) txnOffsetCommit(
 	}
 	if len(admitted.Topics) > 0 {
 		reply, err := a.commitInTransaction(r, &admitted)
+		closeIfLate(r, err)
 		results.complete(reply, coordinatorError(err))
 	}
 	resp := req.ResponseKind().(*kmsg.TxnOffsetCommitResponse)

@@ -57,7 +57,13 @@ type Options struct {
 	// OnHealthChange is called with a description when the broker is fenced, its heartbeats are rejected or a disk is
 	// full, and with "" on recovery. An unregistered broker recovers only by restarting. It must not block.
 	OnHealthChange func(problem string)
-	Logger         *slog.Logger
+	// OnIsolationChange is called when Standing.Isolated has changed. It must not block.
+	OnIsolationChange func(*Standing)
+	// LatestConnection returns the ID of the connection that the node has accepted last. Later ones have higher IDs.
+	LatestConnection func() uint64
+	// ElectsUncleanly reports whether a topic has unclean.leader.election.enable.
+	ElectsUncleanly func(image *metadata.Image, topic string) bool
+	Logger          *slog.Logger
 }
 
 // Broker manages this node's broker role in the cluster. Create it with New, then call Start once.
@@ -69,17 +75,19 @@ type Broker struct {
 	builder     *imageBuilder
 	previous    atomic.Pointer[metadata.RegisterBrokerRecord] // see PreviousRegistration
 	life        *lifecycle
-	neighbors   *neighbors
+	pinger      *pinger
+	lease       *lease
 	producers   producerIDs
 	assignments *assignments
 	inSync      *isrChanges
 
-	image atomic.Pointer[metadata.Image]
-	// replaced holds a channel that is closed when the next image is published.
-	replaced  atomic.Pointer[chan struct{}]
-	published chan struct{} // closed when the first image is published
-	shown     chan struct{} // closed once a published image has this incarnation unfenced
-	failed    chan error    // holds the first fatal error
+	image     atomic.Pointer[metadata.Image]
+	newest    atomic.Pointer[newestMetadata] // nil before the first image; ahead of image while Publish runs
+	replaced  broadcast                      // when an image has been published
+	evidence  broadcast                      // when anything has happened that can decide a barrier
+	published chan struct{}                  // closed when the first image is published
+	shown     chan struct{}                  // closed once a published image has this incarnation unfenced
+	failed    chan error                     // holds the first fatal error
 	cancel    context.CancelFunc
 	running   sync.WaitGroup
 }
@@ -91,15 +99,19 @@ func New(opts Options) *Broker {
 	}
 	b := &Broker{opts: opts, published: make(chan struct{}), shown: make(chan struct{}), failed: make(chan error, 1)}
 	b.image.Store(metadata.EmptyImage())
-	b.replaced.Store(new(make(chan struct{})))
 	b.builder = newImageBuilder(b.registered, b.publish)
 	b.builder.observe = b.notePrevious
 	b.observer = newObserver(&b.opts, b.builder.apply, b.builder.restore)
 	b.channel = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
 	b.forwarding = newChannel(opts.NodeID, opts.ControllerDialer, b.observer.leaderAddr, opts.Logger)
 	b.life = newLifecycle(&b.opts)
-	b.neighbors = newNeighbors(b)
-	b.life.do, b.life.silent = b.channel.Do, b.neighbors.silent
+	b.pinger, b.lease = newPinger(b), newLease(b)
+	b.observer.onCurrent = b.lease.renew
+	b.life.do, b.life.silent = b.channel.Do, b.pinger.reports
+	b.life.onUnfenced = func() {
+		b.lease.extend()
+		b.evidence.notify()
+	}
 	b.life.image = b.known
 	b.life.applied = func() int64 { return b.known().Offset() }
 	b.producers.allocate, b.producers.wanted = b.allocateProducerIDs, make(chan struct{}, 1)
@@ -126,7 +138,7 @@ func (b *Broker) Start() {
 		}
 	})
 	b.running.Go(func() { b.life.run(ctx) })
-	b.running.Go(func() { b.neighbors.run(ctx) })
+	b.running.Go(func() { b.pinger.run(ctx) })
 	b.running.Go(func() { b.producers.run(ctx) })
 	b.running.Go(func() { b.inSync.run(ctx) })
 	if b.opts.SampleLoad != nil {
@@ -243,13 +255,14 @@ func (b *Broker) publish(image *metadata.Image, delta *metadata.Delta) error {
 		// The source of a link may have given the IDs of the current block to its own producers.
 		b.producers.abandonBelow(move.To)
 	}
+	b.noteNewest(image, delta)
 	if b.opts.Publish != nil {
 		if err := b.opts.Publish(image, delta); err != nil {
 			return fatalf("applying the metadata image at offset %d: %v", image.Offset(), err)
 		}
 	}
 	b.image.Store(image)
-	close(*b.replaced.Swap(new(make(chan struct{}))))
+	b.replaced.notify()
 	closeOnce(b.published)
 	if self, ok := image.Broker(b.opts.NodeID); ok && !self.Fenced && self.IncarnationID == b.opts.IncarnationID {
 		closeOnce(b.shown)
@@ -264,7 +277,7 @@ func (b *Broker) Image() *metadata.Image { return b.image.Load() }
 // the error of ctx if that ends first.
 func (b *Broker) AwaitApplied(ctx context.Context, offset int64) error {
 	for {
-		replaced := *b.replaced.Load() // before the image is read, so that no publication is missed
+		replaced := b.replaced.next() // before the image is read, so that no publication is missed
 		if b.Image().Offset() >= offset {
 			return nil
 		}

@@ -65,7 +65,13 @@ type lifecycle struct {
 	applied func() int64 // last metadata offset applied to the image; -1 before the first
 	image   func() *metadata.Image
 	silent  func() []extension.SilentBroker
-	logger  *slog.Logger
+	// onUnfenced is called for each heartbeat response that is not fenced, after heartbeats has the response.
+	onUnfenced func()
+	logger     *slog.Logger
+
+	// heartbeats has the offset up to which the metadata was committed when the controller responded. It is -1 if the
+	// controller does not say, as Apache Kafka. A broker that is not fenced is then taken to have its partitions.
+	heartbeats rounds[int64]
 
 	state        atomic.Int32
 	epoch        atomic.Int64
@@ -91,7 +97,7 @@ type lifecycle struct {
 
 func newLifecycle(opts *Options) *lifecycle {
 	l := &lifecycle{
-		opts: opts, logger: opts.Logger,
+		opts: opts, logger: opts.Logger, onUnfenced: func() {},
 		wake: make(chan struct{}, 1), caughtUp: make(chan struct{}), unfenced: make(chan struct{}),
 		released: make(chan struct{}), load: make(chan *extension.LoadReport),
 	}
@@ -274,6 +280,7 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	})
 	attempt, cancel := context.WithTimeout(ctx, interval+l.extraWait)
 	defer cancel()
+	round := l.heartbeats.begin()
 	resp, err := l.do(attempt, req)
 	if err != nil {
 		// A broker cannot start without a response. If a busy controller needs 300 ms for each and the interval is 200 ms,
@@ -317,6 +324,8 @@ func (l *lifecycle) heartbeat(ctx context.Context) (next time.Duration, done boo
 	}
 	if !response.IsFenced {
 		l.extraWait = 0 // a dead connection must be replaced before the session expires
+		l.heartbeats.finish(round, extension.CommittedOffsetOf(response))
+		l.onUnfenced()
 	}
 	if response.IsCaughtUp {
 		closeOnce(l.caughtUp)

@@ -13,7 +13,9 @@ var (
 		"kafka.server:type=KafkaServer,name=BrokerState")
 	metricBrokerEpoch = catalog.Gauge("stele_broker_epoch", "Broker epoch; -1 before registration.", "")
 	metricSilent      = catalog.Gauge("stele_broker_silent_neighbors",
-		"Brokers, of the two that this one pings, that do not respond on their inter-broker listener.", "")
+		"Unfenced brokers that do not respond to this broker's pings on their inter-broker listener.", "")
+	metricIsolated = catalog.Gauge("stele_broker_isolated",
+		"1 if this broker has lost the controller and may have been replaced, and so turns applications away.", "")
 	metricDemoted = catalog.Gauge("stele_broker_demoted",
 		"1 if the controller keeps leadership away from this broker, by cause: disk-stalled, crashing or unreachable.", "")
 	metricImageOffset = catalog.Gauge("stele_metadata_image_offset",
@@ -31,7 +33,12 @@ func Metrics() []metrics.Metric { return catalog.Metrics() }
 func (b *Broker) Collect(sink metrics.Sink) {
 	sink.Value(metricBrokerState, float64(b.State()), "state", b.State().String())
 	sink.Value(metricBrokerEpoch, float64(b.Epoch()))
-	sink.Value(metricSilent, float64(b.SilentNeighbors()))
+	sink.Value(metricSilent, float64(len(b.SilentBrokers())))
+	isolated := 0.0
+	if b.Standing().Isolated {
+		isolated = 1
+	}
+	sink.Value(metricIsolated, isolated)
 	sink.Value(metricImageOffset, float64(b.Image().Offset()))
 	sink.Value(metricImageLag, b.MetadataLag().Seconds())
 	own, registered := b.Image().Broker(b.opts.NodeID)

@@ -43,6 +43,7 @@ type observer struct {
 	leads atomic.Pointer[knownLeader] // read by the controller channels
 	// current is when the image was last known to be caught up; initially the creation time.
 	current      atomic.Pointer[time.Time]
+	onCurrent    func() // called when current is set
 	connAddr     string // address of the link's connection, or of the last attempt to connect
 	link         *rpc.Link
 	lastTried    int         // index of the configured controller that was tried last
@@ -63,7 +64,7 @@ func newObserver(
 ) *observer {
 	o := &observer{
 		opts: opts, apply: apply, restore: restore, logger: opts.Logger, state: newObserverState(),
-		addrs: map[int32]string{},
+		addrs: map[int32]string{}, onCurrent: func() {},
 	}
 	o.link = rpc.NewLink(rpc.LinkOptions{
 		Dialer:         opts.ControllerDialer,
@@ -218,6 +219,7 @@ func (o *observer) advance(highWatermark int64) error {
 	}
 	if o.state.end.endOffset >= highWatermark {
 		o.current.Store(&lastResponse)
+		o.onCurrent()
 	}
 	return nil
 }

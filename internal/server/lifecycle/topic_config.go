@@ -46,6 +46,12 @@ func Compacts(image *metadata.Image, static *config.Broker, nodeID int32, topic 
 	return slices.Contains(Layers(image, static, nodeID).Topic(own).List(config.TopicCleanupPolicy), "compact")
 }
 
+// ElectsUncleanly reports whether a topic has unclean.leader.election.enable.
+func ElectsUncleanly(image *metadata.Image, static *config.Broker, nodeID int32, topic string) bool {
+	own := image.Config(metadata.ConfigResource{Type: metadata.ResourceTopic, Name: topic})
+	return Layers(image, static, nodeID).Topic(own).Bool(config.TopicUncleanLeaderElectionEnable)
+}
+
 // followSource makes the logs of a mirror remove only what the source has removed. A retention limit that is corrected
 // before the source applies it would otherwise cost the mirror its records, which it does not copy again.
 func followSource(image *metadata.Image, name string, c *log.Config) {

@@ -52,6 +52,9 @@ func (s *Server) handleApiVersions(r *Request) Response {
 		r.conn.broker = extension.ClaimedBroker(req)
 		if r.conn.broker != nil {
 			extension.AcknowledgeBroker(resp)
+			if reply := s.opts.PingReply(); reply != nil {
+				reply.AddTo(resp)
+			}
 		}
 	} else if r.conn.software == "" {
 		s.metrics.clientSoftware("unknown", "unknown") // not sent before v3

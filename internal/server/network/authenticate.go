@@ -105,7 +105,7 @@ func (c *conn) authenticate() error {
 
 // reauthenticate renews the SASL session, after the responses to all earlier requests have been sent (KIP-368).
 func (c *conn) reauthenticate() error {
-	if err := c.await(false); err != nil {
+	if err := c.await(keySaslHandshake); err != nil {
 		return err
 	}
 	defer c.leave(0)

@@ -96,14 +96,14 @@ type conn struct {
 	out       []byte // responses buffered by the reader
 	responder sync.WaitGroup
 
-	mu          sync.Mutex // guards the fields below; never held over IO
-	queue       []*Request // at most MaxInFlight
-	responding  bool       // a responder will empty the queue
-	inFlight    int
-	held        int // bytes of bodies not yet released
-	onlyProduce bool
-	muteUntil   time.Time
-	progress    chan struct{} // signalled when the fields above change
+	mu         sync.Mutex // guards the fields below; never held over IO
+	queue      []*Request // at most MaxInFlight
+	responding bool       // a responder will empty the queue
+	inFlight   int
+	held       int   // bytes of bodies not yet released
+	lastKey    int16 // API of the request that was admitted last
+	muteUntil  time.Time
+	progress   chan struct{} // signalled when the fields above change
 }
 
 func (s *Server) newConn(ln *listener, nc net.Conn, ip net.IP) *conn {
@@ -191,7 +191,7 @@ func (c *conn) read() error {
 		if err := c.checkSession(); err != nil {
 			return err
 		}
-		if err := c.await(key == wire.KeyProduce); err != nil {
+		if err := c.await(key); err != nil {
 			return err
 		}
 		if err := c.awaitQuota(key, size); err != nil {
@@ -328,7 +328,7 @@ func (c *conn) next() (size int, key int16, err error) {
 		}
 		switch {
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			if c.busy() {
+			if _, busy := c.keyInFlight(); busy {
 				idleSince = time.Now()
 			} else if time.Since(idleSince) >= c.srv.opts.MaxIdle {
 				return 0, 0, errIdle
@@ -354,17 +354,18 @@ func (c *conn) readBy(now, until time.Time, d time.Duration) (set bool) {
 	return true
 }
 
-func (c *conn) busy() bool {
+// keyInFlight returns the API of the requests in flight. Only Produce requests overlap, so they all have the same.
+func (c *conn) keyInFlight() (key int16, busy bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.inFlight > 0
+	return c.lastKey, c.inFlight > 0
 }
 
 // await blocks until the next request in the socket may start.
-func (c *conn) await(produce bool) error {
+func (c *conn) await(key int16) error {
 	var ticker *time.Ticker
 	for {
-		wait, ok := c.enter(produce)
+		wait, ok := c.enter(key)
 		if ok {
 			return nil
 		}
@@ -392,7 +393,7 @@ func (c *conn) await(produce bool) error {
 }
 
 // enter counts a request as in flight if it may start now. Otherwise it returns the remaining throttle time, if any.
-func (c *conn) enter(produce bool) (muted time.Duration, ok bool) {
+func (c *conn) enter(key int16) (muted time.Duration, ok bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	// Most connections are never muted, and need not read the clock.
@@ -402,14 +403,14 @@ func (c *conn) enter(produce bool) (muted time.Duration, ok bool) {
 		}
 	}
 	if c.inFlight > 0 {
-		overlap := produce && c.onlyProduce && c.inFlight < c.srv.opts.MaxInFlight &&
+		overlap := key == wire.KeyProduce && c.lastKey == key && c.inFlight < c.srv.opts.MaxInFlight &&
 			c.held < c.srv.opts.MaxInFlightBytes
 		if !overlap {
 			return 0, false
 		}
 	}
 	c.inFlight++
-	c.onlyProduce = produce
+	c.lastKey = key
 	return 0, true
 }
 

@@ -39,6 +39,8 @@ type Options struct {
 	// CheckClient is called for each ApiVersions request on a broker listener, with the client's software name (KIP-511).
 	// An error closes the connection. It may be nil, and must not block.
 	CheckClient func(software, clientID string) error
+	// PingReply returns what ApiVersions tells another broker, or nil. It may be nil, and must not block.
+	PingReply func() *extension.PingReply
 	// MayLogInLater is called after a failed SASL login on a broker listener, with the client's software name. If it
 	// returns true, the connection is closed without a response, so that the client tries again. It may be nil, and
 	// must not block.
@@ -96,6 +98,9 @@ func (o Options) withDefaults() Options {
 	setDefault(&o.MaxInFlightBytes, 8<<20)
 	if o.IsBroker == nil {
 		o.IsBroker = func(extension.BrokerIdentity) bool { return false }
+	}
+	if o.PingReply == nil {
+		o.PingReply = func() *extension.PingReply { return nil }
 	}
 	if o.Authorizer == nil {
 		o.Authorizer = security.AllowAll{}
@@ -183,6 +188,9 @@ func New(o Options) *Server {
 	s.handlersFor(wire.ScopeController)
 	return s
 }
+
+// LatestConnection returns the highest Request.ConnID so far.
+func (s *Server) LatestConnection() uint64 { return s.nextConn.Load() }
 
 func (s *Server) handlersFor(scope wire.Scope) handlers {
 	hs := make(handlers)

@@ -115,17 +115,19 @@ const (
 
 // Reasons of BrokerChange.
 const (
-	BrokerFenced        Reason = "broker-fenced"
-	BrokerUnfenced      Reason = "broker-unfenced"
-	BrokerDemoted       Reason = "broker-demoted"
-	BrokerDemotionEnded Reason = "broker-demotion-ended"
-	BrokerFailed        Reason = "broker-failed"
-	BrokerShutDown      Reason = "broker-shut-down"
-	ListenerUnreachable Reason = "listener-unreachable"
-	TooFewReplicas      Reason = "too-few-replicas"
-	VoterReplaced       Reason = "voter-replaced"
-	VoterRolledBack     Reason = "voter-rolled-back"
-	QuorumRecovered     Reason = "quorum-recovered"
+	BrokerFenced         Reason = "broker-fenced"
+	BrokerUnfenced       Reason = "broker-unfenced"
+	BrokerDemoted        Reason = "broker-demoted"
+	BrokerDemotionEnded  Reason = "broker-demotion-ended"
+	BrokerIsolated       Reason = "broker-isolated"
+	BrokerIsolationEnded Reason = "broker-isolation-ended"
+	BrokerFailed         Reason = "broker-failed"
+	BrokerShutDown       Reason = "broker-shut-down"
+	ListenerUnreachable  Reason = "listener-unreachable"
+	TooFewReplicas       Reason = "too-few-replicas"
+	VoterReplaced        Reason = "voter-replaced"
+	VoterRolledBack      Reason = "voter-rolled-back"
+	QuorumRecovered      Reason = "quorum-recovered"
 )
 
 // Reasons of NodeChange.
@@ -302,17 +304,19 @@ var descriptions = map[Reason]string{
 	TokenRenewed:      "delegation token renewed",
 	TokenExpired:      "delegation token expiry changed",
 
-	BrokerFenced:        "broker fenced",
-	BrokerUnfenced:      "broker unfenced",
-	BrokerDemoted:       "broker demoted; it leads only where no other in-sync replica can",
-	BrokerDemotionEnded: "broker may lead again",
-	BrokerFailed:        "broker exited with an error",
-	BrokerShutDown:      "broker shut down",
-	ListenerUnreachable: "advertised address cannot be reached from this node; check advertised.listeners",
-	TooFewReplicas:      "internal topic has too few replicas for this cluster",
-	VoterReplaced:       "replaced a voter that lost its metadata directory",
-	VoterRolledBack:     "a voter has lost metadata records that it had acknowledged",
-	QuorumRecovered:     "the broker follows a quorum that was rebuilt by stele quorum recover",
+	BrokerFenced:         "broker fenced",
+	BrokerUnfenced:       "broker unfenced",
+	BrokerDemoted:        "broker demoted; it leads only where no other in-sync replica can",
+	BrokerDemotionEnded:  "broker may lead again",
+	BrokerIsolated:       "broker has lost the cluster, and turns applications away",
+	BrokerIsolationEnded: "broker serves applications again",
+	BrokerFailed:         "broker exited with an error",
+	BrokerShutDown:       "broker shut down",
+	ListenerUnreachable:  "advertised address cannot be reached from this node; check advertised.listeners",
+	TooFewReplicas:       "internal topic has too few replicas for this cluster",
+	VoterReplaced:        "replaced a voter that lost its metadata directory",
+	VoterRolledBack:      "a voter has lost metadata records that it had acknowledged",
+	QuorumRecovered:      "the broker follows a quorum that was rebuilt by stele quorum recover",
 
 	NodeStarted:           "node started",
 	NodeStartedAfterCrash: "node started, and had recorded no shutdown",
@@ -413,7 +417,7 @@ var levels = map[Reason]slog.Level{
 	PurgedEarly: slog.LevelWarn, ApplicationsWaiting: slog.LevelError,
 	LogUncleanable: slog.LevelWarn, DirectoryOffline: slog.LevelError, DiskFull: slog.LevelError,
 	MetadataDiskFull: slog.LevelError, LogLost: slog.LevelError, JournalDamaged: slog.LevelError,
-	DiskStalled: slog.LevelError, DiskVerySlow: slog.LevelWarn, BrokerDemoted: slog.LevelWarn,
+	DiskStalled: slog.LevelError, DiskVerySlow: slog.LevelWarn, BrokerDemoted: slog.LevelWarn, BrokerIsolated: slog.LevelWarn,
 	SegmentDamaged: slog.LevelWarn, SegmentUnrepaired: slog.LevelError, LogStartLost: slog.LevelWarn,
 
 	DeadLetterFailed: slog.LevelWarn, ShareStateTruncated: slog.LevelWarn, ShareStateLost: slog.LevelWarn,

@@ -132,8 +132,7 @@ func (c *commits) check(ctx context.Context, topic string, id kafka.UUID, partit
 		}
 	}
 	// The offset of a deleted topic is expected again after an undelete.
-	if c.w.coverage.excuseIf(!c.w.coordinates(c.coord), deposedGroupCoordinator) ||
-		c.w.coverage.excuseIf(c.w.mayHideOffsets(id), offsetsHidden) {
+	if c.w.coverage.excuseIf(c.w.mayHideOffsets(id), offsetsHidden) {
 		return
 	}
 	if err := c.w.judgeLostCommit(s); err != nil {

@@ -39,21 +39,19 @@ const (
 
 // Why a client may get a response that is outdated or wrong.
 const (
-	deposedGroupCoordinator oracle.Excuse = "old offset: the group coordinator was deposed"
-	offsetsHidden           oracle.Excuse = "old offset: the topic is deleted, or was just undeleted"
-	epochNotReplayed        oracle.Excuse = "out of order: the checker has not seen the election yet"
-	deposedUncleanly        oracle.Excuse = "out of order: an unclean election had deposed the leader"
-	abandonedBatchIsLate    oracle.Excuse = "out of order: the producer had given up the batch"
-	sequenceRejected        oracle.Excuse = "producer error: sequence rejected in a seed without losses"
-	deposedTxnCoordinator   oracle.Excuse = "producer error: the transaction coordinator was deposed"
-	writerFailsAfterLoss    oracle.Excuse = "producer error: the seed allows losses"
-	missedPromotion         oracle.Excuse = "producer error: the broker has missed the promotion"
-	takenForRetry           oracle.Excuse = "acknowledged and not found: the seed allows losses"
-	bitFlipped              oracle.Excuse = "wrong checksum: a flipped bit is not repaired yet"
-	resetAfterLoss          oracle.Excuse = "consumer reset: the seed allows losses"
-	divergedAfterLoss       oracle.Excuse = "consumer truncated: the seed allows losses"
-	visibleAfterLoss        oracle.Excuse = "wrongly visible: the seed allows losses"
-	groupsWarnedOf          oracle.Excuse = "input skipped: the promotion has warned of the group"
+	offsetsHidden        oracle.Excuse = "old offset: the topic is deleted, or was just undeleted"
+	epochNotReplayed     oracle.Excuse = "out of order: the checker has not seen the election yet"
+	deposedUncleanly     oracle.Excuse = "out of order: an unclean election had deposed the leader"
+	abandonedBatchIsLate oracle.Excuse = "out of order: the producer had given up the batch"
+	sequenceRejected     oracle.Excuse = "producer error: sequence rejected in a seed without losses"
+	writerFailsAfterLoss oracle.Excuse = "producer error: the seed allows losses"
+	missedPromotion      oracle.Excuse = "producer error: the broker has missed the promotion"
+	takenForRetry        oracle.Excuse = "acknowledged and not found: the seed allows losses"
+	bitFlipped           oracle.Excuse = "wrong checksum: a flipped bit is not repaired yet"
+	resetAfterLoss       oracle.Excuse = "consumer reset: the seed allows losses"
+	divergedAfterLoss    oracle.Excuse = "consumer truncated: the seed allows losses"
+	visibleAfterLoss     oracle.Excuse = "wrongly visible: the seed allows losses"
+	groupsWarnedOf       oracle.Excuse = "input skipped: the promotion has warned of the group"
 )
 
 // Why a share group may break its guarantees.
@@ -131,13 +129,12 @@ func excuseRows() (rows []excuseRow) {
 	// A seed with losses and tiering does not drain its share group.
 	drainsAfterLoss := func(s scenario) bool { return lossy(s) && s.shareGroups && !s.tiering }
 
-	add(func(scenario) bool { return true }, deposedGroupCoordinator, epochNotReplayed, abandonedBatchIsLate,
+	add(func(scenario) bool { return true }, epochNotReplayed, abandonedBatchIsLate,
 		emptyLogMovedBack, nodeExited, directoryMissing, offsetsHidden)
 	add(oneCluster, diskFailed, diskFull)
 	add(func(s scenario) bool { return s.mirroring }, missedPromotion, groupsWarnedOf, noRestorePoint)
 	add(func(s scenario) bool { return s.mirroring || (lossy(s) && s.tiering) }, leaderJumped)
 	add(func(s scenario) bool { return oneCluster(s) && s.eligible }, lostTopicGivenUp)
-	add(func(s scenario) bool { return s.transactions }, deposedTxnCoordinator)
 	add(func(s scenario) bool { return oneCluster(s) && s.compaction }, copiedAgain)
 	add(func(s scenario) bool { return s.shareGroups }, archivedByDeletion)
 	add(func(s scenario) bool { return s.balancing }, balancerWaits)

@@ -39,12 +39,9 @@ func (c call) produced(epoch int32, base int64) {
 	c.after("order: a produce follows earlier operations", epoch, base)
 }
 
-// listed completes a ListOffsets call for the latest offset (KIP-207). A deposed leader may return a stale offset,
-// which the request's epoch reveals.
+// listed completes a ListOffsets call for the latest offset (KIP-207). Not even a deposed leader may return an old one.
 func (c call) listed(epoch int32, latest int64) {
-	if c.before != nil && epoch >= c.before.high {
-		c.after("order: a read sees earlier operations", epoch, latest)
-	}
+	c.after("order: a read sees earlier operations", epoch, latest)
 }
 
 // fetched completes a fetch. A new leader's high watermark may lag, so it is compared only within one leader epoch.

@@ -221,10 +221,6 @@ func (m *member) check(partition int32, got oneCommit) {
 			return
 		}
 	}
-	if !m.w.coordinates(m.commits.coord) {
-		m.w.coverage.excuse(deposedGroupCoordinator)
-		return
-	}
 	if err := m.w.judgeLostCommit(s); err != nil {
 		m.w.fail(fmt.Errorf("P9: member %s of group %s in generation %d was given %+v for %s-%d, committed was %+v: %w",
 			m.name, m.group, m.generation, got, m.kind.name, partition, *s.last, err))

@@ -68,7 +68,7 @@ func (f *failover) runBank() {
 			endAt := time.Now().Add(lead - spread/4 + time.Duration(p.rng.Int64N(int64(spread))))
 			// The second transfer comes after the point, and replaces the balance.
 			for range 2 {
-				if err := f.transfer(ctx, p, endAt); err != nil || (p.retried && !p.newer) {
+				if err := f.transfer(ctx, p, endAt); err != nil {
 					p.id = -1
 				}
 			}
@@ -91,7 +91,6 @@ func (f *failover) transfer(ctx context.Context, p *writer, endAt time.Time) err
 	debit.partition, credit.partition = 0, 1
 	balance.partition, balance.key, balance.tombstone = 0, f.bank, false
 	txn.writes = []*write{debit, credit, balance}
-	p.retried = false
 	f.history.begin(txn)
 	f.transfers = append(f.transfers, txn)
 	for _, w := range txn.writes {

@@ -301,15 +301,6 @@ func (w *world) offsetsEpochAt(node int) int32 {
 	return w.roleAt(node, p.topic.id, p.id).LeaderEpoch
 }
 
-// coordinates reports whether the metadata log names node as the group coordinator. As in Kafka, a deposed coordinator
-// serves stale offsets until it learns of the change.
-func (w *world) coordinates(node int) bool {
-	p := w.offsets()
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return int(p.leader) == node
-}
-
 // judgeLostCommit is judgeLoss for an acknowledged offset commit.
 func (w *world) judgeLostCommit(c *committed) error {
 	p := w.offsets()

@@ -34,7 +34,6 @@ type writer struct {
 	sequences    map[topicPartition]int32
 	coordinators [2]int // by key type; 0 if unknown
 	count        uint64
-	retried      bool // a request of this transaction had no response
 }
 
 type topicPartition struct {
@@ -78,28 +77,12 @@ func (p *writer) checkError(err error) {
 	case errors.Is(err, kerr.ProducerFenced), errors.Is(err, kerr.InvalidProducerEpoch),
 		errors.Is(err, kerr.InvalidTxnState), errors.Is(err, kerr.TransactionAbortable):
 		p.w.coverage.hit("transactions: producer fenced")
-	case errors.Is(err, kerr.InvalidProducerIDMapping) && p.w.hasDeposedCoordinator():
-		// As in Kafka, a coordinator that has not heard of its successor does not know the producer IDs that it gave out.
-		p.w.coverage.excuse(deposedTxnCoordinator)
 	case errors.Is(err, errAbandoned):
 	case p.w.lossless:
 		p.w.fail(fmt.Errorf("%s, producer %d in epoch %d: %w", p.name, p.id, p.epoch, err))
 	default:
 		p.w.coverage.excuse(writerFailsAfterLoss)
 	}
-}
-
-// hasDeposedCoordinator reports whether a node still coordinates the transactions, although the metadata log names another.
-func (w *world) hasDeposedCoordinator() bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if err := w.decided.follow(); err != nil {
-		w.failLocked(err)
-	}
-	p := w.decided.names[transactionsTopic].partitions[0]
-	return slices.ContainsFunc(w.hosts, func(h *host) bool {
-		return int(p.leader) != h.id && int(w.roleAt(h.id, p.topic.id, p.id).Leader) == h.id
-	})
 }
 
 // newWrite draws a record. Keys are used for a few steps only, so that a wrong last value stays until the final check.
@@ -130,7 +113,6 @@ func (p *writer) transact(ctx context.Context) error {
 	commit, abandon := p.rng.IntN(3) > 0, p.rng.IntN(20) == 0
 	pause := time.Duration(p.rng.Int64N(int64(pick[time.Duration](p.rng, 1, 1, 1, 1, 1, 1, 3, 20) * time.Second)))
 
-	p.retried = false
 	p.w.history.begin(txn)
 	for _, w := range txn.writes {
 		if err := p.write(ctx, w); err != nil {
@@ -145,14 +127,7 @@ func (p *writer) transact(ctx context.Context) error {
 	if !sleep(ctx, pause) || abandon {
 		return errAbandoned
 	}
-	if err := p.end(ctx, txn, commit); err != nil {
-		return err
-	}
-	// In the older protocol, a delayed request could join the next transaction unless the epoch changes (KAFKA-17754).
-	if p.retried && !p.newer {
-		p.id = -1
-	}
-	return nil
+	return p.end(ctx, txn, commit)
 }
 
 // retry sends req until it gets a response without a retriable error, and returns that error. route returns the node.
@@ -162,11 +137,11 @@ func (p *writer) retry(
 	for {
 		if node := route(); node > 0 {
 			resp, err := p.request(ctx, node, 6*time.Second, req)
-			if err != nil {
-				p.retried = true
-			} else if err = kerr.ErrorForCode(code(resp)); !kerr.IsRetriable(err) &&
-				!errors.Is(err, kerr.ConcurrentTransactions) && !p.w.missedPromotion(err) {
-				return err
+			if err == nil {
+				err = kerr.ErrorForCode(code(resp))
+				if !kerr.IsRetriable(err) && !errors.Is(err, kerr.ConcurrentTransactions) && !p.w.missedPromotion(err) {
+					return err
+				}
 			}
 		}
 		p.stale, p.coordinators = true, [2]int{}

@@ -26,6 +26,7 @@ type Network struct {
 	listeners map[string]*listener
 	conns     map[*conn]struct{}
 	blocked   map[[2]int]int // number of faults blocking each directed link
+	rules     map[route]Rule
 	slow      map[int]time.Duration
 	dark      map[int]bool // powered off: dials time out
 	port      int
@@ -37,7 +38,7 @@ func New(seed uint64) *Network {
 	return &Network{
 		rng: rand.New(rand.NewPCG(seed, 0x0e7)), changed: make(chan struct{}), listeners: map[string]*listener{},
 		conns:   map[*conn]struct{}{},
-		blocked: map[[2]int]int{}, slow: map[int]time.Duration{}, dark: map[int]bool{}, port: 20000,
+		blocked: map[[2]int]int{}, rules: map[route]Rule{}, slow: map[int]time.Duration{}, dark: map[int]bool{}, port: 20000,
 	}
 }
 
@@ -78,6 +79,34 @@ func (n *Network) Block(from, to int) (heal func()) {
 		if n.blocked[way] == 0 {
 			n.notifyLocked()
 		}
+	}
+}
+
+// route is the connections that one host opens to an address such as n3:9092.
+type route struct {
+	from int
+	to   string
+}
+
+// Rule is what a firewall does to the packets of a connection.
+type Rule int
+
+// The rules. Under both, an open connection stalls.
+const (
+	Drop   Rule = iota + 1 // a new connection times out
+	Reject                 // a new connection is refused
+)
+
+// Filter applies a rule to the connections that a host opens to an address, until heal is called.
+func (n *Network) Filter(from int, to string, rule Rule) (heal func()) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.rules[route{from, to}] = rule
+	return func() {
+		n.mu.Lock()
+		defer n.mu.Unlock()
+		delete(n.rules, route{from, to})
+		n.notifyLocked()
 	}
 }
 
@@ -184,12 +213,13 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 	}
 	for {
 		n.mu.Lock()
+		way := route{a.host, addr}
 		l, changed := n.listeners[addr], n.changed
 		switch {
 		case a.dead:
 			n.mu.Unlock()
 			return nil, errUnplugged
-		case n.dark[to] || n.blocked[[2]int{a.host, to}] > 0 || n.blocked[[2]int{to, a.host}] > 0:
+		case n.dark[to] || n.rules[way] == Drop || n.blocked[[2]int{a.host, to}] > 0 || n.blocked[[2]int{to, a.host}] > 0:
 			n.mu.Unlock()
 			select {
 			case <-changed:
@@ -197,7 +227,7 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 				return nil, fmt.Errorf("dial %s: %w", addr, ctx.Err())
 			}
 			continue
-		case l == nil:
+		case l == nil || n.rules[way] == Reject:
 			n.mu.Unlock()
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 		}
@@ -206,7 +236,7 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 			n: n, of: a, host: a.host, wake: make(chan struct{}, 1), name: fmt.Sprintf("n%d:%d", a.host, n.port),
 		}
 		far := &conn{n: n, of: l.of, host: to, peer: near, wake: make(chan struct{}, 1), name: addr}
-		near.peer = far
+		near.peer, near.route, far.route = far, way, way
 		n.conns[near], n.conns[far] = struct{}{}, struct{}{}
 		l.waiting = append(l.waiting, far)
 		l.wakeLocked()
@@ -297,12 +327,13 @@ func address(name string) net.Addr {
 
 // conn is one end of a connection.
 type conn struct {
-	n    *Network
-	of   *Host
-	host int
-	name string
-	peer *conn
-	wake chan struct{} // wakes the reader
+	n     *Network
+	of    *Host
+	host  int
+	name  string
+	peer  *conn
+	route route
+	wake  chan struct{} // wakes the reader
 
 	// n.mu guards these.
 	in       []segment // unread data
@@ -376,7 +407,7 @@ func (c *conn) tryRead(p []byte) (int, time.Duration, error) {
 	if !c.deadline.IsZero() {
 		wait = c.deadline.Sub(now)
 	}
-	if c.n.blocked[[2]int{c.peer.host, c.host}] > 0 {
+	if c.n.blocked[[2]int{c.peer.host, c.host}] > 0 || c.n.rules[c.route] != 0 {
 		return 0, wait, nil
 	}
 	if len(c.in) == 0 {
