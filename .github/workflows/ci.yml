@@ -39,7 +39,8 @@ jobs:
       matrix:
         part: [
           browser, interop-ci, applications-ci, chaos-ci, applications-rest, notifications, kafka-tests,
-          differential-rest, interop-rest, chaos-rest, production-routine, production-recovery
+          differential-rest, interop-rest, chaos-rest, production-routine, production-recovery,
+          production-cuts
           ]
     timeout-minutes: 45
     runs-on: ubuntu-latest

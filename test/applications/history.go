@@ -13,6 +13,9 @@ import (
 // MaxPause is the longest time for which a routine operation may hold up an item.
 const MaxPause = 5 * time.Second
 
+// MaxPauseInCut is the longest time for which a fault of the network between the nodes may hold up an item.
+const MaxPauseInCut = 20 * time.Second
+
 // initialRebalanceDelay is the default of group.initial.rebalance.delay.ms. A new classic group waits that long on purpose.
 const initialRebalanceDelay = 3 * time.Second
 

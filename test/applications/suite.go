@@ -242,6 +242,17 @@ func (s *Suite) AcrossOutage(outage func()) {
 // longer than [MaxPause] since the previous operation ended.
 func (s *Suite) During(operation string, operate func()) {
 	s.t.Helper()
+	s.judgePauses(operation, MaxPause, operate)
+}
+
+// DuringCut is [Suite.During] for a fault of the network between the nodes, with the limit [MaxPauseInCut].
+func (s *Suite) DuringCut(cut string, cutAndHeal func()) {
+	s.t.Helper()
+	s.judgePauses(cut, MaxPauseInCut, cutAndHeal)
+}
+
+func (s *Suite) judgePauses(operation string, limit time.Duration, operate func()) {
+	s.t.Helper()
 	operate()
 	ended := time.Now()
 	s.AwaitProgress()
@@ -250,9 +261,9 @@ func (s *Suite) During(operation string, operate func()) {
 	for _, app := range s.apps {
 		slowest, pause := h.longestPause(app, s.judged)
 		summary = append(summary, fmt.Sprintf("%s %.1f s", app.name, pause.Seconds()))
-		if pause > MaxPause {
+		if pause > limit {
 			s.t.Errorf("during %s, the application %s paused for %v at %v, which began at %s; want at most %v:\n%s", operation,
-				app.name, pause, slowest, h.begun[slowest].Format("15:04:05.000"), MaxPause, s.clientLog(app))
+				app.name, pause, slowest, h.begun[slowest].Format("15:04:05.000"), limit, s.clientLog(app))
 		}
 	}
 	s.t.Logf("longest pauses during %s: %s", operation, strings.Join(summary, ", "))

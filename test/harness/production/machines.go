@@ -122,6 +122,20 @@ func (c *Cluster) Destroy(hosts ...string) {
 	c.onEach(hosts, "find /var/lib/stele -mindepth 1 -delete")
 }
 
+// DropPackets makes a machine drop the packets of the connections that other machines open to some of its ports, until heal
+// is called. It needs nftables.
+func (c *Cluster) DropPackets(from []string, to string, ports ...string) (heal func()) {
+	c.Helper()
+	var sources []string
+	for _, host := range from {
+		sources = append(sources, addresses[host])
+	}
+	nft := fmt.Sprintf(`nsenter --net --target "$(cat "$WORLD/machines/%s/machine.pid")" nft`, to)
+	c.quietly(fmt.Sprintf(`%s 'table ip cut { chain input { type filter hook input priority 0; ip saddr { %s } tcp dport { %s } drop; }; }'`,
+		nft, strings.Join(sources, ", "), strings.Join(ports, ", ")))
+	return func() { c.quietly(nft + " delete table ip cut") }
+}
+
 // Start starts the nodes on some machines. Like systemctl, it does not wait until they are ready.
 func (c *Cluster) Start(hosts ...string) {
 	c.Helper()
