@@ -13,8 +13,9 @@ import (
 type ProcessOptions struct {
 	// Concurrency limits how many handlers run at once. Default: one for each assigned partition.
 	Concurrency int
-	// OnFailure decides what happens to a record whose handler has returned an error. It runs on the handler's
-	// goroutine and with its context, so it may be called for several partitions at once. Default: Stop.
+	// OnFailure decides what happens to a record whose handler has returned an error or panicked. It runs on the
+	// handler's goroutine and with its context, so it may be called for several partitions at once. If OnFailure itself
+	// panics, Process stops, and returns both the HandlerError and a PanicError. Default: Stop.
 	OnFailure func(context.Context, *HandlerError) Decision
 	// OnError receives the errors after which the consumer keeps retrying, such as an outage or a missing ACL. It runs
 	// on the goroutine of Process, possibly while handlers run. Default: they are logged.
@@ -43,7 +44,7 @@ const (
 type HandlerError struct {
 	Record   *Record // safe to keep
 	Attempts int     // how often the record has failed in this call of Process; at least 1
-	Err      error   // what the handler returned
+	Err      error   // what the handler returned, or a *PanicError if it did not return
 }
 
 // Error implements the error interface.
@@ -66,6 +67,10 @@ func (e *HandlerError) Unwrap() error { return e.Err }
 // The handler's context has the values of ctx, but does not end with it. It is canceled after ShutdownTimeout, and when
 // the partition is lost, as happens if a handler runs for longer than Options.MaxPollInterval. A member that cannot
 // reach the coordinator does not learn of a loss, so its handlers may run at the same time as those of the next owner.
+//
+// A handler that panics or calls [runtime.Goexit] has failed like any other, with a [PanicError] that has the stack.
+// OnError, OnReset and the rebalance callbacks run on the caller's goroutine, so their panics reach the caller, once
+// the running handlers have finished. A deferred Close then commits the processed records.
 //
 // Process returns nil if ctx has ended and the commit has succeeded. Otherwise it returns a [HandlerError], the error
 // of that commit, a [FatalError], [ErrClosed], [ErrConcurrentPoll] or, with [ResetNone], the error that has stopped a
@@ -101,8 +106,7 @@ func (c *Consumer) Process(ctx context.Context, handle func(context.Context, *Re
 		pr.cancelHandlers()
 	})
 
-	pr.dispatch()
-	pr.awaitWorkers()
+	pr.run()
 	c.deliverEvents()
 	committing, cancel := context.WithTimeout(uncanceled, c.options.RequestTimeout)
 	defer cancel()
@@ -146,6 +150,17 @@ func (pr *processor) stop(err error) {
 		pr.failure = err
 	}
 	pr.stopAccepting()
+}
+
+// run processes records until Process has to return and no handler is running.
+func (pr *processor) run() {
+	// This is deferred because OnError may panic while handlers run. They would otherwise outlast Process, and the
+	// commit of a deferred Close would miss their records.
+	defer func() {
+		pr.stopAccepting()
+		pr.awaitWorkers()
+	}()
+	pr.dispatch()
 }
 
 // dispatch starts workers, commits and callbacks until Process has to return.
@@ -280,12 +295,6 @@ func (pr *processor) endWork(p *partition, w *worker) {
 	c := pr.c
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if b := p.handling; b != nil {
-		// The handler has called runtime.Goexit, as t.Fatal does. Process would otherwise wait for it for ever.
-		pr.stop(fmt.Errorf("consumer: the handler for offset %d of %s has ended its goroutine; return an error instead",
-			b.taken.Load()-1, p.tp))
-		p.handling, p.handlingSince = nil, time.Time{}
-	}
 	p.cancelHandler()
 	w.active = false
 	pr.active--
@@ -293,7 +302,10 @@ func (pr *processor) endWork(p *partition, w *worker) {
 }
 
 // processRecord runs the handler for a record of b, and reports whether the position has passed the record.
-func (pr *processor) processRecord(ctx context.Context, b *Batch, w *worker, r *Record) bool {
+//
+// If a callback calls runtime.Goexit, the record is still finished, but the worker's goroutine ends. dispatch then
+// starts another goroutine for the partition.
+func (pr *processor) processRecord(ctx context.Context, b *Batch, w *worker, r *Record) (passed bool) {
 	if pr.slots != nil {
 		pr.slots <- struct{}{}
 		defer func() { <-pr.slots }()
@@ -308,22 +320,30 @@ func (pr *processor) processRecord(ctx context.Context, b *Batch, w *worker, r *
 	p.handling, p.handlingSince = b, time.Now()
 	c.mu.Unlock()
 
-	done := true
-	if err := pr.handle(ctx, r); err != nil {
-		done = pr.onFailure(ctx, p, w, &HandlerError{Record: r.Clone(), Err: err})
+	finishRecord := func(done bool) {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		p.handling, p.handlingSince = nil, time.Time{}
+		if done {
+			c.advanceOver(b)
+		}
+		passed = done
 	}
-
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	p.handling, p.handlingSince = nil, time.Time{}
-	if done {
-		c.advanceOver(b)
-	}
-	return done
+	callAndFinish(func() error { return pr.handle(ctx, r) }, func(err error) {
+		if err == nil {
+			finishRecord(true)
+			return
+		}
+		pr.onFailure(ctx, p, w, &HandlerError{Record: r.Clone(), Err: err}, finishRecord)
+	})
+	return passed
 }
 
-// onFailure obtains and applies the decision about a failed record. It reports whether the record is skipped.
-func (pr *processor) onFailure(ctx context.Context, p *partition, w *worker, failure *HandlerError) (skipped bool) {
+// onFailure obtains and applies the decision about a failed record. It then calls finishRecord, even if
+// options.OnFailure does not return.
+func (pr *processor) onFailure(
+	ctx context.Context, p *partition, w *worker, failure *HandlerError, finishRecord func(skipped bool),
+) {
 	c := pr.c
 	c.mu.Lock()
 	if at := failure.Record.Position(); at != w.failedAt {
@@ -334,11 +354,28 @@ func (pr *processor) onFailure(ctx context.Context, p *partition, w *worker, fai
 	c.mu.Unlock()
 
 	decision := Stop
-	// The failure of a canceled handler says nothing about the record, so it must not get the record skipped.
-	if pr.options.OnFailure != nil && ctx.Err() == nil {
-		decision = pr.options.OnFailure(ctx, failure)
+	decide := func() error {
+		// The failure of a canceled handler says nothing about the record, so it must not get the record skipped.
+		if pr.options.OnFailure != nil && ctx.Err() == nil {
+			decision = pr.options.OnFailure(ctx, failure)
+		}
+		return nil
 	}
+	callAndFinish(decide, func(interruption error) {
+		if interruption != nil {
+			// OnFailure may have been saving the record elsewhere, so the record must not be skipped.
+			c.mu.Lock()
+			pr.stop(errors.Join(failure, fmt.Errorf("consumer: OnFailure made no decision: %w", interruption)))
+			c.mu.Unlock()
+		}
+		skipped := pr.applyDecision(decision, p, w, failure)
+		finishRecord(skipped)
+	})
+}
 
+// applyDecision carries out the decision about a failed record, and reports whether the record is skipped.
+func (pr *processor) applyDecision(decision Decision, p *partition, w *worker, failure *HandlerError) (skipped bool) {
+	c := pr.c
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {

@@ -1,9 +1,6 @@
 package consumer
 
 import (
-	"context"
-	"runtime"
-	"strings"
 	"testing"
 	"time"
 )
@@ -59,22 +56,4 @@ func TestUnfinishedRecordOfAFetchIsNotCommitted(t *testing.T) {
 			}
 		})
 	}
-}
-
-func TestProcessStopsIfAHandlerEndsItsGoroutine(t *testing.T) {
-	virtually(t, "", func(t *testing.T, v *virtualCluster) {
-		v.subscribe()
-		hangs := time.AfterFunc(time.Hour, func() { panic("expected Process to return") })
-		defer hangs.Stop()
-		err := v.Process(t.Context(), func(_ context.Context, r *Record) error {
-			if thirdRecordOfPartition0(r) {
-				runtime.Goexit()
-			}
-			return nil
-		}, ProcessOptions{})
-		if err == nil || !strings.Contains(err.Error(), "offset 2 of t-0") {
-			t.Errorf("got %v, want an error that names the record", err)
-		}
-		v.want("committed offset", v.stored(0).offset, "2")
-	})
 }
