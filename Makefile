@@ -73,7 +73,7 @@ PRODUCTION_PARTS := production-routine production-recovery production-cuts
 
 RACE_REST  := $(call shards,race-rest,3)
 REST_PARTS := applications-rest notifications kafka-tests differential-rest interop-rest chaos-rest $(RACE_REST) \
-	operations sim-cluster sim-mirror sim-others mutants-rest cross $(PRODUCTION_PARTS)
+	operations sim-cluster sim-mirror sim-others model mutants-rest cross $(PRODUCTION_PARTS)
 
 SOAK_RACE        := $(call shards,soak-race,5)
 SOAK_SIM_CLUSTER := $(call shards,soak-sim-cluster,8)
@@ -273,6 +273,9 @@ sim-doctor:
 	$(call simulate,6,-tags invariants$(comma)synctests ./test/sim/cluster,TestDoctorSim)
 sim-consumer:
 	$(call simulate,10,./test/sim/cluster,TestConsumerModel)
+
+model: ## search every state of the Spin model of elections, fencing, the lease and the barrier; needs spin and gcc
+	test/model/run.sh
 
 chaos: ## kill -9, full disks and network partitions on real processes; needs root, iproute2, nftables; MINUTES=n for all of it
 	$(SELECT_TESTS) MINUTES=$(MINUTES) test/e2e/chaos/run.sh
