@@ -59,7 +59,7 @@ typedef Request {
 	byte committedOnArrival;
 	byte responded;                    /* the witnesses that have responded */
 	byte reportedBrokerEpoch[BROKERS];
-	byte reportedOffset;               /* the highest metadata offset in any response */
+	byte reportedOffset;               /* the highest metadata offset that any response has reported */
 	bool controllerResponded
 }
 
@@ -437,6 +437,15 @@ proctype Controller() {
 	replica[b].metadataOffset >= request.reportedOffset)
 #endif
 
+/* Sets offset to the latest metadata record that b knows and that elects b, or to 0. */
+inline findLatestElection(b) {
+	offset = replica[b].metadataOffset;
+	do
+	:: offset > 0 && !(leadsAt(b, offset) && metadata[offset].leaderEpoch != metadata[offset - 1].leaderEpoch) -> offset--
+	:: else -> break
+	od
+}
+
 /* KIP-207 */
 #define reachedEpochStart(b) (replica[b].highWatermark >= replica[b].epochStart)
 
@@ -477,7 +486,8 @@ proctype Broker(byte me) {
 		request.broker != NONE && isWitness(request.broker, me) && !has(request.responded, me) ->
 		request.responded = request.responded | only(me);
 		request.reportedBrokerEpoch[me] = next.brokerEpoch[me];
-		request.reportedOffset = max(request.reportedOffset, replica[me].metadataOffset)
+		findLatestElection(me);
+		request.reportedOffset = max(request.reportedOffset, offset)
 	}
 	/* The controller responds to a heartbeat that was sent after the request had arrived. */
 	:: d_step {
