@@ -550,7 +550,7 @@ func TestTransactionsAreDescribedAndListed(t *testing.T) {
 }
 
 func TestTimedOutTransactionIsAbortedAndFenced(t *testing.T) {
-	// The broker aborts a transaction that times out and fences its producer in every version. After InitProducerId,
+	// The broker aborts a transaction that times out and rejects its writes in every version. After InitProducerId,
 	// the next transaction commits.
 	t.Parallel()
 	n := start(t, "transaction.abort.timed.out.transaction.cleanup.interval.ms=50")
@@ -588,7 +588,14 @@ func TestTimedOutTransactionIsAbortedAndFenced(t *testing.T) {
 			case "commit":
 				got, want = p.end(end, true), 90
 			case "abort":
-				got, want = p.end(end, false), 90
+				if version == 12 {
+					// With KIP-890, the producer learns its new epoch, and could go on.
+					epoch := p.epoch
+					got, want = p.end(end, false), 0
+					p.epoch = epoch
+				} else {
+					got, want = p.end(end, false), 90
+				}
 			}
 			if got != want {
 				t.Errorf("version %d, %s: error %d, want %d", version, what, got, want)
