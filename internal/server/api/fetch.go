@@ -118,7 +118,7 @@ func (a *brokerAPI) fetch(
 		result := a.Replicas.Fetch(ctx, query)
 		r.DiscountWait(result.Waited)
 		if !result.Interrupted {
-			if req.ReplicaID < 0 && !r.FromBroker() {
+			if req.ReplicaID == partitionstate.ConsumerID && !r.FromBroker() {
 				a.withdrawDoubtful(r, barrier, result)
 			}
 			a.fetchResponse(r, req, resp, session, rejected, result)
