@@ -47,19 +47,21 @@ func (a *brokerAPI) looksDownTo(software string) bool {
 // rejectIfIsolated returns the response to a request that an isolated broker must not serve.
 func (a *brokerAPI) rejectIfIsolated(r *network.Request, flags apiFlags) (resp network.Response, rejected bool) {
 	standing := a.Broker.Standing()
-	if r.FromBroker() {
+	if !standing.InDoubt || r.FromBroker() {
 		return resp, false
 	}
-	if !standing.Trusts(r.ConnID) {
-		standing = a.Broker.AwaitStanding(r.Context(), r.ConnID)
-		r.StartClock()
+	// Doctor needs a way in, without a wait. The software name is no proof, and the user may have been deleted since, so
+	// this gives no access to records or groups.
+	isOperator := permitsCluster(r, security.Describe) || permitsCluster(r, security.ClusterAction)
+	if r.SoftwareName == extension.AdminSoftware && isOperator && flags&(byPartition|byCoordinator) == 0 {
+		return resp, false
+	}
+	standing = a.Broker.AwaitStanding(r.Context(), r.ConnID)
+	r.StartClock()
+	if isUndecided := !standing.Isolated && !standing.Trusts(r.ConnID); isUndecided {
+		return network.CloseConnection(ErrIsolated), true // the wait was interrupted, which a client can cause
 	}
 	if !standing.Isolated || flags&byPartition != 0 {
-		return resp, false
-	}
-	// The software name is no proof, and the user may have been deleted since. So this gives no access to records or groups.
-	isOperator := permitsCluster(r, security.Describe) || permitsCluster(r, security.ClusterAction)
-	if r.SoftwareName == extension.AdminSoftware && isOperator {
 		return resp, false
 	}
 	needsErrorCode := usesFranzGo(r.SoftwareName) || r.SoftwareName == extension.AdminSoftware
