@@ -68,7 +68,7 @@ func (a *brokerAPI) rejectIfIsolated(r *network.Request, flags apiFlags) (resp n
 	if needsErrorCode && flags&byCoordinator != 0 {
 		return resp, false
 	}
-	if req, isMetadata := r.Msg.(*kmsg.MetadataRequest); isMetadata && needsErrorCode {
+	if req, isMetadata := r.Msg.(*kmsg.MetadataRequest); isMetadata && usesFranzGo(r.SoftwareName) {
 		leaderless := a.metadataWithoutBrokers(r, req)
 		leaderless.Brokers, _ = metadataBrokers(a.image(), r.Listener)
 		return network.Reply(leaderless), true

@@ -70,7 +70,7 @@ func TestCutOfOneNodeFromBothOthers(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		c.Declare(production.Declarations{Applications: "leaver: {}"})
 		r := findRoles(c)
-		listTopics := "stele topic list --timeout 10s --command-config production/clients/leaver/java.properties " +
+		listTopics := "stele topic list --command-config production/clients/leaver/java.properties " +
 			"--bootstrap-server " + r.victim + ":9092"
 		c.Sh(listTopics)
 		cut := func() func() {
