@@ -10,19 +10,25 @@ import (
 
 func TestGuidesForAccessMonitoringAndSettings(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
+		addAnApplication(c) // first, because the other guides cause drift
 		watchAndChangeSettings(c)
-		addAnApplicationAndQuotas(c) // last, because doctor reports its denied requests for a while
+		denyAndLimitTheApplication(c) // last, because doctor reports its denied requests for a while
 		c.ExpectDrift("delete quota", "delete topic dlq.jobs", "delete topic clicks", "delete cluster setting")
 	})
 }
 
-func addAnApplicationAndQuotas(c *production.Cluster) {
+const asBilling = " --command-config production/clients/billing/java.properties"
+
+func addAnApplication(c *production.Cluster) {
 	c.Declare(production.Declarations{
 		Topics: "invoices: {}", Applications: "billing: {reads: [orders], writes: [invoices]}",
 	})
 	c.Sh("cd production\n"+c.Commands("apply.md", "Apply a file"), "matches")
-	const asBilling = " --command-config production/clients/billing/java.properties"
 	c.Sh("stele consume orders --from earliest --count 3" + asBilling + " | stele produce invoices" + asBilling)
+	c.Sh("cd production\n"+c.Commands("apply.md", "Export a cluster, and find drift"), "matches")
+}
+
+func denyAndLimitTheApplication(c *production.Cluster) {
 	c.MustFail("echo forged | stele produce ledger"+asBilling, "stele acl explain")
 
 	c.Sh(`cp production/clients/billing/java.properties old.properties
@@ -30,7 +36,6 @@ sed -i 's/billing: {/&passwordEnv: BILLING_PASSWORD, /' production/cluster.yaml`
 	c.Setenv("BILLING_PASSWORD", "a-new-password")
 	c.Sh("stele apply production/cluster.yaml && echo again | stele produce invoices" + asBilling)
 	c.MustFail("echo late | stele produce invoices --command-config old.properties", "password")
-	c.Sh("cd production\n"+c.Commands("apply.md", "Export a cluster, and find drift"), "matches")
 
 	c.Suite.During("the change of the quotas", func() { c.Follow("quotas.md", "Limit clients with quotas") })
 }
