@@ -3,6 +3,7 @@ package lifecycle
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"strconv"
 
@@ -42,8 +43,19 @@ func (b *Broker) LinkOptions(clientID string) rpc.LinkOptions {
 }
 
 // Do sends req to a broker and waits for the response. An error drops the connection. It returns
-// *rpc.UnsupportedVersionError without sending if the broker's highest version is below version.
+// *rpc.UnsupportedVersionError without sending if the broker's highest version is below version. The wait ends
+// early if the broker has not responded to pings for two seconds, or is fenced.
 func (p *Peers) Do(ctx context.Context, id int32, req kmsg.Request, version int16) (kmsg.Response, error) {
+	waiting, release := p.broker.pinger.untilSilent(ctx, id)
+	defer release()
+	resp, err := p.send(waiting, id, req, version)
+	if err != nil && waiting.Err() != nil && ctx.Err() == nil {
+		return nil, fmt.Errorf("broker %d does not respond", id)
+	}
+	return resp, err
+}
+
+func (p *Peers) send(ctx context.Context, id int32, req kmsg.Request, version int16) (kmsg.Response, error) {
 	addr, err := p.address(id)
 	if err != nil {
 		return nil, err

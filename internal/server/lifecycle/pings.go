@@ -25,8 +25,8 @@ const (
 	maxPingBackoff = 30 * time.Second
 	// pauseAfterFailure keeps the barriers of many requests from dialing a dead broker in a busy loop.
 	pauseAfterFailure = 100 * time.Millisecond
-	// A broker is reported to the controller after reportAfter ping intervals without a response, and logged after
-	// warnAfter.
+	// A broker is reported to the controller after reportAfter ping intervals without a response. After warnAfter, it is
+	// logged, and other requests to it are given up.
 	reportAfter = 2
 	warnAfter   = 4
 )
@@ -51,6 +51,8 @@ type target struct {
 	due    chan struct{} // signalled for each ping
 	cancel context.CancelFunc
 	pings  rounds[*extension.PingReply]
+	// patience ends when the requests in flight to the broker are given up.
+	patience atomic.Pointer[patience]
 
 	missed atomic.Int64 // ticks since the last response, while the broker was reached and not fenced
 	// reached is set by the first response. Silence before that may be a fault of the configuration. It is never set for
@@ -67,6 +69,36 @@ type target struct {
 	// that response.
 	doubted   int
 	vouchedIn uint64
+}
+
+type patience struct {
+	ctx context.Context
+	end context.CancelFunc
+}
+
+func newPatience() *patience {
+	ctx, end := context.WithCancel(context.Background())
+	return &patience{ctx, end}
+}
+
+// giveUpRequests ends the requests in flight to the broker. Later requests may still be sent.
+func (t *target) giveUpRequests() { t.patience.Swap(newPatience()).end() }
+
+// untilSilent returns a context that also ends when a broker is found silent, or is fenced.
+//
+// A request across a broken link would otherwise wait for request.timeout.ms, although the coordinator or leader that it is
+// meant for has moved within seconds. A producer's write waits for such a request.
+func (p *pinger) untilSilent(ctx context.Context, id int32) (_ context.Context, release func()) {
+	t := (*p.targets.Load())[id]
+	if t == nil {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	stop := context.AfterFunc(t.patience.Load().ctx, cancel)
+	return ctx, func() {
+		stop()
+		cancel()
+	}
 }
 
 func newPinger(b *Broker) *pinger {
@@ -109,6 +141,9 @@ func (p *pinger) countSilence(t *target) int64 {
 		p.broker.opts.Logger.Warn("broker does not respond on its inter-broker listener", "broker", t.id,
 			"brokerEpoch", t.epoch, "for", warnAfter*pingInterval)
 	}
+	if missed >= warnAfter {
+		t.giveUpRequests()
+	}
 	return missed
 }
 
@@ -125,12 +160,17 @@ func (p *pinger) update(ctx context.Context, image *metadata.Image) {
 		}
 		pinging, cancel := context.WithCancel(ctx)
 		t := &target{id: id, epoch: b.Epoch, fenced: b.Fenced, due: make(chan struct{}, 1), cancel: cancel}
+		t.patience.Store(newPatience())
 		p.pinging.Go(func() { p.ping(pinging, t) })
 		next[id] = t
 	}
 	for id, t := range old {
-		if next[id] != t {
-			t.cancel()
+		if next[id] == t {
+			continue
+		}
+		t.cancel()
+		if !t.fenced { // otherwise the broker has returned, and the requests are to its new process
+			t.giveUpRequests()
 		}
 	}
 	p.targets.Store(&next)
@@ -176,7 +216,7 @@ func (p *pinger) pingOnce(ctx context.Context, link *Peers, t *target) error {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	round := t.pings.begin()
-	resp, err := link.Do(ctx, t.id, rpc.Ping(p.broker.identity()), 0)
+	resp, err := link.send(ctx, t.id, rpc.Ping(p.broker.identity()), 0)
 	if err != nil {
 		t.failing.Store(true)
 		if errors.Is(err, syscall.ECONNREFUSED) && t.missed.Load() < warnAfter {

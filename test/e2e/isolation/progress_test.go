@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/diagnosis/rules"
 	"github.com/stelelog/stele/internal/diagnosis/snapshot"
 	"github.com/stelelog/stele/test/harness/virtual"
@@ -193,4 +194,22 @@ func expectOneProblem(t *testing.T, through int, problems []rules.Problem, ends 
 	if !isOneLink || slices.ContainsFunc(ends, isUnnamed) {
 		t.Errorf("doctor through node %d: want one problem that names the nodes %v, got %q", through, ends, summaries)
 	}
+}
+
+// The leader asks the coordinator whether the partition is part of the transaction.
+func TestAWriteDoesNotWaitLongForACoordinatorAcrossABrokenLink(t *testing.T) {
+	inCluster(t, func(t *testing.T, c *cluster) {
+		id, partition := c.nameAt(c.victim, kafka.TransactionTopic), c.ledBy(c.bystander, "orders")
+		coordinator := c.connect(c.victim)
+		p := coordinator.initProducer(&id)
+		c.Must(coordinator.addPartition(p, partition))
+		c.separate(simnet.Drop, c.victim, []int{c.bystander}, brokerPort)
+
+		began := time.Now()
+		err := c.connect(c.bystander).produce("orders", partition, -1, p, "unverified")
+		expectRetry(t, "the write", nil, err)
+		if took := time.Since(began); took > 5*time.Second {
+			t.Errorf("the write has waited for %v, want an error before the coordinator moves, after 5 s", took)
+		}
+	})
 }
