@@ -58,8 +58,10 @@ func TestNewDiskAndAFourthBroker(t *testing.T) {
 		c.Follow("balancer.md", "See what it does")
 		c.Suite.During("a reassignment", func() {
 			c.Follow("reassign.md", "Plan")
-			c.Follow("reassign.md", "Execute")
+			// The throttle can be changed only while the moves last, and a few megabytes move in seconds.
+			c.Sh("stele partition reassign execute drain.json --throttle 1kB --no-wait")
 			c.Follow("reassign.md", "Throttle")
+			c.Follow("reassign.md", "Execute")
 		})
 		c.Suite.During("the removal of a broker", func() { removeNode4(c) })
 	})
