@@ -35,6 +35,7 @@ func (w *world) plan() []fault {
 	diskRNG := rand.New(rand.NewPCG(w.seed, 0xd15c))
 	storeRNG := rand.New(rand.NewPCG(w.seed, 0xbac1))
 	powerRNG := rand.New(rand.NewPCG(w.seed, 0x90e4))
+	lateRNG := rand.New(rand.NewPCG(w.seed, 0x1a7e))
 	for p.now = time.Second; p.now < faultTime; p.now += p.upTo(2 * w.faultInterval) {
 		if w.flushed && p.down() == 0 && powerRNG.IntN(4) == 0 {
 			p.cutPowerAndLose(pick(powerRNG, w.hosts...))
@@ -42,6 +43,7 @@ func (w *world) plan() []fault {
 		p.next(w.hosts[p.rng.IntN(len(w.hosts))])
 		p.maybeSickenDisk(diskRNG)
 		p.maybeFailBackupStore(storeRNG)
+		p.maybeDelayRequests(lateRNG)
 		if w.tiering && p.rng.IntN(10) == 0 {
 			p.breakStore()
 		}
@@ -294,6 +296,15 @@ func (p *planner) block(kind string, h *host, d time.Duration, percent int) {
 			p.after(d, p.net.Block(p.machine(link[0]), p.machine(link[1])))
 		}
 	}, "links %v for %s", links, d)
+}
+
+// maybeDelayRequests delivers the clients' requests to a host after the clients have given up, and have gone on.
+func (p *planner) maybeDelayRequests(rng *rand.Rand) {
+	if rng.IntN(15) > 0 {
+		return
+	}
+	h, d := pick(rng, p.hosts...), 7*time.Second+time.Duration(rng.Int64N(int64(15*time.Second)))
+	p.add("late requests", func() { p.net.Hold(p.machine(clientHost), p.machine(h.id), d) }, "to node %d by %s", h.id, d)
 }
 
 // breakDisk makes disk operations fail, until the next start at the latest.

@@ -557,6 +557,11 @@ func (w *world) startClients() {
 			w.fail(err)
 		}
 	}
+	if w.seed%8 == 2 && !w.mirroring {
+		if err := w.checkProgressDuringCut(); err != nil {
+			w.fail(err)
+		}
+	}
 	if w.seed%4 == 3 && w.backup > 0 && !w.tiering {
 		if err := w.checkProduceIgnoresStore(); err != nil {
 			w.fail(err)

@@ -110,6 +110,18 @@ func (n *Network) Filter(from int, to string, rule Rule) (heal func()) {
 	}
 }
 
+// Hold delays what one host sends on its open connections to another, even if the sender closes them meanwhile. New
+// connections work at once. That is how a kernel retransmits a request which the application has long given up.
+func (n *Network) Hold(from, to int, d time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for c := range n.conns {
+		if c.host == to && c.peer.host == from {
+			c.heldUntil = time.Now().Add(d)
+		}
+	}
+}
+
 // Delay adds latency to all traffic from and to host.
 func (n *Network) Delay(host int, by time.Duration) {
 	n.mu.Lock()
@@ -342,6 +354,8 @@ type conn struct {
 	closed   bool
 	silent   bool // the machine is off
 	deadline time.Time
+	// heldUntil is when unread data arrives at the earliest; see Network.Hold.
+	heldUntil time.Time
 }
 
 // segment is data in flight.
@@ -416,7 +430,7 @@ func (c *conn) tryRead(p []byte) (int, time.Duration, error) {
 		}
 		return 0, wait, nil
 	}
-	if due := c.in[0].at.Sub(now); due > 0 {
+	if due := max(c.in[0].at.Sub(now), c.heldUntil.Sub(now)); due > 0 {
 		if wait < 0 || due < wait {
 			wait = due
 		}
