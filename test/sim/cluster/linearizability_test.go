@@ -44,9 +44,10 @@ func (c call) listed(epoch int32, latest int64) {
 	c.after("order: a read sees earlier operations", epoch, latest)
 }
 
-// fetched completes a fetch. A new leader's high watermark may lag, so it is compared only within one leader epoch.
+// fetched completes a fetch. A new leader's high watermark may lag, so it is compared only within one leader epoch. A
+// record of that epoch may have been acknowledged by the next leader, and an ordinary Fetch takes no barrier.
 func (c call) fetched(epoch int32, highWatermark int64) {
-	if c.before != nil && epoch == c.before.low {
+	if c.before != nil && epoch == c.before.low && epoch >= c.before.high {
 		c.listed(epoch, highWatermark)
 	}
 }
