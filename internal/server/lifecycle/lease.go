@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync"
 	"sync/atomic"
 
 	"github.com/stelelog/stele/internal/base/chans"
@@ -51,9 +52,10 @@ func (s *Standing) Problem() string {
 		"it reaches them again, and `stele doctor` says what to do", s.Rivals)
 }
 
-// lease decides the Standing, on the goroutine of the pinger.
+// lease decides the Standing.
 type lease struct {
 	broker   *Broker
+	deciding sync.Mutex // held by renew and tick, so that neither publishes an outdated Standing
 	standing atomic.Pointer[Standing]
 	// unheard counts the ticks since the active controller last responded.
 	unheard atomic.Int64
@@ -69,8 +71,12 @@ func newLease(b *Broker) *lease {
 
 // renew is called when the broker has applied all metadata that the active controller has.
 func (l *lease) renew() {
+	l.deciding.Lock()
+	defer l.deciding.Unlock()
 	l.unheard.Store(0)
 	l.overruled.Store(false)
+	// The broker may rejoin the ISRs and be elected within milliseconds, so it must not turn clients away until the next tick.
+	l.publish(Standing{})
 }
 
 // extend is called when the controller has said that the broker is not fenced. That keeps the lease of a broker which needs
@@ -85,6 +91,8 @@ func (l *lease) hasController() bool { return l.unheard.Load() < doubtAfter }
 
 // tick reviews the lease. It reports whether all brokers must be pinged, because the controller is silent.
 func (l *lease) tick(image *metadata.Image, targets map[int32]*target) (needsAll bool) {
+	l.deciding.Lock()
+	defer l.deciding.Unlock()
 	unheard := int(l.unheard.Add(1))
 	next := Standing{LostController: unheard >= lapseAfter, Overruled: l.overruled.Load()}
 	for _, id := range slices.Sorted(maps.Keys(targets)) {
@@ -104,7 +112,7 @@ func (l *lease) tick(image *metadata.Image, targets map[int32]*target) (needsAll
 			next.Isolated = next.Isolated || withoutEvidence >= lapseAfter
 		}
 	}
-	l.publish(&next)
+	l.publish(next)
 	return unheard >= doubtAfter-1
 }
 
@@ -128,7 +136,7 @@ func (t *target) vouches(image *metadata.Image) bool {
 }
 
 // publish replaces the Standing if next differs from it.
-func (l *lease) publish(next *Standing) {
+func (l *lease) publish(next Standing) {
 	old, opts := l.standing.Load(), &l.broker.opts
 	sameFlags := next.Isolated == old.Isolated && next.LostController == old.LostController &&
 		next.Overruled == old.Overruled && next.InDoubt == old.InDoubt
@@ -139,11 +147,11 @@ func (l *lease) publish(next *Standing) {
 	if next.InDoubt && !old.InDoubt {
 		next.lastTrusted = opts.LatestConnection()
 	}
-	l.standing.Store(next)
+	l.standing.Store(&next)
 	close(old.replaced)
 	l.broker.evidence.notify()
 	if next.Isolated != old.Isolated {
-		opts.OnIsolationChange(next)
+		opts.OnIsolationChange(&next)
 	}
 }
 
