@@ -14,6 +14,11 @@ func TestLeavingLetsTheRebalanceFinish(t *testing.T) {
 	runScript(t, "leaving_lets_the_rebalance_finish")
 }
 
+func TestDepartureSurvivesAFailover(t *testing.T) {
+	// The next coordinator does not wait for the session of a member that has left during an unfinished rebalance.
+	runScript(t, "departure_survives_a_failover")
+}
+
 func TestMemberIDIsRequiredFromVersionFourOn(t *testing.T) {
 	// MEMBER_ID_REQUIRED is returned only from JoinGroup v4 on, and never to static members.
 	runScript(t, "member_id_is_required_from_version_four_on")

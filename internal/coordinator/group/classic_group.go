@@ -45,6 +45,9 @@ type classicGroup struct {
 	// lastSync is the write of the leader's latest SyncGroup, or 0.
 	lastSync WriteID
 
+	// departureTimer runs for departureInterval after each write of storeDepartures.
+	departureTimer timer
+
 	rebalance rebalanceTrigger // while Preparing or Completing
 
 	held account // memory accounting
@@ -96,6 +99,7 @@ func (g *classicGroup) init() {
 	g.byID, g.byInstance = map[string]*member{}, map[string]*member{}
 	g.joinTimer.fire = func(s *Shard, now time.Time, fx *Effects) { s.joinPhaseEnds(now, g, fx) }
 	g.syncTimer.fire = func(s *Shard, now time.Time, fx *Effects) { s.syncPhaseEnds(now, g, fx) }
+	g.departureTimer.fire = func(s *Shard, now time.Time, fx *Effects) { s.storeDepartures(now, g, fx) }
 }
 
 // groupFromRecord restores a group from its record, as Stable if it has members. Each member supports only the selected

@@ -127,6 +127,7 @@ func (s *Shard) memberGone(now time.Time, g *classicGroup, fx *Effects) {
 	case PreparingRebalance:
 		s.completeIfAllJoined(now, g, fx)
 	}
+	s.storeDepartures(now, g, fx)
 }
 
 // restartSession resets a member's session timer.
@@ -147,6 +148,10 @@ func (s *Shard) sessionEnds(now time.Time, g *classicGroup, m *member, fx *Effec
 	if !m.isNew && m.parked() {
 		return
 	}
-	s.removeMember(g, m, sessionExpired(m.sessionTimeout), fx)
+	why := sessionExpired(m.sessionTimeout)
+	if m.sessionTimeout == departedSession {
+		why = departedEarlier()
+	}
+	s.removeMember(g, m, why, fx)
 	s.memberGone(now, g, fx)
 }

@@ -49,6 +49,11 @@ func leaveRequested(clientReason *string) departure {
 	return d
 }
 
+// departedEarlier returns the departure of a member that the previous coordinator had removed, and has reported in detail.
+func departedEarlier() departure {
+	return departure{reason: events.LeaveRequested, cause: "it had left the group before the coordinator moved"}
+}
+
 func removedByAdmin(clientReason *string) departure {
 	return departure{reason: events.RemovedByAdmin, cause: withReason(events.RemovedByAdmin, clientReason)}
 }

@@ -1,6 +1,7 @@
 package group
 
 import (
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -74,4 +75,44 @@ func (s *Shard) leave(now time.Time, g *classicGroup, id string, instanceID, rea
 	}
 	s.removeMember(g, m, leaveRequested(reason).lastCommit(m.commits.last, now), fx)
 	return nil
+}
+
+const (
+	// departedSession is the stored session timeout of a classic member that has left since the latest assignment.
+	departedSession = 0
+	// departureInterval is the shortest time between two writes of storeDepartures for one group. The record has all
+	// members, so 1,000 members that stop together would otherwise write 1,000 large records.
+	departureInterval = 250 * time.Millisecond
+)
+
+// storeDepartures marks the members that have left in the record of a classic group.
+//
+// That record is otherwise written only when a rebalance ends, seconds later. If the coordinator failed in between, the next
+// coordinator would wait a whole session for the member, and so would the group.
+//
+// The member stays in the record, with a session that expires at once. Every coordinator then rebalances, including those
+// of Apache Kafka and Stele 0.1.0. Without the member, the group would look stable while some partitions have no owner.
+func (s *Shard) storeDepartures(now time.Time, g *classicGroup, fx *Effects) {
+	stored, isStored := s.replicated.groups.Get(g.id)
+	isRebalancing := g.state == PreparingRebalance || g.state == CompletingRebalance
+	if !isStored || !isRebalancing || g.departureTimer.running() {
+		return
+	}
+	marked := *stored
+	marked.Members = slices.Clone(stored.Members)
+	changed := false
+	for i := range marked.Members {
+		m := &marked.Members[i]
+		// A static member that has restarted during this rebalance has a new member ID.
+		isPresent := g.byID[m.MemberID] != nil || (m.InstanceID != nil && g.byInstance[*m.InstanceID] != nil)
+		if !isPresent && m.SessionTimeoutMs != departedSession {
+			m.SessionTimeoutMs = departedSession
+			changed = true
+		}
+	}
+	if changed {
+		fx.Append(&GroupMetadataRecord{Group: g.id, Value: &marked})
+		// The timer stores later departures, and these again if the write fails.
+		s.soft.timers.set(&g.departureTimer, now.Add(departureInterval))
+	}
 }

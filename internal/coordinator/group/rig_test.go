@@ -237,6 +237,10 @@ func describeRecord(rec rigRecord) string {
 		v := rec.Value
 		var members []string
 		for _, m := range v.Members {
+			if m.SessionTimeoutMs == departedSession {
+				members = append(members, m.MemberID+"(left)")
+				continue
+			}
 			members = append(members, fmt.Sprintf("%s(%s):%s", m.MemberID, subscriptionWords(m.Subscription),
 				assignmentWords(m.Assignment)))
 		}

@@ -319,6 +319,7 @@ func (s *Shard) forget(g *classicGroup) {
 	}
 	s.soft.timers.stop(&g.joinTimer)
 	s.soft.timers.stop(&g.syncTimer)
+	s.soft.timers.stop(&g.departureTimer)
 	g.state = Dead
 	delete(s.soft.groups, g.id)
 }
