@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/stelelog/stele/internal/base/backoff"
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 func sortedKeys[V any](m map[TopicPartition]V) []TopicPartition {
@@ -30,7 +31,8 @@ type topicInfo struct {
 }
 
 // How long all Metadata responses must dispute a topic's cached state before they replace it. The longer delay applies
-// if they omit a witness of that state: a broker that is cut off from the controller may list only itself.
+// if they omit a witness of that state: a broker that is cut off from the controller may list only itself. It does not
+// apply to a response that the controller has confirmed, which only Stele's brokers can send.
 const (
 	rollbackDelay        = 3 * time.Second
 	partialRollbackDelay = 5 * time.Minute
@@ -43,10 +45,18 @@ func (t *topicInfo) yields(resp *kmsg.MetadataResponse, now time.Time) bool {
 		return false
 	}
 	delay, listed := rollbackDelay, brokerIDs(resp)
-	if slices.ContainsFunc(t.witnesses, func(id int32) bool { return !slices.Contains(listed, id) }) {
+	omitsWitness := slices.ContainsFunc(t.witnesses, func(id int32) bool { return !slices.Contains(listed, id) })
+	if omitsWitness && !isCurrent(resp) {
 		delay = partialRollbackDelay
 	}
 	return now.Sub(t.disputedSince) >= delay
+}
+
+// isCurrent reports whether resp has every change that the controller had committed before the request. No broker that resp
+// omits can then have reported a newer state.
+func isCurrent(resp *kmsg.MetadataResponse) bool {
+	_, confirmed := extension.TagCurrentMetadata.Lookup(&resp.UnknownTags)
+	return confirmed
 }
 
 func brokerIDs(resp *kmsg.MetadataResponse) (ids []int32) {
@@ -111,6 +121,11 @@ func (c *cluster) witnesses(resp *kmsg.MetadataResponse, now time.Time) []int32 
 		}
 	}
 	return ids
+}
+
+// speaksForAllWitnesses reports whether no broker that resp omits may know a newer state than the listed brokers.
+func (c *cluster) speaksForAllWitnesses(resp *kmsg.MetadataResponse, now time.Time) bool {
+	return isCurrent(resp) || len(c.witnesses(resp, now)) == len(resp.Brokers)
 }
 
 // update applies a Metadata response; all is set if it lists every topic, and confirmed if every broker has just been
@@ -262,7 +277,12 @@ func (c *cluster) hint(tp TopicPartition, l leaderAndEpoch) bool {
 		return false
 	}
 	old, known := t.partitions[tp.Partition].epoch.Get()
-	return (!known || epoch > old) && t.setLeader(tp.Partition, l)
+	if known && epoch <= old {
+		return false
+	}
+	// A Metadata response that is on its way may precede this election. It must not count as the last of many disputes.
+	t.disputes = 0
+	return t.setLeader(tp.Partition, l)
 }
 
 // refresher schedules metadata refreshes: on demand but at most every retry.backoff.ms, and at least every
@@ -303,6 +323,9 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 		}
 	}
 	req.AllowAutoTopicCreation = c.options.AllowAutoCreateTopics
+	if c.needsCurrentMetadata() {
+		extension.TagCurrentMetadata.Set(&req.UnknownTags, []byte{})
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.options.RequestTimeout)
 	defer cancel()
 	before := c.lastRejection()
@@ -329,7 +352,7 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	for _, tp := range sortedKeys(c.partitions) {
 		c.applyMetadata(c.partitions[tp])
 	}
-	if confirmed {
+	if confirmed && c.cluster.speaksForAllWitnesses(resp, time.Now()) {
 		for _, p := range ahead {
 			p.machine.onAllBrokersAsked()
 		}
@@ -342,13 +365,28 @@ func (c *Consumer) loadMetadata(ctx context.Context, topics []string, all bool) 
 	return resp, nil
 }
 
+// needsCurrentMetadata reports whether the consumer knows a newer state than the brokers report, and would have to wait for
+// a broker that is fenced. The controller's confirmation makes that wait unnecessary.
+func (c *Consumer) needsCurrentMetadata() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(c.cluster.unlistedSince) == 0 {
+		return false
+	}
+	for _, t := range c.cluster.topics {
+		if t.disputes > 0 {
+			return true
+		}
+	}
+	return slices.ContainsFunc(c.order, func(tp TopicPartition) bool { return c.partitions[tp].machine.awaitsAllBrokers() })
+}
+
 // positionsToConfirm returns the partitions whose position has a newer epoch than their leader, if asking the brokers of
-// resp can settle that. It cannot while a broker that may know the newer epoch is fenced. The caller holds c.mu.
+// resp can settle that. The caller holds c.mu.
 func (c *Consumer) positionsToConfirm(req *kmsg.MetadataRequest, resp *kmsg.MetadataResponse) (ahead []*partition) {
 	now := time.Now()
 	c.cluster.noteBrokers(resp, now)
-	listsAllWitnesses := len(c.cluster.witnesses(resp, now)) == len(resp.Brokers)
-	if !listsAllWitnesses {
+	if !c.cluster.speaksForAllWitnesses(resp, now) {
 		return nil
 	}
 	for _, tp := range c.order {

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/stelelog/stele/internal/protocol/extension"
 )
 
 // described returns a response of brokers 0 and 1, in which broker 0 leads each partition of t in the given epoch.
@@ -76,6 +78,20 @@ func TestOlderMetadataWithoutAKnownBrokerWaitsLonger(t *testing.T) {
 		if want := elapsed < partialRollbackDelay; disputed != want || cache.rewritten["t"] == want {
 			t.Fatalf("after %v: disputed %t, cached %s", elapsed, disputed, cached(&cache))
 		}
+	}
+}
+
+func TestOlderMetadataThatTheControllerConfirmsDoesNotWaitForAFencedBroker(t *testing.T) {
+	cache, start, restored := newCluster(), time.Unix(1, 0), described(1, 4)
+	restored.Brokers = restored.Brokers[:1]
+	extension.TagCurrentMetadata.Set(&restored.UnknownTags, []byte{})
+	cache.update(described(1, 5), true, true, start)
+	var delay time.Duration
+	for cache.update(restored, true, true, start.Add(delay)) {
+		delay += time.Second
+	}
+	if delay != rollbackDelay {
+		t.Errorf("the older leader epoch is accepted after %v, want %v", delay, rollbackDelay)
 	}
 }
 

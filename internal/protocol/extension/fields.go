@@ -94,8 +94,11 @@ var (
 			"ForwardOutcome: the metadata offset and the denied operations. Both are in the flexible encoding.")
 )
 
-// Fields for the command line and the console.
+// Fields for the command line, the console and the Go consumer.
 var (
+	TagCurrentMetadata = declare(32000, "Metadata",
+		"Empty. In a request, it asks the broker to catch up with the active controller first. In the response, it "+
+			"shows that the broker had every change that was committed before the request.")
 	TagCall = declare(32001, "DescribeCluster",
 		"A [private call](#private-calls), or its result.")
 	TagDiskSpace = declare(21332, "DescribeLogDirs response, directory",

@@ -10,6 +10,7 @@ import (
 	"github.com/stelelog/stele/internal/base/config"
 	"github.com/stelelog/stele/internal/base/kafka"
 	"github.com/stelelog/stele/internal/metadata"
+	"github.com/stelelog/stele/internal/protocol/extension"
 	"github.com/stelelog/stele/internal/security"
 	"github.com/stelelog/stele/internal/server/network"
 )
@@ -33,8 +34,14 @@ func authorizedOperations(r *network.Request, on security.Resource) int32 {
 // Versions: v0 lists only live replicas; v4 auto-creation flag; v5 offline replicas; v7 leader epochs; v8 authorized
 // operations; v10 topic ids in responses; v12 topic ids in requests.
 func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kmsg.MetadataResponse {
-	image := a.image()
 	resp := req.ResponseKind().(*kmsg.MetadataResponse)
+	if _, wantsCurrent := extension.TagCurrentMetadata.Lookup(&req.UnknownTags); wantsCurrent {
+		if a.Broker.ConfirmMetadata(r.Context()) {
+			extension.TagCurrentMetadata.Set(&resp.UnknownTags, []byte{})
+		}
+		r.StartClock()
+	}
+	image := a.image()
 	if req.Version < 12 && slices.ContainsFunc(req.Topics, func(t kmsg.MetadataRequestTopic) bool {
 		return t.Topic == nil || t.TopicID != [16]byte{}
 	}) {

@@ -117,6 +117,30 @@ func (b *Broker) ConfirmLeadership(ctx context.Context, claims []kafka.Leadershi
 	}
 }
 
+// ConfirmMetadata reports whether Image now has every change that was committed before the call. Concurrent calls share one
+// heartbeat, so that any client may cause them. It returns false if there is no evidence within two seconds or before ctx
+// ends, and always under a controller of Apache Kafka or Stele 0.1.0.
+func (b *Broker) ConfirmMetadata(ctx context.Context) bool {
+	if b.Standing().LostController || b.life.fenced.Load() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, barrierTimeout)
+	defer cancel()
+	w := barrier{broker: b}
+	w.askController()
+	for {
+		changed := b.evidence.next()
+		if committed, round := b.life.heartbeats.latest(); round >= w.heartbeat {
+			return committed >= 0 && b.AwaitApplied(ctx, committed) == nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return false
+		}
+	}
+}
+
 // barrier is one call of ConfirmLeadership. It has the first round whose response counts, for each node that it has asked.
 type barrier struct {
 	broker    *Broker
