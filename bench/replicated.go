@@ -38,6 +38,7 @@ func replicatedRows() []row {
 			measure: (*bench).transactions, load: load{record: 100},
 		},
 		{name: "a new replica catches up", section: sectionReplicated, measure: (*bench).catchUp},
+		{name: "offset lookups", section: sectionOffsets, measure: (*bench).offsetLookups},
 		{name: "all is well", section: sectionPauses, measure: (*bench).steadyLatency},
 		{name: "the leader hangs until it is replaced", section: sectionPauses, measure: (*bench).leaderHangs},
 		{
