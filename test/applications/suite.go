@@ -188,12 +188,17 @@ func (s *Suite) build() map[language][]string {
 	}
 }
 
-// supervise runs an application in dir until ctx ends, and restarts it as a service manager would.
-func (s *Suite) supervise(ctx context.Context, app application, dir string) {
+func (s *Suite) commandLine(app application) []string {
 	line := slices.Concat(s.commands[app.language], []string{app.name, strings.Join(s.brokers, ",")})
 	if s.clientFiles != "" {
 		line = append(line, filepath.Join(s.clientFiles, app.name, clientFileNames[app.language]))
 	}
+	return line
+}
+
+// supervise runs an application in dir until ctx ends, and restarts it as a service manager would.
+func (s *Suite) supervise(ctx context.Context, app application, dir string) {
+	line := s.commandLine(app)
 	for ctx.Err() == nil {
 		cmd := exec.CommandContext(ctx, line[0], line[1:]...)
 		cmd.Dir = dir

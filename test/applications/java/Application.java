@@ -20,6 +20,7 @@ final class Application {
             case "totals" -> Totals.run();
             case "worker" -> Worker.run();
             case "deployment" -> Deployment.run();
+            case "pairs" -> Pairs.run();
             default -> throw new IllegalArgumentException("there is no application " + args[0]);
         }
     }

@@ -6,6 +6,7 @@ Usage: application.py NAME BOOTSTRAP [CLIENT_FILE]. An exception ends the proces
 import itertools
 import os
 import sys
+import threading
 import time
 
 from confluent_kafka import Consumer, KafkaException, Producer
@@ -84,4 +85,31 @@ def archive():
             report("done", record.topic(), record.value().decode())
 
 
-{"sensor": sensor, "pipeline": pipeline, "archive": archive}[NAME]()
+def pairs():
+    """Runs groups of two members, by the commands that pairs.go describes."""
+
+    def member(group, role, settings, leave):
+        consumer = Consumer({**CONNECTION, "group.id": group, **settings})
+        consumer.subscribe(["readings"])
+        reported = 0
+        while not leave.is_set():
+            consumer.poll(0.1)
+            if (assigned := len(consumer.assignment())) != reported:
+                report("done", f"{group}/{role}", assigned)
+                reported = assigned
+        consumer.close()
+        report("done", f"{group}/closed", 0)
+
+    leaves = {}
+    for line in sys.stdin:
+        command, group, *words = line.split()
+        if command == "leave":
+            leaves[group].set()
+            continue
+        settings = dict(word.split("=") for word in words)
+        leaves[group] = threading.Event()
+        threading.Thread(target=member, args=(group, "stays", settings, threading.Event())).start()
+        threading.Thread(target=member, args=(group, "leaves", settings, leaves[group])).start()
+
+
+{"sensor": sensor, "pipeline": pipeline, "archive": archive, "pairs": pairs}[NAME]()

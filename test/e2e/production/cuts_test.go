@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/test/applications"
 	"github.com/stelelog/stele/test/harness/production"
 )
 
@@ -80,6 +81,9 @@ func TestCutOfOneNodeFromBothOthers(t *testing.T) {
 			c.Sh("stele user delete leaver --yes")
 			c.MustFail(listTopics, "")
 		})
+		if !turnedClientsAway(c, r.victim) {
+			c.Errorf("want the log of %s to report its isolation", r.victim)
+		}
 		c.Sh("stele apply production/cluster.yaml") // declares the user again
 	})
 }
@@ -106,4 +110,44 @@ func TestCutBetweenTwoNodes(t *testing.T) {
 		cut := func() func() { return separate(c, r.victim, []string{r.bystander}, brokerPort, controllerPort) }
 		endureCut(c, "the cut between two nodes", "link-broken", cut, nil)
 	})
+}
+
+// Neither Java nor librdkafka sends a failed request to leave again. So if the coordinator is already cut off, the next
+// coordinator cannot tell that member from one that still consumes, and the session timeout sets the bound.
+func TestCutOfTheActiveControllerWhileMembersLeaveItsGroups(t *testing.T) {
+	run(t, production.Options{}, func(c *production.Cluster) {
+		c.Declare(production.Declarations{Applications: applications.PairsDeclaration})
+		r := findRoles(c)
+		const classic, consumer = "group.protocol=classic", "group.protocol=consumer"
+		pairs := c.Suite.StartPairs(r.controller, classic, consumer, classic, consumer, classic+" session.timeout.ms=10000")
+		early, late, lateWithShortSession := slices.Concat(pairs[:2]...), slices.Concat(pairs[2:4]...), pairs[4]
+		cut := func() func() {
+			for _, pair := range early {
+				pair.Leave()
+			}
+			for _, pair := range early {
+				pair.AwaitClosed()
+			}
+			return separate(c, r.controller, []string{r.victim, r.bystander}, brokerPort, controllerPort)
+		}
+		endureCut(c, "the cut of the active controller from both others", "broker-isolated", cut, func() {
+			for _, pair := range slices.Concat(late, lateWithShortSession) {
+				pair.Leave()
+			}
+		})
+		expectTakeover(c, "just before the cut", early, 0)
+		expectTakeover(c, "just after the cut", late, 45*time.Second)
+		expectTakeover(c, "just after the cut", lateWithShortSession, 10*time.Second)
+	})
+}
+
+// expectTakeover allows the usual pause of a cut, plus the session for which the next coordinator must wait.
+func expectTakeover(c *production.Cluster, when string, pairs []*applications.Pair, session time.Duration) {
+	for _, pair := range pairs {
+		took, limit := pair.Takeover(), applications.MaxPauseInCut+session
+		c.Logf("%s: a member left %s, and its partitions moved after %.1f s", pair.Name, when, took.Seconds())
+		if took > limit {
+			c.Errorf("%s: want the partitions to move within %v", pair.Name, limit)
+		}
+	}
 }

@@ -4,15 +4,19 @@ package production
 
 import (
 	"os"
+	"os/exec"
+	"runtime"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/stelelog/stele/test/harness"
 	"github.com/stelelog/stele/test/harness/production"
 )
 
 // The tests in this file judge the applications' pauses, in real time.
 
-func TestEachNodeIsKilled(t *testing.T) {
+func TestKillsAndFullLoadTurnNoClientAway(t *testing.T) {
 	run(t, production.Options{}, func(c *production.Cluster) {
 		// Each node takes a turn, so that the active controller and every coordinator are killed at least once.
 		for _, host := range []string{"node3", "node2", "node1"} {
@@ -23,6 +27,33 @@ func TestEachNodeIsKilled(t *testing.T) {
 				c.AwaitSync(east)
 			})
 		}
+		changeTheControllerUnderFullLoad(c)
+		for _, host := range east.Hosts {
+			if turnedClientsAway(c, host) {
+				c.Errorf("%s has turned clients away, want that only if the network is cut", host)
+			}
+		}
+	})
+}
+
+func turnedClientsAway(c *production.Cluster, host string) bool {
+	return strings.Contains(c.NodeLog(host), "broker-isolated")
+}
+
+// changeTheControllerUnderFullLoad runs four busy loops for each core. The applications are starved too, so their pauses
+// are not judged.
+func changeTheControllerUnderFullLoad(c *production.Cluster) {
+	c.Suite.AcrossOutage(func() {
+		for range 4 * runtime.NumCPU() {
+			loop, err := harness.StartProcess(exec.Command("sh", "-c", "while :; do :; done"), os.DevNull)
+			if err != nil {
+				c.Fatal(err)
+			}
+			defer loop.Kill()
+		}
+		time.Sleep(20 * time.Second) // four times the lease
+		c.Sh("ssh " + findRoles(c).controller + " sudo systemctl restart stele")
+		c.AwaitSync(east)
 	})
 }
 
