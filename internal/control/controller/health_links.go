@@ -34,10 +34,14 @@ func (o *op) isLinkOfActiveBrokers(reporter int32, s Silence) bool {
 
 // worseEnd returns the end of a broken link whose demotion repairs the most.
 func (o *op) worseEnd(reporter, silent int32) int32 {
+	// The number of links comes first. A broker that is still demoted for an earlier fault may be the healthy end now.
+	ofReporter, ofSilent := o.countBrokenLinks(reporter), o.countBrokenLinks(silent)
 	switch {
-	case o.isUnreachable(silent):
+	case ofReporter > ofSilent:
+		return reporter
+	case ofSilent > ofReporter, o.hasBrokenLink(silent):
 		return silent
-	case o.isUnreachable(reporter), o.countBrokenLinks(reporter) > o.countBrokenLinks(silent):
+	case o.hasBrokenLink(reporter), o.isUnreachable(reporter) && !o.isUnreachable(silent):
 		return reporter
 	}
 	return silent
@@ -63,7 +67,7 @@ func (o *op) countBrokenLinks(id int32) int {
 
 func (o *op) demoteForLink(id int32) {
 	// A stalled disk has the same effects and its own cause, which would alternate with this one.
-	if o.c.reportsStall(id) || o.affectsMostBrokers(id, o.isUnreachable) {
+	if o.c.reportsStall(id) || o.affectsMostBrokers(id, o.hasBrokenLink) {
 		return
 	}
 	k := o.c.contact(id)
