@@ -431,6 +431,12 @@ func (c *Conn) failure() error {
 	return c.err
 }
 
+// ClosedByPeer reports whether the peer has closed the connection in order. A reset or a timeout does not count.
+func (c *Conn) ClosedByPeer() bool {
+	err := c.failure()
+	return errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
+}
+
 // Close closes the connection and waits for its reader goroutine. It is idempotent.
 func (c *Conn) Close() {
 	_ = c.fail(ErrConnClosed)

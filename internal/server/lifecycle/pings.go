@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -51,16 +52,18 @@ type target struct {
 	due    chan struct{} // signalled for each ping
 	cancel context.CancelFunc
 	pings  rounds[*extension.PingReply]
+	// endpoint is where the broker is pinged. workedBefore is set if an earlier target was reached there.
+	endpoint     metadata.Endpoint
+	workedBefore bool
 	// patience ends when the requests in flight to the broker are given up.
 	patience atomic.Pointer[patience]
 
 	missed atomic.Int64 // ticks since the last response, while the broker was reached and not fenced
-	// reached is set by the first response. Silence before that may be a fault of the configuration. It is never set for
-	// an Apache Kafka broker, whose garbage collector may pause it for seconds.
+	// reached is set by the first response, or by a failure that isBlocked. Other failures before that may be faults of the
+	// configuration. A response of an Apache Kafka broker clears it, because a garbage collector may pause that for seconds.
 	reached atomic.Bool
 	failing atomic.Bool // the last ping has failed
-	// exited is set from when the broker refuses a connection until it runs again. A firewall's REJECT rule refuses
-	// connections too, but lets the open one hang first, so a refusal after a silence does not count.
+	// exited is set from when the broker has closed its connections and refuses a new one, until it runs again.
 	exited atomic.Bool
 
 	// The fields below are owned by pinger.run.
@@ -161,6 +164,10 @@ func (p *pinger) update(ctx context.Context, image *metadata.Image) {
 		pinging, cancel := context.WithCancel(ctx)
 		t := &target{id: id, epoch: b.Epoch, fenced: b.Fenced, due: make(chan struct{}, 1), cancel: cancel}
 		t.patience.Store(newPatience())
+		t.endpoint, _ = b.Endpoint(p.broker.opts.InterBrokerListener)
+		if known := old[id]; known != nil && known.endpoint.Host == t.endpoint.Host && known.endpoint.Port == t.endpoint.Port {
+			t.workedBefore = known.workedBefore || known.reached.Load()
+		}
 		p.pinging.Go(func() { p.ping(pinging, t) })
 		next[id] = t
 	}
@@ -176,11 +183,10 @@ func (p *pinger) update(ctx context.Context, image *metadata.Image) {
 	p.targets.Store(&next)
 }
 
-// ping sends ApiVersions whenever it is due, on a connection of its own, so that no other request can delay it.
+// ping sends ApiVersions whenever it is due, on connections of its own, so that no other request can delay it.
 func (p *pinger) ping(ctx context.Context, t *target) {
-	link := NewPeers(p.broker, p.broker.opts.InterBrokerListener, "broker-ping")
-	link.IncludeFenced = true // a fenced broker may have been unfenced and elected since
-	defer link.Close()
+	link := newPingLink(p.broker, t.endpoint)
+	defer link.close()
 	if !t.fenced {
 		chans.Notify(t.due) // a fenced broker is pinged only when a barrier or the lease needs it
 	}
@@ -211,16 +217,19 @@ func (p *pinger) ping(ctx context.Context, t *target) {
 
 var errStillStarting = errors.New("the broker has not read the metadata log yet")
 
-func (p *pinger) pingOnce(ctx context.Context, link *Peers, t *target) error {
+func (p *pinger) pingOnce(ctx context.Context, link *pingLink, t *target) error {
 	defer p.broker.evidence.notify()
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	round := t.pings.begin()
-	resp, err := link.send(ctx, t.id, rpc.Ping(p.broker.identity()), 0)
+	resp, err := link.send(ctx, rpc.Ping(p.broker.identity()))
 	if err != nil {
 		t.failing.Store(true)
-		if errors.Is(err, syscall.ECONNREFUSED) && t.missed.Load() < warnAfter {
+		if errors.Is(err, syscall.ECONNREFUSED) && !link.wasInterrupted() {
 			t.exited.Store(true)
+		}
+		if t.isBlocked(err) {
+			t.reached.Store(true)
 		}
 		return err
 	}
@@ -235,6 +244,17 @@ func (p *pinger) pingOnce(ctx context.Context, link *Peers, t *target) error {
 	t.exited.Store(false)
 	t.pings.finish(round, reply)
 	return nil
+}
+
+// isBlocked reports whether a ping to a broker that has never responded has failed because of the network. A broken link would
+// otherwise go unreported once one of its ends has restarted.
+func (t *target) isBlocked(err error) bool {
+	if _, round := t.pings.latest(); round > 0 || t.fenced {
+		return false
+	}
+	_, isFromKernel := errors.AsType[syscall.Errno](err)
+	isTimeout := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+	return isTimeout || (isFromKernel && t.workedBefore)
 }
 
 // silent returns the brokers that have left a ping unanswered, sorted by ID.

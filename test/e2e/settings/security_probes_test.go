@@ -162,7 +162,7 @@ var securityProbes = []probe{
 	{
 		"connections.max.reauth.ms=1000", withPlain + internal + "sasl.mechanism.inter.broker.protocol=PLAIN", 2,
 		func(c *cluster) bool {
-			return repeats("n2>n1:9095 SASLHandshake", 2)(c) && c.count("n2 dial n1:9095") == 2 // fetches, pings
+			return repeats("n2>n1:9095 SASLHandshake", 2)(c) && c.count("n2 dial n1:9095") == 3 // one for fetches, two for pings
 		},
 	},
 	{"sasl.mechanism.inter.broker.protocol=PLAIN", withPlain + internal, 0, starts},

@@ -77,7 +77,7 @@ func TestCertificatesAreReloaded(t *testing.T) {
 			_, err := conn.Request(c.t.Context(), kmsg.NewPtrApiVersionsRequest())
 			c.Must(err)
 		}
-		if c.write(1, message{}); c.count("n2 dial n1:9095") != 2 { // for fetches and pings
+		if c.write(1, message{}); c.count("n2 dial n1:9095") != 3 { // one for fetches, and two for pings
 			c.t.Error("the follower had to reconnect")
 		}
 	})

@@ -91,10 +91,11 @@ type route struct {
 // Rule is what a firewall does to the packets of a connection.
 type Rule int
 
-// The rules. Under both, an open connection stalls.
+// The rules. Under Drop and Reject, an open connection stalls.
 const (
-	Drop   Rule = iota + 1 // a new connection times out
-	Reject                 // a new connection is refused
+	Drop            Rule = iota + 1 // a new connection times out
+	Reject                          // a new connection is refused
+	RejectWithReset                 // a new connection is refused, and an open connection is reset
 )
 
 // Filter applies a rule to the connections that a host opens to an address, until heal is called.
@@ -102,6 +103,11 @@ func (n *Network) Filter(from int, to string, rule Rule) (heal func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.rules[route{from, to}] = rule
+	for c := range n.conns {
+		if rule == RejectWithReset && c.route == (route{from, to}) {
+			c.resetLocked()
+		}
+	}
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
@@ -164,6 +170,8 @@ func (a *Host) Disconnect(off bool) {
 			c.wakeLocked()
 			delete(n.conns, c)
 		} else {
+			// The kernel closes the sockets of a dead process in order, except for those with unread data.
+			c.peer.endsInOrder = len(c.in) == 0
 			c.resetLocked()
 		}
 	}
@@ -239,7 +247,7 @@ func (a *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 				return nil, fmt.Errorf("dial %s: %w", addr, ctx.Err())
 			}
 			continue
-		case l == nil || n.rules[way] == Reject:
+		case l == nil || n.rules[way] == Reject || n.rules[way] == RejectWithReset:
 			n.mu.Unlock()
 			return nil, &net.OpError{Op: "dial", Net: "tcp", Err: os.NewSyscallError("connect", syscall.ECONNREFUSED)}
 		}
@@ -354,6 +362,8 @@ type conn struct {
 	closed   bool
 	silent   bool // the machine is off
 	deadline time.Time
+	// endsInOrder makes the reader of a broken connection get io.EOF.
+	endsInOrder bool
 	// heldUntil is when unread data arrives at the earliest; see Network.Hold.
 	heldUntil time.Time
 }
@@ -412,6 +422,8 @@ func (c *conn) tryRead(p []byte) (int, time.Duration, error) {
 	switch {
 	case c.closed:
 		return 0, 0, c.fault("read", net.ErrClosed)
+	case c.endsInOrder:
+		return 0, 0, io.EOF
 	case c.broken:
 		return 0, 0, c.fault("read", os.NewSyscallError("read", syscall.ECONNRESET))
 	case !c.deadline.IsZero() && !c.deadline.After(now):
