@@ -76,7 +76,8 @@ type host[S machine[R], R any] struct {
 	connections newestConnections
 
 	mu         sync.RWMutex
-	partitions int32 // partition count; 0 if unknown
+	partitions int32           // partition count; 0 if unknown
+	lastLed    map[int32]int32 // the latest leader epoch of each partition that has had a shard
 	shards     map[int32]*runner[S, R]
 	closed     bool
 
@@ -101,7 +102,7 @@ func newHost[S machine[R], R any](
 		kind: k, broker: broker, logger: logger, ledger: ledger, now: now, slots: make(chan struct{}, maxConcurrentLoads),
 		shards:  map[int32]*runner[S, R]{},
 		workers: make(chan struct{}, maxConcurrentJobs), waiting: map[timeline.ReplyTo]chan timeline.Response{},
-		logless: map[int32]bool{},
+		logless: map[int32]bool{}, lastLed: map[int32]int32{},
 	}
 }
 
@@ -131,7 +132,10 @@ func (h *host[S, R]) Elected(partition, leaderEpoch int32, p Partition) {
 	if h.closed {
 		return
 	}
-	h.shards[partition] = h.newRunner(partition, p, leaderEpoch)
+	one := h.newRunner(partition, p, leaderEpoch)
+	previous, hasLed := h.lastLed[partition]
+	one.hasReturned = hasLed && leaderEpoch > previous+1
+	h.shards[partition], h.lastLed[partition] = one, leaderEpoch
 }
 
 // Resigned unloads a shard if leaderEpoch is newer than the epoch in which it was loaded. Epoch -1 always unloads it.

@@ -25,7 +25,7 @@ var ErrLateRequest = fmt.Errorf("the client has already used a newer connection:
 // sender identifies the client whose requests must keep their order. The fields that do not apply are zero.
 type sender struct {
 	id            string // of the group, or the transactional ID
-	member        string
+	member        string // the member ID or the instance ID
 	producerID    int64
 	producerEpoch int16
 }
@@ -37,6 +37,8 @@ type arrival struct {
 	connection uint64
 	// changesTransaction is set if the request would do harm in a later transaction that began at another coordinator.
 	changesTransaction bool
+	// parked is as in callAndPark.
+	parked func()
 }
 
 // sendersPerGeneration bounds the memory of newestConnections to about 5 MB. A late request is recognized unless that many
@@ -83,8 +85,11 @@ func callInOrder[T timeline.Response, S machine[R], R any](
 	}
 	// The sender may have given up this connection, and have gone on at another broker that was the coordinator meanwhile.
 	mayHaveMissedRequests := one.epoch > 0 && from.connection <= one.lastConnectionBefore
-	return callShard[T](ctx, h, one, nil, func(s S, now time.Time, to timeline.ReplyTo) (fx timeline.Effects[R]) {
-		isLate := from.connection != 0 && ((from.changesTransaction && mayHaveMissedRequests) || !h.connections.admit(from))
+	// Normally, a client has sent a request here only if this broker has been the coordinator before. A torn transaction is so
+	// harmful that its requests do not rely on that.
+	mustReconnect := mayHaveMissedRequests && (one.hasReturned || from.changesTransaction)
+	return callShard[T](ctx, h, one, from.parked, func(s S, now time.Time, to timeline.ReplyTo) (fx timeline.Effects[R]) {
+		isLate := from.connection != 0 && (mustReconnect || !h.connections.admit(from))
 		if isLate {
 			fx.Reply(to, lateReply{})
 			return fx

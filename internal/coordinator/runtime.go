@@ -160,7 +160,12 @@ func (r *Runtime) JoinGroup(
 	if err := r.config.ValidateJoin(req); err != nil && !r.isClosed() {
 		return &group.JoinReply{Err: err, Generation: -1, MemberID: req.MemberID}, nil
 	}
-	return callAndPark[*group.JoinReply](ctx, r.host, req.Group, parked,
+	from := arrival{sender: sender{id: req.Group}, parked: parked}
+	// A late copy of a static member's first request would look like a new instance, and fence the member (KIP-345).
+	if req.InstanceID != nil && req.MemberID == "" {
+		from.sender.member, from.connection = *req.InstanceID, client.Connection
+	}
+	return callInOrder[*group.JoinReply](ctx, r.host, from,
 		func(s *group.Shard, now time.Time, to group.ReplyTo) group.Effects {
 			return s.JoinGroup(now, to, client, req)
 		})

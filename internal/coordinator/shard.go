@@ -41,6 +41,8 @@ type runner[S machine[R], R any] struct {
 
 	// lastConnectionBefore is the latest connection that the broker accepted before it took over the partition.
 	lastConnectionBefore uint64
+	// hasReturned is set if this process has led the partition before, and another broker may have led it since.
+	hasReturned bool
 
 	slots   chan struct{} // host.slots
 	workers chan struct{} // host.workers

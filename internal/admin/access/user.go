@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -139,7 +140,8 @@ func CheckUserIsDeletable(ctx context.Context, client *kgo.Client, user string) 
 	return err
 }
 
-// DeleteCredentials removes SCRAM credentials that a user is known to have.
+// DeleteCredentials removes SCRAM credentials that a user is known to have. If a broker is fenced or does not confirm the
+// change, it takes seven seconds, after which that broker turns its clients away.
 func DeleteCredentials(ctx context.Context, client *kgo.Client, user string, credentials []kadm.CredInfo) error {
 	for _, c := range credentials {
 		deleted := []kadm.DeleteSCRAM{{User: user, Mechanism: c.Mechanism}}
@@ -149,15 +151,30 @@ func DeleteCredentials(ctx context.Context, client *kgo.Client, user string, cre
 			return err
 		}
 	}
-	awaitCredentials(ctx, client, user, func(have []kadm.CredInfo) bool {
+	untilIsolated, cancel := context.WithTimeout(ctx, isolationTime)
+	defer cancel()
+	everywhere := awaitCredentials(ctx, client, user, func(have []kadm.CredInfo) bool {
 		return !slices.ContainsFunc(credentials, func(c kadm.CredInfo) bool { return slices.Contains(have, c) })
 	})
+	if !everywhere || mayHaveFencedBroker(untilIsolated, client) {
+		<-untilIsolated.Done() // such a broker may have been cut off a moment ago, and still serve the user
+	}
 	return nil
 }
 
+// isolationTime is how long a broker that misses a change goes on serving clients: its lease, and the time in which a cut-off
+// controller still renews that lease. See docs/design/isolation.md.
+const isolationTime = admin.StaleMetadata + 2*time.Second
+
+func mayHaveFencedBroker(ctx context.Context, client *kgo.Client) bool {
+	cluster, err := admin.RequestCluster(ctx, admin.ViaBootstrap(client), admin.WithFenced)
+	isFenced := func(b kmsg.DescribeClusterResponseBroker) bool { return b.IsFenced }
+	return err != nil || slices.ContainsFunc(cluster.Brokers, isFenced)
+}
+
 // awaitCredentials waits briefly until the brokers show a change, so that the next login or command sees it.
-func awaitCredentials(ctx context.Context, client *kgo.Client, user string, isApplied func([]kadm.CredInfo) bool) {
-	admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
+func awaitCredentials(ctx context.Context, client *kgo.Client, user string, isApplied func([]kadm.CredInfo) bool) (everywhere bool) {
+	return admin.AwaitApplied(ctx, client, func(ctx context.Context, _ int32, broker kmsg.Requestor) (bool, error) {
 		have, err := requestCredentials(ctx, broker, user)
 		return isApplied(have), err
 	})

@@ -35,6 +35,8 @@ const (
 	// taken, or for every group and transactional ID. See rejectIfIsolated.
 	byPartition
 	byCoordinator
+	// reads or changes records, or reveals secrets, so an isolated broker does not serve it to tools either
+	sensitive
 )
 
 // apiTable lists the Kafka APIs that Stele serves, except ApiVersions, which package network derives from this list.
@@ -66,8 +68,8 @@ func apiTable() []api {
 		{key: kmsg.StreamsGroupTopologyDescriptionUpdate, broker: typed((*brokerAPI).updateTopologyDescription)},
 		{key: kmsg.ShareGroupHeartbeat, broker: typed((*brokerAPI).shareGroupHeartbeat), flags: byCoordinator},
 		{key: kmsg.ShareGroupDescribe, broker: typed((*brokerAPI).shareGroupDescribe), flags: largeResponse},
-		{key: kmsg.ShareFetch, broker: (*brokerAPI).handleShareFetch},
-		{key: kmsg.ShareAcknowledge, broker: typed((*brokerAPI).shareAcknowledge)},
+		{key: kmsg.ShareFetch, broker: (*brokerAPI).handleShareFetch, flags: sensitive},
+		{key: kmsg.ShareAcknowledge, broker: typed((*brokerAPI).shareAcknowledge), flags: sensitive},
 		{key: kmsg.InitializeShareGroupState, broker: (*brokerAPI).handleShareState},
 		{key: kmsg.ReadShareGroupState, broker: (*brokerAPI).handleShareState},
 		{key: kmsg.WriteShareGroupState, broker: (*brokerAPI).handleShareState},
@@ -84,13 +86,13 @@ func apiTable() []api {
 		{key: kmsg.PushTelemetry, broker: typed((*brokerAPI).pushTelemetry), flags: clientMetrics},
 		{key: kmsg.DeleteGroups, broker: typed((*brokerAPI).deleteGroups)},
 		{key: kmsg.OffsetDelete, broker: typed((*brokerAPI).offsetDelete)},
-		{key: kmsg.DeleteRecords, broker: typed((*brokerAPI).deleteRecords)},
+		{key: kmsg.DeleteRecords, broker: typed((*brokerAPI).deleteRecords), flags: sensitive},
 		{key: kmsg.InitProducerID, broker: typed((*brokerAPI).initProducerID), flags: byCoordinator},
 		{key: kmsg.OffsetForLeaderEpoch, broker: typed((*brokerAPI).offsetForLeaderEpoch), flags: byPartition},
 		{key: kmsg.AddPartitionsToTxn, broker: typed((*brokerAPI).addPartitionsToTxn), flags: byCoordinator},
 		{key: kmsg.AddOffsetsToTxn, broker: typed((*brokerAPI).addOffsetsToTxn), flags: byCoordinator},
 		{key: kmsg.EndTxn, broker: typed((*brokerAPI).endTxn), flags: byCoordinator},
-		{key: kmsg.WriteTxnMarkers, broker: typed((*brokerAPI).writeTxnMarkers)},
+		{key: kmsg.WriteTxnMarkers, broker: typed((*brokerAPI).writeTxnMarkers), flags: sensitive},
 		{key: kmsg.TxnOffsetCommit, broker: typed((*brokerAPI).txnOffsetCommit), flags: byCoordinator},
 		{key: kmsg.DescribeTransactions, broker: typed((*brokerAPI).describeTransactions), flags: largeResponse},
 		{key: kmsg.ListTransactions, broker: typed((*brokerAPI).listTransactions), flags: largeResponse},
@@ -108,7 +110,7 @@ func apiTable() []api {
 			flags:         largeResponse,
 		},
 		{key: kmsg.DescribeLogDirs, broker: typed((*brokerAPI).describeLogDirs), flags: largeResponse},
-		{key: kmsg.AlterReplicaLogDirs, broker: typed((*brokerAPI).alterReplicaLogDirs)},
+		{key: kmsg.AlterReplicaLogDirs, broker: typed((*brokerAPI).alterReplicaLogDirs), flags: sensitive},
 		{key: kmsg.DescribeClientQuotas, broker: typed((*brokerAPI).describeClientQuotas), flags: largeResponse},
 		{key: kmsg.ListConfigResources, broker: typed((*brokerAPI).listConfigResources), flags: largeResponse},
 		{
@@ -126,7 +128,7 @@ func apiTable() []api {
 			key:        kmsg.DescribeDelegationToken,
 			broker:     typed((*brokerAPI).describeTokens),
 			controller: (*ControllerAPI).describeTokens,
-			flags:      largeResponse,
+			flags:      largeResponse | sensitive,
 		},
 		{
 			key:           kmsg.DescribeACLs,
@@ -248,7 +250,9 @@ func (b *BrokerAPI) Handlers(telemetry bool) []network.Handler {
 				if resp, rejected := b.node.rejectIfIsolated(r, row.flags); rejected {
 					return resp
 				}
-				return withFailuresNoted(r, row.broker(b.node, r), b.node.image)
+				resp := row.broker(b.node, r)
+				b.node.withdrawDenials(r)
+				return withFailuresNoted(r, resp, b.node.image)
 			}
 			handlers = append(handlers, row.handler(wire.ScopeBroker, b.opened, handle))
 		}

@@ -33,7 +33,7 @@ func (b *BrokerAPI) MayLogInLater(software string) bool {
 		return true
 	}
 	// A broker that has lost the cluster may have missed a new user or password.
-	mayLackUser := b.node.Broker.Standing().InDoubt
+	mayLackUser := b.node.Broker.MayLackChanges()
 	return mayLackUser || b.node.whyApplicationsWait() != ""
 }
 

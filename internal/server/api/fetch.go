@@ -176,7 +176,7 @@ func (a *brokerAPI) admitFetch(
 			name = t.Name // a session keeps the name of a deleted topic
 		}
 		switch {
-		case a.distrusts(r), req.ReplicaID < 0 && a.mayHaveMissedPromotion(r, name, t.Partition):
+		case a.distrusts(r), req.ReplicaID < 0 && a.withholdsRecords(r, name, t.Partition):
 			rejected[i] = errMayBeReplaced
 		case clusterDenied:
 			rejected[i] = kerr.TopicAuthorizationFailed

@@ -115,7 +115,10 @@ func (a *brokerAPI) joinGroup(r *network.Request, req *kmsg.JoinGroupRequest) *k
 	var err error = kerr.GroupAuthorizationFailed
 	version, memberID := req.Version, req.MemberID // the rest of the request is not kept while it waits
 	if authorizeGroup(r, security.Read, req.Group) {
-		reply, err = a.Groups.JoinGroup(r.Context(), clientOf(r), req, r.ReleaseRequest)
+		client := clientOf(r)
+		client.Connection = r.ConnID
+		reply, err = a.Groups.JoinGroup(r.Context(), client, req, r.ReleaseRequest)
+		closeIfLate(r, err)
 	}
 	if err != nil {
 		reply = &group.JoinReply{Err: err, Generation: -1, MemberID: memberID}

@@ -53,7 +53,7 @@ func (a *brokerAPI) rejectIfIsolated(r *network.Request, flags apiFlags) (resp n
 	// Doctor needs a way in, without a wait. The software name is no proof, and the user may have been deleted since, so
 	// this gives no access to records or groups.
 	isOperator := permitsCluster(r, security.Describe) || permitsCluster(r, security.ClusterAction)
-	if r.SoftwareName == extension.AdminSoftware && isOperator && flags&(byPartition|byCoordinator) == 0 {
+	if r.SoftwareName == extension.AdminSoftware && isOperator && flags&(byPartition|byCoordinator|sensitive) == 0 {
 		return resp, false
 	}
 	standing = a.Broker.AwaitStanding(r.Context(), r.ConnID)
@@ -69,11 +69,44 @@ func (a *brokerAPI) rejectIfIsolated(r *network.Request, flags apiFlags) (resp n
 		return resp, false
 	}
 	if req, isMetadata := r.Msg.(*kmsg.MetadataRequest); isMetadata && usesFranzGo(r.SoftwareName) {
+		if req.Topics == nil && isRevocable(r) {
+			return network.CloseConnection(ErrIsolated), true // a deleted user must not get the names of the topics
+		}
 		leaderless := a.metadataWithoutBrokers(r, req)
 		leaderless.Brokers, _ = metadataBrokers(a.image(), r.Listener)
 		return network.Reply(leaderless), true
 	}
 	return network.CloseConnection(ErrIsolated), true
+}
+
+// isRevocable reports whether the client has logged in with a credential that the other nodes can delete.
+func isRevocable(r *network.Request) bool {
+	return (r.ScramUser || r.DelegationToken) && !r.FromBroker()
+}
+
+// withdrawDenials closes the connection of a request that was denied with ACLs that may be outdated. A denial ends most
+// applications, whereas a closed connection makes them try again. Stele's tools get the denial, which an operator can judge.
+func (a *brokerAPI) withdrawDenials(r *network.Request) {
+	if len(r.Denials()) == 0 {
+		return
+	}
+	isApplication := r.SoftwareName != extension.AdminSoftware && r.SoftwareName != rpc.DefaultSoftwareName
+	if isApplication && a.Broker.MayLackChanges() {
+		r.Disconnect(ErrIsolated)
+	}
+}
+
+// withdrawUnknownTopics keeps a broker with outdated metadata from saying that a new topic does not exist. Clients report that
+// to the application, and fail its records after a few attempts.
+func (a *brokerAPI) withdrawUnknownTopics(r *network.Request, topics []kmsg.MetadataResponseTopic) {
+	if r.SoftwareName == extension.AdminSoftware || !a.Broker.MayLackChanges() {
+		return
+	}
+	for i := range topics {
+		if topics[i].ErrorCode == kerr.UnknownTopicOrPartition.Code {
+			topics[i].ErrorCode = kerr.LeaderNotAvailable.Code
+		}
+	}
 }
 
 // mustRedirect reports whether a client must look for another leader of a partition.
@@ -85,11 +118,14 @@ func (a *brokerAPI) mustRedirect(r *network.Request, topic string, partition int
 	return a.distrusts(r) || a.Broker.MayBeReplaced(standing, kafka.TopicPartition{Topic: topic, Partition: partition})
 }
 
-// mayHaveMissedPromotion reports whether a partition is a mirror that a rival may have taken. Unlike other committed records,
-// those of a mirror can be discarded, by a forced promotion.
-func (a *brokerAPI) mayHaveMissedPromotion(r *network.Request, name string, partition int32) bool {
+// withholdsRecords reports whether a client must get even the committed records of a partition from another broker. Its user
+// may have been deleted there. And unlike other committed records, those of a mirror can be discarded, by a forced promotion.
+func (a *brokerAPI) withholdsRecords(r *network.Request, name string, partition int32) bool {
 	if !a.mustRedirect(r, name, partition) {
 		return false
+	}
+	if isRevocable(r) && a.Broker.Standing().Isolated {
+		return true
 	}
 	image := a.image()
 	topic, exists := image.Topic(name)

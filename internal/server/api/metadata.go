@@ -105,6 +105,7 @@ func (a *brokerAPI) metadata(r *network.Request, req *kmsg.MetadataRequest) *kms
 		resp.Topics = append(resp.Topics, topic)
 	}
 	a.autoCreate(r, missing)
+	a.withdrawUnknownTopics(r, resp.Topics)
 	return resp
 }
 

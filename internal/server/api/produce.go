@@ -410,6 +410,11 @@ func (a *brokerAPI) initProducerID(r *network.Request, req *kmsg.InitProducerIDR
 	if req.TransactionalID != nil {
 		return a.initTransactional(r, req)
 	}
+	if a.Broker.Standing().Isolated {
+		// The producer would wait here for a block of IDs from the controller, while any other broker can give it an ID.
+		resp.ErrorCode = kerr.CoordinatorLoadInProgress.Code
+		return resp
+	}
 	// WRITE on any topic permits idempotence (KIP-679).
 	if !r.PermitsAny(security.Write, security.Topic) && !authorizeCluster(r, security.IdempotentWrite) {
 		resp.ErrorCode = kerr.ClusterAuthorizationFailed.Code

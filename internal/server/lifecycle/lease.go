@@ -158,6 +158,16 @@ func (l *lease) publish(next Standing) {
 // Standing returns the broker's current standing. It costs one atomic load.
 func (b *Broker) Standing() *Standing { return b.lease.standing.Load() }
 
+// MayLackChanges reports whether the other brokers may have users, ACLs or topics that this broker will not learn of soon.
+func (b *Broker) MayLackChanges() bool {
+	s := b.Standing()
+	// A process that was paused has counted no ticks, so only the clock shows that its metadata is old. Once the controller
+	// counts as lost, the pings have decided.
+	const tolerated = (doubtAfter + 1) * pingInterval
+	isUndecided := !s.LostController && b.MetadataLag() > tolerated && b.Image().Brokers().Len() > 1
+	return s.InDoubt || isUndecided
+}
+
 // AwaitStanding returns the standing that applies to a request on a connection. If the connection was accepted while the
 // broker could have missed the deletion of its user, it waits until the lease is renewed or has lapsed, or ctx ends.
 func (b *Broker) AwaitStanding(ctx context.Context, connection uint64) *Standing {
